@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use z4_tasks::{Outline, Regrouping};
+use z4_tasks::{ReshardPlan, ShardOutline};
 use z4_types::{BucketSet, ByteReader, Failure, ShardKind, put_long_bytes};
 
 use crate::rows::{PIECE_BYTES, row};
@@ -24,7 +24,7 @@ pub struct BackupContents {
     pub keys: u64,
     /// The rows of users' state machines.
     pub machine_rows: u64,
-    regrouping: Regrouping,
+    regrouping: ReshardPlan,
 }
 
 impl BackupContents {
@@ -41,7 +41,7 @@ impl BackupContents {
         let mut keys = 0;
         let mut machine_rows = 0;
         for shard in &backup.manifest.shards {
-            let mut outline = shard.has_tasks().then(Outline::default);
+            let mut outline = shard.has_tasks().then(ShardOutline::default);
             for part in &shard.parts {
                 let bytes = backup.read(part).await?;
                 let mut rows = ByteReader::new(&bytes);
@@ -58,7 +58,7 @@ impl BackupContents {
             outlines.extend(outline);
         }
 
-        let regrouping = Regrouping::new(&outlines, wanted).map_err(damaged)?;
+        let regrouping = ReshardPlan::new(&outlines, wanted).map_err(damaged)?;
         let queues = regrouping.queues.iter().map(|queue| {
             let stats = queue.stats;
             (queue.name.to_string(), stats.waiting + stats.blocked + stats.leased + stats.dead)
@@ -107,7 +107,7 @@ impl ShardManifest {
 /// Rows from several shards of a backup, in the order of their keys. One part of each shard is in memory.
 pub struct MergedRows<'a> {
     backup: &'a Backup,
-    regrouping: &'a Regrouping,
+    regrouping: &'a ReshardPlan,
     sources: Vec<Source<'a>>,
 }
 
@@ -149,7 +149,7 @@ impl Source<'_> {
         ByteReader::new(&self.rows).long_bytes("key").expect("we have written these rows")
     }
 
-    async fn refill(&mut self, backup: &Backup, regrouping: &Regrouping) -> Result<(), Failure> {
+    async fn refill(&mut self, backup: &Backup, regrouping: &ReshardPlan) -> Result<(), Failure> {
         while self.rows.is_empty()
             && let Some(part) = self.parts.split_off_first()
         {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message as _;
 use ring::digest::{SHA256, digest};
-use z4_kv::{Pair, Revision};
+use z4_kv::{KeyValuePair, Revision};
 use z4_proto::etcd::{KeyValue, StoredLease};
 use z4_types::{Failure, Millis, ShardTime, put_long_bytes};
 
@@ -63,7 +63,7 @@ impl EtcdSnapshot {
             .into_iter()
             .map(|(_, value)| StoredLease::decode(value).ok().map(|lease| (lease.id.into(), lease.ttl)));
         let (leases, keys, mut rows) = (leases.collect::<Option<Vec<_>>>()?, pairs.len(), Vec::new());
-        let pairs = pairs.into_values().map(|pair| Pair {
+        let pairs = pairs.into_values().map(|pair| KeyValuePair {
             key: pair.key,
             value: pair.value,
             created: Revision(pair.create_revision.cast_unsigned()),

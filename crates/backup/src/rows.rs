@@ -1,7 +1,7 @@
 //! Looks into the rows of a backup: to cut them into requests, and to find the tasks of one queue.
 
 use bytes::Bytes;
-use z4_tasks::{Machine, MemoryStore, Paused, RowStore as _, SetupLine};
+use z4_tasks::{ExportedSetup, MemoryStore, PauseInfo, RowStore as _, TaskMachine};
 use z4_types::{BucketId, BucketSet, ByteReader, Failure, QueueName, ShardKind, TaskId};
 
 use crate::{Backup, damaged};
@@ -82,12 +82,12 @@ impl SavedQueue {
     /// If a row is malformed.
     pub fn setup_lines(&self) -> Result<Vec<String>, Failure> {
         let Self { queue, rows, .. } = self;
-        let machine = Machine::open(rows).map_err(damaged)?;
+        let machine = TaskMachine::open(rows).map_err(damaged)?;
         let config = machine.config(queue).ok_or_else(|| damaged("the queue has no settings"))?;
-        let mut lines = vec![SetupLine::of_queue(queue, config.settings)];
+        let mut lines = vec![ExportedSetup::of_queue(queue, config.settings)];
 
         let groups = machine.groups(queue, None, usize::MAX).into_iter().flat_map(|page| page.groups);
-        lines.extend(groups.filter_map(|group| SetupLine::of_group(queue, group)));
+        lines.extend(groups.filter_map(|group| ExportedSetup::of_group(queue, group)));
 
         let mut after = None;
         loop {
@@ -96,7 +96,7 @@ impl SavedQueue {
                 .unwrap_or_default();
             let Some(last) = page.last() else { break };
             after = Some(last.name.clone());
-            lines.extend(page.into_iter().map(SetupLine::of_schedule));
+            lines.extend(page.into_iter().map(ExportedSetup::of_schedule));
         }
         Ok(lines.iter().map(|line| serde_json::json!(line).to_string()).collect())
     }
@@ -105,8 +105,8 @@ impl SavedQueue {
     ///
     /// # Errors
     /// If a row is malformed.
-    pub fn paused(&self) -> Result<Option<Paused>, Failure> {
-        let config = Machine::open(&self.rows).map_err(damaged)?.config(&self.queue);
+    pub fn paused(&self) -> Result<Option<PauseInfo>, Failure> {
+        let config = TaskMachine::open(&self.rows).map_err(damaged)?.config(&self.queue);
         Ok(config.and_then(|config| config.paused).filter(|paused| paused.until.is_none()))
     }
 

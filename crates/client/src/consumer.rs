@@ -5,10 +5,10 @@
 //!   queue ══ lane ══╬══> pool ─ begin┼──> handler ──┼─ verdict ──> the outbox of the task's lane
 //!   queue ══ lane ══╝                └──> handler ──┘
 //! ```
-//! The decisions are made by a [`z4_worker::Pool`]: which task to begin, which to give back, and how many to ask for. A
-//! [`Lane`](lane) is the stream of one queue. It reconnects, extends leases, and sends settlements in batches: while
-//! one batch is on its way, the next one fills. One background task, the [`Driver`](driver), connects the pool with the
-//! lanes and the handlers.
+//! The decisions are made by a [`z4_worker::SlotPool`]: which task to begin, which to give back, and how many to ask
+//! for. A [`Lane`](lane) is the stream of one queue. It reconnects, extends leases, and sends settlements in batches:
+//! while one batch is on its way, the next one fills. One background task, the [`Driver`](driver), connects the pool
+//! with the lanes and the handlers.
 //!
 //! The consumer is *managed* (ADR-0032). Its leases last as long as its connection, which has a thread of its own. So a
 //! handler that blocks the runtime loses nothing. If the process dies, only a task that ran alone has failed.

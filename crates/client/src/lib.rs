@@ -149,11 +149,11 @@ pub use z4_proto::v1::{
 };
 pub use z4_proto::v1::{OverlapPolicy, Schedule, ScheduleCounts, ScheduleStatus, SlotFate, SlotRecord};
 pub use z4_types::{ClusterIncarnation, ErrorKind, LeaseToken, Millis, TaskId};
-pub use z4_worker::{Care, Stop};
+pub use z4_worker::{IsolationMode, StopReason};
 
 // Names from 0.2.0, kept so that existing programs compile.
 #[doc(hidden)]
 pub use self::{
-    ClusterIncarnation as Life, ClusterSecret as Secret, ErrorKind as Kind, LeaseToken as Token,
-    SecretSource as Source,
+    ClusterIncarnation as Life, ClusterSecret as Secret, ErrorKind as Kind, IsolationMode as Care,
+    LeaseToken as Token, SecretSource as Source, StopReason as Stop,
 };

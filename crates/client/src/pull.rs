@@ -26,7 +26,7 @@ use crate::duplex::Duplex;
 use crate::endpoints::RouteKey;
 use crate::task::{fitting, pb_duration};
 use crate::tls::Round;
-use crate::{Client, Error, Settlement, Stop, Task, Verdict, random};
+use crate::{Client, Error, Settlement, StopReason, Task, Verdict, random};
 
 /// How many requests can wait to be sent. If there are more, sending has to wait.
 const REQUESTS_QUEUED_MAX: usize = 64;
@@ -151,7 +151,7 @@ pub struct PullStream {
     /// How many more tasks we can ask for, if the total is limited.
     left: u64,
     refused: Vec<(TaskId, Error)>,
-    revoked: Vec<(LeaseToken, Stop)>,
+    revoked: Vec<(LeaseToken, StopReason)>,
     paused: bool,
     confirmed: u64,
     next_seq: u64,
@@ -261,7 +261,7 @@ impl PullStream {
 
     /// Returns the leases of a managed stream that the server has ended since the last call, as far as its messages
     /// were read. Do not begin their tasks. Settle them all the same, so that the stream asks for others.
-    pub fn take_revoked(&mut self) -> Vec<(LeaseToken, Stop)> {
+    pub fn take_revoked(&mut self) -> Vec<(LeaseToken, StopReason)> {
         std::mem::take(&mut self.revoked)
     }
 
@@ -449,13 +449,13 @@ impl PullStream {
 }
 
 /// Returns the leases that the server has ended, and why.
-pub(crate) fn revocations(revoked: &pull_reply::Revoked) -> impl Iterator<Item = (LeaseToken, Stop)> {
+pub(crate) fn revocations(revoked: &pull_reply::Revoked) -> impl Iterator<Item = (LeaseToken, StopReason)> {
     revoked.leases.iter().map(|lease| {
         let stop = match lease.reason() {
-            v1::RevocationReason::Cancelled => Stop::Cancelled,
-            v1::RevocationReason::Expired => Stop::Expired,
-            v1::RevocationReason::TimeLimit => Stop::TimeLimit,
-            v1::RevocationReason::LeaseLost | v1::RevocationReason::Unspecified => Stop::LeaseLost,
+            v1::RevocationReason::Cancelled => StopReason::Cancelled,
+            v1::RevocationReason::Expired => StopReason::Expired,
+            v1::RevocationReason::TimeLimit => StopReason::TimeLimit,
+            v1::RevocationReason::LeaseLost | v1::RevocationReason::Unspecified => StopReason::LeaseLost,
         };
         (LeaseToken(lease.token), stop)
     })

@@ -11,7 +11,7 @@ use z4_types::limits::{ATTEMPT_LOG_BYTES_MAX, REASON_BYTES_MAX, STACK_TRACE_BYTE
 use z4_types::{LeaseToken, Millis, TaskId, cut_middle, labels};
 
 use crate::stored::{span, time};
-use crate::{Attempt, Care, Error, FollowUp};
+use crate::{Attempt, Error, FollowUp, IsolationMode};
 
 /// A task to create. The server checks the values, and its error names the field.
 ///
@@ -327,7 +327,7 @@ pub struct Task {
     pub group: Option<String>,
     /// How a [managed](crate::Pull::managed) stream must begin the task. A [`Consumer`](crate::Consumer) does that for
     /// you.
-    pub care: Care,
+    pub care: IsolationMode,
     /// How often in a row its lease has ended without a report. A server of 0.1.0 always says 0.
     pub interruptions: u32,
     /// Whether its TTL ends within five minutes. A server of 0.1.0 never says so.
@@ -365,7 +365,7 @@ impl Task {
             task_type: None,
             key: None,
             group: None,
-            care: Care::Ordinary,
+            care: IsolationMode::Ordinary,
             interruptions: 0,
             expires_soon: false,
             has_time_limit: false,
@@ -378,9 +378,9 @@ impl Task {
         Ok(Self {
             interruptions: task.interruptions,
             care: match task.care() {
-                v1::Care::Unspecified => Care::Ordinary,
-                v1::Care::Confirm => Care::Confirm,
-                v1::Care::Isolate => Care::Isolate,
+                v1::Care::Unspecified => IsolationMode::Ordinary,
+                v1::Care::Confirm => IsolationMode::Confirm,
+                v1::Care::Isolate => IsolationMode::Isolate,
             },
             expires_soon: task.expires_soon,
             has_time_limit: task.has_time_limit,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use z4_embed::{
     ApplyOutcome, Bytes, FileMachine, InMemoryMachine, Index, LogPosition, ShardTime, ValueMachine,
 };
-use z4_embed::{Config, Host, Json, Machines, Placement, RequestId, TypedShard};
+use z4_embed::{Config, Host, Json, MachineCatalog, PlacementRules, RequestId, TypedShard};
 use z4_embed::{Context, DurationMs, LeaderTime, Millis, ReplicaFault, Table, Typed, TypedStream};
 
 type AnyError = Box<dyn std::error::Error>;
@@ -88,13 +88,13 @@ impl Typed for Seats {
 #[tokio::main]
 async fn main() -> Result<(), AnyError> {
     let dir = std::env::args().nth(1).ok_or("name a directory for the data")?;
-    let machines = Machines::new()
+    let machines = MachineCatalog::new()
         .with("seats", |_shard| Json(Seats))
         .with("sum", |_shard| InMemoryMachine::new(Sum::default))
         .with_files("sum-file", |_shard| SumFile::default());
     let config = Config::new("a", dir, "127.0.0.1:0").with_tags([("zone", "east")]).with_machines(machines);
     let host = Host::start(config).await?;
-    let seats = host.create_shard("seats", "main-hall", Placement::new()).await?.typed::<Seats>();
+    let seats = host.create_shard("seats", "main-hall", PlacementRules::new()).await?.typed::<Seats>();
     tokio::select! {
         done = async { call(&seats).await.and(watch(&seats).await).and(add(&host).await) } => done?,
         fault = host.failed() => return Err(fault.into()),
@@ -167,7 +167,7 @@ impl ValueMachine for Sum {
 
 async fn add(host: &Host) -> Result<(), AnyError> {
     for kind in ["sum", "sum-file"] {
-        let shard = host.create_shard(kind, kind, Placement::new()).await?;
+        let shard = host.create_shard(kind, kind, PlacementRules::new()).await?;
         shard.propose("5").await?;
         println!("{kind}: {:?}", shard.query("").await?.bytes);
     }

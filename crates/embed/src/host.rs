@@ -14,7 +14,7 @@ pub struct Host {
 
 /// Gives access to the shards and the registry through a host. Clones are cheap, and can be used in other tasks.
 #[derive(Clone)]
-pub struct Handle(pub(crate) z4_host::Handle);
+pub struct Handle(pub(crate) z4_host::HostHandle);
 
 impl Host {
     /// Starts a host that listens at its address, and returns when it belongs to its cluster. A host that has joined
@@ -96,14 +96,14 @@ impl Deref for Host {
     }
 }
 
-impl From<z4_host::Handle> for Handle {
-    fn from(handle: z4_host::Handle) -> Self {
+impl From<z4_host::HostHandle> for Handle {
+    fn from(handle: z4_host::HostHandle) -> Self {
         Self(handle)
     }
 }
 
 /// For doors, such as the one for `z4t`.
-impl From<Handle> for z4_host::Handle {
+impl From<Handle> for z4_host::HostHandle {
     fn from(handle: Handle) -> Self {
         handle.0
     }

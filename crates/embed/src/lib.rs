@@ -11,7 +11,7 @@
 //!
 //! # A whole program
 //! ```
-//! use z4_embed::{Config, Context, ReplicaFault, Host, Index, Json, Machines, Placement, Table, Typed};
+//! use z4_embed::{Config, Context, ReplicaFault, Host, Index, Json, MachineCatalog, PlacementRules, Table, Typed};
 //!
 //! /// Hands out ticket numbers for each desk.
 //! struct Tickets;
@@ -38,9 +38,9 @@
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let dir = tempfile::tempdir()?;
-//!     let machines = Machines::new().with("tickets", |_shard| Json(Tickets));
+//!     let machines = MachineCatalog::new().with("tickets", |_shard| Json(Tickets));
 //!     let host = Host::start(Config::new("a", &dir, "127.0.0.1:0").with_machines(machines)).await?;
-//!     let tickets = host.create_shard("tickets", "town-hall", Placement::new()).await?.typed::<Tickets>();
+//!     let tickets = host.create_shard("tickets", "town-hall", PlacementRules::new()).await?.typed::<Tickets>();
 //!
 //!     let desk = "passports".to_owned();
 //!     assert_eq!(tickets.propose(&desk).await?.value, 1);
@@ -50,8 +50,8 @@
 //! }
 //! ```
 //! This cluster has one host. For three, give each the same [`Config::with_peers`], and add more later with
-//! [`Config::with_join`]. Nothing else changes. The [`Placement`] says where replicas may be, for example
-//! `Placement::new().voters(3).spread("zone")`. If a host is gone for good, its replicas are made again elsewhere.
+//! [`Config::with_join`]. Nothing else changes. The [`PlacementRules`] says where replicas may be, for example
+//! `PlacementRules::new().voters(3).spread("zone")`. If a host is gone for good, its replicas are made again elsewhere.
 //!
 //! # Writing a machine
 //! There is one rule: **the result of a command depends only on the state and the command.** Do not read a clock (the
@@ -61,10 +61,10 @@
 //!
 //! | To keep the state in | implement | and register it with |
 //! |---|---|---|
-//! | rows, with serde types | [`Typed`] | [`Machines::with`] and [`Json`] |
-//! | rows, as bytes | [`RowMachine`] | [`Machines::with`] |
-//! | a value in memory | [`ValueMachine`] | [`Machines::with`] and [`InMemoryMachine`] |
-//! | files of your own | [`FileMachine`] | [`Machines::with_files`] |
+//! | rows, with serde types | [`Typed`] | [`MachineCatalog::with`] and [`Json`] |
+//! | rows, as bytes | [`RowMachine`] | [`MachineCatalog::with`] |
+//! | a value in memory | [`ValueMachine`] | [`MachineCatalog::with`] and [`InMemoryMachine`] |
+//! | files of your own | [`FileMachine`] | [`MachineCatalog::with_files`] |
 //!
 //! Machines run on threads of their own, so a slow one delays only its shard. [`MemoryStore`] tests one without a host.
 //!
@@ -82,7 +82,7 @@
 //! rates, use [`Shard::propose_batch`] and the other batches.
 //!
 //! If the leader dies during a proposal, the library repeats it at the next leader, and a request id makes sure that it
-//! takes effect once. If your own process may die too, choose the id yourself ([`Request::with_id`]).
+//! takes effect once. If your own process may die too, choose the id yourself ([`CommandRequest::with_id`]).
 //!
 //! A host has all methods of its [`Handle`]. [`Handle::registry`] lists the hosts, shards and replicas as this host
 //! knows them, and [`Handle::newest_registry`] asks the leader. `examples/locks` and `examples/ledger` are complete
@@ -107,7 +107,9 @@ pub use stream::ShardStream;
 pub use typed::{Context, Json, Table, Typed, TypedStream};
 pub use typed_shard::{Indexed, TypedShard};
 pub use watch::{Events, ShardWatch};
-pub use z4_host::{BootError, Config, Error, MachineResponse, Machines, Placement, Registry, Request};
+pub use z4_host::{
+    BootError, CommandRequest, Config, Error, MachineCatalog, MachineResponse, PlacementRules, Registry,
+};
 pub use z4_machine::{
     ApplyOutcome, FileMachine, InMemoryMachine, LeaderTime, LogPosition, LongQuery, MemoryStore, RowMachine,
     RowReader, RowStore, ScheduledCommand, StreamQuery, StreamSink, ValueMachine,
@@ -119,9 +121,9 @@ pub use z4_types::{
 // Names from 0.2.0, kept so that existing programs compile.
 #[doc(hidden)]
 pub use self::{
-    ApplyOutcome as Outcome, CounterFloor as Renewal, DurationMs as Duration, ErrorKind as Kind,
-    FileMachine as Files, InMemoryMachine as InMemory, LeaderTime as Lead, LogPosition as At,
-    MachineResponse as Answer, ReplicaFault as Fault, RowMachine as Apply, RowReader as Read,
-    RowStore as Store, ScheduledCommand as Alarm, ShardTime as Time, StreamSink as Sink,
-    ValueMachine as Value,
+    ApplyOutcome as Outcome, CommandRequest as Request, CounterFloor as Renewal, DurationMs as Duration,
+    ErrorKind as Kind, FileMachine as Files, InMemoryMachine as InMemory, LeaderTime as Lead,
+    LogPosition as At, MachineCatalog as Machines, MachineResponse as Answer, PlacementRules as Placement,
+    ReplicaFault as Fault, RowMachine as Apply, RowReader as Read, RowStore as Store,
+    ScheduledCommand as Alarm, ShardTime as Time, StreamSink as Sink, ValueMachine as Value,
 };

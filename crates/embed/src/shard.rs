@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use z4_multiraft::{MachineResponse, ProposalMode, pack, unpack};
-use z4_registry::{Placement, Registry};
+use z4_registry::{PlacementRules, Registry};
 use z4_types::{ErrorKind, HostId, Index, RequestId, ShardId, ShardKind};
 
 use crate::host::Handle;
 use crate::stream::ShardStream;
 use crate::watch::ShardWatch;
-use z4_host::{Answered, Error, Repeat, Request, Route};
+use z4_host::{CommandRequest, Error, Idempotency, Route, RoutedResponse};
 
 /// The largest command, question or batch, bytes.
 const CALL_BYTES_MAX: usize = 4 << 20;
@@ -44,7 +44,7 @@ pub struct Shard {
 /// Commands that are proposed together. They are applied in order with no other command in between, and share one
 /// request id. Any list of byte strings converts into a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Batch(pub(crate) Request);
+pub struct Batch(pub(crate) CommandRequest);
 
 /// The answers to a batch of commands or questions.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +64,12 @@ impl Handle {
     /// # Errors
     /// `Registry` if the name is taken by a shard with another kind or placement, or if no host can run the shard.
     /// `NotLeader` or `Unknown` if the registry has no leader.
-    pub async fn create_shard(&self, kind: &str, name: &str, placement: Placement) -> Result<Shard, Error> {
+    pub async fn create_shard(
+        &self,
+        kind: &str,
+        name: &str,
+        placement: PlacementRules,
+    ) -> Result<Shard, Error> {
         refuse_built_in(kind)?;
         // If the registry has no leader, a host that restarts still gets the shards that it knows.
         let registry = self.registry();
@@ -105,7 +110,7 @@ impl Shard {
 
     /// Runs a command, and returns the answer of the state machine. The command is then on the disks of a majority. It
     /// takes effect once, even if the leader dies during the call. Dropping the future does not cancel it.
-    pub async fn propose(&self, request: impl Into<Request>) -> Result<MachineResponse, Error> {
+    pub async fn propose(&self, request: impl Into<CommandRequest>) -> Result<MachineResponse, Error> {
         self.send(ProposalMode::default(), request.into()).await
     }
 
@@ -118,7 +123,7 @@ impl Shard {
     /// command will be applied, and every later [`Shard::query`] includes it.
     ///
     /// With a request id of your own it does wait, because only the machine knows whether the id is new.
-    pub async fn commit(&self, request: impl Into<Request>) -> Result<Index, Error> {
+    pub async fn commit(&self, request: impl Into<CommandRequest>) -> Result<Index, Error> {
         let request = request.into();
         Ok(self.send(ProposalMode { batch: false, at_commit: request.id.is_none() }, request).await?.index)
     }
@@ -196,13 +201,15 @@ impl Shard {
 
     async fn open_stream(&self, stale: Option<Index>, question: Bytes) -> Result<ShardStream, Error> {
         check_size(question.len())?;
-        let opened = self.handle.0.router().stream(Route::new(self.id, Repeat::Reads), question, stale).await;
+        let opened =
+            self.handle.0.router().stream(Route::new(self.id, Idempotency::Reads), question, stale).await;
         opened.map(ShardStream::new).map_err(|error| self.handle.simplified(error, self.id))
     }
 
-    async fn send(&self, mode: ProposalMode, request: Request) -> Result<MachineResponse, Error> {
+    async fn send(&self, mode: ProposalMode, request: CommandRequest) -> Result<MachineResponse, Error> {
         check_size(request.command.len())?;
-        let answered = self.handle.0.router().propose(Route::new(self.id, Repeat::Safe), request, mode).await;
+        let answered =
+            self.handle.0.router().propose(Route::new(self.id, Idempotency::Safe), request, mode).await;
         answered.map_err(|error| self.handle.simplified(error, self.id))?.into_only()
     }
 
@@ -213,14 +220,14 @@ impl Shard {
     ) -> Result<Answers, Error> {
         let questions =
             questions.into_iter().map(|question| Bytes::copy_from_slice(question.as_ref())).collect();
-        let Answered { index, answers, .. } = self.read(stale, questions).await?;
+        let RoutedResponse { index, answers, .. } = self.read(stale, questions).await?;
         Ok(Answers { index, items: answers })
     }
 
-    async fn read(&self, stale: Option<Index>, questions: Vec<Bytes>) -> Result<Answered, Error> {
+    async fn read(&self, stale: Option<Index>, questions: Vec<Bytes>) -> Result<RoutedResponse, Error> {
         check_size(questions.iter().map(|question| question.len() + size_of::<u32>()).sum())?;
         let answered =
-            self.handle.0.router().query(Route::new(self.id, Repeat::Reads), questions, stale).await;
+            self.handle.0.router().query(Route::new(self.id, Idempotency::Reads), questions, stale).await;
         answered.map_err(|error| self.handle.simplified(error, self.id))
     }
 }
@@ -263,13 +270,13 @@ impl fmt::Debug for Shard {
 }
 
 impl Batch {
-    /// Sets the request id of the whole batch. See [`Request::with_id`].
+    /// Sets the request id of the whole batch. See [`CommandRequest::with_id`].
     #[must_use]
     pub fn with_id(self, id: RequestId) -> Self {
         Self(self.0.with_id(id))
     }
 
-    /// Marks the batch as one that takes no disk space for good. See [`Request::freeing`].
+    /// Marks the batch as one that takes no disk space for good. See [`CommandRequest::freeing`].
     #[must_use]
     pub fn freeing(self) -> Self {
         Self(self.0.freeing())

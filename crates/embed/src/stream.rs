@@ -5,17 +5,17 @@
 //! stream ends with an error, and the caller has to ask again.
 
 use bytes::Bytes;
-use z4_host::{AnswerStream, Error};
+use z4_host::{Error, ResponseStream};
 use z4_types::Index;
 
 /// The items of an answer. See [`Shard::stream`](crate::Shard::stream). Dropping it ends the query.
 pub struct ShardStream<T = Bytes> {
-    items: AnswerStream,
+    items: ResponseStream,
     decode: fn(&Bytes) -> Result<T, Error>,
 }
 
 impl ShardStream {
-    pub(crate) fn new(items: AnswerStream) -> Self {
+    pub(crate) fn new(items: ResponseStream) -> Self {
         Self { items, decode: |item| Ok(item.clone()) }
     }
 

@@ -88,7 +88,7 @@ pub trait Typed: Send + 'static {
 pub type TypedStream<Reply> =
     Box<dyn FnOnce(&Table<'_>, &mut StreamSink<'_, Reply>) -> Result<(), ReplicaFault> + Send>;
 
-/// Turns a [`Typed`] machine into one that a host can run: `Machines::new().with("locks", |_| Json(Locks))`.
+/// Turns a [`Typed`] machine into one that a host can run: `MachineCatalog::new().with("locks", |_| Json(Locks))`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Json<M>(pub M);
 

@@ -13,7 +13,7 @@ use crate::shard::{Answers, Batch, Shard};
 use crate::stream::ShardStream;
 use crate::typed::Typed;
 use crate::watch::ShardWatch;
-use z4_host::{Error, Request};
+use z4_host::{CommandRequest, Error};
 
 /// A [`Shard`] that runs the machine `M`. Besides the errors of a shard, its calls return `BadCall` if the shard does
 /// not have the types of `M`.
@@ -44,7 +44,7 @@ impl Shard {
 
 impl<M: Typed> TypedShard<M> {
     /// Returns a copy for one proposal that you may have to repeat: `shard.with_id(id).propose(&command)`. See
-    /// [`Request::with_id`].
+    /// [`CommandRequest::with_id`].
     #[must_use]
     pub fn with_id(&self, id: RequestId) -> Self {
         Self { request: Some(id), ..self.clone() }
@@ -106,13 +106,13 @@ impl<M: Typed> TypedShard<M> {
         self.shard.watch_as(after, decode)
     }
 
-    fn request(&self, command: &M::Command) -> Result<Request, Error> {
-        Ok(Request { command: encode(command)?.into(), grows: M::grows(command), id: self.request })
+    fn request(&self, command: &M::Command) -> Result<CommandRequest, Error> {
+        Ok(CommandRequest { command: encode(command)?.into(), grows: M::grows(command), id: self.request })
     }
 
     fn batch(&self, commands: &[M::Command]) -> Result<Batch, Error> {
         let Batch(packed) = encode_all(commands)?.into();
-        Ok(Batch(Request { grows: commands.iter().any(M::grows), id: self.request, ..packed }))
+        Ok(Batch(CommandRequest { grows: commands.iter().any(M::grows), id: self.request, ..packed }))
     }
 }
 

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use z4_env::{Clock, DirLock, Disk, Rng, SeededRng};
 use z4_multiraft::Driver;
-use z4_registry::{Registry, Versions};
+use z4_registry::{FormatVersions, Registry};
 use z4_store::{ShardMeta, Store};
 use z4_types::{ClusterId, Index, ShardId};
 use z4_wal::{RecoveredLog, Wal, WriteBatch};
@@ -29,25 +29,25 @@ use z4_wal::{RecoveredLog, Wal, WriteBatch};
 use crate::config::Config;
 use crate::error::BootError;
 use crate::error::START_EMPTY;
-use crate::identity::{self, Identity};
+use crate::identity::{self, HostIdentity};
 use crate::machine::HostMachine;
-use crate::open::Opener;
-use crate::records::{self, LOCAL, Origin, ReplicaRecords};
-use crate::registry_shard::Published;
+use crate::open::ReplicaOpener;
+use crate::records::{self, LOCAL, ReplicaOrigin, ReplicaRecords};
+use crate::registry_shard::PublishedRegistry;
 
 /// The file in which earlier development builds had the base.
 const OLD_BASE: &str = "base.redb";
 
 /// A host whose data is open, but which has no threads yet.
-pub struct Boot {
+pub struct OpenedHost {
     /// Runs the replicas of the host.
     pub driver: Driver<HostMachine>,
     /// The log that all replicas share.
     pub wal: Wal,
     /// The newest registry that the host knows. It is empty while the host does not belong to a cluster.
-    pub registry: Published,
+    pub registry: PublishedRegistry,
     /// The name and the ids of the host.
-    pub identity: Identity,
+    pub identity: HostIdentity,
     /// The replicas that the host runs.
     pub records: ReplicaRecords,
     /// How many log entries this start applies again, because the database does not have their changes yet.
@@ -55,12 +55,12 @@ pub struct Boot {
     /// Locks that keep other processes away from the directories. They must be held as long as the host runs.
     pub locks: Vec<Box<dyn DirLock>>,
     /// Opens further replicas while the host runs.
-    pub opener: Opener,
+    pub opener: ReplicaOpener,
 }
 
 /// What to do if the host does not belong to a cluster yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Absent {
+pub(crate) enum BootstrapMode {
     /// Form a cluster as the configuration says, or return an error.
     Form,
     /// Form a cluster of one host if the configuration says so, and wait for one otherwise.
@@ -69,9 +69,9 @@ pub(crate) enum Absent {
 
 /// What was found in the directories of a host.
 enum Contents {
-    Member(Identity),
+    Member(HostIdentity),
     /// The directories exist, but the host does not belong to a cluster yet.
-    Waiting(Identity),
+    Waiting(HostIdentity),
     Nothing,
 }
 
@@ -86,8 +86,8 @@ pub fn boot(
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     draw: u128,
-) -> Result<Boot, BootError> {
-    boot_as(config, disk, clock, draw, Absent::Form)
+) -> Result<OpenedHost, BootError> {
+    boot_as(config, disk, clock, draw, BootstrapMode::Form)
 }
 
 pub(crate) fn boot_as(
@@ -95,8 +95,8 @@ pub(crate) fn boot_as(
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     draw: u128,
-    absent: Absent,
-) -> Result<Boot, BootError> {
+    absent: BootstrapMode,
+) -> Result<OpenedHost, BootError> {
     // The locks come first, so that no second process changes what we are about to read.
     let locks = lock_dirs(config, &*disk)?;
     let found = find(config, &*disk, absent)?;
@@ -131,9 +131,10 @@ pub(crate) fn boot_as(
     let (mut wal, mut recovered, salvaged) = open_log(config, &disk, &metas, &mut driver)?;
 
     // Until the replica of shard 0 has rows, the host's own copy of the registry says where the others are.
-    let published: Published = Arc::new(RwLock::new(Arc::new(told.unwrap_or_else(Registry::unknown))));
+    let published: PublishedRegistry =
+        Arc::new(RwLock::new(Arc::new(told.unwrap_or_else(Registry::unknown))));
     store.compress_if(|| true);
-    let opener = Opener {
+    let opener = ReplicaOpener {
         store: store.clone(),
         log: wal.reader(),
         published: Arc::clone(&published),
@@ -156,7 +157,7 @@ pub(crate) fn boot_as(
     let hosts = crate::clocks::counted(&published.read(), &config.host);
     driver.hear_clocks(Vec::new(), hosts);
 
-    Ok(Boot { driver, wal, registry: published, identity, records, replayed, locks, opener })
+    Ok(OpenedHost { driver, wal, registry: published, identity, records, replayed, locks, opener })
 }
 
 /// Opens the log. A damaged one is set aside, and what is left of it is returned.
@@ -189,7 +190,7 @@ fn open_log(
 /// Opens every replica that the host has a record of. Returns how many log entries are applied again.
 fn open_replicas(
     config: &Config,
-    opener: &Opener,
+    opener: &ReplicaOpener,
     records: &ReplicaRecords,
     metas: &BTreeMap<ShardId, ShardMeta>,
     (recovered, mut salvaged): (&mut RecoveredLog, z4_wal::SalvagedLog),
@@ -206,7 +207,7 @@ fn open_replicas(
         };
         // A replica that has ever written to the log can be found there for ever, by its newest hard state. But
         // one that began empty writes to the log only after its first snapshot.
-        let formed = if record.origin == Origin::Formed { Index(1) } else { meta.applied };
+        let formed = if record.origin == ReplicaOrigin::Formed { Index(1) } else { meta.applied };
         let log = match recovered.shards.remove(shard) {
             Some(log) => log,
             None if meta.applied > formed && !salvaged.contains_key(shard) => {
@@ -270,10 +271,10 @@ fn delete_removed(
 /// Returns an error if a host belongs to a cluster but has no registry, or has the registry of another cluster.
 fn check_registry(
     config: &Config,
-    identity: &Identity,
+    identity: &HostIdentity,
     records: &ReplicaRecords,
     metas: &BTreeMap<ShardId, ShardMeta>,
-    published: &Published,
+    published: &PublishedRegistry,
 ) -> Result<(), BootError> {
     let registry = Arc::clone(&published.read());
     // A registry without rows was sent to this host when it was about to join. It may not have finished that.
@@ -292,16 +293,20 @@ fn check_registry(
 }
 
 /// Returns the registry of the new cluster, if the configuration says that the host should form one.
-fn registry_to_form(config: &Config, draw: u128, absent: Absent) -> Result<Option<Registry>, BootError> {
+fn registry_to_form(
+    config: &Config,
+    draw: u128,
+    absent: BootstrapMode,
+) -> Result<Option<Registry>, BootError> {
     if config.bootstrap {
-        let host = z4_registry::Host::new(config.host.clone(), config.advertise.clone());
+        let host = z4_registry::HostRecord::new(config.host.clone(), config.advertise.clone());
         return Registry::form(ClusterId(draw), &config.cluster_name, host, &config.layout())
             .map(|registry| Some(config.close_if_wanted(registry)))
             .map_err(|refusal| BootError::Layout(refusal.to_string()));
     }
     match absent {
-        Absent::Form => config.first_registry().map(Some),
-        Absent::Wait => Ok(None),
+        BootstrapMode::Form => config.first_registry().map(Some),
+        BootstrapMode::Wait => Ok(None),
     }
 }
 
@@ -339,11 +344,11 @@ fn dirs(config: &Config) -> Vec<&Path> {
 ///
 /// # Errors
 /// If a file cannot be written.
-pub fn write_identity(config: &Config, disk: &dyn Disk, identity: &Identity) -> Result<(), BootError> {
+pub fn write_identity(config: &Config, disk: &dyn Disk, identity: &HostIdentity) -> Result<(), BootError> {
     dirs(config).iter().rev().try_for_each(|dir| identity::write(disk, dir, identity))
 }
 
-fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Contents, BootError> {
+fn find(config: &Config, disk: &dyn Disk, absent: BootstrapMode) -> Result<Contents, BootError> {
     // Both directories have the file HOST, so a good one can stand in for a damaged one.
     let (data, peer, damaged) =
         match [&config.data_dir, &config.peer_dir].map(|dir| identity::read(disk, dir)) {
@@ -364,7 +369,10 @@ fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Contents, Bo
         }
     }
     // The data directory is written last, so only its version counts. A host without a cluster has no data yet.
-    if data.as_ref().is_some_and(|found| found.is_member() && !found.required.covers(&Versions::oldest())) {
+    if data
+        .as_ref()
+        .is_some_and(|found| found.is_member() && !found.required.covers(&FormatVersions::oldest()))
+    {
         return Err(BootError::RetiredVersion(config.data_dir.clone()));
     }
     if let Some((dir, good)) = damaged.zip(data.as_ref()) {
@@ -394,7 +402,9 @@ fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Contents, Bo
         }
         // If the host crashed while its directories were created, there may be only the one of the log. Nothing
         // was promised yet.
-        (None, _) if absent == Absent::Wait || config.bootstrap || !config.initial_peers.is_empty() => {
+        (None, _)
+            if absent == BootstrapMode::Wait || config.bootstrap || !config.initial_peers.is_empty() =>
+        {
             Ok(Contents::Nothing)
         }
         (None, Some(_)) => {

@@ -1,8 +1,8 @@
 //! Limits the memory that a host uses for tasks until they are delivered (P10).
 //!
-//! Whoever needs memory takes a [`Permit`] for it. When the permit is dropped, the memory counts as free again, so
-//! it cannot be forgotten. A budget can be a part of another one. Each user has a budget within that of the host, and
-//! each consumer within that of its user, so that the driver knows what each of them holds.
+//! Whoever needs memory takes a [`MemoryPermit`] for it. When the permit is dropped, the memory counts as free again,
+//! so it cannot be forgotten. A budget can be a part of another one. Each user has a budget within that of the host,
+//! and each consumer within that of its user, so that the driver knows what each of them holds.
 //!
 //! # Not here
 //! - What callers ask for themselves, and may be refused: `pool.rs`. The simulator has no users, so a budget also
@@ -19,23 +19,23 @@ const RESERVED_PERCENT: usize = 15;
 
 /// A limit for the memory that many requests use together. See the documentation of the module.
 #[derive(Debug)]
-pub struct Budget {
+pub struct MemoryBudget {
     used: AtomicUsize,
     limit: usize,
     /// The larger budget that this one is a part of. Memory that is in use here counts in both.
-    whole: Option<Arc<Budget>>,
+    whole: Option<Arc<MemoryBudget>>,
     /// The parts of users, by their names. Those that have ended are removed when another is added.
-    users: Mutex<BTreeMap<String, Weak<Budget>>>,
+    users: Mutex<BTreeMap<String, Weak<MemoryBudget>>>,
 }
 
-/// Memory of a [`Budget`] that is in use until this value is dropped.
+/// Memory of a [`MemoryBudget`] that is in use until this value is dropped.
 #[derive(Debug)]
-pub struct Permit {
-    budget: Arc<Budget>,
+pub struct MemoryPermit {
+    budget: Arc<MemoryBudget>,
     bytes: usize,
 }
 
-impl Budget {
+impl MemoryBudget {
     /// Returns a budget of `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Arc<Self> {
@@ -53,7 +53,7 @@ impl Budget {
         })
     }
 
-    /// Returns a part within the part of `user`. Without a name, it is the same as [`Budget::part`].
+    /// Returns a part within the part of `user`. Without a name, it is the same as [`MemoryBudget::part`].
     #[must_use]
     pub fn part_for(self: &Arc<Self>, user: &str) -> Arc<Self> {
         if user.is_empty() {
@@ -77,22 +77,22 @@ impl Budget {
 
     /// Takes `bytes` for work that adds data, such as new tasks. None if the budget is used up.
     #[must_use]
-    pub fn take(self: &Arc<Self>, bytes: usize) -> Option<Permit> {
+    pub fn take(self: &Arc<Self>, bytes: usize) -> Option<MemoryPermit> {
         self.take_below(bytes, self.limit - self.limit * RESERVED_PERCENT / 100)
     }
 
     /// Takes `bytes` for work that frees data, such as acks. None if the budget is used up, including its reserve.
     #[must_use]
-    pub fn take_freeing(self: &Arc<Self>, bytes: usize) -> Option<Permit> {
+    pub fn take_freeing(self: &Arc<Self>, bytes: usize) -> Option<MemoryPermit> {
         self.take_below(bytes, self.limit)
     }
 
     /// Takes `bytes` even if the budget is used up. This is for memory that is in use already and only has to be
     /// counted.
     #[must_use]
-    pub fn take_always(self: &Arc<Self>, bytes: usize) -> Permit {
+    pub fn take_always(self: &Arc<Self>, bytes: usize) -> MemoryPermit {
         self.add(bytes);
-        Permit { budget: Arc::clone(self), bytes }
+        MemoryPermit { budget: Arc::clone(self), bytes }
     }
 
     /// Returns the limit of the budget in bytes.
@@ -113,7 +113,7 @@ impl Budget {
         self.used.load(Relaxed)
     }
 
-    fn take_below(self: &Arc<Self>, bytes: usize, limit: usize) -> Option<Permit> {
+    fn take_below(self: &Arc<Self>, bytes: usize, limit: usize) -> Option<MemoryPermit> {
         let before = self.add(bytes);
         // A request that is larger than the whole budget passes if nothing else is in use. Other code limits
         // single requests.
@@ -121,7 +121,7 @@ impl Budget {
             self.give_back(bytes);
             return None;
         }
-        Some(Permit { budget: Arc::clone(self), bytes })
+        Some(MemoryPermit { budget: Arc::clone(self), bytes })
     }
 
     /// Adds `bytes`, and returns how many were in use before.
@@ -140,7 +140,7 @@ impl Budget {
     }
 }
 
-impl Permit {
+impl MemoryPermit {
     /// Returns how many bytes this permit stands for.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -155,7 +155,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for MemoryPermit {
     fn drop(&mut self) {
         self.budget.give_back(self.bytes);
     }
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn a_full_budget_refuses_creates_first_and_all_memory_is_released() {
-        let budget = Budget::new(100);
+        let budget = MemoryBudget::new(100);
         let held = budget.take(80).expect("below the limit");
         assert!(budget.take(10).is_none(), "the last part is for settlements");
         let freeing = budget.take_freeing(15).expect("reserved");
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn the_memory_of_a_part_also_counts_for_the_whole_budget() {
-        let whole = Budget::new(100);
+        let whole = MemoryBudget::new(100);
         let (one, other) = (whole.part(), whole.part());
         let mut held = one.take_always(70);
         let more = other.take_always(50);

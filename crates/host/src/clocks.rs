@@ -66,7 +66,7 @@ pub struct PeerClock {
 
 /// Another host's reply when asked for its clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Exchange {
+pub(crate) struct ClockSample {
     /// The wall clock of the other host.
     pub(crate) theirs: Millis,
     /// Our wall clock when the reply arrived.
@@ -79,7 +79,7 @@ pub(crate) struct Exchange {
 
 /// News about clocks that should be written to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum ClockWarning {
     /// The clock of a host is wrong, or still is.
     Off {
         /// The host whose clock is wrong.
@@ -100,7 +100,7 @@ pub(crate) enum News {
 
 /// The wall clocks of all other hosts.
 #[derive(Debug)]
-pub(crate) struct Clocks {
+pub(crate) struct PeerClocks {
     own: HostId,
     peers: BTreeMap<HostId, Watched>,
 }
@@ -122,7 +122,7 @@ struct Watched {
     warned: bool,
 }
 
-impl Exchange {
+impl ClockSample {
     /// Returns how far the clock of the other host is ahead of ours, and by how much this can be wrong, both in
     /// milliseconds.
     fn offset(&self) -> (i64, u64) {
@@ -136,7 +136,7 @@ impl Exchange {
     }
 }
 
-impl Clocks {
+impl PeerClocks {
     /// Creates the list of other hosts' clocks for the host `own`. It is empty at first.
     pub(crate) fn new(own: HostId) -> Self {
         Self { own, peers: BTreeMap::new() }
@@ -148,7 +148,7 @@ impl Clocks {
     }
 
     /// Takes one reply, without waiting for the end of its [round](Self::round).
-    pub(crate) fn hear(&mut self, peer: &HostId, exchange: &Exchange) {
+    pub(crate) fn hear(&mut self, peer: &HostId, exchange: &ClockSample) {
         self.peers.entry(peer.clone()).or_default().take(exchange, exchange.at_ns);
     }
 
@@ -156,10 +156,10 @@ impl Clocks {
     /// `now_ns`. Returns what should be written to the log.
     pub(crate) fn round(
         &mut self,
-        exchanges: impl IntoIterator<Item = (HostId, Exchange)>,
+        exchanges: impl IntoIterator<Item = (HostId, ClockSample)>,
         now_ns: u64,
-    ) -> Vec<News> {
-        let heard: BTreeMap<HostId, Exchange> = exchanges.into_iter().collect();
+    ) -> Vec<ClockWarning> {
+        let heard: BTreeMap<HostId, ClockSample> = exchanges.into_iter().collect();
         for (peer, exchange) in &heard {
             self.peers.entry(peer.clone()).or_default().take(exchange, now_ns);
         }
@@ -173,10 +173,10 @@ impl Clocks {
                 && watched.said_ns.is_none_or(|said| now_ns.saturating_sub(said) >= SAY_AGAIN_NS)
             {
                 (watched.said_ns, watched.warned) = (Some(now_ns), true);
-                news.push(News::Off { peer, offset_ms, text });
+                news.push(ClockWarning::Off { peer, offset_ms, text });
             } else if !watched.off && watched.warned {
                 watched.warned = false;
-                news.push(News::Back { peer, offset_ms });
+                news.push(ClockWarning::Back { peer, offset_ms });
             }
         }
         news
@@ -252,7 +252,7 @@ impl Clocks {
 }
 
 impl Watched {
-    fn take(&mut self, exchange: &Exchange, now_ns: u64) {
+    fn take(&mut self, exchange: &ClockSample, now_ns: u64) {
         (self.offset_ms, self.uncertainty_ms) = exchange.offset();
         // A slow exchange must not make tasks early. So we take our own time if theirs may be the same, and otherwise
         // the earliest that theirs can be.

@@ -48,20 +48,20 @@ use z4_registry::Registry;
 use z4_transport::Transport;
 use z4_types::{ErrorKind, HostId, ShardId, ShardKind};
 
-use crate::clocks::Clocks;
+use crate::clocks::PeerClocks;
 use crate::config::Config;
-use crate::controller::{Announcement, Controller, Errand};
-use crate::disks::Disks;
+use crate::controller::{Controller, ControllerAction, HostAnnouncement};
+use crate::disks::PeerDisks;
 use crate::error::Error;
 use crate::first_calls::CallName;
-use crate::identity::Identity;
+use crate::identity::HostIdentity;
 use crate::machine::HostMachine;
-use crate::open::Opener;
-use crate::questions::{PeerAnswer, Question};
+use crate::open::ReplicaOpener;
+use crate::questions::{PeerRequest, PeerResponse};
 use crate::records::{self, FirstState, NewReplica, ReplicaRecords};
 use crate::routing::Router;
 
-pub(crate) use answers::Answers;
+pub(crate) use answers::TransportHandler;
 use unknown_peers::UnknownPeers;
 
 /// The time between two passes of the controller.
@@ -92,10 +92,10 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The arguments of [`Cluster::new`].
-pub(crate) struct Parts {
+pub(crate) struct ClusterParts {
     pub(crate) config: Config,
-    pub(crate) identity: Identity,
-    pub(crate) opener: Opener,
+    pub(crate) identity: HostIdentity,
+    pub(crate) opener: ReplicaOpener,
     pub(crate) records: ReplicaRecords,
     pub(crate) speaks: z4_transport::Config,
     pub(crate) router: Arc<Router>,
@@ -108,11 +108,11 @@ type Registries = (Arc<Registry>, Option<Arc<Registry>>);
 pub(crate) struct Cluster {
     config: Config,
     /// The identity of the host when it started.
-    identity: Identity,
+    identity: HostIdentity,
     /// The identity after the host has joined a cluster, if it did not belong to one when it started.
-    joined: OnceLock<Identity>,
+    joined: OnceLock<HostIdentity>,
     runner: Arc<Runner<HostMachine>>,
-    opener: Opener,
+    opener: ReplicaOpener,
     records: RwLock<ReplicaRecords>,
     /// Held while the records of replicas are changed on disk. Reading them does not wait for this.
     changing_records: Mutex<()>,
@@ -132,15 +132,15 @@ pub(crate) struct Cluster {
     peers_of: Mutex<Option<Registries>>,
     /// The addresses that members have named when they connected.
     named: Mutex<BTreeMap<HostId, String>>,
-    fenced: RwLock<crate::Fenced>,
+    fenced: RwLock<crate::FencedHosts>,
     /// For each host of the standby: it has everything that was confirmed before this wall time.
     watermarks: Mutex<BTreeMap<HostId, z4_types::Millis>>,
     /// The wall clocks of the other hosts.
-    clocks: Mutex<Clocks>,
+    clocks: Mutex<PeerClocks>,
     /// Whether clocks are being compared now.
     comparing: AtomicBool,
     /// How full the disks of the other hosts are.
-    disks: Mutex<Disks>,
+    disks: Mutex<PeerDisks>,
     /// Whether other hosts are being asked now how full their disks are.
     asking_disks: AtomicBool,
     /// Whether this host is looking for invited hosts now.
@@ -159,13 +159,13 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(parts: Parts) -> Self {
-        let Parts { config, identity, opener, records, speaks, router } = parts;
+    pub(crate) fn new(parts: ClusterParts) -> Self {
+        let ClusterParts { config, identity, opener, records, speaks, router } = parts;
         let runner = Arc::clone(&router.local.runner);
         let disk = config.disk.clone();
         let clock = config.clock.clone();
 
-        let own = Announcement {
+        let own = HostAnnouncement {
             host: config.host.clone(),
             instance: identity.instance,
             address: config.advertise.clone(),
@@ -174,7 +174,7 @@ impl Cluster {
             secured: config.tls.is_some(),
         };
         let controller = Controller::new(own, config.machines.clone());
-        let clocks = Mutex::new(Clocks::new(config.host.clone()));
+        let clocks = Mutex::new(PeerClocks::new(config.host.clone()));
 
         Self {
             config,
@@ -300,7 +300,7 @@ impl Cluster {
     }
 
     /// Returns the name and the ids of this host.
-    pub(crate) fn identity(&self) -> &Identity {
+    pub(crate) fn identity(&self) -> &HostIdentity {
         self.joined.get().unwrap_or(&self.identity)
     }
 
@@ -322,14 +322,14 @@ impl Cluster {
         &self,
         address: &str,
         expects: Option<&HostId>,
-        question: Question,
+        question: PeerRequest,
         timeout: Duration,
-    ) -> Result<(z4_transport::HostIdentity, PeerAnswer), Error> {
+    ) -> Result<(z4_transport::HostIdentity, PeerResponse), Error> {
         let failed = |error: z4_transport::Error| Error::Peer(error.kind(), error.to_string());
         let name = CallName::of(&question);
         let answer =
             self.transport()?.ask(address, expects, question.into_bytes(), timeout).await.map_err(failed)?;
-        let said = PeerAnswer::read(answer.body)?;
+        let said = PeerResponse::read(answer.body)?;
         self.router.first_calls.made(name, &answer.from.host, &said);
         Ok((answer.from, said))
     }
@@ -358,11 +358,11 @@ impl Cluster {
         let (mut create, mut remove) = (Vec::new(), Vec::new());
         for errand in errands {
             match errand {
-                Errand::Create(shard, replica) => {
+                ControllerAction::Create(shard, replica) => {
                     create.extend(records::new_replica(&registry, shard, replica))
                 }
-                Errand::Remove(shard, _) => remove.push(shard),
-                Errand::Command(command) => commands.push(command),
+                ControllerAction::Remove(shard, _) => remove.push(shard),
+                ControllerAction::Command(command) => commands.push(command),
             }
         }
         self.send_commands(commands);
@@ -418,7 +418,7 @@ impl Cluster {
             [joined].into_iter().chain(late.unwrap_or_default()).collect()
         };
 
-        let identity = Identity { cluster: registry.cluster, required, ..self.identity.clone() };
+        let identity = HostIdentity { cluster: registry.cluster, required, ..self.identity.clone() };
         // The records come first and the identity last. If the host crashes in between, it starts again as one
         // without a cluster.
         let cluster = registry.cluster;
@@ -505,12 +505,12 @@ impl Cluster {
         for host in registry.hosts.iter().filter(|host| hosts.contains(&host.id)) {
             let (this, id, address) = (Arc::clone(self), host.id.clone(), host.address.clone());
             asked.spawn(async move {
-                this.ask(&address, Some(&id), Question::Leaders(()), QUESTION_TIMEOUT).await
+                this.ask(&address, Some(&id), PeerRequest::Leaders(()), QUESTION_TIMEOUT).await
             });
         }
         let mut told = BTreeMap::new();
         while let Some(answer) = asked.join_next().await {
-            if let Ok(Ok((_, PeerAnswer::Leaders(all)))) = answer {
+            if let Ok(Ok((_, PeerResponse::Leaders(all)))) = answer {
                 told.extend(
                     all.leaders
                         .into_iter()

@@ -8,11 +8,11 @@ use std::time::Duration;
 use z4_env::{Clock, Disk, RealClock, RealDisk};
 use z4_multiraft::{DiskReserve, DriverSettings, LogMode};
 use z4_net::HostTls;
-use z4_registry::{Layout, Registry, Tags, voters_for};
+use z4_registry::{HostTags, InitialLayout, Registry, voters_for};
 use z4_types::HostId;
 
 use crate::error::BootError;
-use crate::machines::Machines;
+use crate::machines::MachineCatalog;
 
 /// The configuration of a host.
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub struct Config {
     /// be empty.
     pub doors: BTreeMap<String, String>,
     /// The tags of this host, such as `zone=a`, which placements refer to. They count until an operator tags the host.
-    pub tags: Tags,
+    pub tags: HostTags,
     /// Whether to form a new cluster of one host if the directories are empty.
     pub bootstrap: bool,
     /// The hosts that form a new cluster together, including this one, with their peer addresses. Empty: do not
@@ -53,11 +53,11 @@ pub struct Config {
     /// each host. With 0, the default, the number follows the hosts: 3, or 5 from five hosts on, or 7 from seven on.
     pub replication: u32,
     /// The state machines that this program can run.
-    pub machines: Machines,
+    pub machines: MachineCatalog,
     /// Which thread writes the log.
     pub log_mode: LogMode,
     /// Limits for memory and disk. The simulator uses tiny ones.
-    pub sizes: Sizes,
+    pub sizes: SizeLimits,
     /// Where the files are. With [`z4_env::MemoryDisk`], the host touches no real file.
     pub disk: Arc<dyn Disk>,
     /// Tells the time. A test can pass one that it moves.
@@ -70,8 +70,8 @@ pub struct Config {
 
 /// Limits for memory and disk.
 #[derive(Debug, Clone)]
-pub struct Sizes {
-    /// The memory from which the sizes of the pools follow, bytes. See [`Sizes::with_memory`].
+pub struct SizeLimits {
+    /// The memory from which the sizes of the pools follow, bytes. See [`SizeLimits::with_memory`].
     pub memory_bytes: usize,
     /// The size of a log file (a segment), bytes.
     pub segment_bytes: u64,
@@ -111,7 +111,7 @@ const DISK_USUAL_BYTES: u64 = 4 << 30;
 /// How often the sizes can be halved. With an eighth of them, a disk of 256 MiB is enough.
 const HALVINGS_MAX: u32 = 3;
 
-impl Default for Sizes {
+impl Default for SizeLimits {
     fn default() -> Self {
         Self {
             memory_bytes: 1 << 30,
@@ -130,7 +130,7 @@ impl Default for Sizes {
     }
 }
 
-impl Sizes {
+impl SizeLimits {
     /// Sets the memory of the host, and the cache, the inbox and the outbox to match it. The default is 1 GiB.
     #[must_use]
     pub fn with_memory(mut self, bytes: usize) -> Self {
@@ -181,7 +181,7 @@ impl Config {
     /// Returns the settings of the host's store.
     #[must_use]
     pub fn store(&self) -> z4_store::Config {
-        let Sizes { cache_bytes, section_bytes, .. } = self.sizes;
+        let SizeLimits { cache_bytes, section_bytes, .. } = self.sizes;
         z4_store::Config { dir: self.data_dir.clone(), cache_bytes, section_bytes }
     }
 
@@ -193,7 +193,7 @@ impl Config {
             cluster_name: "z4".into(),
             advertise: "127.0.0.1:6356".into(),
             doors: BTreeMap::new(),
-            tags: Tags::new(),
+            tags: HostTags::new(),
             bootstrap: true,
             initial_peers: Vec::new(),
             bootstrap_with_majority: false,
@@ -204,9 +204,9 @@ impl Config {
             peer_dir: dir.join("peer"),
             task_shards: 0,
             replication: 0,
-            machines: Machines::new(),
+            machines: MachineCatalog::new(),
             log_mode: LogMode::Thread,
-            sizes: Sizes::default(),
+            sizes: SizeLimits::default(),
             disk: Arc::new(RealDisk),
             clock: Arc::new(RealClock::new()),
             tls: None,
@@ -240,11 +240,11 @@ impl Config {
     }
 
     /// Returns which shards a new cluster gets.
-    pub(crate) fn layout(&self) -> Layout {
+    pub(crate) fn layout(&self) -> InitialLayout {
         let further = self.machines.first_shards().map(|kind| (kind, kind.to_string())).collect();
         let replication =
             if self.replication == 0 { voters_for(self.initial_peers.len()) } else { self.replication };
-        Layout { task_shards: self.task_shards, replication, further }
+        InitialLayout { task_shards: self.task_shards, replication, further }
     }
 
     /// Returns whether this host would form a cluster whose number of voters follows its hosts.
@@ -261,7 +261,7 @@ mod tests {
     #[test]
     fn the_reserved_space_depends_on_the_size_of_the_disk() {
         let kept = |bytes: u64| {
-            let mut sizes = Sizes::default();
+            let mut sizes = SizeLimits::default();
             sizes.fit(bytes);
             let segments = sizes.log_segments_max + sizes.spare_segments as u64;
             (segments * sizes.segment_bytes + sizes.reserve.base + sizes.reserve.log) >> 20

@@ -4,8 +4,8 @@
 //! The registry only says which replicas *should* exist ([`z4_registry`]). About ten times a second, the
 //! controller compares this with what the host really runs, and does something about each difference. It sends
 //! messages and changes members itself, because that takes no time. What needs the disk or another host, it
-//! returns as an [`Errand`]. The caller runs the errands of one pass before the next one. If an errand fails, the
-//! difference is still there, and the next pass returns the errand again.
+//! returns as a [`ControllerAction`]. The caller runs the errands of one pass before the next one. If an errand fails,
+//! the difference is still there, and the next pass returns the errand again.
 //!
 //! ```text
 //! the registry lists a replica here, but there is none  ──> Create ──> an empty replica starts; its leader sends a snapshot
@@ -25,8 +25,8 @@
 //!   removed only according to a registry that already knows its id. An older registry says nothing about it.
 //! - If this program cannot run the kind of a shard, the shard is left alone: a newer version will be started here.
 //! - The members of a Raft group are changed only when the previous change has ended ([`MembershipStatus::settled`]).
-//! - They are changed only by a leader whose copy of the registry shows its own [`Command::Claim`]. So it knows every
-//!   replica that has left, and never adds one of them again.
+//! - They are changed only by a leader whose copy of the registry shows its own [`RegistryCommand::Claim`]. So it knows
+//!   every replica that has left, and never adds one of them again.
 //! # Not here
 //! - Deciding which replicas should exist: `z4-registry`. Running errands: `cluster.rs`, and the simulator for its
 //!   hosts.
@@ -39,11 +39,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use z4_consensus::{Error, MembershipChange};
 use z4_multiraft::{Driver, HostImpairment, MembershipStatus};
-use z4_registry::{Command, Registry, Step, Stop, Tags, departed, next_step, observed};
+use z4_registry::{
+    HostTags, MembershipStep, Registry, RegistryCommand, ReplicaFailure, departed, next_step, observed,
+};
 use z4_types::{HostId, Index, ShardId, Term};
 
 use crate::machine::HostMachine;
-use crate::machines::Machines;
+use crate::machines::MachineCatalog;
 use crate::records::ReplicaRecords;
 
 /// If a Raft group has not changed and its preferred leader has kept up for this many passes of the controller, the
@@ -59,7 +61,7 @@ const RESTING_PASSES: u32 = 10;
 
 /// What this host tells the registry about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Announcement {
+pub struct HostAnnouncement {
     /// The name of the host.
     pub host: HostId,
     /// The instance id of the host's data directory.
@@ -70,7 +72,7 @@ pub struct Announcement {
     /// them.
     pub doors: BTreeMap<String, String>,
     /// The tags in the host's configuration.
-    pub tags: Tags,
+    pub tags: HostTags,
     /// Whether the host speaks TLS and asks for logins.
     pub secured: bool,
 }
@@ -78,18 +80,18 @@ pub struct Announcement {
 /// Work that the controller leaves to its caller, because it needs the disk or another host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "errands are rare, and live for one pass")]
-pub enum Errand {
+pub enum ControllerAction {
     /// Create this replica of the shard: write its record and an empty state to disk, and then start it.
     Create(ShardId, u64),
     /// Remove this replica of the shard: delete its record on disk, and then its data.
     Remove(ShardId, u64),
     /// Change the registry, through the leader of shard 0.
-    Command(Command),
+    Command(RegistryCommand),
 }
 
 /// Gives the controller access to the Raft groups of this host. In a running host this is the driver, and in tests a
 /// script.
-pub trait Replicas {
+pub trait ReplicaControl {
     /// Returns what the replica on this host knows about the members of its Raft group. None if there is no replica of
     /// the shard.
     fn members(&self, shard: ShardId) -> Option<MembershipStatus>;
@@ -125,18 +127,18 @@ pub trait Replicas {
     /// leads.
     fn log_bytes(&self) -> Vec<(ShardId, u64, bool)>;
     /// Returns the replicas whose state machines have stopped.
-    fn stopped(&self) -> BTreeMap<ShardId, Stop>;
+    fn stopped(&self) -> BTreeMap<ShardId, ReplicaFailure>;
     /// Returns whether the replica of a shard has applied this entry.
     fn has_applied(&self, shard: ShardId, index: Index) -> bool;
 }
 
 /// Compares the registry with what this host runs. See the documentation of the module.
 pub struct Controller {
-    own: Announcement,
+    own: HostAnnouncement,
     /// In how many passes the registry has had a leader and has shown `own`.
     announced_passes: u32,
     /// The state machines that this program has.
-    machines: Machines,
+    machines: MachineCatalog,
     /// For each shard: the hosts of its replicas, as its Raft group was last told.
     routes: BTreeMap<ShardId, BTreeMap<u64, HostId>>,
     /// For each Raft group that this host leads: for how many passes of the controller its members and its leader
@@ -158,7 +160,7 @@ pub struct Controller {
 impl Controller {
     /// Returns a controller. `own` is what the registry should know about this host.
     #[must_use]
-    pub fn new(own: Announcement, machines: Machines) -> Self {
+    pub fn new(own: HostAnnouncement, machines: MachineCatalog) -> Self {
         Self {
             own,
             announced_passes: 0,
@@ -195,10 +197,10 @@ impl Controller {
     /// Does nothing while the registry is not known.
     pub fn pass(
         &mut self,
-        replicas: &mut dyn Replicas,
+        replicas: &mut dyn ReplicaControl,
         registry: &Registry,
         records: &ReplicaRecords,
-    ) -> Vec<Errand> {
+    ) -> Vec<ControllerAction> {
         let mut errands = Vec::new();
         if !registry.is_known() {
             return errands;
@@ -207,7 +209,7 @@ impl Controller {
         let is_led = replicas.members(ShardId(0)).is_some_and(|members| members.leader != 0);
         errands.extend(self.announce(registry, is_led));
         for errand in self.reporter.pass(replicas, registry, records, &self.outliers) {
-            if let Errand::Remove(shard, _) = &errand {
+            if let ControllerAction::Remove(shard, _) = &errand {
                 self.routes.remove(shard);
                 self.quiet.remove(shard);
             }
@@ -236,7 +238,7 @@ impl Controller {
 
             // A registry that has not handed out this id yet is just behind, and must not make us delete the replica.
             if living > 0 && placed != Some(living) && living < registry.next_replica {
-                errands.push(Errand::Remove(shard.id, living));
+                errands.push(ControllerAction::Remove(shard.id, living));
                 self.routes.remove(&shard.id);
                 continue;
             }
@@ -245,7 +247,7 @@ impl Controller {
             if living == 0 {
                 let may_live = self.machines.has(shard.kind) && !replicas.is_removing(shard.id);
                 let new = placed.filter(|id| *id > removed && may_live);
-                errands.extend(new.map(|id| Errand::Create(shard.id, id)));
+                errands.extend(new.map(|id| ControllerAction::Create(shard.id, id)));
                 self.routes.remove(&shard.id);
                 continue;
             }
@@ -267,7 +269,7 @@ impl Controller {
     }
 
     /// Returns a command that updates the registry, if that is out of date about this host.
-    fn announce(&mut self, registry: &Registry, is_led: bool) -> Option<Errand> {
+    fn announce(&mut self, registry: &Registry, is_led: bool) -> Option<ControllerAction> {
         let own = &mut self.own;
         let known = registry.host(&own.host)?;
         if self.announced_passes >= ANNOUNCED_PASSES {
@@ -283,7 +285,7 @@ impl Controller {
         if same || registry.admit(&own.host, own.instance).is_err() {
             return None;
         }
-        Some(Errand::Command(Command::Announce {
+        Some(ControllerAction::Command(RegistryCommand::Announce {
             host: own.host.clone(),
             instance: own.instance,
             address: own.address.clone(),
@@ -294,7 +296,7 @@ impl Controller {
         }))
     }
 
-    fn route(&mut self, replicas: &mut dyn Replicas, shard: &z4_registry::Shard) {
+    fn route(&mut self, replicas: &mut dyn ReplicaControl, shard: &z4_registry::ShardRecord) {
         let routes: BTreeMap<u64, HostId> =
             shard.replicas.iter().map(|replica| (replica.id, replica.host.clone())).collect();
         if self.routes.get(&shard.id) != Some(&routes) {
@@ -328,21 +330,21 @@ fn health_peers(registry: &Registry, own: &HostId) -> BTreeSet<HostId> {
 /// Takes the next step to change the members of a Raft group, if this host leads it. Returns what to tell the registry.
 /// Balancing gives no shards to the hosts that are `passed_over`.
 fn lead(
-    replicas: &mut dyn Replicas,
+    replicas: &mut dyn ReplicaControl,
     registry: &Registry,
-    shard: &z4_registry::Shard,
+    shard: &z4_registry::ShardRecord,
     members: &MembershipStatus,
     quiet: &mut u32,
     unfit: &BTreeSet<HostId>,
     passed_over: &BTreeSet<HostId>,
-) -> Option<Errand> {
+) -> Option<ControllerAction> {
     // Only a leader whose members are certainly the newest may draw conclusions from them.
     let passes = std::mem::take(quiet);
     if !members.leading || !members.settled || members.transferring {
         return None;
     }
 
-    let actual = z4_registry::Members {
+    let actual = z4_registry::RaftMembers {
         voters: members.membership.voters.iter().copied().collect(),
         learners: members.membership.learners.iter().copied().collect(),
         joint: members.membership.is_joint(),
@@ -351,7 +353,7 @@ fn lead(
     // Under load a distant standby is always many entries behind. It gets no vote, so it is enough that it follows.
     let follows_as_standby = |peer: &z4_consensus::PeerProgress| {
         let host = registry.host_of_replica(shard.id, peer.replica);
-        peer.learner && peer.matched > Index(0) && host.is_some_and(z4_registry::Host::is_standby)
+        peer.learner && peer.matched > Index(0) && host.is_some_and(z4_registry::HostRecord::is_standby)
     };
     let caught_up: BTreeSet<u64> = members
         .progress
@@ -363,14 +365,15 @@ fn lead(
 
     // Only the leader that the registry knows as the latest may change the members.
     let term = members.term;
-    if matches!(step, Step::AddLearner(_) | Step::Change { .. }) && shard.claimed != term {
-        return Some(Errand::Command(Command::Claim { shard: shard.id, term }));
+    if matches!(step, MembershipStep::AddLearner(_) | MembershipStep::Change { .. }) && shard.claimed != term
+    {
+        return Some(ControllerAction::Command(RegistryCommand::Claim { shard: shard.id, term }));
     }
 
-    let is_at_rest = matches!(step, Step::Wait | Step::Nothing);
+    let is_at_rest = matches!(step, MembershipStep::Wait | MembershipStep::Nothing);
     let done = match step {
-        Step::Wait => Ok(()),
-        Step::Nothing => {
+        MembershipStep::Wait => Ok(()),
+        MembershipStep::Nothing => {
             // An unfit host hands over at once. Otherwise we wait a while, so that leadership does not go back and
             // forth.
             let can_lead = |id: &u64| *id != members.replica && caught_up.contains(id);
@@ -397,15 +400,15 @@ fn lead(
                 Ok(())
             }
         }
-        Step::AddLearner(id) => {
+        MembershipStep::AddLearner(id) => {
             let change = MembershipChange { add_learners: vec![id], ..MembershipChange::default() };
             replicas.change_members(shard.id, &change)
         }
-        Step::Change { promote, demote, remove } => {
+        MembershipStep::Change { promote, demote, remove } => {
             let change = MembershipChange { promote, demote, remove, ..MembershipChange::default() };
             replicas.change_members(shard.id, &change)
         }
-        Step::TransferTo(to) => replicas.transfer_leader(shard.id, to),
+        MembershipStep::TransferTo(to) => replicas.transfer_leader(shard.id, to),
     };
     if let Err(error) = done {
         tracing::debug!(shard = %shard.id, %error, "the members of the shard could not be changed; this is tried again");
@@ -413,16 +416,21 @@ fn lead(
 
     // The new members are reported before those that have left, so that the registry always knows who votes.
     if let Some(members) = observed(shard, &actual, &caught_up) {
-        return is_at_rest.then_some(Errand::Command(Command::Observed { shard: shard.id, members }));
+        return is_at_rest
+            .then_some(ControllerAction::Command(RegistryCommand::Observed { shard: shard.id, members }));
     }
     let left = departed(shard, &actual);
-    (!left.is_empty()).then_some(Errand::Command(Command::Left { shard: shard.id, term, replicas: left }))
+    (!left.is_empty()).then_some(ControllerAction::Command(RegistryCommand::Left {
+        shard: shard.id,
+        term,
+        replicas: left,
+    }))
 }
 
 /// Returns the preferred leader of `shard`, as a replica id. Unless an operator has chosen one, the shards take
 /// turns among their voters, in the order of the hosts. Hosts that should not lead are left out, unless that is all of
 /// them.
-fn home(shard: &z4_registry::Shard, unfit: &BTreeSet<HostId>) -> Option<u64> {
+fn home(shard: &z4_registry::ShardRecord, unfit: &BTreeSet<HostId>) -> Option<u64> {
     let mut voters: Vec<_> = shard.voters().filter(|voter| voter.stopped.is_none()).collect();
     if voters.iter().any(|voter| !unfit.contains(&voter.host)) {
         voters.retain(|voter| !unfit.contains(&voter.host));
@@ -435,11 +443,11 @@ fn home(shard: &z4_registry::Shard, unfit: &BTreeSet<HostId>) -> Option<u64> {
     voters.get(turn).map(|replica| replica.id)
 }
 
-fn is_on(shard: &z4_registry::Shard, replica: u64, hosts: &BTreeSet<HostId>) -> bool {
+fn is_on(shard: &z4_registry::ShardRecord, replica: u64, hosts: &BTreeSet<HostId>) -> bool {
     shard.replicas.iter().any(|known| known.id == replica && hosts.contains(&known.host))
 }
 
-impl Replicas for Driver<HostMachine> {
+impl ReplicaControl for Driver<HostMachine> {
     fn members(&self, shard: ShardId) -> Option<MembershipStatus> {
         self.members(shard)
     }
@@ -484,8 +492,8 @@ impl Replicas for Driver<HostMachine> {
         self.log_bytes()
     }
 
-    fn stopped(&self) -> BTreeMap<ShardId, Stop> {
-        self.stopped().map(|(shard, index, text)| (shard, Stop::new(index, &text))).collect()
+    fn stopped(&self) -> BTreeMap<ShardId, ReplicaFailure> {
+        self.stopped().map(|(shard, index, text)| (shard, ReplicaFailure::new(index, &text))).collect()
     }
 
     fn has_applied(&self, shard: ShardId, index: Index) -> bool {

@@ -29,18 +29,18 @@ pub(crate) const HANGING_MAX: usize = 100;
 
 /// The shards whose state machines hang on one host, each with the seconds it has waited. Hosts send this together with
 /// the state of their disks.
-pub(crate) type Hanging = Vec<(ShardId, u64)>;
+pub(crate) type HangingShards = Vec<(ShardId, u64)>;
 
 /// How full the disk of a host is, as the host itself says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HostDisk {
+pub struct HostDiskUsage {
     /// How full the disk is, as one of a few levels.
     pub fullness: DiskFullness,
     /// How many bytes new tasks can still use. The reserve is not included.
     pub left: u64,
 }
 
-impl HostDisk {
+impl HostDiskUsage {
     /// Returns how full the disk of this host is.
     pub(crate) fn own(metrics: &Metrics) -> Self {
         Self { fullness: metrics.disk_fullness(), left: metrics.disk_left_bytes.load(Relaxed) }
@@ -49,16 +49,16 @@ impl HostDisk {
 
 /// How full the disks of all other hosts are, as far as that is known.
 #[derive(Debug, Default)]
-pub(crate) struct Disks {
+pub(crate) struct PeerDisks {
     /// The last answer of each host, with the monotonic time at which it arrived, nanoseconds.
-    hosts: BTreeMap<HostId, (HostDisk, u64)>,
+    hosts: BTreeMap<HostId, (HostDiskUsage, u64)>,
     /// Since when each host has been asked, in monotonic time, nanoseconds.
     asked: BTreeMap<HostId, u64>,
     /// What hangs on each host, including this one, according to its last answer.
-    pub(crate) hanging: BTreeMap<HostId, Hanging>,
+    pub(crate) hanging: BTreeMap<HostId, HangingShards>,
 }
 
-impl Disks {
+impl PeerDisks {
     /// Notes that these hosts are being asked at `now_ns`, and forgets all others.
     pub(crate) fn asking<'a>(&mut self, hosts: impl Iterator<Item = &'a HostId>, now_ns: u64) {
         let since = |host: &HostId| self.asked.get(host).copied().unwrap_or(now_ns);
@@ -74,19 +74,19 @@ impl Disks {
     }
 
     /// Notes the answer of a host. The answer arrived at `now_ns`.
-    pub(crate) fn heard(&mut self, host: HostId, disk: HostDisk, now_ns: u64) {
+    pub(crate) fn heard(&mut self, host: HostId, disk: HostDiskUsage, now_ns: u64) {
         self.hosts.insert(host, (disk, now_ns));
     }
 
     /// Returns the disks that are known at `now_ns`, and forgets older answers.
-    pub(crate) fn known(&mut self, now_ns: u64) -> BTreeMap<HostId, HostDisk> {
+    pub(crate) fn known(&mut self, now_ns: u64) -> BTreeMap<HostId, HostDiskUsage> {
         self.hosts.retain(|_, (_, heard)| now_ns.saturating_sub(*heard) <= FRESH_NS);
         self.hosts.iter().map(|(host, (disk, _))| (host.clone(), *disk)).collect()
     }
 }
 
 /// Returns the hosts that refuse new tasks because their disks are full.
-pub(crate) fn full(disks: &BTreeMap<HostId, HostDisk>) -> BTreeSet<HostId> {
+pub(crate) fn full(disks: &BTreeMap<HostId, HostDiskUsage>) -> BTreeSet<HostId> {
     disks
         .iter()
         .filter(|(_, disk)| disk.fullness >= DiskFullness::Full)
@@ -95,8 +95,8 @@ pub(crate) fn full(disks: &BTreeMap<HostId, HostDisk>) -> BTreeSet<HostId> {
 }
 
 /// Returns the hosts that should not lead because their disks are full. None if all others are almost as full.
-pub(crate) fn too_full(disks: &BTreeMap<HostId, HostDisk>) -> BTreeSet<HostId> {
-    let is_full = |disk: &HostDisk| disk.fullness >= DiskFullness::Full;
+pub(crate) fn too_full(disks: &BTreeMap<HostId, HostDiskUsage>) -> BTreeSet<HostId> {
+    let is_full = |disk: &HostDiskUsage| disk.fullness >= DiskFullness::Full;
     let most = |full: bool| disks.values().filter(|disk| is_full(disk) == full).map(|disk| disk.left).max();
     match (most(false), most(true)) {
         (Some(roomy), Some(tight)) if roomy >= tight + CLEARLY_BYTES => full(disks),
@@ -109,7 +109,7 @@ pub(crate) fn too_full(disks: &BTreeMap<HostId, HostDisk>) -> BTreeSet<HostId> {
 pub(crate) fn will_hand_over(
     leader: &HostId,
     voters: &[&HostId],
-    disks: &BTreeMap<HostId, HostDisk>,
+    disks: &BTreeMap<HostId, HostDiskUsage>,
 ) -> bool {
     let others = voters.iter().filter(|voter| **voter != leader).filter_map(|voter| disks.get(*voter));
     let roomy: Vec<_> = others.filter(|disk| disk.fullness < DiskFullness::Full).collect();
@@ -120,7 +120,7 @@ pub(crate) fn will_hand_over(
 /// cannot be a part of that majority. Any other host whose disk is not known counts as one with room.
 pub(crate) fn for_most(
     registry: &Registry,
-    disks: &BTreeMap<HostId, HostDisk>,
+    disks: &BTreeMap<HostId, HostDiskUsage>,
     silent: impl FnOnce() -> BTreeSet<HostId>,
 ) -> BTreeMap<ShardId, WriteAdmission> {
     if disks.values().all(|disk| disk.fullness.admission() == WriteAdmission::All) {
@@ -142,9 +142,9 @@ pub(crate) fn for_most(
 mod tests {
     use super::*;
 
-    fn disks(all: &[(&str, DiskFullness, u64)]) -> BTreeMap<HostId, HostDisk> {
+    fn disks(all: &[(&str, DiskFullness, u64)]) -> BTreeMap<HostId, HostDiskUsage> {
         let disk = |(host, fullness, left): &(&str, DiskFullness, u64)| {
-            (HostId((*host).into()), HostDisk { fullness: *fullness, left: *left })
+            (HostId((*host).into()), HostDiskUsage { fullness: *fullness, left: *left })
         };
         all.iter().map(disk).collect()
     }
@@ -156,9 +156,9 @@ mod tests {
     #[test]
     fn a_host_counts_as_silent_if_it_has_not_answered_for_long() {
         let [a, b] = ["a", "b"].map(|name| HostId(name.into()));
-        let mut disks = Disks::default();
+        let mut disks = PeerDisks::default();
         disks.asking([&a, &b].into_iter(), 0);
-        disks.heard(a.clone(), HostDisk { fullness: DiskFullness::Ample, left: 1 }, FRESH_NS);
+        disks.heard(a.clone(), HostDiskUsage { fullness: DiskFullness::Ample, left: 1 }, FRESH_NS);
         assert!(disks.silent(FRESH_NS).is_empty());
         assert_eq!(disks.silent(FRESH_NS + 1), BTreeSet::from([b.clone()]));
         disks.asking([&a, &b].into_iter(), 2 * FRESH_NS + 1);
@@ -185,8 +185,8 @@ mod tests {
     #[test]
     fn a_shard_accepts_only_what_most_of_its_voters_have_space_for() {
         let peers = ["a", "b", "c"].map(|host| (HostId(host.into()), format!("{host}:1")));
-        let registry =
-            Registry::form_many("z4", peers.to_vec(), &z4_registry::Layout::of_tasks(1)).expect("forms");
+        let registry = Registry::form_many("z4", peers.to_vec(), &z4_registry::InitialLayout::of_tasks(1))
+            .expect("forms");
         let taken = |all: &[_]| for_most(&registry, &disks(all), BTreeSet::new).get(&ShardId(1)).copied();
         use DiskFullness::{Ample, Full, Spent};
         assert_eq!(taken(&[("a", Ample, 9), ("b", Full, 1), ("c", Ample, 9)]), None);
@@ -199,8 +199,8 @@ mod tests {
 
     #[test]
     fn old_answers_about_disks_are_ignored() {
-        let mut disks = Disks::default();
-        disks.heard(HostId("a".into()), HostDisk { fullness: DiskFullness::Full, left: 1 }, 5);
+        let mut disks = PeerDisks::default();
+        disks.heard(HostId("a".into()), HostDiskUsage { fullness: DiskFullness::Full, left: 1 }, 5);
         assert_eq!(disks.known(5 + FRESH_NS).len(), 1);
         assert_eq!(disks.known(6 + FRESH_NS).len(), 0);
     }

@@ -111,7 +111,7 @@ pub enum Error {
     AnswerNotKept,
     /// The registry has refused the change.
     #[error(transparent)]
-    Registry(#[from] z4_registry::Refusal),
+    Registry(#[from] z4_registry::RegistryRefusal),
     /// This host has no port for other hosts, so they cannot reach each other.
     #[error(
         "this host runs without a peer port, so it cannot connect to other hosts; run `z4 server`, which listens on \

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 use z4_types::HostId;
 
-use crate::questions::{PeerAnswer, Question};
+use crate::questions::{PeerRequest, PeerResponse};
 
 /// The calls that were logged. Only a call that exists can succeed, so there are few for each host.
 #[derive(Default)]
@@ -17,26 +17,26 @@ pub(crate) struct FirstCalls(Mutex<BTreeSet<String>>);
 pub(crate) struct CallName(Option<String>);
 
 impl CallName {
-    pub(crate) fn of(question: &Question) -> Self {
+    pub(crate) fn of(question: &PeerRequest) -> Self {
         Self(tracing::enabled!(tracing::Level::DEBUG).then(|| question.name().to_owned()))
     }
 }
 
 impl FirstCalls {
     /// Notes that `peer` has answered a call of this host.
-    pub(crate) fn made(&self, name: CallName, peer: &HostId, answer: &PeerAnswer) {
+    pub(crate) fn made(&self, name: CallName, peer: &HostId, answer: &PeerResponse) {
         self.note(name, "to", peer, answer);
     }
 
     /// Notes that this host has answered a call of `peer`.
-    pub(crate) fn served(&self, name: CallName, peer: &HostId, answer: &PeerAnswer) {
+    pub(crate) fn served(&self, name: CallName, peer: &HostId, answer: &PeerResponse) {
         self.note(name, "from", peer, answer);
     }
 
-    fn note(&self, name: CallName, direction: &str, peer: &HostId, answer: &PeerAnswer) {
+    fn note(&self, name: CallName, direction: &str, peer: &HostId, answer: &PeerResponse) {
         let CallName(Some(name)) = name else { return };
         let call = format!("{name} {direction} {peer}");
-        let has_succeeded = !matches!(answer, PeerAnswer::Elsewhere(_) | PeerAnswer::Failed(_));
+        let has_succeeded = !matches!(answer, PeerResponse::Elsewhere(_) | PeerResponse::Failed(_));
         if has_succeeded && self.0.lock().insert(call.clone()) {
             tracing::debug!("first call: {call}");
         }

@@ -3,7 +3,7 @@
 //! Dropping the future of a call does not undo what it has proposed.
 //!
 //! # Not here
-//! - Calls about tasks and keys, and who may make them: `z4-service`. It uses [`Handle::router`].
+//! - Calls about tasks and keys, and who may make them: `z4-service`. It uses [`HostHandle::router`].
 
 mod changes;
 mod clock;
@@ -23,52 +23,52 @@ use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 use z4_multiraft::{Metrics, ReplicaStatus};
 use z4_net::HostTls;
-use z4_registry::{Command, Registry};
+use z4_registry::{Registry, RegistryCommand};
 use z4_types::{HostId, Millis, ThreadSafe};
 
 use crate::call_counts::CallCounts;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::identity::Identity;
-use crate::machine::NativeKind;
-use crate::open::Opener;
-use crate::pools::Pools;
+use crate::identity::HostIdentity;
+use crate::machine::NativeMachineFactory;
+use crate::open::ReplicaOpener;
+use crate::pools::ResourcePools;
 use crate::routing::Router;
 
-pub use changes::Changes;
-pub use leading::Leadership;
-pub use machines::Watch;
-pub use overview::{Overview, ReplicaState, ShardHealth, ShardState};
+pub use changes::RegistryWatch;
+pub use leading::LeaderContext;
+pub use machines::EventWatch;
+pub use overview::{ClusterOverview, ReplicaState, ShardHealth, ShardState};
 
 /// How many watchers of state machines a host can have.
 const WATCHERS_MAX: usize = 4_096;
 
 /// The interface of a host. See the documentation of the module. Clones are cheap.
 #[derive(Clone)]
-pub struct Handle {
+pub struct HostHandle {
     shared: ThreadSafe<Arc<Shared>>,
-    /// See [`Handle::by`].
+    /// See [`HostHandle::by`].
     user: Option<Arc<str>>,
 }
 
 struct Shared {
     router: Arc<Router>,
-    opener: Opener,
-    identity: Identity,
+    opener: ReplicaOpener,
+    identity: HostIdentity,
     calls: CallCounts,
     watchers: Arc<Semaphore>,
-    /// What the program around the host has found wrong. Each has a topic; see [`Handle::set_warning`].
+    /// What the program around the host has found wrong. Each has a topic; see [`HostHandle::set_warning`].
     warnings: RwLock<Vec<(&'static str, String)>>,
     /// The part that connects this host to its cluster. None if the host has no port for other hosts.
     cluster: Option<Arc<Cluster>>,
     tls: Option<HostTls>,
 }
 
-impl Handle {
+impl HostHandle {
     pub(crate) fn new(
         router: Arc<Router>,
-        opener: Opener,
-        identity: Identity,
+        opener: ReplicaOpener,
+        identity: HostIdentity,
         cluster: Option<Arc<Cluster>>,
         tls: Option<HostTls>,
     ) -> Self {
@@ -102,9 +102,9 @@ impl Handle {
     }
 
     /// Adds the user of this handle to a command.
-    fn signed(&self, command: Command) -> Command {
+    fn signed(&self, command: RegistryCommand) -> RegistryCommand {
         match &self.user {
-            Some(user) => Command::By { user: user.to_string(), command: Box::new(command) },
+            Some(user) => RegistryCommand::By { user: user.to_string(), command: Box::new(command) },
             None => command,
         }
     }
@@ -117,7 +117,7 @@ impl Handle {
 
     /// Returns the pools that the users of this host share.
     #[must_use]
-    pub fn pools(&self) -> &Pools {
+    pub fn pools(&self) -> &ResourcePools {
         &self.router().local.pools
     }
 
@@ -129,7 +129,7 @@ impl Handle {
 
     /// Returns what the native machines of type `K` share on this host, if the program has them.
     #[must_use]
-    pub fn native<K: NativeKind>(&self) -> Option<Arc<K>> {
+    pub fn native<K: NativeMachineFactory>(&self) -> Option<Arc<K>> {
         self.shared.opener.native()
     }
 
@@ -149,7 +149,7 @@ impl Handle {
 
     /// Returns the name and the ids of this host.
     #[must_use]
-    pub fn identity(&self) -> &Identity {
+    pub fn identity(&self) -> &HostIdentity {
         self.shared.cluster.as_ref().map_or(&self.shared.identity, |cluster| cluster.identity())
     }
 

@@ -8,7 +8,7 @@
 use std::path::Path;
 
 use z4_env::{Disk, OpenMode};
-use z4_registry::Versions;
+use z4_registry::FormatVersions;
 use z4_types::{ClusterId, HostId, ShardKind};
 
 use crate::error::{BootError, START_EMPTY};
@@ -18,7 +18,7 @@ const FIRST_LINE: &str = "z4 host directory";
 
 /// The name and the ids of a host, as stored in its directories.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct HostIdentity {
     /// The id of the cluster, or 0 if the host does not belong to one yet.
     pub cluster: ClusterId,
     /// The name of the cluster.
@@ -29,10 +29,10 @@ pub struct Identity {
     /// instance id.
     pub instance: u64,
     /// What a program must be able to run to use the directories.
-    pub required: Versions,
+    pub required: FormatVersions,
 }
 
-impl Identity {
+impl HostIdentity {
     /// Returns whether the host belongs to a cluster.
     #[must_use]
     pub fn is_member(&self) -> bool {
@@ -41,7 +41,7 @@ impl Identity {
 }
 
 /// Returns the identity in the directory `dir`, or None if it has none.
-pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, BootError> {
+pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<HostIdentity>, BootError> {
     let path = dir.join(FILE);
     let io = |error| BootError::Io { path: path.clone(), error };
     if !disk.exists(&path).map_err(io)? {
@@ -60,7 +60,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, Boot
 
 /// Writes `identity` into the directory `dir`. When this returns, the new file is on disk. After a crash there is
 /// either the old file or the new one.
-pub(crate) fn write(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Result<(), BootError> {
+pub(crate) fn write(disk: &dyn Disk, dir: &Path, identity: &HostIdentity) -> Result<(), BootError> {
     for (what, name) in [("host", &identity.host.0), ("cluster", &identity.cluster_name)] {
         if name.is_empty() || name.chars().any(char::is_control) || name.trim() != name {
             return Err(BootError::Name { what, name: name.clone() });
@@ -70,7 +70,7 @@ pub(crate) fn write(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Result<
         "{FIRST_LINE}\ncluster = {}\ncluster_name = {}\nhost = {}\ninstance = {:016x}\n",
         identity.cluster, identity.cluster_name, identity.host, identity.instance
     );
-    let Versions { number, release, machines } = &identity.required;
+    let FormatVersions { number, release, machines } = &identity.required;
     text.extend((*number > 0).then(|| format!("version = {number}\nrelease = {release}\n")));
     text.extend(machines.iter().map(|(kind, version)| format!("machine.{kind} = {version}\n")));
     text += &check_line(&text);
@@ -88,7 +88,7 @@ pub(crate) fn write(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Result<
 /// Returns an error if the directory belongs to another host or to a cluster with another name.
 pub(crate) fn check(
     dir: &Path,
-    found: &Identity,
+    found: &HostIdentity,
     host: &HostId,
     cluster_name: &str,
 ) -> Result<(), BootError> {
@@ -113,7 +113,7 @@ pub(crate) fn check(
 
 /// Returns an error if the data directory and the directory of the log belong to different clusters or to different
 /// instances of the host. A directory without a cluster id was about to be written when the host stopped.
-pub(crate) fn check_pair(dir: &Path, found: &Identity, other: &Identity) -> Result<(), BootError> {
+pub(crate) fn check_pair(dir: &Path, found: &HostIdentity, other: &HostIdentity) -> Result<(), BootError> {
     let foreign = |what: String, other: String| BootError::Foreign {
         dir: dir.into(),
         what,
@@ -122,11 +122,11 @@ pub(crate) fn check_pair(dir: &Path, found: &Identity, other: &Identity) -> Resu
         ),
     };
     if found.is_member() && other.is_member() && found.cluster != other.cluster {
-        let of = |identity: &Identity| format!("cluster id {}", identity.cluster);
+        let of = |identity: &HostIdentity| format!("cluster id {}", identity.cluster);
         return Err(foreign(of(found), of(other)));
     }
     if found.instance != other.instance {
-        let of = |identity: &Identity| format!("instance {:016x}", identity.instance);
+        let of = |identity: &HostIdentity| format!("instance {:016x}", identity.instance);
         return Err(foreign(of(found), of(other)));
     }
     Ok(())
@@ -136,7 +136,7 @@ fn check_line(text: &str) -> String {
     format!("check = {:016x}\n", xxhash_rust::xxh3::xxh3_64(text.as_bytes()))
 }
 
-fn parse(path: &Path, text: &str) -> Result<Identity, BootError> {
+fn parse(path: &Path, text: &str) -> Result<HostIdentity, BootError> {
     let unreadable =
         |why: &str| BootError::Corrupt(format!("{} cannot be read: {why}; {START_EMPTY}", path.display()));
     if text.rfind("check = ").is_none_or(|at| text[at..] != check_line(&text[..at])) {
@@ -146,7 +146,7 @@ fn parse(path: &Path, text: &str) -> Result<Identity, BootError> {
     if lines.next() != Some(FIRST_LINE) {
         return Err(unreadable("its first line is not that of a HOST file"));
     }
-    let mut required = Versions::default();
+    let mut required = FormatVersions::default();
     let (mut cluster, mut cluster_name, mut host, mut instance) = (None, None, None, None);
     for line in lines {
         match line.split_once(" = ") {
@@ -164,9 +164,13 @@ fn parse(path: &Path, text: &str) -> Result<Identity, BootError> {
         }
     }
     match (cluster, cluster_name, host, instance) {
-        (Some(cluster), Some(cluster_name), Some(host), Some(instance)) => {
-            Ok(Identity { cluster: ClusterId(cluster), cluster_name, host: HostId(host), instance, required })
-        }
+        (Some(cluster), Some(cluster_name), Some(host), Some(instance)) => Ok(HostIdentity {
+            cluster: ClusterId(cluster),
+            cluster_name,
+            host: HostId(host),
+            instance,
+            required,
+        }),
         _ => Err(unreadable("the cluster, the host or the instance is missing")),
     }
 }

@@ -7,7 +7,8 @@
 //! Router ──────> takes a call to a replica that can answer it, here or on another host
 //! Controller ──> creates and removes replicas as the registry says
 //! ```
-//! A host knows nothing about what its shards hold, except for the registry. The program passes its [`Machines`] in.
+//! A host knows nothing about what its shards hold, except for the registry. The program passes its [`MachineCatalog`]
+//! in.
 //!
 //! # Not here
 //! - The library for programs with their own state machines: `z4-embed`. Start there if you want to use z4.
@@ -46,31 +47,36 @@ mod running;
 mod start;
 
 pub use blocking::run_blocking;
-pub use boot::{Boot, boot, erase, write_identity};
-pub use budget::{Budget, Permit};
+pub use boot::{OpenedHost, boot, erase, write_identity};
+pub use budget::{MemoryBudget, MemoryPermit};
 pub use call_counts::CallCounts;
 pub use clocks::PeerClock;
-pub use config::{Config, Sizes};
-pub use controller::{Announcement, Controller, Errand, Replicas};
-pub use disks::HostDisk;
+pub use config::{Config, SizeLimits};
+pub use controller::{Controller, ControllerAction, HostAnnouncement, ReplicaControl};
+pub use disks::HostDiskUsage;
 pub use error::{BootError, Error, RETRY_AFTER, START_EMPTY};
 pub use failures::{ELECTION_WAIT, not_leader};
-pub use handle::{Changes, Handle, Leadership, Overview, ReplicaState, ShardHealth, ShardState, Watch};
-pub use identity::Identity;
-pub use local::{Freshness, LocalReplicas, applied};
-pub use machine::{
-    HostMachine, HostRead, HostWrite, NativeKind, NativeMachine, Reply, read, read_view, reply,
+pub use handle::{
+    ClusterOverview, EventWatch, HostHandle, LeaderContext, RegistryWatch, ReplicaState, ShardHealth,
+    ShardState,
 };
-pub use machines::Machines;
-pub use open::Opener;
-pub use pool::{Claim, Held, Pool, Purpose};
-pub use pools::{PoolKind, PoolRules, Pools, WEBHOOK_CONNECTION_BYTES};
-pub use records::{Fenced, Origin, ReplicaRecord, ReplicaRecords};
-pub use registry_shard::{Published, change_registry};
-pub use request::Request;
-pub use rescue::{Fate, Sighting, Survivor};
+pub use identity::HostIdentity;
+pub use local::{LocalReplicas, ReadFreshness, applied};
+pub use machine::{
+    HostMachine, HostRead, HostWrite, NativeMachine, NativeMachineFactory, ReplySender, read, read_view,
+    reply,
+};
+pub use machines::MachineCatalog;
+pub use open::ReplicaOpener;
+pub use pool::{ClaimPurpose, PoolClaim, PoolPermit, ResourcePool};
+pub use pools::{PoolKind, PoolRules, ResourcePools, WEBHOOK_CONNECTION_BYTES};
+pub use records::{FencedHosts, ReplicaOrigin, ReplicaRecord, ReplicaRecords};
+pub use registry_shard::{PublishedRegistry, change_registry};
+pub use request::CommandRequest;
+pub use rescue::{Reachability, RescueAction, SurvivingReplica};
 pub use routing::{
-    AnswerStream, Answered, Attempt, Destination, Pauses, Repeat, Retries, Route, Router, WaitingRoom,
+    Idempotency, ResponseStream, RetryBackoff, RetryState, Route, RouteAttempt, RouteDestination,
+    RoutedResponse, Router, WaitingCalls,
 };
 pub use running::{Host, Network};
 pub use z4_consensus::ForcedMembership;
@@ -82,7 +88,7 @@ pub use z4_multiraft::{
     ReplicaFault, ReplicaStatus, SalvageRequest, SalvageStatus, SalvagedRows,
 };
 pub use z4_registry::{
-    BucketProgress, Change, FOR_CLIENTS, Host as Member, HostStatus, Learners, Liveness, Placement, Refusal,
-    Registry, Replica, Role, Shard as ShardRecord, Stop, Tags, parse_tags,
+    BucketProgress, ChangeEvent, FOR_CLIENTS, HostLiveness, HostRecord, HostStatus, HostTags, LearnerRule,
+    PlacementRules, Registry, RegistryRefusal, Replica, ReplicaFailure, ReplicaRole, ShardRecord, parse_tags,
 };
 pub use z4_store::{PinnedRows, ReadView, ShardSalvage, SnapshotLoader, SnapshotReader, StagedSnapshot};

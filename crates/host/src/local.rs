@@ -31,13 +31,13 @@ use z4_types::{ErrorKind, Index, RequestId, ShardId, ShardTime, ThreadSafe};
 use crate::config::Config;
 use crate::error::{Error, RETRY_AFTER};
 use crate::machine::{HostMachine, HostRead, HostWrite};
-use crate::machines::{Check, Machines};
-use crate::pool::{Claim, Held, Pool};
-use crate::pools::{PoolKind, Pools};
-use crate::registry_shard::{Published, RegistryMachine, SHARD};
-use crate::request::Request;
+use crate::machines::{MachineCatalog, ProposalCheck};
+use crate::pool::{PoolClaim, PoolPermit, ResourcePool};
+use crate::pools::{PoolKind, ResourcePools};
+use crate::registry_shard::{PublishedRegistry, RegistryMachine, SHARD};
+use crate::request::CommandRequest;
 pub(crate) use serving::EVENTS_WAIT;
-pub use views::{Freshness, applied};
+pub use views::{ReadFreshness, applied};
 
 /// The memory that is counted for a request besides its payload, bytes.
 const REQUEST_OVERHEAD: usize = 512;
@@ -46,11 +46,11 @@ const REQUEST_OVERHEAD: usize = 512;
 pub struct LocalReplicas {
     pub(crate) runner: ThreadSafe<Arc<Runner<HostMachine>>>,
     pub(crate) clock: Arc<dyn Clock>,
-    machines: Machines,
-    registry: Published,
+    machines: MachineCatalog,
+    registry: PublishedRegistry,
     /// The leader's copy, while our replica is stuck behind it (`routing/fetched_registry.rs`).
     pub(crate) fetched_registry: Arc<parking_lot::RwLock<Option<Arc<Registry>>>>,
-    pub(crate) pools: Pools,
+    pub(crate) pools: ResourcePools,
     pub(crate) streams: Arc<streams::Streams>,
     /// A random number in front of each request id, so that no two processes use the same ids.
     process: u64,
@@ -58,7 +58,7 @@ pub struct LocalReplicas {
 }
 
 /// What the driver's thread returns for a question.
-enum Looked {
+enum LocalQueryResult {
     Answers(Index, Vec<Bytes>),
     /// The question takes long, and there are too many frozen views. Ask again with a permit for a view.
     Busy,
@@ -67,7 +67,7 @@ enum Looked {
         index: Index,
         reads: Vec<LongQuery>,
         view: ReadView,
-        permit: Held,
+        permit: PoolPermit,
     },
 }
 
@@ -76,7 +76,7 @@ impl LocalReplicas {
     pub(crate) fn new(
         config: &Config,
         runner: Arc<Runner<HostMachine>>,
-        registry: Published,
+        registry: PublishedRegistry,
         process: u64,
     ) -> Self {
         Self {
@@ -85,7 +85,7 @@ impl LocalReplicas {
             machines: config.machines.clone(),
             registry,
             fetched_registry: Arc::default(),
-            pools: Pools::new(&config.sizes),
+            pools: ResourcePools::new(&config.sizes),
             streams: streams::Streams::new(process),
             process,
             next_request: AtomicU64::new(0),
@@ -139,7 +139,7 @@ impl LocalReplicas {
     ///
     /// # Errors
     /// `Overloaded`.
-    pub fn reserve(&self, claim: Claim, bytes: usize) -> Result<Arc<Held>, Error> {
+    pub fn reserve(&self, claim: PoolClaim, bytes: usize) -> Result<Arc<PoolPermit>, Error> {
         let inbox = &self.pools[PoolKind::Inbox];
         let bytes = bytes + REQUEST_OVERHEAD;
 
@@ -207,8 +207,8 @@ impl LocalReplicas {
         &self,
         mode: ProposalMode,
         shard: ShardId,
-        request: Request,
-        held: Option<Arc<Held>>,
+        request: CommandRequest,
+        held: Option<Arc<PoolPermit>>,
     ) -> Result<MachineResponse, Error> {
         self.check(shard, &request.command, mode.batch)?;
         let user = held.as_ref().map_or(0, |held| held.claim().user);
@@ -217,7 +217,7 @@ impl LocalReplicas {
             drop(sender.send(answer));
             drop(held);
         });
-        let Request { command, grows, id } = request;
+        let CommandRequest { command, grows, id } = request;
         let proposal = Proposal { command, grows, request: id, mode, user, reply };
         self.runner.send(ShardRequest::Write(shard, HostWrite::Other(proposal)));
         // A host that stops drops the reply. The command may have been proposed before.
@@ -231,7 +231,8 @@ impl LocalReplicas {
         let registry = self.registry();
         let Some(kind) = registry.shard(shard).map(|shard| shard.kind) else { return Ok(()) };
         let current = registry.upgrade.current.of(kind);
-        let Some(Check { since, .. }) = self.machines.check(kind).filter(|own| own.version > current) else {
+        let Some(ProposalCheck { since, .. }) = self.machines.check(kind).filter(|own| own.version > current)
+        else {
             return Ok(());
         };
         let commands =
@@ -250,7 +251,7 @@ impl LocalReplicas {
     fn check(&self, shard: ShardId, command: &Bytes, is_batch: bool) -> Result<(), Error> {
         self.check_version(shard, command, is_batch)?;
         let check = match shard {
-            SHARD => Some(Check::of::<RegistryMachine>()),
+            SHARD => Some(ProposalCheck::of::<RegistryMachine>()),
             _ => self.registry().shard(shard).and_then(|shard| self.machines.check(shard.kind)),
         };
         // A malformed batch in the log would stop every replica too.
@@ -277,9 +278,9 @@ impl LocalReplicas {
         shard: ShardId,
         questions: Vec<Bytes>,
         stale: Option<Index>,
-        held: Option<Arc<Held>>,
+        held: Option<Arc<PoolPermit>>,
     ) -> Result<(Index, Vec<Bytes>), Error> {
-        let claim = held.as_ref().map_or(Claim::NO_USER, |held| held.claim());
+        let claim = held.as_ref().map_or(PoolClaim::NO_USER, |held| held.claim());
         // This is dropped with the future, which ends the reads on other threads.
         let waiting = Arc::new(());
         let mut permit = None;
@@ -288,7 +289,7 @@ impl LocalReplicas {
             let (reply, found) = oneshot::channel();
             let views = self.pools[PoolKind::Views].clone();
             let caller = Arc::downgrade(&waiting);
-            let asking = Asking {
+            let asking = LocalQuery {
                 shard,
                 questions: questions.clone(),
                 permit: permit.take(),
@@ -311,12 +312,14 @@ impl LocalReplicas {
             // Short questions are answered at once. Long ones need a view, and the driver cannot wait for a free one.
             // So we wait here, and ask again.
             let (index, reads, view, held_by_view) = match found.await.unwrap_or(Err(Error::Stopping))? {
-                Looked::Answers(index, answers) => return Ok((index, answers)),
-                Looked::Busy => {
+                LocalQueryResult::Answers(index, answers) => return Ok((index, answers)),
+                LocalQueryResult::Busy => {
                     permit = Some(self.pools[PoolKind::Views].turn(claim).await);
                     continue;
                 }
-                Looked::View { index, reads, view, permit } => (index, reads, view, (permit, held.clone())),
+                LocalQueryResult::View { index, reads, view, permit } => {
+                    (index, reads, view, (permit, held.clone()))
+                }
             };
 
             // Reading a view can block on the disk.
@@ -338,17 +341,17 @@ impl LocalReplicas {
 }
 
 /// Questions on their way to the driver's thread.
-struct Asking {
+struct LocalQuery {
     shard: ShardId,
     questions: Vec<Bytes>,
-    permit: Option<Held>,
-    views: Pool,
-    claim: Claim,
+    permit: Option<PoolPermit>,
+    views: ResourcePool,
+    claim: PoolClaim,
     caller: Weak<()>,
-    reply: oneshot::Sender<Result<Looked, Error>>,
+    reply: oneshot::Sender<Result<LocalQueryResult, Error>>,
 }
 
-impl Asking {
+impl LocalQuery {
     /// Answers the questions, prepares a view for them, or leaves them for a machine on another thread.
     fn ask(self, shown: Result<AppliedState<'_, HostMachine>, Error>) -> Result<(), ReplicaFault> {
         let Self { shard, questions, permit, views, claim, caller, reply } = self;
@@ -367,7 +370,7 @@ impl Asking {
         }
         let answer = move |answers| {
             drop(reply.send(match answers {
-                Ok((index, answers)) => Ok(Looked::Answers(index, answers)),
+                Ok((index, answers)) => Ok(LocalQueryResult::Answers(index, answers)),
                 Err(why) => Err(Error::from_unasked(why, shard)),
             }));
         };
@@ -382,24 +385,29 @@ fn find(
     store: &mut ShardStore,
     now: ShardTime,
     questions: &[Bytes],
-    permit: impl FnOnce() -> Option<Held>,
-) -> Result<Looked, ReplicaFault> {
+    permit: impl FnOnce() -> Option<PoolPermit>,
+) -> Result<LocalQueryResult, ReplicaFault> {
     let index = store.meta().applied;
     if let [question] = questions
         && let Some(answer) = machine.short_query(store, question)?
     {
-        return Ok(Looked::Answers(index, vec![answer]));
+        return Ok(LocalQueryResult::Answers(index, vec![answer]));
     }
     let query = |question| machine.query(store, now, question);
     if questions.iter().all(|question| machine.long_query(now, question).is_none()) {
-        return Ok(Looked::Answers(index, questions.iter().map(query).collect::<Result<_, _>>()?));
+        return Ok(LocalQueryResult::Answers(index, questions.iter().map(query).collect::<Result<_, _>>()?));
     }
-    let Some(permit) = permit() else { return Ok(Looked::Busy) };
+    let Some(permit) = permit() else { return Ok(LocalQueryResult::Busy) };
     let read = |question| {
         machine.long_query(now, question).unwrap_or_else(|| {
             let answer = query(question);
             Box::new(|_| answer)
         })
     };
-    Ok(Looked::View { index, reads: questions.iter().map(read).collect(), view: store.view()?, permit })
+    Ok(LocalQueryResult::View {
+        index,
+        reads: questions.iter().map(read).collect(),
+        view: store.view()?,
+        permit,
+    })
 }

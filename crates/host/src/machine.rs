@@ -39,7 +39,7 @@ type AnyWrite = Box<dyn Any + Send>;
 pub trait NativeMachine: StateMachine<Write = HostWrite> + Any {}
 
 /// Opens the native machines of one kind, and holds what they share on a host.
-pub trait NativeKind: Any + Send + Sync {
+pub trait NativeMachineFactory: Any + Send + Sync {
     /// Opens the machine of a replica from its rows.
     ///
     /// # Errors
@@ -52,11 +52,11 @@ pub type HostRead = z4_multiraft::LinearizableRead<HostMachine>;
 
 /// Receives the answer to a request. Called exactly once, on the driver's thread, so it must not block. It is a
 /// function and not a channel, because the simulator has no channels.
-pub type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
+pub type ReplySender<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 
 /// Returns a reply that writes to a channel, and the receiver of that channel.
 #[must_use]
-pub fn reply<T: Send + 'static>() -> (Reply<T>, oneshot::Receiver<Result<T, Error>>) {
+pub fn reply<T: Send + 'static>() -> (ReplySender<T>, oneshot::Receiver<Result<T, Error>>) {
     let (sender, receiver) = oneshot::channel();
     // It is no error if the caller has stopped waiting.
     (Box::new(move |answer| drop(sender.send(answer))), receiver)

@@ -7,30 +7,30 @@ use std::sync::Arc;
 use bytes::Bytes;
 use z4_machine::{FileMachine, RowMachine};
 use z4_multiraft::MachineFactory;
-use z4_registry::Versions;
+use z4_registry::FormatVersions;
 use z4_types::{ClusterVersion, ShardId, ShardKind};
 
-use crate::machine::NativeKind;
+use crate::machine::NativeMachineFactory;
 
 /// Creates the state machines of one kind, and says where they run.
 #[derive(Clone)]
-pub(crate) enum Open {
+pub(crate) enum MachineOpener {
     Inline(Arc<dyn Fn(ShardId) -> Box<dyn RowMachine> + Send + Sync>),
     Threaded(MachineFactory),
 }
 
 /// Creates what the native machines of one kind share. It gets the memory that they may use for deliveries, bytes.
-type NewKind = fn(usize) -> Arc<dyn NativeKind>;
+type NewKind = fn(usize) -> Arc<dyn NativeMachineFactory>;
 
 /// What the leader must know about a machine before it proposes a command. [`RowMachine`] explains the fields.
 #[derive(Clone, Copy)]
-pub(crate) struct Check {
+pub(crate) struct ProposalCheck {
     pub(crate) check: fn(&Bytes) -> Result<(), String>,
     pub(crate) version: u32,
     pub(crate) since: fn(&Bytes) -> u32,
 }
 
-impl Check {
+impl ProposalCheck {
     pub(crate) fn of<M: RowMachine>() -> Self {
         Self { check: M::check, version: M::version(), since: M::since }
     }
@@ -38,14 +38,14 @@ impl Check {
 
 /// The state machines that a host can run. The kind of a shard says which one it needs.
 #[derive(Clone, Default)]
-pub struct Machines {
-    kinds: BTreeMap<ShardKind, (Open, Check)>,
+pub struct MachineCatalog {
+    kinds: BTreeMap<ShardKind, (MachineOpener, ProposalCheck)>,
     native: BTreeMap<ShardKind, NewKind>,
     /// The kinds of which a new cluster gets a shard.
     first_shards: BTreeSet<ShardKind>,
 }
 
-impl Machines {
+impl MachineCatalog {
     /// Returns an empty list. With it, a host runs only the registry.
     #[must_use]
     pub fn new() -> Self {
@@ -68,26 +68,26 @@ impl Machines {
     ) -> Self {
         self.add(
             kind,
-            Check::of::<M>(),
-            Open::Threaded(MachineFactory::Rows(Arc::new(move |shard| Box::new(new(shard))))),
+            ProposalCheck::of::<M>(),
+            MachineOpener::Threaded(MachineFactory::Rows(Arc::new(move |shard| Box::new(new(shard))))),
         )
     }
 
-    /// Adds a state machine that keeps its state in files of its own. Otherwise the same as [`Machines::with`].
+    /// Adds a state machine that keeps its state in files of its own. Otherwise the same as [`MachineCatalog::with`].
     ///
     /// # Panics
-    /// As [`Machines::with`].
+    /// As [`MachineCatalog::with`].
     #[must_use]
     pub fn with_files<M: FileMachine>(
         self,
         kind: &'static str,
         new: impl Fn(ShardId) -> M + Send + Sync + 'static,
     ) -> Self {
-        let check = Check { check: M::check, version: M::version(), since: M::since };
+        let check = ProposalCheck { check: M::check, version: M::version(), since: M::since };
         self.add(
             kind,
             check,
-            Open::Threaded(MachineFactory::Files(Arc::new(move |shard| Box::new(new(shard))))),
+            MachineOpener::Threaded(MachineFactory::Files(Arc::new(move |shard| Box::new(new(shard))))),
         )
     }
 
@@ -98,14 +98,18 @@ impl Machines {
     /// A kind must be added in the same way on all hosts, and for as long as it has shards.
     ///
     /// # Panics
-    /// As [`Machines::with`].
+    /// As [`MachineCatalog::with`].
     #[must_use]
     pub fn with_inline<M: RowMachine>(
         self,
         kind: &'static str,
         new: impl Fn(ShardId) -> M + Send + Sync + 'static,
     ) -> Self {
-        self.add(kind, Check::of::<M>(), Open::Inline(Arc::new(move |shard| Box::new(new(shard)))))
+        self.add(
+            kind,
+            ProposalCheck::of::<M>(),
+            MachineOpener::Inline(Arc::new(move |shard| Box::new(new(shard)))),
+        )
     }
 
     /// Adds a kind of native machine. `new` is called each time that the host starts.
@@ -117,11 +121,14 @@ impl Machines {
     }
 
     /// Creates what the native machines of each kind share.
-    pub(crate) fn start_native(&self, outbox_bytes: usize) -> BTreeMap<ShardKind, Arc<dyn NativeKind>> {
+    pub(crate) fn start_native(
+        &self,
+        outbox_bytes: usize,
+    ) -> BTreeMap<ShardKind, Arc<dyn NativeMachineFactory>> {
         self.native.iter().map(|(kind, new)| (*kind, new(outbox_bytes))).collect()
     }
 
-    fn add(mut self, kind: &'static str, check: Check, open: Open) -> Self {
+    fn add(mut self, kind: &'static str, check: ProposalCheck, open: MachineOpener) -> Self {
         let kind = ShardKind::literal(kind);
         assert!(
             !self.has(kind) && kind != ShardKind::TASKS,
@@ -160,20 +167,20 @@ impl Machines {
     }
 
     /// Returns the newest versions that this program can run.
-    pub(crate) fn versions(&self) -> Versions {
+    pub(crate) fn versions(&self) -> FormatVersions {
         let machines = self.kinds.iter().map(|(kind, (_, check))| (*kind, check.version.max(1)));
-        Versions::new(ClusterVersion::NEWEST, machines.collect())
+        FormatVersions::new(ClusterVersion::NEWEST, machines.collect())
     }
 
     /// Returns how to check the commands for a shard of `kind`, if this program has such a machine.
-    pub(crate) fn check(&self, kind: ShardKind) -> Option<Check> {
+    pub(crate) fn check(&self, kind: ShardKind) -> Option<ProposalCheck> {
         self.kinds.get(&kind).map(|(_, check)| *check)
     }
 
     /// Returns how to create the state machine for a shard of `kind`.
-    pub(crate) fn open(&self, kind: ShardKind) -> Open {
+    pub(crate) fn open(&self, kind: ShardKind) -> MachineOpener {
         self.kinds.get(&kind).map(|(open, _)| open.clone()).unwrap_or_else(|| {
-            Open::Threaded(MachineFactory::Missing(format!(
+            MachineOpener::Threaded(MachineFactory::Missing(format!(
                 "the program on this host has no state machine for the kind {kind}; the data is kept, so start a \
                  program that adds it with Machines::with"
             )))
@@ -181,7 +188,7 @@ impl Machines {
     }
 }
 
-impl fmt::Debug for Machines {
+impl fmt::Debug for MachineCatalog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.kinds.keys()).finish()
     }

@@ -13,31 +13,31 @@ use z4_store::{ShardMeta, Store};
 use z4_types::{EntryKind, ErrorKind, Index, LogEntry, ShardId, ShardKind, Term, VersionGate};
 use z4_wal::{Reader, ShardLog};
 
-use crate::machine::{HostMachine, NativeKind};
-use crate::machines::{Machines, Open};
+use crate::machine::{HostMachine, NativeMachineFactory};
+use crate::machines::{MachineCatalog, MachineOpener};
 use crate::records::{self, ReplicaRecord, ReplicaRecords};
-use crate::registry_shard::{Published, RegistryMachine};
+use crate::registry_shard::{PublishedRegistry, RegistryMachine};
 
 /// Opens replicas. It has everything that the replicas of a host share.
 #[derive(Clone)]
-pub struct Opener {
+pub struct ReplicaOpener {
     pub(crate) store: Store,
     pub(crate) log: Reader,
-    pub(crate) published: Published,
+    pub(crate) published: PublishedRegistry,
     /// The state machines that this program has.
-    pub(crate) machines: Machines,
+    pub(crate) machines: MachineCatalog,
     /// The directory in which replicas with their own files each get a directory.
     pub(crate) machines_dir: PathBuf,
     /// What the native machines of each kind share.
-    pub(crate) native: BTreeMap<ShardKind, Arc<dyn NativeKind>>,
+    pub(crate) native: BTreeMap<ShardKind, Arc<dyn NativeMachineFactory>>,
     /// Makes the random timeouts of elections differ between hosts.
     pub(crate) election_seed: u64,
 }
 
-impl Opener {
+impl ReplicaOpener {
     /// Returns what the native machines of type `K` share, if this program has them.
     #[must_use]
-    pub fn native<K: NativeKind>(&self) -> Option<Arc<K>> {
+    pub fn native<K: NativeMachineFactory>(&self) -> Option<Arc<K>> {
         self.native.values().find_map(|kind| (Arc::clone(kind) as Arc<dyn Any + Send + Sync>).downcast().ok())
     }
 
@@ -80,8 +80,8 @@ impl Opener {
                     other(ReplicatedMachine::open(machine, store)?)
                 }
                 kind => other(match self.machines.open(kind) {
-                    Open::Inline(new) => ReplicatedMachine::open(new(shard), store)?,
-                    Open::Threaded(factory) => {
+                    MachineOpener::Inline(new) => ReplicatedMachine::open(new(shard), store)?,
+                    MachineOpener::Threaded(factory) => {
                         let dir = self.machines_dir.join(format!("{}-{}", shard.0, record.replica));
                         setup = Some(MachineSetup { factory, store: self.store.clone(), dir });
                         ReplicatedMachine::threaded(store)?
@@ -171,23 +171,23 @@ impl Opener {
     /// replica.
     ///
     /// # Errors
-    /// As [`Opener::create`].
+    /// As [`ReplicaOpener::create`].
     pub fn remove(&self, records: &mut ReplicaRecords, shard: ShardId) -> Result<(), ReplicaFault> {
         Ok(records::remove(&self.store, records, &[shard])?)
     }
 
     /// Returns the hosts that rescues have declared lost.
     #[must_use]
-    pub fn fenced(&self) -> records::Fenced {
-        records::Local::read(&self.store).map(|local| local.fenced).unwrap_or_default()
+    pub fn fenced(&self) -> records::FencedHosts {
+        records::LocalState::read(&self.store).map(|local| local.fenced).unwrap_or_default()
     }
 
     /// Records on disk that these hosts are lost too.
     ///
     /// # Errors
-    /// As [`Opener::create`].
-    pub fn fence(&self, lost: &records::Fenced) -> Result<(), z4_store::Error> {
-        records::Local::change(&self.store, Vec::new(), |local| local.fenced.extend(lost.clone()))
+    /// As [`ReplicaOpener::create`].
+    pub fn fence(&self, lost: &records::FencedHosts) -> Result<(), z4_store::Error> {
+        records::LocalState::change(&self.store, Vec::new(), |local| local.fenced.extend(lost.clone()))
     }
 
     /// Decides which entries of the log continue the state in the database. After a snapshot, the log may still

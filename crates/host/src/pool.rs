@@ -11,7 +11,7 @@
 //!
 //! # Invariants
 //! - A pool remembers a user only while that user holds or awaits something.
-//! - Only [`Held::force`] exceeds a share or a size.
+//! - Only [`PoolPermit::force`] exceeds a share or a size.
 //! # Not here
 //! - Which pools there are: `pools.rs`.
 //!
@@ -36,18 +36,18 @@ const FOR_ADMINS: usize = 2;
 
 /// Who asks a pool for something, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Claim {
+pub struct PoolClaim {
     /// A digest of the user's name, which is the same on all hosts. 0 is no user, and is not limited to a share.
     pub user: u64,
     /// Whether the user may manage users.
     pub is_admin: bool,
     /// Which reserves are open for this claim.
-    pub purpose: Purpose,
+    pub purpose: ClaimPurpose,
 }
 
 /// What a claim is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum ClaimPurpose {
     /// Pushing, or waiting for tasks. It gets no reserve, so an admin's own workers cannot lock that admin out.
     Load,
     /// Anything else. An admin may use the reserve for admins.
@@ -58,16 +58,16 @@ pub enum Purpose {
 
 /// See the documentation of the module. Clones are the same pool.
 #[derive(Debug, Clone)]
-pub struct Pool {
+pub struct ResourcePool {
     kind: PoolKind,
     state: Arc<Mutex<State>>,
 }
 
 /// An amount of a pool. Dropping it gives it back.
 #[derive(Debug)]
-pub struct Held {
-    pool: Pool,
-    claim: Claim,
+pub struct PoolPermit {
+    pool: ResourcePool,
+    claim: PoolClaim,
     /// How much comes from each part of the pool.
     amounts: [usize; 3],
 }
@@ -75,7 +75,7 @@ pub struct Held {
 #[derive(Debug, Default)]
 struct State {
     parts: [Part; 3],
-    /// The callers of [`Pool::turn`], by user and ticket. Invariant: no user's map is empty.
+    /// The callers of [`ResourcePool::turn`], by user and ticket. Invariant: no user's map is empty.
     waiting: BTreeMap<u64, BTreeMap<u64, Waiter>>,
     next_ticket: u64,
     refusals: u64,
@@ -94,37 +94,37 @@ struct Part {
 
 #[derive(Debug)]
 struct Waiter {
-    claim: Claim,
-    grant: oneshot::Sender<Held>,
+    claim: PoolClaim,
+    grant: oneshot::Sender<PoolPermit>,
 }
 
 /// Removes a waiter whose caller has gone.
 struct Ticket<'a> {
-    pool: &'a Pool,
+    pool: &'a ResourcePool,
     user: u64,
     number: u64,
 }
 
-impl Claim {
+impl PoolClaim {
     /// The claim of the host itself, and of the one anonymous user of an open cluster.
-    pub const NO_USER: Self = Self { user: 0, is_admin: true, purpose: Purpose::Other };
+    pub const NO_USER: Self = Self { user: 0, is_admin: true, purpose: ClaimPurpose::Other };
 
     /// Returns this claim for another purpose.
     #[must_use]
-    pub const fn to(self, purpose: Purpose) -> Self {
+    pub const fn to(self, purpose: ClaimPurpose) -> Self {
         Self { purpose, ..self }
     }
 
     fn may_use(self, part: usize) -> bool {
         match part {
-            FOR_ACKS => self.purpose == Purpose::Ack,
-            FOR_ADMINS => self.is_admin && self.purpose != Purpose::Load,
+            FOR_ACKS => self.purpose == ClaimPurpose::Ack,
+            FOR_ADMINS => self.is_admin && self.purpose != ClaimPurpose::Load,
             _ => true,
         }
     }
 }
 
-impl Pool {
+impl ResourcePool {
     /// Creates a pool whose common part has this size.
     #[must_use]
     pub fn new(kind: PoolKind, size: usize) -> Self {
@@ -146,7 +146,7 @@ impl Pool {
     ///
     /// # Errors
     /// `Overloaded`, with a message that names the pool.
-    pub fn take(&self, claim: Claim, amount: usize) -> Result<Held, Failure> {
+    pub fn take(&self, claim: PoolClaim, amount: usize) -> Result<PoolPermit, Failure> {
         let mut held = self.nothing(claim);
         held.grow(amount)?;
         Ok(held)
@@ -154,14 +154,14 @@ impl Pool {
 
     /// Returns an empty amount, which can grow.
     #[must_use]
-    pub fn nothing(&self, claim: Claim) -> Held {
-        Held { pool: self.clone(), claim, amounts: [0; 3] }
+    pub fn nothing(&self, claim: PoolClaim) -> PoolPermit {
+        PoolPermit { pool: self.clone(), claim, amounts: [0; 3] }
     }
 
     /// Waits for one place. The user who holds least goes first, so nobody waits behind another user's backlog.
-    pub async fn turn(&self, claim: Claim) -> Held {
+    pub async fn turn(&self, claim: PoolClaim) -> PoolPermit {
         // Where all callers are one user, a reserve would only be one more place to fill.
-        let claim = Claim { is_admin: claim.is_admin && claim.user != 0, ..claim };
+        let claim = PoolClaim { is_admin: claim.is_admin && claim.user != 0, ..claim };
         let (grant, granted) = oneshot::channel();
         let _ticket = {
             let mut state = self.state.lock();
@@ -176,13 +176,13 @@ impl Pool {
 
     /// Takes one place, unless the caller would have to wait for its turn.
     #[must_use]
-    pub fn try_turn(&self, claim: Claim) -> Option<Held> {
+    pub fn try_turn(&self, claim: PoolClaim) -> Option<PoolPermit> {
         self.has_room(claim, 1).then(|| self.take(claim, 1).ok())?
     }
 
-    /// Returns whether [`Pool::take`] would succeed now. It counts no refusal.
+    /// Returns whether [`ResourcePool::take`] would succeed now. It counts no refusal.
     #[must_use]
-    pub fn has_room(&self, claim: Claim, amount: usize) -> bool {
+    pub fn has_room(&self, claim: PoolClaim, amount: usize) -> bool {
         self.state.lock().part_with_room(claim, amount, 100).is_some()
     }
 
@@ -240,7 +240,7 @@ impl Pool {
     }
 }
 
-impl Held {
+impl PoolPermit {
     /// Returns how much this is.
     #[must_use]
     pub fn amount(&self) -> usize {
@@ -249,7 +249,7 @@ impl Held {
 
     /// Returns who holds it.
     #[must_use]
-    pub fn claim(&self) -> Claim {
+    pub fn claim(&self) -> PoolClaim {
         self.claim
     }
 
@@ -262,7 +262,7 @@ impl Held {
     /// Takes `more`.
     ///
     /// # Errors
-    /// As [`Pool::take`].
+    /// As [`ResourcePool::take`].
     pub fn grow(&mut self, more: usize) -> Result<(), Failure> {
         self.grow_within(more, 100)
     }
@@ -270,7 +270,7 @@ impl Held {
     /// Takes `more`, if the user then holds at most this `percent` of its share.
     ///
     /// # Errors
-    /// As [`Pool::take`].
+    /// As [`ResourcePool::take`].
     pub fn grow_within(&mut self, more: usize, percent: usize) -> Result<(), Failure> {
         if more == 0 {
             return Ok(());
@@ -334,7 +334,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for PoolPermit {
     fn drop(&mut self) {
         if self.amount() > 0 {
             self.shrink(usize::MAX);
@@ -353,7 +353,7 @@ impl State {
         self.parts.iter().map(|part| part.held_by(user)).sum()
     }
 
-    fn part_with_room(&self, claim: Claim, more: usize, percent: usize) -> Option<usize> {
+    fn part_with_room(&self, claim: PoolClaim, more: usize, percent: usize) -> Option<usize> {
         (0..self.parts.len())
             .find(|at| claim.may_use(*at) && self.parts[*at].has_room(claim.user, more, percent))
     }

@@ -17,8 +17,8 @@ use std::time::Duration;
 use z4_net::ConnectionClass;
 use z4_types::{ErrorKind, Failure, reason};
 
-use crate::config::Sizes;
-use crate::pool::Pool;
+use crate::config::SizeLimits;
+use crate::pool::ResourcePool;
 
 /// How a pool is divided, and what a refused caller is told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +79,7 @@ macro_rules! pools {
 
             /// Returns the size of its common part on a host with these sizes.
             #[must_use]
-            pub fn size(self, $sizes: &Sizes) -> usize {
+            pub fn size(self, $sizes: &SizeLimits) -> usize {
                 match self { $(Self::$kind => $size,)* }
             }
         }
@@ -178,13 +178,13 @@ impl PoolKind {
 
 /// All pools of a host, by their [`PoolKind`].
 #[derive(Debug)]
-pub struct Pools(Vec<Pool>);
+pub struct ResourcePools(Vec<ResourcePool>);
 
-impl Pools {
+impl ResourcePools {
     /// Creates the pools of a host with these sizes.
     #[must_use]
-    pub fn new(sizes: &Sizes) -> Self {
-        Self(PoolKind::ALL.iter().map(|kind| Pool::new(*kind, kind.size(sizes))).collect())
+    pub fn new(sizes: &SizeLimits) -> Self {
+        Self(PoolKind::ALL.iter().map(|kind| ResourcePool::new(*kind, kind.size(sizes))).collect())
     }
 
     /// Returns a pool because of which no more clients should be sent here. That begins before a single fleet is
@@ -197,10 +197,10 @@ impl Pools {
     }
 }
 
-impl Index<PoolKind> for Pools {
-    type Output = Pool;
+impl Index<PoolKind> for ResourcePools {
+    type Output = ResourcePool;
 
-    fn index(&self, kind: PoolKind) -> &Pool {
+    fn index(&self, kind: PoolKind) -> &ResourcePool {
         &self.0[kind as usize]
     }
 }

@@ -15,11 +15,11 @@ use z4_registry::Registry;
 use z4_types::{BucketId, ErrorKind, Failure, ShardId, TaskId, reason};
 
 use crate::error::Error;
-use crate::pool::Claim;
+use crate::pool::PoolClaim;
 
 /// A question from one host to another.
 #[derive(Clone, PartialEq, Oneof)]
-pub(crate) enum Question {
+pub(crate) enum PeerRequest {
     /// Asks the other host who it is.
     #[prost(message, tag = "1")]
     Greet(()),
@@ -58,37 +58,41 @@ pub(crate) enum Question {
 pub(crate) struct MachineCall {
     #[prost(uint32, tag = "1")]
     pub(crate) shard: u32,
-    #[prost(oneof = "Wanted", tags = "2, 3, 4, 5, 6, 7, 8")]
-    pub(crate) wanted: Option<Wanted>,
+    #[prost(oneof = "MachineOperation", tags = "2, 3, 4, 5, 6, 7, 8")]
+    pub(crate) wanted: Option<MachineOperation>,
     #[prost(message, optional, tag = "15")]
-    pub(crate) payer: Option<Payer>,
+    pub(crate) payer: Option<ChargedUser>,
 }
 
 /// The user whose shares a call uses. It gives no rights.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(crate) struct Payer {
+pub(crate) struct ChargedUser {
     #[prost(fixed64, tag = "1")]
     pub(crate) user: u64,
     #[prost(bool, tag = "2")]
     pub(crate) is_admin: bool,
 }
 
-impl Payer {
+impl ChargedUser {
     /// Returns the payer to send with a call, if it has a user.
-    pub(crate) fn of(Claim { user, is_admin, .. }: Claim) -> Option<Self> {
+    pub(crate) fn of(PoolClaim { user, is_admin, .. }: PoolClaim) -> Option<Self> {
         (user != 0).then_some(Self { user, is_admin })
     }
 
-    pub(crate) fn claim(payer: Option<Self>) -> Claim {
-        payer.map_or(Claim::NO_USER, |Self { user, is_admin }| Claim { user, is_admin, ..Claim::NO_USER })
+    pub(crate) fn claim(payer: Option<Self>) -> PoolClaim {
+        payer.map_or(PoolClaim::NO_USER, |Self { user, is_admin }| PoolClaim {
+            user,
+            is_admin,
+            ..PoolClaim::NO_USER
+        })
     }
 }
 
 /// What a caller wants from a state machine.
 #[derive(Clone, PartialEq, Oneof)]
-pub(crate) enum Wanted {
+pub(crate) enum MachineOperation {
     #[prost(message, tag = "2")]
-    Propose(Propose),
+    Propose(ProposeRequest),
     #[prost(message, tag = "3")]
     Query(Query),
     /// Asks for the events that follow this entry.
@@ -115,9 +119,9 @@ pub(crate) struct StreamPlace {
     pub(crate) received: u64,
 }
 
-/// Proposes a command, or a packed batch of them. See [`crate::Request`] and [`z4_multiraft::ProposalMode`].
+/// Proposes a command, or a packed batch of them. See [`crate::CommandRequest`] and [`z4_multiraft::ProposalMode`].
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Propose {
+pub(crate) struct ProposeRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) command: Bytes,
     #[prost(bool, tag = "2")]
@@ -152,21 +156,21 @@ pub(crate) struct ServiceCall {
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) arguments: Bytes,
     #[prost(message, optional, tag = "15")]
-    pub(crate) payer: Option<Payer>,
+    pub(crate) payer: Option<ChargedUser>,
 }
 
-/// An answer to another host's [`Question`].
+/// An answer to another host's [`PeerRequest`].
 #[derive(Clone, PartialEq, Oneof)]
-pub(crate) enum PeerAnswer {
+pub(crate) enum PeerResponse {
     #[prost(message, tag = "1")]
     Done(()),
     #[prost(message, boxed, tag = "2")]
-    Failed(Box<Failed>),
+    Failed(Box<RemoteFailure>),
     /// This host does not lead the shard.
     #[prost(message, tag = "3")]
-    Elsewhere(Elsewhere),
+    Elsewhere(LeaderRedirect),
     #[prost(message, tag = "4")]
-    Greeting(Greeting),
+    Greeting(HostDescription),
     #[prost(bytes = "bytes", tag = "5")]
     Registry(Bytes),
     /// The time of the host's wall clock, in milliseconds.
@@ -184,7 +188,7 @@ pub(crate) enum PeerAnswer {
 
 /// The name of the leader's host, and its address for other hosts. Both are empty if no leader is known.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Elsewhere {
+pub(crate) struct LeaderRedirect {
     #[prost(string, tag = "1")]
     pub(crate) host: String,
     #[prost(string, tag = "2")]
@@ -193,7 +197,7 @@ pub(crate) struct Elsewhere {
 
 /// What a host says about itself.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(crate) struct Greeting {
+pub(crate) struct HostDescription {
     /// Whether the host belongs to a cluster. The handshake tells which one.
     #[prost(bool, tag = "1")]
     pub(crate) member: bool,
@@ -229,7 +233,7 @@ pub(crate) struct DiskReport {
     /// Missing if the host is well, and from 0.1.0.
     #[prost(message, optional, tag = "4")]
     pub(crate) impairment: Option<ImpairmentReport>,
-    /// See [`crate::Pools::nearly_full`]. 0.1.0 neither sends nor reads it.
+    /// See [`crate::ResourcePools::nearly_full`]. 0.1.0 neither sends nor reads it.
     #[prost(bool, tag = "5")]
     pub(crate) is_nearly_full: bool,
 }
@@ -304,7 +308,7 @@ pub(crate) struct EntryEvents {
 
 /// An error of another host: the fields of a [`Failure`], and what this host needs to act on it.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Failed {
+pub(crate) struct RemoteFailure {
     /// The position in [`ErrorKind::ALL`].
     #[prost(uint32, tag = "1")]
     kind: u32,
@@ -327,17 +331,17 @@ pub(crate) struct Failed {
 
 #[derive(Message)]
 struct Asked {
-    #[prost(oneof = "Question", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
-    question: Option<Question>,
+    #[prost(oneof = "PeerRequest", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    question: Option<PeerRequest>,
 }
 
 #[derive(Message)]
-struct Said {
-    #[prost(oneof = "PeerAnswer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
-    answer: Option<PeerAnswer>,
+struct ResponseEnvelope {
+    #[prost(oneof = "PeerResponse", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    answer: Option<PeerResponse>,
 }
 
-impl Question {
+impl PeerRequest {
     /// Returns a name for this kind of question, or that of the function which it calls.
     pub(crate) fn name(&self) -> &str {
         match self {
@@ -351,13 +355,13 @@ impl Question {
             Self::HandOver(_) => "hand-over",
             Self::Leads(_) => "leads",
             Self::Machine(call) => match call.wanted {
-                Some(Wanted::Propose(_)) => "machine.propose",
-                Some(Wanted::Query(_)) => "machine.query",
-                Some(Wanted::Events(_)) => "machine.events",
-                Some(Wanted::OpenStream(_)) => "machine.open_stream",
-                Some(Wanted::ReadStream(_)) => "machine.read_stream",
-                Some(Wanted::KeepStream(_)) => "machine.keep_stream",
-                Some(Wanted::CloseStream(_)) => "machine.close_stream",
+                Some(MachineOperation::Propose(_)) => "machine.propose",
+                Some(MachineOperation::Query(_)) => "machine.query",
+                Some(MachineOperation::Events(_)) => "machine.events",
+                Some(MachineOperation::OpenStream(_)) => "machine.open_stream",
+                Some(MachineOperation::ReadStream(_)) => "machine.read_stream",
+                Some(MachineOperation::KeepStream(_)) => "machine.keep_stream",
+                Some(MachineOperation::CloseStream(_)) => "machine.close_stream",
                 None => "machine",
             },
             Self::Service(call) => &call.name,
@@ -374,14 +378,14 @@ impl Question {
     }
 }
 
-impl PeerAnswer {
+impl PeerResponse {
     pub(crate) fn into_bytes(self) -> Bytes {
-        Said { answer: Some(self) }.encode_to_vec().into()
+        ResponseEnvelope { answer: Some(self) }.encode_to_vec().into()
     }
 
     /// Reads an answer. If the other host has failed, returns its error.
     pub(crate) fn read(bytes: Bytes) -> Result<Self, Error> {
-        match Said::decode(bytes).ok().and_then(|said| said.answer) {
+        match ResponseEnvelope::decode(bytes).ok().and_then(|said| said.answer) {
             Some(Self::Failed(failed)) => Err(failed.into_error()),
             answer => answer.ok_or_else(Error::unreadable),
         }
@@ -395,7 +399,7 @@ impl PeerAnswer {
             _ => (None, None),
         };
         let Failure { kind, reason, message, retry_after, field, task, .. } = error.into();
-        Self::Failed(Box::new(Failed {
+        Self::Failed(Box::new(RemoteFailure {
             kind: ErrorKind::ALL.iter().position(|each| *each == kind).unwrap_or(0) as u32,
             reason: reason.into_owned(),
             message,
@@ -408,7 +412,7 @@ impl PeerAnswer {
     }
 }
 
-impl Failed {
+impl RemoteFailure {
     fn into_error(self) -> Error {
         if let Some(refusal) = self.refusal.and_then(|json| serde_json::from_str(&json).ok()) {
             return Error::Registry(refusal);

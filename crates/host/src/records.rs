@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use z4_consensus::Membership;
 use z4_multiraft::{ReplicaFault, machine_key};
-use z4_registry::{Registry, Role};
+use z4_registry::{Registry, ReplicaRole};
 use z4_store::Store;
 use z4_types::{
     ByteReader, HostId, Index, MalformedBytes, ShardId, ShardKind, Term, put_len, put_long_bytes,
@@ -29,18 +29,18 @@ pub(crate) const LOCAL: ShardId = ShardId(u32::MAX);
 const VERSION: u8 = 1;
 
 /// The hosts that a rescue has declared lost, each with the instance id of its old data directory.
-pub type Fenced = BTreeMap<HostId, u64>;
+pub type FencedHosts = BTreeMap<HostId, u64>;
 
 /// The state of a host that is not replicated.
 #[derive(Default)]
-pub(crate) struct Local {
+pub(crate) struct LocalState {
     pub(crate) records: ReplicaRecords,
-    pub(crate) fenced: Fenced,
+    pub(crate) fenced: FencedHosts,
     /// An encoded registry, or nothing. It names the other hosts while shard 0 has no rows, or cannot read them.
     pub(crate) registry: Vec<u8>,
 }
 
-impl Local {
+impl LocalState {
     pub(crate) fn read(store: &Store) -> Result<Self, z4_store::Error> {
         let malformed = |MalformedBytes(what)| z4_store::Error::Corrupt {
             file: "the manifest".into(),
@@ -93,7 +93,7 @@ impl Local {
 
 /// How a replica was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub enum ReplicaOrigin {
     /// The replica was created together with its Raft group, as one of the first voters.
     Formed,
     /// The replica joined an existing Raft group and began empty. It gets its rows from a snapshot, and until then the
@@ -109,7 +109,7 @@ pub struct ReplicaRecord {
     /// The id of the running replica, or 0 if there is none.
     pub replica: u64,
     /// How the running replica was created.
-    pub origin: Origin,
+    pub origin: ReplicaOrigin,
     /// The id of the last replica that was removed from this host, or 0.
     pub removed: u64,
 }
@@ -139,7 +139,7 @@ pub(crate) enum FirstState {
 /// # Errors
 /// If storage fails or the rows cannot be understood.
 pub(crate) fn read(store: &Store) -> Result<(ReplicaRecords, Option<Registry>), ReplicaFault> {
-    let Local { records, registry, .. } = Local::read(store)?;
+    let LocalState { records, registry, .. } = LocalState::read(store)?;
     let told = (!registry.is_empty()).then(|| Registry::decode(&registry)).transpose();
     let told =
         told.map_err(|why| ReplicaFault::corrupt(format!("the host's copy of the registry: {why}")))?;
@@ -173,11 +173,11 @@ pub(crate) fn add(
                 // The first entry counts as applied. So a replica that joins later is told that the log begins
                 // after it, and gets a snapshot.
                 shard_store.set_applied(Index(1), Term(1));
-                Origin::Formed
+                ReplicaOrigin::Formed
             }
             FirstState::Joined => {
                 shard_store.set_conf(Membership::default().encode());
-                Origin::Joined
+                ReplicaOrigin::Joined
             }
         };
         frozen.extend(shard_store.freeze());
@@ -186,7 +186,7 @@ pub(crate) fn add(
     }
 
     // One commit has both, so that a crash leaves no record without its state.
-    Local::change(store, frozen, |local| {
+    LocalState::change(store, frozen, |local| {
         local.records.extend(&taken);
         if let Some(registry) = told {
             local.registry = registry.encode();
@@ -198,10 +198,10 @@ pub(crate) fn add(
 
 /// Returns the replicas that `host` starts with, if it is one of the hosts that form the cluster of `registry`.
 pub(crate) fn first_replicas(registry: &Registry, host: &HostId) -> Vec<NewReplica> {
-    let replica = |shard: &z4_registry::Shard| {
+    let replica = |shard: &z4_registry::ShardRecord| {
         let replica = shard.on(host)?.id;
         let membership = Membership {
-            learners: shard.with_role(Role::Learner).map(|each| each.id).collect(),
+            learners: shard.with_role(ReplicaRole::Learner).map(|each| each.id).collect(),
             ..Membership::of(shard.voters().map(|each| each.id).collect())
         };
         let rows = (shard.kind == ShardKind::REGISTRY).then(|| crate::registry_shard::first_rows(registry));
@@ -253,7 +253,7 @@ pub(crate) fn remove(
         removed.insert(*shard, record);
     }
     if !removed.is_empty() {
-        Local::change(store, Vec::new(), |local| local.records.extend(&removed))?;
+        LocalState::change(store, Vec::new(), |local| local.records.extend(&removed))?;
     }
     records.extend(removed);
     Ok(())
@@ -263,8 +263,8 @@ fn encode(record: ReplicaRecord) -> Vec<u8> {
     let mut bytes = vec![VERSION];
     bytes.extend_from_slice(&record.replica.to_le_bytes());
     bytes.push(match record.origin {
-        Origin::Formed => 1,
-        Origin::Joined => 2,
+        ReplicaOrigin::Formed => 1,
+        ReplicaOrigin::Joined => 2,
     });
     bytes.extend_from_slice(&record.removed.to_le_bytes());
     bytes.extend_from_slice(record.kind.as_str().as_bytes());
@@ -276,8 +276,8 @@ fn decode(bytes: &[u8]) -> Option<ReplicaRecord> {
     let (replica, rest) = rest.split_first_chunk::<8>()?;
     let (&[origin], rest) = rest.split_first_chunk::<1>()?;
     let origin = match origin {
-        1 => Origin::Formed,
-        2 => Origin::Joined,
+        1 => ReplicaOrigin::Formed,
+        2 => ReplicaOrigin::Joined,
         _ => return None,
     };
     let (removed, kind) = rest.split_first_chunk::<8>()?;
@@ -303,7 +303,7 @@ mod tests {
         let record = ReplicaRecord {
             kind: ShardKind::literal("kv"),
             replica: 0x0102,
-            origin: Origin::Joined,
+            origin: ReplicaOrigin::Joined,
             removed: 3,
         };
         let bytes = encode(record);
@@ -334,7 +334,7 @@ mod tests {
         assert_eq!((&found, told), (&records, None));
         assert_eq!(
             found[&ShardId(2)],
-            ReplicaRecord { kind: ShardKind::TASKS, replica: 0, origin: Origin::Joined, removed: 9 }
+            ReplicaRecord { kind: ShardKind::TASKS, replica: 0, origin: ReplicaOrigin::Joined, removed: 9 }
         );
         let metas = store.shards().expect("reads");
         assert_eq!((metas[&ShardId(1)].applied, metas[&ShardId(1)].term), (Index(1), Term(1)));

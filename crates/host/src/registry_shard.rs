@@ -13,12 +13,12 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use z4_machine::{ApplyOutcome, LogPosition, RowMachine, RowReader, RowStore, failpoint};
 use z4_multiraft::{Proposal, ProposalMode, ReplicaFault};
-use z4_registry::{Change, Command, Refusal, Registry, Shard};
+use z4_registry::{ChangeEvent, Registry, RegistryCommand, RegistryRefusal, ShardRecord};
 use z4_types::{ErrorKind, ShardId, ShardTime};
 
 use crate::error::Error;
-use crate::machine::{HostWrite, Reply};
-use crate::request::Request;
+use crate::machine::{HostWrite, ReplySender};
+use crate::request::CommandRequest;
 
 /// The key of the row that stores everything but the shards, the users and the changes.
 const MAIN_ROW: &[u8] = b"registry";
@@ -41,7 +41,7 @@ pub(crate) const SHARD: ShardId = ShardId(0);
 const SHORT_POLICY_BYTES: usize = 1 << 10;
 
 /// The newest registry that a host knows. It is always replaced as a whole.
-pub type Published = Arc<RwLock<Arc<Registry>>>;
+pub type PublishedRegistry = Arc<RwLock<Arc<Registry>>>;
 
 /// A question to the state machine of the registry.
 #[derive(Debug, Clone, Copy)]
@@ -83,13 +83,13 @@ impl Query {
 pub(crate) struct RegistryMachine {
     /// The current registry. It is [`Registry::unknown`] until the first snapshot has arrived.
     registry: Registry,
-    published: Published,
+    published: PublishedRegistry,
     /// Whether the current entry has changed the registry. It is published only when it cannot be rolled back.
     has_changed: bool,
 }
 
 impl RegistryMachine {
-    pub(crate) fn new(published: &Published) -> Self {
+    pub(crate) fn new(published: &PublishedRegistry) -> Self {
         Self { registry: Registry::unknown(), published: Arc::clone(published), has_changed: false }
     }
 
@@ -106,7 +106,7 @@ impl RegistryMachine {
             }
         }
         for change in self.registry.changes_since(before, at.time.wall) {
-            let change = Change { user: user.into(), ..change };
+            let change = ChangeEvent { user: user.into(), ..change };
             if at.answered && (change.shard.is_none() || !user.is_empty()) {
                 tracing::info!(
                     change = change.sequence,
@@ -129,10 +129,10 @@ impl RegistryMachine {
             let text = format!(
                 "there is no change {after}: the newest one is {newest}. Is the number from another cluster?"
             );
-            return Ok(refusal_bytes(&Refusal::Invalid(text)));
+            return Ok(refusal_bytes(&RegistryRefusal::Invalid(text)));
         }
         if after > 0 && after + 1 < oldest {
-            return Ok(refusal_bytes(&Refusal::ChangesGone { oldest }));
+            return Ok(refusal_bytes(&RegistryRefusal::ChangesGone { oldest }));
         }
         let (first, mut page) = (oldest.max(after + 1), vec![CHANGES_FOLLOW]);
         rows.scan(
@@ -156,7 +156,7 @@ impl RowMachine for RegistryMachine {
     // An entry that the registry cannot read would be treated as a bug.
     fn check(command: &Bytes) -> Result<(), String> {
         let why = "shard 0 is the registry, and its leader does not know this kind of change";
-        Command::decode(command).map(drop).map_err(|_| why.to_owned())
+        RegistryCommand::decode(command).map(drop).map_err(|_| why.to_owned())
     }
 
     fn apply(
@@ -166,7 +166,7 @@ impl RowMachine for RegistryMachine {
         bytes: &Bytes,
     ) -> Result<ApplyOutcome, ReplicaFault> {
         // The host that proposed the command could read it, so a refusal here would make the replicas differ.
-        let command = Command::decode(bytes)
+        let command = RegistryCommand::decode(bytes)
             .map_err(|error| ReplicaFault::corrupt(format!("shard 0, entry {}: {error}", at.index)))?;
         let before = self.registry.clone();
         let changed = self.registry.apply(&command);
@@ -197,7 +197,9 @@ impl RowMachine for RegistryMachine {
             Some(Query::Whole) => self.registry.encode(),
             Some(Query::Sequence) => self.registry.sequence.to_le_bytes().to_vec(),
             Some(Query::Changes { after, limit }) => self.changes(rows, after, limit)?,
-            None => refusal_bytes(&Refusal::Invalid("the registry does not know this question".into())),
+            None => {
+                refusal_bytes(&RegistryRefusal::Invalid("the registry does not know this question".into()))
+            }
         }))
     }
 
@@ -210,7 +212,7 @@ impl RowMachine for RegistryMachine {
         }
         let mut read = Ok(());
         rows.scan(&[SHARD_ROWS], Some(&[SHARD_ROWS + 1]), &mut |_, row| {
-            read = Shard::decode(row).map(|shard| registry.shards.insert(shard));
+            read = ShardRecord::decode(row).map(|shard| registry.shards.insert(shard));
             read.is_ok()
         })?;
         read.map_err(|error| ReplicaFault::corrupt(error.to_string()))?;
@@ -237,9 +239,9 @@ fn change_key(sequence: u64) -> Vec<u8> {
 }
 
 /// Returns the request for a change of the registry. Changes of members must also work while the disk is full.
-pub(crate) fn request(command: &Command) -> Request {
-    let is_long_policy = matches!(command.parts().1, Command::SetPolicy { settings, .. } if settings.len() > SHORT_POLICY_BYTES);
-    Request { command: command.encode().into(), grows: is_long_policy, id: None }
+pub(crate) fn request(command: &RegistryCommand) -> CommandRequest {
+    let is_long_policy = matches!(command.parts().1, RegistryCommand::SetPolicy { settings, .. } if settings.len() > SHORT_POLICY_BYTES);
+    CommandRequest { command: command.encode().into(), grows: is_long_policy, id: None }
 }
 
 /// Reads the answer to a command. It is empty unless the change was refused.
@@ -253,7 +255,7 @@ pub(crate) fn read_answer(answer: &[u8]) -> Result<(), Error> {
     Err(serde_json::from_slice(answer).map_or_else(|_| unreadable(), Error::Registry))
 }
 
-fn refusal_bytes(refusal: &Refusal) -> Vec<u8> {
+fn refusal_bytes(refusal: &RegistryRefusal) -> Vec<u8> {
     serde_json::to_vec(refusal).expect("a refusal has only texts and numbers")
 }
 
@@ -268,9 +270,9 @@ pub(crate) fn read_sequence(answer: &[u8]) -> Result<u64, Error> {
 }
 
 /// Reads the answer to [`Query::Changes`].
-pub(crate) fn read_changes(answer: &[u8]) -> Result<Vec<Change>, Error> {
+pub(crate) fn read_changes(answer: &[u8]) -> Result<Vec<ChangeEvent>, Error> {
     match answer {
-        [CHANGES_FOLLOW, changes @ ..] => Change::decode_all(changes).map_err(|_| unreadable()),
+        [CHANGES_FOLLOW, changes @ ..] => ChangeEvent::decode_all(changes).map_err(|_| unreadable()),
         refusal => read_answer(refusal).and_then(|()| Err(unreadable())),
     }
 }
@@ -281,8 +283,8 @@ fn unreadable() -> Error {
 
 /// Returns the write for a change of the registry. For programs that run a driver themselves, such as the simulator.
 #[must_use]
-pub fn change_registry(command: &Command, reply: Reply<()>) -> HostWrite {
-    let Request { command, grows, id } = request(command);
+pub fn change_registry(command: &RegistryCommand, reply: ReplySender<()>) -> HostWrite {
+    let CommandRequest { command, grows, id } = request(command);
     let reply = Box::new(move |answer: Result<z4_multiraft::MachineResponse, _>| {
         reply(match answer {
             Ok(answer) => read_answer(&answer.bytes),

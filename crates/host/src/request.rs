@@ -6,12 +6,12 @@ use z4_types::RequestId;
 /// A command for the state machine of a shard, and how to treat it.
 ///
 /// ```
-/// # use {z4_host::Request, z4_types::RequestId};
-/// let request = Request::from("add 5").with_id(RequestId(7));
+/// # use {z4_host::CommandRequest, z4_types::RequestId};
+/// let request = CommandRequest::from("add 5").with_id(RequestId(7));
 /// assert!(request.grows);
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
+pub struct CommandRequest {
     /// The command. Only the state machine understands it.
     pub command: Bytes,
     /// Whether the command takes disk space for good. If so, it is refused while the disk is full.
@@ -21,7 +21,7 @@ pub struct Request {
     pub id: Option<RequestId>,
 }
 
-impl Request {
+impl CommandRequest {
     /// Sets the request id. A caller that got no answer can then send the same request again, through any host. A
     /// shard remembers an id for ten minutes, and for at least twenty seconds if it gets very many.
     #[must_use]
@@ -38,7 +38,7 @@ impl Request {
     }
 }
 
-impl<C: Into<Bytes>> From<C> for Request {
+impl<C: Into<Bytes>> From<C> for CommandRequest {
     /// Returns a request without an id, for a command that takes disk space.
     fn from(command: C) -> Self {
         Self { command: command.into(), grows: true, id: None }

@@ -10,13 +10,13 @@
 
 use serde::{Deserialize, Serialize};
 use z4_multiraft::{ReplicaCondition, ReplicaStatus};
-use z4_registry::Survivors;
+use z4_registry::SurvivingReplicas;
 use z4_store::TermHistory;
 use z4_types::{ByteReader, HostId, Index, Millis, PlantedBug, ShardId};
 
 /// A replica on a surviving host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Survivor {
+pub struct SurvivingReplica {
     /// Its host.
     pub host: HostId,
     /// Its shard.
@@ -39,11 +39,11 @@ pub struct Survivor {
 
 /// What a rescue does with a shard.
 #[derive(Debug, Clone)]
-pub enum Fate {
+pub enum RescueAction {
     /// Nothing, because it has a majority.
     Intact,
     /// The first of these becomes the only voter, and the others follow it. What it does not have is lost.
-    Continues(Vec<Survivor>),
+    Continues(Vec<SurvivingReplica>),
     /// Its copies differ. The operator must give up the hosts of one side.
     Forked,
     /// It has no copy that works, so it can only begin again.
@@ -52,7 +52,7 @@ pub enum Fate {
 
 /// What a surviving host sees of one that is said to be lost. Of several sightings, the greatest counts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Sighting {
+pub enum Reachability {
     /// It cannot be asked, for this reason. So it may well be running.
     Unknown(String),
     /// Its machine says that nothing listens at its port.
@@ -63,7 +63,7 @@ pub enum Sighting {
     Running,
 }
 
-impl Survivor {
+impl SurvivingReplica {
     /// Describes the replicas of `host`.
     pub fn all(host: &HostId, driver: &mut z4_multiraft::Driver<crate::HostMachine>) -> Vec<Self> {
         let times = driver.applied_times().map(|time| time.wall);
@@ -98,10 +98,10 @@ impl Survivor {
     }
 }
 
-impl Fate {
+impl RescueAction {
     /// Decides what happens to a shard, given all its surviving replicas.
     #[must_use]
-    pub fn of(copies: &[Survivor]) -> Self {
+    pub fn of(copies: &[SurvivingReplica]) -> Self {
         let usable = || copies.iter().filter(|copy| copy.applied > Index(0) && !copy.is_stuck);
         let Some(newest) = usable().max_by_key(|copy| copy.applied) else { return Self::Lost };
         if copies.iter().any(|one| copies.iter().any(|other| one.history().fork(&other.history()).is_some()))
@@ -122,19 +122,19 @@ impl Fate {
         };
         let best = best.expect("there is a newest one");
         // One that is ahead but stuck would never take the entries of the others.
-        let follows = |copy: &&Survivor| copy.replica != best.replica && copy.end <= best.end;
+        let follows = |copy: &&SurvivingReplica| copy.replica != best.replica && copy.end <= best.end;
         Self::Continues([best].into_iter().chain(copies.iter().filter(follows)).cloned().collect())
     }
 
     /// Returns what the registry must know about `shard`, if anything.
     #[must_use]
-    pub fn survivors(&self, shard: ShardId) -> Option<Survivors> {
+    pub fn survivors(&self, shard: ShardId) -> Option<SurvivingReplicas> {
         match self {
             Self::Intact | Self::Forked => None,
             Self::Continues(copies) => {
-                Some(Survivors { shard, replicas: copies.iter().map(|copy| copy.replica).collect() })
+                Some(SurvivingReplicas { shard, replicas: copies.iter().map(|copy| copy.replica).collect() })
             }
-            Self::Lost => Some(Survivors { shard, replicas: Vec::new() }),
+            Self::Lost => Some(SurvivingReplicas { shard, replicas: Vec::new() }),
         }
     }
 }

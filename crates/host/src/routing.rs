@@ -31,23 +31,23 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::time::Instant;
-use z4_registry::{Host, Liveness, Registry, Replica, Role};
+use z4_registry::{HostLiveness, HostRecord, Registry, Replica, ReplicaRole};
 use z4_transport::Transport;
 use z4_types::{BucketId, ErrorKind, Failure, HostId, ShardId, reason};
 
-use crate::disks::{HostDisk, will_hand_over};
+use crate::disks::{HostDiskUsage, will_hand_over};
 use crate::error::Error;
 use crate::failures::{ELECTION_WAIT, not_leader};
 use crate::first_calls::FirstCalls;
 use crate::local::LocalReplicas;
-use crate::pool::Claim;
+use crate::pool::PoolClaim;
 use failover::Failover;
-pub use machines::Answered;
-use peers::Offered;
-pub use retries::{Repeat, Retries};
+pub use machines::RoutedResponse;
+use peers::RpcHandler;
+pub use retries::{Idempotency, RetryState};
 use routes::Routes;
-pub use streams::AnswerStream;
-pub use waiting::{Pauses, WaitingRoom};
+pub use streams::ResponseStream;
+pub use waiting::{RetryBackoff, WaitingCalls};
 
 /// How long a replica has for a stale read while there are others to ask.
 const STALE_ANSWER: Duration = Duration::from_secs(2);
@@ -61,7 +61,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 
 /// What a call is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Destination {
+pub enum RouteDestination {
     /// This shard.
     Shard(ShardId),
     /// Whichever shard holds this bucket. If the bucket moves, the call follows it (ADR-0022).
@@ -72,21 +72,21 @@ pub enum Destination {
 #[derive(Debug, Clone, Copy)]
 pub struct Route<'a> {
     /// What the call is about.
-    pub to: Destination,
+    pub to: RouteDestination,
     /// What happens if the call is made twice.
-    pub repeat: Repeat,
+    pub repeat: Idempotency,
     /// When the call has to be answered.
     pub deadline: Instant,
     /// Where the call waits, if it is a client's.
-    pub room: Option<&'a WaitingRoom>,
+    pub room: Option<&'a WaitingCalls>,
     /// Whose shares the call uses, here and on the host that answers it.
-    pub claim: Claim,
-    who: Who,
+    pub claim: PoolClaim,
+    who: EligibleReplicas,
 }
 
 /// Which replicas can answer a call. The duration is how long a replica may wait on purpose before it answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Who {
+enum EligibleReplicas {
     Leader,
     AnyReplica(Duration),
     AnyVoter(Duration),
@@ -94,7 +94,7 @@ enum Who {
 
 /// Where one attempt is made.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Attempt {
+pub struct RouteAttempt {
     /// The shard to ask. For a bucket, it is the one that holds the bucket at this moment.
     pub shard: ShardId,
     /// The host to ask, or None for this one.
@@ -117,30 +117,30 @@ pub struct Router {
     /// The new addresses of members that have moved, until the registry has them too.
     pub(crate) found: RwLock<BTreeMap<HostId, String>>,
     /// How full the disks of the hosts were at the last pass of the controller.
-    pub(crate) disks: RwLock<BTreeMap<HostId, HostDisk>>,
+    pub(crate) disks: RwLock<BTreeMap<HostId, HostDiskUsage>>,
     /// The hosts to which no more clients should be sent.
     pub(crate) nearly_full: RwLock<BTreeSet<HostId>>,
     /// The functions that other hosts can call, by name.
-    offered: RwLock<BTreeMap<String, Offered>>,
+    offered: RwLock<BTreeMap<String, RpcHandler>>,
     pub(crate) first_calls: FirstCalls,
     pub(crate) stopping: AtomicBool,
     /// Whether another host has said that this one was removed. A Raft group does not tell a member that.
     pub(crate) removed: AtomicBool,
 }
 
-impl From<ShardId> for Destination {
+impl From<ShardId> for RouteDestination {
     fn from(shard: ShardId) -> Self {
         Self::Shard(shard)
     }
 }
 
-impl From<BucketId> for Destination {
+impl From<BucketId> for RouteDestination {
     fn from(bucket: BucketId) -> Self {
         Self::Bucket(bucket)
     }
 }
 
-impl Destination {
+impl RouteDestination {
     /// Returns the shard to ask now.
     ///
     /// # Errors
@@ -157,19 +157,26 @@ impl Destination {
 
 impl Route<'_> {
     /// Returns the way to the leader, for a call that is tried for ten seconds.
-    pub fn new(to: impl Into<Destination>, repeat: Repeat) -> Self {
+    pub fn new(to: impl Into<RouteDestination>, repeat: Idempotency) -> Self {
         Self::until(to, repeat, Instant::now() + retries::DOUBT_MAX)
     }
 
     /// Returns the way to the leader, for a call with this deadline.
-    pub fn until(to: impl Into<Destination>, repeat: Repeat, deadline: Instant) -> Self {
-        Self { to: to.into(), repeat, deadline, room: None, claim: Claim::NO_USER, who: Who::Leader }
+    pub fn until(to: impl Into<RouteDestination>, repeat: Idempotency, deadline: Instant) -> Self {
+        Self {
+            to: to.into(),
+            repeat,
+            deadline,
+            room: None,
+            claim: PoolClaim::NO_USER,
+            who: EligibleReplicas::Leader,
+        }
     }
 
     /// Lets any replica answer. That works without a leader.
     #[must_use]
     pub fn stale(self) -> Self {
-        Self { who: Who::AnyReplica(Duration::ZERO), ..self }
+        Self { who: EligibleReplicas::AnyReplica(Duration::ZERO), ..self }
     }
 }
 
@@ -202,10 +209,10 @@ impl Router {
     pub async fn route<T, Tried: Future<Output = Result<T, Error>>>(
         self: &Arc<Self>,
         route: Route<'_>,
-        mut attempt: impl FnMut(Attempt) -> Tried,
-    ) -> Result<(T, Attempt), Error> {
-        let mut retries = Retries::new(route.repeat);
-        let mut pauses = Pauses::default();
+        mut attempt: impl FnMut(RouteAttempt) -> Tried,
+    ) -> Result<(T, RouteAttempt), Error> {
+        let mut retries = RetryState::new(route.repeat);
+        let mut pauses = RetryBackoff::default();
         let began = Instant::now();
         // The hosts that have failed in this round, and the last error.
         let mut tried = Vec::new();
@@ -221,7 +228,11 @@ impl Router {
             // that has stood still itself, and is about to hear them again.
             let is_retry = last.is_some() || next.is_none();
             let has_waited = is_retry && began.elapsed() >= ELECTION_WAIT;
-            if has_waited && route.room.is_some() && route.who == Who::Leader && self.is_isolated(shard) {
+            if has_waited
+                && route.room.is_some()
+                && route.who == EligibleReplicas::Leader
+                && self.is_isolated(shard)
+            {
                 break self.unanswered(route, shard, last);
             }
 
@@ -235,14 +246,15 @@ impl Router {
                     Some(Ok(answer)) => return Ok((answer, at)),
                     Some(Err(error)) => error,
                     // The earlier failure says more than that the time is over.
-                    None if route.repeat == Repeat::Reads => last.take().unwrap_or(Error::Expired),
+                    None if route.repeat == Idempotency::Reads => last.take().unwrap_or(Error::Expired),
                     None => at.host.clone().map_or(Error::Unknown, Error::Unanswered),
                 };
 
                 // Another replica may be less busy. But if the caller has chosen the shard, only it can follow a moved
                 // bucket.
-                let is_busy = route.who != Who::Leader && error.kind() == ErrorKind::Overloaded;
-                let has_left = matches!((route.to, &error), (Destination::Shard(_), Error::BucketMoved(_)));
+                let is_busy = route.who != EligibleReplicas::Leader && error.kind() == ErrorKind::Overloaded;
+                let has_left =
+                    matches!((route.to, &error), (RouteDestination::Shard(_), Error::BucketMoved(_)));
                 let next_leader_has_room =
                     error == Error::DiskFull && began.elapsed() < HAND_OVER_MAX && self.will_hand_over(&at);
                 let may_succeed = retries.failed(&error, began.elapsed()) || is_busy || next_leader_has_room;
@@ -252,7 +264,10 @@ impl Router {
 
                 // If our network is at fault, the client is served sooner by another host than by our next attempt.
                 let host = self.note_failure(route, at, &error);
-                if route.room.is_some() && route.who == Who::Leader && self.cannot_forward_to(&host) {
+                if route.room.is_some()
+                    && route.who == EligibleReplicas::Leader
+                    && self.cannot_forward_to(&host)
+                {
                     break error;
                 }
 
@@ -282,20 +297,22 @@ impl Router {
         &self,
         route: Route<'_>,
         tried: &[HostId],
-    ) -> Result<(ShardId, Option<(Attempt, Instant)>), Error> {
+    ) -> Result<(ShardId, Option<(RouteAttempt, Instant)>), Error> {
         self.refuse_if_idle()?;
         let registry = self.local.registry();
         let shard = route.to.shard(&registry)?;
         let is_new = |host: &&HostId| !tried.contains(host);
-        let at =
-            |host: &HostId| Attempt { shard, host: Some(host).filter(|host| **host != self.own).cloned() };
+        let at = |host: &HostId| RouteAttempt {
+            shard,
+            host: Some(host).filter(|host| **host != self.own).cloned(),
+        };
 
         let wait = match route.who {
-            Who::AnyReplica(wait) | Who::AnyVoter(wait) => wait,
-            Who::Leader if tried.is_empty() && self.local.leads(shard) => {
+            EligibleReplicas::AnyReplica(wait) | EligibleReplicas::AnyVoter(wait) => wait,
+            EligibleReplicas::Leader if tried.is_empty() && self.local.leads(shard) => {
                 return Ok((shard, Some((at(&self.own), route.deadline))));
             }
-            Who::Leader => {
+            EligibleReplicas::Leader => {
                 // Our own replica knows the leader best. Without one, we depend on what others have said.
                 let elected = self.local.elected(shard);
                 let reported = self.reported_leader(shard);
@@ -311,7 +328,8 @@ impl Router {
 
         let all = registry.replicas_of(shard).iter();
         let fit = all.filter(|replica| {
-            is_new(&&replica.host) && (route.who == Who::AnyReplica(wait) || !is_learner(replica))
+            is_new(&&replica.host)
+                && (route.who == EligibleReplicas::AnyReplica(wait) || !is_learner(replica))
         });
 
         // A host that has lost its power must not use up the time of the next ones. The last one gets all that is left,
@@ -332,7 +350,7 @@ impl Router {
     }
 
     /// Returns whether the leader that was asked `at`, and whose disk is full, is about to be replaced.
-    fn will_hand_over(&self, at: &Attempt) -> bool {
+    fn will_hand_over(&self, at: &RouteAttempt) -> bool {
         let registry = self.local.registry();
         let Some(shard) = registry.shard(at.shard) else { return false };
         let voters: Vec<_> = shard.voters().map(|voter| &voter.host).collect();
@@ -340,11 +358,11 @@ impl Router {
     }
 
     /// Remembers that a host has failed, for later calls. Returns its name.
-    fn note_failure(&self, route: Route<'_>, at: Attempt, error: &Error) -> HostId {
+    fn note_failure(&self, route: Route<'_>, at: RouteAttempt, error: &Error) -> HostId {
         let host = at.host.unwrap_or_else(|| self.own.clone());
         match route.who {
-            Who::Leader if matches!(error, Error::BucketMoved(_)) => {}
-            Who::Leader => self.routes().doubt_leader(at.shard, &host),
+            EligibleReplicas::Leader if matches!(error, Error::BucketMoved(_)) => {}
+            EligibleReplicas::Leader => self.routes().doubt_leader(at.shard, &host),
             // Asking again costs nothing if the answer comes at once.
             _ if host == self.own && matches!(error, Error::NoReplica(_)) => {}
             _ => self.routes().avoid(at.shard, &host, self.local.clock.monotonic_ns()),
@@ -357,7 +375,7 @@ impl Router {
         self: &Arc<Self>,
         route: Route<'_>,
         shard: ShardId,
-        pauses: &mut Pauses,
+        pauses: &mut RetryBackoff,
     ) -> Result<bool, Error> {
         let registry = self.local.registry();
         if registry.shard(shard).is_some_and(|shard| shard.failed_at().is_some()) {
@@ -371,7 +389,7 @@ impl Router {
 
         let has_replica = registry.replica_on(shard, &self.own).is_some_and(|own| is_healthy(&registry, own));
         let trusts_replica = has_replica && !self.local.is_outlier() && pauses.total < TRUST_OWN_REPLICA;
-        if route.who == Who::Leader && !trusts_replica {
+        if route.who == EligibleReplicas::Leader && !trusts_replica {
             self.search_leader(&registry, shard);
         }
         Ok(pauses.wait(route.deadline, route.room.map(|room| (room, route.claim))).await?)
@@ -384,7 +402,7 @@ impl Router {
             _ if !exists => Error::NoSuchShard(shard),
             (
                 Some(Error::Unreachable(host, _) | Error::Unanswered(host)),
-                Who::AnyReplica(_) | Who::AnyVoter(_),
+                EligibleReplicas::AnyReplica(_) | EligibleReplicas::AnyVoter(_),
             ) => {
                 let what = format!(
                     "no host with a replica of shard {shard} has answered; the last one asked was {host}"
@@ -420,13 +438,13 @@ impl Router {
     }
 
     /// Returns the host that leads a shard. None if the leader is this host or is not known.
-    pub(crate) fn other_leader<'r>(&self, registry: &'r Registry, shard: ShardId) -> Option<&'r Host> {
+    pub(crate) fn other_leader<'r>(&self, registry: &'r Registry, shard: ShardId) -> Option<&'r HostRecord> {
         let replica = self.local.elected(shard).or_else(|| self.reported_leader(shard))?;
         registry.host_of_replica(shard, replica).filter(|host| host.id != self.own)
     }
 
     /// Returns the address of a member's peer port.
-    pub(crate) fn address(&self, host: &Host) -> String {
+    pub(crate) fn address(&self, host: &HostRecord) -> String {
         self.found.read().get(&host.id).unwrap_or(&host.address).clone()
     }
 
@@ -449,10 +467,10 @@ impl Router {
 }
 
 fn is_learner(replica: &Replica) -> bool {
-    replica.role != Role::Voter && replica.observed != Some(Role::Voter)
+    replica.role != ReplicaRole::Voter && replica.observed != Some(ReplicaRole::Voter)
 }
 
 fn is_healthy(registry: &Registry, replica: &Replica) -> bool {
-    let is_up = registry.host(&replica.host).is_some_and(|host| host.liveness == Liveness::Up);
+    let is_up = registry.host(&replica.host).is_some_and(|host| host.liveness == HostLiveness::Up);
     is_up && replica.is_wanted() && replica.stopped.is_none()
 }

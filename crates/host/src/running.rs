@@ -11,16 +11,16 @@ use z4_multiraft::{
     Driver, HostDisks, NoNet, ReplicaFault, ReplicaStatus, Runner, RunnerConfig, ShardRequest,
 };
 use z4_net::Listener;
-use z4_registry::Command;
+use z4_registry::RegistryCommand;
 use z4_transport::Transport;
 use z4_types::ShardKind;
 
-use crate::boot::{Absent, boot_as};
+use crate::boot::{BootstrapMode, boot_as};
 
-use crate::cluster::{Answers, Cluster, Parts};
+use crate::cluster::{Cluster, ClusterParts, TransportHandler};
 use crate::config::Config;
 use crate::error::{BootError, Error};
-use crate::handle::Handle;
+use crate::handle::HostHandle;
 use crate::local::LocalReplicas;
 use crate::machine::HostMachine;
 use crate::registry_shard::{SHARD, change_registry};
@@ -43,7 +43,7 @@ pub struct Network {
 
 /// A running host. Start it with [`Host::start`], and stop it with [`Host::shutdown`].
 pub struct Host {
-    handle: Handle,
+    handle: HostHandle,
     runner: Arc<Runner<HostMachine>>,
     clock: Arc<dyn Clock>,
     /// Ends the background task that connects this host to its cluster. None if the host has no port for other hosts.
@@ -113,7 +113,7 @@ impl Host {
 
         // With empty directories and a network, the host must first find out whether its cluster exists already.
         let started = clock.monotonic_ns();
-        let absent = if network.is_some() { Absent::Wait } else { Absent::Form };
+        let absent = if network.is_some() { BootstrapMode::Wait } else { BootstrapMode::Form };
         let boot = boot_as(config, disk.clone(), Arc::clone(&clock), draw, absent)?;
         refuse_lone_cluster(config, &boot.registry.read())?;
         tracing::info!(
@@ -126,7 +126,7 @@ impl Host {
 
         // The driver needs the transport, whose calls go to the cluster, which needs the driver. So `answers` begins
         // empty, and gets the cluster below.
-        let answers = Arc::new(Answers::default());
+        let answers = Arc::new(TransportHandler::default());
         let mut net: Box<dyn PeerNetwork> = Box::new(NoNet);
         let mut connected = None;
         if let Some(Network { runtime, listener }) = network {
@@ -171,7 +171,7 @@ impl Host {
         let (transport, connected) = connected.unzip();
         let router = Arc::new(Router::new(local, config.host.clone(), transport));
         let cluster = connected.map(|(runtime, speaks)| {
-            let cluster = Arc::new(Cluster::new(Parts {
+            let cluster = Arc::new(Cluster::new(ClusterParts {
                 config: config.clone(),
                 identity: boot.identity.clone(),
                 opener: boot.opener.clone(),
@@ -187,13 +187,13 @@ impl Host {
         });
         let (cluster, living) = cluster.unzip();
 
-        let handle = Handle::new(router, boot.opener, boot.identity, cluster, config.tls.clone());
+        let handle = HostHandle::new(router, boot.opener, boot.identity, cluster, config.tls.clone());
         Ok(Self { handle, runner, clock, living, fault, store, _locks: boot.locks })
     }
 
     /// Returns the interface through which the APIs use this host.
     #[must_use]
-    pub fn handle(&self) -> &Handle {
+    pub fn handle(&self) -> &HostHandle {
         &self.handle
     }
 
@@ -230,7 +230,7 @@ impl Host {
         }
         let registry = self.handle.registry();
         let known = registry.host(&self.handle.identity().host);
-        if known.is_none_or(z4_registry::Host::is_active) {
+        if known.is_none_or(z4_registry::HostRecord::is_active) {
             return;
         }
         // A Raft group does not tell a member that it was removed. So other hosts tell this one when its last
@@ -286,7 +286,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // Somebody may still have a `Handle`. The threads and the locks of the directories must end all the same.
+        // Somebody may still have a `HostHandle`. The threads and the locks of the directories must end all the same.
         if let Err(fault) = self.stop() {
             tracing::error!(%fault, "the host has ended by itself before");
         }
@@ -311,11 +311,11 @@ fn refuse_lone_cluster(config: &Config, registry: &z4_registry::Registry) -> Res
 }
 
 /// Tells the registry the address of this host, if it has changed. For a host without connections to others.
-fn announce_address(handle: &Handle, runner: &Runner<HostMachine>, config: &Config) {
+fn announce_address(handle: &HostHandle, runner: &Runner<HostMachine>, config: &Config) {
     let registry = handle.registry();
     let known = registry.host(&config.host);
     if known.map(|host| host.address.as_str()) != Some(config.advertise.as_str()) {
-        let command = Command::SetAddress {
+        let command = RegistryCommand::SetAddress {
             host: config.host.clone(),
             address: config.advertise.clone(),
             doors: known.map(|host| host.doors.clone()).unwrap_or_default(),

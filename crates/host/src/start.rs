@@ -14,8 +14,8 @@ use z4_types::{ErrorKind, HostId, ReplicaFault};
 
 use crate::config::Config;
 use crate::error::BootError;
-use crate::handle::Handle;
-use crate::machines::Machines;
+use crate::handle::HostHandle;
+use crate::machines::MachineCatalog;
 use crate::running::{Host, Network};
 
 /// How often a new host checks whether it has joined its cluster.
@@ -90,7 +90,7 @@ impl Config {
 
     /// Sets the state machines that the host can run.
     #[must_use]
-    pub fn with_machines(mut self, machines: Machines) -> Self {
+    pub fn with_machines(mut self, machines: MachineCatalog) -> Self {
         self.machines = machines;
         self
     }
@@ -156,9 +156,9 @@ impl Host {
 
 /// A host has all methods of its handle. Clone the handle to use them in other tasks.
 impl Deref for Host {
-    type Target = Handle;
+    type Target = HostHandle;
 
-    fn deref(&self) -> &Handle {
+    fn deref(&self) -> &HostHandle {
         self.handle()
     }
 }

@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use z4_env::{Clock, RealClock, RealDisk};
-use z4_kv::{Body, Command, Delete, KeyRange, Machine, Put, Question, Range, decode_answer, range};
+use z4_kv::{
+    Command, Delete, KeyRange, KvMachine, Put, RangeQuery, ReadRequest, ResponseBody, decode_answer, range,
+};
 use z4_machine::{
     Index, LeaderTime, LogPosition, Millis, ReplicaFault, RowMachine, RowReader, RowStore, RowVisitor,
     ShardTime, Term,
@@ -71,7 +73,7 @@ impl RowStore for Rows {
 struct Cost {
     store: z4_store::Store,
     rows: Rows,
-    machine: Machine,
+    machine: KvMachine,
     clock: RealClock,
     index: u64,
     /// How much time was spent on checkpoints, nanoseconds.
@@ -82,7 +84,7 @@ impl Cost {
     fn open(dir: &Path) -> Result<Self> {
         let store = z4_store::Store::open(Arc::new(RealDisk), Config::new(dir))?;
         let rows = Rows(store.shard(ShardId(1))?);
-        let mut machine = Machine::new();
+        let mut machine = KvMachine::new();
         machine.reload(&rows)?;
         let index = rows.0.meta().applied.0;
         Ok(Self { store, rows, machine, clock: RealClock::new(), index, checkpoints_ns: 0 })
@@ -129,9 +131,9 @@ impl Cost {
     /// Reads a page. Returns the last key on it.
     fn page(&self, prefix: &str, from: &str, revision: i64) -> Result<Option<Bytes>> {
         let keys = KeyRange { key: format!("{prefix}{from}").into(), ..KeyRange::prefix(prefix.as_bytes()) };
-        let request = Range { range: keys, limit: 500, revision, ..Range::default() };
+        let request = RangeQuery { range: keys, limit: 500, revision, ..RangeQuery::default() };
         match range(&self.rows, &request)??.body {
-            Body::Range { pairs, .. } => Ok(pairs.last().map(|pair| pair.key.clone())),
+            ResponseBody::Range { pairs, .. } => Ok(pairs.last().map(|pair| pair.key.clone())),
             body => Err(format!("{body:?} is not a page").into()),
         }
     }
@@ -206,7 +208,7 @@ fn main() -> Result {
     cost.measure("delete 100,000 keys at once", 1, |cost, _| {
         cost.apply(&Command::Delete(places.clone()).encode())
     })?;
-    let status = cost.machine.query(&cost.rows, ShardTime::default(), &Question::Status.encode())?;
+    let status = cost.machine.query(&cost.rows, ShardTime::default(), &ReadRequest::Status.encode())?;
     println!("{:?}; on disk {:?}", decode_answer(&status)??.body, cost.store.base_bytes());
     drop(cost);
     std::fs::remove_dir_all(dir)?;

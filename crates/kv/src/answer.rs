@@ -2,38 +2,38 @@
 
 use bytes::Bytes;
 
-use crate::history::History;
-use crate::pair::{LeaseId, Pair, Revision};
+use crate::history::HistoryPage;
+use crate::pair::{KeyValuePair, LeaseId, Revision};
 
 /// The answer to a command or a question.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KvAnswer {
+pub struct KvResponse {
     /// The revision that a change has created. For a read, the newest revision of the store, even if an older one
     /// was read.
     pub revision: Revision,
     /// The result, depending on the request.
-    pub body: Body,
+    pub body: ResponseBody,
 }
 
 /// The result of a command, a question, or an operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Body {
+pub enum ResponseBody {
     /// A key was set.
     Put {
         /// The previous pair, if it was requested and existed.
-        previous: Option<Pair>,
+        previous: Option<KeyValuePair>,
     },
     /// Keys were deleted.
     Deleted {
         /// How many keys were deleted.
         count: u64,
         /// The deleted pairs, if they were requested.
-        previous: Vec<Pair>,
+        previous: Vec<KeyValuePair>,
     },
     /// Keys were read.
     Range {
         /// The pairs, in the requested order.
-        pairs: Vec<Pair>,
+        pairs: Vec<KeyValuePair>,
         /// Whether there are more pairs than the limit allows.
         more: bool,
         /// The number of keys in the range, whatever the limit is.
@@ -45,7 +45,7 @@ pub enum Body {
         succeeded: bool,
         /// The answers of the operations that ran, in their order. A read before the first change has the previous
         /// revision.
-        answers: Vec<KvAnswer>,
+        answers: Vec<KvResponse>,
     },
     /// The command was executed and has no further result, such as a compaction.
     Done,
@@ -70,9 +70,9 @@ pub enum Body {
     /// All leases. The one that ends first comes first.
     Leases(Vec<LeaseId>),
     /// The newest and the oldest revision of the store.
-    Status(Status),
+    Status(RevisionStatus),
     /// A part of the history: the events of some keys.
-    History(History),
+    History(HistoryPage),
     /// A hash of all pairs.
     Hash {
         /// The hash.
@@ -86,7 +86,7 @@ pub enum Body {
 
 /// Which revisions the store has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Status {
+pub struct RevisionStatus {
     /// The newest revision.
     pub revision: Revision,
     /// The oldest revision that can be read. 0: nothing was ever compacted.

@@ -10,7 +10,7 @@
 //! # Not here
 //! - The history, which has to return whole revisions, and the list of lease ids.
 
-use crate::pair::Pair;
+use crate::pair::KeyValuePair;
 
 /// The largest answer, bytes. A host can pass on 16 MiB from the leader, and headers need some room too.
 pub(crate) const ANSWER_BYTES_MAX: usize = 15 << 20;
@@ -19,11 +19,11 @@ pub(crate) const PAIR_BYTES: usize = 64;
 
 /// Counts the bytes of one answer.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Budget {
+pub(crate) struct ResponseBudget {
     spent: usize,
 }
 
-impl Budget {
+impl ResponseBudget {
     /// Counts more bytes. Returns whether the answer still fits.
     pub(crate) fn spend(&mut self, bytes: usize) -> bool {
         self.spent += bytes;
@@ -45,6 +45,6 @@ impl Budget {
 }
 
 /// Returns how many bytes a pair takes in an answer.
-pub(crate) fn cost(pair: &Pair) -> usize {
+pub(crate) fn cost(pair: &KeyValuePair) -> usize {
     pair.key.len() + pair.value.len() + PAIR_BYTES
 }

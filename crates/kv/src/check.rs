@@ -16,7 +16,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Error;
-use crate::request::{Delete, KeyRange, Operation, Put, TXN_OPERATIONS_MAX, TXN_OPERATIONS_TOTAL_MAX, Txn};
+use crate::request::{
+    Delete, KeyRange, Put, TXN_OPERATIONS_MAX, TXN_OPERATIONS_TOTAL_MAX, Txn, TxnOperation,
+};
 
 impl Put {
     pub(crate) fn check(&self) -> Result<(), Error> {
@@ -50,19 +52,19 @@ impl Txn {
         }
         self.compares.iter().try_for_each(|compare| compare.range.check())?;
         self.then.iter().chain(&self.otherwise).try_for_each(|operation| match operation {
-            Operation::Put(put) => put.check(),
-            Operation::Delete(delete) => delete.range.check(),
-            Operation::Range(range) => range.range.check(),
-            Operation::Txn(txn) => txn.check_parts(max - most, total),
+            TxnOperation::Put(put) => put.check(),
+            TxnOperation::Delete(delete) => delete.range.check(),
+            TxnOperation::Range(range) => range.range.check(),
+            TxnOperation::Txn(txn) => txn.check_parts(max - most, total),
         })
     }
 }
 
 /// Checks that a branch writes no key twice. Most large ones only set keys, and then it is enough to sort these.
-fn check_branch(operations: &[Operation]) -> Result<(), Error> {
+fn check_branch(operations: &[TxnOperation]) -> Result<(), Error> {
     let mut keys = Vec::with_capacity(operations.len());
     for operation in operations {
-        let Operation::Put(put) = operation else { return Written::of(operations).map(drop) };
+        let TxnOperation::Put(put) = operation else { return Written::of(operations).map(drop) };
         keys.push(&put.key[..]);
     }
     keys.sort_unstable();
@@ -78,15 +80,15 @@ struct Written<'t> {
 
 impl<'t> Written<'t> {
     /// Collects the keys of a branch, including both branches of nested transactions.
-    fn of(operations: &'t [Operation]) -> Result<Self, Error> {
+    fn of(operations: &'t [TxnOperation]) -> Result<Self, Error> {
         let mut all = Self::default();
         for operation in operations {
-            if let Operation::Delete(Delete { range, .. }) = operation {
+            if let TxnOperation::Delete(Delete { range, .. }) = operation {
                 all.deleted.add(range);
             }
         }
         for operation in operations {
-            if let Operation::Txn(txn) = operation {
+            if let TxnOperation::Txn(txn) = operation {
                 let (then, otherwise) = (Self::of(&txn.then)?, Self::of(&txn.otherwise)?);
                 // Both branches may set the same key, because only one of them runs.
                 all.set_all(then.set.union(&otherwise.set).copied())?;
@@ -95,7 +97,7 @@ impl<'t> Written<'t> {
             }
         }
         all.set_all(operations.iter().filter_map(|operation| match operation {
-            Operation::Put(put) => Some(&put.key[..]),
+            TxnOperation::Put(put) => Some(&put.key[..]),
             _ => None,
         }))?;
         Ok(all)
@@ -171,23 +173,23 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::request::{Compare, Comparison, Expected, Range};
+    use crate::request::{ComparisonOp, ExpectedValue, RangeQuery, TxnCondition};
     use crate::tests::fixed;
 
-    fn put(key: &'static str) -> Operation {
-        Operation::Put(Put { key: key.into(), ..Put::default() })
+    fn put(key: &'static str) -> TxnOperation {
+        TxnOperation::Put(Put { key: key.into(), ..Put::default() })
     }
 
-    fn delete(key: &'static str, end: &'static str) -> Operation {
-        Operation::Delete(Delete { range: KeyRange::new(key, end), previous: false })
+    fn delete(key: &'static str, end: &'static str) -> TxnOperation {
+        TxnOperation::Delete(Delete { range: KeyRange::new(key, end), previous: false })
     }
 
-    fn txn(then: Vec<Operation>, otherwise: Vec<Operation>) -> Operation {
-        Operation::Txn(Txn { compares: Vec::new(), then, otherwise })
+    fn txn(then: Vec<TxnOperation>, otherwise: Vec<TxnOperation>) -> TxnOperation {
+        TxnOperation::Txn(Txn { compares: Vec::new(), then, otherwise })
     }
 
     #[track_caller]
-    fn check(then: Vec<Operation>, expected: Result<(), Error>) {
+    fn check(then: Vec<TxnOperation>, expected: Result<(), Error>) {
         let other_branch = Txn { otherwise: then.clone(), ..Txn::default() };
         assert_eq!(other_branch.check(), expected, "as the other branch");
         assert_eq!(Txn { then, ..Txn::default() }.check(), expected);
@@ -214,9 +216,12 @@ mod tests {
 
     #[test]
     fn operations_are_counted_for_each_branch_including_nested_ones() {
-        let read = || Operation::Range(Range { range: KeyRange::key("a"), ..Range::default() });
-        let compare =
-            Compare { range: KeyRange::key("a"), result: Comparison::Equal, expected: Expected::Version(0) };
+        let read = || TxnOperation::Range(RangeQuery { range: KeyRange::key("a"), ..RangeQuery::default() });
+        let compare = TxnCondition {
+            range: KeyRange::key("a"),
+            result: ComparisonOp::Equal,
+            expected: ExpectedValue::Version(0),
+        };
         let reads = |count| (0..count).map(|_| read()).collect::<Vec<_>>();
         let full = Txn { compares: vec![compare; 128], then: reads(128), otherwise: reads(128) };
         assert_eq!(full.check(), Ok(()));

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use z4_machine::ReplicaFault;
 use z4_types::ByteReader;
 
-use crate::pair::{LeaseId, Pair, Revision};
+use crate::pair::{KeyValuePair, LeaseId, Revision};
 
 pub(crate) use answer::encode_whole_range;
 pub use answer::{decode_answer, encode_answer};
@@ -28,16 +28,16 @@ pub(crate) const NUMBERS_BYTES: usize = 24;
 /// The bytes cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("these bytes are not a {0} of the key-value store: they come from a newer z4, or are damaged")]
-pub struct Malformed(&'static str);
+pub struct MalformedBytes(&'static str);
 
-impl From<z4_types::MalformedBytes> for Malformed {
+impl From<z4_types::MalformedBytes> for MalformedBytes {
     fn from(malformed: z4_types::MalformedBytes) -> Self {
         Self(malformed.0)
     }
 }
 
-impl From<Malformed> for ReplicaFault {
-    fn from(malformed: Malformed) -> Self {
+impl From<MalformedBytes> for ReplicaFault {
+    fn from(malformed: MalformedBytes) -> Self {
         Self::corrupt(malformed.to_string())
     }
 }
@@ -55,16 +55,16 @@ impl<'a> Decoder<'a> {
         Self { whole, reader: ByteReader::new(whole), what }
     }
 
-    pub(crate) fn malformed(&self) -> Malformed {
-        Malformed(self.what)
+    pub(crate) fn malformed(&self) -> MalformedBytes {
+        MalformedBytes(self.what)
     }
 
-    pub(crate) fn byte(&mut self) -> Result<u8, Malformed> {
+    pub(crate) fn byte(&mut self) -> Result<u8, MalformedBytes> {
         Ok(self.reader.u8(self.what)?)
     }
 
     #[inline]
-    pub(crate) fn number(&mut self) -> Result<u64, Malformed> {
+    pub(crate) fn number(&mut self) -> Result<u64, MalformedBytes> {
         let mut number = 0;
         for shift in (0..63).step_by(7) {
             let byte = self.byte()?;
@@ -78,26 +78,26 @@ impl<'a> Decoder<'a> {
         if last <= 1 { Ok(number | u64::from(last) << 63) } else { Err(self.malformed()) }
     }
 
-    pub(crate) fn signed(&mut self) -> Result<i64, Malformed> {
+    pub(crate) fn signed(&mut self) -> Result<i64, MalformedBytes> {
         let number = self.number()?;
         Ok((number >> 1).cast_signed() ^ -(number & 1).cast_signed())
     }
 
-    pub(crate) fn bytes(&mut self) -> Result<Bytes, Malformed> {
+    pub(crate) fn bytes(&mut self) -> Result<Bytes, MalformedBytes> {
         let length = self.length()?;
         Ok(self.whole.slice_ref(self.reader.bytes(length, self.what)?))
     }
 
     /// Reads the number of items that follow. Each of them takes at least one byte.
-    pub(crate) fn length(&mut self) -> Result<usize, Malformed> {
-        let length = usize::try_from(self.number()?).map_err(|_| Malformed(self.what))?;
-        if length <= self.reader.rest().len() { Ok(length) } else { Err(Malformed(self.what)) }
+    pub(crate) fn length(&mut self) -> Result<usize, MalformedBytes> {
+        let length = usize::try_from(self.number()?).map_err(|_| MalformedBytes(self.what))?;
+        if length <= self.reader.rest().len() { Ok(length) } else { Err(MalformedBytes(self.what)) }
     }
 
     pub(crate) fn list<T>(
         &mut self,
-        mut item: impl FnMut(&mut Self) -> Result<T, Malformed>,
-    ) -> Result<Vec<T>, Malformed> {
+        mut item: impl FnMut(&mut Self) -> Result<T, MalformedBytes>,
+    ) -> Result<Vec<T>, MalformedBytes> {
         // Decoded items can be larger than their bytes. So a long list grows with the items and not in advance.
         let mut left = self.length()?;
         let mut items = Vec::with_capacity(left.min(crate::request::TXN_OPERATIONS_MAX));
@@ -108,17 +108,17 @@ impl<'a> Decoder<'a> {
         Ok(items)
     }
 
-    pub(crate) fn end(self) -> Result<(), Malformed> {
+    pub(crate) fn end(self) -> Result<(), MalformedBytes> {
         Ok(self.reader.end(self.what)?)
     }
 
-    pub(crate) fn pair(&mut self) -> Result<Pair, Malformed> {
-        Ok(Pair { key: self.bytes()?, ..self.version()? })
+    pub(crate) fn pair(&mut self) -> Result<KeyValuePair, MalformedBytes> {
+        Ok(KeyValuePair { key: self.bytes()?, ..self.version()? })
     }
 
     /// Reads a pair without its key.
-    pub(crate) fn version(&mut self) -> Result<Pair, Malformed> {
-        Ok(Pair {
+    pub(crate) fn version(&mut self) -> Result<KeyValuePair, MalformedBytes> {
+        Ok(KeyValuePair {
             key: Bytes::new(),
             value: self.bytes()?,
             created: Revision(self.number()?),
@@ -167,7 +167,7 @@ impl Encoder {
         items.iter().for_each(|it| item(self, it));
     }
 
-    pub(crate) fn pair(&mut self, pair: &Pair) {
+    pub(crate) fn pair(&mut self, pair: &KeyValuePair) {
         self.bytes(&pair.key);
         self.version(&pair.value, [pair.created.0, pair.modified.0, pair.version, pair.lease.0]);
     }

@@ -17,8 +17,8 @@
 //! The leader proposes a sweep whenever there is something to remove. If many changes were written since the last
 //! sweep, the next one removes more. So old versions cannot pile up.
 //!
-//! Compaction also happens automatically, according to the [`Retention`]. To know how old a revision is, the machine
-//! stores a *mark* every ten seconds: the time and the revision.
+//! Compaction also happens automatically, according to the [`RevisionRetention`]. To know how old a revision is, the
+//! machine stores a *mark* every ten seconds: the time and the revision.
 //!
 //! # Invariants
 //! - No change row is older than the `swept` revision. All changes of the `compacted` revision and later ones exist.
@@ -27,12 +27,12 @@ use z4_machine::{Millis, ReplicaFault, RowReader, RowStore};
 use z4_types::DurationMs;
 
 use crate::Error;
-use crate::answer::Body;
+use crate::answer::ResponseBody;
 use crate::changes;
 use crate::machine::State;
 use crate::pair::Revision;
-use crate::quiet::Forgotten;
-use crate::request::Retention;
+use crate::quiet::CompactedSummary;
+use crate::request::RevisionRetention;
 use crate::rows::{self, EXISTENCE, MARK, Meta, RETENTION, SWEEP, UPDATE, scan};
 use crate::write::Write;
 
@@ -85,23 +85,23 @@ impl Meta {
 }
 
 impl Write<'_> {
-    pub(crate) fn compact(&mut self, revision: i64) -> Result<Result<Body, Error>, ReplicaFault> {
+    pub(crate) fn compact(&mut self, revision: i64) -> Result<Result<ResponseBody, Error>, ReplicaFault> {
         let meta = &mut self.state.meta;
         Ok(match u64::try_from(revision) {
             Ok(revision) if revision > meta.revision.0 => Err(Error::FutureRevision),
             Ok(revision) if revision > meta.compacted.0 => {
                 meta.compact_to(Revision(revision));
                 self.save_meta();
-                let mut forgotten = Forgotten::read(self.rows)?;
+                let mut forgotten = CompactedSummary::read(self.rows)?;
                 forgotten.requested = Revision(revision);
                 forgotten.write(self.rows);
-                Ok(Body::Done)
+                Ok(ResponseBody::Done)
             }
             _ => Err(Error::Compacted),
         })
     }
 
-    pub(crate) fn retain(&mut self, retention: Retention) {
+    pub(crate) fn retain(&mut self, retention: RevisionRetention) {
         self.state.retention = retention;
         let row = [retention.revisions.to_le_bytes(), retention.age_ms.to_le_bytes()].concat();
         self.rows.put(RETENTION, &row);
@@ -161,7 +161,7 @@ impl Write<'_> {
         let step = Step::read(self.rows, &changes::row_key(letter, from, 0), compacted, compacted, max)?;
         step.parts.iter().chain(&step.replaced).for_each(|row| self.rows.delete(row));
         if !step.deleted.is_empty() {
-            let mut forgotten = Forgotten::read(self.rows)?;
+            let mut forgotten = CompactedSummary::read(self.rows)?;
             step.deleted.iter().for_each(|(key, revision)| forgotten.add(key, *revision));
             forgotten.write(self.rows);
         }

@@ -53,9 +53,9 @@ struct Level {
 
 /// How many keys there are between markers, for all levels of markers. Kept in memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Counts([Level; LEVELS as usize]);
+pub(crate) struct KeyCounts([Level; LEVELS as usize]);
 
-impl Counts {
+impl KeyCounts {
     pub(crate) fn read(rows: &dyn RowReader) -> Result<Self, ReplicaFault> {
         let mut counts = Self::default();
         for (level, into) in (1..).zip(&mut counts.0) {

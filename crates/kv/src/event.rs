@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 
-use crate::codec::{Decoder, Encoder, Malformed, NUMBERS_BYTES, flag, flags};
-use crate::pair::{LeaseId, Pair, Revision};
+use crate::codec::{Decoder, Encoder, MalformedBytes, NUMBERS_BYTES, flag, flags};
+use crate::pair::{KeyValuePair, LeaseId, Revision};
 use crate::rows::Version;
 
 /// If the events of a revision have more bytes than this, the machine does not send them to watchers.
@@ -15,10 +15,10 @@ pub const LIVE_BYTES_MAX: usize = 256 << 10;
 
 /// The events of a revision, in the order in which they happened.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Events {
+pub struct RevisionEvents {
     /// The revision that these events belong to.
     pub revision: Revision,
-    /// The events. None if they have too many bytes; then read them from the [`crate::History`].
+    /// The events. None if they have too many bytes; then read them from the [`crate::HistoryPage`].
     pub events: Option<Vec<Event>>,
 }
 
@@ -26,19 +26,19 @@ pub struct Events {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     /// The new pair. If the key was deleted, it contains only the key and the revision of the deletion.
-    pub pair: Pair,
+    pub pair: KeyValuePair,
     /// Whether the key was deleted.
     pub deleted: bool,
     /// The previous pair. None if the key is new.
-    pub previous: Option<Pair>,
+    pub previous: Option<KeyValuePair>,
 }
 
-impl Events {
+impl RevisionEvents {
     /// Decodes an event of the machine.
     ///
     /// # Errors
     /// If the bytes cannot be decoded.
-    pub fn decode(bytes: &Bytes) -> Result<Self, Malformed> {
+    pub fn decode(bytes: &Bytes) -> Result<Self, MalformedBytes> {
         let mut reader = Decoder::new(bytes, "event");
         let events = reader.events()?;
         reader.end()?;
@@ -49,7 +49,7 @@ impl Events {
     ///
     /// # Errors
     /// If the bytes cannot be decoded.
-    pub fn revision_of(bytes: &Bytes) -> Result<Revision, Malformed> {
+    pub fn revision_of(bytes: &Bytes) -> Result<Revision, MalformedBytes> {
         Decoder::new(bytes, "event").number().map(Revision)
     }
 }
@@ -63,20 +63,23 @@ const END: u8 = 2;
 
 impl Decoder<'_> {
     /// Reads the events of a revision.
-    pub(crate) fn events(&mut self) -> Result<Events, Malformed> {
+    pub(crate) fn events(&mut self) -> Result<RevisionEvents, MalformedBytes> {
         let revision = Revision(self.number()?);
         let mut events = Vec::new();
         loop {
             match self.byte()? {
-                ANNOUNCED if events.is_empty() => return Ok(Events { revision, events: None }),
+                ANNOUNCED if events.is_empty() => return Ok(RevisionEvents { revision, events: None }),
                 EVENT => {}
-                END => return Ok(Events { revision, events: Some(events) }),
+                END => return Ok(RevisionEvents { revision, events: Some(events) }),
                 _ => return Err(self.malformed()),
             }
             let flags = self.byte()?;
             let pair = self.pair()?;
-            let previous =
-                if flag(flags, 1) { Some(Pair { key: pair.key.clone(), ..self.version()? }) } else { None };
+            let previous = if flag(flags, 1) {
+                Some(KeyValuePair { key: pair.key.clone(), ..self.version()? })
+            } else {
+                None
+            };
             events.push(Event { pair, deleted: flag(flags, 0), previous });
         }
     }
@@ -84,7 +87,7 @@ impl Decoder<'_> {
 
 impl Encoder {
     /// Writes the events of a revision.
-    pub(crate) fn events(&mut self, events: &Events) {
+    pub(crate) fn events(&mut self, events: &RevisionEvents) {
         self.number(events.revision.0);
         let Some(all) = &events.events else { return self.byte(ANNOUNCED) };
         for event in all {

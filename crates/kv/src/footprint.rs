@@ -10,7 +10,7 @@ use crate::rows::{self, ANCHOR, ATTACHED, EXISTENCE, LEASE, PRESENT, UPDATE, VAL
 
 /// What some stored bytes belong to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stored<'a> {
+pub enum RowOwner<'a> {
     /// A version of this key.
     Key(&'a [u8]),
     /// This lease.
@@ -34,20 +34,24 @@ pub fn footprint(keys: &[(Vec<u8>, Option<Vec<u8>>)]) -> Vec<[Vec<u8>; 2]> {
 ///
 /// # Errors
 /// If the row cannot be read.
-pub fn weigh(row: &[u8], value: &[u8], mut count: impl FnMut(Stored<'_>, usize)) -> Result<(), ReplicaFault> {
+pub fn weigh(
+    row: &[u8],
+    value: &[u8],
+    mut count: impl FnMut(RowOwner<'_>, usize),
+) -> Result<(), ReplicaFault> {
     let bytes = row.len() + value.len();
     let numbered = || row[1..].split_first_chunk::<8>().ok_or_else(|| unreadable("value or lease"));
     match row[0] {
-        PRESENT => count(Stored::Key(&row[1..]), bytes),
-        ANCHOR => count(Stored::Key(&rows::unescape(rows::read_anchor(row)?.0)), bytes),
-        VALUE | ATTACHED => count(Stored::Key(numbered()?.1), bytes),
+        PRESENT => count(RowOwner::Key(&row[1..]), bytes),
+        ANCHOR => count(RowOwner::Key(&rows::unescape(rows::read_anchor(row)?.0)), bytes),
+        VALUE | ATTACHED => count(RowOwner::Key(numbered()?.1), bytes),
         // A second row says when it ends.
-        LEASE => count(Stored::Lease(LeaseId(u64::from_be_bytes(*numbered()?.0))), 2 * bytes),
+        LEASE => count(RowOwner::Lease(LeaseId(u64::from_be_bytes(*numbered()?.0))), 2 * bytes),
         _ => {
             for change in changes::of(value) {
                 let change = change?;
                 count(
-                    Stored::Key(change.key),
+                    RowOwner::Key(change.key),
                     changes::FIXED_BYTES + change.key.len() + change.previous.len(),
                 );
             }

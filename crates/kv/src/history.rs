@@ -11,10 +11,10 @@ use z4_machine::{ReplicaFault, RowReader};
 
 use crate::budget::ANSWER_BYTES_MAX;
 use crate::changes::{self, Change};
-use crate::event::{Event, Events};
-use crate::pair::{Pair, Revision};
+use crate::event::{Event, RevisionEvents};
+use crate::pair::{KeyValuePair, Revision};
 use crate::past;
-use crate::quiet::{self, Quiet};
+use crate::quiet::{self, UnchangedRange};
 use crate::range::pair;
 use crate::request::KeyRange;
 use crate::rows::{EXISTENCE, Meta, UPDATE, Version};
@@ -25,18 +25,18 @@ const HISTORY_BYTES_MAX: usize = 1 << 20;
 
 /// A part of the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct History {
+pub struct HistoryPage {
     /// The newest revision of the store.
     pub revision: Revision,
     /// The oldest revision whose changes are stored. If the history was requested from an earlier revision, there
     /// are no events.
     pub oldest: Revision,
     /// The revisions that have events, in order. Each one is complete.
-    pub events: Vec<Events>,
+    pub events: Vec<RevisionEvents>,
     /// The first revision that was not read. The next call should begin there.
     pub next: Revision,
     /// If the history was requested from before `oldest`: from where a watcher of each range can continue all the same.
-    pub quiet: Vec<Quiet>,
+    pub quiet: Vec<UnchangedRange>,
 }
 
 /// Returns the events of some keys from a revision on. It reads at least one revision, and stops after about
@@ -47,10 +47,10 @@ pub(crate) fn read(
     from: Revision,
     changes_max: usize,
     ranges: &[KeyRange],
-) -> Result<History, ReplicaFault> {
+) -> Result<HistoryPage, ReplicaFault> {
     let (revision, oldest) = (meta.revision, meta.compacted);
     if from < oldest {
-        let (mut quiet, mut room) = (Vec::<Quiet>::new(), ANSWER_BYTES_MAX / 2);
+        let (mut quiet, mut room) = (Vec::<UnchangedRange>::new(), ANSWER_BYTES_MAX / 2);
         // The watchers of ranges that we do not reach are told "compacted", as etcd would tell them.
         let mut left = QUESTION_ROWS_MAX;
         for range in ranges {
@@ -59,7 +59,7 @@ pub(crate) fn read(
                     .extend(work::within(&mut left, rows, |rows| quiet::read(rows, meta, range, &mut room))?);
             }
         }
-        return Ok(History { revision, oldest, events: Vec::new(), next: from, quiet });
+        return Ok(HistoryPage { revision, oldest, events: Vec::new(), next: from, quiet });
     }
     let mut next = revision.next().max(from);
     let parts = parts(rows, from, &mut next, changes_max, ranges)?;
@@ -80,9 +80,9 @@ pub(crate) fn read(
         let all = all.collect::<Result<Vec<_>, _>>()?;
         let pairs = all.iter().flat_map(|event| event.previous.iter().chain([&event.pair]));
         bytes += pairs.map(|pair| pair.value.len()).sum::<usize>();
-        events.push(Events { revision, events: Some(all) });
+        events.push(RevisionEvents { revision, events: Some(all) });
     }
-    Ok(History { revision, oldest, events, next, quiet: Vec::new() })
+    Ok(HistoryPage { revision, oldest, events, next, quiet: Vec::new() })
 }
 
 /// Returns the parts that have changes of the wanted keys. If it stops early, it lowers `next`. Some of the parts may
@@ -129,12 +129,12 @@ fn event(
     change: &Change<'_>,
 ) -> Result<Event, ReplicaFault> {
     let Change { key, deleted, before, .. } = *change;
-    let read = |row: &[u8]| -> Result<Pair, ReplicaFault> {
+    let read = |row: &[u8]| -> Result<KeyValuePair, ReplicaFault> {
         let version = Version::read(row)?;
         Ok(pair(key, &version, version.value(rows, key)?.into_owned().into()))
     };
     let now = if deleted {
-        Pair { key: key.to_vec().into(), modified: revision, ..Pair::default() }
+        KeyValuePair { key: key.to_vec().into(), modified: revision, ..KeyValuePair::default() }
     } else {
         read(&past::version(rows, key, revision)?)?
     };

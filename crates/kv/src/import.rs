@@ -7,10 +7,10 @@ use z4_machine::{LogPosition, MemoryStore, RowStore};
 use z4_types::{ReplicaFault, ShardTime};
 
 use crate::machine::{State, read_lease};
-use crate::quiet::Forgotten;
+use crate::quiet::CompactedSummary;
 use crate::rows::{self, META, VALUE_INLINE_MAX, Value, Version};
 use crate::write::Write;
-use crate::{LeaseId, Pair, Revision};
+use crate::{KeyValuePair, LeaseId, Revision};
 
 /// Returns the rows of a store at `revision` with these pairs, each key once. The leases are given with their seconds,
 /// which begin at `now`.
@@ -20,7 +20,7 @@ use crate::{LeaseId, Pair, Revision};
 pub fn first_rows(
     revision: Revision,
     leases: &[(LeaseId, i64)],
-    pairs: impl Iterator<Item = Pair>,
+    pairs: impl Iterator<Item = KeyValuePair>,
     now: ShardTime,
 ) -> Result<MemoryStore, ReplicaFault> {
     let (mut rows, mut row) = (MemoryStore::new(), Vec::new());
@@ -31,7 +31,7 @@ pub fn first_rows(
                 .grant(*id, *seconds)?,
         );
     }
-    for Pair { key, value, created, modified, version, lease } in pairs {
+    for KeyValuePair { key, value, created, modified, version, lease } in pairs {
         if key.is_empty() || version == 0 || !(created..=revision).contains(&modified) {
             return Err(ReplicaFault::corrupt(format!("the key {key:?} has impossible revisions")));
         }
@@ -71,7 +71,7 @@ impl State {
         if revision > self.meta.revision {
             (self.meta.revision, self.meta.compacted) = (revision, revision);
             rows.put(META, &self.meta.to_row());
-            let mut forgotten = Forgotten::read(rows)?;
+            let mut forgotten = CompactedSummary::read(rows)?;
             forgotten.requested = revision;
             forgotten.write(rows);
         }

@@ -19,8 +19,8 @@ use z4_machine::{LeaderTime, Millis, ReplicaFault, RowReader, ShardTime};
 use z4_types::DurationMs;
 
 use crate::Error;
-use crate::answer::{Body, KvAnswer};
-use crate::budget::{Budget, PAIR_BYTES};
+use crate::answer::{KvResponse, ResponseBody};
+use crate::budget::{PAIR_BYTES, ResponseBudget};
 use crate::machine::{State, read_lease};
 use crate::pair::LeaseId;
 use crate::request::{LEASE_SECONDS_MAX, LEASE_SECONDS_MIN};
@@ -45,14 +45,14 @@ impl Write<'_> {
         &mut self,
         wanted: LeaseId,
         seconds: i64,
-    ) -> Result<Result<Body, Error>, ReplicaFault> {
+    ) -> Result<Result<ResponseBody, Error>, ReplicaFault> {
         let id = if wanted == LeaseId(0) { self.free_id()? } else { wanted };
         if read_lease(self.rows, id)?.is_some() {
             return Ok(Err(Error::LeaseExists));
         }
         let seconds = seconds.clamp(LEASE_SECONDS_MIN, LEASE_SECONDS_MAX);
         self.lasts_from_now(id, seconds);
-        Ok(Ok(Body::Lease { id, seconds }))
+        Ok(Ok(ResponseBody::Lease { id, seconds }))
     }
 
     /// Returns a new id. Because of the time in it, it was never used before, not even in an earlier cluster.
@@ -69,13 +69,13 @@ impl Write<'_> {
         }
     }
 
-    pub(crate) fn renew(&mut self, id: LeaseId) -> Result<Body, ReplicaFault> {
+    pub(crate) fn renew(&mut self, id: LeaseId) -> Result<ResponseBody, ReplicaFault> {
         let Some((seconds, end)) = read_lease(self.rows, id)? else {
-            return Ok(Body::Lease { id, seconds: 0 });
+            return Ok(ResponseBody::Lease { id, seconds: 0 });
         };
         self.rows.delete(&rows::lease_end(end, id));
         self.lasts_from_now(id, seconds);
-        Ok(Body::Lease { id, seconds })
+        Ok(ResponseBody::Lease { id, seconds })
     }
 
     fn lasts_from_now(&mut self, id: LeaseId, seconds: i64) {
@@ -87,10 +87,10 @@ impl Write<'_> {
         self.state.first_end.set(Some(first));
     }
 
-    pub(crate) fn revoke(&mut self, id: LeaseId) -> Result<Result<Body, Error>, ReplicaFault> {
+    pub(crate) fn revoke(&mut self, id: LeaseId) -> Result<Result<ResponseBody, Error>, ReplicaFault> {
         let Some((_, end)) = read_lease(self.rows, id)? else { return Ok(Err(Error::LeaseNotFound)) };
         self.end(id, end)?;
-        Ok(Ok(Body::Done))
+        Ok(Ok(ResponseBody::Done))
     }
 
     /// Ends a lease and deletes its keys. Returns how many keys it had.
@@ -161,8 +161,8 @@ pub(crate) fn look(
     now: ShardTime,
     id: LeaseId,
     with_keys: bool,
-) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
-    let (mut keys, mut budget) = (Vec::new(), Budget::default());
+) -> Result<Result<KvResponse, Error>, ReplicaFault> {
+    let (mut keys, mut budget) = (Vec::new(), ResponseBudget::default());
     let (left_seconds, seconds) = match read_lease(rows, id)? {
         None => (-1, 0),
         Some((seconds, end)) => ((end.since(now.elapsed).0 / 1_000).cast_signed(), seconds),
@@ -177,15 +177,18 @@ pub(crate) fn look(
     if budget.is_exceeded() {
         return Ok(Err(Error::AnswerTooLarge));
     }
-    Ok(Ok(KvAnswer { revision: meta.revision, body: Body::LeaseState { id, left_seconds, seconds, keys } }))
+    Ok(Ok(KvResponse {
+        revision: meta.revision,
+        body: ResponseBody::LeaseState { id, left_seconds, seconds, keys },
+    }))
 }
 
 /// Returns all leases.
-pub(crate) fn all(rows: &dyn RowReader, meta: &Meta) -> Result<KvAnswer, ReplicaFault> {
+pub(crate) fn all(rows: &dyn RowReader, meta: &Meta) -> Result<KvResponse, ReplicaFault> {
     let mut leases = Vec::new();
     scan(rows, &[LEASE_END], &[LEASE_END + 1], |row, _| {
         leases.push(read_end(row)?.1);
         Ok(true)
     })?;
-    Ok(KvAnswer { revision: meta.revision, body: Body::Leases(leases) })
+    Ok(KvResponse { revision: meta.revision, body: ResponseBody::Leases(leases) })
 }

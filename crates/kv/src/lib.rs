@@ -12,13 +12,13 @@
 //! ```
 //! # Example
 //! ```
-//! use z4_kv::{Command, KeyRange, Machine, Put, Range, range};
+//! use z4_kv::{Command, KeyRange, KvMachine, Put, RangeQuery, range};
 //! use z4_machine::{RowMachine, LogPosition, MemoryStore};
 //!
-//! let (mut machine, mut rows) = (Machine::new(), MemoryStore::new());
+//! let (mut machine, mut rows) = (KvMachine::new(), MemoryStore::new());
 //! let put = Command::Put(Put { key: "a".into(), value: "1".into(), ..Put::default() });
 //! machine.apply(&mut rows, &LogPosition::default(), &put.encode()).expect("rows in memory do not fail");
-//! let all = Range { range: KeyRange::prefix(b""), ..Range::default() };
+//! let all = RangeQuery { range: KeyRange::prefix(b""), ..RangeQuery::default() };
 //! let answer = range(&rows, &all).expect("rows in memory do not fail").expect("the request is valid");
 //! assert_eq!(answer.revision.0, 2, "an empty store is at revision 1");
 //! ```
@@ -73,23 +73,23 @@ mod watch;
 mod work;
 mod write;
 
-pub use answer::{Body, KvAnswer, Status};
-pub use codec::{Malformed, decode_answer, encode_answer};
+pub use answer::{KvResponse, ResponseBody, RevisionStatus};
+pub use codec::{MalformedBytes, decode_answer, encode_answer};
 pub use error::Error;
-pub use event::{Event, Events, LIVE_BYTES_MAX};
-pub use footprint::{Stored, footprint, weigh};
-pub use history::History;
+pub use event::{Event, LIVE_BYTES_MAX, RevisionEvents};
+pub use footprint::{RowOwner, footprint, weigh};
+pub use history::HistoryPage;
 pub use import::first_rows;
 pub use lease::LEADER_GRACE;
-pub use machine::Machine;
-pub use pair::{LeaseId, Pair, Revision};
-pub use quiet::Quiet;
+pub use machine::KvMachine;
+pub use pair::{KeyValuePair, LeaseId, Revision};
+pub use quiet::UnchangedRange;
 pub use range::range;
 pub use request::{
-    Command, Compare, Comparison, Delete, Expected, KeyRange, LEASE_SECONDS_MAX, LEASE_SECONDS_MIN,
-    Operation, Order, Put, Question, Range, Retention, TXN_OPERATIONS_MAX, TXN_OPERATIONS_TOTAL_MAX, Target,
-    Txn,
+    Command, ComparisonOp, Delete, ExpectedValue, KeyRange, LEASE_SECONDS_MAX, LEASE_SECONDS_MIN, Put,
+    RangeQuery, ReadRequest, RevisionRetention, SortField, SortOrder, TXN_OPERATIONS_MAX,
+    TXN_OPERATIONS_TOTAL_MAX, Txn, TxnCondition, TxnOperation,
 };
 pub use salvage::salvage;
-pub use watch::{NO_WATCHER, Notice, NoticeKind, Refusal, Watch, Watchers};
-pub use work::{Reads, TXN_ROWS_MAX, TXN_SCANS_MAX, limited};
+pub use watch::{NO_WATCHER, WatchNotice, WatchNoticeKind, WatchRefusal, WatchRequest, Watchers};
+pub use work::{TXN_ROWS_MAX, TXN_SCANS_MAX, TxnReadSet, limited};

@@ -9,13 +9,13 @@ use z4_machine::{
 };
 use z4_types::{DurationMs, PlantedBug};
 
-use crate::answer::{Body, KvAnswer, Status};
-use crate::budget::Budget;
+use crate::answer::{KvResponse, ResponseBody, RevisionStatus};
+use crate::budget::ResponseBudget;
 use crate::codec::encode_answer;
 use crate::compact::first_mark;
-use crate::counts::Counts;
+use crate::counts::KeyCounts;
 use crate::pair::LeaseId;
-use crate::request::{Command, Question, Retention};
+use crate::request::{Command, ReadRequest, RevisionRetention};
 use crate::rows::{self, META, Meta};
 use crate::work::{self, EntryWork, QUESTION_ROWS_MAX};
 use crate::write::Write;
@@ -27,7 +27,7 @@ const REST: DurationMs = DurationMs(if cfg!(test) { 0 } else { 2 });
 
 /// The key-value store of one shard.
 #[derive(Debug, Default)]
-pub struct Machine {
+pub struct KvMachine {
     pub(crate) state: State,
 }
 
@@ -35,8 +35,8 @@ pub struct Machine {
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) meta: Meta,
-    pub(crate) counts: Counts,
-    pub(crate) retention: Retention,
+    pub(crate) counts: KeyCounts,
+    pub(crate) retention: RevisionRetention,
     /// The time before which no lease ends. None if there are no leases. If a lease was renewed or revoked, this
     /// can be too early. It is corrected when that time has come.
     pub(crate) first_end: Cell<Option<Millis>>,
@@ -47,7 +47,7 @@ pub(crate) struct State {
     pub(crate) work: EntryWork,
 }
 
-impl Machine {
+impl KvMachine {
     /// Returns the machine of an empty store. Use [`RowMachine::reload`] if there are rows.
     #[must_use]
     pub fn new() -> Self {
@@ -59,7 +59,7 @@ impl State {
     pub(crate) fn read(rows: &dyn RowReader) -> Result<Self, ReplicaFault> {
         Ok(Self {
             meta: Meta::read(rows)?,
-            counts: Counts::read(rows)?,
+            counts: KeyCounts::read(rows)?,
             retention: rows::read_retention(rows)?,
             first_end: Cell::new(lease::first_end(rows)?.filter(|_| !PlantedBug::LeaseLivesOn.is_on())),
             first_mark: first_mark(rows)?.map(|(at, _)| at),
@@ -69,7 +69,7 @@ impl State {
     }
 }
 
-impl RowMachine for Machine {
+impl RowMachine for KvMachine {
     fn keeps_history(&self) -> bool {
         // Watchers that are behind read the old revisions.
         false
@@ -100,19 +100,19 @@ impl RowMachine for Machine {
     }
 
     fn short_query(&self, rows: &dyn RowReader, question: &Bytes) -> Result<Option<Bytes>, ReplicaFault> {
-        match Question::decode(question) {
-            Ok(Question::Range(range)) => short::read(rows, &self.state.meta, &range),
+        match ReadRequest::decode(question) {
+            Ok(ReadRequest::Range(range)) => short::read(rows, &self.state.meta, &range),
             _ => Ok(None),
         }
     }
 
     fn long_query(&self, now: ShardTime, question: &Bytes) -> Option<LongQuery> {
-        let is_long = match Question::decode(work::unmarked(question).as_ref().unwrap_or(question)).ok()? {
-            Question::Range(range) => !range.range.end.is_empty(),
-            Question::Txn(_) | Question::Leases => true,
-            Question::Lease { with_keys, .. } => with_keys,
-            Question::Status => false,
-            Question::Part { .. } | Question::History { .. } | Question::Hash { .. } => true,
+        let is_long = match ReadRequest::decode(work::unmarked(question).as_ref().unwrap_or(question)).ok()? {
+            ReadRequest::Range(range) => !range.range.end.is_empty(),
+            ReadRequest::Txn(_) | ReadRequest::Leases => true,
+            ReadRequest::Lease { with_keys, .. } => with_keys,
+            ReadRequest::Status => false,
+            ReadRequest::Part { .. } | ReadRequest::History { .. } | ReadRequest::Hash { .. } => true,
         };
         let question = question.clone();
         is_long
@@ -175,50 +175,50 @@ fn answer(
 ) -> Result<Bytes, ReplicaFault> {
     // The question may come from a host with a newer version. That is no reason to stop the replica.
     let limited = work::unmarked(question);
-    let Ok(question) = Question::decode(limited.as_ref().unwrap_or(question)) else {
+    let Ok(question) = ReadRequest::decode(limited.as_ref().unwrap_or(question)) else {
         return Ok(encode_answer(&Err(Error::UnknownQuestion)));
     };
     let answer = match question {
-        Question::Range(range) => range::read(rows, meta, &range, &mut Budget::default())?,
-        Question::Part { range, after } => range::part(rows, meta, &range, after.as_ref())?,
-        Question::Txn(txn) => {
+        ReadRequest::Range(range) => range::read(rows, meta, &range, &mut ResponseBudget::default())?,
+        ReadRequest::Part { range, after } => range::part(rows, meta, &range, after.as_ref())?,
+        ReadRequest::Txn(txn) => {
             // A host that does not mark its questions does not know the error either.
             let refusal = if limited.is_some() { Error::TooMuchWork } else { Error::AnswerTooLarge };
             let mut left = QUESTION_ROWS_MAX;
             work::within(&mut left, rows, |rows| txn::read(rows, meta, &txn))?.unwrap_or(Err(refusal))
         }
-        Question::Lease { id, with_keys } => lease::look(rows, meta, now, id.into(), with_keys)?,
-        Question::Leases => Ok(lease::all(rows, meta)?),
-        Question::Status => Ok(status(meta)),
-        Question::History { from, changes_max, ranges } => {
+        ReadRequest::Lease { id, with_keys } => lease::look(rows, meta, now, id.into(), with_keys)?,
+        ReadRequest::Leases => Ok(lease::all(rows, meta)?),
+        ReadRequest::Status => Ok(status(meta)),
+        ReadRequest::History { from, changes_max, ranges } => {
             let changes_max = usize::try_from(changes_max).unwrap_or(usize::MAX);
             let history = history::read(rows, meta, from, changes_max, &ranges)?;
-            Ok(KvAnswer { revision: meta.revision, body: Body::History(history) })
+            Ok(KvResponse { revision: meta.revision, body: ResponseBody::History(history) })
         }
-        Question::Hash { revision } => range::hash(rows, meta, revision)?,
+        ReadRequest::Hash { revision } => range::hash(rows, meta, revision)?,
     };
     Ok(encode_answer(&answer))
 }
 
-fn status(meta: &Meta) -> KvAnswer {
+fn status(meta: &Meta) -> KvResponse {
     let Meta { revision, compacted, swept, .. } = *meta;
-    let status = Status { revision, compacted, sweeping: swept < compacted };
-    KvAnswer { revision, body: Body::Status(status) }
+    let status = RevisionStatus { revision, compacted, sweeping: swept < compacted };
+    KvResponse { revision, body: ResponseBody::Status(status) }
 }
 
 /// The answer to a command, and the encoded events of each revision that it has created.
-type Done = (Result<KvAnswer, Error>, Vec<Bytes>);
+type Done = (Result<KvResponse, Error>, Vec<Bytes>);
 
 /// Runs a command that has passed its checks.
 fn run(write: &mut Write<'_>, command: &Command, is_limited: bool) -> Result<Done, ReplicaFault> {
     let body = match command {
         Command::Put(put) => match txn::check_put(write.rows, put)? {
-            Ok(()) => Ok(Body::Put { previous: write.put(put)? }),
+            Ok(()) => Ok(ResponseBody::Put { previous: write.put(put)? }),
             Err(error) => Err(error),
         },
         Command::Delete(delete) => {
             let (count, previous) = write.delete(delete)?;
-            Ok(Body::Deleted { count, previous })
+            Ok(ResponseBody::Deleted { count, previous })
         }
         Command::Txn(txn) if is_limited => txn::run_limited(write, txn)?,
         Command::Txn(txn) => txn::run(write, txn)?,
@@ -228,23 +228,23 @@ fn run(write: &mut Write<'_>, command: &Command, is_limited: bool) -> Result<Don
         Command::Revoke { id } => write.revoke((*id).into())?,
         Command::EndLeases => {
             let events = write.end_leases()?;
-            let answer = KvAnswer { revision: write.revision(), body: Body::Done };
+            let answer = KvResponse { revision: write.revision(), body: ResponseBody::Done };
             return Ok((Ok(answer), events));
         }
         Command::Sweep => {
             write.sweep()?;
-            Ok(Body::Done)
+            Ok(ResponseBody::Done)
         }
         Command::Retain(retention) => {
             write.retain(*retention);
-            Ok(Body::Done)
+            Ok(ResponseBody::Done)
         }
     };
     let events = write.end_revision()?;
     let too_large = if events.is_some() { Error::DoneWithoutAnswer } else { Error::AnswerTooLarge };
     let body = if write.budget.is_exceeded() { Err(too_large) } else { body };
     let revision = write.revision();
-    Ok((body.map(|body| KvAnswer { revision, body }), events.into_iter().collect()))
+    Ok((body.map(|body| KvResponse { revision, body }), events.into_iter().collect()))
 }
 
 impl Write<'_> {

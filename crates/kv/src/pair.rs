@@ -41,7 +41,7 @@ impl From<LeaseId> for i64 {
 
 /// A key with its value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Pair {
+pub struct KeyValuePair {
     /// The key. It is never empty.
     pub key: Bytes,
     /// The value. It is empty if only keys were requested.

@@ -34,7 +34,7 @@ use z4_machine::{ReplicaFault, RowReader, RowStore};
 
 use crate::budget::cost;
 use crate::codec::{Decoder, Encoder};
-use crate::pair::{Pair, Revision};
+use crate::pair::{KeyValuePair, Revision};
 use crate::request::KeyRange;
 use crate::rows::{EXISTENCE, FORGOTTEN, Meta};
 use crate::{changes, range};
@@ -46,14 +46,14 @@ const PREFIX_BYTES_MAX: usize = 96;
 
 /// What is left of compacted revisions. See the documentation of the module.
 #[derive(Debug, Default)]
-pub(crate) struct Forgotten {
+pub(crate) struct CompactedSummary {
     /// The revision up to which a client has compacted.
     pub(crate) requested: Revision,
     /// The last revision that has deleted a key with each prefix.
     deleted: BTreeMap<Bytes, Revision>,
 }
 
-impl Forgotten {
+impl CompactedSummary {
     pub(crate) fn read(rows: &dyn RowReader) -> Result<Self, ReplicaFault> {
         let Some(row) = rows.get(FORGOTTEN)? else { return Ok(Self::default()) };
         let row = Bytes::from(row.into_owned());
@@ -125,14 +125,14 @@ impl Forgotten {
 
 /// From where a watcher of some keys can continue, although that revision was compacted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Quiet {
+pub struct UnchangedRange {
     /// The keys.
     pub range: KeyRange,
     /// The first revision from which a watcher misses nothing. No later revision that was compacted has changed the
     /// keys.
     pub since: Revision,
     /// The pair that this revision itself has written, if any.
-    pub written: Option<Pair>,
+    pub written: Option<KeyValuePair>,
 }
 
 /// Returns from where a watcher of `range` can continue. The pair in the result can take `room` bytes, which is
@@ -142,9 +142,9 @@ pub(crate) fn read(
     meta: &Meta,
     range: &KeyRange,
     room: &mut usize,
-) -> Result<Quiet, ReplicaFault> {
+) -> Result<UnchangedRange, ReplicaFault> {
     let (forgotten, oldest) =
-        (Forgotten::read(rows)?, Some(meta.compacted).filter(|old| *old < meta.revision));
+        (CompactedSummary::read(rows)?, Some(meta.compacted).filter(|old| *old < meta.revision));
     let (mut modified, mut last) = (Revision(0), Revision(0));
     // A key that the oldest revision has changed hides the change before it. That is fine, as the result is then no
     // older.
@@ -180,10 +180,10 @@ pub(crate) fn read(
         && let Some(left) = room.checked_sub(cost(only))
     {
         *room = left;
-        return Ok(Quiet { range: range.clone(), since: modified, written: written.pop() });
+        return Ok(UnchangedRange { range: range.clone(), since: modified, written: written.pop() });
     }
     let since = modified.next().max(without_deletes).min(meta.compacted);
-    Ok(Quiet { range: range.clone(), since, written: None })
+    Ok(UnchangedRange { range: range.clone(), since, written: None })
 }
 
 #[cfg(test)]
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn many_deleted_keys_become_their_prefix_and_leave_others_alone() {
-        let mut forgotten = Forgotten::default();
+        let mut forgotten = CompactedSummary::default();
         forgotten.add(b"config/old", Revision(7));
         (10..100).for_each(|number| forgotten.add(format!("locks/{number}").as_bytes(), Revision(number)));
         let last = |prefix: &[u8]| forgotten.last_delete(&KeyRange::prefix(prefix)).0;
@@ -204,7 +204,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_delete_is_ever_lost(keys in prop::collection::vec("[ab/]{1,5}", 1..40)) {
-            let mut forgotten = Forgotten::default();
+            let mut forgotten = CompactedSummary::default();
             keys.iter().zip(2..).for_each(|(key, revision)| forgotten.add(key.as_bytes(), Revision(revision)));
             prop_assert!(forgotten.deleted.len() <= PREFIXES_MAX);
             for (key, revision) in keys.iter().zip(2..) {

@@ -11,11 +11,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_machine::{ReplicaFault, RowReader};
 
 use crate::Error;
-use crate::answer::{Body, KvAnswer};
-use crate::budget::{ANSWER_BYTES_MAX, Budget, cost};
-use crate::pair::{Pair, Revision};
+use crate::answer::{KvResponse, ResponseBody};
+use crate::budget::{ANSWER_BYTES_MAX, ResponseBudget, cost};
+use crate::pair::{KeyValuePair, Revision};
 use crate::past::{self, VisitPair};
-use crate::request::{KeyRange, Order, Range, Target};
+use crate::request::{KeyRange, RangeQuery, SortField, SortOrder};
 use crate::rows::{self, EXISTENCE, Meta, Span, Version, scan};
 use crate::{changes, counts};
 
@@ -26,16 +26,16 @@ const PART_BYTES: usize = if cfg!(test) { 200 } else { 2 << 20 };
 ///
 /// # Errors
 /// If storage fails or rows cannot be understood.
-pub fn range(rows: &dyn RowReader, request: &Range) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
-    read(rows, &Meta::read(rows)?, request, &mut Budget::default())
+pub fn range(rows: &dyn RowReader, request: &RangeQuery) -> Result<Result<KvResponse, Error>, ReplicaFault> {
+    read(rows, &Meta::read(rows)?, request, &mut ResponseBudget::default())
 }
 
 pub(crate) fn read(
     rows: &dyn RowReader,
     meta: &Meta,
-    request: &Range,
-    budget: &mut Budget,
-) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
+    request: &RangeQuery,
+    budget: &mut ResponseBudget,
+) -> Result<Result<KvResponse, Error>, ReplicaFault> {
     if let Err(error) = request.range.check() {
         return Ok(Err(error));
     }
@@ -46,21 +46,21 @@ pub(crate) fn read(
             if budget.is_exceeded() {
                 Err(Error::AnswerTooLarge)
             } else {
-                Ok(KvAnswer { revision: meta.revision, body })
+                Ok(KvResponse { revision: meta.revision, body })
             }
         }
     })
 }
 
-/// Reads the pairs of a range that follow `after`, as many as fit into a part. See [`Question::Part`].
+/// Reads the pairs of a range that follow `after`, as many as fit into a part. See [`ReadRequest::Part`].
 ///
-/// [`Question::Part`]: crate::Question::Part
+/// [`ReadRequest::Part`]: crate::ReadRequest::Part
 pub(crate) fn part(
     rows: &dyn RowReader,
     meta: &Meta,
-    request: &Range,
-    after: Option<&Pair>,
-) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
+    request: &RangeQuery,
+    after: Option<&KeyValuePair>,
+) -> Result<Result<KvResponse, Error>, ReplicaFault> {
     let revision = match request.range.check().and_then(|()| revision_of(meta, request.revision)) {
         Ok(revision) => revision,
         Err(error) => return Ok(Err(error)),
@@ -70,9 +70,9 @@ pub(crate) fn part(
         rest.range.key = after.key.clone();
     }
     // The pair that exceeds the budget is kept, and the page says that there are more.
-    let mut budget = Budget::default();
+    let mut budget = ResponseBudget::default();
     budget.spend(ANSWER_BYTES_MAX - PART_BYTES);
-    Ok(Ok(KvAnswer { revision: meta.revision, body: find(rows, &rest, revision, after, &mut budget)? }))
+    Ok(Ok(KvResponse { revision: meta.revision, body: find(rows, &rest, revision, after, &mut budget)? }))
 }
 
 /// Returns a hash of all pairs at a revision. It is the same on every replica, even if one of them has compacted more.
@@ -80,7 +80,7 @@ pub(crate) fn hash(
     rows: &dyn RowReader,
     meta: &Meta,
     revision: i64,
-) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
+) -> Result<Result<KvResponse, Error>, ReplicaFault> {
     let old = match revision_of(meta, revision) {
         Ok(old) => old,
         Err(error) => return Ok(Err(error)),
@@ -95,9 +95,9 @@ pub(crate) fn hash(
     })?;
     // A value in its own row never changes, so the revision stands for it.
     let hash = u32::try_from(hash >> 32).expect("the upper half of the bits");
-    Ok(Ok(KvAnswer {
+    Ok(Ok(KvResponse {
         revision: meta.revision,
-        body: Body::Hash { hash, revision: old.unwrap_or(meta.revision), compacted: meta.compacted },
+        body: ResponseBody::Hash { hash, revision: old.unwrap_or(meta.revision), compacted: meta.compacted },
     }))
 }
 
@@ -136,14 +136,14 @@ pub(crate) fn visit(
 /// afterwards.
 fn find(
     rows: &dyn RowReader,
-    request: &Range,
+    request: &RangeQuery,
     revision: Option<Revision>,
-    after: Option<&Pair>,
-    budget: &mut Budget,
-) -> Result<Body, ReplicaFault> {
+    after: Option<&KeyValuePair>,
+    budget: &mut ResponseBudget,
+) -> Result<ResponseBody, ReplicaFault> {
     if request.count_only {
         let count = count(rows, &request.range, revision)?;
-        return Ok(Body::Range { pairs: Vec::new(), more: false, count });
+        return Ok(ResponseBody::Range { pairs: Vec::new(), more: false, count });
     }
     let mut page = Page::new(request, *budget);
     let (mut seen, mut last) = (0, Vec::new());
@@ -152,7 +152,7 @@ fn find(
         if !is_wanted(request, version) {
             return Ok(true);
         }
-        let needs_value = !request.keys_only || request.target == Target::Value;
+        let needs_value = !request.keys_only || request.target == SortField::Value;
         let value = if needs_value { version.value(rows, key)? } else { [][..].into() };
         let pair = pair(key, version, Bytes::copy_from_slice(&value));
         if after.is_none_or(|after| compare(after, &pair, request.target, request.order).is_lt()) {
@@ -174,15 +174,15 @@ fn find(
     if request.keys_only {
         pairs.iter_mut().for_each(|pair| pair.value.clear());
     }
-    Ok(Body::Range { pairs, more, count: seen })
+    Ok(ResponseBody::Range { pairs, more, count: seen })
 }
 
-pub(crate) fn pair(key: &[u8], version: &Version<'_>, value: Bytes) -> Pair {
+pub(crate) fn pair(key: &[u8], version: &Version<'_>, value: Bytes) -> KeyValuePair {
     let Version { modified, created, version, lease, .. } = *version;
-    Pair { key: Bytes::copy_from_slice(key), value, created, modified, version, lease }
+    KeyValuePair { key: Bytes::copy_from_slice(key), value, created, modified, version, lease }
 }
 
-fn is_wanted(request: &Range, version: &Version<'_>) -> bool {
+fn is_wanted(request: &RangeQuery, version: &Version<'_>) -> bool {
     let within = |revision: Revision, min: i64, max: i64| {
         let revision = i64::try_from(revision.0).unwrap_or(i64::MAX);
         (min == 0 || revision >= min) && (max == 0 || revision <= max)
@@ -223,19 +223,19 @@ fn count(rows: &dyn RowReader, range: &KeyRange, revision: Option<Revision>) -> 
 
 /// Collects the pairs of a page.
 struct Page<'r> {
-    request: &'r Range,
+    request: &'r RangeQuery,
     limit: usize,
-    pairs: Vec<Pair>,
+    pairs: Vec<KeyValuePair>,
     /// What `pairs` cost together.
     bytes: usize,
     /// The budget of the answer before this page.
-    budget: Budget,
+    budget: ResponseBudget,
     /// Whether there were more pairs than the limit.
     dropped: bool,
 }
 
 impl<'r> Page<'r> {
-    fn new(request: &'r Range, budget: Budget) -> Self {
+    fn new(request: &'r RangeQuery, budget: ResponseBudget) -> Self {
         let limit = usize::try_from(request.limit).unwrap_or(0);
         let limit = if limit == 0 { usize::MAX } else { limit };
         Self { request, limit, pairs: Vec::new(), bytes: 0, budget, dropped: false }
@@ -248,7 +248,7 @@ impl<'r> Page<'r> {
         is_by_key(self.request) && (self.pairs.len() > self.limit || !self.budget.has_room_for(before_last))
     }
 
-    fn add(&mut self, pair: Pair) {
+    fn add(&mut self, pair: KeyValuePair) {
         self.bytes += cost(&pair);
         self.pairs.push(pair);
         // From time to time, the pairs are sorted and those over the limit are dropped. So memory stays limited.
@@ -260,7 +260,7 @@ impl<'r> Page<'r> {
 
     fn cut(&mut self) {
         if !is_by_key(self.request) {
-            let Range { target, order, .. } = *self.request;
+            let RangeQuery { target, order, .. } = *self.request;
             self.pairs.sort_by(|a, b| compare(a, b, target, order));
         }
         // The first pair that does not fit stays. Unless better pairs push it over the limit, the answer is too large.
@@ -275,31 +275,31 @@ impl<'r> Page<'r> {
     }
 
     /// Returns the pairs, and whether there were more.
-    fn finish(mut self) -> (Vec<Pair>, bool) {
+    fn finish(mut self) -> (Vec<KeyValuePair>, bool) {
         self.cut();
         (self.pairs, self.dropped)
     }
 }
 
 /// Returns whether the request needs only the first keys of its range, or only their number.
-pub(crate) fn stops_early(request: &Range) -> bool {
+pub(crate) fn stops_early(request: &RangeQuery) -> bool {
     let filters = [request.modified_min, request.modified_max, request.created_min, request.created_max];
     let is_first_page = request.limit > 0 && is_by_key(request) && filters == [0; 4];
     request.count_only || is_first_page
 }
 
-fn is_by_key(request: &Range) -> bool {
-    request.target == Target::Key && request.order == Order::Ascending
+fn is_by_key(request: &RangeQuery) -> bool {
+    request.target == SortField::Key && request.order == SortOrder::Ascending
 }
 
-fn compare(a: &Pair, b: &Pair, target: Target, order: Order) -> Ordering {
+fn compare(a: &KeyValuePair, b: &KeyValuePair, target: SortField, order: SortOrder) -> Ordering {
     let by_target = match target {
-        Target::Key => a.key.cmp(&b.key),
-        Target::Version => a.version.cmp(&b.version),
-        Target::Created => a.created.cmp(&b.created),
-        Target::Modified => a.modified.cmp(&b.modified),
-        Target::Value => a.value.cmp(&b.value),
+        SortField::Key => a.key.cmp(&b.key),
+        SortField::Version => a.version.cmp(&b.version),
+        SortField::Created => a.created.cmp(&b.created),
+        SortField::Modified => a.modified.cmp(&b.modified),
+        SortField::Value => a.value.cmp(&b.value),
     };
-    let by_target = if order == Order::Descending { by_target.reverse() } else { by_target };
+    let by_target = if order == SortOrder::Descending { by_target.reverse() } else { by_target };
     by_target.then_with(|| a.key.cmp(&b.key))
 }

@@ -54,21 +54,21 @@ pub enum Command {
     /// Compacts automatically, and removes some old versions. Only the store itself sends this.
     Sweep,
     /// Configures automatic compaction.
-    Retain(Retention),
+    Retain(RevisionRetention),
 }
 
 /// A request that only reads.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Question {
+pub enum ReadRequest {
     /// Reads keys.
-    Range(Range),
+    Range(RangeQuery),
     /// Reads the next part of a range whose answer is too large for one. A part has a few MiB, and `more` says whether
     /// another follows. Read all parts at the same revision.
     Part {
         /// The range. Its limit counts from `after`.
-        range: Range,
+        range: RangeQuery,
         /// The last pair of the part before. It needs its value only if the range is sorted by that.
-        after: Option<crate::Pair>,
+        after: Option<crate::KeyValuePair>,
     },
     /// A transaction that only reads.
     Txn(Txn),
@@ -138,7 +138,7 @@ pub struct Delete {
 
 /// Reads keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Range {
+pub struct RangeQuery {
     /// The keys to read.
     pub range: KeyRange,
     /// How many pairs to return at most. 0 or less for no limit.
@@ -146,9 +146,9 @@ pub struct Range {
     /// The revision to read. 0 or less for the current one.
     pub revision: i64,
     /// The sort order. Pairs are sorted before the limit is applied.
-    pub order: Order,
+    pub order: SortOrder,
     /// The field to sort by.
-    pub target: Target,
+    pub target: SortField,
     /// Whether to return keys without values.
     pub keys_only: bool,
     /// Whether to return only the number of keys. This ignores the limit and the following filters.
@@ -165,7 +165,7 @@ pub struct Range {
 
 /// A sort order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Order {
+pub enum SortOrder {
     /// The smallest pair comes first. Equal pairs are sorted by key.
     #[default]
     Ascending,
@@ -175,7 +175,7 @@ pub enum Order {
 
 /// A field to sort by.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Target {
+pub enum SortField {
     /// Sort by the key.
     #[default]
     Key,
@@ -193,40 +193,40 @@ pub enum Target {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Txn {
     /// The conditions. Even in nested transactions, they are tested against the state before the outermost transaction.
-    pub compares: Vec<Compare>,
+    pub compares: Vec<TxnCondition>,
     /// The operations to run if all conditions hold.
-    pub then: Vec<Operation>,
+    pub then: Vec<TxnOperation>,
     /// The operations to run if a condition does not hold.
-    pub otherwise: Vec<Operation>,
+    pub otherwise: Vec<TxnOperation>,
 }
 
 /// An operation of a transaction. It sees the changes of earlier operations.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Operation {
+pub enum TxnOperation {
     /// Sets a key.
     Put(Put),
     /// Deletes keys.
     Delete(Delete),
     /// Reads keys.
-    Range(Range),
+    Range(RangeQuery),
     /// Runs a nested transaction.
     Txn(Txn),
 }
 
 /// A condition. It must hold for all pairs of its range.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Compare {
+pub struct TxnCondition {
     /// The keys whose pairs are tested.
     pub range: KeyRange,
     /// How the field must compare to the expected value.
-    pub result: Comparison,
+    pub result: ComparisonOp,
     /// The field that is tested, and the value that it is compared with.
-    pub expected: Expected,
+    pub expected: ExpectedValue,
 }
 
 /// A comparison of a field with an expected value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Comparison {
+pub enum ComparisonOp {
     /// The field is equal to the expected value.
     Equal,
     /// The field is greater than the expected value.
@@ -240,7 +240,7 @@ pub enum Comparison {
 /// A field of a pair and its expected value. If a key does not exist, all numbers are 0, and no condition on its value
 /// holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedValue {
     /// The number of times that the key was set since it was created.
     Version(i64),
     /// The revision in which the key was created.
@@ -255,14 +255,14 @@ pub enum Expected {
 
 /// How many old revisions are kept. Revisions that exceed one of the limits are compacted automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Retention {
+pub struct RevisionRetention {
     /// How many revisions to keep. 0 for no limit.
     pub revisions: u64,
     /// The age up to which revisions are kept, in milliseconds. 0 for no limit.
     pub age_ms: u64,
 }
 
-impl Default for Retention {
+impl Default for RevisionRetention {
     /// Returns the default: history is kept for ten minutes. That is long enough to read a list page by page, or
     /// for a watcher to reconnect.
     fn default() -> Self {
@@ -276,7 +276,7 @@ impl Command {
     pub fn grows(&self) -> bool {
         match self {
             Self::Put(_) | Self::Grant { .. } => true,
-            Self::Txn(txn) => txn.any(&mut |operation| matches!(operation, Operation::Put(_))),
+            Self::Txn(txn) => txn.any(&mut |operation| matches!(operation, TxnOperation::Put(_))),
             _ => false,
         }
     }
@@ -298,16 +298,16 @@ impl Command {
 }
 
 impl Txn {
-    /// Returns whether the transaction cannot change anything. Then it can be asked as a [`Question`].
+    /// Returns whether the transaction cannot change anything. Then it can be asked as a [`ReadRequest`].
     #[must_use]
     pub fn only_reads(&self) -> bool {
-        !self.any(&mut |operation| matches!(operation, Operation::Put(_) | Operation::Delete(_)))
+        !self.any(&mut |operation| matches!(operation, TxnOperation::Put(_) | TxnOperation::Delete(_)))
     }
 
     /// Returns whether `is` returns true for any operation, including nested ones.
-    fn any(&self, is: &mut dyn FnMut(&Operation) -> bool) -> bool {
+    fn any(&self, is: &mut dyn FnMut(&TxnOperation) -> bool) -> bool {
         self.then.iter().chain(&self.otherwise).any(|operation| match operation {
-            Operation::Txn(txn) => txn.any(is),
+            TxnOperation::Txn(txn) => txn.any(is),
             operation => is(operation),
         })
     }

@@ -7,7 +7,7 @@ use z4_types::{ByteReader, MalformedBytes};
 
 use crate::codec::{flag, flags};
 use crate::pair::{LeaseId, Revision};
-use crate::request::{KeyRange, Retention};
+use crate::request::{KeyRange, RevisionRetention};
 
 /// Values with more bytes than this are stored in rows of their own.
 pub(crate) const VALUE_INLINE_MAX: usize = 4 << 10;
@@ -185,10 +185,10 @@ pub(crate) fn numbers<const N: usize>(row: &[u8], what: &str) -> Result<[u64; N]
     if rest.is_empty() { Ok(numbers.map(u64::from_le_bytes)) } else { Err(unreadable(what)) }
 }
 
-pub(crate) fn read_retention(rows: &dyn RowReader) -> Result<Retention, ReplicaFault> {
-    let Some(row) = rows.get(RETENTION)? else { return Ok(Retention::default()) };
+pub(crate) fn read_retention(rows: &dyn RowReader) -> Result<RevisionRetention, ReplicaFault> {
+    let Some(row) = rows.get(RETENTION)? else { return Ok(RevisionRetention::default()) };
     let [revisions, age_ms] = numbers(&row, "retention")?;
-    Ok(Retention { revisions, age_ms })
+    Ok(RevisionRetention { revisions, age_ms })
 }
 
 /// A version of a key, as stored in a row.

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_machine::DamagedRows;
 use z4_types::{Millis, ReplicaFault, SalvageLosses};
 
-use crate::counts::Counts;
+use crate::counts::KeyCounts;
 use crate::machine::read_lease;
-use crate::quiet::Forgotten;
+use crate::quiet::CompactedSummary;
 use crate::rows::{self, META, Meta, PRESENT, Value, Version, unreadable};
 use crate::{LeaseId, Revision, changes};
 
@@ -57,7 +57,7 @@ pub fn salvage(
     meta.compacted = meta.revision;
     rows.put(META, &meta.to_row());
 
-    let mut forgotten = Forgotten::default();
+    let mut forgotten = CompactedSummary::default();
     forgotten.requested = meta.revision;
     forgotten.write(rows);
     Ok(losses)
@@ -118,7 +118,7 @@ fn index_pairs(rows: &mut dyn DamagedRows, losses: &mut SalvageLosses) -> Result
         Ok(())
     })?;
 
-    let mut counts = Counts::read(rows)?;
+    let mut counts = KeyCounts::read(rows)?;
     let mut values = BTreeSet::new();
     for (row, pair) in pairs {
         let key = &row[1..];

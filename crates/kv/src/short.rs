@@ -14,7 +14,7 @@ use z4_machine::{ReplicaFault, RowReader};
 use crate::codec::{Encoder, encode_whole_range};
 use crate::event::numbers;
 use crate::range::visit;
-use crate::request::Range;
+use crate::request::RangeQuery;
 use crate::rows::{Meta, Value};
 
 /// The most keys and bytes of a short range. Reading them takes less time than a transaction of the usual size limit.
@@ -25,10 +25,10 @@ const BYTES_MAX: usize = 64 << 10;
 pub(crate) fn read(
     rows: &dyn RowReader,
     meta: &Meta,
-    request: &Range,
+    request: &RangeQuery,
 ) -> Result<Option<Bytes>, ReplicaFault> {
-    let Range { ref range, limit, keys_only, .. } = *request;
-    if *request != (Range { range: range.clone(), limit, keys_only, ..Range::default() })
+    let RangeQuery { ref range, limit, keys_only, .. } = *request;
+    if *request != (RangeQuery { range: range.clone(), limit, keys_only, ..RangeQuery::default() })
         || range.check().is_err()
     {
         return Ok(None);

@@ -11,11 +11,11 @@ use z4_machine::{ReplicaFault, RowReader};
 use z4_types::PlantedBug;
 
 use crate::Error;
-use crate::answer::{Body, KvAnswer};
-use crate::budget::Budget;
+use crate::answer::{KvResponse, ResponseBody};
+use crate::budget::ResponseBudget;
 use crate::machine::read_lease;
 use crate::range::{self, visit};
-use crate::request::{Compare, Comparison, Expected, KeyRange, Operation, Put, Txn};
+use crate::request::{ComparisonOp, ExpectedValue, KeyRange, Put, Txn, TxnCondition, TxnOperation};
 use crate::rows::{Meta, Version, present};
 use crate::work::{self, TXN_ROWS_MAX};
 use crate::write::Write;
@@ -23,11 +23,11 @@ use crate::write::Write;
 /// A transaction after we have decided which branch runs.
 struct Chosen<'t> {
     succeeded: bool,
-    operations: Vec<(&'t Operation, Option<Chosen<'t>>)>,
+    operations: Vec<(&'t TxnOperation, Option<Chosen<'t>>)>,
 }
 
 /// Runs a transaction.
-pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error>, ReplicaFault> {
+pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<ResponseBody, Error>, ReplicaFault> {
     let chosen = choose(write.rows, txn)?;
     if let Err(error) = check(write.rows, &write.state.meta, &chosen)?
         && !(PlantedBug::TxnHalfApplied.is_on() && error == Error::LeaseNotFound)
@@ -38,14 +38,17 @@ pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error
 }
 
 /// Runs a transaction, unless it would visit too many rows (see `work`).
-pub(crate) fn run_limited(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error>, ReplicaFault> {
+pub(crate) fn run_limited(
+    write: &mut Write<'_>,
+    txn: &Txn,
+) -> Result<Result<ResponseBody, Error>, ReplicaFault> {
     let meta = write.state.meta;
     let chosen = write.state.work.limit(write.at.index, write.rows, |rows| {
         let chosen = choose(rows, txn)?;
         if let Err(error) = check(rows, &meta, &chosen)? {
             return Ok(Err(error));
         }
-        try_reads(rows, &meta, &chosen, &mut Budget::default())?;
+        try_reads(rows, &meta, &chosen, &mut ResponseBudget::default())?;
         Ok(Ok(chosen))
     })?;
 
@@ -62,15 +65,15 @@ fn try_reads(
     rows: &dyn RowReader,
     meta: &Meta,
     chosen: &Chosen<'_>,
-    budget: &mut Budget,
+    budget: &mut ResponseBudget,
 ) -> Result<(), ReplicaFault> {
     for (operation, nested) in &chosen.operations {
         match (operation, nested) {
-            (Operation::Range(range), _) if !budget.is_exceeded() => {
+            (TxnOperation::Range(range), _) if !budget.is_exceeded() => {
                 drop(range::read(rows, meta, range, budget)?)
             }
             // This copies a value that is not in the request.
-            (Operation::Put(put), _) if put.keep_value => {
+            (TxnOperation::Put(put), _) if put.keep_value => {
                 let key = KeyRange::key(put.key.clone());
                 visit(rows, &key, None, &mut |key, version| version.value(rows, key).map(|_| true))?;
             }
@@ -86,7 +89,7 @@ pub(crate) fn read(
     rows: &dyn RowReader,
     meta: &Meta,
     txn: &Txn,
-) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
+) -> Result<Result<KvResponse, Error>, ReplicaFault> {
     if let Err(error) = txn.check() {
         return Ok(Err(error));
     }
@@ -97,8 +100,8 @@ pub(crate) fn read(
     if let Err(error) = check(rows, meta, &chosen)? {
         return Ok(Err(error));
     }
-    let body = read_chosen(rows, meta, &chosen, &mut Budget::default())?;
-    Ok(body.map(|body| KvAnswer { revision: meta.revision, body }))
+    let body = read_chosen(rows, meta, &chosen, &mut ResponseBudget::default())?;
+    Ok(body.map(|body| KvResponse { revision: meta.revision, body }))
 }
 
 fn choose<'t>(rows: &dyn RowReader, txn: &'t Txn) -> Result<Chosen<'t>, ReplicaFault> {
@@ -109,7 +112,7 @@ fn choose<'t>(rows: &dyn RowReader, txn: &'t Txn) -> Result<Chosen<'t>, ReplicaF
     let branch = if succeeded { &txn.then } else { &txn.otherwise };
     let operations = branch.iter().map(|operation| {
         let nested = match operation {
-            Operation::Txn(txn) => Some(choose(rows, txn)?),
+            TxnOperation::Txn(txn) => Some(choose(rows, txn)?),
             _ => None,
         };
         Ok((operation, nested))
@@ -119,12 +122,12 @@ fn choose<'t>(rows: &dyn RowReader, txn: &'t Txn) -> Result<Chosen<'t>, ReplicaF
 
 /// Returns whether a condition holds for all pairs of its range. If the range has no pairs, the condition is
 /// tested with a key that does not exist.
-fn holds(rows: &dyn RowReader, compare: &Compare) -> Result<bool, ReplicaFault> {
+fn holds(rows: &dyn RowReader, compare: &TxnCondition) -> Result<bool, ReplicaFault> {
     let (mut holds, mut found) = (true, false);
     visit(rows, &compare.range, None, &mut |key, version| {
         found = true;
         let order = match &compare.expected {
-            Expected::Value(value) => version.value(rows, key)?[..].cmp(value),
+            ExpectedValue::Value(value) => version.value(rows, key)?[..].cmp(value),
             expected => compare_number(Some(version), expected),
         };
         holds = is_as_wanted(compare.result, order);
@@ -132,29 +135,29 @@ fn holds(rows: &dyn RowReader, compare: &Compare) -> Result<bool, ReplicaFault> 
     })?;
     Ok(match &compare.expected {
         _ if found => holds,
-        Expected::Value(_) => false,
+        ExpectedValue::Value(_) => false,
         expected => is_as_wanted(compare.result, compare_number(None, expected)),
     })
 }
 
 /// Compares a field that is a number. For a key that does not exist, all numbers are 0.
-fn compare_number(version: Option<&Version<'_>>, expected: &Expected) -> Ordering {
+fn compare_number(version: Option<&Version<'_>>, expected: &ExpectedValue) -> Ordering {
     let field = |field: fn(&Version<'_>) -> u64| version.map_or(0, field).cast_signed();
     match expected {
-        Expected::Version(number) => field(|version| version.version).cmp(number),
-        Expected::Created(number) => field(|version| version.created.0).cmp(number),
-        Expected::Modified(number) => field(|version| version.modified.0).cmp(number),
-        Expected::Lease(number) => field(|version| version.lease.0).cmp(number),
-        Expected::Value(_) => unreachable!("values are compared elsewhere"),
+        ExpectedValue::Version(number) => field(|version| version.version).cmp(number),
+        ExpectedValue::Created(number) => field(|version| version.created.0).cmp(number),
+        ExpectedValue::Modified(number) => field(|version| version.modified.0).cmp(number),
+        ExpectedValue::Lease(number) => field(|version| version.lease.0).cmp(number),
+        ExpectedValue::Value(_) => unreachable!("values are compared elsewhere"),
     }
 }
 
-fn is_as_wanted(wanted: Comparison, order: Ordering) -> bool {
+fn is_as_wanted(wanted: ComparisonOp, order: Ordering) -> bool {
     match wanted {
-        Comparison::Equal => order.is_eq(),
-        Comparison::Greater => order.is_gt(),
-        Comparison::Less => order.is_lt(),
-        Comparison::NotEqual => order.is_ne(),
+        ComparisonOp::Equal => order.is_eq(),
+        ComparisonOp::Greater => order.is_gt(),
+        ComparisonOp::Less => order.is_lt(),
+        ComparisonOp::NotEqual => order.is_ne(),
     }
 }
 
@@ -162,8 +165,8 @@ fn is_as_wanted(wanted: Comparison, order: Ordering) -> bool {
 fn check(rows: &dyn RowReader, meta: &Meta, chosen: &Chosen<'_>) -> Result<Result<(), Error>, ReplicaFault> {
     for (operation, nested) in &chosen.operations {
         let checked = match (operation, nested) {
-            (Operation::Put(put), _) => check_put(rows, put)?,
-            (Operation::Range(range), _) => check_revision(meta, range.revision),
+            (TxnOperation::Put(put), _) => check_put(rows, put)?,
+            (TxnOperation::Range(range), _) => check_revision(meta, range.revision),
             (_, Some(nested)) => check(rows, meta, nested)?,
             _ => Ok(()),
         };
@@ -198,27 +201,30 @@ pub(crate) fn check_put(rows: &dyn RowReader, put: &Put) -> Result<Result<(), Er
     Ok(Ok(()))
 }
 
-fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body, Error>, ReplicaFault> {
+fn run_chosen(
+    write: &mut Write<'_>,
+    chosen: &Chosen<'_>,
+) -> Result<Result<ResponseBody, Error>, ReplicaFault> {
     let mut answers = Vec::with_capacity(chosen.operations.len());
     for (operation, nested) in &chosen.operations {
-        if matches!(operation, Operation::Range(range) if range.revision > 0) {
+        if matches!(operation, TxnOperation::Range(range) if range.revision > 0) {
             // Also on replicas that skip the read, because all must have the same rows.
             write.flush_changes();
         }
         let body = match (operation, nested) {
-            (Operation::Put(put), _)
+            (TxnOperation::Put(put), _)
                 if PlantedBug::TxnHalfApplied.is_on() && check_put(write.rows, put)?.is_err() =>
             {
                 return Ok(Err(Error::LeaseNotFound));
             }
-            (Operation::Put(put), _) => Body::Put { previous: write.put(put)? },
-            (Operation::Delete(delete), _) => {
+            (TxnOperation::Put(put), _) => ResponseBody::Put { previous: write.put(put)? },
+            (TxnOperation::Delete(delete), _) => {
                 let (count, previous) = write.delete(delete)?;
-                Body::Deleted { count, previous }
+                ResponseBody::Deleted { count, previous }
             }
             // Without an answer, there is no need to read.
-            (Operation::Range(_), _) if !write.is_answered() => continue,
-            (Operation::Range(range), _) => {
+            (TxnOperation::Range(_), _) if !write.is_answered() => continue,
+            (TxnOperation::Range(range), _) => {
                 let meta = Meta { revision: write.revision(), ..write.state.meta };
                 let read = |rows: &dyn RowReader| range::read(rows, &meta, range, &mut write.budget);
                 match work::within(&mut write.rows_left, write.rows, read)? {
@@ -231,7 +237,7 @@ fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body,
                     Some(Err(error)) => return Ok(Err(error)),
                 }
             }
-            (Operation::Txn(_), nested) => {
+            (TxnOperation::Txn(_), nested) => {
                 let nested = nested.as_ref().expect("each transaction has its branch chosen");
                 match run_chosen(write, nested)? {
                     Ok(body) => body,
@@ -239,28 +245,30 @@ fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body,
                 }
             }
         };
-        answers.push(KvAnswer { revision: write.revision(), body });
+        answers.push(KvResponse { revision: write.revision(), body });
     }
-    Ok(Ok(Body::Txn { succeeded: chosen.succeeded, answers }))
+    Ok(Ok(ResponseBody::Txn { succeeded: chosen.succeeded, answers }))
 }
 
 fn read_chosen(
     rows: &dyn RowReader,
     meta: &Meta,
     chosen: &Chosen<'_>,
-    budget: &mut Budget,
-) -> Result<Result<Body, Error>, ReplicaFault> {
+    budget: &mut ResponseBudget,
+) -> Result<Result<ResponseBody, Error>, ReplicaFault> {
     let mut answers = Vec::new();
     for (operation, nested) in &chosen.operations {
         let body = match (operation, nested) {
-            (Operation::Range(range), _) => range::read(rows, meta, range, budget)?.map(|answer| answer.body),
+            (TxnOperation::Range(range), _) => {
+                range::read(rows, meta, range, budget)?.map(|answer| answer.body)
+            }
             (_, Some(nested)) => read_chosen(rows, meta, nested, budget)?,
             _ => unreachable!("it only reads"),
         };
         match body {
-            Ok(body) => answers.push(KvAnswer { revision: meta.revision, body }),
+            Ok(body) => answers.push(KvResponse { revision: meta.revision, body }),
             Err(error) => return Ok(Err(error)),
         }
     }
-    Ok(Ok(Body::Txn { succeeded: chosen.succeeded, answers }))
+    Ok(Ok(ResponseBody::Txn { succeeded: chosen.succeeded, answers }))
 }

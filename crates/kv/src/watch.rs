@@ -25,17 +25,17 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use z4_types::PlantedBug;
 
-use crate::event::{Event, Events};
-use crate::history::History;
+use crate::event::{Event, RevisionEvents};
+use crate::history::HistoryPage;
 use crate::pair::Revision;
-use crate::request::{KeyRange, Question};
+use crate::request::{KeyRange, ReadRequest};
 
 /// The watcher id in a notice that is not about a single watcher.
 pub const NO_WATCHER: i64 = -1;
 
 /// What a client wants to watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Watch {
+pub struct WatchRequest {
     /// The keys to watch. An empty first key means the key that consists of one zero byte.
     pub range: KeyRange,
     /// The first revision whose events the watcher gets. 0 for the next one.
@@ -50,7 +50,7 @@ pub struct Watch {
     pub previous: bool,
 }
 
-impl Watch {
+impl WatchRequest {
     /// Returns a watch for all changes of some keys from now on.
     #[must_use]
     pub fn new(range: KeyRange) -> Self {
@@ -60,22 +60,22 @@ impl Watch {
 
 /// A message to the client of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Notice {
+pub struct WatchNotice {
     /// The id of the watcher, or [`NO_WATCHER`].
     pub id: i64,
     /// The revision of the store at the time of the notice.
     pub revision: Revision,
     /// What the notice says.
-    pub kind: NoticeKind,
+    pub kind: WatchNoticeKind,
 }
 
 /// What a notice is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NoticeKind {
+pub enum WatchNoticeKind {
     /// The watcher was created.
     Created,
     /// The watcher was refused.
-    Refused(Refusal),
+    Refused(WatchRefusal),
     /// The watcher was cancelled by the client.
     Canceled,
     /// The watcher was cancelled, because the next revision that it needs was compacted. The value is the oldest
@@ -89,7 +89,7 @@ pub enum NoticeKind {
 
 /// The reason why a watcher is refused, with the text of etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum WatchRefusal {
     /// There is already a watcher with this id.
     #[error("mvcc: duplicate watch ID provided on the WatchStream")]
     DuplicateId,
@@ -112,7 +112,7 @@ pub struct Watchers {
 
 #[derive(Debug)]
 struct Watcher {
-    watch: Watch,
+    watch: WatchRequest,
     /// The next revision whose events the watcher needs.
     next: Revision,
     state: WatcherState,
@@ -175,21 +175,25 @@ impl Watchers {
     }
 
     /// Creates a watcher.
-    pub fn create(&mut self, mut watch: Watch) -> Notice {
+    pub fn create(&mut self, mut watch: WatchRequest) -> WatchNotice {
         if watch.range.key.is_empty() {
             watch.range.key = Bytes::from_static(&[0]);
         }
         let refusal = if watch.range.is_empty() {
-            Some(Refusal::EmptyRange)
+            Some(WatchRefusal::EmptyRange)
         } else if watch.start < 0 {
-            Some(Refusal::Compacted)
+            Some(WatchRefusal::Compacted)
         } else if watch.id != 0 && self.watchers.contains_key(&watch.id) {
-            Some(Refusal::DuplicateId)
+            Some(WatchRefusal::DuplicateId)
         } else {
             None
         };
         if let Some(refusal) = refusal {
-            return Notice { id: NO_WATCHER, revision: self.notified, kind: NoticeKind::Refused(refusal) };
+            return WatchNotice {
+                id: NO_WATCHER,
+                revision: self.notified,
+                kind: WatchNoticeKind::Refused(refusal),
+            };
         }
         let id = if watch.id == 0 { self.free_id() } else { watch.id };
         let next = match watch.start.cast_unsigned() {
@@ -197,7 +201,7 @@ impl Watchers {
             start => Revision(start),
         };
         self.watchers.insert(id, Watcher { watch, next, state: WatcherState::at(next, self.notified) });
-        Notice { id, revision: self.notified, kind: NoticeKind::Created }
+        WatchNotice { id, revision: self.notified, kind: WatchNoticeKind::Created }
     }
 
     fn free_id(&mut self) -> i64 {
@@ -209,28 +213,28 @@ impl Watchers {
     }
 
     /// Cancels a watcher. There is no answer for an unknown one.
-    pub fn cancel(&mut self, id: i64) -> Option<Notice> {
+    pub fn cancel(&mut self, id: i64) -> Option<WatchNotice> {
         self.watchers.remove(&id)?;
-        Some(Notice { id, revision: self.notified, kind: NoticeKind::Canceled })
+        Some(WatchNotice { id, revision: self.notified, kind: WatchNoticeKind::Canceled })
     }
 
     /// Returns the question whose answer [`Watchers::catch_up`] needs, or None if all watchers are live. The answer
     /// will have about `changes_max` changes.
     #[must_use]
-    pub fn missing(&mut self, changes_max: u64) -> Option<Question> {
+    pub fn missing(&mut self, changes_max: u64) -> Option<ReadRequest> {
         let (mut from, mut ranges) = (None, Vec::new());
         for watcher in self.watchers.values_mut().filter(|watcher| !watcher.is_live()) {
             watcher.state = WatcherState::Reading;
             from = Some(from.map_or(watcher.next, |from: Revision| from.min(watcher.next)));
             ranges.push(watcher.watch.range.clone());
         }
-        Some(Question::History { from: from?, changes_max, ranges })
+        Some(ReadRequest::History { from: from?, changes_max, ranges })
     }
 
     /// Sends the events of a revision to the live watchers. The caller may leave out revisions that nobody on this
     /// stream wants. If the events are missing because there were too many bytes, the watchers fall behind and read
     /// them from the rows.
-    pub fn notify(&mut self, events: &Events) -> Vec<Notice> {
+    pub fn notify(&mut self, events: &RevisionEvents) -> Vec<WatchNotice> {
         if events.revision <= self.notified {
             return Vec::new();
         }
@@ -243,7 +247,7 @@ impl Watchers {
             self.watchers.iter().filter(|(_, watcher)| watcher.is_live() && watcher.next <= events.revision);
         let notices = live.filter_map(|(id, watcher)| {
             let events = Some(watcher.pick(all)).filter(|events| !events.is_empty())?;
-            Some(Notice { id: *id, revision: self.notified, kind: NoticeKind::Events(events) })
+            Some(WatchNotice { id: *id, revision: self.notified, kind: WatchNoticeKind::Events(events) })
         });
         notices.collect()
     }
@@ -265,7 +269,7 @@ impl Watchers {
     }
 
     /// Sends missing revisions to the watchers that are behind. Repeat this until nothing is [missing](Self::missing).
-    pub fn catch_up(&mut self, history: &History) -> Vec<Notice> {
+    pub fn catch_up(&mut self, history: &HistoryPage) -> Vec<WatchNotice> {
         let mut notices = Vec::new();
         self.watchers.retain(|id, watcher| {
             let quiet = history.quiet.iter().find(|quiet| quiet.range == watcher.watch.range);
@@ -276,17 +280,17 @@ impl Watchers {
                 let written: Vec<Event> =
                     written.map(|pair| Event { pair, deleted: false, previous: None }).collect();
                 let events = Some(watcher.pick(&written)).filter(|events| !events.is_empty());
-                notices.extend(events.map(|events| Notice {
+                notices.extend(events.map(|events| WatchNotice {
                     id: *id,
                     revision: history.revision,
-                    kind: NoticeKind::Events(events),
+                    kind: WatchNoticeKind::Events(events),
                 }));
                 watcher.next = watcher.next.max(history.oldest);
             }
             let is_too_late = watcher.state == WatcherState::Reading && watcher.next < history.oldest;
             if is_too_late {
-                let kind = NoticeKind::Compacted(history.oldest);
-                notices.push(Notice { id: *id, revision: Revision(0), kind });
+                let kind = WatchNoticeKind::Compacted(history.oldest);
+                notices.push(WatchNotice { id: *id, revision: Revision(0), kind });
             }
             !is_too_late
         });
@@ -298,10 +302,10 @@ impl Watchers {
                 .flat_map(|events| watcher.pick(events.events.as_deref().unwrap_or_default()))
                 .collect();
             if !events.is_empty() {
-                notices.push(Notice {
+                notices.push(WatchNotice {
                     id: *id,
                     revision: history.revision,
-                    kind: NoticeKind::Events(events),
+                    kind: WatchNoticeKind::Events(events),
                 });
             }
             watcher.next = watcher.next.max(history.next);
@@ -312,17 +316,21 @@ impl Watchers {
 
     /// Returns a progress report for one watcher. None if the watcher has not received all its events yet.
     #[must_use]
-    pub fn progress_of(&self, id: i64) -> Option<Notice> {
+    pub fn progress_of(&self, id: i64) -> Option<WatchNotice> {
         self.watchers.get(&id).filter(|watcher| self.is_complete(watcher))?;
-        Some(Notice { id, revision: self.notified, kind: NoticeKind::Progress })
+        Some(WatchNotice { id, revision: self.notified, kind: WatchNoticeKind::Progress })
     }
 
     /// Returns the answer to a progress request. None if there is no watcher, or if some watcher does not have all
     /// its events yet.
     #[must_use]
-    pub fn progress(&self) -> Option<Notice> {
+    pub fn progress(&self) -> Option<WatchNotice> {
         let are_all = !self.is_empty() && self.watchers.values().all(|watcher| self.is_complete(watcher));
-        are_all.then_some(Notice { id: NO_WATCHER, revision: self.notified, kind: NoticeKind::Progress })
+        are_all.then_some(WatchNotice {
+            id: NO_WATCHER,
+            revision: self.notified,
+            kind: WatchNoticeKind::Progress,
+        })
     }
 
     /// Returns whether a watcher has received all events up to `notified`.

@@ -25,7 +25,7 @@ use z4_types::ErrorKind;
 
 use crate::Error;
 use crate::range::stops_early;
-use crate::request::{KeyRange, Operation, Range, TXN_OPERATIONS_MAX, Txn};
+use crate::request::{KeyRange, RangeQuery, TXN_OPERATIONS_MAX, Txn, TxnOperation};
 
 /// How many rows the conditions and reads of a transaction can visit, if it also writes. All other writes wait
 /// meanwhile. The largest answer has fewer pairs.
@@ -59,17 +59,17 @@ pub(crate) fn unmarked(request: &Bytes) -> Option<Bytes> {
 
 /// What a transaction may read, in both branches and in all nested transactions.
 #[derive(Debug, Default)]
-pub struct Reads<'t> {
+pub struct TxnReadSet<'t> {
     /// The ranges in which it may visit every key. Those of deletes are left out.
     pub whole_ranges: Vec<&'t KeyRange>,
     /// The ranges of which it needs only the first keys, or the count.
-    pub first_pages: Vec<&'t Range>,
+    pub first_pages: Vec<&'t RangeQuery>,
     /// How many of its ranges can have several keys.
     pub scans: usize,
     single_keys: usize,
 }
 
-impl<'t> Reads<'t> {
+impl<'t> TxnReadSet<'t> {
     /// Returns what `txn` may read.
     #[must_use]
     pub fn of(txn: &'t Txn) -> Self {
@@ -90,14 +90,14 @@ impl<'t> Reads<'t> {
         }
         for operation in txn.then.iter().chain(&txn.otherwise) {
             match operation {
-                Operation::Put(put) => self.single_keys += usize::from(put.keep_value),
-                Operation::Delete(delete) => self.scans += usize::from(!delete.range.end.is_empty()),
-                Operation::Range(range) if !range.range.end.is_empty() && stops_early(range) => {
+                TxnOperation::Put(put) => self.single_keys += usize::from(put.keep_value),
+                TxnOperation::Delete(delete) => self.scans += usize::from(!delete.range.end.is_empty()),
+                TxnOperation::Range(range) if !range.range.end.is_empty() && stops_early(range) => {
                     self.scans += 1;
                     self.first_pages.push(range);
                 }
-                Operation::Range(range) => self.add(&range.range),
-                Operation::Txn(nested) => self.add_txn(nested),
+                TxnOperation::Range(range) => self.add(&range.range),
+                TxnOperation::Txn(nested) => self.add_txn(nested),
             }
         }
     }

@@ -13,11 +13,11 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use z4_machine::{LogPosition, ReplicaFault, RowStore};
 
-use crate::budget::{Budget, cost};
+use crate::budget::{ResponseBudget, cost};
 use crate::changes::{Change, PartWriter};
 use crate::event::EventWriter;
 use crate::machine::State;
-use crate::pair::{LeaseId, Pair, Revision};
+use crate::pair::{KeyValuePair, LeaseId, Revision};
 use crate::past::ANCHOR_EVERY;
 use crate::range::{pair, visit};
 use crate::request::{Delete, KeyRange, Put};
@@ -32,7 +32,7 @@ pub(crate) struct Write<'m> {
     pub(crate) state: &'m mut State,
     pub(crate) at: LogPosition,
     /// How large the answer is so far.
-    pub(crate) budget: Budget,
+    pub(crate) budget: ResponseBudget,
     /// How many more rows the reads for the answer can visit.
     pub(crate) rows_left: u64,
     /// The events of the new revision so far. None if nothing has changed yet.
@@ -52,7 +52,7 @@ impl<'m> Write<'m> {
             rows,
             state,
             at,
-            budget: Budget::default(),
+            budget: ResponseBudget::default(),
             rows_left: u64::MAX,
             events: None,
             operation: 0,
@@ -92,7 +92,7 @@ impl<'m> Write<'m> {
     }
 
     /// Sets a key. Returns the previous pair if it was requested.
-    pub(crate) fn put(&mut self, put: &Put) -> Result<Option<Pair>, ReplicaFault> {
+    pub(crate) fn put(&mut self, put: &Put) -> Result<Option<KeyValuePair>, ReplicaFault> {
         let revision = self.state.meta.revision.next();
         let row_key = rows::present(&put.key);
         let replaced = self.rows.get(&row_key)?.map(Cow::into_owned);
@@ -150,7 +150,7 @@ impl<'m> Write<'m> {
     }
 
     /// Deletes keys. Returns their number, and the pairs if they were requested.
-    pub(crate) fn delete(&mut self, delete: &Delete) -> Result<(u64, Vec<Pair>), ReplicaFault> {
+    pub(crate) fn delete(&mut self, delete: &Delete) -> Result<(u64, Vec<KeyValuePair>), ReplicaFault> {
         let (mut count, mut previous) = (0, Vec::new());
         let mut range = delete.range.clone();
         loop {
@@ -197,7 +197,7 @@ impl<'m> Write<'m> {
     }
 
     /// Deletes a key that exists.
-    fn delete_key(&mut self, key: &[u8], wants_pair: bool) -> Result<Option<Pair>, ReplicaFault> {
+    fn delete_key(&mut self, key: &[u8], wants_pair: bool) -> Result<Option<KeyValuePair>, ReplicaFault> {
         let revision = self.state.meta.revision.next();
         let row_key = rows::present(key);
         let row = self.rows.get(&row_key)?.map(Cow::into_owned);

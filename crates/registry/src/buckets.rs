@@ -4,7 +4,7 @@
 //! bucket. A new cluster divides the buckets evenly among its task shards.
 //!
 //! Adding, splitting or deleting a task shard only changes which shard *should* hold some buckets. They then move there
-//! in the background, one [`Move`] at a time. For example, after shard 1 was split:
+//! in the background, one [`BucketMove`] at a time. For example, after shard 1 was split:
 //! ```text
 //! buckets    holder  wanted
 //! 0-511      1       1
@@ -22,13 +22,13 @@ use z4_types::{BUCKETS, BucketId, BucketSet, ShardId};
 
 /// Where the buckets are, and where they are going.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Buckets {
+pub struct BucketTable {
     /// Invariant: has a place for every bucket, or none if the cluster has no task shards or the host has not joined.
     pub(crate) places: Arc<Vec<Assignment>>,
     /// How many moves have finished.
     pub(crate) finished: u64,
     /// The running move. Invariant: its number is `finished + 1`.
-    pub(crate) current: Option<Move>,
+    pub(crate) current: Option<BucketMove>,
     /// Shards that are deleted as soon as their buckets have left. Invariant: no bucket is wanted there.
     pub(crate) retiring: BTreeSet<ShardId>,
     /// For each shard that a split has created, the shard that was split. This tells a repeated split from a wrong
@@ -46,7 +46,7 @@ pub(crate) struct Assignment {
 
 /// A move of buckets from one task shard to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Move {
+pub struct BucketMove {
     /// The moves of a cluster are numbered from 1.
     pub number: u64,
     /// The source.
@@ -68,7 +68,7 @@ pub enum BucketCommand {
         name: String,
     },
     /// Begins a move, if it is a part of [`crate::Registry::next_move`].
-    Begin(Box<Move>),
+    Begin(Box<BucketMove>),
     /// The source has released the buckets of the move with this number, so hosts should ask the target.
     Switch(u64),
     /// The source has deleted its rows, so the move with this number is over.
@@ -94,7 +94,7 @@ impl BucketProgress {
     }
 }
 
-impl Buckets {
+impl BucketTable {
     /// Divides the buckets evenly among `shards`: the first ones go to the first shard, and so on. There may be
     /// none.
     pub(crate) fn spread(shards: &[ShardId]) -> Self {
@@ -127,7 +127,7 @@ impl Buckets {
 
     /// Returns the running move.
     #[must_use]
-    pub fn current_move(&self) -> Option<&Move> {
+    pub fn current_move(&self) -> Option<&BucketMove> {
         self.current.as_ref()
     }
 
@@ -149,11 +149,11 @@ impl Buckets {
     }
 
     /// Returns the first move between two shards that both work, unless a move is running.
-    pub(crate) fn next_move(&self, works: impl Fn(ShardId) -> bool) -> Option<Move> {
+    pub(crate) fn next_move(&self, works: impl Fn(ShardId) -> bool) -> Option<BucketMove> {
         let first = self.ways().find(|[from, to]| works(*from) && works(*to));
         let [from, to] = first.filter(|_| self.current.is_none())?;
         let buckets = self.matching(|place| (place.holder, place.wanted) == (from, to)).collect();
-        Some(Move { number: self.finished + 1, from, to, buckets })
+        Some(BucketMove { number: self.finished + 1, from, to, buckets })
     }
 
     /// Returns how many buckets `shard` has, and how many still have to come or go.

@@ -14,7 +14,7 @@ use z4_types::{HostId, Millis, ShardId};
 
 /// One change of the registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub struct ChangeEvent {
     /// The number of the change. The first one has 1, and there are no gaps.
     pub sequence: u64,
     /// The wall time at which the command was proposed.
@@ -31,7 +31,7 @@ pub struct Change {
     pub user: String,
 }
 
-impl Change {
+impl ChangeEvent {
     /// Returns whether the change is only about hosts, shards and replicas. The others name queues and users.
     #[must_use]
     pub fn is_about_placement(&self) -> bool {

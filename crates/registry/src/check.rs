@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use z4_types::{BucketId, ShardId, ShardKind};
 
-use crate::buckets::Buckets;
+use crate::buckets::BucketTable;
 use crate::limits::{FORMER_INSTANCES_MAX, HOSTS_MAX, INVITATIONS_MAX, REPLICATION_MAX};
 use crate::registry::Registry;
-use crate::shard::{Replica, Shard};
+use crate::shard::{Replica, ShardRecord};
 
 impl Registry {
     /// Checks the invariants of the registry.
@@ -20,7 +20,7 @@ impl Registry {
     }
 
     pub(crate) fn check_buckets(&self) -> Result<(), String> {
-        if self.task_shards().next().is_none() && self.buckets == Buckets::default() {
+        if self.task_shards().next().is_none() && self.buckets == BucketTable::default() {
             return Ok(());
         }
         let holds_tasks =
@@ -43,7 +43,7 @@ impl Registry {
     }
 
     /// Like [`Registry::check`], but looks only at these shards, and not at the buckets.
-    pub(crate) fn check_some<'a>(&self, shards: impl Iterator<Item = &'a Shard>) -> Result<(), String> {
+    pub(crate) fn check_some<'a>(&self, shards: impl Iterator<Item = &'a ShardRecord>) -> Result<(), String> {
         if self.shard(ShardId(0)).is_none() {
             return Err("there is no shard 0".into());
         }
@@ -119,7 +119,7 @@ impl Registry {
         Ok(())
     }
 
-    fn check_shard(&self, shard: &Shard) -> Result<(), String> {
+    fn check_shard(&self, shard: &ShardRecord) -> Result<(), String> {
         let id = shard.id;
         if shard.replicas.windows(2).any(|w| w[0].id >= w[1].id) {
             return Err(format!("the replicas of shard {id} are not in order"));

@@ -21,20 +21,23 @@ use z4_types::{
     BUCKETS, BucketSet, ClusterId, ClusterIncarnation, HostId, Index, Millis, ShardId, ShardKind, Term,
 };
 
-pub use protobuf::Malformed;
+pub use protobuf::MalformedRecord;
 use protobuf::{Field, Message, Value, Wire, enums, messages, one_of, values, wrappers};
 
-use crate::buckets::{Assignment, BucketCommand, Buckets, Move};
-use crate::changes::Change;
-use crate::command::Command;
-use crate::host::{Host, HostStatus, Liveness};
-use crate::placement::{Learners, Placement, Tags};
+use crate::buckets::{Assignment, BucketCommand, BucketMove, BucketTable};
+use crate::changes::ChangeEvent;
+use crate::command::RegistryCommand;
+use crate::host::{HostLiveness, HostRecord, HostStatus};
+use crate::placement::{HostTags, LearnerRule, PlacementRules};
 use crate::plan::VoterMove;
-use crate::registry::{Invitation, Note, Policies, Registry};
-use crate::role::Role;
-use crate::shard::{Replica, Shard, Stop};
-use crate::shards::Shards;
-use crate::{Program, Recovery, RecoveryCommand, Refill, Survivors, Upgrade, UpgradeCommand, Versions};
+use crate::registry::{AuditNote, HostInvitation, QueuePolicies, Registry};
+use crate::role::ReplicaRole;
+use crate::shard::{Replica, ReplicaFailure, ShardRecord};
+use crate::shards::ShardTable;
+use crate::{
+    FormatVersions, ProgramVersions, RecoveryCommand, RecoveryState, ShardToRestore, SurvivingReplicas,
+    UpgradeCommand, UpgradeState,
+};
 
 /// The earlier versions were never released.
 const VERSION: u8 = 7;
@@ -45,32 +48,32 @@ messages! {
         10 sequence, 11 buckets, 12 next_replica, 13 policies, 14 invited, 15 access, 16 note, 17 recovery, 18 upgrade,
         19 is_replication_automatic
     }
-    Host {
+    HostRecord {
         1 id, 2 address, 3 doors, 4 tags, 5 tagged_by_operator, 6 kinds, 7 announced, 8 liveness, 9 instance, 10 status,
         11 former, 12 secured, 13 program
     }
-    Shard {
+    ShardRecord {
         1 id, 2 kind, 3 name, 4 epoch, 5 claimed, 6 founders, 7 first_placement, 8 placement, 9 adjusted,
         10 preferred_leader, 11 load, 12 replicas
     }
     Replica { 1 id, 2 host, 3 role, 4 observed, 5 group, 6 stopped }
-    Stop { 1 index, 2 text }
-    Placement { 1 voters, 2 spread, 3 required, 4 forbidden, 5 learners, 6 cover, 7 pinned, 8 avoided }
-    Learners { 1 count, 2 tags }
-    Policies { 1 version, 2 list, 3 floor, 4 is_held }
-    Recovery { 1 is_settling, 2 is_restoring, 3 backed_up_at, 4 predecessors, 5 is_preparing, 6 carried, 7 began_empty }
-    Upgrade { 1 current, 2 wanted, 3 is_held }
-    Program { 1 release, 2 newest, 3 since, 4 required }
-    Versions { 1 number, 2 release, 3 machines }
-    Survivors { 1 shard, 2 replicas }
-    Refill { 1 kind, 2 name, 3 placement }
-    Invitation { 1 address, 2 learner }
-    Buckets { 1 places, 2 finished, 3 current, 4 retiring, 5 parents }
+    ReplicaFailure { 1 index, 2 text }
+    PlacementRules { 1 voters, 2 spread, 3 required, 4 forbidden, 5 learners, 6 cover, 7 pinned, 8 avoided }
+    LearnerRule { 1 count, 2 tags }
+    QueuePolicies { 1 version, 2 list, 3 floor, 4 is_held }
+    RecoveryState { 1 is_settling, 2 is_restoring, 3 backed_up_at, 4 predecessors, 5 is_preparing, 6 carried, 7 began_empty }
+    UpgradeState { 1 current, 2 wanted, 3 is_held }
+    ProgramVersions { 1 release, 2 newest, 3 since, 4 required }
+    FormatVersions { 1 number, 2 release, 3 machines }
+    SurvivingReplicas { 1 shard, 2 replicas }
+    ShardToRestore { 1 kind, 2 name, 3 placement }
+    HostInvitation { 1 address, 2 learner }
+    BucketTable { 1 places, 2 finished, 3 current, 4 retiring, 5 parents }
     Assignment { 1 holder, 2 wanted, 3 since }
-    Move { 1 number, 2 from, 3 to, 4 buckets }
+    BucketMove { 1 number, 2 from, 3 to, 4 buckets }
     VoterMove { 1 shard, 2 from, 3 to }
-    Change { 1 sequence, 2 time, 3 kind, 4 host, 5 shard, 6 text, 7 user }
-    Note { 1 number, 2 kind, 3 text }
+    ChangeEvent { 1 sequence, 2 time, 3 kind, 4 host, 5 shard, 6 text, 7 user }
+    AuditNote { 1 number, 2 kind, 3 text }
     AccessTable { 1 version, 2 users, 3 roles, 4 last_used, 5 wrapped_keys }
     User { 1 roles, 2 tokens, 3 password, 4 quota }
     z4_access::Role { 1 grants }
@@ -81,7 +84,7 @@ messages! {
 }
 
 one_of! {
-    Command, "this command is unknown; install a newer version of z4" {
+    RegistryCommand, "this command is unknown; install a newer version of z4" {
         1 SetAddress { 1 host, 2 address, 3 doors }
         2 Announce { 1 host, 2 instance, 3 address, 4 doors, 5 tags, 6 kinds, 7 secured }
         3 AddHost { 1 host, 2 address, 3 instance }
@@ -167,8 +170,8 @@ one_of! {
 }
 
 enums! {
-    Role, "unknown role of a replica" { 1 Voter, 2 Learner, 3 Leaving }
-    Liveness, "unknown liveness of a host" { 1 Up, 2 Missing, 3 Lost }
+    ReplicaRole, "unknown role of a replica" { 1 Voter, 2 Learner, 3 Leaving }
+    HostLiveness, "unknown liveness of a host" { 1 Up, 2 Missing, 3 Lost }
     HostStatus, "unknown status of a host" { 1 Active, 2 Draining, 3 Removed, 4 Learner, 5 Standby }
 }
 
@@ -176,9 +179,9 @@ wrappers! { ClusterId, HostId, Index, ClusterIncarnation, Millis, ShardId, Term,
 
 values! {
     ShardKind: |kind| Wire::Bytes(kind.as_str().as_bytes().into()),
-        |wire| Self::new(&String::from_wire(wire)?).map_err(|_| Malformed("this is not a kind of shard"));
+        |wire| Self::new(&String::from_wire(wire)?).map_err(|_| MalformedRecord("this is not a kind of shard"));
     BucketSet: |set| Wire::Bytes(set.as_bytes().into()),
-        |wire| Self::from_bytes(wire.bytes()).ok_or(Malformed("this is not a set of buckets"));
+        |wire| Self::from_bytes(wire.bytes()).ok_or(MalformedRecord("this is not a set of buckets"));
     Arc<AccessTable>: |access| AccessTable::to_wire(access), |wire| AccessTable::from_wire(wire).map(Self::new);
 }
 
@@ -192,7 +195,7 @@ impl Registry {
     /// Returns the bytes of the registry as if it had no shards and no users. On disk, those have rows of their own.
     #[must_use]
     pub fn encode_main(&self) -> Vec<u8> {
-        encode(&Self { shards: Shards::default(), access: Arc::default(), ..self.clone() })
+        encode(&Self { shards: ShardTable::default(), access: Arc::default(), ..self.clone() })
     }
 
     /// Returns the users and roles as bytes.
@@ -205,7 +208,7 @@ impl Registry {
     ///
     /// # Errors
     /// If the bytes are something else.
-    pub fn decode_access(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
+    pub fn decode_access(&mut self, bytes: &[u8]) -> Result<(), MalformedRecord> {
         decode(bytes).map(|access| self.access = access)
     }
 
@@ -214,46 +217,46 @@ impl Registry {
     /// # Errors
     /// If the bytes are not an encoded registry. The registry can still break its invariants: see
     /// [`Registry::check`].
-    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, MalformedRecord> {
         let registry: Self = decode(bytes)?;
         let is_sorted = registry.invited.is_sorted_by(|a, b| a.address < b.address);
-        is_sorted.then_some(registry).ok_or(Malformed("invitations are not in order"))
+        is_sorted.then_some(registry).ok_or(MalformedRecord("invitations are not in order"))
     }
 }
 
-impl Command {
+impl RegistryCommand {
     /// Returns the command as bytes, for one entry in the log of shard 0.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// Reads a command from the bytes that [`Command::encode`] returned.
+    /// Reads a command from the bytes that [`RegistryCommand::encode`] returned.
     ///
     /// # Errors
     /// If the bytes are not an encoded command.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, MalformedRecord> {
         decode(bytes)
     }
 }
 
-impl Shard {
+impl ShardRecord {
     /// Returns the shard as bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// Reads a shard from the bytes that [`Shard::encode`] returned.
+    /// Reads a shard from the bytes that [`ShardRecord::encode`] returned.
     ///
     /// # Errors
     /// If the bytes are not an encoded shard.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, MalformedRecord> {
         decode(bytes)
     }
 }
 
-impl Change {
+impl ChangeEvent {
     /// Returns the change as bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -264,7 +267,7 @@ impl Change {
     ///
     /// # Errors
     /// If the bytes are something else.
-    pub fn decode_all(mut bytes: &[u8]) -> Result<Vec<Self>, Malformed> {
+    pub fn decode_all(mut bytes: &[u8]) -> Result<Vec<Self>, MalformedRecord> {
         std::iter::from_fn(|| (!bytes.is_empty()).then(|| decode_next(&mut bytes))).collect()
     }
 }
@@ -275,46 +278,46 @@ fn encode(value: &impl Value) -> Vec<u8> {
     record
 }
 
-fn decode<T: Value>(mut bytes: &[u8]) -> Result<T, Malformed> {
+fn decode<T: Value>(mut bytes: &[u8]) -> Result<T, MalformedRecord> {
     let value = decode_next(&mut bytes)?;
-    bytes.is_empty().then_some(value).ok_or(Malformed("bytes left over"))
+    bytes.is_empty().then_some(value).ok_or(MalformedRecord("bytes left over"))
 }
 
 /// Takes one record from the front of `rest`.
-fn decode_next<T: Value>(rest: &mut &[u8]) -> Result<T, Malformed> {
+fn decode_next<T: Value>(rest: &mut &[u8]) -> Result<T, MalformedRecord> {
     let start = *rest;
     let value = match rest.split_off_first() {
         Some(&VERSION) => T::from_wire(&Wire::read_bytes(rest)?),
-        Some(1..VERSION) => Err(Malformed(
+        Some(1..VERSION) => Err(MalformedRecord(
             "written by an older version whose data cannot be upgraded; use that version, or start with empty directories",
         )),
-        Some(_) => Err(Malformed("written by a newer version")),
-        None => Err(Malformed("no bytes")),
+        Some(_) => Err(MalformedRecord("written by a newer version")),
+        None => Err(MalformedRecord("no bytes")),
     }?;
     // This one comparison finds unknown and repeated fields, values of the wrong type, and keys that are out of order.
     if encode(&value) != start[..start.len() - rest.len()] {
-        return Err(Malformed("it is damaged, or has fields of a newer version"));
+        return Err(MalformedRecord("it is damaged, or has fields of a newer version"));
     }
     Ok(value)
 }
 
-impl Field for Shards {
+impl Field for ShardTable {
     fn write(&self, number: u32, out: &mut Vec<u8>) {
         self.iter().for_each(|shard| shard.to_wire().write_field(number, out));
     }
 
-    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
-        message.repeated::<Shard, _>(number)
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, MalformedRecord> {
+        message.repeated::<ShardRecord, _>(number)
     }
 }
 
 /// No tags are not the same as `None`, so the tags are the first field of a message of their own.
-impl Field for Option<Tags> {
+impl Field for Option<HostTags> {
     fn write(&self, number: u32, out: &mut Vec<u8>) {
         self.iter().for_each(|tags| Wire::message(|out| tags.write(1, out)).write_field(number, out));
     }
 
-    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, MalformedRecord> {
         message.first(number).map(|wire| Field::read(1, &Message::parse(wire)?)).transpose()
     }
 }
@@ -326,10 +329,10 @@ impl Field for Arc<Vec<Assignment>> {
         runs.write(number, out);
     }
 
-    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, MalformedRecord> {
         let runs: Vec<(u32, Assignment)> = message.repeated(number)?;
         if ![0, u64::from(BUCKETS)].contains(&runs.iter().map(|run| u64::from(run.0)).sum()) {
-            return Err(Malformed("the table of buckets has the wrong length"));
+            return Err(MalformedRecord("the table of buckets has the wrong length"));
         }
         Ok(Self::new(runs.into_iter().flat_map(|(count, each)| vec![each; count as usize]).collect()))
     }

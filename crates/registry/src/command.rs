@@ -9,19 +9,19 @@ use std::sync::Arc;
 use z4_types::{HostId, ShardId, ShardKind, Term};
 
 use crate::buckets::BucketCommand;
-use crate::host::Liveness;
-use crate::placement::{Placement, Tags};
+use crate::host::HostLiveness;
+use crate::placement::{HostTags, PlacementRules};
 use crate::plan::VoterMove;
-use crate::refusal::Refusal;
-use crate::registry::{Note, Registry};
-use crate::role::Role;
-use crate::shard::Stop;
+use crate::refusal::RegistryRefusal;
+use crate::registry::{AuditNote, Registry};
+use crate::role::ReplicaRole;
+use crate::shard::ReplicaFailure;
 
 pub(crate) mod check;
 
 /// A change of the registry, which goes through the log of shard 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
+pub enum RegistryCommand {
     /// Splits a task shard, or records how far a move of buckets has come.
     Buckets(BucketCommand),
     /// Changes the addresses of a member.
@@ -44,8 +44,8 @@ pub enum Command {
         address: String,
         /// The addresses of the host's client APIs as host:port, by the name of the API.
         doors: BTreeMap<String, String>,
-        /// The tags in the host's configuration. They count until an operator uses [`Command::TagHost`].
-        tags: Tags,
+        /// The tags in the host's configuration. They count until an operator uses [`RegistryCommand::TagHost`].
+        tags: HostTags,
         /// The kinds of shards that the host can run, besides the registry and tasks.
         kinds: BTreeSet<ShardKind>,
         /// Whether the host speaks TLS and asks for logins.
@@ -60,7 +60,7 @@ pub enum Command {
         /// The instance id of the host's data directory. None if an operator adds the host before it has started.
         instance: Option<u64>,
     },
-    /// As [`Command::AddHost`], but the host joins the standby. Since cluster version 2.
+    /// As [`RegistryCommand::AddHost`], but the host joins the standby. Since cluster version 2.
     AddStandby {
         /// The name of the host.
         host: HostId,
@@ -125,13 +125,13 @@ pub enum Command {
         /// The name of the new shard. It must be unique in the cluster.
         name: String,
         /// Where its replicas should be.
-        placement: Placement,
+        placement: PlacementRules,
     },
     /// Allows a host to join the cluster when it starts. Only its address is known yet.
     Invite {
         /// The address of the host's peer port, as host:port.
         address: String,
-        /// Whether the host joins as a learner, until [`Command::UndrainHost`] promotes it.
+        /// Whether the host joins as a learner, until [`RegistryCommand::UndrainHost`] promotes it.
         learner: bool,
     },
     /// Withdraws an invitation. Does nothing if there is no such invitation.
@@ -168,7 +168,7 @@ pub enum Command {
         /// The id of the shard.
         shard: ShardId,
         /// Where its replicas should be from now on.
-        placement: Placement,
+        placement: PlacementRules,
     },
     /// Deletes a shard and its data. Deleting it again changes nothing.
     DeleteShard {
@@ -219,7 +219,7 @@ pub enum Command {
         /// The member whose tags change.
         host: HostId,
         /// Tags to add or to replace.
-        set: Tags,
+        set: HostTags,
         /// The keys of tags to remove.
         remove: Vec<String>,
     },
@@ -231,14 +231,14 @@ pub enum Command {
     /// The leader of the registry reports hosts that are missing, lost or back.
     SetLiveness {
         /// The hosts whose liveness has changed.
-        hosts: Vec<(HostId, Liveness)>,
+        hosts: Vec<(HostId, HostLiveness)>,
     },
     /// The leader of a shard reports the real members of its Raft group. See [`crate::observed`].
     Observed {
         /// The id of the shard.
         shard: ShardId,
         /// The ids and roles of the members that have the data.
-        members: Vec<(u64, Role)>,
+        members: Vec<(u64, ReplicaRole)>,
     },
     /// A host reports that one of its replicas has stopped, or runs again.
     SetStopped {
@@ -247,11 +247,11 @@ pub enum Command {
         /// The id of the replica.
         replica: u64,
         /// Where and why it has stopped. None if it runs again.
-        stop: Option<Stop>,
+        stop: Option<ReplicaFailure>,
     },
     /// A host reports how busy the shards are that it leads.
     SetLoads {
-        /// The shards whose [loads](crate::Shard::load) have changed.
+        /// The shards whose [loads](crate::ShardRecord::load) have changed.
         loads: Vec<(ShardId, u32)>,
     },
     /// Moves one voter to make the hosts more even. Does nothing if that is no longer the best move.
@@ -277,11 +277,11 @@ pub enum Command {
         /// The name of the user.
         user: String,
         /// The command.
-        command: Box<Command>,
+        command: Box<RegistryCommand>,
     },
 }
 
-impl Command {
+impl RegistryCommand {
     /// Returns the user who has given the command, or an empty text if z4 itself has, and the command without its user.
     #[must_use]
     pub fn parts(&self) -> (&str, &Self) {
@@ -290,7 +290,7 @@ impl Command {
 
     /// Changes the registry as the command says, but does not move replicas yet: the placement plan does that
     /// afterwards. If it returns an error, `registry` may be half changed.
-    pub(crate) fn run(&self, registry: &mut Registry) -> Result<(), Refusal> {
+    pub(crate) fn run(&self, registry: &mut Registry) -> Result<(), RegistryRefusal> {
         match self {
             Self::SetAddress { host, address, doors } => registry.set_address(host, address, doors),
             Self::Announce { host, instance, address, doors, tags, kinds, secured } => {
@@ -318,8 +318,8 @@ impl Command {
             Self::MoveReplica { shard, from, to } => registry.move_replica(*shard, from, to),
             Self::CreateReplica { shard, host, learner } => registry.create_replica(*shard, host, *learner),
             Self::DeleteReplica { shard, host } => registry.delete_replica(*shard, host),
-            Self::PromoteReplica { shard, host } => registry.change_role(*shard, host, Role::Voter),
-            Self::DemoteReplica { shard, host } => registry.change_role(*shard, host, Role::Learner),
+            Self::PromoteReplica { shard, host } => registry.change_role(*shard, host, ReplicaRole::Voter),
+            Self::DemoteReplica { shard, host } => registry.change_role(*shard, host, ReplicaRole::Learner),
             Self::PreferLeader { shard, replica } => registry.prefer_leader(*shard, *replica),
 
             Self::TagHost { host, set, remove } => registry.tag_host(host, set, remove),
@@ -347,7 +347,7 @@ impl Command {
             Self::Access(command) => Ok(Arc::make_mut(&mut registry.access).apply(command)?),
             Self::Note { kind, text } => {
                 registry.note =
-                    Note { number: registry.note.number + 1, kind: kind.clone(), text: text.clone() };
+                    AuditNote { number: registry.note.number + 1, kind: kind.clone(), text: text.clone() };
                 Ok(())
             }
             Self::Recovery(command) => registry.recover(command),

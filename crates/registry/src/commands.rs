@@ -26,71 +26,74 @@ pub(crate) mod upgrade;
 
 use z4_types::{HostId, ShardId};
 
-use crate::host::Host;
-use crate::plan::choice::Choice;
-use crate::refusal::Refusal;
+use crate::host::HostRecord;
+use crate::plan::choice::PlacementChoice;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
-use crate::role::Role;
-use crate::shard::Shard;
+use crate::role::ReplicaRole;
+use crate::shard::ShardRecord;
 
 impl Registry {
     /// Returns a member of the cluster, to change it.
-    fn member_mut(&mut self, host: &HostId) -> Result<&mut Host, Refusal> {
+    fn member_mut(&mut self, host: &HostId) -> Result<&mut HostRecord, RegistryRefusal> {
         self.hosts
             .iter_mut()
             .find(|each| each.id == *host && each.is_member())
-            .ok_or_else(|| Refusal::NotFound(host.clone()))
+            .ok_or_else(|| RegistryRefusal::NotFound(host.clone()))
     }
 
     /// Returns an error if a member other than `host` has this address. With the same address, two hosts would be
     /// mistaken for each other.
-    fn require_free(&self, address: &str, host: &HostId) -> Result<(), Refusal> {
+    fn require_free(&self, address: &str, host: &HostId) -> Result<(), RegistryRefusal> {
         match self.members().find(|each| each.address == address && each.id != *host) {
-            Some(other) => Err(Refusal::AddressInUse { address: address.to_owned(), host: other.id.clone() }),
+            Some(other) => {
+                Err(RegistryRefusal::AddressInUse { address: address.to_owned(), host: other.id.clone() })
+            }
             None => Ok(()),
         }
     }
 
-    fn require_shard(&self, shard: ShardId) -> Result<&Shard, Refusal> {
-        self.shard(shard).ok_or(Refusal::NoShard(shard))
+    fn require_shard(&self, shard: ShardId) -> Result<&ShardRecord, RegistryRefusal> {
+        self.shard(shard).ok_or(RegistryRefusal::NoShard(shard))
     }
 
     /// Returns an error if a shard has no host left for its voters, now that `host` is no longer active.
-    fn require_other_places(&self, host: &HostId) -> Result<(), Refusal> {
+    fn require_other_places(&self, host: &HostId) -> Result<(), RegistryRefusal> {
         for shard in self.shards.iter().filter(|shard| shard.voters().any(|voter| voter.host == *host)) {
-            let choice = Choice::new(self, shard);
+            let choice = PlacementChoice::new(self, shard);
             if !choice.voters().is_empty() {
                 continue;
             }
-            if shard.with_role(Role::Leaving).next().is_some() {
-                return Err(Refusal::StillMoving(shard.id));
+            if shard.with_role(ReplicaRole::Leaving).next().is_some() {
+                return Err(RegistryRefusal::StillMoving(shard.id));
             }
             let why = format!("without host {host}, {}", choice.lack_of_voters().unwrap_or_default());
-            return Err(Refusal::Unplaceable { name: shard.name.clone(), why });
+            return Err(RegistryRefusal::Unplaceable { name: shard.name.clone(), why });
         }
         Ok(())
     }
 
     /// Returns an error unless most of the voters that the plan would choose are working. A replica that has begun to
     /// leave cannot be called back, so it must not begin if it could not finish.
-    fn require_working_voters(&self, shard: &Shard) -> Result<(), Refusal> {
-        let voters = Choice::new(self, shard).voters();
-        let works =
-            |host: &Host| host.is_up() && shard.on(&host.id).is_none_or(|replica| replica.stopped.is_none());
+    fn require_working_voters(&self, shard: &ShardRecord) -> Result<(), RegistryRefusal> {
+        let voters = PlacementChoice::new(self, shard).voters();
+        let works = |host: &HostRecord| {
+            host.is_up() && shard.on(&host.id).is_none_or(|replica| replica.stopped.is_none())
+        };
         if 2 * voters.iter().filter(|host| works(host)).count() > voters.len() {
             return Ok(());
         }
-        Err(Refusal::Invalid(format!(
+        Err(RegistryRefusal::Invalid(format!(
             "{shard} would have no working majority; first bring back its missing or stopped voters"
         )))
     }
 
     /// Returns an error if `host` is the only active host.
-    fn require_another_active(&self, host: &HostId) -> Result<(), Refusal> {
+    fn require_another_active(&self, host: &HostId) -> Result<(), RegistryRefusal> {
         if self.active_hosts().any(|each| each.id != *host) {
             Ok(())
         } else {
-            Err(Refusal::LastVoter(host.clone()))
+            Err(RegistryRefusal::LastVoter(host.clone()))
         }
     }
 }

@@ -6,14 +6,14 @@
 
 use z4_types::{BUCKETS, ClusterId, HostId, ShardId, ShardKind};
 
-use crate::buckets::Buckets;
+use crate::buckets::BucketTable;
 use crate::command::check;
-use crate::host::Host;
+use crate::host::HostRecord;
 use crate::limits::{GRACE_MS_DEFAULT, HOSTS_MAX, REPLICATION_DEFAULT, SHARDS_MAX};
-use crate::refusal::Refusal;
-use crate::registry::{Policies, Registry};
-use crate::shard::Shard;
-use crate::shards::Shards;
+use crate::refusal::RegistryRefusal;
+use crate::registry::{QueuePolicies, Registry};
+use crate::shard::ShardRecord;
+use crate::shards::ShardTable;
 
 /// The two constants of the hash function FNV-1a with 128 bits: the offset basis and the prime.
 const FNV_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
@@ -21,7 +21,7 @@ const FNV_PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
 
 /// Which shards a new cluster gets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Layout {
+pub struct InitialLayout {
     /// How many shards hold tasks: 1 to 1,024, the number of buckets.
     pub task_shards: u32,
     /// How many voters each shard gets. If there are fewer hosts than that, each shard has one voter per host.
@@ -30,7 +30,7 @@ pub struct Layout {
     pub further: Vec<(ShardKind, String)>,
 }
 
-impl Layout {
+impl InitialLayout {
     /// Returns the layout of a cluster that has only task shards besides the registry.
     #[must_use]
     pub fn of_tasks(task_shards: u32) -> Self {
@@ -39,11 +39,11 @@ impl Layout {
 
     /// Returns the new cluster's shards, still without replicas: first the registry, then the task shards, then the
     /// others sorted by kind and name.
-    fn shards(&self) -> Result<Vec<Shard>, Refusal> {
+    fn shards(&self) -> Result<Vec<ShardRecord>, RegistryRefusal> {
         if self.task_shards > u32::from(BUCKETS) {
             let what =
                 format!("a new cluster can have at most {BUCKETS} task shards, not {}", self.task_shards);
-            return Err(Refusal::Invalid(what));
+            return Err(RegistryRefusal::Invalid(what));
         }
         check::replication(self.replication)?;
         let mut names = vec![(ShardKind::REGISTRY, "registry".to_owned())];
@@ -51,14 +51,14 @@ impl Layout {
         for (kind, name) in self.sorted() {
             check::shard(*kind, name)?;
             if names.iter().any(|(_, known)| known == name) {
-                return Err(Refusal::Invalid(format!("two shards are named {name:?}")));
+                return Err(RegistryRefusal::Invalid(format!("two shards are named {name:?}")));
             }
             names.push((*kind, name.clone()));
         }
         if names.len() > SHARDS_MAX {
-            return Err(Refusal::TooManyShards(SHARDS_MAX));
+            return Err(RegistryRefusal::TooManyShards(SHARDS_MAX));
         }
-        Ok((0..).zip(names).map(|(id, (kind, name))| Shard::new(ShardId(id), kind, name)).collect())
+        Ok((0..).zip(names).map(|(id, (kind, name))| ShardRecord::new(ShardId(id), kind, name)).collect())
     }
 
     fn sorted(&self) -> Vec<&(ShardKind, String)> {
@@ -73,7 +73,12 @@ impl Registry {
     ///
     /// # Errors
     /// `Invalid` if the layout is impossible.
-    pub fn form(cluster: ClusterId, name: &str, host: Host, layout: &Layout) -> Result<Self, Refusal> {
+    pub fn form(
+        cluster: ClusterId,
+        name: &str,
+        host: HostRecord,
+        layout: &InitialLayout,
+    ) -> Result<Self, RegistryRefusal> {
         Self::new(cluster, name, vec![host], layout)
     }
 
@@ -83,25 +88,32 @@ impl Registry {
     /// # Errors
     /// `Invalid` if a host or an address is listed twice or is malformed, if there are no hosts or too many, or if
     /// the layout is impossible.
-    pub fn form_many(name: &str, mut peers: Vec<(HostId, String)>, layout: &Layout) -> Result<Self, Refusal> {
+    pub fn form_many(
+        name: &str,
+        mut peers: Vec<(HostId, String)>,
+        layout: &InitialLayout,
+    ) -> Result<Self, RegistryRefusal> {
         peers.sort();
         if peers.is_empty() || peers.len() > HOSTS_MAX {
-            return Err(Refusal::Invalid(format!("a new cluster can have 1 to {HOSTS_MAX} hosts")));
+            return Err(RegistryRefusal::Invalid(format!("a new cluster can have 1 to {HOSTS_MAX} hosts")));
         }
         for (at, (host, address)) in peers.iter().enumerate() {
             check::host(host)?;
             check::address(address)?;
             for (other, elsewhere) in &peers[..at] {
                 if other == host {
-                    return Err(Refusal::Invalid(format!("host {host} is listed twice")));
+                    return Err(RegistryRefusal::Invalid(format!("host {host} is listed twice")));
                 }
                 if elsewhere == address {
-                    return Err(Refusal::AddressInUse { address: address.clone(), host: other.clone() });
+                    return Err(RegistryRefusal::AddressInUse {
+                        address: address.clone(),
+                        host: other.clone(),
+                    });
                 }
             }
         }
         let cluster = cluster_id(name, &peers, layout);
-        let hosts = peers.into_iter().map(|(id, address)| Host::new(id, address)).collect();
+        let hosts = peers.into_iter().map(|(id, address)| HostRecord::new(id, address)).collect();
         Self::new(cluster, name, hosts, layout)
     }
 
@@ -115,14 +127,14 @@ impl Registry {
             replication: REPLICATION_DEFAULT,
             is_replication_automatic: false,
             hosts: Vec::new(),
-            shards: Shards::default(),
+            shards: ShardTable::default(),
             next_shard: 0,
             grace_ms: GRACE_MS_DEFAULT,
             backlog: false,
             sequence: 0,
-            buckets: Buckets::default(),
+            buckets: BucketTable::default(),
             next_replica: 1,
-            policies: Policies::default(),
+            policies: QueuePolicies::default(),
             invited: Vec::new(),
             access: Default::default(),
             note: Default::default(),
@@ -137,7 +149,12 @@ impl Registry {
         !self.shards.is_empty()
     }
 
-    fn new(cluster: ClusterId, name: &str, mut hosts: Vec<Host>, layout: &Layout) -> Result<Self, Refusal> {
+    fn new(
+        cluster: ClusterId,
+        name: &str,
+        mut hosts: Vec<HostRecord>,
+        layout: &InitialLayout,
+    ) -> Result<Self, RegistryRefusal> {
         let shards = layout.shards()?;
         // The hosts have the same layout, or they would not get the same cluster id. So they can all run its shards.
         for host in &mut hosts {
@@ -154,7 +171,7 @@ impl Registry {
             replication: layout.replication,
             hosts,
             // `further` may contain task shards. They get their share of the buckets too.
-            buckets: Buckets::spread(&hold_tasks),
+            buckets: BucketTable::spread(&hold_tasks),
             next_shard: shards.len() as u32,
             shards: shards.into_iter().collect(),
             ..Self::unknown()
@@ -167,7 +184,7 @@ impl Registry {
 
 /// Returns the id of the cluster that is formed from these arguments: their FNV-1a hash with 128 bits.
 /// `docs/FORMATS.md` shows which bytes are hashed. `peers` must be sorted.
-fn cluster_id(name: &str, peers: &[(HostId, String)], layout: &Layout) -> ClusterId {
+fn cluster_id(name: &str, peers: &[(HostId, String)], layout: &InitialLayout) -> ClusterId {
     let mut hash = FNV_BASIS;
     let mut take = |bytes: &[u8]| {
         for byte in bytes {

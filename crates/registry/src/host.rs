@@ -11,9 +11,10 @@ use std::fmt;
 use z4_types::{HostId, ShardKind};
 
 use crate::limits::FORMER_INSTANCES_MAX;
-use crate::placement::Tags;
+use crate::placement::HostTags;
 
-/// The name in [`Host::doors`] of the address at which clients reach all APIs, if that is not where other hosts do.
+/// The name in [`HostRecord::doors`] of the address at which clients reach all APIs, if that is not where other hosts
+/// do.
 pub const FOR_CLIENTS: &str = "clients";
 
 /// The word for [`HostStatus::Standby`]. No event has it, because a host never changes to that status.
@@ -21,7 +22,7 @@ pub(crate) const STANDBY: &str = "standby";
 
 /// A server of the cluster, or what is remembered of a removed one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Host {
+pub struct HostRecord {
     /// The name that the operator gave to the host. It never changes.
     pub id: HostId,
     /// The address of the host's peer port as host:port. Invariant: no two members have the same address.
@@ -30,7 +31,7 @@ pub struct Host {
     /// to them, and other hosts forward calls to them. Empty until the host has announced itself.
     pub doors: BTreeMap<String, String>,
     /// Tags that the operator gave to the host, such as its zone.
-    pub tags: Tags,
+    pub tags: HostTags,
     /// Whether an operator has changed the tags with a command. Then those that the host announces are ignored.
     pub tagged_by_operator: bool,
     /// The kinds of shards that the host's program can run, besides the registry and tasks.
@@ -40,7 +41,7 @@ pub struct Host {
     /// Whether the host has announced that it speaks TLS and asks for logins.
     pub secured: bool,
     /// Whether the host answers the leader of the registry.
-    pub liveness: Liveness,
+    pub liveness: HostLiveness,
     /// The instance id of the host's data directory. 0 until the host has announced itself.
     pub instance: u64,
     /// Whether the host can have replicas, or was removed.
@@ -50,7 +51,7 @@ pub struct Host {
     /// among them.
     pub former: Vec<u64>,
     /// What the host runs.
-    pub program: crate::Program,
+    pub program: crate::ProgramVersions,
 }
 
 /// Whether a host is a member of the cluster, and whether it can have replicas.
@@ -73,7 +74,7 @@ pub enum HostStatus {
 
 /// Whether a host answers the leader of the registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Liveness {
+pub enum HostLiveness {
     /// The host answers.
     Up,
     /// The host has been silent for ten seconds. It keeps its replicas, but gets no new ones.
@@ -82,7 +83,7 @@ pub enum Liveness {
     Lost,
 }
 
-impl Host {
+impl HostRecord {
     /// Returns an active host that has not announced itself yet.
     #[must_use]
     pub fn new(id: HostId, address: impl Into<String>) -> Self {
@@ -95,11 +96,11 @@ impl Host {
             kinds: BTreeSet::new(),
             announced: false,
             secured: false,
-            liveness: Liveness::Up,
+            liveness: HostLiveness::Up,
             instance: 0,
             status: HostStatus::Active,
             former: Vec::new(),
-            program: crate::Program::default(),
+            program: crate::ProgramVersions::default(),
         }
     }
 
@@ -119,7 +120,7 @@ impl Host {
     /// Returns whether the host is neither missing nor lost.
     #[must_use]
     pub fn is_up(&self) -> bool {
-        self.liveness == Liveness::Up
+        self.liveness == HostLiveness::Up
     }
 
     /// Returns whether the host's program can run shards of this kind.
@@ -129,7 +130,7 @@ impl Host {
     }
 
     /// Returns whether the host has all of these tags.
-    pub(crate) fn has(&self, tags: &Tags) -> bool {
+    pub(crate) fn has(&self, tags: &HostTags) -> bool {
         tags.iter().all(|(key, value)| self.tags.get(key) == Some(value))
     }
 
@@ -171,7 +172,7 @@ impl Host {
     }
 }
 
-impl fmt::Display for Liveness {
+impl fmt::Display for HostLiveness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Up => "up",

@@ -35,7 +35,7 @@ impl Registry {
                     && (now.epoch > then.epoch || now.epoch == then.epoch && now.replicas == then.replicas)
             })
             && earlier.hosts.iter().all(|then| {
-                let remembers = |now: &crate::Host| {
+                let remembers = |now: &crate::HostRecord| {
                     then.instance == 0
                         || now.instance == then.instance
                         || now.former.contains(&then.instance)

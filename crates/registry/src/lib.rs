@@ -1,8 +1,8 @@
 //! The registry: which hosts and shards the cluster has, and which hosts should have a replica of each shard.
 //!
 //! The registry is the data of shard 0. Every change is a
-//! [`Command`] that goes through the log of shard 0. Each host has its own copy and uses it to find the shard and
-//! the leader for a request.
+//! [`RegistryCommand`] that goes through the log of shard 0. Each host has its own copy and uses it to find the shard
+//! and the leader for a request.
 //!
 //! # From a command to a moved replica
 //! An operator says "remove host 3", not "move replica 17 to host 5". So it takes three steps until the data has moved:
@@ -12,9 +12,9 @@
 //! 2. The registry says what *should* be. The members that a Raft group really has are known to its leader. Ten
 //!    times a second the leader compares the two and takes one step towards the plan ([`next_step`]): add a
 //!    learner, change the voters, or hand over leadership.
-//! 3. A replica that is no longer wanted stays listed as [`Role::Leaving`], because its Raft group still needs its
-//!    address. When the leader reports that the Raft group has removed it ([`Command::Left`]), it is deleted from
-//!    the registry.
+//! 3. A replica that is no longer wanted stays listed as [`ReplicaRole::Leaving`], because its Raft group still needs
+//!    its address. When the leader reports that the Raft group has removed it ([`RegistryCommand::Left`]), it is
+//!    deleted from the registry.
 //!
 //! ```text
 //! command ──> hosts ──plan──> replicas of a shard ──next_step──> the members of its Raft group
@@ -22,17 +22,18 @@
 //!                                     └──── Command::Left <──── departed ──────┘
 //! ```
 //!
-//! Each shard has a [`Placement`] that tells the plan which hosts it may choose. Hosts also report what really is:
-//! which members a Raft group has ([`observed`]), which hosts are silent ([`Liveness`]), which replicas have stopped
-//! ([`Stop`]), and how busy the shards are. Whatever changes is described by a numbered [`Change`].
+//! Each shard has a [`PlacementRules`] that tells the plan which hosts it may choose. Hosts also report what really is:
+//! which members a Raft group has ([`observed`]), which hosts are silent ([`HostLiveness`]), which replicas have
+//! stopped ([`ReplicaFailure`]), and how busy the shards are. Whatever changes is described by a numbered
+//! [`ChangeEvent`].
 //!
 //! # Shards and queues
 //! Each shard has a name and a kind. The kind says which state machine it runs. Every queue belongs to one of
-//! 1,024 buckets by the hash of its name, and the registry knows which task shard holds each bucket ([`Buckets`]).
+//! 1,024 buckets by the hash of its name, and the registry knows which task shard holds each bucket ([`BucketTable`]).
 //!
 //! # Users
 //! The registry also holds the table of users and roles (`z4-access`). A command can name the user who has given it
-//! ([`Command::By`]), which makes the feed of changes an audit trail (ADR-0031).
+//! ([`RegistryCommand::By`]), which makes the feed of changes an audit trail (ADR-0031).
 //!
 //! # Invariants
 //! - Ids of shards and replicas are never used again. Shard 0 is the registry itself. A shard has at most one
@@ -69,25 +70,25 @@ mod stored_texts;
 mod tests;
 mod versions;
 
-pub use buckets::{BucketCommand, BucketProgress, Buckets, Move};
-pub use changes::Change;
-pub use codec::Malformed;
-pub use command::Command;
-pub use commands::recovery::{Recovery, RecoveryCommand, Refill, Survivors};
+pub use buckets::{BucketCommand, BucketMove, BucketProgress, BucketTable};
+pub use changes::ChangeEvent;
+pub use codec::MalformedRecord;
+pub use command::RegistryCommand;
+pub use commands::recovery::{RecoveryCommand, RecoveryState, ShardToRestore, SurvivingReplicas};
 pub use commands::upgrade::UpgradeCommand;
-pub use form::Layout;
-pub use host::{FOR_CLIENTS, Host, HostStatus, Liveness};
+pub use form::InitialLayout;
+pub use host::{FOR_CLIENTS, HostLiveness, HostRecord, HostStatus};
 pub use limits::{
     DOORS_MAX, FORMER_INSTANCES_MAX, GRACE_MS_DEFAULT, GRACE_MS_MAX, HOSTS_MAX, INVITATIONS_MAX, KINDS_MAX,
     LEVELLING_MOVES_MAX, MOVES_MAX, PLACEMENT_BYTES_MAX, POLICIES_BYTES_MAX, POLICY_BYTES_MAX,
     REPLICATION_DEFAULT, REPLICATION_MAX, SHARDS_MAX, STOP_TEXT_BYTES_MAX, TAGS_MAX, TEXT_BYTES_MAX,
 };
-pub use placement::{Learners, Placement, Tags, parse_tags};
+pub use placement::{HostTags, LearnerRule, PlacementRules, parse_tags};
 pub use plan::{VoterMove, voters_for};
-pub use refusal::Refusal;
-pub use registry::{Invitation, Note, Policies, Registry};
-pub use role::Role;
-pub use shard::{Replica, Shard, Stop};
-pub use shards::{Shards, Usage};
-pub use steps::{Members, Step, departed, next_step, observed};
-pub use versions::{Program, Upgrade, Versions};
+pub use refusal::RegistryRefusal;
+pub use registry::{AuditNote, HostInvitation, QueuePolicies, Registry};
+pub use role::ReplicaRole;
+pub use shard::{Replica, ReplicaFailure, ShardRecord};
+pub use shards::{HostUsage, ShardTable};
+pub use steps::{MembershipStep, RaftMembers, departed, next_step, observed};
+pub use versions::{FormatVersions, ProgramVersions, UpgradeState};

@@ -12,7 +12,7 @@
 
 use z4_types::{BucketSet, ClusterId, ClusterIncarnation, ClusterVersion, Millis};
 
-use crate::{Refusal, Registry};
+use crate::{Registry, RegistryRefusal};
 
 /// How many earlier lives are remembered. No client runs for so many restores.
 const PREDECESSORS_MAX: usize = 32;
@@ -59,13 +59,15 @@ impl Registry {
         self.shard_named(shard).map_or(BucketSet::NONE, |shard| self.buckets.of(shard.id).collect())
     }
 
-    pub(crate) fn prepare_restore(&mut self, closes: bool, carried: &str) -> Result<(), Refusal> {
+    pub(crate) fn prepare_restore(&mut self, closes: bool, carried: &str) -> Result<(), RegistryRefusal> {
         if carried.len() > PLACE_BYTES_MAX {
-            return Err(Refusal::Invalid(format!("the place of a backup may have {PLACE_BYTES_MAX} bytes")));
+            return Err(RegistryRefusal::Invalid(format!(
+                "the place of a backup may have {PLACE_BYTES_MAX} bytes"
+            )));
         }
         // By now, that backup may have the only copy of those tasks.
         if self.recovery.is_restoring {
-            return Err(Refusal::Invalid(
+            return Err(RegistryRefusal::Invalid(
                 "a restore has begun already; let it finish, or run it again".into(),
             ));
         }
@@ -97,19 +99,19 @@ mod tests {
     use z4_types::HostId;
 
     use super::*;
-    use crate::{Command, Layout, RecoveryCommand};
+    use crate::{InitialLayout, RecoveryCommand, RegistryCommand};
 
     fn cluster(life: u64, version: u32) -> Registry {
         let peers = vec![(HostId("a".into()), "a:1".into())];
-        let mut registry = Registry::form_many("z4", peers, &Layout::of_tasks(1)).expect("forms");
+        let mut registry = Registry::form_many("z4", peers, &InitialLayout::of_tasks(1)).expect("forms");
         registry.first_instance = life;
         registry.upgrade.current.number = version;
         registry.upgrade.wanted.number = version;
         registry
     }
 
-    fn apply(registry: &mut Registry, command: RecoveryCommand) -> Result<bool, Refusal> {
-        registry.apply(&Command::decode(&Command::Recovery(command).encode()).expect("reads"))
+    fn apply(registry: &mut Registry, command: RecoveryCommand) -> Result<bool, RegistryRefusal> {
+        registry.apply(&RegistryCommand::decode(&RegistryCommand::Recovery(command).encode()).expect("reads"))
     }
 
     fn restored(mut registry: Registry, backup: &Registry) -> Registry {

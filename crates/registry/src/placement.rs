@@ -4,8 +4,8 @@
 //! with SSDs". The plan turns that into replicas, and does so again whenever hosts come, go or fail.
 //!
 //! ```
-//! # use z4_registry::Placement;
-//! let placement = Placement::new().voters(3).spread("zone").learners("asia", 2, &[("region", "asia")]);
+//! # use z4_registry::PlacementRules;
+//! let placement = PlacementRules::new().voters(3).spread("zone").learners("asia", 2, &[("region", "asia")]);
 //! assert_eq!(placement.to_string(), "voters 3; spread zone; learners asia: 2 on region=asia");
 //! ```
 
@@ -15,49 +15,49 @@ use z4_types::HostId;
 
 use crate::command::check;
 use crate::limits::{PLACEMENT_BYTES_MAX, REPLICATION_MAX};
-use crate::refusal::Refusal;
-use crate::role::Role;
+use crate::refusal::RegistryRefusal;
+use crate::role::ReplicaRole;
 
 /// The tag over which voters are spread if a placement names no other.
 const ZONE: &str = "zone";
 
 /// Tags of a host, such as `zone=a`. Used as a filter, they match the hosts that have all of them.
-pub type Tags = BTreeMap<String, String>;
+pub type HostTags = BTreeMap<String, String>;
 
 /// Where the replicas of a shard may be. The default is the cluster's number of voters, on any hosts, in as many
 /// different zones as possible.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Placement {
+pub struct PlacementRules {
     /// How many voters the shard should have. None: the cluster's replication setting.
     pub voters: Option<u32>,
     /// The tag over whose values the voters are spread. This is strict: the shard rather has too few voters than a
     /// majority in one place. None: they are spread over `zone` as far as the hosts allow.
     pub spread: Option<String>,
     /// Tags that the host of a voter must have. Learners have filters of their own.
-    pub required: Tags,
+    pub required: HostTags,
     /// A host with one of these tags gets no replica.
     pub forbidden: BTreeSet<(String, String)>,
     /// Read replicas, by a name of your choice.
-    pub learners: BTreeMap<String, Learners>,
+    pub learners: BTreeMap<String, LearnerRule>,
     /// Every host with these tags gets a replica, also if it joins later. Those that are not voters are learners.
-    pub cover: Option<Tags>,
+    pub cover: Option<HostTags>,
     /// Hosts that get a voter or a learner in any case. Pinned voters count towards `voters`. While a pinned host is
     /// lost or drained, another one takes its voter.
-    pub pinned: BTreeMap<HostId, Role>,
+    pub pinned: BTreeMap<HostId, ReplicaRole>,
     /// Hosts that have a replica only if the shard lacks a voter and no other host can take it.
     pub avoided: BTreeSet<HostId>,
 }
 
 /// A number of read replicas on hosts with certain tags.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Learners {
+pub struct LearnerRule {
     /// How many there should be.
     pub count: u32,
     /// The tags that their hosts must have.
-    pub tags: Tags,
+    pub tags: HostTags,
 }
 
-impl Placement {
+impl PlacementRules {
     /// Returns the default placement.
     #[must_use]
     pub fn new() -> Self {
@@ -95,7 +95,7 @@ impl Placement {
     /// Adds `count` read replicas on hosts that have all of `tags`.
     #[must_use]
     pub fn learners(mut self, name: impl Into<String>, count: u32, tags: &[(&str, &str)]) -> Self {
-        self.learners.insert(name.into(), Learners { count, tags: owned(tags) });
+        self.learners.insert(name.into(), LearnerRule { count, tags: owned(tags) });
         self
     }
 
@@ -109,14 +109,14 @@ impl Placement {
     /// Puts one of the voters on this host.
     #[must_use]
     pub fn pin(mut self, host: impl Into<String>) -> Self {
-        self.pinned.insert(HostId(host.into()), Role::Voter);
+        self.pinned.insert(HostId(host.into()), ReplicaRole::Voter);
         self
     }
 
     /// Puts a learner on this host.
     #[must_use]
     pub fn pin_learner(mut self, host: impl Into<String>) -> Self {
-        self.pinned.insert(HostId(host.into()), Role::Learner);
+        self.pinned.insert(HostId(host.into()), ReplicaRole::Learner);
         self
     }
 
@@ -128,8 +128,8 @@ impl Placement {
     }
 
     /// Checks that the placement is well formed and does not contradict itself.
-    pub(crate) fn check(&self) -> Result<(), Refusal> {
-        let invalid = |text: String| Err(Refusal::Invalid(text));
+    pub(crate) fn check(&self) -> Result<(), RegistryRefusal> {
+        let invalid = |text: String| Err(RegistryRefusal::Invalid(text));
         if self.to_string().len() > PLACEMENT_BYTES_MAX {
             return invalid(format!(
                 "a placement can have {PLACEMENT_BYTES_MAX} bytes; use fewer or shorter tags"
@@ -148,7 +148,7 @@ impl Placement {
             ));
         }
         for (host, role) in &self.pinned {
-            if *role == Role::Leaving || self.avoided.contains(host) {
+            if *role == ReplicaRole::Leaving || self.avoided.contains(host) {
                 return invalid(format!("host {host} is both pinned and unwanted; choose one"));
             }
         }
@@ -174,7 +174,7 @@ impl Placement {
     }
 
     pub(crate) fn pinned_voters(&self) -> usize {
-        self.pinned.values().filter(|role| **role == Role::Voter).count()
+        self.pinned.values().filter(|role| **role == ReplicaRole::Voter).count()
     }
 }
 
@@ -182,14 +182,18 @@ impl Placement {
 ///
 /// # Errors
 /// `Invalid` if a tag is malformed, or if a key is used twice.
-pub fn parse_tags(text: &str) -> Result<Tags, Refusal> {
-    let mut tags = Tags::new();
+pub fn parse_tags(text: &str) -> Result<HostTags, RegistryRefusal> {
+    let mut tags = HostTags::new();
     for tag in text.split(',').map(str::trim).filter(|tag| !tag.is_empty()) {
         let Some((key, value)) = tag.split_once('=') else {
-            return Err(Refusal::Invalid(format!("{tag:?} is not a tag: write key=value, as in zone=a")));
+            return Err(RegistryRefusal::Invalid(format!(
+                "{tag:?} is not a tag: write key=value, as in zone=a"
+            )));
         };
         if tags.insert(key.trim().into(), value.trim().into()).is_some() {
-            return Err(Refusal::Invalid(format!("the tag {key:?} is given twice; keep one of them")));
+            return Err(RegistryRefusal::Invalid(format!(
+                "the tag {key:?} is given twice; keep one of them"
+            )));
         }
     }
     check::tags(&tags)?;
@@ -197,10 +201,10 @@ pub fn parse_tags(text: &str) -> Result<Tags, Refusal> {
 }
 
 /// Returns tags in the form that [`parse_tags`] reads.
-pub(crate) fn show_tags(tags: &Tags) -> String {
+pub(crate) fn show_tags(tags: &HostTags) -> String {
     tags.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
 
-fn owned(tags: &[(&str, &str)]) -> Tags {
+fn owned(tags: &[(&str, &str)]) -> HostTags {
     tags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }

@@ -32,27 +32,27 @@ mod problems;
 
 use z4_types::{ClusterVersion, ShardId};
 
-use crate::host::Host;
+use crate::host::HostRecord;
 use crate::limits::MOVES_MAX;
 use crate::registry::Registry;
-use crate::role::Role;
-use crate::shard::{Replica, Shard};
+use crate::role::ReplicaRole;
+use crate::shard::{Replica, ShardRecord};
 
 pub use automatic::voters_for;
-use choice::{Choice, Target};
+use choice::{PlacementChoice, Target};
 pub use level::VoterMove;
 
 impl Registry {
     /// Returns whether `shard` has arrived: the plan has nothing more to repair, and its Raft group has the wanted
     /// members. It may still lack replicas for which there is no host: see [`Registry::problems`].
     #[must_use]
-    pub fn is_placed(&self, shard: &Shard) -> bool {
+    pub fn is_placed(&self, shard: &ShardRecord) -> bool {
         // Nobody should have to wait for a standby whose link is cut.
-        let is_cut_off = |host: &Host| host.is_standby() && !host.is_up();
+        let is_cut_off = |host: &HostRecord| host.is_standby() && !host.is_up();
         let is_done = |replica: &Replica| {
             replica.observed == Some(replica.role) || self.host(&replica.host).is_some_and(is_cut_off)
         };
-        shard.replicas.iter().all(is_done) && Choice::new(self, shard).target().is_none()
+        shard.replicas.iter().all(is_done) && PlacementChoice::new(self, shard).target().is_none()
     }
 
     /// Returns how many shards are copying their data to a new replica.
@@ -107,7 +107,7 @@ impl Registry {
     /// [`Registry::moves`].
     fn repair(&mut self, id: ShardId, moves: &mut usize) {
         let Some(shard) = self.shard(id) else { return };
-        let Some(target) = Choice::new(self, shard).target() else { return };
+        let Some(target) = PlacementChoice::new(self, shard).target() else { return };
         // A new shard has no data to copy, and every member has the registry already.
         if shard.replicas.is_empty() || shard.is_registry() {
             return self.adopt(id, target);
@@ -138,7 +138,7 @@ impl Registry {
         let mut shard = self.shards[id].clone();
         for replica in &mut shard.replicas {
             (replica.role, replica.group) =
-                target.remove(&replica.host).unwrap_or((Role::Leaving, String::new()));
+                target.remove(&replica.host).unwrap_or((ReplicaRole::Leaving, String::new()));
         }
         for (host, (role, group)) in target {
             shard.replicas.push(Replica { group, ..Replica::new(self.draw_replica(), host, role) });
@@ -146,15 +146,15 @@ impl Registry {
         self.shards.insert(shard);
     }
 
-    pub(crate) fn is_copying(&self, shard: &Shard) -> bool {
+    pub(crate) fn is_copying(&self, shard: &ShardRecord) -> bool {
         let copies =
             |replica: &Replica| replica.is_wanted() && replica.observed.is_none() && self.works(replica);
         !shard.is_registry() && shard.replicas.iter().any(copies) && self.has_majority(shard)
     }
 
     /// Returns whether most of the replicas that really vote are working, as far as the registry knows.
-    pub(crate) fn has_majority(&self, shard: &Shard) -> bool {
-        self.most_work(shard.replicas.iter().filter(|replica| replica.observed == Some(Role::Voter)))
+    pub(crate) fn has_majority(&self, shard: &ShardRecord) -> bool {
+        self.most_work(shard.replicas.iter().filter(|replica| replica.observed == Some(ReplicaRole::Voter)))
     }
 
     pub(crate) fn most_work<'a>(&self, replicas: impl Iterator<Item = &'a Replica>) -> bool {
@@ -162,6 +162,6 @@ impl Registry {
     }
 
     fn works(&self, replica: &Replica) -> bool {
-        replica.stopped.is_none() && self.host(&replica.host).is_some_and(Host::is_up)
+        replica.stopped.is_none() && self.host(&replica.host).is_some_and(HostRecord::is_up)
     }
 }

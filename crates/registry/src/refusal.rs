@@ -6,7 +6,7 @@ use z4_types::{ErrorKind, HostId, ShardId, ShardKind};
 /// Why a command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Refusal {
+pub enum RegistryRefusal {
     /// A value in the command is malformed.
     #[error("{0}")]
     Invalid(String),
@@ -152,13 +152,13 @@ pub enum Refusal {
     },
 }
 
-impl From<z4_access::AccessRefusal> for Refusal {
+impl From<z4_access::AccessRefusal> for RegistryRefusal {
     fn from(refusal: z4_access::AccessRefusal) -> Self {
         Self::Access { kind: refusal.kind(), reason: refusal.reason.into(), text: refusal.text }
     }
 }
 
-impl Refusal {
+impl RegistryRefusal {
     /// Returns the name of the reason, such as `HOST_NOT_FOUND`. Clients see it, so it never changes.
     #[must_use]
     pub fn reason(&self) -> &str {

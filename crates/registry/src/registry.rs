@@ -6,12 +6,12 @@ use std::sync::Arc;
 use z4_access::AccessTable;
 use z4_types::{ClusterId, ClusterIncarnation, ClusterVersion, Millis, ShardId};
 
-use crate::buckets::Buckets;
-use crate::command::Command;
-use crate::host::Host;
-use crate::refusal::Refusal;
-use crate::shard::Shard;
-use crate::shards::Shards;
+use crate::buckets::BucketTable;
+use crate::command::RegistryCommand;
+use crate::host::HostRecord;
+use crate::refusal::RegistryRefusal;
+use crate::shard::ShardRecord;
+use crate::shards::ShardTable;
 
 /// The hosts, the shards and the settings of a cluster, and where its replicas should be.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,50 +29,50 @@ pub struct Registry {
     /// Whether the number of voters follows the number of hosts instead (ADR-0047). Needs cluster version 2.
     pub is_replication_automatic: bool,
     /// All hosts in the order of their ids, including removed ones. Invariant: at least one is active.
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<HostRecord>,
     /// All shards in the order of their ids. Invariant: only shard 0 is of kind registry, and at least one other
     /// holds tasks.
-    pub shards: Shards,
+    pub shards: ShardTable,
     /// The id that the next shard gets. Invariant: it is larger than every id that was ever used.
     pub next_shard: u32,
     /// How long a host can be missing before its replicas are created again elsewhere.
     pub grace_ms: u64,
     /// Whether some shards may be waiting for their turn to move.
     pub backlog: bool,
-    /// The number of the last [`Change`](crate::Change), or 0 if there has been none.
+    /// The number of the last [`ChangeEvent`](crate::ChangeEvent), or 0 if there has been none.
     pub sequence: u64,
     /// Which shard holds each bucket of queues. Invariant: all these shards are task shards.
-    pub buckets: Buckets,
+    pub buckets: BucketTable,
     /// The id that the next replica gets. Invariant: it is larger than every id that was ever used.
     pub next_replica: u64,
     /// Default settings of queues, by name pattern.
-    pub policies: Policies,
+    pub policies: QueuePolicies,
     /// Hosts that may join when they start, by address. Invariant: none of them is the address of a member.
-    pub invited: Vec<Invitation>,
+    pub invited: Vec<HostInvitation>,
     /// The users and roles.
     pub access: Arc<AccessTable>,
     /// The last change in another shard that was written to the feed.
-    pub note: Note,
+    pub note: AuditNote,
     /// What is known about rescues, restores and backups.
-    pub recovery: crate::Recovery,
+    pub recovery: crate::RecoveryState,
     /// The versions of formats and of state machines.
-    pub upgrade: crate::Upgrade,
+    pub upgrade: crate::UpgradeState,
 }
 
 /// A change that happens in another shard. The feed has it too, because it is also the audit trail.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Note {
+pub struct AuditNote {
     /// How many notes there have been, with this one.
     pub number: u64,
-    /// See [`Change::kind`](crate::Change::kind).
+    /// See [`ChangeEvent::kind`](crate::ChangeEvent::kind).
     pub kind: String,
-    /// See [`Change::text`](crate::Change::text).
+    /// See [`ChangeEvent::text`](crate::ChangeEvent::text).
     pub text: String,
 }
 
 /// A host that may join when it starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Invitation {
+pub struct HostInvitation {
     /// The address of the invited host's port for other hosts, as host:port.
     pub address: String,
     /// Whether the host joins as a [learner](crate::HostStatus::Learner).
@@ -81,7 +81,7 @@ pub struct Invitation {
 
 /// Default settings of queues, by name pattern. Every task shard gets a copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Policies {
+pub struct QueuePolicies {
     /// Grows with every change of the list. 0 if there have never been any policies.
     pub version: u64,
     /// The settings of each pattern, encoded by the state machine of tasks.
@@ -99,8 +99,8 @@ impl Registry {
     /// The result depends only on the command and the registry, so it is the same on every host.
     ///
     /// # Errors
-    /// A [`Refusal`] if the command is not possible. Then it has changed nothing, on any replica.
-    pub fn apply(&mut self, command: &Command) -> Result<bool, Refusal> {
+    /// A [`RegistryRefusal`] if the command is not possible. Then it has changed nothing, on any replica.
+    pub fn apply(&mut self, command: &RegistryCommand) -> Result<bool, RegistryRefusal> {
         // We work on a copy, because a command may turn out to be impossible halfway.
         let mut next = self.clone();
         command.run(&mut next)?;
@@ -165,7 +165,7 @@ impl Registry {
 
     /// Returns the shard with this id. None if the cluster does not have it.
     #[must_use]
-    pub fn shard(&self, shard: ShardId) -> Option<&Shard> {
+    pub fn shard(&self, shard: ShardId) -> Option<&ShardRecord> {
         self.shards.get(shard)
     }
 }

@@ -3,13 +3,13 @@
 /// The role that a replica should have in its Raft group. The leader changes the shard's members step by step until
 /// they match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum ReplicaRole {
     /// The replica votes in elections, and its copy counts when entries are committed.
     Voter,
     /// The replica receives the log, but does not vote.
     Learner,
     /// The replica should leave its Raft group. It stays listed until the leader reports that it has left
-    /// ([`crate::Command::Left`]). Until then the Raft group needs its address, and its host gets no other replica
-    /// of the same shard. A replica that has begun to leave never gets another role.
+    /// ([`crate::RegistryCommand::Left`]). Until then the Raft group needs its address, and its host gets no other
+    /// replica of the same shard. A replica that has begun to leave never gets another role.
     Leaving,
 }

@@ -3,11 +3,11 @@
 
 use z4_types::{BucketId, HostId, QueueName, ShardId, ShardKind, TaskId};
 
-use crate::command::Command;
-use crate::host::Host;
-use crate::refusal::Refusal;
+use crate::command::RegistryCommand;
+use crate::host::HostRecord;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
-use crate::shard::{Replica, Shard};
+use crate::shard::{Replica, ShardRecord};
 
 impl Registry {
     /// Returns the shard that holds `queue`. If this host has not joined a cluster, this is shard 1, which does not
@@ -31,13 +31,13 @@ impl Registry {
     }
 
     /// Returns the shards that hold tasks, in the order of their ids.
-    pub fn task_shards(&self) -> impl Iterator<Item = &Shard> {
+    pub fn task_shards(&self) -> impl Iterator<Item = &ShardRecord> {
         self.shards.iter().filter(|shard| shard.kind == ShardKind::TASKS)
     }
 
     /// Returns the shard with this name.
     #[must_use]
-    pub fn shard_named(&self, name: &str) -> Option<&Shard> {
+    pub fn shard_named(&self, name: &str) -> Option<&ShardRecord> {
         self.shards.iter().find(|shard| shard.name == name)
     }
 
@@ -56,25 +56,25 @@ impl Registry {
 
     /// Returns the host that has this replica of `shard`. None once the replica has left.
     #[must_use]
-    pub fn host_of_replica(&self, shard: ShardId, replica: u64) -> Option<&Host> {
+    pub fn host_of_replica(&self, shard: ShardId, replica: u64) -> Option<&HostRecord> {
         let found = self.shard(shard)?.replicas.iter().find(|each| each.id == replica)?;
         self.host(&found.host)
     }
 
     /// Returns what the registry knows about `host`. This works for removed hosts too.
     #[must_use]
-    pub fn host(&self, host: &HostId) -> Option<&Host> {
+    pub fn host(&self, host: &HostId) -> Option<&HostRecord> {
         let at = self.hosts.binary_search_by(|each| each.id.cmp(host)).ok()?;
         Some(&self.hosts[at])
     }
 
     /// Returns the members of the cluster in the order of their ids. Active and draining hosts are members.
-    pub fn members(&self) -> impl Iterator<Item = &Host> {
+    pub fn members(&self) -> impl Iterator<Item = &HostRecord> {
         self.hosts.iter().filter(|host| host.is_member())
     }
 
     /// Returns the hosts that can get replicas, in the order of their ids.
-    pub fn active_hosts(&self) -> impl Iterator<Item = &Host> {
+    pub fn active_hosts(&self) -> impl Iterator<Item = &HostRecord> {
         self.hosts.iter().filter(|host| host.is_active())
     }
 
@@ -99,23 +99,23 @@ impl Registry {
     }
 
     /// Returns the command that brings `host` into the cluster with an empty data directory, whose id is `instance`.
-    /// For a new host this is [`Command::AddHost`], and for a member that has lost its disk
-    /// [`Command::ReplaceHost`]. The caller must have made sure that no running host uses an older data directory of
-    /// `host`.
+    /// For a new host this is [`RegistryCommand::AddHost`], and for a member that has lost its disk
+    /// [`RegistryCommand::ReplaceHost`]. The caller must have made sure that no running host uses an older data
+    /// directory of `host`.
     ///
     /// A member whose directory was never recorded may have voted before it lost its disk. So it is replaced as well,
     /// unless the other hosts need its vote. Then we have to assume that it merely starts late.
     #[must_use]
-    pub fn admission(&self, host: &HostId, instance: u64, address: String) -> Command {
+    pub fn admission(&self, host: &HostId, instance: u64, address: String) -> RegistryCommand {
         let is_replaced = match self.host(host).filter(|known| known.is_member()) {
             None => false,
             Some(known) if known.instance == 0 => self.can_renew_replicas(host),
             Some(known) => known.instance != instance,
         };
         if is_replaced {
-            Command::ReplaceHost { host: host.clone(), instance, address }
+            RegistryCommand::ReplaceHost { host: host.clone(), instance, address }
         } else {
-            Command::AddHost { host: host.clone(), address, instance: Some(instance) }
+            RegistryCommand::AddHost { host: host.clone(), address, instance: Some(instance) }
         }
     }
 
@@ -125,26 +125,26 @@ impl Registry {
     ///
     /// # Errors
     /// `NotFound`, `Removed` or `WrongInstance`.
-    pub fn admit(&self, host: &HostId, instance: u64) -> Result<(), Refusal> {
-        let known = self.host(host).ok_or_else(|| Refusal::NotFound(host.clone()))?;
+    pub fn admit(&self, host: &HostId, instance: u64) -> Result<(), RegistryRefusal> {
+        let known = self.host(host).ok_or_else(|| RegistryRefusal::NotFound(host.clone()))?;
         if !known.is_member() {
             let speaks =
                 known.instance == instance || known.instance == 0 && !known.former.contains(&instance);
             let finishing = speaks && self.holds_replicas(host);
-            return if finishing { Ok(()) } else { Err(Refusal::Removed(host.clone())) };
+            return if finishing { Ok(()) } else { Err(RegistryRefusal::Removed(host.clone())) };
         }
         known.require_instance(instance)
     }
 }
 
-impl Host {
+impl HostRecord {
     /// Checks whether the data directory with the id `instance` belongs to this member. If no directory is recorded
     /// yet, any is accepted.
-    pub(crate) fn require_instance(&self, instance: u64) -> Result<(), Refusal> {
+    pub(crate) fn require_instance(&self, instance: u64) -> Result<(), RegistryRefusal> {
         if self.is_former(instance) {
-            Err(Refusal::Removed(self.id.clone()))
+            Err(RegistryRefusal::Removed(self.id.clone()))
         } else if self.instance != 0 && self.instance != instance {
-            Err(Refusal::WrongInstance(self.id.clone()))
+            Err(RegistryRefusal::WrongInstance(self.id.clone()))
         } else {
             Ok(())
         }

@@ -12,46 +12,46 @@ use std::sync::Arc;
 
 use z4_types::{HostId, ShardId};
 
-use crate::shard::Shard;
+use crate::shard::ShardRecord;
 
 /// How many consecutive ids share a page. This is the square root of the largest number of shards, so copying a page
 /// costs as much as copying the list of pages.
 const PAGE_IDS: u32 = 128;
 
-type Page = BTreeMap<ShardId, Arc<Shard>>;
+type Page = BTreeMap<ShardId, Arc<ShardRecord>>;
 
 /// The shards of a cluster, in the order of their ids. Deleted shards leave gaps.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Shards {
+pub struct ShardTable {
     /// Invariant: no page is empty.
     pages: BTreeMap<u32, Arc<Page>>,
     /// Invariant: has exactly the hosts with a replica of a shard other than the registry.
-    usage: BTreeMap<HostId, Usage>,
-    /// Invariant: has exactly the shards that are not [settled](Shard::is_settled).
+    usage: BTreeMap<HostId, HostUsage>,
+    /// Invariant: has exactly the shards that are not [settled](ShardRecord::is_settled).
     unsettled: Arc<BTreeSet<ShardId>>,
 }
 
 /// What the replicas on one host add up to. The registry is left out, because every host has it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct HostUsage {
     /// Voters and learners.
     pub replicas: usize,
     /// Replicas that are leaving.
     pub leaving: usize,
-    /// The sum of [`Shard::load`] over the voters and learners.
+    /// The sum of [`ShardRecord::load`] over the voters and learners.
     pub load: u64,
 }
 
-impl Shards {
+impl ShardTable {
     /// Returns the shard with this id.
     #[must_use]
-    pub fn get(&self, id: ShardId) -> Option<&Shard> {
+    pub fn get(&self, id: ShardId) -> Option<&ShardRecord> {
         self.pages.get(&(id.0 / PAGE_IDS))?.get(&id).map(Arc::as_ref)
     }
 
     /// Returns all shards in the order of their ids.
     #[must_use]
-    pub fn iter(&self) -> Box<dyn DoubleEndedIterator<Item = &Shard> + Send + '_> {
+    pub fn iter(&self) -> Box<dyn DoubleEndedIterator<Item = &ShardRecord> + Send + '_> {
         Box::new(self.pages.values().flat_map(|page| page.values().map(Arc::as_ref)))
     }
 
@@ -69,12 +69,12 @@ impl Shards {
 
     /// Returns what the replicas on `host` add up to.
     #[must_use]
-    pub fn usage(&self, host: &HostId) -> Usage {
+    pub fn usage(&self, host: &HostId) -> HostUsage {
         self.usage.get(host).copied().unwrap_or_default()
     }
 
     /// Returns the shards whose Raft groups do not have the wanted members yet.
-    pub fn unsettled(&self) -> impl Iterator<Item = &Shard> {
+    pub fn unsettled(&self) -> impl Iterator<Item = &ShardRecord> {
         self.unsettled.iter().map(|id| &self[*id])
     }
 
@@ -95,7 +95,7 @@ impl Shards {
     }
 
     /// Adds a shard, or replaces the one with the same id.
-    pub fn insert(&mut self, shard: Shard) {
+    pub fn insert(&mut self, shard: ShardRecord) {
         self.remove(shard.id);
         for replica in shard.replicas.iter().filter(|_| !shard.is_registry()) {
             let usage = self.usage.entry(replica.host.clone()).or_default();
@@ -113,7 +113,7 @@ impl Shards {
     }
 
     /// Changes the shard with this id. Does nothing if there is none.
-    pub fn update(&mut self, id: ShardId, change: impl FnOnce(&mut Shard)) {
+    pub fn update(&mut self, id: ShardId, change: impl FnOnce(&mut ShardRecord)) {
         let Some(old) = self.get(id) else { return };
         let mut new = old.clone();
         change(&mut new);
@@ -136,7 +136,7 @@ impl Shards {
             } else {
                 usage.leaving -= 1;
             }
-            if *usage == Usage::default() {
+            if *usage == HostUsage::default() {
                 self.usage.remove(&replica.host);
             }
         }
@@ -147,32 +147,32 @@ impl Shards {
 
     /// Returns all shards, beginning near `start` and wrapping around. A search that goes on where the last one found
     /// something does not pass the same shards again and again.
-    pub(crate) fn starting_near(&self, start: ShardId) -> impl Iterator<Item = &Shard> {
+    pub(crate) fn starting_near(&self, start: ShardId) -> impl Iterator<Item = &ShardRecord> {
         let first = start.0 / PAGE_IDS;
         let pages = self.pages.range(first..).chain(self.pages.range(..first));
         pages.flat_map(|(_, page)| page.values().map(Arc::as_ref))
     }
 }
 
-impl std::ops::Index<ShardId> for Shards {
-    type Output = Shard;
+impl std::ops::Index<ShardId> for ShardTable {
+    type Output = ShardRecord;
 
-    fn index(&self, id: ShardId) -> &Shard {
+    fn index(&self, id: ShardId) -> &ShardRecord {
         self.get(id).unwrap_or_else(|| panic!("there is no shard {id}"))
     }
 }
 
-impl<'a> IntoIterator for &'a Shards {
-    type Item = &'a Shard;
-    type IntoIter = Box<dyn DoubleEndedIterator<Item = &'a Shard> + Send + 'a>;
+impl<'a> IntoIterator for &'a ShardTable {
+    type Item = &'a ShardRecord;
+    type IntoIter = Box<dyn DoubleEndedIterator<Item = &'a ShardRecord> + Send + 'a>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.iter()
     }
 }
 
-impl FromIterator<Shard> for Shards {
-    fn from_iter<I: IntoIterator<Item = Shard>>(shards: I) -> Self {
+impl FromIterator<ShardRecord> for ShardTable {
+    fn from_iter<I: IntoIterator<Item = ShardRecord>>(shards: I) -> Self {
         let mut all = Self::default();
         shards.into_iter().for_each(|shard| all.insert(shard));
         all

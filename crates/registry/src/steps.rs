@@ -15,19 +15,20 @@
 //! # Invariants
 //! - There is always a voter. If most voters had caught up before a step, most have after it. So a host that is
 //!   down never becomes part of a majority that would need it.
-//! - If all members catch up, the steps end with [`Step::Nothing`]. The registry may change its mind at any time.
+//! - If all members catch up, the steps end with [`MembershipStep::Nothing`]. The registry may change its mind at any
+//!   time.
 //! # Not here
 //! - What "caught up" means: the leader decides that. It counts voters that it has heard from recently and that
 //!   are close to the commit index.
 
 use std::collections::BTreeSet;
 
-use crate::role::Role;
-use crate::shard::{Replica, Shard};
+use crate::role::ReplicaRole;
+use crate::shard::{Replica, ShardRecord};
 
 /// The current members of a Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Members {
+pub struct RaftMembers {
     /// Replicas that vote.
     pub voters: BTreeSet<u64>,
     /// Replicas that receive the log but do not vote.
@@ -39,7 +40,7 @@ pub struct Members {
 
 /// What the leader should do next to change the members of its Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum MembershipStep {
     /// Nothing to do: the members are those that the registry wants.
     Nothing,
     /// Add this replica as a learner.
@@ -64,41 +65,50 @@ pub enum Step {
 /// are the current members. `caught_up` has the replicas that have almost all entries. `leader` is the leader's own
 /// replica, and always counts as caught up.
 #[must_use]
-pub fn next_step(desired: &Shard, actual: &Members, caught_up: &BTreeSet<u64>, leader: u64) -> Step {
+pub fn next_step(
+    desired: &ShardRecord,
+    actual: &RaftMembers,
+    caught_up: &BTreeSet<u64>,
+    leader: u64,
+) -> MembershipStep {
     if actual.joint || !actual.voters.contains(&leader) {
-        return Step::Wait;
+        return MembershipStep::Wait;
     }
     let ids = |role| desired.with_role(role).map(|replica| replica.id).collect::<BTreeSet<u64>>();
-    let (voters, learners) = (ids(Role::Voter), ids(Role::Learner));
+    let (voters, learners) = (ids(ReplicaRole::Voter), ids(ReplicaRole::Learner));
     let is_up = |id: &u64| *id == leader || caught_up.contains(id);
     // This comes first, while the leader that should leave is still there to do it.
     if !voters.contains(&leader)
         && let Some(next) = actual.voters.intersection(&voters).copied().find(is_up)
     {
-        return Step::TransferTo(next);
+        return MembershipStep::TransferTo(next);
     }
     let surplus: Vec<u64> =
         actual.learners.iter().copied().filter(|id| !voters.contains(id) && !learners.contains(id)).collect();
     if !surplus.is_empty() {
-        return Step::Change { promote: Vec::new(), demote: Vec::new(), remove: surplus };
+        return MembershipStep::Change { promote: Vec::new(), demote: Vec::new(), remove: surplus };
     }
     let is_member = |id: &u64| actual.voters.contains(id) || actual.learners.contains(id);
     if let Some(missing) = voters.union(&learners).copied().find(|id| !is_member(id)) {
-        return Step::AddLearner(missing);
+        return MembershipStep::AddLearner(missing);
     }
     let promote: Vec<u64> = actual.learners.intersection(&voters).copied().filter(is_up).collect();
     let (demote, remove): (Vec<u64>, Vec<u64>) =
         may_cease(&voters, actual, &promote, leader, is_up).into_iter().partition(|id| learners.contains(id));
     if !promote.is_empty() || !demote.is_empty() || !remove.is_empty() {
-        return Step::Change { promote, demote, remove };
+        return MembershipStep::Change { promote, demote, remove };
     }
-    if actual.voters == voters && actual.learners == learners { Step::Nothing } else { Step::Wait }
+    if actual.voters == voters && actual.learners == learners {
+        MembershipStep::Nothing
+    } else {
+        MembershipStep::Wait
+    }
 }
 
 /// Returns the voters that can stop voting in the same change in which the replicas in `promote` become voters.
 fn may_cease(
     wanted: &BTreeSet<u64>,
-    actual: &Members,
+    actual: &RaftMembers,
     promote: &[u64],
     leader: u64,
     is_up: impl Fn(&u64) -> bool,
@@ -123,7 +133,7 @@ fn may_cease(
 }
 
 /// Returns the replicas that should leave and are no longer members of the Raft group. The leader reports them with
-/// [`crate::Command::Left`].
+/// [`crate::RegistryCommand::Left`].
 ///
 /// The leader may ask only under these conditions:
 /// - It has applied an entry of its own term, and no change of members is in progress. Otherwise an entry of an
@@ -131,24 +141,28 @@ fn may_cease(
 /// - An entry after the last change of members is committed. Otherwise the new voters may still need the replicas
 ///   that left to find out about the change.
 #[must_use]
-pub fn departed(desired: &Shard, actual: &Members) -> Vec<u64> {
+pub fn departed(desired: &ShardRecord, actual: &RaftMembers) -> Vec<u64> {
     if actual.joint {
         return Vec::new();
     }
     let is_member = |id: &u64| actual.voters.contains(id) || actual.learners.contains(id);
-    desired.with_role(Role::Leaving).map(|replica| replica.id).filter(|id| !is_member(id)).collect()
+    desired.with_role(ReplicaRole::Leaving).map(|replica| replica.id).filter(|id| !is_member(id)).collect()
 }
 
-/// Returns the members that the leader reports with [`crate::Command::Observed`], or None if the registry knows them
-/// already. A new learner is left out until it has caught up, so that its copy counts as unfinished.
+/// Returns the members that the leader reports with [`crate::RegistryCommand::Observed`], or None if the registry knows
+/// them already. A new learner is left out until it has caught up, so that its copy counts as unfinished.
 #[must_use]
-pub fn observed(desired: &Shard, actual: &Members, caught_up: &BTreeSet<u64>) -> Option<Vec<(u64, Role)>> {
+pub fn observed(
+    desired: &ShardRecord,
+    actual: &RaftMembers,
+    caught_up: &BTreeSet<u64>,
+) -> Option<Vec<(u64, ReplicaRole)>> {
     let role = |replica: &Replica| {
         if actual.voters.contains(&replica.id) {
-            return Some(Role::Voter);
+            return Some(ReplicaRole::Voter);
         }
         let has_data = replica.observed.is_some() || caught_up.contains(&replica.id);
-        (has_data && actual.learners.contains(&replica.id)).then_some(Role::Learner)
+        (has_data && actual.learners.contains(&replica.id)).then_some(ReplicaRole::Learner)
     };
     let is_news = !actual.joint && desired.replicas.iter().any(|replica| replica.observed != role(replica));
     is_news

@@ -8,14 +8,14 @@ use std::fmt;
 
 use z4_types::{HostId, Millis, ShardId, cut};
 
-use crate::buckets::{Buckets, Move};
-use crate::changes::Change;
-use crate::host::{Host, HostStatus, Liveness};
-use crate::placement::{Learners, Placement, Tags, show_tags};
+use crate::buckets::{BucketMove, BucketTable};
+use crate::changes::ChangeEvent;
+use crate::host::{HostLiveness, HostRecord, HostStatus};
+use crate::placement::{HostTags, LearnerRule, PlacementRules, show_tags};
 use crate::registry::Registry;
-use crate::role::Role;
-use crate::shard::{Replica, Shard};
-use crate::versions::Versions;
+use crate::role::ReplicaRole;
+use crate::shard::{Replica, ShardRecord};
+use crate::versions::FormatVersions;
 
 /// The longest text of a change, bytes. A longer one is cut, so that a page of the feed has a bounded size.
 const CHANGE_TEXT_BYTES_MAX: usize = 2 << 10;
@@ -26,14 +26,14 @@ type Descriptions<'a> = Vec<(&'a str, String)>;
 impl Registry {
     /// Returns the changes that one command has made to `before`, at the wall time `time`. They have no user yet.
     #[must_use]
-    pub fn changes_since(&self, before: &Self, time: Millis) -> Vec<Change> {
+    pub fn changes_since(&self, before: &Self, time: Millis) -> Vec<ChangeEvent> {
         let mut changes = Vec::new();
         let mut add = |host: Option<&HostId>, shard: Option<ShardId>, found: Descriptions<'_>| {
             for (kind, mut text) in found {
                 text.truncate(cut(&text, CHANGE_TEXT_BYTES_MAX).len());
                 let sequence = before.sequence + changes.len() as u64 + 1;
                 let (kind, host, user) = (kind.into(), host.cloned(), String::new());
-                changes.push(Change { sequence, time, kind, host, shard, text, user });
+                changes.push(ChangeEvent { sequence, time, kind, host, shard, text, user });
             }
         };
         add(None, None, self.of_cluster(before));
@@ -100,7 +100,7 @@ impl Registry {
         found
     }
 
-    fn of_host(&self, old: Option<&Host>, new: &Host) -> Descriptions<'static> {
+    fn of_host(&self, old: Option<&HostRecord>, new: &HostRecord) -> Descriptions<'static> {
         let id = &new.id;
         let address = &new.address;
 
@@ -141,9 +141,9 @@ impl Registry {
 
         if new.liveness != old.liveness {
             let kind = match new.liveness {
-                Liveness::Up => "host-returned",
-                Liveness::Missing => "host-missing",
-                Liveness::Lost => "host-lost",
+                HostLiveness::Up => "host-returned",
+                HostLiveness::Missing => "host-missing",
+                HostLiveness::Lost => "host-lost",
             };
             found.push((kind, self.liveness_text(new)));
         }
@@ -188,24 +188,24 @@ impl Registry {
         found
     }
 
-    pub(crate) fn liveness_text(&self, host: &Host) -> String {
+    pub(crate) fn liveness_text(&self, host: &HostRecord) -> String {
         let (id, grace) = (&host.id, self.grace_ms.div_ceil(1000));
         match host.liveness {
-            Liveness::Up => format!("host {id} is back"),
-            Liveness::Missing => {
+            HostLiveness::Up => format!("host {id} is back"),
+            HostLiveness::Missing => {
                 format!("host {id} is missing; its replicas are replaced after a grace of {grace} s")
             }
-            Liveness::Lost => format!(
+            HostLiveness::Lost => format!(
                 "host {id} is lost: it has been missing for longer than the grace; start it or remove it"
             ),
         }
     }
 }
 
-impl Buckets {
+impl BucketTable {
     /// Returns the kind and the text for the feed of changes, if a command has changed `old`.
     fn change_since(&self, old: &Self) -> Option<(&'static str, String)> {
-        let say = |Move { buckets, from, to, .. }, verb| {
+        let say = |BucketMove { buckets, from, to, .. }, verb| {
             format!("buckets {buckets} {verb} from shard {from} to shard {to}")
         };
         Some(match (old.current, self.current) {
@@ -223,7 +223,7 @@ impl Buckets {
     }
 }
 
-fn of_shard(old: Option<&Shard>, new: &Shard) -> Descriptions<'static> {
+fn of_shard(old: Option<&ShardRecord>, new: &ShardRecord) -> Descriptions<'static> {
     let Some(old) = old else {
         return vec![(
             "shard-created",
@@ -245,13 +245,13 @@ fn of_shard(old: Option<&Shard>, new: &Shard) -> Descriptions<'static> {
     found
 }
 
-fn of_replica(shard: &Shard, old: Option<&Replica>, new: &Replica) -> Descriptions<'static> {
+fn of_replica(shard: &ShardRecord, old: Option<&Replica>, new: &Replica) -> Descriptions<'static> {
     let say = |kind, what: &str| (kind, about(shard, new, what));
     let Some(old) = old else { return vec![say("replica-added", &format!("was added as a {}", new.role))] };
     let mut found = Descriptions::new();
     if (new.role, &new.group) != (old.role, &old.group) {
         found.push(match new.role {
-            Role::Leaving => say("replica-leaving", "is leaving"),
+            ReplicaRole::Leaving => say("replica-leaving", "is leaving"),
             role => say("replica-role", &format!("should become a {role}")),
         });
     }
@@ -268,7 +268,7 @@ fn of_replica(shard: &Shard, old: Option<&Replica>, new: &Replica) -> Descriptio
     found
 }
 
-fn about(shard: &Shard, replica: &Replica, what: &str) -> String {
+fn about(shard: &ShardRecord, replica: &Replica, what: &str) -> String {
     format!("replica {} of {shard} on {} {what}", replica.id, replica.host)
 }
 
@@ -284,7 +284,7 @@ impl fmt::Display for HostStatus {
     }
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for ReplicaRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Voter => "voter",
@@ -294,21 +294,21 @@ impl fmt::Display for Role {
     }
 }
 
-impl fmt::Display for Shard {
+impl fmt::Display for ShardRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "shard {} ({})", self.id, self.name)
     }
 }
 
-impl fmt::Display for Placement {
+impl fmt::Display for PlacementRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let filter = |tags: &Tags| if tags.is_empty() { "any host".into() } else { show_tags(tags) };
+        let filter = |tags: &HostTags| if tags.is_empty() { "any host".into() } else { show_tags(tags) };
         let mut parts = Vec::new();
         parts.extend(self.voters.map(|voters| format!("voters {voters}")));
         parts.extend(self.spread.iter().map(|key| format!("spread {key}")));
         parts.extend(self.required.iter().map(|(key, value)| format!("require {key}={value}")));
         parts.extend(self.forbidden.iter().map(|(key, value)| format!("forbid {key}={value}")));
-        for (name, Learners { count, tags }) in &self.learners {
+        for (name, LearnerRule { count, tags }) in &self.learners {
             parts.push(format!("learners {name}: {count} on {}", filter(tags)));
         }
         parts.extend(self.cover.iter().map(|tags| format!("cover {}", filter(tags))));
@@ -319,7 +319,7 @@ impl fmt::Display for Placement {
 }
 
 /// Shows the cluster version, and the machines that are past their first one: `2, locks 3`.
-impl fmt::Display for Versions {
+impl fmt::Display for FormatVersions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.number.max(1))?;
         self.machines

@@ -9,7 +9,7 @@ use z4_types::{ClusterVersion, Millis, ShardKind};
 
 /// A cluster version, and a version for each kind of machine. What is missing or 0 counts as 1.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Versions {
+pub struct FormatVersions {
     /// The number of the cluster version. This program need not know it.
     pub number: u32,
     /// The first release that can run it.
@@ -20,29 +20,29 @@ pub struct Versions {
 
 /// What a host has said about its program. All is empty until then.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Program {
+pub struct ProgramVersions {
     /// Its release of z4.
     pub release: String,
     /// The newest versions that it can run.
-    pub newest: Versions,
+    pub newest: FormatVersions,
     /// When the host first reported these versions.
     pub since: Millis,
     /// The versions that a program must support to open the host's directories.
-    pub required: Versions,
+    pub required: FormatVersions,
 }
 
 /// The versions of a cluster. Invariant: none ever falls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Upgrade {
+pub struct UpgradeState {
     /// What shards write. Invariant: all hosts have recorded it in their directories.
-    pub current: Versions,
+    pub current: FormatVersions,
     /// What hosts must record in their directories. Invariant: it covers `current`.
-    pub wanted: Versions,
+    pub wanted: FormatVersions,
     /// Whether upgrades wait for an operator.
     pub is_held: bool,
 }
 
-impl Versions {
+impl FormatVersions {
     /// Returns these versions.
     #[must_use]
     pub fn new(cluster: ClusterVersion, machines: BTreeMap<ShardKind, u32>) -> Self {

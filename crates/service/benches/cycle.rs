@@ -9,7 +9,7 @@ use std::time::Instant;
 use z4_host::{Config, Host};
 use z4_multiraft::LogMode;
 use z4_service::{Arrival, Caller, Service, Subscription, with_tasks};
-use z4_tasks::command::{NewTask, Settlement, Verdict};
+use z4_tasks::command::{LeaseVerdict, NewTask, Settlement};
 use z4_types::{ClusterVersion, DurationMs, QueueName};
 
 fn main() {
@@ -76,7 +76,7 @@ fn main() {
                 held: None,
                 is_managed: true,
                 epoch: 0,
-                origin: z4_task_shard::Origin::default(),
+                origin: z4_task_shard::ConsumerOrigin::default(),
             };
             let (consumer, mut tasks) = session.call().tasks().consume(subscription).await.expect("opens");
             let session = session.clone();
@@ -92,7 +92,7 @@ fn main() {
                     let count = u32::try_from(batch.len()).expect("small");
                     let acks = batch
                         .iter()
-                        .map(|d| Settlement::new(d.pick.id, d.pick.token, Verdict::Ack))
+                        .map(|d| Settlement::new(d.pick.id, d.pick.token, LeaseVerdict::Ack))
                         .collect();
                     for result in session.call().tasks().settle(acks).await.expect("settles") {
                         result.expect("acked");

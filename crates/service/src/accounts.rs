@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use z4_access::{AccessTable, RoleScope, User, UserRights};
-use z4_host::Handle;
+use z4_host::HostHandle;
 
 use crate::browsers::Browsers;
 use crate::credential::Credential;
@@ -30,13 +30,13 @@ pub(crate) struct Account {
     pub(crate) name: Arc<str>,
     pub(crate) user: User,
     pub(crate) rights: UserRights,
-    pub(crate) claim: z4_host::Claim,
+    pub(crate) claim: z4_host::PoolClaim,
     /// None if the user may fill all queues, and so has no share of them.
     pub(crate) tenant: Option<Arc<z4_tasks::Tenant>>,
     /// How often the user has lost a right, as far as this host has seen.
     pub(crate) losses: u64,
     /// Changes the registry under this name.
-    pub(crate) handle: Handle,
+    pub(crate) handle: HostHandle,
     /// All accounts of a user share this.
     pub(crate) usage: Arc<Usage>,
     is_replaced: AtomicBool,
@@ -56,7 +56,7 @@ pub(crate) struct Table {
 
 /// All accounts of a host.
 pub(crate) struct Accounts {
-    handle: Handle,
+    handle: HostHandle,
     table: RwLock<Arc<Table>>,
     /// It may do everything if the host asks for no login, and otherwise nothing.
     pub(crate) anonymous: Arc<Account>,
@@ -72,7 +72,7 @@ pub(crate) struct Accounts {
 
 impl Account {
     fn new(
-        handle: &Handle,
+        handle: &HostHandle,
         name: &str,
         user: User,
         rights: UserRights,
@@ -126,7 +126,7 @@ impl Accounts {
         all.find(|account| account.claim.user == digest).map(|account| Arc::clone(&account.name))
     }
 
-    pub(crate) fn new(handle: &Handle) -> Self {
+    pub(crate) fn new(handle: &HostHandle) -> Self {
         let special = |name, rights| Account::new(handle, name, User::default(), rights, None);
         let is_open = handle.tls().is_none_or(z4_net::HostTls::allows_anonymous);
         Self {

@@ -36,7 +36,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
 use z4_tasks::command::{Command, NewTask};
-use z4_tasks::{RequeueStep, encode};
+use z4_tasks::{RequeueCommand, encode};
 use z4_types::{Failure, QueueName, labels};
 
 use crate::ledger::ROW_OVERHEAD;
@@ -170,7 +170,7 @@ fn admitted_rows(command: &Command) -> Option<usize> {
         | Command::UpdateTask(_)
         | Command::SetSchedule(_)
         | Command::SendBack(_)
-        | Command::Requeue(_, RequeueStep::Start(_) | RequeueStep::Send { .. }) => Some(0),
+        | Command::Requeue(_, RequeueCommand::Start(_) | RequeueCommand::Send { .. }) => Some(0),
 
         Command::Advance { .. }
         | Command::Batch(..)
@@ -189,7 +189,7 @@ fn admitted_rows(command: &Command) -> Option<usize> {
         | Command::Purge(_)
         | Command::PurgeIf(_)
         | Command::Redrive(_)
-        | Command::Requeue(_, RequeueStep::End { .. })
+        | Command::Requeue(_, RequeueCommand::End { .. })
         | Command::RunNow(_)
         | Command::SetGroup(_)
         | Command::SetPolicies(_)

@@ -11,10 +11,10 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 use z4_access::{Resource, Verb};
-use z4_host::{Change, Repeat};
-use z4_registry::Command;
-use z4_tasks::command::{Target, Which};
-use z4_tasks::outcome::{Outcome, Refusal};
+use z4_host::{ChangeEvent, Idempotency};
+use z4_registry::RegistryCommand;
+use z4_tasks::command::{TargetTask, TaskRef};
+use z4_tasks::outcome::{CommandOutcome, CommandRefusal};
 use z4_types::queue_settings::{self, SETTINGS, SettingSpec};
 use z4_types::values::things;
 use z4_types::{DurationMs, ErrorKind, FailedChangeAudit, Failure, QueueName, TaskChangeText, cut, reason};
@@ -66,9 +66,9 @@ impl Call<'_> {
         self,
         (kind, text): (&str, String),
         queue: &QueueName,
-        repeat: Repeat,
+        repeat: Idempotency,
         command: impl Proposable,
-        take: fn(Outcome) -> Option<Result<T, Refusal>>,
+        take: fn(CommandOutcome) -> Option<Result<T, CommandRefusal>>,
     ) -> Result<T, Failure> {
         self.audited(kind, text, async { accepted(self.manage(queue, repeat, command, take).await?) }).await
     }
@@ -86,12 +86,12 @@ impl Call<'_> {
     }
 
     /// Enters a change of tasks that the caller has named one by one.
-    pub(crate) async fn audit_named(self, kind: &'static str, verb: &str, tasks: &[&Target]) {
+    pub(crate) async fn audit_named(self, kind: &'static str, verb: &str, tasks: &[&TargetTask]) {
         let Some(first) = tasks.first().filter(|_| !self.is_audited) else { return };
         let count = tasks.len() as u64;
-        let name = |task: &Target| match &task.which {
-            Which::Id(id) => id.to_string(),
-            Which::Key { queue, key } => TaskChangeText::key(queue.as_str(), key),
+        let name = |task: &TargetTask| match &task.which {
+            TaskRef::Id(id) => id.to_string(),
+            TaskRef::Key { queue, key } => TaskChangeText::key(queue.as_str(), key),
         };
         let is_small_cancel = kind == "tasks-cancelled" && tasks.len() <= NAMED_MAX;
         if is_small_cancel && self.session.usage().series.lock().take_own_entry(Instant::now()) {
@@ -141,7 +141,7 @@ impl Call<'_> {
     async fn write_note(self, kind: &str, text: &str) -> Result<(), Failure> {
         let text = cut(text, TEXT_BYTES_MAX).replace(char::is_control, " ");
         self.until(self.deadline.part(2))
-            .write(self.session.signed_handle().change(Command::Note { kind: kind.into(), text }))
+            .write(self.session.signed_handle().change(RegistryCommand::Note { kind: kind.into(), text }))
             .await
     }
 }
@@ -159,12 +159,12 @@ impl Cluster<'_> {
     /// Reads up to `limit` changes that follow the one with the number `after`. Returns those that the caller may see,
     /// and the number from which to continue. Without the verb `audit`, those are the changes of hosts, shards and
     /// replicas, without their users.
-    pub async fn changes(self, after: u64, limit: usize) -> Result<(Vec<Change>, u64), Failure> {
+    pub async fn changes(self, after: u64, limit: usize) -> Result<(Vec<ChangeEvent>, u64), Failure> {
         self.newest_change()?;
         let mut changes = self.0.read(self.0.handle().changes_stale(after, limit)).await?;
         let last = changes.last().map_or(after, |change| change.sequence);
         if !self.0.session.allows(Verb::Audit, Resource::Cluster) {
-            changes.retain(Change::is_about_placement);
+            changes.retain(ChangeEvent::is_about_placement);
             changes.iter_mut().for_each(|change| change.user.clear());
         }
         Ok((changes, last))
@@ -226,25 +226,25 @@ fn field(kind: Option<queue_settings::SettingKind>, name: &str, value: &Value) -
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use z4_tasks::command::Retry;
-    use z4_tasks::{Breaker, Rate, Retention, Settings};
+    use z4_tasks::command::RetryPolicy;
+    use z4_tasks::{BreakerSettings, QueueSettings, RateLimit, Retention};
 
     use super::*;
 
     #[test]
     fn settings_are_shown_in_the_units_of_people() {
-        let settings = Settings {
-            breaker: Some(Breaker {
+        let settings = QueueSettings {
+            breaker: Some(BreakerSettings {
                 deliveries: 20,
                 failure_percent: 95,
                 window: DurationMs(1_500),
                 cool_down: DurationMs(60_000),
             }),
-            rate: Some(Rate { billionths: 5_500_000_000, burst: 10 }),
+            rate: Some(RateLimit { billionths: 5_500_000_000, burst: 10 }),
             retention: Some(Retention { age: DurationMs(0), count: Some(1_000) }),
-            retry: Some(Retry::default()),
+            retry: Some(RetryPolicy::default()),
             ttl: Some(DurationMs(5_400_000)),
-            ..Settings::default()
+            ..QueueSettings::default()
         };
         let expected = " breaker=(cool_down=1m deliveries=20 failure_percent=95 window=1500ms) \
             rate=(per_second=5.5 burst=10) retention=(age=0d count=1000) \

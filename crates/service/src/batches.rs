@@ -8,10 +8,10 @@ use std::iter::once;
 
 use futures_util::future::join_all;
 use z4_access::{Resource, TargetKind, Verb};
-use z4_host::{Pauses, Repeat};
+use z4_host::{Idempotency, RetryBackoff};
 use z4_tasks::command::Command;
-use z4_tasks::outcome::Refusal;
-use z4_tasks::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
+use z4_tasks::outcome::CommandRefusal;
+use z4_tasks::{Batch, BatchCommand, BatchCounts, BucketBatchState, BucketBatchStates, OpenBatch};
 use z4_types::{BucketId, ErrorKind, Failure, QueueName, TaskId};
 
 use crate::call::Call;
@@ -63,7 +63,7 @@ static LIST: Step<(QueueName, bool, Option<TaskId>), Vec<Batch>> =
         }))
     });
 
-static PARTS: Step<(BucketId, Vec<TaskId>), BTreeMap<TaskId, Option<Part>>> =
+static PARTS: Step<(BucketId, Vec<TaskId>), BTreeMap<TaskId, Option<BucketBatchState>>> =
     Step::new("batches.parts", |here, (bucket, ids)| {
         let reading = here.read([bucket], move |tasks| {
             ids.into_iter().map(|id| Ok((id, z4_tasks::batch_part(&tasks.rows(), bucket, id)?))).collect()
@@ -106,7 +106,7 @@ impl Batches<'_> {
     /// Opens a batch, and returns its id. With a request id, the call is safe to repeat.
     pub async fn open(self, open: OpenBatch) -> Result<TaskId, Failure> {
         let bucket = BucketId::of(&open.queue);
-        let repeat = Repeat::safe_if(open.request.is_some());
+        let repeat = Idempotency::safe_if(open.request.is_some());
         let proposal = self.0.prepare(&self.0.session.admit_batch(open)?, 0, false)?;
         accepted(self.0.propose(bucket, repeat, proposal, outcome!(BatchOpened)).await?)
     }
@@ -136,24 +136,24 @@ impl Batches<'_> {
     /// Says that all tasks were added, so that the callbacks can come.
     pub async fn close(self, id: TaskId) -> Result<(), Failure> {
         self.find(&[Verb::Push], id).await?;
-        self.step(id, BatchStep::Close).await
+        self.step(id, BatchCommand::Close).await
     }
 
     /// Closes a batch. Its open and dead tasks are cancelled in the background.
     pub async fn cancel(self, id: TaskId) -> Result<(), Failure> {
-        self.change_tasks(id, ("batch-cancelled", "cancel"), BatchStep::Cancel).await
+        self.change_tasks(id, ("batch-cancelled", "cancel"), BatchCommand::Cancel).await
     }
 
     /// Has the dead tasks of a batch redriven in the background.
     pub async fn retry(self, id: TaskId) -> Result<(), Failure> {
-        self.change_tasks(id, ("batch-retried", "retry"), BatchStep::Retry).await
+        self.change_tasks(id, ("batch-retried", "retry"), BatchCommand::Retry).await
     }
 
     /// Prepares a push into a batch.
     pub(crate) async fn admit_push(self, id: TaskId, queue: &QueueName) -> Result<(), Failure> {
         let batch = self.find(&[Verb::Push, Verb::Consume], id).await?;
         if batch.is_cancelled || batch.finished.is_some() {
-            return Err(refused(&Refusal::BatchFinished(id)));
+            return Err(refused(&CommandRefusal::BatchFinished(id)));
         }
         self.join(&batch, queue).await
     }
@@ -171,7 +171,7 @@ impl Batches<'_> {
     }
 
     /// Reads the parts of each batch, with one call for each bucket.
-    pub(crate) async fn parts(self, batches: &[Batch]) -> Vec<Result<Parts, Failure>> {
+    pub(crate) async fn parts(self, batches: &[Batch]) -> Vec<Result<BucketBatchStates, Failure>> {
         let mut wanted = BTreeMap::<BucketId, Vec<TaskId>>::new();
         for batch in batches {
             for bucket in batch.buckets() {
@@ -192,12 +192,12 @@ impl Batches<'_> {
     }
 
     /// Proposes a step. Waits while a backup holds it back.
-    pub(crate) async fn step(self, id: TaskId, step: BatchStep) -> Result<(), Failure> {
+    pub(crate) async fn step(self, id: TaskId, step: BatchCommand) -> Result<(), Failure> {
         let bucket = step.bucket(id);
         let proposal = Proposal::own(&Command::Batch(id, step));
-        let mut pauses = Pauses::default();
+        let mut pauses = RetryBackoff::default();
         loop {
-            match self.0.propose(bucket, Repeat::Safe, proposal.clone(), outcome!(Changed)).await {
+            match self.0.propose(bucket, Idempotency::Safe, proposal.clone(), outcome!(Changed)).await {
                 Err(failure) if failure.kind == ErrorKind::Unavailable => {
                     self.0.pause(&mut pauses, failure).await?
                 }
@@ -211,24 +211,24 @@ impl Batches<'_> {
             return Ok(());
         }
         if batch.is_full() {
-            return Err(refused(&Refusal::BatchTooWide(batch.id)));
+            return Err(refused(&CommandRefusal::BatchTooWide(batch.id)));
         }
-        self.step(batch.id, BatchStep::OpenPart(BucketId::of(queue))).await?;
-        self.step(batch.id, BatchStep::Join(queue.clone())).await
+        self.step(batch.id, BatchCommand::OpenPart(BucketId::of(queue))).await?;
+        self.step(batch.id, BatchCommand::Join(queue.clone())).await
     }
 
     /// Returns a batch if the caller may do one of `verbs` to its home.
     async fn find(self, verbs: &[Verb], id: TaskId) -> Result<Batch, Failure> {
         self.0.authorize_tasks(verbs, once(id)).await?;
         self.0.service().require_open()?;
-        accepted(self.0.ask(id.bucket(), &GET, id).await?.ok_or(Refusal::BatchNotFound(id)))
+        accepted(self.0.ask(id.bucket(), &GET, id).await?.ok_or(CommandRefusal::BatchNotFound(id)))
     }
 
     async fn change_tasks(
         self,
         id: TaskId,
         (kind, verb): (&str, &str),
-        step: BatchStep,
+        step: BatchCommand,
     ) -> Result<(), Failure> {
         let batch = self.find(&[Verb::Change], id).await?;
         if !batch
@@ -253,7 +253,7 @@ impl Batches<'_> {
         let mut statuses = Vec::new();
         for mut batch in batches {
             let parts = match batch.finished {
-                Some(_) => Parts::new(),
+                Some(_) => BucketBatchStates::new(),
                 None => all_parts.next().expect("each unfinished batch has an answer")?,
             };
             // It may have finished meanwhile, and dropped its parts.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::timeout_at;
 use z4_access::{Resource, Verb};
-use z4_host::{Destination, Error, Handle, Pauses, Repeat, Route};
+use z4_host::{Error, HostHandle, Idempotency, RetryBackoff, Route, RouteDestination};
 use z4_types::{Failure, HostId, QueueName};
 
 use crate::deadline::Deadline;
@@ -75,7 +75,7 @@ impl<'a> Call<'a> {
     ///
     /// # Errors
     /// `failure` if the deadline is too close, or the host stops. `Overloaded` if too many calls wait.
-    pub async fn pause(self, pauses: &mut Pauses, failure: Failure) -> Result<(), Failure> {
+    pub async fn pause(self, pauses: &mut RetryBackoff, failure: Failure) -> Result<(), Failure> {
         if pauses.wait(self.deadline.at(), Some((self.service().room(), self.session.claim()))).await? {
             Ok(())
         } else {
@@ -99,14 +99,14 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the way to the leader of `to`, for a part of this call.
-    pub fn route(self, to: impl Into<Destination>, repeat: Repeat) -> Route<'a> {
+    pub fn route(self, to: impl Into<RouteDestination>, repeat: Idempotency) -> Route<'a> {
         let mut route = Route::until(to, repeat, self.deadline.at());
         route.room = Some(self.service().room());
         route.claim = self.session.claim();
         route
     }
 
-    pub(crate) fn handle(self) -> &'a Handle {
+    pub(crate) fn handle(self) -> &'a HostHandle {
         self.service().handle()
     }
 

@@ -1,7 +1,7 @@
 //! Calls about the cluster: its hosts, shards and replicas.
 //!
-//! Most changes are methods of [`Handle`], which work on any host. [`Cluster::change`] gives a door access to them. No
-//! change waits for data to move, because that can take hours. `cluster/moves.rs` tells the progress.
+//! Most changes are methods of [`HostHandle`], which work on any host. [`Cluster::change`] gives a door access to them.
+//! No change waits for data to move, because that can take hours. `cluster/moves.rs` tells the progress.
 //!
 //! # Not here
 //! - Whether a change is possible: the registry decides that.
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use tokio::time::timeout_at;
 use z4_access::{Resource, TargetKind, Verb};
-use z4_host::{Error, Handle, Pauses, Placement, Registry, Repeat};
-use z4_registry::{BucketCommand, Command};
+use z4_host::{Error, HostHandle, Idempotency, PlacementRules, Registry, RetryBackoff};
+use z4_registry::{BucketCommand, RegistryCommand};
 use z4_types::{ErrorKind, Failure, HostId, Millis, QueueName, ShardId, reason};
 
 use crate::call::Call;
@@ -73,7 +73,7 @@ impl<'a> Call<'a> {
 
 impl<'a> Cluster<'a> {
     /// Returns the host, to read what it knows. This works without a majority.
-    pub fn inspect(self) -> Result<&'a Handle, Failure> {
+    pub fn inspect(self) -> Result<&'a HostHandle, Failure> {
         self.0.authorize(Verb::Monitor, Resource::Cluster).map(|()| self.0.handle())
     }
 
@@ -87,7 +87,10 @@ impl<'a> Cluster<'a> {
     }
 
     /// Changes the cluster with a method of the host, within the deadline.
-    pub async fn change<T, Changed>(self, change: impl FnOnce(&'a Handle) -> Changed) -> Result<T, Failure>
+    pub async fn change<T, Changed>(
+        self,
+        change: impl FnOnce(&'a HostHandle) -> Changed,
+    ) -> Result<T, Failure>
     where
         Changed: Future<Output = Result<T, Error>>,
     {
@@ -105,20 +108,20 @@ impl<'a> Cluster<'a> {
 
     /// Changes a shard, a replica, the tags of a host or a setting of the cluster. Returns when this host knows the
     /// change.
-    pub async fn operate(self, command: Command) -> Result<(), Failure> {
+    pub async fn operate(self, command: RegistryCommand) -> Result<(), Failure> {
         match &command {
-            Command::Buckets(BucketCommand::Split { shard, name }) => {
+            RegistryCommand::Buckets(BucketCommand::Split { shard, name }) => {
                 self.0.authorize(Verb::Operate, Resource::Shard(name))?;
                 self.may(Verb::Operate, &shard.to_string())
             }
-            Command::UpdateShard { shard, .. }
-            | Command::DeleteShard { shard }
-            | Command::MoveReplica { shard, .. }
-            | Command::CreateReplica { shard, .. }
-            | Command::DeleteReplica { shard, .. }
-            | Command::PromoteReplica { shard, .. }
-            | Command::DemoteReplica { shard, .. } => self.may(Verb::Operate, &shard.to_string()),
-            Command::Access(_) | Command::Note { .. } | Command::By { .. } => {
+            RegistryCommand::UpdateShard { shard, .. }
+            | RegistryCommand::DeleteShard { shard }
+            | RegistryCommand::MoveReplica { shard, .. }
+            | RegistryCommand::CreateReplica { shard, .. }
+            | RegistryCommand::DeleteReplica { shard, .. }
+            | RegistryCommand::PromoteReplica { shard, .. }
+            | RegistryCommand::DemoteReplica { shard, .. } => self.may(Verb::Operate, &shard.to_string()),
+            RegistryCommand::Access(_) | RegistryCommand::Note { .. } | RegistryCommand::By { .. } => {
                 Err(defect("this command has a call of its own"))
             }
             _ => self.0.authorize(Verb::Operate, Resource::Cluster),
@@ -134,8 +137,8 @@ impl<'a> Cluster<'a> {
         // The founders of a new cluster must set its default first, or they could overwrite this choice.
         self.0.settled_versions().await?;
         let command = match voters {
-            Some(replication) => Command::SetReplication { replication },
-            None => Command::AutomateReplication { founded_with: None },
+            Some(replication) => RegistryCommand::SetReplication { replication },
+            None => RegistryCommand::AutomateReplication { founded_with: None },
         };
         self.operate(command).await
     }
@@ -145,7 +148,7 @@ impl<'a> Cluster<'a> {
         self,
         kind: &str,
         name: &str,
-        placement: Placement,
+        placement: PlacementRules,
     ) -> Result<ShardId, Failure> {
         self.0.authorize(Verb::Operate, Resource::Shard(name))?;
         self.begin_change().await?;
@@ -154,7 +157,7 @@ impl<'a> Cluster<'a> {
 
     /// Creates a task shard with this name, which gets half of the buckets of `shard` in the background (ADR-0022).
     pub async fn split_shard(self, shard: ShardId, name: &str) -> Result<ShardId, Failure> {
-        self.operate(Command::Buckets(BucketCommand::Split { shard, name: name.to_owned() })).await?;
+        self.operate(RegistryCommand::Buckets(BucketCommand::Split { shard, name: name.to_owned() })).await?;
         Ok(self.0.handle().registry().shard_named(name).ok_or(Error::Unknown)?.id)
     }
 
@@ -195,11 +198,13 @@ impl<'a> Cluster<'a> {
 
     /// Hands the leadership of a shard over to the host `to`, and waits until that host leads.
     pub async fn transfer_leader(self, shard: ShardId, to: HostId) -> Result<(), Failure> {
-        let (call, mut pauses) = (self.0, Pauses::default());
+        let (call, mut pauses) = (self.0, RetryBackoff::default());
         self.may(Verb::Operate, &shard.to_string())?;
         call.handle().registry().shard(shard).ok_or(Error::NoSuchShard(shard))?;
-        call.run(call.route(shard, Repeat::Unsafe), &TRANSFER, || (to.clone(), call.session.name().into()))
-            .await?;
+        call.run(call.route(shard, Idempotency::Unsafe), &TRANSFER, || {
+            (to.clone(), call.session.name().into())
+        })
+        .await?;
         while call.handle().leader(shard).as_ref() != Some(&to) {
             let what = format!(
                 "host {to} did not take over shard {shard} in time; check who leads it with `z4t shard list`, then try again"
@@ -214,7 +219,7 @@ impl<'a> Cluster<'a> {
     /// its replicas move away from now on.
     pub async fn drain(self, host: HostId, begins: bool) -> Result<(usize, bool), Failure> {
         self.0.authorize(if begins { Verb::Operate } else { Verb::Monitor }, Resource::Cluster)?;
-        let repeat = if begins { Repeat::Safe } else { Repeat::Reads };
+        let repeat = if begins { Idempotency::Safe } else { Idempotency::Reads };
         self.0
             .run(self.0.route(ShardId(0), repeat), &DRAIN, || {
                 (host.clone(), begins.then(|| self.0.session.name().into()))

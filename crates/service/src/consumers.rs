@@ -24,9 +24,9 @@ use futures_util::FutureExt as _;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout};
 use z4_access::{Resource, Verb};
-use z4_host::{Attempt, Error, Purpose, Repeat};
-use z4_task_shard::{Delivery, Departure, Origin, Terms};
-use z4_tasks::Owner;
+use z4_host::{ClaimPurpose, Error, Idempotency, RouteAttempt};
+use z4_task_shard::{ConsumerOptions, ConsumerOrigin, Delivery, DisconnectReason};
+use z4_tasks::LeaseOwner;
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEASE_TASKS_MAX};
 use z4_types::{BucketId, Failure, LeaseToken, QueueName, reason};
 
@@ -99,7 +99,7 @@ pub struct Subscription {
     pub id: String,
     /// The duration of the leases, or zero for that of the queue.
     pub lease: z4_types::DurationMs,
-    /// Grows with each connection of this id; see [`Terms::epoch`].
+    /// Grows with each connection of this id; see [`ConsumerOptions::epoch`].
     pub epoch: u64,
     /// Whether the leases stay valid when the consumer is gone.
     pub keep_leases: bool,
@@ -108,7 +108,7 @@ pub struct Subscription {
     /// Whether the consumer is managed (ADR-0032). The door must then drop it if its connection falls silent.
     pub is_managed: bool,
     /// Where the consumer runs. The service fills in the user and the time.
-    pub origin: Origin,
+    pub origin: ConsumerOrigin,
 }
 
 /// An open consumer. Dropping it means that its connection was lost.
@@ -167,15 +167,19 @@ impl Tasks<'_> {
         if call.service().is_stopping() {
             return Err(Error::Stopping.into());
         }
-        let way = call.route(BucketId::of(&queue), Repeat::Unsafe);
+        let way = call.route(BucketId::of(&queue), Idempotency::Unsafe);
         let name = if consumer.is_empty() { UNNAMED.to_owned() } else { consumer };
         let checked = call.checked_queue(&queue);
-        let origin = Origin { user: self.user(), connected_at: call.handle().wall(), ..Origin::default() };
+        let origin = ConsumerOrigin {
+            user: self.user(),
+            connected_at: call.handle().wall(),
+            ..ConsumerOrigin::default()
+        };
         let opening = Opening {
             queue,
             name,
             lease: duration,
-            terms: Terms { once: true, origin, in_runs, ..Terms::default() },
+            terms: ConsumerOptions { once: true, origin, in_runs, ..ConsumerOptions::default() },
         };
         let bytes = if bytes == 0 { MESSAGE_BYTES_TARGET as u64 } else { bytes.min(LEASE_BYTES_MAX) };
         let arguments = || {
@@ -217,7 +221,7 @@ impl Tasks<'_> {
         }
 
         // The user and the time are set here, because a client could claim anything.
-        let origin = Origin { user: self.user(), connected_at: call.handle().wall(), ..origin };
+        let origin = ConsumerOrigin { user: self.user(), connected_at: call.handle().wall(), ..origin };
         let name = match (name.is_empty(), origin.machine.is_empty()) {
             (false, _) => name,
             (true, false) => format!("{}:{}", origin.machine, origin.process),
@@ -231,17 +235,17 @@ impl Tasks<'_> {
             if lease.0 > 0 { lease } else { call.ask(bucket, &LEASE_DURATION, queue.clone()).await? };
 
         // Leases without an owner outlive the connection.
-        let owner = if keep_leases { Owner::NONE } else { Owner::of(&queue, &id) };
+        let owner = if keep_leases { LeaseOwner::NONE } else { LeaseOwner::of(&queue, &id) };
         let opening = &Opening {
             queue,
             name: name.clone(),
             lease,
-            terms: Terms { owner, epoch, held, once: false, is_managed, origin, in_runs: false },
+            terms: ConsumerOptions { owner, epoch, held, once: false, is_managed, origin, in_runs: false },
         };
 
         // Each attempt gets its own channel, so that one that has failed cannot end the next.
-        let claim = call.session.claim().to(Purpose::Load);
-        let open = |Attempt { shard, host }| async move {
+        let claim = call.session.claim().to(ClaimPurpose::Load);
+        let open = |RouteAttempt { shard, host }| async move {
             let unused = Arc::new(Unused::default());
             let (sink, arrivals) = arrivals(service.clone(), Arc::clone(&unused));
             let seat = match host {
@@ -258,7 +262,7 @@ impl Tasks<'_> {
         };
 
         // A consumer without credit changes nothing, so it can be opened again like a read.
-        let opened = call.handle().router().route(call.route(bucket, Repeat::Reads), open).await;
+        let opened = call.handle().router().route(call.route(bucket, Idempotency::Reads), open).await;
         let ((seat, unused, mut arrivals), at) = opened.map_err(|error| service.failure(error))?;
         let lost = call.handle().router().leader_lost(at.clone());
         arrivals.leader_lost = Some(lost.map(move |()| Error::NotLeader(at.shard)).boxed());
@@ -360,18 +364,18 @@ impl Consumer {
 
     /// Disconnects the consumer. Tasks that it still has are given to others at once, as nobody's fault.
     pub fn leave(self) {
-        self.seat.tell(Order::Leave(Departure::Goodbye));
+        self.seat.tell(Order::Leave(DisconnectReason::Goodbye));
     }
 
     /// Disconnects a consumer that has fallen silent. Unlike a broken connection, that is no sign of a crash.
     pub fn give_up(self) {
-        self.seat.tell(Order::Leave(Departure::Silent));
+        self.seat.tell(Order::Leave(DisconnectReason::Silent));
     }
 
     /// Disconnects the consumer, and tells its shard why.
-    pub(crate) fn depart(self, how: Departure) {
+    pub(crate) fn depart(self, how: DisconnectReason) {
         // Dropping it looks at a broken connection more closely.
-        if how != Departure::Broken {
+        if how != DisconnectReason::Broken {
             self.seat.tell(Order::Leave(how));
         }
     }
@@ -381,7 +385,7 @@ impl Drop for Consumer {
     fn drop(&mut self) {
         // If its user has lost the right, we have broken the connection ourselves. That is no sign of a crash.
         if !self.session.allows(Verb::Consume, Resource::Queue(self.queue.as_str())) {
-            self.seat.tell(Order::Leave(Departure::Silent));
+            self.seat.tell(Order::Leave(DisconnectReason::Silent));
         }
     }
 }
@@ -398,6 +402,6 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.tell(Order::Leave(Departure::Broken));
+        self.tell(Order::Leave(DisconnectReason::Broken));
     }
 }

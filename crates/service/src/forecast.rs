@@ -4,7 +4,7 @@
 //! - Computing it: `queues/forecast.rs`.
 
 use serde::{Deserialize, Serialize};
-use z4_tasks::Periods;
+use z4_tasks::ForecastPeriods;
 use z4_types::{DurationMs, Failure, Millis, reason};
 
 /// The largest number of periods.
@@ -54,8 +54,8 @@ impl Horizon {
     /// Refuses periods that are beyond the limits.
     pub(crate) fn check(self, now: Millis) -> Result<(), Failure> {
         let Self { from, period, periods } = self;
-        let (field, what) = if period.0 == 0 || period.0 % Periods::STEP.0 != 0 {
-            ("period", format!("must be a multiple of {}, and {period} is not", Periods::STEP))
+        let (field, what) = if period.0 == 0 || period.0 % ForecastPeriods::STEP.0 != 0 {
+            ("period", format!("must be a multiple of {}, and {period} is not", ForecastPeriods::STEP))
         } else if !(1..=PERIODS_MAX).contains(&periods) {
             ("periods", format!("must be from 1 to {PERIODS_MAX}, not {periods}"))
         } else if period.0.saturating_mul(periods.into()) > DAYS_MAX * DAY_MS {

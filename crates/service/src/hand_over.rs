@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-use z4_host::Repeat;
-use z4_tasks::command::Due;
-use z4_tasks::{Cleanup, Offer, Sender, Source, SourceRow, Taken};
+use z4_host::Idempotency;
+use z4_tasks::command::DueTime;
+use z4_tasks::{HandOverOffer, HandOverSender, HandOverSource, OfferResult, SourceCleanup, SourceRow};
 use z4_types::{BucketId, ErrorKind, Failure, Millis, QueueName, reason};
 
 use crate::admission::{Admitted, offers};
@@ -28,7 +28,7 @@ const ROUND_WAIT: Duration = Duration::from_millis(100);
 /// The rows of a source.
 pub trait SourceRows: Send {
     /// Changes the rows, and returns when that is durable. It is not called with an empty `cleanup`.
-    fn clean_up(&mut self, cleanup: Cleanup) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn clean_up(&mut self, cleanup: SourceCleanup) -> impl Future<Output = Result<(), Failure>> + Send;
 
     /// Returns the oldest rows that are not for `skipped`. It must see every change that was durable when it was
     /// called. See [`Session::admit_outbox_row`].
@@ -53,8 +53,8 @@ pub enum NextRound {
 /// time.
 pub struct HandOver {
     session: Session,
-    sender: Sender,
-    in_flight: JoinSet<(QueueName, Result<Taken, Failure>)>,
+    sender: HandOverSender,
+    in_flight: JoinSet<(QueueName, Result<OfferResult, Failure>)>,
     began: Instant,
     /// Why rows for this queue have last had to wait. `None` after a round that has found nothing to do.
     pub obstacle: Option<(QueueName, Failure)>,
@@ -63,10 +63,10 @@ pub struct HandOver {
 impl HandOver {
     /// Creates a hand-over that has sent nothing yet.
     #[must_use]
-    pub fn new(session: Session, source: Source) -> Self {
+    pub fn new(session: Session, source: HandOverSource) -> Self {
         Self {
             session,
-            sender: Sender::new(source),
+            sender: HandOverSender::new(source),
             in_flight: JoinSet::new(),
             began: Instant::now(),
             obstacle: None,
@@ -82,7 +82,7 @@ impl HandOver {
         self.take_answers(0, Instant::now()).await?;
 
         let cleanup = self.sender.cleanup();
-        if cleanup != Cleanup::default() {
+        if cleanup != SourceCleanup::default() {
             rows.clean_up(cleanup).await?;
         }
         self.sender.cleaned();
@@ -142,13 +142,13 @@ impl Call<'_> {
     }
 }
 
-async fn send(call: Call<'_>, offer: Admitted<Offer>) -> Result<Taken, Failure> {
+async fn send(call: Call<'_>, offer: Admitted<HandOverOffer>) -> Result<OfferResult, Failure> {
     let call = call.until(call.deadline.sooner(OFFER_TIMEOUT));
     let queue = offer.queue.clone();
     let tasks = || offer.rows.iter().map(|(_, task)| task);
     let batches = BTreeSet::from_iter(tasks().filter_map(|task| task.batch()));
-    let due_now = tasks().filter(|task| task.due == Due::Now).count() as u32;
-    let is_from_bucket = matches!(offer.source, Source::Bucket(_));
+    let due_now = tasks().filter(|task| task.due == DueTime::Now).count() as u32;
+    let is_from_bucket = matches!(offer.source, HandOverSource::Bucket(_));
 
     let command = call.session.admit_offer(offer)?;
     let admissions =
@@ -166,5 +166,5 @@ async fn send(call: Call<'_>, offer: Admitted<Offer>) -> Result<Taken, Failure> 
         let mut tenants = accounts.by_name.values().filter_map(|account| account.tenant.as_ref());
         proposal.tenant = tenants.find(|tenant| tenant.has(queue.as_str())).cloned();
     }
-    Ok(*call.propose(BucketId::of(&queue), Repeat::Safe, proposal, outcome!(Taken)).await?)
+    Ok(*call.propose(BucketId::of(&queue), Idempotency::Safe, proposal, outcome!(Taken)).await?)
 }

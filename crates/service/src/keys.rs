@@ -18,8 +18,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use z4_access::{Resource, TargetKind, Verb};
-use z4_host::{Answered, Config, Error, ProposalMode, Repeat, Request};
-use z4_kv::{Body, Command, KeyRange, KvAnswer, Operation, Put, Question, Txn, decode_answer};
+use z4_host::{CommandRequest, Config, Error, Idempotency, ProposalMode, RoutedResponse};
+use z4_kv::{
+    Command, KeyRange, KvResponse, Put, ReadRequest, ResponseBody, Txn, TxnOperation, decode_answer,
+};
 use z4_types::{ErrorKind, Failure, Index, RequestId, ShardId, Term, reason};
 
 use crate::call::Call;
@@ -46,13 +48,13 @@ const OWN_CHANGES_PAUSE: Duration = Duration::from_millis(2);
 pub struct Keys<'a>(Call<'a>);
 
 /// What the store has answered, or why it has refused.
-type Reply = Result<KvAnswer, z4_kv::Error>;
+type Reply = Result<KvResponse, z4_kv::Error>;
 
 /// Lets the host run the key-value store. If it forms a new cluster, that gets one.
 #[must_use]
 pub fn with_keys(mut config: Config) -> Config {
     config.machines =
-        config.machines.with_inline(KEY_STORE, |_| z4_kv::Machine::new()).with_first_shard(KEY_STORE);
+        config.machines.with_inline(KEY_STORE, |_| z4_kv::KvMachine::new()).with_first_shard(KEY_STORE);
     config
 }
 
@@ -157,7 +159,7 @@ impl Keys<'_> {
             Ok(encoded) => encoded,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let request = Request { command: encoded, grows: command.grows(), id };
+        let request = CommandRequest { command: encoded, grows: command.grows(), id };
         if request.command.len() > COMMAND_BYTES_MAX {
             let what = format!("the request has more than {COMMAND_BYTES_MAX} bytes, the limit");
             return Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what));
@@ -167,7 +169,7 @@ impl Keys<'_> {
             self.0.session.count_growth(Area::Keys, request.command.len() + ROW_OVERHEAD)?;
         }
 
-        let way = self.0.route(self.0.service().key_store()?, Repeat::Safe);
+        let way = self.0.route(self.0.service().key_store()?, Idempotency::Safe);
         // This future is large. Without the box, each of the callers would copy it.
         let reply = self
             .read(Box::pin(self.0.handle().router().propose(way, request, ProposalMode::default())).await)?;
@@ -178,13 +180,13 @@ impl Keys<'_> {
     }
 
     /// Asks the leader. The answer includes every change that was confirmed before.
-    pub async fn ask(self, question: &Question) -> Result<Reply, Failure> {
+    pub async fn ask(self, question: &ReadRequest) -> Result<Reply, Failure> {
         self.may_ask(question)?;
         self.may_see(self.ask_leader(question).await?)
     }
 
-    async fn ask_leader(self, question: &Question) -> Result<Reply, Failure> {
-        let way = self.0.route(self.0.service().key_store()?, Repeat::Reads);
+    async fn ask_leader(self, question: &ReadRequest) -> Result<Reply, Failure> {
+        let way = self.0.route(self.0.service().key_store()?, Idempotency::Reads);
         self.read(
             Box::pin(self.0.handle().router().query(way, vec![Self::encode_question(question)], None)).await,
         )
@@ -192,20 +194,20 @@ impl Keys<'_> {
 
     /// Asks the nearest healthy replica. This works without a leader, but the answer can be old. It usually includes
     /// the changes that were made through this host.
-    pub async fn ask_stale(self, question: &Question) -> Result<Reply, Failure> {
+    pub async fn ask_stale(self, question: &ReadRequest) -> Result<Reply, Failure> {
         self.ask_replica(question, false).await
     }
 
     /// Does the same as [`Keys::ask_stale`], but if this host has a replica, only that may answer. This is for
     /// questions about the replica itself, such as its hash.
-    pub async fn ask_own(self, question: &Question) -> Result<Reply, Failure> {
+    pub async fn ask_own(self, question: &ReadRequest) -> Result<Reply, Failure> {
         match self.ask_replica(question, true).await {
             Err(failure) if failure.reason == reason::NO_REPLICA => self.ask_stale(question).await,
             reply => reply,
         }
     }
 
-    async fn ask_replica(self, question: &Question, only_own: bool) -> Result<Reply, Failure> {
+    async fn ask_replica(self, question: &ReadRequest, only_own: bool) -> Result<Reply, Failure> {
         self.may_ask(question)?;
         let handle = self.0.handle();
         let shard = self.0.service().key_store()?;
@@ -222,7 +224,7 @@ impl Keys<'_> {
                         .bytes,
                 )?
             } else {
-                let way = self.0.route(shard, Repeat::Reads);
+                let way = self.0.route(shard, Idempotency::Reads);
                 self.read(
                     Box::pin(handle.router().query(
                         way,
@@ -242,7 +244,7 @@ impl Keys<'_> {
         // this one. That is not the caller's mistake.
         if let Ok(answer) = &reply {
             seen.shown.fetch_max(answer.revision.0, Relaxed);
-        } else if let Question::Range(range) | Question::Part { range, .. } = question
+        } else if let ReadRequest::Range(range) | ReadRequest::Part { range, .. } = question
             && matches!(reply, Err(z4_kv::Error::FutureRevision))
             && range.revision <= seen.shown.load(Relaxed).cast_signed()
         {
@@ -252,7 +254,7 @@ impl Keys<'_> {
     }
 
     /// Decodes an answer, and notes its term and its index.
-    fn read(self, answered: Result<Answered, Error>) -> Result<Reply, Failure> {
+    fn read(self, answered: Result<RoutedResponse, Error>) -> Result<Reply, Failure> {
         let (answered, seen) =
             (answered.map_err(|error| self.0.service().failure(error))?, &self.0.service().0.keys);
         seen.term.fetch_max(answered.term.0, Relaxed);
@@ -279,16 +281,16 @@ impl Keys<'_> {
     /// Whoever uses a lease must be allowed to change all its keys, as in etcd.
     async fn may_use_leases(self, leases: BTreeSet<i64>) -> Result<(), Failure> {
         for id in leases {
-            if let Ok(answer) = self.ask_leader(&Question::Lease { id, with_keys: true }).await? {
+            if let Ok(answer) = self.ask_leader(&ReadRequest::Lease { id, with_keys: true }).await? {
                 self.may_keys_of_lease(Verb::Change, &answer)?;
             }
         }
         Ok(())
     }
 
-    fn may_keys_of_lease(self, verb: Verb, answer: &KvAnswer) -> Result<(), Failure> {
+    fn may_keys_of_lease(self, verb: Verb, answer: &KvResponse) -> Result<(), Failure> {
         match &answer.body {
-            Body::LeaseState { keys, .. }
+            ResponseBody::LeaseState { keys, .. }
                 if !keys.iter().all(|key| self.0.session.allows(verb, Resource::Keys(key, &[]))) =>
             {
                 Err(self.0.session.deny(verb, TargetKind::Keys, &"all keys of the lease"))
@@ -302,36 +304,38 @@ impl Keys<'_> {
         reply.iter().try_for_each(|answer| self.may_keys_of_lease(Verb::Read, answer)).map(|()| reply)
     }
 
-    fn may_ask(self, question: &Question) -> Result<(), Failure> {
+    fn may_ask(self, question: &ReadRequest) -> Result<(), Failure> {
         self.0.session.require_login()?;
         match question {
-            Question::Range(range) | Question::Part { range, .. } => self.may(Verb::Read, &range.range),
-            Question::Txn(txn) => self.may_run(txn, &mut BTreeSet::new()),
-            Question::History { ranges, .. } => {
+            ReadRequest::Range(range) | ReadRequest::Part { range, .. } => self.may(Verb::Read, &range.range),
+            ReadRequest::Txn(txn) => self.may_run(txn, &mut BTreeSet::new()),
+            ReadRequest::History { ranges, .. } => {
                 ranges.iter().try_for_each(|range| self.may(Verb::Read, range))
             }
-            Question::Lease { .. } => self.0.authorize(Verb::Read, Resource::Any(TargetKind::Keys)),
-            Question::Leases | Question::Hash { .. } => self.0.authorize(Verb::Read, Resource::ALL_KEYS),
-            Question::Status => Ok(()),
+            ReadRequest::Lease { .. } => self.0.authorize(Verb::Read, Resource::Any(TargetKind::Keys)),
+            ReadRequest::Leases | ReadRequest::Hash { .. } => {
+                self.0.authorize(Verb::Read, Resource::ALL_KEYS)
+            }
+            ReadRequest::Status => Ok(()),
         }
     }
 
     /// Checks both branches, as etcd does. Which one runs is not known yet.
     fn may_run(self, txn: &Txn, leases: &mut BTreeSet<i64>) -> Result<(), Failure> {
         txn.then.iter().chain(&txn.otherwise).try_for_each(|operation| match operation {
-            Operation::Put(put) => self.may_put(put, leases),
-            Operation::Delete(delete) => self.may_change(&delete.range, delete.previous),
-            Operation::Range(range) => self.may(Verb::Read, &range.range),
-            Operation::Txn(inner) => self.may_run(inner, leases),
+            TxnOperation::Put(put) => self.may_put(put, leases),
+            TxnOperation::Delete(delete) => self.may_change(&delete.range, delete.previous),
+            TxnOperation::Range(range) => self.may(Verb::Read, &range.range),
+            TxnOperation::Txn(inner) => self.may_run(inner, leases),
         })?;
         txn.compares.iter().try_for_each(|compare| self.may(Verb::Read, &compare.range))
     }
 }
 
-fn deleted_keys(answer: &KvAnswer) -> u64 {
+fn deleted_keys(answer: &KvResponse) -> u64 {
     match &answer.body {
-        Body::Deleted { count, .. } => *count,
-        Body::Txn { answers, .. } => answers.iter().map(deleted_keys).sum(),
+        ResponseBody::Deleted { count, .. } => *count,
+        ResponseBody::Txn { answers, .. } => answers.iter().map(deleted_keys).sum(),
         _ => 0,
     }
 }

@@ -11,9 +11,9 @@ mod queues;
 mod read_ahead;
 mod requeues;
 
-use z4_host::{Error, Leadership, applied, reply};
+use z4_host::{Error, LeaderContext, applied, reply};
 use z4_registry::Registry;
-use z4_task_shard::{TaskProposal, TaskShard, Write, policies};
+use z4_task_shard::{TaskProposal, TaskShard, WriteRequest, policies};
 use z4_tasks::Policies;
 use z4_types::{Index, ShardId, ShardKind};
 
@@ -24,7 +24,7 @@ pub(crate) use links::{by_holder, link};
 pub(crate) fn start(service: &Service) {
     fn lead<Job: Future<Output = ()> + Send + 'static>(
         service: &Service,
-        job: fn(Session, Leadership) -> Job,
+        job: fn(Session, LeaderContext) -> Job,
     ) {
         let session = service.session(Caller::Host);
         service.handle().while_leading(ShardKind::TASKS, move |leadership| job(session.clone(), leadership));
@@ -36,7 +36,7 @@ pub(crate) fn start(service: &Service) {
     tokio::spawn(read_ahead::run(service.clone()));
 }
 
-async fn keep_policies(session: Session, mut leadership: Leadership) {
+async fn keep_policies(session: Session, mut leadership: LeaderContext) {
     let mut told = Policies::default();
     loop {
         let wanted = outline(&session.service().handle().registry());
@@ -74,7 +74,10 @@ pub(crate) async fn tell_policies(service: &Service, shard: ShardId) -> Result<(
             // The registry has accepted the policies already, so they are copied even if the disk is full.
             local.write(
                 shard,
-                Write::Propose(TaskProposal { grows: false, ..TaskProposal::new(&command, reply, None) }),
+                WriteRequest::Propose(TaskProposal {
+                    grows: false,
+                    ..TaskProposal::new(&command, reply, None)
+                }),
             );
             answer.await.unwrap_or(Err(Error::Unknown)).map(drop)
         }

@@ -135,6 +135,10 @@ pub use users::Users;
 pub use webhooks::Webhooks;
 pub use workers::{Consuming, Handler, Sources, WORKER_QUEUES_MAX, Worker};
 pub use z4_access::{NameSet, Resource, TargetKind, Verb};
-pub use z4_host::{Claim, Held, Pauses, Pool, PoolKind, Purpose, WEBHOOK_CONNECTION_BYTES};
+pub use z4_host::{
+    ClaimPurpose, PoolClaim, PoolKind, PoolPermit, ResourcePool, RetryBackoff, WEBHOOK_CONNECTION_BYTES,
+};
 pub use z4_registry::UpgradeCommand;
-pub use z4_task_shard::{AttemptStats, Delivery, Durations, Recall, TaskMetrics, TypeKey, with_tasks};
+pub use z4_task_shard::{
+    AttemptStats, Delivery, DurationHistogram, LeaseRecall, TaskMetrics, TaskTypeKey, with_tasks,
+};

@@ -15,11 +15,11 @@ pub(crate) use webhook::names_a_receiver;
 
 use futures_util::future::join_all;
 use z4_access::{GrantTarget, Resource, TargetKind, Verb};
-use z4_host::{Error, Repeat};
-use z4_registry::Command as RegistryCommand;
-use z4_task_shard::{Held, QueueCounts, QueueSetup, RowsRef, TasksShown};
-use z4_tasks::command::{Command, Pause, SetGroup, SetMode, SetQueue};
-use z4_tasks::{Fields, GroupCursor, GroupInfo, GroupPage, Settings, check_pattern};
+use z4_host::{Error, Idempotency};
+use z4_registry::RegistryCommand;
+use z4_task_shard::{QueueCounts, QueueExplanation, ResolvedQueueConfig, ShardReadContext, ShardRowsRef};
+use z4_tasks::command::{Command, PauseQueue, SetGroup, SetMode, SetQueue};
+use z4_tasks::{GroupCursor, GroupInfo, GroupPage, QueueSettings, SettingFields, check_pattern};
 use z4_types::{BucketId, Failure, Millis, QueueName, ReplicaFault};
 
 use crate::audit::set_fields;
@@ -44,20 +44,21 @@ const TENANT_POLICY_BYTES_MAX: usize = z4_registry::POLICIES_BYTES_MAX / 10;
 #[derive(Clone, Copy)]
 pub struct Queues<'a>(pub(crate) Call<'a>);
 
-pub(crate) static SETUP: Step<QueueName, (Millis, QueueSetup)> =
+pub(crate) static SETUP: Step<QueueName, (Millis, ResolvedQueueConfig)> =
     Step::new("queues.setup", |here, queue| {
         Box::pin(here.read_queue(queue, |tasks, queue| {
             Ok(Some(tasks.shard.setup(queue)).filter(|setup| setup.exists))
         }))
     });
 
-static COUNTS: Step<QueueName, (Millis, QueueCounts)> = Step::new("queues.counts", |here, queue| {
-    Box::pin(
-        here.read_queue(queue, |tasks, queue| tasks.shard.counts(&RowsRef(tasks.store), queue, tasks.now)),
-    )
-});
+static COUNTS: Step<QueueName, (Millis, QueueCounts)> =
+    Step::new("queues.counts", |here, queue| {
+        Box::pin(here.read_queue(queue, |tasks, queue| {
+            tasks.shard.counts(&ShardRowsRef(tasks.store), queue, tasks.now)
+        }))
+    });
 
-static EXPLAIN: Step<QueueName, (Millis, Held)> = Step::new("queues.explain", |here, queue| {
+static EXPLAIN: Step<QueueName, (Millis, QueueExplanation)> = Step::new("queues.explain", |here, queue| {
     Box::pin(here.read_queue(queue, |tasks, queue| tasks.shard.held(&tasks.rows(), queue, tasks.now)))
 });
 
@@ -92,7 +93,7 @@ impl Here<'_> {
     async fn read_queue<T: Send + 'static>(
         self,
         queue: QueueName,
-        look: impl FnOnce(TasksShown<'_>, &QueueName) -> Result<Option<T>, ReplicaFault> + Send + 'static,
+        look: impl FnOnce(ShardReadContext<'_>, &QueueName) -> Result<Option<T>, ReplicaFault> + Send + 'static,
     ) -> Result<(Millis, T), Error> {
         let asked = queue.clone();
         let (now, found) = self.read([BucketId::of(&queue)], move |tasks| look(tasks, &asked)).await?;
@@ -110,7 +111,7 @@ impl<'a> Call<'a> {
 
 impl Queues<'_> {
     /// Returns the settings of a queue, the values that result from them, and where each comes from.
-    pub async fn setup(self, queue: &QueueName) -> Result<QueueSetup, Failure> {
+    pub async fn setup(self, queue: &QueueName) -> Result<ResolvedQueueConfig, Failure> {
         let mut setup = self.read(queue, &SETUP, queue.clone()).await?;
         self.hide_webhook(queue, &mut setup.config.settings);
         Ok(setup)
@@ -122,7 +123,7 @@ impl Queues<'_> {
     }
 
     /// Returns what keeps the tasks of a queue from running.
-    pub async fn explain(self, queue: &QueueName) -> Result<Held, Failure> {
+    pub async fn explain(self, queue: &QueueName) -> Result<QueueExplanation, Failure> {
         self.read(queue, &EXPLAIN, queue.clone()).await
     }
 
@@ -143,7 +144,7 @@ impl Queues<'_> {
 
     /// Creates a queue or changes its settings, and returns them. A webhook's secret that this call has made is in
     /// the answer, and cannot be read again.
-    pub async fn set(self, mut set: SetQueue) -> Result<QueueSetup, Failure> {
+    pub async fn set(self, mut set: SetQueue) -> Result<ResolvedQueueConfig, Failure> {
         let queue = self.may_configure(&set.queue)?;
         valid(set.check())?;
 
@@ -167,7 +168,7 @@ impl Queues<'_> {
             .manage_audited(
                 ("queue-set", text),
                 &queue,
-                Repeat::Unsafe,
+                Idempotency::Unsafe,
                 Command::SetQueue(Box::new(set)),
                 outcome!(QueueSet),
             )
@@ -189,7 +190,7 @@ impl Queues<'_> {
             .manage_audited(
                 ("group-set", text),
                 &queue,
-                Repeat::Safe,
+                Idempotency::Safe,
                 Command::SetGroup(set),
                 outcome!(GroupSet),
             )
@@ -205,7 +206,7 @@ impl Queues<'_> {
             .manage_audited(
                 ("queue-deleted", format!("delete queue {queue}")),
                 queue,
-                Repeat::Unsafe,
+                Idempotency::Unsafe,
                 command,
                 outcome!(QueueDeleted),
             )
@@ -213,14 +214,14 @@ impl Queues<'_> {
     }
 
     /// Pauses or resumes the deliveries of a queue.
-    pub async fn pause(self, pause: Pause) -> Result<(), Failure> {
+    pub async fn pause(self, pause: PauseQueue) -> Result<(), Failure> {
         let queue = self.may_configure(&pause.queue)?;
         let (kind, verb) = if pause.paused { ("queue-paused", "pause") } else { ("queue-resumed", "resume") };
         self.0
             .manage_audited(
                 (kind, format!("{verb} queue {queue}")),
                 &queue,
-                Repeat::Safe,
+                Idempotency::Safe,
                 Command::Pause(pause),
                 outcome!(QueuePaused),
             )
@@ -229,7 +230,7 @@ impl Queues<'_> {
 
     /// Returns the policies that this host knows: their version, and the settings for each pattern. Those that a newer
     /// version has written, and this one cannot read, are left out. So are those for no queue that the caller may read.
-    pub fn policies(self) -> Result<(u64, Vec<(String, Settings)>), Failure> {
+    pub fn policies(self) -> Result<(u64, Vec<(String, QueueSettings)>), Failure> {
         let readable = self.0.session.allowed_names(Verb::Read, TargetKind::Queues)?;
         let is_shown = |pattern: &str| {
             !GrantTarget::Queues(pattern.into()).names(TargetKind::Queues).intersection(&readable).is_empty()
@@ -239,27 +240,27 @@ impl Queues<'_> {
             .list
             .iter()
             .filter(|(pattern, _)| is_shown(pattern))
-            .filter_map(|(pattern, bytes)| Some((pattern.clone(), Settings::decode(bytes)?)));
+            .filter_map(|(pattern, bytes)| Some((pattern.clone(), QueueSettings::decode(bytes)?)));
         Ok((policies.version, known.collect()))
     }
 
     /// Sets the settings for all queues whose names match `pattern`, or deletes them. If a queue has a setting of its
     /// own, that one applies instead. All shards get the change within moments.
-    pub async fn set_policy(self, pattern: &str, settings: Option<&Settings>) -> Result<(), Failure> {
+    pub async fn set_policy(self, pattern: &str, settings: Option<&QueueSettings>) -> Result<(), Failure> {
         self.0.authorize(Verb::Configure, Resource::Queues(pattern))?;
         settings.map_or(Ok(()), |settings| valid(check_pattern(pattern).and(settings.check())))?;
         if let Some(to) = settings.and_then(|settings| settings.dead_letter_queue.as_ref()) {
             self.check_dead_letter_queue(Resource::Queues(pattern), to).await?;
         }
         if let Some(settings) = settings {
-            if settings.fields().intersects(Fields::OF_WEBHOOK.union(Fields::LABELS)) {
+            if settings.fields().intersects(SettingFields::OF_WEBHOOK.union(SettingFields::LABELS)) {
                 let what = "cannot have a webhook or labels; set them on each queue";
                 return Err(Failure::invalid("policy", z4_types::reason::FIELD_INVALID, what));
             }
             self.check_share_of_policies(pattern, &settings.encode())?;
         }
 
-        let (handle, settings) = (self.0.session.signed_handle(), settings.map(Settings::encode));
+        let (handle, settings) = (self.0.session.signed_handle(), settings.map(QueueSettings::encode));
         let command = match settings.clone() {
             Some(settings) => RegistryCommand::SetPolicy { pattern: pattern.to_owned(), settings },
             None => RegistryCommand::DeletePolicy { pattern: pattern.to_owned() },

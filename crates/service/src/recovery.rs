@@ -23,7 +23,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use z4_access::{Resource, Verb};
 use z4_host::Error;
-use z4_registry::{Command, RecoveryCommand};
+use z4_registry::{RecoveryCommand, RegistryCommand};
 use z4_types::{CounterFloor, ErrorKind, Failure, HostId, ShardId, reason};
 
 use crate::step::{Sent, Step};
@@ -101,7 +101,7 @@ impl Recovery<'_> {
     }
 
     async fn record(self, command: RecoveryCommand) -> Result<(), Failure> {
-        self.0.write(self.0.session.signed_handle().operate(Command::Recovery(command))).await?;
+        self.0.write(self.0.session.signed_handle().operate(RegistryCommand::Recovery(command))).await?;
         self.0.cluster().catch_up().await
     }
 
@@ -115,7 +115,7 @@ impl Recovery<'_> {
 
         // A standby whose link is cut must not hold up the main region.
         let silent = call.handle().silent_hosts();
-        let is_asked = |host: &&z4_host::Member| !(host.is_standby() && silent.contains(&host.id));
+        let is_asked = |host: &&z4_host::HostRecord| !(host.is_standby() && silent.contains(&host.id));
         let hosts: Vec<_> =
             call.handle().registry().members().filter(is_asked).map(|host| host.id.clone()).collect();
 

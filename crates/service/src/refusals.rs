@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use z4_host::{ELECTION_WAIT, Error};
-use z4_tasks::Invalid;
-use z4_tasks::command::Which;
-use z4_tasks::outcome::Refusal;
+use z4_tasks::InvalidField;
+use z4_tasks::command::TaskRef;
+use z4_tasks::outcome::CommandRefusal;
 use z4_types::{ErrorKind, Failure, QueueName, reason};
 
 /// After how long a caller should try again if there are too many queues. Somebody has to delete some, which takes
@@ -22,45 +22,51 @@ const DISK_WAIT: Duration = Duration::from_secs(5);
 
 /// Converts the refusal of a command into the failure that the caller gets.
 #[must_use]
-pub fn refused(why: &Refusal) -> Failure {
+pub fn refused(why: &CommandRefusal) -> Failure {
     match why {
-        Refusal::NotFound(_) => Failure::new(ErrorKind::NotFound, reason::TASK_NOT_FOUND, why.to_string()),
+        CommandRefusal::NotFound(_) => {
+            Failure::new(ErrorKind::NotFound, reason::TASK_NOT_FOUND, why.to_string())
+        }
 
         // A limit comes with a time to wait if waiting can help.
-        Refusal::TooManyQueues(_) => {
+        CommandRefusal::TooManyQueues(_) => {
             Failure::new(ErrorKind::Overloaded, reason::TOO_MANY_QUEUES, why.to_string())
                 .with_retry_after(TOO_MANY_QUEUES_WAIT)
         }
-        Refusal::TooManyGroups(_) => {
+        CommandRefusal::TooManyGroups(_) => {
             Failure::new(ErrorKind::Overloaded, reason::TOO_MANY_GROUPS, why.to_string())
                 .with_retry_after(QUEUE_FULL_WAIT)
         }
-        Refusal::TooManyGroupsSet { .. } => {
+        CommandRefusal::TooManyGroupsSet { .. } => {
             Failure::new(ErrorKind::Overloaded, reason::TOO_MANY_GROUPS, why.to_string())
         }
-        Refusal::NoRoomForResult(_) => {
+        CommandRefusal::NoRoomForResult(_) => {
             Failure::new(ErrorKind::Overloaded, reason::DISK_FULL, why.to_string())
                 .with_retry_after(DISK_WAIT)
         }
-        Refusal::Quarantined(_) | Refusal::RowQuarantined(_) => {
+        CommandRefusal::Quarantined(_) | CommandRefusal::RowQuarantined(_) => {
             Failure::new(ErrorKind::Internal, reason::INTERNAL, why.to_string())
         }
-        Refusal::OverBudget => Failure::new(ErrorKind::Overloaded, reason::OVERLOADED, why.to_string())
-            .with_retry_after(Duration::from_millis(z4_host::RETRY_AFTER.0)),
-        Refusal::RequestReused { .. } => Failure::invalid("request_id", reason::REQUEST_ID_REUSED, why),
-        Refusal::BacklogFull { .. } => {
+        CommandRefusal::OverBudget => {
+            Failure::new(ErrorKind::Overloaded, reason::OVERLOADED, why.to_string())
+                .with_retry_after(Duration::from_millis(z4_host::RETRY_AFTER.0))
+        }
+        CommandRefusal::RequestReused { .. } => {
+            Failure::invalid("request_id", reason::REQUEST_ID_REUSED, why)
+        }
+        CommandRefusal::BacklogFull { .. } => {
             Failure::new(ErrorKind::Overloaded, reason::QUEUE_FULL, why.to_string())
                 .with_retry_after(QUEUE_FULL_WAIT)
         }
 
-        Refusal::QueueNotFound(queue) => {
+        CommandRefusal::QueueNotFound(queue) => {
             let what = pattern_advice(queue).unwrap_or_else(|| why.to_string());
             Failure::new(ErrorKind::NotFound, reason::QUEUE_NOT_FOUND, what)
         }
-        Refusal::QueueExists(_) => {
+        CommandRefusal::QueueExists(_) => {
             Failure::new(ErrorKind::AlreadyExists, reason::QUEUE_EXISTS, why.to_string())
         }
-        Refusal::QueueChanged { queue, etag, given } => {
+        CommandRefusal::QueueChanged { queue, etag, given } => {
             // Etags and times get a text of their own here, in the form that callers know.
             let etag = etag_text(*etag);
             let given = etag_text(*given);
@@ -69,26 +75,26 @@ pub fn refused(why: &Refusal) -> Failure {
             );
             Failure::new(ErrorKind::Conflict, reason::ETAG_MISMATCH, what)
         }
-        Refusal::QueueNotEmpty { .. } => {
+        CommandRefusal::QueueNotEmpty { .. } => {
             Failure::new(ErrorKind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string())
         }
 
         // The failure names the task that has the key, so that the caller can use that one.
-        Refusal::KeyTaken { id, .. }
-        | Refusal::KeyLeased { id, .. }
-        | Refusal::KeyUsed { id, .. }
-        | Refusal::KeyConflict { id, .. }
-        | Refusal::KeyOutsideBatch { id, .. } => {
+        CommandRefusal::KeyTaken { id, .. }
+        | CommandRefusal::KeyLeased { id, .. }
+        | CommandRefusal::KeyUsed { id, .. }
+        | CommandRefusal::KeyConflict { id, .. }
+        | CommandRefusal::KeyOutsideBatch { id, .. } => {
             Failure::new(ErrorKind::AlreadyExists, reason::KEY_TAKEN, why.to_string()).with_task(*id)
         }
-        Refusal::KeyNotFound { .. } | Refusal::KeyFree { .. } => {
+        CommandRefusal::KeyNotFound { .. } | CommandRefusal::KeyFree { .. } => {
             Failure::new(ErrorKind::NotFound, reason::TASK_NOT_FOUND, why.to_string())
         }
-        Refusal::KeysNotEmpty(_) => {
+        CommandRefusal::KeysNotEmpty(_) => {
             Failure::new(ErrorKind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string())
         }
 
-        Refusal::TaskChanged { id, etag, given } => {
+        CommandRefusal::TaskChanged { id, etag, given } => {
             let etag = etag_text(*etag);
             let given = etag_text(*given);
             let what = format!(
@@ -96,23 +102,23 @@ pub fn refused(why: &Refusal) -> Failure {
             );
             Failure::new(ErrorKind::Conflict, reason::TASK_CHANGED, what)
         }
-        Refusal::TaskLeased { id, until } => {
+        CommandRefusal::TaskLeased { id, until } => {
             let until = until.rfc3339();
             let what =
                 format!("task {id} is leased until {until}; wait until it is given back, or cancel it");
             Failure::new(ErrorKind::Conflict, reason::TASK_LEASED, what)
         }
 
-        Refusal::QueueHasSchedules { .. } => {
+        CommandRefusal::QueueHasSchedules { .. } => {
             Failure::new(ErrorKind::Conflict, reason::QUEUE_HAS_SCHEDULES, why.to_string())
         }
-        Refusal::ScheduleNotFound { .. } => {
+        CommandRefusal::ScheduleNotFound { .. } => {
             Failure::new(ErrorKind::NotFound, reason::SCHEDULE_NOT_FOUND, why.to_string())
         }
-        Refusal::ScheduleExists { .. } => {
+        CommandRefusal::ScheduleExists { .. } => {
             Failure::new(ErrorKind::AlreadyExists, reason::SCHEDULE_EXISTS, why.to_string())
         }
-        Refusal::ScheduleChanged { queue, schedule, etag, given } => {
+        CommandRefusal::ScheduleChanged { queue, schedule, etag, given } => {
             let etag = etag_text(*etag);
             let given = etag_text(*given);
             let what = format!(
@@ -120,74 +126,76 @@ pub fn refused(why: &Refusal) -> Failure {
             );
             Failure::new(ErrorKind::Conflict, reason::ETAG_MISMATCH, what)
         }
-        Refusal::ScheduleMoved { .. } => {
+        CommandRefusal::ScheduleMoved { .. } => {
             Failure::new(ErrorKind::Conflict, reason::SCHEDULE_MOVED, why.to_string())
         }
-        Refusal::ScheduleOverlaps { .. } => {
+        CommandRefusal::ScheduleOverlaps { .. } => {
             Failure::new(ErrorKind::Conflict, reason::SCHEDULE_OVERLAPS, why.to_string())
         }
-        Refusal::TooManySchedules(_) => {
+        CommandRefusal::TooManySchedules(_) => {
             Failure::new(ErrorKind::Overloaded, reason::TOO_MANY_SCHEDULES, why.to_string())
                 .with_retry_after(TOO_MANY_QUEUES_WAIT)
         }
 
-        Refusal::TaskDead(_) | Refusal::TaskNotDead(_) => {
+        CommandRefusal::TaskDead(_) | CommandRefusal::TaskNotDead(_) => {
             Failure::new(ErrorKind::Conflict, reason::TASK_STATE, why.to_string())
         }
-        Refusal::TaskBlocked { first, .. } => {
+        CommandRefusal::TaskBlocked { first, .. } => {
             Failure::new(ErrorKind::Conflict, reason::TASK_BLOCKED, why.to_string()).with_task(*first)
         }
-        Refusal::AfterUnknown(id)
-        | Refusal::AfterForgotten(id)
-        | Refusal::AfterFuture(id)
-        | Refusal::AfterElsewhere(id) => {
+        CommandRefusal::AfterUnknown(id)
+        | CommandRefusal::AfterForgotten(id)
+        | CommandRefusal::AfterFuture(id)
+        | CommandRefusal::AfterElsewhere(id) => {
             Failure::new(ErrorKind::Conflict, reason::AFTER_UNKNOWN, why.to_string()).with_task(*id)
         }
-        Refusal::AfterFailed(id) => {
+        CommandRefusal::AfterFailed(id) => {
             Failure::new(ErrorKind::Conflict, reason::AFTER_FAILED, why.to_string()).with_task(*id)
         }
 
-        Refusal::BucketMoved(bucket) => Error::BucketMoved(*bucket).into(),
-        Refusal::QueueAwaited(_) => {
+        CommandRefusal::BucketMoved(bucket) => Error::BucketMoved(*bucket).into(),
+        CommandRefusal::QueueAwaited(_) => {
             Failure::new(ErrorKind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string())
         }
-        Refusal::FollowUpsRefused(_) => {
+        CommandRefusal::FollowUpsRefused(_) => {
             Failure::new(ErrorKind::Conflict, reason::FOLLOW_UPS_REFUSED, why.to_string())
         }
-        Refusal::TaskMoving { .. } | Refusal::TaskNotMovable(_) => {
+        CommandRefusal::TaskMoving { .. } | CommandRefusal::TaskNotMovable(_) => {
             Failure::new(ErrorKind::Conflict, reason::TASK_STATE, why.to_string())
         }
-        Refusal::QueueHasJobs(_) => {
+        CommandRefusal::QueueHasJobs(_) => {
             Failure::new(ErrorKind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string())
         }
-        Refusal::BatchNotFound(_) => {
+        CommandRefusal::BatchNotFound(_) => {
             Failure::new(ErrorKind::NotFound, reason::BATCH_NOT_FOUND, why.to_string())
         }
-        Refusal::BatchFinished(_) | Refusal::BatchNotRejoinable(_) => {
+        CommandRefusal::BatchFinished(_) | CommandRefusal::BatchNotRejoinable(_) => {
             Failure::new(ErrorKind::Conflict, reason::BATCH_FINISHED, why.to_string())
         }
-        Refusal::BatchTooWide(_) | Refusal::TooManyBatches(_) => {
+        CommandRefusal::BatchTooWide(_) | CommandRefusal::TooManyBatches(_) => {
             Failure::new(ErrorKind::Conflict, reason::BATCH_LIMIT, why.to_string())
         }
-        Refusal::RequeueRunning(_) => {
+        CommandRefusal::RequeueRunning(_) => {
             Failure::new(ErrorKind::AlreadyExists, reason::REQUEUE_RUNNING, why.to_string())
         }
-        Refusal::NoRequeue(_) => {
+        CommandRefusal::NoRequeue(_) => {
             Failure::new(ErrorKind::NotFound, reason::REQUEUE_NOT_FOUND, why.to_string())
         }
-        Refusal::LeaseLost { .. } => Failure::new(ErrorKind::Conflict, reason::LEASE_LOST, why.to_string()),
+        CommandRefusal::LeaseLost { .. } => {
+            Failure::new(ErrorKind::Conflict, reason::LEASE_LOST, why.to_string())
+        }
     }
 }
 
 /// Converts the answer to a command. If the shard has refused the command, the call fails.
-pub(crate) fn accepted<T>(answer: Result<T, Refusal>) -> Result<T, Failure> {
+pub(crate) fn accepted<T>(answer: Result<T, CommandRefusal>) -> Result<T, Failure> {
     answer.map_err(|why| refused(&why))
 }
 
 /// Converts the check of a value's limits. A door usually checks first, because it knows what its clients call the
 /// field.
-pub(crate) fn valid(checked: Result<(), Invalid>) -> Result<(), Failure> {
-    checked.map_err(|Invalid { field, problem }| Failure::invalid(field, reason::FIELD_INVALID, problem))
+pub(crate) fn valid(checked: Result<(), InvalidField>) -> Result<(), Failure> {
+    checked.map_err(|InvalidField { field, problem }| Failure::invalid(field, reason::FIELD_INVALID, problem))
 }
 
 /// Returns what a read of `queue` has found, or that there is no such queue.
@@ -210,13 +218,13 @@ pub fn pattern_advice(queue: &QueueName) -> Option<String> {
 }
 
 /// Returns what a read of a task has found, or that there is no such task.
-pub(crate) fn of_task<T>(which: &Which, found: Option<T>) -> Result<T, Failure> {
+pub(crate) fn of_task<T>(which: &TaskRef, found: Option<T>) -> Result<T, Failure> {
     found.ok_or_else(|| {
         let what = match which {
-            Which::Id(id) => format!(
+            TaskRef::Id(id) => format!(
                 "task {id} does not exist: it was never created, or it has finished and is no longer kept"
             ),
-            Which::Key { queue, key } => {
+            TaskRef::Key { queue, key } => {
                 format!("queue {queue} has no task with the key {key}: there never was one, or it has ended")
             }
         };

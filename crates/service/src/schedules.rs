@@ -12,11 +12,11 @@ mod sets;
 use std::sync::Arc;
 
 use z4_access::{Resource, Verb};
-use z4_host::Repeat;
+use z4_host::Idempotency;
 use z4_task_shard::{ScheduleChange, SchedulePause, portable_expression};
 use z4_tasks::command::{Command, RunSchedule, SetMode, check_schedule_name};
-use z4_tasks::outcome::{Outcome, Refusal, ScheduleRun};
-use z4_tasks::{Scarce, ScheduleInfo, SchedulePatch, SlotRecord, TemplateField, Tenant};
+use z4_tasks::outcome::{CommandOutcome, CommandRefusal, RunScheduleResult};
+use z4_tasks::{ScheduleInfo, SchedulePatch, ScheduleSlotRecord, ShardResource, TemplateField, Tenant};
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, Millis, QueueName, RequestId, reason};
 
 use crate::admission::{Admitted, Proposable};
@@ -52,7 +52,7 @@ static LIST: Step<Paging, (Millis, Vec<ScheduleInfo>)> =
         }))
     });
 
-static HISTORY: Step<(QueueName, String, usize), Vec<SlotRecord>> =
+static HISTORY: Step<(QueueName, String, usize), Vec<ScheduleSlotRecord>> =
     Step::new("schedules.history", |here, (queue, name, limit)| {
         Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
             Ok(z4_tasks::schedule_history(rows, &queue, &name, None, limit)?
@@ -64,9 +64,10 @@ static HISTORY: Step<(QueueName, String, usize), Vec<SlotRecord>> =
 static CHECK_SHARE: Step<(BucketId, Arc<Tenant>), ()> =
     Step::new("schedules.check_share", |here, (bucket, tenant)| {
         Box::pin(async move {
-            let (_, all) =
-                here.read([bucket], |tasks| Ok(Scarce::Schedules.count(tasks.shard.machine()))).await?;
-            if !Scarce::Schedules.is_crowded(all) {
+            let (_, all) = here
+                .read([bucket], |tasks| Ok(ShardResource::Schedules.count(tasks.shard.machine())))
+                .await?;
+            if !ShardResource::Schedules.is_crowded(all) {
                 return Ok(());
             }
 
@@ -75,7 +76,7 @@ static CHECK_SHARE: Step<(BucketId, Arc<Tenant>), ()> =
                 let served = held.without(&z4_tasks::move_state(rows)?.closed);
                 Ok(z4_tasks::schedule_count(rows, &served, &|queue| tenant.has(queue))?)
             });
-            Ok(Scarce::Schedules.admit(counting.await?, all)?)
+            Ok(ShardResource::Schedules.admit(counting.await?, all)?)
         })
     });
 
@@ -129,7 +130,7 @@ impl Schedules<'_> {
         queue: &QueueName,
         name: String,
         limit: usize,
-    ) -> Result<Vec<SlotRecord>, Failure> {
+    ) -> Result<Vec<ScheduleSlotRecord>, Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         self.0.ask(BucketId::of(queue), &HISTORY, (queue.clone(), name, limit)).await
     }
@@ -160,7 +161,7 @@ impl Schedules<'_> {
             .audited(
                 "schedule-set",
                 text,
-                self.change((queue, name, change.etag), Repeat::Unsafe, command, outcome!(ScheduleSet)),
+                self.change((queue, name, change.etag), Idempotency::Unsafe, command, outcome!(ScheduleSet)),
             )
             .await?;
         self.existing(&change.queue, &change.name).await.map_err(|failure| after_change("schedule", &failure))
@@ -170,7 +171,7 @@ impl Schedules<'_> {
     pub async fn pause(self, pause: SchedulePause) -> Result<u64, Failure> {
         let command =
             |found: Option<&_>, now| accepted(pause.worked_out(found, now)?.map(Command::PauseSchedule));
-        let repeat = Repeat::safe_if(pause.etag.is_none());
+        let repeat = Idempotency::safe_if(pause.etag.is_none());
         let (queue, name) = (&pause.queue, &pause.name);
         self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str()))?;
         let (kind, verb) =
@@ -191,7 +192,7 @@ impl Schedules<'_> {
         queue: &QueueName,
         name: String,
         request: Option<RequestId>,
-    ) -> Result<ScheduleRun, Failure> {
+    ) -> Result<RunScheduleResult, Failure> {
         self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str()))?;
         valid(check_schedule_name(&name))?;
 
@@ -202,7 +203,13 @@ impl Schedules<'_> {
         let run = RunSchedule { queue: queue.clone(), name, request };
         let command = self.0.session.admit_schedule_run(run, &template)?;
         self.0
-            .manage_audited(("schedule-run", text), queue, Repeat::Unsafe, command, outcome!(ScheduleRun))
+            .manage_audited(
+                ("schedule-run", text),
+                queue,
+                Idempotency::Unsafe,
+                command,
+                outcome!(ScheduleRun),
+            )
             .await
     }
 
@@ -217,7 +224,7 @@ impl Schedules<'_> {
             .manage_audited(
                 ("schedule-deleted", text),
                 queue,
-                Repeat::Unsafe,
+                Idempotency::Unsafe,
                 command,
                 outcome!(ScheduleDeleted),
             )
@@ -238,9 +245,9 @@ impl Schedules<'_> {
     async fn change<C: Proposable, T>(
         self,
         (queue, name, etag): (&QueueName, &str, Option<u64>),
-        repeat: Repeat,
+        repeat: Idempotency,
         command: impl Fn(Option<&ScheduleInfo>, Millis) -> Result<C, Failure>,
-        take: fn(Outcome) -> Option<Result<T, Refusal>>,
+        take: fn(CommandOutcome) -> Option<Result<T, CommandRefusal>>,
     ) -> Result<T, Failure> {
         let mut attempts = ATTEMPTS;
         loop {
@@ -296,10 +303,10 @@ fn not_found(queue: &QueueName, name: &str) -> Failure {
 
 /// Returns whether a change was refused only because the schedule has fired or was changed in the meantime, so that
 /// it can be tried again. If the caller has given an `etag`, only firing counts.
-fn is_passing(refusal: &Refusal, etag: Option<u64>) -> bool {
+fn is_passing(refusal: &CommandRefusal, etag: Option<u64>) -> bool {
     match refusal {
-        Refusal::ScheduleMoved { .. } => true,
-        Refusal::ScheduleChanged { .. } => etag.is_none(),
+        CommandRefusal::ScheduleMoved { .. } => true,
+        CommandRefusal::ScheduleChanged { .. } => etag.is_none(),
         _ => false,
     }
 }

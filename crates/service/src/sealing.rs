@@ -58,7 +58,10 @@ impl Call<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        self.write(self.handle().change(z4_registry::Command::Access(AccessCommand::WrapKeys { keys }))).await
+        self.write(
+            self.handle().change(z4_registry::RegistryCommand::Access(AccessCommand::WrapKeys { keys })),
+        )
+        .await
     }
 }
 

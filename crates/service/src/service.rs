@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use z4_host::{Error, FOR_CLIENTS, Handle, Pool, PoolKind, WaitingRoom};
-use z4_task_shard::{TaskKind, TaskMetrics};
+use z4_host::{Error, FOR_CLIENTS, HostHandle, PoolKind, ResourcePool, WaitingCalls};
+use z4_task_shard::{TaskMetrics, TaskShardFactory};
 use z4_types::{Failure, HostId, LeaderHint, ThreadSafe};
 
 use crate::accounts::Accounts;
@@ -26,23 +26,23 @@ pub const API: &str = "api";
 pub struct Service(pub(crate) ThreadSafe<Arc<Shared>>);
 
 pub(crate) struct Shared {
-    handle: Handle,
+    handle: HostHandle,
     pub(crate) accounts: Accounts,
     pub(crate) passwords: Passwords,
     pub(crate) keyring: crate::keyring::Keyring,
     pub(crate) webhooks: watch::Sender<Option<Arc<dyn crate::webhooks::Webhooks>>>,
     pub(crate) denials: Denials,
     pub(crate) task_queues: TaskQueues,
-    room: WaitingRoom,
+    room: WaitingCalls,
     /// Empty if the program has no task shards.
-    pub(crate) tasks: Arc<TaskKind>,
+    pub(crate) tasks: Arc<TaskShardFactory>,
     started: tokio::time::Instant,
     pub(crate) consumers: ConsumerTable,
     pub(crate) keys: Seen,
     pub(crate) jobs: crate::recovery::Jobs,
     pub(crate) surveys: Surveys,
     pub(crate) forecasts: Reuse<Horizon, Forecast>,
-    pub(crate) failures: Reuse<(), z4_tasks::Failures>,
+    pub(crate) failures: Reuse<(), z4_tasks::FailureSummary>,
 }
 
 impl Service {
@@ -57,7 +57,7 @@ impl Service {
         Err(failure.with_retry_after(Duration::from_secs(1)))
     }
 
-    pub(crate) fn new(handle: Handle, stopping: watch::Receiver<bool>) -> Self {
+    pub(crate) fn new(handle: HostHandle, stopping: watch::Receiver<bool>) -> Self {
         Self(ThreadSafe::new(Arc::new(Shared {
             accounts: Accounts::new(&handle),
             passwords: Passwords::default(),
@@ -65,8 +65,8 @@ impl Service {
             webhooks: watch::Sender::new(None),
             denials: Denials::default(),
             task_queues: TaskQueues::default(),
-            room: WaitingRoom::new(handle.pools()[PoolKind::Waiting].clone(), stopping),
-            tasks: handle.native().unwrap_or_else(|| TaskKind::new(0)),
+            room: WaitingCalls::new(handle.pools()[PoolKind::Waiting].clone(), stopping),
+            tasks: handle.native().unwrap_or_else(|| TaskShardFactory::new(0)),
             started: tokio::time::Instant::now(),
             consumers: ConsumerTable::new(&handle),
             keys: Seen::default(),
@@ -81,13 +81,13 @@ impl Service {
     /// Returns the host, for what a door needs to know itself, such as the name of the cluster. Whatever a caller asks
     /// for must go through a [`Call`](crate::Call).
     #[must_use]
-    pub fn handle(&self) -> &Handle {
+    pub fn handle(&self) -> &HostHandle {
         &self.0.handle
     }
 
     /// Returns one of the pools that the users of this host share.
     #[must_use]
-    pub fn pool(&self, kind: PoolKind) -> &Pool {
+    pub fn pool(&self, kind: PoolKind) -> &ResourcePool {
         &self.handle().pools()[kind]
     }
 
@@ -105,7 +105,7 @@ impl Service {
 
     /// Returns the places for calls that wait.
     #[must_use]
-    pub fn room(&self) -> &WaitingRoom {
+    pub fn room(&self) -> &WaitingCalls {
         &self.0.room
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use z4_access::{NameSet, Resource, TargetKind, Verb};
-use z4_host::{Claim, Handle, Held, PoolKind};
+use z4_host::{HostHandle, PoolClaim, PoolKind, PoolPermit};
 use z4_types::{ErrorKind, Failure, FailureDetail, Millis, reason};
 
 use crate::accounts::Account;
@@ -97,7 +97,7 @@ impl Session {
 
     /// Returns the caller's claim to the pools of a host.
     #[must_use]
-    pub fn claim(&self) -> Claim {
+    pub fn claim(&self) -> PoolClaim {
         self.account.claim
     }
 
@@ -105,7 +105,7 @@ impl Session {
     ///
     /// # Errors
     /// `Overloaded` if that is more than the caller's share.
-    pub fn take(&self, pool: PoolKind, amount: usize) -> Result<Held, Failure> {
+    pub fn take(&self, pool: PoolKind, amount: usize) -> Result<PoolPermit, Failure> {
         self.service.pool(pool).take(self.claim(), amount)
     }
 
@@ -235,7 +235,7 @@ impl Session {
     }
 
     /// Returns the host, with the caller's name for the audit trail.
-    pub(crate) fn signed_handle(&self) -> &Handle {
+    pub(crate) fn signed_handle(&self) -> &HostHandle {
         &self.account.handle
     }
 

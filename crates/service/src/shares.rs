@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use z4_access::{NameSet, Resource, TargetKind, UserRights, Verb};
-use z4_host::{Claim, Handle, Purpose};
+use z4_host::{ClaimPurpose, HostHandle, PoolClaim};
 use z4_tasks::Tenant;
 
 use crate::tokens::digest_of;
 
 /// Returns the claim of the account with this name and these rights.
-pub(crate) fn claim_of(handle: &Handle, name: &str, rights: &UserRights) -> Claim {
+pub(crate) fn claim_of(handle: &HostHandle, name: &str, rights: &UserRights) -> PoolClaim {
     if handle.tls().is_none() || name == "<host>" {
-        return Claim::NO_USER;
+        return PoolClaim::NO_USER;
     }
     // With a weaker hash, somebody could choose a name that uses another user's share.
     let start = *digest_of(name.as_bytes()).first_chunk().expect("a digest has 32 bytes");
     let is_admin = rights.allows(Verb::ManageUsers, Resource::Cluster);
-    Claim { user: u64::from_le_bytes(start).max(1), is_admin, purpose: Purpose::Other }
+    PoolClaim { user: u64::from_le_bytes(start).max(1), is_admin, purpose: ClaimPurpose::Other }
 }
 
 /// Returns the queues or keys that count for a user's quota and shares. A consumer does not pay for its backlog.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
-use z4_host::Handle;
+use z4_host::HostHandle;
 
 use crate::service::Service;
 use crate::{
@@ -21,7 +21,7 @@ impl Service {
     /// Starts the service. Every host with task shards needs one, even if it has no doors. When `stopping` becomes
     /// true, calls stop waiting. Must be called once for each host, in a tokio runtime.
     #[must_use]
-    pub fn start(handle: Handle, stopping: watch::Receiver<bool>) -> Self {
+    pub fn start(handle: HostHandle, stopping: watch::Receiver<bool>) -> Self {
         let service = Self::new(handle, stopping);
         for offer in [
             step::offer,

@@ -18,12 +18,12 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use z4_host::{
-    Attempt, Claim, Destination, Error, Held, LocalReplicas, PoolKind, Purpose, ReadView, Repeat, Route,
-    reply,
+    ClaimPurpose, Error, Idempotency, LocalReplicas, PoolClaim, PoolKind, PoolPermit, ReadView, Route,
+    RouteAttempt, RouteDestination, reply,
 };
-use z4_task_shard::{TaskProposal, TasksShown, ViewRows, Write, read_tasks};
+use z4_task_shard::{ShardReadContext, TaskProposal, ViewRows, WriteRequest, read_tasks};
 use z4_tasks::command::Command;
-use z4_tasks::outcome::Outcome;
+use z4_tasks::outcome::CommandOutcome;
 use z4_tasks::{Tenant, decode};
 use z4_types::{
     BucketId, BucketSet, ClusterVersion, Failure, HostId, Millis, QueueName, ReplicaFault, ShardId,
@@ -60,7 +60,7 @@ pub(crate) struct Here<'a> {
     /// Whether another host has sent the step.
     pub(crate) is_sent: bool,
     /// Whose shares the step uses.
-    pub(crate) claim: Claim,
+    pub(crate) claim: PoolClaim,
 }
 
 /// An encoded command for a task shard.
@@ -76,10 +76,10 @@ pub(crate) struct Proposal {
     pub(crate) tenant: Option<Arc<Tenant>>,
     /// The memory that this host has reserved for it.
     #[serde(skip)]
-    pub(crate) held: Option<Arc<Held>>,
+    pub(crate) held: Option<Arc<PoolPermit>>,
 }
 
-static PROPOSE: Step<Proposal, Outcome> =
+static PROPOSE: Step<Proposal, CommandOutcome> =
     Step::new("tasks.propose", |here, proposal| Box::pin(here.propose(proposal)));
 
 pub(crate) fn offer(service: &Service) {
@@ -117,14 +117,14 @@ impl<A: Sent, R: Sent> Step<A, R> {
         shard: ShardId,
         arguments: A,
     ) -> BoxFuture<'a, Result<R, Error>> {
-        self.run_for(Claim::NO_USER, service, attempt_on(service, host, shard), arguments)
+        self.run_for(PoolClaim::NO_USER, service, attempt_on(service, host, shard), arguments)
     }
 
     fn run_for<'a>(
         &self,
-        claim: Claim,
+        claim: PoolClaim,
         service: &'a Service,
-        at: Attempt,
+        at: RouteAttempt,
         arguments: A,
     ) -> BoxFuture<'a, Result<R, Error>> {
         match at.host {
@@ -136,7 +136,7 @@ impl<A: Sent, R: Sent> Step<A, R> {
     /// Sends this step to another host, at once.
     pub(crate) fn send(
         &self,
-        claim: Claim,
+        claim: PoolClaim,
         service: &Service,
         host: &HostId,
         shard: ShardId,
@@ -152,9 +152,9 @@ impl<A: Sent, R: Sent> Step<A, R> {
 }
 
 /// Returns the attempt for `host`, which may be this one.
-fn attempt_on(service: &Service, host: &HostId, shard: ShardId) -> Attempt {
+fn attempt_on(service: &Service, host: &HostId, shard: ShardId) -> RouteAttempt {
     let is_other = *host != service.handle().identity().host;
-    Attempt { shard, host: is_other.then(|| host.clone()) }
+    RouteAttempt { shard, host: is_other.then(|| host.clone()) }
 }
 
 /// Returns the name that a step has in a cluster version.
@@ -215,7 +215,7 @@ impl Call<'_> {
     fn route_attempts<'a>(
         &'a self,
         route: Route<'a>,
-        attempt: &'a (dyn Fn(Attempt) -> BoxFuture<'a, Result<(), Error>> + Sync),
+        attempt: &'a (dyn Fn(RouteAttempt) -> BoxFuture<'a, Result<(), Error>> + Sync),
     ) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             let routed = self.handle().router().route(route, attempt).await;
@@ -244,16 +244,16 @@ impl Call<'_> {
         step: &Step<A, R>,
         arguments: A,
     ) -> Result<R, Failure> {
-        self.run(self.route(bucket, Repeat::Reads), step, move || arguments.clone()).await
+        self.run(self.route(bucket, Idempotency::Reads), step, move || arguments.clone()).await
     }
 
     /// Proposes a command to a task shard. `take` extracts the answer from its outcome.
     pub(crate) async fn propose<T>(
         self,
-        to: impl Into<Destination>,
-        repeat: Repeat,
+        to: impl Into<RouteDestination>,
+        repeat: Idempotency,
         proposal: Proposal,
-        take: fn(Outcome) -> Option<T>,
+        take: fn(CommandOutcome) -> Option<T>,
     ) -> Result<T, Failure> {
         let mut route = self.route(to, repeat);
         route.claim.purpose = proposal.purpose();
@@ -283,9 +283,9 @@ impl Call<'_> {
     pub(crate) async fn manage<T>(
         self,
         queue: &QueueName,
-        repeat: Repeat,
+        repeat: Idempotency,
         command: impl Proposable,
-        take: fn(Outcome) -> Option<T>,
+        take: fn(CommandOutcome) -> Option<T>,
     ) -> Result<T, Failure> {
         self.propose(BucketId::of(queue), repeat, self.prepare(&command, 0, true)?, take).await
     }
@@ -294,7 +294,9 @@ impl Call<'_> {
 /// Returns the function that takes the answer out of an outcome of this kind.
 macro_rules! outcome {
     ($kind:ident) => {
-        |outcome| if let z4_tasks::outcome::Outcome::$kind(answer) = outcome { Some(answer) } else { None }
+        |outcome| {
+            if let z4_tasks::outcome::CommandOutcome::$kind(answer) = outcome { Some(answer) } else { None }
+        }
     };
 }
 pub(crate) use outcome;
@@ -317,13 +319,13 @@ impl Proposal {
     }
 
     /// Reserves the memory for this proposal.
-    pub(crate) fn reserved(self, claim: Claim, local: &LocalReplicas) -> Result<Self, Error> {
+    pub(crate) fn reserved(self, claim: PoolClaim, local: &LocalReplicas) -> Result<Self, Error> {
         let claim = claim.to(self.purpose());
         Ok(Self { held: self.weight.map(|(bytes, _)| local.reserve(claim, bytes)).transpose()?, ..self })
     }
 
-    fn purpose(&self) -> Purpose {
-        if self.weight.is_none_or(|(_, frees)| frees) { Purpose::Ack } else { Purpose::Load }
+    fn purpose(&self) -> ClaimPurpose {
+        if self.weight.is_none_or(|(_, frees)| frees) { ClaimPurpose::Ack } else { ClaimPurpose::Load }
     }
 }
 
@@ -333,11 +335,11 @@ impl<'a> Here<'a> {
     }
 
     /// Takes a place for a caller who waits at this leader.
-    pub(crate) fn place(self, pool: PoolKind) -> Result<Held, Error> {
+    pub(crate) fn place(self, pool: PoolKind) -> Result<PoolPermit, Error> {
         Ok(self.service.pool(pool).take(self.claim, 1)?)
     }
 
-    async fn propose(self, mut proposal: Proposal) -> Result<Outcome, Error> {
+    async fn propose(self, mut proposal: Proposal) -> Result<CommandOutcome, Error> {
         // The call may have been allowed just before the cluster was closed. A restore would then lose its tasks.
         if proposal.grows && proposal.weight.is_some() {
             self.service.require_open().map_err(|closed| Error::Failed(closed.into()))?;
@@ -352,7 +354,7 @@ impl<'a> Here<'a> {
         let permit = held.map(|held| held as _);
         self.local().write(
             self.shard,
-            Write::Propose(TaskProposal {
+            WriteRequest::Propose(TaskProposal {
                 encoded: encoded.into_bytes(),
                 grows,
                 due_now,
@@ -371,10 +373,10 @@ impl<'a> Here<'a> {
     pub(crate) async fn read<T: Send + 'static>(
         self,
         buckets: impl IntoIterator<Item = BucketId> + Send + 'static,
-        look: impl FnOnce(TasksShown<'_>) -> Result<T, ReplicaFault> + Send + 'static,
+        look: impl FnOnce(ShardReadContext<'_>) -> Result<T, ReplicaFault> + Send + 'static,
     ) -> Result<(Millis, T), Error> {
         let (permit, (reply, answer)) = (self.local().reserve(self.claim, 0)?, reply());
-        let look = move |tasks: TasksShown<'_>| {
+        let look = move |tasks: ShardReadContext<'_>| {
             drop(permit);
             if let Some(bucket) = buckets.into_iter().find(|bucket| !tasks.shard.machine().serves(*bucket)) {
                 return Ok(Err(Error::BucketMoved(bucket)));
@@ -393,7 +395,7 @@ impl<'a> Here<'a> {
         read: impl Fn(&ViewRows<'_>, Millis) -> Result<T, Error> + Send + Sync + 'static,
     ) -> Result<T, Error> {
         let held: BucketSet = self.service.handle().registry().buckets.of(self.shard).collect();
-        let checked = move |freshness: z4_host::Freshness, view: &ReadView| {
+        let checked = move |freshness: z4_host::ReadFreshness, view: &ReadView| {
             let served = held.without(&z4_tasks::move_state(&ViewRows(view))?.closed);
             match buckets.without(&served).first() {
                 Some(bucket) => Err(Error::BucketMoved(bucket)),

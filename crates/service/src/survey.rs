@@ -45,7 +45,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
-use z4_host::Handle;
+use z4_host::HostHandle;
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, ShardId};
 
 use crate::call::Call;
@@ -104,7 +104,7 @@ fn is_unanswered(failure: &Failure) -> bool {
 }
 
 /// Returns the shards that hold these buckets, each with its part of them.
-fn holders(handle: &Handle, buckets: &BucketSet) -> BTreeMap<ShardId, BucketSet> {
+fn holders(handle: &HostHandle, buckets: &BucketSet) -> BTreeMap<ShardId, BucketSet> {
     let (registry, mut held) = (handle.registry(), BTreeMap::<ShardId, Vec<BucketId>>::new());
     for bucket in buckets.iter() {
         if let Some(shard) = registry.buckets.holder(bucket) {

@@ -22,11 +22,11 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{Resource, TargetKind, Verb};
-use z4_host::Repeat;
-use z4_task_shard::Explained;
-use z4_tasks::command::{Command, Settlement, Target, UpdateTask, Verdict, Which};
-use z4_tasks::outcome::{Refusal, Settled, Updated};
-use z4_tasks::{AttemptInfo, Cause, TaskInfo};
+use z4_host::Idempotency;
+use z4_task_shard::TaskExplanation;
+use z4_tasks::command::{Command, LeaseVerdict, Settlement, TargetTask, TaskRef, UpdateTask};
+use z4_tasks::outcome::{CommandRefusal, SettleResult, UpdatedTask};
+use z4_tasks::{AttemptInfo, FailureCause, TaskInfo};
 use z4_types::{BucketId, DurationMs, Failure, Millis, QueueName, TaskId};
 
 use crate::admission::Admitted;
@@ -50,7 +50,7 @@ pub use wait::Waited;
 
 /// The answers of a call about several tasks, in their order. Each succeeds or is refused alone; see
 /// [`crate::refused`].
-pub(crate) type Each<T> = Vec<Result<T, Refusal>>;
+pub(crate) type Each<T> = Vec<Result<T, CommandRefusal>>;
 
 /// The calls about tasks. See [`Call::tasks`]. Payloads and results are left out unless [`Call::shows_payloads`].
 #[derive(Clone, Copy)]
@@ -71,7 +71,7 @@ pub struct TaskFound {
     pub attempts: Vec<AttemptInfo>,
 }
 
-static GET: Step<Which, TaskFound> = Step::new("tasks.get", |here, which| {
+static GET: Step<TaskRef, TaskFound> = Step::new("tasks.get", |here, which| {
     Box::pin(async move {
         let asked = which.clone();
         let (now, found) =
@@ -80,9 +80,12 @@ static GET: Step<Which, TaskFound> = Step::new("tasks.get", |here, which| {
     })
 });
 
-static EXPLAIN: Step<Which, (Millis, Option<Explained>)> = Step::new("tasks.explain", |here, which| {
-    Box::pin(here.read([which.bucket()], move |tasks| tasks.shard.explain(&tasks.rows(), &which, tasks.now)))
-});
+static EXPLAIN: Step<TaskRef, (Millis, Option<TaskExplanation>)> =
+    Step::new("tasks.explain", |here, which| {
+        Box::pin(
+            here.read([which.bucket()], move |tasks| tasks.shard.explain(&tasks.rows(), &which, tasks.now)),
+        )
+    });
 
 static FIRST_DELIVERIES: Step<Vec<TaskId>, BTreeMap<TaskId, Millis>> =
     Step::new("tasks.first_deliveries", |here, ids| {
@@ -121,7 +124,7 @@ impl<'a> Call<'a> {
 
 impl Tasks<'_> {
     /// Returns a task in any state. Linearizable.
-    pub async fn get(self, which: Which) -> Result<TaskFound, Failure> {
+    pub async fn get(self, which: TaskRef) -> Result<TaskFound, Failure> {
         self.may(Verb::Read, [&which]).await?;
         Ok(self.shown(self.0.ask(which.bucket(), &GET, which).await?))
     }
@@ -129,17 +132,17 @@ impl Tasks<'_> {
     /// Returns a task as the nearest replica knows it. This works without a leader.
     pub async fn get_stale(self, id: TaskId) -> Result<TaskFound, Failure> {
         self.0.authorize(Verb::Read, Resource::Any(TargetKind::Queues))?;
-        match self.0.run(self.0.route(id.bucket(), Repeat::Reads).stale(), &stale::GET, || id).await {
+        match self.0.run(self.0.route(id.bucket(), Idempotency::Reads).stale(), &stale::GET, || id).await {
             Ok(found) if self.0.session.allows(Verb::Read, Resource::Queue(found.task.queue.as_str())) => {
                 Ok(self.shown(found))
             }
             // The answer must not tell whether a task of a forbidden queue exists.
-            other => self.may(Verb::Read, [&Which::Id(id)]).await.and(other).map(|found| self.shown(found)),
+            other => self.may(Verb::Read, [&TaskRef::Id(id)]).await.and(other).map(|found| self.shown(found)),
         }
     }
 
     /// Returns why a task is not running, and the wall time of the answer. Linearizable.
-    pub async fn explain(self, which: Which) -> Result<(Millis, Explained), Failure> {
+    pub async fn explain(self, which: TaskRef) -> Result<(Millis, TaskExplanation), Failure> {
         self.may(Verb::Read, [&which]).await?;
         let (now, found) = self.0.ask(which.bucket(), &EXPLAIN, which.clone()).await?;
         let mut explained = of_task(&which, found)?;
@@ -159,12 +162,14 @@ impl Tasks<'_> {
 
     /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe
     /// to repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
-    pub async fn settle(self, settlements: Vec<Settlement>) -> Result<Each<Settled>, Failure> {
+    pub async fn settle(self, settlements: Vec<Settlement>) -> Result<Each<SettleResult>, Failure> {
         self.0.authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id)).await?;
         let mut result_bytes = 0;
         for settlement in &settlements {
             valid(settlement.check())?;
-            if let Verdict::AckWith { result } | Verdict::AckThen { result, .. } = &settlement.verdict {
+            if let LeaseVerdict::AckWith { result } | LeaseVerdict::AckThen { result, .. } =
+                &settlement.verdict
+            {
                 result_bytes += result.len();
             }
         }
@@ -190,12 +195,12 @@ impl Tasks<'_> {
     }
 
     /// Cancels tasks, whatever their state. If an etag is given, the task must have it.
-    pub async fn cancel(self, tasks: Vec<Target>) -> Result<Each<()>, Failure> {
+    pub async fn cancel(self, tasks: Vec<TargetTask>) -> Result<Each<()>, Failure> {
         self.begin_change(("tasks-cancelled", "cancel"), tasks.iter().collect()).await?;
         // Ids alone take less room in the log.
-        let command = |tasks: Vec<Target>| {
-            let id = |task: &Target| {
-                if let (Which::Id(id), None) = (&task.which, task.etag) { Some(*id) } else { None }
+        let command = |tasks: Vec<TargetTask>| {
+            let id = |task: &TargetTask| {
+                if let (TaskRef::Id(id), None) = (&task.which, task.etag) { Some(*id) } else { None }
             };
             tasks.iter().map(id).collect::<Option<_>>().map_or(Command::CancelIf(tasks), Command::Cancel)
         };
@@ -203,31 +208,31 @@ impl Tasks<'_> {
     }
 
     /// Makes waiting tasks due now.
-    pub async fn run_now(self, tasks: Vec<Target>) -> Result<Each<Updated>, Failure> {
+    pub async fn run_now(self, tasks: Vec<TargetTask>) -> Result<Each<UpdatedTask>, Failure> {
         self.begin_change(("tasks-run", "run"), tasks.iter().collect()).await?;
         each(self.0, tasks, |task| task.which.bucket(), Command::RunNow, outcome!(MadeDue)).await
     }
 
     /// Gives dead tasks all their attempts again. Each is due after its delay. Returns when that is.
-    pub async fn redrive(self, tasks: Vec<(Target, DurationMs)>) -> Result<Each<Millis>, Failure> {
+    pub async fn redrive(self, tasks: Vec<(TargetTask, DurationMs)>) -> Result<Each<Millis>, Failure> {
         self.begin_change(("tasks-redriven", "redrive"), tasks.iter().map(|task| &task.0).collect()).await?;
         each(self.0, tasks, |task| task.0.which.bucket(), Command::Redrive, outcome!(Redriven)).await
     }
 
     /// Frees a key that is still reserved after the end of its task.
     pub async fn free_key(self, queue: QueueName, key: String) -> Result<(), Failure> {
-        let which = Which::Key { queue: queue.clone(), key: key.clone() };
-        self.begin_change(("tasks-keys-freed", "free the key of"), vec![&Target { which, etag: None }])
+        let which = TaskRef::Key { queue: queue.clone(), key: key.clone() };
+        self.begin_change(("tasks-keys-freed", "free the key of"), vec![&TargetTask { which, etag: None }])
             .await?;
         let command = Command::FreeKey { queue: queue.clone(), key };
         self.0
-            .manage(&queue, Repeat::Unsafe, command, outcome!(KeyFreed))
+            .manage(&queue, Idempotency::Unsafe, command, outcome!(KeyFreed))
             .await?
             .map_err(|why| crate::refused(&why))
     }
 
     /// Changes tasks that are waiting. After `OutcomeUnknown`, compare their etags to find out which were changed.
-    pub async fn update(self, updates: Vec<UpdateTask>) -> Result<Each<Updated>, Failure> {
+    pub async fn update(self, updates: Vec<UpdateTask>) -> Result<Each<UpdatedTask>, Failure> {
         let updates = self.0.admit_updates(updates).await?;
         let targets = Vec::from_iter(updates.iter().map(|update| &update.target));
         self.0.audit_named("tasks-updated", "update", &targets).await;
@@ -239,7 +244,7 @@ impl Tasks<'_> {
         };
         let prepared: Vec<_> = updates.into_iter().map(prepare).collect::<Result<_, Failure>>()?;
         let propose =
-            |(bucket, proposal)| self.0.propose(bucket, Repeat::Unsafe, proposal, outcome!(Updated));
+            |(bucket, proposal)| self.0.propose(bucket, Idempotency::Unsafe, proposal, outcome!(Updated));
         let answers = join_all(prepared.into_iter().map(propose)).await;
         let is_partial = answers.iter().any(|answer| {
             answer.as_ref().err().is_none_or(|failure| failure.kind == z4_types::ErrorKind::OutcomeUnknown)
@@ -254,7 +259,7 @@ impl Tasks<'_> {
     async fn begin_change(
         self,
         (kind, verb): (&'static str, &str),
-        tasks: Vec<&Target>,
+        tasks: Vec<&TargetTask>,
     ) -> Result<(), Failure> {
         self.may(Verb::Change, Vec::from_iter(tasks.iter().map(|task| &task.which))).await?;
         tasks.iter().try_for_each(|task| valid(task.check()))?;
@@ -265,13 +270,13 @@ impl Tasks<'_> {
     pub(crate) async fn may(
         self,
         verb: Verb,
-        tasks: impl IntoIterator<Item = &Which>,
+        tasks: impl IntoIterator<Item = &TaskRef>,
     ) -> Result<(), Failure> {
         let mut ids = Vec::new();
         for task in tasks {
             match task {
-                Which::Id(id) => ids.push(*id),
-                Which::Key { queue, .. } => self.0.authorize(verb, Resource::Queue(queue.as_str()))?,
+                TaskRef::Id(id) => ids.push(*id),
+                TaskRef::Key { queue, .. } => self.0.authorize(verb, Resource::Queue(queue.as_str()))?,
             }
         }
         self.0.authorize_tasks(&[verb], ids.into_iter()).await
@@ -301,9 +306,9 @@ impl Tasks<'_> {
 impl Session {
     /// Adds the cause of a failure, and drops what cannot be stored. A settlement is never refused for its report.
     pub(crate) fn prepare_report(&self, Settlement { verdict, report, .. }: &mut Settlement) {
-        if let Verdict::Nack { reason, .. } | Verdict::NackDead { reason } = verdict {
+        if let LeaseVerdict::Nack { reason, .. } | LeaseVerdict::NackDead { reason } = verdict {
             let output = report.output.get_or_insert_default();
-            output.cause = Some(Cause::of(reason, &output.stack_trace));
+            output.cause = Some(FailureCause::of(reason, &output.stack_trace));
         }
 
         let Some(output) = &mut report.output else { return };

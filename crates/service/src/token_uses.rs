@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use z4_access::{AccessCommand, AccessTable, StoredToken};
-use z4_host::Handle;
+use z4_host::HostHandle;
 use z4_types::Millis;
 
 /// How often a host collects the uses. The first use of a token is written then.
@@ -44,7 +44,7 @@ impl TokenUses {
 }
 
 /// Writes the uses to the registry, and warns of tokens that will expire. Never returns.
-pub(crate) async fn record(handle: &Handle, uses: &TokenUses) {
+pub(crate) async fn record(handle: &HostHandle, uses: &TokenUses) {
     let mut unwritten = BTreeMap::new();
     let mut written_at = Instant::now();
     loop {
@@ -57,7 +57,8 @@ pub(crate) async fn record(handle: &Handle, uses: &TokenUses) {
         let has_first_use = unwritten.keys().any(|token| !registry.access.last_used.contains_key(token));
         let is_time = !unwritten.is_empty() && written_at.elapsed() >= WRITE_INTERVAL;
         if has_first_use || is_time {
-            let note = z4_registry::Command::Access(AccessCommand::NoteUses { uses: unwritten.clone() });
+            let note =
+                z4_registry::RegistryCommand::Access(AccessCommand::NoteUses { uses: unwritten.clone() });
             if let Ok(Ok(())) = timeout(ROUND, handle.change(note)).await {
                 unwritten.clear();
                 written_at = Instant::now();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
 use z4_host::{Error, ReplicaStatus};
-use z4_registry::{Command, Refusal, Registry, UpgradeCommand};
+use z4_registry::{Registry, RegistryCommand, RegistryRefusal, UpgradeCommand};
 use z4_types::{ClusterVersion, ErrorKind, Failure, HostId, ShardId, reason};
 
 use crate::Call;
@@ -57,7 +57,7 @@ impl Call<'_> {
     pub async fn shards_needing(self, host: &HostId) -> Result<Vec<String>, Failure> {
         self.authorize(Verb::Monitor, Resource::Cluster)?;
         let registry = self.handle().registry();
-        registry.host(host).ok_or_else(|| Error::from(Refusal::NotFound(host.clone())))?;
+        registry.host(host).ok_or_else(|| Error::from(RegistryRefusal::NotFound(host.clone())))?;
         let mut working = BTreeMap::<_, Vec<_>>::new();
         for replica in self
             .recovery()
@@ -110,7 +110,7 @@ impl Call<'_> {
     pub async fn upgrade(self, command: Option<UpgradeCommand>) -> Result<Arc<Registry>, Failure> {
         self.authorize(if command.is_some() { Verb::Operate } else { Verb::Monitor }, Resource::Cluster)?;
         if let Some(command) = command {
-            self.write(self.session.signed_handle().operate(Command::Upgrade(command))).await?;
+            self.write(self.session.signed_handle().operate(RegistryCommand::Upgrade(command))).await?;
             self.handle()
                 .wait_for_registry(FINISH_WAIT, |registry| {
                     registry.upgrade.current.covers(&registry.upgrade.wanted)

@@ -129,7 +129,7 @@ impl Users<'_> {
         let (call, handle) = (self.0, self.0.session.signed_handle());
         self.may_manage()?;
         call.cluster().catch_up().await?;
-        call.write(handle.change(z4_registry::Command::Access(command))).await?;
+        call.write(handle.change(z4_registry::RegistryCommand::Access(command))).await?;
 
         // The change is made, so nothing may fail from here on. Otherwise a new token would be lost.
         let until = call.deadline.within(CONFIRM_MAX);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
-use z4_tasks::Settings;
+use z4_tasks::QueueSettings;
 use z4_tasks::command::SetQueue;
 use z4_types::{Failure, QueueName};
 
@@ -14,7 +14,7 @@ pub trait Webhooks: Send + Sync {
     /// signatures if it has made one. `payer` is the caller, unless it is an admin of the cluster.
     fn prepare<'a>(
         &'a self,
-        before: &'a Settings,
+        before: &'a QueueSettings,
         set: &'a mut SetQueue,
         payer: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Option<String>, Failure>>;

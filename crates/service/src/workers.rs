@@ -20,13 +20,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use z4_access::{Resource, TargetKind, Verb};
-use z4_task_shard::{Delivery, Departure, Origin, Recall, arrived, stop_of};
-use z4_tasks::command::{Report, Verdict};
+use z4_task_shard::{ConsumerOrigin, Delivery, DisconnectReason, LeaseRecall, arrived, stop_of};
+use z4_tasks::command::{AttemptReport, LeaseVerdict};
 use z4_types::{ErrorKind, Failure, Millis, QueueName, reason};
-use z4_worker::Stop;
+use z4_worker::StopReason;
 use z4_worker::dispatch::{
-    Dispatcher, Effects, Ending, Finished, HandlerId, HandlerRules, Instruction, LaneKey, RunId, Setback,
-    Ticket,
+    DispatchEffects, Dispatcher, FinishedRun, HandlerId, HandlerOptions, RetryCause, RunId, RunOutcome,
+    RunResumeInfo, SubscriptionKey, WorkerInstruction,
 };
 
 use crate::consumers::Arrival;
@@ -57,7 +57,7 @@ pub struct Handler {
     /// Its queues and patterns.
     pub sources: Sources,
     /// Its places.
-    pub rules: HandlerRules,
+    pub rules: HandlerOptions,
     /// How its consumers are opened.
     pub consuming: Consuming,
 }
@@ -93,7 +93,7 @@ impl Worker {
     ///
     /// # Errors
     /// `Denied` if the user may consume no queue. `Unavailable` if this host is stopping.
-    pub fn open(session: Session, id: String, epoch: u32, origin: Origin) -> Result<Self, Failure> {
+    pub fn open(session: Session, id: String, epoch: u32, origin: ConsumerOrigin) -> Result<Self, Failure> {
         session.call().authorize(Verb::Consume, Resource::Any(TargetKind::Queues))?;
         if session.service().is_stopping() {
             return Err(z4_host::Error::Stopping.into());
@@ -143,7 +143,7 @@ impl Worker {
     }
 
     /// Takes over a run from an earlier stream, before the first [`Worker::next`].
-    pub fn adopt(&mut self, run: RunId, ticket: &Ticket, told: Option<Stop>) {
+    pub fn adopt(&mut self, run: RunId, ticket: &RunResumeInfo, told: Option<StopReason>) {
         self.dispatcher.adopt(run, ticket, told, self.now());
     }
 
@@ -158,22 +158,30 @@ impl Worker {
     }
 
     /// Notes that a run has ended with a valid ack, nack or release. `memory` is kept until that is stored.
-    pub fn finished(&mut self, run: RunId, verdict: Verdict, report: Report, memory: Arc<dyn Send + Sync>) {
+    pub fn finished(
+        &mut self,
+        run: RunId,
+        verdict: LeaseVerdict,
+        report: AttemptReport,
+        memory: Arc<dyn Send + Sync>,
+    ) {
         let (ending, verdict_bytes) = match &verdict {
-            Verdict::Ack => (Ending::Done, 0),
-            Verdict::AckWith { result } => (Ending::Done, result.len()),
-            Verdict::AckThen { result, follow_ups } => {
+            LeaseVerdict::Ack => (RunOutcome::Done, 0),
+            LeaseVerdict::AckWith { result } => (RunOutcome::Done, result.len()),
+            LeaseVerdict::AckThen { result, follow_ups } => {
                 let weights = follow_ups.iter().map(|one| one.task.weight() + size_of_val(one));
-                (Ending::Done, result.len() + weights.sum::<usize>())
+                (RunOutcome::Done, result.len() + weights.sum::<usize>())
             }
-            Verdict::Nack { reason, .. } | Verdict::NackDead { reason } => (Ending::NotDone, reason.len()),
-            Verdict::Unsent => (Ending::Unstarted, 0),
-            _ => (Ending::NotDone, 0),
+            LeaseVerdict::Nack { reason, .. } | LeaseVerdict::NackDead { reason } => {
+                (RunOutcome::NotDone, reason.len())
+            }
+            LeaseVerdict::Unsent => (RunOutcome::Unstarted, 0),
+            _ => (RunOutcome::NotDone, 0),
         };
         let report_bytes =
             report.output.as_ref().map_or(0, |output| output.stack_trace.len() + output.log.len());
 
-        let finished = Finished {
+        let finished = FinishedRun {
             ending,
             run_micros: report.run_micros,
             bytes: verdict_bytes + report_bytes,
@@ -183,9 +191,9 @@ impl Worker {
     }
 
     /// Ends the stream. For a moment, it still stores outcomes and gives back the tasks that have not begun.
-    pub async fn leave(mut self, how: Departure) {
+    pub async fn leave(mut self, how: DisconnectReason) {
         // A goodbye ends all leases, so it must not overtake their outcomes.
-        if how != Departure::Goodbye {
+        if how != DisconnectReason::Goodbye {
             self.lanes.depart(how);
         }
 
@@ -209,7 +217,7 @@ impl Worker {
     ///
     /// # Errors
     /// Why the worker has to open another stream.
-    pub async fn next(&mut self, takes_tasks: bool) -> Result<Vec<Instruction<Delivery>>, Failure> {
+    pub async fn next(&mut self, takes_tasks: bool) -> Result<Vec<WorkerInstruction<Delivery>>, Failure> {
         poll_fn(|cx| self.poll_next(cx, takes_tasks)).await
     }
 
@@ -228,7 +236,7 @@ impl Worker {
         &mut self,
         cx: &mut Context<'_>,
         takes_tasks: bool,
-    ) -> Poll<Result<Vec<Instruction<Delivery>>, Failure>> {
+    ) -> Poll<Result<Vec<WorkerInstruction<Delivery>>, Failure>> {
         loop {
             let now = self.now();
             self.find_queues(cx, now);
@@ -244,16 +252,16 @@ impl Worker {
             }
             self.check_leaders(now)?;
 
-            let Effects { requests, mut instructions } = self.dispatcher.step(now);
+            let DispatchEffects { requests, mut instructions } = self.dispatcher.step(now);
             let has_requests = !requests.is_empty();
             for (key, request) in requests {
                 let consuming = self.handlers.get(&key.handler).map(|handler| &handler.consuming);
                 self.lanes.carry_out(key, request, consuming);
             }
 
-            instructions.extend(self.warnings.drain(..).map(Instruction::Warning));
+            instructions.extend(self.warnings.drain(..).map(WorkerInstruction::Warning));
             for instruction in &instructions {
-                if let Instruction::Ended(id) = instruction {
+                if let WorkerInstruction::Ended(id) = instruction {
                     self.handlers.remove(id);
                 }
             }
@@ -281,14 +289,14 @@ impl Worker {
         self.alarm.as_mut().poll(cx)
     }
 
-    fn happened(&mut self, key: LaneKey, event: Event, now: Millis) -> Result<(), Failure> {
+    fn happened(&mut self, key: SubscriptionKey, event: Event, now: Millis) -> Result<(), Failure> {
         match event {
             Event::Opened(lease) => self.dispatcher.opened(key, lease),
             Event::Arrived(Arrival::Tasks(tasks)) => {
                 self.dispatcher.delivered(key, tasks.into_iter().map(arrived).collect(), now);
             }
-            Event::Arrived(Arrival::Recall(Recall::Paused)) => self.dispatcher.paused(key),
-            Event::Arrived(Arrival::Recall(Recall::Revoked(leases))) => {
+            Event::Arrived(Arrival::Recall(LeaseRecall::Paused)) => self.dispatcher.paused(key),
+            Event::Arrived(Arrival::Recall(LeaseRecall::Revoked(leases))) => {
                 for (token, why) in leases {
                     self.dispatcher.revoked(key, token, stop_of(why), now);
                 }
@@ -382,12 +390,12 @@ impl Worker {
         Err(Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, what))
     }
 
-    fn setback(&mut self, trouble: &str, failure: &Failure) -> Setback {
+    fn setback(&mut self, trouble: &str, failure: &Failure) -> RetryCause {
         if matches!(failure.kind, ErrorKind::Unavailable | ErrorKind::OutcomeUnknown) {
-            return Setback::Outage;
+            return RetryCause::Outage;
         }
         self.warn(&failure.reason, format!("{trouble}, and will try again: {failure}"));
-        Setback::Refused(failure.retry_after.map_or(REFUSAL_PAUSE, Into::into))
+        RetryCause::Refused(failure.retry_after.map_or(REFUSAL_PAUSE, Into::into))
     }
 
     fn warn(&mut self, reason: &str, text: String) {
@@ -399,7 +407,7 @@ impl Worker {
     }
 
     fn fail(&mut self, id: HandlerId, failure: Failure) {
-        self.dispatcher.set_handler(id, HandlerRules::DRAINING);
+        self.dispatcher.set_handler(id, HandlerOptions::DRAINING);
         self.failures.insert(id, failure);
     }
 

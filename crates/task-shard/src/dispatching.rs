@@ -1,24 +1,24 @@
 //! Translates between a shard and the dispatcher of a worker (ADR-0054), for the service and for the simulator.
 
 use xxhash_rust::xxh3::xxh3_64;
-use z4_tasks::Revocation;
-use z4_tasks::command::{Report, Settlement, Verdict};
-use z4_tasks::outcome::{Refusal, Settled};
+use z4_tasks::RevocationReason;
+use z4_tasks::command::{AttemptReport, LeaseVerdict, Settlement};
+use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_types::DurationMs;
-use z4_worker::dispatch::{self, Answer, Arrived};
-use z4_worker::{Care, Lease, Stop};
+use z4_worker::dispatch::{self, ArrivedTask, SettleResponse};
+use z4_worker::{IsolationMode, LeaseKey, StopReason};
 
 use crate::Delivery;
 
 /// Returns a delivery as a dispatcher takes it.
 #[must_use]
-pub fn arrived(task: Delivery) -> Arrived<Delivery> {
+pub fn arrived(task: Delivery) -> ArrivedTask<Delivery> {
     let care = match task.body.care {
-        z4_tasks::Care::Ordinary => Care::Ordinary,
-        z4_tasks::Care::Confirm => Care::Confirm,
-        z4_tasks::Care::Isolate => Care::Isolate,
+        z4_tasks::IsolationMode::Ordinary => IsolationMode::Ordinary,
+        z4_tasks::IsolationMode::Confirm => IsolationMode::Confirm,
+        z4_tasks::IsolationMode::Isolate => IsolationMode::Isolate,
     };
-    Arrived {
+    ArrivedTask {
         bytes: task.weight(),
         delivery: z4_worker::Delivery {
             id: task.pick.id,
@@ -36,42 +36,42 @@ pub fn arrived(task: Delivery) -> Arrived<Delivery> {
 
 /// Returns why a handler should stop after a revocation.
 #[must_use]
-pub fn stop_of(why: Revocation) -> Stop {
+pub fn stop_of(why: RevocationReason) -> StopReason {
     match why {
-        Revocation::Cancelled => Stop::Cancelled,
-        Revocation::Expired => Stop::Expired,
-        Revocation::TimeLimit => Stop::TimeLimit,
-        Revocation::LeaseLost => Stop::LeaseLost,
+        RevocationReason::Cancelled => StopReason::Cancelled,
+        RevocationReason::Expired => StopReason::Expired,
+        RevocationReason::TimeLimit => StopReason::TimeLimit,
+        RevocationReason::LeaseLost => StopReason::LeaseLost,
     }
 }
 
 /// Returns the settlement for a dispatcher's verdict. An extension lasts for `ttl`, and `unpack` reads an outcome.
 pub fn settlement_of<O>(
-    Lease { id, token, .. }: Lease,
-    verdict: dispatch::Verdict<O>,
+    LeaseKey { id, token, .. }: LeaseKey,
+    verdict: dispatch::LeaseVerdict<O>,
     ttl: DurationMs,
-    unpack: impl FnOnce(O) -> (Verdict, Report),
+    unpack: impl FnOnce(O) -> (LeaseVerdict, AttemptReport),
 ) -> Settlement {
     let verdict = match verdict {
-        dispatch::Verdict::Outcome(outcome) => {
+        dispatch::LeaseVerdict::Outcome(outcome) => {
             let (verdict, report) = unpack(outcome);
             return Settlement { id, token, verdict, report };
         }
-        dispatch::Verdict::GiveBack => Verdict::Unsent,
-        dispatch::Verdict::Extend(None) => Verdict::Extend { ttl },
-        dispatch::Verdict::Extend(Some(progress)) => Verdict::ExtendWith { ttl, progress },
-        dispatch::Verdict::Alone(is_alone) => Verdict::Alone { ttl, is_alone },
+        dispatch::LeaseVerdict::GiveBack => LeaseVerdict::Unsent,
+        dispatch::LeaseVerdict::Extend(None) => LeaseVerdict::Extend { ttl },
+        dispatch::LeaseVerdict::Extend(Some(progress)) => LeaseVerdict::ExtendWith { ttl, progress },
+        dispatch::LeaseVerdict::Alone(is_alone) => LeaseVerdict::Alone { ttl, is_alone },
     };
     Settlement::new(id, token, verdict)
 }
 
 /// Returns the answer to a settlement as a dispatcher takes it.
 #[must_use]
-pub fn answer_of(settled: &Result<Settled, Refusal>) -> Answer {
+pub fn answer_of(settled: &Result<SettleResult, CommandRefusal>) -> SettleResponse {
     match settled {
         // The run has been recorded, as a failure.
-        Ok(_) | Err(Refusal::FollowUpsRefused(_)) => Answer::Accepted,
-        Err(Refusal::NotFound(_)) => Answer::NotFound,
-        Err(_) => Answer::LeaseLost,
+        Ok(_) | Err(CommandRefusal::FollowUpsRefused(_)) => SettleResponse::Accepted,
+        Err(CommandRefusal::NotFound(_)) => SettleResponse::NotFound,
+        Err(_) => SettleResponse::LeaseLost,
     }
 }

@@ -19,16 +19,20 @@ mod upcoming;
 mod work;
 
 pub use dispatching::{answer_of, arrived, settlement_of, stop_of};
-pub use kind::{TaskKind, TasksShown, read_tasks, with_tasks};
-pub use mover::{ChunkRead, MoveAction, MoveResult, Mover};
-pub use rows::{Rows, RowsRef, ViewRows};
+pub use kind::{ShardReadContext, TaskShardFactory, read_tasks, with_tasks};
+pub use mover::{BucketMover, ChunkReadRequest, MoveAction, MoveResult};
+pub use rows::{ShardRows, ShardRowsRef, ViewRows};
 pub use schedules::{ScheduleChange, SchedulePause, next_slots, preview_slots};
 pub use shard::{
-    Awaited, Bell, ConsumerId, ConsumerInfo, Deliver, Delivery, Departure, EventsRequest, Explained, Held,
-    Origin, QueueCounts, QueueSetup, Rates, Recall, TaskMetrics, TaskProposal, TaskShard, Terms, Waiters,
-    WatcherId, Write,
+    ConsumerCounts, ConsumerId, ConsumerInfo, ConsumerOptions, ConsumerOrigin, Delivery, DeliverySink,
+    DisconnectReason, EventsRequest, LeaseRecall, QueueCounts, QueueExplanation, QueueRates,
+    ResolvedQueueConfig, TaskExplanation, TaskMetrics, TaskProposal, TaskShard, TaskWaitState, WatcherId,
+    WatcherWaker, WriteRequest,
 };
 pub use times::schedule_out_of_limits;
-pub use upcoming::{SlotCounts, Upcoming};
-pub use work::{AttemptStats, Durations, Resolution, Timeline, TypeKey, TypeRecord, Work};
+pub use upcoming::{FiringCounts, ScheduleForecaster};
+pub use work::{
+    AttemptStats, AttemptTimeline, DurationHistogram, TaskTypeKey, TimelineResolution, TypeStatsRow,
+    TypeStatsTable,
+};
 pub use z4_cron::portable_expression;

@@ -21,16 +21,16 @@
 
 use std::time::Duration;
 
-use z4_host::{HostMachine, HostWrite, Reply};
+use z4_host::{HostMachine, HostWrite, ReplySender};
 use z4_multiraft::Driver;
-use z4_registry::{BucketCommand, Move};
+use z4_registry::{BucketCommand, BucketMove};
 use z4_tasks::command::Command;
-use z4_tasks::outcome::Outcome;
-use z4_tasks::{Attempt, Chunk, Frozen, MoveState, MoveStep, Phase, Step};
+use z4_tasks::outcome::CommandOutcome;
+use z4_tasks::{FrozenShardState, MoveAttempt, MoveChunk, MoveCommand, MoveOperation, MovePhase, MoveState};
 use z4_types::{BucketSet, ShardId};
 
-use crate::rows::RowsRef;
-use crate::shard::{TaskProposal, TaskShard, Write};
+use crate::rows::ShardRowsRef;
+use crate::shard::{TaskProposal, TaskShard, WriteRequest};
 
 /// How many buckets without rows move together. Each may need a look at every kind of row.
 const EMPTY_BUCKETS_MAX: usize = 128;
@@ -46,15 +46,15 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// again, so that slow disks cannot prevent the move.
 const FROZEN_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// What a [`Mover`] wants to be done.
+/// What a [`BucketMover`] wants to be done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MoveAction {
-    /// Propose this step to the source, on this host. See [`Mover::proposal`].
-    Source(MoveStep),
+    /// Propose this step to the source, on this host. See [`BucketMover::proposal`].
+    Source(MoveCommand),
     /// Propose this step to the target, on the host that leads it.
-    Target(MoveStep),
+    Target(MoveCommand),
     /// Run this on the driver's thread.
-    Read(ChunkRead),
+    Read(ChunkReadRequest),
     /// Change the registry.
     Registry(BucketCommand),
 }
@@ -65,7 +65,7 @@ pub enum MoveResult {
     /// The state of the shard after the step.
     State(Box<MoveState>),
     /// The rows that were read.
-    Chunk(Chunk),
+    Chunk(MoveChunk),
     /// The registry has applied the command.
     Registered,
     /// There was an error, or no answer in time. The action may still take effect.
@@ -74,20 +74,24 @@ pub enum MoveResult {
 
 /// A request for the next rows of the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ChunkRead {
+pub struct ChunkReadRequest {
     shard: ShardId,
-    attempt: Attempt,
+    attempt: MoveAttempt,
     number: u64,
     limit: u32,
 }
 
-impl ChunkRead {
+impl ChunkReadRequest {
     /// Reads the rows from this host's replica.
     pub fn run(self, driver: &mut Driver<HostMachine>) -> MoveResult {
         let chunk = driver.applied(self.shard).and_then(|shown| {
             let shard = shown.machine.native::<TaskShard>()?;
-            let read =
-                shard.machine_mut().next_chunk(&RowsRef(shown.store), self.attempt, self.number, self.limit);
+            let read = shard.machine_mut().next_chunk(
+                &ShardRowsRef(shown.store),
+                self.attempt,
+                self.number,
+                self.limit,
+            );
             read.inspect_err(|fault| tracing::warn!(%fault, "the rows of a moving bucket cannot be read"))
                 .ok()?
         });
@@ -101,13 +105,13 @@ enum Stage {
     Start,
     Prepare,
     Read,
-    Rows(Chunk),
+    Rows(MoveChunk),
     Freeze,
     /// The chunk has to be sent again afterwards.
-    Thaw(Chunk),
+    Thaw(MoveChunk),
     Release,
-    Switch(Frozen),
-    Adopt(Frozen),
+    Switch(FrozenShardState),
+    Adopt(FrozenShardState),
     Delete,
     Finish,
     Over,
@@ -115,8 +119,8 @@ enum Stage {
 
 /// Carries out one move. See the documentation of the module.
 #[derive(Debug)]
-pub struct Mover {
-    order: Move,
+pub struct BucketMover {
+    order: BucketMove,
     /// How many rows one step copies or deletes, if steps are quick.
     limit: u32,
     /// The shortest time that a step has taken. Other steps would mislead: they are slow because they are large or
@@ -124,7 +128,7 @@ pub struct Mover {
     quickest: Duration,
     /// The factor for `limit`. It grows by one per step at most, so that a slow beginning changes little.
     scale: u32,
-    attempt: Attempt,
+    attempt: MoveAttempt,
     /// How many chunks the target has confirmed.
     chunks: u64,
     /// How often the buckets were thawed in this attempt.
@@ -133,35 +137,42 @@ pub struct Mover {
     stage: Stage,
 }
 
-impl Mover {
+impl BucketMover {
     /// Returns the command that begins a part of the move `next`: many buckets without rows, or else a single one.
     /// Returns `None` if this host has no data of the source.
-    pub fn choose(next: Move, driver: &mut Driver<HostMachine>) -> Option<BucketCommand> {
+    pub fn choose(next: BucketMove, driver: &mut Driver<HostMachine>) -> Option<BucketCommand> {
         let shard = driver.applied(next.from)?.machine.native::<TaskShard>()?;
         let empty = next.buckets.without(&shard.machine().used_buckets());
         let (among, most) =
             if empty == BucketSet::NONE { (next.buckets, 1) } else { (empty, EMPTY_BUCKETS_MAX) };
-        Some(BucketCommand::Begin(Box::new(Move { buckets: among.iter().take(most).collect(), ..next })))
+        Some(BucketCommand::Begin(Box::new(BucketMove {
+            buckets: among.iter().take(most).collect(),
+            ..next
+        })))
     }
 
     /// Returns the write that proposes a step. It takes no memory from the budget for requests, because a cluster has
     /// one small step on its way, and clients may be waiting for it.
     #[must_use]
-    pub fn proposal(step: MoveStep, reply: Reply<Box<MoveState>>) -> HostWrite {
+    pub fn proposal(step: MoveCommand, reply: ReplySender<Box<MoveState>>) -> HostWrite {
         let state = |outcome| match outcome {
-            Outcome::MoveState(state) => state,
+            CommandOutcome::MoveState(state) => state,
             _ => unreachable!("an outcome is of its command's kind"),
         };
-        let reply: Reply<Outcome> = Box::new(move |outcome| reply(outcome.map(state)));
+        let reply: ReplySender<CommandOutcome> = Box::new(move |outcome| reply(outcome.map(state)));
 
-        let write = if matches!(step.step, Step::Freeze(_)) { Write::Freeze } else { Write::Propose };
+        let write = if matches!(step.step, MoveOperation::Freeze(_)) {
+            WriteRequest::Freeze
+        } else {
+            WriteRequest::Propose
+        };
         write(TaskProposal::new(&Command::Move(Box::new(step)), reply, None)).into()
     }
 
     /// Creates a mover for a move that the registry has begun. A quick step copies or deletes `limit` rows.
     #[must_use]
-    pub fn new(order: Move, limit: u32) -> Self {
-        let attempt = Attempt { number: order.number, count: 0 };
+    pub fn new(order: BucketMove, limit: u32) -> Self {
+        let attempt = MoveAttempt { number: order.number, count: 0 };
         Self {
             order,
             limit,
@@ -178,21 +189,21 @@ impl Mover {
     /// Returns what has to be done now, or `None` if the move is over.
     #[must_use]
     pub fn action(&self) -> Option<MoveAction> {
-        let &Self { order: Move { number, from, buckets, .. }, attempt, chunks, round, .. } = self;
+        let &Self { order: BucketMove { number, from, buckets, .. }, attempt, chunks, round, .. } = self;
         let limit = self.limit.saturating_mul(self.scale);
-        let source = |step| MoveAction::Source(MoveStep { attempt, step });
-        let target = |step| MoveAction::Target(MoveStep { attempt, step });
+        let source = |step| MoveAction::Source(MoveCommand { attempt, step });
+        let target = |step| MoveAction::Target(MoveCommand { attempt, step });
         Some(match &self.stage {
-            Stage::Start => source(Step::Start(buckets)),
-            Stage::Prepare => target(Step::Prepare(buckets, limit)),
-            Stage::Read => MoveAction::Read(ChunkRead { shard: from, attempt, number: chunks, limit }),
-            Stage::Rows(chunk) => target(Step::Rows(chunks, chunk.rows.clone())),
-            Stage::Freeze => source(Step::Freeze(round)),
-            Stage::Thaw(_) => source(Step::Thaw(round)),
-            Stage::Release => source(Step::Release(round)),
+            Stage::Start => source(MoveOperation::Start(buckets)),
+            Stage::Prepare => target(MoveOperation::Prepare(buckets, limit)),
+            Stage::Read => MoveAction::Read(ChunkReadRequest { shard: from, attempt, number: chunks, limit }),
+            Stage::Rows(chunk) => target(MoveOperation::Rows(chunks, chunk.rows.clone())),
+            Stage::Freeze => source(MoveOperation::Freeze(round)),
+            Stage::Thaw(_) => source(MoveOperation::Thaw(round)),
+            Stage::Release => source(MoveOperation::Release(round)),
             Stage::Switch(_) => MoveAction::Registry(BucketCommand::Switch(number)),
-            Stage::Adopt(frozen) => target(Step::Adopt(frozen.clone())),
-            Stage::Delete => source(Step::Delete(limit)),
+            Stage::Adopt(frozen) => target(MoveOperation::Adopt(frozen.clone())),
+            Stage::Delete => source(MoveOperation::Delete(limit)),
             Stage::Finish => MoveAction::Registry(BucketCommand::Finish(number)),
             Stage::Over => return None,
         })
@@ -233,7 +244,9 @@ impl Mover {
             (Stage::Rows(chunk), MoveResult::Failed) if self.is_frozen => Stage::Thaw(chunk),
             (Stage::Read, MoveResult::Failed) => Stage::Start,
             // Many rows may change until the target answers, and they must not be left for the pause.
-            (Stage::Rows(chunk), MoveResult::Failed) => Stage::Rows(Chunk { is_complete: false, ..chunk }),
+            (Stage::Rows(chunk), MoveResult::Failed) => {
+                Stage::Rows(MoveChunk { is_complete: false, ..chunk })
+            }
             (stage, MoveResult::Failed) => stage,
             // A late `Start` has begun another attempt.
             _ => Stage::Start,
@@ -250,11 +263,13 @@ impl Mover {
     }
 
     /// Returns what follows `stage`, whose step has left its shard in `phase`.
-    fn after(&mut self, stage: Stage, phase: Phase) -> Stage {
+    fn after(&mut self, stage: Stage, phase: MovePhase) -> Stage {
         match (stage, phase) {
-            (Stage::Start, Phase::Sending(_)) | (Stage::Prepare, Phase::Clearing(_)) => Stage::Prepare,
-            (Stage::Prepare, Phase::Receiving(0, _)) => Stage::Read,
-            (Stage::Rows(chunk), Phase::Receiving(chunks, _)) if chunks == self.chunks + 1 => {
+            (Stage::Start, MovePhase::Sending(_)) | (Stage::Prepare, MovePhase::Clearing(_)) => {
+                Stage::Prepare
+            }
+            (Stage::Prepare, MovePhase::Receiving(0, _)) => Stage::Read,
+            (Stage::Rows(chunk), MovePhase::Receiving(chunks, _)) if chunks == self.chunks + 1 => {
                 self.chunks = chunks;
                 match (chunk.is_complete, self.is_frozen) {
                     (false, _) => Stage::Read,
@@ -262,19 +277,19 @@ impl Mover {
                     (true, true) => Stage::Release,
                 }
             }
-            (Stage::Freeze, Phase::Frozen(round, _)) if round == self.round => {
+            (Stage::Freeze, MovePhase::Frozen(round, _)) if round == self.round => {
                 self.is_frozen = true;
                 Stage::Read
             }
-            (Stage::Thaw(chunk), Phase::Sending(round)) => {
+            (Stage::Thaw(chunk), MovePhase::Sending(round)) => {
                 (self.is_frozen, self.round) = (false, round);
-                Stage::Rows(Chunk { is_complete: false, ..chunk })
+                Stage::Rows(MoveChunk { is_complete: false, ..chunk })
             }
-            (Stage::Start | Stage::Release, Phase::Released(frozen)) => Stage::Switch(frozen),
-            (Stage::Adopt(_), Phase::Done) | (Stage::Start | Stage::Delete, Phase::Deleting(_)) => {
+            (Stage::Start | Stage::Release, MovePhase::Released(frozen)) => Stage::Switch(frozen),
+            (Stage::Adopt(_), MovePhase::Done) | (Stage::Start | Stage::Delete, MovePhase::Deleting(_)) => {
                 Stage::Delete
             }
-            (Stage::Start | Stage::Delete, Phase::Done) => Stage::Finish,
+            (Stage::Start | Stage::Delete, MovePhase::Done) => Stage::Finish,
             _ => Stage::Start,
         }
     }

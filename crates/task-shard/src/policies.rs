@@ -10,7 +10,7 @@
 
 use z4_registry::Registry;
 use z4_tasks::command::Command;
-use z4_tasks::{Policies, Settings};
+use z4_tasks::{Policies, QueueSettings};
 use z4_types::limits::RECENT_BYTES_MAX;
 
 /// Returns the command that copies the policies from the registry to a shard.
@@ -18,11 +18,11 @@ use z4_types::limits::RECENT_BYTES_MAX;
 /// # Errors
 /// The pattern whose settings this version cannot read.
 pub fn command(registry: &Registry) -> Result<Command, String> {
-    let z4_registry::Policies { version, floor, is_held, .. } = registry.policies;
+    let z4_registry::QueuePolicies { version, floor, is_held, .. } = registry.policies;
     let mut policies =
         Policies { version, floor, is_held, recent_bytes: recent_bytes(registry), ..Policies::default() };
     for (pattern, settings) in &registry.policies.list {
-        let settings = Settings::decode(settings).ok_or_else(|| pattern.clone())?;
+        let settings = QueueSettings::decode(settings).ok_or_else(|| pattern.clone())?;
         policies.list.insert(pattern.clone(), settings);
     }
     Ok(Command::SetPolicies(policies))

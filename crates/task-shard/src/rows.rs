@@ -9,10 +9,10 @@ use z4_tasks::{ReplicaFault, RowReader, RowStore};
 const END: &[u8] = &[u8::MAX];
 
 /// The rows of a shard, for reading and writing.
-pub struct Rows<'a>(pub &'a mut ShardStore);
+pub struct ShardRows<'a>(pub &'a mut ShardStore);
 
 /// The rows of a shard, for reading.
-pub struct RowsRef<'a>(pub &'a ShardStore);
+pub struct ShardRowsRef<'a>(pub &'a ShardStore);
 
 /// The rows of a shard in a frozen view, for reading on any thread.
 pub struct ViewRows<'a>(pub &'a ReadView);
@@ -59,11 +59,11 @@ macro_rules! read_ahead {
     };
 }
 
-read!(Rows, read_ahead);
-read!(RowsRef, read_ahead);
+read!(ShardRows, read_ahead);
+read!(ShardRowsRef, read_ahead);
 read!(ViewRows);
 
-impl RowStore for Rows<'_> {
+impl RowStore for ShardRows<'_> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.0.insert(key, value);
     }

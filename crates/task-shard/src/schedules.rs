@@ -6,11 +6,11 @@
 
 use z4_host::Error;
 use z4_tasks::command::{PauseSchedule, SetMode, SetSchedule};
-use z4_tasks::outcome::Refusal;
+use z4_tasks::outcome::CommandRefusal;
 use z4_tasks::{ScheduleInfo, SchedulePatch};
 use z4_types::{Millis, QueueName};
 
-use crate::times::{Times, anchored, schedule_out_of_limits, unreadable};
+use crate::times::{FiringTimes, anchored, schedule_out_of_limits, unreadable};
 
 /// A schedule to create or change.
 #[derive(Debug, Clone)]
@@ -54,11 +54,14 @@ impl ScheduleChange {
         &self,
         found: Option<&ScheduleInfo>,
         now: Millis,
-    ) -> Result<Result<SetSchedule, Refusal>, Error> {
+    ) -> Result<Result<SetSchedule, CommandRefusal>, Error> {
         let Self { queue, name, mode, etag, patch } = self;
         let before = found.filter(|_| *mode != SetMode::Create);
         if before.is_none() && *mode == SetMode::Update {
-            return Ok(Err(Refusal::ScheduleNotFound { queue: queue.clone(), schedule: name.clone() }));
+            return Ok(Err(CommandRefusal::ScheduleNotFound {
+                queue: queue.clone(),
+                schedule: name.clone(),
+            }));
         }
         if let Some(refusal) = before.and_then(|before| guessed(before, *etag)) {
             return Ok(Err(refusal));
@@ -95,10 +98,10 @@ impl SchedulePause {
         &self,
         found: Option<&ScheduleInfo>,
         now: Millis,
-    ) -> Result<Result<PauseSchedule, Refusal>, Error> {
+    ) -> Result<Result<PauseSchedule, CommandRefusal>, Error> {
         let Some(before) = found else {
             let (queue, schedule) = (self.queue.clone(), self.name.clone());
-            return Ok(Err(Refusal::ScheduleNotFound { queue, schedule }));
+            return Ok(Err(CommandRefusal::ScheduleNotFound { queue, schedule }));
         };
         if let Some(refusal) = guessed(before, self.etag) {
             return Ok(Err(refusal));
@@ -107,7 +110,7 @@ impl SchedulePause {
         let next = if self.paused {
             None
         } else {
-            Times::read(&schedule.cron, &schedule.zone, schedule.anchor, schedule.end)
+            FiringTimes::read(&schedule.cron, &schedule.zone, schedule.anchor, schedule.end)
                 .map_err(unreadable)?
                 .next(from(found, now))
         };
@@ -130,8 +133,8 @@ impl SchedulePause {
 /// If this version cannot read the schedule.
 pub fn next_slots(info: &ScheduleInfo, now: Millis, count: usize) -> Result<Vec<Millis>, Error> {
     let schedule = &info.schedule;
-    let times =
-        Times::read(&schedule.cron, &schedule.zone, schedule.anchor, schedule.end).map_err(unreadable)?;
+    let times = FiringTimes::read(&schedule.cron, &schedule.zone, schedule.anchor, schedule.end)
+        .map_err(unreadable)?;
     let after = info.next.map_or(now, |next| next - z4_types::DurationMs(1));
     Ok(times.list(after, count))
 }
@@ -141,15 +144,15 @@ pub fn next_slots(info: &ScheduleInfo, now: Millis, count: usize) -> Result<Vec<
 /// # Errors
 /// `Invalid` if the expression or the zone makes no sense.
 pub fn preview_slots(cron: &str, zone: &str, now: Millis, count: usize) -> Result<Vec<Millis>, Error> {
-    Ok(Times::read(cron, zone, now, None).map_err(unreadable)?.list(now, count))
+    Ok(FiringTimes::read(cron, zone, now, None).map_err(unreadable)?.list(now, count))
 }
 
 /// Refuses an etag that is newer than the current one, because the schedule has never had it. Otherwise the
 /// schedule could get this etag before the change is applied, and the change would be based on outdated times.
-fn guessed(before: &ScheduleInfo, given: Option<u64>) -> Option<Refusal> {
+fn guessed(before: &ScheduleInfo, given: Option<u64>) -> Option<CommandRefusal> {
     let given = given.filter(|given| *given > before.etag)?;
     let (queue, schedule) = (before.queue.clone(), before.name.clone());
-    Some(Refusal::ScheduleChanged { queue, schedule, etag: before.etag, given })
+    Some(CommandRefusal::ScheduleChanged { queue, schedule, etag: before.etag, given })
 }
 
 /// Returns when the schedule fires next, if the change does not affect its times.

@@ -97,38 +97,39 @@ use z4_multiraft::{
     BugContainment, RefusableWrite as _, RefusalReason, ReplicaFault, StateMachine, WriteAdmission,
 };
 use z4_store::ShardStore;
-use z4_tasks::command::{Command, Settlement, Verdict};
-use z4_tasks::outcome::{Leased, Outcome, Pick};
-use z4_tasks::{EntryBuilder, EntryCompressor, Machine, Shares, changes_tasks, encode};
+use z4_tasks::command::{Command, LeaseVerdict, Settlement};
+use z4_tasks::outcome::{CommandOutcome, LeaseResult, LeasedTask};
+use z4_tasks::{EntryBuilder, EntryCompressor, TaskMachine, TenantUsage, changes_tasks, encode};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{
     BucketId, BucketSet, ErrorKind, Index, LeaseToken, LogEntry, Millis, QueueName, ShardId, ShardTime,
     TaskId, Term, VersionGate,
 };
 
-use crate::rows::{Rows, RowsRef};
-use crate::work::Running;
-use delivery::{Asked, Backlog, Consumers};
+use crate::rows::{ShardRows, ShardRowsRef};
+use crate::work::RunningTasks;
+use delivery::{Backlog, Consumers, ProposedLease};
 use expiry::Outages;
-use jobs::Jobs;
-use notices::Courier;
-use owners::Owners;
+use jobs::JobWaiters;
+use notices::NoticeWaiter;
+use owners::LeaseOwners;
 use pollers::Pollers;
 use rates::Activity;
-use results::Results;
+use results::ResultWaiters;
 use room::{DELIVERY_OVERHEAD, metadata_weight};
-use z4_host::{Budget, Error, HostWrite, Reply};
+use z4_host::{Error, HostWrite, MemoryBudget, ReplySender};
 
-pub use delivery::{ConsumerId, Deliver};
+pub use delivery::{ConsumerId, DeliverySink};
 pub use metrics::TaskMetrics;
-pub use rates::Rates;
+pub use rates::QueueRates;
 pub use requests::{
-    ConsumerInfo, Delivery, Departure, EventsRequest, Explained, Held, Origin, QueueCounts, QueueSetup,
-    Recall, TaskProposal, Terms, Waiters, Write,
+    ConsumerCounts, ConsumerInfo, ConsumerOptions, ConsumerOrigin, Delivery, DisconnectReason, EventsRequest,
+    LeaseRecall, QueueCounts, QueueExplanation, ResolvedQueueConfig, TaskExplanation, TaskProposal,
+    WriteRequest,
 };
-pub use results::Awaited;
+pub use results::TaskWaitState;
 use watchers::Watchers;
-pub use watchers::{Bell, WatcherId};
+pub use watchers::{WatcherId, WatcherWaker};
 
 /// Tasks are read from the database in batches of this many. Each batch first gets memory reserved.
 const PIECE_TASKS: usize = 64;
@@ -146,11 +147,11 @@ struct Pending {
 enum Waiter {
     Caller {
         due_now: Option<(QueueName, u32)>,
-        reply: Reply<Outcome>,
+        reply: ReplySender<CommandOutcome>,
         user: u64,
         _permit: Option<Arc<dyn Send + Sync>>,
     },
-    Lease(Asked),
+    Lease(ProposedLease),
     /// The leader's own settlements. Those that are over the work budget are proposed again.
     Settlements(Vec<Settlement>),
     /// Nobody waits: the command creates the task of a schedule.
@@ -163,7 +164,7 @@ enum Waiter {
 /// A shard with tasks. See the documentation of the module.
 pub struct TaskShard {
     shard: ShardId,
-    machine: Machine,
+    machine: TaskMachine,
     pub(crate) gate: VersionGate,
     /// The queues that store far more than a quota allows. Their schedules are paused instead of fired (ADR-0050).
     pub over_quota: BTreeSet<QueueName>,
@@ -173,7 +174,7 @@ pub struct TaskShard {
     compressor: EntryCompressor,
     /// The elapsed time until which the acks in `pending` wait for other commands (`acks.rs`).
     acks_held_until: Option<Millis>,
-    flow: acks::Flow,
+    flow: acks::PushBurst,
     /// Who waits for the results of the log entry that was built last. Its index is not known yet.
     packed: Vec<Waiter>,
     inflight: VecDeque<(Index, Term, Vec<Waiter>)>,
@@ -182,15 +183,15 @@ pub struct TaskShard {
     /// The number of the chunk that callers wait for, and the elapsed time until which they do (`moves.rs`).
     awaited_chunk: Option<(u64, Millis)>,
     consumers: Consumers,
-    owners: Owners,
+    owners: LeaseOwners,
     pollers: Pollers,
-    running: Running,
-    shares: Shares,
+    running: RunningTasks,
+    shares: TenantUsage,
     outages: Outages,
-    results: Results,
+    results: ResultWaiters,
     watchers: Watchers,
-    courier: Courier,
-    jobs: Jobs,
+    courier: NoticeWaiter,
+    jobs: JobWaiters,
     /// The backups that are taking their views, each with the elapsed time until which it may (`holds.rs`).
     holds: Vec<(u64, Millis)>,
     /// Whether an Advance command, which ends leases that have run out, is proposed and not applied yet. One is
@@ -208,7 +209,7 @@ pub struct TaskShard {
     metrics: Arc<TaskMetrics>,
     activity: Activity,
     /// Limits the memory of all deliveries of the host.
-    outbox: Arc<Budget>,
+    outbox: Arc<MemoryBudget>,
     /// What the shard accepts, depending on the free disk space.
     admission: WriteAdmission,
     /// Whether the host is stopping. What comes due is then left to the next leader, or a slow host would never be
@@ -234,16 +235,16 @@ impl TaskShard {
         shard: ShardId,
         store: &ShardStore,
         metrics: Arc<TaskMetrics>,
-        outbox: Arc<Budget>,
+        outbox: Arc<MemoryBudget>,
     ) -> Result<Self, ReplicaFault> {
         Ok(Self {
             shard,
-            machine: Machine::open(&RowsRef(store))?,
+            machine: TaskMachine::open(&ShardRowsRef(store))?,
             pending: VecDeque::new(),
             probed: VecDeque::new(),
             compressor: EntryCompressor::default(),
             acks_held_until: None,
-            flow: acks::Flow::default(),
+            flow: acks::PushBurst::default(),
             gate: Arc::new(Default::default),
             over_quota: Default::default(),
             packed: Vec::new(),
@@ -251,15 +252,15 @@ impl TaskShard {
             freezes: VecDeque::new(),
             awaited_chunk: None,
             consumers: Consumers::new(Arc::clone(&outbox)),
-            owners: Owners::default(),
+            owners: LeaseOwners::default(),
             pollers: Pollers::default(),
-            running: Running::default(),
-            shares: Shares::default(),
+            running: RunningTasks::default(),
+            shares: TenantUsage::default(),
             outages: Outages::default(),
-            results: Results::default(),
+            results: ResultWaiters::default(),
             watchers: Watchers::default(),
-            courier: Courier::default(),
-            jobs: Jobs::default(),
+            courier: NoticeWaiter::default(),
+            jobs: JobWaiters::default(),
             holds: Vec::new(),
             advancing: false,
             advance_from: Millis(0),
@@ -276,17 +277,17 @@ impl TaskShard {
 
     /// Returns the state machine, for checks.
     #[must_use]
-    pub fn machine(&self) -> &Machine {
+    pub fn machine(&self) -> &TaskMachine {
         &self.machine
     }
 
-    pub(crate) fn machine_mut(&mut self) -> &mut Machine {
+    pub(crate) fn machine_mut(&mut self) -> &mut TaskMachine {
         &mut self.machine
     }
 
     /// Returns how many tasks of a queue were created, delivered and acknowledged per second over the last minute, as
     /// far as this host was the leader. `now` is the wall time.
-    pub fn rates(&mut self, queue: &QueueName, now: Millis) -> Rates {
+    pub fn rates(&mut self, queue: &QueueName, now: Millis) -> QueueRates {
         self.activity.rates(queue, self.time().elapsed_at(now), &self.machine)
     }
 
@@ -320,7 +321,7 @@ impl TaskShard {
     /// Adds the commands for schedules that are due.
     fn fire_slots(
         &mut self,
-        rows: &RowsRef<'_>,
+        rows: &ShardRowsRef<'_>,
         now: Millis,
         entry: &mut EntryBuilder,
     ) -> Result<(), ReplicaFault> {
@@ -343,7 +344,7 @@ impl TaskShard {
     }
 
     /// Ends the leases of consumers that are gone, after everything that they have sent.
-    fn end_leases_of_the_gone(&mut self, rows: &RowsRef<'_>, now: Millis) -> Result<(), ReplicaFault> {
+    fn end_leases_of_the_gone(&mut self, rows: &ShardRowsRef<'_>, now: Millis) -> Result<(), ReplicaFault> {
         if self.owners.tick(now) {
             let mut words = self.owners.look(rows, now)?;
             // The rows of a bucket that has left or not yet arrived are not ours to change.
@@ -357,9 +358,9 @@ impl TaskShard {
     /// entry makes due.
     fn ask_for_consumers(
         &mut self,
-        rows: &RowsRef<'_>,
+        rows: &ShardRowsRef<'_>,
         now: ShardTime,
-    ) -> Result<Vec<(Command, Asked)>, ReplicaFault> {
+    ) -> Result<Vec<(Command, ProposedLease)>, ReplicaFault> {
         let machine = &self.machine;
         self.consumers.ask_all(now.elapsed, |queue, is_shared| {
             let next_due = machine.next_due(rows, queue)?.map(|at| now.elapsed_at(at));
@@ -375,29 +376,31 @@ impl StateMachine for TaskShard {
     type Write = HostWrite;
 
     fn write(&mut self, write: HostWrite) {
-        let write: Write = match write.into_native() {
+        let write: WriteRequest = match write.into_native() {
             Ok(write) => write,
             Err(other) => return other.refuse(self.shard, RefusalReason::NoSuchShard),
         };
-        if let Write::Open { queue, .. } | Write::Watch { queue, .. } = &write
+        if let WriteRequest::Open { queue, .. } | WriteRequest::Watch { queue, .. } = &write
             && let bucket = BucketId::of(queue)
             && !self.machine.serves(bucket)
         {
             return write.answer(Error::BucketMoved(bucket));
         }
         match write {
-            Write::Propose(proposal) | Write::Freeze(proposal) if self.holds_back(&proposal) => {
+            WriteRequest::Propose(proposal) | WriteRequest::Freeze(proposal)
+                if self.holds_back(&proposal) =>
+            {
                 (proposal.reply)(Err(Error::Peer(
                     ErrorKind::Unavailable,
                     "a backup is beginning; try again".into(),
                 )));
             }
-            Write::Propose(proposal) => self.propose(proposal),
-            Write::Freeze(proposal) => self.freeze(proposal),
-            Write::Open { terms, mut sink, .. } if self.owners.has_newer(terms.owner, terms.epoch) => {
+            WriteRequest::Propose(proposal) => self.propose(proposal),
+            WriteRequest::Freeze(proposal) => self.freeze(proposal),
+            WriteRequest::Open { terms, mut sink, .. } if self.owners.has_newer(terms.owner, terms.epoch) => {
                 sink.closed(owners::replaced().into())
             }
-            Write::Open { consumer, queue, name, lease, mut terms, sink } => {
+            WriteRequest::Open { consumer, queue, name, lease, mut terms, sink } => {
                 let renewal = terms.is_managed.then_some(lease);
                 let holds = self.outages.is_recent();
                 let before =
@@ -410,23 +413,23 @@ impl StateMachine for TaskShard {
                 }
                 self.consumers.open(consumer, queue, name, lease, terms, sink);
             }
-            Write::Credit { consumer, tasks, bytes } => self.consumers.credit(consumer, tasks, bytes),
-            Write::Close { consumer } => self.consumers.drain(consumer),
-            Write::Leave { consumer, how } => {
+            WriteRequest::Credit { consumer, tasks, bytes } => self.consumers.credit(consumer, tasks, bytes),
+            WriteRequest::Close { consumer } => self.consumers.drain(consumer),
+            WriteRequest::Leave { consumer, how } => {
                 self.consumers.close(consumer);
                 self.owners.went(consumer, how);
             }
-            Write::Watch { watcher, queue, bell } => self.watchers.open(watcher, queue, bell),
-            Write::AwaitNotices { busy, reply } => self.courier.wait(*busy, reply),
-            Write::AwaitJobs { is_first, reply } => {
+            WriteRequest::Watch { watcher, queue, bell } => self.watchers.open(watcher, queue, bell),
+            WriteRequest::AwaitNotices { busy, reply } => self.courier.wait(*busy, reply),
+            WriteRequest::AwaitJobs { is_first, reply } => {
                 if is_first {
-                    self.jobs = Jobs::default();
+                    self.jobs = JobWaiters::default();
                     self.jobs.wake(self.machine.buckets_with_jobs().iter());
                 }
                 self.jobs.wait(reply);
             }
-            Write::Unwatch { watcher } => self.watchers.close(watcher),
-            Write::StopWaiting { task, waiter } => {
+            WriteRequest::Unwatch { watcher } => self.watchers.close(watcher),
+            WriteRequest::StopWaiting { task, waiter } => {
                 if self.results.remove(task, waiter) {
                     self.machine.watch(task, false);
                 }
@@ -443,7 +446,7 @@ impl StateMachine for TaskShard {
             self.packed.is_empty(),
             "the driver tells the index of an entry before it asks for the next one"
         );
-        let rows = RowsRef(store);
+        let rows = ShardRowsRef(store);
         let mut entry = EntryBuilder::new(now).with_version((self.gate)().0);
         self.courier.look(&self.machine, &rows)?;
         self.activity.advance(now.elapsed, &self.machine);
@@ -521,7 +524,7 @@ impl StateMachine for TaskShard {
     fn apply(&mut self, store: &mut ShardStore, entry: &LogEntry, leading: bool) -> Result<(), ReplicaFault> {
         let closed = self.machine.move_state().closed;
         let quarantine_end = self.machine.quarantine().next_end();
-        let outcomes = self.machine.apply(&mut Rows(store), &entry.data)?;
+        let outcomes = self.machine.apply(&mut ShardRows(store), &entry.data)?;
         if quarantine_end != self.machine.quarantine().next_end() {
             self.consumers.touch_all();
         }
@@ -534,7 +537,7 @@ impl StateMachine for TaskShard {
         self.pass_on_news(leading);
         if self.machine.take_new_notices() || closed != self.machine.move_state().closed {
             self.courier.wake();
-            self.courier.look(&self.machine, &RowsRef(store))?;
+            self.courier.look(&self.machine, &ShardRowsRef(store))?;
         }
         self.jobs.wake(self.machine.buckets_with_new_jobs());
         if closed != self.machine.move_state().closed {
@@ -572,14 +575,14 @@ impl StateMachine for TaskShard {
 
     /// Reads the rows of a snapshot. Nobody waits for answers, because this replica is not the leader.
     fn reload(&mut self, store: &ShardStore) -> Result<(), ReplicaFault> {
-        self.machine = Machine::open(&RowsRef(store))?;
+        self.machine = TaskMachine::open(&ShardRowsRef(store))?;
         // The snapshot may have skipped an erasure.
         self.metrics.work.forget_errors(|queue| self.machine.stats(queue).is_some());
         Ok(())
     }
 
     fn renew(&mut self, store: &mut ShardStore, renewal: z4_types::CounterFloor) -> Result<(), ReplicaFault> {
-        self.machine.renew(&mut Rows(store), renewal)
+        self.machine.renew(&mut ShardRows(store), renewal)
     }
 
     fn describe(&self, keys: &[z4_store::KeyRange]) -> String {
@@ -648,7 +651,7 @@ impl StateMachine for TaskShard {
         {
             return Ok(Some(Millis(0)));
         }
-        let rows = RowsRef(store);
+        let rows = ShardRowsRef(store);
         let at = self.next_advance(&rows, now)?;
         let slot = if self.may_fire() { self.machine.next_slot(&rows)? } else { None };
         let looks = [self.consumers.next_look(), self.owners.next_look(), held]

@@ -8,7 +8,7 @@
 //! - Cron expressions: `z4-cron`. What happens when a schedule fires: `z4-tasks`.
 
 use z4_cron::{Expression, Zone};
-use z4_tasks::{Invalid, Schedule};
+use z4_tasks::{InvalidField, Schedule};
 use z4_types::{DurationMs, Failure, Millis, reason};
 
 use z4_host::Error;
@@ -19,12 +19,12 @@ const JITTER_SLOTS: usize = 10;
 
 /// The times at which a schedule fires.
 #[derive(Debug, Clone)]
-pub(crate) struct Times {
+pub(crate) struct FiringTimes {
     slots: z4_cron::Schedule,
     end: Option<Millis>,
 }
 
-impl Times {
+impl FiringTimes {
     /// Parses the cron expression and the time zone.
     ///
     /// # Errors
@@ -86,7 +86,7 @@ pub(crate) fn anchored(
     schedule: &mut Schedule,
     before: Option<&Schedule>,
     now: Millis,
-) -> Result<Times, Error> {
+) -> Result<FiringTimes, Error> {
     let expression = Expression::parse(&schedule.cron).map_err(unreadable)?;
     let same = before.filter(|before| before.cron == schedule.cron && before.start == schedule.start);
     schedule.anchor = match (same, schedule.start) {
@@ -94,14 +94,14 @@ pub(crate) fn anchored(
         (None, Some(start)) => start - expression.period().unwrap_or(DurationMs(1)),
         (None, None) => now,
     };
-    let times =
-        Times::read(&schedule.cron, &schedule.zone, schedule.anchor, schedule.end).map_err(unreadable)?;
+    let times = FiringTimes::read(&schedule.cron, &schedule.zone, schedule.anchor, schedule.end)
+        .map_err(unreadable)?;
     check_jitter(&times, schedule.jitter, now)?;
     Ok(times)
 }
 
 /// Returns an error if the jitter is as long as the time between two tasks: then they could overtake each other.
-fn check_jitter(times: &Times, jitter: DurationMs, now: Millis) -> Result<(), Error> {
+fn check_jitter(times: &FiringTimes, jitter: DurationMs, now: Millis) -> Result<(), Error> {
     if jitter.0 == 0 {
         return Ok(());
     }
@@ -112,14 +112,14 @@ fn check_jitter(times: &Times, jitter: DurationMs, now: Millis) -> Result<(), Er
         Some(shortest) => {
             let problem =
                 format!("of {jitter} must be shorter than the {shortest} between two tasks of the schedule");
-            Err(schedule_out_of_limits(&Invalid { field: "jitter", problem }).into())
+            Err(schedule_out_of_limits(&InvalidField { field: "jitter", problem }).into())
         }
     }
 }
 
 /// Converts the state machine's error about a value beyond its limits, and names the field as the API does.
 #[must_use]
-pub fn schedule_out_of_limits(Invalid { field, problem }: &Invalid) -> Failure {
+pub fn schedule_out_of_limits(InvalidField { field, problem }: &InvalidField) -> Failure {
     let field = match *field {
         "etag" | "name" => return Failure::invalid(field, reason::FIELD_INVALID, problem),
         "catch_up" => "catch_up_window".to_owned(),
@@ -182,13 +182,13 @@ mod tests {
 
     #[test]
     fn slots_are_counted_up_to_a_time_and_a_largest_number() {
-        let every = Times::read("@every 1m", "UTC", Millis(0), None).expect("fine");
+        let every = FiringTimes::read("@every 1m", "UTC", Millis(0), None).expect("fine");
         assert_eq!(
             every.count(Millis(MINUTE), Millis(1_000 * MINUTE + 1), 5),
             (1_000, Millis(1_000 * MINUTE))
         );
         assert_eq!(every.count(Millis(MINUTE), Millis(MINUTE), 5), (1, Millis(MINUTE)));
-        let cron = Times::read("* * * * *", "UTC", Millis(0), None).expect("fine");
+        let cron = FiringTimes::read("* * * * *", "UTC", Millis(0), None).expect("fine");
         assert_eq!(cron.count(Millis(MINUTE), Millis(3 * MINUTE), 5), (3, Millis(3 * MINUTE)));
         assert_eq!(cron.count(Millis(MINUTE), Millis(300 * MINUTE), 5), (5, Millis(5 * MINUTE)));
     }

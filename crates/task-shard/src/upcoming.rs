@@ -10,24 +10,24 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use z4_tasks::{Periods, ScheduleInfo};
+use z4_tasks::{ForecastPeriods, ScheduleInfo};
 use z4_types::{DurationMs, Millis};
 
-use crate::times::Times;
+use crate::times::FiringTimes;
 
 /// The expression of a schedule, its zone, its end and its next time.
 type Likeness = (String, String, Option<Millis>, Millis);
 
 /// Collects schedules, and then counts when they fire.
 #[derive(Debug, Default)]
-pub struct Upcoming {
+pub struct ScheduleForecaster {
     /// For schedules that are alike: how many they are, and the anchor of one of them.
     alike: BTreeMap<Likeness, (u64, Millis)>,
 }
 
 /// How often schedules fire in each period.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SlotCounts {
+pub struct FiringCounts {
     /// The number for each period.
     pub periods: Vec<u64>,
     /// Set if the limit was reached. Then the numbers of later periods are too low.
@@ -36,7 +36,7 @@ pub struct SlotCounts {
     pub computed: u64,
 }
 
-impl Upcoming {
+impl ScheduleForecaster {
     /// Adds a schedule, unless it is paused or has ended.
     pub fn add(&mut self, info: ScheduleInfo) {
         let (Some(next), schedule) = (info.next, info.schedule) else { return };
@@ -47,18 +47,18 @@ impl Upcoming {
     /// Counts the times from `now` on, and computes about `most` of them at most. `@every` needs only one for each
     /// period.
     #[must_use]
-    pub fn count(self, periods: Periods, now: Millis, most: u64) -> SlotCounts {
+    pub fn count(self, periods: ForecastPeriods, now: Millis, most: u64) -> FiringCounts {
         let start = now.max(periods.start_of(0));
         let (mut all, mut first) = (Vec::new(), BinaryHeap::new());
         for ((cron, zone, end, next), (schedules, anchor)) in self.alike {
             // A schedule that cannot be read creates nothing: the leader pauses it.
-            let Ok(times) = Times::read(&cron, &zone, anchor, end) else { continue };
+            let Ok(times) = FiringTimes::read(&cron, &zone, anchor, end) else { continue };
             let slot = if next >= start { Some(next) } else { times.next(start - DurationMs(1)) };
             first.extend(slot.map(|slot| Reverse((slot, all.len()))));
             all.push((times, schedules));
         }
         let mut counts =
-            SlotCounts { periods: vec![0; periods.count()], is_cut: false, computed: all.len() as u64 };
+            FiringCounts { periods: vec![0; periods.count()], is_cut: false, computed: all.len() as u64 };
         while let Some(Reverse((slot, which))) = first.pop()
             && let Some(period) = periods.containing(slot)
         {
@@ -87,7 +87,7 @@ mod tests {
 
     /// Returns what schedules that were created at the time 0 create in three hours from `from`.
     fn count(schedules: &[(&str, Option<u64>)], from: u64, now: u64, most: u64) -> (Vec<u64>, bool) {
-        let mut upcoming = Upcoming::default();
+        let mut upcoming = ScheduleForecaster::default();
         for (cron, end) in schedules {
             let patch = SchedulePatch { cron: Some((*cron).into()), ..SchedulePatch::default() };
             let mut schedule = Schedule { end: end.map(Millis), ..patch.applied_to(None) };
@@ -106,7 +106,8 @@ mod tests {
                 counts: Default::default(),
             });
         }
-        let counts = upcoming.count(Periods::new(Millis(from), DurationMs(HOUR), 3), Millis(now), most);
+        let counts =
+            upcoming.count(ForecastPeriods::new(Millis(from), DurationMs(HOUR), 3), Millis(now), most);
         (counts.periods, counts.is_cut)
     }
 

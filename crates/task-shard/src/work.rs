@@ -24,12 +24,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use z4_tasks::{CommonError, EndedAttempt, Failing, Outcomes};
+use z4_tasks::{CommonError, EndedAttempt, FailingAttempts, RecentOutcomes};
 use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
-pub(crate) use running::Running;
-pub use stats::{AttemptStats, Durations};
-pub use timeline::{Resolution, Timeline};
+pub(crate) use running::RunningTasks;
+pub use stats::{AttemptStats, DurationHistogram};
+pub use timeline::{AttemptTimeline, TimelineResolution};
 
 /// How many rows a host has.
 const ROWS_MAX: usize = 2_000;
@@ -49,11 +49,11 @@ const OTHER_QUEUES: RowId = RowId { place: 0, serial: 0 };
 
 /// The statistics of a host. See the documentation of the module.
 #[derive(Debug, Default)]
-pub struct Work(Mutex<Table>);
+pub struct TypeStatsTable(Mutex<Table>);
 
 /// What a row is about.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct TypeKey {
+pub struct TaskTypeKey {
     /// The queue. `None`: all other queues.
     pub queue: Option<QueueName>,
     /// The type, which is empty for tasks without one. `None`: all other types.
@@ -62,11 +62,11 @@ pub struct TypeKey {
 
 /// A copy of a row.
 #[derive(Debug, Clone)]
-pub struct TypeRecord {
+pub struct TypeStatsRow {
     /// What it is about.
-    pub key: TypeKey,
+    pub key: TaskTypeKey,
     /// Its attempts.
-    pub timeline: Timeline,
+    pub timeline: AttemptTimeline,
     /// The commonest of its latest errors.
     pub error: Option<CommonError>,
 }
@@ -100,17 +100,17 @@ struct RowId {
 
 #[derive(Debug, Default)]
 struct Row {
-    key: TypeKey,
+    key: TaskTypeKey,
     serial: u16,
     used_at: Millis,
-    timeline: Timeline,
-    outcomes: Outcomes,
+    timeline: AttemptTimeline,
+    outcomes: RecentOutcomes,
 }
 
-impl Work {
+impl TypeStatsTable {
     /// Returns the rows that are wanted.
-    pub fn records(&self, is_wanted: impl Fn(&TypeKey) -> bool) -> Vec<TypeRecord> {
-        let copy = |row: &Row| TypeRecord {
+    pub fn records(&self, is_wanted: impl Fn(&TaskTypeKey) -> bool) -> Vec<TypeStatsRow> {
+        let copy = |row: &Row| TypeStatsRow {
             key: row.key.clone(),
             timeline: row.timeline.clone(),
             error: row.outcomes.commonest_error().cloned(),
@@ -119,13 +119,13 @@ impl Work {
     }
 
     /// Returns the totals since the start for metrics: those of some rows, and under the default key those of the rest.
-    pub fn totals(&self, may_name: impl Fn(&TypeKey) -> bool) -> BTreeMap<TypeKey, AttemptStats> {
+    pub fn totals(&self, may_name: impl Fn(&TaskTypeKey) -> bool) -> BTreeMap<TaskTypeKey, AttemptStats> {
         let table = self.0.lock();
-        let mut totals = BTreeMap::from([(TypeKey::default(), table.removed.clone())]);
+        let mut totals = BTreeMap::from([(TaskTypeKey::default(), table.removed.clone())]);
         for (place, row) in table.rows.iter().enumerate() {
             let Some(row) = row else { continue };
             let is_named = place < ROWS_IN_METRICS_MAX && may_name(&row.key);
-            let key = if is_named { row.key.clone() } else { TypeKey::default() };
+            let key = if is_named { row.key.clone() } else { TaskTypeKey::default() };
             row.timeline.add_total_to(totals.entry(key).or_default());
         }
         totals
@@ -146,12 +146,12 @@ impl Work {
         queue: &QueueName,
         now: Millis,
         is_open: &dyn Fn(TaskId) -> bool,
-    ) -> Vec<Failing> {
+    ) -> Vec<FailingAttempts> {
         let table = self.0.lock();
         let Some(rows) = table.queues.get(queue) else { return Vec::new() };
         let judge = |(name, id): (&Arc<str>, &RowId)| {
             let failing = table.row(*id)?.outcomes.failing(now, is_open)?;
-            Some(Failing { task_type: Some(name.to_string()), ..failing })
+            Some(FailingAttempts { task_type: Some(name.to_string()), ..failing })
         };
         rows.types.iter().filter_map(judge).collect()
     }
@@ -215,7 +215,7 @@ impl Table {
             Some(name) => rows.types.insert(Arc::clone(name), id),
             None => rows.others.replace(id),
         };
-        let key = TypeKey { queue: Some(queue.clone()), task_type };
+        let key = TaskTypeKey { queue: Some(queue.clone()), task_type };
         self.rows[usize::from(place)] = Some(Row { key, serial: id.serial, used_at: now, ..Row::default() });
         id
     }

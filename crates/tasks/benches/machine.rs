@@ -7,9 +7,12 @@
 use std::hint::black_box;
 
 use bytes::Bytes;
-use z4_tasks::command::{Command, Due, NewTask, SetMode, SetQueue, Settlement, Verdict};
-use z4_tasks::outcome::Outcome;
-use z4_tasks::{EntryBuilder, Machine, MemoryStore, Owner, Patch, Rate, Settings, encode_create, hydrate};
+use z4_tasks::command::{Command, DueTime, LeaseVerdict, NewTask, SetMode, SetQueue, Settlement};
+use z4_tasks::outcome::CommandOutcome;
+use z4_tasks::{
+    EntryBuilder, LeaseOwner, MemoryStore, QueueSettings, RateLimit, SettingsPatch, TaskMachine,
+    encode_create, hydrate,
+};
 use z4_types::{DurationMs, Millis, QueueName};
 
 const BATCH: u32 = 256;
@@ -41,22 +44,25 @@ fn entry(now: u64, command: &Command) -> Bytes {
 
 /// Sets limits for the queue and its groups that are never reached, to measure what checking them costs.
 fn limits(queue: &QueueName) -> Command {
-    let rate = Rate { billionths: 1_000_000_000_000_000, burst: 1 << 30 };
-    let set = Settings {
+    let rate = RateLimit { billionths: 1_000_000_000_000_000, burst: 1 << 30 };
+    let set = QueueSettings {
         concurrency: Some(1 << 20),
         rate: Some(rate),
         group_concurrency: Some(1 << 20),
         group_rate: Some(rate),
         group_weight: Some(3),
-        ..Settings::default()
+        ..QueueSettings::default()
     };
-    let patch = Patch { set, ..Patch::default() };
+    let patch = SettingsPatch { set, ..SettingsPatch::default() };
     Command::SetQueue(Box::new(SetQueue { queue: queue.clone(), mode: SetMode::Upsert, etag: None, patch }))
 }
 
 /// Makes a queue keep its life-cycle events.
 fn keep_events(queue: &QueueName, kept: u64) -> Command {
-    let patch = Patch { set: Settings { events: Some(kept), ..Settings::default() }, ..Patch::default() };
+    let patch = SettingsPatch {
+        set: QueueSettings { events: Some(kept), ..QueueSettings::default() },
+        ..SettingsPatch::default()
+    };
     Command::SetQueue(Box::new(SetQueue { queue: queue.clone(), mode: SetMode::Upsert, etag: None, patch }))
 }
 
@@ -68,10 +74,12 @@ fn run(backlog: u32, groups: usize, events: u64) -> u128 {
     let group = |n: usize| (groups > 0).then(|| format!("tenant-{}", n % groups));
     let batch: Vec<NewTask> =
         (0..BATCH as usize).map(|n| NewTask { group: group(n * 7), ..task.clone() }).collect();
-    let later: Vec<NewTask> =
-        batch.iter().map(|task| NewTask { due: Due::After(DurationMs(1 << 30)), ..task.clone() }).collect();
+    let later: Vec<NewTask> = batch
+        .iter()
+        .map(|task| NewTask { due: DueTime::After(DurationMs(1 << 30)), ..task.clone() })
+        .collect();
     let mut store = MemoryStore::new();
-    let mut machine = Machine::open(&store).expect("empty");
+    let mut machine = TaskMachine::open(&store).expect("empty");
     if groups > 0 {
         machine.apply(&mut store, &entry(1, &limits(&queue))).expect("applies");
     }
@@ -95,7 +103,7 @@ fn run(backlog: u32, groups: usize, events: u64) -> u128 {
         let lease = Command::Lease {
             queue: queue.clone(),
             consumer: "worker-1".into(),
-            owner: Owner(1),
+            owner: LeaseOwner(1),
             is_managed: false,
             in_runs: false,
             max: BATCH,
@@ -104,11 +112,11 @@ fn run(backlog: u32, groups: usize, events: u64) -> u128 {
         };
         let outcomes =
             timed(&mut spent.lease, || machine.apply(&mut store, &entry(now, &lease)).expect("applies"));
-        let [Outcome::Leased(leased)] = &outcomes[..] else { unreachable!("one lease, one outcome") };
+        let [CommandOutcome::Leased(leased)] = &outcomes[..] else { unreachable!("one lease, one outcome") };
         assert_eq!(leased.picks.len(), BATCH as usize, "all were due");
         timed(&mut spent.hydrate, || black_box(hydrate(&store, &leased.picks)).expect("reads"));
         let acks = leased.picks.iter();
-        let acks = acks.map(|pick| Settlement::new(pick.id, pick.token, Verdict::Ack)).collect();
+        let acks = acks.map(|pick| Settlement::new(pick.id, pick.token, LeaseVerdict::Ack)).collect();
         let acks = entry(now, &Command::Settle(acks));
         timed(&mut spent.ack, || machine.apply(&mut store, &acks).expect("applies"));
     }

@@ -5,7 +5,7 @@
 //!
 //! Every replica applies the same entries, and must arrive at the same rows and the same outcomes. So nothing here
 //! asks a clock or draws a random number; the time comes from the entry. If the caller made a mistake, the outcome
-//! contains a [`Refusal`](crate::outcome::Refusal). A [`ReplicaFault`] means damage or a bug (ADR-0067).
+//! contains a [`CommandRefusal`](crate::outcome::CommandRefusal). A [`ReplicaFault`] means damage or a bug (ADR-0067).
 //!
 //! # Invariants
 //! - Elapsed time never goes back. An entry with an earlier one is applied at the elapsed time of the entry before
@@ -43,7 +43,7 @@ mod settle;
 mod transfer;
 mod update;
 
-pub(crate) use update::Debounced;
+pub(crate) use update::DebouncedTimes;
 
 use std::sync::Arc;
 
@@ -52,15 +52,15 @@ use z4_types::{BUCKETS, BucketId, ShardTime};
 
 use crate::apply::create::Arrival;
 use crate::bucket::Bucket;
-use crate::codec::{EntryReader, List, MalformedBytes, Raw, plain_entry};
-use crate::command::Target;
+use crate::codec::{EntryReader, MalformedBytes, RawCommand, RawList, plain_entry};
+use crate::command::TargetTask;
 use crate::containment::budget::WorkKind;
-use crate::machine::Machine;
-use crate::outcome::{Outcome, Refusal};
+use crate::machine::TaskMachine;
+use crate::outcome::{CommandOutcome, CommandRefusal};
 use crate::rows::{key, write_policies};
 use crate::settings::Policies;
-use crate::transfer::copy::Tracked;
-use crate::workflow::link::Standings;
+use crate::transfer::copy::TrackedStore;
+use crate::workflow::link::DependencyStatuses;
 use crate::{ReplicaFault, RowStore};
 
 /// The largest number of rows that one `Advance` handles, even if it asks for more. This takes a few milliseconds.
@@ -70,24 +70,32 @@ const ADVANCE_ROWS_MAX: u32 = 10_000;
 /// milliseconds.
 const MOVED_PER_ENTRY: usize = 1_000;
 
-impl Machine {
+impl TaskMachine {
     /// Applies one log entry, and returns one outcome per command, in order. An empty entry, which every new leader
     /// writes, changes nothing.
     ///
     /// # Errors
     /// If the bytes are not an entry, or if storage fails. Do not use the machine after that.
-    pub fn apply(&mut self, store: &mut dyn RowStore, entry: &[u8]) -> Result<Vec<Outcome>, ReplicaFault> {
+    pub fn apply(
+        &mut self,
+        store: &mut dyn RowStore,
+        entry: &[u8],
+    ) -> Result<Vec<CommandOutcome>, ReplicaFault> {
         self.ended_attempts.clear();
         if entry.is_empty() {
             return Ok(Vec::new());
         }
         let Some(mut copier) = self.copier.take() else { return self.apply_entry(store, entry) };
-        let outcomes = self.apply_entry(&mut Tracked { store, copier: &mut copier }, entry)?;
+        let outcomes = self.apply_entry(&mut TrackedStore { store, copier: &mut copier }, entry)?;
         self.copier = Some(copier).filter(|copier| self.is_sending(copier.attempt) && !copier.is_overrun());
         Ok(outcomes)
     }
 
-    fn apply_entry(&mut self, store: &mut dyn RowStore, entry: &[u8]) -> Result<Vec<Outcome>, ReplicaFault> {
+    fn apply_entry(
+        &mut self,
+        store: &mut dyn RowStore,
+        entry: &[u8],
+    ) -> Result<Vec<CommandOutcome>, ReplicaFault> {
         let entry = plain_entry(entry)?;
         let mut commands = EntryReader::read(&entry)?;
         if store.is_cold() {
@@ -101,14 +109,14 @@ impl Machine {
         while let Some(bytes) = commands.next_bytes()? {
             let position = (outcomes.len() + steps.len()) as u32;
             if self.rejected.remove(&position) {
-                outcomes.push(Outcome::Rejected);
+                outcomes.push(CommandOutcome::Rejected);
                 continue;
             }
 
             self.running = Some(position);
-            match Raw::read(bytes)? {
-                command if self.is_quarantined(&command) => outcomes.push(Outcome::Rejected),
-                Raw::Move(step) => steps.push((position as usize, step)),
+            match RawCommand::read(bytes)? {
+                command if self.is_quarantined(&command) => outcomes.push(CommandOutcome::Rejected),
+                RawCommand::Move(step) => steps.push((position as usize, step)),
                 command => outcomes.push(self.apply_one(store, command)?),
             }
             self.running = None;
@@ -117,7 +125,7 @@ impl Machine {
         self.trim_recent(store)?;
         self.finish(store, 0)?;
         for (at, step) in steps {
-            outcomes.insert(at, Outcome::MoveState(Box::new(self.take_step(store, *step)?)));
+            outcomes.insert(at, CommandOutcome::MoveState(Box::new(self.take_step(store, *step)?)));
         }
         Ok(outcomes)
     }
@@ -142,117 +150,136 @@ impl Machine {
         self.move_some(store)
     }
 
-    fn apply_one(&mut self, store: &mut dyn RowStore, command: Raw<'_>) -> Result<Outcome, ReplicaFault> {
+    fn apply_one(
+        &mut self,
+        store: &mut dyn RowStore,
+        command: RawCommand<'_>,
+    ) -> Result<CommandOutcome, ReplicaFault> {
         let (of, named) = (BucketId::of, BucketId::of_name);
         Ok(match command {
-            Raw::Create(create) => self.one(store, named(create.queue), |bucket, store| {
-                bucket.create(store, create, &Standings::new(), Arrival::Push)
+            RawCommand::Create(create) => self.one(store, named(create.queue), |bucket, store| {
+                bucket.create(store, create, &DependencyStatuses::new(), Arrival::Push)
             })?,
-            Raw::CreateLinked(standings, create) => {
+            RawCommand::CreateLinked(standings, create) => {
                 self.one(store, named(create.queue), |bucket, store| {
                     bucket.create(store, create, &standings, Arrival::Push)
                 })?
             }
-            Raw::Import(import) => {
+            RawCommand::Import(import) => {
                 self.one(store, of(&import.queue), |bucket, store| bucket.import(store, &import))?
             }
-            Raw::Link(step) => Outcome::Linked(self.link_step(store, step)?),
+            RawCommand::Link(step) => CommandOutcome::Linked(self.link_step(store, step)?),
             // Leases come last in an entry, so expensive commands would starve them. They limit their own work.
-            Raw::Lease(lease) => match named(lease.queue) {
+            RawCommand::Lease(lease) => match named(lease.queue) {
                 id if self.serves(id) => {
                     self.within(store, id, |bucket, store| bucket.lease(store, &lease))?
                 }
-                id => Outcome::BucketMoved(id),
+                id => CommandOutcome::BucketMoved(id),
             },
-            Raw::Settle(list) => Outcome::Settled(self.each(store, list, List::next_settlement, |one| {
-                (one.id.bucket(), move |bucket, store| bucket.settle(store, one))
-            })?),
-            Raw::Cancel(list) => Outcome::Cancelled(self.each(store, list, List::next_id, |id| {
-                (id.bucket(), move |bucket, store| bucket.cancel(store, id))
-            })?),
-            Raw::CancelIf(list) => {
-                Outcome::Cancelled(self.each(store, list, List::next_target, |target| {
+            RawCommand::Settle(list) => {
+                CommandOutcome::Settled(self.each(store, list, RawList::next_settlement, |one| {
+                    (one.id.bucket(), move |bucket, store| bucket.settle(store, one))
+                })?)
+            }
+            RawCommand::Cancel(list) => {
+                CommandOutcome::Cancelled(self.each(store, list, RawList::next_id, |id| {
+                    (id.bucket(), move |bucket, store| bucket.cancel(store, id))
+                })?)
+            }
+            RawCommand::CancelIf(list) => {
+                CommandOutcome::Cancelled(self.each(store, list, RawList::next_target, |target| {
                     (target.which.bucket(), move |bucket, store| bucket.cancel_if(store, &target))
                 })?)
             }
-            Raw::PurgeIf(list) => {
-                Outcome::Cancelled(self.each(store, list, List::next_target, |target| {
+            RawCommand::PurgeIf(list) => {
+                CommandOutcome::Cancelled(self.each(store, list, RawList::next_target, |target| {
                     (target.which.bucket(), move |bucket, store| bucket.purge_if(store, &target))
                 })?)
             }
-            Raw::Redrive(list) => {
-                Outcome::Redriven(self.each(store, list, List::next_redrive, |(target, delay)| {
+            RawCommand::Redrive(list) => CommandOutcome::Redriven(self.each(
+                store,
+                list,
+                RawList::next_redrive,
+                |(target, delay)| {
                     (target.which.bucket(), move |bucket, store| bucket.redrive(store, &target, delay))
+                },
+            )?),
+            RawCommand::RunNow(list) => {
+                CommandOutcome::MadeDue(self.each(store, list, RawList::next_target, |target| {
+                    (target.which.bucket(), move |bucket, store| bucket.run_now(store, target))
                 })?)
             }
-            Raw::RunNow(list) => Outcome::MadeDue(self.each(store, list, List::next_target, |target| {
-                (target.which.bucket(), move |bucket, store| bucket.run_now(store, target))
-            })?),
-            Raw::Update(update) => self.one(store, update.target.which.bucket(), |bucket, store| {
-                bucket.update(store, &update).map(Outcome::Updated)
+            RawCommand::Update(update) => {
+                self.one(store, update.target.which.bucket(), |bucket, store| {
+                    bucket.update(store, &update).map(CommandOutcome::Updated)
+                })?
+            }
+            RawCommand::FreeKey { queue, key } => self.one(store, named(queue), |bucket, store| {
+                bucket.free_reserved_key(store, queue, key).map(CommandOutcome::KeyFreed)
             })?,
-            Raw::FreeKey { queue, key } => self.one(store, named(queue), |bucket, store| {
-                bucket.free_reserved_key(store, queue, key).map(Outcome::KeyFreed)
+            RawCommand::SetQueue(set) => self.one(store, of(&set.queue), |bucket, store| {
+                bucket.set_queue(store, &set).map(CommandOutcome::QueueSet)
             })?,
-            Raw::SetQueue(set) => self.one(store, of(&set.queue), |bucket, store| {
-                bucket.set_queue(store, &set).map(Outcome::QueueSet)
+            RawCommand::DeleteQueue { queue, etag } => self.one(store, named(queue), |bucket, store| {
+                bucket.delete_queue(store, queue, etag).map(CommandOutcome::QueueDeleted)
             })?,
-            Raw::DeleteQueue { queue, etag } => self.one(store, named(queue), |bucket, store| {
-                bucket.delete_queue(store, queue, etag).map(Outcome::QueueDeleted)
+            RawCommand::Pause(pause) => self.one(store, of(&pause.queue), |bucket, store| {
+                bucket.pause(store, &pause).map(CommandOutcome::QueuePaused)
             })?,
-            Raw::Pause(pause) => self.one(store, of(&pause.queue), |bucket, store| {
-                bucket.pause(store, &pause).map(Outcome::QueuePaused)
+            RawCommand::Purge(purge) => self.one(store, of(&purge.queue), |bucket, store| {
+                bucket.purge(store, &purge).map(CommandOutcome::Purged)
             })?,
-            Raw::Purge(purge) => self.one(store, of(&purge.queue), |bucket, store| {
-                bucket.purge(store, &purge).map(Outcome::Purged)
+            RawCommand::Erase(erase) => self.one(store, of(&erase.queue), |bucket, store| {
+                bucket.erase(store, &erase).map(CommandOutcome::Erased)
             })?,
-            Raw::Erase(erase) => self.one(store, of(&erase.queue), |bucket, store| {
-                bucket.erase(store, &erase).map(Outcome::Erased)
+            RawCommand::SetGroup(set) => self.one(store, of(&set.queue), |bucket, store| {
+                bucket.set_group(store, &set).map(CommandOutcome::GroupSet)
             })?,
-            Raw::SetGroup(set) => self.one(store, of(&set.queue), |bucket, store| {
-                bucket.set_group(store, &set).map(Outcome::GroupSet)
+            RawCommand::SetSchedule(set) => self.one(store, of(&set.queue), |bucket, store| {
+                bucket.set_schedule(store, *set).map(CommandOutcome::ScheduleSet)
             })?,
-            Raw::SetSchedule(set) => self.one(store, of(&set.queue), |bucket, store| {
-                bucket.set_schedule(store, *set).map(Outcome::ScheduleSet)
+            RawCommand::DeleteSchedule { queue, name, etag } => {
+                self.one(store, named(queue), |bucket, store| {
+                    bucket.delete_schedule(store, queue, name, etag).map(CommandOutcome::ScheduleDeleted)
+                })?
+            }
+            RawCommand::PauseSchedule(pause) => self.one(store, of(&pause.queue), |bucket, store| {
+                bucket.pause_schedule(store, &pause).map(CommandOutcome::SchedulePaused)
             })?,
-            Raw::DeleteSchedule { queue, name, etag } => self.one(store, named(queue), |bucket, store| {
-                bucket.delete_schedule(store, queue, name, etag).map(Outcome::ScheduleDeleted)
+            RawCommand::RunSchedule(run) => self.one(store, of(&run.queue), |bucket, store| {
+                bucket.run_schedule(store, &run).map(CommandOutcome::ScheduleRun)
             })?,
-            Raw::PauseSchedule(pause) => self.one(store, of(&pause.queue), |bucket, store| {
-                bucket.pause_schedule(store, &pause).map(Outcome::SchedulePaused)
+            RawCommand::Fire(fire) => self.one(store, of(&fire.queue), |bucket, store| {
+                bucket.fire(store, &fire).map(CommandOutcome::SlotFired)
             })?,
-            Raw::RunSchedule(run) => self.one(store, of(&run.queue), |bucket, store| {
-                bucket.run_schedule(store, &run).map(Outcome::ScheduleRun)
+            RawCommand::Offer(offer) => self.one(store, of(&offer.queue), |bucket, store| {
+                bucket.take_offer(store, *offer).map(|taken| CommandOutcome::Taken(Box::new(taken)))
             })?,
-            Raw::Fire(fire) => self.one(store, of(&fire.queue), |bucket, store| {
-                bucket.fire(store, &fire).map(Outcome::SlotFired)
+            RawCommand::ForgetOutgoing(id, rows) => self.one(store, id, |bucket, store| {
+                bucket.forget_outgoing(store, &rows).map(|()| CommandOutcome::Changed(Ok(())))
             })?,
-            Raw::Offer(offer) => self.one(store, of(&offer.queue), |bucket, store| {
-                bucket.take_offer(store, *offer).map(|taken| Outcome::Taken(Box::new(taken)))
-            })?,
-            Raw::ForgetOutgoing(id, rows) => self.one(store, id, |bucket, store| {
-                bucket.forget_outgoing(store, &rows).map(|()| Outcome::Changed(Ok(())))
-            })?,
-            Raw::SendBack(tasks) => {
-                let send = |(target, to): (Target, _)| {
+            RawCommand::SendBack(tasks) => {
+                let send = |(target, to): (TargetTask, _)| {
                     self.element(store, target.which.bucket(), |bucket, store| {
                         bucket.send_back(store, &target, to)
                     })
                 };
-                Outcome::Cancelled(tasks.into_iter().map(send).collect::<Result<_, _>>()?)
+                CommandOutcome::Cancelled(tasks.into_iter().map(send).collect::<Result<_, _>>()?)
             }
-            Raw::OpenBatch(open) => self.one(store, of(&open.queue), |bucket, store| {
-                bucket.open_batch(store, *open).map(Outcome::BatchOpened)
+            RawCommand::OpenBatch(open) => self.one(store, of(&open.queue), |bucket, store| {
+                bucket.open_batch(store, *open).map(CommandOutcome::BatchOpened)
             })?,
-            Raw::Batch(id, step) => self.one(store, step.bucket(id), |bucket, store| {
-                bucket.batch_step(store, id, step).map(Outcome::Changed)
+            RawCommand::Batch(id, step) => self.one(store, step.bucket(id), |bucket, store| {
+                bucket.batch_step(store, id, step).map(CommandOutcome::Changed)
             })?,
-            Raw::Requeue(queue, step) => self.one(store, of(&queue), |bucket, store| {
-                bucket.requeue(store, &queue, step).map(|answer| Outcome::Requeued(answer.map(Box::new)))
+            RawCommand::Requeue(queue, step) => self.one(store, of(&queue), |bucket, store| {
+                bucket
+                    .requeue(store, &queue, step)
+                    .map(|answer| CommandOutcome::Requeued(answer.map(Box::new)))
             })?,
-            Raw::Advance { limit } => self.advance(store, limit)?,
-            Raw::SetPolicies(policies) => self.set_policies(store, *policies)?,
-            Raw::Move(_) => unreachable!("steps are applied at the end of their entry"),
+            RawCommand::Advance { limit } => self.advance(store, limit)?,
+            RawCommand::SetPolicies(policies) => self.set_policies(store, *policies)?,
+            RawCommand::Move(_) => unreachable!("steps are applied at the end of their entry"),
         })
     }
 
@@ -261,13 +288,13 @@ impl Machine {
         &mut self,
         store: &mut dyn RowStore,
         id: BucketId,
-        run: impl FnOnce(&mut Bucket, &mut dyn RowStore) -> Result<Outcome, ReplicaFault>,
-    ) -> Result<Outcome, ReplicaFault> {
+        run: impl FnOnce(&mut Bucket, &mut dyn RowStore) -> Result<CommandOutcome, ReplicaFault>,
+    ) -> Result<CommandOutcome, ReplicaFault> {
         if !self.serves(id) {
-            return Ok(Outcome::BucketMoved(id));
+            return Ok(CommandOutcome::BucketMoved(id));
         }
         self.within(store, id, |bucket, store| {
-            if bucket.budget.is_used_up() { Ok(Outcome::OverBudget) } else { run(bucket, store) }
+            if bucket.budget.is_used_up() { Ok(CommandOutcome::OverBudget) } else { run(bucket, store) }
         })
     }
 
@@ -276,12 +303,12 @@ impl Machine {
     fn each<'l, T, R, Run>(
         &mut self,
         store: &mut dyn RowStore,
-        mut list: List<'l>,
-        next: impl Fn(&mut List<'l>) -> Result<Option<T>, MalformedBytes>,
+        mut list: RawList<'l>,
+        next: impl Fn(&mut RawList<'l>) -> Result<Option<T>, MalformedBytes>,
         to: impl Fn(T) -> (BucketId, Run),
-    ) -> Result<Vec<Result<R, Refusal>>, ReplicaFault>
+    ) -> Result<Vec<Result<R, CommandRefusal>>, ReplicaFault>
     where
-        Run: FnOnce(&mut Bucket, &mut dyn RowStore) -> Result<Result<R, Refusal>, ReplicaFault>,
+        Run: FnOnce(&mut Bucket, &mut dyn RowStore) -> Result<Result<R, CommandRefusal>, ReplicaFault>,
     {
         let mut results = Vec::with_capacity(list.len());
         while let Some(element) = next(&mut list)? {
@@ -296,13 +323,13 @@ impl Machine {
         &mut self,
         store: &mut dyn RowStore,
         id: BucketId,
-        run: impl FnOnce(&mut Bucket, &mut dyn RowStore) -> Result<Result<R, Refusal>, ReplicaFault>,
-    ) -> Result<Result<R, Refusal>, ReplicaFault> {
+        run: impl FnOnce(&mut Bucket, &mut dyn RowStore) -> Result<Result<R, CommandRefusal>, ReplicaFault>,
+    ) -> Result<Result<R, CommandRefusal>, ReplicaFault> {
         if !self.serves(id) {
-            return Ok(Err(Refusal::BucketMoved(id)));
+            return Ok(Err(CommandRefusal::BucketMoved(id)));
         }
         self.within(store, id, |bucket, store| {
-            if bucket.budget.is_used_up() { Ok(Err(Refusal::OverBudget)) } else { run(bucket, store) }
+            if bucket.budget.is_used_up() { Ok(Err(CommandRefusal::OverBudget)) } else { run(bucket, store) }
         })
     }
 
@@ -341,7 +368,7 @@ impl Machine {
 
     /// Does what is due because time has passed, such as ending leases and TTLs. Handles at most `limit` rows,
     /// counted over all buckets.
-    fn advance(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<Outcome, ReplicaFault> {
+    fn advance(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<CommandOutcome, ReplicaFault> {
         let mut left = limit.min(ADVANCE_ROWS_MAX);
         let (mut more, mut dead) = (false, 0);
         let mut due = Vec::new();
@@ -378,7 +405,7 @@ impl Machine {
             }
             left -= self.visit(store, id, |bucket, store| bucket.clean_up(store, left))?;
         }
-        Ok(Outcome::Advanced { more, dead })
+        Ok(CommandOutcome::Advanced { more, dead })
     }
 
     /// Replaces the policies, unless they are newer. The registry sends every list to every shard,
@@ -387,11 +414,11 @@ impl Machine {
         &mut self,
         store: &mut dyn RowStore,
         policies: Policies,
-    ) -> Result<Outcome, ReplicaFault> {
+    ) -> Result<CommandOutcome, ReplicaFault> {
         if policies.replace(&self.policies) {
             self.replace_policies(store, policies)?;
         }
-        Ok(Outcome::PoliciesSet(self.policies.version))
+        Ok(CommandOutcome::PoliciesSet(self.policies.version))
     }
 
     fn replace_policies(

@@ -25,22 +25,22 @@ use z4_types::{BucketId, ClusterVersion, DurationMs, LeaseToken, Millis, QueueNa
 
 use crate::clock::{BucketTime, Elapsed};
 use crate::containment::budget::{WorkBudget, WorkKind};
-use crate::counts::tally::Tally;
+use crate::counts::tally::ActivityCounts;
 use crate::events::Streams;
-use crate::fair::Gate;
+use crate::fair::LimitStatus;
 use crate::groups::GroupIndex;
 use crate::groups::chunks::Chunks;
 use crate::lifecycle::lease_absence::LeaseAbsences;
 use crate::lifecycle::notifications::Notifications;
 use crate::lifecycle::retention::EvictionOrder;
 use crate::queue::Queue;
-use crate::queue::paused::Paused;
+use crate::queue::paused::PauseInfo;
 use crate::queue::table::{QUEUES_PER_BUCKET_MAX, Queues};
 use crate::request_ids::RequestIds;
-use crate::rows::head::{Head, Point, locate, sooner};
+use crate::rows::head::{IndexHead, IndexPoint, locate, sooner};
 use crate::rows::{Meta, QueueRecord, key};
-use crate::schedule::slots::Slots;
-use crate::settings::{Effective, Policies};
+use crate::schedule::slots::ScheduleWatches;
+use crate::settings::{EffectiveSettings, Policies};
 use crate::workflow::dependencies::PendingEndings;
 use crate::workflow::results::ResultReaders;
 use crate::workflow::unique_keys::KeyWindows;
@@ -52,7 +52,7 @@ const EVICTION_SLACK: DurationMs = DurationMs::from_secs(60);
 
 /// Numbers of queues, groups and schedules, which are limited for a whole shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub(crate) struct ResourceCounts {
     pub(crate) queues: usize,
     /// Groups that have tasks, or that had some until a short time ago.
     pub(crate) groups: usize,
@@ -61,7 +61,7 @@ pub(crate) struct Counts {
     pub(crate) recent_bytes: u64,
 }
 
-impl Counts {
+impl ResourceCounts {
     pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             queues: self.queues + other.queues,
@@ -128,7 +128,7 @@ pub(crate) struct Bucket {
     /// The policies of the shard: settings for all queues whose name matches a pattern.
     pub(crate) policies: Arc<Policies>,
     /// The settings of a queue without settings of its own. Most queues share this value.
-    pub(crate) standard: Arc<Effective>,
+    pub(crate) standard: Arc<EffectiveSettings>,
     /// The size of the recent tasks. Invariant: the sum over all queues.
     pub(crate) recent_bytes: u64,
     /// The formats that the shard writes. Set while a log entry is applied.
@@ -138,13 +138,13 @@ pub(crate) struct Bucket {
     /// The queues in which a task may be due earlier than the leader knows. Invariant: no duplicates.
     pub(crate) touched: Vec<u32>,
     /// Where to find the lease that ends first.
-    pub(crate) leases: Cell<Head>,
+    pub(crate) leases: Cell<IndexHead>,
     /// Where to find the TTL that ends first.
-    pub(crate) ttls: Cell<Head>,
+    pub(crate) ttls: Cell<IndexHead>,
     /// The event streams of the queues.
     pub(crate) streams: Streams,
     /// The schedules of the queues in this bucket.
-    pub(crate) slots: Slots,
+    pub(crate) slots: ScheduleWatches,
     /// The rows that hold waiting tasks with a group, as far as the current log entry changes them.
     pub(crate) chunks: Chunks,
     /// How much of this bucket's work budget the current log entry has used.
@@ -182,9 +182,9 @@ pub(crate) struct EntryState {
     /// The queue whose record is being written. It stays set too.
     pub(crate) writing: Option<u32>,
     /// How many queues, groups and schedules the other buckets of the shard have. Set while a command is applied.
-    pub(crate) elsewhere: Counts,
+    pub(crate) elsewhere: ResourceCounts,
     /// What the last log entry did to the queues: how many tasks it created, delivered, and so on.
-    pub(crate) tallies: Vec<(u32, Tally)>,
+    pub(crate) tallies: Vec<(u32, ActivityCounts)>,
     /// The attempts that the current log entry has ended. The shard takes them at its end.
     pub(crate) ended_attempts: Vec<EndedAttempt>,
     /// Whether the current log entry has added notices for other buckets (see `link`).
@@ -203,7 +203,7 @@ impl Bucket {
         store: &dyn RowReader,
         time: ShardTime,
         policies: &Arc<Policies>,
-        standard: &Arc<Effective>,
+        standard: &Arc<EffectiveSettings>,
     ) -> Result<Self, ReplicaFault> {
         let meta = match store.get(&key::meta(id))? {
             Some(value) => Meta::read(&value)?,
@@ -224,10 +224,10 @@ impl Bucket {
             version: ClusterVersion::FIRST,
             dirty: Vec::new(),
             touched: Vec::new(),
-            leases: Cell::new(Head::UNKNOWN),
-            ttls: Cell::new(Head::UNKNOWN),
+            leases: Cell::new(IndexHead::UNKNOWN),
+            ttls: Cell::new(IndexHead::UNKNOWN),
             streams: Streams::default(),
-            slots: Slots::open(id, store)?,
+            slots: ScheduleWatches::open(id, store)?,
             chunks: Chunks::new(),
             budget: WorkBudget::default(),
             buffer: Vec::new(),
@@ -290,8 +290,8 @@ impl Bucket {
     }
 
     /// Returns the counts that are limited for the whole shard.
-    pub(crate) fn counts(&self) -> Counts {
-        Counts {
+    pub(crate) fn counts(&self) -> ResourceCounts {
+        ResourceCounts {
             queues: self.names.len(),
             groups: self.group_index.count(),
             schedules: self.meta.schedules,
@@ -366,17 +366,17 @@ impl Bucket {
                     return Ok(None);
                 }
                 let resumed = match queue.paused(now) {
-                    Some(Paused { until: None, .. }) => return Ok(None),
-                    Some(Paused { until: Some(until), .. }) => Elapsed(until.0),
+                    Some(PauseInfo { until: None, .. }) => return Ok(None),
+                    Some(PauseInfo { until: Some(until), .. }) => Elapsed(until.0),
                     None if queue.is_half_open(now) && queue.served.probe != LeaseToken(0) => {
                         return Ok(None);
                     }
                     None => Elapsed(0),
                 };
                 let free = match queue.limits.gate(queue.stats.leased, queue.served.bucket, now) {
-                    Gate::Full { .. } => return Ok(None),
-                    Gate::Token { at } => at,
-                    Gate::Open => Elapsed(0),
+                    LimitStatus::Full { .. } => return Ok(None),
+                    LimitStatus::Token { at } => at,
+                    LimitStatus::Open => Elapsed(0),
                 };
                 let in_groups = queue.groups.as_ref().and_then(|groups| groups.next_time(now));
                 let ungrouped = self.earliest_ungrouped(store, number)?.map(|at| time.elapsed_at(at));
@@ -458,7 +458,7 @@ impl Bucket {
 
     /// Returns when the first lease ends, in elapsed time.
     pub(crate) fn first_lease(&self, store: &dyn RowReader) -> Result<Option<Elapsed>, ReplicaFault> {
-        let from = |(until, token): Point| key::lease(self.id, Elapsed(until), LeaseToken(token as u64));
+        let from = |(until, token): IndexPoint| key::lease(self.id, Elapsed(until), LeaseToken(token as u64));
         locate(
             &self.runnable(store, Some(&self.leases)),
             &self.leases,
@@ -470,7 +470,7 @@ impl Bucket {
 
     /// Returns when the first TTL ends.
     pub(crate) fn first_ttl(&self, store: &dyn RowReader) -> Result<Option<Millis>, ReplicaFault> {
-        let from = |(at, id): Point| key::by_time(b'X', self.id, Millis(at), TaskId(id));
+        let from = |(at, id): IndexPoint| key::by_time(b'X', self.id, Millis(at), TaskId(id));
         locate(
             &self.runnable(store, Some(&self.ttls)),
             &self.ttls,
@@ -577,9 +577,9 @@ impl Bucket {
             let Some(queue) = &mut self.queues[number] else { continue };
             self.entry.writing = Some(number);
             queue.dirty = false;
-            let counted = Tally::of(queue);
+            let counted = ActivityCounts::of(queue);
             let new = counted.since(std::mem::replace(&mut queue.told, counted));
-            if new != Tally::default() {
+            if new != ActivityCounts::default() {
                 self.entry.tallies.push((number, new));
             }
             queue.steps.write(store, number, now)?;

@@ -24,20 +24,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_machine::bug_log;
 use z4_types::{BucketId, Millis, TaskId, TaskState};
 
-use crate::bucket::{Bucket, Counts};
+use crate::bucket::{Bucket, ResourceCounts};
 use crate::clock::Elapsed;
 use crate::counts::due_counts::step_of;
 use crate::counts::stats::QueueStats;
-use crate::lifecycle::retention::Finished;
-use crate::machine::Machine;
+use crate::lifecycle::retention::FinishedRow;
+use crate::machine::TaskMachine;
 use crate::queue::Queue;
-use crate::rows::head::{First, Head, Point, sooner};
+use crate::rows::head::{FirstRow, IndexHead, IndexPoint, sooner};
 use crate::rows::{
-    Config, LeaseRow, Member, Meta, QueueRecord, Remembered, Scheduled, State, key, read_body, read_policies,
-    read_time,
+    Config, GroupMember, LeaseRow, Meta, QueueRecord, RememberedResponse, ScheduledRow, State, key,
+    read_body, read_policies, read_time,
 };
 use crate::settings::Policies;
-use crate::workflow::unique_keys::{Holder, read_end};
+use crate::workflow::unique_keys::{KeyHolder, read_end};
 use crate::{ReplicaFault, RowReader};
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
@@ -53,7 +53,7 @@ fn rows(store: &dyn RowReader, letter: u8, bucket: BucketId) -> Result<Rows, Rep
     Ok(rows)
 }
 
-impl Machine {
+impl TaskMachine {
     /// Checks that the stored rows are consistent with each other, and with what the state machine has in memory.
     ///
     /// # Errors
@@ -68,7 +68,7 @@ impl Machine {
         let policies =
             policies.map_or(Ok(Policies::default()), |value| read_policies(&value)).map_err(text)?;
         ensure!(policies == *self.policies, "policies differ between disk and memory");
-        let (mut of_buckets, mut counts) = (0, Counts::default());
+        let (mut of_buckets, mut counts) = (0, ResourceCounts::default());
         for bucket in self.buckets.iter().flatten() {
             bucket.set_time(self.time);
             bucket.check(store).map_err(|broken| format!("bucket {}: {broken}", bucket.id))?;
@@ -85,7 +85,7 @@ impl Machine {
         let moves = crate::machine::move_state(store).map_err(|fault| fault.what)?;
         ensure!(moves == self.transfer, "the state of the move differs between disk and memory");
         ensure!(moves.closed.iter().all(|id| self.bucket(id).is_none()), "a closed bucket is in memory");
-        if moves.phase != crate::transfer::Phase::Done {
+        if moves.phase != crate::transfer::MovePhase::Done {
             for [from, to] in moves.buckets.intersection(&moves.closed).iter().flat_map(key::ranges) {
                 of_buckets += count(store, &from, &to)?;
             }
@@ -191,7 +191,7 @@ impl Bucket {
             if let Some(asked) = item.key.filter(|_| !state.phase().is_finished()) {
                 let name = key::task_key(queue, asked.name);
                 let row = keys.get(&name).ok_or_else(|| format!("the key of open task {id} has no row"))?;
-                let holder = Holder::read(row).map_err(text)?;
+                let holder = KeyHolder::read(row).map_err(text)?;
                 ensure!(holder.until == Elapsed(0), "open task {id} has a key whose task has ended");
                 match holder.next {
                     None => ensure!(holder.id == id, "another task has the key of task {id}"),
@@ -230,7 +230,7 @@ impl Bucket {
             let stats = &mut counted[usize::from(queue as u16)];
             stats.bytes += if state.phase().is_finished() { 0 } else { state.payload_bytes.into() };
             match state.phase() {
-                TaskState::Waiting if state.member != Member::None => {
+                TaskState::Waiting if state.member != GroupMember::None => {
                     stats.waiting += 1;
                     *due.entry(queue).or_default().entry(step_of(state.next_try)).or_default() += 1;
                 }
@@ -242,10 +242,10 @@ impl Bucket {
                     let value =
                         scheduled.get(key::schedule(queue, state.priority, state.next_try, id).as_slice());
                     let value = value.ok_or_else(|| format!("waiting task {id} is not in the schedule"))?;
-                    let expected = Scheduled { has_state: row.is_some(), ..state.scheduled() };
-                    let found = Scheduled::read(value).map_err(text)?;
+                    let expected = ScheduledRow { has_state: row.is_some(), ..state.scheduled() };
+                    let found = ScheduledRow::read(value).map_err(text)?;
                     ensure!(
-                        Scheduled::signature(value).may_have(item.signature()),
+                        ScheduledRow::signature(value).may_have(item.signature()),
                         "task {id} has a wrong signature"
                     );
                     ensure!(
@@ -279,8 +279,11 @@ impl Bucket {
                     let row = finished.remove(key::finished(queue, state.retained_from(), id).as_slice());
                     let row =
                         row.ok_or_else(|| format!("{:?} task {id} has no finished row", state.phase()))?;
-                    let row = Finished::read(&row).map_err(text)?;
-                    ensure!(row == Finished::of(&state), "the row of finished task {id} is wrong: {row:?}");
+                    let row = FinishedRow::read(&row).map_err(text)?;
+                    ensure!(
+                        row == FinishedRow::of(&state),
+                        "the row of finished task {id} is wrong: {row:?}"
+                    );
                     ensure!(
                         (state.ttl_at == Millis::NEVER) == (state.keep.0 == 0),
                         "finished task {id} has a wrong TTL"
@@ -310,7 +313,7 @@ impl Bucket {
         }
         for (name, tasks) in holders {
             let row = keys.remove(&name).ok_or("two tasks refer to the same key row")?;
-            let named = 1 + usize::from(Holder::read(&row).map_err(text)?.next.is_some());
+            let named = 1 + usize::from(KeyHolder::read(&row).map_err(text)?.next.is_some());
             ensure!(named == tasks, "{tasks} open tasks have the same key, but its row has {named}");
         }
         ensure!(
@@ -539,9 +542,9 @@ impl Bucket {
             let row = keys.get(&key::task_key(queue, name));
             let row = row
                 .ok_or_else(|| format!("the window of key {name} ends at {until}, but the key has no row"))?;
-            let expected = Holder { id, until, next: None };
+            let expected = KeyHolder { id, until, next: None };
             ensure!(
-                Holder::read(row).map_err(text)? == expected,
+                KeyHolder::read(row).map_err(text)? == expected,
                 "the window of key {name} has two different ends"
             );
         }
@@ -580,7 +583,7 @@ impl Bucket {
             let value = value
                 .ok_or_else(|| format!("request {} from {at} has a row by age, but no answer", request.0))?;
             let remembered =
-                Remembered::read(value).map_err(|malformed| ReplicaFault::from(malformed).what)?;
+                RememberedResponse::read(value).map_err(|malformed| ReplicaFault::from(malformed).what)?;
             ensure!(
                 remembered.at == at,
                 "request {} was made at {}, but its row by age has {at}",
@@ -601,16 +604,16 @@ impl Bucket {
 /// row, or a position before which there is no row. `first` is the key of the first row in storage.
 fn check_head(
     what: &str,
-    head: Head,
+    head: IndexHead,
     first: Option<&Vec<u8>>,
-    read: impl Fn(&[u8]) -> Result<Point, crate::codec::MalformedBytes>,
+    read: impl Fn(&[u8]) -> Result<IndexPoint, crate::codec::MalformedBytes>,
 ) -> Result<(), String> {
     let first =
         first.map(|key| read(key)).transpose().map_err(|malformed| ReplicaFault::from(malformed).what)?;
     let holds = match head.first() {
-        First::Nothing => first.is_none(),
-        First::At(point) => first == Some(point),
-        First::From(low) => first.is_none_or(|first| low <= first),
+        FirstRow::Nothing => first.is_none(),
+        FirstRow::At(point) => first == Some(point),
+        FirstRow::From(low) => first.is_none_or(|first| low <= first),
     };
     ensure!(holds, "the head of the {what} index is {head:?}, but the first row is at {first:?}");
     Ok(())

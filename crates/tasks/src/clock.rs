@@ -7,7 +7,7 @@
 //! # Not here
 //! - Reordering waiting tasks after the wall clock was set: `clock/change.rs`.
 //! # Caveats
-//! - A shard's [`ShardTime`] is a released API, and uses `Millis` for both clocks. So does `Paused::until`.
+//! - A shard's [`ShardTime`] is a released API, and uses `Millis` for both clocks. So does `PauseInfo::until`.
 //!
 //! Sources: ADR-0012.
 

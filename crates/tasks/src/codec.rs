@@ -31,18 +31,18 @@ use z4_types::limits::{CONSUMER_NAME_BYTES_MAX, FRAME_BYTES_MAX, PROGRESS_BYTES_
 use z4_types::{ClusterVersion, Millis, QueueName, RequestId, ShardTime};
 
 pub(crate) use item::{
-    Item, RawKey, on_failure_byte, put_group, put_item, put_retry, read_group, read_on_failure, read_retry,
+    RawKey, RawTask, on_failure_byte, put_group, put_item, put_retry, read_group, read_on_failure, read_retry,
 };
-pub(crate) use raw::{List, Raw, RawCreate, RawLease, RawReport, RawSettlement, RawVerdict};
+pub(crate) use raw::{RawCommand, RawCreate, RawLease, RawList, RawReport, RawSettlement, RawVerdict};
 pub(crate) use schedule::{RawSchedule, put_schedule, put_some_time, read_some_time};
-pub(crate) use stored::Stored;
+pub(crate) use stored::StoredValue;
 pub(crate) use z4_types::{
     ByteReader, MalformedBytes, cut, put_len, put_long_text, put_u32, put_u64, put_u128,
 };
 
 use crate::ReplicaFault;
-use crate::command::{Command, Condition, NewTask, Report, Verdict};
-use crate::workflow::link::Standings;
+use crate::command::{AttemptReport, Command, CreatePrecondition, LeaseVerdict, NewTask};
+use crate::workflow::link::DependencyStatuses;
 use fields::put_queue;
 
 /// The size of a log entry's header in bytes: version, elapsed time, difference to the wall clock, and number of
@@ -84,8 +84,8 @@ pub fn encode_create(queue: &QueueName, request: Option<RequestId>, tasks: &[New
 
 /// Turns the result of [`encode_create`] for a batch without a request id into a `CreateIf` command.
 #[must_use]
-pub fn with_condition(create: &[u8], condition: Condition) -> Bytes {
-    let mut out = Vec::with_capacity(create.len() + 1 + size_of::<Condition>());
+pub fn with_condition(create: &[u8], condition: CreatePrecondition) -> Bytes {
+    let mut out = Vec::with_capacity(create.len() + 1 + size_of::<CreatePrecondition>());
     framed(&mut out, |out| {
         out.push(raw::CREATE_IF);
         condition.put(out);
@@ -104,14 +104,14 @@ pub fn decode(encoded: &[u8]) -> Option<Command> {
 }
 
 /// Reads the result of [`encode`].
-pub(crate) fn read_command(encoded: &[u8]) -> Result<Raw<'_>, MalformedBytes> {
-    Raw::read(encoded.get(size_of::<u32>()..).unwrap_or_default())
+pub(crate) fn read_command(encoded: &[u8]) -> Result<RawCommand<'_>, MalformedBytes> {
+    RawCommand::read(encoded.get(size_of::<u32>()..).unwrap_or_default())
 }
 
 /// Reads the result of [`encode_create`].
 pub(crate) fn read_create(encoded: &[u8]) -> Result<RawCreate<'_>, MalformedBytes> {
     match read_command(encoded)? {
-        Raw::Create(create) => Ok(create),
+        RawCommand::Create(create) => Ok(create),
         _ => Err(MalformedBytes("not a create")),
     }
 }
@@ -127,10 +127,10 @@ pub fn involves_other_shard(encoded: &[u8]) -> bool {
 
 /// Decodes a command if it is one with which an operator changes existing tasks.
 pub(crate) fn change_of_tasks(encoded: &[u8]) -> Option<Command> {
-    changes_tasks(encoded).then(|| read_command(encoded).and_then(Raw::into_command).ok())?
+    changes_tasks(encoded).then(|| read_command(encoded).and_then(RawCommand::into_command).ok())?
 }
 
-/// Returns whether an encoded command is one whose tasks [`Machine::probe`](crate::Machine::probe) reads.
+/// Returns whether an encoded command is one whose tasks [`TaskMachine::probe`](crate::TaskMachine::probe) reads.
 #[must_use]
 pub fn changes_tasks(encoded: &[u8]) -> bool {
     let kinds = [
@@ -149,7 +149,7 @@ pub fn changes_tasks(encoded: &[u8]) -> bool {
 
 /// Turns the result of [`encode_create`] into a `CreateLinked` command.
 #[must_use]
-pub fn with_standings(create: &[u8], standings: &Standings) -> Bytes {
+pub fn with_standings(create: &[u8], standings: &DependencyStatuses) -> Bytes {
     let mut out = Vec::with_capacity(create.len() + 32 * (1 + standings.len()));
     framed(&mut out, |out| {
         out.push(raw::CREATE_LINKED);
@@ -297,8 +297,8 @@ impl<'a> EntryReader<'a> {
         (self.left as usize).min(self.reader.rest().len() / 5)
     }
 
-    pub(crate) fn next(&mut self) -> Result<Option<Raw<'a>>, MalformedBytes> {
-        self.next_bytes()?.map(Raw::read).transpose()
+    pub(crate) fn next(&mut self) -> Result<Option<RawCommand<'a>>, MalformedBytes> {
+        self.next_bytes()?.map(RawCommand::read).transpose()
     }
 
     /// Returns the next command without decoding it.
@@ -463,7 +463,7 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
     });
 }
 
-fn put_report(out: &mut Vec<u8>, report: &Report) {
+fn put_report(out: &mut Vec<u8>, report: &AttemptReport) {
     if report.run_micros > 0 {
         out.push(raw::RUN_TIME);
         put_u64(out, report.run_micros);
@@ -476,31 +476,34 @@ fn put_report(out: &mut Vec<u8>, report: &Report) {
     }
 }
 
-fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {
+fn put_verdict(out: &mut Vec<u8>, verdict: &LeaseVerdict) {
     match verdict {
-        Verdict::Ack => out.push(raw::ACK),
-        Verdict::AckWith { result } => {
+        LeaseVerdict::Ack => out.push(raw::ACK),
+        LeaseVerdict::AckWith { result } => {
             out.push(raw::ACK_WITH);
             put_len(out, result.len());
             out.extend_from_slice(result);
         }
-        Verdict::AckThen { result, follow_ups } => {
+        LeaseVerdict::AckThen { result, follow_ups } => {
             out.push(raw::FOLLOW_UPS);
             framed(out, |out| follow_ups.put(out));
-            let ack =
-                if result.is_empty() { Verdict::Ack } else { Verdict::AckWith { result: result.clone() } };
+            let ack = if result.is_empty() {
+                LeaseVerdict::Ack
+            } else {
+                LeaseVerdict::AckWith { result: result.clone() }
+            };
             put_verdict(out, &ack);
         }
-        Verdict::NackDead { reason } => {
+        LeaseVerdict::NackDead { reason } => {
             out.push(raw::NACK_DEAD);
             put_long_text(out, cut(reason, REASON_BYTES_MAX));
         }
-        Verdict::ExtendWith { ttl, progress } => {
+        LeaseVerdict::ExtendWith { ttl, progress } => {
             out.push(raw::EXTEND_WITH);
             put_u64(out, ttl.0);
             put_long_text(out, cut(progress, PROGRESS_BYTES_MAX));
         }
-        Verdict::Nack { delay, slow_group: Some(slow), reason } => {
+        LeaseVerdict::Nack { delay, slow_group: Some(slow), reason } => {
             out.push(raw::NACK_SLOW);
             put_u64(out, slow.0);
             out.push(delay.is_some().into());
@@ -509,42 +512,42 @@ fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {
             }
             put_long_text(out, cut(reason, REASON_BYTES_MAX));
         }
-        Verdict::Nack { delay: None, slow_group: None, reason } => {
+        LeaseVerdict::Nack { delay: None, slow_group: None, reason } => {
             out.push(raw::NACK);
             put_long_text(out, cut(reason, REASON_BYTES_MAX));
         }
-        Verdict::Nack { delay: Some(delay), slow_group: None, reason } => {
+        LeaseVerdict::Nack { delay: Some(delay), slow_group: None, reason } => {
             out.push(raw::NACK_DELAY);
             put_u64(out, delay.0);
             put_long_text(out, cut(reason, REASON_BYTES_MAX));
         }
-        Verdict::Release { delay } => {
+        LeaseVerdict::Release { delay } => {
             out.push(raw::RELEASE);
             put_u64(out, delay.0);
         }
-        Verdict::Unsent => out.push(raw::UNSENT),
-        Verdict::Lost => out.push(raw::LOST),
-        Verdict::Silent => out.push(raw::SILENT),
-        Verdict::Overdue => out.push(raw::OVERDUE),
-        Verdict::Renew { ttl } => {
+        LeaseVerdict::Unsent => out.push(raw::UNSENT),
+        LeaseVerdict::Lost => out.push(raw::LOST),
+        LeaseVerdict::Silent => out.push(raw::SILENT),
+        LeaseVerdict::Overdue => out.push(raw::OVERDUE),
+        LeaseVerdict::Renew { ttl } => {
             out.push(raw::RENEW);
             put_u64(out, ttl.0);
         }
-        Verdict::AckIfLeased => out.push(raw::ACK_IF_LEASED),
-        Verdict::Withhold { span } => {
+        LeaseVerdict::AckIfLeased => out.push(raw::ACK_IF_LEASED),
+        LeaseVerdict::Withhold { span } => {
             out.push(raw::WITHHOLD);
             put_u64(out, span.0);
         }
-        Verdict::Spare { ttl } => {
+        LeaseVerdict::Spare { ttl } => {
             out.push(raw::SPARE);
             put_u64(out, ttl.0);
         }
-        Verdict::Alone { ttl, is_alone } => {
+        LeaseVerdict::Alone { ttl, is_alone } => {
             out.push(raw::ALONE);
             put_u64(out, ttl.0);
             out.push((*is_alone).into());
         }
-        Verdict::Extend { ttl } => {
+        LeaseVerdict::Extend { ttl } => {
             out.push(raw::EXTEND);
             put_u64(out, ttl.0);
         }

@@ -15,8 +15,10 @@ mod schedule;
 
 pub use erase::{EraseTasks, ErasureProgress, ErasureTarget};
 pub(crate) use purge::{IN_GROUPS, KEYS, LEASED, WALK};
-pub use purge::{Purge, PurgeCursor};
-pub use schedule::{Fire, Firing, PauseSchedule, RunSchedule, SetSchedule, check_schedule_name};
+pub use purge::{PurgeCursor, PurgeQueue};
+pub use schedule::{
+    FireSchedule, PauseSchedule, RunSchedule, ScheduleFiring, SetSchedule, check_schedule_name,
+};
 
 use std::collections::BTreeSet;
 
@@ -24,21 +26,24 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, DurationMs, LeaseToken, Priority, QueueName, RequestId, TaskId};
 
-use crate::lifecycle::lease_owner::Owner;
-use crate::settings::{Patch, Policies};
-use crate::transfer::MoveStep;
-use crate::workflow::batch::{BatchStep, OpenBatch};
-use crate::workflow::hand_over::{Offer, RowId};
-use crate::workflow::link::{LinkStep, Standings};
-use crate::workflow::requeue::RequeueStep;
+use crate::lifecycle::lease_owner::LeaseOwner;
+use crate::settings::{Policies, SettingsPatch};
+use crate::transfer::MoveCommand;
+use crate::workflow::batch::{BatchCommand, OpenBatch};
+use crate::workflow::hand_over::{HandOverOffer, SourceRowId};
+use crate::workflow::link::{DependencyLinkCommand, DependencyStatuses};
+use crate::workflow::requeue::RequeueCommand;
 
 pub use crate::settings::SetGroup;
-pub use crate::task::check::Invalid;
-pub use crate::task::{Condition, Due, FollowUp, Key, NewTask, OnConflict, OnFailure, Retry};
+pub use crate::task::check::InvalidField;
+pub use crate::task::{
+    CreatePrecondition, DueTime, FollowUp, NewTask, OnDependencyFailure, OnKeyConflict, RetryPolicy,
+    UniqueKey,
+};
 
 /// What became of a leased task. In most cases the consumer reports it; the others come from the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum LeaseVerdict {
     /// The task is done. It is deleted, or kept for as long as the queue keeps finished tasks.
     Ack,
     /// The task is done, and its result is kept with it. If the task is not kept, only those who wait for it
@@ -147,12 +152,12 @@ pub struct SetQueue {
     /// exist. `None`: any.
     pub etag: Option<u64>,
     /// The settings to change.
-    pub patch: Patch,
+    pub patch: SettingsPatch,
 }
 
 /// Pauses a queue, so that it delivers no tasks, or resumes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pause {
+pub struct PauseQueue {
     /// The queue to pause or resume.
     pub queue: QueueName,
     /// True to pause, false to resume. Resuming deletes the note and the author.
@@ -165,7 +170,7 @@ pub struct Pause {
 
 /// How a caller names a task: by its id or by its key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Which {
+pub enum TaskRef {
     /// The task with this id.
     Id(TaskId),
     /// The task of a queue that has this key and has not finished.
@@ -177,7 +182,7 @@ pub enum Which {
     },
 }
 
-impl Which {
+impl TaskRef {
     /// Returns the bucket that has this task.
     #[must_use]
     pub fn bucket(&self) -> BucketId {
@@ -190,18 +195,18 @@ impl Which {
 
 /// A task that a command is about, and optionally the version of it that the caller has seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct TargetTask {
     /// The id or the key of the task.
-    pub which: Which,
+    pub which: TaskRef,
     /// The etag that the task must have, or the command is refused. `None`: any.
     pub etag: Option<u64>,
 }
 
-impl Target {
+impl TargetTask {
     /// Names a task by its id, and optionally by the etag that it must have.
     #[must_use]
     pub fn id(id: TaskId, etag: Option<u64>) -> Self {
-        Self { which: Which::Id(id), etag }
+        Self { which: TaskRef::Id(id), etag }
     }
 }
 
@@ -209,9 +214,9 @@ impl Target {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpdateTask {
     /// The task to change.
-    pub target: Target,
+    pub target: TargetTask,
     /// The new due time. If it is later than the old one, the task also expires later by the same amount.
-    pub due: Option<Due>,
+    pub due: Option<DueTime>,
     /// The new priority, which orders tasks that are due.
     pub priority: Option<Priority>,
     /// The new payload.
@@ -228,33 +233,33 @@ pub struct Settlement {
     /// The token of the lease, which the consumer got with the task.
     pub token: LeaseToken,
     /// What became of the task.
-    pub verdict: Verdict,
+    pub verdict: LeaseVerdict,
     /// What else the consumer says about the attempt. Needs cluster version 2, unless it is empty.
-    pub report: Report,
+    pub report: AttemptReport,
 }
 
 impl Settlement {
     /// Creates a settlement with an empty report.
     #[must_use]
-    pub fn new(id: TaskId, token: LeaseToken, verdict: Verdict) -> Self {
-        Self { id, token, verdict, report: Report::default() }
+    pub fn new(id: TaskId, token: LeaseToken, verdict: LeaseVerdict) -> Self {
+        Self { id, token, verdict, report: AttemptReport::default() }
     }
 }
 
 /// What a consumer says about an attempt when it acknowledges or fails the task.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct AttemptReport {
     /// How long the handler ran, in microseconds. 0: the time since the delivery.
     pub run_micros: u64,
     /// What the handler has left behind. Most attempts have nothing.
-    pub output: Option<Box<Output>>,
+    pub output: Option<Box<AttemptOutput>>,
 }
 
 /// The texts of an attempt.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Output {
+pub struct AttemptOutput {
     /// The cause of the failure. `None`: it follows from the error alone.
-    pub cause: Option<crate::Cause>,
+    pub cause: Option<crate::FailureCause>,
     /// The stack trace, at most `STACK_TRACE_BYTES_MAX`.
     pub stack_trace: String,
     /// The lines that the handler has logged, at most `ATTEMPT_LOG_BYTES_MAX`.
@@ -263,18 +268,18 @@ pub struct Output {
 
 /// Creates tasks with their ids and their past. A task that is there already stays as it is, so this can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Import {
+pub struct ImportTasks {
     /// The queue that gets the tasks.
     pub queue: QueueName,
     /// How the tasks of other buckets stand that they wait for.
-    pub standings: Standings,
+    pub standings: DependencyStatuses,
     /// The tasks.
-    pub tasks: Vec<(NewTask, Past)>,
+    pub tasks: Vec<(NewTask, ExportedState)>,
 }
 
 /// What had become of a task when it was exported.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Past {
+pub struct ExportedState {
     /// The id that the task has had.
     pub id: TaskId,
     pub(crate) state: z4_types::TaskState,
@@ -289,7 +294,7 @@ pub struct Past {
     pub done_dependencies: BTreeSet<TaskId>,
 }
 
-/// A command in a log entry. The types of the answers are in [`Outcome`](crate::outcome::Outcome).
+/// A command in a log entry. The types of the answers are in [`CommandOutcome`](crate::outcome::CommandOutcome).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     /// Creates tasks in a queue. If the queue does not exist, it is created too. If a caller repeats a `request` id
@@ -311,7 +316,7 @@ pub enum Command {
         consumer: String,
         /// Identifies the consumer by a number. If it disconnects and does not return, the leader finds its leases
         /// by this number.
-        owner: Owner,
+        owner: LeaseOwner,
         /// Whether the consumer helps to find out which task has crashed it (ADR-0032). If not, every lease that ends
         /// without a report is a failure.
         is_managed: bool,
@@ -347,20 +352,20 @@ pub enum Command {
     /// Replaces all policies, unless the shard already has a newer version of them.
     SetPolicies(Policies),
     /// Pauses a queue, so that it delivers no tasks, or resumes it.
-    Pause(Pause),
+    Pause(PauseQueue),
     /// Cancels unfinished tasks of a queue, and deletes finished ones.
-    Purge(Purge),
+    Purge(PurgeQueue),
     /// Cancels tasks that are named by id or key. If an etag is given, only a task that still has this etag is
     /// cancelled.
-    CancelIf(Vec<Target>),
+    CancelIf(Vec<TargetTask>),
     /// Purges exactly these tasks, in any state, if they still have their etags. Needs cluster version 2.
-    PurgeIf(Vec<Target>),
+    PurgeIf(Vec<TargetTask>),
     /// Gives dead tasks all their attempts again. Each becomes due after the delay that is listed with it.
-    Redrive(Vec<(Target, DurationMs)>),
+    Redrive(Vec<(TargetTask, DurationMs)>),
     /// Changes a task that is waiting.
     UpdateTask(Box<UpdateTask>),
     /// Makes waiting tasks due now.
-    RunNow(Vec<Target>),
+    RunNow(Vec<TargetTask>),
     /// Frees a key that is still reserved after the end of its task.
     FreeKey {
         /// The queue of the key.
@@ -386,17 +391,17 @@ pub enum Command {
     /// Creates the task of a schedule now, outside of its usual times.
     RunSchedule(RunSchedule),
     /// Creates or skips the task of a schedule, when the time for it has come. Only the leader proposes this.
-    Fire(Fire),
+    Fire(FireSchedule),
     /// Takes a step of moving buckets to another shard, after all other commands of the log entry.
-    Move(Box<MoveStep>),
+    Move(Box<MoveCommand>),
     /// Takes a step of linking tasks of different buckets.
-    Link(LinkStep),
+    Link(DependencyLinkCommand),
     /// Brings back tasks that were exported.
-    Import(Box<Import>),
+    Import(Box<ImportTasks>),
     /// Like `Create`, for tasks that wait for tasks of other buckets.
     CreateLinked {
-        /// The answers of those buckets to [`LinkStep::Link`].
-        standings: Standings,
+        /// The answers of those buckets to [`DependencyLinkCommand::Link`].
+        standings: DependencyStatuses,
         /// The queue that gets the tasks.
         queue: QueueName,
         /// An id that the caller gives to this batch, so that it can safely repeat the request.
@@ -405,19 +410,19 @@ pub enum Command {
         tasks: Vec<NewTask>,
     },
     /// Creates tasks from the rows of a source. This and the following ones need cluster version 2.
-    Offer(Box<Offer>),
+    Offer(Box<HandOverOffer>),
     /// Deletes outgoing rows of a bucket, because their tasks were created.
-    ForgetOutgoing(BucketId, Vec<RowId>),
+    ForgetOutgoing(BucketId, Vec<SourceRowId>),
     /// Moves each of these dead letters to the queue that is listed with it.
-    SendBack(Vec<(Target, QueueName)>),
+    SendBack(Vec<(TargetTask, QueueName)>),
     /// Opens a batch.
     OpenBatch(Box<OpenBatch>),
     /// Changes the batch with this id.
-    Batch(TaskId, BatchStep),
+    Batch(TaskId, BatchCommand),
     /// Like `Create`, but all tasks are refused unless the condition holds.
-    CreateIf(QueueName, Condition, Vec<NewTask>),
+    CreateIf(QueueName, CreatePrecondition, Vec<NewTask>),
     /// Begins, continues or ends a requeue of this queue's tasks.
-    Requeue(QueueName, RequeueStep),
+    Requeue(QueueName, RequeueCommand),
     /// Deletes tasks in any state, with everything that quotes them. Needs cluster version 3.
     Erase(EraseTasks),
 }

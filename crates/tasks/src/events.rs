@@ -40,7 +40,7 @@ use z4_machine::ReadExt as _;
 use z4_types::{DurationMs, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::events::event::{EventKind, Facts};
+use crate::events::event::{EventDetails, EventKind};
 use crate::queue::Queue;
 use crate::rows::{ClosedStream, State, StreamRow, key, write_event};
 use crate::{ReplicaFault, RowReader, RowStore};
@@ -61,7 +61,7 @@ impl Bucket {
         queue: u32,
         task: TaskId,
         kind: EventKind,
-        facts: impl FnOnce() -> Facts<'f>,
+        facts: impl FnOnce() -> EventDetails<'f>,
     ) -> Result<(), ReplicaFault> {
         if self.queue(queue)?.effective.events == 0 {
             return Ok(());
@@ -85,7 +85,7 @@ impl Bucket {
                 unreachable!("a task ends in one of three ways")
             }
         };
-        self.emit(store, state.queue, id, kind, || Facts::ended(state))
+        self.emit(store, state.queue, id, kind, || EventDetails::ended(state))
     }
 
     fn append_event(
@@ -94,7 +94,7 @@ impl Bucket {
         number: u32,
         task: TaskId,
         kind: EventKind,
-        facts: &Facts<'_>,
+        facts: &EventDetails<'_>,
     ) -> Result<(), ReplicaFault> {
         self.tune_events(number)?;
         let mut value = std::mem::take(&mut self.buffer);

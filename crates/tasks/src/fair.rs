@@ -93,7 +93,7 @@
 //! an expired lease call `returned`. Cancelling a waiting task calls `remove`.
 //!
 //! If a task of a serial group fails, it keeps its place in the line, and the others wait until it has been
-//! retried. Otherwise they would overtake it ([`Hold`]).
+//! retried. Otherwise they would overtake it ([`SerialHold`]).
 //!
 //! # Invariants
 //! - A choice depends only on the rows and the time. Groups that were rebuilt from their rows choose the same
@@ -137,15 +137,15 @@ use std::sync::Arc;
 use z4_types::{DurationMs, PlantedBug};
 
 pub(crate) use explain::{AHEAD_COUNTED_MAX, Reason};
-pub(crate) use group::{Group, Hold};
-pub(crate) use limits::{Gate, GroupLimits, Limits, TokenBucket};
+pub(crate) use group::{Group, SerialHold};
+pub(crate) use limits::{GroupLimits, LimitStatus, Limits, TokenBucket};
 pub(crate) use read_ahead::ReadAhead;
 
 use crate::ReplicaFault;
 use crate::clock::Elapsed;
-use crate::rows::head::Point;
-use group::{Line, Tags};
-use names::Names;
+use crate::rows::head::IndexPoint;
+use group::{Line, VirtualTimes};
+use names::GroupNames;
 use ready::ReadyGroups;
 
 /// Groups take turns in the order of their positions in virtual time. This is how far a task moves the position of
@@ -168,9 +168,9 @@ const DEBT_KEPT: DurationMs = DurationMs(1_000);
 
 /// The number of a group within its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Number(pub(crate) u32);
+pub(crate) struct GroupNumber(pub(crate) u32);
 
-impl Number {
+impl GroupNumber {
     /// The number that stands for all tasks without a group. These tasks are treated like a group with weight 1 and
     /// no limits.
     pub(crate) const UNGROUPED: Self = Self(0);
@@ -178,14 +178,14 @@ impl Number {
 
 /// The task that should be delivered next, and the group that it belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Choice {
-    pub(crate) group: Number,
+pub(crate) struct NextDelivery {
+    pub(crate) group: GroupNumber,
     /// The priority of the task.
     pub(crate) priority: u8,
     /// The priority of the task after ageing: the longer it has waited, the more urgent.
     pub(crate) class: u8,
     /// Due time and id of the task.
-    pub(crate) head: Point,
+    pub(crate) head: IndexPoint,
 }
 
 /// The groups of one queue. Decides which of them gets its next task delivered.
@@ -195,12 +195,12 @@ pub(crate) struct Groups {
     slots: Vec<Option<Box<Group>>>,
     /// Finds the number of a group by its name. Invariant: contains exactly the groups in `slots`, except for
     /// number 0.
-    names: Names,
+    names: GroupNames,
     /// Group numbers that are not in use. Invariant: exactly the empty slots.
     free: BTreeSet<u32>,
     /// The virtual time of each class (priority after ageing): how far the groups have come in taking turns.
     /// Invariant: never decreases.
-    virtual_times: Tags,
+    virtual_times: VirtualTimes,
     /// The groups from which a task can be delivered now, in the order of their turns. Invariant: exactly the
     /// groups whose `ready` is set.
     ready: ReadyGroups,
@@ -229,9 +229,9 @@ impl Groups {
         let ungrouped = Group::new("", Arc::new(GroupLimits::default()));
         Self {
             slots: vec![Some(Box::new(ungrouped))],
-            names: Names::default(),
+            names: GroupNames::default(),
             free: BTreeSet::new(),
-            virtual_times: Tags::default(),
+            virtual_times: VirtualTimes::default(),
             ready: ReadyGroups::default(),
             timers: BTreeSet::new(),
             idle: BTreeSet::new(),
@@ -254,26 +254,26 @@ impl Groups {
     }
 
     /// Returns the number of the group with this name, if there is one.
-    pub(crate) fn number(&self, name: &str) -> Option<Number> {
-        self.names.find(name, |number| is_named(&self.slots, number, name)).map(Number)
+    pub(crate) fn number(&self, name: &str) -> Option<GroupNumber> {
+        self.names.find(name, |number| is_named(&self.slots, number, name)).map(GroupNumber)
     }
 
     /// Returns the group with this number, if it exists.
-    pub(crate) fn get(&self, number: Number) -> Option<&Group> {
+    pub(crate) fn get(&self, number: GroupNumber) -> Option<&Group> {
         self.slots.get(number.0 as usize)?.as_deref()
     }
 
     /// Returns all groups by number, without number 0.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Number, &Group)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (GroupNumber, &Group)> {
         let slots = (0..).zip(&self.slots).skip(1);
-        slots.filter_map(|(number, slot)| Some((Number(number), slot.as_deref()?)))
+        slots.filter_map(|(number, slot)| Some((GroupNumber(number), slot.as_deref()?)))
     }
 
     /// Returns the groups whose number is at least `first`, without number 0.
-    pub(crate) fn from(&self, first: u32) -> impl Iterator<Item = (Number, &Group)> {
+    pub(crate) fn from(&self, first: u32) -> impl Iterator<Item = (GroupNumber, &Group)> {
         let first = first.max(1);
         let slots = (first..).zip(self.slots.iter().skip(first as usize));
-        slots.filter_map(|(number, slot)| Some((Number(number), slot.as_deref()?)))
+        slots.filter_map(|(number, slot)| Some((GroupNumber(number), slot.as_deref()?)))
     }
 
     // Tasks that come and go.
@@ -289,11 +289,11 @@ impl Groups {
         name: &str,
         limits: impl FnOnce() -> Arc<GroupLimits>,
         priority: u8,
-        point: Point,
+        point: IndexPoint,
         now: Elapsed,
-    ) -> Result<(Number, Option<Point>), ReplicaFault> {
+    ) -> Result<(GroupNumber, Option<IndexPoint>), ReplicaFault> {
         let Self { names, slots, .. } = self;
-        let found = names.find_again(name, |number| is_named(slots, number, name)).map(Number);
+        let found = names.find_again(name, |number| is_named(slots, number, name)).map(GroupNumber);
         let number = found.unwrap_or_else(|| self.open(name, limits()));
         Ok((number, self.insert(number, priority, point, now)?))
     }
@@ -304,7 +304,7 @@ impl Groups {
         name: &str,
         limits: Arc<GroupLimits>,
         now: Elapsed,
-    ) -> Result<Number, ReplicaFault> {
+    ) -> Result<GroupNumber, ReplicaFault> {
         let number = self.number(name).unwrap_or_else(|| self.open(name, limits));
         self.group_mut(number)?.leased += 1;
         self.changed(number, now);
@@ -318,11 +318,11 @@ impl Groups {
     /// `Corrupt`, if no task of the group is leased.
     pub(crate) fn returned(
         &mut self,
-        number: Number,
+        number: GroupNumber,
         priority: u8,
-        point: Point,
+        point: IndexPoint,
         now: Elapsed,
-    ) -> Result<Option<Point>, ReplicaFault> {
+    ) -> Result<Option<IndexPoint>, ReplicaFault> {
         // This order matters: a group without tasks might lose its number.
         let head = self.insert(number, priority, point, now)?;
         self.ended(number, now)?;
@@ -333,8 +333,8 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if no task of the group is leased.
-    pub(crate) fn ended(&mut self, number: Number, now: Elapsed) -> Result<(), ReplicaFault> {
-        if number == Number::UNGROUPED {
+    pub(crate) fn ended(&mut self, number: GroupNumber, now: Elapsed) -> Result<(), ReplicaFault> {
+        if number == GroupNumber::UNGROUPED {
             return Ok(());
         }
         let group = self.group_mut(number)?;
@@ -357,10 +357,10 @@ impl Groups {
     /// `Corrupt`, if there is no such task. Errors of `next`.
     pub(crate) fn remove(
         &mut self,
-        number: Number,
+        number: GroupNumber,
         priority: u8,
-        point: Point,
-        next: impl FnOnce() -> Result<Option<Point>, ReplicaFault>,
+        point: IndexPoint,
+        next: impl FnOnce() -> Result<Option<IndexPoint>, ReplicaFault>,
         now: Elapsed,
     ) -> Result<(), ReplicaFault> {
         let group = self.group_mut(number)?;
@@ -381,7 +381,7 @@ impl Groups {
     /// Sets which tasks without a group are waiting. `lines` has an element for each priority in which there are
     /// any: the priority, the number of tasks, and the first task. The elements must be sorted by priority. Call
     /// this before [`Groups::next`].
-    pub(crate) fn set_ungrouped(&mut self, lines: impl Iterator<Item = (u8, u64, Point)>, now: Elapsed) {
+    pub(crate) fn set_ungrouped(&mut self, lines: impl Iterator<Item = (u8, u64, IndexPoint)>, now: Elapsed) {
         let ungrouped = self.slots[0].as_mut().expect("slot 0 is never empty");
         // The tags stay as they are, because the result must not depend on how often this is called. A tag that is
         // too small is corrected when the task is served.
@@ -394,28 +394,28 @@ impl Groups {
 
     /// Returns the task that should be delivered next at `now`, or `None` if no task can be delivered. Changes
     /// nothing but caches.
-    pub(crate) fn next(&mut self, now: Elapsed) -> Option<Choice> {
+    pub(crate) fn next(&mut self, now: Elapsed) -> Option<NextDelivery> {
         self.recheck(now, usize::MAX);
         let key = self.ready.first()?;
-        let group = self.get(Number(key.number)).expect("a ready group exists");
+        let group = self.get(GroupNumber(key.number)).expect("a ready group exists");
         let line = group.lines.iter().find(|line| line.priority == key.priority);
         let head = line.expect("a ready group has the line that it is ready with").head();
-        Some(Choice { group: Number(key.number), priority: key.priority, class: key.class, head })
+        Some(NextDelivery { group: GroupNumber(key.number), priority: key.priority, class: key.class, head })
     }
 
     /// Returns the task behind one that was just charged, if their group is serial and only that holds it back.
-    pub(crate) fn next_in_run(&self, last: &Choice, now: Elapsed) -> Option<Choice> {
+    pub(crate) fn next_in_run(&self, last: &NextDelivery, now: Elapsed) -> Option<NextDelivery> {
         let group = self.get(last.group).filter(|group| group.limits.serial)?;
         let line = group.lines.iter().find(|line| line.priority == last.priority)?;
-        let has_token = matches!(group.limits.effective().gate(0, group.bucket, now), Gate::Open);
-        (has_token && line.due(self.ahead_ms) <= now).then(|| Choice { head: line.head(), ..*last })
+        let has_token = matches!(group.limits.effective().gate(0, group.bucket, now), LimitStatus::Open);
+        (has_token && line.due(self.ahead_ms) <= now).then(|| NextDelivery { head: line.head(), ..*last })
     }
 
     /// Returns the lines that will probably be served next: group, priority and first task.
-    pub(crate) fn upcoming(&mut self, now: Elapsed) -> impl Iterator<Item = (Number, u8, Point)> {
+    pub(crate) fn upcoming(&mut self, now: Elapsed) -> impl Iterator<Item = (GroupNumber, u8, IndexPoint)> {
         self.recheck(now, usize::MAX);
         self.ready.unserved().filter_map(|key| {
-            let group = Number(key.number);
+            let group = GroupNumber(key.number);
             Some((group, key.priority, self.get(group)?.head(key.priority)?))
         })
     }
@@ -427,8 +427,8 @@ impl Groups {
     /// `Corrupt`, if `next` contradicts the number of tasks that wait in the line.
     pub(crate) fn charge(
         &mut self,
-        choice: &Choice,
-        next: Option<Point>,
+        choice: &NextDelivery,
+        next: Option<IndexPoint>,
         now: Elapsed,
     ) -> Result<(), ReplicaFault> {
         let time = self.virtual_times.get(choice.class);
@@ -439,7 +439,7 @@ impl Groups {
         if let Some(rate) = group.limits.limits.rate {
             group.bucket.take(rate, now, 1);
         }
-        if choice.group != Number::UNGROUPED {
+        if choice.group != GroupNumber::UNGROUPED {
             group.leased += 1;
         }
         group.release_hold(choice.priority, choice.head);
@@ -455,7 +455,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn refund(&mut self, number: Number, now: Elapsed) -> Result<(), ReplicaFault> {
+    pub(crate) fn refund(&mut self, number: GroupNumber, now: Elapsed) -> Result<(), ReplicaFault> {
         let group = self.group_mut(number)?;
         if let Some(rate) = group.limits.limits.rate {
             group.bucket.give_back(rate);
@@ -464,11 +464,16 @@ impl Groups {
         Ok(())
     }
 
-    /// Makes a serial group wait until its failed task has been retried. See [`Hold`].
+    /// Makes a serial group wait until its failed task has been retried. See [`SerialHold`].
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn hold(&mut self, number: Number, hold: Hold, now: Elapsed) -> Result<(), ReplicaFault> {
+    pub(crate) fn hold(
+        &mut self,
+        number: GroupNumber,
+        hold: SerialHold,
+        now: Elapsed,
+    ) -> Result<(), ReplicaFault> {
         if !PlantedBug::FailedTaskIsOvertaken.is_on() {
             self.group_mut(number)?.hold = Some(Box::new(hold));
         }
@@ -491,7 +496,7 @@ impl Groups {
 
     // Helpers.
 
-    fn group_mut(&mut self, number: Number) -> Result<&mut Group, ReplicaFault> {
+    fn group_mut(&mut self, number: GroupNumber) -> Result<&mut Group, ReplicaFault> {
         let slot = self.slots.get_mut(number.0 as usize).and_then(Option::as_deref_mut);
         slot.ok_or_else(|| {
             ReplicaFault::corrupt(format!(
@@ -502,14 +507,14 @@ impl Groups {
     }
 
     /// Creates a group with a free number, and returns the number.
-    fn open(&mut self, name: &str, limits: Arc<GroupLimits>) -> Number {
+    fn open(&mut self, name: &str, limits: Arc<GroupLimits>) -> GroupNumber {
         let number = self.free.pop_first().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("a shard has far fewer groups")
         });
         self.names.insert(name, number);
         self.slots[number as usize] = Some(Box::new(Group::new(name, limits)));
-        Number(number)
+        GroupNumber(number)
     }
 
     /// Forgets a group that has no tasks and nothing else to remember, and frees its number.
@@ -524,12 +529,12 @@ impl Groups {
     /// first one is returned.
     fn insert(
         &mut self,
-        number: Number,
+        number: GroupNumber,
         priority: u8,
-        point: Point,
+        point: IndexPoint,
         now: Elapsed,
-    ) -> Result<Option<Point>, ReplicaFault> {
-        if number == Number::UNGROUPED {
+    ) -> Result<Option<IndexPoint>, ReplicaFault> {
+        if number == GroupNumber::UNGROUPED {
             return Ok(None);
         }
         let mut passed = None;
@@ -569,7 +574,7 @@ impl Groups {
 
     /// Notes that a group has changed: its row has to be written, and we have to check again whether a task of the
     /// group can be delivered now.
-    fn changed(&mut self, number: Number, now: Elapsed) {
+    fn changed(&mut self, number: GroupNumber, now: Elapsed) {
         let number = number.0;
         self.mark_dirty(number);
         let group = self.slots[number as usize].as_mut().expect("a group that changed exists");
@@ -623,7 +628,7 @@ fn is_named(slots: &[Option<Box<Group>>], number: u32, name: &str) -> bool {
     slots.get(number as usize).and_then(Option::as_ref).is_some_and(|group| *group.name == *name)
 }
 
-fn no_such_task(number: Number, point: Point) -> ReplicaFault {
+fn no_such_task(number: GroupNumber, point: IndexPoint) -> ReplicaFault {
     ReplicaFault::corrupt(format!(
         "task {:032x} is not waiting in the group with number {}",
         point.1, number.0

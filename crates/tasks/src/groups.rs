@@ -22,11 +22,11 @@ use z4_types::{DurationMs, Millis, PlantedBug, TaskId};
 
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
-use crate::fair::{Groups, Hold, Number};
+use crate::fair::{GroupNumber, Groups, SerialHold};
 use crate::groups::chunks::GroupLine;
 use crate::queue::{Queue, limits_of};
-use crate::rows::head::{First, Point, locate, sooner};
-use crate::rows::{Member, State, key, read_group_settings, read_unlabelled_body};
+use crate::rows::head::{FirstRow, IndexPoint, locate, sooner};
+use crate::rows::{GroupMember, State, key, read_group_settings, read_unlabelled_body};
 use crate::{ReplicaFault, RowReader, RowStore};
 
 /// Groups without tasks are forgotten at the end of a log entry. This is the largest number for each queue that the
@@ -89,7 +89,7 @@ impl Bucket {
             fault.is_none()
         })?;
         // The rows of a queue are next to each other.
-        let mut rows: Vec<(Number, Vec<u8>)> = Vec::new();
+        let mut rows: Vec<(GroupNumber, Vec<u8>)> = Vec::new();
         let mut of = 0;
         let [from, to] = key::span(b'G', self.id);
         store.scan(&from, Some(&to), &mut |key, value| {
@@ -98,7 +98,7 @@ impl Bucket {
                     self.rebuild_groups(of, &std::mem::take(&mut rows))?;
                     of = queue;
                 }
-                rows.push((Number(number), value.to_vec()));
+                rows.push((GroupNumber(number), value.to_vec()));
                 Ok(())
             });
             fault = read.err();
@@ -109,7 +109,7 @@ impl Bucket {
     }
 
     /// Creates the groups of a queue from their rows.
-    fn rebuild_groups(&mut self, number: u32, rows: &[(Number, Vec<u8>)]) -> Result<(), ReplicaFault> {
+    fn rebuild_groups(&mut self, number: u32, rows: &[(GroupNumber, Vec<u8>)]) -> Result<(), ReplicaFault> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -191,8 +191,8 @@ impl Bucket {
         store: &dyn RowReader,
         id: TaskId,
         state: &State,
-    ) -> Result<Number, ReplicaFault> {
-        if let Member::Leased(number) = state.member {
+    ) -> Result<GroupNumber, ReplicaFault> {
+        if let GroupMember::Leased(number) = state.member {
             return Ok(number);
         }
         let name = self.group_name(store, id)?;
@@ -210,7 +210,7 @@ impl Bucket {
         id: TaskId,
         state: &State,
         name: Option<&str>,
-    ) -> Result<(Number, Option<Point>), ReplicaFault> {
+    ) -> Result<(GroupNumber, Option<IndexPoint>), ReplicaFault> {
         let (now, ahead_ms) = (self.time().elapsed, self.time().ahead_ms());
         let point = (state.next_try.0, id.0);
         self.group_index.queues.insert(state.queue);
@@ -219,7 +219,9 @@ impl Bucket {
         let groups = queue.groups.get_or_insert_with(|| Box::new(Groups::new(ageing, ahead_ms)));
         let before = groups.len();
         let joined = match (state.member, name) {
-            (Member::Leased(number), _) => (number, groups.returned(number, state.priority, point, now)?),
+            (GroupMember::Leased(number), _) => {
+                (number, groups.returned(number, state.priority, point, now)?)
+            }
             (_, Some(name)) => {
                 let (settings, of_queue) = (&queue.group_settings, &queue.group_limits);
                 groups.push(name, || limits_of(settings, of_queue, name), state.priority, point, now)?
@@ -238,7 +240,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-        group: Number,
+        group: GroupNumber,
     ) -> Result<(), ReplicaFault> {
         let now = self.time().elapsed;
         let line = GroupLine { queue: state.queue, group, priority: state.priority };
@@ -255,7 +257,7 @@ impl Bucket {
     }
 
     /// Returns the first waiting task of a group and priority.
-    pub(crate) fn head_of(&self, line: GroupLine) -> Option<Point> {
+    pub(crate) fn head_of(&self, line: GroupLine) -> Option<IndexPoint> {
         let groups = self.queues.get(line.queue)?.groups.as_ref()?;
         groups.get(line.group)?.head(line.priority)
     }
@@ -283,7 +285,7 @@ impl Bucket {
 
     /// Tells the scheduler that a lease of a task with a group has ended, and that the task will not wait again.
     pub(crate) fn end_group_lease(&mut self, state: &State) -> Result<(), ReplicaFault> {
-        let Member::Leased(number) = state.member else { return Ok(()) };
+        let GroupMember::Leased(number) = state.member else { return Ok(()) };
         let now = self.time().elapsed;
         match &mut self.queue_mut(state.queue)?.groups {
             Some(groups) => groups.ended(number, now),
@@ -299,13 +301,13 @@ impl Bucket {
         if let Some(rate) = queue.limits.rate {
             queue.served.bucket.give_back(rate);
         }
-        let Member::Leased(number) = state.member else { return Ok(()) };
+        let GroupMember::Leased(number) = state.member else { return Ok(()) };
         queue.groups.as_mut().map_or(Ok(()), |groups| groups.refund(number, now))
     }
 
     /// Pauses the group of a leased task for a while, because its consumer has asked for it.
     pub(crate) fn slow_group(&mut self, state: &State, span: DurationMs) -> Result<(), ReplicaFault> {
-        let Member::Leased(number) = state.member else { return Ok(()) };
+        let GroupMember::Leased(number) = state.member else { return Ok(()) };
         let now = self.time().elapsed;
         let until = (now + span).min(Elapsed::MAX_NAMEABLE);
         match &mut self.queue_mut(state.queue)?.groups {
@@ -317,7 +319,7 @@ impl Bucket {
     /// Returns whether the other tasks of its group have to wait for a leased task if it fails. This is the case if
     /// the group is serial, and is not waiting for another failed task already.
     pub(crate) fn may_hold(&self, state: &State) -> Result<bool, ReplicaFault> {
-        let Member::Leased(number) = state.member else { return Ok(false) };
+        let GroupMember::Leased(number) = state.member else { return Ok(false) };
         let groups = self.queue(state.queue)?.groups.as_ref();
         let group = groups.and_then(|groups| groups.get(number));
         Ok(group.is_some_and(|group| group.limits().serial && group.hold().is_none()))
@@ -332,7 +334,7 @@ impl Bucket {
         until: Elapsed,
     ) -> Result<(), ReplicaFault> {
         let (now, number) = (self.time().elapsed, self.group_number(store, id, state)?);
-        let hold = Hold { priority: state.priority, point: (state.next_try.0, id.0), until };
+        let hold = SerialHold { priority: state.priority, point: (state.next_try.0, id.0), until };
         match &mut self.queue_mut(state.queue)?.groups {
             Some(groups) => groups.hold(number, hold, now),
             None => Err(ReplicaFault::corrupt(format!(
@@ -348,7 +350,7 @@ impl Bucket {
         id: TaskId,
         state: &State,
     ) -> Result<(), ReplicaFault> {
-        if state.member == Member::None {
+        if state.member == GroupMember::None {
             return Ok(());
         }
         let (now, number) = (self.time().elapsed, self.group_number(store, id, state)?);
@@ -465,7 +467,7 @@ pub(crate) fn heads(
     store: &dyn RowReader,
     number: u32,
     queue: &Queue,
-) -> Result<Vec<(u8, u64, Point)>, ReplicaFault> {
+) -> Result<Vec<(u8, u64, IndexPoint)>, ReplicaFault> {
     let mut heads = Vec::new();
     for line in queue.lines.iter().filter(|line| line.waiting > 0) {
         locate::<Millis, _>(
@@ -476,7 +478,7 @@ pub(crate) fn heads(
             |key| key::read_schedule(key).map(|(at, id)| (at.0, id.0)),
         )?;
         match line.head.get().first() {
-            First::At(point) => heads.push((line.priority, line.waiting, point)),
+            FirstRow::At(point) => heads.push((line.priority, line.waiting, point)),
             _ => {
                 return Err(ReplicaFault::corrupt(format!(
                     "queue {} has fewer waiting tasks than it counts",

@@ -22,11 +22,11 @@ use serde::{Deserialize, Serialize};
 use z4_types::{DurationMs, Millis, TaskId};
 
 use crate::rows::State;
-use crate::schedule::SlotFate;
+use crate::schedule::ScheduleSlotOutcome;
 use crate::{AttemptOutcome, EndedAttempt};
 pub use errors::CommonError;
-pub(crate) use outcomes::Setback;
-pub use outcomes::{Outcomes, Share};
+pub(crate) use outcomes::FailureKind;
+pub use outcomes::{FailureRatio, RecentOutcomes};
 
 /// No task is stuck before it has run for this long.
 const STUCK_AFTER_MIN: DurationMs = DurationMs::from_secs(15 * 60);
@@ -42,28 +42,28 @@ const OVERLAP_MAX: DurationMs = DurationMs::from_secs(3_600);
 /// See the documentation of the module. All times are wall times.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    pub(crate) outcomes: Outcomes,
+    pub(crate) outcomes: RecentOutcomes,
     /// The longest time from a delivery to its ack. `None`: we have seen no ack.
     longest_success: Option<DurationMs>,
     /// No task that could be stuck has been running since before this time. The survey moves it on, so that it seldom
     /// has to read rows.
     pub(crate) running_since: Cell<Millis>,
-    skip: Option<Box<Skip>>,
+    skip: Option<Box<SkippedRun>>,
 }
 
 /// The ways in which the work of a queue does not get done, apart from those that its counters show.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Troubles {
+pub struct QueueProblems {
     /// Too many attempts fail.
-    pub failing: Option<Failing>,
+    pub failing: Option<FailingAttempts>,
     /// Too many attempts are interrupted.
-    pub interrupted: Option<Share>,
+    pub interrupted: Option<FailureRatio>,
     /// Too many tasks expire.
-    pub expiring: Option<Share>,
+    pub expiring: Option<FailureRatio>,
     /// A task that has been running for too long, and since when.
     pub stuck: Option<(TaskId, Millis)>,
     /// A schedule has skipped a run.
-    pub skip: Option<Skip>,
+    pub skip: Option<SkippedRun>,
     /// The queue's `max_backlog`, if it has been reached.
     pub full_at: Option<u64>,
     /// Since when an outgoing row has been waiting, and for which queue, if that is too long.
@@ -74,9 +74,9 @@ pub struct Troubles {
 
 /// Attempts that fail too often.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failing {
+pub struct FailingAttempts {
     /// How many they are.
-    pub share: Share,
+    pub share: FailureRatio,
     /// The type that this is about, which is empty for tasks without one. `None`: the whole queue.
     pub task_type: Option<String>,
     /// Their commonest error.
@@ -85,13 +85,13 @@ pub struct Failing {
 
 /// A run that a schedule has skipped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Skip {
+pub struct SkippedRun {
     /// The name of the schedule.
     pub schedule: String,
     /// When it was skipped.
     pub at: Millis,
     /// Why it was skipped.
-    pub fate: SlotFate,
+    pub fate: ScheduleSlotOutcome,
 }
 
 impl Health {
@@ -110,28 +110,32 @@ impl Health {
         let has_lost_consumer_again = state.interruptions > 1;
         let is_passed_around = state.deliveries.saturating_sub(state.failures) > 3;
         if has_lost_consumer_again || is_passed_around {
-            self.outcomes.set_back(Setback::Interrupted, id, now);
+            self.outcomes.set_back(FailureKind::Interrupted, id, now);
         }
     }
 
     /// Notes what a schedule has done at one of its times.
-    pub(crate) fn slot_passed(&mut self, schedule: &str, fate: &SlotFate, now: Millis) {
+    pub(crate) fn slot_passed(&mut self, schedule: &str, fate: &ScheduleSlotOutcome, now: Millis) {
         let is_skip = match fate {
-            SlotFate::Late { .. } | SlotFate::Refused { .. } => true,
-            SlotFate::Overlapped { open } => now.since(open.created_at()) > OVERLAP_MAX,
-            SlotFate::Fired { .. } | SlotFate::Buffered { .. } | SlotFate::Dropped => false,
+            ScheduleSlotOutcome::Late { .. } | ScheduleSlotOutcome::Refused { .. } => true,
+            ScheduleSlotOutcome::Overlapped { open } => now.since(open.created_at()) > OVERLAP_MAX,
+            ScheduleSlotOutcome::Fired { .. }
+            | ScheduleSlotOutcome::Buffered { .. }
+            | ScheduleSlotOutcome::Dropped => false,
         };
         if is_skip {
-            self.skip = Some(Box::new(Skip { schedule: schedule.to_owned(), at: now, fate: fate.clone() }));
-        } else if let SlotFate::Fired { .. } = fate {
+            self.skip =
+                Some(Box::new(SkippedRun { schedule: schedule.to_owned(), at: now, fate: fate.clone() }));
+        } else if let ScheduleSlotOutcome::Fired { .. } = fate {
             // After an outage, the next run follows the missed ones at once. Nobody would ever hear of them.
-            self.skip
-                .take_if(|skip| skip.schedule == schedule && !matches!(skip.fate, SlotFate::Late { .. }));
+            self.skip.take_if(|skip| {
+                skip.schedule == schedule && !matches!(skip.fate, ScheduleSlotOutcome::Late { .. })
+            });
         }
     }
 
     /// Returns the last skipped run, unless that was long ago.
-    pub(crate) fn skip(&self, now: Millis) -> Option<&Skip> {
+    pub(crate) fn skip(&self, now: Millis) -> Option<&SkippedRun> {
         self.skip.as_deref().filter(|skip| now.since(skip.at) < SKIP_SHOWN_FOR)
     }
 

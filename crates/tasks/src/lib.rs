@@ -14,7 +14,7 @@
 //! needs comes with the log: for instance, each entry contains the time at which the leader wrote it. A lease does
 //! not expire by itself. It expires when an entry with a later time is applied.
 //!
-//! So the whole crate is a function: [`Machine::apply`] takes rows and a log entry, changes the rows, and returns
+//! So the whole crate is a function: [`TaskMachine::apply`] takes rows and a log entry, changes the rows, and returns
 //! an answer ([`outcome`]) for each command. It can be tested without hosts, disks or networks.
 //!
 //! # The life of a task
@@ -53,8 +53,8 @@
 //! The same in Rust, up to the first lease:
 //! ```
 //! use z4_tasks::command::{Command, NewTask};
-//! use z4_tasks::outcome::Outcome;
-//! use z4_tasks::{EntryBuilder, Machine, MemoryStore, Owner};
+//! use z4_tasks::outcome::CommandOutcome;
+//! use z4_tasks::{EntryBuilder, TaskMachine, MemoryStore, LeaseOwner};
 //! use z4_types::{DurationMs, Millis, QueueName};
 //!
 //! let mail = QueueName::new("mail")?;
@@ -64,7 +64,7 @@
 //! entry.push(&Command::Lease {
 //!     queue: mail,
 //!     consumer: "worker-7".into(),
-//!     owner: Owner::NONE,
+//!     owner: LeaseOwner::NONE,
 //!     is_managed: false,
 //!     in_runs: false,
 //!     max: 10,
@@ -73,9 +73,9 @@
 //! });
 //!
 //! let mut store = MemoryStore::new();
-//! let mut machine = Machine::open(&store)?;
+//! let mut machine = TaskMachine::open(&store)?;
 //! let outcomes = machine.apply(&mut store, &entry.finish())?;
-//! let [Outcome::Created(created), Outcome::Leased(leased)] = &outcomes[..] else { panic!("one per command") };
+//! let [CommandOutcome::Created(created), CommandOutcome::Leased(leased)] = &outcomes[..] else { panic!("one per command") };
 //! assert_eq!(created[0].clone()?.id, leased.picks[0].id);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
@@ -135,51 +135,58 @@ pub use codec::{
     EntryBuilder, EntryCompressor, changes_tasks, decode, decode_entry, encode, encode_create, entry_time,
     involves_other_shard, is_settle, with_condition, with_standings,
 };
-pub use command::Invalid;
-pub use counts::shares::{Scarce, Shares, Tenant};
+pub use command::InvalidField;
+pub use counts::shares::{ShardResource, Tenant, TenantUsage};
 pub use counts::stats::{DueCounts, QueueStats};
-pub use counts::tally::Tally;
-pub use events::event::{Event, EventKind};
-pub use health::{CommonError, Failing, Outcomes, Share, Skip, Troubles};
+pub use counts::tally::ActivityCounts;
+pub use events::event::{EventKind, TaskEvent};
+pub use health::{CommonError, FailingAttempts, FailureRatio, QueueProblems, RecentOutcomes, SkippedRun};
 pub use lifecycle::attempt_info::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt};
 pub use lifecycle::attempts::attempts;
-pub use lifecycle::cause::{Cause, Location};
-pub use lifecycle::lease_owner::Owner;
-pub use lifecycle::notifications::{News, Revocation, TaskEnd};
-pub use machine::{Machine, move_state};
-pub use outcome::Taken;
+pub use lifecycle::cause::{CodeLocation, FailureCause};
+pub use lifecycle::lease_owner::LeaseOwner;
+pub use lifecycle::notifications::{RevocationReason, TaskEnd, TaskNotification};
+pub use machine::{TaskMachine, move_state};
+pub use outcome::OfferResult;
 pub use queue::config::QueueConfig;
-pub use queue::paused::Paused;
+pub use queue::paused::PauseInfo;
 pub use reads::{
-    AHEAD_MAX, Body, Care, ComingDue, Details, EventFilter, EventPage, Events, FailureCount, FailureDetails,
-    Failures, Follower, GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroups, Hold, Lease,
-    LeaseInfo, ListFilter, Page, PageToken, PendingPage, PendingTask, Periods, Position, QueueInfo,
-    QueueReading, ResumeToken, Scan, ScanPage, ScanPosition, ScannedTask, Setup, SetupLine, Start, TaskInfo,
-    TaskLine, Why, bodies_coming_due, buckets_with_followers, by_key, coming_due, events, explain,
-    explain_queue, export, export_by_id, failures, followers, footprint, get, holder_of, hydrate,
-    is_exported_row, is_open, leases, leases_in, list, list_newest, open_with_key, pending_tasks, queue,
-    queue_numbers, queues, queues_from, queues_in, recent_bytes, result, schedule, schedule_count,
+    AHEAD_MAX, DependentTask, DueForecast, EventFilter, EventPage, EventPosition, EventStart, ExportedSetup,
+    ExportedTask, FailureCount, FailureDetails, FailureSummary, ForecastPeriods, GROUPS_COUNTED_MAX,
+    GroupCursor, GroupInfo, GroupPage, HeldGroupCounts, IsolationMode, LeaseInfo, ListFilter, PageToken,
+    PendingPage, PendingTask, QueueHoldReason, QueueInfo, QueueSample, ReadEventsResult, ResumeToken,
+    ScanPage, ScanPosition, ScannedTask, SetupItem, StoredLease, TaskBody, TaskDetails, TaskInfo,
+    TaskListPage, TaskScan, WaitReason, bodies_coming_due, buckets_with_followers, by_key, coming_due,
+    events, explain, explain_queue, export, export_by_id, failures, followers, footprint, get, holder_of,
+    hydrate, is_exported_row, is_open, leases, leases_in, list, list_newest, open_with_key, pending_tasks,
+    queue, queue_numbers, queues, queues_from, queues_in, recent_bytes, result, schedule, schedule_count,
     schedule_history, schedules, schedules_in, schedules_of_set,
 };
-pub use salvage::{Surroundings, lost_tasks, salvage};
+pub use salvage::{SalvageContext, lost_tasks, salvage};
 pub use schedule::{
-    DueSlot, LastRun, Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord,
-    TemplateField,
+    DueSchedule, LastRun, OverlapPolicy, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch,
+    ScheduleSlotOutcome, ScheduleSlotRecord, TemplateField,
 };
 pub use settings::{
-    Breaker, Effective, Fields, GroupFields, GroupPatch, GroupSettings, Patch, Policies, Rate, Retention,
-    Settings, check_pattern,
+    BreakerSettings, EffectiveSettings, GroupFields, GroupPatch, GroupSettings, Policies, QueueSettings,
+    RateLimit, Retention, SettingFields, SettingsPatch, check_pattern,
 };
-pub use transfer::copy::Chunk;
-pub use transfer::regroup::{Outline, Regrouping};
-pub use transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
+pub use transfer::copy::MoveChunk;
+pub use transfer::regroup::{ReshardPlan, ShardOutline};
+pub use transfer::{
+    CopiedRow, FrozenShardState, MoveAttempt, MoveCommand, MoveOperation, MovePhase, MoveState,
+};
 pub use workflow::batch::home::{batch, batches, batches_in};
 pub use workflow::batch::part::batch_part;
-pub use workflow::batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
+pub use workflow::batch::{Batch, BatchCommand, BatchCounts, BucketBatchState, BucketBatchStates, OpenBatch};
 pub use workflow::dead_letters::DEAD_LETTER_MOVES_MAX;
 pub use workflow::dependencies::{BLOCKERS_SHOWN_MAX, task_of};
-pub use workflow::hand_over::{Cleanup, Offer, Receipt, RowId, Sender, Source, SourceRow};
-pub use workflow::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
+pub use workflow::hand_over::{
+    HandOverOffer, HandOverReceipt, HandOverSender, HandOverSource, SourceCleanup, SourceRow, SourceRowId,
+};
+pub use workflow::link::{
+    DependencyLinkCommand, DependencyLinkResult, DependencyNotice, DependencyStatus, DependencyStatuses,
+};
 pub use workflow::outgoing::outgoing;
-pub use workflow::requeue::{Requeue, RequeueOrder, RequeueState, RequeueStep};
+pub use workflow::requeue::{RequeueCommand, RequeueJob, RequeueRequest, RequeueState};
 pub use z4_machine::{MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor};

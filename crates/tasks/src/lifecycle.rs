@@ -24,7 +24,7 @@
 //! 1. The task is new, so nothing waits for it yet. Its creation takes the key, joins the batch and emits the event.
 //! 2. These features do not distinguish between blocked, waiting and leased tasks.
 //! 3. If a newer task waits for the key, `workflow/unique_keys.rs` decides first which of the two continues.
-//! 4. Dependents with `OnFailure::Wait` ignore deaths and redrives. All others are told only once.
+//! 4. Dependents with `OnDependencyFailure::Wait` ignore deaths and redrives. All others are told only once.
 //! 5. A schedule looks at its last task again before it fires.
 //! 6. A task that gave up its key at its death must get it back first, or the redrive is refused.
 //!
@@ -60,29 +60,29 @@ use z4_types::{ClusterVersion, DurationMs, Millis, TaskId, TaskState};
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
 use crate::codec::RawLease;
-use crate::command::OnFailure;
-use crate::events::event::{EventKind, Facts};
-use crate::fair::Number;
-use crate::health::Setback;
+use crate::command::OnDependencyFailure;
+use crate::events::event::{EventDetails, EventKind};
+use crate::fair::GroupNumber;
+use crate::health::FailureKind;
 use crate::queue::decrease;
 use crate::rows::stored_texts::StoredText;
-use crate::rows::{History, Member, Run, Scheduled, State, Texts, key};
-use crate::workflow::dependencies::{Blocker, Ending, final_end};
+use crate::rows::{AttemptHistory, GroupMember, RunFlags, ScheduledRow, State, Texts, key};
+use crate::workflow::dependencies::{DependencyOutcome, OpenDependency, final_end};
 use crate::{ReplicaFault, RowStore};
 use index::{FoundTask, put_state};
-use notifications::Revocation;
+use notifications::RevocationReason;
 
 /// A waiting task that is due and could be leased, as its row describes it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Candidate {
     /// The group of the task, if it has one. The scheduler has then already removed the task from the group's waiting
     /// tasks.
-    pub(crate) group: Option<Number>,
+    pub(crate) group: Option<GroupNumber>,
     pub(crate) priority: u8,
     /// The due time of the task, by the wall clock. Waiting tasks are sorted by it.
     pub(crate) place: Millis,
     pub(crate) id: TaskId,
-    pub(crate) row: Scheduled,
+    pub(crate) row: ScheduledRow,
 }
 
 /// Transitions between the open states.
@@ -93,8 +93,8 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         state: &mut State,
-        blockers: &[Blocker],
-        on_failure: OnFailure,
+        blockers: &[OpenDependency],
+        on_failure: OnDependencyFailure,
     ) -> Result<(), ReplicaFault> {
         debug_assert!(!blockers.is_empty(), "nothing would unblock the task");
         state.status = Status::Blocked { blockers: blockers.len() as u32 };
@@ -136,7 +136,7 @@ impl Bucket {
         state.next_try = due;
         self.write_state(store, id, Some(&found.state), &state, texts.as_texts());
         self.schedule(store, id, &FoundTask { state, has_state: true })?;
-        self.emit(store, state.queue, id, EventKind::Updated, || Facts::placed(&state, None))
+        self.emit(store, state.queue, id, EventKind::Updated, || EventDetails::placed(&state, None))
     }
 
     /// Leases a waiting task, and returns its new state.
@@ -169,14 +169,14 @@ impl Bucket {
             ttl_at: row.ttl_at,
             revision: 0,
             result_bytes: None,
-            member: group.map_or(Member::None, Member::Leased),
+            member: group.map_or(GroupMember::None, GroupMember::Leased),
             policy: None,
             interruptions: 0,
-            run: if is_managed { Run::Held } else { Run::Unmanaged },
+            run: if is_managed { RunFlags::Held } else { RunFlags::Unmanaged },
             takes_late_ack: false,
             time_limit: DurationMs(0),
             keep: DurationMs(0),
-            history: self.begin_attempt(History::default(), is_in_run),
+            history: self.begin_attempt(AttemptHistory::default(), is_in_run),
         };
         self.unschedule(store, id, &state)?;
 
@@ -216,7 +216,9 @@ impl Bucket {
         stats.deliveries += 1;
         stats.redelivered += u64::from(state.deliveries > 1);
         let shown_until = self.time().wall_at(state.lease().until);
-        self.emit(store, queue, id, EventKind::Leased, || Facts::delivered(&state, consumer, shown_until))?;
+        self.emit(store, queue, id, EventKind::Leased, || {
+            EventDetails::delivered(&state, consumer, shown_until)
+        })?;
         Ok(state)
     }
 
@@ -323,8 +325,10 @@ impl Bucket {
 
         self.count_dead(store, id, &state)?;
         self.notify_waiters(id, TaskState::Dead, None, || texts.last_error.to_owned());
-        self.notify_dependents(store, id, state.queue, Ending::Failed)?;
-        self.emit(store, state.queue, id, EventKind::Dead, || Facts::failed(&state, texts.last_error, None))
+        self.notify_dependents(store, id, state.queue, DependencyOutcome::Failed)?;
+        self.emit(store, state.queue, id, EventKind::Dead, || {
+            EventDetails::failed(&state, texts.last_error, None)
+        })
     }
 
     /// Stores an imported task that was dead when it was exported.
@@ -368,7 +372,7 @@ impl Bucket {
         };
         self.wait_out(&mut state, delay);
         let due = self.wait_again(store, id, Some(&dead), &mut state, due, texts.as_texts())?;
-        self.emit(store, state.queue, id, EventKind::Redriven, || Facts::due(due))?;
+        self.emit(store, state.queue, id, EventKind::Redriven, || EventDetails::due(due))?;
         Ok(due)
     }
 }
@@ -390,7 +394,7 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         id: TaskId,
-        group: Option<Number>,
+        group: Option<GroupNumber>,
     ) -> Result<(), ReplicaFault> {
         let mut found: FoundTask = self.find(store, id)?.ok_or_else(|| {
             ReplicaFault::corrupt(format!("an index contains task {id}, which does not exist"))
@@ -404,12 +408,12 @@ impl Bucket {
             return self.remove(store, id, &found);
         }
         if let Some(number) = group {
-            found.state.member = Member::Leased(number);
+            found.state.member = GroupMember::Leased(number);
         }
         self.end(store, id, &found, TaskState::Expired, None)?;
         let now = self.time().wall;
         let queue = self.queue_mut(found.state.queue)?;
-        queue.health.outcomes.set_back(Setback::Expired, id, now);
+        queue.health.outcomes.set_back(FailureKind::Expired, id, now);
         Ok(())
     }
 
@@ -447,7 +451,7 @@ impl Bucket {
                 store,
                 id,
                 state,
-                if has_expired { Revocation::Expired } else { Revocation::Cancelled },
+                if has_expired { RevocationReason::Expired } else { RevocationReason::Cancelled },
             )?;
             let has_died = has_expired && state.phase() == TaskState::Dead;
             self.write_tombstone(store, id, if has_died { TaskState::Dead } else { outcome });
@@ -472,7 +476,7 @@ impl Bucket {
     ) -> Result<(), ReplicaFault> {
         let state = &found.state;
         if !state.phase().is_finished() {
-            self.revoke(store, id, state, Revocation::Cancelled)?;
+            self.revoke(store, id, state, RevocationReason::Cancelled)?;
             self.notify_waiters(id, TaskState::Cancelled, None, String::new);
             self.free_key(store, id, state, false)?;
             self.end_relationships(store, id, state.phase(), TaskState::Cancelled)?;
@@ -491,7 +495,8 @@ impl Bucket {
         from: TaskState,
         outcome: TaskState,
     ) -> Result<(), ReplicaFault> {
-        let ending = if outcome == TaskState::Done { Ending::Done } else { Ending::Failed };
+        let ending =
+            if outcome == TaskState::Done { DependencyOutcome::Done } else { DependencyOutcome::Failed };
         if from == TaskState::Dead {
             // The dependents that do not wait for a redrive were told when it died.
             self.stop_moving(store, id)?;

@@ -7,7 +7,7 @@
 //! to do next.
 //!
 //! # Invariants
-//! - Between two entries, the values in memory equal those in the rows. [`Machine::check`] verifies this; the
+//! - Between two entries, the values in memory equal those in the rows. [`TaskMachine::check`] verifies this; the
 //!   simulator calls it after entries were applied.
 //! # Caveats
 //! - After a [`ReplicaFault`], memory and rows may differ. The replica must roll back, and read its rows again.
@@ -25,17 +25,17 @@ use z4_types::{
     BUCKETS, BucketId, BucketSet, ClusterVersion, DurationMs, Millis, QueueName, ShardTime, TaskId,
 };
 
-use crate::bucket::{Bucket, Counts};
+use crate::bucket::{Bucket, ResourceCounts};
 use crate::containment::budget::WorkKind;
 use crate::counts::stats::{DueCounts, QueueStats};
-use crate::counts::tally::Tally;
-use crate::machine::deadlines::Pending;
+use crate::counts::tally::ActivityCounts;
+use crate::machine::deadlines::PendingDeadlines;
 use crate::queue::Queue;
 use crate::queue::config::QueueConfig;
 use crate::rows::head::sooner;
 use crate::rows::{Meta, key, read_policies, read_time, write_time};
-use crate::schedule::DueSlot;
-use crate::settings::{Effective, Policies, Settings};
+use crate::schedule::DueSchedule;
+use crate::settings::{EffectiveSettings, Policies, QueueSettings};
 use crate::transfer::MoveState;
 use crate::transfer::copy::Copier;
 use crate::{EndedAttempt, GroupCursor, GroupInfo, GroupPage, ReplicaFault, RowReader, RowStore};
@@ -47,7 +47,7 @@ const CLEANED_PER_ENTRY: usize = 8;
 
 /// The state machine of one shard that stores tasks: its buckets, its time, and the policies.
 #[derive(Debug)]
-pub struct Machine {
+pub struct TaskMachine {
     /// The time of the last applied log entry. Invariant: elapsed time never decreases.
     pub(crate) time: ShardTime,
     /// The formats that this shard writes: the highest version of its entries so far.
@@ -56,28 +56,28 @@ pub struct Machine {
     /// that stores them.
     pub(crate) policies: Arc<Policies>,
     /// The settings that apply to a queue for which nobody has set anything. Most queues share this one value.
-    pub(crate) standard: Arc<Effective>,
+    pub(crate) standard: Arc<EffectiveSettings>,
     /// The buckets, at the index that is their number. `None`: no command has used this bucket in this shard.
     pub(crate) buckets: Vec<Option<Box<Bucket>>>,
     /// How many queues, groups and schedules all buckets have together, because the limits for these apply to the
     /// whole shard.
-    pub(crate) counts: Counts,
+    pub(crate) counts: ResourceCounts,
     /// The work that the current log entry has charged to the budgets of all buckets.
     pub(crate) entry_excess: u64,
     /// The buckets that the current log entry has used. Between log entries: those that the
     /// last one has used.
     pub(crate) active: Vec<BucketId>,
-    /// Buckets with queues that [`Machine::take_touched`] has to report. A bucket can be listed more than once.
+    /// Buckets with queues that [`TaskMachine::take_touched`] has to report. A bucket can be listed more than once.
     touched: Vec<BucketId>,
-    /// Buckets with queues that [`Machine::take_eventful`] has to report. A bucket can be listed more than once.
+    /// Buckets with queues that [`TaskMachine::take_eventful`] has to report. A bucket can be listed more than once.
     eventful: Vec<BucketId>,
-    /// What [`Machine::take_new_notices`] has to report.
+    /// What [`TaskMachine::take_new_notices`] has to report.
     pub(crate) has_new_notices: bool,
     /// The buckets in which some tasks are still in the wrong place in the order by due time, because the wall
     /// clock was changed.
     pub(crate) moving: BTreeSet<BucketId>,
     /// An index of when each bucket next has something to do.
-    pub(crate) pending: RefCell<Pending>,
+    pub(crate) pending: RefCell<PendingDeadlines>,
     /// A buffer for building rows. All buckets use it one after the other, so that a large payload takes memory
     /// only once.
     pub(crate) buffer: Vec<u8>,
@@ -86,7 +86,7 @@ pub struct Machine {
     /// The running copy, if this replica leads the source of a move. No row depends on it.
     pub(crate) copier: Option<Box<Copier>>,
     /// What the last log entry has done to queues before it froze their buckets.
-    pub(crate) released_tallies: Vec<(QueueName, Tally)>,
+    pub(crate) released_tallies: Vec<(QueueName, ActivityCounts)>,
     /// The attempts that the last log entry has ended.
     pub(crate) ended_attempts: Vec<EndedAttempt>,
     /// Invariant: what the bug log quarantines at `time`.
@@ -97,7 +97,7 @@ pub struct Machine {
     pub(crate) running: Option<u32>,
 }
 
-impl Machine {
+impl TaskMachine {
     /// Opens the state machine of a shard from its rows. An empty store is a new shard.
     ///
     /// # Errors
@@ -109,7 +109,7 @@ impl Machine {
     /// Opens only some buckets of a shard. Such a machine is for reading, and must not apply entries.
     ///
     /// # Errors
-    /// As [`Machine::open`].
+    /// As [`TaskMachine::open`].
     pub fn open_some(store: &dyn RowReader, wanted: &BucketSet) -> Result<Self, ReplicaFault> {
         let (version, time) =
             store.get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value))?;
@@ -122,9 +122,9 @@ impl Machine {
             time,
             version,
             policies: Arc::new(policies),
-            standard: Arc::new(Effective::from(Settings::default())),
+            standard: Arc::new(EffectiveSettings::from(QueueSettings::default())),
             buckets,
-            counts: Counts::default(),
+            counts: ResourceCounts::default(),
             entry_excess: 0,
             active: Vec::new(),
             touched: Vec::new(),
@@ -348,7 +348,7 @@ impl Machine {
     }
 
     /// Returns how many tasks of `queue` are due at `now`, or up to ten seconds later. This is cheaper than
-    /// [`Machine::due`].
+    /// [`TaskMachine::due`].
     ///
     /// # Errors
     /// If storage fails.
@@ -370,7 +370,7 @@ impl Machine {
 
     /// Returns the wall clock time at which the next `Lease` command for `queue` would find a task. A time in the
     /// past means that it would find one now. Returns `None` if no task is waiting, or if time alone does not help
-    /// because the queue is paused or at a limit. When this result is no longer valid, [`Machine::take_touched`]
+    /// because the queue is paused or at a limit. When this result is no longer valid, [`TaskMachine::take_touched`]
     /// reports the queue.
     ///
     /// # Errors
@@ -411,7 +411,7 @@ impl Machine {
         store: &dyn RowReader,
         now: Millis,
         limit: usize,
-    ) -> Result<Vec<DueSlot>, ReplicaFault> {
+    ) -> Result<Vec<DueSchedule>, ReplicaFault> {
         let mut due = Vec::new();
         for id in self.pending.borrow_mut().look(self, store)?.slots_by(now) {
             let bucket = self.bucket(id).expect("a bucket with a slot is there");
@@ -422,7 +422,7 @@ impl Machine {
         Ok(due)
     }
 
-    /// Returns the queues in which a task may be due sooner than the last call of [`Machine::next_due`] said. Each
+    /// Returns the queues in which a task may be due sooner than the last call of [`TaskMachine::next_due`] said. Each
     /// queue is returned once, and not again by the next call. A queue is reported when its tasks are created,
     /// given back, or fail, when a lease ends, and when a limit or a pause no longer holds tasks back.
     pub fn take_touched(&mut self) -> impl Iterator<Item = &QueueName> {
@@ -446,7 +446,7 @@ impl Machine {
     }
 
     /// Returns what the last log entry has done to each queue: how many tasks were created, delivered, and so on.
-    pub fn tallies(&self) -> impl Iterator<Item = (&QueueName, Tally)> {
+    pub fn tallies(&self) -> impl Iterator<Item = (&QueueName, ActivityCounts)> {
         let active = self.active.iter().filter_map(|id| self.buckets[usize::from(id.number())].as_deref());
         let tallies = active.flat_map(|bucket| &bucket.entry.tallies);
         let released = self.released_tallies.iter().map(|(queue, tally)| (queue, *tally));
@@ -467,7 +467,7 @@ impl Machine {
         })
     }
 
-    /// Like [`Machine::within`], but for work in a bucket that is not part of a command for this bucket, such as
+    /// Like [`TaskMachine::within`], but for work in a bucket that is not part of a command for this bucket, such as
     /// deleting old data.
     pub(crate) fn visit<T>(
         &mut self,
@@ -567,10 +567,10 @@ pub(crate) fn known(store: &dyn RowReader) -> Result<Vec<BucketId>, ReplicaFault
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, NewTask, SetMode, SetQueue, Settlement, Target, Verdict};
-    use crate::outcome::{Outcome, Pick};
-    use crate::settings::{Patch, Settings};
-    use crate::{EntryBuilder, MemoryStore, Owner, encode_create};
+    use crate::command::{Command, LeaseVerdict, NewTask, SetMode, SetQueue, Settlement, TargetTask};
+    use crate::outcome::{CommandOutcome, LeasedTask};
+    use crate::settings::{QueueSettings, SettingsPatch};
+    use crate::{EntryBuilder, LeaseOwner, MemoryStore, encode_create};
 
     fn create(queue: &str, count: usize) -> bytes::Bytes {
         let mut entry = EntryBuilder::new(Millis(1));
@@ -579,7 +579,7 @@ mod tests {
         entry.finish()
     }
 
-    fn run(machine: &mut Machine, store: &mut MemoryStore, command: Command) -> Outcome {
+    fn run(machine: &mut TaskMachine, store: &mut MemoryStore, command: Command) -> CommandOutcome {
         let mut entry = EntryBuilder::new(Millis(1));
         entry.push(&command);
         machine.apply(store, &entry.finish()).expect("applies").remove(0)
@@ -590,9 +590,9 @@ mod tests {
     #[test]
     fn a_queue_is_touched_when_what_held_up_a_group_has_gone() {
         let (mut store, queue) = (MemoryStore::new(), QueueName::new("a").expect("valid"));
-        let mut machine = Machine::open(&store).expect("an empty store");
-        let set = Settings { group_serial: Some(true), ..Settings::default() };
-        let patch = Patch { set, ..Patch::default() };
+        let mut machine = TaskMachine::open(&store).expect("an empty store");
+        let set = QueueSettings { group_serial: Some(true), ..QueueSettings::default() };
+        let patch = SettingsPatch { set, ..SettingsPatch::default() };
         let set = SetQueue { queue: queue.clone(), mode: SetMode::Upsert, etag: None, patch };
         run(&mut machine, &mut store, Command::SetQueue(Box::new(set)));
         let task = NewTask { group: Some("doc".into()), ..NewTask::default() };
@@ -601,18 +601,20 @@ mod tests {
         let lease = Command::Lease {
             queue,
             consumer: String::new(),
-            owner: Owner::NONE,
+            owner: LeaseOwner::NONE,
             is_managed: false,
             in_runs: false,
             max: 1,
             max_bytes: u64::MAX,
             ttl: DurationMs(0),
         };
-        let fail = |machine: &mut Machine, store: &mut MemoryStore, slow_group| {
-            let Outcome::Leased(leased) = run(machine, store, lease.clone()) else { unreachable!("a lease") };
-            let Pick { id, token, .. } = leased.picks[0];
+        let fail = |machine: &mut TaskMachine, store: &mut MemoryStore, slow_group| {
+            let CommandOutcome::Leased(leased) = run(machine, store, lease.clone()) else {
+                unreachable!("a lease")
+            };
+            let LeasedTask { id, token, .. } = leased.picks[0];
             let verdict =
-                Verdict::Nack { delay: Some(DurationMs(60_000)), slow_group, reason: String::new() };
+                LeaseVerdict::Nack { delay: Some(DurationMs(60_000)), slow_group, reason: String::new() };
             run(machine, store, Command::Settle(vec![Settlement::new(id, token, verdict)]));
             let _ = machine.take_touched();
             id
@@ -621,18 +623,18 @@ mod tests {
         run(&mut machine, &mut store, Command::Cancel(vec![failed]));
         assert_eq!(machine.take_touched().count(), 1, "the second may go");
         let failed = fail(&mut machine, &mut store, Some(DurationMs(60_000)));
-        run(&mut machine, &mut store, Command::RunNow(vec![Target::id(failed, None)]));
+        run(&mut machine, &mut store, Command::RunNow(vec![TargetTask::id(failed, None)]));
         assert_eq!(machine.take_touched().count(), 1, "the rest of the group is over");
     }
 
     #[test]
     fn queues_are_touched_once_and_the_largest_are_those_with_most_to_do() {
         let mut store = MemoryStore::new();
-        let mut machine = Machine::open(&store).expect("an empty store");
+        let mut machine = TaskMachine::open(&store).expect("an empty store");
         for (queue, count) in [("a", 2), ("b", 1), ("c", 3), ("a", 2)] {
             machine.apply(&mut store, &create(queue, count)).expect("applies");
         }
-        let touched = |machine: &mut Machine| {
+        let touched = |machine: &mut TaskMachine| {
             machine.take_touched().map(|queue| queue.as_str().to_owned()).collect::<Vec<_>>()
         };
         assert_eq!(touched(&mut machine), ["a", "b", "c"]);

@@ -6,21 +6,21 @@ use z4_types::{BucketId, DurationMs, LeaseToken, Millis, QueueName, TaskId};
 use crate::command::PurgeCursor;
 use crate::settings::GroupSettings;
 use crate::transfer::MoveState;
-use crate::workflow::hand_over::{Receipt, RowId};
-use crate::workflow::link::LinkAnswer;
-use crate::workflow::requeue::Requeue;
+use crate::workflow::hand_over::{HandOverReceipt, SourceRowId};
+use crate::workflow::link::DependencyLinkResult;
+use crate::workflow::requeue::RequeueJob;
 
 /// The answer to one command of a log entry. The answers are in the order of the commands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// Answer to `Create` and `CreateLinked`: the result for each task.
-    Created(Vec<Result<Made, Refusal>>),
+    Created(Vec<Result<CreatedTask, CommandRefusal>>),
     /// Answer to `Lease`. It can contain fewer tasks than the caller asked for.
-    Leased(Leased),
+    Leased(LeaseResult),
     /// Answer to `Settle`: the result for each settlement.
-    Settled(Vec<Result<Settled, Refusal>>),
+    Settled(Vec<Result<SettleResult, CommandRefusal>>),
     /// Answer to `Cancel`, `CancelIf`, `PurgeIf` and `SendBack`: the result for each task.
-    Cancelled(Vec<Result<(), Refusal>>),
+    Cancelled(Vec<Result<(), CommandRefusal>>),
     /// Answer to `Advance`.
     Advanced {
         /// Whether there is more urgent work, which was not done because of the limit on rows.
@@ -29,63 +29,63 @@ pub enum Outcome {
         dead: u32,
     },
     /// Answer to `SetQueue`.
-    QueueSet(Result<QueueSet, Refusal>),
+    QueueSet(Result<SetQueueResult, CommandRefusal>),
     /// Answer to `DeleteQueue`.
-    QueueDeleted(Result<(), Refusal>),
+    QueueDeleted(Result<(), CommandRefusal>),
     /// Answer to `SetPolicies`: the version of the policies that the shard has now. If it is higher than the one
     /// in the command, the shard had newer policies and has kept them.
     PoliciesSet(u64),
     /// Answer to `Pause`, both for pausing and for resuming.
-    QueuePaused(Result<(), Refusal>),
+    QueuePaused(Result<(), CommandRefusal>),
     /// Answer to `Purge`.
-    Purged(Result<Purged, Refusal>),
+    Purged(Result<PurgeResult, CommandRefusal>),
     /// Answer to `Redrive`: for each task, when it is due.
-    Redriven(Vec<Result<Millis, Refusal>>),
+    Redriven(Vec<Result<Millis, CommandRefusal>>),
     /// Answer to `UpdateTask`.
-    Updated(Result<Updated, Refusal>),
+    Updated(Result<UpdatedTask, CommandRefusal>),
     /// Answer to `RunNow`: the result for each task.
-    MadeDue(Vec<Result<Updated, Refusal>>),
+    MadeDue(Vec<Result<UpdatedTask, CommandRefusal>>),
     /// Answer to `FreeKey`.
-    KeyFreed(Result<(), Refusal>),
+    KeyFreed(Result<(), CommandRefusal>),
     /// Answer to `SetSchedule`.
-    ScheduleSet(Result<ScheduleSet, Refusal>),
+    ScheduleSet(Result<SetScheduleResult, CommandRefusal>),
     /// Answer to `DeleteSchedule`.
-    ScheduleDeleted(Result<(), Refusal>),
+    ScheduleDeleted(Result<(), CommandRefusal>),
     /// Answer to `PauseSchedule`, both for pausing and for resuming: the schedule's new etag.
-    SchedulePaused(Result<u64, Refusal>),
+    SchedulePaused(Result<u64, CommandRefusal>),
     /// Answer to `RunSchedule`.
-    ScheduleRun(Result<ScheduleRun, Refusal>),
+    ScheduleRun(Result<RunScheduleResult, CommandRefusal>),
     /// Answer to `Fire`.
-    SlotFired(Fired),
+    SlotFired(FireScheduleResult),
     /// Answer to `SetGroup`: all settings of the group after the change.
-    GroupSet(Result<GroupSettings, Refusal>),
+    GroupSet(Result<GroupSettings, CommandRefusal>),
     /// Answer to `Move`: the state of the shard after the step.
     MoveState(Box<MoveState>),
     /// Answer to `Link`.
-    Linked(LinkAnswer),
+    Linked(DependencyLinkResult),
     /// Answer to `CreateLinked` if the notice of one of its links may have arrived before it. Nothing was done.
     LinksTooOld,
     /// Answer to any command about a single bucket that this shard does not serve. Nothing was done.
     BucketMoved(BucketId),
     /// Answer to `Offer`.
-    Taken(Box<Taken>),
+    Taken(Box<OfferResult>),
     /// Answer to `OpenBatch`: the id of the batch.
-    BatchOpened(Result<TaskId, Refusal>),
+    BatchOpened(Result<TaskId, CommandRefusal>),
     /// Answer to `Batch` and `ForgetOutgoing`.
-    Changed(Result<(), Refusal>),
+    Changed(Result<(), CommandRefusal>),
     /// The answer to `Requeue`: how it stands after the step.
-    Requeued(Result<Box<Requeue>, Refusal>),
+    Requeued(Result<Box<RequeueJob>, CommandRefusal>),
     /// Answer to any command that is left out because of a bug (ADR-0067). Nothing was done.
     Rejected,
     /// Answer to any command about a single bucket that has used up its work budget for this entry. Nothing was done.
     OverBudget,
     /// Answer to `Erase`.
-    Erased(Result<crate::command::ErasureProgress, Refusal>),
+    Erased(Result<crate::command::ErasureProgress, CommandRefusal>),
 }
 
 /// The answer to one new task of a `Create` command: the task that now exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Made {
+pub struct CreatedTask {
     /// The id of the task.
     pub id: TaskId,
     /// True if no new task was created, because this one already had the same key. Always false in the answer to a
@@ -93,7 +93,7 @@ pub struct Made {
     pub existed: bool,
 }
 
-impl From<TaskId> for Made {
+impl From<TaskId> for CreatedTask {
     fn from(id: TaskId) -> Self {
         Self { id, existed: false }
     }
@@ -101,7 +101,7 @@ impl From<TaskId> for Made {
 
 /// What a `SetQueue` command has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QueueSet {
+pub struct SetQueueResult {
     /// Whether the queue is new.
     pub created: bool,
     /// The queue's etag after the command.
@@ -110,7 +110,7 @@ pub struct QueueSet {
 
 /// What a `SetSchedule` command has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScheduleSet {
+pub struct SetScheduleResult {
     /// Whether the schedule is new.
     pub created: bool,
     /// The schedule's etag after the command.
@@ -119,7 +119,7 @@ pub struct ScheduleSet {
 
 /// What a `RunSchedule` command has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ScheduleRun {
+pub enum RunScheduleResult {
     /// The task that was created for this request. If the request is a repeated one, the task was created when it
     /// first arrived.
     Created(TaskId),
@@ -132,7 +132,7 @@ pub enum ScheduleRun {
 
 /// What a `Fire` command has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Fired {
+pub enum FireScheduleResult {
     /// Nothing: the schedule was deleted or changed, or it is waiting for another time.
     Stale,
     /// The schedule's time has come, and this task was created.
@@ -150,7 +150,7 @@ pub enum Fired {
 
 /// A task after `UpdateTask` or `RunNow` has changed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Updated {
+pub struct UpdatedTask {
     /// The id of the task, also if the caller named it by its key.
     pub id: TaskId,
     /// The task's etag after the change.
@@ -161,7 +161,7 @@ pub struct Updated {
 
 /// What a `Purge` command has done.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Purged {
+pub struct PurgeResult {
     /// How many tasks the command has cancelled or deleted.
     pub count: u32,
     /// Where the next batch must continue. `None`: the purge is complete.
@@ -170,18 +170,18 @@ pub struct Purged {
 
 /// The tasks that a `Lease` command has leased.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leased {
+pub struct LeaseResult {
     /// The queue of the tasks.
     pub queue: QueueName,
     /// When the leases end, by the wall clock. A time limit can end one earlier.
     pub until: Millis,
     /// The leased tasks, in the order in which the consumer should get them.
-    pub picks: Vec<Pick>,
+    pub picks: Vec<LeasedTask>,
 }
 
 /// A task that has been leased to a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pick {
+pub struct LeasedTask {
     /// The id of the task.
     pub id: TaskId,
     /// The token of the lease. The consumer needs it to settle the task.
@@ -210,7 +210,7 @@ pub struct Pick {
 
 /// What a settlement has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Settled {
+pub enum SettleResult {
     /// The task is done. It has been deleted, unless its queue keeps finished tasks.
     Acked,
     /// The task has failed and will be due again at this time.
@@ -223,20 +223,20 @@ pub enum Settled {
     Extended(Millis),
 }
 
-/// The answer to an [`Offer`](crate::Offer).
+/// The answer to a [`HandOverOffer`](crate::HandOverOffer).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Taken {
+pub struct OfferResult {
     /// The current receipt. It may be that of another sender.
-    pub receipt: Receipt,
+    pub receipt: HandOverReceipt,
     /// Rows of an outbox that were refused, and would be again.
-    pub refused: Vec<(RowId, Refusal)>,
+    pub refused: Vec<(SourceRowId, CommandRefusal)>,
     /// Why the remaining rows have to wait.
-    pub obstacle: Option<Refusal>,
+    pub obstacle: Option<CommandRefusal>,
 }
 
 /// Why the state machine refuses a command. Every replica gives the same answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum CommandRefusal {
     /// The task does not exist: it was never created, or it has finished.
     #[error(
         "task {0} has finished or does not exist: it was acked, cancelled, has expired, or was never created"
@@ -598,7 +598,7 @@ pub enum Refusal {
     #[error(
         "a task on its way to this queue triggers a bug in z4, and waits for a fix; run `z4t bug-report`"
     )]
-    RowQuarantined(RowId),
+    RowQuarantined(SourceRowId),
     /// Merging with the task that has the key, or replacing it, would break a relationship (ADR-0072).
     #[error("the key {key} is taken by task {id}, {conflict}")]
     KeyConflict {

@@ -18,17 +18,17 @@ use z4_types::{LeaseToken, Millis, QueueName};
 
 use crate::ReplicaFault;
 use crate::clock::Elapsed;
-use crate::counts::due_counts::Steps;
-use crate::counts::prompt::Prompt;
+use crate::counts::due_counts::DueHistogram;
+use crate::counts::prompt::PromptCounts;
 use crate::counts::stats::QueueStats;
-use crate::counts::tally::Tally;
+use crate::counts::tally::ActivityCounts;
 use crate::events::Stream;
 use crate::fair::{GroupLimits, Groups, Limits};
 use crate::health::Health;
-use crate::queue::paused::Paused;
-use crate::rows::head::Head;
-use crate::rows::{Config, QueueRecord, RecentIndex, RecentRow, Served};
-use crate::settings::{Effective, GroupSettings};
+use crate::queue::paused::PauseInfo;
+use crate::rows::head::IndexHead;
+use crate::rows::{Config, DeliveryState, QueueRecord, RecentIndex, RecentRow};
+use crate::settings::{EffectiveSettings, GroupSettings};
 
 /// The waiting tasks of a queue that have the same priority and no group. The tasks themselves are in storage,
 /// sorted by due time.
@@ -39,12 +39,12 @@ pub(crate) struct Line {
     pub(crate) waiting: u64,
     /// What is known about the first of the waiting tasks. This is a cell because readers update it, too, after
     /// they had to search for the first task.
-    pub(crate) head: Cell<Head>,
+    pub(crate) head: Cell<IndexHead>,
 }
 
 /// The recent tasks of a queue that the current log entry has not put into a row yet.
 #[derive(Debug, Default)]
-pub(crate) struct Unwritten {
+pub(crate) struct UnwrittenRecent {
     pub(crate) row: RecentRow,
     pub(crate) bytes: u32,
 }
@@ -59,18 +59,18 @@ pub(crate) struct Queue {
     pub(crate) deaths: u64,
     /// The queue's counters at the end of the last log entry that changed it. Metrics compare them with the new
     /// ones to see what an entry has done.
-    pub(crate) told: Tally,
+    pub(crate) told: ActivityCounts,
     /// What this replica has noticed about the work of the queue. It is not part of the replicated state.
     pub(crate) health: Health,
     /// The waiting tasks without a group, by priority. Some of the priorities may have no waiting tasks left.
     pub(crate) lines: Vec<Line>,
     /// How many tasks of the queue are waiting, counted by due time.
-    pub(crate) steps: Steps,
+    pub(crate) steps: DueHistogram,
     /// The queue's own settings and its pause. `None`: nobody has set anything. Invariant: equal to the row that
     /// stores them.
     pub(crate) config: Option<Box<Config>>,
     /// The settings that apply to the queue: its own ones, and for the others those of policies, or the defaults.
-    pub(crate) effective: Arc<Effective>,
+    pub(crate) effective: Arc<EffectiveSettings>,
     /// The scheduler of the queue's groups. It knows the groups with unfinished tasks, and those that must be
     /// remembered for a while. `None`: there are no such groups. Invariant: equal to the stored rows of groups.
     pub(crate) groups: Option<Box<Groups>>,
@@ -86,57 +86,57 @@ pub(crate) struct Queue {
     pub(crate) grouped: Vec<(u8, u64)>,
     /// Counts the waiting tasks with a group that were due as soon as they were created. Lists use this to find
     /// them.
-    pub(crate) prompt: Prompt,
+    pub(crate) prompt: PromptCounts,
     /// What is known about the first row of the index of waiting tasks by due time. This index contains tasks with
     /// a group that were not due yet when they were created.
-    pub(crate) timed: Cell<Head>,
+    pub(crate) timed: Cell<IndexHead>,
     /// The limits of the whole queue, which are also in `effective`.
     pub(crate) limits: Limits,
     /// How much of its rate limit the queue has used, and what its circuit breaker has counted.
-    pub(crate) served: Served,
+    pub(crate) served: DeliveryState,
     /// The stream of life-cycle events of this queue. `None`: the queue has never had events. Invariant: equal to
     /// the stored row.
     pub(crate) stream: Option<Box<Stream>>,
     /// What is known about the first of the finished tasks that are kept.
-    pub(crate) finished: Cell<Head>,
+    pub(crate) finished: Cell<IndexHead>,
     /// Where the index of the recent tasks is, and how large they are.
     pub(crate) recent: RecentIndex,
     /// Invariant: `None` between log entries.
-    pub(crate) unwritten_recent: Option<Box<Unwritten>>,
+    pub(crate) unwritten_recent: Option<Box<UnwrittenRecent>>,
     /// When the oldest finished task may have to be deleted.
     /// [`Bucket::evictions`](crate::bucket::Bucket::evictions) has the same time. `None`: no finished task is kept.
     pub(crate) evict_at: Cell<Option<Millis>>,
     /// Whether the counters of this queue have changed and must be stored at the end of the log entry. Invariant:
     /// false between log entries.
     pub(crate) dirty: bool,
-    /// Whether the next call of [`Machine::take_touched`](crate::Machine::take_touched) must report the queue,
+    /// Whether the next call of [`TaskMachine::take_touched`](crate::TaskMachine::take_touched) must report the queue,
     /// because tasks may be due sooner than was known.
     pub(crate) touched: bool,
 }
 
 impl Queue {
-    pub(crate) fn new(name: QueueName, effective: Arc<Effective>) -> Self {
+    pub(crate) fn new(name: QueueName, effective: Arc<EffectiveSettings>) -> Self {
         Self {
             name,
             stats: QueueStats::default(),
             deaths: 0,
-            told: Tally::default(),
+            told: ActivityCounts::default(),
             health: Health::default(),
             lines: Vec::new(),
-            steps: Steps::default(),
+            steps: DueHistogram::default(),
             config: None,
             groups: None,
             groups_counted: 0,
             group_settings: BTreeMap::new(),
             group_limits: Arc::new(effective.group_limits()),
             grouped: Vec::new(),
-            prompt: Prompt::empty(),
-            timed: Cell::new(Head::EMPTY),
+            prompt: PromptCounts::empty(),
+            timed: Cell::new(IndexHead::EMPTY),
             limits: effective.limits(),
-            served: Served::default(),
+            served: DeliveryState::default(),
             effective,
             stream: None,
-            finished: Cell::new(Head::EMPTY),
+            finished: Cell::new(IndexHead::EMPTY),
             recent: RecentIndex::default(),
             unwritten_recent: None,
             evict_at: Cell::new(None),
@@ -147,24 +147,32 @@ impl Queue {
 
     /// Creates the queue in memory from its stored row. Settings are read later. `latest` is the creation time of
     /// the newest task in the bucket.
-    pub(crate) fn from_record(record: QueueRecord, effective: Arc<Effective>, latest: Millis) -> Self {
+    pub(crate) fn from_record(
+        record: QueueRecord,
+        effective: Arc<EffectiveSettings>,
+        latest: Millis,
+    ) -> Self {
         let lines = record.lines.into_iter();
         let lines =
-            lines.map(|(priority, waiting)| Line { priority, waiting, head: Cell::new(Head::UNKNOWN) });
+            lines.map(|(priority, waiting)| Line { priority, waiting, head: Cell::new(IndexHead::UNKNOWN) });
         let kept = record.stats.finished > 0;
         let mut queue = Self {
             stats: record.stats,
             lines: lines.collect(),
-            steps: Steps::from(record.counted),
-            prompt: if record.grouped.is_empty() { Prompt::empty() } else { Prompt::unknown(latest) },
-            timed: Cell::new(if record.grouped.is_empty() { Head::EMPTY } else { Head::UNKNOWN }),
+            steps: DueHistogram::from(record.counted),
+            prompt: if record.grouped.is_empty() {
+                PromptCounts::empty()
+            } else {
+                PromptCounts::unknown(latest)
+            },
+            timed: Cell::new(if record.grouped.is_empty() { IndexHead::EMPTY } else { IndexHead::UNKNOWN }),
             grouped: record.grouped,
             served: record.served,
             recent: record.recent,
-            finished: Cell::new(if kept { Head::UNKNOWN } else { Head::EMPTY }),
+            finished: Cell::new(if kept { IndexHead::UNKNOWN } else { IndexHead::EMPTY }),
             ..Self::new(record.name, effective)
         };
-        queue.told = Tally::of(&queue);
+        queue.told = ActivityCounts::of(&queue);
         queue
     }
 
@@ -182,7 +190,7 @@ impl Queue {
         // Most queues use one priority, so a simple search is the fastest.
         let at = self.lines.iter().position(|line| line.priority >= priority).unwrap_or(self.lines.len());
         if self.lines.get(at).is_none_or(|line| line.priority != priority) {
-            self.lines.insert(at, Line { priority, waiting: 0, head: Cell::new(Head::EMPTY) });
+            self.lines.insert(at, Line { priority, waiting: 0, head: Cell::new(IndexHead::EMPTY) });
         }
         &mut self.lines[at]
     }
@@ -238,7 +246,7 @@ impl Queue {
     }
 
     /// Returns why the queue is paused at `now` (elapsed time), or `None` if it is not paused.
-    pub(crate) fn paused(&self, now: Elapsed) -> Option<&Paused> {
+    pub(crate) fn paused(&self, now: Elapsed) -> Option<&PauseInfo> {
         let paused = self.config.as_ref()?.paused.as_ref();
         paused.filter(|paused| paused.stored_until().is_none_or(|until| now < until))
     }

@@ -27,23 +27,23 @@ mod setup;
 mod survey;
 
 pub use ahead::bodies_coming_due;
-pub use dependents::{Follower, buckets_with_followers, followers};
-pub use events::{EventFilter, EventPage, Events, Position, ResumeToken, Start, events};
-pub use explain::{AHEAD_MAX, Why, explain};
-pub use explain_queue::{GROUPS_COUNTED_MAX, HeldGroups, Hold, explain_queue};
-pub use export::{TaskLine, export, export_by_id, is_exported_row};
-pub use failures::{FailureCount, FailureDetails, Failures, failures};
+pub use dependents::{DependentTask, buckets_with_followers, followers};
+pub use events::{EventFilter, EventPage, EventPosition, EventStart, ReadEventsResult, ResumeToken, events};
+pub use explain::{AHEAD_MAX, WaitReason, explain};
+pub use explain_queue::{GROUPS_COUNTED_MAX, HeldGroupCounts, QueueHoldReason, explain_queue};
+pub use export::{ExportedTask, export, export_by_id, is_exported_row};
+pub use failures::{FailureCount, FailureDetails, FailureSummary, failures};
 pub use footprint::{footprint, queue_numbers, recent_bytes};
-pub use forecast::{ComingDue, Periods, coming_due};
+pub use forecast::{DueForecast, ForecastPeriods, coming_due};
 pub use groups::{GroupCursor, GroupInfo, GroupPage};
-pub use leases::{Lease, holder_of, leases, leases_in};
+pub use leases::{StoredLease, holder_of, leases, leases_in};
 pub(crate) use list::in_line;
-pub use list::{ListFilter, Page, PageToken, list, list_newest};
+pub use list::{ListFilter, PageToken, TaskListPage, list, list_newest};
 pub use pending::{PendingPage, PendingTask, pending_tasks};
-pub use scan::{Details, Scan, ScanPage, ScanPosition, ScannedTask};
+pub use scan::{ScanPage, ScanPosition, ScannedTask, TaskDetails, TaskScan};
 pub use schedules::{schedule, schedule_count, schedule_history, schedules, schedules_in, schedules_of_set};
-pub use setup::{Setup, SetupLine};
-pub use survey::{QueueReading, is_open};
+pub use setup::{ExportedSetup, SetupItem};
+pub use survey::{QueueSample, is_open};
 
 use std::collections::BTreeMap;
 
@@ -55,18 +55,18 @@ use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, MAX_ATTEMPTS_DEFAULT};
 use z4_types::{BucketId, BucketSet, LeaseToken, Millis, Priority, QueueName, TaskId, TaskState};
 
 use crate::clock::BucketTime;
-use crate::command::{OnFailure, Retry};
+use crate::command::{OnDependencyFailure, RetryPolicy};
 use crate::counts::stats::QueueStats;
 use crate::lifecycle::index::state_row;
 use crate::lifecycle::retention::read_result;
-use crate::outcome::Pick;
+use crate::outcome::LeasedTask;
 use crate::rows::{self, Meta, QueueRecord, State, Texts, key, read_body};
 use crate::workflow::unique_keys::holder;
-use crate::{Cause, LatestAttempt, ReplicaFault, RowReader};
+use crate::{FailureCause, LatestAttempt, ReplicaFault, RowReader};
 
-/// What a consumer gets with a leased task, in addition to the fields of [`Pick`].
+/// What a consumer gets with a leased task, in addition to the fields of [`LeasedTask`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Body {
+pub struct TaskBody {
     /// The data that the creator of the task has attached.
     pub payload: Bytes,
     /// Pairs of names and values, sorted by name.
@@ -80,14 +80,14 @@ pub struct Body {
     /// The key of the task, if it has one.
     pub key: Option<String>,
     /// How a managed consumer must begin the task.
-    pub care: Care,
+    pub care: IsolationMode,
     /// Whether the task is dead if this attempt fails.
     pub is_last_attempt: bool,
 }
 
 /// How a managed consumer must begin a task, so that we can tell which task has crashed it (ADR-0032).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Care {
+pub enum IsolationMode {
     /// At any time.
     #[default]
     Ordinary,
@@ -97,9 +97,9 @@ pub enum Care {
     Isolate,
 }
 
-impl Care {
+impl IsolationMode {
     /// Returns the care for a delivery.
-    fn of(pick: &Pick, is_last_attempt: bool) -> Self {
+    fn of(pick: &LeasedTask, is_last_attempt: bool) -> Self {
         match pick.interruptions {
             INTERRUPTIONS_TO_ISOLATE.. => Self::Isolate,
             0 if !is_last_attempt => Self::Ordinary,
@@ -159,7 +159,7 @@ pub struct TaskInfo {
     /// How long the task itself asks to be kept after its end.
     pub keep: Option<z4_types::DurationMs>,
     /// The back-off between attempts.
-    pub retry: Retry,
+    pub retry: RetryPolicy,
     /// When the task expires. `None`, if it has no TTL, is dead or has ended.
     pub expires_at: Option<Millis>,
     /// The reason that the consumer gave for the last failure, if there was one.
@@ -176,7 +176,7 @@ pub struct TaskInfo {
     /// The tasks that had to end before this one, as its creator named them. Some or all may have ended.
     pub after: Vec<TaskId>,
     /// What happens to this task if one of the tasks in `after` fails.
-    pub on_failure: OnFailure,
+    pub on_failure: OnDependencyFailure,
     /// Pairs of names and values, sorted by name.
     pub metadata: Vec<(String, String)>,
     /// The data that the creator of the task has attached.
@@ -188,7 +188,7 @@ pub struct TaskInfo {
 impl TaskInfo {
     /// Returns the cause of the last failure, if there was one.
     #[must_use]
-    pub fn cause(&self) -> Option<Cause> {
+    pub fn cause(&self) -> Option<FailureCause> {
         self.latest.cause(self.failures, self.last_error.as_deref())
     }
 
@@ -217,7 +217,7 @@ pub struct QueueInfo {
 ///
 /// # Errors
 /// If storage fails.
-pub fn hydrate(store: &dyn RowReader, picks: &[Pick]) -> Result<Vec<Option<Body>>, ReplicaFault> {
+pub fn hydrate(store: &dyn RowReader, picks: &[LeasedTask]) -> Result<Vec<Option<TaskBody>>, ReplicaFault> {
     let mut order: Vec<usize> = (0..picks.len()).collect();
     order.sort_unstable_by_key(|&pick| key::order(&picks[pick].id));
     let keys: Vec<[u8; 17]> = order.iter().map(|&pick| key::body(picks[pick].id)).collect();
@@ -229,13 +229,13 @@ pub fn hydrate(store: &dyn RowReader, picks: &[Pick]) -> Result<Vec<Option<Body>
         let created_at = picks[pick].id.created_at();
         let attempts = picks[pick].max_attempts.or(item.max_attempts).unwrap_or(MAX_ATTEMPTS_DEFAULT);
         let is_last_attempt = picks[pick].failures.saturating_add(1) >= attempts;
-        bodies[pick] = Some(Body {
+        bodies[pick] = Some(TaskBody {
             payload: Bytes::copy_from_slice(item.payload),
             metadata: item.metadata(),
             priority: item.priority.unwrap_or_default(),
             created_at,
             group: item.group.map(SmolStr::new),
-            care: Care::of(&picks[pick], is_last_attempt),
+            care: IsolationMode::of(&picks[pick], is_last_attempt),
             is_last_attempt,
             key: item.key.map(|key| key.name.to_owned()),
         });
@@ -483,7 +483,7 @@ fn describe(
         revision: floor + u64::from(state.revision),
         key: item.key.map(|key| key.name.to_owned()),
         after: item.after.iter().flat_map(|after| after.ids()).collect(),
-        on_failure: item.after.map_or_else(OnFailure::default, |after| after.on_failure),
+        on_failure: item.after.map_or_else(OnDependencyFailure::default, |after| after.on_failure),
         metadata: item.metadata(),
         payload: Bytes::copy_from_slice(item.payload),
         latest: LatestAttempt::of(&state),

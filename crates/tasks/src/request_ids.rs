@@ -20,9 +20,9 @@ use z4_types::{DurationMs, PlantedBug, RequestId, TaskId};
 
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
-use crate::rows::head::{Head, Point, locate};
-use crate::rows::key::{self, Scope};
-use crate::rows::{Remembered, write_list, write_run};
+use crate::rows::head::{IndexHead, IndexPoint, locate};
+use crate::rows::key::{self, RequestScope};
+use crate::rows::{RememberedResponse, write_list, write_run};
 use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many old answers to requests are deleted at the end of each log entry, in addition to two for each answer
@@ -33,7 +33,7 @@ const EVICTIONS_PER_ENTRY: u32 = 64;
 #[derive(Debug)]
 pub(crate) enum EarlierRequest {
     /// The request was answered within the deduplication window, with this answer.
-    Answered(Remembered),
+    Answered(RememberedResponse),
     /// The request was answered at this time, which is before the deduplication window. The answer has not been
     /// deleted yet.
     TooOld(Elapsed),
@@ -45,7 +45,7 @@ pub(crate) enum EarlierRequest {
 #[derive(Debug, Default)]
 pub(crate) struct RequestIds {
     /// Where to find the oldest request id that is remembered.
-    head: Cell<Head>,
+    head: Cell<IndexHead>,
     /// How many request ids the current log entry has remembered. For each of them, the entry deletes a few old ones.
     stored_in_entry: u32,
     /// When this bucket was opened, in elapsed time. Used by a planted bug, which forgets older request ids.
@@ -61,7 +61,7 @@ impl RequestIds {
         self.stored_in_entry = 0;
     }
 
-    pub(crate) fn head(&self) -> Head {
+    pub(crate) fn head(&self) -> IndexHead {
         self.head.get()
     }
 }
@@ -71,13 +71,13 @@ impl Bucket {
     pub(crate) fn recall(
         &self,
         store: &dyn RowReader,
-        scope: Scope,
+        scope: RequestScope,
         request: RequestId,
     ) -> Result<EarlierRequest, ReplicaFault> {
         let Some(value) = store.get(&key::request(self.id, scope, request))? else {
             return Ok(EarlierRequest::Unknown);
         };
-        let remembered = Remembered::read(&value)?;
+        let remembered = RememberedResponse::read(&value)?;
         let stale = remembered.at + DurationMs(REQUEST_WINDOW_MS) <= self.time().elapsed;
         let stale =
             stale || PlantedBug::DedupLostAtRestart.is_on() && remembered.at <= self.request_ids.opened_at;
@@ -89,7 +89,7 @@ impl Bucket {
     pub(crate) fn remember(
         &mut self,
         store: &mut dyn RowStore,
-        scope: Scope,
+        scope: RequestScope,
         request: RequestId,
         stale: Option<Elapsed>,
         ids: impl ExactSizeIterator<Item = TaskId>,
@@ -131,7 +131,7 @@ impl Bucket {
             let batch = self.collect_requests(store, limit - evicted)?;
             self.summarize_tombstones(store, batch.iter().map(|&(_, request, scope)| (request, scope)))?;
             for &(at, request, scope) in &batch {
-                if scope == Scope::Notice {
+                if scope == RequestScope::Notice {
                     self.raise_link_floor(store, TaskId(request.0))?;
                 }
                 store.delete(&key::request(self.id, scope, request));
@@ -153,9 +153,9 @@ impl Bucket {
         &self,
         store: &dyn RowStore,
         limit: u32,
-    ) -> Result<Vec<(Elapsed, RequestId, Scope)>, ReplicaFault> {
+    ) -> Result<Vec<(Elapsed, RequestId, RequestScope)>, ReplicaFault> {
         let (at, request) = self.request_ids.head.get().low();
-        let from = key::eviction(self.id, Elapsed(at), RequestId(request), Scope::Batch);
+        let from = key::eviction(self.id, Elapsed(at), RequestId(request), RequestScope::Batch);
         let last = self.time().elapsed - DurationMs(REQUEST_WINDOW_MS);
         let mut found = Vec::new();
         store.try_scan(&from, &key::span(b'E', self.id)[1], |key, _| {
@@ -172,7 +172,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         at: Elapsed,
         request: RequestId,
-        scope: Scope,
+        scope: RequestScope,
     ) {
         store.delete(&key::eviction(self.id, at, request, scope));
         self.request_ids.head.get_mut().deleted((at.0, request.0));
@@ -180,8 +180,9 @@ impl Bucket {
 
     /// Returns when the oldest remembered request was made, in elapsed time.
     pub(crate) fn first_request(&self, store: &dyn RowReader) -> Result<Option<Elapsed>, ReplicaFault> {
-        let from =
-            |(at, request): Point| key::eviction(self.id, Elapsed(at), RequestId(request), Scope::Batch);
+        let from = |(at, request): IndexPoint| {
+            key::eviction(self.id, Elapsed(at), RequestId(request), RequestScope::Batch)
+        };
         locate(store, &self.request_ids.head, from, &key::span(b'E', self.id)[1], |key| {
             key::read_eviction(key).map(|(at, request, _)| (at.0, request.0))
         })

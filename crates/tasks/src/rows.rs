@@ -25,15 +25,15 @@ pub(crate) mod stored_texts;
 pub(crate) use config::{Config, read_policies, write_policies};
 pub(crate) use event::{ClosedStream, StreamRow, read_event, read_event_head, write_event};
 pub(crate) use group::{read_group_settings, write_group_settings};
-pub(crate) use history::{History, LastFailure};
+pub(crate) use history::{AttemptHistory, LastFailure};
 pub(crate) use lease::LeaseRow;
 pub(crate) use moves::StepBack;
-pub(crate) use queue::{Counted, Meta, QueueRecord, Served, read_queue_id, read_time, write_time};
+pub(crate) use queue::{CountedDue, DeliveryState, Meta, QueueRecord, read_queue_id, read_time, write_time};
 pub(crate) use recent::{RecentIndex, RecentRow, RecentTask};
-pub(crate) use request::{Remembered, write_list, write_run};
-pub(crate) use run::Run;
+pub(crate) use request::{RememberedResponse, write_list, write_run};
+pub(crate) use run::RunFlags;
 pub(crate) use schedule::{Definition, Progress, read_fate, write_definition, write_fate};
 pub(crate) use state::{
-    Dated, Defaults, Member, OwnedTexts, Scheduled, State, Texts, read_body, read_defaults,
+    DatedRow, Defaults, GroupMember, OwnedTexts, ScheduledRow, State, Texts, read_body, read_defaults,
     read_unlabelled_body, write_body,
 };

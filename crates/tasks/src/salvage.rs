@@ -28,9 +28,9 @@ use z4_types::{BucketId, BucketSet, ClusterVersion, Millis, SalvageLosses, Shard
 
 use crate::bucket::Bucket;
 use crate::counts::due_counts::STEP_MS;
-use crate::rows::{Meta, QueueRecord, Remembered, key, read_time, write_policies, write_time};
-use crate::transfer::{Attempt, MoveState, Phase};
-use crate::{Machine, Policies, ReplicaFault, move_state};
+use crate::rows::{Meta, QueueRecord, RememberedResponse, key, read_time, write_policies, write_time};
+use crate::transfer::{MoveAttempt, MovePhase, MoveState};
+use crate::{Policies, ReplicaFault, TaskMachine, move_state};
 use traces::Traces;
 pub use traces::lost_tasks;
 
@@ -39,7 +39,7 @@ const DERIVED: &[u8] = b"EFGHLSUWXdfiqru";
 
 /// What the registry knows about a shard. It stands in for rows that are lost.
 #[derive(Debug, Clone)]
-pub struct Surroundings {
+pub struct SalvageContext {
     /// The policies of the cluster.
     pub policies: Policies,
     /// The buckets of the shard.
@@ -56,12 +56,13 @@ pub struct Surroundings {
 /// If storage fails, or if the damage concerns a move of buckets that is under way.
 pub fn salvage(
     rows: &mut dyn DamagedRows,
-    surroundings: &Surroundings,
+    surroundings: &SalvageContext,
 ) -> Result<SalvageLosses, ReplicaFault> {
     mend_shard_rows(rows, surroundings)?;
-    let shard = Machine::open_some(rows, &BucketSet::NONE)?;
+    let shard = TaskMachine::open_some(rows, &BucketSet::NONE)?;
     let moves = &shard.transfer;
-    let are_in_transit = matches!(moves.phase, Phase::Frozen(..) | Phase::Released(_) | Phase::Receiving(..));
+    let are_in_transit =
+        matches!(moves.phase, MovePhase::Frozen(..) | MovePhase::Released(_) | MovePhase::Receiving(..));
 
     let mut losses = SalvageLosses::default();
     for id in BucketSet::ALL.iter() {
@@ -107,12 +108,12 @@ pub fn salvage(
     }
 
     // Rows that cannot be opened would end every host that gets them.
-    Machine::open(rows)?.next_deadline(rows)?;
+    TaskMachine::open(rows)?.next_deadline(rows)?;
     Ok(losses)
 }
 
 /// Mends the three rows that belong to no bucket.
-fn mend_shard_rows(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> Result<(), ReplicaFault> {
+fn mend_shard_rows(rows: &mut dyn DamagedRows, surroundings: &SalvageContext) -> Result<(), ReplicaFault> {
     if rows.is_doubtful(&key::POLICIES) {
         let mut value = Vec::new();
         write_policies(&surroundings.policies, &mut value);
@@ -124,7 +125,7 @@ fn mend_shard_rows(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> R
             .last_move
             .ok_or_else(|| ReplicaFault::corrupt("buckets are moving, and the state of the move is lost"))?;
         let closed = BucketSet::ALL.without(&surroundings.buckets);
-        let attempt = Attempt { number, count: 0 }.max(move_state(rows)?.attempt);
+        let attempt = MoveAttempt { number, count: 0 }.max(move_state(rows)?.attempt);
         rows.put(&key::MOVE, &MoveState { closed, attempt, ..MoveState::default() }.encode());
     }
 
@@ -134,7 +135,7 @@ fn mend_shard_rows(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> R
             rows.get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value))?;
         rows.each(b"P", &mut |rows, row, value| {
             let ahead_ms = read_meta(rows, key::read_bucket(row)?)?.ahead_ms;
-            let elapsed = Millis(Remembered::read(value)?.at.0.saturating_add_signed(-ahead_ms));
+            let elapsed = Millis(RememberedResponse::read(value)?.at.0.saturating_add_signed(-ahead_ms));
             time = ShardTime::new(time.elapsed.max(elapsed), time.ahead_ms());
             Ok(())
         })?;
@@ -150,7 +151,7 @@ fn mend_shard_rows(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> R
 
 fn rebuild(
     rows: &mut dyn DamagedRows,
-    shard: &Machine,
+    shard: &TaskMachine,
     id: BucketId,
     floor: u64,
     losses: &mut SalvageLosses,

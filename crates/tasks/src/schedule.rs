@@ -23,12 +23,12 @@ use z4_types::limits::CATCH_UP_MS_DEFAULT;
 use z4_types::{DurationMs, Millis, QueueName, TaskId, set_task_type, take_task_type, task_type};
 
 use crate::command::NewTask;
-use crate::queue::paused::Paused;
+use crate::queue::paused::PauseInfo;
 
 /// What happens when a schedule should create a task, but its last task has not finished. A dead task counts as
 /// finished here.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Overlap {
+pub enum OverlapPolicy {
     /// Another task is created, although the last one has not finished.
     Allow,
     /// No task is created this time. The schedule counts how often this happens.
@@ -57,7 +57,7 @@ pub struct Schedule {
     /// The schedule creates no tasks after this time. `None`: no limit.
     pub end: Option<Millis>,
     /// What happens when a task should be created, but the last one has not finished.
-    pub overlap: Overlap,
+    pub overlap: OverlapPolicy,
     /// How late a task may be created, for example after an outage. Tasks that would be created even later are
     /// skipped.
     pub catch_up: DurationMs,
@@ -117,7 +117,7 @@ pub struct ScheduleInfo {
     /// When the schedule was created.
     pub created_at: Millis,
     /// Who paused the schedule, and why. `None`: the schedule is not paused.
-    pub paused: Option<Paused>,
+    pub paused: Option<PauseInfo>,
     /// The next time at which the schedule creates a task. `None`: it is paused, or creates no more tasks.
     pub next: Option<Millis>,
     /// The last planned time that has passed. No more tasks are created for this or earlier times, even if the wall
@@ -135,7 +135,7 @@ pub struct ScheduleInfo {
 /// What happened at one of the times when a schedule should create a task, or at several times that were too long
 /// ago.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SlotFate {
+pub enum ScheduleSlotOutcome {
     /// A task was created.
     Fired {
         /// The id of the new task.
@@ -172,7 +172,7 @@ pub enum SlotFate {
 
 /// One record in the history of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SlotRecord {
+pub struct ScheduleSlotRecord {
     /// The number of this record, counted from 0.
     pub number: u64,
     /// The time at which the schedule should create a task. If somebody ran the schedule by hand: when that was.
@@ -180,12 +180,12 @@ pub struct SlotRecord {
     /// When the schedule created or skipped the task. This may be later than `slot`.
     pub at: Millis,
     /// Whether a task was created at this time, and if not, why.
-    pub fate: SlotFate,
+    pub fate: ScheduleSlotOutcome,
 }
 
 /// A schedule that has to create a task now, with everything that the leader needs to propose a `Fire` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DueSlot {
+pub struct DueSchedule {
     /// The queue of the schedule.
     pub queue: QueueName,
     /// The name of the schedule.
@@ -267,7 +267,7 @@ pub struct SchedulePatch {
     /// The schedule creates no tasks after this time. `Some(None)` removes the limit.
     pub end: Option<Option<Millis>>,
     /// What happens when a task should be created, but the last one has not finished.
-    pub overlap: Option<Overlap>,
+    pub overlap: Option<OverlapPolicy>,
     /// How late a task may be created. Tasks that would be created even later are skipped.
     pub catch_up: Option<DurationMs>,
     /// The largest random delay of a task.
@@ -294,7 +294,7 @@ impl SchedulePatch {
             anchor: Millis(0),
             start: None,
             end: None,
-            overlap: Overlap::default(),
+            overlap: OverlapPolicy::default(),
             catch_up: DurationMs(CATCH_UP_MS_DEFAULT),
             jitter: DurationMs(0),
             template: NewTask::empty(),

@@ -11,9 +11,9 @@
 //! default               20             -       30 s
 //! applies to acme/mail  5              1 h     30 s
 //! ```
-//! [`Settings`] are one line of this table, and [`Effective`] is the last one. To change settings, a caller sends
-//! a [`Patch`] with only the fields to set or to clear. So two people can change different settings at the same
-//! time.
+//! [`QueueSettings`] are one line of this table, and [`EffectiveSettings`] is the last one. To change settings, a
+//! caller sends a [`SettingsPatch`] with only the fields to set or to clear. So two people can change different
+//! settings at the same time.
 //!
 //! # Not here
 //! - Rows, and computing what applies: `queue/config.rs`. What the settings do: `apply/`.
@@ -26,7 +26,7 @@ mod group;
 mod policies;
 
 pub use check::check_pattern;
-pub use effective::Effective;
+pub use effective::EffectiveSettings;
 pub use group::{GroupFields, GroupPatch, GroupSettings, SetGroup};
 pub use policies::Policies;
 
@@ -36,11 +36,11 @@ use serde::{Deserialize, Serialize};
 use z4_types::{DurationMs, Priority, QueueName};
 
 use crate::codec::{ByteReader, MalformedBytes, put_len, put_long_text, put_u32, put_u64};
-use crate::command::Retry;
+use crate::command::RetryPolicy;
 
 /// A rate limit, as a token bucket: each delivery takes a token, and new tokens arrive at a constant rate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rate {
+pub struct RateLimit {
     /// How many tokens arrive per second, in billionths of a token. So even a rate of one per month is possible.
     pub billionths: u64,
     /// How many tokens can be saved up while nothing is delivered. So many deliveries are then possible at once.
@@ -58,7 +58,7 @@ pub struct Retention {
 
 /// Settings of the circuit breaker, which pauses a queue when most of its deliveries fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Breaker {
+pub struct BreakerSettings {
     /// The circuit breaker pauses the queue only if there were at least this many deliveries in the time window.
     pub deliveries: u32,
     /// The circuit breaker pauses the queue when at least this share of the deliveries in the time window has
@@ -83,11 +83,11 @@ macro_rules! settings {
     ($($(#[$doc:meta])* $bit:literal $NAME:ident $field:ident: $type:ty $(=> #[$since:meta])?,)*) => {
         /// The settings of a queue or of a policy. A field that is `None` is not set.
         #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-        pub struct Settings {
+        pub struct QueueSettings {
             $($(#[$doc])* $(#[$since])? pub $field: Option<$type>,)*
         }
 
-        impl Fields {
+        impl SettingFields {
             $($(#[$doc])* pub const $NAME: Self = Self(1 << $bit);)*
 
             /// The set of all fields.
@@ -96,21 +96,21 @@ macro_rules! settings {
             const NAMES: &[(&str, Self)] = &[$((stringify!($field), Self::$NAME)),*];
         }
 
-        impl Settings {
+        impl QueueSettings {
             /// Returns which settings are set (not `None`).
             #[must_use]
-            pub fn fields(&self) -> Fields {
-                let mut fields = Fields::default();
-                $(if self.$field.is_some() { fields.0 |= Fields::$NAME.0; })*
+            pub fn fields(&self) -> SettingFields {
+                let mut fields = SettingFields::default();
+                $(if self.$field.is_some() { fields.0 |= SettingFields::$NAME.0; })*
                 fields
             }
 
             /// Changes the settings: gives new values to the fields that `patch` sets, and sets those that it
             /// clears to `None`.
-            pub fn patch(&mut self, patch: &Patch) {
+            pub fn patch(&mut self, patch: &SettingsPatch) {
                 $(if patch.set.$field.is_some() {
                     self.$field.clone_from(&patch.set.$field);
-                } else if patch.clear.contains(Fields::$NAME) {
+                } else if patch.clear.contains(SettingFields::$NAME) {
                     self.$field = None;
                 })*
             }
@@ -127,9 +127,9 @@ macro_rules! settings {
             }
 
             pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
-                let fields = Fields::read(reader)?;
+                let fields = SettingFields::read(reader)?;
                 Ok(Self {
-                    $($field: if fields.contains(Fields::$NAME) {
+                    $($field: if fields.contains(SettingFields::$NAME) {
                         Some(<$type>::read(reader)?)
                     } else {
                         None
@@ -144,7 +144,7 @@ settings! {
     /// Default lease duration, for consumers that do not ask for one.
     0 LEASE_DURATION lease_duration: DurationMs,
     /// How failed tasks are tried again, unless the task has its own policy.
-    1 RETRY retry: Retry,
+    1 RETRY retry: RetryPolicy,
     /// After how many failures a task is dead, unless the task has its own limit.
     2 MAX_ATTEMPTS max_attempts: u32,
     /// Error messages after which a task is dead at once, without another attempt. The whole message must match.
@@ -159,13 +159,13 @@ settings! {
     /// are refused.
     7 MAX_BACKLOG max_backlog: u64,
     /// How many tasks the whole queue may deliver per second.
-    8 RATE rate: Rate,
+    8 RATE rate: RateLimit,
     /// How many tasks of the whole queue may be leased at the same time.
     9 CONCURRENCY concurrency: u32,
     /// How many tasks of each group may be leased at the same time.
     10 GROUP_CONCURRENCY group_concurrency: u32,
     /// How many tasks of each group may be delivered per second.
-    11 GROUP_RATE group_rate: Rate,
+    11 GROUP_RATE group_rate: RateLimit,
     /// The share of each group when several groups have due tasks. A group with weight 2 gets twice as many
     /// deliveries as one with weight 1.
     12 GROUP_WEIGHT group_weight: u32,
@@ -174,7 +174,7 @@ settings! {
     /// How long a task must wait to become more urgent by one step of priority.
     14 AGEING ageing: DurationMs,
     /// The circuit breaker: when the queue is paused automatically because most deliveries fail.
-    15 BREAKER breaker: Breaker,
+    15 BREAKER breaker: BreakerSettings,
     /// How many life-cycle events of its tasks the queue keeps.
     16 EVENTS events: u64,
     /// How long one attempt may take, unless the task has its own limit.
@@ -199,7 +199,7 @@ settings! {
     26 WEBHOOK_HEADERS webhook_headers: String,
 }
 
-impl Settings {
+impl QueueSettings {
     /// Returns whether z4 itself is the worker of a queue with these settings.
     #[must_use]
     pub fn has_webhook(&self) -> bool {
@@ -224,11 +224,11 @@ impl Settings {
     }
 }
 
-/// A set of fields of [`Settings`].
+/// A set of fields of [`QueueSettings`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fields(u32);
+pub struct SettingFields(u32);
 
-impl Fields {
+impl SettingFields {
     /// The fields of a webhook.
     pub const OF_WEBHOOK: Self = Self(
         Self::WEBHOOK.0
@@ -262,7 +262,7 @@ impl Fields {
         Self(self.0 & !other.0)
     }
 
-    /// Returns the field with this name, which is the name of the field in [`Settings`].
+    /// Returns the field with this name, which is the name of the field in [`QueueSettings`].
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::NAMES.iter().find(|field| field.0 == name).map(|field| field.1)
@@ -281,15 +281,15 @@ impl Fields {
 
 /// A change of settings. Fields that are neither in `set` nor in `clear` stay as they are.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Patch {
+pub struct SettingsPatch {
     /// The fields to set, with their new values.
-    pub set: Settings,
+    pub set: QueueSettings,
     /// The fields to clear, so that they have no value any more. If a field is also in `set`, it gets the value
     /// there.
-    pub clear: Fields,
+    pub clear: SettingFields,
 }
 
-impl Patch {
+impl SettingsPatch {
     /// Appends the encoded change (`docs/FORMATS.md`, "Log entry": set queue).
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         put_u32(out, self.clear.0);
@@ -297,7 +297,7 @@ impl Patch {
     }
 
     pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
-        Ok(Self { clear: Fields::read(reader)?, set: Settings::read(reader)? })
+        Ok(Self { clear: SettingFields::read(reader)?, set: QueueSettings::read(reader)? })
     }
 }
 
@@ -355,11 +355,11 @@ macro_rules! as_stored {
     ($($type:ty),*) => {$(
         impl Value for $type {
             fn put(&self, out: &mut Vec<u8>) {
-                crate::codec::Stored::put(self, out);
+                crate::codec::StoredValue::put(self, out);
             }
 
             fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
-                crate::codec::Stored::read(reader)
+                crate::codec::StoredValue::read(reader)
             }
         }
     )*};
@@ -367,7 +367,7 @@ macro_rules! as_stored {
 
 as_stored!(QueueName, String, BTreeMap<String, String>);
 
-impl Value for Retry {
+impl Value for RetryPolicy {
     fn put(&self, out: &mut Vec<u8>) {
         crate::codec::put_retry(out, self);
     }
@@ -392,7 +392,7 @@ impl Value for Retention {
 /// thousandths.
 const IN_BILLIONTHS: u64 = 1 << 63;
 
-impl Value for Rate {
+impl Value for RateLimit {
     fn put(&self, out: &mut Vec<u8>) {
         put_u64(out, self.billionths | IN_BILLIONTHS);
         put_u32(out, self.burst);
@@ -407,7 +407,7 @@ impl Value for Rate {
     }
 }
 
-impl Value for Breaker {
+impl Value for BreakerSettings {
     fn put(&self, out: &mut Vec<u8>) {
         put_u32(out, self.deliveries);
         out.push(self.failure_percent);
@@ -445,19 +445,19 @@ mod tests {
 
     #[test]
     fn a_patch_sets_clears_and_leaves() {
-        let mut settings = Settings {
+        let mut settings = QueueSettings {
             max_attempts: Some(3),
             ttl: Some(DurationMs(9)),
             events: Some(7),
-            ..Settings::default()
+            ..QueueSettings::default()
         };
-        let set = Settings { max_attempts: Some(4), ..Settings::default() };
-        settings.patch(&Patch { set, clear: Fields::TTL.union(Fields::MAX_ATTEMPTS) });
-        let expected = Settings { max_attempts: Some(4), events: Some(7), ..Settings::default() };
+        let set = QueueSettings { max_attempts: Some(4), ..QueueSettings::default() };
+        settings.patch(&SettingsPatch { set, clear: SettingFields::TTL.union(SettingFields::MAX_ATTEMPTS) });
+        let expected = QueueSettings { max_attempts: Some(4), events: Some(7), ..QueueSettings::default() };
         assert_eq!(settings, expected, "set wins over clear");
         assert_eq!(settings.fields().names().collect::<Vec<_>>(), ["max_attempts", "events"]);
-        assert_eq!(Fields::named("group_weight"), Some(Fields::GROUP_WEIGHT));
-        assert_eq!(Fields::named("weight"), None);
+        assert_eq!(SettingFields::named("group_weight"), Some(SettingFields::GROUP_WEIGHT));
+        assert_eq!(SettingFields::named("weight"), None);
     }
 
     #[test]
@@ -465,22 +465,23 @@ mod tests {
         let mut bytes = Vec::new();
         put_u64(&mut bytes, 2_500);
         put_u32(&mut bytes, 7);
-        let rate = Rate::read(&mut ByteReader::new(&bytes)).expect("12 bytes");
-        assert_eq!(rate, Rate { billionths: 2_500_000_000, burst: 7 });
+        let rate = RateLimit::read(&mut ByteReader::new(&bytes)).expect("12 bytes");
+        assert_eq!(rate, RateLimit { billionths: 2_500_000_000, burst: 7 });
         bytes.clear();
         rate.put(&mut bytes);
-        assert_eq!(Rate::read(&mut ByteReader::new(&bytes)), Ok(rate));
+        assert_eq!(RateLimit::read(&mut ByteReader::new(&bytes)), Ok(rate));
     }
 
     #[test]
     fn settings_are_kept_as_bytes_and_unknown_fields_are_not_guessed() {
-        let settings = Settings { max_attempts: Some(3), group_serial: Some(true), ..Settings::default() };
+        let settings =
+            QueueSettings { max_attempts: Some(3), group_serial: Some(true), ..QueueSettings::default() };
         let mut bytes = settings.encode();
-        assert_eq!(Settings::decode(&bytes), Some(settings));
+        assert_eq!(QueueSettings::decode(&bytes), Some(settings));
         bytes.push(0);
-        assert_eq!(Settings::decode(&bytes), None, "more than it knows");
+        assert_eq!(QueueSettings::decode(&bytes), None, "more than it knows");
         bytes[3] |= 0x80;
-        assert_eq!(Settings::decode(&bytes), None, "a field of a later version");
-        assert_eq!(Settings::decode(&[]), None);
+        assert_eq!(QueueSettings::decode(&bytes), None, "a field of a later version");
+        assert_eq!(QueueSettings::decode(&[]), None);
     }
 }

@@ -11,7 +11,7 @@ use z4_types::{DurationMs, Millis, Priority, QueueName, RequestId, TaskId};
 
 /// When a new task should be delivered.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Due {
+pub enum DueTime {
     /// As soon as the task is created.
     #[default]
     Now,
@@ -25,7 +25,7 @@ pub enum Due {
 /// How failures are retried. The wait after each failure is `initial * multiplier^(failures - 1)`, at most `cap`,
 /// minus a random part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Retry {
+pub struct RetryPolicy {
     /// How long a task waits after its first failure.
     pub initial: DurationMs,
     /// The longest time that a task waits after a failure.
@@ -37,7 +37,7 @@ pub struct Retry {
     pub jitter_percent: u8,
 }
 
-impl Default for Retry {
+impl Default for RetryPolicy {
     /// Returns the default: waits of one second, two, four and so on, up to an hour, each shortened by up to 20 %
     /// at random.
     fn default() -> Self {
@@ -52,7 +52,7 @@ impl Default for Retry {
 
 /// What happens to a new task if an unfinished task already has its key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OnConflict {
+pub enum OnKeyConflict {
     /// The new task is refused, and the caller learns the id of the existing one.
     #[default]
     Fail,
@@ -74,7 +74,7 @@ pub enum OnConflict {
 /// What happens to a task if another task that it waits for fails, which means that the other one is dead,
 /// cancelled, purged or expired.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OnFailure {
+pub enum OnDependencyFailure {
     /// The waiting task is cancelled, too. So are the tasks that wait for the cancelled task in turn, if they have
     /// the same policy.
     #[default]
@@ -88,12 +88,12 @@ pub enum OnFailure {
 
 /// A name for a task. Of all unfinished tasks of a queue, only one can have a given key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Key {
+pub struct UniqueKey {
     /// The text of the key, 1 to `KEY_BYTES_MAX` bytes.
     pub name: String,
     /// What happens if an unfinished task already has the key. Dead tasks count as unfinished, because they can be
     /// redriven.
-    pub on_conflict: OnConflict,
+    pub on_conflict: OnKeyConflict,
     /// How long the key stays reserved after the task has ended. Until then, `Keep` returns the ended task, and
     /// the other policies refuse new tasks. Zero: the key is free at once.
     pub window: DurationMs,
@@ -109,13 +109,13 @@ pub struct NewTask {
     /// Short labels as pairs of key and value, sorted by key. Each key occurs once.
     pub metadata: Vec<(String, String)>,
     /// When the task should be delivered.
-    pub due: Due,
+    pub due: DueTime,
     /// The priority: tasks with lower numbers go first. `None`: the default of the queue.
     pub priority: Option<Priority>,
     /// After how many failures the task is dead. `None`: the default of the queue.
     pub max_attempts: Option<u32>,
     /// How long the task waits after each failure before it is retried. `None`: the default of the queue.
-    pub retry: Option<Retry>,
+    pub retry: Option<RetryPolicy>,
     /// How long after its creation the task expires if it has not finished. `None`: the default of the queue.
     pub ttl: Option<DurationMs>,
     /// How long one attempt may take. `None`: the setting of the queue.
@@ -129,16 +129,16 @@ pub struct NewTask {
     /// no group.
     pub group: Option<String>,
     /// The key of the task, which is unique among the unfinished tasks of the queue.
-    pub key: Option<Box<Key>>,
+    pub key: Option<Box<UniqueKey>>,
     /// Tasks that must end before this one can run. At most `AFTER_TASKS_MAX`.
     pub after: Vec<TaskId>,
     /// What happens to this task if one of the tasks in `after` fails.
-    pub on_failure: OnFailure,
+    pub on_failure: OnDependencyFailure,
 }
 
 /// What the creator of tasks relies on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Condition {
+pub struct CreatePrecondition {
     /// The queue must exist, and have this etag.
     pub etag: u64,
     /// The request id of a task marks a repeat only for this long. At most `REQUEST_WINDOW_MS`.
@@ -161,7 +161,7 @@ impl NewTask {
         Self {
             payload: Bytes::new(),
             metadata: Vec::new(),
-            due: Due::Now,
+            due: DueTime::Now,
             priority: None,
             max_attempts: None,
             retry: None,
@@ -172,7 +172,7 @@ impl NewTask {
             group: None,
             key: None,
             after: Vec::new(),
-            on_failure: OnFailure::default(),
+            on_failure: OnDependencyFailure::default(),
         }
     }
 }

@@ -20,7 +20,7 @@ use proptest::test_runner::{Config, RngSeed};
 use z4_machine::bug_log::{self, BugLog, FailedWork, WorkScope};
 use z4_types::{CaughtFault, ShardTime};
 
-use crate::{Machine, ReplicaFault, RowStore};
+use crate::{ReplicaFault, RowStore, TaskMachine};
 
 /// Uses the same random cases on every run. To try others, set `PROPTEST_RNG_SEED` and `PROPTEST_CASES`.
 fn fixed(cases: u32) -> Config {
@@ -31,7 +31,7 @@ fn fixed(cases: u32) -> Config {
 }
 
 /// Quarantines one scope from `now` on, as a remedy would, and ends all other quarantines.
-fn quarantine(machine: &mut Machine, store: &mut dyn RowStore, scope: WorkScope, now: ShardTime) {
+fn quarantine(machine: &mut TaskMachine, store: &mut dyn RowStore, scope: WorkScope, now: ShardTime) {
     let work = FailedWork { scope, operation: String::new(), queue: String::new(), user: 0 };
     let mut log = BugLog::default();
     log.record(work, &CaughtFault { fault: ReplicaFault::corrupt("a bug"), location: String::new() }, now);

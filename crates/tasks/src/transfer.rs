@@ -28,7 +28,7 @@
 //! - A closed bucket is not in memory, and nothing but the steps of a move changes its rows.
 //! - A shard takes part in one move at a time. The registry begins the next one only after the last `Delete`.
 //! # Not here
-//! - Applying the steps: `apply/transfer.rs`. Sending them: `Mover` in `z4-task-shard`. Choosing the buckets:
+//! - Applying the steps: `apply/transfer.rs`. Sending them: `BucketMover` in `z4-task-shard`. Choosing the buckets:
 //!   `z4-registry`.
 //!
 //! Sources: ADR-0022.
@@ -42,7 +42,7 @@ use z4_types::{BucketSet, Millis, ShardTime};
 
 /// One attempt to move some buckets. Later ones compare as greater.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Attempt {
+pub struct MoveAttempt {
     /// The number that the registry has given to the move. The first one is 1.
     pub number: u64,
     /// How often the source has started to copy for this move.
@@ -51,16 +51,16 @@ pub struct Attempt {
 
 /// A step of a move, as a command for one of the two shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MoveStep {
+pub struct MoveCommand {
     /// The attempt that the step belongs to. `Start` ignores the count.
-    pub attempt: Attempt,
+    pub attempt: MoveAttempt,
     /// What to do.
-    pub step: Step,
+    pub step: MoveOperation,
 }
 
 /// What a step of a move does.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum MoveOperation {
     /// The source begins a new attempt to move these buckets, and serves them again if they are frozen. Does nothing
     /// if they have been released.
     Start(BucketSet),
@@ -75,7 +75,7 @@ pub enum Step {
     /// The source gives up the buckets that it has frozen in this round.
     Release(u32),
     /// The target starts serving the buckets.
-    Adopt(Frozen),
+    Adopt(FrozenShardState),
     /// The source deletes up to this many of the old rows.
     Delete(u32),
     /// After a rescue or a restore: ignore the steps of all earlier moves, and stay as you are.
@@ -89,23 +89,23 @@ pub type CopiedRow = (Bytes, Option<Bytes>);
 
 /// What frozen buckets need to know about their shard, besides their own rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Frozen {
+pub struct FrozenShardState {
     pub(crate) at: ShardTime,
     pub(crate) policies: crate::settings::Policies,
 }
 
 /// How far a shard has come with its latest move.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Phase {
+pub enum MovePhase {
     /// The shard has done its part, or has never taken part in a move.
     #[default]
     Done,
     /// The source still serves the buckets, in this round.
     Sending(u32),
     /// The source has stopped serving the buckets, in this round.
-    Frozen(u32, Frozen),
+    Frozen(u32, FrozenShardState),
     /// The source will not serve the buckets again.
-    Released(Frozen),
+    Released(FrozenShardState),
     /// The source has deleted its rows before this key.
     Deleting(Vec<u8>),
     /// The target has deleted the rows of earlier attempts before this key.
@@ -120,11 +120,11 @@ pub struct MoveState {
     /// The buckets that this shard refuses to serve: those that are frozen, have left, or are still arriving.
     pub closed: BucketSet,
     /// The latest attempt that the shard has seen.
-    pub attempt: Attempt,
+    pub attempt: MoveAttempt,
     /// The buckets of that attempt.
     pub buckets: BucketSet,
     /// How far that attempt has come here.
-    pub phase: Phase,
+    pub phase: MovePhase,
 }
 
 /// In the count of an attempt, this bit says that the shard was halted. The other bits are its epoch at that time.
@@ -135,7 +135,7 @@ impl MoveState {
     /// are the buckets with rows that it serves.
     #[must_use]
     pub fn claim(&self, used: &BucketSet) -> (u64, BucketSet) {
-        let is_frozen = matches!(self.phase, Phase::Frozen(..) | Phase::Released(_));
+        let is_frozen = matches!(self.phase, MovePhase::Frozen(..) | MovePhase::Released(_));
         (self.attempt.count & !HALTED, if is_frozen { used.union(&self.buckets) } else { *used })
     }
 
@@ -143,6 +143,6 @@ impl MoveState {
     /// bucket, the one with the higher number is the newer one.
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.attempt.number.saturating_sub(u64::from(self.phase != Phase::Done))
+        self.attempt.number.saturating_sub(u64::from(self.phase != MovePhase::Done))
     }
 }

@@ -25,7 +25,7 @@ pub use self::{
 pub struct SettingSpec {
     /// Its field in the message `QueueSettings`. This is also its key in the JSON of `z4t`.
     pub path: &'static str,
-    /// Its field in `z4_tasks::Settings`. This is also its name in the audit trail.
+    /// Its field in `z4_tasks::QueueSettings`. This is also its name in the audit trail.
     pub name: &'static str,
     /// The kind of its value.
     pub kind: SettingKind,

@@ -9,10 +9,10 @@
 //!     finished, progress                                 delivered, answered
 //! ```
 //! Like a pool, it does no I/O. Its driver tells it what has happened, calls [`Dispatcher::step`], and carries out the
-//! [`Effects`]. The drivers are `z4-service` and the simulator.
+//! [`DispatchEffects`]. The drivers are `z4-service` and the simulator.
 //!
-//! A dispatcher lives as long as one stream, and a handler may run much longer. So each run has a [`Ticket`], with
-//! which the next dispatcher [adopts](Dispatcher::adopt) it.
+//! A dispatcher lives as long as one stream, and a handler may run much longer. So each run has a [`RunResumeInfo`],
+//! with which the next dispatcher [adopts](Dispatcher::adopt) it.
 //!
 //! # Invariants
 //! - Each run ends with one of `Confirmed`, `Lost` and `Abandon`, unless the stream ends first.
@@ -32,22 +32,22 @@ use std::collections::BTreeMap;
 
 use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
-use crate::{Process, Share, Stop};
+use crate::{IsolationCoordinator, StopReason, SubscriptionPriority};
 use handler::{Handler, Runs};
 pub use types::{
-    Answer, Arrived, Effects, Ending, Finished, HandlerId, HandlerRules, Instruction, LaneKey, Request,
-    RunId, Setback, Ticket, Verdict,
+    ArrivedTask, DispatchEffects, FinishedRun, HandlerId, HandlerOptions, LeaderRequest, LeaseVerdict,
+    RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse, SubscriptionKey, WorkerInstruction,
 };
 
 /// Runs the rules for one stream of a worker. `T` is a task, and `O` the outcome of a run.
 #[derive(Debug)]
 pub struct Dispatcher<T, O> {
-    process: Process,
+    process: IsolationCoordinator,
     handlers: BTreeMap<HandlerId, Handler<T, O>>,
     runs: Runs,
     /// Set while we take back that adopted runs are alone. Nothing begins until then.
     held_until: Option<Millis>,
-    effects: Effects<T, O>,
+    effects: DispatchEffects<T, O>,
 }
 
 /// What the worker says.
@@ -56,30 +56,35 @@ impl<T, O: Clone> Dispatcher<T, O> {
     #[must_use]
     pub fn new(epoch: u32) -> Self {
         Self {
-            process: Process::default(),
+            process: IsolationCoordinator::default(),
             handlers: BTreeMap::new(),
             runs: Runs::new(epoch),
             held_until: None,
-            effects: Effects::default(),
+            effects: DispatchEffects::default(),
         }
     }
 
     /// Adds a handler, or changes its rules.
-    pub fn set_handler(&mut self, id: HandlerId, rules: HandlerRules) {
+    pub fn set_handler(&mut self, id: HandlerId, rules: HandlerOptions) {
         let handler = self.handlers.entry(id).or_insert_with(|| Handler::new(id, rules, &mut self.process));
         handler.set_rules(rules);
     }
 
     /// Sets the queues of a handler. Runs from other queues go on.
-    pub fn set_queues(&mut self, id: HandlerId, queues: &BTreeMap<QueueName, Share>, now: Millis) {
+    pub fn set_queues(
+        &mut self,
+        id: HandlerId,
+        queues: &BTreeMap<QueueName, SubscriptionPriority>,
+        now: Millis,
+    ) {
         self.with(id, |handler, _| handler.set_queues(queues, now));
     }
 
     /// Takes over a run from an earlier stream, before the first step. Its handler was `told` to stop, or not.
-    pub fn adopt(&mut self, run: RunId, ticket: &Ticket, told: Option<Stop>, now: Millis) {
+    pub fn adopt(&mut self, run: RunId, ticket: &RunResumeInfo, told: Option<StopReason>, now: Millis) {
         // The outcome still counts if the worker no longer has the handler.
         if !self.handlers.contains_key(&ticket.handler) {
-            self.set_handler(ticket.handler, HandlerRules::DRAINING);
+            self.set_handler(ticket.handler, HandlerOptions::DRAINING);
         }
         let handler = self.handlers.get_mut(&ticket.handler).expect("it was just added");
         handler.adopt(&mut self.runs, run, ticket, told, now);
@@ -102,12 +107,12 @@ impl<T, O: Clone> Dispatcher<T, O> {
     }
 
     /// Notes that a run has ended.
-    pub fn finished(&mut self, run: RunId, finished: Finished<O>, now: Millis) {
+    pub fn finished(&mut self, run: RunId, finished: FinishedRun<O>, now: Millis) {
         match self.runs.remove(run) {
             Some((id, lease)) => {
                 self.with(id, |handler, effects| handler.finished(lease, finished, now, effects))
             }
-            None => self.effects.instructions.push(Instruction::Lost(run)),
+            None => self.effects.instructions.push(WorkerInstruction::Lost(run)),
         }
     }
 
@@ -120,40 +125,45 @@ impl<T, O: Clone> Dispatcher<T, O> {
 
 /// What the leaders say. A lane that has left is ignored.
 impl<T, O: Clone> Dispatcher<T, O> {
-    /// Notes that a [`Request::Open`] has succeeded, and how long its leases last.
-    pub fn opened(&mut self, key: LaneKey, lease: DurationMs) {
+    /// Notes that a [`LeaderRequest::Open`] has succeeded, and how long its leases last.
+    pub fn opened(&mut self, key: SubscriptionKey, lease: DurationMs) {
         self.with(key.handler, |handler, _| handler.opened(key.lane, lease));
     }
 
-    /// Notes that a [`Request::Open`] has failed, or that its consumer has ended.
-    pub fn disconnected(&mut self, key: LaneKey, setback: Setback, now: Millis) {
+    /// Notes that a [`LeaderRequest::Open`] has failed, or that its consumer has ended.
+    pub fn disconnected(&mut self, key: SubscriptionKey, setback: RetryCause, now: Millis) {
         self.with(key.handler, |handler, _| handler.disconnected(key.lane, setback, now));
     }
 
     /// Takes the tasks of one delivery.
-    pub fn delivered(&mut self, key: LaneKey, tasks: Vec<Arrived<T>>, now: Millis) {
+    pub fn delivered(&mut self, key: SubscriptionKey, tasks: Vec<ArrivedTask<T>>, now: Millis) {
         self.with(key.handler, |handler, _| handler.delivered(key.lane, tasks, now));
     }
 
     /// Notes that a leader has ended a lease.
-    pub fn revoked(&mut self, key: LaneKey, token: LeaseToken, stop: Stop, now: Millis) {
+    pub fn revoked(&mut self, key: SubscriptionKey, token: LeaseToken, stop: StopReason, now: Millis) {
         self.with(key.handler, |handler, _| handler.revoked(key.lane, token, stop, now));
     }
 
     /// Notes that a queue was paused.
-    pub fn paused(&mut self, key: LaneKey) {
+    pub fn paused(&mut self, key: SubscriptionKey) {
         self.with(key.handler, |handler, effects| handler.paused(key.lane, effects));
     }
 
-    /// Takes the answers to a [`Request::Settle`], in its order. After a setback, the batch is sent again.
-    pub fn answered(&mut self, key: LaneKey, answers: Result<Vec<Answer>, Setback>, now: Millis) {
+    /// Takes the answers to a [`LeaderRequest::Settle`], in its order. After a setback, the batch is sent again.
+    pub fn answered(
+        &mut self,
+        key: SubscriptionKey,
+        answers: Result<Vec<SettleResponse>, RetryCause>,
+        now: Millis,
+    ) {
         self.with(key.handler, |handler, effects| handler.answered(key.lane, answers, now, effects));
     }
 }
 
 impl<T, O: Clone> Dispatcher<T, O> {
     /// Decides what to do now. Call it after any of the other calls, and at [`Dispatcher::timer`].
-    pub fn step(&mut self, now: Millis) -> Effects<T, O> {
+    pub fn step(&mut self, now: Millis) -> DispatchEffects<T, O> {
         let is_over =
             |until: &mut Millis| *until <= now || !self.handlers.values().any(Handler::may_be_alone);
         let mut concerns_all = self.held_until.take_if(is_over).is_some();
@@ -195,7 +205,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
     /// Returns whether all settlements were answered.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.handlers.values().flat_map(Handler::lanes).all(lane::Lane::is_settled)
+        self.handlers.values().flat_map(Handler::lanes).all(lane::Subscription::is_settled)
     }
 
     /// Returns the size of the tasks that wait here, as of the last step.
@@ -205,7 +215,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
     }
 
     /// Changes a handler, if it exists, and makes it due for a step.
-    fn with(&mut self, id: HandlerId, change: impl FnOnce(&mut Handler<T, O>, &mut Effects<T, O>)) {
+    fn with(&mut self, id: HandlerId, change: impl FnOnce(&mut Handler<T, O>, &mut DispatchEffects<T, O>)) {
         if let Some(handler) = self.handlers.get_mut(&id) {
             handler.wake();
             change(handler, &mut self.effects);

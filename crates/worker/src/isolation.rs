@@ -34,7 +34,7 @@ const KNOWN_MAX: usize = 4_096;
 
 /// How long a pool has known a suspect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Waited {
+pub(crate) enum SuspectAge {
     NotYet,
     AWhile,
     TooLong,
@@ -77,10 +77,10 @@ impl Isolation {
     }
 
     /// Notes that a suspect was delivered.
-    pub(crate) fn met(&mut self, id: TaskId, interruptions: u32, now: Millis) -> Waited {
+    pub(crate) fn met(&mut self, id: TaskId, interruptions: u32, now: Millis) -> SuspectAge {
         if let Some(first) = self.known.get(&(id, interruptions)) {
             let is_over = *first + isolation_wait(interruptions) <= now;
-            return if is_over { Waited::TooLong } else { Waited::AWhile };
+            return if is_over { SuspectAge::TooLong } else { SuspectAge::AWhile };
         }
 
         if self.known.len() == KNOWN_MAX {
@@ -88,7 +88,7 @@ impl Isolation {
             self.known.clear();
         }
         self.known.insert((id, interruptions), now);
-        Waited::NotYet
+        SuspectAge::NotYet
     }
 
     pub(crate) fn has_long_run(&self, now: Millis) -> bool {

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{DurationMs, Millis};
 
-use crate::{Action, Care, Delivery, LaneId, Lease, Share};
+use crate::{Delivery, IsolationMode, LeaseKey, PoolAction, SubscriptionId, SubscriptionPriority};
 
 /// A queue with tasks answers within one commit. So a lane is dry if its credit has been unused for two round trips,
 /// but at least and at most for this many milliseconds.
@@ -30,9 +30,9 @@ const TRIAL: DurationMs = DurationMs(300);
 
 /// A task that has not begun.
 #[derive(Debug)]
-pub(crate) struct Ready<T, P> {
-    pub(crate) lease: Lease,
-    pub(crate) care: Care,
+pub(crate) struct ReadyTask<T, P> {
+    pub(crate) lease: LeaseKey,
+    pub(crate) care: IsolationMode,
     pub(crate) interruptions: u32,
     pub(crate) expires_soon: bool,
     pub(crate) has_time_limit: bool,
@@ -42,10 +42,10 @@ pub(crate) struct Ready<T, P> {
     pub(crate) task: T,
 }
 
-impl<T, P> Ready<T, P> {
-    pub(crate) fn new(delivery: Delivery<T, P>, lane: LaneId, since: Millis) -> Self {
+impl<T, P> ReadyTask<T, P> {
+    pub(crate) fn new(delivery: Delivery<T, P>, lane: SubscriptionId, since: Millis) -> Self {
         Self {
-            lease: Lease { id: delivery.id, lane, token: delivery.token },
+            lease: LeaseKey { id: delivery.id, lane, token: delivery.token },
             care: delivery.care,
             interruptions: delivery.interruptions,
             expires_soon: delivery.expires_soon,
@@ -59,7 +59,7 @@ impl<T, P> Ready<T, P> {
 
     /// Returns whether it should run alone. `care` is not enough, because a forking handler ignores two interruptions.
     pub(crate) fn is_suspect(&self) -> bool {
-        self.care == Care::Isolate && self.interruptions >= INTERRUPTIONS_TO_ISOLATE.into()
+        self.care == IsolationMode::Isolate && self.interruptions >= INTERRUPTIONS_TO_ISOLATE.into()
     }
 }
 
@@ -71,8 +71,8 @@ enum Turn {
 }
 
 #[derive(Debug)]
-struct Lane<T, P> {
-    share: Share,
+struct Subscription<T, P> {
+    share: SubscriptionPriority,
     connected: bool,
     wet: bool,
     /// Until when the lane is new, unless it delivers. `None`: it has not been dealt with yet.
@@ -83,12 +83,12 @@ struct Lane<T, P> {
     /// Invariant: the sum of `grants`.
     credit: u32,
     /// The oldest first.
-    ready: VecDeque<Ready<T, P>>,
+    ready: VecDeque<ReadyTask<T, P>>,
     /// For each kind of turn, how far the lane is behind its share.
     owed: [i64; 2],
 }
 
-impl<T, P> Lane<T, P> {
+impl<T, P> Subscription<T, P> {
     fn wants(&self, turn: Turn) -> bool {
         match turn {
             Turn::Credit => self.wet,
@@ -102,21 +102,21 @@ impl<T, P> Lane<T, P> {
 }
 
 #[derive(Debug)]
-pub(crate) struct Lanes<T, P> {
-    lanes: BTreeMap<LaneId, Lane<T, P>>,
+pub(crate) struct Subscriptions<T, P> {
+    lanes: BTreeMap<SubscriptionId, Subscription<T, P>>,
     next: u64,
 }
 
-impl<T, P> Lanes<T, P> {
+impl<T, P> Subscriptions<T, P> {
     pub(crate) fn new() -> Self {
         Self { lanes: BTreeMap::new(), next: 0 }
     }
 
-    pub(crate) fn add(&mut self, share: Share) -> LaneId {
-        let id = LaneId(self.next);
+    pub(crate) fn add(&mut self, share: SubscriptionPriority) -> SubscriptionId {
+        let id = SubscriptionId(self.next);
         self.next += 1;
-        let lane = Lane {
-            share: Share { weight: share.weight.max(1), ..share },
+        let lane = Subscription {
+            share: SubscriptionPriority { weight: share.weight.max(1), ..share },
             connected: false,
             wet: false,
             new_until: None,
@@ -130,27 +130,29 @@ impl<T, P> Lanes<T, P> {
         id
     }
 
-    pub(crate) fn set_share(&mut self, lane: LaneId, share: Share) {
-        self.lanes.entry(lane).and_modify(|lane| lane.share = Share { weight: share.weight.max(1), ..share });
+    pub(crate) fn set_share(&mut self, lane: SubscriptionId, share: SubscriptionPriority) {
+        self.lanes
+            .entry(lane)
+            .and_modify(|lane| lane.share = SubscriptionPriority { weight: share.weight.max(1), ..share });
     }
 
-    pub(crate) fn remove(&mut self, lane: LaneId) {
+    pub(crate) fn remove(&mut self, lane: SubscriptionId) {
         self.lanes.remove(&lane);
     }
 
-    pub(crate) fn has(&self, lane: LaneId) -> bool {
+    pub(crate) fn has(&self, lane: SubscriptionId) -> bool {
         self.lanes.contains_key(&lane)
     }
 
     /// Notes that a stream has begun or ended. Credit belongs to one stream.
-    pub(crate) fn set_connected(&mut self, lane: LaneId, connected: bool) {
+    pub(crate) fn set_connected(&mut self, lane: SubscriptionId, connected: bool) {
         if let Some(lane) = self.lanes.get_mut(&lane) {
             (lane.connected, lane.wet, lane.credit) = (connected, false, 0);
             lane.grants.clear();
         }
     }
 
-    pub(crate) fn round_trip(&mut self, lane: LaneId, took: DurationMs) {
+    pub(crate) fn round_trip(&mut self, lane: SubscriptionId, took: DurationMs) {
         if let Some(lane) = self.lanes.get_mut(&lane) {
             // It rises at once and falls slowly, because round trips vary.
             let wanted = took.0.saturating_mul(2).max(lane.dry_after.0 * 7 / 8);
@@ -159,7 +161,7 @@ impl<T, P> Lanes<T, P> {
     }
 
     /// Notes that one delivery has used the credit for `tasks`.
-    pub(crate) fn used(&mut self, lane: LaneId, mut tasks: u32) {
+    pub(crate) fn used(&mut self, lane: SubscriptionId, mut tasks: u32) {
         let Some(lane) = self.lanes.get_mut(&lane) else { return };
         lane.new_until = Some(Millis(0));
         // Later grants may not have reached the server yet. So only a grant that is used in part shows an empty queue.
@@ -176,7 +178,7 @@ impl<T, P> Lanes<T, P> {
     }
 
     /// Gives credit for `free` places.
-    pub(crate) fn deal(&mut self, free: u32, now: Millis, actions: &mut Vec<Action<T>>) {
+    pub(crate) fn deal(&mut self, free: u32, now: Millis, actions: &mut Vec<PoolAction<T>>) {
         let mut given = BTreeMap::new();
         let (mut room, mut wet) = (free, 0);
         let mut best = None;
@@ -210,14 +212,19 @@ impl<T, P> Lanes<T, P> {
             let lane = self.lanes.get_mut(&id).expect("it was just seen");
             lane.credit += tasks;
             lane.grants.push_back((now, tasks));
-            actions.push(Action::Credit { lane: id, tasks });
+            actions.push(PoolAction::Credit { lane: id, tasks });
         }
     }
 
     /// Returns when a wet or new lane becomes dry, so that its places can go to another lane.
     pub(crate) fn dries_at(&self) -> Option<Millis> {
         let new = self.lanes.values().filter_map(|lane| lane.new_until).filter(|until| until.0 > 0);
-        self.lanes.values().filter_map(Lane::dries_at).chain(new).min().filter(|_| self.lanes.len() > 1)
+        self.lanes
+            .values()
+            .filter_map(Subscription::dries_at)
+            .chain(new)
+            .min()
+            .filter(|_| self.lanes.len() > 1)
     }
 
     pub(crate) fn ready(&self) -> usize {
@@ -229,22 +236,22 @@ impl<T, P> Lanes<T, P> {
         self.lanes.values().filter_map(|lane| lane.ready.front()).map(|ready| ready.since).min()
     }
 
-    pub(crate) fn push(&mut self, ready: Ready<T, P>) {
+    pub(crate) fn push(&mut self, ready: ReadyTask<T, P>) {
         self.lanes.get_mut(&ready.lease.lane).expect("the pool has checked the lane").ready.push_back(ready);
     }
 
     /// Returns the task that `pop` would return.
-    pub(crate) fn peek(&self) -> Option<&Ready<T, P>> {
+    pub(crate) fn peek(&self) -> Option<&ReadyTask<T, P>> {
         self.lanes[&self.whose_turn(Turn::Begin)?].ready.front()
     }
 
-    pub(crate) fn pop(&mut self) -> Option<Ready<T, P>> {
+    pub(crate) fn pop(&mut self) -> Option<ReadyTask<T, P>> {
         let id = self.take_turn(Turn::Begin)?;
         self.lanes.get_mut(&id)?.ready.pop_front()
     }
 
     /// Forgets a ready task.
-    pub(crate) fn forget(&mut self, lease: Lease) {
+    pub(crate) fn forget(&mut self, lease: LeaseKey) {
         if let Some(lane) = self.lanes.get_mut(&lease.lane)
             && let Some(index) = lane.ready.iter().position(|ready| ready.lease == lease)
         {
@@ -255,13 +262,13 @@ impl<T, P> Lanes<T, P> {
     /// Gives back the oldest tasks of each lane, as long as they are `unwanted`. Returns whether there were any.
     pub(crate) fn give_back(
         &mut self,
-        unwanted: impl Fn(&Ready<T, P>) -> bool,
-        actions: &mut Vec<Action<T>>,
+        unwanted: impl Fn(&ReadyTask<T, P>) -> bool,
+        actions: &mut Vec<PoolAction<T>>,
     ) -> bool {
         let before = actions.len();
         for lane in self.lanes.values_mut() {
             while let Some(ready) = lane.ready.front().filter(|ready| unwanted(ready)) {
-                actions.push(Action::GiveBack(ready.lease));
+                actions.push(PoolAction::GiveBack(ready.lease));
                 lane.ready.pop_front();
             }
         }
@@ -269,15 +276,16 @@ impl<T, P> Lanes<T, P> {
     }
 
     /// Returns the lane of the best rank that is furthest behind its share.
-    fn whose_turn(&self, turn: Turn) -> Option<LaneId> {
+    fn whose_turn(&self, turn: Turn) -> Option<SubscriptionId> {
         let wanting = self.lanes.iter().filter(|(_, lane)| lane.wants(turn));
-        let order =
-            |lane: &Lane<T, P>| (lane.share.rank, -lane.owed[turn as usize] - i64::from(lane.share.weight));
+        let order = |lane: &Subscription<T, P>| {
+            (lane.share.rank, -lane.owed[turn as usize] - i64::from(lane.share.weight))
+        };
         wanting.min_by_key(|(_, lane)| order(lane)).map(|(id, _)| *id)
     }
 
     /// Smooth weighted round robin, as in nginx: every rival gains its weight, and the chosen one pays for all.
-    fn take_turn(&mut self, turn: Turn) -> Option<LaneId> {
+    fn take_turn(&mut self, turn: Turn) -> Option<SubscriptionId> {
         let chosen = self.whose_turn(turn)?;
         let rank = self.lanes[&chosen].share.rank;
         let mut total = 0;

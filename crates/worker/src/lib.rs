@@ -1,8 +1,8 @@
 //! The decisions of a worker: which task to begin, which to give back, and how many to ask for.
 //!
-//! A [`Pool`] is one handler with a number of places, which takes tasks from one or more queues. Each queue has its own
-//! stream, called a *lane*. The pool does no I/O and reads no clock. Its driver tells it what has happened, calls
-//! [`Pool::step`], and carries out the [`Action`]s. So the client library and the simulator run the same code.
+//! A [`SlotPool`] is one handler with a number of places, which takes tasks from one or more queues. Each queue has its
+//! own stream, called a *lane*. The pool does no I/O and reads no clock. Its driver tells it what has happened, calls
+//! [`SlotPool::step`], and carries out the [`PoolAction`]s. So the client library and the simulator run the same code.
 //!
 //! ```text
 //!   delivered ──> ready ──(say `alone`, wait for the answer)──> running ──finished──> settled by the driver
@@ -18,8 +18,8 @@
 //! # Who has crashed the process
 //! When a worker dies, the server cannot see which of its tasks is to blame. It blames only a task of which the worker
 //! has said that it runs *alone*. Saying so costs a commit, so the server asks for it only where it matters: see
-//! [`Care`]. A crash takes all pools of a process with it, so they share one [`Process`]. `isolation.rs` bounds how
-//! long healthy tasks wait for this.
+//! [`IsolationMode`]. A crash takes all pools of a process with it, so they share one [`IsolationCoordinator`].
+//! `isolation.rs` bounds how long healthy tasks wait for this.
 //!
 //! # Leases that end early
 //! If the server ends a lease, a task that has not begun is dropped, and a running handler is told why. If the lease
@@ -28,16 +28,16 @@
 //! enforces the time limit of a run without a lease.
 //!
 //! ```
-//! use z4_worker::{Action, Care, Delivery, Pool, Process, Rules, Share};
+//! use z4_worker::{PoolAction, IsolationMode, Delivery, SlotPool, IsolationCoordinator, PoolLimits, SubscriptionPriority};
 //! use z4_types::{Millis, TaskId, LeaseToken};
 //!
-//! let mut process = Process::default();
-//! let mut pool = Pool::new(Rules { concurrency: 2, hold: 4, total: None }, &mut process);
-//! let lane = pool.add_lane(Share::default());
+//! let mut process = IsolationCoordinator::default();
+//! let mut pool = SlotPool::new(PoolLimits { concurrency: 2, hold: 4, total: None }, &mut process);
+//! let lane = pool.add_lane(SubscriptionPriority::default());
 //! pool.connected(lane);
-//! assert_eq!(pool.step(&mut process, Millis(0)), [Action::Credit { lane, tasks: 2 }]);
+//! assert_eq!(pool.step(&mut process, Millis(0)), [PoolAction::Credit { lane, tasks: 2 }]);
 //!
-//! let care = Care::Ordinary;
+//! let care = IsolationMode::Ordinary;
 //! let delivery = Delivery {
 //!     id: TaskId(7),
 //!     token: LeaseToken(1),
@@ -50,7 +50,7 @@
 //!     task: "mail",
 //! };
 //! pool.delivered(lane, [delivery], Millis(1));
-//! let [Action::Begin { lease, task: "mail" }] = pool.step(&mut process, Millis(1))[..] else { panic!() };
+//! let [PoolAction::Begin { lease, task: "mail" }] = pool.step(&mut process, Millis(1))[..] else { panic!() };
 //! assert_eq!(pool.finished(lease, true, Millis(9)), Some(lease));
 //! ```
 //!
@@ -58,8 +58,8 @@
 //! - While the server may believe that a task runs alone, no other handler of the process runs. This lasts until the
 //!   server has answered the message that takes it back, or the task's settlement. The one exception is a server that
 //!   does not answer for [`ANSWER_WAIT_MAX`]: one silent shard must not stop all other queues.
-//! - Every delivery ends in exactly one way: it is given back, it is revoked, or [`Pool::finished`] returns it.
-//! - A lane never has more credit than [`Rules::hold`].
+//! - Every delivery ends in exactly one way: it is given back, it is revoked, or [`SlotPool::finished`] returns it.
+//! - A lane never has more credit than [`PoolLimits::hold`].
 //!
 //! # Not here
 //! - Streams, extending leases, repeating settlements, and credit for bytes: the driver does these. [`dispatch`] is
@@ -77,6 +77,9 @@ mod tests;
 mod types;
 
 pub use isolation::isolation_wait;
-pub use pool::{ANSWER_WAIT_MAX, BEGUN_AFTER, Pool, READY_WAIT_MAX, START_DELAY_MAX, TIME_LIMIT_GRACE};
-pub use process::Process;
-pub use types::{Action, BESIDE_WARNING, Care, Delivery, LaneId, Lease, Rules, SUSPECT_WARNING, Share, Stop};
+pub use pool::{ANSWER_WAIT_MAX, BEGUN_AFTER, READY_WAIT_MAX, START_DELAY_MAX, SlotPool, TIME_LIMIT_GRACE};
+pub use process::IsolationCoordinator;
+pub use types::{
+    BESIDE_WARNING, Delivery, IsolationMode, LeaseKey, PoolAction, PoolLimits, SUSPECT_WARNING, StopReason,
+    SubscriptionId, SubscriptionPriority,
+};

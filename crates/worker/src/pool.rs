@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use z4_types::{DurationMs, LeaseToken, Millis, TaskId};
 
-use crate::isolation::{Isolation, LONG_RUN, SUSPECT_HOLD_MAX, Waited, grown};
-use crate::lanes::{Lanes, Ready};
+use crate::isolation::{Isolation, LONG_RUN, SUSPECT_HOLD_MAX, SuspectAge, grown};
+use crate::lanes::{ReadyTask, Subscriptions};
 use crate::process::PoolId;
-use crate::{Action, Care, Delivery, LaneId, Lease, Process, Rules, Share, Stop};
+use crate::{
+    Delivery, IsolationCoordinator, IsolationMode, LeaseKey, PoolAction, PoolLimits, StopReason,
+    SubscriptionId, SubscriptionPriority,
+};
 
 /// A task that has waited this long for a place is given back, because another worker may be idle. This also limits how
 /// late a task can begin after a cancel whose message was lost.
@@ -33,12 +36,12 @@ struct Run<T, P> {
     /// From then on, nobody waits for its end.
     long_at: Millis,
     time_limit: Option<DurationMs>,
-    /// Its entry in `Pool::overdue`.
+    /// Its entry in `SlotPool::overdue`.
     overdue_at: Option<Millis>,
     payload: P,
-    told: Option<Stop>,
+    told: Option<StopReason>,
     /// A later delivery of the same task, which waits for this run.
-    twin: Option<Ready<T, P>>,
+    twin: Option<ReadyTask<T, P>>,
     /// Whether the queue was paused since the twin arrived, so that it must not begin.
     twin_paused: bool,
 }
@@ -46,10 +49,10 @@ struct Run<T, P> {
 /// A task of which we have said that it runs alone.
 #[derive(Debug)]
 struct Claim<T, P> {
-    lease: Lease,
+    lease: LeaseKey,
     isolated: bool,
     /// The task, until it begins.
-    ready: Option<Ready<T, P>>,
+    ready: Option<ReadyTask<T, P>>,
     /// Since when we wait for the answer. Before the task begins, that is the answer to `alone`. Later, it is the
     /// answer to taking that back.
     asked: Option<Millis>,
@@ -57,17 +60,18 @@ struct Claim<T, P> {
 
 /// The state of one worker. `T` is what a handler gets, and `P` a payload. See the [crate] for the rules.
 ///
-/// Call [`Pool::step`] after any other call, at [`Pool::timer`], and when [`Process::take_changed`] says so.
+/// Call [`SlotPool::step`] after any other call, at [`SlotPool::timer`], and when
+/// [`IsolationCoordinator::take_changed`] says so.
 #[derive(Debug)]
-pub struct Pool<T, P = ()> {
+pub struct SlotPool<T, P = ()> {
     id: PoolId,
-    rules: Rules,
+    rules: PoolLimits,
     /// How many more tasks may begin. It is 0 when the pool is stopping.
     left: u64,
     is_draining: bool,
-    lanes: Lanes<T, P>,
+    lanes: Subscriptions<T, P>,
     /// Tasks that wait for isolation, the oldest first. They have no places.
-    suspects: Vec<Ready<T, P>>,
+    suspects: Vec<ReadyTask<T, P>>,
     /// Whether the process begins nothing, so that the first suspect can run alone.
     makes_room: bool,
     isolation: Isolation,
@@ -78,27 +82,27 @@ pub struct Pool<T, P = ()> {
     was_claim_late: bool,
     /// Tasks that were alone, and whose settlements are not answered yet, with the time since when. If another task
     /// crashed the process now, they would be blamed.
-    unsettled: BTreeMap<Lease, Option<Millis>>,
-    running: BTreeMap<Lease, Run<T, P>>,
+    unsettled: BTreeMap<LeaseKey, Option<Millis>>,
+    running: BTreeMap<LeaseKey, Run<T, P>>,
     /// How many of `running` the process knows of.
     counted: usize,
     /// Timers for runs whose lease has ended. Each one signals the time limit, or abandons the run.
-    overdue: BTreeSet<(Millis, Lease)>,
+    overdue: BTreeSet<(Millis, LeaseKey)>,
     /// How long a handler takes, in microseconds.
     estimate_us: Option<u64>,
-    actions: Vec<Action<T>>,
+    actions: Vec<PoolAction<T>>,
 }
 
-impl<T, P: PartialEq> Pool<T, P> {
+impl<T, P: PartialEq> SlotPool<T, P> {
     /// Creates a pool without lanes.
-    pub fn new(rules: Rules, process: &mut Process) -> Self {
+    pub fn new(rules: PoolLimits, process: &mut IsolationCoordinator) -> Self {
         let concurrency = rules.concurrency.max(1);
         Self {
             id: process.join(),
-            rules: Rules { concurrency, hold: rules.hold.max(concurrency), ..rules },
+            rules: PoolLimits { concurrency, hold: rules.hold.max(concurrency), ..rules },
             left: rules.total.unwrap_or(u64::MAX),
             is_draining: false,
-            lanes: Lanes::new(),
+            lanes: Subscriptions::new(),
             suspects: Vec::new(),
             makes_room: false,
             isolation: Isolation::default(),
@@ -115,39 +119,45 @@ impl<T, P: PartialEq> Pool<T, P> {
     }
 
     /// Adds a lane, which is not connected yet.
-    pub fn add_lane(&mut self, share: Share) -> LaneId {
+    pub fn add_lane(&mut self, share: SubscriptionPriority) -> SubscriptionId {
         self.lanes.add(share)
     }
 
     /// Takes no more tasks from a lane, and gives back those that have not begun.
-    pub fn remove_lane(&mut self, lane: LaneId) {
+    pub fn remove_lane(&mut self, lane: SubscriptionId) {
         self.paused(lane);
         self.lanes.remove(lane);
     }
 
     /// Notes that the lane has a new stream, which can be given credit.
-    pub fn connected(&mut self, lane: LaneId) {
+    pub fn connected(&mut self, lane: SubscriptionId) {
         self.lanes.set_connected(lane, true);
     }
 
     /// Notes that the lane's stream delivers no more. Its credit is gone, and its leases stay.
-    pub fn disconnected(&mut self, lane: LaneId) {
+    pub fn disconnected(&mut self, lane: SubscriptionId) {
         self.lanes.set_connected(lane, false);
     }
 
     /// Takes the tasks of one message.
-    pub fn delivered(&mut self, lane: LaneId, tasks: impl IntoIterator<Item = Delivery<T, P>>, now: Millis) {
+    pub fn delivered(
+        &mut self,
+        lane: SubscriptionId,
+        tasks: impl IntoIterator<Item = Delivery<T, P>>,
+        now: Millis,
+    ) {
         let mut count = 0;
         for delivery in tasks {
             count += 1;
-            let ready = Ready::new(delivery, lane, now);
+            let ready = ReadyTask::new(delivery, lane, now);
             match self.old_run(ready.lease.id, lane) {
                 Some(old) => {
                     // The new delivery proves that the old lease is over, even if we have not heard of it yet.
-                    self.revoked(old, Stop::LeaseLost, now);
+                    self.revoked(old, StopReason::LeaseLost, now);
                     let run = self.running.get_mut(&old).expect("it was just found");
                     run.twin_paused = false;
-                    self.actions.extend(run.twin.replace(ready).map(|older| Action::GiveBack(older.lease)));
+                    self.actions
+                        .extend(run.twin.replace(ready).map(|older| PoolAction::GiveBack(older.lease)));
                 }
                 None => self.admit(ready),
             }
@@ -157,7 +167,7 @@ impl<T, P: PartialEq> Pool<T, P> {
 
     /// Notes that a handler has ended. Returns the lease to settle with its verdict, which is that of a twin if there
     /// is one. Returns `None` if the verdict must not be reported, because the lease is over.
-    pub fn finished(&mut self, lease: Lease, succeeded: bool, now: Millis) -> Option<Lease> {
+    pub fn finished(&mut self, lease: LeaseKey, succeeded: bool, now: Millis) -> Option<LeaseKey> {
         let run = self.running.remove(&lease)?;
         self.isolation.ended(run.long_at);
         if let Some(at) = run.overdue_at {
@@ -169,9 +179,9 @@ impl<T, P: PartialEq> Pool<T, P> {
         if self.claim.take_if(|claim| claim.lease == lease).is_some() {
             self.unsettled.insert(lease, None);
         }
-        let may_count = succeeded && run.told == Some(Stop::LeaseLost);
+        let may_count = succeeded && run.told == Some(StopReason::LeaseLost);
         match &run.twin {
-            None => (may_count || matches!(run.told, None | Some(Stop::Stopping))).then_some(lease),
+            None => (may_count || matches!(run.told, None | Some(StopReason::Stopping))).then_some(lease),
             Some(twin) if may_count && twin.payload == run.payload => Some(twin.lease),
             Some(_) => {
                 self.free_twin(run, now);
@@ -182,29 +192,31 @@ impl<T, P: PartialEq> Pool<T, P> {
 
     /// Notes that the server has ended a lease: it has said so, or has refused to extend it. Unknown leases are
     /// ignored.
-    pub fn revoked(&mut self, lease: Lease, stop: Stop, now: Millis) {
+    pub fn revoked(&mut self, lease: LeaseKey, stop: StopReason, now: Millis) {
         self.lanes.forget(lease);
         self.suspects.retain(|suspect| suspect.lease != lease);
         self.claim.take_if(|claim| claim.lease == lease);
         self.unsettled.remove(&lease);
-        let is_it = |twin: &mut Ready<T, P>| twin.lease == lease;
+        let is_it = |twin: &mut ReadyTask<T, P>| twin.lease == lease;
         // An old run works for its twin, so what ends the twin is meant for that run.
         let mut runs = self.running.range_mut(leases_of(lease.id, lease.lane));
         let found = runs.find_map(|(key, run)| {
             (*key == lease || run.twin.take_if(is_it).is_some()).then_some((*key, run))
         });
         let Some((lease, run)) = found else { return };
-        if run.told != Some(stop) && matches!(run.told, None | Some(Stop::Stopping | Stop::LeaseLost)) {
+        if run.told != Some(stop)
+            && matches!(run.told, None | Some(StopReason::Stopping | StopReason::LeaseLost))
+        {
             run.told = Some(stop);
-            self.actions.push(Action::Tell { lease, stop });
+            self.actions.push(PoolAction::Tell { lease, stop });
 
             // Without a lease, the server will not say when the time is over. A hung handler would keep its place.
             let limit_at = run.time_limit.map(|limit| (run.since + limit).max(now));
             let overdue_at = match stop {
-                Stop::TimeLimit => Some(now + TIME_LIMIT_GRACE),
-                Stop::Cancelled | Stop::Expired => limit_at.map(|at| at + TIME_LIMIT_GRACE),
-                Stop::LeaseLost => limit_at,
-                Stop::Stopping => None,
+                StopReason::TimeLimit => Some(now + TIME_LIMIT_GRACE),
+                StopReason::Cancelled | StopReason::Expired => limit_at.map(|at| at + TIME_LIMIT_GRACE),
+                StopReason::LeaseLost => limit_at,
+                StopReason::Stopping => None,
             };
             if let Some(before) = std::mem::replace(&mut run.overdue_at, overdue_at) {
                 self.overdue.remove(&(before, lease));
@@ -214,15 +226,15 @@ impl<T, P: PartialEq> Pool<T, P> {
     }
 
     /// Notes that the lane's queue was paused, and gives back its tasks that have not begun.
-    pub fn paused(&mut self, lane: LaneId) {
+    pub fn paused(&mut self, lane: SubscriptionId) {
         self.give_back(|ready| ready.lease.lane == lane);
         for (_, run) in self.running.iter_mut().filter(|(lease, _)| lease.lane == lane) {
             run.twin_paused = true;
         }
     }
 
-    /// Notes that the server has confirmed an [`Action::Alone`].
-    pub fn alone_answered(&mut self, lease: Lease) {
+    /// Notes that the server has confirmed a [`PoolAction::Alone`].
+    pub fn alone_answered(&mut self, lease: LeaseKey) {
         let Some(claim) = self.claim.as_mut().filter(|claim| claim.lease == lease) else { return };
         if claim.asked.take().is_some() && claim.ready.is_none() {
             self.claim = None;
@@ -230,13 +242,13 @@ impl<T, P: PartialEq> Pool<T, P> {
     }
 
     /// Notes that the server has answered an ack, nack or release, whether it has accepted it or not.
-    pub fn settled(&mut self, lease: Lease) {
+    pub fn settled(&mut self, lease: LeaseKey) {
         self.unsettled.remove(&lease);
     }
 
     /// Notes how long the server has taken to answer some settlements. Without this, the queues of a slow or distant
     /// server look empty, and their order and weights are lost.
-    pub fn round_trip(&mut self, lane: LaneId, took: DurationMs) {
+    pub fn round_trip(&mut self, lane: SubscriptionId, took: DurationMs) {
         self.lanes.round_trip(lane, took);
     }
 
@@ -245,13 +257,13 @@ impl<T, P: PartialEq> Pool<T, P> {
         self.left = 0;
         self.is_draining = true;
         for (lease, run) in self.running.iter_mut().filter(|(_, run)| run.told.is_none()) {
-            run.told = Some(Stop::Stopping);
-            self.actions.push(Action::Tell { lease: *lease, stop: Stop::Stopping });
+            run.told = Some(StopReason::Stopping);
+            self.actions.push(PoolAction::Tell { lease: *lease, stop: StopReason::Stopping });
         }
     }
 
     /// Decides what to do now.
-    pub fn step(&mut self, process: &mut Process, now: Millis) -> Vec<Action<T>> {
+    pub fn step(&mut self, process: &mut IsolationCoordinator, now: Millis) -> Vec<PoolAction<T>> {
         self.stepped_at = now;
         self.expire(now);
         self.give_back_late_claim(now);
@@ -299,7 +311,7 @@ impl<T, P: PartialEq> Pool<T, P> {
     }
 
     /// Removes the pool from its process, so that the other pools do not wait for it. Do not use it afterwards.
-    pub fn leave(&mut self, process: &mut Process) {
+    pub fn leave(&mut self, process: &mut IsolationCoordinator) {
         process.count(std::mem::take(&mut self.counted), 0);
         process.set_claimant(self.id, false);
         process.set_isolator(self.id, false);
@@ -310,7 +322,7 @@ impl<T, P: PartialEq> Pool<T, P> {
 
     /// Changes the number of places, which may be 0. Runs beyond it go on.
     pub(crate) fn resize(&mut self, concurrency: u32, hold: u32) {
-        self.rules = Rules { concurrency, hold: hold.max(concurrency), ..self.rules };
+        self.rules = PoolLimits { concurrency, hold: hold.max(concurrency), ..self.rules };
     }
 
     /// Returns the microseconds between the ends of two runs, if all places are taken.
@@ -318,7 +330,7 @@ impl<T, P: PartialEq> Pool<T, P> {
         self.estimate_us?.checked_div(self.rules.concurrency.into())
     }
 
-    pub(crate) fn set_share(&mut self, lane: LaneId, share: Share) {
+    pub(crate) fn set_share(&mut self, lane: SubscriptionId, share: SubscriptionPriority) {
         self.lanes.set_share(lane, share);
     }
 
@@ -326,10 +338,10 @@ impl<T, P: PartialEq> Pool<T, P> {
     /// `now`.
     pub(crate) fn adopt(
         &mut self,
-        lease: Lease,
+        lease: LeaseKey,
         payload: P,
         time_limit: Option<DurationMs>,
-        told: Option<Stop>,
+        told: Option<StopReason>,
         now: Millis,
     ) {
         self.enter(lease, payload, time_limit, DurationMs(0), now);
@@ -344,23 +356,24 @@ impl<T, P: PartialEq> Pool<T, P> {
     }
 
     /// Returns the run of this task whose result may still count.
-    fn old_run(&self, id: TaskId, lane: LaneId) -> Option<Lease> {
+    fn old_run(&self, id: TaskId, lane: SubscriptionId) -> Option<LeaseKey> {
         let mut runs = self.running.range(leases_of(id, lane));
-        let found = runs.find(|(_, run)| matches!(run.told, None | Some(Stop::Stopping | Stop::LeaseLost)));
+        let found = runs
+            .find(|(_, run)| matches!(run.told, None | Some(StopReason::Stopping | StopReason::LeaseLost)));
         found.map(|(lease, _)| *lease)
     }
 
-    fn admit(&mut self, ready: Ready<T, P>) {
+    fn admit(&mut self, ready: ReadyTask<T, P>) {
         if !self.lanes.has(ready.lease.lane) {
-            self.actions.push(Action::GiveBack(ready.lease));
+            self.actions.push(PoolAction::GiveBack(ready.lease));
         } else if ready.is_suspect() {
             match self.isolation.met(ready.lease.id, ready.interruptions, ready.since) {
-                Waited::NotYet => {
-                    self.actions.push(Action::Suspect(ready.lease));
+                SuspectAge::NotYet => {
+                    self.actions.push(PoolAction::Suspect(ready.lease));
                     self.suspects.push(ready);
                 }
-                Waited::AWhile if !ready.expires_soon => self.suspects.push(ready),
-                Waited::AWhile | Waited::TooLong => self.lanes.push(ready),
+                SuspectAge::AWhile if !ready.expires_soon => self.suspects.push(ready),
+                SuspectAge::AWhile | SuspectAge::TooLong => self.lanes.push(ready),
             }
         } else {
             self.lanes.push(ready);
@@ -370,24 +383,25 @@ impl<T, P: PartialEq> Pool<T, P> {
     /// Makes an ordinary task of the twin of a run that has ended without settling it.
     fn free_twin(&mut self, run: Run<T, P>, now: Millis) {
         // Its time limit has run while it waited. The next delivery has the full time again.
-        let has_lost_time = |twin: &Ready<T, P>| twin.has_time_limit && twin.since + READY_WAIT_MAX <= now;
+        let has_lost_time =
+            |twin: &ReadyTask<T, P>| twin.has_time_limit && twin.since + READY_WAIT_MAX <= now;
         match run.twin {
             Some(twin) if run.twin_paused || has_lost_time(&twin) => {
-                self.actions.push(Action::GiveBack(twin.lease))
+                self.actions.push(PoolAction::GiveBack(twin.lease))
             }
-            Some(twin) => self.admit(Ready { since: now, ..twin }),
+            Some(twin) => self.admit(ReadyTask { since: now, ..twin }),
             None => {}
         }
     }
 
     /// Gives back the tasks that have not begun and are `unwanted`, except twins.
-    fn give_back(&mut self, unwanted: impl Fn(&Ready<T, P>) -> bool) {
+    fn give_back(&mut self, unwanted: impl Fn(&ReadyTask<T, P>) -> bool) {
         if let Some(claim) = self.claim.take_if(|claim| claim.ready.as_ref().is_some_and(&unwanted)) {
             self.unsettled.insert(claim.lease, claim.asked);
-            self.actions.push(Action::GiveBack(claim.lease));
+            self.actions.push(PoolAction::GiveBack(claim.lease));
         }
         let suspects = self.suspects.extract_if(.., |suspect| unwanted(suspect));
-        self.actions.extend(suspects.map(|suspect| Action::GiveBack(suspect.lease)));
+        self.actions.extend(suspects.map(|suspect| PoolAction::GiveBack(suspect.lease)));
         self.lanes.give_back(unwanted, &mut self.actions);
     }
 
@@ -398,12 +412,12 @@ impl<T, P: PartialEq> Pool<T, P> {
         {
             self.overdue.pop_first();
             let Some(run) = self.running.get(&lease) else { continue };
-            if run.told == Some(Stop::LeaseLost) {
+            if run.told == Some(StopReason::LeaseLost) {
                 // It was allowed to go on until now, so it still needs time to clean up.
-                self.revoked(lease, Stop::TimeLimit, now);
+                self.revoked(lease, StopReason::TimeLimit, now);
             } else {
                 self.finished(lease, false, now);
-                self.actions.push(Action::Abandon(lease));
+                self.actions.push(PoolAction::Abandon(lease));
             }
         }
         if self.lanes.give_back(|ready| ready.since + READY_WAIT_MAX <= now, &mut self.actions) {
@@ -411,7 +425,7 @@ impl<T, P: PartialEq> Pool<T, P> {
         }
         let is_late = |since: Option<Millis>| since.is_some_and(|since| since + ANSWER_WAIT_MAX <= now);
         if let Some(claim) = self.claim.take_if(|claim| is_late(claim.asked)) {
-            self.actions.extend(claim.ready.map(|ready| Action::GiveBack(ready.lease)));
+            self.actions.extend(claim.ready.map(|ready| PoolAction::GiveBack(ready.lease)));
         }
         self.unsettled.retain(|_, since| !is_late(*since));
     }
@@ -420,7 +434,7 @@ impl<T, P: PartialEq> Pool<T, P> {
     /// has the full time again.
     fn give_back_late_claim(&mut self, now: Millis) {
         let answered = self.claim.as_ref().filter(|claim| claim.asked.is_none() && self.unsettled.is_empty());
-        let Some(&Ready { lease, since, has_time_limit: true, .. }) =
+        let Some(&ReadyTask { lease, since, has_time_limit: true, .. }) =
             answered.and_then(|claim| claim.ready.as_ref())
         else {
             return;
@@ -435,7 +449,7 @@ impl<T, P: PartialEq> Pool<T, P> {
     }
 
     /// Decides whether the process makes room for a suspect, and gives back those that other workers may run sooner.
-    fn choose_suspect(&mut self, process: &mut Process, now: Millis) {
+    fn choose_suspect(&mut self, process: &mut IsolationCoordinator, now: Millis) {
         // A long suspect stays alone only until another task wants to begin.
         if let Some(claim) = self.claim.as_mut().filter(|_| self.isolation.has_long_run(now)) {
             claim.isolated = false;
@@ -453,14 +467,14 @@ impl<T, P: PartialEq> Pool<T, P> {
         } else {
             0..self.suspects.partition_point(|suspect| suspect.since + SUSPECT_HOLD_MAX <= now)
         };
-        self.actions.extend(self.suspects.drain(unwanted).map(|suspect| Action::GiveBack(suspect.lease)));
+        self.actions.extend(self.suspects.drain(unwanted).map(|suspect| PoolAction::GiveBack(suspect.lease)));
     }
 
     fn runs_isolated(&self) -> bool {
         self.claim.as_ref().is_some_and(|claim| claim.isolated)
     }
 
-    fn publish(&mut self, process: &mut Process) {
+    fn publish(&mut self, process: &mut IsolationCoordinator) {
         self.makes_room &= !self.suspects.is_empty();
         process.set_suspecting(self.id, !self.suspects.is_empty());
         process.set_isolator(self.id, self.makes_room || self.runs_isolated());
@@ -471,7 +485,7 @@ impl<T, P: PartialEq> Pool<T, P> {
 
     /// Begins what may begin, or asks the server for leave to do so. Returns whether another pool's claim is in the
     /// way.
-    fn begin(&mut self, process: &Process, now: Millis) -> bool {
+    fn begin(&mut self, process: &IsolationCoordinator, now: Millis) -> bool {
         if self.left > 0
             && self.unsettled.is_empty()
             && let Some(claim) = self.claim.as_mut().filter(|claim| claim.asked.is_none())
@@ -493,7 +507,7 @@ impl<T, P: PartialEq> Pool<T, P> {
             // A worker that is stopping may soon be killed, which is not the fault of its last task.
             if (is_in_the_way || self.is_draining) && claim.ready.is_none() && claim.asked.is_none() {
                 claim.asked = Some(now);
-                self.actions.push(Action::Alone { lease: claim.lease, alone: false });
+                self.actions.push(PoolAction::Alone { lease: claim.lease, alone: false });
             }
             return false;
         }
@@ -502,13 +516,14 @@ impl<T, P: PartialEq> Pool<T, P> {
         let would_be_alone = is_idle && could_begin == 1 && !others_wait;
         let claimed = if process.isolator.is_some() {
             if is_idle { self.suspects.pop() } else { None }
-        } else if would_be_alone && self.lanes.peek().is_some_and(|next| next.care != Care::Ordinary) {
+        } else if would_be_alone && self.lanes.peek().is_some_and(|next| next.care != IsolationMode::Ordinary)
+        {
             self.lanes.pop()
         } else {
             for _ in 0..if self.unsettled.is_empty() { could_begin } else { 0 } {
                 let ready = self.lanes.pop().expect("the ready tasks were counted");
-                if ready.care == Care::Isolate {
-                    self.actions.push(Action::Beside(ready.lease));
+                if ready.care == IsolationMode::Isolate {
+                    self.actions.push(PoolAction::Beside(ready.lease));
                 }
                 self.run(ready, LONG_RUN, now);
             }
@@ -516,24 +531,24 @@ impl<T, P: PartialEq> Pool<T, P> {
         };
         if let Some(ready) = claimed {
             let (lease, isolated) = (ready.lease, ready.is_suspect());
-            let ready = Ready { since: now, ..ready };
+            let ready = ReadyTask { since: now, ..ready };
             self.claim = Some(Claim { lease, isolated, ready: Some(ready), asked: Some(now) });
             self.isolation.set_isolated(isolated, now);
-            self.actions.push(Action::Alone { lease, alone: true });
+            self.actions.push(PoolAction::Alone { lease, alone: true });
         }
         false
     }
 
-    fn run(&mut self, ready: Ready<T, P>, long_after: DurationMs, now: Millis) {
-        let Ready { lease, payload, time_limit, task, .. } = ready;
+    fn run(&mut self, ready: ReadyTask<T, P>, long_after: DurationMs, now: Millis) {
+        let ReadyTask { lease, payload, time_limit, task, .. } = ready;
         self.left -= 1;
         self.enter(lease, payload, time_limit, long_after, now);
-        self.actions.push(Action::Begin { lease, task });
+        self.actions.push(PoolAction::Begin { lease, task });
     }
 
     fn enter(
         &mut self,
-        lease: Lease,
+        lease: LeaseKey,
         payload: P,
         time_limit: Option<DurationMs>,
         long_after: DurationMs,
@@ -578,6 +593,6 @@ pub(crate) fn estimate_after(estimate_us: Option<u64>, took_us: u64) -> u64 {
 }
 
 /// Returns the range of all leases of one task.
-fn leases_of(id: TaskId, lane: LaneId) -> std::ops::RangeInclusive<Lease> {
-    Lease { id, lane, token: LeaseToken(0) }..=Lease { id, lane, token: LeaseToken(u64::MAX) }
+fn leases_of(id: TaskId, lane: SubscriptionId) -> std::ops::RangeInclusive<LeaseKey> {
+    LeaseKey { id, lane, token: LeaseToken(0) }..=LeaseKey { id, lane, token: LeaseToken(u64::MAX) }
 }

@@ -7,7 +7,7 @@ pub(crate) type PoolId = u64;
 
 /// Who runs in a process, and who has said that it runs alone. Pass the same one to all pools of the process.
 #[derive(Debug, Default)]
-pub struct Process {
+pub struct IsolationCoordinator {
     next_pool: PoolId,
     /// How many handlers run in all pools. One that has ended is counted until its pool's next step.
     pub(crate) running: usize,
@@ -24,9 +24,9 @@ pub struct Process {
     changed: bool,
 }
 
-impl Process {
+impl IsolationCoordinator {
     /// Returns whether something has happened, since the last call, that a pool may be waiting for. Then every pool of
-    /// the process needs a [`step`](crate::Pool::step).
+    /// the process needs a [`step`](crate::SlotPool::step).
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }

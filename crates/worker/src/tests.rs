@@ -4,29 +4,29 @@ mod world;
 
 use z4_types::{DurationMs, LeaseToken, Millis, TaskId};
 
-use crate::Action::{Abandon, Alone, Begin, Beside, Credit, GiveBack, Suspect, Tell};
-use crate::Care::{Confirm, Isolate, Ordinary};
+use crate::IsolationMode::{Confirm, Isolate, Ordinary};
+use crate::PoolAction::{Abandon, Alone, Begin, Beside, Credit, GiveBack, Suspect, Tell};
 use crate::*;
 
-const LANE: LaneId = LaneId(0);
+const LANE: SubscriptionId = SubscriptionId(0);
 
 /// Returns the lease of a task. The tens are the task's id, so 10 and 11 are two deliveries of one task.
-fn lease(token: u64) -> Lease {
-    Lease { id: TaskId((token / 10).into()), lane: LANE, token: LeaseToken(token) }
+fn lease(token: u64) -> LeaseKey {
+    LeaseKey { id: TaskId((token / 10).into()), lane: LANE, token: LeaseToken(token) }
 }
 
-fn begin(token: u64) -> Action<()> {
+fn begin(token: u64) -> PoolAction<()> {
     Begin { lease: lease(token), task: () }
 }
 
-fn alone(token: u64, alone: bool) -> Action<()> {
+fn alone(token: u64, alone: bool) -> PoolAction<()> {
     Alone { lease: lease(token), alone }
 }
 
 /// One pool with one lane.
 struct Worker {
-    process: Process,
-    pool: Pool<(), u8>,
+    process: IsolationCoordinator,
+    pool: SlotPool<(), u8>,
     now: Millis,
     /// The credit that the last step has given.
     credit: u32,
@@ -39,9 +39,9 @@ struct Worker {
 
 impl Worker {
     fn new(concurrency: u32, total: Option<u64>) -> Self {
-        let mut process = Process::default();
-        let mut pool = Pool::new(Rules { concurrency, hold: 100, total }, &mut process);
-        pool.add_lane(Share::default());
+        let mut process = IsolationCoordinator::default();
+        let mut pool = SlotPool::new(PoolLimits { concurrency, hold: 100, total }, &mut process);
+        pool.add_lane(SubscriptionPriority::default());
         pool.connected(LANE);
         let mut worker = Self {
             process,
@@ -57,19 +57,19 @@ impl Worker {
         worker
     }
 
-    fn step(&mut self) -> Vec<Action<()>> {
+    fn step(&mut self) -> Vec<PoolAction<()>> {
         let mut actions = self.pool.step(&mut self.process, self.now);
         let credit = actions.pop_if(|last| matches!(last, Credit { .. }));
         self.credit = if let Some(Credit { tasks, .. }) = credit { tasks } else { 0 };
         actions
     }
 
-    fn at(&mut self, now: u64) -> Vec<Action<()>> {
+    fn at(&mut self, now: u64) -> Vec<PoolAction<()>> {
         self.now = Millis(now);
         self.step()
     }
 
-    fn deliver(&mut self, tasks: &[(u64, Care)]) -> Vec<Action<()>> {
+    fn deliver(&mut self, tasks: &[(u64, IsolationMode)]) -> Vec<PoolAction<()>> {
         let delivery = |&(token, care)| Delivery {
             id: lease(token).id,
             token: LeaseToken(token),
@@ -89,12 +89,12 @@ impl Worker {
         self.pool.finished(lease(token), succeeded, self.now).map(|lease| lease.token.0)
     }
 
-    fn answer(&mut self, token: u64) -> Vec<Action<()>> {
+    fn answer(&mut self, token: u64) -> Vec<PoolAction<()>> {
         self.pool.alone_answered(lease(token));
         self.step()
     }
 
-    fn revoke(&mut self, token: u64, stop: Stop) -> Vec<Action<()>> {
+    fn revoke(&mut self, token: u64, stop: StopReason) -> Vec<PoolAction<()>> {
         self.pool.revoked(lease(token), stop, self.now);
         self.step()
     }
@@ -127,7 +127,7 @@ fn a_task_that_has_waited_is_given_back_even_if_a_place_is_free_by_then() {
 fn the_total_counts_tasks_that_have_begun() {
     let mut worker = Worker::new(1, Some(2));
     worker.deliver(&[(10, Ordinary), (20, Ordinary)]);
-    worker.revoke(20, Stop::Cancelled);
+    worker.revoke(20, StopReason::Cancelled);
     worker.finish(10, true);
     worker.step();
     assert_eq!(worker.credit, 1);
@@ -254,7 +254,7 @@ fn a_silent_shard_does_not_stop_the_process_for_ever() {
 fn a_revoked_or_paused_task_does_not_begin() {
     let mut worker = Worker::new(1, None);
     worker.deliver(&[(10, Confirm), (20, Ordinary), (30, Ordinary)]);
-    worker.revoke(20, Stop::Expired);
+    worker.revoke(20, StopReason::Expired);
     worker.pool.paused(LANE);
     assert_eq!(worker.answer(10), [GiveBack(lease(10)), GiveBack(lease(30))]);
     assert_eq!(worker.pool.held(), 0);
@@ -262,12 +262,12 @@ fn a_revoked_or_paused_task_does_not_begin() {
 
 #[test]
 fn only_a_success_after_a_lost_lease_is_still_reported() {
-    for stop in [Stop::Cancelled, Stop::Expired, Stop::TimeLimit, Stop::LeaseLost] {
+    for stop in [StopReason::Cancelled, StopReason::Expired, StopReason::TimeLimit, StopReason::LeaseLost] {
         for succeeded in [true, false] {
             let mut worker = Worker::new(1, None);
             worker.deliver(&[(10, Ordinary)]);
             assert_eq!(worker.revoke(10, stop), [Tell { lease: lease(10), stop }]);
-            assert_eq!(worker.finish(10, succeeded).is_some(), succeeded && stop == Stop::LeaseLost);
+            assert_eq!(worker.finish(10, succeeded).is_some(), succeeded && stop == StopReason::LeaseLost);
         }
     }
 }
@@ -276,7 +276,7 @@ fn only_a_success_after_a_lost_lease_is_still_reported() {
 fn a_handler_loses_its_place_five_seconds_after_its_time_limit() {
     let mut worker = Worker::new(1, None);
     worker.deliver(&[(10, Ordinary)]);
-    worker.revoke(10, Stop::TimeLimit);
+    worker.revoke(10, StopReason::TimeLimit);
     assert_eq!(worker.at(4_999), []);
     assert_eq!((worker.at(5_000), worker.credit), (vec![Abandon(lease(10))], 1));
     assert_eq!(worker.finish(10, true), None);
@@ -299,7 +299,7 @@ fn a_twin_waits_for_the_old_run_and_begins_only_if_that_has_not_done_its_work() 
             task: (),
         };
         worker.pool.delivered(LANE, [twin], worker.now);
-        assert_eq!(worker.at(60_000), [Tell { lease: lease(10), stop: Stop::LeaseLost }]);
+        assert_eq!(worker.at(60_000), [Tell { lease: lease(10), stop: StopReason::LeaseLost }]);
         let expected = if succeeded && payload == 0 { (Some(11), vec![]) } else { (None, vec![begin(11)]) };
         assert_eq!((worker.finish(10, succeeded), worker.step()), expected);
     }
@@ -310,7 +310,10 @@ fn the_time_limit_of_a_twin_ends_the_old_run() {
     let mut worker = Worker::new(2, None);
     worker.deliver(&[(10, Ordinary)]);
     worker.deliver(&[(11, Ordinary)]);
-    assert_eq!(worker.revoke(11, Stop::TimeLimit), [Tell { lease: lease(10), stop: Stop::TimeLimit }]);
+    assert_eq!(
+        worker.revoke(11, StopReason::TimeLimit),
+        [Tell { lease: lease(10), stop: StopReason::TimeLimit }]
+    );
     assert_eq!(worker.deliver(&[(12, Ordinary)]), [begin(12)]);
 }
 
@@ -319,7 +322,7 @@ fn draining_gives_back_what_waits_and_tells_what_runs() {
     let mut worker = Worker::new(1, None);
     worker.deliver(&[(10, Ordinary), (20, Ordinary)]);
     worker.pool.drain();
-    assert_eq!(worker.step(), [Tell { lease: lease(10), stop: Stop::Stopping }, GiveBack(lease(20))]);
+    assert_eq!(worker.step(), [Tell { lease: lease(10), stop: StopReason::Stopping }, GiveBack(lease(20))]);
     assert_eq!(worker.finish(10, false), Some(10));
 }
 
@@ -362,13 +365,14 @@ fn p13_a_twin_does_not_begin_after_the_old_run_has_used_up_its_time() {
 /// Found by `z4-sim workers --seed 143`.
 #[test]
 fn a_hung_handler_loses_its_place_even_if_its_lease_ends_before_its_time_limit() {
-    for stop in [Stop::LeaseLost, Stop::Cancelled, Stop::Expired] {
+    for stop in [StopReason::LeaseLost, StopReason::Cancelled, StopReason::Expired] {
         let mut worker = Worker { time_limit: Some(DurationMs(60_000)), ..Worker::new(1, None) };
         worker.deliver(&[(10, Ordinary)]);
         worker.revoke(10, stop);
         assert_eq!(worker.at(59_999), []);
 
-        let told = (stop == Stop::LeaseLost).then_some(Tell { lease: lease(10), stop: Stop::TimeLimit });
+        let told =
+            (stop == StopReason::LeaseLost).then_some(Tell { lease: lease(10), stop: StopReason::TimeLimit });
         assert_eq!(worker.at(60_000), Vec::from_iter(told));
         assert_eq!(worker.at(64_999), []);
         assert_eq!((worker.at(65_000), worker.credit), (vec![Abandon(lease(10))], 1));
@@ -379,7 +383,7 @@ fn a_hung_handler_loses_its_place_even_if_its_lease_ends_before_its_time_limit()
 fn a_run_without_a_lease_counts_within_its_time_limit_and_leaves_no_timer() {
     let mut worker = Worker { time_limit: Some(DurationMs(60_000)), ..Worker::new(1, None) };
     worker.deliver(&[(10, Ordinary)]);
-    worker.revoke(10, Stop::LeaseLost);
+    worker.revoke(10, StopReason::LeaseLost);
     worker.at(30_000);
     assert_eq!(worker.pool.timer(), Some(Millis(60_000)));
     assert_eq!((worker.finish(10, true), worker.pool.timer()), (Some(10), None));

@@ -6,7 +6,7 @@ use z4_types::{DurationMs, LeaseToken, TaskId};
 
 /// The size of a pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rules {
+pub struct PoolLimits {
     /// How many handlers run at the same time, at least 1.
     pub concurrency: u32,
     /// How many tasks to hold at most, including those that run. Less than `concurrency` counts as `concurrency`.
@@ -17,18 +17,18 @@ pub struct Rules {
 
 /// Names one lane of a pool. The number of a removed lane is not used again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LaneId(pub u64);
+pub struct SubscriptionId(pub u64);
 
 /// How a lane shares the places with the other lanes that have tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Share {
+pub struct SubscriptionPriority {
     /// Lanes with a lower rank go first.
     pub rank: u32,
     /// Lanes of the same rank take turns in proportion to their weights. At least 1.
     pub weight: u32,
 }
 
-impl Default for Share {
+impl Default for SubscriptionPriority {
     fn default() -> Self {
         Self { rank: 0, weight: 1 }
     }
@@ -36,18 +36,18 @@ impl Default for Share {
 
 /// Names one delivery of a task. Leases are ordered by task first, so that those of one task are neighbours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Lease {
+pub struct LeaseKey {
     /// The task.
     pub id: TaskId,
     /// The lane that has delivered it.
-    pub lane: LaneId,
+    pub lane: SubscriptionId,
     /// The token of this delivery.
     pub token: LeaseToken,
 }
 
 /// How a task must be begun, so that the server can tell which task has crashed a process.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Care {
+pub enum IsolationMode {
     /// At any time.
     #[default]
     Ordinary,
@@ -65,7 +65,7 @@ pub struct Delivery<T, P = ()> {
     /// The token of its lease.
     pub token: LeaseToken,
     /// How it must be begun.
-    pub care: Care,
+    pub care: IsolationMode,
     /// How often in a row its lease has ended without a report.
     pub interruptions: u32,
     /// Whether its TTL ends too soon to wait for isolation.
@@ -83,7 +83,7 @@ pub struct Delivery<T, P = ()> {
 /// Why a handler should stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Stop {
+pub enum StopReason {
     /// The task was cancelled or purged. What the handler returns is ignored.
     Cancelled,
     /// The task's TTL is over. What the handler returns is ignored.
@@ -96,7 +96,7 @@ pub enum Stop {
     Stopping,
 }
 
-impl fmt::Display for Stop {
+impl fmt::Display for StopReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Cancelled => "the task was cancelled",
@@ -108,52 +108,52 @@ impl fmt::Display for Stop {
     }
 }
 
-/// What a worker's log says after [`Action::Suspect`], behind the id of the task.
+/// What a worker's log says after [`PoolAction::Suspect`], behind the id of the task.
 pub const SUSPECT_WARNING: &str = "was interrupted several times in a row. To see whether it crashes its worker, it waits \
     for a chance to run alone. Other tasks may be held up briefly";
-/// What a worker's log says after [`Action::Beside`], behind the id of the task.
+/// What a worker's log says after [`PoolAction::Beside`], behind the id of the task.
 pub const BESIDE_WARNING: &str = "has found no chance to run alone, so it now runs beside other tasks";
 
 /// What the driver of a pool has to do. Messages to one lane must be sent in the order of their actions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action<T> {
-    /// Run the handler, and call [`Pool::finished`](crate::Pool::finished) when it ends.
+pub enum PoolAction<T> {
+    /// Run the handler, and call [`SlotPool::finished`](crate::SlotPool::finished) when it ends.
     Begin {
         /// The delivery.
-        lease: Lease,
+        lease: LeaseKey,
         /// What the handler gets.
         task: T,
     },
     /// Release the task as `unstarted`.
-    GiveBack(Lease),
+    GiveBack(LeaseKey),
     /// Extend the lease with `alone`, and repeat that until it is answered. Then call
-    /// [`Pool::alone_answered`](crate::Pool::alone_answered), or [`Pool::revoked`](crate::Pool::revoked) if the lease
-    /// is over.
+    /// [`SlotPool::alone_answered`](crate::SlotPool::alone_answered), or
+    /// [`SlotPool::revoked`](crate::SlotPool::revoked) if the lease is over.
     Alone {
         /// The delivery.
-        lease: Lease,
+        lease: LeaseKey,
         /// Whether it is the only one that runs in the process.
         alone: bool,
     },
     /// Log that this task waits to run alone. It is said once for each suspect.
-    Suspect(Lease),
+    Suspect(LeaseKey),
     /// Log that a suspect begins beside others after all. Extend its lease with `alone`, and take that back in the same
     /// batch, because only that starts its time limit.
-    Beside(Lease),
+    Beside(LeaseKey),
     /// Ask for more tasks.
     Credit {
         /// Where to ask.
-        lane: LaneId,
+        lane: SubscriptionId,
         /// How many more.
         tasks: u32,
     },
     /// Tell a running handler that it should stop. A later reason replaces an earlier one.
     Tell {
         /// The delivery that the handler was begun with.
-        lease: Lease,
+        lease: LeaseKey,
         /// Why it should stop.
-        stop: Stop,
+        stop: StopReason,
     },
     /// Cut off a handler that has ignored its time limit. It has lost its place, and nothing is reported for it.
-    Abandon(Lease),
+    Abandon(LeaseKey),
 }

@@ -9,8 +9,8 @@
 use std::{error::Error, path::Path, time::Duration};
 
 use z4_embed::{
-    Config, Context, Host, HostId, Index, Json, Machines, Placement, ReplicaFault, RequestId, Table, Typed,
-    TypedShard,
+    Config, Context, Host, HostId, Index, Json, MachineCatalog, PlacementRules, ReplicaFault, RequestId,
+    Table, Typed, TypedShard,
 };
 
 struct Counter;
@@ -41,9 +41,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let address = addresses.get(own.parse::<usize>()?).ok_or("no address has this number")?;
     let config = Config::new(own, Path::new(dir).join(own), address)
         .with_peers((0..).map(|number: u32| number.to_string()).zip(addresses))
-        .with_machines(Machines::new().with("counter", |_shard| Json(Counter)));
+        .with_machines(MachineCatalog::new().with("counter", |_shard| Json(Counter)));
     let host = Host::start(config).await?;
-    let counter = host.create_shard("counter", "counter", Placement::new().voters(3)).await?.typed();
+    let counter = host.create_shard("counter", "counter", PlacementRules::new().voters(3)).await?.typed();
     for line in std::io::stdin().lines() {
         println!(
             "{}",

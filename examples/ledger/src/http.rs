@@ -4,7 +4,7 @@ use axum::Router;
 use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, put};
-use z4_embed::{Bytes, Error, ErrorKind, MachineResponse, Request, RequestId, Shard};
+use z4_embed::{Bytes, CommandRequest, Error, ErrorKind, MachineResponse, RequestId, Shard};
 
 /// The longest body of a request, bytes.
 const BODY_BYTES_MAX: usize = 256;
@@ -23,7 +23,7 @@ pub(crate) fn routes(ledger: Shard) -> Router {
 
 /// The client chooses the number of a transfer. So it can repeat one whose answer was lost, and pays only once.
 async fn transfer(State(ledger): State<Shard>, Path(number): Path<u64>, body: Bytes) -> Reply {
-    reply(ledger.propose(Request::from(body).with_id(RequestId(number.into()))).await)
+    reply(ledger.propose(CommandRequest::from(body).with_id(RequestId(number.into()))).await)
 }
 
 async fn balance(State(ledger): State<Shard>, Path(name): Path<String>) -> Reply {

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use clap::Parser;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use z4_embed::{Config, Host, Machines, Placement};
+use z4_embed::{Config, Host, MachineCatalog, PlacementRules};
 
 /// Accounts and transfers between them, kept on three hosts.
 #[derive(Parser)]
@@ -37,7 +37,7 @@ async fn main() -> Result<()> {
     let Arguments { name, peers, dir, http, admin } = Arguments::parse();
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let (_, address) = peers.iter().find(|(peer, _)| *peer == name).context("name this host in --peers")?;
-    let machines = Machines::new().with_files("ledger", |_shard| machine::Ledger::default());
+    let machines = MachineCatalog::new().with_files("ledger", |_shard| machine::Ledger::default());
     let mut config = Config::new(&name, dir, address).with_peers(peers).with_machines(machines);
     let clients = TcpListener::bind(&http).await.with_context(|| format!("cannot listen at {http}"))?;
     let operators =
@@ -48,7 +48,7 @@ async fn main() -> Result<()> {
     // An operator may have changed the placement since the shard was created.
     let ledger = match host.shard("ledger").await {
         Ok(ledger) => ledger,
-        Err(_) => host.create_shard("ledger", "ledger", Placement::new().voters(3)).await?,
+        Err(_) => host.create_shard("ledger", "ledger", PlacementRules::new().voters(3)).await?,
     };
     let mut terminate = signal(SignalKind::terminate())?;
     println!("host {name} serves http://{http}");

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use z4_net::{Listener, Stream};
 use z4_service::{Caller, Deadline, Lease, Service, Session, refused};
-use z4_tasks::command::{NewTask, Settlement, Verdict};
+use z4_tasks::command::{LeaseVerdict, NewTask, Settlement};
 use z4_types::{Failure, LeaseToken, QueueName, reason};
 
 /// A longer line ends the connection.
@@ -69,7 +69,7 @@ async fn answer(session: &Session, line: &str) -> Result<String, Failure> {
             }))
         }
         ["ack", id, token] => {
-            let ack = Settlement::new(parse(id)?, LeaseToken(parse(token)?), Verdict::Ack);
+            let ack = Settlement::new(parse(id)?, LeaseToken(parse(token)?), LeaseVerdict::Ack);
             session.call().tasks().settle(vec![ack]).await?.remove(0).map_err(|refusal| refused(&refusal))?;
             Ok("ok".to_owned())
         }

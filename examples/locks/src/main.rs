@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use clap::Parser;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use z4_embed::{Config, Host, Json, Machines, Placement};
+use z4_embed::{Config, Host, Json, MachineCatalog, PlacementRules};
 
 /// Optimistic locks with fencing tokens, kept on three hosts.
 #[derive(Parser)]
@@ -37,7 +37,7 @@ async fn main() -> Result<()> {
     let Arguments { name, peers, dir, http, admin } = Arguments::parse();
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let (_, address) = peers.iter().find(|(peer, _)| *peer == name).context("name this host in --peers")?;
-    let machines = Machines::new().with("locks", |_shard| Json(machine::Locks));
+    let machines = MachineCatalog::new().with("locks", |_shard| Json(machine::Locks));
     let mut config = Config::new(&name, dir, address).with_peers(peers).with_machines(machines);
     let clients = TcpListener::bind(&http).await.with_context(|| format!("cannot listen at {http}"))?;
     let operators =
@@ -48,7 +48,7 @@ async fn main() -> Result<()> {
     // An operator may have changed the placement since the shard was created.
     let locks = match host.shard("locks").await {
         Ok(locks) => locks,
-        Err(_) => host.create_shard("locks", "locks", Placement::new().voters(3)).await?,
+        Err(_) => host.create_shard("locks", "locks", PlacementRules::new().voters(3)).await?,
     };
     let mut terminate = signal(SignalKind::terminate())?;
     println!("host {name} serves http://{http}");

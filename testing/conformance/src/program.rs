@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use z4_client::{
-    Client, ClientBuilder, Consumer, HandlerError, KeyPolicy, NewTask, SchedulePatch, ScheduleSet, Stop,
-    Task, Waited,
+    Client, ClientBuilder, Consumer, HandlerError, KeyPolicy, NewTask, SchedulePatch, ScheduleSet,
+    StopReason, Task, Waited,
 };
 use z4_testkit::say;
 
@@ -192,10 +192,10 @@ async fn handle(task: Task, quiet: bool) -> Result<Option<Bytes>, HandlerError> 
         "until_stop" => {
             task.attempt.progress("waiting");
             let reason = match task.attempt.stopped().await {
-                Stop::Cancelled => "cancelled",
-                Stop::Expired => "expired",
-                Stop::TimeLimit => "time_limit",
-                Stop::Stopping => "stopping",
+                StopReason::Cancelled => "cancelled",
+                StopReason::Expired => "expired",
+                StopReason::TimeLimit => "time_limit",
+                StopReason::Stopping => "stopping",
                 _ => "lease_lost",
             };
             say!("{}", json!({ "event": "stop", "id": task.id.to_string(), "reason": reason }));

@@ -245,8 +245,8 @@ fn grpc_body(input: &[u8]) {
     let at_once = SCHEMA.reader(method).read(sent.get(meter::PREFIX_BYTES..).unwrap_or_default());
     assert_eq!(in_pieces.unwrap_or(0), at_once, "the pieces make no difference");
 
-    let pool = z4_host::Pool::new(z4_host::PoolKind::Requests, 48 << 20);
-    let budget = budget::Budget { pool, claim: z4_host::Claim::NO_USER };
+    let pool = z4_host::ResourcePool::new(z4_host::PoolKind::Requests, 48 << 20);
+    let budget = budget::Budget { pool, claim: z4_host::PoolClaim::NO_USER };
     let body = tonic::body::Body::new(axum::body::Body::from(sent.to_vec()));
     let mut meter = meter::Meter::new(body, budget.clone()).of(&SCHEMA, method);
     RUNTIME.block_on(async move {

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use z4_host::HostMachine;
 use z4_multiraft::{DigestObserver, Driver, ReplicaStatus};
-use z4_task_shard::RowsRef;
+use z4_task_shard::ShardRowsRef;
 use z4_types::{Index, ShardId, Term};
 
 use crate::full_api::Tap;
@@ -214,7 +214,8 @@ pub fn check_machines(driver: &mut Driver<HostMachine>) -> Result<(), String> {
         if let Some(tasks) = machine.native::<z4_task_shard::TaskShard>()
             && wrong.is_ok()
         {
-            wrong = tasks.machine().check(&RowsRef(store)).map_err(|what| format!("shard {shard}: {what}"));
+            wrong =
+                tasks.machine().check(&ShardRowsRef(store)).map_err(|what| format!("shard {shard}: {what}"));
         }
     });
     wrong

@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use z4_env::{Clock, Rng, SeededRng};
-use z4_host::{Error, Reply, read_view};
+use z4_host::{Error, ReplySender, read_view};
 use z4_store::ReadView;
-use z4_task_shard::{ConsumerId, Deliver, Delivery, TaskProposal, Terms, Write};
-use z4_tasks::command::{Command, Due, NewTask, Retry, Settlement, Verdict};
-use z4_tasks::outcome::{Made, Refusal, Settled};
+use z4_task_shard::{ConsumerId, ConsumerOptions, Delivery, DeliverySink, TaskProposal, WriteRequest};
+use z4_tasks::command::{Command, DueTime, LeaseVerdict, NewTask, RetryPolicy, Settlement};
+use z4_tasks::outcome::{CommandRefusal, CreatedTask, SettleResult};
 use z4_tasks::{QueueStats, TaskInfo, encode_create};
 use z4_types::{DurationMs, LeaseToken, Millis, Priority, QueueName, RequestId, ShardId, TaskId};
 
@@ -39,10 +39,10 @@ const OLD_LEASES_MAX: usize = 64;
 /// The number of a client's call.
 pub type Call = u64;
 
-type All<T> = Result<Vec<Result<T, Refusal>>, Error>;
+type All<T> = Result<Vec<Result<T, CommandRefusal>>, Error>;
 
 /// Returns the ids from the answer to a create request.
-pub(crate) fn ids(answer: All<Made>) -> All<TaskId> {
+pub(crate) fn ids(answer: All<CreatedTask>) -> All<TaskId> {
     answer.map(|made| made.into_iter().map(|made| made.map(|made| made.id)).collect())
 }
 
@@ -51,7 +51,7 @@ pub enum Message {
     /// The answer to a create request.
     Created(Call, All<TaskId>),
     /// The answer to a settle request.
-    Settled(Call, All<Settled>),
+    Settled(Call, All<SettleResult>),
     /// The answer to a cancel request.
     Cancelled(Call, All<()>),
     /// The answer to a get request.
@@ -92,7 +92,7 @@ impl Messages {
     fn reply<T: Send + 'static>(
         &self,
         message: impl FnOnce(Result<T, Error>) -> Message + Send + 'static,
-    ) -> Reply<T> {
+    ) -> ReplySender<T> {
         let messages = self.clone();
         Box::new(move |answer| messages.put(message(answer)))
     }
@@ -153,7 +153,7 @@ struct Sink {
     alive: Arc<AtomicBool>,
 }
 
-impl Deliver for Sink {
+impl DeliverySink for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         let alive = self.alive.load(Ordering::Relaxed);
         if alive {
@@ -301,12 +301,12 @@ impl Clients {
         self.consumers.insert(id, Consumer { shard, alive });
         shell.write(
             shard,
-            Write::Open {
+            WriteRequest::Open {
                 consumer: id,
                 queue: name,
                 name: format!("c{}", id.0),
                 lease,
-                terms: Terms::default(),
+                terms: ConsumerOptions::default(),
                 sink,
             },
         );
@@ -326,7 +326,7 @@ impl Clients {
             self.consumers[&id].alive.store(false, Ordering::Relaxed);
         } else {
             let consumer = self.consumers.remove(&id).expect("looked at above");
-            shell.write(consumer.shard, Write::Close { consumer: id });
+            shell.write(consumer.shard, WriteRequest::Close { consumer: id });
         }
     }
 
@@ -334,7 +334,10 @@ impl Clients {
     pub fn credit(&mut self, shell: &mut Shell, id: Option<ConsumerId>, tasks: Option<u32>) {
         let Some(id) = id.or_else(|| self.some_consumer()) else { return };
         let tasks = tasks.unwrap_or(1 + self.rng.below(20) as u32);
-        shell.write(self.consumers[&id].shard, Write::Credit { consumer: id, tasks, bytes: CREDIT_BYTES });
+        shell.write(
+            self.consumers[&id].shard,
+            WriteRequest::Credit { consumer: id, tasks, bytes: CREDIT_BYTES },
+        );
     }
 
     /// Settles some of the leases that clients have, and sometimes one that is over.
@@ -371,7 +374,7 @@ impl Clients {
     /// Acknowledges all leases that clients have.
     pub fn ack_all(&mut self, shell: &mut Shell) {
         let held = std::mem::take(&mut self.held);
-        let ack = |held: &Held| Settlement::new(held.id, held.token, Verdict::Ack);
+        let ack = |held: &Held| Settlement::new(held.id, held.token, LeaseVerdict::Ack);
         self.send_settle(shell, held.iter().map(ack).collect());
     }
 
@@ -390,7 +393,7 @@ impl Clients {
             let reply = self.messages.reply(move |answer| Message::Settled(call, answer.map(settled)));
             shell.write(
                 shard,
-                Write::Propose(TaskProposal::new(
+                WriteRequest::Propose(TaskProposal::new(
                     &Command::Settle(settlements),
                     reply,
                     Some(Arc::new(permit)),
@@ -411,7 +414,7 @@ impl Clients {
         let call = self.call(Waiting::Cancel(vec![id]));
         let reply = self.messages.reply(move |answer| Message::Cancelled(call, answer.map(cancelled)));
         let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(Arc::new(permit)));
-        shell.write(shell.registry.shard_of_task(id), Write::Propose(proposal));
+        shell.write(shell.registry.shard_of_task(id), WriteRequest::Propose(proposal));
     }
 
     /// Asks for a task, by default a random one.
@@ -470,10 +473,10 @@ pub(crate) fn draw_task(rng: &mut SeededRng, work: &Work, now: Millis, tag: Tag,
     payload.resize(TAG_BYTES + filler, tag as u8);
     let delay = 1 + rng.below(work.delay_max_ms);
     let due = match rng.below(3) {
-        _ if !percent(rng, work.delayed) => Due::Now,
-        0 => Due::After(DurationMs(delay)),
-        1 => Due::At(Millis(now.0 + delay)),
-        _ => Due::At(Millis(now.0.saturating_sub(delay))),
+        _ if !percent(rng, work.delayed) => DueTime::Now,
+        0 => DueTime::After(DurationMs(delay)),
+        1 => DueTime::At(Millis(now.0 + delay)),
+        _ => DueTime::At(Millis(now.0.saturating_sub(delay))),
     };
     NewTask {
         payload: Bytes::from(payload),
@@ -485,7 +488,9 @@ pub(crate) fn draw_task(rng: &mut SeededRng, work: &Work, now: Millis, tag: Tag,
             None
         },
         max_attempts: percent(rng, work.few_attempts).then(|| 1 + rng.below(4) as u32),
-        retry: rng.chance(1, 4).then(|| Retry { initial: DurationMs(1 + delay % 5_000), ..Retry::default() }),
+        retry: rng
+            .chance(1, 4)
+            .then(|| RetryPolicy { initial: DurationMs(1 + delay % 5_000), ..RetryPolicy::default() }),
         ttl: percent(rng, work.ttls).then(|| DurationMs(1 + rng.below(600_000))),
         request: named.then(|| RequestId(tag.into())),
         ..NewTask::default()
@@ -493,7 +498,7 @@ pub(crate) fn draw_task(rng: &mut SeededRng, work: &Work, now: Millis, tag: Tag,
 }
 
 /// Returns at random what a consumer does with a leased task, such as an ack. `None`: it does nothing.
-pub(crate) fn draw_verdict(rng: &mut SeededRng, work: &Work) -> Option<Verdict> {
+pub(crate) fn draw_verdict(rng: &mut SeededRng, work: &Work) -> Option<LeaseVerdict> {
     let weights = work.verdicts;
     let mut at = rng.below(weights.iter().sum());
     let mut choice = 0;
@@ -503,14 +508,14 @@ pub(crate) fn draw_verdict(rng: &mut SeededRng, work: &Work) -> Option<Verdict> 
     }
     let delay = DurationMs(rng.below(work.delay_max_ms));
     match choice {
-        0 => Some(Verdict::Ack),
-        1 => Some(Verdict::Nack {
+        0 => Some(LeaseVerdict::Ack),
+        1 => Some(LeaseVerdict::Nack {
             delay: rng.chance(1, 2).then_some(delay),
             slow_group: None,
             reason: "no".into(),
         }),
-        2 => Some(Verdict::Release { delay: if rng.chance(1, 2) { DurationMs(0) } else { delay } }),
-        3 => Some(Verdict::Extend { ttl: draw_lease(rng, work) }),
+        2 => Some(LeaseVerdict::Release { delay: if rng.chance(1, 2) { DurationMs(0) } else { delay } }),
+        3 => Some(LeaseVerdict::Extend { ttl: draw_lease(rng, work) }),
         _ => None,
     }
 }
@@ -522,10 +527,10 @@ pub(crate) fn draw_lease(rng: &mut SeededRng, work: &Work) -> DurationMs {
 }
 
 /// Returns whether a task with this due time is due at `now`.
-pub(crate) fn is_due(due: Due, now: Millis) -> bool {
+pub(crate) fn is_due(due: DueTime, now: Millis) -> bool {
     match due {
-        Due::Now => true,
-        Due::At(at) => at <= now,
-        Due::After(delay) => delay.0 == 0,
+        DueTime::Now => true,
+        DueTime::At(at) => at <= now,
+        DueTime::After(delay) => delay.0 == 0,
     }
 }

@@ -36,7 +36,7 @@ use xxhash_rust::xxh3::Xxh3;
 use z4_env::disk::DiskFaults;
 use z4_env::{Clock, Rng, SeededRng};
 use z4_multiraft::ReplicaFault;
-use z4_registry::{Refusal, Registry};
+use z4_registry::{Registry, RegistryRefusal};
 use z4_tasks::QueueStats;
 use z4_types::{ErrorKind, Millis, ShardId};
 
@@ -437,7 +437,7 @@ impl World {
         if let Some(leader) = self.nodes.iter_mut().find(|node| node.leads(ShardId(0))) {
             let refusal = leader.registry().and_then(|registry| registry.admit(&name, instance).err());
             match refusal {
-                None | Some(Refusal::NotFound(_)) => {
+                None | Some(RegistryRefusal::NotFound(_)) => {
                     commands.into_iter().for_each(|command| leader.change(command));
                 }
                 Some(_) => self.reached.reach("command of a removed host refused"),

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use z4_env::disk::{DiskCounters, DiskFaults, DiskOp, InjectedFault, MemoryDisk};
 use z4_env::{Disk, OpenMode, Rng, SeededRng};
 use z4_host::{Config, HostMachine};
-use z4_task_shard::RowsRef;
+use z4_task_shard::ShardRowsRef;
 use z4_types::TaskId;
 
 use crate::checks::{Checked, Digests, Violation, check_machines, ensure};
@@ -199,7 +199,7 @@ impl Stopped<'_> {
                 let missing = certain
                     .iter()
                     .filter(|id| registry.shard_of_task(**id) == shard)
-                    .find(|id| matches!(z4_tasks::get(&RowsRef(store), **id), Ok(None)));
+                    .find(|id| matches!(z4_tasks::get(&ShardRowsRef(store), **id), Ok(None)));
                 wrong = missing.copied().or(wrong);
             }
         });

@@ -35,9 +35,9 @@ pub mod twin;
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_env::{Rng, SeededRng};
-use z4_host::{HostMachine, Permit};
+use z4_host::{HostMachine, MemoryPermit};
 use z4_multiraft::Driver;
-use z4_task_shard::{RowsRef, Write};
+use z4_task_shard::{ShardRowsRef, WriteRequest};
 use z4_tasks::{decode_entry, encode};
 use z4_types::{LogEntry, Millis, QueueName, ShardId};
 
@@ -157,10 +157,10 @@ pub trait Hosts {
     /// Returns a host that is believed to lead `shard`, or `None` if no host responds.
     fn leader(&mut self, shard: ShardId, rng: &mut SeededRng) -> Option<usize>;
     /// Reserves memory for a request in a host's budget, if there is room.
-    fn permit(&mut self, host: usize, bytes: usize, freeing: bool) -> Option<Permit>;
+    fn permit(&mut self, host: usize, bytes: usize, freeing: bool) -> Option<MemoryPermit>;
     /// Sends a write to a host. Returns false if it does not arrive; then the call will not be answered, or the
     /// consumer is not connected.
-    fn write(&mut self, host: usize, shard: ShardId, write: Write) -> bool;
+    fn write(&mut self, host: usize, shard: ShardId, write: WriteRequest) -> bool;
     /// Returns the wall time on a client's clock.
     fn wall(&self) -> Millis;
 }
@@ -315,7 +315,7 @@ impl FullApi {
         let twins = &self.twins;
         driver.for_each(|shard, machine, store| {
             if let (HostMachine::Native(_), Some(twin), Ok(Ok(()))) = (machine, twins.get(&shard), &seen) {
-                seen = twin.compare(&RowsRef(store), store.meta().applied).map_err(|fault| fault.what);
+                seen = twin.compare(&ShardRowsRef(store), store.meta().applied).map_err(|fault| fault.what);
             }
         });
         seen

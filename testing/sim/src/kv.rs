@@ -1,6 +1,6 @@
 //! The clients of the key-value store in the simulation of a cluster.
 //!
-//! The hosts run the real `z4_kv::Machine`. Clients read and change a handful of keys, so that their requests often
+//! The hosts run the real `z4_kv::KvMachine`. Clients read and change a handful of keys, so that their requests often
 //! meet. They ask any host that claims to be the leader, and sometimes another one. Other clients watch the keys.
 //!
 //! ```text
@@ -21,7 +21,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use z4_env::{Rng, SeededRng};
 use z4_host::{HostMachine, HostWrite, MachineResponse};
-use z4_kv::{Command, KeyRange, LEADER_GRACE, Question, Range};
+use z4_kv::{Command, KeyRange, LEADER_GRACE, RangeQuery, ReadRequest};
 use z4_multiraft::{AppliedState, Proposal, ProposalError, ProposalMode, RefusalReason, ShardRequest};
 use z4_types::{Index, LogEntry, RequestId, ShardId};
 
@@ -136,8 +136,9 @@ impl KvClients {
             return Ok(Some(Violation::new("KV-WATCH", what)));
         }
         for host in hosts {
-            let all = Question::Range(Range { range: KeyRange::prefix(b""), ..Range::default() });
-            for question in [all, Question::Leases] {
+            let all =
+                ReadRequest::Range(RangeQuery { range: KeyRange::prefix(b""), ..RangeQuery::default() });
+            for question in [all, ReadRequest::Leases] {
                 self.send(std::slice::from_mut(host), Request::StaleRead(question), reached)?;
             }
         }

@@ -16,8 +16,8 @@
 use std::collections::BTreeMap;
 
 use z4_tasks::QueueStats;
-use z4_tasks::command::{Due, NewTask};
-use z4_tasks::outcome::Refusal;
+use z4_tasks::command::{DueTime, NewTask};
+use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{MAX_ATTEMPTS_DEFAULT, REQUEST_WINDOW_MS};
 use z4_types::{BucketId, LeaseToken, Millis, TaskId};
 
@@ -193,7 +193,7 @@ impl Model {
     pub fn created_ok(
         &mut self,
         tasks: &[NewTask],
-        answers: &[Result<TaskId, Refusal>],
+        answers: &[Result<TaskId, CommandRefusal>],
     ) -> Result<bool, Violation> {
         ensure!(tasks.len() == answers.len(), "P6", "{} answers to {} tasks", answers.len(), tasks.len());
         let mut known = true;
@@ -260,7 +260,12 @@ impl Model {
     }
 
     /// Checks the answer to a cancel request.
-    pub fn cancelled(&mut self, id: TaskId, answer: &Result<(), Refusal>, reached: &mut Reached) -> Checked {
+    pub fn cancelled(
+        &mut self,
+        id: TaskId,
+        answer: &Result<(), CommandRefusal>,
+        reached: &mut Reached,
+    ) -> Checked {
         if answer.is_err() {
             return self.absent(id, self.latest, reached);
         }
@@ -351,9 +356,9 @@ impl Task {
 /// Returns the earliest time at which a task may be delivered.
 fn first_due(task: &NewTask, id: TaskId) -> Millis {
     match task.due {
-        Due::Now => id.created_at(),
-        Due::At(due) => due,
-        Due::After(delay) => id.created_at() + delay,
+        DueTime::Now => id.created_at(),
+        DueTime::At(due) => due,
+        DueTime::After(delay) => id.created_at() + delay,
     }
 }
 

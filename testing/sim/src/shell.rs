@@ -28,7 +28,8 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 use z4_env::{Clock, DirLock, Disk, MemoryDisk, PeerNetwork};
 use z4_host::{
-    Boot, BootError, Budget, Config, HostMachine, HostRead, Opener, Published, ReplicaRecords, boot,
+    BootError, Config, HostMachine, HostRead, MemoryBudget, OpenedHost, PublishedRegistry, ReplicaOpener,
+    ReplicaRecords, boot,
 };
 use z4_multiraft::{
     DiskFullness, DiskReserve, DiskSpace, Driver, HostDisks, LogInstruction, ReplicaFault, ShardRequest,
@@ -36,7 +37,7 @@ use z4_multiraft::{
 };
 use z4_registry::Registry;
 use z4_store::{CompletedCheckpoint, FrozenChanges};
-use z4_task_shard::Write;
+use z4_task_shard::WriteRequest;
 use z4_tasks::command::Command;
 use z4_tasks::{decode_entry, encode};
 use z4_types::{EntryKind, ErrorKind, HostId, Index, LogEntry, Millis, PlantedBug, ShardId, Term};
@@ -85,7 +86,7 @@ pub struct Shell {
     /// The registry as the host knew it after its last pass. It tells which shard a queue belongs to.
     pub registry: Arc<Registry>,
     /// Limits the memory of requests, as on a real host.
-    pub budget: Arc<Budget>,
+    pub budget: Arc<MemoryBudget>,
     /// How many log entries had to be applied again at the start, because the database on disk did not have their
     /// changes yet.
     pub replayed: usize,
@@ -107,10 +108,10 @@ pub struct Shell {
     /// Log records that became durable since the last call of [`Self::take_synced`]. None if nobody wants to know
     /// them.
     synced: Option<Vec<ShardRecord>>,
-    published: Published,
+    published: PublishedRegistry,
     /// The record of the replicas that run on this host.
     pub records: ReplicaRecords,
-    opener: Opener,
+    opener: ReplicaOpener,
     sealed: bool,
     threaded: bool,
     segments_max: usize,
@@ -157,7 +158,7 @@ impl Shell {
     /// its start.
     #[must_use]
     pub fn around(
-        boot: Boot,
+        boot: OpenedHost,
         sizes: &HostSizes,
         config: &Config,
         disk: &MemoryDisk,
@@ -165,12 +166,12 @@ impl Shell {
         booted: (u64, Millis),
         latest: Millis,
     ) -> Self {
-        let Boot { driver, wal, registry: published, replayed, locks, records, opener, .. } = boot;
+        let OpenedHost { driver, wal, registry: published, replayed, locks, records, opener, .. } = boot;
         let registry = Arc::clone(&published.read());
         Self {
             driver,
             registry,
-            budget: Budget::new(config.sizes.inbox_bytes),
+            budget: MemoryBudget::new(config.sizes.inbox_bytes),
             replayed,
             spares: wal.spare_maker(),
             wal,
@@ -249,8 +250,8 @@ impl Shell {
     }
 
     /// Passes a write request to the driver, which runs the replicas of the host.
-    pub fn write(&mut self, shard: ShardId, write: Write) {
-        if let (Write::Propose(proposal), false) = (&write, self.is_nearly_full()) {
+    pub fn write(&mut self, shard: ShardId, write: WriteRequest) {
+        if let (WriteRequest::Propose(proposal), false) = (&write, self.is_nearly_full()) {
             self.admitted.push(xxh3_64(&proposal.encoded));
         }
         self.driver.input(ShardRequest::Write(shard, write.into()));

@@ -10,8 +10,8 @@
 
 use z4_host::{HostMachine, applied};
 use z4_multiraft::{Driver, ShardRequest};
-use z4_registry::{Command, Program, Registry, UpgradeCommand, Versions};
-use z4_task_shard::{TaskProposal, TaskShard, Write, policies};
+use z4_registry::{FormatVersions, ProgramVersions, Registry, RegistryCommand, UpgradeCommand};
+use z4_task_shard::{TaskProposal, TaskShard, WriteRequest, policies};
 use z4_tasks::Policies;
 use z4_tasks::command::Command as TaskCommand;
 use z4_types::{ClusterVersion, HostId, Index};
@@ -48,22 +48,22 @@ impl VersionPlan {
         registry: &Registry,
         driver: &Driver<HostMachine>,
         reach: impl FnOnce(&'static str),
-    ) -> Option<Command> {
+    ) -> Option<RegistryCommand> {
         let reported = registry.host(host)?.program.newest.number;
         let is_time = |at| driver.status().iter().any(|status| status.applied >= at);
         let is_upgraded = registry.upgrade.wanted.cluster() == ClusterVersion::NEWEST
             || self.upgrade_at.is_some_and(is_time);
         let version = if is_upgraded { ClusterVersion::NEWEST } else { ClusterVersion::OLDEST };
 
-        let newest = Versions::new(version, Default::default());
+        let newest = FormatVersions::new(version, Default::default());
         if reported < newest.number {
-            let program = Program { required: newest.clone(), newest, ..Program::default() };
-            return Some(Command::Upgrade(UpgradeCommand::Report { host: host.clone(), program }));
+            let program = ProgramVersions { required: newest.clone(), newest, ..ProgramVersions::default() };
+            return Some(RegistryCommand::Upgrade(UpgradeCommand::Report { host: host.clone(), program }));
         }
 
         registry.upgrade_due()?;
         reach("upgrade under load");
-        Some(Command::Upgrade(UpgradeCommand::Finish))
+        Some(RegistryCommand::Upgrade(UpgradeCommand::Finish))
     }
 
     /// Proposes the share of recent tasks to each shard that the host leads, unless the shard has it already.
@@ -82,7 +82,7 @@ impl VersionPlan {
             let wanted = Policies { recent_bytes, ..known.clone() };
             if wanted.replace(known) {
                 let proposal = TaskProposal::new(&TaskCommand::SetPolicies(wanted), Box::new(drop), None);
-                let write = Write::Propose(TaskProposal { grows: false, ..proposal });
+                let write = WriteRequest::Propose(TaskProposal { grows: false, ..proposal });
                 driver.input(ShardRequest::Write(status.shard, write.into()));
             }
         }

@@ -18,7 +18,7 @@ use z4_env::{Clock, Rng, SeededRng};
 use z4_host::{Config, Error, change_registry};
 use z4_multiraft::{ReplicaFault, ShardRequest};
 use z4_tasks::QueueStats;
-use z4_tasks::outcome::Settled;
+use z4_tasks::outcome::SettleResult;
 use z4_types::{ErrorKind, Millis, ShardId};
 
 use crate::checks::{Checked, Digests, Progress, Violation, check_machines, ensure};

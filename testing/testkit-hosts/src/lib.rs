@@ -23,7 +23,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use z4_access::{AccessCommand, GrantTarget, RoleScope, User};
-use z4_host::{Config, Handle, Host, Network};
+use z4_host::{Config, Host, HostHandle, Network};
 use z4_net::{ClientTls, ClusterSecret};
 use z4_service::{API, Caller, Service, Session, with_tasks};
 use z4_testkit::{Port, TIMEOUT, until, until_blocking};
@@ -199,7 +199,7 @@ impl<D> TestHost<D> {
 
     /// Returns a handle of the running host.
     #[must_use]
-    pub fn handle(&self) -> Handle {
+    pub fn handle(&self) -> HostHandle {
         self.host().handle().clone()
     }
 
@@ -334,7 +334,7 @@ impl<D> Hosts<D> {
     pub fn form(self) -> Self {
         let mut hosts = self.together();
         hosts.iter_mut().for_each(TestHost::start);
-        let knows_all = |handle: &Handle| {
+        let knows_all = |handle: &HostHandle| {
             let (own, registry) = (&handle.identity().host, handle.registry());
             let doors = registry.members().filter(|host| host.announced && host.door(API).is_some()).count();
             match registry.shards.iter().find(|shard| handle.leader(shard.id).is_none()) {
@@ -374,7 +374,7 @@ impl<D> Hosts<D> {
 
     /// Returns the handles of the hosts that are alive.
     #[must_use]
-    pub fn running(&self) -> Vec<Handle> {
+    pub fn running(&self) -> Vec<HostHandle> {
         self.iter().filter(|host| host.is_alive()).map(TestHost::handle).collect()
     }
 

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use z4_embed::{
-    ApplyOutcome, Bytes, Config, Handle, Host, LogPosition, Machines, Placement, ReplicaFault, RowMachine,
-    RowReader, RowStore, Shard, ShardTime,
+    ApplyOutcome, Bytes, Config, Handle, Host, LogPosition, MachineCatalog, PlacementRules, ReplicaFault,
+    RowMachine, RowReader, RowStore, Shard, ShardTime,
 };
 
 use crate::report::{Micros, micros, record};
@@ -96,7 +96,7 @@ pub(crate) fn run(Arguments { own, dir, addresses }: &Arguments) -> Result<ExitC
     let name = |at: usize| format!("z4-{}", at + 1);
     let config = Config::new(&name(*own), dir.join(name(*own)), &addresses[*own])
         .with_peers((0..).map(name).zip(addresses))
-        .with_machines(Machines::new().with("counter", |_| Counter));
+        .with_machines(MachineCatalog::new().with("counter", |_| Counter));
     let runtime = tokio::runtime::Runtime::new()?;
     let host = runtime.block_on(Host::start(config))?;
     for line in std::io::stdin().lines() {
@@ -154,7 +154,7 @@ where
 }
 
 async fn create(host: Handle, name: String) -> Result<u64> {
-    host.create_shard("counter", &name, Placement::new().voters(3)).await?;
+    host.create_shard("counter", &name, PlacementRules::new().voters(3)).await?;
     Ok(1)
 }
 
@@ -167,7 +167,7 @@ async fn read_here(host: Handle, name: String) -> Result<u64> {
     let shard = host.shard(&name).await?;
     let newest = shard.query("").await?.index;
     loop {
-        match z4_host::Handle::from(host.clone()).query_stale(shard.id(), "", newest).await {
+        match z4_host::HostHandle::from(host.clone()).query_stale(shard.id(), "", newest).await {
             Err(error) if error.kind() == z4_embed::ErrorKind::Unavailable => sleep(POLL_INTERVAL).await,
             answer => return Ok(number(&answer?.bytes)),
         }

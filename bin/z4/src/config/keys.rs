@@ -4,7 +4,7 @@
 //! and the flag is `--peer-id`.
 
 use z4_host::Config;
-use z4_kv::Retention;
+use z4_kv::RevisionRetention;
 use z4_multiraft::LogMode;
 use z4_types::values::size_text;
 
@@ -350,14 +350,14 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "kv_history_seconds",
-        default: || Some((Retention::default().age_ms / 1_000).to_string()),
+        default: || Some((RevisionRetention::default().age_ms / 1_000).to_string()),
         help: "How long the key-value store keeps old revisions; 0 for no limit. Use the same value on all hosts",
         value_name: "SECONDS",
         ..required(Kind::Count { least: 0, most: 1_000_000_000 })
     },
     Key {
         name: "kv_history_revisions",
-        default: || Some(Retention::default().revisions.to_string()),
+        default: || Some(RevisionRetention::default().revisions.to_string()),
         help: "How many old revisions the key-value store keeps; 0 for no limit. Use the same value on all hosts",
         value_name: "COUNT",
         ..required(Kind::Count { least: 0, most: 1_000_000_000_000 })

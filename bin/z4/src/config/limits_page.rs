@@ -1,6 +1,6 @@
 //! Makes the tables of `docs/guide/limits.md` from the code, and tests that the page has them.
 
-use z4_host::{PoolKind, Sizes};
+use z4_host::{PoolKind, SizeLimits};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const MARK: &str = "<!-- The rest is made from the code: UPDATE_SCRIPTS=1 cargo test -p z4 limits_page -->\n";
@@ -27,7 +27,7 @@ fn the_guide_lists_all_pools_and_limits() {
 }
 
 fn pools() -> String {
-    let hosts = [1, 10, 64].map(|gib| Sizes::default().with_memory(gib << 30));
+    let hosts = [1, 10, 64].map(|gib| SizeLimits::default().with_memory(gib << 30));
     let mut table = "## Pools\n| pool | what it counts | 1 GiB | 10 GiB | 64 GiB | share | each reserve | beyond that |\n".to_owned();
     table += "|---|---|--:|--:|--:|--:|--:|---|\n";
     for kind in PoolKind::ALL {

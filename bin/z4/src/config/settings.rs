@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use z4_host::{Config, FOR_CLIENTS};
-use z4_kv::Retention;
+use z4_kv::RevisionRetention;
 use z4_multiraft::LogMode;
 use z4_net::{CertificateFiles, HostTls, SecretSource, TlsConfig, machine};
 use z4_port::HostNames;
@@ -69,7 +69,7 @@ pub(crate) struct Settings {
     /// Number of threads for network connections and requests.
     pub(crate) worker_threads: usize,
     /// How much history the key-value store keeps.
-    pub(crate) retention: Retention,
+    pub(crate) retention: RevisionRetention,
 }
 
 impl Settings {
@@ -168,7 +168,7 @@ impl Settings {
             rejoins: read.bool("rejoin")?,
             stop_delay: std::time::Duration::from_secs(read.number("stop_delay_seconds")?),
             worker_threads: read.size("worker_threads")?,
-            retention: Retention {
+            retention: RevisionRetention {
                 revisions: read.number("kv_history_revisions")?,
                 age_ms: read.number("kv_history_seconds")? * 1_000,
             },

@@ -20,10 +20,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use z4_backup::{Backup, BackupLocation, EncryptionKey, RATE_DEFAULT};
 use z4_cron::{Expression, Schedule, Zone};
-use z4_host::Handle;
+use z4_host::HostHandle;
 use z4_ops::BACKUPS_TOPIC;
 use z4_proto::v1::BeginBackupRequest;
-use z4_registry::Command;
+use z4_registry::RegistryCommand;
 use z4_service::{CALL_MAX, Call, Caller, Deadline, Service, Session};
 use z4_types::{Millis, ShardKind, cut};
 
@@ -109,7 +109,7 @@ impl Scheduler {
     }
 
     /// Returns when the next backup is due, unless none is wanted now.
-    fn due_at(&self, handle: &Handle) -> Option<Millis> {
+    fn due_at(&self, handle: &HostHandle) -> Option<Millis> {
         let registry = handle.registry();
         // A held cluster may be a rehearsal.
         if !registry.is_known() || registry.is_closed() || registry.policies.is_held {
@@ -185,7 +185,7 @@ impl Scheduler {
         tokio::task::spawn_blocking(open).await?
     }
 
-    async fn warn_of_failures(self: Arc<Self>, handle: Handle) {
+    async fn warn_of_failures(self: Arc<Self>, handle: HostHandle) {
         let mut wanted_since = handle.wall();
         while !handle.is_stopping() {
             let due = self.due_at(&handle);
@@ -271,7 +271,7 @@ fn call(session: &Session) -> Call<'_> {
 }
 
 /// Writes to the audit trail. If that fails, the registry has no leader, which `status` shows anyway.
-async fn note(handle: &Handle, kind: &str, text: &str) {
+async fn note(handle: &HostHandle, kind: &str, text: &str) {
     let text = cut(text, NOTE_BYTES_MAX).replace(char::is_control, " ");
-    drop(handle.by("<host>").change(Command::Note { kind: kind.into(), text }).await);
+    drop(handle.by("<host>").change(RegistryCommand::Note { kind: kind.into(), text }).await);
 }

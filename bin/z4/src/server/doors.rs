@@ -8,7 +8,7 @@ mod tests;
 use std::sync::Arc;
 
 use z4_dashboard::Dashboard;
-use z4_kv::Retention;
+use z4_kv::RevisionRetention;
 use z4_mysql::Sql;
 use z4_ops::MoreMetrics;
 use z4_port::Port;
@@ -29,7 +29,7 @@ pub(super) struct Doors {
     pub(super) dashboard: Dashboard,
 }
 
-pub(super) fn open(service: &Service, sql: z4_mysql::Config, retention: Retention) -> Doors {
+pub(super) fn open(service: &Service, sql: z4_mysql::Config, retention: RevisionRetention) -> Doors {
     let mut port = Port::new(service.clone());
     z4_api::open(&mut port);
     #[cfg(feature = "sqs")]

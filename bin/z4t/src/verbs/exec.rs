@@ -29,7 +29,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::time::timeout;
-use z4_client::{HandlerError, Stop, Task};
+use z4_client::{HandlerError, StopReason, Task};
 use z4_types::limits::{
     ATTEMPT_LOG_BYTES_MAX, FOLLOW_UP_BYTES_MAX, REASON_BYTES_MAX, RESULT_BYTES_MAX, STACK_TRACE_BYTES_MAX,
 };
@@ -226,9 +226,9 @@ impl Commands {
 
     /// Waits until the command has to end. If the worker stops before that, passes on `--stop-signal` and sets
     /// `warned`.
-    async fn reason_to_end(&self, task: &Task, group: &Group<'_>, warned: &mut bool) -> Stop {
+    async fn reason_to_end(&self, task: &Task, group: &Group<'_>, warned: &mut bool) -> StopReason {
         let revoked = async {
-            if let (Stop::Stopping, Some(signal)) = (task.attempt.stopped().await, self.stop_signal) {
+            if let (StopReason::Stopping, Some(signal)) = (task.attempt.stopped().await, self.stop_signal) {
                 group.signal(signal);
                 *warned = true;
             }
@@ -237,7 +237,7 @@ impl Commands {
         let mut cut_short = self.cut_short.subscribe();
         tokio::select! {
             stop = revoked => stop,
-            _ = cut_short.wait_for(|cut| *cut) => Stop::Stopping,
+            _ = cut_short.wait_for(|cut| *cut) => StopReason::Stopping,
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use z4_client::{HandlerError, QueuePatch, Stop, Task};
+use z4_client::{HandlerError, QueuePatch, StopReason, Task};
 
 use super::*;
 
@@ -94,7 +94,7 @@ async fn a_handler_that_ignores_its_time_limit_is_told_and_then_loses_its_place(
         }
     });
     assert_eq!(cluster.ended(hung).await.state, TaskState::Dead);
-    assert_eq!(was_told.recv().await, Some(Stop::TimeLimit));
+    assert_eq!(was_told.recv().await, Some(StopReason::TimeLimit));
     cluster.done_once(next).await;
 }
 

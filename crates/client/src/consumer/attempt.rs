@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use z4_types::limits::{ATTEMPT_LOG_BYTES_MAX, PROGRESS_BYTES_MAX};
-use z4_worker::{Lease, Stop};
+use z4_worker::{LeaseKey, StopReason};
 
 use crate::AttemptDetails;
 
@@ -32,16 +32,16 @@ use crate::AttemptDetails;
 pub struct Attempt(Option<Arc<Shared>>);
 
 struct Shared {
-    lease: Lease,
+    lease: LeaseKey,
     state: Mutex<State>,
     told: Notify,
     /// Tells the driver that this lease has new progress.
-    reports: mpsc::UnboundedSender<Lease>,
+    reports: mpsc::UnboundedSender<LeaseKey>,
 }
 
 #[derive(Default)]
 struct State {
-    stop: Option<Stop>,
+    stop: Option<StopReason>,
     /// The latest report, until the driver takes it. Only the report that fills this wakes the driver, so its channel
     /// has at most one message for each run.
     progress: Option<String>,
@@ -61,25 +61,25 @@ impl Drop for Stopwatch<'_> {
 }
 
 impl Attempt {
-    pub(super) fn new(lease: Lease, reports: mpsc::UnboundedSender<Lease>) -> Self {
+    pub(super) fn new(lease: LeaseKey, reports: mpsc::UnboundedSender<LeaseKey>) -> Self {
         Self(Some(Arc::new(Shared { lease, state: Mutex::default(), told: Notify::new(), reports })))
     }
 
     /// Returns why the handler should stop, or `None` if it should go on. This is cheap enough for a loop.
     #[must_use]
-    pub fn stop_reason(&self) -> Option<Stop> {
+    pub fn stop_reason(&self) -> Option<StopReason> {
         self.0.as_ref()?.state.lock().stop
     }
 
     /// Waits until the handler should stop, for any reason. It is cancel safe.
-    pub async fn stopped(&self) -> Stop {
+    pub async fn stopped(&self) -> StopReason {
         self.wait(|_| true).await
     }
 
     /// Waits until the lease is over. Unlike [`Attempt::stopped`], this does not return when the worker is only
     /// stopping. It is cancel safe.
-    pub async fn revoked(&self) -> Stop {
-        self.wait(|stop| stop != Stop::Stopping).await
+    pub async fn revoked(&self) -> StopReason {
+        self.wait(|stop| stop != StopReason::Stopping).await
     }
 
     /// Reports how far the work has got. `z4t task get` shows the first 1,024 bytes. This does not wait, and you can
@@ -120,7 +120,7 @@ impl Attempt {
         self.0.as_ref().map(|shared| std::mem::take(&mut shared.state.lock().details)).unwrap_or_default()
     }
 
-    pub(super) fn tell(&self, stop: Stop) {
+    pub(super) fn tell(&self, stop: StopReason) {
         if let Some(shared) = &self.0 {
             shared.state.lock().stop = Some(stop);
             shared.told.notify_waiters();
@@ -131,7 +131,7 @@ impl Attempt {
         self.0.as_ref()?.state.lock().progress.take()
     }
 
-    async fn wait(&self, counts: impl Fn(Stop) -> bool) -> Stop {
+    async fn wait(&self, counts: impl Fn(StopReason) -> bool) -> StopReason {
         let Some(shared) = &self.0 else { return std::future::pending().await };
         loop {
             // It is created before the check, so that no signal between the two is missed.

@@ -13,7 +13,10 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
-use z4_worker::{Action, BESIDE_WARNING, LaneId, Lease, Rules, SUSPECT_WARNING, Share, Stop};
+use z4_worker::{
+    BESIDE_WARNING, LeaseKey, PoolAction, PoolLimits, SUSPECT_WARNING, StopReason, SubscriptionId,
+    SubscriptionPriority,
+};
 
 use super::lane::Lane;
 use super::outcome::{self, Outcome};
@@ -41,15 +44,15 @@ pub(super) struct Driver<H> {
     stop: watch::Receiver<bool>,
     connection: watch::Sender<Connection>,
     books: Books,
-    lanes: BTreeMap<LaneId, Lane>,
+    lanes: BTreeMap<SubscriptionId, Lane>,
     /// The next search for queues, if the consumer has patterns, and how the last one has ended.
     search: Option<Search>,
     searched: Connection,
     handlers: JoinSet<Outcome>,
-    leases: HashMap<Id, Lease>,
-    runs: HashMap<Lease, Run>,
+    leases: HashMap<Id, LeaseKey>,
+    runs: HashMap<LeaseKey, Run>,
     /// The leases whose handlers have new progress.
-    reports: (mpsc::UnboundedSender<Lease>, mpsc::UnboundedReceiver<Lease>),
+    reports: (mpsc::UnboundedSender<LeaseKey>, mpsc::UnboundedReceiver<LeaseKey>),
     /// Once the consumer drains: when running handlers are cut off.
     cut_off: Option<Instant>,
     /// Once the consumer drains: when it ends, even if no host answers.
@@ -71,7 +74,7 @@ where
         let concurrency = u32::try_from(rules.concurrency).expect("bounded by the builder");
         let sources = rules.sources.clone();
         let mut driver = Self {
-            books: Books::new(Rules { concurrency, hold: rules.held_max(), total: rules.total }),
+            books: Books::new(PoolLimits { concurrency, hold: rules.held_max(), total: rules.total }),
             rules,
             handler: Arc::new(handler),
             stop,
@@ -169,39 +172,39 @@ where
         Ok(())
     }
 
-    fn act(&mut self, action: Action<Task>) {
+    fn act(&mut self, action: PoolAction<Task>) {
         match action {
-            Action::Begin { lease, task } => self.begin(lease, task),
-            Action::GiveBack(lease) => self.settle(lease, Verdict::Unstarted, AttemptDetails::default()),
-            Action::Alone { lease, alone } => self.lane(lease.lane).say_alone(lease, alone),
-            Action::Suspect(lease) => (self.rules.warn)(&format!("task {} {SUSPECT_WARNING}", lease.id)),
-            Action::Beside(lease) => {
+            PoolAction::Begin { lease, task } => self.begin(lease, task),
+            PoolAction::GiveBack(lease) => self.settle(lease, Verdict::Unstarted, AttemptDetails::default()),
+            PoolAction::Alone { lease, alone } => self.lane(lease.lane).say_alone(lease, alone),
+            PoolAction::Suspect(lease) => (self.rules.warn)(&format!("task {} {SUSPECT_WARNING}", lease.id)),
+            PoolAction::Beside(lease) => {
                 (self.rules.warn)(&format!("task {} {BESIDE_WARNING}", lease.id));
                 self.lane(lease.lane).say_alone(lease, true);
                 self.lane(lease.lane).say_alone(lease, false);
             }
-            Action::Credit { lane, tasks } => {
+            PoolAction::Credit { lane, tasks } => {
                 // A lane that has left may still get credit, until the pool knows that it is closing.
                 self.lanes.entry(lane).and_modify(|lane| lane.credit(tasks));
             }
-            Action::Tell { lease, stop } => {
+            PoolAction::Tell { lease, stop } => {
                 self.runs.entry(lease).and_modify(|run| run.attempt.tell(stop));
             }
-            Action::Abandon(lease) => {
+            PoolAction::Abandon(lease) => {
                 tracing::warn!(id = %lease.id, "the handler has ignored its time limit, and is cut off");
                 self.runs.remove(&lease);
             }
         }
     }
 
-    fn begin(&mut self, lease: Lease, mut task: Task) {
+    fn begin(&mut self, lease: LeaseKey, mut task: Task) {
         let attempt = Attempt::new(lease, self.reports.0.clone());
         task.attempt = attempt.clone();
         let handler = Arc::clone(&self.handler);
         // Called inside the spawned task. So if a handler panics before its first await, only that task ends.
         let handle = self.handlers.spawn(async move {
             // A busy runtime may start this late.
-            if task.attempt.stop_reason().is_some_and(|stop| stop != Stop::Stopping) {
+            if task.attempt.stop_reason().is_some_and(|stop| stop != StopReason::Stopping) {
                 return Err(HandlerError::give_back());
             }
             let attempt = task.attempt.clone();
@@ -257,13 +260,13 @@ where
         }
     }
 
-    fn report(&mut self, lease: Lease) {
+    fn report(&mut self, lease: LeaseKey) {
         if let Some(progress) = self.runs.get(&lease).and_then(|run| run.attempt.take_progress()) {
             self.lane(lease.lane).report(lease.token, progress);
         }
     }
 
-    fn settle(&mut self, lease: Lease, verdict: Verdict, details: AttemptDetails) {
+    fn settle(&mut self, lease: LeaseKey, verdict: Verdict, details: AttemptDetails) {
         let lane = self.lanes.get_mut(&lease.lane).expect("a lane stays until its tasks have ended");
         lane.settle(
             Settlement { id: lease.id, token: lease.token, verdict, details },
@@ -271,11 +274,11 @@ where
         );
     }
 
-    fn lane(&mut self, id: LaneId) -> &mut Lane {
+    fn lane(&mut self, id: SubscriptionId) -> &mut Lane {
         self.lanes.get_mut(&id).expect("a lane stays until its tasks have ended")
     }
 
-    fn add_lane(&mut self, queue: &str, share: Share, found: bool) {
+    fn add_lane(&mut self, queue: &str, share: SubscriptionPriority, found: bool) {
         let id = self.books.pool.add_lane(share);
         self.lanes.insert(id, Lane::new(id, queue, found, &self.rules));
     }

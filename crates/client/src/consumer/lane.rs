@@ -20,7 +20,7 @@ use z4_proto::reason;
 use z4_proto::v1::{self, pull_reply};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, LEASE_MS_DEFAULT};
 use z4_types::{ErrorKind, LeaseToken};
-use z4_worker::{Care, Delivery, LaneId, Lease, Stop};
+use z4_worker::{Delivery, IsolationMode, LeaseKey, StopReason, SubscriptionId};
 
 use super::leases::Leases;
 use super::link::{Link, answers, silence};
@@ -53,7 +53,7 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 type Settling = Pin<Box<dyn Future<Output = Result<Vec<Result<(), Error>>, Error>> + Send>>;
 
 pub(super) struct Lane {
-    id: LaneId,
+    id: SubscriptionId,
     client: Client,
     pub(super) queue: Arc<str>,
     /// Whether the queue was found by a pattern, and not named by the user.
@@ -82,7 +82,7 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    pub(super) fn new(id: LaneId, queue: &str, found: bool, rules: &ConsumerBuilder) -> Self {
+    pub(super) fn new(id: SubscriptionId, queue: &str, found: bool, rules: &ConsumerBuilder) -> Self {
         let (consumer, lease, bytes) = (rules.name.clone(), rules.lease, rules.credit_bytes);
         Self {
             id,
@@ -126,7 +126,7 @@ impl Lane {
         self.outbox.push(settlement);
     }
 
-    pub(super) fn say_alone(&mut self, Lease { id, token, .. }: Lease, alone: bool) {
+    pub(super) fn say_alone(&mut self, LeaseKey { id, token, .. }: LeaseKey, alone: bool) {
         self.outbox.push(Settlement::new(id, token, Verdict::Alone { lease: self.leases.duration, alone }));
     }
 
@@ -321,7 +321,7 @@ impl Lane {
                     self.leases.add(&task, bytes, now);
                     let (id, token, care, payload) = (task.id, task.token, task.care, task.payload.clone());
                     // A server of 0.1.0 does not say how often a suspect was interrupted, so we assume the worst.
-                    let is_unknown = care == Care::Isolate && task.interruptions == 0;
+                    let is_unknown = care == IsolationMode::Isolate && task.interruptions == 0;
                     let interruptions =
                         if is_unknown { task.deliveries.saturating_sub(1) } else { task.interruptions };
                     deliveries.push(Delivery {
@@ -344,11 +344,11 @@ impl Lane {
         books.pool.delivered(self.id, deliveries, books.millis(now));
     }
 
-    fn revoked(&mut self, token: LeaseToken, stop: Stop, books: &mut Books) {
+    fn revoked(&mut self, token: LeaseToken, stop: StopReason, books: &mut Books) {
         // If we do not hold the task any more, its settlement is on its way, and will get an answer of its own.
         if let Some(id) = self.leases.remove(token) {
             books.counts.lost += 1;
-            books.pool.revoked(Lease { id, lane: self.id, token }, stop, books.millis(Instant::now()));
+            books.pool.revoked(LeaseKey { id, lane: self.id, token }, stop, books.millis(Instant::now()));
         }
     }
 
@@ -375,7 +375,7 @@ impl Lane {
         };
 
         for Answer { settlement, over } in self.outbox.answered(seq, failure, &mut books.counts) {
-            let lease = Lease { id: settlement.id, lane: self.id, token: settlement.token };
+            let lease = LeaseKey { id: settlement.id, lane: self.id, token: settlement.token };
             match (settlement.verdict, over) {
                 (verdict, _) if !verdict.extends() => books.pool.settled(lease),
                 (_, Some(stop)) => self.revoked(lease.token, stop, books),

@@ -20,7 +20,7 @@ use z4_types::{ErrorKind, LeaseToken, reason};
 use crate::consumer::Counts;
 use crate::consumer::outcome::follow_ups_refused;
 use crate::task::fitting;
-use crate::{Error, Settlement, Stop, Verdict};
+use crate::{Error, Settlement, StopReason, Verdict};
 
 /// How many settlements are sent in one frame at most. This is a tenth of what the server accepts, so that it
 /// answers soon.
@@ -70,7 +70,7 @@ fn is_over(error: &Error) -> bool {
 pub(super) struct Answer {
     pub(super) settlement: Settlement,
     /// Why the lease was over already, if it was.
-    pub(super) over: Option<Stop>,
+    pub(super) over: Option<StopReason>,
 }
 
 /// Returns a simpler verdict for one that the server has refused although the lease is valid. Without it, the task
@@ -227,9 +227,9 @@ impl Outbox {
                 }
                 if is_over(error) {
                     over = Some(if error.kind() == ErrorKind::NotFound {
-                        Stop::Cancelled
+                        StopReason::Cancelled
                     } else {
-                        Stop::LeaseLost
+                        StopReason::LeaseLost
                     });
                 } else if let Some(simpler) = fallback(verdict, error) {
                     if let (Verdict::AckThen { .. }, Verdict::Nack { reason, .. }) = (&*verdict, &simpler) {

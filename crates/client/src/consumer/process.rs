@@ -1,5 +1,5 @@
-//! A consumer's pool as a member of this process. All consumers of a program share one [`Process`], because one crash
-//! ends them all.
+//! A consumer's pool as a member of this process. All consumers of a program share one [`IsolationCoordinator`],
+//! because one crash ends them all.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use z4_types::Millis;
-use z4_worker::{Action, Pool, Process, Rules};
+use z4_worker::{IsolationCoordinator, PoolAction, PoolLimits, SlotPool};
 
 use super::Counts;
 use crate::Task;
 
 #[derive(Default)]
 struct Shared {
-    process: Mutex<Process>,
+    process: Mutex<IsolationCoordinator>,
     /// Wakes all consumers when something has happened that one of them may wait for.
     changed: watch::Sender<()>,
 }
@@ -35,7 +35,7 @@ impl Shared {
         SHARED.with(Arc::clone)
     }
 
-    fn with<R>(&self, change: impl FnOnce(&mut Process) -> R) -> R {
+    fn with<R>(&self, change: impl FnOnce(&mut IsolationCoordinator) -> R) -> R {
         let mut process = self.process.lock();
         let result = change(&mut process);
         if process.take_changed() {
@@ -47,7 +47,7 @@ impl Shared {
 
 /// What the driver and all its lanes write to: the pool and the counts. Dropping it takes the pool out of the process.
 pub(super) struct Books {
-    pub(super) pool: Pool<Task, Bytes>,
+    pub(super) pool: SlotPool<Task, Bytes>,
     pub(super) counts: Counts,
     shared: Arc<Shared>,
     /// The time at which the pool's clock shows zero.
@@ -55,9 +55,9 @@ pub(super) struct Books {
 }
 
 impl Books {
-    pub(super) fn new(rules: Rules) -> Self {
+    pub(super) fn new(rules: PoolLimits) -> Self {
         let shared = Shared::get();
-        let pool = shared.with(|process| Pool::new(rules, process));
+        let pool = shared.with(|process| SlotPool::new(rules, process));
         Self { pool, counts: Counts::default(), shared, start: Instant::now() }
     }
 
@@ -66,7 +66,7 @@ impl Books {
         self.shared.changed.subscribe()
     }
 
-    pub(super) fn step(&mut self, now: Instant) -> Vec<Action<Task>> {
+    pub(super) fn step(&mut self, now: Instant) -> Vec<PoolAction<Task>> {
         let now = self.millis(now);
         self.shared.with(|process| self.pool.step(process, now))
     }

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use z4_proto::{convert, reason};
 use z4_types::ErrorKind;
 use z4_types::limits::LIST_PAGE_MAX;
-use z4_worker::Share;
+use z4_worker::SubscriptionPriority;
 
 use crate::{Client, Error};
 
@@ -18,21 +18,21 @@ pub(super) const SEARCH_EVERY: Duration = Duration::from_secs(2);
 const FOUND_MAX: usize = 500;
 
 /// The queues that match the patterns, by name.
-pub(super) type Found = BTreeMap<String, Share>;
+pub(super) type Found = BTreeMap<String, SubscriptionPriority>;
 
 /// Names and patterns, in the order in which they were given. The list is never empty.
 #[derive(Debug, Clone)]
-pub(super) struct Sources(Vec<(String, Share)>);
+pub(super) struct Sources(Vec<(String, SubscriptionPriority)>);
 
 impl Sources {
     pub(super) fn new(first: String) -> Self {
-        Self(vec![(first, Share::default())])
+        Self(vec![(first, SubscriptionPriority::default())])
     }
 
     /// Adds a source that is `behind` this many ranks after the last one.
     pub(super) fn add(&mut self, source: String, behind: u32) {
         let rank = self.0.last().map_or(0, |(_, last)| last.rank + behind);
-        self.0.push((source, Share { rank, weight: 1 }));
+        self.0.push((source, SubscriptionPriority { rank, weight: 1 }));
     }
 
     pub(super) fn weigh_last(&mut self, weight: u32) {
@@ -62,7 +62,7 @@ impl Sources {
     }
 
     /// Returns the queues that were given by name.
-    pub(super) fn named(&self) -> impl Iterator<Item = (&str, Share)> {
+    pub(super) fn named(&self) -> impl Iterator<Item = (&str, SubscriptionPriority)> {
         self.0
             .iter()
             .filter(|(source, _)| !source.ends_with('*'))

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use z4_port::Door;
 use z4_proto::v1::cluster_server::Cluster;
 use z4_proto::v1::{self, ShardPlacement};
-use z4_registry::Command;
+use z4_registry::RegistryCommand;
 use z4_service::{Call, HostReport};
 use z4_types::{Failure, HostId, ShardId, reason};
 
@@ -68,7 +68,7 @@ async fn get(call: Call<'_>, request: v1::GetShardRequest) -> Result<ShardPlacem
 
 async fn update(call: Call<'_>, request: v1::UpdateShardRequest) -> Result<ShardPlacement, Failure> {
     change(call, &request.shard, |shard| {
-        Ok(Command::UpdateShard { shard, placement: placement(request.placement)? })
+        Ok(RegistryCommand::UpdateShard { shard, placement: placement(request.placement)? })
     })
     .await
 }
@@ -80,7 +80,7 @@ async fn split(call: Call<'_>, request: v1::SplitShardRequest) -> Result<ShardPl
 
 async fn delete(call: Call<'_>, request: v1::DeleteShardRequest) -> Result<v1::DeleteShardResponse, Failure> {
     let shard = call.cluster().shard_to_change(&request.shard).await?;
-    call.cluster().operate(Command::DeleteShard { shard }).await?;
+    call.cluster().operate(RegistryCommand::DeleteShard { shard }).await?;
     Ok(v1::DeleteShardResponse {})
 }
 
@@ -110,7 +110,7 @@ async fn moves(call: Call<'_>, request: v1::GetMovesRequest) -> Result<v1::Moves
 async fn move_replica(call: Call<'_>, request: v1::MoveReplicaRequest) -> Result<ShardPlacement, Failure> {
     let v1::MoveReplicaRequest { shard, from, to } = request;
     change(call, &shard, |shard| {
-        Ok(Command::MoveReplica { shard, from: host_id(from, "from")?, to: host_id(to, "to")? })
+        Ok(RegistryCommand::MoveReplica { shard, from: host_id(from, "from")?, to: host_id(to, "to")? })
     })
     .await
 }
@@ -120,35 +120,40 @@ async fn create_replica(
     request: v1::CreateReplicaRequest,
 ) -> Result<ShardPlacement, Failure> {
     let v1::CreateReplicaRequest { shard, host, learner } = request;
-    change(call, &shard, |shard| Ok(Command::CreateReplica { shard, host: host_id(host, "host")?, learner }))
-        .await
+    change(call, &shard, |shard| {
+        Ok(RegistryCommand::CreateReplica { shard, host: host_id(host, "host")?, learner })
+    })
+    .await
 }
 
 async fn delete_replica(
     call: Call<'_>,
     v1::ReplicaRequest { shard, host }: v1::ReplicaRequest,
 ) -> Result<ShardPlacement, Failure> {
-    change(call, &shard, |shard| Ok(Command::DeleteReplica { shard, host: host_id(host, "host")? })).await
+    change(call, &shard, |shard| Ok(RegistryCommand::DeleteReplica { shard, host: host_id(host, "host")? }))
+        .await
 }
 
 async fn promote_replica(
     call: Call<'_>,
     v1::ReplicaRequest { shard, host }: v1::ReplicaRequest,
 ) -> Result<ShardPlacement, Failure> {
-    change(call, &shard, |shard| Ok(Command::PromoteReplica { shard, host: host_id(host, "host")? })).await
+    change(call, &shard, |shard| Ok(RegistryCommand::PromoteReplica { shard, host: host_id(host, "host")? }))
+        .await
 }
 
 async fn demote_replica(
     call: Call<'_>,
     v1::ReplicaRequest { shard, host }: v1::ReplicaRequest,
 ) -> Result<ShardPlacement, Failure> {
-    change(call, &shard, |shard| Ok(Command::DemoteReplica { shard, host: host_id(host, "host")? })).await
+    change(call, &shard, |shard| Ok(RegistryCommand::DemoteReplica { shard, host: host_id(host, "host")? }))
+        .await
 }
 
 async fn tag_host(call: Call<'_>, request: v1::TagHostRequest) -> Result<v1::TagHostResponse, Failure> {
     let host = host_id(request.host, "host")?;
     call.cluster()
-        .operate(Command::TagHost { host: host.clone(), set: request.set, remove: request.remove })
+        .operate(RegistryCommand::TagHost { host: host.clone(), set: request.set, remove: request.remove })
         .await?;
     let tags =
         call.service().handle().registry().host(&host).map(|host| host.tags.clone()).unwrap_or_default();
@@ -158,7 +163,7 @@ async fn tag_host(call: Call<'_>, request: v1::TagHostRequest) -> Result<v1::Tag
 async fn set_grace(call: Call<'_>, request: v1::SetGraceRequest) -> Result<v1::SetGraceResponse, Failure> {
     let missing = || Failure::invalid("grace", reason::FIELD_MISSING, "is not set; give a duration");
     let grace_ms = duration(request.grace.ok_or_else(missing)?, "grace")?.0;
-    call.cluster().operate(Command::SetGrace { grace_ms }).await?;
+    call.cluster().operate(RegistryCommand::SetGrace { grace_ms }).await?;
     Ok(v1::SetGraceResponse {})
 }
 
@@ -183,7 +188,7 @@ async fn host_reports(
 async fn change(
     call: Call<'_>,
     shard: &str,
-    command: impl FnOnce(ShardId) -> Result<Command, Failure>,
+    command: impl FnOnce(ShardId) -> Result<RegistryCommand, Failure>,
 ) -> Result<ShardPlacement, Failure> {
     let shard = call.cluster().shard_to_change(shard).await?;
     call.cluster().operate(command(shard)?).await?;

@@ -27,9 +27,10 @@ pub(crate) use z4_proto::convert::{
 };
 
 use z4_proto::convert::task_bytes;
-use z4_tasks::Invalid;
+use z4_tasks::InvalidField;
 use z4_tasks::command::{
-    Due, FollowUp, Key, NewTask, OnConflict, OnFailure, Output, Report, Retry, Settlement, Verdict,
+    AttemptOutput, AttemptReport, DueTime, FollowUp, LeaseVerdict, NewTask, OnDependencyFailure,
+    OnKeyConflict, RetryPolicy, Settlement, UniqueKey,
 };
 use z4_types::limits::{
     AFTER_TASKS_MAX, ATTEMPT_LOG_BYTES_MAX, BATCH_BYTES_MAX, BATCH_TASKS_MAX, PROGRESS_BYTES_MAX,
@@ -57,7 +58,7 @@ pub(crate) struct Create {
 /// Converts the request to create one task in `queue`, and moves its request id to the task.
 ///
 /// # Errors
-/// `Invalid`, which names the wrong field.
+/// `InvalidField`, which names the wrong field.
 pub(crate) fn create_one(queue: &QueueName, request: v1::CreateTaskRequest) -> Result<NewTask, Failure> {
     let task = request.task.ok_or_else(|| {
         Failure::invalid("task", reason::FIELD_MISSING, "is missing; set the task to create")
@@ -80,7 +81,7 @@ pub(crate) fn create_one(queue: &QueueName, request: v1::CreateTaskRequest) -> R
 /// Converts a request to create several tasks. It fails as a whole only for reasons that concern all tasks.
 ///
 /// # Errors
-/// `Invalid` if the request id is wrong, or the batch is empty or too large.
+/// `InvalidField` if the request id is wrong, or the batch is empty or too large.
 pub(crate) fn create_batch(
     queue: QueueName,
     tasks: Vec<v1::NewTask>,
@@ -127,7 +128,7 @@ pub(crate) fn create_batch(
 /// it is used for the field names in errors.
 ///
 /// # Errors
-/// `Invalid`, which names the wrong field.
+/// `InvalidField`, which names the wrong field.
 pub(crate) fn new_task(task: v1::NewTask, queue: &QueueName, at: &str) -> Result<NewTask, Failure> {
     convert_new_task(task, queue).map_err(below(at))
 }
@@ -146,9 +147,9 @@ fn below(parent: &str) -> impl Fn(Failure) -> Failure + Copy {
 
 fn convert_new_task(task: v1::NewTask, queue: &QueueName) -> Result<NewTask, Failure> {
     let due = match task.schedule {
-        None => Due::Now,
-        Some(v1::new_task::Schedule::DeliverAt(time)) => Due::At(millis(time, "deliver_at")?),
-        Some(v1::new_task::Schedule::Delay(span)) => Due::After(duration(span, "delay")?),
+        None => DueTime::Now,
+        Some(v1::new_task::Schedule::DeliverAt(time)) => DueTime::At(millis(time, "deliver_at")?),
+        Some(v1::new_task::Schedule::Delay(span)) => DueTime::After(duration(span, "delay")?),
     };
     let priority = match task.priority {
         None => None,
@@ -194,13 +195,13 @@ fn after(ids: &[String]) -> Result<Vec<TaskId>, Failure> {
 
 /// Converts what should happen to a task if one of those that it waits for fails. `alone` is true if the task waits
 /// for no others.
-fn on_failure(policy: i32, alone: bool) -> Result<OnFailure, Failure> {
+fn on_failure(policy: i32, alone: bool) -> Result<OnDependencyFailure, Failure> {
     let what = match v1::OnFailure::try_from(policy) {
-        Ok(v1::OnFailure::Unspecified) => return Ok(OnFailure::Cancel),
+        Ok(v1::OnFailure::Unspecified) => return Ok(OnDependencyFailure::Cancel),
         _ if alone => "needs tasks in after; add them, or leave this out".to_owned(),
-        Ok(v1::OnFailure::Cancel) => return Ok(OnFailure::Cancel),
-        Ok(v1::OnFailure::Run) => return Ok(OnFailure::Run),
-        Ok(v1::OnFailure::Wait) => return Ok(OnFailure::Wait),
+        Ok(v1::OnFailure::Cancel) => return Ok(OnDependencyFailure::Cancel),
+        Ok(v1::OnFailure::Run) => return Ok(OnDependencyFailure::Run),
+        Ok(v1::OnFailure::Wait) => return Ok(OnDependencyFailure::Wait),
         Err(_) => format!("{policy} is unknown to this server; use a value of OnFailure"),
     };
     Err(Failure::invalid("on_failure", reason::FIELD_INVALID, what))
@@ -212,7 +213,7 @@ fn key(
     policy: i32,
     window: Option<PbDuration>,
     max_wait: Option<PbDuration>,
-) -> Result<Option<Box<Key>>, Failure> {
+) -> Result<Option<Box<UniqueKey>>, Failure> {
     if name.is_empty() {
         let options = [
             ("key_policy", policy != 0),
@@ -229,11 +230,11 @@ fn key(
         };
     }
     let on_conflict = match v1::KeyPolicy::try_from(policy) {
-        Ok(v1::KeyPolicy::Unspecified | v1::KeyPolicy::Fail) => OnConflict::Fail,
-        Ok(v1::KeyPolicy::Keep) => OnConflict::Keep,
-        Ok(v1::KeyPolicy::Replace) => OnConflict::Replace,
-        Ok(v1::KeyPolicy::Debounce) => OnConflict::Debounce,
-        Ok(v1::KeyPolicy::Coalesce) => OnConflict::Coalesce,
+        Ok(v1::KeyPolicy::Unspecified | v1::KeyPolicy::Fail) => OnKeyConflict::Fail,
+        Ok(v1::KeyPolicy::Keep) => OnKeyConflict::Keep,
+        Ok(v1::KeyPolicy::Replace) => OnKeyConflict::Replace,
+        Ok(v1::KeyPolicy::Debounce) => OnKeyConflict::Debounce,
+        Ok(v1::KeyPolicy::Coalesce) => OnKeyConflict::Coalesce,
         Err(_) => {
             return Err(Failure::invalid(
                 "key_policy",
@@ -244,11 +245,11 @@ fn key(
     };
     let window = window.map(|span| duration(span, "key_window")).transpose()?.unwrap_or_default();
     let max_wait = max_wait.map(|span| duration(span, "key_max_wait")).transpose()?;
-    Ok(Some(Box::new(Key { name, on_conflict, window, max_wait })))
+    Ok(Some(Box::new(UniqueKey { name, on_conflict, window, max_wait })))
 }
 
 /// Converts the state machine's error about a value beyond its limits. The name of the field determines the reason.
-fn out_of_limits(invalid: Invalid) -> Failure {
+fn out_of_limits(invalid: InvalidField) -> Failure {
     let reason = match invalid.field {
         "payload" => reason::PAYLOAD_TOO_LARGE,
         "metadata" => reason::METADATA_TOO_LARGE,
@@ -264,12 +265,12 @@ fn out_of_limits(invalid: Invalid) -> Failure {
 
 /// Converts a retry policy. Unset fields get their defaults. The limits are checked later, together with those of
 /// the task.
-fn retry(policy: v1::RetryPolicy) -> Result<Retry, Failure> {
-    let usual = Retry::default();
+fn retry(policy: v1::RetryPolicy) -> Result<RetryPolicy, Failure> {
+    let usual = RetryPolicy::default();
     let initial = policy.initial_delay.map(|span| duration(span, "retry.initial_delay")).transpose()?;
     let cap = policy.max_delay.map(|span| duration(span, "retry.max_delay")).transpose()?;
     let jitter = policy.jitter_percent.map(|percent| u8::try_from(percent).unwrap_or(u8::MAX));
-    Ok(Retry {
+    Ok(RetryPolicy {
         initial: initial.unwrap_or(usual.initial),
         cap: cap.unwrap_or(usual.cap),
         multiplier_percent: policy.multiplier_percent.unwrap_or(usual.multiplier_percent),
@@ -278,7 +279,7 @@ fn retry(policy: v1::RetryPolicy) -> Result<Retry, Failure> {
 }
 
 /// Converts a retry policy to a message of the API.
-pub(crate) fn pb_retry(policy: Retry) -> v1::RetryPolicy {
+pub(crate) fn pb_retry(policy: RetryPolicy) -> v1::RetryPolicy {
     v1::RetryPolicy {
         initial_delay: Some(pb_duration(policy.initial)),
         max_delay: Some(pb_duration(policy.cap)),
@@ -291,7 +292,7 @@ pub(crate) fn pb_retry(policy: Retry) -> v1::RetryPolicy {
 /// index.
 ///
 /// # Errors
-/// `Invalid` if the id, the verdict or one of its durations is missing or wrong.
+/// `InvalidField` if the id, the verdict or one of its durations is missing or wrong.
 pub(crate) fn settlement(word: v1::Settlement) -> Result<Settlement, Failure> {
     settlement_of(task_id(&word.id, "id")?, word)
 }
@@ -316,14 +317,14 @@ pub(crate) fn settlement_of(id: z4_types::TaskId, word: v1::Settlement) -> Resul
             return Err(Failure::invalid("nack.slow_group", reason::FIELD_INVALID, what));
         }
         Some(Pb::Nack(v1::Nack { reason, dead: true, .. })) => {
-            Verdict::NackDead { reason: cut(reason, REASON_BYTES_MAX) }
+            LeaseVerdict::NackDead { reason: cut(reason, REASON_BYTES_MAX) }
         }
-        Some(Pb::Nack(nack)) => Verdict::Nack {
+        Some(Pb::Nack(nack)) => LeaseVerdict::Nack {
             delay: nack.delay.map(|span| duration(span, "nack.delay")).transpose()?,
             slow_group: nack.slow_group.map(|span| duration(span, "nack.slow_group")).transpose()?,
             reason: cut(nack.reason, REASON_BYTES_MAX),
         },
-        Some(Pb::Release(v1::Release { unstarted: true, delay: None })) => Verdict::Unsent,
+        Some(Pb::Release(v1::Release { unstarted: true, delay: None })) => LeaseVerdict::Unsent,
         Some(Pb::Release(v1::Release { unstarted: true, .. })) => {
             return Err(Failure::invalid(
                 "release.delay",
@@ -331,17 +332,17 @@ pub(crate) fn settlement_of(id: z4_types::TaskId, word: v1::Settlement) -> Resul
                 "cannot be combined with unstarted",
             ));
         }
-        Some(Pb::Release(release)) => Verdict::Release {
+        Some(Pb::Release(release)) => LeaseVerdict::Release {
             delay: release.delay.map_or(Ok(DurationMs(0)), |span| duration(span, "release.delay"))?,
         },
         Some(Pb::Extend(extend)) => {
             let ttl = lease_wish(extend.lease_duration, "extend.lease_duration")?;
             match (extend.alone, extend.progress.is_empty()) {
-                (None, true) => Verdict::Extend { ttl },
+                (None, true) => LeaseVerdict::Extend { ttl },
                 (None, false) => {
-                    Verdict::ExtendWith { ttl, progress: cut(extend.progress, PROGRESS_BYTES_MAX) }
+                    LeaseVerdict::ExtendWith { ttl, progress: cut(extend.progress, PROGRESS_BYTES_MAX) }
                 }
-                (Some(is_alone), true) => Verdict::Alone { ttl, is_alone },
+                (Some(is_alone), true) => LeaseVerdict::Alone { ttl, is_alone },
                 (Some(_), false) => {
                     return Err(Failure::invalid(
                         "extend.progress",
@@ -357,11 +358,11 @@ pub(crate) fn settlement_of(id: z4_types::TaskId, word: v1::Settlement) -> Resul
     Ok(settlement)
 }
 
-fn ack(v1::Ack { result, follow_ups: given }: v1::Ack) -> Result<Verdict, Failure> {
+fn ack(v1::Ack { result, follow_ups: given }: v1::Ack) -> Result<LeaseVerdict, Failure> {
     Ok(match (given.is_empty(), result.is_empty()) {
-        (true, true) => Verdict::Ack,
-        (true, false) => Verdict::AckWith { result },
-        (false, _) => Verdict::AckThen { result, follow_ups: follow_ups(given, "ack.follow_ups")? },
+        (true, true) => LeaseVerdict::Ack,
+        (true, false) => LeaseVerdict::AckWith { result },
+        (false, _) => LeaseVerdict::AckThen { result, follow_ups: follow_ups(given, "ack.follow_ups")? },
     })
 }
 
@@ -378,21 +379,21 @@ pub(crate) fn follow_up(given: v1::FollowUp, at: &str) -> Result<FollowUp, Failu
 }
 
 /// Converts what a settlement says about the attempt that it ends.
-fn report(word: &v1::Settlement) -> Report {
+fn report(word: &v1::Settlement) -> AttemptReport {
     let stack_trace = match &word.verdict {
         Some(v1::settlement::Verdict::Ack(_) | v1::settlement::Verdict::AckWithFollowUps(_)) => "",
         Some(v1::settlement::Verdict::Nack(nack)) => &nack.stack_trace,
-        _ => return Report::default(),
+        _ => return AttemptReport::default(),
     };
     let has_output = !stack_trace.is_empty() || !word.log.is_empty();
     let output = has_output.then(|| {
-        Box::new(Output {
+        Box::new(AttemptOutput {
             cause: None,
             stack_trace: cut_middle(stack_trace, STACK_TRACE_BYTES_MAX).into_owned(),
             log: cut_middle(&word.log, ATTEMPT_LOG_BYTES_MAX).into_owned(),
         })
     });
-    Report { run_micros: word.run_micros.min(RUN_MICROS_MAX), output }
+    AttemptReport { run_micros: word.run_micros.min(RUN_MICROS_MAX), output }
 }
 
 /// Shortens a text to `limit` bytes, without cutting a character in half. The text goes into the log, so its length

@@ -12,7 +12,7 @@ use z4_proto::v1;
 use z4_proto::v1::events_server::Events as EventsApi;
 use z4_service::{Call, EVENTS_WAIT_MAX};
 use z4_task_shard::EventsRequest;
-use z4_tasks::{EventPage, Events, Position, ResumeToken, Start};
+use z4_tasks::{EventPage, EventPosition, EventStart, ReadEventsResult, ResumeToken};
 use z4_types::shell::ShellCommand;
 use z4_types::{ErrorKind, Failure, QueueName, reason};
 
@@ -51,28 +51,33 @@ async fn list(call: Call<'_>, request: v1::ListEventsRequest) -> Result<v1::List
 }
 
 /// Reads from `last` events before the end on.
-async fn latest(call: Call<'_>, asked: EventsRequest, last: u32, wait: Duration) -> Result<Events, Failure> {
-    if asked.start != Start::Now {
+async fn latest(
+    call: Call<'_>,
+    asked: EventsRequest,
+    last: u32,
+    wait: Duration,
+) -> Result<ReadEventsResult, Failure> {
+    if asked.start != EventStart::Now {
         return Err(Failure::invalid("last", reason::FIELD_INVALID, "needs `from` to be EVENTS_FROM_NOW"));
     }
     let end = page(&asked.queue, call.queues().events(asked.clone(), Duration::ZERO).await?)?.next;
 
     let read = |start| call.queues().events(EventsRequest { start, ..asked.clone() }, wait);
-    match read(Start::At(end.earlier(last.into()))).await? {
-        Events::Compacted { .. } => read(Start::Earliest).await,
+    match read(EventStart::At(end.earlier(last.into()))).await? {
+        ReadEventsResult::Compacted { .. } => read(EventStart::Earliest).await,
         found => Ok(found),
     }
 }
 
-fn token(queue: &QueueName, position: Position) -> String {
+fn token(queue: &QueueName, position: EventPosition) -> String {
     resume_token(&ResumeToken { queue: queue.clone(), position })
 }
 
 /// Converts the events that were found into a page for the client, or returns the error if there is none.
-fn page(queue: &QueueName, found: Events) -> Result<EventPage, Failure> {
+fn page(queue: &QueueName, found: ReadEventsResult) -> Result<EventPage, Failure> {
     Err(match found {
-        Events::Page(page) => return Ok(page),
-        Events::NoQueue => {
+        ReadEventsResult::Page(page) => return Ok(page),
+        ReadEventsResult::NoQueue => {
             let what =
                 format!("queue {queue} does not exist: no task was ever created in it, or it was deleted");
             Failure::new(
@@ -81,12 +86,12 @@ fn page(queue: &QueueName, found: Events) -> Result<EventPage, Failure> {
                 z4_service::pattern_advice(queue).unwrap_or(what),
             )
         }
-        Events::Off => {
+        ReadEventsResult::Off => {
             let set = ShellCommand::z4t("queue set").value(queue.as_str()).option("events-kept", "N").text();
             let what = format!("queue {queue} does not keep events; turn them on with `{set}`");
             Failure::new(ErrorKind::Conflict, reason::EVENTS_OFF, what)
         }
-        Events::Compacted { oldest } => {
+        ReadEventsResult::Compacted { oldest } => {
             let what = format!(
                 "the next events after this resume token are no longer kept: there were too many, or events were turned off, or \
                  queue {queue} was deleted. The oldest event is {}; continue from {}",
@@ -95,7 +100,7 @@ fn page(queue: &QueueName, found: Events) -> Result<EventPage, Failure> {
             );
             Failure::new(ErrorKind::Conflict, reason::EVENTS_COMPACTED, what)
         }
-        Events::Ahead => {
+        ReadEventsResult::Ahead => {
             let what = "is newer than the last event, so it belongs to another queue or to deleted data; start without it";
             Failure::invalid("resume_token", reason::RESUME_TOKEN_INVALID, what)
         }

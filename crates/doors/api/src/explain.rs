@@ -9,24 +9,24 @@
 //! - Which obstacles there are, and in which order they are reported: `z4-tasks`.
 
 use z4_proto::v1::{self, Explanation, Obstacle};
-use z4_task_shard::{Explained, Held, Waiters};
-use z4_tasks::{AHEAD_MAX, HeldGroups, Hold, Paused, Why};
+use z4_task_shard::{ConsumerCounts, QueueExplanation, TaskExplanation};
+use z4_tasks::{AHEAD_MAX, HeldGroupCounts, PauseInfo, QueueHoldReason, WaitReason};
 use z4_types::{Millis, labels};
 
 use crate::convert::timestamp;
 use crate::messages::id_text;
 
 /// Returns why a task is not running at `now`.
-pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
-    let Explained { why, task, waiting } = explained;
+pub(crate) fn task(explained: TaskExplanation, now: Millis) -> Explanation {
+    let TaskExplanation { why, task, waiting } = explained;
     let next_try = task.next_try();
     let (queue, group) = (task.queue.as_str(), task.group.unwrap_or_default());
     let behind = match &why {
-        Why::Behind { tasks, groups, class } => Some((*tasks, *groups, *class)),
+        WaitReason::Behind { tasks, groups, class } => Some((*tasks, *groups, *class)),
         _ => None,
     };
     let mut said = match why {
-        Why::Finished { state, at } => {
+        WaitReason::Finished { state, at } => {
             let remedy = match labels::get(&task.metadata, labels::MOVED_TO) {
                 Some(to) if state == z4_types::TaskState::Cancelled => {
                     format!("look in queue {to}: it has moved there, and has a new id")
@@ -37,7 +37,7 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             let state = v1::TaskState::of(state, None, now).into();
             Explanation { state, since: Some(timestamp(at)), ..said }
         }
-        Why::Dead { since, reason } => {
+        WaitReason::Dead { since, reason } => {
             let last = if reason.is_empty() { String::new() } else { format!(": {reason}") };
             let early = if task.failures < task.max_attempts { ", and was not to be retried" } else { "" };
             let said = say(
@@ -48,7 +48,7 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             let (state, since) = (v1::TaskState::Dead.into(), Some(timestamp(since)));
             Explanation { state, since, last_error: reason, ..said }
         }
-        Why::Moving { since, to } => {
+        WaitReason::Moving { since, to } => {
             let said = say(
                 Obstacle::Dead,
                 format!("it has been on its way to queue {to} since {}", time(since)),
@@ -56,7 +56,7 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             );
             Explanation { state: v1::TaskState::Dead.into(), since: Some(timestamp(since)), ..said }
         }
-        Why::Leased { consumer, until, awaits_isolation } => {
+        WaitReason::Leased { consumer, until, awaits_isolation } => {
             let said = if awaits_isolation {
                 isolation(&consumer, task.interruptions)
             } else {
@@ -69,7 +69,7 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             let (state, until) = (v1::TaskState::Leased.into(), Some(timestamp(until)));
             Explanation { state, until, consumer, ..said }
         }
-        Why::Expiring { at } => {
+        WaitReason::Expiring { at } => {
             let said = say(
                 Obstacle::Expiring,
                 format!("its TTL ended at {}", time(at)),
@@ -77,7 +77,7 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             );
             Explanation { since: Some(timestamp(at)), ..said }
         }
-        Why::Blocked { blockers, first } => {
+        WaitReason::Blocked { blockers, first } => {
             let others = match blockers {
                 1 => "another task".to_owned(),
                 count => format!("{count} other tasks"),
@@ -88,7 +88,7 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
                 Obstacle::Blocked,
                 format!("it has to run after {others}: {}{rest}", ids.join(", ")),
                 match task.on_failure {
-                    z4_tasks::command::OnFailure::Wait => {
+                    z4_tasks::command::OnDependencyFailure::Wait => {
                         "wait until these have succeeded; explain them, and redrive those that are dead"
                     }
                     _ => "wait until these have ended; explain them to see what they wait for",
@@ -98,7 +98,7 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             let state = v1::TaskState::Blocked.into();
             Explanation { state, blockers: ids, blockers_left: blockers, ..said }
         }
-        Why::NotDue { until } => {
+        WaitReason::NotDue { until } => {
             let tried = if task.failures > 0 {
                 format!(", when it is tried again after {} failures", task.failures)
             } else {
@@ -115,11 +115,11 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
                 ..said
             }
         }
-        Why::QueuePaused(paused) => self::paused(queue, paused),
-        Why::QueueProbing => probing(queue),
-        Why::QueueFull { leased, limit } => full(queue, leased, limit),
-        Why::QueueRate { next } => rate(queue, next),
-        Why::GroupFull { leased, limit, serial } => {
+        WaitReason::QueuePaused(paused) => self::paused(queue, paused),
+        WaitReason::QueueProbing => probing(queue),
+        WaitReason::QueueFull { leased, limit } => full(queue, leased, limit),
+        WaitReason::QueueRate { next } => rate(queue, next),
+        WaitReason::GroupFull { leased, limit, serial } => {
             let because = if serial {
                 format!("its group {group} runs one task at a time, and another one is running")
             } else {
@@ -129,7 +129,7 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             let (leased, limit) = (leased.into(), limit.into());
             Explanation { leased, limit, serial, ..say(Obstacle::GroupFull, because, remedy) }
         }
-        Why::GroupHeld { by, until } => {
+        WaitReason::GroupHeld { by, until } => {
             let by = id_text(by);
             let when = if until > now { format!(" at {}", time(until)) } else { String::new() };
             let said = say(
@@ -141,7 +141,7 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             );
             Explanation { until: Some(timestamp(until)), blockers: vec![by], ..said }
         }
-        Why::GroupSlowed { until } => {
+        WaitReason::GroupSlowed { until } => {
             let said = say(
                 Obstacle::GroupSlowed,
                 format!("a consumer has paused its group {group} until {}", time(until)),
@@ -149,7 +149,7 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             );
             Explanation { until: Some(timestamp(until)), ..said }
         }
-        Why::GroupRate { next } => {
+        WaitReason::GroupRate { next } => {
             let said = say(
                 Obstacle::GroupRate,
                 format!("its group {group} has used up its rate until {}", time(next)),
@@ -157,13 +157,13 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             );
             Explanation { until: Some(timestamp(next)), ..said }
         }
-        Why::Behind { .. } | Why::Next if waiting.hungry == 0 => nobody(queue, waiting),
-        Why::Behind { .. } => say(
+        WaitReason::Behind { .. } | WaitReason::Next if waiting.hungry == 0 => nobody(queue, waiting),
+        WaitReason::Behind { .. } => say(
             Obstacle::Behind,
             String::new(),
             "wait, or give it a lower priority number, so that it runs earlier".to_owned(),
         ),
-        Why::Next => say(
+        WaitReason::Next => say(
             Obstacle::Next,
             "it is the next one, and a consumer is waiting: it will be delivered in a moment".to_owned(),
             "nothing".to_owned(),
@@ -187,8 +187,8 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
 }
 
 /// Explains what keeps a queue from delivering tasks, or from delivering more of them.
-pub(crate) fn queue(queue: &str, held: Held) -> v1::ExplainQueueResponse {
-    let Held { holds, waiting } = held;
+pub(crate) fn queue(queue: &str, held: QueueExplanation) -> v1::ExplainQueueResponse {
+    let QueueExplanation { holds, waiting } = held;
     let mut obstacles: Vec<Explanation> = holds.into_iter().map(|hold| one(queue, hold)).collect();
     if waiting.hungry == 0 {
         obstacles.push(nobody(queue, waiting));
@@ -205,15 +205,15 @@ pub(crate) fn queue(queue: &str, held: Held) -> v1::ExplainQueueResponse {
     }
 }
 
-fn one(queue: &str, hold: Hold) -> Explanation {
+fn one(queue: &str, hold: QueueHoldReason) -> Explanation {
     match hold {
-        Hold::Paused(paused) => self::paused(queue, paused),
-        Hold::Probing => probing(queue),
-        Hold::Empty => {
+        QueueHoldReason::Paused(paused) => self::paused(queue, paused),
+        QueueHoldReason::Probing => probing(queue),
+        QueueHoldReason::Empty => {
             let remedy = "push a task; if one is blocked, or is leased but does not begin, explain that task";
             say(Obstacle::Empty, format!("queue {queue} has no waiting tasks"), remedy.to_owned())
         }
-        Hold::NotDue { until } => {
+        QueueHoldReason::NotDue { until } => {
             let said = say(
                 Obstacle::NotDue,
                 format!("no task of queue {queue} is due until {}", time(until)),
@@ -221,9 +221,9 @@ fn one(queue: &str, hold: Hold) -> Explanation {
             );
             Explanation { until: Some(timestamp(until)), ..said }
         }
-        Hold::Full { leased, limit } => full(queue, leased, limit),
-        Hold::Rate { next } => rate(queue, next),
-        Hold::Groups(HeldGroups { full, slowed, rate, next }) => {
+        QueueHoldReason::Full { leased, limit } => full(queue, leased, limit),
+        QueueHoldReason::Rate { next } => rate(queue, next),
+        QueueHoldReason::Groups(HeldGroupCounts { full, slowed, rate, next }) => {
             let when = next.map_or(String::new(), |at| format!(", the first one until {}", time(at)));
             let reasons =
                 [(full, "at the concurrency limit"), (slowed, "paused"), (rate, "at the rate limit")];
@@ -245,18 +245,18 @@ fn one(queue: &str, hold: Hold) -> Explanation {
     }
 }
 
-fn paused(queue: &str, paused: Paused) -> Explanation {
-    let Paused { since, note, author, until } = paused;
+fn paused(queue: &str, paused: PauseInfo) -> Explanation {
+    let PauseInfo { since, note, author, until } = paused;
     let by = if author.is_empty() { String::new() } else { format!(" by {author}") };
     let why = if note.is_empty() { String::new() } else { format!(": {note}") };
-    let is_quarantine = author == Paused::BY_QUARANTINE && until.is_some();
+    let is_quarantine = author == PauseInfo::BY_QUARANTINE && until.is_some();
     let because = if is_quarantine {
         format!("work in queue {queue} was quarantined at {}{why}", time(since))
     } else {
         format!("queue {queue} was paused at {}{by}{why}", time(since))
     };
     let remedy = match until {
-        None if author == Paused::BY_RESTORE => "run `z4t restore --release`".to_owned(),
+        None if author == PauseInfo::BY_RESTORE => "run `z4t restore --release`".to_owned(),
         None => "resume the queue".to_owned(),
         Some(until) if is_quarantine => {
             format!("z4 tries again at {}; report the bug with `z4t bug-report`", time(until))
@@ -295,7 +295,7 @@ fn rate(queue: &str, next: Millis) -> Explanation {
     Explanation { until: Some(timestamp(next)), ..said }
 }
 
-fn nobody(queue: &str, waiting: Waiters) -> Explanation {
+fn nobody(queue: &str, waiting: ConsumerCounts) -> Explanation {
     let because = match waiting.consumers {
         0 => format!("no consumer is connected to queue {queue}"),
         1 => format!("the only consumer of queue {queue} is busy"),
@@ -344,7 +344,7 @@ fn isolation(consumer: &str, interruptions: u8) -> Explanation {
 mod tests {
     use super::*;
     use z4_tasks::TaskInfo;
-    use z4_tasks::command::{OnFailure, Retry};
+    use z4_tasks::command::{OnDependencyFailure, RetryPolicy};
     use z4_types::{DurationMs, Priority, QueueName, TaskId, TaskState};
 
     fn info(failures: u32) -> TaskInfo {
@@ -359,7 +359,7 @@ mod tests {
             group: None,
             key: None,
             after: Vec::new(),
-            on_failure: OnFailure::Cancel,
+            on_failure: OnDependencyFailure::Cancel,
             priority: Priority(128),
             deliver_at: Millis(5),
             due: Millis(5),
@@ -368,7 +368,7 @@ mod tests {
             deliveries: 0,
             failures,
             max_attempts: 20,
-            retry: Retry::default(),
+            retry: RetryPolicy::default(),
             expires_at: None,
             last_error: None,
             progress: None,
@@ -382,32 +382,35 @@ mod tests {
         }
     }
 
-    fn said(why: Why, hungry: u64) -> Explanation {
-        let waiting = Waiters { consumers: 3, hungry };
-        task(Explained { why, task: info(2), waiting }, Millis(9))
+    fn said(why: WaitReason, hungry: u64) -> Explanation {
+        let waiting = ConsumerCounts { consumers: 3, hungry };
+        task(TaskExplanation { why, task: info(2), waiting }, Millis(9))
     }
 
     #[test]
     fn each_reason_has_an_obstacle_and_a_remedy() {
         let at = Millis(7);
-        let paused = Paused { since: at, note: String::new(), author: String::new(), until: None };
+        let paused = PauseInfo { since: at, note: String::new(), author: String::new(), until: None };
         let reasons = [
-            (Why::Finished { state: TaskState::Done, at }, Obstacle::Finished),
-            (Why::Dead { since: at, reason: String::new() }, Obstacle::Dead),
-            (Why::Leased { consumer: "a".into(), until: at, awaits_isolation: false }, Obstacle::Leased),
-            (Why::Expiring { at }, Obstacle::Expiring),
-            (Why::Blocked { blockers: 2, first: vec![TaskId(1)] }, Obstacle::Blocked),
-            (Why::NotDue { until: at }, Obstacle::NotDue),
-            (Why::QueuePaused(paused), Obstacle::QueuePaused),
-            (Why::QueueProbing, Obstacle::QueueProbing),
-            (Why::QueueFull { leased: 1, limit: 1 }, Obstacle::QueueFull),
-            (Why::QueueRate { next: at }, Obstacle::QueueRate),
-            (Why::GroupFull { leased: 1, limit: 1, serial: true }, Obstacle::GroupFull),
-            (Why::GroupHeld { by: TaskId(2), until: at }, Obstacle::GroupSlowed),
-            (Why::GroupSlowed { until: at }, Obstacle::GroupSlowed),
-            (Why::GroupRate { next: at }, Obstacle::GroupRate),
-            (Why::Behind { tasks: 2, groups: 1, class: 3 }, Obstacle::Behind),
-            (Why::Next, Obstacle::Next),
+            (WaitReason::Finished { state: TaskState::Done, at }, Obstacle::Finished),
+            (WaitReason::Dead { since: at, reason: String::new() }, Obstacle::Dead),
+            (
+                WaitReason::Leased { consumer: "a".into(), until: at, awaits_isolation: false },
+                Obstacle::Leased,
+            ),
+            (WaitReason::Expiring { at }, Obstacle::Expiring),
+            (WaitReason::Blocked { blockers: 2, first: vec![TaskId(1)] }, Obstacle::Blocked),
+            (WaitReason::NotDue { until: at }, Obstacle::NotDue),
+            (WaitReason::QueuePaused(paused), Obstacle::QueuePaused),
+            (WaitReason::QueueProbing, Obstacle::QueueProbing),
+            (WaitReason::QueueFull { leased: 1, limit: 1 }, Obstacle::QueueFull),
+            (WaitReason::QueueRate { next: at }, Obstacle::QueueRate),
+            (WaitReason::GroupFull { leased: 1, limit: 1, serial: true }, Obstacle::GroupFull),
+            (WaitReason::GroupHeld { by: TaskId(2), until: at }, Obstacle::GroupSlowed),
+            (WaitReason::GroupSlowed { until: at }, Obstacle::GroupSlowed),
+            (WaitReason::GroupRate { next: at }, Obstacle::GroupRate),
+            (WaitReason::Behind { tasks: 2, groups: 1, class: 3 }, Obstacle::Behind),
+            (WaitReason::Next, Obstacle::Next),
         ];
         for (why, obstacle) in reasons {
             let said = said(why, 1);
@@ -418,30 +421,40 @@ mod tests {
 
     #[test]
     fn for_a_task_that_can_run_the_answer_says_what_comes_first_and_whether_a_consumer_waits() {
-        let behind = said(Why::Behind { tasks: 2, groups: 1_000, class: 3 }, 1);
+        let behind = said(WaitReason::Behind { tasks: 2, groups: 1_000, class: 3 }, 1);
         assert_eq!((behind.tasks_ahead, behind.groups_ahead, behind.served_priority), (2, 1_000, 3));
         assert_eq!(behind.because, "2 tasks and 1000 other groups or more come first");
-        let nobody = said(Why::Behind { tasks: 2, groups: 0, class: 3 }, 0);
+        let nobody = said(WaitReason::Behind { tasks: 2, groups: 0, class: 3 }, 0);
         assert_eq!((nobody.obstacle(), nobody.tasks_ahead), (Obstacle::NoConsumer, 2));
         assert_eq!(
             nobody.because,
             "all 3 consumers of queue mail are busy; 2 tasks and 0 other groups come first"
         );
-        assert_eq!(said(Why::Next, 0).obstacle(), Obstacle::NoConsumer);
-        let retried = said(Why::NotDue { until: Millis(0) + DurationMs(90) }, 0);
+        assert_eq!(said(WaitReason::Next, 0).obstacle(), Obstacle::NoConsumer);
+        let retried = said(WaitReason::NotDue { until: Millis(0) + DurationMs(90) }, 0);
         assert!(retried.because.contains("after 2 failures"), "{}", retried.because);
     }
 
     #[test]
     fn the_answer_for_a_queue_lists_all_its_obstacles() {
-        let held = HeldGroups { full: 2, slowed: 1, rate: 0, next: Some(Millis(5)) };
-        let holds = vec![Hold::Probing, Hold::Empty, Hold::NotDue { until: Millis(3) }, Hold::Groups(held)];
-        let said = queue("mail", Held { holds, waiting: Waiters { consumers: 1, hungry: 1 } });
+        let held = HeldGroupCounts { full: 2, slowed: 1, rate: 0, next: Some(Millis(5)) };
+        let holds = vec![
+            QueueHoldReason::Probing,
+            QueueHoldReason::Empty,
+            QueueHoldReason::NotDue { until: Millis(3) },
+            QueueHoldReason::Groups(held),
+        ];
+        let said =
+            queue("mail", QueueExplanation { holds, waiting: ConsumerCounts { consumers: 1, hungry: 1 } });
         let words: Vec<Obstacle> = said.obstacles.iter().map(|one| one.obstacle()).collect();
         let all = [Obstacle::QueueProbing, Obstacle::Empty, Obstacle::NotDue, Obstacle::GroupsHeld];
         assert_eq!(words, all);
         assert_eq!((said.obstacles[3].groups_full, said.obstacles[3].groups_slowed), (2, 1));
-        let waiting = Waiters::default();
-        assert_eq!(queue("mail", Held { holds: Vec::new(), waiting }).obstacles.len(), 1, "nobody waits");
+        let waiting = ConsumerCounts::default();
+        assert_eq!(
+            queue("mail", QueueExplanation { holds: Vec::new(), waiting }).obstacles.len(),
+            1,
+            "nobody waits"
+        );
     }
 }

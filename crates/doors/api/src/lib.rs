@@ -7,7 +7,7 @@
 //! A program that embeds a host opens the API with a [`Listener`]. To share the port with other doors, use [`open`]:
 //!
 //! ```no_run
-//! # async fn example(handle: z4_host::Handle) -> std::io::Result<()> {
+//! # async fn example(handle: z4_host::HostHandle) -> std::io::Result<()> {
 //! let listener = z4_net::Listener::bind("127.0.0.1:6355").await?;
 //! let (stop, stopping) = tokio::sync::watch::channel(false);
 //! let mut port = z4_port::Port::new(z4_service::Service::start(handle, stopping));

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use z4_host::{Config, Handle};
+use z4_host::{Config, HostHandle};
 use z4_port::Port;
 use z4_service::{API, Service};
 
@@ -58,8 +58,8 @@ impl Listener {
     }
 
     /// Starts the service of the host, and answers calls until the host stops.
-    pub async fn serve(self, handle: impl Into<Handle>) {
-        let (handle, (stop, stopping)): (Handle, _) = (handle.into(), watch::channel(false));
+    pub async fn serve(self, handle: impl Into<HostHandle>) {
+        let (handle, (stop, stopping)): (HostHandle, _) = (handle.into(), watch::channel(false));
         let mut port = Port::new(Service::start(handle.clone(), stopping));
         open(&mut port);
         let stop_with_host = async {

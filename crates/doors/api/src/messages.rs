@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use z4_proto::v1;
 use z4_service::Call;
-use z4_task_shard::{ConsumerInfo, Delivery, QueueCounts, QueueSetup, Recall};
-use z4_tasks::command::OnFailure;
-use z4_tasks::{AttemptInfo, AttemptOutcome, Care, QueueStats, Revocation, TaskInfo};
+use z4_task_shard::{ConsumerInfo, Delivery, LeaseRecall, QueueCounts, ResolvedQueueConfig};
+use z4_tasks::command::OnDependencyFailure;
+use z4_tasks::{AttemptInfo, AttemptOutcome, IsolationMode, QueueStats, RevocationReason, TaskInfo};
 use z4_types::{Millis, ShardId, TaskId, TaskState, take_task_type};
 
 use crate::convert::{etag_text, field_path, pb_duration, pb_effective, pb_retry, pb_settings, timestamp};
@@ -45,24 +45,24 @@ pub(crate) fn leased_task(delivery: Delivery) -> v1::LeasedTask {
         has_time_limit: pick.has_time_limit,
         time_limit: pick.time_limit.map(pb_duration),
         care: match body.care {
-            Care::Ordinary => v1::Care::Unspecified,
-            Care::Confirm => v1::Care::Confirm,
-            Care::Isolate => v1::Care::Isolate,
+            IsolationMode::Ordinary => v1::Care::Unspecified,
+            IsolationMode::Confirm => v1::Care::Confirm,
+            IsolationMode::Isolate => v1::Care::Isolate,
         }
         .into(),
     }
 }
 
-pub(crate) fn recall(recall: Recall) -> v1::pull_reply::Message {
+pub(crate) fn recall(recall: LeaseRecall) -> v1::pull_reply::Message {
     use v1::pull_reply::{Message, Paused, Revoked};
 
-    let Recall::Revoked(leases) = recall else { return Message::Paused(Paused {}) };
+    let LeaseRecall::Revoked(leases) = recall else { return Message::Paused(Paused {}) };
     let revocation = |(token, why): (z4_types::LeaseToken, _)| {
         let reason = match why {
-            Revocation::Cancelled => v1::RevocationReason::Cancelled,
-            Revocation::Expired => v1::RevocationReason::Expired,
-            Revocation::TimeLimit => v1::RevocationReason::TimeLimit,
-            Revocation::LeaseLost => v1::RevocationReason::LeaseLost,
+            RevocationReason::Cancelled => v1::RevocationReason::Cancelled,
+            RevocationReason::Expired => v1::RevocationReason::Expired,
+            RevocationReason::TimeLimit => v1::RevocationReason::TimeLimit,
+            RevocationReason::LeaseLost => v1::RevocationReason::LeaseLost,
         };
         v1::Revocation { token: token.0, reason: reason.into() }
     };
@@ -123,9 +123,9 @@ pub(crate) fn task(call: Call<'_>, mut info: TaskInfo, now: Millis) -> v1::Task 
         result_bytes: info.result_bytes.unwrap_or(0),
         on_failure: match info.on_failure {
             _ if info.after.is_empty() => v1::OnFailure::Unspecified,
-            OnFailure::Cancel => v1::OnFailure::Cancel,
-            OnFailure::Run => v1::OnFailure::Run,
-            OnFailure::Wait => v1::OnFailure::Wait,
+            OnDependencyFailure::Cancel => v1::OnFailure::Cancel,
+            OnDependencyFailure::Run => v1::OnFailure::Run,
+            OnDependencyFailure::Wait => v1::OnFailure::Wait,
         }
         .into(),
         after: info.after.into_iter().map(id_text).collect(),
@@ -184,8 +184,8 @@ pub(crate) fn queue(
 }
 
 /// Converts the settings of a queue to their message in the API.
-pub(crate) fn queue_config(name: &str, setup: &QueueSetup) -> v1::QueueConfig {
-    let QueueSetup { config, sources, .. } = setup;
+pub(crate) fn queue_config(name: &str, setup: &ResolvedQueueConfig) -> v1::QueueConfig {
+    let ResolvedQueueConfig { config, sources, .. } = setup;
     let source = |pattern: &Option<String>| pattern.clone().unwrap_or_else(|| "queue".to_owned());
     v1::QueueConfig {
         queue: name.to_owned(),
@@ -198,7 +198,7 @@ pub(crate) fn queue_config(name: &str, setup: &QueueSetup) -> v1::QueueConfig {
 }
 
 /// Returns why a queue is paused, if it is.
-pub(crate) fn pause(setup: &QueueSetup) -> Option<v1::Pause> {
+pub(crate) fn pause(setup: &ResolvedQueueConfig) -> Option<v1::Pause> {
     setup.config.paused.as_ref().map(|paused| v1::Pause {
         note: paused.note.clone(),
         author: paused.author.clone(),

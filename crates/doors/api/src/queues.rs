@@ -9,7 +9,7 @@ use z4_port::Door;
 use z4_proto::v1;
 use z4_proto::v1::queues_server::Queues;
 use z4_service::{Call, Purged, QueueStatus};
-use z4_tasks::command::{Pause, SetMode, SetQueue};
+use z4_tasks::command::{PauseQueue, SetMode, SetQueue};
 use z4_types::{Failure, ShardId, reason};
 
 use crate::convert::{etag, page_size, patch, pb_policy, policy, purge_states, queue_name, set_queue};
@@ -79,13 +79,17 @@ async fn get(
 
 async fn pause(call: Call<'_>, request: v1::PauseQueueRequest) -> Result<v1::PauseQueueResponse, Failure> {
     let v1::PauseQueueRequest { queue, note, author } = request;
-    call.queues().pause(Pause { queue: queue_name(&queue, "queue")?, paused: true, note, author }).await?;
+    call.queues()
+        .pause(PauseQueue { queue: queue_name(&queue, "queue")?, paused: true, note, author })
+        .await?;
     Ok(v1::PauseQueueResponse::default())
 }
 
 async fn resume(call: Call<'_>, request: v1::ResumeQueueRequest) -> Result<v1::ResumeQueueResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    call.queues().pause(Pause { queue, paused: false, note: String::new(), author: String::new() }).await?;
+    call.queues()
+        .pause(PauseQueue { queue, paused: false, note: String::new(), author: String::new() })
+        .await?;
     Ok(v1::ResumeQueueResponse::default())
 }
 

@@ -1,6 +1,6 @@
 //! The service `z4.v1.Recovery`: scrubs, rescues, backups and restores.
 
-use z4_host::{Fate, Sighting};
+use z4_host::{Reachability, RescueAction};
 use z4_port::Door;
 use z4_proto::convert::{queue_name, task_id};
 use z4_proto::v1;
@@ -89,12 +89,12 @@ fn previewed(shard: &v1::ShardFate) -> Previewed {
     }
 }
 
-fn pb_lost_host((host, sighting): (HostId, Sighting)) -> v1::LostHost {
+fn pb_lost_host((host, sighting): (HostId, Reachability)) -> v1::LostHost {
     let evidence = match sighting {
-        Sighting::Unknown(why) => format!("assumed to be stopped; {why}"),
-        Sighting::Stopped => "its port is closed".into(),
-        Sighting::Empty => "it runs with empty directories".into(),
-        Sighting::Running => "it is running".into(),
+        Reachability::Unknown(why) => format!("assumed to be stopped; {why}"),
+        Reachability::Stopped => "its port is closed".into(),
+        Reachability::Empty => "it runs with empty directories".into(),
+        Reachability::Running => "it is running".into(),
     };
     v1::LostHost { host: host.0, evidence }
 }
@@ -260,10 +260,10 @@ async fn import_tasks(
 
 fn pb_fate(ShardFate { name, fate, copies, .. }: ShardFate) -> v1::ShardFate {
     let (fate, copies) = match fate {
-        Fate::Intact => ("intact", copies),
-        Fate::Continues(chosen) => ("continues", chosen),
-        Fate::Forked => ("forked", copies),
-        Fate::Lost => ("lost", copies),
+        RescueAction::Intact => ("intact", copies),
+        RescueAction::Continues(chosen) => ("continues", chosen),
+        RescueAction::Forked => ("forked", copies),
+        RescueAction::Lost => ("lost", copies),
     };
     let copies = copies.into_iter().map(|copy| v1::SurvivingCopy {
         host: copy.host.0,

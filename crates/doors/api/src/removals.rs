@@ -3,7 +3,7 @@
 use z4_proto::convert::{queue_name, task_id, timestamp};
 use z4_proto::v1;
 use z4_service::{Call, ImportedSetup, Removal};
-use z4_tasks::command::OnFailure;
+use z4_tasks::command::OnDependencyFailure;
 use z4_types::{Failure, TaskId};
 
 use crate::convert::{etag, etag_text, purge_states};
@@ -36,7 +36,7 @@ pub(crate) async fn list_followers(
     let followers = found.into_iter().map(|follower| v1::Follower {
         id: follower.id.to_string(),
         waits_for: follower.waits_for.to_string(),
-        runs_after_failure: follower.on_failure == OnFailure::Run,
+        runs_after_failure: follower.on_failure == OnDependencyFailure::Run,
         exportable: follower.queue.as_ref().is_some_and(|queue| call.recovery().may_export(queue)),
         queue: follower.queue.map(|queue| queue.to_string()).unwrap_or_default(),
     });

@@ -6,7 +6,7 @@ use z4_proto::{FieldMask, v1};
 use z4_service::{Call, ScheduleName, bad_token, of_schedule};
 use z4_task_shard::{ScheduleChange, SchedulePause, next_slots};
 use z4_tasks::command::SetMode;
-use z4_tasks::outcome::ScheduleRun;
+use z4_tasks::outcome::RunScheduleResult;
 use z4_tasks::{ScheduleInfo, SchedulePatch};
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
 use z4_types::{Failure, Millis, QueueName, hex, reason, unhex};
@@ -175,8 +175,10 @@ async fn run(call: Call<'_>, request: v1::RunScheduleRequest) -> Result<v1::RunS
     let (queue, name) = names(&request.queue, request.name)?;
     let id = request_id(&request.request_id, &queue, "request_id")?;
     Ok(match call.schedules().run(&queue, name, id).await? {
-        ScheduleRun::Created(id) => v1::RunScheduleResponse { task_id: id.to_string(), ..Default::default() },
-        ScheduleRun::Buffered { open } => {
+        RunScheduleResult::Created(id) => {
+            v1::RunScheduleResponse { task_id: id.to_string(), ..Default::default() }
+        }
+        RunScheduleResult::Buffered { open } => {
             v1::RunScheduleResponse { open_task_id: open.to_string(), ..Default::default() }
         }
     })

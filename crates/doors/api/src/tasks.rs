@@ -15,7 +15,7 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::tasks_server::Tasks;
 use z4_service::{Call, LEASE_WAIT_MAX, Lease, Staleness, TaskFound, Waited};
-use z4_tasks::command::Which;
+use z4_tasks::command::TaskRef;
 use z4_types::{Failure, ShardId, reason};
 
 use crate::convert::{consumer_name, lease_wish, page_size, queue_name, task_id, timestamp, wait};
@@ -87,8 +87,8 @@ async fn get(call: Call<'_>, request: v1::GetTaskRequest) -> Result<v1::GetTaskR
     let TaskFound { task, result, now, staleness, attempts } =
         match names::one(&request.id, &request.queue, &request.key)? {
             which if !request.stale => call.tasks().get(which).await?,
-            Which::Id(id) => call.tasks().get_stale(id).await?,
-            Which::Key { .. } => {
+            TaskRef::Id(id) => call.tasks().get_stale(id).await?,
+            TaskRef::Key { .. } => {
                 let what = "a stale read needs the id of the task; give the id, or leave out `stale`";
                 return Err(Failure::invalid("stale", reason::FIELD_INVALID, what));
             }

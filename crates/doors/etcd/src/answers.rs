@@ -1,6 +1,6 @@
 //! Answers of the store, as those of etcd's API.
 
-use z4_kv::{Body, Event, KvAnswer, LeaseId, Notice, NoticeKind, Pair, Revision};
+use z4_kv::{Event, KeyValuePair, KvResponse, LeaseId, ResponseBody, Revision, WatchNotice, WatchNoticeKind};
 
 use crate::pb;
 use crate::pb::response_op::Response;
@@ -26,7 +26,7 @@ impl Headers {
     }
 }
 
-pub(crate) fn pair(pair: Pair) -> pb::KeyValue {
+pub(crate) fn pair(pair: KeyValuePair) -> pb::KeyValue {
     pb::KeyValue {
         key: pair.key,
         create_revision: pair.created.0.cast_signed(),
@@ -38,23 +38,23 @@ pub(crate) fn pair(pair: Pair) -> pb::KeyValue {
 }
 
 /// Converts the store's answer to a request about keys into etcd's response. `None`: the answer is not about keys.
-pub(crate) fn response(answer: KvAnswer, header: Option<pb::ResponseHeader>) -> Option<Response> {
+pub(crate) fn response(answer: KvResponse, header: Option<pb::ResponseHeader>) -> Option<Response> {
     Some(match answer.body {
-        Body::Put { previous } => {
+        ResponseBody::Put { previous } => {
             Response::ResponsePut(pb::PutResponse { header, prev_kv: previous.map(pair) })
         }
-        Body::Deleted { count, previous } => Response::ResponseDeleteRange(pb::DeleteRangeResponse {
+        ResponseBody::Deleted { count, previous } => Response::ResponseDeleteRange(pb::DeleteRangeResponse {
             header,
             deleted: count.cast_signed(),
             prev_kvs: previous.into_iter().map(pair).collect(),
         }),
-        Body::Range { pairs, more, count } => Response::ResponseRange(pb::RangeResponse {
+        ResponseBody::Range { pairs, more, count } => Response::ResponseRange(pb::RangeResponse {
             header,
             kvs: pairs.into_iter().map(pair).collect(),
             more,
             count: count.cast_signed(),
         }),
-        Body::Txn { succeeded, answers } => {
+        ResponseBody::Txn { succeeded, answers } => {
             let responses = answers.into_iter().map(|answer| pb::ResponseOp { response: inner(answer) });
             Response::ResponseTxn(pb::TxnResponse { header, succeeded, responses: responses.collect() })
         }
@@ -64,8 +64,9 @@ pub(crate) fn response(answer: KvAnswer, header: Option<pb::ResponseHeader>) -> 
 
 /// Returns the response to an operation of a transaction. Its header has only a revision, and the header for a
 /// nested transaction is empty.
-fn inner(answer: KvAnswer) -> Option<Response> {
-    let revision = if matches!(answer.body, Body::Txn { .. }) { Revision(0) } else { answer.revision };
+fn inner(answer: KvResponse) -> Option<Response> {
+    let revision =
+        if matches!(answer.body, ResponseBody::Txn { .. }) { Revision(0) } else { answer.revision };
     let header = Headers { cluster: 0, member: 0, term: 0 }.at(revision);
     response(answer, header)
 }
@@ -75,22 +76,22 @@ pub(crate) fn leases(leases: Vec<LeaseId>) -> Vec<pb::LeaseStatus> {
 }
 
 /// Returns the message of a watch stream.
-pub(crate) fn notice(notice: Notice, headers: Headers) -> pb::WatchResponse {
+pub(crate) fn notice(notice: WatchNotice, headers: Headers) -> pb::WatchResponse {
     let said =
         pb::WatchResponse { header: headers.at(notice.revision), watch_id: notice.id, ..Default::default() };
     match notice.kind {
-        NoticeKind::Created => pb::WatchResponse { created: true, ..said },
-        NoticeKind::Refused(reason) => {
+        WatchNoticeKind::Created => pb::WatchResponse { created: true, ..said },
+        WatchNoticeKind::Refused(reason) => {
             pb::WatchResponse { created: true, canceled: true, cancel_reason: reason.to_string(), ..said }
         }
-        NoticeKind::Canceled => pb::WatchResponse { canceled: true, ..said },
-        NoticeKind::Compacted(oldest) => {
+        WatchNoticeKind::Canceled => pb::WatchResponse { canceled: true, ..said },
+        WatchNoticeKind::Compacted(oldest) => {
             pb::WatchResponse { canceled: true, compact_revision: oldest.0.cast_signed(), ..said }
         }
-        NoticeKind::Events(events) => {
+        WatchNoticeKind::Events(events) => {
             pb::WatchResponse { events: events.into_iter().map(event).collect(), ..said }
         }
-        NoticeKind::Progress => said,
+        WatchNoticeKind::Progress => said,
     }
 }
 

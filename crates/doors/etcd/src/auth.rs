@@ -18,7 +18,7 @@ mod users;
 
 use tonic::{Request, Response, Status, async_trait};
 use z4_access::{AccessCommand, Resource, Verb};
-use z4_kv::Question;
+use z4_kv::ReadRequest;
 use z4_net::RemotePeer;
 use z4_proto::reason;
 use z4_types::{ErrorKind, Failure};
@@ -132,7 +132,7 @@ fn may_manage(store: &Store) -> Result<(), Failure> {
 
 /// Returns the header for an answer that changes nothing.
 async fn header(store: &Store) -> Result<Header, Failure> {
-    let revision = store.ask_stale(&Question::Status).await?.revision;
+    let revision = store.ask_stale(&ReadRequest::Status).await?.revision;
     Ok(store.headers().at(revision))
 }
 

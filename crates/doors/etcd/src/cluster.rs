@@ -9,7 +9,7 @@ use std::time::Duration;
 use tonic::{Request, Response, Status, async_trait};
 use z4_host::HostStatus;
 use z4_proto::reason;
-use z4_service::Pauses;
+use z4_service::RetryBackoff;
 use z4_types::{ErrorKind, Failure};
 
 use crate::members::KnownMember;
@@ -140,7 +140,7 @@ async fn remove(store: Store, request: pb::MemberRemoveRequest) -> Result<pb::Me
                 .change(|handle| handle.remove_peer(&host.id))
                 .await
                 .map_err(refused)?;
-            let mut pauses = Pauses::default();
+            let mut pauses = RetryBackoff::default();
             while left > 0 || handle.registry().members().any(|member| member.id == host.id) {
                 let what = format!(
                     "host {} is being removed, but the data of {left} shards still has to be moved to other hosts. Keep it \
@@ -195,7 +195,7 @@ async fn promote(
     let handle = store.operate()?;
     match find(&store, request.id)? {
         KnownMember::Host(host) if host.status == HostStatus::Learner => {
-            let (shard, mut pauses) = (store.service().key_store()?, Pauses::default());
+            let (shard, mut pauses) = (store.service().key_store()?, RetryBackoff::default());
             while handle.registry().replica_on(shard, &host.id).is_some_and(|copy| copy.observed.is_none()) {
                 store.call().pause(&mut pauses, failures::precondition(NOT_IN_SYNC)).await?;
             }

@@ -21,8 +21,8 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 use z4_kv::{
-    Body, Command, Compare, Comparison, Delete, Expected, KeyRange, KvAnswer, Operation, Order, Pair, Put,
-    Question, Range, Revision, Target, Txn,
+    Command, ComparisonOp, Delete, ExpectedValue, KeyRange, KeyValuePair, KvResponse, Put, RangeQuery,
+    ReadRequest, ResponseBody, Revision, SortField, SortOrder, Txn, TxnCondition, TxnOperation,
 };
 use z4_types::Failure;
 
@@ -51,8 +51,13 @@ pub(crate) fn line(name: &[u8]) -> KeyRange {
 
 /// Returns the query for the oldest key in the line for a lock or an election. Its client has the lock or is the
 /// leader.
-pub(crate) fn first(name: &[u8]) -> Question {
-    Question::Range(Range { range: line(name), limit: 1, target: Target::Created, ..Range::default() })
+pub(crate) fn first(name: &[u8]) -> ReadRequest {
+    ReadRequest::Range(RangeQuery {
+        range: line(name),
+        limit: 1,
+        target: SortField::Created,
+        ..RangeQuery::default()
+    })
 }
 
 /// Waits until the client with this lease has the lock `name`, or is elected in the election `name`. If the lease
@@ -72,16 +77,16 @@ pub(crate) async fn wait_in_line(
     let lease = if lease == 0 { grant(store).await? } else { lease };
     let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
     let put = Put { key: key.clone(), value: value.clone(), lease, ..Put::default() };
-    let get = Range { range: KeyRange::key(key.clone()), ..Range::default() };
+    let get = RangeQuery { range: KeyRange::key(key.clone()), ..RangeQuery::default() };
     let txn = Txn {
         compares: vec![created(&key, Revision(0))],
-        then: vec![Operation::Put(put)],
-        otherwise: vec![Operation::Range(get.clone())],
+        then: vec![TxnOperation::Put(put)],
+        otherwise: vec![TxnOperation::Range(get.clone())],
     };
     let answer = store.run(&Command::Txn(txn)).await?;
     let entered = match answer.body {
-        Body::Txn { succeeded: true, .. } => answer.revision,
-        Body::Txn { answers, .. } => {
+        ResponseBody::Txn { succeeded: true, .. } => answer.revision,
+        ResponseBody::Txn { answers, .. } => {
             let pair = answers.into_iter().next().map(only_pair).transpose()?.flatten();
             let pair = pair.ok_or_else(expired)?;
             let place = Ticket { key: key.clone(), created: pair.created, lease };
@@ -100,7 +105,7 @@ pub(crate) async fn wait_in_line(
             leaving.place = None;
         }
     })?;
-    let own = store.ask_with_retries(&Question::Range(get)).await?;
+    let own = store.ask_with_retries(&ReadRequest::Range(get)).await?;
     let revision = own.revision;
     let has_turn = only_pair(own)?.is_some_and(|pair| pair.created == place.created);
     leaving.place = None;
@@ -109,7 +114,7 @@ pub(crate) async fn wait_in_line(
 
 async fn grant(store: &Store) -> Result<i64, Failure> {
     match store.run(&Command::Grant { id: 0, seconds: LEASE_SECONDS }).await?.body {
-        Body::Lease { id, .. } => Ok(id.into()),
+        ResponseBody::Lease { id, .. } => Ok(id.into()),
         body => Err(unexpected(&body)),
     }
 }
@@ -121,13 +126,13 @@ async fn wait_for_those_before(
     name: &[u8],
     place: &Ticket,
 ) -> Result<(), Failure> {
-    let before = Question::Range(Range {
+    let before = ReadRequest::Range(RangeQuery {
         range: line(name),
         limit: 1,
-        order: Order::Descending,
-        target: Target::Created,
+        order: SortOrder::Descending,
+        target: SortField::Created,
         created_max: place.created.0.cast_signed() - 1,
-        ..Range::default()
+        ..RangeQuery::default()
     });
     let mut changes = Changes::new(store, hub);
     loop {
@@ -146,35 +151,35 @@ pub(crate) async fn replace(
     value: Bytes,
 ) -> Result<Option<Revision>, Failure> {
     let put = Put { key: place.key.clone(), value, lease: place.lease, ..Put::default() };
-    change(store, place, Operation::Put(put)).await.map(|(is_done, at)| is_done.then_some(at))
+    change(store, place, TxnOperation::Put(put)).await.map(|(is_done, at)| is_done.then_some(at))
 }
 
 /// Gives up a place in the line for a lock or an election, unless it was lost before. Returns the current revision.
 pub(crate) async fn leave(store: &Store, place: &Ticket) -> Result<Revision, Failure> {
     let delete = Delete { range: KeyRange::key(place.key.clone()), previous: false };
-    change(store, place, Operation::Delete(delete)).await.map(|(_, at)| at)
+    change(store, place, TxnOperation::Delete(delete)).await.map(|(_, at)| at)
 }
 
 /// Runs `operation` only if the client still has this place in the line. Returns whether it has.
-async fn change(store: &Store, place: &Ticket, operation: Operation) -> Result<(bool, Revision), Failure> {
+async fn change(store: &Store, place: &Ticket, operation: TxnOperation) -> Result<(bool, Revision), Failure> {
     let compares = vec![created(&place.key, place.created)];
     let txn = Txn { compares, then: vec![operation], otherwise: Vec::new() };
     let answer = store.run(&Command::Txn(txn)).await?;
     match answer.body {
-        Body::Txn { succeeded, .. } => Ok((succeeded, answer.revision)),
+        ResponseBody::Txn { succeeded, .. } => Ok((succeeded, answer.revision)),
         body => Err(unexpected(&body)),
     }
 }
 
-fn created(key: &Bytes, revision: Revision) -> Compare {
-    let expected = Expected::Created(revision.0.cast_signed());
-    Compare { range: KeyRange::key(key.clone()), result: Comparison::Equal, expected }
+fn created(key: &Bytes, revision: Revision) -> TxnCondition {
+    let expected = ExpectedValue::Created(revision.0.cast_signed());
+    TxnCondition { range: KeyRange::key(key.clone()), result: ComparisonOp::Equal, expected }
 }
 
 /// Returns the key-value pair of an answer that has at most one.
-pub(crate) fn only_pair(answer: KvAnswer) -> Result<Option<Pair>, Failure> {
+pub(crate) fn only_pair(answer: KvResponse) -> Result<Option<KeyValuePair>, Failure> {
     match answer.body {
-        Body::Range { pairs, .. } => Ok(pairs.into_iter().next()),
+        ResponseBody::Range { pairs, .. } => Ok(pairs.into_iter().next()),
         body => Err(unexpected(&body)),
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
-use z4_kv::{Events, Malformed};
+use z4_kv::{MalformedBytes, RevisionEvents};
 use z4_service::{KeyFeed, KeyNews, Service, defect};
 use z4_types::Failure;
 
@@ -44,12 +44,12 @@ async fn follow(service: &Service, hub: &Hub) -> Result<(), Failure> {
 }
 
 /// Gives the events of some revisions to the hub. They are decoded only if this host has watch streams.
-fn distribute(hub: &Hub, revisions: &[Bytes]) -> Result<(), Malformed> {
+fn distribute(hub: &Hub, revisions: &[Bytes]) -> Result<(), MalformedBytes> {
     if let Some(last) = revisions.last()
-        && !hub.skip_unwatched(Events::revision_of(last)?)
+        && !hub.skip_unwatched(RevisionEvents::revision_of(last)?)
     {
         for events in revisions {
-            hub.distribute(Events::decode(events)?);
+            hub.distribute(RevisionEvents::decode(events)?);
         }
     }
     Ok(())

@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::json;
 use z4_host::{HostImpairment, HostStatus};
-use z4_kv::Question;
+use z4_kv::ReadRequest;
 use z4_port::{Needs, Port};
 
 use crate::VERSION;
@@ -94,7 +94,7 @@ async fn check(store: &Store, name: &str, is_liveness: bool) -> Result<(), Strin
     let checked = match name {
         // A host that waits for its cluster, or has no copy of the store, must not be restarted for that.
         "serializable_read" if is_liveness => Ok(()),
-        "serializable_read" => store.ask_here(&Question::Status).await.map(drop),
+        "serializable_read" => store.ask_here(&ReadRequest::Status).await.map(drop),
         "linearizable_read" if store.service().is_stopping() => Err(z4_host::Error::Stopping.into()),
         "linearizable_read" => store.status().await.map(drop),
         "non_learner"

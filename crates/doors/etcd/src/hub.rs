@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use z4_kv::{Events, KeyRange, Revision};
+use z4_kv::{KeyRange, Revision, RevisionEvents};
 
 use crate::interest::{Interest, StreamId};
 
@@ -53,7 +53,7 @@ struct State {
 
 #[derive(Debug, Default)]
 struct Inbox {
-    events: Vec<Arc<Events>>,
+    events: Vec<Arc<RevisionEvents>>,
     bytes: usize,
     missed: bool,
     filled: Arc<Notify>,
@@ -65,7 +65,7 @@ struct Inbox {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Taken {
     /// The events of the next revisions that change a watched key.
-    pub(crate) events: Vec<Arc<Events>>,
+    pub(crate) events: Vec<Arc<RevisionEvents>>,
     /// Whether the stream has missed events, up to `revision` at the latest.
     pub(crate) missed: bool,
     /// The stream has now got all events up to this revision, except those that are missing.
@@ -84,7 +84,7 @@ pub(crate) struct Subscription {
 
 impl Hub {
     /// Puts the events of a revision into the inboxes of all streams that watch one of its keys.
-    pub(crate) fn distribute(&self, events: Events) {
+    pub(crate) fn distribute(&self, events: RevisionEvents) {
         let (revision, mut state) = (events.revision, self.state.lock());
         // After a change of the source, the new one can be behind the old one.
         if revision > state.revision {
@@ -167,7 +167,7 @@ impl Hub {
 }
 
 impl State {
-    fn distribute(&mut self, events: Events) {
+    fn distribute(&mut self, events: RevisionEvents) {
         self.revision = events.revision;
         let Some(all) = &events.events else {
             // There were too many bytes. We do not know the keys, so every stream has to look.
@@ -200,7 +200,7 @@ impl State {
 }
 
 impl Inbox {
-    fn add(&mut self, events: Arc<Events>, bytes: usize) {
+    fn add(&mut self, events: Arc<RevisionEvents>, bytes: usize) {
         if self.missed {
             return;
         }
@@ -265,19 +265,19 @@ impl Drop for Subscription {
 
 #[cfg(test)]
 mod tests {
-    use z4_kv::{Event, Pair};
+    use z4_kv::{Event, KeyValuePair};
 
     use super::*;
 
-    fn events(revision: u64, key: &'static str, value_bytes: usize) -> Events {
+    fn events(revision: u64, key: &'static str, value_bytes: usize) -> RevisionEvents {
         let revision = Revision(revision);
-        let pair = Pair {
+        let pair = KeyValuePair {
             key: key.into(),
             value: vec![0; value_bytes].into(),
             modified: revision,
-            ..Pair::default()
+            ..KeyValuePair::default()
         };
-        Events { revision, events: Some(vec![Event { pair, deleted: false, previous: None }]) }
+        RevisionEvents { revision, events: Some(vec![Event { pair, deleted: false, previous: None }]) }
     }
 
     fn revisions(taken: &Taken) -> (Vec<u64>, bool, u64) {
@@ -320,7 +320,7 @@ mod tests {
         hub.distribute(events(902, "a", INBOX_BYTES_MAX));
         assert_eq!(revisions(&slow.take()), (vec![], true, 902));
         assert_eq!(revisions(&other.take()), (vec![], false, 902));
-        hub.distribute(Events { revision: Revision(903), events: None });
+        hub.distribute(RevisionEvents { revision: Revision(903), events: None });
         hub.miss(Revision(910));
         assert_eq!(revisions(&other.take()), (vec![], true, 910));
     }

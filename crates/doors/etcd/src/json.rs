@@ -36,7 +36,7 @@ use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
-use z4_host::{Claim, PoolKind};
+use z4_host::{PoolClaim, PoolKind};
 use z4_port::{Json, JsonStyle, Lanes, check_json_size, http_error};
 use z4_types::Failure;
 
@@ -156,7 +156,7 @@ impl Gateway {
         head: Parts,
         body: Bytes,
         method: impl FnOnce(Request<Bytes>) -> Called,
-    ) -> Result<(Claim, A), Status> {
+    ) -> Result<(PoolClaim, A), Status> {
         let options = Options::of(&head.headers)?;
         let (claim, request) = self.receive(input, head, body).await?;
 
@@ -170,7 +170,7 @@ impl Gateway {
         input: MessageDescriptor,
         head: Parts,
         body: Bytes,
-    ) -> Result<(Claim, Request<Bytes>), Status> {
+    ) -> Result<(PoolClaim, Request<Bytes>), Status> {
         let request = request(head, ());
         let claim = self.store.of(&request).session.claim();
         let reading = self.clone().in_lane(claim, body.len(), move |this| this.read(input, &body));
@@ -178,7 +178,7 @@ impl Gateway {
         Ok((claim, request.map(|()| message)))
     }
 
-    async fn respond(&self, claim: Claim, output: MessageDescriptor, answer: Vec<u8>) -> Response {
+    async fn respond(&self, claim: PoolClaim, output: MessageDescriptor, answer: Vec<u8>) -> Response {
         let writing = self
             .clone()
             .in_lane(claim, answer.len(), move |this| this.json.to_json(output, &answer).expect(ALWAYS_JSON));
@@ -188,7 +188,7 @@ impl Gateway {
     /// Converts a message of so many `bytes`. A large one would hold up all connections that share this thread.
     async fn in_lane<T: Send + 'static>(
         self,
-        claim: Claim,
+        claim: PoolClaim,
         bytes: usize,
         convert: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, Failure> {

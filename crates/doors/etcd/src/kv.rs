@@ -2,9 +2,9 @@
 
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, async_trait};
-use z4_kv::{Command, KvAnswer, Question, Range};
+use z4_kv::{Command, KvResponse, RangeQuery, ReadRequest};
 use z4_proto::{KV_REQUEST_ID, reason};
-use z4_service::Pauses;
+use z4_service::RetryBackoff;
 use z4_types::{ErrorKind, Failure, RequestId};
 
 use crate::long_range::LongRange;
@@ -78,7 +78,7 @@ fn is_serializable(txn: &pb::TxnRequest) -> bool {
 }
 
 /// Returns the response to a request about keys.
-fn respond(store: &Store, answer: KvAnswer) -> Result<Body, Failure> {
+fn respond(store: &Store, answer: KvResponse) -> Result<Body, Failure> {
     let header = store.headers().at(answer.revision);
     answers::response(answer, header).ok_or_else(mismatch)
 }
@@ -97,7 +97,8 @@ pub(crate) async fn range(
     let range = requests::range(request).map_err(failures::refused)?;
     match read(&store, range.clone(), is_stale).await {
         Err(failure) if failure.reason == failures::TOO_LARGE => {
-            let head = Box::pin(read(&store, Range { count_only: true, ..range.clone() }, is_stale)).await?;
+            let head =
+                Box::pin(read(&store, RangeQuery { count_only: true, ..range.clone() }, is_stale)).await?;
             let revision = head.header.map_or(0, |header| header.revision);
             Ok((head, Some(LongRange::new(store.patient(), range, is_stale, revision))))
         }
@@ -105,8 +106,8 @@ pub(crate) async fn range(
     }
 }
 
-async fn read(store: &Store, range: Range, is_stale: bool) -> Result<pb::RangeResponse, Failure> {
-    let question = Question::Range(range);
+async fn read(store: &Store, range: RangeQuery, is_stale: bool) -> Result<pb::RangeResponse, Failure> {
+    let question = ReadRequest::Range(range);
     let answer =
         if is_stale { Box::pin(store.ask_stale(&question)).await } else { store.ask(&question).await };
     match respond(store, answer?)? {
@@ -142,9 +143,9 @@ pub(crate) async fn txn(
     let is_stale = is_serializable(&request);
     let txn = requests::txn(request).map_err(failures::refused)?;
     let answer = if is_stale {
-        store.ask_stale(&Question::Txn(txn)).await?
+        store.ask_stale(&ReadRequest::Txn(txn)).await?
     } else if txn.only_reads() {
-        store.ask(&Question::Txn(txn)).await?
+        store.ask(&ReadRequest::Txn(txn)).await?
     } else {
         store.run_once(&Command::Txn(txn), id).await?
     };
@@ -159,7 +160,7 @@ pub(crate) async fn compact(
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, Failure> {
     let answer = store.run(&Command::Compact { revision: request.revision }).await?;
-    let mut pauses = Pauses::default();
+    let mut pauses = RetryBackoff::default();
     while request.physical && store.own().status().await?.sweeping {
         store
             .call()

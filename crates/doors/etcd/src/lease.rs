@@ -6,7 +6,7 @@ use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
-use z4_kv::{Body, Command, Question};
+use z4_kv::{Command, ReadRequest, ResponseBody};
 use z4_port::{Broken, Messages};
 use z4_types::Failure;
 
@@ -72,7 +72,7 @@ pub(crate) async fn grant(
     let answer = store.run(&Command::Grant { id: request.id, seconds: request.ttl }).await?;
     let header = store.headers().at(answer.revision);
     match answer.body {
-        Body::Lease { id, seconds } => {
+        ResponseBody::Lease { id, seconds } => {
             Ok(pb::LeaseGrantResponse { header, id: id.into(), ttl: seconds, error: String::new() })
         }
         body => Err(unexpected(&body)),
@@ -137,7 +137,9 @@ async fn renew(
     let answer = store.run(&Command::Renew { id: request.id }).await?;
     let header = store.headers().at(answer.revision);
     match answer.body {
-        Body::Lease { id, seconds } => Ok(pb::LeaseKeepAliveResponse { header, id: id.into(), ttl: seconds }),
+        ResponseBody::Lease { id, seconds } => {
+            Ok(pb::LeaseKeepAliveResponse { header, id: id.into(), ttl: seconds })
+        }
         body => Err(unexpected(&body)),
     }
 }
@@ -146,10 +148,10 @@ pub(crate) async fn time_to_live(
     store: Store,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Failure> {
-    let answer = store.ask(&Question::Lease { id: request.id, with_keys: request.keys }).await?;
+    let answer = store.ask(&ReadRequest::Lease { id: request.id, with_keys: request.keys }).await?;
     let header = store.headers().at(answer.revision);
     match answer.body {
-        Body::LeaseState { id, left_seconds, seconds, keys } => Ok(pb::LeaseTimeToLiveResponse {
+        ResponseBody::LeaseState { id, left_seconds, seconds, keys } => Ok(pb::LeaseTimeToLiveResponse {
             header,
             id: id.into(),
             ttl: left_seconds,
@@ -164,10 +166,12 @@ pub(crate) async fn leases(
     store: Store,
     _: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, Failure> {
-    let answer = store.ask(&Question::Leases).await?;
+    let answer = store.ask(&ReadRequest::Leases).await?;
     let header = store.headers().at(answer.revision);
     match answer.body {
-        Body::Leases(leases) => Ok(pb::LeaseLeasesResponse { header, leases: answers::leases(leases) }),
+        ResponseBody::Leases(leases) => {
+            Ok(pb::LeaseLeasesResponse { header, leases: answers::leases(leases) })
+        }
         body => Err(unexpected(&body)),
     }
 }

@@ -11,7 +11,7 @@
 
 use futures_util::stream::{self, Stream, TryStreamExt as _};
 use prost::Message as _;
-use z4_kv::{Body, Pair, Question, Range, Target};
+use z4_kv::{KeyValuePair, RangeQuery, ReadRequest, ResponseBody, SortField};
 use z4_port::LongAnswer;
 use z4_types::{ErrorKind, Failure};
 
@@ -26,15 +26,15 @@ const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 pub(crate) struct LongRange {
     store: Store,
     /// The limit counts what is still to be read.
-    range: Range,
+    range: RangeQuery,
     is_stale: bool,
     /// The last pair that was read.
-    after: Option<Pair>,
+    after: Option<KeyValuePair>,
 }
 
 impl LongRange {
     /// Returns a reader of `range`. Unless that names a revision, it is read at `revision`.
-    pub(crate) fn new(store: Store, mut range: Range, is_stale: bool, revision: i64) -> Self {
+    pub(crate) fn new(store: Store, mut range: RangeQuery, is_stale: bool, revision: i64) -> Self {
         if range.revision <= 0 {
             range.revision = revision;
         }
@@ -68,17 +68,21 @@ impl LongRange {
     /// Reads the next part. Also returns the reader for the rest, if there is any.
     async fn read(mut self) -> Result<(pb::RangeResponse, Option<Self>), Failure> {
         // The values say where the next part begins.
-        let keys_only = self.range.keys_only && self.range.target != Target::Value;
-        let question =
-            Question::Part { range: Range { keys_only, ..self.range.clone() }, after: self.after.take() };
+        let keys_only = self.range.keys_only && self.range.target != SortField::Value;
+        let question = ReadRequest::Part {
+            range: RangeQuery { keys_only, ..self.range.clone() },
+            after: self.after.take(),
+        };
 
         let answer = match self.is_stale {
             true => self.store.ask_stale(&question).await?,
             false => self.store.ask(&question).await?,
         };
-        let Body::Range { mut pairs, more, .. } = answer.body else { return Err(unexpected(&answer.body)) };
+        let ResponseBody::Range { mut pairs, more, .. } = answer.body else {
+            return Err(unexpected(&answer.body));
+        };
         self.after = pairs.last().cloned();
-        if self.range.target != Target::Value {
+        if self.range.target != SortField::Value {
             self.after.iter_mut().for_each(|last| last.value.clear());
         }
         pairs.iter_mut().filter(|_| self.range.keys_only).for_each(|pair| pair.value.clear());

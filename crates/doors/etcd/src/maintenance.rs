@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
-use z4_host::{DiskFullness, Handle};
-use z4_kv::{Body, Question};
+use z4_host::{DiskFullness, HostHandle};
+use z4_kv::{ReadRequest, ResponseBody};
 use z4_types::{ErrorKind, Failure, HostId};
 
 use crate::members::KnownMember;
@@ -80,7 +80,7 @@ impl Maintenance for MaintenanceService {
 
 pub(crate) async fn status(store: Store, _: pb::StatusRequest) -> Result<pb::StatusResponse, Failure> {
     let (handle, shard) = (store.inspect()?, store.service().key_store()?);
-    let revision = store.ask_stale(&Question::Status).await?.revision;
+    let revision = store.ask_stale(&ReadRequest::Status).await?.revision;
     let replicas = store.call().read(handle.unless_driver_hangs(handle.replicas())).await?;
     let replica = replicas.into_iter().find(|status| status.shard == shard);
     // A host without a replica has just asked another one.
@@ -126,16 +126,16 @@ pub(crate) async fn alarm(store: Store, request: pb::AlarmRequest) -> Result<pb:
 }
 
 /// Returns the members whose disks are full.
-fn full_members(handle: &Handle) -> impl Iterator<Item = u64> {
+fn full_members(handle: &HostHandle) -> impl Iterator<Item = u64> {
     let full = handle.disks().into_iter().filter(|(_, disk)| disk.fullness >= DiskFullness::Full);
     full.map(|(host, _)| members::member_id(&host))
 }
 
 async fn read_hash(store: &Store, revision: i64) -> Result<pb::HashKvResponse, Failure> {
-    let answer = store.ask_here(&Question::Hash { revision }).await?;
+    let answer = store.ask_here(&ReadRequest::Hash { revision }).await?;
     let header = store.headers().at(answer.revision);
     match answer.body {
-        Body::Hash { hash, compacted, .. } => Ok(pb::HashKvResponse {
+        ResponseBody::Hash { hash, compacted, .. } => Ok(pb::HashKvResponse {
             header,
             hash,
             // etcd says -1 if nothing was ever compacted.

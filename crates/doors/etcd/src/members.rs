@@ -5,7 +5,7 @@
 //! number stays valid after the start.
 
 use xxhash_rust::xxh3::xxh3_64;
-use z4_host::{Handle, HostStatus, Member};
+use z4_host::{HostHandle, HostRecord, HostStatus};
 use z4_types::{ClusterId, HostId};
 
 use crate::{DOOR, pb};
@@ -30,16 +30,17 @@ pub(crate) fn cluster_id(cluster: ClusterId) -> u64 {
 #[expect(clippy::large_enum_variant, reason = "it lives for one call")]
 pub(crate) enum KnownMember {
     /// A host that belongs to the cluster.
-    Host(Member),
+    Host(HostRecord),
     /// The address of a host that was invited and has not joined yet.
     Invited(String),
 }
 
 /// Returns the member with this number.
-pub(crate) fn find(handle: &Handle, member: u64) -> Option<KnownMember> {
+pub(crate) fn find(handle: &HostHandle, member: u64) -> Option<KnownMember> {
     let registry = handle.registry();
-    let is_it =
-        |host: &&Member| [number(host.id.0.as_bytes()), number(host.address.as_bytes())].contains(&member);
+    let is_it = |host: &&HostRecord| {
+        [number(host.id.0.as_bytes()), number(host.address.as_bytes())].contains(&member)
+    };
     if let Some(host) = registry.members().find(is_it) {
         return Some(KnownMember::Host(host.clone()));
     }
@@ -48,7 +49,7 @@ pub(crate) fn find(handle: &Handle, member: u64) -> Option<KnownMember> {
 }
 
 /// Returns all members of the cluster, as the messages of etcd's API.
-pub(crate) fn all(handle: &Handle) -> Vec<pb::Member> {
+pub(crate) fn all(handle: &HostHandle) -> Vec<pb::Member> {
     let registry = handle.registry();
     let hosts = registry.members().map(|host| pb::Member {
         id: member_id(&host.id),

@@ -3,7 +3,8 @@
 //! Numbers stand for choices in protobuf, and a client may send any. What etcd refuses, or crashes on, is refused here.
 
 use z4_kv::{
-    Compare, Comparison, Delete, Error, Expected, KeyRange, Operation, Order, Put, Range, Target, Txn, Watch,
+    ComparisonOp, Delete, Error, ExpectedValue, KeyRange, Put, RangeQuery, SortField, SortOrder, Txn,
+    TxnCondition, TxnOperation, WatchRequest,
 };
 
 use crate::pb;
@@ -25,15 +26,16 @@ pub(crate) fn delete(request: pb::DeleteRangeRequest) -> Delete {
     Delete { range: KeyRange { key: request.key, end: request.range_end }, previous: request.prev_kv }
 }
 
-pub(crate) fn range(request: pb::RangeRequest) -> Result<Range, Error> {
+pub(crate) fn range(request: pb::RangeRequest) -> Result<RangeQuery, Error> {
     let order = match request.sort_order {
-        0 | 1 => Order::Ascending,
-        2 => Order::Descending,
+        0 | 1 => SortOrder::Ascending,
+        2 => SortOrder::Descending,
         _ => return Err(Error::InvalidSort),
     };
-    let targets = [Target::Key, Target::Version, Target::Created, Target::Modified, Target::Value];
+    let targets =
+        [SortField::Key, SortField::Version, SortField::Created, SortField::Modified, SortField::Value];
     let target = usize::try_from(request.sort_target).ok().and_then(|target| targets.get(target).copied());
-    Ok(Range {
+    Ok(RangeQuery {
         range: KeyRange { key: request.key, end: request.range_end },
         limit: request.limit,
         revision: request.revision,
@@ -57,45 +59,45 @@ pub(crate) fn txn(request: pb::TxnRequest) -> Result<Txn, Error> {
     })
 }
 
-fn operation(operation: pb::RequestOp) -> Result<Operation, Error> {
+fn operation(operation: pb::RequestOp) -> Result<TxnOperation, Error> {
     // etcd has this text for an operation that is none.
     Ok(match operation.request.ok_or(Error::KeyNotFound)? {
-        Request::RequestRange(request) => Operation::Range(range(request)?),
-        Request::RequestPut(request) => Operation::Put(put(request)),
-        Request::RequestDeleteRange(request) => Operation::Delete(delete(request)),
-        Request::RequestTxn(request) => Operation::Txn(txn(request)?),
+        Request::RequestRange(request) => TxnOperation::Range(range(request)?),
+        Request::RequestPut(request) => TxnOperation::Put(put(request)),
+        Request::RequestDeleteRange(request) => TxnOperation::Delete(delete(request)),
+        Request::RequestTxn(request) => TxnOperation::Txn(txn(request)?),
     })
 }
 
 /// Converts a comparison of a transaction. If its value has another type than its target needs, it counts as 0 or
 /// empty, as in etcd.
-fn compare(compare: pb::Compare) -> Result<Compare, Error> {
+fn compare(compare: pb::Compare) -> Result<TxnCondition, Error> {
     let expected = match (compare.target, compare.target_union) {
-        (1, Some(TargetUnion::CreateRevision(number))) => Expected::Created(number),
-        (1, _) => Expected::Created(0),
-        (2, Some(TargetUnion::ModRevision(number))) => Expected::Modified(number),
-        (2, _) => Expected::Modified(0),
-        (3, Some(TargetUnion::Value(value))) => Expected::Value(value),
-        (3, _) => Expected::Value([][..].into()),
-        (4, Some(TargetUnion::Lease(number))) => Expected::Lease(number),
-        (4, _) => Expected::Lease(0),
-        (0, Some(TargetUnion::Version(number))) => Expected::Version(number),
-        (0, _) => Expected::Version(0),
+        (1, Some(TargetUnion::CreateRevision(number))) => ExpectedValue::Created(number),
+        (1, _) => ExpectedValue::Created(0),
+        (2, Some(TargetUnion::ModRevision(number))) => ExpectedValue::Modified(number),
+        (2, _) => ExpectedValue::Modified(0),
+        (3, Some(TargetUnion::Value(value))) => ExpectedValue::Value(value),
+        (3, _) => ExpectedValue::Value([][..].into()),
+        (4, Some(TargetUnion::Lease(number))) => ExpectedValue::Lease(number),
+        (4, _) => ExpectedValue::Lease(0),
+        (0, Some(TargetUnion::Version(number))) => ExpectedValue::Version(number),
+        (0, _) => ExpectedValue::Version(0),
         _ => return Err(Error::InvalidCompare),
     };
     let result = match compare.result {
-        0 => Comparison::Equal,
-        1 => Comparison::Greater,
-        2 => Comparison::Less,
-        3 => Comparison::NotEqual,
+        0 => ComparisonOp::Equal,
+        1 => ComparisonOp::Greater,
+        2 => ComparisonOp::Less,
+        3 => ComparisonOp::NotEqual,
         _ => return Err(Error::InvalidCompare),
     };
-    Ok(Compare { range: KeyRange { key: compare.key, end: compare.range_end }, result, expected })
+    Ok(TxnCondition { range: KeyRange { key: compare.key, end: compare.range_end }, result, expected })
 }
 
-pub(crate) fn watch(request: &pb::WatchCreateRequest) -> Watch {
+pub(crate) fn watch(request: &pb::WatchCreateRequest) -> WatchRequest {
     let has = |filter: pb::watch_create_request::FilterType| request.filters.contains(&filter.into());
-    Watch {
+    WatchRequest {
         // These are copies, because a part of the request would keep all of it in memory.
         range: KeyRange { key: request.key.to_vec().into(), end: request.range_end.to_vec().into() },
         start: request.start_revision,

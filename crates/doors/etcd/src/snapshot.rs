@@ -25,7 +25,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use z4_kv::{Body, KeyRange, KvAnswer, Question, Range, Revision};
+use z4_kv::{KeyRange, KvResponse, RangeQuery, ReadRequest, ResponseBody, Revision};
 use z4_types::Failure;
 
 use crate::store::{Store, unexpected};
@@ -66,7 +66,7 @@ async fn send(store: &Store, parts: &mpsc::Sender<Part>) -> Result<(), Failure> 
     store.may_read(&KeyRange::prefix(b""))?;
     store.call().audit_series("keys-exported", "", 1, || "read all keys for a snapshot".into()).await;
 
-    let revision = store.own().ask_here(&Question::Status).await?.revision;
+    let revision = store.own().ask_here(&ReadRequest::Status).await?.revision;
     let leases = leases(store).await?;
     // The first time only to learn what the head says.
     let head = write(store, revision, &leases, None).await?;
@@ -133,20 +133,20 @@ async fn write(
     let mut next = Some(Bytes::from_static(&[0]));
     let (mut limit, mut number) = (PAGE_PAIRS_FIRST, 0_u64);
     while let Some(key) = next.take() {
-        let question = Question::Range(Range {
+        let question = ReadRequest::Range(RangeQuery {
             range: KeyRange::new(key.clone(), &[0][..]),
             limit: i64::try_from(limit).expect("it is small"),
             revision: revision.0.cast_signed(),
-            ..Range::default()
+            ..RangeQuery::default()
         });
-        let KvAnswer { body, .. } = match store.ask_here(&question).await {
+        let KvResponse { body, .. } = match store.ask_here(&question).await {
             Err(failure) if failure.reason == failures::TOO_LARGE && limit > 1 => {
                 (next, limit) = (Some(key), limit.div_ceil(8));
                 continue;
             }
             answer => answer?,
         };
-        let Body::Range { pairs, more, .. } = body else { return Err(unexpected(&body)) };
+        let ResponseBody::Range { pairs, more, .. } = body else { return Err(unexpected(&body)) };
         let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
         if let Some(last) = pairs.last().filter(|_| more) {
             next = Some([&last.key[..], &[0]].concat().into());
@@ -192,16 +192,16 @@ fn stored(revision: Revision, number: u64) -> Vec<u8> {
 
 /// Returns all leases, sorted by the bytes of their ids.
 async fn leases(store: &Store) -> Result<Vec<pb::StoredLease>, Failure> {
-    let KvAnswer { body, .. } = store.ask_here(&Question::Leases).await?;
-    let Body::Leases(mut ids) = body else { return Err(unexpected(&body)) };
+    let KvResponse { body, .. } = store.ask_here(&ReadRequest::Leases).await?;
+    let ResponseBody::Leases(mut ids) = body else { return Err(unexpected(&body)) };
     ids.sort_unstable();
     let mut leases = Vec::with_capacity(ids.len());
     for id in ids {
-        let question = Question::Lease { id: id.into(), with_keys: false };
+        let question = ReadRequest::Lease { id: id.into(), with_keys: false };
         match store.ask_here(&question).await?.body {
             // It may have ended since.
-            Body::LeaseState { seconds: 0, .. } => {}
-            Body::LeaseState { left_seconds, seconds, .. } => {
+            ResponseBody::LeaseState { seconds: 0, .. } => {}
+            ResponseBody::LeaseState { left_seconds, seconds, .. } => {
                 leases.push(pb::StoredLease { id: id.into(), ttl: seconds, remaining_ttl: left_seconds });
             }
             body => return Err(unexpected(&body)),

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
-use z4_host::Handle;
-use z4_kv::{Body, Command, KeyRange, KvAnswer, Question};
+use z4_host::HostHandle;
+use z4_kv::{Command, KeyRange, KvResponse, ReadRequest, ResponseBody};
 use z4_port::Door;
 use z4_service::{Call, Caller, Deadline, Resource, Service, Session, Verb, defect};
 use z4_types::{Failure, RequestId};
@@ -74,13 +74,13 @@ impl Store {
 
     /// Returns the host, if the caller is logged in. As in etcd, every user may see the members and their state:
     /// clients need that to find the other hosts.
-    pub(crate) fn inspect(&self) -> Result<&Handle, Failure> {
+    pub(crate) fn inspect(&self) -> Result<&HostHandle, Failure> {
         self.session.require_login().map(|()| self.service().handle())
     }
 
     /// Returns the host, if the caller may change the cluster. The change itself must go through [`Call::cluster`], so
     /// that the audit trail names the caller.
-    pub(crate) fn operate(&self) -> Result<&Handle, Failure> {
+    pub(crate) fn operate(&self) -> Result<&HostHandle, Failure> {
         self.session.authorize(Verb::Operate, Resource::Cluster).map(|()| self.service().handle())
     }
 
@@ -115,7 +115,7 @@ impl Store {
     }
 
     /// Runs a command (a change of the key-value store) on the leader.
-    pub(crate) async fn run(&self, command: &Command) -> Result<KvAnswer, Failure> {
+    pub(crate) async fn run(&self, command: &Command) -> Result<KvResponse, Failure> {
         self.run_once(command, None).await
     }
 
@@ -124,17 +124,17 @@ impl Store {
         &self,
         command: &Command,
         id: Option<RequestId>,
-    ) -> Result<KvAnswer, Failure> {
+    ) -> Result<KvResponse, Failure> {
         self.call().keys().run(command, id).await?.map_err(failures::refused)
     }
 
     /// Runs a read-only query on the leader. The answer includes every change that was confirmed before.
-    pub(crate) async fn ask(&self, question: &Question) -> Result<KvAnswer, Failure> {
+    pub(crate) async fn ask(&self, question: &ReadRequest) -> Result<KvResponse, Failure> {
         self.call().keys().ask(question).await?.map_err(failures::refused)
     }
 
     /// Runs a read-only query on the leader. As long as there is no leader, tries again.
-    pub(crate) async fn ask_with_retries(&self, question: &Question) -> Result<KvAnswer, Failure> {
+    pub(crate) async fn ask_with_retries(&self, question: &ReadRequest) -> Result<KvResponse, Failure> {
         loop {
             match self.ask(question).await {
                 Err(failure) if failure.kind.is_temporary() && !self.service().is_stopping() => {
@@ -146,25 +146,25 @@ impl Store {
     }
 
     /// Asks the nearest healthy replica. This works without a leader, but the answer can be old.
-    pub(crate) async fn ask_stale(&self, question: &Question) -> Result<KvAnswer, Failure> {
+    pub(crate) async fn ask_stale(&self, question: &ReadRequest) -> Result<KvResponse, Failure> {
         self.call().keys().ask_stale(question).await?.map_err(failures::refused)
     }
 
     /// Asks the replica on this host, or the nearest one if there is none.
-    pub(crate) async fn ask_here(&self, question: &Question) -> Result<KvAnswer, Failure> {
+    pub(crate) async fn ask_here(&self, question: &ReadRequest) -> Result<KvResponse, Failure> {
         self.call().keys().ask_own(question).await?.map_err(failures::refused)
     }
 
     /// Returns the current revision of the store, and the oldest revision that can still be read.
-    pub(crate) async fn status(&self) -> Result<z4_kv::Status, Failure> {
-        match self.ask(&Question::Status).await?.body {
-            Body::Status(status) => Ok(status),
+    pub(crate) async fn status(&self) -> Result<z4_kv::RevisionStatus, Failure> {
+        match self.ask(&ReadRequest::Status).await?.body {
+            ResponseBody::Status(status) => Ok(status),
             body => Err(unexpected(&body)),
         }
     }
 }
 
 /// Returns the failure for an answer that does not fit its request. This cannot happen without a bug.
-pub(crate) fn unexpected(body: &Body) -> Failure {
+pub(crate) fn unexpected(body: &ResponseBody) -> Failure {
     defect(&format!("the store has given an answer to another request: {body:?}"))
 }

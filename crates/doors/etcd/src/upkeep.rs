@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use z4_kv::{Body, Command, KeyRange, Question, Range, Retention};
+use z4_kv::{Command, KeyRange, RangeQuery, ReadRequest, ResponseBody, RevisionRetention};
 use z4_service::{Combine, KEY_STORE, Metric, Reading};
 use z4_types::ShardKind;
 
@@ -30,7 +30,7 @@ pub struct Upkeep {
 
 impl Upkeep {
     /// Makes the store keep this much history whenever this host leads it. Must be called in a tokio runtime.
-    pub fn retain(&self, retention: Retention) {
+    pub fn retain(&self, retention: RevisionRetention) {
         let store = self.store.clone();
         self.store.service().handle().while_leading(
             ShardKind::new(KEY_STORE).expect("is valid"),
@@ -64,10 +64,10 @@ impl Upkeep {
         }
         let copy = |name, meaning, value| Metric::gauge(name, Combine::Max, meaning).reads(value);
         let store = self.store.within(METRICS_WAIT);
-        let keys = Range { range: KeyRange::prefix(b""), count_only: true, ..Range::default() };
-        for question in [Question::Status, Question::Range(keys), Question::Leases] {
+        let keys = RangeQuery { range: KeyRange::prefix(b""), count_only: true, ..RangeQuery::default() };
+        for question in [ReadRequest::Status, ReadRequest::Range(keys), ReadRequest::Leases] {
             match store.ask_here(&question).await.map(|answer| answer.body) {
-                Ok(Body::Status(status)) => metrics.extend([
+                Ok(ResponseBody::Status(status)) => metrics.extend([
                     copy("z4_kv_revision", "The newest revision of the key-value store.", status.revision.0),
                     copy(
                         "z4_kv_compacted_revision",
@@ -80,10 +80,10 @@ impl Upkeep {
                         status.sweeping.into(),
                     ),
                 ]),
-                Ok(Body::Range { count, .. }) => {
+                Ok(ResponseBody::Range { count, .. }) => {
                     metrics.push(copy("z4_kv_keys", "Keys in the key-value store.", count))
                 }
-                Ok(Body::Leases(all)) => {
+                Ok(ResponseBody::Leases(all)) => {
                     metrics.push(copy("z4_kv_leases", "Leases in the key-value store.", all.len() as u64));
                 }
                 // The replica is installing a snapshot, or is too busy.

@@ -6,7 +6,7 @@
 //!
 //! Prepared statements have another pool. An idle client can keep them for hours, and that must not stop all reads.
 
-use z4_service::{Claim, Held, Pool, PoolKind, Purpose, Session};
+use z4_service::{ClaimPurpose, PoolClaim, PoolKind, PoolPermit, ResourcePool, Session};
 use z4_sql::Result;
 
 use crate::errno;
@@ -17,14 +17,14 @@ pub(crate) const FREE_BYTES: usize = 8 << 10;
 /// One user's access to a pool of memory.
 #[derive(Clone)]
 pub(crate) struct Memory {
-    pool: Pool,
-    claim: Claim,
+    pool: ResourcePool,
+    claim: PoolClaim,
 }
 
 /// A part of the memory. Dropping it gives it back.
 #[derive(Default)]
 pub(crate) struct Share {
-    _held: Option<Held>,
+    _held: Option<PoolPermit>,
 }
 
 impl Memory {
@@ -34,7 +34,10 @@ impl Memory {
 
     /// Returns memory for the prepared statements of one connection.
     pub(crate) fn private(bytes: usize) -> Self {
-        Self { pool: Pool::new(PoolKind::SqlPrepared, bytes), claim: Claim::NO_USER.to(Purpose::Load) }
+        Self {
+            pool: ResourcePool::new(PoolKind::SqlPrepared, bytes),
+            claim: PoolClaim::NO_USER.to(ClaimPurpose::Load),
+        }
     }
 
     pub(crate) fn take(&self, bytes: usize) -> Result<Share> {

@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use z4_net::ConnectionClass;
-use z4_service::{Held, PoolKind, Resource, Verb};
+use z4_service::{PoolKind, PoolPermit, Resource, Verb};
 use z4_sql::{Error, Result, Session};
 
 use crate::errno;
@@ -44,7 +44,7 @@ struct Entry {
     peer: Option<SocketAddr>,
     /// The name of whoever has logged in.
     owner: Option<String>,
-    place: Option<Held>,
+    place: Option<PoolPermit>,
     /// The name that the list shows.
     user: String,
     database: &'static str,

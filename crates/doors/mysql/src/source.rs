@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use z4_host::Destination;
+use z4_host::RouteDestination;
 
 use z4_service::{KEY_STORE, Session};
 use z4_sql::{Bounds, Order, Result, RowBudget, Rows, Scan, Source, Table, Type, Value};
@@ -61,7 +61,7 @@ impl Cluster {
     }
 
     /// Returns the buckets, or the shard of the key-value store, that can have rows for a scan.
-    fn destinations(&self, scan: &Scan) -> Result<Vec<Destination>> {
+    fn destinations(&self, scan: &Scan) -> Result<Vec<RouteDestination>> {
         if is_about_cluster(scan.table) {
             return Ok(Vec::new());
         }
@@ -70,7 +70,7 @@ impl Cluster {
             return Err(errno::of_failure(z4_host::Error::NotJoined.into()));
         }
         let shard = match &scan.bounds {
-            Bounds::All => return Ok(BucketId::all().map(Destination::from).collect()),
+            Bounds::All => return Ok(BucketId::all().map(RouteDestination::from).collect()),
             Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } => {
                 QueueName::new(queue).ok().map(|queue| BucketId::of(&queue).into())
             }
@@ -194,7 +194,7 @@ fn request(scan: &Scan) -> ReadRequest {
 struct Cursor {
     shards: Rc<Shards>,
     /// The buckets or shards that have more pages. The last one is read next.
-    unread: Vec<Destination>,
+    unread: Vec<RouteDestination>,
     /// The request for the next page.
     request: ReadRequest,
     /// For each column of the table that the scan wants: its place in a row of the page, and its type.
@@ -210,7 +210,7 @@ struct Cursor {
 
 impl Cursor {
     #[cold]
-    fn turn_page(&mut self, to: Destination) -> Result<()> {
+    fn turn_page(&mut self, to: RouteDestination) -> Result<()> {
         self.page = Page::default();
         let (page, buckets) = self.shards.read(to, &mut self.request)?;
         self.page = page;
@@ -221,7 +221,8 @@ impl Cursor {
         self.request.position = self.page.next.take();
         if self.request.position.is_none() {
             self.unread.pop();
-            self.unread.retain(|to| !matches!(to, Destination::Bucket(bucket) if buckets.contains(*bucket)));
+            self.unread
+                .retain(|to| !matches!(to, RouteDestination::Bucket(bucket) if buckets.contains(*bucket)));
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use z4_service::{Claim, Pool};
+use z4_service::{PoolClaim, ResourcePool};
 use z4_sql::Result;
 
 use crate::errno;
@@ -36,12 +36,12 @@ type Job<S> = Box<dyn FnOnce(&mut S) + Send>;
 /// Threads that each keep a state `S` from one job to the next.
 pub(crate) struct Threads<S> {
     name: &'static str,
-    turns: Pool,
+    turns: ResourcePool,
     idle: Arc<Mutex<Vec<mpsc::Sender<Job<S>>>>>,
 }
 
 impl<S: Default + 'static> Threads<S> {
-    pub(crate) fn new(name: &'static str, turns: Pool) -> Self {
+    pub(crate) fn new(name: &'static str, turns: ResourcePool) -> Self {
         Self { name, turns, idle: Arc::default() }
     }
 
@@ -49,7 +49,7 @@ impl<S: Default + 'static> Threads<S> {
     /// A panic ends the thread, and the next job gets a new one.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
-        claim: Claim,
+        claim: PoolClaim,
         work: impl FnOnce(&mut S) -> T + Send + 'static,
     ) -> Result<T> {
         let turn = self.turns.turn(claim).await;

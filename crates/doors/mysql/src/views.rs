@@ -14,7 +14,7 @@ use prost::Message;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use z4_host::Error;
-use z4_service::{Claim, Held, PoolKind, Service};
+use z4_service::{PoolClaim, PoolKind, PoolPermit, Service};
 use z4_types::{ErrorKind, Failure, ShardId, reason};
 
 use crate::pages::{self, ShardView};
@@ -39,7 +39,7 @@ struct Loan {
     was_read: bool,
     /// The task that makes the view expire.
     expiry: AbortHandle,
-    _place: Held,
+    _place: PoolPermit,
 }
 
 #[derive(Clone)]
@@ -71,7 +71,7 @@ impl Views {
     fn offer_as<Called>(
         &self,
         name: &'static str,
-        function: impl Fn(Self, Claim, ShardId, Bytes) -> Called + Send + Sync + 'static,
+        function: impl Fn(Self, PoolClaim, ShardId, Bytes) -> Called + Send + Sync + 'static,
     ) where
         Called: Future<Output = Result<Bytes, Error>> + Send + 'static,
     {
@@ -88,7 +88,7 @@ impl Views {
 
     pub(crate) async fn lend(
         &self,
-        claim: Claim,
+        claim: PoolClaim,
         shard: ShardId,
         request: OpenRequest,
     ) -> Result<Opened, Error> {
@@ -113,7 +113,7 @@ impl Views {
         Ok(opened)
     }
 
-    async fn page(&self, claim: Claim, request: ReadRequest) -> Result<Page, Failure> {
+    async fn page(&self, claim: PoolClaim, request: ReadRequest) -> Result<Page, Failure> {
         let view = self.lent.lock().get_mut(&request.view).map(|loan| {
             loan.was_read = true;
             Arc::clone(&loan.view)

@@ -12,5 +12,5 @@ mod text;
 
 pub use server::{MoreMetrics, metrics_route, serve};
 
-/// The topic of the warning that the metric `z4_backups_failing` shows. See `Handle::set_warning`.
+/// The topic of the warning that the metric `z4_backups_failing` shows. See `HostHandle::set_warning`.
 pub const BACKUPS_TOPIC: &str = "backups";

@@ -28,7 +28,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
 use z4_net::{AlpnProtocol, ConnectionClass, HostTls, Listener, RemotePeer, Stream};
-use z4_service::{Held, PoolKind, Session};
+use z4_service::{PoolKind, PoolPermit, Session};
 
 /// How many connections can be open at the same time: enough for a few scrapers, health checks and browsers.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
@@ -73,7 +73,7 @@ pub(crate) struct Client {
     remote: Arc<OnceLock<RemotePeer>>,
     /// Has a weak reference while an answer is being made.
     answering: Arc<()>,
-    place: Arc<OnceLock<Held>>,
+    place: Arc<OnceLock<PoolPermit>>,
 }
 
 /// The handshake is done on first use, so that the limits of a connection also hold for it.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use z4_service::{Caller, HandOver, NextRound, Service, Session};
-use z4_tasks::Cleanup;
+use z4_tasks::SourceCleanup;
 use z4_types::{ErrorKind, Failure};
 
 use crate::connection::unavailable;
@@ -89,7 +89,7 @@ impl Relay {
         loop {
             table.upgrade_owner().await?;
             // A table whose rows are hidden looks empty, and would never need a cleanup.
-            table.verify(&Cleanup::default()).await?;
+            table.verify(&SourceCleanup::default()).await?;
 
             let is_fit = Instant::now() >= doubts_until && self.is_well_placed();
             if table.take_turn(host, is_fit).await? {

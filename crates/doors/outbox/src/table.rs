@@ -14,7 +14,7 @@ use tokio_postgres::Row;
 use tokio_postgres::types::{FromSql, Type};
 use z4_proto::convert::{queue_name, request_id};
 use z4_service::{Admitted, Session, SourceRows};
-use z4_tasks::{Cleanup, RowId, Source, SourceRow};
+use z4_tasks::{HandOverSource, SourceCleanup, SourceRow, SourceRowId};
 use z4_types::{ClusterVersion, DurationMs, ErrorKind, Failure, QueueName, cut, labels, reason};
 
 use crate::connection::{Connection, Parameter, failure, unavailable};
@@ -88,8 +88,8 @@ impl Table {
         Ok(())
     }
 
-    pub(crate) fn source(&self) -> Result<Source, Failure> {
-        uuid_number(&self.id).map(Source::Outbox)
+    pub(crate) fn source(&self) -> Result<HandOverSource, Failure> {
+        uuid_number(&self.id).map(HandOverSource::Outbox)
     }
 
     /// Returns whether no other host has the turn. If so, and if `keeps` is set, it is ours for the next seconds.
@@ -127,7 +127,7 @@ impl Table {
     }
 
     /// Checks that we can see every row, and that `cleanup` has taken effect.
-    pub(crate) async fn verify(&self, cleanup: &Cleanup) -> Result<(), Failure> {
+    pub(crate) async fn verify(&self, cleanup: &SourceCleanup) -> Result<(), Failure> {
         let sql = format!(
             "unchanged AS (
                 SELECT seq FROM unnest($3, $4::uuid[], $5) AS given (seq, id, error)
@@ -190,7 +190,7 @@ impl Table {
     }
 
     /// Like [`Table::run`], with three arrays as parameters: the `seq`, `id` and `error` of the rows in `cleanup`.
-    async fn run_for_rows(&self, rest: &str, cleanup: &Cleanup) -> Result<Vec<Row>, Failure> {
+    async fn run_for_rows(&self, rest: &str, cleanup: &SourceCleanup) -> Result<Vec<Row>, Failure> {
         let taken = cleanup.taken.iter().map(|row| (row, None));
         let refused = cleanup.refused.iter().map(|(row, error)| (row, Some(error)));
         let (numbers, ids, errors): (Vec<_>, Vec<_>, Vec<_>) = taken
@@ -224,7 +224,7 @@ impl Table {
     }
 
     /// Returns the task of a row. If the row is bad, the error is `Invalid` or `Denied`.
-    fn convert(&self, id: RowId, row: &Row) -> Result<Admitted<SourceRow>, Failure> {
+    fn convert(&self, id: SourceRowId, row: &Row) -> Result<Admitted<SourceRow>, Failure> {
         let queue = queue_name(get(row, "queue")?, "queue")?;
         let mut task = z4_api::task_from_json(get(row, "options")?, &queue, "options")?;
         if !task.payload.is_empty() {
@@ -243,7 +243,7 @@ impl Table {
 }
 
 impl SourceRows for Table {
-    async fn clean_up(&mut self, cleanup: Cleanup) -> Result<(), Failure> {
+    async fn clean_up(&mut self, cleanup: SourceCleanup) -> Result<(), Failure> {
         // The id is compared too, because a sequence can go back after a restore. A join would be shorter, but wrong
         // statistics could make it read the whole backlog.
         let sql = "written AS (
@@ -285,7 +285,7 @@ impl SourceRows for Table {
             // An empty outbox gives one row of nulls.
             let Some(seq) = get::<Option<i64>>(&row, "seq")? else { break };
             self.has_more |= get::<i64>(&row, "total")? >= BYTES_MAX;
-            let id = RowId { number: seq.cast_unsigned(), tag: uuid_number(get(&row, "id")?)? };
+            let id = SourceRowId { number: seq.cast_unsigned(), tag: uuid_number(get(&row, "id")?)? };
             match self.convert(id, &row) {
                 Ok(row) => good.push(row),
                 Err(why) if matches!(why.kind, ErrorKind::Invalid | ErrorKind::Denied) => {
@@ -298,7 +298,7 @@ impl SourceRows for Table {
         }
 
         if !refused.is_empty() {
-            self.clean_up(Cleanup { taken: Vec::new(), refused }).await?;
+            self.clean_up(SourceCleanup { taken: Vec::new(), refused }).await?;
         }
         Ok(good)
     }

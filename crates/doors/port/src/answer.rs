@@ -21,7 +21,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 use z4_proto::status::FailureExt as _;
-use z4_service::{Claim, Held, Session};
+use z4_service::{PoolClaim, PoolPermit, Session};
 use z4_types::Failure;
 
 use crate::connections::{Busy, Link, POLL_INTERVAL, STRANGERS, Unread};
@@ -37,7 +37,7 @@ const PIECE_BYTES: usize = 64 << 10;
 pub(crate) enum Places {
     Client {
         /// A place in the pool `streams` if the call lasts, and otherwise in `calls`.
-        place: Held,
+        place: PoolPermit,
         lasts: bool,
         _busy: Busy,
     },
@@ -47,7 +47,7 @@ pub(crate) enum Places {
 
 impl Places {
     /// Returns whose shares the call uses.
-    pub(crate) fn claim(&self) -> Claim {
+    pub(crate) fn claim(&self) -> PoolClaim {
         match self {
             Self::Client { place, .. } => place.claim(),
             Self::Stranger { .. } => STRANGERS,

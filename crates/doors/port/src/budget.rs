@@ -15,7 +15,7 @@
 //! # Not here
 //! - How much memory clients can use altogether: `docs/guide/limits.md`.
 
-use z4_host::{Claim, Held, Pool};
+use z4_host::{PoolClaim, PoolPermit, ResourcePool};
 use z4_proto::reason;
 use z4_types::{ErrorKind, Failure};
 
@@ -26,14 +26,14 @@ pub const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The memory that the messages of one call can use.
 #[derive(Clone)]
 pub(crate) struct Budget {
-    pub(crate) pool: Pool,
-    pub(crate) claim: Claim,
+    pub(crate) pool: ResourcePool,
+    pub(crate) claim: PoolClaim,
 }
 
 /// The memory that is counted for one message. Dropping it gives the memory back.
 #[derive(Debug)]
 pub struct Share {
-    held: Held,
+    held: PoolPermit,
     /// The announced length of the message, in bytes.
     length: usize,
 }
@@ -87,8 +87,8 @@ mod tests {
     impl Budget {
         /// Returns the budget of a push to an open host.
         pub(crate) fn new() -> Self {
-            let claim = Claim::NO_USER.to(z4_host::Purpose::Load);
-            Self { pool: Pool::new(z4_host::PoolKind::Requests, 5 * BATCH), claim }
+            let claim = PoolClaim::NO_USER.to(z4_host::ClaimPurpose::Load);
+            Self { pool: ResourcePool::new(z4_host::PoolKind::Requests, 5 * BATCH), claim }
         }
     }
 

@@ -24,7 +24,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
-use z4_host::{Claim, Error, Handle, PoolKind, Purpose};
+use z4_host::{ClaimPurpose, Error, HostHandle, PoolClaim, PoolKind};
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
 use z4_service::{CALL_MAX, Session};
@@ -51,10 +51,10 @@ const ANSWER_MAX: Duration = Duration::from_secs(CALL_MAX.as_secs() + MESSAGE_MA
 
 /// Everything that is served on a port.
 pub(crate) struct Calls {
-    pub(crate) room: z4_host::WaitingRoom,
+    pub(crate) room: z4_host::WaitingCalls,
     pub(crate) cluster: Membership,
     pub(crate) logins: Logins,
-    pub(crate) handle: Handle,
+    pub(crate) handle: HostHandle,
     /// All gRPC methods, by their paths.
     pub(crate) methods: HashMap<Arc<str>, Served>,
     pub(crate) services: Vec<Arc<dyn Serve>>,
@@ -68,7 +68,7 @@ pub(crate) struct Served {
     pub(crate) path: Arc<str>,
     pub(crate) schema: Schema,
     pub(crate) method: Method,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: ClaimPurpose,
     /// Whether a call of this method may wait as long as its client does, without a time limit.
     pub(crate) waits: bool,
     pub(crate) is_long_poll: bool,
@@ -197,7 +197,7 @@ impl Calls {
     pub(crate) async fn run(
         &self,
         served: &Served,
-        claim: Claim,
+        claim: PoolClaim,
         link: &Link,
         session: Option<&Session>,
         request: Request<Body>,
@@ -237,17 +237,18 @@ impl Calls {
         &self,
         link: &Link,
         visitor: Visitor,
-        purpose: Purpose,
+        purpose: ClaimPurpose,
         lasts: bool,
     ) -> Result<Places, Failure> {
         let claim = match visitor {
             Visitor::Stranger(places) => return Ok(places),
             Visitor::Known(session) => session.claim(),
-            Visitor::Anybody => Claim::NO_USER,
+            Visitor::Anybody => PoolClaim::NO_USER,
         };
 
         // The acks on a worker's stream may use the reserve, but the stream itself would keep it for good.
-        let claim = claim.to(if lasts && purpose == Purpose::Ack { Purpose::Load } else { purpose });
+        let claim =
+            claim.to(if lasts && purpose == ClaimPurpose::Ack { ClaimPurpose::Load } else { purpose });
         let busy = link.call(claim, lasts)?;
         let pool = if lasts { PoolKind::Streams } else { PoolKind::Calls };
         Ok(Places::Client { place: self.handle.pools()[pool].take(claim, 1)?, lasts, _busy: busy })
@@ -261,7 +262,7 @@ impl Calls {
         Ok(())
     }
 
-    pub(crate) fn budget(&self, claim: Claim) -> Budget {
+    pub(crate) fn budget(&self, claim: PoolClaim) -> Budget {
         Budget { pool: self.handle.pools()[PoolKind::Requests].clone(), claim }
     }
 }

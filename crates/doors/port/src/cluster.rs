@@ -13,7 +13,7 @@
 use std::sync::OnceLock;
 
 use tonic::codegen::http::{HeaderMap, HeaderValue};
-use z4_host::{Error, Handle};
+use z4_host::{Error, HostHandle};
 use z4_proto::{CLUSTER, SUCCESSOR_OF, reason};
 use z4_types::{ClusterIncarnation, ErrorKind, Failure};
 
@@ -27,7 +27,11 @@ impl Membership {
     ///
     /// # Errors
     /// `Unavailable`, because another address or a later attempt may do better.
-    pub(crate) fn admit(&self, handle: &Handle, headers: &HeaderMap) -> Result<Option<HeaderValue>, Failure> {
+    pub(crate) fn admit(
+        &self,
+        handle: &HostHandle,
+        headers: &HeaderMap,
+    ) -> Result<Option<HeaderValue>, Failure> {
         let own = self.name(handle);
         let Some(wanted) = headers.get(CLUSTER).filter(|wanted| Some(*wanted) != own) else {
             return Ok(own.cloned());
@@ -62,14 +66,14 @@ impl Membership {
     }
 
     /// Adds the name that [`Membership::admit`] has returned to the `headers` of the answer.
-    pub(crate) fn tell(&self, handle: &Handle, admitted: Option<HeaderValue>, headers: &mut HeaderMap) {
+    pub(crate) fn tell(&self, handle: &HostHandle, admitted: Option<HeaderValue>, headers: &mut HeaderMap) {
         // A new cluster may have got its name during the call.
         if let Some(name) = admitted.or_else(|| self.name(handle).cloned()) {
             headers.insert(CLUSTER, name);
         }
     }
 
-    fn name(&self, handle: &Handle) -> Option<&HeaderValue> {
+    fn name(&self, handle: &HostHandle) -> Option<&HeaderValue> {
         self.0.get().or_else(|| {
             let registry = handle.registry();
             let name = format!("{}-{}", registry.cluster, registry.life()?);

@@ -88,7 +88,7 @@ pub(crate) struct Connect {
 }
 
 impl Connect {
-    pub(crate) fn new(config: ConnectConfig, conversions: z4_host::Pool) -> Self {
+    pub(crate) fn new(config: ConnectConfig, conversions: z4_host::ResourcePool) -> Self {
         let json = Json::new(config.descriptors, JsonStyle { camel_case: true, refuses_unknown: true });
         let (mut methods, mut packages) = (BTreeMap::new(), Vec::new());
         for service in json.descriptors().services() {

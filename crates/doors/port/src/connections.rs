@@ -28,13 +28,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
-use z4_host::{Claim, Held, Pool, PoolKind, Pools, Purpose};
+use z4_host::{ClaimPurpose, PoolClaim, PoolKind, PoolPermit, ResourcePool, ResourcePools};
 use z4_net::{ConnectionClass, RemotePeer};
 use z4_service::{CountedConnection, Session};
 use z4_types::Failure;
 
 /// All callers without a login have one share together.
-pub(crate) const STRANGERS: Claim = Claim { user: u64::MAX, is_admin: false, purpose: Purpose::Other };
+pub(crate) const STRANGERS: PoolClaim =
+    PoolClaim { user: u64::MAX, is_admin: false, purpose: ClaimPurpose::Other };
 /// How many strangers a port keeps at least, if it has descriptors for them. Each needs some milliseconds to log in.
 const STRANGERS_MIN: usize = 256;
 /// How many strangers a port keeps at most. This bounds the memory that can be taken without a login.
@@ -54,8 +55,8 @@ const STRANGER_CALLS_MAX: usize = 8;
 #[derive(Clone)]
 pub(crate) struct Connections {
     table: Arc<Mutex<Table>>,
-    places: Pool,
-    answers: Pool,
+    places: ResourcePool,
+    answers: ResourcePool,
     began: Instant,
 }
 
@@ -77,14 +78,14 @@ struct Table {
 /// An open connection.
 struct Open {
     calls: Arc<Calls>,
-    place: Option<Held>,
+    place: Option<PoolPermit>,
     /// Dropping this closes the connection, and sending resets it.
     end: oneshot::Sender<()>,
 }
 
 /// The answers that a client has not read.
 struct Backlog {
-    bytes: Held,
+    bytes: PoolPermit,
     /// When the client last read a piece of an answer, or had none to read.
     moved: Instant,
 }
@@ -108,7 +109,7 @@ struct Linked {
     /// Set when the TLS handshake is over.
     remote: OnceLock<RemotePeer>,
     /// Who has made the first call. Set when the connection gets its place.
-    owner: OnceLock<Claim>,
+    owner: OnceLock<PoolClaim>,
     /// The users against whose quotas the connection counts.
     counted: Mutex<Vec<CountedConnection>>,
     /// The places for calls without a login.
@@ -128,7 +129,7 @@ pub struct Unread {
 
 impl Connections {
     /// Returns an empty table of connections.
-    pub(crate) fn new(pools: &Pools) -> Self {
+    pub(crate) fn new(pools: &ResourcePools) -> Self {
         Self {
             table: Arc::default(),
             places: pools[PoolKind::Connections].clone(),
@@ -178,22 +179,22 @@ impl Connections {
     }
 
     /// Makes sure that a connection has a place that is good for its next call.
-    fn seat(&self, id: u64, claim: Claim, lasts: bool) -> Result<(), Failure> {
+    fn seat(&self, id: u64, claim: PoolClaim, lasts: bool) -> Result<(), Failure> {
         let mut table = self.table.lock();
         let Some(open) = table.open.get(&id) else { return Ok(()) };
-        let is_good = |place: &Held| !lasts || !place.is_reserve();
+        let is_good = |place: &PoolPermit| !lasts || !place.is_reserve();
         if open.place.as_ref().is_some_and(is_good) {
             return Ok(());
         }
 
         // An idle connection gives way before a reserve is touched.
-        if !self.places.has_room(claim.to(Purpose::Load), 1)
+        if !self.places.has_room(claim.to(ClaimPurpose::Load), 1)
             && let Some(idle) = table.idle(&self.places, claim.user)
         {
             table.close(idle);
         }
 
-        let place = self.places.take(if lasts { claim } else { claim.to(Purpose::Ack) }, 1)?;
+        let place = self.places.take(if lasts { claim } else { claim.to(ClaimPurpose::Ack) }, 1)?;
         table.strangers.remove(&id);
         table.open.entry(id).and_modify(|open| open.place = Some(place));
         Ok(())
@@ -201,7 +202,7 @@ impl Connections {
 
     /// Returns whether there is memory for an answer of `bytes`. First closes connections whose clients do not read, to
     /// free some.
-    fn make_room(&self, table: &mut Table, claim: Claim, bytes: usize) -> bool {
+    fn make_room(&self, table: &mut Table, claim: PoolClaim, bytes: usize) -> bool {
         while !self.answers.has_room(claim, bytes) {
             let Some(id) = table.stuck() else { return false };
             table.close(id);
@@ -228,10 +229,10 @@ impl Table {
     }
 
     /// Returns a connection that can give its place to `user`: among the next ones, that which has been idle longest.
-    fn idle(&mut self, places: &Pool, user: u64) -> Option<u64> {
+    fn idle(&mut self, places: &ResourcePool, user: u64) -> Option<u64> {
         let own = places.held_by(user);
         let gives_way = |open: &Open| {
-            let has_enough = |place: &Held| places.held_by(place.claim().user) >= own;
+            let has_enough = |place: &PoolPermit| places.held_by(place.claim().user) >= own;
             open.calls.open.load(Relaxed) == 0 && open.place.as_ref().is_some_and(has_enough)
         };
 
@@ -300,7 +301,7 @@ impl Link {
     ///
     /// # Errors
     /// `Overloaded` if there is no place for the connection.
-    pub(crate) fn call(&self, claim: Claim, lasts: bool) -> Result<Busy, Failure> {
+    pub(crate) fn call(&self, claim: PoolClaim, lasts: bool) -> Result<Busy, Failure> {
         // This comes first, so that the connection is not closed as an idle one.
         self.0.calls.open.fetch_add(1, Relaxed);
         let busy = Busy(self.clone());
@@ -308,12 +309,12 @@ impl Link {
         // Most calls need no look at the table.
         if lasts || self.0.owner.get().is_none() {
             self.0.connections.seat(self.0.id, claim, lasts)?;
-            self.0.owner.get_or_init(|| claim.to(Purpose::Other));
+            self.0.owner.get_or_init(|| claim.to(ClaimPurpose::Other));
         }
         Ok(busy)
     }
 
-    fn owner(&self) -> Claim {
+    fn owner(&self) -> PoolClaim {
         self.0.owner.get().copied().unwrap_or(STRANGERS)
     }
 
@@ -352,7 +353,7 @@ impl Link {
             && !connections.make_room(&mut connections.table.lock(), self.owner(), 1)
     }
 
-    fn count(&self, table: &mut Table, held: Held) -> Unread {
+    fn count(&self, table: &mut Table, held: PoolPermit) -> Unread {
         let bytes = held.amount();
 
         // The connection may have been closed in the meantime.
@@ -411,7 +412,7 @@ mod tests {
     const UNREAD_BYTES_MAX: usize = 18 << 20;
 
     fn with_places(count: usize) -> Connections {
-        let pools = Pools::new(&z4_host::Sizes::default());
+        let pools = ResourcePools::new(&z4_host::SizeLimits::default());
         pools[PoolKind::Connections].resize(count);
         Connections::new(&pools)
     }
@@ -425,7 +426,7 @@ mod tests {
         let connections = with_places(17);
         let connect = |user, lasts| {
             let (link, end) = connections.enter();
-            link.call(Claim { user, ..STRANGERS }, lasts).map(|busy| (busy, end))
+            link.call(PoolClaim { user, ..STRANGERS }, lasts).map(|busy| (busy, end))
         };
         let (_, mut neighbour) = connect(1, false).expect("room");
         let (_, mut own) = connect(2, false).expect("room");

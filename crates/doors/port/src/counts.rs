@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use tonic::codegen::http::{HeaderMap, StatusCode};
 use tonic::{Code, Status};
-use z4_host::Handle;
+use z4_host::HostHandle;
 
 /// Counts a call in the metrics when it ends.
 pub(crate) struct End {
-    handle: Handle,
+    handle: HostHandle,
     /// The name of the called method. None if there is no such method: callers can invent any number of names, and
     /// those must not fill the metrics.
     method: Option<Arc<str>>,
@@ -23,7 +23,7 @@ pub(crate) struct End {
 
 impl End {
     /// Creates the `End` of a call that has just begun.
-    pub(crate) fn new(handle: &Handle, method: Option<&Arc<str>>) -> Self {
+    pub(crate) fn new(handle: &HostHandle, method: Option<&Arc<str>>) -> Self {
         Self { handle: handle.clone(), method: method.map(Arc::clone), counted: false }
     }
 

@@ -22,7 +22,7 @@ use tonic::codegen::http::{Request, Response, StatusCode};
 use tonic::{Code, Status};
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
-use z4_service::{CALL_MAX, Purpose};
+use z4_service::{CALL_MAX, ClaimPurpose};
 use z4_types::{ErrorKind, Failure};
 
 use crate::answer::{AnswerBody, FREE_BYTES, ToStatus};
@@ -62,7 +62,7 @@ impl Plain {
             let visitor = calls.logins.admit(&link, &mut request).await?;
             session = visitor.session();
             let is_stream = self.streams.iter().any(|known| **known == *path);
-            let taken = places.insert(calls.places(&link, visitor, Purpose::Other, is_stream)?);
+            let taken = places.insert(calls.places(&link, visitor, ClaimPurpose::Other, is_stream)?);
             let budget = calls.budget(taken.claim());
             while_allowed(session.as_ref(), self.routed(&budget, is_stream, request)).await?
         };

@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::body::Body;
 use tonic::server::NamedService;
 use z4_net::{Listener, Stream};
-use z4_service::{PoolKind, Purpose, Service};
+use z4_service::{ClaimPurpose, PoolKind, Service};
 
 use crate::calls::{Calls, Serve, Served};
 use crate::cluster::Membership;
@@ -219,11 +219,11 @@ impl Port {
                     let waits = is_listed(|door| door.waits, path);
                     let is_long_poll = is_listed(|door| door.long_polls, path);
                     let purpose = if is_listed(|door| door.acks, path) {
-                        Purpose::Ack
+                        ClaimPurpose::Ack
                     } else if is_long_poll || is_listed(|door| door.creates, path) {
-                        Purpose::Load
+                        ClaimPurpose::Load
                     } else {
-                        Purpose::Other
+                        ClaimPurpose::Other
                     };
                     let path: Arc<str> = path.into();
                     let (schema, status) = (schema.clone(), config.status);

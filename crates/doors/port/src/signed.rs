@@ -13,7 +13,7 @@ use tonic::body::Body;
 use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{HeaderMap, Method, Request, Response, Uri};
 use z4_net::{RemotePeer, TlsIdentity};
-use z4_service::{Claim, Purpose, Session};
+use z4_service::{ClaimPurpose, PoolClaim, Session};
 use z4_types::{ErrorKind, Failure, reason};
 
 use crate::answer::{AnswerBody, FREE_BYTES, Places};
@@ -42,7 +42,7 @@ pub struct Operation {
     /// Its name in the metrics.
     pub name: &'static str,
     /// Which reserves it may use.
-    pub purpose: Purpose,
+    pub purpose: ClaimPurpose,
     /// Whether it can wait on purpose, and so takes the place of a stream.
     pub is_long_poll: bool,
 }
@@ -77,7 +77,7 @@ impl Exchange<'_> {
     ///
     /// # Errors
     /// If it is from a web page, is too large, comes too slowly, or there is no memory for it.
-    pub async fn read(&mut self, head: &Parts, claim: Claim) -> Result<Bytes, Failure> {
+    pub async fn read(&mut self, head: &Parts, claim: PoolClaim) -> Result<Bytes, Failure> {
         self.admitted
             .clone()
             .map_err(|why| Failure::new(ErrorKind::Denied, reason::PERMISSION_DENIED, why))?;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use z4_port::Operation;
-use z4_service::Purpose;
+use z4_service::ClaimPurpose;
 
 use crate::context::Context;
 use crate::error::{Error, Shape};
@@ -87,12 +87,12 @@ actions! {
 impl Action {
     pub(crate) fn describe(self) -> Operation {
         let purpose = match self {
-            Self::SendMessage | Self::SendMessageBatch | Self::ReceiveMessage => Purpose::Load,
+            Self::SendMessage | Self::SendMessageBatch | Self::ReceiveMessage => ClaimPurpose::Load,
             Self::DeleteMessage
             | Self::DeleteMessageBatch
             | Self::ChangeMessageVisibility
-            | Self::ChangeMessageVisibilityBatch => Purpose::Ack,
-            _ => Purpose::Other,
+            | Self::ChangeMessageVisibilityBatch => ClaimPurpose::Ack,
+            _ => ClaimPurpose::Other,
         };
         Operation { name: self.name_in_metrics(), purpose, is_long_poll: self == Self::ReceiveMessage }
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use z4_tasks::{Fields, Patch, QueueConfig};
+use z4_tasks::{QueueConfig, SettingFields, SettingsPatch};
 use z4_types::limits::LEASE_MS_MIN;
 use z4_types::{DurationMs, QueueName};
 
@@ -114,7 +114,7 @@ pub(crate) fn check(given: &mut Texts, is_fifo: bool) -> Result<(), Error> {
 }
 
 /// Adds attributes that have passed [`check`] to a patch, which has all labels of the queue already.
-pub(crate) fn store(given: &Texts, patch: &mut Patch) -> Result<(), Error> {
+pub(crate) fn store(given: &Texts, patch: &mut SettingsPatch) -> Result<(), Error> {
     let labels = patch.set.labels.get_or_insert_default();
     for (name, value) in given {
         let span = || DurationMs::from_secs(value.parse().unwrap_or_default());
@@ -136,7 +136,7 @@ pub(crate) fn store(given: &Texts, patch: &mut Patch) -> Result<(), Error> {
         patch.set.max_attempts = Some(redrive.as_ref().map_or(u32::MAX, |redrive| redrive.receives));
         patch.set.dead_letter_queue = redrive.map(|redrive| redrive.target);
         patch.set.retroactive = Some(true);
-        patch.clear = Fields::DEAD_LETTER_QUEUE;
+        patch.clear = SettingFields::DEAD_LETTER_QUEUE;
     }
 
     let value = |name| labels.get(&label(name)).map_or("", String::as_str);

@@ -1,9 +1,9 @@
 //! What every action works with: the call, and the ways to name, read and change a queue.
 
 use axum::http::request::Parts;
-use z4_service::{Call, Pauses};
+use z4_service::{Call, RetryBackoff};
 use z4_tasks::command::{SetMode, SetQueue};
-use z4_tasks::{Patch, QueueConfig, Settings};
+use z4_tasks::{QueueConfig, QueueSettings, SettingsPatch};
 use z4_types::{Millis, QueueName, reason};
 
 use crate::error::{Error, missing};
@@ -60,13 +60,13 @@ impl Context<'_> {
     pub(crate) async fn change(
         &self,
         name: &QueueName,
-        edit: impl Fn(&QueueConfig, &mut Patch) -> Result<(), Error>,
+        edit: impl Fn(&QueueConfig, &mut SettingsPatch) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut pauses = Pauses::default();
+        let mut pauses = RetryBackoff::default();
         loop {
             let config = self.config(name).await?;
-            let set = Settings { labels: config.settings.labels.clone(), ..Settings::default() };
-            let mut patch = Patch { set, ..Patch::default() };
+            let set = QueueSettings { labels: config.settings.labels.clone(), ..QueueSettings::default() };
+            let mut patch = SettingsPatch { set, ..SettingsPatch::default() };
             edit(&config, &mut patch)?;
 
             let set = SetQueue { queue: name.clone(), mode: SetMode::Update, etag: Some(config.etag), patch };

@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, Method, Response, Uri};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use z4_port::{Exchange, Lanes, Port, SignedApi};
-use z4_service::{Claim, Deadline, PoolKind, Service, Session};
+use z4_service::{Deadline, PoolClaim, PoolKind, Service, Session};
 use z4_types::{ErrorKind, Failure, reason};
 
 use crate::actions::Action;
@@ -128,7 +128,9 @@ impl Door {
 
         // Until the signature is checked, the body must not take the memory of the key's user.
         signature.check(head, self.service.handle().wall())?;
-        let body = exchange.read(head, Claim { user: key.number, is_admin: false, ..Claim::NO_USER }).await?;
+        let body = exchange
+            .read(head, PoolClaim { user: key.number, is_admin: false, ..PoolClaim::NO_USER })
+            .await?;
         if !signature.is_made_with(&key.secret, head, &body) {
             let what = "The signature does not match. Check the secret access key, and that no proxy changes the Host header.";
             self.service.refuse_login(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use z4_service::{Caller, Service, Session, Webhooks};
-use z4_tasks::Settings;
+use z4_tasks::QueueSettings;
 use z4_tasks::command::SetQueue;
 use z4_types::{Failure, QueueName};
 
@@ -27,7 +27,7 @@ pub fn start(service: &Service, allowed: Allowed, own_ports: Vec<u16>) {
 impl Webhooks for Door {
     fn prepare<'a>(
         &'a self,
-        before: &'a Settings,
+        before: &'a QueueSettings,
         set: &'a mut SetQueue,
         payer: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Option<String>, Failure>> {

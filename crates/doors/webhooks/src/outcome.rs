@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{Response, StatusCode};
-use z4_tasks::command::Verdict;
+use z4_tasks::command::LeaseVerdict;
 use z4_types::DurationMs;
 use z4_types::limits::SLOW_GROUP_MS_MAX;
 
@@ -18,7 +18,7 @@ const LOG_BYTES: usize = 1_024;
 const DELAY_MS_MIN: u64 = 1_000;
 
 pub(crate) struct Outcome {
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: LeaseVerdict,
     pub(crate) log: String,
     pub(crate) pauses_queue: bool,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Outcome {
 impl Outcome {
     pub(crate) fn failed(reason: String) -> Self {
         Self {
-            verdict: Verdict::Nack { delay: None, slow_group: None, reason },
+            verdict: LeaseVerdict::Nack { delay: None, slow_group: None, reason },
             log: String::new(),
             pauses_queue: false,
         }
@@ -41,14 +41,14 @@ impl Outcome {
         let is_gone = status == StatusCode::GONE;
         let aborts = answer.headers().get("webhook-delivery").is_some_and(|value| value == "abort-message");
         let verdict = if status.is_success() && answer.body().is_empty() {
-            Verdict::Ack
+            LeaseVerdict::Ack
         } else if status.is_success() {
-            Verdict::AckWith { result: answer.body().clone() }
+            LeaseVerdict::AckWith { result: answer.body().clone() }
         } else if aborts || (is_gone && has_own_url) {
-            Verdict::NackDead { reason: line.to_owned() }
+            LeaseVerdict::NackDead { reason: line.to_owned() }
         } else {
             let delay = retry_after(answer);
-            Verdict::Nack { delay, slow_group: delay, reason: line.to_owned() }
+            LeaseVerdict::Nack { delay, slow_group: delay, reason: line.to_owned() }
         };
 
         let log = format!("{line}\n{}", start(answer.body())).trim_end().to_owned();

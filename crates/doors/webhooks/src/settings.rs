@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use z4_service::Call;
-use z4_tasks::Settings;
+use z4_tasks::QueueSettings;
 use z4_tasks::command::SetQueue;
 use z4_types::limits::WEBHOOK_TEXT_BYTES_MAX;
 use z4_types::queue_settings::{HIDDEN, SEALED_PREFIX};
@@ -24,7 +24,7 @@ const LOOKUP_MAX: Duration = Duration::from_secs(1);
 pub(crate) async fn prepare(
     call: Call<'_>,
     guard: &Guard,
-    before: &Settings,
+    before: &QueueSettings,
     set: &mut SetQueue,
     payer: Option<&str>,
 ) -> Result<Option<String>, Failure> {

@@ -18,8 +18,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use z4_service::{Arrival, Arrivals, Consumer, Delivery, Recall, Session, Subscription};
-use z4_tasks::command::{Output, Settlement, Verdict};
+use z4_service::{Arrival, Arrivals, Consumer, Delivery, LeaseRecall, Session, Subscription};
+use z4_tasks::command::{AttemptOutput, LeaseVerdict, Settlement};
 use z4_types::{Failure, LeaseToken, QueueName};
 
 use crate::http::Dialer;
@@ -127,8 +127,8 @@ impl Worker {
     async fn handle(&mut self, arrival: Option<Arrival>) {
         match arrival {
             Some(Arrival::Tasks(tasks)) => self.accept(tasks).await,
-            Some(Arrival::Recall(Recall::Paused)) => self.give_back_waiting(),
-            Some(Arrival::Recall(Recall::Revoked(leases))) => {
+            Some(Arrival::Recall(LeaseRecall::Paused)) => self.give_back_waiting(),
+            Some(Arrival::Recall(LeaseRecall::Revoked(leases))) => {
                 for (token, _) in leases {
                     self.leases.remove(&token);
                 }
@@ -158,7 +158,7 @@ impl Worker {
         };
         for task in tasks {
             match target.url_of(&task) {
-                Err(reason) => self.settle([(&task, Verdict::NackDead { reason })]),
+                Err(reason) => self.settle([(&task, LeaseVerdict::NackDead { reason })]),
                 Ok(url) => {
                     let (cancel, cancelled) = oneshot::channel();
                     self.leases.insert(task.pick.token, cancel);
@@ -171,12 +171,12 @@ impl Worker {
     }
 
     /// Returns the queue's webhook as it is now, or what to do with tasks instead of posting them.
-    async fn present_target(&mut self) -> Result<Arc<Target>, Verdict> {
+    async fn present_target(&mut self) -> Result<Arc<Target>, LeaseVerdict> {
         let Shared { session, queue, .. } = &*self.shared;
         let config = session.call().queues().config_for_use(queue).await.ok();
         let config = config
             .filter(|config| config.settings.has_webhook() && !self.is_stopping)
-            .ok_or(Verdict::Unsent)?;
+            .ok_or(LeaseVerdict::Unsent)?;
 
         let shared_places = config.settings.webhook_hosts.as_ref().and(config.effective.concurrency);
         self.lanes.places = shared_places.map(|places| places as usize);
@@ -206,28 +206,28 @@ impl Worker {
             Turn::Started
         });
 
-        self.settle(skipped.iter().map(|task| (task, Verdict::Unsent)));
+        self.settle(skipped.iter().map(|task| (task, LeaseVerdict::Unsent)));
         self.settle(
             put_off
                 .iter()
-                .map(|(attempt, delay)| (&attempt.task, Verdict::Release { delay: (*delay).into() })),
+                .map(|(attempt, delay)| (&attempt.task, LeaseVerdict::Release { delay: (*delay).into() })),
         );
     }
 
     fn give_back_waiting(&mut self) {
         let waiting = self.lanes.take_waiting();
-        self.settle(waiting.iter().map(|attempt| (&attempt.task, Verdict::Unsent)));
+        self.settle(waiting.iter().map(|attempt| (&attempt.task, LeaseVerdict::Unsent)));
     }
 
     /// Ends the leases of tasks that were not posted.
-    fn settle<'a>(&mut self, tasks: impl IntoIterator<Item = (&'a Delivery, Verdict)>) {
+    fn settle<'a>(&mut self, tasks: impl IntoIterator<Item = (&'a Delivery, LeaseVerdict)>) {
         let mut settlements = Vec::new();
         for (task, verdict) in tasks {
             self.leases.remove(&task.pick.token);
             let mut settlement = Settlement::new(task.pick.id, task.pick.token, verdict);
-            if matches!(settlement.verdict, Verdict::Release { .. }) {
+            if matches!(settlement.verdict, LeaseVerdict::Release { .. }) {
                 settlement.report.output =
-                    Some(Box::new(Output { log: PUT_OFF.to_owned(), ..Output::default() }));
+                    Some(Box::new(AttemptOutput { log: PUT_OFF.to_owned(), ..AttemptOutput::default() }));
             }
             settlements.push(settlement);
         }

@@ -6,8 +6,8 @@ use tokio::sync::RwLock;
 use tokio::time::timeout;
 use z4_embed::{
     ApplyOutcome, Batch, Bytes, Context, Error, ErrorKind, Handle, HostId, Index, Json, LeaderTime,
-    LogPosition, Machines, Millis, Placement, ReplicaFault, RequestId, RowMachine, RowReader, RowStore,
-    Shard, ShardId, ShardTime, ShardWatch, Table, Typed,
+    LogPosition, MachineCatalog, Millis, PlacementRules, ReplicaFault, RequestId, RowMachine, RowReader,
+    RowStore, Shard, ShardId, ShardTime, ShardWatch, Table, Typed,
 };
 use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::Hosts;
@@ -95,7 +95,7 @@ impl Cluster {
         let mut hosts = Hosts::new(count).configure(|config| {
             let (host, gate) = (config.host.0.clone(), Arc::clone(&gate));
             let count = move |_| Count { host: host.clone(), gate: Arc::clone(&gate) };
-            config.machines = Machines::new().with("count", count).with("words", |_| Json(Words));
+            config.machines = MachineCatalog::new().with("count", count).with("words", |_| Json(Words));
             (config.task_shards, config.sizes.segment_bytes, config.bootstrap) = (0, 4 << 20, true);
         });
         // With port 0, a new host does not listen for an older cluster first.
@@ -123,7 +123,7 @@ impl Cluster {
     /// Creates a shard with replicas on these hosts, and returns it as the last host sees it.
     async fn count_on(&self, hosts: &[&str]) -> Shard {
         let placement =
-            hosts.iter().fold(Placement::new().voters(hosts.len() as u32), |all, host| all.pin(*host));
+            hosts.iter().fold(PlacementRules::new().voters(hosts.len() as u32), |all, host| all.pin(*host));
         let created = self.host(0).create_shard("count", "count", placement).await.expect("creates");
         self.host(0).wait_until_settled(created.id(), TIMEOUT).await.expect("is placed");
         self.host(self.hosts.len() - 1).shard("count").await.expect("exists")
@@ -259,7 +259,7 @@ async fn a_typed_machine_works_and_bad_calls_harm_nothing() {
     let host = cluster.host(0);
     assert_eq!(host.registry().shards.iter().count(), 1, "there are no task shards");
     assert_eq!(host.shard("words").await.err(), Some(Error::NoShardNamed("words".into())));
-    let create = |kind, name| host.create_shard(kind, name, Placement::new());
+    let create = |kind, name| host.create_shard(kind, name, PlacementRules::new());
     let bytes = create("words", "words").await.expect("creates");
     assert_eq!(create("words", "words").await.expect("exists").id(), bytes.id());
     assert!(matches!(create("count", "words").await, Err(Error::Registry(_))), "the name is taken");

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 
 use tempfile::TempDir;
 use z4_embed::{
-    ApplyOutcome, Bytes, Config, Host, LogPosition, LongQuery, Machines, Placement, ReplicaFault, RowMachine,
-    RowReader, RowStore, ShardTime,
+    ApplyOutcome, Bytes, Config, Host, LogPosition, LongQuery, MachineCatalog, PlacementRules, ReplicaFault,
+    RowMachine, RowReader, RowStore, ShardTime,
 };
 use z4_testkit::until;
 
@@ -32,7 +32,7 @@ impl Endless {
         z4_testkit::begin_test();
         let dir = tempfile::tempdir().expect("a directory");
         let [inline, threaded] = [self.clone(), self.clone()];
-        let machines = Machines::new()
+        let machines = MachineCatalog::new()
             .with_inline("inline", move |_| inline.clone())
             .with("threaded", move |_| threaded.clone());
         let mut config = Config::new("a", dir.path(), "127.0.0.1:0").with_machines(machines);
@@ -73,12 +73,12 @@ async fn shards_that_compute_without_end_do_not_hold_up_another_one() {
     let (_dir, host) = machine.start().await;
     let mut calls = Vec::new();
     for (count, name) in (1..).zip(["first", "second"]) {
-        let busy = host.create_shard("inline", name, Placement::new()).await.expect("creates");
+        let busy = host.create_shard("inline", name, PlacementRules::new()).await.expect("creates");
         calls.push(tokio::spawn(async move { busy.propose("work").await.map(drop) }));
         machine.runs(count).await;
     }
 
-    let other = host.create_shard("inline", "other", Placement::new()).await.expect("creates");
+    let other = host.create_shard("inline", "other", PlacementRules::new()).await.expect("creates");
     other.propose("").await.expect("is answered meanwhile");
 
     machine.is_released.store(true, SeqCst);
@@ -93,7 +93,7 @@ async fn a_query_stops_when_its_caller_has_gone() {
     let machine = Endless::default();
     let (_dir, host) = machine.start().await;
     for kind in ["inline", "threaded"] {
-        let shard = host.create_shard(kind, kind, Placement::new()).await.expect("creates");
+        let shard = host.create_shard(kind, kind, PlacementRules::new()).await.expect("creates");
         let call = tokio::spawn(async move { shard.query("").await.map(drop) });
         machine.runs(1).await;
         call.abort();

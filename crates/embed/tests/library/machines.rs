@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tokio::sync::RwLock;
 use z4_embed::{
-    ApplyOutcome, Bytes, Config, Host, LogPosition, Machines, Placement, ReplicaFault, RowMachine, RowReader,
-    RowStore, ShardTime,
+    ApplyOutcome, Bytes, Config, Host, LogPosition, MachineCatalog, PlacementRules, ReplicaFault, RowMachine,
+    RowReader, RowStore, ShardTime,
 };
 use z4_testkit::until;
 
@@ -62,7 +62,7 @@ async fn start(
 ) -> Host {
     z4_testkit::begin_test();
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-    let machines = kinds.iter().chain(&["healthy"]).fold(Machines::new(), |machines, &kind| {
+    let machines = kinds.iter().chain(&["healthy"]).fold(MachineCatalog::new(), |machines, &kind| {
         let trouble = trouble.clone();
         let visit = Arc::new(move |place: &str| (place == kind).then(&trouble).unwrap_or_default());
         machines.with(kind, move |_| {
@@ -78,7 +78,7 @@ async fn start(
 /// Creates a shard for each place and calls it. Returns when the health report names the `stopped` ones with `why`.
 async fn provoke(host: &Host, stopped: &[&str], why: &str) {
     for kind in PLACES {
-        let shard = host.create_shard(kind, kind, Placement::new()).await.expect("creates");
+        let shard = host.create_shard(kind, kind, PlacementRules::new()).await.expect("creates");
         tokio::spawn(async move {
             shard.propose(vec![0; 300_000]).await?;
             shard.query("").await
@@ -92,7 +92,7 @@ async fn provoke(host: &Host, stopped: &[&str], why: &str) {
 
 /// Writes to a healthy shard until the first log files, which have the entries of the others, were given back.
 async fn outlive_the_log(host: &Host, dir: &Path) {
-    let healthy = host.create_shard("healthy", "healthy", Placement::new()).await.expect("creates");
+    let healthy = host.create_shard("healthy", "healthy", PlacementRules::new()).await.expect("creates");
     let wal = Config::single("a", dir).peer_dir.join("wal");
     let files = std::fs::read_dir(wal).expect("is there").map(|file| file.expect("is listed").path());
     let newest =
@@ -171,11 +171,14 @@ impl<N: serde::Serialize + serde::de::DeserializeOwned + Into<u64> + 'static> z4
 async fn a_command_that_is_refused_never_gets_into_the_log_and_an_id_is_for_one_command() {
     z4_testkit::begin_test();
     let dir = tempfile::tempdir().expect("a directory");
-    let old = Machines::new().with("adder", |_| z4_embed::Json(Adder::<u8>(std::marker::PhantomData)));
+    let old = MachineCatalog::new().with("adder", |_| z4_embed::Json(Adder::<u8>(std::marker::PhantomData)));
     let host =
         Host::start(Config::new("a", dir.path(), "127.0.0.1:0").with_machines(old)).await.expect("starts");
-    let new =
-        host.create_shard("adder", "sum", Placement::new()).await.expect("creates").typed::<Adder<u64>>();
+    let new = host
+        .create_shard("adder", "sum", PlacementRules::new())
+        .await
+        .expect("creates")
+        .typed::<Adder<u64>>();
     let once = new.with_id(z4_embed::RequestId(7));
     let first = once.propose(&1).await.expect("both builds know it").index;
     let refused = [

@@ -2,8 +2,8 @@
 
 use tokio::sync::watch;
 use z4_embed::{
-    ApplyOutcome, Bytes, Config, Host, LogPosition, Machines, Placement, ReplicaFault, RowMachine, RowReader,
-    RowStore, ShardTime,
+    ApplyOutcome, Bytes, Config, Host, LogPosition, MachineCatalog, PlacementRules, ReplicaFault, RowMachine,
+    RowReader, RowStore, ShardTime,
 };
 use z4_testkit::until;
 
@@ -35,15 +35,15 @@ async fn a_replica_that_cannot_be_opened_delays_no_other_and_is_tried_again() {
     z4_testkit::begin_test();
     let (dir, failures) = (tempfile::tempdir().expect("a directory"), watch::Sender::new(Some(0)));
     let counted = failures.clone();
-    let machines = Machines::new()
+    let machines = MachineCatalog::new()
         .with_inline("broken", move |_| Unreadable(counted.clone()))
         .with_inline("healthy", |_| Unreadable(watch::Sender::new(None)));
     let mut config = Config::new("a", dir.path(), "127.0.0.1:0").with_machines(machines);
     config.sizes.segment_bytes = 1 << 20;
     let host = Host::start(config).await.expect("starts");
-    let broken = host.create_shard("broken", "broken", Placement::new()).await.expect("creates");
+    let broken = host.create_shard("broken", "broken", PlacementRules::new()).await.expect("creates");
     until("opening has failed", || async { failures.borrow().filter(|count| *count > 0) }).await;
-    let healthy = host.create_shard("healthy", "healthy", Placement::new()).await.expect("creates");
+    let healthy = host.create_shard("healthy", "healthy", PlacementRules::new()).await.expect("creates");
     until("the other shard answers", || async { healthy.propose("").await.ok() }).await;
     failures.send_replace(None);
     until("the shard answers", || async { broken.propose("").await.ok() }).await;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use z4_embed::{
-    ApplyOutcome, Bytes, ErrorKind, Handle, LogPosition, Machines, Placement, ReplicaFault, RowMachine,
-    RowReader, RowStore, Shard, ShardTime, StreamQuery,
+    ApplyOutcome, Bytes, ErrorKind, Handle, LogPosition, MachineCatalog, PlacementRules, ReplicaFault,
+    RowMachine, RowReader, RowStore, Shard, ShardTime, StreamQuery,
 };
 use z4_testkit::until;
 use z4_testkit_hosts::Hosts;
@@ -57,12 +57,12 @@ fn item(number: usize, last: &[u8]) -> Bytes {
 async fn start(caller: usize, sent: &Arc<AtomicUsize>) -> (Hosts, Shard) {
     let hosts = Hosts::new(2).configure(|config| {
         let sent = Arc::clone(sent);
-        config.machines = Machines::new().with("echo", move |_| Echo(Arc::clone(&sent)));
+        config.machines = MachineCatalog::new().with("echo", move |_| Echo(Arc::clone(&sent)));
         config.task_shards = 0;
     });
     let hosts = hosts.form();
     let host = Handle::from(hosts[caller].handle());
-    let shard = host.create_shard("echo", "echo", Placement::new().voters(1).pin("a")).await;
+    let shard = host.create_shard("echo", "echo", PlacementRules::new().voters(1).pin("a")).await;
     (hosts, shard.expect("is created"))
 }
 

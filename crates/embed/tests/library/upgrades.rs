@@ -1,6 +1,6 @@
 //! Two builds of a state machine in one cluster.
 
-use z4_embed::{Context, Handle, Json, Machines, Placement, ReplicaFault, Table, Typed};
+use z4_embed::{Context, Handle, Json, MachineCatalog, PlacementRules, ReplicaFault, Table, Typed};
 use z4_testkit::until;
 use z4_testkit_hosts::Hosts;
 
@@ -33,8 +33,8 @@ impl<const VERSION: u32> Typed for Build<VERSION> {
     }
 }
 
-fn build<const VERSION: u32>() -> Machines {
-    Machines::new().with("notes", |_| Json(Build::<VERSION>))
+fn build<const VERSION: u32>() -> MachineCatalog {
+    MachineCatalog::new().with("notes", |_| Json(Build::<VERSION>))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,7 +50,7 @@ async fn a_new_command_waits_for_all_hosts_and_then_the_old_build_is_refused() {
     restart(&mut hosts, 0, build::<2>());
     let first: Handle = hosts[0].handle().into();
     let shard = until("there is a shard", async || {
-        first.create_shard("notes", "n", Placement::new()).await.map(Some)
+        first.create_shard("notes", "n", PlacementRules::new()).await.map(Some)
     })
     .await;
     let notes = shard.clone().typed::<Build<2>>();

@@ -9,14 +9,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use z4_env::Disk;
-use z4_registry::{Registry, Versions};
+use z4_registry::{FormatVersions, Registry};
 use z4_types::{ClusterId, ErrorKind};
 use z4_wal::Wal;
 
 use super::{open_store, wal_config, write_identity};
 use crate::config::Config;
 use crate::error::BootError;
-use crate::identity::Identity;
+use crate::identity::HostIdentity;
 use crate::records::{self, ReplicaRecords};
 
 /// Creates the directories of a new host. If there is a `registry`, they also get this host's replicas in that new
@@ -26,7 +26,7 @@ pub(super) fn form(
     disk: &Arc<dyn Disk>,
     registry: Option<&Registry>,
     instance: u64,
-) -> Result<Identity, BootError> {
+) -> Result<HostIdentity, BootError> {
     refuse_promised_data(config, disk)?;
     discard_unfinished(config, &**disk)?;
     let store = open_store(config, disk)?;
@@ -40,12 +40,12 @@ pub(super) fn form(
     }
     drop(store);
     Wal::open(Arc::clone(disk), wal_config(config), &BTreeMap::new())?;
-    let identity = Identity {
+    let identity = HostIdentity {
         cluster: registry.map_or(ClusterId(0), |registry| registry.cluster),
         cluster_name: config.cluster_name.clone(),
         host: config.host.clone(),
         instance,
-        required: registry.map(|_| Versions::oldest()).unwrap_or_default(),
+        required: registry.map(|_| FormatVersions::oldest()).unwrap_or_default(),
     };
     write_identity(config, &**disk, &identity)?;
     Ok(identity)

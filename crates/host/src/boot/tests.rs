@@ -4,7 +4,7 @@ use z4_env::{RealClock, RealDisk};
 
 use super::*;
 
-fn start(config: &Config, absent: Absent) -> Result<Boot, BootError> {
+fn start(config: &Config, absent: BootstrapMode) -> Result<OpenedHost, BootError> {
     boot_as(config, Arc::new(RealDisk), Arc::new(RealClock::new()), 7 << 64 | 9, absent)
 }
 
@@ -19,7 +19,7 @@ fn config(dir: &tempfile::TempDir) -> Config {
 fn the_identity_of_a_host_is_stored_in_its_directories() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = config(&dir);
-    let formed = start(&config, Absent::Form).expect("forms");
+    let formed = start(&config, BootstrapMode::Form).expect("forms");
     let (records, identity) = (formed.records.clone(), formed.identity.clone());
     assert_eq!(records.keys().copied().collect::<Vec<_>>(), [ShardId(0), ShardId(1), ShardId(2)]);
     drop(formed);
@@ -31,10 +31,10 @@ fn the_identity_of_a_host_is_stored_in_its_directories() {
     assert!(text.starts_with(&(golden + "version = 2\nrelease = 0.2.0\ncheck = ")), "{text}");
     for file in [&config.data_dir, &config.peer_dir].map(|dir| dir.join("HOST")) {
         std::fs::write(&file, text.replace("one", "onu")).expect("is written");
-        drop(start(&config, Absent::Form).expect("repairs it"));
+        drop(start(&config, BootstrapMode::Form).expect("repairs it"));
         assert_eq!(std::fs::read_to_string(file).expect("is there"), text);
     }
-    let again = start(&config, Absent::Form).expect("starts");
+    let again = start(&config, BootstrapMode::Form).expect("starts");
     assert_eq!((again.records, again.identity), (records, identity));
 }
 
@@ -42,16 +42,16 @@ fn the_identity_of_a_host_is_stored_in_its_directories() {
 fn p15_directories_of_version_1_are_refused_before_anything_is_repaired() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = config(&dir);
-    let formed = start(&config, Absent::Form).expect("forms").identity;
+    let formed = start(&config, BootstrapMode::Form).expect("forms").identity;
     let copy = config.peer_dir.join("HOST");
 
     // The founders of such a cluster have no version in their directories. Hosts that joined later have 1.
     for number in [0, 1] {
-        let required = Versions { number, release: "0.1.0".into(), ..Versions::default() };
-        write_identity(&config, &RealDisk, &Identity { required, ..formed.clone() }).expect("is written");
+        let required = FormatVersions { number, release: "0.1.0".into(), ..FormatVersions::default() };
+        write_identity(&config, &RealDisk, &HostIdentity { required, ..formed.clone() }).expect("is written");
         std::fs::write(&copy, "damaged").expect("is written");
 
-        let refusal = start(&config, Absent::Form).map(drop).expect_err("is refused").to_string();
+        let refusal = start(&config, BootstrapMode::Form).map(drop).expect_err("is refused").to_string();
         assert!(refusal.contains("z4 0.2.0") && refusal.contains("z4t upgrade finish"), "{refusal}");
         assert_eq!(std::fs::read_to_string(&copy).expect("is there"), "damaged");
     }
@@ -61,18 +61,18 @@ fn p15_directories_of_version_1_are_refused_before_anything_is_repaired() {
 fn a_waiting_host_keeps_its_instance_id_and_forms_a_cluster_when_told_to() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = Config { bootstrap: false, ..config(&dir) };
-    assert!(matches!(start(&config, Absent::Form), Err(BootError::Empty(_))));
-    let waiting = start(&config, Absent::Wait).expect("waits");
+    assert!(matches!(start(&config, BootstrapMode::Form), Err(BootError::Empty(_))));
+    let waiting = start(&config, BootstrapMode::Wait).expect("waits");
     let instance = waiting.identity.instance;
     assert!(!waiting.identity.is_member() && instance != 0);
     assert!(waiting.records.is_empty() && waiting.driver.shards().next().is_none());
     assert!(!waiting.registry.read().is_known());
     drop(waiting);
-    let again = start(&config, Absent::Wait).expect("waits");
+    let again = start(&config, BootstrapMode::Wait).expect("waits");
     assert_eq!(again.identity.instance, instance);
     drop(again);
     config.bootstrap = true;
-    let formed = start(&config, Absent::Wait).expect("forms");
+    let formed = start(&config, BootstrapMode::Wait).expect("forms");
     assert_eq!((formed.identity.instance, formed.driver.shards().count()), (instance, 3));
 }
 
@@ -85,7 +85,7 @@ fn initial_peers_form_the_same_cluster_with_replicas_of_their_own() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut config = Config { bootstrap: false, ..config(&dir) };
         (config.host, config.initial_peers) = (host.clone(), peers.clone());
-        let formed = start(&config, Absent::Form).expect("forms");
+        let formed = start(&config, BootstrapMode::Form).expect("forms");
         clusters.push(formed.identity.cluster);
         replicas.extend(formed.records.values().map(|record| record.replica));
         for status in formed.driver.status() {
@@ -103,30 +103,30 @@ fn initial_peers_form_the_same_cluster_with_replicas_of_their_own() {
 fn the_data_of_a_removed_replica_is_deleted_at_the_next_start() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = config(&dir);
-    let mut formed = start(&config, Absent::Form).expect("forms");
+    let mut formed = start(&config, BootstrapMode::Form).expect("forms");
     let replica = formed.records[&ShardId(1)].replica;
     records::remove(&formed.opener.store, &mut formed.records, &[ShardId(1)]).expect("is written");
     drop(formed);
-    let next = start(&config, Absent::Form).expect("starts");
+    let next = start(&config, BootstrapMode::Form).expect("starts");
     assert_eq!(next.driver.shards().collect::<Vec<_>>(), [ShardId(0), ShardId(2)]);
     assert_eq!((next.records[&ShardId(1)].replica, next.records[&ShardId(1)].removed), (0, replica));
     assert!(!next.opener.store.shards().expect("reads").contains_key(&ShardId(1)));
     drop(next);
-    assert!(start(&config, Absent::Form).is_ok());
+    assert!(start(&config, BootstrapMode::Form).is_ok());
 }
 
 #[test]
 fn data_directories_that_do_not_belong_together_are_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = config(&dir);
-    let own = start(&config, Absent::Form).expect("forms").identity;
+    let own = start(&config, BootstrapMode::Form).expect("forms").identity;
     let other = |identity| {
         identity::write(&RealDisk, &config.peer_dir, &identity).expect("is written");
-        start(&config, Absent::Wait).err().expect("is refused").to_string()
+        start(&config, BootstrapMode::Wait).err().expect("is refused").to_string()
     };
-    let refused = other(Identity { instance: 0xaa, ..own.clone() });
+    let refused = other(HostIdentity { instance: 0xaa, ..own.clone() });
     assert!(refused.contains("instance 00000000000000aa"), "{refused}");
-    let refused = other(Identity { cluster: ClusterId(0), ..own });
+    let refused = other(HostIdentity { cluster: ClusterId(0), ..own });
     assert!(refused.contains("Put it back if you can"), "{refused}");
     assert!(config.store().manifest_path().exists());
 }
@@ -140,14 +140,16 @@ async fn the_error_for_a_lost_data_directory_says_what_to_do() {
     let host = crate::Host::start_alone(&config, |_| {}).expect("starts");
     assert!(host.wait_until_serving(std::time::Duration::from_secs(60)), "leads its shards");
     for number in 0..400 {
-        let command =
-            z4_registry::Command::SetPolicy { pattern: "mail".into(), settings: vec![number as u8; 15_000] };
+        let command = z4_registry::RegistryCommand::SetPolicy {
+            pattern: "mail".into(),
+            settings: vec![number as u8; 15_000],
+        };
         host.change(command).await.expect("is taken");
     }
     host.stop().expect("stops");
     drop(host);
     std::fs::remove_dir_all(&config.data_dir).expect("is removed");
-    let refused = start(&config, Absent::Form).err().expect("is refused");
+    let refused = start(&config, BootstrapMode::Form).err().expect("is refused");
     assert!(matches!(&refused, BootError::Half { missing, .. } if *missing == config.data_dir), "{refused}");
     assert!(refused.to_string().contains("Z4_DB_DATA_DIR"), "{refused}");
 }

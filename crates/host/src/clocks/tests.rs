@@ -9,7 +9,7 @@ const BEGIN_MS: u64 = 1_000_000_000_000;
 
 /// Host `a`, its clock, and what it knows about the clocks of others.
 struct Bench {
-    clocks: Clocks,
+    clocks: PeerClocks,
     now_ns: u64,
 }
 
@@ -19,20 +19,20 @@ fn host(name: &str) -> HostId {
 
 impl Bench {
     fn new() -> Self {
-        Self { clocks: Clocks::new(host("a")), now_ns: 0 }
+        Self { clocks: PeerClocks::new(host("a")), now_ns: 0 }
     }
 
     /// Lets five seconds pass, and then asks each host in `peers` for its time. Each item of `peers` has the name
     /// of the host, how many milliseconds its clock is ahead, how long the question takes to arrive, and how long
     /// the answer does.
-    fn round(&mut self, peers: &[(&str, i64, u64, u64)]) -> Vec<News> {
+    fn round(&mut self, peers: &[(&str, i64, u64, u64)]) -> Vec<ClockWarning> {
         self.now_ns += 5 * SECOND_NS;
         let now_ms = BEGIN_MS + self.now_ns / 1_000_000;
         let exchanges: Vec<_> = peers
             .iter()
             .map(|(peer, ahead_ms, there_ms, back_ms)| {
                 let read_at = now_ms - back_ms;
-                let exchange = Exchange {
+                let exchange = ClockSample {
                     theirs: Millis(read_at.saturating_add_signed(*ahead_ms)),
                     ours: Millis(now_ms),
                     at_ns: self.now_ns,
@@ -49,11 +49,11 @@ impl Bench {
     }
 }
 
-fn off(news: &[News]) -> Vec<(&str, i64)> {
+fn off(news: &[ClockWarning]) -> Vec<(&str, i64)> {
     news.iter()
         .map(|news| match news {
-            News::Off { peer, offset_ms, .. } => (peer.0.as_str(), *offset_ms),
-            News::Back { .. } => panic!("a clock is right again: {news:?}"),
+            ClockWarning::Off { peer, offset_ms, .. } => (peer.0.as_str(), *offset_ms),
+            ClockWarning::Back { .. } => panic!("a clock is right again: {news:?}"),
         })
         .collect()
 }
@@ -92,7 +92,7 @@ fn a_wrong_clock_is_reported_at_once_then_every_minute_and_when_it_is_right_agai
     let mut bench = Bench::new();
     assert_eq!(bench.round(&[("b", 3, 1, 1), ("c", 0, 1, 1)]), []);
     let news = bench.round(&[("b", 2 * HOUR_MS, 1, 1), ("c", 0, 1, 1)]);
-    let [News::Off { peer, offset_ms: 7_200_000, text }] = &news[..] else { panic!("{news:?}") };
+    let [ClockWarning::Off { peer, offset_ms: 7_200_000, text }] = &news[..] else { panic!("{news:?}") };
     assert_eq!(*peer, host("b"));
     for part in ["host b", "7200.000 s ahead of that of host a", "NTP", "most hosts show"] {
         assert!(text.contains(part), "{text}");
@@ -103,7 +103,7 @@ fn a_wrong_clock_is_reported_at_once_then_every_minute_and_when_it_is_right_agai
         (0..24).map(|_| off(&bench.round(&[("b", 2 * HOUR_MS, 1, 1), ("c", 0, 1, 1)])).len()).sum();
     assert_eq!(said, 2, "once a minute for two minutes");
     let back = bench.round(&[("b", 3, 1, 1), ("c", 0, 1, 1)]);
-    assert_eq!(back, [News::Back { peer: host("b"), offset_ms: 3 }]);
+    assert_eq!(back, [ClockWarning::Back { peer: host("b"), offset_ms: 3 }]);
     assert_eq!(bench.clocks.warnings(bench.now_ns), Vec::<String>::new());
     assert_eq!(bench.round(&[("b", 3, 1, 1)]), [], "this is reported once");
     // The clock is wrong again within a minute. This is shown, but there is no second warning.
@@ -163,7 +163,7 @@ fn the_clock_of_a_host_that_does_not_answer_or_was_removed_is_unknown() {
     bench.clocks.keep(&BTreeMap::from([(host("b"), ())]));
     assert!(bench.clocks.known(bench.now_ns).is_empty());
     // The host comes back with a right clock. There was a warning before, so now there is a message that it is over.
-    assert_eq!(bench.round(&[("b", 0, 1, 1)]), [News::Back { peer: host("b"), offset_ms: 0 }]);
+    assert_eq!(bench.round(&[("b", 0, 1, 1)]), [ClockWarning::Back { peer: host("b"), offset_ms: 0 }]);
 }
 
 #[test]
@@ -171,10 +171,10 @@ fn no_time_of_another_host_causes_an_overflow() {
     let mut bench = Bench::new();
     let [old, new] = [0, u64::MAX].map(Millis);
     for (theirs, ours) in [(old, new), (new, old), (new, new)] {
-        let exchange = Exchange { theirs, ours, at_ns: 0, took: Duration::MAX };
+        let exchange = ClockSample { theirs, ours, at_ns: 0, took: Duration::MAX };
         bench.clocks.round([(host("b"), exchange)], 1);
     }
-    let exchange = Exchange { theirs: new, ours: old, at_ns: 0, took: Duration::ZERO };
+    let exchange = ClockSample { theirs: new, ours: old, at_ns: 0, took: Duration::ZERO };
     bench.clocks.round([(host("b"), exchange)], 1);
     assert_eq!(bench.clocks.known(1)[&host("b")].offset_ms, i64::MAX);
     assert!(bench.clocks.known(1)[&host("b")].off);

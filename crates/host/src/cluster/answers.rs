@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use z4_registry::{Command, Refusal, Registry};
+use z4_registry::{Registry, RegistryCommand, RegistryRefusal};
 use z4_transport::{BoxedFuture, ConnectionPurpose, HostIdentity, PeerHandler, ReceivedFrame, RefusalReason};
 use z4_types::{ClusterId, ErrorKind, HostId, ShardId, ShardKind};
 
@@ -12,17 +12,17 @@ use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
 use crate::first_calls::CallName;
 use crate::questions::{
-    DiskReport, Elsewhere, Greeting, ImpairmentReport, Leaders, MachineCall, OfShard, Payer, PeerAnswer,
-    Question, read_registry,
+    ChargedUser, DiskReport, HostDescription, ImpairmentReport, LeaderRedirect, Leaders, MachineCall,
+    OfShard, PeerRequest, PeerResponse, read_registry,
 };
 use crate::registry_shard::SHARD;
 
 /// Passes the transport's questions on to the [`Cluster`], which is created after the transport. Until then all
 /// hosts may connect, but their messages are dropped.
 #[derive(Default)]
-pub(crate) struct Answers(OnceLock<Weak<Cluster>>);
+pub(crate) struct TransportHandler(OnceLock<Weak<Cluster>>);
 
-impl Answers {
+impl TransportHandler {
     /// Sets the cluster that answers from now on.
     pub(crate) fn attach(&self, cluster: &Arc<Cluster>) {
         // This is called only once, when the host starts.
@@ -34,7 +34,7 @@ impl Answers {
     }
 }
 
-impl PeerHandler for Answers {
+impl PeerHandler for TransportHandler {
     fn admit(
         &self,
         peer: &HostIdentity,
@@ -75,7 +75,7 @@ impl PeerHandler for Answers {
                 Some(cluster) => cluster.answer(from, question).await,
                 None => Err(Error::Peer(ErrorKind::Unavailable, "the host is starting or stopping".into())),
             };
-            answer.unwrap_or_else(PeerAnswer::failed).into_bytes()
+            answer.unwrap_or_else(PeerResponse::failed).into_bytes()
         })
     }
 
@@ -94,18 +94,18 @@ impl PeerHandler for Answers {
 }
 
 impl Cluster {
-    async fn answer(self: &Arc<Self>, from: HostIdentity, question: Bytes) -> Result<PeerAnswer, Error> {
-        let question = Question::read(question)?;
+    async fn answer(self: &Arc<Self>, from: HostIdentity, question: Bytes) -> Result<PeerResponse, Error> {
+        let question = PeerRequest::read(question)?;
         let name = CallName::of(&question);
         let answer = match question {
-            Question::Greet(()) => self.require_replayed(&from).await.map(|()| self.greet(&from)),
-            Question::Adopt(registry) => self.be_adopted(read_registry(&registry)?).await,
-            Question::Join(address) => Box::pin(self.let_join(&from, address)).await,
-            Question::Clock(()) => Ok(PeerAnswer::Clock(self.clock.wall().0)),
-            Question::Disk(()) => {
+            PeerRequest::Greet(()) => self.require_replayed(&from).await.map(|()| self.greet(&from)),
+            PeerRequest::Adopt(registry) => self.be_adopted(read_registry(&registry)?).await,
+            PeerRequest::Join(address) => Box::pin(self.let_join(&from, address)).await,
+            PeerRequest::Clock(()) => Ok(PeerResponse::Clock(self.clock.wall().0)),
+            PeerRequest::Disk(()) => {
                 let (disk, hanging) = (self.own_disk(), self.all_hanging().remove(&self.config.host));
                 let hanging = hanging.into_iter().flatten().map(OfShard::from).collect();
-                Ok(PeerAnswer::Disk(DiskReport {
+                Ok(PeerResponse::Disk(DiskReport {
                     fullness: disk.fullness as u32,
                     left_bytes: disk.left,
                     hanging,
@@ -113,17 +113,17 @@ impl Cluster {
                     is_nearly_full: self.router.local.pools.nearly_full().is_some(),
                 }))
             }
-            Question::Leaders(()) if self.router.local.has_outdated_leaders() => {
-                Ok(PeerAnswer::Leaders(Leaders::default()))
+            PeerRequest::Leaders(()) if self.router.local.has_outdated_leaders() => {
+                Ok(PeerResponse::Leaders(Leaders::default()))
             }
-            Question::Leaders(()) => {
+            PeerRequest::Leaders(()) => {
                 let leaders = self
                     .runner
                     .leaders()
                     .all()
                     .into_iter()
                     .map(|(shard, leader)| (shard, leader.replica).into());
-                Ok(PeerAnswer::Leaders(Leaders { leaders: leaders.collect() }))
+                Ok(PeerResponse::Leaders(Leaders { leaders: leaders.collect() }))
             }
             question => {
                 self.require_member(&from)?;
@@ -137,21 +137,23 @@ impl Cluster {
         let Err(Error::NotLeader(shard)) = answer else { return answer };
         let registry = self.registry();
         let leader = self.router.other_leader(&registry, shard);
-        let leader = leader.map(|host| Elsewhere { host: host.id.0.clone(), address: host.address.clone() });
-        Ok(PeerAnswer::Elsewhere(leader.unwrap_or_default()))
+        let leader =
+            leader.map(|host| LeaderRedirect { host: host.id.0.clone(), address: host.address.clone() });
+        Ok(PeerResponse::Elsewhere(leader.unwrap_or_default()))
     }
 
-    async fn answer_member(&self, question: Question) -> Result<PeerAnswer, Error> {
+    async fn answer_member(&self, question: PeerRequest) -> Result<PeerResponse, Error> {
         match question {
-            Question::Registry(()) => Ok(self.tell_registry()),
-            Question::HandOver(OfShard { shard, number }) => self.hand_over(ShardId(shard), number),
-            Question::Leads(shard) if self.leads(ShardId(shard)) => Ok(PeerAnswer::Done(())),
-            Question::Leads(_) => Ok(PeerAnswer::Elsewhere(Elsewhere::default())),
-            Question::Machine(MachineCall { shard, wanted: Some(wanted), payer }) => {
-                let held = self.router.local.reserve_for(Payer::claim(payer), ShardId(shard), &wanted)?;
-                self.router.local.serve(ShardId(shard), wanted, held).await.map(PeerAnswer::Machine)
+            PeerRequest::Registry(()) => Ok(self.tell_registry()),
+            PeerRequest::HandOver(OfShard { shard, number }) => self.hand_over(ShardId(shard), number),
+            PeerRequest::Leads(shard) if self.leads(ShardId(shard)) => Ok(PeerResponse::Done(())),
+            PeerRequest::Leads(_) => Ok(PeerResponse::Elsewhere(LeaderRedirect::default())),
+            PeerRequest::Machine(MachineCall { shard, wanted: Some(wanted), payer }) => {
+                let held =
+                    self.router.local.reserve_for(ChargedUser::claim(payer), ShardId(shard), &wanted)?;
+                self.router.local.serve(ShardId(shard), wanted, held).await.map(PeerResponse::Machine)
             }
-            Question::Service(call) => self.router.answer(call).await.map(PeerAnswer::Service),
+            PeerRequest::Service(call) => self.router.answer(call).await.map(PeerResponse::Service),
             _ => Err(Error::unreadable()),
         }
     }
@@ -172,13 +174,13 @@ impl Cluster {
             ));
         }
         self.vet(from).map_err(|refusal| match refusal.reason {
-            RefusalReason::Removed => Refusal::Removed(from.host.clone()).into(),
+            RefusalReason::Removed => RegistryRefusal::Removed(from.host.clone()).into(),
             _ => Error::Peer(ErrorKind::Unavailable, refusal.text),
         })
     }
 
-    fn tell_registry(&self) -> PeerAnswer {
-        PeerAnswer::Registry(self.registry().encode().into())
+    fn tell_registry(&self) -> PeerResponse {
+        PeerResponse::Registry(self.registry().encode().into())
     }
 
     /// Refuses to say that we know no disk of `from` while our log may still tell of one. A host that has lost its disk
@@ -196,8 +198,8 @@ impl Cluster {
         Ok(())
     }
 
-    fn greet(&self, from: &HostIdentity) -> PeerAnswer {
-        PeerAnswer::Greeting(Greeting {
+    fn greet(&self, from: &HostIdentity) -> PeerResponse {
+        PeerResponse::Greeting(HostDescription {
             member: self.identity().is_member(),
             your_instance: self.registry().host(&from.host).map_or(0, |host| host.instance),
             led: self.router.local.elected(SHARD).is_some(),
@@ -208,7 +210,7 @@ impl Cluster {
         })
     }
 
-    async fn be_adopted(self: &Arc<Self>, registry: Registry) -> Result<PeerAnswer, Error> {
+    async fn be_adopted(self: &Arc<Self>, registry: Registry) -> Result<PeerResponse, Error> {
         if registry.name != self.config.cluster_name {
             let text = format!(
                 "host {} is configured for cluster {:?}, not {:?}: set its Z4_CLUSTER_NAME",
@@ -217,11 +219,11 @@ impl Cluster {
             return Err(Error::Peer(ErrorKind::Invalid, text));
         }
         registry.admit(&self.config.host, self.identity().instance)?;
-        Box::pin(self.become_member(registry, false)).await.map(PeerAnswer::Done)
+        Box::pin(self.become_member(registry, false)).await.map(PeerResponse::Done)
     }
 
     /// Makes the host that asks a member of the cluster, if this host leads shard 0.
-    async fn let_join(self: &Arc<Self>, from: &HostIdentity, address: String) -> Result<PeerAnswer, Error> {
+    async fn let_join(self: &Arc<Self>, from: &HostIdentity, address: String) -> Result<PeerResponse, Error> {
         let identity = self.identity();
         if !identity.is_member() {
             let text = format!("host {} does not belong to a cluster itself", identity.host);
@@ -243,13 +245,13 @@ impl Cluster {
 
         // If the caller and another host have just lost their disks, we still lead for a second. Our entry would then
         // wait in the log, and change the members in the middle of the rescue.
-        self.router.local.read_view(crate::Claim::NO_USER, SHARD, None, |_, _| Ok(())).await?;
+        self.router.local.read_view(crate::PoolClaim::NO_USER, SHARD, None, |_, _| Ok(())).await?;
 
         let greeting =
             self.reach(from, &address).await.map_err(|why| Error::Peer(ErrorKind::Invalid, why))?;
         let command = Box::new(self.admission(from, greeting, address)?);
         // With a user, the change is in the audit trail.
-        self.change_here(&Command::By { user: "<host>".to_owned(), command }).await?;
+        self.change_here(&RegistryCommand::By { user: "<host>".to_owned(), command }).await?;
         Ok(self.tell_registry())
     }
 
@@ -257,9 +259,10 @@ impl Cluster {
     ///
     /// # Errors
     /// The text for the other host, with what to do.
-    async fn reach(&self, host: &HostIdentity, address: &str) -> Result<Greeting, String> {
-        let found = match self.ask(address, Some(&host.host), Question::Greet(()), QUESTION_TIMEOUT).await {
-            Ok((found, PeerAnswer::Greeting(greeting))) if found.instance == host.instance => {
+    async fn reach(&self, host: &HostIdentity, address: &str) -> Result<HostDescription, String> {
+        let found = match self.ask(address, Some(&host.host), PeerRequest::Greet(()), QUESTION_TIMEOUT).await
+        {
+            Ok((found, PeerResponse::Greeting(greeting))) if found.instance == host.instance => {
                 return Ok(greeting);
             }
             Ok(_) => "another host answers there".to_owned(),
@@ -279,20 +282,20 @@ impl Cluster {
     pub(super) fn admission(
         &self,
         peer: &HostIdentity,
-        greeting: Greeting,
+        greeting: HostDescription,
         address: String,
-    ) -> Result<Command, Refusal> {
+    ) -> Result<RegistryCommand, RegistryRefusal> {
         let (registry, host) = (self.registry(), &peer.host);
-        let mut required = z4_registry::Versions::oldest();
+        let mut required = z4_registry::FormatVersions::oldest();
         required.raise(&registry.upgrade.wanted);
         if greeting.version < required.number {
-            return Err(Refusal::Invalid(format!(
+            return Err(RegistryRefusal::Invalid(format!(
                 "the program of host {host} is too old: this cluster needs z4 {} or later",
                 required.release
             )));
         }
         if !greeting.runs_tasks && registry.task_shards().next().is_some() {
-            return Err(Refusal::Invalid(format!(
+            return Err(RegistryRefusal::Invalid(format!(
                 "this cluster has task shards, and the program of host {host} cannot run them; add them to its configuration \
                  with z4_service::with_tasks"
             )));
@@ -302,25 +305,29 @@ impl Cluster {
         let is_admitted_already =
             registry.admit(host, peer.instance).is_ok() && !self.is_fenced(&registry, host);
         if is_being_rescued || self.has_begun_rescue(&registry) && !is_admitted_already {
-            return Err(Refusal::Invalid(super::recovery::RESCUE_UNFINISHED.into()));
+            return Err(RegistryRefusal::Invalid(super::recovery::RESCUE_UNFINISHED.into()));
         }
         if greeting.standby && registry.host(host).is_none_or(|known| !known.is_member()) {
-            return Ok(Command::AddStandby { host: host.clone(), address, instance: peer.instance });
+            return Ok(RegistryCommand::AddStandby { host: host.clone(), address, instance: peer.instance });
         }
 
         // Such a host has lost no disk; the registry has just not recorded it yet. New replicas would leave its shards
         // without a spare voter for a while.
         let has_first_disk = greeting.member || self.is_first_instance(host, peer.instance);
         if has_first_disk && registry.host(host).is_some_and(|known| known.instance == 0) {
-            return Ok(Command::AddHost { host: host.clone(), address, instance: Some(peer.instance) });
+            return Ok(RegistryCommand::AddHost {
+                host: host.clone(),
+                address,
+                instance: Some(peer.instance),
+            });
         }
         let command = registry.admission(host, peer.instance, address);
         let lives = || {
             let peers = self.transport().map(|transport| transport.status().peers).unwrap_or_default();
             peers.get(host).is_some_and(|peer| peer.from_urgent.connected || peer.from_bulk.connected)
         };
-        if matches!(command, Command::ReplaceHost { .. }) && (lives() || *host == self.config.host) {
-            return Err(Refusal::WrongInstance(host.clone()));
+        if matches!(command, RegistryCommand::ReplaceHost { .. }) && (lives() || *host == self.config.host) {
+            return Err(RegistryRefusal::WrongInstance(host.clone()));
         }
         Ok(command)
     }

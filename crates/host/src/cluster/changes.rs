@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use z4_multiraft::ProposalMode;
-use z4_registry::{Command, Registry};
+use z4_registry::{Registry, RegistryCommand};
 use z4_transport::HostIdentity;
 use z4_types::{ErrorKind, HostId, ShardKind};
 
 use super::{CHANGE_TIMEOUT, Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
-use crate::questions::{Greeting, PeerAnswer, Question};
+use crate::questions::{HostDescription, PeerRequest, PeerResponse};
 
 use crate::registry_shard::{self, SHARD};
 
@@ -34,7 +34,7 @@ impl Cluster {
 
     /// Sends the controller's commands to the registry, unless those of an earlier pass are still on their way. If a
     /// command is not sent or fails, the controller returns it again in a later pass.
-    pub(super) fn send_commands(self: &Arc<Self>, commands: Vec<Command>) {
+    pub(super) fn send_commands(self: &Arc<Self>, commands: Vec<RegistryCommand>) {
         if commands.is_empty() || self.commanding.swap(true, Relaxed) {
             return;
         }
@@ -47,10 +47,10 @@ impl Cluster {
         });
     }
 
-    async fn send_command(self: Arc<Self>, command: Command) {
+    async fn send_command(self: Arc<Self>, command: RegistryCommand) {
         let sent = match command {
             // If this host no longer leads, it may be the one that was cut off.
-            Command::SetLiveness { .. } => self.change_here(&command).await,
+            RegistryCommand::SetLiveness { .. } => self.change_here(&command).await,
             _ => self.router.change(&command).await,
         };
         if let Err(error) = sent {
@@ -61,8 +61,8 @@ impl Cluster {
     /// Changes the registry if this host leads it. Otherwise returns an error.
     ///
     /// # Errors
-    /// As [`crate::Handle::change`].
-    pub(super) async fn change_here(&self, command: &Command) -> Result<(), Error> {
+    /// As [`crate::HostHandle::change`].
+    pub(super) async fn change_here(&self, command: &RegistryCommand) -> Result<(), Error> {
         let answer = self
             .router
             .local
@@ -75,13 +75,13 @@ impl Cluster {
     /// again until `timeout` has passed. `signed` adds the user to the command.
     ///
     /// # Errors
-    /// `Peer` if there is no such host at this address. Otherwise as [`crate::Handle::change`].
+    /// `Peer` if there is no such host at this address. Otherwise as [`crate::HostHandle::change`].
     pub(crate) async fn add_peer(
         &self,
         host: HostId,
         address: String,
         timeout: Duration,
-        signed: impl Fn(Command) -> Command,
+        signed: impl Fn(RegistryCommand) -> RegistryCommand,
     ) -> Result<(), Error> {
         if !self.identity().is_member() {
             return Err(Error::NotJoined);
@@ -125,7 +125,7 @@ impl Cluster {
 
         loop {
             match self
-                .ask(&address, Some(&host), Question::Adopt(registry.encode().into()), CHANGE_TIMEOUT)
+                .ask(&address, Some(&host), PeerRequest::Adopt(registry.encode().into()), CHANGE_TIMEOUT)
                 .await
             {
                 Err(error) if error.kind() == ErrorKind::Unavailable && self.clock.monotonic_ns() < until => {
@@ -142,14 +142,19 @@ impl Cluster {
         host: &HostId,
         address: &str,
         until: u64,
-    ) -> Result<(HostIdentity, Greeting), Error> {
+    ) -> Result<(HostIdentity, HostDescription), Error> {
         loop {
             let left = Duration::from_nanos(until.saturating_sub(self.clock.monotonic_ns()));
             let answer = self
-                .ask(address, Some(host), Question::Greet(()), QUESTION_TIMEOUT.min(left.max(POLL_INTERVAL)))
+                .ask(
+                    address,
+                    Some(host),
+                    PeerRequest::Greet(()),
+                    QUESTION_TIMEOUT.min(left.max(POLL_INTERVAL)),
+                )
                 .await;
             let error = match answer {
-                Ok((found, PeerAnswer::Greeting(greeting))) => return Ok((found, greeting)),
+                Ok((found, PeerResponse::Greeting(greeting))) => return Ok((found, greeting)),
 
                 Ok(_) => {
                     let text = format!(

@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 use z4_types::{HostId, Millis};
 
 use super::{Cluster, QUESTION_TIMEOUT};
-use crate::clocks::{Clocks, Exchange, News, PeerClock};
+use crate::clocks::{ClockSample, ClockWarning, PeerClock, PeerClocks};
 use crate::first_calls::CallName;
-use crate::questions::{PeerAnswer, Question};
+use crate::questions::{PeerRequest, PeerResponse};
 
 /// The beginning of 2026, milliseconds. If a clock shows an earlier time, nobody has set it.
 const BUILT_AFTER: Millis = Millis(1_767_225_600_000);
@@ -79,8 +79,8 @@ impl Cluster {
         };
         for news in news {
             match news {
-                News::Off { peer, offset_ms, text } => tracing::warn!(%peer, offset_ms, "{text}"),
-                News::Back { peer, offset_ms } => {
+                ClockWarning::Off { peer, offset_ms, text } => tracing::warn!(%peer, offset_ms, "{text}"),
+                ClockWarning::Back { peer, offset_ms } => {
                     tracing::info!(%peer, offset_ms, "the wall clocks of host {peer} and this host agree again");
                 }
             }
@@ -95,17 +95,17 @@ impl Cluster {
         peers
     }
 
-    async fn exchange(&self, host: &HostId, address: &str) -> Option<Exchange> {
-        let question = Question::Clock(()).into_bytes();
+    async fn exchange(&self, host: &HostId, address: &str) -> Option<ClockSample> {
+        let question = PeerRequest::Clock(()).into_bytes();
         let answer = self.transport().ok()?.ask(address, Some(host), question, QUESTION_TIMEOUT).await.ok();
         // The clocks are read first, because any delay before that would look like a difference between the clocks.
         let (ours, at_ns) = (self.clock.wall(), self.clock.monotonic_ns());
         self.router.routes().measured(host, answer.as_ref().map(|answer| answer.took));
         let answer = answer?;
-        match PeerAnswer::read(answer.body) {
-            Ok(said @ PeerAnswer::Clock(theirs)) => {
-                self.router.first_calls.made(CallName::of(&Question::Clock(())), host, &said);
-                Some(Exchange { theirs: Millis(theirs), ours, at_ns, took: answer.took })
+        match PeerResponse::read(answer.body) {
+            Ok(said @ PeerResponse::Clock(theirs)) => {
+                self.router.first_calls.made(CallName::of(&PeerRequest::Clock(())), host, &said);
+                Some(ClockSample { theirs: Millis(theirs), ours, at_ns, took: answer.took })
             }
             // A version that does not know this question.
             _ => None,
@@ -115,9 +115,9 @@ impl Cluster {
 
 /// Returns all replies. Each one counts as soon as it arrives, because a new leader may be waiting for it.
 async fn hear_all(
-    clocks: &Mutex<Clocks>,
-    mut asked: JoinSet<Option<(HostId, Exchange)>>,
-) -> Vec<(HostId, Exchange)> {
+    clocks: &Mutex<PeerClocks>,
+    mut asked: JoinSet<Option<(HostId, ClockSample)>>,
+) -> Vec<(HostId, ClockSample)> {
     let mut heard = Vec::new();
     while let Some(answered) = asked.join_next().await {
         if let Ok(Some((host, exchange))) = answered {

@@ -11,18 +11,18 @@ use z4_multiraft::DiskFullness;
 use z4_types::HostId;
 
 use super::{Cluster, QUESTION_TIMEOUT};
-use crate::disks::{HANGING_MAX, Hanging, HostDisk, for_most, too_full};
+use crate::disks::{HANGING_MAX, HangingShards, HostDiskUsage, for_most, too_full};
 use crate::machine::HostMachine;
-use crate::questions::{PeerAnswer, Question};
+use crate::questions::{PeerRequest, PeerResponse};
 
 impl Cluster {
     /// Returns how full this host's disk is.
-    pub(super) fn own_disk(&self) -> HostDisk {
-        HostDisk::own(self.runner.metrics())
+    pub(super) fn own_disk(&self) -> HostDiskUsage {
+        HostDiskUsage::own(self.runner.metrics())
     }
 
     /// Returns how full the disks of all hosts are, including this one, as far as that is known.
-    pub(crate) fn all_disks(&self) -> BTreeMap<HostId, HostDisk> {
+    pub(crate) fn all_disks(&self) -> BTreeMap<HostId, HostDiskUsage> {
         let now = self.clock.monotonic_ns();
         let mut disks = self.disks.lock().known(now);
         disks.insert(self.config.host.clone(), self.own_disk());
@@ -30,7 +30,7 @@ impl Cluster {
     }
 
     /// Returns the state machines that hang on each host, as far as that is known.
-    pub(crate) fn all_hanging(&self) -> BTreeMap<HostId, Hanging> {
+    pub(crate) fn all_hanging(&self) -> BTreeMap<HostId, HangingShards> {
         self.disks.lock().hanging.clone()
     }
 
@@ -86,8 +86,8 @@ impl Cluster {
         for (host, address) in peers {
             let this = Arc::clone(self);
             asked.spawn(async move {
-                if let Ok((_, PeerAnswer::Disk(report))) =
-                    this.ask(&address, Some(&host), Question::Disk(()), QUESTION_TIMEOUT).await
+                if let Ok((_, PeerResponse::Disk(report))) =
+                    this.ask(&address, Some(&host), PeerRequest::Disk(()), QUESTION_TIMEOUT).await
                     && let Some(fullness) = DiskFullness::from_number(report.fullness as u8)
                 {
                     this.router.note_health(&host, report.impairment);
@@ -95,7 +95,7 @@ impl Cluster {
                     let now = this.clock.monotonic_ns();
                     let mut disks = this.disks.lock();
                     disks.hanging.insert(host.clone(), report.hanging.into_iter().map(Into::into).collect());
-                    disks.heard(host, HostDisk { fullness, left: report.left_bytes }, now);
+                    disks.heard(host, HostDiskUsage { fullness, left: report.left_bytes }, now);
                 }
             });
         }

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use z4_registry::Refusal;
+use z4_registry::RegistryRefusal;
 use z4_types::{ErrorKind, HostId, ShardId};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
-use crate::questions::{PeerAnswer, Question};
+use crate::questions::{PeerRequest, PeerResponse};
 
 /// How long the new leader has to take over. This is enough for several attempts.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,10 +23,10 @@ impl Cluster {
     pub(crate) async fn move_leader(&self, shard: ShardId, to: &HostId) -> Result<(), Error> {
         let registry = self.registry();
         let voters: Vec<_> = registry.shard(shard).ok_or(Error::NoSuchShard(shard))?.voters().collect();
-        let no_voter = || Refusal::Invalid(format!("host {to} has no voter of shard {shard}"));
+        let no_voter = || RegistryRefusal::Invalid(format!("host {to} has no voter of shard {shard}"));
         let replica = voters.iter().find(|voter| voter.host == *to).ok_or_else(no_voter)?.id;
         let hosts: Vec<_> = voters.iter().filter_map(|voter| registry.host(&voter.host)).collect();
-        let question = Question::HandOver((shard, replica).into());
+        let question = PeerRequest::HandOver((shard, replica).into());
         let asking = async {
             loop {
                 for host in &hosts {
@@ -37,7 +37,7 @@ impl Cluster {
                             .await
                             .map(|(_, answer)| answer)
                     };
-                    if answer == Ok(PeerAnswer::Done(())) {
+                    if answer == Ok(PeerResponse::Done(())) {
                         return;
                     }
                 }
@@ -52,9 +52,9 @@ impl Cluster {
     }
 
     /// Hands over to `replica` if another replica leads on this host. Returns `Done` if `replica` leads here.
-    pub(super) fn hand_over(&self, shard: ShardId, replica: u64) -> Result<PeerAnswer, Error> {
+    pub(super) fn hand_over(&self, shard: ShardId, replica: u64) -> Result<PeerResponse, Error> {
         match self.runner.leaders().of(shard).filter(|leader| leader.here) {
-            Some(leader) if leader.replica == replica => return Ok(PeerAnswer::Done(())),
+            Some(leader) if leader.replica == replica => return Ok(PeerResponse::Done(())),
             // If it is not possible now, we will be asked again.
             Some(_) => self.runner.look(move |driver| drop(driver.transfer_leader(shard, replica))),
             None => {}

@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use z4_registry::{Command, Host, Registry};
+use z4_registry::{HostRecord, Registry, RegistryCommand};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
-use crate::questions::{Greeting, PeerAnswer, Question};
+use crate::questions::{HostDescription, PeerRequest, PeerResponse};
 use crate::registry_shard::SHARD;
 
 /// How long one attempt to add a host may take. If it fails, there will be another one.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-fn is_missed(host: &Host) -> bool {
+fn is_missed(host: &HostRecord) -> bool {
     host.is_member() && host.instance != 0 && !host.is_up()
 }
 
@@ -36,7 +36,7 @@ impl Cluster {
         for invited in self.registry().invited.clone() {
             // It has probably not started yet.
             let Ok((found, _)) =
-                self.ask(&invited.address, None, Question::Greet(()), QUESTION_TIMEOUT).await
+                self.ask(&invited.address, None, PeerRequest::Greet(()), QUESTION_TIMEOUT).await
             else {
                 continue;
             };
@@ -65,9 +65,10 @@ impl Cluster {
         while greetings.join_next().await.is_some() {}
     }
 
-    async fn add_if_empty(self: Arc<Self>, Host { id: host, address, .. }: Host) {
-        let answer = self.ask(&address, Some(&host), Question::Greet(()), QUESTION_TIMEOUT).await;
-        let is_empty = matches!(answer, Ok((_, PeerAnswer::Greeting(Greeting { member: false, .. }))));
+    async fn add_if_empty(self: Arc<Self>, HostRecord { id: host, address, .. }: HostRecord) {
+        let answer = self.ask(&address, Some(&host), PeerRequest::Greet(()), QUESTION_TIMEOUT).await;
+        let is_empty =
+            matches!(answer, Ok((_, PeerResponse::Greeting(HostDescription { member: false, .. }))));
         // An operator may have removed the host while we waited.
         if is_empty && self.registry().host(&host).is_some_and(is_missed) {
             match self.add_peer(host.clone(), address, TIMEOUT, |command| command).await {
@@ -81,10 +82,10 @@ impl Cluster {
     /// shows it.
     ///
     /// # Errors
-    /// As [`crate::Handle::change`].
+    /// As [`crate::HostHandle::change`].
     pub(crate) async fn change_and_hear(
         &self,
-        command: Command,
+        command: RegistryCommand,
         is_heard: impl Fn(&Registry) -> bool,
     ) -> Result<(), Error> {
         self.router.change(&command).await?;

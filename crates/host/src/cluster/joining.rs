@@ -39,7 +39,7 @@ use super::upgrade::require_supported;
 use super::{CHANGE_TIMEOUT, Cluster, QUESTION_TIMEOUT};
 use crate::bootstrap::NETWORK_WAIT;
 use crate::error::Error;
-use crate::questions::{Greeting, PeerAnswer, Question, read_registry};
+use crate::questions::{HostDescription, PeerRequest, PeerResponse, read_registry};
 
 /// How long a host without a cluster waits before it asks the configured hosts again.
 const ROUND: Duration = Duration::from_millis(300);
@@ -130,7 +130,7 @@ impl Cluster {
         for (host, address) in others {
             let this = Arc::clone(self);
             asked.spawn(async move {
-                let answer = this.ask(&address, Some(&host), Question::Greet(()), QUESTION_TIMEOUT).await;
+                let answer = this.ask(&address, Some(&host), PeerRequest::Greet(()), QUESTION_TIMEOUT).await;
                 (host, address, answer)
             });
         }
@@ -141,12 +141,12 @@ impl Cluster {
         while let Some(answered) = asked.join_next().await {
             let Ok((host, address, answer)) = answered else { continue };
             let knows_us =
-                matches!(answer, Ok((_, PeerAnswer::Greeting(Greeting { your_instance: 1.., .. }))));
+                matches!(answer, Ok((_, PeerResponse::Greeting(HostDescription { your_instance: 1.., .. }))));
             if registry.host(&host).is_none() && !knows_us {
                 continue;
             }
 
-            if let Ok((_, PeerAnswer::Greeting(greeting))) = &answer
+            if let Ok((_, PeerResponse::Greeting(greeting))) = &answer
                 && let Err(refusal) = require_supported(&host, greeting)
             {
                 return Decision::Wait(refusal.to_string());
@@ -154,7 +154,7 @@ impl Cluster {
 
             match answer {
                 // The id comes from the first list of peers, whose addresses may have changed since.
-                Ok((from, PeerAnswer::Greeting(Greeting { your_instance: 1.., .. })))
+                Ok((from, PeerResponse::Greeting(HostDescription { your_instance: 1.., .. })))
                     if from.cluster != registry.cluster && from.cluster_name == registry.name =>
                 {
                     self.speaks.set_cluster(from.cluster);
@@ -168,10 +168,10 @@ impl Cluster {
                         from.cluster_name, from.cluster
                     ));
                 }
-                Ok((_, PeerAnswer::Greeting(Greeting { member: true, led: true, .. }))) => {
+                Ok((_, PeerResponse::Greeting(HostDescription { member: true, led: true, .. }))) => {
                     return Decision::Lives(address);
                 }
-                Ok((from, PeerAnswer::Greeting(Greeting { your_instance, .. }))) => {
+                Ok((from, PeerResponse::Greeting(HostDescription { your_instance, .. }))) => {
                     instances.insert(host.clone(), from.instance);
                     if your_instance != 0 {
                         known = Some(host);
@@ -233,21 +233,21 @@ impl Cluster {
         for _ in 0..HOPS_MAX {
             // Greet first, because a cluster that is too old would add us although we can never serve it.
             let (from, answer) =
-                self.ask(&address, expects.as_ref(), Question::Greet(()), QUESTION_TIMEOUT).await?;
-            if let PeerAnswer::Greeting(greeting) = answer {
+                self.ask(&address, expects.as_ref(), PeerRequest::Greet(()), QUESTION_TIMEOUT).await?;
+            if let PeerResponse::Greeting(greeting) = answer {
                 require_supported(&from.host, &greeting)?;
             }
 
-            let question = Question::Join(self.config.advertise.clone());
+            let question = PeerRequest::Join(self.config.advertise.clone());
             let (from, answer) = self.ask(&address, expects.as_ref(), question, CHANGE_TIMEOUT).await?;
             match answer {
-                PeerAnswer::Registry(registry) => {
+                PeerResponse::Registry(registry) => {
                     return self.become_member(read_registry(&registry)?, false).await;
                 }
-                PeerAnswer::Elsewhere(leader) if leader.host.is_empty() => {
+                PeerResponse::Elsewhere(leader) if leader.host.is_empty() => {
                     return Err(Error::Peer(ErrorKind::Unavailable, "the cluster has no leader now".into()));
                 }
-                PeerAnswer::Elsewhere(leader) => {
+                PeerResponse::Elsewhere(leader) => {
                     (expects, address) = (Some(HostId(leader.host)), leader.address)
                 }
                 _ => {

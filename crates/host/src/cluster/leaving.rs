@@ -12,12 +12,12 @@
 
 use std::time::Duration;
 
-use z4_registry::Refusal;
+use z4_registry::RegistryRefusal;
 use z4_types::{HostId, ShardId};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
-use crate::questions::{PeerAnswer, Question, read_registry};
+use crate::questions::{PeerRequest, PeerResponse, read_registry};
 
 /// The shard of the registry.
 const REGISTRY: ShardId = ShardId(0);
@@ -36,10 +36,10 @@ impl Cluster {
         }
         let registry = self.registry();
         let leader = self.router.other_leader(&registry, REGISTRY).ok_or(Error::NotLeader(REGISTRY))?;
-        match self.ask(&leader.address, Some(&leader.id), Question::Registry(()), QUESTION_TIMEOUT).await {
-            Ok((_, PeerAnswer::Registry(registry))) => Ok(read_registry(&registry)?.shards_on(host)),
+        match self.ask(&leader.address, Some(&leader.id), PeerRequest::Registry(()), QUESTION_TIMEOUT).await {
+            Ok((_, PeerResponse::Registry(registry))) => Ok(read_registry(&registry)?.shards_on(host)),
             // This host is the one that was removed, and nobody needs it any more.
-            Err(Error::Registry(Refusal::Removed(_))) if *host == self.config.host => Ok(0),
+            Err(Error::Registry(RegistryRefusal::Removed(_))) if *host == self.config.host => Ok(0),
             _ => Err(Error::NotLeader(REGISTRY)),
         }
     }

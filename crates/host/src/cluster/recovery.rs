@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use z4_multiraft::IncidentKind;
-use z4_registry::{Command, Registry};
+use z4_registry::{Registry, RegistryCommand};
 use z4_transport::Error as TransportError;
 use z4_types::{HostId, ShardId};
 
 use super::replicas::blocking;
 use super::{Cluster, QUESTION_TIMEOUT};
-use crate::questions::{PeerAnswer, Question};
-use crate::records::Local;
-use crate::{Error, Fenced, Sighting};
+use crate::questions::{PeerRequest, PeerResponse};
+use crate::records::LocalState;
+use crate::{Error, FencedHosts, Reachability};
 
 const ROUND: Duration = Duration::from_millis(500);
 
@@ -55,7 +55,7 @@ pub(super) async fn report_incidents(this: Weak<Cluster>) {
                 IncidentKind::Lost => "damage-unrepaired",
             };
             let shard = incident.shard.map(|shard| format!("shard {shard} on ")).unwrap_or_default();
-            let note = Command::Note {
+            let note = RegistryCommand::Note {
                 kind: kind.into(),
                 text: format!("{shard}host {}: {}", cluster.config.host, incident.text),
             };
@@ -89,7 +89,7 @@ impl Cluster {
             let bytes = registry.encode();
             let write = move || {
                 this.change_records(|store, _| {
-                    Local::change(store, Vec::new(), |local| local.registry = bytes)
+                    LocalState::change(store, Vec::new(), |local| local.registry = bytes)
                 })
             };
             *kept = blocking(write).await.ok().map(|()| registry);
@@ -130,7 +130,8 @@ impl Cluster {
         for address in addresses.into_iter().cloned() {
             let this = Arc::clone(self);
             greetings.spawn(async move {
-                let (peer, _) = this.ask(&address, None, Question::Greet(()), QUESTION_TIMEOUT).await.ok()?;
+                let (peer, _) =
+                    this.ask(&address, None, PeerRequest::Greet(()), QUESTION_TIMEOUT).await.ok()?;
                 Some((peer, address))
             });
         }
@@ -153,7 +154,8 @@ impl Cluster {
             .find(|host| host.address == self.config.advertise && found.contains_key(&host.id))
         {
             let address = format!("moved-{:x}.invalid:1", other.instance);
-            let free = Command::SetAddress { host: other.id.clone(), address, doors: BTreeMap::new() };
+            let free =
+                RegistryCommand::SetAddress { host: other.id.clone(), address, doors: BTreeMap::new() };
             drop(tokio::time::timeout(ROUND, self.router.change(&free)).await);
         }
 
@@ -164,7 +166,7 @@ impl Cluster {
                 && let Some(address) = found.get(&host.id)
                 && named.get(&host.id) == Some(address)
             {
-                let tell = Command::SetAddress {
+                let tell = RegistryCommand::SetAddress {
                     host: host.id.clone(),
                     address: address.clone(),
                     doors: host.doors.clone(),
@@ -187,31 +189,33 @@ impl Cluster {
         peers.into_keys().collect()
     }
 
-    pub(crate) async fn look_for(&self, host: &HostId) -> Result<Sighting, Error> {
+    pub(crate) async fn look_for(&self, host: &HostId) -> Result<Reachability, Error> {
         let registry = self.registry();
         let Some(known) = registry.host(host) else {
-            return Ok(Sighting::Unknown("it is not known here".into()));
+            return Ok(Reachability::Unknown("it is not known here".into()));
         };
         let address = self.router.address(known);
-        let greeting = Question::Greet(()).into_bytes();
+        let greeting = PeerRequest::Greet(()).into_bytes();
         let answer = self.transport()?.ask(&address, Some(host), greeting, QUESTION_TIMEOUT).await;
 
         if self.connected_hosts().contains(host) {
-            return Ok(Sighting::Running);
+            return Ok(Reachability::Running);
         }
         Ok(match answer {
-            Ok(answer) => match PeerAnswer::read(answer.body) {
-                Ok(PeerAnswer::Greeting(greeting)) if !greeting.member => Sighting::Empty,
-                _ if [0, answer.from.instance].contains(&known.instance) => Sighting::Running,
+            Ok(answer) => match PeerResponse::read(answer.body) {
+                Ok(PeerResponse::Greeting(greeting)) if !greeting.member => Reachability::Empty,
+                _ if [0, answer.from.instance].contains(&known.instance) => Reachability::Running,
                 // Our registry may be too old to know that directory.
-                _ => Sighting::Unknown("it answers with other data than we know of".into()),
+                _ => Reachability::Unknown("it answers with other data than we know of".into()),
             },
-            Err(error) if error.is_port_closed() => Sighting::Stopped,
+            Err(error) if error.is_port_closed() => Reachability::Stopped,
             Err(TransportError::Unresolved { .. }) => {
-                Sighting::Unknown(format!("DNS does not resolve {address}"))
+                Reachability::Unknown(format!("DNS does not resolve {address}"))
             }
-            Err(TransportError::Deadline(_)) => Sighting::Unknown(format!("nothing answers at {address}")),
-            Err(error) => Sighting::Unknown(error.to_string()),
+            Err(TransportError::Deadline(_)) => {
+                Reachability::Unknown(format!("nothing answers at {address}"))
+            }
+            Err(error) => Reachability::Unknown(error.to_string()),
         })
     }
 
@@ -240,7 +244,7 @@ impl Cluster {
         registry.members().any(|host| self.is_fenced(registry, &host.id))
     }
 
-    pub(crate) async fn fence(self: &Arc<Self>, lost: Fenced) -> Result<(), Error> {
+    pub(crate) async fn fence(self: &Arc<Self>, lost: FencedHosts) -> Result<(), Error> {
         let this = Arc::clone(self);
         blocking(move || {
             this.change_records(|_, _| this.opener.fence(&lost))?;

@@ -16,7 +16,7 @@ use z4_types::{ErrorKind, ShardId};
 use super::Cluster;
 use crate::boot::write_identity;
 use crate::error::Error;
-use crate::identity::Identity;
+use crate::identity::HostIdentity;
 use crate::machine::HostMachine;
 use crate::records::{self, NewReplica, ReplicaRecord, ReplicaRecords};
 
@@ -27,7 +27,7 @@ impl Cluster {
         self: &Arc<Self>,
         mut replicas: Vec<NewReplica>,
         told: Option<Registry>,
-        identity: Identity,
+        identity: HostIdentity,
     ) -> Result<(), Error> {
         let this = Arc::clone(self);
         let opened = blocking(move || {

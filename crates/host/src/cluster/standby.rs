@@ -48,7 +48,7 @@ const PAUSE_PER_SHARD: Duration = Duration::from_millis(1);
 
 /// The arguments of [`POSITIONS`]: who asks, and its watermark so far.
 #[derive(Message)]
-struct Asker {
+struct PositionsRequest {
     #[prost(string, tag = "1")]
     host: String,
     #[prost(uint64, optional, tag = "2")]
@@ -100,7 +100,7 @@ pub(super) async fn follow(this: Weak<Cluster>) {
         }
 
         // An interrupted takeover still needs the watermark. A later rescue must not find it.
-        let is_active = registry.host(&cluster.config.host).is_some_and(z4_registry::Host::is_active);
+        let is_active = registry.host(&cluster.config.host).is_some_and(z4_registry::HostRecord::is_active);
         let has_taken_over = is_active && !registry.recovery.is_settling;
         if has_taken_over && cluster.watermarks.lock().remove(&cluster.config.host).is_some() {
             let cluster = Arc::clone(&cluster);
@@ -118,7 +118,7 @@ impl Cluster {
         self.watermarks.lock().get(host).copied()
     }
 
-    /// See [`crate::Handle::wait_for_standby`].
+    /// See [`crate::HostHandle::wait_for_standby`].
     pub(crate) async fn wait_for_standby(&self, shard: ShardId) -> Result<(), Error> {
         let registry = self.registry();
         let calls: Vec<_> = registry
@@ -136,7 +136,7 @@ impl Cluster {
         self.router.offer(POSITIONS, move |_, _, arguments| {
             let this = this.upgrade().ok_or(Error::Stopping);
             async move {
-                let asker = Asker::decode(arguments).map_err(|_| Error::unreadable())?;
+                let asker = PositionsRequest::decode(arguments).map_err(|_| Error::unreadable())?;
                 Ok(this?.positions(asker).await.encode_to_vec().into())
             }
         });
@@ -148,7 +148,7 @@ impl Cluster {
         });
     }
 
-    async fn positions(&self, asker: Asker) -> Positions {
+    async fn positions(&self, asker: PositionsRequest) -> Positions {
         let registry = self.registry();
         let host = HostId(asker.host);
         // A host that has lost its disk has no watermark any more.
@@ -187,7 +187,7 @@ impl Cluster {
 
     async fn ask_positions(&self) -> Vec<Positions> {
         let own = &self.config.host;
-        let asker = Asker { host: own.0.clone(), watermark: self.watermark(own).map(|at| at.0) };
+        let asker = PositionsRequest { host: own.0.clone(), watermark: self.watermark(own).map(|at| at.0) };
         let arguments = Bytes::from(asker.encode_to_vec());
 
         // The other hosts of the standby lead nothing, but they show our lag too.
@@ -294,7 +294,7 @@ impl Goal {
 
 #[cfg(test)]
 mod tests {
-    use z4_registry::Layout;
+    use z4_registry::InitialLayout;
     use z4_types::hex;
 
     use super::*;
@@ -302,7 +302,7 @@ mod tests {
     #[test]
     fn a_watermark_needs_every_shard_and_has_the_earliest_time() {
         let host = HostId("a".into());
-        let layout = Layout { task_shards: 1, replication: 1, further: Vec::new() };
+        let layout = InitialLayout { task_shards: 1, replication: 1, further: Vec::new() };
         let registry = Registry::form_many("z4", vec![(host.clone(), "a:1".into())], &layout).expect("forms");
         let answer = |at, shard| Positions { at, indexes: vec![OfShard { shard, number: 5 }], next_shard: 2 };
         let is_reached = |goal: &Goal, indexes: &[u64]| {
@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn the_calls_and_the_file_have_the_released_names_and_bytes() {
-        let asker = Asker { host: "a".into(), watermark: Some(1) };
+        let asker = PositionsRequest { host: "a".into(), watermark: Some(1) };
         let positions = Positions { at: 1, indexes: vec![OfShard { shard: 2, number: 3 }], next_shard: 4 };
         let facts = [
             (format!("call {POSITIONS}"), hex(&asker.encode_to_vec())),

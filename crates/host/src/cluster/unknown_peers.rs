@@ -31,7 +31,7 @@ use z4_transport::{HandshakeRefusal, HostIdentity, RefusalReason};
 use z4_types::{ClusterIncarnation, HostId};
 
 use super::{Cluster, QUESTION_TIMEOUT};
-use crate::questions::{PeerAnswer, Question, read_registry};
+use crate::questions::{PeerRequest, PeerResponse, read_registry};
 
 /// How many unknown hosts are asked for their registries at the same time.
 const ASKED_MAX: usize = 4;
@@ -196,8 +196,8 @@ impl Cluster {
     }
 
     async fn compare_lives(&self, host: &HostId, address: &str) {
-        let answer = self.ask(address, Some(host), Question::Greet(()), QUESTION_TIMEOUT).await;
-        let Ok((_, PeerAnswer::Greeting(greeting))) = answer else { return };
+        let answer = self.ask(address, Some(host), PeerRequest::Greet(()), QUESTION_TIMEOUT).await;
+        let Ok((_, PeerResponse::Greeting(greeting))) = answer else { return };
         let Some(own) = self.registry().life().filter(|own| ![0, own.0].contains(&greeting.life)) else {
             return;
         };
@@ -212,8 +212,8 @@ impl Cluster {
 
     async fn look_at_registry_of(&self, peer: &HostIdentity) {
         let answer =
-            self.ask(&peer.address, Some(&peer.host), Question::Registry(()), QUESTION_TIMEOUT).await;
-        let Ok((_, PeerAnswer::Registry(shown))) = answer else { return };
+            self.ask(&peer.address, Some(&peer.host), PeerRequest::Registry(()), QUESTION_TIMEOUT).await;
+        let Ok((_, PeerResponse::Registry(shown))) = answer else { return };
         let Ok(shown) = read_registry(&shown) else { return };
         if shown.admit(&peer.host, peer.instance).is_ok() && shown.continues(&self.registry()) {
             tracing::info!(host = %peer.host, "an unknown host has shown a newer registry, which lists it as a member");

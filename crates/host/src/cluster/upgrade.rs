@@ -5,22 +5,22 @@
 
 use std::sync::{Arc, Weak};
 
-use z4_registry::{Command, Program, Registry, UpgradeCommand, Versions};
+use z4_registry::{FormatVersions, ProgramVersions, Registry, RegistryCommand, UpgradeCommand};
 use z4_types::{ClusterVersion, ErrorKind, HostId};
 
 use super::replicas::blocking;
 use super::{Cluster, PASS};
 use crate::boot::write_identity;
 use crate::error::{Error, UPGRADE_PATH};
-use crate::identity::Identity;
-use crate::questions::Greeting;
+use crate::identity::HostIdentity;
+use crate::questions::HostDescription;
 use crate::registry_shard::SHARD;
 
 /// The pause between two steps of a host that forms a cluster alone. Its first callers wait for these.
 const FOUNDING_PASS: std::time::Duration = std::time::Duration::from_millis(5);
 
 /// Refuses a host whose program is too old to run beside this one (ADR-0069).
-pub(super) fn require_supported(host: &HostId, greeting: &Greeting) -> Result<(), Error> {
+pub(super) fn require_supported(host: &HostId, greeting: &HostDescription) -> Result<(), Error> {
     if greeting.version >= ClusterVersion::OLDEST.number().into() {
         return Ok(());
     }
@@ -33,7 +33,10 @@ pub(super) fn require_supported(host: &HostId, greeting: &Greeting) -> Result<()
 ///
 /// # Errors
 /// `Unsupported` if the cluster is too old or too new for the program.
-pub(super) fn required_to_join(registry: &Registry, newest: &Versions) -> Result<Versions, Error> {
+pub(super) fn required_to_join(
+    registry: &Registry,
+    newest: &FormatVersions,
+) -> Result<FormatVersions, Error> {
     if registry.has_retired_version() {
         // We see the registry only after we were added to it, and a missing member would block the upgrade.
         let why = format!(
@@ -43,7 +46,7 @@ pub(super) fn required_to_join(registry: &Registry, newest: &Versions) -> Result
         return Err(Error::Peer(ErrorKind::Unsupported, why));
     }
 
-    let mut required = Versions::oldest();
+    let mut required = FormatVersions::oldest();
     required.raise(&registry.upgrade.wanted);
     newest
         .can_run(&required)
@@ -53,7 +56,7 @@ pub(super) fn required_to_join(registry: &Registry, newest: &Versions) -> Result
 
 /// Takes the next step, again and again, until the host stops.
 pub(super) async fn follow(this: Weak<Cluster>) {
-    let mut required = Versions::default();
+    let mut required = FormatVersions::default();
     while let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) {
         let is_founding = cluster.config.bootstrap && cluster.registry().is_new();
         if let Err(error) = step(cluster, &mut required).await {
@@ -63,7 +66,7 @@ pub(super) async fn follow(this: Weak<Cluster>) {
     }
 }
 
-async fn step(cluster: Arc<Cluster>, required: &mut Versions) -> Result<(), Error> {
+async fn step(cluster: Arc<Cluster>, required: &mut FormatVersions) -> Result<(), Error> {
     let (registry, newest, now) =
         (cluster.registry(), cluster.config.machines.versions(), cluster.clock.wall());
     let Some(known) = registry.host(&cluster.config.host).filter(|_| cluster.identity().is_member()) else {
@@ -76,12 +79,12 @@ async fn step(cluster: Arc<Cluster>, required: &mut Versions) -> Result<(), Erro
     let has_remedy =
         cluster.router.local.runner.metrics().bugs.lock().iter().any(|bugs| !bugs.log.records.is_empty());
     if has_remedy {
-        wanted.raise(&Versions::new(ClusterVersion::THIRD, Default::default()));
+        wanted.raise(&FormatVersions::new(ClusterVersion::THIRD, Default::default()));
     }
 
     if !required.covers(&wanted) && newest.can_run(&wanted).is_ok() {
         let (mut identity, this) =
-            (Identity { required: required.clone(), ..cluster.identity().clone() }, Arc::clone(&cluster));
+            (HostIdentity { required: required.clone(), ..cluster.identity().clone() }, Arc::clone(&cluster));
         identity.required.raise(&wanted);
         *required = blocking(move || match write_identity(&this.config, &*this.disk, &identity) {
             Ok(()) => Ok(identity.required),
@@ -90,19 +93,25 @@ async fn step(cluster: Arc<Cluster>, required: &mut Versions) -> Result<(), Erro
         .await?;
     }
     let since = if known.program.newest == newest { known.program.since } else { now };
-    let program =
-        Program { release: env!("CARGO_PKG_VERSION").into(), newest, since, required: required.clone() };
+    let program = ProgramVersions {
+        release: env!("CARGO_PKG_VERSION").into(),
+        newest,
+        since,
+        required: required.clone(),
+    };
     if known.program != program {
         automate_replication(&cluster, &registry).await?;
         cluster
             .router
-            .change(&Command::Upgrade(UpgradeCommand::Report { host: known.id.clone(), program }))
+            .change(&RegistryCommand::Upgrade(UpgradeCommand::Report { host: known.id.clone(), program }))
             .await?;
     } else if cluster.leads(SHARD) && registry.upgrade_due().is_some_and(|due| due <= now) {
         // The wall clock of a single host could be a day ahead. That of the shard follows the majority.
         let now =
             cluster.router.local.look(|driver| driver.applied(SHARD).map(|shown| shown.now.wall)).await?;
-        cluster.change_here(&Command::Upgrade(UpgradeCommand::Tick { now: now.unwrap_or_default() })).await?;
+        cluster
+            .change_here(&RegistryCommand::Upgrade(UpgradeCommand::Tick { now: now.unwrap_or_default() }))
+            .await?;
     }
     Ok(())
 }
@@ -113,7 +122,7 @@ async fn automate_replication(cluster: &Cluster, registry: &Registry) -> Result<
     let is_time = registry.is_new() && registry.upgrade.wanted.cluster() >= ClusterVersion::SECOND;
     if is_time && cluster.config.founds_automatic_replication() {
         let founded_with = Some(cluster.config.layout().replication);
-        cluster.router.change(&Command::AutomateReplication { founded_with }).await?;
+        cluster.router.change(&RegistryCommand::AutomateReplication { founded_with }).await?;
     }
     Ok(())
 }
@@ -124,7 +133,7 @@ mod tests {
 
     #[test]
     fn p15_a_host_joins_only_clusters_of_supported_versions() {
-        let newest = Versions::new(ClusterVersion::NEWEST, Default::default());
+        let newest = FormatVersions::new(ClusterVersion::NEWEST, Default::default());
         let join = |number| {
             let mut registry = Registry::unknown();
             registry.upgrade.current.number = number;

@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_multiraft::MembershipStatus;
-use z4_registry::{Command, Host, Liveness, Registry, Replica, Role, Shard};
+use z4_registry::{HostLiveness, HostRecord, Registry, RegistryCommand, Replica, ReplicaRole, ShardRecord};
 use z4_types::{HostId, ShardId};
 
 /// After this much silence a host is missing. A restart or an election takes less.
@@ -26,7 +26,7 @@ const CONFIRM_MS: u64 = 2_000;
 
 /// The failure detector. See the documentation of the module.
 #[derive(Default)]
-pub(super) struct Detector(BTreeMap<HostId, Timers>);
+pub(super) struct FailureDetector(BTreeMap<HostId, Timers>);
 
 #[derive(Default)]
 struct Timers {
@@ -36,7 +36,7 @@ struct Timers {
     missing_ms: u64,
 }
 
-impl Detector {
+impl FailureDetector {
     /// Lets time pass, and returns what to tell the registry. `members` are those of shard 0.
     pub(super) fn pass(
         &mut self,
@@ -44,7 +44,7 @@ impl Detector {
         members: &MembershipStatus,
         outliers: &BTreeSet<HostId>,
         passed_ms: u64,
-    ) -> Option<Command> {
+    ) -> Option<RegistryCommand> {
         let is_outage = registry.is_majority_missing();
         let replicas = registry.replicas_of(ShardId(0));
         self.0.retain(|host, _| replicas.iter().any(|replica| replica.host == *host));
@@ -67,14 +67,14 @@ impl Detector {
             let is_overdue =
                 !is_outage && timers.missing_ms >= registry.grace_ms && timers.silent_ms >= CONFIRM_MS;
             let next = match host.liveness {
-                Liveness::Missing | Liveness::Lost if answers => Liveness::Up,
-                Liveness::Up if timers.silent_ms >= MISSING_MS => Liveness::Missing,
-                Liveness::Missing if is_overdue => Liveness::Lost,
+                HostLiveness::Missing | HostLiveness::Lost if answers => HostLiveness::Up,
+                HostLiveness::Up if timers.silent_ms >= MISSING_MS => HostLiveness::Missing,
+                HostLiveness::Missing if is_overdue => HostLiveness::Lost,
                 _ => continue,
             };
             hosts.push((host.id.clone(), next));
         }
-        (members.leading && !hosts.is_empty()).then_some(Command::SetLiveness { hosts })
+        (members.leading && !hosts.is_empty()).then_some(RegistryCommand::SetLiveness { hosts })
     }
 }
 
@@ -82,10 +82,10 @@ impl Detector {
 /// missing one: its replicas can still be moved away.
 fn is_dispensable_outlier(registry: &Registry, outliers: &BTreeSet<HostId>, host: &HostId) -> bool {
     let is_well = |voter: &&Replica| {
-        !outliers.contains(&voter.host) && registry.host(&voter.host).is_some_and(Host::is_up)
+        !outliers.contains(&voter.host) && registry.host(&voter.host).is_some_and(HostRecord::is_up)
     };
-    let needs_host = |shard: &Shard| {
-        let voters = shard.replicas.iter().filter(|replica| replica.observed == Some(Role::Voter));
+    let needs_host = |shard: &ShardRecord| {
+        let voters = shard.replicas.iter().filter(|replica| replica.observed == Some(ReplicaRole::Voter));
         voters.clone().any(|voter| voter.host == *host)
             && 2 * voters.clone().filter(is_well).count() <= voters.count()
     };

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use z4_registry::{Command, Registry, VoterMove};
+use z4_registry::{Registry, RegistryCommand, VoterMove};
 use z4_types::ShardId;
 
 /// The time between two measurements.
@@ -24,13 +24,13 @@ const LOAD_MIN: u32 = 16;
 
 /// Measures the loads of the replicas on this host.
 #[derive(Default)]
-pub(super) struct Meter {
+pub(super) struct LoadMeter {
     waited_ms: u64,
     /// For each shard: its count of log bytes at the last measurement, and its average load.
     shards: BTreeMap<ShardId, (u64, u32)>,
 }
 
-impl Meter {
+impl LoadMeter {
     /// Lets time pass, and returns the loads to report. `read` returns for each replica its shard, its count of log
     /// bytes, and whether it leads. Followers measure too, so that a new leader knows the load.
     pub(super) fn pass(
@@ -38,7 +38,7 @@ impl Meter {
         registry: &Registry,
         passed_ms: u64,
         read: impl FnOnce() -> Vec<(ShardId, u64, bool)>,
-    ) -> Option<Command> {
+    ) -> Option<RegistryCommand> {
         self.waited_ms += passed_ms;
         if self.waited_ms < MEASURE_MS {
             return None;
@@ -58,21 +58,26 @@ impl Meter {
             let differs = if load == 0 { known > 0 } else { load.abs_diff(known) >= LOAD_MIN.max(known / 4) };
             loads.extend((leading && differs).then_some((id, load)));
         }
-        (!loads.is_empty()).then_some(Command::SetLoads { loads })
+        (!loads.is_empty()).then_some(RegistryCommand::SetLoads { loads })
     }
 }
 
 /// Asks for the next levelling move, on the host that leads the registry.
 #[derive(Default)]
-pub(super) struct Leveller {
+pub(super) struct LoadBalancer {
     waited_ms: u64,
     /// The result of the last search.
     candidate: Option<VoterMove>,
 }
 
-impl Leveller {
+impl LoadBalancer {
     /// Lets time pass, and returns the move to make.
-    pub(super) fn pass(&mut self, registry: &Registry, leading: bool, passed_ms: u64) -> Option<Command> {
+    pub(super) fn pass(
+        &mut self,
+        registry: &Registry,
+        leading: bool,
+        passed_ms: u64,
+    ) -> Option<RegistryCommand> {
         self.waited_ms += passed_ms;
         if !leading {
             *self = Self::default();
@@ -83,6 +88,6 @@ impl Leveller {
         self.waited_ms = 0;
         let earlier = std::mem::replace(&mut self.candidate, registry.next_levelling())?;
         // Among equally busy shards the best one changes with every report. What must last is the host's excess.
-        self.candidate.take_if(|step| step.from == earlier.from).map(|step| Command::Level { step })
+        self.candidate.take_if(|step| step.from == earlier.from).map(|step| RegistryCommand::Level { step })
     }
 }

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use z4_registry::{Command, Registry, Stop};
+use z4_registry::{Registry, RegistryCommand, ReplicaFailure};
 use z4_types::{HostId, ShardId};
 
-use super::liveness::Detector;
-use super::loads::{Leveller, Meter};
-use super::{Errand, Replicas};
+use super::liveness::FailureDetector;
+use super::loads::{LoadBalancer, LoadMeter};
+use super::{ControllerAction, ReplicaControl};
 use crate::records::ReplicaRecords;
 
 /// A longer time between two passes counts as this much. This host was frozen then, which says nothing about others.
@@ -25,19 +25,19 @@ pub(super) struct Reporter {
     last_ms: Option<u64>,
     /// The monotonic time of the next look at all local replicas.
     sweep_ms: u64,
-    detector: Detector,
-    meter: Meter,
-    leveller: Leveller,
+    detector: FailureDetector,
+    meter: LoadMeter,
+    leveller: LoadBalancer,
 }
 
 impl Reporter {
     pub(super) fn pass(
         &mut self,
-        replicas: &dyn Replicas,
+        replicas: &dyn ReplicaControl,
         registry: &Registry,
         records: &ReplicaRecords,
         outliers: &BTreeSet<HostId>,
-    ) -> Vec<Errand> {
+    ) -> Vec<ControllerAction> {
         let now_ms = replicas.now_ns() / 1_000_000;
         let passed_ms = self.last_ms.replace(now_ms).map_or(0, |last| now_ms.saturating_sub(last));
         let mut commands = Vec::new();
@@ -46,7 +46,8 @@ impl Reporter {
             commands.extend(self.leveller.pass(registry, members.leading, passed_ms.min(PASS_MS_MAX)));
         }
         commands.extend(self.meter.pass(registry, passed_ms, || replicas.log_bytes()));
-        let mut errands: Vec<Errand> = commands.into_iter().map(Errand::Command).collect();
+        let mut errands: Vec<ControllerAction> =
+            commands.into_iter().map(ControllerAction::Command).collect();
         let mut stopped = replicas.stopped();
         let shards: Vec<ShardId> = if now_ms >= self.sweep_ms {
             self.sweep_ms = now_ms + SWEEP_MS;
@@ -64,14 +65,14 @@ impl Reporter {
 
 /// Compares one local replica with the registry. `stop` says why it has stopped, if it has.
 fn compare(
-    replicas: &dyn Replicas,
+    replicas: &dyn ReplicaControl,
     registry: &Registry,
     shard: ShardId,
     replica: u64,
-    stop: Option<Stop>,
-) -> Option<Errand> {
+    stop: Option<ReplicaFailure>,
+) -> Option<ControllerAction> {
     if registry.is_deleted(shard) {
-        return Some(Errand::Remove(shard, replica));
+        return Some(ControllerAction::Remove(shard, replica));
     }
     let known = &registry.replicas_of(shard).iter().find(|each| each.id == replica)?.stopped;
     let is_news = match (known, &stop) {
@@ -79,5 +80,5 @@ fn compare(
         (Some(known), None) => replicas.has_applied(shard, known.index),
         _ => *known != stop,
     };
-    is_news.then_some(Errand::Command(Command::SetStopped { shard, replica, stop }))
+    is_news.then_some(ControllerAction::Command(RegistryCommand::SetStopped { shard, replica, stop }))
 }

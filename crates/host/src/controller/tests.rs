@@ -3,11 +3,11 @@
 mod reports;
 
 use z4_consensus::{Membership, PeerProgress, ReplicationMode};
-use z4_registry::{Host, Layout, Role};
+use z4_registry::{HostRecord, InitialLayout, ReplicaRole};
 use z4_types::{ClusterId, Index, ShardKind, Term};
 
 use super::*;
-use crate::records::{Origin, ReplicaRecord};
+use crate::records::{ReplicaOrigin, ReplicaRecord};
 
 /// Groups that answer what a test has prepared, and remember what the controller did.
 #[derive(Default)]
@@ -20,11 +20,11 @@ struct Script {
     now_ms: u64,
     kib_per_second: u64,
     log_bytes: Vec<(ShardId, u64, bool)>,
-    stopped: BTreeMap<ShardId, Stop>,
+    stopped: BTreeMap<ShardId, ReplicaFailure>,
     applied: u64,
 }
 
-impl Replicas for Script {
+impl ReplicaControl for Script {
     fn members(&self, shard: ShardId) -> Option<MembershipStatus> {
         self.members.get(&shard).cloned()
     }
@@ -55,7 +55,7 @@ impl Replicas for Script {
         self.log_bytes.clone()
     }
 
-    fn stopped(&self) -> BTreeMap<ShardId, Stop> {
+    fn stopped(&self) -> BTreeMap<ShardId, ReplicaFailure> {
         self.stopped.clone()
     }
 
@@ -76,14 +76,15 @@ fn host(name: &str) -> HostId {
 /// replica 2 of shard 1.
 fn registry() -> Registry {
     let mut registry =
-        Registry::form(ClusterId(7), "z4", Host::new(host("a"), "a:1"), &Layout::of_tasks(1)).expect("forms");
-    let announce = Command::Announce {
+        Registry::form(ClusterId(7), "z4", HostRecord::new(host("a"), "a:1"), &InitialLayout::of_tasks(1))
+            .expect("forms");
+    let announce = RegistryCommand::Announce {
         secured: false,
         host: host("a"),
         instance: 5,
         address: "a:1".into(),
         doors: api("a:2"),
-        tags: Tags::new(),
+        tags: HostTags::new(),
         kinds: BTreeSet::new(),
     };
     assert_eq!(registry.apply(&announce), Ok(true));
@@ -92,12 +93,12 @@ fn registry() -> Registry {
 
 fn with_b() -> Registry {
     let mut registry = registry();
-    let add = Command::AddHost { host: host("b"), address: "b:1".into(), instance: Some(6) };
+    let add = RegistryCommand::AddHost { host: host("b"), address: "b:1".into(), instance: Some(6) };
     assert_eq!(registry.apply(&add), Ok(true));
     registry.hosts[1].announced = true;
     for shard in [ShardId(0), ShardId(1)] {
-        registry.shards.update(shard, |shard| shard.replicas[1].observed = Some(Role::Voter));
-        assert_eq!(registry.apply(&Command::Claim { shard, term: Term(2) }), Ok(true));
+        registry.shards.update(shard, |shard| shard.replicas[1].observed = Some(ReplicaRole::Voter));
+        assert_eq!(registry.apply(&RegistryCommand::Claim { shard, term: Term(2) }), Ok(true));
     }
     registry
 }
@@ -105,13 +106,20 @@ fn with_b() -> Registry {
 fn controller(name: &str, instance: u64) -> Controller {
     let (address, doors) = (format!("{name}:1"), api(&format!("{name}:2")));
     Controller::new(
-        Announcement { host: host(name), instance, address, doors, tags: Tags::new(), secured: false },
-        Machines::new().with_native(ShardKind::TASKS, |_| unreachable!("no host starts")),
+        HostAnnouncement {
+            host: host(name),
+            instance,
+            address,
+            doors,
+            tags: HostTags::new(),
+            secured: false,
+        },
+        MachineCatalog::new().with_native(ShardKind::TASKS, |_| unreachable!("no host starts")),
     )
 }
 
 fn record(replica: u64, removed: u64) -> ReplicaRecord {
-    ReplicaRecord { kind: ShardKind::TASKS, replica, origin: Origin::Formed, removed }
+    ReplicaRecord { kind: ShardKind::TASKS, replica, origin: ReplicaOrigin::Formed, removed }
 }
 
 fn records_of_a() -> ReplicaRecords {
@@ -150,7 +158,7 @@ fn an_address_that_an_operator_has_set_stays_until_the_next_start() {
     (0..ANNOUNCED_PASSES).for_each(|_| drop(running.pass(&mut replicas, &registry, &records_of_a())));
     let doors = registry.hosts[0].doors.clone();
     registry
-        .apply(&Command::SetAddress { host: host("a"), address: "new:1".into(), doors })
+        .apply(&RegistryCommand::SetAddress { host: host("a"), address: "new:1".into(), doors })
         .expect("is free");
     assert_eq!(running.pass(&mut replicas, &registry, &records_of_a()), []);
     assert_eq!(restarted.pass(&mut replicas, &registry, &records_of_a()).len(), 1);
@@ -169,7 +177,7 @@ fn a_single_host_only_announces_its_own_changes() {
     controller.own.address = "elsewhere:1".into();
     let errands = controller.pass(&mut replicas, &registry(), &records_of_a());
     assert!(
-        matches!(&errands[..], [Errand::Command(Command::Announce { address, .. })] if address == "elsewhere:1"),
+        matches!(&errands[..], [ControllerAction::Command(RegistryCommand::Announce { address, .. })] if address == "elsewhere:1"),
         "{errands:?}"
     );
     controller.own.instance = 99;
@@ -188,7 +196,7 @@ fn a_new_host_creates_its_replicas_once_and_its_leader_adds_and_promotes_them() 
     let mut replicas = Script::default();
     let mut newcomer = controller("b", 6);
     newcomer.own.doors = BTreeMap::new();
-    let wanted = [Errand::Create(ShardId(0), b0), Errand::Create(ShardId(1), b1)];
+    let wanted = [ControllerAction::Create(ShardId(0), b0), ControllerAction::Create(ShardId(1), b1)];
     assert_eq!(newcomer.pass(&mut replicas, &registry, &ReplicaRecords::new()), wanted);
     let records = ReplicaRecords::from([(ShardId(0), record(b0, 0)), (ShardId(1), record(b1, 0))]);
     assert_eq!(newcomer.pass(&mut replicas, &registry, &records), [], "they have records");
@@ -238,7 +246,7 @@ fn a_new_host_creates_its_replicas_once_and_its_leader_adds_and_promotes_them() 
 fn a_removed_host_hands_over_its_shards_and_deletes_its_replicas() {
     let mut registry = with_b();
     let b1 = registry.replica_on(ShardId(1), &host("b")).expect("is placed").id;
-    assert_eq!(registry.apply(&Command::RemoveHost { host: host("a") }), Ok(true));
+    assert_eq!(registry.apply(&RegistryCommand::RemoveHost { host: host("a") }), Ok(true));
     let (mut replicas, mut leaving) = (Script::default(), controller("a", 5));
     let both = Membership::of(vec![2, b1]);
     replicas.members.insert(ShardId(1), leading(2, both.clone(), 9, &[(2, 9), (b1, 9)]));
@@ -252,16 +260,16 @@ fn a_removed_host_hands_over_its_shards_and_deletes_its_replicas() {
     assert_eq!(next.pass(&mut replicas, &registry, &records), []);
     assert_eq!(replicas.changes.pop().map(|(_, change)| change.remove), Some(vec![2]));
     replicas.members.insert(ShardId(1), leading(b1, Membership::single(b1), 9, &[(b1, 9)]));
-    let observed = Command::Observed { shard: ShardId(1), members: vec![(b1, Role::Voter)] };
-    assert_eq!(next.pass(&mut replicas, &registry, &records), [Errand::Command(observed.clone())]);
+    let observed = RegistryCommand::Observed { shard: ShardId(1), members: vec![(b1, ReplicaRole::Voter)] };
+    assert_eq!(next.pass(&mut replicas, &registry, &records), [ControllerAction::Command(observed.clone())]);
     assert_eq!(registry.apply(&observed), Ok(true));
-    let left = Command::Left { shard: ShardId(1), term: Term(2), replicas: vec![2] };
-    assert_eq!(next.pass(&mut replicas, &registry, &records), [Errand::Command(left.clone())]);
+    let left = RegistryCommand::Left { shard: ShardId(1), term: Term(2), replicas: vec![2] };
+    assert_eq!(next.pass(&mut replicas, &registry, &records), [ControllerAction::Command(left.clone())]);
     assert_eq!(registry.apply(&left), Ok(true));
     assert_eq!(next.pass(&mut replicas, &registry, &records), []);
     assert_eq!(
         leaving.pass(&mut Script::default(), &registry, &records_of_a()),
-        [Errand::Remove(ShardId(1), 2)],
+        [ControllerAction::Remove(ShardId(1), 2)],
         "the replica of shard 0 has not left yet"
     );
 }
@@ -270,9 +278,10 @@ fn a_removed_host_hands_over_its_shards_and_deletes_its_replicas() {
 fn a_replica_that_has_left_is_never_a_member_again() {
     let (shard, old) = (ShardId(1), with_b());
     let b1 = old.replica_on(shard, &host("b")).expect("is placed").id;
-    let (remove, claim) = (Command::RemoveHost { host: host("b") }, Command::Claim { shard, term: Term(3) });
-    let left = Command::Left { shard, term: Term(2), replicas: vec![b1] };
-    let after = |commands: &[&Command]| {
+    let (remove, claim) =
+        (RegistryCommand::RemoveHost { host: host("b") }, RegistryCommand::Claim { shard, term: Term(3) });
+    let left = RegistryCommand::Left { shard, term: Term(2), replicas: vec![b1] };
+    let after = |commands: &[&RegistryCommand]| {
         let mut registry = old.clone();
         for command in commands {
             registry.apply(command).expect("is accepted");
@@ -284,7 +293,7 @@ fn a_replica_that_has_left_is_never_a_member_again() {
         .members
         .insert(shard, MembershipStatus { term: Term(3), ..leading(2, Membership::single(2), 9, &[(2, 9)]) });
     let mut leader = controller("a", 5);
-    assert_eq!(leader.pass(&mut replicas, &old, &records_of_a()), [Errand::Command(claim.clone())]);
+    assert_eq!(leader.pass(&mut replicas, &old, &records_of_a()), [ControllerAction::Command(claim.clone())]);
     leader.pass(&mut replicas, &after(&[&remove, &left, &claim]), &records_of_a());
     assert_eq!(replicas.changes, [], "the report came first, so the new leader knows it");
 
@@ -329,10 +338,12 @@ fn a_leader_hands_over_to_the_preferred_leader_after_a_quiet_time() {
 fn the_leader_that_an_operator_has_chosen_is_preferred_until_the_next_update() {
     let (mut registry, shard) = (with_b(), ShardId(1));
     let [a, b] = ["a", "b"].map(|name| registry.replica_on(shard, &host(name)).expect("is placed").id);
-    registry.apply(&Command::PreferLeader { shard, replica: a }).expect("is a voter");
+    registry.apply(&RegistryCommand::PreferLeader { shard, replica: a }).expect("is a voter");
     assert_eq!(home(&registry.shards[shard], &BTreeSet::new()), Some(a));
     assert_eq!(home(&registry.shards[shard], &[host("a")].into()), Some(b), "an unfit host does not lead");
-    registry.apply(&Command::UpdateShard { shard, placement: z4_registry::Placement::new() }).expect("fits");
+    registry
+        .apply(&RegistryCommand::UpdateShard { shard, placement: z4_registry::PlacementRules::new() })
+        .expect("fits");
     assert_eq!(home(&registry.shards[shard], &BTreeSet::new()), Some(b));
 }
 
@@ -381,7 +392,7 @@ fn a_learner_that_has_acknowledged_nothing_is_not_made_a_voter() {
 #[test]
 fn an_unfit_leader_hands_over_to_whichever_voter_is_up() {
     let mut registry = with_b();
-    let add = Command::AddHost { host: host("c"), address: "c:1".into(), instance: Some(7) };
+    let add = RegistryCommand::AddHost { host: host("c"), address: "c:1".into(), instance: Some(7) };
     assert_eq!(registry.apply(&add), Ok(true));
     let [b1, c1] = ["b", "c"].map(|name| registry.replica_on(ShardId(1), &host(name)).expect("is placed").id);
     for up in [b1, c1] {

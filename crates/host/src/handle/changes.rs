@@ -2,7 +2,7 @@
 //!
 //! To keep a picture of the cluster without missing anything, read the registry and follow from its number:
 //! ```no_run
-//! # async fn follow(handle: z4_host::Handle) -> Result<(), z4_host::Error> {
+//! # async fn follow(handle: z4_host::HostHandle) -> Result<(), z4_host::Error> {
 //! let registry = handle.newest_registry().await?;
 //! let mut changes = handle.follow_changes(Some(registry.sequence));
 //! loop {
@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use z4_registry::{Change, Registry};
+use z4_registry::{ChangeEvent, Registry};
 use z4_types::Index;
 
-use super::Handle;
+use super::HostHandle;
 use crate::error::Error;
 use crate::registry_shard::{self, Query, SHARD};
 
@@ -29,19 +29,19 @@ const FOLLOW_PAUSE: Duration = Duration::from_millis(25);
 /// How often we wait for this host's copy to catch up. The pauses grow by 1 ms each and add up to two seconds.
 const CATCH_UP_PAUSES: u64 = 63;
 
-/// Follows the changes of the registry. See [`Handle::follow_changes`].
-pub struct Changes {
-    handle: Handle,
+/// Follows the changes of the registry. See [`HostHandle::follow_changes`].
+pub struct RegistryWatch {
+    handle: HostHandle,
     /// The number of the last change that the reader has.
     after: u64,
 }
 
-impl Handle {
-    /// Returns a registry with every change that was made before this call. Unlike [`Handle::registry`], this needs a
-    /// majority of the registry's voters.
+impl HostHandle {
+    /// Returns a registry with every change that was made before this call. Unlike [`HostHandle::registry`], this needs
+    /// a majority of the registry's voters.
     ///
     /// # Errors
-    /// As [`Handle::query`].
+    /// As [`HostHandle::query`].
     pub async fn newest_registry(&self) -> Result<Arc<Registry>, Error> {
         // The registry can have megabytes, and our copy is at most a moment behind. So we only ask for the number.
         let newest =
@@ -61,18 +61,18 @@ impl Handle {
     ///
     /// # Errors
     /// `Registry` with `ChangesGone` if the next change is no longer kept, or with `Invalid` if there has been no
-    /// change `after` yet. Otherwise as [`Handle::query`].
-    pub async fn changes(&self, after: u64, limit: usize) -> Result<Vec<Change>, Error> {
+    /// change `after` yet. Otherwise as [`HostHandle::query`].
+    pub async fn changes(&self, after: u64, limit: usize) -> Result<Vec<ChangeEvent>, Error> {
         let query = Query::Changes { after, limit: limit as u64 };
         registry_shard::read_changes(&self.query(SHARD, query.encode()).await?.bytes)
     }
 
-    /// Returns the same as [`Handle::changes`], but from this host's copy if possible. That works without a majority,
-    /// and the newest changes may be missing.
+    /// Returns the same as [`HostHandle::changes`], but from this host's copy if possible. That works without a
+    /// majority, and the newest changes may be missing.
     ///
     /// # Errors
-    /// As [`Handle::changes`].
-    pub async fn changes_stale(&self, after: u64, limit: usize) -> Result<Vec<Change>, Error> {
+    /// As [`HostHandle::changes`].
+    pub async fn changes_stale(&self, after: u64, limit: usize) -> Result<Vec<ChangeEvent>, Error> {
         let query = Query::Changes { after, limit: limit as u64 };
         let read = self.query_stale(SHARD, query.encode(), Index(0));
         let answer = self.router().unless_outlier(SHARD, read).await;
@@ -87,17 +87,17 @@ impl Handle {
     /// caller has, from any host. With 0 the feed begins with the oldest change that is kept, and with None it
     /// begins now.
     #[must_use]
-    pub fn follow_changes(&self, after: Option<u64>) -> Changes {
-        Changes { handle: self.clone(), after: after.unwrap_or_else(|| self.registry().sequence) }
+    pub fn follow_changes(&self, after: Option<u64>) -> RegistryWatch {
+        RegistryWatch { handle: self.clone(), after: after.unwrap_or_else(|| self.registry().sequence) }
     }
 }
 
-impl Changes {
+impl RegistryWatch {
     /// Waits for the next changes, and returns at least one. Dropping the future loses nothing.
     ///
     /// # Errors
-    /// As [`Handle::changes`].
-    pub async fn next(&mut self) -> Result<Vec<Change>, Error> {
+    /// As [`HostHandle::changes`].
+    pub async fn next(&mut self) -> Result<Vec<ChangeEvent>, Error> {
         loop {
             self.handle.refuse_if_idle()?;
             if self.handle.registry().sequence != self.after {

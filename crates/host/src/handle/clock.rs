@@ -9,7 +9,7 @@ use std::time::Duration;
 use z4_multiraft::Driver;
 use z4_types::{ErrorKind, Failure, reason};
 
-use super::Handle;
+use super::HostHandle;
 use crate::error::Error;
 use crate::machine::HostMachine;
 
@@ -18,8 +18,8 @@ const MOVED_MAX: Duration = Duration::from_secs(36_525 * 86_400);
 /// How often we check whether the shards have caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-impl Handle {
-    /// Lets `span` pass at once. [`Handle::caught_up`] waits for the effects.
+impl HostHandle {
+    /// Lets `span` pass at once. [`HostHandle::caught_up`] waits for the effects.
     ///
     /// # Errors
     /// `Unsupported` unless the host has a [`z4_env::MovableClock`]. `Invalid` after a hundred years.

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use z4_registry::{Command, Refusal, Registry};
+use z4_registry::{Registry, RegistryCommand, RegistryRefusal};
 use z4_types::{ErrorKind, Failure, HostId, ShardId, reason};
 
-use super::Handle;
+use super::HostHandle;
 use crate::clocks::PeerClock;
 use crate::cluster::Cluster;
-use crate::disks::HostDisk;
+use crate::disks::HostDiskUsage;
 use crate::error::Error;
 
-impl Handle {
+impl HostHandle {
     /// Returns whether this host leads `shard`, as far as it knows. The leader may have changed a moment ago.
     #[must_use]
     pub fn leads(&self, shard: ShardId) -> bool {
@@ -43,8 +43,8 @@ impl Handle {
     /// - `Peer`: an error of the leader.
     /// - `NoPeerPort`: this host cannot get a replica of the new shard, because it has no port for other hosts and
     ///   thus no controller.
-    pub async fn change(&self, command: Command) -> Result<(), Error> {
-        if let Command::CreateShard { .. } = command {
+    pub async fn change(&self, command: RegistryCommand) -> Result<(), Error> {
+        if let RegistryCommand::CreateShard { .. } = command {
             self.cluster()?;
         }
         self.router().change(&self.signed(command)).await
@@ -54,21 +54,21 @@ impl Handle {
     /// already, nothing changes. If it does not answer, asks again until `timeout` has passed.
     ///
     /// # Errors
-    /// `NoPeerPort`; `Peer` if no such host answers there; otherwise as [`Handle::change`].
+    /// `NoPeerPort`; `Peer` if no such host answers there; otherwise as [`HostHandle::change`].
     pub async fn add_peer(&self, host: HostId, address: String, timeout: Duration) -> Result<(), Error> {
         self.refuse_if_idle()?;
         self.cluster()?.add_peer(host, address, timeout, |command| self.signed(command)).await
     }
 
     /// Lets the host at `address` (host:port for other hosts) join when it starts, under whatever name it has. A
-    /// `learner` gets only non-voting replicas of the registry and the key-value store, until [`Handle::undrain`]
+    /// `learner` gets only non-voting replicas of the registry and the key-value store, until [`HostHandle::undrain`]
     /// promotes it.
     ///
     /// # Errors
-    /// `NoPeerPort`; otherwise as [`Handle::change`]. `Registry` if a member has this address.
+    /// `NoPeerPort`; otherwise as [`HostHandle::change`]. `Registry` if a member has this address.
     pub async fn invite(&self, address: &str, learner: bool) -> Result<(), Error> {
         self.refuse_if_idle()?;
-        let command = Command::Invite { address: address.to_owned(), learner };
+        let command = RegistryCommand::Invite { address: address.to_owned(), learner };
         let is_known = |address: &str, registry: &Registry| {
             registry.invited.iter().any(|invited| invited.address == address)
                 || registry.members().any(|host| host.address == address)
@@ -79,25 +79,25 @@ impl Handle {
     /// Withdraws an invitation. If there is none, nothing changes.
     ///
     /// # Errors
-    /// As [`Handle::invite`].
+    /// As [`HostHandle::invite`].
     pub async fn withdraw_invitation(&self, address: &str) -> Result<(), Error> {
         self.refuse_if_idle()?;
-        let command = Command::Withdraw { address: address.to_owned() };
+        let command = RegistryCommand::Withdraw { address: address.to_owned() };
         let is_gone = |registry: &Registry| registry.invited.iter().all(|invited| invited.address != address);
         self.cluster()?.change_and_hear(self.signed(command), is_gone).await
     }
 
     /// Removes a host for good. Its replicas move to other hosts. Returns how many shards still have a replica on it.
-    /// The host must keep running until [`Handle::shards_left_on`] returns zero. This call can be repeated.
+    /// The host must keep running until [`HostHandle::shards_left_on`] returns zero. This call can be repeated.
     ///
     /// # Errors
-    /// As [`Handle::change`].
+    /// As [`HostHandle::change`].
     pub async fn remove_peer(&self, host: &HostId) -> Result<usize, Error> {
         if self.is_removed() && *host == self.identity().host {
             return Ok(0);
         }
         self.refuse_if_idle()?;
-        self.change(Command::RemoveHost { host: host.clone() }).await?;
+        self.change(RegistryCommand::RemoveHost { host: host.clone() }).await?;
         self.shards_left_on(host).await
     }
 
@@ -114,7 +114,7 @@ impl Handle {
     }
 
     /// Hands over the leadership of `shard` to the replica on host `to`. This host must be the leader. Returns when
-    /// the hand-over has started; [`Handle::leader`] shows when it is done. That replica stays the preferred leader
+    /// the hand-over has started; [`HostHandle::leader`] shows when it is done. That replica stays the preferred leader
     /// until the placement is updated, provided that the registry has a leader to record this.
     ///
     /// # Errors
@@ -124,7 +124,7 @@ impl Handle {
         const RECORD: std::time::Duration = std::time::Duration::from_secs(2);
         let replica = self.begin_transfer(shard, to).await?;
         let recorded =
-            tokio::time::timeout(RECORD, self.change(Command::PreferLeader { shard, replica })).await;
+            tokio::time::timeout(RECORD, self.change(RegistryCommand::PreferLeader { shard, replica })).await;
         if !matches!(recorded, Ok(Ok(_))) {
             tracing::warn!(%shard, "the registry has not recorded the chosen leader, so it may hand over again");
         }
@@ -138,13 +138,13 @@ impl Handle {
         if registry.shard(shard).is_none() {
             return Err(Error::NoSuchShard(shard));
         }
-        if !registry.host(&to).is_some_and(z4_registry::Host::is_member) {
-            return Err(Refusal::NotFound(to).into());
+        if !registry.host(&to).is_some_and(z4_registry::HostRecord::is_member) {
+            return Err(RegistryRefusal::NotFound(to).into());
         }
         if !self.leads(shard) {
             return Err(Error::NotLeader(shard));
         }
-        let no_voter = || Refusal::Invalid(format!("host {to} has no voter of shard {shard}"));
+        let no_voter = || RegistryRefusal::Invalid(format!("host {to} has no voter of shard {shard}"));
         let replica = registry.replica_on(shard, &to).ok_or_else(no_voter)?.id;
         if to == self.identity().host {
             return Ok(replica);
@@ -154,12 +154,13 @@ impl Handle {
                 "the wall clock of host {to} disagrees with those of most hosts, and such a host does not lead while another can: \
                  check that NTP runs there, see `z4t health`, and try again"
             );
-            return Err(Refusal::Invalid(what).into());
+            return Err(RegistryRefusal::Invalid(what).into());
         }
         match self.router().local.look(move |driver| driver.transfer_leader(shard, replica)).await? {
             Ok(()) => Ok(replica),
             Err(z4_consensus::Error::Refused(_, why)) => {
-                Err(Refusal::Invalid(format!("shard {shard} cannot be handed to host {to}: {why}")).into())
+                Err(RegistryRefusal::Invalid(format!("shard {shard} cannot be handed to host {to}: {why}"))
+                    .into())
             }
             Err(z4_consensus::Error::CannotTakeOver(_, why)) => {
                 let what =
@@ -238,7 +239,7 @@ impl Handle {
 
     /// Returns how full the disk of each host is. Hosts that do not answer are left out.
     #[must_use]
-    pub fn disks(&self) -> BTreeMap<HostId, HostDisk> {
+    pub fn disks(&self) -> BTreeMap<HostId, HostDiskUsage> {
         match &self.shared.cluster {
             Some(cluster) => cluster.all_disks(),
             None => BTreeMap::from([(self.identity().host.clone(), self.disk())]),
@@ -253,8 +254,8 @@ impl Handle {
 
     /// Returns how full the disk of this host is.
     #[must_use]
-    pub fn disk(&self) -> HostDisk {
-        HostDisk::own(self.runner_metrics())
+    pub fn disk(&self) -> HostDiskUsage {
+        HostDiskUsage::own(self.runner_metrics())
     }
 
     pub(super) fn cluster(&self) -> Result<&Cluster, Error> {
@@ -276,21 +277,24 @@ mod tests {
         let host = Host::start_alone(&Config::single("one", dir.path()), |_| {}).expect("starts");
         assert!(host.wait_until_serving(Duration::from_secs(60)), "leads its shards");
         let handle = host.handle();
-        handle.change(Command::SetReplication { replication: 5 }).await.expect("is applied");
+        handle.change(RegistryCommand::SetReplication { replication: 5 }).await.expect("is applied");
         assert_eq!(handle.registry().replication, 5, "and published before the answer");
         let refused =
-            handle.change(Command::SetReplication { replication: 99 }).await.expect_err("is refused");
-        assert!(matches!(&refused, Error::Registry(Refusal::Invalid(_))), "{refused}");
+            handle.change(RegistryCommand::SetReplication { replication: 99 }).await.expect_err("is refused");
+        assert!(matches!(&refused, Error::Registry(RegistryRefusal::Invalid(_))), "{refused}");
         assert_eq!(refused.kind(), ErrorKind::Invalid);
         let other = HostId("two".into());
-        assert_eq!(handle.remove_peer(&other).await, Err(Refusal::NotFound(other.clone()).into()));
+        assert_eq!(handle.remove_peer(&other).await, Err(RegistryRefusal::NotFound(other.clone()).into()));
         let last = handle.remove_peer(&HostId("one".into())).await.expect_err("is refused");
-        assert!(matches!(last, Error::Registry(Refusal::LastVoter(_))), "{last}");
+        assert!(matches!(last, Error::Registry(RegistryRefusal::LastVoter(_))), "{last}");
         assert_eq!(handle.transfer_leader(ShardId(0), HostId("one".into())).await, Ok(()));
         let error = handle.transfer_leader(ShardId(0), other).await.expect_err("there is no such host");
         assert_eq!(error.kind(), ErrorKind::NotFound);
         assert_eq!(handle.leader(ShardId(999)), None);
         host.stop().expect("stops");
-        assert_eq!(handle.change(Command::SetReplication { replication: 3 }).await, Err(Error::Stopping));
+        assert_eq!(
+            handle.change(RegistryCommand::SetReplication { replication: 3 }).await,
+            Err(Error::Stopping)
+        );
     }
 }

@@ -8,35 +8,35 @@
 //! # Not here
 //! - Moving the replicas: `controller.rs`, on the host that leads each shard.
 
-use z4_registry::{Command, Host, Refusal, Registry};
+use z4_registry::{HostRecord, Registry, RegistryCommand, RegistryRefusal};
 use z4_types::HostId;
 
-use super::Handle;
+use super::HostHandle;
 use crate::error::Error;
 use crate::registry_shard::SHARD;
 
-impl Handle {
-    /// Begins to move all replicas away from a host. [`Handle::shards_that_need`] shows the progress. This call can be
-    /// repeated.
+impl HostHandle {
+    /// Begins to move all replicas away from a host. [`HostHandle::shards_that_need`] shows the progress. This call can
+    /// be repeated.
     ///
     /// # Errors
-    /// As [`Handle::invite`]. `Registry` if `host` is not a member, if no other host can take its replicas, or if a
+    /// As [`HostHandle::invite`]. `Registry` if `host` is not a member, if no other host can take its replicas, or if a
     /// shard would have no working majority.
     pub async fn drain(&self, host: &HostId) -> Result<(), Error> {
         self.refuse_if_idle()?;
-        let command = Command::DrainHost { host: host.clone() };
-        let is_draining = |registry: &Registry| !registry.host(host).is_some_and(Host::is_active);
+        let command = RegistryCommand::DrainHost { host: host.clone() };
+        let is_draining = |registry: &Registry| !registry.host(host).is_some_and(HostRecord::is_active);
         self.cluster()?.change_and_hear(self.signed(command), is_draining).await
     }
 
     /// Lets a draining host have replicas again.
     ///
     /// # Errors
-    /// As [`Handle::invite`].
+    /// As [`HostHandle::invite`].
     pub async fn undrain(&self, host: &HostId) -> Result<(), Error> {
         self.refuse_if_idle()?;
-        let command = Command::UndrainHost { host: host.clone() };
-        let is_active = |registry: &Registry| registry.host(host).is_none_or(Host::is_active);
+        let command = RegistryCommand::UndrainHost { host: host.clone() };
+        let is_active = |registry: &Registry| registry.host(host).is_none_or(HostRecord::is_active);
         self.cluster()?.change_and_hear(self.signed(command), is_active).await
     }
 
@@ -48,7 +48,7 @@ impl Handle {
     pub async fn shards_that_need(&self, host: &HostId) -> Result<usize, Error> {
         let members = self.router().local.look(|driver| driver.members(SHARD)).await?;
         let registry = self.registry();
-        let known = registry.host(host).ok_or_else(|| Refusal::NotFound(host.clone()))?;
+        let known = registry.host(host).ok_or_else(|| RegistryRefusal::NotFound(host.clone()))?;
         // A new leader may not have applied the command that drains the host yet.
         if known.is_active() && !members.as_ref().is_some_and(|members| members.settled) {
             return Err(Error::NotLeader(SHARD));

@@ -15,7 +15,7 @@ use std::time::Duration;
 use z4_multiraft::{HostImpairment, ImpairmentCause};
 use z4_types::HostId;
 
-use super::Handle;
+use super::HostHandle;
 
 /// After this long, reports do without what only the driver's thread knows. That is well within a scrape's timeout.
 const DRIVER_HANGS_MS: u32 = 2_000;
@@ -29,7 +29,7 @@ const DEAD_MS: u32 = 60_000;
 /// How often a report that waits for the driver's thread checks whether it hangs.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Handle {
+impl HostHandle {
     /// Returns what keeps this host from making progress, if anything.
     #[must_use]
     pub fn impairment(&self) -> Option<HostImpairment> {

@@ -9,20 +9,20 @@ use tokio::task::{AbortHandle, JoinSet};
 use z4_registry::Registry;
 use z4_types::{ShardId, ShardKind, Term};
 
-use super::Handle;
+use super::HostHandle;
 
 /// How often we check which shards this host leads, and whether the registry has changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a job of [`Handle::while_leading`] gets.
+/// What a job of [`HostHandle::while_leading`] gets.
 #[derive(Debug)]
-pub struct Leadership {
+pub struct LeaderContext {
     /// The shard that this host leads.
     pub shard: ShardId,
     registries: watch::Receiver<Arc<Registry>>,
 }
 
-impl Leadership {
+impl LeaderContext {
     /// Waits until the registry has changed since the job began, or since the last call.
     pub async fn registry_changed(&mut self) {
         if self.registries.changed().await.is_err() {
@@ -31,7 +31,7 @@ impl Leadership {
     }
 }
 
-impl Handle {
+impl HostHandle {
     /// Runs `job` for each shard of `kind` that this host leads, until the host stops. Must be called in a tokio
     /// runtime.
     ///
@@ -40,7 +40,7 @@ impl Handle {
     pub fn while_leading<Job: Future<Output = ()> + Send + 'static>(
         &self,
         kind: ShardKind,
-        job: impl Fn(Leadership) -> Job + Send + 'static,
+        job: impl Fn(LeaderContext) -> Job + Send + 'static,
     ) {
         let (handle, registries) = (self.clone(), watch::Sender::new(Arc::new(Registry::unknown())));
         tokio::spawn(async move {
@@ -60,7 +60,8 @@ impl Handle {
                 let mut before = std::mem::take(&mut running);
                 for &shard in shards.iter().filter(|shard| handle.leads(**shard)) {
                     let led = (shard, handle.term(shard));
-                    let start = || jobs.spawn(job(Leadership { shard, registries: registries.subscribe() }));
+                    let start =
+                        || jobs.spawn(job(LeaderContext { shard, registries: registries.subscribe() }));
                     running.insert(
                         led,
                         before.remove(&led).filter(|job| !job.is_finished()).unwrap_or_else(start),

@@ -13,21 +13,21 @@ use tokio::sync::OwnedSemaphorePermit;
 use z4_multiraft::{FeedCursor, FeedUpdate, MachineResponse};
 use z4_types::{Index, ShardId};
 
-use super::Handle;
+use super::HostHandle;
 use crate::error::{Error, RETRY_AFTER};
 use crate::local::applied;
 use crate::machine::HostMachine;
-use crate::request::Request;
+use crate::request::CommandRequest;
 
-/// Receives the events of a shard from the replica on this host. The documentation of [`Handle::watch`] has more.
-pub struct Watch {
-    handle: Handle,
+/// Receives the events of a shard from the replica on this host. The documentation of [`HostHandle::watch`] has more.
+pub struct EventWatch {
+    handle: HostHandle,
     shard: ShardId,
     place: FeedCursor,
     _counted: OwnedSemaphorePermit,
 }
 
-impl Handle {
+impl HostHandle {
     /// Runs a command on the state machine of a shard, and returns its answer. If the leader is lost, the command
     /// is repeated at the next leader for some seconds. It takes effect only once all the same. Dropping the
     /// future does not cancel the command.
@@ -35,7 +35,7 @@ impl Handle {
     /// # Errors
     /// - `NotLeader`: there was no leader. Nothing was done.
     /// - `Overloaded`, `DiskFull`, `Stopping`, `NotJoined`, `Removed`, `NoSuchShard`: nothing was done.
-    /// - `Unknown`: the command may have been executed. Set [`Request::id`] if you want to be able to repeat the
+    /// - `Unknown`: the command may have been executed. Set [`CommandRequest::id`] if you want to be able to repeat the
     ///   call and find out.
     /// - `AnswerNotKept`: this id was used before. The command was executed then, but its answer was too long to
     ///   be kept.
@@ -43,7 +43,7 @@ impl Handle {
     pub async fn propose(
         &self,
         shard: ShardId,
-        request: impl Into<Request> + Send,
+        request: impl Into<CommandRequest> + Send,
     ) -> Result<MachineResponse, Error> {
         self.router().propose_with_retries(shard, request.into()).await
     }
@@ -52,7 +52,7 @@ impl Handle {
     /// before this call.
     ///
     /// # Errors
-    /// As [`Handle::propose`], but never `Unknown`. `Storage` if a read that takes long fails.
+    /// As [`HostHandle::propose`], but never `Unknown`. `Storage` if a read that takes long fails.
     pub async fn query(
         &self,
         shard: ShardId,
@@ -74,7 +74,7 @@ impl Handle {
     ) -> Result<MachineResponse, Error> {
         self.refuse_if_idle()?;
         let (local, question) = (&self.router().local, question.into());
-        let held = local.reserve(crate::Claim::NO_USER, question.len())?;
+        let held = local.reserve(crate::PoolClaim::NO_USER, question.len())?;
         let (index, mut answers) = local.query(shard, vec![question], Some(at_least), Some(held)).await?;
         Ok(MachineResponse { index, bytes: answers.pop().expect("each question has an answer") })
     }
@@ -83,11 +83,11 @@ impl Handle {
     /// received, perhaps from another host. Use None for a new watcher.
     ///
     /// Few events are kept for slow watchers. So the first news, and any later one, can be [`FeedUpdate::Missed`]. Read
-    /// the state then, and continue with [`Watch::skip_to`].
+    /// the state then, and continue with [`EventWatch::skip_to`].
     ///
     /// # Errors
     /// `NoReplica`, `NoSuchShard`, `Overloaded`, `Stopping`, `NotJoined`, `Removed`.
-    pub async fn watch(&self, shard: ShardId, heard: Option<Index>) -> Result<Watch, Error> {
+    pub async fn watch(&self, shard: ShardId, heard: Option<Index>) -> Result<EventWatch, Error> {
         self.refuse_if_idle()?;
         let feed = self.router().local.look_at(shard, move |driver| {
             match applied(driver, shard, Index(0))?.1.machine {
@@ -99,11 +99,11 @@ impl Handle {
         let counted = Arc::clone(&self.shared.watchers)
             .try_acquire_owned()
             .map_err(|_| Error::Overloaded(RETRY_AFTER))?;
-        Ok(Watch { handle: self.clone(), shard, place: feed.watch(heard), _counted: counted })
+        Ok(EventWatch { handle: self.clone(), shard, place: feed.watch(heard), _counted: counted })
     }
 }
 
-impl Watch {
+impl EventWatch {
     /// Waits for the next news. Dropping the future loses nothing.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! The calls of an operator: create, change and delete shards and replicas, tag hosts, set the grace.
 //!
-//! They work on any host and for any host. Each one changes what *should* be, and returns when [`Handle::registry`]
-//! shows that. The data moves afterwards. [`Handle::wait_until_settled`] waits until it has arrived.
+//! They work on any host and for any host. Each one changes what *should* be, and returns when [`HostHandle::registry`]
+//! shows that. The data moves afterwards. [`HostHandle::wait_until_settled`] waits until it has arrived.
 //!
 //! # Not here
 //! - Adding, draining and removing hosts: `cluster.rs` and `draining.rs`. The rules: `z4-registry`.
@@ -9,10 +9,10 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use z4_registry::{Command, Placement, Refusal, Registry};
+use z4_registry::{PlacementRules, Registry, RegistryCommand, RegistryRefusal};
 use z4_types::{ErrorKind, HostId, ShardId, ShardKind};
 
-use super::Handle;
+use super::HostHandle;
 use crate::error::Error;
 
 /// How often a call that waits looks at this host's registry.
@@ -21,15 +21,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// election. A host that does not start at all is missing after ten seconds, which ends the wait too.
 const ANNOUNCE_WAIT: Duration = Duration::from_secs(5);
 
-impl Handle {
+impl HostHandle {
     /// Adds a shard to the registry and returns its id. If it exists with the same kind and placement, nothing changes.
     /// A placement that can be met only in part is accepted, and [`Registry::problems`] says what is lacking.
     ///
     /// # Errors
     /// `Registry` if no host has the kind or fits the placement, or if the name belongs to a different shard.
-    /// Otherwise as [`Handle::change`].
-    pub async fn add_shard(&self, kind: &str, name: &str, placement: Placement) -> Result<ShardId, Error> {
-        let kind = ShardKind::new(kind).map_err(|error| Refusal::Invalid(error.to_string()))?;
+    /// Otherwise as [`HostHandle::change`].
+    pub async fn add_shard(
+        &self,
+        kind: &str,
+        name: &str,
+        placement: PlacementRules,
+    ) -> Result<ShardId, Error> {
+        let kind = ShardKind::new(kind).map_err(|error| RegistryRefusal::Invalid(error.to_string()))?;
         // This host may have been restarted with a new state machine a moment ago.
         let (own, is_ours) = (&self.identity().host, self.cluster()?.runs(kind));
         let is_known = |registry: &Registry| {
@@ -37,7 +42,7 @@ impl Handle {
                 && registry.host(own).is_none_or(|host| !is_ours || host.runs(kind))
         };
         self.wait_for_registry(ANNOUNCE_WAIT, is_known).await?;
-        self.change(Command::CreateShard { kind, name: name.into(), placement }).await?;
+        self.change(RegistryCommand::CreateShard { kind, name: name.into(), placement }).await?;
         let id = self.newest_registry().await?.shard_named(name).map(|shard| shard.id);
         id.ok_or_else(|| {
             Error::Peer(ErrorKind::Conflict, format!("shard {name:?} was deleted right after it was created"))
@@ -47,10 +52,10 @@ impl Handle {
     /// Changes the address at which the other hosts call `host`. At its next start, the host says itself where it is.
     ///
     /// # Errors
-    /// `Registry` if there is no such host, or another one has the address. Otherwise as [`Handle::change`].
+    /// `Registry` if there is no such host, or another one has the address. Otherwise as [`HostHandle::change`].
     pub async fn set_address(&self, host: &HostId, address: &str) -> Result<(), Error> {
         let doors = self.registry().host(host).map(|known| known.doors.clone()).unwrap_or_default();
-        self.operate(Command::SetAddress { host: host.clone(), address: address.into(), doors }).await
+        self.operate(RegistryCommand::SetAddress { host: host.clone(), address: address.into(), doors }).await
     }
 
     /// Waits until the Raft group of `shard` really has the members that the registry wants, and they have its data.
@@ -79,7 +84,8 @@ impl Handle {
     }
 
     /// Makes the voter on host `to` the leader of `shard`, and waits until it leads. Unlike
-    /// [`Handle::transfer_leader`], this works on any host. The balancing of leaders may move the leadership on later.
+    /// [`HostHandle::transfer_leader`], this works on any host. The balancing of leaders may move the leadership on
+    /// later.
     ///
     /// # Errors
     /// `NoSuchShard`; `NoPeerPort`; `Registry` if `to` has no voter; `Peer` if it does not take over within ten
@@ -92,8 +98,8 @@ impl Handle {
     /// Changes a shard, a replica, the tags of a host or a setting of the cluster, and waits until this host knows it.
     ///
     /// # Errors
-    /// `NoPeerPort`; otherwise as [`Handle::change`].
-    pub async fn operate(&self, command: Command) -> Result<(), Error> {
+    /// `NoPeerPort`; otherwise as [`HostHandle::change`].
+    pub async fn operate(&self, command: RegistryCommand) -> Result<(), Error> {
         // Without a port for other hosts there is no controller that would do what the registry says.
         self.cluster()?;
         self.change(command).await?;

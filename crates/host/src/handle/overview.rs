@@ -2,8 +2,8 @@
 //!
 //! The facts come from several places. The registry knows which hosts are missing, which replicas have stopped and
 //! which placements cannot be met. Raft knows the leaders. Only a replica's own host knows that its state machine
-//! hangs, and tells the others when they ask about its disk. An [`Overview`] combines these, so that `z4t`, the metrics
-//! and the SQL tables agree.
+//! hangs, and tells the others when they ask about its disk. A [`ClusterOverview`] combines these, so that `z4t`, the
+//! metrics and the SQL tables agree.
 //!
 //! It asks no other host and does not wait. So it also works without a majority, which is when it is needed most.
 //!
@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use z4_multiraft::HostImpairment;
-use z4_registry::{BucketProgress, Host, Liveness, Registry, Replica, Role, Shard};
+use z4_registry::{BucketProgress, HostLiveness, HostRecord, Registry, Replica, ReplicaRole, ShardRecord};
 use z4_types::{HostId, ShardId, ShardKind};
 
-use super::Handle;
-use crate::disks::Hanging;
+use super::HostHandle;
+use crate::disks::HangingShards;
 
 /// A host is only ready while its shards of these kinds have leaders. A user's state machine that fails must not make
 /// a load balancer take all hosts out of service.
@@ -79,24 +79,24 @@ pub struct ShardHealth {
     pub is_settled: bool,
 }
 
-/// What this host knows about its cluster at one moment. See [`Handle::overview`].
-pub struct Overview<'a> {
+/// What this host knows about its cluster at one moment. See [`HostHandle::overview`].
+pub struct ClusterOverview<'a> {
     /// The hosts, shards and replicas.
     pub registry: Arc<Registry>,
-    handle: &'a Handle,
-    hanging: BTreeMap<HostId, Hanging>,
+    handle: &'a HostHandle,
+    hanging: BTreeMap<HostId, HangingShards>,
     impaired: BTreeMap<HostId, HostImpairment>,
     silent: BTreeSet<HostId>,
     full: BTreeSet<HostId>,
 }
 
-impl Handle {
+impl HostHandle {
     /// Returns what this host knows about the health of all shards, without asking another host.
     #[must_use]
-    pub fn overview(&self) -> Overview<'_> {
+    pub fn overview(&self) -> ClusterOverview<'_> {
         let hanging = self.shared.cluster.as_ref().map(|cluster| cluster.all_hanging()).unwrap_or_default();
         let full = crate::disks::full(&self.disks());
-        Overview {
+        ClusterOverview {
             registry: self.registry(),
             handle: self,
             hanging,
@@ -111,7 +111,7 @@ impl Handle {
     #[must_use]
     pub fn shards_awaited(&self) -> Vec<ShardId> {
         let (registry, identity) = (self.registry(), self.identity());
-        let is_needed = |shard: &&Shard| {
+        let is_needed = |shard: &&ShardRecord| {
             let works = |replica: &Replica| {
                 replica.is_wanted() && replica.observed.is_some() && replica.stopped.is_none()
             };
@@ -124,16 +124,16 @@ impl Handle {
     }
 }
 
-impl Overview<'_> {
+impl ClusterOverview<'_> {
     /// Returns the hosts that are missing, if a shard has no majority without them. The `connected` ones are running,
     /// whatever else is wrong.
     pub(super) fn needed_hosts(&self, connected: &BTreeSet<HostId>) -> Vec<&str> {
-        let is_missing = |host: &Host| {
+        let is_missing = |host: &HostRecord| {
             let is_running = connected.contains(&host.id) || host.id == self.handle.identity().host;
-            !is_running && self.liveness(host) != Liveness::Up
+            !is_running && self.liveness(host) != HostLiveness::Up
         };
-        let lacks_majority = |shard: &Shard| {
-            let voters = shard.replicas.iter().filter(|replica| replica.observed == Some(Role::Voter));
+        let lacks_majority = |shard: &ShardRecord| {
+            let voters = shard.replicas.iter().filter(|replica| replica.observed == Some(ReplicaRole::Voter));
             let missing = voters
                 .clone()
                 .filter(|voter| self.registry.host(&voter.host).is_some_and(is_missing))
@@ -160,13 +160,13 @@ impl Overview<'_> {
     /// Returns whether a host is up. One that this host cannot reach counts as missing at once, because without a
     /// majority the registry would never say so.
     #[must_use]
-    pub fn liveness(&self, host: &Host) -> Liveness {
-        if host.is_up() && self.silent.contains(&host.id) { Liveness::Missing } else { host.liveness }
+    pub fn liveness(&self, host: &HostRecord) -> HostLiveness {
+        if host.is_up() && self.silent.contains(&host.id) { HostLiveness::Missing } else { host.liveness }
     }
 
-    /// Returns the health of a shard of [`Overview::registry`].
+    /// Returns the health of a shard of [`ClusterOverview::registry`].
     #[must_use]
-    pub fn shard(&self, shard: &Shard) -> ShardHealth {
+    pub fn shard(&self, shard: &ShardRecord) -> ShardHealth {
         let leader = self.leader(shard);
         // Counting buckets would take too long for thousands of shards that have none.
         let has_buckets = shard.kind == ShardKind::TASKS;
@@ -201,7 +201,7 @@ impl Overview<'_> {
         if let Some(impairment) = self.impaired.get(&replica.host) {
             return (ReplicaState::Impaired, Some(impairment.to_string()));
         }
-        if self.registry.host(&replica.host).is_some_and(|host| self.liveness(host) != Liveness::Up) {
+        if self.registry.host(&replica.host).is_some_and(|host| self.liveness(host) != HostLiveness::Up) {
             return (ReplicaState::Missing, None);
         }
         let mut hanging = self.hanging.get(&replica.host).into_iter().flatten();
@@ -212,7 +212,7 @@ impl Overview<'_> {
             );
         }
         let state = match replica.observed {
-            _ if replica.role == Role::Leaving => ReplicaState::Leaving,
+            _ if replica.role == ReplicaRole::Leaving => ReplicaState::Leaving,
             // The registry goes on whatever the disk says.
             _ if shard != ShardId(0) && self.full.contains(&replica.host) => ReplicaState::Full,
             None => ReplicaState::Copying,
@@ -225,8 +225,8 @@ impl Overview<'_> {
     /// Returns how many more hosts can fail, whichever they are, without any shard losing its majority.
     #[must_use]
     pub fn failures_tolerated(&self) -> usize {
-        let spare = |shard: &Shard| {
-            let voters = shard.replicas.iter().filter(|replica| replica.role == Role::Voter);
+        let spare = |shard: &ShardRecord| {
+            let voters = shard.replicas.iter().filter(|replica| replica.role == ReplicaRole::Voter);
             // These get their votes later.
             let states: Vec<_> = voters
                 .map(|replica| self.replica(shard.id, replica).0)
@@ -238,7 +238,7 @@ impl Overview<'_> {
         self.registry.shards.iter().map(spare).min().unwrap_or(0)
     }
 
-    fn leader(&self, shard: &Shard) -> Option<HostId> {
+    fn leader(&self, shard: &ShardRecord) -> Option<HostId> {
         let reported = || self.handle.router().reported_leader(shard.id);
         let id = self.handle.router().local.elected(shard.id).or_else(reported)?;
         let replica = shard.replicas.iter().find(|replica| replica.id == id && replica.stopped.is_none())?;
@@ -253,11 +253,11 @@ impl Overview<'_> {
 
     /// Returns a sentence for each replica that is missing, hangs or is full. The registry describes those that have
     /// stopped.
-    fn failures(&self, shard: &Shard) -> Vec<String> {
+    fn failures(&self, shard: &ShardRecord) -> Vec<String> {
         let failure = |replica: &Replica| match self.replica(shard.id, replica) {
             // Every member has a copy of the registry, however long it is away. The shard does not need it.
             (ReplicaState::Missing | ReplicaState::Impaired, _)
-                if shard.id == ShardId(0) && replica.role == Role::Learner =>
+                if shard.id == ShardId(0) && replica.role == ReplicaRole::Learner =>
             {
                 None
             }

@@ -3,13 +3,13 @@
 use z4_store::{ShardSalvage, SnapshotLoader, StagedSnapshot};
 use z4_types::{HostId, Index, Millis, ShardId};
 
-use super::Handle;
-use crate::{Error, Fenced, Sighting};
+use super::HostHandle;
+use crate::{Error, FencedHosts, Reachability};
 
 /// How many damaged replicas the warnings name.
 const TROUBLES_MAX: usize = 10;
 
-impl Handle {
+impl HostHandle {
     /// Reads all data of this host from the disk now. Damage that is found is being repaired when this returns.
     ///
     /// # Errors
@@ -25,7 +25,7 @@ impl Handle {
     ///
     /// # Errors
     /// `NoPeerPort`, `Stopping`.
-    pub async fn look_for(&self, host: &HostId) -> Result<Sighting, Error> {
+    pub async fn look_for(&self, host: &HostId) -> Result<Reachability, Error> {
         self.cluster()?.look_for(host).await
     }
 
@@ -55,7 +55,7 @@ impl Handle {
     ///
     /// # Errors
     /// `Storage`.
-    pub async fn fence(&self, lost: Fenced) -> Result<(), Error> {
+    pub async fn fence(&self, lost: FencedHosts) -> Result<(), Error> {
         match &self.shared.cluster {
             Some(cluster) if !lost.is_empty() => cluster.fence(lost).await,
             _ => Ok(()),

@@ -13,9 +13,9 @@ use z4_types::{Index, RequestId, ShardId};
 use super::{LocalReplicas, applied};
 use crate::error::Error;
 use crate::machine::HostMachine;
-use crate::pool::{Claim, Held, Purpose};
-use crate::questions::{EntryEvents, MachineAnswer, Propose, Query, Wanted};
-use crate::request::Request;
+use crate::pool::{ClaimPurpose, PoolClaim, PoolPermit};
+use crate::questions::{EntryEvents, MachineAnswer, MachineOperation, ProposeRequest, Query};
+use crate::request::CommandRequest;
 
 /// How long a replica waits for new events before it answers that there are none.
 pub(crate) const EVENTS_WAIT: Duration = Duration::from_secs(2);
@@ -33,22 +33,24 @@ impl LocalReplicas {
     /// is.
     pub(crate) fn reserve_for(
         &self,
-        claim: Claim,
+        claim: PoolClaim,
         shard: ShardId,
-        wanted: &Wanted,
-    ) -> Result<Option<Arc<Held>>, Error> {
+        wanted: &MachineOperation,
+    ) -> Result<Option<Arc<PoolPermit>>, Error> {
         match wanted {
-            Wanted::Propose(_) if shard == ShardId(0) => Ok(None),
-            Wanted::Propose(propose) => {
-                let purpose = if propose.grows { Purpose::Load } else { Purpose::Ack };
+            MachineOperation::Propose(_) if shard == ShardId(0) => Ok(None),
+            MachineOperation::Propose(propose) => {
+                let purpose = if propose.grows { ClaimPurpose::Load } else { ClaimPurpose::Ack };
                 self.reserve(claim.to(purpose), propose.command.len()).map(Some)
             }
-            Wanted::Query(query) | Wanted::OpenStream(query) => {
+            MachineOperation::Query(query) | MachineOperation::OpenStream(query) => {
                 self.reserve(claim, query.questions.iter().map(Bytes::len).sum()).map(Some)
             }
-            Wanted::Events(_) => self.reserve(claim, 0).map(Some),
+            MachineOperation::Events(_) => self.reserve(claim, 0).map(Some),
             // Open streams have limits of their own.
-            Wanted::ReadStream(_) | Wanted::KeepStream(_) | Wanted::CloseStream(_) => Ok(None),
+            MachineOperation::ReadStream(_)
+            | MachineOperation::KeepStream(_)
+            | MachineOperation::CloseStream(_) => Ok(None),
         }
     }
 
@@ -56,29 +58,43 @@ impl LocalReplicas {
     pub(crate) async fn serve(
         &self,
         shard: ShardId,
-        wanted: Wanted,
-        held: Option<Arc<Held>>,
+        wanted: MachineOperation,
+        held: Option<Arc<PoolPermit>>,
     ) -> Result<MachineAnswer, Error> {
         let (index, answers, entries) = match wanted {
-            Wanted::Propose(Propose { command, grows, id_high, id_low, batch, at_commit }) => {
+            MachineOperation::Propose(ProposeRequest {
+                command,
+                grows,
+                id_high,
+                id_low,
+                batch,
+                at_commit,
+            }) => {
                 let id = Some(RequestId(u128::from(id_high) << 64 | u128::from(id_low)));
                 let answer = self
-                    .propose(ProposalMode { batch, at_commit }, shard, Request { command, grows, id }, held)
+                    .propose(
+                        ProposalMode { batch, at_commit },
+                        shard,
+                        CommandRequest { command, grows, id },
+                        held,
+                    )
                     .await?;
                 (answer.index, vec![answer.bytes], Vec::new())
             }
-            Wanted::Query(query) => {
+            MachineOperation::Query(query) => {
                 let (index, answers) = Box::pin(self.serve_query(shard, query, held)).await?;
                 (index, answers, Vec::new())
             }
-            Wanted::Events(after) => {
+            MachineOperation::Events(after) => {
                 let (index, entries) = Box::pin(self.serve_events(shard, Index(after))).await?;
                 (index, Vec::new(), entries)
             }
-            Wanted::OpenStream(query) => return Box::pin(self.open_stream(shard, query)).await,
-            Wanted::ReadStream(place) => return Box::pin(self.streams.read(shard, place)).await,
-            Wanted::KeepStream(id) => return self.streams.keep(id).map(|_| MachineAnswer::default()),
-            Wanted::CloseStream(id) => {
+            MachineOperation::OpenStream(query) => return Box::pin(self.open_stream(shard, query)).await,
+            MachineOperation::ReadStream(place) => return Box::pin(self.streams.read(shard, place)).await,
+            MachineOperation::KeepStream(id) => {
+                return self.streams.keep(id).map(|_| MachineAnswer::default());
+            }
+            MachineOperation::CloseStream(id) => {
                 self.streams.close(id);
                 return Ok(MachineAnswer::default());
             }
@@ -91,7 +107,7 @@ impl LocalReplicas {
         &self,
         shard: ShardId,
         Query { questions, stale }: Query,
-        held: Option<Arc<Held>>,
+        held: Option<Arc<PoolPermit>>,
     ) -> Result<(Index, Vec<Bytes>), Error> {
         let mut pauses = BEHIND_PAUSES_MS.into_iter();
         let (index, answers) = loop {

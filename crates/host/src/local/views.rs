@@ -20,12 +20,12 @@ use z4_types::{Index, Millis, ShardId};
 use super::LocalReplicas;
 use crate::error::Error;
 use crate::machine::{HostMachine, HostRead, read, reply};
-use crate::pool::Claim;
+use crate::pool::PoolClaim;
 use crate::pools::PoolKind;
 
 /// Which state of the shard a read has returned, and how old it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Freshness {
+pub struct ReadFreshness {
     /// The log index of the state. The state includes all entries up to this one, and none after it.
     pub applied: Index,
     /// The wall time of the last entry up to that index, or 0 if there is none. If nothing happens in the shard,
@@ -43,14 +43,14 @@ impl LocalReplicas {
     /// `NotLeader`, or for a stale view `NoReplica` and `Behind`. `Overloaded`, `Stopping`, `Storage`.
     pub async fn view(
         &self,
-        claim: Claim,
+        claim: PoolClaim,
         shard: ShardId,
         stale: Option<Index>,
-    ) -> Result<(Freshness, ReadView), Error> {
+    ) -> Result<(ReadFreshness, ReadView), Error> {
         let permit = self.reserve(claim, 0)?;
         let take = move |shown: AppliedState<'_, HostMachine>| {
             drop(permit);
-            Ok((Freshness::of(&shown), shown.store.view()?))
+            Ok((ReadFreshness::of(&shown), shown.store.view()?))
         };
         let Some(at_least) = stale else {
             let (reply, answer) = reply();
@@ -69,12 +69,12 @@ impl LocalReplicas {
         &self,
         shard: ShardId,
         at_least: Index,
-        read: impl FnOnce(Freshness, AppliedState<'_, HostMachine>) -> Result<T, Error> + Send + 'static,
+        read: impl FnOnce(ReadFreshness, AppliedState<'_, HostMachine>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let (reply, answer) = oneshot::channel();
         self.send_stale(shard, at_least, move |shown| {
             if !reply.is_closed() {
-                drop(reply.send(shown.and_then(|shown| read(Freshness::of(&shown), shown))));
+                drop(reply.send(shown.and_then(|shown| read(ReadFreshness::of(&shown), shown))));
             }
         });
         answer.await.unwrap_or(Err(Error::Stopping))
@@ -104,10 +104,10 @@ impl LocalReplicas {
     /// Those of the view, and of `read`.
     pub async fn read_view<T: Send + 'static>(
         &self,
-        claim: Claim,
+        claim: PoolClaim,
         shard: ShardId,
         stale: Option<Index>,
-        read: impl FnOnce(Freshness, &ReadView) -> Result<T, Error> + Send + 'static,
+        read: impl FnOnce(ReadFreshness, &ReadView) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let permit = self.reserve(claim, 0)?;
         let turn = self.pools[PoolKind::Views].turn(claim).await;
@@ -123,7 +123,7 @@ impl LocalReplicas {
     }
 }
 
-impl Freshness {
+impl ReadFreshness {
     fn of(shown: &AppliedState<'_, HostMachine>) -> Self {
         Self { applied: shown.store.meta().applied, time: shown.machine.time().wall, now: shown.now.wall }
     }
@@ -138,12 +138,12 @@ pub fn applied(
     driver: &mut Driver<HostMachine>,
     shard: ShardId,
     at_least: Index,
-) -> Result<(Freshness, AppliedState<'_, HostMachine>), Error> {
+) -> Result<(ReadFreshness, AppliedState<'_, HostMachine>), Error> {
     if driver.is_stopped(shard) {
         return Err(Error::ReplicaStopped(shard));
     }
     let shown = not_behind(driver.applied(shard).ok_or(Error::NoReplica(shard))?, at_least)?;
-    Ok((Freshness::of(&shown), shown))
+    Ok((ReadFreshness::of(&shown), shown))
 }
 
 fn not_behind(

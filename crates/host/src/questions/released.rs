@@ -15,24 +15,24 @@ const OF_SHARD: OfShard = OfShard { shard: 1, number: 2 };
 
 #[test]
 fn questions_have_the_released_bytes() {
-    let machine = |wanted| Question::Machine(MachineCall { shard: 1, wanted: Some(wanted), payer: None });
+    let machine = |wanted| PeerRequest::Machine(MachineCall { shard: 1, wanted: Some(wanted), payer: None });
     let questions = [
-        Question::Greet(()),
-        Question::Adopt("a".into()),
-        Question::Join("a".into()),
-        Question::Clock(()),
-        Question::Disk(()),
-        Question::Leaders(()),
-        Question::Registry(()),
-        Question::HandOver(OF_SHARD),
-        Question::Leads(1),
-        machine(Wanted::Query(Query { questions: vec!["a".into()], stale: Some(0) })),
-        machine(Wanted::Events(2)),
-        machine(Wanted::OpenStream(Query { questions: vec!["a".into()], stale: Some(2) })),
-        machine(Wanted::ReadStream(StreamPlace { stream: 2, received: 3 })),
-        machine(Wanted::KeepStream(2)),
-        machine(Wanted::CloseStream(2)),
-        Question::Service(ServiceCall {
+        PeerRequest::Greet(()),
+        PeerRequest::Adopt("a".into()),
+        PeerRequest::Join("a".into()),
+        PeerRequest::Clock(()),
+        PeerRequest::Disk(()),
+        PeerRequest::Leaders(()),
+        PeerRequest::Registry(()),
+        PeerRequest::HandOver(OF_SHARD),
+        PeerRequest::Leads(1),
+        machine(MachineOperation::Query(Query { questions: vec!["a".into()], stale: Some(0) })),
+        machine(MachineOperation::Events(2)),
+        machine(MachineOperation::OpenStream(Query { questions: vec!["a".into()], stale: Some(2) })),
+        machine(MachineOperation::ReadStream(StreamPlace { stream: 2, received: 3 })),
+        machine(MachineOperation::KeepStream(2)),
+        machine(MachineOperation::CloseStream(2)),
+        PeerRequest::Service(ServiceCall {
             name: "tasks.get".into(),
             shard: 1,
             arguments: "a".into(),
@@ -45,10 +45,10 @@ fn questions_have_the_released_bytes() {
     }
     for flag in 0..3 {
         let [grows, batch, at_commit] = [0, 1, 2].map(|each| each == flag);
-        let propose = Propose { command: "a".into(), grows, id_high: 2, id_low: 3, batch, at_commit };
+        let propose = ProposeRequest { command: "a".into(), grows, id_high: 2, id_low: 3, batch, at_commit };
         facts.insert(
             format!("machine.propose with flag {flag}"),
-            hex(&machine(Wanted::Propose(propose)).into_bytes()),
+            hex(&machine(MachineOperation::Propose(propose)).into_bytes()),
         );
     }
     for (name, query) in [
@@ -60,10 +60,15 @@ fn questions_have_the_released_bytes() {
         facts.insert(format!("machine.query for the {name}"), hex(&query.encode_to_vec()));
     }
 
-    let payer = Some(Payer { user: 2, is_admin: true });
+    let payer = Some(ChargedUser { user: 2, is_admin: true });
     for question in [
-        Question::Machine(MachineCall { shard: 1, wanted: Some(Wanted::Events(3)), payer }),
-        Question::Service(ServiceCall { name: "tasks.get".into(), shard: 1, arguments: "a".into(), payer }),
+        PeerRequest::Machine(MachineCall { shard: 1, wanted: Some(MachineOperation::Events(3)), payer }),
+        PeerRequest::Service(ServiceCall {
+            name: "tasks.get".into(),
+            shard: 1,
+            arguments: "a".into(),
+            payer,
+        }),
     ] {
         let name = format!("{} with a payer", question.name());
         facts.insert(name, hex(&question.into_bytes()));
@@ -74,14 +79,14 @@ fn questions_have_the_released_bytes() {
 #[test]
 fn answers_have_the_released_bytes() {
     let mut facts = Facts::new();
-    let mut add = |name: &str, answer: PeerAnswer| facts.insert(name.into(), hex(&answer.into_bytes()));
-    add("done", PeerAnswer::Done(()));
-    add("elsewhere", PeerAnswer::Elsewhere(Elsewhere { host: "a".into(), address: "b".into() }));
-    add("registry", PeerAnswer::Registry("a".into()));
-    add("clock", PeerAnswer::Clock(1));
+    let mut add = |name: &str, answer: PeerResponse| facts.insert(name.into(), hex(&answer.into_bytes()));
+    add("done", PeerResponse::Done(()));
+    add("elsewhere", PeerResponse::Elsewhere(LeaderRedirect { host: "a".into(), address: "b".into() }));
+    add("registry", PeerResponse::Registry("a".into()));
+    add("clock", PeerResponse::Clock(1));
     add(
         "disk",
-        PeerAnswer::Disk(DiskReport {
+        PeerResponse::Disk(DiskReport {
             is_nearly_full: false,
             fullness: 1,
             left_bytes: 2,
@@ -89,12 +94,12 @@ fn answers_have_the_released_bytes() {
             impairment: None,
         }),
     );
-    add("leaders", PeerAnswer::Leaders(Leaders { leaders: vec![OF_SHARD] }));
-    add("service", PeerAnswer::Service("a".into()));
+    add("leaders", PeerResponse::Leaders(Leaders { leaders: vec![OF_SHARD] }));
+    add("service", PeerResponse::Service("a".into()));
     let entries = vec![EntryEvents { index: 3, events: vec!["b".into()] }];
     add(
         "machine",
-        PeerAnswer::Machine(MachineAnswer {
+        PeerResponse::Machine(MachineAnswer {
             index: 1,
             term: 2,
             answers: vec!["a".into()],
@@ -104,27 +109,33 @@ fn answers_have_the_released_bytes() {
     );
     for flag in 0..3 {
         let [member, led, runs_tasks] = [0, 1, 2].map(|each| each == flag);
-        let greeting =
-            Greeting { member, your_instance: 2, led, runs_tasks, version: 3, ..Greeting::default() };
-        add(&format!("greeting with flag {flag}"), PeerAnswer::Greeting(greeting));
+        let greeting = HostDescription {
+            member,
+            your_instance: 2,
+            led,
+            runs_tasks,
+            version: 3,
+            ..HostDescription::default()
+        };
+        add(&format!("greeting with flag {flag}"), PeerResponse::Greeting(greeting));
     }
 
     let stream = MachineAnswer { stream: 2, is_last: true, ..MachineAnswer::default() };
-    add("end of a stream", PeerAnswer::Machine(stream));
+    add("end of a stream", PeerResponse::Machine(stream));
     add(
         "greeting of a standby",
-        PeerAnswer::Greeting(Greeting { standby: true, life: 2, ..Greeting::default() }),
+        PeerResponse::Greeting(HostDescription { standby: true, life: 2, ..HostDescription::default() }),
     );
-    add("disk nearly full", PeerAnswer::Disk(DiskReport { is_nearly_full: true, ..DiskReport::default() }));
+    add("disk nearly full", PeerResponse::Disk(DiskReport { is_nearly_full: true, ..DiskReport::default() }));
     for cause in ImpairmentCause::ALL {
         let impairment = Some(ImpairmentReport::of(HostImpairment { cause, delay_ms: 2, is_outlier: true }));
         add(
             &format!("impaired by {cause:?}"),
-            PeerAnswer::Disk(DiskReport { impairment, ..DiskReport::default() }),
+            PeerResponse::Disk(DiskReport { impairment, ..DiskReport::default() }),
         );
     }
 
-    let failed = Failed {
+    let failed = RemoteFailure {
         kind: 1,
         reason: "a".into(),
         message: "b".into(),
@@ -134,9 +145,9 @@ fn answers_have_the_released_bytes() {
         refusal: Some("e".into()),
         moved_bucket: Some(3),
     };
-    add("failed", PeerAnswer::Failed(Box::new(failed)));
+    add("failed", PeerResponse::Failed(Box::new(failed)));
     for &kind in ErrorKind::ALL {
-        add(&format!("failed as {kind:?}"), PeerAnswer::failed(Failure::new(kind, "a", "b").into()));
+        add(&format!("failed as {kind:?}"), PeerResponse::failed(Failure::new(kind, "a", "b").into()));
     }
     z4_golden::pin("answers", &facts, ADVICE);
 }
@@ -148,7 +159,7 @@ fn refusals_of_the_registry_have_the_released_schema() {
     let later_variants = [];
     z4_golden::pin(
         "registry-refusals",
-        &z4_golden::schema::<z4_registry::Refusal>("refusal", &later_variants),
+        &z4_golden::schema::<z4_registry::RegistryRefusal>("refusal", &later_variants),
         advice,
     );
 }

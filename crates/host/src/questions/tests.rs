@@ -1,12 +1,12 @@
 //! Errors keep their meaning on the way to another host, and messages of newer versions can be read.
 
-use z4_registry::Refusal;
+use z4_registry::RegistryRefusal;
 use z4_types::{HostId, ShardKind};
 
 use super::*;
 
 fn passed_on(error: &Error) -> Error {
-    PeerAnswer::read(PeerAnswer::failed(error.clone()).into_bytes()).expect_err("is an error")
+    PeerResponse::read(PeerResponse::failed(error.clone()).into_bytes()).expect_err("is an error")
 }
 
 #[test]
@@ -17,8 +17,8 @@ fn errors_that_a_host_acts_on_arrive_as_they_were() {
         Error::DiskFull,
         Error::AnswerNotKept,
         Error::BucketMoved(BucketId::new(1_023).expect("valid")),
-        Error::Registry(Refusal::Removed(HostId("b".into()))),
-        Error::Registry(Refusal::UnknownKind { kind: ShardKind::TASKS, known: "kv".into() }),
+        Error::Registry(RegistryRefusal::Removed(HostId("b".into()))),
+        Error::Registry(RegistryRefusal::UnknownKind { kind: ShardKind::TASKS, known: "kv".into() }),
         Error::from(task.with_field("key").with_retry_after(Duration::from_secs(2))),
     ] {
         assert_eq!(passed_on(&error), error);
@@ -38,10 +38,10 @@ fn the_stopping_of_another_host_is_not_taken_for_our_own() {
 #[test]
 fn unknown_fields_are_skipped_and_unknown_questions_are_refused() {
     let join = b"\x1a\x03b:1";
-    assert_eq!(Question::Join("b:1".into()).into_bytes(), join[..]);
+    assert_eq!(PeerRequest::Join("b:1".into()).into_bytes(), join[..]);
     let newer = [&join[..], b"\xa0\x06\x01"].concat();
-    assert_eq!(Question::read(newer.into()), Ok(Question::Join("b:1".into())));
+    assert_eq!(PeerRequest::read(newer.into()), Ok(PeerRequest::Join("b:1".into())));
     for bytes in [&b""[..], b"\xa0\x06\x01", &join[..4]] {
-        assert_eq!(Question::read(Bytes::from_static(bytes)), Err(Error::unreadable()));
+        assert_eq!(PeerRequest::read(Bytes::from_static(bytes)), Err(Error::unreadable()));
     }
 }

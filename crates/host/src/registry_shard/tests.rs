@@ -2,7 +2,7 @@
 
 use z4_golden::{DigestStore, ROWS_ADVICE};
 use z4_machine::MemoryStore;
-use z4_registry::{Host, Layout, Placement};
+use z4_registry::{HostRecord, InitialLayout, PlacementRules};
 use z4_types::{ClusterId, HostId, ShardKind};
 
 use super::*;
@@ -10,8 +10,8 @@ use super::*;
 const LOCKS: ShardKind = ShardKind::literal("locks");
 
 fn first() -> MemoryStore {
-    let host = Host { kinds: [LOCKS].into(), ..Host::new(HostId("a".into()), "a:1") };
-    let registry = Registry::form(ClusterId(7), "z4", host, &Layout::of_tasks(1)).expect("forms");
+    let host = HostRecord { kinds: [LOCKS].into(), ..HostRecord::new(HostId("a".into()), "a:1") };
+    let registry = Registry::form(ClusterId(7), "z4", host, &InitialLayout::of_tasks(1)).expect("forms");
     let mut rows = MemoryStore::default();
     first_rows(&registry).iter().for_each(|(key, value)| rows.insert(key, value));
     rows
@@ -27,9 +27,13 @@ fn load(rows: &dyn RowReader) -> RegistryMachine {
 fn the_rows_give_the_same_registry_after_every_command() {
     let mut rows = first();
     let mut machine = load(&rows);
-    let create = Command::CreateShard { kind: LOCKS, name: "x".into(), placement: Placement::new().pin("a") };
-    let add = Command::AddHost { host: HostId("b".into()), address: "b:1".into(), instance: None };
-    for command in [&create, &add, &Command::DeleteShard { shard: ShardId(2) }, &create] {
+    let create = RegistryCommand::CreateShard {
+        kind: LOCKS,
+        name: "x".into(),
+        placement: PlacementRules::new().pin("a"),
+    };
+    let add = RegistryCommand::AddHost { host: HostId("b".into()), address: "b:1".into(), instance: None };
+    for command in [&create, &add, &RegistryCommand::DeleteShard { shard: ShardId(2) }, &create] {
         let outcome =
             machine.apply(&mut rows, &LogPosition::default(), &command.encode().into()).expect("no fault");
         assert_eq!(read_answer(&outcome.answer), Ok(()));
@@ -46,7 +50,11 @@ fn the_feed_is_bounded_and_a_reader_that_is_too_late_is_told_so() {
             machine.registry.sequence = CHANGES_KEPT;
         }
         machine
-            .apply(&mut rows, &LogPosition::default(), &Command::SetGrace { grace_ms }.encode().into())
+            .apply(
+                &mut rows,
+                &LogPosition::default(),
+                &RegistryCommand::SetGrace { grace_ms }.encode().into(),
+            )
             .expect("no fault");
     }
     let read = |after| {
@@ -55,7 +63,7 @@ fn the_feed_is_bounded_and_a_reader_that_is_too_late_is_told_so() {
     };
     assert!(rows.get(&change_key(2)).expect("no fault").is_none());
     assert_eq!([read(0), read(2)], [Ok(vec![3, 4]), Ok(vec![3, 4])]);
-    assert_eq!(read(1), Err(Refusal::ChangesGone { oldest: 3 }.into()));
+    assert_eq!(read(1), Err(RegistryRefusal::ChangesGone { oldest: 3 }.into()));
     assert_eq!(read(CHANGES_KEPT + 2), Ok(Vec::new()));
     assert_eq!(read(u64::MAX).map_err(|error| error.kind()), Err(ErrorKind::Invalid));
 }
@@ -80,7 +88,7 @@ fn entries_cause_the_released_writes() {
         let at = LogPosition { time: z4_types::Millis(1 << 40).into(), ..LogPosition::default() };
         for entry in &log.entries[1..] {
             machine.apply(&mut rows, &at, &entry.clone().into()).expect(ROWS_ADVICE);
-            rows.note_message(&Command::decode(entry).expect(ROWS_ADVICE).encode());
+            rows.note_message(&RegistryCommand::decode(entry).expect(ROWS_ADVICE).encode());
         }
         rows.facts(log)
     });

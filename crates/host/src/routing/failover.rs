@@ -27,9 +27,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use z4_multiraft::HostImpairment;
 use z4_types::{HostId, ShardId};
 
-use super::{Attempt, Repeat, Route, Router, Who, is_healthy};
+use super::{EligibleReplicas, Idempotency, Route, RouteAttempt, Router, is_healthy};
 use crate::error::Error;
-use crate::questions::{ImpairmentReport, PeerAnswer, Question};
+use crate::questions::{ImpairmentReport, PeerRequest, PeerResponse};
 
 /// How often the table is checked, and how long a call waits before it enters the table.
 const CHECK_INTERVAL: Duration = Duration::from_millis(40);
@@ -79,7 +79,7 @@ enum Need {
 
 impl Router {
     /// Returns a future that ends when a client's stream should leave the leader at which it was opened.
-    pub fn leader_lost(self: &Arc<Self>, at: Attempt) -> impl Future<Output = ()> + Send + use<> {
+    pub fn leader_lost(self: &Arc<Self>, at: RouteAttempt) -> impl Future<Output = ()> + Send + use<> {
         let need = self.need_leader(&at, true);
         let this = Arc::clone(self);
         async move { this.abandoned(&at, need, GRACE).await }
@@ -97,7 +97,7 @@ impl Router {
         if self.has_better_replica(shard, &self.own) {
             return Err(Error::NoReplica(shard));
         }
-        let here = Attempt { shard, host: None };
+        let here = RouteAttempt { shard, host: None };
         tokio::select! {
             biased;
             answer = read => answer,
@@ -109,13 +109,13 @@ impl Router {
     pub(super) async fn await_attempt<T>(
         &self,
         route: Route<'_>,
-        at: &Attempt,
+        at: &RouteAttempt,
         until: Instant,
         mut attempt: Pin<&mut impl Future<Output = Result<T, Error>>>,
     ) -> Option<Result<T, Error>> {
         let need = match route.who {
-            Who::Leader => self.need_leader(at, route.room.is_some()),
-            Who::AnyReplica(_) | Who::AnyVoter(_) => Need::AnyReplica,
+            EligibleReplicas::Leader => self.need_leader(at, route.room.is_some()),
+            EligibleReplicas::AnyReplica(_) | EligibleReplicas::AnyVoter(_) => Need::AnyReplica,
         };
 
         // Calls to this host rely on their first poll for their order. Unlike `select!`, this never yields before it.
@@ -124,7 +124,7 @@ impl Router {
         }
 
         // The rest is boxed, because it is rare and would make every call larger.
-        let grace = if route.repeat == Repeat::Unsafe { UNSAFE_GRACE } else { GRACE };
+        let grace = if route.repeat == Idempotency::Unsafe { UNSAFE_GRACE } else { GRACE };
         let abandoned = Box::pin(timeout_at(until, self.abandoned(at, need, grace)));
         tokio::select! {
             biased;
@@ -201,16 +201,16 @@ impl Router {
         self.local.is_cut_off() || (is_link_broken && !self.is_outlier(host))
     }
 
-    pub(super) fn host_of<'a>(&'a self, at: &'a Attempt) -> &'a HostId {
+    pub(super) fn host_of<'a>(&'a self, at: &'a RouteAttempt) -> &'a HostId {
         at.host.as_ref().unwrap_or(&self.own)
     }
 
-    fn need_leader(&self, at: &Attempt, is_client: bool) -> Need {
+    fn need_leader(&self, at: &RouteAttempt, is_client: bool) -> Need {
         Need::Leader { elected: at.host.as_ref().and_then(|_| self.local.elected(at.shard)), is_client }
     }
 
     /// Waits until a call should give up. A host that is not known to be an outlier gets the `grace`.
-    async fn abandoned(&self, at: &Attempt, need: Need, grace: Duration) {
+    async fn abandoned(&self, at: &RouteAttempt, need: Need, grace: Duration) {
         let host = self.host_of(at);
         let awaited = Awaited { shard: at.shard, host: host.clone(), need };
         let mut verdict = self.failover.awaited.lock().entry(awaited).or_default().subscribe();
@@ -277,12 +277,12 @@ impl Router {
         if !self.failover.probed.lock().insert(host.clone()) {
             return;
         }
-        let asked = self.ask(&host, ShardId(0), Question::Disk(()));
+        let asked = self.ask(&host, ShardId(0), PeerRequest::Disk(()));
         let this = Arc::clone(self);
         tokio::spawn(async move {
             // A host that does not answer at all is not impaired but silent, which the transport reports.
             let report = match timeout(PROBE_TIMEOUT, asked).await {
-                Ok(Ok(PeerAnswer::Disk(report))) => report.impairment,
+                Ok(Ok(PeerResponse::Disk(report))) => report.impairment,
                 _ => None,
             };
             this.note_health(&host, report);

@@ -8,19 +8,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use z4_multiraft::{FeedUpdate, MachineResponse, ProposalMode};
-use z4_registry::Command;
+use z4_registry::RegistryCommand;
 use z4_types::{ErrorKind, HostId, Index, ShardId, Term};
 
-use super::{Attempt, Repeat, Route, Router, Who, is_learner};
+use super::{EligibleReplicas, Idempotency, Route, RouteAttempt, Router, is_learner};
 use crate::error::Error;
 use crate::local::EVENTS_WAIT;
-use crate::questions::{MachineAnswer, MachineCall, Payer, PeerAnswer, Propose, Query, Question, Wanted};
+use crate::questions::{
+    ChargedUser, MachineAnswer, MachineCall, MachineOperation, PeerRequest, PeerResponse, ProposeRequest,
+    Query,
+};
 use crate::registry_shard::{self, SHARD};
-use crate::request::Request;
+use crate::request::CommandRequest;
 
 /// What a state machine has answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answered {
+pub struct RoutedResponse {
     /// The entry that contained the command, or the last entry that was applied when the questions were answered.
     pub index: Index,
     /// The term of the replica that has answered.
@@ -31,7 +34,7 @@ pub struct Answered {
     pub host: Option<HostId>,
 }
 
-impl Answered {
+impl RoutedResponse {
     /// Returns the answer to a command, or to a single question.
     ///
     /// # Errors
@@ -40,7 +43,7 @@ impl Answered {
         Ok(MachineResponse { index: self.index, bytes: self.answers.pop().ok_or_else(Error::unreadable)? })
     }
 
-    fn new((answer, at): (MachineAnswer, Attempt)) -> Self {
+    fn new((answer, at): (MachineAnswer, RouteAttempt)) -> Self {
         Self { index: Index(answer.index), term: Term(answer.term), answers: answer.answers, host: at.host }
     }
 }
@@ -53,14 +56,20 @@ impl Router {
     pub async fn propose(
         self: &Arc<Self>,
         route: Route<'_>,
-        request: Request,
+        request: CommandRequest,
         mode: ProposalMode,
-    ) -> Result<Answered, Error> {
-        let (Request { command, grows, id }, ProposalMode { batch, at_commit }) = (request, mode);
+    ) -> Result<RoutedResponse, Error> {
+        let (CommandRequest { command, grows, id }, ProposalMode { batch, at_commit }) = (request, mode);
         let id = id.unwrap_or_else(|| self.local.request_id()).0;
-        let propose =
-            Propose { command, grows, id_high: (id >> 64) as u64, id_low: id as u64, batch, at_commit };
-        self.call_machine(route, Wanted::Propose(propose)).await.map(Answered::new)
+        let propose = ProposeRequest {
+            command,
+            grows,
+            id_high: (id >> 64) as u64,
+            id_low: id as u64,
+            batch,
+            at_commit,
+        };
+        self.call_machine(route, MachineOperation::Propose(propose)).await.map(RoutedResponse::new)
     }
 
     /// Asks questions about one state. The read is linearizable, unless `stale` names an entry: then any replica that
@@ -73,10 +82,10 @@ impl Router {
         route: Route<'_>,
         questions: Vec<Bytes>,
         stale: Option<Index>,
-    ) -> Result<Answered, Error> {
+    ) -> Result<RoutedResponse, Error> {
         let route = if stale.is_some() { route.stale() } else { route };
         let query = Query { questions, stale: stale.map(|index| index.0) };
-        self.call_machine(route, Wanted::Query(query)).await.map(Answered::new)
+        self.call_machine(route, MachineOperation::Query(query)).await.map(RoutedResponse::new)
     }
 
     /// Returns some events that follow the entry `after`, and the entry to ask with next. If nothing happens for some
@@ -90,16 +99,19 @@ impl Router {
         after: Index,
     ) -> Result<(Index, Vec<FeedUpdate>), Error> {
         let ask = |who| {
-            self.call_machine(Route { who, ..Route::new(shard, Repeat::Reads) }, Wanted::Events(after.0))
+            self.call_machine(
+                Route { who, ..Route::new(shard, Idempotency::Reads) },
+                MachineOperation::Events(after.0),
+            )
         };
-        let (mut answer, at) = ask(Who::AnyReplica(EVENTS_WAIT)).await?;
+        let (mut answer, at) = ask(EligibleReplicas::AnyReplica(EVENTS_WAIT)).await?;
         // A quiet learner proves nothing. It has no election timeout, so it does not notice when it is cut off.
         let host = at.host.as_ref().unwrap_or(&self.own);
         if answer.index == after.0
             && answer.entries.is_empty()
             && self.local.registry().replica_on(shard, host).is_some_and(is_learner)
         {
-            answer = ask(Who::AnyVoter(EVENTS_WAIT)).await?.0;
+            answer = ask(EligibleReplicas::AnyVoter(EVENTS_WAIT)).await?.0;
         }
         let news = answer.entries.into_iter().map(|entry| match entry.events.is_empty() {
             true => FeedUpdate::Missed(Index(entry.index)),
@@ -112,57 +124,58 @@ impl Router {
     ///
     /// # Errors
     /// `Registry` if the change was refused. `Unknown` if it may have been made. Otherwise nothing was changed.
-    pub(crate) async fn change(self: &Arc<Self>, command: &Command) -> Result<(), Error> {
+    pub(crate) async fn change(self: &Arc<Self>, command: &RegistryCommand) -> Result<(), Error> {
         let answer = self.propose_with_retries(SHARD, registry_shard::request(command)).await?;
         registry_shard::read_answer(&answer.bytes)
     }
 
-    /// Does the work of [`crate::Handle::propose`].
+    /// Does the work of [`crate::HostHandle::propose`].
     pub(crate) async fn propose_with_retries(
         self: &Arc<Self>,
         shard: ShardId,
-        request: Request,
+        request: CommandRequest,
     ) -> Result<MachineResponse, Error> {
-        let answered = self.propose(Route::new(shard, Repeat::Safe), request, ProposalMode::default()).await;
+        let answered =
+            self.propose(Route::new(shard, Idempotency::Safe), request, ProposalMode::default()).await;
         answered.map_err(|error| without_hosts(error, shard))?.into_only()
     }
 
-    /// Does the work of [`crate::Handle::query`].
+    /// Does the work of [`crate::HostHandle::query`].
     pub(crate) async fn query_with_retries(
         self: &Arc<Self>,
         shard: ShardId,
         question: Bytes,
     ) -> Result<MachineResponse, Error> {
-        let answered = self.query(Route::new(shard, Repeat::Reads), vec![question], None).await;
+        let answered = self.query(Route::new(shard, Idempotency::Reads), vec![question], None).await;
         answered.map_err(|error| without_hosts(error, shard))?.into_only()
     }
 
     pub(super) fn call_machine<'a>(
         self: &'a Arc<Self>,
         route: Route<'a>,
-        wanted: Wanted,
-    ) -> BoxFuture<'a, Result<(MachineAnswer, Attempt), Error>> {
+        wanted: MachineOperation,
+    ) -> BoxFuture<'a, Result<(MachineAnswer, RouteAttempt), Error>> {
         Box::pin(async move {
             self.refuse_if_idle()?;
             let (wanted, held) = (
                 &wanted,
                 &self.local.reserve_for(route.claim, route.to.shard(&self.local.registry())?, &wanted)?,
             );
-            let attempt = |Attempt { shard, host }| async move {
+            let attempt = |RouteAttempt { shard, host }| async move {
                 let Some(host) = host else {
                     return self.local.serve(shard, wanted.clone(), held.clone()).await;
                 };
-                if let Wanted::Propose(propose) = wanted {
+                if let MachineOperation::Propose(propose) = wanted {
                     self.local.check_version(shard, &propose.command, propose.batch)?;
                 }
-                let payer = Payer::of(route.claim);
+                let payer = ChargedUser::of(route.claim);
                 let _forwarded = held
                     .as_ref()
                     .map(|held| self.count_forwarded(held.claim(), held.amount()))
                     .transpose()?;
                 let question =
-                    Question::Machine(MachineCall { shard: shard.0, wanted: Some(wanted.clone()), payer });
-                let PeerAnswer::Machine(answer) = Box::pin(self.ask(&host, shard, question)).await? else {
+                    PeerRequest::Machine(MachineCall { shard: shard.0, wanted: Some(wanted.clone()), payer });
+                let PeerResponse::Machine(answer) = Box::pin(self.ask(&host, shard, question)).await? else {
                     return Err(Error::unreadable());
                 };
                 Ok(answer)

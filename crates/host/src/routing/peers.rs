@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use z4_registry::{Refusal, Registry};
+use z4_registry::{Registry, RegistryRefusal};
 use z4_transport::{BoxedFuture, Transport};
 use z4_types::{ErrorKind, HostId, ShardId};
 
 use super::Router;
 use crate::error::Error;
 use crate::first_calls::CallName;
-use crate::pool::{Claim, Held, Purpose};
+use crate::pool::{ClaimPurpose, PoolClaim, PoolPermit};
 use crate::pools::PoolKind;
-use crate::questions::{Payer, PeerAnswer, Question, ServiceCall};
+use crate::questions::{ChargedUser, PeerRequest, PeerResponse, ServiceCall};
 
 /// How long a replica has to say whether it leads.
 const SEARCH_MAX: Duration = Duration::from_secs(1);
@@ -22,8 +22,8 @@ const SEARCH_MAX: Duration = Duration::from_secs(1);
 const FORWARDED_OVERHEAD: usize = 4_352;
 
 /// A function that other hosts can call.
-pub(super) type Offered =
-    Arc<dyn Fn(Claim, ShardId, Bytes) -> BoxedFuture<'static, Result<Bytes, Error>> + Send + Sync>;
+pub(super) type RpcHandler =
+    Arc<dyn Fn(PoolClaim, ShardId, Bytes) -> BoxedFuture<'static, Result<Bytes, Error>> + Send + Sync>;
 
 impl Router {
     /// Lets other members call `function` under `name`, until the host stops. Calls from one host begin in their order,
@@ -31,9 +31,9 @@ impl Router {
     pub fn offer<Called: Future<Output = Result<Bytes, Error>> + Send + 'static>(
         &self,
         name: &str,
-        function: impl Fn(Claim, ShardId, Bytes) -> Called + Send + Sync + 'static,
+        function: impl Fn(PoolClaim, ShardId, Bytes) -> Called + Send + Sync + 'static,
     ) {
-        let function: Offered =
+        let function: RpcHandler =
             Arc::new(move |claim, shard, arguments| Box::pin(function(claim, shard, arguments)));
         self.offered.write().insert(name.to_owned(), function);
     }
@@ -50,7 +50,7 @@ impl Router {
         shard: ShardId,
         arguments: Bytes,
     ) -> impl Future<Output = Result<Bytes, Error>> + Send + use<> {
-        self.call_for(Claim::NO_USER, host, name, shard, arguments)
+        self.call_for(PoolClaim::NO_USER, host, name, shard, arguments)
     }
 
     /// Does the same as [`Router::call`] within the shares of a user, on both hosts.
@@ -59,28 +59,32 @@ impl Router {
     /// Also `Overloaded`.
     pub fn call_for(
         self: &Arc<Self>,
-        claim: Claim,
+        claim: PoolClaim,
         host: &HostId,
         name: &str,
         shard: ShardId,
         arguments: Bytes,
     ) -> impl Future<Output = Result<Bytes, Error>> + Send + use<> {
         let sent = self.count_forwarded(claim, arguments.len()).map(|held| {
-            let call =
-                ServiceCall { name: name.to_owned(), shard: shard.0, arguments, payer: Payer::of(claim) };
-            (held, self.ask(host, shard, Question::Service(call)))
+            let call = ServiceCall {
+                name: name.to_owned(),
+                shard: shard.0,
+                arguments,
+                payer: ChargedUser::of(claim),
+            };
+            (held, self.ask(host, shard, PeerRequest::Service(call)))
         });
         async {
             let (_held, answer) = sent?;
-            let PeerAnswer::Service(answer) = answer.await? else { return Err(Error::unreadable()) };
+            let PeerResponse::Service(answer) = answer.await? else { return Err(Error::unreadable()) };
             Ok(answer)
         }
     }
 
     /// Keeps a user from filling the connection to another host, whose own limit is the same for all calls.
-    pub(super) fn count_forwarded(&self, claim: Claim, bytes: usize) -> Result<Held, Error> {
+    pub(super) fn count_forwarded(&self, claim: PoolClaim, bytes: usize) -> Result<PoolPermit, Error> {
         // The pushes and workers of an open cluster count too, so that they leave room for its acks.
-        let is_free = claim.user == 0 && claim.purpose != Purpose::Load;
+        let is_free = claim.user == 0 && claim.purpose != ClaimPurpose::Load;
         let bytes = if is_free { 0 } else { bytes + FORWARDED_OVERHEAD };
         Ok(self.local.pools[PoolKind::Forwarded].take(claim, bytes)?)
     }
@@ -96,7 +100,7 @@ impl Router {
             );
             Error::Peer(ErrorKind::Unavailable, what)
         })?;
-        function(Payer::claim(call.payer), ShardId(call.shard), call.arguments).await
+        function(ChargedUser::claim(call.payer), ShardId(call.shard), call.arguments).await
     }
 
     /// Asks another member about `shard`. If it names another leader, that one is tried next.
@@ -104,8 +108,8 @@ impl Router {
         self: &Arc<Self>,
         host: &HostId,
         shard: ShardId,
-        question: Question,
-    ) -> impl Future<Output = Result<PeerAnswer, Error>> + Send + use<> {
+        question: PeerRequest,
+    ) -> impl Future<Output = Result<PeerResponse, Error>> + Send + use<> {
         let (this, host, registry) = (Arc::clone(self), host.clone(), self.local.registry());
         let name = CallName::of(&question);
         let called = self.transport().and_then(|transport| {
@@ -119,10 +123,10 @@ impl Router {
                 ErrorKind::Overloaded => Error::Overloaded(crate::error::RETRY_AFTER),
                 kind => Error::Peer(kind, error.to_string()),
             })?;
-            let answer = PeerAnswer::read(answer).map_err(|error| for_client(error, &this.own, shard))?;
+            let answer = PeerResponse::read(answer).map_err(|error| for_client(error, &this.own, shard))?;
             this.first_calls.made(name, &host, &answer);
             match answer {
-                PeerAnswer::Elsewhere(leader) => {
+                PeerResponse::Elsewhere(leader) => {
                     if !leader.host.is_empty() {
                         this.routes().set_leader(shard, HostId(leader.host));
                     }
@@ -144,9 +148,9 @@ impl Router {
             .map(|replica| replica.host.clone())
             .filter(|host| *host != self.own)
         {
-            let (this, asked) = (Arc::clone(self), self.ask(&host, shard, Question::Leads(shard.0)));
+            let (this, asked) = (Arc::clone(self), self.ask(&host, shard, PeerRequest::Leads(shard.0)));
             tokio::spawn(async move {
-                if let Ok(Ok(PeerAnswer::Done(()))) = tokio::time::timeout(SEARCH_MAX, asked).await {
+                if let Ok(Ok(PeerResponse::Done(()))) = tokio::time::timeout(SEARCH_MAX, asked).await {
                     this.routes().set_leader(shard, host);
                 }
             });
@@ -169,7 +173,9 @@ impl Router {
 fn for_client(error: Error, own: &HostId, shard: ShardId) -> Error {
     match error {
         // In the registry, this can also be the answer to a command about this host.
-        Error::Registry(Refusal::Removed(host)) if host == *own && shard != ShardId(0) => Error::Removed,
+        Error::Registry(RegistryRefusal::Removed(host)) if host == *own && shard != ShardId(0) => {
+            Error::Removed
+        }
         // Release 0.1.0 says this when it has come back with an empty disk.
         Error::Peer(ErrorKind::Invalid, text) if text == format!("host {own} belongs to another cluster") => {
             Error::Peer(ErrorKind::Unavailable, text)
@@ -186,7 +192,7 @@ mod tests {
     fn a_refusal_of_the_forwarding_host_is_not_the_mistake_of_its_client() {
         let own = HostId("a".into());
         let kind = |error| for_client(error, &own, ShardId(1)).kind();
-        assert_eq!(kind(Refusal::Removed(own.clone()).into()), ErrorKind::Unavailable);
+        assert_eq!(kind(RegistryRefusal::Removed(own.clone()).into()), ErrorKind::Unavailable);
         assert_eq!(
             kind(Error::Peer(ErrorKind::Invalid, "host a belongs to another cluster".into())),
             ErrorKind::Unavailable

@@ -24,7 +24,7 @@ const REPAIR_MAX: Duration = Duration::from_secs(3);
 
 /// What happens if a call is made twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Repeat {
+pub enum Idempotency {
     /// Nothing, because it only reads.
     Reads,
     /// It takes effect once, for example because it has a request id.
@@ -35,13 +35,13 @@ pub enum Repeat {
 
 /// Follows the attempts of one call. See the documentation of the module.
 #[derive(Debug, Clone)]
-pub struct Retries {
-    repeat: Repeat,
+pub struct RetryState {
+    repeat: Idempotency,
     /// If one of the attempts may have been done without an answer: the error that says so.
     doubt: Option<Error>,
 }
 
-impl Repeat {
+impl Idempotency {
     /// Returns `Safe` if `is_safe`, and otherwise `Unsafe`.
     #[must_use]
     pub fn safe_if(is_safe: bool) -> Self {
@@ -49,22 +49,22 @@ impl Repeat {
     }
 }
 
-impl Retries {
+impl RetryState {
     /// Begins a call.
     #[must_use]
-    pub fn new(repeat: Repeat) -> Self {
+    pub fn new(repeat: Idempotency) -> Self {
         Self { repeat, doubt: None }
     }
 
     /// Notes an attempt that has failed, and returns whether another one is worth making. The call has taken `age` so
     /// far.
     pub fn failed(&mut self, error: &Error, age: Duration) -> bool {
-        if error.kind() == ErrorKind::OutcomeUnknown && self.repeat != Repeat::Reads {
+        if error.kind() == ErrorKind::OutcomeUnknown && self.repeat != Idempotency::Reads {
             self.doubt.get_or_insert_with(|| {
                 if let Error::Unanswered(_) = error { error.clone() } else { Error::Unknown }
             });
         }
-        if self.doubt.is_some() && (self.repeat == Repeat::Unsafe || age >= DOUBT_MAX) {
+        if self.doubt.is_some() && (self.repeat == Idempotency::Unsafe || age >= DOUBT_MAX) {
             return false;
         }
         match error {
@@ -72,7 +72,9 @@ impl Retries {
             Error::NoSuchShard(_) => true,
             Error::Failed(failure) if failure.reason == reason::SHARD_NOT_FOUND => true,
             // The replica that has found damage hands over to another one.
-            error if error.kind() == ErrorKind::Corrupt => self.repeat == Repeat::Reads && age < REPAIR_MAX,
+            error if error.kind() == ErrorKind::Corrupt => {
+                self.repeat == Idempotency::Reads && age < REPAIR_MAX
+            }
             error => matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutcomeUnknown),
         }
     }
@@ -96,8 +98,8 @@ mod tests {
     const NO_LEADER: Error = Error::NotLeader(ShardId(1));
 
     /// Returns how many of these attempts are made, one each second, and what the caller is told.
-    fn outcome(repeat: Repeat, errors: &[Error]) -> (usize, Error) {
-        let (mut retries, mut ages) = (Retries::new(repeat), (1..).map(Duration::from_secs));
+    fn outcome(repeat: Idempotency, errors: &[Error]) -> (usize, Error) {
+        let (mut retries, mut ages) = (RetryState::new(repeat), (1..).map(Duration::from_secs));
         let last = errors.iter().position(|error| !retries.failed(error, ages.next().expect("endless")));
         let last = last.unwrap_or(errors.len() - 1);
         (last + 1, retries.give_up(errors[last].clone()))
@@ -106,19 +108,22 @@ mod tests {
     #[test]
     fn a_call_that_may_have_been_done_is_repeated_only_if_that_is_safe_and_stays_in_doubt() {
         let errors = [NO_LEADER, Error::Unknown, NO_LEADER, Error::DiskFull, NO_LEADER];
-        assert_eq!(outcome(Repeat::Unsafe, &errors), (2, Error::Unknown));
-        assert_eq!(outcome(Repeat::Safe, &errors), (4, Error::Unknown));
-        assert_eq!(outcome(Repeat::Reads, &errors), (4, Error::DiskFull));
+        assert_eq!(outcome(Idempotency::Unsafe, &errors), (2, Error::Unknown));
+        assert_eq!(outcome(Idempotency::Safe, &errors), (4, Error::Unknown));
+        assert_eq!(outcome(Idempotency::Reads, &errors), (4, Error::DiskFull));
         let silent = Error::Unanswered(z4_types::HostId("b".into()));
-        assert_eq!(outcome(Repeat::Safe, &[silent.clone(), NO_LEADER]).1, silent, "the host is named");
-        assert_eq!(outcome(Repeat::Safe, &[Error::Unknown, Error::AnswerNotKept]), (2, Error::AnswerNotKept));
+        assert_eq!(outcome(Idempotency::Safe, &[silent.clone(), NO_LEADER]).1, silent, "the host is named");
+        assert_eq!(
+            outcome(Idempotency::Safe, &[Error::Unknown, Error::AnswerNotKept]),
+            (2, Error::AnswerNotKept)
+        );
     }
 
     #[test]
     fn only_a_call_in_doubt_gives_up_before_shards_forget_its_request_id() {
         let mut errors = vec![NO_LEADER; 30];
-        assert_eq!(outcome(Repeat::Unsafe, &errors), (30, NO_LEADER));
+        assert_eq!(outcome(Idempotency::Unsafe, &errors), (30, NO_LEADER));
         errors[0] = Error::Unknown;
-        assert_eq!(outcome(Repeat::Safe, &errors), (10, Error::Unknown));
+        assert_eq!(outcome(Idempotency::Safe, &errors), (10, Error::Unknown));
     }
 }

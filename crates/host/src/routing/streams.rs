@@ -16,9 +16,11 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use z4_types::{ErrorKind, Index};
 
-use super::{Attempt, Route, Router};
+use super::{Route, RouteAttempt, Router};
 use crate::error::Error;
-use crate::questions::{MachineAnswer, MachineCall, PeerAnswer, Query, Question, StreamPlace, Wanted};
+use crate::questions::{
+    MachineAnswer, MachineCall, MachineOperation, PeerRequest, PeerResponse, Query, StreamPlace,
+};
 
 /// How often the host of a stream hears that its reader is still there.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -28,9 +30,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The items of an answer. Dropping it ends the query.
-pub struct AnswerStream {
+pub struct ResponseStream {
     router: Arc<Router>,
-    at: Attempt,
+    at: RouteAttempt,
     index: Index,
     place: StreamPlace,
     /// The items that were received, and not returned yet.
@@ -39,7 +41,7 @@ pub struct AnswerStream {
     open: Option<oneshot::Sender<()>>,
 }
 
-impl AnswerStream {
+impl ResponseStream {
     /// Returns the last entry in the state that all items show.
     #[must_use]
     pub fn index(&self) -> Index {
@@ -52,7 +54,7 @@ impl AnswerStream {
     /// `Unavailable` if the stream is lost, and `Internal` if the query has failed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         while self.items.is_empty() && self.open.is_some() {
-            let page = self.router.call_stream(&self.at, Wanted::ReadStream(self.place)).await?;
+            let page = self.router.call_stream(&self.at, MachineOperation::ReadStream(self.place)).await?;
             self.place.received += page.answers.len() as u64;
             self.items = page.answers.into();
             if page.is_last {
@@ -73,14 +75,14 @@ impl Router {
         route: Route<'_>,
         question: Bytes,
         stale: Option<Index>,
-    ) -> Result<AnswerStream, Error> {
+    ) -> Result<ResponseStream, Error> {
         let route = if stale.is_some() { route.stale() } else { route };
         let query = Query { questions: vec![question], stale: stale.map(|index| index.0) };
-        let (answer, at) = self.call_machine(route, Wanted::OpenStream(query)).await?;
+        let (answer, at) = self.call_machine(route, MachineOperation::OpenStream(query)).await?;
 
         let (open, dropped) = oneshot::channel();
         tokio::spawn(Arc::clone(self).keep_stream(at.clone(), answer.stream, dropped));
-        Ok(AnswerStream {
+        Ok(ResponseStream {
             router: Arc::clone(self),
             at,
             index: Index(answer.index),
@@ -91,21 +93,25 @@ impl Router {
     }
 
     /// Keeps a stream open until its reader is `dropped`. Failures are left to the next read.
-    async fn keep_stream(self: Arc<Self>, at: Attempt, stream: u64, mut dropped: oneshot::Receiver<()>) {
+    async fn keep_stream(self: Arc<Self>, at: RouteAttempt, stream: u64, mut dropped: oneshot::Receiver<()>) {
         while timeout(KEEP_ALIVE, &mut dropped).await.is_err() {
-            drop(self.call_stream(&at, Wanted::KeepStream(stream)).await);
+            drop(self.call_stream(&at, MachineOperation::KeepStream(stream)).await);
         }
-        drop(self.call_stream(&at, Wanted::CloseStream(stream)).await);
+        drop(self.call_stream(&at, MachineOperation::CloseStream(stream)).await);
     }
 
-    async fn call_stream(self: &Arc<Self>, at: &Attempt, wanted: Wanted) -> Result<MachineAnswer, Error> {
+    async fn call_stream(
+        self: &Arc<Self>,
+        at: &RouteAttempt,
+        wanted: MachineOperation,
+    ) -> Result<MachineAnswer, Error> {
         let Some(host) = &at.host else { return self.local.serve(at.shard, wanted, None).await };
         let question =
-            Question::Machine(MachineCall { shard: at.shard.0, wanted: Some(wanted), payer: None });
+            PeerRequest::Machine(MachineCall { shard: at.shard.0, wanted: Some(wanted), payer: None });
         let attempts = async {
             loop {
                 match self.ask(host, at.shard, question.clone()).await {
-                    Ok(PeerAnswer::Machine(answer)) => return Ok(answer),
+                    Ok(PeerResponse::Machine(answer)) => return Ok(answer),
                     Ok(_) => return Err(Error::unreadable()),
                     Err(Error::Unanswered(_) | Error::Unreachable(..) | Error::Overloaded(_)) => {
                         sleep(RETRY_PAUSE).await

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use z4_types::Failure;
 
-use crate::pool::{Claim, Held, Pool};
+use crate::pool::{PoolClaim, PoolPermit, ResourcePool};
 
 /// The first pause before a call is tried again. A new leader usually announces itself within this time.
 const PAUSE_FIRST: Duration = Duration::from_millis(5);
@@ -23,24 +23,24 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 
 /// The places for clients' calls that wait. It closes when the host begins to stop. Clones share the places.
 #[derive(Debug, Clone)]
-pub struct WaitingRoom {
-    places: Pool,
+pub struct WaitingCalls {
+    places: ResourcePool,
     closed: watch::Receiver<bool>,
 }
 
 /// The pauses of a call that cannot be answered yet.
 #[derive(Debug, Default)]
-pub struct Pauses {
+pub struct RetryBackoff {
     last: Duration,
     /// The sum of all pauses so far.
     pub(super) total: Duration,
-    place: Option<Held>,
+    place: Option<PoolPermit>,
 }
 
-impl WaitingRoom {
+impl WaitingCalls {
     /// Returns a room that closes when `closed` becomes true.
     #[must_use]
-    pub fn new(places: Pool, closed: watch::Receiver<bool>) -> Self {
+    pub fn new(places: ResourcePool, closed: watch::Receiver<bool>) -> Self {
         Self { places, closed }
     }
 
@@ -59,7 +59,7 @@ impl WaitingRoom {
     }
 }
 
-impl Pauses {
+impl RetryBackoff {
     /// Waits until it is time to try again. Returns false instead if the deadline is too close, or the room closes.
     ///
     /// # Errors
@@ -67,7 +67,7 @@ impl Pauses {
     pub async fn wait(
         &mut self,
         deadline: Instant,
-        room: Option<(&WaitingRoom, Claim)>,
+        room: Option<(&WaitingCalls, PoolClaim)>,
     ) -> Result<bool, Failure> {
         self.last = (self.last * 2).clamp(PAUSE_FIRST, PAUSE_MAX);
         self.total += self.last;

@@ -49,7 +49,7 @@ async fn a_shard_whose_voters_all_start_late_gets_a_leader() {
     let registry =
         until("two hosts have formed the cluster", async || hosts[0].handle().newest_registry().await.ok())
             .await;
-    let is_late = |shard: &z4_registry::Shard| shard.voters().all(|voter| voter.host == hosts[2].id());
+    let is_late = |shard: &z4_registry::ShardRecord| shard.voters().all(|voter| voter.host == hosts[2].id());
     assert!(registry.shards.iter().any(is_late), "some shard needs the third host");
 
     hosts[2].start();

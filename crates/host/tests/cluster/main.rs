@@ -12,12 +12,12 @@ mod unknown_peers;
 
 use std::time::Duration;
 
-use z4_host::{Config, Handle};
-use z4_registry::{Command, Registry};
+use z4_host::{Config, HostHandle};
+use z4_registry::{Registry, RegistryCommand};
 use z4_service::{Listing, Session, Timing};
 use z4_task_shard::{ScheduleChange, SchedulePause};
 use z4_tasks::command::{NewTask, SetMode};
-use z4_tasks::{ListFilter, Overlap, ScheduleInfo, SchedulePatch, Settings, SlotFate};
+use z4_tasks::{ListFilter, OverlapPolicy, QueueSettings, ScheduleInfo, SchedulePatch, ScheduleSlotOutcome};
 use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::Hosts;
 use z4_types::{BucketId, ErrorKind, HostId, QueueName, ShardId, ShardKind, reason};
@@ -28,7 +28,7 @@ struct Machines {
 }
 
 impl Machines {
-    fn running(&self) -> Vec<Handle> {
+    fn running(&self) -> Vec<HostHandle> {
         self.all.running()
     }
 
@@ -112,7 +112,7 @@ impl Machines {
     }
 }
 
-fn shard_of(handle: &Handle, queue: &QueueName) -> Option<ShardId> {
+fn shard_of(handle: &HostHandle, queue: &QueueName) -> Option<ShardId> {
     handle.registry().buckets.holder(BucketId::of(queue))
 }
 
@@ -146,10 +146,10 @@ async fn formed_with(change: impl Fn(&mut Config)) -> Machines {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_that_is_created_later_runs_on_all_hosts_and_survives_a_restart() {
     let mut machines = formed().await;
-    let create = Command::CreateShard {
+    let create = RegistryCommand::CreateShard {
         kind: ShardKind::TASKS,
         name: "more".into(),
-        placement: z4_host::Placement::new(),
+        placement: z4_host::PlacementRules::new(),
     };
     machines.all[1].handle().change(create.clone()).await.expect("is created");
     machines.all[2].handle().change(create).await.expect("to create it again changes nothing");
@@ -296,7 +296,7 @@ async fn policies_apply_on_every_shard_also_under_a_new_leader() {
     for queue in &queues {
         machines.push(queue).await;
     }
-    let set = |attempts| Settings { max_attempts: Some(attempts), ..Settings::default() };
+    let set = |attempts| QueueSettings { max_attempts: Some(attempts), ..QueueSettings::default() };
     let last = machines.all[2].session();
     last.call().queues().set_policy("mail/*", Some(&set(3))).await.expect("from any host");
     assert_eq!(
@@ -325,7 +325,7 @@ async fn a_schedule_fires_each_slot_once_although_the_leader_changes() {
     until("the schedule is set", || async {
         let patch = SchedulePatch {
             cron: Some("@every 1s".into()),
-            overlap: Some(Overlap::Allow),
+            overlap: Some(OverlapPolicy::Allow),
             ..SchedulePatch::default()
         };
         let (queue, name) = (ticks.clone(), name.to_owned());
@@ -378,7 +378,7 @@ async fn a_schedule_fires_each_slot_once_although_the_leader_changes() {
         slots.windows(2).all(|pair| pair[1] == pair[0] + 1_000),
         "each slot once, none missing: {slots:?}"
     );
-    assert!(rows.iter().all(|row| matches!(row.fate, SlotFate::Fired { .. })), "{rows:?}");
+    assert!(rows.iter().all(|row| matches!(row.fate, ScheduleSlotOutcome::Fired { .. })), "{rows:?}");
     // Each time has created one task, and the task says which time it was.
     let mut said: Vec<&String> = tasks.iter().map(|task| &task.metadata[1].1).collect();
     said.sort();
@@ -411,13 +411,13 @@ async fn a_host_with_a_full_disk_does_not_lead_while_others_have_space() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_that_meets_a_full_leader_is_made_again_if_the_others_have_space() {
-    use z4_host::{Error, Repeat, Route};
+    use z4_host::{Error, Idempotency, Route};
 
     let machines = formed().await;
     until("the hosts know of each other's space, and the call gets through", async || {
         let mut answers = vec![Ok(()), Err(Error::DiskFull)];
         let attempt = |_| std::future::ready(answers.pop().expect("two are enough"));
-        let route = Route::new(z4_types::ShardId(1), Repeat::Unsafe);
+        let route = Route::new(z4_types::ShardId(1), Idempotency::Unsafe);
         machines.all[0].handle().router().route(route, attempt).await.is_ok()
     })
     .await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use z4_host::{Placement, Refusal, ReplicaFault, parse_tags};
+use z4_host::{PlacementRules, RegistryRefusal, ReplicaFault, parse_tags};
 use z4_machine::{ApplyOutcome, LogPosition, RowMachine, RowReader, RowStore};
 use z4_types::{Index, ShardTime};
 
@@ -34,12 +34,12 @@ async fn with_note(zones: &[u8]) -> (Machines, ShardId) {
     let hosts = Hosts::new(zones.len()).configure(|config| {
         config.tags = parse_tags(&format!("zone={}", zone.next().expect("one each"))).expect("a tag");
         config.replication = 3;
-        config.machines = z4_host::Machines::new().with("note", |_| Note);
+        config.machines = z4_host::MachineCatalog::new().with("note", |_| Note);
     });
     let machines = Machines { all: hosts.form() };
     let handle = machines.all[0].handle();
     let shard = until("a shard is created", || async {
-        handle.add_shard("note", "note", Placement::new()).await.ok()
+        handle.add_shard("note", "note", PlacementRules::new()).await.ok()
     })
     .await;
     until("a note is written", || async { handle.propose(shard, "kept").await.ok() }).await;
@@ -49,7 +49,7 @@ async fn with_note(zones: &[u8]) -> (Machines, ShardId) {
     (machines, shard)
 }
 
-fn operator(handle: &Handle) -> z4_embed::Handle {
+fn operator(handle: &HostHandle) -> z4_embed::Handle {
     handle.clone().into()
 }
 
@@ -129,7 +129,7 @@ async fn replicas_are_changed_by_hand_from_a_host_that_has_none() {
     has(3, 0).await;
     handle.move_leader(shard, &new).await.expect("takes over");
     let second = operator(&handle).create_replica(shard, &new, true).await;
-    assert_eq!(second, Err(Refusal::ReplicaExists { host: new.clone(), shard }.into()));
+    assert_eq!(second, Err(RegistryRefusal::ReplicaExists { host: new.clone(), shard }.into()));
     operator(&handle).create_replica(shard, &old, true).await.expect("is created");
     has(3, 1).await;
     operator(&handle).promote_replica(shard, &old).await.expect("is promoted");
@@ -138,9 +138,9 @@ async fn replicas_are_changed_by_hand_from_a_host_that_has_none() {
     has(3, 1).await;
     operator(&handle).delete_replica(shard, &new).await.expect("is deleted");
     has(3, 0).await;
-    assert_eq!(handle.add_shard("note", "note", Placement::new()).await, Ok(shard));
+    assert_eq!(handle.add_shard("note", "note", PlacementRules::new()).await, Ok(shard));
     operator(&handle)
-        .update_shard(shard, Placement::new().cover(&[("reads", "yes")]))
+        .update_shard(shard, PlacementRules::new().cover(&[("reads", "yes")]))
         .await
         .expect("is updated");
     operator(&handle)
@@ -159,7 +159,7 @@ async fn a_deleted_shard_leaves_every_disk_also_that_of_a_host_that_was_away() {
     machines.all[2].stop();
     let handle = machines.all[0].handle();
     operator(&handle).delete_shard(old).await.expect("is deleted");
-    let new = handle.add_shard("note", "note", Placement::new()).await.expect("the name is free");
+    let new = handle.add_shard("note", "note", PlacementRules::new()).await.expect("the name is free");
     assert!(new > old);
     assert_eq!(until("the new shard answers", || async { handle.query(new, "").await.ok() }).await.bytes, "");
     drop(handle);

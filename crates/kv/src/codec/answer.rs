@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use super::{DEPTH_MAX, Decoder, Encoder, Malformed, NUMBERS_BYTES};
+use super::{DEPTH_MAX, Decoder, Encoder, MalformedBytes, NUMBERS_BYTES};
 use crate::Error;
-use crate::answer::{Body, KvAnswer, Status};
-use crate::history::History;
+use crate::answer::{KvResponse, ResponseBody, RevisionStatus};
+use crate::history::HistoryPage;
 use crate::pair::{LeaseId, Revision};
-use crate::quiet::Quiet;
+use crate::quiet::UnchangedRange;
 
 const ERROR: u8 = 0;
 const PUT: u8 = 1;
@@ -24,7 +24,7 @@ const HASH: u8 = 11;
 
 /// Encodes an answer.
 #[must_use]
-pub fn encode_answer(answer: &Result<KvAnswer, Error>) -> Bytes {
+pub fn encode_answer(answer: &Result<KvResponse, Error>) -> Bytes {
     let mut out = Encoder::default();
     match answer {
         Err(error) => {
@@ -52,7 +52,7 @@ pub(crate) fn encode_whole_range(revision: Revision, count: u64, pairs: &[u8]) -
 ///
 /// # Errors
 /// If the bytes cannot be decoded.
-pub fn decode_answer(bytes: &Bytes) -> Result<Result<KvAnswer, Error>, Malformed> {
+pub fn decode_answer(bytes: &Bytes) -> Result<Result<KvResponse, Error>, MalformedBytes> {
     let mut reader = Decoder::new(bytes, "answer");
     if bytes.first() == Some(&ERROR) {
         reader.byte()?;
@@ -66,29 +66,29 @@ pub fn decode_answer(bytes: &Bytes) -> Result<Result<KvAnswer, Error>, Malformed
 }
 
 impl Encoder {
-    fn answer(&mut self, answer: &KvAnswer) {
+    fn answer(&mut self, answer: &KvResponse) {
         let kind = match &answer.body {
-            Body::Put { .. } => PUT,
-            Body::Deleted { .. } => DELETED,
-            Body::Range { .. } => RANGE,
-            Body::Txn { .. } => TXN,
-            Body::Done => DONE,
-            Body::Lease { .. } => LEASE,
-            Body::LeaseState { .. } => LEASE_STATE,
-            Body::Leases(_) => LEASES,
-            Body::Status(_) => STATUS,
-            Body::History(_) => HISTORY,
-            Body::Hash { .. } => HASH,
+            ResponseBody::Put { .. } => PUT,
+            ResponseBody::Deleted { .. } => DELETED,
+            ResponseBody::Range { .. } => RANGE,
+            ResponseBody::Txn { .. } => TXN,
+            ResponseBody::Done => DONE,
+            ResponseBody::Lease { .. } => LEASE,
+            ResponseBody::LeaseState { .. } => LEASE_STATE,
+            ResponseBody::Leases(_) => LEASES,
+            ResponseBody::Status(_) => STATUS,
+            ResponseBody::History(_) => HISTORY,
+            ResponseBody::Hash { .. } => HASH,
         };
         self.byte(kind);
         self.number(answer.revision.0);
         match &answer.body {
-            Body::Put { previous } => self.list(previous.as_slice(), Self::pair),
-            Body::Deleted { count, previous } => {
+            ResponseBody::Put { previous } => self.list(previous.as_slice(), Self::pair),
+            ResponseBody::Deleted { count, previous } => {
                 self.number(*count);
                 self.list(previous, Self::pair);
             }
-            Body::Range { pairs, more, count } => {
+            ResponseBody::Range { pairs, more, count } => {
                 self.0.reserve(
                     pairs.iter().map(|pair| pair.key.len() + pair.value.len() + NUMBERS_BYTES).sum(),
                 );
@@ -96,27 +96,27 @@ impl Encoder {
                 self.byte(u8::from(*more));
                 self.number(*count);
             }
-            Body::Txn { succeeded, answers } => {
+            ResponseBody::Txn { succeeded, answers } => {
                 self.byte(u8::from(*succeeded));
                 self.list(answers, Self::answer);
             }
-            Body::Done => {}
-            Body::Lease { id, seconds } => {
+            ResponseBody::Done => {}
+            ResponseBody::Lease { id, seconds } => {
                 self.number(id.0);
                 self.signed(*seconds);
             }
-            Body::LeaseState { id, left_seconds, seconds, keys } => {
+            ResponseBody::LeaseState { id, left_seconds, seconds, keys } => {
                 self.number(id.0);
                 self.signed(*left_seconds);
                 self.signed(*seconds);
                 self.list(keys, |out, key| out.bytes(key));
             }
-            Body::Leases(ids) => self.list(ids, |out, id| out.number(id.0)),
-            Body::Status(status) => {
+            ResponseBody::Leases(ids) => self.list(ids, |out, id| out.number(id.0)),
+            ResponseBody::Status(status) => {
                 self.number(status.compacted.0);
                 self.byte(u8::from(status.sweeping));
             }
-            Body::History(history) => {
+            ResponseBody::History(history) => {
                 self.number(history.oldest.0);
                 self.number(history.next.0);
                 self.list(&history.events, Self::events);
@@ -126,7 +126,7 @@ impl Encoder {
                     out.list(quiet.written.as_slice(), Self::pair);
                 });
             }
-            Body::Hash { hash, revision, compacted } => {
+            ResponseBody::Hash { hash, revision, compacted } => {
                 self.number((*hash).into());
                 self.number(revision.0);
                 self.number(compacted.0);
@@ -136,29 +136,29 @@ impl Encoder {
 }
 
 impl Decoder<'_> {
-    fn answer(&mut self, depth: usize) -> Result<KvAnswer, Malformed> {
+    fn answer(&mut self, depth: usize) -> Result<KvResponse, MalformedBytes> {
         let (kind, revision) = (self.byte()?, Revision(self.number()?));
         let body = match kind {
-            PUT => Body::Put { previous: self.list(Self::pair)?.pop() },
-            DELETED => Body::Deleted { count: self.number()?, previous: self.list(Self::pair)? },
+            PUT => ResponseBody::Put { previous: self.list(Self::pair)?.pop() },
+            DELETED => ResponseBody::Deleted { count: self.number()?, previous: self.list(Self::pair)? },
             RANGE => {
                 let pairs = self.list(Self::pair)?;
-                Body::Range { pairs, more: self.byte()? != 0, count: self.number()? }
+                ResponseBody::Range { pairs, more: self.byte()? != 0, count: self.number()? }
             }
             TXN if depth <= DEPTH_MAX => {
                 let succeeded = self.byte()? != 0;
-                Body::Txn { succeeded, answers: self.list(|reader| reader.answer(depth + 1))? }
+                ResponseBody::Txn { succeeded, answers: self.list(|reader| reader.answer(depth + 1))? }
             }
-            DONE => Body::Done,
-            LEASE => Body::Lease { id: LeaseId(self.number()?), seconds: self.signed()? },
-            LEASE_STATE => Body::LeaseState {
+            DONE => ResponseBody::Done,
+            LEASE => ResponseBody::Lease { id: LeaseId(self.number()?), seconds: self.signed()? },
+            LEASE_STATE => ResponseBody::LeaseState {
                 id: LeaseId(self.number()?),
                 left_seconds: self.signed()?,
                 seconds: self.signed()?,
                 keys: self.list(Self::bytes)?,
             },
-            LEASES => Body::Leases(self.list(|reader| reader.number().map(LeaseId))?),
-            STATUS => Body::Status(Status {
+            LEASES => ResponseBody::Leases(self.list(|reader| reader.number().map(LeaseId))?),
+            STATUS => ResponseBody::Status(RevisionStatus {
                 revision,
                 compacted: Revision(self.number()?),
                 sweeping: self.byte()? != 0,
@@ -168,16 +168,20 @@ impl Decoder<'_> {
                 let events = self.list(Self::events)?;
                 let quiet = self.list(|input| {
                     let (range, since) = (input.key_range()?, Revision(input.number()?));
-                    Ok(Quiet { range, since, written: input.list(Self::pair)?.pop() })
+                    Ok(UnchangedRange { range, since, written: input.list(Self::pair)?.pop() })
                 })?;
-                Body::History(History { revision, oldest, events, next, quiet })
+                ResponseBody::History(HistoryPage { revision, oldest, events, next, quiet })
             }
             HASH => {
                 let hash = u32::try_from(self.number()?).map_err(|_| self.malformed())?;
-                Body::Hash { hash, revision: Revision(self.number()?), compacted: Revision(self.number()?) }
+                ResponseBody::Hash {
+                    hash,
+                    revision: Revision(self.number()?),
+                    compacted: Revision(self.number()?),
+                }
             }
             _ => return Err(self.malformed()),
         };
-        Ok(KvAnswer { revision, body })
+        Ok(KvResponse { revision, body })
     }
 }

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::{DEPTH_MAX, Decoder, Encoder, Malformed, flag, flags};
+use super::{DEPTH_MAX, Decoder, Encoder, MalformedBytes, flag, flags};
 use crate::pair::Revision;
 use crate::request::{
-    Command, Compare, Comparison, Delete, Expected, KeyRange, Operation, Order, Put, Question, Range,
-    Retention, Target, Txn,
+    Command, ComparisonOp, Delete, ExpectedValue, KeyRange, Put, RangeQuery, ReadRequest, RevisionRetention,
+    SortField, SortOrder, Txn, TxnCondition, TxnOperation,
 };
 
 const PUT: u8 = 1;
@@ -27,10 +27,11 @@ const HISTORY: u8 = 15;
 const HASH: u8 = 16;
 const PART: u8 = 17;
 
-const ORDERS: [Order; 2] = [Order::Ascending, Order::Descending];
-const TARGETS: [Target; 5] = [Target::Key, Target::Version, Target::Created, Target::Modified, Target::Value];
-const COMPARISONS: [Comparison; 4] =
-    [Comparison::Equal, Comparison::Greater, Comparison::Less, Comparison::NotEqual];
+const ORDERS: [SortOrder; 2] = [SortOrder::Ascending, SortOrder::Descending];
+const TARGETS: [SortField; 5] =
+    [SortField::Key, SortField::Version, SortField::Created, SortField::Modified, SortField::Value];
+const COMPARISONS: [ComparisonOp; 4] =
+    [ComparisonOp::Equal, ComparisonOp::Greater, ComparisonOp::Less, ComparisonOp::NotEqual];
 
 impl Command {
     /// Encodes the command.
@@ -47,7 +48,7 @@ impl Command {
             Self::Revoke { id } => out.signed_fields(REVOKE, &[*id]),
             Self::EndLeases => out.byte(END_LEASES),
             Self::Sweep => out.byte(SWEEP),
-            Self::Retain(Retention { revisions, age_ms }) => {
+            Self::Retain(RevisionRetention { revisions, age_ms }) => {
                 out.byte(RETAIN);
                 out.number(*revisions);
                 out.number(*age_ms);
@@ -60,7 +61,7 @@ impl Command {
     ///
     /// # Errors
     /// If the bytes cannot be decoded.
-    pub fn decode(bytes: &Bytes) -> Result<Self, Malformed> {
+    pub fn decode(bytes: &Bytes) -> Result<Self, MalformedBytes> {
         let mut reader = Decoder::new(bytes, "command");
         let command = match reader.byte()? {
             PUT => Self::Put(reader.put()?),
@@ -72,7 +73,9 @@ impl Command {
             REVOKE => Self::Revoke { id: reader.signed()? },
             END_LEASES => Self::EndLeases,
             SWEEP => Self::Sweep,
-            RETAIN => Self::Retain(Retention { revisions: reader.number()?, age_ms: reader.number()? }),
+            RETAIN => {
+                Self::Retain(RevisionRetention { revisions: reader.number()?, age_ms: reader.number()? })
+            }
             _ => return Err(reader.malformed()),
         };
         reader.end()?;
@@ -80,7 +83,7 @@ impl Command {
     }
 }
 
-impl Question {
+impl ReadRequest {
     /// Encodes the question.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -114,7 +117,7 @@ impl Question {
     ///
     /// # Errors
     /// If the bytes cannot be decoded.
-    pub fn decode(bytes: &Bytes) -> Result<Self, Malformed> {
+    pub fn decode(bytes: &Bytes) -> Result<Self, MalformedBytes> {
         let mut reader = Decoder::new(bytes, "question");
         let question = match reader.byte()? {
             RANGE => Self::Range(reader.range()?),
@@ -164,7 +167,7 @@ impl Encoder {
         self.byte(u8::from(delete.previous));
     }
 
-    fn range(&mut self, range: &Range) {
+    fn range(&mut self, range: &RangeQuery) {
         self.byte(RANGE);
         self.key_range(&range.range);
         self.signed(range.limit);
@@ -184,44 +187,44 @@ impl Encoder {
         self.list(&txn.otherwise, Self::operation);
     }
 
-    fn operation(&mut self, operation: &Operation) {
+    fn operation(&mut self, operation: &TxnOperation) {
         match operation {
-            Operation::Put(put) => self.put(put),
-            Operation::Delete(delete) => self.delete(delete),
-            Operation::Range(range) => self.range(range),
-            Operation::Txn(txn) => self.kind_and_txn(txn),
+            TxnOperation::Put(put) => self.put(put),
+            TxnOperation::Delete(delete) => self.delete(delete),
+            TxnOperation::Range(range) => self.range(range),
+            TxnOperation::Txn(txn) => self.kind_and_txn(txn),
         }
     }
 
-    fn compare(&mut self, compare: &Compare) {
+    fn compare(&mut self, compare: &TxnCondition) {
         self.byte(position(&COMPARISONS, &compare.result));
         let (target, number) = match &compare.expected {
-            Expected::Version(number) => (0, *number),
-            Expected::Created(number) => (1, *number),
-            Expected::Modified(number) => (2, *number),
-            Expected::Lease(number) => (3, *number),
-            Expected::Value(_) => (4, 0),
+            ExpectedValue::Version(number) => (0, *number),
+            ExpectedValue::Created(number) => (1, *number),
+            ExpectedValue::Modified(number) => (2, *number),
+            ExpectedValue::Lease(number) => (3, *number),
+            ExpectedValue::Value(_) => (4, 0),
         };
         self.byte(target);
         self.key_range(&compare.range);
         match &compare.expected {
-            Expected::Value(value) => self.bytes(value),
+            ExpectedValue::Value(value) => self.bytes(value),
             _ => self.signed(number),
         }
     }
 }
 
 impl Decoder<'_> {
-    pub(super) fn key_range(&mut self) -> Result<KeyRange, Malformed> {
+    pub(super) fn key_range(&mut self) -> Result<KeyRange, MalformedBytes> {
         Ok(KeyRange { key: self.bytes()?, end: self.bytes()? })
     }
 
-    fn one_of<T: Copy>(&mut self, all: &[T]) -> Result<T, Malformed> {
+    fn one_of<T: Copy>(&mut self, all: &[T]) -> Result<T, MalformedBytes> {
         let position = self.byte()?;
         all.get(usize::from(position)).copied().ok_or_else(|| self.malformed())
     }
 
-    fn put(&mut self) -> Result<Put, Malformed> {
+    fn put(&mut self) -> Result<Put, MalformedBytes> {
         let key = self.bytes()?;
         let flags = self.byte()?;
         Ok(Put {
@@ -234,14 +237,14 @@ impl Decoder<'_> {
         })
     }
 
-    fn delete(&mut self) -> Result<Delete, Malformed> {
+    fn delete(&mut self) -> Result<Delete, MalformedBytes> {
         Ok(Delete { range: self.key_range()?, previous: self.byte()? != 0 })
     }
 
-    fn range(&mut self) -> Result<Range, Malformed> {
+    fn range(&mut self) -> Result<RangeQuery, MalformedBytes> {
         let (range, limit, revision) = (self.key_range()?, self.signed()?, self.signed()?);
         let (order, target, flags) = (self.one_of(&ORDERS)?, self.one_of(&TARGETS)?, self.byte()?);
-        Ok(Range {
+        Ok(RangeQuery {
             range,
             limit,
             revision,
@@ -256,7 +259,7 @@ impl Decoder<'_> {
         })
     }
 
-    fn txn(&mut self, depth: usize) -> Result<Txn, Malformed> {
+    fn txn(&mut self, depth: usize) -> Result<Txn, MalformedBytes> {
         if depth > DEPTH_MAX {
             return Err(self.malformed());
         }
@@ -267,27 +270,27 @@ impl Decoder<'_> {
         })
     }
 
-    fn operation(&mut self, depth: usize) -> Result<Operation, Malformed> {
+    fn operation(&mut self, depth: usize) -> Result<TxnOperation, MalformedBytes> {
         Ok(match self.byte()? {
-            PUT => Operation::Put(self.put()?),
-            DELETE => Operation::Delete(self.delete()?),
-            RANGE => Operation::Range(self.range()?),
-            TXN => Operation::Txn(self.txn(depth + 1)?),
+            PUT => TxnOperation::Put(self.put()?),
+            DELETE => TxnOperation::Delete(self.delete()?),
+            RANGE => TxnOperation::Range(self.range()?),
+            TXN => TxnOperation::Txn(self.txn(depth + 1)?),
             _ => return Err(self.malformed()),
         })
     }
 
-    fn compare(&mut self) -> Result<Compare, Malformed> {
+    fn compare(&mut self) -> Result<TxnCondition, MalformedBytes> {
         let (result, target, range) = (self.one_of(&COMPARISONS)?, self.byte()?, self.key_range()?);
         let expected = match target {
-            0 => Expected::Version(self.signed()?),
-            1 => Expected::Created(self.signed()?),
-            2 => Expected::Modified(self.signed()?),
-            3 => Expected::Lease(self.signed()?),
-            4 => Expected::Value(self.bytes()?),
+            0 => ExpectedValue::Version(self.signed()?),
+            1 => ExpectedValue::Created(self.signed()?),
+            2 => ExpectedValue::Modified(self.signed()?),
+            3 => ExpectedValue::Lease(self.signed()?),
+            4 => ExpectedValue::Value(self.bytes()?),
             _ => return Err(self.malformed()),
         };
-        Ok(Compare { range, result, expected })
+        Ok(TxnCondition { range, result, expected })
     }
 }
 

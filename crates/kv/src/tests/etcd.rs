@@ -19,7 +19,8 @@ use z4_golden::Log;
 
 use super::harness::Harness;
 use crate::{
-    Body, Command, Delete, Error, KeyRange, KvAnswer, LeaseId, Notice, Put, Question, Status, Watchers,
+    Command, Delete, Error, KeyRange, KvResponse, LeaseId, Put, ReadRequest, ResponseBody, RevisionStatus,
+    WatchNotice, Watchers,
 };
 use requests::Request;
 
@@ -43,7 +44,7 @@ struct Case {
     base: u64,
     /// The leases whose id was chosen by the store.
     leases: Vec<LeaseId>,
-    streams: BTreeMap<String, (Watchers, Vec<Notice>)>,
+    streams: BTreeMap<String, (Watchers, Vec<WatchNotice>)>,
 }
 
 #[test]
@@ -102,9 +103,9 @@ impl Case {
         Self { harness, live, base, leases: Vec::new(), streams: BTreeMap::new() }
     }
 
-    fn status(&self) -> Status {
-        match self.harness.ask(&Question::Status).expect("there is always a status").body {
-            Body::Status(status) => status,
+    fn status(&self) -> RevisionStatus {
+        match self.harness.ask(&ReadRequest::Status).expect("there is always a status").body {
+            ResponseBody::Status(status) => status,
             body => panic!("{body:?} is not a status"),
         }
     }
@@ -125,7 +126,8 @@ impl Case {
             Ok(Request::Question(question)) => self.harness.ask(&question),
         };
         self.notify();
-        if let (Ok(KvAnswer { body: Body::Lease { id, .. }, .. }), "Lease/LeaseGrant") = (&answer, method)
+        if let (Ok(KvResponse { body: ResponseBody::Lease { id, .. }, .. }), "Lease/LeaseGrant") =
+            (&answer, method)
             && body.get("ID").is_none()
         {
             self.leases.push(*id);

@@ -7,7 +7,10 @@ use z4_machine::{Index, LeaderTime, LogPosition, Millis, RowMachine, ShardTime, 
 
 use super::strict::StrictStore;
 use crate::machine::State;
-use crate::{Body, Command, Error, Events, History, KvAnswer, Machine, Question, decode_answer};
+use crate::{
+    Command, Error, HistoryPage, KvMachine, KvResponse, ReadRequest, ResponseBody, RevisionEvents,
+    decode_answer,
+};
 
 /// The kinds of entries in [`Harness::log`].
 pub(super) const COMMAND: u8 = 1;
@@ -16,7 +19,7 @@ const QUESTION: u8 = 2;
 /// A machine for tests.
 pub(super) struct Harness {
     pub(super) rows: StrictStore,
-    pub(super) machine: Machine,
+    pub(super) machine: KvMachine,
     /// The elapsed time of the test, milliseconds.
     pub(super) clock: u64,
     /// The time at which this replica became the leader.
@@ -27,7 +30,7 @@ pub(super) struct Harness {
     pub(super) follower: Option<StrictStore>,
     index: u64,
     /// The events that were not taken yet.
-    pub(super) events: Vec<Events>,
+    pub(super) events: Vec<RevisionEvents>,
     /// All commands and questions so far. Each has its kind, an encoded [`LogPosition`], and its bytes.
     pub(super) log: RefCell<Vec<Vec<u8>>>,
 }
@@ -36,7 +39,7 @@ impl Harness {
     pub(super) fn new(restarts: bool) -> Self {
         Self {
             rows: StrictStore::default(),
-            machine: Machine::new(),
+            machine: KvMachine::new(),
             clock: 1_000_000,
             led_since: 0,
             restarts,
@@ -52,14 +55,14 @@ impl Harness {
     }
 
     /// Applies a command and checks the invariants.
-    pub(super) fn run(&mut self, command: &Command) -> Result<KvAnswer, Error> {
+    pub(super) fn run(&mut self, command: &Command) -> Result<KvResponse, Error> {
         let bytes = command.encode();
         assert_eq!(Command::decode(&bytes).as_ref(), Ok(command), "a command survives its encoding");
         self.run_encoded(bytes)
     }
 
     /// Like [`Self::run`], for a command that may be marked with [`crate::limited`].
-    pub(super) fn run_encoded(&mut self, bytes: Bytes) -> Result<KvAnswer, Error> {
+    pub(super) fn run_encoded(&mut self, bytes: Bytes) -> Result<KvResponse, Error> {
         if self.restarts {
             self.machine = reloaded(&self.rows);
         }
@@ -69,7 +72,7 @@ impl Harness {
             term: Term(1),
             time: self.now(),
             answered: true,
-            version: Machine::version(),
+            version: KvMachine::version(),
             ..LogPosition::default()
         };
         self.note(COMMAND, &at, &bytes);
@@ -81,7 +84,7 @@ impl Harness {
         }
 
         for event in &outcome.events {
-            self.events.push(Events::decode(event).expect("written by the machine"));
+            self.events.push(RevisionEvents::decode(event).expect("written by the machine"));
         }
         self.check();
         decode_answer(&outcome.answer).expect("written by the machine")
@@ -96,9 +99,9 @@ impl Harness {
         self.check();
     }
 
-    pub(super) fn ask(&self, question: &Question) -> Result<KvAnswer, Error> {
+    pub(super) fn ask(&self, question: &ReadRequest) -> Result<KvResponse, Error> {
         let bytes = question.encode();
-        assert_eq!(Question::decode(&bytes).as_ref(), Ok(question), "a question survives its encoding");
+        assert_eq!(ReadRequest::decode(&bytes).as_ref(), Ok(question), "a question survives its encoding");
         self.note(QUESTION, &LogPosition { time: self.now(), ..LogPosition::default() }, &bytes);
         let answer = match self.machine.long_query(self.now(), &bytes) {
             Some(answer) => answer(&self.rows),
@@ -116,9 +119,9 @@ impl Harness {
     }
 
     /// Reads a part of the history.
-    pub(super) fn history(&self, question: &Question) -> History {
+    pub(super) fn history(&self, question: &ReadRequest) -> HistoryPage {
         match self.ask(question).expect("history is always answered").body {
-            Body::History(history) => history,
+            ResponseBody::History(history) => history,
             body => panic!("{body:?} is no history"),
         }
     }
@@ -161,8 +164,8 @@ impl Harness {
     }
 }
 
-fn reloaded(rows: &StrictStore) -> Machine {
-    let mut machine = Machine::new();
+fn reloaded(rows: &StrictStore) -> KvMachine {
+    let mut machine = KvMachine::new();
     machine.reload(rows).expect("the rows are good");
     machine
 }

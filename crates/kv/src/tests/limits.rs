@@ -5,7 +5,10 @@ use z4_machine::{RowMachine as _, RowStore as _};
 use super::harness::Harness;
 use crate::budget::{ANSWER_BYTES_MAX, PAIR_BYTES};
 use crate::rows::META;
-use crate::{Body, Command, Delete, Error, KeyRange, Operation, Order, Put, Question, Range, Revision, Txn};
+use crate::{
+    Command, Delete, Error, KeyRange, Put, RangeQuery, ReadRequest, ResponseBody, Revision, SortOrder, Txn,
+    TxnOperation,
+};
 
 /// Four pairs with such a value and a key of one byte fill an answer exactly.
 const QUARTER: usize = ANSWER_BYTES_MAX / 4 - PAIR_BYTES - 1;
@@ -14,12 +17,12 @@ fn put(key: u8, bytes: usize) -> Put {
     Put { key: vec![key].into(), value: vec![0; bytes].into(), ..Put::default() }
 }
 
-fn txn(then: Vec<Operation>) -> Txn {
+fn txn(then: Vec<TxnOperation>) -> Txn {
     Txn { then, ..Txn::default() }
 }
 
-fn all() -> Range {
-    Range { range: KeyRange::prefix(b""), ..Range::default() }
+fn all() -> RangeQuery {
+    RangeQuery { range: KeyRange::prefix(b""), ..RangeQuery::default() }
 }
 
 /// Returns a store with the keys 1, 2, and so on, whose values have these sizes.
@@ -31,18 +34,20 @@ fn store(sizes: &[usize]) -> Harness {
     store
 }
 
-fn keys(store: &Harness, range: Range) -> Result<Vec<u8>, Error> {
-    let Body::Range { pairs, .. } = store.ask(&Question::Range(range))?.body else { panic!("no range") };
+fn keys(store: &Harness, range: RangeQuery) -> Result<Vec<u8>, Error> {
+    let ResponseBody::Range { pairs, .. } = store.ask(&ReadRequest::Range(range))?.body else {
+        panic!("no range")
+    };
     Ok(pairs.iter().map(|pair| pair.key[0]).collect())
 }
 
 #[test]
 fn a_read_is_refused_only_if_its_own_page_is_too_large() {
     let store = store(&[&[QUARTER; 10][..], &[0; 4]].concat());
-    let last = |limit| Range { limit, order: Order::Descending, ..all() };
-    assert_eq!(keys(&store, Range { limit: 4, ..all() }), Ok(vec![1, 2, 3, 4]));
+    let last = |limit| RangeQuery { limit, order: SortOrder::Descending, ..all() };
+    assert_eq!(keys(&store, RangeQuery { limit: 4, ..all() }), Ok(vec![1, 2, 3, 4]));
     assert_eq!(keys(&store, last(7)), Ok(vec![14, 13, 12, 11, 10, 9, 8]));
-    for range in [all(), Range { limit: 5, ..all() }, last(8), last(0)] {
+    for range in [all(), RangeQuery { limit: 5, ..all() }, last(8), last(0)] {
         assert_eq!(keys(&store, range), Err(Error::AnswerTooLarge));
     }
 }
@@ -51,7 +56,7 @@ fn a_read_is_refused_only_if_its_own_page_is_too_large() {
 fn only_short_ranges_are_read_on_the_thread_of_the_shards() {
     let is_short = |sizes: &[usize]| {
         let Harness { machine, rows, .. } = store(sizes);
-        machine.short_query(&rows, &Question::Range(all()).encode()).expect("the rows are good").is_some()
+        machine.short_query(&rows, &ReadRequest::Range(all()).encode()).expect("the rows are good").is_some()
     };
     assert_eq!([&[1; 4][..], &[1; 5], &[QUARTER]].map(is_short), [true, false, false]);
 }
@@ -62,17 +67,17 @@ fn every_version_of_a_busy_key_is_found_also_after_it_was_deleted() {
     let delete = Command::Delete(Delete { range: all().range, previous: false });
     let mut states = Vec::new();
     for round in 0..40 {
-        let puts = Command::Txn(txn((1..6).map(|key| Operation::Put(put(key, round))).collect()));
+        let puts = Command::Txn(txn((1..6).map(|key| TxnOperation::Put(put(key, round))).collect()));
         store.run(if round == 29 { &delete } else { &puts }).expect("is done");
-        states.push(store.ask(&Question::Range(all())).expect("is read"));
+        states.push(store.ask(&ReadRequest::Range(all())).expect("is read"));
     }
     for (compacted, oldest) in states.iter().enumerate() {
         for state in &states[compacted..] {
-            let old = Range { revision: state.revision.0.cast_signed(), ..all() };
-            assert_eq!(store.ask(&Question::Range(old)).expect("is read").body, state.body);
+            let old = RangeQuery { revision: state.revision.0.cast_signed(), ..all() };
+            assert_eq!(store.ask(&ReadRequest::Range(old)).expect("is read").body, state.body);
         }
         let since =
-            Question::History { from: oldest.revision, changes_max: 1_000, ranges: vec![all().range] };
+            ReadRequest::History { from: oldest.revision, changes_max: 1_000, ranges: vec![all().range] };
         assert_eq!(store.history(&since).events, store.events[compacted..]);
         store.run(&Command::Compact { revision: oldest.revision.0.cast_signed() }).expect("is done");
         store.pass(0);
@@ -82,10 +87,10 @@ fn every_version_of_a_busy_key_is_found_also_after_it_was_deleted() {
 #[test]
 fn the_reads_of_a_transaction_share_one_budget_and_all_its_writes_are_made() {
     let mut store = store(&[QUARTER]);
-    let reads = vec![Operation::Txn(txn(vec![Operation::Range(all()); 2])); 3];
-    assert_eq!(store.ask(&Question::Txn(txn(reads.clone()))).err(), Some(Error::AnswerTooLarge));
+    let reads = vec![TxnOperation::Txn(txn(vec![TxnOperation::Range(all()); 2])); 3];
+    assert_eq!(store.ask(&ReadRequest::Txn(txn(reads.clone()))).err(), Some(Error::AnswerTooLarge));
     assert_eq!(store.run(&Command::Txn(txn(reads.clone()))).err(), Some(Error::AnswerTooLarge));
-    let mixed = [vec![Operation::Put(put(2, 0))], reads, vec![Operation::Put(put(3, 0))]].concat();
+    let mixed = [vec![TxnOperation::Put(put(2, 0))], reads, vec![TxnOperation::Put(put(3, 0))]].concat();
     assert_eq!(store.run(&Command::Txn(txn(mixed))).err(), Some(Error::DoneWithoutAnswer));
     assert_eq!(keys(&store, all()), Ok(vec![1, 2, 3]));
     assert_eq!(store.events.last().map(|events| events.revision), Some(Revision(3)));
@@ -94,7 +99,7 @@ fn the_reads_of_a_transaction_share_one_budget_and_all_its_writes_are_made() {
 #[test]
 fn a_write_whose_previous_pairs_are_too_large_is_done_and_says_so() {
     let mut store = store(&[QUARTER; 6]);
-    let puts = (1..=6).map(|key| Operation::Put(Put { previous: true, keep_value: true, ..put(key, 0) }));
+    let puts = (1..=6).map(|key| TxnOperation::Put(Put { previous: true, keep_value: true, ..put(key, 0) }));
     assert_eq!(store.run(&Command::Txn(txn(puts.collect()))).err(), Some(Error::DoneWithoutAnswer));
     let delete = Command::Delete(Delete { range: all().range, previous: true });
     assert_eq!(store.run(&delete).err(), Some(Error::DoneWithoutAnswer));
@@ -104,13 +109,13 @@ fn a_write_whose_previous_pairs_are_too_large_is_done_and_says_so() {
 #[test]
 fn a_key_that_the_compacted_revision_has_set_and_deleted_can_still_be_watched() {
     let mut store = store(&[]);
-    let delete = Operation::Delete(Delete { range: all().range, previous: false });
-    let both = [Operation::Put(put(1, 5_000)), delete].map(|each| Operation::Txn(txn(vec![each])));
+    let delete = TxnOperation::Delete(Delete { range: all().range, previous: false });
+    let both = [TxnOperation::Put(put(1, 5_000)), delete].map(|each| TxnOperation::Txn(txn(vec![each])));
     store.run(&Command::Txn(txn(both.into()))).expect("is allowed");
     store.run(&Command::Compact { revision: 2 }).expect("is compacted");
     store.pass(1);
     let history =
-        store.history(&Question::History { from: Revision(2), changes_max: 9, ranges: vec![all().range] });
+        store.history(&ReadRequest::History { from: Revision(2), changes_max: 9, ranges: vec![all().range] });
     let events =
         history.events[0].events.iter().flatten().map(|event| (event.deleted, event.pair.value.len()));
     assert_eq!(events.collect::<Vec<_>>(), [(false, 5_000), (true, 0)]);
@@ -134,7 +139,7 @@ fn a_watcher_continues_from_a_revision_that_has_aged_out_unless_it_has_missed_so
     let put = |key: &'static str| Command::Put(crate::Put { key: key.into(), ..Default::default() });
     let delete =
         |key: &'static str| Command::Delete(crate::Delete { range: KeyRange::key(key), previous: false });
-    let retain = Command::Retain(crate::Retention { revisions: 0, age_ms: 60_000 });
+    let retain = Command::Retain(crate::RevisionRetention { revisions: 0, age_ms: 60_000 });
     let before =
         [retain, put("quiet/a"), put("changed/a"), put("deleted/a"), put("quiet/b"), delete("quiet/b")];
     let start = before
@@ -148,10 +153,10 @@ fn a_watcher_continues_from_a_revision_that_has_aged_out_unless_it_has_missed_so
     }
     (0..3).for_each(|_| store.pass(60_000));
     let continues = |store: &Harness, prefix: &[u8]| {
-        let mut watchers = crate::Watchers::new(store.ask(&Question::Status).expect("is read").revision);
-        watchers.create(crate::Watch {
+        let mut watchers = crate::Watchers::new(store.ask(&ReadRequest::Status).expect("is read").revision);
+        watchers.create(crate::WatchRequest {
             start: start.0.cast_signed(),
-            ..crate::Watch::new(KeyRange::prefix(prefix))
+            ..crate::WatchRequest::new(KeyRange::prefix(prefix))
         });
         while let Some(question) = watchers.missing(10) {
             watchers.catch_up(&store.history(&question));
@@ -171,17 +176,18 @@ fn a_watcher_continues_from_a_revision_that_has_aged_out_unless_it_has_missed_so
 fn a_watcher_from_the_revision_that_wrote_its_key_gets_that_event_again() {
     let mut store = Harness::new(true);
     let put = |key: &'static str| Command::Put(crate::Put { key: key.into(), ..Default::default() });
-    store.run(&Command::Retain(crate::Retention { revisions: 0, age_ms: 60_000 })).expect("runs");
+    store.run(&Command::Retain(crate::RevisionRetention { revisions: 0, age_ms: 60_000 })).expect("runs");
     let revisions = ["a", "a", "busy", "busy"].map(|key| store.run(&put(key)).expect("runs").revision);
     (0..3).for_each(|_| store.pass(60_000));
     let notices = [0, 1, 2].map(|from| {
         let mut watchers = crate::Watchers::new(revisions[3]);
         let start = revisions[from].0.cast_signed();
-        watchers.create(crate::Watch { start, ..crate::Watch::new(KeyRange::prefix(b"a")) });
+        watchers.create(crate::WatchRequest { start, ..crate::WatchRequest::new(KeyRange::prefix(b"a")) });
         let question = watchers.missing(10).expect("is behind");
         watchers.catch_up(&store.history(&question)).pop().map(|notice| notice.kind)
     });
-    let [Some(crate::NoticeKind::Compacted(_)), Some(crate::NoticeKind::Events(events)), None] = notices
+    let [Some(crate::WatchNoticeKind::Compacted(_)), Some(crate::WatchNoticeKind::Events(events)), None] =
+        notices
     else {
         panic!("{notices:?}")
     };

@@ -14,7 +14,10 @@ use z4_types::CounterFloor;
 
 use super::harness::Harness;
 use crate::rows::{ANCHOR, PRESENT, VALUE};
-use crate::{Body, Command, Error, Events, KeyRange, Put, Question, Quiet, Range, Revision, Status, limited};
+use crate::{
+    Command, Error, KeyRange, Put, RangeQuery, ReadRequest, ResponseBody, Revision, RevisionEvents,
+    RevisionStatus, UnchangedRange, limited,
+};
 use model::Model;
 use requests::{COMMANDS, QUESTIONS};
 
@@ -57,7 +60,7 @@ impl Test {
 
         // The store may choose any id. The model refuses one that is in use.
         if let Command::Grant { id: wanted @ 0, .. } = &mut command
-            && let Ok(Body::Lease { id, .. }) = answer.as_ref().map(|answer| &answer.body)
+            && let Ok(ResponseBody::Lease { id, .. }) = answer.as_ref().map(|answer| &answer.body)
         {
             *wanted = id.0.cast_signed();
             assert!(*wanted > 0);
@@ -80,36 +83,38 @@ impl Test {
         let now = self.harness.clock;
         let body = answer.clone().map(|answer| answer.body);
         match question {
-            Question::Range(range) => {
+            ReadRequest::Range(range) => {
                 assert_eq!(answer, self.model.range(&range));
 
                 // Ranges without sorting and filters have a fast path.
-                let Range { range, limit, keys_only, .. } = range;
-                let plain = Range { range, limit, keys_only, ..Range::default() };
-                assert_eq!(self.harness.ask(&Question::Range(plain.clone())), self.model.range(&plain));
+                let RangeQuery { range, limit, keys_only, .. } = range;
+                let plain = RangeQuery { range, limit, keys_only, ..RangeQuery::default() };
+                assert_eq!(self.harness.ask(&ReadRequest::Range(plain.clone())), self.model.range(&plain));
             }
-            Question::Part { range, .. } => {
-                let range = Range { limit: 0, ..range };
-                if let Ok(Body::Range { pairs, .. }) = self.model.range(&range).map(|all| all.body) {
+            ReadRequest::Part { range, .. } => {
+                let range = RangeQuery { limit: 0, ..range };
+                if let Ok(ResponseBody::Range { pairs, .. }) = self.model.range(&range).map(|all| all.body) {
                     assert_eq!(in_parts(&self.harness, range), pairs);
                 }
             }
-            Question::Txn(txn) if txn.only_reads() => {
+            ReadRequest::Txn(txn) if txn.only_reads() => {
                 assert_eq!(answer, self.model.run(&Command::Txn(txn), now))
             }
-            Question::Txn(_) => assert!(answer.is_err(), "a question cannot write"),
-            Question::Lease { id, with_keys } => assert_eq!(body, Ok(self.model.lease(id, with_keys, now))),
-            Question::Leases => {
+            ReadRequest::Txn(_) => assert!(answer.is_err(), "a question cannot write"),
+            ReadRequest::Lease { id, with_keys } => {
+                assert_eq!(body, Ok(self.model.lease(id, with_keys, now)))
+            }
+            ReadRequest::Leases => {
                 assert_eq!(
                     body,
-                    Ok(Body::Leases(self.model.leases().into_iter().map(|(_, id)| id).collect()))
+                    Ok(ResponseBody::Leases(self.model.leases().into_iter().map(|(_, id)| id).collect()))
                 );
             }
-            Question::History { from, changes_max, ranges } => {
+            ReadRequest::History { from, changes_max, ranges } => {
                 assert_eq!(self.history(from, changes_max, &ranges), self.model.history(&ranges, from));
             }
             // The status is checked after each step, and the hash at the end.
-            Question::Status | Question::Hash { .. } => {}
+            ReadRequest::Status | ReadRequest::Hash { .. } => {}
         }
     }
 
@@ -150,11 +155,13 @@ impl Test {
         self.model.follow_compaction(&self.status(), self.harness.clock);
 
         let revision = self.model.revision() as i64;
-        let hash =
-            |harness: &Harness| match harness.ask(&Question::Hash { revision }).map(|answer| answer.body) {
-                Ok(Body::Hash { hash, .. }) => hash,
-                answer => panic!("{answer:?} is not a hash"),
-            };
+        let hash = |harness: &Harness| match harness
+            .ask(&ReadRequest::Hash { revision })
+            .map(|answer| answer.body)
+        {
+            Ok(ResponseBody::Hash { hash, .. }) => hash,
+            answer => panic!("{answer:?} is not a hash"),
+        };
         let before = hash(&self.harness);
 
         let compact = Command::Compact { revision };
@@ -166,9 +173,9 @@ impl Test {
         assert_eq!([PRESENT, ANCHOR, VALUE].map(count), [self.model.keys(), 0, self.model.large_values()]);
     }
 
-    fn status(&self) -> Status {
-        match self.harness.ask(&Question::Status).map(|answer| answer.body) {
-            Ok(Body::Status(status)) => status,
+    fn status(&self) -> RevisionStatus {
+        match self.harness.ask(&ReadRequest::Status).map(|answer| answer.body) {
+            Ok(ResponseBody::Status(status)) => status,
             answer => panic!("{answer:?} is not a status"),
         }
     }
@@ -179,14 +186,14 @@ impl Test {
         mut from: Revision,
         changes_max: u64,
         ranges: &[KeyRange],
-    ) -> Result<Vec<Events>, Error> {
+    ) -> Result<Vec<RevisionEvents>, Error> {
         let mut found = Vec::new();
         loop {
             let part =
-                self.harness.history(&Question::History { from, changes_max, ranges: ranges.to_vec() });
+                self.harness.history(&ReadRequest::History { from, changes_max, ranges: ranges.to_vec() });
             if part.oldest > from {
                 assert!(ranges.iter().all(|range| part.quiet.iter().any(|quiet| quiet.range == *range)));
-                for Quiet { range, since, written } in part.quiet {
+                for UnchangedRange { range, since, written } in part.quiet {
                     let since = if written.is_none() { since } else { since.next() };
                     assert!(self.model.is_quiet(&range, since), "{range:?} has changed since {since:?}");
                 }
@@ -204,12 +211,14 @@ impl Test {
 }
 
 /// Returns the pairs of a range without a limit, as the parts bring them.
-fn in_parts(harness: &Harness, range: Range) -> Vec<crate::Pair> {
-    let mut all: Vec<crate::Pair> = Vec::new();
+fn in_parts(harness: &Harness, range: RangeQuery) -> Vec<crate::KeyValuePair> {
+    let mut all: Vec<crate::KeyValuePair> = Vec::new();
     loop {
-        let question =
-            Question::Part { range: Range { keys_only: false, ..range.clone() }, after: all.last().cloned() };
-        let Ok(Body::Range { pairs, more, .. }) = harness.ask(&question).map(|part| part.body) else {
+        let question = ReadRequest::Part {
+            range: RangeQuery { keys_only: false, ..range.clone() },
+            after: all.last().cloned(),
+        };
+        let Ok(ResponseBody::Range { pairs, more, .. }) = harness.ask(&question).map(|part| part.body) else {
             panic!("no part")
         };
         all.extend(pairs);

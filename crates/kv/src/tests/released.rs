@@ -8,14 +8,14 @@ use z4_machine::{LogPosition, RowMachine};
 
 use super::harness::COMMAND;
 use super::{etcd, script};
-use crate::{Command, Machine, Question};
+use crate::{Command, KvMachine, ReadRequest};
 
 #[test]
 fn entries_cause_the_released_writes() {
     z4_golden::record_logs("kv", || script::logs().chain(etcd::logs()).collect());
     z4_golden::replay("kv", "kv-rows", ROWS_ADVICE, |log| {
         let mut store = DigestStore::default();
-        let mut machine = Machine::new();
+        let mut machine = KvMachine::new();
         for entry in &log.entries {
             let (kind, mut rest) = entry.split_first().expect("an entry has a kind");
             let at = LogPosition::take(&mut rest, true).expect(ROWS_ADVICE);
@@ -28,7 +28,7 @@ fn entries_cause_the_released_writes() {
                 store.note_message(&outcome.events.concat());
             } else {
                 let answer = machine.query(&store, at.time, &request).expect(ROWS_ADVICE);
-                store.note_message(&Question::decode(&request).expect(ROWS_ADVICE).encode());
+                store.note_message(&ReadRequest::decode(&request).expect(ROWS_ADVICE).encode());
                 store.note_message(&answer);
             }
         }

@@ -3,7 +3,7 @@
 use z4_machine::{MemoryStore, RowStore as _, StoreWithGap};
 
 use super::harness::Harness;
-use crate::{Body, Command, Delete, KeyRange, Pair, Put, Question, Range, salvage};
+use crate::{Command, Delete, KeyRange, KeyValuePair, Put, RangeQuery, ReadRequest, ResponseBody, salvage};
 
 fn put(store: &mut Harness, number: i64) {
     let value = vec![number as u8; if number % 50 == 0 { 5_000 } else { 5 }];
@@ -12,12 +12,13 @@ fn put(store: &mut Harness, number: i64) {
     store.run(&Command::Put(put)).expect("is set");
 }
 
-fn pairs(store: &Harness) -> Vec<Pair> {
+fn pairs(store: &Harness) -> Vec<KeyValuePair> {
     let read = |count_only| {
-        let range = Range { range: KeyRange::prefix(b""), count_only, ..Range::default() };
-        store.ask(&Question::Range(range)).expect("is read").body
+        let range = RangeQuery { range: KeyRange::prefix(b""), count_only, ..RangeQuery::default() };
+        store.ask(&ReadRequest::Range(range)).expect("is read").body
     };
-    let (Body::Range { pairs, .. }, Body::Range { count, .. }) = (read(false), read(true)) else {
+    let (ResponseBody::Range { pairs, .. }, ResponseBody::Range { count, .. }) = (read(false), read(true))
+    else {
         panic!("no range")
     };
     assert_eq!(usize::try_from(count), Ok(pairs.len()));

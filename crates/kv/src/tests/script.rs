@@ -22,8 +22,8 @@ use z4_golden::{Log, Script};
 
 use super::harness::Harness;
 use crate::{
-    Body, Command, Delete, Error, KeyRange, KvAnswer, Notice, NoticeKind, Put, Question, Range, Retention,
-    Status, Watch, Watchers,
+    Command, Delete, Error, KeyRange, KvResponse, Put, RangeQuery, ReadRequest, ResponseBody,
+    RevisionRetention, RevisionStatus, WatchNotice, WatchNoticeKind, WatchRequest, Watchers,
 };
 
 #[test]
@@ -44,7 +44,7 @@ pub(super) fn logs() -> impl Iterator<Item = Log> {
 
 struct Runner {
     harness: Harness,
-    watchers: BTreeMap<String, (Watchers, Vec<Notice>)>,
+    watchers: BTreeMap<String, (Watchers, Vec<WatchNotice>)>,
     out: String,
 }
 
@@ -109,14 +109,16 @@ impl Runner {
             "renew" => Command::Renew { id: line.number(1) },
             "revoke" => Command::Revoke { id: line.number(1) },
             "compact" => Command::Compact { revision: line.number(1) },
-            "retain" => {
-                Command::Retain(Retention { revisions: line.option("revisions"), age_ms: line.option("age") })
-            }
+            "retain" => Command::Retain(RevisionRetention {
+                revisions: line.option("revisions"),
+                age_ms: line.option("age"),
+            }),
             "get" => {
-                let range = Range { range: line.range(1), revision: line.option("at"), ..Range::default() };
-                return self.ask(&Question::Range(range));
+                let range =
+                    RangeQuery { range: line.range(1), revision: line.option("at"), ..RangeQuery::default() };
+                return self.ask(&ReadRequest::Range(range));
             }
-            "left" => return self.ask(&Question::Lease { id: line.number(1), with_keys: true }),
+            "left" => return self.ask(&ReadRequest::Lease { id: line.number(1), with_keys: true }),
             "pass" => return self.harness.pass(line.number(1)),
             "outage" => {
                 self.harness.clock += line.number::<u64>(1);
@@ -136,18 +138,18 @@ impl Runner {
         self.print(&answer);
     }
 
-    fn ask(&mut self, question: &Question) {
+    fn ask(&mut self, question: &ReadRequest) {
         let answer = self.harness.ask(question);
         self.print(&answer);
     }
 
-    fn print(&mut self, answer: &Result<KvAnswer, Error>) {
+    fn print(&mut self, answer: &Result<KvResponse, Error>) {
         let text = match answer {
             Err(error) => error.to_string(),
-            Ok(KvAnswer { revision, body }) => match body {
-                Body::Put { .. } | Body::Done => format!("revision {revision}"),
-                Body::Deleted { count, .. } => format!("revision {revision}, deleted {count}"),
-                Body::Range { pairs, .. } => {
+            Ok(KvResponse { revision, body }) => match body {
+                ResponseBody::Put { .. } | ResponseBody::Done => format!("revision {revision}"),
+                ResponseBody::Deleted { count, .. } => format!("revision {revision}, deleted {count}"),
+                ResponseBody::Range { pairs, .. } => {
                     let pairs = pairs.iter().map(|pair| {
                         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
                         format!("{}={} ({})", text(&pair.key), text(&pair.value), pair.modified)
@@ -155,10 +157,10 @@ impl Runner {
                     let pairs: Vec<String> = pairs.collect();
                     if pairs.is_empty() { "nothing".to_owned() } else { pairs.join(", ") }
                 }
-                Body::Lease { seconds: 0, .. } => "no such lease".to_owned(),
-                Body::Lease { seconds, .. } => format!("{seconds} s"),
-                Body::LeaseState { left_seconds: -1, .. } => "no such lease".to_owned(),
-                Body::LeaseState { left_seconds, seconds, keys, .. } => {
+                ResponseBody::Lease { seconds: 0, .. } => "no such lease".to_owned(),
+                ResponseBody::Lease { seconds, .. } => format!("{seconds} s"),
+                ResponseBody::LeaseState { left_seconds: -1, .. } => "no such lease".to_owned(),
+                ResponseBody::LeaseState { left_seconds, seconds, keys, .. } => {
                     format!("{left_seconds} of {seconds} s, keys: {}", keys.len())
                 }
                 body => format!("{body:?}"),
@@ -167,9 +169,9 @@ impl Runner {
         writeln!(self.out, "{text}").expect("to a string");
     }
 
-    fn status(&self) -> Status {
-        match self.harness.ask(&Question::Status).map(|answer| answer.body) {
-            Ok(Body::Status(status)) => status,
+    fn status(&self) -> RevisionStatus {
+        match self.harness.ask(&ReadRequest::Status).map(|answer| answer.body) {
+            Ok(ResponseBody::Status(status)) => status,
             answer => panic!("{answer:?} is not a status"),
         }
     }
@@ -179,7 +181,7 @@ impl Runner {
         let all = || rows(b'E').chain(rows(b'U')).flat_map(|(_, part)| crate::changes::of(part).flatten());
         let versions = rows(b'H').count() + all().filter(|change| !change.previous.is_empty()).count();
         let changes = all().count();
-        let Status { revision, compacted, .. } = self.status();
+        let RevisionStatus { revision, compacted, .. } = self.status();
         writeln!(
             self.out,
             "at {revision}, compacted {compacted}: {versions} old versions, {changes} changes"
@@ -199,7 +201,8 @@ impl Runner {
 
     fn watch(&mut self, line: &Line<'_>) {
         let mut watchers = Watchers::new(self.status().revision);
-        let created = watchers.create(Watch { start: line.option("from"), ..Watch::new(line.range(2)) });
+        let created =
+            watchers.create(WatchRequest { start: line.option("from"), ..WatchRequest::new(line.range(2)) });
         self.watchers.insert(line.words[1].to_owned(), (watchers, vec![created]));
     }
 
@@ -210,9 +213,9 @@ impl Runner {
         }
         for notices in std::mem::take(notices) {
             let text = match notices.kind {
-                NoticeKind::Created => format!("created at {}", notices.revision),
-                NoticeKind::Compacted(oldest) => format!("ended: compacted, go on from {oldest}"),
-                NoticeKind::Events(events) => {
+                WatchNoticeKind::Created => format!("created at {}", notices.revision),
+                WatchNoticeKind::Compacted(oldest) => format!("ended: compacted, go on from {oldest}"),
+                WatchNoticeKind::Events(events) => {
                     let events = events.iter().map(|event| {
                         let key = String::from_utf8_lossy(&event.pair.key).into_owned();
                         let value = String::from_utf8_lossy(&event.pair.value).into_owned();

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use z4_machine::{Index, LogPosition, MemoryStore, RowMachine as _, ShardTime};
 
 use crate::{
-    Command, Compare, Comparison, Delete, Error, Expected, KeyRange, Machine, Operation, Put, Question,
-    Range, Target, Txn, decode_answer, limited,
+    Command, ComparisonOp, Delete, Error, ExpectedValue, KeyRange, KvMachine, Put, RangeQuery, ReadRequest,
+    SortField, Txn, TxnCondition, TxnOperation, decode_answer, limited,
 };
 
 const KEYS: u64 = 10_000;
 
 struct Store {
-    machine: Machine,
+    machine: KvMachine,
     rows: MemoryStore,
     at: LogPosition,
 }
@@ -19,7 +19,7 @@ struct Store {
 impl Store {
     fn new() -> Self {
         let at = LogPosition { answered: true, ..LogPosition::default() };
-        let mut store = Self { machine: Machine::new(), rows: MemoryStore::new(), at };
+        let mut store = Self { machine: KvMachine::new(), rows: MemoryStore::new(), at };
         for number in 0..KEYS {
             store.apply(&Command::Put(put(&format!("key/{number}"))).encode()).expect("is set");
         }
@@ -44,14 +44,18 @@ fn put(key: &str) -> Put {
     Put { key: key.to_owned().into(), ..Put::default() }
 }
 
-fn sorted(count: usize) -> Vec<Operation> {
-    let range =
-        Range { range: KeyRange::prefix(b"key/"), limit: 1, target: Target::Value, ..Range::default() };
-    vec![Operation::Range(range); count]
+fn sorted(count: usize) -> Vec<TxnOperation> {
+    let range = RangeQuery {
+        range: KeyRange::prefix(b"key/"),
+        limit: 1,
+        target: SortField::Value,
+        ..RangeQuery::default()
+    };
+    vec![TxnOperation::Range(range); count]
 }
 
-fn put_and(operations: Vec<Operation>) -> Txn {
-    Txn { then: [vec![Operation::Put(put("new"))], operations].concat(), ..Txn::default() }
+fn put_and(operations: Vec<TxnOperation>) -> Txn {
+    Txn { then: [vec![TxnOperation::Put(put("new"))], operations].concat(), ..Txn::default() }
 }
 
 #[test]
@@ -77,12 +81,16 @@ fn conditions_and_bytes_count_but_deletes_do_not() {
     store.apply(&Command::Put(large).encode()).expect("is set");
 
     for range in [KeyRange::prefix(b"key/"), KeyRange::key("large")] {
-        let compare = Compare { range, result: Comparison::NotEqual, expected: Expected::Value("x".into()) };
+        let compare = TxnCondition {
+            range,
+            result: ComparisonOp::NotEqual,
+            expected: ExpectedValue::Value("x".into()),
+        };
         let txn = Txn { compares: vec![compare; 100], ..put_and(Vec::new()) };
         assert_eq!(store.run(txn), Err(Error::TooMuchWork));
     }
 
-    let delete = Operation::Delete(Delete { range: KeyRange::prefix(b"key/"), previous: false });
+    let delete = TxnOperation::Delete(Delete { range: KeyRange::prefix(b"key/"), previous: false });
     assert_eq!(store.run(put_and([sorted(24), vec![delete]].concat())), Ok(true));
 }
 
@@ -99,7 +107,7 @@ fn an_entry_with_many_expensive_transactions_still_takes_cheap_ones() {
 #[test]
 fn a_question_is_refused_with_an_error_that_its_host_knows() {
     let store = Store::new();
-    let question = Question::Txn(Txn { then: sorted(51), ..Txn::default() }).encode();
+    let question = ReadRequest::Txn(Txn { then: sorted(51), ..Txn::default() }).encode();
     for (question, error) in [(limited(&question), Error::TooMuchWork), (question, Error::AnswerTooLarge)] {
         let read = store.machine.long_query(ShardTime::default(), &question).expect("it needs a view");
         assert_eq!(decode_answer(&read(&store.rows).expect("the rows are good")), Ok(Err(error)));

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::cell::Cell;
 
 use bytes::Bytes;
-use z4_kv::{Body, Command, KeyRange, Machine, Put, Range, Revision, range};
+use z4_kv::{Command, KeyRange, KvMachine, Put, RangeQuery, ResponseBody, Revision, range};
 use z4_machine::{LogPosition, MemoryStore, ReplicaFault, RowMachine, RowReader, RowVisitor};
 
 /// Counts the rows that are read, and how often we seek.
@@ -44,10 +44,10 @@ fn page(rows: &MemoryStore, prefix: &str, from: u64, revision: Revision) -> (u64
     let mut keys = KeyRange::prefix(prefix.as_bytes());
     keys.key = format!("{prefix}{from:07}").into();
     let revision = revision.0.cast_signed();
-    let request = Range { range: keys, limit: 500, revision, ..Range::default() };
+    let request = RangeQuery { range: keys, limit: 500, revision, ..RangeQuery::default() };
     let counting = Counting { rows, visited: Cell::new(0), seeks: Cell::new(0) };
     let answer = range(&counting, &request).expect("rows in memory do not fail").expect("a good request");
-    let Body::Range { pairs, more: true, count } = answer.body else {
+    let ResponseBody::Range { pairs, more: true, count } = answer.body else {
         panic!("{answer:?} is not a full page")
     };
     assert_eq!(pairs.len(), 500);
@@ -56,7 +56,7 @@ fn page(rows: &MemoryStore, prefix: &str, from: u64, revision: Revision) -> (u64
 
 #[test]
 fn a_page_of_a_million_keys_costs_as_much_as_one_of_a_thousand() {
-    let (mut machine, mut rows, at) = (Machine::new(), MemoryStore::new(), LogPosition::default());
+    let (mut machine, mut rows, at) = (KvMachine::new(), MemoryStore::new(), LogPosition::default());
     let mut apply =
         |command: &Bytes| machine.apply(&mut rows, &at, command).expect("rows in memory do not fail");
     let lists = [("few/", 1_000), ("many/", 1_000_000)];

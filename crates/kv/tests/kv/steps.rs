@@ -2,12 +2,14 @@
 //!
 //! The tests inside the crate use tiny steps and no pauses. These use the real ones.
 
-use z4_kv::{Body, Command, KvAnswer, Machine, Operation, Put, Question, Txn, decode_answer};
+use z4_kv::{
+    Command, KvMachine, KvResponse, Put, ReadRequest, ResponseBody, Txn, TxnOperation, decode_answer,
+};
 use z4_machine::{LeaderTime, LogPosition, MemoryStore, Millis, RowMachine, ShardTime};
 
 #[derive(Default)]
 struct Leader {
-    machine: Machine,
+    machine: KvMachine,
     rows: MemoryStore,
     now: ShardTime,
 }
@@ -18,7 +20,7 @@ impl Leader {
         self.machine.apply(&mut self.rows, &at, &command.encode()).expect("rows in memory do not fail");
     }
 
-    fn ask(&self, question: &Question) -> KvAnswer {
+    fn ask(&self, question: &ReadRequest) -> KvResponse {
         let answer = self.machine.query(&self.rows, self.now, &question.encode());
         decode_answer(&answer.expect("rows in memory do not fail")).expect("an answer").expect("no error")
     }
@@ -34,21 +36,23 @@ impl Leader {
     }
 
     fn leases(&self) -> usize {
-        let Body::Leases(leases) = self.ask(&Question::Leases).body else { panic!("another answer") };
+        let ResponseBody::Leases(leases) = self.ask(&ReadRequest::Leases).body else {
+            panic!("another answer")
+        };
         leases.len()
     }
 }
 
 #[test]
 fn sweeping_pauses_and_is_still_faster_than_large_transactions() {
-    let put = |key: u8| Operation::Put(Put { key: vec![key].into(), ..Put::default() });
+    let put = |key: u8| TxnOperation::Put(Put { key: vec![key].into(), ..Put::default() });
     let txn = Command::Txn(Txn { then: (0..100).map(put).collect(), ..Txn::default() });
     let mut leader = Leader::default();
     (0..50).for_each(|_| leader.run(&txn));
     leader.run(&Command::Compact { revision: 51 });
     leader.step();
     let mut written = 0;
-    while matches!(leader.ask(&Question::Status).body, Body::Status(status) if status.sweeping) {
+    while matches!(leader.ask(&ReadRequest::Status).body, ResponseBody::Status(status) if status.sweeping) {
         (0..10).for_each(|_| leader.run(&txn));
         written += 10;
         assert!(leader.step() > 0, "a pause comes before each further step");

@@ -15,9 +15,9 @@ use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_va
 /// An error: these bytes are not a registry, or not a command, in a format that this version knows.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the registry cannot be read: {0}")]
-pub struct Malformed(pub(super) &'static str);
+pub struct MalformedRecord(pub(super) &'static str);
 
-const CUT_SHORT: Malformed = Malformed("cut short");
+const CUT_SHORT: MalformedRecord = MalformedRecord("cut short");
 
 /// One value, as protobuf sees it. Texts and messages are bytes.
 pub(super) enum Wire<'a> {
@@ -34,7 +34,7 @@ impl<'a> Wire<'a> {
     }
 
     /// Takes a length and that many bytes from the front of `rest`.
-    pub(super) fn read_bytes(rest: &mut &'a [u8]) -> Result<Self, Malformed> {
+    pub(super) fn read_bytes(rest: &mut &'a [u8]) -> Result<Self, MalformedRecord> {
         let length = prost::decode_length_delimiter(&mut *rest).map_err(|_| CUT_SHORT)?;
         Ok(Self::Bytes(rest.split_off(..length).ok_or(CUT_SHORT)?.into()))
     }
@@ -68,7 +68,7 @@ impl<'a> Wire<'a> {
 pub(super) struct Message<'a>(pub(super) Vec<(u32, Wire<'a>)>);
 
 impl<'a> Message<'a> {
-    pub(super) fn parse(wire: &'a Wire<'_>) -> Result<Self, Malformed> {
+    pub(super) fn parse(wire: &'a Wire<'_>) -> Result<Self, MalformedRecord> {
         let (mut rest, mut fields) = (wire.bytes(), Vec::new());
         while !rest.is_empty() {
             fields.push(match decode_key(&mut rest) {
@@ -76,7 +76,7 @@ impl<'a> Message<'a> {
                     (number, Wire::Number(decode_varint(&mut rest).map_err(|_| CUT_SHORT)?))
                 }
                 Ok((number, WireType::LengthDelimited)) => (number, Wire::read_bytes(&mut rest)?),
-                _ => return Err(Malformed("a field is neither a number nor bytes")),
+                _ => return Err(MalformedRecord("a field is neither a number nor bytes")),
             });
         }
         Ok(Self(fields))
@@ -86,7 +86,10 @@ impl<'a> Message<'a> {
         self.0.iter().find(|field| field.0 == number).map(|field| &field.1)
     }
 
-    pub(super) fn repeated<T: Value, All: FromIterator<T>>(&self, number: u32) -> Result<All, Malformed> {
+    pub(super) fn repeated<T: Value, All: FromIterator<T>>(
+        &self,
+        number: u32,
+    ) -> Result<All, MalformedRecord> {
         self.0.iter().filter(|field| field.0 == number).map(|field| T::from_wire(&field.1)).collect()
     }
 }
@@ -94,13 +97,13 @@ impl<'a> Message<'a> {
 /// A type that is written as one number, text or message.
 pub(super) trait Value: Sized {
     fn to_wire(&self) -> Wire<'_>;
-    fn from_wire(wire: &Wire<'_>) -> Result<Self, Malformed>;
+    fn from_wire(wire: &Wire<'_>) -> Result<Self, MalformedRecord>;
 }
 
 /// A type that a field of a message can have.
 pub(super) trait Field: Sized {
     fn write(&self, number: u32, out: &mut Vec<u8>);
-    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed>;
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, MalformedRecord>;
 }
 
 /// A single value is left out if it is zero or empty.
@@ -112,7 +115,7 @@ impl<T: Value> Field for T {
         }
     }
 
-    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, MalformedRecord> {
         Self::from_wire(message.first(number).unwrap_or(&Wire::Number(0)))
     }
 }
@@ -122,7 +125,7 @@ impl<T: Value> Field for Option<T> {
         self.iter().for_each(|item| item.to_wire().write_field(number, out));
     }
 
-    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, MalformedRecord> {
         message.first(number).map(T::from_wire).transpose()
     }
 }
@@ -132,7 +135,7 @@ impl<T: Value> Field for Vec<T> {
         self.iter().for_each(|item| item.to_wire().write_field(number, out));
     }
 
-    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, MalformedRecord> {
         message.repeated(number)
     }
 }
@@ -142,7 +145,7 @@ impl<T: Value + Ord> Field for BTreeSet<T> {
         self.iter().for_each(|item| item.to_wire().write_field(number, out));
     }
 
-    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, MalformedRecord> {
         message.repeated(number)
     }
 }
@@ -152,7 +155,7 @@ impl<K: Value + Ord, V: Value> Field for BTreeMap<K, V> {
         self.iter().for_each(|(key, value)| pair(key, value).write_field(number, out));
     }
 
-    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, MalformedRecord> {
         message.repeated(number)
     }
 }
@@ -169,7 +172,7 @@ impl<A: Value, B: Value> Value for (A, B) {
         pair(&self.0, &self.1)
     }
 
-    fn from_wire(wire: &Wire<'_>) -> Result<Self, Malformed> {
+    fn from_wire(wire: &Wire<'_>) -> Result<Self, MalformedRecord> {
         let message = Message::parse(wire)?;
         Ok((A::read(1, &message)?, B::read(2, &message)?))
     }
@@ -180,7 +183,7 @@ impl<T: Value> Value for Box<T> {
         T::to_wire(self)
     }
 
-    fn from_wire(wire: &Wire<'_>) -> Result<Self, Malformed> {
+    fn from_wire(wire: &Wire<'_>) -> Result<Self, MalformedRecord> {
         T::from_wire(wire).map(Self::new)
     }
 }
@@ -194,7 +197,7 @@ macro_rules! values {
                 $write
             }
 
-            fn from_wire($wire: &Wire<'_>) -> Result<Self, Malformed> {
+            fn from_wire($wire: &Wire<'_>) -> Result<Self, MalformedRecord> {
                 $read
             }
         }
@@ -204,13 +207,13 @@ macro_rules! values {
 values! {
     bool: |flag| Wire::Number((*flag).into()), |wire| Ok(wire.number() != 0);
     u32: |number| Wire::Number((*number).into()),
-        |wire| wire.number().try_into().map_err(|_| Malformed("a number is too large"));
+        |wire| wire.number().try_into().map_err(|_| MalformedRecord("a number is too large"));
     u64: |number| Wire::Number(*number), |wire| Ok(wire.number());
     u128: |number| Wire::Bytes(number.to_le_bytes().to_vec().into()),
         |wire| wire.bytes().try_into().map(Self::from_le_bytes).map_err(|_| CUT_SHORT);
     Vec<u8>: |bytes| Wire::Bytes(bytes.into()), |wire| Ok(wire.bytes().into());
     String: |text| Wire::Bytes(text.as_bytes().into()),
-        |wire| Self::from_utf8(wire.bytes().into()).map_err(|_| Malformed("text is not UTF-8"));
+        |wire| Self::from_utf8(wire.bytes().into()).map_err(|_| MalformedRecord("text is not UTF-8"));
 }
 
 /// Writes structs that have one unnamed field as that field.
@@ -240,7 +243,7 @@ macro_rules! enums {
             $type: |value| Wire::Number(match value { $(Self::$variant => $number),* }),
             |wire| match wire.number() {
                 $($number => Ok(Self::$variant),)*
-                _ => Err(Malformed($unknown)),
+                _ => Err(MalformedRecord($unknown)),
             };
         )*}
     };
@@ -271,7 +274,7 @@ macro_rules! one_of {
                     $(let $only = Field::read(1, &data)?;)?
                     Ok(Self::$variant $({ $($field),* })? $(($only))?)
                 })*
-                _ => Err(Malformed($unknown)),
+                _ => Err(MalformedRecord($unknown)),
             };
         )*}
     };

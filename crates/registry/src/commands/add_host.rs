@@ -10,9 +10,9 @@
 use z4_types::HostId;
 
 use crate::command::check;
-use crate::host::{Host, HostStatus};
+use crate::host::{HostRecord, HostStatus};
 use crate::limits::HOSTS_MAX;
-use crate::refusal::Refusal;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
@@ -21,7 +21,7 @@ impl Registry {
         host: &HostId,
         address: &str,
         instance: Option<u64>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RegistryRefusal> {
         check::host(host)?;
         check::address(address)?;
         instance.map_or(Ok(()), check::instance)?;
@@ -39,9 +39,9 @@ impl Registry {
             Err(at) => {
                 self.require_free(address, host)?;
                 if self.hosts.len() == HOSTS_MAX {
-                    return Err(Refusal::TooManyHosts(HOSTS_MAX));
+                    return Err(RegistryRefusal::TooManyHosts(HOSTS_MAX));
                 }
-                let mut new = Host::new(host.clone(), address);
+                let mut new = HostRecord::new(host.clone(), address);
                 new.instance = instance.unwrap_or(0);
                 new.status = first_status(learner);
                 self.hosts.insert(at, new);
@@ -50,10 +50,13 @@ impl Registry {
         }
     }
 
-    fn ask_again(&mut self, at: usize, instance: Option<u64>) -> Result<(), Refusal> {
+    fn ask_again(&mut self, at: usize, instance: Option<u64>) -> Result<(), RegistryRefusal> {
         let known = &mut self.hosts[at];
         let Some(instance) = instance else {
-            return Err(Refusal::AlreadyMember { host: known.id.clone(), address: known.address.clone() });
+            return Err(RegistryRefusal::AlreadyMember {
+                host: known.id.clone(),
+                address: known.address.clone(),
+            });
         };
         // An operator added the host before it came, or it asked earlier and the answer was lost.
         known.require_instance(instance)?;
@@ -61,17 +64,17 @@ impl Registry {
         Ok(())
     }
 
-    fn come_back(&mut self, at: usize, address: &str, instance: Option<u64>) -> Result<(), Refusal> {
+    fn come_back(&mut self, at: usize, address: &str, instance: Option<u64>) -> Result<(), RegistryRefusal> {
         let id = self.hosts[at].id.clone();
         if instance.is_some_and(|instance| self.hosts[at].is_former(instance)) {
-            return Err(Refusal::Removed(id));
+            return Err(RegistryRefusal::Removed(id));
         }
         if let Some(shard) = self.shards.iter().find(|shard| shard.on(&id).is_some()) {
-            return Err(Refusal::StillMoving(shard.id));
+            return Err(RegistryRefusal::StillMoving(shard.id));
         }
         let known = &mut self.hosts[at];
         known.retire_instance();
-        *known = Host { former: std::mem::take(&mut known.former), ..Host::new(id, address) };
+        *known = HostRecord { former: std::mem::take(&mut known.former), ..HostRecord::new(id, address) };
         known.instance = instance.unwrap_or(0);
         Ok(())
     }

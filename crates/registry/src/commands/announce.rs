@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_types::{HostId, ShardKind};
 
 use crate::command::check;
-use crate::refusal::Refusal;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
@@ -22,7 +22,7 @@ impl Registry {
         doors: &BTreeMap<String, String>,
         tags: &BTreeMap<String, String>,
         (kinds, secured): (&BTreeSet<ShardKind>, bool),
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RegistryRefusal> {
         check::instance(instance)?;
         check::address(address)?;
         check::doors(doors)?;

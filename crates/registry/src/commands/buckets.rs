@@ -5,20 +5,20 @@
 
 use z4_types::{BucketSet, ShardId, ShardKind};
 
-use crate::buckets::{BucketCommand, Move};
-use crate::refusal::Refusal;
+use crate::buckets::{BucketCommand, BucketMove};
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
     /// Returns the move that can begin now, with all buckets that have to go this way. The leader of the source chooses
     /// some of them. Shards without a working majority are skipped, and nothing begins while most hosts are missing.
     #[must_use]
-    pub fn next_move(&self) -> Option<Move> {
+    pub fn next_move(&self) -> Option<BucketMove> {
         let works = |id| self.shard(id).is_some_and(|shard| self.has_majority(shard));
         self.buckets.next_move(works).filter(|_| !self.is_majority_missing() && !self.recovery.is_settling)
     }
 
-    pub(crate) fn change_buckets(&mut self, command: &BucketCommand) -> Result<(), Refusal> {
+    pub(crate) fn change_buckets(&mut self, command: &BucketCommand) -> Result<(), RegistryRefusal> {
         match (command, self.buckets.current) {
             (BucketCommand::Split { shard, name }, _) => self.split(*shard, name)?,
             (BucketCommand::Begin(begun), None) => self.begin_move(begun),
@@ -48,16 +48,18 @@ impl Registry {
         }
     }
 
-    fn begin_move(&mut self, begun: &Move) {
-        let fits = |next: Move| *begun == Move { buckets: next.buckets.intersection(&begun.buckets), ..next };
+    fn begin_move(&mut self, begun: &BucketMove) {
+        let fits = |next: BucketMove| {
+            *begun == BucketMove { buckets: next.buckets.intersection(&begun.buckets), ..next }
+        };
         if begun.buckets != BucketSet::NONE && self.next_move().is_some_and(fits) {
             self.buckets.current = Some(*begun);
         }
     }
 
-    fn split(&mut self, id: ShardId, name: &str) -> Result<(), Refusal> {
+    fn split(&mut self, id: ShardId, name: &str) -> Result<(), RegistryRefusal> {
         let (shard, share) = (self.require_shard(id)?, self.buckets.shares().remove(&id).unwrap_or_default());
-        let refuse = |why: &str| Err(Refusal::Invalid(format!("{shard} cannot be split: {why}")));
+        let refuse = |why: &str| Err(RegistryRefusal::Invalid(format!("{shard} cannot be split: {why}")));
         match self.shard_named(name).map(|known| known.id) {
             Some(new) if self.buckets.parents.get(&new) == Some(&id) && !self.buckets.is_retiring(new) => {
                 return Ok(());

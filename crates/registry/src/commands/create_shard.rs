@@ -10,10 +10,10 @@ use z4_types::{ClusterVersion, ShardId, ShardKind};
 
 use crate::command::check;
 use crate::limits::SHARDS_MAX;
-use crate::placement::Placement;
-use crate::refusal::Refusal;
+use crate::placement::PlacementRules;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
-use crate::shard::Shard;
+use crate::shard::ShardRecord;
 
 impl Registry {
     /// Creates a shard. A new task shard also gets its share of the buckets.
@@ -21,8 +21,8 @@ impl Registry {
         &mut self,
         kind: ShardKind,
         name: &str,
-        placement: &Placement,
-    ) -> Result<(), Refusal> {
+        placement: &PlacementRules,
+    ) -> Result<(), RegistryRefusal> {
         let new = ShardId(self.next_shard);
         self.create_empty_shard(kind, name, placement)?;
         if self.has_task_shard(new) {
@@ -32,10 +32,10 @@ impl Registry {
     }
 
     /// Refuses a task shard in a cluster that was formed without any, and therefore has no buckets to give it.
-    pub(crate) fn require_buckets(&self) -> Result<(), Refusal> {
+    pub(crate) fn require_buckets(&self) -> Result<(), RegistryRefusal> {
         let lacks_buckets = self.buckets.places.is_empty() && self.task_shards().next().is_some();
         if lacks_buckets && self.has_version(ClusterVersion::THIRD) {
-            return Err(Refusal::Invalid(
+            return Err(RegistryRefusal::Invalid(
                 "this cluster was formed without task shards, and cannot get one; form a new cluster for tasks".into(),
             ));
         }
@@ -46,15 +46,15 @@ impl Registry {
         &mut self,
         kind: ShardKind,
         name: &str,
-        placement: &Placement,
-    ) -> Result<(), Refusal> {
+        placement: &PlacementRules,
+    ) -> Result<(), RegistryRefusal> {
         check::shard(kind, name)?;
         placement.check()?;
 
         // The same request succeeds again, so that a program can create its shards at every start.
         if let Some(known) = self.shard_named(name) {
             if self.buckets.is_retiring(known.id) {
-                return Err(Refusal::Invalid(format!(
+                return Err(RegistryRefusal::Invalid(format!(
                     "{known} is being deleted; wait for that, or choose another name"
                 )));
             }
@@ -64,12 +64,12 @@ impl Registry {
             let describe = |kind, placement| format!("kind {kind} and placement \"{placement}\"");
             let existing = describe(known.kind, &known.placement);
             let requested = describe(kind, placement);
-            return Err(Refusal::ShardExists { name: name.into(), existing, requested });
+            return Err(RegistryRefusal::ShardExists { name: name.into(), existing, requested });
         }
 
         // Hosts use the largest id for their local records.
         if self.shards.len() == SHARDS_MAX || self.next_shard == u32::MAX {
-            return Err(Refusal::TooManyShards(self.shards.len()));
+            return Err(RegistryRefusal::TooManyShards(self.shards.len()));
         }
 
         // A kind that no host runs is probably a typing error, so the refusal lists those that exist.
@@ -79,13 +79,13 @@ impl Registry {
             known.push("tasks");
             known.sort_unstable();
             known.dedup();
-            return Err(Refusal::UnknownKind { kind, known: known.join(", ") });
+            return Err(RegistryRefusal::UnknownKind { kind, known: known.join(", ") });
         }
 
-        let shard = Shard {
+        let shard = ShardRecord {
             first_placement: placement.clone(),
             placement: placement.clone(),
-            ..Shard::new(ShardId(self.next_shard), kind, name)
+            ..ShardRecord::new(ShardId(self.next_shard), kind, name)
         };
         self.require_placeable(&shard)?;
         self.next_shard += 1;

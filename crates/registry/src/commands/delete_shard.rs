@@ -8,7 +8,7 @@
 
 use z4_types::ShardId;
 
-use crate::refusal::Refusal;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
@@ -18,12 +18,12 @@ impl Registry {
         id.0 < self.next_shard && self.shard(id).is_none()
     }
 
-    pub(crate) fn delete_shard(&mut self, id: ShardId) -> Result<(), Refusal> {
+    pub(crate) fn delete_shard(&mut self, id: ShardId) -> Result<(), RegistryRefusal> {
         if self.is_deleted(id) {
             return Ok(());
         }
         let shard = self.require_shard(id)?;
-        let refuse = |why: &str| Err(Refusal::Invalid(format!("{shard} cannot be deleted: {why}")));
+        let refuse = |why: &str| Err(RegistryRefusal::Invalid(format!("{shard} cannot be deleted: {why}")));
         if shard.is_registry() {
             return refuse("it holds the list of hosts and shards, without which the cluster cannot work");
         }

@@ -4,14 +4,14 @@
 use z4_types::HostId;
 
 use crate::host::HostStatus;
-use crate::refusal::Refusal;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
-    pub(crate) fn drain_host(&mut self, host: &HostId) -> Result<(), Refusal> {
+    pub(crate) fn drain_host(&mut self, host: &HostId) -> Result<(), RegistryRefusal> {
         // The `undrain` that follows would give it votes.
         if self.member_mut(host)?.is_standby() {
-            return Err(Refusal::Invalid(format!(
+            return Err(RegistryRefusal::Invalid(format!(
                 "host {host} belongs to the standby, so it needs no draining; just stop it, or remove it"
             )));
         }

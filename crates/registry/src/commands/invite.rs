@@ -5,14 +5,14 @@
 
 use crate::command::check;
 use crate::limits::INVITATIONS_MAX;
-use crate::refusal::Refusal;
-use crate::registry::{Invitation, Registry};
+use crate::refusal::RegistryRefusal;
+use crate::registry::{HostInvitation, Registry};
 
 impl Registry {
-    pub(crate) fn invite(&mut self, address: &str, learner: bool) -> Result<(), Refusal> {
+    pub(crate) fn invite(&mut self, address: &str, learner: bool) -> Result<(), RegistryRefusal> {
         check::address(address)?;
         if let Some(host) = self.members().find(|host| host.address == address) {
-            return Err(Refusal::AddressInUse { address: address.to_owned(), host: host.id.clone() });
+            return Err(RegistryRefusal::AddressInUse { address: address.to_owned(), host: host.id.clone() });
         }
         match self.invited.binary_search_by(|invited| (*invited.address).cmp(address)) {
             Ok(at) => self.invited[at].learner = learner,
@@ -20,9 +20,9 @@ impl Registry {
                 let what = format!(
                     "{INVITATIONS_MAX} hosts are invited and have not started yet; start or withdraw some"
                 );
-                return Err(Refusal::Invalid(what));
+                return Err(RegistryRefusal::Invalid(what));
             }
-            Err(at) => self.invited.insert(at, Invitation { address: address.to_owned(), learner }),
+            Err(at) => self.invited.insert(at, HostInvitation { address: address.to_owned(), learner }),
         }
         Ok(())
     }

@@ -8,7 +8,7 @@
 
 use z4_types::{ShardId, Term};
 
-use crate::refusal::Refusal;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
@@ -16,7 +16,12 @@ impl Registry {
         self.shards.update(shard, |shard| shard.claimed = shard.claimed.max(term));
     }
 
-    pub(crate) fn left(&mut self, shard: ShardId, term: Term, replicas: &[u64]) -> Result<(), Refusal> {
+    pub(crate) fn left(
+        &mut self,
+        shard: ShardId,
+        term: Term,
+        replicas: &[u64],
+    ) -> Result<(), RegistryRefusal> {
         if self.is_deleted(shard) {
             return Ok(());
         }
@@ -29,7 +34,7 @@ impl Registry {
         {
             // This never happens: a replica that has begun to leave is never wanted again.
             let (id, shard) = (wanted.id, shard.id);
-            return Err(Refusal::Invalid(format!(
+            return Err(RegistryRefusal::Invalid(format!(
                 "replica {id} of shard {shard} should exist, so it cannot have left"
             )));
         }

@@ -6,25 +6,25 @@
 
 use z4_types::HostId;
 
-use crate::host::Liveness;
+use crate::host::HostLiveness;
 use crate::limits::GRACE_MS_MAX;
-use crate::refusal::Refusal;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
-    pub(crate) fn set_liveness(&mut self, reports: &[(HostId, Liveness)]) -> Result<(), Refusal> {
+    pub(crate) fn set_liveness(&mut self, reports: &[(HostId, HostLiveness)]) -> Result<(), RegistryRefusal> {
         let may_lose = !self.is_majority_missing();
         for (id, liveness) in reports {
             let host = self
                 .hosts
                 .iter_mut()
                 .find(|host| host.id == *id)
-                .ok_or_else(|| Refusal::NotFound(id.clone()))?;
+                .ok_or_else(|| RegistryRefusal::NotFound(id.clone()))?;
             // A report can be late. A host that has come back meanwhile must get a whole new grace.
             let follows = match liveness {
-                Liveness::Up => true,
-                Liveness::Missing => host.is_up(),
-                Liveness::Lost => host.liveness == Liveness::Missing && may_lose,
+                HostLiveness::Up => true,
+                HostLiveness::Missing => host.is_up(),
+                HostLiveness::Lost => host.liveness == HostLiveness::Missing && may_lose,
             };
             if follows {
                 host.liveness = *liveness;
@@ -33,9 +33,9 @@ impl Registry {
         Ok(())
     }
 
-    pub(crate) fn set_grace(&mut self, grace_ms: u64) -> Result<(), Refusal> {
+    pub(crate) fn set_grace(&mut self, grace_ms: u64) -> Result<(), RegistryRefusal> {
         if grace_ms > GRACE_MS_MAX {
-            return Err(Refusal::Invalid("the grace can be at most 365 days".into()));
+            return Err(RegistryRefusal::Invalid("the grace can be at most 365 days".into()));
         }
         self.grace_ms = grace_ms;
         Ok(())

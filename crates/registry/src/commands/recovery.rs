@@ -12,8 +12,10 @@ use z4_types::{BucketSet, ClusterIncarnation, ClusterVersion, HostId, Millis, Sh
 
 use crate::buckets::Assignment;
 use crate::command::check;
-use crate::plan::choice::Choice;
-use crate::{Buckets, HostStatus, Placement, Refusal, Registry, Replica, Role, Shard};
+use crate::plan::choice::PlacementChoice;
+use crate::{
+    BucketTable, HostStatus, PlacementRules, Registry, RegistryRefusal, Replica, ReplicaRole, ShardRecord,
+};
 
 /// The lost hosts may have given out ids of replicas and numbers of moves that this registry does not know.
 const SKIPPED: u64 = 100_000;
@@ -22,7 +24,7 @@ const FLOOR_MAX: u64 = i64::MAX as u64;
 
 /// What the registry knows about rescues, restores and backups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Recovery {
+pub struct RecoveryState {
     /// Whether a rescue or a restore has not finished. No buckets move meanwhile.
     pub is_settling: bool,
     /// Whether that is the restore of a whole cluster.
@@ -44,10 +46,10 @@ pub struct Recovery {
 #[expect(missing_docs, reason = "the variants explain their fields")]
 pub enum RecoveryCommand {
     /// Removes the `lost` hosts at once. Of the `shards`, only the named replicas stay.
-    Rescue { floor: u64, lost: Vec<HostId>, shards: Vec<Survivors> },
+    Rescue { floor: u64, lost: Vec<HostId>, shards: Vec<SurvivingReplicas> },
     /// Empties or creates the `shards`. With the encoded `registry` of a backup, they replace all task shards, and its
     /// users and policies are added.
-    Restore { floor: u64, shards: Vec<Refill>, registry: Vec<u8> },
+    Restore { floor: u64, shards: Vec<ShardToRestore>, registry: Vec<u8> },
     /// Records which shards have the rows of buckets. Later ones in the list win.
     Settle { floor: u64, holders: Vec<(ShardId, BucketSet)> },
     /// Lets buckets move again.
@@ -56,15 +58,15 @@ pub enum RecoveryCommand {
     Release,
     /// Notes a complete backup of the state at the wall time `at`.
     BackedUp { at: Millis },
-    /// Sets [`Recovery::is_preparing`] and [`Recovery::carried`]. Needs cluster version 2.
+    /// Sets [`RecoveryState::is_preparing`] and [`RecoveryState::carried`]. Needs cluster version 2.
     Prepare { closes: bool, carried: String },
-    /// Sets [`Recovery::began_empty`]. Needs cluster version 2.
+    /// Sets [`RecoveryState::began_empty`]. Needs cluster version 2.
     BeginEmpty,
 }
 
 /// The replicas with which a shard goes on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Survivors {
+pub struct SurvivingReplicas {
     /// The shard.
     pub shard: ShardId,
     /// Their ids. The first one takes over. If there is none, the shard begins again.
@@ -73,17 +75,17 @@ pub struct Survivors {
 
 /// A shard that gets its rows from outside.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refill {
+pub struct ShardToRestore {
     /// Its state machine.
     pub kind: ShardKind,
     /// Its name.
     pub name: String,
     /// Counts if the shard is new, and if this cluster has such hosts.
-    pub placement: Placement,
+    pub placement: PlacementRules,
 }
 
 impl Registry {
-    pub(crate) fn recover(&mut self, command: &RecoveryCommand) -> Result<(), Refusal> {
+    pub(crate) fn recover(&mut self, command: &RecoveryCommand) -> Result<(), RegistryRefusal> {
         match command {
             // The floor names a rescue or restore. The same one is a repeated command, and a higher one begins anew.
             RecoveryCommand::Rescue { floor, .. } | RecoveryCommand::Restore { floor, .. }
@@ -95,10 +97,9 @@ impl Registry {
             RecoveryCommand::Restore { floor, shards, registry } if *floor > self.policies.floor => {
                 shards.iter().try_for_each(|shard| self.refill(shard))?;
                 if !registry.is_empty() {
-                    self.restore(
-                        &Self::decode(registry)
-                            .map_err(|why| Refusal::Invalid(format!("the registry of the backup: {why}")))?,
-                    )?;
+                    self.restore(&Self::decode(registry).map_err(|why| {
+                        RegistryRefusal::Invalid(format!("the registry of the backup: {why}"))
+                    })?)?;
                 }
                 self.require_buckets()?;
                 self.begin_recovery(*floor)?;
@@ -120,7 +121,7 @@ impl Registry {
 
             // Tasks must not be delivered from a cluster that is half restored.
             RecoveryCommand::Release if self.recovery.is_restoring => {
-                return Err(Refusal::Invalid(
+                return Err(RegistryRefusal::Invalid(
                     "the restore has not finished; run `z4t restore FROM` again".into(),
                 ));
             }
@@ -134,7 +135,7 @@ impl Registry {
                 self.recovery.backed_up_at = self.recovery.backed_up_at.max(*at)
             }
             _ => {
-                return Err(Refusal::Invalid(
+                return Err(RegistryRefusal::Invalid(
                     "another rescue or restore has begun since; let that one finish".into(),
                 ));
             }
@@ -148,9 +149,9 @@ impl Registry {
         self.buckets.finished
     }
 
-    fn begin_recovery(&mut self, floor: u64) -> Result<(), Refusal> {
+    fn begin_recovery(&mut self, floor: u64) -> Result<(), RegistryRefusal> {
         if floor > FLOOR_MAX && self.has_version(ClusterVersion::THIRD) {
-            return Err(Refusal::Invalid(format!(
+            return Err(RegistryRefusal::Invalid(format!(
                 "the floor {floor} is too high; check the clock of this host"
             )));
         }
@@ -164,7 +165,7 @@ impl Registry {
         Ok(())
     }
 
-    fn rescue(&mut self, lost: &[HostId], survivors: &[Survivors]) -> Result<(), Refusal> {
+    fn rescue(&mut self, lost: &[HostId], survivors: &[SurvivingReplicas]) -> Result<(), RegistryRefusal> {
         self.next_replica += SKIPPED;
         self.hosts
             .iter_mut()
@@ -179,14 +180,16 @@ impl Registry {
         }
         for mut shard in self.shards.clone().iter().cloned() {
             shard.replicas.retain(|replica| !lost.contains(&replica.host));
-            if let Some(Survivors { replicas, .. }) = survivors.iter().find(|each| each.shard == shard.id) {
+            if let Some(SurvivingReplicas { replicas, .. }) =
+                survivors.iter().find(|each| each.shard == shard.id)
+            {
                 let is_registry = shard.is_registry();
                 shard.replicas.retain(|replica| is_registry || replicas.contains(&replica.id));
                 for replica in &mut shard.replicas {
                     let takes_over = replicas.first() == Some(&replica.id);
-                    (replica.observed, replica.stopped) = (takes_over.then_some(Role::Voter), None);
+                    (replica.observed, replica.stopped) = (takes_over.then_some(ReplicaRole::Voter), None);
                     if takes_over {
-                        (replica.role, replica.group) = (Role::Voter, String::new());
+                        (replica.role, replica.group) = (ReplicaRole::Voter, String::new());
                     }
                 }
                 shard.claimed = Term(0);
@@ -196,23 +199,27 @@ impl Registry {
                 continue;
             }
             if shard.voters().next().is_none() {
-                shard.set_role(&shard.replicas[0].host.clone(), Role::Voter);
+                shard.set_role(&shard.replicas[0].host.clone(), ReplicaRole::Voter);
             }
             self.shards.insert(shard);
         }
         if is_takeover {
             self.relax_placements();
         }
-        self.check()
-            .map_err(|why| Refusal::Invalid(format!("the cluster cannot go on without these hosts: {why}")))
+        self.check().map_err(|why| {
+            RegistryRefusal::Invalid(format!("the cluster cannot go on without these hosts: {why}"))
+        })
     }
 
-    fn refill(&mut self, Refill { kind, name, placement }: &Refill) -> Result<(), Refusal> {
+    fn refill(
+        &mut self,
+        ShardToRestore { kind, name, placement }: &ShardToRestore,
+    ) -> Result<(), RegistryRefusal> {
         check::shard(*kind, name)?;
         let shard = match self.shard_named(name) {
             Some(known) if known.kind == *kind => known.clone(),
             Some(known) => {
-                return Err(Refusal::Invalid(format!(
+                return Err(RegistryRefusal::Invalid(format!(
                     "{known} is of kind {}, but of kind {kind} in the backup; delete it",
                     known.kind
                 )));
@@ -220,36 +227,36 @@ impl Registry {
             None => {
                 let id = ShardId(self.next_shard);
                 self.create_empty_shard(*kind, name, placement)
-                    .or_else(|_| self.create_empty_shard(*kind, name, &Placement::new()))?;
-                Shard { first_placement: placement.clone(), ..self.shards[id].clone() }
+                    .or_else(|_| self.create_empty_shard(*kind, name, &PlacementRules::new()))?;
+                ShardRecord { first_placement: placement.clone(), ..self.shards[id].clone() }
             }
         };
         self.empty(shard)
     }
 
     /// Replaces all replicas of a shard by a single one that waits for its rows.
-    fn empty(&mut self, shard: Shard) -> Result<(), Refusal> {
-        let mut shard = Shard {
+    fn empty(&mut self, shard: ShardRecord) -> Result<(), RegistryRefusal> {
+        let mut shard = ShardRecord {
             replicas: Vec::new(),
             founders: Vec::new(),
             claimed: Term(0),
             preferred_leader: None,
             ..shard
         };
-        let fit = Choice::new(self, &shard).voters().into_iter().chain(self.active_hosts());
+        let fit = PlacementChoice::new(self, &shard).voters().into_iter().chain(self.active_hosts());
         let host =
             fit.into_iter().find(|host| host.is_up() && host.runs(shard.kind)).map(|host| host.id.clone());
-        let host = host.ok_or_else(|| Refusal::Unplaceable {
+        let host = host.ok_or_else(|| RegistryRefusal::Unplaceable {
             name: shard.name.clone(),
             why: "no host that is up runs its kind".into(),
         })?;
-        shard.replicas.push(Replica::new(self.draw_replica(), host, Role::Voter));
+        shard.replicas.push(Replica::new(self.draw_replica(), host, ReplicaRole::Voter));
         self.shards.insert(shard);
         Ok(())
     }
 
-    fn restore(&mut self, backup: &Self) -> Result<(), Refusal> {
-        let wrong = |why| Refusal::Invalid(format!("the backup does not fit this cluster: {why}"));
+    fn restore(&mut self, backup: &Self) -> Result<(), RegistryRefusal> {
+        let wrong = |why| RegistryRefusal::Invalid(format!("the backup does not fit this cluster: {why}"));
         backup.check().map_err(wrong)?;
         let here = |id| self.shard_named(&backup.shards[id].name).map_or(ShardId(0), |shard| shard.id);
         let place =
@@ -266,7 +273,7 @@ impl Registry {
 
         if backup.task_shards().next().is_some() {
             let finished = self.buckets.finished.max(backup.buckets.finished);
-            self.buckets = Buckets { places, finished, retiring, ..Buckets::default() };
+            self.buckets = BucketTable { places, finished, retiring, ..BucketTable::default() };
             let surplus: Vec<_> = self
                 .task_shards()
                 .filter(|shard| backup.shard_named(&shard.name).is_none())
@@ -313,13 +320,13 @@ impl Registry {
 
     pub(crate) fn recovery_warning(&self) -> Option<&'static str> {
         match self.recovery {
-            Recovery { is_restoring: true, .. } => {
+            RecoveryState { is_restoring: true, .. } => {
                 Some("a restore has not finished; if it was interrupted, run it again")
             }
-            Recovery { is_settling: true, .. } => {
+            RecoveryState { is_settling: true, .. } => {
                 Some("a rescue, restore or import has not finished; if it was interrupted, run it again")
             }
-            Recovery { is_preparing: true, .. } => Some(
+            RecoveryState { is_preparing: true, .. } => Some(
                 "a restore has closed the cluster, and has deleted nothing yet; if it was interrupted, run it again, or \
                  give it up with `z4t restore --release`",
             ),

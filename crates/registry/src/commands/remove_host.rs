@@ -10,11 +10,11 @@
 use z4_types::HostId;
 
 use crate::host::HostStatus;
-use crate::refusal::Refusal;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
-    pub(crate) fn remove_host(&mut self, host: &HostId) -> Result<(), Refusal> {
+    pub(crate) fn remove_host(&mut self, host: &HostId) -> Result<(), RegistryRefusal> {
         if self.host(host).is_some_and(|known| !known.is_member()) {
             return Ok(());
         }

@@ -23,17 +23,19 @@
 use z4_types::HostId;
 
 use crate::command::check;
-use crate::host::Host;
-use crate::refusal::Refusal;
+use crate::host::HostRecord;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
-use crate::role::Role;
-use crate::shard::{Replica, Shard};
+use crate::role::ReplicaRole;
+use crate::shard::{Replica, ShardRecord};
 
 /// Returns whether `shard` would be lost with the disk of `host`. Learners cannot elect a leader, so they do not save
 /// it. The registry is an exception: it runs this command, so it has a leader.
-fn depends_on(shard: &Shard, host: &HostId) -> bool {
+fn depends_on(shard: &ShardRecord, host: &HostId) -> bool {
     let only_learns = |replica: &Replica| {
-        !shard.is_registry() && replica.role == Role::Learner && replica.observed != Some(Role::Voter)
+        !shard.is_registry()
+            && replica.role == ReplicaRole::Learner
+            && replica.observed != Some(ReplicaRole::Voter)
     };
     shard.on(host).is_some() && shard.replicas.iter().all(|each| each.host == *host || only_learns(each))
 }
@@ -44,7 +46,7 @@ impl Registry {
         host: &HostId,
         instance: u64,
         address: &str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RegistryRefusal> {
         check::instance(instance)?;
         check::address(address)?;
         self.require_free(address, host)?;
@@ -59,7 +61,7 @@ impl Registry {
 
         // A directory that was replaced once never comes back.
         if member.is_former(instance) {
-            return Err(Refusal::Removed(host.clone()));
+            return Err(RegistryRefusal::Removed(host.clone()));
         }
         if !again {
             member.retire_instance();
@@ -78,9 +80,9 @@ impl Registry {
 
         // The old disk may be intact and just not mounted, so we do not give it up while a shard depends on it.
         let needs_disk =
-            |shard: &&Shard| depends_on(shard, host) || !never_there && self.needs_vote_of(shard, host);
+            |shard: &&ShardRecord| depends_on(shard, host) || !never_there && self.needs_vote_of(shard, host);
         if let Some(shard) = self.shards.iter().find(needs_disk) {
-            return Err(Refusal::DiskNeeded { host: host.clone(), shard: shard.id });
+            return Err(RegistryRefusal::DiskNeeded { host: host.clone(), shard: shard.id });
         }
         if !never_there {
             self.renew_replicas(host);
@@ -90,7 +92,7 @@ impl Registry {
 
     /// Returns whether every shard would still have a leader if the replicas of `host` were replaced by new ones.
     pub(crate) fn can_renew_replicas(&self, host: &HostId) -> bool {
-        let needs_disk = |shard: &Shard| depends_on(shard, host) || self.needs_vote_of(shard, host);
+        let needs_disk = |shard: &ShardRecord| depends_on(shard, host) || self.needs_vote_of(shard, host);
         self.can_do_without(host) && !self.shards.iter().any(needs_disk)
     }
 
@@ -104,8 +106,9 @@ impl Registry {
             let leaves = |other: &HostId| {
                 self.host(other).is_some_and(|known| !known.is_active() && !known.is_standby())
             };
-            let counts =
-                || shard.replicas.iter().filter(|each| each.role != Role::Learner || leaves(&each.host));
+            let counts = || {
+                shard.replicas.iter().filter(|each| each.role != ReplicaRole::Learner || leaves(&each.host))
+            };
             let there = counts().filter(|each| each.host != *host && is_there(&each.host)).count();
             2 * there > counts().count()
         })
@@ -113,10 +116,11 @@ impl Registry {
 
     /// Returns whether `shard` has too few other voters to elect a leader. Those on missing hosts may never come back.
     /// One that was replaced a moment ago still counts in the Raft group; it is no longer listed, but its successor is.
-    fn needs_vote_of(&self, shard: &Shard, host: &HostId) -> bool {
-        let voting = || shard.replicas.iter().filter(|replica| replica.observed == Some(Role::Voter));
-        let helps =
-            |replica: &&Replica| replica.host != *host && self.host(&replica.host).is_some_and(Host::is_up);
+    fn needs_vote_of(&self, shard: &ShardRecord, host: &HostId) -> bool {
+        let voting = || shard.replicas.iter().filter(|replica| replica.observed == Some(ReplicaRole::Voter));
+        let helps = |replica: &&Replica| {
+            replica.host != *host && self.host(&replica.host).is_some_and(HostRecord::is_up)
+        };
         let all = voting().count().max(shard.voters().count());
         !shard.is_registry()
             && voting().any(|replica| replica.host == *host)

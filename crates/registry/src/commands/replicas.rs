@@ -3,19 +3,19 @@
 //! If they changed only the replica, the plan would undo that at once. So they also change the rules: the host that
 //! gets a replica is pinned, the host that loses one is avoided, and the number of voters follows.
 //!
-//! These rules are kept apart from the placement that the shard was created with ([`Shard::adjusted`]). A program
+//! These rules are kept apart from the placement that the shard was created with ([`ShardRecord::adjusted`]). A program
 //! creates its shards at every start, and must not get a conflict because an operator has moved a replica.
 
 use z4_types::{HostId, ShardId};
 
 use crate::host::HostStatus;
 use crate::limits::{MOVES_MAX, REPLICATION_MAX};
-use crate::placement::Placement;
-use crate::plan::choice::Choice;
-use crate::refusal::Refusal;
+use crate::placement::PlacementRules;
+use crate::plan::choice::PlacementChoice;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
-use crate::role::Role;
-use crate::shard::{Replica, Shard};
+use crate::role::ReplicaRole;
+use crate::shard::{Replica, ShardRecord};
 
 impl Registry {
     pub(crate) fn create_replica(
@@ -23,18 +23,18 @@ impl Registry {
         id: ShardId,
         host: &HostId,
         learner: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RegistryRefusal> {
         let mut shard = self.require_shard(id)?.clone();
-        let role = if learner { Role::Learner } else { Role::Voter };
+        let role = if learner { ReplicaRole::Learner } else { ReplicaRole::Voter };
         self.add_replica(&mut shard, host, role, String::new())?;
         self.adjust(shard, Some(host))
     }
 
-    pub(crate) fn delete_replica(&mut self, id: ShardId, host: &HostId) -> Result<(), Refusal> {
+    pub(crate) fn delete_replica(&mut self, id: ShardId, host: &HostId) -> Result<(), RegistryRefusal> {
         let (mut shard, old) = self.require_replica(id, host)?;
         if shard.is_registry() {
             let text = "every host needs its replica of the registry; demote it, or remove the host";
-            return Err(Refusal::Invalid(text.into()));
+            return Err(RegistryRefusal::Invalid(text.into()));
         }
         release(&mut shard, host);
         adjusted(&mut shard).learners.retain(|name, learners| {
@@ -45,23 +45,33 @@ impl Registry {
     }
 
     /// Promotes or demotes a replica.
-    pub(crate) fn change_role(&mut self, id: ShardId, host: &HostId, role: Role) -> Result<(), Refusal> {
+    pub(crate) fn change_role(
+        &mut self,
+        id: ShardId,
+        host: &HostId,
+        role: ReplicaRole,
+    ) -> Result<(), RegistryRefusal> {
         let (mut shard, old) = self.require_replica(id, host)?;
         if old.role == role {
             return Ok(());
         }
         shard.set_role(host, role);
         pin(&mut shard, host, role);
-        self.adjust(shard, (role == Role::Voter).then_some(host))
+        self.adjust(shard, (role == ReplicaRole::Voter).then_some(host))
     }
 
-    pub(crate) fn move_replica(&mut self, id: ShardId, from: &HostId, to: &HostId) -> Result<(), Refusal> {
+    pub(crate) fn move_replica(
+        &mut self,
+        id: ShardId,
+        from: &HostId,
+        to: &HostId,
+    ) -> Result<(), RegistryRefusal> {
         let (mut shard, old) = self.require_replica(id, from)?;
-        let is_learner = |replica: &Replica| replica.role == Role::Learner;
-        if shard.is_registry() && old.role == Role::Voter && shard.on(to).is_some_and(is_learner) {
+        let is_learner = |replica: &Replica| replica.role == ReplicaRole::Learner;
+        if shard.is_registry() && old.role == ReplicaRole::Voter && shard.on(to).is_some_and(is_learner) {
             // Both hosts keep their replicas of the registry. Only the vote moves.
-            shard.set_role(to, Role::Voter);
-            pin(&mut shard, to, Role::Voter);
+            shard.set_role(to, ReplicaRole::Voter);
+            pin(&mut shard, to, ReplicaRole::Voter);
         } else {
             self.add_replica(&mut shard, to, old.role, old.group)?;
         }
@@ -69,43 +79,43 @@ impl Registry {
         self.adjust(shard, Some(to))
     }
 
-    pub(crate) fn prefer_leader(&mut self, id: ShardId, replica: u64) -> Result<(), Refusal> {
+    pub(crate) fn prefer_leader(&mut self, id: ShardId, replica: u64) -> Result<(), RegistryRefusal> {
         let shard = self.require_shard(id)?;
         if shard.voters().all(|voter| voter.id != replica) {
-            return Err(Refusal::Invalid(format!("replica {replica} is not a voter of {shard}")));
+            return Err(RegistryRefusal::Invalid(format!("replica {replica} is not a voter of {shard}")));
         }
         self.shards.update(id, |shard| shard.preferred_leader = Some(replica));
         Ok(())
     }
 
     /// Returns copies of a shard and of its voter or learner on `host`.
-    fn require_replica(&self, id: ShardId, host: &HostId) -> Result<(Shard, Replica), Refusal> {
+    fn require_replica(&self, id: ShardId, host: &HostId) -> Result<(ShardRecord, Replica), RegistryRefusal> {
         let shard = self.require_shard(id)?;
-        self.host(host).ok_or_else(|| Refusal::NotFound(host.clone()))?;
+        self.host(host).ok_or_else(|| RegistryRefusal::NotFound(host.clone()))?;
         match shard.on(host) {
-            Some(_) if self.is_standby(host) => Err(Refusal::Invalid(format!(
+            Some(_) if self.is_standby(host) => Err(RegistryRefusal::Invalid(format!(
                 "host {host} belongs to the standby, which has a learner of every shard; promote or remove the host"
             ))),
             Some(replica) if replica.is_wanted() => Ok((shard.clone(), replica.clone())),
-            _ => Err(Refusal::NoReplica { host: host.clone(), shard: id }),
+            _ => Err(RegistryRefusal::NoReplica { host: host.clone(), shard: id }),
         }
     }
 
     fn add_replica(
         &mut self,
-        shard: &mut Shard,
+        shard: &mut ShardRecord,
         host: &HostId,
-        role: Role,
+        role: ReplicaRole,
         group: String,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RegistryRefusal> {
         self.member_mut(host)?;
         match shard.on(host) {
             Some(known) if known.is_wanted() => {
-                return Err(Refusal::ReplicaExists { host: host.clone(), shard: shard.id });
+                return Err(RegistryRefusal::ReplicaExists { host: host.clone(), shard: shard.id });
             }
-            Some(_) => return Err(Refusal::StillMoving(shard.id)),
+            Some(_) => return Err(RegistryRefusal::StillMoving(shard.id)),
             None if self.moves() >= MOVES_MAX && !self.is_copying(shard) => {
-                return Err(Refusal::TooManyMoves);
+                return Err(RegistryRefusal::TooManyMoves);
             }
             None => {}
         }
@@ -115,10 +125,10 @@ impl Registry {
     }
 
     /// Stores the changed `shard`, if that is safe. `gains` is the host that gets a replica or a vote.
-    fn adjust(&mut self, mut shard: Shard, gains: Option<&HostId>) -> Result<(), Refusal> {
+    fn adjust(&mut self, mut shard: ShardRecord, gains: Option<&HostId>) -> Result<(), RegistryRefusal> {
         let old = &self.shards[shard.id];
         let voters = shard.voters().count();
-        let refuse = |why: String| Err(Refusal::Invalid(format!("{old} {why}")));
+        let refuse = |why: String| Err(RegistryRefusal::Invalid(format!("{old} {why}")));
         if voters == 0 {
             return refuse(
                 "would have no voter left; first create another replica, or delete the shard".into(),
@@ -135,23 +145,24 @@ impl Registry {
 
         // The pin of a host that is lost or drained must not push out this change when the host comes back.
         let voting: Vec<HostId> = shard.voters().map(|replica| replica.host.clone()).collect();
-        adjusted(&mut shard).pinned.retain(|host, role| *role != Role::Voter || voting.contains(host));
+        adjusted(&mut shard).pinned.retain(|host, role| *role != ReplicaRole::Voter || voting.contains(host));
 
         // An operator's choice must meet the same placement as the plan's.
         if let Some((host, replica)) = gains.and_then(|host| self.host(host).zip(shard.on(host))) {
-            let choice = Choice::new(self, &shard);
+            let choice = PlacementChoice::new(self, &shard);
             let crowding = choice
                 .crowding(host, &choice.voters_besides(&host.id))
-                .filter(|_| replica.role == Role::Voter);
+                .filter(|_| replica.role == ReplicaRole::Voter);
             if let Some(obstacle) = choice.obstacle(host, replica.role).or(crowding) {
                 let name = shard.name.clone();
                 let why = format!("{} {obstacle}", host.id);
-                let first =
-                    |verb| Refusal::Invalid(format!("{why}; run `z4t host {verb} {}` first", host.id));
+                let first = |verb| {
+                    RegistryRefusal::Invalid(format!("{why}; run `z4t host {verb} {}` first", host.id))
+                };
                 return Err(match host.status {
                     HostStatus::Learner | HostStatus::Standby => first("promote"),
                     HostStatus::Draining => first("undrain"),
-                    _ => Refusal::Unplaceable { name, why },
+                    _ => RegistryRefusal::Unplaceable { name, why },
                 });
             }
         }
@@ -167,17 +178,17 @@ impl Registry {
     }
 }
 
-fn adjusted(shard: &mut Shard) -> &mut Placement {
+fn adjusted(shard: &mut ShardRecord) -> &mut PlacementRules {
     shard.adjusted.get_or_insert_with(|| shard.placement.clone())
 }
 
-fn pin(shard: &mut Shard, host: &HostId, role: Role) {
+fn pin(shard: &mut ShardRecord, host: &HostId, role: ReplicaRole) {
     adjusted(shard).avoided.remove(host);
     adjusted(shard).pinned.insert(host.clone(), role);
 }
 
-fn release(shard: &mut Shard, host: &HostId) {
-    shard.set_role(host, if shard.is_registry() { Role::Learner } else { Role::Leaving });
+fn release(shard: &mut ShardRecord, host: &HostId) {
+    shard.set_role(host, if shard.is_registry() { ReplicaRole::Learner } else { ReplicaRole::Leaving });
     adjusted(shard).pinned.remove(host);
     adjusted(shard).avoided.insert(host.clone());
 }

@@ -6,23 +6,24 @@
 use z4_types::ShardId;
 
 use crate::registry::Registry;
-use crate::role::Role;
-use crate::shard::Stop;
+use crate::role::ReplicaRole;
+use crate::shard::ReplicaFailure;
 
 impl Registry {
-    pub(crate) fn observed(&mut self, shard: ShardId, members: &[(u64, Role)]) {
+    pub(crate) fn observed(&mut self, shard: ShardId, members: &[(u64, ReplicaRole)]) {
         self.shards.update(shard, |shard| {
             for replica in &mut shard.replicas {
-                let member = members.iter().find(|(id, role)| *id == replica.id && *role != Role::Leaving);
+                let member =
+                    members.iter().find(|(id, role)| *id == replica.id && *role != ReplicaRole::Leaving);
                 replica.observed = member.map(|(_, role)| *role);
             }
         });
     }
 
-    pub(crate) fn set_stopped(&mut self, shard: ShardId, replica: u64, stop: Option<&Stop>) {
+    pub(crate) fn set_stopped(&mut self, shard: ShardId, replica: u64, stop: Option<&ReplicaFailure>) {
         self.shards.update(shard, |shard| {
             if let Some(replica) = shard.replicas.iter_mut().find(|each| each.id == replica) {
-                replica.stopped = stop.map(|stop| Stop::new(stop.index, &stop.text));
+                replica.stopped = stop.map(|stop| ReplicaFailure::new(stop.index, &stop.text));
             }
         });
     }

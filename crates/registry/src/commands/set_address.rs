@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use z4_types::HostId;
 
 use crate::command::check;
-use crate::refusal::Refusal;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
@@ -14,7 +14,7 @@ impl Registry {
         host: &HostId,
         address: &str,
         doors: &BTreeMap<String, String>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RegistryRefusal> {
         check::address(address)?;
         check::doors(doors)?;
         self.member_mut(host)?;

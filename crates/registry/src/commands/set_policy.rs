@@ -5,11 +5,11 @@
 
 use crate::command::check;
 use crate::limits::POLICIES_BYTES_MAX;
-use crate::refusal::Refusal;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
-    pub(crate) fn set_policy(&mut self, pattern: &str, settings: &[u8]) -> Result<(), Refusal> {
+    pub(crate) fn set_policy(&mut self, pattern: &str, settings: &[u8]) -> Result<(), RegistryRefusal> {
         check::policy(pattern, settings)?;
         let policies = &mut self.policies;
         if policies.list.get(pattern).is_some_and(|known| known == settings) {
@@ -19,7 +19,7 @@ impl Registry {
         let bytes: usize =
             policies.list.iter().map(|(pattern, settings)| pattern.len() + settings.len()).sum();
         if policies.list.len() > z4_types::limits::POLICIES_MAX || bytes > POLICIES_BYTES_MAX {
-            return Err(Refusal::TooManyPolicies(policies.list.len() - 1));
+            return Err(RegistryRefusal::TooManyPolicies(policies.list.len() - 1));
         }
         policies.version += 1;
         Ok(())

@@ -2,11 +2,11 @@
 //! hosts there are fewer voters.
 
 use crate::command::check;
-use crate::refusal::Refusal;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
-    pub(crate) fn set_replication(&mut self, replication: u32) -> Result<(), Refusal> {
+    pub(crate) fn set_replication(&mut self, replication: u32) -> Result<(), RegistryRefusal> {
         check::replication(replication)?;
         self.replication = replication;
         self.is_replication_automatic = false;

@@ -5,39 +5,44 @@
 
 use z4_types::{ClusterVersion, HostId};
 
-use crate::plan::choice::Choice;
-use crate::{Host, HostStatus, Placement, Refusal, Registry, Role, Shard};
+use crate::plan::choice::PlacementChoice;
+use crate::{HostRecord, HostStatus, PlacementRules, Registry, RegistryRefusal, ReplicaRole, ShardRecord};
 
 impl Registry {
     /// Returns the hosts of the standby.
-    pub fn standby_hosts(&self) -> impl Iterator<Item = &Host> {
+    pub fn standby_hosts(&self) -> impl Iterator<Item = &HostRecord> {
         self.hosts.iter().filter(|host| host.is_standby())
     }
 
     /// Returns the members that do not belong to the standby.
-    pub fn main_hosts(&self) -> impl Iterator<Item = &Host> {
+    pub fn main_hosts(&self) -> impl Iterator<Item = &HostRecord> {
         self.members().filter(|host| !host.is_standby())
     }
 
     /// Returns whether `host` belongs to the standby.
     #[must_use]
     pub fn is_standby(&self, host: &HostId) -> bool {
-        self.host(host).is_some_and(Host::is_standby)
+        self.host(host).is_some_and(HostRecord::is_standby)
     }
 
     /// Returns whether `host` can get no copy of `shard`: it lacks the state machine, or has a forbidden tag.
     #[must_use]
-    pub fn excludes(&self, shard: &Shard, host: &Host) -> bool {
+    pub fn excludes(&self, shard: &ShardRecord, host: &HostRecord) -> bool {
         host.announced
             && !shard.is_registry()
-            && Choice::new(self, shard).misfit(host, Role::Learner).is_some()
+            && PlacementChoice::new(self, shard).misfit(host, ReplicaRole::Learner).is_some()
     }
 
-    pub(crate) fn add_standby(&mut self, host: &HostId, address: &str, instance: u64) -> Result<(), Refusal> {
+    pub(crate) fn add_standby(
+        &mut self,
+        host: &HostId,
+        address: &str,
+        instance: u64,
+    ) -> Result<(), RegistryRefusal> {
         self.require_standby_version()?;
 
         // A late repeat must not take the votes from a host that was promoted since.
-        let is_new = !self.host(host).is_some_and(Host::is_member);
+        let is_new = !self.host(host).is_some_and(HostRecord::is_member);
         self.add_host(host, address, Some(instance))?;
         if is_new {
             self.member_mut(host)?.status = HostStatus::Standby;
@@ -49,11 +54,11 @@ impl Registry {
     ///
     /// # Errors
     /// `Invalid` before cluster version 2.
-    fn require_standby_version(&self) -> Result<(), Refusal> {
+    fn require_standby_version(&self) -> Result<(), RegistryRefusal> {
         if self.has_version(ClusterVersion::SECOND) {
             return Ok(());
         }
-        Err(Refusal::Invalid(
+        Err(RegistryRefusal::Invalid(
             "a standby needs cluster version 2; upgrade all hosts, and run `z4t upgrade finish`".into(),
         ))
     }
@@ -62,13 +67,13 @@ impl Registry {
     /// of the lost region. Forbidden tags stay in force.
     pub(super) fn relax_placements(&mut self) {
         for shard in &self.shards.clone() {
-            let Placement { voters, forbidden, .. } = shard.rules().clone();
-            let relaxed = Shard {
-                adjusted: Some(Placement { voters, forbidden, ..Placement::new() }),
+            let PlacementRules { voters, forbidden, .. } = shard.rules().clone();
+            let relaxed = ShardRecord {
+                adjusted: Some(PlacementRules { voters, forbidden, ..PlacementRules::new() }),
                 ..shard.clone()
             };
 
-            let places = |shard| Choice::new(self, shard).fit_voters().len();
+            let places = |shard| PlacementChoice::new(self, shard).fit_voters().len();
             if places(&relaxed) > places(shard) {
                 self.shards.insert(relaxed);
             }
@@ -79,7 +84,7 @@ impl Registry {
     pub(crate) fn standby_warnings(&self) -> impl Iterator<Item = String> {
         self.standby_hosts().filter_map(|host| {
             let shard = self.shards.iter().find(|shard| self.excludes(shard, host))?;
-            let obstacle = Choice::new(self, shard).misfit(host, Role::Learner)?;
+            let obstacle = PlacementChoice::new(self, shard).misfit(host, ReplicaRole::Learner)?;
             Some(format!("standby host {} gets no copy of {shard}, because it {obstacle}", host.id))
         })
     }

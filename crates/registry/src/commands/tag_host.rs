@@ -5,12 +5,17 @@
 use z4_types::HostId;
 
 use crate::command::check;
-use crate::placement::Tags;
-use crate::refusal::Refusal;
+use crate::placement::HostTags;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
-    pub(crate) fn tag_host(&mut self, host: &HostId, set: &Tags, remove: &[String]) -> Result<(), Refusal> {
+    pub(crate) fn tag_host(
+        &mut self,
+        host: &HostId,
+        set: &HostTags,
+        remove: &[String],
+    ) -> Result<(), RegistryRefusal> {
         let host = self.member_mut(host)?;
         host.tags.retain(|key, _| !remove.contains(key));
         host.tags.extend(set.clone());

@@ -4,11 +4,11 @@
 use z4_types::HostId;
 
 use crate::host::HostStatus;
-use crate::refusal::Refusal;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 
 impl Registry {
-    pub(crate) fn undrain_host(&mut self, host: &HostId) -> Result<(), Refusal> {
+    pub(crate) fn undrain_host(&mut self, host: &HostId) -> Result<(), RegistryRefusal> {
         self.member_mut(host)?.status = HostStatus::Active;
         Ok(())
     }

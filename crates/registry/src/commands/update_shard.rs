@@ -6,32 +6,42 @@
 
 use z4_types::ShardId;
 
-use crate::host::Host;
-use crate::placement::Placement;
-use crate::plan::choice::Choice;
-use crate::refusal::Refusal;
+use crate::host::HostRecord;
+use crate::placement::PlacementRules;
+use crate::plan::choice::PlacementChoice;
+use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
-use crate::role::Role;
-use crate::shard::Shard;
+use crate::role::ReplicaRole;
+use crate::shard::ShardRecord;
 
 impl Registry {
-    pub(crate) fn update_shard(&mut self, id: ShardId, placement: &Placement) -> Result<(), Refusal> {
+    pub(crate) fn update_shard(
+        &mut self,
+        id: ShardId,
+        placement: &PlacementRules,
+    ) -> Result<(), RegistryRefusal> {
         placement.check()?;
         let old = self.require_shard(id)?;
-        let shard =
-            Shard { placement: placement.clone(), adjusted: None, preferred_leader: None, ..old.clone() };
+        let shard = ShardRecord {
+            placement: placement.clone(),
+            adjusted: None,
+            preferred_leader: None,
+            ..old.clone()
+        };
         if shard.is_registry() && (placement.cover.is_some() || !placement.learners.is_empty()) {
             let text = "every host has a replica of the registry already; leave out learners and cover";
-            return Err(Refusal::Invalid(text.into()));
+            return Err(RegistryRefusal::Invalid(text.into()));
         }
         self.require_placeable(&shard)?;
         // An update repeats the earlier rules, so only new pins are checked.
-        let is_pinned = |rules: &Placement, host: &Host| rules.pinned.get(&host.id) == Some(&Role::Voter);
-        let is_new_pin = |host: &&Host| is_pinned(placement, host) && !is_pinned(old.rules(), host);
+        let is_pinned = |rules: &PlacementRules, host: &HostRecord| {
+            rules.pinned.get(&host.id) == Some(&ReplicaRole::Voter)
+        };
+        let is_new_pin = |host: &&HostRecord| is_pinned(placement, host) && !is_pinned(old.rules(), host);
         if let Some(host) = self.hosts.iter().filter(is_new_pin).find(|host| !host.is_up()) {
             let text =
                 format!("host {} is {}; start it before you pin a voter to it", host.id, host.liveness);
-            return Err(Refusal::Invalid(text));
+            return Err(RegistryRefusal::Invalid(text));
         }
         if self.has_majority(old) {
             self.require_working_voters(&shard)?;
@@ -41,21 +51,22 @@ impl Registry {
     }
 
     /// Returns an error if the placement names an unknown host, or if not even one voter can be placed.
-    pub(super) fn require_placeable(&self, shard: &Shard) -> Result<(), Refusal> {
+    pub(super) fn require_placeable(&self, shard: &ShardRecord) -> Result<(), RegistryRefusal> {
         // Updates and splits repeat the rules of a shard, and those can name hosts that were removed since.
-        let names = |rules: &Placement, host| rules.pinned.contains_key(host) || rules.avoided.contains(host);
+        let names =
+            |rules: &PlacementRules, host| rules.pinned.contains_key(host) || rules.avoided.contains(host);
         let is_known = |host| {
-            self.host(host).is_some_and(Host::is_member)
+            self.host(host).is_some_and(HostRecord::is_member)
                 || self.shards.iter().any(|each| names(each.rules(), host) || names(&each.placement, host))
         };
         let mut named = shard.placement.pinned.keys().chain(&shard.placement.avoided);
         if let Some(unknown) = named.find(|host| !is_known(*host)) {
-            return Err(Refusal::NotFound(unknown.clone()));
+            return Err(RegistryRefusal::NotFound(unknown.clone()));
         }
-        let choice = Choice::new(self, shard);
+        let choice = PlacementChoice::new(self, shard);
         match choice.lack_of_voters() {
             Some(why) if choice.fit_voters().is_empty() => {
-                Err(Refusal::Unplaceable { name: shard.name.clone(), why })
+                Err(RegistryRefusal::Unplaceable { name: shard.name.clone(), why })
             }
             _ => Ok(()),
         }

@@ -6,7 +6,7 @@
 
 use z4_types::{DurationMs, HostId, Millis};
 
-use crate::{Host, Program, Refusal, Registry, Versions};
+use crate::{FormatVersions, HostRecord, ProgramVersions, Registry, RegistryRefusal};
 
 /// For how long all hosts run a new program before an upgrade finishes by itself.
 const TRIAL: DurationMs = DurationMs(24 * 3_600_000);
@@ -16,7 +16,7 @@ const TRIAL: DurationMs = DurationMs(24 * 3_600_000);
 #[expect(missing_docs, reason = "the variants explain their fields")]
 pub enum UpgradeCommand {
     /// A host says what it runs.
-    Report { host: HostId, program: Program },
+    Report { host: HostId, program: ProgramVersions },
     /// Keeps upgrades from finishing by themselves, until the next `Finish`.
     Hold,
     /// An operator finishes the upgrade.
@@ -26,16 +26,16 @@ pub enum UpgradeCommand {
 }
 
 impl Registry {
-    pub(crate) fn step_upgrade(&mut self, command: &UpgradeCommand) -> Result<(), Refusal> {
+    pub(crate) fn step_upgrade(&mut self, command: &UpgradeCommand) -> Result<(), RegistryRefusal> {
         match command {
             UpgradeCommand::Report { host, program } => {
                 let known = self.hosts.iter_mut().find(|each| each.id == *host);
-                known.ok_or_else(|| Refusal::NotFound(host.clone()))?.program = program.clone();
+                known.ok_or_else(|| RegistryRefusal::NotFound(host.clone()))?.program = program.clone();
             }
             UpgradeCommand::Hold => self.upgrade.is_held = true,
             UpgradeCommand::Finish => {
                 if let Some(why) = self.upgrade_obstacle() {
-                    return Err(Refusal::Invalid(format!("the upgrade cannot finish: {why}")));
+                    return Err(RegistryRefusal::Invalid(format!("the upgrade cannot finish: {why}")));
                 }
                 self.upgrade.wanted.raise(&self.common_versions());
                 self.upgrade.is_held = false;
@@ -108,14 +108,14 @@ impl Registry {
     }
 
     /// Returns the highest versions that at least one host can run.
-    fn newest_versions(&self) -> Versions {
-        let mut newest = Versions::default();
+    fn newest_versions(&self) -> FormatVersions {
+        let mut newest = FormatVersions::default();
         self.hosts_with_data().for_each(|host| newest.raise(&host.program.newest));
         newest
     }
 
     /// Returns the highest versions that all hosts can run. The number is 0 until all have reported.
-    fn common_versions(&self) -> Versions {
+    fn common_versions(&self) -> FormatVersions {
         let all = || self.hosts_with_data().map(|host| &host.program.newest);
         let mut common = all().min_by_key(|versions| versions.number).cloned().unwrap_or_default();
         for (kind, version) in all().flat_map(|versions| &versions.machines) {
@@ -124,7 +124,7 @@ impl Registry {
         common
     }
 
-    fn hosts_with_data(&self) -> impl Iterator<Item = &Host> {
+    fn hosts_with_data(&self) -> impl Iterator<Item = &HostRecord> {
         self.hosts.iter().filter(|host| host.is_member() || self.holds_replicas(&host.id))
     }
 }
@@ -132,27 +132,30 @@ impl Registry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Command, Layout};
+    use crate::{InitialLayout, RegistryCommand};
 
     fn cluster(newest: u32) -> Registry {
         let peers = ["a", "b"].map(|name| (HostId(name.into()), format!("{name}:1"))).to_vec();
-        let layout = Layout { task_shards: 1, replication: 3, further: Vec::new() };
+        let layout = InitialLayout { task_shards: 1, replication: 3, further: Vec::new() };
         let mut registry = Registry::form_many("z4", peers, &layout).expect("forms");
         ["a", "b"].into_iter().for_each(|host| _ = step(&mut registry, report(host, newest, 0)));
         registry
     }
 
     fn report(host: &str, newest: u32, required: u32) -> UpgradeCommand {
-        let [newest, required] = [newest, required].map(|number| Versions { number, ..Versions::default() });
+        let [newest, required] =
+            [newest, required].map(|number| FormatVersions { number, ..FormatVersions::default() });
         UpgradeCommand::Report {
             host: HostId(host.into()),
-            program: Program { newest, required, since: Millis(5), ..Program::default() },
+            program: ProgramVersions { newest, required, since: Millis(5), ..ProgramVersions::default() },
         }
     }
 
     /// Returns the wanted and the current version afterwards, or None for a refusal.
     fn step(registry: &mut Registry, command: UpgradeCommand) -> Option<(u32, u32)> {
-        registry.apply(&Command::decode(&Command::Upgrade(command).encode()).expect("reads")).ok()?;
+        registry
+            .apply(&RegistryCommand::decode(&RegistryCommand::Upgrade(command).encode()).expect("reads"))
+            .ok()?;
         assert_eq!(Registry::decode(&registry.encode()).as_ref(), Ok(&*registry));
         Some((registry.upgrade.wanted.number, registry.upgrade.current.number))
     }

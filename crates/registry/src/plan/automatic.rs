@@ -15,10 +15,10 @@
 
 use std::collections::BTreeMap;
 
-use super::choice::Choice;
-use crate::host::{Host, Liveness};
+use super::choice::PlacementChoice;
+use crate::host::{HostLiveness, HostRecord};
 use crate::limits::{REPLICATION_DEFAULT, REPLICATION_MAX};
-use crate::role::Role;
+use crate::role::ReplicaRole;
 
 /// With fewer zones than this, one of them always has half of the voters.
 const ZONES_MIN: usize = 3;
@@ -30,7 +30,7 @@ pub fn voters_for(hosts: usize) -> u32 {
     if most.is_multiple_of(2) { most - 1 } else { most }
 }
 
-impl Choice<'_> {
+impl PlacementChoice<'_> {
     /// Returns how many voters the shard should have if its placement names no number.
     pub(super) fn default_voters(&self) -> usize {
         if !self.registry.is_replication_automatic {
@@ -39,8 +39,9 @@ impl Choice<'_> {
         let usable = Vec::from_iter(self.registry.active_hosts().filter(|host| self.could_vote(host)));
 
         // A lost host counts until its voter is replaced. After that, its successor must not make the shard grow.
-        let has_voter = |host: &Host| self.shard.voters().any(|voter| voter.host == host.id);
-        let hosts = usable.iter().filter(|host| host.liveness != Liveness::Lost || has_voter(host)).count();
+        let has_voter = |host: &HostRecord| self.shard.voters().any(|voter| voter.host == host.id);
+        let hosts =
+            usable.iter().filter(|host| host.liveness != HostLiveness::Lost || has_voter(host)).count();
         let anywhere = self.rules.learners.values().filter(|learners| learners.tags.is_empty());
         let for_learners: usize = anywhere.map(|learners| learners.count as usize).sum();
 
@@ -51,13 +52,13 @@ impl Choice<'_> {
         voters
     }
 
-    fn could_vote(&self, host: &Host) -> bool {
-        let fits = self.misfit(host, Role::Voter).is_none();
+    fn could_vote(&self, host: &HostRecord) -> bool {
+        let fits = self.misfit(host, ReplicaRole::Voter).is_none();
         fits && !self.avoids(host) && !self.is_for_learners(host)
     }
 
     /// Returns whether so many `voters` fit on `hosts` without a majority in one zone, or no number of them would.
-    fn zones_allow(&self, hosts: &[&Host], voters: usize) -> bool {
+    fn zones_allow(&self, hosts: &[&HostRecord], voters: usize) -> bool {
         let mut zones = BTreeMap::<_, usize>::new();
         for zone in hosts.iter().filter_map(|host| host.tags.get(self.rules.spread_key())) {
             *zones.entry(zone).or_default() += 1;

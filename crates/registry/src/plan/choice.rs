@@ -21,27 +21,27 @@ use std::fmt;
 
 use z4_types::{HostId, ShardKind};
 
-use crate::host::{Host, HostStatus, Liveness};
-use crate::placement::{Learners, Placement};
+use crate::host::{HostLiveness, HostRecord, HostStatus};
+use crate::placement::{LearnerRule, PlacementRules};
 use crate::registry::Registry;
-use crate::role::Role;
-use crate::shard::Shard;
+use crate::role::ReplicaRole;
+use crate::shard::ShardRecord;
 
 /// The replicas that a shard should have, by host: the role, and the name under which the placement lists a learner.
-pub(crate) type Target = BTreeMap<HostId, (Role, String)>;
+pub(crate) type Target = BTreeMap<HostId, (ReplicaRole, String)>;
 
 /// One shard, and everything that its choice of hosts depends on.
-pub(crate) struct Choice<'a> {
+pub(crate) struct PlacementChoice<'a> {
     pub(super) registry: &'a Registry,
-    pub(super) shard: &'a Shard,
-    pub(super) rules: &'a Placement,
+    pub(super) shard: &'a ShardRecord,
+    pub(super) rules: &'a PlacementRules,
 }
 
 /// Why a host cannot get a replica. It is displayed as the rest of a sentence that begins with the host.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Obstacle<'a> {
+pub(crate) enum PlacementObstacle<'a> {
     Status(HostStatus),
-    Away(Liveness),
+    Away(HostLiveness),
     NotAnnounced,
     LacksKind(ShardKind),
     LacksTag(&'a str, &'a str),
@@ -81,8 +81,8 @@ enum Tier {
     Lost,
 }
 
-impl<'a> Choice<'a> {
-    pub(crate) fn new(registry: &'a Registry, shard: &'a Shard) -> Self {
+impl<'a> PlacementChoice<'a> {
+    pub(crate) fn new(registry: &'a Registry, shard: &'a ShardRecord) -> Self {
         Self { registry, shard, rules: shard.rules() }
     }
 
@@ -93,14 +93,14 @@ impl<'a> Choice<'a> {
             voters.extend(self.shard.voters().map(|replica| &replica.host));
         }
         let mut target: Target =
-            voters.into_iter().map(|host| (host.clone(), (Role::Voter, String::new()))).collect();
+            voters.into_iter().map(|host| (host.clone(), (ReplicaRole::Voter, String::new()))).collect();
         for (name, learners) in &self.rules.learners {
             for host in self.learners(name, learners, &target) {
-                target.insert(host.id.clone(), (Role::Learner, name.clone()));
+                target.insert(host.id.clone(), (ReplicaRole::Learner, name.clone()));
             }
         }
         for host in self.registry.hosts.iter().filter(|host| self.needs_replica(host)) {
-            target.entry(host.id.clone()).or_insert((Role::Learner, String::new()));
+            target.entry(host.id.clone()).or_insert((ReplicaRole::Learner, String::new()));
         }
         let wanted = || self.shard.replicas.iter().filter(|replica| replica.is_wanted());
         let is_reached = wanted().count() == target.len()
@@ -111,8 +111,8 @@ impl<'a> Choice<'a> {
     }
 
     /// Returns the hosts that should have a voter.
-    pub(crate) fn voters(&self) -> Vec<&'a Host> {
-        let mut chosen: Vec<&Host> = Vec::new();
+    pub(crate) fn voters(&self) -> Vec<&'a HostRecord> {
+        let mut chosen: Vec<&HostRecord> = Vec::new();
         let wanted = self.voters_wanted();
         while chosen.len() < wanted {
             let free =
@@ -130,14 +130,14 @@ impl<'a> Choice<'a> {
     }
 
     /// Returns how good `host` is for a voter besides those in `chosen`. None if it cannot have one.
-    fn rank(&self, host: &'a Host, chosen: &[&Host]) -> Option<Rank> {
+    fn rank(&self, host: &'a HostRecord, chosen: &[&HostRecord]) -> Option<Rank> {
         let replica = self.shard.on(&host.id);
-        let is_new = replica.is_none_or(|replica| replica.role != Role::Voter);
-        let fits = self.misfit(host, Role::Voter).or_else(|| self.crowding(host, chosen)).is_none();
+        let is_new = replica.is_none_or(|replica| replica.role != ReplicaRole::Voter);
+        let fits = self.misfit(host, ReplicaRole::Voter).or_else(|| self.crowding(host, chosen)).is_none();
         if is_new && (!fits || self.unavailable(host).is_some()) {
             return None;
         }
-        let tier = if host.liveness == Liveness::Lost {
+        let tier = if host.liveness == HostLiveness::Lost {
             Tier::Lost
         } else if !fits {
             Tier::Misplaced
@@ -166,8 +166,8 @@ impl<'a> Choice<'a> {
     }
 
     /// Returns the hosts for the learners that the placement lists under `name`, among those that are not in `taken`.
-    fn learners(&self, name: &str, learners: &Learners, taken: &Target) -> Vec<&'a Host> {
-        let rank = |host: &'a Host| {
+    fn learners(&self, name: &str, learners: &LearnerRule, taken: &Target) -> Vec<&'a HostRecord> {
+        let rank = |host: &'a HostRecord| {
             let listed = self.shard.on(&host.id).map_or("", |replica| &replica.group);
             let is_pinned = self.rules.pinned.contains_key(&host.id);
             let is_free = !is_pinned && !self.rules.learners.contains_key(listed) && self.welcomes(host);
@@ -178,8 +178,8 @@ impl<'a> Choice<'a> {
                 is_free && host.has(&learners.tags) && self.unavailable(host).is_none()
             };
             let fullness = self.registry.shards.usage(&host.id).replicas;
-            (possible && !taken.contains_key(&host.id) && self.misfit(host, Role::Learner).is_none())
-                .then_some(((host.liveness == Liveness::Lost, !stays, !is_pinned, fullness), host))
+            (possible && !taken.contains_key(&host.id) && self.misfit(host, ReplicaRole::Learner).is_none())
+                .then_some(((host.liveness == HostLiveness::Lost, !stays, !is_pinned, fullness), host))
         };
         let mut hosts: Vec<_> = self.registry.active_hosts().filter_map(rank).collect();
         hosts.sort_by_key(|(rank, _)| *rank);
@@ -187,118 +187,122 @@ impl<'a> Choice<'a> {
     }
 
     /// Returns whether this very host should have a replica, so that no other host could take its place.
-    fn needs_replica(&self, host: &'a Host) -> bool {
+    fn needs_replica(&self, host: &'a HostRecord) -> bool {
         let has_one = self.shard.on(&host.id).is_some_and(|replica| replica.is_wanted());
         if self.shard.is_registry() {
             return host.is_member() || has_one && self.registry.holds_data(&host.id);
         }
         let is_asked = match host.status {
             HostStatus::Active => {
-                self.rules.pinned.get(&host.id) == Some(&Role::Learner) || self.covers(host)
+                self.rules.pinned.get(&host.id) == Some(&ReplicaRole::Learner) || self.covers(host)
             }
             HostStatus::Learner => self.shard.is_kv(),
             HostStatus::Standby => true,
             HostStatus::Draining | HostStatus::Removed => false,
         };
         let can_begin = host.is_up() && self.shard.on(&host.id).is_none();
-        is_asked && (has_one || can_begin) && self.misfit(host, Role::Learner).is_none()
+        is_asked && (has_one || can_begin) && self.misfit(host, ReplicaRole::Learner).is_none()
     }
 
-    pub(super) fn covers(&self, host: &Host) -> bool {
+    pub(super) fn covers(&self, host: &HostRecord) -> bool {
         self.rules.cover.as_ref().is_some_and(|tags| host.has(tags)) && self.welcomes(host)
     }
 
     /// Returns whether `host` may get a replica that the shard could do without.
-    pub(super) fn welcomes(&self, host: &Host) -> bool {
+    pub(super) fn welcomes(&self, host: &HostRecord) -> bool {
         host.announced && !self.rules.avoided.contains(&host.id)
     }
 
     /// Returns whether the placement itself avoids `host`, and not only because a replica was taken from it by hand.
-    pub(super) fn avoids(&self, host: &Host) -> bool {
+    pub(super) fn avoids(&self, host: &HostRecord) -> bool {
         self.rules.avoided.contains(&host.id) && self.shard.placement.avoided.contains(&host.id)
     }
 
     /// Returns whether `host` is as good as any other again, because a voter was moved by hand to a host that is gone.
     /// It may be the only host that is left in its zone.
-    fn may_take_back(&self, host: &Host) -> bool {
+    fn may_take_back(&self, host: &HostRecord) -> bool {
         let pinned = self.shard.voters().filter(|voter| self.rules.pinned.contains_key(&voter.host));
         let mut pinned = pinned.filter_map(|voter| self.registry.host(&voter.host));
         host.announced
             && !self.avoids(host)
-            && pinned.any(|other| !other.is_active() || other.liveness == Liveness::Lost)
+            && pinned.any(|other| !other.is_active() || other.liveness == HostLiveness::Lost)
     }
 
-    pub(super) fn is_for_learners(&self, host: &Host) -> bool {
+    pub(super) fn is_for_learners(&self, host: &HostRecord) -> bool {
         self.rules.learners.values().any(|learners| !learners.tags.is_empty() && host.has(&learners.tags))
     }
 
     /// Returns why `host` cannot get a new replica with this role, wherever the other replicas are.
-    pub(crate) fn obstacle(&self, host: &'a Host, role: Role) -> Option<Obstacle<'a>> {
+    pub(crate) fn obstacle(&self, host: &'a HostRecord, role: ReplicaRole) -> Option<PlacementObstacle<'a>> {
         self.unavailable(host).or_else(|| self.misfit(host, role))
     }
 
     /// Returns why `host` cannot get a new replica at the moment, whatever the placement says.
-    fn unavailable(&self, host: &Host) -> Option<Obstacle<'a>> {
+    fn unavailable(&self, host: &HostRecord) -> Option<PlacementObstacle<'a>> {
         match self.shard.on(&host.id) {
-            _ if !host.is_active() => Some(Obstacle::Status(host.status)),
-            _ if !host.is_up() => Some(Obstacle::Away(host.liveness)),
-            Some(replica) if !replica.is_wanted() => Some(Obstacle::StillLeaving),
-            Some(replica) if replica.stopped.is_some() => Some(Obstacle::Stopped),
+            _ if !host.is_active() => Some(PlacementObstacle::Status(host.status)),
+            _ if !host.is_up() => Some(PlacementObstacle::Away(host.liveness)),
+            Some(replica) if !replica.is_wanted() => Some(PlacementObstacle::StillLeaving),
+            Some(replica) if replica.stopped.is_some() => Some(PlacementObstacle::Stopped),
             _ => None,
         }
     }
 
     /// Returns why a replica with this role does not belong on `host`.
-    pub(crate) fn misfit(&self, host: &Host, role: Role) -> Option<Obstacle<'a>> {
+    pub(crate) fn misfit(&self, host: &HostRecord, role: ReplicaRole) -> Option<PlacementObstacle<'a>> {
         let rules = self.rules;
         let has = |key: &String, value: &String| host.tags.get(key) == Some(value);
         if !host.runs(self.shard.kind) {
             return Some(if host.announced {
-                Obstacle::LacksKind(self.shard.kind)
+                PlacementObstacle::LacksKind(self.shard.kind)
             } else {
-                Obstacle::NotAnnounced
+                PlacementObstacle::NotAnnounced
             });
         }
         if !host.announced && !rules.forbidden.is_empty() {
-            return Some(Obstacle::NotAnnounced);
+            return Some(PlacementObstacle::NotAnnounced);
         }
         if let Some((key, value)) = rules.forbidden.iter().find(|(key, value)| has(key, value)) {
-            return Some(Obstacle::ForbiddenTag(key, value));
+            return Some(PlacementObstacle::ForbiddenTag(key, value));
         }
-        if role != Role::Voter {
+        if role != ReplicaRole::Voter {
             return None;
         }
         if let Some((key, value)) = rules.required.iter().find(|(key, value)| !has(key, value)) {
-            return Some(Obstacle::LacksTag(key, value));
+            return Some(PlacementObstacle::LacksTag(key, value));
         }
-        if rules.pinned.get(&host.id) == Some(&Role::Learner) {
-            return Some(Obstacle::PinnedLearner);
+        if rules.pinned.get(&host.id) == Some(&ReplicaRole::Learner) {
+            return Some(PlacementObstacle::PinnedLearner);
         }
-        rules.spread.as_deref().filter(|key| !host.tags.contains_key(*key)).map(Obstacle::NoZone)
+        rules.spread.as_deref().filter(|key| !host.tags.contains_key(*key)).map(PlacementObstacle::NoZone)
     }
 
     /// Returns an obstacle if the spread is strict, and a voter on `host` would give its zone a majority.
-    pub(crate) fn crowding(&self, host: &'a Host, others: &[&Host]) -> Option<Obstacle<'a>> {
+    pub(crate) fn crowding(
+        &self,
+        host: &'a HostRecord,
+        others: &[&HostRecord],
+    ) -> Option<PlacementObstacle<'a>> {
         let (key, value) = host.tags.get_key_value(self.rules.spread.as_ref()?)?;
         let per_zone_max = (self.voters_wanted() / 2).max(1);
-        (self.neighbours(host, others) >= per_zone_max).then_some(Obstacle::ZoneIsFull(key, value))
+        (self.neighbours(host, others) >= per_zone_max).then_some(PlacementObstacle::ZoneIsFull(key, value))
     }
 
     /// Returns how many of `others` are in the same zone as `host`. A host without the tag is a zone of its own.
-    pub(super) fn neighbours(&self, host: &Host, others: &[&Host]) -> usize {
+    pub(super) fn neighbours(&self, host: &HostRecord, others: &[&HostRecord]) -> usize {
         let key = self.rules.spread_key();
         let Some(zone) = host.tags.get(key) else { return 0 };
         others.iter().filter(|other| other.tags.get(key) == Some(zone)).count()
     }
 
     /// Returns the hosts of the wanted voters, without `host`.
-    pub(crate) fn voters_besides(&self, host: &HostId) -> Vec<&'a Host> {
+    pub(crate) fn voters_besides(&self, host: &HostId) -> Vec<&'a HostRecord> {
         let others = self.shard.voters().filter(|replica| replica.host != *host);
         others.filter_map(|replica| self.registry.host(&replica.host)).collect()
     }
 }
 
-impl fmt::Display for Obstacle<'_> {
+impl fmt::Display for PlacementObstacle<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Status(HostStatus::Learner) => f.write_str("has not been promoted yet"),

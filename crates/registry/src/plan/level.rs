@@ -18,13 +18,13 @@ use std::collections::{BTreeSet, VecDeque};
 
 use z4_types::{HostId, ShardId};
 
-use super::choice::Choice;
-use crate::host::{Host, Liveness};
+use super::choice::PlacementChoice;
+use crate::host::{HostLiveness, HostRecord};
 use crate::limits::{LEVELLING_MOVES_MAX, MOVES_MAX};
 use crate::registry::Registry;
-use crate::role::Role;
-use crate::shard::{Replica, Shard};
-use crate::shards::Usage;
+use crate::role::ReplicaRole;
+use crate::shard::{Replica, ShardRecord};
+use crate::shards::HostUsage;
 
 /// Hosts whose loads differ by less than this many KiB/s count as equally busy. It is about a thousand small writes a
 /// second, which is not worth copying a shard for.
@@ -76,7 +76,7 @@ impl Registry {
         let idle = self.shards.unsettled().filter(|shard| shard.load == 0 && self.is_copying(shard));
         let newest = idle.filter_map(|shard| Some((shard, shard.replicas.last()?)));
         let new: Vec<_> = newest
-            .filter(|(_, each)| each.id >= first_new && each.role == Role::Voter)
+            .filter(|(_, each)| each.id >= first_new && each.role == ReplicaRole::Voter)
             .take(MOVES_MAX)
             .collect();
         let hosts = self.hosts_by(|usage| usage.replicas as u64);
@@ -114,13 +114,13 @@ impl Registry {
     fn may_level(&self) -> bool {
         !self.backlog
             && !self.is_majority_missing()
-            && self.active_hosts().all(|host| host.liveness != Liveness::Missing)
+            && self.active_hosts().all(|host| host.liveness != HostLiveness::Missing)
     }
 
     fn begin(&mut self, VoterMove { shard, from, to }: VoterMove) {
-        let new = Replica::new(self.draw_replica(), to, Role::Voter);
+        let new = Replica::new(self.draw_replica(), to, ReplicaRole::Voter);
         self.shards.update(shard, |shard| {
-            shard.set_role(&from, Role::Leaving);
+            shard.set_role(&from, ReplicaRole::Leaving);
             shard.replicas.push(new);
         });
     }
@@ -132,7 +132,7 @@ impl Registry {
             let shards = self.movable(from, start, emptier.clone().count());
             emptier.into_iter().find_map(|(to, empty)| {
                 let keeps_loads =
-                    |shard: &Shard| shard.load == 0 || empty.load + u64::from(shard.load) <= full.load;
+                    |shard: &ShardRecord| shard.load == 0 || empty.load + u64::from(shard.load) <= full.load;
                 let shard =
                     shards.iter().find(|shard| keeps_loads(shard) && self.can_move(shard, from, to))?;
                 Some(VoterMove { shard: shard.id, from: from.id.clone(), to: to.id.clone() })
@@ -149,7 +149,7 @@ impl Registry {
             emptier.into_iter().find_map(|(to, empty)| {
                 // Half of the gap would be ideal. Nearly all of it would only turn the gap around.
                 let gap = full.load - empty.load;
-                let helps = |shard: &Shard| (1..=gap * 2 / 3).contains(&u64::from(shard.load));
+                let helps = |shard: &ShardRecord| (1..=gap * 2 / 3).contains(&u64::from(shard.load));
                 let possible = shards.iter().filter(|shard| helps(shard) && self.can_move(shard, from, to));
                 let shard = possible.min_by_key(|shard| u64::from(shard.load).abs_diff(gap / 2))?;
                 Some(VoterMove { shard: shard.id, from: from.id.clone(), to: to.id.clone() })
@@ -158,7 +158,7 @@ impl Registry {
     }
 
     /// Returns the hosts that take part in levelling, the emptiest first.
-    fn hosts_by(&self, fullness: impl Fn(&Usage) -> u64) -> Vec<(&Host, Usage)> {
+    fn hosts_by(&self, fullness: impl Fn(&HostUsage) -> u64) -> Vec<(&HostRecord, HostUsage)> {
         let working = self.active_hosts().filter(|host| host.is_up());
         let mut hosts: Vec<_> = working.map(|host| (host, self.shards.usage(&host.id))).collect();
         hosts.sort_by_key(|(_, usage)| (fullness(usage), usage.replicas, usage.load));
@@ -167,11 +167,11 @@ impl Registry {
 
     /// Returns the settled shards that have a voter on `from`, the least busy first. Saves the search if
     /// there are no `destinations`.
-    fn movable(&self, from: &Host, start: ShardId, destinations: usize) -> Vec<&Shard> {
+    fn movable(&self, from: &HostRecord, start: ShardId, destinations: usize) -> Vec<&ShardRecord> {
         if destinations == 0 {
             return Vec::new();
         }
-        let votes_there = |shard: &&Shard| {
+        let votes_there = |shard: &&ShardRecord| {
             shard.is_settled() && !shard.is_registry() && shard.voters().any(|each| each.host == from.id)
         };
         let mut shards: Vec<_> = self.shards.starting_near(start).filter(votes_there).collect();
@@ -179,8 +179,8 @@ impl Registry {
         shards
     }
 
-    fn can_move(&self, shard: &Shard, from: &Host, to: &Host) -> bool {
-        let choice = Choice::new(self, shard);
+    fn can_move(&self, shard: &ShardRecord, from: &HostRecord, to: &HostRecord) -> bool {
+        let choice = PlacementChoice::new(self, shard);
         let should_lead =
             shard.on(&from.id).is_some_and(|replica| Some(replica.id) == shard.preferred_leader);
         let is_bound = should_lead || choice.rules.pinned.contains_key(&from.id) || choice.covers(from);
@@ -188,7 +188,7 @@ impl Registry {
             return false;
         }
         let others = choice.voters_besides(&from.id);
-        choice.obstacle(to, Role::Voter).or_else(|| choice.crowding(to, &others)).is_none()
+        choice.obstacle(to, ReplicaRole::Voter).or_else(|| choice.crowding(to, &others)).is_none()
             && choice.neighbours(to, &others) <= choice.neighbours(from, &others)
             && !choice.is_for_learners(to)
             && shard.voters().all(|replica| self.works(replica))

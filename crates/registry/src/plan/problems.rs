@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 
 use z4_types::needs_rescue;
 
-use super::choice::{Choice, Obstacle};
-use crate::host::{Host, Liveness};
+use super::choice::{PlacementChoice, PlacementObstacle};
+use crate::host::{HostLiveness, HostRecord};
 use crate::registry::Registry;
-use crate::role::Role;
-use crate::shard::Shard;
+use crate::role::ReplicaRole;
+use crate::shard::ShardRecord;
 
 /// How many hosts one sentence lists, and how many shards the warnings list. The rest is only counted.
 const LISTED_MAX: usize = 8;
@@ -19,12 +19,12 @@ impl Registry {
     /// Returns what keeps `shard` from having the working replicas that its placement asks for, one sentence each.
     /// A move that is under way, or waits for its turn, is not a problem.
     #[must_use]
-    pub fn problems(&self, shard: &Shard) -> Vec<String> {
+    pub fn problems(&self, shard: &ShardRecord) -> Vec<String> {
         let mut problems = stops(shard);
         if !self.has_majority(shard) && shard.failed_at().is_none() {
             problems.push("most voters are missing or stopped; no replica moves until they are back".into());
         }
-        let choice = Choice::new(self, shard);
+        let choice = PlacementChoice::new(self, shard);
         problems.extend(choice.lack_of_voters());
         if choice.target().is_none() {
             problems.extend(choice.lack_of_learners());
@@ -39,7 +39,7 @@ impl Registry {
     }
 
     /// Returns which other shard keeps buckets from moving to or from `shard`.
-    fn held_up_buckets(&self, shard: &Shard) -> Option<String> {
+    fn held_up_buckets(&self, shard: &ShardRecord) -> Option<String> {
         if !self.has_task_shard(shard.id) || self.buckets.progress(shard.id).is_done() {
             return None;
         }
@@ -72,7 +72,7 @@ impl Registry {
         for host in self.main_hosts() {
             warnings.extend((!host.is_up()).then(|| self.liveness_text(host)));
             for kind in kinds.iter().filter(|kind| host.announced && !host.runs(**kind)) {
-                let lack = Obstacle::LacksKind(*kind);
+                let lack = PlacementObstacle::LacksKind(*kind);
                 warnings.push(format!("host {} {lack}, so it gets no replicas of such shards", host.id));
             }
         }
@@ -88,12 +88,12 @@ impl Registry {
     }
 
     /// Returns the members that have announced that they run without TLS.
-    pub fn open_hosts(&self) -> impl Iterator<Item = &Host> {
+    pub fn open_hosts(&self) -> impl Iterator<Item = &HostRecord> {
         self.members().filter(|host| host.announced && !host.secured)
     }
 }
 
-fn stops(shard: &Shard) -> Vec<String> {
+fn stops(shard: &ShardRecord) -> Vec<String> {
     let mut stopped = shard.replicas.iter().filter_map(|each| Some((&each.host, each.stopped.as_ref()?)));
     if let Some(index) = shard.failed_at() {
         let text = stopped.find(|(_, stop)| stop.index == index).map_or("", |(_, stop)| &stop.text);
@@ -107,13 +107,13 @@ fn stops(shard: &Shard) -> Vec<String> {
         .collect()
 }
 
-impl<'a> Choice<'a> {
+impl<'a> PlacementChoice<'a> {
     /// Returns the hosts that should have a voter, without those that only keep one because nobody else can take it.
-    pub(crate) fn fit_voters(&self) -> Vec<&'a Host> {
+    pub(crate) fn fit_voters(&self) -> Vec<&'a HostRecord> {
         let mut fit = Vec::new();
         for host in self.voters() {
-            let obstacle = self.misfit(host, Role::Voter).or_else(|| self.crowding(host, &fit));
-            if host.liveness != Liveness::Lost && obstacle.is_none() {
+            let obstacle = self.misfit(host, ReplicaRole::Voter).or_else(|| self.crowding(host, &fit));
+            if host.liveness != HostLiveness::Lost && obstacle.is_none() {
                 fit.push(host);
             }
         }
@@ -129,7 +129,8 @@ impl<'a> Choice<'a> {
         (fit.len() < wanted).then(|| {
             let others = self.registry.members().filter(|host| fit.iter().all(|each| each.id != host.id));
             let why = reasons(others.filter_map(|host| {
-                let obstacle = self.obstacle(host, Role::Voter).or_else(|| self.crowding(host, &fit))?;
+                let obstacle =
+                    self.obstacle(host, ReplicaRole::Voter).or_else(|| self.crowding(host, &fit))?;
                 Some(format!("{} {obstacle}", host.id))
             }));
             format!("{} of {wanted} voters can be placed: {why}", fit.len())
@@ -138,18 +139,19 @@ impl<'a> Choice<'a> {
 
     fn lack_of_learners(&self) -> impl Iterator<Item = String> {
         self.rules.learners.iter().filter_map(|(name, learners)| {
-            let (placed, others): (Vec<&Host>, Vec<&Host>) = self.registry.members().partition(|host| {
-                host.liveness != Liveness::Lost
-                    && self.shard.on(&host.id).is_some_and(|each| each.group == *name)
-            });
+            let (placed, others): (Vec<&HostRecord>, Vec<&HostRecord>) =
+                self.registry.members().partition(|host| {
+                    host.liveness != HostLiveness::Lost
+                        && self.shard.on(&host.id).is_some_and(|each| each.group == *name)
+                });
             let why = others.into_iter().map(|host| {
                 let lacking = learners.tags.iter().find(|(key, value)| host.tags.get(*key) != Some(value));
-                let lacking = lacking.map(|(key, value)| Obstacle::LacksTag(key, value));
-                match lacking.or_else(|| self.obstacle(host, Role::Learner)) {
+                let lacking = lacking.map(|(key, value)| PlacementObstacle::LacksTag(key, value));
+                match lacking.or_else(|| self.obstacle(host, ReplicaRole::Learner)) {
                     Some(obstacle) => format!("{} {obstacle}", host.id),
                     None if self.shard.on(&host.id).is_some() => format!("{} has a replica already", host.id),
                     None if host.announced => format!("{} is avoided", host.id),
-                    None => format!("{} {}", host.id, Obstacle::NotAnnounced),
+                    None => format!("{} {}", host.id, PlacementObstacle::NotAnnounced),
                 }
             });
             let (placed, wanted) = (placed.len(), learners.count as usize);
@@ -162,18 +164,16 @@ impl<'a> Choice<'a> {
     fn unserved_hosts(&self) -> impl Iterator<Item = String> {
         self.registry.active_hosts().filter_map(|host| {
             let pinned = self.rules.pinned.get(&host.id).copied();
-            if self
-                .shard
-                .on(&host.id)
-                .is_some_and(|replica| (pinned, replica.role) != (Some(Role::Voter), Role::Learner))
-            {
+            if self.shard.on(&host.id).is_some_and(|replica| {
+                (pinned, replica.role) != (Some(ReplicaRole::Voter), ReplicaRole::Learner)
+            }) {
                 return None;
             }
-            let role = pinned.or_else(|| self.covers(host).then_some(Role::Learner))?;
+            let role = pinned.or_else(|| self.covers(host).then_some(ReplicaRole::Learner))?;
             let obstacle =
                 self.obstacle(host, role).or_else(|| self.crowding(host, &self.voters_besides(&host.id)))?;
             // A forbidden tag is the way to leave a host out of the cover.
-            (pinned.is_some() || !matches!(obstacle, Obstacle::ForbiddenTag(..)))
+            (pinned.is_some() || !matches!(obstacle, PlacementObstacle::ForbiddenTag(..)))
                 .then(|| format!("{} should have a {role}, but it {obstacle}", host.id))
         })
     }

@@ -3,18 +3,18 @@
 use proptest::prelude::*;
 
 use super::{any_command, registry};
-use crate::{Command, Registry};
+use crate::{Registry, RegistryCommand};
 
 proptest! {
     #[test]
     fn commands_can_be_decoded_and_shorter_or_longer_bytes_are_refused(command in any_command()) {
         let mut bytes = command.encode();
-        prop_assert_eq!(Command::decode(&bytes), Ok(command));
+        prop_assert_eq!(RegistryCommand::decode(&bytes), Ok(command));
         for cut in 0..bytes.len() {
-            prop_assert!(Command::decode(&bytes[..cut]).is_err());
+            prop_assert!(RegistryCommand::decode(&bytes[..cut]).is_err());
         }
         bytes.push(0);
-        prop_assert!(Command::decode(&bytes).is_err());
+        prop_assert!(RegistryCommand::decode(&bytes).is_err());
     }
 
     #[test]
@@ -46,7 +46,7 @@ proptest! {
             let mut bytes = command.encode();
             let len = bytes.len();
             bytes[at.index(len)] = to;
-            if let Ok(other) = Command::decode(&bytes) {
+            if let Ok(other) = RegistryCommand::decode(&bytes) {
                 prop_assert_eq!(other.encode(), bytes);
             }
         }
@@ -66,7 +66,7 @@ proptest! {
     fn no_bytes_make_the_decoder_panic(bytes in proptest::collection::vec(any::<u8>(), 0..128)) {
         let versioned: Vec<u8> = [7, bytes.len() as u8].iter().chain(&bytes).copied().collect();
         for bytes in [&bytes, &versioned] {
-            let _ = Command::decode(bytes);
+            let _ = RegistryCommand::decode(bytes);
             let _ = Registry::decode(bytes);
         }
     }

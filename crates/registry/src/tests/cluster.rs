@@ -10,13 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::{command, registry};
-use crate::{Command, Members, Registry, Role, Shard, Step, departed, next_step, observed};
+use crate::{
+    MembershipStep, RaftMembers, Registry, RegistryCommand, ReplicaRole, ShardRecord, departed, next_step,
+    observed,
+};
 
 /// After this many rounds of steps, every Raft group must have the members that the registry wants.
 const ROUNDS_MAX: usize = 200;
 
 struct Consensus {
-    members: Members,
+    members: RaftMembers,
     leader: u64,
     up: BTreeSet<u64>,
     lost: BTreeSet<u64>,
@@ -25,13 +28,13 @@ struct Consensus {
 impl Consensus {
     /// Returns the Raft group of a new shard. Its members are the founders, or the only replica of a cluster with
     /// one host.
-    fn of(shard: &Shard) -> Self {
+    fn of(shard: &ShardRecord) -> Self {
         let voters: BTreeSet<u64> = match &shard.founders[..] {
             [] => [shard.replicas[0].id].into(),
             founders => founders.iter().copied().collect(),
         };
         let leader = *voters.first().expect("a shard has voters");
-        let members = Members { voters: voters.clone(), ..Members::default() };
+        let members = RaftMembers { voters: voters.clone(), ..RaftMembers::default() };
         Self { members, leader, up: voters, lost: BTreeSet::new() }
     }
 
@@ -60,20 +63,20 @@ impl Consensus {
     }
 
     /// Takes the next step towards the wanted members. Returns false if the leader can only wait.
-    fn step(&mut self, desired: &Shard) -> bool {
+    fn step(&mut self, desired: &ShardRecord) -> bool {
         let step = next_step(desired, &self.members, &self.up, self.leader);
         let before = self.members.clone();
         let members = &mut self.members;
         match step {
-            Step::Nothing | Step::Wait => return false,
-            Step::AddLearner(id) => {
+            MembershipStep::Nothing | MembershipStep::Wait => return false,
+            MembershipStep::AddLearner(id) => {
                 assert!(!members.voters.contains(&id) && members.learners.insert(id), "a member is added");
             }
-            Step::TransferTo(id) => {
+            MembershipStep::TransferTo(id) => {
                 assert!(members.voters.contains(&id) && self.up.contains(&id) && id != self.leader);
                 self.leader = id;
             }
-            Step::Change { promote, demote, remove } => {
+            MembershipStep::Change { promote, demote, remove } => {
                 assert!(!(promote.is_empty() && demote.is_empty() && remove.is_empty()));
                 for id in promote {
                     assert!(members.learners.remove(&id) && self.up.contains(&id), "{id} cannot vote");
@@ -89,8 +92,8 @@ impl Consensus {
                 assert!(members.voters.contains(&self.leader), "a leader cannot remove itself");
             }
         }
-        let joint = Members { joint: true, ..self.members.clone() };
-        assert_eq!(next_step(desired, &joint, &self.up, self.leader), Step::Wait);
+        let joint = RaftMembers { joint: true, ..self.members.clone() };
+        assert_eq!(next_step(desired, &joint, &self.up, self.leader), MembershipStep::Wait);
         let wanted = desired.voters().count();
         assert!(
             self.members.voters.len() >= before.voters.len().min(wanted),
@@ -112,8 +115,8 @@ impl Cluster {
         Self { registry, shards }
     }
 
-    fn apply(&mut self, command: &Command) {
-        if let Command::ReplaceHost { host, .. } = command {
+    fn apply(&mut self, command: &RegistryCommand) {
+        if let RegistryCommand::ReplaceHost { host, .. } = command {
             let old = self.registry.shards.iter().map(|shard| {
                 let id = shard.on(host).map(|replica| replica.id);
                 (shard.id.0, id.into_iter().collect::<BTreeSet<u64>>())
@@ -129,7 +132,7 @@ impl Cluster {
                 }
                 self.registry = next;
             }
-        } else if !matches!(command, Command::Left { .. }) {
+        } else if !matches!(command, RegistryCommand::Left { .. }) {
             let _ = self.registry.apply(command);
         }
         for shard in &self.registry.shards {
@@ -145,11 +148,13 @@ impl Cluster {
         let Some(desired) = known.shard(z4_types::ShardId(shard)) else { return false };
         let mut moved = consensus.step(desired);
         if let Some(members) = observed(desired, &consensus.members, &consensus.up) {
-            moved |=
-                self.registry.apply(&Command::Observed { shard: desired.id, members }).expect("a report");
+            moved |= self
+                .registry
+                .apply(&RegistryCommand::Observed { shard: desired.id, members })
+                .expect("a report");
         }
         let replicas = departed(desired, &consensus.members);
-        let report = Command::Left { shard: desired.id, term: desired.claimed, replicas };
+        let report = RegistryCommand::Left { shard: desired.id, term: desired.claimed, replicas };
         self.registry.apply(&report).expect("a replica that has left can be reported") || moved
     }
 
@@ -172,9 +177,9 @@ impl Cluster {
             assert!(self.registry.is_placed(shard), "{shard:?}");
             let members = &self.shards[&shard.id.0].members;
             let ids = |role| shard.with_role(role).map(|replica| replica.id).collect::<BTreeSet<u64>>();
-            assert_eq!(members.voters, ids(Role::Voter), "voters of shard {}", shard.id);
-            assert_eq!(members.learners, ids(Role::Learner), "learners of shard {}", shard.id);
-            assert_eq!(ids(Role::Leaving), BTreeSet::new(), "shard {}", shard.id);
+            assert_eq!(members.voters, ids(ReplicaRole::Voter), "voters of shard {}", shard.id);
+            assert_eq!(members.learners, ids(ReplicaRole::Learner), "learners of shard {}", shard.id);
+            assert_eq!(ids(ReplicaRole::Leaving), BTreeSet::new(), "shard {}", shard.id);
         }
     }
 }
@@ -182,7 +187,7 @@ impl Cluster {
 #[derive(Debug, Clone)]
 #[expect(clippy::large_enum_variant, reason = "a test has few of them")]
 enum Act {
-    Command(Command),
+    Command(RegistryCommand),
     /// One step in the Raft group of the shard with this number. The second value says how many of the latest
     /// registry commands the leader does not know yet.
     Step(u32, usize),
@@ -233,39 +238,41 @@ proptest! {
     }
 }
 
-fn shard(voters: &[u64], learners: &[u64], leaving: &[u64]) -> Shard {
+fn shard(voters: &[u64], learners: &[u64], leaving: &[u64]) -> ShardRecord {
     let mut replicas = Vec::new();
-    for (ids, role) in [(voters, Role::Voter), (learners, Role::Learner), (leaving, Role::Leaving)] {
+    for (ids, role) in
+        [(voters, ReplicaRole::Voter), (learners, ReplicaRole::Learner), (leaving, ReplicaRole::Leaving)]
+    {
         replicas.extend(ids.iter().map(|id| crate::Replica::new(*id, super::host(*id as u8), role)));
     }
     replicas.sort_by_key(|replica| replica.id);
-    Shard { replicas, ..Shard::new(z4_types::ShardId(1), z4_types::ShardKind::TASKS, "tasks-1") }
+    ShardRecord { replicas, ..ShardRecord::new(z4_types::ShardId(1), z4_types::ShardKind::TASKS, "tasks-1") }
 }
 
-fn members(voters: &[u64], learners: &[u64]) -> Members {
-    Members {
+fn members(voters: &[u64], learners: &[u64]) -> RaftMembers {
+    RaftMembers {
         voters: voters.iter().copied().collect(),
         learners: learners.iter().copied().collect(),
         joint: false,
     }
 }
 
-fn check(desired: &Shard, actual: &Members, up: &[u64], leader: u64, expected: &Step) {
+fn check(desired: &ShardRecord, actual: &RaftMembers, up: &[u64], leader: u64, expected: &MembershipStep) {
     assert_eq!(next_step(desired, actual, &up.iter().copied().collect(), leader), *expected);
 }
 
-fn change(promote: &[u64], demote: &[u64], remove: &[u64]) -> Step {
-    Step::Change { promote: promote.into(), demote: demote.into(), remove: remove.into() }
+fn change(promote: &[u64], demote: &[u64], remove: &[u64]) -> MembershipStep {
+    MembershipStep::Change { promote: promote.into(), demote: demote.into(), remove: remove.into() }
 }
 
 #[test]
 fn a_new_replica_catches_up_before_it_replaces_another() {
     let desired = shard(&[2, 3, 5], &[], &[1]);
-    check(&desired, &members(&[1, 2, 3], &[]), &[1, 2, 3], 1, &Step::TransferTo(2));
-    check(&desired, &members(&[1, 2, 3], &[]), &[1, 2, 3], 2, &Step::AddLearner(5));
-    check(&desired, &members(&[1, 2, 3], &[5]), &[1, 2, 3], 2, &Step::Wait);
+    check(&desired, &members(&[1, 2, 3], &[]), &[1, 2, 3], 1, &MembershipStep::TransferTo(2));
+    check(&desired, &members(&[1, 2, 3], &[]), &[1, 2, 3], 2, &MembershipStep::AddLearner(5));
+    check(&desired, &members(&[1, 2, 3], &[5]), &[1, 2, 3], 2, &MembershipStep::Wait);
     check(&desired, &members(&[1, 2, 3], &[5]), &[1, 2, 3, 5], 2, &change(&[5], &[], &[1]));
-    check(&desired, &members(&[2, 3, 5], &[]), &[2, 3, 5], 2, &Step::Nothing);
+    check(&desired, &members(&[2, 3, 5], &[]), &[2, 3, 5], 2, &MembershipStep::Nothing);
     assert_eq!(departed(&desired, &members(&[1, 2, 3], &[5])), []);
     assert_eq!(departed(&desired, &members(&[2, 3, 5], &[])), [1]);
 }
@@ -273,10 +280,10 @@ fn a_new_replica_catches_up_before_it_replaces_another() {
 #[test]
 fn a_single_leader_is_only_removed_after_another_voter_was_added() {
     let desired = shard(&[2], &[], &[1]);
-    check(&desired, &members(&[1], &[]), &[], 1, &Step::AddLearner(2));
-    check(&desired, &members(&[1], &[2]), &[], 1, &Step::Wait);
+    check(&desired, &members(&[1], &[]), &[], 1, &MembershipStep::AddLearner(2));
+    check(&desired, &members(&[1], &[2]), &[], 1, &MembershipStep::Wait);
     check(&desired, &members(&[1], &[2]), &[2], 1, &change(&[2], &[], &[]));
-    check(&desired, &members(&[1, 2], &[]), &[2], 1, &Step::TransferTo(2));
+    check(&desired, &members(&[1, 2], &[]), &[2], 1, &MembershipStep::TransferTo(2));
     check(&desired, &members(&[1, 2], &[]), &[1], 2, &change(&[], &[], &[1]));
 }
 
@@ -284,7 +291,7 @@ fn a_single_leader_is_only_removed_after_another_voter_was_added() {
 fn a_running_voter_is_not_removed_while_the_quorum_needs_it() {
     // 1 should leave, but 3 is down: without 1, nothing could be committed any more.
     let desired = shard(&[2, 3], &[], &[1]);
-    check(&desired, &members(&[1, 2, 3], &[]), &[1], 2, &Step::Wait);
+    check(&desired, &members(&[1, 2, 3], &[]), &[1], 2, &MembershipStep::Wait);
     check(&desired, &members(&[1, 2, 3], &[]), &[1, 3], 2, &change(&[], &[], &[1]));
     // The replica that is down leaves at once.
     check(&shard(&[1, 2], &[], &[3]), &members(&[1, 2, 3], &[]), &[1], 2, &change(&[], &[], &[3]));
@@ -294,12 +301,12 @@ fn a_running_voter_is_not_removed_while_the_quorum_needs_it() {
 fn one_change_can_turn_voters_into_learners_and_learners_into_voters() {
     let desired = shard(&[2, 3, 4], &[1], &[]);
     check(&desired, &members(&[1, 2, 3], &[4]), &[1, 3, 4], 2, &change(&[4], &[1], &[]));
-    check(&desired, &members(&[2, 3, 4], &[1]), &[1, 3, 4], 2, &Step::Nothing);
+    check(&desired, &members(&[2, 3, 4], &[1]), &[1, 3, 4], 2, &MembershipStep::Nothing);
 }
 
 #[test]
 fn unwanted_learners_are_removed_first_and_only_leaders_take_steps() {
     let desired = shard(&[1, 2], &[], &[9]);
     check(&desired, &members(&[1], &[9]), &[], 1, &change(&[], &[], &[9]));
-    check(&desired, &members(&[1], &[9]), &[], 2, &Step::Wait);
+    check(&desired, &members(&[1], &[9]), &[], 2, &MembershipStep::Wait);
 }

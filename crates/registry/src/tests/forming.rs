@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use z4_types::{BUCKETS, BucketId, HostId, QueueName, ShardId, ShardKind};
 
 use super::{address, host, registry};
-use crate::{Layout, REPLICATION_MAX, Refusal, Registry, Role};
+use crate::{InitialLayout, REPLICATION_MAX, Registry, RegistryRefusal, ReplicaRole};
 
 fn peers(count: u8) -> Vec<(HostId, String)> {
     (1..=count).map(|n| (host(n), address(n))).collect()
 }
 
 fn form(count: u8, task_shards: u32) -> Registry {
-    Registry::form_many("z4", peers(count), &Layout::of_tasks(task_shards)).expect("these can form a cluster")
+    Registry::form_many("z4", peers(count), &InitialLayout::of_tasks(task_shards))
+        .expect("these can form a cluster")
 }
 
 #[test]
@@ -23,7 +24,7 @@ fn in_a_cluster_of_one_host_shard_n_has_replica_n_plus_one() {
         assert_eq!(Registry::decode(&registry.encode()), Ok(registry.clone()));
         for shard in &registry.shards {
             let [replica] = &shard.replicas[..] else { panic!("{shard:?}") };
-            assert_eq!((replica.id, replica.role), (u64::from(shard.id.0) + 1, Role::Voter));
+            assert_eq!((replica.id, replica.role), (u64::from(shard.id.0) + 1, ReplicaRole::Voter));
         }
     }
 }
@@ -32,7 +33,7 @@ fn in_a_cluster_of_one_host_shard_n_has_replica_n_plus_one() {
 fn hosts_that_form_together_compute_the_same_registry_in_any_order() {
     let registry = form(3, 4);
     let turned = peers(3).into_iter().rev().collect();
-    assert_eq!(Registry::form_many("z4", turned, &Layout::of_tasks(4)), Ok(registry.clone()));
+    assert_eq!(Registry::form_many("z4", turned, &InitialLayout::of_tasks(4)), Ok(registry.clone()));
     assert!(registry.shards.iter().all(|shard| shard.voters().count() == 3));
 }
 
@@ -40,7 +41,7 @@ fn hosts_that_form_together_compute_the_same_registry_in_any_order() {
 fn shard_zero_is_on_every_host_and_task_shards_are_spread() {
     let registry = form(5, 5);
     assert_eq!(registry.shards[ShardId(0)].voters().count(), 3);
-    assert_eq!(registry.shards[ShardId(0)].with_role(Role::Learner).count(), 2);
+    assert_eq!(registry.shards[ShardId(0)].with_role(ReplicaRole::Learner).count(), 2);
     for n in 1..=5 {
         let held = registry.shards.iter().skip(1).filter(|shard| shard.on(&host(n)).is_some()).count();
         assert_eq!(held, 3, "15 voters on 5 hosts");
@@ -54,7 +55,7 @@ fn the_cluster_id_depends_on_everything_in_the_first_registry() {
     assert_eq!(form(2, 4).cluster.0, CLUSTER_OF_TWO);
     assert_eq!(with_others(2, &["orders", "carts"]).cluster.0, WITH_OTHERS);
     let id = |name: &str, peers, task_shards, replication| {
-        let layout = Layout { replication, ..Layout::of_tasks(task_shards) };
+        let layout = InitialLayout { replication, ..InitialLayout::of_tasks(task_shards) };
         Registry::form_many(name, peers, &layout).expect("forms").cluster
     };
     let mut ids = vec![
@@ -81,7 +82,8 @@ const KV: ShardKind = ShardKind::literal("kv");
 /// Returns the registry of a cluster with 4 task shards, and shards of kind kv with these names.
 fn with_others(hosts: u8, names: &[&str]) -> Registry {
     let further = names.iter().map(|name| (KV, (*name).to_owned())).collect();
-    Registry::form_many("z4", peers(hosts), &Layout { further, ..Layout::of_tasks(4) }).expect("forms")
+    Registry::form_many("z4", peers(hosts), &InitialLayout { further, ..InitialLayout::of_tasks(4) })
+        .expect("forms")
 }
 
 #[test]
@@ -96,14 +98,15 @@ fn a_new_cluster_can_have_other_shards_that_have_no_queues() {
     assert!(!registry.has_task_shard(ShardId(5)));
     assert!(BucketId::all().all(|bucket| registry.buckets.holder(bucket).is_some_and(|shard| shard.0 < 5)));
     let refused = |further, task_shards| {
-        let layout = Layout { further, ..Layout::of_tasks(task_shards) };
+        let layout = InitialLayout { further, ..InitialLayout::of_tasks(task_shards) };
         Registry::form_many("z4", peers(3), &layout).expect_err("cannot form").reason().to_owned()
     };
     assert_eq!(refused(vec![(KV, "a".into()), (KV, "a".into())], 4), "INVALID");
     assert_eq!(refused(vec![(ShardKind::REGISTRY, "b".into())], 4), "INVALID");
     assert_eq!(refused(vec![(KV, "tasks-1".into())], 4), "INVALID");
     assert_eq!(refused(vec![(KV, " ".into())], 4), "INVALID");
-    let without = Registry::form_many("z4", peers(3), &Layout::of_tasks(0)).expect("needs no task shards");
+    let without =
+        Registry::form_many("z4", peers(3), &InitialLayout::of_tasks(0)).expect("needs no task shards");
     assert_eq!(Registry::decode(&without.encode()).map(|read| read.task_shards().count()), Ok(0));
     assert_eq!(refused(Vec::new(), u32::from(BUCKETS) + 1), "INVALID");
 }
@@ -112,10 +115,10 @@ fn a_new_cluster_can_have_other_shards_that_have_no_queues() {
 fn a_new_task_shard_holds_no_queue_until_buckets_have_moved() {
     let mut registry = form(3, 4);
     let before = registry.buckets.clone();
-    let create = crate::Command::CreateShard {
+    let create = crate::RegistryCommand::CreateShard {
         kind: ShardKind::TASKS,
         name: "more".into(),
-        placement: crate::Placement::new(),
+        placement: crate::PlacementRules::new(),
     };
     assert_eq!(registry.apply(&create), Ok(true));
     assert!(BucketId::all().all(|bucket| registry.buckets.holder(bucket) == before.holder(bucket)));
@@ -128,7 +131,7 @@ fn a_new_task_shard_holds_no_queue_until_buckets_have_moved() {
 #[test]
 fn peers_that_cannot_form_a_cluster_are_refused() {
     let refused = |peers: Vec<(HostId, String)>, replication| {
-        let layout = Layout { replication, ..Layout::of_tasks(4) };
+        let layout = InitialLayout { replication, ..InitialLayout::of_tasks(4) };
         Registry::form_many("z4", peers, &layout).expect_err("cannot form").reason().to_owned()
     };
     assert_eq!(refused(Vec::new(), 3), "INVALID");
@@ -178,7 +181,7 @@ fn only_the_recorded_instance_of_a_host_is_admitted() {
     let mut registry = form(3, 1);
     let admit = |registry: &Registry, n, instance| registry.admit(&host(n), instance);
     assert_eq!(admit(&registry, 1, 71), Ok(()), "no instance is recorded yet");
-    let announce = crate::Command::Announce {
+    let announce = crate::RegistryCommand::Announce {
         secured: false,
         host: host(1),
         instance: 71,
@@ -189,23 +192,24 @@ fn only_the_recorded_instance_of_a_host_is_admitted() {
     };
     assert_eq!(registry.apply(&announce), Ok(true));
     assert_eq!(admit(&registry, 1, 71), Ok(()));
-    assert_eq!(admit(&registry, 1, 72), Err(Refusal::WrongInstance(host(1))));
-    assert_eq!(admit(&registry, 9, 71), Err(Refusal::NotFound(host(9))));
-    assert_eq!(registry.apply(&crate::Command::RemoveHost { host: host(1) }), Ok(true));
+    assert_eq!(admit(&registry, 1, 72), Err(RegistryRefusal::WrongInstance(host(1))));
+    assert_eq!(admit(&registry, 9, 71), Err(RegistryRefusal::NotFound(host(9))));
+    assert_eq!(registry.apply(&crate::RegistryCommand::RemoveHost { host: host(1) }), Ok(true));
     assert_eq!(admit(&registry, 1, 71), Ok(()), "its replicas have not left yet");
-    assert_eq!(admit(&registry, 1, 72), Err(Refusal::Removed(host(1))));
+    assert_eq!(admit(&registry, 1, 72), Err(RegistryRefusal::Removed(host(1))));
     super::settle(&mut registry);
-    assert_eq!(admit(&registry, 1, 71), Err(Refusal::Removed(host(1))));
+    assert_eq!(admit(&registry, 1, 71), Err(RegistryRefusal::Removed(host(1))));
 }
 
 #[test]
 fn a_host_remembers_a_limited_number_of_former_instances() {
     let mut registry = form(3, 1);
-    let replace = |instance| crate::Command::ReplaceHost { host: host(1), instance, address: address(1) };
+    let replace =
+        |instance| crate::RegistryCommand::ReplaceHost { host: host(1), instance, address: address(1) };
     for instance in 1..=100 {
         assert_eq!(registry.apply(&replace(instance)), Ok(true));
     }
-    assert_eq!(registry.apply(&replace(99)), Err(Refusal::Removed(host(1))));
+    assert_eq!(registry.apply(&replace(99)), Err(RegistryRefusal::Removed(host(1))));
     let known = registry.host(&host(1)).expect("a member");
     assert_eq!(known.former, (36..=99).collect::<Vec<_>>());
 }
@@ -214,11 +218,14 @@ fn a_host_remembers_a_limited_number_of_former_instances() {
 fn a_member_that_was_never_recorded_gets_new_replicas_unless_its_vote_is_needed() {
     // The first `recorded` hosts are known with their directories. Then the third one comes with an empty one.
     let keeps_replica = |recorded: u8, replication| {
-        let layout = Layout { replication, ..Layout::of_tasks(3) };
+        let layout = InitialLayout { replication, ..InitialLayout::of_tasks(3) };
         let mut registry = Registry::form_many("z4", peers(3), &layout).expect("these can form a cluster");
         for n in 1..=recorded {
-            let add =
-                crate::Command::AddHost { host: host(n), address: address(n), instance: Some(n.into()) };
+            let add = crate::RegistryCommand::AddHost {
+                host: host(n),
+                address: address(n),
+                instance: Some(n.into()),
+            };
             registry.apply(&add).expect("it is a member");
         }
         let id = |registry: &Registry| registry.replica_on(ShardId(0), &host(3)).expect("it is a member").id;

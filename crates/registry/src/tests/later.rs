@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::{address, any_command, host, registry};
-use crate::Command;
+use crate::RegistryCommand;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
@@ -26,19 +26,19 @@ proptest! {
 fn neither_an_older_nor_a_made_up_registry_continues_ours() {
     let mut ours = registry(3);
     let earlier = ours.clone();
-    ours.apply(&Command::AddHost { host: host(1), address: address(1), instance: Some(7) })
+    ours.apply(&RegistryCommand::AddHost { host: host(1), address: address(1), instance: Some(7) })
         .expect("is added");
     assert!(ours.continues(&earlier) && !earlier.continues(&ours), "the earlier registry lacks a host");
     let formed = |cluster| {
-        let own = crate::Host::new(host(9), address(9));
-        crate::Registry::form(z4_types::ClusterId(cluster), "z4", own, &crate::Layout::of_tasks(3))
+        let own = crate::HostRecord::new(host(9), address(9));
+        crate::Registry::form(z4_types::ClusterId(cluster), "z4", own, &crate::InitialLayout::of_tasks(3))
             .expect("forms")
     };
     assert!(!formed(7).continues(&ours), "this registry does not have our hosts");
     assert!(!formed(8).continues(&formed(7)), "this registry belongs to another cluster");
     let mut replaced = ours.clone();
     replaced
-        .apply(&Command::ReplaceHost { host: host(1), instance: 8, address: address(1) })
+        .apply(&RegistryCommand::ReplaceHost { host: host(1), instance: 8, address: address(1) })
         .expect("is replaced");
     assert!(replaced.continues(&ours), "the registry remembers the former disk");
     let mut forgetful = replaced.clone();

@@ -6,13 +6,13 @@ use proptest::prelude::*;
 use z4_types::{HostId, ShardId};
 
 use super::{address, announce, command, host, registry, settle};
-use crate::{Command, Registry, Role};
+use crate::{Registry, RegistryCommand, ReplicaRole};
 
 /// Returns how many voters of task shards each active host has.
 fn loads(registry: &Registry) -> BTreeMap<HostId, usize> {
     let mut loads: BTreeMap<HostId, usize> =
         registry.active_hosts().map(|host| (host.id.clone(), 0)).collect();
-    for replica in registry.shards.iter().skip(1).flat_map(crate::Shard::voters) {
+    for replica in registry.shards.iter().skip(1).flat_map(crate::ShardRecord::voters) {
         *loads.get_mut(&replica.host).expect("voters are on active hosts") += 1;
     }
     loads
@@ -28,7 +28,7 @@ fn rest(registry: &mut Registry) {
 
 fn add(registry: &mut Registry, n: u8) {
     registry
-        .apply(&Command::AddHost { host: host(n), address: address(n), instance: None })
+        .apply(&RegistryCommand::AddHost { host: host(n), address: address(n), instance: None })
         .expect("a new host");
     rest(registry);
 }
@@ -36,7 +36,7 @@ fn add(registry: &mut Registry, n: u8) {
 /// Returns the registry of a cluster that has grown to this many hosts, in which no replica is leaving.
 fn grown(hosts: u8, task_shards: u32, replication: u32) -> Registry {
     let mut registry = registry(task_shards);
-    registry.apply(&Command::SetReplication { replication }).expect("within its range");
+    registry.apply(&RegistryCommand::SetReplication { replication }).expect("within its range");
     for n in 1..hosts {
         add(&mut registry, n);
     }
@@ -45,7 +45,7 @@ fn grown(hosts: u8, task_shards: u32, replication: u32) -> Registry {
 
 /// Returns the replicas of task shards that are not leaving, with their shards and hosts.
 fn wanted(registry: &Registry) -> Vec<(ShardId, u64, HostId)> {
-    let of = |shard: &crate::Shard| {
+    let of = |shard: &crate::ShardRecord| {
         let id = shard.id;
         shard.voters().map(|each| (id, each.id, each.host.clone())).collect::<Vec<_>>()
     };
@@ -73,9 +73,9 @@ proptest! {
                     let place = (shard.id, replica.host.clone());
                     prop_assert_eq!(born.entry(replica.id).or_insert(place.clone()), &place, "an id was reused");
                 }
-                for left in old.with_role(Role::Leaving) {
+                for left in old.with_role(ReplicaRole::Leaving) {
                     let now = shard.replicas.iter().find(|replica| replica.id == left.id);
-                    prop_assert!(now.is_none_or(|now| now.role == Role::Leaving), "a replica that was leaving is wanted again");
+                    prop_assert!(now.is_none_or(|now| now.role == ReplicaRole::Leaving), "a replica that was leaving is wanted again");
                 }
             }
             // The same command again changes nothing, whatever it is.
@@ -122,7 +122,7 @@ proptest! {
     ) {
         let before = grown(hosts, task_shards, replication);
         let mut after = before.clone();
-        after.apply(&Command::RemoveHost { host: host(0) }).expect("others are there");
+        after.apply(&RegistryCommand::RemoveHost { host: host(0) }).expect("others are there");
         let kept: Vec<_> = wanted(&before).into_iter().filter(|(.., on)| *on != host(0)).collect();
         if can_be_even(&after, &kept) {
             for each in &kept {
@@ -166,10 +166,16 @@ fn a_shard_has_two_voters_on_two_hosts_and_three_on_three() {
 fn a_drained_voter_of_the_registry_becomes_a_learner_with_the_same_id() {
     let mut registry = grown(4, 2, 3);
     let before = registry.shards[ShardId(0)].clone();
-    registry.apply(&Command::DrainHost { host: host(0) }).expect("others are active");
-    let roles = |shard: &crate::Shard| shard.replicas.iter().map(|each| each.role).collect::<Vec<_>>();
-    assert_eq!(roles(&before), [Role::Voter, Role::Voter, Role::Voter, Role::Learner]);
-    assert_eq!(roles(&registry.shards[ShardId(0)]), [Role::Learner, Role::Voter, Role::Voter, Role::Voter]);
-    let ids = |shard: &crate::Shard| shard.replicas.iter().map(|each| each.id).collect::<Vec<_>>();
+    registry.apply(&RegistryCommand::DrainHost { host: host(0) }).expect("others are active");
+    let roles = |shard: &crate::ShardRecord| shard.replicas.iter().map(|each| each.role).collect::<Vec<_>>();
+    assert_eq!(
+        roles(&before),
+        [ReplicaRole::Voter, ReplicaRole::Voter, ReplicaRole::Voter, ReplicaRole::Learner]
+    );
+    assert_eq!(
+        roles(&registry.shards[ShardId(0)]),
+        [ReplicaRole::Learner, ReplicaRole::Voter, ReplicaRole::Voter, ReplicaRole::Voter]
+    );
+    let ids = |shard: &crate::ShardRecord| shard.replicas.iter().map(|each| each.id).collect::<Vec<_>>();
     assert_eq!(ids(&before), ids(&registry.shards[ShardId(0)]));
 }

@@ -17,7 +17,7 @@ use z4_random::{RandomTest, TestCase};
 use z4_types::{ClusterVersion, Millis, ShardId, ShardKind};
 
 use super::{LOCKS, address, announce, host, reports};
-use crate::{Command, Layout, Registry, Shard, Versions};
+use crate::{FormatVersions, InitialLayout, Registry, RegistryCommand, ShardRecord};
 use access::ACCESS;
 use commands::{BUCKETS, COMMANDS, RECOVERY, UPGRADE};
 
@@ -51,13 +51,13 @@ fn run(case: &mut TestCase) {
     assert!(Registry::decode(&test.registry.encode()) == Ok(test.registry), "the encoding loses something");
 }
 
-fn reach_goals(case: &mut TestCase, command: &Command) {
+fn reach_goals(case: &mut TestCase, command: &RegistryCommand) {
     case.reach((COMMANDS.name_of)(command));
     match command {
-        Command::Buckets(inner) => case.reach((BUCKETS.name_of)(inner)),
-        Command::Recovery(inner) => case.reach((RECOVERY.name_of)(inner)),
-        Command::Upgrade(inner) => case.reach((UPGRADE.name_of)(inner)),
-        Command::Access(inner) => case.reach((ACCESS.name_of)(inner)),
+        RegistryCommand::Buckets(inner) => case.reach((BUCKETS.name_of)(inner)),
+        RegistryCommand::Recovery(inner) => case.reach((RECOVERY.name_of)(inner)),
+        RegistryCommand::Upgrade(inner) => case.reach((UPGRADE.name_of)(inner)),
+        RegistryCommand::Access(inner) => case.reach((ACCESS.name_of)(inner)),
         _ => {}
     }
 }
@@ -74,7 +74,7 @@ struct Test {
 impl Test {
     fn found(case: &mut TestCase) -> Self {
         let hosts = case.pick(&[1, 2, 3, 3, 4, 5, 8]);
-        let layout = Layout {
+        let layout = InitialLayout {
             task_shards: case.pick(&[1, 2, 3, 0]),
             replication: case.pick(&[3, 3, 1, 5, 7]),
             further: case
@@ -87,7 +87,7 @@ impl Test {
         let mut registry = Registry::form_many("z4", peers, &layout).expect("forms");
 
         // All hosts can run the next version of a machine, so there is an upgrade to finish.
-        let versions = |locks| Versions::new(ClusterVersion::NEWEST, [(LOCKS, locks)].into());
+        let versions = |locks| FormatVersions::new(ClusterVersion::NEWEST, [(LOCKS, locks)].into());
         registry.upgrade.wanted = versions(1);
         registry.upgrade.current = versions(1);
         for host in &mut registry.hosts {
@@ -107,8 +107,8 @@ impl Test {
     }
 
     /// Applies a command, checks the result, and returns whether the registry has changed.
-    fn apply(&mut self, command: &Command) -> bool {
-        assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(command));
+    fn apply(&mut self, command: &RegistryCommand) -> bool {
+        assert_eq!(RegistryCommand::decode(&command.encode()).as_ref(), Ok(command));
         let before = self.registry.clone();
         let outcome = self.registry.apply(command);
         if outcome != Ok(true) {
@@ -146,7 +146,7 @@ impl Test {
         let mut reloaded = Registry::decode(&registry.encode_main()).expect("the main row can be read");
         reloaded.decode_access(&self.access_row).expect("the users can be read");
         for row in self.shard_rows.values() {
-            reloaded.shards.insert(Shard::decode(row).expect("the shard can be read"));
+            reloaded.shards.insert(ShardRecord::decode(row).expect("the shard can be read"));
         }
         assert!(reloaded == *registry, "a host that restarts has another registry");
     }

@@ -7,16 +7,17 @@ use z4_types::{BucketId, ClusterId, Index, Millis, ShardId, Term, hex};
 
 use super::{LOCKS, address, host};
 use crate::{
-    BucketCommand, Buckets, Change, Command, Host, HostStatus, Invitation, Liveness, Move, Placement,
-    Policies, Registry, Replica, Role, Shard, Stop, Tags, VoterMove,
+    BucketCommand, BucketMove, BucketTable, ChangeEvent, HostInvitation, HostLiveness, HostRecord,
+    HostStatus, HostTags, PlacementRules, QueuePolicies, Registry, RegistryCommand, Replica, ReplicaFailure,
+    ReplicaRole, ShardRecord, VoterMove,
 };
 
 const SHARD: ShardId = ShardId(3);
 
 #[test]
 fn commands_keep_their_bytes() {
-    check(include_str!("formats/command-7"), &commands(), Command::encode, |bytes| {
-        Command::decode(bytes).ok()
+    check(include_str!("formats/command-7"), &commands(), RegistryCommand::encode, |bytes| {
+        RegistryCommand::decode(bytes).ok()
     });
 }
 
@@ -68,11 +69,11 @@ fn users_and_roles_keep_their_bytes() {
     changes[..6].iter().for_each(|change| {
         std::sync::Arc::make_mut(&mut registry.access).apply(change).expect("is possible")
     });
-    let note = Command::Note { kind: "queue-paused".into(), text: "pause queue mail".into() };
-    let by = Command::By { user: user(), command: Box::new(note) };
-    let commands = Vec::from_iter(changes.map(Command::Access).into_iter().chain([by]));
-    check(include_str!("formats/access-command-7"), &commands, Command::encode, |bytes| {
-        Command::decode(bytes).ok()
+    let note = RegistryCommand::Note { kind: "queue-paused".into(), text: "pause queue mail".into() };
+    let by = RegistryCommand::By { user: user(), command: Box::new(note) };
+    let commands = Vec::from_iter(changes.map(RegistryCommand::Access).into_iter().chain([by]));
+    check(include_str!("formats/access-command-7"), &commands, RegistryCommand::encode, |bytes| {
+        RegistryCommand::decode(bytes).ok()
     });
     check(include_str!("formats/access-7"), &[registry], Registry::encode_access, |bytes| {
         let mut registry = Registry::unknown();
@@ -85,9 +86,11 @@ fn rows_keep_their_bytes() {
     check(include_str!("formats/registry-7"), &[registry()], Registry::encode, |bytes| {
         Registry::decode(bytes).ok()
     });
-    check(include_str!("formats/shard-7"), &[shard()], Shard::encode, |bytes| Shard::decode(bytes).ok());
+    check(include_str!("formats/shard-7"), &[shard()], ShardRecord::encode, |bytes| {
+        ShardRecord::decode(bytes).ok()
+    });
     let (kind, text) = ("replica-added".into(), "a text".into());
-    let change = Change {
+    let change = ChangeEvent {
         user: String::new(),
         sequence: 9,
         time: Millis(1 << 40),
@@ -96,17 +99,17 @@ fn rows_keep_their_bytes() {
         shard: Some(ShardId(0)),
         text,
     };
-    assert_eq!(Change::decode_all(&change.encode().repeat(2)), Ok(vec![change.clone(); 2]));
-    check(include_str!("formats/change-7"), &[change], Change::encode, |bytes| {
-        Change::decode_all(bytes).ok()?.pop()
+    assert_eq!(ChangeEvent::decode_all(&change.encode().repeat(2)), Ok(vec![change.clone(); 2]));
+    check(include_str!("formats/change-7"), &[change], ChangeEvent::encode, |bytes| {
+        ChangeEvent::decode_all(bytes).ok()?.pop()
     });
 }
 
 #[test]
 fn missing_fields_are_empty_but_unknown_ones_and_other_versions_are_refused() {
-    let invite = Command::Invite { address: "a".into(), learner: false };
-    assert_eq!(Command::decode(b"\x07\x05\x6a\x03\x0a\x01a"), Ok(invite));
-    let error = |bytes: &[u8]| Command::decode(bytes).expect_err("is refused").to_string();
+    let invite = RegistryCommand::Invite { address: "a".into(), learner: false };
+    assert_eq!(RegistryCommand::decode(b"\x07\x05\x6a\x03\x0a\x01a"), Ok(invite));
+    let error = |bytes: &[u8]| RegistryCommand::decode(bytes).expect_err("is refused").to_string();
     assert!(error(b"\x07\x07\x6a\x05\x0a\x01a\x18\x01").contains("fields of a newer version"));
     assert!(error(b"\x07\x03\xfa\x07\x00").contains("this command is unknown"));
     assert!(error(b"\x06\x06\x03\0\0\0").contains("older version whose data cannot be upgraded"));
@@ -126,44 +129,48 @@ fn check<T: PartialEq + std::fmt::Debug>(
     }
 }
 
-fn tags(key: &str, value: &str) -> Tags {
+fn tags(key: &str, value: &str) -> HostTags {
     [(key.into(), value.into())].into()
 }
 
-fn placement() -> Placement {
-    let placement = Placement::new().voters(3).spread("zone").require("disk", "ssd").forbid("zone", "x");
+fn placement() -> PlacementRules {
+    let placement = PlacementRules::new().voters(3).spread("zone").require("disk", "ssd").forbid("zone", "x");
     placement.learners("asia", 2, &[("region", "asia")]).cover(&[("edge", "yes")]).pin("peer1").avoid("peer2")
 }
 
-fn stop() -> Stop {
-    Stop::new(Index(300), "panic")
+fn stop() -> ReplicaFailure {
+    ReplicaFailure::new(Index(300), "panic")
 }
 
-fn bucket_move() -> Move {
-    Move { number: 5, from: ShardId(1), to: SHARD, buckets: BucketId::all().take(9).collect() }
+fn bucket_move() -> BucketMove {
+    BucketMove { number: 5, from: ShardId(1), to: SHARD, buckets: BucketId::all().take(9).collect() }
 }
 
-fn shard() -> Shard {
-    let learner = Replica::new(7, host(1), Role::Learner);
-    let learner =
-        Replica { observed: Some(Role::Voter), group: "asia".into(), stopped: Some(stop()), ..learner };
-    Shard {
+fn shard() -> ShardRecord {
+    let learner = Replica::new(7, host(1), ReplicaRole::Learner);
+    let learner = Replica {
+        observed: Some(ReplicaRole::Voter),
+        group: "asia".into(),
+        stopped: Some(stop()),
+        ..learner
+    };
+    ShardRecord {
         epoch: 4,
         claimed: Term(6),
         founders: vec![7, 8],
-        first_placement: Placement::new().cover(&[]),
+        first_placement: PlacementRules::new().cover(&[]),
         placement: placement(),
-        adjusted: Some(Placement::new()),
+        adjusted: Some(PlacementRules::new()),
         preferred_leader: Some(8),
         load: 200,
-        replicas: vec![learner, Replica::new(8, host(2), Role::Leaving)],
-        ..Shard::new(SHARD, LOCKS, "doors")
+        replicas: vec![learner, Replica::new(8, host(2), ReplicaRole::Leaving)],
+        ..ShardRecord::new(SHARD, LOCKS, "doors")
     }
 }
 
 fn registry() -> Registry {
-    let with = |n, status, liveness| Host { status, liveness, ..Host::new(host(n), address(n)) };
-    let first = Host {
+    let with = |n, status, liveness| HostRecord { status, liveness, ..HostRecord::new(host(n), address(n)) };
+    let first = HostRecord {
         doors: tags("api", "peer0:6355"),
         tags: tags("zone", "a"),
         tagged_by_operator: true,
@@ -171,9 +178,9 @@ fn registry() -> Registry {
         announced: true,
         instance: u64::MAX,
         former: vec![2, 1],
-        ..with(0, HostStatus::Active, Liveness::Up)
+        ..with(0, HostStatus::Active, HostLiveness::Up)
     };
-    let mut buckets = Buckets::spread(&[ShardId(1), ShardId(2)]);
+    let mut buckets = BucketTable::spread(&[ShardId(1), ShardId(2)]);
     let last = std::sync::Arc::make_mut(&mut buckets.places).last_mut().expect("there are buckets");
     (last.wanted, last.since) = (SHARD, 2);
     Registry {
@@ -188,16 +195,16 @@ fn registry() -> Registry {
         is_replication_automatic: false,
         hosts: vec![
             first,
-            with(1, HostStatus::Draining, Liveness::Missing),
-            with(2, HostStatus::Removed, Liveness::Lost),
-            with(3, HostStatus::Learner, Liveness::Up),
+            with(1, HostStatus::Draining, HostLiveness::Missing),
+            with(2, HostStatus::Removed, HostLiveness::Lost),
+            with(3, HostStatus::Learner, HostLiveness::Up),
         ],
         shards: [shard()].into_iter().collect(),
         next_shard: 4,
         grace_ms: 300_000,
         backlog: true,
         sequence: 12,
-        buckets: Buckets {
+        buckets: BucketTable {
             finished: 4,
             current: Some(bucket_move()),
             retiring: [ShardId(2)].into(),
@@ -205,22 +212,22 @@ fn registry() -> Registry {
             ..buckets
         },
         next_replica: 9,
-        policies: Policies {
+        policies: QueuePolicies {
             version: 2,
             list: [("mail/*".into(), vec![1, 0])].into(),
-            ..Policies::default()
+            ..QueuePolicies::default()
         },
-        invited: vec![Invitation { address: address(4), learner: true }],
+        invited: vec![HostInvitation { address: address(4), learner: true }],
     }
 }
 
-fn commands() -> Vec<Command> {
+fn commands() -> Vec<RegistryCommand> {
     let (shard, term, doors) = (SHARD, Term(6), || tags("api", "peer1:6355"));
     let (host, to, address, zone) = (|| host(1), || host(2), || address(1), || tags("zone", "a"));
     let kinds = [LOCKS].into();
     vec![
-        Command::SetAddress { host: host(), address: address(), doors: doors() },
-        Command::Announce {
+        RegistryCommand::SetAddress { host: host(), address: address(), doors: doors() },
+        RegistryCommand::Announce {
             secured: false,
             host: host(),
             instance: 5,
@@ -229,37 +236,37 @@ fn commands() -> Vec<Command> {
             tags: zone(),
             kinds,
         },
-        Command::AddHost { host: host(), address: address(), instance: Some(0) },
-        Command::RemoveHost { host: host() },
-        Command::ReplaceHost { host: host(), instance: 5, address: address() },
-        Command::SetReplication { replication: 5 },
-        Command::DrainHost { host: host() },
-        Command::UndrainHost { host: host() },
-        Command::Left { shard, term, replicas: vec![8, 7] },
-        Command::SetPolicy { pattern: "mail/*".into(), settings: vec![1, 0] },
-        Command::DeletePolicy { pattern: "mail/*".into() },
-        Command::CreateShard { kind: LOCKS, name: "doors".into(), placement: placement() },
-        Command::Invite { address: address(), learner: true },
-        Command::Withdraw { address: address() },
-        Command::UpdateShard { shard, placement: Placement::new().voters(1) },
-        Command::DeleteShard { shard },
-        Command::MoveReplica { shard, from: host(), to: to() },
-        Command::CreateReplica { shard, host: host(), learner: true },
-        Command::DeleteReplica { shard, host: host() },
-        Command::PromoteReplica { shard, host: host() },
-        Command::DemoteReplica { shard, host: host() },
-        Command::TagHost { host: host(), set: zone(), remove: vec!["disk".into()] },
-        Command::SetGrace { grace_ms: 1_000 },
-        Command::SetLiveness { hosts: vec![(host(), Liveness::Lost)] },
-        Command::Observed { shard, members: vec![(7, Role::Voter)] },
-        Command::SetStopped { shard, replica: 7, stop: Some(stop()) },
-        Command::SetLoads { loads: vec![(shard, 200), (ShardId(0), 0)] },
-        Command::Level { step: VoterMove { shard, from: host(), to: to() } },
-        Command::Claim { shard, term },
-        Command::PreferLeader { shard, replica: 7 },
-        Command::Buckets(BucketCommand::Split { shard, name: "half".into() }),
-        Command::Buckets(BucketCommand::Begin(Box::new(bucket_move()))),
-        Command::Buckets(BucketCommand::Switch(5)),
-        Command::Buckets(BucketCommand::Finish(5)),
+        RegistryCommand::AddHost { host: host(), address: address(), instance: Some(0) },
+        RegistryCommand::RemoveHost { host: host() },
+        RegistryCommand::ReplaceHost { host: host(), instance: 5, address: address() },
+        RegistryCommand::SetReplication { replication: 5 },
+        RegistryCommand::DrainHost { host: host() },
+        RegistryCommand::UndrainHost { host: host() },
+        RegistryCommand::Left { shard, term, replicas: vec![8, 7] },
+        RegistryCommand::SetPolicy { pattern: "mail/*".into(), settings: vec![1, 0] },
+        RegistryCommand::DeletePolicy { pattern: "mail/*".into() },
+        RegistryCommand::CreateShard { kind: LOCKS, name: "doors".into(), placement: placement() },
+        RegistryCommand::Invite { address: address(), learner: true },
+        RegistryCommand::Withdraw { address: address() },
+        RegistryCommand::UpdateShard { shard, placement: PlacementRules::new().voters(1) },
+        RegistryCommand::DeleteShard { shard },
+        RegistryCommand::MoveReplica { shard, from: host(), to: to() },
+        RegistryCommand::CreateReplica { shard, host: host(), learner: true },
+        RegistryCommand::DeleteReplica { shard, host: host() },
+        RegistryCommand::PromoteReplica { shard, host: host() },
+        RegistryCommand::DemoteReplica { shard, host: host() },
+        RegistryCommand::TagHost { host: host(), set: zone(), remove: vec!["disk".into()] },
+        RegistryCommand::SetGrace { grace_ms: 1_000 },
+        RegistryCommand::SetLiveness { hosts: vec![(host(), HostLiveness::Lost)] },
+        RegistryCommand::Observed { shard, members: vec![(7, ReplicaRole::Voter)] },
+        RegistryCommand::SetStopped { shard, replica: 7, stop: Some(stop()) },
+        RegistryCommand::SetLoads { loads: vec![(shard, 200), (ShardId(0), 0)] },
+        RegistryCommand::Level { step: VoterMove { shard, from: host(), to: to() } },
+        RegistryCommand::Claim { shard, term },
+        RegistryCommand::PreferLeader { shard, replica: 7 },
+        RegistryCommand::Buckets(BucketCommand::Split { shard, name: "half".into() }),
+        RegistryCommand::Buckets(BucketCommand::Begin(Box::new(bucket_move()))),
+        RegistryCommand::Buckets(BucketCommand::Switch(5)),
+        RegistryCommand::Buckets(BucketCommand::Finish(5)),
     ]
 }

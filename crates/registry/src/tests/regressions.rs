@@ -4,7 +4,7 @@ use z4_access::{AccessCommand, StoredToken, User};
 use z4_types::{BucketId, Millis, ShardId, ShardKind};
 
 use super::{LOCKS, registry};
-use crate::{Command, Placement, RecoveryCommand, Refill, Registry};
+use crate::{PlacementRules, RecoveryCommand, Registry, RegistryCommand, ShardToRestore};
 
 fn with_version(mut registry: Registry, number: u32) -> Registry {
     registry.upgrade.wanted.number = number;
@@ -14,10 +14,15 @@ fn with_version(mut registry: Registry, number: u32) -> Registry {
 
 #[test]
 fn a_cluster_without_buckets_gets_no_task_shard() {
-    let create =
-        Command::CreateShard { kind: ShardKind::TASKS, name: "one".into(), placement: Placement::new() };
-    let shards = vec![Refill { kind: ShardKind::TASKS, name: "one".into(), placement: Placement::new() }];
-    let restore = Command::Recovery(RecoveryCommand::Restore { floor: 1, shards, registry: Vec::new() });
+    let create = RegistryCommand::CreateShard {
+        kind: ShardKind::TASKS,
+        name: "one".into(),
+        placement: PlacementRules::new(),
+    };
+    let shards =
+        vec![ShardToRestore { kind: ShardKind::TASKS, name: "one".into(), placement: PlacementRules::new() }];
+    let restore =
+        RegistryCommand::Recovery(RecoveryCommand::Restore { floor: 1, shards, registry: Vec::new() });
 
     for command in [create, restore] {
         assert_eq!(with_version(registry(0), 2).apply(&command), Ok(true));
@@ -27,8 +32,11 @@ fn a_cluster_without_buckets_gets_no_task_shard() {
 
 #[test]
 fn a_floor_leaves_room_for_later_policy_versions() {
-    let rescue =
-        Command::Recovery(RecoveryCommand::Rescue { floor: u64::MAX, lost: Vec::new(), shards: Vec::new() });
+    let rescue = RegistryCommand::Recovery(RecoveryCommand::Rescue {
+        floor: u64::MAX,
+        lost: Vec::new(),
+        shards: Vec::new(),
+    });
     assert_eq!(with_version(registry(1), 2).apply(&rescue), Ok(true));
     assert!(with_version(registry(1), 3).apply(&rescue).is_err());
 }
@@ -56,12 +64,12 @@ fn a_restore_that_changes_the_user_table_changes_its_version() {
             AccessCommand::NoteUses { uses },
             AccessCommand::RemoveUser { name: "ann".into() },
         ] {
-            assert_eq!(registry.apply(&Command::Access(command)), Ok(true));
+            assert_eq!(registry.apply(&RegistryCommand::Access(command)), Ok(true));
         }
 
         let before = registry.access.clone();
         let restore = RecoveryCommand::Restore { floor: 1, shards: Vec::new(), registry: backup };
-        assert_eq!(registry.apply(&Command::Recovery(restore)), Ok(true));
+        assert_eq!(registry.apply(&RegistryCommand::Recovery(restore)), Ok(true));
         assert_ne!(registry.access.last_used, before.last_used);
         assert_eq!(registry.access.version != before.version, is_stored);
     }
@@ -71,16 +79,22 @@ fn a_restore_that_changes_the_user_table_changes_its_version() {
 fn a_restore_does_not_delete_another_shard_in_place_of_a_retiring_one() {
     // The second task shard has lost all its buckets, but has not been removed yet.
     let mut backup = registry(2);
-    assert_eq!(backup.apply(&Command::DeleteShard { shard: ShardId(2) }), Ok(true));
+    assert_eq!(backup.apply(&RegistryCommand::DeleteShard { shard: ShardId(2) }), Ok(true));
     let holders = vec![(ShardId(1), BucketId::all().collect())];
-    assert_eq!(backup.apply(&Command::Recovery(RecoveryCommand::Settle { floor: 0, holders })), Ok(true));
+    assert_eq!(
+        backup.apply(&RegistryCommand::Recovery(RecoveryCommand::Settle { floor: 0, holders })),
+        Ok(true)
+    );
     let name = backup.shards[ShardId(2)].name.clone();
 
     // The restored cluster has no shard with that name, or one of another kind.
-    let namesake = Refill { kind: LOCKS, name, placement: Placement::new() };
+    let namesake = ShardToRestore { kind: LOCKS, name, placement: PlacementRules::new() };
     for (shards, victim) in [(vec![], ShardId(0)), (vec![namesake], ShardId(2))] {
-        let restore =
-            Command::Recovery(RecoveryCommand::Restore { floor: 1, shards, registry: backup.encode() });
+        let restore = RegistryCommand::Recovery(RecoveryCommand::Restore {
+            floor: 1,
+            shards,
+            registry: backup.encode(),
+        });
         let is_retiring = [2, 3].map(|version| {
             let mut registry = with_version(registry(1), version);
             registry.hosts[0].kinds.insert(LOCKS);

@@ -12,8 +12,8 @@ use z4_types::{Index, Millis, ShardId};
 
 use super::{LOCKS, address, announce, host, registry, script, settle};
 use crate::{
-    BucketCommand, Command, Liveness, Placement, Program, RecoveryCommand, Registry, Stop, UpgradeCommand,
-    Versions,
+    BucketCommand, FormatVersions, HostLiveness, PlacementRules, ProgramVersions, RecoveryCommand, Registry,
+    RegistryCommand, ReplicaFailure, UpgradeCommand,
 };
 
 const TOUR: &str = "tour";
@@ -41,7 +41,7 @@ fn feed(log: &Log) -> Facts {
     for entry in &log.entries[1..] {
         let before = registry.clone();
         registry
-            .apply(&Command::decode(entry).expect("a released command can be read"))
+            .apply(&RegistryCommand::decode(entry).expect("a released command can be read"))
             .expect("is still allowed");
         for change in registry.changes_since(&before, Millis(0)) {
             facts.insert(
@@ -68,7 +68,7 @@ impl Tour {
         tour.users();
         tour.upgrade();
         tour.recovery();
-        tour.apply(Command::AutomateReplication { founded_with: None });
+        tour.apply(RegistryCommand::AutomateReplication { founded_with: None });
         tour.expiry();
         Log { name: TOUR.into(), entries: tour.entries }
     }
@@ -78,94 +78,102 @@ impl Tour {
         let mut registry = registry(1);
         registry.upgrade.current.number = 2;
         let mut tour = Self { entries: vec![registry.encode()], registry };
-        tour.apply(Command::AddStandby { host: host(1), address: address(1), instance: 9 });
+        tour.apply(RegistryCommand::AddStandby { host: host(1), address: address(1), instance: 9 });
 
         // Only the use of a token that exists is stored. This is the one that `expiry` adds.
         tour.expiry();
         let token = u64::from_be_bytes([3; 8]);
-        tour.apply(Command::Access(AccessCommand::NoteUses { uses: [(token, Millis(2))].into() }));
-        tour.apply(Command::Access(AccessCommand::WrapKeys { keys: [((1, 2), vec![3])].into() }));
+        tour.apply(RegistryCommand::Access(AccessCommand::NoteUses { uses: [(token, Millis(2))].into() }));
+        tour.apply(RegistryCommand::Access(AccessCommand::WrapKeys { keys: [((1, 2), vec![3])].into() }));
 
-        tour.apply(Command::Recovery(RecoveryCommand::BeginEmpty));
-        tour.apply(Command::Recovery(RecoveryCommand::Prepare { closes: true, carried: "early".into() }));
+        tour.apply(RegistryCommand::Recovery(RecoveryCommand::BeginEmpty));
+        tour.apply(RegistryCommand::Recovery(RecoveryCommand::Prepare {
+            closes: true,
+            carried: "early".into(),
+        }));
         Log { name: "second version".into(), entries: tour.entries }
     }
 
     #[track_caller]
-    fn apply(&mut self, command: Command) {
+    fn apply(&mut self, command: RegistryCommand) {
         self.registry.apply(&command).expect("is allowed");
         self.entries.push(command.encode());
     }
 
     fn settle(&mut self) {
-        self.entries.extend(settle(&mut self.registry).iter().map(Command::encode));
+        self.entries.extend(settle(&mut self.registry).iter().map(RegistryCommand::encode));
     }
 
     fn settings(&mut self) {
-        self.apply(Command::SetReplication { replication: 5 });
-        self.apply(Command::SetReplication { replication: 3 });
-        self.apply(Command::SetGrace { grace_ms: 90_500 });
-        self.apply(Command::SetPolicy { pattern: "mail/*".into(), settings: vec![1] });
-        self.apply(Command::DeletePolicy { pattern: "mail/*".into() });
-        let note = Command::Note { kind: "queue-paused".into(), text: "pause queue mail".into() };
-        self.apply(Command::By { user: "ann".into(), command: Box::new(note) });
+        self.apply(RegistryCommand::SetReplication { replication: 5 });
+        self.apply(RegistryCommand::SetReplication { replication: 3 });
+        self.apply(RegistryCommand::SetGrace { grace_ms: 90_500 });
+        self.apply(RegistryCommand::SetPolicy { pattern: "mail/*".into(), settings: vec![1] });
+        self.apply(RegistryCommand::DeletePolicy { pattern: "mail/*".into() });
+        let note = RegistryCommand::Note { kind: "queue-paused".into(), text: "pause queue mail".into() };
+        self.apply(RegistryCommand::By { user: "ann".into(), command: Box::new(note) });
     }
 
     fn hosts(&mut self) {
-        self.apply(Command::Invite { address: address(3), learner: true });
+        self.apply(RegistryCommand::Invite { address: address(3), learner: true });
         for n in 1..4 {
-            self.apply(Command::AddHost { host: host(n), address: address(n), instance: None });
+            self.apply(RegistryCommand::AddHost { host: host(n), address: address(n), instance: None });
         }
         for n in 0..4 {
             self.apply(announce(&self.registry, &host(n), &format!("disk=ssd,zone={n}")));
         }
-        self.apply(Command::UndrainHost { host: host(3) });
+        self.apply(RegistryCommand::UndrainHost { host: host(3) });
         self.settle();
 
         let mut secure = announce(&self.registry, &host(3), "");
-        if let Command::Announce { secured, .. } = &mut secure {
+        if let RegistryCommand::Announce { secured, .. } = &mut secure {
             *secured = true;
         }
         self.apply(secure);
         self.apply(announce(&self.registry, &host(3), ""));
-        for liveness in [Liveness::Missing, Liveness::Lost, Liveness::Up] {
-            self.apply(Command::SetLiveness { hosts: vec![(host(3), liveness)] });
+        for liveness in [HostLiveness::Missing, HostLiveness::Lost, HostLiveness::Up] {
+            self.apply(RegistryCommand::SetLiveness { hosts: vec![(host(3), liveness)] });
         }
-        self.apply(Command::ReplaceHost { host: host(3), instance: 9, address: address(3) });
-        self.apply(Command::DrainHost { host: host(3) });
-        self.apply(Command::RemoveHost { host: host(3) });
+        self.apply(RegistryCommand::ReplaceHost { host: host(3), instance: 9, address: address(3) });
+        self.apply(RegistryCommand::DrainHost { host: host(3) });
+        self.apply(RegistryCommand::RemoveHost { host: host(3) });
         self.settle();
     }
 
     fn shards(&mut self) {
         let shard = ShardId(2);
-        self.apply(Command::CreateShard { kind: LOCKS, name: "locks".into(), placement: Placement::new() });
+        self.apply(RegistryCommand::CreateShard {
+            kind: LOCKS,
+            name: "locks".into(),
+            placement: PlacementRules::new(),
+        });
         self.settle();
 
         let replicas: Vec<_> = self.registry.replicas_of(shard).iter().map(|replica| replica.id).collect();
-        for stop in [Some(Stop::new(Index(7), "panic")), None] {
+        for stop in [Some(ReplicaFailure::new(Index(7), "panic")), None] {
             for &replica in &replicas {
-                self.apply(Command::SetStopped { shard, replica, stop: stop.clone() });
+                self.apply(RegistryCommand::SetStopped { shard, replica, stop: stop.clone() });
             }
         }
 
         // The preferred leader loses its vote with the new placement.
         let replica = self.registry.replica_on(shard, &host(2)).expect("has a voter").id;
-        self.apply(Command::PreferLeader { shard, replica });
-        let voters = Placement::new().voters(1).spread("zone").require("disk", "ssd").forbid("zone", "9");
+        self.apply(RegistryCommand::PreferLeader { shard, replica });
+        let voters =
+            PlacementRules::new().voters(1).spread("zone").require("disk", "ssd").forbid("zone", "9");
         let placement = voters.learners("near", 1, &[("zone", "1")]).cover(&[]).pin("peer0").avoid("peer2");
-        self.apply(Command::UpdateShard { shard, placement });
+        self.apply(RegistryCommand::UpdateShard { shard, placement });
         self.settle();
-        self.apply(Command::DeleteShard { shard });
+        self.apply(RegistryCommand::DeleteShard { shard });
     }
 
     fn buckets(&mut self) {
-        self.apply(Command::Buckets(BucketCommand::Split { shard: ShardId(1), name: "more".into() }));
+        self.apply(RegistryCommand::Buckets(BucketCommand::Split { shard: ShardId(1), name: "more".into() }));
         self.settle();
         let next = self.registry.next_move().expect("a split moves buckets");
-        self.apply(Command::Buckets(BucketCommand::Begin(Box::new(next))));
-        self.apply(Command::Buckets(BucketCommand::Switch(next.number)));
-        self.apply(Command::Buckets(BucketCommand::Finish(next.number)));
+        self.apply(RegistryCommand::Buckets(BucketCommand::Begin(Box::new(next))));
+        self.apply(RegistryCommand::Buckets(BucketCommand::Switch(next.number)));
+        self.apply(RegistryCommand::Buckets(BucketCommand::Finish(next.number)));
     }
 
     fn expiry(&mut self) {
@@ -176,8 +184,11 @@ impl Tour {
             expires_at: Some(Millis(60_001)),
             sealed: Some(vec![3; 8]),
         };
-        self.apply(Command::Access(AccessCommand::CreateUser { name: "bob".into(), user: User::default() }));
-        self.apply(Command::Access(AccessCommand::AddToken { user: "bob".into(), token }));
+        self.apply(RegistryCommand::Access(AccessCommand::CreateUser {
+            name: "bob".into(),
+            user: User::default(),
+        }));
+        self.apply(RegistryCommand::Access(AccessCommand::AddToken { user: "bob".into(), token }));
     }
 
     fn users(&mut self) {
@@ -229,24 +240,24 @@ impl Tour {
             AccessCommand::RemoveUser { name: user() },
         ]);
         for change in changes {
-            self.apply(Command::Access(change));
+            self.apply(RegistryCommand::Access(change));
         }
     }
 
     /// Upgrades only a user's machine, so that the whole tour stays at one cluster version.
     fn upgrade(&mut self) {
-        self.apply(Command::Upgrade(UpgradeCommand::Hold));
+        self.apply(RegistryCommand::Upgrade(UpgradeCommand::Hold));
         for version in [1, 2] {
-            let newest = Versions::new(z4_types::ClusterVersion::NEWEST, [(LOCKS, version)].into());
-            let program = Program { required: newest.clone(), newest, ..Program::default() };
+            let newest = FormatVersions::new(z4_types::ClusterVersion::NEWEST, [(LOCKS, version)].into());
+            let program = ProgramVersions { required: newest.clone(), newest, ..ProgramVersions::default() };
             for n in 0..3 {
-                self.apply(Command::Upgrade(UpgradeCommand::Report {
+                self.apply(RegistryCommand::Upgrade(UpgradeCommand::Report {
                     host: host(n),
                     program: program.clone(),
                 }));
             }
         }
-        self.apply(Command::Upgrade(UpgradeCommand::Finish));
+        self.apply(RegistryCommand::Upgrade(UpgradeCommand::Finish));
     }
 
     fn recovery(&mut self) {
@@ -257,7 +268,7 @@ impl Tour {
             RecoveryCommand::Release,
             RecoveryCommand::Rescue { floor: 2_000, lost: vec![host(2)], shards: Vec::new() },
         ] {
-            self.apply(Command::Recovery(step));
+            self.apply(RegistryCommand::Recovery(step));
         }
     }
 }

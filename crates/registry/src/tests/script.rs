@@ -30,7 +30,10 @@ use z4_golden::{Log, Script};
 use z4_types::{ClusterId, HostId, Index, Millis, ShardId, ShardKind};
 
 use super::{announce, reports, settle};
-use crate::{Command, Host, Layout, Liveness, Placement, Registry, Role, Stop};
+use crate::{
+    HostLiveness, HostRecord, InitialLayout, PlacementRules, Registry, RegistryCommand, ReplicaFailure,
+    ReplicaRole,
+};
 
 #[test]
 fn golden_scripts_print_the_expected_output() {
@@ -78,8 +81,8 @@ impl<'l> Line<'l> {
         ShardId(self.about[at].parse().expect("a shard"))
     }
 
-    fn placement(&self) -> Placement {
-        let placement = Placement {
+    fn placement(&self) -> PlacementRules {
+        let placement = PlacementRules {
             voters: self.number("voters").map(|voters| voters as u32),
             spread: self.values.get("spread").map(|key| (*key).into()),
             required: self.texts("require"),
@@ -88,19 +91,21 @@ impl<'l> Line<'l> {
             pinned: self
                 .values
                 .get("pin")
-                .map(|host| (HostId((*host).into()), Role::Voter))
+                .map(|host| (HostId((*host).into()), ReplicaRole::Voter))
                 .into_iter()
                 .collect(),
             avoided: self.values.get("avoid").map(|host| HostId((*host).into())).into_iter().collect(),
-            ..Placement::new()
+            ..PlacementRules::new()
         };
         let tags: Vec<_> = self.pairs("on").collect();
         self.pairs("learners")
             .fold(placement, |all, (name, count)| all.learners(name, count.parse().expect("a number"), &tags))
     }
 
-    fn liveness(&self, liveness: Liveness) -> Command {
-        Command::SetLiveness { hosts: (0..self.about.len()).map(|at| (self.host_at(at), liveness)).collect() }
+    fn liveness(&self, liveness: HostLiveness) -> RegistryCommand {
+        RegistryCommand::SetLiveness {
+            hosts: (0..self.about.len()).map(|at| (self.host_at(at), liveness)).collect(),
+        }
     }
 
     fn address(&self) -> String {
@@ -165,7 +170,8 @@ impl Runner {
         let (name, zone) = host_and_zone.split_once(':').expect("HOST:ZONE");
         let host = HostId(name.into());
         if self.registry().host(&host).is_none() {
-            let add = Command::AddHost { host: host.clone(), address: format!("{name}:1"), instance: None };
+            let add =
+                RegistryCommand::AddHost { host: host.clone(), address: format!("{name}:1"), instance: None };
             self.apply_quietly(&add);
         }
         self.apply_quietly(&announce(self.registry(), &host, &format!("zone={zone}")));
@@ -177,10 +183,10 @@ impl Runner {
         let shards = registry.shards.iter().map(|shard| {
             let replicas = registry.hosts.iter().filter_map(|host| shard.on(&host.id));
             let places = replicas.filter_map(|replica| match replica.role {
-                Role::Voter => Some(format!(" {}", replica.host)),
-                Role::Learner if shard.is_registry() => None,
-                Role::Learner => Some(format!(" ({})", replica.host)),
-                Role::Leaving => Some(format!(" -{}", replica.host)),
+                ReplicaRole::Voter => Some(format!(" {}", replica.host)),
+                ReplicaRole::Learner if shard.is_registry() => None,
+                ReplicaRole::Learner => Some(format!(" ({})", replica.host)),
+                ReplicaRole::Leaving => Some(format!(" -{}", replica.host)),
             });
             format!("{}:{}", shard.id, places.collect::<String>())
         });
@@ -194,7 +200,7 @@ impl Runner {
             "show" => self.show(),
             "settle" => {
                 for report in reports(self.registry()) {
-                    if matches!(report, Command::Left { .. }) {
+                    if matches!(report, RegistryCommand::Left { .. }) {
                         self.apply(&report);
                     } else {
                         self.apply_quietly(&report);
@@ -216,14 +222,15 @@ impl Runner {
                 }
             }
             "level" => match self.registry().next_levelling() {
-                Some(step) => self.apply(&Command::Level { step }),
+                Some(step) => self.apply(&RegistryCommand::Level { step }),
                 None => self.say("the hosts are even"),
             },
             "stop" => {
                 let shard = line.shard_at(0);
                 let replica = self.registry().replica_on(shard, &line.host_at(1)).expect("a replica").id;
-                let stop = line.number("entry").map(|entry| Stop::new(Index(entry), "division\nby zero"));
-                self.apply(&Command::SetStopped { shard, replica, stop });
+                let stop =
+                    line.number("entry").map(|entry| ReplicaFailure::new(Index(entry), "division\nby zero"));
+                self.apply(&RegistryCommand::SetStopped { shard, replica, stop });
             }
             "admit" => {
                 let instance = line.number("instance").expect("instance=");
@@ -243,10 +250,10 @@ impl Runner {
         let shards = number("shards").expect("shards=");
         let further = line.pairs("further").map(|(kind, name)| (kind_of(kind), name.to_owned())).collect();
         let replication = number("replication").unwrap_or(3);
-        let layout = Layout { task_shards: shards, replication, further };
+        let layout = InitialLayout { task_shards: shards, replication, further };
         let formed = if peers.len() == 1 {
             let (id, at) = peers.remove(0);
-            Registry::form(ClusterId(7), "z4", Host::new(id, at), &layout)
+            Registry::form(ClusterId(7), "z4", HostRecord::new(id, at), &layout)
         } else {
             Registry::form_many("z4", peers, &layout)
         };
@@ -255,20 +262,20 @@ impl Runner {
         self.logs.push(vec![self.registry().encode()]);
     }
 
-    fn note(&mut self, command: &Command) {
+    fn note(&mut self, command: &RegistryCommand) {
         self.logs.last_mut().expect("a script forms its cluster first").push(command.encode());
     }
 
-    fn apply_quietly(&mut self, command: &Command) {
+    fn apply_quietly(&mut self, command: &RegistryCommand) {
         self.note(command);
         self.registry_mut().apply(command).expect("is allowed");
     }
 
-    fn apply(&mut self, command: &Command) {
+    fn apply(&mut self, command: &RegistryCommand) {
         self.note(command);
         let mut registry = self.registry().clone();
         self.before = Some(registry.clone());
-        let command = Command::decode(&command.encode()).expect("survives its bytes");
+        let command = RegistryCommand::decode(&command.encode()).expect("survives its bytes");
         match registry.apply(&command) {
             Ok(true) => self.say("ok"),
             Ok(false) => self.say("nothing to change"),
@@ -302,9 +309,11 @@ impl Runner {
                 write!(text, " {} {}", shard.kind, shard.name).expect("to a string");
             }
             write!(text, " epoch {}", shard.epoch).expect("to a string");
-            for (role, name) in
-                [(Role::Voter, "voters"), (Role::Learner, "learners"), (Role::Leaving, "leaving")]
-            {
+            for (role, name) in [
+                (ReplicaRole::Voter, "voters"),
+                (ReplicaRole::Learner, "learners"),
+                (ReplicaRole::Leaving, "leaving"),
+            ] {
                 let ids: Vec<String> =
                     shard.with_role(role).map(|each| format!("{}@{}", each.id, each.host)).collect();
                 if !ids.is_empty() {
@@ -327,20 +336,25 @@ fn kind_of(text: &str) -> ShardKind {
     ShardKind::new(text).expect("a kind")
 }
 
-fn command(line: &Line<'_>) -> Command {
+fn command(line: &Line<'_>) -> RegistryCommand {
     let host = || line.host();
     let instance = || line.number("instance").expect("instance=");
     match line.verb {
-        "add" => {
-            Command::AddHost { host: host(), address: line.address(), instance: line.number("instance") }
+        "add" => RegistryCommand::AddHost {
+            host: host(),
+            address: line.address(),
+            instance: line.number("instance"),
+        },
+        "policy" => RegistryCommand::SetPolicy {
+            pattern: line.about[0].into(),
+            settings: line.about[1].as_bytes().to_vec(),
+        },
+        "unpolicy" => RegistryCommand::DeletePolicy { pattern: line.about[0].into() },
+        "remove" => RegistryCommand::RemoveHost { host: host() },
+        "replace" => {
+            RegistryCommand::ReplaceHost { host: host(), instance: instance(), address: line.address() }
         }
-        "policy" => {
-            Command::SetPolicy { pattern: line.about[0].into(), settings: line.about[1].as_bytes().to_vec() }
-        }
-        "unpolicy" => Command::DeletePolicy { pattern: line.about[0].into() },
-        "remove" => Command::RemoveHost { host: host() },
-        "replace" => Command::ReplaceHost { host: host(), instance: instance(), address: line.address() },
-        "announce" => Command::Announce {
+        "announce" => RegistryCommand::Announce {
             secured: false,
             host: host(),
             instance: instance(),
@@ -349,46 +363,52 @@ fn command(line: &Line<'_>) -> Command {
             tags: line.tags(),
             kinds: line.values.get("kind").map(|kind| kind_of(kind)).into_iter().collect(),
         },
-        "address" => Command::SetAddress { host: host(), address: line.address(), doors: line.doors() },
-        "shard" => Command::CreateShard {
+        "address" => {
+            RegistryCommand::SetAddress { host: host(), address: line.address(), doors: line.doors() }
+        }
+        "shard" => RegistryCommand::CreateShard {
             kind: kind_of(line.about[0]),
             name: line.about[1].into(),
             placement: line.placement(),
         },
-        "update" => Command::UpdateShard { shard: line.shard_at(0), placement: line.placement() },
-        "delete" => Command::DeleteShard { shard: line.shard_at(0) },
-        "move" => {
-            Command::MoveReplica { shard: line.shard_at(0), from: line.host_at(1), to: line.host_at(2) }
-        }
-        "replica" => match (line.about[0], line.shard_at(1), line.host_at(2)) {
-            ("delete", shard, host) => Command::DeleteReplica { shard, host },
-            ("promote", shard, host) => Command::PromoteReplica { shard, host },
-            ("demote", shard, host) => Command::DemoteReplica { shard, host },
-            (verb, shard, host) => Command::CreateReplica { shard, host, learner: verb == "learner" },
+        "update" => RegistryCommand::UpdateShard { shard: line.shard_at(0), placement: line.placement() },
+        "delete" => RegistryCommand::DeleteShard { shard: line.shard_at(0) },
+        "move" => RegistryCommand::MoveReplica {
+            shard: line.shard_at(0),
+            from: line.host_at(1),
+            to: line.host_at(2),
         },
-        "tag" => Command::TagHost {
+        "replica" => match (line.about[0], line.shard_at(1), line.host_at(2)) {
+            ("delete", shard, host) => RegistryCommand::DeleteReplica { shard, host },
+            ("promote", shard, host) => RegistryCommand::PromoteReplica { shard, host },
+            ("demote", shard, host) => RegistryCommand::DemoteReplica { shard, host },
+            (verb, shard, host) => RegistryCommand::CreateReplica { shard, host, learner: verb == "learner" },
+        },
+        "tag" => RegistryCommand::TagHost {
             host: host(),
             set: line.tags(),
             remove: line.about[1..].iter().map(|key| (*key).into()).collect(),
         },
-        "missing" => line.liveness(Liveness::Missing),
-        "lost" => line.liveness(Liveness::Lost),
-        "back" => line.liveness(Liveness::Up),
-        "load" => {
-            Command::SetLoads { loads: vec![(line.shard_at(0), line.about[1].parse().expect("a load"))] }
+        "missing" => line.liveness(HostLiveness::Missing),
+        "lost" => line.liveness(HostLiveness::Lost),
+        "back" => line.liveness(HostLiveness::Up),
+        "load" => RegistryCommand::SetLoads {
+            loads: vec![(line.shard_at(0), line.about[1].parse().expect("a load"))],
+        },
+        "drain" => RegistryCommand::DrainHost { host: host() },
+        "undrain" => RegistryCommand::UndrainHost { host: host() },
+        "replication" => {
+            RegistryCommand::SetReplication { replication: line.about[0].parse().expect("a number") }
         }
-        "drain" => Command::DrainHost { host: host() },
-        "undrain" => Command::UndrainHost { host: host() },
-        "replication" => Command::SetReplication { replication: line.about[0].parse().expect("a number") },
-        "invite" => Command::Invite {
+        "invite" => RegistryCommand::Invite {
             address: line.about[0].to_owned(),
             learner: line.about.get(1) == Some(&"learner"),
         },
-        "withdraw" => Command::Withdraw { address: line.about[0].to_owned() },
+        "withdraw" => RegistryCommand::Withdraw { address: line.about[0].to_owned() },
         "left" => {
             let mut numbers = line.about.iter().map(|word| word.parse::<u64>().expect("a number"));
             let shard = ShardId(u32::try_from(numbers.next().expect("a shard")).expect("32 bits"));
-            Command::Left { shard, term: z4_types::Term(1), replicas: numbers.collect() }
+            RegistryCommand::Left { shard, term: z4_types::Term(1), replicas: numbers.collect() }
         }
         verb => panic!("unknown verb {verb}"),
     }

@@ -5,11 +5,14 @@ use std::iter::once;
 
 use z4_access::{Resource, Verb};
 use z4_tasks::command::{
-    Command, FollowUp, Import, NewTask, OnFailure, Past, RunSchedule, SetSchedule, Settlement, Target,
-    UpdateTask, Verdict,
+    Command, ExportedState, FollowUp, ImportTasks, LeaseVerdict, NewTask, OnDependencyFailure, RunSchedule,
+    SetSchedule, Settlement, TargetTask, UpdateTask,
 };
-use z4_tasks::outcome::Refusal;
-use z4_tasks::{Offer, OpenBatch, RequeueOrder, RequeueStep, RowId, RowReader, Sender, SourceRow, Standings};
+use z4_tasks::outcome::CommandRefusal;
+use z4_tasks::{
+    DependencyStatuses, HandOverOffer, HandOverSender, OpenBatch, RequeueCommand, RequeueRequest, RowReader,
+    SourceRow, SourceRowId,
+};
 use z4_types::{
     BucketId, ClusterVersion, DurationMs, ErrorKind, Failure, Millis, QueueName, ReplicaFault, TaskId,
     labels, reason,
@@ -57,7 +60,10 @@ impl Session {
     }
 
     /// Counts admitted rows against the quotas. A row can be selected many times before it is offered.
-    pub(crate) fn admit_offer(&self, Admitted(offer): Admitted<Offer>) -> Result<Admitted<Command>, Failure> {
+    pub(crate) fn admit_offer(
+        &self,
+        Admitted(offer): Admitted<HandOverOffer>,
+    ) -> Result<Admitted<Command>, Failure> {
         self.authorize_push(&offer.queue)?;
         self.count_push(Amount::of(offer.rows.iter().map(|(_, task)| task)))?;
         Ok(Admitted(Command::Offer(Box::new(offer))))
@@ -75,7 +81,7 @@ impl Session {
     pub(crate) fn admit_settlement(
         &self,
         mut settlement: Settlement,
-    ) -> Result<(Admitted<Settlement>, Option<Refusal>), Failure> {
+    ) -> Result<(Admitted<Settlement>, Option<CommandRefusal>), Failure> {
         let refusal = self.admit_follow_ups(&mut settlement.verdict)?;
         self.prepare_report(&mut settlement);
         Ok((Admitted(settlement), refusal))
@@ -138,14 +144,14 @@ impl Session {
         let user = (!is_checked).then(|| self.name().to_owned());
         Ok(Admitted(Command::Requeue(
             queue.clone(),
-            RequeueStep::Start(RequeueOrder { to, per_second, user }),
+            RequeueCommand::Start(RequeueRequest { to, per_second, user }),
         )))
     }
 
     /// Admits one move of a requeue, with the current rights of the user who started it. The error says why it stays.
     pub(crate) fn admit_requeued_task(
         &self,
-        order: &RequeueOrder,
+        order: &RequeueRequest,
         id: TaskId,
         to: QueueName,
     ) -> Result<Admitted<TaskMove>, String> {
@@ -158,9 +164,9 @@ impl Session {
         Ok(Admitted(TaskMove { id, to }))
     }
 
-    fn admit_follow_ups(&self, verdict: &mut Verdict) -> Result<Option<Refusal>, Failure> {
+    fn admit_follow_ups(&self, verdict: &mut LeaseVerdict) -> Result<Option<CommandRefusal>, Failure> {
         // The state machine checks that a follow-up joins no batch but that of its own task.
-        let Verdict::AckThen { follow_ups, .. } = &*verdict else { return Ok(None) };
+        let LeaseVerdict::AckThen { follow_ups, .. } = &*verdict else { return Ok(None) };
         let Err(failure) = self.admit(QuotaRule::Overdraft, follow_ups.iter().map(queue_and_task)) else {
             return Ok(None);
         };
@@ -168,14 +174,14 @@ impl Session {
         let reason = format!("the follow-ups were refused: {}", failure.message);
         *verdict = match failure.kind {
             // An exhausted quota is not the task's fault, so it must not count as a failure.
-            ErrorKind::Overloaded => Verdict::Release { delay: OVER_QUOTA_DELAY },
+            ErrorKind::Overloaded => LeaseVerdict::Release { delay: OVER_QUOTA_DELAY },
             ErrorKind::Denied | ErrorKind::Conflict => {
-                Verdict::Nack { delay: None, slow_group: None, reason: reason.clone() }
+                LeaseVerdict::Nack { delay: None, slow_group: None, reason: reason.clone() }
             }
             // Another host or another moment will do, and the handler need not run again for that.
             _ => return Err(failure),
         };
-        Ok(Some(Refusal::FollowUpsRefused(reason)))
+        Ok(Some(CommandRefusal::FollowUpsRefused(reason)))
     }
 }
 
@@ -184,8 +190,8 @@ impl Call<'_> {
     pub(crate) async fn admit_import(
         self,
         queue: QueueName,
-        mut tasks: Vec<(NewTask, Past)>,
-    ) -> Result<Admitted<Import>, Failure> {
+        mut tasks: Vec<(NewTask, ExportedState)>,
+    ) -> Result<Admitted<ImportTasks>, Failure> {
         self.drop_unusable_sources(&mut tasks).await?;
         let after: BTreeSet<_> = tasks.iter().flat_map(|(task, _)| task.awaited()).collect();
         self.authorize_dependencies(&after).await?;
@@ -194,12 +200,12 @@ impl Call<'_> {
         }
 
         self.session.admit(QuotaRule::Strict, tasks.iter().map(|(task, _)| (&queue, task)))?;
-        Ok(Admitted(Import { queue, standings: Standings::new(), tasks }))
+        Ok(Admitted(ImportTasks { queue, standings: DependencyStatuses::new(), tasks }))
     }
 
     /// Leaves out the finished dependencies that the caller may not use, or that older hosts could not decode. They
     /// block nothing, and their queues may be gone, so they must not fail the import.
-    async fn drop_unusable_sources(self, tasks: &mut [(NewTask, Past)]) -> Result<(), Failure> {
+    async fn drop_unusable_sources(self, tasks: &mut [(NewTask, ExportedState)]) -> Result<(), Failure> {
         for (task, past) in tasks.iter_mut().filter(|(_, past)| !past.done_dependencies.is_empty()) {
             let is_authorized = match self.authorize_dependencies(&past.done_dependencies).await {
                 Err(failure) if failure.kind == ErrorKind::Denied => false,
@@ -212,7 +218,7 @@ impl Call<'_> {
             let done = std::mem::take(&mut past.done_dependencies);
             task.after.retain(|id| !done.contains(id));
             if task.after.is_empty() {
-                task.on_failure = OnFailure::default();
+                task.on_failure = OnDependencyFailure::default();
             }
         }
         Ok(())
@@ -223,7 +229,7 @@ impl Call<'_> {
         self,
         queue: &QueueName,
         task: &mut NewTask,
-        past: &Past,
+        past: &ExportedState,
     ) -> Result<(), Failure> {
         let Some(batch) = task.batch() else { return Ok(()) };
         let mut denied = match self.authorize_tasks(&[Verb::Push, Verb::Consume], once(batch)).await {
@@ -273,24 +279,24 @@ impl Admitted<Command> {
         Self(Command::UpdateTask(Box::new(update.0)))
     }
 
-    pub(crate) fn import(import: Admitted<Import>) -> Self {
+    pub(crate) fn import(import: Admitted<ImportTasks>) -> Self {
         Self(Command::Import(Box::new(import.0)))
     }
 
     pub(crate) fn send_back(moves: Vec<Admitted<TaskMove>>) -> Self {
         Self(Command::SendBack(
-            moves.into_iter().map(|Admitted(TaskMove { id, to })| (Target::id(id, None), to)).collect(),
+            moves.into_iter().map(|Admitted(TaskMove { id, to })| (TargetTask::id(id, None), to)).collect(),
         ))
     }
 
     pub(crate) fn requeue(queue: QueueName, id: u64, moves: Vec<Admitted<TaskMove>>) -> Self {
         let tasks = moves.into_iter().map(|Admitted(task)| (task.id, task.to)).collect();
-        Self(Command::Requeue(queue, RequeueStep::Send { id, tasks }))
+        Self(Command::Requeue(queue, RequeueCommand::Send { id, tasks }))
     }
 }
 
-impl Admitted<Import> {
-    pub(crate) fn set_standings(&mut self, standings: Standings) {
+impl Admitted<ImportTasks> {
+    pub(crate) fn set_standings(&mut self, standings: DependencyStatuses) {
         self.0.standings = standings;
     }
 
@@ -305,14 +311,17 @@ pub(crate) fn outgoing_rows(
     store: &dyn RowReader,
     bucket: BucketId,
     skipped: &BTreeSet<QueueName>,
-    last: Option<RowId>,
+    last: Option<SourceRowId>,
     now: Millis,
 ) -> Result<Vec<Admitted<SourceRow>>, ReplicaFault> {
     Ok(z4_tasks::outgoing(store, bucket, skipped, last, now)?.into_iter().map(Admitted).collect())
 }
 
-/// Groups admitted rows into offers. See [`Sender::selected`].
-pub(crate) fn offers(sender: &mut Sender, rows: Vec<Admitted<SourceRow>>) -> Vec<Admitted<Offer>> {
+/// Groups admitted rows into offers. See [`HandOverSender::selected`].
+pub(crate) fn offers(
+    sender: &mut HandOverSender,
+    rows: Vec<Admitted<SourceRow>>,
+) -> Vec<Admitted<HandOverOffer>> {
     sender.selected(unwrapped(rows)).into_iter().map(Admitted).collect()
 }
 

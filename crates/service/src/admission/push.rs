@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use z4_access::Verb;
-use z4_host::Purpose;
-use z4_tasks::command::{Condition, Due, NewTask};
-use z4_tasks::{Standings, encode_create, task_of, with_condition, with_standings};
+use z4_host::ClaimPurpose;
+use z4_tasks::command::{CreatePrecondition, DueTime, NewTask};
+use z4_tasks::{DependencyStatuses, encode_create, task_of, with_condition, with_standings};
 use z4_types::limits::BATCH_TASKS_MAX;
 use z4_types::{Failure, Millis, QueueName, RequestId, TaskId, reason};
 
@@ -77,7 +77,8 @@ impl<'a> Call<'a> {
         }
 
         // Memory is reserved first, so that retries against a busy host do not use up the quota.
-        let held = self.handle().router().local.reserve(self.session.claim().to(Purpose::Load), bytes)?;
+        let held =
+            self.handle().router().local.reserve(self.session.claim().to(ClaimPurpose::Load), bytes)?;
         self.session.admit(QuotaRule::Strict, tasks.iter().map(|task| (&queue, task)))?;
 
         let encoded = encode_create(&queue, request, tasks);
@@ -95,12 +96,12 @@ impl<'a> Call<'a> {
 
 impl Admitted<Bytes> {
     /// Makes an encoded push conditional.
-    pub(crate) fn with_condition(&self, condition: Condition) -> Self {
+    pub(crate) fn with_condition(&self, condition: CreatePrecondition) -> Self {
         Self(with_condition(&self.0, condition))
     }
 
     /// Adds the status of its dependencies in other buckets to an encoded push.
-    pub(crate) fn with_standings(&self, standings: &Standings) -> Self {
+    pub(crate) fn with_standings(&self, standings: &DependencyStatuses) -> Self {
         Self(with_standings(&self.0, standings))
     }
 
@@ -109,10 +110,10 @@ impl Admitted<Bytes> {
     }
 }
 
-fn is_due(due: Due, now: Millis) -> bool {
+fn is_due(due: DueTime, now: Millis) -> bool {
     match due {
-        Due::Now => true,
-        Due::At(at) => at <= now,
-        Due::After(delay) => delay.0 == 0,
+        DueTime::Now => true,
+        DueTime::At(at) => at <= now,
+        DueTime::After(delay) => delay.0 == 0,
     }
 }

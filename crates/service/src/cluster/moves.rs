@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use z4_host::{Error, Registry};
-use z4_registry::Refusal;
+use z4_registry::RegistryRefusal;
 use z4_types::{ErrorKind, Failure, HostId, ShardId, reason};
 
 use super::Cluster;
@@ -33,7 +33,7 @@ impl Moves {
         let mut awaits_host = false;
         if let Some(host) = host {
             let known = registry.members().find(|known| known.id == *host);
-            let known = known.ok_or_else(|| Refusal::NotFound(host.clone()))?;
+            let known = known.ok_or_else(|| RegistryRefusal::NotFound(host.clone()))?;
             awaits_host = !known.announced || !known.is_up();
         }
 

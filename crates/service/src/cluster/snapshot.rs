@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use z4_host::{Error, Handle, ReplicaStatus};
-use z4_task_shard::{Rates, TaskShard};
+use z4_host::{Error, HostHandle, ReplicaStatus};
+use z4_task_shard::{QueueRates, TaskShard};
 use z4_tasks::QueueStats;
 use z4_types::{Index, QueueName, ShardId, ShardKind};
 
@@ -23,12 +23,12 @@ pub struct Snapshot {
     pub queues: Vec<(QueueName, QueueStats)>,
     /// How many tasks per second were created, delivered and acknowledged in the queues with the largest backlogs.
     /// Contains only queues that this host leads and that were in use lately.
-    pub rates: BTreeMap<QueueName, Rates>,
+    pub rates: BTreeMap<QueueName, QueueRates>,
     /// The number of queues on this host.
     pub queues_total: usize,
 }
 
-pub(super) async fn snapshot(handle: &Handle) -> Result<Snapshot, Error> {
+pub(super) async fn snapshot(handle: &HostHandle) -> Result<Snapshot, Error> {
     let now = handle.wall();
     let local = &handle.router().local;
     let replicas = local.look(|driver| driver.status()).await?;
@@ -52,7 +52,7 @@ pub(super) async fn snapshot(handle: &Handle) -> Result<Snapshot, Error> {
         let names = Arc::clone(&names);
         let read = move |tasks: &mut TaskShard| {
             let all = names.iter().map(|queue| (queue.clone(), tasks.rates(queue, now)));
-            all.filter(|(_, rates)| *rates != Rates::default()).collect::<Vec<_>>()
+            all.filter(|(_, rates)| *rates != QueueRates::default()).collect::<Vec<_>>()
         };
         rates.extend(read_tasks(handle, replica.shard, read).await.unwrap_or_default());
     }
@@ -61,7 +61,7 @@ pub(super) async fn snapshot(handle: &Handle) -> Result<Snapshot, Error> {
 
 /// Returns None if `shard` has no tasks that can be read now.
 async fn read_tasks<T: Send + 'static>(
-    handle: &Handle,
+    handle: &HostHandle,
     shard: ShardId,
     read: impl FnOnce(&mut TaskShard) -> T + Send + 'static,
 ) -> Option<T> {

@@ -23,8 +23,8 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use z4_host::Error;
-use z4_task_shard::{Deliver, Delivery, Recall};
-use z4_tasks::command::{Settlement, Verdict};
+use z4_task_shard::{Delivery, DeliverySink, LeaseRecall};
+use z4_tasks::command::{LeaseVerdict, Settlement};
 use z4_types::limits::SETTLE_BATCH_MAX;
 use z4_types::{ErrorKind, Failure, QueueName};
 
@@ -44,7 +44,7 @@ enum Event {
         Vec<Delivery>,
         #[expect(dead_code, reason = "is given back when the event is dropped")] Option<OwnedSemaphorePermit>,
     ),
-    Recall(Recall),
+    Recall(LeaseRecall),
     Closed(Error),
 }
 
@@ -54,7 +54,7 @@ pub enum Arrival {
     /// Tasks that were leased for it.
     Tasks(Vec<Delivery>),
     /// A message about tasks that it got before.
-    Recall(Recall),
+    Recall(LeaseRecall),
 }
 
 /// How many more tasks and bytes a consumer accepts: the credit that it has granted, minus what was delivered. The
@@ -116,7 +116,7 @@ impl Sink {
     }
 
     /// Passes a message on, unless the consumer is gone.
-    pub(crate) fn pass_recall(&self, recall: Recall) {
+    pub(crate) fn pass_recall(&self, recall: LeaseRecall) {
         drop(self.events.send(Event::Recall(recall)));
     }
 
@@ -137,12 +137,12 @@ impl Sink {
     }
 }
 
-impl Deliver for Sink {
+impl DeliverySink for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         self.pass(tasks, None).is_none()
     }
 
-    fn recall(&mut self, recall: Recall) {
+    fn recall(&mut self, recall: LeaseRecall) {
         self.pass_recall(recall);
     }
 
@@ -189,7 +189,7 @@ impl Arrivals {
     }
 
     /// Waits until `rest` has tasks, or returns a message that comes before them.
-    fn poll_some(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Option<Recall>, Error>>> {
+    fn poll_some(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Option<LeaseRecall>, Error>>> {
         while self.rest.is_empty() {
             let event = self.events.poll_recv(cx);
             if event.is_pending() && !self.unused.is_waiting.swap(true, Relaxed) {
@@ -227,7 +227,7 @@ impl Arrivals {
     ///
     /// # Errors
     /// The reason why the consumer was closed.
-    pub fn poll_recall(&mut self, cx: &mut Context<'_>) -> Poll<Result<Recall, Failure>> {
+    pub fn poll_recall(&mut self, cx: &mut Context<'_>) -> Poll<Result<LeaseRecall, Failure>> {
         loop {
             match ready!(self.poll_some(cx)) {
                 Some(Ok(None)) => release(&self.service, std::mem::take(&mut self.rest).into()),
@@ -281,7 +281,7 @@ pub(crate) fn release(service: &Service, tasks: Vec<Delivery>) {
     if tasks.is_empty() {
         return;
     }
-    let unsent = |task: Delivery| Settlement::new(task.pick.id, task.pick.token, Verdict::Unsent);
+    let unsent = |task: Delivery| Settlement::new(task.pick.id, task.pick.token, LeaseVerdict::Unsent);
     let (session, words) = (service.session(Caller::Host), tasks.into_iter().map(unsent).collect::<Vec<_>>());
     runtime.spawn(async move {
         for chunk in words.chunks(SETTLE_BATCH_MAX) {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use z4_access::{Resource, TargetKind, Verb};
-use z4_host::Repeat;
-use z4_task_shard::{ConsumerInfo, Origin, ViewRows};
-use z4_tasks::Owner;
+use z4_host::Idempotency;
+use z4_task_shard::{ConsumerInfo, ConsumerOrigin, ViewRows};
+use z4_tasks::LeaseOwner;
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, ReplicaFault, ShardId};
 
 use crate::step::Step;
@@ -62,11 +62,11 @@ fn with_leases(
     let mut by_owner = BTreeMap::new();
     let mut by_name = BTreeMap::new();
     for (at, consumer) in consumers.iter().enumerate() {
-        by_owner.extend((consumer.owner != Owner::NONE).then_some((consumer.owner, at)));
+        by_owner.extend((consumer.owner != LeaseOwner::NONE).then_some((consumer.owner, at)));
         by_name.insert((consumer.queue.clone(), consumer.name.clone()), at);
     }
 
-    let mut count = |lease: z4_tasks::Lease| {
+    let mut count = |lease: z4_tasks::StoredLease| {
         let mut place = by_owner.get(&lease.owner).copied();
         if place.is_none()
             && let Some(holder) =
@@ -75,7 +75,7 @@ fn with_leases(
             if !by_name.contains_key(&holder) && consumers.len() < length_max {
                 let (queue, name) = holder.clone();
                 by_name.insert(holder.clone(), consumers.len());
-                consumers.push(ConsumerInfo::without_stream(queue, name, Origin::default()));
+                consumers.push(ConsumerInfo::without_stream(queue, name, ConsumerOrigin::default()));
             }
             place = by_name.get(&holder).copied();
         }
@@ -111,7 +111,7 @@ impl Tasks<'_> {
             for shard in
                 BucketId::all().filter_map(|bucket| registry.buckets.holder(bucket)).collect::<BTreeSet<_>>()
             {
-                let mut way = call.route(shard, Repeat::Reads);
+                let mut way = call.route(shard, Idempotency::Reads);
                 if call.handle().leader(shard).is_none() {
                     way.deadline = call.deadline.within(ELECTION);
                 }

@@ -1,8 +1,8 @@
 //! A consumer on the host that leads its shard.
 
 use serde::{Deserialize, Serialize};
-use z4_host::{Error, Held, PoolKind};
-use z4_task_shard::{ConsumerId, Departure, Terms, Write};
+use z4_host::{Error, PoolKind, PoolPermit};
+use z4_task_shard::{ConsumerId, ConsumerOptions, DisconnectReason, WriteRequest};
 use z4_types::{DurationMs, QueueName, ShardId};
 
 use super::arrivals::Sink;
@@ -15,7 +15,7 @@ pub(super) struct Opening {
     pub(super) queue: QueueName,
     pub(super) name: String,
     pub(super) lease: DurationMs,
-    pub(super) terms: Terms,
+    pub(super) terms: ConsumerOptions,
 }
 
 /// What a consumer tells its shard.
@@ -26,7 +26,7 @@ pub(super) enum Order {
     /// It wants no more tasks, but keeps its leases.
     Close,
     /// It is gone.
-    Leave(Departure),
+    Leave(DisconnectReason),
 }
 
 /// A consumer that a shard on this host knows. If it is dropped without a `Leave`, we have lost the host that it came
@@ -35,7 +35,7 @@ pub(super) struct LocalConsumer {
     service: Service,
     shard: ShardId,
     id: ConsumerId,
-    _place: Held,
+    _place: PoolPermit,
 }
 
 impl LocalConsumer {
@@ -43,17 +43,19 @@ impl LocalConsumer {
     pub(super) fn open(here: Here<'_>, opening: Opening, sink: Sink) -> Result<Self, Error> {
         let (table, Opening { queue, name, lease, terms }) = (&here.service.0.consumers, opening);
         let (place, id) = (here.place(PoolKind::Consumers)?, ConsumerId(table.number()));
-        here.local()
-            .write(here.shard, Write::Open { consumer: id, queue, name, lease, terms, sink: Box::new(sink) });
+        here.local().write(
+            here.shard,
+            WriteRequest::Open { consumer: id, queue, name, lease, terms, sink: Box::new(sink) },
+        );
         Ok(Self { service: here.service.clone(), shard: here.shard, id, _place: place })
     }
 
     pub(super) fn tell(&self, order: Order) {
         let consumer = self.id;
         let write = match order {
-            Order::Credit(tasks, bytes) => Write::Credit { consumer, tasks, bytes },
-            Order::Close => Write::Close { consumer },
-            Order::Leave(how) => Write::Leave { consumer, how },
+            Order::Credit(tasks, bytes) => WriteRequest::Credit { consumer, tasks, bytes },
+            Order::Close => WriteRequest::Close { consumer },
+            Order::Leave(how) => WriteRequest::Leave { consumer, how },
         };
         self.service.handle().router().local.write(self.shard, write);
     }
@@ -62,6 +64,6 @@ impl LocalConsumer {
 impl Drop for LocalConsumer {
     fn drop(&mut self) {
         // If the consumer has left already, the shard no longer knows it.
-        self.tell(Order::Leave(Departure::Displaced));
+        self.tell(Order::Leave(DisconnectReason::Displaced));
     }
 }

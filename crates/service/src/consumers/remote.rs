@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Mutex, Semaphore};
-use z4_host::{Claim, ELECTION_WAIT, Error};
-use z4_task_shard::{Deliver as _, Delivery, Departure};
+use z4_host::{ELECTION_WAIT, Error, PoolClaim};
+use z4_task_shard::{Delivery, DeliverySink as _, DisconnectReason};
 use z4_types::{ErrorKind, Failure, HostId, RequestId, ShardId, reason};
 
 use super::arrivals::{Arrival, Arrivals, Sink, arrivals, release};
@@ -92,7 +92,7 @@ impl Drop for Staying<'_> {
 /// `Leave`.
 pub(super) async fn open(
     service: &Service,
-    claim: Claim,
+    claim: PoolClaim,
     (host, shard): (HostId, ShardId),
     opening: Opening,
     mut sink: Sink,
@@ -102,7 +102,7 @@ pub(super) async fn open(
     // The user pays for this call only. The others must not be refused once the consumer is open.
     let mut staying = Box::pin(STAY.send(claim, service, &host, shard, &(id, opening)));
     // Calls begin in their order. So if this one is answered, the guest is there.
-    let greeting = TELL.send(Claim::NO_USER, service, &host, shard, &(id, Vec::new()));
+    let greeting = TELL.send(PoolClaim::NO_USER, service, &host, shard, &(id, Vec::new()));
     tokio::select! {
         biased;
         refused = &mut staying => refused?,
@@ -148,11 +148,11 @@ impl Visit {
             if orders.recv_many(&mut some, usize::MAX).await == 0 {
                 return Ok(());
             }
-            if some.contains(&Order::Leave(Departure::Displaced)) {
+            if some.contains(&Order::Leave(DisconnectReason::Displaced)) {
                 // This ends the visit without a word.
                 return Err(Error::Stopping);
             }
-            TELL.send(Claim::NO_USER, &self.service, &self.host, self.shard, &(self.id, some)).await?;
+            TELL.send(PoolClaim::NO_USER, &self.service, &self.host, self.shard, &(self.id, some)).await?;
         }
     }
 
@@ -165,8 +165,13 @@ impl Visit {
             if ahead.is_none() {
                 sink.wanted().await;
             }
-            let mut fetching =
-                std::pin::pin!(FETCH.send(Claim::NO_USER, &self.service, &self.host, self.shard, &self.id));
+            let mut fetching = std::pin::pin!(FETCH.send(
+                PoolClaim::NO_USER,
+                &self.service,
+                &self.host,
+                self.shard,
+                &self.id
+            ));
             let fetched = tokio::select! {
                 fetched = &mut fetching => fetched,
                 () = sink.wanted() => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::{Mutex, MutexGuard};
-use z4_host::Handle;
+use z4_host::HostHandle;
 use z4_types::{HostId, RequestId, hex};
 
 use super::remote::Guest;
@@ -20,7 +20,7 @@ pub(crate) struct ConsumerTable {
 }
 
 impl ConsumerTable {
-    pub(crate) fn new(handle: &Handle) -> Self {
+    pub(crate) fn new(handle: &HostHandle) -> Self {
         let host = handle.identity().host.clone();
         Self { host, next: AtomicU64::new(1), guests: Mutex::default() }
     }

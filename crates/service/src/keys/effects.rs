@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use z4_access::{Resource, Verb};
-use z4_kv::{Body, Command, Error, KeyRange, Operation, Question, Range, Txn};
+use z4_kv::{Command, Error, KeyRange, RangeQuery, ReadRequest, ResponseBody, Txn, TxnOperation};
 use z4_types::Failure;
 
 use super::Keys;
@@ -24,8 +24,10 @@ impl Keys<'_> {
         };
 
         for key in keys {
-            let question = Question::Range(Range { range: KeyRange::key(key.clone()), ..Range::default() });
-            if let Ok(Body::Range { pairs, .. }) = self.ask_leader(&question).await?.map(|answer| answer.body)
+            let question =
+                ReadRequest::Range(RangeQuery { range: KeyRange::key(key.clone()), ..RangeQuery::default() });
+            if let Ok(ResponseBody::Range { pairs, .. }) =
+                self.ask_leader(&question).await?.map(|answer| answer.body)
             {
                 self.0.session.count_growth(Area::Keys, pairs.iter().map(|pair| pair.value.len()).sum())?;
             }
@@ -35,22 +37,28 @@ impl Keys<'_> {
 
     /// Returns how many keys are deleted with a lease.
     pub(super) async fn keys_of_lease(self, id: i64) -> Result<u64, Failure> {
-        Ok(match self.ask_leader(&Question::Lease { id, with_keys: true }).await?.map(|answer| answer.body) {
-            Ok(Body::LeaseState { keys, .. }) => keys.len() as u64,
-            Err(Error::AnswerTooLarge) => {
-                // Nor can we check whose keys they are.
-                self.0.authorize(Verb::Change, Resource::ALL_KEYS)?;
-                COUNTLESS_KEYS
-            }
-            _ => 0,
-        })
+        Ok(
+            match self
+                .ask_leader(&ReadRequest::Lease { id, with_keys: true })
+                .await?
+                .map(|answer| answer.body)
+            {
+                Ok(ResponseBody::LeaseState { keys, .. }) => keys.len() as u64,
+                Err(Error::AnswerTooLarge) => {
+                    // Nor can we check whose keys they are.
+                    self.0.authorize(Verb::Change, Resource::ALL_KEYS)?;
+                    COUNTLESS_KEYS
+                }
+                _ => 0,
+            },
+        )
     }
 }
 
 fn keys_with_kept_values(txn: &Txn) -> Vec<&Bytes> {
     let keys = txn.then.iter().chain(&txn.otherwise).flat_map(|operation| match operation {
-        Operation::Put(put) if put.keep_value => vec![&put.key],
-        Operation::Txn(inner) => keys_with_kept_values(inner),
+        TxnOperation::Put(put) if put.keep_value => vec![&put.key],
+        TxnOperation::Txn(inner) => keys_with_kept_values(inner),
         _ => Vec::new(),
     });
     keys.collect()

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_host::{Error, FeedUpdate, Repeat, Route, Watch};
-use z4_kv::{Question, Revision, decode_answer};
+use z4_host::{Error, EventWatch, FeedUpdate, Idempotency, Route};
+use z4_kv::{ReadRequest, Revision, decode_answer};
 use z4_types::{Failure, Index, ShardId};
 
 use crate::refusals::defect;
@@ -23,7 +23,7 @@ pub struct KeyFeed {
 }
 
 enum Source {
-    Here(Watch),
+    Here(EventWatch),
     /// The entry after which to ask next, and the news up to there that were not returned yet.
     Elsewhere(Index, VecDeque<FeedUpdate>),
 }
@@ -37,7 +37,7 @@ impl Source {
 /// What has happened in the key-value store.
 #[derive(Debug, Clone)]
 pub enum KeyNews {
-    /// The next revisions, each as the bytes of [`z4_kv::Events`].
+    /// The next revisions, each as the bytes of [`z4_kv::RevisionEvents`].
     Revisions(Arc<[Bytes]>),
     /// The changes up to this revision are not in the feed; read the history for them. This is always the first news.
     Missed(Revision),
@@ -80,7 +80,7 @@ impl KeyFeed {
     }
 
     async fn read(&mut self) -> Result<KeyNews, Error> {
-        let (handle, status) = (self.service.handle(), || Question::Status.encode());
+        let (handle, status) = (self.service.handle(), || ReadRequest::Status.encode());
         let news = match &mut self.source {
             Source::Here(watch) => watch.next().await?,
             Source::Elsewhere(after, received) => loop {
@@ -103,7 +103,7 @@ impl KeyFeed {
             Source::Elsewhere(after, _) => {
                 let answered = handle
                     .router()
-                    .query(Route::new(self.shard, Repeat::Reads), vec![status()], Some(missed))
+                    .query(Route::new(self.shard, Idempotency::Reads), vec![status()], Some(missed))
                     .await?;
                 answered.into_only().inspect(|state| *after = state.index)?
             }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 use z4_kv::{
-    Body, Command, Error, KeyRange, KvAnswer, Operation, Question, Range, Reads, TXN_OPERATIONS_MAX,
-    TXN_ROWS_MAX, TXN_SCANS_MAX, Txn, limited,
+    Command, Error, KeyRange, KvResponse, RangeQuery, ReadRequest, ResponseBody, TXN_OPERATIONS_MAX,
+    TXN_ROWS_MAX, TXN_SCANS_MAX, Txn, TxnOperation, TxnReadSet, limited,
 };
 use z4_types::Failure;
 
@@ -23,8 +23,8 @@ impl Keys<'_> {
     /// Returns the bytes to propose for `command`, or refuses it.
     pub(super) async fn encode_command(self, command: &Command) -> Result<Result<Bytes, Error>, Failure> {
         let reads = match command {
-            Command::Txn(txn) => Reads::of(txn),
-            _ => Reads::default(),
+            Command::Txn(txn) => TxnReadSet::of(txn),
+            _ => TxnReadSet::default(),
         };
 
         if reads.are_few() {
@@ -44,19 +44,22 @@ impl Keys<'_> {
 
     /// Reads the ranges from a view, and refuses them if that takes long. After a large delete, even a range without
     /// keys is slow, until its tombstones are gone. Only the time shows that.
-    async fn try_ranges(self, reads: &Reads<'_>) -> Result<Result<(), Error>, Failure> {
+    async fn try_ranges(self, reads: &TxnReadSet<'_>) -> Result<Result<(), Error>, Failure> {
         // No key passes this filter, so the answer stays small.
-        let whole =
-            |range: &&KeyRange| Range { range: (*range).clone(), modified_min: i64::MAX, ..Range::default() };
-        let page = |range: &&Range| Range { keys_only: true, revision: 0, ..(*range).clone() };
+        let whole = |range: &&KeyRange| RangeQuery {
+            range: (*range).clone(),
+            modified_min: i64::MAX,
+            ..RangeQuery::default()
+        };
+        let page = |range: &&RangeQuery| RangeQuery { keys_only: true, revision: 0, ..(*range).clone() };
         let ranges = reads.whole_ranges.iter().map(whole).chain(reads.first_pages.iter().map(page));
-        let operations: Vec<_> = ranges.map(Operation::Range).collect();
+        let operations: Vec<_> = ranges.map(TxnOperation::Range).collect();
 
         // The wait for a leader is not the fault of this transaction.
-        drop(self.ask_leader(&Question::Status).await?);
+        drop(self.ask_leader(&ReadRequest::Status).await?);
         let until = Instant::now() + TRIAL;
         for some in operations.chunks(TXN_OPERATIONS_MAX) {
-            let question = Question::Txn(Txn { then: some.to_vec(), ..Txn::default() });
+            let question = ReadRequest::Txn(Txn { then: some.to_vec(), ..Txn::default() });
             if let Ok(reply) = timeout_at(until, self.ask_leader(&question)).await {
                 drop(reply?);
             } else {
@@ -67,19 +70,24 @@ impl Keys<'_> {
         Ok(Ok(()))
     }
 
-    pub(super) fn encode_question(question: &Question) -> Bytes {
+    pub(super) fn encode_question(question: &ReadRequest) -> Bytes {
         match question {
-            Question::Txn(_) => limited(&question.encode()),
+            ReadRequest::Txn(_) => limited(&question.encode()),
             _ => question.encode(),
         }
     }
 
-    async fn has_too_many_keys(self, reads: &Reads<'_>) -> Result<bool, Failure> {
+    async fn has_too_many_keys(self, reads: &TxnReadSet<'_>) -> Result<bool, Failure> {
         let mut keys = 0;
         for &range in &reads.whole_ranges {
-            let question =
-                Question::Range(Range { range: range.clone(), count_only: true, ..Range::default() });
-            if let Ok(KvAnswer { body: Body::Range { count, .. }, .. }) = self.ask_leader(&question).await? {
+            let question = ReadRequest::Range(RangeQuery {
+                range: range.clone(),
+                count_only: true,
+                ..RangeQuery::default()
+            });
+            if let Ok(KvResponse { body: ResponseBody::Range { count, .. }, .. }) =
+                self.ask_leader(&question).await?
+            {
                 keys += count;
             }
             if keys >= TXN_ROWS_MAX {

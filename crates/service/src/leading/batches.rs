@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use tokio::time::{Instant, sleep};
-use z4_tasks::{Batch, BatchStep};
+use z4_tasks::{Batch, BatchCommand};
 use z4_types::Failure;
 
 use super::jobs::{Job, RETRY};
@@ -82,7 +82,7 @@ async fn take_steps(batches: Batches<'_>, page: Vec<Batch>) -> Found {
     for (batch, parts) in page.into_iter().zip(first) {
         let Ok(parts) = parts else { continue };
         let next = batch.next_steps(&parts, version);
-        if next.iter().any(BatchStep::needs_confirmation) {
+        if next.iter().any(BatchCommand::needs_confirmation) {
             unconfirmed.push((batch.id, next, parts));
             ending.push(batch);
         } else {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use z4_host::{Claim, Freshness, Leadership, ReadView, reply};
-use z4_task_shard::{ViewRows, Write};
+use z4_host::{LeaderContext, PoolClaim, ReadFreshness, ReadView, reply};
+use z4_task_shard::{ViewRows, WriteRequest};
 use z4_types::{BucketId, Failure, Millis, ReplicaFault, ShardId};
 
 use crate::session::Session;
@@ -30,7 +30,7 @@ pub(super) struct Job {
     woken: watch::Receiver<()>,
 }
 
-pub(super) async fn run(session: Session, leadership: Leadership) {
+pub(super) async fn run(session: Session, leadership: LeaderContext) {
     let shard = leadership.shard;
     let [sending, watching, requeueing] = [(); 3].map(|()| Arc::new(Semaphore::new(TURNS)));
     let mut jobs = JoinSet::new();
@@ -39,7 +39,7 @@ pub(super) async fn run(session: Session, leadership: Leadership) {
     let mut is_first = true;
     loop {
         let (reply, answer) = reply();
-        session.service().handle().router().local.write(shard, Write::AwaitJobs { is_first, reply });
+        session.service().handle().router().local.write(shard, WriteRequest::AwaitJobs { is_first, reply });
         let Ok(Ok(buckets)) = answer.await else {
             is_first = true;
             sleep(RETRY).await;
@@ -75,11 +75,11 @@ impl Job {
     ) -> Result<Vec<T>, Failure> {
         // The registry is not asked: it learns of a bucket's arrival only after the shard has woken us.
         let bucket = self.bucket;
-        let checked = move |freshness: Freshness, view: &ReadView| {
+        let checked = move |freshness: ReadFreshness, view: &ReadView| {
             let has_left = z4_tasks::move_state(&ViewRows(view))?.closed.contains(bucket);
             Ok(if has_left { Vec::new() } else { read(&ViewRows(view), freshness.now)? })
         };
         let call = self.session.call();
-        call.read(call.handle().router().local.read_view(Claim::NO_USER, self.shard, None, checked)).await
+        call.read(call.handle().router().local.read_view(PoolClaim::NO_USER, self.shard, None, checked)).await
     }
 }

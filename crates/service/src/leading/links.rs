@@ -9,10 +9,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::sleep;
-use z4_host::{Leadership, Pauses, Registry, Repeat, reply};
-use z4_task_shard::Write;
+use z4_host::{Idempotency, LeaderContext, Registry, RetryBackoff, reply};
+use z4_task_shard::WriteRequest;
 use z4_tasks::command::Command;
-use z4_tasks::{LinkAnswer, LinkStep, Notice, Standings};
+use z4_tasks::{DependencyLinkCommand, DependencyLinkResult, DependencyNotice, DependencyStatuses};
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, ShardId, TaskId, reason};
 
 use crate::call::Call;
@@ -29,14 +29,14 @@ const LINKS_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(20);
 
 /// Sends the notices of a shard.
-pub(super) async fn courier(session: Session, leadership: Leadership) {
+pub(super) async fn courier(session: Session, leadership: LeaderContext) {
     let shard = leadership.shard;
     let (mut deliveries, mut busy) = (FuturesUnordered::new(), BTreeMap::<ShardId, BucketSet>::new());
     let handle = session.service().handle();
     loop {
         let (reply, notices) = reply();
         let all_busy = busy.values().fold(BucketSet::NONE, |all, buckets| all.union(buckets));
-        handle.router().local.write(shard, Write::AwaitNotices { busy: Box::new(all_busy), reply });
+        handle.router().local.write(shard, WriteRequest::AwaitNotices { busy: Box::new(all_busy), reply });
         tokio::select! {
             Some(to) = deliveries.next() => drop(busy.remove(&to)),
             notices = notices => {
@@ -61,17 +61,19 @@ pub(crate) async fn link(
     call: Call<'_>,
     to: BucketId,
     tasks: &BTreeSet<TaskId>,
-) -> Result<Standings, Failure> {
+) -> Result<DependencyStatuses, Failure> {
     let (call, mut standings, mut pauses) =
-        (call.until(call.deadline.sooner(LINKS_TIMEOUT)), Standings::new(), Pauses::default());
+        (call.until(call.deadline.sooner(LINKS_TIMEOUT)), DependencyStatuses::new(), RetryBackoff::default());
     loop {
         let missing = tasks.iter().copied().filter(|task| !standings.contains_key(task));
         let parts = by_holder(&call.handle().registry(), missing, |task| task.bucket());
-        let asked: Vec<_> =
-            parts.into_iter().map(|(shard, tasks)| step(call, shard, LinkStep::Link(to, tasks))).collect();
+        let asked: Vec<_> = parts
+            .into_iter()
+            .map(|(shard, tasks)| step(call, shard, DependencyLinkCommand::Link(to, tasks)))
+            .collect();
         for answer in join_all(asked).await {
             match answer {
-                Ok(LinkAnswer::Standings(some)) => standings.extend(some),
+                Ok(DependencyLinkResult::Standings(some)) => standings.extend(some),
                 Err(failure) if failure.reason == reason::DISK_FULL => return Err(failure),
                 // Repeating a command that has hit a bug would only pause the shard again.
                 Err(failure) if failure.kind == ErrorKind::Internal => return Err(failure),
@@ -91,10 +93,10 @@ pub(crate) async fn link(
 }
 
 /// Sends notices of the shard `from`, and deletes those that were handled. Returns `to`.
-async fn deliver(session: &Session, from: ShardId, to: ShardId, notices: Vec<Notice>) -> ShardId {
-    let is_forgotten = match step(session.call(), to, LinkStep::Notify(notices)).await {
-        Ok(LinkAnswer::Handled(handled)) if !handled.is_empty() => {
-            step(session.call(), from, LinkStep::Forget(handled)).await.is_ok()
+async fn deliver(session: &Session, from: ShardId, to: ShardId, notices: Vec<DependencyNotice>) -> ShardId {
+    let is_forgotten = match step(session.call(), to, DependencyLinkCommand::Notify(notices)).await {
+        Ok(DependencyLinkResult::Handled(handled)) if !handled.is_empty() => {
+            step(session.call(), from, DependencyLinkCommand::Forget(handled)).await.is_ok()
         }
         _ => false,
     };
@@ -106,9 +108,13 @@ async fn deliver(session: &Session, from: ShardId, to: ShardId, notices: Vec<Not
 
 /// Proposes a step. It takes no memory from the budget for requests: a create has reserved some for its links, and a
 /// courier has few notices on their way.
-async fn step(call: Call<'_>, shard: ShardId, step: LinkStep) -> Result<LinkAnswer, Failure> {
+async fn step(
+    call: Call<'_>,
+    shard: ShardId,
+    step: DependencyLinkCommand,
+) -> Result<DependencyLinkResult, Failure> {
     let call = call.until(call.deadline.sooner(TIMEOUT));
-    call.propose(shard, Repeat::Safe, Proposal::own(&Command::Link(step)), outcome!(Linked)).await
+    call.propose(shard, Idempotency::Safe, Proposal::own(&Command::Link(step)), outcome!(Linked)).await
 }
 
 /// Sorts items by the shard that holds their bucket, and keeps their order.

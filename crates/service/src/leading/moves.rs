@@ -1,13 +1,13 @@
-//! Moves buckets away from a task shard that this host leads, by doing what a [`Mover`] says.
+//! Moves buckets away from a task shard that this host leads, by doing what a [`BucketMover`] says.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use z4_env::LogLimiter;
-use z4_host::{Error, Leadership, Repeat, reply};
-use z4_registry::{Command, Move};
-use z4_task_shard::{MoveAction, MoveResult, Mover};
-use z4_tasks::{MoveStep, Step};
+use z4_host::{Error, Idempotency, LeaderContext, reply};
+use z4_registry::{BucketMove, RegistryCommand};
+use z4_task_shard::{BucketMover, MoveAction, MoveResult};
+use z4_tasks::{MoveCommand, MoveOperation};
 use z4_types::Failure;
 
 use crate::call::Call;
@@ -30,7 +30,7 @@ const STANDBY_TIMEOUT: Duration = Duration::from_secs(60);
 const STANDBY_RETRY: Duration = Duration::from_secs(1);
 
 /// Carries out the moves whose source is this shard.
-pub(super) async fn run(session: Session, mut leadership: Leadership) {
+pub(super) async fn run(session: Session, mut leadership: LeaderContext) {
     let (handle, shard) = (session.service().handle(), leadership.shard);
     loop {
         let registry = handle.registry();
@@ -46,23 +46,29 @@ pub(super) async fn run(session: Session, mut leadership: Leadership) {
 }
 
 /// Begins a part of the move `next`. Returns whether it has.
-async fn begin(call: Call<'_>, next: Move) -> bool {
+async fn begin(call: Call<'_>, next: BucketMove) -> bool {
     // A move cannot be called off, so it does not begin before the target works.
     if call.handle().leader(next.to).is_none() {
         return false;
     }
-    let chosen =
-        call.handle().router().local.look_at(next.from, move |driver| Mover::choose(next, driver)).await;
+    let chosen = call
+        .handle()
+        .router()
+        .local
+        .look_at(next.from, move |driver| BucketMover::choose(next, driver))
+        .await;
     let Ok(Some(begin)) = chosen else { return false };
-    call.handle().change(Command::Buckets(begin)).await.is_ok()
+    call.handle().change(RegistryCommand::Buckets(begin)).await.is_ok()
 }
 
-async fn carry_out(session: &Session, order: Move) {
-    let (Move { from, to, buckets, .. }, started) = (order, Instant::now());
-    let (mut mover, warnings) = (Mover::new(order, STEP_ROWS), LogLimiter::new(WARNING_GAP));
+async fn carry_out(session: &Session, order: BucketMove) {
+    let (BucketMove { from, to, buckets, .. }, started) = (order, Instant::now());
+    let (mut mover, warnings) = (BucketMover::new(order, STEP_ROWS), LogLimiter::new(WARNING_GAP));
     let mut may_delete = false;
     while let Some(action) = mover.action().filter(|_| session.service().handle().leads(from)) {
-        if !may_delete && matches!(action, MoveAction::Source(MoveStep { step: Step::Delete(_), .. })) {
+        if !may_delete
+            && matches!(action, MoveAction::Source(MoveCommand { step: MoveOperation::Delete(_), .. }))
+        {
             wait_for_standby(session, order).await;
             may_delete = true;
         }
@@ -84,7 +90,7 @@ async fn carry_out(session: &Session, order: Move) {
 
 /// Waits until the standby has the target's copy. If it got the source's deletion first, a takeover would lose tasks of
 /// any age. The target serves the buckets meanwhile.
-async fn wait_for_standby(session: &Session, Move { from, to, buckets, .. }: Move) {
+async fn wait_for_standby(session: &Session, BucketMove { from, to, buckets, .. }: BucketMove) {
     let started = Instant::now();
     let warnings = LogLimiter::new(WARNING_GAP);
     while !matches!(
@@ -98,21 +104,21 @@ async fn wait_for_standby(session: &Session, Move { from, to, buckets, .. }: Mov
     }
 }
 
-async fn act(call: Call<'_>, order: Move, action: MoveAction) -> Result<MoveResult, Failure> {
+async fn act(call: Call<'_>, order: BucketMove, action: MoveAction) -> Result<MoveResult, Failure> {
     let local = &call.handle().router().local;
     Ok(match action {
         MoveAction::Source(step) => {
             let (reply, answer) = reply();
-            local.write(order.from, Mover::proposal(step, reply));
+            local.write(order.from, BucketMover::proposal(step, reply));
             MoveResult::State(answer.await.unwrap_or(Err(Error::Unknown))?)
         }
         MoveAction::Target(step) => {
             let proposal = Proposal::own(&z4_tasks::command::Command::Move(Box::new(step)));
-            MoveResult::State(call.propose(order.to, Repeat::Safe, proposal, outcome!(MoveState)).await?)
+            MoveResult::State(call.propose(order.to, Idempotency::Safe, proposal, outcome!(MoveState)).await?)
         }
         MoveAction::Read(read) => local.look_at(order.from, move |driver| read.run(driver)).await?,
         MoveAction::Registry(command) => {
-            call.handle().change(Command::Buckets(command)).await.map(|()| MoveResult::Registered)?
+            call.handle().change(RegistryCommand::Buckets(command)).await.map(|()| MoveResult::Registered)?
         }
     })
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use z4_host::Repeat;
+use z4_host::Idempotency;
 use z4_tasks::command::Command;
-use z4_tasks::{Cleanup, RowId, Source, SourceRow};
+use z4_tasks::{HandOverSource, SourceCleanup, SourceRow, SourceRowId};
 use z4_types::{Failure, QueueName};
 
 use super::jobs::{Job, RETRY};
@@ -23,11 +23,11 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 struct Outgoing {
     job: Job,
     /// The last row of the last select.
-    last: Option<RowId>,
+    last: Option<SourceRowId>,
 }
 
 pub(super) async fn send(job: Job) {
-    let mut hand_over = HandOver::new(job.session.clone(), Source::Bucket(job.bucket));
+    let mut hand_over = HandOver::new(job.session.clone(), HandOverSource::Bucket(job.bucket));
     let turns = Arc::clone(&job.turns);
     let mut rows = Outgoing { job, last: None };
     let mut quiet_since = Instant::now();
@@ -57,10 +57,10 @@ pub(super) async fn send(job: Job) {
 }
 
 impl SourceRows for Outgoing {
-    async fn clean_up(&mut self, cleanup: Cleanup) -> Result<(), Failure> {
+    async fn clean_up(&mut self, cleanup: SourceCleanup) -> Result<(), Failure> {
         let Job { session, bucket, .. } = &self.job;
         let forget = Proposal::own(&Command::ForgetOutgoing(*bucket, cleanup.taken));
-        session.call().propose(*bucket, Repeat::Safe, forget, outcome!(Changed)).await.map(drop)
+        session.call().propose(*bucket, Idempotency::Safe, forget, outcome!(Changed)).await.map(drop)
     }
 
     async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<Admitted<SourceRow>>, Failure> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::sleep;
-use z4_host::{Claim, Error};
+use z4_host::{Error, PoolClaim};
 use z4_types::{Failure, QueueName};
 
 use super::jobs::{Job, RETRY};
@@ -47,7 +47,7 @@ pub(super) async fn supervise(mut job: Job) {
 async fn wanted(job: &Job) -> Result<Vec<(QueueName, Work)>, Failure> {
     let bucket = job.bucket;
     let here =
-        Here { service: job.session.service(), shard: job.shard, is_sent: false, claim: Claim::NO_USER };
+        Here { service: job.session.service(), shard: job.shard, is_sent: false, claim: PoolClaim::NO_USER };
     let reading = here.read([bucket], move |tasks| {
         let mut wanted = Vec::new();
         for queue in tasks.shard.machine().queues_with_jobs(bucket) {

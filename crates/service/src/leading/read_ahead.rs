@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use tokio::time::{MissedTickBehavior, interval};
-use z4_host::{Freshness, PinnedRows, ReadView, applied};
-use z4_task_shard::{RowsRef, TaskShard, ViewRows};
+use z4_host::{PinnedRows, ReadFreshness, ReadView, applied};
+use z4_task_shard::{ShardRowsRef, TaskShard, ViewRows};
 use z4_tasks::bodies_coming_due;
 use z4_types::{DurationMs, Index, Millis, QueueName, ShardId, ShardKind};
 
@@ -68,10 +68,10 @@ async fn wanted(service: &Service) -> Vec<Wanted> {
     for shard in led {
         let found = handle.router().local.look_at(shard, move |driver| {
             let store = driver.store().clone();
-            let (Freshness { now, .. }, shown) = applied(driver, shard, Index(0)).ok()?;
+            let (ReadFreshness { now, .. }, shown) = applied(driver, shard, Index(0)).ok()?;
             let tasks = shown.machine.native::<TaskShard>()?;
             let of_queue = |queue| {
-                let next = tasks.machine().next_due(&RowsRef(shown.store), &queue).ok().flatten();
+                let next = tasks.machine().next_due(&ShardRowsRef(shown.store), &queue).ok().flatten();
                 let head = next.unwrap_or(now).clamp(Millis(now.0.saturating_sub(AHEAD.0)), now);
                 Wanted { queue, view: store.checkpointed(shard), now, head }
             };

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
-use z4_host::Repeat;
+use z4_host::Idempotency;
 use z4_tasks::command::Command;
-use z4_tasks::{ListFilter, Requeue, RequeueOrder, RequeueState, RequeueStep, TaskInfo};
+use z4_tasks::{ListFilter, RequeueCommand, RequeueJob, RequeueRequest, RequeueState, TaskInfo};
 use z4_types::{ErrorKind, Failure, QueueName, TaskState, TaskStates, labels};
 
 use super::jobs::RETRY;
@@ -99,7 +99,7 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
         }
 
         if token.is_empty() {
-            let end = Command::Requeue(queue.clone(), RequeueStep::End { id, state });
+            let end = Command::Requeue(queue.clone(), RequeueCommand::End { id, state });
             return take_step(session, queue, end).await.map(drop);
         }
         sleep_until(began + pause).await;
@@ -124,7 +124,7 @@ async fn is_deleted(
 }
 
 /// Returns where a task goes, or why it must stay.
-fn target(session: &Session, order: &RequeueOrder, task: &TaskInfo) -> Result<Admitted<TaskMove>, String> {
+fn target(session: &Session, order: &RequeueRequest, task: &TaskInfo) -> Result<Admitted<TaskMove>, String> {
     // The shard would skip such a task without telling anybody.
     if task.key.is_some() || labels::get(&task.metadata, labels::BATCH).is_some() {
         return Err("it would lose its key or its batch".into());
@@ -140,6 +140,6 @@ async fn take_step(
     session: &Session,
     queue: &QueueName,
     command: impl Proposable,
-) -> Result<Box<Requeue>, Failure> {
-    accepted(session.call().manage(queue, Repeat::Safe, command, outcome!(Requeued)).await?)
+) -> Result<Box<RequeueJob>, Failure> {
+    accepted(session.call().manage(queue, Idempotency::Safe, command, outcome!(Requeued)).await?)
 }

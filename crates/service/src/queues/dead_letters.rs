@@ -4,7 +4,7 @@
 //! - Two calls at the same time, or a deleted policy, can still make a loop. `dead_letters.rs` in `z4-tasks` ends it.
 
 use z4_access::Resource;
-use z4_tasks::{DEAD_LETTER_MOVES_MAX, Policies, Settings};
+use z4_tasks::{DEAD_LETTER_MOVES_MAX, Policies, QueueSettings};
 use z4_types::{BucketId, Failure, QueueName, reason};
 
 use super::Queues;
@@ -49,8 +49,9 @@ impl Queues<'_> {
             .list
             .iter()
             .filter(|(known, _)| !matches!(from, Resource::Queues(pattern) if pattern == *known));
-        let list =
-            others.filter_map(|(pattern, bytes)| Some((pattern.clone(), Settings::decode(bytes)?))).collect();
+        let list = others
+            .filter_map(|(pattern, bytes)| Some((pattern.clone(), QueueSettings::decode(bytes)?)))
+            .collect();
         let policies = Policies { list, ..Policies::default() };
 
         let mut queue = to.clone();

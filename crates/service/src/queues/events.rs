@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 use z4_access::{Resource, Verb};
-use z4_host::{Error, PoolKind, Repeat};
-use z4_task_shard::{Bell, EventsRequest, WatcherId, Write};
-use z4_tasks::{Events, Start};
+use z4_host::{Error, Idempotency, PoolKind};
+use z4_task_shard::{EventsRequest, WatcherId, WatcherWaker, WriteRequest};
+use z4_tasks::{EventStart, ReadEventsResult};
 use z4_types::{BucketId, Failure};
 
 use super::Queues;
@@ -23,7 +23,7 @@ use crate::step::{Here, Step};
 /// How long a call can wait for the first event.
 pub const EVENTS_WAIT_MAX: Duration = Duration::from_secs(60);
 
-pub(super) static EVENTS: Step<(EventsRequest, Duration), Events> =
+pub(super) static EVENTS: Step<(EventsRequest, Duration), ReadEventsResult> =
     Step::new("queues.events", |here, (request, wait)| Box::pin(events(here, request, wait)));
 
 /// Removes a watcher from its shard when it is dropped.
@@ -32,29 +32,37 @@ struct Watching<'a>(Here<'a>, WatcherId);
 impl Queues<'_> {
     /// Returns a page of the events of a queue. If there are none yet, waits for `wait` at most, or until the host
     /// stops.
-    pub async fn events(self, mut request: EventsRequest, wait: Duration) -> Result<Events, Failure> {
+    pub async fn events(
+        self,
+        mut request: EventsRequest,
+        wait: Duration,
+    ) -> Result<ReadEventsResult, Failure> {
         let (call, bucket, began) = (self.0, BucketId::of(&request.queue), Instant::now());
         call.authorize(Verb::Read, Resource::Queue(request.queue.as_str()))?;
         if wait.is_zero() {
             return call.ask(bucket, &EVENTS, (request, wait)).await;
         }
-        if request.start == Start::Now {
+        if request.start == EventStart::Now {
             match call.ask(bucket, &EVENTS, (request.clone(), Duration::ZERO)).await? {
-                Events::Page(page) => request.start = Start::At(page.next),
+                ReadEventsResult::Page(page) => request.start = EventStart::At(page.next),
                 none => return Ok(none),
             }
         }
         let arguments = || (request.clone(), call.deadline.wait_left(wait.min(EVENTS_WAIT_MAX), began));
         tokio::select! {
             biased;
-            events = call.run(call.route(bucket, Repeat::Reads), &EVENTS, arguments) => events,
+            events = call.run(call.route(bucket, Idempotency::Reads), &EVENTS, arguments) => events,
             () = call.service().stopping() => call.ask(bucket, &EVENTS, (request.clone(), Duration::ZERO)).await,
         }
     }
 }
 
-async fn events(here: Here<'_>, mut request: EventsRequest, wait: Duration) -> Result<Events, Error> {
-    let (until, bell) = (Instant::now() + wait, Arc::new(Bell::default()));
+async fn events(
+    here: Here<'_>,
+    mut request: EventsRequest,
+    wait: Duration,
+) -> Result<ReadEventsResult, Error> {
+    let (until, bell) = (Instant::now() + wait, Arc::new(WatcherWaker::default()));
     let _watching = if wait.is_zero() {
         None
     } else {
@@ -62,7 +70,7 @@ async fn events(here: Here<'_>, mut request: EventsRequest, wait: Duration) -> R
         let watcher = WatcherId(here.service.0.consumers.number());
         here.local().write(
             here.shard,
-            Write::Watch { watcher, queue: request.queue.clone(), bell: Arc::clone(&bell) },
+            WriteRequest::Watch { watcher, queue: request.queue.clone(), bell: Arc::clone(&bell) },
         );
         Some((place, Watching(here, watcher)))
     };
@@ -72,11 +80,11 @@ async fn events(here: Here<'_>, mut request: EventsRequest, wait: Duration) -> R
             z4_tasks::events(&tasks.rows(), &queue, start, &filter, limit)
         });
         let (_, found) = reading.await?;
-        let Events::Page(page) = &found else { return Ok(found) };
+        let ReadEventsResult::Page(page) = &found else { return Ok(found) };
         if !page.events.is_empty() || Instant::now() >= until {
             return Ok(found);
         }
-        request.start = Start::At(page.next);
+        request.start = EventStart::At(page.next);
         if !page.more {
             let Ok(rung) = timeout_at(until, bell.rung()).await else { return Ok(found) };
             rung?;
@@ -86,6 +94,6 @@ async fn events(here: Here<'_>, mut request: EventsRequest, wait: Duration) -> R
 
 impl Drop for Watching<'_> {
     fn drop(&mut self) {
-        self.0.local().write(self.0.shard, Write::Unwatch { watcher: self.1 });
+        self.0.local().write(self.0.shard, WriteRequest::Unwatch { watcher: self.1 });
     }
 }

@@ -4,7 +4,7 @@
 //! tasks, the answer is used again for some seconds (`reuse.rs`).
 
 use z4_access::{Resource, Verb};
-use z4_tasks::Failures;
+use z4_tasks::FailureSummary;
 use z4_types::{BucketId, Failure, QueueName};
 
 use super::Queues;
@@ -18,7 +18,7 @@ const TASKS_MAX: usize = 100_000;
 /// Reading a task takes about as long as reading so many rows in order.
 const TASK_WORK: u64 = 4;
 
-pub(super) static FAILURES: Step<QueueName, Failures> = Step::new("queues.failures", |here, queue| {
+pub(super) static FAILURES: Step<QueueName, FailureSummary> = Step::new("queues.failures", |here, queue| {
     Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
         Ok(of_queue(&queue, z4_tasks::failures(rows, &queue, ERRORS_MAX, TASKS_MAX)?)?)
     }))
@@ -27,7 +27,7 @@ pub(super) static FAILURES: Step<QueueName, Failures> = Step::new("queues.failur
 impl Queues<'_> {
     /// Counts the dead tasks of a queue, and those that wait for another try, by their cause. If they are more
     /// than a thousand, the answer can be some seconds old.
-    pub async fn failures(self, queue: QueueName) -> Result<Failures, Failure> {
+    pub async fn failures(self, queue: QueueName) -> Result<FailureSummary, Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         let compute = async {
             let found = self.0.ask(BucketId::of(&queue), &FAILURES, queue.clone()).await?;

@@ -4,8 +4,8 @@
 //! queue has a quarter of a million rows, so such answers are used again for some seconds (`reuse.rs`).
 
 use z4_access::{Resource, Verb};
-use z4_task_shard::Upcoming;
-use z4_tasks::{Periods, RowReader};
+use z4_task_shard::ScheduleForecaster;
+use z4_tasks::{ForecastPeriods, RowReader};
 use z4_types::{BucketId, Failure, Millis, QueueName, ReplicaFault};
 
 use super::Queues;
@@ -49,9 +49,10 @@ fn read(
     horizon: Horizon,
     now: Millis,
 ) -> Result<Option<(Forecast, u64)>, ReplicaFault> {
-    let periods = Periods::new(horizon.from.unwrap_or(now), horizon.period, horizon.periods);
+    let periods = ForecastPeriods::new(horizon.from.unwrap_or(now), horizon.period, horizon.periods);
     let Some(tasks) = z4_tasks::coming_due(rows, queue, periods, now)? else { return Ok(None) };
-    let (mut upcoming, mut after, mut schedules, mut has_all) = (Upcoming::default(), None, 0, false);
+    let (mut upcoming, mut after, mut schedules, mut has_all) =
+        (ScheduleForecaster::default(), None, 0, false);
     for _ in 0..SCHEDULE_PAGES_MAX {
         let limit = (SCHEDULES_MAX - schedules).max(1);
         let page = z4_tasks::schedules(rows, queue, after.as_deref(), limit)?.unwrap_or_default();

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use z4_access::{NameSet, TargetKind, Verb};
-use z4_host::{Destination, Error, Pauses, Repeat};
-use z4_task_shard::{QueueCounts, QueueSetup, RowsRef, TasksShown};
+use z4_host::{Error, Idempotency, RetryBackoff, RouteDestination};
+use z4_task_shard::{QueueCounts, ResolvedQueueConfig, ShardReadContext, ShardRowsRef};
 use z4_tasks::QueueStats;
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, ShardId, hex, reason, unhex};
 
@@ -42,7 +42,7 @@ pub struct QueueStatus {
     /// The counters.
     pub counts: QueueCounts,
     /// The settings.
-    pub setup: QueueSetup,
+    pub setup: ResolvedQueueConfig,
 }
 
 type Part = (BucketSet, Ranges, String, Option<QueueName>, usize);
@@ -60,11 +60,11 @@ pub(super) static STATUSES: PartStep<QueueStatus> = Step::new("queues.statuses",
         for some in names.chunks(AT_ONCE) {
             let some: Vec<QueueName> = some.iter().map(|(name, _)| name.clone()).collect();
             let buckets: Vec<BucketId> = some.iter().map(BucketId::of).collect();
-            let read = move |TasksShown { shard, store, now }: TasksShown<'_>| {
+            let read = move |ShardReadContext { shard, store, now }: ShardReadContext<'_>| {
                 // A queue without counters was deleted in the meantime.
                 let status =
                     |queue: QueueName| {
-                        let counts = shard.counts(&RowsRef(store), &queue, now).transpose()?;
+                        let counts = shard.counts(&ShardRowsRef(store), &queue, now).transpose()?;
                         Some(counts.map(|counts| {
                             (queue.clone(), QueueStatus { counts, setup: shard.setup(&queue) })
                         }))
@@ -171,14 +171,14 @@ impl Queues<'_> {
         let mut queues = Vec::new();
         let mut more = false;
         let mut without_leader = Vec::new();
-        let mut pauses = Pauses::default();
+        let mut pauses = RetryBackoff::default();
         while let Some(first) = unread.first() {
             let registry = handle.registry();
-            let shard = Destination::Bucket(first).shard(&registry)?;
+            let shard = RouteDestination::Bucket(first).shard(&registry)?;
             let buckets = unread.intersection(&registry.buckets.of(shard).collect());
 
             // We wait for one election. Other shards without a leader have had the same time by then.
-            let mut way = call.route(shard, Repeat::Reads);
+            let mut way = call.route(shard, Idempotency::Reads);
             if skips_leaderless && handle.leader(shard).is_none() {
                 // The first attempt needs some time even so.
                 way.deadline =

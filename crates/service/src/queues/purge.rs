@@ -6,8 +6,8 @@
 
 use tokio::time::Instant;
 use z4_access::{Resource, Verb};
-use z4_host::Repeat;
-use z4_tasks::command::{Command, Purge, PurgeCursor};
+use z4_host::Idempotency;
+use z4_tasks::command::{Command, PurgeCursor, PurgeQueue};
 use z4_types::{BucketId, Failure, QueueName, TaskId, TaskStates, hex, unhex};
 
 use super::{Queues, SETUP};
@@ -80,12 +80,12 @@ impl Queues<'_> {
             let began = Instant::now();
             let before = at.before;
             let after = at.after.clone();
-            let batch = Purge { queue: queue.clone(), states, before, limit: BATCH, after };
+            let batch = PurgeQueue { queue: queue.clone(), states, before, limit: BATCH, after };
 
             // Only tasks that were there at first are deleted, so a batch can be repeated.
             let answer = batches
                 .call
-                .manage(&queue, Repeat::Safe, Command::Purge(batch), outcome!(Purged))
+                .manage(&queue, Idempotency::Safe, Command::Purge(batch), outcome!(Purged))
                 .await
                 .and_then(accepted);
             let done = match answer {

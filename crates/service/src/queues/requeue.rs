@@ -1,9 +1,9 @@
 //! Starts and cancels requeues (`requeue.rs` in `z4-tasks`). The leader carries them out: `leading/requeues.rs`.
 
 use z4_access::{Resource, Verb};
-use z4_host::Repeat;
+use z4_host::Idempotency;
 use z4_tasks::command::Command;
-use z4_tasks::{Requeue, RequeueState, RequeueStep};
+use z4_tasks::{RequeueCommand, RequeueJob, RequeueState};
 use z4_types::{Failure, QueueName};
 
 use super::Queues;
@@ -17,7 +17,7 @@ impl Queues<'_> {
         queue: &QueueName,
         to: Option<QueueName>,
         per_second: Option<u32>,
-    ) -> Result<Requeue, Failure> {
+    ) -> Result<RequeueJob, Failure> {
         let target = to.as_ref().map_or("where they came from".to_owned(), |to| format!("queue {to}"));
         let start = self.0.session.admit_requeue(queue, to, per_second.map(|rate| rate.max(1).into()))?;
         self.requeue(
@@ -29,8 +29,9 @@ impl Queues<'_> {
     }
 
     /// Stops a requeue. The tasks that have begun to move still arrive.
-    pub async fn cancel_requeue(self, queue: &QueueName, id: u64) -> Result<Requeue, Failure> {
-        let cancel = Command::Requeue(queue.clone(), RequeueStep::End { id, state: RequeueState::Cancelled });
+    pub async fn cancel_requeue(self, queue: &QueueName, id: u64) -> Result<RequeueJob, Failure> {
+        let cancel =
+            Command::Requeue(queue.clone(), RequeueCommand::End { id, state: RequeueState::Cancelled });
         self.requeue(("requeue-cancelled", format!("stop moving the tasks of queue {queue}")), queue, cancel)
             .await
     }
@@ -40,8 +41,8 @@ impl Queues<'_> {
         note: (&str, String),
         queue: &QueueName,
         command: impl Proposable,
-    ) -> Result<Requeue, Failure> {
+    ) -> Result<RequeueJob, Failure> {
         self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
-        Ok(*self.0.manage_audited(note, queue, Repeat::Unsafe, command, outcome!(Requeued)).await?)
+        Ok(*self.0.manage_audited(note, queue, Idempotency::Unsafe, command, outcome!(Requeued)).await?)
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use z4_access::{Resource, Verb};
 use z4_tasks::command::{SetMode, SetQueue};
-use z4_tasks::{Fields, Settings};
+use z4_tasks::{QueueSettings, SettingFields};
 use z4_types::queue_settings::hide_path;
 use z4_types::{ErrorKind, Failure, QueueName, labels, reason};
 
@@ -22,14 +22,14 @@ impl Service {
 impl Queues<'_> {
     /// See [`Webhooks::prepare`]. Does nothing unless the change is about a webhook.
     pub(crate) async fn prepare_webhook(self, set: &mut SetQueue) -> Result<Option<String>, Failure> {
-        let sets_some = set.patch.set.fields().intersects(Fields::OF_WEBHOOK);
-        let clears_all = set.patch.clear.contains(Fields::OF_WEBHOOK);
-        if !sets_some && (clears_all || !set.patch.clear.intersects(Fields::OF_WEBHOOK)) {
+        let sets_some = set.patch.set.fields().intersects(SettingFields::OF_WEBHOOK);
+        let clears_all = set.patch.clear.contains(SettingFields::OF_WEBHOOK);
+        if !sets_some && (clears_all || !set.patch.clear.intersects(SettingFields::OF_WEBHOOK)) {
             return Ok(None);
         }
 
         // The receiver gets the payloads, and decides what becomes of the tasks. Clearing the secret shows a new one.
-        if sets_some || set.patch.clear.contains(Fields::WEBHOOK_SECRET) {
+        if sets_some || set.patch.clear.contains(SettingFields::WEBHOOK_SECRET) {
             self.0.authorize(Verb::Consume, Resource::Queue(set.queue.as_str()))?;
         }
         let webhooks = self.0.service().0.webhooks.borrow().clone().ok_or_else(|| {
@@ -39,7 +39,7 @@ impl Queues<'_> {
 
         let (etag, before) = match self.config_for_use(&set.queue).await {
             Ok(config) => (config.etag, config.settings),
-            Err(failure) if failure.kind == ErrorKind::NotFound => (0, Settings::default()),
+            Err(failure) if failure.kind == ErrorKind::NotFound => (0, QueueSettings::default()),
             Err(failure) => return Err(failure),
         };
         // Otherwise two callers could each be shown a secret, of which only one is stored.
@@ -53,7 +53,7 @@ impl Queues<'_> {
     }
 
     /// Hides the end of the URL from a caller who may not change it.
-    pub(super) fn hide_webhook(self, queue: &QueueName, settings: &mut Settings) {
+    pub(super) fn hide_webhook(self, queue: &QueueName, settings: &mut QueueSettings) {
         if let Some(url) = &mut settings.webhook
             && !self.0.session.allows(Verb::Configure, Resource::Queue(queue.as_str()))
         {

@@ -12,7 +12,7 @@ use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use z4_host::{Error, Pauses, Registry, Repeat, ReplicaFault};
+use z4_host::{Error, Idempotency, Registry, ReplicaFault, RetryBackoff};
 use z4_registry::RecoveryCommand;
 use z4_tasks::command::Command;
 use z4_types::{ErrorKind, Failure, HostId, Millis, ShardId, ShardKind};
@@ -145,7 +145,7 @@ impl Recovery<'_> {
     }
 
     async fn freeze_with_retries(self) -> Result<Backup, Failure> {
-        let (call, mut pauses) = (self.0, Pauses::default());
+        let (call, mut pauses) = (self.0, RetryBackoff::default());
         loop {
             let id = u64::from_le_bytes(crate::tokens::random());
             let frozen = self.freeze_all(id).await;
@@ -171,13 +171,16 @@ impl Recovery<'_> {
         }
 
         let tasks = self.task_shards();
-        let way = move |shard| call.route(shard, Repeat::Reads);
-        let hold = |shard| async move {
-            call.run(way(shard), &HOLD, || id).await?;
-            // This is applied after all steps that were accepted before the hold.
-            call.propose(shard, Repeat::Safe, Proposal::own(&Command::Advance { limit: 1 }), |_| Some(()))
+        let way = move |shard| call.route(shard, Idempotency::Reads);
+        let hold =
+            |shard| async move {
+                call.run(way(shard), &HOLD, || id).await?;
+                // This is applied after all steps that were accepted before the hold.
+                call.propose(shard, Idempotency::Safe, Proposal::own(&Command::Advance { limit: 1 }), |_| {
+                    Some(())
+                })
                 .await
-        };
+            };
         let freeze = |shards: &[ShardId]| {
             try_join_all(Vec::from_iter(
                 shards.iter().map(|shard| call.run(way(*shard), &FREEZE, move || id)),

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
-use z4_host::{Error, Pauses, RETRY_AFTER, Repeat, ReplicaFault, SalvagedRows, ShardSalvage};
-use z4_tasks::TaskLine;
-use z4_tasks::command::{Import, NewTask, Past};
-use z4_tasks::outcome::{Made, Outcome, Refusal};
+use z4_host::{Error, Idempotency, RETRY_AFTER, ReplicaFault, RetryBackoff, SalvagedRows, ShardSalvage};
+use z4_tasks::ExportedTask;
+use z4_tasks::command::{ExportedState, ImportTasks, NewTask};
+use z4_tasks::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
 use z4_types::{BucketId, ErrorKind, Failure, QueueName, TaskId, reason};
 
@@ -112,7 +112,7 @@ impl Recovery<'_> {
         self,
         queue: QueueName,
         lines: &[String],
-    ) -> Result<Vec<Result<Made, Failure>>, Failure> {
+    ) -> Result<Vec<Result<CreatedTask, Failure>>, Failure> {
         let call = self.0;
         let bucket = BucketId::of(&queue);
         for verb in [Verb::Push, Verb::Configure] {
@@ -134,7 +134,7 @@ impl Recovery<'_> {
         let now = call.handle().wall();
         let has_all_queues = call.session.allows(Verb::Configure, Resource::Queues("*"));
         let read = |line| {
-            let line = serde_json::from_str::<TaskLine>(line).map_err(|error| error.to_string())?;
+            let line = serde_json::from_str::<ExportedTask>(line).map_err(|error| error.to_string())?;
             let (task, past) = line.into_task(now)?;
             if !has_all_queues && past.id.counter() > now.0 * COUNTERS_PER_MS {
                 return Err(
@@ -178,11 +178,11 @@ impl Recovery<'_> {
     /// on with its next lines instead, their missing dependencies would count as done.
     async fn import_in_portions(
         self,
-        mut rest: Admitted<Import>,
+        mut rest: Admitted<ImportTasks>,
         after: &BTreeSet<TaskId>,
-    ) -> Result<Vec<Result<Made, Refusal>>, Failure> {
+    ) -> Result<Vec<Result<CreatedTask, CommandRefusal>>, Failure> {
         let mut results = Vec::with_capacity(rest.tasks.len());
-        let mut pauses = Pauses::default();
+        let mut pauses = RetryBackoff::default();
         while !rest.tasks.is_empty() {
             let portion = match self.import_portion(&rest).await {
                 Ok(portion) => portion,
@@ -204,12 +204,15 @@ impl Recovery<'_> {
     }
 
     /// Imports as many tasks as one work budget allows, and at least one. Returns their results.
-    async fn import_portion(self, import: &Admitted<Import>) -> Result<Vec<Result<Made, Refusal>>, Failure> {
+    async fn import_portion(
+        self,
+        import: &Admitted<ImportTasks>,
+    ) -> Result<Vec<Result<CreatedTask, CommandRefusal>>, Failure> {
         let proposal = self.0.prepare(&Admitted::import(import.clone()), 0, false)?;
-        let outcome = self.0.propose(BucketId::of(&import.queue), Repeat::Safe, proposal, Some).await?;
-        let is_done = |result: &Result<_, _>| *result != Err(Refusal::OverBudget);
+        let outcome = self.0.propose(BucketId::of(&import.queue), Idempotency::Safe, proposal, Some).await?;
+        let is_done = |result: &Result<_, _>| *result != Err(CommandRefusal::OverBudget);
         match outcome {
-            Outcome::Created(all) if all.first().is_some_and(is_done) => {
+            CommandOutcome::Created(all) if all.first().is_some_and(is_done) => {
                 Ok(all.into_iter().take_while(is_done).collect())
             }
             _ => Err(Error::Overloaded(RETRY_AFTER).into()),
@@ -217,6 +220,6 @@ impl Recovery<'_> {
     }
 }
 
-fn dependencies(tasks: &[(NewTask, Past)]) -> BTreeSet<TaskId> {
+fn dependencies(tasks: &[(NewTask, ExportedState)]) -> BTreeSet<TaskId> {
     tasks.iter().flat_map(|(task, _)| task.awaited()).collect()
 }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use z4_access::{Resource, Verb};
-use z4_host::{Fenced, Pauses, Registry, Repeat};
+use z4_host::{FencedHosts, Idempotency, Registry, RetryBackoff};
 use z4_registry::RecoveryCommand;
 use z4_types::{ClusterVersion, Failure, Millis, ShardKind};
 
@@ -105,7 +105,7 @@ impl Recovery<'_> {
     }
 
     async fn wait_until_closed(self) -> Result<(), Failure> {
-        let mut pauses = Pauses::default();
+        let mut pauses = RetryBackoff::default();
         while !self.is_closed_everywhere().await? {
             self.0.pause(&mut pauses, too_slow("some hosts still accept clients")).await?;
         }
@@ -130,7 +130,8 @@ impl Recovery<'_> {
         let registry = self.0.handle().registry();
         let mut used = Vec::new();
         for shard in registry.task_shards() {
-            let (_, queues) = self.0.run(self.0.route(shard.id, Repeat::Reads), &settle::USED, || ()).await?;
+            let (_, queues) =
+                self.0.run(self.0.route(shard.id, Idempotency::Reads), &settle::USED, || ()).await?;
             used.extend((queues > 0).then(|| shard.name.clone()));
         }
         used.extend(self.has_keys().await?.then(|| KEY_STORE.to_owned()));
@@ -143,7 +144,7 @@ impl Recovery<'_> {
             return Ok(used);
         }
         let mut changed = Vec::new();
-        for (host, copies) in self.everywhere(&rescue::CENSUS, Fenced::new()).await {
+        for (host, copies) in self.everywhere(&rescue::CENSUS, FencedHosts::new()).await {
             if others.iter().any(|shard| shard.voters().any(|voter| voter.host == host)) {
                 changed.extend(copies?.iter().filter(|copy| copy.changed_at.0 > 0).map(|copy| copy.shard));
             }
@@ -165,7 +166,7 @@ impl Recovery<'_> {
 
         // Only the host itself may read keys in a closed cluster.
         let session = self.0.service().session(Caller::Host);
-        let status = session.call_until(self.0.deadline).keys().ask(&z4_kv::Question::Status).await?;
+        let status = session.call_until(self.0.deadline).keys().ask(&z4_kv::ReadRequest::Status).await?;
         Ok(!status.is_ok_and(|answer| answer.revision.0 <= 1))
     }
 }

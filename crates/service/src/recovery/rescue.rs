@@ -1,4 +1,4 @@
-//! Goes on without hosts that are lost for good. [`Fate`] chooses the copies.
+//! Goes on without hosts that are lost for good. [`RescueAction`] chooses the copies.
 //!
 //! The order makes it safe to stop anywhere. First all survivors refuse the lost hosts, so that these can never make a
 //! majority again. Then the registry gets a leader, and records the plan. Only then do the other shards change.
@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::{join_all, try_join_all};
-use z4_host::{Fate, Fenced, ForcedMembership, Pauses, Sighting, Survivor};
-use z4_registry::{Command, RecoveryCommand};
+use z4_host::{FencedHosts, ForcedMembership, Reachability, RescueAction, RetryBackoff, SurvivingReplica};
+use z4_registry::{RecoveryCommand, RegistryCommand};
 use z4_types::{CounterFloor, Failure, HostId, Index, Millis, ShardId, Term};
 
 use super::{LONG_POLL_TIMEOUT, Recovery, refusal, too_slow};
@@ -24,9 +24,9 @@ pub struct ShardFate {
     /// Its name.
     pub name: String,
     /// What becomes of it.
-    pub fate: Fate,
+    pub fate: RescueAction,
     /// All its replicas on the surviving hosts.
-    pub copies: Vec<Survivor>,
+    pub copies: Vec<SurvivingReplica>,
 }
 
 /// What an operator allows a rescue to do.
@@ -59,7 +59,7 @@ pub struct Rescue {
     /// All shards. The first one is the registry.
     pub shards: Vec<ShardFate>,
     /// The hosts that are given up, and what the survivors see of them.
-    pub lost: BTreeMap<HostId, Sighting>,
+    pub lost: BTreeMap<HostId, Reachability>,
     /// If a standby takes over: the shards that are not lost have all that was confirmed before this wall time.
     pub complete_until: Option<Millis>,
     /// Whether it changes anything.
@@ -69,13 +69,14 @@ pub struct Rescue {
 }
 
 /// Refuses the given hosts for good, and describes the replicas of this one.
-pub(super) static CENSUS: Step<Fenced, Vec<Survivor>> = Step::new("recovery.census", |here, lost| {
-    Box::pin(async move {
-        let host = here.service.handle().identity().host.clone();
-        here.service.handle().fence(lost).await?;
-        here.local().look(move |driver| Survivor::all(&host, driver)).await
-    })
-});
+pub(super) static CENSUS: Step<FencedHosts, Vec<SurvivingReplica>> =
+    Step::new("recovery.census", |here, lost| {
+        Box::pin(async move {
+            let host = here.service.handle().identity().host.clone();
+            here.service.handle().fence(lost).await?;
+            here.local().look(move |driver| SurvivingReplica::all(&host, driver)).await
+        })
+    });
 
 /// The arguments are the voter, the learners and the floor. The answer is the new term.
 static TAKE_OVER: Step<(u64, Vec<u64>, u64), Option<u64>> =
@@ -112,7 +113,7 @@ impl Recovery<'_> {
         if let Some(host) = lost.iter().find(|host| **host == self.0.handle().identity().host) {
             return Err(refusal(format!("you are talking to host {host}; choose one that survives with -t")));
         }
-        self.census(lost, &Fenced::new()).await
+        self.census(lost, &FencedHosts::new()).await
     }
 
     /// Returns the hosts that are lost if the standby takes over.
@@ -171,7 +172,7 @@ impl Recovery<'_> {
         let of_registry = self.census(lost, &fenced).await?.remove(0);
         require_previewed(&of_registry, options)?;
         self.carry_out(&of_registry, self.next_floor()).await?;
-        let mut pauses = Pauses::default();
+        let mut pauses = RetryBackoff::default();
         while !self.has_registry_leader().await {
             self.0.pause(&mut pauses, too_slow("the registry has no leader yet")).await?;
         }
@@ -211,9 +212,9 @@ impl Recovery<'_> {
         testimony.require_stopped(options.assume_stopped)?;
 
         // If the survivors alone are no majority and a read is confirmed, then a lost host has confirmed it.
-        let is_intact = |shard: &ShardFate| matches!(shard.fate, Fate::Intact);
+        let is_intact = |shard: &ShardFate| matches!(shard.fate, RescueAction::Intact);
         let is_assumed =
-            testimony.sightings.values().any(|sighting| matches!(sighting, Sighting::Unknown(_)));
+            testimony.sightings.values().any(|sighting| matches!(sighting, Reachability::Unknown(_)));
         if is_assumed && !is_intact(&shards[0]) && self.has_registry_leader().await {
             return Err(refusal(
                 "the cluster still has a majority, so a lost host is running; stop it first",
@@ -243,7 +244,7 @@ impl Recovery<'_> {
     }
 
     /// Returns the data directories of the `lost` hosts. One that is being removed counts too, since it may still vote.
-    fn directories(self, lost: &[HostId]) -> Fenced {
+    fn directories(self, lost: &[HostId]) -> FencedHosts {
         let registry = self.0.handle().registry();
         let hosts =
             registry.hosts.iter().filter(|host| lost.contains(&host.id) && registry.holds_replicas(&host.id));
@@ -258,7 +259,7 @@ impl Recovery<'_> {
     async fn note_takeover(self, rescue: &Rescue) -> Result<(), Failure> {
         let Some(until) = rescue.complete_until else { return Ok(()) };
         let text = format!("the standby takes over with what was confirmed before {}", until.rfc3339());
-        let note = Command::Note { kind: "standby-takeover".into(), text };
+        let note = RegistryCommand::Note { kind: "standby-takeover".into(), text };
         self.0.write(self.0.session.signed_handle().operate(note)).await
     }
 
@@ -271,7 +272,7 @@ impl Recovery<'_> {
             try_join_all(Vec::from_iter(hosts.iter().map(|host| handle.look_for(&host.id)))).await?;
 
         for (host, sighting) in hosts.into_iter().zip(sightings) {
-            if sighting == Sighting::Empty {
+            if sighting == Reachability::Empty {
                 self.0.write(handle.invite(&host.address, false)).await?;
             }
         }
@@ -279,7 +280,7 @@ impl Recovery<'_> {
     }
 
     /// Returns the fates of all shards. The first one is the registry's.
-    async fn census(self, lost: &[HostId], fenced: &Fenced) -> Result<Vec<ShardFate>, Failure> {
+    async fn census(self, lost: &[HostId], fenced: &FencedHosts) -> Result<Vec<ShardFate>, Failure> {
         let (call, registry) =
             (self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT)), self.0.handle().registry());
         registry.shard(ShardId(0)).ok_or(z4_host::Error::NotJoined)?;
@@ -306,7 +307,7 @@ impl Recovery<'_> {
             // Of equal copies the last one is chosen, and that should not be on the standby.
             let mut copies = copies.remove(&shard.id).unwrap_or_default();
             copies.sort_by_key(|copy| !registry.is_standby(&copy.host));
-            ShardFate { shard: shard.id, name: shard.name.clone(), fate: Fate::of(&copies), copies }
+            ShardFate { shard: shard.id, name: shard.name.clone(), fate: RescueAction::of(&copies), copies }
         })))
     }
 
@@ -316,8 +317,8 @@ impl Recovery<'_> {
         floor: u64,
     ) -> Result<(), Failure> {
         let (followers, term) = match fate {
-            Fate::Intact => (&copies[..], 0),
-            Fate::Continues(copies) => {
+            RescueAction::Intact => (&copies[..], 0),
+            RescueAction::Continues(copies) => {
                 let learners = copies[1..].iter().map(|copy| copy.replica).collect();
                 let term = self
                     .0
@@ -325,11 +326,13 @@ impl Recovery<'_> {
                     .await?;
                 (&copies[1..], term.ok_or_else(|| too_slow(&format!("the copy of shard {name} is busy")))?)
             }
-            Fate::Lost if *shard != ShardId(0) => {
+            RescueAction::Lost if *shard != ShardId(0) => {
                 self.write_restore(floor, name, 0, None).await?;
                 return self.start_loaded(std::slice::from_ref(name), floor, false).await;
             }
-            Fate::Lost | Fate::Forked => return Err(too_slow("the copies have changed meanwhile")),
+            RescueAction::Lost | RescueAction::Forked => {
+                return Err(too_slow("the copies have changed meanwhile"));
+            }
         };
         for copy in followers {
             self.0.on_host(&copy.host, *shard, &FOLLOW, term).await?;
@@ -345,15 +348,15 @@ fn complete_until(shards: &[ShardFate], watermarks: &BTreeMap<HostId, Millis>) -
         let sound = shard.copies.iter().filter(|copy| copy.is_sound());
         sound.filter_map(|copy| watermarks.get(&copy.host).copied()).max()
     };
-    shards.iter().filter(|shard| !matches!(shard.fate, Fate::Lost)).map(of_shard).min()?
+    shards.iter().filter(|shard| !matches!(shard.fate, RescueAction::Lost)).map(of_shard).min()?
 }
 
 /// Refuses if `shard` would keep less than the preview has shown.
 fn require_previewed(shard: &ShardFate, options: &RescueOptions) -> Result<(), Failure> {
     let kept = match &shard.fate {
-        Fate::Intact => Previewed::Everything,
-        Fate::Continues(copies) => Previewed::UpTo(copies[0].end.1),
-        Fate::Forked | Fate::Lost => Previewed::Nothing,
+        RescueAction::Intact => Previewed::Everything,
+        RescueAction::Continues(copies) => Previewed::UpTo(copies[0].end.1),
+        RescueAction::Forked | RescueAction::Lost => Previewed::Nothing,
     };
     let promised = options.previewed.get(&shard.name).unwrap_or(&Previewed::Everything);
     if options.previewed.is_empty() || kept >= *promised {
@@ -369,25 +372,25 @@ fn require_previewed(shard: &ShardFate, options: &RescueOptions) -> Result<(), F
 fn check(plan: &mut [ShardFate], empty: &[String]) -> Result<(), Failure> {
     for name in empty {
         let is_hurt = |shard: &ShardFate| {
-            matches!(shard.fate, Fate::Lost) || shard.copies.iter().all(|copy| copy.trouble.is_some())
+            matches!(shard.fate, RescueAction::Lost) || shard.copies.iter().all(|copy| copy.trouble.is_some())
         };
         let shard = plan.iter_mut().find(|shard| shard.name == *name && is_hurt(shard));
         shard
             .ok_or_else(|| {
                 refusal(format!("{name:.100} is not a shard without a good copy; leave it out of --empty"))
             })?
-            .fate = Fate::Lost;
+            .fate = RescueAction::Lost;
     }
     plan.iter().try_for_each(|ShardFate { shard, name, fate, .. }| {
         Err(refusal(match fate {
-            Fate::Forked => format!(
+            RescueAction::Forked => format!(
                 "the copies of shard {name} differ; stop the hosts of one side, and name them with --lost"
             ),
-            Fate::Lost if *shard == ShardId(0) => {
+            RescueAction::Lost if *shard == ShardId(0) => {
                 "no copy of the registry is left; start a new cluster, and fill it with `z4t restore FROM`"
                     .to_owned()
             }
-            Fate::Lost if !empty.contains(name) => {
+            RescueAction::Lost if !empty.contains(name) => {
                 format!("no copy of shard {name} is left; to go on without its data, add --empty {name}")
             }
             _ => return Ok(()),

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_host::{Error, Pauses, Registry, ReplicaFault};
-use z4_registry::{RecoveryCommand, Refill};
+use z4_host::{Error, Registry, ReplicaFault, RetryBackoff};
+use z4_registry::{RecoveryCommand, ShardToRestore};
 use z4_types::{BucketSet, CounterFloor, ErrorKind, Failure, Index, ShardKind};
 
 use super::{Recovery, blocking, refusal, too_slow};
@@ -137,7 +137,7 @@ impl Recovery<'_> {
             .iter()
             .filter(|shard| shard.kind != ShardKind::REGISTRY && only.is_none_or(|name| shard.name == name));
         let shards: Vec<_> = wanted
-            .map(|shard| Refill {
+            .map(|shard| ShardToRestore {
                 kind: shard.kind,
                 name: shard.name.clone(),
                 placement: shard.rules().clone(),
@@ -179,7 +179,7 @@ impl Recovery<'_> {
         check_buckets().map(|()| floor)
     }
 
-    async fn has_data(self, replaced: &[Refill]) -> Result<bool, Failure> {
+    async fn has_data(self, replaced: &[ShardToRestore]) -> Result<bool, Failure> {
         let registry = self.0.handle().registry();
         let is_replaced = |name: &String| {
             registry.task_shards().any(|shard| shard.name == *name)
@@ -208,7 +208,7 @@ impl Recovery<'_> {
         part: u32,
         rows: Option<Bytes>,
     ) -> Result<(), Failure> {
-        let (registry, mut pauses) = (self.of_restore(floor).await?, Pauses::default());
+        let (registry, mut pauses) = (self.of_restore(floor).await?, RetryBackoff::default());
         let waiting = registry.shard_named(shard).filter(|shard| {
             registry.recovery.is_settling
                 && shard.founders.is_empty()
@@ -268,7 +268,7 @@ impl Recovery<'_> {
         floor: u64,
         is_restore: bool,
     ) -> Result<(), Failure> {
-        let mut pauses = Pauses::default();
+        let mut pauses = RetryBackoff::default();
         loop {
             self.everywhere(&START, (floor, is_restore)).await;
             let registry = self.0.handle().registry();

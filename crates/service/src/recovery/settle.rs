@@ -6,12 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use z4_host::{Pauses, Repeat};
+use z4_host::{Idempotency, RetryBackoff};
 use z4_registry::RecoveryCommand;
-use z4_task_shard::RowsRef;
+use z4_task_shard::ShardRowsRef;
 use z4_tasks::command::Command;
-use z4_tasks::outcome::Refusal;
-use z4_tasks::{Attempt, LinkAnswer, LinkStep, MoveState, MoveStep, Notice, Standings, task_of};
+use z4_tasks::outcome::CommandRefusal;
+use z4_tasks::{
+    DependencyLinkCommand, DependencyLinkResult, DependencyNotice, DependencyStatuses, MoveAttempt,
+    MoveCommand, MoveState, task_of,
+};
 use z4_types::{BucketId, BucketSet, ClusterVersion, ErrorKind, Failure, ShardId, TaskId};
 
 use super::{Recovery, too_slow};
@@ -36,31 +39,33 @@ pub(super) static USED: Step<(), (BucketSet, usize)> = Step::new("recovery.used"
 });
 
 /// Notices, and the row to go on with.
-type Awaited = (Vec<Notice>, Option<Vec<u8>>);
+type Awaited = (Vec<DependencyNotice>, Option<Vec<u8>>);
 
 static AWAITED: Step<Vec<u8>, Awaited> = Step::new("recovery.awaited", |here, from| {
     Box::pin(async move {
         Ok(here
-            .read([], move |tasks| tasks.shard.machine().awaited_notices(&RowsRef(tasks.store), &from, PAGE))
+            .read([], move |tasks| {
+                tasks.shard.machine().awaited_notices(&ShardRowsRef(tasks.store), &from, PAGE)
+            })
             .await?
             .1)
     })
 });
 
 /// Looks up the notice that a shard has stored for each link, if any.
-static STORED: Step<Vec<Notice>, Vec<Option<Notice>>> =
+static STORED: Step<Vec<DependencyNotice>, Vec<Option<DependencyNotice>>> =
     Step::new("recovery.stored_notices", |here, links| {
         Box::pin(async move {
             let buckets: Vec<_> = links.iter().map(|link| link.task.bucket()).collect();
             let stored = here.read(buckets, move |tasks| {
-                links.iter().map(|link| link.stored(&RowsRef(tasks.store))).collect()
+                links.iter().map(|link| link.stored(&ShardRowsRef(tasks.store))).collect()
             });
             Ok(stored.await?.1)
         })
     });
 
 /// Filters out the notices that are quarantined.
-static UNQUARANTINED: Step<Vec<Notice>, Vec<Notice>> =
+static UNQUARANTINED: Step<Vec<DependencyNotice>, Vec<DependencyNotice>> =
     Step::new("recovery.unquarantined", |here, mut notices| {
         Box::pin(async move {
             let (_, quarantine) =
@@ -82,10 +87,10 @@ impl Recovery<'_> {
         let (call, shards, mut claims) = (self.0, self.task_shards(), Vec::new());
         let number = call.handle().registry().settling_move();
         for &shard in &shards {
-            let state = self.move_step(shard, number, z4_tasks::Step::Halt).await?;
+            let state = self.move_step(shard, number, z4_tasks::MoveOperation::Halt).await?;
             claims.push((
                 shard,
-                state.claim(&call.run(call.route(shard, Repeat::Reads), &USED, || ()).await?.0),
+                state.claim(&call.run(call.route(shard, Idempotency::Reads), &USED, || ()).await?.0),
             ));
         }
         claims.sort_by_key(|(_, (epoch, _))| *epoch);
@@ -93,7 +98,11 @@ impl Recovery<'_> {
         self.record(RecoveryCommand::Settle { floor, holders }).await?;
         for &shard in &shards {
             let own: BucketSet = call.handle().registry().buckets.of(shard).collect();
-            while self.move_step(shard, number, z4_tasks::Step::Settle(own)).await?.closed.intersection(&own)
+            while self
+                .move_step(shard, number, z4_tasks::MoveOperation::Settle(own))
+                .await?
+                .closed
+                .intersection(&own)
                 != BucketSet::NONE
             {}
         }
@@ -107,12 +116,14 @@ impl Recovery<'_> {
         self,
         shard: ShardId,
         number: u64,
-        step: z4_tasks::Step,
+        step: z4_tasks::MoveOperation,
     ) -> Result<Box<MoveState>, Failure> {
-        let command = Command::Move(Box::new(MoveStep { attempt: Attempt { number, count: 0 }, step }));
-        let mut pauses = Pauses::default();
+        let command =
+            Command::Move(Box::new(MoveCommand { attempt: MoveAttempt { number, count: 0 }, step }));
+        let mut pauses = RetryBackoff::default();
         loop {
-            match self.0.propose(shard, Repeat::Safe, Proposal::own(&command), outcome!(MoveState)).await {
+            match self.0.propose(shard, Idempotency::Safe, Proposal::own(&command), outcome!(MoveState)).await
+            {
                 Err(failure) if failure.kind.is_temporary() => {
                     self.0.pause(&mut pauses, too_slow(&format!("shard {shard} has no leader yet"))).await?
                 }
@@ -126,7 +137,8 @@ impl Recovery<'_> {
         let mut failing_queues = BTreeSet::new();
         while let Some(from) = next {
             let notices;
-            (notices, next) = call.run(call.route(shard, Repeat::Reads), &AWAITED, || from.clone()).await?;
+            (notices, next) =
+                call.run(call.route(shard, Idempotency::Reads), &AWAITED, || from.clone()).await?;
             let ended = self.renew_links(notices, &mut failing_queues).await?;
             if !ended.is_empty() {
                 self.notify_all(shard, ended).await?;
@@ -138,9 +150,9 @@ impl Recovery<'_> {
     /// Relinks dependents to their predecessors. Returns a notice for each link whose predecessor has already ended.
     async fn renew_links(
         self,
-        links: Vec<Notice>,
+        links: Vec<DependencyNotice>,
         failing_queues: &mut BTreeSet<u32>,
-    ) -> Result<Vec<Notice>, Failure> {
+    ) -> Result<Vec<DependencyNotice>, Failure> {
         let call = self.0;
         let mut awaited = BTreeMap::<_, BTreeSet<_>>::new();
         for link in &links {
@@ -161,7 +173,7 @@ impl Recovery<'_> {
         let mut ended = Vec::new();
         for (source, links) in by_holder(&registry, links, |link| link.task.bucket()) {
             let stored = if registry.upgrade.current.cluster() >= ClusterVersion::THIRD {
-                call.run(call.route(source, Repeat::Reads), &STORED, || links.clone()).await?
+                call.run(call.route(source, Idempotency::Reads), &STORED, || links.clone()).await?
             } else {
                 vec![None; links.len()]
             };
@@ -179,14 +191,14 @@ impl Recovery<'_> {
         to: BucketId,
         mut tasks: BTreeSet<TaskId>,
         failing_queues: &mut BTreeSet<u32>,
-    ) -> Result<Standings, Failure> {
+    ) -> Result<DependencyStatuses, Failure> {
         tasks.retain(|task| !failing_queues.contains(&task.queue()));
         match link(self.0, to, &tasks).await {
             Err(failure) if failure.kind == ErrorKind::Internal => {}
             linked => return linked,
         }
 
-        let mut standings = Standings::new();
+        let mut standings = DependencyStatuses::new();
         for queue in BTreeSet::from_iter(tasks.iter().map(|task| task.queue())) {
             let tasks = tasks.iter().copied().filter(|task| task.queue() == queue).collect();
             match link(self.0, to, &tasks).await {
@@ -198,12 +210,12 @@ impl Recovery<'_> {
     }
 
     /// Sends notices until all are handled or quarantined. One command handles only as many as its limits allow.
-    async fn notify_all(self, shard: ShardId, mut notices: Vec<Notice>) -> Result<(), Failure> {
-        let mut pauses = Pauses::default();
+    async fn notify_all(self, shard: ShardId, mut notices: Vec<DependencyNotice>) -> Result<(), Failure> {
+        let mut pauses = RetryBackoff::default();
         loop {
-            let notify = Proposal::own(&Command::Link(LinkStep::Notify(notices.clone())));
-            if let LinkAnswer::Handled(handled) =
-                self.0.propose(shard, Repeat::Safe, notify, outcome!(Linked)).await?
+            let notify = Proposal::own(&Command::Link(DependencyLinkCommand::Notify(notices.clone())));
+            if let DependencyLinkResult::Handled(handled) =
+                self.0.propose(shard, Idempotency::Safe, notify, outcome!(Linked)).await?
             {
                 // They are handled in order, but a quarantine can leave gaps.
                 let mut handled = handled.iter().peekable();
@@ -212,7 +224,7 @@ impl Recovery<'_> {
 
             // One bad dependent must not keep the cluster closed. A leader of 0.2.0 cannot answer this.
             let call = self.0.until(self.0.deadline.sooner(QUARANTINE_TIMEOUT));
-            let route = call.route(shard, Repeat::Reads);
+            let route = call.route(shard, Idempotency::Reads);
             if !notices.is_empty()
                 && let Ok(rest) = call.run(route, &UNQUARANTINED, || notices.clone()).await
             {
@@ -224,7 +236,7 @@ impl Recovery<'_> {
             if notices.is_empty() {
                 return Ok(());
             }
-            self.0.pause(&mut pauses, refused(&Refusal::OverBudget)).await?;
+            self.0.pause(&mut pauses, refused(&CommandRefusal::OverBudget)).await?;
         }
     }
 }

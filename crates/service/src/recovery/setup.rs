@@ -9,7 +9,8 @@ use z4_access::{Resource, Verb};
 use z4_task_shard::{ScheduleChange, SchedulePause};
 use z4_tasks::command::{PauseSchedule, SetGroup, SetMode, SetQueue, SetSchedule};
 use z4_tasks::{
-    Fields, GroupSettings, Patch, Schedule, SchedulePatch, Settings, Setup, SetupLine, TemplateField,
+    ExportedSetup, GroupSettings, QueueSettings, Schedule, SchedulePatch, SettingFields, SettingsPatch,
+    SetupItem, TemplateField,
 };
 use z4_types::{ErrorKind, Failure, QueueName, reason};
 
@@ -47,13 +48,13 @@ impl Recovery<'_> {
         let mut lines = Vec::new();
         let mut after = None;
         if page_token.is_empty() {
-            lines.push(SetupLine::of_queue(queue, self.0.queues().setup(queue).await?.config.settings));
+            lines.push(ExportedSetup::of_queue(queue, self.0.queues().setup(queue).await?.config.settings));
         } else {
             after = serde_json::from_str(page_token).map_err(|_| bad_token())?;
         }
 
         let page = self.0.queues().groups(queue, after, PAGE_GROUPS).await?;
-        lines.extend(page.groups.into_iter().filter_map(|group| SetupLine::of_group(queue, group)));
+        lines.extend(page.groups.into_iter().filter_map(|group| ExportedSetup::of_group(queue, group)));
 
         let lines = lines.iter().map(|line| serde_json::json!(line).to_string());
         Ok((lines.collect(), page.next.map(|next| serde_json::json!(next).to_string()).unwrap_or_default()))
@@ -67,10 +68,10 @@ impl Recovery<'_> {
         dry_run: bool,
     ) -> Result<ImportedSetup, Failure> {
         self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str()))?;
-        match serde_json::from_str::<SetupLine>(line).ok().and_then(|line| line.read()) {
-            Some(Setup::Settings(set)) => self.import_settings(SetQueue { queue, ..*set }, dry_run).await,
-            Some(Setup::Group(set)) => self.import_group(SetGroup { queue, ..set }, dry_run).await,
-            Some(Setup::Schedule(set, pause)) => {
+        match serde_json::from_str::<ExportedSetup>(line).ok().and_then(|line| line.read()) {
+            Some(SetupItem::Settings(set)) => self.import_settings(SetQueue { queue, ..*set }, dry_run).await,
+            Some(SetupItem::Group(set)) => self.import_group(SetGroup { queue, ..set }, dry_run).await,
+            Some(SetupItem::Schedule(set, pause)) => {
                 Box::pin(self.import_schedule(SetSchedule { queue, ..*set }, pause, dry_run)).await
             }
             None => {
@@ -86,7 +87,9 @@ impl Recovery<'_> {
         if let Err(failure) = self.0.queues().prepare_webhook(&mut set.clone()).await
             && failure.reason == reason::SEALING_FAILED
         {
-            set.patch.set.patch(&Patch { clear: Fields::OF_WEBHOOK, ..Patch::default() });
+            set.patch
+                .set
+                .patch(&SettingsPatch { clear: SettingFields::OF_WEBHOOK, ..SettingsPatch::default() });
             remark = ", without its webhook";
         }
 
@@ -95,8 +98,9 @@ impl Recovery<'_> {
         let etag = config.as_ref().map(|config| config.etag);
 
         // A producer that is still running creates a deleted queue again, without settings.
-        let own =
-            config.map(|config| config.settings).filter(|own| own == saved || *own != Settings::default());
+        let own = config
+            .map(|config| config.settings)
+            .filter(|own| own == saved || *own != QueueSettings::default());
         let what = match set_fields(saved).as_str() {
             "" => "the queue with default settings".to_owned(),
             fields => format!("settings{fields}"),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use z4_host::Sighting;
+use z4_host::Reachability;
 use z4_types::{Failure, HostId, Millis, ShardId};
 
 use super::{LONG_POLL_TIMEOUT, Recovery, refusal};
@@ -18,7 +18,7 @@ use crate::step::Step;
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Testimony {
     /// What is seen of each lost host.
-    pub(super) sightings: BTreeMap<HostId, Sighting>,
+    pub(super) sightings: BTreeMap<HostId, Reachability>,
     /// The time up to which each survivor had everything as a standby.
     pub(super) watermarks: BTreeMap<HostId, Millis>,
 }
@@ -64,13 +64,15 @@ impl Testimony {
 
     /// Refuses if a lost host is running, or may be.
     pub(super) fn require_stopped(&self, assume_stopped: bool) -> Result<(), Failure> {
-        if let Some((host, _)) = self.sightings.iter().find(|(_, sighting)| **sighting == Sighting::Running) {
+        if let Some((host, _)) =
+            self.sightings.iter().find(|(_, sighting)| **sighting == Reachability::Running)
+        {
             return Err(refusal(format!(
                 "host {host} is running; if you really want to give up its data, stop it first"
             )));
         }
         for (host, sighting) in &self.sightings {
-            if let Sighting::Unknown(why) = sighting
+            if let Reachability::Unknown(why) = sighting
                 && !assume_stopped
             {
                 return Err(refusal(format!(
@@ -89,18 +91,21 @@ mod tests {
 
     #[test]
     fn one_witness_of_a_running_host_outweighs_all_others_and_the_operator() {
-        let goes_on = |sightings: &[Sighting]| {
-            let testimony = |sighting: &Sighting| Testimony {
+        let goes_on = |sightings: &[Reachability]| {
+            let testimony = |sighting: &Reachability| Testimony {
                 sightings: [(HostId("a".into()), sighting.clone())].into(),
                 ..Testimony::default()
             };
             let all = Testimony::combine(sightings.iter().map(testimony).collect());
             [false, true].map(|assume_stopped| all.require_stopped(assume_stopped).is_ok())
         };
-        let unknown = || Sighting::Unknown(String::new());
+        let unknown = || Reachability::Unknown(String::new());
 
-        assert_eq!(goes_on(&[Sighting::Stopped, Sighting::Running, Sighting::Empty]), [false, false]);
+        assert_eq!(
+            goes_on(&[Reachability::Stopped, Reachability::Running, Reachability::Empty]),
+            [false, false]
+        );
         assert_eq!(goes_on(&[unknown(), unknown()]), [false, true]);
-        assert_eq!(goes_on(&[Sighting::Stopped, unknown()]), [true, true]);
+        assert_eq!(goes_on(&[Reachability::Stopped, unknown()]), [true, true]);
     }
 }

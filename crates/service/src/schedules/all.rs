@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 use z4_access::{NameSet, TargetKind, Verb};
-use z4_host::{Destination, Pauses, Repeat};
+use z4_host::{Idempotency, RetryBackoff, RouteDestination};
 use z4_tasks::ScheduleInfo;
 use z4_types::{BucketSet, Failure, Millis, QueueName};
 
@@ -70,12 +70,12 @@ impl Schedules<'_> {
     ) -> Result<(), Failure> {
         let call = self.0.aside();
         let mut unread = call.queues().buckets_of(&[])?;
-        let mut pauses = Pauses::default();
+        let mut pauses = RetryBackoff::default();
         while let Some(first) = unread.first() {
             let registry = call.handle().registry();
-            let shard = Destination::Bucket(first).shard(&registry)?;
+            let shard = RouteDestination::Bucket(first).shard(&registry)?;
             let buckets = unread.intersection(&registry.buckets.of(shard).collect());
-            match call.run(call.route(shard, Repeat::Reads), step, || arguments(buckets)).await {
+            match call.run(call.route(shard, Idempotency::Reads), step, || arguments(buckets)).await {
                 Ok(found) => {
                     take(found);
                     unread = unread.without(&buckets);

@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use z4_access::{NameSet, Resource, TargetKind, Verb};
-use z4_host::Repeat;
+use z4_host::Idempotency;
 use z4_task_shard::{ScheduleChange, portable_expression};
 use z4_tasks::command::{Command, SetMode, check_schedule_name};
-use z4_tasks::outcome::Refusal;
+use z4_tasks::outcome::CommandRefusal;
 use z4_tasks::{ScheduleInfo, SchedulePatch};
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, reason};
 
@@ -160,7 +160,7 @@ impl Schedules<'_> {
             check_owner(set, found)?;
             self.set_command(change, found, now)
         };
-        let setting = self.change((queue, name, None), Repeat::Unsafe, command, outcome!(ScheduleSet));
+        let setting = self.change((queue, name, None), Idempotency::Unsafe, command, outcome!(ScheduleSet));
 
         let text = format!("set schedule {name} of queue {queue}{} in the set {set}", times_text(patch));
         self.0.audited("schedule-set", text, setting).await.map(drop)
@@ -174,11 +174,16 @@ impl Schedules<'_> {
                     name: name.clone(),
                     etag: Some(found.etag),
                 }),
-                None => Err(Refusal::ScheduleNotFound { queue: queue.clone(), schedule: name.clone() }),
+                None => {
+                    Err(CommandRefusal::ScheduleNotFound { queue: queue.clone(), schedule: name.clone() })
+                }
             })
         };
         let deleting = async {
-            match self.change((queue, name, None), Repeat::Unsafe, command, outcome!(ScheduleDeleted)).await {
+            match self
+                .change((queue, name, None), Idempotency::Unsafe, command, outcome!(ScheduleDeleted))
+                .await
+            {
                 // Another replica of the program was quicker.
                 Err(failure) if failure.reason == reason::SCHEDULE_NOT_FOUND => Ok(()),
                 result => result,

@@ -7,16 +7,16 @@ use z4_host::{Config, Host};
 
 use super::*;
 
-/// The variants that were added after 0.2.0, with their cluster version: `(3, "Outcome::Archived")`. Whoever adds one
-/// promises that it is not sent before the cluster has that version.
+/// The variants that were added after 0.2.0, with their cluster version: `(3, "CommandOutcome::Archived")`. Whoever
+/// adds one promises that it is not sent before the cluster has that version.
 const LATER_VARIANTS: &[(u8, &str)] = &[
-    (3, "Outcome::Rejected"),
-    (3, "Refusal::Quarantined"),
-    (3, "Outcome::OverBudget"),
-    (3, "Outcome::Erased"),
-    (3, "Refusal::OverBudget"),
-    (3, "Refusal::TaskNotMovable"),
-    (3, "Refusal::RowQuarantined"),
+    (3, "CommandOutcome::Rejected"),
+    (3, "CommandRefusal::Quarantined"),
+    (3, "CommandOutcome::OverBudget"),
+    (3, "CommandOutcome::Erased"),
+    (3, "CommandRefusal::OverBudget"),
+    (3, "CommandRefusal::TaskNotMovable"),
+    (3, "CommandRefusal::RowQuarantined"),
 ];
 
 const ADVICE: &str = "Hosts send these types by position, so two releases would misread each other. Keep the order and \

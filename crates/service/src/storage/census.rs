@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout};
 use z4_access::{NameSet, TargetKind, Verb};
 use z4_host::{Error, MachineRows, ReadView};
-use z4_kv::Stored;
+use z4_kv::RowOwner;
 use z4_task_shard::{TaskShard, ViewRows};
 use z4_tasks::RowReader;
 use z4_types::{Index, QueueName, ReplicaFault, ShardId};
@@ -116,7 +116,7 @@ async fn round(
 ) -> Result<Census, Error> {
     // A stale view does not wake a shard that is idle.
     let now = Instant::now();
-    let viewing = service.handle().router().local.view(z4_host::Claim::NO_USER, shard, Some(Index(0)));
+    let viewing = service.handle().router().local.view(z4_host::PoolClaim::NO_USER, shard, Some(Index(0)));
     let (freshness, view) = timeout(DRIVER_TIMEOUT, viewing).await.map_err(|_| Error::Expired)??;
     let state = (freshness.applied, service.0.accounts.table().version);
 
@@ -268,10 +268,10 @@ impl Payer {
         Self { account: Arc::clone(account), names, leases: LeaseTag::of(&account.name), bytes: 0 }
     }
 
-    fn pays_for(&self, stored: Stored<'_>) -> bool {
+    fn pays_for(&self, stored: RowOwner<'_>) -> bool {
         match stored {
-            Stored::Key(key) => self.names.contains(key),
-            Stored::Lease(id) => self.leases.is_on(id.0.cast_signed()),
+            RowOwner::Key(key) => self.names.contains(key),
+            RowOwner::Lease(id) => self.leases.is_on(id.0.cast_signed()),
         }
     }
 }

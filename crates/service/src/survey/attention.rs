@@ -8,7 +8,7 @@
 //! Sources: ADR-0053.
 
 use serde::{Deserialize, Serialize};
-use z4_tasks::{Failing, QueueReading, Share, Skip, SlotFate, Troubles};
+use z4_tasks::{FailingAttempts, FailureRatio, QueueProblems, QueueSample, ScheduleSlotOutcome, SkippedRun};
 use z4_types::limits::LATE_AFTER;
 use z4_types::values::{count, things};
 use z4_types::{DurationMs, Millis};
@@ -135,7 +135,7 @@ impl Needing {
 
 /// Returns a bit for each kind of attention that the counters of a queue show. `consumed_at` is when there was last a
 /// sign of a consumer.
-pub(super) fn from_counters(queue: &QueueReading, consumed_at: Millis, now: Millis) -> u8 {
+pub(super) fn from_counters(queue: &QueueSample, consumed_at: Millis, now: Millis) -> u8 {
     let lateness = match queue.due.oldest_due {
         Some(oldest) if !queue.is_paused => now.since(oldest),
         _ => DurationMs(0),
@@ -151,7 +151,7 @@ impl SurveyedQueue {
     /// Returns whether the queue needs this kind of attention.
     #[must_use]
     pub fn needs(&self, attention: Attention) -> bool {
-        let has = |is_there: fn(&Troubles) -> bool| self.troubles.as_deref().is_some_and(is_there);
+        let has = |is_there: fn(&QueueProblems) -> bool| self.troubles.as_deref().is_some_and(is_there);
         match attention {
             Attention::NoConsumer | Attention::Late | Attention::Paused | Attention::Dead => {
                 self.needs >> attention as u8 & 1 == 1
@@ -222,12 +222,12 @@ impl SurveyedQueue {
     }
 }
 
-fn last(share: Share) -> String {
+fn last(share: FailureRatio) -> String {
     let all = format!("the last {}", count(share.of));
     if share.count < share.of { format!("{} of {all}", count(share.count)) } else { all }
 }
 
-fn failures(failing: &Failing) -> String {
+fn failures(failing: &FailingAttempts) -> String {
     let last = last(failing.share);
     match failing.task_type.as_deref() {
         None => format!("{last} attempts failed"),
@@ -236,10 +236,10 @@ fn failures(failing: &Failing) -> String {
     }
 }
 
-fn skipped(skip: &Skip) -> String {
+fn skipped(skip: &SkippedRun) -> String {
     let what = match skip.fate {
-        SlotFate::Late { slots, .. } => format!("missed {}", things(slots, "run")),
-        SlotFate::Refused { .. } => "skipped a run, because the queue refused its task".to_owned(),
+        ScheduleSlotOutcome::Late { slots, .. } => format!("missed {}", things(slots, "run")),
+        ScheduleSlotOutcome::Refused { .. } => "skipped a run, because the queue refused its task".to_owned(),
         _ => "skipped a run, because an old one has still not ended".to_owned(),
     };
     format!("schedule {} {what}", skip.schedule)

@@ -20,7 +20,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use z4_tasks::QueueReading;
+use z4_tasks::QueueSample;
 use z4_types::limits::LATE_AFTER;
 use z4_types::{BucketId, BucketSet, DurationMs, Index, Millis, QueueName};
 
@@ -48,7 +48,7 @@ pub(super) struct Reading {
     pub(super) applied: (Index, Index),
     pub(super) buckets: BucketSet,
     /// All queues of these buckets in the order of their numbers, each with the number of its consumers.
-    pub(super) queues: Vec<(QueueReading, u64)>,
+    pub(super) queues: Vec<(QueueSample, u64)>,
 }
 
 /// What a history has done with a reading.
@@ -313,7 +313,7 @@ pub(super) fn add_up(contributions: &[Contribution]) -> Vec<HistoryStep> {
 
 impl Tracked {
     /// Begins to track a queue that did not exist at the last reading.
-    fn created(queue: &QueueReading) -> Self {
+    fn created(queue: &QueueSample) -> Self {
         Self {
             number: queue.number,
             name: queue.name.clone(),
@@ -326,14 +326,14 @@ impl Tracked {
     }
 
     /// Begins to track a queue that has come from another shard. Its consumers need a moment to follow it.
-    fn arrived(queue: &QueueReading, now: Millis) -> Self {
+    fn arrived(queue: &QueueSample, now: Millis) -> Self {
         let mut tracked = Self { since: now, consumed_at: now, ..Self::created(queue) };
         tracked.skip_to(queue);
         tracked
     }
 
     /// Returns whether this is the same queue. One that was deleted and created again has begun to count from zero.
-    fn is(&self, queue: &QueueReading) -> bool {
+    fn is(&self, queue: &QueueSample) -> bool {
         let counts = counts_of(queue);
         let has_grown =
             counts[0] >= self.counts[0] && counts[1] >= self.counts[1] && counts[2] >= self.counts[2];
@@ -341,12 +341,12 @@ impl Tracked {
     }
 
     /// Goes on from these counters, without knowing when they have grown.
-    fn skip_to(&mut self, queue: &QueueReading) {
+    fn skip_to(&mut self, queue: &QueueSample) {
         (self.counts, self.deliveries) = (counts_of(queue), queue.stats.deliveries);
     }
 
     /// Records a reading. Returns what has happened since the last one, and the present level.
-    fn record(&mut self, queue: &QueueReading, consumers: u64, time: (Millis, Millis)) -> (Counts, Level) {
+    fn record(&mut self, queue: &QueueSample, consumers: u64, time: (Millis, Millis)) -> (Counts, Level) {
         let (stats, now, before) = (&queue.stats, counts_of(queue), self.counts);
         if consumers > 0 || stats.leased > 0 || stats.deliveries != self.deliveries || queue.is_held {
             self.consumed_at = time.1;
@@ -370,7 +370,7 @@ impl Tracked {
     }
 }
 
-fn counts_of(queue: &QueueReading) -> Counts {
+fn counts_of(queue: &QueueSample) -> Counts {
     let stats = &queue.stats;
     [stats.pushed, stats.acked, stats.failed + stats.lease_expired]
 }

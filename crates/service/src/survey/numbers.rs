@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use z4_tasks::{DueCounts, QueueReading, QueueStats, Troubles};
+use z4_tasks::{DueCounts, QueueProblems, QueueSample, QueueStats};
 use z4_types::{BucketSet, Millis, QueueName, ShardId, Term};
 
 use super::attention::{self, Needing};
@@ -40,7 +40,7 @@ pub struct SurveyedQueue {
     /// One bit for each kind of attention that its counters show.
     pub(super) needs: u8,
     /// The facts behind the other kinds.
-    pub troubles: Option<Box<Troubles>>,
+    pub troubles: Option<Box<QueueProblems>>,
 }
 
 /// The numbers of all queues of a shard, as its leader has read them.
@@ -101,13 +101,13 @@ impl SurveyedQueue {
     /// Judges a queue at `now`. `rates` are those of creations, acks and failures. `consumed_at` is when there was last
     /// a sign of a consumer.
     pub(super) fn new(
-        (reading, consumers): (QueueReading, u64),
+        (reading, consumers): (QueueSample, u64),
         rates: [f64; 3],
         consumed_at: Millis,
         now: Millis,
     ) -> Self {
         let needs = attention::from_counters(&reading, consumed_at, now);
-        let QueueReading { name, stats, due, is_paused, is_paused_by_breaker, troubles, .. } = reading;
+        let QueueSample { name, stats, due, is_paused, is_paused_by_breaker, troubles, .. } = reading;
         let [created_per_second, acked_per_second, failed_per_second] = rates;
         let numbers =
             Numbers { stats, due, consumers, created_per_second, acked_per_second, failed_per_second };

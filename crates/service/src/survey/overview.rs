@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{NameSet, TargetKind, Verb};
-use z4_host::{Error, Pauses, Repeat, Route};
+use z4_host::{Error, Idempotency, RetryBackoff, Route};
 use z4_types::{BucketId, BucketSet, Failure, Millis, ShardId};
 
 use super::attention::{Attention, Needing};
@@ -79,7 +79,7 @@ impl Queues<'_> {
         // Each shard says which buckets it has counted. So a queue counts once even if its bucket is moving.
         let mut overview = QueueOverview::default();
         let mut unread = BucketSet::ALL;
-        let mut pauses = Pauses::default();
+        let mut pauses = RetryBackoff::default();
         let ranges = names.ranges();
         let mut moves_until = None;
         while unread != BucketSet::NONE {
@@ -88,7 +88,7 @@ impl Queues<'_> {
                 return Err(Error::NoTaskShards.into());
             }
             let ask = |(&shard, &buckets): (&ShardId, &BucketSet)| {
-                let route = Route::until(shard, Repeat::Reads, call.timeout(shard));
+                let route = Route::until(shard, Idempotency::Reads, call.timeout(shard));
                 call.run(route, &PART, move || (buckets, ranges.to_vec(), selection.clone()))
             };
             let answers = join_all(shards.iter().map(ask).collect::<Vec<_>>()).await;

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 use z4_access::{NameSet, Resource, TargetKind, Verb};
-use z4_host::{Destination, Error, Repeat, Route, applied};
+use z4_host::{Error, Idempotency, Route, RouteDestination, applied};
 use z4_task_shard::TaskShard;
 use z4_types::{BucketId, DurationMs, Failure, Index, Millis, QueueName, ShardId};
 
@@ -118,14 +118,14 @@ impl Call<'_> {
     /// Asks the leader, and any replica if that does not answer soon.
     async fn ask_replicas<A: Sent + Clone + Sync, R: Sent>(
         self,
-        to: Destination,
+        to: RouteDestination,
         step: &Step<(A, bool), R>,
         arguments: &A,
     ) -> Result<R, Failure> {
-        let route = Route::until(to, Repeat::Reads, self.timeout(to.shard(&self.handle().registry())?));
+        let route = Route::until(to, Idempotency::Reads, self.timeout(to.shard(&self.handle().registry())?));
         match self.run(route, step, || (arguments.clone(), false)).await {
             Err(failure) if is_unanswered(&failure) => {
-                let route = Route::until(to, Repeat::Reads, self.deadline.within(ANSWER_WAIT)).stale();
+                let route = Route::until(to, Idempotency::Reads, self.deadline.within(ANSWER_WAIT)).stale();
                 self.run(route, step, || (arguments.clone(), true)).await
             }
             answer => answer,
@@ -202,8 +202,11 @@ async fn fetch_one(service: &Service, shard: ShardId, watched: Arc<Watched>) {
     for host in hosts {
         let now = handle.wall();
         let known = watched.history.lock().known(now);
-        match timeout(ANSWER_WAIT, COPY.send(z4_host::Claim::NO_USER, service, &host, shard, &(now, known)))
-            .await
+        match timeout(
+            ANSWER_WAIT,
+            COPY.send(z4_host::PoolClaim::NO_USER, service, &host, shard, &(now, known)),
+        )
+        .await
         {
             Ok(Ok(Some(history))) => (*watched.history.lock(), has_past) = (history, true),
             Ok(Ok(None)) => {}

@@ -17,8 +17,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use z4_host::{Error, Freshness, Handle, Registry, applied};
-use z4_task_shard::{RowsRef, TaskShard};
+use z4_host::{Error, HostHandle, ReadFreshness, Registry, applied};
+use z4_task_shard::{ShardRowsRef, TaskShard};
 use z4_types::{BucketId, BucketSet, Index, Millis, ReplicaFault, ShardId, Term};
 
 use super::history::{Reading, Recorded};
@@ -52,7 +52,7 @@ struct Replica {
     held: (BucketSet, Vec<BucketId>),
     watched: Arc<Watched>,
     /// What the last round has found, if the replica had a leader then.
-    before: Option<Freshness>,
+    before: Option<ReadFreshness>,
     visit: Visit,
 }
 
@@ -72,7 +72,7 @@ struct Progress {
     next: usize,
     term: Term,
     leads: bool,
-    freshness: Freshness,
+    freshness: ReadFreshness,
 }
 
 /// Makes rounds until the host stops.
@@ -117,7 +117,7 @@ pub(super) async fn run(service: &Service) {
 
 impl Surveys {
     /// Returns whether this host leads a shard and has no survey of it yet.
-    fn lacks(&self, handle: &Handle, shard: ShardId) -> bool {
+    fn lacks(&self, handle: &HostHandle, shard: ShardId) -> bool {
         handle.leads(shard) && self.last(handle, shard).is_none()
     }
 }
@@ -147,7 +147,7 @@ fn plan(service: &Service, registry: &Registry, before: Vec<Replica>) -> Vec<Rep
 }
 
 /// Reads all replicas. Also returns for how long the driver's thread has worked on that.
-async fn read(handle: &Handle, replicas: Vec<Replica>) -> Result<(Vec<Replica>, Duration), Error> {
+async fn read(handle: &HostHandle, replicas: Vec<Replica>) -> Result<(Vec<Replica>, Duration), Error> {
     let mut round = (VecDeque::from(replicas), Vec::new(), Duration::ZERO);
     while let Some(next) = round.0.front().map(|replica| replica.shard) {
         let (mut unread, mut read, cost) = round;
@@ -166,7 +166,7 @@ async fn read(handle: &Handle, replicas: Vec<Replica>) -> Result<(Vec<Replica>, 
                         .filter(|_| shown.store.meta().term == leader.term)?;
                     let progress =
                         replica.visit.resume(replica.held.0, freshness, leader.term, leader.here)?;
-                    progress.read(tasks, &RowsRef(shown.store), &replica.held.1, began + SLICE).ok()
+                    progress.read(tasks, &ShardRowsRef(shown.store), &replica.held.1, began + SLICE).ok()
                 });
                 if is_done.is_none() {
                     replica.visit = Visit::Useless;
@@ -187,11 +187,11 @@ impl Visit {
     fn resume(
         &mut self,
         buckets: BucketSet,
-        freshness: Freshness,
+        freshness: ReadFreshness,
         term: Term,
         leads: bool,
     ) -> Option<&mut Progress> {
-        let Freshness { applied, now, .. } = freshness;
+        let ReadFreshness { applied, now, .. } = freshness;
         if let Self::NotBegun = self {
             let reading = Reading { at: now, applied: (applied, applied), buckets, queues: Vec::new() };
             *self = Self::Reading(Box::new(Progress { reading, next: 0, term, leads, freshness }));
@@ -207,7 +207,7 @@ impl Progress {
     fn read(
         &mut self,
         tasks: &TaskShard,
-        rows: &RowsRef<'_>,
+        rows: &ShardRowsRef<'_>,
         held: &[BucketId],
         until: Instant,
     ) -> Result<bool, ReplicaFault> {

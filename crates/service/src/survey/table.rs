@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use z4_host::{Error, Handle};
+use z4_host::{Error, HostHandle};
 use z4_types::{BucketSet, Millis, ShardId};
 
 use super::history::ShardHistory;
@@ -45,7 +45,7 @@ impl Surveys {
     /// buckets than `expected`, but even that may have, because buckets move.
     pub(super) async fn of(
         &self,
-        handle: &Handle,
+        handle: &HostHandle,
         shard: ShardId,
         expected: Option<BucketSet>,
     ) -> Result<Arc<Survey>, Error> {
@@ -69,7 +69,7 @@ impl Surveys {
     }
 
     /// Returns the last survey of a shard, unless there was an election since.
-    pub(super) fn last(&self, handle: &Handle, shard: ShardId) -> Option<Arc<Survey>> {
+    pub(super) fn last(&self, handle: &HostHandle, shard: ShardId) -> Option<Arc<Survey>> {
         let survey = self.watched(shard)?.survey.lock().clone();
         survey.filter(|survey| handle.term(shard) == Some(survey.origin.term))
     }

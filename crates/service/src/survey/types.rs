@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{NameSet, Resource, TargetKind, Verb};
-use z4_host::{Error, PoolKind, Repeat, Route};
-use z4_task_shard::{AttemptStats, Resolution, TypeKey, TypeRecord};
+use z4_host::{Error, Idempotency, PoolKind, Route};
+use z4_task_shard::{AttemptStats, TaskTypeKey, TimelineResolution, TypeStatsRow};
 use z4_tasks::CommonError;
 use z4_types::{BucketId, DurationMs, Failure, HostId, Millis, QueueName, ShardId};
 
@@ -55,7 +55,7 @@ pub struct TypeList {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct TypeSummary {
     /// The queue and the type.
-    pub key: TypeKey,
+    pub key: TaskTypeKey,
     /// Its attempts.
     pub stats: AttemptStats,
     /// The commonest of its latest errors.
@@ -130,7 +130,7 @@ impl Queues<'_> {
         let query = self.0.type_query(queue, span).await?;
         let (parts, coverage) = self.0.ask_all_hosts(&LIST, &query).await;
 
-        let mut sums = BTreeMap::<TypeKey, TypeSummary>::new();
+        let mut sums = BTreeMap::<TaskTypeKey, TypeSummary>::new();
         for TypeSummary { key, stats, error } in parts {
             let sum = sums.entry(key.clone()).or_insert(TypeSummary { key, ..TypeSummary::default() });
             sum.stats.add(&stats);
@@ -188,7 +188,7 @@ impl Call<'_> {
         // During an outage we cannot know whether the queue exists, and answer anyway.
         if let Some(queue) = &queue {
             let timeout = self.timeout(self.handle().registry().shard_of(queue));
-            let route = Route::until(BucketId::of(queue), Repeat::Reads, timeout);
+            let route = Route::until(BucketId::of(queue), Idempotency::Reads, timeout);
             match self.aside().run(route, &EXISTS, || queue.clone()).await {
                 Err(failure) if !is_unanswered(&failure) => return Err(failure),
                 _ => {}
@@ -217,14 +217,14 @@ impl Call<'_> {
 }
 
 impl Query {
-    fn resolution(&self) -> Resolution {
+    fn resolution(&self) -> TimelineResolution {
         match self.span {
-            Span::Hour => Resolution::Minutes,
-            Span::Day => Resolution::HalfHours,
+            Span::Hour => TimelineResolution::Minutes,
+            Span::Day => TimelineResolution::HalfHours,
         }
     }
 
-    fn selects(&self, names: &NameSet, key: &TypeKey) -> bool {
+    fn selects(&self, names: &NameSet, key: &TaskTypeKey) -> bool {
         let may_read =
             key.queue.as_ref().map_or(names.is_all(), |queue| names.contains(queue.as_str().as_bytes()));
         let has_queue = self.queue.is_none() || self.queue == key.queue;
@@ -268,7 +268,7 @@ fn coverage<T>(query: &Query, hosts: &[HostId], parts: &[Option<Part<T>>]) -> Co
 async fn part<T: Sent>(
     here: Here<'_>,
     query: Query,
-    sum: fn(Vec<TypeRecord>, &Query) -> Vec<T>,
+    sum: fn(Vec<TypeStatsRow>, &Query) -> Vec<T>,
 ) -> Result<Part<T>, Error> {
     let turn = here.service.pool(PoolKind::Views).turn(here.claim).await;
     let service = here.service.clone();
@@ -284,8 +284,8 @@ async fn part<T: Sent>(
     tokio::task::spawn_blocking(read).await.map_err(|_| Error::Stopping)
 }
 
-fn by_type(records: Vec<TypeRecord>, query: &Query) -> Vec<TypeSummary> {
-    let summary = |TypeRecord { key, timeline, error }| {
+fn by_type(records: Vec<TypeStatsRow>, query: &Query) -> Vec<TypeSummary> {
+    let summary = |TypeStatsRow { key, timeline, error }| {
         let mut stats = AttemptStats::default();
         for (_, step) in timeline.steps(query.resolution(), query.until) {
             stats.add(&step);
@@ -295,7 +295,7 @@ fn by_type(records: Vec<TypeRecord>, query: &Query) -> Vec<TypeSummary> {
     records.into_iter().map(summary).filter(|summary| summary.stats.attempts() > 0).collect()
 }
 
-fn by_step(records: Vec<TypeRecord>, query: &Query) -> Vec<(u64, AttemptStats)> {
+fn by_step(records: Vec<TypeStatsRow>, query: &Query) -> Vec<(u64, AttemptStats)> {
     add_up(records.iter().flat_map(|record| record.timeline.steps(query.resolution(), query.until)))
 }
 

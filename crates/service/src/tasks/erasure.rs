@@ -8,8 +8,8 @@
 
 use tokio::time::Instant;
 use z4_access::{GrantTarget, NameSet, Resource, TargetKind, Verb};
-use z4_host::Repeat;
-use z4_tasks::command::{Command, EraseTasks, ErasureTarget, Which};
+use z4_host::Idempotency;
+use z4_tasks::command::{Command, EraseTasks, ErasureTarget, TaskRef};
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::values::things;
 use z4_types::{ClusterVersion, ErrorKind, Failure, QueueName, TaskId, TaskState, reason};
@@ -73,7 +73,7 @@ impl Tasks<'_> {
         let mut plan = ErasurePlan::default();
         for &id in page {
             let Some((queue, _)) = call.ask(id.bucket(), &QUEUE_OF, id).await? else { continue };
-            let state = match call.ask(id.bucket(), &GET, Which::Id(id)).await {
+            let state = match call.ask(id.bucket(), &GET, TaskRef::Id(id)).await {
                 Err(failure) if failure.kind == ErrorKind::NotFound => None,
                 found => Some(found?.task.state),
             };
@@ -194,7 +194,7 @@ async fn erase_batches(
             Command::Erase(EraseTasks { queue: queue.clone(), targets: rest, next_event: cursor.next_event });
         let progress = match batches
             .call
-            .manage(queue, Repeat::Safe, command, outcome!(Erased))
+            .manage(queue, Idempotency::Safe, command, outcome!(Erased))
             .await
             .and_then(accepted)
         {

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_access::{Resource, Verb};
-use z4_tasks::Follower;
+use z4_tasks::DependentTask;
 use z4_types::{BucketId, BucketSet, Failure, TaskId};
 
 use super::Tasks;
@@ -37,7 +37,7 @@ pub(super) static AWAITED: Step<Vec<TaskId>, Waiting> = Step::new("tasks.awaited
     }))
 });
 
-pub(super) static FOLLOWERS: Step<(BucketId, Awaited, usize), Vec<Follower>> =
+pub(super) static FOLLOWERS: Step<(BucketId, Awaited, usize), Vec<DependentTask>> =
     Step::new("tasks.followers", |here, (bucket, awaited, limit)| {
         Box::pin(here.view(bucket.into(), move |rows, _| {
             let mut found = Vec::new();
@@ -57,7 +57,7 @@ impl Tasks<'_> {
         self,
         ids: &[TaskId],
         page_token: &str,
-    ) -> Result<(Vec<Follower>, String), Failure> {
+    ) -> Result<(Vec<DependentTask>, String), Failure> {
         check_count(ids.len())?;
         self.0.authorize_tasks(&[Verb::Read], ids.iter().copied()).await?;
         let last = last_pair(page_token)?;

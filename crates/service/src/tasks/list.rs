@@ -10,9 +10,9 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
-use z4_host::{Error, Repeat};
-use z4_tasks::command::Which;
-use z4_tasks::{ListFilter, Page, PageToken, RowReader, TaskInfo};
+use z4_host::{Error, Idempotency};
+use z4_tasks::command::TaskRef;
+use z4_tasks::{ListFilter, PageToken, RowReader, TaskInfo, TaskListPage};
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{BucketId, DurationMs, ErrorKind, Failure, Millis, QueueName, ReplicaFault, hex, unhex};
 
@@ -80,7 +80,7 @@ pub struct TaskPage {
 type Paging = (Listing, Option<PageToken>, Option<Millis>);
 
 /// The arguments are the listing, the end of the previous page, and the time for the filter if it is fixed already.
-pub(super) static LIST: Step<Paging, (Millis, Page)> =
+pub(super) static LIST: Step<Paging, (Millis, TaskListPage)> =
     Step::new("tasks.list", |here, (listing, after, at)| {
         let bucket = BucketId::of(&listing.queue);
         Box::pin(here.view(bucket.into(), move |rows, now| {
@@ -103,8 +103,10 @@ impl Tasks<'_> {
     /// Returns a page of tasks as the nearest replica knows them. No page is older than the one before it.
     pub async fn list_stale(self, listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
         self.check_list(&listing)?;
-        let (way, before) =
-            (self.0.route(BucketId::of(&listing.queue), Repeat::Reads), stale::Position::of(page_token)?);
+        let (way, before) = (
+            self.0.route(BucketId::of(&listing.queue), Idempotency::Reads),
+            stale::Position::of(page_token)?,
+        );
         let mut page = self.0.run(way.stale(), &stale::LIST, || (listing.clone(), before)).await?;
         self.hide_payloads(&mut page.tasks);
         Ok(page)
@@ -140,7 +142,7 @@ impl Tasks<'_> {
         if task.result_bytes.is_none() {
             return Ok(Bytes::new());
         }
-        match self.get(Which::Id(task.id)).await {
+        match self.get(TaskRef::Id(task.id)).await {
             Ok(found) => Ok(found.result.unwrap_or_default()),
             // The task was deleted a moment ago. Its `result_bytes` still show that it had a result.
             Err(failure) if failure.kind == ErrorKind::NotFound => Ok(Bytes::new()),
@@ -156,7 +158,7 @@ impl Listing {
         bounds: ListFilter,
         after: Option<PageToken>,
         limit: u32,
-    ) -> Result<Page, ReplicaFault> {
+    ) -> Result<TaskListPage, ReplicaFault> {
         let list = if self.newest_first { z4_tasks::list_newest } else { z4_tasks::list };
         list(rows, &self.queue, bounds, after.as_ref(), limit)
     }
@@ -167,7 +169,7 @@ impl Listing {
         rows: &dyn RowReader,
         after: Option<PageToken>,
         now: Millis,
-    ) -> Result<Option<Page>, Error> {
+    ) -> Result<Option<TaskListPage>, Error> {
         if z4_tasks::queue(rows, &self.queue)?.is_none() {
             return Ok(None);
         }
@@ -178,7 +180,7 @@ impl Listing {
             Timing::Scheduled => ListFilter { tried_from: next, ..self.bounds },
         };
         Ok(Some(match filters::wanted(&self.filter, bounds, now)? {
-            None => Page { tasks: Vec::new(), next: None },
+            None => TaskListPage { tasks: Vec::new(), next: None },
             // Backwards, due and scheduled tasks are only told apart when they have been read.
             Some(Wanted { filter, test: None }) if !self.newest_first || self.timing == Timing::Any => {
                 self.read(rows, filter, after, self.limit)?
@@ -193,9 +195,9 @@ impl Listing {
         rows: &dyn RowReader,
         after: Option<PageToken>,
         wanted: &Wanted,
-    ) -> Result<Page, ReplicaFault> {
+    ) -> Result<TaskListPage, ReplicaFault> {
         let limit = self.limit.max(1) as usize;
-        let mut page = Page { tasks: Vec::new(), next: after };
+        let mut page = TaskListPage { tasks: Vec::new(), next: after };
         let (mut looked, mut bytes) = (0, 0);
         for _ in 0..READS_MAX {
             let found = self.read(rows, wanted.filter, page.next, LIST_PAGE_MAX)?;

@@ -5,8 +5,8 @@
 use serde::{Deserialize, Serialize};
 use z4_access::{GrantTarget, NameSet, Resource, TargetKind, Verb};
 use z4_filter::TaskFields;
-use z4_host::{Destination, Error, Repeat};
-use z4_tasks::command::{Due, ErasureTarget, NewTask};
+use z4_host::{Error, Idempotency, RouteDestination};
+use z4_tasks::command::{DueTime, ErasureTarget, NewTask};
 use z4_tasks::{PendingTask, RowReader};
 use z4_types::{
     BucketId, BucketSet, ClusterVersion, Failure, Millis, Priority, QueueName, TaskId, TaskState, hex,
@@ -126,12 +126,12 @@ pub(super) async fn find(
     let first = BucketId::new(u16::from_be_bytes(*first)).ok_or_else(bad_token)?;
 
     let registry = call.handle().registry();
-    let shard = Destination::Bucket(first).shard(&registry)?;
+    let shard = RouteDestination::Bucket(first).shard(&registry)?;
     let unread: BucketSet = BucketSet::ALL.iter().filter(|bucket| *bucket >= first).collect();
     let buckets =
         unread.iter().take_while(|bucket| registry.buckets.holder(*bucket) == Some(shard)).collect();
     let request = PendingRequest { query, buckets, from: from.to_vec() };
-    let found = call.run(call.route(shard, Repeat::Reads), &FIND_PENDING, || request.clone()).await?;
+    let found = call.run(call.route(shard, Idempotency::Reads), &FIND_PENDING, || request.clone()).await?;
 
     let next = found.stopped.or_else(|| Some((unread.without(&buckets).first()?, Vec::new())));
     let token = next.map(|(bucket, from)| hex(&bucket.number().to_be_bytes()) + &hex(&from));
@@ -198,9 +198,9 @@ impl TaskFields for PendingFields<'_> {
 
     fn deliver_at(&self) -> Millis {
         match self.task.due {
-            Due::Now => self.since,
-            Due::At(at) => at,
-            Due::After(delay) => self.since + delay,
+            DueTime::Now => self.since,
+            DueTime::At(at) => at,
+            DueTime::After(delay) => self.since + delay,
         }
     }
 

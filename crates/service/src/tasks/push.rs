@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use z4_host::{Error, Pauses, PoolKind, RETRY_AFTER, Repeat};
-use z4_tasks::command::{Condition, NewTask};
-use z4_tasks::outcome::{Made, Outcome, Refusal};
+use z4_host::{Error, Idempotency, PoolKind, RETRY_AFTER, RetryBackoff};
+use z4_tasks::command::{CreatePrecondition, NewTask};
+use z4_tasks::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
 use z4_types::limits::BATCH_LINKS_MAX;
 use z4_types::{BucketId, Failure, QueueName, RequestId, TaskId, reason};
 
@@ -28,14 +28,16 @@ impl<'a> Tasks<'a> {
         queue: QueueName,
         request: Option<RequestId>,
         tasks: &[NewTask],
-    ) -> impl Future<Output = Result<Vec<Result<Made, Refusal>>, Failure>> + Send + use<'a> {
+    ) -> impl Future<Output = Result<Vec<Result<CreatedTask, CommandRefusal>>, Failure>> + Send + use<'a>
+    {
         let bucket = BucketId::of(&queue);
-        let repeat = Repeat::safe_if(request.is_some() || tasks.iter().all(|task| task.request.is_some()));
+        let repeat =
+            Idempotency::safe_if(request.is_some() || tasks.iter().all(|task| task.request.is_some()));
         let count = tasks.len();
         let admission = self.0.admit_push(queue, request, tasks);
         async move {
             let (proposal, after) = admission.await?;
-            let again = (repeat == Repeat::Safe && count > 1).then(|| proposal.clone());
+            let again = (repeat == Idempotency::Safe && count > 1).then(|| proposal.clone());
             let mut made = if after.is_empty() {
                 self.0.propose(bucket, repeat, proposal, outcome!(Created)).await?
             } else {
@@ -54,9 +56,9 @@ impl<'a> Tasks<'a> {
     pub async fn push_if(
         self,
         queue: QueueName,
-        condition: Condition,
+        condition: CreatePrecondition,
         tasks: &[NewTask],
-    ) -> Result<Vec<Result<Made, Refusal>>, Failure> {
+    ) -> Result<Vec<Result<CreatedTask, CommandRefusal>>, Failure> {
         if tasks.iter().any(|task| !task.after.is_empty() || task.batch().is_some()) {
             return Err(Failure::invalid(
                 "tasks",
@@ -71,17 +73,19 @@ impl<'a> Tasks<'a> {
             return Ok(Vec::new());
         }
         proposal.encoded = proposal.encoded.with_condition(condition);
-        let repeat = Repeat::safe_if(tasks.iter().all(|task| task.request.is_some()));
+        let repeat = Idempotency::safe_if(tasks.iter().all(|task| task.request.is_some()));
         self.0
             .propose(bucket, repeat, proposal, outcome!(Created))
             .await
             .inspect(|made| self.count_refused(made))
     }
 
-    fn count_refused(self, made: &[Result<Made, Refusal>]) {
+    fn count_refused(self, made: &[Result<CreatedTask, CommandRefusal>]) {
         let refusals = made.iter().filter_map(|made| made.as_ref().err());
         let full = refusals
-            .filter(|why| matches!(why, Refusal::BacklogFull { .. } | Refusal::TooManyGroups(_)))
+            .filter(|why| {
+                matches!(why, CommandRefusal::BacklogFull { .. } | CommandRefusal::TooManyGroups(_))
+            })
             .count();
         if full > 0 {
             self.0.session.service().0.denials.counts().tasks += full as u64;
@@ -94,20 +98,20 @@ impl<'a> Tasks<'a> {
         bucket: BucketId,
         create: Proposal,
         after: BTreeSet<TaskId>,
-        made: &mut [Result<Made, Refusal>],
+        made: &mut [Result<CreatedTask, CommandRefusal>],
     ) -> Result<(), Failure> {
-        let mut pauses = Pauses::default();
-        while self.0.pause(&mut pauses, refused(&Refusal::OverBudget)).await.is_ok() {
+        let mut pauses = RetryBackoff::default();
+        while self.0.pause(&mut pauses, refused(&CommandRefusal::OverBudget)).await.is_ok() {
             let before = over_budget(made);
             let answers = if after.is_empty() {
-                self.0.propose(bucket, Repeat::Safe, create.clone(), outcome!(Created)).await?
+                self.0.propose(bucket, Idempotency::Safe, create.clone(), outcome!(Created)).await?
             } else {
-                self.push_after(bucket, Repeat::Safe, create.clone(), after.clone()).await?
+                self.push_after(bucket, Idempotency::Safe, create.clone(), after.clone()).await?
             };
 
             // Only the first answer for a task says whether it existed.
             for (earlier, answer) in made.iter_mut().zip(answers) {
-                if earlier.is_err() && answer != Err(Refusal::OverBudget) {
+                if earlier.is_err() && answer != Err(CommandRefusal::OverBudget) {
                     *earlier = answer;
                 }
             }
@@ -124,10 +128,10 @@ impl<'a> Tasks<'a> {
     async fn push_after(
         self,
         bucket: BucketId,
-        repeat: Repeat,
+        repeat: Idempotency,
         create: Proposal,
         mut predecessors: BTreeSet<TaskId>,
-    ) -> Result<Vec<Result<Made, Refusal>>, Failure> {
+    ) -> Result<Vec<Result<CreatedTask, CommandRefusal>>, Failure> {
         // The shard sees tasks of the same bucket itself. Only the others need links (ADR-0026).
         predecessors.retain(|id| id.bucket() != bucket);
         if predecessors.is_empty() {
@@ -141,8 +145,8 @@ impl<'a> Tasks<'a> {
         }
 
         let take = |outcome| match outcome {
-            Outcome::Created(made) => Some(Some(made)),
-            Outcome::LinksTooOld => Some(None),
+            CommandOutcome::Created(made) => Some(Some(made)),
+            CommandOutcome::LinksTooOld => Some(None),
             _ => None,
         };
 
@@ -163,7 +167,7 @@ impl<'a> Tasks<'a> {
                     .await?
                 {
                     Some(made) => return Ok(made),
-                    None => may_be_done = repeat == Repeat::Safe,
+                    None => may_be_done = repeat == Idempotency::Safe,
                 }
             }
             Err(Failure::from(Error::Overloaded(RETRY_AFTER)))
@@ -173,6 +177,6 @@ impl<'a> Tasks<'a> {
 }
 
 /// Returns how many tasks of a batch were over the work budget.
-fn over_budget(made: &[Result<Made, Refusal>]) -> usize {
-    made.iter().filter(|made| matches!(made, Err(Refusal::OverBudget))).count()
+fn over_budget(made: &[Result<CreatedTask, CommandRefusal>]) -> usize {
+    made.iter().filter(|made| matches!(made, Err(CommandRefusal::OverBudget))).count()
 }

@@ -11,10 +11,10 @@
 
 use tokio::time::Instant;
 use z4_access::{Resource, Verb};
-use z4_host::Repeat;
+use z4_host::Idempotency;
 use z4_tasks::ListFilter;
-use z4_tasks::command::{Command, Target};
-use z4_tasks::outcome::Refusal;
+use z4_tasks::command::{Command, TargetTask};
+use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{BATCH_TASKS_MAX, LIST_PAGE_MAX};
 use z4_types::{
     BucketId, ErrorKind, Failure, Millis, QueueName, TaskChangeText, TaskId, TaskState, TaskStates, hex,
@@ -207,18 +207,18 @@ impl Tasks<'_> {
         let mut removed = Vec::new();
         for batch in tasks.chunks(BATCH as usize) {
             let began = Instant::now();
-            let targets = batch.iter().map(|(id, etag)| Target::id(*id, *etag)).collect();
+            let targets = batch.iter().map(|(id, etag)| TargetTask::id(*id, *etag)).collect();
 
             // A repeat would not find the tasks, and the caller would drop them from its file.
             match batches
                 .call
-                .manage(&removal.queue, Repeat::Unsafe, command(targets), outcome!(Cancelled))
+                .manage(&removal.queue, Idempotency::Unsafe, command(targets), outcome!(Cancelled))
                 .await
             {
                 Ok(answers) => {
                     // The caller sends these again, and they then reach the bucket's new shard or a later entry.
                     let served = answers.iter().take_while(|answer| {
-                        !matches!(answer, Err(Refusal::BucketMoved(_) | Refusal::OverBudget))
+                        !matches!(answer, Err(CommandRefusal::BucketMoved(_) | CommandRefusal::OverBudget))
                     });
                     let before = removed.len();
                     removed.extend(served.map(Result::is_ok));

@@ -16,7 +16,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use z4_access::{NameSet, Resource, TargetKind, Verb};
-use z4_host::{Destination, Pauses, Repeat};
+use z4_host::{Idempotency, RetryBackoff, RouteDestination};
 use z4_tasks::TaskInfo;
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{BucketId, BucketSet, Failure, Millis, TaskId, hex, reason, unhex};
@@ -128,12 +128,12 @@ impl Tasks<'_> {
         let mut room =
             Room { tasks: limit.clamp(1, LIST_PAGE_MAX) as usize, bytes: PAGE_BYTES_MAX, time: WORK };
         let mut page = SearchPage::default();
-        let mut pauses = Pauses::default();
+        let mut pauses = RetryBackoff::default();
         let mut has_advanced = false;
         while let Some(first) = unread.first().filter(|_| !room.is_used_up()) {
             // Buckets are read in their order, so that a page token stays valid when they move.
             let registry = call.handle().registry();
-            let shard = Destination::Bucket(first).shard(&registry)?;
+            let shard = RouteDestination::Bucket(first).shard(&registry)?;
             let buckets: BucketSet =
                 unread.iter().take_while(|bucket| registry.buckets.holder(*bucket) == Some(shard)).collect();
             let names = scope.names.ranges().to_vec();
@@ -146,7 +146,8 @@ impl Tasks<'_> {
                 has_all_states: scope.has_all_states,
             };
 
-            let found = match call.run(call.route(shard, Repeat::Reads), &SEARCH, || part.clone()).await {
+            let found = match call.run(call.route(shard, Idempotency::Reads), &SEARCH, || part.clone()).await
+            {
                 Ok(found) => found,
                 Err(failure) if has_moved(&failure) && !has_advanced => {
                     call.pause(&mut pauses, failure).await?;

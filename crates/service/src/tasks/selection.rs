@@ -18,8 +18,8 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 use z4_access::{Resource, Verb};
-use z4_tasks::command::{Due, Target, UpdateTask};
-use z4_tasks::outcome::Refusal;
+use z4_tasks::command::{DueTime, TargetTask, UpdateTask};
+use z4_tasks::outcome::CommandRefusal;
 use z4_tasks::{ListFilter, PageToken, TaskInfo};
 use z4_types::{
     BucketId, DurationMs, Failure, Millis, Priority, QueueName, TaskChangeText, TaskState, TaskStates, hex,
@@ -65,7 +65,7 @@ pub enum Action {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Change {
     /// The new due time of the task.
-    pub due: Option<Due>,
+    pub due: Option<DueTime>,
     /// The new priority of the task.
     pub priority: Option<Priority>,
     /// The new payload of the task.
@@ -77,7 +77,7 @@ pub struct Change {
 impl Change {
     /// Returns the command that makes this change to one task.
     #[must_use]
-    pub fn of(&self, target: Target) -> UpdateTask {
+    pub fn of(&self, target: TargetTask) -> UpdateTask {
         let Self { due, priority, payload, metadata } = self.clone();
         UpdateTask { target, due, priority, payload, metadata }
     }
@@ -231,11 +231,11 @@ impl Action {
     /// listed again, it has the requested time already and is not changed again.
     fn since(self, began: Millis) -> Self {
         match self {
-            Self::Update(Change { due: Some(Due::After(delay)), priority, payload, metadata }) => {
-                Self::Update(Change { due: Some(Due::At(began + delay)), priority, payload, metadata })
+            Self::Update(Change { due: Some(DueTime::After(delay)), priority, payload, metadata }) => {
+                Self::Update(Change { due: Some(DueTime::At(began + delay)), priority, payload, metadata })
             }
-            Self::Update(Change { due: Some(Due::Now), priority, payload, metadata }) => {
-                Self::Update(Change { due: Some(Due::At(began)), priority, payload, metadata })
+            Self::Update(Change { due: Some(DueTime::Now), priority, payload, metadata }) => {
+                Self::Update(Change { due: Some(DueTime::At(began)), priority, payload, metadata })
             }
             action => action,
         }
@@ -273,7 +273,7 @@ impl Action {
             Self::Run => blocked.makes_wait(task),
             Self::Redrive(_) => true,
             Self::Update(Change { due, priority, payload, metadata }) => {
-                due.is_some_and(|due| due != Due::At(task.next_try().unwrap_or(task.due)))
+                due.is_some_and(|due| due != DueTime::At(task.next_try().unwrap_or(task.due)))
                     || priority.is_some_and(|priority| priority != task.priority)
                     || payload.as_ref().is_some_and(|payload| *payload != task.payload)
                     || metadata.as_ref().is_some_and(|metadata| changes_labels(metadata, task))
@@ -291,7 +291,7 @@ impl Action {
         done: u64,
     ) -> Result<(u64, u64), Failure> {
         let targets: Vec<_> =
-            tasks.into_iter().map(|task| Target::id(task.id, Some(task.revision))).collect();
+            tasks.into_iter().map(|task| TargetTask::id(task.id, Some(task.revision))).collect();
         Ok(match self {
             Self::Cancel => count(&calls.cancel(targets).await?),
             Self::Update(change) => {
@@ -310,7 +310,7 @@ impl Action {
 }
 
 /// Counts the changed and the skipped tasks.
-fn count<T>(answers: &[Result<T, Refusal>]) -> (u64, u64) {
+fn count<T>(answers: &[Result<T, CommandRefusal>]) -> (u64, u64) {
     let changed = answers.iter().filter(|answer| answer.is_ok()).count() as u64;
     (changed, answers.len() as u64 - changed)
 }

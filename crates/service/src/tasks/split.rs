@@ -12,8 +12,8 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use z4_host::{Destination, Pauses, Repeat};
-use z4_tasks::outcome::{Outcome, Refusal};
+use z4_host::{Idempotency, RetryBackoff, RouteDestination};
+use z4_tasks::outcome::{CommandOutcome, CommandRefusal};
 use z4_types::{BucketId, ErrorKind, Failure, ShardId};
 
 use crate::admission::Proposable;
@@ -29,18 +29,19 @@ pub(super) async fn each<I: Clone, C: Proposable, T>(
     items: Vec<I>,
     bucket_of: fn(&I) -> BucketId,
     command: fn(Vec<I>) -> C,
-    take: fn(Outcome) -> Option<super::Each<T>>,
-) -> Result<Vec<Result<T, Refusal>>, Failure> {
+    take: fn(CommandOutcome) -> Option<super::Each<T>>,
+) -> Result<Vec<Result<T, CommandRefusal>>, Failure> {
     // All items begin as "moved", so the first round is like the later ones: it sends those that no shard has taken.
-    let mut answers: Vec<_> = items.iter().map(|item| Err(Refusal::BucketMoved(bucket_of(item)))).collect();
-    let mut pauses = Pauses::default();
+    let mut answers: Vec<_> =
+        items.iter().map(|item| Err(CommandRefusal::BucketMoved(bucket_of(item)))).collect();
+    let mut pauses = RetryBackoff::default();
     let mut is_begun = false;
     let failure = loop {
         let registry = call.handle().registry();
         let mut parts = BTreeMap::<ShardId, Vec<usize>>::new();
         for (at, _) in unanswered(&answers) {
             let bucket = bucket_of(&items[at]);
-            parts.entry(Destination::Bucket(bucket).shard(&registry)?).or_default().push(at);
+            parts.entry(RouteDestination::Bucket(bucket).shard(&registry)?).or_default().push(at);
         }
         let call = if parts.len() > 1 { call.aside() } else { call };
 
@@ -58,7 +59,7 @@ pub(super) async fn each<I: Clone, C: Proposable, T>(
         let asked: Vec<_> = parts
             .keys()
             .zip(proposals)
-            .map(|(shard, proposal)| call.propose(*shard, Repeat::Unsafe, proposal, take))
+            .map(|(shard, proposal)| call.propose(*shard, Idempotency::Unsafe, proposal, take))
             .collect();
         let mut failed = None;
         for (answer, part) in join_all(asked).await.into_iter().zip(parts.into_values()) {
@@ -91,9 +92,9 @@ pub(super) async fn each<I: Clone, C: Proposable, T>(
 }
 
 /// Returns the positions of the items that no shard has handled yet, and the reasons.
-fn unanswered<T>(answers: &[Result<T, Refusal>]) -> impl Iterator<Item = (usize, &Refusal)> {
+fn unanswered<T>(answers: &[Result<T, CommandRefusal>]) -> impl Iterator<Item = (usize, &CommandRefusal)> {
     answers.iter().enumerate().filter_map(|(at, answer)| match answer {
-        Err(why @ (Refusal::BucketMoved(_) | Refusal::OverBudget)) => Some((at, why)),
+        Err(why @ (CommandRefusal::BucketMoved(_) | CommandRefusal::OverBudget)) => Some((at, why)),
         _ => None,
     })
 }

@@ -11,9 +11,9 @@
 //! - Within a list, the applied index and the time never go back, whichever hosts answer.
 
 use serde::{Deserialize, Serialize};
-use z4_host::{Destination, Error, Freshness, ReadView};
-use z4_task_shard::{RowsRef, ViewRows};
-use z4_tasks::command::Which;
+use z4_host::{Error, ReadFreshness, ReadView, RouteDestination};
+use z4_task_shard::{ShardRowsRef, ViewRows};
+use z4_tasks::command::TaskRef;
 use z4_tasks::{PageToken, RowReader};
 use z4_types::{
     BucketId, ErrorKind, Failure, HostId, Index, Millis, ReplicaFault, ShardId, TaskId, hex, reason, unhex,
@@ -60,12 +60,12 @@ pub(super) static LIST: Step<(Listing, Position), TaskPage> =
 /// Returns a task with its result and its attempts.
 pub(super) fn find(
     rows: &dyn RowReader,
-    which: &Which,
+    which: &TaskRef,
     now: Millis,
 ) -> Result<Option<TaskFound>, ReplicaFault> {
     let task = match which {
-        Which::Id(id) => z4_tasks::get(rows, *id)?,
-        Which::Key { queue, key } => z4_tasks::by_key(rows, queue, key)?,
+        TaskRef::Id(id) => z4_tasks::get(rows, *id)?,
+        TaskRef::Key { queue, key } => z4_tasks::by_key(rows, queue, key)?,
     };
     let Some(task) = task else { return Ok(None) };
     let result = if task.result_bytes.is_some() { z4_tasks::result(rows, task.id)? } else { None };
@@ -76,8 +76,8 @@ pub(super) fn find(
 async fn get(here: Here<'_>, id: TaskId) -> Result<TaskFound, Error> {
     let (holder, _permit) = (Holder::of(here, id.bucket())?, here.local().reserve(here.claim, 0)?);
     let found = here.local().read_stale(holder.shard, Index(0), move |freshness, shown| {
-        holder.check(&RowsRef(shown.store))?;
-        Ok::<_, Error>((freshness, find(&RowsRef(shown.store), &Which::Id(id), freshness.now)?))
+        holder.check(&ShardRowsRef(shown.store))?;
+        Ok::<_, Error>((freshness, find(&ShardRowsRef(shown.store), &TaskRef::Id(id), freshness.now)?))
     });
     let (freshness, found) = found.await?;
     let staleness = Staleness::of(here, freshness);
@@ -91,7 +91,7 @@ async fn list(here: Here<'_>, listing: Listing, before: Position) -> Result<Task
     let (holder, queue) = (Holder::of(here, BucketId::of(&listing.queue))?, listing.queue.clone());
     // The indexes of different shards cannot be compared. But any state after a move is newer than all before it.
     let at_least = if holder.since == before.since { before.applied } else { Index(0) };
-    let read = move |freshness: Freshness, view: &ReadView| {
+    let read = move |freshness: ReadFreshness, view: &ReadView| {
         holder.check(&ViewRows(view))?;
         let now = freshness.now.max(before.now);
         Ok((freshness, now, listing.page(&ViewRows(view), before.after, now)?))
@@ -119,7 +119,7 @@ impl Holder {
         let registry = here.service.handle().registry();
         Ok(Self {
             bucket,
-            shard: Destination::Bucket(bucket).shard(&registry)?,
+            shard: RouteDestination::Bucket(bucket).shard(&registry)?,
             since: registry.buckets.since(bucket),
         })
     }
@@ -134,7 +134,7 @@ impl Holder {
 }
 
 impl Staleness {
-    fn of(here: Here<'_>, Freshness { applied, time, .. }: Freshness) -> Self {
+    fn of(here: Here<'_>, ReadFreshness { applied, time, .. }: ReadFreshness) -> Self {
         Self {
             host: here.service.handle().identity().host.clone(),
             applied,

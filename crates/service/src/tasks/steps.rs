@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
-use z4_tasks::command::{Target, Which};
-use z4_tasks::outcome::Refusal;
+use z4_tasks::command::{TargetTask, TaskRef};
+use z4_tasks::outcome::CommandRefusal;
 use z4_tasks::{RowReader, TaskInfo};
 use z4_types::{
     BucketId, ErrorKind, Failure, Millis, QueueName, ReplicaFault, TaskId, TaskState, labels, reason,
@@ -76,7 +76,7 @@ impl Tasks<'_> {
         let from: usize =
             if page_token.is_empty() { 0 } else { page_token.parse().map_err(|_| bad_token())? };
 
-        let after = self.0.ask(id.bucket(), &GET, Which::Id(id)).await?.task.after;
+        let after = self.0.ask(id.bucket(), &GET, TaskRef::Id(id)).await?.task.after;
         let ids = Vec::from_iter(after.iter().skip(from).take(PAGE).copied());
         self.0.authorize_tasks(&verbs, ids.clone().into_iter()).await?;
 
@@ -105,7 +105,7 @@ impl Tasks<'_> {
             return Ok(answers);
         }
 
-        let targets = Vec::from_iter(moves.iter().map(|task| Target::id(task.id, None)));
+        let targets = Vec::from_iter(moves.iter().map(|task| TargetTask::id(task.id, None)));
         self.0.audit_named("tasks-sent-back", "send back", &Vec::from_iter(&targets)).await;
         let sent =
             each(self.0, moves, |task| task.id.bucket(), Admitted::send_back, outcome!(Cancelled)).await?;
@@ -119,7 +119,7 @@ impl Tasks<'_> {
 
     /// Returns where a dead letter goes back to, if the caller may send it there.
     fn move_to_origin(self, id: TaskId, task: Option<TaskSummary>) -> Result<Admitted<TaskMove>, Failure> {
-        let task = task.ok_or_else(|| refused(&Refusal::NotFound(id)))?;
+        let task = task.ok_or_else(|| refused(&CommandRefusal::NotFound(id)))?;
         let origin = task.origin.ok_or_else(|| {
             let what = format!("task {id} is not a dead letter; if it is dead, redrive it instead");
             Failure::new(ErrorKind::Conflict, reason::TASK_STATE, what)

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 use z4_access::Verb;
-use z4_host::{Error, PoolKind, Repeat, reply};
-use z4_task_shard::{Awaited, WatcherId, Write};
+use z4_host::{Error, Idempotency, PoolKind, reply};
+use z4_task_shard::{TaskWaitState, WatcherId, WriteRequest};
 use z4_tasks::TaskEnd;
 
-use z4_tasks::outcome::Refusal;
+use z4_tasks::outcome::CommandRefusal;
 use z4_types::{Failure, Millis, QueueName, TaskId, TaskState};
 
 use super::Tasks;
@@ -38,7 +38,7 @@ pub enum Waited {
 }
 
 /// The wall time, the queue of the task if that exists, and what has become of the task.
-type Found = (Millis, Option<QueueName>, Awaited);
+type Found = (Millis, Option<QueueName>, TaskWaitState);
 
 /// The arguments are the task, whether it was open lately, and how long to wait.
 pub(super) static WAIT: Step<(TaskId, bool, Duration), Found> =
@@ -47,7 +47,9 @@ pub(super) static WAIT: Step<(TaskId, bool, Duration), Found> =
             let _place = (!wait.is_zero()).then(|| here.place(PoolKind::TaskWaits)).transpose()?;
             match look(here, task, was_open, wait).await? {
                 // Its state may have changed meanwhile.
-                (.., Awaited::Open(..)) if !wait.is_zero() => look(here, task, true, Duration::ZERO).await,
+                (.., TaskWaitState::Open(..)) if !wait.is_zero() => {
+                    look(here, task, true, Duration::ZERO).await
+                }
                 found => Ok(found),
             }
         })
@@ -58,7 +60,7 @@ struct Waiting<'a>(Here<'a>, TaskId, WatcherId);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.local().write(self.0.shard, Write::StopWaiting { task: self.1, waiter: self.2 });
+        self.0.local().write(self.0.shard, WriteRequest::StopWaiting { task: self.1, waiter: self.2 });
     }
 }
 
@@ -67,17 +69,17 @@ async fn look(here: Here<'_>, task: TaskId, was_open: bool, wait: Duration) -> R
     let _waiting = Waiting(here, task, waiter);
     let (now, (queue, found)) = here
         .read([task.bucket()], move |tasks| {
-            let (rows, now) = (z4_task_shard::RowsRef(tasks.store), tasks.now.wall);
+            let (rows, now) = (z4_task_shard::ShardRowsRef(tasks.store), tasks.now.wall);
             let open_at = if was_open { now } else { task.created_at() };
             let queue = tasks.shard.machine().queue_of(task).map(|(queue, _)| queue.clone());
             Ok((queue, tasks.shard.wait(&rows, (task, open_at), now, (waiter, reply))?))
         })
         .await?;
-    if matches!(found, Awaited::Open(..))
+    if matches!(found, TaskWaitState::Open(..))
         && !wait.is_zero()
         && let Ok(end) = timeout(wait, end).await
     {
-        return Ok((now, queue, Awaited::Ended(end.unwrap_or(Err(Error::Stopping))?)));
+        return Ok((now, queue, TaskWaitState::Ended(end.unwrap_or(Err(Error::Stopping))?)));
     }
     Ok((now, queue, found))
 }
@@ -93,23 +95,23 @@ impl Tasks<'_> {
         // Whoever pushes a task may wait for it. The result needs a right of its own.
         call.authorize_tasks(&[Verb::Read, Verb::Push], std::iter::once(task)).await?;
         let mut found = call.ask(task.bucket(), &WAIT, (task, was_open, Duration::ZERO)).await?;
-        if matches!(found.2, Awaited::Open(..)) && !wait.is_zero() {
+        if matches!(found.2, TaskWaitState::Open(..)) && !wait.is_zero() {
             // Now we know that it was open, which the next leader may have to be told.
             let arguments = || (task, true, call.deadline.wait_left(wait.min(LEASE_WAIT_MAX), began));
             tokio::select! {
                 biased;
-                later = call.run(call.route(task.bucket(), Repeat::Reads), &WAIT, arguments) => found = later?,
+                later = call.run(call.route(task.bucket(), Idempotency::Reads), &WAIT, arguments) => found = later?,
                 () = call.service().stopping() => {}
             }
         }
         match found {
-            (_, Some(queue), Awaited::Ended(mut end)) => {
+            (_, Some(queue), TaskWaitState::Ended(mut end)) => {
                 let is_hidden = !call.shows_payloads(&queue);
                 end.result.iter_mut().filter(|_| is_hidden).for_each(bytes::Bytes::clear);
                 Ok(Waited::Ended { end, is_hidden })
             }
-            (now, _, Awaited::Open(state, next_try)) => Ok(Waited::Open { state, next_try, now }),
-            _ => Err(refused(&Refusal::NotFound(task))),
+            (now, _, TaskWaitState::Open(state, next_try)) => Ok(Waited::Open { state, next_try, now }),
+            _ => Err(refused(&CommandRefusal::NotFound(task))),
         }
     }
 }

@@ -10,13 +10,13 @@ use std::task::{Context, Poll};
 use futures_util::StreamExt as _;
 use futures_util::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures_util::stream::{self, BoxStream, FuturesUnordered, SelectAll};
-use z4_task_shard::{Delivery, Departure, Origin};
-use z4_tasks::command::{Report, Settlement, Verdict};
-use z4_tasks::outcome::{Refusal, Settled};
+use z4_task_shard::{ConsumerOrigin, Delivery, DisconnectReason};
+use z4_tasks::command::{AttemptReport, LeaseVerdict, Settlement};
+use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_types::limits::CONSUMER_OUTBOX_BYTES_MAX;
 use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, QueueName};
-use z4_worker::Lease;
-use z4_worker::dispatch::{self, Answer, LaneKey, Request};
+use z4_worker::LeaseKey;
+use z4_worker::dispatch::{self, LeaderRequest, SettleResponse, SubscriptionKey};
 
 use crate::consumers::{Arrival, Arrivals, Consumer, Subscription};
 use crate::session::Session;
@@ -36,8 +36,8 @@ pub struct Consuming {
 /// How a run has ended.
 #[derive(Clone)]
 pub(super) struct Outcome {
-    pub(super) verdict: Verdict,
-    pub(super) report: Report,
+    pub(super) verdict: LeaseVerdict,
+    pub(super) report: AttemptReport,
     pub(super) _memory: Arc<dyn Send + Sync>,
 }
 
@@ -52,15 +52,15 @@ pub(super) enum Event {
 
 /// What a call has answered to some settlements.
 pub(super) struct Answers {
-    pub(super) each: Vec<Answer>,
+    pub(super) each: Vec<SettleResponse>,
     /// Why an ack does not count. The handler has returned by then, so only the worker's log can say it.
     pub(super) refused_follow_ups: Option<String>,
 }
 
 impl Answers {
-    fn of(settled: &[Result<Settled, Refusal>]) -> Self {
+    fn of(settled: &[Result<SettleResult, CommandRefusal>]) -> Self {
         let refused_follow_ups = settled.iter().find_map(|one| match one {
-            Err(Refusal::FollowUpsRefused(why)) => Some(why.clone()),
+            Err(CommandRefusal::FollowUpsRefused(why)) => Some(why.clone()),
             _ => None,
         });
         Self { each: settled.iter().map(z4_task_shard::answer_of).collect(), refused_follow_ups }
@@ -76,25 +76,25 @@ struct Lane {
     used_bytes: u64,
 }
 
-type Call<T> = BoxFuture<'static, (LaneKey, Result<T, Failure>)>;
+type Call<T> = BoxFuture<'static, (SubscriptionKey, Result<T, Failure>)>;
 
 /// The consumers and calls of one worker.
 pub(super) struct Lanes {
     session: Session,
     id: String,
-    origin: Origin,
+    origin: ConsumerOrigin,
     /// The epoch of the last consumer. That of the worker is in the upper half, so its next host always wins.
     epoch: u64,
     pub(super) shortest_lease: Option<DurationMs>,
 
-    lanes: BTreeMap<LaneKey, Lane>,
+    lanes: BTreeMap<SubscriptionKey, Lane>,
     opening: FuturesUnordered<Abortable<Call<(Consumer, Arrivals)>>>,
     settling: FuturesUnordered<Call<Answers>>,
-    arrivals: SelectAll<BoxStream<'static, (LaneKey, Result<Arrival, Failure>)>>,
+    arrivals: SelectAll<BoxStream<'static, (SubscriptionKey, Result<Arrival, Failure>)>>,
 }
 
 impl Lanes {
-    pub(super) fn new(session: Session, id: String, epoch: u32, origin: Origin) -> Self {
+    pub(super) fn new(session: Session, id: String, epoch: u32, origin: ConsumerOrigin) -> Self {
         Self {
             session,
             id,
@@ -110,26 +110,28 @@ impl Lanes {
 
     pub(super) fn carry_out(
         &mut self,
-        key: LaneKey,
-        request: Request<Outcome>,
+        key: SubscriptionKey,
+        request: LeaderRequest<Outcome>,
         consuming: Option<&Consuming>,
     ) {
         let consumer = self.lanes.get(&key).and_then(|lane| lane.consumer.as_ref());
         match request {
-            Request::Open { queue, held } => {
+            LeaderRequest::Open { queue, held } => {
                 self.open(key, queue, held, consuming.cloned().unwrap_or_default())
             }
-            Request::Credit(tasks) => consumer.into_iter().for_each(|consumer| consumer.grant(tasks, 0)),
-            Request::Drain => consumer.into_iter().for_each(Consumer::close),
-            Request::Settle(verdicts) => {
+            LeaderRequest::Credit(tasks) => {
+                consumer.into_iter().for_each(|consumer| consumer.grant(tasks, 0))
+            }
+            LeaderRequest::Drain => consumer.into_iter().for_each(Consumer::close),
+            LeaderRequest::Settle(verdicts) => {
                 self.settle(key, verdicts, consuming.map_or(DurationMs(0), |consuming| consuming.lease));
             }
-            Request::Leave => self.close(key, Departure::Goodbye),
+            LeaderRequest::Leave => self.close(key, DisconnectReason::Goodbye),
         }
     }
 
     /// Closes all consumers. Tasks that were not taken from them are given back.
-    pub(super) fn depart(&mut self, how: Departure) {
+    pub(super) fn depart(&mut self, how: DisconnectReason) {
         while let Some(&key) = self.lanes.keys().next() {
             self.close(key, how);
         }
@@ -137,7 +139,11 @@ impl Lanes {
     }
 
     /// Returns the next event. It takes tasks only while there is `room`, and subtracts their bytes.
-    pub(super) fn poll_event(&mut self, cx: &mut Context<'_>, room: &mut usize) -> Poll<(LaneKey, Event)> {
+    pub(super) fn poll_event(
+        &mut self,
+        cx: &mut Context<'_>,
+        room: &mut usize,
+    ) -> Poll<(SubscriptionKey, Event)> {
         // A revocation says more than the refusal that follows it, so these come first.
         if *room > 0
             && let Poll::Ready(Some((key, arrival))) = self.arrivals.poll_next_unpin(cx)
@@ -162,8 +168,14 @@ impl Lanes {
         }
     }
 
-    fn open(&mut self, key: LaneKey, queue: QueueName, held: Option<Vec<LeaseToken>>, consuming: Consuming) {
-        self.close(key, Departure::Displaced);
+    fn open(
+        &mut self,
+        key: SubscriptionKey,
+        queue: QueueName,
+        held: Option<Vec<LeaseToken>>,
+        consuming: Consuming,
+    ) {
+        self.close(key, DisconnectReason::Displaced);
         self.epoch += 1;
         let subscription = Subscription {
             queue,
@@ -185,7 +197,7 @@ impl Lanes {
         self.lanes.insert(key, Lane { consumer: None, abort, used_bytes: 0 });
     }
 
-    fn opened(&mut self, key: LaneKey, consumer: Consumer, mut arrivals: Arrivals) -> Event {
+    fn opened(&mut self, key: SubscriptionKey, consumer: Consumer, mut arrivals: Arrivals) -> Event {
         let lease = consumer.lease;
         self.shortest_lease = Some(self.shortest_lease.map_or(lease, |shortest| shortest.min(lease)));
         consumer.grant(0, CREDIT_BYTES);
@@ -196,7 +208,7 @@ impl Lanes {
         Event::Opened(lease)
     }
 
-    fn arrived(&mut self, key: LaneKey, arrival: Arrival, room: &mut usize) -> Event {
+    fn arrived(&mut self, key: SubscriptionKey, arrival: Arrival, room: &mut usize) -> Event {
         if let Arrival::Tasks(tasks) = &arrival
             && let Some(Lane { consumer: Some(consumer), used_bytes, .. }) = self.lanes.get_mut(&key)
         {
@@ -209,12 +221,12 @@ impl Lanes {
         Event::Arrived(arrival)
     }
 
-    fn failed(&mut self, key: LaneKey, failure: Failure) -> Event {
-        self.close(key, Departure::Displaced);
+    fn failed(&mut self, key: SubscriptionKey, failure: Failure) -> Event {
+        self.close(key, DisconnectReason::Displaced);
         Event::Closed(failure)
     }
 
-    fn close(&mut self, key: LaneKey, how: Departure) {
+    fn close(&mut self, key: SubscriptionKey, how: DisconnectReason) {
         let Some(Lane { consumer, abort, .. }) = self.lanes.remove(&key) else { return };
         abort.abort();
         if let Some(consumer) = consumer {
@@ -222,7 +234,12 @@ impl Lanes {
         }
     }
 
-    fn settle(&mut self, key: LaneKey, verdicts: Vec<(Lease, dispatch::Verdict<Outcome>)>, ttl: DurationMs) {
+    fn settle(
+        &mut self,
+        key: SubscriptionKey,
+        verdicts: Vec<(LeaseKey, dispatch::LeaseVerdict<Outcome>)>,
+        ttl: DurationMs,
+    ) {
         let convert = |(lease, verdict)| {
             z4_task_shard::settlement_of(lease, verdict, ttl, |outcome: Outcome| {
                 (outcome.verdict, outcome.report)
@@ -237,7 +254,7 @@ impl Lanes {
                 Ok(answers) => Ok(Answers::of(&answers)),
                 // The user has lost the right to this queue, and with it the leases.
                 Err(failure) if failure.kind == ErrorKind::Denied => {
-                    Ok(Answers { each: vec![Answer::LeaseLost; count], refused_follow_ups: None })
+                    Ok(Answers { each: vec![SettleResponse::LeaseLost; count], refused_follow_ups: None })
                 }
                 Err(failure) => Err(failure),
             };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use z4_access::{GrantTarget, Resource, TargetKind, Verb};
 use z4_types::{Failure, QueueName};
-use z4_worker::Share;
+use z4_worker::SubscriptionPriority;
 
 use super::WORKER_QUEUES_MAX;
 use crate::session::Session;
@@ -14,9 +14,9 @@ use crate::session::Session;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sources {
     /// The queues that are given by name.
-    pub named: BTreeMap<QueueName, Share>,
+    pub named: BTreeMap<QueueName, SubscriptionPriority>,
     /// The patterns, each without its `*`.
-    pub patterns: BTreeMap<String, Share>,
+    pub patterns: BTreeMap<String, SubscriptionPriority>,
 }
 
 /// The result of a search.
@@ -55,7 +55,7 @@ impl Sources {
     pub(super) fn matching<'a>(
         &self,
         queues: impl Iterator<Item = &'a QueueName>,
-    ) -> impl Iterator<Item = (QueueName, Share)> {
+    ) -> impl Iterator<Item = (QueueName, SubscriptionPriority)> {
         let unnamed =
             queues.take_while(|_| self.has_patterns()).filter(|queue| !self.named.contains_key(*queue));
         unnamed.filter_map(|queue| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use z4_env::{MemoryDisk, MovableClock};
 use z4_host::{Config, Host};
 use z4_service::{Attention, Caller, Deadline, Lease, QueueSelection, Service, Session, Span, with_tasks};
-use z4_tasks::command::{Due, NewTask};
+use z4_tasks::command::{DueTime, NewTask};
 use z4_testkit::{TIMEOUT, until};
 use z4_types::{ClusterVersion, QueueName, TaskId};
 
@@ -51,7 +51,7 @@ async fn a_host_in_memory_keeps_a_task_over_a_restart_and_delivers_it_when_its_c
         (Service::start(host.handle().clone(), stopping.clone()).session(Caller::Anonymous), host)
     };
     let (session, host) = start().await;
-    let task = NewTask { due: Due::After(z4_types::DurationMs::from_secs(WEEK)), ..NewTask::default() };
+    let task = NewTask { due: DueTime::After(z4_types::DurationMs::from_secs(WEEK)), ..NewTask::default() };
     session.call().tasks().push(queue("mail"), None, &[task]).await.expect("is pushed");
     host.shutdown().await.expect("stops");
     drop(session);
@@ -74,7 +74,7 @@ async fn the_survey_follows_a_moved_clock_and_writes_nothing() {
     let host = Host::start(config).await.expect("starts");
     let session = Service::start(host.handle().clone(), stopping).session(Caller::Anonymous);
     let after = |minutes: u64| NewTask {
-        due: Due::After(z4_types::DurationMs::from_secs(60 * minutes)),
+        due: DueTime::After(z4_types::DurationMs::from_secs(60 * minutes)),
         ..NewTask::default()
     };
     session.call().tasks().push(queue("mail"), None, &[after(30), after(90)]).await.expect("is pushed");

@@ -2,7 +2,7 @@
 
 use z4_service::Session;
 use z4_tasks::RequeueState;
-use z4_tasks::command::{Key, NewTask, OnConflict, Target};
+use z4_tasks::command::{NewTask, OnKeyConflict, TargetTask, UniqueKey};
 use z4_testkit::until;
 use z4_types::RequestId;
 
@@ -18,14 +18,15 @@ fn large(task: NewTask) -> NewTask {
 }
 
 fn keyed(number: usize) -> NewTask {
-    let key = Key { name: number.to_string(), on_conflict: OnConflict::Replace, ..Key::default() };
+    let key =
+        UniqueKey { name: number.to_string(), on_conflict: OnKeyConflict::Replace, ..UniqueKey::default() };
     NewTask { key: Some(Box::new(key)), group: Some("g".into()), ..NewTask::default() }
 }
 
-async fn push_large_tasks(session: &Session) -> Vec<Target> {
+async fn push_large_tasks(session: &Session) -> Vec<TargetTask> {
     let mut targets = Vec::new();
     for number in 0..LARGE_TASKS {
-        targets.push(Target::id(push(session, "mail", large(keyed(number))).await, None));
+        targets.push(TargetTask::id(push(session, "mail", large(keyed(number))).await, None));
     }
     targets
 }

@@ -2,15 +2,15 @@
 
 use z4_host::failpoint;
 use z4_service::{Lease, Session};
-use z4_tasks::command::{FollowUp, NewTask, Settlement, Target, Verdict, Which};
-use z4_tasks::{Paused, Why};
+use z4_tasks::command::{FollowUp, LeaseVerdict, NewTask, Settlement, TargetTask, TaskRef};
+use z4_tasks::{PauseInfo, WaitReason};
 use z4_testkit::{TIMEOUT, until};
 use z4_types::{BucketId, TaskId};
 
 use super::{deadline, on_a_host, push, queue};
 
 /// Leases a task of a queue, and reports this verdict.
-async fn work(session: &Session, name: &str, verdict: Verdict) {
+async fn work(session: &Session, name: &str, verdict: LeaseVerdict) {
     let lease = Lease { wait: TIMEOUT / 2, ..Lease::new(queue(name)) };
     let delivery = session.call_until(deadline()).tasks().lease(lease).await.expect("answers").pop();
     let pick = delivery.unwrap_or_else(|| panic!("queue {name} delivers nothing")).pick;
@@ -32,7 +32,7 @@ async fn follow_up(session: &Session, name: &str, payloads: &[&'static str]) {
         task: NewTask { payload: payload.into(), ..NewTask::default() },
     });
     push(session, name, NewTask::default()).await;
-    work(session, name, Verdict::AckThen { result: "".into(), follow_ups: follow_ups.collect() }).await;
+    work(session, name, LeaseVerdict::AckThen { result: "".into(), follow_ups: follow_ups.collect() }).await;
 }
 
 fn after(id: TaskId) -> NewTask {
@@ -49,7 +49,7 @@ async fn fail_dependents(session: &Session, name: &str, count: usize) {
         .await
         .expect("answers");
 
-    tasks().cancel(ids().map(|id| Target::id(id, None)).collect()).await.expect("answers");
+    tasks().cancel(ids().map(|id| TargetTask::id(id, None)).collect()).await.expect("answers");
     let bugs =
         || session.service().recent_bugs().into_iter().filter(|bug| bug.queue.as_deref() == Some(name));
     until("the quarantine widens", async || bugs().count() > 8).await;
@@ -62,12 +62,15 @@ async fn a_queue_keeps_delivering_when_its_dependents_fail() {
         fail_dependents(session, "mail", 10).await;
 
         let id = push(session, "mail", NewTask::default()).await;
-        assert_eq!(session.call().tasks().explain(Which::Id(id)).await.expect("answers").1.why, Why::Next);
-        let dependent = push(session, "mail", after(id)).await;
-        work(session, "mail", Verdict::Ack).await;
         assert_eq!(
-            session.call().tasks().explain(Which::Id(dependent)).await.expect("answers").1.why,
-            Why::Next
+            session.call().tasks().explain(TaskRef::Id(id)).await.expect("answers").1.why,
+            WaitReason::Next
+        );
+        let dependent = push(session, "mail", after(id)).await;
+        work(session, "mail", LeaseVerdict::Ack).await;
+        assert_eq!(
+            session.call().tasks().explain(TaskRef::Id(dependent)).await.expect("answers").1.why,
+            WaitReason::Next
         );
     })
     .await;
@@ -88,8 +91,8 @@ async fn a_full_page_of_quarantined_notices_holds_up_no_other_queue() {
 
         let id = push(session, later, NewTask::default()).await;
         push(session, "next", after(id)).await;
-        work(session, later, Verdict::Ack).await;
-        work(session, "next", Verdict::Ack).await;
+        work(session, later, LeaseVerdict::Ack).await;
+        work(session, "next", LeaseVerdict::Ack).await;
     })
     .await;
 }
@@ -101,7 +104,7 @@ async fn follow_ups_overtake_one_that_fails_and_it_is_kept() {
         follow_up(session, "mail", &["before", "failpoint.push.check", "after"]).await;
 
         for _ in 0..2 {
-            work(session, "next", Verdict::Ack).await;
+            work(session, "next", LeaseVerdict::Ack).await;
         }
         let outgoing =
             async || session.call().queues().counts(&queue("mail")).await.expect("answers").stats.outgoing;
@@ -118,8 +121,8 @@ async fn a_task_is_explained_by_its_quarantine() {
         let id = push(session, "failpoint.timer.check", expiring).await;
 
         until("the quarantine is named", async || {
-            let (_, explained) = session.call().tasks().explain(Which::Id(id)).await.expect("answers");
-            matches!(explained.why, Why::QueuePaused(paused) if paused.author == Paused::BY_QUARANTINE)
+            let (_, explained) = session.call().tasks().explain(TaskRef::Id(id)).await.expect("answers");
+            matches!(explained.why, WaitReason::QueuePaused(paused) if paused.author == PauseInfo::BY_QUARANTINE)
         })
         .await;
     })
@@ -135,7 +138,7 @@ async fn many_failing_follow_ups_do_not_close_their_queue_to_other_sources() {
         until("the quarantine widens", async || session.service().recent_bugs().len() > 8).await;
 
         follow_up(session, "other", &["good"]).await;
-        work(session, "next", Verdict::Ack).await;
+        work(session, "next", LeaseVerdict::Ack).await;
     })
     .await;
 }

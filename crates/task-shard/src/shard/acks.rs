@@ -26,13 +26,13 @@ pub(super) const STEADY_ENTRIES: u32 = 64;
 
 /// The latest series of entries with pushes that followed each other within [`WAIT_MAX`].
 #[derive(Default)]
-pub(super) struct Flow {
+pub(super) struct PushBurst {
     entries: u32,
     /// The elapsed time at which the series ends, unless another push comes.
     ends_at: Millis,
 }
 
-impl Flow {
+impl PushBurst {
     /// Notes the commands of a new entry.
     pub(super) fn note(&mut self, entry: &[Waiter], now: Millis) {
         let has_pushes =

@@ -19,7 +19,7 @@ pub(crate) struct LineId(pub(crate) u64);
 /// Says which lines of waiting consumers must be checked for due tasks, and when. See the documentation of the
 /// module.
 #[derive(Debug, Default)]
-pub(crate) struct Agenda {
+pub(crate) struct DeliveryAgenda {
     marked: VecDeque<LineId>,
     /// The same lines of consumers as in `marked`, for lookup. A line that is in `marked` but not here was removed.
     is_marked: BTreeSet<LineId>,
@@ -28,7 +28,7 @@ pub(crate) struct Agenda {
     times: BTreeMap<LineId, Millis>,
 }
 
-impl Agenda {
+impl DeliveryAgenda {
     /// Marks a line of consumers to be checked soon, because something has changed.
     pub(crate) fn mark(&mut self, line: LineId) {
         if self.is_marked.insert(line) {
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn marked_lines_are_checked_once_in_the_order_of_their_first_marks() {
-        let mut agenda = Agenda::default();
+        let mut agenda = DeliveryAgenda::default();
         for line in [B, A, B] {
             agenda.mark(line);
         }
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_line_is_checked_at_its_time_or_earlier_if_it_is_marked() {
-        let mut agenda = Agenda::default();
+        let mut agenda = DeliveryAgenda::default();
         agenda.at(A, Millis(10));
         agenda.at(B, Millis(20));
         agenda.at(A, Millis(30));

@@ -3,8 +3,8 @@
 //! # Invariants
 //! - Leased tasks that no consumer gets are given back with the next entry.
 
-use z4_tasks::News;
-use z4_tasks::outcome::Refusal;
+use z4_tasks::TaskNotification;
+use z4_tasks::outcome::CommandRefusal;
 
 use super::*;
 
@@ -18,7 +18,7 @@ impl TaskShard {
         &mut self,
         store: &ShardStore,
         waiter: Waiter,
-        outcome: Outcome,
+        outcome: CommandOutcome,
     ) -> Result<(), ReplicaFault> {
         match (waiter, outcome) {
             (Waiter::Caller { due_now, reply, _permit, .. }, outcome) => {
@@ -26,42 +26,42 @@ impl TaskShard {
                     self.consumers.came(&queue, due_now);
                 }
                 match &outcome {
-                    Outcome::Settled(results) => self.metrics.settled(results),
-                    Outcome::MoveState(_) => self.step_applied(),
+                    CommandOutcome::Settled(results) => self.metrics.settled(results),
+                    CommandOutcome::MoveState(_) => self.step_applied(),
                     _ => {}
                 }
                 reply(match outcome {
-                    Outcome::BucketMoved(bucket) => Err(Error::BucketMoved(bucket)),
-                    Outcome::Rejected => Err(Error::rejected(self.shard)),
-                    Outcome::OverBudget => Err(Error::Overloaded(z4_host::RETRY_AFTER)),
+                    CommandOutcome::BucketMoved(bucket) => Err(Error::BucketMoved(bucket)),
+                    CommandOutcome::Rejected => Err(Error::rejected(self.shard)),
+                    CommandOutcome::OverBudget => Err(Error::Overloaded(z4_host::RETRY_AFTER)),
                     outcome => Ok(outcome),
                 });
             }
-            (Waiter::Lease(asked), Outcome::Leased(leased)) => self.hand_over(store, asked, leased)?,
-            (Waiter::Lease(asked), Outcome::BucketMoved(_) | Outcome::Rejected) => {
+            (Waiter::Lease(asked), CommandOutcome::Leased(leased)) => self.hand_over(store, asked, leased)?,
+            (Waiter::Lease(asked), CommandOutcome::BucketMoved(_) | CommandOutcome::Rejected) => {
                 self.consumers.answered(&asked, 0, 0)
             }
-            (Waiter::Settlements(settlements), Outcome::Rejected) => {
+            (Waiter::Settlements(settlements), CommandOutcome::Rejected) => {
                 for settlement in settlements {
                     self.note_unsettled(settlement.id, settlement.token, true);
                 }
             }
-            (Waiter::Settlements(settlements), Outcome::Settled(results)) => {
+            (Waiter::Settlements(settlements), CommandOutcome::Settled(results)) => {
                 let deferred = settlements
                     .into_iter()
                     .zip(results)
-                    .filter(|(_, result)| *result == Err(Refusal::OverBudget));
+                    .filter(|(_, result)| *result == Err(CommandRefusal::OverBudget));
                 self.settle(deferred.map(|(settlement, _)| settlement).collect());
             }
             (Waiter::Slot, outcome) => {
                 self.firing = self.firing.saturating_sub(1);
-                if let Outcome::SlotFired(fired) = outcome {
+                if let CommandOutcome::SlotFired(fired) = outcome {
                     self.metrics.fired(fired);
                 }
             }
             (Waiter::Advance, outcome) => {
                 self.advancing = false;
-                if outcome == Outcome::Rejected {
+                if outcome == CommandOutcome::Rejected {
                     self.advance_from = self.machine.time().elapsed + REJECTED_ADVANCE_DELAY;
                 }
             }
@@ -83,21 +83,21 @@ impl TaskShard {
         let mut revoked: BTreeMap<ConsumerId, Vec<_>> = BTreeMap::new();
         for news in self.machine.take_news() {
             match news {
-                News::Revoked(owner, token, why) => {
+                TaskNotification::Revoked(owner, token, why) => {
                     if let Some(stream) = self.owners.stream(owner) {
                         revoked.entry(stream).or_default().push((token, why));
                     }
                 }
-                News::Unsettled(task, token, is_final) if is_leading => {
+                TaskNotification::Unsettled(task, token, is_final) if is_leading => {
                     self.note_unsettled(task, token, is_final)
                 }
-                News::Unsettled(..) => {}
-                News::Paused(queue) => self.consumers.paused(&queue),
-                News::Ended(task, end) => self.results.ended(task, &end),
+                TaskNotification::Unsettled(..) => {}
+                TaskNotification::Paused(queue) => self.consumers.paused(&queue),
+                TaskNotification::Ended(task, end) => self.results.ended(task, &end),
             }
         }
         for (stream, leases) in revoked {
-            self.consumers.recall(stream, Recall::Revoked(leases));
+            self.consumers.recall(stream, LeaseRecall::Revoked(leases));
         }
     }
 
@@ -106,10 +106,10 @@ impl TaskShard {
     fn hand_over(
         &mut self,
         store: &ShardStore,
-        mut asked: Asked,
-        leased: Leased,
+        mut asked: ProposedLease,
+        leased: LeaseResult,
     ) -> Result<(), ReplicaFault> {
-        let Leased { until, mut picks, .. } = leased;
+        let LeaseResult { until, mut picks, .. } = leased;
         self.put_off_unreadable(store, &mut picks);
         let largest = picks.iter().map(|pick| pick.payload_bytes).max();
         let mut gone = true;
@@ -145,7 +145,7 @@ impl TaskShard {
             self.consumers.drain(asked.consumer);
         }
         if !back.is_empty() {
-            let release = |pick: &Pick| Settlement::new(pick.id, pick.token, Verdict::Unsent);
+            let release = |pick: &LeasedTask| Settlement::new(pick.id, pick.token, LeaseVerdict::Unsent);
             self.settle(back.iter().map(release).collect());
         }
         Ok(())
@@ -169,21 +169,22 @@ impl TaskShard {
     }
 
     /// Drops this host's examples of errors for the queues in which tasks were erased. A former leader has some too.
-    pub(super) fn forget_erased_errors(&self, outcomes: &[Outcome]) {
+    pub(super) fn forget_erased_errors(&self, outcomes: &[CommandOutcome]) {
         for outcome in outcomes {
-            if let Outcome::Erased(Ok(progress)) = outcome {
+            if let CommandOutcome::Erased(Ok(progress)) = outcome {
                 self.metrics.work.forget_errors(|queue| *queue == progress.queue);
             }
         }
     }
 
     /// Gives back the tasks whose bodies are damaged, with a delay, so that they do not hold up the others.
-    fn put_off_unreadable(&mut self, store: &ShardStore, picks: &mut Vec<Pick>) {
+    fn put_off_unreadable(&mut self, store: &ShardStore, picks: &mut Vec<LeasedTask>) {
         if picks.is_empty() || !store.is_damaged() {
             return;
         }
-        let unreadable = picks.extract_if(.., |pick| z4_tasks::hydrate(&RowsRef(store), &[*pick]).is_err());
-        let verdict = Verdict::Release { delay: UNREADABLE_DELAY };
+        let unreadable =
+            picks.extract_if(.., |pick| z4_tasks::hydrate(&ShardRowsRef(store), &[*pick]).is_err());
+        let verdict = LeaseVerdict::Release { delay: UNREADABLE_DELAY };
         let back: Vec<_> =
             unreadable.map(|pick| Settlement::new(pick.id, pick.token, verdict.clone())).collect();
         self.settle(back);
@@ -194,10 +195,10 @@ impl TaskShard {
     fn hold(
         &self,
         store: &ShardStore,
-        own: &Arc<Budget>,
-        reserved: &mut z4_host::Permit,
+        own: &Arc<MemoryBudget>,
+        reserved: &mut z4_host::MemoryPermit,
         until: Millis,
-        picks: &[Pick],
+        picks: &[LeasedTask],
     ) -> Result<HandedOver, ReplicaFault> {
         let mut held = HandedOver { deliveries: Vec::with_capacity(picks.len()), ..HandedOver::default() };
         for piece in picks.chunks(PIECE_TASKS) {
@@ -211,7 +212,8 @@ impl TaskShard {
             });
             let fitting = &piece[..fitting.count()];
             // Leases are the last commands of an entry, so these tasks still exist.
-            let bodies: Option<Vec<_>> = z4_tasks::hydrate(&RowsRef(store), fitting)?.into_iter().collect();
+            let bodies: Option<Vec<_>> =
+                z4_tasks::hydrate(&ShardRowsRef(store), fitting)?.into_iter().collect();
             let bodies = bodies.ok_or_else(|| ReplicaFault::corrupt("a leased task has no body"))?;
             let metadata = || bodies.iter().map(metadata_weight);
             let payload: usize = bodies.iter().map(|body| body.payload.len()).sum();

@@ -15,7 +15,7 @@ use z4_store::ShardStore;
 use z4_types::{LeaseToken, LogEntry, ReplicaFault, ShardTime, TaskId};
 
 use super::{TaskShard, Waiter};
-use crate::rows::{Rows, RowsRef};
+use crate::rows::{ShardRows, ShardRowsRef};
 
 /// How many leases with refused reports are remembered, which takes a few MiB. Others end like any overdue lease.
 const UNSETTLED_MAX: usize = 100_000;
@@ -40,7 +40,7 @@ impl TaskShard {
 
 impl BugContainment for TaskShard {
     fn recover(&mut self, store: &ShardStore, rejected: &BTreeSet<u32>) -> Result<(), ReplicaFault> {
-        self.machine.recover(&RowsRef(store), rejected)?;
+        self.machine.recover(&ShardRowsRef(store), rejected)?;
         for task in self.results.tasks() {
             self.machine.watch(task, true);
         }
@@ -49,7 +49,7 @@ impl BugContainment for TaskShard {
     }
 
     fn dry_run(&mut self, store: &mut ShardStore, entry: &LogEntry) -> Result<(), ReplicaFault> {
-        self.machine.apply(&mut Rows(store), &entry.data).map(drop)
+        self.machine.apply(&mut ShardRows(store), &entry.data).map(drop)
     }
 
     fn outline(&self, entry: &LogEntry) -> Result<(ShardTime, u32), ReplicaFault> {

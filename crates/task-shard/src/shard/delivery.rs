@@ -27,12 +27,12 @@ use z4_tasks::command::Command;
 use z4_types::limits::CONSUMER_OUTBOX_BYTES_MAX;
 use z4_types::{BucketId, BucketSet, DurationMs, Millis, QueueName};
 
-use super::agenda::{Agenda, LineId};
-use super::requests::{ConsumerInfo, Delivery, Recall, Terms, Waiters};
-use super::room::{Room, Weights, room};
+use super::agenda::{DeliveryAgenda, LineId};
+use super::requests::{ConsumerCounts, ConsumerInfo, ConsumerOptions, Delivery, LeaseRecall};
+use super::room::{DeliveryBudget, TaskSizeEstimate, room};
 use timers::{ROUND_TASKS, Timers};
-use waiting::Waiting;
-use z4_host::{Budget, Error, Permit};
+use waiting::WaitingConsumer;
+use z4_host::{Error, MemoryBudget, MemoryPermit};
 
 /// One log entry leases at most this many tasks, for all queues together. This limits the work of applying it.
 const LEASED_PER_ENTRY_MAX: u64 = 4_096;
@@ -54,11 +54,11 @@ const RING_SLACK: usize = 16;
 pub struct ConsumerId(pub u64);
 
 /// Receives the tasks of a consumer. Called on the driver's thread, so it must not block.
-pub trait Deliver: Send {
+pub trait DeliverySink: Send {
     /// Takes tasks. Returns false if the consumer is gone. The tasks are then given back at once.
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool;
     /// Takes a message about tasks that were delivered before. Only managed consumers get these.
-    fn recall(&mut self, _recall: Recall) {}
+    fn recall(&mut self, _recall: LeaseRecall) {}
     /// Called when this leader stops serving the consumer, even if the consumer wants no more tasks.
     fn closed(&mut self, why: Error);
 }
@@ -75,18 +75,18 @@ struct Line {
     /// How many tasks that are due now will be created by commands that are proposed but not applied yet.
     coming: u64,
     timers: Timers,
-    weights: Weights,
+    weights: TaskSizeEstimate,
 }
 
 /// A lease that was proposed.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct ProposedLease {
     pub(crate) consumer: ConsumerId,
     line: LineId,
     pub(crate) tasks: u32,
     pub(crate) bytes: u64,
     /// The memory that is reserved for the tasks of the lease.
-    pub(crate) reserved: Permit,
+    pub(crate) reserved: MemoryPermit,
 }
 
 /// The tasks of a queue, as far as they matter for its consumers.
@@ -104,14 +104,14 @@ pub(crate) struct Backlog {
 
 /// All consumers of a shard.
 pub(crate) struct Consumers {
-    by_id: BTreeMap<ConsumerId, Waiting>,
+    by_id: BTreeMap<ConsumerId, WaitingConsumer>,
     /// Consumers that take no more tasks. They are in no line, but must hear of a new leader to keep their leases.
-    draining: BTreeMap<ConsumerId, (QueueName, Waiting)>,
+    draining: BTreeMap<ConsumerId, (QueueName, WaitingConsumer)>,
     /// The buckets in which nothing is leased, because they are about to be frozen.
     paused: BucketSet,
     lines: BTreeMap<LineId, Line>,
     names: BTreeMap<QueueName, LineId>,
-    agenda: Agenda,
+    agenda: DeliveryAgenda,
     next_line: u64,
     /// Consumers that have credit but have not read their tasks.
     sated: BTreeSet<ConsumerId>,
@@ -120,7 +120,7 @@ pub(crate) struct Consumers {
     /// If deliveries used too much memory: when that is checked again.
     full_until: Option<Millis>,
     /// Limits the memory of all deliveries of the host.
-    outbox: Arc<Budget>,
+    outbox: Arc<MemoryBudget>,
 }
 
 impl Consumers {
@@ -129,14 +129,14 @@ impl Consumers {
         self.names.keys()
     }
 
-    pub(crate) fn new(outbox: Arc<Budget>) -> Self {
+    pub(crate) fn new(outbox: Arc<MemoryBudget>) -> Self {
         Self {
             by_id: BTreeMap::new(),
             draining: BTreeMap::new(),
             paused: BucketSet::NONE,
             lines: BTreeMap::new(),
             names: BTreeMap::new(),
-            agenda: Agenda::default(),
+            agenda: DeliveryAgenda::default(),
             next_line: 0,
             sated: BTreeSet::new(),
             sated_until: Millis(0),
@@ -151,8 +151,8 @@ impl Consumers {
         queue: QueueName,
         name: String,
         lease: DurationMs,
-        terms: Terms,
-        sink: Box<dyn Deliver>,
+        terms: ConsumerOptions,
+        sink: Box<dyn DeliverySink>,
     ) {
         let line = *self.names.entry(queue).or_insert_with_key(|queue| {
             let line = LineId(self.next_line);
@@ -164,7 +164,7 @@ impl Consumers {
         joined.members.insert(id);
         joined.timers.is_disturbed = true;
         let outbox = self.outbox.part_for(&terms.origin.user);
-        let consumer = Waiting::new(line, name, lease, terms, outbox, sink);
+        let consumer = WaitingConsumer::new(line, name, lease, terms, outbox, sink);
         self.by_id.insert(id, consumer);
     }
 
@@ -186,7 +186,7 @@ impl Consumers {
         }
     }
 
-    pub(crate) fn close(&mut self, id: ConsumerId) -> Option<Waiting> {
+    pub(crate) fn close(&mut self, id: ConsumerId) -> Option<WaitingConsumer> {
         let Some(consumer) = self.by_id.remove(&id) else {
             return self.draining.remove(&id).map(|(_, consumer)| consumer);
         };
@@ -204,7 +204,7 @@ impl Consumers {
         Some(consumer)
     }
 
-    pub(crate) fn close_all(&mut self) -> impl Iterator<Item = Waiting> + use<> {
+    pub(crate) fn close_all(&mut self) -> impl Iterator<Item = WaitingConsumer> + use<> {
         let next_line = self.next_line;
         let all = std::mem::replace(self, Self { next_line, ..Self::new(Arc::clone(&self.outbox)) });
         all.by_id.into_values().chain(all.draining.into_values().map(|(_, consumer)| consumer))
@@ -222,9 +222,9 @@ impl Consumers {
     }
 
     /// Returns the number of consumers of a queue, and how many of them would take a task.
-    pub(crate) fn waiting(&self, queue: &QueueName) -> Waiters {
+    pub(crate) fn waiting(&self, queue: &QueueName) -> ConsumerCounts {
         let line = self.names.get(queue).and_then(|line| self.lines.get(line));
-        line.map_or(Waiters::default(), |line| Waiters {
+        line.map_or(ConsumerCounts::default(), |line| ConsumerCounts {
             consumers: line.members.len() as u64,
             hungry: line.hungry,
         })
@@ -245,7 +245,7 @@ impl Consumers {
     }
 
     /// Passes a message on to a consumer, if it is managed.
-    pub(crate) fn recall(&mut self, id: ConsumerId, recall: Recall) {
+    pub(crate) fn recall(&mut self, id: ConsumerId, recall: LeaseRecall) {
         let found =
             self.by_id.get_mut(&id).or_else(|| self.draining.get_mut(&id).map(|(_, consumer)| consumer));
         if let Some(consumer) = found.filter(|consumer| consumer.terms.is_managed) {
@@ -256,7 +256,7 @@ impl Consumers {
     /// Tells the consumers of a queue that it was paused.
     pub(crate) fn paused(&mut self, queue: &QueueName) {
         let members = self.names.get(queue).map(|line| self.lines[line].members.clone());
-        members.into_iter().flatten().for_each(|id| self.recall(id, Recall::Paused));
+        members.into_iter().flatten().for_each(|id| self.recall(id, LeaseRecall::Paused));
     }
 
     /// Notes that a create request with `tasks` tasks that are due now was proposed.
@@ -289,7 +289,7 @@ impl Consumers {
         }
     }
 
-    pub(crate) fn get_mut(&mut self, id: ConsumerId) -> Option<&mut Waiting> {
+    pub(crate) fn get_mut(&mut self, id: ConsumerId) -> Option<&mut WaitingConsumer> {
         self.by_id.get_mut(&id)
     }
 
@@ -309,7 +309,7 @@ impl Consumers {
         &mut self,
         now: Millis,
         mut backlog: impl FnMut(&QueueName, bool) -> Result<Backlog, E>,
-    ) -> Result<Vec<(Command, Asked)>, E> {
+    ) -> Result<Vec<(Command, ProposedLease)>, E> {
         self.look_at_sated(now);
         let mut out = Vec::new();
         // The first line finds out whether there is still too little memory.
@@ -339,7 +339,7 @@ impl Consumers {
         found: Backlog,
         now: Millis,
         room_tasks: &mut u64,
-        out: &mut Vec<(Command, Asked)>,
+        out: &mut Vec<(Command, ProposedLease)>,
     ) {
         let line = self.lines.get_mut(&id).expect("the caller looked");
         line.timers.is_disturbed |= line.coming > 0 || found.has_rate;
@@ -362,8 +362,8 @@ impl Consumers {
             let Some(consumer) = self.by_id.get_mut(&name) else { continue };
             let most = if consumer.terms.once { ONCE_BYTES_MAX } else { CONSUMER_OUTBOX_BYTES_MAX };
             let bytes = match room(&self.outbox, &consumer.outbox, line.weights.one(), most) {
-                Room::Bytes(bytes) => bytes,
-                Room::Sated => {
+                DeliveryBudget::Bytes(bytes) => bytes,
+                DeliveryBudget::Sated => {
                     (consumer.sated, consumer.hungry) = (true, false);
                     line.hungry -= 1;
                     if self.sated.is_empty() {
@@ -372,7 +372,7 @@ impl Consumers {
                     self.sated.insert(name);
                     continue;
                 }
-                Room::Full => {
+                DeliveryBudget::Full => {
                     // This consumer is the first when there is memory again. Otherwise the small tasks of others
                     // could keep a large one waiting for ever.
                     line.ring.push_front(name);
@@ -406,7 +406,7 @@ impl Consumers {
     }
 
     /// Updates a consumer's credit after its lease was applied. `tasks` tasks with `bytes` bytes were delivered.
-    pub(crate) fn answered(&mut self, asked: &Asked, tasks: u32, bytes: u64) {
+    pub(crate) fn answered(&mut self, asked: &ProposedLease, tasks: u32, bytes: u64) {
         if let Some(line) = self.lines.get_mut(&asked.line) {
             line.asked = line.asked.saturating_sub(u64::from(asked.tasks));
             line.timers.is_caught_up = tasks < asked.tasks && bytes < asked.bytes / 2;
@@ -419,7 +419,7 @@ impl Consumers {
     }
 
     /// Learns the size of tasks from a lease: its largest payload and its largest metadata, in bytes.
-    pub(crate) fn learn(&mut self, asked: &Asked, payload: usize, metadata: usize) {
+    pub(crate) fn learn(&mut self, asked: &ProposedLease, payload: usize, metadata: usize) {
         if let Some(line) = self.lines.get_mut(&asked.line) {
             line.weights.learn(payload, metadata);
         }
@@ -435,7 +435,7 @@ impl Consumers {
         let ready = |id: &ConsumerId| {
             let consumer = &by_id[id];
             let one = lines[&consumer.line].weights.one();
-            room(outbox, &consumer.outbox, one, CONSUMER_OUTBOX_BYTES_MAX) != Room::Sated
+            room(outbox, &consumer.outbox, one, CONSUMER_OUTBOX_BYTES_MAX) != DeliveryBudget::Sated
         };
         let ready: Vec<ConsumerId> = self.sated.iter().copied().filter(ready).collect();
         for id in ready {
@@ -446,7 +446,7 @@ impl Consumers {
 
     /// Changes what a consumer can take, and adds it to the waiting consumers of its queue if it could take a task
     /// now. If the consumer is not known, it was closed in the meantime.
-    fn change(&mut self, id: ConsumerId, change: impl FnOnce(&mut Waiting)) {
+    fn change(&mut self, id: ConsumerId, change: impl FnOnce(&mut WaitingConsumer)) {
         let Some(consumer) = self.by_id.get_mut(&id) else { return };
         change(consumer);
         let can_take = consumer.can_take();
@@ -468,7 +468,7 @@ impl Consumers {
 
 impl Line {
     fn new(queue: QueueName) -> Self {
-        let weights = Weights::default();
+        let weights = TaskSizeEstimate::default();
         Self {
             bucket: BucketId::of(&queue),
             queue,

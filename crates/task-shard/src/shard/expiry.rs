@@ -20,13 +20,13 @@
 
 use std::collections::BTreeMap;
 
-use z4_tasks::command::{Command, Settlement, Verdict};
-use z4_tasks::{EntryBuilder, Lease, Machine, ReplicaFault};
+use z4_tasks::command::{Command, LeaseVerdict, Settlement};
+use z4_tasks::{EntryBuilder, ReplicaFault, StoredLease, TaskMachine};
 use z4_types::limits::OUTAGE_GRACE_MS;
 use z4_types::{BucketId, BucketSet, DurationMs, Index, LeaseToken, Millis, PlantedBug, ShardTime};
 
 use super::{TaskShard, Waiter};
-use crate::rows::RowsRef;
+use crate::rows::ShardRowsRef;
 
 /// How many leases and tasks one log entry can end or delete because their time is over. The next entry continues
 /// with the rest.
@@ -68,7 +68,7 @@ impl Outages {
         self.ended.is_some_and(|(_, last)| inflight.is_none_or(|first| Some(first) > last))
     }
 
-    fn tick(&mut self, machine: &Machine, inflight: Option<Index>, now: Millis) {
+    fn tick(&mut self, machine: &TaskMachine, inflight: Option<Index>, now: Millis) {
         if self.until <= now {
             self.graces.clear();
         }
@@ -87,7 +87,7 @@ impl Outages {
     }
 
     /// Returns for how much longer a lease is spared, if it is.
-    fn grace(&self, lease: &Lease, now: Millis) -> Option<DurationMs> {
+    fn grace(&self, lease: &StoredLease, now: Millis) -> Option<DurationMs> {
         let (token, until) = *self.graces.get(&lease.id.bucket())?;
         (lease.token < token && now < until).then(|| until.since(now))
     }
@@ -102,7 +102,7 @@ impl TaskShard {
     /// last entry, that is now.
     pub(super) fn next_advance(
         &self,
-        rows: &RowsRef<'_>,
+        rows: &ShardRowsRef<'_>,
         now: ShardTime,
     ) -> Result<Option<Millis>, ReplicaFault> {
         if self.advancing || self.is_stopping || self.outages.ended.is_some() {
@@ -120,7 +120,7 @@ impl TaskShard {
     /// Adds the commands for what is due because time has passed, if anything is.
     pub(super) fn advance(
         &mut self,
-        rows: &RowsRef<'_>,
+        rows: &ShardRowsRef<'_>,
         now: ShardTime,
         entry: &mut EntryBuilder,
     ) -> Result<(), ReplicaFault> {
@@ -138,15 +138,15 @@ impl TaskShard {
         }
 
         let overdue = self.machine.overdue_leases(rows, now, ADVANCE_LIMIT as usize)?;
-        let word = |lease: &Lease, verdict| Settlement::new(lease.id, lease.token, verdict);
+        let word = |lease: &StoredLease, verdict| Settlement::new(lease.id, lease.token, verdict);
         let mut spared = Vec::new();
         for lease in &overdue {
             // That a quarantine has refused a report is not the task's failure.
             let mut verdicts = self.judge_overdue(lease, now);
             if let Some(is_final) = self.unsettled.remove(&(lease.id, lease.token))
-                && (is_final || !matches!(verdicts[0], Some(Verdict::Renew { .. })))
+                && (is_final || !matches!(verdicts[0], Some(LeaseVerdict::Renew { .. })))
             {
-                verdicts = [Some(Verdict::Release { delay: DurationMs(0) }), None];
+                verdicts = [Some(LeaseVerdict::Release { delay: DurationMs(0) }), None];
             }
             spared.extend(verdicts.into_iter().flatten().map(|verdict| word(lease, verdict)));
         }
@@ -158,7 +158,7 @@ impl TaskShard {
             Command::Advance { limit: ADVANCE_LIMIT }
         } else {
             // There may be more, and an `Advance` would end those too, before we have looked at them.
-            Command::Settle(overdue.iter().map(|lease| word(lease, Verdict::Overdue)).collect())
+            Command::Settle(overdue.iter().map(|lease| word(lease, LeaseVerdict::Overdue)).collect())
         });
         self.packed.push(Waiter::Advance);
         self.advancing = true;
@@ -166,17 +166,17 @@ impl TaskShard {
     }
 
     /// Returns what to do with a lease whose time is over, in this order. Without a verdict, it expires.
-    fn judge_overdue(&self, lease: &Lease, now: ShardTime) -> [Option<Verdict>; 2] {
+    fn judge_overdue(&self, lease: &StoredLease, now: ShardTime) -> [Option<LeaseVerdict>; 2] {
         let unused = DurationMs(OUTAGE_GRACE_MS.saturating_sub(self.machine.absence(lease, now).0));
         let has_had_its_grace = unused == DurationMs(0);
         let grace = self.outages.grace(lease, now.elapsed).filter(|_| !has_had_its_grace);
-        let step = grace.map(|left| Verdict::Spare { ttl: left.min(unused).min(SPARE_STEP) });
+        let step = grace.map(|left| LeaseVerdict::Spare { ttl: left.min(unused).min(SPARE_STEP) });
 
         match self.owners.overdue(lease.owner) {
             // The renewal tells all replicas that the holder is back. Only the step can move a time limit.
-            renewal @ Some(Verdict::Renew { .. }) => [renewal, step],
+            renewal @ Some(LeaseVerdict::Renew { .. }) => [renewal, step],
             // Each stall gives a lost connection more time, which must not go on for ever either.
-            Some(Verdict::Spare { .. }) if has_had_its_grace => [Some(Verdict::Silent), None],
+            Some(LeaseVerdict::Spare { .. }) if has_had_its_grace => [Some(LeaseVerdict::Silent), None],
             otherwise => [step.or(otherwise), None],
         }
     }

@@ -11,12 +11,12 @@
 //! - If this version cannot read a schedule, it pauses it and notes the reason. Otherwise it would try again and
 //!   again.
 
-use z4_tasks::DueSlot;
-use z4_tasks::command::{Command, Fire, Firing, PauseSchedule};
+use z4_tasks::DueSchedule;
+use z4_tasks::command::{Command, FireSchedule, PauseSchedule, ScheduleFiring};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{Millis, QueueName};
 
-use crate::times::{Times, delay};
+use crate::times::{FiringTimes, delay};
 
 /// At most this many schedules create tasks with one log entry.
 pub(super) const SCHEDULES_PER_PASS: usize = 256;
@@ -36,7 +36,7 @@ const LATE_EACH: u64 = 1_000;
 const AUTHOR: &str = "z4";
 
 /// Returns the commands that create the tasks of schedules for all times up to `now`, earliest first.
-pub(super) fn firings(due: Vec<DueSlot>, now: Millis) -> Vec<Command> {
+pub(super) fn firings(due: Vec<DueSchedule>, now: Millis) -> Vec<Command> {
     let (mut commands, mut bytes) = (Vec::new(), 0);
     for slot in due {
         if commands.len() >= SLOTS_PER_PASS || bytes >= ENTRY_BYTES_TARGET {
@@ -51,7 +51,7 @@ pub(super) fn firings(due: Vec<DueSlot>, now: Millis) -> Vec<Command> {
 }
 
 /// Returns the command that pauses a schedule whose queue is far above a quota.
-pub(super) fn pause_for_quota(DueSlot { queue, name, etag, .. }: DueSlot) -> Command {
+pub(super) fn pause_for_quota(DueSchedule { queue, name, etag, .. }: DueSchedule) -> Command {
     tracing::warn!(%queue, schedule = name, "a schedule is paused, because its queue is far above a quota");
     let note = "a user of this queue stores twice its quota; purge tasks or raise the quota, and then resume";
     pause(queue, name, etag, note.to_owned())
@@ -71,16 +71,17 @@ fn pause(queue: QueueName, name: String, etag: u64, note: String) -> Command {
 }
 
 /// Adds the commands of a schedule: at least one, and as many as have tasks that fit in `room` bytes.
-fn fire(due: DueSlot, now: Millis, room: usize, commands: &mut Vec<Command>) {
-    let DueSlot { queue, name, etag, catch_up, jitter, template_bytes, .. } = due;
+fn fire(due: DueSchedule, now: Millis, room: usize, commands: &mut Vec<Command>) {
+    let DueSchedule { queue, name, etag, catch_up, jitter, template_bytes, .. } = due;
     let at = |slot| slot + delay(queue.as_str(), &name, slot, jitter);
-    let command =
-        |slot, firing| Command::Fire(Fire { queue: queue.clone(), name: name.clone(), etag, slot, firing });
+    let command = |slot, firing| {
+        Command::Fire(FireSchedule { queue: queue.clone(), name: name.clone(), etag, slot, firing })
+    };
     if due.buffered {
-        commands.push(command(due.slot, Firing::Buffered { due: at(due.slot) }));
+        commands.push(command(due.slot, ScheduleFiring::Buffered { due: at(due.slot) }));
         return;
     }
-    let times = match Times::read(&due.cron, &due.zone, due.anchor, due.end) {
+    let times = match FiringTimes::read(&due.cron, &due.zone, due.anchor, due.end) {
         Ok(times) => times,
         Err(error) => {
             tracing::warn!(%queue, schedule = name, %error, "a schedule cannot be read and is paused");
@@ -98,10 +99,10 @@ fn fire(due: DueSlot, now: Millis, room: usize, commands: &mut Vec<Command>) {
         if slot < window {
             let (slots, last) = times.count(slot, Millis(window.0 - 1), LATE_EACH);
             next = times.next(last);
-            commands.push(command(slot, Firing::Late { slots, last, next }));
+            commands.push(command(slot, ScheduleFiring::Late { slots, last, next }));
         } else {
             next = times.next(slot);
-            commands.push(command(slot, Firing::Slot { due: at(slot), next }));
+            commands.push(command(slot, ScheduleFiring::Slot { due: at(slot), next }));
         }
     }
 }
@@ -111,8 +112,8 @@ mod tests {
     use super::*;
     use z4_types::DurationMs;
 
-    fn due(cron: &str, slot: u64) -> DueSlot {
-        DueSlot {
+    fn due(cron: &str, slot: u64) -> DueSchedule {
+        DueSchedule {
             queue: QueueName::new("q").expect("valid"),
             name: "n".into(),
             etag: 3,
@@ -128,15 +129,17 @@ mod tests {
         }
     }
 
-    fn said(due: Vec<DueSlot>, now: u64) -> Vec<String> {
+    fn said(due: Vec<DueSchedule>, now: u64) -> Vec<String> {
         let shown = |next: Option<Millis>| next.map_or("none".to_owned(), |next| next.0.to_string());
         let said = firings(due, Millis(now)).into_iter().map(|command| match command {
-            Command::Fire(Fire { slot, firing, .. }) => match firing {
-                Firing::Slot { due, next } => format!("{} due {} then {}", slot.0, due.0, shown(next)),
-                Firing::Late { slots, last, next } => {
+            Command::Fire(FireSchedule { slot, firing, .. }) => match firing {
+                ScheduleFiring::Slot { due, next } => {
+                    format!("{} due {} then {}", slot.0, due.0, shown(next))
+                }
+                ScheduleFiring::Late { slots, last, next } => {
                     format!("{} late {slots} up to {} then {}", slot.0, last.0, shown(next))
                 }
-                Firing::Buffered { due } => format!("{} remembered, due {}", slot.0, due.0),
+                ScheduleFiring::Buffered { due } => format!("{} remembered, due {}", slot.0, due.0),
             },
             Command::PauseSchedule(pause) => format!("paused by {}: {}", pause.author, pause.note),
             other => panic!("{other:?}"),
@@ -160,18 +163,18 @@ mod tests {
                 "100000 due 100000 then 110000",
             ]
         );
-        let ends = DueSlot { end: Some(Millis(20_000)), ..due("@every 10s", 20_000) };
+        let ends = DueSchedule { end: Some(Millis(20_000)), ..due("@every 10s", 20_000) };
         assert_eq!(said(vec![ends], 25_000), ["20000 due 20000 then none"]);
-        let remembered = DueSlot { buffered: true, ..due("@every 10s", 5) };
+        let remembered = DueSchedule { buffered: true, ..due("@every 10s", 5) };
         assert_eq!(said(vec![remembered], 1_000_000), ["5 remembered, due 5"]);
     }
 
     #[test]
     fn the_jitter_of_a_slot_is_always_the_same_and_within_its_limit() {
-        let shaky = || vec![DueSlot { jitter: DurationMs(5_000), ..due("@every 10s", 10_000) }];
+        let shaky = || vec![DueSchedule { jitter: DurationMs(5_000), ..due("@every 10s", 10_000) }];
         let first = said(shaky(), 10_000);
         assert_eq!(first, said(shaky(), 12_345));
-        let Command::Fire(Fire { firing: Firing::Slot { due, .. }, .. }) =
+        let Command::Fire(FireSchedule { firing: ScheduleFiring::Slot { due, .. }, .. }) =
             firings(shaky(), Millis(10_000)).remove(0)
         else {
             panic!("a slot")
@@ -181,12 +184,12 @@ mod tests {
 
     #[test]
     fn one_pass_handles_a_limited_number_of_slots_late_slots_and_bytes() {
-        let much = DueSlot { catch_up: DurationMs(10_000_000), ..due("@every 1s", 1_000) };
+        let much = DueSchedule { catch_up: DurationMs(10_000_000), ..due("@every 1s", 1_000) };
         assert_eq!(said(vec![much.clone()], 1_000_000).len(), SLOTS_EACH);
-        let all: Vec<DueSlot> = (0..100).map(|_| much.clone()).collect();
+        let all: Vec<DueSchedule> = (0..100).map(|_| much.clone()).collect();
         let fired = said(all, 1_000_000).len();
         assert!((SLOTS_PER_PASS..SLOTS_PER_PASS + SLOTS_EACH).contains(&fired), "{fired}");
-        let large = DueSlot { template_bytes: ENTRY_BYTES_TARGET, ..much };
+        let large = DueSchedule { template_bytes: ENTRY_BYTES_TARGET, ..much };
         assert_eq!(said(vec![large.clone(), large], 1_000_000).len(), 1);
         let minutely = said(vec![due("* * * * *", 60_000)], 100_000_000_000);
         assert_eq!(minutely[0], "60000 late 1000 up to 60000000 then 60060000");
@@ -194,7 +197,7 @@ mod tests {
 
     #[test]
     fn a_schedule_that_cannot_be_read_is_paused_with_the_reason() {
-        let lost = DueSlot { zone: "Mars/Olympus".into(), ..due("@daily", 10_000) };
+        let lost = DueSchedule { zone: "Mars/Olympus".into(), ..due("@daily", 10_000) };
         let said = said(vec![lost], 20_000);
         assert!(
             said[0].starts_with("paused by z4: this version cannot read it: unknown time zone"),

@@ -2,19 +2,19 @@
 //!
 //! That work waits here, as a long poll does. So a shard without either costs nothing.
 
-use z4_host::{Error, Reply};
+use z4_host::{Error, ReplySender};
 use z4_types::{BucketId, BucketSet};
 
 /// Whoever waits for the buckets with new work.
 #[derive(Default)]
-pub(super) struct Jobs {
-    waiting: Option<Reply<BucketSet>>,
+pub(super) struct JobWaiters {
+    waiting: Option<ReplySender<BucketSet>>,
     /// The buckets that it has not been told of yet.
     news: BucketSet,
 }
 
-impl Jobs {
-    pub(super) fn wait(&mut self, reply: Reply<BucketSet>) {
+impl JobWaiters {
+    pub(super) fn wait(&mut self, reply: ReplySender<BucketSet>) {
         self.waiting = Some(reply);
         self.wake([]);
     }

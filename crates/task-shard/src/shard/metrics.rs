@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::{Mutex, MutexGuard};
 use z4_multiraft::Histogram;
-use z4_tasks::Tally;
-use z4_tasks::outcome::{Fired, Pick, Refusal, Settled};
+use z4_tasks::ActivityCounts;
+use z4_tasks::outcome::{CommandRefusal, FireScheduleResult, LeasedTask, SettleResult};
 use z4_types::{Millis, QueueName};
 
-use crate::work::Work;
+use crate::work::TypeStatsTable;
 
 /// For how many queues there are separate counters, besides those that the operator has named.
 const QUEUES_MAX: usize = 100;
@@ -34,7 +34,7 @@ pub struct TaskMetrics {
     /// The time from when a task was created or due, whichever is later, to its delivery.
     pub lateness: Histogram,
     /// The attempts, by queue and type.
-    pub work: Work,
+    pub work: TypeStatsTable,
 }
 
 /// What happened to tasks, by queue.
@@ -44,14 +44,14 @@ pub struct TaskMetrics {
 /// loses its counter again, because its count would have to vanish, or make the shared counter jump.
 #[derive(Debug, Default)]
 struct Queues {
-    named: BTreeMap<QueueName, Tally>,
+    named: BTreeMap<QueueName, ActivityCounts>,
     /// How many queues in `named` got their place because they came first.
     first: usize,
-    others: Tally,
+    others: ActivityCounts,
 }
 
 impl Queues {
-    fn count(&mut self, queue: &QueueName, tally: Tally) {
+    fn count(&mut self, queue: &QueueName, tally: ActivityCounts) {
         let counted = if let Some(counted) = self.named.get_mut(queue) {
             counted
         } else if self.first < QUEUES_MAX {
@@ -66,7 +66,7 @@ impl Queues {
 
 impl TaskMetrics {
     /// Counts what a log entry did to the tasks of each queue.
-    pub(crate) fn applied<'a>(&self, tallies: impl Iterator<Item = (&'a QueueName, Tally)>) {
+    pub(crate) fn applied<'a>(&self, tallies: impl Iterator<Item = (&'a QueueName, ActivityCounts)>) {
         let mut queues = None;
         for (queue, tally) in tallies {
             // The lock is taken only if there is something to count. Most entries have nothing.
@@ -88,44 +88,44 @@ impl TaskMetrics {
 
     /// Returns the counters of the queues that have their own, and those of all others together.
     #[must_use]
-    pub fn by_queue(&self) -> (Vec<(QueueName, Tally)>, Tally) {
+    pub fn by_queue(&self) -> (Vec<(QueueName, ActivityCounts)>, ActivityCounts) {
         let queues = self.queues();
         (queues.named.iter().map(|(queue, tally)| (queue.clone(), *tally)).collect(), queues.others)
     }
 
     /// Returns the counters of all queues together.
     #[must_use]
-    pub fn totals(&self) -> Tally {
+    pub fn totals(&self) -> ActivityCounts {
         let queues = self.queues();
         queues.named.values().fold(queues.others, |sum, tally| sum.plus(*tally))
     }
 
-    pub(crate) fn settled(&self, results: &[Result<Settled, Refusal>]) {
+    pub(crate) fn settled(&self, results: &[Result<SettleResult, CommandRefusal>]) {
         // For the other refusals, the task had ended before: by an ack whose answer was lost, or by a cancel request.
-        let stale = results.iter().filter(|result| matches!(result, Err(Refusal::LeaseLost { .. })));
+        let stale = results.iter().filter(|result| matches!(result, Err(CommandRefusal::LeaseLost { .. })));
         self.stale.fetch_add(stale.count() as u64, Relaxed);
     }
 
-    pub(crate) fn fired(&self, fired: Fired) {
+    pub(crate) fn fired(&self, fired: FireScheduleResult) {
         match fired {
-            Fired::Created(_) => {
+            FireScheduleResult::Created(_) => {
                 self.slots_fired.fetch_add(1, Relaxed);
             }
-            Fired::Overlapped => {
+            FireScheduleResult::Overlapped => {
                 self.slots_overlapped.fetch_add(1, Relaxed);
             }
-            Fired::Late(slots) => {
+            FireScheduleResult::Late(slots) => {
                 self.slots_late.fetch_add(slots, Relaxed);
             }
-            Fired::Refused => {
+            FireScheduleResult::Refused => {
                 self.slots_refused.fetch_add(1, Relaxed);
             }
             // A time that is kept for later is counted when it fires. One that had fired already was counted then.
-            Fired::Buffered | Fired::Stale => {}
+            FireScheduleResult::Buffered | FireScheduleResult::Stale => {}
         }
     }
 
-    pub(crate) fn delivered(&self, now: Millis, picks: &[Pick]) {
+    pub(crate) fn delivered(&self, now: Millis, picks: &[LeasedTask]) {
         for pick in picks {
             let due = pick.due.max(pick.id.created_at());
             self.lateness.record_ns(now.since(due).0.saturating_mul(1_000_000));
@@ -143,7 +143,7 @@ mod tests {
         let names: Vec<QueueName> =
             (0..150).map(|n| QueueName::new(&format!("q{n}")).expect("valid")).collect();
         metrics.always_count(&names[149..]);
-        let one = Tally { pushed: 1, ..Tally::default() };
+        let one = ActivityCounts { pushed: 1, ..ActivityCounts::default() };
         for _ in 0..2 {
             metrics.applied(names.iter().map(|name| (name, one)));
         }

@@ -2,27 +2,27 @@
 //!
 //! That task waits here, as a long poll does. So a shard without notices costs nothing.
 
-use z4_tasks::{Machine, Notice, ReplicaFault, RowReader};
+use z4_tasks::{DependencyNotice, ReplicaFault, RowReader, TaskMachine};
 use z4_types::BucketSet;
 
-use z4_host::{Error, Reply};
+use z4_host::{Error, ReplySender};
 
 /// How many notices are sent at a time. They take 35 bytes each.
 const NOTICES_MAX: usize = 1_024;
 
 /// Whoever waits for the notices of a shard.
 #[derive(Default)]
-pub(super) struct Courier {
+pub(super) struct NoticeWaiter {
     /// The buckets that the courier is busy with, and the reply that gets notices for all others.
-    waiting: Option<(BucketSet, Reply<Vec<Notice>>)>,
+    waiting: Option<(BucketSet, ReplySender<Vec<DependencyNotice>>)>,
     /// Whether the rows may have notices that the courier has not been given yet.
     may_have_notices: bool,
     /// The end of the latest page that was full. Later pages begin after it.
-    cursor: Option<Notice>,
+    cursor: Option<DependencyNotice>,
 }
 
-impl Courier {
-    pub(super) fn wait(&mut self, busy: BucketSet, reply: Reply<Vec<Notice>>) {
+impl NoticeWaiter {
+    pub(super) fn wait(&mut self, busy: BucketSet, reply: ReplySender<Vec<DependencyNotice>>) {
         self.waiting = Some((busy, reply));
         self.may_have_notices = true;
     }
@@ -37,7 +37,7 @@ impl Courier {
     }
 
     /// Answers the courier if there are notices for it.
-    pub(super) fn look(&mut self, machine: &Machine, rows: &dyn RowReader) -> Result<(), ReplicaFault> {
+    pub(super) fn look(&mut self, machine: &TaskMachine, rows: &dyn RowReader) -> Result<(), ReplicaFault> {
         let Some((busy, _)) = self.waiting.as_ref().filter(|_| self.may_have_notices) else { return Ok(()) };
         let notices = match self.cursor {
             Some(last) => machine.notices_after(rows, last, busy, NOTICES_MAX)?,

@@ -19,13 +19,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_tasks::command::{Settlement, Verdict};
-use z4_tasks::{Lease, Owner, ReplicaFault, RowReader};
+use z4_tasks::command::{LeaseVerdict, Settlement};
+use z4_tasks::{LeaseOwner, ReplicaFault, RowReader, StoredLease};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, OUTAGE_GRACE_MS};
 use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, Millis, PlantedBug, reason};
 
 use super::delivery::ConsumerId;
-use super::requests::Departure;
+use super::requests::DisconnectReason;
 
 /// How long a consumer that has lost its connection has to come back. After that, its leases end.
 const ABSENCE: DurationMs = DurationMs(CONSUMER_ABSENCE_MS);
@@ -38,7 +38,7 @@ const LOOKED_PER_MS: u64 = 500;
 
 /// A connected consumer.
 #[derive(Debug, Clone, Copy)]
-struct Here {
+struct ConnectedOwner {
     epoch: u64,
     stream: ConsumerId,
     /// Whether the consumer may have leases.
@@ -51,7 +51,7 @@ struct Here {
 
 /// A consumer whose connection is lost.
 #[derive(Debug, Clone, Copy)]
-struct Away {
+struct DisconnectedOwner {
     epoch: u64,
     /// Until when it can come back. `Millis::NEVER` until the time is known.
     until: Millis,
@@ -64,15 +64,15 @@ struct Away {
 
 /// What to do with the leases of a consumer.
 #[derive(Debug, Clone)]
-struct Wanted {
-    fate: Fate,
+struct LeaseCleanup {
+    fate: CleanupReason,
     /// End only leases with a smaller token than this one: the others belong to a newer connection of the consumer.
     /// `None`: end all of them.
     before: Option<LeaseToken>,
 }
 
 #[derive(Debug, Clone)]
-enum Fate {
+enum CleanupReason {
     /// The consumer has not come back in time.
     Lost { is_silent: bool },
     /// The consumer has said goodbye.
@@ -85,27 +85,27 @@ enum Fate {
 #[derive(Debug)]
 struct Pass {
     /// The last lease that was checked.
-    after: Option<Lease>,
+    after: Option<StoredLease>,
     looked_at: u64,
-    wanted: BTreeMap<Owner, Wanted>,
+    wanted: BTreeMap<LeaseOwner, LeaseCleanup>,
 }
 
 /// The owners of leases. See the documentation of the module.
 #[derive(Debug, Default)]
-pub(super) struct Owners {
-    here: BTreeMap<Owner, Here>,
+pub(super) struct LeaseOwners {
+    here: BTreeMap<LeaseOwner, ConnectedOwner>,
     /// The owner of each connected stream. Invariant: contains the streams of `here`.
-    streams: BTreeMap<ConsumerId, Owner>,
-    away: BTreeMap<Owner, Away>,
+    streams: BTreeMap<ConsumerId, LeaseOwner>,
+    away: BTreeMap<LeaseOwner, DisconnectedOwner>,
     /// Consumers that were lost since the last tick, and whether they had seen a stall.
-    just_gone: Vec<(Owner, bool)>,
+    just_gone: Vec<(LeaseOwner, bool)>,
     /// The entries of `away`, ordered by time. Some of these consumers may have come back.
-    terms: BTreeSet<(Millis, Owner)>,
+    terms: BTreeSet<(Millis, LeaseOwner)>,
     /// Consumers that have seen a stall can come back until this time: they may have given us up, and need longer then.
     /// `Millis::NEVER` until the time is known.
     stall_grace: Millis,
     /// What the next pass over all leases must do, for each owner.
-    wanted: BTreeMap<Owner, Wanted>,
+    wanted: BTreeMap<LeaseOwner, LeaseCleanup>,
     pass: Option<Pass>,
     /// The next pass over all leases must not start before this time.
     rest_until: Millis,
@@ -117,7 +117,7 @@ pub(super) fn replaced() -> Failure {
     Failure::new(ErrorKind::Conflict, reason::CONSUMER_REPLACED, what)
 }
 
-impl Owners {
+impl LeaseOwners {
     /// Notes that this leader has stood still.
     pub(super) fn stalled(&mut self) {
         self.stall_grace = Millis::NEVER;
@@ -131,20 +131,20 @@ impl Owners {
     }
 
     /// Returns the stream of a consumer, if it is connected.
-    pub(super) fn stream(&self, owner: Owner) -> Option<ConsumerId> {
+    pub(super) fn stream(&self, owner: LeaseOwner) -> Option<ConsumerId> {
         self.here.get(&owner).map(|here| here.stream)
     }
 
     /// Returns what to do with a lease of this consumer whose time is over. `None`: let it expire.
-    pub(super) fn overdue(&self, owner: Owner) -> Option<Verdict> {
+    pub(super) fn overdue(&self, owner: LeaseOwner) -> Option<LeaseVerdict> {
         match (self.here.get(&owner), self.away.get(&owner)) {
-            (Some(here), _) => here.renewal.map(|ttl| Verdict::Renew { ttl }),
+            (Some(here), _) => here.renewal.map(|ttl| LeaseVerdict::Renew { ttl }),
             // If it has crashed, its tasks must not reach their time limits before we know.
             (None, Some(away)) => {
-                away.is_managed.then_some(Verdict::Spare { ttl: DurationMs(2 * ABSENCE.0) })
+                away.is_managed.then_some(LeaseVerdict::Spare { ttl: DurationMs(2 * ABSENCE.0) })
             }
             // For the same reason: it has gone, perhaps before we became the leader.
-            (None, None) => (owner != Owner::NONE).then_some(Verdict::Silent),
+            (None, None) => (owner != LeaseOwner::NONE).then_some(LeaseVerdict::Silent),
         }
     }
 
@@ -157,7 +157,7 @@ impl Owners {
     }
 
     /// Returns whether the owner has opened another stream since the one with this epoch.
-    pub(super) fn has_newer(&self, owner: Owner, epoch: u64) -> bool {
+    pub(super) fn has_newer(&self, owner: LeaseOwner, epoch: u64) -> bool {
         let (here, away) = (self.here.get(&owner), self.away.get(&owner));
         epoch > 0
             && (here.is_some_and(|here| here.epoch > epoch) || away.is_some_and(|away| away.epoch > epoch))
@@ -168,14 +168,14 @@ impl Owners {
     /// which the new one replaces.
     pub(super) fn came(
         &mut self,
-        owner: Owner,
+        owner: LeaseOwner,
         epoch: u64,
         stream: ConsumerId,
         held: Option<Vec<LeaseToken>>,
         renewal: Option<DurationMs>,
         may_hold: bool,
     ) -> Option<ConsumerId> {
-        if owner == Owner::NONE {
+        if owner == LeaseOwner::NONE {
             return None;
         }
         let was_away = self.away.remove(&owner).is_some();
@@ -184,12 +184,16 @@ impl Owners {
             self.streams.remove(&before);
         }
         let holds = held.is_some() || was_away || before.is_some() || may_hold;
-        self.here.insert(owner, Here { epoch, stream, holds, renewal, has_seen_stall: false });
+        self.here.insert(owner, ConnectedOwner { epoch, stream, holds, renewal, has_seen_stall: false });
         self.streams.insert(stream, owner);
         if let Some(mut held) = held {
             held.sort_unstable();
-            self.wanted.insert(owner, Wanted { fate: Fate::Back(held), before: None });
-        } else if self.wanted.get(&owner).is_some_and(|wanted| matches!(wanted.fate, Fate::Lost { .. })) {
+            self.wanted.insert(owner, LeaseCleanup { fate: CleanupReason::Back(held), before: None });
+        } else if self
+            .wanted
+            .get(&owner)
+            .is_some_and(|wanted| matches!(wanted.fate, CleanupReason::Lost { .. }))
+        {
             // It is late, but its leases were not checked yet.
             self.wanted.remove(&owner);
         }
@@ -209,24 +213,24 @@ impl Owners {
     }
 
     /// Notes that a stream has ended.
-    pub(super) fn went(&mut self, stream: ConsumerId, how: Departure) {
+    pub(super) fn went(&mut self, stream: ConsumerId, how: DisconnectReason) {
         let Some(owner) = self.streams.remove(&stream) else { return };
         let here = self.here.remove(&owner).expect("a consumer with a stream is not gone");
         if !here.holds {
             return;
         }
-        if how == Departure::Goodbye {
-            self.wanted.insert(owner, Wanted { fate: Fate::Left, before: None });
+        if how == DisconnectReason::Goodbye {
+            self.wanted.insert(owner, LeaseCleanup { fate: CleanupReason::Left, before: None });
         } else {
             // We may notice the loss of a host sooner than its workers do.
-            let is_displaced = how == Departure::Displaced && here.renewal.is_some();
+            let is_displaced = how == DisconnectReason::Displaced && here.renewal.is_some();
             self.away.insert(
                 owner,
-                Away {
+                DisconnectedOwner {
                     epoch: here.epoch,
                     until: Millis::NEVER,
                     is_managed: here.renewal.is_some(),
-                    is_silent: how != Departure::Broken || here.has_seen_stall,
+                    is_silent: how != DisconnectReason::Broken || here.has_seen_stall,
                     absence: if is_displaced { DurationMs(OUTAGE_GRACE_MS) } else { ABSENCE },
                 },
             );
@@ -234,7 +238,7 @@ impl Owners {
         }
     }
 
-    /// Returns when [`Owners::look`] should be called next.
+    /// Returns when [`LeaseOwners::look`] should be called next.
     pub(super) fn next_look(&self) -> Option<Millis> {
         if self.pass.is_some() || !self.just_gone.is_empty() {
             return Some(Millis(0));
@@ -261,9 +265,12 @@ impl Owners {
             && until <= now
         {
             self.terms.pop_first();
-            if let Some(&Away { is_silent, .. }) = self.away.get(&owner).filter(|away| away.until == until) {
+            if let Some(&DisconnectedOwner { is_silent, .. }) =
+                self.away.get(&owner).filter(|away| away.until == until)
+            {
                 self.away.remove(&owner);
-                self.wanted.insert(owner, Wanted { fate: Fate::Lost { is_silent }, before: None });
+                self.wanted
+                    .insert(owner, LeaseCleanup { fate: CleanupReason::Lost { is_silent }, before: None });
             }
         }
         if self.pass.is_none() && now >= self.rest_until && !self.wanted.is_empty() {
@@ -300,17 +307,17 @@ impl Owners {
 
 impl Pass {
     /// Returns how to end a lease, or None if it stays.
-    fn judge(&self, lease: &Lease) -> Option<Verdict> {
-        let Wanted { fate, before } = self.wanted.get(&lease.owner)?;
+    fn judge(&self, lease: &StoredLease) -> Option<LeaseVerdict> {
+        let LeaseCleanup { fate, before } = self.wanted.get(&lease.owner)?;
         if before.is_some_and(|before| lease.token >= before) {
             return None;
         }
-        let release = Verdict::Release { delay: DurationMs(0) };
+        let release = LeaseVerdict::Release { delay: DurationMs(0) };
         match fate {
-            Fate::Lost { is_silent: true } => Some(Verdict::Silent),
-            Fate::Lost { is_silent: false } => Some(Verdict::Lost),
-            Fate::Left => Some(release),
-            Fate::Back(held) => held.binary_search(&lease.token).is_err().then_some(release),
+            CleanupReason::Lost { is_silent: true } => Some(LeaseVerdict::Silent),
+            CleanupReason::Lost { is_silent: false } => Some(LeaseVerdict::Lost),
+            CleanupReason::Left => Some(release),
+            CleanupReason::Back(held) => held.binary_search(&lease.token).is_err().then_some(release),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use z4_types::{DurationMs, Millis, QueueName};
 
-use super::requests::Origin;
+use super::requests::ConsumerOrigin;
 
 /// For how long a worker is remembered after the beginning of its last poll.
 const REMEMBERED_FOR: DurationMs = DurationMs::from_secs(15);
@@ -19,7 +19,7 @@ const POLLERS_PER_QUEUE_MAX: usize = 256;
 /// See the documentation of the module.
 #[derive(Debug, Default)]
 pub(super) struct Pollers {
-    queues: BTreeMap<QueueName, BTreeMap<String, Origin>>,
+    queues: BTreeMap<QueueName, BTreeMap<String, ConsumerOrigin>>,
     /// Invariant: the number of names in `queues`.
     count: usize,
     /// When old names were last removed.
@@ -28,7 +28,7 @@ pub(super) struct Pollers {
 
 impl Pollers {
     /// Notes a poll, which began at `origin.connected_at`.
-    pub(super) fn polled(&mut self, queue: &QueueName, name: &str, origin: &Origin) {
+    pub(super) fn polled(&mut self, queue: &QueueName, name: &str, origin: &ConsumerOrigin) {
         // A host of 0.1.0 does not send the time.
         if origin.connected_at.0 == 0 {
             return;
@@ -51,7 +51,11 @@ impl Pollers {
     }
 
     /// Returns the pollers of a queue with their names.
-    pub(super) fn of(&self, queue: &QueueName, now: Millis) -> impl Iterator<Item = (&String, &Origin)> {
+    pub(super) fn of(
+        &self,
+        queue: &QueueName,
+        now: Millis,
+    ) -> impl Iterator<Item = (&String, &ConsumerOrigin)> {
         self.queues
             .get(queue)
             .into_iter()

@@ -5,11 +5,11 @@
 //! Sources: ADR-0061.
 
 use z4_store::ShardStore;
-use z4_tasks::{Machine, ReplicaFault, changes_tasks};
+use z4_tasks::{ReplicaFault, TaskMachine, changes_tasks};
 use z4_types::{CaughtFault, ErrorKind, TaskId};
 
 use super::{PROBED_TASKS_MAX, Pending, TaskShard};
-use crate::rows::RowsRef;
+use crate::rows::ShardRowsRef;
 
 /// Commands are read ahead until they have this many bytes, which is about as many tasks as an entry takes.
 const COMMAND_BYTES_MAX: usize = PROBED_TASKS_MAX * size_of::<TaskId>();
@@ -25,7 +25,7 @@ impl TaskShard {
 
     /// Probes the commands of the next entry.
     pub(super) fn probe_ahead(&mut self, store: &ShardStore) {
-        let rows = RowsRef(store);
+        let rows = ShardRowsRef(store);
         let commands = || self.pending.iter().map(|next| &next.encoded[..]);
         let mut bytes = 0;
         let changes = commands().filter(|encoded| changes_tasks(encoded)).take_while(|encoded| {
@@ -61,12 +61,12 @@ impl TaskShard {
 
 /// Probes a command for damage. If it hits a bug instead, it is proposed, because only all replicas may reject it.
 fn probe(
-    machine: &Machine,
+    machine: &TaskMachine,
     store: &ShardStore,
     encoded: &[u8],
     tasks_max: usize,
 ) -> Result<usize, ReplicaFault> {
-    match CaughtFault::catch(|| machine.probe(&RowsRef(store), encoded, tasks_max)) {
+    match CaughtFault::catch(|| machine.probe(&ShardRowsRef(store), encoded, tasks_max)) {
         Err(caught) if caught.fault.kind == ErrorKind::Corrupt && !store.is_damaged() => Ok(PROBED_TASKS_MAX),
         probed => probed.map_err(|caught| caught.fault),
     }

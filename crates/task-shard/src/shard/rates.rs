@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
-use z4_tasks::{Machine, QueueStats};
+use z4_tasks::{QueueStats, TaskMachine};
 use z4_types::{Millis, QueueName};
 
 /// Tasks are counted in time steps of this length, milliseconds.
@@ -23,7 +23,7 @@ const QUEUES_MAX: usize = 4_096;
 
 /// Rates per second, over the last minute.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Rates {
+pub struct QueueRates {
     /// How many tasks were created per second.
     pub created: f64,
     /// How many tasks were delivered per second.
@@ -82,7 +82,7 @@ impl Watched {
 
 impl Activity {
     /// Starts to watch a queue, because a command that may change its counters is about to be proposed.
-    pub(crate) fn watch(&mut self, queue: &QueueName, machine: &Machine) {
+    pub(crate) fn watch(&mut self, queue: &QueueName, machine: &TaskMachine) {
         if let Some(watched) = self.queues.get_mut(queue) {
             watched.last = self.step;
         } else if self.queues.len() < QUEUES_MAX {
@@ -92,7 +92,7 @@ impl Activity {
     }
 
     /// Updates the time. At the end of a step, reads the totals of all watched queues.
-    pub(crate) fn advance(&mut self, now: Millis, machine: &Machine) {
+    pub(crate) fn advance(&mut self, now: Millis, machine: &TaskMachine) {
         let step = now.0 / STEP_MS;
         if step <= self.step {
             return;
@@ -113,13 +113,13 @@ impl Activity {
     }
 
     /// Returns the rates of a queue at the time `now`.
-    pub(crate) fn rates(&mut self, queue: &QueueName, now: Millis, machine: &Machine) -> Rates {
+    pub(crate) fn rates(&mut self, queue: &QueueName, now: Millis, machine: &TaskMachine) -> QueueRates {
         self.advance(now, machine);
-        let Some(watched) = self.queues.get_mut(queue) else { return Rates::default() };
+        let Some(watched) = self.queues.get_mut(queue) else { return QueueRates::default() };
         watched.look(totals(machine.stats(queue)), self.step);
         let sum = |at: usize| watched.added.iter().map(|(_, counts)| counts[at]).sum::<u64>() as f64;
         let seconds = ((STEPS - 1) * STEP_MS + now.0 % STEP_MS).max(1) as f64 / 1_000.0;
-        Rates { created: sum(0) / seconds, delivered: sum(1) / seconds, acked: sum(2) / seconds }
+        QueueRates { created: sum(0) / seconds, delivered: sum(1) / seconds, acked: sum(2) / seconds }
     }
 
     /// Forgets what was counted for some queues.

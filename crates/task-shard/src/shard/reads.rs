@@ -6,28 +6,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use z4_tasks::command::Which;
-use z4_tasks::{Fields, QueueConfig, QueueReading, ReplicaFault, Settings};
+use z4_tasks::command::TaskRef;
+use z4_tasks::{QueueConfig, QueueSample, QueueSettings, ReplicaFault, SettingFields};
 use z4_types::{BucketId, Millis, QueueName, ShardTime};
 
 use super::TaskShard;
-use super::requests::{ConsumerInfo, Explained, Held, QueueCounts, QueueSetup, Waiters};
-use crate::rows::RowsRef;
+use super::requests::{
+    ConsumerCounts, ConsumerInfo, QueueCounts, QueueExplanation, ResolvedQueueConfig, TaskExplanation,
+};
+use crate::rows::ShardRowsRef;
 
 impl TaskShard {
     /// Returns the settings of a queue, the values that result from them, and where each field comes from.
-    pub fn setup(&self, queue: &QueueName) -> QueueSetup {
+    pub fn setup(&self, queue: &QueueName) -> ResolvedQueueConfig {
         let found = self.machine.config(queue);
         let exists = found.is_some();
         let config = found.unwrap_or_else(|| QueueConfig {
             etag: 0,
-            settings: Settings::default(),
+            settings: QueueSettings::default(),
             effective: Arc::new(self.machine.policies().resolve(queue.as_str(), None)),
             paused: None,
             requeues: Vec::new(),
         });
         let own = config.settings.fields();
-        let source = |field: Fields| {
+        let source = |field: SettingFields| {
             if own.contains(field) {
                 return Some((field, None));
             }
@@ -35,36 +37,37 @@ impl TaskShard {
             let (pattern, _) = policies.find(|(_, policy)| policy.fields().contains(field))?;
             Some((field, Some(pattern.to_owned())))
         };
-        let sources = Fields::ALL.names().filter_map(Fields::named).filter_map(source).collect();
-        QueueSetup { exists, config, sources, next_task: self.machine.next_id(queue) }
+        let sources =
+            SettingFields::ALL.names().filter_map(SettingFields::named).filter_map(source).collect();
+        ResolvedQueueConfig { exists, config, sources, next_task: self.machine.next_id(queue) }
     }
 
     /// Returns why a task is not running, or None if it does not exist.
     pub fn explain(
         &self,
-        rows: &RowsRef<'_>,
-        which: &Which,
+        rows: &ShardRowsRef<'_>,
+        which: &TaskRef,
         now: ShardTime,
-    ) -> Result<Option<Explained>, ReplicaFault> {
+    ) -> Result<Option<TaskExplanation>, ReplicaFault> {
         let task = match which {
-            Which::Id(id) => z4_tasks::get(rows, *id)?,
-            Which::Key { queue, key } => z4_tasks::by_key(rows, queue, key)?,
+            TaskRef::Id(id) => z4_tasks::get(rows, *id)?,
+            TaskRef::Key { queue, key } => z4_tasks::by_key(rows, queue, key)?,
         };
         let Some(task) = task else { return Ok(None) };
         let why = z4_tasks::explain(rows, &self.machine, task.id, now)?;
         let waiting = self.waiters(rows, &task.queue, now.wall);
-        Ok(why.map(|why| Explained { why, task, waiting }))
+        Ok(why.map(|why| TaskExplanation { why, task, waiting }))
     }
 
     /// Returns what keeps the tasks of a queue from running, or None if there is no such queue.
     pub fn held(
         &self,
-        rows: &RowsRef<'_>,
+        rows: &ShardRowsRef<'_>,
         queue: &QueueName,
         now: ShardTime,
-    ) -> Result<Option<Held>, ReplicaFault> {
+    ) -> Result<Option<QueueExplanation>, ReplicaFault> {
         let holds = z4_tasks::explain_queue(rows, &self.machine, queue, now)?;
-        Ok(holds.map(|holds| Held { holds, waiting: self.waiters(rows, queue, now.wall) }))
+        Ok(holds.map(|holds| QueueExplanation { holds, waiting: self.waiters(rows, queue, now.wall) }))
     }
 
     /// Returns the streams and the pollers of one queue or of all, without the tasks that they hold.
@@ -89,7 +92,7 @@ impl TaskShard {
     }
 
     /// Counts the consumers of a queue: its streams, and all other names that poll or hold leases.
-    pub fn waiters(&self, rows: &RowsRef<'_>, queue: &QueueName, now: Millis) -> Waiters {
+    pub fn waiters(&self, rows: &ShardRowsRef<'_>, queue: &QueueName, now: Millis) -> ConsumerCounts {
         // If a row is damaged, the others are still worth counting.
         let holders = self.machine.holders(rows, queue).unwrap_or_default();
         let mut others: BTreeSet<&str> = holders.iter().map(String::as_str).collect();
@@ -103,12 +106,12 @@ impl TaskShard {
         others.extend(self.pollers.of(queue, now).map(|(name, _)| name.as_str()));
 
         let consumers = streams + others.len() as u64;
-        Waiters { consumers, hungry: self.consumers.waiting(queue).hungry.min(consumers) }
+        ConsumerCounts { consumers, hungry: self.consumers.waiting(queue).hungry.min(consumers) }
     }
 
     /// Adds to a reading what only the leader knows: which type fails. That may be too few tasks for the whole queue to
     /// count as failing.
-    pub fn judge_types(&self, rows: &RowsRef<'_>, queue: &mut QueueReading, now: Millis) {
+    pub fn judge_types(&self, rows: &ShardRowsRef<'_>, queue: &mut QueueSample, now: Millis) {
         if queue.stats.failed + queue.stats.lease_expired == 0 {
             return;
         }
@@ -134,7 +137,7 @@ impl TaskShard {
     /// Returns the counters of a queue, or None if there is no such queue.
     pub fn counts(
         &mut self,
-        rows: &RowsRef<'_>,
+        rows: &ShardRowsRef<'_>,
         queue: &QueueName,
         now: ShardTime,
     ) -> Result<Option<QueueCounts>, ReplicaFault> {

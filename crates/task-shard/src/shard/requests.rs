@@ -9,17 +9,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use z4_multiraft::{RefusableWrite, RefusalReason};
 use z4_tasks::command::Command;
-use z4_tasks::outcome::Outcome;
+use z4_tasks::outcome::CommandOutcome;
 use z4_tasks::{
-    Body, DueCounts, EventFilter, Fields, Hold, Notice, Owner, QueueConfig, QueueStats, Revocation, Start,
-    TaskInfo, Tenant, Why, encode,
+    DependencyNotice, DueCounts, EventFilter, EventStart, LeaseOwner, QueueConfig, QueueHoldReason,
+    QueueStats, RevocationReason, SettingFields, TaskBody, TaskInfo, Tenant, WaitReason, encode,
 };
 use z4_types::{BucketSet, DurationMs, LeaseToken, Millis, QueueName, ShardId, TaskId};
 
-use super::delivery::{ConsumerId, Deliver};
-use super::rates::Rates;
-use super::watchers::{Bell, WatcherId};
-use z4_host::{Error, Permit, Reply};
+use super::delivery::{ConsumerId, DeliverySink};
+use super::rates::QueueRates;
+use super::watchers::{WatcherId, WatcherWaker};
+use z4_host::{Error, MemoryPermit, ReplySender};
 
 /// Bytes that each task counts in addition to its payload and metadata: the most that its other fields need, not
 /// counting texts that users choose. So a message can also be full with empty tasks.
@@ -42,7 +42,7 @@ pub struct TaskProposal {
     /// The digest of the caller's name, or 0. It is recorded if the command triggers a bug.
     pub user: u64,
     /// Receives the outcome of the command.
-    pub reply: Reply<Outcome>,
+    pub reply: ReplySender<CommandOutcome>,
     /// The memory that is reserved for the request. None for the few small commands of z4 itself.
     pub permit: Option<Arc<dyn Send + Sync>>,
 }
@@ -50,7 +50,11 @@ pub struct TaskProposal {
 impl TaskProposal {
     /// Returns the proposal for a command that creates no tasks that are due now.
     #[must_use]
-    pub fn new(command: &Command, reply: Reply<Outcome>, permit: Option<Arc<dyn Send + Sync>>) -> Self {
+    pub fn new(
+        command: &Command,
+        reply: ReplySender<CommandOutcome>,
+        permit: Option<Arc<dyn Send + Sync>>,
+    ) -> Self {
         Self {
             encoded: encode(command),
             grows: command.grows(),
@@ -64,7 +68,7 @@ impl TaskProposal {
 }
 
 /// A request to a task shard that is not a read.
-pub enum Write {
+pub enum WriteRequest {
     /// Proposes a command.
     Propose(TaskProposal),
     /// Proposes the step that freezes the buckets of a move, as soon as no lease is on its way for them.
@@ -80,9 +84,9 @@ pub enum Write {
         /// The duration of the consumer's leases, or zero for that of the queue.
         lease: DurationMs,
         /// Further settings of the consumer.
-        terms: Terms,
+        terms: ConsumerOptions,
         /// Receives the tasks of the consumer.
-        sink: Box<dyn Deliver>,
+        sink: Box<dyn DeliverySink>,
     },
     /// Allows a consumer to get more tasks. If the consumer is not known, it was closed in the meantime.
     Credit {
@@ -104,7 +108,7 @@ pub enum Write {
         /// The consumer.
         consumer: ConsumerId,
         /// How it has gone.
-        how: Departure,
+        how: DisconnectReason,
     },
     /// Adds a watcher for the events of a queue. The queue does not have to exist.
     Watch {
@@ -113,7 +117,7 @@ pub enum Write {
         /// The queue.
         queue: QueueName,
         /// Wakes the watcher.
-        bell: Arc<Bell>,
+        bell: Arc<WatcherWaker>,
     },
     /// Waits until the shard has notices for other buckets, and returns some. It replaces an earlier request of this
     /// kind, whose reply is dropped.
@@ -121,14 +125,14 @@ pub enum Write {
         /// The buckets whose notices are not wanted now.
         busy: Box<BucketSet>,
         /// Receives the notices, or an error if this host does not lead the shard any more.
-        reply: Reply<Vec<Notice>>,
+        reply: ReplySender<Vec<DependencyNotice>>,
     },
     /// Waits until buckets have new outgoing rows or changed batches.
     AwaitJobs {
         /// Whether the caller knows of none yet, and so also wants the buckets with old ones.
         is_first: bool,
         /// Receives the buckets, or an error if this host does not lead the shard any more.
-        reply: Reply<BucketSet>,
+        reply: ReplySender<BucketSet>,
     },
     /// Removes a caller who waits for a task ([`crate::TaskShard::wait`]).
     StopWaiting {
@@ -146,9 +150,9 @@ pub enum Write {
 
 /// Settings of a consumer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct ConsumerOptions {
     /// The owner of the consumer's leases. If another consumer with the same owner is connected, that one is closed.
-    pub owner: Owner,
+    pub owner: LeaseOwner,
     /// Grows with each connection of the owner. One that arrives after a newer one is refused. Zero is never refused.
     pub epoch: u64,
     /// If the consumer was connected before: the leases that it knows. Other leases of the same owner are given
@@ -160,14 +164,14 @@ pub struct Terms {
     /// silent.
     pub is_managed: bool,
     /// Who the consumer is.
-    pub origin: Origin,
+    pub origin: ConsumerOrigin,
     /// Whether the consumer takes several tasks of a serial group at a time.
     pub in_runs: bool,
 }
 
 /// Who a consumer is, for people who look at the list of them. Texts are empty if they are not known.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct ConsumerOrigin {
     /// The name of its machine, as it says itself.
     pub machine: String,
     /// The id of its process, as it says itself, or 0.
@@ -188,9 +192,9 @@ pub struct ConsumerInfo {
     /// Its name.
     pub name: String,
     /// The owner of its leases.
-    pub owner: Owner,
+    pub owner: LeaseOwner,
     /// Who it is.
-    pub origin: Origin,
+    pub origin: ConsumerOrigin,
     /// How many more tasks it has asked for.
     pub credit: u32,
     /// Whether it wants no more tasks.
@@ -206,11 +210,11 @@ pub struct ConsumerInfo {
 impl ConsumerInfo {
     /// Returns a consumer that has no stream, and whose tasks are not counted yet.
     #[must_use]
-    pub fn without_stream(queue: QueueName, name: String, origin: Origin) -> Self {
+    pub fn without_stream(queue: QueueName, name: String, origin: ConsumerOrigin) -> Self {
         Self {
             queue,
             name,
-            owner: Owner::NONE,
+            owner: LeaseOwner::NONE,
             origin,
             credit: 0,
             is_draining: false,
@@ -223,7 +227,7 @@ impl ConsumerInfo {
 
 /// How a consumer has gone. Unless it has said goodbye, it may come back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Departure {
+pub enum DisconnectReason {
     /// It has said goodbye.
     Goodbye,
     /// Its connection has broken, as it does in a crash.
@@ -238,9 +242,9 @@ pub enum Departure {
 
 /// A message to a managed consumer about tasks that it holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Recall {
+pub enum LeaseRecall {
     /// These leases have ended.
-    Revoked(Vec<(LeaseToken, Revocation)>),
+    Revoked(Vec<(LeaseToken, RevocationReason)>),
     /// The queue was paused, so tasks that have not begun should be given back.
     Paused,
 }
@@ -251,7 +255,7 @@ pub struct EventsRequest {
     /// The queue.
     pub queue: QueueName,
     /// With which event the answer begins.
-    pub start: Start,
+    pub start: EventStart,
     /// Which events to return.
     pub filter: EventFilter,
     /// The largest number of events to return.
@@ -260,41 +264,41 @@ pub struct EventsRequest {
 
 /// The settings of a queue, the values that result from them, and where each of them comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QueueSetup {
+pub struct ResolvedQueueConfig {
     /// Whether the queue has settings of its own. If not, policies may still apply.
     pub exists: bool,
     /// The settings, and the values that result from them.
     pub config: QueueConfig,
     /// For each field that does not have its default value: the pattern of the policy that has set it, or None if
     /// the queue itself has.
-    pub sources: Vec<(Fields, Option<String>)>,
+    pub sources: Vec<(SettingFields, Option<String>)>,
     /// An id that the next task could have. All existing tasks have smaller ones.
     pub next_task: TaskId,
 }
 
 /// Why a task is not running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Explained {
+pub struct TaskExplanation {
     /// Why the task is not running.
-    pub why: Why,
+    pub why: WaitReason,
     /// The task that is not running.
     pub task: TaskInfo,
     /// The consumers that could take the task.
-    pub waiting: Waiters,
+    pub waiting: ConsumerCounts,
 }
 
 /// What keeps the tasks of a queue from running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub struct QueueExplanation {
     /// The obstacles, in the order in which they must be removed. If there are none, a consumer would get a task.
-    pub holds: Vec<Hold>,
+    pub holds: Vec<QueueHoldReason>,
     /// The consumers that could take a task.
-    pub waiting: Waiters,
+    pub waiting: ConsumerCounts,
 }
 
 /// The consumers of a queue, as the leader of its shard knows them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Waiters {
+pub struct ConsumerCounts {
     /// Number of consumers.
     pub consumers: u64,
     /// How many of the consumers would take a task now.
@@ -309,21 +313,21 @@ pub struct QueueCounts {
     /// How many tasks of the queue are due now, and how many will be due soon.
     pub due: DueCounts,
     /// How many tasks were created, delivered and acknowledged per second, over the last minute.
-    pub rates: Rates,
+    pub rates: QueueRates,
 }
 
 /// A task that is delivered to a consumer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Delivery {
     /// The id of the task, its lease and its number of attempts.
-    pub pick: z4_tasks::outcome::Pick,
+    pub pick: z4_tasks::outcome::LeasedTask,
     /// When the lease of the task ends.
     pub until: Millis,
     /// The parts of the task that never change, such as payload and metadata.
-    pub body: Body,
+    pub body: TaskBody,
     /// The memory that is reserved for the delivery. Dropping this value gives the memory back.
     #[serde(skip)]
-    pub held: Option<Arc<Permit>>,
+    pub held: Option<Arc<MemoryPermit>>,
 }
 
 impl Delivery {
@@ -341,13 +345,13 @@ impl Delivery {
     }
 }
 
-impl RefusableWrite for Write {
+impl RefusableWrite for WriteRequest {
     fn refuse(self, shard: ShardId, why: RefusalReason) {
         self.answer(Error::from_refused(why, shard));
     }
 }
 
-impl Write {
+impl WriteRequest {
     pub(crate) fn answer(self, error: Error) {
         match self {
             Self::Propose(proposal) | Self::Freeze(proposal) => (proposal.reply)(Err(error)),

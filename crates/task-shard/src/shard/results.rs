@@ -8,17 +8,17 @@
 
 use std::collections::BTreeMap;
 
-use z4_host::{Error, Reply};
+use z4_host::{Error, ReplySender};
 use z4_tasks::{ReplicaFault, TaskEnd};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{BucketId, BucketSet, DurationMs, Millis, TaskId, TaskState};
 
 use super::{TaskShard, WatcherId};
-use crate::rows::RowsRef;
+use crate::rows::ShardRowsRef;
 
 /// What a caller who wants to wait for a task has found.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Awaited {
+pub enum TaskWaitState {
     /// The task has ended or is dead.
     Ended(TaskEnd),
     /// The task is in this state. If it is waiting, the time says when it is tried next.
@@ -29,9 +29,9 @@ pub enum Awaited {
 
 /// Who waits for which task.
 #[derive(Default)]
-pub(super) struct Results(BTreeMap<TaskId, BTreeMap<WatcherId, Reply<TaskEnd>>>);
+pub(super) struct ResultWaiters(BTreeMap<TaskId, BTreeMap<WatcherId, ReplySender<TaskEnd>>>);
 
-impl Results {
+impl ResultWaiters {
     /// Returns the tasks that callers wait for.
     pub(super) fn tasks(&self) -> impl Iterator<Item = TaskId> {
         self.0.keys().copied()
@@ -54,35 +54,36 @@ impl Results {
 }
 
 impl TaskShard {
-    /// Looks whether a task has ended. If it is open, `waiter` gets its end later, unless [`crate::Write::StopWaiting`]
-    /// comes first. `open_at` is a wall time at which the task is known to have been open.
+    /// Looks whether a task has ended. If it is open, `waiter` gets its end later, unless
+    /// [`crate::WriteRequest::StopWaiting`] comes first. `open_at` is a wall time at which the task is known to have
+    /// been open.
     ///
     /// # Errors
     /// If storage fails.
     pub fn wait(
         &mut self,
-        rows: &RowsRef<'_>,
+        rows: &ShardRowsRef<'_>,
         (task, open_at): (TaskId, Millis),
         now: Millis,
-        waiter: (WatcherId, Reply<TaskEnd>),
-    ) -> Result<Awaited, ReplicaFault> {
+        waiter: (WatcherId, ReplySender<TaskEnd>),
+    ) -> Result<TaskWaitState, ReplicaFault> {
         let Some(found) = z4_tasks::get(rows, task)? else {
             let is_certain = now < open_at + DurationMs(REQUEST_WINDOW_MS);
             let state =
                 self.machine.ending(rows, task)?.filter(|state| is_certain || *state != TaskState::Done);
-            return Ok(state.map_or(Awaited::Unknown, |state| {
+            return Ok(state.map_or(TaskWaitState::Unknown, |state| {
                 let result = (state != TaskState::Done).then(Default::default);
-                Awaited::Ended(TaskEnd { state, result, last_error: String::new() })
+                TaskWaitState::Ended(TaskEnd { state, result, last_error: String::new() })
             }));
         };
         if found.ended_at.is_some() {
             let result = Some(z4_tasks::result(rows, task)?.unwrap_or_default());
             let last_error = found.last_error.filter(|_| found.state != TaskState::Done).unwrap_or_default();
-            return Ok(Awaited::Ended(TaskEnd { state: found.state, result, last_error }));
+            return Ok(TaskWaitState::Ended(TaskEnd { state: found.state, result, last_error }));
         }
         self.machine.watch(task, true);
         self.results.0.entry(task).or_default().extend([waiter]);
-        Ok(Awaited::Open(found.state, found.next_try()))
+        Ok(TaskWaitState::Open(found.state, found.next_try()))
     }
 
     /// Tells those who wait for tasks of these buckets that they must ask elsewhere.

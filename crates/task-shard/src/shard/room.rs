@@ -12,9 +12,9 @@
 //!
 //! Sources: Choudhury and Hahne, "Dynamic queue length thresholds" (1998), for the share.
 
-use z4_tasks::Body;
+use z4_tasks::TaskBody;
 
-use z4_host::Budget;
+use z4_host::MemoryBudget;
 
 /// The memory that a task takes while it is being delivered, besides its payload and metadata, bytes.
 pub(crate) const DELIVERY_OVERHEAD: usize = 384;
@@ -28,7 +28,7 @@ const PAYLOAD_GUESS: usize = 256;
 
 /// The estimated size of the tasks of a queue.
 #[derive(Debug)]
-pub(crate) struct Weights {
+pub(crate) struct TaskSizeEstimate {
     /// The largest payload of a task, bytes. Shrinks slowly if tasks become smaller.
     payload: usize,
     /// The largest metadata of a task, bytes. Shrinks slowly if tasks become smaller.
@@ -37,7 +37,7 @@ pub(crate) struct Weights {
 
 /// How much memory a consumer can use now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum DeliveryBudget {
     /// The consumer can use this many bytes. They are enough for at least one task.
     Bytes(usize),
     /// The consumer gets nothing until it has read the tasks that it has.
@@ -46,13 +46,13 @@ pub(crate) enum Room {
     Full,
 }
 
-impl Default for Weights {
+impl Default for TaskSizeEstimate {
     fn default() -> Self {
         Self { payload: PAYLOAD_GUESS, metadata: 0 }
     }
 }
 
-impl Weights {
+impl TaskSizeEstimate {
     /// Adapts the estimates to the largest payload and metadata of a lease. If these are smaller, the estimates shrink
     /// slowly.
     pub(crate) fn learn(&mut self, payload: usize, metadata: usize) {
@@ -86,31 +86,31 @@ impl Weights {
 }
 
 /// Returns how much memory the metadata of a task takes.
-pub(crate) fn metadata_weight(body: &Body) -> usize {
+pub(crate) fn metadata_weight(body: &TaskBody) -> usize {
     body.metadata.iter().map(|(key, value)| key.len() + value.len() + PAIR_OVERHEAD).sum()
 }
 
 /// Returns how much memory a consumer can use. `own` is what it uses already, `one` the size of a task, and `most`
 /// the limit, which only a single task can exceed.
-pub(crate) fn room(outbox: &Budget, own: &Budget, one: usize, most: usize) -> Room {
+pub(crate) fn room(outbox: &MemoryBudget, own: &MemoryBudget, one: usize, most: usize) -> DeliveryBudget {
     let (free, held) = (outbox.free(), own.used());
 
     // Each consumer can have one task, so a user with many of them could take everything. As in a pool, a user gets
     // half of what the others leave.
     let of_user = own.used_by_user();
     if of_user > 0 && of_user + one > free {
-        return Room::Sated;
+        return DeliveryBudget::Sated;
     }
 
     let share = share(free, outbox.limit()).min(most);
     if held > 0 {
         let left = share.saturating_sub(held);
-        return if left >= one { Room::Bytes(left) } else { Room::Sated };
+        return if left >= one { DeliveryBudget::Bytes(left) } else { DeliveryBudget::Sated };
     }
     if free < one && outbox.used() > 0 {
-        return Room::Full;
+        return DeliveryBudget::Full;
     }
-    Room::Bytes(share.max(one))
+    DeliveryBudget::Bytes(share.max(one))
 }
 
 /// Returns how much memory one consumer can use if `free` bytes of `limit` are left. It becomes smaller with the
@@ -127,36 +127,36 @@ mod tests {
 
     #[test]
     fn consumers_that_do_not_read_leave_room_in_the_outbox_for_others() {
-        let outbox = Budget::new(48 << 20);
+        let outbox = MemoryBudget::new(48 << 20);
         let mut stuck = Vec::new();
         for _ in 0..100 {
             let own = outbox.part();
-            while let Room::Bytes(bytes) = room(&outbox, &own, 1_000, 4 << 20) {
+            while let DeliveryBudget::Bytes(bytes) = room(&outbox, &own, 1_000, 4 << 20) {
                 stuck.push(own.take_always(bytes));
             }
         }
-        assert!(matches!(room(&outbox, &outbox.part(), 1_000, 4 << 20), Room::Bytes(10_000..)));
+        assert!(matches!(room(&outbox, &outbox.part(), 1_000, 4 << 20), DeliveryBudget::Bytes(10_000..)));
         assert!(outbox.free() > 1 << 20, "only {} bytes are left", outbox.free());
     }
 
     #[test]
     fn a_task_of_any_size_fits_if_nothing_else_is_being_sent() {
-        let outbox = Budget::new(512);
+        let outbox = MemoryBudget::new(512);
         let (own, other) = (outbox.part(), outbox.part());
-        assert_eq!(room(&outbox, &own, 1 << 20, 512), Room::Bytes(1 << 20));
+        assert_eq!(room(&outbox, &own, 1 << 20, 512), DeliveryBudget::Bytes(1 << 20));
         let held = own.take_always(1 << 20);
-        assert_eq!(room(&outbox, &own, 600, 512), Room::Sated);
-        assert_eq!(room(&outbox, &other, 600, 512), Room::Full);
+        assert_eq!(room(&outbox, &own, 600, 512), DeliveryBudget::Sated);
+        assert_eq!(room(&outbox, &other, 600, 512), DeliveryBudget::Full);
         drop(held);
-        assert_eq!(room(&outbox, &other, 600, 512), Room::Bytes(600));
+        assert_eq!(room(&outbox, &other, 600, 512), DeliveryBudget::Bytes(600));
     }
 
     #[test]
     fn a_lease_asks_for_at_least_one_task_and_reserves_no_more_than_the_free_room() {
-        let mut weights = Weights::default();
+        let mut weights = TaskSizeEstimate::default();
         weights.learn(1 << 20, 16 << 10);
         let learned = weights;
-        for weights in [Weights::default(), learned] {
+        for weights in [TaskSizeEstimate::default(), learned] {
             for room in [weights.one(), weights.one() * 3, 4 << 20] {
                 for (tasks, all) in [(1, false), (16, false), (1_000, false), (1, true), (1_000, true)] {
                     let (fit, bytes) = weights.fit(room, tasks, all);

@@ -9,8 +9,8 @@
 //! - If a reason was cut, it does not match the queue's list of non-retryable reasons any more. Give those short
 //!   names.
 
-use z4_tasks::command::{Command, Verdict};
-use z4_tasks::outcome::{Outcome, Refusal};
+use z4_tasks::command::{Command, LeaseVerdict};
+use z4_tasks::outcome::{CommandOutcome, CommandRefusal};
 use z4_tasks::{decode, encode};
 use z4_types::cut;
 
@@ -26,14 +26,14 @@ pub(super) fn spare(proposal: TaskProposal) -> TaskProposal {
     let (mut taken, mut refused) = (Vec::with_capacity(settlements.len()), Vec::new());
     for (at, mut settlement) in settlements.into_iter().enumerate() {
         match &mut settlement.verdict {
-            Verdict::AckWith { result } if result.is_empty() => {}
-            Verdict::AckWith { .. } | Verdict::AckThen { .. } => {
-                refused.push((at, Refusal::NoRoomForResult(settlement.id)));
+            LeaseVerdict::AckWith { result } if result.is_empty() => {}
+            LeaseVerdict::AckWith { .. } | LeaseVerdict::AckThen { .. } => {
+                refused.push((at, CommandRefusal::NoRoomForResult(settlement.id)));
                 continue;
             }
-            Verdict::Nack { reason: text, .. }
-            | Verdict::NackDead { reason: text }
-            | Verdict::ExtendWith { progress: text, .. } => {
+            LeaseVerdict::Nack { reason: text, .. }
+            | LeaseVerdict::NackDead { reason: text }
+            | LeaseVerdict::ExtendWith { progress: text, .. } => {
                 text.truncate(cut(text, TEXT_BYTES).len());
             }
             _ => {}
@@ -47,10 +47,10 @@ pub(super) fn spare(proposal: TaskProposal) -> TaskProposal {
     let (encoded, reply) = (encode(&Command::Settle(taken)), proposal.reply);
     let reply = Box::new(move |outcome| {
         reply(match outcome {
-            Ok(Outcome::Settled(mut answers)) => {
+            Ok(CommandOutcome::Settled(mut answers)) => {
                 // The earliest comes first, so that each one is inserted at the right position.
                 refused.into_iter().for_each(|(at, refusal)| answers.insert(at, Err(refusal)));
-                Ok(Outcome::Settled(answers))
+                Ok(CommandOutcome::Settled(answers))
             }
             other => other,
         });

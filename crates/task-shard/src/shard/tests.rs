@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use z4_env::RealDisk;
 use z4_store::{Config, Store};
-use z4_tasks::command::{Due, NewTask};
+use z4_tasks::command::{DueTime, NewTask};
 use z4_tasks::encode_create;
 use z4_types::{DurationMs, EntryKind};
 
@@ -16,7 +16,7 @@ mod gone;
 mod moves;
 mod timers;
 
-use super::room::Weights;
+use super::room::TaskSizeEstimate;
 use super::*;
 
 mod full;
@@ -28,7 +28,7 @@ const LEASE: DurationMs = DurationMs(60_000);
 
 struct Sink(Sender<Vec<Delivery>>);
 
-impl Deliver for Sink {
+impl DeliverySink for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         self.0.send(tasks).is_ok()
     }
@@ -39,8 +39,8 @@ impl Deliver for Sink {
 struct Rig {
     shard: TaskShard,
     store: ShardStore,
-    outbox: Arc<Budget>,
-    requests: Arc<Budget>,
+    outbox: Arc<MemoryBudget>,
+    requests: Arc<MemoryBudget>,
     now: Millis,
     packed: VecDeque<LogEntry>,
     next_index: u64,
@@ -53,13 +53,13 @@ impl Rig {
         let dir = tempfile::tempdir().expect("a directory");
         let store = Store::open(Arc::new(RealDisk), Config::new(dir.path())).expect("opens");
         let store = store.shard(SHARD).expect("a new group");
-        let outbox = Budget::new(outbox_bytes);
+        let outbox = MemoryBudget::new(outbox_bytes);
         let shard = TaskShard::open(SHARD, &store, Arc::default(), Arc::clone(&outbox)).expect("opens");
         Self {
             shard,
             store,
             outbox,
-            requests: Budget::new(1 << 30),
+            requests: MemoryBudget::new(1 << 30),
             now: Millis(1_000),
             packed: VecDeque::new(),
             next_index: 1,
@@ -68,19 +68,19 @@ impl Rig {
         }
     }
 
-    fn write(&mut self, write: Write) {
+    fn write(&mut self, write: WriteRequest) {
         self.shard.write(write.into());
     }
 
     fn create(&mut self, queue: &str, count: usize, task: &NewTask) {
         let queue = QueueName::new(queue).expect("valid");
         for chunk in vec![task.clone(); count].chunks(100) {
-            let due_now = if task.due == Due::Now { chunk.len() as u32 } else { 0 };
+            let due_now = if task.due == DueTime::Now { chunk.len() as u32 } else { 0 };
             let encoded = encode_create(&queue, None, chunk);
             let permit = self.requests.take_always(encoded.len());
-            let reply = Box::new(|answer: Result<Outcome, _>| assert!(answer.is_ok()));
+            let reply = Box::new(|answer: Result<CommandOutcome, _>| assert!(answer.is_ok()));
             let due_now = Some((queue.clone(), due_now));
-            self.write(Write::Propose(TaskProposal {
+            self.write(WriteRequest::Propose(TaskProposal {
                 user: 0,
                 encoded,
                 grows: true,
@@ -92,21 +92,25 @@ impl Rig {
         }
     }
 
-    fn settle(&mut self, tasks: &[Delivery], verdict: &Verdict) {
+    fn settle(&mut self, tasks: &[Delivery], verdict: &LeaseVerdict) {
         let word = |task: &Delivery| Settlement::new(task.pick.id, task.pick.token, verdict.clone());
         let permit = self.requests.take_always(0);
-        let reply = Box::new(|answer: Result<Outcome, _>| assert!(answer.is_ok()));
+        let reply = Box::new(|answer: Result<CommandOutcome, _>| assert!(answer.is_ok()));
         let command = Command::Settle(tasks.iter().map(word).collect());
-        self.write(Write::Propose(TaskProposal::new(&command, reply, Some(std::sync::Arc::new(permit)))));
+        self.write(WriteRequest::Propose(TaskProposal::new(
+            &command,
+            reply,
+            Some(std::sync::Arc::new(permit)),
+        )));
     }
 
     fn consume(&mut self, queue: &str, tasks: u32, bytes: u64) -> (ConsumerId, Receiver<Vec<Delivery>>) {
-        self.consume_on(Terms::default(), queue, tasks, bytes)
+        self.consume_on(ConsumerOptions::default(), queue, tasks, bytes)
     }
 
     fn consume_on(
         &mut self,
-        terms: Terms,
+        terms: ConsumerOptions,
         queue: &str,
         tasks: u32,
         bytes: u64,
@@ -115,7 +119,7 @@ impl Rig {
         let consumer = ConsumerId(self.next_consumer);
         self.next_consumer += 1;
         let queue = QueueName::new(queue).expect("valid");
-        self.write(Write::Open {
+        self.write(WriteRequest::Open {
             consumer,
             queue,
             name: "c".into(),
@@ -123,7 +127,7 @@ impl Rig {
             terms,
             sink: Box::new(Sink(sender)),
         });
-        self.write(Write::Credit { consumer, tasks, bytes });
+        self.write(WriteRequest::Credit { consumer, tasks, bytes });
         (consumer, receiver)
     }
 
@@ -170,7 +174,7 @@ impl Rig {
                 return (count, most);
             }
             count += came.len();
-            self.settle(&came, &Verdict::Ack);
+            self.settle(&came, &LeaseVerdict::Ack);
             drop(came);
             self.now = self.now + STEP;
         }
@@ -239,8 +243,8 @@ fn an_outbox_that_is_smaller_than_a_task_delivers_one_task_at_a_time() {
 fn p18_a_user_with_many_consumers_that_do_not_read_does_not_block_others() {
     let mut rig = Rig::new(8 << 20);
     rig.create("slow", 20, &task(1 << 20));
-    let origin = crate::Origin { user: "deaf".into(), ..Default::default() };
-    let terms = Terms { origin, ..Terms::default() };
+    let origin = crate::ConsumerOrigin { user: "deaf".into(), ..Default::default() };
+    let terms = ConsumerOptions { origin, ..ConsumerOptions::default() };
     let _stuck: Vec<_> = (0..20).map(|_| rig.consume_on(terms.clone(), "slow", 1, 64 << 20)).collect();
     rig.drain(&[]);
 
@@ -271,14 +275,14 @@ fn a_closed_consumer_releases_its_part_of_the_outbox() {
     let (consumer, reader) = rig.consume("mail", 100, 16 << 20);
     rig.rest();
     assert!(rig.outbox.used() > 0);
-    rig.write(Write::Close { consumer });
+    rig.write(WriteRequest::Close { consumer });
     drop(reader);
     assert_eq!(rig.outbox.used(), 0);
     // The consumer is closed while its lease is in flight. The lease and its tasks are given back as well.
     let (consumer, reader) = rig.consume("mail", 100, 16 << 20);
     assert!(rig.pack());
     assert!(rig.outbox.used() > 0, "reserved");
-    rig.write(Write::Close { consumer });
+    rig.write(WriteRequest::Close { consumer });
     rig.apply();
     assert_eq!((rig.outbox.used(), reader.try_iter().count()), (0, 0));
     let (_, reader) = rig.consume("mail", 100, 16 << 20);
@@ -297,15 +301,15 @@ fn a_waiting_consumer_gets_each_task_however_it_becomes_due() {
     };
     rig.create("mail", 1, &task(1));
     let delivery = expect(&mut rig, "a create");
-    rig.settle(&[delivery], &Verdict::Release { delay: DurationMs(0) });
+    rig.settle(&[delivery], &LeaseVerdict::Release { delay: DurationMs(0) });
     let delivery = expect(&mut rig, "a release");
     rig.settle(
         &[delivery],
-        &Verdict::Nack { delay: Some(DurationMs(0)), reason: String::new(), slow_group: None },
+        &LeaseVerdict::Nack { delay: Some(DurationMs(0)), reason: String::new(), slow_group: None },
     );
     let delivery = expect(&mut rig, "a nack");
     let later = DurationMs(5_000);
-    rig.settle(&[delivery], &Verdict::Release { delay: later });
+    rig.settle(&[delivery], &LeaseVerdict::Release { delay: later });
     rig.rest();
     assert_eq!(reader.try_iter().count(), 0, "not due yet");
     let deadline =
@@ -319,7 +323,7 @@ fn a_waiting_consumer_gets_each_task_however_it_becomes_due() {
 
 #[test]
 fn the_estimated_size_of_tasks_follows_the_latest_deliveries() {
-    let mut weights = Weights::default();
+    let mut weights = TaskSizeEstimate::default();
     weights.learn(1 << 20, 100);
     let large = weights.one();
     weights.learn(10, 0);
@@ -330,7 +334,7 @@ fn the_estimated_size_of_tasks_follows_the_latest_deliveries() {
 /// as would fit with 256 bytes each, gave back the rest, and counted those as delivered.
 #[test]
 fn a_consumer_of_one_delivery_gets_all_tasks_that_fit_and_no_others_are_leased() {
-    let once = || Terms { once: true, ..Terms::default() };
+    let once = || ConsumerOptions { once: true, ..ConsumerOptions::default() };
     for (size, tasks, bytes, expected) in
         [(260, 2, 2 << 20, 2), (10_000, 100, 2 << 20, 100), (10_000, 1_000, 45_000, 4), (2_000_000, 9, 1, 1)]
     {
@@ -340,7 +344,7 @@ fn a_consumer_of_one_delivery_gets_all_tasks_that_fit_and_no_others_are_leased()
         rig.rest();
         let came: Vec<Vec<Delivery>> = reader.try_iter().collect();
         assert_eq!(came.iter().map(Vec::len).collect::<Vec<_>>(), [expected], "{tasks} of {size} bytes");
-        rig.write(Write::Leave { consumer, how: Departure::Broken });
+        rig.write(WriteRequest::Leave { consumer, how: DisconnectReason::Broken });
         rig.rest();
         let stats = rig.shard.machine().totals();
         assert_eq!((stats.leased, stats.deliveries), (expected as u64, expected as u64));
@@ -362,7 +366,7 @@ fn tasks_that_were_leased_but_not_sent_do_not_count_as_delivered() {
     rig.create("mail", 3, &task(10));
     let (consumer, reader) = rig.consume("mail", 10, 1 << 20);
     assert!(rig.pack());
-    rig.write(Write::Close { consumer });
+    rig.write(WriteRequest::Close { consumer });
     rig.apply();
     drop(reader);
     let (_, reader) = rig.consume("mail", 10, 1 << 20);

@@ -24,12 +24,12 @@ pub struct WatcherId(pub u64);
 
 /// Wakes a watcher. If the bell rings before the watcher starts to wait, the watcher does not wait at all.
 #[derive(Debug, Default)]
-pub struct Bell {
+pub struct WatcherWaker {
     rung: Notify,
     closed: Mutex<Option<Error>>,
 }
 
-impl Bell {
+impl WatcherWaker {
     /// Wakes the watcher.
     fn ring(&self) {
         self.rung.notify_one();
@@ -57,12 +57,12 @@ impl Bell {
 /// The watchers of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
-    by_queue: BTreeMap<QueueName, BTreeMap<WatcherId, Arc<Bell>>>,
+    by_queue: BTreeMap<QueueName, BTreeMap<WatcherId, Arc<WatcherWaker>>>,
     queues: BTreeMap<WatcherId, QueueName>,
 }
 
 impl Watchers {
-    pub(crate) fn open(&mut self, id: WatcherId, queue: QueueName, bell: Arc<Bell>) {
+    pub(crate) fn open(&mut self, id: WatcherId, queue: QueueName, bell: Arc<WatcherWaker>) {
         self.queues.insert(id, queue.clone());
         self.by_queue.entry(queue).or_default().insert(id, bell);
     }
@@ -109,14 +109,14 @@ mod tests {
     use super::*;
     use std::task::{Context, Poll, Waker};
 
-    fn poll(bell: &Bell) -> Poll<Result<(), Error>> {
+    fn poll(bell: &WatcherWaker) -> Poll<Result<(), Error>> {
         std::pin::pin!(bell.rung()).poll(&mut Context::from_waker(Waker::noop()))
     }
 
     #[test]
     fn the_watchers_of_a_queue_are_woken_once_for_any_number_of_events() {
         let queue = |name| QueueName::new(name).expect("valid");
-        let (mut all, bells) = (Watchers::default(), [0, 1, 2].map(|_| Arc::new(Bell::default())));
+        let (mut all, bells) = (Watchers::default(), [0, 1, 2].map(|_| Arc::new(WatcherWaker::default())));
         for (id, (name, bell)) in (0..).zip(["a", "a", "b"].into_iter().zip(&bells)) {
             all.open(WatcherId(id), queue(name), Arc::clone(bell));
         }

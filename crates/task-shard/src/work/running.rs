@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use z4_tasks::EndedAttempt;
 use z4_types::{BucketId, BucketSet, LeaseToken, Millis, QueueName, TaskId};
 
-use super::{RowId, Work};
+use super::{RowId, TypeStatsTable};
 
 /// How much memory the batches of a shard may take. Beyond that, the older half is forgotten.
 const BYTES_MAX: usize = 8 << 20;
@@ -22,7 +22,7 @@ const BATCH_BYTES: usize = 128;
 
 /// See the documentation of the module.
 #[derive(Debug, Default)]
-pub(crate) struct Running {
+pub(crate) struct RunningTasks {
     /// By the number of the queue, and the first token.
     batches: BTreeMap<(u32, LeaseToken), Batch>,
     /// Invariant: the sum of [`Batch::bytes`].
@@ -38,11 +38,11 @@ struct Batch {
     open: usize,
 }
 
-impl Running {
+impl RunningTasks {
     /// Notes the tasks of one delivery, each with its token and its type.
     pub(crate) fn delivered<'a>(
         &mut self,
-        work: &Work,
+        work: &TypeStatsTable,
         (number, queue): (u32, &QueueName),
         tasks: impl ExactSizeIterator<Item = (LeaseToken, &'a str)>,
         now: Millis,
@@ -79,7 +79,7 @@ impl Running {
     /// Counts the attempts that a log entry has ended.
     pub(crate) fn ended<'a>(
         &mut self,
-        work: &Work,
+        work: &TypeStatsTable,
         attempts: impl Iterator<Item = &'a EndedAttempt>,
         queue_of: impl Fn(TaskId) -> Option<&'a QueueName>,
         now: Millis,

@@ -22,14 +22,14 @@ pub struct AttemptStats {
     /// How many have ended without a result.
     pub interrupted: u64,
     /// How long their tasks had been due when they were delivered.
-    pub wait: Durations,
+    pub wait: DurationHistogram,
     /// How long those with a result have taken.
-    pub run: Durations,
+    pub run: DurationHistogram,
 }
 
 /// A histogram of durations, in microseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Durations {
+pub struct DurationHistogram {
     /// The bucket of the first count.
     first: u8,
     counts: Vec<u64>,
@@ -72,7 +72,7 @@ impl AttemptStats {
     }
 }
 
-impl Durations {
+impl DurationHistogram {
     /// Returns the duration that `percent` of all do not exceed, or `None` if there are none. The highest is exact.
     #[must_use]
     pub fn percentile(&self, percent: u64) -> Option<u64> {

@@ -24,9 +24,9 @@ fn ack(token: u64) -> EndedAttempt {
 }
 
 /// Delivers a task of each type, and acknowledges them in the opposite order.
-fn run(work: &Work, queue: &str, types: &[impl AsRef<str>], now: u64) {
+fn run(work: &TypeStatsTable, queue: &str, types: &[impl AsRef<str>], now: u64) {
     let queue = name(queue);
-    let mut running = Running::default();
+    let mut running = RunningTasks::default();
     let tasks = types.iter().enumerate().map(|(token, name)| (LeaseToken(token as u64), name.as_ref()));
     running.delivered(work, (TASK.queue(), &queue), tasks, Millis(now));
     let acks: Vec<_> = (0..types.len() as u64).rev().map(ack).collect();
@@ -34,7 +34,12 @@ fn run(work: &Work, queue: &str, types: &[impl AsRef<str>], now: u64) {
     assert!(running.is_empty());
 }
 
-fn attempts(work: &Work, resolution: Resolution, now: u64, is_wanted: impl Fn(&TypeKey) -> bool) -> u64 {
+fn attempts(
+    work: &TypeStatsTable,
+    resolution: TimelineResolution,
+    now: u64,
+    is_wanted: impl Fn(&TaskTypeKey) -> bool,
+) -> u64 {
     let records = work.records(is_wanted);
     let steps = records.iter().flat_map(|record| record.timeline.steps(resolution, Millis(now)));
     steps.map(|(_, stats)| stats.attempts()).sum()
@@ -42,21 +47,21 @@ fn attempts(work: &Work, resolution: Resolution, now: u64, is_wanted: impl Fn(&T
 
 #[test]
 fn an_attempt_that_was_not_delivered_here_or_ends_twice_counts_as_another_type() {
-    let work = Work::default();
+    let work = TypeStatsTable::default();
     let queue = name("mail");
-    let mut running = Running::default();
+    let mut running = RunningTasks::default();
     let tasks = [(LeaseToken(5), "a"), (LeaseToken(6), ""), (LeaseToken(8), "a")];
     running.delivered(&work, (TASK.queue(), &queue), tasks.into_iter(), Millis(0));
     running.ended(&work, [4, 5, 5, 7, 8, 6].map(ack).iter(), |_| Some(&queue), Millis(0));
 
-    let of = |name| attempts(&work, Resolution::Minutes, 0, |key| key.task_type.as_deref() == name);
+    let of = |name| attempts(&work, TimelineResolution::Minutes, 0, |key| key.task_type.as_deref() == name);
     assert_eq!([Some("a"), Some(""), None].map(of), [2, 1, 3]);
     assert!(running.is_empty());
 }
 
 #[test]
 fn a_million_types_fill_the_table_and_later_make_room_for_a_real_one() {
-    let work = Work::default();
+    let work = TypeStatsTable::default();
     for queue in 0..2_500 {
         let types: Vec<_> = (0..400).map(|number| (queue * 400 + number).to_string()).collect();
         run(&work, &format!("q{queue}"), &types, 0);
@@ -70,21 +75,21 @@ fn a_million_types_fill_the_table_and_later_make_room_for_a_real_one() {
         run(&work, "mail", &["real"], 2 * HOUR_MS + second * 1_000);
     }
     assert_eq!(work.records(|key| key.task_type.as_deref() == Some("real")).len(), 1);
-    assert_eq!(attempts(&work, Resolution::HalfHours, 3 * HOUR_MS, |_| true), 1_000_300);
-    let others = TypeKey::default();
+    assert_eq!(attempts(&work, TimelineResolution::HalfHours, 3 * HOUR_MS, |_| true), 1_000_300);
+    let others = TaskTypeKey::default();
     assert!(work.totals(|_| true)[&others].attempts() >= totals[&others].attempts(), "a counter never falls");
 }
 
 #[test]
 fn a_timeline_keeps_an_hour_and_a_day() {
-    let work = Work::default();
+    let work = TypeStatsTable::default();
     for minute in 0..3_000 {
         run(&work, "mail", &["a"], minute * 60_000);
     }
     let now = 2_999 * 60_000;
-    assert_eq!(attempts(&work, Resolution::Minutes, now, |_| true), 60);
-    assert_eq!(attempts(&work, Resolution::HalfHours, now, |_| true), 1_440);
-    assert_eq!(attempts(&work, Resolution::HalfHours, now - 24 * HOUR_MS, |_| true), 0);
+    assert_eq!(attempts(&work, TimelineResolution::Minutes, now, |_| true), 60);
+    assert_eq!(attempts(&work, TimelineResolution::HalfHours, now, |_| true), 1_440);
+    assert_eq!(attempts(&work, TimelineResolution::HalfHours, now - 24 * HOUR_MS, |_| true), 0);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::stats::AttemptStats;
 
 /// How a timeline is divided into steps. They are numbered from 1970, so all hosts have the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Resolution {
+pub enum TimelineResolution {
     /// An hour in minutes.
     Minutes,
     /// A day in half hours.
@@ -22,22 +22,22 @@ pub enum Resolution {
 
 /// See the documentation of the module. A copy shares the past with its original.
 #[derive(Debug, Clone, Default)]
-pub struct Timeline {
+pub struct AttemptTimeline {
     /// When the minute of `present` began.
     present_at: Millis,
     present: AttemptStats,
-    past: Arc<Past>,
+    past: Arc<PastSteps>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Past {
+struct PastSteps {
     /// For each resolution, the steps that have attempts.
     steps: [BTreeMap<u64, Box<[u8]>>; 2],
     /// All minutes, also those that are forgotten.
     total: AttemptStats,
 }
 
-impl Resolution {
+impl TimelineResolution {
     /// Returns the length of a step.
     #[must_use]
     pub const fn step(self) -> DurationMs {
@@ -59,9 +59,13 @@ impl Resolution {
     }
 }
 
-impl Timeline {
+impl AttemptTimeline {
     /// Returns the steps with attempts in the hour or day until `now`. The same step can come twice.
-    pub fn steps(&self, resolution: Resolution, now: Millis) -> impl Iterator<Item = (u64, AttemptStats)> {
+    pub fn steps(
+        &self,
+        resolution: TimelineResolution,
+        now: Millis,
+    ) -> impl Iterator<Item = (u64, AttemptStats)> {
         let wanted = resolution.steps_until(now);
         let step = self.present_at.0 / resolution.step().0;
         let has_present = self.present.attempts() > 0 && wanted.contains(&step);
@@ -73,7 +77,7 @@ impl Timeline {
     /// Returns where an attempt that ends at `now` is counted.
     #[inline]
     pub(super) fn at(&mut self, now: Millis) -> &mut AttemptStats {
-        let minute = Millis(now.0 - now.0 % Resolution::Minutes.step().0);
+        let minute = Millis(now.0 - now.0 % TimelineResolution::Minutes.step().0);
         if minute != self.present_at {
             self.begin(minute);
         }
@@ -88,8 +92,8 @@ impl Timeline {
 
     /// Takes over the day of a timeline that has had no attempt in the last hour.
     pub(super) fn inherit(&mut self, other: &Self, now: Millis) {
-        for (step, stats) in other.steps(Resolution::HalfHours, now) {
-            Arc::make_mut(&mut self.past).add(Resolution::HalfHours, step, &stats, now);
+        for (step, stats) in other.steps(TimelineResolution::HalfHours, now) {
+            Arc::make_mut(&mut self.past).add(TimelineResolution::HalfHours, step, &stats, now);
         }
     }
 
@@ -103,14 +107,14 @@ impl Timeline {
 
         let past = Arc::make_mut(&mut self.past);
         past.total.add(&ended);
-        for resolution in [Resolution::Minutes, Resolution::HalfHours] {
+        for resolution in [TimelineResolution::Minutes, TimelineResolution::HalfHours] {
             past.add(resolution, ended_at.0 / resolution.step().0, &ended, minute);
         }
     }
 }
 
-impl Past {
-    fn add(&mut self, resolution: Resolution, step: u64, stats: &AttemptStats, now: Millis) {
+impl PastSteps {
+    fn add(&mut self, resolution: TimelineResolution, step: u64, stats: &AttemptStats, now: Millis) {
         let steps = &mut self.steps[resolution as usize];
         let mut sum = steps.get(&step).map(|bytes| decode(bytes)).unwrap_or_default();
         sum.add(stats);

@@ -4,7 +4,7 @@ use z4_types::{TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::lifecycle::index::FoundTask;
-use crate::outcome::Settled;
+use crate::outcome::SettleResult;
 use crate::rows::State;
 use crate::{ReplicaFault, RowStore};
 
@@ -17,12 +17,12 @@ impl Bucket {
         id: TaskId,
         state: &State,
         result: Option<&[u8]>,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         if state.phase() == TaskState::Leased {
             self.delivery_ended(store, state, None)?;
         }
         self.end(store, id, &FoundTask { state: *state, has_state: true }, TaskState::Done, result)?;
         self.failpoint("ack", state.queue)?;
-        Ok(Settled::Acked)
+        Ok(SettleResult::Acked)
     }
 }

@@ -1,6 +1,6 @@
 //! Advance: does what is due because time has passed.
 //!
-//! The leader proposes this command when [`Machine::next_deadline`](crate::Machine::next_deadline) says so. It
+//! The leader proposes this command when [`TaskMachine::next_deadline`](crate::TaskMachine::next_deadline) says so. It
 //! works in this order:
 //!
 //! 1. End tasks whose TTL is over. This comes first, so that they are not delivered once more.
@@ -20,15 +20,15 @@ use z4_types::{LeaseToken, Millis, TaskId};
 
 use crate::bucket::Bucket;
 use crate::clock::{BucketTime, Elapsed};
-use crate::outcome::Settled;
-use crate::rows::head::{Point, collect_due};
+use crate::outcome::SettleResult;
+use crate::rows::head::{IndexPoint, collect_due};
 use crate::rows::prefetch::load_tasks;
 use crate::rows::{LeaseRow, State, key};
 use crate::{ReplicaFault, RowStore};
 
 /// What an `Advance` command has done in one bucket.
 #[derive(Default)]
-pub(super) struct Advanced {
+pub(super) struct AdvanceResult {
     /// How many rows the command has handled.
     pub(super) rows: u32,
     /// How many tasks are dead now because the lease that expired was their last attempt.
@@ -39,19 +39,23 @@ pub(super) struct Advanced {
 
 impl Bucket {
     /// Does the urgent part of an `Advance` command: everything but deleting old data.
-    pub(super) fn advance(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<Advanced, ReplicaFault> {
+    pub(super) fn advance(
+        &mut self,
+        store: &mut dyn RowStore,
+        limit: u32,
+    ) -> Result<AdvanceResult, ReplicaFault> {
         Ok(self
             .isolated(WorkScope::Timers(self.id), |bucket| bucket.run_timers(store, limit))?
             .unwrap_or_default())
     }
 
-    fn run_timers(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<Advanced, ReplicaFault> {
+    fn run_timers(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<AdvanceResult, ReplicaFault> {
         let BucketTime { wall, elapsed } = self.time();
         // Without a budget, collecting and prefetching rows would be wasted.
         let limit = if self.budget.is_used_up() { 0 } else { limit };
         let mut left = limit;
 
-        let from = |(at, id): Point| key::by_time(b'X', self.id, Millis(at), TaskId(id));
+        let from = |(at, id): IndexPoint| key::by_time(b'X', self.id, Millis(at), TaskId(id));
         let first_ttl = self.ttls.get().low();
         let rows = self.runnable(store, Some(&self.ttls));
         let expired =
@@ -67,7 +71,7 @@ impl Bucket {
         }
         left -= done as u32;
 
-        let from = |(until, token): Point| key::lease(self.id, Elapsed(until), LeaseToken(token as u64));
+        let from = |(until, token): IndexPoint| key::lease(self.id, Elapsed(until), LeaseToken(token as u64));
         let first_lease = self.leases.get().low();
         let rows = self.runnable(store, Some(&self.leases));
         let expired_leases = collect_due(
@@ -89,7 +93,7 @@ impl Bucket {
         let done = self.each_within_budget(store, &expired_leases, |bucket, store, (id, token)| {
             let settled =
                 bucket.isolated(WorkScope::Task(id), |bucket| bucket.expire_lease(store, id, token))?;
-            dead += u32::from(settled == Some(Settled::Dead));
+            dead += u32::from(settled == Some(SettleResult::Dead));
             Ok(())
         })?;
         if done < expired_leases.len() {
@@ -103,7 +107,7 @@ impl Bucket {
             || self.first_lease(store)?.is_some_and(|at| at <= elapsed)
             || self.has_endings(store)?
             || self.group_index.has_needless_holds();
-        Ok(Advanced { rows: limit - left, dead, more })
+        Ok(AdvanceResult { rows: limit - left, dead, more })
     }
 
     /// Deletes up to `limit` rows of old data. Returns how many.
@@ -143,7 +147,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         token: LeaseToken,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         let value = store.get(&key::leased(id))?.ok_or_else(|| {
             ReplicaFault::corrupt(format!("a lease exists for task {id}, which is not leased"))
         })?;

@@ -4,8 +4,8 @@
 use z4_types::{ClusterVersion, TaskId};
 
 use crate::bucket::Bucket;
-use crate::command::{Target, Which};
-use crate::outcome::Refusal;
+use crate::command::{TargetTask, TaskRef};
+use crate::outcome::CommandRefusal;
 use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
@@ -13,10 +13,10 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         id: TaskId,
-    ) -> Result<Result<(), Refusal>, ReplicaFault> {
+    ) -> Result<Result<(), CommandRefusal>, ReplicaFault> {
         match self.find(store, id)?.filter(|found| !found.state.phase().is_finished()) {
             Some(found) => self.cancel_one(store, id, &found).map(Ok),
-            None => Ok(Err(Refusal::NotFound(id))),
+            None => Ok(Err(CommandRefusal::NotFound(id))),
         }
     }
 
@@ -24,15 +24,15 @@ impl Bucket {
     pub(crate) fn cancel_if(
         &mut self,
         store: &mut dyn RowStore,
-        target: &Target,
-    ) -> Result<Result<(), Refusal>, ReplicaFault> {
+        target: &TargetTask,
+    ) -> Result<Result<(), CommandRefusal>, ReplicaFault> {
         let (id, found) = match self.target(store, target)? {
             Ok(task) => task,
             Err(refusal) => return Ok(Err(refusal)),
         };
 
         // A key can name two tasks. The second one would run as soon as the first is cancelled.
-        let names_key = self.version >= ClusterVersion::THIRD && matches!(target.which, Which::Key { .. });
+        let names_key = self.version >= ClusterVersion::THIRD && matches!(target.which, TaskRef::Key { .. });
         if names_key
             && let Some(next) = self.next_with_key(store, id, &found.state)?
             && let Some(behind) = self.find(store, next)?.filter(|behind| !behind.state.phase().is_finished())

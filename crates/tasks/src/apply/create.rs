@@ -13,18 +13,18 @@ use z4_types::{ClusterVersion, DurationMs, Priority, QueueName, TaskId, TaskStat
 
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
-use crate::codec::{ByteReader, Item, List, RawCreate, put_item};
-use crate::command::{Condition, OnConflict, OnFailure, Retry};
-use crate::events::event::{EventKind, Facts};
+use crate::codec::{ByteReader, RawCreate, RawList, RawTask, put_item};
+use crate::command::{CreatePrecondition, OnDependencyFailure, OnKeyConflict, RetryPolicy};
+use crate::events::event::{EventDetails, EventKind};
 use crate::lifecycle::index::FoundTask;
-use crate::outcome::{Made, Outcome, Refusal};
+use crate::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
 use crate::request_ids::EarlierRequest;
-use crate::rows::key::{self, Scope};
+use crate::rows::key::{self, RequestScope};
 use crate::rows::{Defaults, State, Texts, write_body};
-use crate::settings::Effective;
-use crate::workflow::dependencies::{Blocker, final_end};
-use crate::workflow::link::Standings;
-use crate::workflow::unique_keys::{Claim, take_unused_key};
+use crate::settings::EffectiveSettings;
+use crate::workflow::dependencies::{OpenDependency, final_end};
+use crate::workflow::link::DependencyStatuses;
+use crate::workflow::unique_keys::{KeyClaim, take_unused_key};
 use crate::{ReplicaFault, RowStore};
 
 /// In the stored answer to a batch, this stands in place of a task id if the task was refused.
@@ -44,25 +44,28 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         command: RawCreate<'_>,
-        standings: &Standings,
+        standings: &DependencyStatuses,
         arrival: Arrival,
-    ) -> Result<Outcome, ReplicaFault> {
+    ) -> Result<CommandOutcome, ReplicaFault> {
         if self.has_old_links(store, standings)? {
-            return Ok(Outcome::LinksTooOld);
+            return Ok(CommandOutcome::LinksTooOld);
         }
         if let Some(refusal) = command.condition.and_then(|condition| self.unmet(command.queue, condition)) {
             return refuse_all(command.items, &refusal);
         }
         let (mut stale, mut known) = (None, Vec::new());
         if let Some(request) = command.request {
-            match self.recall(store, Scope::Batch, request)? {
+            match self.recall(store, RequestScope::Batch, request)? {
                 // The id was used for a batch of another size, so this is not a repeat of it.
                 EarlierRequest::Answered(answer) if answer.ids.len() != command.items.len() => {
-                    let refusal = Refusal::RequestReused { then: answer.ids.len(), now: command.items.len() };
-                    return Ok(Outcome::Created(vec![Err(refusal); command.items.len()]));
+                    let refusal =
+                        CommandRefusal::RequestReused { then: answer.ids.len(), now: command.items.len() };
+                    return Ok(CommandOutcome::Created(vec![Err(refusal); command.items.len()]));
                 }
                 EarlierRequest::Answered(answer) if !answer.ids.contains(&REFUSED) => {
-                    return Ok(Outcome::Created(answer.ids.into_iter().map(|id| Ok(id.into())).collect()));
+                    return Ok(CommandOutcome::Created(
+                        answer.ids.into_iter().map(|id| Ok(id.into())).collect(),
+                    ));
                 }
                 // Some tasks were refused then: try these again, and repeat the answer for the others.
                 EarlierRequest::Answered(answer) => (stale, known) = (Some(answer.at), answer.ids),
@@ -72,7 +75,7 @@ impl Bucket {
         }
         if let Some(queues) = self.queues_full().filter(|_| !self.names.contains_key(command.queue)) {
             // This answer is not stored: the same request can succeed later, when there is room.
-            return refuse_all(command.items, &Refusal::TooManyQueues(queues));
+            return refuse_all(command.items, &CommandRefusal::TooManyQueues(queues));
         }
         let mut items = command.items;
         let mut created = Vec::with_capacity(items.len());
@@ -83,12 +86,12 @@ impl Bucket {
         let mut known_open = BTreeSet::new();
         while let Some(item) = items.next_item()? {
             if let Some(id) = known.get(created.len()).filter(|id| **id != REFUSED) {
-                created.push(Ok(Made::from(*id)));
+                created.push(Ok(CreatedTask::from(*id)));
                 continue;
             }
             let mut item_stale = None;
             if let Some(request) = item.request {
-                match self.recall(store, Scope::Task, request)? {
+                match self.recall(store, RequestScope::Task, request)? {
                     EarlierRequest::Answered(answer)
                         if self.is_outside_window(answer.at, command.condition) =>
                     {
@@ -99,7 +102,7 @@ impl Bucket {
                         let first = first.ok_or_else(|| {
                             ReplicaFault::corrupt("the stored answer to a request has no task")
                         })?;
-                        created.push(Ok(Made::from(*first)));
+                        created.push(Ok(CreatedTask::from(*first)));
                         (in_a_row, new) = (false, true);
                         continue;
                     }
@@ -109,7 +112,7 @@ impl Bucket {
             }
             // This comes after the request ids, so that a task which exists is never reported as refused.
             if self.budget.is_used_up() {
-                created.push(Err(Refusal::OverBudget));
+                created.push(Err(CommandRefusal::OverBudget));
                 in_a_row = false;
                 continue;
             }
@@ -118,7 +121,7 @@ impl Bucket {
                 && let Some(batch) = item.batch()
                 && !self.accepts_members(store, batch)?
             {
-                created.push(Err(Refusal::BatchFinished(batch)));
+                created.push(Err(CommandRefusal::BatchFinished(batch)));
                 in_a_row = false;
                 continue;
             }
@@ -147,7 +150,7 @@ impl Bucket {
             failpoint::reach("push", || item.payload)?;
             if let Some(request) = item.request {
                 let id = made.id;
-                self.remember(store, Scope::Task, request, item_stale, std::iter::once(id), Some(id));
+                self.remember(store, RequestScope::Task, request, item_stale, std::iter::once(id), Some(id));
             }
             in_a_row &= !made.existed;
             created.push(Ok(made));
@@ -159,22 +162,22 @@ impl Bucket {
         {
             let first = created.first().and_then(|result| result.as_ref().ok()).map(|made| made.id);
             let ids = created.iter().map(|result| result.as_ref().map_or(REFUSED, |made| made.id));
-            self.remember(store, Scope::Batch, request, stale, ids, first.filter(|_| in_a_row));
+            self.remember(store, RequestScope::Batch, request, stale, ids, first.filter(|_| in_a_row));
         }
-        Ok(Outcome::Created(created))
+        Ok(CommandOutcome::Created(created))
     }
 
     /// Returns why the condition of a create does not hold.
-    fn unmet(&self, name: &str, condition: Condition) -> Option<Refusal> {
+    fn unmet(&self, name: &str, condition: CreatePrecondition) -> Option<CommandRefusal> {
         match self.named(name) {
             Some((_, queue)) => self.changed(&queue.name, Some(condition.etag)),
-            None => {
-                Some(Refusal::QueueNotFound(QueueName::new(name).expect("validated when the entry was read")))
-            }
+            None => Some(CommandRefusal::QueueNotFound(
+                QueueName::new(name).expect("validated when the entry was read"),
+            )),
         }
     }
 
-    fn is_outside_window(&self, answered_at: Elapsed, condition: Option<Condition>) -> bool {
+    fn is_outside_window(&self, answered_at: Elapsed, condition: Option<CreatePrecondition>) -> bool {
         condition.is_some_and(|condition| answered_at + condition.request_window <= self.time().elapsed)
     }
 
@@ -184,40 +187,40 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         number: u32,
-        effective: &Effective,
-        item: Item<'_>,
-        standings: &Standings,
+        effective: &EffectiveSettings,
+        item: RawTask<'_>,
+        standings: &DependencyStatuses,
         known_open: &mut BTreeSet<TaskId>,
-    ) -> Result<Result<Made, Refusal>, ReplicaFault> {
+    ) -> Result<Result<CreatedTask, CommandRefusal>, ReplicaFault> {
         let mut replaced = None;
         let mut is_unused = false;
         if let Some(key) = &item.key {
             let claim = self.claim(store, number, key)?;
-            if let Claim::Kept(id) | Claim::Debounced(id) | Claim::Coalesced(id) = claim
+            if let KeyClaim::Kept(id) | KeyClaim::Debounced(id) | KeyClaim::Coalesced(id) = claim
                 && let Some(refusal) = self.refuse_merge(store, id, &item, standings)?
             {
                 return Ok(Err(refusal));
             }
             match claim {
-                Claim::Unused => is_unused = true,
-                Claim::Free => {}
-                Claim::From(id) => replaced = self.find(store, id)?.map(|found| (id, found)),
-                Claim::Kept(id) => return Ok(Ok(Made { id, existed: true })),
-                ref claim @ (Claim::Debounced(id) | Claim::Coalesced(id)) => {
+                KeyClaim::Unused => is_unused = true,
+                KeyClaim::Free => {}
+                KeyClaim::From(id) => replaced = self.find(store, id)?.map(|found| (id, found)),
+                KeyClaim::Kept(id) => return Ok(Ok(CreatedTask { id, existed: true })),
+                ref claim @ (KeyClaim::Debounced(id) | KeyClaim::Coalesced(id)) => {
                     let mut item = item;
                     self.defaults(effective, &item).fill(&mut item);
-                    self.debounce(store, id, &item, matches!(claim, Claim::Debounced(_)))?;
-                    return Ok(Ok(Made { id, existed: true }));
+                    self.debounce(store, id, &item, matches!(claim, KeyClaim::Debounced(_)))?;
+                    return Ok(Ok(CreatedTask { id, existed: true }));
                 }
                 // Such a task waits for the one with its key. It cannot wait for others as well.
-                Claim::Behind(id, until) if item.after.is_some() => {
-                    return Ok(Err(Refusal::KeyLeased { key: key.name.into(), id, until }));
+                KeyClaim::Behind(id, until) if item.after.is_some() => {
+                    return Ok(Err(CommandRefusal::KeyLeased { key: key.name.into(), id, until }));
                 }
-                Claim::Behind(id, _) => {
+                KeyClaim::Behind(id, _) => {
                     let made = self.create_behind(store, number, effective, &item, key.name, id)?;
-                    return Ok(made.map(Made::from));
+                    return Ok(made.map(CreatedTask::from));
                 }
-                Claim::Refused(refusal) => return Ok(Err(refusal)),
+                KeyClaim::Refused(refusal) => return Ok(Err(refusal)),
             }
         }
 
@@ -226,7 +229,7 @@ impl Bucket {
             && found.state.phase() != TaskState::Dead
             && let Some(conflict) = self.replacement_conflict(store, id, &item)?
         {
-            return Ok(Err(Refusal::KeyConflict { key: key.name.into(), id, conflict }));
+            return Ok(Err(CommandRefusal::KeyConflict { key: key.name.into(), id, conflict }));
         }
 
         let going = replaced.map(|(id, _)| id);
@@ -262,10 +265,10 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
-        new: &Item<'_>,
+        new: &RawTask<'_>,
     ) -> Result<(), ReplicaFault> {
         // The other policies get here only for a dead task, and do not mean to give it up.
-        let replaces = new.key.is_some_and(|key| key.on_conflict == OnConflict::Replace);
+        let replaces = new.key.is_some_and(|key| key.on_conflict == OnKeyConflict::Replace);
         let is_needed =
             self.is_needed(store, id)? && (!replaces || self.replacement_conflict(store, id, new)?.is_some());
         // Cancelling a dead letter would stop it on its way to the dead-letter queue.
@@ -289,23 +292,23 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         number: u32,
-        effective: &Effective,
-        item: &Item<'_>,
+        effective: &EffectiveSettings,
+        item: &RawTask<'_>,
         key: &str,
         holder: TaskId,
-    ) -> Result<Result<TaskId, Refusal>, ReplicaFault> {
+    ) -> Result<Result<TaskId, CommandRefusal>, ReplicaFault> {
         if let Some(refusal) = self.too_many(number, effective, item, false)? {
             return Ok(Err(refusal));
         }
         let mut task = item.to_new_task();
         // The new task runs whether the other one succeeds or fails.
-        (task.after, task.on_failure) = (vec![holder], OnFailure::Run);
+        (task.after, task.on_failure) = (vec![holder], OnDependencyFailure::Run);
         let mut bytes = Vec::with_capacity(item.raw.len() + 32);
         put_item(&mut bytes, &task);
-        let item = Item::read(&mut ByteReader::new(&bytes))?;
+        let item = RawTask::read(&mut ByteReader::new(&bytes))?;
         let id = self.next_id(number);
         self.take_key_next(store, number, key, holder, id);
-        self.create_one(store, number, effective, item, &[Blocker { id: holder, link: None }]).map(Ok)
+        self.create_one(store, number, effective, item, &[OpenDependency { id: holder, link: None }]).map(Ok)
     }
 
     /// Returns a refusal if the queue is full, or if the shard has too many groups for a new one. `leaves` is set if
@@ -313,19 +316,19 @@ impl Bucket {
     pub(super) fn too_many(
         &self,
         number: u32,
-        effective: &Effective,
-        item: &Item<'_>,
+        effective: &EffectiveSettings,
+        item: &RawTask<'_>,
         leaves: bool,
-    ) -> Result<Option<Refusal>, ReplicaFault> {
+    ) -> Result<Option<CommandRefusal>, ReplicaFault> {
         if let Some(group) = item.group
             && let Some(groups) = self.groups_full(number, group)?
         {
-            return Ok(Some(Refusal::TooManyGroups(groups)));
+            return Ok(Some(CommandRefusal::TooManyGroups(groups)));
         }
         let Some(limit) = effective.max_backlog else { return Ok(None) };
         let queue = self.queue(number)?;
         let is_full = queue.stats.backlog() - u64::from(leaves) >= limit;
-        Ok(is_full.then(|| Refusal::BacklogFull { queue: queue.name.clone(), limit }))
+        Ok(is_full.then(|| CommandRefusal::BacklogFull { queue: queue.name.clone(), limit }))
     }
 
     /// Creates a task on behalf of z4, for example for a schedule. Refuses if the queue is full, or the shard has
@@ -334,8 +337,8 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         queue: u32,
-        item: Item<'_>,
-    ) -> Result<Result<TaskId, Refusal>, ReplicaFault> {
+        item: RawTask<'_>,
+    ) -> Result<Result<TaskId, CommandRefusal>, ReplicaFault> {
         let effective = Arc::clone(&self.queue(queue)?.effective);
         if let Some(refusal) = self.too_many(queue, &effective, &item, false)? {
             return Ok(Err(refusal));
@@ -347,9 +350,9 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         queue: u32,
-        effective: &Effective,
-        mut item: Item<'_>,
-        blockers: &[Blocker],
+        effective: &EffectiveSettings,
+        mut item: RawTask<'_>,
+        blockers: &[OpenDependency],
     ) -> Result<TaskId, ReplicaFault> {
         let id = self.next_id(queue);
         self.meta.next_counter += 1;
@@ -379,7 +382,7 @@ impl Bucket {
         stats.pushed += 1;
         stats.bytes += u64::from(state.payload_bytes);
         let name = item.key.map(|key| key.name);
-        let facts = || Facts { key: name, ..Facts::placed(&state, item.group) };
+        let facts = || EventDetails { key: name, ..EventDetails::placed(&state, item.group) };
         self.emit(store, queue, id, EventKind::Created, facts)?;
 
         self.add_result_reader(store, id, &item);
@@ -391,7 +394,7 @@ impl Bucket {
 
     /// Returns the settings that a new task takes from its queue: those that its creator did not specify, and that
     /// differ from z4's built-in defaults.
-    fn defaults(&self, effective: &Effective, item: &Item<'_>) -> Defaults {
+    fn defaults(&self, effective: &EffectiveSettings, item: &RawTask<'_>) -> Defaults {
         if std::ptr::eq(effective, &*self.standard) {
             // The most common case: nobody has set anything for this queue.
             return Defaults::default();
@@ -408,15 +411,16 @@ impl Bucket {
                 .map(|ttl| DurationMs(item.deliver_at(now).since(now).0.saturating_add(ttl.0))),
             max_attempts: Some(effective.max_attempts)
                 .filter(|max| item.max_attempts.is_none() && *max != MAX_ATTEMPTS_DEFAULT),
-            retry: Some(effective.retry).filter(|retry| item.retry.is_none() && *retry != Retry::default()),
+            retry: Some(effective.retry)
+                .filter(|retry| item.retry.is_none() && *retry != RetryPolicy::default()),
         }
     }
 }
 
-fn refuse_all(mut items: List<'_>, refusal: &Refusal) -> Result<Outcome, ReplicaFault> {
+fn refuse_all(mut items: RawList<'_>, refusal: &CommandRefusal) -> Result<CommandOutcome, ReplicaFault> {
     let mut refused = Vec::with_capacity(items.len());
     while items.next_item()?.is_some() {
         refused.push(Err(refusal.clone()));
     }
-    Ok(Outcome::Created(refused))
+    Ok(CommandOutcome::Created(refused))
 }

@@ -3,7 +3,7 @@
 use z4_types::QueueName;
 
 use crate::bucket::Bucket;
-use crate::outcome::Refusal;
+use crate::outcome::CommandRefusal;
 use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
@@ -12,10 +12,10 @@ impl Bucket {
         store: &mut dyn RowStore,
         name: &str,
         etag: Option<u64>,
-    ) -> Result<Result<(), Refusal>, ReplicaFault> {
+    ) -> Result<Result<(), CommandRefusal>, ReplicaFault> {
         let queue = QueueName::new(name).expect("validated when the entry was read");
         let Some((number, record)) = self.named(name) else {
-            return Ok(Err(Refusal::QueueNotFound(queue)));
+            return Ok(Err(CommandRefusal::QueueNotFound(queue)));
         };
         let (tasks, awaited) = (record.tasks() - record.stats.recent, record.stats.awaited);
         let revision = record.config.as_deref().map_or(0, |config| config.revision);
@@ -23,20 +23,20 @@ impl Bucket {
             return Ok(Err(refusal));
         }
         if tasks > 0 {
-            return Ok(Err(Refusal::QueueNotEmpty { queue, tasks }));
+            return Ok(Err(CommandRefusal::QueueNotEmpty { queue, tasks }));
         }
         if awaited > 0 {
             // Other tasks still refer to this queue by its number, and a new queue could get the same number.
-            return Ok(Err(Refusal::QueueAwaited(queue)));
+            return Ok(Err(CommandRefusal::QueueAwaited(queue)));
         }
         if record.stats.has_jobs() {
-            return Ok(Err(Refusal::QueueHasJobs(queue)));
+            return Ok(Err(CommandRefusal::QueueHasJobs(queue)));
         }
         if let Some(schedule) = self.first_schedule(store, number)? {
-            return Ok(Err(Refusal::QueueHasSchedules { queue, schedule }));
+            return Ok(Err(CommandRefusal::QueueHasSchedules { queue, schedule }));
         }
         if !self.forget_keys(store, number)? {
-            return Ok(Err(Refusal::KeysNotEmpty(queue)));
+            return Ok(Err(CommandRefusal::KeysNotEmpty(queue)));
         }
 
         self.trim_finished_batches(store, number, 0)?;

@@ -18,9 +18,9 @@ use std::collections::BTreeSet;
 use z4_types::TaskId;
 
 use crate::bucket::Bucket;
-use crate::codec::Stored as _;
-use crate::command::{EraseTasks, ErasureProgress, ErasureTarget, FollowUp, Target};
-use crate::outcome::Refusal;
+use crate::codec::StoredValue as _;
+use crate::command::{EraseTasks, ErasureProgress, ErasureTarget, FollowUp, TargetTask};
+use crate::outcome::CommandRefusal;
 use crate::rows::key::{self, Callback};
 use crate::workflow::unique_keys::holder;
 use crate::{ReplicaFault, RowStore};
@@ -33,10 +33,10 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         command: &EraseTasks,
-    ) -> Result<Result<ErasureProgress, Refusal>, ReplicaFault> {
+    ) -> Result<Result<ErasureProgress, CommandRefusal>, ReplicaFault> {
         let queue = command.queue.clone();
         let Some((number, _)) = self.named(queue.as_str()) else {
-            return Ok(Err(Refusal::QueueNotFound(queue)));
+            return Ok(Err(CommandRefusal::QueueNotFound(queue)));
         };
 
         let tasks: BTreeSet<_> = command.targets.iter().filter_map(|target| target.task()).collect();
@@ -87,7 +87,7 @@ impl Bucket {
 
         // The cancel refuses a finished task, and the purge one that its queue has not kept.
         let cancelled = self.cancel(store, id)?;
-        let purged = self.purge_if(store, &Target::id(id, None))?;
+        let purged = self.purge_if(store, &TargetTask::id(id, None))?;
 
         // A key window would keep the key's text. But the key may belong to a newer task by now.
         if let Some(name) = task.key

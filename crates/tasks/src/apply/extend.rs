@@ -7,14 +7,14 @@
 use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN, PROGRESS_BYTES_MAX};
 use z4_types::{DurationMs, TaskId, TaskState};
 
-use super::no_report::Unreported;
+use super::no_report::UnreportedReason;
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
 use crate::codec::cut;
-use crate::events::event::{EventKind, Facts};
+use crate::events::event::{EventDetails, EventKind};
 use crate::lifecycle::{LeaseTerm, Status};
-use crate::outcome::Settled;
-use crate::rows::{Run, State, Texts};
+use crate::outcome::SettleResult;
+use crate::rows::{RunFlags, State, Texts};
 use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
@@ -28,9 +28,10 @@ impl Bucket {
         state: &State,
         ttl: DurationMs,
         progress: Option<&str>,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         let extended = state.leased_until(self.lease_end(state, ttl)?);
-        let run = if state.run == Run::Held && state.has_deadline() { Run::Begun } else { state.run };
+        let run =
+            if state.run == RunFlags::Held && state.has_deadline() { RunFlags::Begun } else { state.run };
         self.change_lease(store, id, state, &State { run, ..extended }, progress)
     }
 
@@ -42,10 +43,10 @@ impl Bucket {
         id: TaskId,
         state: &State,
         span: DurationMs,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         if state.phase() == TaskState::Leased {
             return match span {
-                DurationMs(0) => self.end_unreported(store, id, state, Unreported::Expired),
+                DurationMs(0) => self.end_unreported(store, id, state, UnreportedReason::Expired),
                 _ => self.extend(store, id, state, span, None),
             };
         }
@@ -56,8 +57,8 @@ impl Bucket {
         self.wait_out(&mut later, span);
         let due =
             self.wait_again(store, id, Some(state), &mut later, self.time().wall + span, texts.as_texts())?;
-        self.emit(store, state.queue, id, EventKind::Updated, || Facts::placed(&later, None))?;
-        Ok(Settled::Extended(due))
+        self.emit(store, state.queue, id, EventKind::Updated, || EventDetails::placed(&later, None))?;
+        Ok(SettleResult::Extended(due))
     }
 
     /// Extends a lease for a consumer that is too busy to do so. A task whose time limit has not started yet is left
@@ -68,7 +69,7 @@ impl Bucket {
         id: TaskId,
         state: &State,
         ttl: DurationMs,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         let has_limit = state.time_limit.0 > 0 || self.queue(state.queue)?.effective.time_limit.is_some();
         let is_left_out =
             has_limit && !state.has_deadline() && state.interruptions >= INTERRUPTIONS_TO_ISOLATE;
@@ -84,9 +85,9 @@ impl Bucket {
         state: &State,
         ttl: DurationMs,
         is_alone: bool,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         let extended = state.leased_until(self.lease_end(state, ttl)?);
-        let mut changed = State { run: if is_alone { Run::Alone } else { Run::Begun }, ..extended };
+        let mut changed = State { run: if is_alone { RunFlags::Alone } else { RunFlags::Begun }, ..extended };
         if is_alone && !state.has_deadline() {
             self.start_attempt(&mut changed, false)?;
         }
@@ -100,7 +101,7 @@ impl Bucket {
         id: TaskId,
         state: &State,
         ttl: DurationMs,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         let at = self.lease_end(state, ttl)?.max(state.lease().until);
         let now = self.time().elapsed;
         let earlier = self.absences.total(state.token, now);
@@ -127,7 +128,7 @@ impl Bucket {
         state: &State,
         changed: &State,
         progress: Option<&str>,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         if changed != state || progress.is_some() {
             let before = self.texts(store, id)?;
             let progress = progress.map_or(&*before.progress, |progress| cut(progress, PROGRESS_BYTES_MAX));
@@ -140,6 +141,6 @@ impl Bucket {
             // a new key.
             self.start_lease(store, id, changed, owner, false)?;
         }
-        Ok(Settled::Extended(self.time().wall_at(changed.lease().until)))
+        Ok(SettleResult::Extended(self.time().wall_at(changed.lease().until)))
     }
 }

@@ -4,10 +4,10 @@ use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{ClusterVersion, DurationMs, Millis, TaskId};
 
 use crate::bucket::Bucket;
-use crate::command::Retry;
-use crate::events::event::{EventKind, Facts};
+use crate::command::RetryPolicy;
+use crate::events::event::{EventDetails, EventKind};
 use crate::lifecycle::backoff;
-use crate::outcome::Settled;
+use crate::outcome::SettleResult;
 use crate::rows::{State, Texts, key, read_unlabelled_body};
 use crate::{ReplicaFault, RowStore};
 
@@ -35,7 +35,7 @@ impl Bucket {
         leased: &State,
         next_try: NextTry,
         texts: Texts<'_>,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         let leased = &self.pass_key_on_if_needed(store, id, leased)?;
         let mut state = State { failures: leased.failures.saturating_add(1), ..*leased };
         let (mut max_attempts, policy) = leased.policy.map_or_else(|| policy(store, id), Ok)?;
@@ -52,7 +52,7 @@ impl Bucket {
         };
         let due = (self.time().wall + wait).min(Millis::MAX_NAMEABLE);
         if let Some(due) = self.yield_to_next(store, id, leased, due, texts.last_error)? {
-            return Ok(Settled::Retried(due));
+            return Ok(SettleResult::Retried(due));
         }
         self.remove_lease(store, leased)?;
         if matches!(next_try, NextTry::Never) || state.failures >= max_attempts {
@@ -64,23 +64,23 @@ impl Bucket {
             self.move_if_wanted(store, id)?;
             self.queue_mut(state.queue)?.deaths += 1;
             self.die(store, id, Some(leased), state, texts)?;
-            return Ok(Settled::Dead);
+            return Ok(SettleResult::Dead);
         }
-        let facts = || Facts::failed(&state, texts.last_error, Some(due));
+        let facts = || EventDetails::failed(&state, texts.last_error, Some(due));
         self.emit(store, state.queue, id, EventKind::Failed, facts)?;
         if self.may_hold(leased)? {
-            return self.hold_up(store, id, Some(leased), &mut state, due, texts).map(Settled::Retried);
+            return self.hold_up(store, id, Some(leased), &mut state, due, texts).map(SettleResult::Retried);
         }
 
         // A group waits for only one failed task. The others of its run must keep their places too.
         let due = if leased.history.is_in_run && wait.0 == 0 { leased.next_try } else { due };
         self.wait_out(&mut state, wait);
-        self.wait_again(store, id, Some(leased), &mut state, due, texts).map(Settled::Retried)
+        self.wait_again(store, id, Some(leased), &mut state, due, texts).map(SettleResult::Retried)
     }
 }
 
 /// Reads from the task's body row how many attempts it has and how long it waits between them.
-fn policy(store: &dyn RowStore, id: TaskId) -> Result<(u32, Retry), ReplicaFault> {
+fn policy(store: &dyn RowStore, id: TaskId) -> Result<(u32, RetryPolicy), ReplicaFault> {
     let value = store
         .get(&key::body(id))?
         .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} lost its body row")))?;

@@ -13,15 +13,15 @@ use z4_types::limits::REASON_BYTES_MAX;
 use z4_types::{DurationMs, Millis, PlantedBug, TaskId};
 
 use crate::bucket::Bucket;
-use crate::codec::{ByteReader, Item, cut, put_item};
-use crate::command::{Due, Fire, Firing, RunSchedule};
-use crate::outcome::{Fired, Refusal, ScheduleRun};
+use crate::codec::{ByteReader, RawTask, cut, put_item};
+use crate::command::{DueTime, FireSchedule, RunSchedule, ScheduleFiring};
+use crate::outcome::{CommandRefusal, FireScheduleResult, RunScheduleResult};
 use crate::request_ids::EarlierRequest;
-use crate::rows::key::Scope;
+use crate::rows::key::RequestScope;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{Definition, Progress};
 use crate::schedule::slots::definition_row;
-use crate::schedule::{LastRun, Overlap, SlotFate};
+use crate::schedule::{LastRun, OverlapPolicy, ScheduleSlotOutcome};
 use crate::{ReplicaFault, RowStore};
 
 /// A task that a schedule should create, and the time for which the schedule creates it.
@@ -41,10 +41,10 @@ enum RunResult {
     Created(TaskId),
     Buffered(TaskId),
     Overlapped(TaskId),
-    Refused(Refusal),
+    Refused(CommandRefusal),
 }
 
-impl From<RunResult> for Fired {
+impl From<RunResult> for FireScheduleResult {
     fn from(result: RunResult) -> Self {
         match result {
             RunResult::Created(task) => Self::Created(task),
@@ -56,37 +56,48 @@ impl From<RunResult> for Fired {
 }
 
 impl Bucket {
-    pub(super) fn fire(&mut self, store: &mut dyn RowStore, fire: &Fire) -> Result<Fired, ReplicaFault> {
+    pub(super) fn fire(
+        &mut self,
+        store: &mut dyn RowStore,
+        fire: &FireSchedule,
+    ) -> Result<FireScheduleResult, ReplicaFault> {
         let name = fire.name.as_str();
         z4_machine::failpoint::reach("schedule", || fire.queue.as_str().as_bytes())?;
         let Some((number, mut progress)) = self.progress(store, fire.queue.as_str(), name)? else {
-            return Ok(Fired::Stale);
+            return Ok(FireScheduleResult::Stale);
         };
         let slot = fire.slot;
         let waits = match fire.firing {
-            Firing::Slot { .. } | Firing::Late { .. } => progress.next == Some(slot),
-            Firing::Buffered { .. } => progress.watched.is_none() && progress.buffered == Some(slot),
+            ScheduleFiring::Slot { .. } | ScheduleFiring::Late { .. } => progress.next == Some(slot),
+            ScheduleFiring::Buffered { .. } => progress.watched.is_none() && progress.buffered == Some(slot),
         };
         let waits = waits || PlantedBug::FireTakesAnySlot.is_on();
         if !waits || Definition::read(&definition_row(store, number, name)?)?.etag != fire.etag {
-            return Ok(Fired::Stale);
+            return Ok(FireScheduleResult::Stale);
         }
         let fired = match fire.firing {
-            Firing::Late { slots, last, next } => {
+            ScheduleFiring::Late { slots, last, next } => {
                 let last = last.max(slot);
                 progress.passed = last;
                 self.set_next_slot(store, number, name, &mut progress, next.filter(|next| *next > last));
                 progress.counts.late = progress.counts.late.saturating_add(slots);
-                self.record_fate(store, number, name, &mut progress, slot, &SlotFate::Late { slots, last });
-                Fired::Late(slots)
+                self.record_fate(
+                    store,
+                    number,
+                    name,
+                    &mut progress,
+                    slot,
+                    &ScheduleSlotOutcome::Late { slots, last },
+                );
+                FireScheduleResult::Late(slots)
             }
-            Firing::Slot { due, next } => {
+            ScheduleFiring::Slot { due, next } => {
                 progress.passed = slot;
                 self.set_next_slot(store, number, name, &mut progress, next.filter(|next| *next > slot));
                 self.run_slot(store, &Run { number, name, slot, due, is_manual: false }, &mut progress)?
                     .into()
             }
-            Firing::Buffered { due } => {
+            ScheduleFiring::Buffered { due } => {
                 self.forget_buffered(store, number, name, &mut progress);
                 self.run_slot(store, &Run { number, name, slot, due, is_manual: false }, &mut progress)?
                     .into()
@@ -100,15 +111,15 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         run: &RunSchedule,
-    ) -> Result<Result<ScheduleRun, Refusal>, ReplicaFault> {
+    ) -> Result<Result<RunScheduleResult, CommandRefusal>, ReplicaFault> {
         let mut stale = None;
         if let Some(request) = run.request {
-            match self.recall(store, Scope::Task, request)? {
+            match self.recall(store, RequestScope::Task, request)? {
                 EarlierRequest::Answered(answer) => {
                     let first = answer.ids.first();
                     let first = first
                         .ok_or_else(|| ReplicaFault::corrupt("the stored answer to a request has no task"))?;
-                    return Ok(Ok(ScheduleRun::Created(*first)));
+                    return Ok(Ok(RunScheduleResult::Created(*first)));
                 }
                 EarlierRequest::TooOld(at) => stale = Some(at),
                 EarlierRequest::Unknown => {}
@@ -117,7 +128,7 @@ impl Bucket {
         let name = run.name.as_str();
         let Some((number, mut progress)) = self.progress(store, run.queue.as_str(), name)? else {
             let (queue, schedule) = (run.queue.clone(), run.name.clone());
-            return Ok(Err(Refusal::ScheduleNotFound { queue, schedule }));
+            return Ok(Err(CommandRefusal::ScheduleNotFound { queue, schedule }));
         };
         let now = self.time().wall;
         let this_run = Run { number, name, slot: now, due: now, is_manual: true };
@@ -126,14 +137,14 @@ impl Bucket {
         Ok(match result {
             RunResult::Created(id) => {
                 if let Some(request) = run.request {
-                    self.remember(store, Scope::Task, request, stale, std::iter::once(id), Some(id));
+                    self.remember(store, RequestScope::Task, request, stale, std::iter::once(id), Some(id));
                 }
-                Ok(ScheduleRun::Created(id))
+                Ok(RunScheduleResult::Created(id))
             }
-            RunResult::Buffered(open) => Ok(ScheduleRun::Buffered { open }),
+            RunResult::Buffered(open) => Ok(RunScheduleResult::Buffered { open }),
             RunResult::Overlapped(open) => {
                 let (queue, schedule) = (run.queue.clone(), run.name.clone());
-                Err(Refusal::ScheduleOverlaps { queue, schedule, open })
+                Err(CommandRefusal::ScheduleOverlaps { queue, schedule, open })
             }
             RunResult::Refused(refusal) => Err(refusal),
         })
@@ -152,21 +163,21 @@ impl Bucket {
         let overlap = schedule.overlap;
         let mut task = schedule.template.to_new_task();
         drop(value);
-        let open = if overlap == Overlap::Allow { None } else { self.open_task(store, progress)? };
+        let open = if overlap == OverlapPolicy::Allow { None } else { self.open_task(store, progress)? };
         if let Some(open) = open {
             let fate = match overlap {
-                Overlap::CancelPrevious => None,
-                Overlap::BufferOne if progress.buffered.is_none() => {
+                OverlapPolicy::CancelPrevious => None,
+                OverlapPolicy::BufferOne if progress.buffered.is_none() => {
                     self.remember_slot(store, name, progress, slot, open);
                     progress.counts.buffered += 1;
-                    Some((SlotFate::Buffered { open }, RunResult::Buffered(open)))
+                    Some((ScheduleSlotOutcome::Buffered { open }, RunResult::Buffered(open)))
                 }
-                Overlap::BufferOne | Overlap::Skip | Overlap::Allow if is_manual => {
+                OverlapPolicy::BufferOne | OverlapPolicy::Skip | OverlapPolicy::Allow if is_manual => {
                     return Ok(RunResult::Overlapped(open));
                 }
-                Overlap::BufferOne | Overlap::Skip | Overlap::Allow => {
+                OverlapPolicy::BufferOne | OverlapPolicy::Skip | OverlapPolicy::Allow => {
                     progress.counts.overlapped += 1;
-                    Some((SlotFate::Overlapped { open }, RunResult::Overlapped(open)))
+                    Some((ScheduleSlotOutcome::Overlapped { open }, RunResult::Overlapped(open)))
                 }
             };
             if let Some((fate, result)) = fate {
@@ -180,7 +191,7 @@ impl Bucket {
             })?;
             self.cancel_one(store, open, &found)?;
         }
-        task.due = Due::At(due);
+        task.due = DueTime::At(due);
         // The TTL counts from the time the task is due, so the jitter must not shorten it.
         let jitter = due.since(self.time().wall);
         task.ttl = task.ttl.map(|ttl| DurationMs(ttl.0.saturating_add(jitter.0)));
@@ -192,21 +203,21 @@ impl Bucket {
         task.metadata.sort();
         let mut bytes = Vec::with_capacity(task.weight() + 64);
         put_item(&mut bytes, &task);
-        let item = Item::read(&mut ByteReader::new(&bytes))?;
+        let item = RawTask::read(&mut ByteReader::new(&bytes))?;
         let (fate, result) = match self.create_in(store, number, item)? {
             Ok(id) => {
                 progress.last = Some(LastRun { slot, task: id });
                 progress.counts.fired += 1;
-                (SlotFate::Fired { task: id, cancelled: open }, RunResult::Created(id))
+                (ScheduleSlotOutcome::Fired { task: id, cancelled: open }, RunResult::Created(id))
             }
             Err(refusal) if is_manual => return Ok(RunResult::Refused(refusal)),
             Err(refusal) => {
                 progress.counts.refused += 1;
                 let why = match &refusal {
-                    Refusal::BacklogFull { queue, limit } => {
+                    CommandRefusal::BacklogFull { queue, limit } => {
                         StoredText::BacklogFull { queue, limit: *limit }.to_string()
                     }
-                    Refusal::TooManyGroups(groups) => StoredText::TooManyGroups(*groups).to_string(),
+                    CommandRefusal::TooManyGroups(groups) => StoredText::TooManyGroups(*groups).to_string(),
                     other => {
                         // In a release, a panic here would stop all replicas at the same entry.
                         debug_assert!(false, "this refusal needs a stored form (ADR-0040): {other}");
@@ -214,7 +225,7 @@ impl Bucket {
                     }
                 };
                 let why = cut(&why, REASON_BYTES_MAX).to_owned();
-                (SlotFate::Refused { why }, RunResult::Refused(refusal))
+                (ScheduleSlotOutcome::Refused { why }, RunResult::Refused(refusal))
             }
         };
         self.record_fate(store, number, name, progress, slot, &fate);

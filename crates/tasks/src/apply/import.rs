@@ -11,16 +11,16 @@ use std::sync::Arc;
 use z4_types::{ByteReader, ClusterVersion, CounterFloor, TaskId, TaskState, labels};
 
 use crate::bucket::Bucket;
-use crate::codec::{Item, put_item};
-use crate::command::{Import, NewTask, OnFailure, Past};
-use crate::events::event::Facts;
+use crate::codec::{RawTask, put_item};
+use crate::command::{ExportedState, ImportTasks, NewTask, OnDependencyFailure};
+use crate::events::event::EventDetails;
 use crate::lifecycle::index::FoundTask;
-use crate::outcome::{Made, Outcome, Refusal};
-use crate::rows::{Defaults, History, State, Texts, key, write_body};
+use crate::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
+use crate::rows::{AttemptHistory, Defaults, State, Texts, key, write_body};
 use crate::workflow::batch::part::batch_part;
-use crate::workflow::dependencies::Blocker;
-use crate::workflow::unique_keys::{Claim, Holder, holder};
-use crate::{EventKind, ReplicaFault, RowStore, Standings};
+use crate::workflow::dependencies::OpenDependency;
+use crate::workflow::unique_keys::{KeyClaim, KeyHolder, holder};
+use crate::{DependencyStatuses, EventKind, ReplicaFault, RowStore};
 
 /// An import gives a task at least this revision, whatever the clock shows. Other tasks rarely reach it.
 const IMPORTED_REVISION_MIN: u32 = 1_000;
@@ -36,13 +36,16 @@ impl Bucket {
     pub(super) fn import(
         &mut self,
         store: &mut dyn RowStore,
-        import: &Import,
-    ) -> Result<Outcome, ReplicaFault> {
+        import: &ImportTasks,
+    ) -> Result<CommandOutcome, ReplicaFault> {
         if self.has_old_links(store, &import.standings)? {
-            return Ok(Outcome::LinksTooOld);
+            return Ok(CommandOutcome::LinksTooOld);
         }
         if let Some(queues) = self.queues_full().filter(|_| self.named(import.queue.as_str()).is_none()) {
-            return Ok(Outcome::Created(vec![Err(Refusal::TooManyQueues(queues)); import.tasks.len()]));
+            return Ok(CommandOutcome::Created(vec![
+                Err(CommandRefusal::TooManyQueues(queues));
+                import.tasks.len()
+            ]));
         }
         let queue = self.intern(store, import.queue.as_str())?;
         self.tune_events(queue)?;
@@ -73,18 +76,18 @@ impl Bucket {
         )?;
         self.skip_ids(store, skipped)?;
 
-        made.resize(import.tasks.len(), Err(Refusal::OverBudget));
-        Ok(Outcome::Created(made))
+        made.resize(import.tasks.len(), Err(CommandRefusal::OverBudget));
+        Ok(CommandOutcome::Created(made))
     }
 
     fn import_one(
         &mut self,
         store: &mut dyn RowStore,
         queue: u32,
-        (task, past): &(NewTask, Past),
-        standings: &Standings,
+        (task, past): &(NewTask, ExportedState),
+        standings: &DependencyStatuses,
         known_open: &mut BTreeSet<TaskId>,
-    ) -> Result<Result<Made, Refusal>, ReplicaFault> {
+    ) -> Result<Result<CreatedTask, CommandRefusal>, ReplicaFault> {
         let (id, mut bytes) = (TaskId::new(past.id.created_at(), queue, past.id.counter()), Vec::new());
 
         // A task that cannot join its batch loses the label, or its follow-ups would be refused.
@@ -96,7 +99,7 @@ impl Bucket {
         }
 
         put_item(&mut bytes, &task);
-        let item = Item::read(&mut ByteReader::new(&bytes))?;
+        let item = RawTask::read(&mut ByteReader::new(&bytes))?;
         self.budget.allow_new_task(&item);
         let found = self.find(store, id)?;
         // Undoing a cancel is what an import is for. And a task that is kept only by default must not be in the way of
@@ -104,12 +107,12 @@ impl Bucket {
         let gives_way =
             |state: State| state.phase() == TaskState::Cancelled || state.history.recent_row.is_some();
         if found.is_some_and(|found| !gives_way(found.state) || past.state.is_finished()) {
-            return Ok(Ok(Made { id, existed: true }));
+            return Ok(Ok(CreatedTask { id, existed: true }));
         }
 
         // Looking up a predecessor can change it, and `found` would then be stale.
         if self.version >= ClusterVersion::THIRD && task.after.contains(&id) {
-            return Ok(Err(Refusal::AfterUnknown(id)));
+            return Ok(Err(CommandRefusal::AfterUnknown(id)));
         }
 
         // An undo must restore the batch too. Tasks from another cluster never had one here, so they can do without.
@@ -117,14 +120,14 @@ impl Bucket {
             && self.version >= ClusterVersion::THIRD
             && self.may_have_failed(store, id)?
         {
-            return Ok(Err(Refusal::BatchNotRejoinable(batch)));
+            return Ok(Err(CommandRefusal::BatchNotRejoinable(batch)));
         }
 
         let ahead = self.ahead_with_key(store, queue, &task)?;
         if let Some(key) = &item.key
             && ahead.is_none()
-            && let Claim::Refused(refusal) = self.claim(store, queue, key)?
-            && !matches!(refusal, Refusal::KeyUsed { id: user, .. } if user == id)
+            && let KeyClaim::Refused(refusal) = self.claim(store, queue, key)?
+            && !matches!(refusal, CommandRefusal::KeyUsed { id: user, .. } if user == id)
         {
             return Ok(Err(refusal));
         }
@@ -173,7 +176,7 @@ impl Bucket {
         self.add_ttl(store, id, state.ttl_at);
         let stats = &mut self.queue_mut(queue)?.stats;
         (stats.pushed, stats.bytes) = (stats.pushed + 1, stats.bytes + u64::from(state.payload_bytes));
-        self.emit(store, queue, id, EventKind::Created, || Facts::placed(&state, item.group))?;
+        self.emit(store, queue, id, EventKind::Created, || EventDetails::placed(&state, item.group))?;
         self.add_result_reader(store, id, &item);
         if blockers.is_empty() {
             self.resume(store, id, state, item.group, past)?;
@@ -212,11 +215,12 @@ impl Bucket {
         queue: u32,
         task: &NewTask,
     ) -> Result<Option<(TaskId, State)>, ReplicaFault> {
-        let (Some(key), &[ahead], OnFailure::Run) = (&task.key, &task.after[..], task.on_failure) else {
+        let (Some(key), &[ahead], OnDependencyFailure::Run) = (&task.key, &task.after[..], task.on_failure)
+        else {
             return Ok(None);
         };
         if self.version < ClusterVersion::SECOND
-            || holder(store, queue, &key.name)? != Some(Holder::open(ahead))
+            || holder(store, queue, &key.name)? != Some(KeyHolder::open(ahead))
         {
             return Ok(None);
         }
@@ -240,10 +244,10 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         mut found: FoundTask,
-    ) -> Result<History, ReplicaFault> {
-        let mut kept = History::default();
+    ) -> Result<AttemptHistory, ReplicaFault> {
+        let mut kept = AttemptHistory::default();
         if found.state.phase() == TaskState::Cancelled {
-            kept = History { recent_row: None, ..found.state.history };
+            kept = AttemptHistory { recent_row: None, ..found.state.history };
             kept.undo_attempt(store, id)?;
             // So their rows are not deleted.
             found.state.history.recorded = 0;
@@ -258,7 +262,7 @@ impl Bucket {
         id: TaskId,
         mut state: State,
         group: Option<&str>,
-        past: &Past,
+        past: &ExportedState,
     ) -> Result<(), ReplicaFault> {
         let texts = Texts { last_error: &past.last_error, progress: &past.progress, ..Texts::default() };
         if past.state == TaskState::Dead {
@@ -290,15 +294,15 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         task: &NewTask,
-        past: &Past,
-        standings: &Standings,
+        past: &ExportedState,
+        standings: &DependencyStatuses,
         known_open: &mut BTreeSet<TaskId>,
-    ) -> Result<Result<Vec<Blocker>, Refusal>, ReplicaFault> {
+    ) -> Result<Result<Vec<OpenDependency>, CommandRefusal>, ReplicaFault> {
         let mut pending =
             NewTask { after: task.after.clone(), on_failure: task.on_failure, ..NewTask::default() };
         pending.after.retain(|id| !past.done_dependencies.contains(id));
         let mut bytes = Vec::new();
         put_item(&mut bytes, &pending);
-        self.blockers(store, &Item::read(&mut ByteReader::new(&bytes))?, None, standings, known_open)
+        self.blockers(store, &RawTask::read(&mut ByteReader::new(&bytes))?, None, standings, known_open)
     }
 }

@@ -25,15 +25,15 @@ use crate::clock::{BucketTime, Elapsed};
 use crate::codec::{RawLease, cut};
 use crate::containment::budget::WorkKind;
 use crate::counts::prompt::block_of;
-use crate::fair::{Groups, Number, ReadAhead};
+use crate::fair::{GroupNumber, Groups, ReadAhead};
 use crate::groups::chunks::GroupLine;
 use crate::groups::heads;
 use crate::lifecycle::{Candidate, LeaseTerm, Status};
-use crate::outcome::{Leased, Outcome, Pick};
+use crate::outcome::{CommandOutcome, LeaseResult, LeasedTask};
 use crate::queue::Line;
-use crate::rows::head::{First, Head, Point};
+use crate::rows::head::{FirstRow, IndexHead, IndexPoint};
 use crate::rows::prefetch::{load, load_lines, load_tasks};
-use crate::rows::{Scheduled, State, key};
+use crate::rows::{ScheduledRow, State, key};
 use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many payload bytes of expired tasks one command ends. It chooses all tasks before it reads any of them, so it
@@ -56,7 +56,7 @@ struct Budget {
 
 impl Budget {
     /// Subtracts a task from the budget. Returns false if it does not fit.
-    fn take(&mut self, row: &Scheduled) -> bool {
+    fn take(&mut self, row: &ScheduledRow) -> bool {
         let bytes = self.bytes.unwrap_or(0).saturating_add(row.payload_bytes.into());
         let fits = if row.ttl_at <= self.now {
             self.expired > 0 && self.expired_bytes > 0
@@ -81,7 +81,7 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         command: &RawLease<'_>,
-    ) -> Result<Outcome, ReplicaFault> {
+    ) -> Result<CommandOutcome, ReplicaFault> {
         let BucketTime { wall, elapsed } = self.time();
         let named = self.named(command.queue);
         let ttl = match command.ttl {
@@ -101,7 +101,11 @@ impl Bucket {
             }
             _ => {
                 let queue = QueueName::new(command.queue).expect("validated when the entry was read");
-                return Ok(Outcome::Leased(Leased { queue, until: shown_until, picks: Vec::new() }));
+                return Ok(CommandOutcome::Leased(LeaseResult {
+                    queue,
+                    until: shown_until,
+                    picks: Vec::new(),
+                }));
             }
         };
         let expired_bytes = match self.is_metered() {
@@ -150,7 +154,7 @@ impl Bucket {
             self.queue_mut(queue)?.took(picks.len() as u64, first.token, elapsed);
         }
         let name = self.queue(queue)?.name.clone();
-        Ok(Outcome::Leased(Leased { queue: name, until: shown_until, picks }))
+        Ok(CommandOutcome::Leased(LeaseResult { queue: name, until: shown_until, picks }))
     }
 
     /// Adds the tasks that the scheduler chooses to `candidates`, and counts them against the limits of their
@@ -185,8 +189,8 @@ impl Bucket {
             // A lease needs the first task of a line, and the one behind it.
             let upcoming = groups.upcoming(now).take(budget.tasks as usize);
             let lines = upcoming.map(|(group, priority, head)| (line(group, priority), head));
-            let unread =
-                lines.filter(|(line, head)| line.group != Number::UNGROUPED && !fronts.has(*line, *head, 2));
+            let unread = lines
+                .filter(|(line, head)| line.group != GroupNumber::UNGROUPED && !fronts.has(*line, *head, 2));
             load_lines(store, &Vec::from_iter(unread.map(|(line, head)| line.row(head))));
         }
 
@@ -196,7 +200,7 @@ impl Bucket {
             let left = budget.tasks as usize;
             let (row, next) =
                 ahead.take(groups, &choice, left, |choice, from, count, rows| match choice.group {
-                    Number::UNGROUPED => fetch(store, number, choice.priority, from, count, rows),
+                    GroupNumber::UNGROUPED => fetch(store, number, choice.priority, from, count, rows),
                     group => fronts.read(store, line(group, choice.priority), from, count, rows),
                 })?;
             if !budget.take(&row) {
@@ -209,12 +213,12 @@ impl Bucket {
                 run = in_runs.then(|| groups.next_in_run(&choice, now)).flatten();
             }
             let (at, id) = choice.head;
-            let group = Some(choice.group).filter(|group| *group != Number::UNGROUPED);
+            let group = Some(choice.group).filter(|group| *group != GroupNumber::UNGROUPED);
             if group.is_none() {
                 // The tasks picked so far are removed below. Then this one is the first of its priority.
                 let line = queue.lines.iter().find(|line| line.priority == choice.priority);
                 let line = line.expect("it was fed");
-                line.head.set(next.map_or(Head::EMPTY, Head::at));
+                line.head.set(next.map_or(IndexHead::EMPTY, IndexHead::at));
             }
             let (place, id) = (Millis(at), TaskId(id));
             candidates.push(Candidate { group, priority: choice.priority, place, id, row });
@@ -243,10 +247,10 @@ impl Bucket {
         candidate: &Candidate,
         until: Elapsed,
         command: &RawLease<'_>,
-    ) -> Result<Pick, ReplicaFault> {
+    ) -> Result<LeasedTask, ReplicaFault> {
         let Candidate { place, id, row, .. } = *candidate;
         let state = self.lease_one(store, candidate, until, command)?;
-        Ok(Pick {
+        Ok(LeasedTask {
             id,
             token: state.token,
             deliver_at: state.deliver_at,
@@ -285,15 +289,15 @@ fn fetch(
     store: &dyn RowReader,
     queue: u32,
     priority: u8,
-    from: Point,
+    from: IndexPoint,
     count: usize,
-    rows: &mut Vec<(Point, Scheduled)>,
+    rows: &mut Vec<(IndexPoint, ScheduledRow)>,
 ) -> Result<(), ReplicaFault> {
     let end = rows.len() + count;
     let from = key::schedule(queue, priority, Millis(from.0), TaskId(from.1));
     store.try_scan(&from, &key::schedule_end(queue, priority), |key, value| {
         let (at, id) = key::read_schedule(key)?;
-        rows.push(((at.0, id.0), Scheduled::read(value)?));
+        rows.push(((at.0, id.0), ScheduledRow::read(value)?));
         Ok(rows.len() < end)
     })
 }
@@ -308,20 +312,20 @@ fn collect(
     candidates: &mut Vec<Candidate>,
 ) -> Result<(), ReplicaFault> {
     let (at, id) = match line.head.get().first() {
-        First::Nothing => return Ok(()),
-        First::At((at, _)) if Millis(at) > budget.now => return Ok(()),
-        First::At(point) | First::From(point) => point,
+        FirstRow::Nothing => return Ok(()),
+        FirstRow::At((at, _)) if Millis(at) > budget.now => return Ok(()),
+        FirstRow::At(point) | FirstRow::From(point) => point,
     };
     let from = key::schedule(queue, line.priority, Millis(at), TaskId(id));
-    let mut next = Head::EMPTY;
+    let mut next = IndexHead::EMPTY;
     store.try_scan(&from, &key::schedule_end(queue, line.priority), |key, value| {
         let (place, id) = key::read_schedule(key)?;
-        let row = Scheduled::read(value)?;
+        let row = ScheduledRow::read(value)?;
         if place <= budget.now && budget.take(&row) {
             candidates.push(Candidate { group: None, priority: line.priority, place, id, row });
             return Ok(true);
         }
-        next = Head::at((place.0, id.0));
+        next = IndexHead::at((place.0, id.0));
         Ok(false)
     })?;
 

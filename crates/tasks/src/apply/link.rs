@@ -9,28 +9,30 @@ use z4_types::{BucketId, Millis, PlantedBug, RequestId, TaskId, TaskState};
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
 use crate::codec::{ByteReader, on_failure_byte};
-use crate::command::OnFailure;
-use crate::machine::Machine;
-use crate::rows::key::{self, Scope};
-use crate::rows::{Meta, Remembered};
-use crate::workflow::dependencies::{Ending, read_linked_edge, task_of};
-use crate::workflow::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
+use crate::command::OnDependencyFailure;
+use crate::machine::TaskMachine;
+use crate::rows::key::{self, RequestScope};
+use crate::rows::{Meta, RememberedResponse};
+use crate::workflow::dependencies::{DependencyOutcome, read_linked_edge, task_of};
+use crate::workflow::link::{
+    DependencyLinkCommand, DependencyLinkResult, DependencyNotice, DependencyStatus, DependencyStatuses,
+};
 use crate::workflow::results;
 use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many waiting tasks one `Notify` tells. This takes a few milliseconds.
 const TOLD_PER_NOTIFY: usize = 2_000;
 
-impl Machine {
+impl TaskMachine {
     pub(super) fn link_step(
         &mut self,
         store: &mut dyn RowStore,
-        step: LinkStep,
-    ) -> Result<LinkAnswer, ReplicaFault> {
+        step: DependencyLinkCommand,
+    ) -> Result<DependencyLinkResult, ReplicaFault> {
         match step {
-            LinkStep::Link(to, mut tasks) => {
+            DependencyLinkCommand::Link(to, mut tasks) => {
                 tasks.retain(|task| self.serves(task.bucket()) && task.bucket() != to);
-                let mut standings = Standings::new();
+                let mut standings = DependencyStatuses::new();
                 for task in tasks {
                     self.within(store, task.bucket(), |bucket, store| {
                         // The caller asks again for the tasks that are missing in the answer.
@@ -40,15 +42,15 @@ impl Machine {
                         Ok(())
                     })?;
                 }
-                Ok(LinkAnswer::Standings(standings))
+                Ok(DependencyLinkResult::Standings(standings))
             }
-            LinkStep::Notify(mut notices) => {
+            DependencyLinkCommand::Notify(mut notices) => {
                 notices.retain(|notice| self.serves(notice.to));
                 let (mut handled, mut left) = (Vec::new(), TOLD_PER_NOTIFY);
                 for notice in notices {
                     if notice.is_result_query() {
                         let is_needed = results::has_reader(store, notice.to, notice.task)?;
-                        handled.push(Notice { is_done: !is_needed, ..notice });
+                        handled.push(DependencyNotice { is_done: !is_needed, ..notice });
                         continue;
                     }
 
@@ -63,9 +65,9 @@ impl Machine {
                     }
                     handled.push(notice);
                 }
-                Ok(LinkAnswer::Handled(handled))
+                Ok(DependencyLinkResult::Handled(handled))
             }
-            LinkStep::Forget(mut notices) => {
+            DependencyLinkCommand::Forget(mut notices) => {
                 notices.retain(|notice| self.serves(notice.task.bucket()));
                 for notice in &notices {
                     let row = key::notice(notice.task.bucket(), notice.to, notice.link);
@@ -76,7 +78,7 @@ impl Machine {
                         results::unpin(store, *notice)?;
                     }
                 }
-                Ok(LinkAnswer::Handled(notices))
+                Ok(DependencyLinkResult::Handled(notices))
             }
         }
     }
@@ -88,22 +90,26 @@ impl Bucket {
         store: &mut dyn RowStore,
         task: TaskId,
         to: BucketId,
-    ) -> Result<Standing, ReplicaFault> {
+    ) -> Result<DependencyStatus, ReplicaFault> {
         match self.phase_for_dependent(store, task)? {
-            None => return Ok(Standing::Unknown),
+            None => return Ok(DependencyStatus::Unknown),
             Some(TaskState::Done) if self.is_outcome_forgotten(store, task_of(task))? => {
-                return Ok(Standing::Forgotten);
+                return Ok(DependencyStatus::Forgotten);
             }
-            Some(TaskState::Done) => return self.pin_result(store, task, to).map(|()| Standing::Done),
-            Some(TaskState::Dead | TaskState::Cancelled | TaskState::Expired) => return Ok(Standing::Failed),
+            Some(TaskState::Done) => {
+                return self.pin_result(store, task, to).map(|()| DependencyStatus::Done);
+            }
+            Some(TaskState::Dead | TaskState::Cancelled | TaskState::Expired) => {
+                return Ok(DependencyStatus::Failed);
+            }
             Some(TaskState::Waiting | TaskState::Leased | TaskState::Blocked) => {}
         }
         let link = self.next_link();
         let dependent = TaskId::new(Millis(0), u32::from(to.number()) << 16, link);
-        store.insert(&key::edge(task, dependent), &[on_failure_byte(OnFailure::Run)]);
+        store.insert(&key::edge(task, dependent), &[on_failure_byte(OnDependencyFailure::Run)]);
         self.queue_mut(task.queue())?.stats.awaited += 1;
         self.failpoint("link", task.queue())?;
-        Ok(Standing::Open(link))
+        Ok(DependencyStatus::Open(link))
     }
 
     /// Turns a link of a task that has ended into a notice. `dependent` is the other end of the link's edge.
@@ -112,13 +118,19 @@ impl Bucket {
         store: &mut dyn RowStore,
         (task, dependent): (TaskId, TaskId),
         bound: TaskId,
-        ending: Ending,
+        ending: DependencyOutcome,
     ) -> Result<(), ReplicaFault> {
         self.remove_edge(store, task, dependent)?;
         let (to, link) = (dependent.bucket(), dependent.counter());
-        let notice = Notice { task, to, link, bound: bound.counter(), is_done: ending == Ending::Done };
+        let notice = DependencyNotice {
+            task,
+            to,
+            link,
+            bound: bound.counter(),
+            is_done: ending == DependencyOutcome::Done,
+        };
         self.add_notice(store, notice);
-        if ending == Ending::Done {
+        if ending == DependencyOutcome::Done {
             self.pin_result(store, task, to)?;
         }
         Ok(())
@@ -131,7 +143,7 @@ impl Bucket {
         link
     }
 
-    pub(crate) fn add_notice(&mut self, store: &mut dyn RowStore, notice: Notice) {
+    pub(crate) fn add_notice(&mut self, store: &mut dyn RowStore, notice: DependencyNotice) {
         self.buffer.clear();
         notice.write(&mut self.buffer);
         store.insert(&key::notice(self.id, notice.to, notice.link), &self.buffer);
@@ -142,7 +154,7 @@ impl Bucket {
     fn notify(
         &mut self,
         store: &mut dyn RowStore,
-        notice: Notice,
+        notice: DependencyNotice,
         limit: usize,
     ) -> Result<usize, ReplicaFault> {
         // Without a budget we act as if `limit` were reached, so the notice is sent again.
@@ -162,7 +174,7 @@ impl Bucket {
             Ok(waiting.len() < limit)
         })?;
 
-        let ending = if notice.is_done { Ending::Done } else { Ending::Failed };
+        let ending = if notice.is_done { DependencyOutcome::Done } else { DependencyOutcome::Failed };
         let done = self.each_within_budget(store, &waiting, |bucket, store, id| {
             bucket.process_edge(store, notice.task, id, ending)
         })?;
@@ -170,11 +182,22 @@ impl Bucket {
     }
 
     /// Remembers the bound of a notice as long as a request id, and in the same rows.
-    fn remember_notice(&mut self, store: &mut dyn RowStore, notice: Notice) -> Result<(), ReplicaFault> {
+    fn remember_notice(
+        &mut self,
+        store: &mut dyn RowStore,
+        notice: DependencyNotice,
+    ) -> Result<(), ReplicaFault> {
         let earlier = self.notice_of(store, notice.task)?;
         if earlier.is_none_or(|(_, bound)| bound < notice.bound) {
             let (task, bound) = (RequestId(notice.task.0), TaskId(notice.bound.into()));
-            self.remember(store, Scope::Notice, task, earlier.map(|(at, _)| at), once(bound), Some(bound));
+            self.remember(
+                store,
+                RequestScope::Notice,
+                task,
+                earlier.map(|(at, _)| at),
+                once(bound),
+                Some(bound),
+            );
             // The bucket may have no queue yet. It has rows now, so its counters must be stored.
             self.meta.next_counter = self.meta.next_counter.max(Meta::NEW.next_counter + 1);
         }
@@ -198,10 +221,10 @@ impl Bucket {
     pub(super) fn has_old_links(
         &self,
         store: &dyn RowReader,
-        standings: &Standings,
+        standings: &DependencyStatuses,
     ) -> Result<bool, ReplicaFault> {
         for (&task, &standing) in standings {
-            let Standing::Open(link) = standing else { continue };
+            let DependencyStatus::Open(link) = standing else { continue };
             let bound = self.notice_of(store, task)?.map_or(0, |(_, bound)| bound);
             if link < bound.max(self.link_floor(store, task.bucket())?) {
                 return Ok(!PlantedBug::EarlyNoticeLost.is_on());
@@ -212,8 +235,8 @@ impl Bucket {
 
     /// Returns when the last notice of a task has arrived, and its bound.
     fn notice_of(&self, store: &dyn RowReader, task: TaskId) -> Result<Option<(Elapsed, u64)>, ReplicaFault> {
-        let row = store.get(&key::request(self.id, Scope::Notice, RequestId(task.0)))?;
-        let notice = row.map(|value| Remembered::read(&value)).transpose()?;
+        let row = store.get(&key::request(self.id, RequestScope::Notice, RequestId(task.0)))?;
+        let notice = row.map(|value| RememberedResponse::read(&value)).transpose()?;
         Ok(notice.and_then(|notice| Some((notice.at, notice.ids.first()?.0 as u64))))
     }
 

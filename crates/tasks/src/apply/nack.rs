@@ -9,7 +9,7 @@ use z4_types::{DurationMs, TaskId};
 use super::fail::NextTry;
 use crate::bucket::Bucket;
 use crate::codec::cut;
-use crate::outcome::Settled;
+use crate::outcome::SettleResult;
 use crate::rows::{State, Texts};
 use crate::{ReplicaFault, RowStore};
 
@@ -23,7 +23,7 @@ impl Bucket {
         next_try: NextTry,
         slow_group: Option<DurationMs>,
         reason: &str,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         if let Some(span) = slow_group {
             self.slow_group(state, span.min(DurationMs(SLOW_GROUP_MS_MAX)))?;
         }

@@ -23,15 +23,15 @@ use z4_types::{DurationMs, PlantedBug, TaskId};
 use super::fail::NextTry;
 use crate::bucket::Bucket;
 use crate::codec::RawReport;
-use crate::lifecycle::notifications::Revocation;
-use crate::outcome::Settled;
+use crate::lifecycle::notifications::RevocationReason;
+use crate::outcome::SettleResult;
 use crate::rows::stored_texts::StoredText;
-use crate::rows::{Run, State, Texts};
+use crate::rows::{RunFlags, State, Texts};
 use crate::{AttemptOutcome, ReplicaFault, RowStore};
 
 /// Why a lease ends without a report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unreported {
+pub(super) enum UnreportedReason {
     /// The consumer's connection has broken, as it does in a crash.
     Lost,
     /// We have not heard from the consumer. It may only be busy or cut off.
@@ -47,12 +47,12 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         if state.lease().until < state.lease().deadline {
-            return self.end_unreported(store, id, state, Unreported::Expired);
+            return self.end_unreported(store, id, state, UnreportedReason::Expired);
         }
-        self.revoke(store, id, state, Revocation::TimeLimit)?;
-        if state.run == Run::Held {
+        self.revoke(store, id, state, RevocationReason::TimeLimit)?;
+        if state.run == RunFlags::Held {
             let state = State { interruptions: state.interruptions.saturating_add(1), ..*state };
             return self.release(store, id, &state, DurationMs(0));
         }
@@ -66,20 +66,22 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-        how: Unreported,
-    ) -> Result<Settled, ReplicaFault> {
-        self.revoke(store, id, state, Revocation::LeaseLost)?;
+        how: UnreportedReason,
+    ) -> Result<SettleResult, ReplicaFault> {
+        self.revoke(store, id, state, RevocationReason::LeaseLost)?;
         let has_failed = match state.run {
-            Run::Held | Run::Begun => PlantedBug::NeighboursBlamed.is_on(),
-            Run::Alone => how == Unreported::Lost || state.interruptions >= INTERRUPTIONS_TO_ISOLATE,
-            Run::Unmanaged => true,
+            RunFlags::Held | RunFlags::Begun => PlantedBug::NeighboursBlamed.is_on(),
+            RunFlags::Alone => {
+                how == UnreportedReason::Lost || state.interruptions >= INTERRUPTIONS_TO_ISOLATE
+            }
+            RunFlags::Unmanaged => true,
         };
         let interruptions = state.interruptions.saturating_add(1);
         let state = State { interruptions, takes_late_ack: true, ..*state };
         if has_failed {
             self.fail_because(store, id, &state, NextTry::Now, |consumer| match how {
-                Unreported::Expired => StoredText::LeaseExpired { consumer },
-                Unreported::Lost | Unreported::Silent => StoredText::ConsumerLost { consumer },
+                UnreportedReason::Expired => StoredText::LeaseExpired { consumer },
+                UnreportedReason::Lost | UnreportedReason::Silent => StoredText::ConsumerLost { consumer },
             })
         } else {
             self.release(store, id, &state, DurationMs(0))
@@ -93,7 +95,7 @@ impl Bucket {
         state: &State,
         next_try: NextTry,
         why: impl FnOnce(&str) -> StoredText<'_>,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         let before = self.texts(store, id)?;
         let last_error = why(&before.consumer).to_string();
         self.delivery_ended(store, state, Some(&last_error))?;

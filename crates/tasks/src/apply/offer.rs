@@ -6,16 +6,16 @@ use z4_types::{ClusterVersion, QueueName};
 
 use super::create::Arrival;
 use crate::bucket::Bucket;
-use crate::codec::{Stored as _, encode_create, read_create};
+use crate::codec::{StoredValue as _, encode_create, read_create};
 use crate::command::NewTask;
-use crate::outcome::{Made, Outcome, Refusal, Taken};
+use crate::outcome::{CommandOutcome, CommandRefusal, CreatedTask, OfferResult};
 use crate::rows::key;
 use crate::rows::stored_texts::StoredText;
-use crate::workflow::hand_over::{Offer, Receipt, Source};
-use crate::workflow::link::Standings;
+use crate::workflow::hand_over::{HandOverOffer, HandOverReceipt, HandOverSource};
+use crate::workflow::link::DependencyStatuses;
 use crate::{ReplicaFault, RowStore};
 
-impl Refusal {
+impl CommandRefusal {
     /// Returns whether a create was refused only for lack of room or time.
     fn will_pass(&self) -> bool {
         matches!(
@@ -29,24 +29,26 @@ impl Bucket {
     pub(crate) fn take_offer(
         &mut self,
         store: &mut dyn RowStore,
-        offer: Offer,
-    ) -> Result<Taken, ReplicaFault> {
+        offer: HandOverOffer,
+    ) -> Result<OfferResult, ReplicaFault> {
         let receipt_key = key::receipt(self.id, offer.source);
-        let mut taken =
-            Taken { receipt: Receipt::load(store, &receipt_key)?.unwrap_or_default(), ..Taken::default() };
+        let mut taken = OfferResult {
+            receipt: HandOverReceipt::load(store, &receipt_key)?.unwrap_or_default(),
+            ..OfferResult::default()
+        };
         if offer.version != taken.receipt.version {
             return Ok(taken);
         }
 
         // Nobody can take bad rows back, so those of one source must not close the queue to the others.
         let source = match offer.source {
-            Source::Bucket(bucket) => u64::from(bucket.number()),
-            Source::Outbox(id) => id as u64,
+            HandOverSource::Bucket(bucket) => u64::from(bucket.number()),
+            HandOverSource::Outbox(id) => id as u64,
         };
         let class = xxh3_64_with_seed(offer.queue.as_str().as_bytes(), source);
 
         let arrival =
-            if matches!(offer.source, Source::Bucket(_)) { Arrival::FollowUp } else { Arrival::Push };
+            if matches!(offer.source, HandOverSource::Bucket(_)) { Arrival::FollowUp } else { Arrival::Push };
         let mut rows = Vec::new();
         for (row, task) in offer.rows {
             let create = |bucket: &mut Self| {
@@ -68,7 +70,7 @@ impl Bucket {
                 Some(create(self)?)
             };
             let Some(made) = made else {
-                taken.obstacle = Some(Refusal::RowQuarantined(row));
+                taken.obstacle = Some(CommandRefusal::RowQuarantined(row));
                 break;
             };
 
@@ -84,7 +86,7 @@ impl Bucket {
         }
 
         if !rows.is_empty() {
-            taken.receipt = Receipt { version: self.next_token().0, rows };
+            taken.receipt = HandOverReceipt { version: self.next_token().0, rows };
             taken.receipt.save(store, &receipt_key);
         }
         Ok(taken)
@@ -96,10 +98,10 @@ impl Bucket {
         queue: &QueueName,
         task: &NewTask,
         arrival: Arrival,
-    ) -> Result<Result<Made, Refusal>, ReplicaFault> {
+    ) -> Result<Result<CreatedTask, CommandRefusal>, ReplicaFault> {
         let command = encode_create(queue, None, std::slice::from_ref(task));
-        match self.create(store, read_create(&command)?, &Standings::new(), arrival)? {
-            Outcome::Created(mut made) => Ok(made.remove(0)),
+        match self.create(store, read_create(&command)?, &DependencyStatuses::new(), arrival)? {
+            CommandOutcome::Created(mut made) => Ok(made.remove(0)),
             _ => unreachable!("a create without links has no other outcome"),
         }
     }
@@ -110,13 +112,13 @@ impl Bucket {
         store: &mut dyn RowStore,
         queue: &QueueName,
         mut task: NewTask,
-    ) -> Result<Result<Made, Refusal>, ReplicaFault> {
+    ) -> Result<Result<CreatedTask, CommandRefusal>, ReplicaFault> {
         let key = task.surrender_key(self.version).unwrap_or_default();
         task.after.clear();
         let made = self.create_single(store, queue, &task, Arrival::FollowUp)?;
 
         // In a cancelled batch, it has ended already.
-        if let Ok(Made { id, .. }) = made
+        if let Ok(CreatedTask { id, .. }) = made
             && let Some(found) = self.find(store, id)?.filter(|found| !found.state.phase().is_finished())
         {
             self.kill(store, id, &found, StoredText::KeyWasTaken(&key))?;

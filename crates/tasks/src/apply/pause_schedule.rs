@@ -8,10 +8,10 @@ use z4_types::limits::NOTE_BYTES_MAX;
 use crate::bucket::Bucket;
 use crate::codec::cut;
 use crate::command::PauseSchedule;
-use crate::outcome::Refusal;
-use crate::queue::paused::Paused;
+use crate::outcome::CommandRefusal;
+use crate::queue::paused::PauseInfo;
 use crate::rows::Definition;
-use crate::schedule::SlotFate;
+use crate::schedule::ScheduleSlotOutcome;
 use crate::schedule::slots::definition_row;
 use crate::{ReplicaFault, RowStore};
 
@@ -21,7 +21,7 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         pause: &PauseSchedule,
-    ) -> Result<Result<u64, Refusal>, ReplicaFault> {
+    ) -> Result<Result<u64, CommandRefusal>, ReplicaFault> {
         let name = pause.name.as_str();
         let found = self.checked_schedule(store, pause.queue.as_str(), name, pause.etag)?;
         let (number, mut progress) = match found {
@@ -30,7 +30,7 @@ impl Bucket {
         };
         let value = definition_row(store, number, name)?;
         let before = Definition::read(&value)?;
-        let paused = pause.paused.then(|| Paused {
+        let paused = pause.paused.then(|| PauseInfo {
             since: self.time().wall,
             note: cut(&pause.note, NOTE_BYTES_MAX).to_owned(),
             author: cut(&pause.author, NOTE_BYTES_MAX).to_owned(),
@@ -42,7 +42,7 @@ impl Bucket {
         if paused.is_none() && pause.next.is_some_and(|next| next <= progress.passed) {
             // The proposer's clock is behind: this slot has been handled already.
             let (queue, schedule) = (pause.queue.clone(), pause.name.clone());
-            return Ok(Err(Refusal::ScheduleMoved { queue, schedule }));
+            return Ok(Err(CommandRefusal::ScheduleMoved { queue, schedule }));
         }
         let (etag, created_at) = (before.etag + 1, before.created_at);
         let schedule = before.schedule.to_schedule();
@@ -53,7 +53,7 @@ impl Bucket {
         {
             self.forget_buffered(store, number, name, &mut progress);
             progress.counts.dropped += 1;
-            self.record_fate(store, number, name, &mut progress, slot, &SlotFate::Dropped);
+            self.record_fate(store, number, name, &mut progress, slot, &ScheduleSlotOutcome::Dropped);
         }
         let next = pause.next.filter(|_| paused.is_none());
         self.set_next_slot(store, number, name, &mut progress, next);

@@ -22,12 +22,12 @@ use z4_types::{Millis, TaskId, TaskState, TaskStates};
 
 use crate::bucket::Bucket;
 use crate::codec::MalformedBytes;
-use crate::command::{IN_GROUPS, KEYS, LEASED, Purge, PurgeCursor, Target, WALK};
+use crate::command::{IN_GROUPS, KEYS, LEASED, PurgeCursor, PurgeQueue, TargetTask, WALK};
 use crate::groups::chunks;
 use crate::lifecycle::recent::recent_tasks;
-use crate::outcome::{Purged, Refusal};
+use crate::outcome::{CommandRefusal, PurgeResult};
 use crate::rows::key;
-use crate::workflow::unique_keys::Holder;
+use crate::workflow::unique_keys::KeyHolder;
 use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many rows one `Purge` command looks at, including those of tasks that are too new to be purged.
@@ -50,10 +50,10 @@ impl Bucket {
     pub(super) fn purge(
         &mut self,
         store: &mut dyn RowStore,
-        purge: &Purge,
-    ) -> Result<Result<Purged, Refusal>, ReplicaFault> {
+        purge: &PurgeQueue,
+    ) -> Result<Result<PurgeResult, CommandRefusal>, ReplicaFault> {
         let Some((number, _)) = self.named(purge.queue.as_str()) else {
-            return Ok(Err(Refusal::QueueNotFound(purge.queue.clone())));
+            return Ok(Err(CommandRefusal::QueueNotFound(purge.queue.clone())));
         };
         self.write_lines(store);
         if let Some(queue) = self.queues.get_mut(number) {
@@ -65,13 +65,13 @@ impl Bucket {
             // The purged tasks are gone, so the next batch can begin where this one began.
             let first = WALK.into_iter().find(|(states, _)| purge.states.and(*states) == *states);
             let start = first.map(|(_, place)| PurgeCursor { place, key: Vec::new() });
-            return Ok(Ok(Purged { count: count as u32, next: purge.after.clone().or(start) }));
+            return Ok(Ok(PurgeResult { count: count as u32, next: purge.after.clone().or(start) }));
         }
 
         for name in &batch.keys {
             self.forget_key(store, number, name)?;
         }
-        Ok(Ok(Purged { count: batch.found.len() as u32, next }))
+        Ok(Ok(PurgeResult { count: batch.found.len() as u32, next }))
     }
 
     /// Purges tasks until the work budget is used up. Returns how many.
@@ -106,7 +106,7 @@ impl Bucket {
     pub(crate) fn purged_by(
         &self,
         store: &dyn RowReader,
-        purge: &Purge,
+        purge: &PurgeQueue,
     ) -> Result<Vec<TaskId>, ReplicaFault> {
         let Some((number, _)) = self.named(purge.queue.as_str()) else { return Ok(Vec::new()) };
         self.next_batch(store, number, purge).map(|(batch, _)| batch.found)
@@ -116,7 +116,7 @@ impl Bucket {
         &self,
         store: &dyn RowReader,
         number: u32,
-        purge: &Purge,
+        purge: &PurgeQueue,
     ) -> Result<(Batch, Option<PurgeCursor>), ReplicaFault> {
         let mut batch = Batch {
             queue: number,
@@ -146,8 +146,8 @@ impl Bucket {
     pub(super) fn purge_if(
         &mut self,
         store: &mut dyn RowStore,
-        target: &Target,
-    ) -> Result<Result<(), Refusal>, ReplicaFault> {
+        target: &TargetTask,
+    ) -> Result<Result<(), CommandRefusal>, ReplicaFault> {
         let (id, found) = match self.target_in(store, target, TaskStates::ALL)? {
             Ok(task) => task,
             Err(refusal) => return Ok(Err(refusal)),
@@ -242,7 +242,7 @@ impl Batch {
 
     /// Collects a key that is still reserved although its task has ended.
     fn note_key(&mut self, key: &[u8], value: &[u8]) -> Result<(), MalformedBytes> {
-        let holder = Holder::read(value)?;
+        let holder = KeyHolder::read(value)?;
         if !holder.is_open() && holder.id.counter() < self.before.counter() {
             self.keys.push(key::read_task_key(key)?.to_owned());
         }

@@ -7,8 +7,8 @@
 use z4_types::{DurationMs, Millis, TaskState};
 
 use crate::bucket::Bucket;
-use crate::command::Target;
-use crate::outcome::Refusal;
+use crate::command::TargetTask;
+use crate::outcome::CommandRefusal;
 use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
@@ -16,12 +16,12 @@ impl Bucket {
     pub(crate) fn redrive(
         &mut self,
         store: &mut dyn RowStore,
-        target: &Target,
+        target: &TargetTask,
         delay: DurationMs,
-    ) -> Result<Result<Millis, Refusal>, ReplicaFault> {
+    ) -> Result<Result<Millis, CommandRefusal>, ReplicaFault> {
         let (id, dead) = match self.target(store, target)? {
             Ok((id, found)) if found.state.phase() == TaskState::Dead => (id, found.state),
-            Ok((id, _)) => return Ok(Err(Refusal::TaskNotDead(id))),
+            Ok((id, _)) => return Ok(Err(CommandRefusal::TaskNotDead(id))),
             Err(refusal) => return Ok(Err(refusal)),
         };
         if let Some(refusal) = self.refuse_if_moving(store, id)? {

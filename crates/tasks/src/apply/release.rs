@@ -10,8 +10,8 @@ use z4_types::{ClusterVersion, DurationMs, Millis, TaskId};
 
 use crate::bucket::Bucket;
 use crate::codec::RawReport;
-use crate::events::event::{EventKind, Facts};
-use crate::outcome::Settled;
+use crate::events::event::{EventDetails, EventKind};
+use crate::outcome::SettleResult;
 use crate::rows::State;
 use crate::{AttemptOutcome, ReplicaFault, RowStore};
 
@@ -24,7 +24,7 @@ impl Bucket {
         id: TaskId,
         state: &State,
         delay: DurationMs,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         // With a delay, the consumer has put the task off on purpose.
         let now = self.time().wall;
         if let Some(queue) = self.queues.get_mut(state.queue).filter(|_| delay.0 == 0) {
@@ -43,7 +43,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         self.refund(state)?;
 
         // An imported count can be saturated, in which case the lease did not increment it.
@@ -60,7 +60,7 @@ impl Bucket {
         id: TaskId,
         state: &State,
         delay: DurationMs,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         let texts = self.texts(store, id)?;
         let now = self.time().wall;
         let due = match delay.0 {
@@ -73,20 +73,21 @@ impl Bucket {
 
         let state = &self.pass_key_on_if_needed(store, id, state)?;
         if let Some(due) = self.yield_to_next(store, id, state, due, "")? {
-            return Ok(Settled::Released(due));
+            return Ok(SettleResult::Released(due));
         }
         self.remove_lease(store, state)?;
-        let facts = || Facts { next_try: Some(due), ..Facts::of_lease(state) };
+        let facts = || EventDetails { next_try: Some(due), ..EventDetails::of_lease(state) };
         self.emit(store, state.queue, id, EventKind::Released, facts)?;
         if (delay.0 > 0 || state.failures > 0) && self.may_hold(state)? {
             // In a serial group, no other task may overtake one that has failed or has to wait.
             self.hold_up(store, id, Some(state), &mut { *state }, due.max(Millis(1)), texts.as_texts())?;
-            return Ok(Settled::Released(due));
+            return Ok(SettleResult::Released(due));
         }
         let mut waiting = *state;
         if delay.0 > 0 {
             self.wait_out(&mut waiting, delay);
         }
-        self.wait_again(store, id, Some(state), &mut waiting, due, texts.as_texts()).map(Settled::Released)
+        self.wait_again(store, id, Some(state), &mut waiting, due, texts.as_texts())
+            .map(SettleResult::Released)
     }
 }

@@ -5,16 +5,16 @@ use z4_types::{CounterFloor, PlantedBug};
 
 use crate::bucket::Bucket;
 use crate::rows::{Definition, Meta, key};
-use crate::{Machine, Policies, ReplicaFault, RowStore};
+use crate::{Policies, ReplicaFault, RowStore, TaskMachine};
 
 /// The counter of task ids has 48 bits, so it cannot follow the floor. It skips more ids than can have been lost.
 const SKIPPED_IDS: u64 = 1 << 32;
 
-impl Machine {
+impl TaskMachine {
     /// Applies the log entry with which a rescue or a restore begins.
     ///
     /// # Errors
-    /// As [`Machine::apply`].
+    /// As [`TaskMachine::apply`].
     pub fn renew(
         &mut self,
         store: &mut dyn RowStore,

@@ -3,9 +3,9 @@
 use z4_types::{QueueName, TaskState};
 
 use crate::bucket::Bucket;
-use crate::command::Target;
-use crate::outcome::Refusal;
-use crate::workflow::requeue::{Requeue, RequeueState, RequeueStep};
+use crate::command::TargetTask;
+use crate::outcome::CommandRefusal;
+use crate::workflow::requeue::{RequeueCommand, RequeueJob, RequeueState};
 use crate::{ReplicaFault, RowStore};
 
 /// How many requeues a queue remembers.
@@ -16,20 +16,22 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         name: &QueueName,
-        step: RequeueStep,
-    ) -> Result<Result<Requeue, Refusal>, ReplicaFault> {
+        step: RequeueCommand,
+    ) -> Result<Result<RequeueJob, CommandRefusal>, ReplicaFault> {
         let Some((number, queue)) = self.named(name.as_str()) else {
-            return Ok(Err(Refusal::QueueNotFound(name.clone())));
+            return Ok(Err(CommandRefusal::QueueNotFound(name.clone())));
         };
         let total = queue.stats.waiting;
         let mut all = queue.config.as_ref().map(|config| config.requeues.clone()).unwrap_or_default();
 
         let requeue = match (step, all.pop_if(|last| last.is_running())) {
-            (RequeueStep::Start(_), Some(_)) => return Ok(Err(Refusal::RequeueRunning(name.clone()))),
-            (RequeueStep::Start(order), None) => {
+            (RequeueCommand::Start(_), Some(_)) => {
+                return Ok(Err(CommandRefusal::RequeueRunning(name.clone())));
+            }
+            (RequeueCommand::Start(order), None) => {
                 self.entry.has_new_jobs = true;
                 let before = self.next_id(number);
-                Requeue {
+                RequeueJob {
                     id: self.next_token().0,
                     order,
                     before,
@@ -38,22 +40,22 @@ impl Bucket {
                     state: RequeueState::Running,
                 }
             }
-            (RequeueStep::Send { id, tasks }, Some(mut running)) if running.id == id => {
+            (RequeueCommand::Send { id, tasks }, Some(mut running)) if running.id == id => {
                 for (task, to) in tasks {
                     let is_waiting = self
                         .find(store, task)?
                         .is_some_and(|found| found.state.phase() == TaskState::Waiting);
                     if is_waiting && running.includes(task) {
                         running.moved +=
-                            u64::from(self.send_back(store, &Target::id(task, None), to)?.is_ok());
+                            u64::from(self.send_back(store, &TargetTask::id(task, None), to)?.is_ok());
                     }
                 }
                 running
             }
-            (RequeueStep::End { id, state }, Some(running)) if running.id == id => {
-                Requeue { state, ..running }
+            (RequeueCommand::End { id, state }, Some(running)) if running.id == id => {
+                RequeueJob { state, ..running }
             }
-            _ => return Ok(Err(Refusal::NoRequeue(name.clone()))),
+            _ => return Ok(Err(CommandRefusal::NoRequeue(name.clone()))),
         };
 
         all.push(requeue.clone());

@@ -11,10 +11,10 @@
 use z4_types::{ByteReader, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::codec::Item;
+use crate::codec::RawTask;
 use crate::lifecycle::index::FoundTask;
 use crate::rows::{key, read_unlabelled_body};
-use crate::settings::Effective;
+use crate::settings::EffectiveSettings;
 use crate::{ReplicaFault, RowReader, RowStore};
 
 impl Bucket {
@@ -65,14 +65,15 @@ impl Bucket {
         &self,
         store: &dyn RowReader,
         id: TaskId,
-        has_own: fn(&Item<'_>) -> bool,
-    ) -> Result<Option<&Effective>, ReplicaFault> {
+        has_own: fn(&RawTask<'_>) -> bool,
+    ) -> Result<Option<&EffectiveSettings>, ReplicaFault> {
         let settings = &*self.queue(id.queue())?.effective;
         if !settings.retroactive {
             return Ok(None);
         }
         let Some(body) = store.get(&key::body(id))? else { return Ok(None) };
-        let as_created = Item::read_without_labels(&mut ByteReader::new(read_unlabelled_body(&body)?.raw))?;
+        let as_created =
+            RawTask::read_without_labels(&mut ByteReader::new(read_unlabelled_body(&body)?.raw))?;
         Ok((!has_own(&as_created)).then_some(settings))
     }
 }

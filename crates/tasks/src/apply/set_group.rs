@@ -5,7 +5,7 @@ use z4_types::limits::GROUPS_SET_MAX;
 
 use crate::bucket::Bucket;
 use crate::command::SetGroup;
-use crate::outcome::Refusal;
+use crate::outcome::CommandRefusal;
 use crate::rows::{key, write_group_settings};
 use crate::settings::GroupSettings;
 use crate::{ReplicaFault, RowStore};
@@ -15,9 +15,9 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         set: &SetGroup,
-    ) -> Result<Result<GroupSettings, Refusal>, ReplicaFault> {
+    ) -> Result<Result<GroupSettings, CommandRefusal>, ReplicaFault> {
         let Some((number, queue)) = self.named(set.queue.as_str()) else {
-            return Ok(Err(Refusal::QueueNotFound(set.queue.clone())));
+            return Ok(Err(CommandRefusal::QueueNotFound(set.queue.clone())));
         };
         let before = queue.group_settings.get(&*set.group).copied();
         let mut settings = before.unwrap_or_default();
@@ -26,7 +26,10 @@ impl Bucket {
             return Ok(Ok(settings));
         }
         if before.is_none() && queue.group_settings.len() >= GROUPS_SET_MAX {
-            return Ok(Err(Refusal::TooManyGroupsSet { queue: set.queue.clone(), limit: GROUPS_SET_MAX }));
+            return Ok(Err(CommandRefusal::TooManyGroupsSet {
+                queue: set.queue.clone(),
+                limit: GROUPS_SET_MAX,
+            }));
         }
         let key = key::group_settings(number, &set.group);
         if settings == GroupSettings::default() {

@@ -5,7 +5,7 @@
 
 use crate::bucket::Bucket;
 use crate::command::{SetMode, SetQueue};
-use crate::outcome::{QueueSet, Refusal};
+use crate::outcome::{CommandRefusal, SetQueueResult};
 use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
@@ -13,12 +13,12 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         set: &SetQueue,
-    ) -> Result<Result<QueueSet, Refusal>, ReplicaFault> {
+    ) -> Result<Result<SetQueueResult, CommandRefusal>, ReplicaFault> {
         let name = set.queue.as_str();
         let exists = self.names.contains_key(name);
         let refusal = match set.mode {
-            SetMode::Create if exists => Some(Refusal::QueueExists(set.queue.clone())),
-            SetMode::Update if !exists => Some(Refusal::QueueNotFound(set.queue.clone())),
+            SetMode::Create if exists => Some(CommandRefusal::QueueExists(set.queue.clone())),
+            SetMode::Update if !exists => Some(CommandRefusal::QueueNotFound(set.queue.clone())),
             SetMode::Create => None,
             SetMode::Update | SetMode::Upsert => self.changed(&set.queue, set.etag),
         };
@@ -26,7 +26,7 @@ impl Bucket {
             return Ok(Err(refusal));
         }
         if let Some(queues) = self.queues_full().filter(|_| !exists) {
-            return Ok(Err(Refusal::TooManyQueues(queues)));
+            return Ok(Err(CommandRefusal::TooManyQueues(queues)));
         }
         let number = self.intern(store, name)?;
         let before = self.queue(number)?.config.as_deref().cloned().unwrap_or_default();
@@ -40,14 +40,14 @@ impl Bucket {
             self.configure(store, number, |config| (config.settings, config.revision) = (settings, etag))?;
             self.tune_breaker(store, number)?;
         }
-        Ok(Ok(QueueSet { created: !exists, etag }))
+        Ok(Ok(SetQueueResult { created: !exists, etag }))
     }
 
     /// Returns a refusal if the caller expects the queue to have the etag `given`, but it has another one.
-    pub(super) fn changed(&self, queue: &z4_types::QueueName, given: Option<u64>) -> Option<Refusal> {
+    pub(super) fn changed(&self, queue: &z4_types::QueueName, given: Option<u64>) -> Option<CommandRefusal> {
         let config = self.named(queue.as_str()).and_then(|(_, queue)| queue.config.as_deref());
         let etag = config.map_or(0, |config| config.revision);
         let given = given.filter(|given| *given != etag)?;
-        Some(Refusal::QueueChanged { queue: queue.clone(), etag, given })
+        Some(CommandRefusal::QueueChanged { queue: queue.clone(), etag, given })
     }
 }

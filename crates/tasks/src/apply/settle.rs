@@ -9,20 +9,20 @@ use z4_types::limits::REASON_BYTES_MAX;
 use z4_types::{ClusterVersion, TaskId, TaskState, cut};
 
 use super::fail::NextTry;
-use super::no_report::Unreported;
+use super::no_report::UnreportedReason;
 use crate::bucket::Bucket;
 use crate::codec::{RawReport, RawSettlement, RawVerdict};
 use crate::lifecycle::index::state_row;
-use crate::outcome::{Refusal, Settled};
+use crate::outcome::{CommandRefusal, SettleResult};
 use crate::rows::{State, key};
-use crate::{AttemptOutcome, News, ReplicaFault, RowStore};
+use crate::{AttemptOutcome, ReplicaFault, RowStore, TaskNotification};
 
 impl Bucket {
     pub(super) fn settle(
         &mut self,
         store: &mut dyn RowStore,
         settlement: RawSettlement<'_>,
-    ) -> Result<Result<Settled, Refusal>, ReplicaFault> {
+    ) -> Result<Result<SettleResult, CommandRefusal>, ReplicaFault> {
         let RawSettlement { id, token, verdict, .. } = settlement;
         let settled = self.isolated(WorkScope::Task(id), |bucket| bucket.settle_task(store, settlement))?;
         Ok(settled.unwrap_or_else(|| {
@@ -33,11 +33,15 @@ impl Bucket {
                     | RawVerdict::Renew { .. }
                     | RawVerdict::Spare { .. }
             );
-            self.notifications.push(News::Unsettled(id, token, !keeps_lease));
+            self.notifications.push(TaskNotification::Unsettled(id, token, !keeps_lease));
 
             // Hosts of 0.2.0 could not read the precise refusal.
             let is_known = self.version >= ClusterVersion::THIRD;
-            Err(if is_known { Refusal::Quarantined(id) } else { Refusal::LeaseLost { id, token } })
+            Err(if is_known {
+                CommandRefusal::Quarantined(id)
+            } else {
+                CommandRefusal::LeaseLost { id, token }
+            })
         }))
     }
 
@@ -46,7 +50,7 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         settlement: RawSettlement<'_>,
-    ) -> Result<Result<Settled, Refusal>, ReplicaFault> {
+    ) -> Result<Result<SettleResult, CommandRefusal>, ReplicaFault> {
         let RawSettlement { id, verdict, report, .. } = settlement;
         let state = match self.held(store, &settlement)? {
             Err(refusal) => return Ok(Err(refusal)),
@@ -63,7 +67,7 @@ impl Bucket {
                 let nack = RawVerdict::Nack { delay: None, slow_group: None, reason: &reason };
                 self.carry_out(store, id, state, nack, &report)?;
             }
-            return Ok(Err(Refusal::FollowUpsRefused(reason)));
+            return Ok(Err(CommandRefusal::FollowUpsRefused(reason)));
         }
         for follow_up in follow_ups {
             self.send(store, state.queue, follow_up)?;
@@ -78,7 +82,7 @@ impl Bucket {
         mut state: State,
         verdict: RawVerdict<'_>,
         report: &RawReport<'_>,
-    ) -> Result<Settled, ReplicaFault> {
+    ) -> Result<SettleResult, ReplicaFault> {
         let reported = match verdict {
             RawVerdict::Ack { .. } | RawVerdict::AckIfLeased => Some((AttemptOutcome::Succeeded, "")),
             RawVerdict::Nack { reason, .. } | RawVerdict::NackDead { reason } => {
@@ -101,8 +105,8 @@ impl Bucket {
             RawVerdict::NackDead { reason } => self.nack(store, id, &state, NextTry::Never, None, reason),
             RawVerdict::Release { delay } => self.release(store, id, &state, delay),
             RawVerdict::Unsent => self.unsent(store, id, &state),
-            RawVerdict::Lost => self.end_unreported(store, id, &state, Unreported::Lost),
-            RawVerdict::Silent => self.end_unreported(store, id, &state, Unreported::Silent),
+            RawVerdict::Lost => self.end_unreported(store, id, &state, UnreportedReason::Lost),
+            RawVerdict::Silent => self.end_unreported(store, id, &state, UnreportedReason::Silent),
             RawVerdict::Overdue => self.end_overdue(store, id, &state),
             RawVerdict::Renew { ttl } => self.renew(store, id, &state, ttl),
             RawVerdict::Spare { ttl } => self.spare(store, id, &state, ttl),
@@ -117,7 +121,7 @@ impl Bucket {
         &self,
         store: &dyn RowStore,
         settlement: &RawSettlement<'_>,
-    ) -> Result<Result<State, Refusal>, ReplicaFault> {
+    ) -> Result<Result<State, CommandRefusal>, ReplicaFault> {
         let RawSettlement { id, token, verdict, .. } = *settlement;
         if let Some(value) = state_row(store, id)? {
             let (state, _) = State::read(id, &value)?;
@@ -136,11 +140,11 @@ impl Bucket {
             }
             if state.phase().is_finished() {
                 // A finished task may still be stored. The answer must be the same as if it had been deleted.
-                return Ok(Err(Refusal::NotFound(id)));
+                return Ok(Err(CommandRefusal::NotFound(id)));
             }
         } else if store.get(&key::body(id))?.is_none() {
-            return Ok(Err(Refusal::NotFound(id)));
+            return Ok(Err(CommandRefusal::NotFound(id)));
         }
-        Ok(Err(Refusal::LeaseLost { id, token }))
+        Ok(Err(CommandRefusal::LeaseLost { id, token }))
     }
 }

@@ -7,11 +7,13 @@ use std::sync::Arc;
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{BucketId, BucketSet, DurationMs, PlantedBug};
 
-use crate::machine::Machine;
+use crate::machine::TaskMachine;
 use crate::rows::key;
 use crate::transfer::HALTED;
-use crate::transfer::copy::{Chunk, Copier, is_row_of, walk};
-use crate::transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
+use crate::transfer::copy::{Copier, MoveChunk, is_row_of, walk};
+use crate::transfer::{
+    CopiedRow, FrozenShardState, MoveAttempt, MoveCommand, MoveOperation, MovePhase, MoveState,
+};
 use crate::{ReplicaFault, RowReader, RowStore};
 
 /// One step deletes at most this many rows, even if it asks for more. This takes a few milliseconds.
@@ -19,7 +21,7 @@ const DELETED_MAX: u32 = 10_000;
 /// How much longer the pause of a move can have been than the part of it that the target has seen.
 const UNSEEN_MAX: DurationMs = DurationMs::from_secs(1);
 
-impl Machine {
+impl TaskMachine {
     /// Returns what the shard knows about moves.
     #[must_use]
     pub fn move_state(&self) -> &MoveState {
@@ -47,10 +49,10 @@ impl Machine {
     pub fn next_chunk(
         &mut self,
         store: &dyn RowReader,
-        attempt: Attempt,
+        attempt: MoveAttempt,
         number: u64,
         limit: u32,
-    ) -> Result<Option<Chunk>, ReplicaFault> {
+    ) -> Result<Option<MoveChunk>, ReplicaFault> {
         if !self.is_sending(attempt) {
             return Ok(None);
         }
@@ -76,27 +78,27 @@ impl Machine {
         self.copier = None;
     }
 
-    pub(super) fn is_sending(&self, attempt: Attempt) -> bool {
+    pub(super) fn is_sending(&self, attempt: MoveAttempt) -> bool {
         self.transfer.attempt == attempt
-            && matches!(self.transfer.phase, Phase::Sending(_) | Phase::Frozen(..))
+            && matches!(self.transfer.phase, MovePhase::Sending(_) | MovePhase::Frozen(..))
     }
 
     /// Applies a step if it fits, and returns the state afterwards.
     pub(super) fn take_step(
         &mut self,
         store: &mut dyn RowStore,
-        step: MoveStep,
+        step: MoveCommand,
     ) -> Result<MoveState, ReplicaFault> {
-        let (MoveStep { attempt, step }, finished) = (step, self.active.len());
+        let (MoveCommand { attempt, step }, finished) = (step, self.active.len());
         match &step {
-            Step::Start(buckets) => self.start_attempt(store, attempt.number, buckets)?,
-            Step::Prepare(buckets, _) => self.prepare(attempt, buckets),
-            Step::Halt if attempt.number > self.transfer.attempt.number => {
+            MoveOperation::Start(buckets) => self.start_attempt(store, attempt.number, buckets)?,
+            MoveOperation::Prepare(buckets, _) => self.prepare(attempt, buckets),
+            MoveOperation::Halt if attempt.number > self.transfer.attempt.number => {
                 let count = Some(self.transfer.attempt.count).filter(|count| *count >= HALTED);
                 self.transfer.attempt =
-                    Attempt { count: count.unwrap_or(HALTED | self.transfer.epoch()), ..attempt };
+                    MoveAttempt { count: count.unwrap_or(HALTED | self.transfer.epoch()), ..attempt };
             }
-            Step::Settle(buckets) if attempt.number == self.transfer.attempt.number => {
+            MoveOperation::Settle(buckets) if attempt.number == self.transfer.attempt.number => {
                 self.settle(store, buckets)?
             }
             _ => {}
@@ -118,20 +120,20 @@ impl Machine {
     ) -> Result<(), ReplicaFault> {
         let last = self.transfer.attempt;
         let count = match self.transfer.phase.clone() {
-            Phase::Done if number > last.number => 1,
-            Phase::Sending(_) if number == last.number => last.count + 1,
-            Phase::Frozen(_, frozen) if number == last.number => {
+            MovePhase::Done if number > last.number => 1,
+            MovePhase::Sending(_) if number == last.number => last.count + 1,
+            MovePhase::Frozen(_, frozen) if number == last.number => {
                 self.thaw(store, frozen)?;
                 last.count + 1
             }
-            Phase::Released(frozen) if PlantedBug::ReleasedBucketThaws.is_on() => {
+            MovePhase::Released(frozen) if PlantedBug::ReleasedBucketThaws.is_on() => {
                 self.thaw(store, frozen)?;
                 last.count + 1
             }
             _ => return Ok(()),
         };
-        let (closed, attempt) = (self.transfer.closed, Attempt { number, count });
-        self.transfer = MoveState { closed, attempt, buckets: *buckets, phase: Phase::Sending(0) };
+        let (closed, attempt) = (self.transfer.closed, MoveAttempt { number, count });
+        self.transfer = MoveState { closed, attempt, buckets: *buckets, phase: MovePhase::Sending(0) };
         Ok(())
     }
 
@@ -139,7 +141,9 @@ impl Machine {
         let others = self.used_buckets().without(own);
         others.iter().for_each(|id| self.release(id));
         self.transfer.closed = self.transfer.closed.union(&others);
-        if let Phase::Frozen(_, frozen) | Phase::Released(frozen) = std::mem::take(&mut self.transfer.phase) {
+        if let MovePhase::Frozen(_, frozen) | MovePhase::Released(frozen) =
+            std::mem::take(&mut self.transfer.phase)
+        {
             self.transfer.buckets = self.transfer.buckets.intersection(own);
             self.thaw(store, frozen)?;
         }
@@ -150,58 +154,62 @@ impl Machine {
         Ok(())
     }
 
-    fn prepare(&mut self, attempt: Attempt, buckets: &BucketSet) {
+    fn prepare(&mut self, attempt: MoveAttempt, buckets: &BucketSet) {
         // Whatever the step says, we never delete the rows of a bucket that we serve.
         if attempt > self.transfer.attempt && buckets.iter().all(|id| self.bucket(id).is_none()) {
             let closed = self.transfer.closed.union(buckets);
             self.transfer =
-                MoveState { closed, attempt, buckets: *buckets, phase: Phase::Clearing(Vec::new()) };
+                MoveState { closed, attempt, buckets: *buckets, phase: MovePhase::Clearing(Vec::new()) };
         }
     }
 
     fn next_phase(
         &mut self,
         store: &mut dyn RowStore,
-        phase: Phase,
-        step: Step,
-    ) -> Result<Phase, ReplicaFault> {
+        phase: MovePhase,
+        step: MoveOperation,
+    ) -> Result<MovePhase, ReplicaFault> {
         let (buckets, now) = (self.transfer.buckets, self.time);
         Ok(match (phase, step) {
-            (Phase::Clearing(from), Step::Prepare(_, limit)) => delete(store, &buckets, &from, limit)?
-                .map_or(Phase::Receiving(0, now.elapsed), Phase::Clearing),
-            (Phase::Receiving(chunks, _), Step::Rows(number, rows))
+            (MovePhase::Clearing(from), MoveOperation::Prepare(_, limit)) => {
+                delete(store, &buckets, &from, limit)?
+                    .map_or(MovePhase::Receiving(0, now.elapsed), MovePhase::Clearing)
+            }
+            (MovePhase::Receiving(chunks, _), MoveOperation::Rows(number, rows))
                 if number == chunks && rows.iter().all(|(key, _)| is_row_of(&buckets, key)) =>
             {
                 write(store, &rows);
-                Phase::Receiving(chunks + 1, now.elapsed)
+                MovePhase::Receiving(chunks + 1, now.elapsed)
             }
-            (Phase::Receiving(_, last), Step::Adopt(frozen)) => {
+            (MovePhase::Receiving(_, last), MoveOperation::Adopt(frozen)) => {
                 // Only wall clocks can be compared between shards. But if ours is far ahead, leases must not end early.
                 let paused = now.wall.since(frozen.at.wall).min((now.elapsed + UNSEEN_MAX).since(last));
                 self.reopen(store, frozen, paused)?;
-                Phase::Done
+                MovePhase::Done
             }
-            (Phase::Sending(round), Step::Freeze(asked)) if asked == round => {
+            (MovePhase::Sending(round), MoveOperation::Freeze(asked)) if asked == round => {
                 buckets.iter().for_each(|id| self.release(id));
                 self.transfer.closed = self.transfer.closed.union(&buckets);
-                Phase::Frozen(round, Frozen { at: now, policies: (*self.policies).clone() })
+                MovePhase::Frozen(round, FrozenShardState { at: now, policies: (*self.policies).clone() })
             }
-            (Phase::Frozen(round, frozen), Step::Thaw(asked)) if asked == round => {
+            (MovePhase::Frozen(round, frozen), MoveOperation::Thaw(asked)) if asked == round => {
                 self.thaw(store, frozen)?;
-                Phase::Sending(round + 1)
+                MovePhase::Sending(round + 1)
             }
-            (Phase::Frozen(round, frozen), Step::Release(asked)) if asked == round => Phase::Released(frozen),
-            (Phase::Released(_), Step::Delete(limit)) => {
-                delete(store, &buckets, &[], limit)?.map_or(Phase::Done, Phase::Deleting)
+            (MovePhase::Frozen(round, frozen), MoveOperation::Release(asked)) if asked == round => {
+                MovePhase::Released(frozen)
             }
-            (Phase::Deleting(from), Step::Delete(limit)) => {
-                delete(store, &buckets, &from, limit)?.map_or(Phase::Done, Phase::Deleting)
+            (MovePhase::Released(_), MoveOperation::Delete(limit)) => {
+                delete(store, &buckets, &[], limit)?.map_or(MovePhase::Done, MovePhase::Deleting)
+            }
+            (MovePhase::Deleting(from), MoveOperation::Delete(limit)) => {
+                delete(store, &buckets, &from, limit)?.map_or(MovePhase::Done, MovePhase::Deleting)
             }
             (phase, _) => phase,
         })
     }
 
-    fn thaw(&mut self, store: &mut dyn RowStore, frozen: Frozen) -> Result<(), ReplicaFault> {
+    fn thaw(&mut self, store: &mut dyn RowStore, frozen: FrozenShardState) -> Result<(), ReplicaFault> {
         let paused = self.time.elapsed.since(frozen.at.elapsed);
         self.reopen(store, frozen, paused)
     }
@@ -210,7 +218,7 @@ impl Machine {
     fn reopen(
         &mut self,
         store: &mut dyn RowStore,
-        frozen: Frozen,
+        frozen: FrozenShardState,
         paused: DurationMs,
     ) -> Result<(), ReplicaFault> {
         // A new shard may not have the policies yet. Without them it would delete tasks and events that should be kept.

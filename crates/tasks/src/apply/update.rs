@@ -9,18 +9,18 @@ use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{ClusterVersion, DurationMs, Millis, TaskId, TaskState, TaskStates, labels};
 
 use crate::bucket::Bucket;
-use crate::codec::{ByteReader, Item, put_item};
-use crate::command::{Due, NewTask, Retry, Target, UpdateTask, Which};
-use crate::events::event::{EventKind, Facts};
+use crate::codec::{ByteReader, RawTask, put_item};
+use crate::command::{DueTime, NewTask, RetryPolicy, TargetTask, TaskRef, UpdateTask};
+use crate::events::event::{EventDetails, EventKind};
 use crate::lifecycle::index::FoundTask;
-use crate::outcome::{Refusal, Updated};
+use crate::outcome::{CommandRefusal, UpdatedTask};
 use crate::rows::{State, key, read_body, read_defaults, read_unlabelled_body, write_body};
 use crate::workflow::dependencies::first_blockers;
 use crate::{ReplicaFault, RowStore};
 
 /// The new times of an open task that was changed by another create request with the same key.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Debounced {
+pub(crate) struct DebouncedTimes {
     /// The delivery time that the create request asked for. If the task has failed before, it can be tried later
     /// than this.
     pub(crate) deliver_at: Millis,
@@ -35,10 +35,10 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         update: &UpdateTask,
-    ) -> Result<Result<Updated, Refusal>, ReplicaFault> {
+    ) -> Result<Result<UpdatedTask, CommandRefusal>, ReplicaFault> {
         let may_correct = self.version >= ClusterVersion::SECOND && update.due.is_none();
         match self.change(store, update, None)? {
-            Err(Refusal::TaskDead(id)) if may_correct => match self.refuse_if_moving(store, id)? {
+            Err(CommandRefusal::TaskDead(id)) if may_correct => match self.refuse_if_moving(store, id)? {
                 Some(refusal) => Ok(Err(refusal)),
                 None => self.correct_dead(store, id, update).map(Ok),
             },
@@ -52,7 +52,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         update: &UpdateTask,
-    ) -> Result<Updated, ReplicaFault> {
+    ) -> Result<UpdatedTask, ReplicaFault> {
         let dead = self.find(store, id)?.expect("the task was just found to be dead").state;
         let texts = self.texts(store, id)?;
 
@@ -60,12 +60,12 @@ impl Bucket {
         self.rewrite_body(store, id, update, false, &mut state)?;
         self.write_state(store, id, Some(&dead), &state, texts.as_texts());
 
-        self.emit(store, state.queue, id, EventKind::Updated, || Facts {
+        self.emit(store, state.queue, id, EventKind::Updated, || EventDetails {
             next_try: None,
-            ..Facts::placed(&state, None)
+            ..EventDetails::placed(&state, None)
         })?;
         let etag = self.meta.floor + u64::from(state.revision.saturating_add(1));
-        Ok(Updated { id, etag, next_try: state.next_try })
+        Ok(UpdatedTask { id, etag, next_try: state.next_try })
     }
 
     /// Changes a task that is waiting. `debounced` is set if the reason is a create request with the same key, and
@@ -74,8 +74,8 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         update: &UpdateTask,
-        debounced: Option<Debounced>,
-    ) -> Result<Result<Updated, Refusal>, ReplicaFault> {
+        debounced: Option<DebouncedTimes>,
+    ) -> Result<Result<UpdatedTask, CommandRefusal>, ReplicaFault> {
         let (id, found) = match self.waiting(store, &update.target)? {
             Ok(found) => found,
             Err(refusal) => return Ok(Err(refusal)),
@@ -97,23 +97,24 @@ impl Bucket {
         }
         let due = match update.due {
             None => state.next_try,
-            Some(Due::Now) => self.time().wall,
-            Some(Due::At(at)) => at,
-            Some(Due::After(delay)) => self.time().wall + delay,
+            Some(DueTime::Now) => self.time().wall,
+            Some(DueTime::At(at)) => at,
+            Some(DueTime::After(delay)) => self.time().wall + delay,
         };
         let due = due.min(Millis::MAX_NAMEABLE);
         if let Some(asked) = update.due {
             state.deliver_at = match (debounced, asked) {
                 (Some(debounced), _) => debounced.deliver_at,
                 // The requested delivery time of a task that has failed before can be earlier than now.
-                (None, Due::Now) => state.deliver_at.min(due),
+                (None, DueTime::Now) => state.deliver_at.min(due),
                 (None, _) => due,
             };
-            state.is_dated = debounced.map_or(matches!(asked, Due::At(_)), |debounced| debounced.is_dated);
+            state.is_dated =
+                debounced.map_or(matches!(asked, DueTime::At(_)), |debounced| debounced.is_dated);
             state.retry_at = None;
         }
         match debounced {
-            Some(Debounced { ttl_at, .. }) => self.set_ttl(store, id, &mut state, ttl_at),
+            Some(DebouncedTimes { ttl_at, .. }) => self.set_ttl(store, id, &mut state, ttl_at),
             None => self.postpone_ttl(store, id, &mut state, due),
         }
         if let Some(until) = held_until {
@@ -128,9 +129,13 @@ impl Bucket {
             self.wait_again(store, id, before, &mut state, due, texts.as_texts())?;
         }
         let next_try = state.tried_at(self.time());
-        let facts = || Facts { next_try: Some(next_try), ..Facts::placed(&state, None) };
+        let facts = || EventDetails { next_try: Some(next_try), ..EventDetails::placed(&state, None) };
         self.emit(store, state.queue, id, EventKind::Updated, facts)?;
-        Ok(Ok(Updated { id, etag: self.meta.floor + u64::from(state.revision.saturating_add(1)), next_try }))
+        Ok(Ok(UpdatedTask {
+            id,
+            etag: self.meta.floor + u64::from(state.revision.saturating_add(1)),
+            next_try,
+        }))
     }
 
     /// Makes sure that a blocked task is not tried before `until`, even if the tasks that it waits for end
@@ -147,7 +152,7 @@ impl Bucket {
         (state.next_try, state.is_dated) = (until, false);
         let texts = self.texts(store, id)?;
         self.write_state(store, id, Some(&found.state), &state, texts.as_texts());
-        self.emit(store, state.queue, id, EventKind::Updated, || Facts::placed(&state, None))
+        self.emit(store, state.queue, id, EventKind::Updated, || EventDetails::placed(&state, None))
     }
 
     /// Postpones the end of a task's TTL: if the task is tried later than planned, it also expires that much later.
@@ -162,8 +167,8 @@ impl Bucket {
     pub(super) fn run_now(
         &mut self,
         store: &mut dyn RowStore,
-        target: Target,
-    ) -> Result<Result<Updated, Refusal>, ReplicaFault> {
+        target: TargetTask,
+    ) -> Result<Result<UpdatedTask, CommandRefusal>, ReplicaFault> {
         let (id, state) = match self.waiting(store, &target)? {
             Err(refusal) => return Ok(Err(refusal)),
             Ok((id, found)) => (id, found.state),
@@ -175,9 +180,9 @@ impl Bucket {
         let next_try = state.tried_at(self.time());
         if next_try <= self.time().wall {
             // The task is due already. It keeps its place before the tasks that became due after it.
-            return Ok(Ok(Updated { id, etag: self.meta.floor + u64::from(state.revision), next_try }));
+            return Ok(Ok(UpdatedTask { id, etag: self.meta.floor + u64::from(state.revision), next_try }));
         }
-        let due = Some(Due::Now);
+        let due = Some(DueTime::Now);
         self.update(store, &UpdateTask { target, due, priority: None, payload: None, metadata: None })
     }
 
@@ -185,8 +190,8 @@ impl Bucket {
     pub(crate) fn target(
         &self,
         store: &dyn RowStore,
-        target: &Target,
-    ) -> Result<Result<(TaskId, FoundTask), Refusal>, ReplicaFault> {
+        target: &TargetTask,
+    ) -> Result<Result<(TaskId, FoundTask), CommandRefusal>, ReplicaFault> {
         self.target_in(store, target, TaskStates::OPEN)
     }
 
@@ -194,31 +199,38 @@ impl Bucket {
     pub(super) fn target_in(
         &self,
         store: &dyn RowStore,
-        target: &Target,
+        target: &TargetTask,
         states: TaskStates,
-    ) -> Result<Result<(TaskId, FoundTask), Refusal>, ReplicaFault> {
+    ) -> Result<Result<(TaskId, FoundTask), CommandRefusal>, ReplicaFault> {
         let id = match &target.which {
-            Which::Id(id) => *id,
-            Which::Key { queue, key } => match self.open_by_key(store, queue, key)? {
+            TaskRef::Id(id) => *id,
+            TaskRef::Key { queue, key } => match self.open_by_key(store, queue, key)? {
                 Ok(id) => id,
                 Err(refusal) => return Ok(Err(refusal)),
             },
         };
         let found = self.find(store, id)?.filter(|found| states.contains(found.state.phase()));
-        let Some(found) = found else { return Ok(Err(Refusal::NotFound(id))) };
+        let Some(found) = found else { return Ok(Err(CommandRefusal::NotFound(id))) };
         let revision = self.meta.floor + u64::from(found.state.revision);
         Ok(match target.etag {
-            Some(given) if given != revision => Err(Refusal::TaskChanged { id, etag: revision, given }),
+            Some(given) if given != revision => {
+                Err(CommandRefusal::TaskChanged { id, etag: revision, given })
+            }
             _ => Ok((id, found)),
         })
     }
 
     /// Returns the refusal for a change that is not possible while a task waits for others.
-    fn blocked(&self, store: &dyn RowStore, id: TaskId, state: &State) -> Result<Refusal, ReplicaFault> {
+    fn blocked(
+        &self,
+        store: &dyn RowStore,
+        id: TaskId,
+        state: &State,
+    ) -> Result<CommandRefusal, ReplicaFault> {
         let first = first_blockers(store, id, 1)?.first().copied();
         let first = first
             .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} is blocked, but waits for no task")))?;
-        Ok(Refusal::TaskBlocked { id, blockers: state.blockers(), first })
+        Ok(CommandRefusal::TaskBlocked { id, blockers: state.blockers(), first })
     }
 
     /// Returns a task that is waiting for its due time or for other tasks. Refuses if it is leased, dead or
@@ -226,13 +238,13 @@ impl Bucket {
     fn waiting(
         &self,
         store: &dyn RowStore,
-        target: &Target,
-    ) -> Result<Result<(TaskId, FoundTask), Refusal>, ReplicaFault> {
+        target: &TargetTask,
+    ) -> Result<Result<(TaskId, FoundTask), CommandRefusal>, ReplicaFault> {
         Ok(self.target(store, target)?.and_then(|(id, found)| match found.state.phase() {
             TaskState::Leased => {
-                Err(Refusal::TaskLeased { id, until: self.time().wall_at(found.state.lease().until) })
+                Err(CommandRefusal::TaskLeased { id, until: self.time().wall_at(found.state.lease().until) })
             }
-            TaskState::Dead => Err(Refusal::TaskDead(id)),
+            TaskState::Dead => Err(CommandRefusal::TaskDead(id)),
             _ => Ok((id, found)),
         }))
     }
@@ -286,7 +298,7 @@ impl Bucket {
         drop(value);
         let mut raw = Vec::new();
         put_item(&mut raw, &task);
-        let item = Item::read(&mut ByteReader::new(&raw))?;
+        let item = RawTask::read(&mut ByteReader::new(&raw))?;
         self.note_body(state.queue, &item)?;
         let stats = &mut self.queue_mut(state.queue)?.stats;
         stats.forget_payload(state.payload_bytes);
@@ -306,7 +318,7 @@ impl Bucket {
         store: &dyn RowStore,
         id: TaskId,
         queue: u32,
-    ) -> Result<Option<(u32, Retry)>, ReplicaFault> {
+    ) -> Result<Option<(u32, RetryPolicy)>, ReplicaFault> {
         let value = store
             .get(&key::body(id))?
             .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} lost its body row")))?;

@@ -6,19 +6,19 @@ use z4_types::{BucketId, TaskId};
 
 use super::rows;
 use crate::bucket::Bucket;
-use crate::codec::Item;
-use crate::command::OnFailure;
+use crate::codec::RawTask;
+use crate::command::OnDependencyFailure;
 use crate::counts::stats::QueueStats;
 use crate::rows::{State, key};
 use crate::workflow::dependencies::{read_edge, read_ending, read_linked_edge};
-use crate::workflow::link::Notice;
+use crate::workflow::link::DependencyNotice;
 use crate::{ReplicaFault, RowReader};
 
 /// Compares the dependencies between tasks (edges) of a bucket with its tasks, one task at a time.
 pub(super) struct Seen {
     /// All dependencies of the bucket: the task that is waited for, the task that waits, and what happens to the
     /// latter if the former fails.
-    edges: BTreeMap<(TaskId, TaskId), OnFailure>,
+    edges: BTreeMap<(TaskId, TaskId), OnDependencyFailure>,
     /// Number of dependencies that belong to the tasks that were checked so far.
     met: usize,
     /// The ended tasks for which some dependents still have to be updated. Each with its bound, a task id: only
@@ -38,7 +38,7 @@ impl Seen {
             edges.insert(key::read_linked_edge(&key)?, read_linked_edge(&value)?.0);
         }
         for (key, value) in rows(store, b'o', bucket)? {
-            let notice @ Notice { task, to, link, bound, .. } = Notice::read_row(&value)?;
+            let notice @ DependencyNotice { task, to, link, bound, .. } = DependencyNotice::read_row(&value)?;
             if key != key::notice(task.bucket(), to, link) || (link >= bound && !notice.is_result_query()) {
                 return Err(ReplicaFault::corrupt(format!("the notice of link {link} does not fit its row")));
             }
@@ -52,7 +52,7 @@ impl Seen {
     }
 
     /// Checks the dependencies of a task that waits for other tasks.
-    pub(super) fn task(&mut self, id: TaskId, item: &Item<'_>, state: &State) -> Result<(), String> {
+    pub(super) fn task(&mut self, id: TaskId, item: &RawTask<'_>, state: &State) -> Result<(), String> {
         let after =
             item.after.ok_or_else(|| format!("task {id} is blocked, but does not wait for any task"))?;
         let mut named: Vec<TaskId> = after.awaited().collect();

@@ -6,24 +6,24 @@ use z4_types::{TaskId, TaskState};
 
 use super::{check_head, rows};
 use crate::bucket::Bucket;
-use crate::codec::{Item, MalformedBytes};
+use crate::codec::{MalformedBytes, RawTask};
 use crate::counts::prompt::{self, block_of, is_prompt, point_of};
-use crate::fair::Number;
+use crate::fair::GroupNumber;
 use crate::groups::chunks::{self, GroupLine};
-use crate::rows::head::Point;
-use crate::rows::{Member, Scheduled, State, key, read_group_settings};
+use crate::rows::head::IndexPoint;
+use crate::rows::{GroupMember, ScheduledRow, State, key, read_group_settings};
 use crate::{ReplicaFault, RowReader};
 
 /// What is known about the waiting tasks of a group that have the same priority: how many there are, and the first
 /// one.
-type Line = (u64, Point);
+type Line = (u64, IndexPoint);
 
 /// The stored rows about waiting tasks with groups. They are compared with the tasks one by one.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     /// The waiting tasks with groups, as found in storage. Each is removed when it is checked, so none may be left
     /// at the end.
-    in_group: BTreeMap<(GroupLine, Point), Scheduled>,
+    in_group: BTreeMap<(GroupLine, IndexPoint), ScheduledRow>,
     /// The rows that list tasks with groups by due time. Each is removed when its task is checked, so none may be
     /// left at the end.
     timed: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -35,9 +35,9 @@ pub(super) struct Seen {
     first_timed: BTreeMap<u32, Vec<u8>>,
     /// For each queue, group number and priority: how many of the tasks that were checked so far are waiting, and
     /// the first one.
-    lines: BTreeMap<(u32, Number, u8), Line>,
+    lines: BTreeMap<(u32, GroupNumber, u8), Line>,
     /// For each queue and group number: how many of the tasks that were checked so far are leased.
-    leased: BTreeMap<(u32, Number), u32>,
+    leased: BTreeMap<(u32, GroupNumber), u32>,
 }
 
 impl Seen {
@@ -64,13 +64,13 @@ impl Seen {
         &mut self,
         bucket: &Bucket,
         id: TaskId,
-        item: &Item<'_>,
+        item: &RawTask<'_>,
         state: &State,
         has_state: bool,
     ) -> Result<(), String> {
         let Some(name) = item.group else {
             ensure!(
-                state.member == Member::None,
+                state.member == GroupMember::None,
                 "task {id} has no group, but its state has {:?}",
                 state.member
             );
@@ -81,7 +81,7 @@ impl Seen {
         match state.phase() {
             TaskState::Waiting => {
                 ensure!(
-                    state.member == Member::Named,
+                    state.member == GroupMember::Named,
                     "waiting task {id} refers to its group by {:?}",
                     state.member
                 );
@@ -93,7 +93,7 @@ impl Seen {
                 let place = GroupLine { queue: state.queue, group: number, priority: state.priority };
                 let found = self.in_group.remove(&(place, point));
                 let found = found.ok_or_else(|| format!("task {id} is not in the line of group {name}"))?;
-                let expected = Scheduled { has_state, ..state.scheduled() };
+                let expected = ScheduledRow { has_state, ..state.scheduled() };
                 ensure!(found == expected, "the line has {found:?} for task {id} instead of {expected:?}");
                 if is_prompt(id, state.next_try) {
                     let key = key::prompt(state.queue, block_of(id)).to_vec();
@@ -102,16 +102,16 @@ impl Seen {
                     let key = key::timed(state.queue, state.next_try, id).to_vec();
                     let timed = self.timed.remove(&key);
                     let fits =
-                        timed.iter().all(|value| Scheduled::signature(value).may_have(item.signature()));
+                        timed.iter().all(|value| ScheduledRow::signature(value).may_have(item.signature()));
                     ensure!(fits, "task {id} has a wrong signature");
-                    let timed = timed.map(|value| Scheduled::read(&value)).transpose();
+                    let timed = timed.map(|value| ScheduledRow::read(&value)).transpose();
                     ensure!(timed == Ok(Some(expected)), "the row by due time of task {id} is {timed:?}");
                     let first = self.first_timed.entry(state.queue).or_insert_with(|| key.clone());
                     *first = std::mem::take(first).min(key);
                 }
             }
             TaskState::Leased => {
-                let expected = number.map_or(Member::None, Member::Leased);
+                let expected = number.map_or(GroupMember::None, GroupMember::Leased);
                 ensure!(
                     state.member == expected,
                     "leased task {id} of group {name} refers to its group by {:?}",
@@ -122,7 +122,7 @@ impl Seen {
                 *self.leased.entry((state.queue, number)).or_default() += 1;
             }
             _ => ensure!(
-                state.member == Member::Named,
+                state.member == GroupMember::Named,
                 "task {id}, which is neither waiting nor leased, refers to its group by {:?}",
                 state.member
             ),
@@ -167,7 +167,7 @@ impl Bucket {
                 ensure!(!groups.is_empty(), "queue {name} still has a scheduler, but no groups");
                 for (group, row) in groups.rows() {
                     let value = stored.remove(&key::group(number, group.0)[..]);
-                    let fresh = group == Number::UNGROUPED && value.is_none() && groups.is_unserved();
+                    let fresh = group == GroupNumber::UNGROUPED && value.is_none() && groups.is_unserved();
                     ensure!(
                         fresh || value.as_deref() == Some(&row[..]),
                         "group {group:?} of queue {name} is different on disk and in memory"

@@ -6,10 +6,10 @@ use z4_types::{TaskId, TaskState};
 
 use super::rows;
 use crate::bucket::Bucket;
-use crate::codec::Stored as _;
+use crate::codec::StoredValue as _;
 use crate::rows::{State, key};
-use crate::workflow::hand_over::Outgoing;
-use crate::{BatchCounts, Part, QueueStats, ReplicaFault, RowId, RowReader};
+use crate::workflow::hand_over::OutgoingRow;
+use crate::{BatchCounts, BucketBatchState, QueueStats, ReplicaFault, RowReader, SourceRowId};
 
 impl Bucket {
     pub(super) fn check_jobs(
@@ -23,9 +23,10 @@ impl Bucket {
 
         let mut moving = 0;
         for (row, value) in rows(store, b'p', self.id)? {
-            let content = Outgoing::from_row(&value)?.content;
+            let content = OutgoingRow::from_row(&value)?.content;
             if let Some(task) = content.dead_task() {
-                let is_indexed = RowId::load(store, &key::moving(task))? == Some(key::read_outgoing(&row)?);
+                let is_indexed =
+                    SourceRowId::load(store, &key::moving(task))? == Some(key::read_outgoing(&row)?);
                 require(
                     is_indexed && phase(task) == TaskState::Dead,
                     "an outgoing row does not fit its task",
@@ -45,7 +46,8 @@ impl Bucket {
             *parts.entry(TaskId::from_row(&value)?).or_default().of_state(phase(task)) += 1;
         }
         for (row, value) in rows(store, b'e', self.id)? {
-            let stored = BatchCounts { succeeded: 0, cancelled: 0, ..Part::from_row(&value)?.counts };
+            let stored =
+                BatchCounts { succeeded: 0, cancelled: 0, ..BucketBatchState::from_row(&value)?.counts };
             let id = key::read_by_queue(&row, 3)?;
             let counted = parts.remove(&id).unwrap_or_default();
 
@@ -78,14 +80,14 @@ mod tests {
     use z4_types::{Millis, QueueName, labels};
 
     use crate::command::{Command, NewTask};
-    use crate::outcome::Outcome;
-    use crate::{BatchCounts, BatchStep, EntryBuilder, Machine, MemoryStore, OpenBatch};
+    use crate::outcome::CommandOutcome;
+    use crate::{BatchCommand, BatchCounts, EntryBuilder, MemoryStore, OpenBatch, TaskMachine};
 
     #[test]
     fn only_a_finished_batch_may_have_a_reopened_part() {
         for is_finished in [true, false] {
             let mut store = MemoryStore::new();
-            let mut machine = Machine::open(&store).expect("is empty");
+            let mut machine = TaskMachine::open(&store).expect("is empty");
             let mut run = |command| {
                 let mut entry = EntryBuilder::new(Millis(1)).with_version(z4_types::ClusterVersion::NEWEST);
                 entry.push(&command);
@@ -102,18 +104,18 @@ mod tests {
                 tasks: Vec::new(),
                 is_closed: true,
             };
-            let Outcome::BatchOpened(Ok(id)) = run(Command::OpenBatch(Box::new(open))) else {
+            let CommandOutcome::BatchOpened(Ok(id)) = run(Command::OpenBatch(Box::new(open))) else {
                 panic!("a batch")
             };
             if is_finished {
-                run(Command::Batch(id, BatchStep::Ended { revision: 1, counts: BatchCounts::default() }));
+                run(Command::Batch(id, BatchCommand::Ended { revision: 1, counts: BatchCounts::default() }));
             }
 
             let late =
                 NewTask { metadata: vec![(labels::BATCH.into(), id.to_string())], ..NewTask::default() };
             run(Command::Create { queue, request: None, tasks: vec![late] });
-            run(Command::Batch(id, BatchStep::DropPart(id.bucket())));
-            run(Command::Batch(id, BatchStep::OpenPart(id.bucket())));
+            run(Command::Batch(id, BatchCommand::DropPart(id.bucket())));
+            run(Command::Batch(id, BatchCommand::OpenPart(id.bucket())));
             assert_eq!(machine.check(&store).is_ok(), is_finished);
         }
     }

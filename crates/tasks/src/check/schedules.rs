@@ -8,7 +8,7 @@ use z4_types::{TaskId, TaskState};
 use super::{check_head, rows};
 use crate::bucket::Bucket;
 use crate::codec::MalformedBytes;
-use crate::rows::key::{self, Waits};
+use crate::rows::key::{self, SlotTrigger};
 use crate::rows::{Definition, Progress, read_fate};
 use crate::schedule::slots::read_watch;
 use crate::{ReplicaFault, RowReader};
@@ -80,7 +80,7 @@ impl Bucket {
 
             if let Some(next) = progress.next {
                 ensure!(next > progress.passed, "the next slot of schedule {name} has happened already");
-                let row = (*queue, name.clone(), Waits::Next, next);
+                let row = (*queue, name.clone(), SlotTrigger::Next, next);
                 ensure!(waiting.remove(&row), "schedule {name} has no row for its next slot");
             }
             if let Some(slot) = progress.buffered {
@@ -94,7 +94,7 @@ impl Bucket {
                         self.check_open(store, task)?;
                     }
                     None => {
-                        let row = (*queue, name.clone(), Waits::Released, slot);
+                        let row = (*queue, name.clone(), SlotTrigger::Released, slot);
                         ensure!(
                             waiting.remove(&row),
                             "schedule {name} has no row for the slot that had to wait"

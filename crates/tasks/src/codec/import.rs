@@ -8,15 +8,15 @@ use z4_types::{
 };
 
 use super::fields::{owned_queue, put_queue, queue_name};
-use super::item::{Item, put_item};
+use super::item::{RawTask, put_item};
 use super::raw::IMPORT;
-use super::{Stored as _, link};
-use crate::command::{Import, Past};
+use super::{StoredValue as _, link};
+use crate::command::{ExportedState, ImportTasks};
 
 const HAS_RESULT: u8 = 1;
 const HAS_DONE_DEPENDENCIES: u8 = 2;
 
-impl Import {
+impl ImportTasks {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         out.push(IMPORT);
         put_queue(out, &self.queue);
@@ -46,15 +46,15 @@ impl Import {
     pub(super) fn read(mut reader: ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let (queue, standings) = (owned_queue(queue_name(&mut reader)?), link::read_standings(&mut reader)?);
         let tasks = (0..reader.u32("tasks")?)
-            .map(|_| Ok((Item::read(&mut reader)?.to_new_task(), read_past(&mut reader)?)));
+            .map(|_| Ok((RawTask::read(&mut reader)?.to_new_task(), read_past(&mut reader)?)));
         let tasks = tasks.collect::<Result<_, _>>()?;
         reader.end("bytes behind an import").map(|()| Self { queue, standings, tasks })
     }
 }
 
-fn read_past(reader: &mut ByteReader<'_>) -> Result<Past, MalformedBytes> {
+fn read_past(reader: &mut ByteReader<'_>) -> Result<ExportedState, MalformedBytes> {
     let (id, state) = (TaskId(reader.u128("id")?), reader.u8("state")?);
-    let mut past = Past {
+    let mut past = ExportedState {
         id,
         state: TaskState::ALL
             .into_iter()

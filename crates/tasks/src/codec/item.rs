@@ -7,8 +7,8 @@ use z4_types::{
     put_u32, put_u64, put_u128,
 };
 
-use crate::rows::signature::Signature;
-use crate::task::{Due, Key, NewTask, OnConflict, OnFailure, Retry};
+use crate::rows::signature::MetadataBloom;
+use crate::task::{DueTime, NewTask, OnDependencyFailure, OnKeyConflict, RetryPolicy, UniqueKey};
 
 const DUE_AT: u8 = 1;
 const DUE_AFTER: u8 = 2;
@@ -42,12 +42,12 @@ pub(crate) const ITEM_BYTES_MIN: usize = 10;
 /// Without data labels, the encoded labels of a task stay below this size. So do all of cluster version 1.
 const ORDINARY_LABELS_BYTES_MAX: usize = 24 << 10;
 
-/// A [`Key`] that borrows its name from the encoded bytes.
+/// A [`UniqueKey`] that borrows its name from the encoded bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RawKey<'a> {
     /// The text of the key, 1 to `KEY_BYTES_MAX` bytes.
     pub(crate) name: &'a str,
-    pub(crate) on_conflict: OnConflict,
+    pub(crate) on_conflict: OnKeyConflict,
     pub(crate) window: DurationMs,
     pub(crate) max_wait: Option<DurationMs>,
 }
@@ -57,11 +57,11 @@ pub(crate) struct RawKey<'a> {
 pub(crate) struct RawAfter<'a> {
     /// The encoded ids of these tasks, 16 bytes each. There is at least one.
     ids: &'a [u8],
-    pub(crate) on_failure: OnFailure,
+    pub(crate) on_failure: OnDependencyFailure,
 }
 
 impl<'a> RawAfter<'a> {
-    /// Returns the ids that its edges have. See [`OnFailure::awaited`].
+    /// Returns the ids that its edges have. See [`OnDependencyFailure::awaited`].
     pub(crate) fn awaited(self) -> impl Iterator<Item = TaskId> + use<'a> {
         self.ids().map(move |id| self.on_failure.awaited(id))
     }
@@ -83,13 +83,13 @@ impl<'a> RawAfter<'a> {
 /// A new task whose texts and payload are not copied: they are slices of the encoded bytes. Invariant: `metadata`
 /// begins with `pairs` valid pairs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Item<'a> {
+pub(crate) struct RawTask<'a> {
     /// The encoded task, from which the other fields were read.
     pub(crate) raw: &'a [u8],
-    pub(crate) due: Due,
+    pub(crate) due: DueTime,
     pub(crate) priority: Option<Priority>,
     pub(crate) max_attempts: Option<u32>,
-    pub(crate) retry: Option<Retry>,
+    pub(crate) retry: Option<RetryPolicy>,
     pub(crate) ttl: Option<DurationMs>,
     pub(crate) time_limit: Option<DurationMs>,
     pub(crate) keep: Option<DurationMs>,
@@ -103,7 +103,7 @@ pub(crate) struct Item<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-impl<'a> Item<'a> {
+impl<'a> RawTask<'a> {
     /// Reads a task from the front of `reader`.
     pub(crate) fn read(reader: &mut ByteReader<'a>) -> Result<Self, MalformedBytes> {
         let item = Self::read_unchecked(reader)?;
@@ -130,9 +130,9 @@ impl<'a> Item<'a> {
         }
         let priority = (flags & OPEN_PRIORITY == 0).then_some(named);
         let due = match flags & (DUE_AT | DUE_AFTER) {
-            0 => Due::Now,
-            DUE_AT => Due::At(Millis(reader.u64("deliver_at")?)),
-            DUE_AFTER => Due::After(DurationMs(reader.u64("delay")?)),
+            0 => DueTime::Now,
+            DUE_AT => DueTime::At(Millis(reader.u64("deliver_at")?)),
+            DUE_AFTER => DueTime::After(DurationMs(reader.u64("delay")?)),
             _ => return Err(MalformedBytes("both deliver_at and delay")),
         };
         let max_attempts = if flags & MAX_ATTEMPTS != 0 { Some(reader.u32("max_attempts")?) } else { None };
@@ -206,8 +206,8 @@ impl<'a> Item<'a> {
 
     /// Returns the signature of the metadata. A task without metadata gets none, which saves space.
     #[inline]
-    pub(crate) fn signature(&self) -> Signature {
-        if self.pairs == 0 { Signature::UNKNOWN } else { Signature::of(self.raw_pairs()) }
+    pub(crate) fn signature(&self) -> MetadataBloom {
+        if self.pairs == 0 { MetadataBloom::UNKNOWN } else { MetadataBloom::of(self.raw_pairs()) }
     }
 
     fn raw_pairs(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
@@ -221,9 +221,9 @@ impl<'a> Item<'a> {
     /// valid one.
     pub(crate) fn deliver_at(&self, now: Millis) -> Millis {
         match self.due {
-            Due::Now => now,
-            Due::At(at) => at.min(Millis::MAX_NAMEABLE),
-            Due::After(delay) => (now + delay).min(Millis::MAX_NAMEABLE),
+            DueTime::Now => now,
+            DueTime::At(at) => at.min(Millis::MAX_NAMEABLE),
+            DueTime::After(delay) => (now + delay).min(Millis::MAX_NAMEABLE),
         }
     }
 
@@ -255,7 +255,7 @@ impl<'a> Item<'a> {
             group: self.group.map(str::to_owned),
             key: self.key.map(|key| Box::new(key.to_key())),
             after: self.after.iter().flat_map(|after| after.ids()).collect(),
-            on_failure: self.after.map_or_else(OnFailure::default, |after| after.on_failure),
+            on_failure: self.after.map_or_else(OnDependencyFailure::default, |after| after.on_failure),
         }
     }
 }
@@ -265,11 +265,11 @@ impl<'a> RawKey<'a> {
         Ok(Self {
             name: read_key(reader)?,
             on_conflict: match reader.u8("on conflict")? {
-                FAIL => OnConflict::Fail,
-                KEEP => OnConflict::Keep,
-                REPLACE => OnConflict::Replace,
-                DEBOUNCE => OnConflict::Debounce,
-                COALESCE => OnConflict::Coalesce,
+                FAIL => OnKeyConflict::Fail,
+                KEEP => OnKeyConflict::Keep,
+                REPLACE => OnKeyConflict::Replace,
+                DEBOUNCE => OnKeyConflict::Debounce,
+                COALESCE => OnKeyConflict::Coalesce,
                 _ => return Err(MalformedBytes("unknown on conflict")),
             },
             window: DurationMs(reader.u64("key window")?),
@@ -277,8 +277,8 @@ impl<'a> RawKey<'a> {
         })
     }
 
-    fn to_key(self) -> Key {
-        Key {
+    fn to_key(self) -> UniqueKey {
+        UniqueKey {
             name: self.name.to_owned(),
             on_conflict: self.on_conflict,
             window: self.window,
@@ -325,7 +325,7 @@ pub(crate) fn read_key<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, Malfo
 }
 
 /// Appends a retry policy.
-pub(crate) fn put_retry(out: &mut Vec<u8>, retry: &Retry) {
+pub(crate) fn put_retry(out: &mut Vec<u8>, retry: &RetryPolicy) {
     put_u64(out, retry.initial.0);
     put_u64(out, retry.cap.0);
     put_u32(out, retry.multiplier_percent);
@@ -333,8 +333,8 @@ pub(crate) fn put_retry(out: &mut Vec<u8>, retry: &Retry) {
 }
 
 /// Reads a retry policy.
-pub(crate) fn read_retry(reader: &mut ByteReader<'_>) -> Result<Retry, MalformedBytes> {
-    Ok(Retry {
+pub(crate) fn read_retry(reader: &mut ByteReader<'_>) -> Result<RetryPolicy, MalformedBytes> {
+    Ok(RetryPolicy {
         initial: DurationMs(reader.u64("retry initial")?),
         cap: DurationMs(reader.u64("retry cap")?),
         multiplier_percent: reader.u32("retry multiplier")?,
@@ -359,9 +359,9 @@ pub(crate) fn read_group<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, Mal
 /// Appends an encoded task.
 pub(crate) fn put_item(out: &mut Vec<u8>, task: &NewTask) {
     let mut flags = match task.due {
-        Due::Now => 0,
-        Due::At(_) => DUE_AT,
-        Due::After(_) => DUE_AFTER,
+        DueTime::Now => 0,
+        DueTime::At(_) => DUE_AT,
+        DueTime::After(_) => DUE_AFTER,
     };
     flags |= if task.max_attempts.is_some() { MAX_ATTEMPTS } else { 0 };
     flags |= if task.retry.is_some() { RETRY } else { 0 };
@@ -386,9 +386,9 @@ pub(crate) fn put_item(out: &mut Vec<u8>, task: &NewTask) {
         out.push(more);
     }
     match task.due {
-        Due::Now => {}
-        Due::At(at) => put_u64(out, at.0),
-        Due::After(delay) => put_u64(out, delay.0),
+        DueTime::Now => {}
+        DueTime::At(at) => put_u64(out, at.0),
+        DueTime::After(delay) => put_u64(out, delay.0),
     }
     if let Some(max_attempts) = task.max_attempts {
         put_u32(out, max_attempts);
@@ -409,11 +409,11 @@ pub(crate) fn put_item(out: &mut Vec<u8>, task: &NewTask) {
     if let Some(key) = key {
         put_key(out, &key.name);
         out.push(match key.on_conflict {
-            OnConflict::Fail => FAIL,
-            OnConflict::Keep => KEEP,
-            OnConflict::Replace => REPLACE,
-            OnConflict::Debounce => DEBOUNCE,
-            OnConflict::Coalesce => COALESCE,
+            OnKeyConflict::Fail => FAIL,
+            OnKeyConflict::Keep => KEEP,
+            OnKeyConflict::Replace => REPLACE,
+            OnKeyConflict::Debounce => DEBOUNCE,
+            OnKeyConflict::Coalesce => COALESCE,
         });
         put_u64(out, key.window.0);
     }
@@ -436,20 +436,20 @@ const RUN: u8 = 2;
 const WAIT: u8 = 3;
 
 /// Returns the byte that stands for an `on_failure` policy.
-pub(crate) fn on_failure_byte(on_failure: OnFailure) -> u8 {
+pub(crate) fn on_failure_byte(on_failure: OnDependencyFailure) -> u8 {
     match on_failure {
-        OnFailure::Cancel => CANCEL,
-        OnFailure::Run => RUN,
-        OnFailure::Wait => WAIT,
+        OnDependencyFailure::Cancel => CANCEL,
+        OnDependencyFailure::Run => RUN,
+        OnDependencyFailure::Wait => WAIT,
     }
 }
 
 /// Reads an `on_failure` policy from its byte.
-pub(crate) fn read_on_failure(byte: u8) -> Result<OnFailure, MalformedBytes> {
+pub(crate) fn read_on_failure(byte: u8) -> Result<OnDependencyFailure, MalformedBytes> {
     match byte {
-        CANCEL => Ok(OnFailure::Cancel),
-        RUN => Ok(OnFailure::Run),
-        WAIT => Ok(OnFailure::Wait),
+        CANCEL => Ok(OnDependencyFailure::Cancel),
+        RUN => Ok(OnDependencyFailure::Run),
+        WAIT => Ok(OnDependencyFailure::Wait),
         _ => Err(MalformedBytes("unknown on_failure")),
     }
 }

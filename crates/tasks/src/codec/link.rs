@@ -4,9 +4,9 @@ use z4_types::{ByteReader, MalformedBytes, TaskId, put_len, put_u64, put_u128};
 
 use super::fields::{read_bucket, read_list};
 use crate::ReplicaFault;
-use crate::workflow::link::{LinkStep, Notice, Standing, Standings};
+use crate::workflow::link::{DependencyLinkCommand, DependencyNotice, DependencyStatus, DependencyStatuses};
 
-impl LinkStep {
+impl DependencyLinkCommand {
     /// Appends the bytes of the step.
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
@@ -33,15 +33,15 @@ impl LinkStep {
         let reader = &mut reader;
         let step = match reader.u8("step of a link")? {
             1 => Self::Link(read_bucket(reader)?, read_list(reader, read_task)?),
-            2 => Self::Notify(read_list(reader, Notice::read)?),
-            3 => Self::Forget(read_list(reader, Notice::read)?),
+            2 => Self::Notify(read_list(reader, DependencyNotice::read)?),
+            3 => Self::Forget(read_list(reader, DependencyNotice::read)?),
             _ => return Err(MalformedBytes("unknown step of a link")),
         };
         reader.end("bytes behind a step of a link").map(|()| step)
     }
 }
 
-impl Notice {
+impl DependencyNotice {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         put_u128(out, self.task.0);
         out.extend_from_slice(&self.to.number().to_le_bytes());
@@ -66,38 +66,38 @@ impl Notice {
     }
 }
 
-pub(super) fn put_standings(out: &mut Vec<u8>, standings: &Standings) {
+pub(super) fn put_standings(out: &mut Vec<u8>, standings: &DependencyStatuses) {
     put_len(out, standings.len());
     for (task, standing) in standings {
         put_u128(out, task.0);
         match standing {
-            Standing::Open(link) => {
+            DependencyStatus::Open(link) => {
                 out.push(0);
                 put_u64(out, *link);
             }
-            Standing::Done => out.push(1),
-            Standing::Failed => out.push(2),
-            Standing::Unknown => out.push(3),
-            Standing::Forgotten => out.push(4),
+            DependencyStatus::Done => out.push(1),
+            DependencyStatus::Failed => out.push(2),
+            DependencyStatus::Unknown => out.push(3),
+            DependencyStatus::Forgotten => out.push(4),
         }
     }
 }
 
-pub(super) fn read_standings(reader: &mut ByteReader<'_>) -> Result<Standings, MalformedBytes> {
+pub(super) fn read_standings(reader: &mut ByteReader<'_>) -> Result<DependencyStatuses, MalformedBytes> {
     read_list(reader, |reader| {
         let task = read_task(reader)?;
         match reader.u8("standing")? {
-            0 => Ok((task, Standing::Open(reader.u64("link")?))),
-            1 => Ok((task, Standing::Done)),
-            2 => Ok((task, Standing::Failed)),
-            3 => Ok((task, Standing::Unknown)),
-            4 => Ok((task, Standing::Forgotten)),
+            0 => Ok((task, DependencyStatus::Open(reader.u64("link")?))),
+            1 => Ok((task, DependencyStatus::Done)),
+            2 => Ok((task, DependencyStatus::Failed)),
+            3 => Ok((task, DependencyStatus::Unknown)),
+            4 => Ok((task, DependencyStatus::Forgotten)),
             _ => Err(MalformedBytes("unknown standing")),
         }
     })
 }
 
-fn put_notices(out: &mut Vec<u8>, kind: u8, notices: &[Notice]) {
+fn put_notices(out: &mut Vec<u8>, kind: u8, notices: &[DependencyNotice]) {
     out.push(kind);
     put_len(out, notices.len());
     notices.iter().for_each(|notice| notice.write(out));

@@ -8,8 +8,8 @@ use z4_types::{
 use super::fields::{owned_queue, put_queue, queue_name, read_flag};
 use super::raw;
 use super::{put_group, read_group};
-use crate::command::{Pause, Purge, PurgeCursor, SetGroup, SetMode, SetQueue};
-use crate::settings::{GroupPatch, Patch, Policies};
+use crate::command::{PauseQueue, PurgeCursor, PurgeQueue, SetGroup, SetMode, SetQueue};
+use crate::settings::{GroupPatch, Policies, SettingsPatch};
 
 pub(super) fn put_etag(out: &mut Vec<u8>, etag: Option<u64>) {
     out.push(etag.is_some().into());
@@ -44,7 +44,7 @@ pub(super) fn read_set(mut reader: ByteReader<'_>) -> Result<SetQueue, Malformed
             _ => return Err(MalformedBytes("unknown set mode")),
         },
         etag: read_etag(&mut reader)?,
-        patch: Patch::read(&mut reader)?,
+        patch: SettingsPatch::read(&mut reader)?,
     };
     reader.end("bytes behind a set queue")?;
     Ok(set)
@@ -90,7 +90,7 @@ pub(super) fn read_policies(mut reader: ByteReader<'_>) -> Result<Policies, Malf
     Ok(policies)
 }
 
-pub(super) fn put_pause(out: &mut Vec<u8>, pause: &Pause) {
+pub(super) fn put_pause(out: &mut Vec<u8>, pause: &PauseQueue) {
     out.push(raw::PAUSE);
     put_queue(out, &pause.queue);
     out.push(pause.paused.into());
@@ -98,8 +98,8 @@ pub(super) fn put_pause(out: &mut Vec<u8>, pause: &Pause) {
     put_long_text(out, cut(&pause.author, NOTE_BYTES_MAX));
 }
 
-pub(super) fn read_pause(mut reader: ByteReader<'_>) -> Result<Pause, MalformedBytes> {
-    let pause = Pause {
+pub(super) fn read_pause(mut reader: ByteReader<'_>) -> Result<PauseQueue, MalformedBytes> {
+    let pause = PauseQueue {
         queue: owned_queue(queue_name(&mut reader)?),
         paused: read_flag(&mut reader, "paused")?,
         note: reader.long_text("note")?.to_owned(),
@@ -109,7 +109,7 @@ pub(super) fn read_pause(mut reader: ByteReader<'_>) -> Result<Pause, MalformedB
     Ok(pause)
 }
 
-pub(super) fn put_purge(out: &mut Vec<u8>, purge: &Purge) {
+pub(super) fn put_purge(out: &mut Vec<u8>, purge: &PurgeQueue) {
     out.push(raw::PURGE);
     put_queue(out, &purge.queue);
     out.push(purge.states.bits());
@@ -125,7 +125,7 @@ pub(super) fn put_purge(out: &mut Vec<u8>, purge: &Purge) {
     }
 }
 
-pub(super) fn read_purge(mut reader: ByteReader<'_>) -> Result<Purge, MalformedBytes> {
+pub(super) fn read_purge(mut reader: ByteReader<'_>) -> Result<PurgeQueue, MalformedBytes> {
     let queue = owned_queue(queue_name(&mut reader)?);
     let states =
         TaskStates::from_bits(reader.u8("purge states")?).ok_or(MalformedBytes("unknown state to purge"))?;
@@ -139,5 +139,5 @@ pub(super) fn read_purge(mut reader: ByteReader<'_>) -> Result<Purge, MalformedB
         None
     };
     reader.end("bytes behind a purge")?;
-    Ok(Purge { queue, states, before, limit, after })
+    Ok(PurgeQueue { queue, states, before, limit, after })
 }

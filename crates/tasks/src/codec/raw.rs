@@ -2,23 +2,24 @@
 
 use z4_types::{BucketId, ByteReader, DurationMs, LeaseToken, MalformedBytes, QueueName, RequestId, TaskId};
 
-use super::item::{ITEM_BYTES_MIN, Item, read_key};
+use super::item::{ITEM_BYTES_MIN, RawTask, read_key};
 use bytes::Bytes;
 
 use super::fields::{owned_queue, queue_name, read_flag};
-use super::{Stored, link, queue, schedule, update};
-use crate::Cause;
+use super::{StoredValue, link, queue, schedule, update};
+use crate::FailureCause;
 use crate::command::{
-    Command, Condition, EraseTasks, Fire, FollowUp, NewTask, Output, Pause, PauseSchedule, Purge, Report,
-    RunSchedule, SetGroup, SetQueue, SetSchedule, Settlement, Target, UpdateTask, Verdict,
+    AttemptOutput, AttemptReport, Command, CreatePrecondition, EraseTasks, FireSchedule, FollowUp,
+    LeaseVerdict, NewTask, PauseQueue, PauseSchedule, PurgeQueue, RunSchedule, SetGroup, SetQueue,
+    SetSchedule, Settlement, TargetTask, UpdateTask,
 };
-use crate::lifecycle::lease_owner::Owner;
+use crate::lifecycle::lease_owner::LeaseOwner;
 use crate::settings::Policies;
-use crate::transfer::MoveStep;
-use crate::workflow::batch::{BatchStep, OpenBatch};
-use crate::workflow::hand_over::{Offer, RowId};
-use crate::workflow::link::{LinkStep, Standings};
-use crate::workflow::requeue::RequeueStep;
+use crate::transfer::MoveCommand;
+use crate::workflow::batch::{BatchCommand, OpenBatch};
+use crate::workflow::hand_over::{HandOverOffer, SourceRowId};
+use crate::workflow::link::{DependencyLinkCommand, DependencyStatuses};
+use crate::workflow::requeue::RequeueCommand;
 
 pub(super) const CREATE: u8 = 1;
 pub(super) const LEASE: u8 = 2;
@@ -85,40 +86,40 @@ const SETTLEMENT_BYTES_MIN: usize = 25;
 /// A [`Command`] whose lists and texts are not copied: they are slices of the log entry. Rare commands are copied
 /// nevertheless.
 #[derive(Debug, Clone)]
-pub(crate) enum Raw<'a> {
+pub(crate) enum RawCommand<'a> {
     Create(RawCreate<'a>),
     Lease(RawLease<'a>),
-    Settle(List<'a>),
-    Cancel(List<'a>),
+    Settle(RawList<'a>),
+    Cancel(RawList<'a>),
     Advance { limit: u32 },
     SetQueue(Box<SetQueue>),
     DeleteQueue { queue: &'a str, etag: Option<u64> },
     SetPolicies(Box<Policies>),
-    Pause(Box<Pause>),
-    Purge(Box<Purge>),
-    CancelIf(List<'a>),
-    PurgeIf(List<'a>),
+    Pause(Box<PauseQueue>),
+    Purge(Box<PurgeQueue>),
+    CancelIf(RawList<'a>),
+    PurgeIf(RawList<'a>),
     Erase(EraseTasks),
-    Redrive(List<'a>),
+    Redrive(RawList<'a>),
     Update(Box<UpdateTask>),
-    RunNow(List<'a>),
+    RunNow(RawList<'a>),
     FreeKey { queue: &'a str, key: &'a str },
     SetGroup(Box<SetGroup>),
     SetSchedule(Box<SetSchedule>),
     DeleteSchedule { queue: &'a str, name: &'a str, etag: Option<u64> },
     PauseSchedule(Box<PauseSchedule>),
     RunSchedule(Box<RunSchedule>),
-    Fire(Box<Fire>),
-    Move(Box<MoveStep>),
-    Link(LinkStep),
-    CreateLinked(Standings, RawCreate<'a>),
-    Import(Box<crate::command::Import>),
-    Offer(Box<Offer>),
-    ForgetOutgoing(BucketId, Vec<RowId>),
-    SendBack(Vec<(Target, QueueName)>),
+    Fire(Box<FireSchedule>),
+    Move(Box<MoveCommand>),
+    Link(DependencyLinkCommand),
+    CreateLinked(DependencyStatuses, RawCreate<'a>),
+    Import(Box<crate::command::ImportTasks>),
+    Offer(Box<HandOverOffer>),
+    ForgetOutgoing(BucketId, Vec<SourceRowId>),
+    SendBack(Vec<(TargetTask, QueueName)>),
     OpenBatch(Box<OpenBatch>),
-    Batch(TaskId, BatchStep),
-    Requeue(QueueName, RequeueStep),
+    Batch(TaskId, BatchCommand),
+    Requeue(QueueName, RequeueCommand),
 }
 
 /// A `Create` command whose tasks are still encoded.
@@ -128,8 +129,8 @@ pub(crate) struct RawCreate<'a> {
     pub(crate) queue: &'a str,
     pub(crate) request: Option<RequestId>,
     /// Set for a `CreateIf`.
-    pub(crate) condition: Option<Condition>,
-    pub(crate) items: List<'a>,
+    pub(crate) condition: Option<CreatePrecondition>,
+    pub(crate) items: RawList<'a>,
 }
 
 /// A `Lease` command whose texts are slices of the log entry.
@@ -138,7 +139,7 @@ pub(crate) struct RawLease<'a> {
     /// The name of the queue, which has been checked.
     pub(crate) queue: &'a str,
     pub(crate) consumer: &'a str,
-    pub(crate) owner: Owner,
+    pub(crate) owner: LeaseOwner,
     pub(crate) is_managed: bool,
     pub(crate) in_runs: bool,
     pub(crate) max: u32,
@@ -157,16 +158,16 @@ pub(crate) struct RawSettlement<'a> {
     follow_ups: &'a [u8],
 }
 
-/// A [`Report`] whose texts are slices of the log entry.
+/// An [`AttemptReport`] whose texts are slices of the log entry.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RawReport<'a> {
     pub(crate) run_micros: u64,
-    pub(crate) cause: Option<Cause>,
+    pub(crate) cause: Option<FailureCause>,
     pub(crate) stack_trace: &'a str,
     pub(crate) log: &'a str,
 }
 
-/// A [`Verdict`] whose texts are slices of the log entry.
+/// A [`LeaseVerdict`] whose texts are slices of the log entry.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RawVerdict<'a> {
     Ack { result: Option<&'a [u8]> },
@@ -187,12 +188,12 @@ pub(crate) enum RawVerdict<'a> {
 
 /// A list in encoded form, whose elements are decoded one by one when they are needed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct List<'a> {
+pub(crate) struct RawList<'a> {
     left: u32,
     reader: ByteReader<'a>,
 }
 
-impl<'a> List<'a> {
+impl<'a> RawList<'a> {
     /// Reads the number of elements. Returns an error if so many elements cannot fit into the remaining bytes. So
     /// it is safe to allocate memory for them.
     fn read(mut reader: ByteReader<'a>, element_bytes_min: usize) -> Result<Self, MalformedBytes> {
@@ -220,19 +221,19 @@ impl<'a> List<'a> {
         read(&mut self.reader).map(Some)
     }
 
-    pub(crate) fn next_item(&mut self) -> Result<Option<Item<'a>>, MalformedBytes> {
-        self.next(Item::read)
+    pub(crate) fn next_item(&mut self) -> Result<Option<RawTask<'a>>, MalformedBytes> {
+        self.next(RawTask::read)
     }
 
     pub(crate) fn next_id(&mut self) -> Result<Option<TaskId>, MalformedBytes> {
         self.next(|reader| reader.u128("task id").map(TaskId))
     }
 
-    pub(crate) fn next_target(&mut self) -> Result<Option<Target>, MalformedBytes> {
+    pub(crate) fn next_target(&mut self) -> Result<Option<TargetTask>, MalformedBytes> {
         self.next(update::read_target)
     }
 
-    pub(crate) fn next_redrive(&mut self) -> Result<Option<(Target, DurationMs)>, MalformedBytes> {
+    pub(crate) fn next_redrive(&mut self) -> Result<Option<(TargetTask, DurationMs)>, MalformedBytes> {
         self.next(|reader| Ok((update::read_target(reader)?, DurationMs(reader.u64("delay")?))))
     }
 
@@ -249,7 +250,7 @@ impl<'a> RawCreate<'a> {
             1 => Some(RequestId(reader.u128("request")?)),
             _ => return Err(MalformedBytes("unknown create flags")),
         };
-        Ok(Self { queue, request, condition: None, items: List::read(reader, ITEM_BYTES_MIN)? })
+        Ok(Self { queue, request, condition: None, items: RawList::read(reader, ITEM_BYTES_MIN)? })
     }
 
     fn tasks(mut self) -> Result<Vec<NewTask>, MalformedBytes> {
@@ -273,7 +274,7 @@ impl<'a> RawSettlement<'a> {
             kind = reader.u8("verdict")?;
         }
         if kind == OUTPUT {
-            report.cause = Some(Cause(reader.u64("cause")?)).filter(|cause| cause.0 != 0);
+            report.cause = Some(FailureCause(reader.u64("cause")?)).filter(|cause| cause.0 != 0);
             report.stack_trace = reader.long_text("stack trace")?;
             report.log = reader.long_text("log")?;
             kind = reader.u8("verdict")?;
@@ -338,48 +339,53 @@ impl<'a> RawSettlement<'a> {
         if self.follow_ups.is_empty() {
             Ok(Vec::new())
         } else {
-            Stored::read_all(ByteReader::new(self.follow_ups))
+            StoredValue::read_all(ByteReader::new(self.follow_ups))
         }
     }
 
     fn to_settlement(self) -> Result<Settlement, MalformedBytes> {
         let verdict = match self.verdict {
-            RawVerdict::Ack { result } if !self.follow_ups.is_empty() => Verdict::AckThen {
+            RawVerdict::Ack { result } if !self.follow_ups.is_empty() => LeaseVerdict::AckThen {
                 result: Bytes::copy_from_slice(result.unwrap_or_default()),
                 follow_ups: self.follow_ups()?,
             },
-            RawVerdict::Ack { result: None } => Verdict::Ack,
+            RawVerdict::Ack { result: None } => LeaseVerdict::Ack,
             RawVerdict::Ack { result: Some(result) } => {
-                Verdict::AckWith { result: Bytes::copy_from_slice(result) }
+                LeaseVerdict::AckWith { result: Bytes::copy_from_slice(result) }
             }
-            RawVerdict::NackDead { reason } => Verdict::NackDead { reason: reason.to_owned() },
+            RawVerdict::NackDead { reason } => LeaseVerdict::NackDead { reason: reason.to_owned() },
             RawVerdict::Nack { delay, slow_group, reason } => {
-                Verdict::Nack { delay, slow_group, reason: reason.to_owned() }
+                LeaseVerdict::Nack { delay, slow_group, reason: reason.to_owned() }
             }
-            RawVerdict::Release { delay } => Verdict::Release { delay },
-            RawVerdict::AckIfLeased => Verdict::AckIfLeased,
-            RawVerdict::Withhold { span } => Verdict::Withhold { span },
-            RawVerdict::Unsent => Verdict::Unsent,
-            RawVerdict::Lost => Verdict::Lost,
-            RawVerdict::Silent => Verdict::Silent,
-            RawVerdict::Overdue => Verdict::Overdue,
-            RawVerdict::Renew { ttl } => Verdict::Renew { ttl },
-            RawVerdict::Spare { ttl } => Verdict::Spare { ttl },
-            RawVerdict::Alone { ttl, is_alone } => Verdict::Alone { ttl, is_alone },
-            RawVerdict::Extend { ttl, progress: None } => Verdict::Extend { ttl },
+            RawVerdict::Release { delay } => LeaseVerdict::Release { delay },
+            RawVerdict::AckIfLeased => LeaseVerdict::AckIfLeased,
+            RawVerdict::Withhold { span } => LeaseVerdict::Withhold { span },
+            RawVerdict::Unsent => LeaseVerdict::Unsent,
+            RawVerdict::Lost => LeaseVerdict::Lost,
+            RawVerdict::Silent => LeaseVerdict::Silent,
+            RawVerdict::Overdue => LeaseVerdict::Overdue,
+            RawVerdict::Renew { ttl } => LeaseVerdict::Renew { ttl },
+            RawVerdict::Spare { ttl } => LeaseVerdict::Spare { ttl },
+            RawVerdict::Alone { ttl, is_alone } => LeaseVerdict::Alone { ttl, is_alone },
+            RawVerdict::Extend { ttl, progress: None } => LeaseVerdict::Extend { ttl },
             RawVerdict::Extend { ttl, progress: Some(progress) } => {
-                Verdict::ExtendWith { ttl, progress: progress.to_owned() }
+                LeaseVerdict::ExtendWith { ttl, progress: progress.to_owned() }
             }
         };
 
         let RawReport { run_micros, cause, stack_trace, log } = self.report;
-        let output = Output { cause, stack_trace: stack_trace.to_owned(), log: log.to_owned() };
-        let output = (output != Output::default()).then(|| Box::new(output));
-        Ok(Settlement { id: self.id, token: self.token, verdict, report: Report { run_micros, output } })
+        let output = AttemptOutput { cause, stack_trace: stack_trace.to_owned(), log: log.to_owned() };
+        let output = (output != AttemptOutput::default()).then(|| Box::new(output));
+        Ok(Settlement {
+            id: self.id,
+            token: self.token,
+            verdict,
+            report: AttemptReport { run_micros, output },
+        })
     }
 }
 
-impl<'a> Raw<'a> {
+impl<'a> RawCommand<'a> {
     /// Reads one command, without its length prefix.
     pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, MalformedBytes> {
         let mut reader = ByteReader::new(bytes);
@@ -389,7 +395,7 @@ impl<'a> Raw<'a> {
                 let lease = RawLease {
                     queue: queue_name(&mut reader)?,
                     consumer: reader.long_text("consumer")?,
-                    owner: Owner(reader.u64("owner")?),
+                    owner: LeaseOwner(reader.u64("owner")?),
                     is_managed: read_flag(&mut reader, "managed")?,
                     max: reader.u32("max")?,
                     max_bytes: reader.u64("max_bytes")?,
@@ -399,8 +405,8 @@ impl<'a> Raw<'a> {
                 reader.end("bytes behind a lease")?;
                 Ok(Self::Lease(lease))
             }
-            SETTLE => Ok(Self::Settle(List::read(reader, SETTLEMENT_BYTES_MIN)?)),
-            CANCEL => Ok(Self::Cancel(List::read(reader, 16)?)),
+            SETTLE => Ok(Self::Settle(RawList::read(reader, SETTLEMENT_BYTES_MIN)?)),
+            CANCEL => Ok(Self::Cancel(RawList::read(reader, 16)?)),
             ADVANCE => {
                 let limit = reader.u32("limit")?;
                 reader.end("bytes behind an advance")?;
@@ -413,11 +419,11 @@ impl<'a> Raw<'a> {
             }
             PAUSE => queue::read_pause(reader).map(|pause| Self::Pause(Box::new(pause))),
             PURGE => queue::read_purge(reader).map(|purge| Self::Purge(Box::new(purge))),
-            CANCEL_IF => Ok(Self::CancelIf(List::read(reader, update::TARGET_BYTES_MIN)?)),
-            PURGE_IF => Ok(Self::PurgeIf(List::read(reader, update::TARGET_BYTES_MIN)?)),
-            REDRIVE => Ok(Self::Redrive(List::read(reader, update::TARGET_BYTES_MIN + 8)?)),
+            CANCEL_IF => Ok(Self::CancelIf(RawList::read(reader, update::TARGET_BYTES_MIN)?)),
+            PURGE_IF => Ok(Self::PurgeIf(RawList::read(reader, update::TARGET_BYTES_MIN)?)),
+            REDRIVE => Ok(Self::Redrive(RawList::read(reader, update::TARGET_BYTES_MIN + 8)?)),
             UPDATE => update::read_update(reader).map(|update| Self::Update(Box::new(update))),
-            RUN_NOW => Ok(Self::RunNow(List::read(reader, update::TARGET_BYTES_MIN)?)),
+            RUN_NOW => Ok(Self::RunNow(RawList::read(reader, update::TARGET_BYTES_MIN)?)),
             FREE_KEY => {
                 let (queue, key) = (queue_name(&mut reader)?, read_key(&mut reader)?);
                 reader.end("bytes behind a key").map(|()| Self::FreeKey { queue, key })
@@ -431,22 +437,22 @@ impl<'a> Raw<'a> {
             PAUSE_SCHEDULE => schedule::read_pause(reader).map(|pause| Self::PauseSchedule(Box::new(pause))),
             RUN_SCHEDULE => schedule::read_run(reader).map(|run| Self::RunSchedule(Box::new(run))),
             FIRE => schedule::read_fire(reader).map(|fire| Self::Fire(Box::new(fire))),
-            MOVE => MoveStep::read(reader).map(|step| Self::Move(Box::new(step))),
-            OFFER => Offer::read_all(reader).map(|offer| Self::Offer(Box::new(offer))),
+            MOVE => MoveCommand::read(reader).map(|step| Self::Move(Box::new(step))),
+            OFFER => HandOverOffer::read_all(reader).map(|offer| Self::Offer(Box::new(offer))),
             FORGET_OUTGOING => {
-                Stored::read_all(reader).map(|(bucket, rows)| Self::ForgetOutgoing(bucket, rows))
+                StoredValue::read_all(reader).map(|(bucket, rows)| Self::ForgetOutgoing(bucket, rows))
             }
-            SEND_BACK => Stored::read_all(reader).map(Self::SendBack),
+            SEND_BACK => StoredValue::read_all(reader).map(Self::SendBack),
             OPEN_BATCH => OpenBatch::read_all(reader).map(|open| Self::OpenBatch(Box::new(open))),
-            BATCH => Stored::read_all(reader).map(|(id, step)| Self::Batch(id, step)),
-            ERASE => Stored::read_all(reader).map(Self::Erase),
-            REQUEUE => Stored::read_all(reader).map(|(queue, step)| Self::Requeue(queue, step)),
-            CREATE_IF => match (Some(Condition::read(&mut reader)?), reader.u8("command kind")?) {
+            BATCH => StoredValue::read_all(reader).map(|(id, step)| Self::Batch(id, step)),
+            ERASE => StoredValue::read_all(reader).map(Self::Erase),
+            REQUEUE => StoredValue::read_all(reader).map(|(queue, step)| Self::Requeue(queue, step)),
+            CREATE_IF => match (Some(CreatePrecondition::read(&mut reader)?), reader.u8("command kind")?) {
                 (condition, CREATE) => Ok(Self::Create(RawCreate { condition, ..RawCreate::read(reader)? })),
                 _ => Err(MalformedBytes("a condition without a create")),
             },
-            LINK => LinkStep::read(reader).map(Self::Link),
-            IMPORT => crate::command::Import::read(reader).map(|import| Self::Import(Box::new(import))),
+            LINK => DependencyLinkCommand::read(reader).map(Self::Link),
+            IMPORT => crate::command::ImportTasks::read(reader).map(|import| Self::Import(Box::new(import))),
             CREATE_LINKED => match (link::read_standings(&mut reader)?, reader.u8("command kind")?) {
                 (standings, CREATE) => Ok(Self::CreateLinked(standings, RawCreate::read(reader)?)),
                 _ => Err(MalformedBytes("links without a create")),

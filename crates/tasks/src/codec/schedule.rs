@@ -7,11 +7,11 @@ use z4_types::{
 };
 
 use super::fields::{owned_queue, put_queue, queue_name, read_flag};
-use super::item::{Item, put_item};
+use super::item::{RawTask, put_item};
 use super::queue::{put_etag, read_etag};
 use super::raw;
-use crate::command::{Fire, Firing, PauseSchedule, RunSchedule, SetMode, SetSchedule};
-use crate::schedule::{Overlap, Schedule};
+use crate::command::{FireSchedule, PauseSchedule, RunSchedule, ScheduleFiring, SetMode, SetSchedule};
+use crate::schedule::{OverlapPolicy, Schedule};
 
 const FIRE_SLOT: u8 = 1;
 const FIRE_LATE: u8 = 2;
@@ -39,10 +39,10 @@ pub(crate) struct RawSchedule<'a> {
     pub(crate) anchor: Millis,
     pub(crate) start: Option<Millis>,
     pub(crate) end: Option<Millis>,
-    pub(crate) overlap: Overlap,
+    pub(crate) overlap: OverlapPolicy,
     pub(crate) catch_up: DurationMs,
     pub(crate) jitter: DurationMs,
-    pub(crate) template: Item<'a>,
+    pub(crate) template: RawTask<'a>,
 }
 
 impl<'a> RawSchedule<'a> {
@@ -54,15 +54,15 @@ impl<'a> RawSchedule<'a> {
             start: read_some_time(reader, "start")?,
             end: read_some_time(reader, "end")?,
             overlap: match reader.u8("overlap")? {
-                1 => Overlap::Allow,
-                2 => Overlap::Skip,
-                3 => Overlap::BufferOne,
-                4 => Overlap::CancelPrevious,
+                1 => OverlapPolicy::Allow,
+                2 => OverlapPolicy::Skip,
+                3 => OverlapPolicy::BufferOne,
+                4 => OverlapPolicy::CancelPrevious,
                 _ => return Err(MalformedBytes("unknown overlap policy")),
             },
             catch_up: DurationMs(reader.u64("catch-up")?),
             jitter: DurationMs(reader.u64("jitter")?),
-            template: Item::read(reader)?,
+            template: RawTask::read(reader)?,
         })
     }
 
@@ -89,10 +89,10 @@ pub(crate) fn put_schedule(out: &mut Vec<u8>, schedule: &Schedule) {
     put_some_time(out, schedule.start);
     put_some_time(out, schedule.end);
     out.push(match schedule.overlap {
-        Overlap::Allow => 1,
-        Overlap::Skip => 2,
-        Overlap::BufferOne => 3,
-        Overlap::CancelPrevious => 4,
+        OverlapPolicy::Allow => 1,
+        OverlapPolicy::Skip => 2,
+        OverlapPolicy::BufferOne => 3,
+        OverlapPolicy::CancelPrevious => 4,
     });
     put_u64(out, schedule.catch_up.0);
     put_u64(out, schedule.jitter.0);
@@ -205,45 +205,46 @@ pub(super) fn read_run(mut reader: ByteReader<'_>) -> Result<RunSchedule, Malfor
     Ok(RunSchedule { queue, name, request })
 }
 
-pub(super) fn put_fire(out: &mut Vec<u8>, fire: &Fire) {
+pub(super) fn put_fire(out: &mut Vec<u8>, fire: &FireSchedule) {
     put_both(out, raw::FIRE, &fire.queue, &fire.name);
     put_u64(out, fire.etag);
     put_u64(out, fire.slot.0);
     match fire.firing {
-        Firing::Slot { due, next } => {
+        ScheduleFiring::Slot { due, next } => {
             out.push(FIRE_SLOT);
             put_u64(out, due.0);
             put_some_time(out, next);
         }
-        Firing::Late { slots, last, next } => {
+        ScheduleFiring::Late { slots, last, next } => {
             out.push(FIRE_LATE);
             put_u64(out, slots);
             put_u64(out, last.0);
             put_some_time(out, next);
         }
-        Firing::Buffered { due } => {
+        ScheduleFiring::Buffered { due } => {
             out.push(FIRE_BUFFERED);
             put_u64(out, due.0);
         }
     }
 }
 
-pub(super) fn read_fire(mut reader: ByteReader<'_>) -> Result<Fire, MalformedBytes> {
+pub(super) fn read_fire(mut reader: ByteReader<'_>) -> Result<FireSchedule, MalformedBytes> {
     let (queue, name) = read_both(&mut reader)?;
     let etag = reader.u64("etag")?;
     let slot = Millis(reader.u64("slot")?);
     let firing = match reader.u8("firing")? {
-        FIRE_SLOT => {
-            Firing::Slot { due: Millis(reader.u64("due")?), next: read_some_time(&mut reader, "next slot")? }
-        }
-        FIRE_LATE => Firing::Late {
+        FIRE_SLOT => ScheduleFiring::Slot {
+            due: Millis(reader.u64("due")?),
+            next: read_some_time(&mut reader, "next slot")?,
+        },
+        FIRE_LATE => ScheduleFiring::Late {
             slots: reader.u64("late slots")?,
             last: Millis(reader.u64("last late slot")?),
             next: read_some_time(&mut reader, "next slot")?,
         },
-        FIRE_BUFFERED => Firing::Buffered { due: Millis(reader.u64("due")?) },
+        FIRE_BUFFERED => ScheduleFiring::Buffered { due: Millis(reader.u64("due")?) },
         _ => return Err(MalformedBytes("unknown firing")),
     };
     reader.end("bytes behind a fire")?;
-    Ok(Fire { queue, name, etag, slot, firing })
+    Ok(FireSchedule { queue, name, etag, slot, firing })
 }

@@ -10,18 +10,20 @@ use z4_types::{
 };
 
 use super::fields::{owned_queue, put_queue, queue_name, read_bucket, read_flag, read_list};
-use super::{Item, put_item};
+use super::{RawTask, put_item};
 use crate::command::{EraseTasks, ErasureTarget};
-use crate::task::{Condition, FollowUp, NewTask};
-use crate::workflow::batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part};
-use crate::workflow::hand_over::{Content, Offer, Outgoing, Receipt, RowId, Source};
-use crate::workflow::requeue::{Requeue, RequeueOrder, RequeueState, RequeueStep};
+use crate::task::{CreatePrecondition, FollowUp, NewTask};
+use crate::workflow::batch::{Batch, BatchCommand, BatchCounts, BucketBatchState, OpenBatch};
+use crate::workflow::hand_over::{
+    HandOverOffer, HandOverReceipt, HandOverSource, OutgoingContent, OutgoingRow, SourceRowId,
+};
+use crate::workflow::requeue::{RequeueCommand, RequeueJob, RequeueRequest, RequeueState};
 use crate::{ReplicaFault, RowReader, RowStore};
 
 const ROW_VERSION: u8 = 1;
 
 /// A value that can be a field of a command, or a row.
-pub(crate) trait Stored: Sized {
+pub(crate) trait StoredValue: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes>;
 
@@ -74,10 +76,10 @@ pub(crate) trait Stored: Sized {
     }
 }
 
-/// Implements [`Stored`] by an expression for each direction.
+/// Implements [`StoredValue`] by an expression for each direction.
 macro_rules! plain {
     ($($type:ty: |$value:ident, $out:ident| $put:expr, |$reader:ident| $read:expr;)*) => {$(
-        impl Stored for $type {
+        impl StoredValue for $type {
             fn put(&self, $out: &mut Vec<u8>) {
                 let $value = self;
                 $put
@@ -90,16 +92,16 @@ macro_rules! plain {
     )*};
 }
 
-/// Implements [`Stored`] for structs: their fields, in this order.
+/// Implements [`StoredValue`] for structs: their fields, in this order.
 macro_rules! structs {
     ($($type:ty { $($field:ident),* })*) => {$(
         plain! {
-            $type: |value, out| { $(value.$field.put(out);)* }, |reader| Ok(Self { $($field: Stored::read(reader)?),* });
+            $type: |value, out| { $(value.$field.put(out);)* }, |reader| Ok(Self { $($field: StoredValue::read(reader)?),* });
         }
     )*};
 }
 
-/// Implements [`Stored`] for enums: the number of the variant, and its fields.
+/// Implements [`StoredValue`] for enums: the number of the variant, and its fields.
 macro_rules! enums {
     ($($type:ty { $($number:literal $variant:ident $(($inner:ident))? $({ $($field:ident),* })?,)* })*) => {$(
         plain! {
@@ -111,8 +113,8 @@ macro_rules! enums {
                 })*
             }, |reader| match reader.u8("variant")? {
                 $($number => {
-                    $(let $inner = Stored::read(reader)?;)?
-                    Ok(Self::$variant $(($inner))? $({ $($field: Stored::read(reader)?),* })?)
+                    $(let $inner = StoredValue::read(reader)?;)?
+                    Ok(Self::$variant $(($inner))? $({ $($field: StoredValue::read(reader)?),* })?)
                 })*
                 _ => Err(MalformedBytes("unknown variant")),
             };
@@ -122,30 +124,30 @@ macro_rules! enums {
 
 structs! {
     FollowUp { queue, task }
-    RowId { number, tag }
-    Offer { source, version, queue, rows }
-    Receipt { version, rows }
-    Outgoing { to, since, content }
+    SourceRowId { number, tag }
+    HandOverOffer { source, version, queue, rows }
+    HandOverReceipt { version, rows }
+    OutgoingRow { to, since, content }
     OpenBatch { queue, request, description, on_success, on_end, tasks, is_closed }
     Batch { id, description, queues, is_closed, is_cancelled, has_ended, sweeps, finished }
     BatchCounts { open, succeeded, dead, cancelled }
-    Condition { etag, request_window }
+    CreatePrecondition { etag, request_window }
     EraseTasks { queue, targets, next_event }
-    RequeueOrder { to, per_second, user }
-    Requeue { id, order, before, total, moved, state }
+    RequeueRequest { to, per_second, user }
+    RequeueJob { id, order, before, total, moved, state }
 }
 
 enums! {
-    Source {
+    HandOverSource {
         1 Bucket(bucket),
         2 Outbox(id),
     }
-    Content {
+    OutgoingContent {
         1 New(task),
         2 DeadLetter(task),
         3 SentBack(task),
     }
-    BatchStep {
+    BatchCommand {
         1 Join(queue),
         2 Close,
         3 Cancel,
@@ -169,7 +171,7 @@ enums! {
         3 Cancelled,
         4 Failed(why),
     }
-    RequeueStep {
+    RequeueCommand {
         1 Start(order),
         2 Send { id, tasks },
         3 End { id, state },
@@ -189,13 +191,13 @@ plain! {
     RequestId: |value, out| value.0.put(out), |reader| reader.u128("request").map(Self);
     String: |value, out| put_long_text(out, value), |reader| reader.long_text("text").map(str::to_owned);
     QueueName: |value, out| put_queue(out, value), |reader| queue_name(reader).map(owned_queue);
-    NewTask: |value, out| put_item(out, value), |reader| Item::read(reader).map(Item::to_new_task);
+    NewTask: |value, out| put_item(out, value), |reader| RawTask::read(reader).map(RawTask::to_new_task);
     Box<NewTask>: |value, out| put_item(out, value), |reader| NewTask::read(reader).map(Self::new);
     BucketId: |value, out| out.extend(value.number().to_le_bytes()), |reader| read_bucket(reader);
 }
 
 /// Only a sealed part has the last byte, so other rows are as in cluster version 2.
-impl Stored for Part {
+impl StoredValue for BucketBatchState {
     fn put(&self, out: &mut Vec<u8>) {
         self.counts.put(out);
         self.revision.put(out);
@@ -209,17 +211,17 @@ impl Stored for Part {
 
     fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         Ok(Self {
-            counts: Stored::read(reader)?,
-            revision: Stored::read(reader)?,
-            sweep: Stored::read(reader)?,
-            sweep_from: Stored::read(reader)?,
-            is_cancelled: Stored::read(reader)?,
+            counts: StoredValue::read(reader)?,
+            revision: StoredValue::read(reader)?,
+            sweep: StoredValue::read(reader)?,
+            sweep_from: StoredValue::read(reader)?,
+            is_cancelled: StoredValue::read(reader)?,
             is_sealed: !reader.rest().is_empty() && bool::read(reader)?,
         })
     }
 }
 
-impl<T: Stored> Stored for Option<T> {
+impl<T: StoredValue> StoredValue for Option<T> {
     fn put(&self, out: &mut Vec<u8>) {
         self.is_some().put(out);
         if let Some(value) = self {
@@ -232,7 +234,7 @@ impl<T: Stored> Stored for Option<T> {
     }
 }
 
-impl<T: Stored> Stored for Vec<T> {
+impl<T: StoredValue> StoredValue for Vec<T> {
     fn put(&self, out: &mut Vec<u8>) {
         put_len(out, self.len());
         self.iter().for_each(|value| value.put(out));
@@ -243,7 +245,7 @@ impl<T: Stored> Stored for Vec<T> {
     }
 }
 
-impl<A: Stored, B: Stored> Stored for (A, B) {
+impl<A: StoredValue, B: StoredValue> StoredValue for (A, B) {
     fn put(&self, out: &mut Vec<u8>) {
         self.0.put(out);
         self.1.put(out);

@@ -5,21 +5,23 @@ use z4_types::{BucketSet, ByteReader, MalformedBytes, Millis, ShardTime, put_len
 
 use crate::ReplicaFault;
 use crate::settings::Policies;
-use crate::transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
+use crate::transfer::{
+    CopiedRow, FrozenShardState, MoveAttempt, MoveCommand, MoveOperation, MovePhase, MoveState,
+};
 
 const STATE_VERSION: u8 = 1;
 
-impl MoveStep {
+impl MoveCommand {
     /// Appends the bytes of the step.
     pub fn write(&self, out: &mut Vec<u8>) {
         put_attempt(out, self.attempt);
         match &self.step {
-            Step::Start(buckets) => tagged(out, 1).extend_from_slice(buckets.as_bytes()),
-            Step::Prepare(buckets, limit) => {
+            MoveOperation::Start(buckets) => tagged(out, 1).extend_from_slice(buckets.as_bytes()),
+            MoveOperation::Prepare(buckets, limit) => {
                 tagged(out, 2).extend_from_slice(buckets.as_bytes());
                 put_u32(out, *limit);
             }
-            Step::Rows(number, rows) => {
+            MoveOperation::Rows(number, rows) => {
                 put_u64(tagged(out, 3), *number);
                 for (key, value) in rows {
                     put_bytes(out, key);
@@ -27,13 +29,13 @@ impl MoveStep {
                     value.iter().for_each(|value| put_bytes(out, value));
                 }
             }
-            Step::Freeze(round) => put_u32(tagged(out, 4), *round),
-            Step::Thaw(round) => put_u32(tagged(out, 5), *round),
-            Step::Release(round) => put_u32(tagged(out, 6), *round),
-            Step::Adopt(frozen) => put_frozen(tagged(out, 7), frozen),
-            Step::Delete(limit) => put_u32(tagged(out, 8), *limit),
-            Step::Halt => out.push(9),
-            Step::Settle(buckets) => tagged(out, 10).extend_from_slice(buckets.as_bytes()),
+            MoveOperation::Freeze(round) => put_u32(tagged(out, 4), *round),
+            MoveOperation::Thaw(round) => put_u32(tagged(out, 5), *round),
+            MoveOperation::Release(round) => put_u32(tagged(out, 6), *round),
+            MoveOperation::Adopt(frozen) => put_frozen(tagged(out, 7), frozen),
+            MoveOperation::Delete(limit) => put_u32(tagged(out, 8), *limit),
+            MoveOperation::Halt => out.push(9),
+            MoveOperation::Settle(buckets) => tagged(out, 10).extend_from_slice(buckets.as_bytes()),
         }
     }
 
@@ -49,19 +51,19 @@ impl MoveStep {
         let reader = &mut reader;
         let attempt = read_attempt(reader)?;
         let step = match reader.u8("step of a move")? {
-            1 => Step::Start(read_buckets(reader)?),
-            2 => Step::Prepare(read_buckets(reader)?, reader.u32("limit")?),
-            3 => Step::Rows(
+            1 => MoveOperation::Start(read_buckets(reader)?),
+            2 => MoveOperation::Prepare(read_buckets(reader)?, reader.u32("limit")?),
+            3 => MoveOperation::Rows(
                 reader.u64("chunk number")?,
                 read_rows(reader.bytes(reader.rest().len(), "rows")?)?,
             ),
-            4 => Step::Freeze(reader.u32("round")?),
-            5 => Step::Thaw(reader.u32("round")?),
-            6 => Step::Release(reader.u32("round")?),
-            7 => Step::Adopt(read_frozen(reader)?),
-            8 => Step::Delete(reader.u32("limit")?),
-            9 => Step::Halt,
-            10 => Step::Settle(read_buckets(reader)?),
+            4 => MoveOperation::Freeze(reader.u32("round")?),
+            5 => MoveOperation::Thaw(reader.u32("round")?),
+            6 => MoveOperation::Release(reader.u32("round")?),
+            7 => MoveOperation::Adopt(read_frozen(reader)?),
+            8 => MoveOperation::Delete(reader.u32("limit")?),
+            9 => MoveOperation::Halt,
+            10 => MoveOperation::Settle(read_buckets(reader)?),
             _ => return Err(MalformedBytes("unknown step of a move")),
         };
         reader.end("bytes behind the step of a move")?;
@@ -77,16 +79,16 @@ impl MoveState {
         let out = &mut bytes;
         put_attempt(out, self.attempt);
         match &self.phase {
-            Phase::Done => out.push(0),
-            Phase::Sending(round) => put_u32(tagged(out, 1), *round),
-            Phase::Frozen(round, frozen) => {
+            MovePhase::Done => out.push(0),
+            MovePhase::Sending(round) => put_u32(tagged(out, 1), *round),
+            MovePhase::Frozen(round, frozen) => {
                 put_u32(tagged(out, 2), *round);
                 put_frozen(out, frozen);
             }
-            Phase::Released(frozen) => put_frozen(tagged(out, 3), frozen),
-            Phase::Deleting(from) => put_bytes(tagged(out, 4), from),
-            Phase::Clearing(from) => put_bytes(tagged(out, 5), from),
-            Phase::Receiving(chunks, last) => {
+            MovePhase::Released(frozen) => put_frozen(tagged(out, 3), frozen),
+            MovePhase::Deleting(from) => put_bytes(tagged(out, 4), from),
+            MovePhase::Clearing(from) => put_bytes(tagged(out, 5), from),
+            MovePhase::Receiving(chunks, last) => {
                 put_u64(tagged(out, 6), *chunks);
                 put_u64(out, last.0);
             }
@@ -106,13 +108,13 @@ impl MoveState {
         let (closed, buckets, attempt) =
             (read_buckets(reader)?, read_buckets(reader)?, read_attempt(reader)?);
         let phase = match reader.u8("phase of a move")? {
-            0 => Phase::Done,
-            1 => Phase::Sending(reader.u32("round")?),
-            2 => Phase::Frozen(reader.u32("round")?, read_frozen(reader)?),
-            3 => Phase::Released(read_frozen(reader)?),
-            4 => Phase::Deleting(read_bytes(reader)?.to_vec()),
-            5 => Phase::Clearing(read_bytes(reader)?.to_vec()),
-            6 => Phase::Receiving(reader.u64("chunks")?, Millis(reader.u64("time of the last chunk")?)),
+            0 => MovePhase::Done,
+            1 => MovePhase::Sending(reader.u32("round")?),
+            2 => MovePhase::Frozen(reader.u32("round")?, read_frozen(reader)?),
+            3 => MovePhase::Released(read_frozen(reader)?),
+            4 => MovePhase::Deleting(read_bytes(reader)?.to_vec()),
+            5 => MovePhase::Clearing(read_bytes(reader)?.to_vec()),
+            6 => MovePhase::Receiving(reader.u64("chunks")?, Millis(reader.u64("time of the last chunk")?)),
             _ => return Err(MalformedBytes("unknown phase of a move").into()),
         };
         reader.end("bytes behind the state of a move")?;
@@ -135,25 +137,25 @@ fn read_bytes<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], MalformedByte
     reader.bytes(len, "key or value")
 }
 
-fn put_attempt(out: &mut Vec<u8>, attempt: Attempt) {
+fn put_attempt(out: &mut Vec<u8>, attempt: MoveAttempt) {
     put_u64(out, attempt.number);
     put_u64(out, attempt.count);
 }
 
-fn read_attempt(reader: &mut ByteReader<'_>) -> Result<Attempt, MalformedBytes> {
-    Ok(Attempt { number: reader.u64("move number")?, count: reader.u64("attempt")? })
+fn read_attempt(reader: &mut ByteReader<'_>) -> Result<MoveAttempt, MalformedBytes> {
+    Ok(MoveAttempt { number: reader.u64("move number")?, count: reader.u64("attempt")? })
 }
 
-fn put_frozen(out: &mut Vec<u8>, frozen: &Frozen) {
+fn put_frozen(out: &mut Vec<u8>, frozen: &FrozenShardState) {
     put_u64(out, frozen.at.elapsed.0);
     put_u64(out, frozen.at.wall.0);
     frozen.policies.put(out);
 }
 
-fn read_frozen(reader: &mut ByteReader<'_>) -> Result<Frozen, MalformedBytes> {
+fn read_frozen(reader: &mut ByteReader<'_>) -> Result<FrozenShardState, MalformedBytes> {
     let at =
         ShardTime { elapsed: Millis(reader.u64("elapsed time")?), wall: Millis(reader.u64("wall clock")?) };
-    Ok(Frozen { at, policies: Policies::read(reader)? })
+    Ok(FrozenShardState { at, policies: Policies::read(reader)? })
 }
 
 fn read_buckets(reader: &mut ByteReader<'_>) -> Result<BucketSet, MalformedBytes> {

@@ -9,9 +9,9 @@ use z4_types::{
 use super::fields::{owned_queue, put_queue, queue_name};
 use super::item::{put_key, read_key};
 use super::raw;
-use crate::command::{Due, Target, UpdateTask, Which};
+use crate::command::{DueTime, TargetTask, TaskRef, UpdateTask};
 
-/// The smallest size of a [`Target`] in bytes: flags, and a queue name and a key of one byte each with their
+/// The smallest size of a [`TargetTask`] in bytes: flags, and a queue name and a key of one byte each with their
 /// lengths.
 pub(super) const TARGET_BYTES_MIN: usize = 5;
 
@@ -25,7 +25,7 @@ const PRIORITY: u8 = 16;
 const PAYLOAD: u8 = 32;
 const METADATA: u8 = 64;
 
-impl super::Stored for Target {
+impl super::StoredValue for TargetTask {
     fn put(&self, out: &mut Vec<u8>) {
         put_target(out, self);
     }
@@ -35,14 +35,14 @@ impl super::Stored for Target {
     }
 }
 
-pub(super) fn put_target(out: &mut Vec<u8>, target: &Target) {
+pub(super) fn put_target(out: &mut Vec<u8>, target: &TargetTask) {
     let etag = if target.etag.is_some() { ETAG } else { 0 };
     match &target.which {
-        Which::Id(id) => {
+        TaskRef::Id(id) => {
             out.push(etag);
             put_u128(out, id.0);
         }
-        Which::Key { queue, key } => {
+        TaskRef::Key { queue, key } => {
             out.push(etag | BY_KEY);
             put_queue(out, queue);
             put_key(out, key);
@@ -53,18 +53,18 @@ pub(super) fn put_target(out: &mut Vec<u8>, target: &Target) {
     }
 }
 
-pub(super) fn read_target(reader: &mut ByteReader<'_>) -> Result<Target, MalformedBytes> {
+pub(super) fn read_target(reader: &mut ByteReader<'_>) -> Result<TargetTask, MalformedBytes> {
     let flags = reader.u8("target flags")?;
     if flags & !(ETAG | BY_KEY) != 0 {
         return Err(MalformedBytes("unknown target flags"));
     }
     let which = if flags & BY_KEY != 0 {
-        Which::Key { queue: owned_queue(queue_name(reader)?), key: read_key(reader)?.to_owned() }
+        TaskRef::Key { queue: owned_queue(queue_name(reader)?), key: read_key(reader)?.to_owned() }
     } else {
-        Which::Id(TaskId(reader.u128("task id")?))
+        TaskRef::Id(TaskId(reader.u128("task id")?))
     };
     let etag = if flags & ETAG != 0 { Some(reader.u64("etag")?) } else { None };
-    Ok(Target { which, etag })
+    Ok(TargetTask { which, etag })
 }
 
 pub(super) fn put_update(out: &mut Vec<u8>, update: &UpdateTask) {
@@ -73,9 +73,9 @@ pub(super) fn put_update(out: &mut Vec<u8>, update: &UpdateTask) {
     let bit = |is_some, bit| if is_some { bit } else { 0 };
     let due = match update.due {
         None => 0,
-        Some(Due::Now) => DUE_NOW,
-        Some(Due::At(_)) => DUE_AT,
-        Some(Due::After(_)) => DUE_AFTER,
+        Some(DueTime::Now) => DUE_NOW,
+        Some(DueTime::At(_)) => DUE_AT,
+        Some(DueTime::After(_)) => DUE_AFTER,
     };
     out.push(
         due | bit(update.priority.is_some(), PRIORITY)
@@ -83,9 +83,9 @@ pub(super) fn put_update(out: &mut Vec<u8>, update: &UpdateTask) {
             | bit(update.metadata.is_some(), METADATA),
     );
     match update.due {
-        None | Some(Due::Now) => {}
-        Some(Due::At(at)) => put_u64(out, at.0),
-        Some(Due::After(delay)) => put_u64(out, delay.0),
+        None | Some(DueTime::Now) => {}
+        Some(DueTime::At(at)) => put_u64(out, at.0),
+        Some(DueTime::After(delay)) => put_u64(out, delay.0),
     }
     if let Some(priority) = update.priority {
         out.push(priority.0);
@@ -112,9 +112,9 @@ pub(super) fn read_update(mut reader: ByteReader<'_>) -> Result<UpdateTask, Malf
     }
     let due = match flags & (DUE_NOW | DUE_AT | DUE_AFTER) {
         0 => None,
-        DUE_NOW => Some(Due::Now),
-        DUE_AT => Some(Due::At(Millis(reader.u64("deliver_at")?))),
-        DUE_AFTER => Some(Due::After(DurationMs(reader.u64("delay")?))),
+        DUE_NOW => Some(DueTime::Now),
+        DUE_AT => Some(DueTime::At(Millis(reader.u64("deliver_at")?))),
+        DUE_AFTER => Some(DueTime::After(DurationMs(reader.u64("delay")?))),
         _ => return Err(MalformedBytes("an update is due twice")),
     };
     let priority = if has(PRIORITY) { Some(Priority(reader.u8("priority")?)) } else { None };

@@ -7,20 +7,20 @@ use z4_types::limits::{
     SLOW_GROUP_MS_MAX,
 };
 
-use super::{FollowUp, SetMode, SetQueue, Settlement, Target, UpdateTask, Verdict, Which};
+use super::{FollowUp, LeaseVerdict, SetMode, SetQueue, Settlement, TargetTask, TaskRef, UpdateTask};
 use crate::task::NewTask;
-use crate::task::check::{Invalid, check_key, invalid};
+use crate::task::check::{InvalidField, check_key, invalid};
 use crate::workflow::batch::OpenBatch;
 
-impl Target {
+impl TargetTask {
     /// Checks the task's key, if the caller names the task by a key instead of an id.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         match &self.which {
-            Which::Id(_) => Ok(()),
-            Which::Key { key, .. } => check_key("key", key),
+            TaskRef::Id(_) => Ok(()),
+            TaskRef::Key { key, .. } => check_key("key", key),
         }
     }
 }
@@ -29,8 +29,8 @@ impl UpdateTask {
     /// Checks the new values in the same way as those of a new task.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         self.target.check()?;
         let task = NewTask {
             payload: self.payload.clone().unwrap_or_default(),
@@ -53,8 +53,8 @@ impl SetQueue {
     /// Checks the settings, and that the expected etag is possible for this kind of change.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         if self.mode == SetMode::Create && self.etag.is_some() {
             return invalid("etag", "is set, but a new queue has no etag yet; leave it out".into());
         }
@@ -71,8 +71,8 @@ impl OpenBatch {
     /// Checks the description, the tasks and the callbacks.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         if self.description.len() > NOTE_BYTES_MAX {
             return invalid("description", format!("is longer than {NOTE_BYTES_MAX} bytes; shorten it"));
         }
@@ -94,8 +94,8 @@ impl NewTask {
     /// Checks a task that is created by a hand-over.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check_for_hand_over(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check_for_hand_over(&self) -> Result<(), InvalidField> {
         if !self.after.is_empty() {
             let advice = "push the task directly, or make it a follow-up of the other one";
             return invalid("after", format!("is not possible in a follow-up or an outbox; {advice}"));
@@ -107,7 +107,7 @@ impl NewTask {
 fn check_follow_ups<'a>(
     field: &'static str,
     mut all: impl Iterator<Item = &'a FollowUp> + Clone,
-) -> Result<(), Invalid> {
+) -> Result<(), InvalidField> {
     let count = all.clone().count();
     let bytes: usize = all.clone().map(|follow_up| follow_up.task.weight()).sum();
     if count > FOLLOW_UPS_MAX || bytes > FOLLOW_UP_BYTES_MAX {
@@ -124,10 +124,10 @@ impl Settlement {
     /// Checks the values that come with the report, such as the result.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         match &self.verdict {
-            Verdict::AckWith { result } | Verdict::AckThen { result, .. }
+            LeaseVerdict::AckWith { result } | LeaseVerdict::AckThen { result, .. }
                 if result.len() > RESULT_BYTES_MAX =>
             {
                 invalid(
@@ -138,8 +138,8 @@ impl Settlement {
                     ),
                 )
             }
-            Verdict::AckThen { follow_ups, .. } => check_follow_ups("ack.follow_ups", follow_ups.iter()),
-            Verdict::Nack { slow_group: Some(span), .. } if span.0 > SLOW_GROUP_MS_MAX => {
+            LeaseVerdict::AckThen { follow_ups, .. } => check_follow_ups("ack.follow_ups", follow_ups.iter()),
+            LeaseVerdict::Nack { slow_group: Some(span), .. } if span.0 > SLOW_GROUP_MS_MAX => {
                 invalid("nack.slow_group", format!("is {span}; give at most 24 hours"))
             }
             _ => Ok(()),
@@ -157,13 +157,14 @@ mod tests {
             Settlement::new(
                 z4_types::TaskId(1),
                 z4_types::LeaseToken(1),
-                Verdict::AckWith { result: vec![0; len].into() },
+                LeaseVerdict::AckWith { result: vec![0; len].into() },
             )
         };
         assert_eq!(result(RESULT_BYTES_MAX).check(), Ok(()));
         assert_eq!(result(RESULT_BYTES_MAX + 1).check().expect_err("too long").field, "ack.result");
         let queue = z4_types::QueueName::new("q").expect("valid");
-        let set = SetQueue { queue, mode: SetMode::Create, etag: Some(1), patch: crate::Patch::default() };
+        let set =
+            SetQueue { queue, mode: SetMode::Create, etag: Some(1), patch: crate::SettingsPatch::default() };
         assert_eq!(set.check().expect_err("an etag of nothing").field, "etag");
     }
 }

@@ -5,8 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use z4_types::{QueueName, TaskId, hex, unhex};
 
-use crate::RowId;
-use crate::codec::Stored as _;
+use crate::SourceRowId;
+use crate::codec::StoredValue as _;
 
 /// How the name of a task without an id begins.
 const PENDING_PREFIX: &str = "pending-";
@@ -28,7 +28,7 @@ pub enum ErasureTarget {
     /// A task in any state.
     Task(TaskId),
     /// A follow-up or a callback that is on its way to its queue.
-    Outgoing(RowId),
+    Outgoing(SourceRowId),
     /// The `on_success` callback of this batch.
     SuccessCallback(TaskId),
     /// The `on_end` callback of this batch.

@@ -3,11 +3,11 @@
 //! When the disk is nearly full, the host refuses these commands, and keeps a reserve for those that free space.
 //! The `match` lists every command, so that whoever adds one has to decide.
 
-use super::{Command, Firing, SetMode, SetQueue, UpdateTask};
-use crate::settings::{Fields, GroupSettings};
-use crate::transfer::Step;
-use crate::workflow::batch::BatchStep;
-use crate::workflow::link::LinkStep;
+use super::{Command, ScheduleFiring, SetMode, SetQueue, UpdateTask};
+use crate::settings::{GroupSettings, SettingFields};
+use crate::transfer::MoveOperation;
+use crate::workflow::batch::BatchCommand;
+use crate::workflow::link::DependencyLinkCommand;
 
 impl Command {
     /// Returns whether this command adds data that stays, or may make existing data larger. It returns false for
@@ -18,10 +18,10 @@ impl Command {
             Self::Import(_) | Self::Create { .. } | Self::CreateLinked { .. } | Self::SetSchedule(_) | Self::RunSchedule(_) => true,
             Self::OpenBatch(_) | Self::CreateIf(..) => true,
             Self::Offer(offer) => !offer.rows.is_empty(),
-            Self::Batch(_, step) => matches!(step, BatchStep::OpenPart(_) | BatchStep::Join(_)),
-            Self::Fire(fire) => !matches!(fire.firing, Firing::Late { .. }),
-            Self::Move(step) => matches!(step.step, Step::Rows(..)),
-            Self::Link(step) => matches!(step, LinkStep::Link(..)),
+            Self::Batch(_, step) => matches!(step, BatchCommand::OpenPart(_) | BatchCommand::Join(_)),
+            Self::Fire(fire) => !matches!(fire.firing, ScheduleFiring::Late { .. }),
+            Self::Move(step) => matches!(step.step, MoveOperation::Rows(..)),
+            Self::Link(step) => matches!(step, DependencyLinkCommand::Link(..)),
             Self::UpdateTask(update) => {
                 let UpdateTask { payload, metadata, .. } = &**update;
                 payload.is_some() || metadata.is_some()
@@ -30,7 +30,7 @@ impl Command {
             // The other modes can create a queue.
             Self::SetQueue(set) => {
                 let SetQueue { mode, patch, .. } = &**set;
-                *mode != SetMode::Update || patch.set.fields().intersects(Fields::NON_RETRYABLE.union(Fields::LABELS))
+                *mode != SetMode::Update || patch.set.fields().intersects(SettingFields::NON_RETRYABLE.union(SettingFields::LABELS))
             }
             Self::SetGroup(set) => set.patch.set != GroupSettings::default(),
             Self::Lease { .. }

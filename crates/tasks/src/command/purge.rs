@@ -30,13 +30,13 @@ pub(crate) const KEYS: u8 = b'K';
 
 /// Cancels unfinished tasks of a queue and deletes finished ones, at most `limit` per command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Purge {
+pub struct PurgeQueue {
     /// The queue to purge.
     pub queue: QueueName,
     /// The states of the tasks to remove.
     pub states: TaskStates,
     /// Removes only tasks with smaller ids, that is, older ones. See
-    /// [`Machine::next_id`](crate::Machine::next_id).
+    /// [`TaskMachine::next_id`](crate::TaskMachine::next_id).
     pub before: TaskId,
     /// The largest number of tasks to remove, between 1 and `PURGE_TASKS_MAX`.
     pub limit: u32,

@@ -9,8 +9,8 @@ use z4_types::{DurationMs, Millis, QueueName, RequestId};
 
 use super::SetMode;
 use crate::schedule::Schedule;
-use crate::task::Due;
-use crate::task::check::{Invalid, invalid};
+use crate::task::DueTime;
+use crate::task::check::{InvalidField, invalid};
 
 /// Metadata keys with this prefix are reserved for z4.
 const OWN_PREFIX: &str = "z4.";
@@ -74,7 +74,7 @@ pub struct RunSchedule {
 
 /// What the leader proposes when the time of a schedule has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Firing {
+pub enum ScheduleFiring {
     /// Create the task.
     Slot {
         /// When the task is due: the planned time plus a random delay (jitter).
@@ -102,7 +102,7 @@ pub enum Firing {
 /// Creates or skips the task of a schedule for a certain time. Does nothing if the schedule is not waiting for that
 /// time any more.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fire {
+pub struct FireSchedule {
     /// The queue of the schedule.
     pub queue: QueueName,
     /// The name of the schedule.
@@ -113,7 +113,7 @@ pub struct Fire {
     /// The planned time, for which the schedule creates or skips a task. Without jitter.
     pub slot: Millis,
     /// Whether to create the task or to skip it.
-    pub firing: Firing,
+    pub firing: ScheduleFiring,
 }
 
 impl SetSchedule {
@@ -121,8 +121,8 @@ impl SetSchedule {
     /// `z4-cron`.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         if self.mode == SetMode::Create && self.etag.is_some() {
             return invalid("etag", "is set, but a new schedule has no etag yet; leave it out".into());
         }
@@ -134,8 +134,8 @@ impl SetSchedule {
 /// Checks the name of a schedule.
 ///
 /// # Errors
-/// Returns `Invalid` for the field `name`, and says how to fix it.
-pub fn check_schedule_name(name: &str) -> Result<(), Invalid> {
+/// Returns `InvalidField` for the field `name`, and says how to fix it.
+pub fn check_schedule_name(name: &str) -> Result<(), InvalidField> {
     if name.is_empty() {
         return invalid("name", "is empty; give the schedule a name, such as nightly-report".into());
     }
@@ -157,7 +157,7 @@ pub fn check_schedule_name(name: &str) -> Result<(), Invalid> {
 }
 
 impl Schedule {
-    fn check(&self) -> Result<(), Invalid> {
+    fn check(&self) -> Result<(), InvalidField> {
         check_text("cron", &self.cron, CRON_BYTES_MAX)?;
         check_text("zone", &self.zone, ZONE_NAME_BYTES_MAX)?;
         check_between("catch_up", self.catch_up, CATCH_UP_MS_MIN, CATCH_UP_MS_MAX)?;
@@ -172,7 +172,7 @@ impl Schedule {
             return invalid("end", format!("{end} is before the start, {start}; give a later time"));
         }
         let template = &self.template;
-        if template.due != Due::Now {
+        if template.due != DueTime::Now {
             return invalid(
                 "task.deliver_at",
                 "is set, but the schedule decides when its tasks are due; leave it out".into(),
@@ -201,7 +201,7 @@ impl Schedule {
     }
 
     /// Checks that there is room for the metadata that z4 adds to each task of a schedule.
-    fn check_metadata(&self) -> Result<(), Invalid> {
+    fn check_metadata(&self) -> Result<(), InvalidField> {
         let metadata = &self.template.metadata;
         let is_reserved =
             |key: &str| key.starts_with(OWN_PREFIX) && ![z4_types::TYPE_LABEL, SET].contains(&key);
@@ -237,7 +237,7 @@ impl Schedule {
     }
 }
 
-fn check_text(field: &'static str, text: &str, max: usize) -> Result<(), Invalid> {
+fn check_text(field: &'static str, text: &str, max: usize) -> Result<(), InvalidField> {
     if text.is_empty() {
         return invalid(field, "is empty; give one, such as `0 9 * * MON-FRI` in Europe/Berlin".into());
     }
@@ -247,7 +247,7 @@ fn check_text(field: &'static str, text: &str, max: usize) -> Result<(), Invalid
     Ok(())
 }
 
-fn check_between(field: &'static str, span: DurationMs, min: u64, max: u64) -> Result<(), Invalid> {
+fn check_between(field: &'static str, span: DurationMs, min: u64, max: u64) -> Result<(), InvalidField> {
     if (min..=max).contains(&span.0) {
         return Ok(());
     }

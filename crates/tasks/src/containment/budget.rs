@@ -24,7 +24,7 @@
 use z4_types::ClusterVersion;
 
 use crate::bucket::Bucket;
-use crate::codec::Item;
+use crate::codec::RawTask;
 use crate::containment::meter::{ACCESS, MeteredStore, WRITTEN_BYTE};
 use crate::{ReplicaFault, RowReader, RowStore};
 
@@ -98,7 +98,7 @@ impl WorkBudget {
 
     /// Lets the current step store a new task for free. The size of the entry already limits that work.
     #[inline]
-    pub(crate) fn allow_new_task(&mut self, item: &Item<'_>) {
+    pub(crate) fn allow_new_task(&mut self, item: &RawTask<'_>) {
         let predecessors = item.after.map_or(0, |after| after.ids().len() as u64);
         self.free_until += WRITTEN_BYTE * item.raw.len() as u64 + PREDECESSOR_ALLOWANCE * predecessors;
         if predecessors > 0 && self.kind.is_some() && self.deferred == DeferredCharge::Unused {

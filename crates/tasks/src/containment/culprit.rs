@@ -13,18 +13,18 @@ use xxhash_rust::xxh3::xxh3_64;
 use z4_machine::bug_log::{FailedWork, WorkScope};
 use z4_types::{BucketId, ShardTime, TaskId};
 
-use crate::codec::{EntryReader, List, Raw, encode, plain_entry};
-use crate::command::{Command, Target, Which};
-use crate::machine::Machine;
+use crate::codec::{EntryReader, RawCommand, RawList, encode, plain_entry};
+use crate::command::{Command, TargetTask, TaskRef};
+use crate::machine::TaskMachine;
 use crate::rows::key;
-use crate::workflow::link::LinkStep;
+use crate::workflow::link::DependencyLinkCommand;
 use crate::{ReplicaFault, RowReader};
 
-impl Machine {
+impl TaskMachine {
     /// Reads the rows again after a rollback. The commands at the positions `rejected` are left out of the next entry.
     ///
     /// # Errors
-    /// As [`Machine::open`].
+    /// As [`TaskMachine::open`].
     pub fn recover(&mut self, store: &dyn RowReader, rejected: &BTreeSet<u32>) -> Result<(), ReplicaFault> {
         *self = Self::open(store)?;
         self.rejected.clone_from(rejected);
@@ -57,7 +57,7 @@ impl Machine {
         for _ in 0..position.map_or(0, |position| position + 1) {
             bytes = commands.next_bytes().ok()?;
         }
-        let command = bytes.map(Raw::read);
+        let command = bytes.map(RawCommand::read);
 
         let unit = self.failed_unit(command.as_ref().and_then(|command| command.as_ref().ok()));
         let (operation, queue) = match &command {
@@ -93,7 +93,7 @@ impl Machine {
     }
 
     /// Returns the unit of work to blame instead of `command`, if there is one.
-    fn failed_unit(&self, command: Option<&Raw<'_>>) -> Option<WorkScope> {
+    fn failed_unit(&self, command: Option<&RawCommand<'_>>) -> Option<WorkScope> {
         let buckets = || self.buckets.iter().flatten();
         if let Some(unit) = buckets().find_map(|bucket| bucket.entry.running) {
             return Some(unit);
@@ -104,17 +104,17 @@ impl Machine {
         // or notices, so that command is the last suspect.
         let bucket = buckets().find(|bucket| bucket.entry.is_finishing)?;
         let mut suspects = Vec::new();
-        let is_background = !bucket.entry.has_command || matches!(command, Some(Raw::Advance { .. }));
-        if is_background || matches!(command, Some(Raw::Settle(_))) {
+        let is_background = !bucket.entry.has_command || matches!(command, Some(RawCommand::Advance { .. }));
+        if is_background || matches!(command, Some(RawCommand::Settle(_))) {
             suspects.extend(bucket.entry.writing.map(WorkScope::Queue));
         }
-        if let Some(Raw::Link(LinkStep::Notify(notices))) = command {
+        if let Some(RawCommand::Link(DependencyLinkCommand::Notify(notices))) = command {
             suspects
                 .extend(notices.iter().filter(|notice| notice.to == bucket.id).map(|notice| notice.scope()));
         }
 
         // Even a quarantined notice makes its bucket do some background work.
-        if is_background || matches!(command, Some(Raw::Link(LinkStep::Notify(_)))) {
+        if is_background || matches!(command, Some(RawCommand::Link(DependencyLinkCommand::Notify(_)))) {
             suspects.extend([WorkScope::Cleanup(bucket.id), WorkScope::Timers(bucket.id)]);
         }
         suspects.into_iter().find(|scope| !self.quarantine.covers(*scope))
@@ -122,7 +122,7 @@ impl Machine {
 
     /// Returns whether a whole command is quarantined.
     #[inline]
-    pub(crate) fn is_quarantined(&self, command: &Raw<'_>) -> bool {
+    pub(crate) fn is_quarantined(&self, command: &RawCommand<'_>) -> bool {
         if self.quarantine.is_empty() {
             return false;
         }
@@ -136,16 +136,16 @@ impl Machine {
     }
 
     /// Returns the scope of a command that the leader proposes again and again until it succeeds.
-    fn leader_scope(&self, command: &Raw<'_>) -> Option<WorkScope> {
+    fn leader_scope(&self, command: &RawCommand<'_>) -> Option<WorkScope> {
         let number = |name: &str| self.bucket(BucketId::of_name(name))?.names.get(name).copied();
         match command {
-            Raw::Lease(lease) => number(lease.queue).map(WorkScope::Queue),
-            Raw::Fire(fire) => number(fire.queue.as_str()).map(WorkScope::Schedules),
+            RawCommand::Lease(lease) => number(lease.queue).map(WorkScope::Queue),
+            RawCommand::Fire(fire) => number(fire.queue.as_str()).map(WorkScope::Schedules),
             _ => None,
         }
     }
 
-    fn client_scope(&self, command: &Raw<'_>) -> WorkScope {
+    fn client_scope(&self, command: &RawCommand<'_>) -> WorkScope {
         let content = command
             .clone()
             .into_command()
@@ -153,68 +153,72 @@ impl Machine {
         WorkScope::Command { class: self.class(command), content }
     }
 
-    fn class(&self, command: &Raw<'_>) -> u64 {
+    fn class(&self, command: &RawCommand<'_>) -> u64 {
         let (operation, queue) = self.describe_command(command);
         queue.map_or(0, |queue| xxh3_64(format!("{operation} {queue}").as_bytes()))
     }
 
     /// Returns the operation of a command and its queue. For a list of tasks, that is the queue of the first. The names
     /// are hashed into the bug log, so changing one needs a cluster version.
-    fn describe_command<'a>(&'a self, command: &'a Raw<'_>) -> (&'static str, Option<&'a str>) {
+    fn describe_command<'a>(&'a self, command: &'a RawCommand<'_>) -> (&'static str, Option<&'a str>) {
         let of_task = |id: TaskId| self.queue_name(id.queue());
-        let of_target = |target: &Target| match &target.which {
-            Which::Id(id) => of_task(*id),
-            Which::Key { queue, .. } => {
+        let of_target = |target: &TargetTask| match &target.which {
+            TaskRef::Id(id) => of_task(*id),
+            TaskRef::Key { queue, .. } => {
                 self.of(queue)?.named(queue.as_str()).map(|(_, queue)| queue.name.as_str())
             }
         };
-        let of_targets = |mut list: List<'_>| of_target(&list.next_target().ok()??);
+        let of_targets = |mut list: RawList<'_>| of_target(&list.next_target().ok()??);
         // A settlement begins with the id of its task, and a redrive with its target.
-        let of_ids = |mut list: List<'_>| of_task(list.next_id().ok()??);
+        let of_ids = |mut list: RawList<'_>| of_task(list.next_id().ok()??);
 
         match command {
-            Raw::Create(create) | Raw::CreateLinked(_, create) => ("push", Some(create.queue)),
-            Raw::Import(import) => ("import", Some(import.queue.as_str())),
-            Raw::Lease(lease) => ("delivery", Some(lease.queue)),
-            Raw::Settle(list) => ("settlement", of_ids(*list)),
-            Raw::Cancel(list) => ("cancel", of_ids(*list)),
-            Raw::CancelIf(list) => ("cancel", of_targets(*list)),
-            Raw::PurgeIf(list) => ("purge", of_targets(*list)),
-            Raw::Purge(purge) => ("purge", Some(purge.queue.as_str())),
-            Raw::Redrive(list) => ("redrive", of_targets(*list)),
-            Raw::RunNow(list) => ("task update", of_targets(*list)),
-            Raw::Update(update) => ("task update", of_target(&update.target)),
-            Raw::FreeKey { queue, .. } => ("key release", Some(queue)),
+            RawCommand::Create(create) | RawCommand::CreateLinked(_, create) => ("push", Some(create.queue)),
+            RawCommand::Import(import) => ("import", Some(import.queue.as_str())),
+            RawCommand::Lease(lease) => ("delivery", Some(lease.queue)),
+            RawCommand::Settle(list) => ("settlement", of_ids(*list)),
+            RawCommand::Cancel(list) => ("cancel", of_ids(*list)),
+            RawCommand::CancelIf(list) => ("cancel", of_targets(*list)),
+            RawCommand::PurgeIf(list) => ("purge", of_targets(*list)),
+            RawCommand::Purge(purge) => ("purge", Some(purge.queue.as_str())),
+            RawCommand::Redrive(list) => ("redrive", of_targets(*list)),
+            RawCommand::RunNow(list) => ("task update", of_targets(*list)),
+            RawCommand::Update(update) => ("task update", of_target(&update.target)),
+            RawCommand::FreeKey { queue, .. } => ("key release", Some(queue)),
 
-            Raw::SetQueue(set) => ("queue update", Some(set.queue.as_str())),
-            Raw::DeleteQueue { queue, .. } => ("queue deletion", Some(queue)),
-            Raw::Pause(pause) => ("pause", Some(pause.queue.as_str())),
-            Raw::SetGroup(set) => ("group update", Some(set.queue.as_str())),
+            RawCommand::SetQueue(set) => ("queue update", Some(set.queue.as_str())),
+            RawCommand::DeleteQueue { queue, .. } => ("queue deletion", Some(queue)),
+            RawCommand::Pause(pause) => ("pause", Some(pause.queue.as_str())),
+            RawCommand::SetGroup(set) => ("group update", Some(set.queue.as_str())),
 
-            Raw::SetSchedule(set) => ("schedule update", Some(set.queue.as_str())),
-            Raw::DeleteSchedule { queue, .. } => ("schedule deletion", Some(queue)),
-            Raw::PauseSchedule(pause) => ("schedule pause", Some(pause.queue.as_str())),
-            Raw::RunSchedule(run) => ("schedule run", Some(run.queue.as_str())),
-            Raw::Fire(fire) => ("schedule run", Some(fire.queue.as_str())),
+            RawCommand::SetSchedule(set) => ("schedule update", Some(set.queue.as_str())),
+            RawCommand::DeleteSchedule { queue, .. } => ("schedule deletion", Some(queue)),
+            RawCommand::PauseSchedule(pause) => ("schedule pause", Some(pause.queue.as_str())),
+            RawCommand::RunSchedule(run) => ("schedule run", Some(run.queue.as_str())),
+            RawCommand::Fire(fire) => ("schedule run", Some(fire.queue.as_str())),
 
-            Raw::Offer(offer) => ("hand-over", Some(offer.queue.as_str())),
-            Raw::ForgetOutgoing(_, rows) => {
+            RawCommand::Offer(offer) => ("hand-over", Some(offer.queue.as_str())),
+            RawCommand::ForgetOutgoing(_, rows) => {
                 let number = rows.first().and_then(|row| key::read_queue(&key::outgoing(*row)).ok());
                 ("hand-over cleanup", number.and_then(|number| self.queue_name(number)))
             }
-            Raw::SendBack(tasks) => ("send-back", tasks.first().and_then(|(target, _)| of_target(target))),
-            Raw::Erase(erase) => ("erase", Some(erase.queue.as_str())),
-            Raw::Requeue(queue, _) => ("requeue", Some(queue.as_str())),
-            Raw::OpenBatch(open) => ("batch creation", Some(open.queue.as_str())),
-            Raw::Batch(id, _) => ("batch update", of_task(*id)),
+            RawCommand::SendBack(tasks) => {
+                ("send-back", tasks.first().and_then(|(target, _)| of_target(target)))
+            }
+            RawCommand::Erase(erase) => ("erase", Some(erase.queue.as_str())),
+            RawCommand::Requeue(queue, _) => ("requeue", Some(queue.as_str())),
+            RawCommand::OpenBatch(open) => ("batch creation", Some(open.queue.as_str())),
+            RawCommand::Batch(id, _) => ("batch update", of_task(*id)),
 
-            Raw::Advance { .. } => ("timer", None),
-            Raw::Link(LinkStep::Link(_, tasks)) if tasks.iter().all(|id| id.queue() == tasks[0].queue()) => {
+            RawCommand::Advance { .. } => ("timer", None),
+            RawCommand::Link(DependencyLinkCommand::Link(_, tasks))
+                if tasks.iter().all(|id| id.queue() == tasks[0].queue()) =>
+            {
                 ("dependency update", tasks.first().and_then(|id| of_task(*id)))
             }
-            Raw::Link(_) => ("dependency update", None),
-            Raw::SetPolicies(_) => ("policy update", None),
-            Raw::Move(_) => ("bucket move", None),
+            RawCommand::Link(_) => ("dependency update", None),
+            RawCommand::SetPolicies(_) => ("policy update", None),
+            RawCommand::Move(_) => ("bucket move", None),
         }
     }
 

@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //! - A quarantine changes no rows. Its tasks can be read, exported, cancelled and purged.
-//! - During a quarantine, a [`Head`] is a bound only for the rows that are not hidden.
+//! - During a quarantine, an [`IndexHead`] is a bound only for the rows that are not hidden.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -19,11 +19,11 @@ use z4_machine::bug_log::{Quarantine, WorkScope};
 use z4_machine::failpoint;
 
 use crate::bucket::Bucket;
-use crate::machine::Machine;
-use crate::rows::head::Head;
+use crate::machine::TaskMachine;
+use crate::rows::head::IndexHead;
 use crate::rows::{LeaseRow, key};
 use crate::workflow::dependencies::task_of;
-use crate::workflow::link::Notice;
+use crate::workflow::link::DependencyNotice;
 use crate::{ReplicaFault, RowReader, RowVisitor};
 
 /// Rows whose scans leave out the timers of quarantined work.
@@ -54,7 +54,7 @@ impl Bucket {
     pub(crate) fn runnable<'a>(
         &'a self,
         rows: &'a dyn RowReader,
-        head: Option<&Cell<Head>>,
+        head: Option<&Cell<IndexHead>>,
     ) -> UnquarantinedRows<'a> {
         if let Some(head) = head.filter(|_| !self.quarantine.is_empty()) {
             // The row at the head may be a hidden one that was just inserted.
@@ -75,13 +75,13 @@ impl Bucket {
     fn set_quarantine(&mut self, quarantine: &Arc<Quarantine>) {
         self.quarantine = Arc::clone(quarantine);
         for head in [&self.leases, &self.ttls, &self.slots.head] {
-            head.set(Head::UNKNOWN);
+            head.set(IndexHead::UNKNOWN);
         }
         self.endings.invalidate();
     }
 }
 
-impl Machine {
+impl TaskMachine {
     /// Returns what is quarantined as of the last entry.
     #[must_use]
     pub fn quarantine(&self) -> &Quarantine {
@@ -142,7 +142,7 @@ fn scope_of_timer(key: &[u8], value: &[u8]) -> Option<WorkScope> {
     scope.ok()
 }
 
-impl Notice {
+impl DependencyNotice {
     /// Returns the scope whose quarantine keeps this notice from being handled.
     #[must_use]
     pub fn scope(self) -> WorkScope {

@@ -11,7 +11,7 @@ use z4_types::{DurationMs, Millis, QueueName};
 use crate::bucket::Bucket;
 use crate::counts::due_counts::{STEP_MS, read_count, step_of};
 use crate::counts::stats::DueCounts;
-use crate::rows::{Counted, key};
+use crate::rows::{CountedDue, key};
 use crate::{ReplicaFault, RowReader};
 
 /// Tasks are counted by due time in steps of ten seconds. This is how many tasks of the current step are read at
@@ -23,7 +23,7 @@ impl Bucket {
     /// be due any more.
     pub(crate) fn recount(&mut self, store: &dyn RowReader, number: u32) -> Result<(), ReplicaFault> {
         let present = step_of(self.time().wall);
-        let Counted { step, passed, current } = self.queue(number)?.steps.counted;
+        let CountedDue { step, passed, current } = self.queue(number)?.steps.counted;
         if step <= present {
             return Ok(());
         }
@@ -34,7 +34,7 @@ impl Bucket {
         })?;
         let current = counts.remove(&present).unwrap_or(0);
         let steps = &mut self.queue_mut(number)?.steps;
-        steps.counted = Counted { step: present, passed, current };
+        steps.counted = CountedDue { step: present, passed, current };
         for (of, count) in counts {
             *steps.changes.entry(of).or_default() += i64::try_from(count).unwrap_or(i64::MAX);
         }

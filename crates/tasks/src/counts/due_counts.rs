@@ -31,7 +31,7 @@ use z4_machine::ReadExt as _;
 use z4_types::Millis;
 
 use crate::codec::{ByteReader, MalformedBytes};
-use crate::rows::{Counted, key};
+use crate::rows::{CountedDue, key};
 use crate::{ReplicaFault, RowReader, RowStore};
 
 /// The length of the steps in which waiting tasks are counted by due time, in milliseconds.
@@ -43,16 +43,16 @@ const FOLDED_PER_ENTRY: usize = 64;
 
 /// The waiting tasks of one queue, counted by due time in steps of ten seconds.
 #[derive(Debug, Default)]
-pub(crate) struct Steps {
-    pub(crate) counted: Counted,
+pub(crate) struct DueHistogram {
+    pub(crate) counted: CountedDue,
     /// Changes to the counts of later steps that are not written to storage yet. Invariant: empty between log
     /// entries.
     pub(crate) changes: BTreeMap<u64, i64>,
-    /// What [`Steps::sums`] has found last time. This is only a cache, and no row depends on it.
+    /// What [`DueHistogram::sums`] has found last time. This is only a cache, and no row depends on it.
     sums: Cell<Option<[Sum; SUMS]>>,
 }
 
-/// For how many steps [`Steps::sums`] is asked.
+/// For how many steps [`DueHistogram::sums`] is asked.
 const SUMS: usize = 5;
 
 /// How many waiting tasks are due by the end of a step.
@@ -64,8 +64,8 @@ struct Sum {
     next: u64,
 }
 
-impl From<Counted> for Steps {
-    fn from(counted: Counted) -> Self {
+impl From<CountedDue> for DueHistogram {
+    fn from(counted: CountedDue) -> Self {
         Self { counted, ..Self::default() }
     }
 }
@@ -82,7 +82,7 @@ fn plus(count: &mut u64, change: i64) -> Result<(), ReplicaFault> {
     Ok(())
 }
 
-impl Steps {
+impl DueHistogram {
     /// Adds `change` to the count of the tasks that are due at `at`: 1 when a task begins to wait, -1 when it stops
     /// waiting.
     #[inline]
@@ -146,8 +146,8 @@ impl Steps {
         } else {
             present
         };
-        let Counted { passed, current, .. } = self.counted;
-        self.counted = Counted { step, passed: passed + current, current: 0 };
+        let CountedDue { passed, current, .. } = self.counted;
+        self.counted = CountedDue { step, passed: passed + current, current: 0 };
         for (of, count) in rows {
             store.delete(&key::step(queue, of));
             let to = if of < step { &mut self.counted.passed } else { &mut self.counted.current };
@@ -169,7 +169,7 @@ impl Steps {
         queue: u32,
         last: u64,
     ) -> Result<BTreeMap<u64, u64>, ReplicaFault> {
-        let Counted { step, passed, current } = self.counted;
+        let CountedDue { step, passed, current } = self.counted;
         let mut counts: BTreeMap<u64, u64> =
             rows(store, queue, step + 1, last, usize::MAX)?.into_iter().collect();
         *counts.entry(step).or_default() += current;
@@ -188,7 +188,7 @@ impl Steps {
         queue: u32,
         lasts: [u64; SUMS],
     ) -> Result<[u64; SUMS], ReplicaFault> {
-        let Counted { step, passed, current } = self.counted;
+        let CountedDue { step, passed, current } = self.counted;
         // The rows of earlier steps are gone, so no sum can go on from there.
         let mut known = Sum { step, tasks: passed + current, next: step + 1 };
         let mut sums = self.sums.get().unwrap_or([known; SUMS]);
@@ -212,7 +212,7 @@ impl Steps {
         queue: u32,
         due: &BTreeMap<u64, u64>,
     ) -> Result<(), String> {
-        let Counted { step, passed, current } = self.counted;
+        let CountedDue { step, passed, current } = self.counted;
         let sum = |range: &mut dyn Iterator<Item = (&u64, &u64)>| range.map(|(_, count)| count).sum::<u64>();
         let rows = rows(store, queue, 0, u64::MAX, usize::MAX).map_err(|fault| fault.what)?;
         let mut later: BTreeMap<u64, i64> =

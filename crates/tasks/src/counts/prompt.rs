@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use z4_types::{DurationMs, Millis, TaskId};
 
 use crate::codec::{ByteReader, MalformedBytes};
-use crate::rows::head::{Head, Point, locate};
+use crate::rows::head::{IndexHead, IndexPoint, locate};
 use crate::rows::key;
 use crate::{ReplicaFault, RowReader, RowStore};
 
@@ -36,14 +36,14 @@ pub(crate) const BLOCK: u128 = 32;
 
 /// Counts the prompt tasks of one queue: the waiting tasks with a group that were due as soon as they were created.
 #[derive(Debug)]
-pub(crate) struct Prompt {
+pub(crate) struct PromptCounts {
     /// Tasks are counted per block of ids. These are the changes of the counts that are not stored yet, by the
     /// first task id of the block. Invariant: empty between log entries.
     changes: BTreeMap<TaskId, i64>,
     /// No block of task ids after this one has a stored count. So new blocks need not be looked up.
     last: TaskId,
     /// What is known about the first block of task ids that has a stored count.
-    head: Cell<Head>,
+    head: Cell<IndexHead>,
 }
 
 /// Returns whether a task with a group is prompt, which means that it was due as soon as it was created.
@@ -63,17 +63,17 @@ pub(crate) fn read_count(value: &[u8]) -> Result<u64, MalformedBytes> {
     ByteReader::new(value).u64("prompt tasks")
 }
 
-impl Prompt {
+impl PromptCounts {
     /// Creates the counts of prompt tasks for a queue that has no tasks with a group.
     pub(crate) fn empty() -> Self {
-        Self { changes: BTreeMap::new(), last: TaskId(0), head: Cell::new(Head::EMPTY) }
+        Self { changes: BTreeMap::new(), last: TaskId(0), head: Cell::new(IndexHead::EMPTY) }
     }
 
     /// Creates the counts of prompt tasks for a queue after a restart, when they have not been read from storage
     /// yet. No task was created after `latest`.
     pub(crate) fn unknown(latest: Millis) -> Self {
         let last = TaskId(TaskId::new(latest + DurationMs(1), 0, 0).0 - 1);
-        Self { last, head: Cell::new(Head::UNKNOWN), ..Self::empty() }
+        Self { last, head: Cell::new(IndexHead::UNKNOWN), ..Self::empty() }
     }
 
     /// Tasks are counted per block of ids. Adds `change` to the count for this task's block: 1 when the task begins
@@ -114,13 +114,13 @@ impl Prompt {
     /// created.
     pub(crate) fn first(&self, store: &dyn RowReader, queue: u32) -> Result<Option<Millis>, ReplicaFault> {
         let read = |key: &[u8]| key::read_prompt(key).map(point_of);
-        let from = |(_, block): Point| key::prompt(queue, TaskId(block));
+        let from = |(_, block): IndexPoint| key::prompt(queue, TaskId(block));
         locate(store, &self.head, from, &key::prompt_end(queue), read)
     }
 
     /// Returns what is known about the first stored count, so that the simulator can check it. Returns an error if
     /// a change was not written, or if there is a count after the one that should be the last.
-    pub(crate) fn check(&self, last: Option<TaskId>) -> Result<Head, String> {
+    pub(crate) fn check(&self, last: Option<TaskId>) -> Result<IndexHead, String> {
         if !self.changes.is_empty() || last.is_some_and(|last| last > self.last) {
             return Err(format!("counts up to {last:?}, in memory {self:?}"));
         }
@@ -130,6 +130,6 @@ impl Prompt {
 
 /// Returns the position of a block of task ids in the order of due times: the creation time in the first id of the
 /// block, and that id.
-pub(crate) fn point_of(block: TaskId) -> Point {
+pub(crate) fn point_of(block: TaskId) -> IndexPoint {
     (block.created_at().0, block.0)
 }

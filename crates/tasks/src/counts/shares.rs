@@ -17,7 +17,7 @@ use z4_types::{ErrorKind, Failure, Millis, QueueName, reason};
 
 use crate::codec::decode;
 use crate::command::{Command, SetMode};
-use crate::machine::Machine;
+use crate::machine::TaskMachine;
 use crate::queue::Queue;
 
 /// How long a count is used, in the elapsed time of the shard.
@@ -30,7 +30,7 @@ pub struct Tenant(pub Vec<(Vec<u8>, Option<Vec<u8>>)>);
 
 /// What a shard can have only so many of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scarce {
+pub enum ShardResource {
     /// Queues. A tenant gets half, which is also less than one bucket can have.
     Queues,
     /// Groups with unfinished tasks. A tenant gets three quarters.
@@ -41,9 +41,9 @@ pub enum Scarce {
 
 /// A leader's recent counts of what tenants have.
 #[derive(Debug, Default)]
-pub struct Shares {
+pub struct TenantUsage {
     counted_at: Millis,
-    counts: BTreeMap<(Arc<Tenant>, Scarce), Count>,
+    counts: BTreeMap<(Arc<Tenant>, ShardResource), Count>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -61,7 +61,7 @@ impl Tenant {
     }
 }
 
-impl Scarce {
+impl ShardResource {
     fn limit(self) -> usize {
         match self {
             Self::Queues => QUEUES_PER_SHARD_MAX,
@@ -72,7 +72,7 @@ impl Scarce {
 
     /// Returns how many the shard has.
     #[must_use]
-    pub fn count(self, machine: &Machine) -> usize {
+    pub fn count(self, machine: &TaskMachine) -> usize {
         match self {
             Self::Queues => machine.counts.queues,
             Self::Groups => machine.counts.groups,
@@ -113,14 +113,19 @@ impl Scarce {
     }
 }
 
-impl Shares {
+impl TenantUsage {
     /// Checks an encoded command for new queues and groups. Schedules are not in memory, so the caller counts those
     /// with [`schedule_count`](crate::schedule_count).
     ///
     /// # Errors
-    /// As [`Scarce::admit`].
-    pub fn admit(&mut self, machine: &Machine, tenant: &Arc<Tenant>, command: &[u8]) -> Result<(), Failure> {
-        for scarce in [Scarce::Queues, Scarce::Groups] {
+    /// As [`ShardResource::admit`].
+    pub fn admit(
+        &mut self,
+        machine: &TaskMachine,
+        tenant: &Arc<Tenant>,
+        command: &[u8],
+    ) -> Result<(), Failure> {
+        for scarce in [ShardResource::Queues, ShardResource::Groups] {
             if !scarce.is_crowded(scarce.count(machine)) {
                 continue;
             }
@@ -134,7 +139,7 @@ impl Shares {
         Ok(())
     }
 
-    fn count(&mut self, machine: &Machine, tenant: &Arc<Tenant>, scarce: Scarce) -> Count {
+    fn count(&mut self, machine: &TaskMachine, tenant: &Arc<Tenant>, scarce: ShardResource) -> Count {
         let now = machine.time().elapsed;
         if now.0.abs_diff(self.counted_at.0) >= COUNT_AGE_MS_MAX {
             *self = Self { counted_at: now, counts: BTreeMap::new() };
@@ -142,7 +147,8 @@ impl Shares {
 
         let all = scarce.count(machine);
         let count_anew = || {
-            let weight = |queue: &Queue| if scarce == Scarce::Groups { queue.groups_counted } else { 1 };
+            let weight =
+                |queue: &Queue| if scarce == ShardResource::Groups { queue.groups_counted } else { 1 };
             Count { own: queues_of(machine, tenant).map(weight).sum(), all }
         };
         let count = self.counts.entry((Arc::clone(tenant), scarce)).or_insert_with(count_anew);
@@ -154,7 +160,7 @@ impl Shares {
 }
 
 /// The queues of other tenants cost no time.
-fn queues_of<'a>(machine: &'a Machine, tenant: &'a Tenant) -> impl Iterator<Item = &'a Queue> {
+fn queues_of<'a>(machine: &'a TaskMachine, tenant: &'a Tenant) -> impl Iterator<Item = &'a Queue> {
     tenant.0.iter().flat_map(move |(from, to)| {
         // A range of queues begins with a name or a prefix, so this is all of `from`.
         let from = from.utf8_chunks().next().map_or("", |chunk| chunk.valid());
@@ -167,7 +173,7 @@ fn queues_of<'a>(machine: &'a Machine, tenant: &'a Tenant) -> impl Iterator<Item
 }
 
 /// Returns whether an encoded command would create a queue, or a group.
-fn creates(machine: &Machine, command: &[u8], scarce: Scarce) -> bool {
+fn creates(machine: &TaskMachine, command: &[u8], scarce: ShardResource) -> bool {
     let command = decode(command);
     let (name, tasks): (&QueueName, Vec<_>) = match &command {
         Some(
@@ -189,7 +195,7 @@ fn creates(machine: &Machine, command: &[u8], scarce: Scarce) -> bool {
     }
 
     let queue = machine.of(name).and_then(|bucket| bucket.named(name.as_str()));
-    if scarce == Scarce::Queues {
+    if scarce == ShardResource::Queues {
         return queue.is_none();
     }
     let groups = queue.and_then(|(_, queue)| queue.groups.as_ref());
@@ -206,14 +212,14 @@ mod tests {
 
     struct Leader {
         rows: MemoryStore,
-        machine: Machine,
-        shares: Shares,
+        machine: TaskMachine,
+        shares: TenantUsage,
     }
 
     impl Leader {
         fn new() -> Self {
             let rows = MemoryStore::default();
-            Self { machine: Machine::open(&rows).expect("opens"), rows, shares: Shares::default() }
+            Self { machine: TaskMachine::open(&rows).expect("opens"), rows, shares: TenantUsage::default() }
         }
 
         /// Pushes as the tenant who has all queues with the same first letter.
@@ -254,7 +260,7 @@ mod tests {
         // So many real groups would take a GiB. The others leave room for four.
         leader.machine.counts.groups += GROUPS_PER_SHARD_MAX - 4;
         let mut push = |queue, group: Option<&str>| {
-            leader.shares = Shares::default();
+            leader.shares = TenantUsage::default();
             leader.push(queue, group.map(String::from))
         };
         push("a", Some("second")).and(push("a2", Some("third"))).expect("are within its share");

@@ -4,7 +4,7 @@ use crate::queue::Queue;
 
 /// Counts what happened to the tasks of a queue, for example during one log entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct ActivityCounts {
     /// How many tasks were created.
     pub pushed: u64,
     /// How many times a task was delivered to a consumer.
@@ -19,7 +19,7 @@ pub struct Tally {
     pub dead: u64,
 }
 
-impl Tally {
+impl ActivityCounts {
     /// Returns the present counters of a queue. The difference between two of these shows what has happened in between.
     pub(crate) fn of(queue: &Queue) -> Self {
         let stats = &queue.stats;

@@ -59,7 +59,7 @@ impl EventKind {
 
 /// A life-cycle event, as a reader gets it. Which fields are set depends on the kind of the event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct TaskEvent {
     /// The number of the event within its queue. The next event has the next higher number.
     pub sequence: u64,
     /// When the event happened, by the wall clock.
@@ -90,9 +90,9 @@ pub struct Event {
     pub reason: Option<String>,
 }
 
-/// The details of an event that is about to be written. The fields mean the same as in [`Event`].
+/// The details of an event that is about to be written. The fields mean the same as in [`TaskEvent`].
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Facts<'a> {
+pub(crate) struct EventDetails<'a> {
     pub(crate) next_try: Option<Millis>,
     pub(crate) priority: Option<Priority>,
     pub(crate) group: Option<&'a str>,
@@ -105,7 +105,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) reason: Option<&'a str>,
 }
 
-impl<'a> Facts<'a> {
+impl<'a> EventDetails<'a> {
     /// Returns the details of an event for a task that is tried next at `next_try`.
     pub(crate) fn due(next_try: Millis) -> Self {
         Self { next_try: Some(next_try), ..Self::default() }

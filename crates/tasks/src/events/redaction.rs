@@ -9,7 +9,7 @@ use std::ops::Range;
 use z4_machine::ReadExt as _;
 use z4_types::TaskId;
 
-use super::event::{Event, Facts};
+use super::event::{EventDetails, TaskEvent};
 use crate::bucket::Bucket;
 use crate::rows::{key, read_event, read_event_head, write_event};
 use crate::{ReplicaFault, RowStore};
@@ -48,12 +48,21 @@ impl Bucket {
     }
 }
 
-fn redacted(event: Event) -> Vec<u8> {
-    let Event { kind, task, at, next_try, priority, consumer, token, deliveries, failures, until, .. } =
-        event;
+fn redacted(event: TaskEvent) -> Vec<u8> {
+    let TaskEvent {
+        kind, task, at, next_try, priority, consumer, token, deliveries, failures, until, ..
+    } = event;
     let consumer = consumer.as_deref();
-    let facts =
-        Facts { next_try, priority, consumer, token, deliveries, failures, until, ..Facts::default() };
+    let facts = EventDetails {
+        next_try,
+        priority,
+        consumer,
+        token,
+        deliveries,
+        failures,
+        until,
+        ..EventDetails::default()
+    };
 
     let mut value = Vec::new();
     write_event(kind, task, at, &facts, &mut value);

@@ -7,8 +7,8 @@
 use z4_types::Millis;
 
 use super::group::Key;
-use super::limits::Gate;
-use super::{Groups, Number};
+use super::limits::LimitStatus;
+use super::{GroupNumber, Groups};
 use crate::clock::BucketTime;
 
 /// Why no task of a group is delivered right now. If there are several reasons, the first one of this list is used.
@@ -66,7 +66,7 @@ impl Groups {
 
     /// Returns why no task of a group is delivered at this time, or `None` if there is no such group. Times in the
     /// answer are wall-clock time.
-    pub(crate) fn explain(&self, number: Number, time: BucketTime) -> Option<Reason> {
+    pub(crate) fn explain(&self, number: GroupNumber, time: BucketTime) -> Option<Reason> {
         let (group, now) = (self.get(number)?, time.elapsed);
         let Some(due) = group.first_due() else { return Some(Reason::Empty) };
         if due > time.wall {
@@ -74,10 +74,10 @@ impl Groups {
         }
         let (leased, serial) = (group.leased, group.limits.serial);
         Some(match group.limits.effective().gate(leased.into(), group.bucket, now) {
-            Gate::Full { limit } => Reason::Full { leased, limit, serial },
+            LimitStatus::Full { limit } => Reason::Full { leased, limit, serial },
             _ if group.blocked_until() > now => Reason::Slowed { until: time.wall_at(group.blocked_until()) },
-            Gate::Token { at } => Reason::Rate { until: time.wall_at(at) },
-            Gate::Open => {
+            LimitStatus::Token { at } => Reason::Rate { until: time.wall_at(at) },
+            LimitStatus::Open => {
                 let key = group.eligibility(number.0, self.ageing, self.ahead_ms, now).ready?;
                 let ahead = self.ready.before(key).filter(|other| other.number != number.0);
                 Reason::Ready { class: key.class, ahead: ahead.take(AHEAD_COUNTED_MAX).count() }

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use z4_types::{DurationMs, Millis};
 
-use super::Number;
-use super::limits::{Gate, GroupLimits, TokenBucket};
+use super::GroupNumber;
+use super::limits::{GroupLimits, LimitStatus, TokenBucket};
 use super::small_vec::SmallVec;
 use crate::ReplicaFault;
 use crate::clock::Elapsed;
-use crate::rows::head::Point;
+use crate::rows::head::IndexPoint;
 
 /// The waiting tasks of a group that have the same priority, sorted by due time and id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,18 +33,18 @@ pub(super) struct Line {
 }
 
 impl Line {
-    pub(super) fn new(priority: u8, waiting: u64, head: Point) -> Self {
+    pub(super) fn new(priority: u8, waiting: u64, head: IndexPoint) -> Self {
         let mut line = Self { waiting, at: Millis(0), id: [0; 2], priority };
         line.set_head(head);
         line
     }
 
-    pub(super) fn head(&self) -> Point {
+    pub(super) fn head(&self) -> IndexPoint {
         (self.at.0, u128::from(self.id[0]) << 64 | u128::from(self.id[1]))
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "the two halves of an id")]
-    pub(super) fn set_head(&mut self, (at, id): Point) {
+    pub(super) fn set_head(&mut self, (at, id): IndexPoint) {
         self.at = Millis(at);
         self.id = [(id >> 64) as u64, id as u64];
     }
@@ -70,12 +70,12 @@ impl Line {
 /// A position in virtual time for each class (priority after ageing). Classes that are not listed have position 0.
 /// Says how far one group, or a whole queue, has come in taking turns.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Tags {
+pub(super) struct VirtualTimes {
     /// Each class (priority after ageing) with its position. Invariant: sorted by class, no position is 0.
     pub(super) set: SmallVec<(u8, u64)>,
 }
 
-impl Tags {
+impl VirtualTimes {
     pub(super) fn get(&self, class: u8) -> u64 {
         self.set.iter().find(|tag| tag.0 == class).map_or(0, |tag| tag.1)
     }
@@ -140,11 +140,11 @@ pub(super) struct Eligibility {
 /// A failed task of a serial group. No other task of the group is delivered until this one is done, except for
 /// tasks that somebody has put before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Hold {
+pub(crate) struct SerialHold {
     /// The priority of the failed task.
     pub(crate) priority: u8,
     /// Due time and id of the failed task. Invariant: it is waiting.
-    pub(crate) point: Point,
+    pub(crate) point: IndexPoint,
     /// When the failed task is tried again, in elapsed time.
     pub(crate) until: Elapsed,
 }
@@ -159,12 +159,12 @@ pub(crate) struct Group {
     /// The waiting tasks of the group: one element for each priority that has any, sorted by priority.
     pub(super) lines: SmallVec<Line>,
     /// For each class (priority after ageing), the position in virtual time at which the group gets its next turn.
-    pub(super) tags: Tags,
+    pub(super) tags: VirtualTimes,
     pub(super) bucket: TokenBucket,
     /// No task of this group is delivered before this time, because a consumer has asked for a pause.
     pub(super) slowed_until: Elapsed,
     /// The failed task that the other tasks of this serial group wait for. Boxed, because hardly any group has one.
-    pub(super) hold: Option<Box<Hold>>,
+    pub(super) hold: Option<Box<SerialHold>>,
     /// If the group has no tasks: when to forget it. Otherwise 0.
     pub(super) keep_until: Elapsed,
     /// The last result of `eligibility`: the place of the group in the order of turns, and when to check again.
@@ -182,7 +182,7 @@ impl Group {
             limits,
             leased: 0,
             lines: SmallVec::None,
-            tags: Tags::default(),
+            tags: VirtualTimes::default(),
             bucket: TokenBucket::default(),
             slowed_until: Elapsed(0),
             hold: None,
@@ -214,13 +214,13 @@ impl Group {
     }
 
     /// Returns the first waiting task of the group that has this priority.
-    pub(crate) fn head(&self, priority: u8) -> Option<Point> {
+    pub(crate) fn head(&self, priority: u8) -> Option<IndexPoint> {
         self.lines.iter().find(|line| line.priority == priority).map(Line::head)
     }
 
     /// Returns each priority in which tasks of the group are waiting, with the number of these tasks and the first
     /// one.
-    pub(crate) fn lines(&self) -> impl Iterator<Item = (u8, (u64, Point))> {
+    pub(crate) fn lines(&self) -> impl Iterator<Item = (u8, (u64, IndexPoint))> {
         self.lines.iter().map(|line| (line.priority, (line.waiting, line.head())))
     }
 
@@ -231,7 +231,7 @@ impl Group {
     }
 
     /// Returns the failed task that the other tasks of the group wait for, if there is one.
-    pub(crate) fn hold(&self) -> Option<&Hold> {
+    pub(crate) fn hold(&self) -> Option<&SerialHold> {
         self.hold.as_deref()
     }
 
@@ -242,7 +242,7 @@ impl Group {
 
     /// If the other tasks of the group wait for the failed task with this priority, due time and id, lets them
     /// continue.
-    pub(super) fn release_hold(&mut self, priority: u8, point: Point) {
+    pub(super) fn release_hold(&mut self, priority: u8, point: IndexPoint) {
         self.hold.take_if(|hold| (hold.priority, hold.point) == (priority, point));
     }
 
@@ -269,9 +269,9 @@ impl Group {
     /// Removes the first waiting task of a priority. `next` is the one that follows.
     pub(super) fn advance(
         &mut self,
-        number: Number,
+        number: GroupNumber,
         priority: u8,
-        next: Option<Point>,
+        next: Option<IndexPoint>,
     ) -> Result<(), ReplicaFault> {
         let at = self.lines.iter().position(|line| line.priority == priority);
         let at = at.ok_or_else(|| {
@@ -313,9 +313,9 @@ impl Group {
             return never;
         };
         let free = match self.limits.effective().gate(self.leased.into(), self.bucket, now) {
-            Gate::Full { .. } => return never,
-            Gate::Token { at } => at.max(self.blocked_until()),
-            Gate::Open => self.blocked_until(),
+            LimitStatus::Full { .. } => return never,
+            LimitStatus::Token { at } => at.max(self.blocked_until()),
+            LimitStatus::Open => self.blocked_until(),
         };
         if due.max(free) > now {
             return Eligibility { ready: None, recheck_at: due.max(free) };

@@ -20,7 +20,7 @@ use z4_types::PlantedBug;
 
 use super::{STRIDE, WEIGHT_MAX};
 use crate::clock::Elapsed;
-use crate::settings::Rate;
+use crate::settings::RateLimit;
 
 /// Number of ticks in a millisecond. Token buckets count time in ticks: rates up to 30,000 per second are then
 /// exact to 1 %, and the year 9999 still fits into 64 bits.
@@ -33,7 +33,7 @@ fn ticks(at: Elapsed) -> u64 {
 
 /// How fast a token bucket gets new tokens. Settings do not allow a rate or burst of 0. If one is 0 anyway, the
 /// smallest possible value is used.
-impl Rate {
+impl RateLimit {
     /// Returns how many ticks it takes until the token bucket gets one new token.
     fn token(self) -> u64 {
         (1_000 * 1_000_000_000 * TICKS_PER_MS).div_ceil(self.billionths.max(1))
@@ -54,35 +54,35 @@ pub(crate) struct TokenBucket {
 
 impl TokenBucket {
     /// Returns how many tokens are available at `now`.
-    pub(crate) fn tokens(self, rate: Rate, now: Elapsed) -> u64 {
+    pub(crate) fn tokens(self, rate: RateLimit, now: Elapsed) -> u64 {
         rate.whole().saturating_sub(self.full_at.saturating_sub(ticks(now))) / rate.token()
     }
 
     /// Returns the time from which on a token is available. The time may be in the past.
-    pub(crate) fn next_token(self, rate: Rate) -> Elapsed {
+    pub(crate) fn next_token(self, rate: RateLimit) -> Elapsed {
         Elapsed(self.full_at.saturating_sub(rate.whole().saturating_sub(rate.token())).div_ceil(TICKS_PER_MS))
     }
 
     /// Takes `count` tokens from the bucket. So many must be available.
-    pub(crate) fn take(&mut self, rate: Rate, now: Elapsed, count: u64) {
+    pub(crate) fn take(&mut self, rate: RateLimit, now: Elapsed, count: u64) {
         debug_assert!(count <= self.tokens(rate, now), "the caller asked before");
         self.full_at = self.full_at.max(ticks(now)).saturating_add(rate.token().saturating_mul(count));
     }
 
     /// Returns a token to the bucket, because it was not used.
-    pub(crate) fn give_back(&mut self, rate: Rate) {
+    pub(crate) fn give_back(&mut self, rate: RateLimit) {
         self.full_at = self.full_at.saturating_sub(rate.token());
     }
 
     /// Adapts the bucket to a new rate, so that the time until the next token is not longer than the new rate
     /// requires. Otherwise, a faster rate would have no effect until the waiting time of the old rate is over.
-    pub(crate) fn clamp(&mut self, rate: Rate, now: Elapsed) {
+    pub(crate) fn clamp(&mut self, rate: RateLimit, now: Elapsed) {
         self.full_at = self.full_at.min(ticks(now).saturating_add(rate.whole()));
     }
 
     /// Returns the time from which on the bucket is full. Then the bucket need not be remembered, because a new one
     /// is full, too. Without a rate limit, the time is 0.
-    pub(crate) fn full_from(self, rate: Option<Rate>) -> Elapsed {
+    pub(crate) fn full_from(self, rate: Option<RateLimit>) -> Elapsed {
         rate.map_or(Elapsed(0), |_| Elapsed(self.full_at.div_ceil(TICKS_PER_MS)))
     }
 }
@@ -94,12 +94,12 @@ pub(crate) struct Limits {
     /// deliver nothing.
     pub(crate) concurrency: Option<u32>,
     /// How many tasks can be leased per second. `None`: no limit.
-    pub(crate) rate: Option<Rate>,
+    pub(crate) rate: Option<RateLimit>,
 }
 
 /// Whether the limits of a group or queue allow another lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Gate {
+pub(crate) enum LimitStatus {
     /// Another task can be leased.
     Open,
     /// No task can be leased until a lease ends, because the concurrency limit is reached.
@@ -116,15 +116,15 @@ pub(crate) enum Gate {
 
 impl Limits {
     /// Returns whether another task can be leased, when `leased` tasks are leased already.
-    pub(crate) fn gate(&self, leased: u64, bucket: TokenBucket, now: Elapsed) -> Gate {
+    pub(crate) fn gate(&self, leased: u64, bucket: TokenBucket, now: Elapsed) -> LimitStatus {
         if let Some(limit) = self.concurrency
             && leased >= limit.into()
         {
-            return Gate::Full { limit };
+            return LimitStatus::Full { limit };
         }
         match self.rate.map(|rate| bucket.next_token(rate)) {
-            Some(at) if at > now => Gate::Token { at },
-            _ => Gate::Open,
+            Some(at) if at > now => LimitStatus::Token { at },
+            _ => LimitStatus::Open,
         }
     }
 
@@ -176,8 +176,8 @@ mod tests {
 
     const DAY: Elapsed = Elapsed(1_800_000_000_000);
 
-    fn rate(thousandths: u64, burst: u32) -> Rate {
-        Rate { billionths: thousandths * 1_000_000, burst }
+    fn rate(thousandths: u64, burst: u32) -> RateLimit {
+        RateLimit { billionths: thousandths * 1_000_000, burst }
     }
 
     #[test]
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn a_rate_of_a_minute_an_hour_or_a_day_is_met_and_not_exceeded() {
         for span in [60_u64, 3_600 / 5, 86_400] {
-            let rate = Rate { billionths: 1_000_000_000 / span, burst: 1 };
+            let rate = RateLimit { billionths: 1_000_000_000 / span, burst: 1 };
             let mut bucket = TokenBucket::default();
             bucket.take(rate, DAY, 1);
             let waited = bucket.next_token(rate).since(DAY).0;
@@ -246,13 +246,13 @@ mod tests {
         let mut bucket = TokenBucket::default();
         bucket.take(zero, Elapsed::MAX_NAMEABLE, 1);
         assert!(bucket.tokens(zero, Elapsed::MAX_NAMEABLE) <= 1);
-        let huge = Rate { billionths: u64::MAX, burst: u32::MAX };
+        let huge = RateLimit { billionths: u64::MAX, burst: u32::MAX };
         let mut bucket = TokenBucket::default();
         bucket.take(huge, DAY, 1);
         let _ = (bucket.tokens(huge, DAY), bucket.next_token(huge));
         assert_eq!(GroupLimits { weight: 0, ..GroupLimits::default() }.stride(), STRIDE);
         let none = Limits { concurrency: Some(0), rate: None };
         assert_eq!(none.room(0, TokenBucket::default(), DAY), 0);
-        assert_eq!(none.gate(0, TokenBucket::default(), DAY), Gate::Full { limit: 0 });
+        assert_eq!(none.gate(0, TokenBucket::default(), DAY), LimitStatus::Full { limit: 0 });
     }
 }

@@ -17,7 +17,7 @@ const GUESSES_MAX: usize = 1 << 17;
 
 /// The numbers of groups, by the hashes of their names.
 #[derive(Debug, Default)]
-pub(super) struct Names {
+pub(super) struct GroupNames {
     /// All group numbers, by the hash of their names. Invariant: contains every number once. Nothing depends on the
     /// order of the hashes, so any hash function will do.
     all: BTreeMap<u64, SmallVec<u32>>,
@@ -26,14 +26,14 @@ pub(super) struct Names {
     guesses: Vec<u32>,
 }
 
-impl Names {
+impl GroupNames {
     /// Returns the number of the group with this name, if there is one. Different names can have the same hash, so
     /// `is` must return whether the group with a certain number really has this name.
     pub(super) fn find(&self, name: &str, is: impl Fn(u32) -> bool) -> Option<u32> {
         self.all.get(&hash(name))?.iter().copied().find(|number| is(*number))
     }
 
-    /// Like [`Names::find`], but faster if the same name is looked up again, because the result is remembered.
+    /// Like [`GroupNames::find`], but faster if the same name is looked up again, because the result is remembered.
     #[inline]
     pub(super) fn find_again(&mut self, name: &str, is: impl Fn(u32) -> bool) -> Option<u32> {
         let place = cheap_hash(name) & self.guesses.len().wrapping_sub(1);

@@ -8,10 +8,10 @@
 
 use std::ops::Range;
 
-use super::{Choice, Groups, Number};
+use super::{GroupNumber, Groups, NextDelivery};
 use crate::ReplicaFault;
 use crate::rows::cached_map::CachedMap;
-use crate::rows::head::Point;
+use crate::rows::head::IndexPoint;
 
 /// The largest number of rows that one scan reads. With so many, the cost of starting a scan does not matter, and
 /// little work is wasted if the rows are not needed.
@@ -21,9 +21,9 @@ const AHEAD_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct ReadAhead<T> {
     /// Which rows were read so far, for each group and priority.
-    lines: CachedMap<(Number, u8), Rows>,
+    lines: CachedMap<(GroupNumber, u8), Rows>,
     /// The rows of all groups. Rows of the same scan are next to each other.
-    read: Vec<(Point, T)>,
+    read: Vec<(IndexPoint, T)>,
 }
 
 /// Which waiting tasks of a group and priority were read ahead.
@@ -54,10 +54,15 @@ impl<T: Copy> ReadAhead<T> {
     pub(crate) fn take(
         &mut self,
         groups: &Groups,
-        choice: &Choice,
+        choice: &NextDelivery,
         left: usize,
-        mut fetch: impl FnMut(&Choice, Point, usize, &mut Vec<(Point, T)>) -> Result<(), ReplicaFault>,
-    ) -> Result<(T, Option<Point>), ReplicaFault> {
+        mut fetch: impl FnMut(
+            &NextDelivery,
+            IndexPoint,
+            usize,
+            &mut Vec<(IndexPoint, T)>,
+        ) -> Result<(), ReplicaFault>,
+    ) -> Result<(T, Option<IndexPoint>), ReplicaFault> {
         let make = || {
             // Assume that all ready groups get the same number of tasks. We need one row more, to know what
             // follows, and another one because the shares are not exactly equal.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use z4_types::DurationMs;
 
-use super::group::{Group, Hold, Line, Tags};
+use super::group::{Group, Line, SerialHold, VirtualTimes};
 use super::limits::{GroupLimits, TokenBucket};
-use super::{Groups, NUMBERS_MAX, Number};
+use super::{GroupNumber, Groups, NUMBERS_MAX};
 use crate::clock::Elapsed;
 use crate::codec::{ByteReader, MalformedBytes, put_u32, put_u64, put_u128};
 
@@ -21,14 +21,14 @@ const IS_HELD: u8 = 1;
 impl Groups {
     /// Calls `put` for each group whose row has changed since the last call of this function, sorted by number.
     /// `None` means that the row has to be deleted.
-    pub(crate) fn write(&mut self, mut put: impl FnMut(Number, Option<&[u8]>)) {
+    pub(crate) fn write(&mut self, mut put: impl FnMut(GroupNumber, Option<&[u8]>)) {
         let mut row = Vec::with_capacity(128);
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.sort_unstable();
         dirty.dedup();
         for number in dirty.drain(..) {
             let Some(group) = &mut self.slots[number as usize] else {
-                put(Number(number), None);
+                put(GroupNumber(number), None);
                 continue;
             };
             group.is_dirty = false;
@@ -37,14 +37,14 @@ impl Groups {
             if number == 0 {
                 write_tags(&self.virtual_times, &mut row);
             }
-            put(Number(number), Some(&row));
+            put(GroupNumber(number), Some(&row));
         }
         // Keep the allocated memory for the next time.
         self.dirty = dirty;
     }
 
     /// Returns the current rows of all groups, including number 0, which stands for the tasks without a group.
-    pub(crate) fn rows(&self) -> impl Iterator<Item = (Number, Vec<u8>)> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = (GroupNumber, Vec<u8>)> {
         let slots = (0..).zip(&self.slots);
         slots.filter_map(|(number, slot)| {
             let mut row = Vec::new();
@@ -52,7 +52,7 @@ impl Groups {
             if number == 0 {
                 write_tags(&self.virtual_times, &mut row);
             }
-            Some((Number(number), row))
+            Some((GroupNumber(number), row))
         })
     }
 
@@ -71,7 +71,7 @@ impl Groups {
     pub(crate) fn rebuild<'r>(
         ageing: Option<DurationMs>,
         ahead_ms: i64,
-        rows: impl Iterator<Item = (Number, &'r [u8])>,
+        rows: impl Iterator<Item = (GroupNumber, &'r [u8])>,
         limits: impl Fn(&str) -> Arc<GroupLimits>,
         now: Elapsed,
     ) -> Result<Self, MalformedBytes> {
@@ -80,7 +80,7 @@ impl Groups {
         let (mut ready, mut timers, mut idle) = (Vec::new(), Vec::new(), Vec::new());
         for (number, row) in rows {
             let mut group = groups.load(number, row, &limits)?;
-            if number != Number::UNGROUPED {
+            if number != GroupNumber::UNGROUPED {
                 let eligibility = group.eligibility(number.0, ageing, ahead_ms, now);
                 (group.ready, group.recheck_at) = (eligibility.ready, eligibility.recheck_at);
                 if groups.number(&group.name).is_some() {
@@ -106,13 +106,13 @@ impl Groups {
     /// that number.
     fn load(
         &mut self,
-        number: Number,
+        number: GroupNumber,
         row: &[u8],
         limits: impl Fn(&str) -> Arc<GroupLimits>,
     ) -> Result<Group, MalformedBytes> {
         let mut reader = ByteReader::new(row);
         let group = read_group(&mut reader, limits)?;
-        if number == Number::UNGROUPED {
+        if number == GroupNumber::UNGROUPED {
             self.virtual_times = read_tags(&mut reader)?;
             reader.end("trailing bytes in a group row")?;
             if !group.name.is_empty() || group.is_open() {
@@ -198,12 +198,13 @@ fn read_group(
         if group.head(priority).is_none_or(|head| head > point) {
             return Err(MalformedBytes("a group waits for a failed task that it does not have"));
         }
-        group.hold = Some(Box::new(Hold { priority, point, until: Elapsed(reader.u64("group hold end")?) }));
+        group.hold =
+            Some(Box::new(SerialHold { priority, point, until: Elapsed(reader.u64("group hold end")?) }));
     }
     Ok(group)
 }
 
-fn write_tags(tags: &Tags, out: &mut Vec<u8>) {
+fn write_tags(tags: &VirtualTimes, out: &mut Vec<u8>) {
     put_count(tags.set.len(), out);
     for (class, value) in tags.set.iter() {
         out.push(*class);
@@ -211,7 +212,7 @@ fn write_tags(tags: &Tags, out: &mut Vec<u8>) {
     }
 }
 
-fn read_tags(reader: &mut ByteReader<'_>) -> Result<Tags, MalformedBytes> {
+fn read_tags(reader: &mut ByteReader<'_>) -> Result<VirtualTimes, MalformedBytes> {
     let mut set: Vec<(u8, u64)> = Vec::new();
     for _ in 0..reader.u16("group tags")? {
         let tag = (reader.u8("group tag class")?, reader.u64("group tag")?);
@@ -220,7 +221,7 @@ fn read_tags(reader: &mut ByteReader<'_>) -> Result<Tags, MalformedBytes> {
         }
         set.push(tag);
     }
-    let mut tags = Tags::default();
+    let mut tags = VirtualTimes::default();
     tags.set.replace(set.into_iter());
     Ok(tags)
 }

@@ -1,7 +1,7 @@
 //! What time does to the groups of a queue: their first tasks become due, pauses end, and groups without tasks are
 //! forgotten.
 
-use super::{Groups, Number};
+use super::{GroupNumber, Groups};
 use crate::ReplicaFault;
 use crate::clock::Elapsed;
 
@@ -68,8 +68,13 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn slow(&mut self, number: Number, until: Elapsed, now: Elapsed) -> Result<(), ReplicaFault> {
-        if number == Number::UNGROUPED {
+    pub(crate) fn slow(
+        &mut self,
+        number: GroupNumber,
+        until: Elapsed,
+        now: Elapsed,
+    ) -> Result<(), ReplicaFault> {
+        if number == GroupNumber::UNGROUPED {
             return Ok(());
         }
         let group = self.group_mut(number)?;
@@ -82,7 +87,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn end_slowdown(&mut self, number: Number, now: Elapsed) -> Result<(), ReplicaFault> {
+    pub(crate) fn end_slowdown(&mut self, number: GroupNumber, now: Elapsed) -> Result<(), ReplicaFault> {
         let group = self.group_mut(number)?;
         if group.slowed_until > now {
             group.slowed_until = now;

@@ -65,9 +65,9 @@ impl Groups {
 
     /// Returns a failed task for which the other tasks of its group still wait, although the group is not serial
     /// any more.
-    pub(crate) fn first_needless_hold(&mut self) -> Option<Hold> {
+    pub(crate) fn first_needless_hold(&mut self) -> Option<SerialHold> {
         while let Some(&number) = self.needless_holds.first() {
-            let held = self.get(Number(number)).filter(|group| group.has_needless_hold());
+            let held = self.get(GroupNumber(number)).filter(|group| group.has_needless_hold());
             if let Some(hold) = held.and_then(Group::hold) {
                 return Some(*hold);
             }

@@ -34,12 +34,12 @@ use z4_machine::ReadExt as _;
 use z4_types::{Millis, TaskId};
 
 use crate::codec::MalformedBytes;
-use crate::fair::Number;
+use crate::fair::GroupNumber;
 use crate::rows::cached_map::CachedMap;
-use crate::rows::head::Point;
-use crate::rows::{Scheduled, key};
+use crate::rows::head::IndexPoint;
+use crate::rows::{ScheduledRow, key};
 use crate::{ReplicaFault, RowReader, RowStore};
-use fronts::Fronts;
+use fronts::ChunkFronts;
 
 /// Task ids are divided into chunks of this many consecutive ids, a power of two. Waiting tasks whose ids are in
 /// the same chunk can be stored together in one row.
@@ -63,7 +63,7 @@ type Member = [u8; MEMBER];
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GroupLine {
     pub(crate) queue: u32,
-    pub(crate) group: Number,
+    pub(crate) group: GroupNumber,
     pub(crate) priority: u8,
 }
 
@@ -108,7 +108,7 @@ pub(crate) struct Chunks {
     unused_from: (Millis, u64),
     /// Empty buffers that can be used again.
     spare: Vec<Vec<u8>>,
-    pub(crate) fronts: Fronts,
+    pub(crate) fronts: ChunkFronts,
 }
 
 /// Splits an id into the first id of its chunk and its position in the chunk.
@@ -121,7 +121,7 @@ fn last_bits(member: &Member) -> u16 {
     u16::from_le_bytes([member[0], member[1]]) & (LENGTH - 1) as u16
 }
 
-fn write_member(last_bits: u16, row: &Scheduled) -> Member {
+fn write_member(last_bits: u16, row: &ScheduledRow) -> Member {
     let flags = if row.has_state { HAS_STATE } else { 0 }
         | if row.has_key { HAS_KEY } else { 0 }
         | if row.is_dated { IS_DATED } else { 0 };
@@ -132,11 +132,11 @@ fn write_member(last_bits: u16, row: &Scheduled) -> Member {
     member
 }
 
-fn read_member(member: &Member) -> Scheduled {
+fn read_member(member: &Member) -> ScheduledRow {
     let [a, b, payload @ .., _, _, _, _, _, _, _, _] = *member;
     let [.., c, d, e, f, g, h, i, j] = *member;
     let place = u16::from_le_bytes([a, b]);
-    Scheduled {
+    ScheduledRow {
         has_state: place & HAS_STATE != 0,
         payload_bytes: u32::from_le_bytes(payload),
         ttl_at: Millis(u64::from_le_bytes([c, d, e, f, g, h, i, j])),
@@ -162,10 +162,10 @@ fn read_members(value: &[u8]) -> Result<&[Member], MalformedBytes> {
 pub(crate) fn read_row(
     key: &[u8],
     value: &[u8],
-    visit: &mut dyn FnMut(GroupLine, Point, Scheduled) -> bool,
+    visit: &mut dyn FnMut(GroupLine, IndexPoint, ScheduledRow) -> bool,
 ) -> Result<bool, MalformedBytes> {
     let (queue, group, priority, at, TaskId(first)) = key::read_in_group(key)?;
-    let line = GroupLine { queue, group: Number(group), priority };
+    let line = GroupLine { queue, group: GroupNumber(group), priority };
     let mut members = read_members(value)?.iter();
     Ok(members.all(|member| visit(line, (at.0, first | u128::from(last_bits(member))), read_member(member))))
 }
@@ -189,10 +189,10 @@ pub(crate) fn row_of(place: &[u8]) -> Vec<u8> {
 pub(crate) fn scan(
     store: &dyn RowReader,
     line: GroupLine,
-    from: Point,
-    visit: &mut dyn FnMut(Point, Scheduled) -> bool,
+    from: IndexPoint,
+    visit: &mut dyn FnMut(IndexPoint, ScheduledRow) -> bool,
 ) -> Result<(), ReplicaFault> {
-    let GroupLine { queue, group: Number(group), priority } = line;
+    let GroupLine { queue, group: GroupNumber(group), priority } = line;
     let start = line.row(from);
     store.try_scan(&start, &key::in_group_end(queue, group, priority), |key, value| {
         Ok(read_row(key, value, &mut |_, point, row| point < from || visit(point, row))?)
@@ -200,24 +200,24 @@ pub(crate) fn scan(
 }
 
 /// Returns whether two tasks of the same group and priority are stored in the same row.
-pub(crate) fn is_same(one: Point, other: Point) -> bool {
+pub(crate) fn is_same(one: IndexPoint, other: IndexPoint) -> bool {
     (one.0, split(one.1).0) == (other.0, split(other.1).0)
 }
 
 impl GroupLine {
     /// Returns the key of the row with the task at `point`.
-    pub(crate) fn row(self, point: Point) -> [u8; 34] {
+    pub(crate) fn row(self, point: IndexPoint) -> [u8; 34] {
         ChunkKey::of(self, point).key()
     }
 }
 
 impl ChunkKey {
-    fn of(line: GroupLine, (at, id): Point) -> Self {
+    fn of(line: GroupLine, (at, id): IndexPoint) -> Self {
         Self { line, at, first: split(id).0 }
     }
 
     fn key(&self) -> [u8; 34] {
-        let GroupLine { queue, group: Number(group), priority } = self.line;
+        let GroupLine { queue, group: GroupNumber(group), priority } = self.line;
         key::in_group(queue, group, priority, Millis(self.at), TaskId(self.first))
     }
 }
@@ -248,7 +248,7 @@ impl Chunks {
             open: CachedMap::new(),
             unused_from: (Millis::NEVER, 0),
             spare: Vec::new(),
-            fronts: Fronts::default(),
+            fronts: ChunkFronts::default(),
         }
     }
 
@@ -284,8 +284,8 @@ impl Chunks {
         &mut self,
         store: &dyn RowReader,
         line: GroupLine,
-        point: Point,
-        row: &Scheduled,
+        point: IndexPoint,
+        row: &ScheduledRow,
     ) -> Result<(), ReplicaFault> {
         self.fronts.changed(line, point);
         let chunk = self.open(store, ChunkKey::of(line, point))?;
@@ -300,7 +300,7 @@ impl Chunks {
 
     /// Deletes the row of the task `gone`. Call this when `gone` was the last task in its row and is not waiting
     /// any more.
-    pub(crate) fn pass(&mut self, line: GroupLine, gone: Point) {
+    pub(crate) fn pass(&mut self, line: GroupLine, gone: IndexPoint) {
         let empty = || Ok::<_, ReplicaFault>(Chunk { bytes: Vec::new(), gone: 0, origin: Origin::Stored });
         let chunk = self.open.get_or_create(ChunkKey::of(line, gone), line.group.0, empty);
         let chunk = chunk.expect("nothing is read");
@@ -317,7 +317,7 @@ impl Chunks {
         &mut self,
         store: &dyn RowReader,
         line: GroupLine,
-        head: Point,
+        head: IndexPoint,
     ) -> Result<(), ReplicaFault> {
         let chunk = self.open(store, ChunkKey::of(line, head))?;
         let place = split(head.1).1;
@@ -333,7 +333,7 @@ impl Chunks {
         &mut self,
         store: &dyn RowReader,
         line: GroupLine,
-        point: Point,
+        point: IndexPoint,
     ) -> Result<(), ReplicaFault> {
         self.fronts.changed(line, point);
         let chunk = self.open(store, ChunkKey::of(line, point))?;
@@ -362,8 +362,8 @@ impl Chunks {
         &mut self,
         store: &mut dyn RowStore,
         line: GroupLine,
-        (at, id): Point,
-    ) -> Result<Option<Point>, ReplicaFault> {
+        (at, id): IndexPoint,
+    ) -> Result<Option<IndexPoint>, ReplicaFault> {
         self.write(store);
         let mut found = None;
         scan(store, line, (at, id.saturating_add(1)), &mut |point, _| {
@@ -415,12 +415,12 @@ mod tests {
     }
 
     fn line(group: u32) -> GroupLine {
-        GroupLine { queue: 7, group: Number(group), priority: 128 }
+        GroupLine { queue: 7, group: GroupNumber(group), priority: 128 }
     }
 
-    fn row(counter: u64) -> Scheduled {
+    fn row(counter: u64) -> ScheduledRow {
         let ttl_at = if counter.is_multiple_of(3) { Millis(counter) } else { Millis::NEVER };
-        Scheduled {
+        ScheduledRow {
             has_state: counter.is_multiple_of(5),
             payload_bytes: counter as u32,
             ttl_at,
@@ -429,7 +429,7 @@ mod tests {
         }
     }
 
-    fn all(store: &MemoryStore, group: u32, from: Point) -> Vec<(Point, Scheduled)> {
+    fn all(store: &MemoryStore, group: u32, from: IndexPoint) -> Vec<(IndexPoint, ScheduledRow)> {
         let mut all = Vec::new();
         scan(store, line(group), from, &mut |point, row| {
             all.push((point, row));
@@ -440,7 +440,11 @@ mod tests {
     }
 
     /// Returns the first task of a group after this position, according to the model.
-    fn next(model: &BTreeMap<(u32, Point), Scheduled>, group: u32, (at, id): Point) -> Option<Point> {
+    fn next(
+        model: &BTreeMap<(u32, IndexPoint), ScheduledRow>,
+        group: u32,
+        (at, id): IndexPoint,
+    ) -> Option<IndexPoint> {
         model.range((group, (at, id + 1))..(group + 1, (0, 0))).next().map(|(place, _)| place.1)
     }
 
@@ -453,7 +457,7 @@ mod tests {
             steps in proptest::collection::vec((1..=GROUPS, 9..12_u64, 1_000..1_060_u64, 0..8_u8), 1..300),
         ) {
             let (mut store, mut chunks) = (MemoryStore::new(), Chunks::new());
-            let mut model: BTreeMap<(u32, Point), Scheduled> = BTreeMap::new();
+            let mut model: BTreeMap<(u32, IndexPoint), ScheduledRow> = BTreeMap::new();
             for (group, at, counter, end) in steps {
                 let (line, point) = (line(group), (at, id(counter).0));
                 let head = next(&model, group, (0, 0));

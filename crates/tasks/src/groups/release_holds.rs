@@ -15,7 +15,7 @@ use z4_machine::bug_log::WorkScope;
 use z4_types::TaskId;
 
 use crate::bucket::Bucket;
-use crate::fair::Hold;
+use crate::fair::SerialHold;
 use crate::{ReplicaFault, RowStore};
 
 /// When a group is no longer serial, its tasks need not wait for a failed one any more, so the failed task is put
@@ -72,7 +72,7 @@ impl Bucket {
 
     /// Returns a failed task of the queue for which the other tasks of its group still wait, although the group is no
     /// longer serial.
-    fn needless_hold(&mut self, number: u32) -> Option<Hold> {
+    fn needless_hold(&mut self, number: u32) -> Option<SerialHold> {
         self.queues[number].as_mut()?.groups.as_mut()?.first_needless_hold()
     }
 }

@@ -9,7 +9,7 @@
 use serde::{Deserialize, Serialize};
 use z4_types::{Millis, TaskId, cut};
 
-use crate::lifecycle::cause::{Cause, without_traceback};
+use crate::lifecycle::cause::{FailureCause, without_traceback};
 
 const COUNTERS: usize = 4;
 const HALF_LIFE_MS: u64 = 60_000;
@@ -20,7 +20,7 @@ const TEXT_BYTES_MAX: usize = 200;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommonError {
     /// The cause.
-    pub cause: Cause,
+    pub cause: FailureCause,
     /// The beginning of its error.
     pub text: String,
     /// The task that has failed.
@@ -47,7 +47,7 @@ struct Counter {
 }
 
 impl CommonErrors {
-    pub(super) fn count(&mut self, task: TaskId, cause: Cause, error: &str, now: Millis) {
+    pub(super) fn count(&mut self, task: TaskId, cause: FailureCause, error: &str, now: Millis) {
         let minute = now.0 / HALF_LIFE_MS;
         let halvings = minute.saturating_sub(self.minute).min(63);
         self.minute = minute;

@@ -15,9 +15,9 @@
 use serde::{Deserialize, Serialize};
 use z4_types::{DurationMs, Millis, TaskId};
 
-use super::Failing;
+use super::FailingAttempts;
 use super::errors::{CommonError, CommonErrors};
-use crate::{AttemptOutcome, Cause, EndedAttempt};
+use crate::{AttemptOutcome, EndedAttempt, FailureCause};
 
 /// The last minute is the present step and those before it.
 const STEPS: usize = 4;
@@ -35,7 +35,7 @@ const EXPIRY_SHOWN_FOR: DurationMs = DurationMs::from_secs(3_600);
 
 /// An outcome that is not a success.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Setback {
+pub(crate) enum FailureKind {
     /// An attempt has failed.
     Failed,
     /// An attempt has ended without a result.
@@ -46,7 +46,7 @@ pub(crate) enum Setback {
 
 /// How many of the latest outcomes were setbacks of one kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Share {
+pub struct FailureRatio {
     /// The setbacks.
     pub count: u64,
     /// All outcomes, including these.
@@ -55,26 +55,26 @@ pub struct Share {
 
 /// See the documentation of the module.
 #[derive(Debug, Default)]
-pub struct Outcomes {
+pub struct RecentOutcomes {
     /// How many outcomes there have been. This is also the sequence number of the latest one.
     count: u64,
     /// The number of the last success.
     last_success: u64,
     minute: Minute,
-    /// By [`Setback`]. Most queues have none, and a success does not have to touch them.
-    setbacks: [Option<Box<Setbacks>>; 3],
+    /// By [`FailureKind`]. Most queues have none, and a success does not have to touch them.
+    setbacks: [Option<Box<FailureCounter>>; 3],
 }
 
 /// The setbacks of one kind.
 #[derive(Debug)]
-struct Setbacks {
+struct FailureCounter {
     minute: Minute,
     /// The number of the last one among all outcomes, its time and its task.
     number: u64,
     at: Millis,
     task: TaskId,
     /// Their share in the minute up to the last one.
-    in_its_minute: Share,
+    in_its_minute: FailureRatio,
     /// Bit `n` is set if the outcome `number - n` was one of them.
     bits: u64,
     /// How many there were without a success in between, up to the last one, and when these began.
@@ -91,7 +91,7 @@ struct Minute {
     counts: [u32; STEPS],
 }
 
-impl Outcomes {
+impl RecentOutcomes {
     /// Counts a success or a failure. Ignores interrupted attempts.
     #[inline]
     pub fn ended(&mut self, attempt: &EndedAttempt, now: Millis) {
@@ -109,18 +109,18 @@ impl Outcomes {
         self.minute.add(now);
     }
 
-    pub(super) fn failed(&mut self, task: TaskId, cause: Cause, error: &str, now: Millis) {
-        self.add(Setback::Failed, task, now).errors.count(task, cause, error, now);
+    pub(super) fn failed(&mut self, task: TaskId, cause: FailureCause, error: &str, now: Millis) {
+        self.add(FailureKind::Failed, task, now).errors.count(task, cause, error, now);
     }
 
     /// Notes a setback that has no error.
-    pub(crate) fn set_back(&mut self, kind: Setback, task: TaskId, now: Millis) {
+    pub(crate) fn set_back(&mut self, kind: FailureKind, task: TaskId, now: Millis) {
         self.add(kind, task, now);
     }
 
     /// Forgets the examples of errors, which may quote an erased task. The counts of failures stay.
     pub fn forget_errors(&mut self) {
-        if let Some(failures) = &mut self.setbacks[Setback::Failed as usize] {
+        if let Some(failures) = &mut self.setbacks[FailureKind::Failed as usize] {
             failures.errors = CommonErrors::default();
         }
     }
@@ -128,28 +128,28 @@ impl Outcomes {
     /// Returns the commonest of the latest errors.
     #[must_use]
     pub fn commonest_error(&self) -> Option<&CommonError> {
-        self.setbacks[Setback::Failed as usize].as_ref()?.errors.commonest()
+        self.setbacks[FailureKind::Failed as usize].as_ref()?.errors.commonest()
     }
 
     /// Returns the failures if they are too many. `is_open` tells whether a task is still to be done.
-    pub fn failing(&self, now: Millis, is_open: &dyn Fn(TaskId) -> bool) -> Option<Failing> {
-        let share = self.too_many(Setback::Failed, now, is_open)?;
-        Some(Failing { share, task_type: None, error: self.commonest_error().cloned() })
+    pub fn failing(&self, now: Millis, is_open: &dyn Fn(TaskId) -> bool) -> Option<FailingAttempts> {
+        let share = self.too_many(FailureKind::Failed, now, is_open)?;
+        Some(FailingAttempts { share, task_type: None, error: self.commonest_error().cloned() })
     }
 
     /// Returns the share of the setbacks of one kind if they are too many.
     pub(crate) fn too_many(
         &self,
-        kind: Setback,
+        kind: FailureKind,
         now: Millis,
         is_open: &dyn Fn(TaskId) -> bool,
-    ) -> Option<Share> {
+    ) -> Option<FailureRatio> {
         let setbacks = self.setbacks[kind as usize].as_ref()?;
 
         // The share counts from the minute before the last setback. In the present minute it would rise again whenever
         // old successes drop out, and an alarm that has ended would return.
-        let Share { count, of } = setbacks.in_its_minute;
-        let recent = Share { count, of: of + (self.count - setbacks.number) };
+        let FailureRatio { count, of } = setbacks.in_its_minute;
+        let recent = FailureRatio { count, of: of + (self.count - setbacks.number) };
         if setbacks.minute.sum(now) >= IN_MINUTE_MIN && recent.count * IN_MINUTE_ONE_OF >= recent.of {
             return Some(recent);
         }
@@ -159,33 +159,34 @@ impl Outcomes {
             && now.since(setbacks.in_a_row_since) >= IN_A_ROW_FOR;
         let of_latest = u64::from(setbacks.latest_bits(self.count).count_ones());
         let share = if nothing_works {
-            Share { count: setbacks.in_a_row, of: self.count - self.last_success }
+            FailureRatio { count: setbacks.in_a_row, of: self.count - self.last_success }
         } else if self.minute.sum(now) < LATEST && of_latest > LATEST / 2 {
-            Share { count: of_latest, of: self.count.min(LATEST) }
+            FailureRatio { count: of_latest, of: self.count.min(LATEST) }
         } else {
             return None;
         };
 
         let age = now.since(setbacks.at);
         let still_matters = match kind {
-            Setback::Expired => age < EXPIRY_SHOWN_FOR,
-            Setback::Failed | Setback::Interrupted => age < MINUTE || is_open(setbacks.task),
+            FailureKind::Expired => age < EXPIRY_SHOWN_FOR,
+            FailureKind::Failed | FailureKind::Interrupted => age < MINUTE || is_open(setbacks.task),
         };
         still_matters.then_some(share)
     }
 
-    fn add(&mut self, kind: Setback, task: TaskId, now: Millis) -> &mut Setbacks {
+    fn add(&mut self, kind: FailureKind, task: TaskId, now: Millis) -> &mut FailureCounter {
         self.count += 1;
         self.minute.add(now);
 
-        let setbacks = self.setbacks[kind as usize].get_or_insert_with(|| Box::new(Setbacks::new(task, now)));
+        let setbacks =
+            self.setbacks[kind as usize].get_or_insert_with(|| Box::new(FailureCounter::new(task, now)));
         if setbacks.number < self.last_success {
             setbacks.in_a_row = 0;
             setbacks.in_a_row_since = now;
         }
         setbacks.in_a_row += 1;
         setbacks.minute.add(now);
-        setbacks.in_its_minute = Share { count: setbacks.minute.sum(now), of: self.minute.sum(now) };
+        setbacks.in_its_minute = FailureRatio { count: setbacks.minute.sum(now), of: self.minute.sum(now) };
         setbacks.bits = setbacks.latest_bits(self.count) | 1;
         setbacks.number = self.count;
         setbacks.at = now;
@@ -194,14 +195,14 @@ impl Outcomes {
     }
 }
 
-impl Setbacks {
+impl FailureCounter {
     fn new(task: TaskId, now: Millis) -> Self {
         Self {
             minute: Minute::default(),
             number: 0,
             at: now,
             task,
-            in_its_minute: Share { count: 0, of: 0 },
+            in_its_minute: FailureRatio { count: 0, of: 0 },
             bits: 0,
             in_a_row: 0,
             in_a_row_since: now,

@@ -1,20 +1,20 @@
 //! When setbacks are too many. In a story, `.` is a success, `x` a failure, and `e` an expiry.
 
 use super::*;
-use crate::lifecycle::cause::Cause;
+use crate::lifecycle::cause::FailureCause;
 
 const TASK: TaskId = TaskId(1);
 
 /// Plays a story with an outcome every `pause_ms`. Returns for each whether the failures were then too many.
-fn play(story: &str, pause_ms: u64) -> (Outcomes, Vec<bool>) {
-    let mut outcomes = Outcomes::default();
+fn play(story: &str, pause_ms: u64) -> (RecentOutcomes, Vec<bool>) {
+    let mut outcomes = RecentOutcomes::default();
     let mut verdicts = Vec::new();
     for (number, outcome) in (0..).zip(story.chars()) {
         let now = Millis(number * pause_ms);
         match outcome {
             '.' => outcomes.succeeded(now),
-            'x' => outcomes.failed(TASK, Cause(1), "boom", now),
-            _ => outcomes.set_back(Setback::Expired, TASK, now),
+            'x' => outcomes.failed(TASK, FailureCause(1), "boom", now),
+            _ => outcomes.set_back(FailureKind::Expired, TASK, now),
         }
         verdicts.push(outcomes.failing(now, &|_| true).is_some());
     }
@@ -46,7 +46,7 @@ fn many_failures_are_noticed_at_any_speed() {
 
     let (after_a_burst, _) = play(&(".".repeat(100_000) + "xxx"), 0);
     let failing = after_a_burst.failing(Millis(15_000), &|_| true).expect("nothing works any more");
-    assert_eq!(failing.share, Share { count: 3, of: 3 });
+    assert_eq!(failing.share, FailureRatio { count: 3, of: 3 });
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn the_alarm_lasts_through_the_back_off_and_ends_with_its_tasks() {
     assert!(cured.failing(Millis(61_000), &|_| true).is_none());
 
     let (expired, _) = play("eee", 1);
-    let is_shown = |now| expired.too_many(Setback::Expired, Millis(now), &|_| false).is_some();
+    let is_shown = |now| expired.too_many(FailureKind::Expired, Millis(now), &|_| false).is_some();
     assert_eq!([3_000_000, 4_000_000].map(is_shown), [true, false]);
 }
 
@@ -74,14 +74,14 @@ fn an_alarm_that_has_ended_returns_only_with_a_new_failure() {
 
 #[test]
 fn the_commonest_error_is_found_among_a_million_others_in_fixed_memory() {
-    let mut outcomes = Outcomes::default();
+    let mut outcomes = RecentOutcomes::default();
     for number in 0..1_500_000 {
-        let cause = Cause(if number % 3 == 0 { 1 } else { number + 1 });
+        let cause = FailureCause(if number % 3 == 0 { 1 } else { number + 1 });
         outcomes.failed(TASK, cause, "", Millis(0));
     }
-    assert_eq!(outcomes.commonest_error().map(|error| error.cause), Some(Cause(1)));
+    assert_eq!(outcomes.commonest_error().map(|error| error.cause), Some(FailureCause(1)));
     assert!(format!("{outcomes:?}").len() < 2_000);
 
-    outcomes.failed(TASK, Cause(2), "a new problem\nwith details", Millis(3_600_000));
+    outcomes.failed(TASK, FailureCause(2), "a new problem\nwith details", Millis(3_600_000));
     assert_eq!(outcomes.commonest_error().expect("has one").text, "a new problem…");
 }

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use z4_types::{DurationMs, LeaseToken, Millis, TaskId};
 
-use crate::Cause;
+use crate::FailureCause;
 
 /// How an attempt has ended. The numbers are written to disk, so do not change them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ pub struct LatestAttempt {
     /// How long it ran, if it has ended.
     pub run_micros: Option<u64>,
     /// The cause of the last failure, if the log entry had one.
-    pub(crate) stored_cause: Option<Cause>,
+    pub(crate) stored_cause: Option<FailureCause>,
 }
 
 /// An attempt that the last log entry has ended. This is for statistics, and no row depends on it.
@@ -67,5 +67,5 @@ pub struct EndedAttempt {
     /// How long it ran. Not known in cluster version 1.
     pub run_micros: Option<u64>,
     /// The cause and the text of its failure.
-    pub failure: Option<Box<(Cause, String)>>,
+    pub failure: Option<Box<(FailureCause, String)>>,
 }

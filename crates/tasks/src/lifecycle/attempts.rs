@@ -21,8 +21,8 @@ use crate::bucket::Bucket;
 use crate::codec::RawReport;
 use crate::lifecycle::attempt_info::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt};
 use crate::lifecycle::index::state_row;
-use crate::rows::{History, LastFailure, State, key};
-use crate::{Cause, Machine, ReplicaFault, RowReader, RowStore};
+use crate::rows::{AttemptHistory, LastFailure, State, key};
+use crate::{FailureCause, ReplicaFault, RowReader, RowStore, TaskMachine};
 
 /// How many attempts of a task have a row: the first, and the latest ones.
 const PLACES: u32 = 5;
@@ -74,7 +74,7 @@ impl AttemptInfo {
 
 impl LatestAttempt {
     pub(crate) fn of(state: &State) -> Self {
-        let History { started_at, run_micros, is_unrecorded, recorded, failure, .. } = state.history;
+        let AttemptHistory { started_at, run_micros, is_unrecorded, recorded, failure, .. } = state.history;
         let is_known = is_unrecorded || recorded > 0;
         Self {
             started_at: is_known.then_some(started_at),
@@ -85,13 +85,13 @@ impl LatestAttempt {
 
     /// Returns the cause of the last failure of a task with these values, or `None` if it has never failed.
     #[must_use]
-    pub fn cause(&self, failures: u32, last_error: Option<&str>) -> Option<Cause> {
+    pub fn cause(&self, failures: u32, last_error: Option<&str>) -> Option<FailureCause> {
         let error = last_error.or((failures > 0).then_some(""));
-        self.stored_cause.or_else(|| error.map(|error| Cause::of(error, "")))
+        self.stored_cause.or_else(|| error.map(|error| FailureCause::of(error, "")))
     }
 }
 
-impl History {
+impl AttemptHistory {
     /// Returns how many rows the attempts have. They are in the places from 0 on.
     pub(crate) fn places_used(&self) -> u8 {
         self.recorded.min(PLACES) as u8
@@ -116,7 +116,7 @@ impl History {
     }
 }
 
-impl Machine {
+impl TaskMachine {
     /// Returns the attempts that the last log entry has ended, apart from those of cancelled and expired tasks.
     pub fn ended_attempts(&self) -> impl Iterator<Item = &EndedAttempt> {
         self.ended_attempts.iter()
@@ -125,11 +125,17 @@ impl Machine {
 
 impl Bucket {
     /// Returns the history with a new attempt that starts now.
-    pub(crate) fn begin_attempt(&self, before: History, is_in_run: bool) -> History {
+    pub(crate) fn begin_attempt(&self, before: AttemptHistory, is_in_run: bool) -> AttemptHistory {
         if self.version < ClusterVersion::SECOND {
             return before;
         }
-        History { started_at: self.time().wall, run_micros: 0, is_unrecorded: true, is_in_run, ..before }
+        AttemptHistory {
+            started_at: self.time().wall,
+            run_micros: 0,
+            is_unrecorded: true,
+            is_in_run,
+            ..before
+        }
     }
 
     /// Notes in `state` that its attempt has ended, and gives that a row if it needs one. The caller stores `state`.
@@ -151,7 +157,7 @@ impl Bucket {
         let is_late = !is_leased && history.recorded > 0;
         let is_known = history.is_unrecorded || is_late;
         let run_micros = if report.run_micros > 0 { report.run_micros } else { history.micros_until(now) };
-        let cause = || report.cause.unwrap_or_else(|| Cause::of(error, ""));
+        let cause = || report.cause.unwrap_or_else(|| FailureCause::of(error, ""));
         let ended = EndedAttempt {
             id,
             token: state.token,

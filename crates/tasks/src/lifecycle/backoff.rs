@@ -6,10 +6,10 @@
 
 use z4_types::{DurationMs, TaskId};
 
-use crate::command::Retry;
+use crate::command::RetryPolicy;
 
 /// Returns how long a task waits after a failure. `failures` includes this one.
-pub(crate) fn wait(retry: &Retry, failures: u32, id: TaskId) -> DurationMs {
+pub(crate) fn wait(retry: &RetryPolicy, failures: u32, id: TaskId) -> DurationMs {
     let full = full_wait(retry, failures);
     // u128, because a very long wait times 100 does not fit into 64 bits.
     let spread = u128::from(full) * u128::from(retry.jitter_percent.min(100)) / 100;
@@ -19,7 +19,7 @@ pub(crate) fn wait(retry: &Retry, failures: u32, id: TaskId) -> DurationMs {
 
 /// Returns the longest time that a task may wait after a failure: `initial * multiplier^(failures - 1)`, at most
 /// the cap. The real waiting time is this minus a random part.
-fn full_wait(retry: &Retry, failures: u32) -> u64 {
+fn full_wait(retry: &RetryPolicy, failures: u32) -> u64 {
     let cap = u128::from(retry.cap.0);
     let factor = u128::from(retry.multiplier_percent.max(100));
     let mut wait = u128::from(retry.initial.0).min(cap);
@@ -51,8 +51,13 @@ fn mix(value: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn plain(initial: u64, cap: u64, multiplier_percent: u32) -> Retry {
-        Retry { initial: DurationMs(initial), cap: DurationMs(cap), multiplier_percent, jitter_percent: 0 }
+    fn plain(initial: u64, cap: u64, multiplier_percent: u32) -> RetryPolicy {
+        RetryPolicy {
+            initial: DurationMs(initial),
+            cap: DurationMs(cap),
+            multiplier_percent,
+            jitter_percent: 0,
+        }
     }
 
     #[test]
@@ -75,7 +80,7 @@ mod tests {
 
     #[test]
     fn jitter_only_shortens_stays_in_bounds_and_spreads() {
-        let retry = Retry { jitter_percent: 20, ..plain(1_000, 60_000, 200) };
+        let retry = RetryPolicy { jitter_percent: 20, ..plain(1_000, 60_000, 200) };
         let waits: Vec<u64> = (0..1_000).map(|id| wait(&retry, 1, TaskId(id)).0).collect();
         assert!(waits.iter().all(|wait| (800..=1_000).contains(wait)));
         let mut distinct = waits.clone();

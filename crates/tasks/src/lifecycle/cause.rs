@@ -23,7 +23,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub use trace::Location;
+pub use trace::CodeLocation;
 pub(crate) use trace::without_traceback;
 
 /// How many of the innermost frames count. Those further out may have been cut from a long trace.
@@ -35,11 +35,11 @@ const BEFORE_CODES: [&str; 7] = ["http", "status", "code", "error", "errno", "si
 /// Stands for one or several values that were taken out.
 const VALUE: &str = "*";
 
-/// Names the cause of a failure. [`Cause::of`] never returns 0.
+/// Names the cause of a failure. [`FailureCause::of`] never returns 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Cause(pub u64);
+pub struct FailureCause(pub u64);
 
-impl Cause {
+impl FailureCause {
     /// Returns the cause of a failure. Both texts may be empty.
     #[must_use]
     pub fn of(error: &str, stack_trace: &str) -> Self {
@@ -62,13 +62,13 @@ impl Cause {
     }
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for FailureCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
 }
 
-impl FromStr for Cause {
+impl FromStr for FailureCause {
     type Err = ParseIntError;
 
     fn from_str(text: &str) -> Result<Self, ParseIntError> {

@@ -3,7 +3,7 @@
 //! It is a sorted list of ranges. When there are too many, the oldest ones are merged, and the set gains the counters
 //! between them. Questions are mostly about recent tasks, so those stay exact.
 
-use crate::codec::Stored as _;
+use crate::codec::StoredValue as _;
 use crate::{ReplicaFault, RowReader, RowStore};
 
 /// This makes a row of 1 KiB, which every log entry of a bucket may have to rewrite.

@@ -29,9 +29,9 @@ use crate::bucket::Bucket;
 use crate::counts::prompt::is_prompt;
 use crate::groups::chunks::{self, GroupLine};
 use crate::queue::decrease;
-use crate::rows::signature::Signature;
-use crate::rows::{LeaseRow, Member, OwnedTexts, Scheduled, State, Texts, key, read_unlabelled_body};
-use crate::{Owner, ReplicaFault, RowReader, RowStore};
+use crate::rows::signature::MetadataBloom;
+use crate::rows::{GroupMember, LeaseRow, OwnedTexts, ScheduledRow, State, Texts, key, read_unlabelled_body};
+use crate::{LeaseOwner, ReplicaFault, RowReader, RowStore};
 
 /// A task that was found by its id.
 #[derive(Debug, Clone, Copy)]
@@ -218,13 +218,13 @@ impl Bucket {
             store.put(&key::retry(id), &[]);
         }
         match found.state.member {
-            Member::None => self.schedule_as(store, id, found, None, Signature::UNKNOWN),
-            Member::Named => {
+            GroupMember::None => self.schedule_as(store, id, found, None, MetadataBloom::UNKNOWN),
+            GroupMember::Named => {
                 let group = self.group_name(store, id)?;
-                self.schedule_as(store, id, found, Some(&group), Signature::UNKNOWN)
+                self.schedule_as(store, id, found, Some(&group), MetadataBloom::UNKNOWN)
             }
             // The task was leased, and its group still counts it as leased.
-            Member::Leased(_) => self.schedule_in(store, id, found, None, Signature::UNKNOWN),
+            GroupMember::Leased(_) => self.schedule_in(store, id, found, None, MetadataBloom::UNKNOWN),
         }
     }
 
@@ -236,7 +236,7 @@ impl Bucket {
         id: TaskId,
         found: &FoundTask,
         group: Option<&str>,
-        signature: Signature,
+        signature: MetadataBloom,
     ) -> Result<(), ReplicaFault> {
         if group.is_some() {
             return self.schedule_in(store, id, found, group, signature);
@@ -269,7 +269,7 @@ impl Bucket {
         id: TaskId,
         found: &FoundTask,
         group: Option<&str>,
-        signature: Signature,
+        signature: MetadataBloom,
     ) -> Result<(), ReplicaFault> {
         let FoundTask { state, has_state } = found;
         let (number, passed) = self.join_group(id, state, group)?;
@@ -277,7 +277,7 @@ impl Bucket {
         if let Some(head) = passed {
             self.chunks.trim(store, line, head)?;
         }
-        let row = Scheduled { has_state: *has_state, ..state.scheduled() };
+        let row = ScheduledRow { has_state: *has_state, ..state.scheduled() };
         self.chunks.add(store, line, (state.next_try.0, id.0), &row)?;
         let queue = self.queue_mut(state.queue)?;
         if is_prompt(id, state.next_try) {
@@ -317,7 +317,7 @@ impl Bucket {
         if state.retry_at.is_some() {
             store.delete(&key::retry(id));
         }
-        if state.member != Member::None {
+        if state.member != GroupMember::None {
             return self.unschedule_in(store, id, state);
         }
         store.delete(&key::schedule(state.queue, state.priority, state.next_try, id));
@@ -327,7 +327,7 @@ impl Bucket {
         let line = queue.line(state.priority);
         decrease(&mut line.waiting, "schedule")?;
         if line.waiting == 0 {
-            line.head.set(crate::rows::head::Head::EMPTY);
+            line.head.set(crate::rows::head::IndexHead::EMPTY);
         } else {
             line.head.get_mut().deleted((state.next_try.0, id.0));
         }
@@ -348,7 +348,7 @@ impl Bucket {
         if is_behind {
             self.chunks.remove(store, line, point)?;
         }
-        if state.member == Member::Named {
+        if state.member == GroupMember::Named {
             self.leave_group(store, id, state, number)?;
         }
         // The row is shared, so it stays as long as other tasks in it are waiting.
@@ -366,7 +366,7 @@ impl Bucket {
         queue.steps.count(state.next_try, -1)?;
         queue.count_grouped(state.priority, false)?;
         if queue.grouped.is_empty() {
-            queue.timed.set(crate::rows::head::Head::EMPTY);
+            queue.timed.set(crate::rows::head::IndexHead::EMPTY);
         }
         Ok(())
     }
@@ -378,7 +378,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-        owner: Owner,
+        owner: LeaseOwner,
         fresh: bool,
     ) -> Result<(), ReplicaFault> {
         let key = key::lease(self.id, state.lease().until, state.token);
@@ -400,7 +400,7 @@ impl Bucket {
         store: &dyn RowStore,
         id: TaskId,
         state: &State,
-    ) -> Result<Owner, ReplicaFault> {
+    ) -> Result<LeaseOwner, ReplicaFault> {
         let key = key::lease(self.id, state.lease().until, state.token);
         let row =
             store.get(&key)?.ok_or_else(|| ReplicaFault::corrupt(format!("task {id} lost its lease row")))?;
@@ -433,7 +433,7 @@ impl Bucket {
             queue.served.probe = LeaseToken(0);
             return self.touch(state.queue);
         }
-        if was_full || state.member != Member::None { self.touch(state.queue) } else { Ok(()) }
+        if was_full || state.member != GroupMember::None { self.touch(state.queue) } else { Ok(()) }
     }
 
     /// Counts a task as dead. If a schedule was waiting for this task to end, it can now create its next one.

@@ -27,7 +27,7 @@ const ON_TIME: DurationMs = DurationMs(500);
 
 /// What is known about a lease whose last change was that it was spared.
 #[derive(Debug, Clone, Copy)]
-struct Absence {
+struct ConsumerAbsence {
     /// The sum of the earlier steps that count.
     earlier: DurationMs,
     /// When the present step began, in the elapsed time of the bucket.
@@ -36,7 +36,7 @@ struct Absence {
     until: Elapsed,
 }
 
-impl Absence {
+impl ConsumerAbsence {
     /// Returns the sum for a leader that looks at the lease `now`.
     fn total(&self, now: Elapsed) -> DurationMs {
         if now > self.until + ON_TIME {
@@ -48,7 +48,7 @@ impl Absence {
 
 /// The leases of a bucket that were spared, and have not changed since.
 #[derive(Debug, Default)]
-pub(crate) struct LeaseAbsences(BTreeMap<LeaseToken, Absence>);
+pub(crate) struct LeaseAbsences(BTreeMap<LeaseToken, ConsumerAbsence>);
 
 impl LeaseAbsences {
     /// Returns how long the holder of a lease has been absent.
@@ -58,7 +58,7 @@ impl LeaseAbsences {
 
     /// Starts the next step, after `earlier` ones.
     pub(crate) fn extend(&mut self, lease: LeaseToken, earlier: DurationMs, from: Elapsed, until: Elapsed) {
-        self.0.insert(lease, Absence { earlier, from, until });
+        self.0.insert(lease, ConsumerAbsence { earlier, from, until });
     }
 
     pub(crate) fn clear(&mut self, lease: LeaseToken) {

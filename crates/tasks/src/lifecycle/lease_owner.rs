@@ -9,13 +9,13 @@ use z4_types::QueueName;
 
 /// Identifies the consumer that has a lease, by a hash of its id.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Owner(pub u64);
+pub struct LeaseOwner(pub u64);
 
-impl Owner {
+impl LeaseOwner {
     /// Stands for "no consumer". A lease without a consumer stays until it is settled or expires.
     pub const NONE: Self = Self(0);
 
-    /// Returns the owner for the consumer `id` of a queue. It is never [`Owner::NONE`].
+    /// Returns the owner for the consumer `id` of a queue. It is never [`LeaseOwner::NONE`].
     ///
     /// The hash is FNV-1a with 64 bits. If two consumers had the same hash, their tasks would only be given to
     /// others after both have disappeared.
@@ -36,8 +36,8 @@ mod tests {
     #[test]
     fn an_owner_is_of_a_queue_and_an_id() {
         let queue = |name| QueueName::new(name).expect("valid");
-        let owner = Owner::of(&queue("a"), "b");
-        assert_eq!(owner, Owner::of(&queue("a"), "b"));
-        assert!(owner != Owner::of(&queue("ab"), "") && owner != Owner::of(&queue("a"), "c"));
+        let owner = LeaseOwner::of(&queue("a"), "b");
+        assert_eq!(owner, LeaseOwner::of(&queue("a"), "b"));
+        assert!(owner != LeaseOwner::of(&queue("ab"), "") && owner != LeaseOwner::of(&queue("a"), "c"));
     }
 }

@@ -11,24 +11,24 @@ use z4_types::{LeaseToken, QueueName, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::rows::State;
-use crate::{Machine, Owner, ReplicaFault, RowStore};
+use crate::{LeaseOwner, ReplicaFault, RowStore, TaskMachine};
 
 /// Something that has happened in the last log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum News {
+pub enum TaskNotification {
     /// A report about this lease was refused, because its task is quarantined. True if it would have ended the lease.
     Unsettled(TaskId, LeaseToken, bool),
     /// A lease of this consumer has ended, and not because it has said so.
-    Revoked(Owner, LeaseToken, Revocation),
+    Revoked(LeaseOwner, LeaseToken, RevocationReason),
     /// This queue was paused.
     Paused(QueueName),
-    /// A task has ended or is dead. Reported only after [`Machine::watch`].
+    /// A task has ended or is dead. Reported only after [`TaskMachine::watch`].
     Ended(TaskId, TaskEnd),
 }
 
 /// Why a lease was taken from its consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Revocation {
+pub enum RevocationReason {
     /// The task was cancelled or purged.
     Cancelled,
     /// The task's TTL is over.
@@ -50,9 +50,9 @@ pub struct TaskEnd {
     pub last_error: String,
 }
 
-impl Machine {
+impl TaskMachine {
     /// Returns the news of the last log entry, once.
-    pub fn take_news(&mut self) -> Vec<News> {
+    pub fn take_news(&mut self) -> Vec<TaskNotification> {
         let mut news = Vec::new();
         for id in &self.active {
             if let Some(bucket) = &mut self.buckets[usize::from(id.number())] {
@@ -78,7 +78,7 @@ impl Machine {
 #[derive(Debug, Default)]
 pub(crate) struct Notifications {
     /// What the leader must pass on after the last log entry.
-    pending: Vec<News>,
+    pending: Vec<TaskNotification>,
     /// The open tasks whose end is news. Only the leader has any.
     watched: BTreeSet<TaskId>,
 }
@@ -88,7 +88,7 @@ impl Notifications {
         self.pending.clear();
     }
 
-    pub(crate) fn push(&mut self, notification: News) {
+    pub(crate) fn push(&mut self, notification: TaskNotification) {
         self.pending.push(notification);
     }
 }
@@ -100,10 +100,14 @@ impl Bucket {
         store: &dyn RowStore,
         id: TaskId,
         state: &State,
-        why: Revocation,
+        why: RevocationReason,
     ) -> Result<(), ReplicaFault> {
         if state.phase() == TaskState::Leased {
-            self.notifications.pending.push(News::Revoked(self.owner(store, id, state)?, state.token, why));
+            self.notifications.pending.push(TaskNotification::Revoked(
+                self.owner(store, id, state)?,
+                state.token,
+                why,
+            ));
         }
         Ok(())
     }
@@ -119,7 +123,9 @@ impl Bucket {
     ) {
         if self.notifications.watched.remove(&id) {
             let result = Some(Bytes::copy_from_slice(result.unwrap_or_default()));
-            self.notifications.pending.push(News::Ended(id, TaskEnd { state, result, last_error: error() }));
+            self.notifications
+                .pending
+                .push(TaskNotification::Ended(id, TaskEnd { state, result, last_error: error() }));
         }
     }
 }

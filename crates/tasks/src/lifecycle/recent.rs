@@ -27,11 +27,11 @@ use z4_types::limits::{RECENT_MS_MAX, RECENT_TASKS_MAX};
 use z4_types::{BucketId, DurationMs, Millis, TaskId};
 
 use crate::bucket::Bucket;
-use crate::codec::Item;
+use crate::codec::RawTask;
 use crate::lifecycle::index::delete_attempts;
-use crate::queue::{Queue, Unwritten};
+use crate::queue::{Queue, UnwrittenRecent};
 use crate::rows::{QueueRecord, RecentRow, RecentTask, State, key};
-use crate::{Machine, ReplicaFault, RowReader, RowStore};
+use crate::{ReplicaFault, RowReader, RowStore, TaskMachine};
 
 /// The tasks of a row are deleted together, so a row ends when they have this many bytes. That is at most 250 tasks.
 const ROW_BYTES: u32 = 48 << 10;
@@ -96,7 +96,7 @@ impl Queue {
 impl Bucket {
     /// Notes the size of a body that is being written. Call it before a new task is counted.
     #[inline]
-    pub(crate) fn note_body(&mut self, number: u32, item: &Item<'_>) -> Result<(), ReplicaFault> {
+    pub(crate) fn note_body(&mut self, number: u32, item: &RawTask<'_>) -> Result<(), ReplicaFault> {
         let keeps_recent = self.policies.recent_bytes > 0;
         // In cluster version 1 the queue must not be touched, because that changes the order of the writes.
         if !keeps_recent && self.queue(number)?.recent.extras_max == 0 {
@@ -139,7 +139,8 @@ impl Bucket {
         let bytes = bytes as u32;
 
         // Only a salvage adds tasks that have ended at different times.
-        let is_closed = |open: &Unwritten| open.bytes + bytes > ROW_BYTES || open.row.ended_at != ended_at;
+        let is_closed =
+            |open: &UnwrittenRecent| open.bytes + bytes > ROW_BYTES || open.row.ended_at != ended_at;
         if queue.unwritten_recent.as_deref().is_some_and(is_closed) {
             queue.write_recent(store, state.queue);
         }
@@ -241,7 +242,7 @@ impl Bucket {
     }
 }
 
-impl Machine {
+impl TaskMachine {
     /// Returns whether the recent tasks have more bytes than the shard may keep.
     pub(crate) fn has_too_many_recent(&self) -> bool {
         self.counts.recent_bytes - self.quarantined_recent_bytes() > self.policies.recent_bytes

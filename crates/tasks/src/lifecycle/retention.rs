@@ -29,9 +29,9 @@ use crate::bucket::Bucket;
 use crate::codec::{ByteReader, MalformedBytes};
 use crate::lifecycle::index::{FoundTask, delete_attempts};
 use crate::queue::decrease;
-use crate::rows::head::{First, Head, locate};
+use crate::rows::head::{FirstRow, IndexHead, locate};
 use crate::rows::{State, key};
-use crate::settings::Effective;
+use crate::settings::EffectiveSettings;
 use crate::workflow::dependencies::{final_end, is_awaited};
 use crate::workflow::results::RECHECK_MIN;
 use crate::{ReplicaFault, RowReader, RowStore};
@@ -46,14 +46,14 @@ const ATTEMPTS_SHIFT: u8 = 1;
 
 /// The value of a row in the index of finished tasks that are kept. The key of the row says when the task ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Finished {
+pub(crate) struct FinishedRow {
     pub(crate) phase: TaskState,
     pub(crate) has_result: bool,
     pub(crate) attempt_rows: u8,
     pub(crate) deliver_at: Millis,
 }
 
-impl Finished {
+impl FinishedRow {
     pub(crate) fn of(state: &State) -> Self {
         Self {
             phase: state.phase(),
@@ -167,7 +167,7 @@ impl Bucket {
     }
 
     /// Returns how long a result that a dependent may read is kept at first. `workflow/results.rs` extends that.
-    fn keep_of_awaited_result(&self, settings: &Effective) -> DurationMs {
+    fn keep_of_awaited_result(&self, settings: &EffectiveSettings) -> DurationMs {
         if settings.keeps_recent {
             DurationMs(AWAITED_RESULT_MS)
         } else if self.version >= ClusterVersion::THIRD {
@@ -210,7 +210,7 @@ impl Bucket {
         ended: &State,
     ) -> Result<(), ReplicaFault> {
         let at = ended.retained_from();
-        store.insert(&key::finished(ended.queue, at, id), &Finished::of(ended).write());
+        store.insert(&key::finished(ended.queue, at, id), &FinishedRow::of(ended).write());
 
         let queue = self.queue_mut(ended.queue)?;
         queue.stats.finished += 1;
@@ -241,7 +241,7 @@ impl Bucket {
         let record = self.queue_mut(queue)?;
         decrease(&mut record.stats.finished, "finished")?;
         if record.stats.finished == 0 {
-            record.finished.set(Head::EMPTY);
+            record.finished.set(IndexHead::EMPTY);
             self.evict_by(queue, None);
         } else {
             record.finished.get_mut().deleted((ended_at.0, id.0));
@@ -363,13 +363,13 @@ impl Bucket {
         store: &dyn RowReader,
         number: u32,
         limit: u32,
-    ) -> Result<Vec<(Millis, TaskId, Finished)>, ReplicaFault> {
+    ) -> Result<Vec<(Millis, TaskId, FinishedRow)>, ReplicaFault> {
         let queue = self.queue(number)?;
         let retention = queue.effective.retention;
         let over = retention.count.map_or(0, |count| queue.stats.finished.saturating_sub(count));
         let (at, id) = match queue.finished.get().first() {
-            First::Nothing => return Ok(Vec::new()),
-            First::At(point) | First::From(point) => point,
+            FirstRow::Nothing => return Ok(Vec::new()),
+            FirstRow::At(point) | FirstRow::From(point) => point,
         };
 
         let mut found = Vec::new();
@@ -378,7 +378,7 @@ impl Bucket {
             let (ended_at, id) = key::read_finished(key)?;
             let must_go = (found.len() as u64) < over || ended_at + retention.age <= self.time().wall;
             if must_go {
-                found.push((ended_at, id, Finished::read(value)?));
+                found.push((ended_at, id, FinishedRow::read(value)?));
             }
             Ok(must_go && found.len() < limit as usize)
         })?;

@@ -26,18 +26,18 @@ use super::counter_ranges::{self, CounterRange};
 use super::index::state_row;
 use crate::bucket::Bucket;
 use crate::request_ids::EarlierRequest;
-use crate::rows::key::Scope;
-use crate::rows::{Remembered, key};
-use crate::{Machine, ReplicaFault, RowReader, RowStore};
+use crate::rows::key::RequestScope;
+use crate::rows::{RememberedResponse, key};
+use crate::{ReplicaFault, RowReader, RowStore, TaskMachine};
 
 /// The ends that are remembered.
-const FAILED: [(Scope, TaskState); 3] = [
-    (Scope::Cancelled, TaskState::Cancelled),
-    (Scope::Expired, TaskState::Expired),
-    (Scope::Dead, TaskState::Dead),
+const FAILED: [(RequestScope, TaskState); 3] = [
+    (RequestScope::Cancelled, TaskState::Cancelled),
+    (RequestScope::Expired, TaskState::Expired),
+    (RequestScope::Dead, TaskState::Dead),
 ];
 
-impl Machine {
+impl TaskMachine {
     /// Returns how a task has ended that is not stored. `None`: it has never existed, or we cannot tell. `Done` is
     /// certain only if the task was open within the last `REQUEST_WINDOW_MS`.
     ///
@@ -51,7 +51,7 @@ impl Machine {
 }
 
 impl Bucket {
-    /// See [`Machine::ending`].
+    /// See [`TaskMachine::ending`].
     pub(crate) fn ending(
         &self,
         store: &dyn RowReader,
@@ -74,7 +74,7 @@ impl Bucket {
             }
         }
         if let EarlierRequest::Answered(purged) =
-            self.recall(store, Scope::Purged, RequestId(id.queue().into()))?
+            self.recall(store, RequestScope::Purged, RequestId(id.queue().into()))?
             && let [first, last] = purged.ids[..]
             && (first.counter()..=last.counter()).contains(&id.counter())
         {
@@ -135,19 +135,26 @@ impl Bucket {
         if ids.is_empty() {
             return Ok(());
         }
-        let stale = match self.recall(store, Scope::Purged, request)? {
+        let stale = match self.recall(store, RequestScope::Purged, request)? {
             EarlierRequest::Answered(earlier) => {
                 ids.extend(earlier.ids);
                 Some(earlier.at)
             }
             EarlierRequest::TooOld(at) => {
-                self.summarize_tombstones(store, [(request, Scope::Purged)])?;
+                self.summarize_tombstones(store, [(request, RequestScope::Purged)])?;
                 Some(at)
             }
             EarlierRequest::Unknown => None,
         };
         ids.sort_unstable_by_key(|id| id.counter());
-        self.remember(store, Scope::Purged, request, stale, [ids[0], ids[ids.len() - 1]].into_iter(), None);
+        self.remember(
+            store,
+            RequestScope::Purged,
+            request,
+            stale,
+            [ids[0], ids[ids.len() - 1]].into_iter(),
+            None,
+        );
         Ok(())
     }
 
@@ -180,7 +187,7 @@ impl Bucket {
     pub(crate) fn summarize_tombstones(
         &self,
         store: &mut dyn RowStore,
-        rows: impl IntoIterator<Item = (RequestId, Scope)>,
+        rows: impl IntoIterator<Item = (RequestId, RequestScope)>,
     ) -> Result<(), ReplicaFault> {
         if self.version < ClusterVersion::THIRD {
             return Ok(());
@@ -189,15 +196,15 @@ impl Bucket {
         let mut by_queue = BTreeMap::<u32, Vec<CounterRange>>::new();
         for (request, scope) in rows {
             match scope {
-                Scope::Cancelled | Scope::Expired | Scope::Dead => {
+                RequestScope::Cancelled | RequestScope::Expired | RequestScope::Dead => {
                     let id = TaskId(request.0);
                     by_queue.entry(id.queue()).or_default().push((id.counter(), id.counter()));
                 }
-                Scope::Purged => {
+                RequestScope::Purged => {
                     let queue = request.0 as u32;
                     by_queue.entry(queue).or_default().extend(self.purged_range(store, queue)?);
                 }
-                Scope::Batch | Scope::Task | Scope::Notice | Scope::Opened => {}
+                RequestScope::Batch | RequestScope::Task | RequestScope::Notice | RequestScope::Opened => {}
             }
         }
 
@@ -222,10 +229,11 @@ impl Bucket {
 
     /// Returns the range in a queue's purge tombstone, even if that has expired.
     fn purged_range(&self, store: &dyn RowReader, queue: u32) -> Result<Option<CounterRange>, ReplicaFault> {
-        let Some(row) = store.get(&key::request(self.id, Scope::Purged, RequestId(queue.into())))? else {
+        let Some(row) = store.get(&key::request(self.id, RequestScope::Purged, RequestId(queue.into())))?
+        else {
             return Ok(None);
         };
-        let ids = Remembered::read(&row)?.ids;
+        let ids = RememberedResponse::read(&row)?.ids;
         Ok(ids.first().zip(ids.last()).map(|(first, last)| (first.counter(), last.counter())))
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use z4_types::{BucketId, Millis};
 
-use crate::machine::Machine;
+use crate::machine::TaskMachine;
 use crate::{ReplicaFault, RowReader};
 
 /// A set of buckets, each with a time, sorted by that time.
@@ -43,14 +43,14 @@ impl ByTime {
 
 /// An index of when each bucket of a shard next has something to do.
 #[derive(Debug, Default)]
-pub(crate) struct Pending {
+pub(crate) struct PendingDeadlines {
     /// Buckets that a log entry has changed. We must compute again when they next have something to do.
     changed: BTreeSet<BucketId>,
     deadlines: ByTime,
     slots: ByTime,
 }
 
-impl Pending {
+impl PendingDeadlines {
     /// Notes that a log entry has changed a bucket.
     pub(crate) fn changed(&mut self, id: BucketId) {
         self.changed.insert(id);
@@ -60,7 +60,11 @@ impl Pending {
     ///
     /// # Errors
     /// If storage fails.
-    pub(crate) fn look(&mut self, machine: &Machine, store: &dyn RowReader) -> Result<&Self, ReplicaFault> {
+    pub(crate) fn look(
+        &mut self,
+        machine: &TaskMachine,
+        store: &dyn RowReader,
+    ) -> Result<&Self, ReplicaFault> {
         while let Some(&id) = self.changed.first() {
             let (deadline, slot) = match machine.bucket(id) {
                 Some(bucket) => (bucket.deadlines(store)?.first(), bucket.next_slot(store)?),

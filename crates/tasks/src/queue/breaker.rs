@@ -30,10 +30,10 @@ use z4_types::{LeaseToken, Millis};
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
 use crate::codec::cut;
-use crate::queue::paused::Paused;
+use crate::queue::paused::PauseInfo;
 use crate::rows::stored_texts::StoredText;
-use crate::rows::{Served, State};
-use crate::settings::Breaker;
+use crate::rows::{DeliveryState, State};
+use crate::settings::BreakerSettings;
 use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
@@ -70,7 +70,7 @@ impl Bucket {
         }
         let served = &mut self.queue_mut(state.queue)?.served;
         if now >= served.window + breaker.window {
-            *served = Served { bucket: served.bucket, window: now, ..Served::default() };
+            *served = DeliveryState { bucket: served.bucket, window: now, ..DeliveryState::default() };
         }
         served.ended = served.ended.saturating_add(1);
         let Some(reason) = failure else { return Ok(()) };
@@ -91,13 +91,13 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         queue: u32,
-        breaker: &Breaker,
+        breaker: &BreakerSettings,
         seen: StoredText<'_>,
     ) -> Result<(), ReplicaFault> {
         let since = self.time().wall;
         let note = cut(&seen.to_string(), NOTE_BYTES_MAX).to_owned();
         let until = Some(Millis(ends(self.time().elapsed, breaker).0));
-        let paused = Paused { since, note, author: StoredText::BreakerAuthor.to_string(), until };
+        let paused = PauseInfo { since, note, author: StoredText::BreakerAuthor.to_string(), until };
         self.configure(store, queue, |config| config.paused = Some(paused))?;
         // Consumers that wait for this queue learn when it may continue.
         self.touch(queue)
@@ -111,7 +111,9 @@ impl Bucket {
     ) -> Result<(), ReplicaFault> {
         let paused = self.queue(number)?.config.as_ref().and_then(|config| config.paused.clone());
         let Some(paused) = paused.filter(|paused| paused.until.is_some()) else { return Ok(()) };
-        self.configure(store, number, |config| config.paused = Some(Paused { note: String::new(), ..paused }))
+        self.configure(store, number, |config| {
+            config.paused = Some(PauseInfo { note: String::new(), ..paused })
+        })
     }
 
     /// Applies changed settings to a circuit breaker that is open now.
@@ -140,12 +142,12 @@ impl Bucket {
 
     fn forget_seen(&mut self, queue: u32) -> Result<(), ReplicaFault> {
         let served = &mut self.queue_mut(queue)?.served;
-        *served = Served { bucket: served.bucket, probe: LeaseToken(0), ..Served::default() };
+        *served = DeliveryState { bucket: served.bucket, probe: LeaseToken(0), ..DeliveryState::default() };
         Ok(())
     }
 }
 
 /// Returns when the cool-down ends, in elapsed time, if the circuit breaker opened at `since`.
-fn ends(since: Elapsed, breaker: &Breaker) -> Elapsed {
+fn ends(since: Elapsed, breaker: &BreakerSettings) -> Elapsed {
     (since + breaker.cool_down).min(Elapsed::MAX_NAMEABLE)
 }

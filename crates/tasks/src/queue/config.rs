@@ -14,12 +14,12 @@ use z4_machine::ReadExt as _;
 use z4_types::{Millis, QueueName};
 
 use crate::bucket::Bucket;
-use crate::lifecycle::notifications::News;
+use crate::lifecycle::notifications::TaskNotification;
 use crate::queue::limits_of;
-use crate::queue::paused::Paused;
+use crate::queue::paused::PauseInfo;
 use crate::rows::{Config, key};
-use crate::settings::{Effective, Policies, Settings};
-use crate::workflow::requeue::Requeue;
+use crate::settings::{EffectiveSettings, Policies, QueueSettings};
+use crate::workflow::requeue::RequeueJob;
 use crate::{ReplicaFault, RowReader, RowStore};
 
 /// The settings of a queue, as a caller sees them.
@@ -29,13 +29,13 @@ pub struct QueueConfig {
     /// a queue is deleted and created again under the same name, the new one has a higher etag than the old one.
     pub etag: u64,
     /// The settings that somebody has made for this queue itself.
-    pub settings: Settings,
+    pub settings: QueueSettings,
     /// The settings that apply to the queue: its own ones, and for the others those of policies, or the defaults.
-    pub effective: Arc<Effective>,
+    pub effective: Arc<EffectiveSettings>,
     /// Who paused the queue, and why. `None`: the queue is not paused.
-    pub paused: Option<Paused>,
+    pub paused: Option<PauseInfo>,
     /// Its latest requeues, oldest first.
-    pub requeues: Vec<Requeue>,
+    pub requeues: Vec<RequeueJob>,
 }
 
 impl Bucket {
@@ -80,8 +80,8 @@ impl Bucket {
 
     /// Returns the settings that apply to a queue with this name. `own` are the settings that were made for the
     /// queue itself.
-    pub(crate) fn resolve(&self, name: &str, own: Option<&Settings>) -> Arc<Effective> {
-        let is_plain = own.is_none_or(|own| *own == Settings::default());
+    pub(crate) fn resolve(&self, name: &str, own: Option<&QueueSettings>) -> Arc<EffectiveSettings> {
+        let is_plain = own.is_none_or(|own| *own == QueueSettings::default());
         if is_plain && (self.policies.list.is_empty() || self.policies.matching(name).next().is_none()) {
             return Arc::clone(&self.standard);
         }
@@ -161,7 +161,7 @@ impl Bucket {
         let was_paused = config.paused.clone();
         change(&mut config);
         let pause = config.paused.is_some() && config.paused != was_paused;
-        let news = pause.then(|| News::Paused(queue.name.clone()));
+        let news = pause.then(|| TaskNotification::Paused(queue.name.clone()));
         if *config == Config::default() {
             if had_row {
                 store.delete(&key::config(number));

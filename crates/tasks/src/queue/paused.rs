@@ -9,7 +9,7 @@ use crate::{ReplicaFault, RowReader};
 
 /// Who has paused a queue or schedule, when and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Paused {
+pub struct PauseInfo {
     /// When the queue or schedule was paused. Pausing it again sets a new time.
     pub since: Millis,
     /// Why the queue or schedule was paused, as a text for people.
@@ -22,7 +22,7 @@ pub struct Paused {
     pub until: Option<Millis>,
 }
 
-impl Paused {
+impl PauseInfo {
     /// The author of the pause that is shown for all queues while deliveries are held.
     pub const BY_RESTORE: &str = "<restore>";
 

@@ -8,14 +8,14 @@ use z4_types::{BucketId, Millis, QueueName, TaskId};
 
 use super::queue_record;
 use crate::codec::MalformedBytes;
-use crate::command::OnFailure;
+use crate::command::OnDependencyFailure;
 use crate::rows::key;
 use crate::workflow::dependencies::{final_end, read_edge, read_linked_edge, task_of};
 use crate::{ReplicaFault, RowReader};
 
 /// A task that waits for another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Follower {
+pub struct DependentTask {
     /// The task that it waits for.
     pub waits_for: TaskId,
     /// Its own id.
@@ -23,7 +23,7 @@ pub struct Follower {
     /// Its queue. `None` if it is hidden from the caller.
     pub queue: Option<QueueName>,
     /// Whether it is cancelled or runs if the other task fails.
-    pub on_failure: OnFailure,
+    pub on_failure: OnDependencyFailure,
 }
 
 /// Returns the buckets in which tasks may wait for this one. That costs one seek for each, however many tasks wait.
@@ -65,7 +65,7 @@ pub fn followers(
     waits_for: TaskId,
     after: Option<TaskId>,
     limit: usize,
-) -> Result<Vec<Follower>, ReplicaFault> {
+) -> Result<Vec<DependentTask>, ReplicaFault> {
     let mut found = behind(store, bucket, waits_for, after, limit)?;
     found.extend(behind(store, bucket, final_end(waits_for), after, limit)?);
     found.sort_by_key(|follower| key::order(&follower.id));
@@ -79,7 +79,7 @@ fn behind(
     waits_for: TaskId,
     after: Option<TaskId>,
     limit: usize,
-) -> Result<Vec<Follower>, ReplicaFault> {
+) -> Result<Vec<DependentTask>, ReplicaFault> {
     let is_linked = waits_for.bucket() != bucket;
     let row = |id| match is_linked {
         true => key::linked_edge(bucket, waits_for, id),
@@ -105,7 +105,7 @@ fn behind(
     for edge in edges {
         let (id, on_failure) = edge?;
         let queue = Some(queue_record(store, id.queue())?.name);
-        found.push(Follower { waits_for: task_of(waits_for), id, queue, on_failure });
+        found.push(DependentTask { waits_for: task_of(waits_for), id, queue, on_failure });
     }
     Ok(found)
 }

@@ -15,8 +15,8 @@ use z4_types::{BucketId, QueueName, TaskId};
 
 use super::queue_number;
 use crate::codec::{ByteReader, MalformedBytes, put_u64};
-use crate::command::Invalid;
-use crate::events::event::{Event, EventKind};
+use crate::command::InvalidField;
+use crate::events::event::{EventKind, TaskEvent};
 use crate::rows::{StreamRow, key, read_event, read_event_head};
 use crate::{ReplicaFault, RowReader};
 
@@ -31,12 +31,12 @@ const PAGE_BYTES_MAX: usize = 128 << 10;
 
 /// The position of a reader in the events of a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
+pub struct EventPosition {
     stream: u64,
     next: u64,
 }
 
-impl Position {
+impl EventPosition {
     /// Returns the sequence number of the next event.
     #[must_use]
     pub fn sequence(self) -> u64 {
@@ -46,7 +46,7 @@ impl Position {
     /// Returns the position right after an event. `self` is the position after the whole page to which the event
     /// belongs.
     #[must_use]
-    pub fn behind(self, event: &Event) -> Self {
+    pub fn behind(self, event: &TaskEvent) -> Self {
         Self { next: event.sequence + 1, ..self }
     }
 
@@ -59,13 +59,13 @@ impl Position {
 
 /// Where to start reading events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Start {
+pub enum EventStart {
     /// Start with the oldest event that is kept.
     Earliest,
     /// Start with the next event that will happen.
     Now,
     /// Continue at the position where a reader has stopped.
-    At(Position),
+    At(EventPosition),
 }
 
 /// Selects the events to show.
@@ -81,16 +81,16 @@ pub struct EventFilter {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventPage {
     /// The events of this page, in order.
-    pub events: Vec<Event>,
+    pub events: Vec<TaskEvent>,
     /// Where the next page starts.
-    pub next: Position,
+    pub next: EventPosition,
     /// Whether there are more events after this page already.
     pub more: bool,
 }
 
 /// The result of reading events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Events {
+pub enum ReadEventsResult {
     /// A page of events. It can be empty.
     Page(EventPage),
     /// The queue does not exist.
@@ -101,7 +101,7 @@ pub enum Events {
     /// turned off for a while, or the queue was deleted and created again.
     Compacted {
         /// The position of the oldest event that is kept.
-        oldest: Position,
+        oldest: EventPosition,
     },
     /// The caller's position is after the last event, so it cannot come from an earlier answer.
     Ahead,
@@ -113,7 +113,7 @@ pub struct ResumeToken {
     /// The queue that the events belong to.
     pub queue: QueueName,
     /// The position in the events of the queue.
-    pub position: Position,
+    pub position: EventPosition,
 }
 
 impl ResumeToken {
@@ -134,20 +134,20 @@ impl ResumeToken {
     /// Converts bytes back to a token.
     ///
     /// # Errors
-    /// `Invalid`, if these bytes are not a token.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, Invalid> {
+    /// `InvalidField`, if these bytes are not a token.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, InvalidField> {
         let read = || {
             let (body, check) = bytes.split_last_chunk::<4>().ok_or(MalformedBytes(""))?;
             let mut reader = ByteReader::new(body);
             if reader.u8("")? != Self::VERSION || checksum(body) != u32::from_le_bytes(*check) {
                 return Err(MalformedBytes(""));
             }
-            let position = Position { stream: reader.u64("")?, next: reader.u64("")? };
+            let position = EventPosition { stream: reader.u64("")?, next: reader.u64("")? };
             let name = reader.text(reader.rest().len(), "")?;
             let queue = QueueName::new(name).map_err(|_| MalformedBytes(""))?;
             Ok(Self { queue, position })
         };
-        read().map_err(|_| Invalid {
+        read().map_err(|_| InvalidField {
             field: "resume_token",
             problem: "is not a token from a page of events; pass the token unchanged, or start without one"
                 .into(),
@@ -171,35 +171,35 @@ fn checksum(bytes: &[u8]) -> u32 {
 pub fn events(
     store: &dyn RowReader,
     queue: &QueueName,
-    start: Start,
+    start: EventStart,
     filter: &EventFilter,
     limit: usize,
-) -> Result<Events, ReplicaFault> {
-    let Some(number) = queue_number(store, queue)? else { return Ok(Events::NoQueue) };
+) -> Result<ReadEventsResult, ReplicaFault> {
+    let Some(number) = queue_number(store, queue)? else { return Ok(ReadEventsResult::NoQueue) };
     let row = match store.get(&key::stream(number))? {
         Some(value) => StreamRow::read(&value)?,
         None => StreamRow::NEW,
     };
     let (bucket, stream) = (BucketId::of(queue), row.stream);
     if stream == 0 {
-        return Ok(Events::Off);
+        return Ok(ReadEventsResult::Off);
     }
-    let oldest = Position { stream, next: row.oldest() };
+    let oldest = EventPosition { stream, next: row.oldest() };
     let from = match start {
-        Start::Earliest => match filter.task {
+        EventStart::Earliest => match filter.task {
             Some(task) => {
                 creation(store, (bucket, stream), oldest.next..row.next, task)?.unwrap_or(oldest.next)
             }
             None => oldest.next,
         },
-        Start::Now => row.next,
-        Start::At(position) if position.stream != stream || position.next < oldest.next => {
-            return Ok(Events::Compacted { oldest });
+        EventStart::Now => row.next,
+        EventStart::At(position) if position.stream != stream || position.next < oldest.next => {
+            return Ok(ReadEventsResult::Compacted { oldest });
         }
-        Start::At(position) if position.next > row.next => return Ok(Events::Ahead),
-        Start::At(position) => position.next,
+        EventStart::At(position) if position.next > row.next => return Ok(ReadEventsResult::Ahead),
+        EventStart::At(position) => position.next,
     };
-    let mut page = EventPage { events: Vec::new(), next: Position { stream, next: from }, more: false };
+    let mut page = EventPage { events: Vec::new(), next: EventPosition { stream, next: from }, more: false };
     let (mut looked, mut bytes) = (0, 0);
     store.try_scan(
         &key::event(bucket, stream, from),
@@ -214,7 +214,7 @@ pub fn events(
         },
     )?;
     page.more = page.next.next < row.next;
-    Ok(Events::Page(page))
+    Ok(ReadEventsResult::Page(page))
 }
 
 /// Looks for the number of the event that has created `task`, by bisection over the times of the events. No event of
@@ -249,7 +249,7 @@ fn creation(
 }
 
 /// Returns an event for the caller, or `None` if the filter excludes it.
-fn show(sequence: u64, value: &[u8], filter: &EventFilter) -> Result<Option<Event>, MalformedBytes> {
+fn show(sequence: u64, value: &[u8], filter: &EventFilter) -> Result<Option<TaskEvent>, MalformedBytes> {
     let (kind, task) = read_event_head(value)?;
     if filter.task.is_some_and(|wanted| wanted != task) {
         return Ok(None);
@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn tokens_survive_their_bytes_and_nothing_else_is_one() {
         let queue = QueueName::new("acme/mail").expect("valid");
-        let token = ResumeToken { queue, position: Position { stream: 7, next: 1 << 40 } };
+        let token = ResumeToken { queue, position: EventPosition { stream: 7, next: 1 << 40 } };
         let bytes = token.to_bytes();
         assert_eq!(ResumeToken::from_bytes(&bytes).as_ref(), Ok(&token));
         for at in 0..bytes.len() {

@@ -16,14 +16,14 @@ use z4_types::{LeaseToken, Millis, ShardTime, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::clock::BucketTime;
-use crate::fair::{AHEAD_COUNTED_MAX, Gate, Group, Groups, Number, Reason};
+use crate::fair::{AHEAD_COUNTED_MAX, Group, GroupNumber, Groups, LimitStatus, Reason};
 use crate::groups::chunks::{self, GroupLine};
 use crate::lifecycle::Status;
 use crate::lifecycle::index::state_row;
-use crate::machine::Machine;
+use crate::machine::TaskMachine;
 use crate::queue::Queue;
-use crate::queue::paused::Paused;
-use crate::rows::{Run, State, Texts, key, read_unlabelled_body};
+use crate::queue::paused::PauseInfo;
+use crate::rows::{RunFlags, State, Texts, key, read_unlabelled_body};
 use crate::workflow::dependencies::{BLOCKERS_SHOWN_MAX, first_blockers};
 use crate::{ReplicaFault, RowReader};
 
@@ -33,7 +33,7 @@ pub const AHEAD_MAX: usize = AHEAD_COUNTED_MAX;
 
 /// The reason why a task is not running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Why {
+pub enum WaitReason {
     /// The task has ended.
     Finished {
         /// How the task has ended: done, cancelled or expired.
@@ -76,7 +76,7 @@ pub enum Why {
         until: Millis,
     },
     /// The queue is paused, until it is resumed.
-    QueuePaused(Paused),
+    QueuePaused(PauseInfo),
     /// The circuit breaker has paused the queue, and is trying a single delivery. If it succeeds, the queue
     /// continues.
     QueueProbing,
@@ -145,10 +145,10 @@ pub enum Why {
 /// If storage fails.
 pub fn explain(
     store: &dyn RowReader,
-    machine: &Machine,
+    machine: &TaskMachine,
     id: TaskId,
     shard_time: ShardTime,
-) -> Result<Option<Why>, ReplicaFault> {
+) -> Result<Option<WaitReason>, ReplicaFault> {
     let Some(bucket) = machine.bucket(id.bucket()) else { return Ok(None) };
     let time = bucket.meta.time_at(shard_time);
     let now = time.wall;
@@ -162,29 +162,29 @@ pub fn explain(
     if !machine.quarantine().is_empty()
         && let Some(paused) = quarantine_of(store, id, &state, time, shard_time)?
     {
-        return Ok(Some(Why::QueuePaused(paused)));
+        return Ok(Some(WaitReason::QueuePaused(paused)));
     }
 
     let why = match state.status {
-        Status::Finished { outcome, at } => Some(Why::Finished { state: outcome, at }),
+        Status::Finished { outcome, at } => Some(WaitReason::Finished { state: outcome, at }),
         Status::Dead { since } => Some(match crate::workflow::outgoing::moving_to(store, id)? {
-            Some(to) => Why::Moving { since, to },
-            None => Why::Dead { since, reason: texts.last_error.to_owned() },
+            Some(to) => WaitReason::Moving { since, to },
+            None => WaitReason::Dead { since, reason: texts.last_error.to_owned() },
         }),
-        Status::Leased(term) => Some(Why::Leased {
+        Status::Leased(term) => Some(WaitReason::Leased {
             consumer: texts.consumer.to_owned(),
             until: time.wall_at(term.until),
-            awaits_isolation: state.run == Run::Held && state.interruptions >= INTERRUPTIONS_TO_ISOLATE,
+            awaits_isolation: state.run == RunFlags::Held && state.interruptions >= INTERRUPTIONS_TO_ISOLATE,
         }),
         Status::Blocked { blockers } if state.ttl_at > now => {
             let first = first_blockers(store, id, BLOCKERS_SHOWN_MAX)?;
-            Some(Why::Blocked { blockers, first })
+            Some(WaitReason::Blocked { blockers, first })
         }
         Status::Waiting { .. } | Status::Blocked { .. } if state.ttl_at <= now => {
-            Some(Why::Expiring { at: state.ttl_at })
+            Some(WaitReason::Expiring { at: state.ttl_at })
         }
         Status::Waiting { .. } if state.tried_at(time) > now => {
-            Some(Why::NotDue { until: state.tried_at(time) })
+            Some(WaitReason::NotDue { until: state.tried_at(time) })
         }
         Status::Waiting { .. } | Status::Blocked { .. } => None,
     };
@@ -192,8 +192,9 @@ pub fn explain(
         return Ok(why);
     }
     let queue = bucket.queue(number)?;
-    if let Some(why) =
-        Paused::by_restore(machine.policies()).map(Why::QueuePaused).or_else(|| of_queue(queue, time))
+    if let Some(why) = PauseInfo::by_restore(machine.policies())
+        .map(WaitReason::QueuePaused)
+        .or_else(|| of_queue(queue, time))
     {
         return Ok(Some(why));
     }
@@ -212,7 +213,7 @@ pub fn explain(
     let (before, class) = place;
     let tasks = ahead(store, bucket, number, group, id, &state, now)?;
     let is_next = tasks == 0 && before == 0;
-    Ok(Some(if is_next { Why::Next } else { Why::Behind { tasks, groups: before, class } }))
+    Ok(Some(if is_next { WaitReason::Next } else { WaitReason::Behind { tasks, groups: before, class } }))
 }
 
 /// Returns the quarantine that holds up the next step of a task, if there is one.
@@ -222,7 +223,7 @@ fn quarantine_of(
     state: &State,
     time: BucketTime,
     shard_time: ShardTime,
-) -> Result<Option<Paused>, ReplicaFault> {
+) -> Result<Option<PauseInfo>, ReplicaFault> {
     let (task, queue, timers) =
         (WorkScope::Task(id), WorkScope::Queue(id.queue()), WorkScope::Timers(id.bucket()));
     let scopes: &[WorkScope] = match state.phase() {
@@ -237,39 +238,44 @@ fn quarantine_of(
         }
         _ => return Ok(None),
     };
-    Paused::by_quarantine(store, scopes, shard_time)
+    PauseInfo::by_quarantine(store, scopes, shard_time)
 }
 
 /// Returns the reason why nothing of this queue is delivered, if there is one.
-fn of_queue(queue: &Queue, time: BucketTime) -> Option<Why> {
+fn of_queue(queue: &Queue, time: BucketTime) -> Option<WaitReason> {
     let now = time.elapsed;
     if let Some(paused) = queue.paused(now) {
-        return Some(Why::QueuePaused(paused.clone().shown(time)));
+        return Some(WaitReason::QueuePaused(paused.clone().shown(time)));
     }
     if queue.is_half_open(now) && queue.served.probe != LeaseToken(0) {
-        return Some(Why::QueueProbing);
+        return Some(WaitReason::QueueProbing);
     }
     match queue.limits.gate(queue.stats.leased, queue.served.bucket, now) {
-        Gate::Full { limit } => Some(Why::QueueFull { leased: queue.stats.leased, limit }),
-        Gate::Token { at } => Some(Why::QueueRate { next: time.wall_at(at) }),
-        Gate::Open => None,
+        LimitStatus::Full { limit } => Some(WaitReason::QueueFull { leased: queue.stats.leased, limit }),
+        LimitStatus::Token { at } => Some(WaitReason::QueueRate { next: time.wall_at(at) }),
+        LimitStatus::Open => None,
     }
 }
 
 /// Returns how many groups have their turn before this one, and how urgent this group's next task is (its priority
 /// after ageing). If nothing of the group can be delivered, returns the reason as an error.
-fn of_group(groups: &Groups, group: Number, id: TaskId, time: BucketTime) -> Result<(usize, u8), Why> {
+fn of_group(
+    groups: &Groups,
+    group: GroupNumber,
+    id: TaskId,
+    time: BucketTime,
+) -> Result<(usize, u8), WaitReason> {
     let hold =
         groups.get(group).and_then(Group::hold).map(|hold| (TaskId(hold.point.1), time.wall_at(hold.until)));
     if let Some((by, until)) = hold.filter(|hold| hold.0 != id) {
-        return Err(Why::GroupHeld { by, until });
+        return Err(WaitReason::GroupHeld { by, until });
     }
     match groups.explain(group, time) {
-        Some(Reason::Full { leased, limit, serial }) => Err(Why::GroupFull { leased, limit, serial }),
-        Some(Reason::Slowed { until }) => Err(Why::GroupSlowed { until }),
-        Some(Reason::Rate { until }) => Err(Why::GroupRate { next: until }),
+        Some(Reason::Full { leased, limit, serial }) => Err(WaitReason::GroupFull { leased, limit, serial }),
+        Some(Reason::Slowed { until }) => Err(WaitReason::GroupSlowed { until }),
+        Some(Reason::Rate { until }) => Err(WaitReason::GroupRate { next: until }),
         Some(Reason::Ready { ahead, class }) => Ok((ahead, class)),
-        Some(Reason::NotDue { until }) => Err(Why::NotDue { until }),
+        Some(Reason::NotDue { until }) => Err(WaitReason::NotDue { until }),
         Some(Reason::Empty) | None => Ok((0, 0)),
     }
 }
@@ -280,7 +286,7 @@ fn ahead(
     store: &dyn RowReader,
     bucket: &Bucket,
     number: u32,
-    group: Option<(&Groups, Number)>,
+    group: Option<(&Groups, GroupNumber)>,
     id: TaskId,
     state: &State,
     now: Millis,

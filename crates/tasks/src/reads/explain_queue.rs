@@ -12,10 +12,10 @@ use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, LeaseToken, Millis, QueueName, ShardTime};
 
 use crate::clock::BucketTime;
-use crate::fair::{Gate, Groups, Reason};
-use crate::machine::Machine;
+use crate::fair::{Groups, LimitStatus, Reason};
+use crate::machine::TaskMachine;
 use crate::queue::Queue;
-use crate::queue::paused::Paused;
+use crate::queue::paused::PauseInfo;
 use crate::{ReplicaFault, RowReader};
 
 /// The largest number of groups that are checked to find out why a queue delivers nothing.
@@ -23,9 +23,9 @@ pub const GROUPS_COUNTED_MAX: usize = 10_000;
 
 /// A reason why a queue delivers nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Hold {
+pub enum QueueHoldReason {
     /// The queue is paused, by a user or by its circuit breaker.
-    Paused(Paused),
+    Paused(PauseInfo),
     /// The circuit breaker has paused the queue, and is trying a single delivery. If it succeeds, the queue
     /// continues.
     Probing,
@@ -49,12 +49,12 @@ pub enum Hold {
         next: Millis,
     },
     /// All due tasks are in groups that cannot get tasks delivered now, for example because they are paused.
-    Groups(HeldGroups),
+    Groups(HeldGroupCounts),
 }
 
 /// How many groups of a queue have due tasks that cannot be delivered now, counted by reason.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldGroups {
+pub struct HeldGroupCounts {
     /// How many groups have reached their concurrency limit.
     pub full: usize,
     /// How many groups are paused by a consumer, or are serial and wait for the retry of a failed task.
@@ -72,31 +72,36 @@ pub struct HeldGroups {
 /// If storage fails.
 pub fn explain_queue(
     store: &dyn RowReader,
-    machine: &Machine,
+    machine: &TaskMachine,
     queue: &QueueName,
     shard_time: ShardTime,
-) -> Result<Option<Vec<Hold>>, ReplicaFault> {
+) -> Result<Option<Vec<QueueHoldReason>>, ReplicaFault> {
     let Some(bucket) = machine.bucket(BucketId::of(queue)) else { return Ok(None) };
     let time = bucket.meta.time_at(shard_time);
     let BucketTime { wall, elapsed } = time;
     let Some((number, queue)) = bucket.named(queue.as_str()) else { return Ok(None) };
-    let mut holds = Vec::from_iter(Paused::by_restore(machine.policies()).map(Hold::Paused));
-    holds.extend(Paused::by_quarantine(store, &[WorkScope::Queue(number)], shard_time)?.map(Hold::Paused));
+    let mut holds = Vec::from_iter(PauseInfo::by_restore(machine.policies()).map(QueueHoldReason::Paused));
+    holds.extend(
+        PauseInfo::by_quarantine(store, &[WorkScope::Queue(number)], shard_time)?
+            .map(QueueHoldReason::Paused),
+    );
     if let Some(paused) = queue.paused(elapsed) {
-        holds.push(Hold::Paused(paused.clone().shown(time)));
+        holds.push(QueueHoldReason::Paused(paused.clone().shown(time)));
     } else if queue.is_half_open(elapsed) && queue.served.probe != LeaseToken(0) {
-        holds.push(Hold::Probing);
+        holds.push(QueueHoldReason::Probing);
     }
     let earliest = bucket.earliest(store, number)?;
     match earliest {
-        None => holds.push(Hold::Empty),
-        Some(until) if until > wall => holds.push(Hold::NotDue { until }),
+        None => holds.push(QueueHoldReason::Empty),
+        Some(until) if until > wall => holds.push(QueueHoldReason::NotDue { until }),
         Some(_) => {}
     }
     match queue.limits.gate(queue.stats.leased, queue.served.bucket, elapsed) {
-        Gate::Full { limit } => holds.push(Hold::Full { leased: queue.stats.leased, limit }),
-        Gate::Token { at } => holds.push(Hold::Rate { next: time.wall_at(at) }),
-        Gate::Open => {}
+        LimitStatus::Full { limit } => {
+            holds.push(QueueHoldReason::Full { leased: queue.stats.leased, limit })
+        }
+        LimitStatus::Token { at } => holds.push(QueueHoldReason::Rate { next: time.wall_at(at) }),
+        LimitStatus::Open => {}
     }
     let is_due = earliest.is_some_and(|at| at <= wall);
     let others_due = bucket.earliest_ungrouped(store, number)?.is_some_and(|at| at <= wall);
@@ -104,19 +109,19 @@ pub fn explain_queue(
         && !others_due
         && let Some(held) = held_groups(queue, time)
     {
-        holds.push(Hold::Groups(held));
+        holds.push(QueueHoldReason::Groups(held));
     }
     Ok(Some(holds))
 }
 
 /// Returns why no group with due tasks can get one delivered, or `None` if some group can.
-fn held_groups(queue: &Queue, time: BucketTime) -> Option<HeldGroups> {
+fn held_groups(queue: &Queue, time: BucketTime) -> Option<HeldGroupCounts> {
     let groups: &Groups = queue.groups.as_deref()?;
     let next = groups.next_time(time.elapsed);
     if next == Some(time.elapsed) {
         return None;
     }
-    let mut held = HeldGroups { next: next.map(|at| time.wall_at(at)), ..HeldGroups::default() };
+    let mut held = HeldGroupCounts { next: next.map(|at| time.wall_at(at)), ..HeldGroupCounts::default() };
     for (number, _) in groups.iter().take(GROUPS_COUNTED_MAX) {
         match groups.explain(number, time) {
             Some(Reason::Full { .. }) => held.full += 1,

@@ -12,7 +12,9 @@ use z4_types::{
 };
 
 use super::{TaskInfo, describe, queue_number, result, state_row, time_and_floor};
-use crate::command::{Due, FollowUp, Key, NewTask, OnFailure, Past, Retry};
+use crate::command::{
+    DueTime, ExportedState, FollowUp, NewTask, OnDependencyFailure, RetryPolicy, UniqueKey,
+};
 use crate::rows::{State, key, read_time, read_unlabelled_body};
 use crate::workflow::dependencies::blockers_of;
 use crate::{ReplicaFault, RowReader};
@@ -28,7 +30,7 @@ const COUNTER_MAX: u64 = 3 << 46;
 /// base64.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct TaskLine {
+pub struct ExportedTask {
     /// The id, which contains the time of its creation.
     pub id: String,
     /// The name of its queue.
@@ -54,7 +56,7 @@ pub struct TaskLine {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) waits_for_retry: bool,
     pub(crate) max_attempts: Option<u32>,
-    pub(crate) retry: Option<Retry>,
+    pub(crate) retry: Option<RetryPolicy>,
     pub(crate) time_limit_ms: Option<DurationMs>,
     pub(crate) keep_ms: Option<DurationMs>,
     pub(crate) deliveries: u32,
@@ -73,7 +75,7 @@ pub fn export(
     store: &dyn RowReader,
     queue: &QueueName,
     mut after: Option<TaskId>,
-) -> Result<Vec<TaskLine>, ReplicaFault> {
+) -> Result<Vec<ExportedTask>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(Vec::new()) };
 
     // An empty page would look like the end. The number of recent tasks limits this loop.
@@ -92,7 +94,7 @@ fn page(
     queue: &QueueName,
     number: u32,
     after: Option<TaskId>,
-) -> Result<(Vec<TaskLine>, Option<TaskId>), ReplicaFault> {
+) -> Result<(Vec<ExportedTask>, Option<TaskId>), ReplicaFault> {
     let first = |number| key::body(TaskId::new(Millis(0), number, 0));
     let from = after.filter(|id| id.queue() == number).map_or(first(number), key::body);
     let (mut rows, mut bytes, now) = (Vec::new(), 0, time_and_floor(store, BucketId::of(queue))?);
@@ -115,7 +117,7 @@ fn page(
 
         let task = describe(id, queue, &body, state.as_deref(), now)?;
         texts += state.map_or(0, |state| state.len()) + task.result_bytes.unwrap_or(0) as usize;
-        lines.push(TaskLine { key_window_ms, ..TaskLine::of(store, task)? });
+        lines.push(ExportedTask { key_window_ms, ..ExportedTask::of(store, task)? });
         if texts >= PAGE_BYTES {
             break;
         }
@@ -127,7 +129,10 @@ fn page(
 ///
 /// # Errors
 /// If storage fails.
-pub fn export_by_id(store: &dyn RowReader, ids: &[TaskId]) -> Result<Vec<Option<TaskLine>>, ReplicaFault> {
+pub fn export_by_id(
+    store: &dyn RowReader,
+    ids: &[TaskId],
+) -> Result<Vec<Option<ExportedTask>>, ReplicaFault> {
     let mut lines = Vec::new();
     let mut bytes = 0;
     for &id in ids.iter().take(PAGE_TASKS) {
@@ -138,7 +143,7 @@ pub fn export_by_id(store: &dyn RowReader, ids: &[TaskId]) -> Result<Vec<Option<
 
         bytes += task.weight() + task.result_bytes.unwrap_or(0) as usize;
         let key_window_ms = read_unlabelled_body(&body)?.key.map(|key| key.window);
-        lines.push(Some(TaskLine { key_window_ms, ..TaskLine::of(store, task)? }));
+        lines.push(Some(ExportedTask { key_window_ms, ..ExportedTask::of(store, task)? }));
         if bytes >= PAGE_BYTES {
             break;
         }
@@ -155,12 +160,12 @@ pub fn is_exported_row(key: &[u8], bucket: BucketId) -> bool {
         || key::read_bucket(key) == Ok(bucket) && key::LETTERS.contains(&key[0])
 }
 
-impl TaskLine {
+impl ExportedTask {
     fn of(store: &dyn RowReader, task: TaskInfo) -> Result<Self, ReplicaFault> {
         let time = Millis::rfc3339_with_millis;
         let text = as_text(&task.payload);
         let after = if task.blockers > 0 { blockers_of(store, task.id)? } else { Vec::new() };
-        let reads_results = task.on_failure == OnFailure::Wait && !task.state.is_finished();
+        let reads_results = task.on_failure == OnDependencyFailure::Wait && !task.state.is_finished();
         let has_done_dependencies =
             reads_results && task.after.len() > after.len() && version(store)? >= ClusterVersion::THIRD;
         let all_after = if has_done_dependencies { &task.after[..] } else { &[] };
@@ -182,7 +187,7 @@ impl TaskLine {
             group: task.group,
             key: task.key,
             key_window_ms: None,
-            runs_after_failure: !after.is_empty() && task.on_failure == OnFailure::Run,
+            runs_after_failure: !after.is_empty() && task.on_failure == OnDependencyFailure::Run,
             waits_for_retry: has_done_dependencies || (reads_results && !after.is_empty()),
             all_after,
             after: after.iter().map(TaskId::to_string).collect(),
@@ -210,9 +215,9 @@ impl TaskLine {
             payload_base64: text.is_none().then(|| BASE64_STANDARD.encode(&task.payload)),
             metadata: task.metadata.iter().cloned().collect(),
             deliver_at: match task.due {
-                Due::Now => None,
-                Due::At(at) => Some(time(at)),
-                Due::After(delay) => Some(time(id.created_at() + delay)),
+                DueTime::Now => None,
+                DueTime::At(at) => Some(time(at)),
+                DueTime::After(delay) => Some(time(id.created_at() + delay)),
             },
             expires_at: task.ttl.map(|ttl| time(id.created_at() + ttl)),
             priority: task.priority,
@@ -227,11 +232,11 @@ impl TaskLine {
         }
     }
 
-    /// Checks the line, and converts it for an [`Import`](crate::command::Import) at the wall time `now`.
+    /// Checks the line, and converts it for an [`ImportTasks`](crate::command::ImportTasks) at the wall time `now`.
     ///
     /// # Errors
     /// A text that names the wrong field.
-    pub fn into_task(self, now: Millis) -> Result<(NewTask, Past), String> {
+    pub fn into_task(self, now: Millis) -> Result<(NewTask, ExportedState), String> {
         let read_id = |text: &String| {
             text.parse::<TaskId>().map_err(|_| format!("{:?} is not the id of a task", cut(text, 60)))
         };
@@ -277,7 +282,7 @@ impl TaskLine {
                 .unwrap_or_default()
                 .into(),
             metadata: self.metadata.into_iter().collect(),
-            due: if deliver_at == id.created_at() { Due::Now } else { Due::At(deliver_at) },
+            due: if deliver_at == id.created_at() { DueTime::Now } else { DueTime::At(deliver_at) },
             priority: self.priority,
             max_attempts: self.max_attempts,
             retry: self.retry,
@@ -286,12 +291,12 @@ impl TaskLine {
             keep: self.keep_ms,
             request: None,
             group: self.group,
-            key: self.key.map(|name| Box::new(Key { name, window, ..Key::default() })),
+            key: self.key.map(|name| Box::new(UniqueKey { name, window, ..UniqueKey::default() })),
             after,
             on_failure: match (self.runs_after_failure, self.waits_for_retry) {
-                (true, _) => OnFailure::Run,
-                (false, true) => OnFailure::Wait,
-                (false, false) => OnFailure::Cancel,
+                (true, _) => OnDependencyFailure::Run,
+                (false, true) => OnDependencyFailure::Wait,
+                (false, false) => OnDependencyFailure::Cancel,
             },
         };
         task.check().map_err(|invalid| format!("`{}` {}", invalid.field, invalid.problem))?;
@@ -305,7 +310,7 @@ impl TaskLine {
             (short(self.last_error, REASON_BYTES_MAX), short(self.progress, PROGRESS_BYTES_MAX));
         Ok((
             task,
-            Past {
+            ExportedState {
                 id,
                 state,
                 at,

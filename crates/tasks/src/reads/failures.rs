@@ -20,11 +20,11 @@ use z4_types::{Millis, QueueName, TaskId, TaskState};
 use super::queue_number;
 use crate::lifecycle::cause::without_traceback;
 use crate::rows::{State, key, read_body};
-use crate::{AttemptOutcome, Cause, Location, ReplicaFault, RowReader, attempts};
+use crate::{AttemptOutcome, CodeLocation, FailureCause, ReplicaFault, RowReader, attempts};
 
 /// The failed tasks of a queue, by the cause of their last failure.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failures {
+pub struct FailureSummary {
     /// The most frequent causes first.
     pub errors: Vec<FailureCount>,
     /// How many failed tasks were counted, including those whose errors are not in the list.
@@ -54,7 +54,7 @@ pub struct FailureCount {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureDetails {
     /// Their cause.
-    pub cause: Cause,
+    pub cause: FailureCause,
     /// When the first of the tasks began to fail. `None`: they all failed in cluster version 1.
     pub first_seen: Option<Millis>,
     /// When the last one has failed.
@@ -62,7 +62,7 @@ pub struct FailureDetails {
     /// The type of the example.
     pub task_type: Option<String>,
     /// Where the example has failed. It comes from the stack trace, so it needs the right to read payloads.
-    pub location: Option<Location>,
+    pub location: Option<CodeLocation>,
 }
 
 /// The tasks with one cause, while they are counted.
@@ -84,9 +84,9 @@ pub fn failures(
     queue: &QueueName,
     errors_max: usize,
     tasks_max: usize,
-) -> Result<Option<Failures>, ReplicaFault> {
+) -> Result<Option<FailureSummary>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(None) };
-    let mut found = Failures::default();
+    let mut found = FailureSummary::default();
     let mut groups = BTreeMap::new();
     for phase in [TaskState::Dead, TaskState::Waiting] {
         let mut ids = first_by_date(store, number, phase, tasks_max.saturating_add(1))?;
@@ -130,7 +130,7 @@ impl Group {
         }
     }
 
-    fn describe(self, store: &dyn RowReader, cause: Cause) -> Result<FailureCount, ReplicaFault> {
+    fn describe(self, store: &dyn RowReader, cause: FailureCause) -> Result<FailureCount, ReplicaFault> {
         let Self { dead, retrying, first_seen, last_seen, example } = self;
         let mut error = String::new();
         each_state(store, vec![example], |_, _, text| without_traceback(text).clone_into(&mut error))?;
@@ -141,7 +141,7 @@ impl Group {
         let task_type = read_body(&body)?.task_type().map(str::to_owned);
         let failed =
             attempts(store, example)?.into_iter().rfind(|attempt| attempt.outcome == AttemptOutcome::Failed);
-        let location = failed.and_then(|attempt| Location::of(&attempt.stack_trace));
+        let location = failed.and_then(|attempt| CodeLocation::of(&attempt.stack_trace));
 
         let details = Some(FailureDetails { cause, first_seen, last_seen, task_type, location });
         Ok(FailureCount { error, dead, retrying, example, details })

@@ -10,20 +10,20 @@ use z4_types::{BucketId, DurationMs, Millis, QueueName};
 use super::{queue_number, time};
 use crate::counts::due::due_later_in_step;
 use crate::counts::due_counts::{STEP_MS, each_row, step_of};
-use crate::rows::{Counted, QueueRecord, key};
+use crate::rows::{CountedDue, QueueRecord, key};
 use crate::{ReplicaFault, RowReader};
 
 /// A row of periods of equal length, one directly after the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Periods {
-    /// Invariant: a multiple of [`Periods::STEP`].
+pub struct ForecastPeriods {
+    /// Invariant: a multiple of [`ForecastPeriods::STEP`].
     from: Millis,
-    /// Invariant: a multiple of [`Periods::STEP`], and not zero.
+    /// Invariant: a multiple of [`ForecastPeriods::STEP`], and not zero.
     length: DurationMs,
     count: u32,
 }
 
-impl Periods {
+impl ForecastPeriods {
     /// Periods begin and end at multiples of this.
     pub const STEP: DurationMs = DurationMs(STEP_MS);
 
@@ -57,7 +57,7 @@ impl Periods {
 /// When the waiting tasks of a queue come due. Those that do so between now and the first period are in none of the
 /// numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ComingDue {
+pub struct DueForecast {
     /// Tasks that are due already, as in [`DueCounts`](crate::DueCounts).
     pub due: u64,
     /// The other tasks, for each period.
@@ -75,14 +75,14 @@ pub struct ComingDue {
 pub fn coming_due(
     store: &dyn RowReader,
     queue: &QueueName,
-    periods: Periods,
+    periods: ForecastPeriods,
     now: Millis,
-) -> Result<Option<ComingDue>, ReplicaFault> {
+) -> Result<Option<DueForecast>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(None) };
     let record = store
         .get(&key::queue(number))?
         .ok_or_else(|| ReplicaFault::corrupt(format!("queue {queue} has no record")))?;
-    let QueueRecord { stats, counted: Counted { step, passed, current }, lines, grouped, .. } =
+    let QueueRecord { stats, counted: CountedDue { step, passed, current }, lines, grouped, .. } =
         QueueRecord::read(&record)?;
     let now = now.max(time(store, BucketId::of(queue))?.wall);
     let present = step_of(now);
@@ -91,7 +91,7 @@ pub fn coming_due(
     let soon = due_later_in_step(store, number, priorities, !grouped.is_empty(), now)?;
 
     let mut found =
-        ComingDue { due: passed, periods: vec![0; periods.count()], later: stats.waiting, rows_read: soon };
+        DueForecast { due: passed, periods: vec![0; periods.count()], later: stats.waiting, rows_read: soon };
     let mut add = |of: u64, tasks: u64| {
         // The record is only written when an entry concerns the queue, so there can be rows for steps that are over.
         let not_due = match of.cmp(&present) {

@@ -14,7 +14,7 @@ use crate::bucket::Bucket;
 use crate::clock::BucketTime;
 use crate::fair::{Group, GroupLimits};
 use crate::queue::Queue;
-use crate::settings::{GroupSettings, Rate};
+use crate::settings::{GroupSettings, RateLimit};
 
 /// The tasks and limits of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,7 +132,7 @@ fn idle(queue: &Queue, name: &str) -> GroupInfo {
 }
 
 fn shown(limits: &GroupLimits) -> GroupSettings {
-    let rate: Option<Rate> = limits.limits.rate;
+    let rate: Option<RateLimit> = limits.limits.rate;
     GroupSettings {
         weight: Some(limits.weight),
         serial: Some(limits.serial),

@@ -11,14 +11,14 @@ use super::queue_record;
 use crate::clock::Elapsed;
 use crate::codec::MalformedBytes;
 use crate::rows::{LeaseRow, State, key};
-use crate::{Machine, Owner, ReplicaFault, RowReader};
+use crate::{LeaseOwner, ReplicaFault, RowReader, TaskMachine};
 
 /// How many leased tasks of a queue are read while its shard waits.
 const LEASED_READ_MAX: u64 = 256;
 
 /// A lease, as it is stored in its row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lease {
+pub struct StoredLease {
     /// The leased task.
     pub id: TaskId,
     /// The token of the lease.
@@ -26,7 +26,7 @@ pub struct Lease {
     /// When the lease ends, in the elapsed time of its bucket.
     pub(crate) until: Elapsed,
     /// The consumer that has the lease.
-    pub owner: Owner,
+    pub owner: LeaseOwner,
 }
 
 /// Visits up to `limit` leases, bucket by bucket, starting with the first one after `after`. If there may be more,
@@ -36,12 +36,12 @@ pub struct Lease {
 /// If storage fails, or a row is damaged.
 pub fn leases(
     store: &dyn RowReader,
-    after: Option<Lease>,
+    after: Option<StoredLease>,
     limit: usize,
-    mut visit: impl FnMut(Lease),
-) -> Result<Option<Lease>, ReplicaFault> {
+    mut visit: impl FnMut(StoredLease),
+) -> Result<Option<StoredLease>, ReplicaFault> {
     // Tokens are unique in a bucket, so the next possible key has the next token.
-    let next = |lease: Lease| {
+    let next = |lease: StoredLease| {
         key::lease(lease.id.bucket(), lease.until, LeaseToken(lease.token.0.saturating_add(1)))
     };
     let from = after.map(next);
@@ -64,7 +64,7 @@ pub fn leases(
 pub fn leases_in(
     store: &dyn RowReader,
     bucket: BucketId,
-    visit: impl FnMut(Lease) -> bool,
+    visit: impl FnMut(StoredLease) -> bool,
 ) -> Result<(), ReplicaFault> {
     leases_from(store, bucket, Elapsed(0), visit)
 }
@@ -73,7 +73,7 @@ fn leases_from(
     store: &dyn RowReader,
     bucket: BucketId,
     from: Elapsed,
-    mut visit: impl FnMut(Lease) -> bool,
+    mut visit: impl FnMut(StoredLease) -> bool,
 ) -> Result<(), ReplicaFault> {
     let from = key::lease(bucket, from, LeaseToken(0));
     store.try_scan(&from, &key::span(b'L', bucket)[1], |key, value| Ok(visit(read(key, value)?)))
@@ -110,7 +110,7 @@ pub(super) fn oldest_leased(
     })
 }
 
-impl Machine {
+impl TaskMachine {
     /// Returns the names of the consumers that hold tasks of a queue. Only its oldest leased tasks are read.
     ///
     /// # Errors
@@ -142,7 +142,7 @@ impl Machine {
         store: &dyn RowReader,
         now: ShardTime,
         limit: usize,
-    ) -> Result<Vec<Lease>, ReplicaFault> {
+    ) -> Result<Vec<StoredLease>, ReplicaFault> {
         let mut overdue = Vec::new();
         for bucket in self.buckets.iter().flatten() {
             if self.quarantine.covers(WorkScope::Timers(bucket.id)) {
@@ -162,7 +162,7 @@ impl Machine {
     /// Returns for how long `lease` has been spared while its holder could have extended it. See
     /// `lifecycle/lease_absence.rs`.
     #[must_use]
-    pub fn absence(&self, lease: &Lease, now: ShardTime) -> DurationMs {
+    pub fn absence(&self, lease: &StoredLease, now: ShardTime) -> DurationMs {
         let Some(bucket) = self.bucket(lease.id.bucket()) else { return DurationMs(0) };
         let elapsed = bucket.meta.time_at(now).elapsed;
         bucket.absences.total(lease.token, elapsed)
@@ -174,8 +174,8 @@ impl Machine {
     }
 }
 
-fn read(key: &[u8], value: &[u8]) -> Result<Lease, MalformedBytes> {
+fn read(key: &[u8], value: &[u8]) -> Result<StoredLease, MalformedBytes> {
     let (until, token) = key::read_lease(key)?;
     let LeaseRow { id, owner } = LeaseRow::read(key, value)?;
-    Ok(Lease { id, token, until, owner })
+    Ok(StoredLease { id, token, until, owner })
 }

@@ -25,14 +25,14 @@ use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{Millis, QueueName, TaskId, TaskState, TaskStates};
 
 use super::prompt::{self, made_between};
-use super::{Scan, ScanPosition, TaskInfo, describe, queue_number};
+use super::{ScanPosition, TaskInfo, TaskScan, describe, queue_number};
 use crate::clock::BucketTime;
 use crate::codec::{ByteReader, MalformedBytes};
-use crate::command::Invalid;
+use crate::command::InvalidField;
 use crate::containment::meter::MeteredStore;
 use crate::lifecycle::recent::recent_tasks;
-use crate::rows::signature::Signature;
-use crate::rows::{Dated, QueueRecord, RecentTask, Scheduled, State, key};
+use crate::rows::signature::MetadataBloom;
+use crate::rows::{DatedRow, QueueRecord, RecentTask, ScheduledRow, State, key};
 use crate::{ReplicaFault, RowReader};
 
 /// A page of tasks ends early when its payloads and texts have this many bytes, but it has at least one task. The
@@ -80,7 +80,7 @@ pub struct PageToken {
 
 /// One page of the tasks of a queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Page {
+pub struct TaskListPage {
     /// The tasks, sorted by `deliver_at`, then by id.
     pub tasks: Vec<TaskInfo>,
     /// Where the next page starts. `None`, if this is the last one.
@@ -109,8 +109,8 @@ impl PageToken {
     /// Converts bytes back to a token.
     ///
     /// # Errors
-    /// `Invalid`, if these bytes are not a token.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, Invalid> {
+    /// `InvalidField`, if these bytes are not a token.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, InvalidField> {
         let read = || {
             let mut reader = ByteReader::new(bytes);
             if reader.u8("")? != Self::VERSION {
@@ -119,7 +119,7 @@ impl PageToken {
             let token = Self { deliver_at: Millis(reader.u64("")?), id: TaskId(reader.u128("")?) };
             reader.end("").map(|()| token)
         };
-        read().map_err(|_| Invalid {
+        read().map_err(|_| InvalidField {
             field: "page_token",
             problem: "is not a token from a list; pass the token unchanged, or start without one".into(),
         })
@@ -136,7 +136,7 @@ pub(super) struct Row {
     /// The length of the task's payload in bytes. Only known for tasks that have not changed since they were
     /// created.
     pub(super) payload_bytes: Option<u32>,
-    pub(super) signature: Signature,
+    pub(super) signature: MetadataBloom,
     /// False if the filter excludes the task, or if the task is found through another index.
     is_wanted: bool,
 }
@@ -144,7 +144,7 @@ pub(super) struct Row {
 impl Row {
     /// Returns the row of a wanted task, from an index that knows only one time.
     pub(super) fn new(at: (Millis, TaskId), state: TaskState, payload_bytes: Option<u32>) -> Self {
-        Self { at, state, next_try: at.0, payload_bytes, signature: Signature::UNKNOWN, is_wanted: true }
+        Self { at, state, next_try: at.0, payload_bytes, signature: MetadataBloom::UNKNOWN, is_wanted: true }
     }
 }
 
@@ -236,10 +236,10 @@ pub fn list(
     filter: ListFilter,
     after: Option<&PageToken>,
     limit: u32,
-) -> Result<Page, ReplicaFault> {
+) -> Result<TaskListPage, ReplicaFault> {
     let limit = limit.clamp(1, LIST_PAGE_MAX) as usize;
     let Some(number) = queue_number(store, queue)? else {
-        return Ok(Page { tasks: Vec::new(), next: None });
+        return Ok(TaskListPage { tasks: Vec::new(), next: None });
     };
     let mut start = (filter.from.unwrap_or(Millis(0)), TaskId(0));
     if let Some(&PageToken { deliver_at, id }) = after {
@@ -267,9 +267,11 @@ pub fn list_newest(
     filter: ListFilter,
     after: Option<&PageToken>,
     limit: u32,
-) -> Result<Page, ReplicaFault> {
+) -> Result<TaskListPage, ReplicaFault> {
     let limit = limit.clamp(1, LIST_PAGE_MAX) as usize;
-    let Some(scan) = Scan::of(store, queue)? else { return Ok(Page { tasks: Vec::new(), next: None }) };
+    let Some(scan) = TaskScan::of(store, queue)? else {
+        return Ok(TaskListPage { tasks: Vec::new(), next: None });
+    };
     let scan = scan.only(filter.states).new_ones_between(filter.tried_from, filter.tried_to);
 
     let start = ScanPosition::at(filter.from.unwrap_or(Millis(0)));
@@ -369,7 +371,7 @@ pub(super) fn gather<C: Collector>(
                 if state != TaskState::Waiting {
                     return Ok(row);
                 }
-                let next_try = Dated::read(value)?.tried_at(time);
+                let next_try = DatedRow::read(value)?.tried_at(time);
                 Ok(Row { next_try, is_wanted: !C::TESTS_NEXT_TRY || tried.contains(&next_try), ..row })
             };
             top.offer_row(read())
@@ -412,11 +414,11 @@ fn gather_lines(
         .ok_or_else(|| ReplicaFault::corrupt(format!("queue {queue} has no record")))?;
     let mut offer = |at: Result<(Millis, TaskId), MalformedBytes>, value: &[u8]| {
         let read = || {
-            let row = Scheduled::read(value)?;
+            let row = ScheduledRow::read(value)?;
             let payload_bytes = Some(row.payload_bytes).filter(|_| !row.has_state);
             Ok(Row {
                 is_wanted: !untouched || !row.has_state,
-                signature: Scheduled::signature(value),
+                signature: ScheduledRow::signature(value),
                 ..Row::new(at?, TaskState::Waiting, payload_bytes)
             })
         };
@@ -439,7 +441,7 @@ fn fill(
     queue: &QueueName,
     all: &[((Millis, TaskId), Option<u32>)],
     limit: usize,
-) -> Result<Page, ReplicaFault> {
+) -> Result<TaskListPage, ReplicaFault> {
     let shown = &all[..all.len().min(limit)];
     let has_state = |entry: &&((Millis, TaskId), Option<u32>)| entry.1.is_none();
     let states = read_states(store, shown.iter().filter(has_state).map(|((_, id), _)| *id))?;
@@ -483,7 +485,7 @@ fn fill(
     }
     let shown = &shown[..tasks.len()];
     let last = shown.last().map(|((deliver_at, id), _)| PageToken { deliver_at: *deliver_at, id: *id });
-    Ok(Page { next: last.filter(|_| tasks.len() < all.len()), tasks })
+    Ok(TaskListPage { next: last.filter(|_| tasks.len() < all.len()), tasks })
 }
 
 impl TaskInfo {

@@ -6,12 +6,12 @@ use xxhash_rust::xxh3::xxh3_64;
 use z4_machine::ReadExt as _;
 use z4_types::{BucketId, Millis, QueueName, TaskId};
 
-use crate::codec::Stored as _;
+use crate::codec::StoredValue as _;
 use crate::command::{ErasureTarget, FollowUp};
 use crate::rows::QueueRecord;
 use crate::rows::key::{self, Callback};
-use crate::workflow::hand_over::{Content, Outgoing};
-use crate::{ReplicaFault, RowReader, TaskLine};
+use crate::workflow::hand_over::{OutgoingContent, OutgoingRow};
+use crate::{ExportedTask, ReplicaFault, RowReader};
 
 /// A follow-up or a callback whose task does not exist yet.
 #[derive(Debug, Clone)]
@@ -29,14 +29,14 @@ pub struct PendingTask {
 impl PendingTask {
     /// Returns a line that an import turns into the task. Returns `None` for a callback that has not been sent.
     #[must_use]
-    pub fn export(&self) -> Option<TaskLine> {
+    pub fn export(&self) -> Option<ExportedTask> {
         let ErasureTarget::Outgoing(row) = self.target else { return None };
 
         // The id is made up, but the same each time, so a second import finds the task. The hash separates it from
         // other tasks of its millisecond, and the row number keeps follow-ups in order.
         let offset = xxh3_64(&row.tag.to_le_bytes());
         let counter = 1 + u64::from(offset.wrapping_add(row.number) as u32);
-        Some(TaskLine::of_follow_up(TaskId::new(self.since, u32::MAX, counter), &self.follow_up))
+        Some(ExportedTask::of_follow_up(TaskId::new(self.since, u32::MAX, counter), &self.follow_up))
     }
 }
 
@@ -106,7 +106,7 @@ fn read_row(store: &dyn RowReader, row: &[u8], value: &[u8]) -> Result<Option<Pe
         }));
     }
 
-    let Outgoing { to, since, content: Content::New(task) } = Outgoing::from_row(value)? else {
+    let OutgoingRow { to, since, content: OutgoingContent::New(task) } = OutgoingRow::from_row(value)? else {
         return Ok(None);
     };
     let target = ErasureTarget::Outgoing(key::read_outgoing(row)?);

@@ -1,9 +1,9 @@
 //! Reads very many tasks of a queue, and only as much of each as the reader needs. SQL and searches use this.
 //!
 //! A list creates a [`TaskInfo`](super::TaskInfo) for each task, with copies of all its texts. That is too slow for a
-//! million tasks that are only counted. So a scan has two steps. [`Scan::first`] and [`Scan::last`] read the indexes,
-//! which know the id, the state and the times of each task. If the reader needs more, [`Scan::read`] lends it the
-//! stored rows, without copying them.
+//! million tasks that are only counted. So a scan has two steps. [`TaskScan::first`] and [`TaskScan::last`] read the
+//! indexes, which know the id, the state and the times of each task. If the reader needs more, [`TaskScan::read`] lends
+//! it the stored rows, without copying them.
 //!
 //! # Caveats
 //! - Rows can only be read forwards. The last tasks of a range are found by bisection, which costs about ten times as
@@ -19,13 +19,13 @@ use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState, TaskStates};
 use super::list::{Collector, ListFilter, Recent, Row, SHORT_PAGE_MIN, gather, read_states};
 use super::{TaskInfo, queue_number, some_time, time};
 use crate::clock::BucketTime;
-use crate::codec::{Item, MalformedBytes};
+use crate::codec::{MalformedBytes, RawTask};
 use crate::containment::meter::MeteredStore;
-use crate::rows::signature::Signature;
+use crate::rows::signature::MetadataBloom;
 use crate::rows::{State, Texts, key, read_body};
 use crate::{LatestAttempt, ReplicaFault, RowReader};
 
-/// A call of [`Scan::read`] ends once the payloads and results have this many bytes.
+/// A call of [`TaskScan::read`] ends once the payloads and results have this many bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
 /// An id has this many bits for the time of creation, and as many for the counter.
 const PART_BITS: u32 = 48;
@@ -86,7 +86,7 @@ pub struct ScannedTask {
     next_try: Millis,
     /// The length of the payload, if the task is known to have no state row.
     pub(super) payload_bytes: Option<u32>,
-    signature: Signature,
+    signature: MetadataBloom,
 }
 
 impl ScannedTask {
@@ -115,14 +115,14 @@ impl From<&TaskInfo> for ScannedTask {
             state: task.state,
             next_try,
             payload_bytes: None,
-            signature: Signature::UNKNOWN,
+            signature: MetadataBloom::UNKNOWN,
         }
     }
 }
 
 /// The rest of a task, borrowed from its stored rows. The fields mean the same as in [`TaskInfo`].
 #[allow(missing_docs, reason = "TaskInfo describes them")]
-pub struct Details<'a> {
+pub struct TaskDetails<'a> {
     pub priority: u8,
     pub deliveries: u32,
     pub failures: u32,
@@ -139,11 +139,11 @@ pub struct Details<'a> {
     pub result_bytes: Option<u32>,
     pub payload: &'a [u8],
     pub latest: LatestAttempt,
-    item: &'a Item<'a>,
+    item: &'a RawTask<'a>,
 }
 
-impl<'a> Details<'a> {
-    fn new(item: &'a Item<'a>, state: &State, texts: Texts<'a>, time: BucketTime) -> Self {
+impl<'a> TaskDetails<'a> {
+    fn new(item: &'a RawTask<'a>, state: &State, texts: Texts<'a>, time: BucketTime) -> Self {
         let is_leased = state.phase() == TaskState::Leased;
         let some_text = |text: &'a str| Some(text).filter(|text| !text.is_empty());
         Self {
@@ -177,7 +177,8 @@ impl<'a> Details<'a> {
         self.item.task_type()
     }
 
-    /// Returns the value of a label. Unlike a search in [`Details::metadata`], this does not decode the other labels.
+    /// Returns the value of a label. Unlike a search in [`TaskDetails::metadata`], this does not decode the other
+    /// labels.
     #[must_use]
     pub fn label(&self, name: &str) -> Option<&'a str> {
         self.item.label(name)
@@ -190,7 +191,7 @@ impl<'a> Details<'a> {
 }
 
 /// Reads the tasks of one queue.
-pub struct Scan<'a> {
+pub struct TaskScan<'a> {
     store: &'a dyn RowReader,
     queue: u32,
     time: BucketTime,
@@ -199,8 +200,8 @@ pub struct Scan<'a> {
     recent: Recent,
 }
 
-impl<'a> Scan<'a> {
-    /// One call of [`Scan::read`] reads at most this many tasks. Their metadata can then have 2 MiB.
+impl<'a> TaskScan<'a> {
+    /// One call of [`TaskScan::read`] reads at most this many tasks. Their metadata can then have 2 MiB.
     pub const READ_TASKS_MAX: usize = 128;
 
     /// Returns a scan of the queue, or `None` if it does not exist.
@@ -292,13 +293,13 @@ impl<'a> Scan<'a> {
         &self,
         tasks: &[ScannedTask],
         pairs: &[(&str, &str)],
-        mut visit: impl FnMut(usize, &Details<'_>),
+        mut visit: impl FnMut(usize, &TaskDetails<'_>),
     ) -> Result<usize, ReplicaFault> {
         let tasks = &tasks[..tasks.len().min(Self::READ_TASKS_MAX)];
         let changed = tasks.iter().filter(|task| task.payload_bytes.is_none());
         let states = read_states(self.store, changed.map(|task| task.id))?;
         let (mut order, mut bytes) = (Vec::with_capacity(tasks.len()), 0);
-        let (wanted, mut passed) = (Signature::of(pairs.iter().copied()), tasks.len());
+        let (wanted, mut passed) = (MetadataBloom::of(pairs.iter().copied()), tasks.len());
         for (position, task) in tasks.iter().enumerate().filter(|(_, task)| task.signature.may_have(wanted)) {
             order.push((task.id, position));
             bytes += match states.get(&task.id) {
@@ -325,7 +326,7 @@ impl<'a> Scan<'a> {
                 Some(row) => State::read(id, row)?,
                 None => (State::pristine(id, &item), Texts::default()),
             };
-            visit(position, &Details::new(&item, &state, texts, self.time));
+            visit(position, &TaskDetails::new(&item, &state, texts, self.time));
             Ok(())
         };
         let mut shown = 0;

@@ -10,7 +10,7 @@ use z4_types::{BucketId, BucketSet, QueueName};
 use super::{queue_number, queue_record};
 use crate::rows::{Definition, Progress, key, read_fate};
 use crate::schedule::slots::definition_row;
-use crate::schedule::{ScheduleInfo, SlotRecord};
+use crate::schedule::{ScheduleInfo, ScheduleSlotRecord};
 use crate::{ReplicaFault, RowReader};
 
 /// A page of schedules ends when it has this many bytes, because schedules contain payloads, which may be large.
@@ -223,7 +223,7 @@ pub fn schedule_history(
     name: &str,
     before: Option<u64>,
     limit: usize,
-) -> Result<Option<Vec<SlotRecord>>, ReplicaFault> {
+) -> Result<Option<Vec<ScheduleSlotRecord>>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(None) };
     let Some(value) = store.get(&key::progress(number, name))? else { return Ok(None) };
     let rows = Progress::read(&value)?.rows;

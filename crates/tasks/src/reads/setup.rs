@@ -11,21 +11,22 @@ use z4_types::{QueueName, ShardTime};
 
 use crate::command::{Command, PauseSchedule, SetGroup, SetMode, SetQueue, SetSchedule};
 use crate::{
-    EntryBuilder, GroupInfo, GroupPatch, GroupSettings, Patch, ScheduleInfo, Settings, decode_entry, encode,
+    EntryBuilder, GroupInfo, GroupPatch, GroupSettings, QueueSettings, ScheduleInfo, SettingsPatch,
+    decode_entry, encode,
 };
 
 /// One part of the setup of a queue, as it is exported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct SetupLine {
+pub struct ExportedSetup {
     queue: String,
     /// A log entry, in base64.
     setup: String,
 }
 
-/// What a [`SetupLine`] contains.
+/// What an [`ExportedSetup`] contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Setup {
+pub enum SetupItem {
     /// The settings of the queue.
     Settings(Box<SetQueue>),
     /// The settings of a group.
@@ -34,11 +35,11 @@ pub enum Setup {
     Schedule(Box<SetSchedule>, Option<PauseSchedule>),
 }
 
-impl SetupLine {
+impl ExportedSetup {
     /// Returns the line for a queue and its own settings.
     #[must_use]
-    pub fn of_queue(queue: &QueueName, settings: Settings) -> Self {
-        let patch = Patch { set: settings, clear: Default::default() };
+    pub fn of_queue(queue: &QueueName, settings: QueueSettings) -> Self {
+        let patch = SettingsPatch { set: settings, clear: Default::default() };
         let set = SetQueue { queue: queue.clone(), mode: SetMode::Upsert, etag: None, patch };
         Self::of(queue, [Command::SetQueue(Box::new(set))])
     }
@@ -79,15 +80,15 @@ impl SetupLine {
 
     /// Returns what the line contains, or `None` if z4 has not written it.
     #[must_use]
-    pub fn read(&self) -> Option<Setup> {
+    pub fn read(&self) -> Option<SetupItem> {
         let entry = BASE64_STANDARD.decode(&self.setup).ok()?;
         let (_, commands) = decode_entry(&entry).ok()?;
         match &commands[..] {
-            [Command::SetQueue(set)] => Some(Setup::Settings(set.clone())),
-            [Command::SetGroup(set)] => Some(Setup::Group(set.clone())),
-            [Command::SetSchedule(set)] => Some(Setup::Schedule(set.clone(), None)),
+            [Command::SetQueue(set)] => Some(SetupItem::Settings(set.clone())),
+            [Command::SetGroup(set)] => Some(SetupItem::Group(set.clone())),
+            [Command::SetSchedule(set)] => Some(SetupItem::Schedule(set.clone(), None)),
             [Command::SetSchedule(set), Command::PauseSchedule(pause)] => {
-                Some(Setup::Schedule(set.clone(), Some(pause.clone())))
+                Some(SetupItem::Schedule(set.clone(), Some(pause.clone())))
             }
             _ => None,
         }
@@ -109,11 +110,11 @@ mod tests {
     #[test]
     fn a_line_cannot_carry_other_commands() {
         let queue = QueueName::new("mail").expect("is valid");
-        let settings = Settings { max_attempts: Some(3), ..Settings::default() };
-        let read = SetupLine::of_queue(&queue, settings.clone()).read();
-        assert!(matches!(read, Some(Setup::Settings(set)) if set.patch.set == settings));
+        let settings = QueueSettings { max_attempts: Some(3), ..QueueSettings::default() };
+        let read = ExportedSetup::of_queue(&queue, settings.clone()).read();
+        assert!(matches!(read, Some(SetupItem::Settings(set)) if set.patch.set == settings));
 
         let delete = Command::DeleteQueue { queue: queue.clone(), etag: None };
-        assert_eq!(SetupLine::of(&queue, [delete]).read(), None);
+        assert_eq!(ExportedSetup::of(&queue, [delete]).read(), None);
     }
 }

@@ -8,9 +8,9 @@ use z4_types::{BucketId, DurationMs, Millis, QueueName, TaskId, TaskState};
 
 use super::leases::oldest_leased;
 use crate::counts::stats::{DueCounts, QueueStats};
-use crate::health::{Setback, Skip, Troubles};
+use crate::health::{FailureKind, QueueProblems, SkippedRun};
 use crate::lifecycle::index::state_row;
-use crate::machine::Machine;
+use crate::machine::TaskMachine;
 use crate::queue::Queue;
 use crate::rows::{State, key};
 use crate::workflow::batch::home::oldest_unclosed;
@@ -22,7 +22,7 @@ const BATCH_OPEN_MAX: DurationMs = DurationMs::from_secs(3_600);
 
 /// The numbers of one queue at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QueueReading {
+pub struct QueueSample {
     /// The number of the queue. It is the same on all replicas, and another queue may get it when this one is deleted.
     pub number: u32,
     /// The name of the queue.
@@ -39,10 +39,10 @@ pub struct QueueReading {
     /// Whether tasks are due, but a consumer would get none of them because of a pause or a limit.
     pub is_held: bool,
     /// What else keeps its work from getting done. `None`: nothing.
-    pub troubles: Option<Box<Troubles>>,
+    pub troubles: Option<Box<QueueProblems>>,
 }
 
-impl Machine {
+impl TaskMachine {
     /// Calls `visit` with the numbers of each queue in a bucket at `now`, in the order of their numbers. A closed
     /// bucket has no queues.
     ///
@@ -53,14 +53,14 @@ impl Machine {
         store: &dyn RowReader,
         bucket: BucketId,
         now: Millis,
-        visit: &mut dyn FnMut(QueueReading),
+        visit: &mut dyn FnMut(QueueSample),
     ) -> Result<(), ReplicaFault> {
         let Some(bucket) = self.bucket(bucket) else { return Ok(()) };
         let now = now.max(bucket.time().wall);
         for (number, queue) in bucket.queues.iter() {
             let due = bucket.due_of(store, number, now)?;
             let paused = queue.config.as_ref().and_then(|config| config.paused.as_ref());
-            visit(QueueReading {
+            visit(QueueSample {
                 number,
                 name: queue.name.clone(),
                 stats: queue.stats,
@@ -87,24 +87,25 @@ pub fn is_open(store: &dyn RowReader, id: TaskId) -> bool {
 }
 
 /// Ignores damaged rows, because one of them should not hide all queues of its shard.
-fn troubles(store: &dyn RowReader, number: u32, queue: &Queue, now: Millis) -> Option<Box<Troubles>> {
+fn troubles(store: &dyn RowReader, number: u32, queue: &Queue, now: Millis) -> Option<Box<QueueProblems>> {
     let outcomes = &queue.health.outcomes;
     let is_open = |id| is_open(store, id);
-    let still_exists = |skip: &&Skip| !matches!(store.get(&key::progress(number, &skip.schedule)), Ok(None));
+    let still_exists =
+        |skip: &&SkippedRun| !matches!(store.get(&key::progress(number, &skip.schedule)), Ok(None));
     let oldest_outgoing = (queue.stats.outgoing > 0).then(|| oldest(store, number).ok()?).flatten();
     let open_batch = (queue.stats.batches > 0).then(|| oldest_unclosed(store, number).ok()?).flatten();
 
-    let troubles = Troubles {
+    let troubles = QueueProblems {
         failing: outcomes.failing(now, &is_open),
-        interrupted: outcomes.too_many(Setback::Interrupted, now, &is_open),
-        expiring: outcomes.too_many(Setback::Expired, now, &is_open),
+        interrupted: outcomes.too_many(FailureKind::Interrupted, now, &is_open),
+        expiring: outcomes.too_many(FailureKind::Expired, now, &is_open),
         stuck: stuck(store, number, queue, now).unwrap_or_default(),
         skip: queue.health.skip(now).filter(still_exists).cloned(),
         outgoing: oldest_outgoing.filter(|(since, _)| now.since(*since) > LATE_AFTER),
         open_batch: open_batch.filter(|id| now.since(id.created_at()) > BATCH_OPEN_MAX),
         full_at: queue.effective.max_backlog.filter(|limit| queue.stats.backlog() >= *limit),
     };
-    (troubles != Troubles::default()).then(|| Box::new(troubles))
+    (troubles != QueueProblems::default()).then(|| Box::new(troubles))
 }
 
 /// Returns the task that has been running longest and its start, if that is too long ago. A task with a time limit is

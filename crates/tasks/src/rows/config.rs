@@ -2,10 +2,10 @@
 
 use z4_types::Millis;
 
-use crate::codec::{ByteReader, MalformedBytes, Stored as _, put_long_text, put_u64};
-use crate::queue::paused::Paused;
-use crate::settings::{Policies, Settings};
-use crate::workflow::requeue::Requeue;
+use crate::codec::{ByteReader, MalformedBytes, StoredValue as _, put_long_text, put_u64};
+use crate::queue::paused::PauseInfo;
+use crate::settings::{Policies, QueueSettings};
+use crate::workflow::requeue::RequeueJob;
 
 const VERSION: u8 = 1;
 
@@ -18,16 +18,16 @@ const UNTIL: u8 = 2;
 pub(crate) struct Config {
     /// The etag of the queue's settings. Grows by one with each change. 0 if nothing was ever set.
     pub(crate) revision: u64,
-    pub(crate) paused: Option<Paused>,
-    pub(crate) settings: Settings,
+    pub(crate) paused: Option<PauseInfo>,
+    pub(crate) settings: QueueSettings,
     /// The latest requeues, oldest first. They do not change the revision.
-    pub(crate) requeues: Vec<Requeue>,
+    pub(crate) requeues: Vec<RequeueJob>,
 }
 
 impl Config {
     /// Returns whether the leader has something to do for the queue.
     pub(crate) fn has_jobs(&self) -> bool {
-        self.settings.has_webhook() || self.requeues.last().is_some_and(Requeue::is_running)
+        self.settings.has_webhook() || self.requeues.last().is_some_and(RequeueJob::is_running)
     }
 
     /// Appends the value of the row with the settings of a queue.
@@ -36,7 +36,7 @@ impl Config {
         put_u64(out, self.revision);
         let until = self.paused.as_ref().and_then(|paused| paused.until);
         out.push(if self.paused.is_some() { PAUSED } else { 0 } | if until.is_some() { UNTIL } else { 0 });
-        if let Some(Paused { since, note, author, until }) = &self.paused {
+        if let Some(PauseInfo { since, note, author, until }) = &self.paused {
             put_u64(out, since.0);
             put_long_text(out, note);
             put_long_text(out, author);
@@ -59,7 +59,7 @@ impl Config {
         let flags = reader.u8("config flags")?;
         let paused = match flags {
             0 => None,
-            _ if flags & PAUSED != 0 && flags & !(PAUSED | UNTIL) == 0 => Some(Paused {
+            _ if flags & PAUSED != 0 && flags & !(PAUSED | UNTIL) == 0 => Some(PauseInfo {
                 since: Millis(reader.u64("paused since")?),
                 note: reader.long_text("pause note")?.to_owned(),
                 author: reader.long_text("pause author")?.to_owned(),
@@ -67,7 +67,7 @@ impl Config {
             }),
             _ => return Err(MalformedBytes("unknown config flags")),
         };
-        let settings = Settings::read(&mut reader)?;
+        let settings = QueueSettings::read(&mut reader)?;
         let requeues = if reader.rest().is_empty() { Vec::new() } else { Vec::read(&mut reader)? };
         reader.end("trailing bytes in the settings of a queue")?;
         Ok(Self { revision, paused, settings, requeues })

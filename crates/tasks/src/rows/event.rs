@@ -3,7 +3,7 @@
 use z4_types::{LeaseToken, Millis, Priority, TaskId};
 
 use crate::codec::{ByteReader, MalformedBytes, put_u32, put_u64};
-use crate::events::event::{Event, EventKind, Facts};
+use crate::events::event::{EventDetails, EventKind, TaskEvent};
 
 const VERSION: u8 = 1;
 
@@ -101,7 +101,13 @@ impl ClosedStream {
 }
 
 /// Appends the stored value of an event.
-pub(crate) fn write_event(kind: EventKind, task: TaskId, at: Millis, facts: &Facts<'_>, out: &mut Vec<u8>) {
+pub(crate) fn write_event(
+    kind: EventKind,
+    task: TaskId,
+    at: Millis,
+    facts: &EventDetails<'_>,
+    out: &mut Vec<u8>,
+) {
     out.extend_from_slice(&[VERSION, kind as u8]);
     out.extend_from_slice(&task.0.to_le_bytes());
     put_u64(out, at.0);
@@ -151,7 +157,7 @@ pub(crate) fn read_event_head(value: &[u8]) -> Result<(EventKind, TaskId), Malfo
 }
 
 /// Reads a stored event. Its sequence number comes from the key.
-pub(crate) fn read_event(sequence: u64, value: &[u8]) -> Result<Event, MalformedBytes> {
+pub(crate) fn read_event(sequence: u64, value: &[u8]) -> Result<TaskEvent, MalformedBytes> {
     let (kind, task) = read_event_head(value)?;
     let mut reader = ByteReader::new(value);
     reader.bytes(18, "event head")?;
@@ -181,7 +187,7 @@ pub(crate) fn read_event(sequence: u64, value: &[u8]) -> Result<Event, Malformed
     let consumer = text(CONSUMER, "event consumer")?;
     let reason = text(REASON, "event reason")?;
     reader.end("trailing bytes in the row of an event")?;
-    Ok(Event {
+    Ok(TaskEvent {
         sequence,
         at,
         task,
@@ -205,7 +211,7 @@ mod tests {
 
     #[test]
     fn rows_give_back_what_was_written() {
-        let facts = Facts {
+        let facts = EventDetails {
             next_try: Some(Millis(5)),
             priority: Some(Priority(9)),
             group: Some("acme"),
@@ -217,7 +223,7 @@ mod tests {
             until: Some(Millis(8)),
             reason: Some("é"),
         };
-        for facts in [Facts::default(), facts, Facts { key: None, token: None, ..facts }] {
+        for facts in [EventDetails::default(), facts, EventDetails { key: None, token: None, ..facts }] {
             let mut value = Vec::new();
             write_event(EventKind::Failed, TaskId(7), Millis(4), &facts, &mut value);
             let event = read_event(11, &value).expect("reads");

@@ -23,49 +23,49 @@ use crate::codec::MalformedBytes;
 use crate::{ReplicaFault, RowReader};
 
 /// A position in an index that is sorted by time: a time in milliseconds, then a task id or lease token.
-pub(crate) type Point = (u64, u128);
+pub(crate) type IndexPoint = (u64, u128);
 
 /// The clock by which an index is sorted.
 pub(crate) trait IndexTime: Copy + Ord {
-    fn of(point: Point) -> Self;
+    fn of(point: IndexPoint) -> Self;
 }
 
 impl IndexTime for Millis {
-    fn of((at, _): Point) -> Self {
+    fn of((at, _): IndexPoint) -> Self {
         Self(at)
     }
 }
 
 impl IndexTime for Elapsed {
-    fn of((at, _): Point) -> Self {
+    fn of((at, _): IndexPoint) -> Self {
         Self(at)
     }
 }
 
 /// What we know about the first row of an index. This often saves us from searching for the row in storage.
-/// The default is [`Head::UNKNOWN`].
+/// The default is [`IndexHead::UNKNOWN`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct IndexHead {
     /// The index has no row before this position. If `known` is set, it has one exactly at this position.
-    low: Point,
+    low: IndexPoint,
     /// Whether there is a row exactly at `low`.
     known: bool,
 }
 
-/// What a [`Head`] says about the first row.
+/// What an [`IndexHead`] says about the first row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum First {
+pub(crate) enum FirstRow {
     /// The index is empty.
     Nothing,
     /// The first row of the index is exactly at this position.
-    At(Point),
+    At(IndexPoint),
     /// The index has no row before this position. To find its first row, scan storage from here.
-    From(Point),
+    From(IndexPoint),
 }
 
-impl Head {
+impl IndexHead {
     /// A position that is after all possible rows of an index.
-    const END: Point = (u64::MAX, u128::MAX);
+    const END: IndexPoint = (u64::MAX, u128::MAX);
 
     /// Nothing is known about the index yet, as after a restart.
     pub(crate) const UNKNOWN: Self = Self { low: (0, 0), known: false };
@@ -74,38 +74,38 @@ impl Head {
     pub(crate) const EMPTY: Self = Self { low: Self::END, known: false };
 
     /// Creates the head of an index whose first row is at `point`.
-    pub(crate) fn at(point: Point) -> Self {
+    pub(crate) fn at(point: IndexPoint) -> Self {
         Self { low: point, known: true }
     }
 
     /// Returns what is known about the first row of the index.
-    pub(crate) fn first(self) -> First {
+    pub(crate) fn first(self) -> FirstRow {
         match self {
-            Self { low: Self::END, .. } => First::Nothing,
-            Self { low, known: true } => First::At(low),
-            Self { low, known: false } => First::From(low),
+            Self { low: Self::END, .. } => FirstRow::Nothing,
+            Self { low, known: true } => FirstRow::At(low),
+            Self { low, known: false } => FirstRow::From(low),
         }
     }
 
     /// Returns a position such that the index has no row before it.
-    pub(crate) fn low(self) -> Point {
+    pub(crate) fn low(self) -> IndexPoint {
         self.low
     }
 
     /// Notes that a row was inserted into the index at `point`.
-    pub(crate) fn inserted(&mut self, point: Point) {
+    pub(crate) fn inserted(&mut self, point: IndexPoint) {
         if point <= self.low {
             *self = Self::at(point);
         }
     }
 
     /// Notes that the rows from `point` on may still be there, although a scan has moved the head past them.
-    pub(crate) fn rewind(&mut self, point: Point) {
+    pub(crate) fn rewind(&mut self, point: IndexPoint) {
         *self = Self { low: self.low.min(point), known: false };
     }
 
     /// Notes that the row at `point` was deleted from the index.
-    pub(crate) fn deleted(&mut self, point: Point) {
+    pub(crate) fn deleted(&mut self, point: IndexPoint) {
         if point == self.low {
             self.known = false;
         }
@@ -124,15 +124,15 @@ pub(crate) fn sooner<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
 /// not have the answer, and then stores the answer in `head`.
 pub(crate) fn locate<T: IndexTime, K: AsRef<[u8]>>(
     store: &dyn RowReader,
-    head: &Cell<Head>,
-    from: impl FnOnce(Point) -> K,
+    head: &Cell<IndexHead>,
+    from: impl FnOnce(IndexPoint) -> K,
     to: &[u8],
-    read: impl Fn(&[u8]) -> Result<Point, MalformedBytes>,
+    read: impl Fn(&[u8]) -> Result<IndexPoint, MalformedBytes>,
 ) -> Result<Option<T>, ReplicaFault> {
     let low = match head.get().first() {
-        First::Nothing => return Ok(None),
-        First::At(point) => return Ok(Some(T::of(point))),
-        First::From(low) => low,
+        FirstRow::Nothing => return Ok(None),
+        FirstRow::At(point) => return Ok(Some(T::of(point))),
+        FirstRow::From(low) => low,
     };
     let mut first = None;
     store.scan(from(low).as_ref(), Some(to), &mut |key, _| {
@@ -140,7 +140,7 @@ pub(crate) fn locate<T: IndexTime, K: AsRef<[u8]>>(
         false
     })?;
     let first = first.transpose()?;
-    head.set(first.map_or(Head::EMPTY, Head::at));
+    head.set(first.map_or(IndexHead::EMPTY, IndexHead::at));
     Ok(first.map(|point| T::of(point)))
 }
 
@@ -148,27 +148,27 @@ pub(crate) fn locate<T: IndexTime, K: AsRef<[u8]>>(
 /// returned. The caller must delete the returned rows.
 pub(crate) fn collect_due<T, Clock: IndexTime, K: AsRef<[u8]>>(
     store: &dyn RowReader,
-    head: &Cell<Head>,
-    from: impl FnOnce(Point) -> K,
+    head: &Cell<IndexHead>,
+    from: impl FnOnce(IndexPoint) -> K,
     to: &[u8],
     now: Clock,
     limit: u32,
-    read: impl Fn(&[u8], &[u8]) -> Result<(Point, T), MalformedBytes>,
+    read: impl Fn(&[u8], &[u8]) -> Result<(IndexPoint, T), MalformedBytes>,
 ) -> Result<Vec<T>, ReplicaFault> {
     let low = match head.get().first() {
-        First::Nothing => return Ok(Vec::new()),
-        First::At(point) if Clock::of(point) > now => return Ok(Vec::new()),
-        First::At(point) | First::From(point) => point,
+        FirstRow::Nothing => return Ok(Vec::new()),
+        FirstRow::At(point) if Clock::of(point) > now => return Ok(Vec::new()),
+        FirstRow::At(point) | FirstRow::From(point) => point,
     };
     let mut rows = Vec::new();
-    let mut next = Head::EMPTY;
+    let mut next = IndexHead::EMPTY;
     store.try_scan(from(low).as_ref(), to, |key, value| {
         let (point, row) = read(key, value)?;
         if Clock::of(point) <= now && rows.len() < limit as usize {
             rows.push(row);
             return Ok(true);
         }
-        next = Head::at(point);
+        next = IndexHead::at(point);
         Ok(false)
     })?;
     head.set(next);
@@ -181,16 +181,16 @@ mod tests {
 
     #[test]
     fn a_head_is_never_above_a_live_row() {
-        let mut head = Head::EMPTY;
-        assert_eq!(head.first(), First::Nothing);
+        let mut head = IndexHead::EMPTY;
+        assert_eq!(head.first(), FirstRow::Nothing);
         head.inserted((5, 1));
         head.inserted((7, 1));
-        assert_eq!(head.first(), First::At((5, 1)));
+        assert_eq!(head.first(), FirstRow::At((5, 1)));
         head.inserted((3, 1));
         head.deleted((5, 1));
-        assert_eq!(head.first(), First::At((3, 1)));
+        assert_eq!(head.first(), FirstRow::At((3, 1)));
         head.deleted((3, 1));
-        assert_eq!(head.first(), First::From((3, 1)));
-        assert_eq!(Head::UNKNOWN.first(), First::From((0, 0)));
+        assert_eq!(head.first(), FirstRow::From((3, 1)));
+        assert_eq!(IndexHead::UNKNOWN.first(), FirstRow::From((0, 0)));
     }
 }

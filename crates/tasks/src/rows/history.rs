@@ -3,7 +3,7 @@
 use z4_types::Millis;
 
 use crate::codec::{ByteReader, MalformedBytes, put_long_text, put_u32, put_u64};
-use crate::{AttemptInfo, AttemptOutcome, Cause};
+use crate::{AttemptInfo, AttemptOutcome, FailureCause};
 
 const IS_UNRECORDED: u8 = 1;
 const HAS_RUN_TIME: u8 = 2;
@@ -16,7 +16,7 @@ const ATTEMPT_VERSION: u8 = 1;
 
 /// What cluster version 2 has added to the state of a task. In version 1 it always has its default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct History {
+pub(crate) struct AttemptHistory {
     /// When the latest attempt began, by the wall clock. 0: there was none, or that is not known.
     pub(crate) started_at: Millis,
     /// How long the latest attempt took. 0 while it is running.
@@ -36,13 +36,13 @@ pub(crate) struct History {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LastFailure {
     /// Its cause. `None`: it follows from the error alone.
-    pub(crate) cause: Option<Cause>,
+    pub(crate) cause: Option<FailureCause>,
     /// Since when the task has been failing with this cause.
     pub(crate) first_at: Millis,
     pub(crate) last_at: Millis,
 }
 
-impl History {
+impl AttemptHistory {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let bit = |is_set, bit| if is_set { bit } else { 0 };
         out.push(
@@ -90,7 +90,7 @@ impl History {
         }
         if has(HAS_FAILURE) {
             history.failure = Some(LastFailure {
-                cause: Some(Cause(reader.u64("cause")?)).filter(|cause| cause.0 != 0),
+                cause: Some(FailureCause(reader.u64("cause")?)).filter(|cause| cause.0 != 0),
                 first_at: Millis(reader.u64("first failure")?),
                 last_at: Millis(reader.u64("last failure")?),
             });

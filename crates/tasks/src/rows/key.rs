@@ -20,7 +20,7 @@ pub(crate) use relationships::{
     cancelled_member, forgotten_failures, result_pin, result_reader, result_sources, skipped_ids,
 };
 pub(crate) use schedule::{
-    Waits, history, progress, read_history, read_schedule_of, read_slot, read_watch, schedule_of,
+    SlotTrigger, history, progress, read_history, read_schedule_of, read_slot, read_watch, schedule_of,
     schedules_of, slot, slots_from, watch,
 };
 
@@ -55,7 +55,7 @@ pub(crate) fn ranges(bucket: BucketId) -> impl Iterator<Item = [[u8; 3]; 2]> {
 
 /// What a request id was used for. Two requests of different kinds can have the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Scope {
+pub(crate) enum RequestScope {
     Batch = 0,
     Task = 1,
     /// Not a request: the id is that of a task of another bucket, whose notice has arrived.
@@ -474,29 +474,29 @@ pub(crate) fn read_ending(key: &[u8]) -> Result<(TaskId, TaskId), MalformedBytes
 }
 
 /// Returns the key of the row with the stored answer to a request, for the case that the request is repeated.
-pub(crate) fn request(bucket: BucketId, scope: Scope, request: RequestId) -> [u8; 20] {
+pub(crate) fn request(bucket: BucketId, scope: RequestScope, request: RequestId) -> [u8; 20] {
     key!(20, b'P', bucket.number().to_be_bytes(), [scope as u8], request.0.to_be_bytes())
 }
 
 /// Returns the key of a stored answer in the index that sorts the answers of a bucket by age. `at` is when the
 /// request was answered.
-pub(crate) fn eviction(bucket: BucketId, at: Elapsed, request: RequestId, scope: Scope) -> [u8; 28] {
+pub(crate) fn eviction(bucket: BucketId, at: Elapsed, request: RequestId, scope: RequestScope) -> [u8; 28] {
     let bucket = bucket.number().to_be_bytes();
     key!(28, b'E', bucket, at.0.to_be_bytes(), request.0.to_be_bytes(), [scope as u8])
 }
 
 /// Reads when a request was answered, its id, and what the id was used for, in a key that was created by
 /// [`eviction`].
-pub(crate) fn read_eviction(key: &[u8]) -> Result<(Elapsed, RequestId, Scope), MalformedBytes> {
+pub(crate) fn read_eviction(key: &[u8]) -> Result<(Elapsed, RequestId, RequestScope), MalformedBytes> {
     let scope = match take::<1>(key, 27)? {
-        [0] => Scope::Batch,
-        [1] => Scope::Task,
-        [2] => Scope::Notice,
-        [3] => Scope::Cancelled,
-        [4] => Scope::Expired,
-        [5] => Scope::Purged,
-        [6] => Scope::Dead,
-        [7] => Scope::Opened,
+        [0] => RequestScope::Batch,
+        [1] => RequestScope::Task,
+        [2] => RequestScope::Notice,
+        [3] => RequestScope::Cancelled,
+        [4] => RequestScope::Expired,
+        [5] => RequestScope::Purged,
+        [6] => RequestScope::Dead,
+        [7] => RequestScope::Opened,
         _ => return Err(MalformedBytes("unknown request scope")),
     };
     Ok((Elapsed(u64::from_be_bytes(take(key, 3)?)), RequestId(u128::from_be_bytes(take(key, 11)?)), scope))
@@ -535,8 +535,8 @@ mod tests {
             read_lease(&lease(bucket, Elapsed(256), LeaseToken(9))),
             Ok((Elapsed(256), LeaseToken(9)))
         );
-        let gone = eviction(bucket, Elapsed(256), RequestId(5), Scope::Task);
-        assert_eq!(read_eviction(&gone), Ok((Elapsed(256), RequestId(5), Scope::Task)));
+        let gone = eviction(bucket, Elapsed(256), RequestId(5), RequestScope::Task);
+        assert_eq!(read_eviction(&gone), Ok((Elapsed(256), RequestId(5), RequestScope::Task)));
         assert_eq!(read_id(&body(b)), Ok(b));
         assert!(edges(a).0 < edge(a, b) && edge(a, b) < edges(a).1 && edges(a).1 < edge(b, a));
         assert_eq!(read_edge(&edge(a, b)), Ok((a, b)));
@@ -565,9 +565,9 @@ mod tests {
             linked_edge(bucket, TaskId(1), id),
             notice(bucket, BucketId::of_queue(0), 1),
             link_floor(bucket, BucketId::of_queue(0)),
-            request(bucket, Scope::Task, RequestId(1)).into(),
+            request(bucket, RequestScope::Task, RequestId(1)).into(),
             watch(id).into(),
-            slot(Millis(5), number, Waits::Next, "nightly"),
+            slot(Millis(5), number, SlotTrigger::Next, "nightly"),
             schedule_of(number, "nightly"),
         ];
         for key in keys {

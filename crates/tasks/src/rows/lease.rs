@@ -3,7 +3,7 @@
 use z4_types::TaskId;
 
 use super::key::{read_within, within};
-use crate::Owner;
+use crate::LeaseOwner;
 use crate::codec::{ByteReader, MalformedBytes};
 
 /// The stored value for a lease.
@@ -11,7 +11,7 @@ use crate::codec::{ByteReader, MalformedBytes};
 pub(crate) struct LeaseRow {
     pub(crate) id: TaskId,
     /// The consumer that has the lease. Takes no space in the row if the consumer is not known.
-    pub(crate) owner: Owner,
+    pub(crate) owner: LeaseOwner,
 }
 
 impl LeaseRow {
@@ -23,14 +23,15 @@ impl LeaseRow {
     pub(crate) fn write<'o>(&self, out: &'o mut [u8; Self::BYTES]) -> &'o [u8] {
         out[..14].copy_from_slice(&within(self.id));
         out[14..].copy_from_slice(&self.owner.0.to_le_bytes());
-        if self.owner == Owner::NONE { &out[..14] } else { out }
+        if self.owner == LeaseOwner::NONE { &out[..14] } else { out }
     }
 
     /// Reads the row of a lease. Part of the data is in its key.
     pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<Self, MalformedBytes> {
         let mut reader = ByteReader::new(value);
         let id = read_within(key, reader.bytes(14, "lease id")?)?;
-        let owner = if reader.rest().is_empty() { Owner::NONE } else { Owner(reader.u64("lease owner")?) };
+        let owner =
+            if reader.rest().is_empty() { LeaseOwner::NONE } else { LeaseOwner(reader.u64("lease owner")?) };
         reader.end("trailing bytes in a lease row")?;
         Ok(Self { id, owner })
     }

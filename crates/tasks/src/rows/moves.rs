@@ -10,7 +10,7 @@ const BACK_MAX: usize = 8;
 
 /// Which tasks still have to be moved in the order by due time, because somebody has changed the wall clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Moves {
+pub(crate) struct ClockShifts {
     /// The first of the tasks that wait for a retry and still have to be moved. `None`: all of them are in the
     /// right place.
     pub(crate) retries: Option<TaskId>,
@@ -34,7 +34,7 @@ pub(crate) struct StepBack {
     pub(crate) done: (Millis, TaskId),
 }
 
-impl Moves {
+impl ClockShifts {
     /// The value that says that no tasks have to be moved.
     pub(crate) const NONE: Self = Self { retries: None, back: Vec::new() };
 

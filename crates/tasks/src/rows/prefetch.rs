@@ -18,14 +18,14 @@ use std::collections::BTreeMap;
 use z4_types::{BucketId, TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::codec::{EntryReader, MalformedBytes, Raw, RawCreate, RawVerdict, read_command};
-use crate::command::{Target, Which};
+use crate::codec::{EntryReader, MalformedBytes, RawCommand, RawCreate, RawVerdict, read_command};
+use crate::command::{TargetTask, TaskRef};
 use crate::counts::prompt::block_of;
 use crate::groups::chunks::GroupLine;
-use crate::rows::key::{self, Scope};
+use crate::rows::key::{self, RequestScope};
 use crate::rows::{State, read_unlabelled_body};
-use crate::workflow::unique_keys::Holder;
-use crate::{Machine, RowReader};
+use crate::workflow::unique_keys::KeyHolder;
+use crate::{RowReader, TaskMachine};
 
 /// Bodies are read ahead until they have this many bytes. More might push each other out of the caches.
 const BODY_BYTES_MAX: usize = 16 << 20;
@@ -34,7 +34,7 @@ const BODIES_AT_ONCE: usize = 128;
 
 /// What some commands name.
 #[derive(Default)]
-struct Wanted {
+struct PrefetchSet {
     /// Rows that lead to no others.
     rows: Vec<Vec<u8>>,
     /// Rows of task keys, which lead to their tasks.
@@ -44,8 +44,8 @@ struct Wanted {
     tasks: Vec<TaskId>,
 }
 
-impl Machine {
-    /// Reads what these encoded commands will need, so that [`Machine::probe`] does not wait for the disk.
+impl TaskMachine {
+    /// Reads what these encoded commands will need, so that [`TaskMachine::probe`] does not wait for the disk.
     pub fn prefetch<'c>(&self, store: &dyn RowReader, commands: impl Iterator<Item = &'c [u8]>) {
         self.prefetch_all(store, commands.flat_map(read_command));
     }
@@ -54,15 +54,15 @@ impl Machine {
         self.prefetch_all(store, std::iter::from_fn(|| entry.next().ok()?));
     }
 
-    fn prefetch_all<'c>(&self, store: &dyn RowReader, commands: impl Iterator<Item = Raw<'c>>) {
-        let mut wanted = Wanted::default();
+    fn prefetch_all<'c>(&self, store: &dyn RowReader, commands: impl Iterator<Item = RawCommand<'c>>) {
+        let mut wanted = PrefetchSet::default();
         for command in commands {
             let _ = self.want(command, &mut wanted);
         }
 
-        let Wanted { rows, keys, acked, mut tasks } = wanted;
+        let PrefetchSet { rows, keys, acked, mut tasks } = wanted;
         load(store, rows, |_, _| None);
-        load(store, keys, |_, value| Holder::read(value).ok().map(|holder| tasks.push(holder.id)));
+        load(store, keys, |_, value| KeyHolder::read(value).ok().map(|holder| tasks.push(holder.id)));
         load(store, acked.into_iter().map(key::leased), |row, value| {
             let id = key::read_id(row).ok()?;
             State::read(id, value).ok()?.0.has_key.then(|| tasks.push(id))
@@ -70,14 +70,16 @@ impl Machine {
         load_tasks(store, &tasks, |id| self.bucket(id));
     }
 
-    fn want(&self, command: Raw<'_>, wanted: &mut Wanted) -> Result<(), MalformedBytes> {
+    fn want(&self, command: RawCommand<'_>, wanted: &mut PrefetchSet) -> Result<(), MalformedBytes> {
         match command {
-            Raw::Create(create) | Raw::CreateLinked(_, create) => self.want_new(create, wanted)?,
-            Raw::Offer(offer) => {
+            RawCommand::Create(create) | RawCommand::CreateLinked(_, create) => {
+                self.want_new(create, wanted)?
+            }
+            RawCommand::Offer(offer) => {
                 let names = offer.rows.iter().filter_map(|(_, task)| Some(&task.key.as_ref()?.name));
                 wanted.keys.extend(names.filter_map(|name| self.key_row(offer.queue.as_str(), name)));
             }
-            Raw::Settle(mut list) => {
+            RawCommand::Settle(mut list) => {
                 while let Some(one) = list.next_settlement()? {
                     match one.verdict {
                         RawVerdict::Ack { .. } => wanted.acked.push(one.id),
@@ -88,38 +90,42 @@ impl Machine {
                     }
                 }
             }
-            Raw::Cancel(mut list) => wanted.tasks.extend(std::iter::from_fn(|| list.next_id().ok()?)),
-            Raw::CancelIf(mut list) | Raw::PurgeIf(mut list) | Raw::RunNow(mut list) => {
+            RawCommand::Cancel(mut list) => {
+                wanted.tasks.extend(std::iter::from_fn(|| list.next_id().ok()?))
+            }
+            RawCommand::CancelIf(mut list) | RawCommand::PurgeIf(mut list) | RawCommand::RunNow(mut list) => {
                 while let Some(target) = list.next_target()? {
                     self.want_target(&target, wanted);
                 }
             }
-            Raw::Redrive(mut list) => {
+            RawCommand::Redrive(mut list) => {
                 while let Some((target, _)) = list.next_redrive()? {
                     self.want_target(&target, wanted);
                 }
             }
-            Raw::SendBack(tasks) => tasks.iter().for_each(|(target, _)| self.want_target(target, wanted)),
-            Raw::Update(update) => self.want_target(&update.target, wanted),
+            RawCommand::SendBack(tasks) => {
+                tasks.iter().for_each(|(target, _)| self.want_target(target, wanted))
+            }
+            RawCommand::Update(update) => self.want_target(&update.target, wanted),
             _ => {}
         }
         Ok(())
     }
 
-    fn want_new(&self, mut create: RawCreate<'_>, wanted: &mut Wanted) -> Result<(), MalformedBytes> {
+    fn want_new(&self, mut create: RawCreate<'_>, wanted: &mut PrefetchSet) -> Result<(), MalformedBytes> {
         let bucket = BucketId::of_name(create.queue);
-        wanted.rows.extend(create.request.map(|id| key::request(bucket, Scope::Batch, id).into()));
+        wanted.rows.extend(create.request.map(|id| key::request(bucket, RequestScope::Batch, id).into()));
         while let Some(item) = create.items.next_item()? {
-            wanted.rows.extend(item.request.map(|id| key::request(bucket, Scope::Task, id).into()));
+            wanted.rows.extend(item.request.map(|id| key::request(bucket, RequestScope::Task, id).into()));
             wanted.keys.extend(item.key.and_then(|key| self.key_row(create.queue, key.name)));
         }
         Ok(())
     }
 
-    fn want_target(&self, target: &Target, wanted: &mut Wanted) {
+    fn want_target(&self, target: &TargetTask, wanted: &mut PrefetchSet) {
         match &target.which {
-            Which::Id(id) => wanted.tasks.push(*id),
-            Which::Key { queue, key } => wanted.keys.extend(self.key_row(queue.as_str(), key)),
+            TaskRef::Id(id) => wanted.tasks.push(*id),
+            TaskRef::Key { queue, key } => wanted.keys.extend(self.key_row(queue.as_str(), key)),
         }
     }
 

@@ -4,7 +4,7 @@
 use z4_types::{ClusterVersion, LeaseToken, Millis, QueueName, ShardTime};
 
 use super::RecentIndex;
-use super::moves::Moves;
+use super::moves::ClockShifts;
 use crate::clock::{BucketTime, Elapsed};
 use crate::codec::{ByteReader, MalformedBytes, put_u32, put_u64};
 use crate::counts::stats::QueueStats;
@@ -55,7 +55,7 @@ pub(crate) struct Meta {
     /// Number of schedules in the bucket.
     pub(crate) schedules: u64,
     /// Which tasks still have to be moved in the order by due time, because the wall clock was changed.
-    pub(crate) moves: Moves,
+    pub(crate) moves: ClockShifts,
 }
 
 impl Meta {
@@ -69,7 +69,7 @@ impl Meta {
         spent_etag: 0,
         floor: 0,
         schedules: 0,
-        moves: Moves::NONE,
+        moves: ClockShifts::NONE,
     };
 
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
@@ -97,7 +97,7 @@ impl Meta {
             spent_etag: reader.u64("spent etag")?,
             floor: reader.u64("floor")?,
             schedules: reader.u64("number of schedules")?,
-            moves: Moves::read(&mut reader)?,
+            moves: ClockShifts::read(&mut reader)?,
         };
         reader.end("trailing bytes in the row of a bucket")?;
         Ok(meta)
@@ -113,7 +113,7 @@ impl Meta {
 /// How many waiting tasks of a queue are due. Due times are divided into steps of ten seconds. This has the counts
 /// up to the current step. Each later step has a row of its own for its count (see `counts/due_counts.rs`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Counted {
+pub(crate) struct CountedDue {
     /// The number of the current ten-second step. Invariant: not later than the step of the wall clock.
     pub(crate) step: u64,
     /// Number of waiting tasks that were due before the current step.
@@ -124,7 +124,7 @@ pub(crate) struct Counted {
 
 /// How much of its rate limit a queue has used, and what its circuit breaker has counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Served {
+pub(crate) struct DeliveryState {
     /// The token bucket of the rate limit.
     pub(crate) bucket: TokenBucket,
     /// The start of the time window in which the circuit breaker counts deliveries.
@@ -143,12 +143,12 @@ pub(crate) struct Served {
 pub(crate) struct QueueRecord {
     pub(crate) name: QueueName,
     pub(crate) stats: QueueStats,
-    pub(crate) counted: Counted,
+    pub(crate) counted: CountedDue,
     /// Number of waiting tasks without a group for each priority that has any. Sorted by priority.
     pub(crate) lines: Vec<(u8, u64)>,
     /// Number of waiting tasks with a group for each priority that has any. Sorted by priority.
     pub(crate) grouped: Vec<(u8, u64)>,
-    pub(crate) served: Served,
+    pub(crate) served: DeliveryState,
     pub(crate) recent: RecentIndex,
 }
 
@@ -158,10 +158,10 @@ impl QueueRecord {
     pub(crate) fn write(
         name: &QueueName,
         stats: &QueueStats,
-        counted: Counted,
+        counted: CountedDue,
         lines: impl Iterator<Item = (u8, u64)> + Clone,
         grouped: impl Iterator<Item = (u8, u64)> + Clone,
-        served: &Served,
+        served: &DeliveryState,
         out: &mut Vec<u8>,
     ) {
         out.push(QUEUE_VERSION);
@@ -200,13 +200,13 @@ impl QueueRecord {
         for counter in used {
             *counter = reader.u64("queue counter")?;
         }
-        let counted = Counted {
+        let counted = CountedDue {
             step: reader.u64("queue step")?,
             passed: reader.u64("tasks of passed steps")?,
             current: reader.u64("tasks of the step")?,
         };
         let (lines, grouped) = (read_lines(&mut reader)?, read_lines(&mut reader)?);
-        let served = Served {
+        let served = DeliveryState {
             bucket: TokenBucket { full_at: reader.u64("queue bucket")? },
             window: Elapsed(reader.u64("breaker window")?),
             ended: reader.u32("breaker deliveries")?,

@@ -12,7 +12,7 @@ const LIST: u8 = 2;
 /// The stored answer to a request that has created tasks: their ids, in the order of the request. If the request is
 /// repeated, it gets the same answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Remembered {
+pub(crate) struct RememberedResponse {
     /// When the state machine handled the request.
     pub(crate) at: Elapsed,
     pub(crate) ids: Vec<TaskId>,
@@ -38,7 +38,7 @@ pub(crate) fn write_list(at: Elapsed, ids: impl ExactSizeIterator<Item = TaskId>
     ids.for_each(|id| put_u128(out, id.0));
 }
 
-impl Remembered {
+impl RememberedResponse {
     pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
         let mut reader = ByteReader::new(value);
         if reader.u8("request version")? != VERSION {

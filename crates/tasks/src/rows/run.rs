@@ -2,7 +2,7 @@
 
 /// See the documentation of the module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Run {
+pub(crate) enum RunFlags {
     /// Its consumer may not have begun it.
     Held,
     /// It has begun, and other tasks may run beside it. Without a time limit, this is noted only after `Alone`.

@@ -6,8 +6,8 @@ use crate::codec::{
     ByteReader, MalformedBytes, RawSchedule, put_long_text, put_schedule, put_some_time, put_u64, put_u128,
     read_some_time,
 };
-use crate::queue::paused::Paused;
-use crate::schedule::{LastRun, Schedule, ScheduleCounts, SlotFate, SlotRecord};
+use crate::queue::paused::PauseInfo;
+use crate::schedule::{LastRun, Schedule, ScheduleCounts, ScheduleSlotOutcome, ScheduleSlotRecord};
 
 const VERSION: u8 = 1;
 
@@ -39,7 +39,7 @@ pub(crate) struct Definition<'a> {
     /// deleted.
     pub(crate) etag: u64,
     pub(crate) created_at: Millis,
-    pub(crate) paused: Option<Paused>,
+    pub(crate) paused: Option<PauseInfo>,
     pub(crate) schedule: RawSchedule<'a>,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Definition<'a> {
 pub(crate) fn write_definition(
     etag: u64,
     created_at: Millis,
-    paused: Option<&Paused>,
+    paused: Option<&PauseInfo>,
     schedule: &Schedule,
     out: &mut Vec<u8>,
 ) {
@@ -55,7 +55,7 @@ pub(crate) fn write_definition(
     put_u64(out, etag);
     put_u64(out, created_at.0);
     out.push(if paused.is_some() { PAUSED } else { 0 });
-    if let Some(Paused { since, note, author, until: _ }) = paused {
+    if let Some(PauseInfo { since, note, author, until: _ }) = paused {
         put_u64(out, since.0);
         put_long_text(out, note);
         put_long_text(out, author);
@@ -73,7 +73,7 @@ impl<'a> Definition<'a> {
         let created_at = Millis(reader.u64("schedule creation")?);
         let paused = match reader.u8("schedule flags")? {
             0 => None,
-            PAUSED => Some(Paused {
+            PAUSED => Some(PauseInfo {
                 since: Millis(reader.u64("paused since")?),
                 note: reader.long_text("pause note")?.to_owned(),
                 author: reader.long_text("pause author")?.to_owned(),
@@ -154,39 +154,39 @@ impl Progress {
 }
 
 /// Appends the stored value for a record in the history of a schedule.
-pub(crate) fn write_fate(slot: Millis, at: Millis, fate: &SlotFate, out: &mut Vec<u8>) {
+pub(crate) fn write_fate(slot: Millis, at: Millis, fate: &ScheduleSlotOutcome, out: &mut Vec<u8>) {
     out.push(VERSION);
     put_u64(out, slot.0);
     put_u64(out, at.0);
     match fate {
-        SlotFate::Fired { task, cancelled } => {
+        ScheduleSlotOutcome::Fired { task, cancelled } => {
             out.push(FIRED);
             put_u128(out, task.0);
             put_some_task(out, *cancelled);
         }
-        SlotFate::Overlapped { open } => {
+        ScheduleSlotOutcome::Overlapped { open } => {
             out.push(OVERLAPPED);
             put_u128(out, open.0);
         }
-        SlotFate::Buffered { open } => {
+        ScheduleSlotOutcome::Buffered { open } => {
             out.push(BUFFERED);
             put_u128(out, open.0);
         }
-        SlotFate::Late { slots, last } => {
+        ScheduleSlotOutcome::Late { slots, last } => {
             out.push(LATE);
             put_u64(out, *slots);
             put_u64(out, last.0);
         }
-        SlotFate::Refused { why } => {
+        ScheduleSlotOutcome::Refused { why } => {
             out.push(REFUSED);
             put_long_text(out, why);
         }
-        SlotFate::Dropped => out.push(DROPPED),
+        ScheduleSlotOutcome::Dropped => out.push(DROPPED),
     }
 }
 
 /// Reads a record in the history of a schedule. Its number comes from the key of the row.
-pub(crate) fn read_fate(number: u64, value: &[u8]) -> Result<SlotRecord, MalformedBytes> {
+pub(crate) fn read_fate(number: u64, value: &[u8]) -> Result<ScheduleSlotRecord, MalformedBytes> {
     let mut reader = ByteReader::new(value);
     if reader.u8("history version")? != VERSION {
         return Err(MalformedBytes("unknown history version"));
@@ -196,17 +196,18 @@ pub(crate) fn read_fate(number: u64, value: &[u8]) -> Result<SlotRecord, Malform
     let fate = match reader.u8("slot fate")? {
         FIRED => {
             let task = TaskId(reader.u128("fired task")?);
-            SlotFate::Fired { task, cancelled: read_some_task(&mut reader, "cancelled task")? }
+            ScheduleSlotOutcome::Fired { task, cancelled: read_some_task(&mut reader, "cancelled task")? }
         }
-        OVERLAPPED => SlotFate::Overlapped { open: TaskId(reader.u128("open task")?) },
-        BUFFERED => SlotFate::Buffered { open: TaskId(reader.u128("open task")?) },
-        LATE => {
-            SlotFate::Late { slots: reader.u64("late slots")?, last: Millis(reader.u64("last late slot")?) }
-        }
-        REFUSED => SlotFate::Refused { why: reader.long_text("why refused")?.to_owned() },
-        DROPPED => SlotFate::Dropped,
+        OVERLAPPED => ScheduleSlotOutcome::Overlapped { open: TaskId(reader.u128("open task")?) },
+        BUFFERED => ScheduleSlotOutcome::Buffered { open: TaskId(reader.u128("open task")?) },
+        LATE => ScheduleSlotOutcome::Late {
+            slots: reader.u64("late slots")?,
+            last: Millis(reader.u64("last late slot")?),
+        },
+        REFUSED => ScheduleSlotOutcome::Refused { why: reader.long_text("why refused")?.to_owned() },
+        DROPPED => ScheduleSlotOutcome::Dropped,
         _ => return Err(MalformedBytes("unknown slot fate")),
     };
     reader.end("trailing bytes in a history row")?;
-    Ok(SlotRecord { number, slot, at, fate })
+    Ok(ScheduleSlotRecord { number, slot, at, fate })
 }

@@ -16,9 +16,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// A Bloom filter of pairs of metadata. It is stored, so the way to compute it must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Signature(pub(crate) u64);
+pub(crate) struct MetadataBloom(pub(crate) u64);
 
-impl Signature {
+impl MetadataBloom {
     /// Stands in where nothing is stored. It rules nothing out.
     pub(crate) const UNKNOWN: Self = Self(u64::MAX);
 
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn a_signature_never_hides_a_pair_and_rules_out_nearly_all_others() {
-        let of = |pairs: &[(&str, &str)]| Signature::of(pairs.iter().copied());
+        let of = |pairs: &[(&str, &str)]| MetadataBloom::of(pairs.iter().copied());
         let mut in_vain = 0;
         for n in 0..10_000 {
             let (user, other) = (format!("user{n}"), format!("user{}", n + 1));
@@ -50,6 +50,10 @@ mod tests {
             in_vain += u32::from(task.may_have(of(&[("user", &other)])));
         }
         assert!(in_vain < 30, "{in_vain}");
-        assert_eq!(of(&[("user", "ann")]), Signature(0x0008_0000_1080_0001), "stored signatures stay valid");
+        assert_eq!(
+            of(&[("user", "ann")]),
+            MetadataBloom(0x0008_0000_1080_0001),
+            "stored signatures stay valid"
+        );
     }
 }

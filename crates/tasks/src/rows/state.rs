@@ -2,20 +2,20 @@
 
 use z4_types::{DurationMs, LeaseToken, Millis, Priority, TaskId, TaskState};
 
-use super::History;
-use super::run::Run;
-use crate::Cause;
+use super::AttemptHistory;
+use super::run::RunFlags;
+use crate::FailureCause;
 use crate::clock::{BucketTime, Elapsed};
-use crate::codec::{ByteReader, Item, MalformedBytes, put_retry, put_u32, put_u64, read_retry};
-use crate::command::{Due, Retry};
-use crate::fair::Number;
+use crate::codec::{ByteReader, MalformedBytes, RawTask, put_retry, put_u32, put_u64, read_retry};
+use crate::command::{DueTime, RetryPolicy};
+use crate::fair::GroupNumber;
 use crate::lifecycle::{LeaseTerm, Status};
 use crate::rows::key;
-use crate::rows::signature::Signature;
+use crate::rows::signature::MetadataBloom;
 
 const BODY_VERSION: u8 = 1;
 const STATE_VERSION: u8 = 1;
-/// The version of a state row that has a [`History`].
+/// The version of a state row that has an [`AttemptHistory`].
 const STATE_WITH_HISTORY: u8 = 2;
 
 const DEFAULT_PRIORITY: u8 = 1;
@@ -60,7 +60,7 @@ pub(crate) struct Defaults {
     /// setting, which counts from the due time.
     pub(crate) ttl: Option<DurationMs>,
     pub(crate) max_attempts: Option<u32>,
-    pub(crate) retry: Option<Retry>,
+    pub(crate) retry: Option<RetryPolicy>,
 }
 
 impl Defaults {
@@ -108,7 +108,7 @@ impl Defaults {
     }
 
     /// Sets the fields that the task's creator left open to these defaults.
-    pub(crate) fn fill(&self, item: &mut Item<'_>) {
+    pub(crate) fn fill(&self, item: &mut RawTask<'_>) {
         item.priority = item.priority.or(self.priority);
         item.ttl = item.ttl.or(self.ttl);
         item.max_attempts = item.max_attempts.or(self.max_attempts);
@@ -117,7 +117,7 @@ impl Defaults {
 }
 
 /// Appends the stored value for the body of a task.
-pub(crate) fn write_body(defaults: &Defaults, item: &Item<'_>, out: &mut Vec<u8>) {
+pub(crate) fn write_body(defaults: &Defaults, item: &RawTask<'_>, out: &mut Vec<u8>) {
     out.push(BODY_VERSION);
     defaults.write(out);
     out.extend_from_slice(item.raw);
@@ -132,19 +132,19 @@ pub(crate) fn read_defaults(value: &[u8]) -> Result<Defaults, MalformedBytes> {
 
 /// Reads the stored body of a task. Returns the task as it was in the log entry, with the defaults of its queue
 /// filled in.
-pub(crate) fn read_body(value: &[u8]) -> Result<Item<'_>, MalformedBytes> {
-    read_body_with(value, Item::read)
+pub(crate) fn read_body(value: &[u8]) -> Result<RawTask<'_>, MalformedBytes> {
+    read_body_with(value, RawTask::read)
 }
 
 /// Like [`read_body`], but leaves out the labels, so the size of the task does not matter.
-pub(crate) fn read_unlabelled_body(value: &[u8]) -> Result<Item<'_>, MalformedBytes> {
-    read_body_with(value, Item::read_without_labels)
+pub(crate) fn read_unlabelled_body(value: &[u8]) -> Result<RawTask<'_>, MalformedBytes> {
+    read_body_with(value, RawTask::read_without_labels)
 }
 
 fn read_body_with<'a>(
     value: &'a [u8],
-    read_item: impl FnOnce(&mut ByteReader<'a>) -> Result<Item<'a>, MalformedBytes>,
-) -> Result<Item<'a>, MalformedBytes> {
+    read_item: impl FnOnce(&mut ByteReader<'a>) -> Result<RawTask<'a>, MalformedBytes>,
+) -> Result<RawTask<'a>, MalformedBytes> {
     let mut reader = ByteReader::new(value);
     check_body(&mut reader)?;
     let defaults = Defaults::read(&mut reader)?;
@@ -165,7 +165,7 @@ fn check_body(reader: &mut ByteReader<'_>) -> Result<(), MalformedBytes> {
 /// The stored value for a waiting task in the order of its queue. It has everything that is needed to lease the
 /// task for the first time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Scheduled {
+pub(crate) struct ScheduledRow {
     /// Whether the state of the task is stored in a row of its own. New tasks have no such row yet.
     pub(crate) has_state: bool,
     pub(crate) payload_bytes: u32,
@@ -177,9 +177,9 @@ pub(crate) struct Scheduled {
     pub(crate) is_dated: bool,
 }
 
-impl Scheduled {
+impl ScheduledRow {
     /// Writes the stored value for a waiting task into `out`, and returns the part of `out` that is used.
-    pub(crate) fn write<'o>(&self, signature: Signature, out: &'o mut [u8; 21]) -> &'o [u8] {
+    pub(crate) fn write<'o>(&self, signature: MetadataBloom, out: &'o mut [u8; 21]) -> &'o [u8] {
         let has_ttl = self.ttl_at != Millis::NEVER;
         out[0] = if self.has_state { HAS_STATE } else { 0 }
             | if has_ttl { HAS_TTL } else { 0 }
@@ -190,7 +190,7 @@ impl Scheduled {
             out[5..13].copy_from_slice(&self.ttl_at.0.to_le_bytes());
         }
         let end = if has_ttl { 13 } else { 5 };
-        if self.has_state || signature == Signature::UNKNOWN {
+        if self.has_state || signature == MetadataBloom::UNKNOWN {
             return &out[..end];
         }
         out[0] |= HAS_SIGNATURE;
@@ -200,10 +200,12 @@ impl Scheduled {
 
     /// Returns the signature of the task's metadata from a stored value. Only searches need it.
     #[inline]
-    pub(crate) fn signature(value: &[u8]) -> Signature {
+    pub(crate) fn signature(value: &[u8]) -> MetadataBloom {
         match value.split_last_chunk() {
-            Some(([flags, ..], bits)) if flags & HAS_SIGNATURE != 0 => Signature(u64::from_le_bytes(*bits)),
-            _ => Signature::UNKNOWN,
+            Some(([flags, ..], bits)) if flags & HAS_SIGNATURE != 0 => {
+                MetadataBloom(u64::from_le_bytes(*bits))
+            }
+            _ => MetadataBloom::UNKNOWN,
         }
     }
 
@@ -224,14 +226,14 @@ impl Scheduled {
 
 /// The stored value in the index of tasks by `deliver_at`. If the task is not waiting, both fields are zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Dated {
+pub(crate) struct DatedRow {
     /// When the task is tried next. See [`State::next_try`].
     next_try: Millis,
     /// When the failed task is tried again, if the other tasks of its group have to wait for that. Otherwise 0.
     held_until: Elapsed,
 }
 
-impl Dated {
+impl DatedRow {
     pub(crate) fn write(self) -> [u8; 16] {
         let mut value = [0; 16];
         value[..8].copy_from_slice(&self.next_try.0.to_le_bytes());
@@ -254,7 +256,7 @@ impl Dated {
 
 /// How the state of a task refers to its group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Member {
+pub(crate) enum GroupMember {
     /// The task has no group.
     #[default]
     None,
@@ -262,7 +264,7 @@ pub(crate) enum Member {
     Named,
     /// The group is identified by its number. A group keeps its number only while it has waiting or leased tasks.
     /// So this is used for leased tasks only.
-    Leased(Number),
+    Leased(GroupNumber),
 }
 
 /// The state of a task, without its texts. It is `Copy`, so that it can be kept longer than the row that it was
@@ -300,14 +302,14 @@ pub(crate) struct State {
     /// Length of the result in bytes. Only a finished task can have a result.
     pub(crate) result_bytes: Option<u32>,
     /// Which group the task belongs to.
-    pub(crate) member: Member,
+    pub(crate) member: GroupMember,
     /// The number of attempts and the back-off that were set when somebody redrove the task. They replace the
     /// values in the body of the task.
-    pub(crate) policy: Option<(u32, Retry)>,
+    pub(crate) policy: Option<(u32, RetryPolicy)>,
     /// How often in a row a lease has ended without a report.
     pub(crate) interruptions: u8,
     /// For a leased task: what is known about its run.
-    pub(crate) run: Run,
+    pub(crate) run: RunFlags,
     /// Whether the last lease has ended without a report, and nothing has happened to the task since.
     pub(crate) takes_late_ack: bool,
     /// The task's own limit for an attempt, as in its body. Zero: none. Invariant: a task with a limit has a state row.
@@ -316,7 +318,7 @@ pub(crate) struct State {
     /// state row.
     pub(crate) keep: DurationMs,
     /// What is known about the attempts of the task.
-    pub(crate) history: History,
+    pub(crate) history: AttemptHistory,
 }
 
 /// The texts that are stored with the state of a task.
@@ -364,15 +366,15 @@ impl State {
             (self.next_try != self.deliver_at, STATE_HAS_NEXT_TRY),
             (self.ttl_at != Millis::NEVER, STATE_HAS_TTL),
             (self.result_bytes.is_some(), STATE_HAS_RESULT),
-            (self.member != Member::None, STATE_HAS_GROUP),
+            (self.member != GroupMember::None, STATE_HAS_GROUP),
             (self.blockers() > 0, STATE_HAS_BLOCKERS),
             (self.policy.is_some(), STATE_HAS_POLICY),
             (self.retry_at.is_some(), STATE_HAS_RETRY),
             (self.has_key, STATE_HAS_KEY),
             (self.is_dated, STATE_IS_DATED),
             (self.interruptions > 0, STATE_HAS_INTERRUPTIONS),
-            (matches!(self.run, Run::Unmanaged | Run::Alone), STATE_IS_BLAMED),
-            (matches!(self.run, Run::Begun | Run::Alone), STATE_HAS_BEGUN),
+            (matches!(self.run, RunFlags::Unmanaged | RunFlags::Alone), STATE_IS_BLAMED),
+            (matches!(self.run, RunFlags::Begun | RunFlags::Alone), STATE_HAS_BEGUN),
             (self.takes_late_ack, STATE_TAKES_LATE_ACK),
             (self.time_limit.0 > 0, STATE_HAS_TIME_LIMIT),
             (self.has_deadline(), STATE_HAS_DEADLINE),
@@ -383,7 +385,7 @@ impl State {
 
     /// Appends the stored value for this state and its texts.
     pub(crate) fn write(&self, texts: Texts<'_>, out: &mut Vec<u8>) {
-        let has_history = self.history != History::default();
+        let has_history = self.history != AttemptHistory::default();
         let version = if has_history { STATE_WITH_HISTORY } else { STATE_VERSION };
         out.extend_from_slice(&[version, self.phase() as u8]);
         out.extend_from_slice(&self.flags().to_le_bytes());
@@ -410,8 +412,8 @@ impl State {
             put_u32(out, bytes);
         }
         match self.member {
-            Member::None => {}
-            Member::Leased(number) if self.phase() == TaskState::Leased => put_u32(out, number.0),
+            GroupMember::None => {}
+            GroupMember::Leased(number) if self.phase() == TaskState::Leased => put_u32(out, number.0),
             _ => put_u32(out, NAMED),
         }
         if self.blockers() > 0 {
@@ -487,19 +489,19 @@ impl State {
             revision: reader.u32("state revision")?,
             ttl_at: Millis::NEVER,
             result_bytes: None,
-            member: Member::None,
+            member: GroupMember::None,
             policy: None,
             interruptions: 0,
             run: match (has(STATE_IS_BLAMED), has(STATE_HAS_BEGUN)) {
-                (false, false) => Run::Held,
-                (false, true) => Run::Begun,
-                (true, true) => Run::Alone,
-                (true, false) => Run::Unmanaged,
+                (false, false) => RunFlags::Held,
+                (false, true) => RunFlags::Begun,
+                (true, true) => RunFlags::Alone,
+                (true, false) => RunFlags::Unmanaged,
             },
             takes_late_ack: has(STATE_TAKES_LATE_ACK),
             time_limit: DurationMs(0),
             keep: DurationMs(0),
-            history: History::default(),
+            history: AttemptHistory::default(),
         };
         if has(STATE_HAS_NEXT_TRY) {
             state.next_try = Millis(reader.u64("state next try")?);
@@ -512,8 +514,8 @@ impl State {
         }
         if has(STATE_HAS_GROUP) {
             state.member = match reader.u32("state group")? {
-                NAMED => Member::Named,
-                number if phase == TaskState::Leased => Member::Leased(Number(number)),
+                NAMED => GroupMember::Named,
+                number if phase == TaskState::Leased => GroupMember::Leased(GroupNumber(number)),
                 _ => return Err(MalformedBytes("a task that is not leased refers to its group by number")),
             };
         }
@@ -545,7 +547,7 @@ impl State {
             state.keep = DurationMs(reader.u64("state keep")?);
         }
         if version == STATE_WITH_HISTORY {
-            state.history = History::read(&mut reader)?;
+            state.history = AttemptHistory::read(&mut reader)?;
         }
         let mut text = |what| {
             let len = reader.u16(what)?;
@@ -561,8 +563,8 @@ impl State {
     }
 
     /// Returns the value that is stored for this task while it is waiting.
-    pub(crate) fn scheduled(&self) -> Scheduled {
-        Scheduled {
+    pub(crate) fn scheduled(&self) -> ScheduledRow {
+        ScheduledRow {
             has_state: true,
             payload_bytes: self.payload_bytes,
             ttl_at: self.ttl_at,
@@ -573,7 +575,7 @@ impl State {
 
     /// Returns the state of a new task. It is not stored, because all of it can be computed from the task's body
     /// and id.
-    pub(crate) fn pristine(id: TaskId, item: &Item<'_>) -> Self {
+    pub(crate) fn pristine(id: TaskId, item: &RawTask<'_>) -> Self {
         let deliver_at = item.deliver_at(id.created_at());
         Self {
             status: Status::WAITING,
@@ -582,7 +584,7 @@ impl State {
             priority: item.priority.unwrap_or_default().0,
             deliver_at,
             next_try: deliver_at,
-            is_dated: matches!(item.due, Due::At(_)),
+            is_dated: matches!(item.due, DueTime::At(_)),
             retry_at: None,
             deliveries: 0,
             failures: 0,
@@ -591,14 +593,14 @@ impl State {
             ttl_at: item.ttl_at(id.created_at()),
             revision: 0,
             result_bytes: None,
-            member: if item.group.is_some() { Member::Named } else { Member::None },
+            member: if item.group.is_some() { GroupMember::Named } else { GroupMember::None },
             policy: None,
             interruptions: 0,
-            run: Run::Held,
+            run: RunFlags::Held,
             takes_late_ack: false,
             time_limit: item.time_limit.unwrap_or_default(),
             keep: item.keep.unwrap_or_default(),
-            history: History::default(),
+            history: AttemptHistory::default(),
         }
     }
 
@@ -613,8 +615,11 @@ impl State {
     }
 
     /// Returns the cause of the task's last failure, whose text is `last_error`.
-    pub(crate) fn cause(&self, last_error: &str) -> Cause {
-        self.history.failure.and_then(|failure| failure.cause).unwrap_or_else(|| Cause::of(last_error, ""))
+    pub(crate) fn cause(&self, last_error: &str) -> FailureCause {
+        self.history
+            .failure
+            .and_then(|failure| failure.cause)
+            .unwrap_or_else(|| FailureCause::of(last_error, ""))
     }
 
     /// Returns the key of the state row of this task.
@@ -624,7 +629,7 @@ impl State {
 
     /// Returns the row of this task in the index by `deliver_at`, as key and value, if it needs one. Leased tasks
     /// that were due when they were created do not: the state rows of leased tasks are sorted by creation time.
-    pub(crate) fn by_date(&self, id: TaskId) -> Option<([u8; 30], Dated)> {
+    pub(crate) fn by_date(&self, id: TaskId) -> Option<([u8; 30], DatedRow)> {
         // Recent tasks have an index of their own.
         if self.history.recent_row.is_some() {
             return None;
@@ -633,10 +638,10 @@ impl State {
         let is_in_place = self.phase() == TaskState::Leased && self.deliver_at == id.created_at();
         let value = match self.phase() {
             TaskState::Waiting => {
-                Dated { next_try: self.next_try, held_until: self.holds_group_until().unwrap_or_default() }
+                DatedRow { next_try: self.next_try, held_until: self.holds_group_until().unwrap_or_default() }
             }
             // Otherwise the row would have to be written again whenever a lease is extended.
-            _ => Dated { next_try: Millis(0), held_until: Elapsed(0) },
+            _ => DatedRow { next_try: Millis(0), held_until: Elapsed(0) },
         };
         (!is_in_place).then(|| (key::by_date(self.queue, self.phase(), self.deliver_at, id), value))
     }
@@ -644,7 +649,7 @@ impl State {
     /// Returns when a waiting task is tried next. This may be later than `next_try` if the other tasks of its group
     /// have to wait for this one.
     pub(crate) fn tried_at(&self, time: BucketTime) -> Millis {
-        Dated { next_try: self.next_try, held_until: self.holds_group_until().unwrap_or_default() }
+        DatedRow { next_try: self.next_try, held_until: self.holds_group_until().unwrap_or_default() }
             .tried_at(time)
     }
 }

@@ -7,16 +7,16 @@ use z4_types::{TaskId, TaskState};
 
 use super::prefix;
 use crate::bucket::Bucket;
-use crate::codec::Stored as _;
+use crate::codec::StoredValue as _;
 use crate::rows::key;
-use crate::workflow::hand_over::Outgoing;
-use crate::{BatchCounts, Part, QueueStats, ReplicaFault};
+use crate::workflow::hand_over::OutgoingRow;
+use crate::{BatchCounts, BucketBatchState, QueueStats, ReplicaFault};
 
 /// Call this after the tasks were added.
 pub(super) fn count_again(rows: &mut dyn DamagedRows, bucket: &mut Bucket) -> Result<(), ReplicaFault> {
     let mut parts = BTreeMap::<TaskId, BatchCounts>::new();
     rows.each(&prefix(b'p', bucket.id), &mut |rows, row, value| {
-        let content = Outgoing::from_row(value)?.content;
+        let content = OutgoingRow::from_row(value)?.content;
         if let Some(batch) = content.batch() {
             parts.entry(batch).or_default().open += 1;
         }
@@ -40,7 +40,7 @@ pub(super) fn count_again(rows: &mut dyn DamagedRows, bucket: &mut Bucket) -> Re
         Ok(())
     })?;
     rows.each(&prefix(b'e', bucket.id), &mut |rows, row, value| {
-        let mut part = Part::from_row(value)?;
+        let mut part = BucketBatchState::from_row(value)?;
         let BatchCounts { open, dead, .. } = parts.remove(&key::read_by_queue(row, 3)?).unwrap_or_default();
         let lost = (part.counts.open + part.counts.dead).saturating_sub(open + dead);
         part.counts = BatchCounts { open, dead, cancelled: part.counts.cancelled + lost, ..part.counts };

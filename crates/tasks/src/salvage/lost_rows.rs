@@ -9,19 +9,19 @@ use std::ops::Range;
 use z4_types::{BucketId, TaskId};
 
 use crate::codec::change_of_tasks;
-use crate::command::{Command, Target, Which};
+use crate::command::{Command, TargetTask, TaskRef};
 use crate::lifecycle::index::state_row;
 use crate::rows::key;
 use crate::rows::prefetch::load_tasks;
 use crate::workflow::unique_keys::holder;
-use crate::{Machine, ReplicaFault, RowReader};
+use crate::{ReplicaFault, RowReader, TaskMachine};
 
 /// How many queues are named.
 const NAMED_MAX: usize = 5;
 /// In a probe, a task counts once more for each so many bytes. Reading them takes as long as finding it.
 const TASK_BYTES: usize = 8 << 10;
 
-impl Machine {
+impl TaskMachine {
     /// Reads the tasks that an encoded command would change. An entry that meets lost rows stops the whole shard, so a
     /// leader tries this before it proposes a purge, a cancel, an import or a similar change.
     ///
@@ -84,13 +84,13 @@ impl Machine {
     fn ids_of<'t>(
         &self,
         store: &dyn RowReader,
-        targets: impl IntoIterator<Item = &'t Target>,
+        targets: impl IntoIterator<Item = &'t TargetTask>,
     ) -> Result<Vec<TaskId>, ReplicaFault> {
         let mut ids = Vec::new();
         for target in targets {
             match &target.which {
-                Which::Id(id) => ids.push(*id),
-                Which::Key { queue, key } => {
+                TaskRef::Id(id) => ids.push(*id),
+                TaskRef::Key { queue, key } => {
                     if let Some((number, _)) =
                         self.bucket(BucketId::of(queue)).and_then(|bucket| bucket.named(queue.as_str()))
                     {

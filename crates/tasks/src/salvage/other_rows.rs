@@ -10,9 +10,9 @@ use super::prefix;
 use super::tasks::{is_open, queue_name};
 use crate::ReplicaFault;
 use crate::bucket::Bucket;
-use crate::rows::key::{self, Waits};
-use crate::rows::{Definition, Progress, QueueRecord, Remembered, StreamRow};
-use crate::workflow::unique_keys::{Holder, read_end};
+use crate::rows::key::{self, SlotTrigger};
+use crate::rows::{Definition, Progress, QueueRecord, RememberedResponse, StreamRow};
+use crate::workflow::unique_keys::{KeyHolder, read_end};
 
 /// A stream has no holes, so each keeps only the events after its last lost one. Its readers are told that they are
 /// behind.
@@ -66,14 +66,14 @@ pub(super) fn keep_reserved_keys(rows: &mut dyn DamagedRows, id: BucketId) -> Re
         let (until, id) = key::read_key_end(row)?;
         let holder = key::task_key(id.queue(), read_end(value)?);
         if rows.is_doubtful(&holder) {
-            rows.put(&holder, &Holder { id, until, next: None }.write());
+            rows.put(&holder, &KeyHolder { id, until, next: None }.write());
         }
         rows.delete(row);
         Ok(())
     })?;
 
     rows.each(&prefix(b'K', id), &mut |rows, row, value| {
-        let holder = Holder::read(value)?;
+        let holder = KeyHolder::read(value)?;
         if holder.is_open() || rows.get(&key::queue(holder.id.queue()))?.is_none() {
             rows.delete(row);
         } else {
@@ -86,7 +86,7 @@ pub(super) fn keep_reserved_keys(rows: &mut dyn DamagedRows, id: BucketId) -> Re
 /// Sorts the remembered requests by their age again.
 pub(super) fn index_requests(rows: &mut dyn DamagedRows, bucket: &Bucket) -> Result<(), ReplicaFault> {
     rows.each(&prefix(b'P', bucket.id), &mut |rows, row, value| {
-        let at = Remembered::read(value)?.at;
+        let at = RememberedResponse::read(value)?.at;
         match row {
             [_, _, _, scope, request @ ..] if at <= bucket.time().elapsed => {
                 rows.put(
@@ -112,7 +112,7 @@ pub(super) fn index_schedules(
     rows.each(&prefix(b't', bucket.id), &mut |rows, row, _| {
         let (at, queue, waits, name) = key::read_slot(row)?;
         seen.insert((queue, name.to_owned()));
-        if waits == Waits::Next {
+        if waits == SlotTrigger::Next {
             slots.insert((queue, name.to_owned()), at);
         }
         rows.delete(row);
@@ -195,7 +195,7 @@ fn index_schedule(
     mut progress: Progress,
 ) -> Result<(), ReplicaFault> {
     if let Some(next) = progress.next {
-        rows.put(&key::slot(next, queue, Waits::Next, name), &[]);
+        rows.put(&key::slot(next, queue, SlotTrigger::Next, name), &[]);
     }
 
     // It must not wait for a task that is lost.
@@ -206,7 +206,7 @@ fn index_schedule(
     }
     match (progress.watched, progress.buffered) {
         (Some(task), _) => rows.put(&key::watch(task), name.as_bytes()),
-        (None, Some(slot)) => rows.put(&key::slot(slot, queue, Waits::Released, name), &[]),
+        (None, Some(slot)) => rows.put(&key::slot(slot, queue, SlotTrigger::Released, name), &[]),
         (None, None) => {}
     }
 

@@ -12,7 +12,7 @@ use z4_types::{BucketId, LeaseToken, QueueName, SalvageLosses, ShardTime};
 use super::{first_key, prefix, read_meta};
 use crate::bucket::Bucket;
 use crate::counts::due_counts::step_of;
-use crate::rows::{Counted, QueueRecord, Served, key, read_queue_id};
+use crate::rows::{CountedDue, DeliveryState, QueueRecord, key, read_queue_id};
 use crate::{QueueStats, ReplicaFault};
 
 /// Writes a record without tasks for each queue, and the counters of the bucket. Returns how many tasks the queues had,
@@ -78,9 +78,9 @@ pub(super) fn reset(
             bytes: 0,
             ..stats.without_jobs()
         };
-        let steps = Counted { step: step_of(time.wall), ..Counted::default() };
+        let steps = CountedDue { step: step_of(time.wall), ..CountedDue::default() };
         // The circuit breaker must not wait for a lease that is lost.
-        let served = Served { probe: LeaseToken(0), ..served };
+        let served = DeliveryState { probe: LeaseToken(0), ..served };
         let mut value = Vec::new();
         QueueRecord::write(name, &stats, steps, empty(), empty(), &served, &mut value);
         rows.put(&key::queue(number), &value);

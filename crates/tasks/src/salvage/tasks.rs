@@ -11,16 +11,16 @@ use z4_types::{Millis, SalvageLosses, TaskId, TaskState};
 use super::traces::{Trace, Traces, is_body_lost};
 use super::{has_gap, prefix};
 use crate::bucket::Bucket;
-use crate::codec::{Item, on_failure_byte};
-use crate::command::OnFailure;
+use crate::codec::{RawTask, on_failure_byte};
+use crate::command::OnDependencyFailure;
 use crate::fair::Groups;
 use crate::lifecycle::Status;
 use crate::lifecycle::index::{FoundTask, put_state};
-use crate::lifecycle::retention::Finished;
-use crate::rows::{Member, OwnedTexts, State, key, read_body};
-use crate::workflow::dependencies::{Ending, read_edge};
-use crate::workflow::unique_keys::{Holder, holder};
-use crate::{Owner, ReplicaFault};
+use crate::lifecycle::retention::FinishedRow;
+use crate::rows::{GroupMember, OwnedTexts, State, key, read_body};
+use crate::workflow::dependencies::{DependencyOutcome, read_edge};
+use crate::workflow::unique_keys::{KeyHolder, holder};
+use crate::{LeaseOwner, ReplicaFault};
 
 /// A bucket whose tasks are being added.
 struct Indexer<'b> {
@@ -102,7 +102,12 @@ impl Indexer<'_> {
         Ok(())
     }
 
-    fn add(&mut self, rows: &mut dyn DamagedRows, id: TaskId, item: &Item<'_>) -> Result<(), ReplicaFault> {
+    fn add(
+        &mut self,
+        rows: &mut dyn DamagedRows,
+        id: TaskId,
+        item: &RawTask<'_>,
+    ) -> Result<(), ReplicaFault> {
         let trace = self.traces.tasks.remove(&id).unwrap_or_default();
         let (mut state, texts, is_guess) = self.take_state(rows, id, item, &trace)?;
 
@@ -154,7 +159,7 @@ impl Indexer<'_> {
         &self,
         rows: &mut dyn DamagedRows,
         id: TaskId,
-        item: &Item<'_>,
+        item: &RawTask<'_>,
         trace: &Trace,
     ) -> Result<(State, OwnedTexts, bool), ReplicaFault> {
         let pristine = State::pristine(id, item);
@@ -184,7 +189,7 @@ impl Indexer<'_> {
     }
 
     /// Corrects a state that is new or outdated by what the indexes have said.
-    fn guess(&self, state: &mut State, item: &Item<'_>, trace: &Trace) {
+    fn guess(&self, state: &mut State, item: &RawTask<'_>, trace: &Trace) {
         let was_dead = state.phase() == TaskState::Dead;
         let otherwise =
             if state.revision == 0 && item.after.is_some() { TaskState::Blocked } else { state.phase() };
@@ -225,7 +230,7 @@ impl Indexer<'_> {
     ) -> Result<(), ReplicaFault> {
         let earlier = holder(rows, state.queue, name)?.filter(|holder| holder.is_open());
         let mut partner = None;
-        for other in earlier.into_iter().flat_map(|Holder { id, next, .. }| [Some(id), next]).flatten() {
+        for other in earlier.into_iter().flat_map(|KeyHolder { id, next, .. }| [Some(id), next]).flatten() {
             let Some(found) = self.bucket.find(rows, other)? else { continue };
             let phases = [found.state.phase(), state.phase()];
             let can_share = phases.iter().any(|phase| self.bucket.can_have_next(*phase))
@@ -259,7 +264,7 @@ impl Indexer<'_> {
         &mut self,
         rows: &mut dyn DamagedRows,
         id: TaskId,
-        item: &Item<'_>,
+        item: &RawTask<'_>,
         state: &mut State,
     ) -> Result<(), ReplicaFault> {
         let bucket = self.bucket.id;
@@ -268,7 +273,7 @@ impl Indexer<'_> {
             false => key::linked_edge(bucket, predecessor, id),
         };
         let predecessors: BTreeSet<_> = item.after.iter().flat_map(|after| after.awaited()).collect();
-        let policy = on_failure_byte(item.after.map_or(OnFailure::Run, |after| after.on_failure));
+        let policy = on_failure_byte(item.after.map_or(OnDependencyFailure::Run, |after| after.on_failure));
         let is_certain = |row: &Vec<u8>| self.edges.contains_key(row) && !rows.is_doubtful(row);
         let certain = predecessors.iter().copied().map(row_of).filter(is_certain).count();
         let has_all = certain > 0 && certain == state.blockers() as usize;
@@ -302,7 +307,7 @@ impl Indexer<'_> {
         &mut self,
         rows: &mut dyn DamagedRows,
         id: TaskId,
-        item: &Item<'_>,
+        item: &RawTask<'_>,
         state: &mut State,
         texts: &OwnedTexts,
     ) -> Result<(), ReplicaFault> {
@@ -335,9 +340,9 @@ impl Indexer<'_> {
                     let groups = queue.groups.get_or_insert_with(|| {
                         Box::new(Groups::new(queue.effective.ageing, time.ahead_ms()))
                     });
-                    state.member = Member::Leased(groups.count_leased(name, limits, time.elapsed)?);
+                    state.member = GroupMember::Leased(groups.count_leased(name, limits, time.elapsed)?);
                 }
-                let owner = self.traces.owners.get(&id).copied().unwrap_or(Owner::NONE);
+                let owner = self.traces.owners.get(&id).copied().unwrap_or(LeaseOwner::NONE);
                 bucket.start_lease(rows, id, state, owner, false)?;
             }
             TaskState::Blocked => queue.stats.blocked += 1,
@@ -347,7 +352,7 @@ impl Indexer<'_> {
                 queue.stats.finished += 1;
                 rows.put(
                     &key::finished(state.queue, state.retained_from(), id),
-                    &Finished::of(state).write(),
+                    &FinishedRow::of(state).write(),
                 );
             }
         }
@@ -377,7 +382,12 @@ impl Indexer<'_> {
                 && !is_body_lost(rows, task)?
                 && !self.bucket.is_outcome_forgotten(rows, task)?
             {
-                return self.bucket.notify_dependents(rows, predecessor, predecessor.queue(), Ending::Done);
+                return self.bucket.notify_dependents(
+                    rows,
+                    predecessor,
+                    predecessor.queue(),
+                    DependencyOutcome::Done,
+                );
             }
             if dependent.bucket() != self.bucket.id {
                 self.note(
@@ -385,14 +395,14 @@ impl Indexer<'_> {
                     task,
                     "counts as failed, which can cancel tasks of other queues that wait for it",
                 );
-            } else if read_edge(value)? != OnFailure::Run {
+            } else if read_edge(value)? != OnDependencyFailure::Run {
                 self.note(
                     "task-cancelled",
                     dependent,
                     &format!("is cancelled with all that depend on it, because it waits for {task}"),
                 );
             }
-            self.bucket.notify_dependents(rows, predecessor, predecessor.queue(), Ending::Failed)
+            self.bucket.notify_dependents(rows, predecessor, predecessor.queue(), DependencyOutcome::Failed)
         })
     }
 

@@ -7,10 +7,10 @@ use z4_types::{BucketId, BucketSet, Millis, QueueName, TaskId, TaskState};
 
 use super::prefix;
 use crate::groups::chunks;
-use crate::lifecycle::retention::Finished;
-use crate::rows::{LeaseRow, RecentRow, Scheduled, State, key, read_queue_id};
-use crate::workflow::unique_keys::Holder;
-use crate::{Machine, Owner, ReplicaFault};
+use crate::lifecycle::retention::FinishedRow;
+use crate::rows::{LeaseRow, RecentRow, ScheduledRow, State, key, read_queue_id};
+use crate::workflow::unique_keys::KeyHolder;
+use crate::{LeaseOwner, ReplicaFault, TaskMachine};
 
 /// What is known about one task.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub(super) struct Trace {
 pub(super) struct Traces {
     pub(super) tasks: BTreeMap<TaskId, Trace>,
     /// Who has each leased task, doubtful or not. Only the lease rows know that.
-    pub(super) owners: BTreeMap<TaskId, Owner>,
+    pub(super) owners: BTreeMap<TaskId, LeaseOwner>,
 }
 
 /// Returns the tasks of a queue that have no body any more, as far as other rows name them. Changes nothing.
@@ -66,7 +66,7 @@ impl Traces {
         })?;
         rows.each(&prefix(b'H', bucket), &mut |rows, row, value| {
             let (_, id) = key::read_finished(row)?;
-            let Finished { phase, deliver_at, .. } = Finished::read(value)?;
+            let FinishedRow { phase, deliver_at, .. } = FinishedRow::read(value)?;
             this.note(rows, row, id, |trace| trace.enter(phase, Some(deliver_at)));
             Ok(())
         })?;
@@ -97,7 +97,7 @@ impl Traces {
         }
 
         rows.each(&prefix(b'K', bucket), &mut |rows, row, value| {
-            let holder = Holder::read(value)?;
+            let holder = KeyHolder::read(value)?;
             let name = key::read_task_key(row)?;
             for id in holder.is_open().then_some(holder.id).into_iter().chain(holder.next) {
                 this.note(rows, row, id, |trace| trace.key = Some(name.to_owned()));
@@ -109,7 +109,7 @@ impl Traces {
 
     fn read_lines(&mut self, rows: &mut dyn DamagedRows, bucket: BucketId) -> Result<(), ReplicaFault> {
         // The row of a group's first task can still list tasks that have gone. Only the group knows which.
-        let machine = Machine::open_some(rows, &BucketSet::from_iter([bucket])).ok();
+        let machine = TaskMachine::open_some(rows, &BucketSet::from_iter([bucket])).ok();
         let groups = machine.as_ref().and_then(|machine| machine.bucket(bucket));
         rows.each(&prefix(b'F', bucket), &mut |rows, row, value| {
             chunks::read_row(row, value, &mut |line, (at, id), scheduled| {
@@ -126,7 +126,7 @@ impl Traces {
 
         rows.each(&prefix(b'S', bucket), &mut |rows, row, value| {
             let (at, id) = key::read_schedule(row)?;
-            let scheduled = Scheduled::read(value)?;
+            let scheduled = ScheduledRow::read(value)?;
             self.note(rows, row, id, |trace| trace.wait(at, scheduled));
             Ok(())
         })
@@ -144,7 +144,7 @@ impl Traces {
 }
 
 impl Trace {
-    fn wait(&mut self, next_try: Millis, scheduled: Scheduled) {
+    fn wait(&mut self, next_try: Millis, scheduled: ScheduledRow) {
         self.phase = Some(TaskState::Waiting);
         self.next_try = Some(next_try);
         self.is_pristine = !scheduled.has_state;

@@ -21,18 +21,18 @@
 
 mod watches;
 
-pub(crate) use watches::{Slots, read_watch};
+pub(crate) use watches::{ScheduleWatches, read_watch};
 
 use z4_machine::ReadExt as _;
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
 use z4_types::{Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::queue::paused::Paused;
+use crate::queue::paused::PauseInfo;
 use crate::rows::head::locate;
-use crate::rows::key::{self, Waits};
+use crate::rows::key::{self, SlotTrigger};
 use crate::rows::{Definition, Progress, write_definition, write_fate};
-use crate::schedule::{DueSlot, Schedule, SlotFate};
+use crate::schedule::{DueSchedule, Schedule, ScheduleSlotOutcome};
 use crate::{ReplicaFault, RowReader, RowStore};
 
 /// Returns whether a task in this state still has to be done: it is waiting, blocked or leased.
@@ -65,7 +65,7 @@ impl Bucket {
         store: &dyn RowReader,
         now: Millis,
         limit: usize,
-    ) -> Result<Vec<DueSlot>, ReplicaFault> {
+    ) -> Result<Vec<DueSchedule>, ReplicaFault> {
         if self.next_slot(store)?.is_none_or(|at| at > now) {
             return Ok(Vec::new());
         }
@@ -81,12 +81,12 @@ impl Bucket {
         let due = found.into_iter().map(|(slot, number, waits, name)| {
             let value = definition_row(store, number, &name)?;
             let Definition { etag, schedule, .. } = Definition::read(&value)?;
-            Ok(DueSlot {
+            Ok(DueSchedule {
                 queue: self.queue(number)?.name.clone(),
                 name,
                 etag,
                 slot,
-                buffered: waits == Waits::Released,
+                buffered: waits == SlotTrigger::Released,
                 cron: schedule.cron.to_owned(),
                 zone: schedule.zone.to_owned(),
                 anchor: schedule.anchor,
@@ -131,7 +131,7 @@ impl Bucket {
         (number, name): (u32, &str),
         etag: u64,
         created_at: Millis,
-        paused: Option<&Paused>,
+        paused: Option<&PauseInfo>,
         schedule: &Schedule,
     ) {
         self.buffer.clear();
@@ -149,10 +149,10 @@ impl Bucket {
         next: Option<Millis>,
     ) {
         if let Some(before) = std::mem::replace(&mut progress.next, next) {
-            self.remove_slot(store, before, number, Waits::Next, name);
+            self.remove_slot(store, before, number, SlotTrigger::Next, name);
         }
         if let Some(next) = next {
-            self.add_slot(store, next, number, Waits::Next, name);
+            self.add_slot(store, next, number, SlotTrigger::Next, name);
         }
     }
 
@@ -185,7 +185,7 @@ impl Bucket {
                 self.slots.watched.remove(&watched);
                 store.delete(&key::watch(watched));
             }
-            None => self.remove_slot(store, slot, number, Waits::Released, name),
+            None => self.remove_slot(store, slot, number, SlotTrigger::Released, name),
         }
     }
 
@@ -205,7 +205,7 @@ impl Bucket {
             progress.watched = None;
             self.slots.watched.remove(&ended);
             store.delete(&key::watch(ended));
-            self.add_slot(store, slot, number, Waits::Released, name);
+            self.add_slot(store, slot, number, SlotTrigger::Released, name);
         }
     }
 
@@ -239,7 +239,7 @@ impl Bucket {
         name: &str,
         progress: &mut Progress,
         slot: Millis,
-        fate: &SlotFate,
+        fate: &ScheduleSlotOutcome,
     ) {
         let now = self.time().wall;
         if let Some(queue) = self.queues.get_mut(number) {
@@ -281,12 +281,26 @@ impl Bucket {
         Ok(first.transpose()?)
     }
 
-    fn add_slot(&mut self, store: &mut dyn RowStore, at: Millis, number: u32, waits: Waits, name: &str) {
+    fn add_slot(
+        &mut self,
+        store: &mut dyn RowStore,
+        at: Millis,
+        number: u32,
+        waits: SlotTrigger,
+        name: &str,
+    ) {
         store.put(&key::slot(at, number, waits, name), &[]);
         self.slots.head.get_mut().inserted((at.0, 0));
     }
 
-    fn remove_slot(&mut self, store: &mut dyn RowStore, at: Millis, number: u32, waits: Waits, name: &str) {
+    fn remove_slot(
+        &mut self,
+        store: &mut dyn RowStore,
+        at: Millis,
+        number: u32,
+        waits: SlotTrigger,
+        name: &str,
+    ) {
         store.delete(&key::slot(at, number, waits, name));
         self.slots.head.get_mut().deleted((at.0, 0));
     }

@@ -6,8 +6,8 @@ use z4_types::limits::{
 };
 use z4_types::{DurationMs, QueueName};
 
-use super::{Breaker, Patch, Policies, Rate, Settings};
-use crate::command::Invalid;
+use super::{BreakerSettings, Policies, QueueSettings, RateLimit, SettingsPatch};
+use crate::command::InvalidField;
 use crate::fair::WEIGHT_MAX;
 use crate::task::check::{check_kept, check_retry, check_span, check_time_limit, invalid};
 
@@ -22,7 +22,7 @@ const BREAKER_MS_MAX: u64 = 24 * 3_600 * 1_000;
 const EVENTS_MAX: u64 = 100_000_000;
 
 /// Checks a limit on the number of tasks. It must not be 0, because no task would ever run.
-pub(super) fn check_limit(field: &'static str, limit: Option<u64>) -> Result<(), Invalid> {
+pub(super) fn check_limit(field: &'static str, limit: Option<u64>) -> Result<(), InvalidField> {
     match limit {
         Some(0) => invalid(
             field,
@@ -33,8 +33,8 @@ pub(super) fn check_limit(field: &'static str, limit: Option<u64>) -> Result<(),
     }
 }
 
-pub(super) fn check_rate(fields: [&'static str; 2], rate: Option<Rate>) -> Result<(), Invalid> {
-    let Some(Rate { billionths, burst }) = rate else { return Ok(()) };
+pub(super) fn check_rate(fields: [&'static str; 2], rate: Option<RateLimit>) -> Result<(), InvalidField> {
+    let Some(RateLimit { billionths, burst }) = rate else { return Ok(()) };
     check_limit(fields[0], Some(billionths))?;
     if billionths > RATE_MAX * 1_000_000_000 {
         return invalid(fields[0], format!("is more than {} a second; clear it for no limit", RATE_MAX));
@@ -45,7 +45,7 @@ pub(super) fn check_rate(fields: [&'static str; 2], rate: Option<Rate>) -> Resul
     Ok(())
 }
 
-pub(super) fn check_weight(field: &'static str, weight: Option<u32>) -> Result<(), Invalid> {
+pub(super) fn check_weight(field: &'static str, weight: Option<u32>) -> Result<(), InvalidField> {
     match weight {
         Some(0) => invalid(field, "is 0, so the group would never get a turn; give 1 or more".into()),
         Some(weight) if weight > WEIGHT_MAX => invalid(field, format!("is {weight}; give 1 to {WEIGHT_MAX}")),
@@ -53,7 +53,7 @@ pub(super) fn check_weight(field: &'static str, weight: Option<u32>) -> Result<(
     }
 }
 
-fn check_breaker(breaker: &Breaker) -> Result<(), Invalid> {
+fn check_breaker(breaker: &BreakerSettings) -> Result<(), InvalidField> {
     if breaker.deliveries == 0 {
         return invalid("breaker.min_deliveries", "is 0; give 1 or more".into());
     }
@@ -71,12 +71,12 @@ fn check_breaker(breaker: &Breaker) -> Result<(), Invalid> {
     Ok(())
 }
 
-impl Settings {
+impl QueueSettings {
     /// Checks the values of all fields that are set.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         if let Some(span) = self.lease_duration
             && !(LEASE_MS_MIN..=LEASE_MS_MAX).contains(&span.0)
         {
@@ -143,7 +143,7 @@ impl Settings {
         Ok(())
     }
 
-    fn check_labels(&self) -> Result<(), Invalid> {
+    fn check_labels(&self) -> Result<(), InvalidField> {
         let Some(labels) = &self.labels else { return Ok(()) };
         let bytes: usize = labels.iter().map(|(name, value)| name.len() + value.len()).sum();
         if labels.len() > QUEUE_LABELS_MAX || bytes > QUEUE_LABELS_BYTES_MAX {
@@ -159,13 +159,13 @@ impl Settings {
         Ok(())
     }
 
-    fn check_groups(&self) -> Result<(), Invalid> {
+    fn check_groups(&self) -> Result<(), InvalidField> {
         check_limit("group.concurrency", self.group_concurrency.map(u64::from))?;
         check_rate(["group.rate.per_second", "group.rate.burst"], self.group_rate)?;
         check_weight("group.weight", self.group_weight)
     }
 
-    fn check_reasons(&self) -> Result<(), Invalid> {
+    fn check_reasons(&self) -> Result<(), InvalidField> {
         let Some(reasons) = &self.non_retryable else { return Ok(()) };
         if reasons.len() > NON_RETRYABLE_MAX {
             return invalid(
@@ -188,12 +188,12 @@ impl Settings {
     }
 }
 
-impl Patch {
+impl SettingsPatch {
     /// Checks the values of all fields that the change sets.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         self.set.check()
     }
 }
@@ -202,8 +202,8 @@ impl Policies {
     /// Checks the pattern and the settings of each policy.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         if self.list.len() > POLICIES_MAX {
             return invalid(
                 "policies",
@@ -215,7 +215,7 @@ impl Policies {
         }
         for (pattern, settings) in &self.list {
             check_pattern(pattern)?;
-            settings.check().map_err(|Invalid { field, problem }| Invalid {
+            settings.check().map_err(|InvalidField { field, problem }| InvalidField {
                 field,
                 problem: format!("{problem} (in the policy of {pattern:?})"),
             })?;
@@ -227,8 +227,8 @@ impl Policies {
 /// Checks the pattern of a policy. It must be the name of a queue, or a prefix that ends in `/*`, or `*`.
 ///
 /// # Errors
-/// Returns `Invalid`, which names the field and says how to fix it.
-pub fn check_pattern(pattern: &str) -> Result<(), Invalid> {
+/// Returns `InvalidField`, which names the field and says how to fix it.
+pub fn check_pattern(pattern: &str) -> Result<(), InvalidField> {
     let levels = pattern.strip_suffix('*').unwrap_or(pattern);
     if levels.contains('*') || (levels.len() < pattern.len() && !levels.is_empty() && !levels.ends_with('/'))
     {
@@ -253,26 +253,27 @@ pub fn check_pattern(pattern: &str) -> Result<(), Invalid> {
 mod tests {
     use super::super::Retention;
     use super::*;
-    use crate::command::Retry;
+    use crate::command::RetryPolicy;
 
     #[track_caller]
-    fn refused(field: &str, change: impl FnOnce(&mut Settings)) {
-        let mut set = Settings::default();
+    fn refused(field: &str, change: impl FnOnce(&mut QueueSettings)) {
+        let mut set = QueueSettings::default();
         change(&mut set);
-        let invalid = Patch { set, ..Patch::default() }.check().expect_err("the change breaks a limit");
+        let invalid =
+            SettingsPatch { set, ..SettingsPatch::default() }.check().expect_err("the change breaks a limit");
         assert_eq!(invalid.field, field, "{invalid}");
     }
 
     #[test]
     fn every_limit_of_settings_is_checked_and_named() {
-        let rate = |billionths, burst| Some(Rate { billionths, burst });
+        let rate = |billionths, burst| Some(RateLimit { billionths, burst });
         let breaker = |deliveries, failure_percent, window, cool_down| {
             let (window, cool_down) = (DurationMs(window), DurationMs(cool_down));
-            Some(Breaker { deliveries, failure_percent, window, cool_down })
+            Some(BreakerSettings { deliveries, failure_percent, window, cool_down })
         };
         refused("lease_duration", |s| s.lease_duration = Some(DurationMs(99)));
         refused("retry.jitter_percent", |s| {
-            s.retry = Some(Retry { jitter_percent: 101, ..Retry::default() })
+            s.retry = Some(RetryPolicy { jitter_percent: 101, ..RetryPolicy::default() })
         });
         refused("max_attempts", |s| s.max_attempts = Some(0));
         refused("non_retryable", |s| s.non_retryable = Some(vec!["x".into(); 65]));
@@ -303,7 +304,7 @@ mod tests {
     #[test]
     fn patterns_are_names_or_levels_that_end_in_a_star() {
         let check = |pattern: &str| {
-            let list = [(pattern.to_owned(), Settings::default())].into();
+            let list = [(pattern.to_owned(), QueueSettings::default())].into();
             Policies { version: 1, list, ..Policies::default() }.check()
         };
         for good in ["*", "acme/*", "acme/mail", "acme/mail/*", "/*"] {
@@ -312,7 +313,8 @@ mod tests {
         for bad in ["", "acme*", "**", "a/*/b", "acme/**", "a\tb", &"x".repeat(256)] {
             assert_eq!(check(bad).expect_err(bad).field, "pattern");
         }
-        let list = [("a/*".to_owned(), Settings { max_attempts: Some(0), ..Settings::default() })].into();
+        let list =
+            [("a/*".to_owned(), QueueSettings { max_attempts: Some(0), ..QueueSettings::default() })].into();
         let invalid = Policies { version: 1, list, ..Policies::default() }.check().expect_err("0 attempts");
         assert!(invalid.to_string().contains("a/*"), "{invalid}");
     }

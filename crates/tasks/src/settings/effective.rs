@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use z4_types::limits::{LEASE_MS_DEFAULT, MAX_ATTEMPTS_DEFAULT, RECENT_MS_MAX, RECENT_TASKS_MAX};
 use z4_types::{DurationMs, Priority, QueueName};
 
-use super::{Breaker, Rate, Retention, Settings};
-use crate::command::Retry;
+use super::{BreakerSettings, QueueSettings, RateLimit, Retention};
+use crate::command::RetryPolicy;
 
 /// With the default back-off, a receiver can be down for a day.
 const WEBHOOK_ATTEMPTS: u32 = 40;
@@ -17,11 +17,11 @@ const WEBHOOK_HOSTS_CONCURRENCY: u32 = 256;
 
 /// The settings that apply to a queue. `None` means no limit, or that the feature is off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Effective {
+pub struct EffectiveSettings {
     /// Default lease duration, for consumers that do not ask for one.
     pub lease_duration: DurationMs,
     /// How failed tasks are tried again.
-    pub retry: Retry,
+    pub retry: RetryPolicy,
     /// After how many failures a task is dead.
     pub max_attempts: u32,
     /// Error messages after which a task is dead at once.
@@ -36,13 +36,13 @@ pub struct Effective {
     /// are refused.
     pub max_backlog: Option<u64>,
     /// How many tasks the whole queue may deliver per second.
-    pub rate: Option<Rate>,
+    pub rate: Option<RateLimit>,
     /// How many tasks of the whole queue may be leased at the same time.
     pub concurrency: Option<u32>,
     /// How many tasks of each group may be leased at the same time.
     pub group_concurrency: Option<u32>,
     /// How many tasks of each group may be delivered per second.
-    pub group_rate: Option<Rate>,
+    pub group_rate: Option<RateLimit>,
     /// The share of each group when several groups have due tasks: with weight 2, a group gets twice as many
     /// deliveries as with 1.
     pub group_weight: u32,
@@ -51,7 +51,7 @@ pub struct Effective {
     /// How long a task must wait to become more urgent by one step of priority.
     pub ageing: Option<DurationMs>,
     /// The circuit breaker: when the queue is paused automatically because most deliveries fail.
-    pub breaker: Option<Breaker>,
+    pub breaker: Option<BreakerSettings>,
     /// How many life-cycle events of its tasks the queue keeps.
     pub events: u64,
     /// How long one attempt may take.
@@ -73,8 +73,8 @@ impl Retention {
     pub const OF_RECENT: Self = Self { age: DurationMs(RECENT_MS_MAX), count: Some(RECENT_TASKS_MAX) };
 }
 
-impl From<Settings> for Effective {
-    fn from(mut settings: Settings) -> Self {
+impl From<QueueSettings> for EffectiveSettings {
+    fn from(mut settings: QueueSettings) -> Self {
         let webhook_timeout =
             settings.has_webhook().then(|| settings.webhook_timeout.unwrap_or(WEBHOOK_TIMEOUT));
         if settings.has_webhook() {

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use z4_types::QueueName;
 
 use super::check::{check_limit, check_rate, check_weight};
-use super::{Effective, Rate, Value};
+use super::{EffectiveSettings, RateLimit, Value};
 use crate::codec::{ByteReader, MalformedBytes};
-use crate::command::Invalid;
+use crate::command::InvalidField;
 use crate::fair::{GroupLimits, Limits};
 use crate::task::check::check_group;
 
@@ -22,7 +22,7 @@ pub struct GroupSettings {
     /// How many tasks of the group may be leased at the same time.
     pub concurrency: Option<u32>,
     /// How many tasks of the group may be delivered per second.
-    pub rate: Option<Rate>,
+    pub rate: Option<RateLimit>,
 }
 
 /// A set of fields of [`GroupSettings`], one bit each.
@@ -80,8 +80,8 @@ impl GroupSettings {
     /// Checks the values of all settings that are set.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         check_weight("weight", self.weight)?;
         check_limit("concurrency", self.concurrency.map(u64::from))?;
         check_rate(["rate.per_second", "rate.burst"], self.rate)
@@ -123,12 +123,12 @@ impl GroupSettings {
             weight: if has(GroupFields::WEIGHT) { Some(u32::read(reader)?) } else { None },
             serial: if has(GroupFields::SERIAL) { Some(bool::read(reader)?) } else { None },
             concurrency: if has(GroupFields::CONCURRENCY) { Some(u32::read(reader)?) } else { None },
-            rate: if has(GroupFields::RATE) { Some(Rate::read(reader)?) } else { None },
+            rate: if has(GroupFields::RATE) { Some(RateLimit::read(reader)?) } else { None },
         })
     }
 }
 
-impl Effective {
+impl EffectiveSettings {
     /// Returns the limits of the queue as a whole.
     pub(crate) fn limits(&self) -> Limits {
         Limits { concurrency: self.concurrency, rate: self.rate }
@@ -181,8 +181,8 @@ impl SetGroup {
     /// Checks the name of the group and its new settings.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         check_group("group", &self.group)?;
         self.patch.set.check()
     }

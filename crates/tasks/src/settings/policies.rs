@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Effective, Settings};
+use super::{EffectiveSettings, QueueSettings};
 use crate::codec::{ByteReader, MalformedBytes, put_len, put_long_text, put_u64};
 
 /// The policies of a cluster: settings for all queues whose names match a pattern. Every shard has a copy.
@@ -19,7 +19,7 @@ pub struct Policies {
     /// ever set.
     pub version: u64,
     /// The settings of each policy, by the pattern that the names of queues must match.
-    pub list: BTreeMap<String, Settings>,
+    pub list: BTreeMap<String, QueueSettings>,
     /// Tokens and etags are above this number. A rescue or a restore raises it.
     pub floor: u64,
     /// Whether nothing is delivered and no schedule fires, as after a restore.
@@ -41,7 +41,7 @@ impl Policies {
     }
 
     /// Returns the policies that match the name of a queue, the most specific one first.
-    pub fn matching<'p>(&'p self, name: &'p str) -> impl Iterator<Item = (&'p str, &'p Settings)> {
+    pub fn matching<'p>(&'p self, name: &'p str) -> impl Iterator<Item = (&'p str, &'p QueueSettings)> {
         let levels = name.rmatch_indices('/').map(|(at, _)| at + 1).chain([0]);
         let below = levels.map(|end| format!("{}*", &name[..end]));
         std::iter::once(name.to_owned())
@@ -53,7 +53,7 @@ impl Policies {
     /// Returns the settings that apply to the queue `name`. `own` are the settings that somebody has made for the
     /// queue itself.
     #[must_use]
-    pub fn resolve(&self, name: &str, own: Option<&Settings>) -> Effective {
+    pub fn resolve(&self, name: &str, own: Option<&QueueSettings>) -> EffectiveSettings {
         let mut settings = own.cloned().unwrap_or_default();
         for (_, weaker) in self.matching(name) {
             settings.fill_from(weaker);
@@ -87,7 +87,7 @@ impl Policies {
         let mut list = BTreeMap::new();
         for _ in 0..reader.u32("policies count")? {
             let pattern = reader.long_text("policy pattern")?.to_owned();
-            list.insert(pattern, Settings::read(reader)?);
+            list.insert(pattern, QueueSettings::read(reader)?);
         }
         Ok(Self { version, list, floor, is_held: flags & IS_HELD != 0, recent_bytes })
     }
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     fn policies(patterns: &[(&str, u32)]) -> Policies {
-        let settings = |max| Settings { max_attempts: Some(max), ..Settings::default() };
+        let settings = |max| QueueSettings { max_attempts: Some(max), ..QueueSettings::default() };
         let list = patterns.iter().map(|(pattern, max)| ((*pattern).to_owned(), settings(*max)));
         Policies { version: 1, list: list.collect(), ..Policies::default() }
     }
@@ -118,9 +118,9 @@ mod tests {
     #[test]
     fn each_field_is_looked_for_on_its_own() {
         let mut policies = policies(&[("*", 1)]);
-        let events = Settings { events: Some(9), ..Settings::default() };
+        let events = QueueSettings { events: Some(9), ..QueueSettings::default() };
         policies.list.insert("acme/*".into(), events);
-        let own = Settings { group_weight: Some(5), ..Settings::default() };
+        let own = QueueSettings { group_weight: Some(5), ..QueueSettings::default() };
         let effective = policies.resolve("acme/x", Some(&own));
         assert_eq!((effective.group_weight, effective.events, effective.max_attempts), (5, 9, 1));
     }

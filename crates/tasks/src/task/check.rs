@@ -13,7 +13,7 @@ use z4_types::limits::{
 };
 use z4_types::{DurationMs, Millis, labels};
 
-use super::{Due, NewTask, OnConflict, Retry};
+use super::{DueTime, NewTask, OnKeyConflict, RetryPolicy};
 
 /// The longest duration that a caller can ask for. Anything longer than the calendar that z4 supports must be a
 /// mistake.
@@ -30,19 +30,19 @@ const MULTIPLIER_PERCENT_MAX: u32 = 10_000;
 /// gets into the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
-pub struct Invalid {
+pub struct InvalidField {
     /// The name of the field in the API, such as `payload` or `retry.max_delay`.
     pub field: &'static str,
     /// What is wrong with the value, and how to fix it.
     pub problem: String,
 }
 
-pub(crate) fn invalid(field: &'static str, problem: String) -> Result<(), Invalid> {
-    Err(Invalid { field, problem })
+pub(crate) fn invalid(field: &'static str, problem: String) -> Result<(), InvalidField> {
+    Err(InvalidField { field, problem })
 }
 
 /// Checks the time limit of a task or a queue.
-pub(crate) fn check_time_limit(limit: Option<DurationMs>) -> Result<(), Invalid> {
+pub(crate) fn check_time_limit(limit: Option<DurationMs>) -> Result<(), InvalidField> {
     match limit {
         Some(span) if span.0 < LEASE_MS_MIN => {
             invalid("time_limit", format!("is {span}; give 100 ms or more, or leave it out for no limit"))
@@ -53,7 +53,7 @@ pub(crate) fn check_time_limit(limit: Option<DurationMs>) -> Result<(), Invalid>
 }
 
 /// Checks for how long a task should be kept.
-pub(crate) fn check_kept(field: &'static str, span: Option<DurationMs>) -> Result<(), Invalid> {
+pub(crate) fn check_kept(field: &'static str, span: Option<DurationMs>) -> Result<(), InvalidField> {
     match span {
         Some(DurationMs(0)) => {
             invalid(field, "is 0; give a longer time, or leave it out for the default".into())
@@ -89,8 +89,8 @@ impl NewTask {
     /// Checks the task against all limits.
     ///
     /// # Errors
-    /// Returns `Invalid`, which names the field and says how to fix it.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Returns `InvalidField`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), InvalidField> {
         if self.payload.len() > PAYLOAD_BYTES_MAX {
             return invalid(
                 "payload",
@@ -110,7 +110,7 @@ impl NewTask {
             check_span("key_window", key.window)?;
             if let Some(span) = key.max_wait {
                 check_span("key_max_wait", span)?;
-                if key.on_conflict != OnConflict::Debounce {
+                if key.on_conflict != OnKeyConflict::Debounce {
                     return invalid(
                         "key_policy",
                         "must be debounce for a `key_max_wait`; choose that, or leave `key_max_wait` out"
@@ -118,7 +118,7 @@ impl NewTask {
                     );
                 }
             }
-            if key.on_conflict == OnConflict::Coalesce && !self.after.is_empty() {
+            if key.on_conflict == OnKeyConflict::Coalesce && !self.after.is_empty() {
                 return invalid(
                     "key_policy",
                     "is coalesce, which cannot be combined with `after`; leave `after` out, or choose another policy"
@@ -138,15 +138,15 @@ impl NewTask {
             );
         }
         match self.due {
-            Due::Now => {}
-            Due::At(at) if at > Millis::MAX_NAMEABLE => {
+            DueTime::Now => {}
+            DueTime::At(at) if at > Millis::MAX_NAMEABLE => {
                 return invalid(
                     "deliver_at",
                     "is after 9999-12-31T23:59:59.999Z, the latest time that z4 supports; give an earlier one".into(),
                 );
             }
-            Due::At(_) => {}
-            Due::After(delay) => check_span("delay", delay)?,
+            DueTime::At(_) => {}
+            DueTime::After(delay) => check_span("delay", delay)?,
         }
         if self.max_attempts == Some(0) {
             return invalid("max_attempts", "is 0; give 1 or more, or leave it out for the default".into());
@@ -162,7 +162,7 @@ impl NewTask {
                     "is 0, the task would expire at once; give a longer one or leave it out".into(),
                 );
             }
-            if let Due::After(delay) = self.due
+            if let DueTime::After(delay) = self.due
                 && delay >= ttl
             {
                 return invalid(
@@ -176,7 +176,7 @@ impl NewTask {
         Ok(())
     }
 
-    fn check_dead_letter_labels(&self) -> Result<(), Invalid> {
+    fn check_dead_letter_labels(&self) -> Result<(), InvalidField> {
         // A task that claims an earlier move gets no origin when it dies. Its copy would then pass for a direct push to
         // the dead-letter queue, and could redirect that queue's webhook.
         let claims_move = labels::get(&self.metadata, labels::DEAD_MOVES).is_some();
@@ -193,7 +193,7 @@ impl NewTask {
         Ok(())
     }
 
-    fn check_metadata(&self) -> Result<(), Invalid> {
+    fn check_metadata(&self) -> Result<(), InvalidField> {
         // The type has a limit of its own, and takes no room from the labels.
         let task_type = z4_types::task_type(&self.metadata);
         task_type.map_or(Ok(()), check_type)?;
@@ -249,7 +249,7 @@ impl NewTask {
     }
 }
 
-fn check_type(name: &str) -> Result<(), Invalid> {
+fn check_type(name: &str) -> Result<(), InvalidField> {
     if name.len() > TYPE_BYTES_MAX {
         return invalid(
             "type",
@@ -263,7 +263,7 @@ fn check_type(name: &str) -> Result<(), Invalid> {
 }
 
 /// Checks the name of a group.
-pub(crate) fn check_group(field: &'static str, group: &str) -> Result<(), Invalid> {
+pub(crate) fn check_group(field: &'static str, group: &str) -> Result<(), InvalidField> {
     if group.is_empty() {
         return invalid(field, "is empty; give it a name, or leave it out for no group".into());
     }
@@ -276,7 +276,7 @@ pub(crate) fn check_group(field: &'static str, group: &str) -> Result<(), Invali
     Ok(())
 }
 
-pub(crate) fn check_key(field: &'static str, name: &str) -> Result<(), Invalid> {
+pub(crate) fn check_key(field: &'static str, name: &str) -> Result<(), InvalidField> {
     match name.len() {
         0 => invalid(field, "is empty; give it a name or leave it out".into()),
         1..=KEY_BYTES_MAX => Ok(()),
@@ -284,7 +284,7 @@ pub(crate) fn check_key(field: &'static str, name: &str) -> Result<(), Invalid> 
     }
 }
 
-pub(crate) fn check_retry(retry: &Retry) -> Result<(), Invalid> {
+pub(crate) fn check_retry(retry: &RetryPolicy) -> Result<(), InvalidField> {
     check_span("retry.max_delay", retry.cap)?;
     if retry.initial > retry.cap {
         return invalid(
@@ -304,7 +304,7 @@ pub(crate) fn check_retry(retry: &Retry) -> Result<(), Invalid> {
     Ok(())
 }
 
-pub(crate) fn check_span(field: &'static str, span: DurationMs) -> Result<(), Invalid> {
+pub(crate) fn check_span(field: &'static str, span: DurationMs) -> Result<(), InvalidField> {
     if span > SPAN_MAX {
         return invalid(field, format!("is {span}; give at most {SPAN_MAX}"));
     }
@@ -314,7 +314,7 @@ pub(crate) fn check_span(field: &'static str, span: DurationMs) -> Result<(), In
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::Key;
+    use crate::task::UniqueKey;
     use bytes::Bytes;
 
     fn task() -> NewTask {
@@ -333,8 +333,8 @@ mod tests {
         assert_eq!(invalid.field, field, "{invalid}");
     }
 
-    fn retry(change: impl FnOnce(&mut Retry)) -> Option<Retry> {
-        let mut retry = Retry::default();
+    fn retry(change: impl FnOnce(&mut RetryPolicy)) -> Option<RetryPolicy> {
+        let mut retry = RetryPolicy::default();
         change(&mut retry);
         Some(retry)
     }
@@ -349,24 +349,24 @@ mod tests {
         refused("metadata", |t| t.metadata[0].0 = "b".into());
         refused("group", |t| t.group = Some(String::new()));
         refused("group", |t| t.group = Some("x".repeat(GROUP_NAME_BYTES_MAX + 1)));
-        refused("deliver_at", |t| t.due = Due::At(Millis(Millis::MAX_NAMEABLE.0 + 1)));
-        refused("delay", |t| t.due = Due::After(DurationMs(u64::MAX)));
+        refused("deliver_at", |t| t.due = DueTime::At(Millis(Millis::MAX_NAMEABLE.0 + 1)));
+        refused("delay", |t| t.due = DueTime::After(DurationMs(u64::MAX)));
         refused("max_attempts", |t| t.max_attempts = Some(0));
         refused("retry.initial_delay", |t| t.retry = retry(|r| r.cap = DurationMs(1)));
         refused("retry.max_delay", |t| t.retry = retry(|r| r.cap = DurationMs(u64::MAX)));
         refused("retry.multiplier_percent", |t| t.retry = retry(|r| r.multiplier_percent = 99));
         refused("retry.jitter_percent", |t| t.retry = retry(|r| r.jitter_percent = 101));
-        let key = |len: usize| Some(Box::new(Key { name: "k".repeat(len), ..Key::default() }));
+        let key = |len: usize| Some(Box::new(UniqueKey { name: "k".repeat(len), ..UniqueKey::default() }));
         refused("key", |t| t.key = key(0));
         refused("key", |t| t.key = key(KEY_BYTES_MAX + 1));
         refused("ttl", |t| t.ttl = Some(DurationMs(0)));
-        refused("ttl", |t| (t.ttl, t.due) = (Some(DurationMs(5)), Due::After(DurationMs(5))));
+        refused("ttl", |t| (t.ttl, t.due) = (Some(DurationMs(5)), DueTime::After(DurationMs(5))));
     }
 
     #[test]
     fn the_last_nameable_instant_and_the_exact_limits_are_accepted() {
         let mut task = task();
-        task.due = Due::At(Millis::MAX_NAMEABLE);
+        task.due = DueTime::At(Millis::MAX_NAMEABLE);
         task.payload = vec![0; PAYLOAD_BYTES_MAX].into();
         task.max_attempts = Some(1);
         assert_eq!(task.check(), Ok(()));

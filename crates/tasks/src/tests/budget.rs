@@ -10,15 +10,16 @@ use z4_types::{
 
 use super::cold::Cold;
 use crate::command::{
-    Command, EraseTasks, ErasureTarget, Import, Key, NewTask, OnConflict, Purge, SetMode, SetQueue,
-    Settlement, Target, Verdict,
+    Command, EraseTasks, ErasureTarget, ImportTasks, LeaseVerdict, NewTask, OnKeyConflict, PurgeQueue,
+    SetMode, SetQueue, Settlement, TargetTask, UniqueKey,
 };
 use crate::containment::meter::MeteredStore;
-use crate::outcome::{Outcome, Pick, Refusal};
+use crate::outcome::{CommandOutcome, CommandRefusal, LeasedTask};
 use crate::{
-    BatchStep, EntryBuilder, LinkAnswer, LinkStep, ListFilter, Machine, MemoryStore, Notice, Offer,
-    OpenBatch, Owner, Patch, Policies, RowId, RowReader, Scan, ScanPosition, Settings, Source, Standing,
-    batch_part, export, list, list_newest,
+    BatchCommand, DependencyLinkCommand, DependencyLinkResult, DependencyNotice, DependencyStatus,
+    EntryBuilder, HandOverOffer, HandOverSource, LeaseOwner, ListFilter, MemoryStore, OpenBatch, Policies,
+    QueueSettings, RowReader, ScanPosition, SettingsPatch, SourceRowId, TaskMachine, TaskScan, batch_part,
+    export, list, list_newest,
 };
 
 const MIB: u64 = 1 << 20;
@@ -27,7 +28,7 @@ const MANY: usize = 50;
 const ADVANCE: Command = Command::Advance { limit: 2_000 };
 
 struct Replicas {
-    machine: Machine,
+    machine: TaskMachine,
     rows: MemoryStore,
     cold: Cold,
     version: ClusterVersion,
@@ -39,7 +40,7 @@ struct Replicas {
 impl Replicas {
     fn new() -> Self {
         let rows = MemoryStore::new();
-        let machine = Machine::open(&rows).expect("is empty");
+        let machine = TaskMachine::open(&rows).expect("is empty");
         Self {
             machine,
             rows,
@@ -50,7 +51,7 @@ impl Replicas {
         }
     }
 
-    fn apply(&mut self, commands: &[Command]) -> Vec<Outcome> {
+    fn apply(&mut self, commands: &[Command]) -> Vec<CommandOutcome> {
         let mut entry = EntryBuilder::new(self.now).with_version(self.version);
         for command in commands {
             entry.push(command);
@@ -62,24 +63,24 @@ impl Replicas {
         self.work = rows.work();
         self.machine.check(&self.rows).expect("is consistent");
 
-        let mut reopened = Machine::open(&self.cold).expect("opens");
+        let mut reopened = TaskMachine::open(&self.cold).expect("opens");
         assert_eq!(reopened.apply(&mut self.cold, &entry).expect("applies"), outcomes);
         assert_eq!(reopened.entry_excess, self.machine.entry_excess);
         assert!(self.cold.rows.rows() == self.rows.rows(), "the replicas differ");
         outcomes
     }
 
-    fn run(&mut self, command: Command) -> Outcome {
+    fn run(&mut self, command: Command) -> CommandOutcome {
         self.apply(&[command]).remove(0)
     }
 
     fn push(&mut self, name: &str, tasks: impl IntoIterator<Item = NewTask>) -> Vec<TaskId> {
-        let Outcome::Created(made) = self.run(create(name, tasks)) else { panic!("a create") };
+        let CommandOutcome::Created(made) = self.run(create(name, tasks)) else { panic!("a create") };
         made.into_iter().map(|made| made.expect("is created").id).collect()
     }
 
-    fn lease(&mut self) -> Vec<Pick> {
-        let Outcome::Leased(leased) = self.run(lease()) else { panic!("a lease") };
+    fn lease(&mut self) -> Vec<LeasedTask> {
+        let CommandOutcome::Leased(leased) = self.run(lease()) else { panic!("a lease") };
         leased.picks
     }
 
@@ -109,7 +110,7 @@ fn lease() -> Command {
     Command::Lease {
         queue: queue("a"),
         consumer: String::new(),
-        owner: Owner::NONE,
+        owner: LeaseOwner::NONE,
         is_managed: false,
         in_runs: false,
         max: LEASE_TASKS_MAX,
@@ -118,25 +119,25 @@ fn lease() -> Command {
     }
 }
 
-fn keyed(number: usize, on_conflict: OnConflict) -> NewTask {
-    let key = Key { name: number.to_string(), on_conflict, ..Key::default() };
+fn keyed(number: usize, on_conflict: OnKeyConflict) -> NewTask {
+    let key = UniqueKey { name: number.to_string(), on_conflict, ..UniqueKey::default() };
     NewTask { key: Some(Box::new(key)), group: Some("g".into()), ..NewTask::default() }
 }
 
 /// Returns tasks of 1 MiB with the keys 0, 1 and so on.
 fn large(count: usize) -> impl Iterator<Item = NewTask> {
     let payload = bytes::Bytes::from(vec![0; MIB as usize]);
-    (0..count).map(move |number| NewTask { payload: payload.clone(), ..keyed(number, OnConflict::Fail) })
+    (0..count).map(move |number| NewTask { payload: payload.clone(), ..keyed(number, OnKeyConflict::Fail) })
 }
 
 fn run_now(id: TaskId, times: usize) -> Command {
-    Command::RunNow(vec![Target::id(id, None); times])
+    Command::RunNow(vec![TargetTask::id(id, None); times])
 }
 
 /// Returns how many elements were handled. All others must come after them.
 #[track_caller]
-fn handled<T>(results: &[Result<T, Refusal>]) -> usize {
-    let is_over = |result: &Result<T, Refusal>| matches!(result, Err(Refusal::OverBudget));
+fn handled<T>(results: &[Result<T, CommandRefusal>]) -> usize {
+    let is_over = |result: &Result<T, CommandRefusal>| matches!(result, Err(CommandRefusal::OverBudget));
     let count = results.iter().position(is_over).unwrap_or(results.len());
     assert!(results[count..].iter().all(is_over), "an element has overtaken another");
     count
@@ -147,10 +148,10 @@ fn keeping_a_large_task_does_not_read_it() {
     for version in [ClusterVersion::SECOND, ClusterVersion::THIRD] {
         let mut shard = Replicas { version, ..Replicas::new() };
         let metadata = vec![("z4.data.x".to_owned(), "é".repeat(700_000))];
-        let id = shard.push("a", [NewTask { metadata, ..keyed(0, OnConflict::Fail) }])[0];
+        let id = shard.push("a", [NewTask { metadata, ..keyed(0, OnKeyConflict::Fail) }])[0];
 
         assert_eq!(
-            shard.push("a", vec![keyed(0, OnConflict::Keep); BATCH_TASKS_MAX]),
+            shard.push("a", vec![keyed(0, OnKeyConflict::Keep); BATCH_TASKS_MAX]),
             vec![id; BATCH_TASKS_MAX]
         );
         assert!(shard.work < 32 * MIB, "{}", shard.work);
@@ -165,13 +166,13 @@ fn a_list_that_repeats_a_large_task_stops_from_the_third_version_on() {
         let id = shard.push("a", large(1))[0];
         let commands = [
             run_now(id, 500),
-            Command::Settle(vec![Settlement::new(id, LeaseToken(7), Verdict::Ack); 500]),
-            Command::CancelIf(vec![Target::id(id, Some(7)); 500]),
+            Command::Settle(vec![Settlement::new(id, LeaseToken(7), LeaseVerdict::Ack); 500]),
+            Command::CancelIf(vec![TargetTask::id(id, Some(7)); 500]),
         ];
         let counts = commands.map(|command| match shard.run(command) {
-            Outcome::MadeDue(results) => handled(&results),
-            Outcome::Settled(results) => handled(&results),
-            Outcome::Cancelled(results) => handled(&results),
+            CommandOutcome::MadeDue(results) => handled(&results),
+            CommandOutcome::Settled(results) => handled(&results),
+            CommandOutcome::Cancelled(results) => handled(&results),
             other => panic!("{other:?}"),
         });
         assert_eq!(counts, expected);
@@ -186,11 +187,13 @@ fn many_commands_share_a_budget_and_leave_leases_and_other_buckets_alone() {
     commands.extend([create("b", large(8)), lease()]);
 
     let outcomes = shard.apply(&commands);
-    let [.., Outcome::OverBudget, Outcome::Created(made), Outcome::Leased(leased)] = &outcomes[..] else {
+    let [.., CommandOutcome::OverBudget, CommandOutcome::Created(made), CommandOutcome::Leased(leased)] =
+        &outcomes[..]
+    else {
         panic!("the last push to `a` was not refused")
     };
     assert_eq!((handled(made), leased.picks.len()), (8, 1));
-    let created = outcomes[..500].iter().filter(|outcome| **outcome != Outcome::OverBudget).count();
+    let created = outcomes[..500].iter().filter(|outcome| **outcome != CommandOutcome::OverBudget).count();
     assert_eq!(shard.machine.totals().blocked, created as u64);
 }
 
@@ -201,7 +204,7 @@ fn many_buckets_do_not_multiply_the_budget() {
         Vec::from_iter((0..20).map(|number| run_now(shard.push(&format!("q{number}"), large(1))[0], 100)));
     commands.push(create("b", vec![NewTask::default(); 2_000]));
 
-    let Some(Outcome::Created(made)) = shard.apply(&commands).pop() else { panic!("a create") };
+    let Some(CommandOutcome::Created(made)) = shard.apply(&commands).pop() else { panic!("a create") };
     assert_eq!(handled(&made), 2_000);
     assert!(shard.work < 320 * MIB, "{}", shard.work);
 }
@@ -214,7 +217,7 @@ fn the_largest_ordinary_commands_have_next_to_no_excess() {
         payload: vec![0; 1_000].into(),
         request: Some(RequestId(number as u128)),
         ttl: Some(DurationMs(60_000)),
-        ..keyed(number, OnConflict::Fail)
+        ..keyed(number, OnKeyConflict::Fail)
     };
     let after = shard.push("a", (0..SETTLE_BATCH_MAX.max(AFTER_TASKS_MAX)).map(task));
     assert_eq!(shard.machine.entry_excess, 0);
@@ -223,8 +226,8 @@ fn the_largest_ordinary_commands_have_next_to_no_excess() {
 
     let mut acks = Vec::new();
     for outcome in shard.apply(&vec![lease(); 10]) {
-        let Outcome::Leased(leased) = outcome else { panic!("a lease") };
-        acks.extend(leased.picks.iter().map(|pick| Settlement::new(pick.id, pick.token, Verdict::Ack)));
+        let CommandOutcome::Leased(leased) = outcome else { panic!("a lease") };
+        acks.extend(leased.picks.iter().map(|pick| Settlement::new(pick.id, pick.token, LeaseVerdict::Ack)));
     }
     shard.run(Command::Settle(acks));
     assert_eq!(shard.machine.totals().acked, SETTLE_BATCH_MAX as u64);
@@ -233,18 +236,18 @@ fn the_largest_ordinary_commands_have_next_to_no_excess() {
 
 #[test]
 fn a_repeated_push_continues_where_it_has_stopped() {
-    for policy in [OnConflict::Replace, OnConflict::Debounce, OnConflict::Coalesce] {
+    for policy in [OnKeyConflict::Replace, OnKeyConflict::Debounce, OnKeyConflict::Coalesce] {
         let mut shard = Replicas::new();
         shard.push("a", large(MANY));
         let tasks = (0..MANY).map(|number| keyed(number, policy)).collect();
         let push = Command::Create { queue: queue("a"), request: Some(RequestId(1)), tasks };
 
-        let Outcome::Created(first) = shard.run(push.clone()) else { panic!("a create") };
+        let CommandOutcome::Created(first) = shard.run(push.clone()) else { panic!("a create") };
         let done = handled(&first);
         assert!(done < MANY);
         assert_eq!(shard.machine.totals().bytes, (MANY - done) as u64 * MIB);
 
-        let Outcome::Created(second) = shard.run(push) else { panic!("a create") };
+        let CommandOutcome::Created(second) = shard.run(push) else { panic!("a create") };
         assert!(first.iter().flatten().zip(second.iter().flatten()).all(|(one, other)| one.id == other.id));
         assert_eq!((shard.machine.totals().waiting, shard.machine.totals().bytes), (MANY as u64, 0));
     }
@@ -258,7 +261,9 @@ fn predecessors_that_exceed_a_budget_are_read_once_for_a_whole_push() {
     tasks[0].after = shard.push("a", [NewTask::default()]);
 
     let outcomes = shard.apply(&[create("a", tasks), create("a", [])]);
-    let [Outcome::Created(made), Outcome::OverBudget] = &outcomes[..] else { panic!("{outcomes:?}") };
+    let [CommandOutcome::Created(made), CommandOutcome::OverBudget] = &outcomes[..] else {
+        panic!("{outcomes:?}")
+    };
     assert_eq!(handled(made), 10);
 }
 
@@ -266,12 +271,12 @@ fn predecessors_that_exceed_a_budget_are_read_once_for_a_whole_push() {
 fn the_rest_of_an_offer_waits_instead_of_dying() {
     let mut shard = Replicas::new();
     shard.push("a", large(MANY));
-    let row = |number| (RowId { number: number as u64, tag: 0 }, keyed(number, OnConflict::Replace));
-    let source = Source::Bucket(BucketId::of_name("b"));
-    let offer = Offer { source, version: 0, queue: queue("a"), rows: (0..MANY).map(row).collect() };
+    let row = |number| (SourceRowId { number: number as u64, tag: 0 }, keyed(number, OnKeyConflict::Replace));
+    let source = HandOverSource::Bucket(BucketId::of_name("b"));
+    let offer = HandOverOffer { source, version: 0, queue: queue("a"), rows: (0..MANY).map(row).collect() };
 
-    let Outcome::Taken(taken) = shard.run(Command::Offer(Box::new(offer))) else { panic!("an offer") };
-    assert_eq!(taken.obstacle, Some(Refusal::OverBudget));
+    let CommandOutcome::Taken(taken) = shard.run(Command::Offer(Box::new(offer))) else { panic!("an offer") };
+    assert_eq!(taken.obstacle, Some(CommandRefusal::OverBudget));
     let totals = shard.machine.totals();
     assert_eq!((totals.cancelled, totals.dead), (taken.receipt.rows.len() as u64, 0));
 }
@@ -283,12 +288,14 @@ fn imports_and_links_stop_early() {
     let line = export(&shard.rows, &queue("a"), None).expect("reads").remove(0);
     let (_, past) = line.into_task(shard.now).expect("is valid");
     let tasks = vec![(NewTask::default(), past); 500];
-    let import = Import { queue: queue("a"), standings: [].into(), tasks };
+    let import = ImportTasks { queue: queue("a"), standings: [].into(), tasks };
 
-    let Outcome::Created(made) = shard.run(Command::Import(Box::new(import))) else { panic!("an import") };
+    let CommandOutcome::Created(made) = shard.run(Command::Import(Box::new(import))) else {
+        panic!("an import")
+    };
     assert_eq!((handled(&made), made.len()), (132, 500));
 
-    shard.run(Command::Link(LinkStep::Link(BucketId::of_name("b"), vec![id; 500])));
+    shard.run(Command::Link(DependencyLinkCommand::Link(BucketId::of_name("b"), vec![id; 500])));
     assert_eq!(shard.machine.totals().awaited, 132);
 }
 
@@ -298,12 +305,12 @@ fn a_purge_returns_a_cursor_for_the_rest() {
     shard.push("a", large(MANY));
     let before = shard.machine.next_id(&queue("a"));
     let purge = |after| {
-        Command::Purge(Purge { queue: queue("a"), states: TaskStates::ALL, before, limit: 1_000, after })
+        Command::Purge(PurgeQueue { queue: queue("a"), states: TaskStates::ALL, before, limit: 1_000, after })
     };
 
-    let Outcome::Purged(Ok(first)) = shard.run(purge(None)) else { panic!("a purge") };
+    let CommandOutcome::Purged(Ok(first)) = shard.run(purge(None)) else { panic!("a purge") };
     assert!(first.next.is_some());
-    let Outcome::Purged(Ok(second)) = shard.run(purge(first.next)) else { panic!("a purge") };
+    let CommandOutcome::Purged(Ok(second)) = shard.run(purge(first.next)) else { panic!("a purge") };
     assert_eq!((first.count + second.count, second.next), (MANY as u32, None));
 }
 
@@ -325,7 +332,10 @@ fn leases_end_in_several_entries_and_leave_room_for_commands() {
     shard.now = Millis(5_000);
 
     let outcomes = shard.apply(&[ADVANCE, create("a", [])]);
-    assert!(matches!(outcomes[..], [Outcome::Advanced { more: true, .. }, Outcome::Created(_)]));
+    assert!(matches!(
+        outcomes[..],
+        [CommandOutcome::Advanced { more: true, .. }, CommandOutcome::Created(_)]
+    ));
     shard.drain(&ADVANCE);
 }
 
@@ -337,9 +347,9 @@ fn a_lease_does_not_end_in_the_entry_that_refuses_its_renewal() {
     let id = shard.push("a", large(1))[0];
     shard.now = Millis(5_000);
 
-    let renew = Settlement::new(pick.id, pick.token, Verdict::Renew { ttl: DurationMs(1_000) });
+    let renew = Settlement::new(pick.id, pick.token, LeaseVerdict::Renew { ttl: DurationMs(1_000) });
     let outcomes = shard.apply(&[run_now(id, 500), Command::Settle(vec![renew]), ADVANCE]);
-    assert_eq!(outcomes[1], Outcome::Settled(vec![Err(Refusal::OverBudget)]));
+    assert_eq!(outcomes[1], CommandOutcome::Settled(vec![Err(CommandRefusal::OverBudget)]));
     assert_eq!(shard.machine.totals().leased, 1);
 }
 
@@ -357,13 +367,13 @@ fn a_notice_is_handled_only_when_all_followers_know_it() {
     let mut shard = Replicas::new();
     let task = shard.push("b", [NewTask::default()])[0];
     let tasks = large(2 * MANY).map(|one| NewTask { after: vec![task], ..one }).collect();
-    let standings = [(task, Standing::Open(5))].into();
+    let standings = [(task, DependencyStatus::Open(5))].into();
     shard.run(Command::CreateLinked { standings, queue: queue("a"), request: None, tasks });
 
-    let notice = Notice { task, to: BucketId::of_name("a"), link: 5, bound: 6, is_done: false };
+    let notice = DependencyNotice { task, to: BucketId::of_name("a"), link: 5, bound: 6, is_done: false };
     for handled in [vec![], vec![notice]] {
-        let outcome = shard.run(Command::Link(LinkStep::Notify(vec![notice])));
-        assert_eq!(outcome, Outcome::Linked(LinkAnswer::Handled(handled)));
+        let outcome = shard.run(Command::Link(DependencyLinkCommand::Notify(vec![notice])));
+        assert_eq!(outcome, CommandOutcome::Linked(DependencyLinkResult::Handled(handled)));
     }
     assert_eq!(shard.machine.totals().blocked, 0);
 }
@@ -380,14 +390,14 @@ fn a_batch_is_cancelled_in_several_entries() {
         tasks: Vec::new(),
         is_closed: false,
     };
-    let Outcome::BatchOpened(Ok(batch)) = shard.run(Command::OpenBatch(Box::new(open))) else {
+    let CommandOutcome::BatchOpened(Ok(batch)) = shard.run(Command::OpenBatch(Box::new(open))) else {
         panic!("a batch")
     };
     let metadata = vec![(labels::BATCH.to_owned(), batch.to_string())];
     shard.push("a", large(MANY).map(|task| NewTask { metadata: metadata.clone(), ..task }));
 
     let bucket = batch.bucket();
-    shard.drain(&Command::Batch(batch, BatchStep::Sweep { bucket, number: 1, cancels: true }));
+    shard.drain(&Command::Batch(batch, BatchCommand::Sweep { bucket, number: 1, cancels: true }));
     let part = batch_part(&shard.rows, bucket, batch).expect("reads").expect("exists");
     assert_eq!((part.counts.cancelled, part.sweep_from), (MANY as u64, None));
 }
@@ -401,7 +411,7 @@ fn pages_of_large_tasks_with_a_group_end_early_and_miss_nothing() {
     list(&rows, &queue("a"), ListFilter::OPEN, None, 1_000).expect("reads");
     assert!(rows.work() < 50 * MIB, "{}", rows.work());
 
-    let scan = Scan::of(&rows, &queue("a")).expect("reads").expect("exists");
+    let scan = TaskScan::of(&rows, &queue("a")).expect("reads").expect("exists");
     let page =
         scan.first(ScanPosition::at(Millis(0))..ScanPosition::at(Millis::NEVER), 1_000).expect("reads");
     assert!(page.is_full);
@@ -425,7 +435,10 @@ fn pages_of_large_tasks_with_a_group_end_early_and_miss_nothing() {
 fn an_erasure_reads_a_long_event_stream_in_portions_before_it_deletes() {
     let mut shard = Replicas::new();
     let queue = QueueName::new("mail").expect("valid");
-    let patch = Patch { set: Settings { events: Some(20_000), ..Settings::default() }, ..Patch::default() };
+    let patch = SettingsPatch {
+        set: QueueSettings { events: Some(20_000), ..QueueSettings::default() },
+        ..SettingsPatch::default()
+    };
     shard.run(Command::SetQueue(Box::new(SetQueue {
         queue: queue.clone(),
         mode: SetMode::Upsert,
@@ -434,13 +447,13 @@ fn an_erasure_reads_a_long_event_stream_in_portions_before_it_deletes() {
     })));
     shard.push("mail", vec![NewTask::default(); 5_000]);
     let mut ids = shard.push("mail", vec![NewTask::default(); 5_000]).split_off(4_500);
-    let key = Some(Box::new(Key { name: "secret".into(), ..Key::default() }));
+    let key = Some(Box::new(UniqueKey { name: "secret".into(), ..UniqueKey::default() }));
     ids.extend(shard.push("mail", [NewTask { key, ..NewTask::default() }]));
 
     let mut erase =
         EraseTasks { queue, targets: ids.into_iter().map(ErasureTarget::Task).collect(), next_event: 0 };
     for expected in [0, 500, 1] {
-        let Outcome::Erased(Ok(progress)) = shard.run(Command::Erase(erase.clone())) else {
+        let CommandOutcome::Erased(Ok(progress)) = shard.run(Command::Erase(erase.clone())) else {
             panic!("an erasure")
         };
         assert_eq!(progress.erased, expected);

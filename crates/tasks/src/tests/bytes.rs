@@ -5,27 +5,28 @@ use proptest::prelude::*;
 use z4_types::{DurationMs, LeaseToken, Millis, Priority, QueueName, RequestId, TaskId, TaskStates};
 
 use crate::command::{
-    Command, Due, Fire, Firing, Key, NewTask, OnConflict, OnFailure, Pause, PauseSchedule, Purge,
-    PurgeCursor, Retry, RunSchedule, SetGroup, SetMode, SetQueue, SetSchedule, Settlement, Target,
-    UpdateTask, Verdict, Which,
+    Command, DueTime, FireSchedule, LeaseVerdict, NewTask, OnDependencyFailure, OnKeyConflict, PauseQueue,
+    PauseSchedule, PurgeCursor, PurgeQueue, RetryPolicy, RunSchedule, ScheduleFiring, SetGroup, SetMode,
+    SetQueue, SetSchedule, Settlement, TargetTask, TaskRef, UniqueKey, UpdateTask,
 };
 use crate::{
-    Breaker, Fields, GroupFields, GroupPatch, GroupSettings, LinkStep, Notice, Overlap, Owner, Patch,
-    Policies, Rate, Retention, Schedule, Settings, Standing,
+    BreakerSettings, DependencyLinkCommand, DependencyNotice, DependencyStatus, GroupFields, GroupPatch,
+    GroupSettings, LeaseOwner, OverlapPolicy, Policies, QueueSettings, RateLimit, Retention, Schedule,
+    SettingFields, SettingsPatch,
 };
-use crate::{EntryBuilder, Machine, MemoryStore, decode_entry, encode, encode_create, with_standings};
+use crate::{EntryBuilder, MemoryStore, TaskMachine, decode_entry, encode, encode_create, with_standings};
 
-fn due() -> impl Strategy<Value = Due> {
+fn due() -> impl Strategy<Value = DueTime> {
     prop_oneof![
-        Just(Due::Now),
-        any::<u64>().prop_map(|at| Due::At(Millis(at))),
-        any::<u64>().prop_map(|delay| Due::After(DurationMs(delay))),
+        Just(DueTime::Now),
+        any::<u64>().prop_map(|at| DueTime::At(Millis(at))),
+        any::<u64>().prop_map(|delay| DueTime::After(DurationMs(delay))),
     ]
 }
 
-fn retry() -> impl Strategy<Value = Retry> {
+fn retry() -> impl Strategy<Value = RetryPolicy> {
     (any::<u64>(), any::<u64>(), any::<u32>(), any::<u8>()).prop_map(
-        |(initial, cap, multiplier_percent, jitter_percent)| Retry {
+        |(initial, cap, multiplier_percent, jitter_percent)| RetryPolicy {
             initial: DurationMs(initial),
             cap: DurationMs(cap),
             multiplier_percent,
@@ -46,7 +47,7 @@ fn task() -> impl Strategy<Value = NewTask> {
             prop_oneof![Just("g"), Just("größe"), Just("h")].prop_map(str::to_owned),
         ),
         (proptest::option::of(key()), proptest::collection::vec(any::<u128>().prop_map(TaskId), 0..3)),
-        prop_oneof![Just(OnFailure::Cancel), Just(OnFailure::Run)],
+        prop_oneof![Just(OnDependencyFailure::Cancel), Just(OnDependencyFailure::Run)],
         (span(), span()),
     );
     let metadata = proptest::collection::vec((".{0,4}", ".{0,4}"), 0..3);
@@ -78,7 +79,7 @@ fn task() -> impl Strategy<Value = NewTask> {
             request,
             group,
             key: key.map(Box::new),
-            on_failure: if after.is_empty() { OnFailure::default() } else { on_failure },
+            on_failure: if after.is_empty() { OnDependencyFailure::default() } else { on_failure },
             after,
             time_limit,
             keep,
@@ -86,16 +87,16 @@ fn task() -> impl Strategy<Value = NewTask> {
     )
 }
 
-fn key() -> impl Strategy<Value = Key> {
+fn key() -> impl Strategy<Value = UniqueKey> {
     let on_conflict = prop_oneof![
-        Just(OnConflict::Fail),
-        Just(OnConflict::Keep),
-        Just(OnConflict::Replace),
-        Just(OnConflict::Debounce),
-        Just(OnConflict::Coalesce)
+        Just(OnKeyConflict::Fail),
+        Just(OnKeyConflict::Keep),
+        Just(OnKeyConflict::Replace),
+        Just(OnKeyConflict::Debounce),
+        Just(OnKeyConflict::Coalesce)
     ];
     ("[a-c]{1,2}", on_conflict, prop_oneof![Just(0), any::<u64>()], span()).prop_map(
-        |(name, on_conflict, window, max_wait)| Key {
+        |(name, on_conflict, window, max_wait)| UniqueKey {
             name,
             on_conflict,
             window: DurationMs(window),
@@ -116,45 +117,49 @@ fn span() -> impl Strategy<Value = Option<DurationMs>> {
     proptest::option::of(any::<u64>().prop_map(DurationMs))
 }
 
-fn verdict() -> impl Strategy<Value = Verdict> {
+fn verdict() -> impl Strategy<Value = LeaseVerdict> {
     prop_oneof![
-        Just(Verdict::Ack),
-        (span(), span(), ".{0,8}").prop_map(|(delay, slow_group, reason)| Verdict::Nack {
+        Just(LeaseVerdict::Ack),
+        (span(), span(), ".{0,8}").prop_map(|(delay, slow_group, reason)| LeaseVerdict::Nack {
             delay,
             slow_group,
             reason
         }),
-        any::<u64>().prop_map(|delay| Verdict::Release { delay: DurationMs(delay) }),
-        Just(Verdict::Unsent),
-        Just(Verdict::Lost),
-        Just(Verdict::Silent),
-        Just(Verdict::Overdue),
-        any::<u64>().prop_map(|ttl| Verdict::Renew { ttl: DurationMs(ttl) }),
-        any::<u64>().prop_map(|ttl| Verdict::Spare { ttl: DurationMs(ttl) }),
-        any::<(u64, bool)>().prop_map(|(ttl, is_alone)| Verdict::Alone { ttl: DurationMs(ttl), is_alone }),
-        any::<u64>().prop_map(|ttl| Verdict::Extend { ttl: DurationMs(ttl) }),
+        any::<u64>().prop_map(|delay| LeaseVerdict::Release { delay: DurationMs(delay) }),
+        Just(LeaseVerdict::Unsent),
+        Just(LeaseVerdict::Lost),
+        Just(LeaseVerdict::Silent),
+        Just(LeaseVerdict::Overdue),
+        any::<u64>().prop_map(|ttl| LeaseVerdict::Renew { ttl: DurationMs(ttl) }),
+        any::<u64>().prop_map(|ttl| LeaseVerdict::Spare { ttl: DurationMs(ttl) }),
+        any::<(u64, bool)>()
+            .prop_map(|(ttl, is_alone)| LeaseVerdict::Alone { ttl: DurationMs(ttl), is_alone }),
+        any::<u64>().prop_map(|ttl| LeaseVerdict::Extend { ttl: DurationMs(ttl) }),
         proptest::collection::vec(any::<u8>(), 0..5)
-            .prop_map(|bytes| Verdict::AckWith { result: bytes.into() }),
-        ".{0,8}".prop_map(|reason| Verdict::NackDead { reason }),
+            .prop_map(|bytes| LeaseVerdict::AckWith { result: bytes.into() }),
+        ".{0,8}".prop_map(|reason| LeaseVerdict::NackDead { reason }),
         (any::<u64>(), ".{0,8}")
-            .prop_map(|(ttl, progress)| Verdict::ExtendWith { ttl: DurationMs(ttl), progress }),
+            .prop_map(|(ttl, progress)| LeaseVerdict::ExtendWith { ttl: DurationMs(ttl), progress }),
     ]
 }
 
-fn settings() -> impl Strategy<Value = Settings> {
+fn settings() -> impl Strategy<Value = QueueSettings> {
     let number = || proptest::option::of(any::<u32>());
     let rate = || {
-        let rate = (0..1_u64 << 63, any::<u32>()).prop_map(|(billionths, burst)| Rate { billionths, burst });
+        let rate =
+            (0..1_u64 << 63, any::<u32>()).prop_map(|(billionths, burst)| RateLimit { billionths, burst });
         proptest::option::of(rate)
     };
     let retention = (any::<u64>(), proptest::option::of(0..u64::MAX))
         .prop_map(|(age, count)| Retention { age: DurationMs(age), count });
     let breaker =
-        (any::<u32>(), any::<u8>(), any::<u64>()).prop_map(|(deliveries, failure_percent, span)| Breaker {
-            deliveries,
-            failure_percent,
-            window: DurationMs(span),
-            cool_down: DurationMs(span / 2),
+        (any::<u32>(), any::<u8>(), any::<u64>()).prop_map(|(deliveries, failure_percent, span)| {
+            BreakerSettings {
+                deliveries,
+                failure_percent,
+                window: DurationMs(span),
+                cool_down: DurationMs(span / 2),
+            }
         });
     let reasons = proptest::collection::vec(".{0,4}", 0..3);
     let tasks = (
@@ -173,7 +178,7 @@ fn settings() -> impl Strategy<Value = Settings> {
         let (lease_duration, retry, max_attempts, non_retryable, retention, ttl, priority, max_backlog) =
             tasks;
         let (rate, concurrency, group_concurrency, group_rate, group_weight, group_serial, ageing) = limits;
-        Settings {
+        QueueSettings {
             lease_duration,
             retry,
             max_attempts,
@@ -208,13 +213,14 @@ fn settings() -> impl Strategy<Value = Settings> {
 fn of_queues() -> impl Strategy<Value = Command> {
     let etag = || proptest::option::of(0..3u64);
     let mode = prop_oneof![Just(SetMode::Create), Just(SetMode::Update), Just(SetMode::Upsert)];
-    let clear = any::<u8>().prop_map(|bits| if bits % 2 == 0 { Fields::default() } else { Fields::TTL });
+    let clear = any::<u8>()
+        .prop_map(|bits| if bits % 2 == 0 { SettingFields::default() } else { SettingFields::TTL });
     let policy = (prop_oneof![Just("*"), Just("b/*"), Just("a")], settings());
     let cursor = (0..9u8, proptest::collection::vec(any::<u8>(), 0..30))
         .prop_map(|(place, key)| PurgeCursor { place, key });
     prop_oneof![
         (queue(), mode, etag(), settings(), clear).prop_map(|(queue, mode, etag, set, clear)| {
-            Command::SetQueue(Box::new(SetQueue { queue, mode, etag, patch: Patch { set, clear } }))
+            Command::SetQueue(Box::new(SetQueue { queue, mode, etag, patch: SettingsPatch { set, clear } }))
         }),
         (queue(), etag()).prop_map(|(queue, etag)| Command::DeleteQueue { queue, etag }),
         (queue(), ".{1,3}", settings(), 0..16u8).prop_map(|(queue, group, settings, clear)| {
@@ -231,13 +237,14 @@ fn of_queues() -> impl Strategy<Value = Command> {
             let list = list.into_iter().map(|(pattern, settings)| (pattern.to_owned(), settings));
             Command::SetPolicies(Policies { version, list: list.collect(), ..Policies::default() })
         }),
-        (queue(), any::<bool>(), ".{0,4}", ".{0,4}")
-            .prop_map(|(queue, paused, note, author)| Command::Pause(Pause { queue, paused, note, author })),
+        (queue(), any::<bool>(), ".{0,4}", ".{0,4}").prop_map(
+            |(queue, paused, note, author)| Command::Pause(PauseQueue { queue, paused, note, author })
+        ),
         (queue(), any::<u8>(), any::<u128>(), any::<u32>(), proptest::option::of(cursor)).prop_map(
             |(queue, states, before, limit, after)| {
                 let states = TaskStates::from_bits(states & TaskStates::ALL.bits()).expect("known states");
                 let before = TaskId(before);
-                Command::Purge(Purge { queue, states, before, limit, after })
+                Command::Purge(PurgeQueue { queue, states, before, limit, after })
             }
         ),
     ]
@@ -245,10 +252,10 @@ fn of_queues() -> impl Strategy<Value = Command> {
 
 fn schedule() -> impl Strategy<Value = Schedule> {
     let overlap = prop_oneof![
-        Just(Overlap::Allow),
-        Just(Overlap::Skip),
-        Just(Overlap::BufferOne),
-        Just(Overlap::CancelPrevious)
+        Just(OverlapPolicy::Allow),
+        Just(OverlapPolicy::Skip),
+        Just(OverlapPolicy::BufferOne),
+        Just(OverlapPolicy::CancelPrevious)
     ];
     let times = (slot(), proptest::option::of(slot()), proptest::option::of(slot()));
     (".{0,6}", ".{0,6}", times, overlap, any::<u64>(), any::<u64>(), task()).prop_map(
@@ -277,9 +284,13 @@ fn of_schedules() -> impl Strategy<Value = Command> {
     let next = || proptest::option::of(slot());
     let mode = prop_oneof![Just(SetMode::Create), Just(SetMode::Update), Just(SetMode::Upsert)];
     let firing = prop_oneof![
-        (slot(), next()).prop_map(|(due, next)| Firing::Slot { due, next }),
-        (any::<u64>(), slot(), next()).prop_map(|(slots, last, next)| Firing::Late { slots, last, next }),
-        slot().prop_map(|due| Firing::Buffered { due }),
+        (slot(), next()).prop_map(|(due, next)| ScheduleFiring::Slot { due, next }),
+        (any::<u64>(), slot(), next()).prop_map(|(slots, last, next)| ScheduleFiring::Late {
+            slots,
+            last,
+            next
+        }),
+        slot().prop_map(|due| ScheduleFiring::Buffered { due }),
     ];
     prop_oneof![
         (queue(), name(), mode, etag(), next(), next(), schedule()).prop_map(
@@ -301,17 +312,18 @@ fn of_schedules() -> impl Strategy<Value = Command> {
         (queue(), name(), proptest::option::of((0..4u128).prop_map(RequestId)))
             .prop_map(|(queue, name, request)| Command::RunSchedule(RunSchedule { queue, name, request })),
         (queue(), name(), 1..4u64, slot(), firing).prop_map(|(queue, name, etag, slot, firing)| {
-            Command::Fire(Fire { queue, name, etag, slot, firing })
+            Command::Fire(FireSchedule { queue, name, etag, slot, firing })
         }),
     ]
 }
 
 fn of_tasks() -> impl Strategy<Value = Command> {
     let which = || {
-        let by_key = (queue(), "[a-c]{1,2}").prop_map(|(queue, key)| Which::Key { queue, key });
-        prop_oneof![2 => id().prop_map(Which::Id), 1 => by_key]
+        let by_key = (queue(), "[a-c]{1,2}").prop_map(|(queue, key)| TaskRef::Key { queue, key });
+        prop_oneof![2 => id().prop_map(TaskRef::Id), 1 => by_key]
     };
-    let target = || (which(), proptest::option::of(0..3u64)).prop_map(|(which, etag)| Target { which, etag });
+    let target =
+        || (which(), proptest::option::of(0..3u64)).prop_map(|(which, etag)| TargetTask { which, etag });
     let redrive = (target(), any::<u64>()).prop_map(|(target, delay)| (target, DurationMs(delay)));
     let metadata = proptest::collection::vec((".{0,4}", ".{0,4}"), 0..3);
     let parts = (
@@ -335,17 +347,22 @@ fn of_tasks() -> impl Strategy<Value = Command> {
 fn of_links() -> impl Strategy<Value = Command> {
     use proptest::collection::{btree_map, vec};
     let bucket = || any::<u32>().prop_map(z4_types::BucketId::of_queue);
-    let notice =
-        || {
-            (id(), bucket(), any::<(u64, u64, bool)>())
-                .prop_map(|(task, to, (link, bound, is_done))| Notice { task, to, link, bound, is_done })
-        };
-    let ended = proptest::sample::select(vec![Standing::Done, Standing::Failed, Standing::Unknown]);
-    let standings = btree_map(id(), prop_oneof![any::<u64>().prop_map(Standing::Open), ended], 0..4);
+    let notice = || {
+        (id(), bucket(), any::<(u64, u64, bool)>()).prop_map(|(task, to, (link, bound, is_done))| {
+            DependencyNotice { task, to, link, bound, is_done }
+        })
+    };
+    let ended = proptest::sample::select(vec![
+        DependencyStatus::Done,
+        DependencyStatus::Failed,
+        DependencyStatus::Unknown,
+    ]);
+    let standings = btree_map(id(), prop_oneof![any::<u64>().prop_map(DependencyStatus::Open), ended], 0..4);
     prop_oneof![
-        (bucket(), vec(id(), 0..4)).prop_map(|(to, tasks)| Command::Link(LinkStep::Link(to, tasks))),
-        vec(notice(), 0..4).prop_map(|notices| Command::Link(LinkStep::Notify(notices))),
-        vec(notice(), 0..4).prop_map(|notices| Command::Link(LinkStep::Forget(notices))),
+        (bucket(), vec(id(), 0..4))
+            .prop_map(|(to, tasks)| Command::Link(DependencyLinkCommand::Link(to, tasks))),
+        vec(notice(), 0..4).prop_map(|notices| Command::Link(DependencyLinkCommand::Notify(notices))),
+        vec(notice(), 0..4).prop_map(|notices| Command::Link(DependencyLinkCommand::Forget(notices))),
         (standings, queue(), vec(task(), 0..4)).prop_map(|(standings, queue, tasks)| Command::CreateLinked {
             standings,
             queue,
@@ -369,7 +386,7 @@ fn command() -> impl Strategy<Value = Command> {
             |(queue, consumer, (owner, is_managed), max, max_bytes, ttl)| Command::Lease {
                 queue,
                 consumer,
-                owner: Owner(owner),
+                owner: LeaseOwner(owner),
                 is_managed,
                 in_runs: false,
                 max,
@@ -423,7 +440,7 @@ proptest! {
     #[test]
     fn unchecked_values_are_clamped_and_never_break_an_invariant(entries in proptest::collection::vec(entry(), 1..6)) {
         let mut store = MemoryStore::new();
-        let mut machine = Machine::open(&store).expect("empty");
+        let mut machine = TaskMachine::open(&store).expect("empty");
         for (now, commands) in &entries {
             machine.apply(&mut store, &build(*now, commands)).expect("a built entry applies");
             machine.check(&store).map_err(TestCaseError::fail)?;
@@ -444,7 +461,7 @@ proptest! {
         }
         for bytes in [&changed[..], &whole[..cut.index(whole.len())]] {
             let mut store = MemoryStore::new();
-            let mut machine = Machine::open(&store).expect("empty");
+            let mut machine = TaskMachine::open(&store).expect("empty");
             if machine.apply(&mut store, bytes).is_ok() {
                 machine.check(&store).map_err(TestCaseError::fail)?;
             }
@@ -455,7 +472,7 @@ proptest! {
     #[test]
     fn random_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let mut store = MemoryStore::new();
-        let mut machine = Machine::open(&store).expect("empty");
+        let mut machine = TaskMachine::open(&store).expect("empty");
         let _ = machine.apply(&mut store, &bytes);
         // The same bytes after a valid header, so that more of them are read.
         let mut framed = build(1, &[]).to_vec();
@@ -463,7 +480,7 @@ proptest! {
         framed.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
         framed.extend_from_slice(&bytes);
         let mut store = MemoryStore::new();
-        let mut machine = Machine::open(&store).expect("empty");
+        let mut machine = TaskMachine::open(&store).expect("empty");
         let _ = machine.apply(&mut store, &framed);
     }
 }

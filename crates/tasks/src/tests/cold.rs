@@ -6,11 +6,13 @@ use std::collections::BTreeSet;
 
 use z4_types::{ClusterVersion, DurationMs, Millis, Priority, QueueName, RequestId, TaskId};
 
-use crate::command::{Command, Key, NewTask, OnConflict, Settlement, Target, UpdateTask, Verdict, Which};
-use crate::outcome::{Outcome, Pick};
+use crate::command::{
+    Command, LeaseVerdict, NewTask, OnKeyConflict, Settlement, TargetTask, TaskRef, UniqueKey, UpdateTask,
+};
+use crate::outcome::{CommandOutcome, LeasedTask};
 use crate::{
-    EntryBuilder, EntryCompressor, Machine, MemoryStore, Owner, ReplicaFault, RowReader, RowStore,
-    RowVisitor, decode_entry,
+    EntryBuilder, EntryCompressor, LeaseOwner, MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor,
+    TaskMachine, decode_entry,
 };
 
 const GROUPS: u32 = 100;
@@ -86,7 +88,7 @@ impl RowStore for Cold {
 }
 
 struct Shard {
-    machine: Machine,
+    machine: TaskMachine,
     store: Cold,
     ids: Vec<TaskId>,
 }
@@ -95,16 +97,19 @@ impl Shard {
     /// Returns a shard with ten tasks in each group.
     fn filled() -> Self {
         let store = Cold::default();
-        let mut shard = Self { machine: Machine::open(&store).expect("is empty"), store, ids: Vec::new() };
+        let mut shard =
+            Self { machine: TaskMachine::open(&store).expect("is empty"), store, ids: Vec::new() };
         shard.apply([create(20, true)]);
         for round in 0..9 {
-            let Outcome::Created(made) = shard.run([create(round, true)]) else { unreachable!("a create") };
+            let CommandOutcome::Created(made) = shard.run([create(round, true)]) else {
+                unreachable!("a create")
+            };
             shard.ids.extend(made.into_iter().map(|made| made.expect("is new").id));
         }
         shard
     }
 
-    fn apply(&mut self, commands: impl IntoIterator<Item = Command>) -> Outcome {
+    fn apply(&mut self, commands: impl IntoIterator<Item = Command>) -> CommandOutcome {
         self.store = Cold { rows: std::mem::take(&mut self.store.rows), ..Cold::default() };
         let mut entry =
             EntryBuilder::new(self.machine.time().wall + DurationMs(1)).with_version(ClusterVersion::SECOND);
@@ -114,25 +119,25 @@ impl Shard {
     }
 
     #[track_caller]
-    fn run(&mut self, commands: impl IntoIterator<Item = Command>) -> Outcome {
+    fn run(&mut self, commands: impl IntoIterator<Item = Command>) -> CommandOutcome {
         let outcome = self.apply(commands);
         let waits = self.store.waits.take();
         assert!(waits.len() as u32 <= WAITS_MAX, "{waits}");
         outcome
     }
 
-    fn lease(&mut self) -> Vec<Pick> {
+    fn lease(&mut self) -> Vec<LeasedTask> {
         let lease = Command::Lease {
             queue: queue(),
             consumer: String::new(),
-            owner: Owner::NONE,
+            owner: LeaseOwner::NONE,
             is_managed: false,
             in_runs: false,
             max: GROUPS,
             max_bytes: u64::MAX,
             ttl: DurationMs(0),
         };
-        let Outcome::Leased(leased) = self.run([lease]) else { unreachable!("a lease") };
+        let CommandOutcome::Leased(leased) = self.run([lease]) else { unreachable!("a lease") };
         assert_eq!(leased.picks.len(), GROUPS as usize);
         leased.picks
     }
@@ -145,10 +150,10 @@ fn queue() -> QueueName {
 /// Creates one task in each group.
 fn create(round: u32, has_request_ids: bool) -> Command {
     let task = |number: u32| NewTask {
-        key: Some(Box::new(Key {
+        key: Some(Box::new(UniqueKey {
             name: number.to_string(),
-            on_conflict: OnConflict::Keep,
-            ..Key::default()
+            on_conflict: OnKeyConflict::Keep,
+            ..UniqueKey::default()
         })),
         request: has_request_ids.then_some(RequestId(number.into())),
         group: Some((number % GROUPS).to_string()),
@@ -169,7 +174,8 @@ fn new_and_taken_keys_are_read_together() {
 #[test]
 fn leases_and_acks_are_read_together_and_the_next_lease_scans_no_group_again() {
     let mut shard = Shard::filled();
-    let ack = |pick: Pick| Command::Settle(vec![Settlement::new(pick.id, pick.token, Verdict::Ack)]);
+    let ack =
+        |pick: LeasedTask| Command::Settle(vec![Settlement::new(pick.id, pick.token, LeaseVerdict::Ack)]);
     let picks = shard.lease();
     assert!(shard.store.scans.get() >= GROUPS);
     shard.run(picks.into_iter().map(ack));
@@ -183,8 +189,10 @@ fn cancels_by_id_and_by_key_are_read_together() {
     shard.run([Command::Cancel(shard.ids.iter().copied().step_by(7).collect())]);
 
     // These are the first of their groups.
-    let by_key =
-        |number: u32| Target { which: Which::Key { queue: queue(), key: number.to_string() }, etag: None };
+    let by_key = |number: u32| TargetTask {
+        which: TaskRef::Key { queue: queue(), key: number.to_string() },
+        etag: None,
+    };
     shard.run([Command::CancelIf((20 * GROUPS..21 * GROUPS).map(by_key).collect())]);
 }
 
@@ -193,8 +201,13 @@ fn updates_are_read_together() {
     let mut shard = Shard::filled();
     let update = |id| {
         let priority = Some(Priority(1));
-        let update =
-            UpdateTask { target: Target::id(id, None), due: None, priority, payload: None, metadata: None };
+        let update = UpdateTask {
+            target: TargetTask::id(id, None),
+            due: None,
+            priority,
+            payload: None,
+            metadata: None,
+        };
         Command::UpdateTask(Box::new(update))
     };
     shard.run(shard.ids.clone().into_iter().step_by(7).map(update));

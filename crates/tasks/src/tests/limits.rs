@@ -6,13 +6,18 @@ use std::cell::Cell;
 use z4_types::limits::QUEUES_PER_SHARD_MAX;
 use z4_types::{ClusterVersion, Millis, QueueName, RequestId};
 
-use crate::command::{Command, Import, NewTask, Settlement, Target, Verdict};
-use crate::outcome::{Outcome, Refusal};
+use crate::command::{Command, ImportTasks, LeaseVerdict, NewTask, Settlement, TargetTask};
+use crate::outcome::{CommandOutcome, CommandRefusal};
 use crate::{
-    EntryBuilder, ListFilter, Machine, MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor, list,
+    EntryBuilder, ListFilter, MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor, TaskMachine, list,
 };
 
-fn create(machine: &mut Machine, rows: &mut MemoryStore, queue: &str, request: Option<RequestId>) -> Outcome {
+fn create(
+    machine: &mut TaskMachine,
+    rows: &mut MemoryStore,
+    queue: &str,
+    request: Option<RequestId>,
+) -> CommandOutcome {
     let task = NewTask { payload: "x".into(), ..NewTask::default() };
     let mut entry = EntryBuilder::new(Millis(1_000));
     let queue = QueueName::new(queue).expect("a valid name");
@@ -23,25 +28,27 @@ fn create(machine: &mut Machine, rows: &mut MemoryStore, queue: &str, request: O
 #[test]
 fn a_shard_refuses_one_queue_too_many_and_its_other_queues_go_on() {
     let mut rows = MemoryStore::default();
-    let mut machine = Machine::open(&rows).expect("an empty shard opens");
+    let mut machine = TaskMachine::open(&rows).expect("an empty shard opens");
     for number in 0..QUEUES_PER_SHARD_MAX {
         create(&mut machine, &mut rows, &format!("q{number}"), None);
     }
-    let refused = Outcome::Created(vec![Err(Refusal::TooManyQueues(QUEUES_PER_SHARD_MAX))]);
+    let refused = CommandOutcome::Created(vec![Err(CommandRefusal::TooManyQueues(QUEUES_PER_SHARD_MAX))]);
     assert_eq!(create(&mut machine, &mut rows, "one more", Some(RequestId(7))), refused);
     assert_eq!(
         create(&mut machine, &mut rows, "one more", Some(RequestId(7))),
         refused,
         "and again, not as a repeat"
     );
-    let Outcome::Created(results) = create(&mut machine, &mut rows, "q5", None) else { panic!("a create") };
+    let CommandOutcome::Created(results) = create(&mut machine, &mut rows, "q5", None) else {
+        panic!("a create")
+    };
     assert!(results[0].is_ok());
 }
 
 #[test]
 fn a_page_ends_early_when_its_bytes_are_in_metadata() {
     let mut rows = MemoryStore::default();
-    let mut machine = Machine::open(&rows).expect("an empty shard opens");
+    let mut machine = TaskMachine::open(&rows).expect("an empty shard opens");
     let queue = QueueName::new("labels").expect("a valid name");
     let tasks = (0..300).map(|_| NewTask {
         payload: "x".into(),
@@ -90,7 +97,7 @@ impl RowReader for Counted {
 #[test]
 fn listing_a_queue_with_groups_reads_few_rows_however_many_tasks_have_the_same_time() {
     let mut rows = MemoryStore::default();
-    let mut machine = Machine::open(&rows).expect("an empty shard opens");
+    let mut machine = TaskMachine::open(&rows).expect("an empty shard opens");
     let [few, many] = ["few", "many"].map(|name| QueueName::new(name).expect("a valid name"));
     let task = NewTask { group: Some("g".into()), ..NewTask::default() };
     let mut entry = EntryBuilder::new(Millis(1_000));
@@ -127,7 +134,7 @@ impl RowStore for Counted {
 #[test]
 fn commands_on_many_tasks_that_wait_for_many_do_not_read_each_pair() {
     let mut rows = Counted(MemoryStore::default(), Cell::new(0));
-    let mut machine = Machine::open(&rows).expect("an empty shard opens");
+    let mut machine = TaskMachine::open(&rows).expect("an empty shard opens");
     let mut run = |command: Command| {
         let mut entry = EntryBuilder::new(Millis(1_000));
         entry.push(&command);
@@ -141,18 +148,18 @@ fn commands_on_many_tasks_that_wait_for_many_do_not_read_each_pair() {
     for _ in 0..2 {
         let queue = QueueName::new("steps").expect("a valid name");
         let tasks = vec![NewTask { after: ids, ..NewTask::default() }; 100];
-        let Outcome::Created(made) = run(Command::Create { queue, request: None, tasks }) else {
+        let CommandOutcome::Created(made) = run(Command::Create { queue, request: None, tasks }) else {
             panic!("a create")
         };
         ids = made.into_iter().map(|made| made.expect("is created").id).collect();
     }
-    run(Command::RunNow(ids.into_iter().map(|id| Target::id(id, None)).collect()));
+    run(Command::RunNow(ids.into_iter().map(|id| TargetTask::id(id, None)).collect()));
 }
 
 #[test]
 fn an_imported_task_has_a_delivery_for_each_failure() {
     let id = z4_types::TaskId(1).to_string();
-    let line = crate::TaskLine { id, state: "waiting".into(), failures: 2, ..Default::default() };
+    let line = crate::ExportedTask { id, state: "waiting".into(), failures: 2, ..Default::default() };
     let (_, past) = line.into_task(z4_types::Millis(0)).expect("is valid");
     assert_eq!((past.deliveries, past.failures), (2, 2));
 }
@@ -161,13 +168,13 @@ fn an_imported_task_has_a_delivery_for_each_failure() {
 fn an_unsent_lease_keeps_a_delivery_for_each_failure_when_the_count_is_saturated() {
     let queue = QueueName::new("mail").expect("a valid name");
     let id = z4_types::TaskId(1).to_string();
-    let line = crate::TaskLine { id, state: "waiting".into(), failures: u32::MAX, ..Default::default() };
+    let line = crate::ExportedTask { id, state: "waiting".into(), failures: u32::MAX, ..Default::default() };
     let tasks = vec![line.into_task(Millis(0)).expect("is valid")];
-    let import = Import { queue: queue.clone(), tasks, standings: [].into() };
+    let import = ImportTasks { queue: queue.clone(), tasks, standings: [].into() };
 
     for (version, expected) in [(ClusterVersion::SECOND, u32::MAX - 1), (ClusterVersion::THIRD, u32::MAX)] {
         let mut rows = MemoryStore::default();
-        let mut machine = Machine::open(&rows).expect("an empty shard opens");
+        let mut machine = TaskMachine::open(&rows).expect("an empty shard opens");
         let mut run = |command| {
             let mut entry = EntryBuilder::new(Millis(1_000)).with_version(version);
             entry.push(&command);
@@ -175,9 +182,9 @@ fn an_unsent_lease_keeps_a_delivery_for_each_failure_when_the_count_is_saturated
         };
 
         run(Command::Import(Box::new(import.clone())));
-        let Outcome::Leased(leased) = run(super::moving::lease(&queue)) else { panic!("a lease") };
+        let CommandOutcome::Leased(leased) = run(super::moving::lease(&queue)) else { panic!("a lease") };
         let pick = leased.picks[0];
-        run(Command::Settle(vec![Settlement::new(pick.id, pick.token, Verdict::Unsent)]));
+        run(Command::Settle(vec![Settlement::new(pick.id, pick.token, LeaseVerdict::Unsent)]));
 
         let task = crate::get(&rows, pick.id).expect("reads").expect("exists");
         assert_eq!((task.deliveries, task.failures), (expected, u32::MAX));

@@ -6,15 +6,18 @@ use z4_types::{BucketId, BucketSet, DurationMs, Millis, QueueName, ShardTime, Ta
 
 use super::moving::to_new_shard;
 use super::strict::StrictStore;
-use crate::command::{Command, NewTask, OnFailure, Settlement, Target, Verdict};
-use crate::outcome::{Outcome, Refusal};
-use crate::{EntryBuilder, LinkAnswer, LinkStep, Machine, Notice, Owner, Standing, Standings, get};
+use crate::command::{Command, LeaseVerdict, NewTask, OnDependencyFailure, Settlement, TargetTask};
+use crate::outcome::{CommandOutcome, CommandRefusal};
+use crate::{
+    DependencyLinkCommand, DependencyLinkResult, DependencyNotice, DependencyStatus, DependencyStatuses,
+    EntryBuilder, LeaseOwner, TaskMachine, get,
+};
 
 const NOW: Millis = Millis(10_000_000);
 
 /// A shard with one queue.
 struct Shard {
-    machine: Machine,
+    machine: TaskMachine,
     store: StrictStore,
     queue: QueueName,
     now: Millis,
@@ -23,47 +26,58 @@ struct Shard {
 fn shards() -> [Shard; 2] {
     ["cut", "publish"].map(|name| {
         let store = StrictStore::default();
-        let machine = Machine::open(&store).expect("an empty store is a new shard");
+        let machine = TaskMachine::open(&store).expect("an empty store is a new shard");
         Shard { machine, store, queue: QueueName::new(name).expect("a valid name"), now: NOW }
     })
 }
 
 impl Shard {
     /// Applies a command, and opens the machine again, so that all it needs must be in its rows.
-    fn run(&mut self, command: Command) -> Outcome {
+    fn run(&mut self, command: Command) -> CommandOutcome {
         let mut entry = EntryBuilder::new(self.now);
         entry.push(&command);
         let outcome = self.machine.apply(&mut self.store, &entry.finish()).expect("applies").remove(0);
         self.machine.check(&self.store).expect("all invariants hold");
-        self.machine = Machine::open(&self.store).expect("opens");
+        self.machine = TaskMachine::open(&self.store).expect("opens");
         outcome
     }
 
-    fn create(&mut self, standings: &Standings, on_failure: OnFailure, count: usize) -> Outcome {
+    fn create(
+        &mut self,
+        standings: &DependencyStatuses,
+        on_failure: OnDependencyFailure,
+        count: usize,
+    ) -> CommandOutcome {
         let task = NewTask { after: standings.keys().copied().collect(), on_failure, ..NewTask::default() };
         let (standings, queue) = (standings.clone(), self.queue.clone());
         self.run(Command::CreateLinked { standings, queue, request: None, tasks: vec![task; count] })
     }
 
-    fn one(&mut self, standings: &Standings, on_failure: OnFailure) -> Result<TaskId, Refusal> {
-        let Outcome::Created(mut made) = self.create(standings, on_failure, 1) else { panic!("no answer") };
+    fn one(
+        &mut self,
+        standings: &DependencyStatuses,
+        on_failure: OnDependencyFailure,
+    ) -> Result<TaskId, CommandRefusal> {
+        let CommandOutcome::Created(mut made) = self.create(standings, on_failure, 1) else {
+            panic!("no answer")
+        };
         made.remove(0).map(|made| made.id)
     }
 
     fn plain(&mut self) -> TaskId {
-        self.one(&Standings::new(), OnFailure::Cancel).expect("is created")
+        self.one(&DependencyStatuses::new(), OnDependencyFailure::Cancel).expect("is created")
     }
 
-    fn link(&mut self, to: &Self, tasks: &[TaskId]) -> Standings {
-        match self.run(Command::Link(LinkStep::Link(BucketId::of(&to.queue), tasks.to_vec()))) {
-            Outcome::Linked(LinkAnswer::Standings(standings)) => standings,
+    fn link(&mut self, to: &Self, tasks: &[TaskId]) -> DependencyStatuses {
+        match self.run(Command::Link(DependencyLinkCommand::Link(BucketId::of(&to.queue), tasks.to_vec()))) {
+            CommandOutcome::Linked(DependencyLinkResult::Standings(standings)) => standings,
             other => panic!("{other:?}"),
         }
     }
 
     /// Leases the next task and ends it.
-    fn work(&mut self, verdict: Verdict) {
-        let (queue, consumer, owner) = (self.queue.clone(), String::new(), Owner::NONE);
+    fn work(&mut self, verdict: LeaseVerdict) {
+        let (queue, consumer, owner) = (self.queue.clone(), String::new(), LeaseOwner::NONE);
         let lease = Command::Lease {
             queue,
             consumer,
@@ -74,19 +88,19 @@ impl Shard {
             max_bytes: u64::MAX,
             ttl: DurationMs(0),
         };
-        let Outcome::Leased(leased) = self.run(lease) else { panic!("no answer") };
+        let CommandOutcome::Leased(leased) = self.run(lease) else { panic!("no answer") };
         self.run(Command::Settle(vec![Settlement::new(leased.picks[0].id, leased.picks[0].token, verdict)]));
     }
 
-    fn notices(&self) -> Vec<Notice> {
+    fn notices(&self) -> Vec<DependencyNotice> {
         self.machine.notices(&self.store, &BucketSet::NONE, 100).expect("reads")
     }
 
     /// Sends one batch of notices, and forgets those that were handled.
     fn tell(&mut self, to: &mut Self) {
-        match to.run(Command::Link(LinkStep::Notify(self.notices()))) {
-            Outcome::Linked(LinkAnswer::Handled(handled)) => {
-                self.run(Command::Link(LinkStep::Forget(handled)))
+        match to.run(Command::Link(DependencyLinkCommand::Notify(self.notices()))) {
+            CommandOutcome::Linked(DependencyLinkResult::Handled(handled)) => {
+                self.run(Command::Link(DependencyLinkCommand::Forget(handled)))
             }
             other => panic!("{other:?}"),
         };
@@ -103,24 +117,24 @@ impl Shard {
     }
 }
 
-fn dead() -> Verdict {
-    Verdict::NackDead { reason: String::new() }
+fn dead() -> LeaseVerdict {
+    LeaseVerdict::NackDead { reason: String::new() }
 }
 
 #[test]
 fn a_task_waits_for_all_its_links_while_both_buckets_move_and_notices_come_twice() {
     let [mut cut, mut publish] = shards();
     let first = [cut.plain(), cut.plain()];
-    let last = publish.one(&cut.link(&publish, &first), OnFailure::Cancel).expect("is created");
+    let last = publish.one(&cut.link(&publish, &first), OnDependencyFailure::Cancel).expect("is created");
     let [mut cut, mut publish] = [cut.moved(), publish.moved()];
-    cut.work(Verdict::Ack);
+    cut.work(LeaseVerdict::Ack);
     let (again, mut cut) = (cut.notices(), cut.moved());
     assert_eq!(cut.machine.notices(&cut.store, &BucketId::of(&publish.queue).into(), 100), Ok(Vec::new()));
     cut.tell(&mut publish);
-    publish.run(Command::Link(LinkStep::Notify(again.clone())));
-    cut.run(Command::Link(LinkStep::Forget(again)));
+    publish.run(Command::Link(DependencyLinkCommand::Notify(again.clone())));
+    cut.run(Command::Link(DependencyLinkCommand::Forget(again)));
     assert_eq!(publish.state(last), Some(TaskState::Blocked));
-    cut.work(Verdict::Ack);
+    cut.work(LeaseVerdict::Ack);
     cut.tell(&mut publish);
     assert_eq!((publish.state(last), cut.notices()), (Some(TaskState::Waiting), Vec::new()));
 }
@@ -130,20 +144,20 @@ fn a_create_that_its_notice_has_overtaken_does_nothing_even_in_a_bucket_without_
     let [mut cut, mut publish] = shards();
     let [first, second] = [cut.plain(), cut.plain()];
     let [still_open, standings] = [second, first].map(|task| cut.link(&publish, &[task]));
-    cut.work(Verdict::Ack);
+    cut.work(LeaseVerdict::Ack);
     cut.tell(&mut publish);
     let mut publish = publish.moved();
-    assert_eq!(publish.create(&standings, OnFailure::Cancel, 1), Outcome::LinksTooOld);
-    assert_eq!(cut.link(&publish, &[first])[&first], Standing::Done);
-    publish.one(&still_open, OnFailure::Cancel).expect("the notice of another task does not count");
+    assert_eq!(publish.create(&standings, OnDependencyFailure::Cancel, 1), CommandOutcome::LinksTooOld);
+    assert_eq!(cut.link(&publish, &[first])[&first], DependencyStatus::Done);
+    publish.one(&still_open, OnDependencyFailure::Cancel).expect("the notice of another task does not count");
     publish.now = NOW + DurationMs(REQUEST_WINDOW_MS);
     publish.run(Command::Advance { limit: 10 });
     assert_eq!(
-        publish.create(&standings, OnFailure::Cancel, 1),
-        Outcome::LinksTooOld,
+        publish.create(&standings, OnDependencyFailure::Cancel, 1),
+        CommandOutcome::LinksTooOld,
         "although it is forgotten"
     );
-    publish.one(&cut.link(&publish, &[second]), OnFailure::Cancel).expect("a new link works");
+    publish.one(&cut.link(&publish, &[second]), OnDependencyFailure::Cancel).expect("a new link works");
 }
 
 #[test]
@@ -151,19 +165,19 @@ fn a_failure_ends_only_the_links_from_before_the_redrive() {
     let [mut cut, mut publish] = shards();
     let first = cut.plain();
     let standings = cut.link(&publish, &[first]);
-    let [cancelled, cleans_up] = [OnFailure::Cancel, OnFailure::Run]
+    let [cancelled, cleans_up] = [OnDependencyFailure::Cancel, OnDependencyFailure::Run]
         .map(|policy| publish.one(&standings, policy).expect("is created"));
     cut.work(dead());
     let failed = cut.link(&publish, &[first]);
-    assert_eq!(failed[&first], Standing::Failed);
-    assert_eq!(publish.one(&failed, OnFailure::Cancel), Err(Refusal::AfterFailed(first)));
-    cut.run(Command::Redrive(vec![(Target::id(first, None), DurationMs(0))]));
-    let later = publish.one(&cut.link(&publish, &[first]), OnFailure::Cancel).expect("is created");
+    assert_eq!(failed[&first], DependencyStatus::Failed);
+    assert_eq!(publish.one(&failed, OnDependencyFailure::Cancel), Err(CommandRefusal::AfterFailed(first)));
+    cut.run(Command::Redrive(vec![(TargetTask::id(first, None), DurationMs(0))]));
+    let later = publish.one(&cut.link(&publish, &[first]), OnDependencyFailure::Cancel).expect("is created");
     let failure = cut.notices();
-    publish.run(Command::Link(LinkStep::Notify(failure)));
+    publish.run(Command::Link(DependencyLinkCommand::Notify(failure)));
     let states = [cancelled, cleans_up, later].map(|id| publish.state(id));
     assert_eq!(states, [None, Some(TaskState::Waiting), Some(TaskState::Blocked)]);
-    cut.work(Verdict::Ack);
+    cut.work(LeaseVerdict::Ack);
     cut.tell(&mut publish);
     assert_eq!(publish.state(later), Some(TaskState::Waiting));
 }
@@ -173,10 +187,10 @@ fn many_tasks_are_told_in_steps_and_a_cancelled_one_leaves_no_edge() {
     let [mut cut, mut publish] = shards();
     let first = cut.plain();
     let standings = cut.link(&publish, &[first]);
-    let unwanted = publish.one(&standings, OnFailure::Cancel).expect("is created");
-    publish.create(&standings, OnFailure::Cancel, 2_500);
+    let unwanted = publish.one(&standings, OnDependencyFailure::Cancel).expect("is created");
+    publish.create(&standings, OnDependencyFailure::Cancel, 2_500);
     publish.run(Command::Cancel(vec![unwanted]));
-    cut.work(Verdict::Ack);
+    cut.work(LeaseVerdict::Ack);
     for (waiting, notices) in [(2_000, 1), (2_500, 0)] {
         cut.tell(&mut publish);
         assert_eq!((publish.machine.totals().waiting, cut.notices().len()), (waiting, notices));

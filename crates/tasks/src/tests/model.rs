@@ -23,11 +23,15 @@ use z4_types::{
 use super::moving;
 use super::strict::StrictStore;
 use crate::command::{
-    Command, Due, NewTask, OnFailure, Retry, Settlement, Target, UpdateTask, Verdict, Which,
+    Command, DueTime, LeaseVerdict, NewTask, OnDependencyFailure, RetryPolicy, Settlement, TargetTask,
+    TaskRef, UpdateTask,
 };
 use crate::lifecycle::backoff;
-use crate::outcome::{Fired, Leased, Made, Outcome, Pick, Refusal, ScheduleRun, Settled, Updated};
-use crate::{EntryBuilder, GroupSettings, Machine, Policies, Settings, get};
+use crate::outcome::{
+    CommandOutcome, CommandRefusal, CreatedTask, FireScheduleResult, LeaseResult, LeasedTask,
+    RunScheduleResult, SettleResult, UpdatedTask,
+};
+use crate::{EntryBuilder, GroupSettings, Policies, QueueSettings, TaskMachine, get};
 use compare::compare;
 use keys::Claimed;
 use steps::{command, step, time_step};
@@ -51,7 +55,7 @@ struct Task {
     new: NewTask,
     priority: Priority,
     max_attempts: u32,
-    retry: Retry,
+    retry: RetryPolicy,
     /// When the user wants the task to be delivered.
     deliver_at: u64,
     /// When the task is tried next. Waiting tasks are sorted by this.
@@ -73,7 +77,7 @@ struct Queue {
     /// The number of the queue within its bucket. All queues of the model are in the same bucket.
     number: u32,
     etag: u64,
-    settings: Settings,
+    settings: QueueSettings,
     paused: bool,
     groups: BTreeMap<String, GroupSettings>,
     /// Whether the queue has a stream of life-cycle events. Opening a stream uses up a lease token, because both
@@ -110,12 +114,14 @@ impl Model {
         &mut self,
         now: u64,
         command: &Command,
-        answer: &Outcome,
+        answer: &CommandOutcome,
         store: &StrictStore,
-    ) -> Result<Outcome, TestCaseError> {
+    ) -> Result<CommandOutcome, TestCaseError> {
         self.now = self.now.max(now);
         let outcome = match (command, answer) {
-            (Command::Lease { queue, max, max_bytes, .. }, Outcome::Leased(leased)) if !self.knows(queue) => {
+            (Command::Lease { queue, max, max_bytes, .. }, CommandOutcome::Leased(leased))
+                if !self.knows(queue) =>
+            {
                 let waits = |id| {
                     let info = get(store, id).expect("reads");
                     info.is_some_and(|info| info.state == TaskState::Waiting)
@@ -150,7 +156,7 @@ impl Model {
         TaskId::new(Millis(self.now), number, self.counter)
     }
 
-    fn command(&mut self, command: &Command) -> Outcome {
+    fn command(&mut self, command: &Command) -> CommandOutcome {
         match command {
             Command::SetSchedule(_)
             | Command::DeleteSchedule { .. }
@@ -174,73 +180,82 @@ impl Model {
                 unreachable!("scripts test this")
             }
             Command::Create { queue, request, tasks } => {
-                Outcome::Created(self.answer(queue, *request, tasks))
+                CommandOutcome::Created(self.answer(queue, *request, tasks))
             }
             Command::Lease { queue, max, max_bytes, ttl, .. } => self.lease(queue, *max, *max_bytes, *ttl),
             Command::Settle(settlements) => {
-                Outcome::Settled(settlements.iter().map(|one| self.settle(one)).collect())
+                CommandOutcome::Settled(settlements.iter().map(|one| self.settle(one)).collect())
             }
-            Command::Cancel(ids) => Outcome::Cancelled(ids.iter().map(|id| self.cancel(*id)).collect()),
+            Command::Cancel(ids) => {
+                CommandOutcome::Cancelled(ids.iter().map(|id| self.cancel(*id)).collect())
+            }
             Command::Advance { limit } => self.advance(*limit),
-            Command::SetQueue(set) => Outcome::QueueSet(self.set(set)),
-            Command::DeleteQueue { queue, etag } => Outcome::QueueDeleted(self.delete(queue, *etag)),
+            Command::SetQueue(set) => CommandOutcome::QueueSet(self.set(set)),
+            Command::DeleteQueue { queue, etag } => CommandOutcome::QueueDeleted(self.delete(queue, *etag)),
             Command::SetPolicies(policies) => {
                 if policies.version > self.policies.version {
                     self.policies = policies.clone();
                 }
-                Outcome::PoliciesSet(self.policies.version)
+                CommandOutcome::PoliciesSet(self.policies.version)
             }
-            Command::Pause(pause) => Outcome::QueuePaused(match self.queues.get_mut(&pause.queue) {
+            Command::Pause(pause) => CommandOutcome::QueuePaused(match self.queues.get_mut(&pause.queue) {
                 Some(queue) => {
                     queue.paused = pause.paused;
                     Ok(())
                 }
-                None => Err(Refusal::QueueNotFound(pause.queue.clone())),
+                None => Err(CommandRefusal::QueueNotFound(pause.queue.clone())),
             }),
-            Command::Purge(purge) => Outcome::Purged(self.purge(purge)),
+            Command::Purge(purge) => CommandOutcome::Purged(self.purge(purge)),
             Command::CancelIf(tasks) => {
-                Outcome::Cancelled(tasks.iter().map(|target| self.cancel_if(target)).collect())
+                CommandOutcome::Cancelled(tasks.iter().map(|target| self.cancel_if(target)).collect())
             }
-            Command::Redrive(tasks) => {
-                Outcome::Redriven(tasks.iter().map(|(target, delay)| self.redrive(target, *delay)).collect())
-            }
-            Command::UpdateTask(update) => Outcome::Updated(self.update(update)),
+            Command::Redrive(tasks) => CommandOutcome::Redriven(
+                tasks.iter().map(|(target, delay)| self.redrive(target, *delay)).collect(),
+            ),
+            Command::UpdateTask(update) => CommandOutcome::Updated(self.update(update)),
             Command::RunNow(targets) => {
-                Outcome::MadeDue(targets.iter().map(|target| self.run_now(target)).collect())
+                CommandOutcome::MadeDue(targets.iter().map(|target| self.run_now(target)).collect())
             }
-            Command::SetGroup(set) => Outcome::GroupSet(match self.queues.get_mut(&set.queue) {
+            Command::SetGroup(set) => CommandOutcome::GroupSet(match self.queues.get_mut(&set.queue) {
                 Some(queue) => {
                     let settings = queue.groups.entry(set.group.clone()).or_default();
                     settings.patch(&set.patch);
                     Ok(*settings)
                 }
-                None => Err(Refusal::QueueNotFound(set.queue.clone())),
+                None => Err(CommandRefusal::QueueNotFound(set.queue.clone())),
             }),
         }
     }
 
-    fn target(&self, target: &Target) -> Result<usize, Refusal> {
+    fn target(&self, target: &TargetTask) -> Result<usize, CommandRefusal> {
         let id = match &target.which {
-            Which::Id(id) => *id,
-            Which::Key { queue, key } => match self.holder(queue, key) {
+            TaskRef::Id(id) => *id,
+            TaskRef::Key { queue, key } => match self.holder(queue, key) {
                 Some((id, None)) => id,
-                _ => return Err(Refusal::KeyNotFound { queue: queue.clone(), key: key.as_str().into() }),
+                _ => {
+                    return Err(CommandRefusal::KeyNotFound {
+                        queue: queue.clone(),
+                        key: key.as_str().into(),
+                    });
+                }
             },
         };
-        let position = self.open(id).ok_or(Refusal::NotFound(id))?;
+        let position = self.open(id).ok_or(CommandRefusal::NotFound(id))?;
         let revision = self.tasks[position].revision;
         match target.etag {
-            Some(given) if given != revision => Err(Refusal::TaskChanged { id, etag: revision, given }),
+            Some(given) if given != revision => {
+                Err(CommandRefusal::TaskChanged { id, etag: revision, given })
+            }
             _ => Ok(position),
         }
     }
 
-    fn redrive(&mut self, target: &Target, delay: DurationMs) -> Result<Millis, Refusal> {
+    fn redrive(&mut self, target: &TargetTask, delay: DurationMs) -> Result<Millis, CommandRefusal> {
         let position = self.target(target)?;
         let effective = self.effective(&self.tasks[position].queue);
         let task = &mut self.tasks[position];
         if task.state != State::Dead {
-            return Err(Refusal::TaskNotDead(task.id));
+            return Err(CommandRefusal::TaskNotDead(task.id));
         }
         self.reclaim_key(position)?;
         let task = &mut self.tasks[position];
@@ -252,17 +267,19 @@ impl Model {
         Ok(Millis(task.place))
     }
 
-    fn waiting(&mut self, target: &Target) -> Result<&mut Task, Refusal> {
+    fn waiting(&mut self, target: &TargetTask) -> Result<&mut Task, CommandRefusal> {
         let position = self.target(target)?;
         let task = &mut self.tasks[position];
         match task.state {
-            State::Leased { until, .. } => Err(Refusal::TaskLeased { id: task.id, until: Millis(until) }),
-            State::Dead => Err(Refusal::TaskDead(task.id)),
+            State::Leased { until, .. } => {
+                Err(CommandRefusal::TaskLeased { id: task.id, until: Millis(until) })
+            }
+            State::Dead => Err(CommandRefusal::TaskDead(task.id)),
             _ => Ok(task),
         }
     }
 
-    fn update(&mut self, update: &UpdateTask) -> Result<Updated, Refusal> {
+    fn update(&mut self, update: &UpdateTask) -> Result<UpdatedTask, CommandRefusal> {
         let now = self.now;
         let position = self.target(&update.target)?;
         // The content of a dead task can be corrected.
@@ -270,14 +287,14 @@ impl Model {
         let task = if is_correction { &mut self.tasks[position] } else { self.waiting(&update.target)? };
         let due = match update.due {
             None => None,
-            Some(Due::Now) => Some(now),
-            Some(Due::At(at)) => Some(at.0),
-            Some(Due::After(delay)) => Some(now + delay.0),
+            Some(DueTime::Now) => Some(now),
+            Some(DueTime::At(at)) => Some(at.0),
+            Some(DueTime::After(delay)) => Some(now + delay.0),
         };
         if let Some(due) = due {
             let before = task.deliver_at;
             task.move_to(due, now);
-            if update.due == Some(Due::Now) {
+            if update.due == Some(DueTime::Now) {
                 task.deliver_at = before.min(due);
             }
         }
@@ -288,17 +305,17 @@ impl Model {
             task.late_token = None;
         }
         task.revision += 1;
-        Ok(Updated { id: task.id, etag: task.revision, next_try: Millis(task.next_try()) })
+        Ok(UpdatedTask { id: task.id, etag: task.revision, next_try: Millis(task.next_try()) })
     }
 
-    fn run_now(&mut self, target: &Target) -> Result<Updated, Refusal> {
+    fn run_now(&mut self, target: &TargetTask) -> Result<UpdatedTask, CommandRefusal> {
         let now = self.now;
         let (id, state) = self.waiting(target).map(|task| (task.id, task.state))?;
         if state == State::Blocked {
             let new = &self.tasks[self.open(id).expect("it waits")].new;
             let blockers = self.waits.count(id);
             let first = new.after.iter().find(|blocker| self.waits.edges.contains(&(**blocker, id)));
-            return Err(Refusal::TaskBlocked { id, blockers, first: *first.expect("it is blocked") });
+            return Err(CommandRefusal::TaskBlocked { id, blockers, first: *first.expect("it is blocked") });
         }
         let task = self.waiting(target)?;
         let mut due = task.next_try();
@@ -310,7 +327,7 @@ impl Model {
             due = now;
         }
         let (updated, of) = (
-            Updated { id: task.id, etag: task.revision, next_try: Millis(due) },
+            UpdatedTask { id: task.id, etag: task.revision, next_try: Millis(due) },
             (task.queue.clone(), task.new.group.clone().unwrap_or_default()),
         );
         self.slowed.remove(&of);
@@ -381,10 +398,10 @@ impl Model {
         queue: &QueueName,
         request: Option<RequestId>,
         tasks: &[NewTask],
-    ) -> Vec<Result<Made, Refusal>> {
+    ) -> Vec<Result<CreatedTask, CommandRefusal>> {
         match request.and_then(|request| self.recall(true, request)) {
             Some(ids) if ids.len() != tasks.len() => {
-                vec![Err(Refusal::RequestReused { then: ids.len(), now: tasks.len() }); tasks.len()]
+                vec![Err(CommandRefusal::RequestReused { then: ids.len(), now: tasks.len() }); tasks.len()]
             }
             Some(ids) if !ids.contains(&TaskId(0)) => ids.into_iter().map(|id| Ok(id.into())).collect(),
             known => self.create(queue, request, tasks, &known.unwrap_or_default()),
@@ -397,7 +414,7 @@ impl Model {
         request: Option<RequestId>,
         tasks: &[NewTask],
         known: &[TaskId],
-    ) -> Vec<Result<Made, Refusal>> {
+    ) -> Vec<Result<CreatedTask, CommandRefusal>> {
         let mut ids = Vec::new();
         let mut new_ones = false;
         for (n, new) in tasks.iter().enumerate() {
@@ -423,7 +440,7 @@ impl Model {
                     if let Some(request) = new.request {
                         self.requests.push((false, request, self.now, vec![id]));
                     }
-                    ids.push(Ok(Made { id, existed: true }));
+                    ids.push(Ok(CreatedTask { id, existed: true }));
                     continue;
                 }
                 Some(Ok(Claimed::From(id))) => Some(id),
@@ -434,7 +451,7 @@ impl Model {
                 Some(Ok(Claimed::Free)) | None => None,
             };
             let new = &match behind {
-                Some(id) => NewTask { after: vec![id], on_failure: OnFailure::Run, ..new.clone() },
+                Some(id) => NewTask { after: vec![id], on_failure: OnDependencyFailure::Run, ..new.clone() },
                 None => new.clone(),
             };
             let blockers = match self.blockers(new, replaced) {
@@ -451,7 +468,7 @@ impl Model {
             };
             let backlog = self.tasks.iter().filter(is_backlog).count() as u64;
             if let Some(limit) = effective.max_backlog.filter(|limit| backlog >= *limit) {
-                ids.push(Err(Refusal::BacklogFull { queue: queue.clone(), limit }));
+                ids.push(Err(CommandRefusal::BacklogFull { queue: queue.clone(), limit }));
                 continue;
             }
             new_ones = true;
@@ -503,7 +520,7 @@ impl Model {
         ids
     }
 
-    fn lease(&mut self, queue: &QueueName, max: u32, max_bytes: u64, ttl: DurationMs) -> Outcome {
+    fn lease(&mut self, queue: &QueueName, max: u32, max_bytes: u64, ttl: DurationMs) -> CommandOutcome {
         let ttl = if ttl.0 == 0 { self.effective(queue).lease_duration } else { ttl };
         let until = self.now + ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX);
         let most = self.effective(queue).concurrency.map_or(u64::MAX, u64::from);
@@ -532,7 +549,7 @@ impl Model {
             task.late_token = None;
             task.revision += 1;
             (task.state, task.held) = (State::Leased { until, token: self.token }, None);
-            picks.push(Pick {
+            picks.push(LeasedTask {
                 id: task.id,
                 token: LeaseToken(self.token),
                 deliver_at: Millis(task.deliver_at),
@@ -551,45 +568,47 @@ impl Model {
             let position = self.open(id).expect("it waits");
             self.end(position, TaskState::Expired);
         }
-        Outcome::Leased(Leased { queue: queue.clone(), until: Millis(until), picks })
+        CommandOutcome::Leased(LeaseResult { queue: queue.clone(), until: Millis(until), picks })
     }
 
-    fn settle(&mut self, settlement: &Settlement) -> Result<Settled, Refusal> {
+    fn settle(&mut self, settlement: &Settlement) -> Result<SettleResult, CommandRefusal> {
         let Settlement { id, token, verdict, .. } = settlement;
         let now = self.now;
-        let position = self.open(*id).ok_or(Refusal::NotFound(*id))?;
+        let position = self.open(*id).ok_or(CommandRefusal::NotFound(*id))?;
         let effective = self.effective(&self.tasks[position].queue);
         let (fatal, lease_duration) = (effective.non_retryable, effective.lease_duration);
         let task = &self.tasks[position];
-        let is_late_ack =
-            task.late_token == Some(token.0) && matches!(verdict, Verdict::Ack | Verdict::AckWith { .. });
+        let is_late_ack = task.late_token == Some(token.0)
+            && matches!(verdict, LeaseVerdict::Ack | LeaseVerdict::AckWith { .. });
         if !is_late_ack && !matches!(task.state, State::Leased { token: held, .. } if held == token.0) {
-            return Err(Refusal::LeaseLost { id: *id, token: *token });
+            return Err(CommandRefusal::LeaseLost { id: *id, token: *token });
         }
-        if let (Verdict::Nack { slow_group: Some(span), .. }, Some(group)) = (verdict, &task.new.group) {
+        if let (LeaseVerdict::Nack { slow_group: Some(span), .. }, Some(group)) = (verdict, &task.new.group) {
             let (queue, group) = (task.queue.clone(), group.clone());
             self.slow(&queue, &group, now + span.0);
         }
         let task = &mut self.tasks[position];
         Ok(match verdict {
-            Verdict::AckIfLeased | Verdict::Withhold { .. } => unreachable!("the scripts cover these"),
-            Verdict::Ack | Verdict::AckWith { .. } | Verdict::AckThen { .. } => {
-                self.end(position, TaskState::Done);
-                Settled::Acked
+            LeaseVerdict::AckIfLeased | LeaseVerdict::Withhold { .. } => {
+                unreachable!("the scripts cover these")
             }
-            Verdict::Nack { delay, reason, .. } => {
+            LeaseVerdict::Ack | LeaseVerdict::AckWith { .. } | LeaseVerdict::AckThen { .. } => {
+                self.end(position, TaskState::Done);
+                SettleResult::Acked
+            }
+            LeaseVerdict::Nack { delay, reason, .. } => {
                 task.interruptions = 0;
                 self.fail(position, *delay, fatal.contains(reason))
             }
-            Verdict::NackDead { .. } => {
+            LeaseVerdict::NackDead { .. } => {
                 task.interruptions = 0;
                 self.fail(position, None, true)
             }
-            Verdict::Release { delay } => {
+            LeaseVerdict::Release { delay } => {
                 let (failed, place) = (task.failures > 0, task.place);
                 let due = if delay.0 == 0 { place } else { now + delay.0 };
                 if let Some(due) = self.yield_to_next(position, due) {
-                    return Ok(Settled::Released(Millis(due)));
+                    return Ok(SettleResult::Released(Millis(due)));
                 }
                 self.tasks[position].revision += 1;
                 if failed || delay.0 > 0 {
@@ -597,9 +616,9 @@ impl Model {
                 } else {
                     self.tasks[position].state = State::Waiting;
                 }
-                Settled::Released(Millis(due))
+                SettleResult::Released(Millis(due))
             }
-            Verdict::Unsent => {
+            LeaseVerdict::Unsent => {
                 task.revision += 1;
                 task.deliveries -= 1;
                 let (failed, place) = (task.failures > 0, task.place);
@@ -608,31 +627,34 @@ impl Model {
                 } else {
                     task.state = State::Waiting;
                 }
-                Settled::Released(Millis(place))
+                SettleResult::Released(Millis(place))
             }
-            Verdict::Silent | Verdict::Lost => self.lose(position),
-            Verdict::Renew { .. } | Verdict::Overdue | Verdict::Spare { .. } | Verdict::Alone { .. } => {
+            LeaseVerdict::Silent | LeaseVerdict::Lost => self.lose(position),
+            LeaseVerdict::Renew { .. }
+            | LeaseVerdict::Overdue
+            | LeaseVerdict::Spare { .. }
+            | LeaseVerdict::Alone { .. } => {
                 unreachable!("scripts test these")
             }
-            Verdict::Extend { ttl } | Verdict::ExtendWith { ttl, .. } => {
+            LeaseVerdict::Extend { ttl } | LeaseVerdict::ExtendWith { ttl, .. } => {
                 let ttl = if ttl.0 == 0 { lease_duration } else { *ttl };
                 let until = now + ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX);
-                let told = matches!(verdict, Verdict::ExtendWith { .. });
+                let told = matches!(verdict, LeaseVerdict::ExtendWith { .. });
                 let moved = task.state != State::Leased { until, token: token.0 };
                 task.revision += u64::from(told || moved);
                 task.state = State::Leased { until, token: token.0 };
-                Settled::Extended(Millis(until))
+                SettleResult::Extended(Millis(until))
             }
         })
     }
 
-    fn cancel(&mut self, id: TaskId) -> Result<(), Refusal> {
-        let position = self.open(id).ok_or(Refusal::NotFound(id))?;
+    fn cancel(&mut self, id: TaskId) -> Result<(), CommandRefusal> {
+        let position = self.open(id).ok_or(CommandRefusal::NotFound(id))?;
         self.end(position, TaskState::Cancelled);
         Ok(())
     }
 
-    fn advance(&mut self, limit: u32) -> Outcome {
+    fn advance(&mut self, limit: u32) -> CommandOutcome {
         let now = self.now;
         let mut left = limit as usize;
         self.tasks.sort_by_key(|task| (task.ttl_at, task.id));
@@ -655,23 +677,23 @@ impl Model {
         let due: Vec<TaskId> = lapsed.iter().take(left).map(|&n| self.tasks[n].id).collect();
         for id in due {
             let n = self.open(id).expect("its lease has run out just now");
-            dead += u32::from(self.lose(n) == Settled::Dead);
+            dead += u32::from(self.lose(n) == SettleResult::Dead);
         }
         self.process_endings(left - lapsed.len().min(left));
         let more = self.tasks.iter().any(|task| is_expired(task) || key(task).is_some());
         let more = more || !self.waits.endings.is_empty();
-        Outcome::Advanced { more, dead }
+        CommandOutcome::Advanced { more, dead }
     }
 
     /// Ends a lease without a report.
-    fn lose(&mut self, position: usize) -> Settled {
+    fn lose(&mut self, position: usize) -> SettleResult {
         let task = &mut self.tasks[position];
         let State::Leased { token, .. } = task.state else { unreachable!("it is leased") };
         (task.late_token, task.interruptions) = (Some(token), task.interruptions.saturating_add(1));
         self.fail(position, Some(DurationMs(0)), false)
     }
 
-    fn fail(&mut self, position: usize, delay: Option<DurationMs>, is_final: bool) -> Settled {
+    fn fail(&mut self, position: usize, delay: Option<DurationMs>, is_final: bool) -> SettleResult {
         let task = &self.tasks[position];
         let wait = match delay {
             _ if is_final => DurationMs(0),
@@ -680,7 +702,7 @@ impl Model {
         };
         let due = self.now + wait.0;
         if let Some(due) = self.yield_to_next(position, due) {
-            return Settled::Retried(Millis(due));
+            return SettleResult::Retried(Millis(due));
         }
         let task = &mut self.tasks[position];
         task.failures += 1;
@@ -690,10 +712,10 @@ impl Model {
             let id = task.id;
             self.surrender_key(position);
             self.notify_dependents(id, false);
-            return Settled::Dead;
+            return SettleResult::Dead;
         }
         self.again(position, due);
-        Settled::Retried(Millis(due))
+        SettleResult::Retried(Millis(due))
     }
 
     /// Makes a leased task wait again until `due`. If its group is serial, the task keeps its place in the order of
@@ -737,9 +759,9 @@ impl Task {
 /// Returns whether a command is about a task or a queue of the one bucket that the model checks.
 fn concerns_the_bucket(command: &Command) -> bool {
     let has = |id: &TaskId| id.bucket() == BucketId::of(&steps::queue(0));
-    let names = |target: &Target| match &target.which {
-        Which::Id(id) => has(id),
-        Which::Key { .. } => true,
+    let names = |target: &TargetTask| match &target.which {
+        TaskRef::Id(id) => has(id),
+        TaskRef::Key { .. } => true,
     };
     match command {
         Command::Settle(settlements) => settlements.iter().any(|settlement| has(&settlement.id)),
@@ -753,9 +775,9 @@ fn concerns_the_bucket(command: &Command) -> bool {
 
 fn due_at(new: &NewTask, now: u64) -> u64 {
     match new.due {
-        Due::Now => now,
-        Due::At(at) => at.0,
-        Due::After(delay) => now + delay.0,
+        DueTime::Now => now,
+        DueTime::At(at) => at.0,
+        DueTime::After(delay) => now + delay.0,
     }
 }
 
@@ -771,7 +793,7 @@ proptest! {
         moves in any::<bool>(),
     ) {
         let mut store = StrictStore::default();
-        let mut machine = Machine::open(&store).expect("empty");
+        let mut machine = TaskMachine::open(&store).expect("empty");
         let mut model = Model::default();
         let (mut ids, mut tokens) = (Vec::new(), Vec::new());
         let mut readers = events::Readers::default();
@@ -790,7 +812,7 @@ proptest! {
                     let time = ShardTime { wall, elapsed: wall + DurationMs(behind) };
                     (machine, store) = moving::to_new_shard(&machine, &store, BucketId::of(&steps::queue(0)), time);
                 } else {
-                    machine = Machine::open(&store).expect("opens");
+                    machine = TaskMachine::open(&store).expect("opens");
                 }
                 lookout = compare::Lookout::default();
                 continue;
@@ -805,11 +827,11 @@ proptest! {
             machine.check(&store).map_err(TestCaseError::fail)?;
             prop_assert_eq!(machine.time().wall, Millis(model.now));
             match &outcomes[0] {
-                Outcome::Created(created) => ids.extend(created.iter().flatten().map(|made| made.id)),
-                Outcome::SlotFired(Fired::Created(id)) | Outcome::ScheduleRun(Ok(ScheduleRun::Created(id))) => {
+                CommandOutcome::Created(created) => ids.extend(created.iter().flatten().map(|made| made.id)),
+                CommandOutcome::SlotFired(FireScheduleResult::Created(id)) | CommandOutcome::ScheduleRun(Ok(RunScheduleResult::Created(id))) => {
                     ids.push(*id);
                 }
-                Outcome::Leased(leased) => tokens.extend(leased.picks.iter().map(|pick| (pick.id, pick.token))),
+                CommandOutcome::Leased(leased) => tokens.extend(leased.picks.iter().map(|pick| (pick.id, pick.token))),
                 _ => {}
             }
             compare(&model, &machine, &store)?;

@@ -7,10 +7,10 @@ use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{BucketId, DurationMs, Millis, QueueName, RequestId, ShardTime};
 
 use super::strict::StrictStore;
-use crate::command::{Command, Due, Key, NewTask, OnConflict, Settlement, Verdict};
-use crate::outcome::{Leased, Outcome, Refusal, Settled};
+use crate::command::{Command, DueTime, LeaseVerdict, NewTask, OnKeyConflict, Settlement, UniqueKey};
+use crate::outcome::{CommandOutcome, CommandRefusal, LeaseResult, SettleResult};
 use crate::rows::key::ranges as bucket_rows;
-use crate::{EntryBuilder, ListFilter, Machine, Owner, RowReader, RowStore, list};
+use crate::{EntryBuilder, LeaseOwner, ListFilter, RowReader, RowStore, TaskMachine, list};
 
 /// Copies the rows of a bucket to the store of another shard.
 fn copy(from: &dyn RowReader, to: &mut dyn RowStore, bucket: BucketId) {
@@ -39,13 +39,13 @@ fn delete(store: &mut dyn RowStore, bucket: BucketId) {
 
 /// Moves a bucket to a new shard at `time`. The new shard has applied a single log entry, two hours before.
 pub(super) fn to_new_shard(
-    machine: &Machine,
+    machine: &TaskMachine,
     store: &StrictStore,
     bucket: BucketId,
     time: ShardTime,
-) -> (Machine, StrictStore) {
+) -> (TaskMachine, StrictStore) {
     let mut other = StrictStore::default();
-    let mut there = Machine::open(&other).expect("an empty store is a new shard");
+    let mut there = TaskMachine::open(&other).expect("an empty store is a new shard");
     let ago = time.wall.0.min(time.elapsed.0).min(7_200_000);
     let mut entry = EntryBuilder::new(ShardTime {
         wall: Millis(time.wall.0 - ago),
@@ -63,11 +63,11 @@ pub(super) fn to_new_shard(
 }
 
 pub(super) fn run(
-    machine: &mut Machine,
+    machine: &mut TaskMachine,
     store: &mut StrictStore,
     time: ShardTime,
     command: &Command,
-) -> Outcome {
+) -> CommandOutcome {
     let mut entry = EntryBuilder::new(time);
     entry.push(command);
     let outcome = machine.apply(store, &entry.finish()).expect("applies").remove(0);
@@ -79,7 +79,7 @@ pub(super) fn lease(queue: &QueueName) -> Command {
     Command::Lease {
         queue: queue.clone(),
         consumer: "worker".into(),
-        owner: Owner::NONE,
+        owner: LeaseOwner::NONE,
         is_managed: false,
         in_runs: false,
         max: 1,
@@ -98,18 +98,23 @@ fn tasks_leases_counters_and_answers_to_repeated_requests_move_with_their_bucket
     let here = |wall: u64| ShardTime { wall: Millis(wall), elapsed: Millis(wall - 600_000) };
     let there = |wall: u64| ShardTime { wall: Millis(wall), elapsed: Millis(wall - 3_600_000) };
     let (mut store, start) = (StrictStore::default(), 10_000_000);
-    let mut old = Machine::open(&store).expect("an empty store is a new shard");
-    let key =
-        Key { name: "welcome".into(), on_conflict: OnConflict::Fail, window: DurationMs(0), max_wait: None };
+    let mut old = TaskMachine::open(&store).expect("an empty store is a new shard");
+    let key = UniqueKey {
+        name: "welcome".into(),
+        on_conflict: OnKeyConflict::Fail,
+        window: DurationMs(0),
+        max_wait: None,
+    };
     let task = |due| NewTask { due, key: Some(Box::new(key.clone())), ..NewTask::default() };
     let create = |queue: &QueueName, due| Command::Create {
         queue: queue.clone(),
         request: Some(RequestId(7)),
         tasks: vec![task(due)],
     };
-    let created = run(&mut old, &mut store, here(start), &create(&mail, Due::Now));
-    run(&mut old, &mut store, here(start), &create(&sms, Due::Now));
-    let Outcome::Leased(Leased { picks, until, .. }) = run(&mut old, &mut store, here(start), &lease(&mail))
+    let created = run(&mut old, &mut store, here(start), &create(&mail, DueTime::Now));
+    run(&mut old, &mut store, here(start), &create(&sms, DueTime::Now));
+    let CommandOutcome::Leased(LeaseResult { picks, until, .. }) =
+        run(&mut old, &mut store, here(start), &lease(&mail))
     else {
         panic!("an answer to a lease")
     };
@@ -124,22 +129,23 @@ fn tasks_leases_counters_and_answers_to_repeated_requests_move_with_their_bucket
         |store: &StrictStore| list(store, &mail, ListFilter::default(), None, 10).expect("reads").tasks;
     assert_eq!(tasks(&other), tasks(&store));
     let now = there(start + 2_000);
-    assert_eq!(run(&mut new, &mut other, now, &create(&mail, Due::Now)), created, "the request is known");
-    let other_request = Command::Create { queue: mail.clone(), request: None, tasks: vec![task(Due::Now)] };
-    let refusal = Refusal::KeyTaken { key: "welcome".into(), id: picks[0].id };
-    let refused = Outcome::Created(vec![Err(refusal)]);
+    assert_eq!(run(&mut new, &mut other, now, &create(&mail, DueTime::Now)), created, "the request is known");
+    let other_request =
+        Command::Create { queue: mail.clone(), request: None, tasks: vec![task(DueTime::Now)] };
+    let refusal = CommandRefusal::KeyTaken { key: "welcome".into(), id: picks[0].id };
+    let refused = CommandOutcome::Created(vec![Err(refusal)]);
     assert_eq!(run(&mut new, &mut other, now, &other_request), refused, "the key is taken");
     // The lease ends at the same time as in the old shard.
     assert_eq!(new.next_deadline(&other).expect("reads"), Some(until));
-    let ack = Settlement::new(picks[0].id, picks[0].token, Verdict::Ack);
+    let ack = Settlement::new(picks[0].id, picks[0].token, LeaseVerdict::Ack);
     let acked = run(&mut new, &mut other, there(until.0 - 1), &Command::Settle(vec![ack]));
-    assert_eq!(acked, Outcome::Settled(vec![Ok(Settled::Acked)]));
+    assert_eq!(acked, CommandOutcome::Settled(vec![Ok(SettleResult::Acked)]));
     // Ids and tokens continue where they were.
-    let Outcome::Created(next) = run(&mut new, &mut other, there(until.0), &other_request) else {
+    let CommandOutcome::Created(next) = run(&mut new, &mut other, there(until.0), &other_request) else {
         panic!("an answer to a create")
     };
     assert!(next[0].as_ref().expect("the key is free").id.counter() > picks[0].id.counter());
-    let Outcome::Leased(next) = run(&mut new, &mut other, there(until.0), &lease(&mail)) else {
+    let CommandOutcome::Leased(next) = run(&mut new, &mut other, there(until.0), &lease(&mail)) else {
         panic!("an answer to a lease")
     };
     assert!(next.picks[0].token > picks[0].token);

@@ -4,9 +4,9 @@
 //! piece of the leader's background work, or an event such as a restart. Commands name tasks, tokens and etags that
 //! exist, and must pass the same checks as at the doors. Some arrive late or twice.
 //!
-//! There is no model. Instead, every entry must apply without a fault, pass `Machine::check`, cause the same writes on
-//! two replicas, and keep the promises in `random/promises.rs` and `random/relationships.rs`. At the end, all remaining
-//! work must drain. Some entries are also tried with an injected panic (`random/bugs.rs`).
+//! There is no model. Instead, every entry must apply without a fault, pass `TaskMachine::check`, cause the same writes
+//! on two replicas, and keep the promises in `random/promises.rs` and `random/relationships.rs`. At the end, all
+//! remaining work must drain. Some entries are also tried with an injected panic (`random/bugs.rs`).
 //!
 //! Some cases begin on the previous cluster version, whose bugs we must keep. There, a failing entry is dropped. If
 //! that version leaves inconsistent rows, the newest one must still apply every entry and drain.

@@ -4,11 +4,11 @@ use z4_golden::{DigestStore, Log, ROWS_ADVICE, TEXTS_ADVICE};
 use z4_types::{ClusterVersion, DurationMs, Millis, QueueName, TaskId};
 
 use crate::command::{Command, NewTask, SetMode, SetQueue};
-use crate::outcome::Outcome;
+use crate::outcome::CommandOutcome;
 use crate::rows::stored_texts::StoredText;
 use crate::{
-    EntryBuilder, EntryCompressor, Machine, MemoryStore, Offer, Patch, RequeueOrder, RequeueState,
-    RequeueStep, RowId, Settings, Source, decode_entry, encode,
+    EntryBuilder, EntryCompressor, HandOverOffer, HandOverSource, MemoryStore, QueueSettings, RequeueCommand,
+    RequeueRequest, RequeueState, SettingsPatch, SourceRowId, TaskMachine, decode_entry, encode,
 };
 
 #[test]
@@ -16,7 +16,7 @@ fn entries_cause_the_released_writes() {
     z4_golden::record_logs("tasks", || super::script::logs().into_iter().chain([second_version()]).collect());
     z4_golden::replay("tasks", "tasks-rows", ROWS_ADVICE, |log| {
         let mut store = DigestStore::default();
-        let mut machine = Machine::open(&store).expect("is empty");
+        let mut machine = TaskMachine::open(&store).expect("is empty");
         for entry in &log.entries {
             machine.apply(&mut store, entry).expect(ROWS_ADVICE);
             // As a leader, this build must encode the same commands in a way that the release can read.
@@ -61,7 +61,7 @@ fn stored_texts_have_the_released_words() {
 /// Returns a log with the formats of cluster version 2 that no script has.
 fn second_version() -> Log {
     let mut store = MemoryStore::new();
-    let mut machine = Machine::open(&store).expect("is empty");
+    let mut machine = TaskMachine::open(&store).expect("is empty");
     let mut entries = Vec::new();
     let mut apply = |command: Command| {
         let mut entry = EntryBuilder::new(Millis(1 << 40)).with_version(ClusterVersion::SECOND);
@@ -73,37 +73,41 @@ fn second_version() -> Log {
     };
     let mail = || QueueName::new("mail").expect("is valid");
 
-    let patch = Patch { set: labels_and_webhook(), ..Patch::default() };
+    let patch = SettingsPatch { set: labels_and_webhook(), ..SettingsPatch::default() };
     apply(Command::SetQueue(Box::new(SetQueue { queue: mail(), mode: SetMode::Create, etag: None, patch })));
 
     for state in [RequeueState::Done, RequeueState::Failed("why".into())] {
-        let order =
-            RequeueOrder { to: QueueName::new("other").ok(), per_second: Some(2), user: Some("ann".into()) };
-        let Outcome::Requeued(Ok(started)) = apply(Command::Requeue(mail(), RequeueStep::Start(order)))
+        let order = RequeueRequest {
+            to: QueueName::new("other").ok(),
+            per_second: Some(2),
+            user: Some("ann".into()),
+        };
+        let CommandOutcome::Requeued(Ok(started)) =
+            apply(Command::Requeue(mail(), RequeueCommand::Start(order)))
         else {
             panic!("the queue exists and has no running requeue")
         };
-        apply(Command::Requeue(mail(), RequeueStep::End { id: started.id, state }));
+        apply(Command::Requeue(mail(), RequeueCommand::End { id: started.id, state }));
     }
 
     let task = NewTask { payload: vec![b'x'; 2_000].into(), ..NewTask::default() };
-    let rows = vec![(RowId { number: 2, tag: 3 }, task)];
-    let offer = Offer { source: Source::Outbox(1), version: 0, queue: mail(), rows };
+    let rows = vec![(SourceRowId { number: 2, tag: 3 }, task)];
+    let offer = HandOverOffer { source: HandOverSource::Outbox(1), version: 0, queue: mail(), rows };
     let outcome = apply(Command::Offer(Box::new(offer)));
-    assert!(matches!(&outcome, Outcome::Taken(taken) if taken.receipt.rows.len() == 1), "{outcome:?}");
+    assert!(matches!(&outcome, CommandOutcome::Taken(taken) if taken.receipt.rows.len() == 1), "{outcome:?}");
     assert!(entries.iter().all(|entry| entry.len() < 2_000), "the offer is compressed");
 
     Log { name: "second version".into(), entries }
 }
 
-fn labels_and_webhook() -> Settings {
-    Settings {
+fn labels_and_webhook() -> QueueSettings {
+    QueueSettings {
         labels: Some([("team".to_owned(), "shop".to_owned())].into()),
         webhook: Some("https://a.example/hook".into()),
         webhook_hosts: Some("*.b.example".into()),
         webhook_timeout: Some(DurationMs(5_000)),
         webhook_secret: Some("sealed:AAAA".into()),
         webhook_headers: Some("sealed:BBBB".into()),
-        ..Settings::default()
+        ..QueueSettings::default()
     }
 }

@@ -6,7 +6,7 @@ use z4_machine::StoreWithGap;
 use z4_types::{BucketSet, SalvageLosses};
 
 use crate::rows::key;
-use crate::{Machine, MemoryStore, Surroundings, salvage};
+use crate::{MemoryStore, SalvageContext, TaskMachine, salvage};
 
 /// How many states of each script are damaged, and in how many ways.
 const STATES: usize = 3;
@@ -20,7 +20,7 @@ fn a_salvaged_shard_is_consistent_names_what_it_has_lost_and_applies_the_rest_of
     let mut failures = Vec::new();
     for log in super::script::logs() {
         let mut rows = MemoryStore::new();
-        let mut machine = Machine::open(&rows).expect("empty");
+        let mut machine = TaskMachine::open(&rows).expect("empty");
         let mut older = MemoryStore::new();
         let mut rest = &log.entries[..];
 
@@ -58,13 +58,13 @@ fn a_salvaged_shard_is_consistent_names_what_it_has_lost_and_applies_the_rest_of
 }
 
 fn check(
-    machine: &Machine,
+    machine: &TaskMachine,
     before: &MemoryStore,
     gap: Range<Vec<u8>>,
     below: &MemoryStore,
     rest: &[Vec<u8>],
 ) -> Result<SalvageLosses, String> {
-    let surroundings = Surroundings {
+    let surroundings = SalvageContext {
         policies: machine.policies().clone(),
         buckets: BucketSet::ALL,
         last_move: Some(0),
@@ -72,7 +72,7 @@ fn check(
     };
     let mut after = StoreWithGap::new(before, gap.clone(), below);
     let losses = salvage(&mut after, &surroundings).map_err(|fault| fault.what)?;
-    let mut machine = Machine::open(&after).map_err(|fault| fault.what)?;
+    let mut machine = TaskMachine::open(&after).map_err(|fault| fault.what)?;
     machine.check(&after)?;
 
     // Within one kind of row, there is always another that names the task. A lost index costs no task at all.

@@ -56,10 +56,10 @@ use z4_types::{ClusterVersion, LeaseToken, Millis, ShardTime, TaskId, TaskState,
 
 use super::strict::StrictStore;
 use crate::command::Command;
-use crate::outcome::Outcome;
+use crate::outcome::CommandOutcome;
 use crate::{
-    EntryBuilder, GroupInfo, ListFilter, Machine, News, PageToken, Why, by_key, explain, explain_queue, get,
-    list, queues, result,
+    EntryBuilder, GroupInfo, ListFilter, PageToken, TaskMachine, TaskNotification, WaitReason, by_key,
+    explain, explain_queue, get, list, queues, result,
 };
 use line::Line;
 use numbers::number;
@@ -91,7 +91,7 @@ pub(super) fn logs() -> Vec<Log> {
 
 struct Runner {
     store: StrictStore,
-    machine: Machine,
+    machine: TaskMachine,
     /// What the wall clock shows, in milliseconds since 1970.
     clock: u64,
     /// How far elapsed time is ahead of the wall clock, in milliseconds.
@@ -102,11 +102,11 @@ struct Runner {
     /// The tasks whose end is news. A restart forgets them, so they are named again before each entry.
     watched: Vec<TaskId>,
     /// The news that were not printed yet.
-    news: Vec<News>,
+    news: Vec<TaskNotification>,
     /// The entries that were built so far.
     entries: Vec<Vec<u8>>,
     /// The last export.
-    exported: Vec<crate::TaskLine>,
+    exported: Vec<crate::ExportedTask>,
     version: ClusterVersion,
     /// Whether an older cluster version was used, whose bugs may have left inconsistent rows.
     has_old_rows: bool,
@@ -128,7 +128,7 @@ fn states(names: &str) -> TaskStates {
 impl Runner {
     fn run(script: &Script, restarts: bool, behind: i64) -> Self {
         let store = StrictStore::default();
-        let machine = Machine::open(&store).expect("empty");
+        let machine = TaskMachine::open(&store).expect("empty");
         numbers::reset();
         let tokens = BTreeMap::new();
         let (clock, out) = (0, String::new());
@@ -165,14 +165,14 @@ impl Runner {
         ShardTime { wall: Millis(self.clock), elapsed: Millis(self.clock.saturating_add_signed(self.behind)) }
     }
 
-    fn apply(&mut self, entry: EntryBuilder) -> Vec<Outcome> {
+    fn apply(&mut self, entry: EntryBuilder) -> Vec<CommandOutcome> {
         let entry = entry.finish();
         self.entries.push(entry.to_vec());
         self.machine.apply(&mut self.store, &entry).expect("a built entry applies")
     }
 
     fn reopen(&mut self) {
-        self.machine = Machine::open(&self.store).expect("opens");
+        self.machine = TaskMachine::open(&self.store).expect("opens");
     }
 
     fn say(&mut self, text: impl std::fmt::Display) {
@@ -199,7 +199,7 @@ impl Runner {
             self.print(command, outcome);
         }
         // A purge continues where it has stopped. Each part is an entry of its own.
-        if let (Some(Command::Purge(purge)), Some(Outcome::Purged(Ok(purged)))) =
+        if let (Some(Command::Purge(purge)), Some(CommandOutcome::Purged(Ok(purged)))) =
             (commands.last_mut(), outcomes.last())
         {
             let mut next = purged.next.clone();
@@ -209,7 +209,9 @@ impl Runner {
                 let mut entry = EntryBuilder::new(self.time()).with_version(self.version);
                 entry.push(&Command::Purge(purge.clone()));
                 let outcomes = self.apply(entry);
-                let [Outcome::Purged(Ok(purged))] = &outcomes[..] else { panic!("an answer to a purge") };
+                let [CommandOutcome::Purged(Ok(purged))] = &outcomes[..] else {
+                    panic!("an answer to a purge")
+                };
                 self.say(format_args!("purged {}", purged.count));
                 next = purged.next.clone();
             }
@@ -242,10 +244,14 @@ impl Runner {
                 self.machine.ending(&self.store, self.id(line.about[0])).expect("reads")
             )),
             "news" => std::mem::take(&mut self.news).into_iter().for_each(|news| match news {
-                News::Revoked(_, token, why) => self.say(format_args!("revoked token {token}: {why:?}")),
-                News::Unsettled(..) => unreachable!("scripts have no quarantines"),
-                News::Paused(queue) => self.say(format_args!("{queue} is paused")),
-                News::Ended(id, end) => self.say(format_args!("task {} has ended: {end:?}", number(id))),
+                TaskNotification::Revoked(_, token, why) => {
+                    self.say(format_args!("revoked token {token}: {why:?}"))
+                }
+                TaskNotification::Unsettled(..) => unreachable!("scripts have no quarantines"),
+                TaskNotification::Paused(queue) => self.say(format_args!("{queue} is paused")),
+                TaskNotification::Ended(id, end) => {
+                    self.say(format_args!("task {} has ended: {end:?}", number(id)))
+                }
             }),
             "get" => {
                 let found = match line.about[0].split_once(':') {
@@ -273,10 +279,10 @@ impl Runner {
                 let why = why.expect("reads");
                 self.say(match why {
                     None => "no such task".into(),
-                    Some(Why::GroupHeld { by, until }) => {
+                    Some(WaitReason::GroupHeld { by, until }) => {
                         format!("held up by task {} until {}", number(by), until.0)
                     }
-                    Some(Why::Blocked { blockers, first }) => {
+                    Some(WaitReason::Blocked { blockers, first }) => {
                         let first: Vec<u64> = first.iter().map(|id| number(*id)).collect();
                         format!("blocked by {blockers}: {first:?}")
                     }

@@ -22,7 +22,7 @@ use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{BucketSet, PlantedBug};
 
 use crate::rows::key;
-use crate::transfer::{Attempt, CopiedRow};
+use crate::transfer::{CopiedRow, MoveAttempt};
 use crate::{ReplicaFault, RowReader, RowStore, RowVisitor};
 
 /// How many changed keys can be noted. They take about 25 MiB, and outlast an election at the target even if the
@@ -36,7 +36,7 @@ const OWED_BYTES_MAX: usize = 8 * ENTRY_BYTES_TARGET;
 
 /// Some rows for the target of a move.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Chunk {
+pub struct MoveChunk {
     /// The rows, each key at most once.
     pub rows: Vec<CopiedRow>,
     /// Whether this chunk and those before it add up to the present rows of the buckets.
@@ -46,7 +46,7 @@ pub struct Chunk {
 /// A running copy. See the documentation of the module.
 #[derive(Debug)]
 pub(crate) struct Copier {
-    pub(crate) attempt: Attempt,
+    pub(crate) attempt: MoveAttempt,
     /// How many chunks were read.
     pub(crate) chunks: u64,
     buckets: BucketSet,
@@ -63,7 +63,7 @@ pub(crate) struct Copier {
 }
 
 impl Copier {
-    pub(crate) fn new(attempt: Attempt, buckets: BucketSet) -> Self {
+    pub(crate) fn new(attempt: MoveAttempt, buckets: BucketSet) -> Self {
         Self {
             attempt,
             chunks: 0,
@@ -78,7 +78,7 @@ impl Copier {
 
     /// Returns the changed rows, and rows from the cursor: `limit` more than may have been added ahead of it. Otherwise
     /// the cursor could chase the end of a growing queue for ever.
-    pub(crate) fn next(&mut self, store: &dyn RowReader, limit: u32) -> Result<Chunk, ReplicaFault> {
+    pub(crate) fn next(&mut self, store: &dyn RowReader, limit: u32) -> Result<MoveChunk, ReplicaFault> {
         let repaid = self.owed_bytes.min(ENTRY_BYTES_TARGET);
         let step = (limit as usize * ROW_BYTES).min(ENTRY_BYTES_TARGET);
         let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -101,7 +101,7 @@ impl Copier {
             self.owed_rows = 0;
         }
         self.has_caught_up = self.cursor.is_none() && self.changed.is_empty();
-        Ok(Chunk { rows, is_complete: self.has_caught_up })
+        Ok(MoveChunk { rows, is_complete: self.has_caught_up })
     }
 
     /// Returns whether more was written than the next chunk can make up for.
@@ -163,12 +163,12 @@ pub(crate) fn walk(
 }
 
 /// A store that tells a running copy about each change.
-pub(crate) struct Tracked<'a> {
+pub(crate) struct TrackedStore<'a> {
     pub(crate) store: &'a mut dyn RowStore,
     pub(crate) copier: &'a mut Copier,
 }
 
-impl RowReader for Tracked<'_> {
+impl RowReader for TrackedStore<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         self.store.get(key)
     }
@@ -190,7 +190,7 @@ impl RowReader for Tracked<'_> {
     }
 }
 
-impl RowStore for Tracked<'_> {
+impl RowStore for TrackedStore<'_> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.copier.note(key, value, true);
         self.store.insert(key, value);

@@ -17,15 +17,15 @@ use crate::transfer::copy::is_row_of;
 use crate::{MemoryStore, MoveState, QueueInfo, ReplicaFault, RowReader as _, RowStore as _, queues_in};
 
 /// The few rows of a saved shard that say which buckets and queues it has.
-pub struct Outline(MemoryStore);
+pub struct ShardOutline(MemoryStore);
 
-impl Default for Outline {
+impl Default for ShardOutline {
     fn default() -> Self {
         Self(MemoryStore::new())
     }
 }
 
-impl Outline {
+impl ShardOutline {
     /// Keeps the row if it is one of those.
     pub fn note(&mut self, key: &[u8], value: &[u8]) {
         if key.first().is_some_and(|letter| b"JMNOQm".contains(letter)) {
@@ -39,7 +39,7 @@ impl Outline {
 }
 
 /// Says which rows of the saved shards make up a shard with some buckets. Saved shards are named by their position.
-pub struct Regrouping {
+pub struct ReshardPlan {
     /// The queues of these buckets.
     pub queues: Vec<QueueInfo>,
     /// The rows that belong to no bucket, in the order of their keys.
@@ -50,12 +50,12 @@ pub struct Regrouping {
     shifts_ms: Vec<i64>,
 }
 
-impl Regrouping {
+impl ReshardPlan {
     /// Finds the `wanted` buckets in all task shards of one backup.
     ///
     /// # Errors
     /// If a row is malformed.
-    pub fn new(saved: &[Outline], wanted: &BucketSet) -> Result<Self, ReplicaFault> {
+    pub fn new(saved: &[ShardOutline], wanted: &BucketSet) -> Result<Self, ReplicaFault> {
         let shares = shares(saved, wanted)?;
         let mut queues = Vec::new();
         for (outline, share) in saved.iter().zip(&shares) {
@@ -63,7 +63,7 @@ impl Regrouping {
         }
 
         // Each bucket keeps the distance between its two clocks. With the latest wall time, neither of them goes back.
-        let times = saved.iter().map(Outline::time).collect::<Result<Vec<_>, _>>()?;
+        let times = saved.iter().map(ShardOutline::time).collect::<Result<Vec<_>, _>>()?;
         let version = times.iter().map(|(version, _)| *version).max().unwrap_or_default();
         let latest = times.iter().map(|(_, time)| *time).max_by_key(|time| time.wall).unwrap_or_default();
         let shifts_ms =
@@ -112,9 +112,9 @@ impl Regrouping {
 }
 
 /// Gives each bucket to the shard with its newest complete rows. While a bucket moves, two shards have rows of it.
-fn shares(saved: &[Outline], wanted: &BucketSet) -> Result<Vec<BucketSet>, ReplicaFault> {
+fn shares(saved: &[ShardOutline], wanted: &BucketSet) -> Result<Vec<BucketSet>, ReplicaFault> {
     let mut claims = Vec::new();
-    for (source, Outline(rows)) in saved.iter().enumerate() {
+    for (source, ShardOutline(rows)) in saved.iter().enumerate() {
         let state = move_state(rows)?;
         let served = BucketSet::from_iter(known(rows)?).without(&state.closed);
         let (_, complete) = state.claim(&served);
@@ -131,9 +131,9 @@ fn shares(saved: &[Outline], wanted: &BucketSet) -> Result<Vec<BucketSet>, Repli
     Ok(shares)
 }
 
-fn newest_policies(saved: &[Outline]) -> Result<Option<Vec<u8>>, ReplicaFault> {
+fn newest_policies(saved: &[ShardOutline]) -> Result<Option<Vec<u8>>, ReplicaFault> {
     let mut newest = None;
-    for Outline(rows) in saved {
+    for ShardOutline(rows) in saved {
         if let Some(row) = rows.get(&key::POLICIES)? {
             newest = newest.max(Some((read_policies(&row)?.version, row.into_owned())));
         }
@@ -146,7 +146,7 @@ mod tests {
     use z4_types::{BucketId, Millis};
 
     use super::*;
-    use crate::{Attempt, Frozen, Phase};
+    use crate::{FrozenShardState, MoveAttempt, MovePhase};
 
     const BUCKET: BucketId = BucketId::new(7).expect("it exists");
 
@@ -157,13 +157,14 @@ mod tests {
     }
 
     /// Returns a shard that has rows of the bucket, and has come so far with moving it.
-    fn saved(phase: Phase, elapsed: u64, wall: u64) -> Outline {
+    fn saved(phase: MovePhase, elapsed: u64, wall: u64) -> ShardOutline {
         let buckets = BucketSet::from_iter([BUCKET]);
-        let closed = if matches!(phase, Phase::Done | Phase::Sending(_)) { BucketSet::NONE } else { buckets };
-        let state = MoveState { closed, attempt: Attempt { number: 1, count: 1 }, buckets, phase };
+        let closed =
+            if matches!(phase, MovePhase::Done | MovePhase::Sending(_)) { BucketSet::NONE } else { buckets };
+        let state = MoveState { closed, attempt: MoveAttempt { number: 1, count: 1 }, buckets, phase };
         let time = ShardTime { elapsed: Millis(elapsed), wall: Millis(wall) };
 
-        let mut outline = Outline::default();
+        let mut outline = ShardOutline::default();
         outline.note(&key::MOVE, &state.encode());
         outline.note(&key::TIME, &write_time(ClusterVersion::FIRST, time));
         outline.note(&key::meta(BUCKET), &meta_row());
@@ -172,27 +173,30 @@ mod tests {
 
     #[test]
     fn a_moving_bucket_comes_from_the_shard_with_its_newest_complete_rows() {
-        let released = || Phase::Released(Frozen { at: ShardTime::default(), policies: Default::default() });
-        let receiving = || Phase::Receiving(1, Millis(0));
+        let released = || {
+            MovePhase::Released(FrozenShardState { at: ShardTime::default(), policies: Default::default() })
+        };
+        let receiving = || MovePhase::Receiving(1, Millis(0));
         for (source, target, expected) in [
-            (Phase::Sending(0), receiving(), [true, false]),
+            (MovePhase::Sending(0), receiving(), [true, false]),
             (released(), receiving(), [true, false]),
-            (released(), Phase::Done, [false, true]),
-            (Phase::Deleting(Vec::new()), Phase::Done, [false, true]),
+            (released(), MovePhase::Done, [false, true]),
+            (MovePhase::Deleting(Vec::new()), MovePhase::Done, [false, true]),
         ] {
             let saved = [saved(source, 0, 0), saved(target, 0, 0)];
-            let all = Regrouping::new(&saved, &BucketSet::ALL).unwrap();
+            let all = ReshardPlan::new(&saved, &BucketSet::ALL).unwrap();
             assert_eq!([all.needs(0), all.needs(1)], expected);
 
-            let none = Regrouping::new(&saved, &BucketSet::NONE).unwrap();
+            let none = ReshardPlan::new(&saved, &BucketSet::NONE).unwrap();
             assert_eq!([none.needs(0), none.needs(1)], [false; 2]);
         }
     }
 
     #[test]
     fn the_elapsed_time_of_a_bucket_goes_on_in_a_younger_shard() {
-        let saved = [saved(Phase::Done, 9_000, 50_000), saved(Phase::Clearing(Vec::new()), 100, 50_020)];
-        let regrouping = Regrouping::new(&saved, &BucketSet::ALL).unwrap();
+        let saved =
+            [saved(MovePhase::Done, 9_000, 50_000), saved(MovePhase::Clearing(Vec::new()), 100, 50_020)];
+        let regrouping = ReshardPlan::new(&saved, &BucketSet::ALL).unwrap();
 
         let (_, time) = read_time(&regrouping.own_rows[1].1).unwrap();
         let row = meta_row();

@@ -67,7 +67,7 @@ pub struct BatchCounts {
 
 /// What one bucket knows about a batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct BucketBatchState {
     /// Its tasks of the batch.
     pub counts: BatchCounts,
     /// Grows with each change of the counts.
@@ -84,7 +84,7 @@ pub struct Part {
 }
 
 /// The parts of a batch. `None`: a salvage or a restore has lost that part, or the batch has finished.
-pub type Parts = BTreeMap<BucketId, Option<Part>>;
+pub type BucketBatchStates = BTreeMap<BucketId, Option<BucketBatchState>>;
 
 /// Opens a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,7 +107,7 @@ pub struct OpenBatch {
 
 /// A change of a batch at its home, or of one of its parts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BatchStep {
+pub enum BatchCommand {
     /// Lists a queue whose bucket has its part.
     Join(QueueName),
     /// Lets the callbacks come.
@@ -147,7 +147,7 @@ pub enum BatchStep {
     },
 }
 
-impl BatchStep {
+impl BatchCommand {
     /// Returns whether the leader must read all parts again, and find them unchanged, before it proposes this step.
     #[must_use]
     pub fn needs_confirmation(&self) -> bool {
@@ -180,19 +180,19 @@ impl Batch {
         self.queues.len() >= z4_types::limits::QUEUES_PER_BATCH_MAX
     }
 
-    /// Returns what the leader of its home must propose, given all its parts. See [`BatchStep::needs_confirmation`].
+    /// Returns what the leader of its home must propose, given all its parts. See [`BatchCommand::needs_confirmation`].
     #[must_use]
-    pub fn next_steps(&self, parts: &Parts, version: ClusterVersion) -> Vec<BatchStep> {
+    pub fn next_steps(&self, parts: &BucketBatchStates, version: ClusterVersion) -> Vec<BatchCommand> {
         let existing = parts.iter().filter_map(|(bucket, part)| Some((*bucket, part.as_ref()?)));
         if self.finished.is_some() {
-            let drops = Vec::from_iter(existing.map(|(bucket, _)| BatchStep::DropPart(bucket)));
-            return if drops.is_empty() { vec![BatchStep::Archive] } else { drops };
+            let drops = Vec::from_iter(existing.map(|(bucket, _)| BatchCommand::DropPart(bucket)));
+            return if drops.is_empty() { vec![BatchCommand::Archive] } else { drops };
         }
 
         let unswept =
             existing.clone().filter(|(_, part)| part.sweep < self.sweeps || part.sweep_from.is_some());
         let sweep =
-            |(bucket, _)| BatchStep::Sweep { bucket, number: self.sweeps, cancels: self.is_cancelled };
+            |(bucket, _)| BatchCommand::Sweep { bucket, number: self.sweeps, cancels: self.is_cancelled };
         let mut steps = Vec::from_iter(unswept.map(sweep));
 
         let counts = BatchCounts::of(parts);
@@ -205,10 +205,12 @@ impl Batch {
         // With dead tasks the batch does not finish yet, and with a cancel its parts already refuse pushes.
         if version >= ClusterVersion::THIRD && counts.dead == 0 && !self.is_cancelled {
             let unsealed = existing.filter(|(_, part)| !part.is_sealed);
-            steps.extend(unsealed.map(|(bucket, part)| BatchStep::Seal { bucket, revision: part.revision }));
+            steps.extend(
+                unsealed.map(|(bucket, part)| BatchCommand::Seal { bucket, revision: part.revision }),
+            );
         }
         if steps.is_empty() {
-            steps.push(BatchStep::Ended { revision: self.revision(), counts });
+            steps.push(BatchCommand::Ended { revision: self.revision(), counts });
         }
         steps
     }
@@ -221,7 +223,7 @@ impl Batch {
 impl BatchCounts {
     /// Returns the sum of the parts. A lost one counts as a cancelled task, so that the batch cannot succeed.
     #[must_use]
-    pub fn of(parts: &Parts) -> Self {
+    pub fn of(parts: &BucketBatchStates) -> Self {
         let mut sum = Self::default();
         for part in parts.values() {
             let counts = part.as_ref().map_or(Self { cancelled: 1, ..Self::default() }, |part| part.counts);

@@ -13,13 +13,13 @@ use z4_types::limits::REASON_BYTES_MAX;
 use z4_types::{ByteReader, ClusterVersion, QueueName, TaskId, TaskState, cut, labels};
 
 use crate::bucket::Bucket;
-use crate::codec::Item;
-use crate::command::{Due, Key, NewTask, OnFailure, Target};
+use crate::codec::RawTask;
+use crate::command::{DueTime, NewTask, OnDependencyFailure, TargetTask, UniqueKey};
 use crate::lifecycle::index::state_row;
-use crate::outcome::Refusal;
+use crate::outcome::CommandRefusal;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{QueueRecord, State, key, read_unlabelled_body};
-use crate::workflow::hand_over::Content;
+use crate::workflow::hand_over::OutgoingContent;
 use crate::workflow::outgoing::moving_to;
 use crate::workflow::unique_keys::holder;
 use crate::{ReplicaFault, RowReader, RowStore};
@@ -45,36 +45,36 @@ impl Bucket {
         if is_needed_here || is_loop || number(&task, labels::DEAD_MOVES) >= DEAD_LETTER_MOVES_MAX {
             return Ok(());
         }
-        self.add_outgoing(store, id.queue(), to, Content::DeadLetter(id))
+        self.add_outgoing(store, id.queue(), to, OutgoingContent::DeadLetter(id))
     }
 
     /// Begins to move a dead letter to the queue `to`.
     pub(crate) fn send_back(
         &mut self,
         store: &mut dyn RowStore,
-        target: &Target,
+        target: &TargetTask,
         to: QueueName,
-    ) -> Result<Result<(), Refusal>, ReplicaFault> {
+    ) -> Result<Result<(), CommandRefusal>, ReplicaFault> {
         let (id, found) = match self.target(store, target)? {
             Ok(task) => task,
             Err(refusal) => return Ok(Err(refusal)),
         };
         if found.state.phase() == TaskState::Leased {
-            return Ok(Err(Refusal::TaskLeased {
+            return Ok(Err(CommandRefusal::TaskLeased {
                 id,
                 until: self.time().wall_at(found.state.lease().until),
             }));
         }
         match moving_to(store, id)? {
             Some(already) if already == to => return Ok(Ok(())),
-            Some(to) => return Ok(Err(Refusal::TaskMoving { id, to })),
+            Some(to) => return Ok(Err(CommandRefusal::TaskMoving { id, to })),
             None => {}
         }
         if self.version >= ClusterVersion::THIRD && self.has_relationships(store, id, &found.state)? {
-            return Ok(Err(Refusal::TaskNotMovable(id)));
+            return Ok(Err(CommandRefusal::TaskNotMovable(id)));
         }
 
-        self.add_outgoing(store, id.queue(), to, Content::SentBack(id))?;
+        self.add_outgoing(store, id.queue(), to, OutgoingContent::SentBack(id))?;
         self.kill(store, id, &found, StoredText::SentBack).map(Ok)
     }
 
@@ -83,11 +83,11 @@ impl Bucket {
         &self,
         store: &dyn RowReader,
         id: TaskId,
-    ) -> Result<Option<Refusal>, ReplicaFault> {
+    ) -> Result<Option<CommandRefusal>, ReplicaFault> {
         if self.queue(id.queue())?.stats.outgoing == 0 {
             return Ok(None);
         }
-        Ok(moving_to(store, id)?.map(|to| Refusal::TaskMoving { id, to }))
+        Ok(moving_to(store, id)?.map(|to| CommandRefusal::TaskMoving { id, to }))
     }
 
     /// Ends a dead task whose copy now exists in the queue `to`.
@@ -155,7 +155,7 @@ pub(crate) fn copy(store: &dyn RowReader, id: TaskId) -> Result<NewTask, Replica
 pub(crate) fn original(store: &dyn RowReader, id: TaskId) -> Result<NewTask, ReplicaFault> {
     let mut task = content(store, id)?;
     let key = labels::get(&task.metadata, labels::DEAD_KEY);
-    task.key = key.map(|name| Box::new(Key { name: name.to_owned(), ..Key::default() }));
+    task.key = key.map(|name| Box::new(UniqueKey { name: name.to_owned(), ..UniqueKey::default() }));
     task.metadata.retain(|(name, _)| !name.starts_with(labels::DEAD_PREFIX));
     Ok(task)
 }
@@ -163,14 +163,14 @@ pub(crate) fn original(store: &dyn RowReader, id: TaskId) -> Result<NewTask, Rep
 /// Returns what a task takes along. The defaults of its queue stay behind.
 fn content(store: &dyn RowReader, id: TaskId) -> Result<NewTask, ReplicaFault> {
     let body = store.get(&key::body(id))?.ok_or_else(|| lost(id))?;
-    let mut task = Item::read(&mut ByteReader::new(read_unlabelled_body(&body)?.raw))?.to_new_task();
+    let mut task = RawTask::read(&mut ByteReader::new(read_unlabelled_body(&body)?.raw))?.to_new_task();
     task.metadata.retain(|(name, _)| name != labels::BATCH);
     Ok(NewTask {
-        due: Due::Now,
+        due: DueTime::Now,
         ttl: None,
         request: None,
         after: Vec::new(),
-        on_failure: OnFailure::default(),
+        on_failure: OnDependencyFailure::default(),
         ..task
     })
 }

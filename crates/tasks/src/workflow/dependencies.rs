@@ -41,13 +41,13 @@ use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, ClusterVersion, Millis, PlantedBug, TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::codec::{ByteReader, Item, MalformedBytes, on_failure_byte, read_on_failure};
-use crate::command::{NewTask, OnFailure};
-use crate::outcome::Refusal;
+use crate::codec::{ByteReader, MalformedBytes, RawTask, on_failure_byte, read_on_failure};
+use crate::command::{NewTask, OnDependencyFailure};
+use crate::outcome::CommandRefusal;
 use crate::queue::decrease;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{State, key, read_unlabelled_body};
-use crate::workflow::link::{Standing, Standings};
+use crate::workflow::link::{DependencyStatus, DependencyStatuses};
 use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many dependents are told at the end of each entry that a task has ended. `Advance` commands tell the rest.
@@ -70,7 +70,7 @@ pub fn task_of(awaited: TaskId) -> TaskId {
     TaskId(awaited.0 & !FINAL_END)
 }
 
-impl OnFailure {
+impl OnDependencyFailure {
     /// Returns what a task with this policy waits for: the next end of its predecessor, or the final one.
     pub(crate) fn awaited(self, predecessor: TaskId) -> TaskId {
         if self == Self::Wait { final_end(predecessor) } else { predecessor }
@@ -97,7 +97,7 @@ pub(crate) fn is_awaited(store: &dyn RowReader, id: TaskId) -> Result<bool, Repl
 
 /// How a task has ended, from the view of the tasks that wait for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum DependencyOutcome {
     /// A consumer has acked the task.
     Done = 1,
     /// The task is dead, was cancelled or purged, or has expired.
@@ -106,7 +106,7 @@ pub(crate) enum Ending {
 
 /// An open task for which a new task has to wait.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Blocker {
+pub(crate) struct OpenDependency {
     pub(crate) id: TaskId,
     /// The number of its link, if it is in another bucket.
     pub(crate) link: Option<u64>,
@@ -114,7 +114,7 @@ pub(crate) struct Blocker {
 
 /// Reads the value of an edge from a task of another bucket: what happens if that task fails, and the number of the
 /// link.
-pub(crate) fn read_linked_edge(value: &[u8]) -> Result<(OnFailure, u64), MalformedBytes> {
+pub(crate) fn read_linked_edge(value: &[u8]) -> Result<(OnDependencyFailure, u64), MalformedBytes> {
     let mut reader = ByteReader::new(value);
     let edge = (read_on_failure(reader.u8("failure policy")?)?, reader.u64("link")?);
     reader.end("bytes behind an edge").map(|()| edge)
@@ -122,7 +122,7 @@ pub(crate) fn read_linked_edge(value: &[u8]) -> Result<(OnFailure, u64), Malform
 
 /// Reads the value of the row that links a task to one that waits for it: what happens to the waiting task if the
 /// other one fails.
-pub(crate) fn read_edge(value: &[u8]) -> Result<OnFailure, MalformedBytes> {
+pub(crate) fn read_edge(value: &[u8]) -> Result<OnDependencyFailure, MalformedBytes> {
     match value {
         [byte] => read_on_failure(*byte),
         _ => Err(MalformedBytes("an edge's value is one byte")),
@@ -130,10 +130,10 @@ pub(crate) fn read_edge(value: &[u8]) -> Result<OnFailure, MalformedBytes> {
 }
 
 /// Reads the value of the row that says how a task has ended.
-pub(crate) fn read_ending(value: &[u8]) -> Result<Ending, MalformedBytes> {
+pub(crate) fn read_ending(value: &[u8]) -> Result<DependencyOutcome, MalformedBytes> {
     match value {
-        [1] => Ok(Ending::Done),
-        [2] => Ok(Ending::Failed),
+        [1] => Ok(DependencyOutcome::Done),
+        [2] => Ok(DependencyOutcome::Failed),
         _ => Err(MalformedBytes("unknown ending")),
     }
 }
@@ -165,12 +165,12 @@ impl Bucket {
     pub(crate) fn blockers(
         &mut self,
         store: &mut dyn RowStore,
-        item: &Item<'_>,
+        item: &RawTask<'_>,
         replaced: Option<TaskId>,
-        standings: &Standings,
+        standings: &DependencyStatuses,
         known_open: &mut BTreeSet<TaskId>,
-    ) -> Result<Result<Vec<Blocker>, Refusal>, ReplicaFault> {
-        let mut open: Vec<Blocker> = Vec::new();
+    ) -> Result<Result<Vec<OpenDependency>, CommandRefusal>, ReplicaFault> {
+        let mut open: Vec<OpenDependency> = Vec::new();
         let Some(after) = &item.after else { return Ok(Ok(open)) };
         // A predecessor that is named twice has only one edge.
         let mut seen = BTreeSet::new();
@@ -178,51 +178,53 @@ impl Bucket {
             let id = after.on_failure.awaited(task);
             if id.bucket() != self.id {
                 match standings.get(&id) {
-                    None => return Ok(Err(Refusal::AfterElsewhere(task))),
-                    Some(Standing::Unknown) => return Ok(Err(Refusal::AfterUnknown(task))),
-                    Some(Standing::Failed) if after.on_failure != OnFailure::Run => {
-                        return Ok(Err(Refusal::AfterFailed(task)));
+                    None => return Ok(Err(CommandRefusal::AfterElsewhere(task))),
+                    Some(DependencyStatus::Unknown) => return Ok(Err(CommandRefusal::AfterUnknown(task))),
+                    Some(DependencyStatus::Failed) if after.on_failure != OnDependencyFailure::Run => {
+                        return Ok(Err(CommandRefusal::AfterFailed(task)));
                     }
-                    Some(Standing::Forgotten) if after.on_failure != OnFailure::Run => {
-                        return Ok(Err(Refusal::AfterForgotten(task)));
+                    Some(DependencyStatus::Forgotten) if after.on_failure != OnDependencyFailure::Run => {
+                        return Ok(Err(CommandRefusal::AfterForgotten(task)));
                     }
-                    Some(Standing::Failed | Standing::Forgotten | Standing::Done) => {}
-                    Some(Standing::Open(link)) => open.push(Blocker { id, link: Some(*link) }),
+                    Some(DependencyStatus::Failed | DependencyStatus::Forgotten | DependencyStatus::Done) => {
+                    }
+                    Some(DependencyStatus::Open(link)) => open.push(OpenDependency { id, link: Some(*link) }),
                 }
                 continue;
             }
             if id.counter() >= self.meta.next_counter {
-                return Ok(Err(Refusal::AfterFuture(task)));
+                return Ok(Err(CommandRefusal::AfterFuture(task)));
             }
             // A caller can forge the id of a final end. It would name a task without being equal to `replaced`.
             if task != task_of(task) && self.version >= ClusterVersion::THIRD {
-                return Ok(Err(Refusal::AfterUnknown(task)));
+                return Ok(Err(CommandRefusal::AfterUnknown(task)));
             }
             if known_open.contains(&id) && replaced != Some(task) {
-                open.push(Blocker { id, link: None });
+                open.push(OpenDependency { id, link: None });
                 continue;
             }
             let Some(phase) = self.phase_for_dependent(store, id)? else {
-                return Ok(Err(Refusal::AfterUnknown(task)));
+                return Ok(Err(CommandRefusal::AfterUnknown(task)));
             };
             match phase {
                 _ if replaced == Some(task) => {}
                 TaskState::Leased if PlantedBug::BlockedTaskRuns.is_on() => continue,
                 TaskState::Waiting | TaskState::Leased | TaskState::Blocked => {
                     known_open.insert(id);
-                    open.push(Blocker { id, link: None });
+                    open.push(OpenDependency { id, link: None });
                     continue;
                 }
                 TaskState::Done
-                    if after.on_failure != OnFailure::Run && self.is_outcome_forgotten(store, task)? =>
+                    if after.on_failure != OnDependencyFailure::Run
+                        && self.is_outcome_forgotten(store, task)? =>
                 {
-                    return Ok(Err(Refusal::AfterForgotten(task)));
+                    return Ok(Err(CommandRefusal::AfterForgotten(task)));
                 }
                 TaskState::Done => continue,
                 TaskState::Dead | TaskState::Cancelled | TaskState::Expired => {}
             }
-            if after.on_failure != OnFailure::Run {
-                return Ok(Err(Refusal::AfterFailed(task)));
+            if after.on_failure != OnDependencyFailure::Run {
+                return Ok(Err(CommandRefusal::AfterFailed(task)));
             }
         }
         Ok(Ok(open))
@@ -260,11 +262,11 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         id: TaskId,
-        blockers: &[Blocker],
-        on_failure: OnFailure,
+        blockers: &[OpenDependency],
+        on_failure: OnDependencyFailure,
     ) -> Result<(), ReplicaFault> {
         let policy = [on_failure_byte(on_failure)];
-        for &Blocker { id: predecessor, link } in blockers {
+        for &OpenDependency { id: predecessor, link } in blockers {
             if let Some(link) = link {
                 store.insert(
                     &key::linked_edge(self.id, predecessor, id),
@@ -300,7 +302,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         predecessor: TaskId,
         id: TaskId,
-    ) -> Result<Option<OnFailure>, ReplicaFault> {
+    ) -> Result<Option<OnDependencyFailure>, ReplicaFault> {
         let Some(edge) = find_edge(store, self.id, predecessor, id)? else { return Ok(None) };
         if predecessor.bucket() == self.id {
             store.delete(&key::edge(predecessor, id));
@@ -318,7 +320,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         queue: u32,
-        ending: Ending,
+        ending: DependencyOutcome,
     ) -> Result<(), ReplicaFault> {
         if self.queue(queue)?.stats.awaited == 0 {
             return Ok(());
@@ -330,7 +332,7 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         id: TaskId,
-        ending: Ending,
+        ending: DependencyOutcome,
     ) -> Result<(), ReplicaFault> {
         if is_awaited(store, id)? {
             // Tasks that are created from now on do not belong to this ending: a dead task can be redriven and end
@@ -380,7 +382,10 @@ impl Bucket {
 
     /// Returns the first task that has ended and whose dependents must still be told, and how it has ended. The
     /// second id is a bound: only dependents that were created before it are meant.
-    fn first_ending(&self, store: &dyn RowReader) -> Result<Option<(TaskId, TaskId, Ending)>, ReplicaFault> {
+    fn first_ending(
+        &self,
+        store: &dyn RowReader,
+    ) -> Result<Option<(TaskId, TaskId, DependencyOutcome)>, ReplicaFault> {
         let mut first = None;
         let [from, to] = key::span(b'Y', self.id);
         self.runnable(store, None).scan(&from, Some(&to), &mut |key, value| {
@@ -448,7 +453,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         predecessor: TaskId,
         id: TaskId,
-        ending: Ending,
+        ending: DependencyOutcome,
     ) -> Result<(), ReplicaFault> {
         let on_failure = self.remove_edge(store, predecessor, id)?;
         self.failpoint("dependent", id.queue())?;
@@ -461,7 +466,7 @@ impl Bucket {
                 "there is an edge from task {predecessor} to task {id}, which is not blocked"
             ))
         })?;
-        if ending == Ending::Failed && on_failure != OnFailure::Run {
+        if ending == DependencyOutcome::Failed && on_failure != OnDependencyFailure::Run {
             let reason = StoredText::PredecessorFailed(task_of(predecessor));
             self.end_because(store, id, &found, TaskState::Cancelled, None, Some(&reason))?;
             return Ok(());
@@ -476,7 +481,7 @@ fn find_edge(
     bucket: BucketId,
     predecessor: TaskId,
     id: TaskId,
-) -> Result<Option<OnFailure>, ReplicaFault> {
+) -> Result<Option<OnDependencyFailure>, ReplicaFault> {
     let edge = if predecessor.bucket() == bucket {
         store.get(&key::edge(predecessor, id))?.map(|value| read_edge(&value))
     } else {

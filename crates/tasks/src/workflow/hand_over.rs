@@ -30,12 +30,12 @@ mod sender;
 use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, DurationMs, Millis, QueueName, TaskId};
 
-use crate::task::{Due, NewTask};
-pub use sender::{Cleanup, Sender};
+use crate::task::{DueTime, NewTask};
+pub use sender::{HandOverSender, SourceCleanup};
 
 /// Where rows wait that are to become tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum HandOverSource {
     /// The outgoing rows of a bucket.
     Bucket(BucketId),
     /// The outbox table with this random id.
@@ -44,7 +44,7 @@ pub enum Source {
 
 /// Names a row at its source. A source never uses one twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct RowId {
+pub struct SourceRowId {
     /// Older rows have lower numbers.
     pub number: u64,
     /// Whatever else the source needs to find the row.
@@ -55,7 +55,7 @@ pub struct RowId {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceRow {
     /// Its name at the source.
-    pub id: RowId,
+    pub id: SourceRowId,
     /// The queue that gets the task.
     pub queue: QueueName,
     /// The task.
@@ -64,37 +64,37 @@ pub struct SourceRow {
 
 /// Offers rows to a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Offer {
+pub struct HandOverOffer {
     /// Where the rows are.
-    pub source: Source,
+    pub source: HandOverSource,
     /// The version of the receipt whose rows were deleted before these were selected.
     pub version: u64,
     /// The queue that gets the tasks.
     pub queue: QueueName,
     /// The rows, the oldest first.
-    pub rows: Vec<(RowId, NewTask)>,
+    pub rows: Vec<(SourceRowId, NewTask)>,
 }
 
 /// What a bucket has last taken from a source.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receipt {
+pub struct HandOverReceipt {
     /// 0 if it has never taken anything.
     pub version: u64,
     /// The rows whose tasks were created.
-    pub rows: Vec<RowId>,
+    pub rows: Vec<SourceRowId>,
 }
 
 /// The value of an outgoing row.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingRow {
     pub(crate) to: QueueName,
     /// When the row was written, by the wall clock.
     pub(crate) since: Millis,
-    pub(crate) content: Content,
+    pub(crate) content: OutgoingContent,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Content {
+pub(crate) enum OutgoingContent {
     /// A follow-up or a callback.
     New(Box<NewTask>),
     /// A dead task that moves to its dead-letter queue.
@@ -103,7 +103,7 @@ pub(crate) enum Content {
     SentBack(TaskId),
 }
 
-impl Content {
+impl OutgoingContent {
     pub(crate) fn dead_task(&self) -> Option<TaskId> {
         match self {
             Self::New(_) => None,
@@ -119,7 +119,7 @@ impl Content {
 impl NewTask {
     /// Shortens the delay and the TTL by the time that the task has waited at its source.
     pub fn count_wait(&mut self, waited: DurationMs) {
-        if let Due::After(delay) = &mut self.due {
+        if let DueTime::After(delay) = &mut self.due {
             delay.0 = delay.0.saturating_sub(waited.0);
         }
         // One whose time is over is still created, so that somebody can see that it has expired.

@@ -36,36 +36,36 @@ use serde::{Deserialize, Serialize};
 use z4_machine::ReadExt as _;
 use z4_types::{BucketId, BucketSet, TaskId};
 
-use crate::machine::Machine;
+use crate::machine::TaskMachine;
 use crate::rows::key;
 use crate::{ReplicaFault, RowReader};
 
 /// A command that links tasks of different buckets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum LinkStep {
+pub enum DependencyLinkCommand {
     /// Asks how these tasks stand, and links those that are open to this other bucket.
     Link(BucketId, Vec<TaskId>),
     /// Tells the tasks that wait for these links. It may handle only some of the notices.
-    Notify(Vec<Notice>),
+    Notify(Vec<DependencyNotice>),
     /// Deletes notices that were handled.
-    Forget(Vec<Notice>),
+    Forget(Vec<DependencyNotice>),
 }
 
-/// The answer to a [`LinkStep`].
+/// The answer to a [`DependencyLinkCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LinkAnswer {
+pub enum DependencyLinkResult {
     /// Answer to `Link`. It leaves out the tasks of buckets that this shard does not serve.
-    Standings(Standings),
+    Standings(DependencyStatuses),
     /// Answer to `Notify` and `Forget`: the notices that need not be sent here again.
-    Handled(Vec<Notice>),
+    Handled(Vec<DependencyNotice>),
 }
 
 /// How some tasks stood when their buckets were asked.
-pub type Standings = BTreeMap<TaskId, Standing>;
+pub type DependencyStatuses = BTreeMap<TaskId, DependencyStatus>;
 
 /// How a task stands, from the view of a new task that is to wait for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
+pub enum DependencyStatus {
     /// The task has not ended. The link with this number will tell when it has.
     Open(u64),
     /// The task was acked.
@@ -80,7 +80,7 @@ pub enum Standing {
 
 /// A message to another bucket that a task has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Notice {
+pub struct DependencyNotice {
     /// The task that has ended.
     pub task: TaskId,
     /// The bucket that has asked for the link.
@@ -92,7 +92,7 @@ pub struct Notice {
     pub(crate) is_done: bool,
 }
 
-impl Notice {
+impl DependencyNotice {
     /// Returns the unsent notice for the same link, if the rows of its task's bucket have one.
     ///
     /// # Errors
@@ -104,13 +104,13 @@ impl Notice {
 
     /// Returns this notice as it must be sent for a task that stands so, or None if the task is open.
     #[must_use]
-    pub fn if_ended(self, standing: Standing) -> Option<Self> {
-        (!matches!(standing, Standing::Open(_)))
-            .then_some(Self { is_done: standing == Standing::Done, ..self })
+    pub fn if_ended(self, standing: DependencyStatus) -> Option<Self> {
+        (!matches!(standing, DependencyStatus::Open(_)))
+            .then_some(Self { is_done: standing == DependencyStatus::Done, ..self })
     }
 }
 
-impl Machine {
+impl TaskMachine {
     /// Returns up to `limit` notices that have to be sent, without those for the buckets `busy`. Send them in this
     /// order.
     ///
@@ -121,22 +121,22 @@ impl Machine {
         store: &dyn RowReader,
         busy: &BucketSet,
         limit: usize,
-    ) -> Result<Vec<Notice>, ReplicaFault> {
+    ) -> Result<Vec<DependencyNotice>, ReplicaFault> {
         self.notices_between(store, [&key::NOTICES[0], &key::NOTICES[1]], busy, limit)
     }
 
-    /// Like [`Machine::notices`], but begins after the pair of buckets that `last` was sent between, and wraps around.
-    /// So notices that are never handled, because of a quarantine, cannot fill every page.
+    /// Like [`TaskMachine::notices`], but begins after the pair of buckets that `last` was sent between, and wraps
+    /// around. So notices that are never handled, because of a quarantine, cannot fill every page.
     ///
     /// # Errors
     /// If storage fails.
     pub fn notices_after(
         &self,
         store: &dyn RowReader,
-        last: Notice,
+        last: DependencyNotice,
         busy: &BucketSet,
         limit: usize,
-    ) -> Result<Vec<Notice>, ReplicaFault> {
+    ) -> Result<Vec<DependencyNotice>, ReplicaFault> {
         let cursor = key::notice(last.task.bucket(), last.to, u64::MAX);
         let mut notices = self.notices_between(store, [&cursor, &key::NOTICES[1]], busy, limit)?;
         if notices.len() < limit {
@@ -156,12 +156,12 @@ impl Machine {
         [first, end]: [&[u8]; 2],
         busy: &BucketSet,
         limit: usize,
-    ) -> Result<Vec<Notice>, ReplicaFault> {
+    ) -> Result<Vec<DependencyNotice>, ReplicaFault> {
         let mut notices = Vec::new();
         let mut from = Some(first.to_vec()).filter(|_| !self.policies.is_held);
         while let Some(start) = from.take().filter(|start| **start < *end) {
             store.try_scan(&start, end, |_, value| {
-                let notice = Notice::read_row(value)?;
+                let notice = DependencyNotice::read_row(value)?;
                 if !self.serves(notice.task.bucket()) || busy.contains(notice.to) {
                     from = Some(key::notice(notice.task.bucket(), notice.to, u64::MAX));
                     return Ok(false);
@@ -183,7 +183,7 @@ impl Machine {
         store: &dyn RowReader,
         from: &[u8],
         limit: usize,
-    ) -> Result<(Vec<Notice>, Option<Vec<u8>>), ReplicaFault> {
+    ) -> Result<(Vec<DependencyNotice>, Option<Vec<u8>>), ReplicaFault> {
         let (mut rows, mut notices) = (Vec::new(), Vec::new());
         store.scan(from.max(b"a"), Some(b"b"), &mut |key, value| {
             rows.push((key.to_vec(), value.to_vec()));
@@ -193,7 +193,8 @@ impl Machine {
         for (key, value) in rows.iter().take(limit) {
             let ((task, waiting), (_, link)) =
                 (key::read_linked_edge(key)?, crate::workflow::dependencies::read_linked_edge(value)?);
-            let notice = Notice { task, to: waiting.bucket(), link, bound: link + 1, is_done: false };
+            let notice =
+                DependencyNotice { task, to: waiting.bucket(), link, bound: link + 1, is_done: false };
             notices.extend(self.serves(notice.to).then_some(notice));
         }
         Ok((notices, next))

@@ -18,14 +18,14 @@ use z4_types::limits::{ENTRY_BYTES_TARGET, OUTGOING_BYTES_MAX};
 use z4_types::{BucketId, BucketSet, Millis, QueueName, TaskId};
 
 use crate::bucket::Bucket;
-use crate::codec::Stored as _;
+use crate::codec::StoredValue as _;
 use crate::command::FollowUp;
 use crate::queue::decrease;
 use crate::rows::key;
 use crate::rows::stored_texts::StoredText;
 use crate::workflow::dead_letters;
-use crate::workflow::hand_over::{Content, Outgoing, RowId, SourceRow};
-use crate::{Machine, ReplicaFault, RowReader, RowStore};
+use crate::workflow::hand_over::{OutgoingContent, OutgoingRow, SourceRow, SourceRowId};
+use crate::{ReplicaFault, RowReader, RowStore, TaskMachine};
 
 /// How many rows are selected at a time.
 const SELECTED_ROWS_MAX: usize = 1_000;
@@ -41,7 +41,7 @@ pub fn outgoing(
     store: &dyn RowReader,
     bucket: BucketId,
     skipped: &BTreeSet<QueueName>,
-    last: Option<RowId>,
+    last: Option<SourceRowId>,
     now: Millis,
 ) -> Result<Vec<SourceRow>, ReplicaFault> {
     let [start, end] = key::span(b'p', bucket).map(Vec::from);
@@ -58,12 +58,12 @@ pub fn outgoing(
                 from = key::next_target(id);
                 continue;
             }
-            from = key::outgoing(RowId { number: id.number + 1, ..id });
+            from = key::outgoing(SourceRowId { number: id.number + 1, ..id });
 
             let mut task = match row.content {
-                Content::New(task) => *task,
-                Content::DeadLetter(task) => dead_letters::copy(store, task)?,
-                Content::SentBack(task) => dead_letters::original(store, task)?,
+                OutgoingContent::New(task) => *task,
+                OutgoingContent::DeadLetter(task) => dead_letters::copy(store, task)?,
+                OutgoingContent::SentBack(task) => dead_letters::original(store, task)?,
             };
             task.count_wait(now.since(row.since));
             bytes += task.weight();
@@ -88,20 +88,20 @@ pub(crate) fn oldest(store: &dyn RowReader, queue: u32) -> Result<Option<(Millis
 
 /// Returns the queue that a dead task is on its way to.
 pub(crate) fn moving_to(store: &dyn RowReader, task: TaskId) -> Result<Option<QueueName>, ReplicaFault> {
-    let Some(row) = RowId::load(store, &key::moving(task))? else { return Ok(None) };
-    Ok(Outgoing::load(store, &key::outgoing(row))?.map(|row| row.to))
+    let Some(row) = SourceRowId::load(store, &key::moving(task))? else { return Ok(None) };
+    Ok(OutgoingRow::load(store, &key::outgoing(row))?.map(|row| row.to))
 }
 
 fn first_row(
     store: &dyn RowReader,
     from: &[u8],
     to: &[u8],
-) -> Result<Option<(RowId, Outgoing)>, ReplicaFault> {
-    let Some((key, row)) = Outgoing::scan(store, from, to, 1)?.pop() else { return Ok(None) };
+) -> Result<Option<(SourceRowId, OutgoingRow)>, ReplicaFault> {
+    let Some((key, row)) = OutgoingRow::scan(store, from, to, 1)?.pop() else { return Ok(None) };
     Ok(Some((key::read_outgoing(&key)?, row)))
 }
 
-impl Machine {
+impl TaskMachine {
     /// Returns the buckets with outgoing rows, batches, requeues or webhooks. Their leader has work to do for them.
     #[must_use]
     pub fn buckets_with_jobs(&self) -> BucketSet {
@@ -152,7 +152,7 @@ impl Bucket {
         from: u32,
         follow_up: FollowUp,
     ) -> Result<(), ReplicaFault> {
-        self.add_outgoing(store, from, follow_up.queue, Content::New(Box::new(follow_up.task)))?;
+        self.add_outgoing(store, from, follow_up.queue, OutgoingContent::New(Box::new(follow_up.task)))?;
         self.budget.end_step(store);
         Ok(())
     }
@@ -162,7 +162,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         from: u32,
         to: QueueName,
-        content: Content,
+        content: OutgoingContent,
     ) -> Result<(), ReplicaFault> {
         let id = key::outgoing_id(from, &to, self.next_token().0);
         if let Some(task) = content.dead_task() {
@@ -173,7 +173,7 @@ impl Bucket {
             self.count_in_part(store, batch, |counts| counts.open += 1)?;
         }
 
-        let value = Outgoing { to, since: self.time().wall, content }.to_row();
+        let value = OutgoingRow { to, since: self.time().wall, content }.to_row();
         store.insert(&key::outgoing(id), &value);
         let stats = &mut self.queue_mut(from)?.stats;
         stats.outgoing += 1;
@@ -186,7 +186,7 @@ impl Bucket {
     pub(crate) fn forget_outgoing(
         &mut self,
         store: &mut dyn RowStore,
-        rows: &[RowId],
+        rows: &[SourceRowId],
     ) -> Result<(), ReplicaFault> {
         for &id in rows {
             if let Some(row) = self.remove_outgoing(store, id)?
@@ -204,9 +204,10 @@ impl Bucket {
     pub(crate) fn cancel_follow_up(
         &mut self,
         store: &mut dyn RowStore,
-        id: RowId,
+        id: SourceRowId,
     ) -> Result<bool, ReplicaFault> {
-        let Some(Outgoing { content: Content::New(task), .. }) = Outgoing::load(store, &key::outgoing(id))?
+        let Some(OutgoingRow { content: OutgoingContent::New(task), .. }) =
+            OutgoingRow::load(store, &key::outgoing(id))?
         else {
             return Ok(false);
         };
@@ -219,7 +220,7 @@ impl Bucket {
 
     /// Calls off the move of a dead task that is ending.
     pub(crate) fn stop_moving(&mut self, store: &mut dyn RowStore, task: TaskId) -> Result<(), ReplicaFault> {
-        if let Some(id) = RowId::load(store, &key::moving(task))? {
+        if let Some(id) = SourceRowId::load(store, &key::moving(task))? {
             self.remove_outgoing(store, id)?;
         }
         Ok(())
@@ -228,14 +229,14 @@ impl Bucket {
     fn remove_outgoing(
         &mut self,
         store: &mut dyn RowStore,
-        id: RowId,
-    ) -> Result<Option<Outgoing>, ReplicaFault> {
+        id: SourceRowId,
+    ) -> Result<Option<OutgoingRow>, ReplicaFault> {
         let row_key = key::outgoing(id);
         if key::read_bucket(&row_key) != Ok(self.id) {
             return Ok(None);
         }
         let Some(value) = store.get(&row_key)? else { return Ok(None) };
-        let row = Outgoing::from_row(&value)?;
+        let row = OutgoingRow::from_row(&value)?;
 
         let stats = &mut self.queue_mut(key::read_queue(&row_key)?)?.stats;
         decrease(&mut stats.outgoing, "outgoing")?;

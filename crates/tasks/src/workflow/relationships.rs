@@ -18,11 +18,11 @@ use z4_machine::ReadExt as _;
 use z4_types::{ClusterVersion, TaskId, TaskState};
 
 use super::dependencies::{blockers_of, final_end, is_awaited, task_of};
-use super::link::Standings;
+use super::link::DependencyStatuses;
 use crate::bucket::Bucket;
-use crate::codec::Item;
-use crate::command::OnFailure;
-use crate::outcome::{KeyConflict, Refusal};
+use crate::codec::RawTask;
+use crate::command::OnDependencyFailure;
+use crate::outcome::{CommandRefusal, KeyConflict};
 use crate::rows::{State, key, read_unlabelled_body};
 use crate::{ReplicaFault, RowStore};
 
@@ -32,15 +32,15 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         id: TaskId,
-        push: &Item<'_>,
-        standings: &Standings,
-    ) -> Result<Option<Refusal>, ReplicaFault> {
+        push: &RawTask<'_>,
+        standings: &DependencyStatuses,
+    ) -> Result<Option<CommandRefusal>, ReplicaFault> {
         let key = || push.key.expect("only a push with a key is merged").name.into();
         let batch = self.batch_of(store, id)?;
         let leaves_batch =
             self.version >= ClusterVersion::SECOND && push.batch().is_some_and(|own| batch != Some(own));
         if leaves_batch && self.is_unfinished(store, id)? {
-            return Ok(Some(Refusal::KeyOutsideBatch { key: key(), id }));
+            return Ok(Some(CommandRefusal::KeyOutsideBatch { key: key(), id }));
         }
         if self.version < ClusterVersion::THIRD {
             return Ok(None);
@@ -48,14 +48,18 @@ impl Bucket {
 
         // Cancelling the batch would discard a push that never asked to be in it.
         if batch.is_some() && batch != push.batch() {
-            return Ok(Some(Refusal::KeyConflict { key: key(), id, conflict: KeyConflict::Batch }));
+            return Ok(Some(CommandRefusal::KeyConflict { key: key(), id, conflict: KeyConflict::Batch }));
         }
 
         let may_have_dependencies = push.after.is_some() || self.queue(id.queue())?.stats.blocked > 0;
         let differs = may_have_dependencies
             && self.is_unfinished(store, id)?
             && !self.has_same_dependencies(store, id, push, standings)?;
-        Ok(differs.then(|| Refusal::KeyConflict { key: key(), id, conflict: KeyConflict::Dependencies }))
+        Ok(differs.then(|| CommandRefusal::KeyConflict {
+            key: key(),
+            id,
+            conflict: KeyConflict::Dependencies,
+        }))
     }
 
     /// Returns whether a task waits for all that `push` would, and for nothing else that could cancel it.
@@ -63,8 +67,8 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         id: TaskId,
-        push: &Item<'_>,
-        standings: &Standings,
+        push: &RawTask<'_>,
+        standings: &DependencyStatuses,
     ) -> Result<bool, ReplicaFault> {
         let body = store
             .get(&key::body(id))?
@@ -81,7 +85,7 @@ impl Bucket {
         drop(body);
 
         let pending = BTreeSet::from_iter(blockers_of(store, id)?);
-        if policy != OnFailure::Run {
+        if policy != OnDependencyFailure::Run {
             return Ok(pending.is_subset(&wanted));
         }
 
@@ -95,7 +99,7 @@ impl Bucket {
         &self,
         store: &dyn RowStore,
         id: TaskId,
-        push: &Item<'_>,
+        push: &RawTask<'_>,
     ) -> Result<Option<KeyConflict>, ReplicaFault> {
         if self.version < ClusterVersion::THIRD {
             return Ok(None);

@@ -14,7 +14,7 @@ use z4_types::{QueueName, TaskId};
 
 /// What a caller has asked for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequeueOrder {
+pub struct RequeueRequest {
     /// The queue that gets the tasks. With `None`, each goes back to the queue where it first died.
     pub to: Option<QueueName>,
     /// How many tasks may move in a second. `None`: any number.
@@ -25,11 +25,11 @@ pub struct RequeueOrder {
 
 /// A requeue, and how far it has come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Requeue {
+pub struct RequeueJob {
     /// Tells it from all others of its queue.
     pub id: u64,
     /// What it does.
-    pub order: RequeueOrder,
+    pub order: RequeueRequest,
     /// The id that a task would have got at its start. Later tasks stay, so it ends even if the moved ones come back.
     pub before: TaskId,
     /// How many tasks were waiting then.
@@ -56,16 +56,16 @@ pub enum RequeueState {
 /// A change of a requeue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants explain their fields")]
-pub enum RequeueStep {
+pub enum RequeueCommand {
     /// Begins one, unless another is running.
-    Start(RequeueOrder),
+    Start(RequeueRequest),
     /// Moves each of these tasks to the queue that is listed with it, if it is still waiting.
     Send { id: u64, tasks: Vec<(TaskId, QueueName)> },
     /// Ends it with this state.
     End { id: u64, state: RequeueState },
 }
 
-impl Requeue {
+impl RequeueJob {
     /// Returns whether it has not ended yet.
     #[must_use]
     pub fn is_running(&self) -> bool {

@@ -1,8 +1,8 @@
 //! Keeps a task's result for as long as a dependent may read it.
 //!
-//! A dependent with `OnFailure::Wait` is a *reader* of the tasks in its `after`, its *sources*. It may run weeks after
-//! a source has finished, so no fixed retention is long enough. Instead, a source looks for readers when it is about to
-//! be deleted, and stays a while longer if it has any.
+//! A dependent with `OnDependencyFailure::Wait` is a *reader* of the tasks in its `after`, its *sources*. It may run
+//! weeks after a source has finished, so no fixed retention is long enough. Instead, a source looks for readers when it
+//! is about to be deleted, and stays a while longer if it has any.
 //!
 //! Readers are indexed in their own bucket. For readers elsewhere, the source has a *pin* that names their bucket, and
 //! asks that bucket with a notice (`link.rs`). Only the answer "no readers" removes the pin, so an outage of any
@@ -23,10 +23,10 @@ use z4_machine::DamagedRows;
 use z4_types::{BucketId, ClusterVersion, DurationMs, TaskId};
 
 use super::dependencies::{final_end, is_awaited, task_of};
-use super::link::Notice;
+use super::link::DependencyNotice;
 use crate::bucket::Bucket;
-use crate::codec::{Item, Stored as _};
-use crate::command::OnFailure;
+use crate::codec::{RawTask, StoredValue as _};
+use crate::command::OnDependencyFailure;
 use crate::lifecycle::index::{FoundTask, state_row};
 use crate::rows::{State, key};
 use crate::{ReplicaFault, RowReader, RowStore};
@@ -44,7 +44,7 @@ pub(crate) struct ResultReaders {
     may_exist: Cell<Option<bool>>,
 }
 
-impl Notice {
+impl DependencyNotice {
     /// Returns whether this notice asks if a result is still needed. In its answer, `is_done` means that it is not.
     pub(crate) fn is_result_query(self) -> bool {
         self.bound == 0
@@ -62,7 +62,7 @@ pub(crate) fn has_reader(
 }
 
 /// Removes the pin that an answered query was about, unless a new reader has renewed it since.
-pub(crate) fn unpin(store: &mut dyn RowStore, answer: Notice) -> Result<(), ReplicaFault> {
+pub(crate) fn unpin(store: &mut dyn RowStore, answer: DependencyNotice) -> Result<(), ReplicaFault> {
     let row = key::result_pin(answer.task, answer.to.number());
     if answer.is_done && Pin::load(store, &row)? == Some((answer.to, answer.link)) {
         store.delete(&row);
@@ -79,8 +79,10 @@ pub(crate) fn clear_readers(rows: &mut dyn DamagedRows, bucket: BucketId) -> Res
 impl Bucket {
     /// Adds a new task to the index of readers, if it is one.
     #[inline]
-    pub(crate) fn add_result_reader(&self, store: &mut dyn RowStore, id: TaskId, item: &Item<'_>) {
-        let Some(after) = item.after.filter(|after| after.on_failure == OnFailure::Wait) else { return };
+    pub(crate) fn add_result_reader(&self, store: &mut dyn RowStore, id: TaskId, item: &RawTask<'_>) {
+        let Some(after) = item.after.filter(|after| after.on_failure == OnDependencyFailure::Wait) else {
+            return;
+        };
         if self.version < ClusterVersion::THIRD {
             return;
         }
@@ -159,7 +161,7 @@ impl Bucket {
             let is_unanswered = store.get(&key::notice(self.id, to, last_query))?.is_some();
             if !is_unanswered {
                 let link = self.next_link();
-                self.add_notice(store, Notice { task: id, to, link, bound: 0, is_done: false });
+                self.add_notice(store, DependencyNotice { task: id, to, link, bound: 0, is_done: false });
                 (to, link).save(store, &row);
             }
         }

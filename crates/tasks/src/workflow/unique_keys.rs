@@ -36,14 +36,14 @@ use z4_machine::ReadExt as _;
 use z4_types::limits::REASON_BYTES_MAX;
 use z4_types::{ClusterVersion, DurationMs, Millis, QueueName, TaskId, TaskState, cut, labels};
 
-use crate::apply::Debounced;
+use crate::apply::DebouncedTimes;
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
-use crate::codec::{ByteReader, Item, MalformedBytes, RawKey};
-use crate::command::{Due, Key, NewTask, OnConflict, Target, UpdateTask};
+use crate::codec::{ByteReader, MalformedBytes, RawKey, RawTask};
+use crate::command::{DueTime, NewTask, OnKeyConflict, TargetTask, UniqueKey, UpdateTask};
 use crate::lifecycle::index::{FoundTask, state_row};
-use crate::outcome::{KeyConflict, Refusal};
-use crate::rows::head::{Head, Point, collect_due, locate};
+use crate::outcome::{CommandRefusal, KeyConflict};
+use crate::rows::head::{IndexHead, IndexPoint, collect_due, locate};
 use crate::rows::prefetch::load;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{State, key, read_body, read_unlabelled_body};
@@ -56,7 +56,7 @@ const FORGOTTEN_WITH_QUEUE_MAX: usize = 10_000;
 
 /// The stored value for a task key (a name that only one open task can have): which task has the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Holder {
+pub(crate) struct KeyHolder {
     /// The task that has the key, or had it last.
     pub(crate) id: TaskId,
     /// When a new task can get the key, in elapsed time. 0 while the task that has it is open.
@@ -66,7 +66,7 @@ pub(crate) struct Holder {
     pub(crate) next: Option<TaskId>,
 }
 
-impl Holder {
+impl KeyHolder {
     /// Creates the value that is stored for a key when an open task gets it.
     pub(crate) fn open(id: TaskId) -> Self {
         Self { id, until: Elapsed(0), next: None }
@@ -94,7 +94,7 @@ impl Holder {
 }
 
 /// What happens to a new task that has a key, depending on whether the key is free.
-pub(crate) enum Claim {
+pub(crate) enum KeyClaim {
     /// The key has no row: the task is created.
     Unused,
     /// The window of the key is over: the task is created.
@@ -111,19 +111,23 @@ pub(crate) enum Claim {
     /// that task, and when its lease ends.
     Behind(TaskId, Millis),
     /// The request is refused.
-    Refused(Refusal),
+    Refused(CommandRefusal),
 }
 
 /// Returns which task has a key, or had it last. `None`: the key is free.
-pub(crate) fn holder(store: &dyn RowReader, queue: u32, name: &str) -> Result<Option<Holder>, ReplicaFault> {
+pub(crate) fn holder(
+    store: &dyn RowReader,
+    queue: u32,
+    name: &str,
+) -> Result<Option<KeyHolder>, ReplicaFault> {
     let value = store.get(&key::task_key(queue, name))?;
-    Ok(value.map(|value| Holder::read(&value)).transpose()?)
+    Ok(value.map(|value| KeyHolder::read(&value)).transpose()?)
 }
 
 /// Gives a key that has no row to a new task.
 pub(crate) fn take_unused_key(store: &mut dyn RowStore, queue: u32, name: &str, id: TaskId) {
     // Put, because keys can be used again.
-    store.put(&key::task_key(queue, name), &Holder::open(id).write());
+    store.put(&key::task_key(queue, name), &KeyHolder::open(id).write());
 }
 
 /// Reads a row of the index of reserved keys. The value of the row is the key.
@@ -135,11 +139,11 @@ pub(crate) fn read_end(value: &[u8]) -> Result<&str, MalformedBytes> {
 #[derive(Debug, Default)]
 pub(crate) struct KeyWindows {
     /// Where to find the key of an ended task that becomes free first.
-    head: Cell<Head>,
+    head: Cell<IndexHead>,
 }
 
 impl KeyWindows {
-    pub(crate) fn head(&self) -> Head {
+    pub(crate) fn head(&self) -> IndexHead {
         self.head.get()
     }
 }
@@ -151,22 +155,22 @@ impl Bucket {
         store: &dyn RowStore,
         queue: u32,
         asked: &RawKey<'_>,
-    ) -> Result<Claim, ReplicaFault> {
-        let Some(holder) = holder(store, queue, asked.name)? else { return Ok(Claim::Unused) };
-        let Holder { id, until, .. } = holder;
+    ) -> Result<KeyClaim, ReplicaFault> {
+        let Some(holder) = holder(store, queue, asked.name)? else { return Ok(KeyClaim::Unused) };
+        let KeyHolder { id, until, .. } = holder;
         let key = || Box::from(asked.name);
         if !holder.is_open() {
             return Ok(match asked.on_conflict {
-                _ if until <= self.time().elapsed => Claim::Free,
-                OnConflict::Keep => Claim::Kept(id),
+                _ if until <= self.time().elapsed => KeyClaim::Free,
+                OnKeyConflict::Keep => KeyClaim::Kept(id),
                 _ => {
                     let until = self.time().wall_at(until);
-                    Claim::Refused(Refusal::KeyUsed { key: key(), id, until })
+                    KeyClaim::Refused(CommandRefusal::KeyUsed { key: key(), id, until })
                 }
             });
         }
-        if asked.on_conflict == OnConflict::Fail {
-            return Ok(Claim::Refused(Refusal::KeyTaken { key: key(), id }));
+        if asked.on_conflict == OnKeyConflict::Fail {
+            return Ok(KeyClaim::Refused(CommandRefusal::KeyTaken { key: key(), id }));
         }
         // A task without a state row is waiting. Its body, which can be large, would not tell us more.
         let state =
@@ -177,27 +181,31 @@ impl Bucket {
         let next = self.waiting_behind(store, holder)?;
         let debounce_waits = self.version >= ClusterVersion::SECOND;
         Ok(match (phase, asked.on_conflict, next) {
-            (TaskState::Dead, ..) => Claim::From(id),
-            (_, OnConflict::Keep, next) => Claim::Kept(next.unwrap_or(id)),
-            (_, OnConflict::Coalesce, Some(next)) => Claim::Coalesced(next),
-            (TaskState::Leased, OnConflict::Coalesce, None) => Claim::Behind(id, leased_until()),
-            (TaskState::Leased, OnConflict::Debounce, next) if debounce_waits => {
-                next.map_or(Claim::Behind(id, leased_until()), Claim::Debounced)
+            (TaskState::Dead, ..) => KeyClaim::From(id),
+            (_, OnKeyConflict::Keep, next) => KeyClaim::Kept(next.unwrap_or(id)),
+            (_, OnKeyConflict::Coalesce, Some(next)) => KeyClaim::Coalesced(next),
+            (TaskState::Leased, OnKeyConflict::Coalesce, None) => KeyClaim::Behind(id, leased_until()),
+            (TaskState::Leased, OnKeyConflict::Debounce, next) if debounce_waits => {
+                next.map_or(KeyClaim::Behind(id, leased_until()), KeyClaim::Debounced)
             }
             (TaskState::Leased, ..) => {
-                Claim::Refused(Refusal::KeyLeased { key: key(), id, until: leased_until() })
+                KeyClaim::Refused(CommandRefusal::KeyLeased { key: key(), id, until: leased_until() })
             }
-            (_, OnConflict::Coalesce, None) => Claim::Coalesced(id),
-            (_, OnConflict::Debounce, Some(next)) if self.version >= ClusterVersion::THIRD => {
-                Claim::Debounced(next)
+            (_, OnKeyConflict::Coalesce, None) => KeyClaim::Coalesced(id),
+            (_, OnKeyConflict::Debounce, Some(next)) if self.version >= ClusterVersion::THIRD => {
+                KeyClaim::Debounced(next)
             }
-            (_, OnConflict::Debounce, _) => Claim::Debounced(id),
-            _ => Claim::From(id),
+            (_, OnKeyConflict::Debounce, _) => KeyClaim::Debounced(id),
+            _ => KeyClaim::From(id),
         })
     }
 
     /// Returns the next task in the row of a key, unless cluster version 2 has sent that task back.
-    fn waiting_behind(&self, store: &dyn RowStore, holder: Holder) -> Result<Option<TaskId>, ReplicaFault> {
+    fn waiting_behind(
+        &self,
+        store: &dyn RowStore,
+        holder: KeyHolder,
+    ) -> Result<Option<TaskId>, ReplicaFault> {
         match holder.next {
             Some(next) if self.version >= ClusterVersion::THIRD => {
                 let is_dead =
@@ -236,7 +244,7 @@ impl Bucket {
         holder: TaskId,
         id: TaskId,
     ) {
-        let holder = Holder { next: Some(id), ..Holder::open(holder) };
+        let holder = KeyHolder { next: Some(id), ..KeyHolder::open(holder) };
         store.put(&key::task_key(queue, name), &holder.write());
     }
 
@@ -360,7 +368,7 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         id: TaskId,
-        item: &Item<'_>,
+        item: &RawTask<'_>,
         moves: bool,
     ) -> Result<(), ReplicaFault> {
         let found = self.find(store, id)?.ok_or_else(|| {
@@ -377,15 +385,15 @@ impl Bucket {
             at => (due + at.since(item.deliver_at(now).max(now))).min(Millis::MAX_NAMEABLE),
         };
         let update = UpdateTask {
-            target: Target::id(id, None),
-            due: moves.then_some(Due::At(due)),
+            target: TargetTask::id(id, None),
+            due: moves.then_some(DueTime::At(due)),
             priority: None,
             payload: Some(bytes::Bytes::copy_from_slice(item.payload)),
             metadata: Some(item.metadata()),
         };
-        let is_dated = matches!(item.due, Due::At(_)) || found.state.is_dated;
+        let is_dated = matches!(item.due, DueTime::At(_)) || found.state.is_dated;
         let deliver_at = wanted.max(found.state.deliver_at);
-        let updated = self.change(store, &update, Some(Debounced { deliver_at, ttl_at, is_dated }))?;
+        let updated = self.change(store, &update, Some(DebouncedTimes { deliver_at, ttl_at, is_dated }))?;
         updated
             .map(|_| ())
             .map_err(|refusal| ReplicaFault::corrupt(format!("a waiting task cannot be changed: {refusal}")))
@@ -420,11 +428,11 @@ impl Bucket {
         if tolerates_old_rows && found.is_some_and(|holder| holder.id != id && holder.next != Some(id)) {
             return Ok(());
         }
-        if let Some(Holder { id: holder, next: Some(next), .. }) = found {
+        if let Some(KeyHolder { id: holder, next: Some(next), .. }) = found {
             // Two tasks share this key, and the other one still needs it. So there is no window.
             let other = if next == id { holder } else { next };
             drop(value);
-            store.put(&row, &Holder::open(other).write());
+            store.put(&row, &KeyHolder::open(other).write());
             return Ok(());
         }
         if !kept || asked.window == DurationMs(0) {
@@ -435,7 +443,7 @@ impl Bucket {
         let until = (self.time().elapsed + asked.window).min(Elapsed::MAX_NAMEABLE);
         let name = asked.name.to_owned();
         drop(value);
-        let ended = Holder { id, until, next: None };
+        let ended = KeyHolder { id, until, next: None };
 
         // An earlier task with this id can have a window that ends at the same time. The index has room for only one.
         if self.version >= ClusterVersion::THIRD
@@ -452,8 +460,8 @@ impl Bucket {
 
     /// Some keys stay reserved for a while after the end of their tasks. Deletes such a key from the index that
     /// says when keys become free.
-    fn forget_key_end(&mut self, store: &mut dyn RowStore, holder: Holder) {
-        let Holder { id, until, .. } = holder;
+    fn forget_key_end(&mut self, store: &mut dyn RowStore, holder: KeyHolder) {
+        let KeyHolder { id, until, .. } = holder;
         store.delete(&key::key_end(until, id));
         self.key_windows.head.get_mut().deleted((until.0, id.0));
     }
@@ -479,7 +487,7 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         name: &str,
-        ended: Holder,
+        ended: KeyHolder,
     ) -> Result<(), ReplicaFault> {
         let queue = ended.id.queue();
         if self.version >= ClusterVersion::THIRD && holder(store, queue, name)? != Some(ended) {
@@ -496,18 +504,18 @@ impl Bucket {
         store: &mut dyn RowStore,
         queue: &str,
         name: &str,
-    ) -> Result<Result<(), Refusal>, ReplicaFault> {
+    ) -> Result<Result<(), CommandRefusal>, ReplicaFault> {
         let number = self.named(queue).map(|(number, _)| number);
         match (number, number.map(|number| holder(store, number, name)).transpose()?.flatten()) {
             (_, Some(holder)) if holder.is_open() => {
-                Ok(Err(Refusal::KeyTaken { key: name.into(), id: holder.id }))
+                Ok(Err(CommandRefusal::KeyTaken { key: name.into(), id: holder.id }))
             }
             (Some(number), Some(holder)) if holder.until > self.time().elapsed => {
                 self.forget_key(store, number, name).map(Ok)
             }
             _ => {
                 let queue = QueueName::new(queue).expect("validated when the entry was read");
-                Ok(Err(Refusal::KeyFree { queue, key: name.into() }))
+                Ok(Err(CommandRefusal::KeyFree { queue, key: name.into() }))
             }
         }
     }
@@ -531,7 +539,7 @@ impl Bucket {
 
     /// Returns when the next reserved key becomes free, in elapsed time.
     pub(crate) fn first_key_end(&self, store: &dyn RowReader) -> Result<Option<Elapsed>, ReplicaFault> {
-        let from = |(until, id): Point| key::key_end_in(self.id, Elapsed(until), TaskId(id));
+        let from = |(until, id): IndexPoint| key::key_end_in(self.id, Elapsed(until), TaskId(id));
         locate(store, &self.key_windows.head, from, &key::span(b'Z', self.id)[1], |key| {
             key::read_key_end(key).map(|(until, id)| (until.0, id.0))
         })
@@ -543,19 +551,19 @@ impl Bucket {
         store: &dyn RowStore,
         queue: &QueueName,
         name: &str,
-    ) -> Result<Result<TaskId, Refusal>, ReplicaFault> {
+    ) -> Result<Result<TaskId, CommandRefusal>, ReplicaFault> {
         let holder = match self.named(queue.as_str()) {
             Some((number, _)) => holder(store, number, name)?,
             None => None,
         };
         let open = holder.filter(|holder| holder.is_open()).map(|holder| holder.id);
-        Ok(open.ok_or_else(|| Refusal::KeyNotFound { queue: queue.clone(), key: name.into() }))
+        Ok(open.ok_or_else(|| CommandRefusal::KeyNotFound { queue: queue.clone(), key: name.into() }))
     }
 
     /// Deletes up to `limit` keys of ended tasks, which stayed reserved for some time after the end and are now
     /// free. Returns how many.
     pub(crate) fn evict_keys(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<u32, ReplicaFault> {
-        let from = |(until, id): Point| key::key_end_in(self.id, Elapsed(until), TaskId(id));
+        let from = |(until, id): IndexPoint| key::key_end_in(self.id, Elapsed(until), TaskId(id));
         let now = self.time().elapsed;
         let ends = collect_due(
             store,
@@ -566,7 +574,7 @@ impl Bucket {
             limit,
             |key, value| {
                 let (until, id) = key::read_key_end(key)?;
-                Ok(((until.0, id.0), (Holder { id, until, next: None }, read_end(value)?.to_owned())))
+                Ok(((until.0, id.0), (KeyHolder { id, until, next: None }, read_end(value)?.to_owned())))
             },
         )?;
         if store.is_cold() {
@@ -585,7 +593,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         mut dead: State,
-    ) -> Result<Result<State, Refusal>, ReplicaFault> {
+    ) -> Result<Result<State, CommandRefusal>, ReplicaFault> {
         if dead.has_key || self.version < ClusterVersion::THIRD {
             return Ok(Ok(dead));
         }
@@ -602,7 +610,7 @@ impl Bucket {
         let window = match holder(store, id.queue(), name)? {
             Some(other) if other.is_open() => {
                 let conflict = KeyConflict::TakenWhileDead;
-                return Ok(Err(Refusal::KeyConflict { key: name.into(), id: other.id, conflict }));
+                return Ok(Err(CommandRefusal::KeyConflict { key: name.into(), id: other.id, conflict }));
             }
             // The redrive must not cut short the window of a task that has finished meanwhile.
             Some(other) => other.until.since(self.time().elapsed),
@@ -611,7 +619,7 @@ impl Bucket {
         self.take_key(store, id.queue(), name, id)?;
         self.edit_body(store, id, &mut dead, |task| {
             task.metadata.retain(|(label, _)| label != labels::DEAD_KEY);
-            task.key = Some(Box::new(Key { name: name.to_owned(), window, ..Key::default() }));
+            task.key = Some(Box::new(UniqueKey { name: name.to_owned(), window, ..UniqueKey::default() }));
         })?;
         Ok(Ok(dead))
     }

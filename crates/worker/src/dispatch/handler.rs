@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
-use super::lane::{Lane, Pending, Running};
+use super::lane::{ActiveRun, PendingVerdict, Subscription};
 use super::types::{
-    Answer, Arrived, Effects, Ending, Finished, HandlerId, HandlerRules, Instruction, LaneKey, Request,
-    RunId, Setback, Ticket, Verdict,
+    ArrivedTask, DispatchEffects, FinishedRun, HandlerId, HandlerOptions, LeaderRequest, LeaseVerdict,
+    RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse, SubscriptionKey, WorkerInstruction,
 };
 use crate::pool::estimate_after;
 use crate::{
-    Action, BESIDE_WARNING, Care, LaneId, Lease, Pool, Process, READY_WAIT_MAX, SUSPECT_WARNING, Share, Stop,
+    BESIDE_WARNING, IsolationCoordinator, IsolationMode, LeaseKey, PoolAction, READY_WAIT_MAX,
+    SUSPECT_WARNING, SlotPool, StopReason, SubscriptionId, SubscriptionPriority,
 };
 
 /// Beyond its places, a buffered handler gets as many runs as it finishes in this many microseconds.
@@ -25,7 +26,7 @@ const EPOCHS: u32 = 1 << 17;
 /// The runs of all handlers that have not finished.
 #[derive(Debug)]
 pub(super) struct Runs {
-    leases: BTreeMap<RunId, (HandlerId, Lease)>,
+    leases: BTreeMap<RunId, (HandlerId, LeaseKey)>,
     next: u64,
     /// Whether the worker may have had another stream.
     is_back: bool,
@@ -45,13 +46,13 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct Handler<T, O> {
     id: HandlerId,
-    rules: HandlerRules,
+    rules: HandlerOptions,
     phase: Phase,
-    pool: Pool<T, u64>,
+    pool: SlotPool<T, u64>,
     /// Invariant: a lane stays while the pool has a task of it.
-    lanes: BTreeMap<LaneId, Lane<O>>,
+    lanes: BTreeMap<SubscriptionId, Subscription<O>>,
     /// Invariant: names exactly the `lanes`.
-    by_queue: BTreeMap<QueueName, LaneId>,
+    by_queue: BTreeMap<QueueName, SubscriptionId>,
     /// How long the handler takes by the worker's clock, in microseconds. The pool's estimate includes the network.
     estimate_us: Option<u64>,
     /// Until then, a task that needs care may wait in the pool.
@@ -68,15 +69,15 @@ impl Runs {
         Self { leases: BTreeMap::new(), next, is_back: epoch > 1 }
     }
 
-    pub(super) fn get(&self, run: RunId) -> Option<(HandlerId, Lease)> {
+    pub(super) fn get(&self, run: RunId) -> Option<(HandlerId, LeaseKey)> {
         self.leases.get(&run).copied()
     }
 
-    pub(super) fn remove(&mut self, run: RunId) -> Option<(HandlerId, Lease)> {
+    pub(super) fn remove(&mut self, run: RunId) -> Option<(HandlerId, LeaseKey)> {
         self.leases.remove(&run)
     }
 
-    fn add(&mut self, handler: HandlerId, lease: Lease) -> RunId {
+    fn add(&mut self, handler: HandlerId, lease: LeaseKey) -> RunId {
         self.next += 1;
         while self.leases.contains_key(&RunId(self.next)) {
             self.next += 1;
@@ -88,12 +89,12 @@ impl Runs {
 
 /// What the worker says.
 impl<T, O: Clone> Handler<T, O> {
-    pub(super) fn new(id: HandlerId, rules: HandlerRules, process: &mut Process) -> Self {
+    pub(super) fn new(id: HandlerId, rules: HandlerOptions, process: &mut IsolationCoordinator) -> Self {
         Self {
             id,
             rules,
             phase: Phase::New,
-            pool: Pool::new(rules.size, process),
+            pool: SlotPool::new(rules.size, process),
             lanes: BTreeMap::new(),
             by_queue: BTreeMap::new(),
             estimate_us: None,
@@ -103,15 +104,15 @@ impl<T, O: Clone> Handler<T, O> {
         }
     }
 
-    pub(super) fn set_rules(&mut self, rules: HandlerRules) {
-        self.rules = HandlerRules { is_draining: self.rules.is_draining || rules.is_draining, ..rules };
+    pub(super) fn set_rules(&mut self, rules: HandlerOptions) {
+        self.rules = HandlerOptions { is_draining: self.rules.is_draining || rules.is_draining, ..rules };
         if self.rules.is_draining {
             self.pool.drain();
         }
         self.wake();
     }
 
-    pub(super) fn set_queues(&mut self, queues: &BTreeMap<QueueName, Share>, now: Millis) {
+    pub(super) fn set_queues(&mut self, queues: &BTreeMap<QueueName, SubscriptionPriority>, now: Millis) {
         if self.phase == Phase::New {
             self.phase = Phase::Opening;
         }
@@ -126,17 +127,17 @@ impl<T, O: Clone> Handler<T, O> {
         &mut self,
         runs: &mut Runs,
         run: RunId,
-        ticket: &Ticket,
-        told: Option<Stop>,
+        ticket: &RunResumeInfo,
+        told: Option<StopReason>,
         now: Millis,
     ) {
-        let lease = Lease { id: ticket.id, lane: self.lane_of(&ticket.queue, now), token: ticket.token };
+        let lease = LeaseKey { id: ticket.id, lane: self.lane_of(&ticket.queue, now), token: ticket.token };
         let lane = self.lane(lease);
         if runs.get(run).is_some() || lane.running.contains_key(&lease) {
             return;
         }
 
-        lane.running.insert(lease, Running { run, is_adopted: true });
+        lane.running.insert(lease, ActiveRun { run, is_adopted: true });
         if told.is_none() {
             lane.adopt(lease, ticket, now);
         }
@@ -146,16 +147,16 @@ impl<T, O: Clone> Handler<T, O> {
 
     pub(super) fn finished(
         &mut self,
-        lease: Lease,
-        finished: Finished<O>,
+        lease: LeaseKey,
+        finished: FinishedRun<O>,
         now: Millis,
-        effects: &mut Effects<T, O>,
+        effects: &mut DispatchEffects<T, O>,
     ) {
-        let Finished { ending, run_micros, outcome, bytes } = finished;
-        let Running { run, is_adopted } =
+        let FinishedRun { ending, run_micros, outcome, bytes } = finished;
+        let ActiveRun { run, is_adopted } =
             self.lane(lease).running.remove(&lease).expect("a run is in its lane");
 
-        if ending == Ending::Unstarted {
+        if ending == RunOutcome::Unstarted {
             self.estimate_us = None;
             self.pool.refund();
         } else if run_micros > 0 {
@@ -166,11 +167,11 @@ impl<T, O: Clone> Handler<T, O> {
                 self.pool.interval_us().map(|each| each * u64::from(self.rules.size.concurrency));
         }
 
-        let Some(lease) = self.pool.finished(lease, ending == Ending::Done, now) else {
-            return effects.instructions.push(Instruction::Lost(run));
+        let Some(lease) = self.pool.finished(lease, ending == RunOutcome::Done, now) else {
+            return effects.instructions.push(WorkerInstruction::Lost(run));
         };
-        let verdict = Verdict::Outcome(outcome);
-        self.lane(lease).end(Pending {
+        let verdict = LeaseVerdict::Outcome(outcome);
+        self.lane(lease).end(PendingVerdict {
             lease,
             verdict,
             run: Some((run, ending)),
@@ -181,14 +182,17 @@ impl<T, O: Clone> Handler<T, O> {
 
     pub(super) fn close(&mut self) {
         self.phase = Phase::Closed;
-        self.set_rules(HandlerRules::DRAINING);
+        self.set_rules(HandlerOptions::DRAINING);
     }
 
     /// Returns the lane of a queue, which is added if there is none.
-    fn lane_of(&mut self, queue: &QueueName, now: Millis) -> LaneId {
+    fn lane_of(&mut self, queue: &QueueName, now: Millis) -> SubscriptionId {
         *self.by_queue.entry(queue.clone()).or_insert_with(|| {
-            let lane = self.pool.add_lane(Share::default());
-            self.lanes.insert(lane, Lane::new(LaneKey { handler: self.id, lane }, queue.clone(), now));
+            let lane = self.pool.add_lane(SubscriptionPriority::default());
+            self.lanes.insert(
+                lane,
+                Subscription::new(SubscriptionKey { handler: self.id, lane }, queue.clone(), now),
+            );
             lane
         })
     }
@@ -209,7 +213,7 @@ impl<T, O: Clone> Handler<T, O> {
 
 /// What the leaders say.
 impl<T, O: Clone> Handler<T, O> {
-    pub(super) fn opened(&mut self, id: LaneId, lease_duration: DurationMs) {
+    pub(super) fn opened(&mut self, id: SubscriptionId, lease_duration: DurationMs) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
         lane.opened(lease_duration);
         if lane.takes_credit() {
@@ -217,19 +221,19 @@ impl<T, O: Clone> Handler<T, O> {
         }
     }
 
-    pub(super) fn disconnected(&mut self, id: LaneId, setback: Setback, now: Millis) {
+    pub(super) fn disconnected(&mut self, id: SubscriptionId, setback: RetryCause, now: Millis) {
         self.lanes.entry(id).and_modify(|lane| lane.disconnected(setback, now));
         self.pool.disconnected(id);
     }
 
-    pub(super) fn delivered(&mut self, id: LaneId, mut tasks: Vec<Arrived<T>>, now: Millis) {
+    pub(super) fn delivered(&mut self, id: SubscriptionId, mut tasks: Vec<ArrivedTask<T>>, now: Millis) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
         // Only a forged ticket can have named a lease before it was given.
-        tasks.retain(|Arrived { delivery, .. }| {
-            !lane.running.contains_key(&Lease { id: delivery.id, lane: id, token: delivery.token })
+        tasks.retain(|ArrivedTask { delivery, .. }| {
+            !lane.running.contains_key(&LeaseKey { id: delivery.id, lane: id, token: delivery.token })
         });
 
-        if tasks.iter().any(|task| task.delivery.care != Care::Ordinary) {
+        if tasks.iter().any(|task| task.delivery.care != IsolationMode::Ordinary) {
             self.careful_until = now + READY_WAIT_MAX;
         }
         let excused = if self.rules.is_forking { INTERRUPTIONS_EXCUSED } else { 0 };
@@ -243,25 +247,27 @@ impl<T, O: Clone> Handler<T, O> {
         }
     }
 
-    pub(super) fn revoked(&mut self, id: LaneId, token: LeaseToken, stop: Stop, now: Millis) {
+    pub(super) fn revoked(&mut self, id: SubscriptionId, token: LeaseToken, stop: StopReason, now: Millis) {
         // If we no longer hold it, its last verdict gets an answer of its own.
         if let Some(lease) = self.lanes.get_mut(&id).and_then(|lane| lane.forget(token)) {
             self.pool.revoked(lease, stop, now);
         }
     }
 
-    pub(super) fn paused(&mut self, id: LaneId, effects: &mut Effects<T, O>) {
+    pub(super) fn paused(&mut self, id: SubscriptionId, effects: &mut DispatchEffects<T, O>) {
         let Some(lane) = self.lanes.get(&id) else { return };
         self.pool.paused(id);
-        effects.instructions.extend(lane.running.values().map(|running| Instruction::Paused(running.run)));
+        effects
+            .instructions
+            .extend(lane.running.values().map(|running| WorkerInstruction::Paused(running.run)));
     }
 
     pub(super) fn answered(
         &mut self,
-        id: LaneId,
-        answers: Result<Vec<Answer>, Setback>,
+        id: SubscriptionId,
+        answers: Result<Vec<SettleResponse>, RetryCause>,
         now: Millis,
-        effects: &mut Effects<T, O>,
+        effects: &mut DispatchEffects<T, O>,
     ) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
         let answers = match answers {
@@ -274,14 +280,14 @@ impl<T, O: Clone> Handler<T, O> {
         for (pending, answer) in batch.into_iter().zip(answers) {
             let lease = pending.lease;
             match (&pending.verdict, answer) {
-                (Verdict::Outcome(_) | Verdict::GiveBack, _) => {
+                (LeaseVerdict::Outcome(_) | LeaseVerdict::GiveBack, _) => {
                     self.pool.settled(lease);
                     effects.instructions.extend(fate(&pending, answer));
                 }
-                (_, Answer::LeaseLost) => self.revoked(id, lease.token, Stop::LeaseLost, now),
-                (_, Answer::NotFound) => self.revoked(id, lease.token, Stop::Cancelled, now),
-                (Verdict::Alone(_), Answer::Accepted) => self.pool.alone_answered(lease),
-                (Verdict::Extend(_), Answer::Accepted) => self.lane(lease).extended(lease.token),
+                (_, SettleResponse::LeaseLost) => self.revoked(id, lease.token, StopReason::LeaseLost, now),
+                (_, SettleResponse::NotFound) => self.revoked(id, lease.token, StopReason::Cancelled, now),
+                (LeaseVerdict::Alone(_), SettleResponse::Accepted) => self.pool.alone_answered(lease),
+                (LeaseVerdict::Extend(_), SettleResponse::Accepted) => self.lane(lease).extended(lease.token),
             }
         }
     }
@@ -290,11 +296,11 @@ impl<T, O: Clone> Handler<T, O> {
 impl<T, O: Clone> Handler<T, O> {
     pub(super) fn step(
         &mut self,
-        process: &mut Process,
+        process: &mut IsolationCoordinator,
         runs: &mut Runs,
         may_begin: bool,
         now: Millis,
-        effects: &mut Effects<T, O>,
+        effects: &mut DispatchEffects<T, O>,
     ) {
         // A run can come back unstarted, so the total is reached only when all have finished.
         self.rules.is_draining |= self.pool.is_closing() && self.pool.held() == 0;
@@ -311,10 +317,10 @@ impl<T, O: Clone> Handler<T, O> {
         if self.rules.is_draining && self.lanes.is_empty() {
             self.phase = Phase::Ended;
             self.pool.leave(process);
-            effects.instructions.push(Instruction::Ended(self.id));
-        } else if self.phase == Phase::Opening && self.lanes().all(Lane::is_open) {
+            effects.instructions.push(WorkerInstruction::Ended(self.id));
+        } else if self.phase == Phase::Opening && self.lanes().all(Subscription::is_open) {
             self.phase = Phase::Ready;
-            effects.instructions.push(Instruction::Ready(self.id));
+            effects.instructions.push(WorkerInstruction::Ready(self.id));
         }
 
         self.due_at = self.lanes().filter_map(|lane| lane.timer(now)).chain(self.pool.timer()).min();
@@ -323,7 +329,7 @@ impl<T, O: Clone> Handler<T, O> {
 
     /// Returns how many runs the worker may have.
     fn places(&self, now: Millis) -> u32 {
-        let HandlerRules { size, is_buffered, .. } = self.rules;
+        let HandlerOptions { size, is_buffered, .. } = self.rules;
 
         // With one place, each task runs alone. The pool would not see that if it began several.
         let must_see_alone = size.concurrency == 1 && now < self.careful_until;
@@ -335,55 +341,64 @@ impl<T, O: Clone> Handler<T, O> {
         wanted.min(size.hold / 2).max(size.concurrency)
     }
 
-    fn carry_out(&mut self, action: Action<T>, runs: &mut Runs, effects: &mut Effects<T, O>) {
+    fn carry_out(&mut self, action: PoolAction<T>, runs: &mut Runs, effects: &mut DispatchEffects<T, O>) {
         let instructions = &mut effects.instructions;
         match action {
-            Action::Begin { lease, task } => {
+            PoolAction::Begin { lease, task } => {
                 let run = runs.add(self.id, lease);
-                instructions.push(Instruction::Begin(run, self.lane(lease).begin(lease, run), task));
+                instructions.push(WorkerInstruction::Begin(run, self.lane(lease).begin(lease, run), task));
             }
-            Action::GiveBack(lease) => self.lane(lease).end(Pending::new(lease, Verdict::GiveBack)),
-            Action::Alone { lease, alone } => self.lane(lease).say_alone(lease, alone),
-            Action::Suspect(lease) => {
-                instructions.push(Instruction::Warning(format!("task {} {SUSPECT_WARNING}", lease.id)));
+            PoolAction::GiveBack(lease) => {
+                self.lane(lease).end(PendingVerdict::new(lease, LeaseVerdict::GiveBack))
             }
-            Action::Beside(lease) => {
+            PoolAction::Alone { lease, alone } => self.lane(lease).say_alone(lease, alone),
+            PoolAction::Suspect(lease) => {
+                instructions.push(WorkerInstruction::Warning(format!("task {} {SUSPECT_WARNING}", lease.id)));
+            }
+            PoolAction::Beside(lease) => {
                 if !self.rules.is_forking {
-                    instructions.push(Instruction::Warning(format!("task {} {BESIDE_WARNING}", lease.id)));
+                    instructions
+                        .push(WorkerInstruction::Warning(format!("task {} {BESIDE_WARNING}", lease.id)));
                 }
                 self.lane(lease).say_alone(lease, true);
                 self.lane(lease).say_alone(lease, false);
             }
-            Action::Credit { lane, tasks } => {
+            PoolAction::Credit { lane, tasks } => {
                 self.lanes.entry(lane).and_modify(|lane| lane.credit += tasks);
             }
             // The worker knows best that it is stopping.
-            Action::Tell { stop: Stop::Stopping, .. } => {}
-            Action::Tell { lease, stop } => {
+            PoolAction::Tell { stop: StopReason::Stopping, .. } => {}
+            PoolAction::Tell { lease, stop } => {
                 // A twin can show that the lease is over before its leader says so.
                 let lane = self.lane(lease);
                 lane.forget(lease.token);
-                instructions
-                    .extend(lane.running.get(&lease).map(|running| Instruction::Stop(running.run, stop)));
+                instructions.extend(
+                    lane.running.get(&lease).map(|running| WorkerInstruction::Stop(running.run, stop)),
+                );
             }
-            Action::Abandon(lease) => {
-                if let Some(Running { run, .. }) = self.lane(lease).running.remove(&lease) {
+            PoolAction::Abandon(lease) => {
+                if let Some(ActiveRun { run, .. }) = self.lane(lease).running.remove(&lease) {
                     runs.remove(run);
-                    instructions.push(Instruction::Abandon(run));
+                    instructions.push(WorkerInstruction::Abandon(run));
                 }
             }
         }
     }
 
     /// Lets each lane make its requests, and removes those that are not needed any more.
-    fn step_lanes(&mut self, is_back: bool, now: Millis, requests: &mut Vec<(LaneKey, Request<O>)>) {
+    fn step_lanes(
+        &mut self,
+        is_back: bool,
+        now: Millis,
+        requests: &mut Vec<(SubscriptionKey, LeaderRequest<O>)>,
+    ) {
         let is_closed = self.phase == Phase::Closed;
         self.lanes.retain(|id, lane| {
-            let key = LaneKey { handler: self.id, lane: *id };
+            let key = SubscriptionKey { handler: self.id, lane: *id };
             if !lane.is_wanted && lane.is_idle() {
                 self.pool.remove_lane(*id);
                 self.by_queue.remove(&lane.queue);
-                requests.push((key, Request::Leave));
+                requests.push((key, LeaderRequest::Leave));
                 return false;
             }
 
@@ -396,11 +411,11 @@ impl<T, O: Clone> Handler<T, O> {
         });
     }
 
-    pub(super) fn lane(&mut self, lease: Lease) -> &mut Lane<O> {
+    pub(super) fn lane(&mut self, lease: LeaseKey) -> &mut Subscription<O> {
         self.lanes.get_mut(&lease.lane).expect("a lane stays until its tasks have ended")
     }
 
-    pub(super) fn lanes(&self) -> impl Iterator<Item = &Lane<O>> {
+    pub(super) fn lanes(&self) -> impl Iterator<Item = &Subscription<O>> {
         self.lanes.values()
     }
 
@@ -425,19 +440,19 @@ impl<T, O: Clone> Handler<T, O> {
     }
 
     pub(super) fn may_be_alone(&self) -> bool {
-        self.lanes().any(Lane::may_be_alone)
+        self.lanes().any(Subscription::may_be_alone)
     }
 }
 
 /// Returns what the worker is told about an outcome that has got this answer.
-fn fate<T, O>(pending: &Pending<O>, answer: Answer) -> Option<Instruction<T>> {
+fn fate<T, O>(pending: &PendingVerdict<O>, answer: SettleResponse) -> Option<WorkerInstruction<T>> {
     let (run, ending) = pending.run?;
 
     // A repeated outcome finds its own effect: after an ack the task has ended, and after the others the lease.
     let has_counted = match answer {
-        Answer::Accepted => true,
-        Answer::NotFound => pending.is_in_doubt,
-        Answer::LeaseLost => pending.is_in_doubt && ending != Ending::Done,
+        SettleResponse::Accepted => true,
+        SettleResponse::NotFound => pending.is_in_doubt,
+        SettleResponse::LeaseLost => pending.is_in_doubt && ending != RunOutcome::Done,
     };
-    Some(if has_counted { Instruction::Confirmed(run) } else { Instruction::Lost(run) })
+    Some(if has_counted { WorkerInstruction::Confirmed(run) } else { WorkerInstruction::Lost(run) })
 }

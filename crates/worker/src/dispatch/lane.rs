@@ -12,8 +12,10 @@ use std::collections::{BTreeMap, VecDeque};
 use z4_types::limits::{LEASE_MS_DEFAULT, SETTLE_BATCH_MAX};
 use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
-use super::types::{Arrived, Ending, LaneKey, Request, RunId, Setback, Ticket, Verdict};
-use crate::{BEGUN_AFTER, Care, Lease};
+use super::types::{
+    ArrivedTask, LeaderRequest, LeaseVerdict, RetryCause, RunId, RunOutcome, RunResumeInfo, SubscriptionKey,
+};
+use crate::{BEGUN_AFTER, IsolationMode, LeaseKey};
 
 /// The largest batch. It is a tenth of what a leader takes, so that it is answered soon.
 const BATCH_MAX: usize = SETTLE_BATCH_MAX / 10;
@@ -42,7 +44,7 @@ enum Link {
 /// A lease that is valid, as far as we know.
 #[derive(Debug)]
 struct Held {
-    lease: Lease,
+    lease: LeaseKey,
     since: Millis,
     payload_hash: u64,
     /// The size of its task, while that waits here.
@@ -60,11 +62,11 @@ struct Held {
 
 /// A verdict that was not answered yet.
 #[derive(Debug)]
-pub(super) struct Pending<O> {
-    pub(super) lease: Lease,
-    pub(super) verdict: Verdict<O>,
+pub(super) struct PendingVerdict<O> {
+    pub(super) lease: LeaseKey,
+    pub(super) verdict: LeaseVerdict<O>,
     /// The run whose outcome this is.
-    pub(super) run: Option<(RunId, Ending)>,
+    pub(super) run: Option<(RunId, RunOutcome)>,
     pub(super) bytes: usize,
     /// Whether it may have taken effect already, through us or through an earlier host.
     pub(super) is_in_doubt: bool,
@@ -72,21 +74,21 @@ pub(super) struct Pending<O> {
 
 /// A run that has not finished.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Running {
+pub(super) struct ActiveRun {
     pub(super) run: RunId,
     pub(super) is_adopted: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Lane<O> {
-    key: LaneKey,
+pub(super) struct Subscription<O> {
+    key: SubscriptionKey,
     pub(super) queue: QueueName,
     /// Whether the handler wants tasks from this queue. If not, the lane leaves when it is idle.
     pub(super) is_wanted: bool,
     /// Credit that the pool has given, and the leader has not got yet.
     pub(super) credit: u32,
     /// These may have lost their leases.
-    pub(super) running: BTreeMap<Lease, Running>,
+    pub(super) running: BTreeMap<LeaseKey, ActiveRun>,
     /// Invariant: the sum of `bytes` in `held`.
     pub(super) waiting_bytes: usize,
 
@@ -101,7 +103,7 @@ pub(super) struct Lane<O> {
     sweep_at: Millis,
 
     /// The oldest first. The first `in_flight` of them were sent at `sent_at`.
-    outbox: VecDeque<Pending<O>>,
+    outbox: VecDeque<PendingVerdict<O>>,
     in_flight: usize,
     sent_at: Millis,
     /// Since when no leader has answered them.
@@ -109,19 +111,19 @@ pub(super) struct Lane<O> {
     send_at: Millis,
 }
 
-impl<O> Pending<O> {
-    pub(super) fn new(lease: Lease, verdict: Verdict<O>) -> Self {
+impl<O> PendingVerdict<O> {
+    pub(super) fn new(lease: LeaseKey, verdict: LeaseVerdict<O>) -> Self {
         Self { lease, verdict, run: None, bytes: 0, is_in_doubt: false }
     }
 
     pub(super) fn ends_lease(&self) -> bool {
-        matches!(self.verdict, Verdict::Outcome(_) | Verdict::GiveBack)
+        matches!(self.verdict, LeaseVerdict::Outcome(_) | LeaseVerdict::GiveBack)
     }
 }
 
 /// The consumer.
-impl<O: Clone> Lane<O> {
-    pub(super) fn new(key: LaneKey, queue: QueueName, now: Millis) -> Self {
+impl<O: Clone> Subscription<O> {
+    pub(super) fn new(key: SubscriptionKey, queue: QueueName, now: Millis) -> Self {
         Self {
             key,
             queue,
@@ -156,14 +158,14 @@ impl<O: Clone> Lane<O> {
         }
     }
 
-    pub(super) fn disconnected(&mut self, setback: Setback, now: Millis) {
+    pub(super) fn disconnected(&mut self, setback: RetryCause, now: Millis) {
         self.link = Link::ClosedUntil(now + pause_after(setback));
         self.credit = 0;
-        self.down_since = (setback == Setback::Outage).then(|| self.down_since.unwrap_or(now));
+        self.down_since = (setback == RetryCause::Outage).then(|| self.down_since.unwrap_or(now));
     }
 
     /// Opens or drains the consumer, and passes on credit. `is_back` says whether the worker had a stream before.
-    pub(super) fn connect(&mut self, is_back: bool, now: Millis) -> Option<Request<O>> {
+    pub(super) fn connect(&mut self, is_back: bool, now: Millis) -> Option<LeaderRequest<O>> {
         let must_open = match self.link {
             Link::ClosedUntil(at) => at <= now,
             Link::Drained => self.is_wanted,
@@ -174,18 +176,18 @@ impl<O: Clone> Lane<O> {
             let unanswered = self.outbox.iter().map(|pending| pending.lease.token);
             let held =
                 (is_back || self.was_open).then(|| self.held.keys().copied().chain(unanswered).collect());
-            return Some(Request::Open { queue: self.queue.clone(), held });
+            return Some(LeaderRequest::Open { queue: self.queue.clone(), held });
         }
 
         if self.link == Link::Open && !self.is_wanted {
             self.link = Link::Drained;
             self.credit = 0;
-            return Some(Request::Drain);
+            return Some(LeaderRequest::Drain);
         }
 
         // A leader that does not take our verdicts gets no more credit. That bounds the outbox.
         let keeps_up = self.outbox.len() < 2 * BATCH_MAX && self.send_at <= now;
-        (self.credit > 0 && keeps_up).then(|| Request::Credit(std::mem::take(&mut self.credit)))
+        (self.credit > 0 && keeps_up).then(|| LeaderRequest::Credit(std::mem::take(&mut self.credit)))
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -223,10 +225,10 @@ impl<O: Clone> Lane<O> {
 }
 
 /// The leases.
-impl<O: Clone> Lane<O> {
-    pub(super) fn hold<T>(&mut self, task: &Arrived<T>, now: Millis) {
-        let Arrived { delivery, bytes } = task;
-        let lease = Lease { id: delivery.id, lane: self.key.lane, token: delivery.token };
+impl<O: Clone> Subscription<O> {
+    pub(super) fn hold<T>(&mut self, task: &ArrivedTask<T>, now: Millis) {
+        let ArrivedTask { delivery, bytes } = task;
+        let lease = LeaseKey { id: delivery.id, lane: self.key.lane, token: delivery.token };
         let mut held = Held {
             bytes: *bytes,
             time_limit: delivery.time_limit,
@@ -234,13 +236,13 @@ impl<O: Clone> Lane<O> {
         };
 
         // The time limit of a suspect has not started, and the leader does not renew its lease for us.
-        if !delivery.has_time_limit || delivery.care == Care::Isolate {
+        if !delivery.has_time_limit || delivery.care == IsolationMode::Isolate {
             held.extend_at = now + DurationMs(self.lease_duration.0 / 2);
         }
         self.insert(held);
     }
 
-    pub(super) fn adopt(&mut self, lease: Lease, ticket: &Ticket, now: Millis) {
+    pub(super) fn adopt(&mut self, lease: LeaseKey, ticket: &RunResumeInfo, now: Millis) {
         let mut held = Held::new(lease, ticket.payload_hash, ticket.has_time_limit, now);
         if !ticket.has_time_limit {
             held.extend_at = now + DurationMs(self.lease_duration.0 / 2);
@@ -253,13 +255,13 @@ impl<O: Clone> Lane<O> {
     }
 
     /// Notes that a task goes to the worker, and returns its ticket.
-    pub(super) fn begin(&mut self, lease: Lease, run: RunId) -> Ticket {
-        self.running.insert(lease, Running { run, is_adopted: false });
+    pub(super) fn begin(&mut self, lease: LeaseKey, run: RunId) -> RunResumeInfo {
+        self.running.insert(lease, ActiveRun { run, is_adopted: false });
 
         // The lease is missing only if a forged ticket had the same token.
         let held = self.held.entry(lease.token).or_insert_with(|| Held::new(lease, 0, false, Millis(0)));
         self.waiting_bytes -= std::mem::take(&mut held.bytes);
-        Ticket {
+        RunResumeInfo {
             handler: self.key.handler,
             queue: self.queue.clone(),
             id: lease.id,
@@ -295,9 +297,9 @@ impl<O: Clone> Lane<O> {
         }
     }
 
-    pub(super) fn say_alone(&mut self, lease: Lease, is_alone: bool) {
+    pub(super) fn say_alone(&mut self, lease: LeaseKey, is_alone: bool) {
         self.held.entry(lease.token).and_modify(|held| held.was_alone |= is_alone);
-        self.outbox.push_back(Pending::new(lease, Verdict::Alone(is_alone)));
+        self.outbox.push_back(PendingVerdict::new(lease, LeaseVerdict::Alone(is_alone)));
     }
 
     /// Extends the leases of which half is over.
@@ -314,7 +316,7 @@ impl<O: Clone> Lane<O> {
     }
 
     /// Ends a lease with its last verdict.
-    pub(super) fn end(&mut self, last: Pending<O>) {
+    pub(super) fn end(&mut self, last: PendingVerdict<O>) {
         // The last progress of a failed attempt says how far it has got.
         self.extended(last.lease.token);
         self.forget(last.lease.token);
@@ -322,7 +324,7 @@ impl<O: Clone> Lane<O> {
     }
 
     /// Forgets a lease, and returns it if it was held.
-    pub(super) fn forget(&mut self, token: LeaseToken) -> Option<Lease> {
+    pub(super) fn forget(&mut self, token: LeaseToken) -> Option<LeaseKey> {
         let held = self.held.remove(&token)?;
         self.waiting_bytes -= held.bytes;
         Some(held.lease)
@@ -338,14 +340,14 @@ impl<O: Clone> Lane<O> {
 }
 
 /// The outbox.
-impl<O: Clone> Lane<O> {
+impl<O: Clone> Subscription<O> {
     /// Returns the next batch, if one can be sent. With `only_ends`, the verdicts that extend a lease are dropped.
-    pub(super) fn send(&mut self, only_ends: bool, now: Millis) -> Option<Request<O>> {
+    pub(super) fn send(&mut self, only_ends: bool, now: Millis) -> Option<LeaderRequest<O>> {
         if self.in_flight > 0 || now < self.send_at {
             return None;
         }
         if only_ends {
-            self.outbox.retain(Pending::ends_lease);
+            self.outbox.retain(PendingVerdict::ends_lease);
         }
 
         let mut batch = Vec::with_capacity(self.outbox.len().min(BATCH_MAX));
@@ -353,7 +355,7 @@ impl<O: Clone> Lane<O> {
         for pending in &self.outbox {
             // `alone` may be taken back at once, and the two must take effect together.
             let is_full = batch.len() >= BATCH_MAX || bytes >= BATCH_BYTES_MAX;
-            if is_full && !matches!(batch.last(), Some((_, Verdict::Alone(true)))) {
+            if is_full && !matches!(batch.last(), Some((_, LeaseVerdict::Alone(true)))) {
                 break;
             }
             bytes += pending.bytes;
@@ -366,22 +368,24 @@ impl<O: Clone> Lane<O> {
         self.in_flight = batch.len();
         self.sent_at = now;
         self.unanswered_since.get_or_insert(now);
-        Some(Request::Settle(batch))
+        Some(LeaderRequest::Settle(batch))
     }
 
     /// Notes that the batch was answered. Returns it, and how long that has taken.
-    pub(super) fn answered(&mut self, now: Millis) -> (Vec<Pending<O>>, DurationMs) {
+    pub(super) fn answered(&mut self, now: Millis) -> (Vec<PendingVerdict<O>>, DurationMs) {
         self.unanswered_since = None;
         let count = std::mem::take(&mut self.in_flight);
         (self.outbox.drain(..count).collect(), now.since(self.sent_at))
     }
 
-    pub(super) fn not_answered(&mut self, setback: Setback, now: Millis) {
+    pub(super) fn not_answered(&mut self, setback: RetryCause, now: Millis) {
         let count = std::mem::take(&mut self.in_flight);
         self.send_at = now + pause_after(setback);
         match setback {
-            Setback::Outage => self.outbox.range_mut(..count).for_each(|pending| pending.is_in_doubt = true),
-            Setback::Refused(_) => self.unanswered_since = None,
+            RetryCause::Outage => {
+                self.outbox.range_mut(..count).for_each(|pending| pending.is_in_doubt = true)
+            }
+            RetryCause::Refused(_) => self.unanswered_since = None,
         }
     }
 
@@ -391,12 +395,12 @@ impl<O: Clone> Lane<O> {
 
     /// Returns whether the leader has yet to hear that a task is not alone.
     pub(super) fn may_be_alone(&self) -> bool {
-        self.outbox.iter().any(|pending| matches!(pending.verdict, Verdict::Alone(false)))
+        self.outbox.iter().any(|pending| matches!(pending.verdict, LeaseVerdict::Alone(false)))
     }
 }
 
 impl Held {
-    fn new(lease: Lease, payload_hash: u64, has_time_limit: bool, since: Millis) -> Self {
+    fn new(lease: LeaseKey, payload_hash: u64, has_time_limit: bool, since: Millis) -> Self {
         Self {
             lease,
             since,
@@ -411,15 +415,15 @@ impl Held {
         }
     }
 
-    fn extension<O>(&mut self) -> Option<Pending<O>> {
+    fn extension<O>(&mut self) -> Option<PendingVerdict<O>> {
         let was_extending = std::mem::replace(&mut self.is_extending, true);
-        (!was_extending).then(|| Pending::new(self.lease, Verdict::Extend(self.progress.take())))
+        (!was_extending).then(|| PendingVerdict::new(self.lease, LeaseVerdict::Extend(self.progress.take())))
     }
 }
 
-fn pause_after(setback: Setback) -> DurationMs {
+fn pause_after(setback: RetryCause) -> DurationMs {
     match setback {
-        Setback::Outage => RETRY_PAUSE,
-        Setback::Refused(pause) => pause.max(RETRY_PAUSE),
+        RetryCause::Outage => RETRY_PAUSE,
+        RetryCause::Refused(pause) => pause.max(RETRY_PAUSE),
     }
 }

@@ -3,14 +3,14 @@
 use proptest::prelude::*;
 use z4_types::TaskId;
 
-use super::Instruction::{Abandon, Begin, Confirmed, Ended, Lost, Paused};
+use super::WorkerInstruction::{Abandon, Begin, Confirmed, Ended, Lost, Paused};
 use super::*;
-use crate::{Care, Delivery, LaneId, Lease, Rules};
+use crate::{Delivery, IsolationMode, LeaseKey, PoolLimits, SubscriptionId};
 
 const HANDLER: HandlerId = HandlerId(1);
-const KEY: LaneKey = LaneKey { handler: HANDLER, lane: LaneId(0) };
-const RULES: HandlerRules = HandlerRules {
-    size: Rules { concurrency: 2, hold: 20, total: None },
+const KEY: SubscriptionKey = SubscriptionKey { handler: HANDLER, lane: SubscriptionId(0) };
+const RULES: HandlerOptions = HandlerOptions {
+    size: PoolLimits { concurrency: 2, hold: 20, total: None },
     is_buffered: false,
     is_forking: false,
     is_draining: false,
@@ -21,13 +21,13 @@ fn queue() -> QueueName {
 }
 
 /// The tens of a token are the id of its task.
-fn lease(token: u64) -> Lease {
-    Lease { id: TaskId((token / 10).into()), lane: KEY.lane, token: LeaseToken(token) }
+fn lease(token: u64) -> LeaseKey {
+    LeaseKey { id: TaskId((token / 10).into()), lane: KEY.lane, token: LeaseToken(token) }
 }
 
-fn ticket(token: u64) -> Ticket {
-    let Lease { id, token, .. } = lease(token);
-    Ticket {
+fn ticket(token: u64) -> RunResumeInfo {
+    let LeaseKey { id, token, .. } = lease(token);
+    RunResumeInfo {
         handler: HANDLER,
         queue: queue(),
         id,
@@ -39,12 +39,12 @@ fn ticket(token: u64) -> Ticket {
     }
 }
 
-fn task(token: u64) -> Arrived<()> {
-    let Lease { id, token, .. } = lease(token);
+fn task(token: u64) -> ArrivedTask<()> {
+    let LeaseKey { id, token, .. } = lease(token);
     let delivery = Delivery {
         id,
         token,
-        care: Care::Ordinary,
+        care: IsolationMode::Ordinary,
         interruptions: 0,
         expires_soon: false,
         has_time_limit: false,
@@ -52,37 +52,37 @@ fn task(token: u64) -> Arrived<()> {
         payload: 0,
         task: (),
     };
-    Arrived { delivery, bytes: 1 }
+    ArrivedTask { delivery, bytes: 1 }
 }
 
-fn settle(token: u64, verdict: Verdict<()>) -> Request<()> {
-    Request::Settle(vec![(lease(token), verdict)])
+fn settle(token: u64, verdict: LeaseVerdict<()>) -> LeaderRequest<()> {
+    LeaderRequest::Settle(vec![(lease(token), verdict)])
 }
 
 /// A dispatcher with one handler and one queue, and the effects of its last step.
 struct Host {
     dispatcher: Dispatcher<(), ()>,
     now: Millis,
-    asked: Vec<Request<()>>,
-    told: Vec<Instruction<()>>,
+    asked: Vec<LeaderRequest<()>>,
+    told: Vec<WorkerInstruction<()>>,
 }
 
 impl Host {
-    fn new(epoch: u32, rules: HandlerRules) -> Self {
+    fn new(epoch: u32, rules: HandlerOptions) -> Self {
         let mut dispatcher = Dispatcher::new(epoch);
         dispatcher.set_handler(HANDLER, rules);
-        dispatcher.set_queues(HANDLER, &[(queue(), Share::default())].into(), Millis(0));
+        dispatcher.set_queues(HANDLER, &[(queue(), SubscriptionPriority::default())].into(), Millis(0));
         Self { dispatcher, now: Millis(0), asked: Vec::new(), told: Vec::new() }
     }
 
-    fn open(rules: HandlerRules) -> Self {
+    fn open(rules: HandlerOptions) -> Self {
         let mut host = Self::new(1, rules);
         host.step().opened();
         host
     }
 
     fn step(&mut self) -> &mut Self {
-        let Effects { requests, instructions } = self.dispatcher.step(self.now);
+        let DispatchEffects { requests, instructions } = self.dispatcher.step(self.now);
         self.asked = requests.into_iter().map(|(_, request)| request).collect();
         self.told = instructions;
         self
@@ -98,21 +98,21 @@ impl Host {
         self.step()
     }
 
-    fn deliver(&mut self, tasks: impl IntoIterator<Item = Arrived<()>>) -> &mut Self {
+    fn deliver(&mut self, tasks: impl IntoIterator<Item = ArrivedTask<()>>) -> &mut Self {
         self.dispatcher.delivered(KEY, tasks.into_iter().collect(), self.now);
         self.step()
     }
 
-    fn finish(&mut self, run: u64, ending: Ending) -> &mut Self {
+    fn finish(&mut self, run: u64, ending: RunOutcome) -> &mut Self {
         self.dispatcher.finished(
             RunId(run),
-            Finished { ending, run_micros: 10, outcome: (), bytes: 0 },
+            FinishedRun { ending, run_micros: 10, outcome: (), bytes: 0 },
             self.now,
         );
         self.step()
     }
 
-    fn answer(&mut self, answer: Result<Answer, Setback>) -> &mut Self {
+    fn answer(&mut self, answer: Result<SettleResponse, RetryCause>) -> &mut Self {
         self.dispatcher.answered(KEY, answer.map(|answer| vec![answer; 1_000]), self.now);
         self.step()
     }
@@ -122,42 +122,45 @@ impl Host {
 fn an_outcome_is_repeated_until_it_is_answered_and_confirmed_only_then() {
     let mut host = Host::open(RULES);
     assert_eq!(host.deliver([task(10)]).told, [Begin(RunId(1), ticket(10), ())]);
-    assert_eq!(host.finish(1, Ending::Done).asked[0], settle(10, Verdict::Outcome(())));
-    assert_eq!(host.answer(Err(Setback::Outage)).told, []);
-    assert_eq!(host.at(50).asked, [settle(10, Verdict::Outcome(()))]);
+    assert_eq!(host.finish(1, RunOutcome::Done).asked[0], settle(10, LeaseVerdict::Outcome(())));
+    assert_eq!(host.answer(Err(RetryCause::Outage)).told, []);
+    assert_eq!(host.at(50).asked, [settle(10, LeaseVerdict::Outcome(()))]);
     assert_eq!(
-        host.answer(Ok(Answer::NotFound)).told,
+        host.answer(Ok(SettleResponse::NotFound)).told,
         [Confirmed(RunId(1))],
         "the first one has got through"
     );
 
-    host.deliver([task(20)]).finish(2, Ending::Done);
-    assert_eq!(host.answer(Ok(Answer::NotFound)).told, [Lost(RunId(2))], "this one was cancelled");
+    host.deliver([task(20)]).finish(2, RunOutcome::Done);
+    assert_eq!(host.answer(Ok(SettleResponse::NotFound)).told, [Lost(RunId(2))], "this one was cancelled");
 }
 
 #[test]
 fn p13_nothing_begins_beside_an_adopted_run_that_was_alone() {
     let mut host = Host::new(2, RULES);
-    host.dispatcher.adopt(RunId(1), &Ticket { was_alone: true, ..ticket(10) }, None, host.now);
-    assert_eq!(host.step().asked[0], settle(10, Verdict::Alone(false)));
+    host.dispatcher.adopt(RunId(1), &RunResumeInfo { was_alone: true, ..ticket(10) }, None, host.now);
+    assert_eq!(host.step().asked[0], settle(10, LeaseVerdict::Alone(false)));
     assert!(
-        matches!(&host.asked[1], Request::Open { held: Some(held), .. } if held.contains(&LeaseToken(10)))
+        matches!(&host.asked[1], LeaderRequest::Open { held: Some(held), .. } if held.contains(&LeaseToken(10)))
     );
     assert_eq!(host.opened().asked, []);
     assert_eq!(
-        host.answer(Ok(Answer::Accepted)).asked,
-        [settle(10, Verdict::Extend(None)), Request::Credit(1)]
+        host.answer(Ok(SettleResponse::Accepted)).asked,
+        [settle(10, LeaseVerdict::Extend(None)), LeaderRequest::Credit(1)]
     );
-    assert_eq!(host.answer(Ok(Answer::NotFound)).told, [Instruction::Stop(RunId(1), Stop::Cancelled)]);
+    assert_eq!(
+        host.answer(Ok(SettleResponse::NotFound)).told,
+        [WorkerInstruction::Stop(RunId(1), StopReason::Cancelled)]
+    );
 }
 
 #[test]
 fn an_adopted_run_settles_its_twin_unless_it_is_past_its_time_limit() {
     let mut host = Host::new(2, RULES);
-    host.dispatcher.adopt(RunId(1), &ticket(10), Some(Stop::LeaseLost), host.now);
-    host.dispatcher.adopt(RunId(2), &ticket(20), Some(Stop::TimeLimit), host.now);
+    host.dispatcher.adopt(RunId(1), &ticket(10), Some(StopReason::LeaseLost), host.now);
+    host.dispatcher.adopt(RunId(2), &ticket(20), Some(StopReason::TimeLimit), host.now);
     assert_eq!(host.step().opened().deliver([task(11)]).told, []);
-    assert_eq!(host.finish(1, Ending::Done).asked[0], settle(11, Verdict::Outcome(())));
+    assert_eq!(host.finish(1, RunOutcome::Done).asked[0], settle(11, LeaseVerdict::Outcome(())));
     assert!(matches!(host.deliver([task(21)]).told[..], [Begin(..)]));
     assert_eq!(host.at(5_000).told, [Abandon(RunId(2))]);
 }
@@ -170,9 +173,9 @@ fn the_next_host_enforces_the_time_limit_of_a_run_without_a_lease() {
     let [Begin(run, ticket, ())] = &first.deliver([limited]).told[..] else { panic!("it has not begun") };
 
     let mut next = Host::new(2, RULES);
-    next.dispatcher.adopt(*run, ticket, Some(Stop::LeaseLost), next.now);
+    next.dispatcher.adopt(*run, ticket, Some(StopReason::LeaseLost), next.now);
     next.step().opened();
-    assert_eq!(next.at(1_000).told, [Instruction::Stop(*run, Stop::TimeLimit)]);
+    assert_eq!(next.at(1_000).told, [WorkerInstruction::Stop(*run, StopReason::TimeLimit)]);
     assert_eq!(next.at(6_000).told, [Abandon(*run)]);
 }
 
@@ -184,17 +187,17 @@ fn p13_a_task_with_a_time_limit_is_extended_only_after_it_has_begun() {
     host.deliver([limited]);
     assert_eq!(host.at(5_000).asked, []);
     host.dispatcher.begun(RunId(1));
-    assert_eq!(host.step().asked, [settle(10, Verdict::Extend(None))]);
+    assert_eq!(host.step().asked, [settle(10, LeaseVerdict::Extend(None))]);
 }
 
 #[test]
 fn a_forking_handler_isolates_two_interruptions_later() {
     for (is_forking, interruptions, begun) in [(false, 2, 0), (true, 3, 2), (true, 4, 0)] {
-        let suspects = [10, 20].map(task).map(|task| Arrived {
-            delivery: Delivery { care: Care::Isolate, interruptions, ..task.delivery },
+        let suspects = [10, 20].map(task).map(|task| ArrivedTask {
+            delivery: Delivery { care: IsolationMode::Isolate, interruptions, ..task.delivery },
             ..task
         });
-        let mut host = Host::open(HandlerRules { is_forking, ..RULES });
+        let mut host = Host::open(HandlerOptions { is_forking, ..RULES });
         assert_eq!(
             host.deliver(suspects).told.iter().filter(|told| matches!(told, Begin(..))).count(),
             begun
@@ -210,15 +213,18 @@ fn p10_only_the_latest_progress_waits_for_a_silent_leader() {
         host.dispatcher.progress(RunId(1), second.to_string());
         host.at(second * 1_000);
     }
-    assert_eq!(host.answer(Ok(Answer::Accepted)).asked, [settle(10, Verdict::Extend(Some("99".into())))]);
+    assert_eq!(
+        host.answer(Ok(SettleResponse::Accepted)).asked,
+        [settle(10, LeaseVerdict::Extend(Some("99".into())))]
+    );
 }
 
 #[test]
 fn a_buffered_handler_gets_more_runs_only_while_they_are_short() {
-    let mut host = Host::open(HandlerRules { is_buffered: true, ..RULES });
+    let mut host = Host::open(HandlerOptions { is_buffered: true, ..RULES });
     assert_eq!(host.deliver((1..20).map(|id| task(id * 10))).told.len(), 2);
-    assert_eq!(host.finish(1, Ending::Done).told.len(), 9);
-    assert_eq!(host.finish(11, Ending::Unstarted).told, []);
+    assert_eq!(host.finish(1, RunOutcome::Done).told.len(), 9);
+    assert_eq!(host.finish(11, RunOutcome::Unstarted).told, []);
 
     host.dispatcher.paused(KEY);
     assert!(host.step().told.contains(&Paused(RunId(10))));
@@ -226,37 +232,38 @@ fn a_buffered_handler_gets_more_runs_only_while_they_are_short() {
 
 #[test]
 fn p13_a_buffer_does_not_hide_that_the_tasks_of_one_place_run_alone() {
-    let size = Rules { concurrency: 1, ..RULES.size };
-    let mut host = Host::open(HandlerRules { size, is_buffered: true, ..RULES });
-    host.deliver([task(10)]).finish(1, Ending::Done).answer(Ok(Answer::Accepted));
+    let size = PoolLimits { concurrency: 1, ..RULES.size };
+    let mut host = Host::open(HandlerOptions { size, is_buffered: true, ..RULES });
+    host.deliver([task(10)]).finish(1, RunOutcome::Done).answer(Ok(SettleResponse::Accepted));
 
     let mut last_attempts = [task(20), task(30)];
-    last_attempts.iter_mut().for_each(|task| task.delivery.care = Care::Confirm);
-    assert_eq!(host.deliver(last_attempts).asked, [settle(20, Verdict::Alone(true))]);
+    last_attempts.iter_mut().for_each(|task| task.delivery.care = IsolationMode::Confirm);
+    assert_eq!(host.deliver(last_attempts).asked, [settle(20, LeaseVerdict::Alone(true))]);
 }
 
 #[test]
 fn a_handler_ends_when_its_total_has_really_run() {
-    let mut host = Host::open(HandlerRules { size: Rules { total: Some(1), ..RULES.size }, ..RULES });
-    host.deliver([task(10)]).finish(1, Ending::Unstarted).answer(Ok(Answer::Accepted));
-    host.deliver([task(11)]).finish(2, Ending::Done).answer(Ok(Answer::Accepted));
+    let mut host = Host::open(HandlerOptions { size: PoolLimits { total: Some(1), ..RULES.size }, ..RULES });
+    host.deliver([task(10)]).finish(1, RunOutcome::Unstarted).answer(Ok(SettleResponse::Accepted));
+    host.deliver([task(11)]).finish(2, RunOutcome::Done).answer(Ok(SettleResponse::Accepted));
     assert_eq!(host.told, [Confirmed(RunId(2)), Ended(HANDLER)]);
-    assert_eq!(host.asked, [Request::Leave]);
+    assert_eq!(host.asked, [LeaderRequest::Leave]);
 }
 
 #[test]
 fn a_closed_dispatcher_gives_back_what_waits_and_leaves_the_rest_alone() {
     let mut host = Host::open(RULES);
     host.deliver([10, 20, 30].map(task));
-    host.dispatcher.disconnected(KEY, Setback::Outage, host.now);
+    host.dispatcher.disconnected(KEY, RetryCause::Outage, host.now);
     host.dispatcher.close();
-    assert_eq!(host.step().asked, [settle(30, Verdict::GiveBack)]);
-    assert_eq!(host.answer(Ok(Answer::Accepted)).at(60_000).asked, []);
+    assert_eq!(host.step().asked, [settle(30, LeaseVerdict::GiveBack)]);
+    assert_eq!(host.answer(Ok(SettleResponse::Accepted)).at(60_000).asked, []);
 }
 
 #[test]
 fn a_worker_is_sent_on_after_an_outage_but_not_after_a_refusal() {
-    for (setback, expected) in [(Setback::Outage, Some(&queue())), (Setback::Refused(DurationMs(100)), None)]
+    for (setback, expected) in
+        [(RetryCause::Outage, Some(&queue())), (RetryCause::Refused(DurationMs(100)), None)]
     {
         let mut host = Host::open(RULES);
         host.dispatcher.disconnected(KEY, setback, host.now);
@@ -269,7 +276,7 @@ fn a_worker_is_sent_on_after_an_outage_but_not_after_a_refusal() {
 fn an_isolated_host_sends_a_worker_on_as_soon_as_it_loses_a_leader() {
     let mut host = Host::open(RULES);
     assert_eq!(host.dispatcher.unreachable(host.now, || true), None);
-    host.dispatcher.disconnected(KEY, Setback::Outage, host.now);
+    host.dispatcher.disconnected(KEY, RetryCause::Outage, host.now);
     assert_eq!(host.dispatcher.unreachable(host.now, || true), Some(&queue()));
 
     // If all hosts are isolated, the worker must not race from one to the next.
@@ -282,9 +289,9 @@ fn an_isolated_host_sends_a_worker_on_as_soon_as_it_loses_a_leader() {
 fn a_run_from_a_shard_without_a_leader_does_not_stop_the_other_queues() {
     let mut host = Host::new(2, RULES);
     let stranded =
-        Ticket { queue: QueueName::new("down").expect("a valid name"), was_alone: true, ..ticket(10) };
+        RunResumeInfo { queue: QueueName::new("down").expect("a valid name"), was_alone: true, ..ticket(10) };
     host.dispatcher.adopt(RunId(1), &stranded, None, host.now);
-    assert_eq!(host.step().opened().at(3_000).asked, [Request::Credit(1)]);
+    assert_eq!(host.step().opened().at(3_000).asked, [LeaderRequest::Credit(1)]);
     assert_eq!(host.dispatcher.unreachable(Millis(29_999), || false), None);
     assert_eq!(host.dispatcher.unreachable(Millis(30_000), || false), Some(&stranded.queue));
 }
@@ -295,10 +302,10 @@ proptest! {
         tickets in prop::collection::vec((0..4u64, 0..8u64, 0..3u128, 0..3usize, any::<bool>()), 0..6),
         events in prop::collection::vec((0..11u8, 0..6u32), 0..80),
     ) {
-        let stops = [None, Some(Stop::LeaseLost), Some(Stop::TimeLimit)];
+        let stops = [None, Some(StopReason::LeaseLost), Some(StopReason::TimeLimit)];
         let mut host = Host::new(1, RULES);
         for (run, token, id, told, was_alone) in tickets {
-            let forged = Ticket { id: TaskId(id), was_alone, ..ticket(token * 3) };
+            let forged = RunResumeInfo { id: TaskId(id), was_alone, ..ticket(token * 3) };
             host.dispatcher.adopt(RunId(run), &forged, stops[told], host.now);
         }
         host.step().opened();
@@ -310,22 +317,22 @@ proptest! {
                 0 | 1 => {
                     token += 3;
                     let mut task = task(token);
-                    task.delivery.care = [Care::Ordinary, Care::Confirm, Care::Isolate][choice];
+                    task.delivery.care = [IsolationMode::Ordinary, IsolationMode::Confirm, IsolationMode::Isolate][choice];
                     host.deliver([task]);
                 }
-                2 => _ = host.finish(run, Ending::Done),
-                3 => _ = host.finish(run, Ending::Unstarted),
-                4 => _ = host.answer([Ok(Answer::Accepted), Ok(Answer::LeaseLost), Err(Setback::Outage)][choice]),
+                2 => _ = host.finish(run, RunOutcome::Done),
+                3 => _ = host.finish(run, RunOutcome::Unstarted),
+                4 => _ = host.answer([Ok(SettleResponse::Accepted), Ok(SettleResponse::LeaseLost), Err(RetryCause::Outage)][choice]),
                 5 => host.now = now + DurationMs(run * 700),
                 6 => host.dispatcher.progress(RunId(run), String::new()),
-                7 => host.dispatcher.revoked(KEY, LeaseToken(run * 3), stops[choice].unwrap_or(Stop::Cancelled), now),
+                7 => host.dispatcher.revoked(KEY, LeaseToken(run * 3), stops[choice].unwrap_or(StopReason::Cancelled), now),
                 8 => {
-                    let queues = (choice > 0).then(|| (queue(), Share::default()));
+                    let queues = (choice > 0).then(|| (queue(), SubscriptionPriority::default()));
                     host.dispatcher.set_queues(HANDLER, &queues.into_iter().collect(), now);
                 }
                 9 => {
-                    let size = Rules { concurrency: number, ..RULES.size };
-                    host.dispatcher.set_handler(HANDLER, HandlerRules { size, is_draining: number == 5, ..RULES });
+                    let size = PoolLimits { concurrency: number, ..RULES.size };
+                    host.dispatcher.set_handler(HANDLER, HandlerOptions { size, is_draining: number == 5, ..RULES });
                 }
                 _ => host.dispatcher.begun(RunId(run)),
             }

@@ -2,7 +2,7 @@
 
 use z4_types::{DurationMs, LeaseToken, QueueName, TaskId};
 
-use crate::{Delivery, LaneId, Lease, Rules, Stop};
+use crate::{Delivery, LeaseKey, PoolLimits, StopReason, SubscriptionId};
 
 /// Names a handler within its worker, which chooses the number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,18 +14,18 @@ pub struct RunId(pub u64);
 
 /// Names one queue of one handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LaneKey {
+pub struct SubscriptionKey {
     /// The handler.
     pub handler: HandlerId,
     /// The lane within its pool.
-    pub lane: LaneId,
+    pub lane: SubscriptionId,
 }
 
 /// How a handler wants to get tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HandlerRules {
+pub struct HandlerOptions {
     /// Its size. Here the concurrency may be 0, and the total counts only when the handler is added.
-    pub size: Rules,
+    pub size: PoolLimits,
     /// Whether it takes more runs than it has places, while they are very short.
     pub is_buffered: bool,
     /// Whether its tasks run in child processes, so that they can hardly crash the worker.
@@ -34,10 +34,10 @@ pub struct HandlerRules {
     pub is_draining: bool,
 }
 
-impl HandlerRules {
+impl HandlerOptions {
     /// The rules of a handler that only finishes what it has.
     pub const DRAINING: Self = Self {
-        size: Rules { concurrency: 0, hold: 0, total: None },
+        size: PoolLimits { concurrency: 0, hold: 0, total: None },
         is_buffered: false,
         is_forking: false,
         is_draining: true,
@@ -46,7 +46,7 @@ impl HandlerRules {
 
 /// What a dispatcher needs to adopt a run. The worker keeps it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ticket {
+pub struct RunResumeInfo {
     /// The handler that runs the task.
     pub handler: HandlerId,
     /// The queue of the task.
@@ -67,7 +67,7 @@ pub struct Ticket {
 
 /// A task that a leader has delivered.
 #[derive(Debug)]
-pub struct Arrived<T> {
+pub struct ArrivedTask<T> {
     /// The task, with a hash in place of its payload.
     pub delivery: Delivery<T, u64>,
     /// How much memory it takes.
@@ -76,7 +76,7 @@ pub struct Arrived<T> {
 
 /// How a run has ended, as far as the rules care.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum RunOutcome {
     /// The task is done.
     Done,
     /// The task has failed, or was given back after it had begun.
@@ -87,9 +87,9 @@ pub enum Ending {
 
 /// What a worker says about a run that has ended.
 #[derive(Debug, Clone)]
-pub struct Finished<O> {
+pub struct FinishedRun<O> {
     /// How it has ended.
-    pub ending: Ending,
+    pub ending: RunOutcome,
     /// How long the handler ran, in microseconds. 0: not known.
     pub run_micros: u64,
     /// What the leader gets.
@@ -100,7 +100,7 @@ pub struct Finished<O> {
 
 /// What a leader is told about a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict<O> {
+pub enum LeaseVerdict<O> {
     /// The outcome of its run.
     Outcome(O),
     /// It is released as unstarted.
@@ -113,7 +113,7 @@ pub enum Verdict<O> {
 
 /// A leader's answer to one verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum SettleResponse {
     /// It has taken effect.
     Accepted,
     /// The lease was over.
@@ -124,7 +124,7 @@ pub enum Answer {
 
 /// Why a request has failed, so that it is made again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Setback {
+pub enum RetryCause {
     /// No leader has answered. Another host might reach one.
     Outage,
     /// It was refused, and should not be repeated for this long.
@@ -133,7 +133,7 @@ pub enum Setback {
 
 /// What the driver has to ask of the leader of a lane's queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Request<O> {
+pub enum LeaderRequest<O> {
     /// Open a managed consumer, in place of the one that the lane may have. Then call `opened` or `disconnected`.
     Open {
         /// The queue.
@@ -146,20 +146,20 @@ pub enum Request<O> {
     /// Ask for no more tasks.
     Drain,
     /// Send these verdicts as one batch, and call `answered`. A lane has one batch in flight at most.
-    Settle(Vec<(Lease, Verdict<O>)>),
+    Settle(Vec<(LeaseKey, LeaseVerdict<O>)>),
     /// Say goodbye, and forget the lane with all that it still waits for.
     Leave,
 }
 
 /// What the worker has to be told.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Instruction<T> {
+pub enum WorkerInstruction<T> {
     /// All queues of the handler are open.
     Ready(HandlerId),
     /// Run a task.
-    Begin(RunId, Ticket, T),
+    Begin(RunId, RunResumeInfo, T),
     /// Tell a run to stop.
-    Stop(RunId, Stop),
+    Stop(RunId, StopReason),
     /// Give a run back if its handler has not been called, because its queue was paused.
     Paused(RunId),
     /// Forget a run that has ignored its time limit.
@@ -176,14 +176,14 @@ pub enum Instruction<T> {
 
 /// What the driver has to do after a step. Both lists are in order.
 #[derive(Debug)]
-pub struct Effects<T, O> {
+pub struct DispatchEffects<T, O> {
     /// For the leaders.
-    pub requests: Vec<(LaneKey, Request<O>)>,
+    pub requests: Vec<(SubscriptionKey, LeaderRequest<O>)>,
     /// For the worker.
-    pub instructions: Vec<Instruction<T>>,
+    pub instructions: Vec<WorkerInstruction<T>>,
 }
 
-impl<T, O> Default for Effects<T, O> {
+impl<T, O> Default for DispatchEffects<T, O> {
     fn default() -> Self {
         Self { requests: Vec::new(), instructions: Vec::new() }
     }

@@ -9,17 +9,17 @@ use z4_types::{DurationMs, LeaseToken, Millis, TaskId};
 use crate::*;
 
 /// A task: how it must be begun, and how many milliseconds it takes.
-type Job = (Care, u64);
+type Job = (IsolationMode, u64);
 
 enum Event {
     /// The server gets a message.
-    Hear(Action<Job>),
-    HearAck(Lease),
+    Hear(PoolAction<Job>),
+    HearAck(LeaseKey),
     /// The worker gets a message.
-    Deliver(LaneId, Vec<Delivery<Job>>),
-    AloneAnswered(Lease),
-    Settled(Lease),
-    Finish(Lease),
+    Deliver(SubscriptionId, Vec<Delivery<Job>>),
+    AloneAnswered(LeaseKey),
+    Settled(LeaseKey),
+    Finish(LeaseKey),
 }
 
 #[derive(Default)]
@@ -33,9 +33,9 @@ struct Queue {
 #[derive(Default)]
 struct World {
     now: u64,
-    process: Process,
-    pools: Vec<(Pool<Job>, Rules)>,
-    queues: BTreeMap<(usize, LaneId), Queue>,
+    process: IsolationCoordinator,
+    pools: Vec<(SlotPool<Job>, PoolLimits)>,
+    queues: BTreeMap<(usize, SubscriptionId), Queue>,
     /// By time and sequence number, with the pool that they are about.
     events: BTreeMap<(u64, u64), (usize, Event)>,
     numbers: u64,
@@ -46,9 +46,9 @@ struct World {
 }
 
 impl World {
-    fn add_pool(&mut self, concurrency: u32, hold: u32, queues: Vec<(Share, u64, Vec<Job>)>) {
-        let rules = Rules { concurrency, hold, total: None };
-        let mut pool = Pool::new(rules, &mut self.process);
+    fn add_pool(&mut self, concurrency: u32, hold: u32, queues: Vec<(SubscriptionPriority, u64, Vec<Job>)>) {
+        let rules = PoolLimits { concurrency, hold, total: None };
+        let mut pool = SlotPool::new(rules, &mut self.process);
         for (share, latency, jobs) in queues {
             let lane = pool.add_lane(share);
             pool.connected(lane);
@@ -64,11 +64,11 @@ impl World {
         self.events.insert((self.now + delay, self.numbers), (pool, event));
     }
 
-    fn send(&mut self, pool: usize, lane: LaneId, event: Event) {
+    fn send(&mut self, pool: usize, lane: SubscriptionId, event: Event) {
         self.after(self.queues[&(pool, lane)].latency, pool, event);
     }
 
-    fn queue(&mut self, pool: usize, lane: LaneId) -> &mut Queue {
+    fn queue(&mut self, pool: usize, lane: SubscriptionId) -> &mut Queue {
         self.queues.get_mut(&(pool, lane)).expect("a lane")
     }
 
@@ -126,41 +126,41 @@ impl World {
         assert!(pool.held() <= rules.hold as usize * lanes, "it holds {}", pool.held());
         for action in pool.step(&mut self.process, Millis(self.now)) {
             match action {
-                Action::Begin { lease, task: (care, takes) } => {
-                    let must_be_alone = care == Care::Isolate && self.now < isolation_wait(2).0;
+                PoolAction::Begin { lease, task: (care, takes) } => {
+                    let must_be_alone = care == IsolationMode::Isolate && self.now < isolation_wait(2).0;
                     assert!(!must_be_alone || self.alone.contains(&lease.token), "not isolated");
                     self.running.insert(lease.token);
                     self.queue(at, lease.lane).begun += 1;
                     self.after(takes, at, Event::Finish(lease));
                 }
-                Action::GiveBack(Lease { lane, .. })
-                | Action::Alone { lease: Lease { lane, .. }, .. }
-                | Action::Credit { lane, .. } => self.send(at, lane, Event::Hear(action)),
-                Action::Suspect(_) | Action::Beside(_) => {}
-                Action::Tell { .. } | Action::Abandon(_) => panic!("nothing was revoked"),
+                PoolAction::GiveBack(LeaseKey { lane, .. })
+                | PoolAction::Alone { lease: LeaseKey { lane, .. }, .. }
+                | PoolAction::Credit { lane, .. } => self.send(at, lane, Event::Hear(action)),
+                PoolAction::Suspect(_) | PoolAction::Beside(_) => {}
+                PoolAction::Tell { .. } | PoolAction::Abandon(_) => panic!("nothing was revoked"),
             }
         }
     }
 
-    fn end_lease(&mut self, pool: usize, lease: Lease) -> Job {
+    fn end_lease(&mut self, pool: usize, lease: LeaseKey) -> Job {
         self.alone.remove(&lease.token);
         self.send(pool, lease.lane, Event::Settled(lease));
         self.leased.remove(&lease.token).expect("a lease ends once")
     }
 
-    fn serve(&mut self, pool: usize, action: Action<Job>) {
+    fn serve(&mut self, pool: usize, action: PoolAction<Job>) {
         let lane = match action {
-            Action::Alone { lease, alone } => {
+            PoolAction::Alone { lease, alone } => {
                 self.alone.retain(|token| *token != lease.token);
                 self.alone.extend(alone.then_some(lease.token));
                 return self.send(pool, lease.lane, Event::AloneAnswered(lease));
             }
-            Action::GiveBack(lease) => {
+            PoolAction::GiveBack(lease) => {
                 let job = self.end_lease(pool, lease);
                 self.queue(pool, lease.lane).due.push_front(job);
                 lease.lane
             }
-            Action::Credit { lane, tasks } => {
+            PoolAction::Credit { lane, tasks } => {
                 self.queue(pool, lane).credit += tasks;
                 assert!(self.queue(pool, lane).credit <= self.pools[pool].1.hold);
                 lane
@@ -197,7 +197,9 @@ impl World {
 /// how many have begun from each.
 fn shares(takes: u64, queues: &[(u32, u32, usize)]) -> Vec<u64> {
     let mut world = World::default();
-    let queue = |&(rank, weight, tasks)| (Share { rank, weight }, 1, vec![(Care::Ordinary, takes); tasks]);
+    let queue = |&(rank, weight, tasks)| {
+        (SubscriptionPriority { rank, weight }, 1, vec![(IsolationMode::Ordinary, takes); tasks])
+    };
     world.add_pool(4, 32, queues.iter().map(queue).collect());
     // The others wait for an empty queue of a better rank while that is new.
     world.run(takes * 500 + if queues[0].2 == 0 { 300 } else { 0 });
@@ -230,23 +232,25 @@ fn the_order_holds_for_short_and_long_tasks() {
 #[test]
 fn order_and_weights_hold_with_a_distant_server() {
     let mut world = World::default();
-    let queue = |(rank, weight)| (Share { rank, weight }, 60, vec![(Care::Ordinary, 20); 5_000]);
+    let queue = |(rank, weight)| {
+        (SubscriptionPriority { rank, weight }, 60, vec![(IsolationMode::Ordinary, 20); 5_000])
+    };
     world.add_pool(8, 16, [(0, 3), (0, 1), (1, 1)].map(queue).into());
     world.run(20_000);
     let begun: Vec<u64> = world.queues.values().map(|queue| queue.begun).collect();
     assert!(begun[0] > begun[1] * 5 / 2 && begun[2] < 50, "{begun:?}");
 }
 
-fn queue() -> impl Strategy<Value = (Share, u64, Vec<Job>)> {
+fn queue() -> impl Strategy<Value = (SubscriptionPriority, u64, Vec<Job>)> {
     let care = prop::sample::select(vec![
-        Care::Ordinary,
-        Care::Ordinary,
-        Care::Confirm,
-        Care::Confirm,
-        Care::Isolate,
+        IsolationMode::Ordinary,
+        IsolationMode::Ordinary,
+        IsolationMode::Confirm,
+        IsolationMode::Confirm,
+        IsolationMode::Isolate,
     ]);
     let jobs = prop::collection::vec((care, prop::sample::select(vec![0, 1, 30, 500, 3_000])), 0..20);
-    ((0..2u32, 1..4u32).prop_map(|(rank, weight)| Share { rank, weight }), 1..150u64, jobs)
+    ((0..2u32, 1..4u32).prop_map(|(rank, weight)| SubscriptionPriority { rank, weight }), 1..150u64, jobs)
 }
 
 proptest! {

@@ -18,8 +18,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use z4_env::{Clock, Rng, SeededRng};
 use z4_host::{HostRead, read_view};
-use z4_task_shard::{ConsumerId, TaskProposal, Terms, Write};
-use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
+use z4_task_shard::{ConsumerId, ConsumerOptions, TaskProposal, WriteRequest};
+use z4_tasks::command::{Command, LeaseVerdict, NewTask, Settlement};
 use z4_tasks::encode_create;
 use z4_types::{BucketId, DurationMs, Index, QueueName, RequestId, ShardId, TaskId};
 
@@ -149,7 +149,7 @@ impl Context<'_> {
     }
 
     /// Sends a write, unless it is lost on the way.
-    fn write(&mut self, node: usize, shard: ShardId, write: Write) {
+    fn write(&mut self, node: usize, shard: ShardId, write: WriteRequest) {
         if !self.is_cut_off(node) {
             running(self.nodes, node).write(shard, write);
         }
@@ -344,17 +344,17 @@ impl Clients {
         let sink = Box::new(Sink { id, messages, alive: Arc::clone(&alive) });
         self.consumers.insert(id, Consumer { node, shard, queue, lease, alive });
         let shell = running(context.nodes, node);
-        let write = Write::Open {
+        let write = WriteRequest::Open {
             consumer: id,
             queue: name,
             name: format!("c{}", id.0),
             lease,
-            terms: Terms::default(),
+            terms: ConsumerOptions::default(),
             sink,
         };
         shell.write(shard, write);
         let tasks = 1 + self.rng.below(20) as u32;
-        shell.write(shard, Write::Credit { consumer: id, tasks, bytes: CREDIT_BYTES });
+        shell.write(shard, WriteRequest::Credit { consumer: id, tasks, bytes: CREDIT_BYTES });
         Some(id)
     }
 
@@ -372,7 +372,7 @@ impl Clients {
             let consumer = self.consumers.remove(&id).expect("looked at above");
             // Deliveries that arrive before its host has noticed are not accepted.
             consumer.alive.store(false, Ordering::Relaxed);
-            context.write(consumer.node, consumer.shard, Write::Close { consumer: id });
+            context.write(consumer.node, consumer.shard, WriteRequest::Close { consumer: id });
         }
     }
 
@@ -380,7 +380,7 @@ impl Clients {
     pub fn close_all(&mut self, context: &mut Context<'_>) {
         for (id, consumer) in std::mem::take(&mut self.consumers) {
             consumer.alive.store(false, Ordering::Relaxed);
-            context.write(consumer.node, consumer.shard, Write::Close { consumer: id });
+            context.write(consumer.node, consumer.shard, WriteRequest::Close { consumer: id });
         }
     }
 
@@ -393,7 +393,7 @@ impl Clients {
     /// Gives a consumer credit for `tasks` more tasks.
     pub fn give_credit(&mut self, context: &mut Context<'_>, id: ConsumerId, tasks: u32) {
         let Consumer { node, shard, .. } = self.consumers[&id];
-        let write = Write::Credit { consumer: id, tasks, bytes: CREDIT_BYTES };
+        let write = WriteRequest::Credit { consumer: id, tasks, bytes: CREDIT_BYTES };
         context.write(node, shard, write);
     }
 
@@ -429,7 +429,7 @@ impl Clients {
     /// Acknowledges all leases that clients have.
     pub fn ack_all(&mut self, context: &mut Context<'_>) {
         let held = std::mem::take(&mut self.held);
-        let ack = |held: &Held| Settlement::new(held.id, held.token, Verdict::Ack);
+        let ack = |held: &Held| Settlement::new(held.id, held.token, LeaseVerdict::Ack);
         self.send_settle(context, held.iter().map(ack).collect());
     }
 
@@ -450,7 +450,7 @@ impl Clients {
             let messages = context.nodes[node].messages.clone();
             let reply = messages.reply(move |answer| Message::Settled(call, answer.map(settled)));
             let proposal = TaskProposal::new(&Command::Settle(settlements), reply, Some(Arc::new(permit)));
-            context.write(node, shard, Write::Propose(proposal));
+            context.write(node, shard, WriteRequest::Propose(proposal));
         }
     }
 
@@ -490,7 +490,7 @@ impl Clients {
         let messages = context.nodes[node].messages.clone();
         let reply = messages.reply(move |answer| Message::Cancelled(call, answer.map(cancelled)));
         let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(Arc::new(permit)));
-        context.write(node, shard, Write::Propose(proposal));
+        context.write(node, shard, WriteRequest::Propose(proposal));
     }
 
     /// Returns the host to which a read is sent. Sometimes this is any host: one that is not the leader must refuse

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use z4_env::{Clock, Rng};
-use z4_task_shard::{ConsumerId, TaskProposal, Terms, Write};
-use z4_tasks::command::{Command, Due, NewTask, Settlement, Verdict};
+use z4_task_shard::{ConsumerId, ConsumerOptions, TaskProposal, WriteRequest};
+use z4_tasks::command::{Command, DueTime, LeaseVerdict, NewTask, Settlement};
 use z4_tasks::encode_create;
 use z4_types::{DurationMs, Millis, QueueName, ShardId, TaskId};
 
@@ -182,7 +182,7 @@ impl Watch {
         for seconds in DATES {
             let date = Millis(self.world.time.wall().0 + seconds * 1_000);
             let encoded =
-                encode_create(&self.queue, None, &[NewTask { due: Due::At(date), ..NewTask::default() }]);
+                encode_create(&self.queue, None, &[NewTask { due: DueTime::At(date), ..NewTask::default() }]);
             // The date serves as the number of the request.
             let reply = self.messages.reply(move |answer| Message::Created(date.0, ids(answer.map(made))));
             let permit = self.shell(leader).budget.take(REQUEST_OVERHEAD).expect("the host is idle");
@@ -217,17 +217,17 @@ impl Watch {
         let consumer = ConsumerId(self.consumer.0 + 1);
         (self.consumer, self.connected) = (consumer, Some(at));
         let alive = Arc::new(AtomicBool::new(true));
-        let open = Write::Open {
+        let open = WriteRequest::Open {
             consumer,
             queue: self.queue.clone(),
             name: "watch".into(),
             // A delivery can be lost when the leader changes. Then it is repeated soon.
             lease: DurationMs::from_secs(1),
-            terms: Terms::default(),
+            terms: ConsumerOptions::default(),
             sink: Box::new(Sink { id: consumer, messages: self.messages.clone(), alive }),
         };
         self.shell(at).write(SHARD, open);
-        self.shell(at).write(SHARD, Write::Credit { consumer, tasks: 1_000, bytes: CREDIT_BYTES });
+        self.shell(at).write(SHARD, WriteRequest::Credit { consumer, tasks: 1_000, bytes: CREDIT_BYTES });
     }
 
     fn read_messages(&mut self) -> Checked {
@@ -241,7 +241,7 @@ impl Watch {
                     let mut acks = Vec::new();
                     for task in tasks {
                         self.came(task.pick.id)?;
-                        acks.push(Settlement::new(task.pick.id, task.pick.token, Verdict::Ack));
+                        acks.push(Settlement::new(task.pick.id, task.pick.token, LeaseVerdict::Ack));
                     }
                     self.settle(acks);
                 }
@@ -270,6 +270,6 @@ impl Watch {
         let permit = self.shell(at).budget.take_freeing(REQUEST_OVERHEAD).expect("the host is idle");
         let proposal =
             TaskProposal::new(&Command::Settle(settlements), Box::new(drop), Some(Arc::new(permit)));
-        self.shell(at).write(SHARD, Write::Propose(proposal));
+        self.shell(at).write(SHARD, WriteRequest::Propose(proposal));
     }
 }

@@ -18,10 +18,10 @@ use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use z4_env::Rng as _;
-use z4_host::{Fate, ForcedMembership, HostMachine, Survivor, failpoint};
+use z4_host::{ForcedMembership, HostMachine, RescueAction, SurvivingReplica, failpoint};
 use z4_multiraft::{Driver, IncidentKind, ReplicaCondition};
 use z4_registry::RecoveryCommand;
-use z4_task_shard::{RowsRef, TaskProposal, Write};
+use z4_task_shard::{ShardRowsRef, TaskProposal, WriteRequest};
 use z4_tasks::command::NewTask;
 use z4_types::{CounterFloor, QueueName, ShardId, TaskId, Term};
 
@@ -258,7 +258,7 @@ impl Run {
                 lost,
                 shards: shards
                     .iter()
-                    .filter_map(|shard| Fate::of(&copies(*shard)).survivors(*shard))
+                    .filter_map(|shard| RescueAction::of(&copies(*shard)).survivors(*shard))
                     .collect(),
             },
             (floor, true),
@@ -274,7 +274,7 @@ impl Run {
     fn record(&mut self, command: &RecoveryCommand, wanted: (u64, bool)) -> Checked {
         self.until("the registry records the rescue", |run| {
             run.world.nodes.iter_mut().filter(|node| node.leads(REGISTRY)).any(|node| {
-                node.change(z4_registry::Command::Recovery(command.clone()));
+                node.change(z4_registry::RegistryCommand::Recovery(command.clone()));
                 node.registry().is_some_and(|registry| {
                     (registry.policies.floor, registry.recovery.is_settling) == wanted
                 })
@@ -282,11 +282,11 @@ impl Run {
         })
     }
 
-    fn take_over(&mut self, copies: &[Survivor], floor: u64) -> Checked {
+    fn take_over(&mut self, copies: &[SurvivingReplica], floor: u64) -> Checked {
         let (mut followers, mut term) = (copies.to_vec(), Some(Term(0)));
-        match Fate::of(copies) {
-            Fate::Intact => {}
-            Fate::Continues(chosen) => {
+        match RescueAction::of(copies) {
+            RescueAction::Intact => {}
+            RescueAction::Continues(chosen) => {
                 followers = chosen[1..].to_vec();
                 let takeover = ForcedMembership {
                     voter: chosen[0].replica,
@@ -360,13 +360,13 @@ impl Run {
                 let (encoded, answers) =
                     (z4_tasks::encode_create(&queue, None, &[task]), run.answers.0.clone());
                 let reply = Box::new(move |outcome| {
-                    if let Ok(z4_tasks::outcome::Outcome::Created(made)) = outcome {
+                    if let Ok(z4_tasks::outcome::CommandOutcome::Created(made)) = outcome {
                         made.into_iter().flatten().for_each(|made| _ = answers.send(made.id));
                     }
                 });
                 run.world.nodes[at].shell.as_mut().expect("it leads").write(
                     TASKS,
-                    Write::Propose(TaskProposal {
+                    WriteRequest::Propose(TaskProposal {
                         user: 0,
                         encoded,
                         grows: true,
@@ -385,11 +385,9 @@ impl Run {
         let mut found = BTreeSet::new();
         self.finish_turns(at);
         self.driver(at).for_each(|shard, _, store| {
-            found.extend(
-                among.iter().filter(|id| {
-                    shard == TASKS && matches!(z4_tasks::get(&RowsRef(store), **id), Ok(Some(_)))
-                }),
-            )
+            found.extend(among.iter().filter(|id| {
+                shard == TASKS && matches!(z4_tasks::get(&ShardRowsRef(store), **id), Ok(Some(_)))
+            }))
         });
         found
     }
@@ -405,8 +403,11 @@ impl Run {
             .collect()
     }
 
-    fn survivors(&mut self) -> Vec<Survivor> {
-        self.members().into_iter().flat_map(|at| Survivor::all(&Swarm::host(at), self.driver(at))).collect()
+    fn survivors(&mut self) -> Vec<SurvivingReplica> {
+        self.members()
+            .into_iter()
+            .flat_map(|at| SurvivingReplica::all(&Swarm::host(at), self.driver(at)))
+            .collect()
     }
 
     fn driver(&mut self, at: usize) -> &mut Driver<HostMachine> {

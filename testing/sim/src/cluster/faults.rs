@@ -1,7 +1,7 @@
 //! The faults of a cluster, and changes of its settings.
 
 use z4_env::Rng;
-use z4_registry::{Command, HostStatus};
+use z4_registry::{HostStatus, RegistryCommand};
 use z4_types::ShardId;
 
 use super::World;
@@ -127,7 +127,7 @@ impl World {
             Fault::DrainHost => self.drain_host(),
             Fault::Replication => {
                 let replication = [1, 3, 3, 5][self.rng.below(4) as usize];
-                self.change(Command::SetReplication { replication });
+                self.change(RegistryCommand::SetReplication { replication });
             }
         }
         Ok(())
@@ -249,11 +249,15 @@ impl World {
         let registry = self.nodes[leader].registry().expect("it leads");
         let host = self.nodes[at].name.clone();
         let draining = registry.host(&host).is_some_and(|host| host.status == HostStatus::Draining);
-        self.change(if draining { Command::UndrainHost { host } } else { Command::DrainHost { host } });
+        self.change(if draining {
+            RegistryCommand::UndrainHost { host }
+        } else {
+            RegistryCommand::DrainHost { host }
+        });
     }
 
     /// Sends a command to the leader of the registry, which may refuse it. The answer is ignored.
-    pub(super) fn change(&mut self, command: Command) {
+    pub(super) fn change(&mut self, command: RegistryCommand) {
         if self.is_loss_unnoticed() {
             return;
         }

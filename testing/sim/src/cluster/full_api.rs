@@ -2,8 +2,8 @@
 //! that claims to be the leader, and are cut off from hosts like all other clients.
 
 use z4_env::{Clock, Rng, SeededRng};
-use z4_host::Permit;
-use z4_task_shard::Write;
+use z4_host::MemoryPermit;
+use z4_task_shard::WriteRequest;
 use z4_types::{Millis, ShardId};
 
 use super::World;
@@ -39,12 +39,12 @@ impl Hosts for Reach<'_> {
         (!from.is_empty()).then(|| from[rng.below(from.len() as u64) as usize].at)
     }
 
-    fn permit(&mut self, host: usize, bytes: usize, freeing: bool) -> Option<Permit> {
+    fn permit(&mut self, host: usize, bytes: usize, freeing: bool) -> Option<MemoryPermit> {
         let budget = &self.nodes[host].shell.as_ref()?.budget;
         if freeing { budget.take_freeing(bytes) } else { budget.take(bytes) }
     }
 
-    fn write(&mut self, host: usize, shard: ShardId, write: Write) -> bool {
+    fn write(&mut self, host: usize, shard: ShardId, write: WriteRequest) -> bool {
         let node = &mut self.nodes[host];
         let heard = self.now >= node.cut_off_until;
         match node.shell.as_mut().filter(|_| heard) {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use z4_task_shard::Delivery;
 use z4_tasks::command::{NewTask, Settlement};
-use z4_tasks::outcome::{Refusal, Settled};
+use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_tasks::{QueueStats, TaskInfo};
 use z4_types::{DurationMs, Index, Millis, ShardId, TaskId};
 
@@ -31,11 +31,11 @@ use crate::report::Reached;
 /// Something that a client was told.
 pub enum Told {
     /// The answer to a create request.
-    Created(Arc<[NewTask]>, Vec<Result<TaskId, Refusal>>),
+    Created(Arc<[NewTask]>, Vec<Result<TaskId, CommandRefusal>>),
     /// The answer to settlements.
-    Settled(Vec<Settlement>, Vec<Result<Settled, Refusal>>),
+    Settled(Vec<Settlement>, Vec<Result<SettleResult, CommandRefusal>>),
     /// The answer to cancels.
-    Cancelled(Vec<TaskId>, Vec<Result<(), Refusal>>),
+    Cancelled(Vec<TaskId>, Vec<Result<(), CommandRefusal>>),
     /// Tasks that were delivered to a consumer of the queue with this number, and the duration of their leases.
     Delivered(usize, DurationMs, Vec<Delivery>),
     /// The answer to a get request.

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use z4_env::Rng;
-use z4_registry::{Host, Registry};
+use z4_registry::{HostRecord, Registry};
 use z4_types::ShardId;
 
 use super::World;
@@ -49,7 +49,8 @@ impl World {
                 let known = |node: &Node| registry.host(&node.name).cloned();
                 // If a host was removed before the registry knew its instance, only the host itself knows that these
                 // were its directories.
-                let removed = |host: Host, node: &Node| !host.is_member() && host.instance == node.instance;
+                let removed =
+                    |host: HostRecord, node: &Node| !host.is_member() && host.instance == node.instance;
                 let at = self.one_of(|node| known(node).is_some_and(|host| removed(host, node)));
                 let at = at.or_else(|| {
                     self.one_of(|node| node.lives > 0 && known(node).is_some_and(|host| host.is_member()))
@@ -135,7 +136,7 @@ impl World {
     /// Returns the running hosts that were removed from the cluster, according to the newest registry.
     pub(super) fn outsiders(&mut self) -> BTreeSet<usize> {
         let Some(registry) = self.newest_registry() else { return BTreeSet::new() };
-        let belongs = |node: &Node| registry.host(&node.name).is_some_and(Host::is_member);
+        let belongs = |node: &Node| registry.host(&node.name).is_some_and(HostRecord::is_member);
         self.nodes.iter().filter(|node| node.is_up() && !belongs(node)).map(|node| node.at).collect()
     }
 

@@ -23,7 +23,7 @@ use z4_consensus::Membership;
 use z4_env::disk::DiskFaults;
 use z4_env::{Disk, Rng};
 use z4_host::{Config, Error};
-use z4_registry::{Command, Refusal, Registry};
+use z4_registry::{Registry, RegistryCommand, RegistryRefusal};
 use z4_store::Store;
 use z4_types::{HostId, ShardId};
 use z4_wal::Wal;
@@ -132,10 +132,14 @@ impl World {
                 let registry = self.nodes[by].registry().expect("it leads");
                 registry.admission(&name, instance, self.nodes[host].config.advertise.clone())
             }
-            Request::Remove => Command::RemoveHost { host: name },
+            Request::Remove => RegistryCommand::RemoveHost { host: name },
             Request::Add => {
                 let instance = Some(self.nodes[host].instance);
-                Command::AddHost { host: name, address: self.nodes[host].config.advertise.clone(), instance }
+                RegistryCommand::AddHost {
+                    host: name,
+                    address: self.nodes[host].config.advertise.clone(),
+                    instance,
+                }
             }
         };
         self.note(format_args!("host {by} is asked for {command:?}"));
@@ -192,7 +196,7 @@ impl World {
             (Request::Join(instance), Err(Error::Registry(refusal))) => {
                 self.reached.reach("host that asks to join refused");
                 let node = &mut self.nodes[host];
-                if matches!(refusal, Refusal::Removed(_))
+                if matches!(refusal, RegistryRefusal::Removed(_))
                     && (node.directories, node.instance) == (Directories::Empty, instance)
                 {
                     // It was removed before it had joined. The refusal tells the operator to start with new
@@ -201,7 +205,7 @@ impl World {
                 }
             }
             (Request::Remove, Ok(())) => self.reached.reach("host removed"),
-            (Request::Add, Err(Error::Registry(Refusal::Removed(_)))) => {
+            (Request::Add, Err(Error::Registry(RegistryRefusal::Removed(_)))) => {
                 self.reached.reach("removed directories refused");
             }
             _ => {}
@@ -289,12 +293,12 @@ fn write_directories(
         spares: config.sizes.spare_segments,
     };
     Wal::open(Arc::clone(disk), log, &BTreeMap::new()).map_err(|error| error.to_string())?;
-    let identity = z4_host::Identity {
+    let identity = z4_host::HostIdentity {
         cluster: registry.cluster,
         cluster_name: config.cluster_name.clone(),
         host: config.host.clone(),
         instance,
-        required: z4_registry::Versions::oldest(),
+        required: z4_registry::FormatVersions::oldest(),
     };
     z4_host::write_identity(config, &**disk, &identity).map_err(|error| error.to_string())
 }

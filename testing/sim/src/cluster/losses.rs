@@ -8,13 +8,13 @@
 //! to have two, might soon depend on the lost disk. Therefore every shard must have three voters, now and in its
 //! desired state; no request to the registry may be open; and nothing else is changed until the loss has been noticed.
 //! If the registry does not know a host's instance yet, that host's disk may be lost only if all others are known: see
-//! [`z4_registry::Command::ReplaceHost`].
+//! [`z4_registry::RegistryCommand::ReplaceHost`].
 //!
 //! # Not here
 //! - Losing the disk: see `hosts.rs`. What happens then: see `joining.rs`.
 
 use z4_multiraft::MembershipStatus;
-use z4_registry::{Registry, Role, Shard};
+use z4_registry::{Registry, ReplicaRole, ShardRecord};
 use z4_types::ShardId;
 
 use super::World;
@@ -53,7 +53,7 @@ impl World {
         replicas.iter().any(|status| status.shard == REGISTRY && status.applied == status.last)
     }
 
-    fn shard_can_miss(&self, at: usize, shard: &Shard) -> bool {
+    fn shard_can_miss(&self, at: usize, shard: &ShardRecord) -> bool {
         let Some((_, members)) = self.newest_leader(shard.id) else { return false };
         let (voters, learners) = (&members.membership.voters, &members.membership.learners);
         if !members.settled || members.membership.is_joint() {
@@ -70,7 +70,7 @@ impl World {
         let is_here = |id: &u64| self.consensus.host_of(shard.id, *id) == Some(at);
         let lives = |id: &&u64| self.consensus.host_of(shard.id, **id).is_some();
         let kept = voters.iter().filter(lives).filter(|id| !is_here(id) && has_all(id)).count();
-        let wanted = shard.on(&self.nodes[at].name).is_some_and(|replica| replica.role == Role::Voter);
+        let wanted = shard.on(&self.nodes[at].name).is_some_and(|replica| replica.role == ReplicaRole::Voter);
         let counts = wanted || voters.iter().any(is_here);
         let least = voters.len().min(shard.voters().count());
         2 * kept > voters.len() && (!counts || least >= VOTERS_MIN)

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use z4_host::{Error, Repeat, Retries};
+use z4_host::{Error, Idempotency, RetryState};
 use z4_store::ReadView;
 use z4_task_shard::ViewRows;
-use z4_tasks::outcome::Settled;
+use z4_tasks::outcome::SettleResult;
 use z4_tasks::{ListFilter, QueueStats, TaskInfo};
 use z4_types::{ErrorKind, Index, QueueName, ShardId};
 
@@ -124,7 +124,7 @@ impl World {
                 match answer {
                     Ok(answers) => {
                         for (one, answer) in asked.iter().zip(&answers) {
-                            if let Ok(Settled::Extended(_)) = answer {
+                            if let Ok(SettleResult::Extended(_)) = answer {
                                 self.clients.held.push(Held { id: one.id, token: one.token });
                             }
                         }
@@ -249,7 +249,7 @@ impl World {
     /// Handles a request that a host has refused. Returns whether the request certainly had no effect. The rule of the
     /// real router decides that, so the history checks it.
     fn failed(&mut self, at: usize, waiting: &Waiting, error: &Error) -> bool {
-        let mut retries = Retries::new(Repeat::Safe);
+        let mut retries = RetryState::new(Idempotency::Safe);
         let goes_on = retries.failed(error, std::time::Duration::ZERO);
         let is_in_doubt = retries.give_up(error.clone()).kind() == ErrorKind::OutcomeUnknown;
         // Clients of a moved bucket look at the registry instead.

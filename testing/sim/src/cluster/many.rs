@@ -6,7 +6,7 @@
 //! # Not here
 //! - Random faults: normal seeds have them. CPU time: `z4-bench shards` measures it with real processes.
 
-use z4_registry::{Command, Placement};
+use z4_registry::{PlacementRules, RegistryCommand};
 use z4_types::ShardKind;
 
 use super::World;
@@ -69,7 +69,7 @@ impl World {
     fn create_registers(&mut self, count: usize) -> Checked {
         for number in 1..=count {
             let (kind, name) = (ShardKind::literal(KIND), format!("register-{number}"));
-            self.change(Command::CreateShard { kind, name, placement: Placement::new() });
+            self.change(RegistryCommand::CreateShard { kind, name, placement: PlacementRules::new() });
             if number.is_multiple_of(CREATES_PER_TICK) {
                 self.tick()?;
             }

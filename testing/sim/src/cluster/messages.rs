@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use z4_host::{Error, Reply};
+use z4_host::{Error, ReplySender};
 use z4_store::ReadView;
-use z4_task_shard::{ConsumerId, Deliver, Delivery};
-use z4_tasks::outcome::{Refusal, Settled};
+use z4_task_shard::{ConsumerId, Delivery, DeliverySink};
+use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_tasks::{QueueStats, TaskInfo};
 use z4_types::{Index, Millis, QueueName, ShardId, TaskId};
 
 /// The number of a client's request.
 pub type CallId = u64;
 
-type All<T> = Result<Vec<Result<T, Refusal>>, Error>;
+type All<T> = Result<Vec<Result<T, CommandRefusal>>, Error>;
 
 /// A message from a host to a client. Between these messages there are marks that show which log entries were
 /// applied.
@@ -28,7 +28,7 @@ pub enum Message {
     /// The answer to a create request.
     Created(CallId, All<TaskId>),
     /// The answer to settlements.
-    Settled(CallId, All<Settled>),
+    Settled(CallId, All<SettleResult>),
     /// The answer to cancels.
     Cancelled(CallId, All<()>),
     /// The answer to a get request.
@@ -63,7 +63,7 @@ impl Messages {
     pub fn reply<T: Send + 'static>(
         &self,
         message: impl FnOnce(Result<T, Error>) -> Message + Send + 'static,
-    ) -> Reply<T> {
+    ) -> ReplySender<T> {
         let messages = self.clone();
         Box::new(move |answer| messages.put(message(answer)))
     }
@@ -79,7 +79,7 @@ pub struct Sink {
     pub alive: Arc<AtomicBool>,
 }
 
-impl Deliver for Sink {
+impl DeliverySink for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         let alive = self.alive.load(Ordering::Relaxed);
         if alive {

@@ -1,6 +1,6 @@
 //! A cluster whose task shards are split, added and deleted all the time, under the usual faults.
 //!
-//! Every host that believes it leads the source runs a real `Mover`, whose requests can be lost, late or doubled
+//! Every host that believes it leads the source runs a real `BucketMover`, whose requests can be lost, late or doubled
 //! (`moving/movers.rs`). Clients create, lease and ack tasks, some of which wait for tasks of other buckets
 //! (`moving/links.rs`). They often use an old copy of the registry. On top of the
 //! random faults, leaders die in the middle of moves. `moving/judge.rs` checks the logs of all shards together.
@@ -24,11 +24,11 @@ mod states;
 use std::sync::Arc;
 
 use z4_env::Rng;
-use z4_host::{Budget, Reply};
-use z4_registry::{BucketCommand, Command as Change, Placement, Registry};
-use z4_task_shard::{TaskProposal, Write};
-use z4_tasks::command::{Command, FollowUp, NewTask, SetMode, SetQueue, Settlement, Verdict};
-use z4_tasks::{Owner, Patch, Settings};
+use z4_host::{MemoryBudget, ReplySender};
+use z4_registry::{BucketCommand, PlacementRules, Registry, RegistryCommand};
+use z4_task_shard::{TaskProposal, WriteRequest};
+use z4_tasks::command::{Command, FollowUp, LeaseVerdict, NewTask, SetMode, SetQueue, Settlement};
+use z4_tasks::{LeaseOwner, QueueSettings, SettingsPatch};
 use z4_types::{BucketId, DurationMs, QueueName, RequestId, ShardId, ShardKind};
 
 use super::World;
@@ -190,9 +190,14 @@ impl Scenario {
     /// Gives a queue its dead-letter queue.
     fn set_up(&mut self) {
         let queue = self.queues[self.world.rng.below(2) as usize].clone();
-        let set = Settings { dead_letter_queue: self.queues.last().cloned(), ..Settings::default() };
         let set =
-            SetQueue { queue, mode: SetMode::Upsert, etag: None, patch: Patch { set, ..Patch::default() } };
+            QueueSettings { dead_letter_queue: self.queues.last().cloned(), ..QueueSettings::default() };
+        let set = SetQueue {
+            queue,
+            mode: SetMode::Upsert,
+            etag: None,
+            patch: SettingsPatch { set, ..SettingsPatch::default() },
+        };
         self.send(BucketId::of(&set.queue), &Command::SetQueue(Box::new(set)));
     }
 
@@ -217,11 +222,13 @@ impl Scenario {
         let Some(&shard) = shards.get(rng.below(shards.len().max(1) as u64) as usize) else { return };
         let name = format!("new-{}", rng.next_u64());
         let change = match rng.below(3) {
-            0 if shards.len() < SHARDS_MAX => Change::Buckets(BucketCommand::Split { shard, name }),
-            1 if shards.len() < SHARDS_MAX => {
-                Change::CreateShard { kind: ShardKind::TASKS, name, placement: Placement::new() }
-            }
-            _ => Change::DeleteShard { shard },
+            0 if shards.len() < SHARDS_MAX => RegistryCommand::Buckets(BucketCommand::Split { shard, name }),
+            1 if shards.len() < SHARDS_MAX => RegistryCommand::CreateShard {
+                kind: ShardKind::TASKS,
+                name,
+                placement: PlacementRules::new(),
+            },
+            _ => RegistryCommand::DeleteShard { shard },
         };
         if let Some(leader) = nodes.iter_mut().find(|node| node.leads(ShardId(0))) {
             leader.change(change);
@@ -268,8 +275,8 @@ impl Scenario {
         let first = self.judge.leases(bucket).next();
         if let Some((id, token)) = first.filter(|_| !self.world.healed && self.world.rng.chance(1, 10)) {
             let verdict = match self.judge.may_die(id) {
-                true => Verdict::NackDead { reason: "poison".into() },
-                false => Verdict::AckThen {
+                true => LeaseVerdict::NackDead { reason: "poison".into() },
+                false => LeaseVerdict::AckThen {
                     result: Default::default(),
                     follow_ups: vec![self.follow_up(), self.follow_up()],
                 },
@@ -277,17 +284,17 @@ impl Scenario {
             return self.send(bucket, &Command::Settle(vec![Settlement::new(id, token, verdict)]));
         }
 
-        let settle = |verdict: Verdict| {
+        let settle = |verdict: LeaseVerdict| {
             let leases = self.judge.leases(bucket).take(2);
             Command::Settle(leases.map(|(id, token)| Settlement::new(id, token, verdict.clone())).collect())
         };
         let command = match self.world.rng.below(8) {
-            0 => settle(Verdict::Release { delay: DurationMs(0) }),
-            1..=3 => settle(Verdict::Ack),
+            0 => settle(LeaseVerdict::Release { delay: DurationMs(0) }),
+            1..=3 => settle(LeaseVerdict::Ack),
             _ => Command::Lease {
                 queue,
                 consumer: "worker".into(),
-                owner: Owner::NONE,
+                owner: LeaseOwner::NONE,
                 is_managed: false,
                 in_runs: false,
                 max: 2,
@@ -302,13 +309,18 @@ impl Scenario {
         self.ask(bucket, command, Box::new(drop));
     }
 
-    fn ask(&mut self, bucket: BucketId, command: &Command, reply: Reply<z4_tasks::outcome::Outcome>) {
-        let permit = Budget::new(1).take(0).expect("there is room");
-        self.write(bucket, Write::Propose(TaskProposal::new(command, reply, Some(Arc::new(permit)))));
+    fn ask(
+        &mut self,
+        bucket: BucketId,
+        command: &Command,
+        reply: ReplySender<z4_tasks::outcome::CommandOutcome>,
+    ) {
+        let permit = MemoryBudget::new(1).take(0).expect("there is room");
+        self.write(bucket, WriteRequest::Propose(TaskProposal::new(command, reply, Some(Arc::new(permit)))));
     }
 
     /// Sends a request to the leader of a bucket's shard. It uses the clients' routes, which may be out of date.
-    fn write(&mut self, bucket: BucketId, write: Write) {
+    fn write(&mut self, bucket: BucketId, write: WriteRequest) {
         if let Some((shard, shell)) = self.leader_of(bucket) {
             shell.write(shard, write);
         }

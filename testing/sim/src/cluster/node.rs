@@ -8,9 +8,12 @@ use std::sync::Arc;
 
 use z4_env::disk::{DiskCounters, MemoryDisk};
 use z4_env::{Clock, Disk, Rng, SeededRng};
-use z4_host::{Announcement, BootError, Config, Controller, Errand, Identity, Reply, boot, change_registry};
+use z4_host::{
+    BootError, Config, Controller, ControllerAction, HostAnnouncement, HostIdentity, ReplySender, boot,
+    change_registry,
+};
 use z4_multiraft::{ReplicaFault, ReplicaStatus, ShardRequest};
-use z4_registry::{Command, Registry};
+use z4_registry::{Registry, RegistryCommand};
 use z4_types::{ErrorKind, HostId, Index, Millis, ShardId, Term};
 
 use super::consensus::DiskId;
@@ -104,7 +107,7 @@ pub struct Node {
     controlled_ns: u64,
     versions: VersionPlan,
     /// Commands that the host's controller wants to send to the registry.
-    pub commands: Vec<Command>,
+    pub commands: Vec<RegistryCommand>,
     rng: SeededRng,
     /// The number of disk errors when the host was last started: first all errors, then without those of a full
     /// disk.
@@ -201,8 +204,8 @@ impl Node {
         Ok(())
     }
 
-    fn announcement(&self, identity: &Identity) -> Announcement {
-        Announcement {
+    fn announcement(&self, identity: &HostIdentity) -> HostAnnouncement {
+        HostAnnouncement {
             secured: false,
             host: self.name.clone(),
             instance: identity.instance,
@@ -336,14 +339,14 @@ impl Node {
         let mut create = Vec::new();
         for errand in errands {
             match errand {
-                Errand::Create(shard, replica) => {
+                ControllerAction::Create(shard, replica) => {
                     self.placed.remove(&shard);
                     create.push((shard, replica));
                 }
-                Errand::Remove(shard, _) => {
+                ControllerAction::Remove(shard, _) => {
                     unless_full(shell.remove(shard).map(|()| reached.reach("replica removed")))?
                 }
-                Errand::Command(command) => self.commands.push(command),
+                ControllerAction::Command(command) => self.commands.push(command),
             }
         }
         if create.is_empty() {
@@ -382,12 +385,12 @@ impl Node {
     }
 
     /// Sends a command to the host's replica of the registry, and ignores the answer.
-    pub fn change(&mut self, command: Command) {
+    pub fn change(&mut self, command: RegistryCommand) {
         self.ask(command, Box::new(|_| ()));
     }
 
     /// Sends a command to the host's replica of the registry.
-    pub fn ask(&mut self, command: Command, reply: Reply<()>) {
+    pub fn ask(&mut self, command: RegistryCommand, reply: ReplySender<()>) {
         if let Some(shell) = self.shell.as_mut() {
             shell.driver.input(ShardRequest::Write(ShardId(0), change_registry(&command, reply)));
         }

@@ -7,7 +7,7 @@
 //! - Whether the replicas end up in the right places: `placement.rs`. Adding and removing hosts: `hosts.rs`.
 
 use z4_env::{Clock as _, Rng, SeededRng};
-use z4_registry::{Command, Placement, Registry, Role, Tags};
+use z4_registry::{HostTags, PlacementRules, Registry, RegistryCommand, ReplicaRole};
 use z4_types::{HostId, ShardId, ShardKind};
 
 use super::World;
@@ -104,9 +104,9 @@ impl World {
     }
 }
 
-fn draw_command(rng: &mut SeededRng, registry: &Registry, host: HostId) -> Option<Command> {
+fn draw_command(rng: &mut SeededRng, registry: &Registry, host: HostId) -> Option<RegistryCommand> {
     if registry.grace_ms > GRACE_MS_MAX {
-        return Some(Command::SetGrace { grace_ms: rng.below(GRACE_MS_MAX) });
+        return Some(RegistryCommand::SetGrace { grace_ms: rng.below(GRACE_MS_MAX) });
     }
     let registers = registers(registry);
     let all: Vec<ShardId> = registry.shards.iter().map(|shard| shard.id).collect();
@@ -117,30 +117,34 @@ fn draw_command(rng: &mut SeededRng, registry: &Registry, host: HostId) -> Optio
     Some(match rng.below(12) {
         0..3 => {
             let name = format!("register-{}", rng.below(NAMES));
-            Command::CreateShard {
+            RegistryCommand::CreateShard {
                 kind: ShardKind::literal(KIND),
                 name,
                 placement: draw_placement(rng, host),
             }
         }
         // The first register stays, so that every cluster has a long history.
-        3 => Command::DeleteShard { shard: *pick(rng, registers.get(1..)?)? },
-        4..6 => Command::UpdateShard { shard, placement: draw_placement(rng, host) },
-        6..8 => Command::MoveReplica { shard, from: holder, to: host },
-        8 => Command::CreateReplica { shard, host, learner: rng.chance(1, 2) },
-        9 => Command::DeleteReplica { shard, host: holder },
-        10 if replica.role == Role::Learner => Command::PromoteReplica { shard, host: holder },
-        10 => Command::DemoteReplica { shard, host: holder },
+        3 => RegistryCommand::DeleteShard { shard: *pick(rng, registers.get(1..)?)? },
+        4..6 => RegistryCommand::UpdateShard { shard, placement: draw_placement(rng, host) },
+        6..8 => RegistryCommand::MoveReplica { shard, from: holder, to: host },
+        8 => RegistryCommand::CreateReplica { shard, host, learner: rng.chance(1, 2) },
+        9 => RegistryCommand::DeleteReplica { shard, host: holder },
+        10 if replica.role == ReplicaRole::Learner => RegistryCommand::PromoteReplica { shard, host: holder },
+        10 => RegistryCommand::DemoteReplica { shard, host: holder },
         _ => {
-            let set = Tags::from([("zone".into(), zone(rng.below(3) as usize))]);
-            Command::TagHost { host, set, remove: Vec::from_iter(rng.chance(1, 3).then(|| "disk".into())) }
+            let set = HostTags::from([("zone".into(), zone(rng.below(3) as usize))]);
+            RegistryCommand::TagHost {
+                host,
+                set,
+                remove: Vec::from_iter(rng.chance(1, 3).then(|| "disk".into())),
+            }
         }
     })
 }
 
 /// Returns a placement with up to three random rules.
-fn draw_placement(rng: &mut SeededRng, host: HostId) -> Placement {
-    (0..rng.below(4)).fold(Placement::new(), |placement, _| match rng.below(9) {
+fn draw_placement(rng: &mut SeededRng, host: HostId) -> PlacementRules {
+    (0..rng.below(4)).fold(PlacementRules::new(), |placement, _| match rng.below(9) {
         0 | 1 => placement.voters(1 + rng.below(5) as u32),
         2 => placement.spread("zone"),
         3 => placement.require("disk", "ssd"),

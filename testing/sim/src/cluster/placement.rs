@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use z4_registry::{Host, Liveness, Registry, Role, Shard, Tags};
+use z4_registry::{HostLiveness, HostRecord, HostTags, Registry, ReplicaRole, ShardRecord};
 use z4_types::ShardId;
 
 use super::World;
@@ -95,46 +95,46 @@ impl World {
     }
 }
 
-fn voters_wanted(registry: &Registry, shard: &Shard) -> usize {
-    let pinned = shard.placement.pinned.values().filter(|role| **role == Role::Voter).count();
+fn voters_wanted(registry: &Registry, shard: &ShardRecord) -> usize {
+    let pinned = shard.placement.pinned.values().filter(|role| **role == ReplicaRole::Voter).count();
     shard.rules().voters.map_or(pinned.max(registry.replication as usize), |voters| voters as usize)
 }
 
-fn has_tags(host: &Host, tags: &Tags) -> bool {
+fn has_tags(host: &HostRecord, tags: &HostTags) -> bool {
     tags.iter().all(|(key, value)| host.tags.get(key) == Some(value))
 }
 
-fn is_allowed(shard: &Shard, host: &Host) -> bool {
+fn is_allowed(shard: &ShardRecord, host: &HostRecord) -> bool {
     shard.rules().forbidden.iter().all(|(key, value)| host.tags.get(key) != Some(value))
 }
 
-fn may_vote(shard: &Shard, host: &Host) -> bool {
+fn may_vote(shard: &ShardRecord, host: &HostRecord) -> bool {
     let rules = shard.rules();
     is_allowed(shard, host)
         && has_tags(host, &rules.required)
-        && rules.pinned.get(&host.id) != Some(&Role::Learner)
+        && rules.pinned.get(&host.id) != Some(&ReplicaRole::Learner)
 }
 
 /// Returns a rule of its placement that a shard does not follow, as the rest of a sentence.
-fn broken_rule(registry: &Registry, shard: &Shard) -> Option<&'static str> {
+fn broken_rule(registry: &Registry, shard: &ShardRecord) -> Option<&'static str> {
     let rules = shard.rules();
     let hosts = |role| shard.with_role(role).filter_map(|replica| registry.host(&replica.host));
-    let zones = |hosts: &mut dyn Iterator<Item = &Host>| {
+    let zones = |hosts: &mut dyn Iterator<Item = &HostRecord>| {
         hosts.map(|host| host.tags.get("zone")).collect::<BTreeSet<_>>().len()
     };
     let voters = shard.voters().count();
     let zones_possible = zones(&mut registry.active_hosts().filter(|host| may_vote(shard, host)));
     let is_free = rules.pinned.is_empty() && rules.avoided.is_empty();
-    let in_zone_of = |host: &Host| {
-        hosts(Role::Voter).filter(|other| other.tags.get("zone") == host.tags.get("zone")).count()
+    let in_zone_of = |host: &HostRecord| {
+        hosts(ReplicaRole::Voter).filter(|other| other.tags.get("zone") == host.tags.get("zone")).count()
     };
     let zone_max = (voters_wanted(registry, shard) / 2).max(1);
-    let is_uncovered = |host: &Host| {
+    let is_uncovered = |host: &HostRecord| {
         let matches =
             rules.cover.as_ref().is_some_and(|tags| has_tags(host, tags)) && is_allowed(shard, host);
         matches && !rules.avoided.contains(&host.id) && shard.on(&host.id).is_none()
     };
-    let lacks_pin = |host: &Host| {
+    let lacks_pin = |host: &HostRecord| {
         rules
             .pinned
             .get(&host.id)
@@ -142,25 +142,28 @@ fn broken_rule(registry: &Registry, shard: &Shard) -> Option<&'static str> {
     };
     // Moving a voter pins it. If the operator asks for fewer voters after that, there can be more pins than voters.
     let is_full_of_pins = voters == voters_wanted(registry, shard)
-        && rules.pinned.values().filter(|role| **role == Role::Voter).count() > voters
-        && hosts(Role::Voter).all(|host| rules.pinned.contains_key(&host.id));
+        && rules.pinned.values().filter(|role| **role == ReplicaRole::Voter).count() > voters
+        && hosts(ReplicaRole::Voter).all(|host| rules.pinned.contains_key(&host.id));
     let learners: usize = rules.learners.values().map(|learners| learners.count as usize).sum();
     let broken = [
         (rules.voters.is_some_and(|wanted| voters < wanted as usize), "lacks voters"),
         (
-            hosts(Role::Voter).any(|host| !host.is_active() || !may_vote(shard, host)),
+            hosts(ReplicaRole::Voter).any(|host| !host.is_active() || !may_vote(shard, host)),
             "has a voter on a wrong host",
         ),
         (
-            hosts(Role::Learner).any(|host| !is_allowed(shard, host)) && shard.id.0 > 0,
+            hosts(ReplicaRole::Learner).any(|host| !is_allowed(shard, host)) && shard.id.0 > 0,
             "has a learner on a wrong host",
         ),
-        (is_free && zones(&mut hosts(Role::Voter)) < voters.min(zones_possible), "could use more zones"),
         (
-            rules.spread.is_some() && hosts(Role::Voter).any(|host| in_zone_of(host) > zone_max),
+            is_free && zones(&mut hosts(ReplicaRole::Voter)) < voters.min(zones_possible),
+            "could use more zones",
+        ),
+        (
+            rules.spread.is_some() && hosts(ReplicaRole::Voter).any(|host| in_zone_of(host) > zone_max),
             "depends on one zone",
         ),
-        (hosts(Role::Learner).count() < learners, "lacks learners"),
+        (hosts(ReplicaRole::Learner).count() < learners, "lacks learners"),
         (registry.active_hosts().any(is_uncovered), "does not cover a host"),
         (registry.active_hosts().any(lacks_pin) && !is_full_of_pins, "is not on a pinned host"),
     ];
@@ -170,28 +173,28 @@ fn broken_rule(registry: &Registry, shard: &Shard) -> Option<&'static str> {
 fn count_host_changes(before: &Registry, after: &Registry, reached: &mut Reached) {
     for (old, new) in after.hosts.iter().filter_map(|new| Some((before.host(&new.id)?, new))) {
         match (old.liveness, new.liveness) {
-            (Liveness::Up, Liveness::Missing) => reached.reach("host missing"),
-            (Liveness::Missing, Liveness::Lost) => reached.reach("host missing beyond its grace"),
-            (Liveness::Lost, Liveness::Up) => reached.reach("host back after its grace"),
+            (HostLiveness::Up, HostLiveness::Missing) => reached.reach("host missing"),
+            (HostLiveness::Missing, HostLiveness::Lost) => reached.reach("host missing beyond its grace"),
+            (HostLiveness::Lost, HostLiveness::Up) => reached.reach("host back after its grace"),
             _ if new.tagged_by_operator && old.tags != new.tags => reached.reach("host tagged"),
             _ => {}
         }
     }
 }
 
-fn count_shard_changes(registry: &Registry, old: &Shard, new: &Shard, reached: &mut Reached) {
+fn count_shard_changes(registry: &Registry, old: &ShardRecord, new: &ShardRecord, reached: &mut Reached) {
     let mut count = |has_happened: bool, what| has_happened.then(|| reached.reach(what));
     count(old.placement != new.placement, "placement updated");
     count(new.adjusted.is_some() && old.adjusted != new.adjusted, "replica changed by the operator");
     count(old.failed_at().is_none() && new.failed_at().is_some(), "all replicas stopped at one entry");
     for was in &old.replicas {
         let Some(is) = new.replicas.iter().find(|replica| replica.id == was.id) else {
-            let is_lost = registry.host(&was.host).is_some_and(|host| host.liveness == Liveness::Lost);
+            let is_lost = registry.host(&was.host).is_some_and(|host| host.liveness == HostLiveness::Lost);
             count(is_lost, "replica of a lost host replaced");
             continue;
         };
         let has_arrived = was.observed.is_none() && is.observed.is_some();
-        count(has_arrived && is.role == Role::Learner && new.id.0 > 0, "read replica caught up");
+        count(has_arrived && is.role == ReplicaRole::Learner && new.id.0 > 0, "read replica caught up");
         match (&was.stopped, &is.stopped) {
             (None, Some(stop)) if stop.text.contains("panic") => count(true, "machine panicked"),
             (None, Some(_)) => count(true, "machine hung"),

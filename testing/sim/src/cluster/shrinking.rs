@@ -10,7 +10,7 @@
 
 use z4_env::Rng;
 use z4_multiraft::ReplicaStatus;
-use z4_registry::Host;
+use z4_registry::HostRecord;
 use z4_types::ShardId;
 
 use super::World;
@@ -66,7 +66,9 @@ impl World {
     fn remove(&mut self, at: usize, exit: Exit) -> Checked {
         let name = self.nodes[at].name.clone();
         let is_removed = |world: &mut Self| {
-            world.newest_registry().is_some_and(|registry| !registry.host(&name).is_some_and(Host::is_member))
+            world
+                .newest_registry()
+                .is_some_and(|registry| !registry.host(&name).is_some_and(HostRecord::is_member))
         };
         let is_alone = self.nodes.iter().filter(|node| node.is_up()).count() == 2;
         self.until("it is removed", |world| {

@@ -105,7 +105,7 @@ struct Producer {
     began_ms: u64,
     longest_ms: u64,
     /// The term of the leader that has the current push, and its answer.
-    attempt: Option<(Term, Receiver<Result<z4_tasks::outcome::Outcome, Error>>)>,
+    attempt: Option<(Term, Receiver<Result<z4_tasks::outcome::CommandOutcome, Error>>)>,
     confirmed: Vec<TaskId>,
 }
 

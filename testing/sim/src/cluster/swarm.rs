@@ -272,7 +272,7 @@ impl Swarm {
         }
         if self.has_kv {
             config.machines =
-                config.machines.with_inline(kv::KIND, |_| z4_kv::Machine::new()).with_first_shard(kv::KIND);
+                config.machines.with_inline(kv::KIND, |_| z4_kv::KvMachine::new()).with_first_shard(kv::KIND);
         }
         config.machines = register::add_to(
             config.machines,

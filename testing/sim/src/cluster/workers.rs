@@ -21,8 +21,8 @@ mod worker;
 
 use z4_env::Rng;
 use z4_host::Error;
-use z4_task_shard::Write;
-use z4_tasks::command::{NewTask, Retry};
+use z4_task_shard::WriteRequest;
+use z4_tasks::command::{NewTask, RetryPolicy};
 use z4_tasks::{TaskInfo, encode_create};
 use z4_types::{DurationMs, Millis, QueueName, ShardId, TaskId};
 
@@ -123,7 +123,7 @@ impl World {
         Millis(self.now() / 1_000_000)
     }
 
-    fn write_to(&mut self, host: usize, write: Write) {
+    fn write_to(&mut self, host: usize, write: WriteRequest) {
         self.nodes[host].shell.as_mut().expect("it is up").write(SHARD, write);
     }
 }
@@ -155,7 +155,7 @@ impl Run {
             let queue = self.queues[rng.below(2) as usize].clone();
             let count = choose(rng, &[(1, 2), (4, 2), (20, 1)]);
             let jobs: Vec<Job> = (0..count).map(|_| draw(rng)).collect();
-            let retry = Some(Retry { cap: DurationMs(1_000), ..Retry::default() });
+            let retry = Some(RetryPolicy { cap: DurationMs(1_000), ..RetryPolicy::default() });
             let new = |job: &Job| NewTask {
                 max_attempts: Some(job.attempts),
                 time_limit: job.limit,

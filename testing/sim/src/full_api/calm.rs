@@ -8,9 +8,11 @@
 use std::collections::BTreeMap;
 
 use z4_tasks::command::{
-    Command, Pause, PauseSchedule, SetGroup, SetMode, SetQueue, Settlement, Target, Verdict,
+    Command, LeaseVerdict, PauseQueue, PauseSchedule, SetGroup, SetMode, SetQueue, Settlement, TargetTask,
 };
-use z4_tasks::{Fields, GroupFields, GroupPatch, GroupSettings, Patch, Policies, Settings};
+use z4_tasks::{
+    GroupFields, GroupPatch, GroupSettings, Policies, QueueSettings, SettingFields, SettingsPatch,
+};
 use z4_types::{DurationMs, Millis, QueueName, ShardId, TaskId};
 
 use super::clients::Context;
@@ -98,7 +100,7 @@ impl FullApi {
         }
         let mut by_shard: BTreeMap<ShardId, Vec<Settlement>> = BTreeMap::new();
         for held in std::mem::take(&mut clients.held) {
-            let ack = Settlement::new(held.id, held.token, Verdict::Ack);
+            let ack = Settlement::new(held.id, held.token, LeaseVerdict::Ack);
             by_shard.entry(clients.shard_of(held.id)).or_default().push(ack);
         }
         for (shard, acks) in by_shard {
@@ -154,14 +156,14 @@ fn undo_commands(judge: &Judge, name: &QueueName, pending: &PendingSlots) -> Vec
         }));
     }
     let Some(queue) = judge.queues.get(name) else { return commands };
-    if queue.settings != Settings::default() {
-        let patch = Patch { set: Settings::default(), clear: Fields::ALL };
+    if queue.settings != QueueSettings::default() {
+        let patch = SettingsPatch { set: QueueSettings::default(), clear: SettingFields::ALL };
         let set = SetQueue { queue: name.clone(), mode: SetMode::Update, etag: None, patch };
         commands.push(Command::SetQueue(Box::new(set)));
     }
     if queue.pause != state::Pause::No {
         let (note, author) = ("the end".to_owned(), String::new());
-        commands.push(Command::Pause(Pause { queue: name.clone(), paused: false, note, author }));
+        commands.push(Command::Pause(PauseQueue { queue: name.clone(), paused: false, note, author }));
     }
     for (group, set) in &queue.groups {
         if *set != GroupSettings::default() {
@@ -186,7 +188,7 @@ fn undo_commands(judge: &Judge, name: &QueueName, pending: &PendingSlots) -> Vec
     }
     let is_dead = |id: &&TaskId| judge.tasks[*id].state == State::Dead;
     let dead = queue.open.iter().filter(is_dead).take(REDRIVEN_MAX);
-    let dead: Vec<_> = dead.map(|id| (Target::id(*id, None), DurationMs(0))).collect();
+    let dead: Vec<_> = dead.map(|id| (TargetTask::id(*id, None), DurationMs(0))).collect();
     if !dead.is_empty() {
         commands.push(Command::Redrive(dead));
     }

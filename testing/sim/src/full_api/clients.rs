@@ -12,10 +12,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use z4_env::{Rng, SeededRng};
 use z4_host::Error;
-use z4_task_shard::{ConsumerId, Deliver, Delivery, TaskProposal, Terms, Write};
-use z4_tasks::command::{Command, NewTask, PurgeCursor, RunSchedule, Settlement, Verdict};
-use z4_tasks::outcome::{Outcome, Purged, Settled};
-use z4_tasks::{Owner, encode};
+use z4_task_shard::{ConsumerId, ConsumerOptions, Delivery, DeliverySink, TaskProposal, WriteRequest};
+use z4_tasks::command::{Command, LeaseVerdict, NewTask, PurgeCursor, RunSchedule, Settlement};
+use z4_tasks::outcome::{CommandOutcome, PurgeResult, SettleResult};
+use z4_tasks::{LeaseOwner, encode};
 use z4_types::{BucketId, DurationMs, QueueName, RequestId, ShardId, TaskId, TaskStates};
 
 use super::Hosts;
@@ -37,7 +37,7 @@ const KEPT_MAX: usize = 64;
 
 /// A message from a host to a client.
 enum Message {
-    Answer(u64, Result<Outcome, Error>),
+    Answer(u64, Result<CommandOutcome, Error>),
     Delivered(ConsumerId, Vec<Delivery>),
     Closed(ConsumerId),
 }
@@ -73,7 +73,7 @@ fn put(messages: &Messages, host: usize, message: Message) {
     messages.lock().push((host, message));
 }
 
-impl Deliver for Sink {
+impl DeliverySink for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         let alive = self.alive.load(Ordering::Relaxed);
         if alive {
@@ -226,7 +226,7 @@ impl Clients {
         let messages = Arc::clone(&self.messages);
         let reply = Box::new(move |answer| put(&messages, host, Message::Answer(id, answer)));
         let (encoded_here, grows) = (encoded.clone(), command.grows());
-        let write = Write::Propose(TaskProposal {
+        let write = WriteRequest::Propose(TaskProposal {
             user: 0,
             encoded: encoded_here,
             tenant: None,
@@ -285,13 +285,24 @@ impl Clients {
         let (name, queue) = (format!("l{}", id.0 - CONSUMERS_FROM), queue.clone());
         // Only a few consumer ids, so that some consumers reconnect, and some replace others.
         let owner = match id.0 % 4 {
-            0 => Owner::NONE,
-            _ => Owner::of(&queue, &(id.0 % 5).to_string()),
+            0 => LeaseOwner::NONE,
+            _ => LeaseOwner::of(&queue, &(id.0 % 5).to_string()),
         };
         let once = id.0.is_multiple_of(6);
-        let terms = Terms { owner, held: id.0.is_multiple_of(7).then(Vec::new), once, ..Terms::default() };
-        let write =
-            Write::Open { consumer: id, queue: queue.clone(), name, lease, terms, sink: Box::new(sink) };
+        let terms = ConsumerOptions {
+            owner,
+            held: id.0.is_multiple_of(7).then(Vec::new),
+            once,
+            ..ConsumerOptions::default()
+        };
+        let write = WriteRequest::Open {
+            consumer: id,
+            queue: queue.clone(),
+            name,
+            lease,
+            terms,
+            sink: Box::new(sink),
+        };
         if context.hosts.write(host, shard, write) {
             self.consumers.insert(id, Consumer { host, shard, queue, alive, once });
             self.give(context, id, tasks);
@@ -300,7 +311,7 @@ impl Clients {
 
     fn give(&mut self, context: &mut Context<'_>, id: ConsumerId, tasks: u32) {
         let Consumer { host, shard, .. } = self.consumers[&id];
-        context.hosts.write(host, shard, Write::Credit { consumer: id, tasks, bytes: CREDIT_BYTES });
+        context.hosts.write(host, shard, WriteRequest::Credit { consumer: id, tasks, bytes: CREDIT_BYTES });
     }
 
     fn some_consumer(&mut self) -> Option<ConsumerId> {
@@ -323,9 +334,9 @@ impl Clients {
         consumer.alive.store(false, Ordering::Relaxed);
         let write = match id.0 % 3 {
             // The consumer is closed without leaving: it takes no more tasks, but keeps its leases.
-            0 => Write::Close { consumer: id },
-            1 => Write::Leave { consumer: id, how: z4_task_shard::Departure::Goodbye },
-            _ => Write::Leave { consumer: id, how: z4_task_shard::Departure::Broken },
+            0 => WriteRequest::Close { consumer: id },
+            1 => WriteRequest::Leave { consumer: id, how: z4_task_shard::DisconnectReason::Goodbye },
+            _ => WriteRequest::Leave { consumer: id, how: z4_task_shard::DisconnectReason::Broken },
         };
         context.hosts.write(consumer.host, consumer.shard, write);
     }
@@ -470,14 +481,15 @@ impl Clients {
 
     /// Remembers what a client needs later from an answer: which leases were extended, and where a purge has
     /// stopped.
-    fn learn(&mut self, call: &Call, outcome: &Outcome) {
+    fn learn(&mut self, call: &Call, outcome: &CommandOutcome) {
         match (&call.command, outcome) {
-            (Command::Settle(asked), Outcome::Settled(answers)) => {
-                let extended = |answer: &&Result<Settled, _>| matches!(answer, Ok(Settled::Extended(_)));
+            (Command::Settle(asked), CommandOutcome::Settled(answers)) => {
+                let extended =
+                    |answer: &&Result<SettleResult, _>| matches!(answer, Ok(SettleResult::Extended(_)));
                 let again = asked.iter().zip(answers).filter(|(_, answer)| extended(answer));
                 self.held.extend(again.map(|(one, _)| Held { id: one.id, token: one.token }));
             }
-            (Command::Purge(purge), Outcome::Purged(Ok(Purged { next: Some(next), .. }))) => {
+            (Command::Purge(purge), CommandOutcome::Purged(Ok(PurgeResult { next: Some(next), .. }))) => {
                 let stopped = (purge.queue.clone(), purge.states, next.clone());
                 keep(&mut self.cursors, stopped, &mut self.rng);
             }
@@ -506,7 +518,7 @@ fn is_own(command: &Command) -> bool {
         Command::Fire(_) => false,
         // Hosts release the tasks of consumers that have left.
         Command::Settle(all) => {
-            !all.iter().all(|one| one.verdict == Verdict::Release { delay: DurationMs(0) })
+            !all.iter().all(|one| one.verdict == LeaseVerdict::Release { delay: DurationMs(0) })
         }
         _ => true,
     }

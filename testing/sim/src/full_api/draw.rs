@@ -8,11 +8,12 @@ mod schedules;
 use bytes::Bytes;
 use z4_env::{Rng, SeededRng};
 use z4_tasks::command::{
-    Command, Due, Key, OnConflict, OnFailure, Pause, Purge, PurgeCursor, Retry, SetGroup, SetMode, SetQueue,
-    Target, UpdateTask, Verdict, Which,
+    Command, DueTime, LeaseVerdict, OnDependencyFailure, OnKeyConflict, PauseQueue, PurgeCursor, PurgeQueue,
+    RetryPolicy, SetGroup, SetMode, SetQueue, TargetTask, TaskRef, UniqueKey, UpdateTask,
 };
 use z4_tasks::{
-    Breaker, Fields, GroupFields, GroupPatch, GroupSettings, Patch, Policies, Rate, Retention, Settings,
+    BreakerSettings, GroupFields, GroupPatch, GroupSettings, Policies, QueueSettings, RateLimit, Retention,
+    SettingFields, SettingsPatch,
 };
 use z4_types::{DurationMs, Millis, Priority, QueueName, TaskId, TaskState, TaskStates};
 
@@ -162,12 +163,13 @@ impl Generator<'_> {
     }
 
     /// Returns a random key for a new task. None if the simulation uses no keys.
-    pub fn key(&mut self) -> Option<Box<Key>> {
+    pub fn key(&mut self) -> Option<Box<UniqueKey>> {
         let has = self.features.keys > 0 && self.rng.chance(1, 2);
         has.then(|| {
-            let all = [OnConflict::Fail, OnConflict::Keep, OnConflict::Replace, OnConflict::Debounce];
+            let all =
+                [OnKeyConflict::Fail, OnKeyConflict::Keep, OnKeyConflict::Replace, OnKeyConflict::Debounce];
             let window = if self.rng.chance(1, 2) { 0 } else { 1 + self.rng.below(600_000) };
-            Box::new(Key {
+            Box::new(UniqueKey {
                 name: format!("k{}", self.rng.below(self.features.keys)),
                 on_conflict: all[self.rng.below(4) as usize],
                 window: DurationMs(window),
@@ -178,9 +180,9 @@ impl Generator<'_> {
 
     /// Returns the tasks that a new task of the queue `own` should wait for, and what should happen if one of them
     /// fails. Some are in other queues, which z4 must refuse.
-    pub fn after(&mut self, own: &QueueName) -> (Vec<TaskId>, OnFailure) {
+    pub fn after(&mut self, own: &QueueName) -> (Vec<TaskId>, OnDependencyFailure) {
         if !self.percent(self.features.after) {
-            return (Vec::new(), OnFailure::default());
+            return (Vec::new(), OnDependencyFailure::default());
         }
         let queues: Vec<&QueueName> = self.judge.queues.keys().collect();
         let mut after = Vec::new();
@@ -193,7 +195,7 @@ impl Generator<'_> {
             let oldest = open.first().copied().filter(|_| first);
             after.extend(oldest.or_else(|| self.task(queue, |state| state != State::Dead)));
         }
-        (after, if self.rng.chance(1, 2) { OnFailure::Run } else { OnFailure::Cancel })
+        (after, if self.rng.chance(1, 2) { OnDependencyFailure::Run } else { OnDependencyFailure::Cancel })
     }
 
     fn task(&mut self, queue: &QueueName, wanted: impl Fn(State) -> bool) -> Option<TaskId> {
@@ -218,17 +220,19 @@ impl Generator<'_> {
         }
     }
 
-    fn target(&mut self, queue: &QueueName, wanted: impl Fn(State) -> bool) -> Option<Target> {
+    fn target(&mut self, queue: &QueueName, wanted: impl Fn(State) -> bool) -> Option<TargetTask> {
         let id = self.task(queue, wanted)?;
         let etag = if self.percent(self.features.etags.0) { Some(self.etag(id)) } else { None };
         let key = self.judge.tasks[&id].key.as_ref().filter(|_| self.rng.chance(1, 3));
         Some(match key {
-            Some((key, _)) => Target { which: Which::Key { queue: queue.clone(), key: key.clone() }, etag },
-            None => Target::id(id, etag),
+            Some((key, _)) => {
+                TargetTask { which: TaskRef::Key { queue: queue.clone(), key: key.clone() }, etag }
+            }
+            None => TargetTask::id(id, etag),
         })
     }
 
-    fn targets(&mut self, queue: &QueueName, wanted: impl Fn(State) -> bool + Copy) -> Vec<Target> {
+    fn targets(&mut self, queue: &QueueName, wanted: impl Fn(State) -> bool + Copy) -> Vec<TargetTask> {
         (0..=self.rng.below(3)).filter_map(|_| self.target(queue, wanted)).collect()
     }
 
@@ -236,8 +240,8 @@ impl Generator<'_> {
         DurationMs(self.rng.below(self.work.delay_max_ms))
     }
 
-    fn rate(&mut self) -> Rate {
-        Rate { billionths: 1_000_000 << self.rng.below(16), burst: 1 + self.rng.below(8) as u32 }
+    fn rate(&mut self) -> RateLimit {
+        RateLimit { billionths: 1_000_000 << self.rng.below(16), burst: 1 + self.rng.below(8) as u32 }
     }
 
     fn is_set(&mut self) -> bool {
@@ -245,15 +249,15 @@ impl Generator<'_> {
     }
 
     /// Returns random settings for a queue. Most settings are left out.
-    pub fn settings(&mut self) -> Settings {
-        let mut set = Settings::default();
+    pub fn settings(&mut self) -> QueueSettings {
+        let mut set = QueueSettings::default();
         let below = |rng: &mut SeededRng, bound| 1 + rng.below(bound);
         if self.is_set() {
             set.lease_duration = Some(DurationMs(100 + self.rng.below(60_000)));
         }
         if self.is_set() {
             let initial = DurationMs(below(self.rng, 10_000));
-            set.retry = Some(Retry { initial, ..Retry::default() });
+            set.retry = Some(RetryPolicy { initial, ..RetryPolicy::default() });
         }
         if self.is_set() {
             set.max_attempts = Some(below(self.rng, 5) as u32);
@@ -299,7 +303,7 @@ impl Generator<'_> {
             set.events = Some(self.rng.below(40));
         }
         if self.is_set() || self.rng.chance(1, 12) {
-            set.breaker = Some(Breaker {
+            set.breaker = Some(BreakerSettings {
                 deliveries: below(self.rng, 6) as u32,
                 failure_percent: 20 + self.rng.below(81) as u8,
                 window: DurationMs(1_000 + self.rng.below(600_000)),
@@ -309,11 +313,11 @@ impl Generator<'_> {
         set
     }
 
-    fn clear(&mut self) -> Fields {
-        let mut clear = Fields::default();
-        for name in Fields::ALL.names() {
+    fn clear(&mut self) -> SettingFields {
+        let mut clear = SettingFields::default();
+        for name in SettingFields::ALL.names() {
             if self.rng.chance(1, 6) {
-                clear = clear.union(Fields::named(name).expect("it is the name of one"));
+                clear = clear.union(SettingFields::named(name).expect("it is the name of one"));
             }
         }
         clear
@@ -341,7 +345,7 @@ impl Generator<'_> {
             Action::SetQueue => {
                 let mode = [SetMode::Upsert, SetMode::Upsert, SetMode::Update, SetMode::Create];
                 let mode = mode[self.rng.below(4) as usize];
-                let patch = Patch { set: self.settings(), clear: self.clear() };
+                let patch = SettingsPatch { set: self.settings(), clear: self.clear() };
                 Command::SetQueue(Box::new(SetQueue { etag: self.queue_etag(&queue), queue, mode, patch }))
             }
             Action::DeleteQueue => {
@@ -357,7 +361,7 @@ impl Generator<'_> {
                 let list = patterns.into_iter().map(|pattern| (pattern, self.settings())).collect();
                 Command::SetPolicies(Policies { version, list, ..self.judge.policies.clone() })
             }
-            Action::Pause | Action::Resume => Command::Pause(Pause {
+            Action::Pause | Action::Resume => Command::Pause(PauseQueue {
                 queue,
                 paused: action == Action::Pause,
                 note: format!("call {tag}"),
@@ -374,7 +378,7 @@ impl Generator<'_> {
                     Some((states, after)) => (states, Some(after)),
                     None => (states, None),
                 };
-                Command::Purge(Purge { queue, states, before, limit, after })
+                Command::Purge(PurgeQueue { queue, states, before, limit, after })
             }
             Action::Cancel => Command::Cancel(vec![self.task(&queue, |_| true)?]),
             Action::CancelIf => Command::CancelIf(vec![self.target(&queue, |_| true)?]),
@@ -432,9 +436,9 @@ impl Generator<'_> {
             self.target(queue, |state| matches!(state, State::Waiting | State::Blocked | State::Dead))?;
         let now = self.judge.now;
         let due = match self.rng.below(5) {
-            0 => Some(Due::Now),
-            1 => Some(Due::After(self.delay())),
-            2 => Some(Due::At(Millis(now.0.saturating_sub(self.delay().0)))),
+            0 => Some(DueTime::Now),
+            1 => Some(DueTime::After(self.delay())),
+            2 => Some(DueTime::At(Millis(now.0.saturating_sub(self.delay().0)))),
             _ => None,
         };
         let priority = self.rng.chance(1, 3).then(|| Priority(self.rng.below(256) as u8));
@@ -450,22 +454,22 @@ impl Generator<'_> {
     }
 
     /// Returns at random what a consumer reports about a lease. None if it reports nothing.
-    pub fn verdict(&mut self) -> Option<Verdict> {
+    pub fn verdict(&mut self) -> Option<LeaseVerdict> {
         let reason = if self.rng.chance(1, 3) { "no" } else { "not now" };
         let span = DurationMs(self.rng.below(20_000));
         Some(match self.rng.below(14) {
-            0..4 => Verdict::Ack,
-            4 => Verdict::AckWith { result: Bytes::from_static(b"done") },
-            5 | 6 => Verdict::Nack {
+            0..4 => LeaseVerdict::Ack,
+            4 => LeaseVerdict::AckWith { result: Bytes::from_static(b"done") },
+            5 | 6 => LeaseVerdict::Nack {
                 delay: self.rng.chance(1, 2).then_some(span),
                 slow_group: self.rng.chance(1, 3).then_some(span),
                 reason: reason.into(),
             },
-            7 => Verdict::NackDead { reason: reason.into() },
-            8 => Verdict::Release { delay: DurationMs(0) },
-            9 => Verdict::Release { delay: span },
-            10 => Verdict::Extend { ttl: DurationMs(100 + span.0) },
-            11 => Verdict::ExtendWith { ttl: DurationMs(100 + span.0), progress: "half-way".into() },
+            7 => LeaseVerdict::NackDead { reason: reason.into() },
+            8 => LeaseVerdict::Release { delay: DurationMs(0) },
+            9 => LeaseVerdict::Release { delay: span },
+            10 => LeaseVerdict::Extend { ttl: DurationMs(100 + span.0) },
+            11 => LeaseVerdict::ExtendWith { ttl: DurationMs(100 + span.0), progress: "half-way".into() },
             _ => return None,
         })
     }

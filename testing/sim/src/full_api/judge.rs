@@ -26,7 +26,7 @@
 //! # Caveats
 //! - If a queue has a circuit breaker, the judge reads from the rows whether it is open. It only checks that nothing is
 //!   delivered then.
-//! - Finished tasks that are kept are not modelled. `Machine::check` counts them.
+//! - Finished tasks that are kept are not modelled. `TaskMachine::check` counts them.
 
 mod after;
 mod change;
@@ -41,9 +41,9 @@ pub mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_tasks::command::{Command, Fire, Target, Which};
-use z4_tasks::outcome::Outcome;
-use z4_tasks::{EventKind, Machine, Owner, Policies, RowReader};
+use z4_tasks::command::{Command, FireSchedule, TargetTask, TaskRef};
+use z4_tasks::outcome::CommandOutcome;
+use z4_tasks::{EventKind, LeaseOwner, Policies, RowReader, TaskMachine};
 use z4_types::{
     BucketId, DurationMs, LeaseToken, Millis, QueueName, RequestId, ShardTime, TaskId, TaskState,
 };
@@ -94,7 +94,7 @@ pub struct Judge {
     /// The task of each tag. A tag is the client's number for a task.
     tags: BTreeMap<Tag, TaskId>,
     /// The latest commands with which leaders let schedules create tasks. Clients send some of them again.
-    pub fires: Vec<Fire>,
+    pub fires: Vec<FireSchedule>,
     /// The highest etag of each deleted queue, and of each deleted schedule (by queue and name).
     deleted_etags: BTreeMap<(QueueName, Option<String>), u64>,
     /// Tasks that were created by running a schedule by hand, by request id.
@@ -102,9 +102,9 @@ pub struct Judge {
     /// All leases so far: the task, and the end of the lease when it was granted.
     pub leases: BTreeMap<(BucketId, LeaseToken), (TaskId, Millis)>,
     /// The consumers that the leases were granted to, if they have an id.
-    owners: BTreeMap<(BucketId, LeaseToken), Owner>,
+    owners: BTreeMap<(BucketId, LeaseToken), LeaseOwner>,
     /// When each consumer last got a lease, in elapsed time. It was certainly connected then.
-    last_leased: BTreeMap<Owner, Millis>,
+    last_leased: BTreeMap<LeaseOwner, Millis>,
     /// Tasks that the current log entry has changed or used.
     touched: BTreeSet<TaskId>,
     doubted: BTreeSet<TaskId>,
@@ -125,10 +125,10 @@ impl Judge {
     /// The first violation.
     pub fn entry(
         &mut self,
-        machine: &Machine,
+        machine: &TaskMachine,
         rows: &dyn RowReader,
         (stamp, commands): (ShardTime, &[Command]),
-        outcomes: &[Outcome],
+        outcomes: &[CommandOutcome],
         reached: &mut Reached,
     ) -> Checked {
         self.set_time(machine.time());
@@ -172,9 +172,9 @@ impl Judge {
 
     /// Notes that tasks are uncertain whose keys these commands have cancelled. The answer does not say which task that
     /// was, so a purge before them may or may not have removed it.
-    fn doubt_cancelled_by_key(&mut self, commands: &[Command], outcomes: &[Outcome]) {
+    fn doubt_cancelled_by_key(&mut self, commands: &[Command], outcomes: &[CommandOutcome]) {
         for (command, outcome) in commands.iter().zip(outcomes) {
-            if let (Command::CancelIf(asked), Outcome::Cancelled(answers)) = (command, outcome) {
+            if let (Command::CancelIf(asked), CommandOutcome::Cancelled(answers)) = (command, outcome) {
                 let cancelled = asked.iter().zip(answers).filter(|(_, answer)| answer.is_ok());
                 cancelled.for_each(|(target, _)| self.doubt_holders(target));
             }
@@ -242,66 +242,80 @@ impl Judge {
         &mut self,
         rows: &dyn RowReader,
         command: &Command,
-        outcome: &Outcome,
+        outcome: &CommandOutcome,
         reached: &mut Reached,
     ) -> Checked {
         match (command, outcome) {
-            (Command::Create { queue, tasks, .. }, Outcome::Created(answers)) => {
+            (Command::Create { queue, tasks, .. }, CommandOutcome::Created(answers)) => {
                 self.created(queue, tasks, answers, reached)
             }
-            (Command::Lease { queue, owner, max, max_bytes, ttl, .. }, Outcome::Leased(leased)) => {
-                if *owner != Owner::NONE && !leased.picks.is_empty() {
+            (Command::Lease { queue, owner, max, max_bytes, ttl, .. }, CommandOutcome::Leased(leased)) => {
+                if *owner != LeaseOwner::NONE && !leased.picks.is_empty() {
                     self.owners
                         .extend(leased.picks.iter().map(|pick| ((pick.id.bucket(), pick.token), *owner)));
                     self.last_leased.insert(*owner, self.elapsed);
                 }
                 self.leased(queue, *max, *max_bytes, *ttl, leased, reached)
             }
-            (Command::Settle(asked), Outcome::Settled(answers)) => self.settled(asked, answers, reached),
-            (Command::Advance { .. }, Outcome::Advanced { more, .. }) => {
+            (Command::Settle(asked), CommandOutcome::Settled(answers)) => {
+                self.settled(asked, answers, reached)
+            }
+            (Command::Advance { .. }, CommandOutcome::Advanced { more, .. }) => {
                 self.advanced(*more, reached);
                 Ok(())
             }
-            (Command::Cancel(ids), Outcome::Cancelled(answers)) => ids
+            (Command::Cancel(ids), CommandOutcome::Cancelled(answers)) => ids
                 .iter()
                 .zip(answers)
-                .try_for_each(|(id, answer)| self.cancelled(&Target::id(*id, None), answer, reached)),
-            (Command::CancelIf(asked), Outcome::Cancelled(answers)) => asked
+                .try_for_each(|(id, answer)| self.cancelled(&TargetTask::id(*id, None), answer, reached)),
+            (Command::CancelIf(asked), CommandOutcome::Cancelled(answers)) => asked
                 .iter()
                 .zip(answers)
                 .try_for_each(|(target, answer)| self.cancelled(target, answer, reached)),
-            (Command::Redrive(asked), Outcome::Redriven(answers)) => asked
+            (Command::Redrive(asked), CommandOutcome::Redriven(answers)) => asked
                 .iter()
                 .zip(answers)
                 .try_for_each(|((target, delay), answer)| self.redriven(target, *delay, answer, reached)),
-            (Command::UpdateTask(update), Outcome::Updated(answer)) => self.updated(update, answer, reached),
-            (Command::RunNow(asked), Outcome::MadeDue(answers)) => asked
+            (Command::UpdateTask(update), CommandOutcome::Updated(answer)) => {
+                self.updated(update, answer, reached)
+            }
+            (Command::RunNow(asked), CommandOutcome::MadeDue(answers)) => asked
                 .iter()
                 .zip(answers)
                 .try_for_each(|(target, answer)| self.ran_now(target, answer, reached)),
-            (Command::SetQueue(set), Outcome::QueueSet(answer)) => self.queue_set(set, answer, reached),
-            (Command::DeleteQueue { queue, etag }, Outcome::QueueDeleted(answer)) => {
+            (Command::SetQueue(set), CommandOutcome::QueueSet(answer)) => {
+                self.queue_set(set, answer, reached)
+            }
+            (Command::DeleteQueue { queue, etag }, CommandOutcome::QueueDeleted(answer)) => {
                 self.queue_deleted(queue, *etag, answer, reached)
             }
-            (Command::SetPolicies(policies), Outcome::PoliciesSet(version)) => {
+            (Command::SetPolicies(policies), CommandOutcome::PoliciesSet(version)) => {
                 self.policies_set(policies, *version, reached)
             }
-            (Command::Pause(pause), Outcome::QueuePaused(answer)) => self.paused(pause, answer, reached),
-            (Command::Purge(purge), Outcome::Purged(answer)) => self.purged(rows, purge, answer, reached),
-            (Command::SetGroup(set), Outcome::GroupSet(answer)) => self.group_set(set, answer, reached),
-            (Command::SetSchedule(set), Outcome::ScheduleSet(answer)) => {
+            (Command::Pause(pause), CommandOutcome::QueuePaused(answer)) => {
+                self.paused(pause, answer, reached)
+            }
+            (Command::Purge(purge), CommandOutcome::Purged(answer)) => {
+                self.purged(rows, purge, answer, reached)
+            }
+            (Command::SetGroup(set), CommandOutcome::GroupSet(answer)) => {
+                self.group_set(set, answer, reached)
+            }
+            (Command::SetSchedule(set), CommandOutcome::ScheduleSet(answer)) => {
                 self.schedule_set(set, answer, reached)
             }
-            (Command::DeleteSchedule { queue, name, etag }, Outcome::ScheduleDeleted(answer)) => {
+            (Command::DeleteSchedule { queue, name, etag }, CommandOutcome::ScheduleDeleted(answer)) => {
                 self.schedule_deleted(queue, name, *etag, answer, reached)
             }
-            (Command::PauseSchedule(pause), Outcome::SchedulePaused(answer)) => {
+            (Command::PauseSchedule(pause), CommandOutcome::SchedulePaused(answer)) => {
                 self.schedule_paused(pause, answer, reached)
             }
-            (Command::RunSchedule(run), Outcome::ScheduleRun(answer)) => {
+            (Command::RunSchedule(run), CommandOutcome::ScheduleRun(answer)) => {
                 self.schedule_run(rows, run, answer, reached)
             }
-            (Command::Fire(fire), Outcome::SlotFired(fired)) => self.fired(rows, fire, *fired, reached),
+            (Command::Fire(fire), CommandOutcome::SlotFired(fired)) => {
+                self.fired(rows, fire, *fired, reached)
+            }
             _ => Err(Violation::new(
                 "STATE",
                 format!("{command:?} has an outcome of another kind: {outcome:?}"),
@@ -375,7 +389,7 @@ impl Judge {
     }
 
     /// Reads the state of some tasks from the rows: those whose state the judge could not predict for certain.
-    fn adopt(&mut self, machine: &Machine, rows: &dyn RowReader) {
+    fn adopt(&mut self, machine: &TaskMachine, rows: &dyn RowReader) {
         // They are read in the order of their ids, because a task has a higher id than the tasks that it waits for.
         while let Some(id) = self.doubted.pop_first() {
             self.doubt_behind(id);
@@ -405,7 +419,7 @@ impl Judge {
     }
 
     /// Compares everything that the current log entry has changed or used with the rows.
-    fn compare(&mut self, machine: &Machine, rows: &dyn RowReader, reached: &mut Reached) -> Checked {
+    fn compare(&mut self, machine: &TaskMachine, rows: &dyn RowReader, reached: &mut Reached) -> Checked {
         self.compare_schedules(machine, rows)?;
         for id in std::mem::take(&mut self.touched) {
             self.compare_task(rows, id)?;
@@ -477,7 +491,7 @@ impl Judge {
         Ok(())
     }
 
-    fn compare_queue(&mut self, machine: &Machine, name: &QueueName, reached: &mut Reached) -> Checked {
+    fn compare_queue(&mut self, machine: &TaskMachine, name: &QueueName, reached: &mut Reached) -> Checked {
         let (config, awaited) = (machine.config(name), self.awaited(name));
         let Some(queue) = self.queues.get_mut(name) else {
             ensure!(config.is_none(), "STATE", "queue {name} was deleted but exists");
@@ -547,7 +561,7 @@ impl Judge {
     ///
     /// # Errors
     /// The first difference.
-    pub fn check_all(&mut self, machine: &Machine, rows: &dyn RowReader) -> Checked {
+    pub fn check_all(&mut self, machine: &TaskMachine, rows: &dyn RowReader) -> Checked {
         self.touched = self.tasks.keys().copied().collect();
         self.touched_queues = self.queues.keys().cloned().collect();
         let schedules = self.queues.iter().flat_map(|(name, queue)| {
@@ -560,15 +574,15 @@ impl Judge {
 
 /// Returns the id of the task that a command names. If the command names a key instead, returns an id that no task
 /// has.
-fn id_of(target: &Target) -> TaskId {
+fn id_of(target: &TargetTask) -> TaskId {
     match &target.which {
-        Which::Id(id) => *id,
-        Which::Key { .. } => TaskId::default(),
+        TaskRef::Id(id) => *id,
+        TaskRef::Key { .. } => TaskId::default(),
     }
 }
 
 /// Returns the tasks that these commands have used successfully, which shows that these tasks existed.
-fn named_later(commands: &[Command], outcomes: &[Outcome]) -> BTreeSet<TaskId> {
+fn named_later(commands: &[Command], outcomes: &[CommandOutcome]) -> BTreeSet<TaskId> {
     fn done<'a, T: 'a, E: 'a>(
         ids: impl Iterator<Item = TaskId> + 'a,
         answers: &'a [Result<T, E>],
@@ -578,23 +592,23 @@ fn named_later(commands: &[Command], outcomes: &[Outcome]) -> BTreeSet<TaskId> {
     let mut named = BTreeSet::new();
     for (command, outcome) in commands.iter().zip(outcomes) {
         match (command, outcome) {
-            (_, Outcome::Leased(leased)) => named.extend(leased.picks.iter().map(|pick| pick.id)),
-            (Command::Settle(asked), Outcome::Settled(answers)) => {
+            (_, CommandOutcome::Leased(leased)) => named.extend(leased.picks.iter().map(|pick| pick.id)),
+            (Command::Settle(asked), CommandOutcome::Settled(answers)) => {
                 named.extend(done(asked.iter().map(|one| one.id), answers));
             }
-            (Command::Cancel(ids), Outcome::Cancelled(answers)) => {
+            (Command::Cancel(ids), CommandOutcome::Cancelled(answers)) => {
                 named.extend(done(ids.iter().copied(), answers));
             }
-            (Command::CancelIf(asked), Outcome::Cancelled(answers)) => {
+            (Command::CancelIf(asked), CommandOutcome::Cancelled(answers)) => {
                 named.extend(done(asked.iter().map(id_of), answers));
             }
-            (Command::Redrive(asked), Outcome::Redriven(answers)) => {
+            (Command::Redrive(asked), CommandOutcome::Redriven(answers)) => {
                 named.extend(done(asked.iter().map(|one| id_of(&one.0)), answers));
             }
-            (Command::RunNow(asked), Outcome::MadeDue(answers)) => {
+            (Command::RunNow(asked), CommandOutcome::MadeDue(answers)) => {
                 named.extend(done(asked.iter().map(id_of), answers));
             }
-            (Command::UpdateTask(_), Outcome::Updated(Ok(updated))) => drop(named.insert(updated.id)),
+            (Command::UpdateTask(_), CommandOutcome::Updated(Ok(updated))) => drop(named.insert(updated.id)),
             _ => {}
         }
     }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use z4_tasks::outcome::Outcome;
+use z4_tasks::outcome::CommandOutcome;
 use z4_types::{BucketId, LeaseToken, Millis, ShardId, TaskId};
 
 use super::twin::Twin;
@@ -19,8 +19,8 @@ use crate::checks::{Checked, ensure};
 struct Calls {
     /// How many of these calls were sent and may have succeeded.
     possible: usize,
-    told: Vec<Outcome>,
-    logged: Vec<Outcome>,
+    told: Vec<CommandOutcome>,
+    logged: Vec<CommandOutcome>,
 }
 
 /// What clients did and were told. See the module documentation.
@@ -44,13 +44,13 @@ impl Ledger {
     }
 
     /// Notes the answer to a command.
-    pub fn told(&mut self, shard: ShardId, command: &Bytes, outcome: Outcome) {
+    pub fn told(&mut self, shard: ShardId, command: &Bytes, outcome: CommandOutcome) {
         self.told += 1;
         self.calls.entry((shard, command.clone())).or_default().told.push(outcome);
     }
 
     /// Notes the outcome of a command in the log. Commands that no client sent are ignored.
-    pub fn logged(&mut self, shard: ShardId, command: Bytes, outcome: Outcome) {
+    pub fn logged(&mut self, shard: ShardId, command: Bytes, outcome: CommandOutcome) {
         if let Some(calls) = self.calls.get_mut(&(shard, command)) {
             calls.logged.push(outcome);
         }

@@ -7,8 +7,8 @@
 //! # Not here
 //! - Whether the outcomes are right: see `judge.rs`, which does not trust this machine either.
 
-use z4_tasks::outcome::Outcome;
-use z4_tasks::{Machine, MemoryStore, RowReader, decode_entry};
+use z4_tasks::outcome::CommandOutcome;
+use z4_tasks::{MemoryStore, RowReader, TaskMachine, decode_entry};
 use z4_types::{Index, LogEntry, ShardId};
 
 use super::judge::Judge;
@@ -22,7 +22,7 @@ const END: &[u8] = &[0xff];
 /// documentation.
 pub struct Twin {
     shard: ShardId,
-    machine: Machine,
+    machine: TaskMachine,
     store: MemoryStore,
     applied: Index,
     /// Checks that the outcomes of all commands are allowed.
@@ -34,7 +34,7 @@ impl Twin {
     #[must_use]
     pub fn new(shard: ShardId) -> Self {
         let store = MemoryStore::new();
-        let machine = Machine::open(&store).expect("an empty store is a new shard");
+        let machine = TaskMachine::open(&store).expect("an empty store is a new shard");
         Self { shard, machine, store, applied: Index(0), judge: Judge::default() }
     }
 
@@ -42,7 +42,11 @@ impl Twin {
     ///
     /// # Errors
     /// The first violation.
-    pub fn apply(&mut self, entry: &LogEntry, reached: &mut Reached) -> Result<Vec<Outcome>, Violation> {
+    pub fn apply(
+        &mut self,
+        entry: &LogEntry,
+        reached: &mut Reached,
+    ) -> Result<Vec<CommandOutcome>, Violation> {
         let fault = |fault: z4_tasks::ReplicaFault| Violation::new("STATE", fault.what);
         let (stamp, commands) = decode_entry(&entry.data).map_err(fault)?;
         let outcomes = self.machine.apply(&mut self.store, &entry.data).map_err(fault)?;

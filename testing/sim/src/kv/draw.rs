@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use z4_env::{Rng, SeededRng};
 use z4_kv::{
-    Command, Compare, Comparison, Delete, Expected, KeyRange, Operation, Put, Question, Range, Retention,
-    Txn, Watch,
+    Command, ComparisonOp, Delete, ExpectedValue, KeyRange, Put, RangeQuery, ReadRequest, RevisionRetention,
+    Txn, TxnCondition, TxnOperation, WatchRequest,
 };
 
 use super::history::Request;
@@ -38,10 +38,10 @@ impl Draw<'_> {
         }
     }
 
-    pub(super) fn watch(&mut self) -> Watch {
+    pub(super) fn watch(&mut self) -> WatchRequest {
         let (puts, deletes) = self.one_of(&[(true, true), (true, true), (true, false), (false, true)]);
         let start = if self.rng.chance(1, 2) { self.revision() } else { 0 };
-        Watch { range: self.keys(), start, id: 0, puts, deletes, previous: self.rng.chance(1, 2) }
+        WatchRequest { range: self.keys(), start, id: 0, puts, deletes, previous: self.rng.chance(1, 2) }
     }
 
     fn command(&mut self) -> Command {
@@ -62,19 +62,19 @@ impl Draw<'_> {
             84..92 => Command::Renew { id: self.lease() },
             92..95 => Command::Revoke { id: self.lease() },
             95..99 => Command::Compact { revision: self.revision() },
-            _ => Command::Retain(Retention { revisions: 0, age_ms: 2_000 + self.rng.below(30_000) }),
+            _ => Command::Retain(RevisionRetention { revisions: 0, age_ms: 2_000 + self.rng.below(30_000) }),
         }
     }
 
-    fn question(&mut self) -> Question {
+    fn question(&mut self) -> ReadRequest {
         match self.rng.below(10) {
-            0 => Question::Leases,
-            1 => Question::Txn(self.txn(|draw| Operation::Range(draw.range()))),
-            _ => Question::Range(self.range()),
+            0 => ReadRequest::Leases,
+            1 => ReadRequest::Txn(self.txn(|draw| TxnOperation::Range(draw.range()))),
+            _ => ReadRequest::Range(self.range()),
         }
     }
 
-    fn txn(&mut self, operation: fn(&mut Self) -> Operation) -> Txn {
+    fn txn(&mut self, operation: fn(&mut Self) -> TxnOperation) -> Txn {
         Txn {
             compares: (0..self.rng.below(3)).map(|_| self.compare()).collect(),
             then: (0..=self.rng.below(4)).map(|_| operation(self)).collect(),
@@ -82,28 +82,28 @@ impl Draw<'_> {
         }
     }
 
-    fn operation(&mut self) -> Operation {
+    fn operation(&mut self) -> TxnOperation {
         match self.rng.below(10) {
-            0..6 => Operation::Put(self.put()),
-            6 => Operation::Delete(self.delete()),
-            7 => Operation::Txn(self.txn(|draw| Operation::Put(draw.put()))),
-            _ => Operation::Range(self.range()),
+            0..6 => TxnOperation::Put(self.put()),
+            6 => TxnOperation::Delete(self.delete()),
+            7 => TxnOperation::Txn(self.txn(|draw| TxnOperation::Put(draw.put()))),
+            _ => TxnOperation::Range(self.range()),
         }
     }
 
-    fn compare(&mut self) -> Compare {
+    fn compare(&mut self) -> TxnCondition {
         let key = self.key();
         let pair = self.model.get(&key).cloned().unwrap_or_default();
         let expected = match self.rng.below(6) {
-            0 => Expected::Value(pair.value),
-            1 => Expected::Version(pair.version.cast_signed()),
-            2 => Expected::Created(0),
-            3 => Expected::Lease(pair.lease.into()),
-            _ => Expected::Modified(pair.modified.0.cast_signed()),
+            0 => ExpectedValue::Value(pair.value),
+            1 => ExpectedValue::Version(pair.version.cast_signed()),
+            2 => ExpectedValue::Created(0),
+            3 => ExpectedValue::Lease(pair.lease.into()),
+            _ => ExpectedValue::Modified(pair.modified.0.cast_signed()),
         };
-        let other = self.one_of(&[Comparison::NotEqual, Comparison::Less, Comparison::Greater]);
-        let result = if self.rng.chance(1, 5) { other } else { Comparison::Equal };
-        Compare { range: KeyRange::key(key), result, expected }
+        let other = self.one_of(&[ComparisonOp::NotEqual, ComparisonOp::Less, ComparisonOp::Greater]);
+        let result = if self.rng.chance(1, 5) { other } else { ComparisonOp::Equal };
+        TxnCondition { range: KeyRange::key(key), result, expected }
     }
 
     fn put(&mut self) -> Put {
@@ -119,9 +119,14 @@ impl Draw<'_> {
         Delete { range: self.keys(), previous: self.rng.chance(1, 2) }
     }
 
-    fn range(&mut self) -> Range {
+    fn range(&mut self) -> RangeQuery {
         let revision = if self.rng.chance(1, 4) { self.revision() } else { 0 };
-        Range { range: self.keys(), revision, limit: self.one_of(&[0, 0, 1, 3]), ..Range::default() }
+        RangeQuery {
+            range: self.keys(),
+            revision,
+            limit: self.one_of(&[0, 0, 1, 3]),
+            ..RangeQuery::default()
+        }
     }
 
     fn keys(&mut self) -> KeyRange {

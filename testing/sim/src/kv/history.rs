@@ -10,7 +10,9 @@
 
 use std::collections::BTreeMap;
 
-use z4_kv::{Body, Command, Error, KvAnswer, LEADER_GRACE, Machine, Question, Revision, decode_answer};
+use z4_kv::{
+    Command, Error, KvMachine, KvResponse, LEADER_GRACE, ReadRequest, ResponseBody, Revision, decode_answer,
+};
 use z4_machine::{LogPosition, MemoryStore, RowMachine};
 use z4_multiraft::{EntryCommands, LoggedCommand, ProposalError};
 use z4_types::{Index, LogEntry, Millis, ShardTime, Term};
@@ -24,9 +26,9 @@ use crate::report::Reached;
 #[derive(Debug, Clone)]
 pub(super) enum Request {
     Write(Command),
-    Read(Question),
+    Read(ReadRequest),
     /// A read from any replica. Its answer may be old, but must have been true once.
-    StaleRead(Question),
+    StaleRead(ReadRequest),
 }
 
 /// A request that was sent.
@@ -35,7 +37,7 @@ struct Call {
     /// The newest entry that any client knew of when the request was sent.
     floor: Index,
     /// For a write that is in the log: its entry, and the answer of the model.
-    logged: Option<(Index, Result<KvAnswer, Error>)>,
+    logged: Option<(Index, Result<KvResponse, Error>)>,
     /// What the host has said instead of an answer.
     failure: Option<ProposalError>,
 }
@@ -47,7 +49,7 @@ pub(super) struct History {
     models: BTreeMap<Index, Model>,
     /// A real machine that runs the same commands. It is asked only how far it has compacted itself, which the log
     /// does not say.
-    twin: (Machine, MemoryStore),
+    twin: (KvMachine, MemoryStore),
     /// The newest entry that any client knows of from an answer.
     known: Index,
     /// Answers that were not compared with the model yet, each with the number of its request.
@@ -63,7 +65,7 @@ impl History {
         Self {
             calls: Vec::new(),
             models: BTreeMap::from([(Index(0), Model::new())]),
-            twin: (Machine::new(), MemoryStore::new()),
+            twin: (KvMachine::new(), MemoryStore::new()),
             known: Index(0),
             unjudged: Vec::new(),
             last: (Term(0), Millis(0)),
@@ -141,9 +143,9 @@ impl History {
 
     /// Returns the oldest revision that the twin still has.
     fn compacted(&self, now: ShardTime) -> Revision {
-        let status = self.twin.0.query(&self.twin.1, now, &Question::Status.encode());
+        let status = self.twin.0.query(&self.twin.1, now, &ReadRequest::Status.encode());
         match decode_answer(&status.expect("rows in memory do not fail")) {
-            Ok(Ok(KvAnswer { body: Body::Status(status), .. })) => status.compacted,
+            Ok(Ok(KvResponse { body: ResponseBody::Status(status), .. })) => status.compacted,
             other => unreachable!("there is always a status, but the answer is {other:?}"),
         }
     }
@@ -213,18 +215,20 @@ impl Call {
 }
 
 /// Returns the name under which an answer is counted, if it is of a kind that the simulation must reach.
-fn state_of(request: &Request, answer: &Result<KvAnswer, Error>, is_old: bool) -> Option<&'static str> {
+fn state_of(request: &Request, answer: &Result<KvResponse, Error>, is_old: bool) -> Option<&'static str> {
     Some(match (request, answer.as_ref().map(|answer| &answer.body)) {
         _ if is_old => "kv stale read was behind",
         (Request::Write(Command::Txn(_)), Err(_)) => "kv transaction refused",
-        (Request::Write(_), Ok(Body::Txn { succeeded: true, .. })) => "kv transaction succeeded",
-        (Request::Write(_), Ok(Body::Txn { .. })) => "kv transaction took the other branch",
-        (Request::Write(_), Ok(Body::Deleted { count: 2.., .. })) => "kv range deleted",
-        (Request::Write(Command::Renew { .. }), Ok(Body::Lease { seconds: 1.., .. })) => "kv lease renewed",
+        (Request::Write(_), Ok(ResponseBody::Txn { succeeded: true, .. })) => "kv transaction succeeded",
+        (Request::Write(_), Ok(ResponseBody::Txn { .. })) => "kv transaction took the other branch",
+        (Request::Write(_), Ok(ResponseBody::Deleted { count: 2.., .. })) => "kv range deleted",
+        (Request::Write(Command::Renew { .. }), Ok(ResponseBody::Lease { seconds: 1.., .. })) => {
+            "kv lease renewed"
+        }
         (Request::Write(Command::Revoke { .. }), Ok(_)) => "kv lease revoked",
         (Request::Write(Command::Compact { .. }), Ok(_)) => "kv compacted on request",
         (Request::Read(_), Err(Error::Compacted)) => "kv read of a compacted revision",
-        (Request::Read(Question::Range(range)), Ok(_)) if range.revision > 0 => "kv read at a revision",
+        (Request::Read(ReadRequest::Range(range)), Ok(_)) if range.revision > 0 => "kv read at a revision",
         (Request::Read(_), Ok(_)) => "kv linearizable read",
         _ => return None,
     })

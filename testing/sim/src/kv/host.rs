@@ -7,7 +7,7 @@
 
 use z4_env::MemoryDisk;
 use z4_host::{HostMachine, MachineResponse, ReplicaFault};
-use z4_kv::{Error, Question, decode_answer};
+use z4_kv::{Error, ReadRequest, decode_answer};
 use z4_multiraft::{AppliedState, Driver, FeedCursor, MachineRows, ReplicatedMachine};
 use z4_types::{ErrorKind, ShardId};
 
@@ -40,7 +40,7 @@ impl Host<'_> {
     }
 
     /// Asks the host's own replica. Returns None if there is none, or if an injected fault prevents the answer.
-    pub(super) fn ask(&mut self, question: &Question) -> Result<Option<MachineResponse>, Violation> {
+    pub(super) fn ask(&mut self, question: &ReadRequest) -> Result<Option<MachineResponse>, Violation> {
         let Some(shown) = self.driver.applied(self.shard) else { return Ok(None) };
         match query(shown, question) {
             Ok(answer) => Ok(answer),
@@ -55,7 +55,7 @@ impl Host<'_> {
 /// Answers a question. Returns None if its view was lost, which happens when the disk was full.
 pub(super) fn query(
     shown: AppliedState<'_, HostMachine>,
-    question: &Question,
+    question: &ReadRequest,
 ) -> Result<Option<MachineResponse>, ReplicaFault> {
     let AppliedState { machine, store, now } = shown;
     let (machine, question) = (replicated(machine), question.encode());
@@ -70,7 +70,7 @@ pub(super) fn query(
 }
 
 /// Returns what an answer of the store says.
-pub(super) fn decode(answer: &MachineResponse) -> Result<z4_kv::KvAnswer, Error> {
+pub(super) fn decode(answer: &MachineResponse) -> Result<z4_kv::KvResponse, Error> {
     decode_answer(&answer.bytes).expect("the store can read its own answers")
 }
 

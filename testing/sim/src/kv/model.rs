@@ -14,8 +14,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use z4_kv::{
-    Body, Command, Compare, Comparison, Delete, Error, Event, Expected, KvAnswer, Operation, Pair, Put,
-    Question, Range, Retention, Revision, Txn,
+    Command, ComparisonOp, Delete, Error, Event, ExpectedValue, KeyValuePair, KvResponse, Put, RangeQuery,
+    ReadRequest, ResponseBody, Revision, RevisionRetention, Txn, TxnCondition, TxnOperation,
 };
 use z4_types::{DurationMs, Millis};
 
@@ -27,7 +27,7 @@ use crate::report::Reached;
 struct State {
     /// The elapsed time at which the revision was made.
     at: Millis,
-    pairs: BTreeMap<Bytes, Pair>,
+    pairs: BTreeMap<Bytes, KeyValuePair>,
     events: Vec<Event>,
 }
 
@@ -50,7 +50,7 @@ impl Model {
             states: vec![Rc::default(), Rc::default()],
             compacted: Revision(0),
             leases: BTreeMap::new(),
-            age: DurationMs(Retention::default().age_ms),
+            age: DurationMs(RevisionRetention::default().age_ms),
         }
     }
 
@@ -58,7 +58,7 @@ impl Model {
         Revision(self.states.len() as u64 - 1)
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Pair> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<&KeyValuePair> {
         self.present().pairs.get(key)
     }
 
@@ -75,14 +75,16 @@ impl Model {
     }
 
     /// Answers a question.
-    pub(super) fn ask(&self, question: &Question) -> Result<KvAnswer, Error> {
+    pub(super) fn ask(&self, question: &ReadRequest) -> Result<KvResponse, Error> {
         let body = match question {
-            Question::Range(range) => self.range(self.present(), range)?,
-            Question::Txn(txn) => self.txn(&mut self.begin(), txn)?,
-            Question::Leases => Body::Leases(self.lease_ids().into_iter().map(Into::into).collect()),
+            ReadRequest::Range(range) => self.range(self.present(), range)?,
+            ReadRequest::Txn(txn) => self.txn(&mut self.begin(), txn)?,
+            ReadRequest::Leases => {
+                ResponseBody::Leases(self.lease_ids().into_iter().map(Into::into).collect())
+            }
             other => unreachable!("clients do not ask {other:?}"),
         };
-        Ok(KvAnswer { revision: self.revision(), body })
+        Ok(KvResponse { revision: self.revision(), body })
     }
 
     /// Runs a command at the elapsed time `now`.
@@ -91,7 +93,7 @@ impl Model {
         command: &Command,
         now: Millis,
         reached: &mut Reached,
-    ) -> Result<KvAnswer, Error> {
+    ) -> Result<KvResponse, Error> {
         let mut next = self.begin();
         let body = match *command {
             Command::Put(ref put) => self.put(&mut next, put)?,
@@ -102,25 +104,25 @@ impl Model {
             Command::Grant { id, seconds } => self.start_lease(id, seconds, now),
             Command::Renew { id } => match self.leases.get(&id) {
                 Some(&(seconds, _)) => self.start_lease(id, seconds, now),
-                None => Body::Lease { id: id.into(), seconds: 0 },
+                None => ResponseBody::Lease { id: id.into(), seconds: 0 },
             },
-            Command::Revoke { id } => self.end_lease(id, now).map(|_| Body::Done)?,
+            Command::Revoke { id } => self.end_lease(id, now).map(|_| ResponseBody::Done)?,
             Command::EndLeases => {
                 for id in self.lease_ids() {
                     if self.leases[&id].1 <= now && self.end_lease(id, now)? > 0 {
                         reached.reach("kv lease expired with keys");
                     }
                 }
-                Body::Done
+                ResponseBody::Done
             }
-            Command::Sweep => Body::Done,
+            Command::Sweep => ResponseBody::Done,
             Command::Retain(retention) => {
                 self.age = DurationMs(retention.age_ms);
-                Body::Done
+                ResponseBody::Done
             }
         };
         self.commit(next, now);
-        Ok(KvAnswer { revision: self.revision(), body })
+        Ok(KvResponse { revision: self.revision(), body })
     }
 
     /// Notes that the store has compacted itself up to `oldest`. How far it goes is its own choice, as long as it keeps
@@ -154,7 +156,7 @@ impl Model {
         }
     }
 
-    fn compact(&mut self, revision: Revision) -> Result<Body, Error> {
+    fn compact(&mut self, revision: Revision) -> Result<ResponseBody, Error> {
         if revision > self.revision() {
             return Err(Error::FutureRevision);
         }
@@ -162,12 +164,12 @@ impl Model {
             return Err(Error::Compacted);
         }
         self.compacted = revision;
-        Ok(Body::Done)
+        Ok(ResponseBody::Done)
     }
 
-    fn start_lease(&mut self, id: i64, seconds: i64, now: Millis) -> Body {
+    fn start_lease(&mut self, id: i64, seconds: i64, now: Millis) -> ResponseBody {
         self.leases.insert(id, (seconds, now + DurationMs::from_secs(seconds.cast_unsigned())));
-        Body::Lease { id: id.into(), seconds }
+        ResponseBody::Lease { id: id.into(), seconds }
     }
 
     /// Ends a lease in a revision of its own. Returns how many keys it had.
@@ -179,7 +181,7 @@ impl Model {
         Ok(gone.len())
     }
 
-    fn put(&self, next: &mut State, put: &Put) -> Result<Body, Error> {
+    fn put(&self, next: &mut State, put: &Put) -> Result<ResponseBody, Error> {
         if put.lease != 0 && !self.leases.contains_key(&put.lease) {
             return Err(Error::LeaseNotFound);
         }
@@ -187,74 +189,81 @@ impl Model {
         let (created, version) =
             next.pairs.get(&put.key).map_or((modified, 1), |old| (old.created, old.version + 1));
         let (key, value) = (put.key.clone(), put.value.clone());
-        let pair = Pair { key, value, created, modified, version, lease: put.lease.into() };
+        let pair = KeyValuePair { key, value, created, modified, version, lease: put.lease.into() };
         let previous = next.pairs.insert(put.key.clone(), pair.clone());
         next.events.push(Event { pair, deleted: false, previous: previous.clone() });
-        Ok(Body::Put { previous: previous.filter(|_| put.previous) })
+        Ok(ResponseBody::Put { previous: previous.filter(|_| put.previous) })
     }
 
-    fn delete(&self, next: &mut State, delete: &Delete) -> Body {
+    fn delete(&self, next: &mut State, delete: &Delete) -> ResponseBody {
         let gone = self.remove(next, |pair| delete.range.contains(&pair.key));
-        Body::Deleted { count: gone.len() as u64, previous: if delete.previous { gone } else { Vec::new() } }
+        ResponseBody::Deleted {
+            count: gone.len() as u64,
+            previous: if delete.previous { gone } else { Vec::new() },
+        }
     }
 
-    fn remove(&self, next: &mut State, is_meant: impl Fn(&Pair) -> bool) -> Vec<Pair> {
-        let gone: Vec<Pair> = next.pairs.values().filter(|pair| is_meant(pair)).cloned().collect();
+    fn remove(&self, next: &mut State, is_meant: impl Fn(&KeyValuePair) -> bool) -> Vec<KeyValuePair> {
+        let gone: Vec<KeyValuePair> = next.pairs.values().filter(|pair| is_meant(pair)).cloned().collect();
         for old in &gone {
             next.pairs.remove(&old.key);
-            let pair = Pair { key: old.key.clone(), modified: self.revision().next(), ..Pair::default() };
+            let pair = KeyValuePair {
+                key: old.key.clone(),
+                modified: self.revision().next(),
+                ..KeyValuePair::default()
+            };
             next.events.push(Event { pair, deleted: true, previous: Some(old.clone()) });
         }
         gone
     }
 
-    fn range(&self, newest: &State, range: &Range) -> Result<Body, Error> {
+    fn range(&self, newest: &State, range: &RangeQuery) -> Result<ResponseBody, Error> {
         let state = match range.revision.cast_unsigned() {
             0 => newest,
             revision if revision < self.compacted.0 => return Err(Error::Compacted),
             revision => self.states.get(revision as usize).ok_or(Error::FutureRevision)?,
         };
-        let mut pairs: Vec<Pair> =
+        let mut pairs: Vec<KeyValuePair> =
             state.pairs.values().filter(|pair| range.range.contains(&pair.key)).cloned().collect();
         let count = pairs.len();
         if range.limit > 0 {
             pairs.truncate(range.limit as usize);
         }
-        Ok(Body::Range { more: pairs.len() < count, pairs, count: count as u64 })
+        Ok(ResponseBody::Range { more: pairs.len() < count, pairs, count: count as u64 })
     }
 
-    fn txn(&self, next: &mut State, txn: &Txn) -> Result<Body, Error> {
+    fn txn(&self, next: &mut State, txn: &Txn) -> Result<ResponseBody, Error> {
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
         let mut answers = Vec::new();
         for operation in if succeeded { &txn.then } else { &txn.otherwise } {
             let body = match operation {
-                Operation::Put(put) => self.put(next, put)?,
-                Operation::Delete(delete) => self.delete(next, delete),
-                Operation::Range(range) => self.range(next, range)?,
-                Operation::Txn(txn) => self.txn(next, txn)?,
+                TxnOperation::Put(put) => self.put(next, put)?,
+                TxnOperation::Delete(delete) => self.delete(next, delete),
+                TxnOperation::Range(range) => self.range(next, range)?,
+                TxnOperation::Txn(txn) => self.txn(next, txn)?,
             };
             let revision = if next.events.is_empty() { self.revision() } else { self.revision().next() };
-            answers.push(KvAnswer { revision, body });
+            answers.push(KvResponse { revision, body });
         }
-        Ok(Body::Txn { succeeded, answers })
+        Ok(ResponseBody::Txn { succeeded, answers })
     }
 
     /// Tests a condition on a single key against the state before the command.
-    fn holds(&self, compare: &Compare) -> bool {
+    fn holds(&self, compare: &TxnCondition) -> bool {
         let pair = self.get(&compare.range.key).cloned().unwrap_or_default();
         let order = match &compare.expected {
-            Expected::Value(_) if pair.version == 0 => return false,
-            Expected::Value(value) => pair.value.cmp(value),
-            Expected::Version(number) => pair.version.cast_signed().cmp(number),
-            Expected::Created(number) => pair.created.0.cast_signed().cmp(number),
-            Expected::Modified(number) => pair.modified.0.cast_signed().cmp(number),
-            Expected::Lease(number) => pair.lease.0.cast_signed().cmp(number),
+            ExpectedValue::Value(_) if pair.version == 0 => return false,
+            ExpectedValue::Value(value) => pair.value.cmp(value),
+            ExpectedValue::Version(number) => pair.version.cast_signed().cmp(number),
+            ExpectedValue::Created(number) => pair.created.0.cast_signed().cmp(number),
+            ExpectedValue::Modified(number) => pair.modified.0.cast_signed().cmp(number),
+            ExpectedValue::Lease(number) => pair.lease.0.cast_signed().cmp(number),
         };
         match compare.result {
-            Comparison::Equal => order.is_eq(),
-            Comparison::NotEqual => order.is_ne(),
-            Comparison::Less => order.is_lt(),
-            Comparison::Greater => order.is_gt(),
+            ComparisonOp::Equal => order.is_eq(),
+            ComparisonOp::NotEqual => order.is_ne(),
+            ComparisonOp::Less => order.is_lt(),
+            ComparisonOp::Greater => order.is_gt(),
         }
     }
 }

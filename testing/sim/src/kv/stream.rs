@@ -11,7 +11,10 @@ use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
 
 use z4_env::{Rng, SeededRng};
-use z4_kv::{Body, Event, Events, Notice, NoticeKind, Question, Revision, Watch, Watchers};
+use z4_kv::{
+    Event, ReadRequest, ResponseBody, Revision, RevisionEvents, WatchNotice, WatchNoticeKind, WatchRequest,
+    Watchers,
+};
 use z4_multiraft::{FeedCursor, FeedUpdate};
 
 use super::draw::Draw;
@@ -31,7 +34,7 @@ const CALM_TIMEOUT: u32 = 20;
 #[derive(Default)]
 pub(super) struct Stream {
     /// The watchers by their ids. `start` is the next revision that a watcher needs.
-    watches: BTreeMap<i64, Watch>,
+    watches: BTreeMap<i64, WatchRequest>,
     last_id: i64,
     connection: Option<Connection>,
     /// For how many more steps the client does not read.
@@ -97,7 +100,7 @@ impl Stream {
         let Some(mut notices) = connection.receive(host, reached)? else { return Ok(()) };
         if self.watches.len() < WATCHERS {
             self.last_id += 1;
-            let watch = Watch { id: self.last_id, ..draw.watch() };
+            let watch = WatchRequest { id: self.last_id, ..draw.watch() };
             self.watches.insert(watch.id, watch.clone());
             notices.push(connection.watchers.create(watch));
         }
@@ -108,7 +111,7 @@ impl Stream {
         } else if draw.rng.chance(1, 20)
             && let Some(all) = connection.watchers.progress()
         {
-            notices.extend(self.watches.keys().map(|id| Notice { id: *id, ..all.clone() }));
+            notices.extend(self.watches.keys().map(|id| WatchNotice { id: *id, ..all.clone() }));
         }
         self.connection = Some(connection);
         notices.into_iter().try_for_each(|notice| self.check(notice, draw.model, reached))
@@ -135,20 +138,22 @@ impl Stream {
         Ok(())
     }
 
-    fn check(&mut self, notice: Notice, model: &Model, reached: &mut Reached) -> Checked {
+    fn check(&mut self, notice: WatchNotice, model: &Model, reached: &mut Reached) -> Checked {
         let unexpected = || Violation::new("KV-WATCH", format!("a client did not expect {notice:?}"));
         let watch = self.watches.get_mut(&notice.id).ok_or_else(unexpected)?;
         match &notice.kind {
-            NoticeKind::Created if watch.start == 0 => watch.start = notice.revision.next().0.cast_signed(),
-            NoticeKind::Created => {}
-            NoticeKind::Events(events) => {
+            WatchNoticeKind::Created if watch.start == 0 => {
+                watch.start = notice.revision.next().0.cast_signed()
+            }
+            WatchNoticeKind::Created => {}
+            WatchNoticeKind::Events(events) => {
                 advance(watch, events.last().ok_or_else(unexpected)?.pair.modified, events, model)?;
             }
-            NoticeKind::Progress => {
+            WatchNoticeKind::Progress => {
                 advance(watch, notice.revision, &[], model)?;
                 reached.reach("kv progress reported");
             }
-            NoticeKind::Compacted(oldest) if next(watch) < *oldest && *oldest <= model.compacted => {
+            WatchNoticeKind::Compacted(oldest) if next(watch) < *oldest && *oldest <= model.compacted => {
                 self.watches.remove(&notice.id);
                 reached.reach("kv watcher overtaken by compaction");
             }
@@ -164,7 +169,7 @@ impl Connection {
         &mut self,
         host: &mut Host<'_>,
         reached: &mut Reached,
-    ) -> Result<Option<Vec<Notice>>, Violation> {
+    ) -> Result<Option<Vec<WatchNotice>>, Violation> {
         let (mut notices, mut has_missed) = (Vec::new(), std::mem::take(&mut self.has_overflowed));
         while !has_missed
             && let Poll::Ready(news) = self.place.poll_next(&mut Context::from_waker(Waker::noop()))
@@ -177,7 +182,8 @@ impl Connection {
                 }
                 Some(FeedUpdate::Events { events, .. }) => {
                     for bytes in events.iter() {
-                        let events = Events::decode(bytes).expect("the store can read its own events");
+                        let events =
+                            RevisionEvents::decode(bytes).expect("the store can read its own events");
                         notices.extend(self.watchers.notify(&events));
                     }
                 }
@@ -200,12 +206,12 @@ impl Connection {
         host: &mut Host<'_>,
         rng: &mut SeededRng,
         reached: &mut Reached,
-    ) -> Result<Vec<Notice>, Violation> {
+    ) -> Result<Vec<WatchNotice>, Violation> {
         let Some(question) = self.watchers.missing(1 + rng.below(HISTORY_CHANGES_MAX)) else {
             return Ok(Vec::new());
         };
         let Some(answer) = host.ask(&question)? else { return Ok(Vec::new()) };
-        let Ok(Body::History(history)) = decode(&answer).map(|answer| answer.body) else {
+        let Ok(ResponseBody::History(history)) = decode(&answer).map(|answer| answer.body) else {
             return Err(Violation::new("KV-WATCH", format!("{question:?} returned {:?}", decode(&answer))));
         };
         if !history.events.is_empty() {
@@ -217,18 +223,18 @@ impl Connection {
 
 /// Skips all events that the replica has had so far. Returns its revision, or None if it cannot be read.
 fn skip_to_present(place: &mut FeedCursor, host: &mut Host<'_>) -> Result<Option<Revision>, Violation> {
-    let Some(answer) = host.ask(&Question::Status)? else { return Ok(None) };
+    let Some(answer) = host.ask(&ReadRequest::Status)? else { return Ok(None) };
     place.skip_to(answer.index);
     Ok(Some(decode(&answer).expect("there is always a status").revision))
 }
 
 /// Returns the next revision that a watcher needs.
-fn next(watch: &Watch) -> Revision {
+fn next(watch: &WatchRequest) -> Revision {
     Revision(watch.start.cast_unsigned())
 }
 
 /// Checks that `events` are all that a watcher has to get up to the revision `last`, and moves the watcher there.
-fn advance(watch: &mut Watch, last: Revision, events: &[Event], model: &Model) -> Checked {
+fn advance(watch: &mut WatchRequest, last: Revision, events: &[Event], model: &Model) -> Checked {
     let is_possible = next(watch) <= last.next() && last <= model.revision();
     ensure!(
         is_possible,

@@ -5,8 +5,8 @@
 //!   delivery, or in a read.
 
 use z4_task_shard::Delivery;
-use z4_tasks::command::{Due, Settlement, Verdict};
-use z4_tasks::outcome::{Refusal, Settled};
+use z4_tasks::command::{DueTime, LeaseVerdict, Settlement};
+use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_types::{DurationMs, Millis};
 
 use super::{End, Lease, Model, first_due, read_tag};
@@ -86,7 +86,7 @@ impl Model {
         ensure!(!task.dead, "P4", "task {id} was delivered although it is dead");
         ensure!(now >= pick.due, "P2", "task {id} was delivered at {now} but is due at {}", pick.due);
         let first_due = first_due(&wanted.task, id);
-        let is_dated = matches!(wanted.task.due, Due::At(_));
+        let is_dated = matches!(wanted.task.due, DueTime::At(_));
         ensure!(
             now >= first_due || timeless && (!is_dated || pick.deliveries > 1),
             "P2",
@@ -177,7 +177,7 @@ impl Model {
     pub fn settled(
         &mut self,
         settlement: &Settlement,
-        answer: &Result<Settled, Refusal>,
+        answer: &Result<SettleResult, CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         let Settlement { id, token, verdict, .. } = settlement;
@@ -191,9 +191,9 @@ impl Model {
         let current = task.lease.as_mut().filter(|lease| lease.token == *token);
         let settled = match answer {
             Ok(settled) => settled,
-            Err(Refusal::NotFound(_)) => return self.absent(*id, latest, reached),
+            Err(CommandRefusal::NotFound(_)) => return self.absent(*id, latest, reached),
             Err(refusal) => {
-                let lost = matches!(refusal, Refusal::LeaseLost { .. });
+                let lost = matches!(refusal, CommandRefusal::LeaseLost { .. });
                 ensure!(lost, "T1", "task {id}: wrong answer to {verdict:?}: {refusal}");
                 reached.reach("stale settlement refused");
                 if let Some(lease) = current {
@@ -217,7 +217,8 @@ impl Model {
                 ),
             ));
         };
-        let is_late_ack = !lease.is_settled && matches!(verdict, Verdict::Ack | Verdict::AckWith { .. });
+        let is_late_ack =
+            !lease.is_settled && matches!(verdict, LeaseVerdict::Ack | LeaseVerdict::AckWith { .. });
         ensure!(
             !lease.over || is_late_ack,
             "P3",
@@ -230,15 +231,15 @@ impl Model {
             "task {id}: {verdict:?} was accepted, but the task has ended: {:?}",
             task.end
         );
-        lease.is_settled = !matches!(settled, Settled::Extended(_));
+        lease.is_settled = !matches!(settled, SettleResult::Extended(_));
         let attempts_left = task.failures + 1 < task.max_attempts;
         match (verdict, settled) {
-            (Verdict::Ack | Verdict::AckWith { .. }, Settled::Acked) => {
+            (LeaseVerdict::Ack | LeaseVerdict::AckWith { .. }, SettleResult::Acked) => {
                 self.acks.sure += 1;
                 // A late ack also counts for a task that has died of its lease.
                 (lease.over, task.end, task.dead) = (true, Some(End::Acked), false);
             }
-            (Verdict::Nack { .. }, Settled::Retried(at)) => {
+            (LeaseVerdict::Nack { .. }, SettleResult::Retried(at)) => {
                 self.nacks.sure += 1;
                 ensure!(
                     attempts_left,
@@ -248,7 +249,7 @@ impl Model {
                 );
                 (lease.over, lease.counted, task.due) = (true, Some(true), Some(*at));
             }
-            (Verdict::Nack { .. }, Settled::Dead) => {
+            (LeaseVerdict::Nack { .. }, SettleResult::Dead) => {
                 self.nacks.sure += 1;
                 ensure!(
                     !attempts_left,
@@ -260,7 +261,7 @@ impl Model {
                 task.expires_at = None;
                 reached.reach("task dead");
             }
-            (Verdict::Release { delay }, Settled::Released(at)) => {
+            (LeaseVerdict::Release { delay }, SettleResult::Released(at)) => {
                 ensure!(
                     delay.0 > 0 || timeless || task.due.is_none_or(|due| due == *at),
                     "P11",
@@ -269,9 +270,10 @@ impl Model {
                 );
                 (lease.over, lease.counted, task.due) = (true, Some(false), Some(*at));
             }
-            (Verdict::Extend { .. } | Verdict::ExtendWith { .. }, Settled::Extended(until)) => {
-                lease.until = *until
-            }
+            (
+                LeaseVerdict::Extend { .. } | LeaseVerdict::ExtendWith { .. },
+                SettleResult::Extended(until),
+            ) => lease.until = *until,
             _ => {
                 return Err(Violation::new(
                     "P3",
@@ -286,21 +288,23 @@ impl Model {
     pub fn settle_unknown(&mut self, settlement: &Settlement) {
         let Settlement { id, token, verdict, .. } = settlement;
         match verdict {
-            Verdict::AckIfLeased | Verdict::Withhold { .. } => {
+            LeaseVerdict::AckIfLeased | LeaseVerdict::Withhold { .. } => {
                 unreachable!("no consumer of this workload sends these")
             }
-            Verdict::Ack | Verdict::AckWith { .. } | Verdict::AckThen { .. } => self.acks.unknown += 1,
-            Verdict::Nack { .. } | Verdict::NackDead { .. } => self.nacks.unknown += 1,
-            Verdict::Release { .. }
-            | Verdict::Unsent
-            | Verdict::Lost
-            | Verdict::Overdue
-            | Verdict::Silent
-            | Verdict::Renew { .. }
-            | Verdict::Spare { .. }
-            | Verdict::Alone { .. }
-            | Verdict::Extend { .. }
-            | Verdict::ExtendWith { .. } => {}
+            LeaseVerdict::Ack | LeaseVerdict::AckWith { .. } | LeaseVerdict::AckThen { .. } => {
+                self.acks.unknown += 1
+            }
+            LeaseVerdict::Nack { .. } | LeaseVerdict::NackDead { .. } => self.nacks.unknown += 1,
+            LeaseVerdict::Release { .. }
+            | LeaseVerdict::Unsent
+            | LeaseVerdict::Lost
+            | LeaseVerdict::Overdue
+            | LeaseVerdict::Silent
+            | LeaseVerdict::Renew { .. }
+            | LeaseVerdict::Spare { .. }
+            | LeaseVerdict::Alone { .. }
+            | LeaseVerdict::Extend { .. }
+            | LeaseVerdict::ExtendWith { .. } => {}
         }
         let Some(task) = self.tasks.get_mut(id) else { return };
         let Some(lease) = task.lease.as_mut().filter(|lease| lease.token == *token && !lease.is_settled)
@@ -309,14 +313,16 @@ impl Model {
         };
         if lease.over {
             // Only an ack can come late.
-            task.maybe_acked |= matches!(verdict, Verdict::Ack | Verdict::AckWith { .. });
+            task.maybe_acked |= matches!(verdict, LeaseVerdict::Ack | LeaseVerdict::AckWith { .. });
             return;
         }
         lease.sure = false;
         match verdict {
-            Verdict::Ack | Verdict::AckWith { .. } => task.maybe_acked = true,
+            LeaseVerdict::Ack | LeaseVerdict::AckWith { .. } => task.maybe_acked = true,
             // The task may have a new due time, or may be dead.
-            Verdict::Nack { .. } | Verdict::NackDead { .. } | Verdict::Release { .. } => task.due = None,
+            LeaseVerdict::Nack { .. } | LeaseVerdict::NackDead { .. } | LeaseVerdict::Release { .. } => {
+                task.due = None
+            }
             // Only the host itself sends the other verdicts.
             _ => {}
         }

@@ -1,8 +1,8 @@
 //! Connects the full-API queues (see [`crate::full_api`]) to the simulation of one host.
 
 use z4_env::{Clock, SeededRng};
-use z4_host::Permit;
-use z4_task_shard::Write;
+use z4_host::MemoryPermit;
+use z4_task_shard::WriteRequest;
 use z4_types::{Millis, ShardId};
 
 use super::{Checked, Violation, World, ensure};
@@ -30,12 +30,12 @@ impl Hosts for One<'_> {
         Some(0)
     }
 
-    fn permit(&mut self, _host: usize, bytes: usize, freeing: bool) -> Option<Permit> {
+    fn permit(&mut self, _host: usize, bytes: usize, freeing: bool) -> Option<MemoryPermit> {
         let budget = &self.shell.budget;
         if freeing { budget.take_freeing(bytes) } else { budget.take(bytes) }
     }
 
-    fn write(&mut self, _host: usize, shard: ShardId, write: Write) -> bool {
+    fn write(&mut self, _host: usize, shard: ShardId, write: WriteRequest) -> bool {
         self.shell.write(shard, write);
         true
     }

@@ -8,7 +8,7 @@ use z4_task_shard::{Delivery, ViewRows};
 use z4_tasks::ListFilter;
 use z4_types::{DurationMs, Millis, ShardId};
 
-use super::{Checked, Error, Settled, Violation, World, ensure};
+use super::{Checked, Error, SettleResult, Violation, World, ensure};
 use crate::client::{Held, Message, Waiting};
 use crate::full_api::FullApi;
 
@@ -76,10 +76,10 @@ impl World {
                         for (settlement, answer) in asked.iter().zip(&answers) {
                             self.model.settled(settlement, answer, &mut self.reached)?;
                             let full = self.shell.as_ref().is_some_and(|shell| shell.is_nearly_full());
-                            if full && *answer == Ok(Settled::Acked) {
+                            if full && *answer == Ok(SettleResult::Acked) {
                                 self.reached.reach("ack while the disk is full");
                             }
-                            if let Ok(Settled::Extended(_)) = answer {
+                            if let Ok(SettleResult::Extended(_)) = answer {
                                 self.clients.held.push(Held { id: settlement.id, token: settlement.token });
                             }
                         }

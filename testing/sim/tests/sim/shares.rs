@@ -12,8 +12,8 @@ use z4_sim::calls::create_tasks;
 use z4_sim::checks::Digests;
 use z4_sim::shell::Shell;
 use z4_sim::swarm::Swarm;
-use z4_task_shard::{ConsumerId, Deliver, Delivery, TaskProposal, Terms, Write};
-use z4_tasks::command::{Command, NewTask, SetGroup, Settlement, Verdict};
+use z4_task_shard::{ConsumerId, ConsumerOptions, Delivery, DeliverySink, TaskProposal, WriteRequest};
+use z4_tasks::command::{Command, LeaseVerdict, NewTask, SetGroup, Settlement};
 use z4_tasks::{GroupFields, GroupPatch, GroupSettings, encode_create};
 use z4_types::{DurationMs, Millis, QueueName, ShardId};
 
@@ -34,7 +34,7 @@ struct Inbox(Arc<Mutex<Vec<(ConsumerId, Delivery)>>>);
 
 struct Sink(ConsumerId, Inbox);
 
-impl Deliver for Sink {
+impl DeliverySink for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         let named = tasks.into_iter().map(|task| (self.0, task));
         self.1.0.lock().extend(named);
@@ -88,7 +88,7 @@ impl Rig {
         let permit = self.shell.budget.take(1_000).expect("room");
         let reply = Box::new(|answer: Result<_, Error>| assert!(answer.is_ok()));
         let proposal = TaskProposal::new(&Command::SetGroup(set), reply, Some(Arc::new(permit)));
-        self.shell.write(self.shard, Write::Propose(proposal));
+        self.shell.write(self.shard, WriteRequest::Propose(proposal));
         self.rest();
     }
 
@@ -117,9 +117,9 @@ impl Rig {
             let (queue, name, lease) = (self.queue.clone(), "c".to_owned(), DurationMs(3_600_000));
             self.shell.write(
                 self.shard,
-                Write::Open { consumer, queue, name, lease, terms: Terms::default(), sink },
+                WriteRequest::Open { consumer, queue, name, lease, terms: ConsumerOptions::default(), sink },
             );
-            self.shell.write(self.shard, Write::Credit { consumer, tasks: AT_A_TIME, bytes: 1 << 30 });
+            self.shell.write(self.shard, WriteRequest::Credit { consumer, tasks: AT_A_TIME, bytes: 1 << 30 });
         }
     }
 
@@ -132,13 +132,13 @@ impl Rig {
         let mut acks = Vec::new();
         for (consumer, task) in tasks {
             groups.push(task.body.group.expect("all have one").into());
-            acks.push(Settlement::new(task.pick.id, task.pick.token, Verdict::Ack));
-            self.shell.write(self.shard, Write::Credit { consumer, tasks: 1, bytes: 1_000 });
+            acks.push(Settlement::new(task.pick.id, task.pick.token, LeaseVerdict::Ack));
+            self.shell.write(self.shard, WriteRequest::Credit { consumer, tasks: 1, bytes: 1_000 });
         }
         let permit = self.shell.budget.take(64 * acks.len()).expect("room");
         let reply = Box::new(|answer: Result<_, Error>| assert!(answer.is_ok()));
         let proposal = TaskProposal::new(&Command::Settle(acks), reply, Some(Arc::new(permit)));
-        self.shell.write(self.shard, Write::Propose(proposal));
+        self.shell.write(self.shard, WriteRequest::Propose(proposal));
         groups
     }
 

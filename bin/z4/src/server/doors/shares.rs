@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use z4_client::{Client, ListTasks, NewTask, NewUser, QueuePatch, UserRole, WatchEvents};
-use z4_host::{Config, Held, Host, Pauses, PoolKind, Purpose};
+use z4_host::{ClaimPurpose, Config, Host, PoolKind, PoolPermit, RetryBackoff};
 use z4_net::{ClientTls, ClusterSecret, Listener, RemotePeer, SecretSource, TlsIdentity};
 use z4_proto::etcd::watch_client::WatchClient;
 use z4_proto::etcd::watch_request::RequestUnion;
@@ -84,7 +84,7 @@ async fn acks_and_admins_get_through_when_many_users_have_filled_all_pools() {
 
     let _all = Vec::from_iter(PoolKind::ALL.iter().map(|kind| {
         let pool = cluster.hosts[0].service.pool(*kind);
-        let mut held = pool.nothing(z4_host::Claim::NO_USER.to(Purpose::Load));
+        let mut held = pool.nothing(z4_host::PoolClaim::NO_USER.to(ClaimPurpose::Load));
         held.force(pool.size());
         held
     }));
@@ -168,15 +168,17 @@ impl User<'_> {
             }
 
             // These would need an election, a MySQL client with TLS and a receiver, so they are asked below the doors.
-            Waiting => {
-                Ok(self.session.call().pause(&mut Pauses::default(), z4_service::defect("too late")).await?)
-            }
+            Waiting => Ok(self
+                .session
+                .call()
+                .pause(&mut RetryBackoff::default(), z4_service::defect("too late"))
+                .await?),
             SqlPrepared | Webhooks => Ok(self.session.take(kind, 1).map(drop)?),
         }
     }
 
     /// Takes the user's whole share on all hosts, without being refused.
-    fn fill(&self, kind: PoolKind) -> impl Iterator<Item = Held> {
+    fn fill(&self, kind: PoolKind) -> impl Iterator<Item = PoolPermit> {
         self.cluster.hosts.iter().map(move |host| {
             let pool = host.service.pool(kind);
             let mut held = pool.nothing(self.session.claim());
@@ -267,7 +269,7 @@ impl Served {
     async fn start(config: Config, stopping: watch::Receiver<bool>) -> Self {
         let host = Host::start(with_keys(with_tasks(config, 1))).await.expect("starts");
         let service = Service::start(host.handle().clone(), stopping.clone());
-        let doors = super::open(&service, z4_mysql::Config::default(), z4_kv::Retention::default());
+        let doors = super::open(&service, z4_mysql::Config::default(), z4_kv::RevisionRetention::default());
         let listen = async || {
             let listener = Listener::bind("127.0.0.1:0").await.expect("a port");
             (listener.local_addr().expect("is bound").to_string(), listener)

@@ -195,7 +195,7 @@ impl Doors {
         let (stop, stopping) = tokio::sync::watch::channel(false);
         let service = Service::start(host.handle().clone(), stopping);
 
-        let doors = super::open(&service, z4_mysql::Config::default(), z4_kv::Retention::default());
+        let doors = super::open(&service, z4_mysql::Config::default(), z4_kv::RevisionRetention::default());
         let mut pool = DescriptorPool::global();
         doors.port.descriptors().for_each(|files| pool.decode_file_descriptor_set(files).expect("is valid"));
         let served: BTreeSet<String> = doors.port.names().map(str::to_owned).collect();

@@ -1,7 +1,7 @@
 //! What a managed consumer promises: care, revocations, and verdicts that the server accepts.
 
 use super::*;
-use crate::{Attempt, Stop};
+use crate::{Attempt, StopReason};
 
 type Outcome = Result<Vec<u8>, HandlerError>;
 type Runs = mpsc::UnboundedReceiver<(Attempt, tokio::sync::oneshot::Sender<Outcome>)>;
@@ -60,7 +60,7 @@ async fn after_a_reconnect_a_handler_learns_of_its_lost_lease_and_its_result_set
     let tasks = vec![v1::LeasedTask { token: 9, ..leased(1) }];
     send(&session, pull_reply::Message::Tasks(pull_reply::Tasks { tasks })).await;
     refuse(&session, seq, 0, ErrorKind::Conflict, reason::LEASE_LOST).await;
-    assert_eq!(attempt.stopped().await, Stop::LeaseLost);
+    assert_eq!(attempt.stopped().await, StopReason::LeaseLost);
     end.send(Ok("done".into())).expect("it runs");
     assert_eq!(
         next_one(&mut session).await,
@@ -81,7 +81,7 @@ async fn a_late_ack_is_sent_and_counted() {
     let (attempt, end) = runs.recv().await.expect("begins");
     let leases = vec![v1::Revocation { token: 1, reason: v1::RevocationReason::LeaseLost.into() }];
     send(&session, pull_reply::Message::Revoked(pull_reply::Revoked { leases })).await;
-    assert_eq!(attempt.revoked().await, Stop::LeaseLost);
+    assert_eq!(attempt.revoked().await, StopReason::LeaseLost);
     end.send(Ok(Vec::new())).expect("it runs");
     assert!(matches!(next_one(&mut session).await, (1, Pb::Ack(_))));
     assert_eq!(drained(consumer, session).await, Counts { delivered: 1, acked: 1, ..Counts::default() });

@@ -1,11 +1,11 @@
 //! Converts between the registry's types and the messages of the API.
 
-use z4_host::{Learners, Overview, Placement, Role, ShardRecord};
+use z4_host::{ClusterOverview, LearnerRule, PlacementRules, ReplicaRole, ShardRecord};
 use z4_proto::{reason, v1};
 use z4_types::{Failure, HostId};
 
 /// Returns the message for a shard, with its health.
-pub(crate) fn pb_shard(overview: &Overview<'_>, shard: &ShardRecord) -> v1::ShardPlacement {
+pub(crate) fn pb_shard(overview: &ClusterOverview<'_>, shard: &ShardRecord) -> v1::ShardPlacement {
     let health = overview.shard(shard);
     let count = |buckets: usize| u32::try_from(buckets).expect("there are few buckets");
     let replicas = shard.replicas.iter().map(|replica| {
@@ -36,29 +36,29 @@ pub(crate) fn pb_shard(overview: &Overview<'_>, shard: &ShardRecord) -> v1::Shar
     }
 }
 
-pub(crate) fn pb_role(role: Role) -> v1::ReplicaRole {
+pub(crate) fn pb_role(role: ReplicaRole) -> v1::ReplicaRole {
     match role {
-        Role::Voter => v1::ReplicaRole::Voter,
-        Role::Learner => v1::ReplicaRole::Learner,
-        Role::Leaving => v1::ReplicaRole::Leaving,
+        ReplicaRole::Voter => v1::ReplicaRole::Voter,
+        ReplicaRole::Learner => v1::ReplicaRole::Learner,
+        ReplicaRole::Leaving => v1::ReplicaRole::Leaving,
     }
 }
 
 /// Reads a placement. The registry checks whether it makes sense.
-pub(super) fn placement(message: Option<v1::Placement>) -> Result<Placement, Failure> {
+pub(super) fn placement(message: Option<v1::Placement>) -> Result<PlacementRules, Failure> {
     let v1::Placement { voters, spread, required, forbidden, learners, cover, pinned, avoided } =
         message.unwrap_or_default();
     let pin = |(host, role)| match v1::ReplicaRole::try_from(role) {
-        Ok(v1::ReplicaRole::Voter) => Ok((HostId(host), Role::Voter)),
-        Ok(v1::ReplicaRole::Learner) => Ok((HostId(host), Role::Learner)),
+        Ok(v1::ReplicaRole::Voter) => Ok((HostId(host), ReplicaRole::Voter)),
+        Ok(v1::ReplicaRole::Learner) => Ok((HostId(host), ReplicaRole::Learner)),
         _ => Err(Failure::invalid(
             "placement.pinned",
             reason::FIELD_INVALID,
             "a role must be voter or learner",
         )),
     };
-    let group = |(name, v1::placement::Learners { count, tags })| (name, Learners { count, tags });
-    Ok(Placement {
+    let group = |(name, v1::placement::Learners { count, tags })| (name, LearnerRule { count, tags });
+    Ok(PlacementRules {
         voters,
         spread,
         required,
@@ -78,9 +78,9 @@ pub(super) fn host_id(text: String, field: &str) -> Result<HostId, Failure> {
     Ok(HostId(text))
 }
 
-fn pb_placement(placement: Placement) -> v1::Placement {
-    let Placement { voters, spread, required, forbidden, learners, cover, pinned, avoided } = placement;
-    let group = |(name, Learners { count, tags })| (name, v1::placement::Learners { count, tags });
+fn pb_placement(placement: PlacementRules) -> v1::Placement {
+    let PlacementRules { voters, spread, required, forbidden, learners, cover, pinned, avoided } = placement;
+    let group = |(name, LearnerRule { count, tags })| (name, v1::placement::Learners { count, tags });
     v1::Placement {
         voters,
         spread,
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn every_rule_of_a_placement_survives_the_wire() {
-        let rules = Placement::new().voters(5).spread("rack").require("disk", "ssd").forbid("zone", "c");
+        let rules = PlacementRules::new().voters(5).spread("rack").require("disk", "ssd").forbid("zone", "c");
         let rules =
             rules.learners("far", 2, &[("zone", "d")]).cover(&[]).pin("a").pin_learner("b").avoid("c");
         assert_eq!(placement(Some(pb_placement(rules.clone()))).expect("is valid"), rules);

@@ -1,6 +1,6 @@
 //! Converts events, and the requests for them.
 
-use z4_tasks::{Event, EventFilter, EventKind, Position, ResumeToken, Start};
+use z4_tasks::{EventFilter, EventKind, EventPosition, EventStart, ResumeToken, TaskEvent};
 
 use super::{task_id, timestamp};
 use z4_proto::{reason, v1};
@@ -15,14 +15,14 @@ pub(crate) fn resume_token(token: &ResumeToken) -> String {
 ///
 /// # Errors
 /// `Invalid` if the token is damaged or belongs to another queue, or if there are two different starting points.
-pub(crate) fn events_start(queue: &QueueName, token: &str, from: i32) -> Result<Start, Failure> {
+pub(crate) fn events_start(queue: &QueueName, token: &str, from: i32) -> Result<EventStart, Failure> {
     let from = v1::EventsFrom::try_from(from).map_err(|_| {
         let what = format_args!("{from} is not a value of EventsFrom; use EARLIEST or NOW");
         Failure::invalid("from", reason::FIELD_INVALID, what)
     })?;
     match (token, from) {
-        ("", v1::EventsFrom::Now) => Ok(Start::Now),
-        ("", _) => Ok(Start::Earliest),
+        ("", v1::EventsFrom::Now) => Ok(EventStart::Now),
+        ("", _) => Ok(EventStart::Earliest),
         (_, v1::EventsFrom::Unspecified) => {
             let bad = |what: &str| Failure::invalid("resume_token", reason::RESUME_TOKEN_INVALID, what);
             let bytes = z4_types::unhex(token).ok_or_else(|| {
@@ -35,7 +35,7 @@ pub(crate) fn events_start(queue: &QueueName, token: &str, from: i32) -> Result<
                     token.queue
                 )));
             }
-            Ok(Start::At(token.position))
+            Ok(EventStart::At(token.position))
         }
         _ => Err(Failure::invalid(
             "from",
@@ -80,7 +80,7 @@ pub(crate) fn event_type(kind: EventKind) -> v1::EventType {
 }
 
 /// Converts an event. `page` is the position at which the page with this event ended.
-pub(crate) fn pb_event(queue: &QueueName, page: Position, event: Event) -> v1::Event {
+pub(crate) fn pb_event(queue: &QueueName, page: EventPosition, event: TaskEvent) -> v1::Event {
     let token = ResumeToken { queue: queue.clone(), position: page.behind(&event) };
     v1::Event {
         resume_token: resume_token(&token),
@@ -108,8 +108,8 @@ mod tests {
     #[test]
     fn start_positions_and_event_types_are_converted_and_errors_name_the_field() {
         let queue = QueueName::new("mail").expect("valid");
-        assert_eq!(events_start(&queue, "", 0), Ok(Start::Earliest));
-        assert_eq!(events_start(&queue, "", 2), Ok(Start::Now));
+        assert_eq!(events_start(&queue, "", 0), Ok(EventStart::Earliest));
+        assert_eq!(events_start(&queue, "", 2), Ok(EventStart::Now));
         for (token, from) in [("", 3), ("00", 0), ("0", 0), ("zz", 0), ("00", 1)] {
             assert!(events_start(&queue, token, from).is_err(), "{token} {from}");
         }

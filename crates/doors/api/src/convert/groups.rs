@@ -1,7 +1,7 @@
 //! Converts the settings of groups, and the groups themselves.
 
 use z4_tasks::command::SetGroup;
-use z4_tasks::{GroupFields, GroupInfo, GroupPatch, GroupSettings, Invalid};
+use z4_tasks::{GroupFields, GroupInfo, GroupPatch, GroupSettings, InvalidField};
 
 use super::queues::{pb_rate, rate};
 use super::timestamp;
@@ -19,7 +19,7 @@ const PATHS: [(&str, GroupFields); 4] = [
 /// Checks the name of a group and returns it.
 ///
 /// # Errors
-/// `Invalid` if it is empty or too long.
+/// `InvalidField` if it is empty or too long.
 pub(crate) fn group_name(queue: &QueueName, group: &str) -> Result<String, Failure> {
     let nothing = SetGroup { queue: queue.clone(), group: group.to_owned(), patch: GroupPatch::default() };
     nothing.check().map_err(out_of_limits)?;
@@ -30,7 +30,7 @@ pub(crate) fn group_name(queue: &QueueName, group: &str) -> Result<String, Failu
 /// empty.
 ///
 /// # Errors
-/// `Invalid`, which names the wrong field, or the unknown path in the mask.
+/// `InvalidField`, which names the wrong field, or the unknown path in the mask.
 pub(crate) fn set_group(
     queue: QueueName,
     group: &str,
@@ -66,7 +66,7 @@ fn named(path: &str) -> Result<GroupFields, Failure> {
 }
 
 /// Converts the state machine's error about a value beyond its limits, and names the field as the request does.
-fn out_of_limits(Invalid { field, problem }: Invalid) -> Failure {
+fn out_of_limits(InvalidField { field, problem }: InvalidField) -> Failure {
     match field {
         "group" => Failure::invalid("group", reason::FIELD_INVALID, problem),
         field => Failure::invalid(&format!("settings.{field}"), reason::FIELD_INVALID, problem),

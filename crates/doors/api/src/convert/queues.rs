@@ -1,14 +1,17 @@
-//! Converts the settings of queues between messages and [`Settings`].
+//! Converts the settings of queues between messages and [`QueueSettings`].
 //!
 //! The messages are nested, but `z4-tasks` keeps all settings on one level: `groups.weight` is its `group_weight`. The
 //! table [`SETTINGS`] maps the names. It is used for update masks, and to say where a setting comes from. A mask can
 //! name each of the four fields of `groups`; all other messages can only be set as a whole.
 //!
 //! # Not here
-//! - The limits of each field: [`Settings::check`]. Here, its errors only get the field names of the request.
+//! - The limits of each field: [`QueueSettings::check`]. Here, its errors only get the field names of the request.
 
 use z4_tasks::command::{SetMode, SetQueue};
-use z4_tasks::{Breaker, Effective, Fields, Invalid, Patch, Rate, Retention, Settings, check_pattern};
+use z4_tasks::{
+    BreakerSettings, EffectiveSettings, InvalidField, QueueSettings, RateLimit, Retention, SettingFields,
+    SettingsPatch, check_pattern,
+};
 
 use super::{below, duration, pb_duration, pb_retry, retry};
 use z4_proto::{FieldMask, reason, v1};
@@ -16,7 +19,7 @@ use z4_types::queue_settings::{HIDDEN, SEALED_PREFIX, SETTINGS};
 use z4_types::{DurationMs, Failure, Priority, QueueName, TaskState, TaskStates};
 
 /// The default settings of a circuit breaker.
-const BREAKER_DEFAULT: Breaker = Breaker {
+const BREAKER_DEFAULT: BreakerSettings = BreakerSettings {
     deliveries: 20,
     failure_percent: 95,
     window: DurationMs::from_secs(60),
@@ -28,21 +31,21 @@ const BREAKER_DEFAULT: Breaker = Breaker {
 const BILLIONTHS_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// Returns each setting of a queue: the path that an update mask uses for it, and its field in `z4-tasks`.
-fn all_paths() -> impl Iterator<Item = (&'static str, Fields)> {
-    SETTINGS
-        .iter()
-        .map(|setting| (setting.path, Fields::named(setting.name).expect("z4-tasks has every setting")))
+fn all_paths() -> impl Iterator<Item = (&'static str, SettingFields)> {
+    SETTINGS.iter().map(|setting| {
+        (setting.path, SettingFields::named(setting.name).expect("z4-tasks has every setting"))
+    })
 }
 
 /// Returns the path of a field in `QueueSettings`.
-pub(crate) fn field_path(field: Fields) -> &'static str {
+pub(crate) fn field_path(field: SettingFields) -> &'static str {
     all_paths().find(|(_, known)| *known == field).map_or("", |(path, _)| path)
 }
 
 /// Parses an etag. An empty text means that there is none.
 ///
 /// # Errors
-/// `Invalid` if it cannot come from this server.
+/// `InvalidField` if it cannot come from this server.
 pub(crate) fn etag(text: &str) -> Result<Option<u64>, Failure> {
     if text.is_empty() {
         return Ok(None);
@@ -60,7 +63,7 @@ pub(crate) fn etag(text: &str) -> Result<Option<u64>, Failure> {
 /// Converts the task states that a purge should delete. An empty list means waiting tasks.
 ///
 /// # Errors
-/// `Invalid` if a state is unknown.
+/// `InvalidField` if a state is unknown.
 pub(crate) fn purge_states(states: &[i32]) -> Result<TaskStates, Failure> {
     use v1::PurgeState as Pb;
 
@@ -84,12 +87,12 @@ pub(crate) fn purge_states(states: &[i32]) -> Result<TaskStates, Failure> {
 /// Returns the command that creates or changes a queue, after checking it.
 ///
 /// # Errors
-/// `Invalid`, which names the wrong field.
+/// `InvalidField`, which names the wrong field.
 pub(crate) fn set_queue(
     queue: QueueName,
     mode: SetMode,
     etag: Option<u64>,
-    patch: Patch,
+    patch: SettingsPatch,
 ) -> Result<SetQueue, Failure> {
     let set = SetQueue { queue, mode, etag, patch };
     set.check().map_err(out_of_limits)?;
@@ -100,28 +103,31 @@ pub(crate) fn set_queue(
 /// set if `mask` is empty.
 ///
 /// # Errors
-/// `Invalid`, which names the wrong field, or the unknown path in the mask.
-pub(crate) fn patch(settings: Option<v1::QueueSettings>, mask: Option<&FieldMask>) -> Result<Patch, Failure> {
+/// `InvalidField`, which names the wrong field, or the unknown path in the mask.
+pub(crate) fn patch(
+    settings: Option<v1::QueueSettings>,
+    mask: Option<&FieldMask>,
+) -> Result<SettingsPatch, Failure> {
     let mut set = self::settings(settings.unwrap_or_default())?;
     let paths = mask.map_or(&[][..], |mask| &mask.paths);
     if paths.is_empty() {
-        return Ok(Patch { set, clear: Fields::default() });
+        return Ok(SettingsPatch { set, clear: SettingFields::default() });
     }
-    let mut clear = Fields::default();
+    let mut clear = SettingFields::default();
     for path in paths {
         clear = clear.union(named(path)?);
     }
     let others = all_paths().filter(|(_, field)| !clear.contains(*field));
-    let others = others.fold(Fields::default(), |all, (_, field)| all.union(field));
-    set.patch(&Patch { set: Settings::default(), clear: others });
-    Ok(Patch { set, clear })
+    let others = others.fold(SettingFields::default(), |all, (_, field)| all.union(field));
+    set.patch(&SettingsPatch { set: QueueSettings::default(), clear: others });
+    Ok(SettingsPatch { set, clear })
 }
 
 /// Returns the settings that a path in an update mask stands for.
-fn named(path: &str) -> Result<Fields, Failure> {
+fn named(path: &str) -> Result<SettingFields, Failure> {
     let below = |prefix: &str| {
         let fields = all_paths().filter(|(known, _)| prefix.is_empty() || known.starts_with(prefix));
-        fields.fold(Fields::default(), |all, (_, field)| all.union(field))
+        fields.fold(SettingFields::default(), |all, (_, field)| all.union(field))
     };
     match path {
         "*" => return Ok(below("")),
@@ -146,8 +152,8 @@ fn named(path: &str) -> Result<Fields, Failure> {
 /// Converts a policy, which is a pattern with its settings, after checking it.
 ///
 /// # Errors
-/// `Invalid`, which names the wrong field.
-pub(crate) fn policy(pb: Option<v1::Policy>) -> Result<(String, Settings), Failure> {
+/// `InvalidField`, which names the wrong field.
+pub(crate) fn policy(pb: Option<v1::Policy>) -> Result<(String, QueueSettings), Failure> {
     let Some(v1::Policy { pattern, settings }) = pb else {
         let what = "is missing; set a pattern, and the settings for queues that match it";
         return Err(Failure::invalid("policy", reason::FIELD_MISSING, what));
@@ -157,7 +163,7 @@ pub(crate) fn policy(pb: Option<v1::Policy>) -> Result<(String, Settings), Failu
         below_policy(Failure::invalid(invalid.field, reason::FIELD_INVALID, invalid.problem))
     })?;
     let settings = self::settings(settings.unwrap_or_default()).map_err(below_policy)?;
-    if settings.fields() == Fields::default() {
+    if settings.fields() == SettingFields::default() {
         let what = "has no settings; add at least one, or delete the policy";
         return Err(below_policy(Failure::invalid("settings", reason::FIELD_MISSING, what)));
     }
@@ -166,19 +172,19 @@ pub(crate) fn policy(pb: Option<v1::Policy>) -> Result<(String, Settings), Failu
 }
 
 /// Converts a policy to a message of the API.
-pub(crate) fn pb_policy(pattern: String, settings: &Settings) -> v1::Policy {
+pub(crate) fn pb_policy(pattern: String, settings: &QueueSettings) -> v1::Policy {
     v1::Policy { pattern, settings: Some(pb_settings(settings)) }
 }
 
 /// Converts settings. Their limits are checked later, with the command.
 ///
 /// # Errors
-/// `Invalid`, which names the wrong field within `settings`.
-pub(crate) fn settings(pb: v1::QueueSettings) -> Result<Settings, Failure> {
+/// `InvalidField`, which names the wrong field within `settings`.
+pub(crate) fn settings(pb: v1::QueueSettings) -> Result<QueueSettings, Failure> {
     convert(pb).map_err(below("settings"))
 }
 
-fn convert(pb: v1::QueueSettings) -> Result<Settings, Failure> {
+fn convert(pb: v1::QueueSettings) -> Result<QueueSettings, Failure> {
     let groups = pb.groups.unwrap_or_default();
     let span = |span: Option<_>, field| span.map(|span| duration(span, field)).transpose();
     let priority = |number: u32| {
@@ -187,7 +193,7 @@ fn convert(pb: v1::QueueSettings) -> Result<Settings, Failure> {
             Failure::invalid("default_priority", reason::FIELD_INVALID, what)
         })
     };
-    Ok(Settings {
+    Ok(QueueSettings {
         lease_duration: span(pb.lease_duration, "lease_duration")?,
         retry: pb.retry.map(retry).transpose()?,
         max_attempts: pb.max_attempts,
@@ -231,7 +237,7 @@ fn retention(pb: v1::Retention) -> Result<Retention, Failure> {
     Ok(Retention { age, count: pb.count })
 }
 
-pub(super) fn rate(pb: v1::Rate, field: &'static str) -> Result<Rate, Failure> {
+pub(super) fn rate(pb: v1::Rate, field: &'static str) -> Result<RateLimit, Failure> {
     // Rounded down, because the rate may be a limit that somebody else has set. The small addition makes up for
     // the inexact double.
     let billionths = (pb.per_second * 1e9 + 1e-3).floor();
@@ -244,13 +250,13 @@ pub(super) fn rate(pb: v1::Rate, field: &'static str) -> Result<Rate, Failure> {
     }
     let billionths = billionths as u64;
     let second = u32::try_from(billionths.div_ceil(1_000_000_000)).unwrap_or(u32::MAX);
-    Ok(Rate { billionths, burst: pb.burst.unwrap_or(second) })
+    Ok(RateLimit { billionths, burst: pb.burst.unwrap_or(second) })
 }
 
-fn breaker(pb: v1::Breaker) -> Result<Breaker, Failure> {
+fn breaker(pb: v1::Breaker) -> Result<BreakerSettings, Failure> {
     let span = |span: Option<_>, field, usual| span.map_or(Ok(usual), |span| duration(span, field));
     let usual = BREAKER_DEFAULT;
-    Ok(Breaker {
+    Ok(BreakerSettings {
         deliveries: pb.min_deliveries.unwrap_or(usual.deliveries),
         failure_percent: pb
             .failure_percent
@@ -261,7 +267,7 @@ fn breaker(pb: v1::Breaker) -> Result<Breaker, Failure> {
 }
 
 /// Converts the state machine's error about a value beyond its limits, and names the field as the request does.
-fn out_of_limits(Invalid { field, problem }: Invalid) -> Failure {
+fn out_of_limits(InvalidField { field, problem }: InvalidField) -> Failure {
     let field = match field {
         "etag" => return Failure::invalid("etag", reason::FIELD_INVALID, problem),
         "non_retryable" => "non_retryable_reasons".to_owned(),
@@ -276,7 +282,7 @@ fn out_of_limits(Invalid { field, problem }: Invalid) -> Failure {
 }
 
 /// Converts settings to a message of the API.
-pub(crate) fn pb_settings(settings: &Settings) -> v1::QueueSettings {
+pub(crate) fn pb_settings(settings: &QueueSettings) -> v1::QueueSettings {
     // Only the call that has made a secret has it unsealed.
     let shown = |secret: &str| if secret.starts_with(SEALED_PREFIX) { HIDDEN } else { secret }.to_owned();
     let groups = v1::GroupSettings {
@@ -314,9 +320,9 @@ pub(crate) fn pb_settings(settings: &Settings) -> v1::QueueSettings {
 }
 
 /// Converts the settings that apply to a queue. Every field that has a value is set.
-pub(crate) fn pb_effective(effective: &Effective, own: &Settings) -> v1::QueueSettings {
+pub(crate) fn pb_effective(effective: &EffectiveSettings, own: &QueueSettings) -> v1::QueueSettings {
     let reasons = &effective.non_retryable;
-    pb_settings(&Settings {
+    pb_settings(&QueueSettings {
         lease_duration: Some(effective.lease_duration),
         retry: Some(effective.retry),
         max_attempts: Some(effective.max_attempts),
@@ -348,11 +354,11 @@ fn pb_retention(retention: Retention) -> v1::Retention {
     v1::Retention { age: Some(pb_duration(retention.age)), count: retention.count }
 }
 
-pub(super) fn pb_rate(rate: Rate) -> v1::Rate {
+pub(super) fn pb_rate(rate: RateLimit) -> v1::Rate {
     v1::Rate { per_second: rate.billionths as f64 / 1e9, burst: Some(rate.burst) }
 }
 
-fn pb_breaker(breaker: Breaker) -> v1::Breaker {
+fn pb_breaker(breaker: BreakerSettings) -> v1::Breaker {
     v1::Breaker {
         min_deliveries: Some(breaker.deliveries),
         failure_percent: Some(breaker.failure_percent.into()),
@@ -413,21 +419,25 @@ mod tests {
     #[test]
     fn settings_can_be_converted_both_ways_and_missing_parts_get_defaults() {
         let first = settings(full()).expect("fine");
-        assert_eq!(first.fields(), Fields::ALL);
-        assert_eq!(first.rate, Some(Rate { billionths: 500_000_000, burst: 1 }));
-        assert_eq!(first.group_rate, Some(Rate { billionths: 2_250_000_000, burst: 7 }));
+        assert_eq!(first.fields(), SettingFields::ALL);
+        assert_eq!(first.rate, Some(RateLimit { billionths: 500_000_000, burst: 1 }));
+        assert_eq!(first.group_rate, Some(RateLimit { billionths: 2_250_000_000, burst: 7 }));
         assert_eq!(first.breaker, Some(BREAKER_DEFAULT));
         assert_eq!(settings(pb_settings(&first)).expect("fine"), first);
         let none = settings(v1::QueueSettings::default()).expect("fine");
-        assert_eq!((none.fields(), pb_settings(&none)), (Fields::default(), v1::QueueSettings::default()));
+        assert_eq!(
+            (none.fields(), pb_settings(&none)),
+            (SettingFields::default(), v1::QueueSettings::default())
+        );
     }
 
     #[test]
     fn every_field_has_a_path_and_effective_settings_include_the_defaults() {
-        let all = all_paths().fold(Fields::default(), |all, (_, field)| all.union(field));
-        assert_eq!(all, Fields::ALL);
-        assert_eq!(field_path(Fields::GROUP_WEIGHT), "groups.weight");
-        let effective = pb_effective(&Effective::from(Settings::default()), &Settings::default());
+        let all = all_paths().fold(SettingFields::default(), |all, (_, field)| all.union(field));
+        assert_eq!(all, SettingFields::ALL);
+        assert_eq!(field_path(SettingFields::GROUP_WEIGHT), "groups.weight");
+        let effective =
+            pb_effective(&EffectiveSettings::from(QueueSettings::default()), &QueueSettings::default());
         assert_eq!((effective.max_attempts, effective.default_priority), (Some(20), Some(128)));
         assert_eq!((effective.rate, effective.non_retryable_reasons), (None, None));
         assert_eq!(effective.groups.expect("a weight").weight, Some(1));
@@ -437,14 +447,17 @@ mod tests {
     fn a_mask_decides_which_fields_are_set_or_cleared() {
         let change = |paths: &[&str]| patch(Some(full()), Some(&mask(paths))).expect("fine");
         let without = patch(Some(full()), None).expect("fine");
-        assert_eq!((without.set.fields(), without.clear), (Fields::ALL, Fields::default()));
+        assert_eq!((without.set.fields(), without.clear), (SettingFields::ALL, SettingFields::default()));
         let weight = change(&["groups.weight"]);
-        assert_eq!((weight.set.fields(), weight.clear), (Fields::GROUP_WEIGHT, Fields::GROUP_WEIGHT));
+        assert_eq!(
+            (weight.set.fields(), weight.clear),
+            (SettingFields::GROUP_WEIGHT, SettingFields::GROUP_WEIGHT)
+        );
         assert_eq!(change(&["groups"]).set.fields().names().count(), 4);
-        assert_eq!(change(&["*"]).clear, Fields::ALL);
+        assert_eq!(change(&["*"]).clear, SettingFields::ALL);
         let cleared = patch(None, Some(&mask(&["rate", "default_ttl"]))).expect("fine");
-        let fields = Fields::RATE.union(Fields::TTL);
-        assert_eq!((cleared.set.fields(), cleared.clear), (Fields::default(), fields));
+        let fields = SettingFields::RATE.union(SettingFields::TTL);
+        assert_eq!((cleared.set.fields(), cleared.clear), (SettingFields::default(), fields));
         for (path, words) in [("retry.max_delay", "use retry"), ("colour", "use one of"), ("", "use one of")]
         {
             let failure = patch(None, Some(&mask(&[path]))).expect_err(path);
@@ -494,7 +507,7 @@ mod tests {
             super::policy(Some(v1::Policy { pattern: pattern.into(), settings: Some(settings) }))
         };
         let (pattern, settings) = policy("acme/*", full()).expect("fine");
-        assert_eq!((pattern.as_str(), settings.fields()), ("acme/*", Fields::ALL));
+        assert_eq!((pattern.as_str(), settings.fields()), ("acme/*", SettingFields::ALL));
         assert_eq!(policy("acme/*", pb_settings(&settings)), Ok((pattern, settings)));
         let zero = v1::QueueSettings { max_attempts: Some(0), ..Default::default() };
         for (field, failure) in [

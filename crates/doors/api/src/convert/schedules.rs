@@ -9,9 +9,10 @@
 //!
 //! [`SetSchedule::check`]: z4_tasks::command::SetSchedule::check
 
-use z4_tasks::command::{NewTask, Retry, check_schedule_name};
+use z4_tasks::command::{NewTask, RetryPolicy, check_schedule_name};
 use z4_tasks::{
-    Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord, TemplateField,
+    OverlapPolicy, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, ScheduleSlotOutcome,
+    ScheduleSlotRecord, TemplateField,
 };
 use z4_types::labels::SET;
 use z4_types::limits::CATCH_UP_MS_DEFAULT;
@@ -121,14 +122,14 @@ pub(crate) fn schedule_patch(
     Ok(patch)
 }
 
-fn overlap(number: i32) -> Result<Overlap, Failure> {
+fn overlap(number: i32) -> Result<OverlapPolicy, Failure> {
     use v1::OverlapPolicy as Pb;
 
     Ok(match Pb::try_from(number) {
-        Ok(Pb::Unspecified | Pb::Skip) => Overlap::Skip,
-        Ok(Pb::Allow) => Overlap::Allow,
-        Ok(Pb::BufferOne) => Overlap::BufferOne,
-        Ok(Pb::CancelPrevious) => Overlap::CancelPrevious,
+        Ok(Pb::Unspecified | Pb::Skip) => OverlapPolicy::Skip,
+        Ok(Pb::Allow) => OverlapPolicy::Allow,
+        Ok(Pb::BufferOne) => OverlapPolicy::BufferOne,
+        Ok(Pb::CancelPrevious) => OverlapPolicy::CancelPrevious,
         Err(_) => {
             let what = format_args!("{number} is not a value of OverlapPolicy; use 1 to 4");
             return Err(below("schedule")(Failure::invalid("overlap", reason::FIELD_INVALID, what)));
@@ -167,10 +168,10 @@ pub(crate) fn pb_schedule_status(
 
 fn pb_schedule(schedule: &Schedule) -> v1::Schedule {
     let overlap = match schedule.overlap {
-        Overlap::Allow => v1::OverlapPolicy::Allow,
-        Overlap::Skip => v1::OverlapPolicy::Skip,
-        Overlap::BufferOne => v1::OverlapPolicy::BufferOne,
-        Overlap::CancelPrevious => v1::OverlapPolicy::CancelPrevious,
+        OverlapPolicy::Allow => v1::OverlapPolicy::Allow,
+        OverlapPolicy::Skip => v1::OverlapPolicy::Skip,
+        OverlapPolicy::BufferOne => v1::OverlapPolicy::BufferOne,
+        OverlapPolicy::CancelPrevious => v1::OverlapPolicy::CancelPrevious,
     };
     v1::Schedule {
         cron: schedule.cron.clone(),
@@ -193,7 +194,7 @@ fn pb_template(task: &NewTask) -> v1::NewTask {
         metadata: metadata.into_iter().collect(),
         priority: task.priority.map(|priority| priority.0.into()),
         max_attempts: task.max_attempts,
-        retry: task.retry.map(|retry: Retry| pb_retry(retry)),
+        retry: task.retry.map(|retry: RetryPolicy| pb_retry(retry)),
         ttl: task.ttl.map(pb_duration),
         time_limit: task.time_limit.map(pb_duration),
         keep: task.keep.map(pb_duration),
@@ -203,7 +204,7 @@ fn pb_template(task: &NewTask) -> v1::NewTask {
 }
 
 /// Converts a record of a schedule's history to a message of the API.
-pub(crate) fn pb_slot_record(record: &SlotRecord) -> v1::SlotRecord {
+pub(crate) fn pb_slot_record(record: &ScheduleSlotRecord) -> v1::SlotRecord {
     let mut pb = v1::SlotRecord {
         number: record.number,
         slot: Some(timestamp(record.slot)),
@@ -211,28 +212,28 @@ pub(crate) fn pb_slot_record(record: &SlotRecord) -> v1::SlotRecord {
         ..v1::SlotRecord::default()
     };
     let fate = match &record.fate {
-        SlotFate::Fired { task, cancelled } => {
+        ScheduleSlotOutcome::Fired { task, cancelled } => {
             pb.task_id = task.to_string();
             pb.cancelled_task_id = cancelled.map(|task| task.to_string()).unwrap_or_default();
             v1::SlotFate::Fired
         }
-        SlotFate::Overlapped { open } => {
+        ScheduleSlotOutcome::Overlapped { open } => {
             pb.task_id = open.to_string();
             v1::SlotFate::Overlapped
         }
-        SlotFate::Buffered { open } => {
+        ScheduleSlotOutcome::Buffered { open } => {
             pb.task_id = open.to_string();
             v1::SlotFate::Buffered
         }
-        SlotFate::Late { slots, last } => {
+        ScheduleSlotOutcome::Late { slots, last } => {
             (pb.late_slots, pb.last_slot) = (*slots, Some(timestamp(*last)));
             v1::SlotFate::Late
         }
-        SlotFate::Refused { why } => {
+        ScheduleSlotOutcome::Refused { why } => {
             pb.why.clone_from(why);
             v1::SlotFate::Refused
         }
-        SlotFate::Dropped => v1::SlotFate::Dropped,
+        ScheduleSlotOutcome::Dropped => v1::SlotFate::Dropped,
     };
     pb.fate = fate.into();
     pb
@@ -241,10 +242,10 @@ pub(crate) fn pb_slot_record(record: &SlotRecord) -> v1::SlotRecord {
 #[cfg(test)]
 mod tests {
     use z4_task_shard::schedule_out_of_limits;
-    use z4_tasks::Invalid;
+    use z4_tasks::InvalidField;
 
     use super::*;
-    use z4_tasks::command::Due;
+    use z4_tasks::command::DueTime;
 
     fn queue() -> QueueName {
         QueueName::new("q").expect("valid")
@@ -281,11 +282,11 @@ mod tests {
     fn a_schedule_can_be_converted_both_ways() {
         let patch = |pb| schedule_patch(Some(pb), None, &queue()).expect("fine");
         let first = patch(full()).applied_to(None);
-        assert_eq!((first.overlap, first.catch_up), (Overlap::BufferOne, DurationMs(60_000)));
-        assert_eq!((first.template.due, &first.template.payload[..]), (Due::Now, &b"go"[..]));
+        assert_eq!((first.overlap, first.catch_up), (OverlapPolicy::BufferOne, DurationMs(60_000)));
+        assert_eq!((first.template.due, &first.template.payload[..]), (DueTime::Now, &b"go"[..]));
         assert_eq!(patch(pb_schedule(&first)).applied_to(None), first);
         let least = patch(v1::Schedule { cron: "@daily".into(), ..Default::default() }).applied_to(None);
-        assert_eq!((least.zone.as_str(), least.overlap), ("UTC", Overlap::Skip));
+        assert_eq!((least.zone.as_str(), least.overlap), ("UTC", OverlapPolicy::Skip));
         assert_eq!((least.catch_up, least.jitter), (DurationMs(CATCH_UP_MS_DEFAULT), DurationMs(0)));
     }
 
@@ -304,7 +305,7 @@ mod tests {
         assert_eq!((whole.template.ttl, whole.template.metadata.len()), (None, 0));
         let cleared = change(v1::Schedule::default(), &["start_at", "time_zone", "overlap"]);
         assert_eq!((cleared.start, cleared.end), (None, before.end));
-        assert_eq!((cleared.zone.as_str(), cleared.overlap), ("UTC", Overlap::Skip));
+        assert_eq!((cleared.zone.as_str(), cleared.overlap), ("UTC", OverlapPolicy::Skip));
         assert_eq!(change(other, &["*"]).end, None);
         let failure = schedule_patch(None, Some(&mask(&["colour"])), &queue()).expect_err("no field");
         assert_eq!(failure.field.as_deref(), Some("update_mask"));
@@ -322,7 +323,7 @@ mod tests {
         assert_eq!(bad(|pb| pb.overlap = 9).as_deref(), Some("schedule.overlap"));
         let priority = |pb: &mut v1::Schedule| pb.task.get_or_insert_default().priority = Some(256);
         assert_eq!(bad(priority).as_deref(), Some("schedule.task.priority"));
-        let named = |field| schedule_out_of_limits(&Invalid { field, problem: "no".into() }).field;
+        let named = |field| schedule_out_of_limits(&InvalidField { field, problem: "no".into() }).field;
         assert_eq!(named("catch_up").as_deref(), Some("schedule.catch_up_window"));
         assert_eq!(named("task.metadata").as_deref(), Some("schedule.task.metadata"));
         assert_eq!(named("payload").as_deref(), Some("schedule.task.payload"));

@@ -77,11 +77,11 @@ fn settlements_are_checked() {
     let id = TaskId(77).to_string();
     let word = |verdict| v1::Settlement { id: id.clone(), token: 5, verdict, ..Default::default() };
     let ack = settlement(word(Some(v1::settlement::Verdict::Ack(v1::Ack::default())))).expect("ack");
-    assert_eq!(ack, Settlement::new(TaskId(77), LeaseToken(5), Verdict::Ack));
+    assert_eq!(ack, Settlement::new(TaskId(77), LeaseToken(5), LeaseVerdict::Ack));
     assert_eq!(settlement(word(None)).expect_err("no verdict").reason, reason::FIELD_MISSING);
     let long = v1::Nack { reason: "é".repeat(600), ..Default::default() };
     let nack = settlement(word(Some(v1::settlement::Verdict::Nack(long)))).expect("cut, not refused");
-    assert!(matches!(nack.verdict, Verdict::Nack { delay: None, reason, .. } if reason.len() == 1_024));
+    assert!(matches!(nack.verdict, LeaseVerdict::Nack { delay: None, reason, .. } if reason.len() == 1_024));
     let short = v1::Extend { lease_duration: Some(span(0, 1)), ..Default::default() };
     let failure = settlement(word(Some(v1::settlement::Verdict::Extend(short)))).expect_err("1 ns");
     assert_eq!(failure.reason, reason::LEASE_DURATION_OUT_OF_RANGE);

@@ -1,7 +1,7 @@
 //! Converts changes of existing tasks: ids with their etags, and the new values.
 
 use z4_service::Change;
-use z4_tasks::command::{Due, Target};
+use z4_tasks::command::{DueTime, TargetTask};
 
 use super::{below, duration, etag, millis, out_of_limits, task_id};
 use z4_proto::{FieldMask, reason, v1};
@@ -17,7 +17,7 @@ const PATHS: &str = "schedule, deliver_at, delay, priority, payload, metadata";
 pub(crate) fn targets<'a>(
     ids: &'a [String],
     etags: &'a [String],
-) -> Result<impl ExactSizeIterator<Item = Result<Target, Failure>> + use<'a>, Failure> {
+) -> Result<impl ExactSizeIterator<Item = Result<TargetTask, Failure>> + use<'a>, Failure> {
     if !etags.is_empty() && etags.len() != ids.len() {
         let what = format_args!(
             "has {} etags for {} ids; set one for each id, which may be empty to match any, or none at all",
@@ -29,7 +29,7 @@ pub(crate) fn targets<'a>(
     Ok(ids.iter().enumerate().map(|(at, id)| {
         let id = task_id(id, "id")?;
         let etag = etags.get(at).map_or(Ok(None), |text| etag(text))?;
-        Ok(Target::id(id, etag))
+        Ok(TargetTask::id(id, etag))
     }))
 }
 
@@ -45,8 +45,8 @@ pub(crate) fn change(update: Option<v1::TaskUpdate>, mask: Option<&FieldMask>) -
     let pb = update.unwrap_or_default();
     let due = match pb.schedule {
         None => None,
-        Some(Schedule::DeliverAt(time)) => Some(Due::At(millis(time, "update.deliver_at")?)),
-        Some(Schedule::Delay(span)) => Some(Due::After(duration(span, "update.delay")?)),
+        Some(Schedule::DeliverAt(time)) => Some(DueTime::At(millis(time, "update.deliver_at")?)),
+        Some(Schedule::Delay(span)) => Some(DueTime::After(duration(span, "update.delay")?)),
     };
     let priority = pb.priority.map(|number| {
         u8::try_from(number).map(Priority).map_err(|_| {
@@ -64,7 +64,7 @@ pub(crate) fn change(update: Option<v1::TaskUpdate>, mask: Option<&FieldMask>) -
     } else {
         for path in paths {
             match path.as_str() {
-                "schedule" | "deliver_at" | "delay" => change.due = Some(due.unwrap_or(Due::Now)),
+                "schedule" | "deliver_at" | "delay" => change.due = Some(due.unwrap_or(DueTime::Now)),
                 "priority" if priority.is_none() => {
                     let what = "is in the mask but not set; a task needs a priority, by default 128";
                     return Err(Failure::invalid("update.priority", reason::FIELD_MISSING, what));
@@ -88,13 +88,13 @@ pub(crate) fn change(update: Option<v1::TaskUpdate>, mask: Option<&FieldMask>) -
     Ok(change)
 }
 
-fn any_task() -> Target {
-    Target::id(TaskId::new(Millis(0), 0, 0), None)
+fn any_task() -> TargetTask {
+    TargetTask::id(TaskId::new(Millis(0), 0, 0), None)
 }
 
 #[cfg(test)]
 mod tests {
-    use z4_tasks::command::Which;
+    use z4_tasks::command::TaskRef;
 
     use bytes::Bytes;
 
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!((all.due, all.priority), (None, Some(Priority(7))));
         assert_eq!(all.metadata, Some(vec![("a".to_owned(), "b".to_owned())]));
         let some = change(Some(pb), Some(&mask(&["priority", "schedule"]))).expect("fine");
-        let due = Some(Due::Now);
+        let due = Some(DueTime::Now);
         assert_eq!(some, Change { due, priority: Some(Priority(7)), payload: None, metadata: None });
         let cleared = change(None, Some(&mask(&["payload", "metadata"]))).expect("fine");
         assert_eq!((cleared.payload, cleared.metadata), (Some(Bytes::new()), Some(Vec::new())));
@@ -142,7 +142,7 @@ mod tests {
         let ids = [TaskId(1).to_string(), "x".to_owned()];
         let etags = ["0000000000000007".to_owned(), String::new()];
         let read: Vec<_> = targets(&ids, &etags).expect("one each").collect();
-        let target = |etag| Target { which: Which::Id(TaskId(1)), etag };
+        let target = |etag| TargetTask { which: TaskRef::Id(TaskId(1)), etag };
         assert_eq!(read[0], Ok(target(Some(7))));
         assert!(read[1].is_err());
         assert_eq!(targets(&ids, &[]).expect("none").next(), Some(Ok(target(None))));

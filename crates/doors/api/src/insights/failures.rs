@@ -2,7 +2,7 @@
 
 use z4_proto::v1;
 use z4_service::Call;
-use z4_tasks::{FailureCount, Failures};
+use z4_tasks::{FailureCount, FailureSummary};
 use z4_types::Failure;
 
 use crate::convert::{queue_name, timestamp};
@@ -12,7 +12,7 @@ pub(super) async fn list(
     call: Call<'_>,
     request: v1::ListFailuresRequest,
 ) -> Result<v1::ListFailuresResponse, Failure> {
-    let Failures { errors, counted, is_sample, .. } =
+    let FailureSummary { errors, counted, is_sample, .. } =
         call.queues().failures(queue_name(&request.queue, "queue")?).await?;
     let failures = errors.into_iter().map(count).collect();
     Ok(v1::ListFailuresResponse { failures, counted, is_sample })

@@ -1,7 +1,7 @@
 //! `ListTypes` and `GetTypeHistory`: rates, failures and durations for each type of task.
 
 use z4_proto::v1;
-use z4_service::{AttemptStats, Call, Durations, TypeHistory, TypeList, TypeOrder, TypeSummary};
+use z4_service::{AttemptStats, Call, DurationHistogram, TypeHistory, TypeList, TypeOrder, TypeSummary};
 use z4_types::limits::TYPE_BYTES_MAX;
 use z4_types::{Failure, reason};
 
@@ -106,7 +106,7 @@ fn stats(stats: &AttemptStats, seconds: f64) -> v1::AttemptStats {
     }
 }
 
-fn percentiles(durations: &Durations) -> Option<v1::Percentiles> {
+fn percentiles(durations: &DurationHistogram) -> Option<v1::Percentiles> {
     let at = |percent| std::time::Duration::from_micros(durations.percentile(percent)?).try_into().ok();
     (durations.count() > 0).then(|| v1::Percentiles { p50: at(50), p95: at(95), p99: at(99), max: at(100) })
 }

@@ -4,8 +4,8 @@
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_service::{Action, Call, Matched, Selection, Spread, defect, refused};
-use z4_tasks::command::Target;
-use z4_tasks::outcome::Refusal;
+use z4_tasks::command::TargetTask;
+use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{BATCH_BYTES_MAX, SETTLE_BATCH_MAX};
 use z4_types::{DurationMs, Failure, reason};
 
@@ -41,9 +41,10 @@ impl Sorted {
     }
 
     /// Returns all errors, given the answers to the valid items.
-    pub(super) fn errors<T>(mut self, answers: &[Result<T, Refusal>]) -> Vec<v1::ItemError> {
-        let error =
-            |(answer, at): (&Result<T, Refusal>, usize)| Some(refused(answer.as_ref().err()?).to_item(at));
+    pub(super) fn errors<T>(mut self, answers: &[Result<T, CommandRefusal>]) -> Vec<v1::ItemError> {
+        let error = |(answer, at): (&Result<T, CommandRefusal>, usize)| {
+            Some(refused(answer.as_ref().err()?).to_item(at))
+        };
         self.errors.extend(answers.iter().zip(self.positions).filter_map(error));
         self.errors.sort_by_key(|error| error.index);
         self.errors
@@ -124,8 +125,10 @@ pub(super) async fn update_one(
     call: Call<'_>,
     request: v1::UpdateTaskRequest,
 ) -> Result<v1::UpdateTaskResponse, Failure> {
-    let target =
-        Target { which: names::one(&request.id, &request.queue, &request.key)?, etag: etag(&request.etag)? };
+    let target = TargetTask {
+        which: names::one(&request.id, &request.queue, &request.key)?,
+        etag: etag(&request.etag)?,
+    };
     let update = change(request.update, request.update_mask.as_ref())?.of(target);
     let answer =
         call.tasks().update(vec![update]).await?.pop().ok_or_else(|| defect("an update has no answer"))?;

@@ -3,7 +3,7 @@
 
 use z4_proto::v1;
 use z4_service::Selection;
-use z4_tasks::command::{Target, Which};
+use z4_tasks::command::{TargetTask, TaskRef};
 use z4_types::limits::{BATCH_TASKS_MAX, KEY_BYTES_MAX};
 use z4_types::{Failure, reason};
 
@@ -21,7 +21,7 @@ pub(super) struct Names<'a> {
 /// The tasks that a request is about.
 pub(super) enum Named {
     /// These. An id that is not valid fails alone.
-    Each(Vec<Result<Target, Failure>>),
+    Each(Vec<Result<TargetTask, Failure>>),
     /// All that match.
     Matching(Selection),
 }
@@ -59,7 +59,7 @@ impl Names<'_> {
         let queue = queue_name(queue, "queue")?;
         let target = |(index, key): (usize, &String)| {
             check(key, format_args!("keys[{index}]"))?;
-            Ok(Ok(Target { which: Which::Key { queue: queue.clone(), key: key.clone() }, etag: None }))
+            Ok(Ok(TargetTask { which: TaskRef::Key { queue: queue.clone(), key: key.clone() }, etag: None }))
         };
         keys.iter().enumerate().map(target).collect::<Result<_, _>>().map(Named::Each)
     }
@@ -89,9 +89,9 @@ pub(super) fn check_count(field: &str, count: usize, limit: usize) -> Result<(),
 ///
 /// # Errors
 /// If it names no task, or names it in two ways.
-pub(super) fn one(id: &str, queue: &str, key: &str) -> Result<Which, Failure> {
+pub(super) fn one(id: &str, queue: &str, key: &str) -> Result<TaskRef, Failure> {
     if key.is_empty() && queue.is_empty() {
-        return task_id(id, "id").map(Which::Id);
+        return task_id(id, "id").map(TaskRef::Id);
     }
     if !id.is_empty() {
         let what = "give either the id, or queue and key, but not both";
@@ -99,7 +99,7 @@ pub(super) fn one(id: &str, queue: &str, key: &str) -> Result<Which, Failure> {
     }
     let queue = queue_name(queue, "queue")?;
     check(key, format_args!("key"))?;
-    Ok(Which::Key { queue, key: key.to_owned() })
+    Ok(TaskRef::Key { queue, key: key.to_owned() })
 }
 
 fn check(key: &str, field: std::fmt::Arguments<'_>) -> Result<(), Failure> {

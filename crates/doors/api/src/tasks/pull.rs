@@ -47,7 +47,7 @@ use z4_proto::v1;
 use z4_proto::v1::pull_reply::{Crowded, Draining, Message as Out, Opened, Settled, Tasks};
 use z4_proto::v1::pull_request::{Message as In, Open, Settle};
 use z4_service::{Answerer, Arrival, Arrivals, CALL_DEFAULT, Consumer, Session, Subscription};
-use z4_task_shard::Origin;
+use z4_task_shard::ConsumerOrigin;
 use z4_types::limits::{CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX, CONSUMER_SILENCE_MS_MIN};
 use z4_types::{ErrorKind, Failure, LeaseToken, reason};
 
@@ -309,7 +309,12 @@ impl Reader {
             held,
             is_managed: open.managed,
             epoch: open.epoch,
-            origin: Origin { machine: open.machine, process: open.process, address, ..Origin::default() },
+            origin: ConsumerOrigin {
+                machine: open.machine,
+                process: open.process,
+                address,
+                ..ConsumerOrigin::default()
+            },
         };
         let answerer = Answerer::default();
         let (consumer, arrivals) =

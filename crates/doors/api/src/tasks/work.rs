@@ -28,10 +28,10 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::workers_server::Workers;
 use z4_service::{CALL_DEFAULT, Delivery, Session, WORKER_QUEUES_MAX, Worker};
-use z4_task_shard::Departure;
+use z4_task_shard::DisconnectReason;
 use z4_types::limits::{LEASE_MS_DEFAULT, PROGRESS_BYTES_MAX};
 use z4_types::{Failure, cut};
-use z4_worker::dispatch::{HandlerId, Instruction, RunId};
+use z4_worker::dispatch::{HandlerId, RunId, WorkerInstruction};
 
 use super::crowds::{Crowds, Member};
 use super::pull::silence;
@@ -53,12 +53,12 @@ struct Stream {
     session: Session,
     link: Option<Link>,
     worker: Worker,
-    unsent: VecDeque<Instruction<Delivery>>,
+    unsent: VecDeque<WorkerInstruction<Delivery>>,
     member: Member,
 }
 
 /// Why a stream ends: what the leaders are told, and the error for the client.
-struct End(Departure, Option<Failure>);
+struct End(DisconnectReason, Option<Failure>);
 
 impl WorkersService {
     pub(crate) fn new(door: Door) -> Self {
@@ -165,7 +165,7 @@ impl Stream {
             }
 
             tokio::select! {
-                () = &mut stopping => return End(Departure::Displaced, Some(z4_host::Error::Stopping.into())),
+                () = &mut stopping => return End(DisconnectReason::Displaced, Some(z4_host::Error::Stopping.into())),
                 Ok(place) = replies.reserve(), if owes_reply || !self.unsent.is_empty() => {
                     place.send(Ok(self.reply()));
                     owes_reply = false;
@@ -180,13 +180,13 @@ impl Stream {
                         return end;
                     }
                 }
-                () = &mut gone => return End(Departure::Broken, None),
+                () = &mut gone => return End(DisconnectReason::Broken, None),
                 next = self.worker.next(self.unsent.is_empty()) => match next {
                     Ok(instructions) => self.unsent.extend(instructions),
-                    Err(failure) => return End(Departure::Displaced, Some(failure)),
+                    Err(failure) => return End(DisconnectReason::Displaced, Some(failure)),
                 },
                 () = &mut heartbeat, if !owes_reply => owes_reply = true,
-                why = &mut silent => return End(Departure::Silent, Some(why)),
+                why = &mut silent => return End(DisconnectReason::Silent, Some(why)),
             }
         }
     }
@@ -210,7 +210,7 @@ impl Stream {
             let (verdict, report) = convert::outcome(finished)?;
             self.worker.finished(run, verdict, report, Arc::clone(&memory));
         }
-        if goodbye { Err(End(Departure::Goodbye, None)) } else { Ok(()) }
+        if goodbye { Err(End(DisconnectReason::Goodbye, None)) } else { Ok(()) }
     }
 
     fn set_handlers(&mut self, handlers: Vec<v1::work_request::Handler>) -> Result<(), Failure> {
@@ -242,7 +242,7 @@ impl End {
     fn after(broken: Option<Broken>) -> Self {
         match broken {
             Some(Broken::Refused(failure)) => failure.into(),
-            _ => Self(Departure::Broken, None),
+            _ => Self(DisconnectReason::Broken, None),
         }
     }
 }
@@ -250,6 +250,6 @@ impl End {
 impl From<Failure> for End {
     /// A worker that we refuse has not crashed.
     fn from(failure: Failure) -> Self {
-        Self(Departure::Silent, Some(failure))
+        Self(DisconnectReason::Silent, Some(failure))
     }
 }

@@ -3,7 +3,7 @@
 //! These pages call `z4-service` and not etcd's API, whose watch needs a stream. They read the changes from the store's
 //! history, so none is missed between two refreshes.
 
-use z4_kv::{Body, Event, KeyRange, KvAnswer, Pair, Question, Range, Revision};
+use z4_kv::{Event, KeyRange, KeyValuePair, KvResponse, RangeQuery, ReadRequest, ResponseBody, Revision};
 use z4_service::Deadline;
 use z4_types::{ErrorKind, Failure, hex, reason, unhex};
 
@@ -53,7 +53,7 @@ async fn browse(visit: &Visit, prefix: &[u8]) -> Result<(Vec<[Line; 3]>, Vec<u8>
     let (mut rest, mut rows) = (KeyRange::prefix(prefix), Vec::new());
     rest.key = rest.key.max(unhex(visit.get("page")).unwrap_or_default().into());
     loop {
-        let range = Range { range: rest.clone(), limit: i64::from(ROWS) + 1, ..Range::default() };
+        let range = RangeQuery { range: rest.clone(), limit: i64::from(ROWS) + 1, ..RangeQuery::default() };
         let (pairs, has_more, revision) = pairs(visit, range).await?;
         for pair in pairs {
             // The other keys of a folder are passed over.
@@ -89,7 +89,8 @@ async fn browse(visit: &Visit, prefix: &[u8]) -> Result<(Vec<[Line; 3]>, Vec<u8>
 pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
     let key = named(visit, "key");
     let range = KeyRange::key(key.clone());
-    let (pairs, _, revision) = pairs(visit, Range { range: range.clone(), ..Range::default() }).await?;
+    let (pairs, _, revision) =
+        pairs(visit, RangeQuery { range: range.clone(), ..RangeQuery::default() }).await?;
     let (page, changes) =
         (folders(Page::new(text(&key)).live(), &key), changes(visit, range, revision).await);
     let Some(pair) = pairs.first() else {
@@ -118,8 +119,8 @@ async fn changes(visit: &Visit, range: KeyRange, revision: Revision) -> Result<H
     let (mut from, mut events) =
         (Revision(revision.0.saturating_sub(REVISIONS).max(1)), Vec::<(Revision, Event)>::new());
     for call in 1..=CALLS_MAX {
-        let question = Question::History { from, changes_max: 4 * REVISIONS, ranges: vec![range.clone()] };
-        let Body::History(history) = ask(visit, &question).await?.body else { break };
+        let question = ReadRequest::History { from, changes_max: 4 * REVISIONS, ranges: vec![range.clone()] };
+        let ResponseBody::History(history) = ask(visit, &question).await?.body else { break };
         for some in history.events {
             events.extend(some.events.into_iter().flatten().map(|event| (some.revision, event)));
         }
@@ -168,15 +169,15 @@ async fn changes(visit: &Visit, range: KeyRange, revision: Revision) -> Result<H
 }
 
 /// Returns some megabytes of `range` at most, whether there are more, and the store's revision.
-async fn pairs(visit: &Visit, range: Range) -> Result<(Vec<Pair>, bool, Revision), Failure> {
-    let answer = ask(visit, &Question::Part { range, after: None }).await?;
-    let Body::Range { pairs, more, .. } = answer.body else {
+async fn pairs(visit: &Visit, range: RangeQuery) -> Result<(Vec<KeyValuePair>, bool, Revision), Failure> {
+    let answer = ask(visit, &ReadRequest::Part { range, after: None }).await?;
+    let ResponseBody::Range { pairs, more, .. } = answer.body else {
         return Err(z4_service::defect("a range has got another answer"));
     };
     Ok((pairs, more, answer.revision))
 }
 
-async fn ask(visit: &Visit, question: &Question) -> Result<KvAnswer, Failure> {
+async fn ask(visit: &Visit, question: &ReadRequest) -> Result<KvResponse, Failure> {
     let deadline =
         Deadline::of(Some(std::time::Duration::from_millis(CALL_MS.into())), std::time::Duration::ZERO);
     let answer = visit.session.call_until(deadline).keys().ask(question).await?;

@@ -1,6 +1,6 @@
 //! A member that is added as a learner has a copy of the store before it is promoted.
 
-use z4_host::Role;
+use z4_host::ReplicaRole;
 use z4_testkit::until;
 use z4_types::HostId;
 
@@ -10,7 +10,7 @@ use crate::pb;
 use z4_service::KEY_STORE;
 
 /// Returns the role that a member really has in the store's Raft group.
-fn role(member: &Member) -> Option<Role> {
+fn role(member: &Member) -> Option<ReplicaRole> {
     let (registry, host): (_, HostId) = (member.host().registry(), member.host().identity().host.clone());
     registry.shard_named(KEY_STORE)?.on(&host)?.observed
 }
@@ -27,7 +27,7 @@ async fn with_learner() -> (Cluster, u64) {
     };
     let added = client.ask::<pb::MemberAddResponse>("Cluster/MemberAdd", &add).await.expect("is added");
     until("the learner has its copy", async || {
-        role(&cluster.members[1]).filter(|role| *role == Role::Learner)
+        role(&cluster.members[1]).filter(|role| *role == ReplicaRole::Learner)
     })
     .await;
     (cluster, added.member.expect("the new member").id)
@@ -55,7 +55,7 @@ async fn a_learner_votes_after_it_is_promoted() {
     assert!(promoted.expect("is in sync").members.iter().all(|member| !member.is_learner));
     let registry = cluster.members[0].host().registry();
     assert!(registry.shard_named(KEY_STORE).expect("exists").is_settled(), "it counts when the call returns");
-    until("it votes", async || role(&cluster.members[1]).filter(|role| *role == Role::Voter)).await;
+    until("it votes", async || role(&cluster.members[1]).filter(|role| *role == ReplicaRole::Voter)).await;
     client
         .ask::<pb::MemberPromoteResponse>("Cluster/MemberPromote", &promote)
         .await

@@ -3,7 +3,7 @@
 
 use prost::Message as _;
 use tonic::{Code, Request};
-use z4_kv::Retention;
+use z4_kv::RevisionRetention;
 use z4_testkit::until;
 
 use super::client::Client;
@@ -39,7 +39,7 @@ async fn the_store_compacts_as_its_leader_is_configured_and_the_metrics_show_it(
     for (name, value) in [("revision", 301), ("compacted_revision", 0), ("keys", 3), ("leases", 1)] {
         assert_eq!(metric(member, &format!("z4_kv_{name}")).await, value, "{name}");
     }
-    member.doors().retain(Retention { revisions: 10, age_ms: 0 });
+    member.doors().retain(RevisionRetention { revisions: 10, age_ms: 0 });
     let compacted = async || (metric(member, "z4_kv_compacted_revision").await == 291).then_some(());
     until("ten revisions are kept", compacted).await;
     cluster.stop();

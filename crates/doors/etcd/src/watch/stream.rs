@@ -7,10 +7,13 @@ use std::time::Duration;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use z4_kv::{Body, History, KeyRange, NO_WATCHER, Notice, NoticeKind, Question, Revision, Watchers};
+use z4_kv::{
+    HistoryPage, KeyRange, NO_WATCHER, ReadRequest, ResponseBody, Revision, WatchNotice, WatchNoticeKind,
+    Watchers,
+};
 use z4_port::{Broken, Messages};
 use z4_proto::reason;
-use z4_service::{Held, PoolKind};
+use z4_service::{PoolKind, PoolPermit};
 use z4_types::{ErrorKind, Failure};
 
 use super::fragment::fragments;
@@ -64,7 +67,7 @@ struct Wishes {
     fragment: bool,
     /// When the next progress report is due. None: the client does not want any.
     progress_at: Option<Instant>,
-    _memory: Held,
+    _memory: PoolPermit,
 }
 
 /// Where the requests of a watch stream come from.
@@ -219,7 +222,7 @@ impl Stream {
         let taken = self.subscription.watch(range.clone());
         self.deliver(taken).await?;
         let created = self.watchers.create(watch);
-        if created.kind == NoticeKind::Created {
+        if created.kind == WatchNoticeKind::Created {
             let progress_at = create.progress_notify.then(|| Instant::now() + PROGRESS_EVERY);
             self.wishes.insert(
                 created.id,
@@ -276,12 +279,12 @@ impl Stream {
 
     /// Reads a part of the store's history. The answer must include all changes whose events have already arrived
     /// from the hub.
-    async fn history(&self, question: &Question) -> Result<History, End> {
+    async fn history(&self, question: &ReadRequest) -> Result<HistoryPage, End> {
         loop {
             match self.store.ask_stale(question).await {
                 Ok(answer) if answer.revision < self.revision => {}
                 Ok(answer) => match answer.body {
-                    Body::History(history) => return Ok(history),
+                    ResponseBody::History(history) => return Ok(history),
                     body => return Err(unexpected(&body).into()),
                 },
                 Err(failure) if failure.kind.is_temporary() && !self.store.service().is_stopping() => {}
@@ -294,7 +297,7 @@ impl Stream {
         }
     }
 
-    async fn send(&mut self, notices: impl IntoIterator<Item = Notice>) -> Result<(), End> {
+    async fn send(&mut self, notices: impl IntoIterator<Item = WatchNotice>) -> Result<(), End> {
         let (headers, mut batch, mut bytes) = (self.store.headers(), Vec::new(), 0);
         for notice in notices {
             let wishes = self.wishes.get_mut(&notice.id);
@@ -309,7 +312,7 @@ impl Stream {
                 // Only quiet watchers need reports.
                 *at = Instant::now() + PROGRESS_EVERY;
             }
-            if let NoticeKind::Canceled | NoticeKind::Compacted(_) = notice.kind
+            if let WatchNoticeKind::Canceled | WatchNoticeKind::Compacted(_) = notice.kind
                 && let Some(wishes) = self.wishes.remove(&notice.id)
             {
                 self.subscription.unwatch(&wishes.range);

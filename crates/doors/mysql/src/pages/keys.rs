@@ -1,7 +1,7 @@
 //! Pages of the table `kv`: the pairs of the key-value store at its newest revision, in the order of their keys.
 
 use z4_host::MachineRows;
-use z4_kv::{Body, KeyRange, KvAnswer, Range};
+use z4_kv::{KeyRange, KvResponse, RangeQuery, ResponseBody};
 use z4_tasks::ReplicaFault;
 
 use super::cells::Builder;
@@ -25,15 +25,15 @@ pub(super) fn page(view: &ShardView, request: &ReadRequest, keys: &Keys) -> Resu
         // For etcd, the end of a range that has none is a zero byte.
         let to = end.clone().unwrap_or(vec![0]);
         while end.is_none() || from < to {
-            let range = Range {
+            let range = RangeQuery {
                 range: KeyRange::new(from.clone(), to.clone()),
                 limit,
                 keys_only,
-                ..Range::default()
+                ..RangeQuery::default()
             };
             let answer = z4_kv::range(&MachineRows(&view.view), &range)
                 .map_err(|fault| ReplicaFault { kind: fault.kind, what: fault.what })?;
-            let Ok(KvAnswer { body: Body::Range { pairs, more, .. }, .. }) = answer else {
+            let Ok(KvResponse { body: ResponseBody::Range { pairs, more, .. }, .. }) = answer else {
                 return Err(unknown());
             };
             for pair in pairs {

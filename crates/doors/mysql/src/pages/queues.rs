@@ -11,8 +11,8 @@ use std::cell::LazyCell;
 
 use z4_sql::Table;
 use z4_tasks::{
-    Effective, EventFilter, Events, GroupCursor, Overlap, QueueInfo, ReplicaFault, ResumeToken, SlotFate,
-    Start,
+    EffectiveSettings, EventFilter, EventStart, GroupCursor, OverlapPolicy, QueueInfo, ReadEventsResult,
+    ReplicaFault, ResumeToken, ScheduleSlotOutcome,
 };
 use z4_types::queue_settings::{SETTINGS, SettingKind};
 use z4_types::{BucketSet, QueueName};
@@ -100,7 +100,7 @@ fn queue(view: &ShardView, QueueInfo { name, stats, .. }: &QueueInfo, page: &mut
         ("cancelled_total", &stats.cancelled),
         ("pause_note", &config.paused.as_ref().map(|paused| paused.note.as_str())),
     ];
-    let mut effective = Effective::clone(&config.effective);
+    let mut effective = EffectiveSettings::clone(&config.effective);
     if effective.keeps_recent {
         effective.retention = z4_tasks::Retention::OF_RECENT;
     }
@@ -112,7 +112,7 @@ fn queue(view: &ShardView, QueueInfo { name, stats, .. }: &QueueInfo, page: &mut
 }
 
 /// Returns the columns of settings that `page` wants, with their values.
-fn setting_cells(settings: &Effective, page: &Builder<'_>) -> Vec<(&'static str, Box<dyn Cell>)> {
+fn setting_cells(settings: &EffectiveSettings, page: &Builder<'_>) -> Vec<(&'static str, Box<dyn Cell>)> {
     // As JSON, the fields can be found by their names. Most statements ask for none of them.
     let by_name = LazyCell::new(|| serde_json::to_value(settings).expect("settings are plain data"));
 
@@ -170,10 +170,10 @@ fn schedules(view: &ShardView, queue: &QueueName, after: &[u8], page: &mut Build
     let mut found = z4_tasks::schedules(&view.rows(), queue, name_in(after)?, STEP_ROWS)?.unwrap_or_default();
     for info in &found {
         let overlap = match info.schedule.overlap {
-            Overlap::Allow => "allow",
-            Overlap::Skip => "skip",
-            Overlap::BufferOne => "buffer-one",
-            Overlap::CancelPrevious => "cancel-previous",
+            OverlapPolicy::Allow => "allow",
+            OverlapPolicy::Skip => "skip",
+            OverlapPolicy::BufferOne => "buffer-one",
+            OverlapPolicy::CancelPrevious => "cancel-previous",
         };
         page.row(&[
             ("queue", &queue.as_str()),
@@ -201,12 +201,12 @@ fn slots(view: &ShardView, queue: &QueueName, after: &[u8], page: &mut Builder<'
     let history = z4_tasks::schedule_history(&rows, queue, &schedule.name, None, usize::MAX)?;
     for slot in history.into_iter().flatten().rev() {
         let (fate, task) = match slot.fate {
-            SlotFate::Fired { task, .. } => ("fired", Some(task)),
-            SlotFate::Overlapped { .. } => ("overlapped", None),
-            SlotFate::Buffered { .. } => ("buffered", None),
-            SlotFate::Late { .. } => ("late", None),
-            SlotFate::Refused { .. } => ("refused", None),
-            SlotFate::Dropped => ("dropped", None),
+            ScheduleSlotOutcome::Fired { task, .. } => ("fired", Some(task)),
+            ScheduleSlotOutcome::Overlapped { .. } => ("overlapped", None),
+            ScheduleSlotOutcome::Buffered { .. } => ("buffered", None),
+            ScheduleSlotOutcome::Late { .. } => ("late", None),
+            ScheduleSlotOutcome::Refused { .. } => ("refused", None),
+            ScheduleSlotOutcome::Dropped => ("dropped", None),
         };
         page.row(&[
             ("queue", &queue.as_str()),
@@ -223,10 +223,10 @@ fn slots(view: &ShardView, queue: &QueueName, after: &[u8], page: &mut Builder<'
 
 fn events(view: &ShardView, queue: &QueueName, token: &[u8], page: &mut Builder<'_>) -> More {
     let start = match token {
-        [] => Start::Earliest,
-        token => Start::At(ResumeToken::from_bytes(token).map_err(|_| unknown())?.position),
+        [] => EventStart::Earliest,
+        token => EventStart::At(ResumeToken::from_bytes(token).map_err(|_| unknown())?.position),
     };
-    let Events::Page(found) =
+    let ReadEventsResult::Page(found) =
         z4_tasks::events(&view.rows(), queue, start, &EventFilter::default(), STEP_ROWS)?
     else {
         return Ok(None);

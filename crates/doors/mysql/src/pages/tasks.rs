@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use z4_proto::v1::TaskState;
 use z4_sql::write_json_string;
-use z4_tasks::{Details, ReplicaFault, Scan, ScanPage, ScanPosition, ScannedTask, TaskInfo};
+use z4_tasks::{ReplicaFault, ScanPage, ScanPosition, ScannedTask, TaskDetails, TaskInfo, TaskScan};
 use z4_types::{Millis, QueueName, TYPE_LABEL, TaskId, TaskStates};
 
 use super::cells::{Cell as _, NULL, PAGE_BYTES, size, text};
@@ -28,7 +28,7 @@ enum Origin {
     Queue,
     State,
     Index(fn(&ScannedTask, &mut Page) -> i64),
-    Stored(fn(&Details<'_>, &mut Page) -> i64),
+    Stored(fn(&TaskDetails<'_>, &mut Page) -> i64),
     Result,
     /// A payload or a result that the caller may not see.
     Hidden,
@@ -72,7 +72,7 @@ fn origin(column: &str, shows_payloads: bool) -> Result<Origin, ReplicaFault> {
     })
 }
 
-fn metadata(task: &Details<'_>, page: &mut Page) -> i64 {
+fn metadata(task: &TaskDetails<'_>, page: &mut Page) -> i64 {
     // The names are sorted already, but in MySQL's JSON the shorter ones come first.
     let mut pairs: Vec<_> = task.metadata().filter(|(name, _)| *name != TYPE_LABEL).collect();
     pairs.sort_by_key(|(name, _)| name.len());
@@ -98,7 +98,7 @@ pub(super) fn between(
     times: &Times,
 ) -> Result<Page, ReplicaFault> {
     let rows = view.rows();
-    let Some(scan) = Scan::of(&rows, queue)? else { return Ok(Page::default()) };
+    let Some(scan) = TaskScan::of(&rows, queue)? else { return Ok(Page::default()) };
     let scan = scan.only(stored_states(&request.states));
     let mut range =
         ScanPosition::at(Millis(times.from_ms))..ScanPosition::at(Millis(times.to_ms.saturating_add(1)));
@@ -139,7 +139,8 @@ pub(super) fn one(
 ) -> Result<Page, ReplicaFault> {
     let rows = view.rows();
     let Some(task) = task.filter(|task| request.shows(&task.queue)) else { return Ok(Page::default()) };
-    let scan = Scan::of(&rows, &task.queue)?.ok_or_else(|| ReplicaFault::corrupt("a task has no queue"))?;
+    let scan =
+        TaskScan::of(&rows, &task.queue)?.ok_or_else(|| ReplicaFault::corrupt("a task has no queue"))?;
     fill(view, request, &scan, &task.queue, &[ScannedTask::from(&task)])
 }
 
@@ -147,7 +148,7 @@ pub(super) fn one(
 fn fill(
     view: &ShardView,
     request: &ReadRequest,
-    scan: &Scan<'_>,
+    scan: &TaskScan<'_>,
     queue: &QueueName,
     tasks: &[ScannedTask],
 ) -> Result<Page, ReplicaFault> {
@@ -184,16 +185,16 @@ fn fill(
 fn read_stored(
     view: &ShardView,
     request: &ReadRequest,
-    scan: &Scan<'_>,
+    scan: &TaskScan<'_>,
     origins: &[Origin],
     tasks: &[ScannedTask],
     page: &mut Page,
 ) -> Result<(Vec<ScannedTask>, Vec<i64>), ReplicaFault> {
     let (mut kept, mut cells, width) = (Vec::new(), Vec::new(), origins.len());
     // The tasks of a batch are visited in any order, so their cells wait here.
-    let mut rows = vec![NULL; tasks.len().min(Scan::READ_TASKS_MAX) * width];
+    let mut rows = vec![NULL; tasks.len().min(TaskScan::READ_TASKS_MAX) * width];
     let pairs: Vec<(&str, &str)> = request.metadata.iter().map(|pair| (&*pair.name, &*pair.value)).collect();
-    for batch in tasks.chunks(Scan::READ_TASKS_MAX) {
+    for batch in tasks.chunks(TaskScan::READ_TASKS_MAX) {
         offer_core();
         let (mut wanted, mut results) = (Vec::new(), Vec::new());
         let read = scan.read(batch, &pairs, |at, task| {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use z4_host::{Error, Freshness, Handle, ReadView, applied};
-use z4_task_shard::{RowsRef, TaskShard, ViewRows};
-use z4_tasks::{Machine, ReplicaFault, RowReader};
+use z4_host::{Error, HostHandle, ReadFreshness, ReadView, applied};
+use z4_task_shard::{ShardRowsRef, TaskShard, ViewRows};
+use z4_tasks::{ReplicaFault, RowReader, TaskMachine};
 
 use z4_types::{BucketId, BucketSet, ErrorKind, Index, QueueName, ShardId};
 
@@ -13,20 +13,20 @@ use crate::stop::Stop;
 
 pub(crate) struct ShardView {
     pub(super) shard: ShardId,
-    pub(super) freshness: Freshness,
+    pub(super) freshness: ReadFreshness,
     pub(super) view: ReadView,
     /// The buckets that the shard serves in this view.
     buckets: BucketSet,
     /// Says that nobody waits for pages any more.
     pub(crate) stop: Arc<Stop>,
-    handle: Handle,
+    handle: HostHandle,
     runtime: tokio::runtime::Handle,
 }
 
 impl ShardView {
     pub(crate) async fn take(
-        handle: &Handle,
-        claim: z4_host::Claim,
+        handle: &HostHandle,
+        claim: z4_host::PoolClaim,
         shard: ShardId,
         request: OpenRequest,
         stop: Arc<Stop>,
@@ -51,7 +51,8 @@ impl ShardView {
     }
 
     pub(crate) fn describe(&self) -> Opened {
-        let (host, Freshness { applied, time, .. }) = (self.handle.identity().host.0.clone(), self.freshness);
+        let (host, ReadFreshness { applied, time, .. }) =
+            (self.handle.identity().host.0.clone(), self.freshness);
         let (shard, buckets) = (self.shard.0, self.buckets.as_bytes().to_vec());
         Opened { host, shard, buckets, applied: applied.0, time_ms: time.0, ..Opened::default() }
     }
@@ -65,14 +66,14 @@ impl ShardView {
     pub(super) fn look<T: Send + 'static>(
         &self,
         queue: &QueueName,
-        look: impl FnOnce(&Machine, &dyn RowReader) -> Result<T, ReplicaFault> + Clone + Send + 'static,
+        look: impl FnOnce(&TaskMachine, &dyn RowReader) -> Result<T, ReplicaFault> + Clone + Send + 'static,
     ) -> Result<T, ReplicaFault> {
         let (bucket, live) = (BucketId::of(queue), look.clone());
         let shard = self.shard;
         let asked = self.handle.router().local.look_at(shard, move |driver| {
             let (_, shown) = applied(driver, shard, Index(0))?;
             let machine = shown.machine.native::<TaskShard>().ok_or(Error::NoSuchShard(shard))?.machine();
-            let seen = machine.serves(bucket).then(|| live(machine, &RowsRef(shown.store))).transpose();
+            let seen = machine.serves(bucket).then(|| live(machine, &ShardRowsRef(shown.store))).transpose();
             seen.map_err(|fault| Error::Storage(fault.kind, fault.what))
         });
         let seen = self.runtime.block_on(self.stop.unless(asked));
@@ -80,7 +81,7 @@ impl ShardView {
         {
             Ok(Some(seen)) => Ok(seen),
             Ok(None) | Err(Error::NoReplica(_)) => {
-                look(&Machine::open_some(&self.rows(), &bucket.into())?, &self.rows())
+                look(&TaskMachine::open_some(&self.rows(), &bucket.into())?, &self.rows())
             }
             Err(error) => Err(ReplicaFault { kind: error.kind(), what: error.to_string() }),
         }

@@ -3,11 +3,11 @@
 //! They show what this host knows, as `z4t host list` does. So they also work without a majority, which is when they
 //! are needed most.
 
-use z4_host::Handle;
+use z4_host::HostHandle;
 
 use crate::pages::Builder;
 
-pub(super) fn hosts(handle: &Handle, page: &mut Builder<'_>) {
+pub(super) fn hosts(handle: &HostHandle, page: &mut Builder<'_>) {
     let (silent, disks) = (handle.silent_hosts(), handle.disks());
     for host in handle.registry().members() {
         let tags: Vec<_> = host.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -24,7 +24,7 @@ pub(super) fn hosts(handle: &Handle, page: &mut Builder<'_>) {
     }
 }
 
-pub(super) fn shards(handle: &Handle, page: &mut Builder<'_>) {
+pub(super) fn shards(handle: &HostHandle, page: &mut Builder<'_>) {
     let overview = handle.overview();
     for shard in overview.registry.shards.iter() {
         let health = overview.shard(shard);
@@ -41,7 +41,7 @@ pub(super) fn shards(handle: &Handle, page: &mut Builder<'_>) {
     }
 }
 
-pub(super) fn replicas(handle: &Handle, page: &mut Builder<'_>) {
+pub(super) fn replicas(handle: &HostHandle, page: &mut Builder<'_>) {
     let overview = handle.overview();
     for shard in overview.registry.shards.iter() {
         for replica in &shard.replicas {

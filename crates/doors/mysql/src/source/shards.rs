@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
-use z4_host::{Attempt, Destination, Repeat};
+use z4_host::{Idempotency, RouteAttempt, RouteDestination};
 use z4_service::{Call, Service, Session};
 use z4_types::{BucketSet, ErrorKind, Failure, HostId, Millis, ShardId};
 
@@ -55,10 +55,10 @@ impl Held {
         Self { buckets: BucketSet::from_bytes(&opened.buckets).unwrap_or_default(), opened, here }
     }
 
-    fn has(&self, to: Destination) -> bool {
+    fn has(&self, to: RouteDestination) -> bool {
         match to {
-            Destination::Shard(shard) => self.opened.shard == shard.0,
-            Destination::Bucket(bucket) => self.buckets.contains(bucket),
+            RouteDestination::Shard(shard) => self.opened.shard == shard.0,
+            RouteDestination::Bucket(bucket) => self.buckets.contains(bucket),
         }
     }
 }
@@ -78,7 +78,7 @@ impl Shards {
     /// view.
     pub(super) fn read(
         &self,
-        to: Destination,
+        to: RouteDestination,
         request: &mut ReadRequest,
     ) -> z4_sql::Result<(Page, BucketSet)> {
         self.stop.check()?;
@@ -118,13 +118,14 @@ impl Shards {
         self.around.runtime.block_on(self.stop.unless(call))?.map_err(errno::of_failure)
     }
 
-    async fn open(&self, to: Destination) -> Result<Held, Failure> {
+    async fn open(&self, to: RouteDestination) -> Result<Held, Failure> {
         let (way, left) =
-            (self.call().route(to, Repeat::Reads), self.until.saturating_duration_since(Instant::now()));
-        let bucket = if let Destination::Bucket(bucket) = to { Some(bucket.number().into()) } else { None };
+            (self.call().route(to, Idempotency::Reads), self.until.saturating_duration_since(Instant::now()));
+        let bucket =
+            if let RouteDestination::Bucket(bucket) = to { Some(bucket.number().into()) } else { None };
         let request = OpenRequest { bucket, stale: self.stale, keep_ms: left.as_millis() as u64 + 1 };
         let handle = self.around.service.handle();
-        let attempt = async |Attempt { shard, host }| match host {
+        let attempt = async |RouteAttempt { shard, host }| match host {
             Some(host) => Ok(Held::new(
                 decode(handle.router().call_for(way.claim, &host, OPEN, shard, encode(&request)).await?)?,
                 None,

@@ -106,7 +106,7 @@ fn statements_see_every_queue_once_while_buckets_move() {
     assert_eq!(ask(&mut clients[2], "SET z4_stale = 1"), "");
     until_blocking("the last host has all queues", || ask(&mut clients[2], count) == "30,30,300");
     let handle = hosts[0].host.handle();
-    let new = hosts[0].call(handle.add_shard("tasks", "more", z4_host::Placement::new()));
+    let new = hosts[0].call(handle.add_shard("tasks", "more", z4_host::PlacementRules::new()));
     until_blocking("all buckets have moved", || {
         let is_done = handle.registry().buckets.progress(new).is_done();
         clients.iter_mut().for_each(|client| assert_eq!(ask(client, count), "30,30,300"));

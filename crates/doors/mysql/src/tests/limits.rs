@@ -122,7 +122,7 @@ fn clients_that_hoard_prepared_statements_do_not_stop_reads() {
 fn a_view_that_is_never_read_expires_long_before_its_statement_would() {
     let host = one();
     let request = OpenRequest { bucket: None, stale: true, keep_ms: u64::MAX };
-    host.call(host.sql.views.lend(z4_host::Claim::NO_USER, z4_types::ShardId(1), request));
+    host.call(host.sql.views.lend(z4_host::PoolClaim::NO_USER, z4_types::ShardId(1), request));
     until_blocking("the view has expired", || host.metric("lent_views") == 0);
 }
 

@@ -24,12 +24,10 @@ pub(super) fn fill(host: &Member) {
     let store = handle.registry().shard_named("kv").expect("a store").id;
     for n in 0..40 {
         let put = Put { key: format!("k/{n:02}").into(), value: vec![b'v'; 10_000].into(), ..Put::default() };
-        host.call(
-            handle.propose(
-                store,
-                z4_host::Request { command: Command::Put(put).encode(), grows: true, id: None },
-            ),
-        );
+        host.call(handle.propose(
+            store,
+            z4_host::CommandRequest { command: Command::Put(put).encode(), grows: true, id: None },
+        ));
     }
 }
 

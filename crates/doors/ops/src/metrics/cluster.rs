@@ -3,7 +3,7 @@
 //! Every host reports the whole cluster, without asking another one. So these numbers are still there when the majority
 //! is lost, and they must never be added up.
 
-use z4_host::{Handle, Liveness, ReplicaState, ReplicaStatus, ShardState};
+use z4_host::{HostHandle, HostLiveness, ReplicaState, ReplicaStatus, ShardState};
 use z4_service::Combine::{Max, Min, Never, Sum};
 use z4_service::Metric;
 use z4_types::ShardKind;
@@ -14,7 +14,7 @@ use crate::text::Page;
 const SHARDS_MAX: usize = 100;
 
 /// Adds the health of the whole cluster.
-pub(super) fn health(page: &mut Page, handle: &Handle) {
+pub(super) fn health(page: &mut Page, handle: &HostHandle) {
     // Its zeros would hide from `min()` what the members report.
     if !handle.is_joined() || handle.is_removed() {
         return;
@@ -36,7 +36,7 @@ pub(super) fn health(page: &mut Page, handle: &Handle) {
         return;
     }
 
-    let hosts = [Liveness::Up, Liveness::Missing, Liveness::Lost].map(|state| {
+    let hosts = [HostLiveness::Up, HostLiveness::Missing, HostLiveness::Lost].map(|state| {
         (state.to_string(), registry.members().filter(|host| overview.liveness(host) == state).count())
     });
     page.by(Metric::gauge("z4_cluster_hosts", Max, "Hosts of the cluster, by state."), "state", hosts);

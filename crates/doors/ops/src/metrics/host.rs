@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use z4_host::{DiskFullness, Handle, ImpairmentCause, Pool, PoolKind};
+use z4_host::{DiskFullness, HostHandle, ImpairmentCause, PoolKind, ResourcePool};
 use z4_service::Combine::{Max, Min, Never, Sum};
 use z4_service::{Metric, Service};
 
@@ -64,7 +64,7 @@ fn bugs(page: &mut Page, service: &Service) {
 }
 
 fn pools(page: &mut Page, service: &Service) {
-    let mut add = |metric, read: fn(&Pool) -> u64| {
+    let mut add = |metric, read: fn(&ResourcePool) -> u64| {
         page.by(metric, "pool", PoolKind::ALL.iter().map(|kind| (kind.name(), read(service.pool(*kind)))));
     };
     add(Metric::gauge("z4_pool_size", Sum, "The size of each shared pool, without its reserves."), |pool| {
@@ -74,11 +74,14 @@ fn pools(page: &mut Page, service: &Service) {
     add(Metric::gauge("z4_pool_waiting", Sum, "Callers who wait for their turn in it."), |pool| {
         pool.waiting() as u64
     });
-    add(Metric::counter("z4_pool_refusals_total", "How often it has refused a caller."), Pool::refusals);
+    add(
+        Metric::counter("z4_pool_refusals_total", "How often it has refused a caller."),
+        ResourcePool::refusals,
+    );
 }
 
 /// Adds what keeps the host from making progress.
-pub(super) fn progress(page: &mut Page, handle: &Handle) {
+pub(super) fn progress(page: &mut Page, handle: &HostHandle) {
     let found = handle.impairment().map(|own| own.cause);
     page.by(
         Metric::gauge("z4_host_impaired", Sum, "1 if this host hangs or is very slow, by cause."),
@@ -88,7 +91,7 @@ pub(super) fn progress(page: &mut Page, handle: &Handle) {
 }
 
 /// Adds damage, scrubs and backups.
-fn recovery(page: &mut Page, handle: &Handle) {
+fn recovery(page: &mut Page, handle: &HostHandle) {
     let threads = handle.runner_metrics();
     for (name, meaning, count) in [
         ("z4_damage_found_total", "How often damaged data was found on this host.", &threads.damage_found),
@@ -123,7 +126,7 @@ fn recovery(page: &mut Page, handle: &Handle) {
 }
 
 /// Adds the log, checkpoints and snapshots.
-pub(super) fn storage(page: &mut Page, handle: &Handle) {
+pub(super) fn storage(page: &mut Page, handle: &HostHandle) {
     recovery(page, handle);
     let threads = handle.runner_metrics();
     let histograms = [
@@ -207,7 +210,7 @@ pub(super) fn storage(page: &mut Page, handle: &Handle) {
 }
 
 /// Adds how full the disk is.
-pub(super) fn disk(page: &mut Page, handle: &Handle) {
+pub(super) fn disk(page: &mut Page, handle: &HostHandle) {
     let threads = handle.runner_metrics();
     page.single(
         Metric::gauge("z4_disk_size_bytes", Never, "Size of the file system with the data directory."),
@@ -225,7 +228,7 @@ pub(super) fn disk(page: &mut Page, handle: &Handle) {
 }
 
 /// Adds how this host's clock differs from the others.
-pub(super) fn clocks(page: &mut Page, handle: &Handle) {
+pub(super) fn clocks(page: &mut Page, handle: &HostHandle) {
     let meaning = "How far this host's wall clock is ahead of that of most hosts.";
     page.single(
         Metric::gauge("z4_wall_clock_offset_seconds", Never, meaning),

@@ -20,7 +20,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use z4_host::Handle;
+use z4_host::HostHandle;
 use z4_service::Combine::{Max, Sum};
 use z4_service::{Attention, Metric, Needing, Numbers, Survey, SurveyedQueue};
 use z4_types::{Millis, QueueName};
@@ -81,7 +81,7 @@ const SUMS: [(&str, &str, Gauge); 12] = [
 /// Adds all gauges of queues. `counted` are the queues that have counters of their own.
 pub(super) fn gauges(
     page: &mut Page,
-    handle: &Handle,
+    handle: &HostHandle,
     surveys: &[Arc<Survey>],
     counted: &[QueueName],
     may_name: &dyn Fn(&QueueName) -> bool,

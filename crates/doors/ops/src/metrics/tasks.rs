@@ -11,14 +11,14 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use z4_service::{Metric, Service, TaskMetrics};
-use z4_tasks::Tally;
+use z4_tasks::ActivityCounts;
 use z4_types::QueueName;
 
 use super::OTHER;
 use crate::text::Page;
 
 /// Reads the value of a counter for one queue.
-type Counter = fn(&Tally) -> u64;
+type Counter = fn(&ActivityCounts) -> u64;
 
 /// Adds the counters with the label `queue`, and returns the queues that they name.
 pub(super) fn by_queue(

@@ -3,7 +3,7 @@
 //! The first hundred pairs have labels of their own, and all others are `_other` together. So invented types cannot
 //! fill the memory of Prometheus.
 
-use z4_service::{AttemptStats, Durations, Metric, TaskMetrics, TypeKey};
+use z4_service::{AttemptStats, DurationHistogram, Metric, TaskMetrics, TaskTypeKey};
 use z4_types::QueueName;
 
 use super::OTHER;
@@ -13,7 +13,7 @@ use crate::text::Page;
 const BOUNDS: std::ops::RangeInclusive<u32> = 5..=16;
 
 /// Chooses one of the histograms of a type.
-type Histogram = fn(&AttemptStats) -> &Durations;
+type Histogram = fn(&AttemptStats) -> &DurationHistogram;
 
 const HISTOGRAMS: [(&str, &str, Histogram); 2] = [
     ("z4_attempt_wait_seconds", "How long tasks had been due when they were delivered.", |stats| &stats.wait),
@@ -48,7 +48,7 @@ pub(super) fn attempts(page: &mut Page, tasks: &TaskMetrics, may_name: &dyn Fn(&
     }
 }
 
-fn labels(key: &TypeKey) -> [(&str, &str); 2] {
+fn labels(key: &TaskTypeKey) -> [(&str, &str); 2] {
     [
         ("queue", key.queue.as_ref().map_or(OTHER, QueueName::as_str)),
         ("type", key.task_type.as_deref().unwrap_or(OTHER)),

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
 use prost_reflect::MessageDescriptor;
-use z4_host::{Claim, Pool};
+use z4_host::{PoolClaim, ResourcePool};
 use z4_proto::reason;
 use z4_types::{ErrorKind, Failure};
 
@@ -32,7 +32,7 @@ const OBJECT_BYTES: usize = 768;
 const ITEM_BYTES: usize = 128;
 
 /// Runs conversions between JSON and protobuf. Large ones get another thread and a place in this pool.
-pub struct Lanes(pub Pool);
+pub struct Lanes(pub ResourcePool);
 
 impl Lanes {
     /// Runs the conversion of a message that has this many `bytes`.
@@ -41,7 +41,7 @@ impl Lanes {
     /// Those of `convert`.
     pub async fn run<T: Send + 'static>(
         &self,
-        claim: Claim,
+        claim: PoolClaim,
         bytes: usize,
         convert: impl FnOnce() -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {

@@ -3,7 +3,7 @@
 //! z4 deletes only an empty queue, and a busy one is never empty. So it is first closed to senders, by a label.
 
 use serde_json::Value;
-use z4_service::{Pauses, Resource, Verb};
+use z4_service::{Resource, RetryBackoff, Verb};
 use z4_types::{ErrorKind, Failure, QueueName, TaskStates, reason};
 
 use super::Output;
@@ -51,7 +51,7 @@ async fn mark(context: &Context<'_>, name: &QueueName, since: String) -> Result<
 }
 
 async fn empty_and_delete(context: &Context<'_>, name: &QueueName) -> Result<(), Error> {
-    let mut pauses = Pauses::default();
+    let mut pauses = RetryBackoff::default();
     let mut purges = 0;
     loop {
         remove_tasks(context, name, TaskStates::ALL).await?;
@@ -77,7 +77,10 @@ async fn remove_tasks(context: &Context<'_>, name: &QueueName, states: TaskState
             "The queue is large, and only a part of its messages is deleted so far. Make the call again.";
         context
             .call
-            .pause(&mut Pauses::default(), Failure::new(ErrorKind::Unavailable, reason::OVERLOADED, what))
+            .pause(
+                &mut RetryBackoff::default(),
+                Failure::new(ErrorKind::Unavailable, reason::OVERLOADED, what),
+            )
             .await?;
     }
 }

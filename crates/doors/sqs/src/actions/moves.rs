@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use z4_service::{Resource, Verb};
-use z4_tasks::{QueueConfig, Requeue, RequeueState};
+use z4_tasks::{QueueConfig, RequeueJob, RequeueState};
 use z4_types::QueueName;
 
 use super::Output;
@@ -44,7 +44,7 @@ pub(super) async fn list(context: &Context<'_>, mut input: Input) -> Output {
     let limit = input.number("MaxResults", 1..=10)?.unwrap_or(1);
     let (source, config) = find(context, "SourceArn", input.required("SourceArn")?).await?;
 
-    let entry = |requeue: &Requeue| {
+    let entry = |requeue: &RequeueJob| {
         let (status, failure) = match &requeue.state {
             RequeueState::Running => ("RUNNING", None),
             RequeueState::Done => ("COMPLETED", None),
@@ -92,7 +92,7 @@ fn not_found(parameter: &str, error: Error) -> Error {
     Shape::ResourceNotFoundException.because(format!("The queue in {parameter} does not exist."))
 }
 
-fn handle(source: &QueueName, requeue: &Requeue) -> String {
+fn handle(source: &QueueName, requeue: &RequeueJob) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(format!("{}:{source}", requeue.id))
 }
 

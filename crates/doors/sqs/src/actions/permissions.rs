@@ -1,7 +1,7 @@
 //! AddPermission and RemovePermission. They edit the attribute `Policy`, which allows nothing: only roles do.
 
 use serde_json::{Value, json};
-use z4_tasks::{Patch, QueueConfig};
+use z4_tasks::{QueueConfig, SettingsPatch};
 use z4_types::QueueName;
 
 use super::{Action, Output};
@@ -65,7 +65,7 @@ async fn edit_statements(
     name: &QueueName,
     edit: impl Fn(&mut Vec<Value>) -> Result<(), Error>,
 ) -> Output {
-    let edit_policy = |config: &QueueConfig, patch: &mut Patch| {
+    let edit_policy = |config: &QueueConfig, patch: &mut SettingsPatch| {
         let mut policy = attributes::parse(attributes::stored(config, "Policy").unwrap_or_default());
         if !policy.is_object() {
             policy = json!({ "Version": "2008-10-17", "Id": format!("{}/SQSDefaultPolicy", names::arn(context.region, name)) });

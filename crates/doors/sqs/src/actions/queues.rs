@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use z4_service::QueuePage;
 use z4_tasks::command::{SetMode, SetQueue};
-use z4_tasks::{Patch, QueueConfig};
+use z4_tasks::{QueueConfig, SettingsPatch};
 use z4_types::{QueueName, reason};
 
 use super::{Output, tags};
@@ -34,7 +34,7 @@ pub(super) async fn create(context: &Context<'_>, mut input: Input) -> Output {
     })?;
     attributes::check(&mut given, is_fifo)?;
 
-    let mut patch = Patch::default();
+    let mut patch = SettingsPatch::default();
     let mut all = Texts::from(DEFAULTS.map(|(name, value)| (name.into(), value.into())));
     all.extend(given.clone());
     all.insert(CREATED.into(), context.now().0.to_string());
@@ -116,7 +116,7 @@ pub(super) async fn set_attributes(context: &Context<'_>, mut input: Input) -> O
     attributes::check(&mut given, is_fifo)?;
     check_target(context, &name, is_fifo, &given).await?;
 
-    let edit = |_: &QueueConfig, patch: &mut Patch| {
+    let edit = |_: &QueueConfig, patch: &mut SettingsPatch| {
         patch.set.labels.get_or_insert_default().insert(label(MODIFIED), context.now().0.to_string());
         attributes::store(&given, patch)
     };

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use z4_service::{Delivery, Lease};
-use z4_tasks::command::{Settlement, Verdict};
+use z4_tasks::command::{LeaseVerdict, Settlement};
 use z4_types::limits::LEASE_MS_MIN;
 use z4_types::{DurationMs, ErrorKind, Millis, QueueName, TaskId, labels};
 
@@ -103,7 +103,7 @@ impl Receive<'_> {
         // The shortest lease stands for a visibility timeout of zero.
         if visibility.0 == LEASE_MS_MIN {
             let end = |task: &Delivery| {
-                Settlement::new(task.pick.id, task.pick.token, Verdict::Withhold { span: DurationMs(0) })
+                Settlement::new(task.pick.id, task.pick.token, LeaseVerdict::Withhold { span: DurationMs(0) })
             };
             drop(self.context.call.tasks().settle(tasks.iter().map(end).collect()).await);
         }

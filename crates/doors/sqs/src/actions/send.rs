@@ -6,9 +6,9 @@
 use bytes::Bytes;
 use ring::digest::{Context as Digest, SHA256};
 use serde_json::{Value, json};
-use z4_service::{Pauses, Resource, Verb, refused};
-use z4_tasks::command::{Condition, Due, NewTask};
-use z4_tasks::outcome::Refusal;
+use z4_service::{Resource, RetryBackoff, Verb, refused};
+use z4_tasks::command::{CreatePrecondition, DueTime, NewTask};
+use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{DurationMs, QueueName, RequestId, TaskId};
 
@@ -61,7 +61,7 @@ async fn send(
     // All users share the cache, so this comes first.
     context.call.session.authorize(Verb::Push, Resource::Queue(name.as_str()))?;
     let mut cached = context.cache.get(name).filter(|queue| !queue.is_being_deleted(context.now()));
-    let mut pauses = Pauses::default();
+    let mut pauses = RetryBackoff::default();
     loop {
         let is_fresh = cached.is_none();
         let queue = match cached.take() {
@@ -87,9 +87,11 @@ async fn send(
         }
 
         let request_window = if queue.is_fifo { DEDUPLICATION_WINDOW } else { DurationMs(REQUEST_WINDOW_MS) };
-        let condition = Condition { etag: queue.etag, request_window };
+        let condition = CreatePrecondition { etag: queue.etag, request_window };
         let made = context.call.tasks().push_if(name.clone(), condition, &tasks).await?;
-        if let Some(Err(why @ (Refusal::QueueChanged { .. } | Refusal::QueueNotFound(_)))) = made.first() {
+        if let Some(Err(why @ (CommandRefusal::QueueChanged { .. } | CommandRefusal::QueueNotFound(_)))) =
+            made.first()
+        {
             if is_fresh {
                 context.call.pause(&mut pauses, refused(why)).await?;
             }
@@ -196,8 +198,8 @@ impl Message {
 
         // In a FIFO queue, a delay of zero would let this message overtake earlier ones.
         let due = match self.delay_seconds.filter(|_| !queue.is_fifo).unwrap_or(queue.delay_seconds) {
-            0 => Due::Now,
-            seconds => Due::After(DurationMs::from_secs(seconds.into())),
+            0 => DueTime::Now,
+            seconds => DueTime::After(DurationMs::from_secs(seconds.into())),
         };
         let task = NewTask {
             payload: self.body.clone(),

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 use z4_service::{Resource, Verb, refused};
-use z4_tasks::command::{Settlement, Verdict};
-use z4_tasks::outcome::{Refusal, Settled};
+use z4_tasks::command::{LeaseVerdict, Settlement};
+use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_types::{DurationMs, ErrorKind, QueueName};
 
 use super::{Output, batch};
@@ -93,25 +93,27 @@ impl Entry {
 
     fn settlement(&self) -> Settlement {
         let verdict = match self.visibility {
-            Some(span) => Verdict::Withhold { span },
-            None if self.receipt.is_fifo => Verdict::AckIfLeased,
-            None => Verdict::Ack,
+            Some(span) => LeaseVerdict::Withhold { span },
+            None if self.receipt.is_fifo => LeaseVerdict::AckIfLeased,
+            None => LeaseVerdict::Ack,
         };
         Settlement::new(self.receipt.task, self.receipt.token, verdict)
     }
 
-    fn output(&self, answer: Result<Settled, Refusal>) -> Output {
+    fn output(&self, answer: Result<SettleResult, CommandRefusal>) -> Output {
         match answer {
             Ok(_) => Ok(Value::Null),
-            Err(Refusal::LeaseLost { .. }) if self.receipt.is_fifo => {
+            Err(CommandRefusal::LeaseLost { .. }) if self.receipt.is_fifo => {
                 Err(invalid("ReceiptHandle", "The receipt handle has expired"))
             }
-            Err(Refusal::LeaseLost { .. } | Refusal::NotFound(_)) if self.visibility.is_none() => {
+            Err(CommandRefusal::LeaseLost { .. } | CommandRefusal::NotFound(_))
+                if self.visibility.is_none() =>
+            {
                 Ok(Value::Null)
             }
-            Err(Refusal::LeaseLost { .. }) => Err(Shape::MessageNotInflight
+            Err(CommandRefusal::LeaseLost { .. }) => Err(Shape::MessageNotInflight
                 .because("The message was received again, or is moving to its dead-letter queue.")),
-            Err(Refusal::NotFound(_)) => Err(invalid(
+            Err(CommandRefusal::NotFound(_)) => Err(invalid(
                 "ReceiptHandle",
                 "Message does not exist or is not available for visibility timeout change",
             )),

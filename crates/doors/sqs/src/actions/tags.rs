@@ -1,7 +1,7 @@
 //! The tags of a queue. They are its labels, except for those in which the door keeps attributes.
 
 use serde_json::{Value, json};
-use z4_tasks::{Patch, QueueConfig};
+use z4_tasks::{QueueConfig, SettingsPatch};
 
 use super::Output;
 use crate::attributes::{LABEL_PREFIX, Texts};
@@ -23,7 +23,7 @@ pub(super) async fn add(context: &Context<'_>, mut input: Input) -> Output {
 pub(super) async fn remove(context: &Context<'_>, mut input: Input) -> Output {
     let name = context.queue_name(&mut input)?;
     let keys: Vec<String> = input.required("TagKeys")?;
-    let edit = |_: &QueueConfig, patch: &mut Patch| {
+    let edit = |_: &QueueConfig, patch: &mut SettingsPatch| {
         patch.set.labels.get_or_insert_default().retain(|key, _| !is_tag(key) || !keys.contains(key));
         Ok(())
     };
@@ -37,7 +37,7 @@ pub(super) async fn list(context: &Context<'_>, mut input: Input) -> Output {
 }
 
 /// Checks tags, and adds them to a patch that has all labels of the queue already.
-pub(super) fn store(tags: &Texts, patch: &mut Patch) -> Result<(), Error> {
+pub(super) fn store(tags: &Texts, patch: &mut SettingsPatch) -> Result<(), Error> {
     let fits = |text: &str, most| text.chars().count() <= most && text.chars().all(is_allowed);
     let is_key = |key: &str| !key.is_empty() && is_tag(key) && fits(key, KEY_CHARACTERS_MAX);
     if !tags.iter().all(|(key, value)| is_key(key) && fits(value, VALUE_CHARACTERS_MAX)) {

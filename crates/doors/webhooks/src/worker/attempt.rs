@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use z4_service::{Delivery, Session};
-use z4_tasks::command::{Output, Pause, Report, Settlement, Verdict};
-use z4_tasks::outcome::Refusal;
+use z4_tasks::command::{AttemptOutput, AttemptReport, LeaseVerdict, PauseQueue, Settlement};
+use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{LeaseToken, QueueName};
 
@@ -58,7 +58,7 @@ impl Attempt {
 
         let must_announce = pick.has_time_limit || pick.interruptions >= INTERRUPTIONS_TO_ISOLATE;
         if must_announce && !self.announce(&shared).await {
-            shared.settle(vec![Settlement::new(pick.id, pick.token, Verdict::Unsent)]).await;
+            shared.settle(vec![Settlement::new(pick.id, pick.token, LeaseVerdict::Unsent)]).await;
             return (pick.token, place);
         }
 
@@ -76,15 +76,18 @@ impl Attempt {
         if pauses_queue {
             shared.pause().await;
         }
-        if let Verdict::AckWith { result } = &verdict
+        if let LeaseVerdict::AckWith { result } = &verdict
             && let Some(Ok(payer)) = self.target.payer().map(|user| shared.session.service().session_of(user))
             && let Err(failure) = payer.count_results(result.len())
         {
-            verdict = Verdict::Ack;
+            verdict = LeaseVerdict::Ack;
             log = format!("the answer was not kept: {}", failure.message);
         }
 
-        let report = Report { run_micros, output: Some(Box::new(Output { log, ..Output::default() })) };
+        let report = AttemptReport {
+            run_micros,
+            output: Some(Box::new(AttemptOutput { log, ..AttemptOutput::default() })),
+        };
         shared.settle(vec![Settlement { id: pick.id, token: pick.token, verdict, report }]).await;
         (pick.token, place)
     }
@@ -96,7 +99,8 @@ impl Attempt {
 
         // A time limit counts only once we have said that the task has begun, and after two interruptions only if it
         // runs alone. We take that back at once, because a task is never to blame if our host dies.
-        let say = |is_alone| Settlement::new(pick.id, pick.token, Verdict::Alone { ttl: LEASE, is_alone });
+        let say =
+            |is_alone| Settlement::new(pick.id, pick.token, LeaseVerdict::Alone { ttl: LEASE, is_alone });
         shared.settle(vec![say(true), say(false)]).await;
 
         // A shard that is always slow has no outage. Its tasks would never run.
@@ -113,9 +117,11 @@ impl Shared {
     pub(super) async fn settle(&self, mut settlements: Vec<Settlement>) {
         while !self.session.service().handle().is_stopping() {
             match self.session.call().tasks().settle(settlements.clone()).await.as_deref() {
-                Ok([Err(Refusal::NoRoomForResult(_))]) => settlements[0].verdict = Verdict::Ack,
+                Ok([Err(CommandRefusal::NoRoomForResult(_))]) => settlements[0].verdict = LeaseVerdict::Ack,
                 Ok(answers)
-                    if !answers.iter().any(|answer| matches!(answer, Err(Refusal::BucketMoved(_)))) =>
+                    if !answers
+                        .iter()
+                        .any(|answer| matches!(answer, Err(CommandRefusal::BucketMoved(_)))) =>
                 {
                     return;
                 }
@@ -127,7 +133,8 @@ impl Shared {
     /// If this fails, the next attempt does it.
     async fn pause(&self) {
         let note = "its receiver has answered 410 Gone".to_owned();
-        let pause = Pause { queue: self.queue.clone(), paused: true, note, author: "webhook".to_owned() };
+        let pause =
+            PauseQueue { queue: self.queue.clone(), paused: true, note, author: "webhook".to_owned() };
         drop(self.session.call().queues().pause(pause).await);
     }
 }

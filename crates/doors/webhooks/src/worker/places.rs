@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use z4_service::{Claim, Held, Pool, PoolKind, Purpose, Service, WEBHOOK_CONNECTION_BYTES};
+use z4_service::{
+    ClaimPurpose, PoolClaim, PoolKind, PoolPermit, ResourcePool, Service, WEBHOOK_CONNECTION_BYTES,
+};
 use z4_types::QueueName;
 
 use crate::http::Connection;
@@ -18,7 +20,7 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 const USED_PER_FREE: usize = 3;
 
 pub(super) struct Places {
-    pool: Pool,
+    pool: ResourcePool,
     queue: QueueName,
     /// The bytes of the places that are not idle.
     in_use: usize,
@@ -30,7 +32,7 @@ pub(super) struct Place {
     pub(super) origin: Origin,
     pub(super) connection: Option<Connection>,
     taken_at: Instant,
-    held: Held,
+    held: PoolPermit,
 }
 
 impl Places {
@@ -43,7 +45,7 @@ impl Places {
     pub(super) fn take(&mut self, origin: &Origin, payer: Option<&str>, task_bytes: usize) -> Option<Place> {
         let owner = payer.unwrap_or(self.queue.as_str());
         let user = xxhash_rust::xxh3::xxh3_64_with_seed(owner.as_bytes(), payer.is_some().into()).max(1);
-        let claim = Claim { user, is_admin: false, purpose: Purpose::Load };
+        let claim = PoolClaim { user, is_admin: false, purpose: ClaimPurpose::Load };
 
         let position = self.idle.iter().rposition(|(_, place)| place.origin == *origin);
         let mut place = match position.and_then(|position| self.idle.remove(position)) {

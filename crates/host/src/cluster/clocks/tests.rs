@@ -11,7 +11,7 @@ use z4_types::{Millis, ShardId};
 
 use super::*;
 use crate::config::Config;
-use crate::handle::Handle;
+use crate::handle::HostHandle;
 use crate::running::{Host, Network};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -45,7 +45,7 @@ impl Machine {
         self.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
-    fn handle(&self) -> &Handle {
+    fn handle(&self) -> &HostHandle {
         self.host.handle()
     }
 
@@ -96,7 +96,7 @@ async fn cluster(dir: &Path, ahead_ms: &[i64]) -> Vec<Machine> {
 /// Changes the registry through each host.
 async fn change(machines: &[Machine]) {
     for machine in machines {
-        let command = z4_registry::Command::SetGrace { grace_ms: 600_000 };
+        let command = z4_registry::RegistryCommand::SetGrace { grace_ms: 600_000 };
         until("a change is made", async || machine.handle().change(command.clone()).await.is_ok()).await;
     }
 }
@@ -156,8 +156,8 @@ async fn a_host_without_others_compares_its_clock_with_nobody() {
 
 #[tokio::test]
 async fn a_silent_host_does_not_hold_back_the_clocks_of_the_others() {
-    let clocks = Mutex::new(Clocks::new(HostId("a".into())));
-    let exchange = Exchange { theirs: Millis(5), ours: Millis(5), at_ns: 0, took: Duration::ZERO };
+    let clocks = Mutex::new(PeerClocks::new(HostId("a".into())));
+    let exchange = ClockSample { theirs: Millis(5), ours: Millis(5), at_ns: 0, took: Duration::ZERO };
     let mut asked = JoinSet::new();
     asked.spawn(std::future::pending());
     asked.spawn(async move { Some((HostId("b".into()), exchange)) });

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::{Case, code};
-use crate::{Body, Error, Event, KvAnswer, LeaseId, NO_WATCHER, Notice, NoticeKind, Pair, Revision};
+use crate::{
+    Error, Event, KeyValuePair, KvResponse, LeaseId, NO_WATCHER, ResponseBody, Revision, WatchNotice,
+    WatchNoticeKind,
+};
 
 fn text(bytes: &[u8]) -> Value {
     bytes.iter().map(|byte| char::from(*byte)).collect::<String>().into()
@@ -43,7 +46,7 @@ impl Case {
         }
     }
 
-    fn pair(&self, pair: &Pair) -> Value {
+    fn pair(&self, pair: &KeyValuePair) -> Value {
         message([
             ("key", text(&pair.key)),
             ("create_revision", self.revision(pair.created)),
@@ -54,41 +57,41 @@ impl Case {
         ])
     }
 
-    fn pairs(&self, pairs: &[Pair]) -> Value {
+    fn pairs(&self, pairs: &[KeyValuePair]) -> Value {
         pairs.iter().map(|pair| self.pair(pair)).collect()
     }
 
-    pub(super) fn show(&self, answer: &Result<KvAnswer, Error>) -> Value {
+    pub(super) fn show(&self, answer: &Result<KvResponse, Error>) -> Value {
         match answer {
             Err(error) => json!({"error": {"code": code(*error), "message": error.to_string()}}),
             Ok(answer) => self.show_body(answer, self.header(answer.revision)),
         }
     }
 
-    fn show_body(&self, answer: &KvAnswer, header: Value) -> Value {
+    fn show_body(&self, answer: &KvResponse, header: Value) -> Value {
         let header = ("header", header);
         match &answer.body {
-            Body::Put { previous } => {
+            ResponseBody::Put { previous } => {
                 message([header, ("prev_kv", previous.as_ref().map_or(Value::Null, |pair| self.pair(pair)))])
             }
-            Body::Deleted { count, previous } => {
+            ResponseBody::Deleted { count, previous } => {
                 message([header, ("deleted", (*count).into()), ("prev_kvs", self.pairs(previous))])
             }
-            Body::Range { pairs, more, count } => message([
+            ResponseBody::Range { pairs, more, count } => message([
                 header,
                 ("kvs", self.pairs(pairs)),
                 ("more", (*more).into()),
                 ("count", (*count).into()),
             ]),
-            Body::Txn { succeeded, answers } => {
+            ResponseBody::Txn { succeeded, answers } => {
                 let answers: Value = answers.iter().map(|answer| self.inner(answer)).collect();
                 message([header, ("succeeded", (*succeeded).into()), ("responses", answers)])
             }
-            Body::Done => message([header]),
-            Body::Lease { id, seconds } => {
+            ResponseBody::Done => message([header]),
+            ResponseBody::Lease { id, seconds } => {
                 message([header, ("ID", self.lease(*id)), ("TTL", (*seconds).into())])
             }
-            Body::LeaseState { id, left_seconds, seconds, keys } => {
+            ResponseBody::LeaseState { id, left_seconds, seconds, keys } => {
                 let left = if *left_seconds > 0 { "$ttl".into() } else { (*left_seconds).into() };
                 let keys: Value = keys.iter().map(|key| text(key)).collect();
                 message([
@@ -99,7 +102,7 @@ impl Case {
                     ("keys", keys),
                 ])
             }
-            Body::Leases(ids) => {
+            ResponseBody::Leases(ids) => {
                 let leases: Value = ids.iter().map(|id| json!({"ID": self.lease(*id)})).collect();
                 message([header, ("leases", leases)])
             }
@@ -107,37 +110,37 @@ impl Case {
         }
     }
 
-    fn inner(&self, answer: &KvAnswer) -> Value {
+    fn inner(&self, answer: &KvResponse) -> Value {
         let (kind, header) = match &answer.body {
-            Body::Put { .. } => ("response_put", self.header(answer.revision)),
-            Body::Deleted { .. } => ("response_delete_range", self.header(answer.revision)),
-            Body::Range { .. } => ("response_range", self.header(answer.revision)),
+            ResponseBody::Put { .. } => ("response_put", self.header(answer.revision)),
+            ResponseBody::Deleted { .. } => ("response_delete_range", self.header(answer.revision)),
+            ResponseBody::Range { .. } => ("response_range", self.header(answer.revision)),
             // etcd sends no revision here.
-            Body::Txn { .. } => ("response_txn", json!({})),
+            ResponseBody::Txn { .. } => ("response_txn", json!({})),
             body => panic!("{body:?} cannot be part of a transaction"),
         };
         json!({kind: self.show_body(answer, header)})
     }
 
-    pub(super) fn show_notice(&self, notices: &Notice) -> Value {
+    pub(super) fn show_notice(&self, notices: &WatchNotice) -> Value {
         let header = ("header", self.header(notices.revision));
         let id = ("watch_id", notices.id.into());
         let yes = || Value::Bool(true);
         match &notices.kind {
-            NoticeKind::Created => message([header, id, ("created", yes())]),
-            NoticeKind::Refused(reason) => {
+            WatchNoticeKind::Created => message([header, id, ("created", yes())]),
+            WatchNoticeKind::Refused(reason) => {
                 assert_eq!(notices.id, NO_WATCHER);
                 let reason = reason.to_string().into();
                 message([header, id, ("created", yes()), ("canceled", yes()), ("cancel_reason", reason)])
             }
-            NoticeKind::Canceled => message([header, id, ("canceled", yes())]),
-            NoticeKind::Compacted(revision) => {
+            WatchNoticeKind::Canceled => message([header, id, ("canceled", yes())]),
+            WatchNoticeKind::Compacted(revision) => {
                 message([header, id, ("canceled", yes()), ("compact_revision", self.revision(*revision))])
             }
-            NoticeKind::Events(events) => {
+            WatchNoticeKind::Events(events) => {
                 message([header, id, ("events", events.iter().map(|event| self.event(event)).collect())])
             }
-            NoticeKind::Progress => message([header, id]),
+            WatchNoticeKind::Progress => message([header, id]),
         }
     }
 

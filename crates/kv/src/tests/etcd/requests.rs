@@ -6,19 +6,19 @@ use serde_json::Value;
 use super::Case;
 use crate::tests::harness::latin;
 use crate::{
-    Command, Compare, Comparison, Delete, Error, Expected, KeyRange, Operation, Order, Put, Question, Range,
-    Target, Txn, Watch,
+    Command, ComparisonOp, Delete, Error, ExpectedValue, KeyRange, Put, RangeQuery, ReadRequest, SortField,
+    SortOrder, Txn, TxnCondition, TxnOperation, WatchRequest,
 };
 
 /// A request to the store.
 pub(super) enum Request {
     Command(Command),
-    Question(Question),
+    Question(ReadRequest),
 }
 
 /// A request on a watch stream.
 pub(super) enum OfStream {
-    Create(Watch),
+    Create(WatchRequest),
     Cancel(i64),
     Progress,
     Nothing,
@@ -78,11 +78,11 @@ impl Case {
         Ok(match method {
             "KV/Put" => Request::Command(Command::Put(self.put(body))),
             "KV/DeleteRange" => Request::Command(Command::Delete(delete(body))),
-            "KV/Range" => Request::Question(Question::Range(self.range(body)?)),
+            "KV/Range" => Request::Question(ReadRequest::Range(self.range(body)?)),
             "KV/Txn" => {
                 let txn = self.txn(body)?;
                 if txn.only_reads() {
-                    Request::Question(Question::Txn(txn))
+                    Request::Question(ReadRequest::Txn(txn))
                 } else {
                     Request::Command(Command::Txn(txn))
                 }
@@ -92,9 +92,9 @@ impl Case {
             "Lease/LeaseRevoke" => Request::Command(Command::Revoke { id }),
             "Lease/LeaseKeepAlive" => Request::Command(Command::Renew { id }),
             "Lease/LeaseTimeToLive" => {
-                Request::Question(Question::Lease { id, with_keys: is(&body["keys"]) })
+                Request::Question(ReadRequest::Lease { id, with_keys: is(&body["keys"]) })
             }
-            "Lease/LeaseLeases" => Request::Question(Question::Leases),
+            "Lease/LeaseLeases" => Request::Question(ReadRequest::Leases),
             _ => panic!("{method} is unknown"),
         })
     }
@@ -110,17 +110,20 @@ impl Case {
         }
     }
 
-    fn range(&self, body: &Value) -> Result<Range, Error> {
-        let orders =
-            [("NONE", Order::Ascending), ("ASCEND", Order::Ascending), ("DESCEND", Order::Descending)];
-        let targets = [
-            ("KEY", Target::Key),
-            ("VERSION", Target::Version),
-            ("CREATE", Target::Created),
-            ("MOD", Target::Modified),
-            ("VALUE", Target::Value),
+    fn range(&self, body: &Value) -> Result<RangeQuery, Error> {
+        let orders = [
+            ("NONE", SortOrder::Ascending),
+            ("ASCEND", SortOrder::Ascending),
+            ("DESCEND", SortOrder::Descending),
         ];
-        Ok(Range {
+        let targets = [
+            ("KEY", SortField::Key),
+            ("VERSION", SortField::Version),
+            ("CREATE", SortField::Created),
+            ("MOD", SortField::Modified),
+            ("VALUE", SortField::Value),
+        ];
+        Ok(RangeQuery {
             range: key_range(body),
             limit: self.number(&body["limit"]),
             revision: self.number(&body["revision"]),
@@ -146,33 +149,33 @@ impl Case {
         })
     }
 
-    fn operation(&self, body: &Value) -> Result<Operation, Error> {
+    fn operation(&self, body: &Value) -> Result<TxnOperation, Error> {
         let (kind, body) = body.as_object().and_then(|body| body.iter().next()).ok_or(Error::KeyNotFound)?;
         Ok(match kind.as_str() {
-            "request_put" => Operation::Put(self.put(body)),
-            "request_delete_range" => Operation::Delete(delete(body)),
-            "request_range" => Operation::Range(self.range(body)?),
-            "request_txn" => Operation::Txn(self.txn(body)?),
+            "request_put" => TxnOperation::Put(self.put(body)),
+            "request_delete_range" => TxnOperation::Delete(delete(body)),
+            "request_range" => TxnOperation::Range(self.range(body)?),
+            "request_txn" => TxnOperation::Txn(self.txn(body)?),
             _ => panic!("{kind} is unknown"),
         })
     }
 
-    fn compare(&self, body: &Value) -> Compare {
+    fn compare(&self, body: &Value) -> TxnCondition {
         let results = [
-            ("EQUAL", Comparison::Equal),
-            ("GREATER", Comparison::Greater),
-            ("LESS", Comparison::Less),
-            ("NOT_EQUAL", Comparison::NotEqual),
+            ("EQUAL", ComparisonOp::Equal),
+            ("GREATER", ComparisonOp::Greater),
+            ("LESS", ComparisonOp::Less),
+            ("NOT_EQUAL", ComparisonOp::NotEqual),
         ];
         let expected = match body["target"].as_str().unwrap_or("VERSION") {
-            "VERSION" => Expected::Version(self.number(&body["version"])),
-            "CREATE" => Expected::Created(self.number(&body["create_revision"])),
-            "MOD" => Expected::Modified(self.number(&body["mod_revision"])),
-            "LEASE" => Expected::Lease(self.number(&body["lease"])),
-            "VALUE" => Expected::Value(bytes(&body["value"])),
+            "VERSION" => ExpectedValue::Version(self.number(&body["version"])),
+            "CREATE" => ExpectedValue::Created(self.number(&body["create_revision"])),
+            "MOD" => ExpectedValue::Modified(self.number(&body["mod_revision"])),
+            "LEASE" => ExpectedValue::Lease(self.number(&body["lease"])),
+            "VALUE" => ExpectedValue::Value(bytes(&body["value"])),
             target => panic!("{target} is unknown"),
         };
-        Compare {
+        TxnCondition {
             range: key_range(body),
             result: named(&body["result"], &results).expect("a comparison"),
             expected,
@@ -186,7 +189,7 @@ impl Case {
         match kind.as_str() {
             "create_request" => {
                 let filters = body["filters"].to_string();
-                OfStream::Create(Watch {
+                OfStream::Create(WatchRequest {
                     range: key_range(body),
                     start: self.number(&body["start_revision"]),
                     id: self.number(&body["watch_id"]),

@@ -7,11 +7,12 @@ use bytes::Bytes;
 
 use crate::rows::VALUE_INLINE_MAX;
 use crate::{
-    Body, Command, Compare, Comparison, Delete, Error, Event, Events, Expected, KeyRange, KvAnswer, LeaseId,
-    Operation, Order, Pair, Put, Range, Retention, Revision, Status, Target, Txn,
+    Command, ComparisonOp, Delete, Error, Event, ExpectedValue, KeyRange, KeyValuePair, KvResponse, LeaseId,
+    Put, RangeQuery, ResponseBody, Revision, RevisionEvents, RevisionRetention, RevisionStatus, SortField,
+    SortOrder, Txn, TxnCondition, TxnOperation,
 };
 
-type Pairs = BTreeMap<Bytes, Pair>;
+type Pairs = BTreeMap<Bytes, KeyValuePair>;
 
 /// A revision: its time, the content of the store, and its events.
 #[derive(Default, Clone)]
@@ -27,8 +28,8 @@ pub(super) struct Model {
     compacted: u64,
     /// The leases by id. Each has a duration in seconds and the time at which it ends.
     leases: BTreeMap<i64, (i64, u64)>,
-    retention: Retention,
-    told: Vec<Events>,
+    retention: RevisionRetention,
+    told: Vec<RevisionEvents>,
 }
 
 /// A command that is being applied, with the new state.
@@ -43,11 +44,11 @@ impl Work {
         Revision(self.revision - u64::from(self.state.events.is_empty()))
     }
 
-    fn put(&mut self, put: &Put) -> Body {
+    fn put(&mut self, put: &Put) -> ResponseBody {
         let revision = Revision(self.revision);
         let before = self.state.pairs.get(&put.key).cloned();
         let old = before.clone().unwrap_or_default();
-        let pair = Pair {
+        let pair = KeyValuePair {
             key: put.key.clone(),
             value: if put.keep_value { old.value } else { put.value.clone() },
             created: if before.is_some() { old.created } else { revision },
@@ -57,23 +58,30 @@ impl Work {
         };
         self.state.pairs.insert(put.key.clone(), pair.clone());
         self.state.events.push(Event { pair, deleted: false, previous: before.clone() });
-        Body::Put { previous: before.filter(|_| put.previous) }
+        ResponseBody::Put { previous: before.filter(|_| put.previous) }
     }
 
-    fn delete(&mut self, is_meant: impl Fn(&Pair) -> bool) -> Vec<Pair> {
-        let gone: Vec<Pair> = self.state.pairs.values().filter(|pair| is_meant(pair)).cloned().collect();
+    fn delete(&mut self, is_meant: impl Fn(&KeyValuePair) -> bool) -> Vec<KeyValuePair> {
+        let gone: Vec<KeyValuePair> =
+            self.state.pairs.values().filter(|pair| is_meant(pair)).cloned().collect();
         for previous in gone.clone() {
             self.state.pairs.remove(&previous.key);
-            let pair =
-                Pair { key: previous.key.clone(), modified: Revision(self.revision), ..Pair::default() };
+            let pair = KeyValuePair {
+                key: previous.key.clone(),
+                modified: Revision(self.revision),
+                ..KeyValuePair::default()
+            };
             self.state.events.push(Event { pair, deleted: true, previous: Some(previous) });
         }
         gone
     }
 
-    fn delete_range(&mut self, delete: &Delete) -> Body {
+    fn delete_range(&mut self, delete: &Delete) -> ResponseBody {
         let gone = self.delete(|pair| delete.range.contains(&pair.key));
-        Body::Deleted { count: gone.len() as u64, previous: if delete.previous { gone } else { Vec::new() } }
+        ResponseBody::Deleted {
+            count: gone.len() as u64,
+            previous: if delete.previous { gone } else { Vec::new() },
+        }
     }
 }
 
@@ -83,7 +91,7 @@ impl Model {
             states: vec![State::default(); 2],
             compacted: 0,
             leases: BTreeMap::new(),
-            retention: Retention::default(),
+            retention: RevisionRetention::default(),
             told: Vec::new(),
         }
     }
@@ -103,17 +111,19 @@ impl Model {
 
     fn end(&mut self, work: Work) {
         if !work.state.events.is_empty() {
-            self.told
-                .push(Events { revision: Revision(work.revision), events: Some(work.state.events.clone()) });
+            self.told.push(RevisionEvents {
+                revision: Revision(work.revision),
+                events: Some(work.state.events.clone()),
+            });
             self.states.push(work.state);
         }
     }
 
-    pub(super) fn take_events(&mut self) -> Vec<Events> {
+    pub(super) fn take_events(&mut self) -> Vec<RevisionEvents> {
         std::mem::take(&mut self.told)
     }
 
-    pub(super) fn run(&mut self, command: &Command, at: u64) -> Result<KvAnswer, Error> {
+    pub(super) fn run(&mut self, command: &Command, at: u64) -> Result<KvResponse, Error> {
         command.check()?;
         let mut work = self.begin(at);
         let body = match command {
@@ -134,13 +144,13 @@ impl Model {
             }
             Command::Compact { revision } => {
                 self.compacted = *revision as u64;
-                Body::Done
+                ResponseBody::Done
             }
             Command::Grant { id, .. } if self.leases.contains_key(id) => return Err(Error::LeaseExists),
             Command::Grant { id, seconds } => {
                 let seconds = (*seconds).max(2);
                 self.leases.insert(*id, (seconds, at + seconds as u64 * 1_000));
-                Body::Lease { id: (*id).into(), seconds }
+                ResponseBody::Lease { id: (*id).into(), seconds }
             }
             Command::Renew { id } => {
                 let lease = self.leases.get_mut(id);
@@ -148,25 +158,25 @@ impl Model {
                     *end = at + *seconds as u64 * 1_000;
                     *seconds
                 });
-                Body::Lease { id: (*id).into(), seconds }
+                ResponseBody::Lease { id: (*id).into(), seconds }
             }
             Command::Revoke { id } => {
                 self.leases.remove(id).ok_or(Error::LeaseNotFound)?;
                 work.delete(|pair| pair.lease == LeaseId::from(*id));
-                Body::Done
+                ResponseBody::Done
             }
             Command::Retain(retention) => {
                 self.retention = *retention;
-                Body::Done
+                ResponseBody::Done
             }
             Command::EndLeases => {
                 self.end_leases(at, at);
-                Body::Done
+                ResponseBody::Done
             }
-            Command::Sweep => Body::Done,
+            Command::Sweep => ResponseBody::Done,
         };
         self.end(work);
-        Ok(KvAnswer { revision: Revision(self.revision() as u64), body })
+        Ok(KvResponse { revision: Revision(self.revision() as u64), body })
     }
 
     /// Returns the ends and ids of all leases, in the order in which they end.
@@ -195,11 +205,11 @@ impl Model {
     }
 
     /// Adopts the machine's automatic compaction, which must keep what the retention says.
-    pub(super) fn follow_compaction(&mut self, status: &Status, now: u64) {
+    pub(super) fn follow_compaction(&mut self, status: &RevisionStatus, now: u64) {
         assert_eq!(status.revision.0, self.revision() as u64);
         assert!(status.compacted.0 >= self.compacted, "a compaction was undone");
         if status.compacted.0 > self.compacted {
-            let Retention { revisions, age_ms } = self.retention;
+            let RevisionRetention { revisions, age_ms } = self.retention;
             let is_old = |state: &State| age_ms > 0 && state.at.saturating_add(age_ms) <= now;
             let last_old = self.states.iter().rposition(is_old).unwrap_or(0) as u64;
             let last_of_many =
@@ -219,17 +229,19 @@ impl Model {
         Ok(())
     }
 
-    fn branch<'t>(&self, txn: &'t Txn) -> (bool, &'t [Operation]) {
+    fn branch<'t>(&self, txn: &'t Txn) -> (bool, &'t [TxnOperation]) {
         let succeeded = txn.compares.iter().all(|compare| holds(&self.now().pairs, compare));
         (succeeded, if succeeded { &txn.then } else { &txn.otherwise })
     }
 
     fn check(&self, txn: &Txn) -> Result<(), Error> {
         self.branch(txn).1.iter().try_for_each(|operation| match operation {
-            Operation::Put(put) => self.check_put(put),
-            Operation::Txn(txn) => self.check(txn),
-            Operation::Range(range) if range.revision > self.revision() as i64 => Err(Error::FutureRevision),
-            Operation::Range(range) if range.revision != 0 => {
+            TxnOperation::Put(put) => self.check_put(put),
+            TxnOperation::Txn(txn) => self.check(txn),
+            TxnOperation::Range(range) if range.revision > self.revision() as i64 => {
+                Err(Error::FutureRevision)
+            }
+            TxnOperation::Range(range) if range.revision != 0 => {
                 let oldest = if self.compacted == 0 { -1 } else { self.compacted as i64 };
                 if range.revision < oldest { Err(Error::Compacted) } else { Ok(()) }
             }
@@ -237,25 +249,25 @@ impl Model {
         })
     }
 
-    fn txn(&self, txn: &Txn, work: &mut Work) -> Result<Body, Error> {
+    fn txn(&self, txn: &Txn, work: &mut Work) -> Result<ResponseBody, Error> {
         let (succeeded, operations) = self.branch(txn);
         let mut answers = Vec::new();
         for operation in operations {
             let body = match operation {
-                Operation::Put(put) => work.put(put),
-                Operation::Delete(delete) => work.delete_range(delete),
-                Operation::Txn(txn) => self.txn(txn, work)?,
-                Operation::Range(range) if range.revision > 0 => {
+                TxnOperation::Put(put) => work.put(put),
+                TxnOperation::Delete(delete) => work.delete_range(delete),
+                TxnOperation::Txn(txn) => self.txn(txn, work)?,
+                TxnOperation::Range(range) if range.revision > 0 => {
                     find(&self.states[range.revision as usize].pairs, range)
                 }
-                Operation::Range(range) => find(&work.state.pairs, range),
+                TxnOperation::Range(range) => find(&work.state.pairs, range),
             };
-            answers.push(KvAnswer { revision: work.read_revision(), body });
+            answers.push(KvResponse { revision: work.read_revision(), body });
         }
-        Ok(Body::Txn { succeeded, answers })
+        Ok(ResponseBody::Txn { succeeded, answers })
     }
 
-    pub(super) fn range(&self, range: &Range) -> Result<KvAnswer, Error> {
+    pub(super) fn range(&self, range: &RangeQuery) -> Result<KvResponse, Error> {
         range.range.check()?;
         let pairs = match range.revision {
             ..=0 => &self.now().pairs,
@@ -263,16 +275,21 @@ impl Model {
             revision if revision < self.compacted as i64 => return Err(Error::Compacted),
             revision => &self.states[revision as usize].pairs,
         };
-        Ok(KvAnswer { revision: Revision(self.revision() as u64), body: find(pairs, range) })
+        Ok(KvResponse { revision: Revision(self.revision() as u64), body: find(pairs, range) })
     }
 
-    pub(super) fn lease(&self, id: i64, with_keys: bool, now: u64) -> Body {
+    pub(super) fn lease(&self, id: i64, with_keys: bool, now: u64) -> ResponseBody {
         let Some(&(seconds, end)) = self.leases.get(&id) else {
-            return Body::LeaseState { id: id.into(), left_seconds: -1, seconds: 0, keys: Vec::new() };
+            return ResponseBody::LeaseState {
+                id: id.into(),
+                left_seconds: -1,
+                seconds: 0,
+                keys: Vec::new(),
+            };
         };
         let attached = self.now().pairs.values().filter(|pair| with_keys && pair.lease == LeaseId::from(id));
         let keys = attached.map(|pair| pair.key.clone()).collect();
-        Body::LeaseState {
+        ResponseBody::LeaseState {
             id: id.into(),
             left_seconds: (end.saturating_sub(now) / 1_000) as i64,
             seconds,
@@ -287,7 +304,7 @@ impl Model {
     }
 
     /// Returns the events of some keys from a revision on.
-    pub(super) fn history(&self, ranges: &[KeyRange], from: Revision) -> Result<Vec<Events>, Error> {
+    pub(super) fn history(&self, ranges: &[KeyRange], from: Revision) -> Result<Vec<RevisionEvents>, Error> {
         if from.0 < self.compacted {
             return Err(Error::Compacted);
         }
@@ -304,7 +321,7 @@ impl Model {
             };
             let events: Vec<Event> = wanted.map(known).collect();
             if !events.is_empty() {
-                found.push(Events { revision: Revision(revision as u64), events: Some(events) });
+                found.push(RevisionEvents { revision: Revision(revision as u64), events: Some(events) });
             }
         }
         Ok(found)
@@ -320,60 +337,61 @@ impl Model {
     }
 }
 
-fn holds(pairs: &Pairs, compare: &Compare) -> bool {
-    let found: Vec<&Pair> = pairs.values().filter(|pair| compare.range.contains(&pair.key)).collect();
-    let is_right = |pair: &Pair| {
+fn holds(pairs: &Pairs, compare: &TxnCondition) -> bool {
+    let found: Vec<&KeyValuePair> = pairs.values().filter(|pair| compare.range.contains(&pair.key)).collect();
+    let is_right = |pair: &KeyValuePair| {
         let number = |field: u64, expected: &i64| (field as i64).cmp(expected);
         let order = match &compare.expected {
-            Expected::Version(expected) => number(pair.version, expected),
-            Expected::Created(expected) => number(pair.created.0, expected),
-            Expected::Modified(expected) => number(pair.modified.0, expected),
-            Expected::Lease(expected) => number(pair.lease.0, expected),
-            Expected::Value(expected) => pair.value.cmp(expected),
+            ExpectedValue::Version(expected) => number(pair.version, expected),
+            ExpectedValue::Created(expected) => number(pair.created.0, expected),
+            ExpectedValue::Modified(expected) => number(pair.modified.0, expected),
+            ExpectedValue::Lease(expected) => number(pair.lease.0, expected),
+            ExpectedValue::Value(expected) => pair.value.cmp(expected),
         };
         match compare.result {
-            Comparison::Equal => order.is_eq(),
-            Comparison::Greater => order.is_gt(),
-            Comparison::Less => order.is_lt(),
-            Comparison::NotEqual => order.is_ne(),
+            ComparisonOp::Equal => order.is_eq(),
+            ComparisonOp::Greater => order.is_gt(),
+            ComparisonOp::Less => order.is_lt(),
+            ComparisonOp::NotEqual => order.is_ne(),
         }
     };
     match &compare.expected {
-        Expected::Value(_) if found.is_empty() => false,
-        _ if found.is_empty() => is_right(&Pair::default()),
+        ExpectedValue::Value(_) if found.is_empty() => false,
+        _ if found.is_empty() => is_right(&KeyValuePair::default()),
         _ => found.into_iter().all(is_right),
     }
 }
 
-fn find(pairs: &Pairs, range: &Range) -> Body {
-    let all: Vec<Pair> = pairs.values().filter(|pair| range.range.contains(&pair.key)).cloned().collect();
+fn find(pairs: &Pairs, range: &RangeQuery) -> ResponseBody {
+    let all: Vec<KeyValuePair> =
+        pairs.values().filter(|pair| range.range.contains(&pair.key)).cloned().collect();
     let count = all.len() as u64;
     if range.count_only {
-        return Body::Range { pairs: Vec::new(), more: false, count };
+        return ResponseBody::Range { pairs: Vec::new(), more: false, count };
     }
     let within = |revision: Revision, min: i64, max: i64| {
         (min == 0 || revision.0 as i64 >= min) && (max == 0 || revision.0 as i64 <= max)
     };
-    let is_wanted = |pair: &Pair| {
+    let is_wanted = |pair: &KeyValuePair| {
         within(pair.modified, range.modified_min, range.modified_max)
             && within(pair.created, range.created_min, range.created_max)
     };
-    let mut pairs: Vec<Pair> = all.into_iter().filter(is_wanted).collect();
-    let number = |pair: &Pair| match range.target {
-        Target::Version => pair.version,
-        Target::Created => pair.created.0,
-        Target::Modified => pair.modified.0,
-        Target::Key | Target::Value => 0,
+    let mut pairs: Vec<KeyValuePair> = all.into_iter().filter(is_wanted).collect();
+    let number = |pair: &KeyValuePair| match range.target {
+        SortField::Version => pair.version,
+        SortField::Created => pair.created.0,
+        SortField::Modified => pair.modified.0,
+        SortField::Key | SortField::Value => 0,
     };
-    let text = |pair: &Pair| match range.target {
-        Target::Key => pair.key.clone(),
-        Target::Value => pair.value.clone(),
+    let text = |pair: &KeyValuePair| match range.target {
+        SortField::Key => pair.key.clone(),
+        SortField::Value => pair.value.clone(),
         _ => Bytes::new(),
     };
     // The sort is stable, so equal pairs stay in the order of their keys.
     match range.order {
-        Order::Ascending => pairs.sort_by_key(|pair| (number(pair), text(pair))),
-        Order::Descending => pairs.sort_by_key(|pair| Reverse((number(pair), text(pair)))),
+        SortOrder::Ascending => pairs.sort_by_key(|pair| (number(pair), text(pair))),
+        SortOrder::Descending => pairs.sort_by_key(|pair| Reverse((number(pair), text(pair)))),
     }
     let limit = if range.limit <= 0 { usize::MAX } else { range.limit as usize };
     let more = pairs.len() > limit;
@@ -381,5 +399,5 @@ fn find(pairs: &Pairs, range: &Range) -> Body {
     if range.keys_only {
         pairs.iter_mut().for_each(|pair| pair.value = Bytes::new());
     }
-    Body::Range { pairs, more, count }
+    ResponseBody::Range { pairs, more, count }
 }

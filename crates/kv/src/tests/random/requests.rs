@@ -10,8 +10,8 @@ use super::model::Model;
 use crate::request::LEASE_SECONDS_MAX;
 use crate::rows::VALUE_INLINE_MAX;
 use crate::{
-    Command, Compare, Comparison, Delete, Expected, KeyRange, Operation, Order, Put, Question, Range,
-    Retention, Revision, Target, Txn,
+    Command, ComparisonOp, Delete, ExpectedValue, KeyRange, Put, RangeQuery, ReadRequest, Revision,
+    RevisionRetention, SortField, SortOrder, Txn, TxnCondition, TxnOperation,
 };
 
 /// The model ends all due leases in one command, which the machine does only for a few dozen.
@@ -27,56 +27,56 @@ pub(super) const COMMANDS: VariantGenerators<Command, Model> = variants!(Command
     1 Revoke => Command::Revoke { id: lease(case, model) },
     1 EndLeases => Command::EndLeases,
     2 Sweep => Command::Sweep,
-    1 Retain => Command::Retain(Retention {
+    1 Retain => Command::Retain(RevisionRetention {
         revisions: case.pick(&[0, 1, 3, 10, 40, u64::MAX]),
         age_ms: case.pick(&[0, 1, 5_000, 15_000, 60_000, u64::MAX]),
     }),
 });
 
-pub(super) const QUESTIONS: VariantGenerators<Question, Model> = variants!(Question, |case, model| {
-    6 Range => Question::Range(range(case, model)),
-    2 Part => Question::Part { range: range(case, model), after: None },
-    2 Txn => Question::Txn(txn(case, model, 1)),
-    1 Lease => Question::Lease { id: lease(case, model), with_keys: case.one_in(2) },
-    1 Leases => Question::Leases,
-    1 Status => Question::Status,
-    4 History => Question::History {
+pub(super) const QUESTIONS: VariantGenerators<ReadRequest, Model> = variants!(ReadRequest, |case, model| {
+    6 Range => ReadRequest::Range(range(case, model)),
+    2 Part => ReadRequest::Part { range: range(case, model), after: None },
+    2 Txn => ReadRequest::Txn(txn(case, model, 1)),
+    1 Lease => ReadRequest::Lease { id: lease(case, model), with_keys: case.one_in(2) },
+    1 Leases => ReadRequest::Leases,
+    1 Status => ReadRequest::Status,
+    4 History => ReadRequest::History {
         from: Revision(revision(case, model).max(0).cast_unsigned()),
         changes_max: case.pick(&[1, 2, 5, 20, u64::MAX]),
         ranges: case.up_to(3, key_range),
     },
-    1 Hash => Question::Hash { revision: revision(case, model) },
+    1 Hash => ReadRequest::Hash { revision: revision(case, model) },
 });
 
-const EXPECTED: VariantGenerators<Expected, Model> = variants!(Expected, |case, model| {
-    1 Version => Expected::Version(case.pick(&[0, 1, 2, 3, -1])),
-    1 Created => Expected::Created(revision(case, model)),
-    1 Modified => Expected::Modified(revision(case, model)),
-    1 Value => Expected::Value(value(case)),
-    1 Lease => Expected::Lease(lease(case, model)),
+const EXPECTED: VariantGenerators<ExpectedValue, Model> = variants!(ExpectedValue, |case, model| {
+    1 Version => ExpectedValue::Version(case.pick(&[0, 1, 2, 3, -1])),
+    1 Created => ExpectedValue::Created(revision(case, model)),
+    1 Modified => ExpectedValue::Modified(revision(case, model)),
+    1 Value => ExpectedValue::Value(value(case)),
+    1 Lease => ExpectedValue::Lease(lease(case, model)),
 });
 
-const COMPARISONS: VariantGenerators<Comparison, ()> = variants!(Comparison, |case, none| {
-    1 Equal => Comparison::Equal,
-    1 Greater => Comparison::Greater,
-    1 Less => Comparison::Less,
-    1 NotEqual => Comparison::NotEqual,
+const COMPARISONS: VariantGenerators<ComparisonOp, ()> = variants!(ComparisonOp, |case, none| {
+    1 Equal => ComparisonOp::Equal,
+    1 Greater => ComparisonOp::Greater,
+    1 Less => ComparisonOp::Less,
+    1 NotEqual => ComparisonOp::NotEqual,
 });
 
-const TARGETS: VariantGenerators<Target, ()> = variants!(Target, |case, none| {
-    2 Key => Target::Key,
-    1 Version => Target::Version,
-    1 Created => Target::Created,
-    1 Modified => Target::Modified,
-    1 Value => Target::Value,
+const TARGETS: VariantGenerators<SortField, ()> = variants!(SortField, |case, none| {
+    2 Key => SortField::Key,
+    1 Version => SortField::Version,
+    1 Created => SortField::Created,
+    1 Modified => SortField::Modified,
+    1 Value => SortField::Value,
 });
 
 /// A nested transaction is filled by [`txn`], which knows its depth.
-const OPERATIONS: VariantGenerators<Operation, Model> = variants!(Operation, |case, model| {
-    4 Put => Operation::Put(put(case, model)),
-    2 Delete => Operation::Delete(delete(case)),
-    3 Range => Operation::Range(range(case, model)),
-    2 Txn => Operation::Txn(Txn::default()),
+const OPERATIONS: VariantGenerators<TxnOperation, Model> = variants!(TxnOperation, |case, model| {
+    4 Put => TxnOperation::Put(put(case, model)),
+    2 Delete => TxnOperation::Delete(delete(case)),
+    3 Range => TxnOperation::Range(range(case, model)),
+    2 Txn => TxnOperation::Txn(Txn::default()),
 });
 
 fn key(case: &mut TestCase) -> Bytes {
@@ -145,13 +145,13 @@ fn delete(case: &mut TestCase) -> Delete {
     Delete { range: key_range(case), previous: case.one_in(2) }
 }
 
-fn range(case: &mut TestCase, model: &Model) -> Range {
+fn range(case: &mut TestCase, model: &Model) -> RangeQuery {
     let bound = |case: &mut TestCase| case.maybe(7, |case| revision(case, model)).unwrap_or(0);
-    Range {
+    RangeQuery {
         range: key_range(case),
         limit: case.pick(&[0, 0, 1, 2, 3, 8, -1, i64::MAX]),
         revision: case.maybe(2, |case| revision(case, model)).unwrap_or(0),
-        order: case.pick(&[Order::Ascending, Order::Descending]),
+        order: case.pick(&[SortOrder::Ascending, SortOrder::Descending]),
         target: TARGETS.draw(case, &()),
         keys_only: case.one_in(3),
         count_only: case.one_in(6),
@@ -163,13 +163,13 @@ fn range(case: &mut TestCase, model: &Model) -> Range {
 }
 
 fn txn(case: &mut TestCase, model: &Model, depth_max: u32) -> Txn {
-    let compare = |case: &mut TestCase| Compare {
+    let compare = |case: &mut TestCase| TxnCondition {
         range: key_range(case),
         result: COMPARISONS.draw(case, &()),
         expected: EXPECTED.draw(case, model),
     };
     let operation = |case: &mut TestCase| match OPERATIONS.draw(case, model) {
-        Operation::Txn(_) if depth_max > 0 => Operation::Txn(txn(case, model, depth_max - 1)),
+        TxnOperation::Txn(_) if depth_max > 0 => TxnOperation::Txn(txn(case, model, depth_max - 1)),
         operation => operation,
     };
     Txn {

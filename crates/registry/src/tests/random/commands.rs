@@ -7,79 +7,79 @@ use super::Test;
 use super::access::ACCESS;
 use super::values::*;
 use crate::{
-    BucketCommand, Command, Liveness, Move, POLICY_BYTES_MAX, RecoveryCommand, Refill, Stop, Survivors,
-    UpgradeCommand, VoterMove,
+    BucketCommand, BucketMove, HostLiveness, POLICY_BYTES_MAX, RecoveryCommand, RegistryCommand,
+    ReplicaFailure, ShardToRestore, SurvivingReplicas, UpgradeCommand, VoterMove,
 };
 
 const PATTERNS: &[&str] = &["*", "mail/*", "mail"];
 
-pub(super) const COMMANDS: VariantGenerators<Command, Test> = variants!(Command, |case, test| {
-    4 AddHost => Command::AddHost { host: any_host(case), address: address(case), instance: case.maybe(2, number) },
-    2 AddStandby => Command::AddStandby { host: any_host(case), address: address(case), instance: number(case) },
+pub(super) const COMMANDS: VariantGenerators<RegistryCommand, Test> = variants!(RegistryCommand, |case, test| {
+    4 AddHost => RegistryCommand::AddHost { host: any_host(case), address: address(case), instance: case.maybe(2, number) },
+    2 AddStandby => RegistryCommand::AddStandby { host: any_host(case), address: address(case), instance: number(case) },
     4 Announce => announce(case, test),
-    1 SetAddress => Command::SetAddress { host: host(case, test), address: address(case), doors: doors(case) },
-    2 RemoveHost => Command::RemoveHost { host: host(case, test) },
-    2 ReplaceHost => Command::ReplaceHost { host: host(case, test), instance: number(case), address: address(case) },
-    2 DrainHost => Command::DrainHost { host: host(case, test) },
-    2 UndrainHost => Command::UndrainHost { host: host(case, test) },
-    2 TagHost => Command::TagHost { host: host(case, test), set: tags(case), remove: case.up_to(2, tag_key) },
-    2 Invite => Command::Invite { address: address(case), learner: case.one_in(2) },
-    1 Withdraw => Command::Withdraw { address: address(case) },
+    1 SetAddress => RegistryCommand::SetAddress { host: host(case, test), address: address(case), doors: doors(case) },
+    2 RemoveHost => RegistryCommand::RemoveHost { host: host(case, test) },
+    2 ReplaceHost => RegistryCommand::ReplaceHost { host: host(case, test), instance: number(case), address: address(case) },
+    2 DrainHost => RegistryCommand::DrainHost { host: host(case, test) },
+    2 UndrainHost => RegistryCommand::UndrainHost { host: host(case, test) },
+    2 TagHost => RegistryCommand::TagHost { host: host(case, test), set: tags(case), remove: case.up_to(2, tag_key) },
+    2 Invite => RegistryCommand::Invite { address: address(case), learner: case.one_in(2) },
+    1 Withdraw => RegistryCommand::Withdraw { address: address(case) },
 
-    1 SetReplication => Command::SetReplication { replication: voters(case) },
-    1 AutomateReplication => Command::AutomateReplication { founded_with: case.maybe(3, voters) },
-    1 SetGrace => Command::SetGrace { grace_ms: number(case) },
-    1 SetPolicy => Command::SetPolicy {
+    1 SetReplication => RegistryCommand::SetReplication { replication: voters(case) },
+    1 AutomateReplication => RegistryCommand::AutomateReplication { founded_with: case.maybe(3, voters) },
+    1 SetGrace => RegistryCommand::SetGrace { grace_ms: number(case) },
+    1 SetPolicy => RegistryCommand::SetPolicy {
         pattern: text(case, PATTERNS),
         settings: vec![1; case.pick(&[0, 1, 2, POLICY_BYTES_MAX + 1])],
     },
-    1 DeletePolicy => Command::DeletePolicy { pattern: text(case, PATTERNS) },
+    1 DeletePolicy => RegistryCommand::DeletePolicy { pattern: text(case, PATTERNS) },
 
     3 CreateShard => {
-        Command::CreateShard { kind: kind(case), name: shard_name(case), placement: placement(case, test) }
+        RegistryCommand::CreateShard { kind: kind(case), name: shard_name(case), placement: placement(case, test) }
     },
-    4 UpdateShard => Command::UpdateShard { shard: shard(case, test), placement: placement(case, test) },
-    2 DeleteShard => Command::DeleteShard { shard: shard(case, test) },
-    2 MoveReplica => Command::MoveReplica { shard: shard(case, test), from: host(case, test), to: host(case, test) },
+    4 UpdateShard => RegistryCommand::UpdateShard { shard: shard(case, test), placement: placement(case, test) },
+    2 DeleteShard => RegistryCommand::DeleteShard { shard: shard(case, test) },
+    2 MoveReplica => RegistryCommand::MoveReplica { shard: shard(case, test), from: host(case, test), to: host(case, test) },
     2 CreateReplica => {
-        Command::CreateReplica { shard: shard(case, test), host: host(case, test), learner: case.one_in(2) }
+        RegistryCommand::CreateReplica { shard: shard(case, test), host: host(case, test), learner: case.one_in(2) }
     },
-    2 DeleteReplica => Command::DeleteReplica { shard: shard(case, test), host: host(case, test) },
-    2 PromoteReplica => Command::PromoteReplica { shard: shard(case, test), host: host(case, test) },
-    2 DemoteReplica => Command::DemoteReplica { shard: shard(case, test), host: host(case, test) },
+    2 DeleteReplica => RegistryCommand::DeleteReplica { shard: shard(case, test), host: host(case, test) },
+    2 PromoteReplica => RegistryCommand::PromoteReplica { shard: shard(case, test), host: host(case, test) },
+    2 DemoteReplica => RegistryCommand::DemoteReplica { shard: shard(case, test), host: host(case, test) },
     1 PreferLeader => {
         let shard = shard(case, test);
-        Command::PreferLeader { shard, replica: replica(case, test, shard) }
+        RegistryCommand::PreferLeader { shard, replica: replica(case, test, shard) }
     },
 
     4 SetLiveness => {
-        let all = [Liveness::Up, Liveness::Missing, Liveness::Lost];
-        Command::SetLiveness { hosts: case.up_to(3, |case| (host(case, test), case.pick(&all))) }
+        let all = [HostLiveness::Up, HostLiveness::Missing, HostLiveness::Lost];
+        RegistryCommand::SetLiveness { hosts: case.up_to(3, |case| (host(case, test), case.pick(&all))) }
     },
-    1 Claim => Command::Claim { shard: shard(case, test), term: Term(number(case)) },
+    1 Claim => RegistryCommand::Claim { shard: shard(case, test), term: Term(number(case)) },
     2 Left => {
         let shard = shard(case, test);
-        Command::Left { shard, term: Term(number(case)), replicas: case.up_to(2, |case| replica(case, test, shard)) }
+        RegistryCommand::Left { shard, term: Term(number(case)), replicas: case.up_to(2, |case| replica(case, test, shard)) }
     },
     2 Observed => {
         let shard = shard(case, test);
-        Command::Observed { shard, members: case.up_to(5, |case| (replica(case, test, shard), role(case))) }
+        RegistryCommand::Observed { shard, members: case.up_to(5, |case| (replica(case, test, shard), role(case))) }
     },
     2 SetStopped => {
         let shard = shard(case, test);
-        let stop = case.maybe(2, |case| Stop { index: Index(number(case)), text: text(case, &["panic"]) });
-        Command::SetStopped { shard, replica: replica(case, test, shard), stop }
+        let stop = case.maybe(2, |case| ReplicaFailure { index: Index(number(case)), text: text(case, &["panic"]) });
+        RegistryCommand::SetStopped { shard, replica: replica(case, test, shard), stop }
     },
-    4 SetLoads => Command::SetLoads { loads: loads(case, test) },
-    2 Level => Command::Level {
+    4 SetLoads => RegistryCommand::SetLoads { loads: loads(case, test) },
+    2 Level => RegistryCommand::Level {
         step: VoterMove { shard: shard(case, test), from: host(case, test), to: host(case, test) },
     },
 
-    2 Buckets => Command::Buckets(BUCKETS.draw(case, test)),
-    2 Recovery => Command::Recovery(RECOVERY.draw(case, test)),
-    4 Upgrade => Command::Upgrade(UPGRADE.draw(case, test)),
-    2 Access => Command::Access(ACCESS.draw(case, &())),
-    1 Note => Command::Note { kind: text(case, &["queue-paused"]), text: text(case, &["pause queue mail"]) },
+    2 Buckets => RegistryCommand::Buckets(BUCKETS.draw(case, test)),
+    2 Recovery => RegistryCommand::Recovery(RECOVERY.draw(case, test)),
+    4 Upgrade => RegistryCommand::Upgrade(UPGRADE.draw(case, test)),
+    2 Access => RegistryCommand::Access(ACCESS.draw(case, &())),
+    1 Note => RegistryCommand::Note { kind: text(case, &["queue-paused"]), text: text(case, &["pause queue mail"]) },
     2 By => signed(case, test),
 });
 
@@ -116,43 +116,43 @@ pub(super) const UPGRADE: VariantGenerators<UpgradeCommand, Test> = variants!(Up
 });
 
 /// Generates a command. Some seeds concentrate on one family, whose commands succeed only after each other.
-pub(super) fn draw(case: &mut TestCase, test: &Test) -> Command {
+pub(super) fn draw(case: &mut TestCase, test: &Test) -> RegistryCommand {
     // Levelling is rarely possible, so do not leave it to chance alone.
     if case.one_in(3)
         && let Some(step) = test.registry.next_levelling()
     {
-        Command::Level { step }
+        RegistryCommand::Level { step }
     } else if case.one_in(5) {
-        Command::Access(ACCESS.draw(case, &()))
+        RegistryCommand::Access(ACCESS.draw(case, &()))
     } else if case.one_in(8) {
-        Command::Buckets(BUCKETS.draw(case, test))
+        RegistryCommand::Buckets(BUCKETS.draw(case, test))
     } else if case.one_in(8) {
-        Command::Recovery(RECOVERY.draw(case, test))
+        RegistryCommand::Recovery(RECOVERY.draw(case, test))
     } else {
         COMMANDS.draw(case, test)
     }
 }
 
 /// Returns a line of the script, without the bytes of a backup.
-pub(super) fn describe(command: &Command) -> String {
+pub(super) fn describe(command: &RegistryCommand) -> String {
     match command.parts().1 {
-        Command::Recovery(RecoveryCommand::Restore { floor, shards, registry }) => {
+        RegistryCommand::Recovery(RecoveryCommand::Restore { floor, shards, registry }) => {
             format!("Restore {{ floor: {floor}, shards: {shards:?}, registry: {} bytes }}", registry.len())
         }
         _ => format!("{command:?}"),
     }
 }
 
-fn signed(case: &mut TestCase, test: &Test) -> Command {
+fn signed(case: &mut TestCase, test: &Test) -> RegistryCommand {
     // The decoder refuses a command that is signed twice.
     let command = Box::new(COMMANDS.draw(case, test).parts().1.clone());
-    Command::By { user: text(case, &["ann"]), command }
+    RegistryCommand::By { user: text(case, &["ann"]), command }
 }
 
-fn announce(case: &mut TestCase, test: &Test) -> Command {
+fn announce(case: &mut TestCase, test: &Test) -> RegistryCommand {
     let host = host(case, test);
     let known = test.registry.host(&host).filter(|known| known.instance != 0 && !case.one_in(8));
-    Command::Announce {
+    RegistryCommand::Announce {
         instance: known.map_or_else(|| number(case), |known| known.instance),
         host,
         address: address(case),
@@ -163,13 +163,16 @@ fn announce(case: &mut TestCase, test: &Test) -> Command {
     }
 }
 
-fn bucket_move(case: &mut TestCase, test: &Test) -> Move {
+fn bucket_move(case: &mut TestCase, test: &Test) -> BucketMove {
     let buckets = buckets(case);
     match test.registry.next_move().filter(|_| !case.one_in(8)) {
-        Some(next) => Move { buckets: next.buckets.intersection(&buckets), ..next },
-        None => {
-            Move { number: move_number(case, test), from: shard(case, test), to: shard(case, test), buckets }
-        }
+        Some(next) => BucketMove { buckets: next.buckets.intersection(&buckets), ..next },
+        None => BucketMove {
+            number: move_number(case, test),
+            from: shard(case, test),
+            to: shard(case, test),
+            buckets,
+        },
     }
 }
 
@@ -182,23 +185,27 @@ fn floor(case: &mut TestCase, test: &Test, raise: u64) -> u64 {
     case.maybe(8, number).unwrap_or(test.registry.policies.floor.saturating_add(raise))
 }
 
-fn survivors(case: &mut TestCase, test: &Test) -> Survivors {
+fn survivors(case: &mut TestCase, test: &Test) -> SurvivingReplicas {
     let shard = shard(case, test);
-    Survivors { shard, replicas: case.up_to(3, |case| replica(case, test, shard)) }
+    SurvivingReplicas { shard, replicas: case.up_to(3, |case| replica(case, test, shard)) }
 }
 
 /// Usually restores all shards of the backup, with or without its registry.
 fn restore(case: &mut TestCase, test: &Test) -> RecoveryCommand {
     let mut shards = Vec::new();
     for saved in test.backup.shards.iter().filter(|shard| !shard.is_registry() && !case.one_in(8)) {
-        shards.push(Refill {
+        shards.push(ShardToRestore {
             kind: saved.kind,
             name: saved.name.clone(),
             placement: saved.placement.clone(),
         });
     }
     if case.one_in(6) {
-        shards.push(Refill { kind: kind(case), name: shard_name(case), placement: placement(case, test) });
+        shards.push(ShardToRestore {
+            kind: kind(case),
+            name: shard_name(case),
+            placement: placement(case, test),
+        });
     }
 
     let mut registry = test.backup.encode();

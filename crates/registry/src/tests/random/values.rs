@@ -7,7 +7,9 @@ use z4_types::{BucketId, BucketSet, ClusterVersion, HostId, Millis, ShardId, Sha
 
 use super::Test;
 use crate::tests::{self, LOCKS};
-use crate::{Learners, Placement, Program, Role, TEXT_BYTES_MAX, Tags, Versions};
+use crate::{
+    FormatVersions, HostTags, LearnerRule, PlacementRules, ProgramVersions, ReplicaRole, TEXT_BYTES_MAX,
+};
 
 /// More than a shard can have voters.
 const HOSTS: usize = 10;
@@ -71,8 +73,8 @@ pub(super) fn replica(case: &mut TestCase, test: &Test, shard: ShardId) -> u64 {
     if replicas.is_empty() || case.one_in(20) { number(case) } else { case.pick(replicas).id }
 }
 
-pub(super) fn role(case: &mut TestCase) -> Role {
-    case.weighted(&[(6, Role::Voter), (3, Role::Learner), (1, Role::Leaving)])
+pub(super) fn role(case: &mut TestCase) -> ReplicaRole {
+    case.weighted(&[(6, ReplicaRole::Voter), (3, ReplicaRole::Learner), (1, ReplicaRole::Leaving)])
 }
 
 pub(super) fn buckets(case: &mut TestCase) -> BucketSet {
@@ -88,16 +90,16 @@ fn tag(case: &mut TestCase) -> (String, String) {
     (tag_key(case), text(case, &["0", "1", "2"]))
 }
 
-pub(super) fn tags(case: &mut TestCase) -> Tags {
+pub(super) fn tags(case: &mut TestCase) -> HostTags {
     case.up_to(2, tag)
 }
 
-pub(super) fn placement(case: &mut TestCase, test: &Test) -> Placement {
+pub(super) fn placement(case: &mut TestCase, test: &Test) -> PlacementRules {
     let learners = |case: &mut TestCase| {
-        (text(case, &["near", "far"]), Learners { count: voters(case), tags: tags(case) })
+        (text(case, &["near", "far"]), LearnerRule { count: voters(case), tags: tags(case) })
     };
     let pin = |case: &mut TestCase| (host(case, test), role(case));
-    Placement {
+    PlacementRules {
         voters: case.maybe(3, voters),
         spread: case.maybe(5, tag_key),
         required: case.maybe(6, tags).unwrap_or_default(),
@@ -109,15 +111,15 @@ pub(super) fn placement(case: &mut TestCase, test: &Test) -> Placement {
     }
 }
 
-pub(super) fn program(case: &mut TestCase) -> Program {
+pub(super) fn program(case: &mut TestCase) -> ProgramVersions {
     // No host reports a version that it does not know, so this build never sees a later one become current.
     let newest = u32::from(ClusterVersion::NEWEST.number());
-    let versions = |case: &mut TestCase, number_max| Versions {
+    let versions = |case: &mut TestCase, number_max| FormatVersions {
         number: case.pick(&[newest, newest, number_max, newest - 1, 0]),
         release: text(case, &["0.3.0"]),
         machines: case.up_to(2, |case| (kind(case), case.pick(&[1, 2, 3, 0, u32::MAX]))),
     };
-    Program {
+    ProgramVersions {
         release: text(case, &["0.3.0"]),
         newest: versions(case, newest + 1),
         since: Millis(number(case)),

@@ -7,9 +7,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use z4_host::{
-    Error, Handle, ReplicaFault, SalvageRequest, SalvageStatus, SalvagedRows, ShardSalvage, StagedSnapshot,
+    Error, HostHandle, ReplicaFault, SalvageRequest, SalvageStatus, SalvagedRows, ShardSalvage,
+    StagedSnapshot,
 };
-use z4_tasks::Surroundings;
+use z4_tasks::SalvageContext;
 use z4_tasks::command::Command;
 use z4_types::{CounterFloor, Index, SalvageLosses, ShardId, ShardKind};
 
@@ -131,7 +132,7 @@ async fn expire(service: Service, work: Arc<Work>) {
 }
 
 fn mend(
-    handle: &Handle,
+    handle: &HostHandle,
     shard: ShardId,
     salvage: &mut ShardSalvage,
     are_waiting: bool,
@@ -148,7 +149,10 @@ fn mend(
     };
     let buckets = registry.buckets.of(shard).collect();
     let last_move = registry.buckets.current_move().is_none().then(|| registry.settling_move());
-    z4_tasks::salvage(&mut SalvagedRows::all(salvage), &Surroundings { policies, buckets, last_move, floor })
+    z4_tasks::salvage(
+        &mut SalvagedRows::all(salvage),
+        &SalvageContext { policies, buckets, last_move, floor },
+    )
 }
 
 fn work(here: Here<'_>, id: u64) -> Result<Arc<Work>, Error> {

@@ -8,8 +8,8 @@ use crate::survey::Attention;
 const PLENTY: usize = 1_000_000;
 
 /// Returns a queue into which so many tasks were pushed. All of them wait, and none is due.
-fn queue(name: &str, pushed: u64) -> QueueReading {
-    QueueReading {
+fn queue(name: &str, pushed: u64) -> QueueSample {
+    QueueSample {
         number: u32::from(BucketId::of_name(name).number()) << 16,
         name: QueueName::new(name).expect("valid"),
         stats: QueueStats { pushed, waiting: pushed, ..QueueStats::default() },
@@ -21,12 +21,12 @@ fn queue(name: &str, pushed: u64) -> QueueReading {
     }
 }
 
-fn due_since(seconds: u64, queue: QueueReading) -> QueueReading {
+fn due_since(seconds: u64, queue: QueueSample) -> QueueSample {
     let oldest_due = Some(Millis(seconds * 1_000));
-    QueueReading { due: DueCounts { due: 1, oldest_due, ..DueCounts::default() }, ..queue }
+    QueueSample { due: DueCounts { due: 1, oldest_due, ..DueCounts::default() }, ..queue }
 }
 
-fn reading(seconds: u64, queues: impl IntoIterator<Item = QueueReading>) -> Reading {
+fn reading(seconds: u64, queues: impl IntoIterator<Item = QueueSample>) -> Reading {
     let mut queues: Vec<_> = queues.into_iter().map(|queue| (queue, 0)).collect();
     queues.sort_by_key(|(queue, _)| queue.number);
     Reading { at: Millis(seconds * 1_000), applied: (Index(1), Index(1)), buckets: BucketSet::ALL, queues }
@@ -141,7 +141,7 @@ fn when_points_are_scarce_late_and_busy_queues_keep_their_past() {
 fn a_paused_queue_is_late_but_makes_no_sum_late() {
     let mut history = ShardHistory::default();
     for at in [100, 109] {
-        let paused = QueueReading { is_paused: true, ..due_since(0, queue("a", 1)) };
+        let paused = QueueSample { is_paused: true, ..due_since(0, queue("a", 1)) };
         history.record(&reading(at, [paused, due_since(100, queue("b", 1))]), PLENTY);
     }
     let lateness = |steps: Vec<HistoryStep>| (steps[0].due, steps[0].lateness.0);
@@ -153,7 +153,7 @@ fn a_paused_queue_is_late_but_makes_no_sum_late() {
 #[test]
 fn a_queue_lacks_a_consumer_only_after_a_while_without_any_sign_of_one() {
     let mut history = ShardHistory::default();
-    let mut lacks = |seconds, deliveries, change: fn(&mut (QueueReading, u64))| {
+    let mut lacks = |seconds, deliveries, change: fn(&mut (QueueSample, u64))| {
         let mut reading = reading(seconds, [due_since(1_000, queue("a", 9))]);
         reading.queues[0].0.stats.deliveries = deliveries;
         change(&mut reading.queues[0]);

@@ -3,8 +3,8 @@
 //! - A task with a given id, and the open tasks with a given key, are looked up.
 //! - The counters of a queue say in which states it has tasks at all. The bounds of the filter narrow the states and
 //!   times.
-//! - The remaining tasks come from the indexes, through the same [`Scan`] as for SQL. Their stored rows are only read
-//!   if the filter needs them, and if the signature of their metadata fits.
+//! - The remaining tasks come from the indexes, through the same [`TaskScan`] as for SQL. Their stored rows are only
+//!   read if the filter needs them, and if the signature of their metadata fits.
 //!
 //! A list shows finished tasks only if its filter names their state. But somebody who searches for an id, a key or
 //! metadata wants to know what has become of a task. So these filters also find finished tasks that are kept.
@@ -21,8 +21,8 @@ use z4_access::NameSet;
 use z4_filter::{Field, Filter, RequiredValues, TaskFields};
 use z4_host::Error;
 use z4_tasks::{
-    Details, ListFilter, QueueInfo, QueueStats, RowReader, Scan, ScanPage, ScanPosition, ScannedTask,
-    TaskInfo,
+    ListFilter, QueueInfo, QueueStats, RowReader, ScanPage, ScanPosition, ScannedTask, TaskDetails, TaskInfo,
+    TaskScan,
 };
 use z4_types::{BucketId, Millis, Priority, QueueName, ReplicaFault, TaskId, TaskState, TaskStates};
 
@@ -118,7 +118,7 @@ impl Search<'_> {
         looked_up.retain(|task| self.bounds.states.contains(task.state) && after < Some(place(task)));
         let scan = match looked_up.is_empty() && to_scan.is_empty() {
             true => None,
-            false => Scan::of(self.rows, &queue.name)?,
+            false => TaskScan::of(self.rows, &queue.name)?,
         };
         let ListFilter { from, to, tried_from, tried_to, .. } = self.bounds;
         let start = from.unwrap_or(Millis(0));
@@ -179,7 +179,7 @@ impl Search<'_> {
     /// Tests the first few of `tasks`, and keeps those that match. Returns how many are done: at least one.
     fn test(
         &mut self,
-        scan: &Scan<'_>,
+        scan: &TaskScan<'_>,
         queue: &QueueName,
         tasks: &[ScannedTask],
     ) -> Result<usize, ReplicaFault> {
@@ -227,10 +227,10 @@ fn occupied(stats: &QueueStats) -> TaskStates {
 }
 
 /// Lets filters look up the fields of a task from a scan. It has details if the filter needs them.
-struct Scanned<'a>(&'a ScannedTask, Option<&'a Details<'a>>);
+struct Scanned<'a>(&'a ScannedTask, Option<&'a TaskDetails<'a>>);
 
 impl<'a> Scanned<'a> {
-    fn details(&self) -> &'a Details<'a> {
+    fn details(&self) -> &'a TaskDetails<'a> {
         self.1.expect("the details are read if the filter uses one of them")
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 struct Nobody;
-impl Deliver for Nobody {
+impl DeliverySink for Nobody {
     fn deliver(&mut self, _: Vec<Delivery>) -> bool {
         true
     }
@@ -15,21 +15,28 @@ fn queue() -> QueueName {
 }
 
 fn nobody() -> Consumers {
-    Consumers::new(Budget::new(48 << 20))
+    Consumers::new(MemoryBudget::new(48 << 20))
 }
 
 fn consumers(credits: &[u32]) -> Consumers {
     let mut all = nobody();
     for (n, credit) in credits.iter().enumerate() {
         let id = ConsumerId(n as u64);
-        all.open(id, queue(), format!("c{n}"), DurationMs(1_000), Terms::default(), Box::new(Nobody));
+        all.open(
+            id,
+            queue(),
+            format!("c{n}"),
+            DurationMs(1_000),
+            ConsumerOptions::default(),
+            Box::new(Nobody),
+        );
         all.credit(id, *credit, 1 << 20);
     }
     all
 }
 
 /// Asks for leases when every queue has this many tasks due.
-fn leases(consumers: &mut Consumers, expected: u64) -> Vec<Asked> {
+fn leases(consumers: &mut Consumers, expected: u64) -> Vec<ProposedLease> {
     let queues: Vec<_> = consumers.names.keys().cloned().collect();
     queues.iter().for_each(|queue| consumers.touched(queue));
     let backlog = Backlog {
@@ -87,7 +94,14 @@ fn one_entry_leases_a_limited_number_of_tasks_and_all_queues_take_turns() {
     let mut all = nobody();
     for n in 0..8 {
         let name = QueueName::new(&format!("q{n}")).expect("valid");
-        all.open(ConsumerId(n), name, "c".into(), DurationMs(1_000), Terms::default(), Box::new(Nobody));
+        all.open(
+            ConsumerId(n),
+            name,
+            "c".into(),
+            DurationMs(1_000),
+            ConsumerOptions::default(),
+            Box::new(Nobody),
+        );
         all.credit(ConsumerId(n), 10_000, 1 << 20);
     }
     let first = leases(&mut all, 10_000);
@@ -122,7 +136,14 @@ fn queues_in_which_nothing_happens_are_not_checked() {
     let mut all = nobody();
     for n in 0..1_000 {
         let name = QueueName::new(&format!("q{n}")).expect("valid");
-        all.open(ConsumerId(n), name, "c".into(), DurationMs(1_000), Terms::default(), Box::new(Nobody));
+        all.open(
+            ConsumerId(n),
+            name,
+            "c".into(),
+            DurationMs(1_000),
+            ConsumerOptions::default(),
+            Box::new(Nobody),
+        );
         all.credit(ConsumerId(n), 10, 1 << 20);
     }
     let looked_at = |all: &mut Consumers, now: u64, next_due: Option<u64>| {
@@ -148,7 +169,14 @@ fn queues_in_which_nothing_happens_are_not_checked() {
 fn rings_do_not_grow_with_consumers_that_come_and_go() {
     let mut all = consumers(&[5]);
     for n in 1..1_000 {
-        all.open(ConsumerId(n), queue(), "c".into(), DurationMs(1_000), Terms::default(), Box::new(Nobody));
+        all.open(
+            ConsumerId(n),
+            queue(),
+            "c".into(),
+            DurationMs(1_000),
+            ConsumerOptions::default(),
+            Box::new(Nobody),
+        );
         all.credit(ConsumerId(n), 1, 1);
         all.close(ConsumerId(n));
     }

@@ -6,14 +6,14 @@ use z4_tasks::command::Command;
 use z4_types::limits::LEASE_TASKS_MAX;
 use z4_types::{DurationMs, QueueName};
 
-use super::{Asked, ConsumerId, ConsumerInfo, Deliver, Line, LineId, Terms};
-use z4_host::Budget;
+use super::{ConsumerId, ConsumerInfo, ConsumerOptions, DeliverySink, Line, LineId, ProposedLease};
+use z4_host::MemoryBudget;
 
-pub(crate) struct Waiting {
+pub(crate) struct WaitingConsumer {
     pub(super) line: LineId,
     pub(super) name: String,
     lease: DurationMs,
-    pub(super) terms: Terms,
+    pub(super) terms: ConsumerOptions,
     /// For a consumer that wants a single delivery: whether its lease is proposed, or has found tasks.
     asked: bool,
     tasks: u32,
@@ -25,19 +25,19 @@ pub(crate) struct Waiting {
     /// Whether the consumer could take a task now. If so, the consumer is in the queue's `ring` of waiting consumers.
     pub(super) hungry: bool,
     /// The memory that the consumer's deliveries use, and what is reserved for its leases.
-    pub(crate) outbox: Arc<Budget>,
-    pub(crate) sink: Box<dyn Deliver>,
+    pub(crate) outbox: Arc<MemoryBudget>,
+    pub(crate) sink: Box<dyn DeliverySink>,
 }
 
-impl Waiting {
+impl WaitingConsumer {
     /// Creates a consumer that has no credit yet.
     pub(super) fn new(
         line: LineId,
         name: String,
         lease: DurationMs,
-        terms: Terms,
-        outbox: Arc<Budget>,
-        sink: Box<dyn Deliver>,
+        terms: ConsumerOptions,
+        outbox: Arc<MemoryBudget>,
+        sink: Box<dyn DeliverySink>,
     ) -> Self {
         Self {
             line,
@@ -60,7 +60,7 @@ impl Waiting {
     }
 
     /// Gives back the credit that a lease has not used. It has delivered `tasks` tasks with `bytes` bytes.
-    pub(super) fn answered(&mut self, asked: &Asked, tasks: u32, bytes: u64) {
+    pub(super) fn answered(&mut self, asked: &ProposedLease, tasks: u32, bytes: u64) {
         self.sated = false;
         self.asked &= tasks > 0;
         self.credit(asked.tasks.saturating_sub(tasks), asked.bytes);
@@ -87,7 +87,13 @@ impl Waiting {
 
     /// Creates the command that leases at most `share` tasks to a consumer. They can use `room` bytes of memory.
     /// Also reduces the consumer's credit, and reserves the memory.
-    pub(super) fn lease(&mut self, id: ConsumerId, line: &Line, share: u64, room: usize) -> (Command, Asked) {
+    pub(super) fn lease(
+        &mut self,
+        id: ConsumerId,
+        line: &Line,
+        share: u64,
+        room: usize,
+    ) -> (Command, ProposedLease) {
         let most = u32::try_from(share).unwrap_or(u32::MAX).min(self.tasks).min(LEASE_TASKS_MAX);
         let (tasks, fitting) = line.weights.fit(room, most, self.terms.once);
         // Its share of the credit in bytes. A lease finds at least one task, however large that is.
@@ -111,6 +117,6 @@ impl Waiting {
         self.tasks -= tasks;
         self.bytes = self.bytes.saturating_sub_unsigned(bytes);
         let reserved = self.outbox.take_always(line.weights.reserve(tasks, bytes));
-        (command, Asked { consumer: id, line: self.line, tasks, bytes, reserved })
+        (command, ProposedLease { consumer: id, line: self.line, tasks, bytes, reserved })
     }
 }

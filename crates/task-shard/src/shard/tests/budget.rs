@@ -13,18 +13,18 @@ fn callers_are_told_to_retry_and_the_leader_repeats_its_own_settlements() {
     let (consumer, reader) = rig.consume("mail", 1, 16 << 20);
     rig.rest();
     let leased = reader.try_recv().expect("a delivery")[0].pick;
-    rig.write(Write::Close { consumer });
+    rig.write(WriteRequest::Close { consumer });
 
     // Each of these acks reads the body of the task that is still waiting.
-    let stale = Settlement::new(z4_types::TaskId(leased.id.0 + 1), LeaseToken(0), Verdict::Ack);
+    let stale = Settlement::new(z4_types::TaskId(leased.id.0 + 1), LeaseToken(0), LeaseVerdict::Ack);
     let push = Command::Create { queue: mail.clone(), request: None, tasks: vec![task(0)] };
     let (sender, answers) = channel();
     for command in [Command::Settle(vec![stale; 200]), push] {
         let sender = sender.clone();
         let reply = Box::new(move |answer| sender.send(answer).expect("the test waits"));
-        rig.write(Write::Propose(TaskProposal::new(&command, reply, None)));
+        rig.write(WriteRequest::Propose(TaskProposal::new(&command, reply, None)));
     }
-    rig.shard.settle(vec![Settlement::new(leased.id, leased.token, Verdict::Unsent)]);
+    rig.shard.settle(vec![Settlement::new(leased.id, leased.token, LeaseVerdict::Unsent)]);
     rig.rest();
 
     assert!(matches!(answers.try_iter().last(), Some(Err(Error::Overloaded(_)))));

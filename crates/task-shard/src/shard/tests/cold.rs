@@ -20,7 +20,7 @@ fn cancels_are_probed_in_a_turn_and_a_later_one_waits_for_the_next_turn() {
     let mut parts = ids.chunks(12);
     let mut cancel = |rig: &mut Rig| {
         let command = Command::Cancel(parts.next().expect("there are enough").to_vec());
-        rig.write(Write::Propose(TaskProposal::new(&command, Box::new(drop), None)));
+        rig.write(WriteRequest::Propose(TaskProposal::new(&command, Box::new(drop), None)));
     };
     cancel(&mut rig);
     assert!(!rig.shard.must_read_ahead(&rig.store), "nobody has waited for the disk yet");

@@ -1,6 +1,6 @@
 //! Tests of which leases the leader spares, and of what it tells managed consumers (ADR-0032).
 
-use z4_tasks::{Owner, Revocation};
+use z4_tasks::{LeaseOwner, RevocationReason};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, OUTAGE_GRACE_MS, TIME_LIMIT_SLACK_MS};
 
 use super::*;
@@ -8,8 +8,8 @@ use super::*;
 const GRACE: DurationMs = DurationMs(OUTAGE_GRACE_MS);
 const MOMENT: DurationMs = DurationMs(1);
 
-fn managed(owner: u64) -> Terms {
-    Terms { owner: Owner(owner), is_managed: true, ..Terms::default() }
+fn managed(owner: u64) -> ConsumerOptions {
+    ConsumerOptions { owner: LeaseOwner(owner), is_managed: true, ..ConsumerOptions::default() }
 }
 
 impl Rig {
@@ -48,11 +48,11 @@ fn the_leases_of_a_managed_consumer_last_as_long_as_it_is_connected() {
     let mut rig = Rig::new(48 << 20);
     rig.create("mail", 2, &task(10));
     let (consumer, _reader, _) = rig.get(managed(1), 1);
-    let _plain = rig.get(Terms { owner: Owner(2), ..Terms::default() }, 1);
+    let _plain = rig.get(ConsumerOptions { owner: LeaseOwner(2), ..ConsumerOptions::default() }, 1);
     rig.leases_end_after(LEASE);
     assert_eq!(rig.leased(), 1, "a consumer that is not managed must extend its leases");
     (0..5).for_each(|_| rig.pass(LEASE));
-    rig.leave(consumer, Departure::Broken);
+    rig.leave(consumer, DisconnectReason::Broken);
     rig.leases_end_after(DurationMs(CONSUMER_ABSENCE_MS));
     assert_eq!(rig.counts(), [(0, 2), (1, 2)], "the first task was only interrupted");
 }
@@ -69,11 +69,13 @@ fn a_new_leader_lets_the_leases_of_consumers_that_it_has_not_met_run_out() {
 
 #[test]
 fn a_task_that_ran_alone_has_failed_only_if_its_connection_has_broken() {
-    for (how, failures) in [(Some(Departure::Broken), 1), (Some(Departure::Silent), 0), (None, 0)] {
+    for (how, failures) in
+        [(Some(DisconnectReason::Broken), 1), (Some(DisconnectReason::Silent), 0), (None, 0)]
+    {
         let mut rig = Rig::new(48 << 20);
         rig.create("mail", 1, &task(10));
         let (consumer, _reader, came) = rig.get(managed(1), 1);
-        rig.settle(&came, &Verdict::Alone { ttl: LEASE, is_alone: true });
+        rig.settle(&came, &LeaseVerdict::Alone { ttl: LEASE, is_alone: true });
         rig.rest();
         match how {
             Some(how) => rig.leave(consumer, how),
@@ -91,7 +93,7 @@ fn after_an_outage_all_leases_last_for_ten_more_seconds() {
         let mut rig = Rig::new(48 << 20);
         // These are more than one entry can end.
         rig.create("mail", 5_000, &task(1));
-        drop(rig.get(Terms::default(), 5_000));
+        drop(rig.get(ConsumerOptions::default(), 5_000));
         rig.now = rig.now + LEASE + LEASE;
         outage(&mut rig);
         rig.rest();
@@ -135,7 +137,7 @@ fn a_holder_that_has_come_back_gets_the_whole_grace_again() {
 fn leases_expire_on_a_host_that_stalls_again_and_again() {
     let mut rig = Rig::new(48 << 20);
     rig.create("mail", 1, &task(10));
-    drop(rig.get(Terms::default(), 1));
+    drop(rig.get(ConsumerOptions::default(), 1));
     rig.now = rig.now + LEASE;
     for _ in 0..3 {
         rig.shard.stalled();
@@ -151,7 +153,7 @@ fn a_bucket_that_arrives_gives_more_time_only_to_its_own_leases() {
     rig.create("mail", 1, &task(10));
     rig.create("news", 2, &task(10));
     let _news = rig.consume("news", 2, 100);
-    let _mail = rig.get(Terms::default(), 1);
+    let _mail = rig.get(ConsumerOptions::default(), 1);
     rig.pass(DurationMs(LEASE.0 - 1));
     rig.start_moving("news");
     rig.freeze_and_thaw();
@@ -161,13 +163,13 @@ fn a_bucket_that_arrives_gives_more_time_only_to_its_own_leases() {
 }
 
 /// A consumer that only reports its recalls.
-struct Told(Sender<Recall>);
+struct Told(Sender<LeaseRecall>);
 
-impl Deliver for Told {
+impl DeliverySink for Told {
     fn deliver(&mut self, _: Vec<Delivery>) -> bool {
         true
     }
-    fn recall(&mut self, recall: Recall) {
+    fn recall(&mut self, recall: LeaseRecall) {
         self.0.send(recall).expect("the test listens");
     }
     fn closed(&mut self, _: Error) {}
@@ -180,11 +182,18 @@ fn a_time_limit_ends_the_lease_of_a_connected_consumer_and_that_is_told() {
     rig.create("mail", 1, &NewTask { time_limit: Some(limit), ..task(10) });
     let (consumer, (sender, told)) = (ConsumerId(0), channel());
     let (queue, sink) = (QueueName::new("mail").expect("valid"), Box::new(Told(sender)));
-    rig.write(Write::Open { consumer, queue, name: "c".into(), lease: LEASE, terms: managed(1), sink });
-    rig.write(Write::Credit { consumer, tasks: 1, bytes: 100 });
+    rig.write(WriteRequest::Open {
+        consumer,
+        queue,
+        name: "c".into(),
+        lease: LEASE,
+        terms: managed(1),
+        sink,
+    });
+    rig.write(WriteRequest::Credit { consumer, tasks: 1, bytes: 100 });
     rig.rest();
     rig.pass(LEASE);
     rig.leases_end_after(DurationMs(limit.0 - LEASE.0 + TIME_LIMIT_SLACK_MS));
-    let Ok(Recall::Revoked(leases)) = told.try_recv() else { panic!("it was not told") };
-    assert!(matches!(leases[..], [(_, Revocation::TimeLimit)]), "{leases:?}");
+    let Ok(LeaseRecall::Revoked(leases)) = told.try_recv() else { panic!("it was not told") };
+    assert!(matches!(leases[..], [(_, RevocationReason::TimeLimit)]), "{leases:?}");
 }

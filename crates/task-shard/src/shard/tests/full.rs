@@ -1,8 +1,8 @@
 //! Tests with a full disk: whatever takes space waits or is refused, and whatever frees space works.
 
-use z4_tasks::command::{Purge, RunSchedule, SetMode, SetQueue};
-use z4_tasks::outcome::{Refusal, Settled};
-use z4_tasks::{Overlap, SchedulePatch};
+use z4_tasks::command::{PurgeQueue, RunSchedule, SetMode, SetQueue};
+use z4_tasks::outcome::{CommandRefusal, SettleResult};
+use z4_tasks::{OverlapPolicy, SchedulePatch};
 use z4_types::TaskStates;
 
 use super::*;
@@ -14,19 +14,23 @@ fn mail() -> QueueName {
 
 impl Rig {
     /// Proposes a command and returns its outcome.
-    fn manage(&mut self, command: &Command) -> Result<Outcome, Error> {
+    fn manage(&mut self, command: &Command) -> Result<CommandOutcome, Error> {
         let (sender, answer) = channel();
         let permit = self.requests.take_always(0);
         let reply = Box::new(move |outcome| drop(sender.send(outcome)));
-        self.write(Write::Propose(TaskProposal::new(command, reply, Some(std::sync::Arc::new(permit)))));
+        self.write(WriteRequest::Propose(TaskProposal::new(
+            command,
+            reply,
+            Some(std::sync::Arc::new(permit)),
+        )));
         self.rest();
         answer.try_recv().expect("is answered")
     }
 
-    fn schedule(&mut self) -> Result<Outcome, Error> {
+    fn schedule(&mut self) -> Result<CommandOutcome, Error> {
         let patch = SchedulePatch {
             cron: Some("@every 1s".into()),
-            overlap: Some(Overlap::Allow),
+            overlap: Some(OverlapPolicy::Allow),
             catch_up: Some(DurationMs(3_000)),
             ..SchedulePatch::default()
         };
@@ -75,7 +79,7 @@ fn on_a_full_disk_only_requests_that_free_space_are_accepted() {
         assert_eq!(rig.manage(&set("new", mode)), Err(Error::DiskFull), "{mode:?}");
     }
     rig.manage(&set("mail", SetMode::Update)).expect("other settings can make room");
-    let purge = Purge {
+    let purge = PurgeQueue {
         queue: mail(),
         states: TaskStates::ALL,
         before: rig.shard.machine().next_id(&mail()),
@@ -95,16 +99,17 @@ fn when_the_reserve_is_used_up_results_are_refused_but_plain_acks_are_not() {
     rig.rest();
     let tasks: Vec<_> = reader.try_iter().flatten().collect();
     rig.shard.admit(WriteAdmission::BareOnly);
-    let with = |result: &'static [u8]| Verdict::AckWith { result: result.into() };
-    let long = Verdict::Nack { delay: None, slow_group: None, reason: "é".repeat(500) };
+    let with = |result: &'static [u8]| LeaseVerdict::AckWith { result: result.into() };
+    let long = LeaseVerdict::Nack { delay: None, slow_group: None, reason: "é".repeat(500) };
     let settlements = tasks.iter().zip([with(b"much"), with(b""), long]);
     let settlements =
         settlements.map(|(task, verdict)| Settlement::new(task.pick.id, task.pick.token, verdict)).collect();
     let outcome = rig.manage(&Command::Settle(settlements)).expect("is done");
-    let Outcome::Settled(answers) = outcome else { panic!("{outcome:?}") };
-    assert_eq!(answers[0], Err(Refusal::NoRoomForResult(tasks[0].pick.id)));
-    assert_eq!(answers[1], Ok(Settled::Acked));
-    assert!(matches!(answers[2], Ok(Settled::Retried(_))), "{answers:?}");
-    let failed = z4_tasks::get(&RowsRef(&rig.store), tasks[2].pick.id).expect("reads").expect("is there");
+    let CommandOutcome::Settled(answers) = outcome else { panic!("{outcome:?}") };
+    assert_eq!(answers[0], Err(CommandRefusal::NoRoomForResult(tasks[0].pick.id)));
+    assert_eq!(answers[1], Ok(SettleResult::Acked));
+    assert!(matches!(answers[2], Ok(SettleResult::Retried(_))), "{answers:?}");
+    let failed =
+        z4_tasks::get(&ShardRowsRef(&rig.store), tasks[2].pick.id).expect("reads").expect("is there");
     assert_eq!(failed.last_error.as_deref().map(str::len), Some(128), "the reason is cut");
 }

@@ -1,31 +1,31 @@
 //! Tests of leases whose consumer is gone.
 
-use z4_tasks::{Attempt, MoveStep, Owner, Step};
+use z4_tasks::{LeaseOwner, MoveAttempt, MoveCommand, MoveOperation};
 use z4_types::limits::CONSUMER_ABSENCE_MS;
 
 use super::*;
-use crate::mover::Mover;
+use crate::mover::BucketMover;
 
 /// A moment less than the time that a consumer has to come back.
 const ALMOST: DurationMs = DurationMs(CONSUMER_ABSENCE_MS - 1);
 const LONG: DurationMs = DurationMs(2 * CONSUMER_ABSENCE_MS);
-const ALICE: Owner = Owner(7);
-const BOB: Owner = Owner(8);
+const ALICE: LeaseOwner = LeaseOwner(7);
+const BOB: LeaseOwner = LeaseOwner(8);
 
-fn as_who(owner: Owner) -> Terms {
-    Terms { owner, ..Terms::default() }
+fn as_who(owner: LeaseOwner) -> ConsumerOptions {
+    ConsumerOptions { owner, ..ConsumerOptions::default() }
 }
 
 /// The settings of a consumer that has come back with these leases.
-fn back(owner: Owner, held: &[Delivery]) -> Terms {
-    Terms { held: Some(held.iter().map(|task| task.pick.token).collect()), ..as_who(owner) }
+fn back(owner: LeaseOwner, held: &[Delivery]) -> ConsumerOptions {
+    ConsumerOptions { held: Some(held.iter().map(|task| task.pick.token).collect()), ..as_who(owner) }
 }
 
 impl Rig {
     /// Connects a consumer to `mail`, and returns what it gets at once.
     pub(super) fn get(
         &mut self,
-        terms: Terms,
+        terms: ConsumerOptions,
         tasks: u32,
     ) -> (ConsumerId, Receiver<Vec<Delivery>>, Vec<Delivery>) {
         let (consumer, reader) = self.consume_on(terms, "mail", tasks, 64 << 20);
@@ -34,8 +34,8 @@ impl Rig {
         (consumer, reader, came)
     }
 
-    pub(super) fn leave(&mut self, consumer: ConsumerId, how: Departure) {
-        self.write(Write::Leave { consumer, how });
+    pub(super) fn leave(&mut self, consumer: ConsumerId, how: DisconnectReason) {
+        self.write(WriteRequest::Leave { consumer, how });
         self.rest();
     }
 
@@ -50,19 +50,19 @@ impl Rig {
     }
 
     /// Sends a step of the first move, as the mover does.
-    fn step(&mut self, step: Step) {
-        let step = MoveStep { attempt: Attempt { number: 1, count: 1 }, step };
-        self.shard.write(Mover::proposal(step, Box::new(drop)));
+    fn step(&mut self, step: MoveOperation) {
+        let step = MoveCommand { attempt: MoveAttempt { number: 1, count: 1 }, step };
+        self.shard.write(BucketMover::proposal(step, Box::new(drop)));
     }
 
     pub(super) fn start_moving(&mut self, queue: &str) {
-        self.step(Step::Start(BucketId::of_name(queue).into()));
+        self.step(MoveOperation::Start(BucketId::of_name(queue).into()));
         self.rest();
     }
 
     /// Closes the moving bucket and opens it again. To the leader, this is as if the bucket had left and come back.
     pub(super) fn freeze_and_thaw(&mut self) {
-        for step in [Step::Freeze(0), Step::Thaw(0)] {
+        for step in [MoveOperation::Freeze(0), MoveOperation::Thaw(0)] {
             let closed = self.shard.machine().move_state().closed;
             self.step(step);
             self.rest();
@@ -77,8 +77,8 @@ impl Rig {
 
     /// Returns the numbers of failures and attempts of the tasks that are delivered now.
     pub(super) fn counts(&mut self) -> Vec<(u32, u32)> {
-        let (consumer, _reader, came) = self.get(Terms::default(), 10_000);
-        self.write(Write::Close { consumer });
+        let (consumer, _reader, came) = self.get(ConsumerOptions::default(), 10_000);
+        self.write(WriteRequest::Close { consumer });
         came.iter().map(|task| (task.pick.failures, task.pick.deliveries)).collect()
     }
 }
@@ -89,8 +89,8 @@ fn the_tasks_of_a_consumer_that_leaves_properly_are_released_without_a_failure()
     rig.create("mail", 3, &task(10));
     let (consumer, _reader, came) = rig.get(as_who(ALICE), 10);
     // The ack that the consumer sent before its goodbye counts.
-    rig.settle(&came[..1], &Verdict::Ack);
-    rig.leave(consumer, Departure::Goodbye);
+    rig.settle(&came[..1], &LeaseVerdict::Ack);
+    rig.leave(consumer, DisconnectReason::Goodbye);
     assert_eq!(rig.counts(), [(0, 2), (0, 2)]);
 }
 
@@ -99,7 +99,7 @@ fn a_lost_consumer_has_two_seconds_to_return_before_its_tasks_have_failed() {
     let mut rig = Rig::new(48 << 20);
     rig.create("mail", 2, &task(10));
     let (consumer, _reader, _) = rig.get(as_who(ALICE), 10);
-    rig.leave(consumer, Departure::Broken);
+    rig.leave(consumer, DisconnectReason::Broken);
     rig.pass(ALMOST);
     assert_eq!(rig.counts(), []);
     let deadline = rig.shard.deadline(&rig.store, rig.now.into()).expect("tells");
@@ -113,7 +113,7 @@ fn a_consumer_that_returns_in_time_keeps_only_the_tasks_that_it_has_received() {
     let mut rig = Rig::new(48 << 20);
     rig.create("mail", 3, &task(10));
     let (consumer, _reader, came) = rig.get(as_who(ALICE), 10);
-    rig.leave(consumer, Departure::Broken);
+    rig.leave(consumer, DisconnectReason::Broken);
     rig.pass(ALMOST);
     // It has no credit, so the tasks that were lost on their way to it go to others.
     let (_, _reader, none) = rig.get(back(ALICE, &came[..2]), 0);
@@ -121,7 +121,7 @@ fn a_consumer_that_returns_in_time_keeps_only_the_tasks_that_it_has_received() {
     assert_eq!(rig.counts(), [(0, 2)]);
     rig.pass(LONG);
     assert_eq!(rig.counts(), []);
-    rig.settle(&came[..2], &Verdict::Ack);
+    rig.settle(&came[..2], &LeaseVerdict::Ack);
     rig.rest();
     assert_eq!(rig.shard.machine().totals().acked, 2);
 }
@@ -132,7 +132,7 @@ fn a_consumer_that_returns_keeps_the_tasks_of_its_new_stream() {
     let mut rig = Rig::new(48 << 20);
     rig.create("mail", 4, &task(10));
     let (consumer, _reader, _) = rig.get(as_who(ALICE), 2);
-    rig.leave(consumer, Departure::Broken);
+    rig.leave(consumer, DisconnectReason::Broken);
     let (_, _reader, came) = rig.get(back(ALICE, &[]), 4);
     assert_eq!(
         came.len(),
@@ -150,7 +150,7 @@ fn a_consumer_that_leaves_a_new_leader_also_releases_its_older_tasks() {
     let (_, _reader, _) = rig.get(as_who(ALICE), 2);
     rig.change_leader();
     let (consumer, _reader, _) = rig.get(as_who(ALICE), 0);
-    rig.leave(consumer, Departure::Goodbye);
+    rig.leave(consumer, DisconnectReason::Goodbye);
     assert_eq!(rig.counts(), [(0, 2), (0, 2)]);
 }
 
@@ -164,7 +164,7 @@ fn a_new_stream_of_a_consumer_replaces_its_old_one() {
     rig.rest();
     assert_eq!((old.try_iter().count(), new.try_iter().count()), (0, 1));
     // Only now does the host notice that the old connection was lost.
-    rig.leave(first, Departure::Broken);
+    rig.leave(first, DisconnectReason::Broken);
     rig.pass(LONG);
     assert_eq!(rig.counts(), []);
 }
@@ -174,13 +174,13 @@ fn a_new_stream_of_a_consumer_replaces_its_old_one() {
 fn an_old_stream_that_arrives_late_ends_neither_the_new_one_nor_its_leases() {
     let mut rig = Rig::new(48 << 20);
     rig.create("mail", 1, &task(10));
-    let (consumer, new, _came) = rig.get(Terms { epoch: 2, ..as_who(ALICE) }, 5);
-    let late = Terms { epoch: 1, ..back(ALICE, &[]) };
+    let (consumer, new, _came) = rig.get(ConsumerOptions { epoch: 2, ..as_who(ALICE) }, 5);
+    let late = ConsumerOptions { epoch: 1, ..back(ALICE, &[]) };
     assert!(rig.get(late.clone(), 5).2.is_empty());
     rig.create("mail", 1, &task(10));
     rig.rest();
     assert_eq!(new.try_iter().count(), 1);
-    rig.leave(consumer, Departure::Broken);
+    rig.leave(consumer, DisconnectReason::Broken);
     rig.get(late, 0);
     assert_eq!(rig.shard.machine().totals().leased, 2);
 }
@@ -192,10 +192,10 @@ fn many_leases_are_released_in_several_commands() {
     let (consumer, _reader, came) = rig.get(as_who(ALICE), 5_000);
     assert_eq!(came.len(), 5_000);
     drop(came);
-    rig.leave(consumer, Departure::Goodbye);
+    rig.leave(consumer, DisconnectReason::Goodbye);
     assert_eq!(rig.shard.machine().totals().leased, 0);
     let (consumer, _reader, _) = rig.get(as_who(BOB), 5_000);
-    rig.leave(consumer, Departure::Goodbye);
+    rig.leave(consumer, DisconnectReason::Goodbye);
     // The next pass starts after a short pause, because the first one has checked many leases.
     rig.pass(DurationMs(20));
     assert_eq!(rig.shard.machine().totals().leased, 0);
@@ -204,7 +204,7 @@ fn many_leases_are_released_in_several_commands() {
 /// A consumer that only reports why it was closed.
 struct Told(Sender<Error>);
 
-impl Deliver for Told {
+impl DeliverySink for Told {
     fn deliver(&mut self, _: Vec<Delivery>) -> bool {
         true
     }
@@ -221,7 +221,7 @@ fn a_draining_consumer_is_told_when_its_leader_changes_or_its_bucket_moves() {
         rig.start_moving("mail");
         let (consumer, (sender, told)) = (ConsumerId(0), channel());
         let (queue, sink) = (QueueName::new("mail").expect("valid"), Box::new(Told(sender)));
-        rig.write(Write::Open {
+        rig.write(WriteRequest::Open {
             consumer,
             queue,
             name: "c".into(),
@@ -229,9 +229,9 @@ fn a_draining_consumer_is_told_when_its_leader_changes_or_its_bucket_moves() {
             terms: as_who(ALICE),
             sink,
         });
-        rig.write(Write::Credit { consumer, tasks: 1, bytes: 100 });
+        rig.write(WriteRequest::Credit { consumer, tasks: 1, bytes: 100 });
         assert!(rig.pack(), "a lease is on its way");
-        rig.write(Write::Close { consumer });
+        rig.write(WriteRequest::Close { consumer });
         rig.rest();
         change(&mut rig);
         told.try_recv().expect("it is told")
@@ -260,6 +260,6 @@ fn deliveries_go_on_after_a_freeze_that_was_ignored() {
     let mut rig = Rig::new(48 << 20);
     rig.create("mail", 1, &task(10));
     rig.start_moving("mail");
-    rig.step(Step::Freeze(9));
+    rig.step(MoveOperation::Freeze(9));
     assert_eq!(rig.counts(), [(0, 1)]);
 }

@@ -1,25 +1,25 @@
 //! The copy of a bucket outruns any producers, and a target that does not answer holds them up only briefly.
 
-use z4_tasks::{Attempt, MoveStep, Step};
+use z4_tasks::{MoveAttempt, MoveCommand, MoveOperation};
 
 use super::*;
-use crate::Mover;
+use crate::BucketMover;
 
-const ATTEMPT: Attempt = Attempt { number: 1, count: 1 };
+const ATTEMPT: MoveAttempt = MoveAttempt { number: 1, count: 1 };
 
 /// Returns a shard that has begun to send a queue of 3 MB.
 fn sending() -> Rig {
     let mut rig = Rig::new(1 << 20);
     rig.create("mail", 300, &task(10_000));
-    let step = Step::Start([BucketId::of_name("mail")].into_iter().collect());
-    rig.shard.write(Mover::proposal(MoveStep { attempt: ATTEMPT, step }, Box::new(drop)));
+    let step = MoveOperation::Start([BucketId::of_name("mail")].into_iter().collect());
+    rig.shard.write(BucketMover::proposal(MoveCommand { attempt: ATTEMPT, step }, Box::new(drop)));
     rig.rest();
     rig
 }
 
 /// Reads a chunk, and then pushes 3 MB. Returns whether the chunk was complete.
 fn race(rig: &mut Rig, number: u64) -> bool {
-    let chunk = rig.shard.machine.next_chunk(&RowsRef(&rig.store), ATTEMPT, number, 512);
+    let chunk = rig.shard.machine.next_chunk(&ShardRowsRef(&rig.store), ATTEMPT, number, 512);
     rig.create("mail", 300, &task(10_000));
     rig.rest();
     chunk.expect("reads").expect("goes on").is_complete

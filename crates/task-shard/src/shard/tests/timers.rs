@@ -6,7 +6,7 @@ use super::*;
 fn ticking() -> (Rig, Receiver<Vec<Delivery>>) {
     let mut rig = Rig::new(48 << 20);
     for ms in 1..=200 {
-        rig.create("mail", 5, &NewTask { due: Due::After(DurationMs(ms)), ..task(10) });
+        rig.create("mail", 5, &NewTask { due: DueTime::After(DurationMs(ms)), ..task(10) });
     }
     let (_, reader) = rig.consume("mail", 10_000, 16 << 20);
     rig.rest();
@@ -21,7 +21,7 @@ fn work(rig: &mut Rig, reader: &Receiver<Vec<Delivery>>, ms: u64) -> (usize, u64
         rig.rest();
         for tasks in reader.try_iter() {
             count += tasks.len();
-            rig.settle(&tasks, &Verdict::Ack);
+            rig.settle(&tasks, &LeaseVerdict::Ack);
         }
         rig.rest();
     }

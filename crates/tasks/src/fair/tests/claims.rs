@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use z4_types::{DurationMs, Millis};
 
 use super::world::World;
-use crate::Rate;
+use crate::RateLimit;
 use crate::clock::Elapsed;
-use crate::fair::{GroupLimits, Limits, Number, Reason};
+use crate::fair::{GroupLimits, GroupNumber, Limits, Reason};
 
 /// Leases `picks` tasks one by one, and acks each immediately. Returns how many each group got.
 fn shares(world: &mut World, picks: usize) -> BTreeMap<String, usize> {
@@ -221,7 +221,7 @@ fn a_serial_group_never_overlaps_and_keeps_its_order() {
 #[test]
 fn a_rate_survives_the_end_of_its_group() {
     let mut world = World::new();
-    let rate = Rate { billionths: 20_000_000, burst: 1 };
+    let rate = RateLimit { billionths: 20_000_000, burst: 1 };
     let limits = Limits { concurrency: None, rate: Some(rate) };
     world.limit("a", GroupLimits { limits, ..GroupLimits::default() });
     let mut served = 0;
@@ -268,7 +268,7 @@ fn every_group_says_what_holds_it() {
     let lease = world.lease(1);
     assert_eq!(explain(&world, "b"), Reason::Empty);
     world.ack(&lease[0]);
-    assert_eq!(world.groups.explain(Number(77), world.now.into()), None);
+    assert_eq!(world.groups.explain(GroupNumber(77), world.now.into()), None);
 }
 
 #[test]
@@ -283,7 +283,7 @@ fn numbers_are_used_again_and_groups_forgotten() {
             world.push(&format!("{round}-{group}"), 5, 0);
         }
         for lease in world.lease(100) {
-            assert!(lease.number <= Number(10));
+            assert!(lease.number <= GroupNumber(10));
             world.ack(&lease);
         }
         world.check();
@@ -313,7 +313,7 @@ fn rows_that_contradict_each_other_stop_the_replica() {
     let id = world.push("a", 5, 3);
     let number = world.groups.number("a").expect("open");
     assert!(world.groups.ended(number, now).is_err(), "nothing is leased");
-    assert!(world.groups.ended(Number(9), now).is_err(), "no such group");
+    assert!(world.groups.ended(GroupNumber(9), now).is_err(), "no such group");
     assert!(world.groups.remove(number, 5, (2, id), || Ok(None), now).is_err(), "before the head");
     assert!(world.groups.remove(number, 5, (4, id), || Ok(None), now).is_err(), "the head is the only one");
     assert!(world.groups.remove(number, 6, (3, id), || Ok(None), now).is_err(), "no such line");
@@ -350,7 +350,7 @@ fn damaged_rows_are_refused() {
 }
 
 fn rebuilds(world: &World) -> Result<(), crate::ReplicaFault> {
-    let rows = world.rows.iter().map(|(number, row)| (Number(*number), &**row));
+    let rows = world.rows.iter().map(|(number, row)| (GroupNumber(*number), &**row));
     let limits = |_: &str| std::sync::Arc::new(GroupLimits::default());
     crate::fair::Groups::rebuild(None, 0, rows, limits, world.now)?;
     Ok(())

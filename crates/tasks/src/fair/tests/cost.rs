@@ -5,9 +5,9 @@
 use std::hint::black_box;
 use std::sync::Arc;
 
-use crate::Rate;
+use crate::RateLimit;
 use crate::clock::Elapsed;
-use crate::fair::{GroupLimits, Groups, Limits, Number};
+use crate::fair::{GroupLimits, GroupNumber, Groups, Limits};
 
 const PICKS: u64 = 500_000;
 
@@ -60,7 +60,7 @@ fn measure(count: u64, limits: GroupLimits) {
             }
         }
     });
-    let mut rows: Vec<(Number, Vec<u8>)> = Vec::new();
+    let mut rows: Vec<(GroupNumber, Vec<u8>)> = Vec::new();
     timed("row", count, || groups.write(|number, row| rows.push((number, row.unwrap_or_default().to_vec()))));
     let mut leases = Vec::new();
     timed("choice and charge", PICKS, || {
@@ -77,7 +77,7 @@ fn measure(count: u64, limits: GroupLimits) {
     });
     timed("explain of one far behind", 1_000, || {
         for number in 0..1_000 {
-            black_box(groups.explain(Number(1 + number * 7 % 100), now.into()));
+            black_box(groups.explain(GroupNumber(1 + number * 7 % 100), now.into()));
         }
     });
     drop(groups);
@@ -96,7 +96,7 @@ fn measure(count: u64, limits: GroupLimits) {
 #[test]
 #[ignore = "a measurement"]
 fn a_choice_among_many_groups() {
-    let rate = Rate { billionths: 10_000_000_000, burst: 10 };
+    let rate = RateLimit { billionths: 10_000_000_000, burst: 10 };
     let limited = Limits { concurrency: Some(100), rate: Some(rate) };
     measure(100, GroupLimits::default());
     measure(1_000_000, GroupLimits::default());

@@ -8,9 +8,9 @@ use proptest::test_runner::{Config, RngSeed};
 use z4_types::DurationMs;
 
 use super::world::{Lease, World};
-use crate::Rate;
+use crate::RateLimit;
 use crate::clock::Elapsed;
-use crate::fair::{DEBT_KEPT, GroupLimits, Limits, Number, Reason, TokenBucket};
+use crate::fair::{DEBT_KEPT, GroupLimits, GroupNumber, Limits, Reason, TokenBucket};
 
 /// Uses the same random cases on every run. To try others, set `PROPTEST_RNG_SEED` and `PROPTEST_CASES`.
 fn fixed() -> Config {
@@ -299,7 +299,7 @@ fn compare(model: &Model, world: &mut World) {
     }
     for (group, naive) in model.groups.iter().filter(|(group, _)| **group > 0) {
         let number = world.groups.number(&name(*group)).expect("the model has it");
-        assert_eq!(number, Number(naive.number));
+        assert_eq!(number, GroupNumber(naive.number));
         let found = world.groups.get(number).expect("it has a number");
         assert_eq!(found.leased(), naive.leased);
         assert_eq!(found.waiting() as usize, model.tasks.iter().filter(|task| task.group == *group).count());
@@ -352,7 +352,7 @@ fn run(limits: &[GroupLimits], ops: &[Op]) -> Vec<(u8, u64)> {
 
 fn limits() -> impl Strategy<Value = GroupLimits> {
     let rate = (prop_oneof![Just(500_u64), Just(3_000), Just(100_000), Just(1_234_567)], 1_u32..4);
-    let rate = rate.prop_map(|(thousandths, burst)| Rate { billionths: thousandths * 1_000_000, burst });
+    let rate = rate.prop_map(|(thousandths, burst)| RateLimit { billionths: thousandths * 1_000_000, burst });
     (1_u32..8, prop::bool::weighted(0.2), prop::option::of(1_u32..4), prop::option::weighted(0.3, rate))
         .prop_map(|(weight, serial, concurrency, rate)| GroupLimits {
             weight,

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use z4_types::DurationMs;
 
 use crate::clock::Elapsed;
-use crate::fair::{Choice, GroupLimits, Groups, Limits, Number, ReadAhead};
-use crate::rows::head::Point;
+use crate::fair::{GroupLimits, GroupNumber, Groups, Limits, NextDelivery, ReadAhead};
+use crate::rows::head::IndexPoint;
 
 /// A leased task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Lease {
     pub(super) id: u128,
     pub(super) group: String,
-    pub(super) number: Number,
+    pub(super) number: GroupNumber,
     pub(super) priority: u8,
 }
 
@@ -81,7 +81,7 @@ impl World {
 
     fn put(&mut self, group: &str, priority: u8, at: u64, id: u128) {
         let number = if group.is_empty() {
-            Number::UNGROUPED
+            GroupNumber::UNGROUPED
         } else {
             let limits = || limits_of(&self.limits, group);
             self.groups.push(group, limits, priority, (at, id), self.now).expect("pushed").0
@@ -95,7 +95,7 @@ impl World {
         let Self { groups, tasks, scans, read, now, .. } = self;
         groups.set_ungrouped(ungrouped(tasks), *now);
         let mut ahead = ReadAhead::new();
-        let mut picks: Vec<(Choice, Lease)> = Vec::new();
+        let mut picks: Vec<(NextDelivery, Lease)> = Vec::new();
         while picks.len() < max {
             let Some(choice) = groups.next(*now) else { break };
             let left = max - picks.len();
@@ -150,7 +150,9 @@ impl World {
             let next = self.tasks.range(task..).next();
             let next =
                 next.filter(|next| (next.0, next.1) == (number, priority)).map(|next| (next.2, next.3));
-            self.groups.remove(Number(number), priority, (at, id), || Ok(next), self.now).expect("it waited");
+            self.groups
+                .remove(GroupNumber(number), priority, (at, id), || Ok(next), self.now)
+                .expect("it waited");
         }
         self.flush();
     }
@@ -169,7 +171,7 @@ impl World {
 
     /// Replaces the groups by new ones that are read from their rows, as after a restart.
     pub(super) fn rebuild(&mut self) {
-        let rows = self.rows.iter().map(|(number, row)| (Number(*number), &**row));
+        let rows = self.rows.iter().map(|(number, row)| (GroupNumber(*number), &**row));
         let limits = &self.limits;
         self.groups = Groups::rebuild(self.ageing, 0, rows, |name| limits_of(limits, name), self.now)
             .expect("own rows");
@@ -204,7 +206,7 @@ impl World {
                 continue;
             }
             names.insert(number);
-            assert_eq!(groups.number(&group.name), Some(Number(number)));
+            assert_eq!(groups.number(&group.name), Some(GroupNumber(number)));
             assert_eq!(group.is_open(), group.keep_until == Elapsed(0), "{group:?}");
             if !group.is_open() {
                 idle.insert((group.keep_until, number));
@@ -229,8 +231,8 @@ fn limits_of(limits: &BTreeMap<String, GroupLimits>, name: &str) -> Arc<GroupLim
 }
 
 /// Returns each priority in which tasks of a group are waiting, with the number of these tasks and the first one.
-fn lines_of(tasks: &BTreeSet<(u32, u8, u64, u128)>, number: u32) -> Vec<(u8, u64, Point)> {
-    let mut lines: Vec<(u8, u64, Point)> = Vec::new();
+fn lines_of(tasks: &BTreeSet<(u32, u8, u64, u128)>, number: u32) -> Vec<(u8, u64, IndexPoint)> {
+    let mut lines: Vec<(u8, u64, IndexPoint)> = Vec::new();
     for (_, priority, at, id) in tasks.range((number, 0, 0, 0)..(number + 1, 0, 0, 0)) {
         match lines.last_mut() {
             Some(line) if line.0 == *priority => line.1 += 1,
@@ -240,6 +242,6 @@ fn lines_of(tasks: &BTreeSet<(u32, u8, u64, u128)>, number: u32) -> Vec<(u8, u64
     lines
 }
 
-fn ungrouped(tasks: &BTreeSet<(u32, u8, u64, u128)>) -> impl Iterator<Item = (u8, u64, Point)> {
+fn ungrouped(tasks: &BTreeSet<(u32, u8, u64, u128)>) -> impl Iterator<Item = (u8, u64, IndexPoint)> {
     lines_of(tasks, 0).into_iter()
 }

@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 
 use super::{GroupLine, scan};
-use crate::rows::Scheduled;
-use crate::rows::head::Point;
+use crate::rows::ScheduledRow;
+use crate::rows::head::IndexPoint;
 use crate::{ReplicaFault, RowReader};
 
 /// How many tasks are read in advance for one line, and for the groups of a whole shard. Each takes 48 bytes.
@@ -21,13 +21,13 @@ const SHARD_TASKS_MAX: usize = 1 << 17;
 
 /// See the documentation of the module.
 #[derive(Debug, Default)]
-pub(crate) struct Fronts {
-    lines: BTreeMap<GroupLine, Vec<(Point, Scheduled)>>,
+pub(crate) struct ChunkFronts {
+    lines: BTreeMap<GroupLine, Vec<(IndexPoint, ScheduledRow)>>,
     /// How many more tasks a scan reads than it was asked for.
     extra: usize,
 }
 
-impl Fronts {
+impl ChunkFronts {
     /// Limits the memory, by the number of groups in this bucket and in its shard.
     pub(crate) fn fit(&mut self, groups_here: usize, groups_in_shard: usize) {
         self.extra = (SHARD_TASKS_MAX / groups_in_shard.max(1)).min(LINE_TASKS_MAX);
@@ -39,14 +39,14 @@ impl Fronts {
 
     /// Notes that a task was added to a line, or was removed from its middle.
     #[inline]
-    pub(super) fn changed(&mut self, line: GroupLine, point: Point) {
+    pub(super) fn changed(&mut self, line: GroupLine, point: IndexPoint) {
         if let Some(front) = self.lines.get_mut(&line) {
             front.truncate(front.partition_point(|(at, _)| *at < point));
         }
     }
 
-    /// Returns whether [`Fronts::read`] needs no scan for the same arguments.
-    pub(crate) fn has(&self, line: GroupLine, from: Point, count: usize) -> bool {
+    /// Returns whether [`ChunkFronts::read`] needs no scan for the same arguments.
+    pub(crate) fn has(&self, line: GroupLine, from: IndexPoint, count: usize) -> bool {
         self.lines.get(&line).is_some_and(|front| rest(front, from).len() >= count)
     }
 
@@ -55,9 +55,9 @@ impl Fronts {
         &mut self,
         store: &dyn RowReader,
         line: GroupLine,
-        from: Point,
+        from: IndexPoint,
         count: usize,
-        rows: &mut Vec<(Point, Scheduled)>,
+        rows: &mut Vec<(IndexPoint, ScheduledRow)>,
     ) -> Result<(), ReplicaFault> {
         if let Some(known) = self.lines.get(&line).and_then(|front| rest(front, from).get(..count)) {
             rows.extend_from_slice(known);
@@ -86,6 +86,6 @@ impl Fronts {
 }
 
 /// Returns the part of a front that begins exactly at `from`.
-fn rest(front: &[(Point, Scheduled)], from: Point) -> &[(Point, Scheduled)] {
+fn rest(front: &[(IndexPoint, ScheduledRow)], from: IndexPoint) -> &[(IndexPoint, ScheduledRow)] {
     front.iter().position(|(at, _)| *at == from).map_or(&[], |at| &front[at..])
 }

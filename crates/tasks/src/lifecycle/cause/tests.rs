@@ -23,9 +23,9 @@ fn texts_are_grouped_without_their_values() {
         ["", " "],
     ];
     for [one, other] in pairs {
-        assert_eq!(Cause::of(one, ""), Cause::of(other, "no trace\nat 12:30:05"), "{one}");
+        assert_eq!(FailureCause::of(one, ""), FailureCause::of(other, "no trace\nat 12:30:05"), "{one}");
     }
-    let causes: BTreeSet<_> = pairs.iter().map(|[one, _]| Cause::of(one, "")).collect();
+    let causes: BTreeSet<_> = pairs.iter().map(|[one, _]| FailureCause::of(one, "")).collect();
     assert_eq!(causes.len(), pairs.len());
 }
 
@@ -41,15 +41,19 @@ orm.Missing: ann"#;
 
 #[test]
 fn with_a_trace_the_class_and_the_own_code_decide() {
-    let cause = |trace: &str| Cause::of(trace.lines().last().expect("has lines"), trace);
+    let cause = |trace: &str| FailureCause::of(trace.lines().last().expect("has lines"), trace);
     for (old, new) in [("ann", "bob"), ("42", "57"), ("v1", "v2"), ("query.py", "lookup.py")] {
         assert_eq!(cause(&PYTHON.replace(old, new)), cause(PYTHON), "{old}");
     }
     for (old, new) in [("orm.Missing", "OSError"), ("users.get", "shops.get"), ("handle", "repeat")] {
         assert_ne!(cause(&PYTHON.replace(old, new)), cause(PYTHON), "{old}");
     }
-    assert_eq!(Cause::of("exit status 1", PYTHON), cause(PYTHON), "a program's stderr has the class too");
-    assert_eq!(Cause::of(PYTHON, ""), cause(PYTHON));
+    assert_eq!(
+        FailureCause::of("exit status 1", PYTHON),
+        cause(PYTHON),
+        "a program's stderr has the class too"
+    );
+    assert_eq!(FailureCause::of(PYTHON, ""), cause(PYTHON));
     assert_eq!(without_traceback(PYTHON), "orm.Missing: ann");
 }
 
@@ -65,17 +69,17 @@ fn the_location_is_the_innermost_line_of_own_code() {
         ("m.rb:42:in 'send': boom (RuntimeError)\n\tfrom m.rb:50:in '<main>'", "m.rb:42 in send"),
     ];
     for (trace, place) in traces {
-        assert_eq!(Location::of(trace).expect(trace).place, place);
+        assert_eq!(CodeLocation::of(trace).expect(trace).place, place);
     }
-    assert_eq!(Location::of(PYTHON).expect("is a trace").code, "user = users.get(name)");
-    assert_eq!(Location::of("curl: (7) failed\nat 10.0.0.1:80"), None);
+    assert_eq!(CodeLocation::of(PYTHON).expect("is a trace").code, "user = users.get(name)");
+    assert_eq!(CodeLocation::of("curl: (7) failed\nat 10.0.0.1:80"), None);
 }
 
 proptest::proptest! {
     #[test]
     fn any_text_has_a_cause_that_can_be_read_back(text in r#"(at |File "|", line |:in |[:(){}'"`=é1a \n]){0,40}"#) {
-        let cause = Cause::of(&text, &text);
+        let cause = FailureCause::of(&text, &text);
         assert_eq!(cause.to_string().parse(), Ok(cause));
-        drop(Location::of(&text));
+        drop(CodeLocation::of(&text));
     }
 }

@@ -35,7 +35,7 @@ const TEXT_BYTES_MAX: usize = 300;
 
 /// The place in a program's own code where an attempt has failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Location {
+pub struct CodeLocation {
     /// The file, line and function, such as "shop/mail.py:42 in send".
     pub place: String,
     /// The source code of that line. Empty if the trace does not have it.
@@ -51,7 +51,7 @@ pub(super) struct Frame<'a> {
     pub(super) code: &'a str,
 }
 
-impl Location {
+impl CodeLocation {
     /// Returns the innermost place of a trace that is not in a library, or `None` if we cannot read the trace.
     #[must_use]
     pub fn of(stack_trace: &str) -> Option<Self> {

@@ -4,8 +4,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use z4_types::{BucketId, QueueName, TaskId};
 
 use super::{by_queue, span, take};
-use crate::codec::{MalformedBytes, Stored as _};
-use crate::workflow::hand_over::{RowId, Source};
+use crate::codec::{MalformedBytes, StoredValue as _};
+use crate::workflow::hand_over::{HandOverSource, SourceRowId};
 
 /// The callbacks that a batch can have.
 #[derive(Debug, Clone, Copy)]
@@ -25,35 +25,35 @@ pub(crate) fn of_task(letter: u8, id: TaskId) -> Vec<u8> {
 }
 
 /// Returns the key of the receipt that a bucket has for a source.
-pub(crate) fn receipt(bucket: BucketId, source: Source) -> Vec<u8> {
+pub(crate) fn receipt(bucket: BucketId, source: HandOverSource) -> Vec<u8> {
     let mut key = span(b'x', bucket)[0].to_vec();
     source.put(&mut key);
     key
 }
 
 /// Returns the id of an outgoing row. Its tag has both queues, so that rows are sorted by these.
-pub(crate) fn outgoing_id(from: u32, to: &QueueName, number: u64) -> RowId {
-    RowId { number, tag: u128::from(from) << 96 | u128::from(xxh3_64(to.as_str().as_bytes())) }
+pub(crate) fn outgoing_id(from: u32, to: &QueueName, number: u64) -> SourceRowId {
+    SourceRowId { number, tag: u128::from(from) << 96 | u128::from(xxh3_64(to.as_str().as_bytes())) }
 }
 
 /// Returns the number of the queue that an outgoing row comes from.
-pub(crate) fn outgoing_source(id: RowId) -> u32 {
+pub(crate) fn outgoing_source(id: SourceRowId) -> u32 {
     (id.tag >> 96) as u32
 }
 
 /// Returns the key of an outgoing row.
-pub(crate) fn outgoing(id: RowId) -> Vec<u8> {
+pub(crate) fn outgoing(id: SourceRowId) -> Vec<u8> {
     [&b"p"[..], &id.tag.to_be_bytes(), &id.number.to_be_bytes()].concat()
 }
 
 /// Returns a key behind all outgoing rows between the same two queues as this one.
-pub(crate) fn next_target(id: RowId) -> Vec<u8> {
-    outgoing(RowId { number: u64::MAX, ..id })
+pub(crate) fn next_target(id: SourceRowId) -> Vec<u8> {
+    outgoing(SourceRowId { number: u64::MAX, ..id })
 }
 
 /// Reads a key that was created by [`outgoing`].
-pub(crate) fn read_outgoing(key: &[u8]) -> Result<RowId, MalformedBytes> {
-    Ok(RowId { tag: u128::from_be_bytes(take(key, 1)?), number: u64::from_be_bytes(take(key, 17)?) })
+pub(crate) fn read_outgoing(key: &[u8]) -> Result<SourceRowId, MalformedBytes> {
+    Ok(SourceRowId { tag: u128::from_be_bytes(take(key, 1)?), number: u64::from_be_bytes(take(key, 17)?) })
 }
 
 /// Returns the key of the row that names the outgoing row of a dead task.

@@ -7,7 +7,7 @@ use crate::codec::MalformedBytes;
 
 /// Why a schedule creates a task at a certain time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Waits {
+pub(crate) enum SlotTrigger {
     /// The schedule had to wait until its previous task had ended, and can create the next one now. If a regular
     /// time of the schedule is the same, this comes first.
     Released = 0,
@@ -59,7 +59,7 @@ pub(crate) fn read_history(key: &[u8]) -> Result<(u32, &str, Option<u64>), Malfo
 }
 
 /// Returns the key of the row that says that a schedule creates a task at this time.
-pub(crate) fn slot(at: Millis, queue: u32, waits: Waits, name: &str) -> Vec<u8> {
+pub(crate) fn slot(at: Millis, queue: u32, waits: SlotTrigger, name: &str) -> Vec<u8> {
     let from = slots_from(BucketId::of_queue(queue), at);
     [&from[..], &queue.to_be_bytes(), &[waits as u8], name.as_bytes()].concat()
 }
@@ -74,10 +74,10 @@ pub(crate) fn slots_from(bucket: BucketId, at: Millis) -> [u8; 11] {
 
 /// Reads the parts of a key that was created by [`slot`]: time, queue number, why the schedule creates a task at
 /// this time, and the name of the schedule.
-pub(crate) fn read_slot(key: &[u8]) -> Result<(Millis, u32, Waits, &str), MalformedBytes> {
+pub(crate) fn read_slot(key: &[u8]) -> Result<(Millis, u32, SlotTrigger, &str), MalformedBytes> {
     let waits = match take::<1>(key, 15)? {
-        [0] => Waits::Released,
-        [1] => Waits::Next,
+        [0] => SlotTrigger::Released,
+        [1] => SlotTrigger::Next,
         _ => return Err(MalformedBytes("unknown kind of slot")),
     };
     let at = Millis(u64::from_be_bytes(take(key, 3)?));
@@ -108,11 +108,11 @@ mod tests {
     #[test]
     fn keys_of_schedules_sort_by_their_fields_and_give_them_back() {
         let (early, late) = (Millis(7), Millis(256));
-        assert!(slot(early, 9, Waits::Next, "z") < slot(late, 1, Waits::Released, "a"));
-        assert!(slot(early, 1, Waits::Released, "z") < slot(early, 1, Waits::Next, "a"));
-        assert!(slots_from(BucketId::of_queue(0), late)[..] < slot(late, 0, Waits::Released, "a")[..]);
-        assert!(slot(early, 9, Waits::Next, "z")[..] < slots_from(BucketId::of_queue(0), late)[..]);
-        assert_eq!(read_slot(&slot(late, 3, Waits::Next, "é")), Ok((late, 3, Waits::Next, "é")));
+        assert!(slot(early, 9, SlotTrigger::Next, "z") < slot(late, 1, SlotTrigger::Released, "a"));
+        assert!(slot(early, 1, SlotTrigger::Released, "z") < slot(early, 1, SlotTrigger::Next, "a"));
+        assert!(slots_from(BucketId::of_queue(0), late)[..] < slot(late, 0, SlotTrigger::Released, "a")[..]);
+        assert!(slot(early, 9, SlotTrigger::Next, "z")[..] < slots_from(BucketId::of_queue(0), late)[..]);
+        assert_eq!(read_slot(&slot(late, 3, SlotTrigger::Next, "é")), Ok((late, 3, SlotTrigger::Next, "é")));
         assert!(schedule_of(1, "b") < schedule_of(2, "a"));
         assert_eq!(read_schedule_of(&schedule_of(2, "é")), Ok((2, "é")));
         // The length tells a name from a longer one that starts with it, and from a name followed by a number.

@@ -7,21 +7,21 @@ use z4_machine::ReadExt as _;
 use z4_types::{BucketId, TaskId};
 
 use crate::codec::MalformedBytes;
-use crate::rows::head::Head;
+use crate::rows::head::IndexHead;
 use crate::rows::key;
 use crate::{ReplicaFault, RowReader};
 
 /// What is kept in memory about the schedules of a bucket.
 #[derive(Debug)]
-pub(crate) struct Slots {
+pub(crate) struct ScheduleWatches {
     /// Some schedules create their next task only when the last one has ended. These are the tasks that they wait
     /// for, each with the name of the schedule, which is in the same queue. Invariant: equal to the stored rows.
     pub(crate) watched: BTreeMap<TaskId, Box<str>>,
     /// What is known about the next time of any schedule, so that it need not be searched in storage.
-    pub(crate) head: Cell<Head>,
+    pub(crate) head: Cell<IndexHead>,
 }
 
-impl Slots {
+impl ScheduleWatches {
     /// Reads which tasks the schedules of a bucket wait for.
     pub(crate) fn open(bucket: BucketId, store: &dyn RowReader) -> Result<Self, ReplicaFault> {
         let mut watched = BTreeMap::new();
@@ -30,7 +30,7 @@ impl Slots {
             watched.insert(key::read_watch(key)?, read_watch(value)?.into());
             Ok(true)
         })?;
-        Ok(Self { watched, head: Cell::new(Head::UNKNOWN) })
+        Ok(Self { watched, head: Cell::new(IndexHead::UNKNOWN) })
     }
 }
 

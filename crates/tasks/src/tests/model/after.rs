@@ -7,8 +7,8 @@ use z4_types::{BucketId, Millis, TaskId, TaskState};
 
 use super::steps::queue;
 use super::{Model, State};
-use crate::command::{NewTask, OnFailure};
-use crate::outcome::Refusal;
+use crate::command::{NewTask, OnDependencyFailure};
+use crate::outcome::CommandRefusal;
 
 #[derive(Default)]
 pub(super) struct Waits {
@@ -31,21 +31,21 @@ impl Model {
         &self,
         new: &NewTask,
         replaced: Option<TaskId>,
-    ) -> Result<BTreeSet<TaskId>, Refusal> {
+    ) -> Result<BTreeSet<TaskId>, CommandRefusal> {
         let mut open = BTreeSet::new();
         for &id in &new.after {
             if id.bucket() != BucketId::of(&queue(0)) {
-                return Err(Refusal::AfterElsewhere(id));
+                return Err(CommandRefusal::AfterElsewhere(id));
             }
             if id.counter() > self.counter {
-                return Err(Refusal::AfterFuture(id));
+                return Err(CommandRefusal::AfterFuture(id));
             }
             let Some(task) = self.tasks.iter().find(|task| task.id == id) else {
-                if self.has_failed_lately(id)? && new.on_failure == OnFailure::Cancel {
-                    return Err(Refusal::AfterFailed(id));
+                if self.has_failed_lately(id)? && new.on_failure == OnDependencyFailure::Cancel {
+                    return Err(CommandRefusal::AfterFailed(id));
                 }
-                if self.gone.may_have_failed(id) && new.on_failure == OnFailure::Cancel {
-                    return Err(Refusal::AfterForgotten(id));
+                if self.gone.may_have_failed(id) && new.on_failure == OnDependencyFailure::Cancel {
+                    return Err(CommandRefusal::AfterForgotten(id));
                 }
                 continue;
             };
@@ -55,8 +55,8 @@ impl Model {
                     State::Dead => true,
                     State::Finished { end, .. } => end != TaskState::Done,
                 };
-            if failed && new.on_failure == OnFailure::Cancel {
-                return Err(Refusal::AfterFailed(id));
+            if failed && new.on_failure == OnDependencyFailure::Cancel {
+                return Err(CommandRefusal::AfterFailed(id));
             }
             if !failed && !matches!(task.state, State::Finished { .. }) {
                 open.insert(id);
@@ -98,7 +98,7 @@ impl Model {
         let position = self.open(dependent).expect("it waits");
         let task = &mut self.tasks[position];
         assert_eq!(task.state, State::Blocked, "only those who wait are told");
-        if !is_done && task.new.on_failure == OnFailure::Cancel {
+        if !is_done && task.new.on_failure == OnDependencyFailure::Cancel {
             return self.end(position, TaskState::Cancelled);
         }
         task.revision += 1;
@@ -140,15 +140,15 @@ impl Gone {
 
 impl Model {
     /// Returns whether a task that is not stored counts as failed.
-    fn has_failed_lately(&self, id: TaskId) -> Result<bool, Refusal> {
+    fn has_failed_lately(&self, id: TaskId) -> Result<bool, CommandRefusal> {
         let is_recent = |at: &u64| self.now < at + REQUEST_WINDOW_MS;
         if id.counter() == 0 || self.queues.values().all(|queue| queue.number as u16 != id.queue() as u16) {
-            return Err(Refusal::AfterUnknown(id));
+            return Err(CommandRefusal::AfterUnknown(id));
         }
         match (self.gone.failed.get(&id).filter(|at| is_recent(at)), self.gone.purged.get(&id.queue())) {
             (Some(_), _) => Ok(true),
             (_, Some((low, high, at))) if is_recent(at) && (*low..=*high).contains(&id.counter()) => {
-                Err(Refusal::AfterUnknown(id))
+                Err(CommandRefusal::AfterUnknown(id))
             }
             _ => Ok(false),
         }

@@ -10,7 +10,8 @@ use super::{Model, State, Task};
 use crate::command::Command;
 use crate::tests::strict::StrictStore;
 use crate::{
-    EntryBuilder, ListFilter, Machine, Owner, Scan, ScanPosition, ScannedTask, TaskInfo, by_key, get, list,
+    EntryBuilder, LeaseOwner, ListFilter, ScanPosition, ScannedTask, TaskInfo, TaskMachine, TaskScan, by_key,
+    get, list,
 };
 
 impl State {
@@ -68,7 +69,7 @@ fn compare_lists(
 /// Compares scans in both directions with the list of all tasks.
 fn compare_scans(all: &[TaskInfo], store: &StrictStore, queue: &QueueName) {
     let Some(middle) = all.get(all.len() / 2) else { return };
-    let scan = Scan::of(store, queue).expect("reads").expect("the queue has tasks");
+    let scan = TaskScan::of(store, queue).expect("reads").expect("the queue has tasks");
     let ids = |found: Vec<ScannedTask>| found.into_iter().map(|task| task.id);
     let (start, end) = (ScanPosition::at(Millis(0)), ScanPosition::at(Millis::NEVER));
     let later = scan.first(ScanPosition::after(middle.deliver_at, middle.id)..end, 3).expect("reads").tasks;
@@ -93,9 +94,9 @@ fn compare_scans(all: &[TaskInfo], store: &StrictStore, queue: &QueueName) {
             (info.lease.as_ref().map(|lease| lease.until), info.ended_at)
         );
     });
-    assert_eq!(read, Ok(all.len().min(Scan::READ_TASKS_MAX)));
+    assert_eq!(read, Ok(all.len().min(TaskScan::READ_TASKS_MAX)));
     for pair in &middle.metadata {
-        let mut matches = vec![false; all.len().min(Scan::READ_TASKS_MAX)];
+        let mut matches = vec![false; all.len().min(TaskScan::READ_TASKS_MAX)];
         assert_eq!(scan.read(&found, &[(&pair.0, &pair.1)], |at, _| matches[at] = true), read);
         assert!(matches.iter().zip(all).all(|(matches, task)| *matches == task.metadata.contains(pair)));
     }
@@ -103,7 +104,7 @@ fn compare_scans(all: &[TaskInfo], store: &StrictStore, queue: &QueueName) {
 
 fn compare_due(
     model: &Model,
-    machine: &Machine,
+    machine: &TaskMachine,
     store: &StrictStore,
     queue: &QueueName,
 ) -> Result<(), TestCaseError> {
@@ -122,7 +123,7 @@ fn compare_due(
         let end_of_step = (model.now + minutes * 60_000) / 10_000 * 10_000 + 9_999;
         prop_assert_eq!(count, up_to(end_of_step) - counts.due);
     }
-    let periods = crate::Periods::new(Millis(model.now) - DurationMs(10_000), DurationMs(10_000), 3);
+    let periods = crate::ForecastPeriods::new(Millis(model.now) - DurationMs(10_000), DurationMs(10_000), 3);
     let coming = crate::coming_due(store, queue, periods, Millis(model.now)).expect("reads").expect("exists");
     let before = |period| {
         due.iter().filter(|at| (model.now + 1..periods.start_of(period).0).contains(at)).count() as u64
@@ -141,13 +142,13 @@ fn serves_when_it_says(
 ) -> Result<(), TestCaseError> {
     let acts = |at: u64| {
         let mut store = store.clone();
-        let mut machine = Machine::open(&store).expect("opens");
+        let mut machine = TaskMachine::open(&store).expect("opens");
         let before = machine.stats(queue);
         let (queue, max_bytes) = (queue.clone(), u64::MAX);
         let lease = Command::Lease {
             queue: queue.clone(),
             consumer: "c".into(),
-            owner: Owner::NONE,
+            owner: LeaseOwner::NONE,
             is_managed: false,
             in_runs: false,
             max: 1,
@@ -176,7 +177,11 @@ fn serves_when_it_says(
 }
 
 /// Compares the rows of the state machine with the tasks of the model.
-pub(super) fn compare(model: &Model, machine: &Machine, store: &StrictStore) -> Result<(), TestCaseError> {
+pub(super) fn compare(
+    model: &Model,
+    machine: &TaskMachine,
+    store: &StrictStore,
+) -> Result<(), TestCaseError> {
     for number in 0..2 {
         let queue = queue(number);
         let mut tasks: Vec<&Task> = model.tasks.iter().filter(|task| task.queue == queue).collect();
@@ -246,7 +251,11 @@ pub(super) struct Lookout {
 
 impl Lookout {
     /// Checks that no queue has a task for a consumer before a server would look for one there.
-    pub(super) fn look(&mut self, machine: &mut Machine, store: &StrictStore) -> Result<(), TestCaseError> {
+    pub(super) fn look(
+        &mut self,
+        machine: &mut TaskMachine,
+        store: &StrictStore,
+    ) -> Result<(), TestCaseError> {
         let now = machine.time().wall;
         let touched: Vec<QueueName> = machine.take_touched().cloned().collect();
         for number in 0..2 {

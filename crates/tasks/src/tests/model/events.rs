@@ -12,7 +12,7 @@ use z4_types::{QueueName, TaskId, TaskState};
 use super::super::strict::StrictStore;
 use super::steps::queue;
 use super::{Model, State, Task};
-use crate::{Event, EventFilter, EventKind, Events, Position, Start, events};
+use crate::{EventFilter, EventKind, EventPosition, EventStart, ReadEventsResult, TaskEvent, events};
 
 macro_rules! ensure {
     ($holds:expr, $($text:tt)*) => {
@@ -24,14 +24,14 @@ macro_rules! ensure {
 
 /// The state that a task must be in, according to its life-cycle events so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stand {
+enum ExpectedState {
     Waiting,
     Leased { token: u64 },
     Dead,
     Ended(TaskState),
 }
 
-impl Stand {
+impl ExpectedState {
     fn of(task: &Task) -> Self {
         match task.state {
             State::Waiting | State::Blocked => Self::Waiting,
@@ -45,10 +45,10 @@ impl Stand {
 #[derive(Debug, Default)]
 struct Reader {
     /// The position of the reader in the events of the queue. `None`, if the queue had no events or did not exist.
-    place: Option<Position>,
+    place: Option<EventPosition>,
     /// The state, the deliveries and the failures of each task. A release may have taken a delivery back, so after it
     /// their number is unknown.
-    tasks: BTreeMap<TaskId, (Stand, Option<u32>, u32)>,
+    tasks: BTreeMap<TaskId, (ExpectedState, Option<u32>, u32)>,
 }
 
 #[derive(Default)]
@@ -87,13 +87,17 @@ impl Readers {
         let read = |start, limit| events(store, name, start, &all, limit).expect("reads");
         let kept = model.effective(name).events;
         if !model.queues.contains_key(name) || kept == 0 {
-            let expected = if model.queues.contains_key(name) { Events::Off } else { Events::NoQueue };
-            let found = read(Start::Earliest, 1);
+            let expected = if model.queues.contains_key(name) {
+                ReadEventsResult::Off
+            } else {
+                ReadEventsResult::NoQueue
+            };
+            let found = read(EventStart::Earliest, 1);
             ensure!(found == expected, "{name}: {found:?}, not {expected:?}");
             self.by_queue.remove(name);
             return Ok(());
         }
-        let Events::Page(earliest) = read(Start::Earliest, 5_000) else {
+        let ReadEventsResult::Page(earliest) = read(EventStart::Earliest, 5_000) else {
             return Err(TestCaseError::fail(format!("{name} has no events")));
         };
         ensure!(earliest.events.len() as u64 <= kept, "{} events, {kept} are kept", earliest.events.len());
@@ -103,11 +107,11 @@ impl Readers {
         *seen = end;
         let reader = self.by_queue.entry(name.clone()).or_default();
         let tasks: Vec<&Task> = model.tasks.iter().filter(|task| task.queue == *name).collect();
-        let mut start = reader.place.map(Start::At);
+        let mut start = reader.place.map(EventStart::At);
         while let Some(from) = start {
             // Small pages, so that some steps need several.
             match read(from, 3) {
-                Events::Page(page) => {
+                ReadEventsResult::Page(page) => {
                     let first = reader.place.expect("it was somewhere").sequence();
                     for (sequence, event) in (first..).zip(&page.events) {
                         ensure!(event.sequence == sequence, "{name}: event {} at {sequence}", event.sequence);
@@ -115,9 +119,9 @@ impl Readers {
                         reader.step(event)?;
                     }
                     reader.place = Some(page.next);
-                    start = page.more.then_some(Start::At(page.next));
+                    start = page.more.then_some(EventStart::At(page.next));
                 }
-                Events::Compacted { oldest } => {
+                ReadEventsResult::Compacted { oldest } => {
                     let first = earliest.events.first().map_or(end, |event| event.sequence);
                     ensure!(oldest.sequence() == first, "{name}: oldest {oldest:?}, the first is {first}");
                     reader.place = None;
@@ -129,21 +133,22 @@ impl Readers {
         if reader.place.is_none() {
             // The reader has missed events. It can only start with the current state of the tasks.
             reader.place = Some(earliest.next);
-            let known =
-                tasks.iter().map(|task| (task.id, (Stand::of(task), Some(task.deliveries), task.failures)));
+            let known = tasks
+                .iter()
+                .map(|task| (task.id, (ExpectedState::of(task), Some(task.deliveries), task.failures)));
             reader.tasks = known.collect();
         }
         for task in &tasks {
             let known = reader.tasks.get(&task.id);
             let deliveries = known.and_then(|known| known.1).map(|_| task.deliveries);
-            let expected = (Stand::of(task), deliveries, task.failures);
+            let expected = (ExpectedState::of(task), deliveries, task.failures);
             ensure!(
                 known == Some(&expected),
                 "{name}: task {} is {expected:?}, by events {known:?}",
                 task.id
             );
         }
-        let open = reader.tasks.iter().filter(|(_, known)| !matches!(known.0, Stand::Ended(_)));
+        let open = reader.tasks.iter().filter(|(_, known)| !matches!(known.0, ExpectedState::Ended(_)));
         let listed = tasks.iter().filter(|task| !matches!(task.state, State::Finished { .. }));
         ensure!(open.count() == listed.count(), "{name}: tasks that are open by events and not there");
         Ok(())
@@ -152,37 +157,41 @@ impl Readers {
 
 impl Reader {
     /// Applies an event to the state of its task. Returns an error if the event is impossible in that state.
-    fn step(&mut self, event: &Event) -> Result<(), TestCaseError> {
+    fn step(&mut self, event: &TaskEvent) -> Result<(), TestCaseError> {
         let before = self.tasks.get(&event.task).copied();
-        let leased = |token: u64| before.is_some_and(|(stand, ..)| stand == Stand::Leased { token });
+        let leased = |token: u64| before.is_some_and(|(stand, ..)| stand == ExpectedState::Leased { token });
         let held = event.token.is_some_and(|token| leased(token.0));
-        let (stand, mut deliveries, mut failures) = before.unwrap_or((Stand::Waiting, Some(0), 0));
+        let (stand, mut deliveries, mut failures) = before.unwrap_or((ExpectedState::Waiting, Some(0), 0));
         let fits = match event.kind {
             EventKind::Created => before.is_none(),
-            EventKind::Leased => before.is_some() && stand == Stand::Waiting,
-            EventKind::Updated => before.is_some() && matches!(stand, Stand::Waiting | Stand::Dead),
+            EventKind::Leased => before.is_some() && stand == ExpectedState::Waiting,
+            EventKind::Updated => {
+                before.is_some() && matches!(stand, ExpectedState::Waiting | ExpectedState::Dead)
+            }
             // An ack can come late.
-            EventKind::Acked => held || before.is_some() && matches!(stand, Stand::Waiting | Stand::Dead),
+            EventKind::Acked => {
+                held || before.is_some() && matches!(stand, ExpectedState::Waiting | ExpectedState::Dead)
+            }
             EventKind::Failed | EventKind::Released => held,
             // Out of attempts.
             EventKind::Dead => held,
-            EventKind::Redriven => stand == Stand::Dead,
+            EventKind::Redriven => stand == ExpectedState::Dead,
             EventKind::Cancelled | EventKind::Expired => match stand {
-                Stand::Ended(_) => false,
-                Stand::Leased { .. } => held,
-                Stand::Waiting | Stand::Dead => before.is_some() && event.token.is_none(),
+                ExpectedState::Ended(_) => false,
+                ExpectedState::Leased { .. } => held,
+                ExpectedState::Waiting | ExpectedState::Dead => before.is_some() && event.token.is_none(),
             },
         };
         ensure!(fits, "{event:?} of a task that was {before:?}");
         let stand = match event.kind {
-            EventKind::Leased => Stand::Leased { token: event.token.expect("a lease has one").0 },
-            EventKind::Acked => Stand::Ended(TaskState::Done),
-            EventKind::Cancelled => Stand::Ended(TaskState::Cancelled),
-            EventKind::Expired => Stand::Ended(TaskState::Expired),
-            EventKind::Dead => Stand::Dead,
+            EventKind::Leased => ExpectedState::Leased { token: event.token.expect("a lease has one").0 },
+            EventKind::Acked => ExpectedState::Ended(TaskState::Done),
+            EventKind::Cancelled => ExpectedState::Ended(TaskState::Cancelled),
+            EventKind::Expired => ExpectedState::Ended(TaskState::Expired),
+            EventKind::Dead => ExpectedState::Dead,
             EventKind::Updated => stand,
             EventKind::Created | EventKind::Failed | EventKind::Released | EventKind::Redriven => {
-                Stand::Waiting
+                ExpectedState::Waiting
             }
         };
         match event.kind {

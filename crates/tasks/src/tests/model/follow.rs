@@ -15,12 +15,12 @@ use z4_types::limits::LEASE_TASKS_MAX;
 use z4_types::{LeaseToken, Millis, QueueName, TaskId, TaskState};
 
 use super::{Model, State, Task};
-use crate::outcome::Leased;
-use crate::{GroupSettings, Rate};
+use crate::outcome::LeaseResult;
+use crate::{GroupSettings, RateLimit};
 
 /// The times of all deliveries since the rate limit was last changed, by queue and group. The empty group stands
 /// for the whole queue.
-pub(super) type Deliveries = BTreeMap<(QueueName, String), (Option<Rate>, Vec<u64>)>;
+pub(super) type Deliveries = BTreeMap<(QueueName, String), (Option<RateLimit>, Vec<u64>)>;
 
 macro_rules! ensure {
     ($holds:expr, $($text:tt)*) => {
@@ -148,7 +148,7 @@ impl Model {
     /// waiting according to the state machine.
     pub(super) fn follow(
         &mut self,
-        leased: &Leased,
+        leased: &LeaseResult,
         (max, max_bytes): (u32, u64),
         waits: impl Fn(TaskId) -> bool,
     ) -> Result<(), TestCaseError> {
@@ -226,9 +226,9 @@ impl Model {
         Ok(())
     }
 
-    fn within(&mut self, queue: &QueueName, of: &str, rate: Option<Rate>) -> Result<(), TestCaseError> {
+    fn within(&mut self, queue: &QueueName, of: &str, rate: Option<RateLimit>) -> Result<(), TestCaseError> {
         let now = self.now;
-        let Some(Rate { billionths, burst }) = rate else { return Ok(()) };
+        let Some(RateLimit { billionths, burst }) = rate else { return Ok(()) };
         let instants = self.deliveries.entry((queue.clone(), of.to_owned())).or_default();
         if instants.0 != rate {
             *instants = (rate, Vec::new());

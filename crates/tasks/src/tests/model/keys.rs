@@ -3,8 +3,8 @@
 use z4_types::{DurationMs, Millis, QueueName, TaskId, TaskState, labels};
 
 use super::{Model, State, Task, due_at};
-use crate::command::{Key, NewTask, OnConflict, OnFailure, Target, Which};
-use crate::outcome::{KeyConflict, Refusal};
+use crate::command::{NewTask, OnDependencyFailure, OnKeyConflict, TargetTask, TaskRef, UniqueKey};
+use crate::outcome::{CommandRefusal, KeyConflict};
 
 /// What happens to a new task that has a key, depending on whether the key is free.
 pub(super) enum Claimed {
@@ -76,14 +76,14 @@ impl Model {
         }
     }
 
-    pub(super) fn reclaim_key(&mut self, position: usize) -> Result<(), Refusal> {
+    pub(super) fn reclaim_key(&mut self, position: usize) -> Result<(), CommandRefusal> {
         let Task { queue, new, .. } = &self.tasks[position];
         let Some(name) = labels::get(&new.metadata, labels::DEAD_KEY).map(str::to_owned) else {
             return Ok(());
         };
         let window = match self.holder(queue, &name) {
             Some((id, None)) => {
-                return Err(Refusal::KeyConflict {
+                return Err(CommandRefusal::KeyConflict {
                     key: name.into(),
                     id,
                     conflict: KeyConflict::TakenWhileDead,
@@ -96,7 +96,7 @@ impl Model {
 
         let new = &mut self.tasks[position].new;
         new.metadata.retain(|(label, _)| label != labels::DEAD_KEY);
-        new.key = Some(Box::new(Key { name, window, ..Key::default() }));
+        new.key = Some(Box::new(UniqueKey { name, window, ..UniqueKey::default() }));
         Ok(())
     }
 
@@ -106,32 +106,39 @@ impl Model {
             new.after.iter().all(|id| task.new.after.contains(id) && new.on_failure == task.new.on_failure);
         names_same
             && match task.new.on_failure {
-                OnFailure::Run => self.blockers(new, None).is_ok_and(|open| open.iter().all(waits_for)),
+                OnDependencyFailure::Run => {
+                    self.blockers(new, None).is_ok_and(|open| open.iter().all(waits_for))
+                }
                 _ => task.new.after.iter().all(|id| !waits_for(id) || new.after.contains(id)),
             }
     }
 
     /// Cancels a task, and first the one behind it if the target is a key.
-    pub(super) fn cancel_if(&mut self, target: &Target) -> Result<(), Refusal> {
+    pub(super) fn cancel_if(&mut self, target: &TargetTask) -> Result<(), CommandRefusal> {
         let id = self.tasks[self.target(target)?].id;
-        if let (Which::Key { .. }, Some(next)) = (&target.which, self.other_holder(id)) {
+        if let (TaskRef::Key { .. }, Some(next)) = (&target.which, self.other_holder(id)) {
             self.cancel(next)?;
         }
         self.cancel(id)
     }
 
     /// Returns what happens to a new task with this key, and updates the existing task if necessary.
-    pub(super) fn claim(&mut self, queue: &QueueName, key: &Key, new: &NewTask) -> Result<Claimed, Refusal> {
+    pub(super) fn claim(
+        &mut self,
+        queue: &QueueName,
+        key: &UniqueKey,
+        new: &NewTask,
+    ) -> Result<Claimed, CommandRefusal> {
         let name = || Box::from(key.name.as_str());
         let Some((id, until)) = self.holder(queue, &key.name) else { return Ok(Claimed::Free) };
         if let Some(until) = until {
-            if key.on_conflict == OnConflict::Keep {
+            if key.on_conflict == OnKeyConflict::Keep {
                 return Ok(Claimed::By(id));
             }
-            return Err(Refusal::KeyUsed { key: name(), id, until: Millis(until) });
+            return Err(CommandRefusal::KeyUsed { key: name(), id, until: Millis(until) });
         }
-        if key.on_conflict == OnConflict::Fail {
-            return Err(Refusal::KeyTaken { key: name(), id });
+        if key.on_conflict == OnKeyConflict::Fail {
+            return Err(CommandRefusal::KeyTaken { key: name(), id });
         }
         let now = self.now;
         let of_queue = self.effective(queue).ttl.map(|ttl| ttl.0);
@@ -139,10 +146,10 @@ impl Model {
         let next = self.other_holder(id);
         let state = self.tasks[position].state;
         let asked = key.on_conflict;
-        let waits_behind = matches!(asked, OnConflict::Coalesce | OnConflict::Debounce);
+        let waits_behind = matches!(asked, OnKeyConflict::Coalesce | OnKeyConflict::Debounce);
         let changed = match (state, next) {
             (State::Dead, _) => return Ok(Claimed::From(id)),
-            (_, next) if asked == OnConflict::Keep => next.unwrap_or(id),
+            (_, next) if asked == OnKeyConflict::Keep => next.unwrap_or(id),
             (_, Some(next)) if waits_behind => next,
             (State::Leased { .. }, None) if waits_behind && new.after.is_empty() => {
                 return Ok(Claimed::Behind(id));
@@ -150,9 +157,9 @@ impl Model {
             _ => id,
         };
         let position = self.open(changed).expect("it has the key");
-        let conflict = |conflict| Err(Refusal::KeyConflict { key: name(), id: changed, conflict });
+        let conflict = |conflict| Err(CommandRefusal::KeyConflict { key: name(), id: changed, conflict });
         let is_leased = matches!(self.tasks[position].state, State::Leased { .. });
-        let merges = asked == OnConflict::Keep || (waits_behind && !is_leased);
+        let merges = asked == OnKeyConflict::Keep || (waits_behind && !is_leased);
         if merges && !self.has_same_dependencies(&self.tasks[position], new) {
             return conflict(KeyConflict::Dependencies);
         }
@@ -162,9 +169,11 @@ impl Model {
 
         let task = &mut self.tasks[position];
         match task.state {
-            _ if asked == OnConflict::Keep => Ok(Claimed::By(changed)),
-            State::Leased { until, .. } => Err(Refusal::KeyLeased { key: name(), id, until: Millis(until) }),
-            State::Waiting | State::Blocked if asked == OnConflict::Coalesce => {
+            _ if asked == OnKeyConflict::Keep => Ok(Claimed::By(changed)),
+            State::Leased { until, .. } => {
+                Err(CommandRefusal::KeyLeased { key: name(), id, until: Millis(until) })
+            }
+            State::Waiting | State::Blocked if asked == OnKeyConflict::Coalesce => {
                 let due = task.next_try().max(now);
                 let life = new.ttl.map(|ttl| (ttl.0 + now).saturating_sub(due_at(new, now).max(now)));
                 task.ttl_at = life.or(of_queue).map_or(u64::MAX, |life| due + life);
@@ -173,7 +182,7 @@ impl Model {
                 task.revision += 1;
                 Ok(Claimed::By(changed))
             }
-            State::Waiting | State::Blocked if key.on_conflict == OnConflict::Debounce => {
+            State::Waiting | State::Blocked if key.on_conflict == OnKeyConflict::Debounce => {
                 let (due, ttl) = (due_at(new, now), new.ttl.map(|ttl| ttl.0 + now));
                 task.held = None;
                 let deliver_at = due.max(task.deliver_at);

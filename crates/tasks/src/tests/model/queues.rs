@@ -3,21 +3,21 @@
 use z4_types::{QueueName, TaskId, TaskStates};
 
 use super::{Model, State, Task};
-use crate::Effective;
-use crate::command::{Purge, SetMode, SetQueue};
-use crate::outcome::{Purged, QueueSet, Refusal};
+use crate::EffectiveSettings;
+use crate::command::{PurgeQueue, SetMode, SetQueue};
+use crate::outcome::{CommandRefusal, PurgeResult, SetQueueResult};
 
 impl Model {
-    pub(super) fn effective(&self, queue: &QueueName) -> Effective {
+    pub(super) fn effective(&self, queue: &QueueName) -> EffectiveSettings {
         let own = self.queues.get(queue).map(|queue| &queue.settings);
         self.policies.resolve(queue.as_str(), own)
     }
 
-    pub(super) fn set(&mut self, set: &SetQueue) -> Result<QueueSet, Refusal> {
+    pub(super) fn set(&mut self, set: &SetQueue) -> Result<SetQueueResult, CommandRefusal> {
         let exists = self.queues.contains_key(&set.queue);
         match set.mode {
-            SetMode::Create if exists => return Err(Refusal::QueueExists(set.queue.clone())),
-            SetMode::Update if !exists => return Err(Refusal::QueueNotFound(set.queue.clone())),
+            SetMode::Create if exists => return Err(CommandRefusal::QueueExists(set.queue.clone())),
+            SetMode::Update if !exists => return Err(CommandRefusal::QueueNotFound(set.queue.clone())),
             SetMode::Create => {}
             SetMode::Update | SetMode::Upsert => self.same(&set.queue, set.etag)?,
         }
@@ -29,28 +29,30 @@ impl Model {
             queue.etag = if queue.etag == 0 { spent + 1 } else { queue.etag + 1 };
         }
         queue.settings = settings;
-        Ok(QueueSet { created: !exists, etag: queue.etag })
+        Ok(SetQueueResult { created: !exists, etag: queue.etag })
     }
 
-    fn same(&self, queue: &QueueName, given: Option<u64>) -> Result<(), Refusal> {
+    fn same(&self, queue: &QueueName, given: Option<u64>) -> Result<(), CommandRefusal> {
         let etag = self.queues.get(queue).map_or(0, |queue| queue.etag);
         match given {
-            Some(given) if given != etag => Err(Refusal::QueueChanged { queue: queue.clone(), etag, given }),
+            Some(given) if given != etag => {
+                Err(CommandRefusal::QueueChanged { queue: queue.clone(), etag, given })
+            }
             _ => Ok(()),
         }
     }
 
-    pub(super) fn delete(&mut self, queue: &QueueName, etag: Option<u64>) -> Result<(), Refusal> {
+    pub(super) fn delete(&mut self, queue: &QueueName, etag: Option<u64>) -> Result<(), CommandRefusal> {
         if !self.queues.contains_key(queue) {
-            return Err(Refusal::QueueNotFound(queue.clone()));
+            return Err(CommandRefusal::QueueNotFound(queue.clone()));
         }
         self.same(queue, etag)?;
         let tasks = self.tasks.iter().filter(|task| task.queue == *queue).count() as u64;
         if tasks > 0 {
-            return Err(Refusal::QueueNotEmpty { queue: queue.clone(), tasks });
+            return Err(CommandRefusal::QueueNotEmpty { queue: queue.clone(), tasks });
         }
         if let Some((_, name)) = self.schedules.keys().find(|(of, _)| of == queue) {
-            return Err(Refusal::QueueHasSchedules { queue: queue.clone(), schedule: name.clone() });
+            return Err(CommandRefusal::QueueHasSchedules { queue: queue.clone(), schedule: name.clone() });
         }
         let gone = self.queues.remove(queue).expect("looked at above");
         self.spent = self.spent.max(gone.etag);
@@ -60,9 +62,9 @@ impl Model {
         Ok(())
     }
 
-    pub(super) fn purge(&mut self, purge: &Purge) -> Result<Purged, Refusal> {
+    pub(super) fn purge(&mut self, purge: &PurgeQueue) -> Result<PurgeResult, CommandRefusal> {
         if !self.queues.contains_key(&purge.queue) {
-            return Err(Refusal::QueueNotFound(purge.queue.clone()));
+            return Err(CommandRefusal::QueueNotFound(purge.queue.clone()));
         }
         let goes = |task: &Task| {
             let is_asked = purge.states.contains(task.state.name());
@@ -83,6 +85,6 @@ impl Model {
             self.windows
                 .retain(|(of, _), (id, _)| *of != purge.queue || id.counter() >= purge.before.counter());
         }
-        Ok(Purged { count: gone.len() as u32, next: None })
+        Ok(PurgeResult { count: gone.len() as u32, next: None })
     }
 }

@@ -11,8 +11,8 @@ use super::super::strict::StrictStore;
 use super::steps::{Step, command, step, time_step};
 use crate::command::{Command, NewTask};
 use crate::containment::meter::MeteredStore;
-use crate::outcome::Outcome;
-use crate::{EntryBuilder, Machine, Owner, Policies, RowReader};
+use crate::outcome::CommandOutcome;
+use crate::{EntryBuilder, LeaseOwner, Policies, RowReader, TaskMachine};
 
 /// Returns a command for a queue in another bucket than those of the model.
 fn elsewhere(number: u8) -> Command {
@@ -24,7 +24,7 @@ fn elsewhere(number: u8) -> Command {
         2 => Command::Lease {
             queue,
             consumer: "b".into(),
-            owner: Owner::NONE,
+            owner: LeaseOwner::NONE,
             is_managed: false,
             in_runs: false,
             max: 1,
@@ -46,8 +46,8 @@ proptest! {
         is_newest in any::<bool>(),
     ) {
         let (mut old, mut young) = (StrictStore::default(), StrictStore::default());
-        let mut long_open = Machine::open(&old).expect("empty");
-        let mut reopened = Machine::open(&young).expect("empty");
+        let mut long_open = TaskMachine::open(&old).expect("empty");
+        let mut reopened = TaskMachine::open(&young).expect("empty");
         let (mut ids, mut tokens) = (Vec::new(), Vec::new());
         let (mut now, mut passed) = (0i64, 0u64);
         for (step, wall, other, reopens) in steps {
@@ -64,7 +64,7 @@ proptest! {
             entry.push(&elsewhere(other));
             let entry = entry.finish();
             if reopens == 0 {
-                reopened = Machine::open(&young).expect("opens");
+                reopened = TaskMachine::open(&young).expect("opens");
             }
             let mut old_meter = MeteredStore::new(&mut old);
             let mut young_meter = MeteredStore::new(&mut young);
@@ -77,8 +77,8 @@ proptest! {
             }
             for outcome in &outcomes {
                 match outcome {
-                    Outcome::Created(made) => ids.extend(made.iter().flatten().map(|made| made.id)),
-                    Outcome::Leased(leased) => {
+                    CommandOutcome::Created(made) => ids.extend(made.iter().flatten().map(|made| made.id)),
+                    CommandOutcome::Leased(leased) => {
                         tokens.extend(leased.picks.iter().map(|pick| (pick.id, pick.token)));
                     }
                     _ => {}

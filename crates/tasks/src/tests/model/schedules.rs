@@ -9,11 +9,15 @@ use super::super::strict::StrictStore;
 use super::steps::{new_task, queue};
 use super::{GRAIN, Model, State};
 use crate::command::{
-    Command, Due, Fire, Firing, NewTask, OnFailure, PauseSchedule, RunSchedule, SetMode, SetSchedule,
+    Command, DueTime, FireSchedule, NewTask, OnDependencyFailure, PauseSchedule, RunSchedule, ScheduleFiring,
+    SetMode, SetSchedule,
 };
-use crate::outcome::{Fired, Outcome, Refusal, ScheduleRun, ScheduleSet};
+use crate::outcome::{
+    CommandOutcome, CommandRefusal, FireScheduleResult, RunScheduleResult, SetScheduleResult,
+};
 use crate::{
-    LastRun, Machine, Overlap, Schedule, ScheduleCounts, SlotFate, schedule, schedule_history, schedules,
+    LastRun, OverlapPolicy, Schedule, ScheduleCounts, ScheduleSlotOutcome, TaskMachine, schedule,
+    schedule_history, schedules,
 };
 
 /// All schedules, by queue and name.
@@ -31,7 +35,7 @@ pub(super) struct One {
     watched: Option<TaskId>,
     last: Option<LastRun>,
     counts: ScheduleCounts,
-    history: Vec<(Millis, Millis, SlotFate)>,
+    history: Vec<(Millis, Millis, ScheduleSlotOutcome)>,
 }
 
 /// A random step of the test that concerns schedules. Times are given relative to the schedule's next time, so that
@@ -47,21 +51,21 @@ pub(super) enum Step {
 
 pub(super) fn step() -> impl Strategy<Value = Step> {
     let overlap = prop_oneof![
-        1 => Just(Overlap::Allow),
-        1 => Just(Overlap::Skip),
-        3 => Just(Overlap::BufferOne),
-        1 => Just(Overlap::CancelPrevious)
+        1 => Just(OverlapPolicy::Allow),
+        1 => Just(OverlapPolicy::Skip),
+        3 => Just(OverlapPolicy::BufferOne),
+        1 => Just(OverlapPolicy::CancelPrevious)
     ];
     let mode =
         prop_oneof![1 => Just(SetMode::Create), 1 => Just(SetMode::Update), 4 => Just(SetMode::Upsert)];
     let described = (overlap, new_task()).prop_map(|(overlap, template)| {
         // The template of a schedule cannot have these fields.
         let template = NewTask {
-            due: Due::Now,
+            due: DueTime::Now,
             request: None,
             key: None,
             after: Vec::new(),
-            on_failure: OnFailure::default(),
+            on_failure: OnDependencyFailure::default(),
             ..template
         };
         Box::new(Schedule {
@@ -139,72 +143,72 @@ impl Model {
                 let slot = released.filter(|_| luck % 2 == 0).or(waits).unwrap_or_default();
                 let next = next.map(|steps| Millis(slot.0 + steps * GRAIN));
                 let firing = match luck {
-                    0 => Firing::Buffered { due: slot },
-                    _ if released == Some(slot) => Firing::Buffered { due: slot },
-                    1 | 2 => Firing::Late { slots: 3, last: Millis(slot.0 + 1), next },
-                    3 => Firing::Slot { due: slot, next: Some(Millis(slot.0)) },
-                    _ => Firing::Slot { due: Millis(slot.0 + u64::from(*luck)), next },
+                    0 => ScheduleFiring::Buffered { due: slot },
+                    _ if released == Some(slot) => ScheduleFiring::Buffered { due: slot },
+                    1 | 2 => ScheduleFiring::Late { slots: 3, last: Millis(slot.0 + 1), next },
+                    3 => ScheduleFiring::Slot { due: slot, next: Some(Millis(slot.0)) },
+                    _ => ScheduleFiring::Slot { due: Millis(slot.0 + u64::from(*luck)), next },
                 };
                 let etag = one.map_or(1, |one| one.etag) + u64::from(*luck == 15);
-                Command::Fire(Fire { queue: queue(*number), name: name(*of), etag, slot, firing })
+                Command::Fire(FireSchedule { queue: queue(*number), name: name(*of), etag, slot, firing })
             }
         }
     }
 
     /// Applies a command about a schedule to the model.
-    pub(super) fn on_schedule(&mut self, command: &Command) -> Outcome {
+    pub(super) fn on_schedule(&mut self, command: &Command) -> CommandOutcome {
         match command {
-            Command::SetSchedule(set) => Outcome::ScheduleSet(self.set_schedule(set)),
+            Command::SetSchedule(set) => CommandOutcome::ScheduleSet(self.set_schedule(set)),
             Command::DeleteSchedule { queue, name, etag } => {
                 let key = (queue.clone(), name.clone());
-                Outcome::ScheduleDeleted(self.same_schedule(&key, *etag).map(|()| {
+                CommandOutcome::ScheduleDeleted(self.same_schedule(&key, *etag).map(|()| {
                     let gone = self.schedules.remove(&key).expect("it is there");
                     self.spent = self.spent.max(gone.etag);
                 }))
             }
-            Command::PauseSchedule(pause) => Outcome::SchedulePaused(self.pause_schedule(pause)),
+            Command::PauseSchedule(pause) => CommandOutcome::SchedulePaused(self.pause_schedule(pause)),
             Command::RunSchedule(run) => {
                 let key = (run.queue.clone(), run.name.clone());
                 let now = Millis(self.now);
-                Outcome::ScheduleRun(self.same_schedule(&key, None).and_then(|()| {
+                CommandOutcome::ScheduleRun(self.same_schedule(&key, None).and_then(|()| {
                     match self.happen(&key, now, now, true) {
-                        SlotFate::Fired { task, .. } => Ok(ScheduleRun::Created(task)),
-                        SlotFate::Buffered { open } => Ok(ScheduleRun::Buffered { open }),
-                        SlotFate::Overlapped { open } => {
+                        ScheduleSlotOutcome::Fired { task, .. } => Ok(RunScheduleResult::Created(task)),
+                        ScheduleSlotOutcome::Buffered { open } => Ok(RunScheduleResult::Buffered { open }),
+                        ScheduleSlotOutcome::Overlapped { open } => {
                             let (queue, schedule) = key;
-                            Err(Refusal::ScheduleOverlaps { queue, schedule, open })
+                            Err(CommandRefusal::ScheduleOverlaps { queue, schedule, open })
                         }
                         _ => {
                             let limit = self.effective(&key.0).max_backlog.expect("else it is made");
-                            Err(Refusal::BacklogFull { queue: key.0, limit })
+                            Err(CommandRefusal::BacklogFull { queue: key.0, limit })
                         }
                     }
                 }))
             }
-            Command::Fire(fire) => Outcome::SlotFired(self.fire(fire)),
+            Command::Fire(fire) => CommandOutcome::SlotFired(self.fire(fire)),
             _ => unreachable!("not about a schedule"),
         }
     }
 
-    fn same_schedule(&self, key: &(QueueName, String), etag: Option<u64>) -> Result<(), Refusal> {
+    fn same_schedule(&self, key: &(QueueName, String), etag: Option<u64>) -> Result<(), CommandRefusal> {
         let (queue, schedule) = key.clone();
         let Some(one) = self.schedules.get(key) else {
-            return Err(Refusal::ScheduleNotFound { queue, schedule });
+            return Err(CommandRefusal::ScheduleNotFound { queue, schedule });
         };
         match etag {
             Some(given) if given != one.etag => {
-                Err(Refusal::ScheduleChanged { queue, schedule, etag: one.etag, given })
+                Err(CommandRefusal::ScheduleChanged { queue, schedule, etag: one.etag, given })
             }
             _ => Ok(()),
         }
     }
 
-    fn set_schedule(&mut self, set: &SetSchedule) -> Result<ScheduleSet, Refusal> {
+    fn set_schedule(&mut self, set: &SetSchedule) -> Result<SetScheduleResult, CommandRefusal> {
         let key = (set.queue.clone(), set.name.clone());
         let (queue, schedule) = key.clone();
         if !self.schedules.contains_key(&key) {
             if set.mode == SetMode::Update {
-                return Err(Refusal::ScheduleNotFound { queue, schedule });
+                return Err(CommandRefusal::ScheduleNotFound { queue, schedule });
             }
             self.make(&queue);
             let etag = self.spent + 1;
@@ -221,28 +225,28 @@ impl Model {
                 history: Vec::new(),
             };
             self.schedules.insert(key, one);
-            return Ok(ScheduleSet { created: true, etag });
+            return Ok(SetScheduleResult { created: true, etag });
         }
         if set.mode == SetMode::Create {
-            return Err(Refusal::ScheduleExists { queue, schedule });
+            return Err(CommandRefusal::ScheduleExists { queue, schedule });
         }
         self.same_schedule(&key, set.etag)?;
         let one = self.schedules.get_mut(&key).expect("it is there");
         if set.seen != one.next || set.next.is_some_and(|next| next <= one.passed) {
-            return Err(Refusal::ScheduleMoved { queue, schedule });
+            return Err(CommandRefusal::ScheduleMoved { queue, schedule });
         }
         if one.schedule != set.schedule || one.next != set.next {
             one.etag += 1;
             one.schedule = set.schedule.clone();
             one.next = if one.paused { None } else { set.next };
-            if matches!(one.schedule.overlap, Overlap::Allow | Overlap::CancelPrevious) {
+            if matches!(one.schedule.overlap, OverlapPolicy::Allow | OverlapPolicy::CancelPrevious) {
                 one.watched = None;
             }
         }
-        Ok(ScheduleSet { created: false, etag: one.etag })
+        Ok(SetScheduleResult { created: false, etag: one.etag })
     }
 
-    fn pause_schedule(&mut self, pause: &PauseSchedule) -> Result<u64, Refusal> {
+    fn pause_schedule(&mut self, pause: &PauseSchedule) -> Result<u64, CommandRefusal> {
         let key = (pause.queue.clone(), pause.name.clone());
         self.same_schedule(&key, pause.etag)?;
         let now = Millis(self.now);
@@ -252,7 +256,7 @@ impl Model {
         }
         if !pause.paused && pause.next.is_some_and(|next| next <= one.passed) {
             let (queue, schedule) = key;
-            return Err(Refusal::ScheduleMoved { queue, schedule });
+            return Err(CommandRefusal::ScheduleMoved { queue, schedule });
         }
         one.etag += 1;
         one.paused = pause.paused;
@@ -262,42 +266,42 @@ impl Model {
         {
             one.watched = None;
             one.counts.dropped += 1;
-            one.history.push((slot, now, SlotFate::Dropped));
+            one.history.push((slot, now, ScheduleSlotOutcome::Dropped));
         }
         Ok(one.etag)
     }
 
-    fn fire(&mut self, fire: &Fire) -> Fired {
+    fn fire(&mut self, fire: &FireSchedule) -> FireScheduleResult {
         let key = (fire.queue.clone(), fire.name.clone());
         let now = Millis(self.now);
-        let Some(one) = self.schedules.get_mut(&key) else { return Fired::Stale };
+        let Some(one) = self.schedules.get_mut(&key) else { return FireScheduleResult::Stale };
         let is_next = one.next == Some(fire.slot);
         let is_released = one.buffered == Some(fire.slot) && one.watched.is_none();
         if one.etag != fire.etag {
-            return Fired::Stale;
+            return FireScheduleResult::Stale;
         }
         let due = match fire.firing {
-            Firing::Slot { due, next } if is_next => {
+            ScheduleFiring::Slot { due, next } if is_next => {
                 (one.passed, one.next) = (fire.slot, next.filter(|next| *next > fire.slot));
                 due
             }
-            Firing::Late { slots, last, next } if is_next => {
+            ScheduleFiring::Late { slots, last, next } if is_next => {
                 (one.passed, one.next) = (last, next.filter(|next| *next > last));
                 one.counts.late += slots;
-                one.history.push((fire.slot, now, SlotFate::Late { slots, last }));
-                return Fired::Late(slots);
+                one.history.push((fire.slot, now, ScheduleSlotOutcome::Late { slots, last }));
+                return FireScheduleResult::Late(slots);
             }
-            Firing::Buffered { due } if is_released => {
+            ScheduleFiring::Buffered { due } if is_released => {
                 one.buffered = None;
                 due
             }
-            _ => return Fired::Stale,
+            _ => return FireScheduleResult::Stale,
         };
         match self.happen(&key, fire.slot, due, false) {
-            SlotFate::Fired { task, .. } => Fired::Created(task),
-            SlotFate::Buffered { .. } => Fired::Buffered,
-            SlotFate::Overlapped { .. } => Fired::Overlapped,
-            _ => Fired::Refused,
+            ScheduleSlotOutcome::Fired { task, .. } => FireScheduleResult::Created(task),
+            ScheduleSlotOutcome::Buffered { .. } => FireScheduleResult::Buffered,
+            ScheduleSlotOutcome::Overlapped { .. } => FireScheduleResult::Overlapped,
+            _ => FireScheduleResult::Refused,
         }
     }
 
@@ -306,42 +310,54 @@ impl Model {
         self.tasks.iter().any(|task| task.id == id && is_open(task.state))
     }
 
-    fn happen(&mut self, key: &(QueueName, String), slot: Millis, due: Millis, by_hand: bool) -> SlotFate {
+    fn happen(
+        &mut self,
+        key: &(QueueName, String),
+        slot: Millis,
+        due: Millis,
+        by_hand: bool,
+    ) -> ScheduleSlotOutcome {
         let one = self.schedules[key].clone();
         let open = one.last.map(|last| last.task).filter(|task| self.is_open(*task));
         let fate = match (one.schedule.overlap, open) {
-            (Overlap::BufferOne, Some(open)) if one.buffered.is_none() => SlotFate::Buffered { open },
-            (Overlap::BufferOne | Overlap::Skip, Some(open)) => SlotFate::Overlapped { open },
+            (OverlapPolicy::BufferOne, Some(open)) if one.buffered.is_none() => {
+                ScheduleSlotOutcome::Buffered { open }
+            }
+            (OverlapPolicy::BufferOne | OverlapPolicy::Skip, Some(open)) => {
+                ScheduleSlotOutcome::Overlapped { open }
+            }
             (policy, open) => {
-                let cancelled = open.filter(|_| policy == Overlap::CancelPrevious);
+                let cancelled = open.filter(|_| policy == OverlapPolicy::CancelPrevious);
                 if let Some(open) = cancelled {
                     self.cancel(open).expect("it is open");
                 }
-                let mut task = NewTask { due: Due::At(due), ..one.schedule.template.clone() };
+                let mut task = NewTask { due: DueTime::At(due), ..one.schedule.template.clone() };
                 task.ttl = task.ttl.map(|ttl| DurationMs(ttl.0 + due.since(Millis(self.now)).0));
                 task.metadata.push(("z4.schedule".into(), key.1.clone()));
                 task.metadata.push(("z4.slot".into(), slot.rfc3339()));
                 match self.create(&key.0, None, &[task], &[]).remove(0) {
-                    Ok(made) => SlotFate::Fired { task: made.id, cancelled },
-                    Err(refusal) => SlotFate::Refused { why: refusal.to_string() },
+                    Ok(made) => ScheduleSlotOutcome::Fired { task: made.id, cancelled },
+                    Err(refusal) => ScheduleSlotOutcome::Refused { why: refusal.to_string() },
                 }
             }
         };
-        if by_hand && matches!(fate, SlotFate::Overlapped { .. } | SlotFate::Refused { .. }) {
+        if by_hand
+            && matches!(fate, ScheduleSlotOutcome::Overlapped { .. } | ScheduleSlotOutcome::Refused { .. })
+        {
             return fate;
         }
         let now = Millis(self.now);
         let one = self.schedules.get_mut(key).expect("it is there");
         match &fate {
-            SlotFate::Fired { task, .. } => {
+            ScheduleSlotOutcome::Fired { task, .. } => {
                 one.last = Some(LastRun { slot, task: *task });
                 one.counts.fired += 1;
             }
-            SlotFate::Buffered { open } => {
+            ScheduleSlotOutcome::Buffered { open } => {
                 (one.buffered, one.watched) = (Some(slot), Some(*open));
                 one.counts.buffered += 1;
             }
-            SlotFate::Overlapped { .. } => one.counts.overlapped += 1,
+            ScheduleSlotOutcome::Overlapped { .. } => one.counts.overlapped += 1,
             _ => one.counts.refused += 1,
         }
         one.history.push((slot, now, fate.clone()));
@@ -359,7 +375,7 @@ impl Model {
 
     pub(super) fn compare_schedules(
         &self,
-        machine: &Machine,
+        machine: &TaskMachine,
         store: &StrictStore,
     ) -> Result<(), TestCaseError> {
         let mut slots = Vec::new();

@@ -8,11 +8,12 @@ use z4_types::{
 
 use super::{GRAIN, schedules};
 use crate::command::{
-    Command, Due, Key, NewTask, OnConflict, OnFailure, Pause, Purge, Retry, SetGroup, SetMode, SetQueue,
-    Settlement, Target, UpdateTask, Verdict, Which,
+    Command, DueTime, LeaseVerdict, NewTask, OnDependencyFailure, OnKeyConflict, PauseQueue, PurgeQueue,
+    RetryPolicy, SetGroup, SetMode, SetQueue, Settlement, TargetTask, TaskRef, UniqueKey, UpdateTask,
 };
 use crate::{
-    Fields, GroupFields, GroupPatch, GroupSettings, Owner, Patch, Policies, Rate, Retention, Settings,
+    GroupFields, GroupPatch, GroupSettings, LeaseOwner, Policies, QueueSettings, RateLimit, Retention,
+    SettingFields, SettingsPatch,
 };
 
 /// A random step of the test. Task ids and tokens are given by their position in a list, so that most of them
@@ -21,11 +22,11 @@ use crate::{
 pub(super) enum Step {
     Create { queue: u8, request: Option<u8>, tasks: Vec<NewTask> },
     Lease { queue: u8, max: u32, max_bytes: u64, ttl: u64 },
-    Settle(Vec<(u8, Option<u8>, Verdict)>),
+    Settle(Vec<(u8, Option<u8>, LeaseVerdict)>),
     Cancel(Vec<u8>),
-    Set(u8, SetMode, Option<u64>, Patch),
+    Set(u8, SetMode, Option<u64>, SettingsPatch),
     Delete(u8, Option<u64>),
-    Policies(u64, Settings),
+    Policies(u64, QueueSettings),
     Pause(u8, bool),
     Purge(u8, u8, u8),
     CancelIf(Named, u64),
@@ -52,16 +53,16 @@ fn named() -> impl Strategy<Value = Named> {
     ]
 }
 
-fn key() -> impl Strategy<Value = Key> {
+fn key() -> impl Strategy<Value = UniqueKey> {
     let on_conflict = prop_oneof![
-        1 => Just(OnConflict::Fail),
-        1 => Just(OnConflict::Keep),
-        2 => Just(OnConflict::Replace),
-        2 => Just(OnConflict::Debounce),
-        4 => Just(OnConflict::Coalesce)
+        1 => Just(OnKeyConflict::Fail),
+        1 => Just(OnKeyConflict::Keep),
+        2 => Just(OnKeyConflict::Replace),
+        2 => Just(OnKeyConflict::Debounce),
+        4 => Just(OnKeyConflict::Coalesce)
     ];
     ("[a-c]", on_conflict, prop_oneof![2 => Just(0), 1 => 1..12u64]).prop_map(
-        |(name, on_conflict, window)| Key {
+        |(name, on_conflict, window)| UniqueKey {
             name,
             on_conflict,
             window: DurationMs(window * GRAIN),
@@ -74,12 +75,16 @@ fn key() -> impl Strategy<Value = Key> {
 /// not optimised.
 pub(super) fn new_task() -> BoxedStrategy<NewTask> {
     let due = prop_oneof![
-        3 => Just(Due::Now),
-        1 => (0..60u64).prop_map(|at| Due::At(Millis(at * GRAIN))),
-        1 => (0..10u64).prop_map(|delay| Due::After(DurationMs(delay * GRAIN))),
+        3 => Just(DueTime::Now),
+        1 => (0..60u64).prop_map(|at| DueTime::At(Millis(at * GRAIN))),
+        1 => (0..10u64).prop_map(|delay| DueTime::After(DurationMs(delay * GRAIN))),
     ];
-    let retry =
-        Retry { initial: DurationMs(50), cap: DurationMs(400), multiplier_percent: 200, jitter_percent: 50 };
+    let retry = RetryPolicy {
+        initial: DurationMs(50),
+        cap: DurationMs(400),
+        multiplier_percent: 200,
+        jitter_percent: 50,
+    };
     (
         due,
         prop_oneof![Just(None), Just(Some(Priority(1))), Just(Some(Priority(128)))],
@@ -94,7 +99,7 @@ pub(super) fn new_task() -> BoxedStrategy<NewTask> {
                 3 => Just(Vec::new()),
                 2 => proptest::collection::vec(any::<u8>().prop_map(|n| TaskId(n.into())), 1..4)
             ],
-            prop_oneof![Just(OnFailure::Cancel), Just(OnFailure::Run)],
+            prop_oneof![Just(OnDependencyFailure::Cancel), Just(OnDependencyFailure::Run)],
         ),
     )
         .prop_map(
@@ -110,7 +115,7 @@ pub(super) fn new_task() -> BoxedStrategy<NewTask> {
                     request: request.map(RequestId),
                     group: group.map(group_name),
                     key: key.map(Box::new),
-                    on_failure: if after.is_empty() { OnFailure::default() } else { on_failure },
+                    on_failure: if after.is_empty() { OnDependencyFailure::default() } else { on_failure },
                     // Positions in the list of created tasks, see `after_those`.
                     after,
                     time_limit: None,
@@ -121,7 +126,7 @@ pub(super) fn new_task() -> BoxedStrategy<NewTask> {
         .boxed()
 }
 
-fn settings() -> impl Strategy<Value = Settings> {
+fn settings() -> impl Strategy<Value = QueueSettings> {
     let span =
         |most: u64| proptest::option::weighted(0.3, (1..most).prop_map(|span| DurationMs(span * GRAIN)));
     let retention = (0..30u64, proptest::option::of(1..4u64))
@@ -147,7 +152,7 @@ fn settings() -> impl Strategy<Value = Settings> {
                 max_backlog,
                 (limits, events),
             )| {
-                Settings {
+                QueueSettings {
                     concurrency: limits.0,
                     rate: limits.1,
                     ageing: limits.2,
@@ -163,16 +168,17 @@ fn settings() -> impl Strategy<Value = Settings> {
                     priority,
                     max_backlog,
                     events,
-                    ..Settings::default()
+                    ..QueueSettings::default()
                 }
             },
         )
 }
 
-type Limits = (Option<u32>, Option<Rate>, Option<DurationMs>, GroupSettings);
+type Limits = (Option<u32>, Option<RateLimit>, Option<DurationMs>, GroupSettings);
 
-fn rate() -> impl Strategy<Value = Option<Rate>> {
-    let rate = (1..4u64, 1..4u32).prop_map(|(n, burst)| Rate { billionths: n * n * 1_700_000_000, burst });
+fn rate() -> impl Strategy<Value = Option<RateLimit>> {
+    let rate =
+        (1..4u64, 1..4u32).prop_map(|(n, burst)| RateLimit { billionths: n * n * 1_700_000_000, burst });
     proptest::option::weighted(0.2, rate)
 }
 
@@ -196,11 +202,11 @@ fn of_queues() -> impl Strategy<Value = Step> {
     let mode =
         prop_oneof![1 => Just(SetMode::Create), 1 => Just(SetMode::Update), 3 => Just(SetMode::Upsert)];
     let clear = prop_oneof![
-        Just(Fields::default()),
-        Just(Fields::ALL),
-        Just(Fields::MAX_BACKLOG.union(Fields::TTL).union(Fields::NON_RETRYABLE))
+        Just(SettingFields::default()),
+        Just(SettingFields::ALL),
+        Just(SettingFields::MAX_BACKLOG.union(SettingFields::TTL).union(SettingFields::NON_RETRYABLE))
     ];
-    let patch = (settings(), clear).prop_map(|(set, clear)| Patch { set, clear });
+    let patch = (settings(), clear).prop_map(|(set, clear)| SettingsPatch { set, clear });
     prop_oneof![
         4 => (0..2u8, mode, etag(), patch).prop_map(|(queue, mode, etag, patch)| Step::Set(queue, mode, etag, patch)),
         1 => (0..3u8, etag()).prop_map(|(queue, etag)| Step::Delete(queue, etag)),
@@ -226,21 +232,21 @@ fn of_tasks() -> impl Strategy<Value = Step> {
 
 pub(super) fn step() -> impl Strategy<Value = Step> {
     let verdict = prop_oneof![
-        2 => Just(Verdict::Ack),
-        1 => Just(Verdict::AckWith { result: "r".into() }),
-        1 => Just(Verdict::NackDead { reason: "no".into() }),
-        1 => (0..12u64).prop_map(|ttl| Verdict::ExtendWith { ttl: DurationMs(ttl * GRAIN), progress: "p".into() }),
+        2 => Just(LeaseVerdict::Ack),
+        1 => Just(LeaseVerdict::AckWith { result: "r".into() }),
+        1 => Just(LeaseVerdict::NackDead { reason: "no".into() }),
+        1 => (0..12u64).prop_map(|ttl| LeaseVerdict::ExtendWith { ttl: DurationMs(ttl * GRAIN), progress: "p".into() }),
         2 => (
             proptest::option::of((0..6u64).prop_map(|delay| DurationMs(delay * GRAIN))),
             proptest::option::weighted(0.3, (0..9u64).prop_map(|span| DurationMs(span * GRAIN))),
         )
-            .prop_map(|(delay, slow_group)| Verdict::Nack { delay, slow_group, reason: "why".into() }),
+            .prop_map(|(delay, slow_group)| LeaseVerdict::Nack { delay, slow_group, reason: "why".into() }),
         2 => prop_oneof![Just(0u64), 0..6u64].prop_map(|delay| match delay {
-            4 => Verdict::Unsent,
-            5 => Verdict::Lost,
-            delay => Verdict::Release { delay: DurationMs(delay * GRAIN) },
+            4 => LeaseVerdict::Unsent,
+            5 => LeaseVerdict::Lost,
+            delay => LeaseVerdict::Release { delay: DurationMs(delay * GRAIN) },
         }),
-        1 => (0..12u64).prop_map(|ttl| Verdict::Extend { ttl: DurationMs(ttl * GRAIN) }),
+        1 => (0..12u64).prop_map(|ttl| LeaseVerdict::Extend { ttl: DurationMs(ttl * GRAIN) }),
     ];
     let settlement = (any::<u8>(), proptest::option::weighted(0.1, any::<u8>()), verdict);
     prop_oneof![
@@ -291,8 +297,10 @@ pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, LeaseToken
     let nobody = TaskId::new(Millis(0), 1, 999_999);
     let id = |n: u8| ids.get(ids.len().saturating_sub(1 + usize::from(n) % 12)).copied().unwrap_or(nobody);
     let target = |named: &Named, etag: Option<u64>| match named {
-        Named::Id(n) => Target::id(id(*n), etag),
-        Named::Key(of, key) => Target { which: Which::Key { queue: queue(*of), key: key.clone() }, etag },
+        Named::Id(n) => TargetTask::id(id(*n), etag),
+        Named::Key(of, key) => {
+            TargetTask { which: TaskRef::Key { queue: queue(*of), key: key.clone() }, etag }
+        }
     };
     Some(match step {
         Step::Create { queue: number, request, tasks } => Command::Create {
@@ -303,7 +311,7 @@ pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, LeaseToken
         Step::Lease { queue: number, max, max_bytes, ttl } => Command::Lease {
             queue: queue(*number),
             consumer: "c".into(),
-            owner: Owner::NONE,
+            owner: LeaseOwner::NONE,
             is_managed: false,
             in_runs: false,
             max: *max,
@@ -334,13 +342,13 @@ pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, LeaseToken
             let list = [("*".to_owned(), settings.clone())].into();
             Command::SetPolicies(Policies { version: *version, list, ..Policies::default() })
         }
-        Step::Pause(number, paused) => Command::Pause(Pause {
+        Step::Pause(number, paused) => Command::Pause(PauseQueue {
             queue: queue(*number),
             paused: *paused,
             note: "n".into(),
             author: "a".into(),
         }),
-        Step::Purge(number, states, before) => Command::Purge(Purge {
+        Step::Purge(number, states, before) => Command::Purge(PurgeQueue {
             queue: queue(*number),
             states: TaskStates::from_bits(states & TaskStates::ALL.bits()).expect("known states"),
             before: id(*before),

@@ -15,7 +15,7 @@ use z4_types::CaughtFault;
 use super::super::strict::{StrictStore, Write};
 use crate::command::Command;
 use crate::rows::key;
-use crate::{LinkStep, Machine, RowReader as _, RowStore as _};
+use crate::{DependencyLinkCommand, RowReader as _, RowStore as _, TaskMachine};
 
 /// The goal that some injected panic was contained.
 pub(super) const CONTAINED: &str = "a contained panic";
@@ -25,7 +25,7 @@ const DRY_RUNS_MAX: usize = 64;
 
 /// Lets one write of `entry` fail in a copy of `rows`, and searches for a remedy.
 pub(super) fn inject(case: &mut TestCase, rows: &StrictStore, entry: &[u8], commands: &[Command]) {
-    let mut machine = Machine::open(rows).expect("opens");
+    let mut machine = TaskMachine::open(rows).expect("opens");
     let (now, count) = machine.outline(entry).expect("is an entry");
 
     // No remedy can leave out a clock change, or the row with the shard's time.
@@ -42,7 +42,7 @@ pub(super) fn inject(case: &mut TestCase, rows: &StrictStore, entry: &[u8], comm
     let mut rejected = BTreeSet::<u32>::new();
     for _ in 0..DRY_RUNS_MAX {
         // Runs the first `kept` commands, and leaves the machine where it has stopped.
-        let dry_run = |machine: &mut Machine, kept: u32| {
+        let dry_run = |machine: &mut TaskMachine, kept: u32| {
             let mut rows = rows.clone();
             rows.put(bug_log::KEY, &log.encode());
             rows.failing_write = Some(failing.clone());
@@ -74,7 +74,7 @@ pub(super) fn inject(case: &mut TestCase, rows: &StrictStore, entry: &[u8], comm
         if let (Some(position), WorkScope::Command { .. }) = (position, culprit.scope) {
             let is_shared = matches!(
                 commands[position as usize],
-                Command::Advance { .. } | Command::Link(LinkStep::Notify(_))
+                Command::Advance { .. } | Command::Link(DependencyLinkCommand::Notify(_))
             );
             assert!(!is_shared, "one failure holds up the timers or notices of the whole shard");
             rejected.insert(position);

@@ -20,10 +20,10 @@ use super::{bugs, kinds, print};
 use crate::command::{Command, PurgeCursor};
 use crate::containment::budget::WORK_SCALE;
 use crate::containment::meter::MeteredStore;
-use crate::outcome::{Outcome, Settled};
+use crate::outcome::{CommandOutcome, SettleResult};
 use crate::{
-    EntryBuilder, EntryCompressor, LinkAnswer, LinkStep, ListFilter, Machine, Notice, Policies,
-    RowReader as _, TaskInfo, TaskLine,
+    DependencyLinkCommand, DependencyLinkResult, DependencyNotice, EntryBuilder, EntryCompressor,
+    ExportedTask, ListFilter, Policies, RowReader as _, TaskInfo, TaskMachine,
 };
 
 /// The room for recent tasks that a new server gives to each shard.
@@ -67,9 +67,9 @@ pub(super) struct Seen {
     pub(super) tokens: BTreeMap<TaskId, LeaseToken>,
     pub(super) acked: BTreeSet<TaskId>,
     pub(super) configured_groups: BTreeSet<String>,
-    pub(super) handled_notices: Vec<Notice>,
+    pub(super) handled_notices: Vec<DependencyNotice>,
     pub(super) purge_cursor: Option<PurgeCursor>,
-    pub(super) exported: Vec<TaskLine>,
+    pub(super) exported: Vec<ExportedTask>,
     pub(super) history: TaskHistory,
 }
 
@@ -90,13 +90,13 @@ pub(super) struct Shard {
 }
 
 pub(super) struct Replica {
-    pub(super) machine: Machine,
+    pub(super) machine: TaskMachine,
     pub(super) store: StrictStore,
 }
 
 impl Replica {
     fn open(store: StrictStore) -> Self {
-        Self { machine: Machine::open(&store).expect("opens"), store }
+        Self { machine: TaskMachine::open(&store).expect("opens"), store }
     }
 }
 
@@ -117,7 +117,7 @@ impl Shard {
         }
     }
 
-    fn apply(&mut self, entry: &[u8]) -> Vec<Outcome> {
+    fn apply(&mut self, entry: &[u8]) -> Vec<CommandOutcome> {
         // This meter sits below the copier, unlike the real one, and would count the prefetches that pass through it.
         let is_copying = self.leader.machine.copier.is_some();
         let [(outcomes, work), (of_follower, follower_work)] =
@@ -132,7 +132,7 @@ impl Shard {
     }
 
     /// Drops the entry if it fails on both replicas, as the bugs of an older cluster version make it do.
-    fn apply_or_drop(&mut self, entry: &[u8]) -> Vec<Outcome> {
+    fn apply_or_drop(&mut self, entry: &[u8]) -> Vec<CommandOutcome> {
         let before = [self.leader.store.clone(), self.follower.store.clone()];
         let writes = self.follower.store.writes();
         catch_unwind(AssertUnwindSafe(|| self.apply(entry))).unwrap_or_else(|panic| {
@@ -335,12 +335,12 @@ impl<'c> Cluster<'c> {
         }
     }
 
-    pub(super) fn propose(&mut self, commands: Vec<Command>) -> Vec<Outcome> {
+    pub(super) fn propose(&mut self, commands: Vec<Command>) -> Vec<CommandOutcome> {
         self.submit(Proposal { shard: None, commands })
     }
 
     /// Applies and checks an entry. Returns the answers of all shards.
-    pub(super) fn submit(&mut self, proposal: Proposal) -> Vec<Outcome> {
+    pub(super) fn submit(&mut self, proposal: Proposal) -> Vec<CommandOutcome> {
         let mut outcomes = Vec::new();
         if !proposal.commands.is_empty() {
             self.case.log(|| print::entry(&proposal, &self.seen.ids));
@@ -352,7 +352,7 @@ impl<'c> Cluster<'c> {
         outcomes
     }
 
-    fn apply(&mut self, number: usize, commands: &[Command]) -> Vec<Outcome> {
+    fn apply(&mut self, number: usize, commands: &[Command]) -> Vec<CommandOutcome> {
         let is_newest = self.version == ClusterVersion::NEWEST;
         let shard = &mut self.shards[number];
         let mut entry = EntryBuilder::new(shard.time).with_version(self.version);
@@ -391,25 +391,28 @@ impl<'c> Cluster<'c> {
         outcomes
     }
 
-    fn learn(&mut self, command: &Command, outcome: &Outcome) {
+    fn learn(&mut self, command: &Command, outcome: &CommandOutcome) {
         kinds::count_success(self.case, command, outcome);
         let seen = &mut self.seen;
         match (command, outcome) {
-            (_, Outcome::Leased(leased)) => {
+            (_, CommandOutcome::Leased(leased)) => {
                 seen.tokens.extend(leased.picks.iter().map(|pick| (pick.id, pick.token)))
             }
-            (_, Outcome::Purged(Ok(purged))) => seen.purge_cursor.clone_from(&purged.next),
+            (_, CommandOutcome::Purged(Ok(purged))) => seen.purge_cursor.clone_from(&purged.next),
             (Command::SetGroup(set), _) => _ = seen.configured_groups.insert(set.group.clone()),
-            (_, Outcome::BatchOpened(Ok(id))) if !seen.batches.contains(id) => {
+            (_, CommandOutcome::BatchOpened(Ok(id))) if !seen.batches.contains(id) => {
                 seen.batches.push(*id);
                 seen.ids.push(*id);
             }
-            (Command::Link(LinkStep::Notify(_)), Outcome::Linked(LinkAnswer::Handled(notices))) => {
+            (
+                Command::Link(DependencyLinkCommand::Notify(_)),
+                CommandOutcome::Linked(DependencyLinkResult::Handled(notices)),
+            ) => {
                 seen.handled_notices.extend(notices);
             }
-            (Command::Settle(settlements), Outcome::Settled(results)) => {
+            (Command::Settle(settlements), CommandOutcome::Settled(results)) => {
                 let acks =
-                    settlements.iter().zip(results).filter(|(_, result)| **result == Ok(Settled::Acked));
+                    settlements.iter().zip(results).filter(|(_, result)| **result == Ok(SettleResult::Acked));
                 seen.acked.extend(acks.map(|(settlement, _)| settlement.id));
             }
             _ => {}

@@ -7,11 +7,13 @@ use super::cluster::{Cluster, RECENT_BYTES_DEFAULT};
 use super::kinds::{self, CommandKind, VerdictKind};
 use super::values::{NAMES, QUEUES};
 use crate::command::{
-    Command, Condition, Import, NewTask, Output, Pause, PauseSchedule, Purge, Report, RunSchedule, SetGroup,
-    SetQueue, SetSchedule, Settlement, Target, UpdateTask, Verdict,
+    AttemptOutput, AttemptReport, Command, CreatePrecondition, ImportTasks, LeaseVerdict, NewTask,
+    PauseQueue, PauseSchedule, PurgeQueue, RunSchedule, SetGroup, SetQueue, SetSchedule, Settlement,
+    TargetTask, UpdateTask,
 };
 use crate::{
-    Cause, Fields, GroupFields, GroupPatch, GroupSettings, OpenBatch, Owner, Patch, Policies, ScheduleInfo,
+    FailureCause, GroupFields, GroupPatch, GroupSettings, LeaseOwner, OpenBatch, Policies, ScheduleInfo,
+    SettingFields, SettingsPatch,
 };
 
 /// Enough tasks to exceed the work that one entry does on the side, and to split the rows of a group.
@@ -36,7 +38,7 @@ impl Cluster<'_> {
                 let tasks = self.pushed_tasks(&queue)?;
                 let etag = self.etag(queue_etag).unwrap_or(queue_etag);
                 let request_window = self.duration().min(DurationMs(REQUEST_WINDOW_MS));
-                Command::CreateIf(queue, Condition { etag, request_window }, tasks)
+                Command::CreateIf(queue, CreatePrecondition { etag, request_window }, tasks)
             }
             CommandKind::Import => self.import(queue)?,
             CommandKind::OpenBatch => self.open_batch(queue)?,
@@ -44,7 +46,7 @@ impl Cluster<'_> {
             CommandKind::Lease => Command::Lease {
                 queue,
                 consumer: self.name(),
-                owner: Owner(self.case.below(3) as u64),
+                owner: LeaseOwner(self.case.below(3) as u64),
                 is_managed: self.case.one_in(2),
                 in_runs: self.case.one_in(3),
                 max: self.count(),
@@ -72,9 +74,12 @@ impl Cluster<'_> {
             CommandKind::DeleteQueue => Command::DeleteQueue { queue, etag: self.etag(queue_etag) },
             CommandKind::SetGroup => self.set_group(queue)?,
             CommandKind::SetPolicies => self.set_policies()?,
-            CommandKind::Pause => {
-                Command::Pause(Pause { queue, paused: !self.flag(), note: self.text(), author: self.text() })
-            }
+            CommandKind::Pause => Command::Pause(PauseQueue {
+                queue,
+                paused: !self.flag(),
+                note: self.text(),
+                author: self.text(),
+            }),
 
             CommandKind::SetSchedule => self.set_schedule(queue)?,
             CommandKind::DeleteSchedule => {
@@ -176,7 +181,7 @@ impl Cluster<'_> {
         }
         let tasks = Vec::from_iter(lines.into_iter().filter_map(|line| line.into_task(self.now()).ok()));
         let standings = self.link(&queue, tasks.iter().map(|(task, _)| task));
-        (!tasks.is_empty()).then(|| Command::Import(Box::new(Import { queue, standings, tasks })))
+        (!tasks.is_empty()).then(|| Command::Import(Box::new(ImportTasks { queue, standings, tasks })))
     }
 
     fn open_batch(&mut self, queue: QueueName) -> Option<Command> {
@@ -207,40 +212,42 @@ impl Cluster<'_> {
         settlements
     }
 
-    fn report(&mut self) -> Report {
-        let output = self.maybe(2, |this| Output {
-            cause: this.maybe(2, |this| Cause::of(&this.text(), "")),
+    fn report(&mut self) -> AttemptReport {
+        let output = self.maybe(2, |this| AttemptOutput {
+            cause: this.maybe(2, |this| FailureCause::of(&this.text(), "")),
             stack_trace: this.text(),
             log: this.text(),
         });
-        Report { run_micros: self.duration().0, output: output.map(Box::new) }
+        AttemptReport { run_micros: self.duration().0, output: output.map(Box::new) }
     }
 
-    fn verdict(&mut self) -> Verdict {
+    fn verdict(&mut self) -> LeaseVerdict {
         match VerdictKind::draw(self.case) {
-            VerdictKind::Ack => Verdict::Ack,
-            VerdictKind::AckWith => Verdict::AckWith { result: self.bytes() },
+            VerdictKind::Ack => LeaseVerdict::Ack,
+            VerdictKind::AckWith => LeaseVerdict::AckWith { result: self.bytes() },
             VerdictKind::AckThen => {
-                Verdict::AckThen { result: self.bytes(), follow_ups: self.list(Self::follow_up) }
+                LeaseVerdict::AckThen { result: self.bytes(), follow_ups: self.list(Self::follow_up) }
             }
-            VerdictKind::AckIfLeased => Verdict::AckIfLeased,
-            VerdictKind::Nack => Verdict::Nack {
+            VerdictKind::AckIfLeased => LeaseVerdict::AckIfLeased,
+            VerdictKind::Nack => LeaseVerdict::Nack {
                 delay: self.maybe(2, Self::delay),
                 slow_group: self.maybe(5, Self::duration),
                 reason: self.text(),
             },
-            VerdictKind::NackDead => Verdict::NackDead { reason: self.text() },
-            VerdictKind::Release => Verdict::Release { delay: self.delay() },
-            VerdictKind::Unsent => Verdict::Unsent,
-            VerdictKind::Lost => Verdict::Lost,
-            VerdictKind::Silent => Verdict::Silent,
-            VerdictKind::Overdue => Verdict::Overdue,
-            VerdictKind::Renew => Verdict::Renew { ttl: self.duration() },
-            VerdictKind::Spare => Verdict::Spare { ttl: self.duration() },
-            VerdictKind::Alone => Verdict::Alone { ttl: self.duration(), is_alone: self.flag() },
-            VerdictKind::Extend => Verdict::Extend { ttl: self.duration() },
-            VerdictKind::ExtendWith => Verdict::ExtendWith { ttl: self.duration(), progress: self.text() },
-            VerdictKind::Withhold => Verdict::Withhold { span: self.delay() },
+            VerdictKind::NackDead => LeaseVerdict::NackDead { reason: self.text() },
+            VerdictKind::Release => LeaseVerdict::Release { delay: self.delay() },
+            VerdictKind::Unsent => LeaseVerdict::Unsent,
+            VerdictKind::Lost => LeaseVerdict::Lost,
+            VerdictKind::Silent => LeaseVerdict::Silent,
+            VerdictKind::Overdue => LeaseVerdict::Overdue,
+            VerdictKind::Renew => LeaseVerdict::Renew { ttl: self.duration() },
+            VerdictKind::Spare => LeaseVerdict::Spare { ttl: self.duration() },
+            VerdictKind::Alone => LeaseVerdict::Alone { ttl: self.duration(), is_alone: self.flag() },
+            VerdictKind::Extend => LeaseVerdict::Extend { ttl: self.duration() },
+            VerdictKind::ExtendWith => {
+                LeaseVerdict::ExtendWith { ttl: self.duration(), progress: self.text() }
+            }
+            VerdictKind::Withhold => LeaseVerdict::Withhold { span: self.delay() },
         }
     }
 
@@ -261,15 +268,15 @@ impl Cluster<'_> {
     }
 
     /// The door sends back only tasks whose labels name an origin.
-    fn dead_letter(&mut self) -> Option<(Target, QueueName)> {
+    fn dead_letter(&mut self) -> Option<(TargetTask, QueueName)> {
         let id = self.id_where(|task| !task.state.is_finished() && labels::origin(&task.metadata).is_some());
         let origin = labels::origin(&self.task(id)?.metadata).filter(|origin| QUEUES.contains(origin))?;
-        Some((Target::id(id, None), origin))
+        Some((TargetTask::id(id, None), origin))
     }
 
     fn purge(&mut self, queue: QueueName) -> Command {
         let states = self.maybe(2, |this| this.list(|this| this.case.pick(&TaskState::ALL)));
-        Command::Purge(Purge {
+        Command::Purge(PurgeQueue {
             states: states.map_or(TaskStates::ALL, |states| TaskStates::of(&states)),
             before: self.maybe(5, Self::id).unwrap_or(self.replica_of(&queue).machine.next_id(&queue)),
             limit: self.count(),
@@ -279,8 +286,9 @@ impl Cluster<'_> {
     }
 
     fn set_queue(&mut self, queue: QueueName, etag: u64) -> Option<Command> {
-        let clear = self.maybe(4, |this| if this.flag() { Fields::ALL } else { this.settings().fields() });
-        let patch = Patch { set: self.settings(), clear: clear.unwrap_or_default() };
+        let clear =
+            self.maybe(4, |this| if this.flag() { SettingFields::ALL } else { this.settings().fields() });
+        let patch = SettingsPatch { set: self.settings(), clear: clear.unwrap_or_default() };
         let set = SetQueue { queue, mode: kinds::set_mode(self.case), etag: self.etag(etag), patch };
         set.check().ok()?;
         Some(Command::SetQueue(Box::new(set)))

@@ -4,11 +4,15 @@ use z4_types::{DurationMs, QueueName, TaskState, TaskStates};
 
 use super::cluster::{Cluster, buckets};
 use super::values::{NAMES, QUEUES};
-use crate::command::{Command, Pause, Purge, SetGroup, SetMode, SetQueue, Settlement, Target, Verdict};
+use crate::command::{
+    Command, LeaseVerdict, PauseQueue, PurgeQueue, SetGroup, SetMode, SetQueue, Settlement, TargetTask,
+};
 use crate::containment::budget::WORK_SCALE;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{CommandOutcome, CommandRefusal};
 use crate::rows::key;
-use crate::{BatchStep, Fields, GroupFields, GroupPatch, Owner, Patch, RowReader as _};
+use crate::{
+    BatchCommand, GroupFields, GroupPatch, LeaseOwner, RowReader as _, SettingFields, SettingsPatch,
+};
 
 /// The drain fails after this many rounds in a row in which no task ends.
 const IDLE_ROUNDS_MAX: u32 = 8;
@@ -27,7 +31,7 @@ impl Cluster<'_> {
         for queue in self.existing_queues() {
             self.lift_limits(&queue);
         }
-        self.propose(self.seen.batches.iter().map(|id| Command::Batch(*id, BatchStep::Close)).collect());
+        self.propose(self.seen.batches.iter().map(|id| Command::Batch(*id, BatchCommand::Close)).collect());
 
         let mut idle_rounds = 0;
         while self.has_work() {
@@ -43,11 +47,19 @@ impl Cluster<'_> {
 
         for queue in self.existing_queues() {
             let before = self.replica_of(&queue).machine.next_id(&queue);
-            let purge =
-                Purge { queue: queue.clone(), states: TaskStates::ALL, before, limit: u32::MAX, after: None };
+            let purge = PurgeQueue {
+                queue: queue.clone(),
+                states: TaskStates::ALL,
+                before,
+                limit: u32::MAX,
+                after: None,
+            };
             let outcomes =
                 self.propose(vec![Command::Purge(purge), Command::DeleteQueue { queue, etag: None }]);
-            assert!(outcomes.contains(&Outcome::QueueDeleted(Ok(()))), "a drained queue cannot be deleted");
+            assert!(
+                outcomes.contains(&CommandOutcome::QueueDeleted(Ok(()))),
+                "a drained queue cannot be deleted"
+            );
         }
 
         for bucket in buckets() {
@@ -64,7 +76,7 @@ impl Cluster<'_> {
     }
 
     fn lift_limits(&mut self, queue: &QueueName) {
-        let patch = Patch { clear: Fields::ALL, ..Patch::default() };
+        let patch = SettingsPatch { clear: SettingFields::ALL, ..SettingsPatch::default() };
         let mut commands = vec![
             Command::SetQueue(Box::new(SetQueue {
                 queue: queue.clone(),
@@ -72,7 +84,7 @@ impl Cluster<'_> {
                 etag: None,
                 patch,
             })),
-            Command::Pause(Pause {
+            Command::Pause(PauseQueue {
                 queue: queue.clone(),
                 paused: false,
                 note: String::new(),
@@ -111,10 +123,10 @@ impl Cluster<'_> {
 
         let mut commands = Vec::new();
         for task in self.tasks() {
-            let target = Target::id(task.id, None);
+            let target = TargetTask::id(task.id, None);
             commands.push(match (task.state, &task.lease) {
                 (_, Some(lease)) => {
-                    Command::Settle(vec![Settlement::new(task.id, lease.token, Verdict::Ack)])
+                    Command::Settle(vec![Settlement::new(task.id, lease.token, LeaseVerdict::Ack)])
                 }
                 (TaskState::Waiting, _) => Command::RunNow(vec![target]),
                 (TaskState::Dead, _) => Command::Redrive(vec![(target, DurationMs(0))]),
@@ -125,7 +137,7 @@ impl Cluster<'_> {
         commands.extend(self.existing_queues().into_iter().map(|queue| Command::Lease {
             queue,
             consumer: String::new(),
-            owner: Owner::NONE,
+            owner: LeaseOwner::NONE,
             is_managed: false,
             in_runs: false,
             max: 1_000,
@@ -135,8 +147,8 @@ impl Cluster<'_> {
 
         // The task that has taken a dead task's key may itself be waiting for that task. Do what the refusal advises.
         for outcome in self.propose(commands) {
-            if let Outcome::Redriven(results) = outcome
-                && let [Err(Refusal::KeyConflict { id, .. })] = results[..]
+            if let CommandOutcome::Redriven(results) = outcome
+                && let [Err(CommandRefusal::KeyConflict { id, .. })] = results[..]
                 && self.task(id).is_some_and(|holder| holder.state == TaskState::Blocked)
             {
                 self.propose(vec![Command::Cancel(vec![id])]);

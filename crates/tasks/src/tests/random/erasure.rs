@@ -5,7 +5,7 @@ use z4_types::{BucketId, ClusterVersion, QueueName};
 
 use super::cluster::Cluster;
 use crate::command::{Command, EraseTasks, ErasureTarget};
-use crate::outcome::Outcome;
+use crate::outcome::CommandOutcome;
 use crate::reads::queue_number;
 use crate::rows::key;
 
@@ -31,8 +31,9 @@ impl Cluster<'_> {
     }
 
     /// Checks an entry that ends with an erasure. After any other command, a task could have been imported again.
-    pub(super) fn check_erasure(&self, commands: &[Command], outcomes: &[Outcome]) {
-        let ([.., Command::Erase(erase)], [.., Outcome::Erased(Ok(progress))]) = (commands, outcomes) else {
+    pub(super) fn check_erasure(&self, commands: &[Command], outcomes: &[CommandOutcome]) {
+        let ([.., Command::Erase(erase)], [.., CommandOutcome::Erased(Ok(progress))]) = (commands, outcomes)
+        else {
             return;
         };
         let store = &self.replica_of(&erase.queue).store;

@@ -2,9 +2,14 @@
 
 use z4_random::{TestCase, VariantGenerators, variants};
 
-use crate::command::{Command, Due, Firing, OnConflict, OnFailure, SetMode, Verdict, Which};
-use crate::outcome::{Fired, Outcome};
-use crate::{BatchStep, LinkAnswer, LinkStep, Overlap, RequeueState, RequeueStep, Source, Step};
+use crate::command::{
+    Command, DueTime, LeaseVerdict, OnDependencyFailure, OnKeyConflict, ScheduleFiring, SetMode, TaskRef,
+};
+use crate::outcome::{CommandOutcome, FireScheduleResult};
+use crate::{
+    BatchCommand, DependencyLinkCommand, DependencyLinkResult, HandOverSource, MoveOperation, OverlapPolicy,
+    RequeueCommand, RequeueState,
+};
 
 /// Defines an enum with the variants of another one, but without their fields. Our generators change the cluster that
 /// owns the test case, so they first draw such a kind, and then match on it.
@@ -40,27 +45,27 @@ kinds!(CommandKind of Command:
     2 CancelIf, 2 PurgeIf, 4 Redrive, 4 UpdateTask, 3 RunNow, 2 FreeKey, 3 SetGroup, 4 SetSchedule, 1 DeleteSchedule,
     2 PauseSchedule, 3 RunSchedule, 5 Fire, 2 Move, 3 Link, 5 Import, 4 CreateLinked, 4 Offer, 3 ForgetOutgoing,
     4 SendBack, 3 OpenBatch, 6 Batch, 2 CreateIf, 4 Requeue, 3 Erase);
-kinds!(VerdictKind of Verdict:
+kinds!(VerdictKind of LeaseVerdict:
     2 Ack, 2 AckWith, 3 AckThen, 6 Nack, 4 NackDead, 2 Release, 1 Unsent, 2 Lost, 1 Silent, 1 Overdue, 1 Renew, 1 Spare,
     1 Alone, 1 Extend, 1 ExtendWith, 1 AckIfLeased, 2 Withhold);
-kinds!(BatchStepKind of BatchStep:
+kinds!(BatchStepKind of BatchCommand:
     2 Close, 1 Cancel, 2 Retry, 1 Join, 1 OpenPart, 1 Ended, 1 Archive, 1 Sweep, 1 DropPart, 1 Seal);
-kinds!(MoveStepKind of Step:
+kinds!(MoveStepKind of MoveOperation:
     30 Rows, 1 Prepare, 1 Freeze, 1 Release, 1 Adopt, 1 Delete, 1 Start, 6 Thaw, 1 Halt, 1 Settle);
-kinds!(LinkStepKind of LinkStep: 2 Notify, 2 Forget, 1 Link);
-kinds!(RequeueStepKind of RequeueStep: 2 Start, 4 Send, 1 End);
+kinds!(LinkStepKind of DependencyLinkCommand: 2 Notify, 2 Forget, 1 Link);
+kinds!(RequeueStepKind of RequeueCommand: 2 Start, 4 Send, 1 End);
 kinds!(RequeueStateKind of RequeueState: 1 Done, 1 Cancelled, 1 Failed, 1 Running);
-kinds!(FiringKind of Firing: 4 Slot, 1 Late, 1 Buffered);
-kinds!(SourceKind of Source: 2 Bucket, 1 Outbox);
-kinds!(DueKind of Due: 8 Now, 1 At, 1 After);
-kinds!(WhichKind of Which: 4 Id, 1 Key);
+kinds!(FiringKind of ScheduleFiring: 4 Slot, 1 Late, 1 Buffered);
+kinds!(SourceKind of HandOverSource: 2 Bucket, 1 Outbox);
+kinds!(DueKind of DueTime: 8 Now, 1 At, 1 After);
+kinds!(WhichKind of TaskRef: 4 Id, 1 Key);
 
-fieldless!(on_conflict of OnConflict: 1 Fail, 1 Keep, 1 Replace, 2 Debounce, 2 Coalesce);
-fieldless!(on_failure of OnFailure: 1 Cancel, 1 Run, 1 Wait);
-fieldless!(overlap of Overlap: 1 Skip, 1 Allow, 2 BufferOne, 1 CancelPrevious);
+fieldless!(on_conflict of OnKeyConflict: 1 Fail, 1 Keep, 1 Replace, 2 Debounce, 2 Coalesce);
+fieldless!(on_failure of OnDependencyFailure: 1 Cancel, 1 Run, 1 Wait);
+fieldless!(overlap of OverlapPolicy: 1 Skip, 1 Allow, 2 BufferOne, 1 CancelPrevious);
 fieldless!(set_mode of SetMode: 8 Upsert, 1 Create, 1 Update);
 
-const OVER_BUDGET: &str = "Outcome::OverBudget";
+const OVER_BUDGET: &str = "CommandOutcome::OverBudget";
 
 /// Returns the commands, verdicts and steps that must each succeed in a long run.
 pub(super) fn goals() -> Vec<&'static str> {
@@ -79,8 +84,8 @@ pub(super) fn goals() -> Vec<&'static str> {
 }
 
 /// Records the goals that a command has reached.
-pub(super) fn count_success(case: &mut TestCase, command: &Command, outcome: &Outcome) {
-    if *outcome == Outcome::OverBudget {
+pub(super) fn count_success(case: &mut TestCase, command: &Command, outcome: &CommandOutcome) {
+    if *outcome == CommandOutcome::OverBudget {
         case.reach(OVER_BUDGET);
     }
     if !has_succeeded(outcome) {
@@ -88,7 +93,7 @@ pub(super) fn count_success(case: &mut TestCase, command: &Command, outcome: &Ou
     }
     case.reach((CommandKind::ALL.name_of)(command));
     match (command, outcome) {
-        (Command::Settle(settlements), Outcome::Settled(results)) => {
+        (Command::Settle(settlements), CommandOutcome::Settled(results)) => {
             for (settlement, _) in settlements.iter().zip(results).filter(|(_, result)| result.is_ok()) {
                 case.reach((VerdictKind::ALL.name_of)(&settlement.verdict));
             }
@@ -102,34 +107,39 @@ pub(super) fn count_success(case: &mut TestCase, command: &Command, outcome: &Ou
     }
 }
 
-fn has_succeeded(outcome: &Outcome) -> bool {
+fn has_succeeded(outcome: &CommandOutcome) -> bool {
     match outcome {
-        Outcome::Created(results) => results.iter().flatten().any(|made| !made.existed),
-        Outcome::Leased(leased) => !leased.picks.is_empty(),
-        Outcome::Settled(results) => results.iter().any(Result::is_ok),
-        Outcome::Cancelled(results) => results.iter().any(Result::is_ok),
-        Outcome::Redriven(results) => results.iter().any(Result::is_ok),
-        Outcome::MadeDue(results) => results.iter().any(Result::is_ok),
-        Outcome::QueueDeleted(result)
-        | Outcome::QueuePaused(result)
-        | Outcome::KeyFreed(result)
-        | Outcome::ScheduleDeleted(result)
-        | Outcome::Changed(result) => result.is_ok(),
-        Outcome::QueueSet(result) => result.is_ok(),
-        Outcome::Purged(result) => result.as_ref().is_ok_and(|purged| purged.count > 0),
-        Outcome::Erased(result) => result.as_ref().is_ok_and(|progress| progress.erased > 0),
-        Outcome::Updated(result) => result.is_ok(),
-        Outcome::ScheduleSet(result) => result.is_ok(),
-        Outcome::SchedulePaused(result) => result.is_ok(),
-        Outcome::ScheduleRun(result) => result.is_ok(),
-        Outcome::GroupSet(result) => result.is_ok(),
-        Outcome::BatchOpened(result) => result.is_ok(),
-        Outcome::Requeued(result) => result.is_ok(),
-        Outcome::SlotFired(fired) => *fired != Fired::Stale,
-        Outcome::Linked(LinkAnswer::Standings(standings)) => !standings.is_empty(),
-        Outcome::Linked(LinkAnswer::Handled(notices)) => !notices.is_empty(),
-        Outcome::Taken(taken) => !taken.receipt.rows.is_empty(),
-        Outcome::Advanced { .. } | Outcome::PoliciesSet(_) | Outcome::MoveState(_) => true,
-        Outcome::LinksTooOld | Outcome::BucketMoved(_) | Outcome::Rejected | Outcome::OverBudget => false,
+        CommandOutcome::Created(results) => results.iter().flatten().any(|made| !made.existed),
+        CommandOutcome::Leased(leased) => !leased.picks.is_empty(),
+        CommandOutcome::Settled(results) => results.iter().any(Result::is_ok),
+        CommandOutcome::Cancelled(results) => results.iter().any(Result::is_ok),
+        CommandOutcome::Redriven(results) => results.iter().any(Result::is_ok),
+        CommandOutcome::MadeDue(results) => results.iter().any(Result::is_ok),
+        CommandOutcome::QueueDeleted(result)
+        | CommandOutcome::QueuePaused(result)
+        | CommandOutcome::KeyFreed(result)
+        | CommandOutcome::ScheduleDeleted(result)
+        | CommandOutcome::Changed(result) => result.is_ok(),
+        CommandOutcome::QueueSet(result) => result.is_ok(),
+        CommandOutcome::Purged(result) => result.as_ref().is_ok_and(|purged| purged.count > 0),
+        CommandOutcome::Erased(result) => result.as_ref().is_ok_and(|progress| progress.erased > 0),
+        CommandOutcome::Updated(result) => result.is_ok(),
+        CommandOutcome::ScheduleSet(result) => result.is_ok(),
+        CommandOutcome::SchedulePaused(result) => result.is_ok(),
+        CommandOutcome::ScheduleRun(result) => result.is_ok(),
+        CommandOutcome::GroupSet(result) => result.is_ok(),
+        CommandOutcome::BatchOpened(result) => result.is_ok(),
+        CommandOutcome::Requeued(result) => result.is_ok(),
+        CommandOutcome::SlotFired(fired) => *fired != FireScheduleResult::Stale,
+        CommandOutcome::Linked(DependencyLinkResult::Standings(standings)) => !standings.is_empty(),
+        CommandOutcome::Linked(DependencyLinkResult::Handled(notices)) => !notices.is_empty(),
+        CommandOutcome::Taken(taken) => !taken.receipt.rows.is_empty(),
+        CommandOutcome::Advanced { .. } | CommandOutcome::PoliciesSet(_) | CommandOutcome::MoveState(_) => {
+            true
+        }
+        CommandOutcome::LinksTooOld
+        | CommandOutcome::BucketMoved(_)
+        | CommandOutcome::Rejected
+        | CommandOutcome::OverBudget => false,
     }
 }

@@ -12,13 +12,14 @@ use super::kinds::{
     BatchStepKind, FiringKind, LinkStepKind, MoveStepKind, RequeueStateKind, RequeueStepKind, SourceKind,
 };
 use super::values::QUEUES;
-use crate::codec::Stored as _;
-use crate::command::{Command, Fire, Firing, NewTask};
-use crate::outcome::Outcome;
+use crate::codec::StoredValue as _;
+use crate::command::{Command, FireSchedule, NewTask, ScheduleFiring};
+use crate::outcome::CommandOutcome;
 use crate::rows::key;
 use crate::{
-    Attempt, Batch, BatchStep, LinkAnswer, LinkStep, MoveStep, Offer, Phase, Receipt, RequeueOrder,
-    RequeueState, RequeueStep, RowId, Source, SourceRow, Standings, Step,
+    Batch, BatchCommand, DependencyLinkCommand, DependencyLinkResult, DependencyStatuses, HandOverOffer,
+    HandOverReceipt, HandOverSource, MoveAttempt, MoveCommand, MoveOperation, MovePhase, RequeueCommand,
+    RequeueRequest, RequeueState, SourceRow, SourceRowId,
 };
 
 /// A bucket move that the registry has begun.
@@ -55,16 +56,24 @@ impl Cluster<'_> {
         let replica = self.replica_of(queue);
         let due = self.any_of(replica.machine.due_slots(&replica.store, self.now(), 10).expect("reads"))?;
         let firing = match FiringKind::draw(self.case) {
-            _ if due.buffered => Firing::Buffered { due: self.now() },
-            FiringKind::Slot => Firing::Slot { due: due.slot + due.jitter, next: self.slot_after(due.slot) },
-            FiringKind::Late => Firing::Late {
+            _ if due.buffered => ScheduleFiring::Buffered { due: self.now() },
+            FiringKind::Slot => {
+                ScheduleFiring::Slot { due: due.slot + due.jitter, next: self.slot_after(due.slot) }
+            }
+            FiringKind::Late => ScheduleFiring::Late {
                 slots: self.count().into(),
                 last: self.now(),
                 next: self.slot_after(self.now()),
             },
             FiringKind::Buffered => return None,
         };
-        Some(Command::Fire(Fire { queue: due.queue, name: due.name, etag: due.etag, slot: due.slot, firing }))
+        Some(Command::Fire(FireSchedule {
+            queue: due.queue,
+            name: due.name,
+            etag: due.etag,
+            slot: due.slot,
+            firing,
+        }))
     }
 
     /// Links the dependencies that new tasks have in other buckets.
@@ -72,15 +81,16 @@ impl Cluster<'_> {
         &mut self,
         queue: &QueueName,
         tasks: impl Iterator<Item = &'t NewTask>,
-    ) -> Standings {
+    ) -> DependencyStatuses {
         let bucket = BucketId::of(queue);
         let awaited =
             BTreeSet::from_iter(tasks.flat_map(NewTask::awaited).filter(|id| id.bucket() != bucket));
-        let mut standings = Standings::new();
+        let mut standings = DependencyStatuses::new();
         if !awaited.is_empty() {
-            for outcome in self.propose(vec![Command::Link(LinkStep::Link(bucket, Vec::from_iter(awaited)))])
+            for outcome in self
+                .propose(vec![Command::Link(DependencyLinkCommand::Link(bucket, Vec::from_iter(awaited)))])
             {
-                if let Outcome::Linked(LinkAnswer::Standings(some)) = outcome {
+                if let CommandOutcome::Linked(DependencyLinkResult::Standings(some)) = outcome {
                     standings.extend(some);
                 }
             }
@@ -91,7 +101,7 @@ impl Cluster<'_> {
     pub(super) fn link_step(&mut self, queue: &QueueName) -> Option<Command> {
         match LinkStepKind::draw(self.case) {
             LinkStepKind::Link => {
-                Some(Command::Link(LinkStep::Link(BucketId::of(queue), self.list(Self::id))))
+                Some(Command::Link(DependencyLinkCommand::Link(BucketId::of(queue), self.list(Self::id))))
             }
             LinkStepKind::Notify => self.notify(queue),
             LinkStepKind::Forget => self.forget_notices(),
@@ -101,22 +111,22 @@ impl Cluster<'_> {
     fn notify(&mut self, queue: &QueueName) -> Option<Command> {
         let replica = self.replica_of(queue);
         let notices = replica.machine.notices(&replica.store, &BucketSet::NONE, 100).expect("reads");
-        (!notices.is_empty()).then_some(Command::Link(LinkStep::Notify(notices)))
+        (!notices.is_empty()).then_some(Command::Link(DependencyLinkCommand::Notify(notices)))
     }
 
     fn forget_notices(&mut self) -> Option<Command> {
         let handled = std::mem::take(&mut self.seen.handled_notices);
-        (!handled.is_empty()).then_some(Command::Link(LinkStep::Forget(handled)))
+        (!handled.is_empty()).then_some(Command::Link(DependencyLinkCommand::Forget(handled)))
     }
 
     pub(super) fn any_offer(&mut self, queue: QueueName) -> Option<Command> {
         match SourceKind::draw(self.case) {
             SourceKind::Bucket => self.offer_outgoing(&queue),
             SourceKind::Outbox => {
-                let mut rows =
-                    self.list(|this| (RowId { number: this.next_number(), tag: 0 }, this.follow_up().task));
+                let mut rows = self
+                    .list(|this| (SourceRowId { number: this.next_number(), tag: 0 }, this.follow_up().task));
                 rows.retain(|(_, task)| task.check_for_hand_over().is_ok());
-                self.offer(Source::Outbox(1), queue, rows)
+                self.offer(HandOverSource::Outbox(1), queue, rows)
             }
         }
     }
@@ -130,23 +140,28 @@ impl Cluster<'_> {
         let rows = self.outgoing(from);
         let to = self.any_of(rows.iter().collect())?.queue.clone();
         let rows = rows.into_iter().filter(|row| row.queue == to).map(|row| (row.id, row.task)).collect();
-        self.offer(Source::Bucket(BucketId::of(from)), to, rows)
+        self.offer(HandOverSource::Bucket(BucketId::of(from)), to, rows)
     }
 
-    fn offer(&mut self, source: Source, queue: QueueName, rows: Vec<(RowId, NewTask)>) -> Option<Command> {
+    fn offer(
+        &mut self,
+        source: HandOverSource,
+        queue: QueueName,
+        rows: Vec<(SourceRowId, NewTask)>,
+    ) -> Option<Command> {
         for id in rows.iter().filter_map(|(_, task)| task.batch()) {
             if self.batch(id).is_some_and(|batch| batch.finished.is_none()) {
                 self.join_batch(id, &queue)?;
             }
         }
         let version = self.receipt(source, BucketId::of(&queue)).version;
-        Some(Command::Offer(Box::new(Offer { source, version, queue, rows })))
+        Some(Command::Offer(Box::new(HandOverOffer { source, version, queue, rows })))
     }
 
     pub(super) fn forget_outgoing(&mut self, from: &QueueName) -> Option<Command> {
         let bucket = BucketId::of(from);
         let mut taken =
-            Vec::from_iter(buckets().flat_map(|to| self.receipt(Source::Bucket(bucket), to).rows));
+            Vec::from_iter(buckets().flat_map(|to| self.receipt(HandOverSource::Bucket(bucket), to).rows));
         let waiting = self.outgoing(from);
         taken.retain(|id| waiting.iter().any(|row| row.id == *id));
         (!taken.is_empty()).then_some(Command::ForgetOutgoing(bucket, taken))
@@ -157,8 +172,10 @@ impl Cluster<'_> {
         crate::outgoing(store, BucketId::of(from), &BTreeSet::new(), None, self.now()).expect("reads")
     }
 
-    fn receipt(&self, source: Source, to: BucketId) -> Receipt {
-        Receipt::load(&self.replica(to).store, &key::receipt(to, source)).expect("reads").unwrap_or_default()
+    fn receipt(&self, source: HandOverSource, to: BucketId) -> HandOverReceipt {
+        HandOverReceipt::load(&self.replica(to).store, &key::receipt(to, source))
+            .expect("reads")
+            .unwrap_or_default()
     }
 
     pub(super) fn batch(&self, id: TaskId) -> Option<Batch> {
@@ -168,9 +185,9 @@ impl Cluster<'_> {
     /// Lets a queue join a batch. Returns `None` if that fails.
     pub(super) fn join_batch(&mut self, id: TaskId, queue: &QueueName) -> Option<()> {
         if !self.batch(id)?.queues.contains(queue) {
-            for step in [BatchStep::OpenPart(BucketId::of(queue)), BatchStep::Join(queue.clone())] {
+            for step in [BatchCommand::OpenPart(BucketId::of(queue)), BatchCommand::Join(queue.clone())] {
                 self.propose(vec![Command::Batch(id, step)])
-                    .contains(&Outcome::Changed(Ok(())))
+                    .contains(&CommandOutcome::Changed(Ok(())))
                     .then_some(())?;
             }
         }
@@ -180,9 +197,9 @@ impl Cluster<'_> {
     pub(super) fn batch_step(&mut self, queue: &QueueName) -> Option<Command> {
         let id = self.batch_id();
         match BatchStepKind::draw(self.case) {
-            BatchStepKind::Close => Some(Command::Batch(id, BatchStep::Close)),
-            BatchStepKind::Cancel => Some(Command::Batch(id, BatchStep::Cancel)),
-            BatchStepKind::Retry => Some(Command::Batch(id, BatchStep::Retry)),
+            BatchStepKind::Close => Some(Command::Batch(id, BatchCommand::Close)),
+            BatchStepKind::Cancel => Some(Command::Batch(id, BatchCommand::Cancel)),
+            BatchStepKind::Retry => Some(Command::Batch(id, BatchCommand::Retry)),
             BatchStepKind::OpenPart | BatchStepKind::Join => self.join_batch(id, queue).and(None),
             BatchStepKind::Sweep
             | BatchStepKind::Seal
@@ -205,7 +222,7 @@ impl Cluster<'_> {
         let last =
             self.replica_of(&queue).machine.config(&queue).and_then(|mut config| config.requeues.pop());
         let step = match (RequeueStepKind::draw(self.case), last) {
-            (RequeueStepKind::Start, _) | (_, None) => RequeueStep::Start(RequeueOrder {
+            (RequeueStepKind::Start, _) | (_, None) => RequeueCommand::Start(RequeueRequest {
                 to: Some(self.case.pick(&*QUEUES)).filter(|to| *to != queue),
                 per_second: self.maybe(4, Self::count).map(u64::from),
                 user: self.maybe(4, Self::name),
@@ -217,7 +234,7 @@ impl Cluster<'_> {
                 let tasks = waiting.filter_map(|task| {
                     Some((task.id, requeue.order.to.clone().or_else(|| labels::origin(&task.metadata))?))
                 });
-                RequeueStep::Send {
+                RequeueCommand::Send {
                     id: requeue.id,
                     tasks: tasks.filter(|(_, to)| QUEUES.contains(to)).take(limit).collect(),
                 }
@@ -229,7 +246,7 @@ impl Cluster<'_> {
                     RequeueStateKind::Failed => RequeueState::Failed(self.text()),
                     RequeueStateKind::Running => return None,
                 };
-                RequeueStep::End { id: requeue.id, state }
+                RequeueCommand::End { id: requeue.id, state }
             }
         };
         Some(Command::Requeue(queue, step))
@@ -253,9 +270,9 @@ impl Cluster<'_> {
     /// Adds a shard that refuses all buckets. So we need no router, and can send each command to both shards.
     fn add_shard(&mut self) {
         self.shards.push(Shard::new(self.now(), Millis(5_000)));
-        let attempt = Attempt { number: self.next_number(), count: 1 };
-        self.propose_step(1, attempt, Step::Prepare(buckets().collect(), 1));
-        self.propose_step(1, attempt, Step::Settle(BucketSet::NONE));
+        let attempt = MoveAttempt { number: self.next_number(), count: 1 };
+        self.propose_step(1, attempt, MoveOperation::Prepare(buckets().collect(), 1));
+        self.propose_step(1, attempt, MoveOperation::Settle(BucketSet::NONE));
     }
 
     pub(super) fn take_move_step(&mut self) {
@@ -263,15 +280,15 @@ impl Cluster<'_> {
         let target = 1 - source;
         let [sending, receiving] =
             [source, target].map(|shard| self.shards[shard].leader.machine.move_state().clone());
-        let attempt = Attempt { number, count: sending.attempt.count };
+        let attempt = MoveAttempt { number, count: sending.attempt.count };
         let limit = self.case.pick(&[1_000, 20, 3]);
-        let start = Step::Start(bucket.into());
+        let start = MoveOperation::Start(bucket.into());
 
         // A move is disturbed by a new leader, a slow target, or a rescue.
         match (MoveStepKind::draw(self.case), &sending.phase) {
             (MoveStepKind::Start, _) => return self.propose_step(source, attempt, start),
-            (MoveStepKind::Thaw, &Phase::Frozen(round, _)) => {
-                return self.propose_step(source, attempt, Step::Thaw(round));
+            (MoveStepKind::Thaw, &MovePhase::Frozen(round, _)) => {
+                return self.propose_step(source, attempt, MoveOperation::Thaw(round));
             }
             (MoveStepKind::Halt | MoveStepKind::Settle, _) => return self.halt_move(bucket),
             (MoveStepKind::Prepare | MoveStepKind::Rows | MoveStepKind::Freeze | MoveStepKind::Thaw, _)
@@ -280,30 +297,30 @@ impl Cluster<'_> {
 
         match (sending.phase, receiving.phase) {
             _ if sending.attempt != attempt => self.propose_step(source, attempt, start),
-            (Phase::Done, _) => self.bucket_move = None,
-            (Phase::Released(frozen), Phase::Receiving(..)) => {
-                self.propose_step(target, attempt, Step::Adopt(frozen))
+            (MovePhase::Done, _) => self.bucket_move = None,
+            (MovePhase::Released(frozen), MovePhase::Receiving(..)) => {
+                self.propose_step(target, attempt, MoveOperation::Adopt(frozen))
             }
-            (Phase::Released(_) | Phase::Deleting(_), _) => {
-                self.propose_step(source, attempt, Step::Delete(limit))
+            (MovePhase::Released(_) | MovePhase::Deleting(_), _) => {
+                self.propose_step(source, attempt, MoveOperation::Delete(limit))
             }
-            (phase, Phase::Receiving(chunks, _)) if receiving.attempt == attempt => {
+            (phase, MovePhase::Receiving(chunks, _)) if receiving.attempt == attempt => {
                 let replica = &mut self.shards[source].leader;
                 let chunk =
                     replica.machine.next_chunk(&replica.store, attempt, chunks, limit).expect("reads");
                 let Some(chunk) = chunk else { return self.propose_step(source, attempt, start) };
-                self.propose_step(target, attempt, Step::Rows(chunks, chunk.rows));
+                self.propose_step(target, attempt, MoveOperation::Rows(chunks, chunk.rows));
                 match phase {
-                    Phase::Sending(round) if chunk.is_complete => {
-                        self.propose_step(source, attempt, Step::Freeze(round))
+                    MovePhase::Sending(round) if chunk.is_complete => {
+                        self.propose_step(source, attempt, MoveOperation::Freeze(round))
                     }
-                    Phase::Frozen(round, _) if chunk.is_complete => {
-                        self.propose_step(source, attempt, Step::Release(round))
+                    MovePhase::Frozen(round, _) if chunk.is_complete => {
+                        self.propose_step(source, attempt, MoveOperation::Release(round))
                     }
                     _ => {}
                 }
             }
-            _ => self.propose_step(target, attempt, Step::Prepare(bucket.into(), limit)),
+            _ => self.propose_step(target, attempt, MoveOperation::Prepare(bucket.into(), limit)),
         }
     }
 
@@ -311,22 +328,22 @@ impl Cluster<'_> {
     fn halt_move(&mut self, moving: BucketId) {
         self.bucket_move = None;
 
-        // A rescue leaves the other copy on disk until the bucket returns, and `Machine::check` rejects such rows.
-        let attempt = Attempt { number: self.next_number(), count: 1 };
-        self.propose_step(1 - self.owner(moving), attempt, Step::Prepare(moving.into(), u32::MAX));
+        // A rescue leaves the other copy on disk until the bucket returns, and `TaskMachine::check` rejects such rows.
+        let attempt = MoveAttempt { number: self.next_number(), count: 1 };
+        self.propose_step(1 - self.owner(moving), attempt, MoveOperation::Prepare(moving.into(), u32::MAX));
 
-        let attempt = Attempt { number: self.next_number(), count: 0 };
+        let attempt = MoveAttempt { number: self.next_number(), count: 0 };
         for shard in 0..self.shards.len() {
             let own = buckets().filter(|bucket| self.owner(*bucket) == shard).collect();
-            self.propose_step(shard, attempt, Step::Halt);
-            self.propose_step(shard, attempt, Step::Settle(own));
+            self.propose_step(shard, attempt, MoveOperation::Halt);
+            self.propose_step(shard, attempt, MoveOperation::Settle(own));
         }
     }
 
-    fn propose_step(&mut self, shard: usize, attempt: Attempt, step: Step) {
+    fn propose_step(&mut self, shard: usize, attempt: MoveAttempt, step: MoveOperation) {
         let name = (MoveStepKind::ALL.name_of)(&step);
         let before = self.shards[shard].leader.machine.move_state().clone();
-        let commands = vec![Command::Move(Box::new(MoveStep { attempt, step }))];
+        let commands = vec![Command::Move(Box::new(MoveCommand { attempt, step }))];
         self.submit(Proposal { shard: Some(shard), commands });
         if *self.shards[shard].leader.machine.move_state() != before {
             self.case.reach(name);

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_types::{TaskId, TaskState};
 
 use super::cluster::{Cluster, buckets};
-use crate::codec::Stored as _;
-use crate::command::{Command, OnFailure};
+use crate::codec::StoredValue as _;
+use crate::command::{Command, OnDependencyFailure};
 use crate::workflow::dependencies::{blockers_of, final_end, is_awaited};
 
 use crate::rows::key;
@@ -86,7 +86,7 @@ impl Cluster<'_> {
         assert_eq!(old.info.after, new.info.after, "an open task has changed its dependencies");
         assert!(!old.is_moving || new.is_moving, "a task stays although its copy may exist");
 
-        if old.info.on_failure != OnFailure::Run {
+        if old.info.on_failure != OnDependencyFailure::Run {
             for gone in old.blockers.iter().filter(|id| !new.blockers.contains(id)) {
                 let has_succeeded = self.seen.acked.contains(&task_of(*gone));
                 assert!(has_succeeded, "a task no longer waits for a dependency that has not succeeded");

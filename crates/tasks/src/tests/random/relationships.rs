@@ -10,8 +10,8 @@ use z4_types::{TaskId, TaskState, labels};
 
 use super::cluster::Cluster;
 use super::promises::{StoredTask, Tasks};
-use crate::command::{Command, NewTask, OnFailure, Which};
-use crate::outcome::Outcome;
+use crate::command::{Command, NewTask, OnDependencyFailure, TaskRef};
+use crate::outcome::CommandOutcome;
 
 /// What the test remembers about tasks, however long ago the cluster forgot them.
 #[derive(Default)]
@@ -24,7 +24,12 @@ pub(super) struct TaskHistory {
 }
 
 impl Cluster<'_> {
-    pub(super) fn check_relationships(&mut self, before: &Tasks, commands: &[Command], outcomes: &[Outcome]) {
+    pub(super) fn check_relationships(
+        &mut self,
+        before: &Tasks,
+        commands: &[Command],
+        outcomes: &[CommandOutcome],
+    ) {
         self.record_imports(commands, outcomes);
         self.check_batches();
         self.check_keys(before, commands);
@@ -53,9 +58,9 @@ impl Cluster<'_> {
             && !history.imported_as_done.contains(&id)
     }
 
-    fn record_imports(&mut self, commands: &[Command], outcomes: &[Outcome]) {
+    fn record_imports(&mut self, commands: &[Command], outcomes: &[CommandOutcome]) {
         for pair in commands.iter().zip(outcomes) {
-            let (Command::Import(import), Outcome::Created(results)) = pair else { continue };
+            let (Command::Import(import), CommandOutcome::Created(results)) = pair else { continue };
             for ((_, past), result) in import.tasks.iter().zip(results) {
                 let Ok(made) = result else { continue };
                 self.seen.history.keys.remove(&made.id);
@@ -89,13 +94,13 @@ impl Cluster<'_> {
         }
     }
 
-    fn check_answer(&self, command: &Command, outcome: &Outcome) {
+    fn check_answer(&self, command: &Command, outcome: &CommandOutcome) {
         match (command, outcome) {
             // The answer to a repeated request id is about an earlier push.
             (
                 Command::Create { tasks, request: None, .. }
                 | Command::CreateLinked { tasks, request: None, .. },
-                Outcome::Created(results),
+                CommandOutcome::Created(results),
             ) => {
                 for (push, result) in tasks.iter().zip(results).filter(|(push, _)| push.request.is_none()) {
                     let Some(task) = result.as_ref().ok().and_then(|made| self.unfinished_task(made.id))
@@ -113,7 +118,7 @@ impl Cluster<'_> {
                     self.check_dependencies(push, task);
                 }
             }
-            (Command::Import(import), Outcome::Created(results)) => {
+            (Command::Import(import), CommandOutcome::Created(results)) => {
                 for ((line, _), result) in import.tasks.iter().zip(results) {
                     let made = result.as_ref().ok().filter(|made| !made.existed);
                     let is_unique = |id| results.iter().flatten().filter(|other| other.id == id).count() == 1;
@@ -132,9 +137,9 @@ impl Cluster<'_> {
                     self.check_dependencies(line, task);
                 }
             }
-            (Command::CancelIf(targets), Outcome::Cancelled(results)) => {
+            (Command::CancelIf(targets), CommandOutcome::Cancelled(results)) => {
                 for (target, result) in targets.iter().zip(results) {
-                    let (Which::Key { queue, key }, Ok(())) = (&target.which, result) else { continue };
+                    let (TaskRef::Key { queue, key }, Ok(())) = (&target.which, result) else { continue };
                     let has_key =
                         |task: &StoredTask| task.info.queue == *queue && task.info.key.as_ref() == Some(key);
                     assert!(!self.unfinished().any(has_key), "a cancel by key has left a task with that key");
@@ -148,14 +153,15 @@ impl Cluster<'_> {
     fn check_dependencies(&self, push: &NewTask, task: &StoredTask) {
         for dependency in &push.after {
             assert!(task.info.after.contains(dependency), "a merge has dropped a dependency");
-            let must_wait = push.on_failure != OnFailure::Run && self.has_never_succeeded(*dependency);
+            let must_wait =
+                push.on_failure != OnDependencyFailure::Run && self.has_never_succeeded(*dependency);
             assert!(!must_wait || task.blockers.contains(dependency), "an unknown outcome counts as success");
         }
 
         let has_only_own =
             task.blockers.iter().all(|id| push.after.iter().any(|own| crate::task_of(*own) == *id));
         assert!(
-            has_only_own || task.info.on_failure == OnFailure::Run,
+            has_only_own || task.info.on_failure == OnDependencyFailure::Run,
             "a foreign dependency can cancel a push"
         );
     }
@@ -185,9 +191,9 @@ impl Cluster<'_> {
             let relies = |other: &StoredTask| {
                 other.blockers.contains(id)
                     && match other.info.on_failure {
-                        OnFailure::Wait => true,
-                        OnFailure::Cancel => has_never_died,
-                        OnFailure::Run => false,
+                        OnDependencyFailure::Wait => true,
+                        OnDependencyFailure::Cancel => has_never_died,
+                        OnDependencyFailure::Run => false,
                     }
             };
             let has_dependents = old.has_dependents && before.values().any(relies);
@@ -203,7 +209,7 @@ impl Cluster<'_> {
         if !matches!(command, Command::Advance { .. }) {
             return;
         }
-        for reader in self.unfinished().filter(|task| task.info.on_failure == OnFailure::Wait) {
+        for reader in self.unfinished().filter(|task| task.info.on_failure == OnDependencyFailure::Wait) {
             let with_result = reader
                 .info
                 .after

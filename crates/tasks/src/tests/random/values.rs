@@ -10,8 +10,11 @@ use z4_types::{BucketId, DurationMs, Millis, Priority, QueueName, RequestId, Tas
 
 use super::cluster::Cluster;
 use super::kinds::{self, DueKind, WhichKind};
-use crate::command::{Due, FollowUp, Key, NewTask, OnConflict, OnFailure, Retry, Target, Which};
-use crate::{Breaker, Rate, Retention, Schedule, Settings, TaskInfo, TaskLine};
+use crate::command::{
+    DueTime, FollowUp, NewTask, OnDependencyFailure, OnKeyConflict, RetryPolicy, TargetTask, TaskRef,
+    UniqueKey,
+};
+use crate::{BreakerSettings, ExportedTask, QueueSettings, RateLimit, Retention, Schedule, TaskInfo};
 
 /// Three queues. The last shares its bucket with the first.
 pub(super) static QUEUES: LazyLock<[QueueName; 3]> = LazyLock::new(|| {
@@ -97,11 +100,11 @@ impl Cluster<'_> {
         (self.now() + distance).min(Millis::MAX_NAMEABLE)
     }
 
-    pub(super) fn due(&mut self) -> Due {
+    pub(super) fn due(&mut self) -> DueTime {
         match DueKind::draw(self.case) {
-            DueKind::Now => Due::Now,
-            DueKind::At => Due::At(self.date()),
-            DueKind::After => Due::After(self.duration()),
+            DueKind::Now => DueTime::Now,
+            DueKind::At => DueTime::At(self.date()),
+            DueKind::After => DueTime::After(self.duration()),
         }
     }
 
@@ -148,16 +151,16 @@ impl Cluster<'_> {
         self.any_of(self.seen.batches.clone()).unwrap_or_else(|| self.id())
     }
 
-    pub(super) fn target_where(&mut self, suitable: impl Fn(&TaskInfo) -> bool) -> Target {
+    pub(super) fn target_where(&mut self, suitable: impl Fn(&TaskInfo) -> bool) -> TargetTask {
         let id = self.id_where(suitable);
         let which = match WhichKind::draw(self.case) {
-            WhichKind::Id => Which::Id(id),
-            WhichKind::Key => Which::Key { queue: self.queue(), key: self.name() },
+            WhichKind::Id => TaskRef::Id(id),
+            WhichKind::Key => TaskRef::Key { queue: self.queue(), key: self.name() },
         };
-        Target { which, etag: self.etag(self.task(id).map_or(0, |task| task.revision)) }
+        TargetTask { which, etag: self.etag(self.task(id).map_or(0, |task| task.revision)) }
     }
 
-    pub(super) fn target(&mut self) -> Target {
+    pub(super) fn target(&mut self) -> TargetTask {
         self.target_where(|task| !task.state.is_finished())
     }
 
@@ -203,34 +206,38 @@ impl Cluster<'_> {
             request: self.request(),
             group: self.maybe(2, Self::name),
             key: self.maybe(2, Self::key).map(Box::new),
-            on_failure: if after.is_empty() { OnFailure::default() } else { kinds::on_failure(self.case) },
+            on_failure: if after.is_empty() {
+                OnDependencyFailure::default()
+            } else {
+                kinds::on_failure(self.case)
+            },
             after,
         }
     }
 
-    fn key(&mut self) -> Key {
+    fn key(&mut self) -> UniqueKey {
         let on_conflict = kinds::on_conflict(self.case);
-        Key {
+        UniqueKey {
             name: self.name(),
             on_conflict,
             window: self.maybe(3, Self::duration).unwrap_or_default(),
-            max_wait: self.maybe(3, Self::duration).filter(|_| on_conflict == OnConflict::Debounce),
+            max_wait: self.maybe(3, Self::duration).filter(|_| on_conflict == OnKeyConflict::Debounce),
         }
     }
 
     pub(super) fn follow_up(&mut self) -> FollowUp {
         let mut task = self.new_task();
         task.after.clear();
-        task.on_failure = OnFailure::default();
+        task.on_failure = OnDependencyFailure::default();
         FollowUp { queue: self.queue(), task }
     }
 
     /// Returns a line that somebody has written by hand. An import admits far more than an export writes.
-    pub(super) fn task_line(&mut self) -> TaskLine {
+    pub(super) fn task_line(&mut self) -> ExportedTask {
         let task = self.new_task();
         let date = |this: &mut Self| this.date().rfc3339_with_millis();
         let base64 = |this: &mut Self| BASE64_STANDARD.encode(this.bytes());
-        TaskLine {
+        ExportedTask {
             id: self.id_where(|task| task.state.is_finished()).to_string(),
             queue: self.queue().to_string(),
             state: self.case.pick(&TaskState::ALL).name().into(),
@@ -247,8 +254,8 @@ impl Cluster<'_> {
             key: task.key.map(|key| key.name),
             after: task.after.iter().map(TaskId::to_string).collect(),
             all_after: Vec::new(),
-            runs_after_failure: task.on_failure == OnFailure::Run,
-            waits_for_retry: task.on_failure == OnFailure::Wait,
+            runs_after_failure: task.on_failure == OnDependencyFailure::Run,
+            waits_for_retry: task.on_failure == OnDependencyFailure::Wait,
             max_attempts: task.max_attempts,
             retry: task.retry,
             time_limit_ms: task.time_limit,
@@ -261,9 +268,9 @@ impl Cluster<'_> {
         }
     }
 
-    fn retry(&mut self) -> Retry {
+    fn retry(&mut self) -> RetryPolicy {
         let initial = self.duration();
-        Retry {
+        RetryPolicy {
             initial,
             cap: self.duration().max(initial),
             multiplier_percent: self.case.pick(&[100, 200, 10_000]),
@@ -271,16 +278,16 @@ impl Cluster<'_> {
         }
     }
 
-    pub(super) fn rate(&mut self) -> Rate {
-        Rate { billionths: 10_u64.pow(self.case.pick(&[9, 8, 10, 0, 15])), burst: self.count() }
+    pub(super) fn rate(&mut self) -> RateLimit {
+        RateLimit { billionths: 10_u64.pow(self.case.pick(&[9, 8, 10, 0, 15])), burst: self.count() }
     }
 
     pub(super) fn flag(&mut self) -> bool {
         self.case.pick(&[true, true, false])
     }
 
-    pub(super) fn settings(&mut self) -> Settings {
-        Settings {
+    pub(super) fn settings(&mut self) -> QueueSettings {
+        QueueSettings {
             lease_duration: self.maybe(12, Self::duration),
             retry: self.maybe(12, Self::retry),
             max_attempts: self.maybe(6, Self::count),
@@ -299,7 +306,7 @@ impl Cluster<'_> {
             group_weight: self.maybe(12, Self::count),
             group_serial: self.maybe(4, Self::flag),
             ageing: self.maybe(10, Self::duration),
-            breaker: self.maybe(10, |this| Breaker {
+            breaker: self.maybe(10, |this| BreakerSettings {
                 deliveries: this.count(),
                 failure_percent: this.case.pick(&[1, 50, 100]),
                 window: this.duration(),
@@ -321,7 +328,7 @@ impl Cluster<'_> {
 
     pub(super) fn schedule(&mut self) -> Schedule {
         let mut template = self.follow_up().task;
-        template.due = Due::Now;
+        template.due = DueTime::Now;
         template.request = None;
         template.key = None;
         Schedule {

@@ -6,10 +6,10 @@ use z4_types::{DurationMs, LeaseToken, Millis, Priority, QueueName, RequestId, T
 use super::line::Line;
 use super::{Runner, numbers, states};
 use crate::command::{
-    Command, Due, Key, NewTask, OnConflict, OnFailure, Pause, Purge, SetGroup, SetMode, SetQueue, Settlement,
-    Target, UpdateTask, Verdict, Which,
+    Command, DueTime, LeaseVerdict, NewTask, OnDependencyFailure, OnKeyConflict, PauseQueue, PurgeQueue,
+    SetGroup, SetMode, SetQueue, Settlement, TargetTask, TaskRef, UniqueKey, UpdateTask,
 };
-use crate::{Fields, GroupFields, GroupPatch, GroupSettings, Owner, Patch, Policies};
+use crate::{GroupFields, GroupPatch, GroupSettings, LeaseOwner, Policies, SettingFields, SettingsPatch};
 
 impl Runner {
     pub(super) fn id(&self, word: &str) -> TaskId {
@@ -42,21 +42,21 @@ impl Runner {
                 return Some(self.of_steps(line));
             }
             "ack" if line.values.contains_key("then") => {
-                Verdict::AckThen { result: Bytes::new(), follow_ups: self.follow_ups(line, "then") }
+                LeaseVerdict::AckThen { result: Bytes::new(), follow_ups: self.follow_ups(line, "then") }
             }
             "ack" if line.values.contains_key("result") => {
-                Verdict::AckWith { result: Bytes::copy_from_slice(line.values["result"].as_bytes()) }
+                LeaseVerdict::AckWith { result: Bytes::copy_from_slice(line.values["result"].as_bytes()) }
             }
             "extend" if line.values.contains_key("progress") => {
-                Verdict::ExtendWith { ttl, progress: line.values["progress"].into() }
+                LeaseVerdict::ExtendWith { ttl, progress: line.values["progress"].into() }
             }
-            "kill" => Verdict::NackDead { reason },
+            "kill" => LeaseVerdict::NackDead { reason },
             "update" | "run" | "redrive" | "cancelif" | "purgeif" => return self.of_tasks(line),
             "pull" => {
                 return Some(Command::Lease {
                     queue: line.queue(),
                     consumer: line.values["by"].into(),
-                    owner: Owner::NONE,
+                    owner: LeaseOwner::NONE,
                     is_managed: line.values.contains_key("managed"),
                     in_runs: line.values.contains_key("runs"),
                     max: line.number("max").unwrap_or(1) as u32,
@@ -76,20 +76,20 @@ impl Runner {
                     ..self.machine.policies().clone()
                 }));
             }
-            "ack" => Verdict::Ack,
-            "nack" => Verdict::Nack { delay, slow_group: line.number("slow").map(DurationMs), reason },
-            "release" => Verdict::Release { delay: delay.unwrap_or_default() },
-            "ackif" => Verdict::AckIfLeased,
-            "withhold" => Verdict::Withhold { span: ttl },
-            "unsent" => Verdict::Unsent,
-            "lost" => Verdict::Lost,
-            "silent" => Verdict::Silent,
-            "overdue" => Verdict::Overdue,
-            "renew" => Verdict::Renew { ttl },
-            "spare" => Verdict::Spare { ttl },
-            "alone" | "together" => Verdict::Alone { ttl, is_alone: line.verb == "alone" },
+            "ack" => LeaseVerdict::Ack,
+            "nack" => LeaseVerdict::Nack { delay, slow_group: line.number("slow").map(DurationMs), reason },
+            "release" => LeaseVerdict::Release { delay: delay.unwrap_or_default() },
+            "ackif" => LeaseVerdict::AckIfLeased,
+            "withhold" => LeaseVerdict::Withhold { span: ttl },
+            "unsent" => LeaseVerdict::Unsent,
+            "lost" => LeaseVerdict::Lost,
+            "silent" => LeaseVerdict::Silent,
+            "overdue" => LeaseVerdict::Overdue,
+            "renew" => LeaseVerdict::Renew { ttl },
+            "spare" => LeaseVerdict::Spare { ttl },
+            "alone" | "together" => LeaseVerdict::Alone { ttl, is_alone: line.verb == "alone" },
             "free" => return Some(Command::FreeKey { queue: line.queue(), key: line.about[1].into() }),
-            "extend" => Verdict::Extend { ttl },
+            "extend" => LeaseVerdict::Extend { ttl },
             verb => panic!("unknown command {verb}"),
         };
         let settlement = |word: &&str| {
@@ -101,16 +101,16 @@ impl Runner {
         Some(Command::Settle(line.about.iter().map(settlement).collect()))
     }
 
-    fn target(&self, word: &str, etag: Option<u64>) -> Target {
-        let Some((queue, key)) = word.split_once(':') else { return Target::id(self.id(word), etag) };
+    fn target(&self, word: &str, etag: Option<u64>) -> TargetTask {
+        let Some((queue, key)) = word.split_once(':') else { return TargetTask::id(self.id(word), etag) };
         let queue = QueueName::new(queue).expect("a valid queue name");
-        Target { which: Which::Key { queue, key: key.into() }, etag }
+        TargetTask { which: TaskRef::Key { queue, key: key.into() }, etag }
     }
 
     /// Returns the command for a script line that changes tasks, or `None` if the API would refuse it.
     fn of_tasks(&mut self, line: &Line<'_>) -> Option<Command> {
         let etag = line.number("etag");
-        let targets: Vec<Target> = line.about.iter().map(|word| self.target(word, etag)).collect();
+        let targets: Vec<TargetTask> = line.about.iter().map(|word| self.target(word, etag)).collect();
         Some(match line.verb {
             "run" => Command::RunNow(targets),
             "redrive" => {
@@ -121,9 +121,9 @@ impl Runner {
             "purgeif" => Command::PurgeIf(targets),
             _ => {
                 let due = match (line.number("at"), line.number("after"), line.number("now")) {
-                    (Some(at), ..) => Some(Due::At(Millis(at))),
-                    (_, Some(delay), _) => Some(Due::After(DurationMs(delay))),
-                    (.., Some(_)) => Some(Due::Now),
+                    (Some(at), ..) => Some(DueTime::At(Millis(at))),
+                    (_, Some(delay), _) => Some(DueTime::After(DurationMs(delay))),
+                    (.., Some(_)) => Some(DueTime::Now),
                     _ => None,
                 };
                 let update = UpdateTask {
@@ -146,16 +146,16 @@ impl Runner {
         let requests: Vec<&str> = line.values.get("req").map_or(Vec::new(), |list| list.split(',').collect());
         let keys: Vec<&str> = line.values.get("key").map_or(Vec::new(), |list| list.split(',').collect());
         let on_conflict = match line.values.get("conflict") {
-            None => OnConflict::Fail,
-            Some(&"keep") => OnConflict::Keep,
-            Some(&"replace") => OnConflict::Replace,
-            Some(&"debounce") => OnConflict::Debounce,
-            Some(&"coalesce") => OnConflict::Coalesce,
+            None => OnKeyConflict::Fail,
+            Some(&"keep") => OnKeyConflict::Keep,
+            Some(&"replace") => OnKeyConflict::Replace,
+            Some(&"debounce") => OnKeyConflict::Debounce,
+            Some(&"coalesce") => OnKeyConflict::Coalesce,
             Some(other) => panic!("no conflict {other}"),
         };
         let window = DurationMs(line.number("window").unwrap_or(0));
         let key = |name: &&str| {
-            Box::new(Key {
+            Box::new(UniqueKey {
                 name: (*name).to_owned(),
                 on_conflict,
                 window,
@@ -174,9 +174,9 @@ impl Runner {
         }
         let retry = line.retry();
         let due = match (line.number("at"), line.number("after")) {
-            (Some(at), None) => Due::At(Millis(at)),
-            (None, Some(delay)) => Due::After(DurationMs(delay)),
-            _ => Due::Now,
+            (Some(at), None) => DueTime::At(Millis(at)),
+            (None, Some(delay)) => DueTime::After(DurationMs(delay)),
+            _ => DueTime::Now,
         };
         let elsewhere = QueueName::new("elsewhere").expect("valid");
         let other = |number: &str| numbers::nobody(number.parse().expect("a number"), &elsewhere);
@@ -186,9 +186,9 @@ impl Runner {
             .map(|word| word.strip_prefix('x').map_or_else(|| self.id_in(word, &line.queue()), other))
             .collect();
         let on_failure = match line.values.get("onfail") {
-            None => OnFailure::Cancel,
-            Some(&"wait") => OnFailure::Wait,
-            Some(&"run") => OnFailure::Run,
+            None => OnDependencyFailure::Cancel,
+            Some(&"wait") => OnDependencyFailure::Wait,
+            Some(&"run") => OnDependencyFailure::Run,
             Some(other) => panic!("no policy {other}"),
         };
         let task = |n: u64| NewTask {
@@ -224,16 +224,17 @@ impl Runner {
         let etag = line.number("etag");
         let (command, checked) = match line.verb {
             "set" => {
-                let clear = line.values.get("clear").map_or(Fields::default(), |names| {
-                    let field = |name| Fields::named(name).unwrap_or_else(|| panic!("no field {name}"));
-                    names.split(',').map(field).fold(Fields::default(), Fields::union)
+                let clear = line.values.get("clear").map_or(SettingFields::default(), |names| {
+                    let field =
+                        |name| SettingFields::named(name).unwrap_or_else(|| panic!("no field {name}"));
+                    names.split(',').map(field).fold(SettingFields::default(), SettingFields::union)
                 });
                 let mode = match line.values.get("mode") {
                     Some(&"create") => SetMode::Create,
                     Some(&"update") => SetMode::Update,
                     _ => SetMode::Upsert,
                 };
-                let patch = Patch { set: line.settings(), clear };
+                let patch = SettingsPatch { set: line.settings(), clear };
                 let set = SetQueue { queue: line.queue(), mode, etag, patch };
                 let checked = set.check();
                 (Command::SetQueue(Box::new(set)), checked)
@@ -282,11 +283,14 @@ impl Runner {
                 let states = line.values.get("states").map_or(TaskStates::ALL, |names| states(names));
                 let before = line.values.get("before").map_or(TaskId(u128::MAX), |word| self.id(word));
                 let limit = line.number("limit").unwrap_or(1_000) as u32;
-                (Command::Purge(Purge { queue: line.queue(), states, before, limit, after: None }), Ok(()))
+                (
+                    Command::Purge(PurgeQueue { queue: line.queue(), states, before, limit, after: None }),
+                    Ok(()),
+                )
             }
             verb => {
                 let (queue, paused) = (line.queue(), verb == "pause");
-                (Command::Pause(Pause { queue, paused, note: text("note"), author: text("by") }), Ok(()))
+                (Command::Pause(PauseQueue { queue, paused, note: text("note"), author: text("by") }), Ok(()))
             }
         };
         if line.number("raw").is_none()

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::Runner;
 use super::line::Line;
 use super::numbers::number;
-use crate::{Event, EventFilter, EventKind, Events, ResumeToken, Start, events};
+use crate::{EventFilter, EventKind, EventStart, ReadEventsResult, ResumeToken, TaskEvent, events};
 
 impl Runner {
     /// Reads events page by page to their end.
@@ -18,17 +18,17 @@ impl Runner {
         let filter = EventFilter { kinds, task: line.values.get("task").map(|word| self.id(word)) };
         let limit = line.number("limit").unwrap_or(1_000) as usize;
         let mut start = match line.values.get("from") {
-            Some(&"earliest") => Start::Earliest,
-            Some(&"now") => Start::Now,
+            Some(&"earliest") => EventStart::Earliest,
+            Some(&"now") => EventStart::Now,
             _ => {
                 let bytes = self.resume.as_ref().expect("events were read before");
-                Start::At(ResumeToken::from_bytes(bytes).expect("a token survives its bytes").position)
+                EventStart::At(ResumeToken::from_bytes(bytes).expect("a token survives its bytes").position)
             }
         };
         for _ in 0..100 {
             let page = match events(&self.store, &line.queue(), start, &filter, limit).expect("reads") {
-                Events::Page(page) => page,
-                Events::Compacted { oldest } => {
+                ReadEventsResult::Page(page) => page,
+                ReadEventsResult::Compacted { oldest } => {
                     return self.say(format_args!("compacted, oldest is {}", oldest.sequence()));
                 }
                 other => return self.say(format!("{other:?}").to_lowercase()),
@@ -36,7 +36,7 @@ impl Runner {
             page.events.iter().for_each(|event| self.say(describe_event(event)));
             let token = ResumeToken { queue: line.queue(), position: page.next };
             self.resume = Some(token.to_bytes());
-            start = Start::At(page.next);
+            start = EventStart::At(page.next);
             if !page.more {
                 return self.say(format_args!("- next is {}", page.next.sequence()));
             }
@@ -46,8 +46,8 @@ impl Runner {
     }
 }
 
-fn describe_event(event: &Event) -> String {
-    let Event { sequence, at, task, kind, .. } = event;
+fn describe_event(event: &TaskEvent) -> String {
+    let TaskEvent { sequence, at, task, kind, .. } = event;
     let mut text =
         format!("{sequence} at={} task {} {}", at.0, number(task), format!("{kind:?}").to_lowercase());
     let mut add = |name, value: Option<String>| {

@@ -5,17 +5,17 @@ use z4_types::{DurationMs, Millis};
 use super::Runner;
 use super::line::Line;
 use super::numbers::number;
-use crate::command::{Output, Report};
-use crate::{ComingDue, FailureCount, Periods, coming_due, failures};
+use crate::command::{AttemptOutput, AttemptReport};
+use crate::{DueForecast, FailureCount, ForecastPeriods, coming_due, failures};
 
 impl Line<'_> {
-    pub(super) fn report(&self) -> Report {
+    pub(super) fn report(&self) -> AttemptReport {
         let [stack_trace, log] =
             ["trace", "log"].map(|key| self.values.get(key).copied().unwrap_or("").to_owned());
-        let output = Output { cause: None, stack_trace, log };
-        Report {
+        let output = AttemptOutput { cause: None, stack_trace, log };
+        AttemptReport {
             run_micros: self.number("ran").unwrap_or(0),
-            output: (output != Output::default()).then(|| output.into()),
+            output: (output != AttemptOutput::default()).then(|| output.into()),
         }
     }
 }
@@ -52,9 +52,9 @@ impl Runner {
     pub(super) fn forecast(&mut self, line: &Line<'_>) {
         let [from, period, count] =
             ["from", "period", "count"].map(|key| line.number(key).expect("is given"));
-        let periods = Periods::new(Millis(from), DurationMs(period), count as u32);
+        let periods = ForecastPeriods::new(Millis(from), DurationMs(period), count as u32);
         match coming_due(&self.store, &line.queue(), periods, Millis(self.clock)).expect("reads") {
-            Some(ComingDue { due, periods, later, .. }) => {
+            Some(DueForecast { due, periods, later, .. }) => {
                 self.say(format_args!("due={due} {periods:?} later={later}"))
             }
             None => self.say("no such queue"),

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use z4_types::{DurationMs, Priority, QueueName};
 
-use crate::command::Retry;
-use crate::{Breaker, Rate, Retention, Settings};
+use crate::command::RetryPolicy;
+use crate::{BreakerSettings, QueueSettings, RateLimit, Retention};
 
 /// A line of a test script: the command, its arguments, and its options (`key=value`).
 pub(super) struct Line<'l> {
@@ -43,8 +43,8 @@ impl<'l> Line<'l> {
         Some(value.split(':').map(|part| part.parse().expect("a number")).collect())
     }
 
-    pub(super) fn retry(&self) -> Option<Retry> {
-        self.numbers("retry").map(|parts| Retry {
+    pub(super) fn retry(&self) -> Option<RetryPolicy> {
+        self.numbers("retry").map(|parts| RetryPolicy {
             initial: DurationMs(parts[0]),
             cap: DurationMs(parts[1]),
             multiplier_percent: parts[2] as u32,
@@ -58,13 +58,14 @@ impl<'l> Line<'l> {
         Some(pairs.split(',').map(|text| pair(text).expect("key:value")).collect())
     }
 
-    pub(super) fn settings(&self) -> Settings {
+    pub(super) fn settings(&self) -> QueueSettings {
         let span = |key| self.number(key).map(DurationMs);
         let small = |key| self.number(key).map(|number| number as u32);
         let rate = |key| {
-            self.numbers(key).map(|parts| Rate { billionths: parts[0] * 1_000_000, burst: parts[1] as u32 })
+            self.numbers(key)
+                .map(|parts| RateLimit { billionths: parts[0] * 1_000_000, burst: parts[1] as u32 })
         };
-        Settings {
+        QueueSettings {
             lease_duration: span("lease"),
             retry: self.retry(),
             max_attempts: small("max"),
@@ -88,7 +89,7 @@ impl<'l> Line<'l> {
             time_limit: span("timelimit"),
             dead_retention: span("keepdead"),
             dead_letter_queue: self.values.get("dlq").map(|name| QueueName::new(name).expect("valid")),
-            breaker: self.numbers("breaker").map(|parts| Breaker {
+            breaker: self.numbers("breaker").map(|parts| BreakerSettings {
                 deliveries: parts[0] as u32,
                 failure_percent: parts[1] as u8,
                 window: DurationMs(parts[2]),
@@ -96,7 +97,7 @@ impl<'l> Line<'l> {
             }),
             events: self.number("events"),
             retroactive: self.number("retroactive").map(|is_on| is_on == 1),
-            ..Settings::default()
+            ..QueueSettings::default()
         }
     }
 

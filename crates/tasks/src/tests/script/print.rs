@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use super::Runner;
 use super::line::Line;
 use super::numbers::number;
-use crate::command::{Command, OnFailure, Target, Which};
-use crate::outcome::{Made, Outcome, Refusal, Settled, Updated};
+use crate::command::{Command, OnDependencyFailure, TargetTask, TaskRef};
+use crate::outcome::{CommandOutcome, CommandRefusal, CreatedTask, SettleResult, UpdatedTask};
 use crate::{LeaseInfo, TaskInfo, hydrate};
 
 impl Runner {
@@ -37,20 +37,20 @@ impl Runner {
         self.say(text);
     }
 
-    fn updated(&mut self, target: &Target, result: &Result<Updated, Refusal>) {
+    fn updated(&mut self, target: &TargetTask, result: &Result<UpdatedTask, CommandRefusal>) {
         let text = match result {
-            Ok(Updated { etag, next_try, .. }) => format!("etag={etag} due at {}", next_try.0),
+            Ok(UpdatedTask { etag, next_try, .. }) => format!("etag={etag} due at {}", next_try.0),
             Err(refusal) => refused(refusal),
         };
         self.say(format_args!("task {} {text}", name(target)));
     }
 
-    pub(super) fn print(&mut self, command: &Command, outcome: &Outcome) {
+    pub(super) fn print(&mut self, command: &Command, outcome: &CommandOutcome) {
         if self.print_schedule(outcome) {
             return;
         }
         match outcome {
-            Outcome::Created(results) => {
+            CommandOutcome::Created(results) => {
                 let mut text = String::from("created");
                 if let Some(Err(refusal)) = results.first()
                     && results.iter().all(|result| result.as_ref() == Err(refusal))
@@ -58,7 +58,7 @@ impl Runner {
                     return self.say(refused(refusal));
                 }
                 for made in results {
-                    let Made { id, existed } = match made {
+                    let CreatedTask { id, existed } = match made {
                         Ok(made) => made,
                         Err(refusal) => {
                             write!(text, " ({})", refused(refusal)).expect("to a string");
@@ -70,7 +70,7 @@ impl Runner {
                 }
                 self.say(text);
             }
-            Outcome::Leased(leased) => {
+            CommandOutcome::Leased(leased) => {
                 let Command::Lease { consumer, .. } = command else { panic!("an answer to a lease") };
                 if leased.picks.is_empty() {
                     self.say(format_args!("{consumer} <- nothing due"));
@@ -100,25 +100,25 @@ impl Runner {
                     ));
                 }
             }
-            Outcome::Settled(results) => {
+            CommandOutcome::Settled(results) => {
                 let Command::Settle(settlements) = command else { panic!("an answer to a settle") };
                 for (settlement, result) in settlements.iter().zip(results) {
                     let task = number(settlement.id);
                     let text = match result {
-                        Ok(Settled::Acked) => "acked".into(),
-                        Ok(Settled::Retried(at)) => format!("due again at {}", at.0),
-                        Ok(Settled::Released(at)) => format!("released, due again at {}", at.0),
-                        Ok(Settled::Dead) => "dead".into(),
-                        Ok(Settled::Extended(until)) => format!("leased until {}", until.0),
+                        Ok(SettleResult::Acked) => "acked".into(),
+                        Ok(SettleResult::Retried(at)) => format!("due again at {}", at.0),
+                        Ok(SettleResult::Released(at)) => format!("released, due again at {}", at.0),
+                        Ok(SettleResult::Dead) => "dead".into(),
+                        Ok(SettleResult::Extended(until)) => format!("leased until {}", until.0),
                         Err(refusal) => refused(refusal),
                     };
                     self.say(format_args!("task {task} {text}"));
                 }
             }
-            Outcome::Cancelled(results) if matches!(command, Command::SendBack(_)) => {
+            CommandOutcome::Cancelled(results) if matches!(command, Command::SendBack(_)) => {
                 self.say(results[0].as_ref().map_or_else(refused, |()| "sent back".into()));
             }
-            Outcome::Cancelled(results) => {
+            CommandOutcome::Cancelled(results) => {
                 let names: Vec<String> = match command {
                     Command::Cancel(ids) => ids.iter().map(|id| number(id).to_string()).collect(),
                     Command::CancelIf(targets) | Command::PurgeIf(targets) => {
@@ -131,37 +131,39 @@ impl Runner {
                     self.say(format_args!("task {name} {text}"));
                 }
             }
-            Outcome::Advanced { more, dead } => {
+            CommandOutcome::Advanced { more, dead } => {
                 self.say(if *more { "advanced, more to do" } else { "advanced" });
                 if *dead > 0 {
                     self.say(format_args!("dead with it: {dead}"));
                 }
             }
-            Outcome::QueueSet(result) => self.say(match result {
+            CommandOutcome::QueueSet(result) => self.say(match result {
                 Ok(set) => {
                     format!("{} etag={}", if set.created { "queue created" } else { "queue set" }, set.etag)
                 }
                 Err(refusal) => refused(refusal),
             }),
-            Outcome::QueueDeleted(result) => {
+            CommandOutcome::QueueDeleted(result) => {
                 self.say(result.as_ref().map_or_else(refused, |()| "queue deleted".into()));
             }
-            Outcome::PoliciesSet(version) => self.say(format_args!("policies of version {version}")),
-            Outcome::KeyFreed(result) => self.say(result.as_ref().map_or_else(refused, |()| "freed".into())),
-            Outcome::QueuePaused(result) => {
+            CommandOutcome::PoliciesSet(version) => self.say(format_args!("policies of version {version}")),
+            CommandOutcome::KeyFreed(result) => {
+                self.say(result.as_ref().map_or_else(refused, |()| "freed".into()))
+            }
+            CommandOutcome::QueuePaused(result) => {
                 let Command::Pause(pause) = command else { panic!("an answer to a pause") };
                 let done = if pause.paused { "paused" } else { "resumed" };
                 self.say(result.as_ref().map_or_else(refused, |()| done.into()));
             }
-            Outcome::Updated(result) => {
+            CommandOutcome::Updated(result) => {
                 let Command::UpdateTask(update) = command else { panic!("an answer to an update") };
                 self.updated(&update.target, result);
             }
-            Outcome::MadeDue(results) => {
+            CommandOutcome::MadeDue(results) => {
                 let Command::RunNow(targets) = command else { panic!("an answer to a run now") };
                 targets.iter().zip(results).for_each(|(target, result)| self.updated(target, result));
             }
-            Outcome::Redriven(results) => {
+            CommandOutcome::Redriven(results) => {
                 let Command::Redrive(targets) = command else { panic!("an answer to a redrive") };
                 for ((target, _), result) in targets.iter().zip(results) {
                     let text =
@@ -169,7 +171,7 @@ impl Runner {
                     self.say(format_args!("task {} {text}", name(target)));
                 }
             }
-            Outcome::GroupSet(result) => self.say(match result {
+            CommandOutcome::GroupSet(result) => self.say(match result {
                 Ok(set) => format!(
                     "group set: weight={:?} serial={:?} conc={:?} rate={:?}",
                     set.weight,
@@ -179,73 +181,80 @@ impl Runner {
                 ),
                 Err(refusal) => refused(refusal),
             }),
-            Outcome::ScheduleSet(_)
-            | Outcome::ScheduleDeleted(_)
-            | Outcome::SchedulePaused(_)
-            | Outcome::ScheduleRun(_)
-            | Outcome::SlotFired(_) => unreachable!("printed above"),
-            Outcome::BatchOpened(Ok(id)) => self.say(format_args!("opened batch {}", number(id))),
-            Outcome::Changed(Ok(())) => self.say("ok"),
-            Outcome::Requeued(Ok(requeue)) => self.say(format!(
+            CommandOutcome::ScheduleSet(_)
+            | CommandOutcome::ScheduleDeleted(_)
+            | CommandOutcome::SchedulePaused(_)
+            | CommandOutcome::ScheduleRun(_)
+            | CommandOutcome::SlotFired(_) => unreachable!("printed above"),
+            CommandOutcome::BatchOpened(Ok(id)) => self.say(format_args!("opened batch {}", number(id))),
+            CommandOutcome::Changed(Ok(())) => self.say("ok"),
+            CommandOutcome::Requeued(Ok(requeue)) => self.say(format!(
                 "requeue {} {:?}: {} of {}",
                 requeue.id, requeue.state, requeue.moved, requeue.total
             )),
-            Outcome::Erased(Ok(progress)) => self.say(format_args!("erased {}", progress.erased)),
-            Outcome::Requeued(Err(refusal))
-            | Outcome::Erased(Err(refusal))
-            | Outcome::BatchOpened(Err(refusal))
-            | Outcome::Changed(Err(refusal)) => self.say(refused(refusal)),
-            Outcome::Rejected => unreachable!("scripts have no remedies"),
-            Outcome::OverBudget => unreachable!("scripts have only small tasks"),
-            Outcome::Taken(_) => unreachable!("`send` prints this"),
-            Outcome::MoveState(_) | Outcome::BucketMoved(_) | Outcome::Linked(_) | Outcome::LinksTooOld => {
+            CommandOutcome::Erased(Ok(progress)) => self.say(format_args!("erased {}", progress.erased)),
+            CommandOutcome::Requeued(Err(refusal))
+            | CommandOutcome::Erased(Err(refusal))
+            | CommandOutcome::BatchOpened(Err(refusal))
+            | CommandOutcome::Changed(Err(refusal)) => self.say(refused(refusal)),
+            CommandOutcome::Rejected => unreachable!("scripts have no remedies"),
+            CommandOutcome::OverBudget => unreachable!("scripts have only small tasks"),
+            CommandOutcome::Taken(_) => unreachable!("`send` prints this"),
+            CommandOutcome::MoveState(_)
+            | CommandOutcome::BucketMoved(_)
+            | CommandOutcome::Linked(_)
+            | CommandOutcome::LinksTooOld => {
                 unreachable!("scripts have a single shard")
             }
-            Outcome::Purged(result) => {
+            CommandOutcome::Purged(result) => {
                 self.say(result.as_ref().map_or_else(refused, |purged| format!("purged {}", purged.count)));
             }
         }
     }
 }
 
-fn name(target: &Target) -> String {
+fn name(target: &TargetTask) -> String {
     match &target.which {
-        Which::Id(id) => number(id).to_string(),
-        Which::Key { queue, key } => format!("{queue}:{key}"),
+        TaskRef::Id(id) => number(id).to_string(),
+        TaskRef::Key { queue, key } => format!("{queue}:{key}"),
     }
 }
 
-pub(super) fn refused(refusal: &Refusal) -> String {
+pub(super) fn refused(refusal: &CommandRefusal) -> String {
     match refusal {
-        Refusal::NotFound(_) => "refused: not found".into(),
-        Refusal::TooManyQueues(queues) => format!("refused: {queues} queues already"),
-        Refusal::RequestReused { then, now } => {
+        CommandRefusal::NotFound(_) => "refused: not found".into(),
+        CommandRefusal::TooManyQueues(queues) => format!("refused: {queues} queues already"),
+        CommandRefusal::RequestReused { then, now } => {
             format!("refused: the request was of {then} tasks, not {now}")
         }
-        Refusal::LeaseLost { token, .. } => format!("refused: lease {token} is lost"),
-        Refusal::TaskChanged { etag, given, .. } => format!("refused: etag is {etag}, not {given}"),
-        Refusal::TaskLeased { until, .. } => format!("refused: leased until {}", until.0),
-        Refusal::KeyTaken { key, id } => format!("refused: task {} has key {key}", number(id)),
-        Refusal::KeyLeased { key, id, until } => {
+        CommandRefusal::LeaseLost { token, .. } => format!("refused: lease {token} is lost"),
+        CommandRefusal::TaskChanged { etag, given, .. } => format!("refused: etag is {etag}, not {given}"),
+        CommandRefusal::TaskLeased { until, .. } => format!("refused: leased until {}", until.0),
+        CommandRefusal::KeyTaken { key, id } => format!("refused: task {} has key {key}", number(id)),
+        CommandRefusal::KeyLeased { key, id, until } => {
             format!("refused: task {} has key {key}, leased until {}", number(id), until.0)
         }
-        Refusal::KeyUsed { key, id, until } => {
+        CommandRefusal::KeyUsed { key, id, until } => {
             format!("refused: task {} keeps key {key} until {}", number(id), until.0)
         }
-        Refusal::TaskBlocked { blockers, first, .. } => {
+        CommandRefusal::TaskBlocked { blockers, first, .. } => {
             format!("refused: waits for {blockers}, first {}", number(first))
         }
-        Refusal::AfterUnknown(id) => format!("refused: task {} is not there", number(id)),
-        Refusal::AfterFuture(id) => format!("refused: task {} is not created yet", number(id)),
-        Refusal::AfterElsewhere(id) => format!("refused: task {} is elsewhere", number(id)),
-        Refusal::AfterFailed(id) => format!("refused: task {} has failed", number(id)),
-        Refusal::KeyConflict { key, id, conflict } => {
+        CommandRefusal::AfterUnknown(id) => format!("refused: task {} is not there", number(id)),
+        CommandRefusal::AfterFuture(id) => format!("refused: task {} is not created yet", number(id)),
+        CommandRefusal::AfterElsewhere(id) => format!("refused: task {} is elsewhere", number(id)),
+        CommandRefusal::AfterFailed(id) => format!("refused: task {} has failed", number(id)),
+        CommandRefusal::KeyConflict { key, id, conflict } => {
             format!("refused: task {} has key {key}: {conflict:?}", number(id))
         }
-        Refusal::AfterForgotten(id) => format!("refused: the outcome of task {} is forgotten", number(id)),
-        Refusal::BatchNotRejoinable(id) => format!("refused: batch {} has finished without it", number(id)),
-        Refusal::TaskDead(_) => "refused: dead".into(),
-        Refusal::TaskNotDead(_) => "refused: not dead".into(),
+        CommandRefusal::AfterForgotten(id) => {
+            format!("refused: the outcome of task {} is forgotten", number(id))
+        }
+        CommandRefusal::BatchNotRejoinable(id) => {
+            format!("refused: batch {} has finished without it", number(id))
+        }
+        CommandRefusal::TaskDead(_) => "refused: dead".into(),
+        CommandRefusal::TaskNotDead(_) => "refused: not dead".into(),
         other => format!("refused: {other}"),
     }
 }
@@ -281,7 +290,7 @@ pub(super) fn describe(info: &TaskInfo) -> String {
     }
     if !info.after.is_empty() {
         let after: Vec<String> = info.after.iter().map(|id| number(id).to_string()).collect();
-        let policy = if info.on_failure == OnFailure::Run { "(run)" } else { "" };
+        let policy = if info.on_failure == OnDependencyFailure::Run { "(run)" } else { "" };
         write!(text, " after={}{policy}", after.join(",")).expect("to a string");
     }
     if info.interruptions > 0 {

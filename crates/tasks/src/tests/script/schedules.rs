@@ -22,10 +22,13 @@ use super::Runner;
 use super::line::Line;
 use super::numbers::number;
 use super::print::refused;
-use crate::command::{Command, Due, Fire, Firing, NewTask, PauseSchedule, RunSchedule, SetMode, SetSchedule};
-use crate::outcome::{Fired, Outcome, ScheduleRun};
+use crate::command::{
+    Command, DueTime, FireSchedule, NewTask, PauseSchedule, RunSchedule, ScheduleFiring, SetMode, SetSchedule,
+};
+use crate::outcome::{CommandOutcome, FireScheduleResult, RunScheduleResult};
 use crate::{
-    Overlap, Schedule, ScheduleCounts, ScheduleInfo, SlotFate, schedule, schedule_history, schedules,
+    OverlapPolicy, Schedule, ScheduleCounts, ScheduleInfo, ScheduleSlotOutcome, schedule, schedule_history,
+    schedules,
 };
 
 impl Runner {
@@ -74,15 +77,15 @@ impl Runner {
                 let slot = time("slot").expect("a slot");
                 let next = time("next");
                 let firing = match line.number("late") {
-                    Some(slots) => Firing::Late { slots, last: time("last").unwrap_or(slot), next },
-                    None => Firing::Slot { due: time("due").unwrap_or(slot), next },
+                    Some(slots) => ScheduleFiring::Late { slots, last: time("last").unwrap_or(slot), next },
+                    None => ScheduleFiring::Slot { due: time("due").unwrap_or(slot), next },
                 };
-                Command::Fire(Fire { queue, name, etag: known_etag, slot, firing })
+                Command::Fire(FireSchedule { queue, name, etag: known_etag, slot, firing })
             }
             "refire" => {
                 let slot = time("slot").expect("a slot");
-                let firing = Firing::Buffered { due: time("due").unwrap_or(slot) };
-                Command::Fire(Fire { queue, name, etag: known_etag, slot, firing })
+                let firing = ScheduleFiring::Buffered { due: time("due").unwrap_or(slot) };
+                Command::Fire(FireSchedule { queue, name, etag: known_etag, slot, firing })
             }
             verb => Command::PauseSchedule(PauseSchedule {
                 queue,
@@ -155,36 +158,36 @@ impl Runner {
     }
 
     /// Prints the result of a command about a schedule. Returns false if it is another kind of result.
-    pub(super) fn print_schedule(&mut self, outcome: &Outcome) -> bool {
+    pub(super) fn print_schedule(&mut self, outcome: &CommandOutcome) -> bool {
         let text = match outcome {
-            Outcome::ScheduleSet(result) => result.as_ref().map_or_else(refused, |set| {
+            CommandOutcome::ScheduleSet(result) => result.as_ref().map_or_else(refused, |set| {
                 let done = if set.created { "created" } else { "set" };
                 format!("schedule {done} etag={}", set.etag)
             }),
-            Outcome::ScheduleDeleted(result) => {
+            CommandOutcome::ScheduleDeleted(result) => {
                 result.as_ref().map_or_else(refused, |()| "schedule deleted".into())
             }
-            Outcome::SchedulePaused(result) => {
+            CommandOutcome::SchedulePaused(result) => {
                 result.as_ref().map_or_else(refused, |etag| format!("schedule etag={etag}"))
             }
-            Outcome::ScheduleRun(result) => match result {
-                Ok(ScheduleRun::Created(id)) => {
+            CommandOutcome::ScheduleRun(result) => match result {
+                Ok(RunScheduleResult::Created(id)) => {
                     format!("started task {}", number(id))
                 }
-                Ok(ScheduleRun::Buffered { open }) => {
+                Ok(RunScheduleResult::Buffered { open }) => {
                     format!("remembered until task {} has ended", number(open))
                 }
                 Err(refusal) => refused(refusal),
             },
-            Outcome::SlotFired(fired) => match fired {
-                Fired::Stale => "stale".into(),
-                Fired::Created(id) => {
+            CommandOutcome::SlotFired(fired) => match fired {
+                FireScheduleResult::Stale => "stale".into(),
+                FireScheduleResult::Created(id) => {
                     format!("fired task {}", number(id))
                 }
-                Fired::Buffered => "buffered".into(),
-                Fired::Overlapped => "overlapped".into(),
-                Fired::Late(slots) => format!("{slots} late"),
-                Fired::Refused => "refused by the queue".into(),
+                FireScheduleResult::Buffered => "buffered".into(),
+                FireScheduleResult::Overlapped => "overlapped".into(),
+                FireScheduleResult::Late(slots) => format!("{slots} late"),
+                FireScheduleResult::Refused => "refused by the queue".into(),
             },
             _ => return false,
         };
@@ -207,17 +210,17 @@ fn described(line: &Line<'_>) -> Schedule {
         start: line.number("start").map(Millis),
         end: line.number("end").map(Millis),
         overlap: match line.values.get("overlap") {
-            Some(&"allow") => Overlap::Allow,
-            Some(&"buffer") => Overlap::BufferOne,
-            Some(&"cancel") => Overlap::CancelPrevious,
-            _ => Overlap::Skip,
+            Some(&"allow") => OverlapPolicy::Allow,
+            Some(&"buffer") => OverlapPolicy::BufferOne,
+            Some(&"cancel") => OverlapPolicy::CancelPrevious,
+            _ => OverlapPolicy::Skip,
         },
         catch_up: span("catchup").unwrap_or(DurationMs(60_000)),
         jitter: span("jitter").unwrap_or_default(),
         template: NewTask {
             payload,
             metadata: line.metadata().unwrap_or_default(),
-            due: Due::Now,
+            due: DueTime::Now,
             priority: line.number("prio").map(|priority| Priority(priority as u8)),
             max_attempts: line.number("max").map(|max| max as u32),
             retry: line.retry(),
@@ -268,16 +271,16 @@ fn shown(info: &ScheduleInfo) -> String {
     text
 }
 
-fn fate(fate: &SlotFate) -> String {
+fn fate(fate: &ScheduleSlotOutcome) -> String {
     match fate {
-        SlotFate::Fired { task, cancelled: None } => format!("task {}", number(task)),
-        SlotFate::Fired { task, cancelled: Some(cancelled) } => {
+        ScheduleSlotOutcome::Fired { task, cancelled: None } => format!("task {}", number(task)),
+        ScheduleSlotOutcome::Fired { task, cancelled: Some(cancelled) } => {
             format!("task {} instead of {}", number(task), number(cancelled))
         }
-        SlotFate::Overlapped { open } => format!("overlapped by task {}", number(open)),
-        SlotFate::Buffered { open } => format!("waits for task {}", number(open)),
-        SlotFate::Late { slots, last } => format!("{slots} late up to {}", last.0),
-        SlotFate::Refused { why } => format!("refused: {why}"),
-        SlotFate::Dropped => "dropped".into(),
+        ScheduleSlotOutcome::Overlapped { open } => format!("overlapped by task {}", number(open)),
+        ScheduleSlotOutcome::Buffered { open } => format!("waits for task {}", number(open)),
+        ScheduleSlotOutcome::Late { slots, last } => format!("{slots} late up to {}", last.0),
+        ScheduleSlotOutcome::Refused { why } => format!("refused: {why}"),
+        ScheduleSlotOutcome::Dropped => "dropped".into(),
     }
 }

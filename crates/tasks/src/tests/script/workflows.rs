@@ -19,11 +19,14 @@ use z4_types::{BucketId, BucketSet, Millis, QueueName, RequestId, TaskId};
 
 use super::Runner;
 use super::line::Line;
-use crate::command::{Command, Condition, EraseTasks, ErasureTarget, FollowUp, Import, Target};
-use crate::outcome::Outcome;
+use crate::command::{
+    Command, CreatePrecondition, EraseTasks, ErasureTarget, FollowUp, ImportTasks, TargetTask,
+};
+use crate::outcome::CommandOutcome;
 use crate::{
-    BatchCounts, BatchStep, EntryBuilder, LinkAnswer, LinkStep, OpenBatch, RequeueOrder, RequeueState,
-    RequeueStep, Sender, Source, batch, batch_part, decode_entry, outgoing,
+    BatchCommand, BatchCounts, DependencyLinkCommand, DependencyLinkResult, EntryBuilder, HandOverSender,
+    HandOverSource, OpenBatch, RequeueCommand, RequeueRequest, RequeueState, batch, batch_part, decode_entry,
+    outgoing,
 };
 
 fn queue(name: &str) -> QueueName {
@@ -33,12 +36,13 @@ fn queue(name: &str) -> QueueName {
 impl Runner {
     pub(super) fn of_steps(&mut self, line: &Line<'_>) -> Command {
         match line.verb {
-            "close" => Command::Batch(self.id(line.about[0]), BatchStep::Close),
-            "retryall" => Command::Batch(self.id(line.about[0]), BatchStep::Retry),
-            "cancelall" => Command::Batch(self.id(line.about[0]), BatchStep::Cancel),
-            "sendback" => {
-                Command::SendBack(vec![(Target::id(self.id(line.about[0]), None), queue(line.values["to"]))])
-            }
+            "close" => Command::Batch(self.id(line.about[0]), BatchCommand::Close),
+            "retryall" => Command::Batch(self.id(line.about[0]), BatchCommand::Retry),
+            "cancelall" => Command::Batch(self.id(line.about[0]), BatchCommand::Cancel),
+            "sendback" => Command::SendBack(vec![(
+                TargetTask::id(self.id(line.about[0]), None),
+                queue(line.values["to"]),
+            )]),
             "erase" => {
                 let page = crate::pending_tasks(&self.store, BucketId::of(&line.queue()), &[], usize::MAX);
                 let mut pending = page.expect("reads").tasks;
@@ -55,7 +59,7 @@ impl Runner {
                 let request_window = z4_types::DurationMs(line.number("within").unwrap_or(0));
                 Command::CreateIf(
                     queue,
-                    Condition { etag: line.number("etag").unwrap_or(0), request_window },
+                    CreatePrecondition { etag: line.number("etag").unwrap_or(0), request_window },
                     tasks,
                 )
             }
@@ -64,9 +68,11 @@ impl Runner {
                     line.about[1..].iter().map(|word| (self.id(word), queue(line.values["to"]))),
                 );
                 let step = match line.number("id") {
-                    None => RequeueStep::Start(RequeueOrder { to: None, per_second: None, user: None }),
-                    Some(id) if tasks.is_empty() => RequeueStep::End { id, state: RequeueState::Cancelled },
-                    Some(id) => RequeueStep::Send { id, tasks },
+                    None => RequeueCommand::Start(RequeueRequest { to: None, per_second: None, user: None }),
+                    Some(id) if tasks.is_empty() => {
+                        RequeueCommand::End { id, state: RequeueState::Cancelled }
+                    }
+                    Some(id) => RequeueCommand::Send { id, tasks },
                 };
                 Command::Requeue(line.queue(), step)
             }
@@ -123,9 +129,12 @@ impl Runner {
         }
 
         let tasks = lines.into_iter().map(|line| line.into_task(Millis(self.clock)).expect("is valid"));
-        let import =
-            Import { queue: line.queue(), tasks: tasks.collect(), standings: crate::Standings::new() };
-        let Outcome::Created(made) = self.propose(Command::Import(Box::new(import))) else {
+        let import = ImportTasks {
+            queue: line.queue(),
+            tasks: tasks.collect(),
+            standings: crate::DependencyStatuses::new(),
+        };
+        let CommandOutcome::Created(made) = self.propose(Command::Import(Box::new(import))) else {
             panic!("an import")
         };
         for refusal in made.into_iter().filter_map(Result::err) {
@@ -134,7 +143,7 @@ impl Runner {
     }
 
     fn send(&mut self, bucket: BucketId, rounds: u64) {
-        let mut sender = Sender::new(Source::Bucket(bucket));
+        let mut sender = HandOverSender::new(HandOverSource::Bucket(bucket));
         let now = Millis(self.clock);
         for _ in 0..rounds {
             let taken = sender.cleanup().taken;
@@ -152,7 +161,7 @@ impl Runner {
 
                 let pushed = |this: &Self| this.machine.stats(&to).map_or(0, |stats| stats.pushed);
                 let before = pushed(self);
-                let Outcome::Taken(taken) = self.propose(Command::Offer(Box::new(offer))) else {
+                let CommandOutcome::Taken(taken) = self.propose(Command::Offer(Box::new(offer))) else {
                     panic!("an answer")
                 };
                 if pushed(self) > before {
@@ -169,16 +178,18 @@ impl Runner {
     }
 
     fn join(&mut self, batch: TaskId, queue: &QueueName) {
-        self.propose(Command::Batch(batch, BatchStep::OpenPart(BucketId::of(queue))));
-        self.propose(Command::Batch(batch, BatchStep::Join(queue.clone())));
+        self.propose(Command::Batch(batch, BatchCommand::OpenPart(BucketId::of(queue))));
+        self.propose(Command::Batch(batch, BatchCommand::Join(queue.clone())));
     }
 
     fn push_linked(&mut self, line: &Line<'_>) {
         let Some(Command::Create { queue, request, tasks }) = self.push(line) else {
             panic!("the task is not valid")
         };
-        let link = LinkStep::Link(BucketId::of(&queue), tasks[0].awaited().collect());
-        let Outcome::Linked(LinkAnswer::Standings(standings)) = self.propose(Command::Link(link)) else {
+        let link = DependencyLinkCommand::Link(BucketId::of(&queue), tasks[0].awaited().collect());
+        let CommandOutcome::Linked(DependencyLinkResult::Standings(standings)) =
+            self.propose(Command::Link(link))
+        else {
             panic!("an answer")
         };
         let outcome = self.propose(Command::CreateLinked {
@@ -192,12 +203,12 @@ impl Runner {
 
     fn notify(&mut self) {
         let notices = self.machine.notices(&self.store, &BucketSet::NONE, 100).expect("reads");
-        let Outcome::Linked(LinkAnswer::Handled(handled)) =
-            self.propose(Command::Link(LinkStep::Notify(notices)))
+        let CommandOutcome::Linked(DependencyLinkResult::Handled(handled)) =
+            self.propose(Command::Link(DependencyLinkCommand::Notify(notices)))
         else {
             panic!("an answer")
         };
-        self.propose(Command::Link(LinkStep::Forget(handled)));
+        self.propose(Command::Link(DependencyLinkCommand::Forget(handled)));
     }
 
     fn look(&mut self, id: TaskId, rounds: Option<u64>) {
@@ -220,7 +231,7 @@ impl Runner {
                 self.propose(Command::Batch(id, step.clone()));
             }
 
-            if matches!(steps[..], [] | [BatchStep::Archive]) {
+            if matches!(steps[..], [] | [BatchCommand::Archive]) {
                 let BatchCounts { open, succeeded, dead, cancelled } =
                     batch.finished.map_or(BatchCounts::of(&parts), |(_, counts)| counts);
                 let finished = if batch.finished.is_some() { " finished" } else { "" };
@@ -232,7 +243,7 @@ impl Runner {
         assert!(rounds.is_some(), "the steps of a batch do not end");
     }
 
-    fn propose(&mut self, command: Command) -> Outcome {
+    fn propose(&mut self, command: Command) -> CommandOutcome {
         let mut entry = EntryBuilder::new(self.time()).with_version(self.version);
         entry.push(&command);
         let outcome = self.apply(entry).remove(0);

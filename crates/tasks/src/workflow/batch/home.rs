@@ -3,15 +3,15 @@
 use z4_types::limits::{BATCHES_PER_QUEUE_MAX, FINISHED_BATCHES_MAX, OUTGOING_BYTES_MAX};
 use z4_types::{BucketId, ClusterVersion, QueueName, TaskId, labels};
 
-use super::{Batch, BatchCounts, BatchStep, OpenBatch};
+use super::{Batch, BatchCommand, BatchCounts, OpenBatch};
 use crate::bucket::Bucket;
-use crate::codec::Stored as _;
+use crate::codec::StoredValue as _;
 use crate::command::FollowUp;
-use crate::outcome::Refusal;
+use crate::outcome::CommandRefusal;
 use crate::queue::decrease;
 use crate::reads::queue_number;
 use crate::request_ids::EarlierRequest;
-use crate::rows::key::{self, Callback, Scope};
+use crate::rows::key::{self, Callback, RequestScope};
 use crate::rows::stored_texts::StoredText;
 use crate::{ReplicaFault, RowReader, RowStore};
 
@@ -95,19 +95,22 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         open: OpenBatch,
-    ) -> Result<Result<TaskId, Refusal>, ReplicaFault> {
-        let stale =
-            match open.request.map(|request| self.recall(store, Scope::Opened, request)).transpose()? {
-                Some(EarlierRequest::Answered(answer)) => {
-                    return answer
-                        .ids
-                        .first()
-                        .map(|id| Ok(*id))
-                        .ok_or_else(|| ReplicaFault::corrupt("an answer has no batch"));
-                }
-                Some(EarlierRequest::TooOld(at)) => Some(at),
-                _ => None,
-            };
+    ) -> Result<Result<TaskId, CommandRefusal>, ReplicaFault> {
+        let stale = match open
+            .request
+            .map(|request| self.recall(store, RequestScope::Opened, request))
+            .transpose()?
+        {
+            Some(EarlierRequest::Answered(answer)) => {
+                return answer
+                    .ids
+                    .first()
+                    .map(|id| Ok(*id))
+                    .ok_or_else(|| ReplicaFault::corrupt("an answer has no batch"));
+            }
+            Some(EarlierRequest::TooOld(at)) => Some(at),
+            _ => None,
+        };
         if let Some(refusal) = self.refuse_batch(&open.queue) {
             return Ok(Err(refusal));
         }
@@ -117,7 +120,7 @@ impl Bucket {
         let id = self.next_id(number);
         self.meta.next_counter += 1;
         if let Some(request) = open.request {
-            self.remember(store, Scope::Opened, request, stale, std::iter::once(id), Some(id));
+            self.remember(store, RequestScope::Opened, request, stale, std::iter::once(id), Some(id));
         }
 
         let batch = Batch {
@@ -147,14 +150,14 @@ impl Bucket {
         Ok(Ok(id))
     }
 
-    fn refuse_batch(&self, name: &QueueName) -> Option<Refusal> {
+    fn refuse_batch(&self, name: &QueueName) -> Option<CommandRefusal> {
         match self.named(name.as_str()).map(|(_, queue)| queue.stats) {
-            None => self.queues_full().map(Refusal::TooManyQueues),
+            None => self.queues_full().map(CommandRefusal::TooManyQueues),
             Some(stats) if stats.batches >= BATCHES_PER_QUEUE_MAX => {
-                Some(Refusal::TooManyBatches(name.clone()))
+                Some(CommandRefusal::TooManyBatches(name.clone()))
             }
             Some(stats) if stats.outgoing_bytes >= OUTGOING_BYTES_MAX => {
-                Some(Refusal::FollowUpsRefused(StoredText::TooManyOutgoing.to_string()))
+                Some(CommandRefusal::FollowUpsRefused(StoredText::TooManyOutgoing.to_string()))
             }
             Some(_) => None,
         }
@@ -164,14 +167,14 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         id: TaskId,
-        step: BatchStep,
-    ) -> Result<Result<(), Refusal>, ReplicaFault> {
+        step: BatchCommand,
+    ) -> Result<Result<(), CommandRefusal>, ReplicaFault> {
         match step {
-            BatchStep::OpenPart(_) => self.open_part(store, id).map(Ok),
-            BatchStep::Sweep { number, cancels, .. } => self.sweep(store, id, number, cancels).map(Ok),
-            BatchStep::DropPart(_) => self.drop_part(store, id).map(Ok),
-            BatchStep::Seal { revision, .. } => self.seal_part(store, id, revision).map(Ok),
-            BatchStep::Archive => self.archive(store, id).map(Ok),
+            BatchCommand::OpenPart(_) => self.open_part(store, id).map(Ok),
+            BatchCommand::Sweep { number, cancels, .. } => self.sweep(store, id, number, cancels).map(Ok),
+            BatchCommand::DropPart(_) => self.drop_part(store, id).map(Ok),
+            BatchCommand::Seal { revision, .. } => self.seal_part(store, id, revision).map(Ok),
+            BatchCommand::Archive => self.archive(store, id).map(Ok),
             step => self.change_batch(store, id, step),
         }
     }
@@ -180,33 +183,33 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         id: TaskId,
-        step: BatchStep,
-    ) -> Result<Result<(), Refusal>, ReplicaFault> {
-        let Some(mut batch) = batch(store, id)? else { return Ok(Err(Refusal::BatchNotFound(id))) };
+        step: BatchCommand,
+    ) -> Result<Result<(), CommandRefusal>, ReplicaFault> {
+        let Some(mut batch) = batch(store, id)? else { return Ok(Err(CommandRefusal::BatchNotFound(id))) };
         match step {
             // The caller's `OpenPart` may have brought back a dropped part, which would accept its push.
-            BatchStep::Join(_) if batch.finished.is_some() && self.version >= ClusterVersion::THIRD => {
-                return Ok(Err(Refusal::BatchFinished(id)));
+            BatchCommand::Join(_) if batch.finished.is_some() && self.version >= ClusterVersion::THIRD => {
+                return Ok(Err(CommandRefusal::BatchFinished(id)));
             }
 
             // These are repeats.
-            BatchStep::Close if batch.is_closed => return Ok(Ok(())),
-            BatchStep::Cancel if batch.is_cancelled => return Ok(Ok(())),
-            BatchStep::Join(queue) if batch.queues.contains(&queue) => return Ok(Ok(())),
+            BatchCommand::Close if batch.is_closed => return Ok(Ok(())),
+            BatchCommand::Cancel if batch.is_cancelled => return Ok(Ok(())),
+            BatchCommand::Join(queue) if batch.queues.contains(&queue) => return Ok(Ok(())),
 
-            _ if batch.finished.is_some() => return Ok(Err(Refusal::BatchFinished(id))),
-            BatchStep::Retry if batch.is_cancelled => return Ok(Err(Refusal::BatchFinished(id))),
-            BatchStep::Join(_) if batch.is_full() => {
-                return Ok(Err(Refusal::BatchTooWide(id)));
+            _ if batch.finished.is_some() => return Ok(Err(CommandRefusal::BatchFinished(id))),
+            BatchCommand::Retry if batch.is_cancelled => return Ok(Err(CommandRefusal::BatchFinished(id))),
+            BatchCommand::Join(_) if batch.is_full() => {
+                return Ok(Err(CommandRefusal::BatchTooWide(id)));
             }
 
-            BatchStep::Join(queue) => batch.queues.push(queue),
-            BatchStep::Close => batch.is_closed = true,
-            BatchStep::Retry => batch.sweeps += 1,
-            BatchStep::Cancel => {
+            BatchCommand::Join(queue) => batch.queues.push(queue),
+            BatchCommand::Close => batch.is_closed = true,
+            BatchCommand::Retry => batch.sweeps += 1,
+            BatchCommand::Cancel => {
                 batch = Batch { is_closed: true, is_cancelled: true, sweeps: batch.sweeps + 1, ..batch };
             }
-            BatchStep::Ended { revision, counts } if revision == batch.revision() => {
+            BatchCommand::Ended { revision, counts } if revision == batch.revision() => {
                 self.end_batch(store, &mut batch, counts)?;
             }
             _ => return Ok(Ok(())),

@@ -5,10 +5,10 @@
 
 use z4_types::{BucketId, ClusterVersion, DurationMs, TaskId, TaskState};
 
-use super::{BatchCounts, Part};
+use super::{BatchCounts, BucketBatchState};
 use crate::bucket::Bucket;
-use crate::codec::Stored as _;
-use crate::command::Target;
+use crate::codec::StoredValue as _;
+use crate::command::TargetTask;
 use crate::queue::decrease;
 use crate::rows::{Meta, key};
 use crate::{ReplicaFault, RowReader, RowStore};
@@ -24,8 +24,8 @@ pub fn batch_part(
     store: &dyn RowReader,
     bucket: BucketId,
     batch: TaskId,
-) -> Result<Option<Part>, ReplicaFault> {
-    Part::load(store, &key::part(bucket, batch))
+) -> Result<Option<BucketBatchState>, ReplicaFault> {
+    BucketBatchState::load(store, &key::part(bucket, batch))
 }
 
 impl BatchCounts {
@@ -42,7 +42,7 @@ impl BatchCounts {
 impl Bucket {
     pub(super) fn open_part(&mut self, store: &mut dyn RowStore, batch: TaskId) -> Result<(), ReplicaFault> {
         if batch_part(store, self.id, batch)?.is_none() {
-            Part::default().save(store, &key::part(self.id, batch));
+            BucketBatchState::default().save(store, &key::part(self.id, batch));
             // The bucket may have no queue yet. It has rows now, so its counters must be stored.
             self.meta.next_counter = self.meta.next_counter.max(Meta::NEW.next_counter + 1);
         }
@@ -56,7 +56,7 @@ impl Bucket {
         revision: u64,
     ) -> Result<(), ReplicaFault> {
         if let Some(part) = batch_part(store, self.id, batch)?.filter(|part| part.revision == revision) {
-            Part { is_sealed: true, ..part }.save(store, &key::part(self.id, batch));
+            BucketBatchState { is_sealed: true, ..part }.save(store, &key::part(self.id, batch));
         }
         Ok(())
     }
@@ -180,7 +180,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         batch: TaskId,
         change: impl FnOnce(&mut BatchCounts),
-    ) -> Result<Option<Part>, ReplicaFault> {
+    ) -> Result<Option<BucketBatchState>, ReplicaFault> {
         let Some(mut part) = batch_part(store, self.id, batch)? else { return Ok(None) };
         change(&mut part.counts);
         part.revision += 1;
@@ -214,7 +214,7 @@ impl Bucket {
         let own = members.iter().take(SWEPT_PER_STEP).filter(|(_, of)| *of == batch);
         let tasks = own.map(|(row, _)| key::read_id(row)).collect::<Result<Vec<_>, _>>()?;
         let done = self.each_within_budget(store, &tasks, |bucket, store, id| {
-            let task = Target::id(id, None);
+            let task = TargetTask::id(id, None);
             // A redrive refuses the tasks that are not dead, as it should.
             if part.is_cancelled {
                 bucket.cancel_if(store, &task).map(drop)
@@ -227,7 +227,7 @@ impl Bucket {
         if let Some(&next) = tasks.get(done)
             && let Some(part) = batch_part(store, self.id, batch)?
         {
-            Part { sweep_from: Some(next), ..part }.save(store, &key::part(self.id, batch));
+            BucketBatchState { sweep_from: Some(next), ..part }.save(store, &key::part(self.id, batch));
         }
         Ok(())
     }

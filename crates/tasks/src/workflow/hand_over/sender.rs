@@ -1,7 +1,7 @@
 //! The sender of a hand-over, without IO.
 //!
-//! Its driver repeats these calls, in this order. Only [`Sender::answered`] may come at any time, so a bucket that does
-//! not answer holds up no other.
+//! Its driver repeats these calls, in this order. Only [`HandOverSender::answered`] may come at any time, so a bucket
+//! that does not answer holds up no other.
 //! ```text
 //! cleanup ─▶ (delete at the source) ─▶ cleaned ─▶ skipped ─▶ (select) ─▶ selected ─▶ (send the offers)
 //! ```
@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{BucketId, DurationMs, Millis, PlantedBug, QueueName};
 
-use super::{Offer, RowId, Source, SourceRow};
-use crate::outcome::{Refusal, Taken};
+use super::{HandOverOffer, HandOverSource, SourceRow, SourceRowId};
+use crate::outcome::{CommandRefusal, OfferResult};
 
 /// How long a queue gets no offer after it was full or has not answered.
 const BACK_OFF: DurationMs = DurationMs(250);
@@ -26,14 +26,14 @@ const BATCHES_PER_OFFER: usize = 64;
 
 /// Hands the rows of one source to their queues. See the documentation of the module.
 #[derive(Debug)]
-pub struct Sender {
-    source: Source,
+pub struct HandOverSender {
+    source: HandOverSource,
     /// A bucket is missing if we do not know its receipt.
     buckets: BTreeMap<BucketId, Phase>,
     /// The queues whose last offer has failed, and when they get the next one.
     backing_off: BTreeMap<QueueName, Millis>,
     /// The rows that were quarantined, and when they are offered again.
-    parked: BTreeMap<RowId, Millis>,
+    parked: BTreeMap<SourceRowId, Millis>,
     /// When the current select began.
     now: Millis,
     /// Used only by the planted bug.
@@ -49,23 +49,23 @@ enum Phase {
         queues: BTreeSet<QueueName>,
         has_rows: bool,
     },
-    Answered(Taken),
-    Deleting(Taken),
+    Answered(OfferResult),
+    Deleting(OfferResult),
 }
 
 /// What to change at the source before the next select.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Cleanup {
+pub struct SourceCleanup {
     /// The rows to delete. They may be gone already.
-    pub taken: Vec<RowId>,
+    pub taken: Vec<SourceRowId>,
     /// The rows that must not be selected again, each with its error.
-    pub refused: Vec<(RowId, String)>,
+    pub refused: Vec<(SourceRowId, String)>,
 }
 
-impl Sender {
+impl HandOverSender {
     /// Creates a sender that knows no receipt.
     #[must_use]
-    pub fn new(source: Source) -> Self {
+    pub fn new(source: HandOverSource) -> Self {
         Self {
             source,
             buckets: BTreeMap::new(),
@@ -77,8 +77,8 @@ impl Sender {
     }
 
     /// Returns what the answers so far mean for the source.
-    pub fn cleanup(&mut self) -> Cleanup {
-        let mut cleanup = Cleanup::default();
+    pub fn cleanup(&mut self) -> SourceCleanup {
+        let mut cleanup = SourceCleanup::default();
         for phase in self.buckets.values_mut() {
             if let Phase::Answered(taken) | Phase::Deleting(taken) = phase {
                 cleanup.taken.extend(&taken.receipt.rows);
@@ -89,7 +89,7 @@ impl Sender {
         cleanup
     }
 
-    /// Notes that the source has committed the last [`Sender::cleanup`].
+    /// Notes that the source has committed the last [`HandOverSender::cleanup`].
     pub fn cleaned(&mut self) {
         for phase in self.buckets.values_mut() {
             if let Phase::Deleting(taken) = phase {
@@ -116,7 +116,7 @@ impl Sender {
 
     /// Returns the offers for the selected rows, at most one for each bucket. Rows that are in none must be selected
     /// again.
-    pub fn selected(&mut self, mut rows: Vec<SourceRow>) -> Vec<Offer> {
+    pub fn selected(&mut self, mut rows: Vec<SourceRow>) -> Vec<HandOverOffer> {
         if PlantedBug::SelectBeforeDelete.is_on() {
             self.select_too_early(&mut rows);
         }
@@ -134,11 +134,11 @@ impl Sender {
     }
 
     /// Notes the answer to the offer for `queue`. `None`: it has failed, or its outcome is unknown.
-    pub fn answered(&mut self, queue: &QueueName, answer: Option<Taken>, now: Millis) {
+    pub fn answered(&mut self, queue: &QueueName, answer: Option<OfferResult>, now: Millis) {
         let bucket = BucketId::of(queue);
         let Some(Phase::Offered { has_rows, .. }) = self.buckets.remove(&bucket) else { return };
 
-        if let Some(Taken { obstacle: Some(Refusal::RowQuarantined(row)), .. }) = answer {
+        if let Some(OfferResult { obstacle: Some(CommandRefusal::RowQuarantined(row)), .. }) = answer {
             self.parked.insert(row, now + PARKED_FOR);
         }
         if answer.as_ref().is_none_or(|taken| taken.obstacle.is_some()) {
@@ -179,7 +179,7 @@ impl Sender {
         self.backing_off.extend(held_queues.into_iter().map(|queue| (queue, self.now + BACK_OFF)));
     }
 
-    fn offer(&mut self, bucket: BucketId, rows: Vec<SourceRow>) -> Option<Offer> {
+    fn offer(&mut self, bucket: BucketId, rows: Vec<SourceRow>) -> Option<HandOverOffer> {
         let queues: BTreeSet<_> = rows.iter().map(|row| row.queue.clone()).collect();
         let version = match self.buckets.get_mut(&bucket) {
             None => None,
@@ -209,7 +209,7 @@ impl Sender {
                 offered.push((row.id, row.task));
             }
         }
-        Some(Offer { source: self.source, version: version.unwrap_or(0), queue, rows: offered })
+        Some(HandOverOffer { source: self.source, version: version.unwrap_or(0), queue, rows: offered })
     }
 
     /// The planted bug: keeps rows while their receipt is read and deleted, to save a select.
@@ -234,12 +234,12 @@ mod tests {
     #[test]
     fn a_backlog_of_many_batches_goes_in_several_offers() {
         let queue = QueueName::new("packs").expect("is valid");
-        let mut sender = Sender::new(Source::Outbox(1));
+        let mut sender = HandOverSender::new(HandOverSource::Outbox(1));
         sender.buckets.insert(BucketId::of(&queue), Phase::Ready(1));
         let row = |number| {
             let metadata = vec![(labels::BATCH.to_owned(), TaskId::new(Millis(1), 1, number).to_string())];
             SourceRow {
-                id: RowId { number, tag: 0 },
+                id: SourceRowId { number, tag: 0 },
                 queue: queue.clone(),
                 task: NewTask { metadata, ..NewTask::empty() },
             }
@@ -251,22 +251,22 @@ mod tests {
     fn a_quarantined_row_holds_back_only_its_group_and_is_offered_again() {
         let queue = QueueName::new("packs").expect("is valid");
         let rows = Vec::from_iter((1..).zip(["a", "b", "a"]).map(|(number, group)| SourceRow {
-            id: RowId { number, tag: 0 },
+            id: SourceRowId { number, tag: 0 },
             queue: queue.clone(),
             task: NewTask { group: Some(group.into()), ..NewTask::empty() },
         }));
-        let mut sender = Sender::new(Source::Outbox(1));
+        let mut sender = HandOverSender::new(HandOverSource::Outbox(1));
         sender.buckets.insert(BucketId::of(&queue), Phase::Ready(1));
         let mut round = |now, obstacle| {
             sender.cleanup();
             sender.cleaned();
             sender.skipped(now);
             let offer = sender.selected(rows.clone()).remove(0);
-            sender.answered(&queue, Some(Taken { obstacle, ..Taken::default() }), now);
+            sender.answered(&queue, Some(OfferResult { obstacle, ..OfferResult::default() }), now);
             Vec::from_iter(offer.rows.iter().map(|(id, _)| id.number))
         };
 
-        assert_eq!(round(Millis(0), Some(Refusal::RowQuarantined(rows[0].id))), [1, 2, 3]);
+        assert_eq!(round(Millis(0), Some(CommandRefusal::RowQuarantined(rows[0].id))), [1, 2, 3]);
         // The first offer after an obstacle has a single row anyway.
         for _ in 0..2 {
             assert_eq!(round(Millis(1_000), None), [2]);

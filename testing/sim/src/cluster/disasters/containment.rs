@@ -11,10 +11,10 @@ use std::sync::mpsc::{Receiver, channel};
 
 use z4_env::Rng as _;
 use z4_host::Error;
-use z4_task_shard::{TaskProposal, TaskShard, Write};
-use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
-use z4_tasks::outcome::{Outcome as Answer, Pick, Refusal};
-use z4_tasks::{Owner, QueueStats};
+use z4_task_shard::{TaskProposal, TaskShard, WriteRequest};
+use z4_tasks::command::{Command, LeaseVerdict, NewTask, Settlement};
+use z4_tasks::outcome::{CommandOutcome, CommandRefusal, LeasedTask};
+use z4_tasks::{LeaseOwner, QueueStats};
 use z4_types::{BucketId, DurationMs, QueueName, TaskId};
 
 use super::{Disasters, Run, TASKS};
@@ -29,7 +29,7 @@ pub struct Containment;
 /// What has happened in one run.
 pub type Outcome = scenario::Outcome<Containment>;
 
-type Reply = Result<Answer, Error>;
+type Reply = Result<CommandOutcome, Error>;
 
 impl Scenario for Containment {
     const COMMAND: &str = "containment";
@@ -129,8 +129,8 @@ impl Run {
         let after = ids(&self.call(&push(queue, vec![task.clone(); count]))?);
         drop(self.call(&push(queue, vec![NewTask { after, ..task }]))?);
 
-        if let Ok(Answer::Leased(leased)) = self.call(&lease(queue))? {
-            let ack = |pick: &Pick| Settlement::new(pick.id, pick.token, Verdict::Ack);
+        if let Ok(CommandOutcome::Leased(leased)) = self.call(&lease(queue))? {
+            let ack = |pick: &LeasedTask| Settlement::new(pick.id, pick.token, LeaseVerdict::Ack);
             let reply = self.call(&Command::Settle(leased.picks.iter().step_by(2).map(ack).collect()))?;
             ensure!(!is_rejected(&reply), "P21", "a failing ack has cost the other acks of its command");
         }
@@ -143,21 +143,23 @@ impl Run {
         let bad = queue(&self.trigger(site));
         let hosts = std::mem::take(&mut self.buggy);
         drop(self.call(&push(&bad, vec![NewTask::default()]))?);
-        let Ok(Answer::Leased(leased)) = self.call(&lease(&bad))? else { return Ok(()) };
-        let Some(&Pick { id, token, .. }) = leased.picks.first() else { return Ok(()) };
+        let Ok(CommandOutcome::Leased(leased)) = self.call(&lease(&bad))? else { return Ok(()) };
+        let Some(&LeasedTask { id, token, .. }) = leased.picks.first() else { return Ok(()) };
         self.judge_replicas()?;
 
         self.buggy = hosts;
         let term = |run: &mut Self| run.driver(0).members(TASKS).map(|members| members.term);
         let first_term = term(self);
-        let reply = self.call(&Command::Settle(vec![Settlement::new(id, token, Verdict::Ack)]))?;
+        let reply = self.call(&Command::Settle(vec![Settlement::new(id, token, LeaseVerdict::Ack)]))?;
         ensure!(!is_rejected(&reply), "P21", "a failing ack has cost its whole command");
         self.judge()?;
         self.buggy.clear();
         self.until("the task is back", |run| run.stats(&bad).waiting == 1)?;
 
         // Only the leader that has refused the ack remembers it.
-        if reply == Ok(Answer::Settled(vec![Err(Refusal::Quarantined(id))])) && term(self) == first_term {
+        if reply == Ok(CommandOutcome::Settled(vec![Err(CommandRefusal::Quarantined(id))]))
+            && term(self) == first_term
+        {
             let stats = self.stats(&bad);
             ensure!(stats.failed + stats.lease_expired == 0, "P13", "a refused ack was counted as a failure");
             self.world.reached.reach("task released after its quarantine");
@@ -305,7 +307,11 @@ impl Run {
         let leader = self.leader()?;
         let (sender, receiver) = channel();
         let proposal = TaskProposal::new(command, Box::new(move |reply| _ = sender.send(reply)), None);
-        self.world.nodes[leader].shell.as_mut().expect("it leads").write(TASKS, Write::Propose(proposal));
+        self.world.nodes[leader]
+            .shell
+            .as_mut()
+            .expect("it leads")
+            .write(TASKS, WriteRequest::Propose(proposal));
         Ok(receiver)
     }
 
@@ -324,7 +330,7 @@ impl Run {
     }
 
     /// Reads the state machine of the first host, also while its replica is paused.
-    fn inspect<T: Default>(&mut self, read: impl Fn(&z4_tasks::Machine) -> T) -> T {
+    fn inspect<T: Default>(&mut self, read: impl Fn(&z4_tasks::TaskMachine) -> T) -> T {
         self.finish_turns(0);
         let mut found = T::default();
         self.driver(0).for_each(|_, machine, _| {
@@ -356,7 +362,7 @@ fn lease(queue: &QueueName) -> Command {
     Command::Lease {
         queue: queue.clone(),
         consumer: String::new(),
-        owner: Owner::NONE,
+        owner: LeaseOwner::NONE,
         is_managed: false,
         in_runs: false,
         max: 100,
@@ -366,7 +372,7 @@ fn lease(queue: &QueueName) -> Command {
 }
 
 fn ids(reply: &Reply) -> Vec<TaskId> {
-    let Ok(Answer::Created(made)) = reply else { return Vec::new() };
+    let Ok(CommandOutcome::Created(made)) = reply else { return Vec::new() };
     made.iter().flatten().map(|made| made.id).collect()
 }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use z4_env::Rng as _;
-use z4_task_shard::{TaskProposal, TasksShown, Write, read_tasks};
+use z4_task_shard::{ShardReadContext, TaskProposal, WriteRequest, read_tasks};
 use z4_tasks::command::Command;
 use z4_types::{BucketSet, ShardId};
 
@@ -107,14 +107,14 @@ impl Backups {
         if step == Step::Barrier {
             return shell.write(
                 shard,
-                Write::Propose(TaskProposal::new(
+                WriteRequest::Propose(TaskProposal::new(
                     &Command::Advance { limit: 1 },
                     Box::new(move |done| answer(done.ok().map(|_| NOTHING))),
                     None,
                 )),
             );
         }
-        let look = move |tasks: TasksShown<'_>| {
+        let look = move |tasks: ShardReadContext<'_>| {
             Ok(match step {
                 Step::Hold => {
                     tasks.shard.begin_hold(id, tasks.now.elapsed);

@@ -6,38 +6,40 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use z4_env::Rng;
-use z4_host::Reply;
-use z4_task_shard::{TasksShown, read_tasks};
+use z4_host::ReplySender;
+use z4_task_shard::{ShardReadContext, read_tasks};
 use z4_tasks::command::Command;
-use z4_tasks::outcome::Outcome;
-use z4_tasks::{RowId, Sender, Source, SourceRow};
+use z4_tasks::outcome::CommandOutcome;
+use z4_tasks::{HandOverSender, HandOverSource, SourceRow, SourceRowId};
 use z4_types::{BucketId, Millis, QueueName};
 
 use super::Scenario;
 
 /// The outbox table, and all senders.
 pub(super) struct HandOvers {
-    table: BTreeMap<RowId, SourceRow>,
+    table: BTreeMap<SourceRowId, SourceRow>,
     drivers: Vec<Driver>,
 }
 
 struct Driver {
-    source: Source,
-    sender: Sender,
+    source: HandOverSource,
+    sender: HandOverSender,
     waits_for: Wait,
-    offers: Vec<(QueueName, Receiver<Outcome>)>,
+    offers: Vec<(QueueName, Receiver<CommandOutcome>)>,
 }
 
 enum Wait {
     Nothing,
-    Delete(Receiver<Outcome>),
+    Delete(Receiver<CommandOutcome>),
     Select(Receiver<Vec<SourceRow>>),
 }
 
 impl HandOvers {
     pub(super) fn new(queues: &[QueueName]) -> Self {
-        let sources =
-            queues.iter().map(|queue| Source::Bucket(BucketId::of(queue))).chain([Source::Outbox(1)]);
+        let sources = queues
+            .iter()
+            .map(|queue| HandOverSource::Bucket(BucketId::of(queue)))
+            .chain([HandOverSource::Outbox(1)]);
         Self {
             table: BTreeMap::new(),
             drivers: sources.flat_map(|source| [source; 2]).map(Driver::new).collect(),
@@ -50,13 +52,13 @@ impl HandOvers {
 }
 
 impl Driver {
-    fn new(source: Source) -> Self {
-        Self { source, sender: Sender::new(source), waits_for: Wait::Nothing, offers: Vec::new() }
+    fn new(source: HandOverSource) -> Self {
+        Self { source, sender: HandOverSender::new(source), waits_for: Wait::Nothing, offers: Vec::new() }
     }
 }
 
 /// Returns a reply, and where its answer arrives. After an error, that is disconnected.
-fn answer<T: Send + 'static>() -> (Reply<T>, Receiver<T>) {
+fn answer<T: Send + 'static>() -> (ReplySender<T>, Receiver<T>) {
     let (sender, receiver) = channel();
     (Box::new(move |answer| drop(answer.map(|answer| sender.send(answer)))), receiver)
 }
@@ -66,7 +68,7 @@ impl Scenario {
     pub(super) fn insert_into_outbox(&mut self) {
         let follow_up = self.follow_up();
         self.judge.promises.make(&follow_up.task);
-        let id = RowId { number: self.world.rng.next_u64(), tag: 0 };
+        let id = SourceRowId { number: self.world.rng.next_u64(), tag: 0 };
         self.hand_overs.table.insert(id, SourceRow { id, queue: follow_up.queue, task: follow_up.task });
     }
 
@@ -82,7 +84,7 @@ impl Scenario {
         driver.offers.retain(|(queue, answer)| {
             match answer.try_recv() {
                 Err(TryRecvError::Empty) => return true,
-                Ok(Outcome::Taken(taken)) => driver.sender.answered(queue, Some(*taken), now),
+                Ok(CommandOutcome::Taken(taken)) => driver.sender.answered(queue, Some(*taken), now),
                 _ => driver.sender.answered(queue, None, now),
             }
             false
@@ -106,15 +108,15 @@ impl Scenario {
     fn delete(&mut self, driver: &mut Driver, now: Millis) -> Wait {
         let taken = driver.sender.cleanup().taken;
         match driver.source {
-            Source::Outbox(_) => self.hand_overs.table.retain(|id, _| !taken.contains(id)),
-            Source::Bucket(bucket) if !taken.is_empty() => {
+            HandOverSource::Outbox(_) => self.hand_overs.table.retain(|id, _| !taken.contains(id)),
+            HandOverSource::Bucket(bucket) if !taken.is_empty() => {
                 let (reply, answer) = answer();
                 self.ask(bucket, &Command::ForgetOutgoing(bucket, taken), reply);
                 return Wait::Delete(answer);
             }
             // A real sender sleeps too while there is nothing to send.
-            Source::Bucket(bucket) if !self.judge.has_outgoing(Some(bucket)) => return Wait::Nothing,
-            Source::Bucket(_) => {}
+            HandOverSource::Bucket(bucket) if !self.judge.has_outgoing(Some(bucket)) => return Wait::Nothing,
+            HandOverSource::Bucket(_) => {}
         }
         self.select(driver, now)
     }
@@ -124,13 +126,13 @@ impl Scenario {
         let skipped = driver.sender.skipped(now);
         let (reply, answer) = answer();
 
-        let Source::Bucket(bucket) = driver.source else {
+        let HandOverSource::Bucket(bucket) = driver.source else {
             let rows = self.hand_overs.table.values().filter(|row| !skipped.contains(&row.queue));
             reply(Ok(rows.take(3).cloned().collect()));
             return Wait::Select(answer);
         };
 
-        let look = move |tasks: TasksShown<'_>| match tasks.shard.machine().serves(bucket) {
+        let look = move |tasks: ShardReadContext<'_>| match tasks.shard.machine().serves(bucket) {
             true => z4_tasks::outgoing(&tasks.rows(), bucket, &skipped, None, tasks.now.wall),
             false => Ok(Vec::new()),
         };

@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_registry::Registry;
-use z4_tasks::command::{Command, Verdict};
-use z4_tasks::outcome::{Outcome, Refusal};
+use z4_tasks::command::{Command, LeaseVerdict};
+use z4_tasks::outcome::{CommandOutcome, CommandRefusal};
 use z4_tasks::{
-    ListFilter, Machine, MemoryStore, MoveState, MoveStep, Offer, Phase, RowReader, Source, Step, Taken,
-    decode_entry,
+    HandOverOffer, HandOverSource, ListFilter, MemoryStore, MoveCommand, MoveOperation, MovePhase, MoveState,
+    OfferResult, RowReader, TaskMachine, decode_entry,
 };
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{
@@ -27,7 +27,7 @@ use crate::report::Reached;
 #[derive(Default)]
 pub(super) struct Judge {
     /// A copy of each shard, which is never restarted.
-    shards: BTreeMap<ShardId, (Machine, MemoryStore)>,
+    shards: BTreeMap<ShardId, (TaskMachine, MemoryStore)>,
     /// The shard that serves each bucket. Frozen buckets are missing.
     owners: BTreeMap<BucketId, ShardId>,
     /// The tasks that each request has created, and the wall time at which it has.
@@ -67,7 +67,8 @@ impl Judge {
 
     /// Returns whether this task would move to a dead-letter queue, and has no followers.
     pub(super) fn may_die(&self, id: TaskId) -> bool {
-        let target = |machine: &Machine| machine.config(machine.queue_of(id)?.0)?.settings.dead_letter_queue;
+        let target =
+            |machine: &TaskMachine| machine.config(machine.queue_of(id)?.0)?.settings.dead_letter_queue;
         self.promises.kept.contains(&id) && self.shards.values().any(|(machine, _)| target(machine).is_some())
     }
 
@@ -81,7 +82,10 @@ impl Judge {
     pub(super) fn apply(&mut self, shard: ShardId, entry: &LogEntry, reached: &mut Reached) -> Checked {
         let broken = |fault: z4_tasks::ReplicaFault| Violation::new("STATE", fault.what);
         let new = || {
-            (Machine::open(&MemoryStore::new()).expect("an empty store is a new shard"), MemoryStore::new())
+            (
+                TaskMachine::open(&MemoryStore::new()).expect("an empty store is a new shard"),
+                MemoryStore::new(),
+            )
         };
         let (machine, store) = self.shards.entry(shard).or_insert_with(new);
         let mut state = machine.move_state().clone();
@@ -91,12 +95,12 @@ impl Judge {
         all.sort_by_key(|(command, _)| matches!(command, Command::Move(_)));
         for pair in all {
             match pair {
-                (Command::Move(step), Outcome::MoveState(after)) => {
+                (Command::Move(step), CommandOutcome::MoveState(after)) => {
                     reached.reach(describe(&step, &state, &after));
                     self.stepped(shard, &state, &after, reached)?;
                     state = *after;
                 }
-                (_, Outcome::BucketMoved(bucket)) => {
+                (_, CommandOutcome::BucketMoved(bucket)) => {
                     ensure!(
                         self.owners.get(&bucket) != Some(&shard),
                         "MOVE-OWNER",
@@ -104,11 +108,11 @@ impl Judge {
                     );
                     reached.reach("command for a closed bucket refused");
                 }
-                (Command::Offer(offer), Outcome::Taken(taken)) => {
+                (Command::Offer(offer), CommandOutcome::Taken(taken)) => {
                     self.offered(shard, &offer, &taken, reached)?
                 }
                 (Command::ForgetOutgoing(..), _) => self.promises.steps += 1,
-                (_, Outcome::LinksTooOld) => reached.reach("create overtaken by a notice"),
+                (_, CommandOutcome::LinksTooOld) => reached.reach("create overtaken by a notice"),
                 (Command::CreateLinked { queue, request, tasks, .. }, outcome) => {
                     reached.reach("create with links");
                     self.served(shard, time.wall, Command::Create { queue, request, tasks }, outcome)?;
@@ -120,7 +124,13 @@ impl Judge {
     }
 
     /// Finds the tasks that an offer has created. It looks at the rows, and does not trust the answer.
-    fn offered(&mut self, shard: ShardId, offer: &Offer, taken: &Taken, reached: &mut Reached) -> Checked {
+    fn offered(
+        &mut self,
+        shard: ShardId,
+        offer: &HandOverOffer,
+        taken: &OfferResult,
+        reached: &mut Reached,
+    ) -> Checked {
         self.must_own(shard, BucketId::of(&offer.queue))?;
         self.promises.steps += 1;
         if offer.rows.first().is_some_and(|(row, _)| !taken.receipt.rows.contains(row)) {
@@ -141,27 +151,27 @@ impl Judge {
             self.after.insert(task.id, Vec::new());
 
             reached.reach(match offer.source {
-                Source::Outbox(_) => "outbox row handed over",
-                Source::Bucket(_) if task.metadata.is_empty() => "follow-up handed over",
-                Source::Bucket(_) => "dead letter handed over",
+                HandOverSource::Outbox(_) => "outbox row handed over",
+                HandOverSource::Bucket(_) if task.metadata.is_empty() => "follow-up handed over",
+                HandOverSource::Bucket(_) => "dead letter handed over",
             });
             let moves = machine.move_state();
-            if matches!(moves.phase, Phase::Sending(_)) && moves.buckets.contains(task.id.bucket()) {
+            if matches!(moves.phase, MovePhase::Sending(_)) && moves.buckets.contains(task.id.bucket()) {
                 reached.reach("hand-over into a moving bucket");
             }
         }
         Ok(())
     }
 
-    fn settled(&mut self, id: TaskId, verdict: &Verdict) {
+    fn settled(&mut self, id: TaskId, verdict: &LeaseVerdict) {
         self.open.remove(&id);
         match verdict {
-            Verdict::Ack => drop(self.acked.insert(id)),
-            Verdict::AckThen { follow_ups, .. } => {
+            LeaseVerdict::Ack => drop(self.acked.insert(id)),
+            LeaseVerdict::AckThen { follow_ups, .. } => {
                 self.acked.insert(id);
                 follow_ups.iter().for_each(|follow_up| self.promises.make(&follow_up.task));
             }
-            Verdict::NackDead { .. } => {
+            LeaseVerdict::NackDead { .. } => {
                 self.dead += 1;
                 self.promises.make_for_dead(id);
             }
@@ -187,7 +197,7 @@ impl Judge {
                 "bucket {bucket} is served by shard {shard} and by {other:?}"
             );
         }
-        if let (Phase::Frozen(..), Phase::Released(_)) = (&before.phase, &after.phase) {
+        if let (MovePhase::Frozen(..), MovePhase::Released(_)) = (&before.phase, &after.phase) {
             let copies =
                 self.shards.values().filter(|(machine, _)| machine.move_state().attempt == after.attempt);
             let rows: Vec<_> = copies.map(|(_, store)| rows_of(store, &after.buckets)).collect();
@@ -205,9 +215,9 @@ impl Judge {
         Ok(())
     }
 
-    fn served(&mut self, shard: ShardId, now: Millis, command: Command, outcome: Outcome) -> Checked {
+    fn served(&mut self, shard: ShardId, now: Millis, command: Command, outcome: CommandOutcome) -> Checked {
         match (command, outcome) {
-            (Command::Create { queue, request: Some(request), tasks }, Outcome::Created(made)) => {
+            (Command::Create { queue, request: Some(request), tasks }, CommandOutcome::Created(made)) => {
                 self.must_own(shard, BucketId::of(&queue))?;
                 let after = made
                     .iter()
@@ -234,7 +244,7 @@ impl Judge {
                 }
                 self.requests.insert(request, (ids, now));
             }
-            (Command::Lease { queue, .. }, Outcome::Leased(leased)) => {
+            (Command::Lease { queue, .. }, CommandOutcome::Leased(leased)) => {
                 self.must_own(shard, BucketId::of(&queue))?;
                 for pick in leased.picks {
                     let before = self.open.insert(pick.id, Some(pick.token));
@@ -244,11 +254,11 @@ impl Judge {
                     ensure!(open.is_none(), "AFTER", "task {} is leased before {open:?} has ended", pick.id);
                 }
             }
-            (Command::Settle(all), Outcome::Settled(results)) => {
+            (Command::Settle(all), CommandOutcome::Settled(results)) => {
                 for (one, result) in all
                     .iter()
                     .zip(results)
-                    .filter(|(_, result)| !matches!(result, Err(Refusal::BucketMoved(_))))
+                    .filter(|(_, result)| !matches!(result, Err(CommandRefusal::BucketMoved(_))))
                 {
                     self.must_own(shard, one.id.bucket())?;
                     let is_valid = self.open.get(&one.id) == Some(&Some(one.token));
@@ -281,7 +291,7 @@ impl Judge {
         }
         for (shard, (machine, store)) in &self.shards {
             ensure!(
-                machine.move_state().phase == Phase::Done,
+                machine.move_state().phase == MovePhase::Done,
                 "LIVE",
                 "shard {shard} has not finished its move"
             );
@@ -301,17 +311,17 @@ impl Judge {
 }
 
 /// Returns what a step has done, as one of the states in `REACHED`.
-fn describe(step: &MoveStep, before: &MoveState, after: &MoveState) -> &'static str {
+fn describe(step: &MoveCommand, before: &MoveState, after: &MoveState) -> &'static str {
     match (&step.step, &before.phase) {
         _ if step.attempt.number < before.attempt.number => "step of an earlier move ignored",
-        (Step::Start(_), Phase::Sending(_)) => "started again while copying",
-        (Step::Start(_), Phase::Frozen(..)) => "started again while frozen",
-        (Step::Start(_), Phase::Released(_)) => "started again after the release",
-        (Step::Start(_), Phase::Deleting(_)) => "started again while deleting",
+        (MoveOperation::Start(_), MovePhase::Sending(_)) => "started again while copying",
+        (MoveOperation::Start(_), MovePhase::Frozen(..)) => "started again while frozen",
+        (MoveOperation::Start(_), MovePhase::Released(_)) => "started again after the release",
+        (MoveOperation::Start(_), MovePhase::Deleting(_)) => "started again while deleting",
         _ if before == after => "late or repeated step ignored",
-        (Step::Prepare(..), Phase::Clearing(_)) => "rows of an earlier attempt cleared",
-        (Step::Thaw(_), _) => "thawed because the target was silent",
-        (Step::Adopt(_), _) => "buckets adopted",
+        (MoveOperation::Prepare(..), MovePhase::Clearing(_)) => "rows of an earlier attempt cleared",
+        (MoveOperation::Thaw(_), _) => "thawed because the target was silent",
+        (MoveOperation::Adopt(_), _) => "buckets adopted",
         _ => "other step taken",
     }
 }

@@ -4,11 +4,11 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use z4_env::Rng;
-use z4_host::Reply;
-use z4_task_shard::Write;
-use z4_tasks::command::{Command, NewTask, OnFailure};
-use z4_tasks::outcome::Outcome;
-use z4_tasks::{LinkAnswer, LinkStep, Notice, Standings};
+use z4_host::ReplySender;
+use z4_task_shard::WriteRequest;
+use z4_tasks::command::{Command, NewTask, OnDependencyFailure};
+use z4_tasks::outcome::CommandOutcome;
+use z4_tasks::{DependencyLinkCommand, DependencyLinkResult, DependencyNotice, DependencyStatuses};
 use z4_types::{BucketId, BucketSet, QueueName, RequestId, TaskId};
 
 use super::Scenario;
@@ -33,7 +33,7 @@ impl Links {
     }
 
     /// Returns a reply that sends the steps which `next` makes of the answer.
-    fn then<T>(&self, next: impl FnOnce(T) -> Vec<Step> + Send + 'static) -> Reply<T> {
+    fn then<T>(&self, next: impl FnOnce(T) -> Vec<Step> + Send + 'static) -> ReplySender<T> {
         let answers = self.answers.0.clone();
         Box::new(move |answer| {
             answer.map(next).into_iter().flatten().for_each(|step| drop(answers.send(step)));
@@ -46,16 +46,18 @@ impl Scenario {
     pub(super) fn create_linked(&mut self, queue: QueueName, task: TaskId) {
         self.requests += 1;
         let (to, request) = (BucketId::of(&queue), Some(RequestId(self.requests)));
-        let on_failure = if self.world.rng.chance(1, 2) { OnFailure::Wait } else { OnFailure::Cancel };
+        let on_failure =
+            if self.world.rng.chance(1, 2) { OnDependencyFailure::Wait } else { OnDependencyFailure::Cancel };
         let tasks = vec![NewTask { after: vec![task], on_failure, ..NewTask::default() }];
         let awaited = tasks[0].awaited().collect();
-        let create =
-            move |standings: Standings| (to, Command::CreateLinked { standings, queue, request, tasks });
+        let create = move |standings: DependencyStatuses| {
+            (to, Command::CreateLinked { standings, queue, request, tasks })
+        };
         let reply = self.links.then(|outcome| match outcome {
-            Outcome::Linked(LinkAnswer::Standings(standings)) => vec![create(standings)],
+            CommandOutcome::Linked(DependencyLinkResult::Standings(standings)) => vec![create(standings)],
             _ => Vec::new(),
         });
-        self.ask(task.bucket(), &Command::Link(LinkStep::Link(to, awaited)), reply);
+        self.ask(task.bucket(), &Command::Link(DependencyLinkCommand::Link(to, awaited)), reply);
     }
 
     /// Sends a command much later, and drops its answer.
@@ -66,9 +68,10 @@ impl Scenario {
     /// Sometimes asks a shard for its notices, and delivers the steps whose time has come.
     pub(super) fn carry_links(&mut self) {
         if self.world.rng.chance(1, 10) {
-            let reply = self.links.then(|notices| by_bucket(notices, |one| one.to, LinkStep::Notify));
+            let reply =
+                self.links.then(|notices| by_bucket(notices, |one| one.to, DependencyLinkCommand::Notify));
             let bucket = BucketId::of(&self.some_queue());
-            self.write(bucket, Write::AwaitNotices { busy: Box::new(BucketSet::NONE), reply });
+            self.write(bucket, WriteRequest::AwaitNotices { busy: Box::new(BucketSet::NONE), reply });
         }
         let (now, is_calm) = (self.world.now(), self.world.healed);
         for step in self.links.answers.1.try_iter() {
@@ -80,10 +83,10 @@ impl Scenario {
         }
         let due: Vec<_> = self.links.steps.extract_if(.., |(at, _)| *at <= now || is_calm).collect();
         for (_, (bucket, command)) in due {
-            let is_notify = matches!(command, Command::Link(LinkStep::Notify(_)));
+            let is_notify = matches!(command, Command::Link(DependencyLinkCommand::Notify(_)));
             let reply = self.links.then(move |outcome| match outcome {
-                Outcome::Linked(LinkAnswer::Handled(notices)) if is_notify => {
-                    by_bucket(notices, |one| one.task.bucket(), LinkStep::Forget)
+                CommandOutcome::Linked(DependencyLinkResult::Handled(notices)) if is_notify => {
+                    by_bucket(notices, |one| one.task.bucket(), DependencyLinkCommand::Forget)
                 }
                 _ => Vec::new(),
             });
@@ -94,9 +97,9 @@ impl Scenario {
 
 /// Groups consecutive notices by their bucket, and returns one step for each group.
 fn by_bucket(
-    notices: Vec<Notice>,
-    bucket: fn(&Notice) -> BucketId,
-    step: fn(Vec<Notice>) -> LinkStep,
+    notices: Vec<DependencyNotice>,
+    bucket: fn(&DependencyNotice) -> BucketId,
+    step: fn(Vec<DependencyNotice>) -> DependencyLinkCommand,
 ) -> Vec<Step> {
     let runs = notices.chunk_by(|one, next| bucket(one) == bucket(next));
     runs.map(|run| (bucket(&run[0]), Command::Link(step(run.to_vec())))).collect()

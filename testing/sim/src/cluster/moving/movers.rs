@@ -1,4 +1,4 @@
-//! Runs a `Mover` on each host that believes it leads the source of a move, and carries its requests badly.
+//! Runs a `BucketMover` on each host that believes it leads the source of a move, and carries its requests badly.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use z4_env::Rng;
 use z4_multiraft::ShardRequest;
-use z4_registry::{Command, Move};
-use z4_task_shard::{MoveAction, MoveResult, Mover};
-use z4_tasks::{MoveStep, Step};
+use z4_registry::{BucketMove, RegistryCommand};
+use z4_task_shard::{BucketMover, MoveAction, MoveResult};
+use z4_tasks::{MoveCommand, MoveOperation};
 use z4_types::ShardId;
 
 use crate::checks::Checked;
@@ -27,8 +27,8 @@ pub(super) struct Movers {
 }
 
 struct Running {
-    mover: Mover,
-    order: Move,
+    mover: BucketMover,
+    order: BucketMove,
     /// How often the host had been started when the mover began.
     lives: u64,
     /// When the mover acts next, or when it has asked for the result that it waits for.
@@ -39,7 +39,7 @@ struct Running {
 #[derive(Clone)]
 struct Request {
     host: usize,
-    order: Move,
+    order: BucketMove,
     action: MoveAction,
     reply: Sender<MoveResult>,
 }
@@ -77,7 +77,7 @@ impl Movers {
         let registry = node.registry()?;
         if let Some(&order) = registry.buckets.current_move() {
             return Some(Running {
-                mover: Mover::new(order, self.limit),
+                mover: BucketMover::new(order, self.limit),
                 order,
                 lives: node.lives,
                 since: 0,
@@ -85,7 +85,7 @@ impl Movers {
             });
         }
         let order = registry.next_move().filter(|next| node.leads(next.from) && world.rng.chance(1, 3))?;
-        let action = MoveAction::Registry(Mover::choose(order, &mut node.shell.as_mut()?.driver)?);
+        let action = MoveAction::Registry(BucketMover::choose(order, &mut node.shell.as_mut()?.driver)?);
         self.send(world, Request { host, order, action, reply: channel().0 });
         None
     }
@@ -138,8 +138,8 @@ impl Request {
             return Ok(());
         };
         let is_critical = matches!(&action,
-            MoveAction::Source(MoveStep { step, .. }) | MoveAction::Target(MoveStep { step, .. })
-                if matches!(step, Step::Release(_) | Step::Adopt(_)));
+            MoveAction::Source(MoveCommand { step, .. }) | MoveAction::Target(MoveCommand { step, .. })
+                if matches!(step, MoveOperation::Release(_) | MoveOperation::Adopt(_)));
         let driver = &mut world.nodes[at].shell.as_mut().expect("it leads").driver;
         match action {
             MoveAction::Read(read) => {
@@ -150,12 +150,14 @@ impl Request {
                 reading.expect("the read returns no fault");
             }
             MoveAction::Source(step) | MoveAction::Target(step) => {
-                let write =
-                    Mover::proposal(step, Box::new(move |state| answer(state.ok().map(MoveResult::State))));
+                let write = BucketMover::proposal(
+                    step,
+                    Box::new(move |state| answer(state.ok().map(MoveResult::State))),
+                );
                 driver.input(ShardRequest::Write(shard, write));
             }
             MoveAction::Registry(command) => world.nodes[at].ask(
-                Command::Buckets(command),
+                RegistryCommand::Buckets(command),
                 Box::new(move |done| answer(done.ok().map(|()| MoveResult::Registered))),
             ),
         }

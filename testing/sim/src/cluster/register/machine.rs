@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::{Buf as _, Bytes};
 use z4_env::MemoryDisk;
-use z4_host::{Machines, ReplicaFault};
+use z4_host::{MachineCatalog, ReplicaFault};
 use z4_machine::{ApplyOutcome, InMemoryMachine, LogPosition, RowMachine, RowReader, RowStore, ValueMachine};
 use z4_types::ShardTime;
 
@@ -30,11 +30,11 @@ struct InVariable(Defect, u64);
 
 /// Adds the register to the state machines of a host. With a `disk`, it keeps a file of its own there.
 pub(crate) fn add_to(
-    machines: Machines,
+    machines: MachineCatalog,
     in_memory: bool,
     disk: Option<MemoryDisk>,
     defect: Defect,
-) -> Machines {
+) -> MachineCatalog {
     let machines = if let Some(disk) = disk {
         machines.with_files(KIND, move |_| InFile {
             value: InVariable(defect.clone(), 0),

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use z4_env::{Rng as _, SeededRng};
 use z4_task_shard::Delivery;
-use z4_tasks::command::Verdict;
+use z4_tasks::command::LeaseVerdict;
 use z4_types::{DurationMs, Millis, QueueName, TaskId};
-use z4_worker::dispatch::{HandlerId, HandlerRules, Instruction, RunId, Ticket};
-use z4_worker::{READY_WAIT_MAX, Rules, Stop};
+use z4_worker::dispatch::{HandlerId, HandlerOptions, RunId, RunResumeInfo, WorkerInstruction};
+use z4_worker::{PoolLimits, READY_WAIT_MAX, StopReason};
 
 use super::World;
 use super::process::{Process, RESTART, Running, SILENCE};
@@ -22,12 +22,12 @@ use crate::cluster::swarm::choose;
 enum State {
     Waiting { since: Millis },
     Running(Running),
-    Finished(Verdict),
+    Finished(LeaseVerdict),
 }
 
 struct Run {
-    ticket: Ticket,
-    told: Option<Stop>,
+    ticket: RunResumeInfo,
+    told: Option<StopReason>,
     state: State,
 }
 
@@ -48,13 +48,13 @@ pub(super) struct HostedWorker {
 impl HostedWorker {
     pub(super) fn new(number: u64, queues: &[QueueName], rng: &mut SeededRng) -> Self {
         let concurrency = choose(rng, &[(1, 1), (4, 1), (16, 1)]);
-        let size = Rules { concurrency, hold: 4 * concurrency, total: None };
+        let size = PoolLimits { concurrency, hold: 4 * concurrency, total: None };
         let queues_of_each = choose(rng, &[(1, 1), (queues.len(), 1)]);
         let opening = Opening {
             number,
             id: number.to_string(),
             epoch: 0,
-            rules: HandlerRules {
+            rules: HandlerOptions {
                 size,
                 is_buffered: rng.chance(1, 2),
                 is_forking: number % 3 == 2,
@@ -105,23 +105,25 @@ impl HostedWorker {
         self.stream = Some(stream);
     }
 
-    fn obey(&mut self, instruction: Instruction<Delivery>, now: Millis) -> Checked {
+    fn obey(&mut self, instruction: WorkerInstruction<Delivery>, now: Millis) -> Checked {
         match instruction {
-            Instruction::Begin(id, ticket, _) => {
+            WorkerInstruction::Begin(id, ticket, _) => {
                 let earlier =
                     self.runs.insert(id, Run { ticket, told: None, state: State::Waiting { since: now } });
                 ensure!(earlier.is_none(), "P13", "two runs have the number {id:?}");
             }
-            Instruction::Stop(id, stop) => {
+            WorkerInstruction::Stop(id, stop) => {
                 self.runs.entry(id).and_modify(|run| run.told = Some(stop));
             }
-            Instruction::Abandon(id) | Instruction::Confirmed(id) | Instruction::Lost(id) => {
+            WorkerInstruction::Abandon(id)
+            | WorkerInstruction::Confirmed(id)
+            | WorkerInstruction::Lost(id) => {
                 self.runs.remove(&id);
             }
-            Instruction::Ready(_)
-            | Instruction::Paused(_)
-            | Instruction::Ended(_)
-            | Instruction::Warning(_) => {}
+            WorkerInstruction::Ready(_)
+            | WorkerInstruction::Paused(_)
+            | WorkerInstruction::Ended(_)
+            | WorkerInstruction::Warning(_) => {}
         }
         Ok(())
     }
@@ -161,8 +163,8 @@ impl HostedWorker {
             ensure!(has_place || self.opening.rules.is_buffered, "P13", "run {id:?} has no place");
 
             let said = if run.told.is_some() || since + READY_WAIT_MAX <= now {
-                run.state = State::Finished(Verdict::Unsent);
-                Said::Finished(*id, Verdict::Unsent, DurationMs(0))
+                run.state = State::Finished(LeaseVerdict::Unsent);
+                Said::Finished(*id, LeaseVerdict::Unsent, DurationMs(0))
             } else if has_place && self.busy_until <= now {
                 truth.begun(run.ticket.id)?;
                 *taken += 1;
@@ -239,16 +241,17 @@ impl Process for HostedWorker {
     fn die(&mut self, world: &mut World, truth: &mut Truth, poison: Option<TaskId>) {
         world.note(format_args!("worker {} dies of {poison:?}", self.opening.id));
         let running: Vec<TaskId> = self.running().map(|(task, _)| task).collect();
-        let mut tickets: Vec<Ticket> =
+        let mut tickets: Vec<RunResumeInfo> =
             std::mem::take(&mut self.runs).into_values().map(|run| run.ticket).collect();
         for instruction in self.stream.as_mut().map(Stream::read).unwrap_or_default() {
-            if let Instruction::Begin(_, ticket, _) = instruction {
+            if let WorkerInstruction::Begin(_, ticket, _) = instruction {
                 tickets.push(ticket);
             }
         }
 
         tickets.iter().for_each(|ticket| truth.dropped(ticket.id));
-        let is_sole = |ticket: &&Ticket| ticket.was_alone && running.iter().all(|task| *task == ticket.id);
+        let is_sole =
+            |ticket: &&RunResumeInfo| ticket.was_alone && running.iter().all(|task| *task == ticket.id);
         match poison {
             Some(task) => truth.failed(task),
             None => tickets.iter().filter(is_sole).for_each(|ticket| truth.failed(ticket.id)),

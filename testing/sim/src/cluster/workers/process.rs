@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use z4_host::{Error, Reply};
-use z4_task_shard::{Deliver, Delivery, Recall};
-use z4_tasks::command::Verdict;
-use z4_tasks::outcome::Outcome;
+use z4_host::{Error, ReplySender};
+use z4_task_shard::{Delivery, DeliverySink, LeaseRecall};
+use z4_tasks::command::LeaseVerdict;
+use z4_tasks::outcome::CommandOutcome;
 use z4_types::{DurationMs, Millis, TaskId};
-use z4_worker::LaneId;
+use z4_worker::SubscriptionId;
 
 use super::World;
 use super::truth::{Nature, Truth};
@@ -71,13 +71,13 @@ impl Running {
     }
 
     /// Returns the verdict of a handler that has returned.
-    pub(super) fn verdict(&self, task: TaskId, world: &mut World, truth: &mut Truth) -> Verdict {
+    pub(super) fn verdict(&self, task: TaskId, world: &mut World, truth: &mut Truth) -> LeaseVerdict {
         self.outlived.into_iter().for_each(|state| world.reached.reach(state));
         if truth.job(task).nature == Nature::Healthy {
-            return Verdict::Ack;
+            return LeaseVerdict::Ack;
         }
         truth.failed(task);
-        Verdict::Nack { delay: None, slow_group: None, reason: String::new() }
+        LeaseVerdict::Nack { delay: None, slow_group: None, reason: String::new() }
     }
 }
 
@@ -108,28 +108,31 @@ impl<T> Inbox<T> {
 
 impl<T: Send + 'static> Inbox<T> {
     /// Returns a reply that puts its answer here, converted by `wrap`.
-    pub(super) fn reply<A>(&self, wrap: impl FnOnce(Result<A, Error>) -> T + Send + 'static) -> Reply<A> {
+    pub(super) fn reply<A>(
+        &self,
+        wrap: impl FnOnce(Result<A, Error>) -> T + Send + 'static,
+    ) -> ReplySender<A> {
         let inbox = self.clone();
         Box::new(move |answer| inbox.put(wrap(answer)))
     }
 }
 
 pub(super) enum Mail {
-    Tasks(LaneId, Vec<Delivery>),
-    Recall(LaneId, Recall),
-    Settled(Result<Outcome, Error>),
+    Tasks(SubscriptionId, Vec<Delivery>),
+    Recall(SubscriptionId, LeaseRecall),
+    Settled(Result<CommandOutcome, Error>),
     Closed,
 }
 
-pub(super) struct Sink(pub(super) LaneId, pub(super) Inbox<Mail>);
+pub(super) struct Sink(pub(super) SubscriptionId, pub(super) Inbox<Mail>);
 
-impl Deliver for Sink {
+impl DeliverySink for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         self.1.put(Mail::Tasks(self.0, tasks));
         true
     }
 
-    fn recall(&mut self, recall: Recall) {
+    fn recall(&mut self, recall: LeaseRecall) {
         self.1.put(Mail::Recall(self.0, recall));
     }
 

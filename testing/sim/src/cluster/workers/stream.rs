@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 
 use z4_task_shard::{
-    ConsumerId, Delivery, Departure, Recall, TaskProposal, Terms, Write, answer_of, arrived, settlement_of,
-    stop_of,
+    ConsumerId, ConsumerOptions, Delivery, DisconnectReason, LeaseRecall, TaskProposal, WriteRequest,
+    answer_of, arrived, settlement_of, stop_of,
 };
-use z4_tasks::Owner;
-use z4_tasks::command::{Command, Report, Verdict};
+use z4_tasks::LeaseOwner;
+use z4_tasks::command::{AttemptReport, Command, LeaseVerdict};
 use z4_types::{DurationMs, Millis, QueueName};
 use z4_worker::dispatch::{
-    Dispatcher, Ending, Finished, HandlerId, HandlerRules, Instruction, LaneKey, Request, RunId, Setback,
-    Ticket,
+    Dispatcher, FinishedRun, HandlerId, HandlerOptions, LeaderRequest, RetryCause, RunId, RunOutcome,
+    RunResumeInfo, SubscriptionKey, WorkerInstruction,
 };
-use z4_worker::{Share, Stop};
+use z4_worker::{StopReason, SubscriptionPriority};
 
 use super::World;
 use super::process::{Inbox, Mail, Sink};
@@ -36,7 +36,7 @@ pub(super) struct Opening {
     pub(super) number: u64,
     pub(super) id: String,
     pub(super) epoch: u32,
-    pub(super) rules: HandlerRules,
+    pub(super) rules: HandlerOptions,
     /// The queues of each handler.
     pub(super) handlers: Vec<Vec<QueueName>>,
     pub(super) lease: DurationMs,
@@ -45,7 +45,7 @@ pub(super) struct Opening {
 /// What a worker says about a run.
 pub(super) enum Said {
     Begun(RunId),
-    Finished(RunId, Verdict, DurationMs),
+    Finished(RunId, LeaseVerdict, DurationMs),
 }
 
 /// One life of a host.
@@ -79,11 +79,11 @@ pub(super) struct Stream {
     pub(super) heard_at: Millis,
     phase: Phase,
     opening: Opening,
-    dispatcher: Dispatcher<Delivery, Verdict>,
+    dispatcher: Dispatcher<Delivery, LeaseVerdict>,
     to_host: Vec<Said>,
-    to_worker: Vec<Instruction<Delivery>>,
-    consumers: BTreeMap<LaneKey, Call>,
-    batches: BTreeMap<LaneKey, Call>,
+    to_worker: Vec<WorkerInstruction<Delivery>>,
+    consumers: BTreeMap<SubscriptionKey, Call>,
+    batches: BTreeMap<SubscriptionKey, Call>,
     calls: u64,
 }
 
@@ -96,7 +96,7 @@ impl Host {
         self.is_alive(world) && world.answers(self.at)
     }
 
-    fn write(self, world: &mut World, write: Write) {
+    fn write(self, world: &mut World, write: WriteRequest) {
         if self.is_alive(world) {
             world.write_to(self.at, write);
         }
@@ -120,7 +120,8 @@ impl Stream {
     pub(super) fn open(world: &World, at: usize, opening: Opening) -> Self {
         let mut dispatcher = Dispatcher::new(opening.epoch);
         for (number, queues) in (0..).zip(&opening.handlers) {
-            let queues = queues.iter().map(|queue| (queue.clone(), Share::default())).collect();
+            let queues =
+                queues.iter().map(|queue| (queue.clone(), SubscriptionPriority::default())).collect();
             dispatcher.set_handler(HandlerId(number), opening.rules);
             dispatcher.set_queues(HandlerId(number), &queues, world.now_ms());
         }
@@ -138,7 +139,13 @@ impl Stream {
         }
     }
 
-    pub(super) fn adopt(&mut self, run: RunId, ticket: &Ticket, told: Option<Stop>, now: Millis) {
+    pub(super) fn adopt(
+        &mut self,
+        run: RunId,
+        ticket: &RunResumeInfo,
+        told: Option<StopReason>,
+        now: Millis,
+    ) {
         self.dispatcher.adopt(run, ticket, told, now);
     }
 
@@ -146,7 +153,7 @@ impl Stream {
         self.to_host.push(said);
     }
 
-    pub(super) fn read(&mut self) -> Vec<Instruction<Delivery>> {
+    pub(super) fn read(&mut self) -> Vec<WorkerInstruction<Delivery>> {
         std::mem::take(&mut self.to_worker)
     }
 
@@ -174,7 +181,7 @@ impl Stream {
         let now = world.now_ms();
         if !self.host.answers(world) {
             if self.heard_at + HOST_SILENCE <= now {
-                self.depart(world, Departure::Displaced);
+                self.depart(world, DisconnectReason::Displaced);
                 self.phase = if self.host.is_alive(world) { self.phase } else { Phase::Over };
             }
             return Ok(());
@@ -182,9 +189,9 @@ impl Stream {
         self.heard_at = now;
 
         match self.phase {
-            Phase::Cut => self.leave(world, Departure::Broken),
+            Phase::Cut => self.leave(world, DisconnectReason::Broken),
             Phase::Open if self.dispatcher.unreachable(now, || false).is_some() => {
-                self.leave(world, Departure::Displaced)
+                self.leave(world, DisconnectReason::Displaced)
             }
             Phase::LeavingUntil(until) if until <= now => self.phase = Phase::Over,
             _ => {}
@@ -209,12 +216,12 @@ impl Stream {
                 Said::Begun(run) => self.dispatcher.begun(run),
                 Said::Finished(run, outcome, took) => {
                     let ending = match outcome {
-                        Verdict::Ack => Ending::Done,
-                        Verdict::Unsent => Ending::Unstarted,
-                        _ => Ending::NotDone,
+                        LeaseVerdict::Ack => RunOutcome::Done,
+                        LeaseVerdict::Unsent => RunOutcome::Unstarted,
+                        _ => RunOutcome::NotDone,
                     };
                     let run_micros = took.0 * 1_000 + 1;
-                    self.dispatcher.finished(run, Finished { ending, run_micros, outcome, bytes: 0 }, now);
+                    self.dispatcher.finished(run, FinishedRun { ending, run_micros, outcome, bytes: 0 }, now);
                 }
             }
         }
@@ -234,14 +241,14 @@ impl Stream {
                     }
                     self.dispatcher.delivered(key, tasks.into_iter().map(arrived).collect(), now);
                 }
-                Mail::Recall(_, Recall::Paused) => self.dispatcher.paused(key),
-                Mail::Recall(_, Recall::Revoked(leases)) => {
+                Mail::Recall(_, LeaseRecall::Paused) => self.dispatcher.paused(key),
+                Mail::Recall(_, LeaseRecall::Revoked(leases)) => {
                     world.note(format_args!("worker {} loses {leases:?}", self.opening.id));
                     for (token, why) in leases {
                         self.dispatcher.revoked(key, token, stop_of(why), now);
                     }
                 }
-                Mail::Closed | Mail::Settled(_) => self.close(key, world, Departure::Displaced),
+                Mail::Closed | Mail::Settled(_) => self.close(key, world, DisconnectReason::Displaced),
             }
         }
 
@@ -249,7 +256,7 @@ impl Stream {
             let answers = match call.mail(world).into_iter().next() {
                 None => return true,
                 Some(Mail::Settled(Ok(outcome))) => Ok(settled(outcome).iter().map(answer_of).collect()),
-                Some(_) => Err(Setback::Outage),
+                Some(_) => Err(RetryCause::Outage),
             };
             self.dispatcher.answered(*key, answers, now);
             false
@@ -257,47 +264,55 @@ impl Stream {
         Ok(())
     }
 
-    fn carry_out(&mut self, key: LaneKey, request: Request<Verdict>, world: &mut World) {
+    fn carry_out(&mut self, key: SubscriptionKey, request: LeaderRequest<LeaseVerdict>, world: &mut World) {
         world.note(format_args!("worker {} #{}: {request:?}", self.opening.id, self.opening.epoch));
         let now = world.now_ms();
         let lease = self.opening.lease;
         match (request, self.consumers.get(&key).map(|call| (call.leader, call.consumer))) {
-            (Request::Open { queue, held }, _) => {
+            (LeaderRequest::Open { queue, held }, _) => {
                 let Some(call) = self.call(world) else {
-                    return self.dispatcher.disconnected(key, Setback::Outage, now);
+                    return self.dispatcher.disconnected(key, RetryCause::Outage, now);
                 };
                 let Call { leader, consumer, .. } = call;
                 let name = format!("{}/{}", self.opening.id, key.handler.0);
-                let owner = Owner::of(&queue, &name);
-                let terms = Terms { owner, epoch: consumer.0, held, is_managed: true, ..Terms::default() };
+                let owner = LeaseOwner::of(&queue, &name);
+                let terms = ConsumerOptions {
+                    owner,
+                    epoch: consumer.0,
+                    held,
+                    is_managed: true,
+                    ..ConsumerOptions::default()
+                };
                 let sink = Box::new(Sink(key.lane, call.inbox.clone()));
 
-                leader.write(world, Write::Open { consumer, queue, name, lease, terms, sink });
-                leader.write(world, Write::Credit { consumer, tasks: 0, bytes: CREDIT_BYTES });
+                leader.write(world, WriteRequest::Open { consumer, queue, name, lease, terms, sink });
+                leader.write(world, WriteRequest::Credit { consumer, tasks: 0, bytes: CREDIT_BYTES });
                 self.consumers.insert(key, call);
                 self.dispatcher.opened(key, lease);
             }
-            (Request::Settle(verdicts), _) => {
+            (LeaderRequest::Settle(verdicts), _) => {
                 let Some(call) = self.call(world) else {
-                    return self.dispatcher.answered(key, Err(Setback::Outage), now);
+                    return self.dispatcher.answered(key, Err(RetryCause::Outage), now);
                 };
                 let convert = |(held, verdict)| {
-                    settlement_of(held, verdict, lease, |outcome| (outcome, Report::default()))
+                    settlement_of(held, verdict, lease, |outcome| (outcome, AttemptReport::default()))
                 };
                 let command = Command::Settle(verdicts.into_iter().map(convert).collect());
 
                 call.leader.write(
                     world,
-                    Write::Propose(TaskProposal::new(&command, call.inbox.reply(Mail::Settled), None)),
+                    WriteRequest::Propose(TaskProposal::new(&command, call.inbox.reply(Mail::Settled), None)),
                 );
                 self.batches.insert(key, call);
             }
-            (Request::Credit(tasks), Some((leader, consumer))) => {
-                leader.write(world, Write::Credit { consumer, tasks, bytes: 0 });
+            (LeaderRequest::Credit(tasks), Some((leader, consumer))) => {
+                leader.write(world, WriteRequest::Credit { consumer, tasks, bytes: 0 });
             }
-            (Request::Drain, Some((leader, consumer))) => leader.write(world, Write::Close { consumer }),
-            (Request::Leave, _) => self.close(key, world, Departure::Goodbye),
-            (Request::Credit(_) | Request::Drain, None) => {}
+            (LeaderRequest::Drain, Some((leader, consumer))) => {
+                leader.write(world, WriteRequest::Close { consumer })
+            }
+            (LeaderRequest::Leave, _) => self.close(key, world, DisconnectReason::Goodbye),
+            (LeaderRequest::Credit(_) | LeaderRequest::Drain, None) => {}
         }
     }
 
@@ -315,22 +330,22 @@ impl Stream {
         })
     }
 
-    fn leave(&mut self, world: &mut World, how: Departure) {
+    fn leave(&mut self, world: &mut World, how: DisconnectReason) {
         self.depart(world, how);
         self.dispatcher.close();
         self.phase = Phase::LeavingUntil(world.now_ms() + LEAVE_WAIT);
     }
 
-    fn depart(&mut self, world: &mut World, how: Departure) {
+    fn depart(&mut self, world: &mut World, how: DisconnectReason) {
         while let Some(&key) = self.consumers.keys().next() {
             self.close(key, world, how);
         }
     }
 
-    fn close(&mut self, key: LaneKey, world: &mut World, how: Departure) {
+    fn close(&mut self, key: SubscriptionKey, world: &mut World, how: DisconnectReason) {
         if let Some(Call { leader, consumer, .. }) = self.consumers.remove(&key) {
-            leader.write(world, Write::Leave { consumer, how });
-            self.dispatcher.disconnected(key, Setback::Outage, world.now_ms());
+            leader.write(world, WriteRequest::Leave { consumer, how });
+            self.dispatcher.disconnected(key, RetryCause::Outage, world.now_ms());
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A simulated worker: a process with a real [`Pool`], handlers that only take time, and a connection to the leader.
+//! A simulated worker: a process with a real [`SlotPool`], handlers that only take time, and a connection to the
+//! leader.
 //!
 //! It does what the driver of the client library does, in the simplest way: one batch of settlements is on its way at a
 //! time, and all leases are extended together. It leaves a silent host after four seconds, and starts again after a
@@ -7,12 +8,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_env::SeededRng;
-use z4_task_shard::{ConsumerId, Delivery, Recall, TaskProposal, Terms, Write, arrived};
-use z4_tasks::command::{Command, Settlement, Verdict};
-use z4_tasks::outcome::{Outcome, Refusal};
-use z4_tasks::{Owner, Revocation};
+use z4_task_shard::{
+    ConsumerId, ConsumerOptions, Delivery, LeaseRecall, TaskProposal, WriteRequest, arrived,
+};
+use z4_tasks::command::{Command, LeaseVerdict, Settlement};
+use z4_tasks::outcome::{CommandOutcome, CommandRefusal};
+use z4_tasks::{LeaseOwner, RevocationReason};
 use z4_types::{DurationMs, Millis, QueueName, TaskId};
-use z4_worker::{Action, LaneId, Lease, Pool, Rules, Share, Stop};
+use z4_worker::{
+    LeaseKey, PoolAction, PoolLimits, SlotPool, StopReason, SubscriptionId, SubscriptionPriority,
+};
 
 use super::World;
 use super::process::{Inbox, Mail, Process, RESTART, Running, SILENCE, Sink};
@@ -26,7 +31,7 @@ use crate::cluster::swarm::choose;
 struct Link {
     host: usize,
     life: u64,
-    streams: BTreeMap<LaneId, ConsumerId>,
+    streams: BTreeMap<SubscriptionId, ConsumerId>,
     inbox: Inbox<Mail>,
     heard_at: Millis,
     /// How many of the worker's settlements are on their way.
@@ -36,18 +41,18 @@ struct Link {
 /// One life of a worker.
 struct Life {
     id: String,
-    process: z4_worker::Process,
-    pool: Pool<Delivery, u64>,
-    lanes: Vec<LaneId>,
+    process: z4_worker::IsolationCoordinator,
+    pool: SlotPool<Delivery, u64>,
+    lanes: Vec<SubscriptionId>,
     link: Option<Link>,
     /// The leases that the worker knows, until their settlement is answered.
-    held: BTreeSet<Lease>,
+    held: BTreeSet<LeaseKey>,
     /// When to extend each of them.
-    extensions: BTreeMap<Lease, Millis>,
-    running: BTreeMap<Lease, Running>,
+    extensions: BTreeMap<LeaseKey, Millis>,
+    running: BTreeMap<LeaseKey, Running>,
     /// The task of which the server may believe that it runs alone.
-    alone: BTreeSet<Lease>,
-    outbox: Vec<(Lease, Verdict)>,
+    alone: BTreeSet<LeaseKey>,
+    outbox: Vec<(LeaseKey, LeaseVerdict)>,
 }
 
 /// See the documentation of the module.
@@ -67,9 +72,10 @@ pub(super) struct Worker {
 
 impl Life {
     fn new(id: String, concurrency: u32, queues: usize) -> Self {
-        let mut process = z4_worker::Process::default();
-        let mut pool = Pool::new(Rules { concurrency, hold: 2 * concurrency, total: None }, &mut process);
-        let lanes = (0..queues).map(|_| pool.add_lane(Share::default())).collect();
+        let mut process = z4_worker::IsolationCoordinator::default();
+        let mut pool =
+            SlotPool::new(PoolLimits { concurrency, hold: 2 * concurrency, total: None }, &mut process);
+        let lanes = (0..queues).map(|_| pool.add_lane(SubscriptionPriority::default())).collect();
         let (held, running, alone, outbox) = Default::default();
         Self {
             id,
@@ -129,7 +135,7 @@ impl Process for Worker {
             Life::new(format!("{}.{}", self.number, self.counter), self.concurrency, self.queues.len());
         let life = std::mem::replace(&mut self.life, next);
         life.held.iter().for_each(|lease| truth.dropped(lease.id));
-        let is_sole = |lease: &&Lease| life.running.keys().all(|other| other == *lease);
+        let is_sole = |lease: &&LeaseKey| life.running.keys().all(|other| other == *lease);
         let blamed: Vec<TaskId> = match poison {
             Some(id) => vec![id],
             None => life.alone.iter().filter(is_sole).map(|lease| lease.id).collect(),
@@ -161,7 +167,7 @@ impl Process for Worker {
     fn disconnect(&mut self, world: &mut World) {
         let Some(streams) = self.life.link.as_ref().map(|link| link.streams.clone()) else { return };
         for (lane, consumer) in streams {
-            self.write(world, Write::Leave { consumer, how: z4_task_shard::Departure::Broken });
+            self.write(world, WriteRequest::Leave { consumer, how: z4_task_shard::DisconnectReason::Broken });
             self.life.pool.disconnected(lane);
         }
         self.life.link = None;
@@ -189,16 +195,17 @@ impl Worker {
             self.counter += 1;
             let consumer = ConsumerId(self.number << 32 | self.counter);
             let held = life.held.iter().filter(|lease| lease.lane == lane).map(|lease| lease.token).collect();
-            let terms = Terms {
-                owner: Owner::of(queue, &life.id),
+            let terms = ConsumerOptions {
+                owner: LeaseOwner::of(queue, &life.id),
                 held: Some(held),
                 is_managed: true,
-                ..Terms::default()
+                ..ConsumerOptions::default()
             };
             let sink = Box::new(Sink(lane, inbox.clone()));
             let (queue, name) = (queue.clone(), life.id.clone());
-            world.write_to(host, Write::Open { consumer, queue, name, lease: self.lease, terms, sink });
-            world.write_to(host, Write::Credit { consumer, tasks: 0, bytes: CREDIT_BYTES });
+            world
+                .write_to(host, WriteRequest::Open { consumer, queue, name, lease: self.lease, terms, sink });
+            world.write_to(host, WriteRequest::Credit { consumer, tasks: 0, bytes: CREDIT_BYTES });
             streams.insert(lane, consumer);
             life.pool.connected(lane);
         }
@@ -209,7 +216,7 @@ impl Worker {
     }
 
     /// Sends a request, which is lost if the host has died.
-    fn write(&self, world: &mut World, write: Write) {
+    fn write(&self, world: &mut World, write: WriteRequest) {
         let is_alive =
             |link: &&Link| world.nodes[link.host].is_up() && world.nodes[link.host].lives == link.life;
         if let Some(host) = self.life.link.as_ref().filter(is_alive).map(|link| link.host) {
@@ -221,15 +228,18 @@ impl Worker {
         for mail in self.life.link.as_ref().map(|link| link.inbox.take()).unwrap_or_default() {
             match mail {
                 Mail::Tasks(lane, tasks) => self.delivered(lane, &tasks, world, truth)?,
-                Mail::Recall(lane, Recall::Paused) => self.life.pool.paused(lane),
-                Mail::Recall(lane, Recall::Revoked(leases)) => {
+                Mail::Recall(lane, LeaseRecall::Paused) => self.life.pool.paused(lane),
+                Mail::Recall(lane, LeaseRecall::Revoked(leases)) => {
                     for (token, why) in leases {
-                        let stop =
-                            if why == Revocation::TimeLimit { Stop::TimeLimit } else { Stop::LeaseLost };
+                        let stop = if why == RevocationReason::TimeLimit {
+                            StopReason::TimeLimit
+                        } else {
+                            StopReason::LeaseLost
+                        };
                         let found =
                             self.life.held.iter().find(|lease| (lease.lane, lease.token) == (lane, token));
                         let Some(&lease) = found else { continue };
-                        if stop == Stop::TimeLimit {
+                        if stop == StopReason::TimeLimit {
                             world.reached.reach("time limit reached");
                         }
                         self.revoked(lease, stop, now);
@@ -245,18 +255,24 @@ impl Worker {
         Ok(())
     }
 
-    fn delivered(&mut self, lane: LaneId, tasks: &[Delivery], world: &mut World, truth: &Truth) -> Checked {
+    fn delivered(
+        &mut self,
+        lane: SubscriptionId,
+        tasks: &[Delivery],
+        world: &mut World,
+        truth: &Truth,
+    ) -> Checked {
         for Delivery { pick, body, .. } in tasks {
             world.note(format_args!("worker {} gets {pick:?} {:?}", self.number, body.care));
             truth.counted(pick.id, pick.failures)?;
-            let lease = Lease { id: pick.id, lane, token: pick.token };
+            let lease = LeaseKey { id: pick.id, lane, token: pick.token };
             let first =
                 if pick.has_time_limit { z4_worker::BEGUN_AFTER } else { DurationMs(self.lease.0 / 2) };
             self.life.held.insert(lease);
             self.life.extensions.insert(lease, world.now_ms() + first);
             match (pick.interruptions, body.care) {
                 (0, _) => {}
-                (_, z4_tasks::Care::Isolate) => world.reached.reach("task isolated"),
+                (_, z4_tasks::IsolationMode::Isolate) => world.reached.reach("task isolated"),
                 _ => world.reached.reach("task interrupted"),
             }
         }
@@ -265,23 +281,26 @@ impl Worker {
         Ok(())
     }
 
-    fn revoked(&mut self, lease: Lease, stop: Stop, now: Millis) {
+    fn revoked(&mut self, lease: LeaseKey, stop: StopReason, now: Millis) {
         self.life.held.remove(&lease);
         self.life.pool.revoked(lease, stop, now);
     }
 
-    fn answered(&mut self, outcome: Outcome, now: Millis) {
+    fn answered(&mut self, outcome: CommandOutcome, now: Millis) {
         let count = std::mem::take(&mut self.life.link.as_mut().expect("the answer came over it").in_flight);
         let sent: Vec<_> = self.life.outbox.drain(..count).collect();
         for ((lease, verdict), answer) in sent.into_iter().zip(settled(outcome)) {
             match (verdict, answer) {
-                (Verdict::Extend { .. } | Verdict::Alone { .. }, Err(why)) => {
-                    let stop =
-                        if matches!(why, Refusal::NotFound(_)) { Stop::Cancelled } else { Stop::LeaseLost };
+                (LeaseVerdict::Extend { .. } | LeaseVerdict::Alone { .. }, Err(why)) => {
+                    let stop = if matches!(why, CommandRefusal::NotFound(_)) {
+                        StopReason::Cancelled
+                    } else {
+                        StopReason::LeaseLost
+                    };
                     self.revoked(lease, stop, now);
                 }
-                (Verdict::Extend { .. }, Ok(_)) => {}
-                (Verdict::Alone { is_alone, .. }, Ok(_)) => {
+                (LeaseVerdict::Extend { .. }, Ok(_)) => {}
+                (LeaseVerdict::Alone { is_alone, .. }, Ok(_)) => {
                     self.life.alone.retain(|other| is_alone || *other != lease);
                     self.life.pool.alone_answered(lease);
                 }
@@ -296,50 +315,50 @@ impl Worker {
 
     /// Ends the handlers whose time has come. Returns a task that crashes the process, if there is one.
     fn finish_handlers(&mut self, world: &mut World, truth: &mut Truth, now: Millis) -> Option<TaskId> {
-        let is_over = |(lease, run): &(&Lease, &Running)| run.is_over(lease.id, truth, now);
-        let over: Vec<Lease> = self.life.running.iter().filter(is_over).map(|(lease, _)| *lease).collect();
+        let is_over = |(lease, run): &(&LeaseKey, &Running)| run.is_over(lease.id, truth, now);
+        let over: Vec<LeaseKey> = self.life.running.iter().filter(is_over).map(|(lease, _)| *lease).collect();
         for lease in over {
             if truth.job(lease.id).nature == Nature::Poison {
                 return Some(lease.id);
             }
             let run = self.life.running.remove(&lease).expect("it was found there");
             let verdict = run.verdict(lease.id, world, truth);
-            let reported = self.life.pool.finished(lease, verdict == Verdict::Ack, now);
+            let reported = self.life.pool.finished(lease, verdict == LeaseVerdict::Ack, now);
             self.life.outbox.extend(reported.map(|lease| (lease, verdict)));
         }
         None
     }
 
-    fn carry_out(&mut self, action: Action<Delivery>, world: &mut World, truth: &mut Truth) -> Checked {
-        if !matches!(action, Action::Credit { .. }) {
+    fn carry_out(&mut self, action: PoolAction<Delivery>, world: &mut World, truth: &mut Truth) -> Checked {
+        if !matches!(action, PoolAction::Credit { .. }) {
             world.note(format_args!("worker {}: {action:?}", self.number));
         }
         match action {
-            Action::Begin { lease, .. } => {
+            PoolAction::Begin { lease, .. } => {
                 truth.begun(lease.id)?;
                 self.life.running.insert(lease, Running::new(world.now_ms()));
             }
-            Action::GiveBack(lease) => {
+            PoolAction::GiveBack(lease) => {
                 world.reached.reach("task given back unstarted");
-                self.life.outbox.push((lease, Verdict::Unsent));
+                self.life.outbox.push((lease, LeaseVerdict::Unsent));
             }
-            Action::Alone { lease, alone } => {
+            PoolAction::Alone { lease, alone } => {
                 world.reached.reach(if alone { "task said to be alone" } else { "alone taken back" });
                 self.life.alone.insert(lease);
-                self.life.outbox.push((lease, Verdict::Alone { ttl: self.lease, is_alone: alone }));
+                self.life.outbox.push((lease, LeaseVerdict::Alone { ttl: self.lease, is_alone: alone }));
             }
-            Action::Credit { lane, tasks } => {
+            PoolAction::Credit { lane, tasks } => {
                 let consumer =
                     self.life.link.as_ref().expect("only connected lanes get credit").streams[&lane];
-                self.write(world, Write::Credit { consumer, tasks, bytes: 0 });
+                self.write(world, WriteRequest::Credit { consumer, tasks, bytes: 0 });
             }
-            Action::Beside(lease) => {
+            PoolAction::Beside(lease) => {
                 let verdicts =
-                    [true, false].map(|is_alone| (lease, Verdict::Alone { ttl: self.lease, is_alone }));
+                    [true, false].map(|is_alone| (lease, LeaseVerdict::Alone { ttl: self.lease, is_alone }));
                 self.life.outbox.extend(verdicts);
             }
-            Action::Tell { .. } | Action::Suspect(_) => {}
-            Action::Abandon(lease) => _ = self.life.running.remove(&lease),
+            PoolAction::Tell { .. } | PoolAction::Suspect(_) => {}
+            PoolAction::Abandon(lease) => _ = self.life.running.remove(&lease),
         }
         Ok(())
     }
@@ -351,16 +370,17 @@ impl Worker {
         for (lease, at) in life.extensions.iter_mut().filter(|(_, at)| **at <= now) {
             *at = now + DurationMs(self.lease.0 / 2);
             if life.outbox.iter().all(|(other, _)| other != lease) {
-                life.outbox.push((*lease, Verdict::Extend { ttl: self.lease }));
+                life.outbox.push((*lease, LeaseVerdict::Extend { ttl: self.lease }));
             }
         }
         link.in_flight = life.outbox.len();
-        let word =
-            |(lease, verdict): &(Lease, Verdict)| Settlement::new(lease.id, lease.token, verdict.clone());
+        let word = |(lease, verdict): &(LeaseKey, LeaseVerdict)| {
+            Settlement::new(lease.id, lease.token, verdict.clone())
+        };
         let command = Command::Settle(life.outbox.iter().map(word).collect());
         if link.in_flight > 0 {
             let proposal = TaskProposal::new(&command, link.inbox.reply(Mail::Settled), None);
-            self.write(world, Write::Propose(proposal));
+            self.write(world, WriteRequest::Propose(proposal));
         }
     }
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use z4_env::Rng;
 use z4_task_shard::{ScheduleChange, SchedulePause};
 use z4_tasks::command::{Command, NewTask, RunSchedule, SetMode};
-use z4_tasks::{Overlap, ScheduleInfo, SchedulePatch, TemplateField};
+use z4_tasks::{OverlapPolicy, ScheduleInfo, SchedulePatch, TemplateField};
 use z4_types::limits::{CATCH_UP_MS_MAX, CATCH_UP_MS_MIN};
 use z4_types::{DurationMs, Millis, QueueName};
 
@@ -103,7 +103,12 @@ impl Generator<'_> {
             patch.end = Some(self.rng.chance(1, 2).then_some(end));
         }
         if is_new || self.rng.chance(1, 3) {
-            let all = [Overlap::BufferOne, Overlap::Skip, Overlap::Allow, Overlap::CancelPrevious];
+            let all = [
+                OverlapPolicy::BufferOne,
+                OverlapPolicy::Skip,
+                OverlapPolicy::Allow,
+                OverlapPolicy::CancelPrevious,
+            ];
             patch.overlap = Some(all[self.rng.below(5) as usize % all.len()]);
         }
         if self.rng.chance(1, 4) {

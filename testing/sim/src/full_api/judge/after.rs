@@ -15,9 +15,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_tasks::command::{NewTask, OnFailure};
-use z4_tasks::outcome::Refusal;
-use z4_tasks::{EventKind, Machine, RowReader, Why};
+use z4_tasks::command::{NewTask, OnDependencyFailure};
+use z4_tasks::outcome::CommandRefusal;
+use z4_tasks::{EventKind, RowReader, TaskMachine, WaitReason};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{BucketId, Millis, QueueName, TaskId};
 
@@ -72,7 +72,7 @@ impl Judge {
 
     /// Returns which tasks a new task waits for, and whether that is certain.
     pub(super) fn waits_of(&self, id: TaskId, task: &NewTask) -> Result<(Waits, bool), Violation> {
-        let runs_anyway = task.on_failure == OnFailure::Run;
+        let runs_anyway = task.on_failure == OnDependencyFailure::Run;
         let (mut waits, mut sure) = (Waits { runs_anyway, ..Waits::default() }, true);
         for before in &task.after {
             let Some(known) = self.sure(*before) else {
@@ -107,12 +107,12 @@ impl Judge {
         &self,
         name: &QueueName,
         task: &NewTask,
-        refusal: &Refusal,
+        refusal: &CommandRefusal,
         reached: &mut Reached,
     ) -> Checked {
         let is_live = |id: &TaskId| self.sure(*id).is_some_and(|known| known.state.is_open());
         match refusal {
-            Refusal::AfterUnknown(id) | Refusal::AfterForgotten(id) => {
+            CommandRefusal::AfterUnknown(id) | CommandRefusal::AfterForgotten(id) => {
                 ensure!(
                     !is_live(id),
                     "AFTER",
@@ -121,20 +121,20 @@ impl Judge {
                 );
                 reached.reach("wait for an ended task refused");
             }
-            Refusal::AfterFailed(id) => {
+            CommandRefusal::AfterFailed(id) => {
                 let key = task.key.as_ref().map(|key| key.name.as_str());
                 let is_replaced = key.is_some_and(|key| self.holders(name, key).contains(id));
                 let state = self.sure(*id).map(|known| known.state);
                 let failed = state.is_none_or(|state| state == State::Dead || !state.is_open());
                 let is_acked = state == Some(State::Ended("its ack"));
                 ensure!(
-                    task.on_failure == OnFailure::Cancel && (is_replaced || failed && !is_acked),
+                    task.on_failure == OnDependencyFailure::Cancel && (is_replaced || failed && !is_acked),
                     "AFTER",
                     "a create that waits for task {id} was refused as if it had failed, but it is {state:?}"
                 );
                 reached.reach("wait for a failed task refused");
             }
-            Refusal::AfterElsewhere(id) => {
+            CommandRefusal::AfterElsewhere(id) => {
                 let queue = self.tasks.get(id).map(|task| &task.queue);
                 ensure!(
                     queue.is_none_or(|queue| BucketId::of(queue) != BucketId::of(name)),
@@ -278,10 +278,10 @@ impl Judge {
     }
 
     /// Reads from the rows which tasks a blocked task waits for.
-    pub(super) fn adopt_waits(&mut self, machine: &Machine, rows: &dyn RowReader, id: TaskId) {
+    pub(super) fn adopt_waits(&mut self, machine: &TaskMachine, rows: &dyn RowReader, id: TaskId) {
         // We ask as if it were 1970. Otherwise an expired TTL would be given as the reason.
         let why = z4_tasks::explain(rows, machine, id, Millis(0).into()).expect("rows in memory can be read");
-        let Some(Why::Blocked { first, .. }) = why else { return };
+        let Some(WaitReason::Blocked { first, .. }) = why else { return };
         let on: BTreeSet<TaskId> = first.into_iter().collect();
         let over = |state: State| state == State::Dead || !state.is_open();
         let ended =

@@ -1,9 +1,9 @@
 //! Changes that clients make to tasks and queues: each must succeed if it is allowed, and only then.
 
 use z4_tasks::command::{
-    Due, Pause as PauseCommand, Purge, SetGroup, SetMode, SetQueue, Target, UpdateTask, Which,
+    DueTime, PauseQueue, PurgeQueue, SetGroup, SetMode, SetQueue, TargetTask, TaskRef, UpdateTask,
 };
-use z4_tasks::outcome::{Purged, QueueSet, Refusal, Updated};
+use z4_tasks::outcome::{CommandRefusal, PurgeResult, SetQueueResult, UpdatedTask};
 use z4_tasks::{EventKind, GroupSettings, Policies, RowReader};
 use z4_types::{DurationMs, Millis, QueueName, TaskId, TaskState, TaskStates};
 
@@ -18,8 +18,8 @@ impl Judge {
     /// etag was respected. Returns the task if there is more to check.
     fn condition<T>(
         &mut self,
-        target: &Target,
-        answer: &Result<T, Refusal>,
+        target: &TargetTask,
+        answer: &Result<T, CommandRefusal>,
         reached: &mut Reached,
     ) -> Result<Option<TaskId>, Violation> {
         let id = match self.named(target) {
@@ -44,17 +44,17 @@ impl Judge {
             }
             return Ok(None);
         };
-        if let Which::Key { .. } = target.which {
+        if let TaskRef::Key { .. } = target.which {
             reached.reach("task named by its key");
         }
-        if let Err(Refusal::NotFound(_)) = answer {
+        if let Err(CommandRefusal::NotFound(_)) = answer {
             ensure!(!task.state.is_open(), "P4", "task {id} is {:?} but was not found", task.state);
             reached.reach("an ended task is not found");
             return Ok(None);
         }
         ensure!(task.state.is_open(), "P5", "task {id} has ended ({:?}) but was found", task.state);
         let Some(given) = target.etag.filter(|_| self.knows_etag(id)) else { return Ok(Some(id)) };
-        let refused = matches!(answer, Err(Refusal::TaskChanged { .. }));
+        let refused = matches!(answer, Err(CommandRefusal::TaskChanged { .. }));
         ensure!(
             refused == (given != task.etag),
             "ETAG",
@@ -68,8 +68,8 @@ impl Judge {
 
     pub(super) fn cancelled(
         &mut self,
-        target: &Target,
-        answer: &Result<(), Refusal>,
+        target: &TargetTask,
+        answer: &Result<(), CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         let found = self.condition(target, answer, reached)?;
@@ -83,12 +83,12 @@ impl Judge {
 
     pub(super) fn redriven(
         &mut self,
-        target: &Target,
+        target: &TargetTask,
         delay: DurationMs,
-        answer: &Result<Millis, Refusal>,
+        answer: &Result<Millis, CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
-        if let (Which::Id(id), Ok(_)) = (&target.which, answer) {
+        if let (TaskRef::Id(id), Ok(_)) = (&target.which, answer) {
             self.reclaims_key(*id);
         }
         let Some(id) = self.condition(target, answer, reached)? else { return Ok(()) };
@@ -108,7 +108,7 @@ impl Judge {
                 self.expect_event(id, EventKind::Redriven);
                 reached.reach("dead task redriven");
             }
-            Err(Refusal::TaskNotDead(_)) => {
+            Err(CommandRefusal::TaskNotDead(_)) => {
                 ensure!(state != State::Dead, "P4", "task {id} is dead but was not redriven");
                 reached.reach("redrive of a living task refused");
             }
@@ -118,8 +118,8 @@ impl Judge {
     }
 
     /// Notes that the state of all tasks with a key is uncertain, because the change may have reached any of them.
-    pub(super) fn doubt_holders(&mut self, target: &Target) {
-        let Which::Key { queue, key } = &target.which else { return };
+    pub(super) fn doubt_holders(&mut self, target: &TargetTask) {
+        let TaskRef::Key { queue, key } = &target.which else { return };
         for id in self.holders(queue, key) {
             self.doubt(id);
         }
@@ -128,14 +128,14 @@ impl Judge {
     pub(super) fn updated(
         &mut self,
         update: &UpdateTask,
-        answer: &Result<Updated, Refusal>,
+        answer: &Result<UpdatedTask, CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         // The rows do not tell whether the time is a fixed date.
         if let (Ok(updated), Some(due)) = (answer, update.due)
             && let Some(task) = self.tasks.get_mut(&updated.id)
         {
-            task.is_dated = matches!(due, Due::At(_));
+            task.is_dated = matches!(due, DueTime::At(_));
         }
         let Some(id) = self.condition(&update.target, answer, reached)? else { return Ok(()) };
         let now = self.now;
@@ -154,7 +154,7 @@ impl Judge {
         self.change(id, |task| {
             task.deliver_at = match update.due {
                 None => task.deliver_at,
-                Some(Due::Now) => task.deliver_at.min(now),
+                Some(DueTime::Now) => task.deliver_at.min(now),
                 Some(asked) => due_of(asked, now).min(Millis::MAX_NAMEABLE),
             };
             task.priority = update.priority.map_or(task.priority, |priority| priority.0);
@@ -170,8 +170,8 @@ impl Judge {
 
     pub(super) fn ran_now(
         &mut self,
-        target: &Target,
-        answer: &Result<Updated, Refusal>,
+        target: &TargetTask,
+        answer: &Result<UpdatedTask, CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         // The group goes on even if the judge is not sure of the task's state.
@@ -219,7 +219,7 @@ impl Judge {
     fn is_changeable(
         &self,
         id: TaskId,
-        answer: &Result<Updated, Refusal>,
+        answer: &Result<UpdatedTask, CommandRefusal>,
         reached: &mut Reached,
     ) -> Result<bool, Violation> {
         let state = self.tasks[&id].state;
@@ -229,7 +229,7 @@ impl Judge {
                 ensure!(waits, "P3", "task {id} is {state:?} but was changed");
                 return Ok(true);
             }
-            Err(Refusal::TaskBlocked { blockers, first, .. }) => {
+            Err(CommandRefusal::TaskBlocked { blockers, first, .. }) => {
                 let on = &self.tasks[&id].waits.on;
                 let fits = *blockers as usize == on.len() && on.contains(first);
                 ensure!(
@@ -239,17 +239,17 @@ impl Judge {
                 );
                 reached.reach("run of a blocked task refused");
             }
-            Err(Refusal::TaskLeased { until, .. }) => {
+            Err(CommandRefusal::TaskLeased { until, .. }) => {
                 let is_leased = matches!(state, State::Leased { until: known, .. } if known == *until);
                 ensure!(is_leased, "P4", "task {id} is {state:?}, not leased until {until}");
                 reached.reach("change of a leased task refused");
             }
-            Err(Refusal::TaskDead(_)) => {
+            Err(CommandRefusal::TaskDead(_)) => {
                 ensure!(state == State::Dead, "P4", "task {id} is {state:?}, not dead");
                 reached.reach("change of a dead task refused");
             }
             Err(refusal) => {
-                let stale = matches!(refusal, Refusal::TaskChanged { .. });
+                let stale = matches!(refusal, CommandRefusal::TaskChanged { .. });
                 ensure!(
                     stale,
                     "P4",
@@ -260,7 +260,7 @@ impl Judge {
         Ok(false)
     }
 
-    fn moved(&mut self, id: TaskId, due: Millis, answer: &Result<Updated, Refusal>) -> Checked {
+    fn moved(&mut self, id: TaskId, due: Millis, answer: &Result<UpdatedTask, CommandRefusal>) -> Checked {
         let Ok(updated) = answer else { return Ok(()) };
         // A task that holds up its group keeps its place, and is not tried before that.
         let task = &self.tasks[&id];
@@ -291,7 +291,7 @@ impl Judge {
     pub(super) fn queue_set(
         &mut self,
         set: &SetQueue,
-        answer: &Result<QueueSet, Refusal>,
+        answer: &Result<SetQueueResult, CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         let name = &set.queue;
@@ -300,9 +300,9 @@ impl Judge {
         }
         let before = self.queue(name).map(|queue| queue.etag);
         let etag = before.unwrap_or(0);
-        let QueueSet { created, etag: told } = match answer {
+        let SetQueueResult { created, etag: told } = match answer {
             Ok(set) => *set,
-            Err(Refusal::QueueExists(_)) => {
+            Err(CommandRefusal::QueueExists(_)) => {
                 ensure!(
                     set.mode == SetMode::Create && before.is_some(),
                     "STATE",
@@ -311,7 +311,7 @@ impl Judge {
                 reached.reach("queue exists already");
                 return Ok(());
             }
-            Err(Refusal::QueueNotFound(_)) => {
+            Err(CommandRefusal::QueueNotFound(_)) => {
                 ensure!(
                     set.mode == SetMode::Update && before.is_none(),
                     "STATE",
@@ -382,7 +382,7 @@ impl Judge {
         &mut self,
         name: &QueueName,
         etag: Option<u64>,
-        answer: &Result<(), Refusal>,
+        answer: &Result<(), CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         if !name.as_str().starts_with(PREFIX) {
@@ -414,8 +414,8 @@ impl Judge {
                 }
                 reached.reach("queue deleted");
             }
-            (Err(Refusal::QueueNotFound(_)), None) => reached.reach("no such queue"),
-            (Err(Refusal::QueueChanged { .. }), Some((is, _))) => {
+            (Err(CommandRefusal::QueueNotFound(_)), None) => reached.reach("no such queue"),
+            (Err(CommandRefusal::QueueChanged { .. }), Some((is, _))) => {
                 ensure!(
                     etag.is_some_and(|given| given != is),
                     "ETAG",
@@ -423,12 +423,12 @@ impl Judge {
                 );
                 reached.reach("stale etag of a queue refused");
             }
-            (Err(Refusal::QueueHasSchedules { schedule, .. }), Some(_)) => {
+            (Err(CommandRefusal::QueueHasSchedules { schedule, .. }), Some(_)) => {
                 let has = self.queues[name].schedules.contains_key(schedule);
                 ensure!(has, "STATE", "queue {name} has no schedule {schedule}");
                 reached.reach("delete of a queue with schedules refused");
             }
-            (Err(Refusal::QueueAwaited(_)), Some(_)) => {
+            (Err(CommandRefusal::QueueAwaited(_)), Some(_)) => {
                 let awaited = self.awaited(name);
                 ensure!(
                     awaited > 0 || doubtful,
@@ -436,7 +436,7 @@ impl Judge {
                     "queue {name} was not deleted because others wait for its tasks, but none do"
                 );
             }
-            (Err(Refusal::QueueNotEmpty { tasks, .. }), Some((_, open))) => {
+            (Err(CommandRefusal::QueueNotEmpty { tasks, .. }), Some((_, open))) => {
                 ensure!(
                     (*tasks >= open || doubtful) && *tasks > 0,
                     "P4",
@@ -474,8 +474,8 @@ impl Judge {
 
     pub(super) fn paused(
         &mut self,
-        pause: &PauseCommand,
-        answer: &Result<(), Refusal>,
+        pause: &PauseQueue,
+        answer: &Result<(), CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         let name = &pause.queue;
@@ -496,7 +496,7 @@ impl Judge {
     pub(super) fn group_set(
         &mut self,
         set: &SetGroup,
-        answer: &Result<GroupSettings, Refusal>,
+        answer: &Result<GroupSettings, CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         let (name, now) = (&set.queue, self.now);
@@ -527,8 +527,8 @@ impl Judge {
     pub(super) fn purged(
         &mut self,
         rows: &dyn RowReader,
-        purge: &Purge,
-        answer: &Result<Purged, Refusal>,
+        purge: &PurgeQueue,
+        answer: &Result<PurgeResult, CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         let name = &purge.queue;
@@ -540,7 +540,7 @@ impl Judge {
             reached.reach("no such queue");
             return Ok(());
         };
-        let Ok(Purged { count, next }) = answer else {
+        let Ok(PurgeResult { count, next }) = answer else {
             ensure!(false, "STATE", "queue {name} exists but was not purged: {answer:?}");
             return Ok(());
         };

@@ -2,8 +2,8 @@
 //! never exceeded.
 
 use z4_tasks::EventKind;
-use z4_tasks::command::{Due, NewTask};
-use z4_tasks::outcome::{Made, Refusal};
+use z4_tasks::command::{DueTime, NewTask};
+use z4_tasks::outcome::{CommandRefusal, CreatedTask};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
@@ -18,7 +18,7 @@ impl Judge {
         &mut self,
         name: &QueueName,
         tasks: &[NewTask],
-        answers: &[Result<Made, Refusal>],
+        answers: &[Result<CreatedTask, CommandRefusal>],
         reached: &mut Reached,
     ) -> Checked {
         if !name.as_str().starts_with(PREFIX) {
@@ -111,7 +111,7 @@ impl Judge {
             priority: task.priority.unwrap_or(effective.priority).0,
             deliver_at: due,
             due,
-            is_dated: matches!(task.due, Due::At(_)),
+            is_dated: matches!(task.due, DueTime::At(_)),
             held: None,
             expires: task.ttl.map(|ttl| now + ttl).or(of_queue),
             max_attempts: task.max_attempts.unwrap_or(effective.max_attempts),
@@ -151,13 +151,13 @@ impl Judge {
         &mut self,
         name: &QueueName,
         task: &NewTask,
-        refusal: &Refusal,
+        refusal: &CommandRefusal,
         reached: &mut Reached,
     ) -> Checked {
         self.used(name);
         let before = self.backlog(name);
         match refusal {
-            Refusal::BacklogFull { limit, .. } => {
+            CommandRefusal::BacklogFull { limit, .. } => {
                 let holds = self.queues[name].effective.max_backlog == Some(*limit);
                 ensure!(
                     holds && (before >= *limit || !self.doubted.is_empty()),
@@ -166,16 +166,16 @@ impl Judge {
                 );
                 reached.reach("backlog full");
             }
-            Refusal::KeyTaken { .. }
-            | Refusal::KeyLeased { .. }
-            | Refusal::KeyUsed { .. }
-            | Refusal::KeyConflict { .. } => {
+            CommandRefusal::KeyTaken { .. }
+            | CommandRefusal::KeyLeased { .. }
+            | CommandRefusal::KeyUsed { .. }
+            | CommandRefusal::KeyConflict { .. } => {
                 self.key_refused(name, task, refusal, reached)?;
             }
-            Refusal::AfterUnknown(_)
-            | Refusal::AfterForgotten(_)
-            | Refusal::AfterFailed(_)
-            | Refusal::AfterElsewhere(_) => {
+            CommandRefusal::AfterUnknown(_)
+            | CommandRefusal::AfterForgotten(_)
+            | CommandRefusal::AfterFailed(_)
+            | CommandRefusal::AfterElsewhere(_) => {
                 self.after_refused(name, task, refusal, reached)?;
             }
             _ => ensure!(

@@ -1,6 +1,6 @@
 //! Events: if a queue keeps events, they tell everything that happens to its tasks, and nothing else.
 
-use z4_tasks::{EventFilter, Events, RowReader, Start};
+use z4_tasks::{EventFilter, EventStart, ReadEventsResult, RowReader};
 use z4_types::QueueName;
 
 use super::Judge;
@@ -20,13 +20,13 @@ impl Judge {
     ) -> Checked {
         let Some(queue) = self.queues.get_mut(name) else { return Ok(()) };
         let read = |start| z4_tasks::events(rows, name, start, &EventFilter::default(), PAGE);
-        let at = queue.events.map_or(Start::Now, Start::At);
+        let at = queue.events.map_or(EventStart::Now, EventStart::At);
         let page = match read(at).expect("rows in memory can be read") {
-            Events::Page(page) => page,
+            ReadEventsResult::Page(page) => page,
             // Events were switched on or off, or this entry made more of them than are kept.
             _ => {
-                queue.events = match read(Start::Now).expect("rows in memory can be read") {
-                    Events::Page(page) => Some(page.next),
+                queue.events = match read(EventStart::Now).expect("rows in memory can be read") {
+                    ReadEventsResult::Page(page) => Some(page.next),
                     _ => None,
                 };
                 return Ok(());

@@ -2,8 +2,10 @@
 //! asked. The exception is a debounced task, which can wait behind a leased one with its key.
 
 use z4_tasks::EventKind;
-use z4_tasks::command::{Due, Key, NewTask, OnConflict, OnFailure, Target, Which};
-use z4_tasks::outcome::Refusal;
+use z4_tasks::command::{
+    DueTime, NewTask, OnDependencyFailure, OnKeyConflict, TargetTask, TaskRef, UniqueKey,
+};
+use z4_tasks::outcome::CommandRefusal;
 use z4_types::{Millis, QueueName, TaskId};
 
 use super::Judge;
@@ -40,15 +42,17 @@ impl Judge {
 
     /// Returns a new task as it is stored: a debounced one waits for the task with its key, if that may be leased.
     pub(super) fn behind_holder(&self, name: &QueueName, task: &NewTask) -> NewTask {
-        let key =
-            task.key.as_ref().filter(|key| key.on_conflict == OnConflict::Debounce && task.after.is_empty());
+        let key = task
+            .key
+            .as_ref()
+            .filter(|key| key.on_conflict == OnKeyConflict::Debounce && task.after.is_empty());
         let mut after = key.map_or(Vec::new(), |key| self.holders(name, &key.name));
         after.retain(|id| self.sure(*id).is_none_or(|holder| matches!(holder.state, State::Leased { .. })));
 
         if after.is_empty() {
             task.clone()
         } else {
-            NewTask { after, on_failure: OnFailure::Run, ..task.clone() }
+            NewTask { after, on_failure: OnDependencyFailure::Run, ..task.clone() }
         }
     }
 
@@ -79,10 +83,10 @@ impl Judge {
     }
 
     /// Returns the task that a command names.
-    pub(super) fn named(&self, target: &Target) -> Named {
+    pub(super) fn named(&self, target: &TargetTask) -> Named {
         match &target.which {
-            Which::Id(id) => Named::Task(*id),
-            Which::Key { queue, key } => match self.holders(queue, key)[..] {
+            TaskRef::Id(id) => Named::Task(*id),
+            TaskRef::Key { queue, key } => match self.holders(queue, key)[..] {
                 [id] if !self.doubted.contains(&id) => Named::Task(id),
                 [] => Named::Nobody,
                 _ => Named::Unsure,
@@ -116,7 +120,7 @@ impl Judge {
         &mut self,
         name: &QueueName,
         id: TaskId,
-        key: &Key,
+        key: &UniqueKey,
         reached: &mut Reached,
     ) -> Checked {
         for other in self.holders(name, &key.name) {
@@ -124,14 +128,16 @@ impl Judge {
                 continue;
             }
             let state = self.tasks[&other].state;
-            if key.on_conflict == OnConflict::Debounce && matches!(state, State::Leased { .. }) {
+            if key.on_conflict == OnKeyConflict::Debounce && matches!(state, State::Leased { .. }) {
                 continue;
             }
 
             let replaces = match key.on_conflict {
-                OnConflict::Replace => matches!(state, State::Waiting | State::Blocked | State::Dead),
-                OnConflict::Keep | OnConflict::Debounce | OnConflict::Coalesce => state == State::Dead,
-                OnConflict::Fail => false,
+                OnKeyConflict::Replace => matches!(state, State::Waiting | State::Blocked | State::Dead),
+                OnKeyConflict::Keep | OnKeyConflict::Debounce | OnKeyConflict::Coalesce => {
+                    state == State::Dead
+                }
+                OnKeyConflict::Fail => false,
             };
             ensure!(
                 replaces,
@@ -174,19 +180,19 @@ impl Judge {
         let used = self.queues.get(name).and_then(|queue| queue.used.get(&key.name)).copied();
         let in_window = used.is_some_and(|used| used.1.is_none_or(|until| used.0 == id && until > self.now));
         ensure!(
-            holders.contains(&id) || in_window && key.on_conflict == OnConflict::Keep,
+            holders.contains(&id) || in_window && key.on_conflict == OnKeyConflict::Keep,
             "KEY",
             "a create was answered with task {id} for key {}, but {holders:?} have it, or it is reserved: {used:?}",
             key.name
         );
-        if key.on_conflict == OnConflict::Keep {
+        if key.on_conflict == OnKeyConflict::Keep {
             let is_dead = self.sure(id).is_some_and(|task| task.state == State::Dead);
             ensure!(!is_dead, "KEY", "no new task was created because of task {id}, but that is dead");
             reached.reach("task kept by its key");
             return Ok(());
         }
         ensure!(
-            key.on_conflict == OnConflict::Debounce,
+            key.on_conflict == OnKeyConflict::Debounce,
             "KEY",
             "a create with policy {:?} was answered with the existing task {id}",
             key.on_conflict
@@ -194,7 +200,7 @@ impl Judge {
         self.still_due.remove(&id);
         // The rows do not tell whether the time is a fixed date.
         if let Some(known) = self.tasks.get_mut(&id) {
-            known.is_dated |= matches!(task.due, Due::At(_));
+            known.is_dated |= matches!(task.due, DueTime::At(_));
         }
         let Some(known) = self.sure(id) else {
             self.doubt(id);
@@ -225,13 +231,13 @@ impl Judge {
         &self,
         name: &QueueName,
         task: &NewTask,
-        refusal: &Refusal,
+        refusal: &CommandRefusal,
         reached: &mut Reached,
     ) -> Checked {
         let key = task.key.as_ref().map(|key| key.name.as_str()).unwrap_or_default();
         let holders = self.holders(name, key);
         match refusal {
-            Refusal::KeyTaken { id, .. } => {
+            CommandRefusal::KeyTaken { id, .. } => {
                 ensure!(
                     holders.contains(id),
                     "KEY",
@@ -239,7 +245,7 @@ impl Judge {
                 );
                 reached.reach("key taken");
             }
-            Refusal::KeyConflict { id, .. } => {
+            CommandRefusal::KeyConflict { id, .. } => {
                 let may_be_blocked = self.sure(*id).is_none_or(|holder| holder.state == State::Blocked);
                 let has_relationships =
                     may_be_blocked || !task.after.is_empty() || !self.behind(*id).is_empty();
@@ -249,7 +255,7 @@ impl Judge {
                     "key {key} was refused for no reason: {refusal}"
                 );
             }
-            Refusal::KeyLeased { id, until, .. } => {
+            CommandRefusal::KeyLeased { id, until, .. } => {
                 let leased = self.sure(*id).is_none_or(
                     |task| matches!(task.state, State::Leased { until: known, .. } if known == *until),
                 );
@@ -260,7 +266,7 @@ impl Judge {
                 );
                 reached.reach("key of a leased task refused");
             }
-            Refusal::KeyUsed { id, until, .. } => {
+            CommandRefusal::KeyUsed { id, until, .. } => {
                 let used = self.queues.get(name).and_then(|queue| queue.used.get(key));
                 let keeps =
                     used.is_some_and(|used| used.1.is_none_or(|known| used.0 == *id && known == *until));

@@ -2,7 +2,7 @@
 //! lease takes as many tasks as it can (IDLE).
 
 use z4_tasks::EventKind;
-use z4_tasks::outcome::{Leased, Pick};
+use z4_tasks::outcome::{LeaseResult, LeasedTask};
 use z4_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN, LEASE_TASKS_MAX};
 use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
@@ -18,7 +18,7 @@ impl Judge {
         max: u32,
         max_bytes: u64,
         ttl: DurationMs,
-        leased: &Leased,
+        leased: &LeaseResult,
         reached: &mut Reached,
     ) -> Checked {
         for pick in &leased.picks {
@@ -76,7 +76,13 @@ impl Judge {
         expired.into_iter().for_each(|id| self.doubt(id));
     }
 
-    fn pick(&mut self, name: &QueueName, pick: &Pick, leased: &Leased, reached: &mut Reached) -> Checked {
+    fn pick(
+        &mut self,
+        name: &QueueName,
+        pick: &LeasedTask,
+        leased: &LeaseResult,
+        reached: &mut Reached,
+    ) -> Checked {
         let now = self.now;
         let id = pick.id;
         self.leases.insert((id.bucket(), pick.token), (id, leased.until));
@@ -284,7 +290,7 @@ impl Judge {
         name: &QueueName,
         max: u32,
         max_bytes: u64,
-        picks: &[Pick],
+        picks: &[LeasedTask],
         reached: &mut Reached,
     ) -> Checked {
         let queue = &self.queues[name];

@@ -10,8 +10,11 @@
 //! - What happens at a slot: see `slots.rs`.
 
 use z4_tasks::command::{PauseSchedule, SetMode, SetSchedule};
-use z4_tasks::outcome::{Refusal, ScheduleSet};
-use z4_tasks::{Machine, Overlap, Paused, RowReader, Schedule, ScheduleCounts, ScheduleInfo, SlotFate};
+use z4_tasks::outcome::{CommandRefusal, SetScheduleResult};
+use z4_tasks::{
+    OverlapPolicy, PauseInfo, RowReader, Schedule, ScheduleCounts, ScheduleInfo, ScheduleSlotOutcome,
+    TaskMachine,
+};
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
 use z4_types::{Millis, QueueName, TaskId};
 
@@ -41,12 +44,12 @@ pub struct Scheduled {
     pub rows: u64,
     /// Rows that the current log entry has added to the history of the schedule: the time of the schedule, when it
     /// was handled, and the result. `None`: the result is uncertain.
-    fresh: Vec<(Millis, Millis, Option<SlotFate>)>,
+    fresh: Vec<(Millis, Millis, Option<ScheduleSlotOutcome>)>,
 }
 
 impl Scheduled {
     /// Adds a row to the expected history of the schedule.
-    pub(super) fn note(&mut self, slot: Millis, at: Millis, fate: Option<SlotFate>) {
+    pub(super) fn note(&mut self, slot: Millis, at: Millis, fate: Option<ScheduleSlotOutcome>) {
         self.rows += 1;
         self.fresh.push((slot, at, fate));
     }
@@ -70,17 +73,17 @@ impl Judge {
         &self,
         (queue, name): (&QueueName, &str),
         given: Option<u64>,
-        answer: &Result<T, Refusal>,
+        answer: &Result<T, CommandRefusal>,
         reached: &mut Reached,
     ) -> Result<bool, crate::checks::Violation> {
         let known = self.queues.get(queue).and_then(|queue| queue.schedules.get(name));
         let etag = known.map(|known| known.info.etag);
         match answer {
-            Err(Refusal::ScheduleNotFound { .. }) => {
+            Err(CommandRefusal::ScheduleNotFound { .. }) => {
                 ensure!(etag.is_none(), "STATE", "{queue} has a schedule {name}, but it was not found");
                 reached.reach("no such schedule");
             }
-            Err(Refusal::ScheduleChanged { .. }) => {
+            Err(CommandRefusal::ScheduleChanged { .. }) => {
                 let stale = given.is_some_and(|given| given != etag.unwrap_or(0));
                 ensure!(
                     stale,
@@ -105,7 +108,7 @@ impl Judge {
     pub(super) fn schedule_set(
         &mut self,
         set: &SetSchedule,
-        answer: &Result<ScheduleSet, Refusal>,
+        answer: &Result<SetScheduleResult, CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         let (queue, name, now) = (&set.queue, set.name.as_str(), self.now);
@@ -115,7 +118,7 @@ impl Judge {
         let known = self.queues.get(queue).and_then(|queue| queue.schedules.get(name)).cloned();
         if !self.schedule_condition((queue, name), set.etag, answer, reached)? {
             match (answer, &known) {
-                (Err(Refusal::ScheduleExists { .. }), Some(_)) => {
+                (Err(CommandRefusal::ScheduleExists { .. }), Some(_)) => {
                     ensure!(
                         set.mode == SetMode::Create,
                         "STATE",
@@ -123,7 +126,7 @@ impl Judge {
                     );
                     reached.reach("schedule exists already");
                 }
-                (Err(Refusal::ScheduleMoved { .. }), Some(known)) => {
+                (Err(CommandRefusal::ScheduleMoved { .. }), Some(known)) => {
                     let back = set.next.is_some_and(|next| next <= known.passed);
                     let moved = set.seen != known.info.next || back;
                     ensure!(
@@ -134,14 +137,14 @@ impl Judge {
                     );
                     reached.reach("schedule moved meanwhile");
                 }
-                (Err(Refusal::ScheduleNotFound { .. }), None) => {
+                (Err(CommandRefusal::ScheduleNotFound { .. }), None) => {
                     ensure!(
                         set.mode == SetMode::Update,
                         "STATE",
                         "a create of {name} of {queue} was refused because it does not exist"
                     );
                 }
-                (Err(Refusal::ScheduleChanged { .. }), _) => {}
+                (Err(CommandRefusal::ScheduleChanged { .. }), _) => {}
                 _ => ensure!(
                     false,
                     "STATE",
@@ -210,13 +213,13 @@ impl Judge {
             one.info.etag += 1;
             one.info.schedule = set.schedule.clone();
             one.info.next = set.next.filter(|_| one.info.paused.is_none());
-            if matches!(set.schedule.overlap, Overlap::Allow | Overlap::CancelPrevious) {
+            if matches!(set.schedule.overlap, OverlapPolicy::Allow | OverlapPolicy::CancelPrevious) {
                 // With these policies, its remembered slot does not wait for another task any more.
                 (one.watched, one.unsure) = (None, false);
             }
         }
         ensure!(
-            *told == ScheduleSet { created: false, etag: one.info.etag },
+            *told == SetScheduleResult { created: false, etag: one.info.etag },
             "ETAG",
             "schedule {name} of {queue} has etag {}, but the answer says {told:?}",
             one.info.etag
@@ -237,7 +240,7 @@ impl Judge {
         queue: &QueueName,
         name: &str,
         etag: Option<u64>,
-        answer: &Result<(), Refusal>,
+        answer: &Result<(), CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         if !queue.as_str().starts_with(PREFIX)
@@ -259,7 +262,7 @@ impl Judge {
     pub(super) fn schedule_paused(
         &mut self,
         pause: &PauseSchedule,
-        answer: &Result<u64, Refusal>,
+        answer: &Result<u64, CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         let (queue, name, now, latest) = (&pause.queue, pause.name.as_str(), self.now, self.latest);
@@ -268,7 +271,7 @@ impl Judge {
         }
         let known = self.queues.get(queue).and_then(|queue| queue.schedules.get(name)).cloned();
         if !self.schedule_condition((queue, name), pause.etag, answer, reached)? {
-            if let (Err(Refusal::ScheduleMoved { .. }), Some(known)) = (answer, &known) {
+            if let (Err(CommandRefusal::ScheduleMoved { .. }), Some(known)) = (answer, &known) {
                 let back = pause.next.is_some_and(|next| next <= known.passed);
                 ensure!(
                     !pause.paused && back,
@@ -288,12 +291,12 @@ impl Judge {
             one.info.etag += 1;
             if pause.paused {
                 let (note, author) = (pause.note.clone(), pause.author.clone());
-                one.info.paused = Some(Paused { since: now, note, author, until: None });
+                one.info.paused = Some(PauseInfo { since: now, note, author, until: None });
                 one.info.next = None;
                 if let Some(slot) = one.info.buffered.take() {
                     (one.watched, one.unsure) = (None, false);
                     one.info.counts.dropped += 1;
-                    one.note(slot, now, Some(SlotFate::Dropped));
+                    one.note(slot, now, Some(ScheduleSlotOutcome::Dropped));
                     reached.reach("remembered slot dropped");
                 }
                 reached.reach("schedule paused");
@@ -340,7 +343,7 @@ impl Judge {
     }
 
     /// Compares the schedules that the current log entry has changed or used with the rows.
-    pub(super) fn compare_schedules(&mut self, machine: &Machine, rows: &dyn RowReader) -> Checked {
+    pub(super) fn compare_schedules(&mut self, machine: &TaskMachine, rows: &dyn RowReader) -> Checked {
         self.adopt_released(machine, rows);
         for (queue, name) in std::mem::take(&mut self.touched_schedules) {
             let found = z4_tasks::schedule(rows, &queue, &name).expect("rows in memory can be read");
@@ -369,7 +372,9 @@ impl Judge {
             for (row, (slot, at, fate)) in told.iter().zip(one.fresh.drain(..).rev()) {
                 let same = match (&row.fate, &fate) {
                     (_, None) => true,
-                    (SlotFate::Refused { why }, Some(SlotFate::Refused { .. })) => !why.is_empty(),
+                    (ScheduleSlotOutcome::Refused { why }, Some(ScheduleSlotOutcome::Refused { .. })) => {
+                        !why.is_empty()
+                    }
                     (told, Some(known)) => told == known,
                 };
                 ensure!(
@@ -384,13 +389,13 @@ impl Judge {
 
     /// Reads from the rows which schedules can create their postponed task now. Does this only for schedules where it
     /// is uncertain.
-    fn adopt_released(&mut self, machine: &Machine, rows: &dyn RowReader) {
+    fn adopt_released(&mut self, machine: &TaskMachine, rows: &dyn RowReader) {
         let all = self.queues.values_mut().flat_map(|queue| queue.schedules.values_mut());
         for one in all.filter(|one| one.unsure) {
             one.unsure = false;
             let due = machine.due_slots(rows, Millis::MAX_NAMEABLE, RELEASED_MAX);
             let due = due.expect("rows in memory can be read");
-            let released = |slot: &z4_tasks::DueSlot| {
+            let released = |slot: &z4_tasks::DueSchedule| {
                 slot.buffered && slot.queue == one.info.queue && slot.name == one.info.name
             };
             if due.iter().any(released) {

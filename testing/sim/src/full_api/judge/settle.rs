@@ -2,8 +2,8 @@
 //! their time is over.
 
 use z4_tasks::EventKind;
-use z4_tasks::command::{Settlement, Verdict};
-use z4_tasks::outcome::{Refusal, Settled};
+use z4_tasks::command::{LeaseVerdict, Settlement};
+use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, LEASE_MS_MAX, LEASE_MS_MIN, SLOW_GROUP_MS_MAX};
 use z4_types::{DurationMs, Millis, TaskId};
 
@@ -16,7 +16,7 @@ impl Judge {
     pub(super) fn settled(
         &mut self,
         asked: &[Settlement],
-        answers: &[Result<Settled, Refusal>],
+        answers: &[Result<SettleResult, CommandRefusal>],
         reached: &mut Reached,
     ) -> Checked {
         asked.iter().zip(answers).try_for_each(|(one, answer)| match answer {
@@ -31,9 +31,11 @@ impl Judge {
         let task = self.sure(one.id)?;
         Some(match task.state {
             State::Leased { token, until } => {
-                token == one.token && (one.verdict != Verdict::Overdue || until <= self.now)
+                token == one.token && (one.verdict != LeaseVerdict::Overdue || until <= self.now)
             }
-            State::Waiting | State::Dead if matches!(one.verdict, Verdict::Ack | Verdict::AckWith { .. }) => {
+            State::Waiting | State::Dead
+                if matches!(one.verdict, LeaseVerdict::Ack | LeaseVerdict::AckWith { .. }) =>
+            {
                 match task.late_ack {
                     LateAck::Unsure => return None,
                     late_ack => late_ack == LateAck::Of(one.token),
@@ -43,7 +45,12 @@ impl Judge {
         })
     }
 
-    fn settle_refused(&mut self, one: &Settlement, refusal: &Refusal, reached: &mut Reached) -> Checked {
+    fn settle_refused(
+        &mut self,
+        one: &Settlement,
+        refusal: &CommandRefusal,
+        reached: &mut Reached,
+    ) -> Checked {
         ensure!(
             self.holds(one) != Some(true),
             "P3",
@@ -57,7 +64,7 @@ impl Judge {
         Ok(())
     }
 
-    fn settled_one(&mut self, one: &Settlement, settled: Settled, reached: &mut Reached) -> Checked {
+    fn settled_one(&mut self, one: &Settlement, settled: SettleResult, reached: &mut Reached) -> Checked {
         let (id, now) = (one.id, self.now);
         let Some(holds) = self.holds(one) else {
             if self.tasks.contains_key(&id) {
@@ -81,11 +88,11 @@ impl Judge {
         // then.
         let returned = if task.is_dated { due } else { due.min(now) };
 
-        if matches!(settled, Settled::Retried(_) | Settled::Released(_) | Settled::Dead)
+        if matches!(settled, SettleResult::Retried(_) | SettleResult::Released(_) | SettleResult::Dead)
             && let Some(next) = self.other_holder(id)
         {
             self.slow(one, reached);
-            if one.verdict == Verdict::Unsent {
+            if one.verdict == LeaseVerdict::Unsent {
                 self.give_rate_back(id);
             }
             self.yields(id, next);
@@ -94,7 +101,7 @@ impl Judge {
         }
 
         match (&one.verdict, settled) {
-            (Verdict::Ack | Verdict::AckWith { .. }, Settled::Acked) => {
+            (LeaseVerdict::Ack | LeaseVerdict::AckWith { .. }, SettleResult::Acked) => {
                 self.change(id, |task| task.state = State::Ended("its ack"));
                 self.queue_of(id).stats.acked += 1;
                 self.expect_event(id, EventKind::Acked);
@@ -102,11 +109,11 @@ impl Judge {
                     reached.reach("late ack counted");
                 }
                 reached.reach(match one.verdict {
-                    Verdict::Ack => "full-API task acked",
+                    LeaseVerdict::Ack => "full-API task acked",
                     _ => "acked with a result",
                 });
             }
-            (Verdict::Nack { .. }, Settled::Retried(at)) => {
+            (LeaseVerdict::Nack { .. }, SettleResult::Retried(at)) => {
                 ensure!(
                     failures < max_attempts,
                     "P4",
@@ -122,7 +129,7 @@ impl Judge {
                     "task {id} is tried again at {at}, which is not when the consumer asked"
                 );
             }
-            (Verdict::Nack { reason, .. }, Settled::Dead) => {
+            (LeaseVerdict::Nack { reason, .. }, SettleResult::Dead) => {
                 let is_final = self.queue_of(id).effective.non_retryable.contains(reason);
                 ensure!(
                     is_final || failures >= max_attempts,
@@ -136,12 +143,12 @@ impl Judge {
                 self.queue_of(id).stats.failed += 1;
                 self.dies(id, reached);
             }
-            (Verdict::NackDead { .. }, Settled::Dead) => {
+            (LeaseVerdict::NackDead { .. }, SettleResult::Dead) => {
                 self.queue_of(id).stats.failed += 1;
                 self.dies(id, reached);
                 reached.reach("nacked as dead");
             }
-            (Verdict::Release { delay }, Settled::Released(at)) => {
+            (LeaseVerdict::Release { delay }, SettleResult::Released(at)) => {
                 let wanted = if delay.0 == 0 { returned } else { after(now, *delay) };
                 ensure!(at == wanted, "P2", "task {id} was released until {at}, not until {wanted}");
                 if delay.0 > 0 || self.tasks[&id].failures > 0 {
@@ -151,7 +158,7 @@ impl Judge {
                 }
                 self.expect_event(id, EventKind::Released);
             }
-            (Verdict::Unsent, Settled::Released(at)) => {
+            (LeaseVerdict::Unsent, SettleResult::Released(at)) => {
                 ensure!(
                     at == returned,
                     "P2",
@@ -167,7 +174,10 @@ impl Judge {
                 self.expect_event(id, EventKind::Released);
                 reached.reach("full-API task not sent");
             }
-            (Verdict::Lost | Verdict::Silent | Verdict::Overdue, Settled::Retried(at)) => {
+            (
+                LeaseVerdict::Lost | LeaseVerdict::Silent | LeaseVerdict::Overdue,
+                SettleResult::Retried(at),
+            ) => {
                 self.had_time(one, leased_until)?;
                 self.change(id, |task| task.late_ack = LateAck::Of(one.token));
                 ensure!(
@@ -180,7 +190,7 @@ impl Judge {
                 self.expect_event(id, EventKind::Failed);
                 reached.reach("full-API consumer lost");
             }
-            (Verdict::Lost | Verdict::Silent | Verdict::Overdue, Settled::Dead) => {
+            (LeaseVerdict::Lost | LeaseVerdict::Silent | LeaseVerdict::Overdue, SettleResult::Dead) => {
                 self.had_time(one, leased_until)?;
                 self.change(id, |task| task.late_ack = LateAck::Of(one.token));
                 ensure!(
@@ -191,7 +201,10 @@ impl Judge {
                 self.queue_of(id).stats.lease_expired += 1;
                 self.dies(id, reached);
             }
-            (Verdict::Extend { ttl } | Verdict::ExtendWith { ttl, .. }, Settled::Extended(until)) => {
+            (
+                LeaseVerdict::Extend { ttl } | LeaseVerdict::ExtendWith { ttl, .. },
+                SettleResult::Extended(until),
+            ) => {
                 let of_queue = self.queue_of(id).effective.lease_duration;
                 let ttl = if ttl.0 == 0 { of_queue } else { *ttl };
                 let wanted = now + DurationMs(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX));
@@ -201,11 +214,11 @@ impl Judge {
                     "the lease of task {id} was extended until {until}, not until {wanted}"
                 );
                 self.change(id, |task| task.state = State::Leased { token: one.token, until });
-                if let Verdict::ExtendWith { .. } = one.verdict {
+                if let LeaseVerdict::ExtendWith { .. } = one.verdict {
                     reached.reach("extended with progress");
                 }
             }
-            (Verdict::Spare { ttl }, Settled::Extended(until)) => {
+            (LeaseVerdict::Spare { ttl }, SettleResult::Extended(until)) => {
                 let wanted = (now + DurationMs(ttl.0.max(LEASE_MS_MIN))).max(leased_until.unwrap_or(now));
                 ensure!(
                     until == wanted,
@@ -217,7 +230,7 @@ impl Judge {
             }
             (verdict, settled) => ensure!(false, "P3", "task {id}: wrong answer to {verdict:?}: {settled:?}"),
         }
-        if !matches!(settled, Settled::Extended(_)) {
+        if !matches!(settled, SettleResult::Extended(_)) {
             self.breaker_may_open(id);
         }
         Ok(())
@@ -255,13 +268,13 @@ impl Judge {
     /// for, or any time from now on if it did not ask.
     fn waits(&self, one: &Settlement, at: Millis) -> bool {
         match &one.verdict {
-            Verdict::Nack { delay: Some(delay), .. } => at == after(self.now, *delay),
+            LeaseVerdict::Nack { delay: Some(delay), .. } => at == after(self.now, *delay),
             _ => at >= self.now,
         }
     }
 
     fn slow(&mut self, one: &Settlement, reached: &mut Reached) {
-        if let Verdict::Nack { slow_group: Some(span), .. } = &one.verdict {
+        if let LeaseVerdict::Nack { slow_group: Some(span), .. } = &one.verdict {
             self.rest_group(one.id, after(self.now, DurationMs(span.0.min(SLOW_GROUP_MS_MAX))));
             reached.reach("group slowed");
         }

@@ -3,8 +3,8 @@
 //!
 //! The clients use only a few simple cron expressions, so the judge can compute their slots by arithmetic and need not
 //! trust the cron crate. What happens at a slot depends on the overlap policy of the schedule, and on whether its last
-//! task has ended. A `Fire` command for any other slot than the one that the schedule is waiting for must change
-//! nothing. Such a command can come from an old leader, or be sent twice.
+//! task has ended. A `FireSchedule` command for any other slot than the one that the schedule is waiting for must
+//! change nothing. Such a command can come from an old leader, or be sent twice.
 //!
 //! # Caveats
 //! - Whether a slot is late depends on the clock of the leader that proposed it. That may be behind the shard's time
@@ -12,9 +12,9 @@
 //! # Not here
 //! - Clients' changes of schedules, and the comparison with the rows: see `schedules.rs`.
 
-use z4_tasks::command::{Due, Fire, Firing, NewTask, RunSchedule};
-use z4_tasks::outcome::{Fired, Refusal, ScheduleRun};
-use z4_tasks::{EventKind, LastRun, Overlap, RowReader, Schedule, SlotFate};
+use z4_tasks::command::{DueTime, FireSchedule, NewTask, RunSchedule, ScheduleFiring};
+use z4_tasks::outcome::{CommandRefusal, FireScheduleResult, RunScheduleResult};
+use z4_tasks::{EventKind, LastRun, OverlapPolicy, RowReader, Schedule, ScheduleSlotOutcome};
 use z4_types::labels::{SCHEDULE, SLOT};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{DurationMs, Millis, QueueName, TaskId};
@@ -30,8 +30,8 @@ use crate::report::Reached;
 pub const CRONS: [(&str, u64); 4] =
     [("*/10 * * * * *", 10_000), ("* * * * *", 60_000), ("*/5 * * * *", 300_000), ("@hourly", 3_600_000)];
 
-/// How many `Fire` commands are remembered, so that clients can send them again. A leader proposes a `Fire` when a
-/// schedule should create a task.
+/// How many `FireSchedule` commands are remembered, so that clients can send them again. A leader proposes a
+/// `FireSchedule` when a schedule should create a task.
 const FIRES_MAX: usize = 16;
 
 /// The beginning of a cron expression that gives a period. The number of seconds follows.
@@ -86,8 +86,8 @@ impl Judge {
     pub(super) fn fired(
         &mut self,
         rows: &dyn RowReader,
-        fire: &Fire,
-        fired: Fired,
+        fire: &FireSchedule,
+        fired: FireScheduleResult,
         reached: &mut Reached,
     ) -> Checked {
         let (queue, name, slot) = (&fire.queue, fire.name.as_str(), fire.slot);
@@ -96,16 +96,20 @@ impl Judge {
             return Ok(());
         }
         let Some(one) = self.scheduled(queue, name) else {
-            ensure!(fired == Fired::Stale, "SLOT", "{queue} has no schedule {name}, but it fired: {fired:?}");
+            ensure!(
+                fired == FireScheduleResult::Stale,
+                "SLOT",
+                "{queue} has no schedule {name}, but it fired: {fired:?}"
+            );
             return Ok(());
         };
         let waits = match fire.firing {
-            Firing::Slot { .. } | Firing::Late { .. } => Some(one.info.next == Some(slot)),
-            Firing::Buffered { .. } if one.info.buffered != Some(slot) => Some(false),
-            Firing::Buffered { .. } => one.is_released(),
+            ScheduleFiring::Slot { .. } | ScheduleFiring::Late { .. } => Some(one.info.next == Some(slot)),
+            ScheduleFiring::Buffered { .. } if one.info.buffered != Some(slot) => Some(false),
+            ScheduleFiring::Buffered { .. } => one.is_released(),
         };
         let waits = if fire.etag == one.info.etag { waits } else { Some(false) };
-        if fired == Fired::Stale {
+        if fired == FireScheduleResult::Stale {
             ensure!(
                 waits != Some(true),
                 "SLOT",
@@ -128,7 +132,7 @@ impl Judge {
         let schedule = &one.info.schedule;
         let late_until = stamp - schedule.catch_up;
         match fire.firing {
-            Firing::Late { slots, last, next } => {
+            ScheduleFiring::Late { slots, last, next } => {
                 ensure!(
                     last < late_until && slots_between(schedule, slot, last) == Some(slots),
                     "SLOT",
@@ -136,18 +140,18 @@ impl Judge {
                 );
                 let wanted = slot_after(schedule, last);
                 ensure!(
-                    next == wanted && fired == Fired::Late(slots),
+                    next == wanted && fired == FireScheduleResult::Late(slots),
                     "SLOT",
                     "after {slots} late slots of {queue}, {name} the next one is {wanted:?}, not {next:?}: {fired:?}"
                 );
                 (one.passed, one.info.next) = (last, next);
                 one.info.counts.late += slots;
-                one.note(slot, now, Some(SlotFate::Late { slots, last }));
+                one.note(slot, now, Some(ScheduleSlotOutcome::Late { slots, last }));
                 self.moved_schedule(queue, name);
                 reached.reach("slot late");
                 return Ok(());
             }
-            Firing::Slot { due, next } => {
+            ScheduleFiring::Slot { due, next } => {
                 let wanted = slot_after(schedule, slot);
                 ensure!(
                     next == wanted,
@@ -175,18 +179,20 @@ impl Judge {
                 }
                 (one.passed, one.info.next) = (slot, next);
             }
-            Firing::Buffered { .. } => {
+            ScheduleFiring::Buffered { .. } => {
                 (one.info.buffered, one.watched, one.unsure) = (None, None, false);
                 reached.reach("remembered slot fired");
             }
         }
-        let (Firing::Slot { due, .. } | Firing::Buffered { due }) = fire.firing else { return Ok(()) };
+        let (ScheduleFiring::Slot { due, .. } | ScheduleFiring::Buffered { due }) = fire.firing else {
+            return Ok(());
+        };
         let became = match fired {
-            Fired::Created(id) => Became::Task(id),
-            Fired::Buffered => Became::Remembered,
-            Fired::Overlapped => Became::Overlapped,
-            Fired::Refused => Became::Refused,
-            Fired::Stale | Fired::Late(_) => {
+            FireScheduleResult::Created(id) => Became::Task(id),
+            FireScheduleResult::Buffered => Became::Remembered,
+            FireScheduleResult::Overlapped => Became::Overlapped,
+            FireScheduleResult::Refused => Became::Refused,
+            FireScheduleResult::Stale | FireScheduleResult::Late(_) => {
                 ensure!(
                     false,
                     "SLOT",
@@ -198,8 +204,8 @@ impl Judge {
         self.happens(rows, &At { queue, name, slot, due, by_hand: false }, &became, reached)
     }
 
-    /// Remembers a `Fire` command, so that clients can send it again, as an old leader might.
-    fn remember_fire(&mut self, fire: &Fire) {
+    /// Remembers a `FireSchedule` command, so that clients can send it again, as an old leader might.
+    fn remember_fire(&mut self, fire: &FireSchedule) {
         if self.fires.len() >= FIRES_MAX {
             self.fires.remove(0);
         }
@@ -210,14 +216,14 @@ impl Judge {
         &mut self,
         rows: &dyn RowReader,
         run: &RunSchedule,
-        answer: &Result<ScheduleRun, Refusal>,
+        answer: &Result<RunScheduleResult, CommandRefusal>,
         reached: &mut Reached,
     ) -> Checked {
         let (queue, name, now) = (&run.queue, run.name.as_str(), self.now);
         if !queue.as_str().starts_with(PREFIX) {
             return Ok(());
         }
-        if let Ok(ScheduleRun::Created(id)) = answer {
+        if let Ok(RunScheduleResult::Created(id)) = answer {
             let before = run.request.and_then(|request| self.runs.get(&request)).copied();
             if self.tasks.contains_key(id) {
                 ensure!(
@@ -237,20 +243,20 @@ impl Judge {
             self.runs.extend(run.request.map(|request| (request, *id)));
         }
         let known = self.scheduled(queue, name).is_some();
-        let missing = matches!(answer, Err(Refusal::ScheduleNotFound { .. }));
+        let missing = matches!(answer, Err(CommandRefusal::ScheduleNotFound { .. }));
         ensure!(
             missing != known,
             "STATE",
             "{queue} has a schedule {name}: {known}; but the answer to a run is {answer:?}"
         );
         let became = match answer {
-            Err(Refusal::ScheduleNotFound { .. }) => {
+            Err(CommandRefusal::ScheduleNotFound { .. }) => {
                 reached.reach("no such schedule");
                 return Ok(());
             }
-            Ok(ScheduleRun::Created(id)) => Became::Task(*id),
-            Ok(ScheduleRun::Buffered { .. }) => Became::Remembered,
-            Err(Refusal::ScheduleOverlaps { .. }) => Became::Overlapped,
+            Ok(RunScheduleResult::Created(id)) => Became::Task(*id),
+            Ok(RunScheduleResult::Buffered { .. }) => Became::Remembered,
+            Err(CommandRefusal::ScheduleOverlaps { .. }) => Became::Overlapped,
             Err(_) => Became::Refused,
         };
         reached.reach("schedule run by hand");
@@ -269,32 +275,33 @@ impl Judge {
         let info = &self.scheduled(queue, name).expect("its caller looked at it").info;
         let (overlap, remembers, template) =
             (info.schedule.overlap, info.buffered.is_some(), info.schedule.template.clone());
-        let last = info.last.map(|last| last.task).filter(|_| overlap != Overlap::Allow);
+        let last = info.last.map(|last| last.task).filter(|_| overlap != OverlapPolicy::Allow);
         // None if only the rows tell.
         let is_open = last.map_or(Some(false), |last| self.is_unfinished(last));
         let maybe = is_open != Some(false);
         let fate = match became {
             Became::Remembered => {
                 ensure!(
-                    overlap == Overlap::BufferOne && maybe && !remembers,
+                    overlap == OverlapPolicy::BufferOne && maybe && !remembers,
                     "SLOT",
                     "slot {slot} of {queue}, {name} is remembered, which is wrong: policy {overlap:?}, last task open {is_open:?}, already remembers one {remembers}"
                 );
                 reached.reach("slot remembered");
-                last.map(|open| SlotFate::Buffered { open })
+                last.map(|open| ScheduleSlotOutcome::Buffered { open })
             }
             Became::Overlapped => {
-                let holds = overlap == Overlap::Skip || overlap == Overlap::BufferOne && remembers;
+                let holds =
+                    overlap == OverlapPolicy::Skip || overlap == OverlapPolicy::BufferOne && remembers;
                 ensure!(
                     holds && maybe,
                     "SLOT",
                     "slot {slot} of {queue}, {name} made no task, which is wrong: policy {overlap:?}, last task {last:?}, open {is_open:?}, already remembers one {remembers}"
                 );
                 reached.reach("slot overlapped");
-                last.map(|open| SlotFate::Overlapped { open })
+                last.map(|open| ScheduleSlotOutcome::Overlapped { open })
             }
             Became::Task(_) | Became::Refused => {
-                let cancels = overlap == Overlap::CancelPrevious;
+                let cancels = overlap == OverlapPolicy::CancelPrevious;
                 ensure!(
                     cancels || is_open != Some(true),
                     "SLOT",
@@ -309,12 +316,12 @@ impl Judge {
                 match became {
                     Became::Task(id) => {
                         self.made_by(rows, at, &template, *id, reached)?;
-                        (!unsure).then_some(SlotFate::Fired { task: *id, cancelled })
+                        (!unsure).then_some(ScheduleSlotOutcome::Fired { task: *id, cancelled })
                     }
                     _ => {
                         self.refused_by(queue)?;
                         reached.reach("slot refused");
-                        Some(SlotFate::Refused { why: String::new() })
+                        Some(ScheduleSlotOutcome::Refused { why: String::new() })
                     }
                 }
             }
@@ -384,7 +391,7 @@ impl Judge {
             "slot {slot} of {name} made task {id}, whose id has another creation time"
         );
         let ttl = template.ttl.map(|ttl| DurationMs(ttl.0 + due.since(self.now).0));
-        let task = NewTask { due: Due::At(due), ttl, ..template.clone() };
+        let task = NewTask { due: DueTime::At(due), ttl, ..template.clone() };
         self.insert(queue, &task, id, due, reached)?;
         if let Some(info) = row(rows, id) {
             let says = |key: &str, value: &str| info.metadata.iter().any(|(k, v)| k == key && v == value);

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_tasks::command::Due;
+use z4_tasks::command::DueTime;
 use z4_tasks::{
-    Effective, GroupSettings, Policies, Position, QueueStats, Rate, RowReader, Settings, TaskInfo,
+    EffectiveSettings, EventPosition, GroupSettings, Policies, QueueSettings, QueueStats, RateLimit,
+    RowReader, TaskInfo,
 };
 use z4_types::{DurationMs, LeaseToken, Millis, QueueName, TaskId, TaskState};
 
@@ -120,7 +121,7 @@ pub enum Pause {
 /// A rate limit as a token bucket: each delivery takes a token, and new tokens arrive at the given rate.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Meter {
-    rate: Option<Rate>,
+    rate: Option<RateLimit>,
     tokens: u128,
     /// When new tokens were last added.
     pub at: Millis,
@@ -128,7 +129,7 @@ pub struct Meter {
 
 impl Meter {
     /// Sets the rate. If it has changed, the bucket starts full.
-    pub fn set(&mut self, rate: Option<Rate>, now: Millis) {
+    pub fn set(&mut self, rate: Option<RateLimit>, now: Millis) {
         if self.rate != rate {
             let tokens = rate.map_or(0, |rate| u128::from(rate.burst) * TOKEN);
             *self = Self { rate, tokens, at: now };
@@ -160,16 +161,16 @@ pub struct GroupRules {
     /// How many tasks of the group can be leased at the same time.
     pub concurrency: Option<u32>,
     /// How many tasks of the group can be delivered per second.
-    pub rate: Option<Rate>,
+    pub rate: Option<RateLimit>,
 }
 
 /// What is known about a queue.
 #[derive(Debug, Clone)]
 pub struct Queue {
     /// The settings that were made for this queue.
-    pub settings: Settings,
+    pub settings: QueueSettings,
     /// The settings that apply after policies and defaults are added.
-    pub effective: Effective,
+    pub effective: EffectiveSettings,
     /// The etag of the queue's settings.
     pub etag: u64,
     /// The settings that were made for single groups of the queue.
@@ -193,7 +194,7 @@ pub struct Queue {
     /// The counters of the queue. The number of tasks in each state is computed from `open` instead.
     pub stats: QueueStats,
     /// Where to continue reading the events of the queue.
-    pub events: Option<Position>,
+    pub events: Option<EventPosition>,
     /// The schedules of the queue, by name.
     pub schedules: BTreeMap<String, Scheduled>,
     /// Whether something uncertain happened to the queue in this entry. Then its counters are read from the rows.
@@ -213,7 +214,7 @@ impl Queue {
     #[must_use]
     pub fn new(name: &QueueName, policies: &Policies) -> Self {
         Self {
-            settings: Settings::default(),
+            settings: QueueSettings::default(),
             effective: policies.resolve(name.as_str(), None),
             etag: 0,
             groups: BTreeMap::new(),
@@ -281,11 +282,11 @@ impl Queue {
 
 /// Returns when a new task is due that is created at `now`.
 #[must_use]
-pub fn due_of(due: Due, now: Millis) -> Millis {
+pub fn due_of(due: DueTime, now: Millis) -> Millis {
     match due {
-        Due::Now => now,
-        Due::At(at) => at,
-        Due::After(delay) => after(now, delay),
+        DueTime::Now => now,
+        DueTime::At(at) => at,
+        DueTime::After(delay) => after(now, delay),
     }
 }
 
@@ -298,7 +299,7 @@ pub fn after(at: Millis, span: DurationMs) -> Millis {
 /// Returns what the rows say about a task.
 ///
 /// # Panics
-/// If the rows are damaged, which [`z4_tasks::Machine::check`] would have found.
+/// If the rows are damaged, which [`z4_tasks::TaskMachine::check`] would have found.
 #[must_use]
 pub fn row(rows: &dyn RowReader, id: TaskId) -> Option<TaskInfo> {
     z4_tasks::get(rows, id).expect("rows in memory can be read")
@@ -338,10 +339,10 @@ mod tests {
     fn a_meter_allows_as_many_deliveries_as_the_rate_limit() {
         let mut meter = Meter::default();
         assert!((0..9).all(|_| meter.take(Millis(1))), "no rate, no limit");
-        meter.set(Some(Rate { billionths: 2_000_000_000, burst: 2 }), Millis(1_000));
+        meter.set(Some(RateLimit { billionths: 2_000_000_000, burst: 2 }), Millis(1_000));
         assert!(meter.take(Millis(1_000)) && meter.take(Millis(1_000)));
         assert!(!meter.take(Millis(1_499)));
-        meter.set(Some(Rate { billionths: 2_000_000_000, burst: 3 }), Millis(1_500));
+        meter.set(Some(RateLimit { billionths: 2_000_000_000, burst: 3 }), Millis(1_500));
         assert!((0..3).all(|_| meter.take(Millis(1_500))) && meter.take(Millis(2_000)));
         assert!(!meter.take(Millis(2_001)));
     }

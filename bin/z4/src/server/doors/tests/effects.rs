@@ -155,7 +155,7 @@ impl Walk {
             let is_bookkeeping =
                 |key: &[u8]| matches!(key, [0 | b'P' | b'E' | b'O' | b'W', ..] | [1, b'T' | b'F' | b'S', ..]);
             let size = sizes.entry(area).or_default();
-            let (_, view) = handle.router().local.view(z4_host::Claim::NO_USER, shard, None).await?;
+            let (_, view) = handle.router().local.view(z4_host::PoolClaim::NO_USER, shard, None).await?;
             view.scan_to_end(&[], &mut |key, value| {
                 *size += if is_bookkeeping(key) { 0 } else { key.len() + value.len() };
                 true

@@ -8,12 +8,12 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::v1::work_request::finished::Outcome;
 use z4_proto::v1::{self, work_reply, work_request};
 use z4_service::{Consuming, Delivery, Handler, Sources};
-use z4_task_shard::Origin;
-use z4_tasks::command::{Report, Verdict};
+use z4_task_shard::ConsumerOrigin;
+use z4_tasks::command::{AttemptReport, LeaseVerdict};
 use z4_types::limits::CONSUMER_CREDIT_TASKS_MAX;
 use z4_types::{DurationMs, Failure, LeaseToken, Millis, QueueName, TaskId, reason};
-use z4_worker::dispatch::{HandlerId, HandlerRules, Instruction, RunId, Ticket};
-use z4_worker::{Rules, Share, Stop};
+use z4_worker::dispatch::{HandlerId, HandlerOptions, RunId, RunResumeInfo, WorkerInstruction};
+use z4_worker::{PoolLimits, StopReason, SubscriptionPriority};
 
 use crate::convert::{consumer_name, lease_wish, queue_name, settlement_of};
 use crate::messages::leased_task;
@@ -54,7 +54,7 @@ struct PbTicket {
 }
 
 /// Checks `open`, and returns where the worker runs.
-pub(super) fn origin(open: &work_request::Open, link: Option<&Link>) -> Result<Origin, Failure> {
+pub(super) fn origin(open: &work_request::Open, link: Option<&Link>) -> Result<ConsumerOrigin, Failure> {
     let invalid = |field, what: String| Err(Failure::invalid(field, reason::FIELD_INVALID, what));
     if !(1..=ID_BYTES_MAX).contains(&open.id.len()) {
         return invalid(
@@ -71,7 +71,12 @@ pub(super) fn origin(open: &work_request::Open, link: Option<&Link>) -> Result<O
     consumer_name(&open.machine, "open.machine")?;
 
     let address = link.map(Link::address).unwrap_or_default();
-    Ok(Origin { machine: open.machine.clone(), process: open.process, address, ..Origin::default() })
+    Ok(ConsumerOrigin {
+        machine: open.machine.clone(),
+        process: open.process,
+        address,
+        ..ConsumerOrigin::default()
+    })
 }
 
 /// Names the crowd of a worker: all that have the same queues, and so can stand in for each other.
@@ -95,8 +100,8 @@ pub(super) fn handler(handler: work_request::Handler) -> Result<Handler, Failure
     consumer_name(&handler.name, "name")?;
     Ok(Handler {
         sources: sources(&handler.sources)?,
-        rules: HandlerRules {
-            size: Rules { concurrency, hold, total },
+        rules: HandlerOptions {
+            size: PoolLimits { concurrency, hold, total },
             is_buffered: handler.buffered,
             is_forking: handler.forking,
             is_draining: handler.draining,
@@ -114,7 +119,7 @@ fn sources(given: &[work_request::Source]) -> Result<Sources, Failure> {
         let invalid =
             |what| Failure::invalid("queue", reason::FIELD_INVALID, format_args!("`{queue}` {what}"));
         let name = queue_name(queue, "queue")?;
-        let share = Share { rank: *rank, weight: *weight };
+        let share = SubscriptionPriority { rank: *rank, weight: *weight };
 
         let earlier = match queue.split_once('*') {
             None => sources.named.insert(name, share),
@@ -135,11 +140,11 @@ fn sources(given: &[work_request::Source]) -> Result<Sources, Failure> {
 }
 
 /// Reads a ticket. Its time limit is what is left at the wall time `now`.
-pub(super) fn ticket(bytes: &[u8], now: Millis) -> Result<Ticket, Failure> {
+pub(super) fn ticket(bytes: &[u8], now: Millis) -> Result<RunResumeInfo, Failure> {
     let damaged = || protocol("a ticket is damaged; send it as it came with `Begin`");
     let ticket = PbTicket::decode(bytes).map_err(|_| damaged())?;
     let used = now.since(Millis(ticket.begun_at));
-    Ok(Ticket {
+    Ok(RunResumeInfo {
         handler: HandlerId(ticket.handler),
         queue: QueueName::new(&ticket.queue).map_err(|_| damaged())?,
         id: TaskId(u128::from(ticket.id_high) << 64 | u128::from(ticket.id_low)),
@@ -152,19 +157,19 @@ pub(super) fn ticket(bytes: &[u8], now: Millis) -> Result<Ticket, Failure> {
 }
 
 /// Returns what a handler knows after a `Stop` with this reason.
-pub(super) fn told(reason: v1::StopReason) -> Option<Stop> {
+pub(super) fn told(reason: v1::StopReason) -> Option<StopReason> {
     match reason {
         v1::StopReason::Unspecified | v1::StopReason::Paused => None,
-        v1::StopReason::Cancelled => Some(Stop::Cancelled),
-        v1::StopReason::Expired => Some(Stop::Expired),
-        v1::StopReason::TimeLimit | v1::StopReason::Abandoned => Some(Stop::TimeLimit),
-        v1::StopReason::LeaseLost => Some(Stop::LeaseLost),
+        v1::StopReason::Cancelled => Some(StopReason::Cancelled),
+        v1::StopReason::Expired => Some(StopReason::Expired),
+        v1::StopReason::TimeLimit | v1::StopReason::Abandoned => Some(StopReason::TimeLimit),
+        v1::StopReason::LeaseLost => Some(StopReason::LeaseLost),
     }
 }
 
 /// Converts how a run has ended. An outcome beyond the limits is replaced by a simpler one. If we refused it, the
 /// worker could only repeat it.
-pub(super) fn outcome(finished: work_request::Finished) -> Result<(Verdict, Report), Failure> {
+pub(super) fn outcome(finished: work_request::Finished) -> Result<(LeaseVerdict, AttemptReport), Failure> {
     use v1::settlement::Verdict as Pb;
 
     let work_request::Finished { outcome, run_micros, log, .. } = finished;
@@ -191,30 +196,30 @@ pub(super) fn outcome(finished: work_request::Finished) -> Result<(Verdict, Repo
 /// Adds an instruction to a reply, and returns about how many bytes it takes.
 pub(super) fn add(
     reply: &mut v1::WorkReply,
-    instruction: Instruction<Delivery>,
+    instruction: WorkerInstruction<Delivery>,
     now: Millis,
     failure_of: impl FnOnce(HandlerId) -> Option<Failure>,
 ) -> usize {
     let stop = |run: RunId, reason: v1::StopReason| work_reply::Stop { run: run.0, reason: reason.into() };
     let mut bytes = INSTRUCTION_BYTES;
     match instruction {
-        Instruction::Ready(handler) => reply.ready.push(handler.0),
-        Instruction::Begin(run, ticket, task) => {
+        WorkerInstruction::Ready(handler) => reply.ready.push(handler.0),
+        WorkerInstruction::Begin(run, ticket, task) => {
             let begin = begin(run, &ticket, task, now);
             bytes += begin.encoded_len();
             reply.begin.push(begin);
         }
-        Instruction::Stop(run, why) => reply.stop.push(stop(run, stop_reason(why))),
-        Instruction::Paused(run) => reply.stop.push(stop(run, v1::StopReason::Paused)),
-        Instruction::Abandon(run) => reply.stop.push(stop(run, v1::StopReason::Abandoned)),
-        Instruction::Confirmed(run) => reply.confirmed.push(run.0),
-        Instruction::Lost(run) => reply.lost.push(run.0),
-        Instruction::Ended(handler) => {
+        WorkerInstruction::Stop(run, why) => reply.stop.push(stop(run, stop_reason(why))),
+        WorkerInstruction::Paused(run) => reply.stop.push(stop(run, v1::StopReason::Paused)),
+        WorkerInstruction::Abandon(run) => reply.stop.push(stop(run, v1::StopReason::Abandoned)),
+        WorkerInstruction::Confirmed(run) => reply.confirmed.push(run.0),
+        WorkerInstruction::Lost(run) => reply.lost.push(run.0),
+        WorkerInstruction::Ended(handler) => {
             let failure = failure_of(handler).map(|failure| failure.to_pb());
             bytes += failure.as_ref().map_or(0, Message::encoded_len);
             reply.ended.push(work_reply::Ended { handler: handler.0, failure });
         }
-        Instruction::Warning(text) => {
+        WorkerInstruction::Warning(text) => {
             bytes += text.len();
             reply.warnings.push(text);
         }
@@ -222,7 +227,7 @@ pub(super) fn add(
     bytes
 }
 
-fn begin(run: RunId, ticket: &Ticket, task: Delivery, now: Millis) -> work_reply::Begin {
+fn begin(run: RunId, ticket: &RunResumeInfo, task: Delivery, now: Millis) -> work_reply::Begin {
     let ticket = PbTicket {
         handler: ticket.handler.0,
         queue: ticket.queue.as_str().to_owned(),
@@ -244,11 +249,11 @@ fn begin(run: RunId, ticket: &Ticket, task: Delivery, now: Millis) -> work_reply
     }
 }
 
-fn stop_reason(stop: Stop) -> v1::StopReason {
+fn stop_reason(stop: StopReason) -> v1::StopReason {
     match stop {
-        Stop::Cancelled => v1::StopReason::Cancelled,
-        Stop::Expired => v1::StopReason::Expired,
-        Stop::TimeLimit => v1::StopReason::TimeLimit,
+        StopReason::Cancelled => v1::StopReason::Cancelled,
+        StopReason::Expired => v1::StopReason::Expired,
+        StopReason::TimeLimit => v1::StopReason::TimeLimit,
         _ => v1::StopReason::LeaseLost,
     }
 }
@@ -270,7 +275,7 @@ mod tests {
         ];
         for (ending, has_time_limit, was_alone, time_limit) in endings {
             let bytes = z4_types::unhex(&format!("{fields}{ending}")).expect("is hexadecimal");
-            let expected = Ticket {
+            let expected = RunResumeInfo {
                 handler: HandlerId(1),
                 queue: QueueName::new("a").expect("is valid"),
                 id: TaskId((2 << 64) + 3),

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use z4_client::{Client, Health};
-use z4_host::{Handle, Machines, ReplicaFault};
+use z4_host::{HostHandle, MachineCatalog, ReplicaFault};
 use z4_machine::{ApplyOutcome, LogPosition, RowMachine, RowReader, RowStore};
 use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::Hosts;
@@ -41,7 +41,7 @@ impl RowMachine for Faulty {
 async fn start(gate: &Arc<OnceLock<()>>) -> (Hosts, Client) {
     let mut hosts = Hosts::new(NAMES.len()).together().configure(|config| {
         let gate = (config.host.0 == "c").then(|| Arc::clone(gate));
-        config.machines = Machines::new().with("faulty", move |_| Faulty(gate.clone()));
+        config.machines = MachineCatalog::new().with("faulty", move |_| Faulty(gate.clone()));
         config.doors.clear();
     });
     let mut addresses = Vec::new();
@@ -51,7 +51,7 @@ async fn start(gate: &Arc<OnceLock<()>>) -> (Hosts, Client) {
         host.start();
         tokio::spawn(api.serve(host.handle()));
     }
-    until("all hosts have joined", async || hosts.running().iter().all(Handle::is_joined)).await;
+    until("all hosts have joined", async || hosts.running().iter().all(HostHandle::is_joined)).await;
     (hosts, Client::builder([addresses.swap_remove(0)]).timeout(TIMEOUT).build().expect("an address"))
 }
 

@@ -70,7 +70,7 @@ async fn p17_a_host_that_hangs_passes_its_calls_on_and_is_named() {
     assert!(plan.expect_err("would hang").to_string().contains("is impaired"));
 
     drop(release);
-    let is_well = |host: &z4_host::Handle| host.is_ready() && host.impaired_hosts().is_empty();
+    let is_well = |host: &z4_host::HostHandle| host.is_ready() && host.impaired_hosts().is_empty();
     until("all is well again", async || cluster.machines.running().iter().all(is_well)).await;
     cluster.stop();
 }
