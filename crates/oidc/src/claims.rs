@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
 use z4_access::is_name;
-use z4_service::Identity;
+use z4_service::SsoIdentity;
 use z4_types::hex;
 
 /// How Kubernetes begins the subject of a service account. It would take a third of the longest name.
@@ -28,7 +28,7 @@ pub struct ClaimMapping {
 
 impl ClaimMapping {
     /// Returns who the claims are about, or why they name nobody.
-    pub(crate) fn identity(&self, prefix: &str, claims: &Value) -> Result<Identity, String> {
+    pub(crate) fn identity(&self, prefix: &str, claims: &Value) -> Result<SsoIdentity, String> {
         let name = claim(claims, &self.name_claim).as_str().filter(|name| !name.is_empty());
         let name =
             name.ok_or_else(|| format!("it has no claim `{}`; check Z4_OIDC_NAME_CLAIM", self.name_claim))?;
@@ -40,7 +40,7 @@ impl ClaimMapping {
             return Err("its email address is not verified; confirm the address at the issuer".into());
         }
 
-        Ok(Identity { name: user_name(prefix, name), roles: self.roles(claims) })
+        Ok(SsoIdentity { name: user_name(prefix, name), roles: self.roles(claims) })
     }
 
     fn roles(&self, claims: &Value) -> BTreeSet<String> {

@@ -20,7 +20,7 @@ use oauth2::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-use z4_service::{SignIn, Verified};
+use z4_service::{PendingSignIn, VerifiedJwt};
 use z4_types::{ErrorKind, Failure, Millis, reason};
 
 use crate::config::Config;
@@ -80,7 +80,7 @@ impl CodeFlow {
         })
     }
 
-    pub(crate) fn begin(&self, redirect_uri: &str) -> Result<SignIn, Failure> {
+    pub(crate) fn begin(&self, redirect_uri: &str) -> Result<PendingSignIn, Failure> {
         let endpoint = secure_url(&self.issuer.keys().published.authorization_endpoint);
         let endpoint = endpoint.map_err(|_| unavailable("the page for signing in is not known"))?;
         let redirect_uri = RedirectUrl::new(redirect_uri.into()).map_err(failed)?;
@@ -97,7 +97,10 @@ impl CodeFlow {
             .url();
 
         let pending = Pending { state, nonce, verifier, redirect_uri };
-        Ok(SignIn { url: url.into(), secret: serde_json::to_string(&pending).expect("has only texts") })
+        Ok(PendingSignIn {
+            url: url.into(),
+            secret: serde_json::to_string(&pending).expect("has only texts"),
+        })
     }
 
     pub(crate) async fn finish(
@@ -106,7 +109,7 @@ impl CodeFlow {
         state: &str,
         code: &str,
         now: Millis,
-    ) -> Result<Verified, Failure> {
+    ) -> Result<VerifiedJwt, Failure> {
         let pending =
             serde_json::from_str::<Pending>(secret).ok().filter(|pending| pending.state.secret() == state);
         let pending = pending.ok_or_else(|| failed("it is over, or it began in another browser"))?;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
-use z4_service::{Service, Verified};
+use z4_service::{Service, VerifiedJwt};
 use z4_types::{ErrorKind, Failure, Millis, reason};
 
 use crate::claims::ClaimMapping;
@@ -89,9 +89,9 @@ impl Issuer {
     }
 
     /// Returns what valid claims say about their user.
-    pub(crate) fn verified(&self, claims: &Value) -> Result<Verified, Failure> {
+    pub(crate) fn verified(&self, claims: &Value) -> Result<VerifiedJwt, Failure> {
         let identity = self.mapping.identity(self.prefix, claims).map_err(refused)?;
-        Ok(Verified { identity: Arc::new(identity), expires_at: date(&claims["exp"]) })
+        Ok(VerifiedJwt { identity: Arc::new(identity), expires_at: date(&claims["exp"]) })
     }
 
     async fn newest_keys(&self) -> Option<Arc<Keys>> {

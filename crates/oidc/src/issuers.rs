@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
-use z4_service::{Service, SignIn, SingleSignOn, Verified};
+use z4_service::{PendingSignIn, Service, SingleSignOn, VerifiedJwt};
 use z4_types::{ErrorKind, Failure, Millis, reason};
 
 use crate::claims::ClaimMapping;
@@ -83,7 +83,7 @@ impl TrustedIssuers {
             .set_single_sign_on(Arc::new(Running { issuers: self, clock: Box::new(move || handle.wall()) }));
     }
 
-    async fn verify(&self, jwt: &[u8], now: Millis) -> Result<Verified, Failure> {
+    async fn verify(&self, jwt: &[u8], now: Millis) -> Result<VerifiedJwt, Failure> {
         // Every call brings its JWT, and a signature costs more than a push.
         let hash = digest(&SHA256, jwt);
         let remembered = self.all.iter().find_map(|issuer| issuer.keys().remembered.get(hash.as_ref()));
@@ -129,7 +129,7 @@ fn kubernetes(url: &str, config: &Config) -> Result<Arc<Issuer>, String> {
 }
 
 impl SingleSignOn for Running {
-    fn verify<'a>(&'a self, jwt: &'a [u8]) -> BoxFuture<'a, Result<Verified, Failure>> {
+    fn verify<'a>(&'a self, jwt: &'a [u8]) -> BoxFuture<'a, Result<VerifiedJwt, Failure>> {
         Box::pin(self.issuers.verify(jwt, (self.clock)()))
     }
 
@@ -137,7 +137,7 @@ impl SingleSignOn for Running {
         self.issuers.code_flow.as_ref().map(|flow| flow.site.as_str())
     }
 
-    fn begin(&self, redirect_uri: &str) -> Result<SignIn, Failure> {
+    fn begin(&self, redirect_uri: &str) -> Result<PendingSignIn, Failure> {
         self.issuers.code_flow()?.begin(redirect_uri)
     }
 
@@ -146,7 +146,7 @@ impl SingleSignOn for Running {
         secret: &'a str,
         state: &'a str,
         code: &'a str,
-    ) -> BoxFuture<'a, Result<Verified, Failure>> {
+    ) -> BoxFuture<'a, Result<VerifiedJwt, Failure>> {
         Box::pin(async move { self.issuers.code_flow()?.finish(secret, state, code, (self.clock)()).await })
     }
 }

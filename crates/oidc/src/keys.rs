@@ -6,7 +6,7 @@ use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation, decode, decode_head
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use z4_service::Verified;
+use z4_service::VerifiedJwt;
 use z4_types::Millis;
 
 /// How many valid JWTs are remembered: one for each worker of a large fleet. They take about 16 MiB.
@@ -35,7 +35,7 @@ pub(crate) struct Keys {
     /// The usable keys, with their ids.
     signing: Vec<(Option<String>, DecodingKey)>,
     /// The JWTs that these keys have verified, by their SHA-256. They are forgotten with the keys.
-    pub(crate) remembered: Cache<Vec<u8>, Verified>,
+    pub(crate) remembered: Cache<Vec<u8>, VerifiedJwt>,
 }
 
 impl Keys {

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use z4_host::{Config, Host};
 use z4_multiraft::LogMode;
-use z4_service::{Arrival, Caller, Service, Subscription, with_tasks};
+use z4_service::{BuiltinCaller, ConsumerEvent, Service, SubscribeRequest, with_tasks};
 use z4_tasks::command::{LeaseVerdict, NewTask, Settlement};
 use z4_types::{ClusterVersion, DurationMs, QueueName};
 
@@ -31,7 +31,7 @@ fn main() {
     let (_stop, stopping) = tokio::sync::watch::channel(false);
     let session = runtime
         .block_on(async { Service::start(host.handle().clone(), stopping) })
-        .session(Caller::Anonymous);
+        .session(BuiltinCaller::Anonymous);
     let queue = QueueName::new("bench").expect("valid");
     let task = NewTask { payload: vec![7; 200].into(), ..NewTask::default() };
     let started = Instant::now();
@@ -67,7 +67,7 @@ fn main() {
     runtime.block_on(async {
         let mut consumers = Vec::new();
         for n in 0..4 {
-            let subscription = Subscription {
+            let subscription = SubscribeRequest {
                 queue: queue.clone(),
                 name: format!("c{n}"),
                 id: String::new(),
@@ -83,7 +83,7 @@ fn main() {
             consumers.push(tokio::spawn(async move {
                 consumer.credit(4_000, 64 << 20).expect("is within the limit");
                 let mut done = 0;
-                while let Ok(Some(Ok(Arrival::Tasks(batch)))) = tokio::time::timeout(
+                while let Ok(Some(Ok(ConsumerEvent::Tasks(batch)))) = tokio::time::timeout(
                     std::time::Duration::from_millis(700),
                     std::future::poll_fn(|cx| tasks.poll_next(cx)),
                 )

@@ -18,9 +18,9 @@ use tokio::sync::Notify;
 use z4_access::{AccessTable, RoleScope, User, UserRights};
 use z4_host::HostHandle;
 
-use crate::browsers::Browsers;
+use crate::browsers::BrowserSessions;
 use crate::credential::Credential;
-use crate::single_sign_on::{Identity, SingleSignOn};
+use crate::single_sign_on::{SingleSignOn, SsoIdentity};
 use crate::token_uses::TokenUses;
 use crate::usage::Usage;
 
@@ -51,7 +51,7 @@ pub(crate) struct Table {
     pub(crate) by_token: BTreeMap<Vec<u8>, Arc<Account>>,
     access: Arc<AccessTable>,
     /// Invariant: a guest is added only under the lock of [`Accounts::table`], so that no change of roles misses it.
-    guests: Mutex<BTreeMap<Arc<Identity>, Arc<Account>>>,
+    guests: Mutex<BTreeMap<Arc<SsoIdentity>, Arc<Account>>>,
 }
 
 /// All accounts of a host.
@@ -66,7 +66,7 @@ pub(crate) struct Accounts {
     /// Whether this host has had the newest registry at some time since its start. Until then it may lack users.
     pub(crate) has_caught_up: AtomicBool,
     pub(crate) uses: TokenUses,
-    pub(crate) browsers: Browsers,
+    pub(crate) browsers: BrowserSessions,
     pub(crate) issuers: OnceLock<Arc<dyn SingleSignOn>>,
 }
 
@@ -140,7 +140,7 @@ impl Accounts {
             host: special("<host>", UserRights::all()),
             has_caught_up: AtomicBool::new(false),
             uses: TokenUses::default(),
-            browsers: Browsers::default(),
+            browsers: BrowserSessions::default(),
             issuers: OnceLock::new(),
         }
     }
@@ -158,7 +158,7 @@ impl Accounts {
         }
     }
 
-    fn of_identity(&self, identity: &Arc<Identity>) -> Arc<Account> {
+    fn of_identity(&self, identity: &Arc<SsoIdentity>) -> Arc<Account> {
         let table = self.table.read();
         let mut guests = table.guests.lock();
         if let Some(account) = table.by_name.get(&*identity.name).or_else(|| guests.get(identity)) {
@@ -233,7 +233,7 @@ impl Accounts {
 }
 
 /// Returns a user with those of the claimed roles that exist.
-fn guest(access: &AccessTable, identity: &Identity) -> User {
+fn guest(access: &AccessTable, identity: &SsoIdentity) -> User {
     let roles = identity.roles.iter().filter(|role| access.role(role).is_some());
     User { roles: roles.map(|role| (role.clone(), RoleScope::default())).collect(), ..User::default() }
 }

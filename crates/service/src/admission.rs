@@ -17,7 +17,7 @@
 //! | a send-back, a requeue, a dead-letter queue | the move is requested or configured | none: the task exists already |
 //!
 //! # Invariants
-//! - A proposal holds [`Admitted`] bytes, and only this module can construct or modify an `Admitted` value.
+//! - A proposal holds [`QuotaResult`] bytes, and only this module can construct or modify a `QuotaResult` value.
 //! - A bare [`Command`] is encoded only if [`admitted_rows`] exempts it. That `match` is exhaustive, so each new
 //!   command needs a decision.
 //!
@@ -48,7 +48,7 @@ pub(crate) use commands::{TaskMove, offers, outgoing_rows};
 /// A value whose tasks have passed admission. It is read-only, so it cannot change after its checks.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Admitted<T>(T);
+pub struct QuotaResult<T>(T);
 
 /// A command that can be proposed: an admitted one, or a bare one that needs no admission.
 pub(crate) trait Proposable: Send + Sync {
@@ -58,7 +58,7 @@ pub(crate) trait Proposable: Send + Sync {
 
 /// The bytes of a command, and what storing it costs.
 pub(crate) struct EncodedCommand {
-    pub(crate) bytes: Admitted<Bytes>,
+    pub(crate) bytes: QuotaResult<Bytes>,
     /// How many bytes count against the caller's storage quota. `None` if the command adds no lasting data.
     pub(crate) growth: Option<usize>,
 }
@@ -74,7 +74,7 @@ enum QuotaRule {
     Deferred,
 }
 
-impl<T> Deref for Admitted<T> {
+impl<T> Deref for QuotaResult<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -82,7 +82,7 @@ impl<T> Deref for Admitted<T> {
     }
 }
 
-impl Proposable for Admitted<Command> {
+impl Proposable for QuotaResult<Command> {
     fn encode(&self) -> EncodedCommand {
         EncodedCommand::of(&self.0)
     }
@@ -99,7 +99,7 @@ impl EncodedCommand {
     fn of(command: &Command) -> Self {
         let bytes = encode(command);
         let growth = command.grows().then(|| stored_size(&bytes, admitted_rows(command).unwrap_or(0)));
-        Self { bytes: Admitted(bytes), growth }
+        Self { bytes: QuotaResult(bytes), growth }
     }
 }
 

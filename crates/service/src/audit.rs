@@ -20,8 +20,8 @@ use z4_types::values::things;
 use z4_types::{DurationMs, ErrorKind, FailedChangeAudit, Failure, QueueName, TaskChangeText, cut, reason};
 
 use crate::admission::Proposable;
-use crate::call::Call;
-use crate::cluster::Cluster;
+use crate::call::CallContext;
+use crate::cluster::ClusterApi;
 use crate::refusals::accepted;
 
 /// How much is kept of the text of an entry, bytes.
@@ -33,7 +33,7 @@ const SINGLE_CHANGES_MIN: u64 = 100;
 /// How many cancelled tasks an entry names. That is a page of the dashboard, and so many ids fit into the text.
 const NAMED_MAX: usize = 50;
 
-impl Call<'_> {
+impl CallContext<'_> {
     /// Writes `text` to the audit trail, and then makes the change. `kind` names it for programs, as `docs/FORMATS.md`
     /// lists.
     ///
@@ -61,7 +61,7 @@ impl Call<'_> {
         changed
     }
 
-    /// Does the same as [`Call::audited`] for a change that is one command about `queue`.
+    /// Does the same as [`CallContext::audited`] for a change that is one command about `queue`.
     pub(crate) async fn manage_audited<T>(
         self,
         (kind, text): (&str, String),
@@ -146,7 +146,7 @@ impl Call<'_> {
     }
 }
 
-impl Cluster<'_> {
+impl ClusterApi<'_> {
     /// Checks that the caller may read the feed of changes, and returns the number of the newest one that this host
     /// knows.
     pub fn newest_change(self) -> Result<u64, Failure> {

@@ -14,17 +14,17 @@ use z4_tasks::outcome::CommandRefusal;
 use z4_tasks::{Batch, BatchCommand, BatchCounts, BucketBatchState, BucketBatchStates, OpenBatch};
 use z4_types::{BucketId, ErrorKind, Failure, QueueName, TaskId};
 
-use crate::call::Call;
+use crate::call::CallContext;
 use crate::refusals::{accepted, bad_token, refused};
 use crate::service::Service;
-use crate::step::{Proposal, Step, outcome};
+use crate::step::{Proposal, Rpc, outcome};
 
 /// How many batches a page has.
 const PAGE: usize = 100;
 
-/// The calls about batches. See [`Call::batches`].
+/// The calls about batches. See [`CallContext::batches`].
 #[derive(Clone, Copy)]
-pub struct Batches<'a>(pub(crate) Call<'a>);
+pub struct BatchApi<'a>(pub(crate) CallContext<'a>);
 
 /// A batch with its counts.
 #[derive(Debug, Clone)]
@@ -50,21 +50,21 @@ pub enum BatchState {
     Cancelled,
 }
 
-static GET: Step<TaskId, Option<Batch>> = Step::new("batches.get", |here, id| {
+static GET: Rpc<TaskId, Option<Batch>> = Rpc::new("batches.get", |here, id| {
     Box::pin(
         async move { Ok(here.read([id.bucket()], move |tasks| z4_tasks::batch(&tasks.rows(), id)).await?.1) },
     )
 });
 
-static LIST: Step<(QueueName, bool, Option<TaskId>), Vec<Batch>> =
-    Step::new("batches.list", |here, (queue, are_finished, after)| {
+static LIST: Rpc<(QueueName, bool, Option<TaskId>), Vec<Batch>> =
+    Rpc::new("batches.list", |here, (queue, are_finished, after)| {
         Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
             Ok(z4_tasks::batches(rows, &queue, are_finished, after, PAGE)?)
         }))
     });
 
-static PARTS: Step<(BucketId, Vec<TaskId>), BTreeMap<TaskId, Option<BucketBatchState>>> =
-    Step::new("batches.parts", |here, (bucket, ids)| {
+static PARTS: Rpc<(BucketId, Vec<TaskId>), BTreeMap<TaskId, Option<BucketBatchState>>> =
+    Rpc::new("batches.parts", |here, (bucket, ids)| {
         let reading = here.read([bucket], move |tasks| {
             ids.into_iter().map(|id| Ok((id, z4_tasks::batch_part(&tasks.rows(), bucket, id)?))).collect()
         });
@@ -77,11 +77,11 @@ pub(crate) fn offer(service: &Service) {
     PARTS.offer(service);
 }
 
-impl<'a> Call<'a> {
+impl<'a> CallContext<'a> {
     /// Returns the calls about batches.
     #[must_use]
-    pub fn batches(self) -> Batches<'a> {
-        Batches(self.aside())
+    pub fn batches(self) -> BatchApi<'a> {
+        BatchApi(self.aside())
     }
 }
 
@@ -102,7 +102,7 @@ impl BatchStatus {
     }
 }
 
-impl Batches<'_> {
+impl BatchApi<'_> {
     /// Opens a batch, and returns its id. With a request id, the call is safe to repeat.
     pub async fn open(self, open: OpenBatch) -> Result<TaskId, Failure> {
         let bucket = BucketId::of(&open.queue);

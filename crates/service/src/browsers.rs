@@ -23,9 +23,9 @@ pub(crate) struct BrowserSession {
 
 /// The sessions that began on this host, by the digests of their cookies.
 #[derive(Default)]
-pub(crate) struct Browsers(Mutex<BTreeMap<TokenDigest, BrowserSession>>);
+pub(crate) struct BrowserSessions(Mutex<BTreeMap<TokenDigest, BrowserSession>>);
 
-impl Browsers {
+impl BrowserSessions {
     pub(crate) fn get(&self, cookie: &TokenDigest) -> Option<BrowserSession> {
         self.0.lock().get(cookie).cloned()
     }
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn many_logins_end_only_the_oldest_sessions_of_the_same_user() {
-        let browsers = Browsers::default();
+        let browsers = BrowserSessions::default();
         for number in 1..=100_u8 {
             let user = if number == 1 { "ann" } else { "eve" };
             let session = BrowserSession {

@@ -14,7 +14,7 @@ use z4_host::bug_log::{BugRecord, FailedWork, WorkScope};
 use z4_types::{DurationMs, Millis, ShardId};
 
 use crate::service::Service;
-use crate::step::Step;
+use crate::step::Rpc;
 
 /// A bug is a warning for this long after it was last hit. That is longer than any quarantine.
 const WARNING_AGE: DurationMs = DurationMs::from_secs(3_600);
@@ -44,8 +44,8 @@ pub struct BugSummary {
     pub effect: String,
 }
 
-pub(crate) static LIST: Step<(), Vec<BugSummary>> =
-    Step::new("cluster.bugs", |here, ()| Box::pin(async move { Ok(here.service.bugs()) }));
+pub(crate) static LIST: Rpc<(), Vec<BugSummary>> =
+    Rpc::new("cluster.bugs", |here, ()| Box::pin(async move { Ok(here.service.bugs()) }));
 
 /// Keeps the log and the warnings up to date until the host stops.
 pub(crate) fn start(service: &Service) {

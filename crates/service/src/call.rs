@@ -14,35 +14,35 @@ use crate::session::Session;
 
 /// One call of a client. See the documentation of the crate.
 #[derive(Clone, Copy)]
-pub struct Call<'a> {
+pub struct CallContext<'a> {
     /// Who makes the call.
     pub session: &'a Session,
     /// When the call has to be answered.
     pub deadline: Deadline,
-    answerer: Option<&'a Answerer>,
+    answerer: Option<&'a RespondingHost>,
     /// Whether this is a part of a change that is in the audit trail already.
     pub(crate) is_audited: bool,
 }
 
-/// Learns which other host has answered a call, so that the client can go there next time. See [`Call::noting`].
+/// Learns which other host has answered a call, so that the client can go there next time. See [`CallContext::noting`].
 #[derive(Debug, Default)]
-pub struct Answerer(Mutex<Option<HostId>>);
+pub struct RespondingHost(Mutex<Option<HostId>>);
 
 impl Session {
     /// Begins a call with the default deadline.
     #[must_use]
-    pub fn call(&self) -> Call<'_> {
+    pub fn call(&self) -> CallContext<'_> {
         self.call_until(Deadline::of(None, Duration::ZERO))
     }
 
     /// Begins a call with this deadline.
     #[must_use]
-    pub fn call_until(&self, deadline: Deadline) -> Call<'_> {
-        Call { session: self, deadline, answerer: None, is_audited: false }
+    pub fn call_until(&self, deadline: Deadline) -> CallContext<'_> {
+        CallContext { session: self, deadline, answerer: None, is_audited: false }
     }
 }
 
-impl Answerer {
+impl RespondingHost {
     /// Returns the address for clients of the other host. Empty if this host has answered, if several have, or if
     /// the other host is nearly full.
     #[must_use]
@@ -52,7 +52,7 @@ impl Answerer {
     }
 }
 
-impl<'a> Call<'a> {
+impl<'a> CallContext<'a> {
     /// Returns this call with another deadline.
     #[must_use]
     pub fn until(self, deadline: Deadline) -> Self {
@@ -61,7 +61,7 @@ impl<'a> Call<'a> {
 
     /// Lets `answerer` learn where this call is answered.
     #[must_use]
-    pub fn noting(self, answerer: &'a Answerer) -> Self {
+    pub fn noting(self, answerer: &'a RespondingHost) -> Self {
         Self { answerer: Some(answerer), ..self }
     }
 

@@ -1,7 +1,7 @@
 //! Calls about the cluster: its hosts, shards and replicas.
 //!
-//! Most changes are methods of [`HostHandle`], which work on any host. [`Cluster::change`] gives a door access to them.
-//! No change waits for data to move, because that can take hours. `cluster/moves.rs` tells the progress.
+//! Most changes are methods of [`HostHandle`], which work on any host. [`ClusterApi::change`] gives a door access to
+//! them. No change waits for data to move, because that can take hours. `cluster/moves.rs` tells the progress.
 //!
 //! # Not here
 //! - Whether a change is possible: the registry decides that.
@@ -19,30 +19,30 @@ use z4_host::{Error, HostHandle, Idempotency, PlacementRules, Registry, RetryBac
 use z4_registry::{BucketCommand, RegistryCommand};
 use z4_types::{ErrorKind, Failure, HostId, Millis, QueueName, ShardId, reason};
 
-use crate::call::Call;
+use crate::call::CallContext;
 use crate::refusals::defect;
 use crate::service::Service;
-use crate::step::Step;
-pub use moves::Moves;
+use crate::step::Rpc;
+pub use moves::PendingMoves;
 pub use reports::HostReport;
-pub use snapshot::Snapshot;
-pub use verify::{Agreement, ReplicaDigest, ShardVerdict};
+pub use snapshot::HostSnapshot;
+pub use verify::{ReplicaAgreement, ReplicaDigest, ShardVerification};
 
 /// How long a call that can do without the newest registry waits for it.
 const NEWEST_WAIT: Duration = Duration::from_secs(1);
 
-/// The calls about the cluster. See [`Call::cluster`].
+/// The calls about the cluster. See [`CallContext::cluster`].
 #[derive(Clone, Copy)]
-pub struct Cluster<'a>(pub(crate) Call<'a>);
+pub struct ClusterApi<'a>(pub(crate) CallContext<'a>);
 
 /// The arguments are the new leader, and the user.
-static TRANSFER: Step<(HostId, String), ()> = Step::new("cluster.transfer", |here, (to, user)| {
+static TRANSFER: Rpc<(HostId, String), ()> = Rpc::new("cluster.transfer", |here, (to, user)| {
     Box::pin(async move { here.service.handle().by(&user).transfer_leader(here.shard, to).await })
 });
 
 /// Only the leader of the registry knows whether a host's vote is still needed. The user is given if the drain begins.
-static DRAIN: Step<(HostId, Option<String>), (usize, bool)> =
-    Step::new("cluster.drain", |here, (host, user)| {
+static DRAIN: Rpc<(HostId, Option<String>), (usize, bool)> =
+    Rpc::new("cluster.drain", |here, (host, user)| {
         Box::pin(async move {
             let handle = here.service.handle();
             if !handle.leads(here.shard) {
@@ -63,22 +63,22 @@ pub(crate) fn offer(service: &Service) {
     verify::DIGESTS.offer(service);
 }
 
-impl<'a> Call<'a> {
+impl<'a> CallContext<'a> {
     /// Returns the calls about the cluster.
     #[must_use]
-    pub fn cluster(self) -> Cluster<'a> {
-        Cluster(self)
+    pub fn cluster(self) -> ClusterApi<'a> {
+        ClusterApi(self)
     }
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> ClusterApi<'a> {
     /// Returns the host, to read what it knows. This works without a majority.
     pub fn inspect(self) -> Result<&'a HostHandle, Failure> {
         self.0.authorize(Verb::Monitor, Resource::Cluster).map(|()| self.0.handle())
     }
 
     /// Returns the state of all replicas of this host, and of the queues that the caller may read.
-    pub async fn snapshot(self) -> Result<Snapshot, Failure> {
+    pub async fn snapshot(self) -> Result<HostSnapshot, Failure> {
         let mut snapshot = self.0.read(snapshot::snapshot(self.inspect()?)).await?;
         let is_shown = |queue: &QueueName| self.0.session.allows(Verb::Read, Resource::Queue(queue.as_str()));
         snapshot.queues.retain(|(queue, _)| is_shown(queue));

@@ -32,12 +32,12 @@ use z4_types::{BucketId, Failure, LeaseToken, QueueName, reason};
 
 use crate::service::Service;
 use crate::session::Session;
-use crate::step::{Here, Step};
-use crate::tasks::Tasks;
-pub use arrivals::{Arrival, Arrivals};
-use arrivals::{MESSAGE_BYTES_TARGET, Unused, arrivals};
+use crate::step::{Rpc, RpcContext};
+use crate::tasks::TaskApi;
+pub use arrivals::{ConsumerEvent, DeliveryStream};
+use arrivals::{MESSAGE_BYTES_TARGET, UnusedCredit, arrivals};
 pub use list::ConsumerList;
-use local::{LocalConsumer, Opening, Order};
+use local::{ConsumerCommand, LocalConsumer, OpenConsumer};
 pub(crate) use table::ConsumerTable;
 
 /// How long a lease call can wait for the first task.
@@ -55,7 +55,7 @@ const UNNAMED: &str = "unnamed";
 
 /// A request to lease tasks once.
 #[derive(Debug, Clone)]
-pub struct Lease {
+pub struct LeaseRequest {
     /// The queue.
     pub queue: QueueName,
     /// The name of the consumer, which `explain` shows. If it is empty, it is "unnamed".
@@ -72,7 +72,7 @@ pub struct Lease {
     pub in_runs: bool,
 }
 
-impl Lease {
+impl LeaseRequest {
     /// Returns a request that has the defaults of the queue, and does not wait.
     #[must_use]
     pub fn new(queue: QueueName) -> Self {
@@ -90,7 +90,7 @@ impl Lease {
 
 /// A request to open a consumer.
 #[derive(Debug, Clone)]
-pub struct Subscription {
+pub struct SubscribeRequest {
     /// The queue.
     pub queue: QueueName,
     /// The name of the consumer, which `explain` shows. If it is empty, it is made from `origin`.
@@ -119,26 +119,26 @@ pub struct Consumer {
     pub id: String,
     /// The duration of its leases. It stays the same, because clients extend their leases by it.
     pub lease: z4_types::DurationMs,
-    unused: Arc<Unused>,
-    seat: Seat,
+    unused: Arc<UnusedCredit>,
+    seat: ConsumerLocation,
     session: Session,
     queue: QueueName,
 }
 
 /// Where the shard of a consumer is led.
-enum Seat {
+enum ConsumerLocation {
     Here(LocalConsumer),
-    There(UnboundedSender<Order>),
+    There(UnboundedSender<ConsumerCommand>),
 }
 
 /// The arguments are the consumer, its credit, and how long it waits.
-static LEASE: Step<(Opening, u32, u64, Duration), Vec<Delivery>> =
-    Step::new("tasks.lease", |here, (opening, tasks, bytes, wait)| {
+static LEASE: Rpc<(OpenConsumer, u32, u64, Duration), Vec<Delivery>> =
+    Rpc::new("tasks.lease", |here, (opening, tasks, bytes, wait)| {
         Box::pin(lease(here, opening, (tasks, bytes), wait))
     });
 
-static LEASE_DURATION: Step<QueueName, z4_types::DurationMs> =
-    Step::new("queues.lease_duration", |here, queue| {
+static LEASE_DURATION: Rpc<QueueName, z4_types::DurationMs> =
+    Rpc::new("queues.lease_duration", |here, queue| {
         Box::pin(async move {
             let (_, setup) =
                 here.read([BucketId::of(&queue)], move |tasks| Ok(tasks.shard.setup(&queue))).await?;
@@ -153,10 +153,10 @@ pub(crate) fn offer(service: &Service) {
     list::LIST.offer(service);
 }
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Leases the tasks that are due, or waits for the first one. Returns none if the wait is over, or the host stops.
-    pub async fn lease(self, lease: Lease) -> Result<Vec<Delivery>, Failure> {
-        let (call, began, Lease { queue, consumer, duration, tasks, bytes, wait, in_runs }) =
+    pub async fn lease(self, lease: LeaseRequest) -> Result<Vec<Delivery>, Failure> {
+        let (call, began, LeaseRequest { queue, consumer, duration, tasks, bytes, wait, in_runs }) =
             (self.0, Instant::now(), lease);
         call.authorize(Verb::Consume, Resource::Queue(queue.as_str()))?;
         call.queues().refuse_pattern(&queue).await?;
@@ -175,7 +175,7 @@ impl Tasks<'_> {
             connected_at: call.handle().wall(),
             ..ConsumerOrigin::default()
         };
-        let opening = Opening {
+        let opening = OpenConsumer {
             queue,
             name,
             lease: duration,
@@ -209,10 +209,13 @@ impl Tasks<'_> {
     }
 
     /// Opens a consumer. It gets no tasks until it has credit.
-    pub async fn consume(self, subscription: Subscription) -> Result<(Consumer, Arrivals), Failure> {
+    pub async fn consume(
+        self,
+        subscription: SubscribeRequest,
+    ) -> Result<(Consumer, DeliveryStream), Failure> {
         let call = self.0;
         let service = self.0.service();
-        let Subscription { queue, name, id, lease, epoch, keep_leases, held, is_managed, origin } =
+        let SubscribeRequest { queue, name, id, lease, epoch, keep_leases, held, is_managed, origin } =
             subscription;
         call.authorize(Verb::Consume, Resource::Queue(queue.as_str()))?;
         call.queues().refuse_pattern(&queue).await?;
@@ -236,7 +239,7 @@ impl Tasks<'_> {
 
         // Leases without an owner outlive the connection.
         let owner = if keep_leases { LeaseOwner::NONE } else { LeaseOwner::of(&queue, &id) };
-        let opening = &Opening {
+        let opening = &OpenConsumer {
             queue,
             name: name.clone(),
             lease,
@@ -246,17 +249,17 @@ impl Tasks<'_> {
         // Each attempt gets its own channel, so that one that has failed cannot end the next.
         let claim = call.session.claim().to(ClaimPurpose::Load);
         let open = |RouteAttempt { shard, host }| async move {
-            let unused = Arc::new(Unused::default());
+            let unused = Arc::new(UnusedCredit::default());
             let (sink, arrivals) = arrivals(service.clone(), Arc::clone(&unused));
             let seat = match host {
-                None => Seat::Here(LocalConsumer::open(
-                    Here { service, shard, is_sent: false, claim },
+                None => ConsumerLocation::Here(LocalConsumer::open(
+                    RpcContext { service, shard, is_sent: false, claim },
                     opening.clone(),
                     sink,
                 )?),
-                Some(host) => {
-                    Seat::There(remote::open(service, claim, (host, shard), opening.clone(), sink).await?)
-                }
+                Some(host) => ConsumerLocation::There(
+                    remote::open(service, claim, (host, shard), opening.clone(), sink).await?,
+                ),
             };
             Ok((seat, unused, arrivals))
         };
@@ -290,15 +293,15 @@ impl Tasks<'_> {
 }
 
 async fn lease(
-    here: Here<'_>,
-    opening: Opening,
+    here: RpcContext<'_>,
+    opening: OpenConsumer,
     (tasks, bytes): (u32, u64),
     wait: Duration,
 ) -> Result<Vec<Delivery>, Error> {
     let (queue, (sink, mut arrived)) =
         (opening.queue.clone(), arrivals(here.service.clone(), Arc::default()));
     let consumer = LocalConsumer::open(here, opening, sink)?;
-    consumer.tell(Order::Credit(tasks, bytes));
+    consumer.tell(ConsumerCommand::Credit(tasks, bytes));
     let waiting = async {
         if wait.is_zero() {
             let bucket = BucketId::of(&queue);
@@ -353,30 +356,30 @@ impl Consumer {
 
         // Idle workers send empty credit as a sign of life. A large fleet would keep the driver awake with it.
         if tasks > 0 || bytes > 0 {
-            self.seat.tell(Order::Credit(tasks, bytes));
+            self.seat.tell(ConsumerCommand::Credit(tasks, bytes));
         }
     }
 
     /// Stops the delivery of new tasks. The consumer keeps the leases that it has.
     pub fn close(&self) {
-        self.seat.tell(Order::Close);
+        self.seat.tell(ConsumerCommand::Close);
     }
 
     /// Disconnects the consumer. Tasks that it still has are given to others at once, as nobody's fault.
     pub fn leave(self) {
-        self.seat.tell(Order::Leave(DisconnectReason::Goodbye));
+        self.seat.tell(ConsumerCommand::Leave(DisconnectReason::Goodbye));
     }
 
     /// Disconnects a consumer that has fallen silent. Unlike a broken connection, that is no sign of a crash.
     pub fn give_up(self) {
-        self.seat.tell(Order::Leave(DisconnectReason::Silent));
+        self.seat.tell(ConsumerCommand::Leave(DisconnectReason::Silent));
     }
 
     /// Disconnects the consumer, and tells its shard why.
     pub(crate) fn depart(self, how: DisconnectReason) {
         // Dropping it looks at a broken connection more closely.
         if how != DisconnectReason::Broken {
-            self.seat.tell(Order::Leave(how));
+            self.seat.tell(ConsumerCommand::Leave(how));
         }
     }
 }
@@ -385,13 +388,13 @@ impl Drop for Consumer {
     fn drop(&mut self) {
         // If its user has lost the right, we have broken the connection ourselves. That is no sign of a crash.
         if !self.session.allows(Verb::Consume, Resource::Queue(self.queue.as_str())) {
-            self.seat.tell(Order::Leave(DisconnectReason::Silent));
+            self.seat.tell(ConsumerCommand::Leave(DisconnectReason::Silent));
         }
     }
 }
 
-impl Seat {
-    fn tell(&self, order: Order) {
+impl ConsumerLocation {
+    fn tell(&self, order: ConsumerCommand) {
         match self {
             Self::Here(consumer) => consumer.tell(order),
             // If the visit is over, the arrivals say why.
@@ -400,8 +403,8 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConsumerLocation {
     fn drop(&mut self) {
-        self.tell(Order::Leave(DisconnectReason::Broken));
+        self.tell(ConsumerCommand::Leave(DisconnectReason::Broken));
     }
 }

@@ -17,7 +17,7 @@ use crate::browsers::BrowserSession;
 use crate::login::login_failed;
 use crate::service::Service;
 use crate::session::Session;
-use crate::step::Step;
+use crate::step::Rpc;
 use crate::tokens::{TokenDigest, digest_of, random};
 
 /// A working day. This is also how long somebody stays in after the issuer has disabled them.
@@ -25,13 +25,13 @@ const LIFETIME_MS: u64 = 8 * 3_600_000;
 /// How long the host of a session has to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-type SessionStep = Step<TokenDigest, Option<BrowserSession>>;
+type SessionStep = Rpc<TokenDigest, Option<BrowserSession>>;
 
-static FIND: SessionStep = Step::new("sessions.find", |here, cookie| {
+static FIND: SessionStep = Rpc::new("sessions.find", |here, cookie| {
     Box::pin(async move { Ok(here.service.0.accounts.browsers.get(&cookie)) })
 });
 
-static END: SessionStep = Step::new("sessions.end", |here, cookie| {
+static END: SessionStep = Rpc::new("sessions.end", |here, cookie| {
     Box::pin(async move { Ok(here.service.0.accounts.browsers.remove(&cookie)) })
 });
 

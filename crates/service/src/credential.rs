@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::single_sign_on::Identity;
+use crate::single_sign_on::SsoIdentity;
 use crate::tokens::TokenDigest;
 
 /// What a caller has proved. Its account is found by this, also after the users have changed.
@@ -15,5 +15,5 @@ pub(crate) enum Credential {
     /// That it knows a token of z4.
     Token(TokenDigest),
     /// That an issuer vouches for it.
-    Issued(Arc<Identity>),
+    Issued(Arc<SsoIdentity>),
 }

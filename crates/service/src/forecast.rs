@@ -17,7 +17,7 @@ const DAY_MS: u64 = 86_400_000;
 
 /// The periods that a forecast is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Horizon {
+pub struct ForecastHorizon {
     /// When the first period begins. It is rounded down to ten seconds. `None`: now.
     pub from: Option<Millis>,
     /// The length of a period: a multiple of ten seconds.
@@ -50,7 +50,7 @@ pub struct ForecastPeriod {
     pub from_schedules: u64,
 }
 
-impl Horizon {
+impl ForecastHorizon {
     /// Refuses periods that are beyond the limits.
     pub(crate) fn check(self, now: Millis) -> Result<(), Failure> {
         let Self { from, period, periods } = self;

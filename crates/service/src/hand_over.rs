@@ -14,8 +14,8 @@ use z4_tasks::command::DueTime;
 use z4_tasks::{HandOverOffer, HandOverSender, HandOverSource, OfferResult, SourceCleanup, SourceRow};
 use z4_types::{BucketId, ErrorKind, Failure, Millis, QueueName, reason};
 
-use crate::admission::{Admitted, offers};
-use crate::call::Call;
+use crate::admission::{QuotaResult, offers};
+use crate::call::CallContext;
 use crate::refusals::{defect, refused};
 use crate::session::Session;
 use crate::step::outcome;
@@ -35,12 +35,12 @@ pub trait SourceRows: Send {
     fn select(
         &mut self,
         skipped: BTreeSet<QueueName>,
-    ) -> impl Future<Output = Result<Vec<Admitted<SourceRow>>, Failure>> + Send;
+    ) -> impl Future<Output = Result<Vec<QuotaResult<SourceRow>>, Failure>> + Send;
 }
 
 /// When the next round is needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NextRound {
+pub enum NextHandOverRound {
     /// At once: offers were made.
     Now,
     /// In a moment: some queues have not answered yet, or have no room.
@@ -51,7 +51,7 @@ pub enum NextRound {
 
 /// Hands the rows of one source to their queues, with the rights and quotas of a session. It can be dropped at any
 /// time.
-pub struct HandOver {
+pub struct HandOverRelay {
     session: Session,
     sender: HandOverSender,
     in_flight: JoinSet<(QueueName, Result<OfferResult, Failure>)>,
@@ -60,7 +60,7 @@ pub struct HandOver {
     pub obstacle: Option<(QueueName, Failure)>,
 }
 
-impl HandOver {
+impl HandOverRelay {
     /// Creates a hand-over that has sent nothing yet.
     #[must_use]
     pub fn new(session: Session, source: HandOverSource) -> Self {
@@ -77,7 +77,7 @@ impl HandOver {
     ///
     /// # Errors
     /// Those of `rows`; `Unavailable` while a restore is held. Try again later.
-    pub async fn round(&mut self, rows: &mut impl SourceRows) -> Result<NextRound, Failure> {
+    pub async fn round(&mut self, rows: &mut impl SourceRows) -> Result<NextHandOverRound, Failure> {
         self.session.call().may_hand_over()?;
         self.take_answers(0, Instant::now()).await?;
 
@@ -92,7 +92,7 @@ impl HandOver {
         let offers = offers(&mut self.sender, rows.select(skipped).await?);
         if offers.is_empty() {
             self.obstacle.take_if(|_| !is_waiting);
-            return Ok(if is_waiting { NextRound::Soon } else { NextRound::Idle });
+            return Ok(if is_waiting { NextHandOverRound::Soon } else { NextHandOverRound::Idle });
         }
 
         let slow_ones = self.in_flight.len();
@@ -101,7 +101,7 @@ impl HandOver {
             self.in_flight.spawn(async move { (offer.queue.clone(), send(session.call(), offer).await) });
         }
         self.take_answers(slow_ones, Instant::now() + ROUND_WAIT).await?;
-        Ok(NextRound::Now)
+        Ok(NextHandOverRound::Now)
     }
 
     /// Takes answers until only `left` offers are in flight, or until the deadline.
@@ -127,7 +127,7 @@ impl HandOver {
     }
 }
 
-impl Call<'_> {
+impl CallContext<'_> {
     /// Checks that the cluster may change a source now.
     ///
     /// # Errors
@@ -142,7 +142,7 @@ impl Call<'_> {
     }
 }
 
-async fn send(call: Call<'_>, offer: Admitted<HandOverOffer>) -> Result<OfferResult, Failure> {
+async fn send(call: CallContext<'_>, offer: QuotaResult<HandOverOffer>) -> Result<OfferResult, Failure> {
     let call = call.until(call.deadline.sooner(OFFER_TIMEOUT));
     let queue = offer.queue.clone();
     let tasks = || offer.rows.iter().map(|(_, task)| task);

@@ -10,20 +10,19 @@ use std::collections::BTreeMap;
 use z4_access::{Resource, TargetKind, UserRights, Verb};
 use z4_types::{Failure, QueueName, TaskId};
 
-use crate::call::Call;
-use crate::step::Step;
+use crate::call::CallContext;
+use crate::step::Rpc;
 
-pub(crate) static QUEUE_OF: Step<TaskId, Option<(QueueName, u64)>> =
-    Step::new("tasks.queue_of", |here, id| {
-        Box::pin(async move {
-            let found = here.read([id.bucket()], move |tasks| {
-                Ok(tasks.shard.machine().queue_of(id).map(|(queue, next)| (queue.clone(), next)))
-            });
-            Ok(found.await?.1)
-        })
-    });
+pub(crate) static QUEUE_OF: Rpc<TaskId, Option<(QueueName, u64)>> = Rpc::new("tasks.queue_of", |here, id| {
+    Box::pin(async move {
+        let found = here.read([id.bucket()], move |tasks| {
+            Ok(tasks.shard.machine().queue_of(id).map(|(queue, next)| (queue.clone(), next)))
+        });
+        Ok(found.await?.1)
+    })
+});
 
-impl Call<'_> {
+impl CallContext<'_> {
     /// Checks that the caller may do one of `verbs` to the queue of each task.
     ///
     /// # Errors

@@ -24,12 +24,12 @@ use z4_kv::{
 };
 use z4_types::{ErrorKind, Failure, Index, RequestId, ShardId, Term, reason};
 
-use crate::call::Call;
-use crate::ledger::{Area, ROW_OVERHEAD};
+use crate::call::CallContext;
+use crate::ledger::{ROW_OVERHEAD, StorageArea};
 use crate::refusals::defect;
 use crate::service::Service;
-pub use feed::{KeyFeed, KeyNews};
-pub(crate) use seen::Seen;
+pub use feed::{KvChangeFeed, KvFeedUpdate};
+pub(crate) use seen::ObservedKvState;
 
 /// The name and the kind of the shard with the key-value store.
 pub const KEY_STORE: &str = "kv";
@@ -43,9 +43,9 @@ const OWN_CHANGES_WAIT: Duration = Duration::from_millis(500);
 /// usually apply a change one network delay after the leader.
 const OWN_CHANGES_PAUSE: Duration = Duration::from_millis(2);
 
-/// The calls to the key-value store. See [`Call::keys`].
+/// The calls to the key-value store. See [`CallContext::keys`].
 #[derive(Clone, Copy)]
-pub struct Keys<'a>(Call<'a>);
+pub struct KvApi<'a>(CallContext<'a>);
 
 /// What the store has answered, or why it has refused.
 type Reply = Result<KvResponse, z4_kv::Error>;
@@ -74,15 +74,15 @@ impl Service {
     }
 }
 
-impl<'a> Call<'a> {
+impl<'a> CallContext<'a> {
     /// Returns the calls to the key-value store.
     #[must_use]
-    pub fn keys(self) -> Keys<'a> {
-        Keys(self)
+    pub fn keys(self) -> KvApi<'a> {
+        KvApi(self)
     }
 }
 
-impl Keys<'_> {
+impl KvApi<'_> {
     /// Runs a command, unless one with the request id `id` was run before.
     pub async fn run(self, command: &Command, id: Option<RequestId>) -> Result<Reply, Failure> {
         let mut leases = BTreeSet::new();
@@ -166,7 +166,7 @@ impl Keys<'_> {
         }
         if request.grows && self.0.session.account()?.user.quota.bytes > 0 {
             Box::pin(self.count_kept_values(command)).await?;
-            self.0.session.count_growth(Area::Keys, request.command.len() + ROW_OVERHEAD)?;
+            self.0.session.count_growth(StorageArea::Keys, request.command.len() + ROW_OVERHEAD)?;
         }
 
         let way = self.0.route(self.0.service().key_store()?, Idempotency::Safe);
@@ -198,7 +198,7 @@ impl Keys<'_> {
         self.ask_replica(question, false).await
     }
 
-    /// Does the same as [`Keys::ask_stale`], but if this host has a replica, only that may answer. This is for
+    /// Does the same as [`KvApi::ask_stale`], but if this host has a replica, only that may answer. This is for
     /// questions about the replica itself, such as its hash.
     pub async fn ask_own(self, question: &ReadRequest) -> Result<Reply, Failure> {
         match self.ask_replica(question, true).await {

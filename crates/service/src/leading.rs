@@ -18,7 +18,7 @@ use z4_tasks::Policies;
 use z4_types::{Index, ShardId, ShardKind};
 
 use crate::service::Service;
-use crate::session::{Caller, Session};
+use crate::session::{BuiltinCaller, Session};
 pub(crate) use links::{by_holder, link};
 
 pub(crate) fn start(service: &Service) {
@@ -26,7 +26,7 @@ pub(crate) fn start(service: &Service) {
         service: &Service,
         job: fn(Session, LeaderContext) -> Job,
     ) {
-        let session = service.session(Caller::Host);
+        let session = service.session(BuiltinCaller::Host);
         service.handle().while_leading(ShardKind::TASKS, move |leadership| job(session.clone(), leadership));
     }
     lead(service, keep_policies);

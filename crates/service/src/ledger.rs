@@ -18,17 +18,17 @@ const ROUNDS_MAX: usize = 8_192;
 
 /// Where bytes are stored. Both have a ledger of their own, because they are measured at different speeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Area {
+pub(crate) enum StorageArea {
     Queues,
     Keys,
 }
 
-/// What a user stores in each [`Area`], as far as this host knows.
-pub(crate) type Ledgers = [Ledger; 2];
+/// What a user stores in each [`StorageArea`], as far as this host knows.
+pub(crate) type StorageLedgers = [StorageLedger; 2];
 
 /// See the documentation of the module. All numbers are bytes.
 #[derive(Default)]
-pub(crate) struct Ledger {
+pub(crate) struct StorageLedger {
     /// The newest measurement of each shard that this host leads, and when it began.
     pub(crate) led: BTreeMap<ShardId, (u64, Instant)>,
     /// The newest measurement of each shard, by any host. It stays while the shard has no leader.
@@ -47,13 +47,13 @@ pub(crate) struct Ledger {
 
 /// What one host tells the others.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Statement {
+pub(crate) struct UsageReport {
     written: u64,
     /// The bytes in each shard that it leads, and how long ago their measurement began.
     shards: Vec<(ShardId, u64, Duration)>,
 }
 
-impl Ledger {
+impl StorageLedger {
     pub(crate) fn measured(&self) -> u64 {
         self.measured.values().sum()
     }
@@ -67,15 +67,15 @@ impl Ledger {
         self.written += bytes;
     }
 
-    pub(crate) fn statement(&self, now: Instant) -> Statement {
+    pub(crate) fn statement(&self, now: Instant) -> UsageReport {
         let shards = self.led.iter().map(|(shard, (bytes, began))| (*shard, *bytes, now - *began));
-        Statement { written: self.here, shards: shards.collect() }
+        UsageReport { written: self.here, shards: shards.collect() }
     }
 
     /// Takes the statements of a round. The host is `None` for our own.
     pub(crate) fn hear<'a>(
         &mut self,
-        statements: impl Iterator<Item = (Option<&'a HostId>, &'a Statement)>,
+        statements: impl Iterator<Item = (Option<&'a HostId>, &'a UsageReport)>,
         asked_at: Instant,
         now: Instant,
     ) {
@@ -118,14 +118,14 @@ mod tests {
     fn a_write_counts_until_a_later_measurement_and_an_outage_frees_nothing() {
         let began = Instant::now();
         let other = HostId("b".into());
-        let round = |ledger: &mut Ledger, second, written, measured: Option<(u64, u64)>| {
+        let round = |ledger: &mut StorageLedger, second, written, measured: Option<(u64, u64)>| {
             let shards =
                 Vec::from_iter(measured.map(|(bytes, age)| (ShardId(1), bytes, Duration::from_secs(age))));
             let now = began + Duration::from_secs(second);
-            ledger.hear([(Some(&other), &Statement { written, shards })].into_iter(), now, now);
+            ledger.hear([(Some(&other), &UsageReport { written, shards })].into_iter(), now, now);
             ledger.stored()
         };
-        let ledger = &mut Ledger::default();
+        let ledger = &mut StorageLedger::default();
         assert_eq!(round(ledger, 1, 9_000, Some((100, 1))), 100);
 
         ledger.write(20);

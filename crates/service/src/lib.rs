@@ -1,28 +1,28 @@
 //! Everything that a client can ask of a cluster, as typed calls that work on any host. Doors only translate.
 //!
-//! A door gets a [`Session`] for each caller from [`Service::login`]. It begins a [`Call`], which has a deadline, and
-//! uses one of its parts:
+//! A door gets a [`Session`] for each caller from [`Service::login`]. It begins a [`CallContext`], which has a
+//! deadline, and uses one of its parts:
 //!
 //! | part | is about |
 //! |---|---|
-//! | [`Call::tasks`] | pushing, leasing, consuming, settling, listing, changing and explaining tasks |
-//! | [`Call::queues`] | settings, groups, policies, counters, purges and events; the overview of all queues, and their history |
-//! | [`Call::batches`] | batches of tasks, with their counts |
-//! | [`Call::schedules`] | schedules and their history |
-//! | [`Call::keys`] | the key-value store |
-//! | [`Call::cluster`] | hosts, shards and replicas, and the audit trail |
-//! | [`Call::recovery`] | scrubs, rescues, backups and restores |
-//! | [`Call::users`] | users, roles, tokens and quotas |
+//! | [`CallContext::tasks`] | pushing, leasing, consuming, settling, listing, changing and explaining tasks |
+//! | [`CallContext::queues`] | settings, groups, policies, counters, purges and events; the overview of all queues, and their history |
+//! | [`CallContext::batches`] | batches of tasks, with their counts |
+//! | [`CallContext::schedules`] | schedules and their history |
+//! | [`CallContext::keys`] | the key-value store |
+//! | [`CallContext::cluster`] | hosts, shards and replicas, and the audit trail |
+//! | [`CallContext::recovery`] | scrubs, rescues, backups and restores |
+//! | [`CallContext::users`] | users, roles, tokens and quotas |
 //!
 //! ```
-//! use z4_service::{Caller, Service, with_tasks};
+//! use z4_service::{BuiltinCaller, Service, with_tasks};
 //! use z4_tasks::command::NewTask;
 //!
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let dir = tempfile::tempdir()?;
 //! let host = z4_host::Host::start(with_tasks(z4_host::Config::new("a", &dir, "127.0.0.1:0"), 1)).await?;
 //! let (_stop, stopping) = tokio::sync::watch::channel(false);
-//! let session = Service::start(host.handle().clone(), stopping).session(Caller::Anonymous);
+//! let session = Service::start(host.handle().clone(), stopping).session(BuiltinCaller::Anonymous);
 //!
 //! let task = NewTask { payload: "hello".into(), ..NewTask::default() };
 //! let made = session.call().tasks().push(z4_types::QueueName::new("mail")?, None, &[task]).await?;
@@ -97,43 +97,49 @@ mod users;
 mod webhooks;
 mod workers;
 
-pub use admission::Admitted;
-pub use batches::{BatchState, BatchStatus, Batches};
+pub use admission::QuotaResult;
+pub use batches::{BatchApi, BatchState, BatchStatus};
 pub use bugs::BugSummary;
-pub use call::{Answerer, Call};
-pub use cluster::{Agreement, Cluster, HostReport, Moves, ReplicaDigest, ShardVerdict, Snapshot};
-pub use consumers::{Arrival, Arrivals, Consumer, ConsumerList, LEASE_WAIT_MAX, Lease, Subscription};
+pub use call::{CallContext, RespondingHost};
+pub use cluster::{
+    ClusterApi, HostReport, HostSnapshot, PendingMoves, ReplicaAgreement, ReplicaDigest, ShardVerification,
+};
+pub use consumers::{
+    Consumer, ConsumerEvent, ConsumerList, DeliveryStream, LEASE_WAIT_MAX, LeaseRequest, SubscribeRequest,
+};
 pub use deadline::{CALL_DEFAULT, CALL_MAX, Deadline};
 pub use denials::DenialCounts;
-pub use forecast::{Forecast, ForecastPeriod, Horizon};
-pub use hand_over::{HandOver, NextRound, SourceRows};
-pub use keys::{KEY_STORE, KeyFeed, KeyNews, Keys, with_keys};
+pub use forecast::{Forecast, ForecastHorizon, ForecastPeriod};
+pub use hand_over::{HandOverRelay, NextHandOverRound, SourceRows};
+pub use keys::{KEY_STORE, KvApi, KvChangeFeed, KvFeedUpdate, with_keys};
 pub use login::AccessKey;
-pub use metric::{Combine, Metric, Reading};
-pub use queues::{EVENTS_WAIT_MAX, Purged, QueuePage, QueueStatus, Queues};
+pub use metric::{GaugeAggregation, Metric, MetricReading};
+pub use queues::{EVENTS_WAIT_MAX, PurgeProgress, QueueApi, QueuePage, QueueStatus};
 pub use recovery::{
-    Backup, BackupShard, Exported, ImportedSetup, Previewed, Recovery, Refilled, Rescue, RescueOptions,
-    RestorePlan, SalvageReport, ShardFate,
+    Backup, BackupShard, ExportPage, ImportedSetup, RecoveryApi, RescueOptions, RescuePlan, RescuePreview,
+    RestorePlan, RestoreTarget, SalvageReport, ShardRescuePlan,
 };
 pub use refusals::pattern_advice;
 pub use refusals::{bad_token, defect, etag_text, refused};
-pub use schedules::{Declared, ScheduleName, SchedulePage, Schedules, of_schedule};
+pub use schedules::{DeclaredSchedules, ScheduleApi, ScheduleName, SchedulePage, of_schedule};
 pub use service::{API, Service};
-pub use session::{Caller, Session};
-pub use single_sign_on::{Identity, SignIn, SingleSignOn, Verified};
+pub use session::{BuiltinCaller, Session};
+pub use single_sign_on::{PendingSignIn, SingleSignOn, SsoIdentity, VerifiedJwt};
 pub use survey::{
-    Attention, Coverage, History, HistoryStep, Needing, Numbers, QueueOverview, QueueSelection, Span, Survey,
-    SurveyedQueue, TypeHistory, TypeList, TypeOrder, TypeSummary,
+    ActivityHistory, AttentionCounts, AttentionReason, HistorySpan, HistoryStep, QueueMetrics, QueueOverview,
+    QueueSelection, ShardSurvey, StatsCoverage, SurveyedQueue, TaskTypeHistory, TaskTypeList, TaskTypeOrder,
+    TaskTypeSummary,
 };
 pub use tasks::{
-    Action, Change, ErasureItem, ErasurePlan, ErasureResult, Listing, Matched, PendingTaskInfo,
-    PendingTaskPage, Removal, RemovalPlan, SearchPage, Selection, SortedPage, Spread, Staleness, Summaries,
-    TaskFound, TaskOrder, TaskPage, TaskSummary, Tasks, Timing, Waited,
+    BulkAction, BulkProgress, DueFilter, ErasureItem, ErasurePlan, ErasureResult, PendingTaskInfo,
+    PendingTaskPage, RedriveRate, RemovalPlan, RemovalRequest, SearchPage, SortedPage, Staleness, TaskApi,
+    TaskChange, TaskListQuery, TaskLookup, TaskOrder, TaskPage, TaskSelection, TaskSummaries, TaskSummary,
+    WaitResult,
 };
 pub use usage::CountedConnection;
-pub use users::Users;
-pub use webhooks::Webhooks;
-pub use workers::{Consuming, Handler, Sources, WORKER_QUEUES_MAX, Worker};
+pub use users::UserApi;
+pub use webhooks::WebhookBackend;
+pub use workers::{ConsumeOptions, HandlerSpec, QueueSources, WORKER_QUEUES_MAX, WorkerSession};
 pub use z4_access::{NameSet, Resource, TargetKind, Verb};
 pub use z4_host::{
     ClaimPurpose, PoolClaim, PoolKind, PoolPermit, ResourcePool, RetryBackoff, WEBHOOK_CONNECTION_BYTES,

@@ -25,8 +25,8 @@ use z4_types::{ErrorKind, Failure, Millis, reason};
 use crate::credential::Credential;
 use crate::passwords::WRONG_PASSWORD_WAIT;
 use crate::service::Service;
-use crate::session::{Caller, Login, Session, no_login};
-use crate::single_sign_on::{Identity, SingleSignOn, is_jwt};
+use crate::session::{BuiltinCaller, Login, Session, no_login};
+use crate::single_sign_on::{SingleSignOn, SsoIdentity, is_jwt};
 use crate::tokens::digest_of;
 
 /// What a door needs to check a signed request.
@@ -65,14 +65,14 @@ impl Service {
     /// `LOGIN_FAILED`. `Unavailable` if this host has just started, and may not know the user yet, or if the
     /// issuer of a JWT is needed and does not answer.
     pub async fn login(&self, remote: &RemotePeer, token: Option<&[u8]>) -> Result<Session, Failure> {
-        let Some(tls) = self.handle().tls() else { return Ok(self.session(Caller::Anonymous)) };
+        let Some(tls) = self.handle().tls() else { return Ok(self.session(BuiltinCaller::Anonymous)) };
         match (&remote.proof, token) {
             (TlsIdentity::Plaintext, _) | (TlsIdentity::Nothing, None) if tls.allows_anonymous() => {
-                Ok(self.session(Caller::Anonymous))
+                Ok(self.session(BuiltinCaller::Anonymous))
             }
             (TlsIdentity::Plaintext, _) => Err(self.refuse_login(remote.address, tls_required())),
             (TlsIdentity::Nothing, None) => Err(self.refuse_login(remote.address, no_login())),
-            (TlsIdentity::Host(_), None) => Ok(self.session(Caller::SecretHolder)),
+            (TlsIdentity::Host(_), None) => Ok(self.session(BuiltinCaller::SecretHolder)),
             (TlsIdentity::User(name), None) => {
                 let what = "the common name of the client's certificate is not that of a user; create the user with `z4t user create`";
                 self.enter(remote, Credential::Name(Arc::clone(name)), None, &what)
@@ -209,7 +209,7 @@ impl Service {
     fn enter_as(
         &self,
         remote: &RemotePeer,
-        identity: &Arc<Identity>,
+        identity: &Arc<SsoIdentity>,
         expires_at: Option<Millis>,
     ) -> Result<Session, Failure> {
         // The backup may lock this user out, or give it fewer roles than its claims do.

@@ -2,14 +2,14 @@
 //!
 //! Prometheus asks every host, and somebody then writes `sum(…)`. That is right for open connections, because each host
 //! has its own. It is wrong for the number of keys, because each host has a copy of all. Nothing in the number shows
-//! which case it is. So a gauge cannot be declared without a [`Combine`], and its help text ends with it.
+//! which case it is. So a gauge cannot be declared without a [`GaugeAggregation`], and its help text ends with it.
 //!
 //! # Not here
 //! - Most metrics, and their text format: `z4-ops`. The types are here because other doors have metrics too.
 
 /// How the values that several hosts report for a gauge become one for the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Combine {
+pub enum GaugeAggregation {
     /// Each host reports its own part.
     Sum,
     /// The highest value counts: it is the worst, or the newest copy of the same number.
@@ -32,12 +32,12 @@ pub struct Metric {
 enum Kind {
     Counter,
     Histogram,
-    Gauge(Combine),
+    Gauge(GaugeAggregation),
 }
 
 /// A metric without labels, and its present value.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Reading {
+pub struct MetricReading {
     /// What was measured.
     pub metric: Metric,
     /// The value, in the unit that the name ends with.
@@ -59,14 +59,14 @@ impl Metric {
 
     /// Describes a number that goes up and down.
     #[must_use]
-    pub const fn gauge(name: &'static str, combine: Combine, meaning: &'static str) -> Self {
+    pub const fn gauge(name: &'static str, combine: GaugeAggregation, meaning: &'static str) -> Self {
         Self { name, meaning, kind: Kind::Gauge(combine) }
     }
 
     /// Returns the metric with a whole number as its value.
     #[must_use]
-    pub fn reads(self, value: u64) -> Reading {
-        Reading { metric: self, value: value as f64 }
+    pub fn reads(self, value: u64) -> MetricReading {
+        MetricReading { metric: self, value: value as f64 }
     }
 
     /// Returns the name.
@@ -90,10 +90,10 @@ impl Metric {
     pub fn help(&self) -> String {
         let advice = match self.kind {
             Kind::Counter | Kind::Histogram => "Combine hosts with sum(rate()).",
-            Kind::Gauge(Combine::Sum) => "Combine hosts with sum().",
-            Kind::Gauge(Combine::Max) => "Combine hosts with max().",
-            Kind::Gauge(Combine::Min) => "Combine hosts with min().",
-            Kind::Gauge(Combine::Never) => "Do not combine hosts.",
+            Kind::Gauge(GaugeAggregation::Sum) => "Combine hosts with sum().",
+            Kind::Gauge(GaugeAggregation::Max) => "Combine hosts with max().",
+            Kind::Gauge(GaugeAggregation::Min) => "Combine hosts with min().",
+            Kind::Gauge(GaugeAggregation::Never) => "Do not combine hosts.",
         };
         format!("{} {advice}", self.meaning)
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use z4_types::{ErrorKind, Failure, reason};
 
-use crate::call::Call;
+use crate::call::CallContext;
 
 /// The last tenth of a call's time is kept for the answer. From then on, the call no longer waits for the current
 /// batch.
@@ -22,19 +22,19 @@ const ANSWER_PART: u32 = 10;
 
 /// A call that handles many tasks in batches, such as a purge, and answers in time even if it is not finished.
 #[derive(Clone, Copy)]
-pub(crate) struct Pacing<'a> {
+pub(crate) struct BatchPacer<'a> {
     /// The call that does the work. Its deadline is a little earlier than the caller's, so that the answer arrives
     /// in time.
-    pub(crate) call: Call<'a>,
+    pub(crate) call: CallContext<'a>,
     /// No new batch begins after this time.
     until: Instant,
     /// Whether this is the first call, and not one that continues with a page token.
     is_first: bool,
 }
 
-impl<'a> Pacing<'a> {
+impl<'a> BatchPacer<'a> {
     /// Prepares a call that works in batches. `page_token` is empty if the call does not continue an earlier one.
-    pub(crate) fn of(call: Call<'a>, page_token: &str) -> Self {
+    pub(crate) fn of(call: CallContext<'a>, page_token: &str) -> Self {
         let deadline = call.deadline;
         Self {
             call: call.until(deadline.earlier(deadline.left() / ANSWER_PART)),

@@ -23,14 +23,14 @@ use z4_tasks::{GroupCursor, GroupInfo, GroupPage, QueueSettings, SettingFields, 
 use z4_types::{BucketId, Failure, Millis, QueueName, ReplicaFault};
 
 use crate::audit::set_fields;
-use crate::call::Call;
+use crate::call::CallContext;
 use crate::leading::tell_policies;
 use crate::refusals::{after_change, of_queue, valid};
 use crate::service::Service;
-use crate::step::{Here, Sent, Step, outcome};
+use crate::step::{Rpc, RpcContext, RpcMessage, outcome};
 pub use events::EVENTS_WAIT_MAX;
 pub use list::{QueuePage, QueueStatus};
-pub use purge::Purged;
+pub use purge::PurgeProgress;
 pub(crate) use purge::reserved_keys_token;
 
 /// How long a change of a policy waits until this host's registry shows it. After that, the call returns anyway.
@@ -40,35 +40,35 @@ const SEEN_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 const TENANT_POLICIES_MAX: usize = z4_types::limits::POLICIES_MAX / 10;
 const TENANT_POLICY_BYTES_MAX: usize = z4_registry::POLICIES_BYTES_MAX / 10;
 
-/// The calls about queues. See [`Call::queues`].
+/// The calls about queues. See [`CallContext::queues`].
 #[derive(Clone, Copy)]
-pub struct Queues<'a>(pub(crate) Call<'a>);
+pub struct QueueApi<'a>(pub(crate) CallContext<'a>);
 
-pub(crate) static SETUP: Step<QueueName, (Millis, ResolvedQueueConfig)> =
-    Step::new("queues.setup", |here, queue| {
+pub(crate) static SETUP: Rpc<QueueName, (Millis, ResolvedQueueConfig)> =
+    Rpc::new("queues.setup", |here, queue| {
         Box::pin(here.read_queue(queue, |tasks, queue| {
             Ok(Some(tasks.shard.setup(queue)).filter(|setup| setup.exists))
         }))
     });
 
-static COUNTS: Step<QueueName, (Millis, QueueCounts)> =
-    Step::new("queues.counts", |here, queue| {
+static COUNTS: Rpc<QueueName, (Millis, QueueCounts)> =
+    Rpc::new("queues.counts", |here, queue| {
         Box::pin(here.read_queue(queue, |tasks, queue| {
             tasks.shard.counts(&ShardRowsRef(tasks.store), queue, tasks.now)
         }))
     });
 
-static EXPLAIN: Step<QueueName, (Millis, QueueExplanation)> = Step::new("queues.explain", |here, queue| {
+static EXPLAIN: Rpc<QueueName, (Millis, QueueExplanation)> = Rpc::new("queues.explain", |here, queue| {
     Box::pin(here.read_queue(queue, |tasks, queue| tasks.shard.held(&tasks.rows(), queue, tasks.now)))
 });
 
-static GROUP: Step<(QueueName, String), (Millis, GroupInfo)> =
-    Step::new("queues.group", |here, (queue, group)| {
+static GROUP: Rpc<(QueueName, String), (Millis, GroupInfo)> =
+    Rpc::new("queues.group", |here, (queue, group)| {
         Box::pin(here.read_queue(queue, move |tasks, queue| Ok(tasks.shard.machine().group(queue, &group))))
     });
 
-pub(crate) static GROUPS: Step<(QueueName, Option<GroupCursor>, usize), (Millis, GroupPage)> =
-    Step::new("queues.groups", |here, (queue, after, limit)| {
+pub(crate) static GROUPS: Rpc<(QueueName, Option<GroupCursor>, usize), (Millis, GroupPage)> =
+    Rpc::new("queues.groups", |here, (queue, after, limit)| {
         Box::pin(here.read_queue(queue, move |tasks, queue| {
             Ok(tasks.shard.machine().groups(queue, after.as_ref(), limit))
         }))
@@ -88,7 +88,7 @@ pub(crate) fn offer(service: &Service) {
     list::STATUSES.offer(service);
 }
 
-impl Here<'_> {
+impl RpcContext<'_> {
     /// Reads something about a queue. If `look` finds nothing, there is no such queue.
     async fn read_queue<T: Send + 'static>(
         self,
@@ -101,15 +101,15 @@ impl Here<'_> {
     }
 }
 
-impl<'a> Call<'a> {
+impl<'a> CallContext<'a> {
     /// Returns the calls about queues.
     #[must_use]
-    pub fn queues(self) -> Queues<'a> {
-        Queues(self)
+    pub fn queues(self) -> QueueApi<'a> {
+        QueueApi(self)
     }
 }
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Returns the settings of a queue, the values that result from them, and where each comes from.
     pub async fn setup(self, queue: &QueueName) -> Result<ResolvedQueueConfig, Failure> {
         let mut setup = self.read(queue, &SETUP, queue.clone()).await?;
@@ -305,10 +305,10 @@ impl Queues<'_> {
         Err(Failure::invalid("pattern", z4_types::reason::FIELD_INVALID, what))
     }
 
-    async fn read<A: Sent + Clone, R: Sent>(
+    async fn read<A: RpcMessage + Clone, R: RpcMessage>(
         self,
         queue: &QueueName,
-        step: &Step<A, (Millis, R)>,
+        step: &Rpc<A, (Millis, R)>,
         arguments: A,
     ) -> Result<R, Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;

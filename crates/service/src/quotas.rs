@@ -27,7 +27,7 @@ use z4_types::{ErrorKind, Failure, HostId, Index, QueueName, ShardId, ShardKind,
 use crate::accounts::{Account, Table};
 use crate::service::Service;
 use crate::session::Session;
-use crate::step::{Here, Step};
+use crate::step::{Rpc, RpcContext};
 use crate::usage::{Admitted, Amount, CountedConnection, Pushes, QUOTA_WAIT};
 
 /// How often hosts ask each other, and how long they wait for an answer.
@@ -37,7 +37,7 @@ const ROUND: Duration = Duration::from_millis(500);
 /// leads.
 type Report = BTreeMap<String, (u64, Amount)>;
 
-pub(crate) static REPORT: Step<(), Report> = Step::new("quotas.report", |here, ()| Box::pin(report(here)));
+pub(crate) static REPORT: Rpc<(), Report> = Rpc::new("quotas.report", |here, ()| Box::pin(report(here)));
 
 impl Session {
     /// Counts a connection against the user's quota, unless the user has none or is among the `counted` ones of that
@@ -97,7 +97,7 @@ fn limited(table: &Table) -> impl Iterator<Item = &Arc<Account>> {
     table.by_name.values().filter(|account| limits_pushes(account))
 }
 
-async fn report(here: Here<'_>) -> Result<Report, Error> {
+async fn report(here: RpcContext<'_>) -> Result<Report, Error> {
     let (table, handle) = (here.service.0.accounts.table(), here.service.handle().clone());
     let mut queues = Vec::new();
     if limited(&table).any(|account| account.user.quota.tasks > 0 || account.user.quota.bytes > 0) {
@@ -121,7 +121,7 @@ async fn report(here: Here<'_>) -> Result<Report, Error> {
 }
 
 /// Returns the queues of `shard` that have tasks, and what each stores.
-async fn stored_in(here: Here<'_>, shard: ShardId) -> Result<Vec<(QueueName, Amount)>, Error> {
+async fn stored_in(here: RpcContext<'_>, shard: ShardId) -> Result<Vec<(QueueName, Amount)>, Error> {
     let reading = here.local().read_stale(shard, Index(0), move |_, shown| {
         let tasks = shown.machine.native::<TaskShard>().ok_or(Error::NoSuchShard(shard))?;
         let amounts = tasks.machine().queues().into_iter().map(|(name, stats)| {

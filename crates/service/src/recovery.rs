@@ -26,15 +26,15 @@ use z4_host::Error;
 use z4_registry::{RecoveryCommand, RegistryCommand};
 use z4_types::{CounterFloor, ErrorKind, Failure, HostId, ShardId, reason};
 
-use crate::step::{Sent, Step};
-use crate::{Call, Service};
+use crate::step::{Rpc, RpcMessage};
+use crate::{CallContext, Service};
 
 pub use backup::{Backup, BackupShard};
 pub(crate) use jobs::Jobs;
-pub use lines::Exported;
+pub use lines::ExportPage;
 pub use prepare::RestorePlan;
-pub use rescue::{Previewed, Rescue, RescueOptions, ShardFate};
-pub use restore::Refilled;
+pub use rescue::{RescueOptions, RescuePlan, RescuePreview, ShardRescuePlan};
+pub use restore::RestoreTarget;
 pub use salvage::SalvageReport;
 pub use setup::ImportedSetup;
 
@@ -43,12 +43,12 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many scrubs and how many backups a host remembers.
 const JOBS_MAX: usize = 4;
 
-/// The calls for disasters. See [`Call::recovery`].
+/// The calls for disasters. See [`CallContext::recovery`].
 #[derive(Clone, Copy)]
-pub struct Recovery<'a>(Call<'a>);
+pub struct RecoveryApi<'a>(CallContext<'a>);
 
 /// Begins the scrub with this id unless it is known, and returns whether it has ended.
-static SCRUB: Step<u64, bool> = Step::new("recovery.scrub", |here, id| {
+static SCRUB: Rpc<u64, bool> = Rpc::new("recovery.scrub", |here, id| {
     let mut scrubs = here.service.0.jobs.scrubs.lock();
     let known = scrubs.iter().find(|scrub| scrub.0 == id).map(|scrub| scrub.1.clone());
     let mut ended = known.unwrap_or_else(|| {
@@ -77,15 +77,15 @@ pub(crate) fn offer(service: &Service) {
     }
 }
 
-impl<'a> Call<'a> {
+impl<'a> CallContext<'a> {
     /// Returns the calls for disasters.
     #[must_use]
-    pub fn recovery(self) -> Recovery<'a> {
-        Recovery(self)
+    pub fn recovery(self) -> RecoveryApi<'a> {
+        RecoveryApi(self)
     }
 }
 
-impl Recovery<'_> {
+impl RecoveryApi<'_> {
     /// Lets all hosts read their data now. Returns for each whether it has finished. Repeat the call with the same `id`
     /// until all have.
     pub async fn scrub(self, id: u64) -> Result<Vec<(HostId, Result<bool, Failure>)>, Failure> {
@@ -106,9 +106,9 @@ impl Recovery<'_> {
     }
 
     /// Runs a step on all members. One that is frozen holds up the answer only for a few seconds.
-    pub(crate) async fn everywhere<A: Sent + Clone + Sync, R: Sent>(
+    pub(crate) async fn everywhere<A: RpcMessage + Clone + Sync, R: RpcMessage>(
         self,
-        step: &Step<A, R>,
+        step: &Rpc<A, R>,
         arguments: A,
     ) -> Vec<(HostId, Result<R, Failure>)> {
         let call = self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT));

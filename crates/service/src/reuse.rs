@@ -34,15 +34,15 @@ const KEPT: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(15)];
 type Slot<A> = Arc<tokio::sync::Mutex<Option<(A, Instant)>>>;
 
 /// The answers `A` to questions `Q` about queues. See the documentation of the module.
-pub(crate) struct Reuse<Q, A>(Mutex<BTreeMap<(QueueName, Q), Slot<A>>>);
+pub(crate) struct ResponseCache<Q, A>(Mutex<BTreeMap<(QueueName, Q), Slot<A>>>);
 
-impl<Q, A> Default for Reuse<Q, A> {
+impl<Q, A> Default for ResponseCache<Q, A> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<Q: Ord, A: Clone> Reuse<Q, A> {
+impl<Q: Ord, A: Clone> ResponseCache<Q, A> {
     /// Returns the kept answer, or else that of `compute`. This also returns its work, in rows that were read in order.
     pub(crate) async fn answer(
         &self,
@@ -97,7 +97,7 @@ mod tests {
     }
 
     /// Asks a question whose present answer is `answer`.
-    async fn ask(reuse: &Reuse<usize, u32>, question: usize, answer: u32, work: u64) -> u32 {
+    async fn ask(reuse: &ResponseCache<usize, u32>, question: usize, answer: u32, work: u64) -> u32 {
         let compute = async {
             tokio::task::yield_now().await;
             Ok((answer, work))
@@ -107,7 +107,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn cheap_answers_are_fresh_and_expensive_ones_are_computed_once_for_a_while() {
-        let reuse = Reuse::default();
+        let reuse = ResponseCache::default();
         assert_eq!((ask(&reuse, 0, 1, CHEAP - 1).await, ask(&reuse, 0, 2, CHEAP - 1).await), (1, 2));
         let (first, second) = tokio::join!(ask(&reuse, 0, 3, 100_000), ask(&reuse, 0, 4, 100_000));
         assert_eq!(first, second, "one has waited for the other");
@@ -121,7 +121,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn p10_only_some_answers_are_kept_and_old_ones_make_room() {
-        let reuse = Reuse::default();
+        let reuse = ResponseCache::default();
         for question in 0..=QUESTIONS_MAX {
             ask(&reuse, question, 1, u64::MAX).await;
         }

@@ -19,24 +19,24 @@ use z4_tasks::outcome::{CommandOutcome, CommandRefusal, RunScheduleResult};
 use z4_tasks::{ScheduleInfo, SchedulePatch, ScheduleSlotRecord, ShardResource, TemplateField, Tenant};
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, Millis, QueueName, RequestId, reason};
 
-use crate::admission::{Admitted, Proposable};
-use crate::call::Call;
+use crate::admission::{Proposable, QuotaResult};
+use crate::call::CallContext;
 use crate::refusals::{accepted, after_change, of_queue, valid};
 use crate::service::Service;
-use crate::step::{Step, outcome};
+use crate::step::{Rpc, outcome};
 pub use all::SchedulePage;
-pub use sets::{Declared, ScheduleName, of_schedule};
+pub use sets::{DeclaredSchedules, ScheduleName, of_schedule};
 
 /// How many times we try to change a schedule, if it fires during each attempt. Even a schedule that fires every
 /// second rarely does so during one round trip.
 const ATTEMPTS: usize = 8;
 
-/// The calls about schedules. See [`Call::schedules`].
+/// The calls about schedules. See [`CallContext::schedules`].
 #[derive(Clone, Copy)]
-pub struct Schedules<'a>(Call<'a>);
+pub struct ScheduleApi<'a>(CallContext<'a>);
 
-static FIND: Step<(QueueName, String), (Millis, Option<ScheduleInfo>)> =
-    Step::new("schedules.find", |here, (queue, name)| {
+static FIND: Rpc<(QueueName, String), (Millis, Option<ScheduleInfo>)> =
+    Rpc::new("schedules.find", |here, (queue, name)| {
         Box::pin(here.view(BucketId::of(&queue).into(), move |rows, now| {
             Ok((now, z4_tasks::schedule(rows, &queue, &name)?))
         }))
@@ -45,15 +45,15 @@ static FIND: Step<(QueueName, String), (Millis, Option<ScheduleInfo>)> =
 /// A queue, the schedule after which a page begins, and its size.
 type Paging = (QueueName, Option<String>, usize);
 
-static LIST: Step<Paging, (Millis, Vec<ScheduleInfo>)> =
-    Step::new("schedules.list", |here, (queue, after, limit)| {
+static LIST: Rpc<Paging, (Millis, Vec<ScheduleInfo>)> =
+    Rpc::new("schedules.list", |here, (queue, after, limit)| {
         Box::pin(here.view(BucketId::of(&queue).into(), move |rows, now| {
             Ok((now, of_queue(&queue, z4_tasks::schedules(rows, &queue, after.as_deref(), limit)?)?))
         }))
     });
 
-static HISTORY: Step<(QueueName, String, usize), Vec<ScheduleSlotRecord>> =
-    Step::new("schedules.history", |here, (queue, name, limit)| {
+static HISTORY: Rpc<(QueueName, String, usize), Vec<ScheduleSlotRecord>> =
+    Rpc::new("schedules.history", |here, (queue, name, limit)| {
         Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
             Ok(z4_tasks::schedule_history(rows, &queue, &name, None, limit)?
                 .ok_or_else(|| not_found(&queue, &name))?)
@@ -61,8 +61,8 @@ static HISTORY: Step<(QueueName, String, usize), Vec<ScheduleSlotRecord>> =
     });
 
 /// Fails if a tenant has its share of the schedules in the shard of this bucket.
-static CHECK_SHARE: Step<(BucketId, Arc<Tenant>), ()> =
-    Step::new("schedules.check_share", |here, (bucket, tenant)| {
+static CHECK_SHARE: Rpc<(BucketId, Arc<Tenant>), ()> =
+    Rpc::new("schedules.check_share", |here, (bucket, tenant)| {
         Box::pin(async move {
             let (_, all) = here
                 .read([bucket], |tasks| Ok(ShardResource::Schedules.count(tasks.shard.machine())))
@@ -89,15 +89,15 @@ pub(crate) fn offer(service: &Service) {
     HISTORY.offer(service);
 }
 
-impl<'a> Call<'a> {
+impl<'a> CallContext<'a> {
     /// Returns the calls about schedules.
     #[must_use]
-    pub fn schedules(self) -> Schedules<'a> {
-        Schedules(self)
+    pub fn schedules(self) -> ScheduleApi<'a> {
+        ScheduleApi(self)
     }
 }
 
-impl Schedules<'_> {
+impl ScheduleApi<'_> {
     /// Returns a schedule, and the wall time of the answer.
     pub async fn get(self, queue: &QueueName, name: &str) -> Result<(Millis, ScheduleInfo), Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
@@ -237,7 +237,7 @@ impl Schedules<'_> {
         change: &ScheduleChange,
         found: Option<&ScheduleInfo>,
         now: Millis,
-    ) -> Result<Admitted<Command>, Failure> {
+    ) -> Result<QuotaResult<Command>, Failure> {
         self.0.session.admit_schedule(accepted(change.worked_out(found, now)?)?)
     }
 

@@ -24,16 +24,16 @@ use tokio::time::timeout;
 use z4_access::AccessCommand;
 use z4_types::{ErrorKind, Failure, reason};
 
-use crate::call::Call;
+use crate::call::CallContext;
 use crate::keyring::{Key, OPEN_KEY};
 use crate::service::Service;
-use crate::session::Caller;
+use crate::session::BuiltinCaller;
 
 pub(crate) const ACCESS_KEY: &str = "access key";
 /// How often a host looks whether the registry has other keys now, as it has after a restore.
 const ROUND: Duration = Duration::from_secs(1);
 
-impl Call<'_> {
+impl CallContext<'_> {
     /// Seals a secret. `purpose` says what it is, and whose. The caller must have checked the rights.
     ///
     /// # Errors
@@ -66,7 +66,7 @@ impl Call<'_> {
 }
 
 impl Service {
-    /// Returns the secret that [`Call::seal`] has sealed for the same purpose.
+    /// Returns the secret that [`CallContext::seal`] has sealed for the same purpose.
     ///
     /// # Errors
     /// `Conflict` if this host does not have its key.
@@ -95,7 +95,7 @@ impl Service {
 /// Wraps the keys when the host gets a new secret, and warns of access keys that it cannot open. Never returns.
 pub(crate) async fn keep(service: &Service) {
     let handle = service.handle();
-    let session = service.session(Caller::Host);
+    let session = service.session(BuiltinCaller::Host);
     let mut renewals = handle.tls().expect("the host is secured").renewals();
     loop {
         let access = Arc::clone(&handle.registry().access);

@@ -25,7 +25,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 /// The recent series of one user on this host, by their kind and subject.
 #[derive(Default)]
-pub(crate) struct Series {
+pub(crate) struct AuditSeries {
     tallies: BTreeMap<(&'static str, String), Tally>,
     /// When the present hour began, and how many calls have had an entry of their own since.
     own_entries: Option<(Instant, u32)>,
@@ -38,7 +38,7 @@ struct Tally {
     entered: u64,
 }
 
-impl Series {
+impl AuditSeries {
     /// Returns whether a call may have an entry of its own, and counts it if so.
     pub(crate) fn take_own_entry(&mut self, now: Instant) -> bool {
         self.own_entries.take_if(|(began, _)| now >= *began + HOUR);
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn only_the_first_calls_of_each_hour_have_their_own_entries() {
-        let mut series = Series::default();
+        let mut series = AuditSeries::default();
         let began = Instant::now();
         let own = (0..7_200).filter(|second| series.take_own_entry(began + Duration::from_secs(*second)));
         assert!(own.eq((0..30).chain(3_600..3_630)));
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_long_series_has_few_entries_each_minute() {
-        let mut series = Series::default();
+        let mut series = AuditSeries::default();
         let began = Instant::now();
         let add = |ms| series.add(("a", String::new()), 1, 100, began + Duration::from_millis(ms));
         assert_eq!(Vec::from_iter((0..60_500).filter_map(add)), [100, 1_000, 10_000, 100]);

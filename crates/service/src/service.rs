@@ -11,10 +11,10 @@ use z4_types::{Failure, HostId, LeaderHint, ThreadSafe};
 use crate::accounts::Accounts;
 use crate::consumers::ConsumerTable;
 use crate::denials::{DenialCounts, Denials};
-use crate::forecast::{Forecast, Horizon};
-use crate::keys::Seen;
+use crate::forecast::{Forecast, ForecastHorizon};
+use crate::keys::ObservedKvState;
 use crate::passwords::Passwords;
-use crate::reuse::Reuse;
+use crate::reuse::ResponseCache;
 use crate::survey::Surveys;
 use crate::task_queues::TaskQueues;
 
@@ -30,7 +30,7 @@ pub(crate) struct Shared {
     pub(crate) accounts: Accounts,
     pub(crate) passwords: Passwords,
     pub(crate) keyring: crate::keyring::Keyring,
-    pub(crate) webhooks: watch::Sender<Option<Arc<dyn crate::webhooks::Webhooks>>>,
+    pub(crate) webhooks: watch::Sender<Option<Arc<dyn crate::webhooks::WebhookBackend>>>,
     pub(crate) denials: Denials,
     pub(crate) task_queues: TaskQueues,
     room: WaitingCalls,
@@ -38,11 +38,11 @@ pub(crate) struct Shared {
     pub(crate) tasks: Arc<TaskShardFactory>,
     started: tokio::time::Instant,
     pub(crate) consumers: ConsumerTable,
-    pub(crate) keys: Seen,
+    pub(crate) keys: ObservedKvState,
     pub(crate) jobs: crate::recovery::Jobs,
     pub(crate) surveys: Surveys,
-    pub(crate) forecasts: Reuse<Horizon, Forecast>,
-    pub(crate) failures: Reuse<(), z4_tasks::FailureSummary>,
+    pub(crate) forecasts: ResponseCache<ForecastHorizon, Forecast>,
+    pub(crate) failures: ResponseCache<(), z4_tasks::FailureSummary>,
 }
 
 impl Service {
@@ -69,17 +69,17 @@ impl Service {
             tasks: handle.native().unwrap_or_else(|| TaskShardFactory::new(0)),
             started: tokio::time::Instant::now(),
             consumers: ConsumerTable::new(&handle),
-            keys: Seen::default(),
+            keys: ObservedKvState::default(),
             jobs: Default::default(),
             surveys: Surveys::default(),
-            forecasts: Reuse::default(),
-            failures: Reuse::default(),
+            forecasts: ResponseCache::default(),
+            failures: ResponseCache::default(),
             handle,
         })))
     }
 
     /// Returns the host, for what a door needs to know itself, such as the name of the cluster. Whatever a caller asks
-    /// for must go through a [`Call`](crate::Call).
+    /// for must go through a [`CallContext`](crate::CallContext).
     #[must_use]
     pub fn handle(&self) -> &HostHandle {
         &self.0.handle

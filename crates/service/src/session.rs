@@ -23,7 +23,7 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A caller who is not in the table of users. Users get their session from [`Service::login`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Caller {
+pub enum BuiltinCaller {
     /// A client that has not said who it is. It may do everything if the host is not secured, and otherwise nothing.
     Anonymous,
     /// Whoever has the cluster secret, or the certificate of a host. It may do everything.
@@ -66,12 +66,12 @@ impl Service {
 
     /// Returns the access for `caller`.
     #[must_use]
-    pub fn session(&self, caller: Caller) -> Session {
+    pub fn session(&self, caller: BuiltinCaller) -> Session {
         let accounts = &self.0.accounts;
         let account = match caller {
-            Caller::Anonymous => &accounts.anonymous,
-            Caller::SecretHolder => &accounts.secret_holder,
-            Caller::Host => &accounts.host,
+            BuiltinCaller::Anonymous => &accounts.anonymous,
+            BuiltinCaller::SecretHolder => &accounts.secret_holder,
+            BuiltinCaller::Host => &accounts.host,
         };
         let credential = Credential::Name(Arc::clone(&account.name));
         Session::new(self, Arc::clone(account), Login { credential, expires_at: None, _token: None })

@@ -11,7 +11,7 @@ use z4_types::{Failure, Millis};
 
 /// Who a caller is, according to an issuer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Identity {
+pub struct SsoIdentity {
     /// The name of the user, with the prefix of its issuer: `oidc:ann@example.com`.
     pub name: String,
     /// The roles that the claims give. They count only if the table has no user with this name.
@@ -20,15 +20,15 @@ pub struct Identity {
 
 /// What a valid JWT says.
 #[derive(Debug, Clone)]
-pub struct Verified {
+pub struct VerifiedJwt {
     /// Whose it is.
-    pub identity: Arc<Identity>,
+    pub identity: Arc<SsoIdentity>,
     /// From when on it is refused.
     pub expires_at: Millis,
 }
 
 /// A sign-in that has begun.
-pub struct SignIn {
+pub struct PendingSignIn {
     /// The issuer's page, to which the browser must go.
     pub url: String,
     /// What only this browser may know. It must bring it to [`SingleSignOn::finish`].
@@ -41,13 +41,13 @@ pub struct SignIn {
 /// answer.
 pub trait SingleSignOn: Send + Sync {
     /// Checks the signature, the issuer, the audience and the dates of a JWT.
-    fn verify<'a>(&'a self, jwt: &'a [u8]) -> BoxFuture<'a, Result<Verified, Failure>>;
+    fn verify<'a>(&'a self, jwt: &'a [u8]) -> BoxFuture<'a, Result<VerifiedJwt, Failure>>;
 
     /// Returns the name of the site at which people sign in, or `None` if they cannot.
     fn site(&self) -> Option<&str>;
 
     /// Begins a sign-in, after which the issuer sends the browser to `redirect_uri`.
-    fn begin(&self, redirect_uri: &str) -> Result<SignIn, Failure>;
+    fn begin(&self, redirect_uri: &str) -> Result<PendingSignIn, Failure>;
 
     /// Redeems the `code` that has come back with `state`.
     fn finish<'a>(
@@ -55,7 +55,7 @@ pub trait SingleSignOn: Send + Sync {
         secret: &'a str,
         state: &'a str,
         code: &'a str,
-    ) -> BoxFuture<'a, Result<Verified, Failure>>;
+    ) -> BoxFuture<'a, Result<VerifiedJwt, Failure>>;
 }
 
 /// Returns whether `token` looks like a JWT, which begins with a JSON object in base64.

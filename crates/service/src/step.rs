@@ -30,31 +30,31 @@ use z4_types::{
     with_wire_version,
 };
 
-use crate::admission::{Admitted, EncodedCommand, Proposable};
-use crate::call::Call;
-use crate::ledger::Area;
+use crate::admission::{EncodedCommand, Proposable, QuotaResult};
+use crate::call::CallContext;
+use crate::ledger::StorageArea;
 use crate::refusals::defect;
 use crate::service::Service;
 
 /// A function with the arguments `A` and the answer `R`. See the documentation of the module.
-pub(crate) struct Step<A, R> {
+pub(crate) struct Rpc<A, R> {
     name: &'static str,
     run: Run<A, R>,
 }
 
-type Run<A, R> = for<'a> fn(Here<'a>, A) -> BoxFuture<'a, Result<R, Error>>;
+type Run<A, R> = for<'a> fn(RpcContext<'a>, A) -> BoxFuture<'a, Result<R, Error>>;
 
 /// What can be sent to another host.
-pub(crate) trait Sent: Serialize + DeserializeOwned + Send + Sync + 'static {}
+pub(crate) trait RpcMessage: Serialize + DeserializeOwned + Send + Sync + 'static {}
 
-impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Sent for T {}
+impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> RpcMessage for T {}
 
 /// The names that a caller may use, as they are sent: see [`z4_access::NameSet::ranges`].
-pub(crate) type Ranges = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+pub(crate) type NameRanges = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 /// Where a step runs.
 #[derive(Clone, Copy)]
-pub(crate) struct Here<'a> {
+pub(crate) struct RpcContext<'a> {
     pub(crate) service: &'a Service,
     pub(crate) shard: ShardId,
     /// Whether another host has sent the step.
@@ -66,7 +66,7 @@ pub(crate) struct Here<'a> {
 /// An encoded command for a task shard.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Proposal {
-    pub(crate) encoded: Admitted<Bytes>,
+    pub(crate) encoded: QuotaResult<Bytes>,
     /// See [`TaskProposal`].
     pub(crate) grows: bool,
     pub(crate) due_now: Option<(QueueName, u32)>,
@@ -79,14 +79,14 @@ pub(crate) struct Proposal {
     pub(crate) held: Option<Arc<PoolPermit>>,
 }
 
-static PROPOSE: Step<Proposal, CommandOutcome> =
-    Step::new("tasks.propose", |here, proposal| Box::pin(here.propose(proposal)));
+static PROPOSE: Rpc<Proposal, CommandOutcome> =
+    Rpc::new("tasks.propose", |here, proposal| Box::pin(here.propose(proposal)));
 
 pub(crate) fn offer(service: &Service) {
     PROPOSE.offer(service);
 }
 
-impl<A: Sent, R: Sent> Step<A, R> {
+impl<A: RpcMessage, R: RpcMessage> Rpc<A, R> {
     pub(crate) const fn new(name: &'static str, run: Run<A, R>) -> Self {
         Self { name, run }
     }
@@ -101,7 +101,7 @@ impl<A: Sent, R: Sent> Step<A, R> {
             service.handle().router().offer(&name_in(version, self.name), move |claim, shard, arguments| {
                 let service = shared.clone();
                 async move {
-                    let here = Here { service: &service, shard, is_sent: true, claim };
+                    let here = RpcContext { service: &service, shard, is_sent: true, claim };
                     let running = (self.run)(here, read(version, &arguments)?);
                     Ok(written(version, &running.await?))
                 }
@@ -128,7 +128,7 @@ impl<A: Sent, R: Sent> Step<A, R> {
         arguments: A,
     ) -> BoxFuture<'a, Result<R, Error>> {
         match at.host {
-            None => (self.run)(Here { service, shard: at.shard, is_sent: false, claim }, arguments),
+            None => (self.run)(RpcContext { service, shard: at.shard, is_sent: false, claim }, arguments),
             Some(host) => Box::pin(self.send(claim, service, &host, at.shard, &arguments)),
         }
     }
@@ -189,12 +189,12 @@ fn unreadable(unreadable_type: &str) -> Error {
     Error::unreadable()
 }
 
-impl Call<'_> {
+impl CallContext<'_> {
     /// Runs a step wherever `route` leads. `arguments` is called for each attempt.
-    pub(crate) async fn run<A: Sent, R: Sent>(
+    pub(crate) async fn run<A: RpcMessage, R: RpcMessage>(
         self,
         route: Route<'_>,
-        step: &Step<A, R>,
+        step: &Rpc<A, R>,
         arguments: impl Fn() -> A + Sync,
     ) -> Result<R, Failure> {
         let response = Mutex::new(None);
@@ -211,7 +211,8 @@ impl Call<'_> {
         Ok(response.into_inner().expect("the successful attempt stored its response"))
     }
 
-    /// The part of [`Call::run`] that does not depend on the step's types, so the router's loop is compiled only once.
+    /// The part of [`CallContext::run`] that does not depend on the step's types, so the router's loop is compiled only
+    /// once.
     fn route_attempts<'a>(
         &'a self,
         route: Route<'a>,
@@ -226,11 +227,11 @@ impl Call<'_> {
     }
 
     /// Runs a step once on `host`, whether or not that leads anything.
-    pub(crate) async fn on_host<A: Sent, R: Sent>(
+    pub(crate) async fn on_host<A: RpcMessage, R: RpcMessage>(
         self,
         host: &HostId,
         shard: ShardId,
-        step: &Step<A, R>,
+        step: &Rpc<A, R>,
         arguments: A,
     ) -> Result<R, Failure> {
         let at = attempt_on(self.service(), host, shard);
@@ -238,10 +239,10 @@ impl Call<'_> {
     }
 
     /// Runs a step that only reads, on the leader of a bucket.
-    pub(crate) async fn ask<A: Sent + Clone, R: Sent>(
+    pub(crate) async fn ask<A: RpcMessage + Clone, R: RpcMessage>(
         self,
         bucket: BucketId,
-        step: &Step<A, R>,
+        step: &Rpc<A, R>,
         arguments: A,
     ) -> Result<R, Failure> {
         self.run(self.route(bucket, Idempotency::Reads), step, move || arguments.clone()).await
@@ -272,7 +273,7 @@ impl Call<'_> {
         let growth = encoded.growth;
         let mut proposal = Proposal::new(encoded);
         if let Some(bytes) = growth {
-            self.session.count_growth(Area::Queues, bytes)?;
+            self.session.count_growth(StorageArea::Queues, bytes)?;
             proposal.tenant.clone_from(&self.session.account()?.tenant);
         }
         proposal.weight = Some((proposal.encoded.len() + extra, frees));
@@ -329,7 +330,7 @@ impl Proposal {
     }
 }
 
-impl<'a> Here<'a> {
+impl<'a> RpcContext<'a> {
     pub(crate) fn local(self) -> &'a LocalReplicas {
         &self.service.handle().router().local
     }

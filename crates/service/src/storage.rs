@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep, timeout};
 use z4_types::{Failure, HostId, ShardId};
 
 use crate::accounts::Account;
-use crate::ledger::{Area, Ledger, Statement};
+use crate::ledger::{StorageArea, StorageLedger, UsageReport};
 use crate::service::Service;
 use crate::session::Session;
-use crate::step::Step;
+use crate::step::Rpc;
 use crate::usage::{HARD_LIMIT_FACTOR, QUOTA_WAIT};
 pub(crate) use census::measure;
 
@@ -33,8 +33,8 @@ pub(crate) use census::measure;
 const ROUND: Duration = Duration::from_millis(500);
 
 /// Returns this host's statements for each user with a quota of bytes.
-pub(crate) static REPORT: Step<(), BTreeMap<String, [Statement; 2]>> =
-    Step::new("quotas.storage", |here, ()| {
+pub(crate) static REPORT: Rpc<(), BTreeMap<String, [UsageReport; 2]>> =
+    Rpc::new("quotas.storage", |here, ()| {
         let now = Instant::now();
         let of = |account: &Arc<Account>| {
             let statements = account.usage.ledgers.lock().each_ref().map(|ledger| ledger.statement(now));
@@ -46,7 +46,7 @@ pub(crate) static REPORT: Step<(), BTreeMap<String, [Statement; 2]>> =
 
 impl Session {
     /// Counts `bytes` that the caller wants to store, or refuses them.
-    pub(crate) fn count_growth(&self, area: Area, bytes: usize) -> Result<(), Failure> {
+    pub(crate) fn count_growth(&self, area: StorageArea, bytes: usize) -> Result<(), Failure> {
         self.count_within(1, area, bytes)
     }
 
@@ -55,10 +55,10 @@ impl Session {
     /// # Errors
     /// `Overloaded` if the user is far above its quota.
     pub fn count_results(&self, bytes: usize) -> Result<(), Failure> {
-        if bytes == 0 { Ok(()) } else { self.count_within(HARD_LIMIT_FACTOR, Area::Queues, bytes) }
+        if bytes == 0 { Ok(()) } else { self.count_within(HARD_LIMIT_FACTOR, StorageArea::Queues, bytes) }
     }
 
-    fn count_within(&self, factor: u64, area: Area, bytes: usize) -> Result<(), Failure> {
+    fn count_within(&self, factor: u64, area: StorageArea, bytes: usize) -> Result<(), Failure> {
         let account = self.account()?;
         let limit = account.user.quota.bytes;
         if limit == 0 {
@@ -66,7 +66,7 @@ impl Session {
         }
 
         let mut ledgers = account.usage.ledgers.lock();
-        let [queues, keys] = ledgers.each_ref().map(Ledger::stored);
+        let [queues, keys] = ledgers.each_ref().map(StorageLedger::stored);
         if queues + keys + bytes as u64 > limit.saturating_mul(factor) {
             let what = format!(
                 "{limit} stored bytes, and this call would add {bytes} to the {queues} in its queues (with finished \
@@ -88,7 +88,7 @@ pub(crate) fn limited(service: &Service) -> Vec<Arc<Account>> {
 
 /// Returns whether a user is known to store so much that its schedules must stop.
 fn is_above_hard_limit(account: &Account) -> bool {
-    let measured: u64 = account.usage.ledgers.lock().iter().map(Ledger::measured).sum();
+    let measured: u64 = account.usage.ledgers.lock().iter().map(StorageLedger::measured).sum();
     let tasks = account.usage.pushes().stored.0.tasks;
     let is_above = |stored: u64, quota: u64| quota > 0 && stored > quota.saturating_mul(HARD_LIMIT_FACTOR);
     is_above(measured, account.user.quota.bytes) || is_above(tasks, account.user.quota.tasks)

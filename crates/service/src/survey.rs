@@ -14,7 +14,8 @@
 //! ```
 //! A *round* reads all task replicas of the host, in slices of a millisecond on the driver's thread (`rounds.rs`). It
 //! writes nothing and wakes no shard. Another thread adds the numbers to the shard's *history* (`history.rs`). For a
-//! shard that the host leads, it also sorts and sums them into a [`Survey`] (`numbers.rs`). Calls only copy from these.
+//! shard that the host leads, it also sorts and sums them into a [`ShardSurvey`] (`numbers.rs`). Calls only copy from
+//! these.
 //!
 //! What needs attention is decided in `attention.rs`. The statistics of types need no rounds (`types.rs`).
 //!
@@ -48,16 +49,16 @@ use tokio::time::{Instant, timeout_at};
 use z4_host::HostHandle;
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, ShardId};
 
-use crate::call::Call;
-use crate::cluster::Cluster;
+use crate::call::CallContext;
+use crate::cluster::ClusterApi;
 use crate::service::Service;
-pub use attention::{Attention, Needing};
-pub use numbers::{Numbers, Survey, SurveyedQueue};
+pub use attention::{AttentionCounts, AttentionReason};
+pub use numbers::{QueueMetrics, ShardSurvey, SurveyedQueue};
 pub use overview::{QueueOverview, QueueSelection};
-pub use past::History;
-pub use ring::{HistoryStep, Span};
+pub use past::ActivityHistory;
+pub use ring::{HistorySpan, HistoryStep};
 pub(crate) use table::Surveys;
-pub use types::{Coverage, TypeHistory, TypeList, TypeOrder, TypeSummary};
+pub use types::{StatsCoverage, TaskTypeHistory, TaskTypeList, TaskTypeOrder, TaskTypeSummary};
 
 /// How long a call waits for a shard that has no leader. People look when something is wrong, and should not have to
 /// wait for that.
@@ -78,10 +79,10 @@ pub(crate) fn start(service: &Service) {
     });
 }
 
-impl Cluster<'_> {
+impl ClusterApi<'_> {
     /// Returns the last surveys of the task shards that this host leads. They have all queues, also those that the
     /// caller may not read. A shard is left out if its new leader is not ready within a moment.
-    pub async fn surveys(self) -> Result<Vec<Arc<Survey>>, Failure> {
+    pub async fn surveys(self) -> Result<Vec<Arc<ShardSurvey>>, Failure> {
         let (handle, surveys) = (self.inspect()?, &self.0.service().0.surveys);
         let until = self.0.deadline.within(ANSWER_WAIT);
         let led = holders(handle, &BucketSet::ALL).into_iter().filter(|(shard, _)| handle.leads(*shard));
@@ -90,7 +91,7 @@ impl Cluster<'_> {
     }
 }
 
-impl Call<'_> {
+impl CallContext<'_> {
     /// Returns until when this call waits for the leader of `shard`, before it does without it.
     fn timeout(self, shard: ShardId) -> Instant {
         let wait = if self.handle().leader(shard).is_some() { ANSWER_WAIT } else { ELECTION_WAIT };

@@ -29,36 +29,37 @@ use z4_tasks::outcome::{CommandRefusal, SettleResult, UpdatedTask};
 use z4_tasks::{AttemptInfo, FailureCause, TaskInfo};
 use z4_types::{BucketId, DurationMs, Failure, Millis, QueueName, TaskId};
 
-use crate::admission::Admitted;
-use crate::call::Call;
+use crate::admission::QuotaResult;
+use crate::call::CallContext;
 use crate::refusals::{in_part, of_task, valid};
 use crate::service::Service;
 use crate::session::Session;
-use crate::step::{Step, outcome};
+use crate::step::{Rpc, outcome};
 pub use erasure::{ErasureItem, ErasurePlan, ErasureResult};
-pub use list::{Listing, TaskPage, Timing};
+pub use list::{DueFilter, TaskListQuery, TaskPage};
 pub use pending::{PendingTaskInfo, PendingTaskPage};
-pub use removal::{Removal, RemovalPlan};
+pub use removal::{RemovalPlan, RemovalRequest};
 pub use search::SearchPage;
-pub use selection::{Action, Change, Matched, Selection, Spread};
+pub use selection::{BulkAction, BulkProgress, RedriveRate, TaskChange, TaskSelection};
 pub use sorted::{SortedPage, TaskOrder};
 pub(crate) use split::ITEM_OVERHEAD;
 use split::each;
 pub use stale::Staleness;
-pub use steps::{Summaries, TaskSummary};
-pub use wait::Waited;
+pub use steps::{TaskSummaries, TaskSummary};
+pub use wait::WaitResult;
 
 /// The answers of a call about several tasks, in their order. Each succeeds or is refused alone; see
 /// [`crate::refused`].
-pub(crate) type Each<T> = Vec<Result<T, CommandRefusal>>;
+pub(crate) type PerTaskResults<T> = Vec<Result<T, CommandRefusal>>;
 
-/// The calls about tasks. See [`Call::tasks`]. Payloads and results are left out unless [`Call::shows_payloads`].
+/// The calls about tasks. See [`CallContext::tasks`]. Payloads and results are left out unless
+/// [`CallContext::shows_payloads`].
 #[derive(Clone, Copy)]
-pub struct Tasks<'a>(pub(crate) Call<'a>);
+pub struct TaskApi<'a>(pub(crate) CallContext<'a>);
 
 /// Everything that is known about a task.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct TaskFound {
+pub struct TaskLookup {
     /// The task.
     pub task: TaskInfo,
     /// The result that was sent with its ack, as long as that is kept.
@@ -71,24 +72,21 @@ pub struct TaskFound {
     pub attempts: Vec<AttemptInfo>,
 }
 
-static GET: Step<TaskRef, TaskFound> = Step::new("tasks.get", |here, which| {
+static GET: Rpc<TaskRef, TaskLookup> = Rpc::new("tasks.get", |here, which| {
     Box::pin(async move {
         let asked = which.clone();
         let (now, found) =
             here.read([which.bucket()], move |tasks| stale::find(&tasks.rows(), &asked, Millis(0))).await?;
-        Ok(TaskFound { now, ..of_task(&which, found)? })
+        Ok(TaskLookup { now, ..of_task(&which, found)? })
     })
 });
 
-static EXPLAIN: Step<TaskRef, (Millis, Option<TaskExplanation>)> =
-    Step::new("tasks.explain", |here, which| {
-        Box::pin(
-            here.read([which.bucket()], move |tasks| tasks.shard.explain(&tasks.rows(), &which, tasks.now)),
-        )
-    });
+static EXPLAIN: Rpc<TaskRef, (Millis, Option<TaskExplanation>)> = Rpc::new("tasks.explain", |here, which| {
+    Box::pin(here.read([which.bucket()], move |tasks| tasks.shard.explain(&tasks.rows(), &which, tasks.now)))
+});
 
-static FIRST_DELIVERIES: Step<Vec<TaskId>, BTreeMap<TaskId, Millis>> =
-    Step::new("tasks.first_deliveries", |here, ids| {
+static FIRST_DELIVERIES: Rpc<Vec<TaskId>, BTreeMap<TaskId, Millis>> =
+    Rpc::new("tasks.first_deliveries", |here, ids| {
         Box::pin(here.view(ids.iter().map(|id| id.bucket()).collect(), move |rows, _| {
             let mut times = BTreeMap::new();
             for &id in &ids {
@@ -114,23 +112,23 @@ pub(crate) fn offer(service: &Service) {
     wait::WAIT.offer(service);
 }
 
-impl<'a> Call<'a> {
+impl<'a> CallContext<'a> {
     /// Returns the calls about tasks.
     #[must_use]
-    pub fn tasks(self) -> Tasks<'a> {
-        Tasks(self)
+    pub fn tasks(self) -> TaskApi<'a> {
+        TaskApi(self)
     }
 }
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Returns a task in any state. Linearizable.
-    pub async fn get(self, which: TaskRef) -> Result<TaskFound, Failure> {
+    pub async fn get(self, which: TaskRef) -> Result<TaskLookup, Failure> {
         self.may(Verb::Read, [&which]).await?;
         Ok(self.shown(self.0.ask(which.bucket(), &GET, which).await?))
     }
 
     /// Returns a task as the nearest replica knows it. This works without a leader.
-    pub async fn get_stale(self, id: TaskId) -> Result<TaskFound, Failure> {
+    pub async fn get_stale(self, id: TaskId) -> Result<TaskLookup, Failure> {
         self.0.authorize(Verb::Read, Resource::Any(TargetKind::Queues))?;
         match self.0.run(self.0.route(id.bucket(), Idempotency::Reads).stale(), &stale::GET, || id).await {
             Ok(found) if self.0.session.allows(Verb::Read, Resource::Queue(found.task.queue.as_str())) => {
@@ -162,7 +160,7 @@ impl Tasks<'_> {
 
     /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe
     /// to repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
-    pub async fn settle(self, settlements: Vec<Settlement>) -> Result<Each<SettleResult>, Failure> {
+    pub async fn settle(self, settlements: Vec<Settlement>) -> Result<PerTaskResults<SettleResult>, Failure> {
         self.0.authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id)).await?;
         let mut result_bytes = 0;
         for settlement in &settlements {
@@ -183,9 +181,14 @@ impl Tasks<'_> {
             refusals.extend(refusal.map(|refusal| (at, refusal)));
         }
 
-        let mut answers =
-            each(self.0, admitted, |settlement| settlement.id.bucket(), Admitted::settle, outcome!(Settled))
-                .await?;
+        let mut answers = each(
+            self.0,
+            admitted,
+            |settlement| settlement.id.bucket(),
+            QuotaResult::settle,
+            outcome!(Settled),
+        )
+        .await?;
         for (at, refusal) in refusals {
             if answers[at].is_ok() {
                 answers[at] = Err(refusal);
@@ -195,7 +198,7 @@ impl Tasks<'_> {
     }
 
     /// Cancels tasks, whatever their state. If an etag is given, the task must have it.
-    pub async fn cancel(self, tasks: Vec<TargetTask>) -> Result<Each<()>, Failure> {
+    pub async fn cancel(self, tasks: Vec<TargetTask>) -> Result<PerTaskResults<()>, Failure> {
         self.begin_change(("tasks-cancelled", "cancel"), tasks.iter().collect()).await?;
         // Ids alone take less room in the log.
         let command = |tasks: Vec<TargetTask>| {
@@ -208,13 +211,16 @@ impl Tasks<'_> {
     }
 
     /// Makes waiting tasks due now.
-    pub async fn run_now(self, tasks: Vec<TargetTask>) -> Result<Each<UpdatedTask>, Failure> {
+    pub async fn run_now(self, tasks: Vec<TargetTask>) -> Result<PerTaskResults<UpdatedTask>, Failure> {
         self.begin_change(("tasks-run", "run"), tasks.iter().collect()).await?;
         each(self.0, tasks, |task| task.which.bucket(), Command::RunNow, outcome!(MadeDue)).await
     }
 
     /// Gives dead tasks all their attempts again. Each is due after its delay. Returns when that is.
-    pub async fn redrive(self, tasks: Vec<(TargetTask, DurationMs)>) -> Result<Each<Millis>, Failure> {
+    pub async fn redrive(
+        self,
+        tasks: Vec<(TargetTask, DurationMs)>,
+    ) -> Result<PerTaskResults<Millis>, Failure> {
         self.begin_change(("tasks-redriven", "redrive"), tasks.iter().map(|task| &task.0).collect()).await?;
         each(self.0, tasks, |task| task.0.which.bucket(), Command::Redrive, outcome!(Redriven)).await
     }
@@ -232,15 +238,15 @@ impl Tasks<'_> {
     }
 
     /// Changes tasks that are waiting. After `OutcomeUnknown`, compare their etags to find out which were changed.
-    pub async fn update(self, updates: Vec<UpdateTask>) -> Result<Each<UpdatedTask>, Failure> {
+    pub async fn update(self, updates: Vec<UpdateTask>) -> Result<PerTaskResults<UpdatedTask>, Failure> {
         let updates = self.0.admit_updates(updates).await?;
         let targets = Vec::from_iter(updates.iter().map(|update| &update.target));
         self.0.audit_named("tasks-updated", "update", &targets).await;
 
         // An update contains a payload, so each is a command of its own. They still share a log entry.
-        let prepare = |update: Admitted<UpdateTask>| {
+        let prepare = |update: QuotaResult<UpdateTask>| {
             let bucket = update.target.which.bucket();
-            Ok((bucket, self.0.prepare(&Admitted::update(update), ITEM_OVERHEAD, false)?))
+            Ok((bucket, self.0.prepare(&QuotaResult::update(update), ITEM_OVERHEAD, false)?))
         };
         let prepared: Vec<_> = updates.into_iter().map(prepare).collect::<Result<_, Failure>>()?;
         let propose =
@@ -282,7 +288,7 @@ impl Tasks<'_> {
         self.0.authorize_tasks(&[verb], ids.into_iter()).await
     }
 
-    fn shown(self, mut found: TaskFound) -> TaskFound {
+    fn shown(self, mut found: TaskLookup) -> TaskLookup {
         if !self.0.shows_payloads(&found.task.queue) {
             found.task.payload.clear();
             found.result = None;

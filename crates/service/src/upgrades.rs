@@ -11,15 +11,15 @@ use z4_host::{Error, ReplicaStatus};
 use z4_registry::{Registry, RegistryCommand, RegistryRefusal, UpgradeCommand};
 use z4_types::{ClusterVersion, ErrorKind, Failure, HostId, ShardId, reason};
 
-use crate::Call;
-use crate::step::Step;
+use crate::CallContext;
+use crate::step::Rpc;
 
 /// Hosts need a fraction of this to record new versions.
 const FINISH_WAIT: Duration = Duration::from_secs(3);
 
 /// A replica that works and knows a leader.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Working {
+pub(crate) struct WorkingReplica {
     shard: ShardId,
     replica: u64,
     /// The voters, and during a change also the former ones.
@@ -28,7 +28,7 @@ pub(crate) struct Working {
     caught_up: Vec<u64>,
 }
 
-pub(crate) static WORKING: Step<(), Vec<Working>> = Step::new("upgrades.working", |here, ()| {
+pub(crate) static WORKING: Rpc<(), Vec<WorkingReplica>> = Rpc::new("upgrades.working", |here, ()| {
     Box::pin(async move {
         // The replicas of an impaired host may be up to date, but no majority can rely on them.
         let handle = here.service.handle();
@@ -36,11 +36,11 @@ pub(crate) static WORKING: Step<(), Vec<Working>> = Step::new("upgrades.working"
             return Ok(Vec::new());
         }
         let replicas = handle.unless_driver_hangs(handle.replicas()).await?;
-        Ok(replicas.into_iter().filter_map(Working::of).collect())
+        Ok(replicas.into_iter().filter_map(WorkingReplica::of).collect())
     })
 });
 
-impl Working {
+impl WorkingReplica {
     fn of(status: ReplicaStatus) -> Option<Self> {
         let caught_up = status.progress.iter().filter(|peer| peer.has_caught_up(status.commit));
         (status.leader > 0 && !status.stopped && status.trouble.is_none()).then(|| Self {
@@ -52,7 +52,7 @@ impl Working {
     }
 }
 
-impl Call<'_> {
+impl CallContext<'_> {
     /// Returns the names of the shards that would have no majority of up-to-date replicas if `host` stopped now.
     pub async fn shards_needing(self, host: &HostId) -> Result<Vec<String>, Failure> {
         self.authorize(Verb::Monitor, Resource::Cluster)?;
@@ -122,7 +122,7 @@ impl Call<'_> {
 }
 
 /// Returns whether a shard with these replicas goes on without the one that is `stopping`.
-fn survives(working: &[Working], stopping: u64) -> bool {
+fn survives(working: &[WorkingReplica], stopping: u64) -> bool {
     working.iter().filter(|leader| !leader.caught_up.is_empty()).any(|leader| {
         let counts = |id: &&u64| {
             **id != stopping
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn only_voters_that_answer_and_are_up_to_date_count() {
         let may_stop = |answering: &[u64], caught_up: &[u64]| {
-            let working = |&replica| Working {
+            let working = |&replica| WorkingReplica {
                 shard: ShardId(1),
                 replica,
                 voters: [vec![1, 2, 3], vec![]],

@@ -11,9 +11,9 @@ use tokio::time::{sleep, timeout_at};
 use z4_access::{AccessCommand, AccessTable, PasswordHash, Resource, StoredToken, Verb};
 use z4_types::{Failure, HostId, Millis, ShardId, reason};
 
-use crate::call::Call;
+use crate::call::CallContext;
 use crate::service::Service;
-use crate::step::Step;
+use crate::step::Rpc;
 use crate::tokens::{is_token, new_password, new_token};
 
 /// How long a host has to confirm a change.
@@ -23,12 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest lifetime of a token: a hundred years, so that every client can show its end.
 const LIFETIME_MS_MAX: u64 = 36_525 * 86_400_000;
 
-/// The calls about users and roles. See [`Call::users`].
+/// The calls about users and roles. See [`CallContext::users`].
 #[derive(Clone, Copy)]
-pub struct Users<'a>(Call<'a>);
+pub struct UserApi<'a>(CallContext<'a>);
 
 /// Returns whether the host uses this version of the users, or a later one.
-pub(crate) static CONFIRM: Step<u64, bool> = Step::new("users.confirm", |here, version| {
+pub(crate) static CONFIRM: Rpc<u64, bool> = Rpc::new("users.confirm", |here, version| {
     Box::pin(async move {
         here.service
             .handle()
@@ -38,15 +38,15 @@ pub(crate) static CONFIRM: Step<u64, bool> = Step::new("users.confirm", |here, v
     })
 });
 
-impl<'a> Call<'a> {
+impl<'a> CallContext<'a> {
     /// Returns the calls about users and roles.
     #[must_use]
-    pub fn users(self) -> Users<'a> {
-        Users(self)
+    pub fn users(self) -> UserApi<'a> {
+        UserApi(self)
     }
 }
 
-impl Users<'_> {
+impl UserApi<'_> {
     /// Returns all users and roles, as this host knows them. This works without a majority.
     pub fn table(self) -> Result<Arc<AccessTable>, Failure> {
         self.may_manage()?;
@@ -75,13 +75,13 @@ impl Users<'_> {
         Ok(own)
     }
 
-    /// Returns a new token, and what [`Users::change`] has to store of it.
+    /// Returns a new token, and what [`UserApi::change`] has to store of it.
     #[must_use]
     pub fn new_token(self) -> (String, StoredToken) {
         new_token(self.0.handle().wall())
     }
 
-    /// Does the same as [`Users::new_token`] for a token that expires after `lifetime`.
+    /// Does the same as [`UserApi::new_token`] for a token that expires after `lifetime`.
     pub fn new_expiring_token(
         self,
         lifetime: z4_types::DurationMs,
@@ -109,7 +109,7 @@ impl Users<'_> {
         Ok(())
     }
 
-    /// Returns what [`Users::change`] has to store of a password.
+    /// Returns what [`UserApi::change`] has to store of a password.
     pub async fn new_password(self, password: String) -> Result<PasswordHash, Failure> {
         self.may_manage()?;
         if is_token(&password) {

@@ -9,7 +9,7 @@ use z4_tasks::command::SetQueue;
 use z4_types::{Failure, QueueName};
 
 /// Posts the tasks of queues to URLs.
-pub trait Webhooks: Send + Sync {
+pub trait WebhookBackend: Send + Sync {
     /// Checks a change of a queue that has the settings `before`, and seals the secrets in it. Returns the secret for
     /// signatures if it has made one. `payer` is the caller, unless it is an admin of the cluster.
     fn prepare<'a>(

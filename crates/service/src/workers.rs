@@ -1,8 +1,8 @@
 //! A worker whose rules this host runs (ADR-0054). The rules are a [`Dispatcher`], and this module is its driver.
 //!
-//! The door tells a [`Worker`] what the process has said, and takes its instructions from [`Worker::next`]. The
-//! consumers and calls of all its queues make progress within that one future. So under load, many tasks share one step
-//! and one message.
+//! The door tells a [`WorkerSession`] what the process has said, and takes its instructions from
+//! [`WorkerSession::next`]. The consumers and calls of all its queues make progress within that one future. So under
+//! load, many tasks share one step and one message.
 //!
 //! # Not here
 //! - The stream, and noticing that it has fallen silent: the door.
@@ -29,12 +29,12 @@ use z4_worker::dispatch::{
     RunResumeInfo, SubscriptionKey, WorkerInstruction,
 };
 
-use crate::consumers::Arrival;
+use crate::consumers::ConsumerEvent;
 use crate::session::Session;
-pub use lanes::Consuming;
-use lanes::{Answers, Event, Lanes, Outcome};
-pub use sources::Sources;
-use sources::{Found, search};
+pub use lanes::ConsumeOptions;
+use lanes::{Event, Outcome, SettleResponses, Subscriptions};
+pub use sources::QueueSources;
+use sources::{MatchedQueues, search};
 
 /// How many handlers a worker can have, and how many queues in all of them.
 pub const WORKER_QUEUES_MAX: usize = 2_000;
@@ -53,21 +53,21 @@ const LEAVE_WAIT: Duration = Duration::from_secs(1);
 
 /// A handler, as its worker describes it.
 #[derive(Debug, Clone)]
-pub struct Handler {
+pub struct HandlerSpec {
     /// Its queues and patterns.
-    pub sources: Sources,
+    pub sources: QueueSources,
     /// Its places.
     pub rules: HandlerOptions,
     /// How its consumers are opened.
-    pub consuming: Consuming,
+    pub consuming: ConsumeOptions,
 }
 
-/// One stream of a worker process. Dropping it counts as a crash, so call [`Worker::leave`].
-pub struct Worker {
+/// One stream of a worker process. Dropping it counts as a crash, so call [`WorkerSession::leave`].
+pub struct WorkerSession {
     session: Session,
     dispatcher: Dispatcher<Delivery, Outcome>,
-    lanes: Lanes,
-    handlers: BTreeMap<HandlerId, Handler>,
+    lanes: Subscriptions,
+    handlers: BTreeMap<HandlerId, HandlerSpec>,
     /// Whether the dispatcher has yet to hear of a change in `handlers` or `found`.
     has_new_queues: bool,
     /// Why handlers cannot work, until the door has asked.
@@ -75,7 +75,7 @@ pub struct Worker {
 
     /// The queues that match the patterns. `None` before the first search has ended.
     found: Option<BTreeSet<QueueName>>,
-    search: Option<BoxFuture<'static, Result<Found, Failure>>>,
+    search: Option<BoxFuture<'static, Result<MatchedQueues, Failure>>>,
 
     warnings: Vec<String>,
     /// When each reason was last mentioned.
@@ -88,7 +88,7 @@ pub struct Worker {
 }
 
 /// What the worker says.
-impl Worker {
+impl WorkerSession {
     /// Begins to serve a stream. `id` is the same for all streams of the process, and `epoch` counts them from 1.
     ///
     /// # Errors
@@ -100,7 +100,7 @@ impl Worker {
         }
 
         Ok(Self {
-            lanes: Lanes::new(session.clone(), id, epoch, origin),
+            lanes: Subscriptions::new(session.clone(), id, epoch, origin),
             session,
             dispatcher: Dispatcher::new(epoch),
             handlers: BTreeMap::new(),
@@ -116,11 +116,15 @@ impl Worker {
         })
     }
 
-    /// Adds or changes a handler. One that cannot work ends alone; see [`Worker::take_failure`].
+    /// Adds or changes a handler. One that cannot work ends alone; see [`WorkerSession::take_failure`].
     ///
     /// # Errors
     /// `Invalid` if the worker has too many handlers or queues.
-    pub fn set_handler(&mut self, id: HandlerId, handler: Result<Handler, Failure>) -> Result<(), Failure> {
+    pub fn set_handler(
+        &mut self,
+        id: HandlerId,
+        handler: Result<HandlerSpec, Failure>,
+    ) -> Result<(), Failure> {
         match handler.and_then(|handler| handler.sources.authorize(&self.session).map(|()| handler)) {
             Err(failure) => self.fail(id, failure),
             Ok(handler) => {
@@ -142,7 +146,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Takes over a run from an earlier stream, before the first [`Worker::next`].
+    /// Takes over a run from an earlier stream, before the first [`WorkerSession::next`].
     pub fn adopt(&mut self, run: RunId, ticket: &RunResumeInfo, told: Option<StopReason>) {
         self.dispatcher.adopt(run, ticket, told, self.now());
     }
@@ -212,7 +216,7 @@ impl Worker {
 }
 
 /// What the worker is told.
-impl Worker {
+impl WorkerSession {
     /// Waits for instructions. Pass `takes_tasks` only if they can be sent soon. Dropping the future loses nothing.
     ///
     /// # Errors
@@ -292,11 +296,11 @@ impl Worker {
     fn happened(&mut self, key: SubscriptionKey, event: Event, now: Millis) -> Result<(), Failure> {
         match event {
             Event::Opened(lease) => self.dispatcher.opened(key, lease),
-            Event::Arrived(Arrival::Tasks(tasks)) => {
+            Event::Arrived(ConsumerEvent::Tasks(tasks)) => {
                 self.dispatcher.delivered(key, tasks.into_iter().map(arrived).collect(), now);
             }
-            Event::Arrived(Arrival::Recall(LeaseRecall::Paused)) => self.dispatcher.paused(key),
-            Event::Arrived(Arrival::Recall(LeaseRecall::Revoked(leases))) => {
+            Event::Arrived(ConsumerEvent::Recall(LeaseRecall::Paused)) => self.dispatcher.paused(key),
+            Event::Arrived(ConsumerEvent::Recall(LeaseRecall::Revoked(leases))) => {
                 for (token, why) in leases {
                     self.dispatcher.revoked(key, token, stop_of(why), now);
                 }
@@ -308,7 +312,7 @@ impl Worker {
                 self.dispatcher.disconnected(key, setback, now);
             }
             Event::Answered(answers) => {
-                if let Ok(Answers { refused_follow_ups: Some(why), .. }) = &answers {
+                if let Ok(SettleResponses { refused_follow_ups: Some(why), .. }) = &answers {
                     self.warn(reason::FOLLOW_UPS_REFUSED, format!("an ack does not count, because {why}"));
                 }
                 let answers = answers.map_err(|failure| self.setback("cannot store outcomes", &failure));
@@ -334,7 +338,7 @@ impl Worker {
         let named: usize = self.handlers.values().map(|handler| handler.sources.named.len()).sum();
         let mut room = WORKER_QUEUES_MAX.saturating_sub(named);
         let mut is_cut = false;
-        for (id, Handler { sources, .. }) in &self.handlers {
+        for (id, HandlerSpec { sources, .. }) in &self.handlers {
             if sources.has_patterns() && self.found.is_none() {
                 continue;
             }
@@ -360,10 +364,10 @@ impl Worker {
             (!prefixes.is_empty()).then(|| Box::pin(search(self.session.clone(), prefixes, pause)) as _);
     }
 
-    fn searched(&mut self, found: Result<Found, Failure>) {
-        let Found { mut queues, is_complete } = found.unwrap_or_else(|failure| {
+    fn searched(&mut self, found: Result<MatchedQueues, Failure>) {
+        let MatchedQueues { mut queues, is_complete } = found.unwrap_or_else(|failure| {
             self.warn(&failure.reason, format!("cannot look for new queues, and will try again: {failure}"));
-            Found::default()
+            MatchedQueues::default()
         });
 
         // A queue that we could not see is not gone.

@@ -23,7 +23,7 @@ const CYCLE_DAYS: i64 = 146_097;
 
 /// A time as a calendar and a clock show it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Civil {
+pub struct CivilDateTime {
     /// 1 to 9999.
     pub year: i64,
     /// 1 to 12.
@@ -40,7 +40,7 @@ pub struct Civil {
     pub micro: i64,
 }
 
-impl Civil {
+impl CivilDateTime {
     /// Returns the time that is this many microseconds after the start of 1970.
     pub fn from_micros(micros: i64) -> Self {
         let (days, time) = (micros.div_euclid(DAY), micros.rem_euclid(DAY));
@@ -117,7 +117,7 @@ pub(crate) fn write_time(micros: i64, digits: u8, out: &mut Vec<u8>) {
     if micros < 0 {
         out.push(b'-');
     }
-    Civil::clock(micros.saturating_abs()).write_clock(digits, out);
+    CivilDateTime::clock(micros.saturating_abs()).write_clock(digits, out);
 }
 
 /// Returns the microseconds that the last of so many digits of a second stands for.
@@ -161,7 +161,7 @@ pub(crate) fn first_week(year: i64, mode: i64) -> i64 {
 
 /// Returns the year and the number of the week. In modes with bit 2, a week at the turn of the year is not split.
 pub(crate) fn week(micros: i64, mode: i64) -> (i64, i64) {
-    let (days, mut year) = (micros.div_euclid(DAY), Civil::from_micros(micros).year);
+    let (days, mut year) = (micros.div_euclid(DAY), CivilDateTime::from_micros(micros).year);
     if mode & 2 == 2 {
         year += i64::from(days >= first_week(year + 1, mode)) - i64::from(days < first_week(year, mode));
     }
@@ -206,16 +206,24 @@ pub(crate) fn parse_offset(text: &str) -> Option<i64> {
         .then_some(offset)
 }
 
-fn parse_civil(text: &str) -> Option<Civil> {
+fn parse_civil(text: &str) -> Option<CivilDateTime> {
     if matches!(text.len(), 8 | 14) && text.bytes().all(|byte| byte.is_ascii_digit()) {
         let part = |at: usize| text.get(at..at + 2).and_then(|part| part.parse().ok()).unwrap_or(0);
         let (year, month, day) = (part(0) * 100 + part(2), part(4), part(6));
-        return Some(Civil { year, month, day, hour: part(8), minute: part(10), second: part(12), micro: 0 });
+        return Some(CivilDateTime {
+            year,
+            month,
+            day,
+            hour: part(8),
+            minute: part(10),
+            second: part(12),
+            micro: 0,
+        });
     }
     let (date, time) = text.split_once([' ', 'T']).unwrap_or((text, "0"));
     let mut parts = date.splitn(3, ['-', '/']);
     let year = digits(parts.next().filter(|year| year.len() == 4)?, 4)?;
-    Some(Civil {
+    Some(CivilDateTime {
         year,
         month: digits(parts.next()?, 2)?,
         day: digits(parts.next()?, 2)?,
@@ -223,19 +231,19 @@ fn parse_civil(text: &str) -> Option<Civil> {
     })
 }
 
-fn parse_clock(text: &str) -> Option<Civil> {
+fn parse_clock(text: &str) -> Option<CivilDateTime> {
     let mut parts = text.splitn(3, ':');
     let (hour, minute) = (digits(parts.next()?, 3)?, digits(parts.next().unwrap_or("0"), 2)?);
     let rest = parts.next().unwrap_or("0");
     let (second, fraction) = rest.split_once('.').unwrap_or((rest, "0"));
     let micro = digits(fraction, 9)? * SECOND / 10_i64.pow(fraction.len() as u32);
-    Some(Civil { hour, minute, second: digits(second, 2)?, micro, ..Civil::default() })
+    Some(CivilDateTime { hour, minute, second: digits(second, 2)?, micro, ..CivilDateTime::default() })
 }
 
 /// Reads a duration such as `-12:30:00`.
 pub(crate) fn parse_duration(text: &str) -> Option<i64> {
     let (sign, rest) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
-    let Civil { hour, minute, second, micro, .. } = parse_clock(rest)?;
+    let CivilDateTime { hour, minute, second, micro, .. } = parse_clock(rest)?;
     (rest.contains(':') && hour < 839 && minute < 60 && second < 60)
         .then_some(sign * (hour * HOUR + minute * MINUTE + second * SECOND + micro))
 }

@@ -32,5 +32,5 @@ mod times;
 mod typed;
 
 pub(crate) use preview::PREVIEW_ROWS_MAX;
-pub(crate) use query::{Compiled, compile};
+pub(crate) use query::{CompiledQuery, compile};
 pub(crate) use scope::Context;

@@ -144,7 +144,8 @@ impl Tokens {
 
             // sqlparser needs to be told what TRIM removes.
             let is_in_trim = at >= 2 && self.is(at - 2, "TRIM");
-            if is_in_trim && (Words { tokens: self, at }).sees("LEADING FROM|TRAILING FROM|BOTH FROM") {
+            if is_in_trim && (KeywordParser { tokens: self, at }).sees("LEADING FROM|TRAILING FROM|BOTH FROM")
+            {
                 tokens.push(TokenWithSpan::new(Token::SingleQuotedString(" ".into()), token.span));
             }
         }
@@ -175,7 +176,7 @@ impl Tokens {
             for (function, phrases, name) in UNPARSED {
                 let is_inside =
                     function.is_empty() || open_calls.last().is_some_and(|call| self.is(*call, function));
-                if is_inside && (Words { tokens: self, at }).sees(phrases) {
+                if is_inside && (KeywordParser { tokens: self, at }).sees(phrases) {
                     return Some(name);
                 }
             }
@@ -291,12 +292,12 @@ fn open_comments(text: &mut String, tokens: &[(TokenWithSpan, Range<usize>)]) ->
 }
 
 /// Reads the statements that are only a sequence of words, such as SHOW and SET.
-pub(crate) struct Words<'a> {
+pub(crate) struct KeywordParser<'a> {
     pub(crate) tokens: &'a Tokens,
     pub(crate) at: usize,
 }
 
-impl<'a> Words<'a> {
+impl<'a> KeywordParser<'a> {
     /// Takes the first of the phrases that comes next. They are separated by `|`, and their words by spaces.
     pub(crate) fn take(&mut self, phrases: &str) -> bool {
         let next =

@@ -8,12 +8,12 @@ use std::rc::Rc;
 
 use rusqlite::Connection;
 
-use crate::compile::{Compiled, Context, compile};
+use crate::compile::{CompiledQuery, Context, compile};
 use crate::dialect::Tokens;
 use crate::error::{Error, Result};
 use crate::functions::{Cell, borrow, typed_value};
 use crate::session::Session;
-use crate::source::{Sink, Source};
+use crate::source::{DataSource, ResultSink};
 use crate::sqlite::{self, Reads};
 use crate::statement::{Setting, Statement, classify};
 use crate::value::{Column, Value};
@@ -26,16 +26,16 @@ pub const STACK_BYTES: usize = 128 << 20;
 /// The size of the largest row. The sink copies it, outside of the limit of memory.
 const ROW_BYTES_MAX: usize = 64 << 20;
 
-/// The limits of one statement. Its time is limited by [`Source::check`].
+/// The limits of one statement. Its time is limited by [`DataSource::check`].
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct StatementLimits {
     /// How many rows it may read from its source. A join may read a row many times, and each time counts.
     pub rows_read_max: u64,
     /// How many rows it may return.
     pub rows_returned_max: u64,
 }
 
-impl Default for Limits {
+impl Default for StatementLimits {
     fn default() -> Self {
         Self { rows_read_max: 100_000_000, rows_returned_max: 10_000_000 }
     }
@@ -43,7 +43,7 @@ impl Default for Limits {
 
 /// What a statement did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum StatementOutcome {
     /// It gave a result with so many rows to the sink.
     Rows(u64),
     /// It succeeded, and has no result.
@@ -59,7 +59,7 @@ pub enum Outcome {
 
 /// What is known about a statement before it has its parameters.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Prepared {
+pub struct PreparedStatement {
     /// How many `?` it has.
     pub parameters: usize,
     /// The columns of its result. Where a type depends on a parameter, it may be different when the statement runs.
@@ -70,7 +70,7 @@ pub struct Prepared {
 #[derive(Debug)]
 pub struct Engine {
     connection: Connection,
-    limits: Limits,
+    limits: StatementLimits,
 }
 
 impl Engine {
@@ -78,7 +78,7 @@ impl Engine {
     ///
     /// # Errors
     /// If the other engines have used up the memory.
-    pub fn new(limits: Limits) -> Result<Self> {
+    pub fn new(limits: StatementLimits) -> Result<Self> {
         Ok(Self { connection: sqlite::open()?, limits })
     }
 
@@ -86,7 +86,12 @@ impl Engine {
     ///
     /// # Errors
     /// If it is malformed, names something that does not exist, or is refused.
-    pub fn prepare(&mut self, session: &Session, sql: &str, source: Rc<dyn Source>) -> Result<Prepared> {
+    pub fn prepare(
+        &mut self,
+        session: &Session,
+        sql: &str,
+        source: Rc<dyn DataSource>,
+    ) -> Result<PreparedStatement> {
         running::with(source, || {
             let tokens = Tokens::new(sql, session)?;
             let context = Context { session, parameters: None, now_micros: 0, explain: false };
@@ -96,7 +101,7 @@ impl Engine {
                 Statement::Explain(_) => explain::columns(),
                 _ => Vec::new(),
             };
-            Ok(Prepared { parameters: tokens.parameters, columns })
+            Ok(PreparedStatement { parameters: tokens.parameters, columns })
         })
     }
 
@@ -109,9 +114,9 @@ impl Engine {
         session: &mut Session,
         sql: &str,
         parameters: &[Value<'_>],
-        source: Rc<dyn Source>,
-        sink: &mut dyn Sink,
-    ) -> Result<Outcome> {
+        source: Rc<dyn DataSource>,
+        sink: &mut dyn ResultSink,
+    ) -> Result<StatementOutcome> {
         let now_micros = source.now_micros();
         let outcome = running::with(source, || {
             let tokens = Tokens::new(sql, session)?;
@@ -135,7 +140,7 @@ impl Engine {
                         .explain(&compile(&tokens, start, Context { explain: true, ..context })?, sink);
                 }
                 Statement::Kill { connection, query_only } => {
-                    return Ok(Outcome::Kill { connection, query_only });
+                    return Ok(StatementOutcome::Kill { connection, query_only });
                 }
                 Statement::Set(settings) => *session = self.set(settings, context)?,
                 Statement::Use(database) => session.use_database(&database)?,
@@ -143,13 +148,18 @@ impl Engine {
                 Statement::End => session.in_transaction = false,
                 Statement::Nothing => {}
             }
-            Ok(Outcome::Done)
+            Ok(StatementOutcome::Done)
         });
         sqlite::READS.take();
         outcome
     }
 
-    fn query(&self, mut query: Compiled, default_limit: Option<u64>, sink: &mut dyn Sink) -> Result<Outcome> {
+    fn query(
+        &self,
+        mut query: CompiledQuery,
+        default_limit: Option<u64>,
+        sink: &mut dyn ResultSink,
+    ) -> Result<StatementOutcome> {
         if let (false, Some(limit)) = (query.limited, default_limit) {
             query.sql += &format!(" LIMIT {limit}");
         }
@@ -179,16 +189,16 @@ impl Engine {
             count += 1;
             next = rows.next()?;
         }
-        Ok(Outcome::Rows(count))
+        Ok(StatementOutcome::Rows(count))
     }
 
-    fn explain(&self, query: &Compiled, sink: &mut dyn Sink) -> Result<Outcome> {
+    fn explain(&self, query: &CompiledQuery, sink: &mut dyn ResultSink) -> Result<StatementOutcome> {
         let steps = explain::explain(&self.connection, query, self.limits.rows_read_max)?;
         sink.columns(&explain::columns())?;
         for step in &steps {
             sink.row(&step.each_ref().map(|text| Value::Text(text)))?;
         }
-        Ok(Outcome::Rows(steps.len() as u64))
+        Ok(StatementOutcome::Rows(steps.len() as u64))
     }
 
     /// Returns the session with the new values. So a SET that fails changes nothing.

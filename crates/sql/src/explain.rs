@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use crate::compile::Compiled;
+use crate::compile::CompiledQuery;
 use crate::error::Result;
 use crate::running;
-use crate::source::{Bounds, Order, Scan};
+use crate::source::{ScanBounds, ScanOrder, ScanRequest};
 use crate::sqlite::{NO_END_MS, Plan, READS, Reads};
 use crate::tables::Table;
 use crate::value::{Column, Type, Value};
@@ -23,7 +23,7 @@ pub(crate) fn columns() -> Vec<Column> {
     ["step", "table", "shards", "detail"].map(|name| Column { name: name.to_owned(), ty: Type::Text }).into()
 }
 
-pub(crate) fn explain(connection: &Connection, query: &Compiled, rows_max: u64) -> Result<Vec<Step>> {
+pub(crate) fn explain(connection: &Connection, query: &CompiledQuery, rows_max: u64) -> Result<Vec<Step>> {
     // Planning is deterministic, so the plans have the same indexes both times.
     Reads::start(rows_max, true);
     let mut outline = connection.prepare(&format!("EXPLAIN QUERY PLAN {}", query.sql))?;
@@ -82,22 +82,22 @@ fn unreached(plan: &Plan) -> String {
     }
 }
 
-fn shards(scan: &Scan) -> String {
-    let has_no_queue = matches!(&scan.bounds, Bounds::Times { queue, .. } if queue.is_empty());
-    let everywhere = Scan { table: Table::Queues, bounds: Bounds::All, ..scan.clone() };
+fn shards(scan: &ScanRequest) -> String {
+    let has_no_queue = matches!(&scan.bounds, ScanBounds::Times { queue, .. } if queue.is_empty());
+    let everywhere = ScanRequest { table: Table::Queues, bounds: ScanBounds::All, ..scan.clone() };
     running::source().shards(if has_no_queue { &everywhere } else { scan })
 }
 
-fn describe(scan: &Scan) -> String {
+fn describe(scan: &ScanRequest) -> String {
     let time = |ms: u64| {
         let mut text = Vec::new();
         Value::DateTime(ms as i64 * 1000).write_text(Type::DateTime(3), &mut text);
         String::from_utf8_lossy(&text).into_owned()
     };
     let bounds = match &scan.bounds {
-        Bounds::All => "all rows".to_owned(),
-        Bounds::Queue(queue) => format!("queue '{queue}'"),
-        Bounds::Times { queue, from_ms, to_ms } => {
+        ScanBounds::All => "all rows".to_owned(),
+        ScanBounds::Queue(queue) => format!("queue '{queue}'"),
+        ScanBounds::Times { queue, from_ms, to_ms } => {
             let queue = if queue.is_empty() { "every queue".to_owned() } else { format!("queue '{queue}'") };
             match (*from_ms, *to_ms) {
                 (0, NO_END_MS) => queue,
@@ -105,16 +105,16 @@ fn describe(scan: &Scan) -> String {
                 (from_ms, to_ms) => format!("{queue}, deliver_at from {} to {}", time(from_ms), time(to_ms)),
             }
         }
-        Bounds::Id(id) => format!("id '{id}'"),
-        Bounds::TaskKey { queue, key } => format!("queue '{queue}', task_key '{key}'"),
-        Bounds::Keys { from, to: None } => format!("keys from '{}'", from.escape_ascii()),
-        Bounds::Keys { from, to: Some(to) } => {
+        ScanBounds::Id(id) => format!("id '{id}'"),
+        ScanBounds::TaskKey { queue, key } => format!("queue '{queue}', task_key '{key}'"),
+        ScanBounds::Keys { from, to: None } => format!("keys from '{}'", from.escape_ascii()),
+        ScanBounds::Keys { from, to: Some(to) } => {
             format!("keys from '{}' to before '{}'", from.escape_ascii(), to.escape_ascii())
         }
     };
     let order = match scan.order {
-        Some(Order::Ascending) => ", ascending",
-        Some(Order::Descending) => ", descending",
+        Some(ScanOrder::Ascending) => ", ascending",
+        Some(ScanOrder::Descending) => ", descending",
         None => "",
     };
     let pairs: Vec<_> =

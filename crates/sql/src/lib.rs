@@ -17,7 +17,7 @@
 //!   the two on a corpus of statements.
 //! - `tasks` is read without bounds only for a preview, a dump or a count. Anything else must ask for `all_tasks`.
 //! # Not here
-//! - The wire protocol, threads, clocks and shards. The SQL door has them, and passes a [`Source`] in.
+//! - The wire protocol, threads, clocks and shards. The SQL door has them, and passes a [`DataSource`] in.
 
 mod calendar;
 mod catalog;
@@ -41,14 +41,16 @@ mod tables;
 mod value;
 mod zone;
 
-pub use calendar::Civil;
+pub use calendar::CivilDateTime;
 pub use dialect::STATEMENT_BYTES_MAX;
-pub use engine::{Engine, Limits, Outcome, Prepared, STACK_BYTES};
+pub use engine::{Engine, PreparedStatement, STACK_BYTES, StatementLimits, StatementOutcome};
 pub use error::{Error, Result};
 pub use json::write_json_string;
 pub use script::split_statements;
 pub use session::{SERVER_VERSION, Session};
-pub use source::{Bounds, Order, RowBudget, Rows, Scan, Sink, Source, TASK_STATES};
+pub use source::{
+    DataSource, ResultSink, RowBudget, RowCursor, ScanBounds, ScanOrder, ScanRequest, TASK_STATES,
+};
 pub use sqlite::{METADATA_PAIRS_MAX, limit_memory, share_memory};
 pub use tables::Table;
 pub use value::{Column, Type, Value};

@@ -9,15 +9,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use crate::error::{Error, Result};
-use crate::source::Source;
+use crate::source::DataSource;
 
 thread_local! {
-    static SOURCE: RefCell<Option<Rc<dyn Source>>> = const { RefCell::new(None) };
+    static SOURCE: RefCell<Option<Rc<dyn DataSource>>> = const { RefCell::new(None) };
     static FAILURE: RefCell<Option<Error>> = const { RefCell::new(None) };
 }
 
 /// Does the work of one statement, and drops the source afterwards.
-pub(crate) fn with<T>(source: Rc<dyn Source>, work: impl FnOnce() -> Result<T>) -> Result<T> {
+pub(crate) fn with<T>(source: Rc<dyn DataSource>, work: impl FnOnce() -> Result<T>) -> Result<T> {
     SOURCE.set(Some(source));
     FAILURE.set(None);
     let result = without_panic(work);
@@ -25,7 +25,7 @@ pub(crate) fn with<T>(source: Rc<dyn Source>, work: impl FnOnce() -> Result<T>) 
     result
 }
 
-pub(crate) fn source() -> Rc<dyn Source> {
+pub(crate) fn source() -> Rc<dyn DataSource> {
     SOURCE.with_borrow(Clone::clone).expect("a statement is running")
 }
 

@@ -4,7 +4,7 @@
 //! around that, and the whole is compiled like any other query.
 
 use crate::catalog::{self, Definition};
-use crate::dialect::Words;
+use crate::dialect::KeywordParser;
 use crate::error::{Error, Result, refuse};
 use crate::session::{self, Session};
 
@@ -58,7 +58,7 @@ const TABLE_STATUS: &str = "Name=TABLE_NAME Engine Version Row_format Rows=TABLE
     Collation=TABLE_COLLATION Checksum Create_options Comment=TABLE_COMMENT";
 
 /// Returns the query for the words after SHOW.
-pub(crate) fn show(words: &mut Words<'_>, session: &Session) -> Result<String> {
+pub(crate) fn show(words: &mut KeywordParser<'_>, session: &Session) -> Result<String> {
     let full = words.take("FULL");
     let (from, columns) =
         if let Some((_, table, columns)) = OF_THE_SERVER.iter().find(|form| words.take(form.0)) {
@@ -86,7 +86,7 @@ pub(crate) fn show(words: &mut Words<'_>, session: &Session) -> Result<String> {
 }
 
 /// Returns the query for the words after DESCRIBE.
-pub(crate) fn describe(words: &mut Words<'_>, session: &Session) -> Result<String> {
+pub(crate) fn describe(words: &mut KeywordParser<'_>, session: &Session) -> Result<String> {
     let mut from = about("COLUMNS", table(words, session)?);
     if !words.rest().is_empty() {
         from += &format!(" AND LOWER(COLUMN_NAME) LIKE LOWER({})", quote(words.name()?));
@@ -94,7 +94,7 @@ pub(crate) fn describe(words: &mut Words<'_>, session: &Session) -> Result<Strin
     select(&from, COLUMNS, false, words)
 }
 
-fn one_row(words: &mut Words<'_>, session: &Session) -> Result<String> {
+fn one_row(words: &mut KeywordParser<'_>, session: &Session) -> Result<String> {
     let items = if words.take("CREATE TABLE") {
         let table = table(words, session)?;
         format!("'{}' AS `Table`, {} AS `Create Table`", table.name(), quote(&table.create_statement()))
@@ -121,7 +121,7 @@ fn one_row(words: &mut Words<'_>, session: &Session) -> Result<String> {
     words.end().map(|()| format!("SELECT {items}"))
 }
 
-fn select(from: &str, columns: &str, like: bool, words: &Words<'_>) -> Result<String> {
+fn select(from: &str, columns: &str, like: bool, words: &KeywordParser<'_>) -> Result<String> {
     let item = |column: &str| match column.split_once('=') {
         // The list is separated by spaces, so a space within a label is written as +.
         Some((label, value)) => format!("{value} AS `{}`", label.replace('+', " ")),
@@ -137,11 +137,11 @@ fn select(from: &str, columns: &str, like: bool, words: &Words<'_>) -> Result<St
     Ok(format!("SELECT * FROM (SELECT {items} FROM information_schema.{from}) AS shown {filter}"))
 }
 
-fn database(words: &mut Words<'_>, default: &str) -> Result<&'static str> {
+fn database(words: &mut KeywordParser<'_>, default: &str) -> Result<&'static str> {
     session::database(if words.take("FROM|IN") { words.name()? } else { default })
 }
 
-fn table(words: &mut Words<'_>, session: &Session) -> Result<Definition> {
+fn table(words: &mut KeywordParser<'_>, session: &Session) -> Result<Definition> {
     let first = words.name()?;
     let (default, name) = if words.take(".") { (first, words.name()?) } else { (session.database(), first) };
     catalog::find(database(words, default)?, name)

@@ -1,8 +1,8 @@
 //! What the engine needs from the outside: where rows come from, and where results go.
 //!
-//! The engine knows nothing about shards or hosts. For each statement it gets a [`Source`], and opens a [`Scan`] of it
-//! for each table and queue that the statement reads. Rows are pulled one by one, and a scan is dropped as soon as
-//! the statement has seen enough.
+//! The engine knows nothing about shards or hosts. For each statement it gets a [`DataSource`], and opens a
+//! [`ScanRequest`] of it for each table and queue that the statement reads. Rows are pulled one by one, and a scan is
+//! dropped as soon as the statement has seen enough.
 //!
 //! # Invariants
 //! - A scan names at most one queue. The engine merges the scans of several queues itself.
@@ -16,12 +16,12 @@ use crate::value::{Column, Value};
 
 /// The data and the surroundings of one statement. A join opens the same table many times, so a source should keep
 /// its views until it is dropped.
-pub trait Source {
+pub trait DataSource {
     /// Starts a scan. A queue or a task that does not exist gives no rows, and is not an error.
-    fn open(&self, scan: &Scan) -> Result<Box<dyn Rows>>;
+    fn open(&self, scan: &ScanRequest) -> Result<Box<dyn RowCursor>>;
 
     /// Returns the shards that the scan would read, for EXPLAIN: for example `shard 3 on peer1`.
-    fn shards(&self, scan: &Scan) -> String;
+    fn shards(&self, scan: &ScanRequest) -> String;
 
     /// Returns an error if the statement must end: it was killed, or its time is over. The engine calls this many
     /// times in a millisecond.
@@ -32,7 +32,7 @@ pub trait Source {
 }
 
 /// A running scan. It starts before its first row.
-pub trait Rows {
+pub trait RowCursor {
     /// Moves to the next row. Returns false at the end. Rows that it reads and skips are paid from `budget`.
     fn advance(&mut self, budget: &mut RowBudget) -> Result<bool>;
 
@@ -63,15 +63,15 @@ pub const TASK_STATES: [&str; 8] =
 
 /// Which rows and columns of a table to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Scan {
+pub struct ScanRequest {
     /// The table.
     pub table: Table,
     /// The rows.
-    pub bounds: Bounds,
+    pub bounds: ScanBounds,
     /// Bit `n` is set if the engine may ask for column `n`. A scan of tasks always has the bit of `id`.
     pub columns: u64,
-    /// The order in which rows must come. It is only set for [`Bounds::Times`] and [`Bounds::Keys`].
-    pub order: Option<Order>,
+    /// The order in which rows must come. It is only set for [`ScanBounds::Times`] and [`ScanBounds::Keys`].
+    pub order: Option<ScanOrder>,
     /// The engine reads at most this many rows.
     pub limit: Option<u64>,
     /// Names with values. The source may skip a task whose metadata lacks one of them. The engine checks them again.
@@ -80,7 +80,7 @@ pub struct Scan {
     pub states: Rc<[String]>,
 }
 
-impl Scan {
+impl ScanRequest {
     /// Returns true if the engine may ask for this column.
     pub fn wants(&self, column: usize) -> bool {
         self.columns >> column & 1 == 1
@@ -89,7 +89,7 @@ impl Scan {
 
 /// The order of a scan: by `deliver_at` for tasks, by `key` for keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum ScanOrder {
     /// The smallest first.
     Ascending,
     /// The largest first. The engine asks this only of tasks.
@@ -98,7 +98,7 @@ pub enum Order {
 
 /// The rows of a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Bounds {
+pub enum ScanBounds {
     /// All rows. Never used for `tasks` and `kv`.
     All,
     /// The rows of one queue in `queues`, `groups`, `schedules`, `slots`, `events` or `consumers`.
@@ -131,7 +131,7 @@ pub enum Bounds {
 }
 
 /// Receives a result. An error that it returns ends the statement.
-pub trait Sink {
+pub trait ResultSink {
     /// Starts the result. It is called once the first row has been computed, so most errors come before it.
     fn columns(&mut self, columns: &[Column]) -> Result<()>;
 

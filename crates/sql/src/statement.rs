@@ -5,7 +5,7 @@
 
 use sqlparser::tokenizer::Token;
 
-use crate::dialect::{Tokens, Words};
+use crate::dialect::{KeywordParser, Tokens};
 use crate::error::{Error, Result, refuse};
 use crate::session::Session;
 use crate::show;
@@ -44,7 +44,7 @@ pub(crate) enum Setting {
 }
 
 pub(crate) fn classify(tokens: &Tokens, session: &Session) -> Result<Statement> {
-    let words = &mut Words { tokens, at: 0 };
+    let words = &mut KeywordParser { tokens, at: 0 };
     if words.sees(QUERY) {
         Ok(Statement::Query)
     } else if tokens.tokens.is_empty() || words.sees(HARMLESS) {
@@ -87,7 +87,7 @@ pub(crate) fn classify(tokens: &Tokens, session: &Session) -> Result<Statement> 
     }
 }
 
-fn set(words: &mut Words<'_>, session: &Session) -> Result<Vec<(String, Setting)>> {
+fn set(words: &mut KeywordParser<'_>, session: &Session) -> Result<Vec<(String, Setting)>> {
     let mut settings = Vec::new();
     let word = |name: &str, value: &str| (name.to_owned(), Setting::Word(value.to_owned()));
     loop {
@@ -127,7 +127,7 @@ fn set(words: &mut Words<'_>, session: &Session) -> Result<Vec<(String, Setting)
     }
 }
 
-fn assignment(words: &mut Words<'_>, session: &Session) -> Result<(String, Setting)> {
+fn assignment(words: &mut KeywordParser<'_>, session: &Session) -> Result<(String, Setting)> {
     let name = words.name()?.trim_start_matches("@@").to_lowercase();
     if !words.take("=|:=") {
         return Err(Error::syntax(format!("expected = after {name}")));

@@ -5,7 +5,7 @@
 
 use std::io::Write;
 
-use crate::calendar::{self, Civil};
+use crate::calendar::{self, CivilDateTime};
 use crate::number;
 
 /// The type of a column or of an expression.
@@ -68,8 +68,8 @@ impl Value<'_> {
             Self::Decimal(units, scale) => out.extend(number::show_decimal(units, scale).bytes()),
             Self::Text(text) => out.extend_from_slice(text.as_bytes()),
             Self::Blob(bytes) => out.extend_from_slice(bytes),
-            Self::DateTime(micros) if ty == Type::Date => Civil::from_micros(micros).write_date(out),
-            Self::DateTime(micros) => Civil::from_micros(micros).write(digits, out),
+            Self::DateTime(micros) if ty == Type::Date => CivilDateTime::from_micros(micros).write_date(out),
+            Self::DateTime(micros) => CivilDateTime::from_micros(micros).write(digits, out),
             Self::Time(micros) => calendar::write_time(micros, digits, out),
         }
     }

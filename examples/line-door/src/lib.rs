@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use z4_net::{Listener, Stream};
-use z4_service::{Caller, Deadline, Lease, Service, Session, refused};
+use z4_service::{BuiltinCaller, Deadline, LeaseRequest, Service, Session, refused};
 use z4_tasks::command::{LeaseVerdict, NewTask, Settlement};
 use z4_types::{Failure, LeaseToken, QueueName, reason};
 
@@ -33,7 +33,7 @@ pub async fn serve(service: Service, listener: Listener) {
         };
         if let Some((stream, _)) = accepted {
             // A door with logins would name the user here.
-            tokio::spawn(talk(service.session(Caller::Anonymous), stream));
+            tokio::spawn(talk(service.session(BuiltinCaller::Anonymous), stream));
         }
     }
 }
@@ -62,7 +62,7 @@ async fn answer(session: &Session, line: &str) -> Result<String, Failure> {
             Ok(made.remove(0).map_err(|refusal| refused(&refusal))?.id.to_string())
         }
         ["lease", queue] => {
-            let lease = Lease { tasks: 1, wait: WAIT, ..Lease::new(queue_name(queue)?) };
+            let lease = LeaseRequest { tasks: 1, wait: WAIT, ..LeaseRequest::new(queue_name(queue)?) };
             let leased = session.call_until(Deadline::of(None, WAIT)).tasks().lease(lease).await?;
             Ok(leased.first().map_or("none".to_owned(), |task| {
                 format!("{} {} {}", task.pick.id, task.pick.token.0, task.body.payload.escape_ascii())

@@ -175,7 +175,7 @@ fn hello_examples() -> Vec<Vec<u8>> {
 fn http2_frames(input: &[u8]) {
     let [piece, sent @ ..] = input else { return };
     let follow = |piece: usize| {
-        let (mut frames, mut bytes) = (frames::Frames::new(), [frames::PREFACE, sent].concat());
+        let (mut frames, mut bytes) = (frames::FrameTracker::new(), [frames::PREFACE, sent].concat());
         for piece in bytes.chunks_mut(piece) {
             frames.follow(piece);
             frames.is_over();
@@ -205,7 +205,7 @@ fn origin(input: &[u8]) {
     let is_cross_site = headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site");
     for proof in [TlsIdentity::Plaintext, TlsIdentity::Nothing] {
         let remote = RemotePeer { address: ([127, 0, 0, 1], 1).into(), proof };
-        let admitted = origin::HostNames::new(["peer1:6356", "*.z4.example"]).admit(&remote, &request);
+        let admitted = origin::AllowedHostNames::new(["peer1:6356", "*.z4.example"]).admit(&remote, &request);
         assert!(admitted.is_err() || !is_cross_site);
     }
 }
@@ -248,7 +248,7 @@ fn grpc_body(input: &[u8]) {
     let pool = z4_host::ResourcePool::new(z4_host::PoolKind::Requests, 48 << 20);
     let budget = budget::Budget { pool, claim: z4_host::PoolClaim::NO_USER };
     let body = tonic::body::Body::new(axum::body::Body::from(sent.to_vec()));
-    let mut meter = meter::Meter::new(body, budget.clone()).of(&SCHEMA, method);
+    let mut meter = meter::MeteredBody::new(body, budget.clone()).of(&SCHEMA, method);
     RUNTIME.block_on(async move {
         while let Some(Ok(_)) = std::future::poll_fn(|cx| meter.poll_next(cx)).await {}
     });
@@ -268,8 +268,8 @@ fn body_examples() -> Vec<Vec<u8>> {
 
 /// A request in JSON: that for a login, and the most complicated one.
 fn json_request(input: &[u8]) {
-    static JSON: LazyLock<json::Json> = LazyLock::new(|| {
-        json::Json::new(ETCD, json::JsonStyle { camel_case: false, refuses_unknown: false })
+    static JSON: LazyLock<json::JsonTranscoder> = LazyLock::new(|| {
+        json::JsonTranscoder::new(ETCD, json::JsonStyle { camel_case: false, refuses_unknown: false })
     });
     let Ok(value) = serde_json::from_slice(input) else { return };
     for name in ["etcdserverpb.AuthenticateRequest", "etcdserverpb.TxnRequest"] {

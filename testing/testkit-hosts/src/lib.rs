@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use z4_access::{AccessCommand, GrantTarget, RoleScope, User};
 use z4_host::{Config, Host, HostHandle, Network};
 use z4_net::{ClientTls, ClusterSecret};
-use z4_service::{API, Caller, Service, Session, with_tasks};
+use z4_service::{API, BuiltinCaller, Service, Session, with_tasks};
 use z4_testkit::{Port, TIMEOUT, until, until_blocking};
 use z4_types::HostId;
 
@@ -206,7 +206,7 @@ impl<D> TestHost<D> {
     /// Returns an admin's access to the service of the running host.
     #[must_use]
     pub fn session(&self) -> Session {
-        self.running().service.session(Caller::SecretHolder)
+        self.running().service.session(BuiltinCaller::SecretHolder)
     }
 
     /// Gives the host the secret of the test for its next start.

@@ -10,7 +10,7 @@ use z4_host::{Config, FOR_CLIENTS};
 use z4_kv::RevisionRetention;
 use z4_multiraft::LogMode;
 use z4_net::{CertificateFiles, HostTls, SecretSource, TlsConfig, machine};
-use z4_port::HostNames;
+use z4_port::AllowedHostNames;
 use z4_service::{with_keys, with_tasks};
 use z4_types::{HostId, QueueName};
 
@@ -46,7 +46,7 @@ pub(crate) struct Settings {
     pub(crate) outbox: Option<z4_outbox::Config>,
     /// The private addresses that webhooks may call.
     #[cfg(feature = "webhooks")]
-    pub(crate) webhook_allow: z4_webhooks::Allowed,
+    pub(crate) webhook_allow: z4_webhooks::AllowedAddresses,
     /// More names under which HTTP requests are answered, separated by commas.
     http_names: Option<String>,
     /// Port for other hosts.
@@ -361,9 +361,9 @@ impl Settings {
     }
 
     /// Returns the names under which HTTP requests are answered.
-    pub(crate) fn host_names(&self) -> HostNames {
+    pub(crate) fn host_names(&self) -> AllowedHostNames {
         let advertised = self.host.doors.values().chain([&self.host.advertise]).map(String::as_str);
-        HostNames::new(advertised.chain(self.http_names.iter().flat_map(|names| names.split(','))))
+        AllowedHostNames::new(advertised.chain(self.http_names.iter().flat_map(|names| names.split(','))))
     }
 
     /// Completes the addresses that were not configured, now that the ports are known.
@@ -382,8 +382,9 @@ impl Settings {
 #[cfg(feature = "outbox")]
 fn outbox(read: &Reader<'_>) -> Result<Option<z4_outbox::Config>, Error> {
     let Ok(Value::Secret(SecretSource::Text(url))) = read.value("outbox_url") else { return Ok(None) };
-    let database = z4_outbox::Database::new(url, read.optional("outbox_password_file").map(PathBuf::from))
-        .map_err(|why| Error::Together(format!("Z4_OUTBOX_URL: {why}")))?;
+    let database =
+        z4_outbox::DatabaseConfig::new(url, read.optional("outbox_password_file").map(PathBuf::from))
+            .map_err(|why| Error::Together(format!("Z4_OUTBOX_URL: {why}")))?;
     Ok(Some(z4_outbox::Config { database, user: read.optional("outbox_user"), is_dev: false }))
 }
 

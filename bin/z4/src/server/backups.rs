@@ -24,7 +24,7 @@ use z4_host::HostHandle;
 use z4_ops::BACKUPS_TOPIC;
 use z4_proto::v1::BeginBackupRequest;
 use z4_registry::RegistryCommand;
-use z4_service::{CALL_MAX, Call, Caller, Deadline, Service, Session};
+use z4_service::{BuiltinCaller, CALL_MAX, CallContext, Deadline, Service, Session};
 use z4_types::{Millis, ShardKind, cut};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ impl Backups {
 impl Scheduler {
     pub(super) fn start(self, service: &Service) {
         let this = Arc::new(self);
-        let session = service.session(Caller::Host);
+        let session = service.session(BuiltinCaller::Host);
         tokio::spawn(Arc::clone(&this).warn_of_failures(service.handle().clone()));
         tokio::spawn(Arc::clone(&this).warn_of_predecessor(session.clone()));
         service.handle().while_leading(ShardKind::REGISTRY, move |_| Arc::clone(&this).run(session.clone()));
@@ -266,7 +266,7 @@ impl Scheduler {
     }
 }
 
-fn call(session: &Session) -> Call<'_> {
+fn call(session: &Session) -> CallContext<'_> {
     session.call_until(Deadline::of(Some(CALL_MAX), Duration::ZERO))
 }
 

@@ -9,28 +9,28 @@ use std::sync::Arc;
 
 use z4_dashboard::Dashboard;
 use z4_kv::RevisionRetention;
-use z4_mysql::Sql;
-use z4_ops::MoreMetrics;
-use z4_port::Port;
+use z4_mysql::OpenSqlServer;
+use z4_ops::ExtraMetricsSource;
+use z4_port::PortBuilder;
 use z4_service::Service;
 
 /// How the outbox of this process is doing. That door has no port and no callers, so `run.rs` starts it.
 #[cfg(feature = "outbox")]
-pub(super) static OUTBOX: std::sync::LazyLock<Arc<z4_outbox::Health>> =
+pub(super) static OUTBOX: std::sync::LazyLock<Arc<z4_outbox::RelayHealth>> =
     std::sync::LazyLock::new(Arc::default);
 
 /// The doors of a host. None of them listens yet.
 pub(super) struct Doors {
     /// Everything on the service port.
-    pub(super) port: Port,
-    pub(super) sql: Sql,
+    pub(super) port: PortBuilder,
+    pub(super) sql: OpenSqlServer,
     /// The metrics of the doors.
-    pub(super) more: MoreMetrics,
+    pub(super) more: ExtraMetricsSource,
     pub(super) dashboard: Dashboard,
 }
 
 pub(super) fn open(service: &Service, sql: z4_mysql::Config, retention: RevisionRetention) -> Doors {
-    let mut port = Port::new(service.clone());
+    let mut port = PortBuilder::new(service.clone());
     z4_api::open(&mut port);
     #[cfg(feature = "sqs")]
     z4_sqs::open(&mut port, service);
@@ -38,7 +38,7 @@ pub(super) fn open(service: &Service, sql: z4_mysql::Config, retention: Revision
     store.retain(retention);
     let sql = z4_mysql::open(&mut port, sql);
     let measured = sql.clone();
-    let more: MoreMetrics = Arc::new(move || {
+    let more: ExtraMetricsSource = Arc::new(move || {
         let store = store.clone();
         let others = [
             measured.metrics(),

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use z4_service::{Metric, Reading, Service};
+use z4_service::{Metric, MetricReading, Service};
 
 use super::logs;
 
@@ -58,7 +58,7 @@ fn crowd(service: &Service) -> Option<String> {
     ))
 }
 
-pub(super) fn metrics() -> Vec<Reading> {
+pub(super) fn metrics() -> Vec<MetricReading> {
     let dropped =
         Metric::counter("z4_stderr_dropped_lines_total", "Log lines that could not be written to stderr.");
     let shed = Metric::counter(

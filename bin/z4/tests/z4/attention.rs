@@ -69,7 +69,7 @@ async fn a_failing_queue_is_named_with_its_commonest_error_until_it_is_cured() {
     let alerts = include_str!("../../../../deploy/prometheus/alerts.yml");
     let watched = Vec::from_iter(alerts.split(['"', '|']));
     assert!(
-        z4_service::Attention::ALL.iter().all(|kind| watched.contains(&kind.name())),
+        z4_service::AttentionReason::ALL.iter().all(|kind| watched.contains(&kind.name())),
         "each has an alert"
     );
 

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use z4_access::{
     AccessCommand, BUILT_IN_ROLES, GrantTarget, Quota, Role, RoleScope, StoredToken, User, Verb, VerbSet,
 };
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::v1::access_server::Access;
 use z4_proto::v1::target::Kind as TargetKind;
 use z4_proto::v1::{self, AccessChanged};
-use z4_service::{Call, Resource};
+use z4_service::{CallContext, Resource};
 use z4_types::{Failure, Millis, reason};
 
 use crate::convert::timestamp;
 
-pub(crate) struct AccessService(pub(crate) Door);
+pub(crate) struct AccessService(pub(crate) ApiContext);
 
 z4_port::methods! {
     impl Access for AccessService, in v1 {
@@ -34,7 +34,7 @@ z4_port::methods! {
     }
 }
 
-async fn who_am_i(call: Call<'_>, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIResponse, Failure> {
+async fn who_am_i(call: CallContext<'_>, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIResponse, Failure> {
     let (own, name, service) = (call.users().own()?, call.session.name(), call.service());
     let (user, tls) = (own.users.get(name).cloned().unwrap_or_default(), service.handle().tls());
     // Clients try them in this order.
@@ -52,7 +52,10 @@ async fn who_am_i(call: Call<'_>, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIResp
     })
 }
 
-async fn create_user(call: Call<'_>, request: v1::CreateUserRequest) -> Result<AccessChanged, Failure> {
+async fn create_user(
+    call: CallContext<'_>,
+    request: v1::CreateUserRequest,
+) -> Result<AccessChanged, Failure> {
     call.session.authorize(Verb::ManageUsers, Resource::Cluster)?;
     let new = match (request.without_token, request.expires_in) {
         (false, lifetime) => Some(new_token(call, lifetime).await?),
@@ -76,7 +79,7 @@ async fn create_user(call: Call<'_>, request: v1::CreateUserRequest) -> Result<A
 }
 
 async fn new_token(
-    call: Call<'_>,
+    call: CallContext<'_>,
     lifetime: Option<z4_proto::Duration>,
 ) -> Result<(String, StoredToken), Failure> {
     match lifetime {
@@ -87,19 +90,25 @@ async fn new_token(
     }
 }
 
-async fn list_users(call: Call<'_>, _: v1::ListUsersRequest) -> Result<v1::ListUsersResponse, Failure> {
+async fn list_users(
+    call: CallContext<'_>,
+    _: v1::ListUsersRequest,
+) -> Result<v1::ListUsersResponse, Failure> {
     let table = call.users().table()?;
     Ok(v1::ListUsersResponse {
         users: table.users.iter().map(|(name, user)| pb_user(name, user, &table.last_used)).collect(),
     })
 }
 
-async fn remove_user(call: Call<'_>, request: v1::RemoveUserRequest) -> Result<AccessChanged, Failure> {
+async fn remove_user(
+    call: CallContext<'_>,
+    request: v1::RemoveUserRequest,
+) -> Result<AccessChanged, Failure> {
     change(call, || Ok(AccessCommand::RemoveUser { name: request.name })).await
 }
 
 async fn grant_role(
-    call: Call<'_>,
+    call: CallContext<'_>,
     v1::GrantRoleRequest { user, role }: v1::GrantRoleRequest,
 ) -> Result<AccessChanged, Failure> {
     change(call, || {
@@ -112,11 +121,17 @@ async fn grant_role(
     .await
 }
 
-async fn revoke_role(call: Call<'_>, request: v1::RevokeRoleRequest) -> Result<AccessChanged, Failure> {
+async fn revoke_role(
+    call: CallContext<'_>,
+    request: v1::RevokeRoleRequest,
+) -> Result<AccessChanged, Failure> {
     change(call, || Ok(AccessCommand::RevokeRole { user: request.user, role: request.role })).await
 }
 
-async fn create_token(call: Call<'_>, request: v1::CreateTokenRequest) -> Result<AccessChanged, Failure> {
+async fn create_token(
+    call: CallContext<'_>,
+    request: v1::CreateTokenRequest,
+) -> Result<AccessChanged, Failure> {
     let (token, mut stored) = new_token(call, request.expires_in).await?;
     if request.access_key {
         call.users().make_access_key(&token, &mut stored).await?;
@@ -129,15 +144,21 @@ async fn create_token(call: Call<'_>, request: v1::CreateTokenRequest) -> Result
     })
 }
 
-async fn revoke_token(call: Call<'_>, request: v1::RevokeTokenRequest) -> Result<AccessChanged, Failure> {
+async fn revoke_token(
+    call: CallContext<'_>,
+    request: v1::RevokeTokenRequest,
+) -> Result<AccessChanged, Failure> {
     change(call, || Ok(AccessCommand::RevokeToken { user: request.user, id: request.token_id })).await
 }
 
-async fn set_quota(call: Call<'_>, request: v1::SetQuotaRequest) -> Result<AccessChanged, Failure> {
+async fn set_quota(call: CallContext<'_>, request: v1::SetQuotaRequest) -> Result<AccessChanged, Failure> {
     change(call, || Ok(AccessCommand::SetQuota { user: request.user, quota: quota(request.quota) })).await
 }
 
-async fn create_role(call: Call<'_>, request: v1::CreateRoleRequest) -> Result<AccessChanged, Failure> {
+async fn create_role(
+    call: CallContext<'_>,
+    request: v1::CreateRoleRequest,
+) -> Result<AccessChanged, Failure> {
     let v1::Role { name, grants, .. } = request.role.unwrap_or_default();
     change(call, || {
         let mut role = Role { grants: BTreeMap::new() };
@@ -150,19 +171,25 @@ async fn create_role(call: Call<'_>, request: v1::CreateRoleRequest) -> Result<A
     .await
 }
 
-async fn list_roles(call: Call<'_>, _: v1::ListRolesRequest) -> Result<v1::ListRolesResponse, Failure> {
+async fn list_roles(
+    call: CallContext<'_>,
+    _: v1::ListRolesRequest,
+) -> Result<v1::ListRolesResponse, Failure> {
     let table = call.users().table()?;
     Ok(v1::ListRolesResponse {
         roles: BUILT_IN_ROLES.iter().chain(&table.roles).map(|(name, role)| pb_role(name, role)).collect(),
     })
 }
 
-async fn remove_role(call: Call<'_>, request: v1::RemoveRoleRequest) -> Result<AccessChanged, Failure> {
+async fn remove_role(
+    call: CallContext<'_>,
+    request: v1::RemoveRoleRequest,
+) -> Result<AccessChanged, Failure> {
     change(call, || Ok(AccessCommand::RemoveRole { name: request.name })).await
 }
 
 async fn set_grant(
-    call: Call<'_>,
+    call: CallContext<'_>,
     v1::SetGrantRequest { role, grant: given }: v1::SetGrantRequest,
 ) -> Result<AccessChanged, Failure> {
     change(call, || {
@@ -176,7 +203,7 @@ async fn set_grant(
 }
 
 async fn change(
-    call: Call<'_>,
+    call: CallContext<'_>,
     command: impl FnOnce() -> Result<AccessCommand, Failure>,
 ) -> Result<AccessChanged, Failure> {
     call.session.authorize(Verb::ManageUsers, Resource::Cluster)?;

@@ -7,17 +7,19 @@ mod members;
 use std::time::Duration;
 
 use tonic::{Request, Response, Status};
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::v1;
 use z4_proto::v1::admin_server::Admin;
 use z4_proto::v1::shard_verdict::Result as Verdict;
-use z4_service::{Agreement, Call, ReplicaDigest, Resource, ShardVerdict, TargetKind, Verb};
+use z4_service::{
+    CallContext, ReplicaAgreement, ReplicaDigest, Resource, ShardVerification, TargetKind, Verb,
+};
 use z4_types::{Failure, HostId, ShardId, reason};
 
 use crate::cluster::pb_shard;
 use crate::convert::timestamp;
 
-pub(crate) struct AdminService(pub(crate) Door);
+pub(crate) struct AdminService(pub(crate) ApiContext);
 
 z4_port::methods! {
     impl Admin for AdminService, in v1 {
@@ -39,7 +41,7 @@ z4_port::methods! {
     }
 }
 
-async fn ping(call: Call<'_>, _: v1::PingRequest) -> Result<v1::PingResponse, Failure> {
+async fn ping(call: CallContext<'_>, _: v1::PingRequest) -> Result<v1::PingResponse, Failure> {
     call.session.require_login()?;
     let handle = call.service().handle();
     let (server_id, time) = (handle.identity().host.to_string(), Some(timestamp(handle.wall())));
@@ -49,7 +51,7 @@ async fn ping(call: Call<'_>, _: v1::PingRequest) -> Result<v1::PingResponse, Fa
 }
 
 async fn advance_clock(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::AdvanceClockRequest,
 ) -> Result<v1::AdvanceClockResponse, Failure> {
     let by = z4_proto::convert::duration(request.by.unwrap_or_default(), "by")?;
@@ -57,7 +59,10 @@ async fn advance_clock(
     Ok(v1::AdvanceClockResponse { time: Some(timestamp(time)) })
 }
 
-async fn list_shards(call: Call<'_>, _: v1::ListShardsRequest) -> Result<v1::ListShardsResponse, Failure> {
+async fn list_shards(
+    call: CallContext<'_>,
+    _: v1::ListShardsRequest,
+) -> Result<v1::ListShardsResponse, Failure> {
     let (names, overview) =
         (call.session.allowed_names(Verb::Monitor, TargetKind::Shards)?, call.service().handle().overview());
     let shown = overview.registry.shards.iter().filter(|shard| names.contains(shard.name.as_bytes()));
@@ -65,7 +70,7 @@ async fn list_shards(call: Call<'_>, _: v1::ListShardsRequest) -> Result<v1::Lis
 }
 
 async fn transfer(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::TransferLeaderRequest,
 ) -> Result<v1::TransferLeaderResponse, Failure> {
     if request.host.is_empty() {
@@ -80,7 +85,7 @@ async fn transfer(
 }
 
 async fn verify(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::VerifyShardsRequest,
 ) -> Result<v1::VerifyShardsResponse, Failure> {
     let replica = |ReplicaDigest { replica, host, state }| match state {
@@ -93,11 +98,11 @@ async fn verify(
         },
         Err(error) => v1::ReplicaDigest { replica, host: host.0, error, ..Default::default() },
     };
-    let verdict = |ShardVerdict { shard, agreement, index, replicas }| {
+    let verdict = |ShardVerification { shard, agreement, index, replicas }| {
         let result = match agreement {
-            Agreement::Match => Verdict::Match,
-            Agreement::Mismatch => Verdict::Mismatch,
-            Agreement::Unknown => Verdict::Unknown,
+            ReplicaAgreement::Match => Verdict::Match,
+            ReplicaAgreement::Mismatch => Verdict::Mismatch,
+            ReplicaAgreement::Unknown => Verdict::Unknown,
         };
         v1::ShardVerdict {
             shard: shard.0,

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::v1::cluster_server::Cluster;
 use z4_proto::v1::{self, ShardPlacement};
 use z4_registry::RegistryCommand;
-use z4_service::{Call, HostReport};
+use z4_service::{CallContext, HostReport};
 use z4_types::{Failure, HostId, ShardId, reason};
 
 use crate::convert::{duration, timestamp};
@@ -22,7 +22,7 @@ pub(crate) use messages::{pb_role, pb_shard};
 /// How many shards an answer about moves describes. That is more than copy their data at a time.
 const MOVES_SHOWN_MAX: usize = 64;
 
-pub(crate) struct ClusterService(pub(crate) Door);
+pub(crate) struct ClusterService(pub(crate) ApiContext);
 
 z4_port::methods! {
     impl Cluster for ClusterService, in v1 {
@@ -55,37 +55,40 @@ z4_port::methods! {
     }
 }
 
-async fn create(call: Call<'_>, request: v1::CreateShardRequest) -> Result<ShardPlacement, Failure> {
+async fn create(call: CallContext<'_>, request: v1::CreateShardRequest) -> Result<ShardPlacement, Failure> {
     show(
         call,
         call.cluster().create_shard(&request.kind, &request.name, placement(request.placement)?).await?,
     )
 }
 
-async fn get(call: Call<'_>, request: v1::GetShardRequest) -> Result<ShardPlacement, Failure> {
+async fn get(call: CallContext<'_>, request: v1::GetShardRequest) -> Result<ShardPlacement, Failure> {
     show(call, call.cluster().find_shard(&request.shard, request.newest).await?)
 }
 
-async fn update(call: Call<'_>, request: v1::UpdateShardRequest) -> Result<ShardPlacement, Failure> {
+async fn update(call: CallContext<'_>, request: v1::UpdateShardRequest) -> Result<ShardPlacement, Failure> {
     change(call, &request.shard, |shard| {
         Ok(RegistryCommand::UpdateShard { shard, placement: placement(request.placement)? })
     })
     .await
 }
 
-async fn split(call: Call<'_>, request: v1::SplitShardRequest) -> Result<ShardPlacement, Failure> {
+async fn split(call: CallContext<'_>, request: v1::SplitShardRequest) -> Result<ShardPlacement, Failure> {
     let shard = call.cluster().shard_to_change(&request.shard).await?;
     show(call, call.cluster().split_shard(shard, &request.name).await?)
 }
 
-async fn delete(call: Call<'_>, request: v1::DeleteShardRequest) -> Result<v1::DeleteShardResponse, Failure> {
+async fn delete(
+    call: CallContext<'_>,
+    request: v1::DeleteShardRequest,
+) -> Result<v1::DeleteShardResponse, Failure> {
     let shard = call.cluster().shard_to_change(&request.shard).await?;
     call.cluster().operate(RegistryCommand::DeleteShard { shard }).await?;
     Ok(v1::DeleteShardResponse {})
 }
 
 async fn set_replication(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::SetReplicationRequest,
 ) -> Result<v1::SetReplicationResponse, Failure> {
     if request.automatic && request.voters != 0 {
@@ -95,7 +98,7 @@ async fn set_replication(
     Ok(v1::SetReplicationResponse {})
 }
 
-async fn moves(call: Call<'_>, request: v1::GetMovesRequest) -> Result<v1::Moves, Failure> {
+async fn moves(call: CallContext<'_>, request: v1::GetMovesRequest) -> Result<v1::Moves, Failure> {
     let host = Some(request.host).filter(|host| !host.is_empty()).map(HostId);
     let moves = call.cluster().moves(host.as_ref()).await?;
     let overview = call.cluster().inspect()?.overview();
@@ -107,7 +110,10 @@ async fn moves(call: Call<'_>, request: v1::GetMovesRequest) -> Result<v1::Moves
     })
 }
 
-async fn move_replica(call: Call<'_>, request: v1::MoveReplicaRequest) -> Result<ShardPlacement, Failure> {
+async fn move_replica(
+    call: CallContext<'_>,
+    request: v1::MoveReplicaRequest,
+) -> Result<ShardPlacement, Failure> {
     let v1::MoveReplicaRequest { shard, from, to } = request;
     change(call, &shard, |shard| {
         Ok(RegistryCommand::MoveReplica { shard, from: host_id(from, "from")?, to: host_id(to, "to")? })
@@ -116,7 +122,7 @@ async fn move_replica(call: Call<'_>, request: v1::MoveReplicaRequest) -> Result
 }
 
 async fn create_replica(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::CreateReplicaRequest,
 ) -> Result<ShardPlacement, Failure> {
     let v1::CreateReplicaRequest { shard, host, learner } = request;
@@ -127,7 +133,7 @@ async fn create_replica(
 }
 
 async fn delete_replica(
-    call: Call<'_>,
+    call: CallContext<'_>,
     v1::ReplicaRequest { shard, host }: v1::ReplicaRequest,
 ) -> Result<ShardPlacement, Failure> {
     change(call, &shard, |shard| Ok(RegistryCommand::DeleteReplica { shard, host: host_id(host, "host")? }))
@@ -135,7 +141,7 @@ async fn delete_replica(
 }
 
 async fn promote_replica(
-    call: Call<'_>,
+    call: CallContext<'_>,
     v1::ReplicaRequest { shard, host }: v1::ReplicaRequest,
 ) -> Result<ShardPlacement, Failure> {
     change(call, &shard, |shard| Ok(RegistryCommand::PromoteReplica { shard, host: host_id(host, "host")? }))
@@ -143,14 +149,17 @@ async fn promote_replica(
 }
 
 async fn demote_replica(
-    call: Call<'_>,
+    call: CallContext<'_>,
     v1::ReplicaRequest { shard, host }: v1::ReplicaRequest,
 ) -> Result<ShardPlacement, Failure> {
     change(call, &shard, |shard| Ok(RegistryCommand::DemoteReplica { shard, host: host_id(host, "host")? }))
         .await
 }
 
-async fn tag_host(call: Call<'_>, request: v1::TagHostRequest) -> Result<v1::TagHostResponse, Failure> {
+async fn tag_host(
+    call: CallContext<'_>,
+    request: v1::TagHostRequest,
+) -> Result<v1::TagHostResponse, Failure> {
     let host = host_id(request.host, "host")?;
     call.cluster()
         .operate(RegistryCommand::TagHost { host: host.clone(), set: request.set, remove: request.remove })
@@ -160,7 +169,10 @@ async fn tag_host(call: Call<'_>, request: v1::TagHostRequest) -> Result<v1::Tag
     Ok(v1::TagHostResponse { tags })
 }
 
-async fn set_grace(call: Call<'_>, request: v1::SetGraceRequest) -> Result<v1::SetGraceResponse, Failure> {
+async fn set_grace(
+    call: CallContext<'_>,
+    request: v1::SetGraceRequest,
+) -> Result<v1::SetGraceResponse, Failure> {
     let missing = || Failure::invalid("grace", reason::FIELD_MISSING, "is not set; give a duration");
     let grace_ms = duration(request.grace.ok_or_else(missing)?, "grace")?.0;
     call.cluster().operate(RegistryCommand::SetGrace { grace_ms }).await?;
@@ -168,7 +180,7 @@ async fn set_grace(call: Call<'_>, request: v1::SetGraceRequest) -> Result<v1::S
 }
 
 async fn host_reports(
-    call: Call<'_>,
+    call: CallContext<'_>,
     _: v1::ListHostReportsRequest,
 ) -> Result<v1::ListHostReportsResponse, Failure> {
     let message = |report: HostReport| v1::HostReport {
@@ -186,7 +198,7 @@ async fn host_reports(
 
 /// Changes a shard, given by its name or number.
 async fn change(
-    call: Call<'_>,
+    call: CallContext<'_>,
     shard: &str,
     command: impl FnOnce(ShardId) -> Result<RegistryCommand, Failure>,
 ) -> Result<ShardPlacement, Failure> {
@@ -196,7 +208,7 @@ async fn change(
 }
 
 /// Returns what this host knows about a shard.
-fn show(call: Call<'_>, id: ShardId) -> Result<ShardPlacement, Failure> {
+fn show(call: CallContext<'_>, id: ShardId) -> Result<ShardPlacement, Failure> {
     let overview = call.service().handle().overview();
     Ok(pb_shard(&overview, overview.registry.shard(id).ok_or(z4_host::Error::NoSuchShard(id))?))
 }

@@ -1,6 +1,6 @@
 //! Adds the services of the task API to a port.
 
-use z4_port::{DoorConfig, Port, REQUEST_BYTES_MAX};
+use z4_port::{ApiConfig, PortBuilder, REQUEST_BYTES_MAX};
 use z4_proto::keda::external_scaler_server::ExternalScalerServer;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::access_server::AccessServer;
@@ -48,8 +48,8 @@ const QUEUE_SETTINGS_BYTES_MAX: usize = 256 << 10;
 const SCHEDULE_BYTES_MAX: usize = 3 << 19;
 
 /// Adds the services of the task API to `port`, for gRPC and for JSON over HTTP.
-pub fn open(port: &mut Port) {
-    let config = DoorConfig {
+pub fn open(port: &mut PortBuilder) {
+    let config = ApiConfig {
         descriptors: FILE_DESCRIPTOR_SET,
         creates: &CREATES,
         waits: &[],
@@ -97,7 +97,7 @@ pub fn open(port: &mut Port) {
         UpgradesServer::new(UpgradesService(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX),
     );
     port.add(AdminServer::new(AdminService(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
-    let door = port.open(DoorConfig::new(z4_proto::keda::FILE_DESCRIPTOR_SET));
+    let door = port.open(ApiConfig::new(z4_proto::keda::FILE_DESCRIPTOR_SET));
     port.add(ExternalScalerServer::new(Scaler(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
     crate::http::open(port);
 }

@@ -2,12 +2,12 @@
 
 use z4_proto::convert::queue_name;
 use z4_proto::v1;
-use z4_service::{Call, ErasureItem, ErasureResult};
+use z4_service::{CallContext, ErasureItem, ErasureResult};
 use z4_tasks::command::ErasureTarget;
 use z4_types::{Failure, reason};
 
 pub(crate) async fn plan_erasure(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::PlanErasureRequest,
 ) -> Result<v1::PlanErasureResponse, Failure> {
     let v1::PlanErasureRequest { ids, filter, queue, page_token } = request;
@@ -29,7 +29,7 @@ pub(crate) async fn plan_erasure(
 }
 
 pub(crate) async fn erase_tasks(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::EraseTasksRequest,
 ) -> Result<v1::EraseTasksResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;

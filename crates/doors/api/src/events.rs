@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::events_server::Events as EventsApi;
-use z4_service::{Call, EVENTS_WAIT_MAX};
+use z4_service::{CallContext, EVENTS_WAIT_MAX};
 use z4_task_shard::EventsRequest;
 use z4_tasks::{EventPage, EventPosition, EventStart, ReadEventsResult, ResumeToken};
 use z4_types::shell::ShellCommand;
@@ -18,7 +18,7 @@ use z4_types::{ErrorKind, Failure, QueueName, reason};
 
 use crate::convert::{event_filter, events_start, page_size, pb_event, queue_name, resume_token, wait};
 
-pub(crate) struct EventsService(pub(crate) Door);
+pub(crate) struct EventsService(pub(crate) ApiContext);
 
 z4_port::methods! {
     impl EventsApi for EventsService, in v1 {
@@ -33,7 +33,10 @@ z4_port::methods! {
     }
 }
 
-async fn list(call: Call<'_>, request: v1::ListEventsRequest) -> Result<v1::ListEventsResponse, Failure> {
+async fn list(
+    call: CallContext<'_>,
+    request: v1::ListEventsRequest,
+) -> Result<v1::ListEventsResponse, Failure> {
     let (queue, wait) = (queue_name(&request.queue, "queue")?, wait(request.wait)?);
     let asked = EventsRequest {
         start: events_start(&queue, &request.resume_token, request.from)?,
@@ -52,7 +55,7 @@ async fn list(call: Call<'_>, request: v1::ListEventsRequest) -> Result<v1::List
 
 /// Reads from `last` events before the end on.
 async fn latest(
-    call: Call<'_>,
+    call: CallContext<'_>,
     asked: EventsRequest,
     last: u32,
     wait: Duration,

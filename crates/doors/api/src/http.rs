@@ -10,7 +10,7 @@ use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use serde_json::json;
-use z4_port::{ConnectConfig, Json, JsonStyle, Port};
+use z4_port::{ConnectConfig, JsonStyle, JsonTranscoder, PortBuilder};
 use z4_proto::FILE_DESCRIPTOR_SET;
 use z4_tasks::command::NewTask;
 use z4_types::{Failure, QueueName, reason};
@@ -52,7 +52,7 @@ static OPENAPI: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// Offers the API over plain HTTP on `port`. That includes the services that other doors add, such as `z4.v1.Sql`.
-pub(crate) fn open(port: &mut Port) {
+pub(crate) fn open(port: &mut PortBuilder) {
     port.offer_connect(ConnectConfig {
         descriptors: FILE_DESCRIPTOR_SET,
         instead: &INSTEAD,
@@ -67,8 +67,8 @@ pub(crate) fn open(port: &mut Port) {
 /// # Errors
 /// `Invalid`.
 pub fn task_from_json(text: &str, queue: &QueueName, at: &str) -> Result<NewTask, Failure> {
-    static JSON: LazyLock<Json> = LazyLock::new(|| {
-        Json::new(FILE_DESCRIPTOR_SET, JsonStyle { camel_case: true, refuses_unknown: true })
+    static JSON: LazyLock<JsonTranscoder> = LazyLock::new(|| {
+        JsonTranscoder::new(FILE_DESCRIPTOR_SET, JsonStyle { camel_case: true, refuses_unknown: true })
     });
     let invalid = |why: String| Failure::invalid(at, reason::FIELD_INVALID, why);
     let value = serde_json::from_str(text).map_err(|error| invalid(error.to_string()))?;

@@ -7,10 +7,10 @@ mod overview;
 mod search;
 mod types;
 
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::v1::{self, insights_server::Insights};
 
-pub(crate) struct InsightsService(pub(crate) Door);
+pub(crate) struct InsightsService(pub(crate) ApiContext);
 
 z4_port::methods! {
     impl Insights for InsightsService, in v1 {

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::convert::queue_name;
 use z4_proto::keda::external_scaler_server::ExternalScaler;
 use z4_proto::keda::{self, IsActiveResponse, ScaledObjectRef};
 use z4_proto::status::FailureExt as _;
-use z4_service::{Call, Horizon};
+use z4_service::{CallContext, ForecastHorizon};
 use z4_types::{DurationMs, ErrorKind, Failure, QueueName, reason};
 
 /// How often a stream says whether there is work.
@@ -21,7 +21,7 @@ const STREAM_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
 /// Forecasts count in steps of this many seconds.
 const STEP_SECONDS: u32 = 10;
 
-pub(crate) struct Scaler(pub(crate) Door);
+pub(crate) struct Scaler(pub(crate) ApiContext);
 
 /// The metadata of a trigger.
 struct Trigger {
@@ -60,11 +60,14 @@ z4_port::methods! {
     }
 }
 
-async fn is_active(call: Call<'_>, object: ScaledObjectRef) -> Result<IsActiveResponse, Failure> {
+async fn is_active(call: CallContext<'_>, object: ScaledObjectRef) -> Result<IsActiveResponse, Failure> {
     Ok(IsActiveResponse { result: Trigger::read(&object.scaler_metadata)?.tasks(call).await? > 0 })
 }
 
-async fn metric_spec(_: Call<'_>, object: ScaledObjectRef) -> Result<keda::GetMetricSpecResponse, Failure> {
+async fn metric_spec(
+    _: CallContext<'_>,
+    object: ScaledObjectRef,
+) -> Result<keda::GetMetricSpecResponse, Failure> {
     let size = Trigger::read(&object.scaler_metadata)?.tasks_per_worker;
     let spec = keda::MetricSpec {
         metric_name: "z4-tasks".into(),
@@ -75,7 +78,7 @@ async fn metric_spec(_: Call<'_>, object: ScaledObjectRef) -> Result<keda::GetMe
 }
 
 async fn metrics(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: keda::GetMetricsRequest,
 ) -> Result<keda::GetMetricsResponse, Failure> {
     let tasks =
@@ -126,7 +129,7 @@ impl Trigger {
         })
     }
 
-    async fn tasks(&self, call: Call<'_>) -> Result<u64, Failure> {
+    async fn tasks(&self, call: CallContext<'_>) -> Result<u64, Failure> {
         let counts = match call.queues().counts(&self.queue).await {
             // Workers are often deployed before the first task.
             Err(failure) if failure.kind == ErrorKind::NotFound => return Ok(0),
@@ -141,7 +144,7 @@ impl Trigger {
             .queues()
             .forecast(
                 self.queue.clone(),
-                Horizon { from: None, period: DurationMs(u64::from(seconds) * 1_000), periods: 1 },
+                ForecastHorizon { from: None, period: DurationMs(u64::from(seconds) * 1_000), periods: 1 },
             )
             .await?;
         Ok(counts.stats.leased

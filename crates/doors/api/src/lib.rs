@@ -10,7 +10,7 @@
 //! # async fn example(handle: z4_host::HostHandle) -> std::io::Result<()> {
 //! let listener = z4_net::Listener::bind("127.0.0.1:6355").await?;
 //! let (stop, stopping) = tokio::sync::watch::channel(false);
-//! let mut port = z4_port::Port::new(z4_service::Service::start(handle, stopping));
+//! let mut port = z4_port::PortBuilder::new(z4_service::Service::start(handle, stopping));
 //! z4_api::open(&mut port);
 //! let served = tokio::spawn(port.serve(listener));
 //! // Later: tells consumers to go elsewhere, and answers the calls that have begun.

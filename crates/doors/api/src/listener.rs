@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use z4_host::{Config, HostHandle};
-use z4_port::Port;
+use z4_port::PortBuilder;
 use z4_service::{API, Service};
 
 use crate::door::open;
@@ -60,7 +60,7 @@ impl Listener {
     /// Starts the service of the host, and answers calls until the host stops.
     pub async fn serve(self, handle: impl Into<HostHandle>) {
         let (handle, (stop, stopping)): (HostHandle, _) = (handle.into(), watch::channel(false));
-        let mut port = Port::new(Service::start(handle.clone(), stopping));
+        let mut port = PortBuilder::new(Service::start(handle.clone(), stopping));
         open(&mut port);
         let stop_with_host = async {
             while !handle.is_stopping() {

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use z4_proto::v1;
-use z4_service::Call;
+use z4_service::CallContext;
 use z4_task_shard::{ConsumerInfo, Delivery, LeaseRecall, QueueCounts, ResolvedQueueConfig};
 use z4_tasks::command::OnDependencyFailure;
 use z4_tasks::{AttemptInfo, AttemptOutcome, IsolationMode, QueueStats, RevocationReason, TaskInfo};
@@ -87,7 +87,7 @@ pub(crate) fn consumer(info: ConsumerInfo) -> v1::ConsumerInfo {
 }
 
 /// Converts a task to its message in the API. `now` decides whether a waiting task is shown as scheduled or due.
-pub(crate) fn task(call: Call<'_>, mut info: TaskInfo, now: Millis) -> v1::Task {
+pub(crate) fn task(call: CallContext<'_>, mut info: TaskInfo, now: Millis) -> v1::Task {
     let cause = info.cause().map(|cause| cause.to_string()).unwrap_or_default();
     let next_try = info.next_try();
     let (lease_until, consumer, token) = match info.lease {

@@ -5,17 +5,17 @@
 
 mod groups;
 
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::v1;
 use z4_proto::v1::queues_server::Queues;
-use z4_service::{Call, Purged, QueueStatus};
+use z4_service::{CallContext, PurgeProgress, QueueStatus};
 use z4_tasks::command::{PauseQueue, SetMode, SetQueue};
 use z4_types::{Failure, ShardId, reason};
 
 use crate::convert::{etag, page_size, patch, pb_policy, policy, purge_states, queue_name, set_queue};
 use crate::{explain, messages};
 
-pub(crate) struct QueuesService(pub(crate) Door);
+pub(crate) struct QueuesService(pub(crate) ApiContext);
 
 z4_port::methods! {
     impl Queues for QueuesService, in v1 {
@@ -38,7 +38,10 @@ z4_port::methods! {
     }
 }
 
-async fn create(call: Call<'_>, request: v1::CreateQueueRequest) -> Result<v1::CreateQueueResponse, Failure> {
+async fn create(
+    call: CallContext<'_>,
+    request: v1::CreateQueueRequest,
+) -> Result<v1::CreateQueueResponse, Failure> {
     let command = set_queue(
         queue_name(&request.queue, "queue")?,
         SetMode::Create,
@@ -48,7 +51,10 @@ async fn create(call: Call<'_>, request: v1::CreateQueueRequest) -> Result<v1::C
     Ok(v1::CreateQueueResponse { config: set(call, command).await?, ..Default::default() })
 }
 
-async fn update(call: Call<'_>, request: v1::UpdateQueueRequest) -> Result<v1::UpdateQueueResponse, Failure> {
+async fn update(
+    call: CallContext<'_>,
+    request: v1::UpdateQueueRequest,
+) -> Result<v1::UpdateQueueResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
     let mode = if request.allow_missing { SetMode::Upsert } else { SetMode::Update };
     let patch = patch(request.settings, request.update_mask.as_ref())?;
@@ -56,18 +62,21 @@ async fn update(call: Call<'_>, request: v1::UpdateQueueRequest) -> Result<v1::U
     Ok(v1::UpdateQueueResponse { config: set(call, command).await?, ..Default::default() })
 }
 
-async fn set(call: Call<'_>, command: SetQueue) -> Result<Option<v1::QueueConfig>, Failure> {
+async fn set(call: CallContext<'_>, command: SetQueue) -> Result<Option<v1::QueueConfig>, Failure> {
     let queue = command.queue.clone();
     Ok(Some(messages::queue_config(queue.as_str(), &call.queues().set(command).await?)))
 }
 
-async fn delete(call: Call<'_>, request: v1::DeleteQueueRequest) -> Result<v1::DeleteQueueResponse, Failure> {
+async fn delete(
+    call: CallContext<'_>,
+    request: v1::DeleteQueueRequest,
+) -> Result<v1::DeleteQueueResponse, Failure> {
     call.queues().delete(&queue_name(&request.queue, "queue")?, etag(&request.etag)?).await?;
     Ok(v1::DeleteQueueResponse::default())
 }
 
 async fn get(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::GetQueueSettingsRequest,
 ) -> Result<v1::GetQueueSettingsResponse, Failure> {
     let setup = call.queues().setup(&queue_name(&request.queue, "queue")?).await?;
@@ -77,7 +86,10 @@ async fn get(
     })
 }
 
-async fn pause(call: Call<'_>, request: v1::PauseQueueRequest) -> Result<v1::PauseQueueResponse, Failure> {
+async fn pause(
+    call: CallContext<'_>,
+    request: v1::PauseQueueRequest,
+) -> Result<v1::PauseQueueResponse, Failure> {
     let v1::PauseQueueRequest { queue, note, author } = request;
     call.queues()
         .pause(PauseQueue { queue: queue_name(&queue, "queue")?, paused: true, note, author })
@@ -85,7 +97,10 @@ async fn pause(call: Call<'_>, request: v1::PauseQueueRequest) -> Result<v1::Pau
     Ok(v1::PauseQueueResponse::default())
 }
 
-async fn resume(call: Call<'_>, request: v1::ResumeQueueRequest) -> Result<v1::ResumeQueueResponse, Failure> {
+async fn resume(
+    call: CallContext<'_>,
+    request: v1::ResumeQueueRequest,
+) -> Result<v1::ResumeQueueResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
     call.queues()
         .pause(PauseQueue { queue, paused: false, note: String::new(), author: String::new() })
@@ -93,14 +108,18 @@ async fn resume(call: Call<'_>, request: v1::ResumeQueueRequest) -> Result<v1::R
     Ok(v1::ResumeQueueResponse::default())
 }
 
-async fn purge(call: Call<'_>, request: v1::PurgeQueueRequest) -> Result<v1::PurgeQueueResponse, Failure> {
+async fn purge(
+    call: CallContext<'_>,
+    request: v1::PurgeQueueRequest,
+) -> Result<v1::PurgeQueueResponse, Failure> {
     let (queue, states) = (queue_name(&request.queue, "queue")?, purge_states(&request.states)?);
-    let Purged { purged, next_page_token } = call.queues().purge(queue, states, &request.page_token).await?;
+    let PurgeProgress { purged, next_page_token } =
+        call.queues().purge(queue, states, &request.page_token).await?;
     Ok(v1::PurgeQueueResponse { purged, next_page_token, ..Default::default() })
 }
 
 async fn stats(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::GetQueueStatsRequest,
 ) -> Result<v1::GetQueueStatsResponse, Failure> {
     let counts = call.queues().counts(&queue_name(&request.queue, "queue")?).await?;
@@ -108,7 +127,7 @@ async fn stats(
 }
 
 async fn list(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListQueueStatsRequest,
 ) -> Result<v1::ListQueueStatsResponse, Failure> {
     let shards: Vec<_> = request.shards.into_iter().map(ShardId).collect();
@@ -129,20 +148,23 @@ async fn list(
 }
 
 async fn explain(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ExplainQueueRequest,
 ) -> Result<v1::ExplainQueueResponse, Failure> {
     Ok(explain::queue(&request.queue, call.queues().explain(&queue_name(&request.queue, "queue")?).await?))
 }
 
-async fn set_policy(call: Call<'_>, request: v1::SetPolicyRequest) -> Result<v1::SetPolicyResponse, Failure> {
+async fn set_policy(
+    call: CallContext<'_>,
+    request: v1::SetPolicyRequest,
+) -> Result<v1::SetPolicyResponse, Failure> {
     let (pattern, settings) = policy(request.policy)?;
     call.queues().set_policy(&pattern, Some(&settings)).await?;
     Ok(v1::SetPolicyResponse { policy: Some(pb_policy(pattern, &settings)) })
 }
 
 async fn delete_policy(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::DeletePolicyRequest,
 ) -> Result<v1::DeletePolicyResponse, Failure> {
     if request.pattern.is_empty() {
@@ -154,7 +176,7 @@ async fn delete_policy(
 }
 
 async fn list_policies(
-    call: Call<'_>,
+    call: CallContext<'_>,
     _: v1::ListPoliciesRequest,
 ) -> Result<v1::ListPoliciesResponse, Failure> {
     let (version, policies) = call.queues().policies()?;

@@ -1,14 +1,16 @@
 //! The service `z4.v1.Recovery`: scrubs, rescues, backups and restores.
 
 use z4_host::{Reachability, RescueAction};
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::convert::{queue_name, task_id};
 use z4_proto::v1;
 use z4_proto::v1::recovery_server::Recovery;
-use z4_service::{Backup, BackupShard, Call, KEY_STORE, Previewed, Refilled, RescueOptions, ShardFate};
+use z4_service::{
+    Backup, BackupShard, CallContext, KEY_STORE, RescueOptions, RescuePreview, RestoreTarget, ShardRescuePlan,
+};
 use z4_types::{BucketSet, Failure, HostId, Millis, ShardId};
 
-pub(crate) struct RecoveryService(pub(crate) Door);
+pub(crate) struct RecoveryService(pub(crate) ApiContext);
 
 z4_port::methods! {
     impl Recovery for RecoveryService, in v1 {
@@ -38,7 +40,7 @@ z4_port::methods! {
     }
 }
 
-async fn scrub(call: Call<'_>, request: v1::ScrubRequest) -> Result<v1::ScrubResponse, Failure> {
+async fn scrub(call: CallContext<'_>, request: v1::ScrubRequest) -> Result<v1::ScrubResponse, Failure> {
     let mut answer = v1::ScrubResponse::default();
     for (host, has_ended) in call.recovery().scrub(request.id).await? {
         match has_ended {
@@ -50,7 +52,7 @@ async fn scrub(call: Call<'_>, request: v1::ScrubRequest) -> Result<v1::ScrubRes
     Ok(answer)
 }
 
-async fn rescue(call: Call<'_>, request: v1::RescueRequest) -> Result<v1::RescueResponse, Failure> {
+async fn rescue(call: CallContext<'_>, request: v1::RescueRequest) -> Result<v1::RescueResponse, Failure> {
     let mut options = RescueOptions {
         lost: request.lost.into_iter().map(HostId).collect(),
         empty: request.empty,
@@ -81,11 +83,11 @@ async fn rescue(call: Call<'_>, request: v1::RescueRequest) -> Result<v1::Rescue
     })
 }
 
-fn previewed(shard: &v1::ShardFate) -> Previewed {
+fn previewed(shard: &v1::ShardFate) -> RescuePreview {
     match (shard.fate.as_str(), shard.copies.first()) {
-        ("lost", _) => Previewed::Nothing,
-        ("continues", Some(copy)) => Previewed::UpTo(z4_types::Index(copy.last_index)),
-        _ => Previewed::Everything,
+        ("lost", _) => RescuePreview::Nothing,
+        ("continues", Some(copy)) => RescuePreview::UpTo(z4_types::Index(copy.last_index)),
+        _ => RescuePreview::Everything,
     }
 }
 
@@ -99,7 +101,7 @@ fn pb_lost_host((host, sighting): (HostId, Reachability)) -> v1::LostHost {
     v1::LostHost { host: host.0, evidence }
 }
 
-async fn salvage(call: Call<'_>, request: v1::SalvageRequest) -> Result<v1::SalvageResponse, Failure> {
+async fn salvage(call: CallContext<'_>, request: v1::SalvageRequest) -> Result<v1::SalvageResponse, Failure> {
     let confirm = Some(request.confirm).filter(|confirm| !confirm.is_empty());
     let Some(report) = call.recovery().salvage(ShardId(request.shard), request.id, confirm).await? else {
         return Ok(v1::SalvageResponse { busy: true, ..Default::default() });
@@ -117,7 +119,7 @@ async fn salvage(call: Call<'_>, request: v1::SalvageRequest) -> Result<v1::Salv
 
 /// Answers `BeginBackup`. The server also calls this for its scheduled backups.
 pub async fn begin_backup(
-    call: Call<'_>,
+    call: CallContext<'_>,
     _: v1::BeginBackupRequest,
 ) -> Result<v1::BeginBackupResponse, Failure> {
     let Backup { id, at, registry, shards } = call.recovery().begin_backup().await?;
@@ -143,7 +145,7 @@ pub async fn begin_backup(
 
 /// Answers `ReadBackup`. The server also calls this for its scheduled backups.
 pub async fn read_backup(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ReadBackupRequest,
 ) -> Result<v1::ReadBackupResponse, Failure> {
     let shard = request.shard.unwrap_or_default();
@@ -154,7 +156,10 @@ pub async fn read_backup(
     Ok(v1::ReadBackupResponse { rows, last })
 }
 
-async fn end_backup(call: Call<'_>, request: v1::EndBackupRequest) -> Result<v1::EndBackupResponse, Failure> {
+async fn end_backup(
+    call: CallContext<'_>,
+    request: v1::EndBackupRequest,
+) -> Result<v1::EndBackupResponse, Failure> {
     call.recovery()
         .end_backup(request.backup, Some(Millis(request.saved_at_ms)).filter(|at| at.0 > 0))
         .await?;
@@ -162,7 +167,7 @@ async fn end_backup(call: Call<'_>, request: v1::EndBackupRequest) -> Result<v1:
 }
 
 async fn plan_restore(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::PlanRestoreRequest,
 ) -> Result<v1::PlanRestoreResponse, Failure> {
     let plan = call.recovery().plan_restore(request.find_data).await?;
@@ -174,7 +179,7 @@ async fn plan_restore(
 }
 
 async fn prepare_restore(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::PrepareRestoreRequest,
 ) -> Result<v1::PrepareRestoreResponse, Failure> {
     call.recovery().prepare_restore(request.close, request.carried).await?;
@@ -182,22 +187,22 @@ async fn prepare_restore(
 }
 
 async fn begin_restore(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::BeginRestoreRequest,
 ) -> Result<v1::BeginRestoreResponse, Failure> {
     let buckets = BucketSet::from_bytes(&request.buckets);
     let what = match (&request.registry[..], request.shard.as_str(), &buckets) {
-        ([], KEY_STORE, _) => Refilled::Keys,
-        (registry, "", _) if request.replace => Refilled::ClosedCluster(registry),
-        (registry, "", _) => Refilled::Cluster(registry),
-        (registry, shard, Some(buckets)) => Refilled::Buckets(registry, shard, buckets),
-        (registry, shard, None) => Refilled::Shard(registry, shard),
+        ([], KEY_STORE, _) => RestoreTarget::Keys,
+        (registry, "", _) if request.replace => RestoreTarget::ClosedCluster(registry),
+        (registry, "", _) => RestoreTarget::Cluster(registry),
+        (registry, shard, Some(buckets)) => RestoreTarget::Buckets(registry, shard, buckets),
+        (registry, shard, None) => RestoreTarget::Shard(registry, shard),
     };
     Ok(v1::BeginRestoreResponse { restore: call.recovery().begin_restore(what).await? })
 }
 
 async fn write_restore(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::WriteRestoreRequest,
 ) -> Result<v1::WriteRestoreResponse, Failure> {
     call.recovery()
@@ -212,7 +217,7 @@ async fn write_restore(
 }
 
 async fn finish_restore(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::FinishRestoreRequest,
 ) -> Result<v1::FinishRestoreResponse, Failure> {
     call.recovery().finish_restore(request.restore, &request.shards, request.keep_revisions).await?;
@@ -220,14 +225,14 @@ async fn finish_restore(
 }
 
 async fn release_restore(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ReleaseRestoreRequest,
 ) -> Result<v1::ReleaseRestoreResponse, Failure> {
     Ok(v1::ReleaseRestoreResponse { was_held: call.recovery().release(request.empty).await? })
 }
 
 async fn export_tasks(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ExportTasksRequest,
 ) -> Result<v1::ExportTasksResponse, Failure> {
     let after = (!request.after.is_empty()).then(|| task_id(&request.after, "after")).transpose()?;
@@ -241,7 +246,7 @@ async fn export_tasks(
 }
 
 async fn import_tasks(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ImportTasksRequest,
 ) -> Result<v1::ImportTasksResponse, Failure> {
     let made = call
@@ -258,7 +263,7 @@ async fn import_tasks(
     Ok(v1::ImportTasksResponse { tasks: made.collect() })
 }
 
-fn pb_fate(ShardFate { name, fate, copies, .. }: ShardFate) -> v1::ShardFate {
+fn pb_fate(ShardRescuePlan { name, fate, copies, .. }: ShardRescuePlan) -> v1::ShardFate {
     let (fate, copies) = match fate {
         RescueAction::Intact => ("intact", copies),
         RescueAction::Continues(chosen) => ("continues", chosen),

@@ -2,14 +2,14 @@
 
 use z4_proto::convert::{queue_name, task_id, timestamp};
 use z4_proto::v1;
-use z4_service::{Call, ImportedSetup, Removal};
+use z4_service::{CallContext, ImportedSetup, RemovalRequest};
 use z4_tasks::command::OnDependencyFailure;
 use z4_types::{Failure, TaskId};
 
 use crate::convert::{etag, etag_text, purge_states};
 
 pub(crate) async fn plan_removal(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::PlanRemovalRequest,
 ) -> Result<v1::PlanRemovalResponse, Failure> {
     let removal = removal(&request.queue, &request.states, request.filter)?;
@@ -29,7 +29,7 @@ pub(crate) async fn plan_removal(
 }
 
 pub(crate) async fn list_followers(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListFollowersRequest,
 ) -> Result<v1::ListFollowersResponse, Failure> {
     let (found, next_page_token) = call.tasks().followers(&ids(&request.ids)?, &request.page_token).await?;
@@ -44,14 +44,14 @@ pub(crate) async fn list_followers(
 }
 
 pub(crate) async fn export_tasks_by_id(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ExportTasksByIdRequest,
 ) -> Result<v1::ExportTasksByIdResponse, Failure> {
     Ok(v1::ExportTasksByIdResponse { lines: call.tasks().export_by_id(&ids(&request.ids)?).await? })
 }
 
 pub(crate) async fn remove_tasks(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::RemoveTasksRequest,
 ) -> Result<v1::RemoveTasksResponse, Failure> {
     let removal = removal(&request.queue, &request.states, request.filter)?;
@@ -63,7 +63,7 @@ pub(crate) async fn remove_tasks(
 }
 
 pub(crate) async fn list_pending_tasks(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListPendingTasksRequest,
 ) -> Result<v1::ListPendingTasksResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
@@ -80,7 +80,7 @@ pub(crate) async fn list_pending_tasks(
 }
 
 pub(crate) async fn export_setup(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ExportSetupRequest,
 ) -> Result<v1::ExportSetupResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
@@ -89,7 +89,7 @@ pub(crate) async fn export_setup(
 }
 
 pub(crate) async fn import_setup(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ImportSetupRequest,
 ) -> Result<v1::ImportSetupResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
@@ -98,9 +98,9 @@ pub(crate) async fn import_setup(
     Ok(v1::ImportSetupResponse { what, existed, differs })
 }
 
-fn removal(queue: &str, states: &[i32], filter: String) -> Result<Removal, Failure> {
+fn removal(queue: &str, states: &[i32], filter: String) -> Result<RemovalRequest, Failure> {
     let purged = (!states.is_empty()).then(|| purge_states(states)).transpose()?;
-    Ok(Removal { queue: queue_name(queue, "queue")?, purged, filter })
+    Ok(RemovalRequest { queue: queue_name(queue, "queue")?, purged, filter })
 }
 
 pub(crate) fn ids(texts: &[String]) -> Result<Vec<TaskId>, Failure> {

@@ -1,9 +1,9 @@
 //! The service `z4.v1.Schedules`.
 
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::v1::schedules_server::Schedules;
 use z4_proto::{FieldMask, v1};
-use z4_service::{Call, ScheduleName, bad_token, of_schedule};
+use z4_service::{CallContext, ScheduleName, bad_token, of_schedule};
 use z4_task_shard::{ScheduleChange, SchedulePause, next_slots};
 use z4_tasks::command::SetMode;
 use z4_tasks::outcome::RunScheduleResult;
@@ -22,7 +22,7 @@ const SLOTS_SHOWN: usize = 5;
 /// An answer contains at most this many slots, which are times at which the schedule fires.
 const SLOTS_MAX: usize = 100;
 
-pub(crate) struct SchedulesService(pub(crate) Door);
+pub(crate) struct SchedulesService(pub(crate) ApiContext);
 
 z4_port::methods! {
     impl Schedules for SchedulesService, in v1 {
@@ -41,7 +41,7 @@ z4_port::methods! {
 }
 
 async fn create(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::CreateScheduleRequest,
 ) -> Result<v1::CreateScheduleResponse, Failure> {
     let ((queue, name), patch) = new_schedule(request, None)?;
@@ -53,7 +53,7 @@ async fn create(
 }
 
 async fn update(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::UpdateScheduleRequest,
 ) -> Result<v1::UpdateScheduleResponse, Failure> {
     let (queue, name) = names(&request.queue, request.name)?;
@@ -65,7 +65,7 @@ async fn update(
 }
 
 async fn declare(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::DeclareSchedulesRequest,
 ) -> Result<v1::DeclareSchedulesResponse, Failure> {
     // An option that has left the code goes back to its default.
@@ -101,14 +101,17 @@ fn new_schedule(
     Ok(((queue, name), patch))
 }
 
-async fn get(call: Call<'_>, request: v1::GetScheduleRequest) -> Result<v1::GetScheduleResponse, Failure> {
+async fn get(
+    call: CallContext<'_>,
+    request: v1::GetScheduleRequest,
+) -> Result<v1::GetScheduleResponse, Failure> {
     let (queue, name) = names(&request.queue, request.name)?;
     let (now, info) = call.schedules().get(&queue, &name).await?;
     Ok(v1::GetScheduleResponse { schedule: Some(shown(call, &info, now)), ..Default::default() })
 }
 
 async fn list(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListSchedulesRequest,
 ) -> Result<v1::ListSchedulesResponse, Failure> {
     let after =
@@ -126,7 +129,7 @@ async fn list(
 
 /// Lists the schedules of all queues. A page token has two lines: the queue and the name of the last schedule.
 async fn list_all(
-    call: Call<'_>,
+    call: CallContext<'_>,
     after: Option<String>,
     limit: usize,
 ) -> Result<v1::ListSchedulesResponse, Failure> {
@@ -147,7 +150,7 @@ async fn list_all(
 }
 
 async fn pause(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::PauseScheduleRequest,
 ) -> Result<v1::PauseScheduleResponse, Failure> {
     let ((queue, name), etag) = (names(&request.queue, request.name)?, etag(&request.etag)?);
@@ -159,7 +162,7 @@ async fn pause(
 }
 
 async fn resume(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ResumeScheduleRequest,
 ) -> Result<v1::ResumeScheduleResponse, Failure> {
     let ((queue, name), etag) = (names(&request.queue, request.name)?, etag(&request.etag)?);
@@ -171,7 +174,10 @@ async fn resume(
     })
 }
 
-async fn run(call: Call<'_>, request: v1::RunScheduleRequest) -> Result<v1::RunScheduleResponse, Failure> {
+async fn run(
+    call: CallContext<'_>,
+    request: v1::RunScheduleRequest,
+) -> Result<v1::RunScheduleResponse, Failure> {
     let (queue, name) = names(&request.queue, request.name)?;
     let id = request_id(&request.request_id, &queue, "request_id")?;
     Ok(match call.schedules().run(&queue, name, id).await? {
@@ -185,7 +191,7 @@ async fn run(call: Call<'_>, request: v1::RunScheduleRequest) -> Result<v1::RunS
 }
 
 async fn delete(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::DeleteScheduleRequest,
 ) -> Result<v1::DeleteScheduleResponse, Failure> {
     let (queue, name) = names(&request.queue, request.name)?;
@@ -194,7 +200,10 @@ async fn delete(
 }
 
 /// Lists the next slots of a schedule, or of an expression that somebody wants to try.
-async fn slots(call: Call<'_>, request: v1::ListSlotsRequest) -> Result<v1::ListSlotsResponse, Failure> {
+async fn slots(
+    call: CallContext<'_>,
+    request: v1::ListSlotsRequest,
+) -> Result<v1::ListSlotsResponse, Failure> {
     let count = if request.count == 0 { SLOTS_SHOWN } else { SLOTS_MAX.min(request.count as usize) };
     let slots = if !request.queue.is_empty() {
         let (queue, name) = names(&request.queue, request.name)?;
@@ -211,7 +220,7 @@ async fn slots(call: Call<'_>, request: v1::ListSlotsRequest) -> Result<v1::List
 }
 
 async fn history(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListScheduleHistoryRequest,
 ) -> Result<v1::ListScheduleHistoryResponse, Failure> {
     let (queue, name) = names(&request.queue, request.name)?;
@@ -235,7 +244,7 @@ fn coming(info: &ScheduleInfo, now: Millis, count: usize) -> Result<Vec<Millis>,
 
 /// Converts a schedule to its message in the API. If this version of z4 cannot read the cron expression, the next
 /// times are missing; the schedule is paused when it should run next.
-fn shown(call: Call<'_>, info: &ScheduleInfo, now: Millis) -> v1::ScheduleStatus {
+fn shown(call: CallContext<'_>, info: &ScheduleInfo, now: Millis) -> v1::ScheduleStatus {
     pb_schedule_status(
         info,
         &coming(info, now, SLOTS_SHOWN).unwrap_or_default(),

@@ -1,16 +1,16 @@
 //! The service `z4.v1.Steps`: batches, predecessors and dead letters.
 
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::steps_server::Steps;
 use z4_proto::v1::{self, BatchRequest, ChangeBatchResponse};
-use z4_service::{BatchState, BatchStatus, Call, TaskSummary};
+use z4_service::{BatchState, BatchStatus, CallContext, TaskSummary};
 use z4_tasks::OpenBatch;
 use z4_types::{Failure, Millis, TaskId};
 
 use crate::convert::{follow_up, follow_ups, queue_name, request_id, task_id, timestamp};
 
-pub(crate) struct StepsService(pub(crate) Door);
+pub(crate) struct StepsService(pub(crate) ApiContext);
 
 z4_port::methods! {
     impl Steps for StepsService, in v1 {
@@ -25,7 +25,10 @@ z4_port::methods! {
     }
 }
 
-async fn open(call: Call<'_>, request: v1::OpenBatchRequest) -> Result<v1::OpenBatchResponse, Failure> {
+async fn open(
+    call: CallContext<'_>,
+    request: v1::OpenBatchRequest,
+) -> Result<v1::OpenBatchResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
     let open = OpenBatch {
         request: request_id(&request.request_id, &queue, "request_id")?,
@@ -39,30 +42,33 @@ async fn open(call: Call<'_>, request: v1::OpenBatchRequest) -> Result<v1::OpenB
     Ok(v1::OpenBatchResponse { id: call.batches().open(open).await?.to_string() })
 }
 
-async fn get(call: Call<'_>, request: BatchRequest) -> Result<v1::Batch, Failure> {
+async fn get(call: CallContext<'_>, request: BatchRequest) -> Result<v1::Batch, Failure> {
     call.batches().get(task_id(&request.id, "id")?).await.map(batch)
 }
 
-async fn list(call: Call<'_>, request: v1::ListBatchesRequest) -> Result<v1::ListBatchesResponse, Failure> {
+async fn list(
+    call: CallContext<'_>,
+    request: v1::ListBatchesRequest,
+) -> Result<v1::ListBatchesResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
     let (page, next_page_token) = call.batches().list(&queue, request.finished, &request.page_token).await?;
     Ok(v1::ListBatchesResponse { batches: page.into_iter().map(batch).collect(), next_page_token })
 }
 
-async fn close(call: Call<'_>, request: BatchRequest) -> Result<ChangeBatchResponse, Failure> {
+async fn close(call: CallContext<'_>, request: BatchRequest) -> Result<ChangeBatchResponse, Failure> {
     call.batches().close(task_id(&request.id, "id")?).await.map(|()| ChangeBatchResponse {})
 }
 
-async fn cancel(call: Call<'_>, request: BatchRequest) -> Result<ChangeBatchResponse, Failure> {
+async fn cancel(call: CallContext<'_>, request: BatchRequest) -> Result<ChangeBatchResponse, Failure> {
     call.batches().cancel(task_id(&request.id, "id")?).await.map(|()| ChangeBatchResponse {})
 }
 
-async fn retry(call: Call<'_>, request: BatchRequest) -> Result<ChangeBatchResponse, Failure> {
+async fn retry(call: CallContext<'_>, request: BatchRequest) -> Result<ChangeBatchResponse, Failure> {
     call.batches().retry(task_id(&request.id, "id")?).await.map(|()| ChangeBatchResponse {})
 }
 
 async fn predecessors(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListPredecessorsRequest,
 ) -> Result<v1::ListPredecessorsResponse, Failure> {
     let (page, next_page_token) =
@@ -73,7 +79,7 @@ async fn predecessors(
 }
 
 async fn send_back(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::SendBackTasksRequest,
 ) -> Result<v1::SendBackTasksResponse, Failure> {
     let ids: Vec<_> = request.ids.iter().map(|id| task_id(id, "ids")).collect::<Result<_, _>>()?;

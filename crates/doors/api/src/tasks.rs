@@ -10,11 +10,11 @@ mod push;
 mod work;
 
 use tonic::{Request, Response, Status, Streaming};
-use z4_port::{Door, Link, Messages};
+use z4_port::{ApiContext, ClientConnection, MessageStream};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::tasks_server::Tasks;
-use z4_service::{Call, LEASE_WAIT_MAX, Lease, Staleness, TaskFound, Waited};
+use z4_service::{CallContext, LEASE_WAIT_MAX, LeaseRequest, Staleness, TaskLookup, WaitResult};
 use z4_tasks::command::TaskRef;
 use z4_types::{Failure, ShardId, reason};
 
@@ -22,11 +22,11 @@ use crate::convert::{consumer_name, lease_wish, page_size, queue_name, task_id, 
 use crate::{explain, messages};
 pub(crate) use work::WorkersService;
 
-pub(crate) struct TasksService(Door, crowds::Crowds);
+pub(crate) struct TasksService(ApiContext, crowds::ConsumerCounts);
 
 impl TasksService {
-    pub(crate) fn new(door: Door) -> Self {
-        Self(door, crowds::Crowds::default())
+    pub(crate) fn new(door: ApiContext) -> Self {
+        Self(door, crowds::ConsumerCounts::default())
     }
 }
 
@@ -55,22 +55,25 @@ z4_port::methods! {
     type PullStream = pull::Replies;
 
     async fn push(&self, request: Request<Streaming<v1::PushRequest>>) -> Result<Response<push::Replies>, Status> {
-        let batches = Messages::of(&request).map_err(|failure| failure.to_status())?;
-        Ok(Response::new(push::push(self.0.session(&request), request.extensions().get::<Link>().cloned(), batches)))
+        let batches = MessageStream::of(&request).map_err(|failure| failure.to_status())?;
+        Ok(Response::new(push::push(self.0.session(&request), request.extensions().get::<ClientConnection>().cloned(), batches)))
     }
 
     async fn pull(&self, request: Request<Streaming<v1::PullRequest>>) -> Result<Response<pull::Replies>, Status> {
-        let requests = Messages::of(&request).map_err(|failure| failure.to_status())?;
-        let link = request.extensions().get::<Link>().cloned();
+        let requests = MessageStream::of(&request).map_err(|failure| failure.to_status())?;
+        let link = request.extensions().get::<ClientConnection>().cloned();
         Ok(Response::new(pull::pull(self.0.session(&request), link, self.1.clone(), requests)))
     }
 }
 
-async fn lease(call: Call<'_>, request: v1::LeaseTasksRequest) -> Result<v1::LeaseTasksResponse, Failure> {
+async fn lease(
+    call: CallContext<'_>,
+    request: v1::LeaseTasksRequest,
+) -> Result<v1::LeaseTasksResponse, Failure> {
     let (queue, wait) = (queue_name(&request.queue, "queue")?, wait(request.wait)?);
     consumer_name(&request.consumer, "consumer")?;
     let duration = lease_wish(request.lease_duration, "lease_duration")?;
-    let lease = Lease {
+    let lease = LeaseRequest {
         in_runs: false,
         queue,
         consumer: request.consumer,
@@ -83,8 +86,8 @@ async fn lease(call: Call<'_>, request: v1::LeaseTasksRequest) -> Result<v1::Lea
     Ok(v1::LeaseTasksResponse { tasks, ..Default::default() })
 }
 
-async fn get(call: Call<'_>, request: v1::GetTaskRequest) -> Result<v1::GetTaskResponse, Failure> {
-    let TaskFound { task, result, now, staleness, attempts } =
+async fn get(call: CallContext<'_>, request: v1::GetTaskRequest) -> Result<v1::GetTaskResponse, Failure> {
+    let TaskLookup { task, result, now, staleness, attempts } =
         match names::one(&request.id, &request.queue, &request.key)? {
             which if !request.stale => call.tasks().get(which).await?,
             TaskRef::Id(id) => call.tasks().get_stale(id).await?,
@@ -99,14 +102,17 @@ async fn get(call: Call<'_>, request: v1::GetTaskRequest) -> Result<v1::GetTaskR
     Ok(v1::GetTaskResponse { task, freshness: staleness.map(freshness), ..Default::default() })
 }
 
-async fn wait_for(call: Call<'_>, request: v1::WaitTaskRequest) -> Result<v1::WaitTaskResponse, Failure> {
+async fn wait_for(
+    call: CallContext<'_>,
+    request: v1::WaitTaskRequest,
+) -> Result<v1::WaitTaskResponse, Failure> {
     let (id, wait) = (task_id(&request.id, "id")?, wait(request.wait)?);
     Ok(match call.tasks().wait(id, request.was_open, wait).await? {
-        Waited::Open { state, next_try, now } => v1::WaitTaskResponse {
+        WaitResult::Open { state, next_try, now } => v1::WaitTaskResponse {
             state: v1::TaskState::of(state, next_try, now).into(),
             ..Default::default()
         },
-        Waited::Ended { end, is_hidden } => v1::WaitTaskResponse {
+        WaitResult::Ended { end, is_hidden } => v1::WaitTaskResponse {
             state: v1::TaskState::of(end.state, None, z4_types::Millis(0)).into(),
             result_gone: end.result.is_none(),
             result: end.result.unwrap_or_default(),
@@ -117,13 +123,16 @@ async fn wait_for(call: Call<'_>, request: v1::WaitTaskRequest) -> Result<v1::Wa
     })
 }
 
-async fn free_key(call: Call<'_>, request: v1::FreeKeyRequest) -> Result<v1::FreeKeyResponse, Failure> {
+async fn free_key(
+    call: CallContext<'_>,
+    request: v1::FreeKeyRequest,
+) -> Result<v1::FreeKeyResponse, Failure> {
     call.tasks().free_key(queue_name(&request.queue, "queue")?, request.key).await?;
     Ok(v1::FreeKeyResponse::default())
 }
 
 async fn list_consumers(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListConsumersRequest,
 ) -> Result<v1::ListConsumersResponse, Failure> {
     let queue = (!request.queue.is_empty()).then(|| queue_name(&request.queue, "queue")).transpose()?;
@@ -139,7 +148,7 @@ fn freshness(Staleness { host, applied, time }: Staleness) -> v1::Freshness {
 }
 
 async fn explain(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ExplainTaskRequest,
 ) -> Result<v1::ExplainTaskResponse, Failure> {
     let (now, explained) =
@@ -148,7 +157,7 @@ async fn explain(
 }
 
 async fn list_queues(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListQueuesRequest,
 ) -> Result<v1::ListQueuesResponse, Failure> {
     let shards: Vec<_> = request.shards.into_iter().map(ShardId).collect();
@@ -165,7 +174,10 @@ async fn list_queues(
     })
 }
 
-async fn get_queue(call: Call<'_>, request: v1::GetQueueRequest) -> Result<v1::GetQueueResponse, Failure> {
+async fn get_queue(
+    call: CallContext<'_>,
+    request: v1::GetQueueRequest,
+) -> Result<v1::GetQueueResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
     let counts = call.queues().counts(&queue).await?;
     let shard = call.service().handle().registry().shard_of(&queue);

@@ -1,12 +1,12 @@
 //! The service `z4.v1.Upgrades`.
 
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::v1::upgrades_server::Upgrades;
 use z4_proto::v1::{self, UpgradeRequest, UpgradeState};
-use z4_service::{Call, UpgradeCommand};
+use z4_service::{CallContext, UpgradeCommand};
 use z4_types::{Failure, HostId};
 
-pub(crate) struct UpgradesService(pub(crate) Door);
+pub(crate) struct UpgradesService(pub(crate) ApiContext);
 
 z4_port::methods! {
     impl Upgrades for UpgradesService, in v1 {
@@ -17,7 +17,10 @@ z4_port::methods! {
     }
 }
 
-async fn can_stop(call: Call<'_>, request: v1::CanStopRequest) -> Result<v1::CanStopResponse, Failure> {
+async fn can_stop(
+    call: CallContext<'_>,
+    request: v1::CanStopRequest,
+) -> Result<v1::CanStopResponse, Failure> {
     let host = if request.host.is_empty() {
         call.service().handle().identity().host.clone()
     } else {
@@ -26,19 +29,22 @@ async fn can_stop(call: Call<'_>, request: v1::CanStopRequest) -> Result<v1::Can
     Ok(v1::CanStopResponse { needed_by: call.shards_needing(&host).await?, host: host.0 })
 }
 
-async fn get(call: Call<'_>, _: UpgradeRequest) -> Result<UpgradeState, Failure> {
+async fn get(call: CallContext<'_>, _: UpgradeRequest) -> Result<UpgradeState, Failure> {
     state_after(call, None).await
 }
 
-async fn hold(call: Call<'_>, _: UpgradeRequest) -> Result<UpgradeState, Failure> {
+async fn hold(call: CallContext<'_>, _: UpgradeRequest) -> Result<UpgradeState, Failure> {
     state_after(call, Some(UpgradeCommand::Hold)).await
 }
 
-async fn finish(call: Call<'_>, _: UpgradeRequest) -> Result<UpgradeState, Failure> {
+async fn finish(call: CallContext<'_>, _: UpgradeRequest) -> Result<UpgradeState, Failure> {
     state_after(call, Some(UpgradeCommand::Finish)).await
 }
 
-async fn state_after(call: Call<'_>, command: Option<UpgradeCommand>) -> Result<UpgradeState, Failure> {
+async fn state_after(
+    call: CallContext<'_>,
+    command: Option<UpgradeCommand>,
+) -> Result<UpgradeState, Failure> {
     let registry = call.upgrade(command).await?;
     let hosts = registry.members().map(|host| v1::HostProgram {
         host: host.id.0.clone(),

@@ -15,25 +15,25 @@ mod users;
 
 use z4_types::{ErrorKind, Failure};
 
-use crate::frame::{Answer, Page};
+use crate::frame::{Page, PageResponse};
 use crate::link::Link;
-use crate::parts::{Card, Facts, Field, Form, Html, Line, Span, command, paragraph, stack};
-use crate::visit::Visit;
+use crate::parts::{Card, Field, Form, Html, Line, PropertyList, Span, command, paragraph, stack};
+use crate::visit::PageRequest;
 use crate::words::ShellCommand;
-use bulk::Bulk;
+use bulk::BulkAction;
 use pattern::ByPattern;
 pub(crate) use schedule::next_times;
-use single::Single;
+use single::SingleAction;
 use users::UserChange;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Action {
     /// One call.
-    Single(Single),
+    Single(SingleAction),
     /// Many tasks, with their number before and the progress after.
-    Bulk(Bulk),
+    Bulk(BulkAction),
     /// The tasks that were ticked in a list.
-    Ticked(Bulk),
+    Ticked(BulkAction),
     /// All queues that match a pattern.
     ByPattern(ByPattern),
     User(UserChange),
@@ -48,29 +48,29 @@ pub(crate) enum Action {
 /// Returns the action whose page has this name.
 pub(crate) fn find(page: &str) -> Option<Action> {
     Some(match page {
-        "pause-queue" => Action::Single(Single::PauseQueue),
-        "resume-queue" => Action::Single(Single::ResumeQueue),
-        "run-task" => Action::Single(Single::RunTask),
-        "reschedule-task" => Action::Single(Single::RescheduleTask),
-        "retry-task" => Action::Single(Single::RetryTask),
-        "cancel-task" => Action::Single(Single::CancelTask),
-        "send-back-task" => Action::Single(Single::SendBackTask),
-        "close-batch" => Action::Single(Single::CloseBatch),
-        "retry-batch" => Action::Single(Single::RetryBatch),
-        "cancel-batch" => Action::Single(Single::CancelBatch),
-        "pause-schedule" => Action::Single(Single::PauseSchedule),
-        "resume-schedule" => Action::Single(Single::ResumeSchedule),
-        "run-schedule" => Action::Single(Single::RunSchedule),
-        "delete-schedule" => Action::Single(Single::DeleteSchedule),
-        "drain-host" => Action::Single(Single::DrainHost),
-        "undrain-host" => Action::Single(Single::UndrainHost),
-        "retry-tasks" => Action::Bulk(Bulk::Retry),
-        "run-tasks" => Action::Bulk(Bulk::Run),
-        "cancel-tasks" => Action::Bulk(Bulk::Cancel),
-        "purge-queue" => Action::Bulk(Bulk::Purge),
-        "retry-ticked" => Action::Ticked(Bulk::Retry),
-        "run-ticked" => Action::Ticked(Bulk::Run),
-        "cancel-ticked" => Action::Ticked(Bulk::Cancel),
+        "pause-queue" => Action::Single(SingleAction::PauseQueue),
+        "resume-queue" => Action::Single(SingleAction::ResumeQueue),
+        "run-task" => Action::Single(SingleAction::RunTask),
+        "reschedule-task" => Action::Single(SingleAction::RescheduleTask),
+        "retry-task" => Action::Single(SingleAction::RetryTask),
+        "cancel-task" => Action::Single(SingleAction::CancelTask),
+        "send-back-task" => Action::Single(SingleAction::SendBackTask),
+        "close-batch" => Action::Single(SingleAction::CloseBatch),
+        "retry-batch" => Action::Single(SingleAction::RetryBatch),
+        "cancel-batch" => Action::Single(SingleAction::CancelBatch),
+        "pause-schedule" => Action::Single(SingleAction::PauseSchedule),
+        "resume-schedule" => Action::Single(SingleAction::ResumeSchedule),
+        "run-schedule" => Action::Single(SingleAction::RunSchedule),
+        "delete-schedule" => Action::Single(SingleAction::DeleteSchedule),
+        "drain-host" => Action::Single(SingleAction::DrainHost),
+        "undrain-host" => Action::Single(SingleAction::UndrainHost),
+        "retry-tasks" => Action::Bulk(BulkAction::Retry),
+        "run-tasks" => Action::Bulk(BulkAction::Run),
+        "cancel-tasks" => Action::Bulk(BulkAction::Cancel),
+        "purge-queue" => Action::Bulk(BulkAction::Purge),
+        "retry-ticked" => Action::Ticked(BulkAction::Retry),
+        "run-ticked" => Action::Ticked(BulkAction::Run),
+        "cancel-ticked" => Action::Ticked(BulkAction::Cancel),
         "pause-queues" => Action::ByPattern(ByPattern::Pause),
         "resume-queues" => Action::ByPattern(ByPattern::Resume),
         "new-user" => Action::User(UserChange::Create),
@@ -90,7 +90,7 @@ pub(crate) fn find(page: &str) -> Option<Action> {
 }
 
 impl Action {
-    pub(crate) async fn answer(self, visit: &Visit, is_post: bool) -> Result<Answer, Failure> {
+    pub(crate) async fn answer(self, visit: &PageRequest, is_post: bool) -> Result<PageResponse, Failure> {
         visit.refuse_if_remote()?;
         if let Self::Bulk(action) = self
             && action.removes()
@@ -110,7 +110,7 @@ impl Action {
     }
 
     /// Returns whether the form is about other things than those that its button has counted.
-    fn must_ask_again(self, visit: &Visit) -> bool {
+    fn must_ask_again(self, visit: &PageRequest) -> bool {
         match self {
             Self::Bulk(action) => action.must_ask_again(visit),
             Self::ByPattern(_) => visit.link.changed("shown", visit.get("pattern")).is_some(),
@@ -118,7 +118,7 @@ impl Action {
         }
     }
 
-    async fn question(self, visit: &Visit, has_failed: bool) -> Result<Question, Failure> {
+    async fn question(self, visit: &PageRequest, has_failed: bool) -> Result<Question, Failure> {
         match self {
             Self::Single(action) => action.question(visit).await,
             Self::Bulk(action) => action.question(visit, has_failed).await,
@@ -133,7 +133,7 @@ impl Action {
         }
     }
 
-    async fn run(self, visit: &Visit) -> Result<Answer, Failure> {
+    async fn run(self, visit: &PageRequest) -> Result<PageResponse, Failure> {
         Ok(match self {
             Self::Single(action) => action.run(visit).await.map(|()| see(visit, action.subject(visit)))?,
             Self::Bulk(action) => action.run(visit).await?.into(),
@@ -150,8 +150,8 @@ impl Action {
 }
 
 /// Sends the visitor to a page, which says that the action is done.
-fn see(visit: &Visit, link: Link) -> Answer {
-    Answer::See(link.with("done", &visit.link.page))
+fn see(visit: &PageRequest, link: Link) -> PageResponse {
+    PageResponse::See(link.with("done", &visit.link.page))
 }
 
 /// Returns `value`, or the word that stands for it in a command while nothing is typed.
@@ -180,12 +180,12 @@ impl Question {
 }
 
 /// Names the cluster that a dangerous action would change, as the previews of `z4t` do.
-fn cluster(visit: &Visit) -> Facts {
+fn cluster(visit: &PageRequest) -> PropertyList {
     let handle = visit.session.service().handle();
     let name = |life| {
         format!("{}, life {life}, through host {}", handle.identity().cluster_name, handle.identity().host)
     };
-    Facts::default().maybe("Cluster", handle.registry().life().map(name))
+    PropertyList::default().maybe("Cluster", handle.registry().life().map(name))
 }
 
 /// Returns the form of an action. `about` is shown below its fields, and then the command.

@@ -12,15 +12,15 @@ use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 use z4_cron::Zone;
 use z4_net::RemotePeer;
-use z4_port::Local;
+use z4_port::LocalServices;
 use z4_service::{PoolKind, Service, Session};
 use z4_types::{ErrorKind, Failure, reason};
 
 use crate::clock::Clock;
-use crate::frame::{Answer, Page};
+use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::login::{Login, cookie};
-use crate::visit::Visit;
+use crate::visit::PageRequest;
 use crate::{actions, pages};
 
 /// How long a request may take to arrive, and how long it waits for its turn.
@@ -58,13 +58,13 @@ static ASSETS_VERSION: LazyLock<u64> = LazyLock::new(|| {
 #[derive(Clone)]
 pub struct Dashboard {
     service: Service,
-    api: Local,
+    api: LocalServices,
 }
 
 impl Dashboard {
     /// Returns the dashboard. `api` must have the services of `z4.v1`, including `Sql`.
     #[must_use]
-    pub fn new(service: Service, api: Local) -> Self {
+    pub fn new(service: Service, api: LocalServices) -> Self {
         Self { service, api }
     }
 
@@ -128,7 +128,7 @@ impl Dashboard {
         logged_in(&session);
         let zone = cookie(head, "z4_zone").and_then(|name| Zone::named(&name).ok()).unwrap_or_else(Zone::utc);
         let clock = Clock { now: self.service.handle().wall(), zone };
-        let visit = Visit { session, link, clock, from: remote.address.ip(), api: self.api.clone() };
+        let visit = PageRequest { session, link, clock, from: remote.address.ip(), api: self.api.clone() };
         let answer = async {
             let _call = visit.session.take(PoolKind::Calls, 1)?;
             let turn = self.service.pool(PoolKind::Pages).turn(visit.session.claim());
@@ -146,19 +146,19 @@ impl Dashboard {
     }
 }
 
-fn respond(answer: Result<Answer, Failure>, visit: Option<&Visit>) -> Response {
+fn respond(answer: Result<PageResponse, Failure>, visit: Option<&PageRequest>) -> Response {
     let see = |link: Link| (StatusCode::SEE_OTHER, [(header::LOCATION, link.to_string())]);
     match answer.unwrap_or_else(|failure| Page::of_failure(&failure).into()) {
-        Answer::Page(page) => {
+        PageResponse::Page(page) => {
             let kind = [(header::CONTENT_TYPE, "text/html; charset=utf-8")];
             (page.status, kind, page.framed(visit, *ASSETS_VERSION)).into_response()
         }
-        Answer::File { name, lines } => {
+        PageResponse::File { name, lines } => {
             let saved_as = [(header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\""))];
             ([(header::CONTENT_TYPE, "application/jsonl")], saved_as, lines).into_response()
         }
-        Answer::See(link) => see(link).into_response(),
-        Answer::WithHeader(answer, name, value) => {
+        PageResponse::See(link) => see(link).into_response(),
+        PageResponse::WithHeader(answer, name, value) => {
             (AppendHeaders([(name, value)]), respond(Ok(*answer), visit)).into_response()
         }
     }

@@ -7,7 +7,7 @@ use z4_types::{ErrorKind, Failure};
 
 use crate::link::Link;
 use crate::parts::{Html, Line, Notice, Span, html};
-use crate::visit::Visit;
+use crate::visit::PageRequest;
 
 /// An entry of the navigation.
 struct Section {
@@ -40,12 +40,12 @@ const SECTIONS: [Section; 11] = [
 ];
 
 /// What a request is answered with.
-pub(crate) enum Answer {
+pub(crate) enum PageResponse {
     Page(Box<Page>),
     /// The browser should go to another page.
     See(Link),
     /// Another answer, with one more header.
-    WithHeader(Box<Answer>, HeaderName, String),
+    WithHeader(Box<PageResponse>, HeaderName, String),
     /// Lines of JSON, which the browser should save.
     File {
         name: String,
@@ -183,7 +183,7 @@ impl Page {
     }
 
     /// Returns the whole document. `assets` is the version of the style sheet and the script.
-    pub(crate) fn framed(&self, visit: Option<&Visit>, assets: u64) -> String {
+    pub(crate) fn framed(&self, visit: Option<&PageRequest>, assets: u64) -> String {
         let visitor = visit.map(|visit| {
             let (session, current) = (&visit.session, self.section.unwrap_or(&visit.link.page));
             let identity = session.service().handle().identity();
@@ -205,13 +205,13 @@ impl Page {
     }
 }
 
-impl Answer {
+impl PageResponse {
     pub(crate) fn with_header(self, name: HeaderName, value: String) -> Self {
         Self::WithHeader(Box::new(self), name, value)
     }
 }
 
-impl From<Page> for Answer {
+impl From<Page> for PageResponse {
     fn from(page: Page) -> Self {
         Self::Page(Box::new(page))
     }

@@ -14,7 +14,7 @@
 //! copies the differences, and it sends the forms that continue a long search or change.
 //!
 //! # How to add a page
-//! Write a function from a `Visit` to a `Page` in `pages`, and name it in `pages.rs`.
+//! Write a function from a `PageRequest` to a `Page` in `pages`, and name it in `pages.rs`.
 //! Add it to `PAGES` in `tests/browser/test_pages.py`, which checks it for accessibility and takes its screenshots, and
 //! to `PAGES` in `bin/z4/tests/z4/dashboard.rs`, which renders it without a browser.
 //!

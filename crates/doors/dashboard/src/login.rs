@@ -11,7 +11,7 @@ use z4_net::{RemotePeer, TlsIdentity};
 use z4_service::{Service, Session, SingleSignOn};
 use z4_types::{ErrorKind, Failure, reason};
 
-use crate::frame::{Answer, Page};
+use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Notice, Span, Tone, command, paragraph};
 use crate::words::{ShellCommand, sentence};
@@ -37,7 +37,7 @@ pub(crate) struct Login<'a> {
 
 impl Login<'_> {
     /// Returns the visitor's session, or else the answer to a request that has none or is a step of a login.
-    pub(crate) async fn session(&self) -> Result<Session, Answer> {
+    pub(crate) async fn session(&self) -> Result<Session, PageResponse> {
         let is_post = self.head.method == Method::POST;
         match (self.link.page.as_str(), self.service.single_sign_on()) {
             ("login", _) if is_post => return Err(self.with_token().await),
@@ -57,13 +57,13 @@ impl Login<'_> {
         session.map_err(|failure| self.refused(&failure, next))
     }
 
-    async fn with_token(&self) -> Answer {
+    async fn with_token(&self) -> PageResponse {
         let token = self.link.get("token").trim();
         let session = self.service.login(self.remote, Some(token.as_bytes())).await;
         self.enter(session, Link::parse(self.link.get("next")))
     }
 
-    fn send_to(&self, issuer: &dyn SingleSignOn) -> Answer {
+    fn send_to(&self, issuer: &dyn SingleSignOn) -> PageResponse {
         let next = self.link.get("next");
         let sign_in = match issuer.begin(&self.callback_url()) {
             Ok(sign_in) => sign_in,
@@ -73,7 +73,7 @@ impl Login<'_> {
         // Browsers would not follow a redirect, because our forms may lead only to our own site.
         let site = issuer.site().unwrap_or_default();
         let page = Page::new("Log in").narrow().add(Notice::new(Tone::Info, format!("Taking you to {site}")));
-        Answer::from(page)
+        PageResponse::from(page)
             .with_header(header::REFRESH, format!("0; url={}", sign_in.url))
             .with_header(SET_COOKIE, expiring_cookie(SIGN_IN, &sign_in.secret, SIGN_IN_SECONDS))
             .with_header(SET_COOKIE, expiring_cookie(NEXT, next, SIGN_IN_SECONDS))
@@ -90,7 +90,7 @@ impl Login<'_> {
         format!("{folder}/{CALLBACK}")
     }
 
-    async fn with_code(&self) -> Answer {
+    async fn with_code(&self) -> PageResponse {
         let secret = cookie(self.head, SIGN_IN).unwrap_or_default();
         let next = Link::parse(&cookie(self.head, NEXT).unwrap_or_default());
         let session = match self.link.get("code") {
@@ -104,16 +104,16 @@ impl Login<'_> {
         without_cookies(self.enter(session, next), [SIGN_IN, NEXT])
     }
 
-    fn enter(&self, session: Result<Session, Failure>, next: Link) -> Answer {
+    fn enter(&self, session: Result<Session, Failure>, next: Link) -> PageResponse {
         match session.and_then(|session| session.begin_in_browser()) {
-            Ok(cookie) => Answer::See(next).with_header(SET_COOKIE, new_cookie(SESSION, &cookie)),
+            Ok(cookie) => PageResponse::See(next).with_header(SET_COOKIE, new_cookie(SESSION, &cookie)),
             Err(failure) => self.refused(&failure, &next),
         }
     }
 
-    async fn log_out(&self) -> Answer {
+    async fn log_out(&self) -> PageResponse {
         let answer = match self.service.log_out(&cookie(self.head, SESSION).unwrap_or_default()).await {
-            Ok(()) => Answer::See(Link::to("")),
+            Ok(()) => PageResponse::See(Link::to("")),
             Err(_) => {
                 let notice = Notice::new(Tone::Info, "This browser has forgotten your session").line(
                     "The host that has the session does not answer. Unless it restarts, a copy of your cookie \
@@ -126,7 +126,7 @@ impl Login<'_> {
     }
 
     /// Returns the page for a visitor whose login has failed. After a login it leads to `next`.
-    fn refused(&self, failure: &Failure, next: &Link) -> Answer {
+    fn refused(&self, failure: &Failure, next: &Link) -> PageResponse {
         // While the issuer is down, a token still works.
         if failure.kind != ErrorKind::Unauthenticated && failure.reason != reason::ISSUER_UNAVAILABLE {
             return Page::of_failure(failure).into();
@@ -177,7 +177,7 @@ fn expiring_cookie(name: &str, value: &str, seconds: u32) -> String {
     format!("{}; Max-Age={seconds}", new_cookie(name, value))
 }
 
-fn without_cookies(answer: Answer, names: [&str; 2]) -> Answer {
+fn without_cookies(answer: PageResponse, names: [&str; 2]) -> PageResponse {
     names
         .into_iter()
         .fold(answer, |answer, name| answer.with_header(SET_COOKIE, expiring_cookie(name, "", 0)))

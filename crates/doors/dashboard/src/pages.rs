@@ -27,12 +27,12 @@ mod users;
 
 use z4_types::{ErrorKind, Failure, reason};
 
-use crate::frame::Answer;
-use crate::visit::Visit;
+use crate::frame::PageResponse;
+use crate::visit::PageRequest;
 pub(crate) use tasks::badge as state_badge;
 
 /// Returns the page that `visit` asks for.
-pub(crate) async fn show(visit: &Visit) -> Result<Answer, Failure> {
+pub(crate) async fn show(visit: &PageRequest) -> Result<PageResponse, Failure> {
     // Without the boxes, each request would have room for the largest of these futures on its stack.
     let page = match visit.link.page.as_str() {
         "" | "login" | "logout" => Box::pin(overview::page(visit)).await,
@@ -65,5 +65,5 @@ pub(crate) async fn show(visit: &Visit) -> Result<Answer, Failure> {
             Err(Failure::new(ErrorKind::NotFound, reason::UNSUPPORTED, what))
         }
     };
-    page.map(Answer::from)
+    page.map(PageResponse::from)
 }

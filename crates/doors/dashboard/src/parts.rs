@@ -17,7 +17,7 @@ use crate::link::Link;
 use crate::words::{ShellCommand, sentence};
 pub(crate) use chart::{Chart, Colour, Column, Scale};
 pub(crate) use form::{Field, Form};
-pub(crate) use table::{Direction, Table, Ticks, more, row};
+pub(crate) use table::{Direction, RowSelection, Table, more, row};
 pub(crate) use text::{Line, Span, Tone};
 
 /// A finished piece of a page.
@@ -46,7 +46,7 @@ macro_rules! parts {
         }
     )*};
 }
-parts!(Card, Chart, Empty, Facts, Form, Notice, Table, Tabs, Tiles, Timeline);
+parts!(Card, Chart, EmptyState, PropertyList, Form, Notice, Table, Tabs, Tiles, Timeline);
 
 impl<T: Into<Self>> From<Option<T>> for Html {
     fn from(part: Option<T>) -> Self {
@@ -220,13 +220,13 @@ pub(crate) fn without_field(failure: &Failure) -> &str {
 /// What is shown in place of an empty list: why it is empty, and how to fill it.
 #[derive(Template)]
 #[template(path = "empty.html")]
-pub(crate) struct Empty {
+pub(crate) struct EmptyState {
     title: &'static str,
     text: &'static str,
     command: Html,
 }
 
-impl Empty {
+impl EmptyState {
     pub(crate) fn new(title: &'static str, text: &'static str) -> Self {
         Self { title, text, command: Html::default() }
     }
@@ -239,9 +239,9 @@ impl Empty {
 /// Names with their values.
 #[derive(Template, Default)]
 #[template(path = "facts.html")]
-pub(crate) struct Facts(Vec<(String, Line)>);
+pub(crate) struct PropertyList(Vec<(String, Line)>);
 
-impl Facts {
+impl PropertyList {
     pub(crate) fn add(mut self, name: &str, value: impl Into<Line>) -> Self {
         self.0.push((name.to_owned(), value.into()));
         self
@@ -310,9 +310,9 @@ impl Tabs {
 /// What has happened and what will, in order. All steps take the same room, however long the waits between them are.
 #[derive(Template)]
 #[template(path = "timeline.html")]
-pub(crate) struct Timeline(pub(crate) Vec<Moment>);
+pub(crate) struct Timeline(pub(crate) Vec<TimelineEntry>);
 
-pub(crate) struct Moment {
+pub(crate) struct TimelineEntry {
     pub(crate) what: String,
     pub(crate) detail: String,
     pub(crate) when: Line,

@@ -5,7 +5,7 @@
 use std::fmt::Write as _;
 
 use crate::parts::{Card, Span, Tabs, code, paragraph};
-use crate::visit::Visit;
+use crate::visit::PageRequest;
 use crate::words::{self, shortened};
 
 /// How many bytes are shown.
@@ -14,7 +14,7 @@ const SHOWN_MAX: usize = 32 << 10;
 const GLIMPSE_MAX: usize = 120;
 
 /// Returns a card with `bytes`. `choice` names the value of the URL that says in which form.
-pub(crate) fn card(visit: &Visit, title: &'static str, choice: &'static str, bytes: &[u8]) -> Card {
+pub(crate) fn card(visit: &PageRequest, title: &'static str, choice: &'static str, bytes: &[u8]) -> Card {
     if bytes.is_empty() {
         return Card::new(title).add(paragraph(Span::from("Empty").faint()));
     }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use tonic::{Response, Status};
-use z4_port::{Local, LocalChannel};
+use z4_port::{LocalChannel, LocalServices};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::access_client::AccessClient;
@@ -31,13 +31,13 @@ pub(crate) const CALL_MS: u16 = 4_000;
 const STATEMENT_MS: u16 = 30_000;
 
 /// A request of somebody who is logged in, or needs no login.
-pub(crate) struct Visit {
+pub(crate) struct PageRequest {
     pub(crate) session: Session,
     /// The page, with the values of its query and of its form.
     pub(crate) link: Link,
     pub(crate) clock: Clock,
     pub(crate) from: IpAddr,
-    pub(crate) api: Local,
+    pub(crate) api: LocalServices,
 }
 
 macro_rules! clients {
@@ -49,7 +49,7 @@ macro_rules! clients {
     )*};
 }
 
-impl Visit {
+impl PageRequest {
     clients! {
         access: AccessClient, CALL_MS;
         admin: AdminClient, CALL_MS;
@@ -138,12 +138,12 @@ pub(crate) fn queue_or_any(queue: &str) -> Resource<'_> {
 }
 
 /// The result of a call of the API.
-pub(crate) trait Called<T> {
+pub(crate) trait ApiResult<T> {
     /// Returns the message of the answer, or the failure.
     fn answer(self) -> Result<T, Failure>;
 }
 
-impl<T> Called<T> for Result<Response<T>, Status> {
+impl<T> ApiResult<T> for Result<Response<T>, Status> {
     fn answer(self) -> Result<T, Failure> {
         self.map(Response::into_inner).map_err(|status| Failure::from_status(&status))
     }

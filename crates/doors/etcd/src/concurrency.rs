@@ -26,7 +26,7 @@ use z4_kv::{
 };
 use z4_types::Failure;
 
-use crate::hub::{Hub, Subscription};
+use crate::hub::{Subscription, WatchHub};
 use crate::store::{Store, unexpected};
 
 /// The duration of the lease that we create for a client that does not bring one, in seconds. Nobody renews it.
@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The place of a client in the line for a lock or an election.
 #[derive(Debug, Clone)]
-pub(crate) struct Ticket {
+pub(crate) struct WaitPosition {
     pub(crate) key: Bytes,
     /// The revision in which the client's key in the line was created.
     pub(crate) created: Revision,
@@ -67,11 +67,11 @@ pub(crate) fn first(name: &[u8]) -> ReadRequest {
 /// `expired` if the lease ends before that.
 pub(crate) async fn wait_in_line(
     store: &Store,
-    hub: &Arc<Hub>,
+    hub: &Arc<WatchHub>,
     (name, lease): (&[u8], i64),
     value: Bytes,
     expired: fn() -> Failure,
-) -> Result<(Ticket, Revision), Failure> {
+) -> Result<(WaitPosition, Revision), Failure> {
     // Before the client enters the line, because it cannot wait there without seeing the others.
     store.may_read(&line(name))?;
     let lease = if lease == 0 { grant(store).await? } else { lease };
@@ -89,7 +89,7 @@ pub(crate) async fn wait_in_line(
         ResponseBody::Txn { answers, .. } => {
             let pair = answers.into_iter().next().map(only_pair).transpose()?.flatten();
             let pair = pair.ok_or_else(expired)?;
-            let place = Ticket { key: key.clone(), created: pair.created, lease };
+            let place = WaitPosition { key: key.clone(), created: pair.created, lease };
             if pair.value != value {
                 replace(store, &place, value).await?.ok_or_else(expired)?;
             }
@@ -97,7 +97,7 @@ pub(crate) async fn wait_in_line(
         }
         body => return Err(unexpected(&body)),
     };
-    let place = Ticket { key, created: entered, lease };
+    let place = WaitPosition { key, created: entered, lease };
     let mut leaving = Leaving { store, runtime: Handle::current(), place: Some(place.clone()) };
     wait_for_those_before(store, hub, name, &place).await.inspect_err(|_| {
         if store.service().is_stopping() {
@@ -122,9 +122,9 @@ async fn grant(store: &Store) -> Result<i64, Failure> {
 /// Waits until the client at `place` has its turn: until all older keys in the line are deleted.
 async fn wait_for_those_before(
     store: &Store,
-    hub: &Arc<Hub>,
+    hub: &Arc<WatchHub>,
     name: &[u8],
-    place: &Ticket,
+    place: &WaitPosition,
 ) -> Result<(), Failure> {
     let before = ReadRequest::Range(RangeQuery {
         range: line(name),
@@ -147,7 +147,7 @@ async fn wait_for_those_before(
 /// Sets the value of a client's key in the line. Returns the new revision, or `None` if the client has lost its place.
 pub(crate) async fn replace(
     store: &Store,
-    place: &Ticket,
+    place: &WaitPosition,
     value: Bytes,
 ) -> Result<Option<Revision>, Failure> {
     let put = Put { key: place.key.clone(), value, lease: place.lease, ..Put::default() };
@@ -155,13 +155,17 @@ pub(crate) async fn replace(
 }
 
 /// Gives up a place in the line for a lock or an election, unless it was lost before. Returns the current revision.
-pub(crate) async fn leave(store: &Store, place: &Ticket) -> Result<Revision, Failure> {
+pub(crate) async fn leave(store: &Store, place: &WaitPosition) -> Result<Revision, Failure> {
     let delete = Delete { range: KeyRange::key(place.key.clone()), previous: false };
     change(store, place, TxnOperation::Delete(delete)).await.map(|(_, at)| at)
 }
 
 /// Runs `operation` only if the client still has this place in the line. Returns whether it has.
-async fn change(store: &Store, place: &Ticket, operation: TxnOperation) -> Result<(bool, Revision), Failure> {
+async fn change(
+    store: &Store,
+    place: &WaitPosition,
+    operation: TxnOperation,
+) -> Result<(bool, Revision), Failure> {
     let compares = vec![created(&place.key, place.created)];
     let txn = Txn { compares, then: vec![operation], otherwise: Vec::new() };
     let answer = store.run(&Command::Txn(txn)).await?;
@@ -190,7 +194,7 @@ struct Leaving<'a> {
     store: &'a Store,
     runtime: Handle,
     /// The place to give up. `None`: there is nothing to do.
-    place: Option<Ticket>,
+    place: Option<WaitPosition>,
 }
 
 impl Drop for Leaving<'_> {
@@ -214,7 +218,7 @@ pub(crate) struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    pub(crate) fn new(store: &'a Store, hub: &Arc<Hub>) -> Self {
+    pub(crate) fn new(store: &'a Store, hub: &Arc<WatchHub>) -> Self {
         Self { store, subscription: hub.subscribe(), range: None }
     }
 

@@ -10,8 +10,8 @@ use tonic::{Request, Response, Status, async_trait};
 use z4_kv::Revision;
 use z4_types::Failure;
 
-use crate::concurrency::{Changes, Ticket, first, leave, line, only_pair, replace, wait_in_line};
-use crate::hub::Hub;
+use crate::concurrency::{Changes, WaitPosition, first, leave, line, only_pair, replace, wait_in_line};
+use crate::hub::WatchHub;
 use crate::proto::v3electionpb::election_server::Election;
 use crate::proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
@@ -22,7 +22,7 @@ use crate::{answers, failures};
 
 pub(crate) struct ElectionService {
     pub(crate) store: Store,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) hub: Arc<WatchHub>,
 }
 
 type Observed = ReceiverStream<Result<LeaderResponse, Status>>;
@@ -65,19 +65,19 @@ fn not_leader() -> Failure {
 }
 
 /// Converts the leader key that a client got when it was elected into its place in the line.
-fn ticket_of(leader: Option<LeaderKey>) -> Result<Ticket, Failure> {
+fn ticket_of(leader: Option<LeaderKey>) -> Result<WaitPosition, Failure> {
     let LeaderKey { key, rev, lease, .. } =
         leader.ok_or_else(|| failures::unknown("\"leader\" field must be provided"))?;
-    Ok(Ticket { key, created: Revision(rev.cast_unsigned()), lease })
+    Ok(WaitPosition { key, created: Revision(rev.cast_unsigned()), lease })
 }
 
 async fn campaign(
     store: Store,
-    hub: &Arc<Hub>,
+    hub: &Arc<WatchHub>,
     request: CampaignRequest,
 ) -> Result<CampaignResponse, Failure> {
     let CampaignRequest { name, lease, value } = request;
-    let (Ticket { key, created, lease }, revision) =
+    let (WaitPosition { key, created, lease }, revision) =
         wait_in_line(&store, hub, (&name, lease), value, not_leader).await?;
     let leader = LeaderKey { name, key, rev: created.0.cast_signed(), lease };
     Ok(CampaignResponse { header: store.headers().at(revision), leader: Some(leader) })
@@ -103,7 +103,7 @@ async fn resign(store: Store, request: ResignRequest) -> Result<ResignResponse, 
 
 /// Sends the current leader of an election to the client, and again whenever there is another leader or it has
 /// proclaimed another value. A client that reads slowly gets the newest value, and may miss some in between.
-pub(crate) fn observe(store: Store, hub: &Arc<Hub>, request: LeaderRequest) -> Observed {
+pub(crate) fn observe(store: Store, hub: &Arc<WatchHub>, request: LeaderRequest) -> Observed {
     let (responses, stream) = mpsc::channel(1);
     let hub = Arc::clone(hub);
     tokio::spawn(async move {
@@ -122,7 +122,7 @@ pub(crate) fn observe(store: Store, hub: &Arc<Hub>, request: LeaderRequest) -> O
 /// Sends the leader of an election whenever it changes. Returns when the client has disconnected.
 async fn send_leaders(
     store: &Store,
-    hub: &Arc<Hub>,
+    hub: &Arc<WatchHub>,
     name: &[u8],
     responses: &mpsc::Sender<Result<LeaderResponse, Status>>,
 ) -> Result<(), Failure> {

@@ -14,7 +14,7 @@ use axum::routing::get;
 use serde_json::json;
 use z4_host::{HostImpairment, HostStatus};
 use z4_kv::ReadRequest;
-use z4_port::{Needs, Port};
+use z4_port::{PathRequirement, PortBuilder};
 
 use crate::VERSION;
 use crate::json::{not_allowed, text};
@@ -29,20 +29,20 @@ const PROBES: [(&str, &[&str]); 2] = [
 ];
 
 /// Adds the checks to `port`.
-pub(crate) fn open(port: &mut Port, store: &Store) {
+pub(crate) fn open(port: &mut PortBuilder, store: &Store) {
     // Clients parse both as numbers.
     let version = json!({"etcdserver": VERSION, "etcdcluster": "3.5.0"}).to_string();
     let alive = store.clone();
     let mut router = Router::new()
         .route("/version", get(async move || text(version)).fallback(not_allowed))
         .route("/health", get(async move |uri: Uri| health(&alive, &uri)).fallback(not_allowed));
-    port.exempt(Needs::Nothing, ["/version", "/health"]);
+    port.exempt(PathRequirement::Nothing, ["/version", "/health"]);
     for (path, checks) in PROBES {
         let single = checks.chunks(1).map(|check| (format!("{path}/{}", check[0]), check));
         for (path, checks) in single.chain([(path.to_owned(), checks)]) {
             let store = store.clone();
             router = router.route(&path, get(move |uri| probe(store, checks, uri)).fallback(not_allowed));
-            port.exempt(Needs::Nothing, [path]);
+            port.exempt(PathRequirement::Nothing, [path]);
         }
     }
     port.add_routes(router);

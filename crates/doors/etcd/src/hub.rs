@@ -12,7 +12,7 @@
 //! it.
 //!
 //! # Invariants
-//! - A stream gets all events that it wants up to the revision that [`Hub::take`] returns, or learns that some are
+//! - A stream gets all events that it wants up to the revision that [`WatchHub::take`] returns, or learns that some are
 //!   missing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use z4_kv::{KeyRange, Revision, RevisionEvents};
 
-use crate::interest::{Interest, StreamId};
+use crate::interest::{StreamId, WatchIndex};
 
 /// How many revisions can wait in the inbox of a watch stream.
 const INBOX_MAX: usize = 256;
@@ -31,12 +31,12 @@ const INBOX_BYTES_MAX: usize = 128 << 10;
 
 /// Distributes the events of the key-value store to the watch streams of this host.
 #[derive(Debug, Default)]
-pub(crate) struct Hub {
+pub(crate) struct WatchHub {
     state: Mutex<State>,
     /// The same revision as in `state`, for callers that wait until it is new enough. It is updated after the
     /// events were put into the inboxes.
     reached: watch::Sender<Revision>,
-    /// The line of streams that have events to send. See [`Hub::turn`].
+    /// The line of streams that have events to send. See [`WatchHub::turn`].
     line: tokio::sync::Mutex<()>,
     /// Notified for each new stream.
     subscribed: Notify,
@@ -48,7 +48,7 @@ struct State {
     revision: Revision,
     next: StreamId,
     inboxes: BTreeMap<StreamId, Inbox>,
-    interest: Interest,
+    interest: WatchIndex,
 }
 
 #[derive(Debug, Default)]
@@ -63,7 +63,7 @@ struct Inbox {
 
 /// What a watch stream takes out of its inbox.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Taken {
+pub(crate) struct InboxBatch {
     /// The events of the next revisions that change a watched key.
     pub(crate) events: Vec<Arc<RevisionEvents>>,
     /// Whether the stream has missed events, up to `revision` at the latest.
@@ -75,14 +75,14 @@ pub(crate) struct Taken {
 /// Connects a watch stream to the hub. When this is dropped, the stream gets no more events.
 #[derive(Debug)]
 pub(crate) struct Subscription {
-    hub: Arc<Hub>,
+    hub: Arc<WatchHub>,
     stream: StreamId,
     /// The ranges that the stream watches. A range is in the list once for each watcher that has it.
     ranges: Vec<KeyRange>,
     filled: Arc<Notify>,
 }
 
-impl Hub {
+impl WatchHub {
     /// Puts the events of a revision into the inboxes of all streams that watch one of its keys.
     pub(crate) fn distribute(&self, events: RevisionEvents) {
         let (revision, mut state) = (events.revision, self.state.lock());
@@ -191,11 +191,11 @@ impl State {
         }
     }
 
-    fn take(&mut self, stream: StreamId) -> Taken {
+    fn take(&mut self, stream: StreamId) -> InboxBatch {
         let inbox = self.inboxes.get_mut(&stream).expect("a stream has an inbox until it is dropped");
         inbox.bytes = 0;
         let (events, missed) = (std::mem::take(&mut inbox.events), std::mem::take(&mut inbox.missed));
-        Taken { events, missed, revision: self.revision }
+        InboxBatch { events, missed, revision: self.revision }
     }
 }
 
@@ -222,13 +222,13 @@ impl Inbox {
 
 impl Subscription {
     /// Returns the events that have arrived since the last call, and empties the inbox.
-    pub(crate) fn take(&self) -> Taken {
+    pub(crate) fn take(&self) -> InboxBatch {
         self.hub.state.lock().take(self.stream)
     }
 
     /// Starts to watch a range. Returns the events that have arrived for the other ranges so far. The events of
     /// the new range come after these.
-    pub(crate) fn watch(&mut self, range: KeyRange) -> Taken {
+    pub(crate) fn watch(&mut self, range: KeyRange) -> InboxBatch {
         let mut state = self.hub.state.lock();
         state.interest.add(self.stream, &range);
         state.inboxes.entry(self.stream).and_modify(|inbox| inbox.watchers += 1);
@@ -280,14 +280,14 @@ mod tests {
         RevisionEvents { revision, events: Some(vec![Event { pair, deleted: false, previous: None }]) }
     }
 
-    fn revisions(taken: &Taken) -> (Vec<u64>, bool, u64) {
+    fn revisions(taken: &InboxBatch) -> (Vec<u64>, bool, u64) {
         let revisions = taken.events.iter().map(|events| events.revision.0).collect();
         (revisions, taken.missed, taken.revision.0)
     }
 
     #[test]
     fn a_stream_gets_what_it_watches_and_learns_how_far_the_hub_is() {
-        let hub = Arc::new(Hub::default());
+        let hub = Arc::new(WatchHub::default());
         let mut stream = hub.subscribe();
         hub.distribute(events(2, "a", 1));
         assert_eq!(revisions(&stream.watch(KeyRange::key("a"))), (vec![], false, 2));
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn a_full_inbox_is_emptied_and_others_do_not_notice() {
-        let hub = Arc::new(Hub::default());
+        let hub = Arc::new(WatchHub::default());
         let (mut slow, mut other) = (hub.subscribe(), hub.subscribe());
         slow.watch(KeyRange::key("a"));
         other.watch(KeyRange::key("b"));

@@ -14,14 +14,14 @@ pub(crate) type StreamId = u64;
 
 /// Which keys and ranges the watch streams of this host watch.
 #[derive(Debug, Default)]
-pub(crate) struct Interest {
+pub(crate) struct WatchIndex {
     /// For each single key that is watched, the streams that watch it.
     keys: BTreeMap<Bytes, BTreeSet<StreamId>>,
     /// For each range that is watched, the streams that watch it. The range is given by its first key and its end.
     ranges: BTreeMap<(Bytes, Bytes), BTreeSet<StreamId>>,
 }
 
-impl Interest {
+impl WatchIndex {
     /// Records that a stream watches a range. Adding it twice does nothing.
     pub(crate) fn add(&mut self, stream: StreamId, range: &KeyRange) {
         let streams = if range.end.is_empty() {
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_change_finds_exactly_the_streams_that_watch_its_key() {
-        let mut interest = Interest::default();
+        let mut interest = WatchIndex::default();
         let ranges = [
             (1, KeyRange::key("b")),
             (2, KeyRange::new("b", "d")),
@@ -81,7 +81,7 @@ mod tests {
             (4, KeyRange::key("a")),
         ];
         ranges.iter().for_each(|(stream, range)| interest.add(*stream, range));
-        let find = |interest: &Interest, key: &str| {
+        let find = |interest: &WatchIndex, key: &str| {
             let mut streams = BTreeSet::new();
             interest.find(key.as_bytes(), &mut streams);
             streams.into_iter().collect::<Vec<_>>()

@@ -37,7 +37,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 use z4_host::{PoolClaim, PoolKind};
-use z4_port::{Json, JsonStyle, Lanes, check_json_size, http_error};
+use z4_port::{JsonConversionPool, JsonStyle, JsonTranscoder, check_json_size, http_error};
 use z4_types::Failure;
 
 use crate::store::Store;
@@ -56,7 +56,7 @@ type EncodedMethod = Arc<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Result<Vec
 /// What all routes need. Cheap to clone.
 #[derive(Clone)]
 struct Gateway {
-    json: Json,
+    json: JsonTranscoder,
     store: Store,
 }
 
@@ -192,7 +192,7 @@ impl Gateway {
         bytes: usize,
         convert: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let lanes = Lanes(self.store.service().handle().pools()[PoolKind::Conversions].clone());
+        let lanes = JsonConversionPool(self.store.service().handle().pools()[PoolKind::Conversions].clone());
         lanes.run(claim, bytes, move || Ok(convert(&self))).await
     }
 
@@ -220,16 +220,16 @@ impl Gateway {
 }
 
 /// Returns the converter for etcd's API.
-pub(crate) fn converter() -> Json {
-    Json::new(DESCRIPTORS, JsonStyle { camel_case: false, refuses_unknown: false })
+pub(crate) fn converter() -> JsonTranscoder {
+    JsonTranscoder::new(DESCRIPTORS, JsonStyle { camel_case: false, refuses_unknown: false })
 }
 
 /// Converts JSON to a request, as etcd does.
-fn convert<R: Name + Default>(json: &Json, value: &Value) -> Result<R, String> {
+fn convert<R: Name + Default>(json: &JsonTranscoder, value: &Value) -> Result<R, String> {
     R::decode(to_protobuf(json, json.descriptor::<R>(), value)?).map_err(|error| error.to_string())
 }
 
-fn to_protobuf(json: &Json, input: MessageDescriptor, value: &Value) -> Result<Bytes, String> {
+fn to_protobuf(json: &JsonTranscoder, input: MessageDescriptor, value: &Value) -> Result<Bytes, String> {
     // An error quotes the wrong value, which can be as large as the request.
     let standard = dialect::standard(&input, value).map_err(|why| format!("{why:.200}"))?;
     json.to_protobuf(input, &standard).map(Bytes::from)

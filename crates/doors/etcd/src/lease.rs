@@ -7,7 +7,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 use z4_kv::{Command, ReadRequest, ResponseBody};
-use z4_port::{Broken, Messages};
+use z4_port::{MessageStream, RequestAborted};
 use z4_types::Failure;
 
 use crate::pb::lease_server::Lease;
@@ -45,7 +45,7 @@ impl Lease for LeaseService {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (answers, stream) = mpsc::channel(RENEWALS_MAX);
-        let requests = Messages::of(&request).map_err(failures::status)?;
+        let requests = MessageStream::of(&request).map_err(failures::status)?;
         tokio::spawn(keep_alive(self.0.of(&request), requests, answers));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
@@ -90,7 +90,7 @@ pub(crate) async fn revoke(
 /// Renews leases until the client closes its side.
 async fn keep_alive(
     store: Store,
-    mut requests: Messages<pb::LeaseKeepAliveRequest>,
+    mut requests: MessageStream<pb::LeaseKeepAliveRequest>,
     answers: mpsc::Sender<Renewed>,
 ) {
     let places = Arc::new(Semaphore::new(RENEWALS_MAX));
@@ -98,7 +98,7 @@ async fn keep_alive(
         let next = tokio::select! {
             next = requests.next() => next,
             () = answers.closed() => return,
-            () = store.service().stopping() => Err(Broken::Refused(z4_host::Error::Stopping.into())),
+            () = store.service().stopping() => Err(RequestAborted::Refused(z4_host::Error::Stopping.into())),
         };
         match next {
             Ok(Some((request, _))) => {
@@ -111,8 +111,8 @@ async fn keep_alive(
                     drop(place);
                 });
             }
-            Ok(None) | Err(Broken::Gone(_)) => return,
-            Err(Broken::Refused(failure)) => {
+            Ok(None) | Err(RequestAborted::Gone(_)) => return,
+            Err(RequestAborted::Refused(failure)) => {
                 drop(answers.send(Err(failures::status(failure))).await);
                 return;
             }

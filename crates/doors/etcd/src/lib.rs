@@ -41,14 +41,14 @@ mod watch;
 
 use std::sync::Arc;
 
-use z4_port::{DoorConfig, Needs, Port, REQUEST_BYTES_MAX};
+use z4_port::{ApiConfig, PathRequirement, PortBuilder, REQUEST_BYTES_MAX};
 
-use crate::hub::Hub;
+use crate::hub::WatchHub;
 use crate::proto::v3electionpb::election_server::ElectionServer;
 use crate::proto::v3lockpb::lock_server::LockServer;
 use crate::store::Store;
 
-pub use upkeep::Upkeep;
+pub use upkeep::KvMaintenance;
 
 /// The name of the etcd API, under which the registry stores its address on each host.
 pub const DOOR: &str = "etcd";
@@ -77,8 +77,8 @@ const CREATES: [&str; 3] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Txn", "/et
 const WAITS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 
 /// Adds the API of etcd to `port`. Must be called in a tokio runtime.
-pub fn open(port: &mut Port) -> Upkeep {
-    let door = port.open(DoorConfig {
+pub fn open(port: &mut PortBuilder) -> KvMaintenance {
+    let door = port.open(ApiConfig {
         descriptors: DESCRIPTORS,
         creates: &CREATES,
         waits: &WAITS,
@@ -86,11 +86,11 @@ pub fn open(port: &mut Port) -> Upkeep {
         long_polls: &[],
         status: failures::status,
     });
-    let (store, hub) = (Store::new(door), Arc::new(Hub::default()));
+    let (store, hub) = (Store::new(door), Arc::new(WatchHub::default()));
     tokio::spawn(feed::run(store.service().clone(), Arc::clone(&hub)));
     json::open(port, &store, &hub);
     health::open(port, &store.own());
-    port.exempt(Needs::Tls, [auth::AUTHENTICATE]);
+    port.exempt(PathRequirement::Tls, [auth::AUTHENTICATE]);
     let kv = pb::kv_server::KvServer::new(kv::KvService(store.clone()));
     // Lists can be long, and clients decide how much they accept.
     port.add(kv.max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(usize::MAX));
@@ -102,5 +102,5 @@ pub fn open(port: &mut Port) -> Upkeep {
     port.add(pb::cluster_server::ClusterServer::new(cluster::ClusterService(store.clone())));
     port.add(pb::maintenance_server::MaintenanceServer::new(maintenance::MaintenanceService(store.clone())));
     port.add(pb::auth_server::AuthServer::new(auth::AuthService(store.clone())));
-    Upkeep { store: store.own(), hub }
+    KvMaintenance { store: store.own(), hub }
 }

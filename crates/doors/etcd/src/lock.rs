@@ -10,14 +10,14 @@ use z4_types::Failure;
 
 use crate::concurrency::wait_in_line;
 use crate::failures;
-use crate::hub::Hub;
+use crate::hub::WatchHub;
 use crate::proto::v3lockpb::lock_server::Lock;
 use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use crate::store::Store;
 
 pub(crate) struct LockService {
     pub(crate) store: Store,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) hub: Arc<WatchHub>,
 }
 
 #[async_trait]
@@ -33,7 +33,7 @@ impl Lock for LockService {
     }
 }
 
-async fn lock(store: Store, hub: &Arc<Hub>, request: LockRequest) -> Result<LockResponse, Failure> {
+async fn lock(store: Store, hub: &Arc<WatchHub>, request: LockRequest) -> Result<LockResponse, Failure> {
     let expired = || failures::unknown("mutex: session is expired");
     let who = (&request.name[..], request.lease);
     let (place, revision) = wait_in_line(&store, hub, who, Default::default(), expired).await?;

@@ -12,7 +12,7 @@
 use futures_util::stream::{self, Stream, TryStreamExt as _};
 use prost::Message as _;
 use z4_kv::{KeyValuePair, RangeQuery, ReadRequest, ResponseBody, SortField};
-use z4_port::LongAnswer;
+use z4_port::StreamedResponse;
 use z4_types::{ErrorKind, Failure};
 
 use crate::store::{Store, unexpected};
@@ -51,7 +51,7 @@ impl LongRange {
     }
 
     /// Returns the gRPC message that consists of `head` and all parts.
-    pub(crate) async fn answer(self, head: &pb::RangeResponse) -> Result<LongAnswer, Failure> {
+    pub(crate) async fn answer(self, head: &pb::RangeResponse) -> Result<StreamedResponse, Failure> {
         let add = async |length: usize, part: pb::RangeResponse| {
             let text = "etcdserver: the answer would be larger than 2 GiB; read in pages, with a limit or a smaller one";
             let length = Some(length + part.encoded_len()).filter(|length| *length <= MESSAGE_BYTES_MAX);
@@ -59,7 +59,7 @@ impl LongRange {
         };
         let length = self.clone().parts().try_fold(head.encoded_len(), add).await?;
         let all = futures_util::StreamExt::chain(stream::iter([Ok(head.clone())]), self.parts());
-        Ok(LongAnswer::new(
+        Ok(StreamedResponse::new(
             length as u32,
             all.map_ok(|part| part.encode_to_vec().into()).map_err(failures::status),
         ))

@@ -6,8 +6,8 @@ use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 use z4_host::HostHandle;
 use z4_kv::{Command, KeyRange, KvResponse, ReadRequest, ResponseBody};
-use z4_port::Door;
-use z4_service::{Call, Caller, Deadline, Resource, Service, Session, Verb, defect};
+use z4_port::ApiContext;
+use z4_service::{BuiltinCaller, CallContext, Deadline, Resource, Service, Session, Verb, defect};
 use z4_types::{Failure, RequestId};
 
 use crate::answers::Headers;
@@ -19,7 +19,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// A caller's access to the key-value store. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Store {
-    door: Door,
+    door: ApiContext,
     pub(crate) session: Session,
     /// When the request has to be answered. None for a stream or a lock: then each call has the default deadline.
     deadline: Option<Deadline>,
@@ -27,8 +27,8 @@ pub(crate) struct Store {
 
 impl Store {
     /// Returns the access for a client that has not said who it is. [`Store::of`] gives that of a request.
-    pub(crate) fn new(door: Door) -> Self {
-        Self { session: door.service().session(Caller::Anonymous), door, deadline: None }
+    pub(crate) fn new(door: ApiContext) -> Self {
+        Self { session: door.service().session(BuiltinCaller::Anonymous), door, deadline: None }
     }
 
     /// Returns the access for whoever has sent `request`, without a deadline.
@@ -38,7 +38,7 @@ impl Store {
 
     /// Returns the access for what the door needs to know itself.
     pub(crate) fn own(&self) -> Self {
-        Self { session: self.service().session(Caller::Host), ..self.clone() }
+        Self { session: self.service().session(BuiltinCaller::Host), ..self.clone() }
     }
 
     /// Returns this access with a deadline in at most `span`.
@@ -64,7 +64,7 @@ impl Store {
         method(store, request.into_inner()).await.map(Response::new).map_err(failures::status)
     }
 
-    pub(crate) fn call(&self) -> Call<'_> {
+    pub(crate) fn call(&self) -> CallContext<'_> {
         self.deadline.map_or_else(|| self.session.call(), |deadline| self.session.call_until(deadline))
     }
 
@@ -78,8 +78,8 @@ impl Store {
         self.session.require_login().map(|()| self.service().handle())
     }
 
-    /// Returns the host, if the caller may change the cluster. The change itself must go through [`Call::cluster`], so
-    /// that the audit trail names the caller.
+    /// Returns the host, if the caller may change the cluster. The change itself must go through
+    /// [`CallContext::cluster`], so that the audit trail names the caller.
     pub(crate) fn operate(&self) -> Result<&HostHandle, Failure> {
         self.session.authorize(Verb::Operate, Resource::Cluster).map(|()| self.service().handle())
     }

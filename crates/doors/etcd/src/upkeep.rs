@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use z4_kv::{Command, KeyRange, RangeQuery, ReadRequest, ResponseBody, RevisionRetention};
-use z4_service::{Combine, KEY_STORE, Metric, Reading};
+use z4_service::{GaugeAggregation, KEY_STORE, Metric, MetricReading};
 use z4_types::ShardKind;
 
-use crate::hub::Hub;
+use crate::hub::WatchHub;
 use crate::store::Store;
 
 /// How long to wait if the retention could not be set.
@@ -23,12 +23,12 @@ const METRICS_WAIT: Duration = Duration::from_secs(2);
 
 /// The server's access to the key-value store, which [`crate::open`] returns. Cheap to clone.
 #[derive(Clone)]
-pub struct Upkeep {
+pub struct KvMaintenance {
     pub(crate) store: Store,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) hub: Arc<WatchHub>,
 }
 
-impl Upkeep {
+impl KvMaintenance {
     /// Makes the store keep this much history whenever this host leads it. Must be called in a tokio runtime.
     pub fn retain(&self, retention: RevisionRetention) {
         let store = self.store.clone();
@@ -47,9 +47,9 @@ impl Upkeep {
     }
 
     /// Returns the metrics. Those about the data come from this host's replica, and are left out if it has none.
-    pub async fn metrics(self) -> Vec<Reading> {
+    pub async fn metrics(self) -> Vec<MetricReading> {
         let (streams, watchers, behind) = self.hub.counts();
-        let own = |name, meaning, value| Metric::gauge(name, Combine::Sum, meaning).reads(value);
+        let own = |name, meaning, value| Metric::gauge(name, GaugeAggregation::Sum, meaning).reads(value);
         let mut metrics = vec![
             own("z4_kv_watch_streams", "Watch streams and waiting locks on this host.", streams),
             own("z4_kv_watchers", "Watchers in these streams.", watchers),
@@ -62,7 +62,7 @@ impl Upkeep {
         if !self.store.is_here() {
             return metrics;
         }
-        let copy = |name, meaning, value| Metric::gauge(name, Combine::Max, meaning).reads(value);
+        let copy = |name, meaning, value| Metric::gauge(name, GaugeAggregation::Max, meaning).reads(value);
         let store = self.store.within(METRICS_WAIT);
         let keys = RangeQuery { range: KeyRange::prefix(b""), count_only: true, ..RangeQuery::default() };
         for question in [ReadRequest::Status, ReadRequest::Range(keys), ReadRequest::Leases] {

@@ -24,9 +24,9 @@ use std::sync::Arc;
 
 use futures_util::stream::{BoxStream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming, async_trait};
-use z4_port::Messages;
+use z4_port::MessageStream;
 
-use crate::hub::Hub;
+use crate::hub::WatchHub;
 use crate::pb::watch_server::Watch;
 use crate::store::Store;
 use crate::{failures, pb};
@@ -38,13 +38,13 @@ const NEEDS_LEADER: &str = "hasleader";
 
 pub(crate) struct WatchService {
     pub(crate) store: Store,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) hub: Arc<WatchHub>,
 }
 
 /// Serves a stream of a client that does not speak gRPC.
 pub(crate) fn watch_decoded(
     store: Store,
-    hub: &Arc<Hub>,
+    hub: &Arc<WatchHub>,
     requests: BoxStream<'static, pb::WatchRequest>,
     needs_leader: bool,
 ) -> BoxStream<'static, Result<pb::WatchResponse, Status>> {
@@ -62,7 +62,7 @@ impl Watch for WatchService {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let needs_leader = request.metadata().get(NEEDS_LEADER).is_some_and(|value| value == "true");
-        let requests = Messages::of(&request).map_err(failures::status)?;
+        let requests = MessageStream::of(&request).map_err(failures::status)?;
         let (responses, stream) = outbox::channel();
         let watching = Stream::new(self.store.of(&request), &self.hub, responses, needs_leader);
         tokio::spawn(watching.run(Requests::Stream(Box::new(requests))));

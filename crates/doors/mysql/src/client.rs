@@ -13,7 +13,7 @@ use std::time::Duration;
 pub use z4_sql::{Error, Result};
 
 use crate::errno::malformed;
-use crate::proof::Method;
+use crate::proof::AuthMethod;
 use crate::wire::decode::{Reader, capability};
 use crate::wire::encode::{PAYLOAD_MAX, Packets};
 
@@ -37,7 +37,7 @@ impl Client {
     /// # Errors
     /// The error of the server, or 2013 if the connection fails.
     pub fn connect(address: &str, user: &str, password: &str) -> Result<Self> {
-        Self::connect_by(Method::Native, address, user, password)
+        Self::connect_by(AuthMethod::Native, address, user, password)
     }
 
     /// Runs a statement, and returns its rows as text. NULL is `NULL`.
@@ -61,7 +61,7 @@ impl Client {
         Self { stream: BufReader::new(Box::new(wire)), sequence }
     }
 
-    pub(crate) fn connect_by(method: Method, address: &str, user: &str, password: &str) -> Result<Self> {
+    pub(crate) fn connect_by(method: AuthMethod, address: &str, user: &str, password: &str) -> Result<Self> {
         let mut client = Self::open(address)?;
         let greeting = client.receive()?;
         client.log_in(&greeting, method, user, password).map(|()| client)
@@ -70,7 +70,7 @@ impl Client {
     pub(crate) fn log_in(
         &mut self,
         greeting: &[u8],
-        method: Method,
+        method: AuthMethod,
         user: &str,
         password: &str,
     ) -> Result<()> {
@@ -99,7 +99,7 @@ impl Client {
                 [1, 3] => {}
                 [0xfe, rest @ .., 0] => {
                     let mut reader = Reader(rest);
-                    let method = reader.name().and_then(Method::named).ok_or_else(malformed)?;
+                    let method = reader.name().and_then(AuthMethod::named).ok_or_else(malformed)?;
                     self.send(&[&prove(method, password, reader.0)])?;
                 }
                 _ => return Err(malformed()),
@@ -165,7 +165,7 @@ fn challenge_in(greeting: &[u8]) -> Option<Vec<u8>> {
     Some([reader.0.get(4..12)?, reader.0.get(31..43)?].concat())
 }
 
-fn prove(method: Method, password: &str, challenge: &[u8]) -> Vec<u8> {
+fn prove(method: AuthMethod, password: &str, challenge: &[u8]) -> Vec<u8> {
     let once = method.hash(password.as_bytes());
     if password.is_empty() { Vec::new() } else { method.mask(&once, &method.hash(&once), challenge) }
 }

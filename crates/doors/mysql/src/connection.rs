@@ -19,13 +19,13 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use z4_net::Stream;
-use z4_service::{Caller, CountedConnection, PoolKind};
-use z4_sql::{Error, Outcome, Result, STATEMENT_BYTES_MAX, Session, split_statements};
+use z4_service::{BuiltinCaller, CountedConnection, PoolKind};
+use z4_sql::{Error, Result, STATEMENT_BYTES_MAX, Session, StatementOutcome, split_statements};
 
 use crate::memory::Memory;
-use crate::prepared::{Bound, Prepared};
+use crate::prepared::{BoundStatement, Prepared};
 use crate::processes::Process;
-use crate::results::{Form, Results, for_client};
+use crate::results::{Results, RowFormat, for_client};
 use crate::statements::Statements;
 
 use crate::wire::decode::{self, Command, Login};
@@ -41,7 +41,7 @@ const GOODBYE_MAX: Duration = Duration::from_secs(1);
 /// Serves a client until its connection ends.
 pub(crate) async fn serve(statements: Arc<Statements>, stream: Stream, peer: SocketAddr) {
     let statements = &*statements;
-    let anonymous = statements.around.service.session(Caller::Anonymous);
+    let anonymous = statements.around.service.session(BuiltinCaller::Anonymous);
     let mut socket = Socket::new(stream, Memory::of(&anonymous, PoolKind::SqlBuffers));
     let talk = async {
         let process = &statements.around.processes.add_stranger(peer, anonymous.clone());
@@ -148,11 +148,13 @@ impl Connection<'_> {
     async fn answer(&mut self, command: Command<'_>) -> Result<()> {
         match command {
             Command::Query(text) if self.multi_statements => self.run_each(&statement(text)?).await?,
-            Command::Query(text) => self.run(Bound::plain(statement(text)?), Form::Text, 0).await?,
+            Command::Query(text) => {
+                self.run(BoundStatement::plain(statement(text)?), RowFormat::Text, 0).await?
+            }
             Command::Prepare(text) => self.prepare(statement(text)?).await?,
             Command::Execute { id, parameters } => {
                 let bound = self.prepared.bind(id, parameters, &self.socket.memory)?;
-                self.run(bound, Form::Binary, 0).await?;
+                self.run(bound, RowFormat::Binary, 0).await?;
             }
             // These two have no answer.
             Command::LongData { id, parameter, data } => self.prepared.add_piece(id, parameter, data),
@@ -160,7 +162,8 @@ impl Connection<'_> {
             Command::ResetStatement(id) => self.prepared.forget_pieces(id).map(|()| self.ok())?,
             Command::UseDatabase(name) => self.session.use_database(name).map(|()| self.ok())?,
             Command::Kill(connection) => {
-                self.statements.carry_out(self.process, &Outcome::Kill { connection, query_only: false })?;
+                self.statements
+                    .carry_out(self.process, &StatementOutcome::Kill { connection, query_only: false })?;
                 self.ok();
             }
             Command::Ping => self.ok(),
@@ -212,13 +215,13 @@ impl Connection<'_> {
             // Results must not pile up while the client does not read.
             self.socket.flush_in_time().await.map_err(|_| errno::disconnected())?;
             let more = if statements.peek().is_some() { STATUS_MORE_RESULTS } else { 0 };
-            self.run(Bound::plain(statement.into()), Form::Text, more).await?;
+            self.run(BoundStatement::plain(statement.into()), RowFormat::Text, more).await?;
         }
         Ok(())
     }
 
     /// Runs one statement. `flags` are added to the status in its answer.
-    async fn run(&mut self, bound: Bound, form: Form, flags: u8) -> Result<()> {
+    async fn run(&mut self, bound: BoundStatement, form: RowFormat, flags: u8) -> Result<()> {
         let (mut results, mut parts) = Results::new(
             form,
             self.json_as_text,
@@ -248,7 +251,7 @@ impl Connection<'_> {
             }
         };
         self.statements.carry_out(self.process, &outcome)?;
-        if let Outcome::Rows(_) = outcome {
+        if let StatementOutcome::Rows(_) = outcome {
             while let Ok(part) = parts.try_recv() {
                 self.socket.queue(part);
             }
@@ -261,7 +264,7 @@ impl Connection<'_> {
     }
 
     async fn prepare(&mut self, text: Arc<str>) -> Result<()> {
-        let z4_sql::Prepared { parameters, columns } = self.describe(Arc::clone(&text)).await?;
+        let z4_sql::PreparedStatement { parameters, columns } = self.describe(Arc::clone(&text)).await?;
         let too_many = |_| Error::new(1390, "HY000", "Prepared statement contains too many placeholders");
         let count = u16::try_from(parameters).map_err(too_many)?;
         let id = self.prepared.add(text, parameters)?;
@@ -270,14 +273,17 @@ impl Connection<'_> {
         self.socket.send(packets).inspect_err(|_| self.prepared.close(id))
     }
 
-    async fn describe(&mut self, text: Arc<str>) -> Result<z4_sql::Prepared> {
+    async fn describe(&mut self, text: Arc<str>) -> Result<z4_sql::PreparedStatement> {
         let shown = Arc::clone(&text);
         let described =
             self.statements.run(self.process, &mut self.session, &shown, move |engine, session, source| {
                 engine.prepare(session, &text, source)
             });
         let prepared = described.await?.value;
-        Ok(z4_sql::Prepared { columns: for_client(&prepared.columns, self.json_as_text), ..prepared })
+        Ok(z4_sql::PreparedStatement {
+            columns: for_client(&prepared.columns, self.json_as_text),
+            ..prepared
+        })
     }
 }
 

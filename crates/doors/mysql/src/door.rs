@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use z4_net::Listener;
-use z4_port::{DoorConfig, Port};
+use z4_port::{ApiConfig, PortBuilder};
 use z4_proto::v1::sql_server::SqlServer;
-use z4_service::{Combine, Metric, PoolKind, Reading};
+use z4_service::{GaugeAggregation, Metric, MetricReading, PoolKind};
 
 use crate::connection;
 use crate::grpc::Queries;
@@ -32,38 +32,40 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        let rows_read_max = z4_sql::Limits::default().rows_read_max;
+        let rows_read_max = z4_sql::StatementLimits::default().rows_read_max;
         Self { threads: 4, time_limit: Duration::from_secs(30), memory_bytes: 256 << 20, rows_read_max }
     }
 }
 
 /// The open door. Clones are cheap.
 #[derive(Clone)]
-pub struct Sql {
+pub struct OpenSqlServer {
     statements: Arc<Statements>,
     pub(crate) views: Views,
 }
 
 /// Adds the gRPC service for SQL to `port`, and offers views to the other hosts. The MySQL port is opened by
-/// [`Sql::serve`].
-pub fn open(port: &mut Port, config: Config) -> Sql {
+/// [`OpenSqlServer::serve`].
+pub fn open(port: &mut PortBuilder, config: Config) -> OpenSqlServer {
     // `z4.v1.Sql` is described together with the task API. A statement can take long, so it must not use the places
     // that the port keeps for short calls.
     let door = port
-        .open(DoorConfig { waits: &["/z4.v1.Sql/Query"], ..DoorConfig::new(z4_proto::FILE_DESCRIPTOR_SET) });
+        .open(ApiConfig { waits: &["/z4.v1.Sql/Query"], ..ApiConfig::new(z4_proto::FILE_DESCRIPTOR_SET) });
     door.service().pool(PoolKind::SqlThreads).resize(config.threads);
     door.service().pool(PoolKind::SqlPages).resize(config.threads);
     z4_sql::limit_memory(config.memory_bytes);
-    let limits = z4_sql::Limits { rows_read_max: config.rows_read_max, ..z4_sql::Limits::default() };
+    let limits =
+        z4_sql::StatementLimits { rows_read_max: config.rows_read_max, ..z4_sql::StatementLimits::default() };
     let statements = Arc::new(Statements::new(door.service().clone(), config.time_limit, limits));
     let views = Views::offer(door.service().clone(), config.time_limit);
 
     port.add(SqlServer::new(Queries { door, statements: Arc::clone(&statements) }));
-    Sql { statements, views }
+    OpenSqlServer { statements, views }
 }
 
-impl Sql {
-    /// Serves MySQL clients until [`Sql::stop`]. If the host is not secured, any name and password is accepted.
+impl OpenSqlServer {
+    /// Serves MySQL clients until [`OpenSqlServer::stop`]. If the host is not secured, any name and password is
+    /// accepted.
     pub async fn serve(self, listener: impl Into<Listener>) {
         self.accept_clients(listener.into()).await;
     }
@@ -85,11 +87,11 @@ impl Sql {
 
     /// Returns the metrics.
     #[must_use]
-    pub fn metrics(&self) -> Vec<Reading> {
+    pub fn metrics(&self) -> Vec<MetricReading> {
         let mut metrics = self.statements.metrics();
         let lent = Metric::gauge(
             "z4_sql_lent_views",
-            Combine::Sum,
+            GaugeAggregation::Sum,
             "Views that statements on other hosts are reading.",
         );
         metrics.push(lent.reads(self.views.count() as u64));

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status, async_trait};
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::v1::query_response::{self, Cell, Kind, Row};
 use z4_proto::v1::{QueryRequest, QueryResponse, sql_server};
-use z4_service::Call;
-use z4_sql::{Column, Error, Outcome, Result, Sink, Type, Value, split_statements};
+use z4_service::CallContext;
+use z4_sql::{Column, Error, Result, ResultSink, StatementOutcome, Type, Value, split_statements};
 
 use crate::errno;
 use crate::statements::Statements;
@@ -19,7 +19,7 @@ use crate::statements::Statements;
 const RESULT_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) struct Queries {
-    pub(crate) door: Door,
+    pub(crate) door: ApiContext,
     pub(crate) statements: Arc<Statements>,
 }
 
@@ -30,13 +30,18 @@ impl sql_server::Sql for Queries {
         request: Request<QueryRequest>,
     ) -> std::result::Result<Response<QueryResponse>, Status> {
         let unary = self.door.begin(&request, std::time::Duration::ZERO);
-        let is_read_only = request.extensions().get::<z4_port::ReadOnly>().is_some();
+        let is_read_only = request.extensions().get::<z4_port::ReadOnlyRequest>().is_some();
         unary.end(self.run(unary.call(), request.into_inner(), is_read_only).await.map_err(errno::to_failure))
     }
 }
 
 impl Queries {
-    async fn run(&self, call: Call<'_>, request: QueryRequest, is_read_only: bool) -> Result<QueryResponse> {
+    async fn run(
+        &self,
+        call: CallContext<'_>,
+        request: QueryRequest,
+        is_read_only: bool,
+    ) -> Result<QueryResponse> {
         let process = self.statements.around.processes.add(call.session.clone())?;
         let mut session = self.statements.new_session(&process, "grpc");
         let (stale, left_ms) = (u8::from(request.stale), call.deadline.left().as_millis().max(1));
@@ -56,7 +61,7 @@ impl Queries {
                 });
             let done = running.await?;
             let (outcome, result) = done.value;
-            if is_read_only && matches!(outcome, Outcome::Kill { .. }) {
+            if is_read_only && matches!(outcome, StatementOutcome::Kill { .. }) {
                 let message =
                     "KILL is refused here, because any link could run it: use `z4t sql` or the MySQL port";
                 return Err(Error::new(1235, "42000", message));
@@ -75,7 +80,7 @@ struct Collected {
     bytes: usize,
 }
 
-impl Sink for Collected {
+impl ResultSink for Collected {
     fn columns(&mut self, columns: &[Column]) -> Result<()> {
         for Column { name, ty } in columns {
             let kind = match ty {

@@ -56,7 +56,7 @@ mod threads;
 mod views;
 mod wire;
 
-pub use door::{Config, Sql, open};
+pub use door::{Config, OpenSqlServer, open};
 
 /// The messages between hosts, generated from `views.proto`.
 mod pb {

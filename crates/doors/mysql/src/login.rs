@@ -21,7 +21,7 @@ use z4_types::{ErrorKind, Failure};
 
 use crate::errno;
 use crate::memory::FREE_BYTES;
-use crate::proof::Method;
+use crate::proof::AuthMethod;
 use crate::wire::decode::{Login, asks_for_tls};
 use crate::wire::socket::Socket;
 
@@ -37,7 +37,7 @@ pub(crate) async fn greet(
     tls: Option<&HostTls>,
 ) -> Result<([u8; 20], Vec<u8>)> {
     let challenge = new_challenge()?;
-    socket.say(|out| out.greeting(connection, &challenge, Method::Native.name(), tls.is_some()));
+    socket.say(|out| out.greeting(connection, &challenge, AuthMethod::Native.name(), tls.is_some()));
     let answer = socket.receive(FREE_BYTES).await?.0;
     if !asks_for_tls(&answer) {
         return Ok((challenge, answer));
@@ -69,10 +69,11 @@ pub(crate) async fn check(
         return service.login(&remote, Some(jwt)).await.map_err(denied);
     }
 
-    let named = if login.method.is_empty() { Some(Method::Native) } else { Method::named(login.method) };
-    let method = named.unwrap_or(Method::Native);
+    let named =
+        if login.method.is_empty() { Some(AuthMethod::Native) } else { AuthMethod::named(login.method) };
+    let method = named.unwrap_or(AuthMethod::Native);
     // A client that prefers another method than the one we offered may send no proof, and wait to be asked.
-    let has_answered = named.is_some() && (!login.proof.is_empty() || method == Method::Native);
+    let has_answered = named.is_some() && (!login.proof.is_empty() || method == AuthMethod::Native);
     let (challenge, proof) = match challenge {
         Some(challenge) if has_answered => (challenge, login.proof.to_vec()),
         _ => {
@@ -88,13 +89,13 @@ pub(crate) async fn check(
     } else {
         service
             .login_by_challenge(&remote, login.user, |token| {
-                let digest = if method == Method::Native { &token.sha1 } else { &token.sha256 };
+                let digest = if method == AuthMethod::Native { &token.sha1 } else { &token.sha256 };
                 method.accepts(digest, &challenge, &proof)
             })
             .await
     };
     let caller = caller.map_err(denied)?;
-    if method == Method::CachingSha2 && has_password {
+    if method == AuthMethod::CachingSha2 && has_password {
         socket.say(|out| out.parts(&[&PROOF_ACCEPTED]));
     }
     Ok(caller)

@@ -23,7 +23,7 @@ pub(crate) struct Memory {
 
 /// A part of the memory. Dropping it gives it back.
 #[derive(Default)]
-pub(crate) struct Share {
+pub(crate) struct MemoryShare {
     _held: Option<PoolPermit>,
 }
 
@@ -40,15 +40,15 @@ impl Memory {
         }
     }
 
-    pub(crate) fn take(&self, bytes: usize) -> Result<Share> {
+    pub(crate) fn take(&self, bytes: usize) -> Result<MemoryShare> {
         let held = self.pool.take(self.claim, bytes).map_err(|_| {
             errno::limit("the buffers for SQL are full, or your user's share of them: read fewer queues or smaller columns at once, close prepared statements, or try again later")
         })?;
-        Ok(Share { _held: Some(held) })
+        Ok(MemoryShare { _held: Some(held) })
     }
 
     /// Takes a share for something of which a connection has only a few at a time.
-    pub(crate) fn take_if_large(&self, bytes: usize) -> Result<Share> {
-        if bytes <= FREE_BYTES { Ok(Share::default()) } else { self.take(bytes) }
+    pub(crate) fn take_if_large(&self, bytes: usize) -> Result<MemoryShare> {
+        if bytes <= FREE_BYTES { Ok(MemoryShare::default()) } else { self.take(bytes) }
     }
 }

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use z4_sql::{Civil, Error, Result, STATEMENT_BYTES_MAX, Value};
+use z4_sql::{CivilDateTime, Error, Result, STATEMENT_BYTES_MAX, Value};
 
 use crate::errno;
-use crate::memory::{Memory, Share};
+use crate::memory::{Memory, MemoryShare};
 use crate::wire::decode::{self, Parameter};
 
 /// The caches of drivers hold a few hundred statements.
@@ -31,7 +31,7 @@ struct Statement {
     parameters: usize,
     types: Vec<u8>,
     long: LongData,
-    _shares: [Share; 2],
+    _shares: [MemoryShare; 2],
 }
 
 /// Parameters that were sent in pieces, before the statement runs.
@@ -39,16 +39,16 @@ struct Statement {
 struct LongData {
     values: BTreeMap<usize, Vec<u8>>,
     bytes: usize,
-    shares: Vec<Share>,
+    shares: Vec<MemoryShare>,
     /// A piece has no answer, so its error is told when the statement runs.
     error: Option<Error>,
 }
 
 /// A statement with the values for one run.
-pub(crate) struct Bound {
+pub(crate) struct BoundStatement {
     pub(crate) text: Arc<str>,
     parameters: Vec<Parameter>,
-    _share: Share,
+    _share: MemoryShare,
 }
 
 impl Prepared {
@@ -88,7 +88,7 @@ impl Prepared {
         }
     }
 
-    pub(crate) fn bind(&mut self, id: u32, payload: &[u8], memory: &Memory) -> Result<Bound> {
+    pub(crate) fn bind(&mut self, id: u32, payload: &[u8], memory: &Memory) -> Result<BoundStatement> {
         let statement = self.get(id)?;
         let mut long = std::mem::take(&mut statement.long);
         long.error.map_or(Ok(()), Err)?;
@@ -97,7 +97,7 @@ impl Prepared {
         let parameters = decode::parameters(payload, statement.parameters, &mut statement.types, |at| {
             long.values.remove(&at)
         });
-        Ok(Bound {
+        Ok(BoundStatement {
             text: Arc::clone(&statement.text),
             parameters: parameters.ok_or_else(errno::malformed)?,
             _share,
@@ -117,7 +117,7 @@ impl Prepared {
         self.statements.clear();
     }
 
-    fn take(&self, bytes: usize) -> Result<[Share; 2]> {
+    fn take(&self, bytes: usize) -> Result<[MemoryShare; 2]> {
         Ok([self.budgets[0].take(bytes)?, self.budgets[1].take(bytes)?])
     }
 
@@ -128,10 +128,10 @@ impl Prepared {
     }
 }
 
-impl Bound {
+impl BoundStatement {
     /// Returns a statement without parameters.
     pub(crate) fn plain(text: Arc<str>) -> Self {
-        Self { text, parameters: Vec::new(), _share: Share::default() }
+        Self { text, parameters: Vec::new(), _share: MemoryShare::default() }
     }
 
     pub(crate) fn values(&self) -> Result<Vec<Value<'_>>> {
@@ -158,7 +158,7 @@ fn value(parameter: &Parameter) -> Option<Value<'_>> {
         // Drivers do not tell texts from bytes reliably.
         Parameter::Bytes(ref bytes) => std::str::from_utf8(bytes).map_or(Value::Blob(bytes), Value::Text),
         Parameter::DateTime([year, month, day, hour, minute, second, micro]) => {
-            Value::DateTime(Civil { year, month, day, hour, minute, second, micro }.to_micros()?)
+            Value::DateTime(CivilDateTime { year, month, day, hour, minute, second, micro }.to_micros()?)
         }
         Parameter::Time(micros) => Value::Time(micros),
     })

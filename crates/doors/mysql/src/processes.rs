@@ -20,7 +20,7 @@ use z4_sql::{Error, Result, Session};
 
 use crate::errno;
 use crate::pages::Builder;
-use crate::stop::Stop;
+use crate::stop::StopSignal;
 
 /// How many connections can be on their way to a login. That takes milliseconds, so this is enough for all pools to
 /// connect at once.
@@ -50,15 +50,15 @@ struct Entry {
     database: &'static str,
     /// When the last statement began or ended.
     since: Instant,
-    running: Option<(String, Arc<Stop>)>,
-    killed: Arc<Stop>,
+    running: Option<(String, Arc<StopSignal>)>,
+    killed: Arc<StopSignal>,
 }
 
 /// A connection's place in the list. Dropping it ends its statement.
 pub(crate) struct Process {
     pub(crate) id: u32,
     /// Says that the whole connection must end.
-    pub(crate) killed: Arc<Stop>,
+    pub(crate) killed: Arc<StopSignal>,
     /// Who has logged in. A client can log in again as somebody else.
     caller: Mutex<z4_service::Session>,
     all: Processes,
@@ -95,7 +95,7 @@ impl Processes {
             id = id.wrapping_add(1);
         }
         list.last_id = id;
-        let (killed, user) = (Arc::new(Stop::default()), "unauthenticated user".to_owned());
+        let (killed, user) = (Arc::new(StopSignal::default()), "unauthenticated user".to_owned());
         let entry = Entry {
             peer,
             owner: None,
@@ -205,8 +205,8 @@ impl Process {
     }
 
     /// Notes that a statement begins. Returns the signal that KILL QUERY gives.
-    pub(crate) fn begin(&self, statement: &str) -> Arc<Stop> {
-        let stop = Arc::new(Stop::default());
+    pub(crate) fn begin(&self, statement: &str) -> Arc<StopSignal> {
+        let stop = Arc::new(StopSignal::default());
         self.change(|entry| {
             entry.running = Some((statement.chars().take(SHOWN_CHARS).collect(), Arc::clone(&stop)))
         });

@@ -13,12 +13,12 @@ use sha2::{Digest, Sha256};
 
 /// How a client proves that it knows its password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Method {
+pub(crate) enum AuthMethod {
     Native,
     CachingSha2,
 }
 
-impl Method {
+impl AuthMethod {
     pub(crate) fn named(name: &str) -> Option<Self> {
         [Self::Native, Self::CachingSha2].into_iter().find(|method| method.name() == name)
     }

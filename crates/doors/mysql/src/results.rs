@@ -4,9 +4,9 @@
 //! client does not keep up, the statement waits, so a result of any size needs the memory of three parts.
 
 use tokio::sync::mpsc;
-use z4_sql::{Column, Error, Result, Sink, Type, Value};
+use z4_sql::{Column, Error, Result, ResultSink, Type, Value};
 
-use crate::memory::{Memory, Share};
+use crate::memory::{Memory, MemoryShare};
 use crate::wire::encode::Packets;
 
 /// A part is sent once it has this size.
@@ -14,7 +14,7 @@ const PART_BYTES: usize = 64 << 10;
 
 /// The two forms of rows.
 #[derive(Clone, Copy)]
-pub(crate) enum Form {
+pub(crate) enum RowFormat {
     Text,
     Binary,
 }
@@ -27,24 +27,24 @@ pub(crate) fn for_client(columns: &[Column], json_as_text: bool) -> Vec<Column> 
 }
 
 pub(crate) struct Results {
-    form: Form,
+    form: RowFormat,
     json_as_text: bool,
     status: u8,
     types: Vec<Type>,
     packets: Packets,
     memory: Memory,
-    parts: mpsc::Sender<(Packets, Share)>,
+    parts: mpsc::Sender<(Packets, MemoryShare)>,
 }
 
 impl Results {
     /// Returns a sink, and the receiver of all its parts but the last. Dropping the receiver ends the statement.
     pub(crate) fn new(
-        form: Form,
+        form: RowFormat,
         json_as_text: bool,
         status: u8,
         packets: Packets,
         memory: Memory,
-    ) -> (Self, mpsc::Receiver<(Packets, Share)>) {
+    ) -> (Self, mpsc::Receiver<(Packets, MemoryShare)>) {
         let (parts, receiver) = mpsc::channel(1);
         (Self { form, json_as_text, status, types: Vec::new(), packets, memory, parts }, receiver)
     }
@@ -55,7 +55,7 @@ impl Results {
     }
 }
 
-impl Sink for Results {
+impl ResultSink for Results {
     fn columns(&mut self, columns: &[Column]) -> Result<()> {
         self.types = columns.iter().map(|column| column.ty).collect();
         self.packets.head(&for_client(columns, self.json_as_text), self.status);
@@ -71,8 +71,8 @@ impl Sink for Results {
         };
         let room = self.memory.take_if_large(values.iter().map(length).sum())?;
         match self.form {
-            Form::Text => self.packets.text_row(&self.types, values),
-            Form::Binary => self.packets.binary_row(&self.types, values)?,
+            RowFormat::Text => self.packets.text_row(&self.types, values),
+            RowFormat::Binary => self.packets.binary_row(&self.types, values)?,
         }
         drop(room);
         if self.packets.bytes.len() >= PART_BYTES {

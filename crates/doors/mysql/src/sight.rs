@@ -15,13 +15,13 @@
 //! - The list of connections: `processes.rs`.
 
 use z4_service::{NameSet, Resource, Session, TargetKind, Verb};
-use z4_sql::{Bounds, Scan, Table};
+use z4_sql::{ScanBounds, ScanRequest, Table};
 use z4_types::{Failure, QueueName};
 
 use crate::pb::{Keys, ReadRequest, Sight};
 
 /// Checks that `caller` may make a scan, and returns what it may see of the rows. `None` stands for everything.
-pub(crate) fn of(caller: &Session, scan: &Scan) -> Result<Option<Sight>, Failure> {
+pub(crate) fn of(caller: &Session, scan: &ScanRequest) -> Result<Option<Sight>, Failure> {
     let realm = match scan.table {
         Table::Processlist => return caller.require_login().map(|()| None),
         Table::Hosts | Table::Shards | Table::Replicas => {
@@ -38,7 +38,8 @@ pub(crate) fn of(caller: &Session, scan: &Scan) -> Result<Option<Sight>, Failure
         | Table::Consumers => TargetKind::Queues,
     };
     // For a name that is not valid, nothing is read.
-    if let Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } = &scan.bounds
+    if let ScanBounds::Queue(queue) | ScanBounds::Times { queue, .. } | ScanBounds::TaskKey { queue, .. } =
+        &scan.bounds
         && QueueName::new(queue).is_ok()
     {
         caller.authorize(Verb::Read, Resource::Queue(queue))?;

@@ -18,19 +18,21 @@ use std::time::Instant;
 use z4_host::RouteDestination;
 
 use z4_service::{KEY_STORE, Session};
-use z4_sql::{Bounds, Order, Result, RowBudget, Rows, Scan, Source, Table, Type, Value};
+use z4_sql::{
+    DataSource, Result, RowBudget, RowCursor, ScanBounds, ScanOrder, ScanRequest, Table, Type, Value,
+};
 use z4_types::{BucketId, QueueName, ShardId, TaskId};
 
 use crate::errno;
-use crate::memory::{Memory, Share};
+use crate::memory::{Memory, MemoryShare};
 use crate::pages::{self, Builder};
 use crate::pb::read_request::Rows as Which;
 use crate::pb::{Keys, Page, Pair, ReadRequest, Times};
 use crate::sight;
-use crate::stop::Stop;
+use crate::stop::StopSignal;
 use crate::threads::offer_core;
+pub(crate) use shards::HostContext;
 use shards::Shards;
-pub(crate) use shards::Surroundings;
 
 /// The size of a scan's first page, if the statement has no smaller LIMIT.
 const FIRST_ROWS: u64 = 256;
@@ -45,9 +47,9 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(
-        around: Arc<Surroundings>,
+        around: Arc<HostContext>,
         caller: Session,
-        stop: Arc<Stop>,
+        stop: Arc<StopSignal>,
         stale: bool,
         until: Instant,
     ) -> Self {
@@ -61,7 +63,7 @@ impl Cluster {
     }
 
     /// Returns the buckets, or the shard of the key-value store, that can have rows for a scan.
-    fn destinations(&self, scan: &Scan) -> Result<Vec<RouteDestination>> {
+    fn destinations(&self, scan: &ScanRequest) -> Result<Vec<RouteDestination>> {
         if is_about_cluster(scan.table) {
             return Ok(Vec::new());
         }
@@ -70,23 +72,25 @@ impl Cluster {
             return Err(errno::of_failure(z4_host::Error::NotJoined.into()));
         }
         let shard = match &scan.bounds {
-            Bounds::All => return Ok(BucketId::all().map(RouteDestination::from).collect()),
-            Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } => {
+            ScanBounds::All => return Ok(BucketId::all().map(RouteDestination::from).collect()),
+            ScanBounds::Queue(queue)
+            | ScanBounds::Times { queue, .. }
+            | ScanBounds::TaskKey { queue, .. } => {
                 QueueName::new(queue).ok().map(|queue| BucketId::of(&queue).into())
             }
-            Bounds::Id(text) => {
+            ScanBounds::Id(text) => {
                 // An id in capitals can be parsed, but in SQL it is not equal to ours.
                 let id = text.parse::<TaskId>().ok().filter(|id| id.to_string() == *text);
                 id.map(|id| id.bucket().into())
             }
-            Bounds::Keys { .. } => registry.shard_named(KEY_STORE).map(|shard| shard.id.into()),
+            ScanBounds::Keys { .. } => registry.shard_named(KEY_STORE).map(|shard| shard.id.into()),
         };
         Ok(shard.into_iter().collect())
     }
 }
 
-impl Source for Cluster {
-    fn open(&self, scan: &Scan) -> Result<Box<dyn Rows>> {
+impl DataSource for Cluster {
+    fn open(&self, scan: &ScanRequest) -> Result<Box<dyn RowCursor>> {
         let sight = sight::of(&self.shards.caller, scan).map_err(errno::of_failure)?;
         let request = ReadRequest { sight, ..request(scan) };
         let around = &self.shards.around;
@@ -117,14 +121,14 @@ impl Source for Cluster {
             request,
             columns,
             page,
-            _share: Share::default(),
+            _share: MemoryShare::default(),
             passed: 0,
             id_column,
             id: String::new(),
         }))
     }
 
-    fn shards(&self, scan: &Scan) -> String {
+    fn shards(&self, scan: &ScanRequest) -> String {
         if sight::of(&self.shards.caller, scan).is_err() {
             return "not allowed".to_owned();
         }
@@ -164,17 +168,17 @@ fn is_about_cluster(table: Table) -> bool {
 }
 
 /// Returns the request for the first page of a scan.
-fn request(scan: &Scan) -> ReadRequest {
-    let descending = scan.order == Some(Order::Descending);
+fn request(scan: &ScanRequest) -> ReadRequest {
+    let descending = scan.order == Some(ScanOrder::Descending);
     let (queue, rows) = match scan.bounds.clone() {
-        Bounds::All => (None, None),
-        Bounds::Queue(queue) => (Some(queue), None),
-        Bounds::Times { queue, from_ms, to_ms } => {
+        ScanBounds::All => (None, None),
+        ScanBounds::Queue(queue) => (Some(queue), None),
+        ScanBounds::Times { queue, from_ms, to_ms } => {
             (Some(queue), Some(Which::Times(Times { from_ms, to_ms, descending })))
         }
-        Bounds::Id(id) => (None, Some(Which::TaskId(id))),
-        Bounds::TaskKey { queue, key } => (Some(queue), Some(Which::TaskKey(key))),
-        Bounds::Keys { from, to } => (None, Some(Which::Keys(Keys { from, to: to.unwrap_or_default() }))),
+        ScanBounds::Id(id) => (None, Some(Which::TaskId(id))),
+        ScanBounds::TaskKey { queue, key } => (Some(queue), Some(Which::TaskKey(key))),
+        ScanBounds::Keys { from, to } => (None, Some(Which::Keys(Keys { from, to: to.unwrap_or_default() }))),
     };
     let wanted = scan.table.columns().iter().enumerate().filter(|(at, _)| scan.wants(*at));
     let first = if scan.metadata.is_empty() { FIRST_ROWS } else { FIRST_SEARCHED_ROWS };
@@ -200,7 +204,7 @@ struct Cursor {
     /// For each column of the table that the scan wants: its place in a row of the page, and its type.
     columns: Vec<Option<(usize, Type)>>,
     page: Page,
-    _share: Share,
+    _share: MemoryShare,
     /// How many rows of the page the cursor has reached, including the current one.
     passed: u32,
     /// Which column is `tasks.id`, and room for its text.
@@ -228,7 +232,7 @@ impl Cursor {
     }
 }
 
-impl Rows for Cursor {
+impl RowCursor for Cursor {
     fn advance(&mut self, budget: &mut RowBudget) -> Result<bool> {
         while self.passed >= self.page.rows {
             let Some(shard) = self.unread.last() else { return Ok(false) };

@@ -12,21 +12,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use z4_service::{Combine, Metric, PoolKind, Reading, Service};
-use z4_sql::{Engine, Error, Limits, Outcome, Result, Session, Source};
+use z4_service::{GaugeAggregation, Metric, MetricReading, PoolKind, Service};
+use z4_sql::{DataSource, Engine, Error, Result, Session, StatementLimits, StatementOutcome};
 
 use crate::processes::{Process, Processes};
-use crate::source::{Cluster, Surroundings};
-use crate::stop::Stop;
+use crate::source::{Cluster, HostContext};
+use crate::stop::StopSignal;
 use crate::threads::Threads;
 
 /// What all statements of a host share.
 pub(crate) struct Statements {
-    pub(crate) around: Arc<Surroundings>,
-    pub(crate) shutdown: Stop,
+    pub(crate) around: Arc<HostContext>,
+    pub(crate) shutdown: StopSignal,
     pub(crate) refused_logins: AtomicU64,
     time_limit: Duration,
-    limits: Limits,
+    limits: StatementLimits,
     threads: Threads<Option<Engine>>,
     control: Threads<Option<Engine>>,
     ended: AtomicU64,
@@ -36,20 +36,20 @@ pub(crate) struct Statements {
 }
 
 /// A statement that has succeeded.
-pub(crate) struct Done<T> {
+pub(crate) struct StatementResult<T> {
     pub(crate) value: T,
     /// Where and when its shards were read. Empty if it read none.
     pub(crate) freshness: String,
 }
 
 impl Statements {
-    pub(crate) fn new(service: Service, time_limit: Duration, limits: Limits) -> Self {
+    pub(crate) fn new(service: Service, time_limit: Duration, limits: StatementLimits) -> Self {
         let (runtime, processes) = (tokio::runtime::Handle::current(), Processes::default());
         let around =
-            Surroundings { service: service.clone(), runtime, processes, rows_read: AtomicU64::new(0) };
+            HostContext { service: service.clone(), runtime, processes, rows_read: AtomicU64::new(0) };
         Self {
             around: Arc::new(around),
-            shutdown: Stop::default(),
+            shutdown: StopSignal::default(),
             refused_logins: AtomicU64::new(0),
             time_limit,
             limits,
@@ -88,8 +88,8 @@ impl Statements {
         process: &Process,
         session: &mut Session,
         statement: &str,
-        work: impl FnOnce(&mut Engine, &mut Session, Rc<dyn Source>) -> Result<T> + Send + 'static,
-    ) -> Result<Done<T>> {
+        work: impl FnOnce(&mut Engine, &mut Session, Rc<dyn DataSource>) -> Result<T> + Send + 'static,
+    ) -> Result<StatementResult<T>> {
         let (began, stop) = (Instant::now(), process.begin(statement));
         let limit =
             session.time_limit_ms().map_or(self.time_limit, Duration::from_millis).min(self.time_limit);
@@ -104,7 +104,7 @@ impl Statements {
             };
             let source = Rc::new(Cluster::new(around, caller, signal, copy.stale(), began + limit));
             let value = work(engine, &mut copy, source.clone())?;
-            Ok((copy, Done { value, freshness: source.freshness() }))
+            Ok((copy, StatementResult { value, freshness: source.freshness() }))
         };
         let threads = if is_control(statement) { &self.control } else { &self.threads };
         let result = tokio::select! {
@@ -135,19 +135,20 @@ impl Statements {
     }
 
     /// Does what the engine has left to us.
-    pub(crate) fn carry_out(&self, process: &Process, outcome: &Outcome) -> Result<()> {
+    pub(crate) fn carry_out(&self, process: &Process, outcome: &StatementOutcome) -> Result<()> {
         match *outcome {
-            Outcome::Kill { connection, query_only } => {
+            StatementOutcome::Kill { connection, query_only } => {
                 self.around.processes.kill(&process.caller(), connection, query_only)
             }
-            Outcome::Rows(_) | Outcome::Done => Ok(()),
+            StatementOutcome::Rows(_) | StatementOutcome::Done => Ok(()),
         }
     }
 
-    pub(crate) fn metrics(&self) -> Vec<Reading> {
+    pub(crate) fn metrics(&self) -> Vec<MetricReading> {
         let around = &self.around;
-        let gauge =
-            |name, meaning, value: usize| Metric::gauge(name, Combine::Sum, meaning).reads(value as u64);
+        let gauge = |name, meaning, value: usize| {
+            Metric::gauge(name, GaugeAggregation::Sum, meaning).reads(value as u64)
+        };
         let counter =
             |name, meaning, value: &AtomicU64| Metric::counter(name, meaning).reads(value.load(Relaxed));
         let buffers = around.service.pool(PoolKind::SqlBuffers).used()
@@ -159,7 +160,7 @@ impl Statements {
             counter("z4_sql_statements_total", "Statements that were answered.", &self.ended),
             counter("z4_sql_errors_total", "Statements that were answered with an error.", &self.failed),
             counter("z4_sql_timeouts_total", "Statements that reached the time limit.", &self.timed_out),
-            Reading {
+            MetricReading {
                 metric: Metric::counter("z4_sql_statement_seconds_total", "The time that statements took."),
                 value: self.micros.load(Relaxed) as f64 / 1e6,
             },

@@ -9,12 +9,12 @@ use tokio::sync::Notify;
 use z4_sql::{Error, Result};
 
 #[derive(Default)]
-pub(crate) struct Stop {
+pub(crate) struct StopSignal {
     why: OnceLock<Error>,
     stopped: Notify,
 }
 
-impl Stop {
+impl StopSignal {
     /// Gives the signal. The first reason counts.
     pub(crate) fn stop(&self, why: Error) {
         self.why.get_or_init(|| why);

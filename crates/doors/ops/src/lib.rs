@@ -10,7 +10,7 @@ mod metrics;
 mod server;
 mod text;
 
-pub use server::{MoreMetrics, metrics_route, serve};
+pub use server::{ExtraMetricsSource, metrics_route, serve};
 
 /// The topic of the warning that the metric `z4_backups_failing` shows. See `HostHandle::set_warning`.
 pub const BACKUPS_TOPIC: &str = "backups";

@@ -36,7 +36,7 @@ pub(crate) const CONNECTIONS_MAX: usize = 128;
 /// that comes less often connects again.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) struct Limited {
+pub(crate) struct LimitedListener {
     inner: Listener,
     tls: Option<HostTls>,
     places: Arc<OpenConnections>,
@@ -103,8 +103,8 @@ impl Client {
     }
 }
 
-impl Connected<IncomingStream<'_, Limited>> for Client {
-    fn connect_info(incoming: IncomingStream<'_, Limited>) -> Self {
+impl Connected<IncomingStream<'_, LimitedListener>> for Client {
+    fn connect_info(incoming: IncomingStream<'_, LimitedListener>) -> Self {
         incoming.io().client.clone()
     }
 }
@@ -120,7 +120,7 @@ pub(crate) struct Connection {
     place: Registration,
 }
 
-impl Limited {
+impl LimitedListener {
     pub(crate) fn new(inner: Listener, tls: Option<HostTls>, connections: usize, timeout: Duration) -> Self {
         Self { inner, tls, places: Arc::default(), connections, timeout, accepted: 0, closed: 0 }
     }
@@ -145,7 +145,7 @@ impl Limited {
     }
 }
 
-impl axum::serve::Listener for Limited {
+impl axum::serve::Listener for LimitedListener {
     type Io = Connection;
     type Addr = SocketAddr;
 
@@ -262,7 +262,9 @@ mod tests {
         let address = listener.local_addr().expect("bound");
         let router = Router::new().route("/healthz", get(async || "ok\n"));
         // Ends with the runtime of the test.
-        tokio::spawn(async move { axum::serve(Limited::new(listener, None, 2, timeout), router).await });
+        tokio::spawn(
+            async move { axum::serve(LimitedListener::new(listener, None, 2, timeout), router).await },
+        );
         address
     }
 

@@ -1,7 +1,7 @@
 //! The page `/metrics`, written so that an alert can trust it.
 //!
 //! Names begin with `z4_` and end with the unit. Each help text ends with how to combine the values of all hosts
-//! ([`z4_service::Combine`]). No label has an unlimited number of values.
+//! ([`z4_service::GaugeAggregation`]). No label has an unlimited number of values.
 //!
 //! | file | has | reported by |
 //! |---|---|---|
@@ -23,7 +23,7 @@ mod types;
 
 use std::time::Duration;
 
-use z4_service::{Reading, Resource, Session, Verb};
+use z4_service::{MetricReading, Resource, Session, Verb};
 use z4_types::{ErrorKind, Failure, QueueName, reason};
 
 use crate::text::Page;
@@ -38,7 +38,7 @@ const OTHER: &str = "_other";
 pub(crate) async fn metrics(
     session: &Session,
     timeout: Duration,
-    more: impl Future<Output = Vec<Reading>>,
+    more: impl Future<Output = Vec<MetricReading>>,
 ) -> Result<String, Failure> {
     let (service, handle) = (session.service(), session.call().cluster().inspect()?);
     let read =

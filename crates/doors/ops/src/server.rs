@@ -19,11 +19,11 @@ use axum::routing::get;
 use tokio::sync::watch;
 use z4_dashboard::Dashboard;
 use z4_net::Listener;
-use z4_port::HostNames;
-use z4_service::{Reading, Service, Session};
+use z4_port::AllowedHostNames;
+use z4_service::{MetricReading, Service, Session};
 use z4_types::{ErrorKind, Failure};
 
-use crate::listener::{CONNECTIONS_MAX, Client, Limited, TIMEOUT};
+use crate::listener::{CONNECTIONS_MAX, Client, LimitedListener, TIMEOUT};
 use crate::metrics::metrics;
 
 /// How long the driver, the thread that runs all shards, may take to answer. It does so between two rounds of its
@@ -35,12 +35,13 @@ const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
 
 /// Reads the metrics that the host itself does not know, such as those of the key-value store.
-pub type MoreMetrics = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Vec<Reading>> + Send>> + Send + Sync>;
+pub type ExtraMetricsSource =
+    Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Vec<MetricReading>> + Send>> + Send + Sync>;
 
 #[derive(Clone)]
 struct Door {
     service: Service,
-    more: MoreMetrics,
+    more: ExtraMetricsSource,
     stopping: watch::Receiver<bool>,
 }
 
@@ -48,9 +49,9 @@ struct Door {
 /// `/readyz` answers that the host is not ready, so load balancers learn early that the host is going away.
 pub async fn serve(
     service: Service,
-    more: MoreMetrics,
+    more: ExtraMetricsSource,
     dashboard: Dashboard,
-    names: HostNames,
+    names: AllowedHostNames,
     listener: Listener,
     stopping: watch::Receiver<bool>,
 ) {
@@ -68,7 +69,7 @@ pub async fn serve(
     let end = async move { while ended.changed().await.is_ok() {} };
     let (cut, cutting) = tokio::sync::oneshot::channel::<()>();
     let serving = axum::serve(
-        Limited::new(listener, tls, CONNECTIONS_MAX, TIMEOUT),
+        LimitedListener::new(listener, tls, CONNECTIONS_MAX, TIMEOUT),
         router.into_make_service_with_connect_info::<Client>(),
     )
     .with_graceful_shutdown(async move {
@@ -84,7 +85,7 @@ pub async fn serve(
 }
 
 /// Returns a route with the same metrics for another port. Tools of etcd look for `/metrics` on the port for clients.
-pub fn metrics_route(service: Service, more: MoreMetrics) -> Router {
+pub fn metrics_route(service: Service, more: ExtraMetricsSource) -> Router {
     Router::new().route(
         "/metrics",
         get(async move |extensions: Extensions| {
@@ -95,7 +96,7 @@ pub fn metrics_route(service: Service, more: MoreMetrics) -> Router {
 
 /// Refuses the requests of foreign web pages.
 async fn admit(
-    State(names): State<HostNames>,
+    State(names): State<AllowedHostNames>,
     ConnectInfo(client): ConnectInfo<Client>,
     request: Request,
     next: Next,
@@ -115,7 +116,7 @@ async fn show_metrics(
     page(session.inspect(|session| client.logged_in(session)), &door.more).await
 }
 
-async fn page(session: Result<Session, Failure>, more: &MoreMetrics) -> Response {
+async fn page(session: Result<Session, Failure>, more: &ExtraMetricsSource) -> Response {
     let text = async { metrics(&session?, LOOK_MAX, more()).await };
     match text.await {
         Ok(text) => ([(CONTENT_TYPE, TEXT)], text).into_response(),

@@ -115,15 +115,15 @@ impl Samples<'_> {
 
 #[cfg(test)]
 mod tests {
-    use z4_service::Combine;
+    use z4_service::GaugeAggregation;
 
     use super::*;
 
     #[test]
     fn a_page_is_what_prometheus_reads() {
         let mut page = Page::default();
-        page.single(Metric::gauge("z4_keys", Combine::Max, "Keys."), 3);
-        page.by(Metric::gauge("z4_waiting", Combine::Sum, "Tasks."), "queue", [("a\"b\\c", 7)]);
+        page.single(Metric::gauge("z4_keys", GaugeAggregation::Max, "Keys."), 3);
+        page.by(Metric::gauge("z4_waiting", GaugeAggregation::Sum, "Tasks."), "queue", [("a\"b\\c", 7)]);
         page.begin(Metric::counter("z4_calls_total", "Calls.")).add(&[("method", "A/B"), ("code", "OK")], 5);
         let buckets = [(0.5, 2), (1.0, 0), (2.0, 1)].into_iter();
         page.histogram(Metric::histogram("z4_x_seconds", "X."), buckets, 1.25);

@@ -25,13 +25,13 @@ const EXAMPLE: &str = "write it like postgresql://USER@HOST:5432/DATABASE";
 
 /// A database in PostgreSQL, with one or more addresses.
 #[derive(Debug, Clone)]
-pub struct Database {
+pub struct DatabaseConfig {
     config: tokio_postgres::Config,
     tls: Tls,
     password_file: Option<PathBuf>,
 }
 
-/// The settings of a [`Database`], with the present content of its files.
+/// The settings of a [`DatabaseConfig`], with the present content of its files.
 pub(crate) struct Login {
     pub(crate) config: tokio_postgres::Config,
     pub(crate) tls: ClientConfig,
@@ -42,7 +42,7 @@ pub(crate) struct Address {
     port: u16,
 }
 
-impl Database {
+impl DatabaseConfig {
     /// Parses a URL as libpq does. A password in the file overrides that of the URL.
     ///
     /// # Errors
@@ -151,7 +151,7 @@ mod tests {
             ("postgres://u:hush@a/db?sslmode=verify-ca", "use sslmode=verify-full"),
             ("postgres://u:hush@a/db?sslmode=require&sslrootcert=system", "use sslmode=verify-full"),
         ] {
-            let parsed = Database::new(url, None);
+            let parsed = DatabaseConfig::new(url, None);
             assert!(!format!("{parsed:?}").contains("hush"), "{parsed:?}");
             let shown = match parsed {
                 Ok(database) => Vec::from_iter(database.addresses().iter().map(Address::to_string)).join(" "),

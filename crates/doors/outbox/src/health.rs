@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use z4_service::{Combine, Metric, Reading, Service};
+use z4_service::{GaugeAggregation, Metric, MetricReading, Service};
 
 /// Bad rows are counted every second, so the count stops here.
 pub(crate) const BAD_ROWS_MAX: u64 = 10_000;
@@ -21,7 +21,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How the relay of this host is doing. Without a relay, all is well.
 #[derive(Default)]
-pub struct Health(Mutex<State>);
+pub struct RelayHealth(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -42,13 +42,13 @@ pub(crate) struct Backlog {
     pub(crate) newest_error: String,
 }
 
-impl Health {
+impl RelayHealth {
     /// Returns the metrics `z4_outbox_…`.
     #[must_use]
-    pub fn metrics(&self) -> Vec<Reading> {
+    pub fn metrics(&self) -> Vec<MetricReading> {
         let state = self.0.lock();
         let backlog = recent(&state.backlog);
-        let gauge = |name, meaning| Metric::gauge(name, Combine::Max, meaning);
+        let gauge = |name, meaning| Metric::gauge(name, GaugeAggregation::Max, meaning);
         vec![
             gauge("z4_outbox_failing", "1 if this host has an outbox and cannot use it.")
                 .reads(state.is_failing().into()),

@@ -18,6 +18,6 @@ mod relay;
 mod table;
 mod tls;
 
-pub use database::Database;
-pub use health::Health;
+pub use database::DatabaseConfig;
+pub use health::RelayHealth;
 pub use relay::{Config, start};

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use z4_service::{Caller, HandOver, NextRound, Service, Session};
+use z4_service::{BuiltinCaller, HandOverRelay, NextHandOverRound, Service, Session};
 use z4_tasks::SourceCleanup;
 use z4_types::{ErrorKind, Failure};
 
 use crate::connection::unavailable;
-use crate::database::Database;
-use crate::health::Health;
+use crate::database::DatabaseConfig;
+use crate::health::RelayHealth;
 use crate::table::Table;
 
 /// How often a host asks for the turn, and how long it waits after an error.
@@ -33,7 +33,7 @@ const DOUBT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Where the table is.
-    pub database: Database,
+    pub database: DatabaseConfig,
     /// The user of z4 whose rights and quotas apply. Without one, those of a client without a login do.
     pub user: Option<String>,
     /// Whether this is `z4 dev`. It has a new life at each start, and still owns the table of the last one.
@@ -43,11 +43,11 @@ pub struct Config {
 struct Relay {
     config: Config,
     service: Service,
-    health: Arc<Health>,
+    health: Arc<RelayHealth>,
 }
 
 /// Runs the relay until the host stops, and keeps `health` and the host's warnings up to date.
-pub fn start(config: Config, service: &Service, health: Arc<Health>) {
+pub fn start(config: Config, service: &Service, health: Arc<RelayHealth>) {
     let relay = Arc::new(Relay { config, service: service.clone(), health });
     tokio::spawn(async move {
         // A task of its own, so that even a panic ends in a warning.
@@ -74,15 +74,15 @@ impl Relay {
 
     async fn connect_and_relay(&self) -> Result<Infallible, Failure> {
         // A cluster that may not relay must not become the owner either.
-        self.service.session(Caller::Host).call().may_hand_over()?;
+        self.service.session(BuiltinCaller::Host).call().may_hand_over()?;
         let session = match &self.config.user {
             Some(user) => self.service.session_of(user)?,
-            None => self.service.session(Caller::Anonymous),
+            None => self.service.session(BuiltinCaller::Anonymous),
         };
         let mut table = self.open(&session).await?;
 
         // What we knew of receipts may not hold for this server.
-        let mut hand_over = HandOver::new(session, table.source()?);
+        let mut hand_over = HandOverRelay::new(session, table.source()?);
         let host = &self.service.handle().identity().host.0;
         // A host that can connect but always fails afterwards must not keep the turn.
         let mut doubts_until = Instant::now() + INTERVAL;
@@ -125,7 +125,11 @@ impl Relay {
     }
 
     /// Runs rounds until the turn must be renewed. Returns false if an offer got no answer.
-    async fn relay_for_a_while(&self, hand_over: &mut HandOver, table: &mut Table) -> Result<bool, Failure> {
+    async fn relay_for_a_while(
+        &self,
+        hand_over: &mut HandOverRelay,
+        table: &mut Table,
+    ) -> Result<bool, Failure> {
         let end = Instant::now() + INTERVAL;
         let mut is_answered = true;
         while Instant::now() < end {
@@ -138,8 +142,8 @@ impl Relay {
             let idle_pause = (table.select_took * IDLE_FACTOR).clamp(IDLE_PAUSE, INTERVAL);
             match next {
                 _ if table.has_more => {}
-                NextRound::Now => sleep(BUSY_PAUSE).await,
-                NextRound::Soon | NextRound::Idle => sleep(idle_pause).await,
+                NextHandOverRound::Now => sleep(BUSY_PAUSE).await,
+                NextHandOverRound::Soon | NextHandOverRound::Idle => sleep(idle_pause).await,
             }
         }
         Ok(is_answered)

@@ -24,9 +24,9 @@ use z4_proto::status::FailureExt as _;
 use z4_service::{PoolClaim, PoolPermit, Session};
 use z4_types::Failure;
 
-use crate::connections::{Busy, Link, POLL_INTERVAL, STRANGERS, Unread};
-use crate::counts::End;
-use crate::meter::Shares;
+use crate::connections::{ClientConnection, OpenCallGuard, POLL_INTERVAL, STRANGERS, UnreadBytes};
+use crate::counts::CallRecorder;
+use crate::meter::MessagePermits;
 
 /// Answers of up to this size (in bytes) do not count towards the limit for unread answers.
 pub(crate) const FREE_BYTES: usize = 4 << 10;
@@ -34,18 +34,18 @@ pub(crate) const FREE_BYTES: usize = 4 << 10;
 const PIECE_BYTES: usize = 64 << 10;
 
 /// The places that an open call takes up on its port and its connection. Dropping them makes room for other calls.
-pub(crate) enum Places {
+pub(crate) enum CallSlots {
     Client {
         /// A place in the pool `streams` if the call lasts, and otherwise in `calls`.
         place: PoolPermit,
         lasts: bool,
-        _busy: Busy,
+        _busy: OpenCallGuard,
     },
     /// See `login.rs`.
     Stranger { _place: OwnedSemaphorePermit },
 }
 
-impl Places {
+impl CallSlots {
     /// Returns whose shares the call uses.
     pub(crate) fn claim(&self) -> PoolClaim {
         match self {
@@ -63,17 +63,17 @@ pub(crate) struct AnswerBody {
     body: Body,
     /// Whether the answer is a stream, which can have many messages.
     streams: bool,
-    link: Link,
+    link: ClientConnection,
     /// The part of a large message that was not sent yet.
-    rest: Option<(Bytes, Unread)>,
+    rest: Option<(Bytes, UnreadBytes)>,
     /// If the next data of `body` was already counted as unread: that count.
-    counted: Option<Unread>,
+    counted: Option<UnreadBytes>,
     /// Set while a stream pauses because too many answers are unread.
     pause: Option<Pin<Box<Sleep>>>,
     ended: bool,
-    end: End,
-    _places: Option<Places>,
-    _request: Option<Shares>,
+    end: CallRecorder,
+    _places: Option<CallSlots>,
+    _request: Option<MessagePermits>,
     /// Returns the last frame of a stream, when its user was removed or has lost a right.
     revoked: Option<BoxFuture<'static, Option<Frame<Bytes>>>>,
 }
@@ -81,7 +81,7 @@ pub(crate) struct AnswerBody {
 /// A part of an answer. Its bytes count as unread by the client until this value is dropped.
 struct Counted {
     bytes: Bytes,
-    _unread: Unread,
+    _unread: UnreadBytes,
 }
 
 impl AsRef<[u8]> for Counted {
@@ -92,7 +92,13 @@ impl AsRef<[u8]> for Counted {
 
 impl AnswerBody {
     /// Returns the HTTP body for the answer to a call. Dropping the body ends the call.
-    pub(crate) fn new(body: Body, streams: bool, link: Link, end: End, places: Option<Places>) -> Self {
+    pub(crate) fn new(
+        body: Body,
+        streams: bool,
+        link: ClientConnection,
+        end: CallRecorder,
+        places: Option<CallSlots>,
+    ) -> Self {
         Self {
             body,
 
@@ -111,12 +117,12 @@ impl AnswerBody {
 
     /// Passes on the counter for the first bytes of `body`, if there is one already, so that these bytes are not
     /// counted twice against the limit for answers that clients have not read.
-    pub(crate) fn with_counted(self, counted: Option<Unread>) -> Self {
+    pub(crate) fn with_counted(self, counted: Option<UnreadBytes>) -> Self {
         Self { counted, ..self }
     }
 
     /// Counts the memory of the request until the answer ends.
-    pub(crate) fn keeping(self, request: Option<Shares>) -> Self {
+    pub(crate) fn keeping(self, request: Option<MessagePermits>) -> Self {
         Self { _request: request, ..self }
     }
 

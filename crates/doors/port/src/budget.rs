@@ -32,7 +32,7 @@ pub(crate) struct Budget {
 
 /// The memory that is counted for one message. Dropping it gives the memory back.
 #[derive(Debug)]
-pub struct Share {
+pub struct MessagePermit {
     held: PoolPermit,
     /// The announced length of the message, in bytes.
     length: usize,
@@ -43,18 +43,18 @@ impl Budget {
     ///
     /// # Errors
     /// `Invalid` if no message can be that long.
-    pub(crate) fn announce(&self, length: usize) -> Result<Share, Failure> {
+    pub(crate) fn announce(&self, length: usize) -> Result<MessagePermit, Failure> {
         if length > REQUEST_BYTES_MAX {
             let what = format!(
                 "the message has {length} bytes; the limit is {REQUEST_BYTES_MAX}: split it into smaller batches"
             );
             return Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what));
         }
-        Ok(Share { held: self.pool.nothing(self.claim), length })
+        Ok(MessagePermit { held: self.pool.nothing(self.claim), length })
     }
 }
 
-impl Share {
+impl MessagePermit {
     /// Counts another `bytes` of the message, which have just arrived.
     ///
     /// # Errors
@@ -78,7 +78,7 @@ mod tests {
 
     const BATCH: usize = 8 << 20;
 
-    fn whole(budget: &Budget, bytes: usize) -> Result<Share, Failure> {
+    fn whole(budget: &Budget, bytes: usize) -> Result<MessagePermit, Failure> {
         let mut share = budget.announce(bytes)?;
         share.grow(bytes)?;
         Ok(share)
@@ -116,7 +116,8 @@ mod tests {
     fn of_many_large_messages_that_arrive_together_some_get_through() {
         const PIECE: usize = 64 << 10;
         let budget = Budget::new();
-        let mut arriving: Vec<Share> = (0..64).map(|_| budget.announce(BATCH).expect("free")).collect();
+        let mut arriving: Vec<MessagePermit> =
+            (0..64).map(|_| budget.announce(BATCH).expect("free")).collect();
         let mut arrived = Vec::new();
         while !arriving.is_empty() {
             arriving.retain_mut(|share| share.grow(PIECE).is_ok());

@@ -30,18 +30,18 @@ use z4_proto::status::FailureExt as _;
 use z4_service::{CALL_MAX, Session};
 use z4_types::{ErrorKind, Failure};
 
-use crate::answer::{AnswerBody, Places};
+use crate::answer::{AnswerBody, CallSlots};
 use crate::budget::Budget;
 
 use crate::cluster::Membership;
 use crate::connect::Connect;
-use crate::connections::Link;
-use crate::counts::End;
-use crate::handed::Handed;
-use crate::login::{Logins, Visitor, is_grpc, while_allowed};
-use crate::long::LongAnswer;
-use crate::meter::{MESSAGE_MAX, Meter};
-use crate::plain::Plain;
+use crate::connections::ClientConnection;
+use crate::counts::CallRecorder;
+use crate::handed::StreamingBody;
+use crate::login::{CallerKind, Logins, is_grpc, while_allowed};
+use crate::long::StreamedResponse;
+use crate::meter::{MESSAGE_MAX, MeteredBody};
+use crate::plain::PlainRoutes;
 use crate::schema::{Method, Schema};
 use crate::signed::{self, SignedApi};
 
@@ -56,15 +56,15 @@ pub(crate) struct Calls {
     pub(crate) logins: Logins,
     pub(crate) handle: HostHandle,
     /// All gRPC methods, by their paths.
-    pub(crate) methods: HashMap<Arc<str>, Served>,
-    pub(crate) services: Vec<Arc<dyn Serve>>,
-    pub(crate) plain: Plain,
+    pub(crate) methods: HashMap<Arc<str>, ServedMethod>,
+    pub(crate) services: Vec<Arc<dyn GrpcService>>,
+    pub(crate) plain: PlainRoutes,
     pub(crate) connect: Option<Connect>,
     pub(crate) signed: Option<Box<dyn SignedApi>>,
 }
 
 /// A gRPC method that is served on the port.
-pub(crate) struct Served {
+pub(crate) struct ServedMethod {
     pub(crate) path: Arc<str>,
     pub(crate) schema: Schema,
     pub(crate) method: Method,
@@ -78,7 +78,7 @@ pub(crate) struct Served {
     pub(crate) service: usize,
 }
 
-impl Served {
+impl ServedMethod {
     /// Returns whether a call can stay open as long as its client likes.
     fn lasts(&self) -> bool {
         self.waits || self.method.client_streams || self.method.server_streams
@@ -91,12 +91,12 @@ impl Served {
 }
 
 /// Any gRPC service that tonic has generated.
-pub trait Serve: Send + Sync {
+pub trait GrpcService: Send + Sync {
     /// Answers a request. An error is also returned as an answer.
     fn serve(&self, request: Request<Body>) -> BoxFuture<Response<Body>, Infallible>;
 }
 
-impl<S> Serve for S
+impl<S> GrpcService for S
 where
     S: Service<
             Request<Body>,
@@ -120,7 +120,11 @@ impl Calls {
     }
 
     /// Answers a request. `link` is the connection that it came over.
-    pub(crate) async fn answer(&self, link: Link, mut request: Request<Body>) -> Response<AnswerBody> {
+    pub(crate) async fn answer(
+        &self,
+        link: ClientConnection,
+        mut request: Request<Body>,
+    ) -> Response<AnswerBody> {
         if !is_grpc(&request) {
             if let Some(api) = &self.signed
                 && api.claims(request.method(), request.uri(), request.headers())
@@ -136,7 +140,7 @@ impl Calls {
         let cluster = match self.cluster.admit(&self.handle, request.headers()) {
             Ok(name) => name,
             // Only z4's own clients get here, so they get the original form at every door.
-            Err(failure) => return refused(failure.to_status(), link, End::new(&self.handle, None)),
+            Err(failure) => return refused(failure.to_status(), link, CallRecorder::new(&self.handle, None)),
         };
         let served = self.methods.get(request.uri().path());
         let visitor = match self.logins.admit(&link, &mut request).await {
@@ -144,7 +148,11 @@ impl Calls {
             Err(failure) => {
                 let status =
                     served.map_or_else(|| failure.to_status(), |served| (served.status)(failure.clone()));
-                return refused(status, link, End::new(&self.handle, served.map(|served| &served.path)));
+                return refused(
+                    status,
+                    link,
+                    CallRecorder::new(&self.handle, served.map(|served| &served.path)),
+                );
             }
         };
         let mut answer = match served {
@@ -155,7 +163,7 @@ impl Calls {
                     request.uri().path()
                 );
                 let failure = Failure::new(ErrorKind::Unsupported, reason::UNSUPPORTED, what);
-                refused(failure.to_status(), link, End::new(&self.handle, None))
+                refused(failure.to_status(), link, CallRecorder::new(&self.handle, None))
             }
         };
         self.cluster.tell(&self.handle, cluster, answer.headers_mut());
@@ -164,13 +172,13 @@ impl Calls {
 
     async fn call(
         &self,
-        served: &Served,
-        link: Link,
-        visitor: Visitor,
+        served: &ServedMethod,
+        link: ClientConnection,
+        visitor: CallerKind,
         request: Request<Body>,
     ) -> Response<AnswerBody> {
         let (method, status) = (served.method, served.status);
-        let mut end = End::new(&self.handle, Some(&served.path));
+        let mut end = CallRecorder::new(&self.handle, Some(&served.path));
         let session = visitor.session();
         let places = match self.places(&link, visitor, served.purpose, served.may_wait()) {
             Ok(places) => places,
@@ -182,7 +190,7 @@ impl Calls {
         };
         end.see(answer.headers());
         let mut streams = method.server_streams;
-        if let Some(long) = answer.extensions_mut().remove::<LongAnswer>() {
+        if let Some(long) = answer.extensions_mut().remove::<StreamedResponse>() {
             (*answer.body_mut(), streams) = (long.into_body(), true);
         }
         let request = answer.extensions_mut().remove();
@@ -196,19 +204,19 @@ impl Calls {
     /// Hands a gRPC request to its method, within the limits for memory and time. The caller has taken the places.
     pub(crate) async fn run(
         &self,
-        served: &Served,
+        served: &ServedMethod,
         claim: PoolClaim,
-        link: &Link,
+        link: &ClientConnection,
         session: Option<&Session>,
         request: Request<Body>,
     ) -> Result<Response<Body>, Failure> {
-        let Served { method, schema, .. } = served;
+        let ServedMethod { method, schema, .. } = served;
         let (mut parts, body) = request.into_parts();
-        let meter = Meter::new(body, self.budget(claim.to(served.purpose))).of(schema, *method);
+        let meter = MeteredBody::new(body, self.budget(claim.to(served.purpose))).of(schema, *method);
         let shares = meter.shares();
 
         let body = if method.client_streams {
-            let handed = Handed::new(meter);
+            let handed = StreamingBody::new(meter);
             parts.extensions.insert(handed.clone());
 
             parts.extensions.insert(link.clone());
@@ -235,15 +243,15 @@ impl Calls {
     /// `Overloaded` if no place is free.
     pub(crate) fn places(
         &self,
-        link: &Link,
-        visitor: Visitor,
+        link: &ClientConnection,
+        visitor: CallerKind,
         purpose: ClaimPurpose,
         lasts: bool,
-    ) -> Result<Places, Failure> {
+    ) -> Result<CallSlots, Failure> {
         let claim = match visitor {
-            Visitor::Stranger(places) => return Ok(places),
-            Visitor::Known(session) => session.claim(),
-            Visitor::Anybody => PoolClaim::NO_USER,
+            CallerKind::Stranger(places) => return Ok(places),
+            CallerKind::Known(session) => session.claim(),
+            CallerKind::Anybody => PoolClaim::NO_USER,
         };
 
         // The acks on a worker's stream may use the reserve, but the stream itself would keep it for good.
@@ -251,12 +259,12 @@ impl Calls {
             claim.to(if lasts && purpose == ClaimPurpose::Ack { ClaimPurpose::Load } else { purpose });
         let busy = link.call(claim, lasts)?;
         let pool = if lasts { PoolKind::Streams } else { PoolKind::Calls };
-        Ok(Places::Client { place: self.handle.pools()[pool].take(claim, 1)?, lasts, _busy: busy })
+        Ok(CallSlots::Client { place: self.handle.pools()[pool].take(claim, 1)?, lasts, _busy: busy })
     }
 
     /// Gives a call the place of a stream, when its answer has turned out to be one.
-    pub(crate) fn make_lasting(&self, places: &mut Places) -> Result<(), Failure> {
-        if let Places::Client { place, lasts: false, .. } = places {
+    pub(crate) fn make_lasting(&self, places: &mut CallSlots) -> Result<(), Failure> {
+        if let CallSlots::Client { place, lasts: false, .. } = places {
             *place = self.handle.pools()[PoolKind::Streams].take(place.claim(), 1)?;
         }
         Ok(())
@@ -268,7 +276,7 @@ impl Calls {
 }
 
 /// Answers a gRPC call with an error.
-fn refused(status: Status, link: Link, mut end: End) -> Response<AnswerBody> {
+fn refused(status: Status, link: ClientConnection, mut end: CallRecorder) -> Response<AnswerBody> {
     end.count(status.code());
     status.into_http::<Body>().map(|body| AnswerBody::new(body, false, link, end, None))
 }

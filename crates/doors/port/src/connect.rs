@@ -9,7 +9,7 @@
 //!                                request.rs      convert.rs                convert.rs
 //! ```
 //!
-//! A [`Shortcut`] is another way to write the request of one method, for people with curl.
+//! A [`ShortcutRoute`] is another way to write the request of one method, for people with curl.
 //!
 //! # Not here
 //! - Connect's streams, and gRPC-Web.
@@ -37,37 +37,37 @@ use tonic::{Code, Status};
 use z4_proto::reason;
 use z4_types::{ErrorKind, Failure, cut};
 
-use crate::answer::{AnswerBody, FREE_BYTES, Places};
-use crate::calls::{Calls, Served};
-use crate::connections::Link;
-use crate::counts::End;
-use crate::json::{Json, JsonStyle};
+use crate::answer::{AnswerBody, CallSlots, FREE_BYTES};
+use crate::calls::{Calls, ServedMethod};
+use crate::connections::ClientConnection;
+use crate::counts::CallRecorder;
+use crate::json::{JsonStyle, JsonTranscoder};
 use crate::login::while_allowed;
 use crate::meter::PREFIX_BYTES;
 use crate::plain;
-pub use convert::{Lanes, check_json_size};
+pub use convert::{JsonConversionPool, check_json_size};
 pub use mistakes::did_you_mean;
 pub(crate) use readable::has_readable_forms;
 use refusal::Refusal;
 pub(crate) use request::has_no_side_effects;
-use request::{Codec, Sent};
+use request::{Codec, RawRequest};
 
 /// Describes the API that a port offers by the Connect protocol.
 #[derive(Debug, Clone, Copy)]
 pub struct ConnectConfig {
     /// The .proto files of the API, as an encoded `FileDescriptorSet`. None of its methods may use a
-    /// [`LongAnswer`](crate::LongAnswer).
+    /// [`StreamedResponse`](crate::StreamedResponse).
     pub descriptors: &'static [u8],
     /// The paths of methods with streams, and the methods to use instead of each.
     pub instead: &'static [(&'static str, &'static str)],
     /// Other ways to call some of the methods.
-    pub shortcuts: &'static [Shortcut],
+    pub shortcuts: &'static [ShortcutRoute],
 }
 
 /// A POST with a path and a body of its own that stands for a call of a method. The answer is that of the method, as
 /// JSON.
 #[derive(Debug, Clone, Copy)]
-pub struct Shortcut {
+pub struct ShortcutRoute {
     /// How its paths begin.
     pub start: &'static str,
     /// The path of the method.
@@ -79,24 +79,25 @@ pub struct Shortcut {
 /// Answers the calls of one API.
 pub(crate) struct Connect {
     config: ConnectConfig,
-    json: Json,
+    json: JsonTranscoder,
     /// All methods of the API by their paths, also those with streams.
     methods: BTreeMap<String, MethodDescriptor>,
     /// How these paths begin, such as `/z4.v1.`.
     packages: Vec<String>,
-    lanes: Lanes,
+    lanes: JsonConversionPool,
 }
 
 impl Connect {
     pub(crate) fn new(config: ConnectConfig, conversions: z4_host::ResourcePool) -> Self {
-        let json = Json::new(config.descriptors, JsonStyle { camel_case: true, refuses_unknown: true });
+        let json =
+            JsonTranscoder::new(config.descriptors, JsonStyle { camel_case: true, refuses_unknown: true });
         let (mut methods, mut packages) = (BTreeMap::new(), Vec::new());
         for service in json.descriptors().services() {
             packages.push(format!("/{}.", service.package_name()));
             methods.extend(service.methods().map(|method| (path_of(&method), method)));
         }
         packages.dedup();
-        Self { config, json, methods, packages, lanes: Lanes(conversions) }
+        Self { config, json, methods, packages, lanes: JsonConversionPool(conversions) }
     }
 
     /// Returns whether a request with this path is meant for this API.
@@ -104,7 +105,7 @@ impl Connect {
         self.packages.iter().any(|start| path.starts_with(start)) || self.shortcut(path).is_some()
     }
 
-    fn shortcut(&self, path: &str) -> Option<&'static Shortcut> {
+    fn shortcut(&self, path: &str) -> Option<&'static ShortcutRoute> {
         self.config.shortcuts.iter().find(|shortcut| path.starts_with(shortcut.start))
     }
 
@@ -112,12 +113,12 @@ impl Connect {
     pub(crate) async fn answer(
         &self,
         calls: &Calls,
-        link: Link,
+        link: ClientConnection,
         request: Request<Body>,
     ) -> Response<AnswerBody> {
         let shortcut = self.shortcut(request.uri().path());
         let served = calls.methods.get(shortcut.map_or(request.uri().path(), |shortcut| shortcut.method));
-        let mut end = End::new(&calls.handle, served.map(|served| &served.path));
+        let mut end = CallRecorder::new(&calls.handle, served.map(|served| &served.path));
         let mut places = None;
         let answered =
             self.call(calls, &link, served, request, &mut places).await.and_then(|(codec, body)| {
@@ -143,10 +144,10 @@ impl Connect {
     async fn call(
         &self,
         calls: &Calls,
-        link: &Link,
-        served: Option<&Served>,
+        link: &ClientConnection,
+        served: Option<&ServedMethod>,
         mut request: Request<Body>,
-        places: &mut Option<Places>,
+        places: &mut Option<CallSlots>,
     ) -> Result<(Codec, Bytes), Refusal> {
         let origin = calls.plain.host_names.admit(link.remote(), &request);
         origin.map_err(|why| Failure::new(ErrorKind::Denied, reason::PERMISSION_DENIED, why))?;
@@ -164,8 +165,8 @@ impl Connect {
         let (body, share) = while_allowed(session.as_ref(), reading).await??;
         let shortcut = self.shortcut(head.uri.path());
         let sent = match shortcut {
-            Some(_) => Sent::to_shortcut(&head, body)?,
-            None => Sent::to_method(&head, body, method)?,
+            Some(_) => RawRequest::to_shortcut(&head, body)?,
+            None => RawRequest::to_method(&head, body, method)?,
         };
         let codec = sent.codec;
         let form = sent.form;
@@ -190,7 +191,7 @@ impl Connect {
         // From here on, the message is counted as that of a gRPC call.
         drop(share);
         if head.method == Method::GET {
-            head.extensions.insert(crate::ReadOnly);
+            head.extensions.insert(crate::ReadOnlyRequest);
         }
         (head.method, head.uri) = (Method::POST, served.path.parse().expect("the path of a method is a URI"));
         let request = Request::from_parts(head, Body::new(axum::body::Body::from(message)));
@@ -211,9 +212,9 @@ impl Connect {
     fn method<'a>(
         &'a self,
         calls: &Calls,
-        served: Option<&'a Served>,
+        served: Option<&'a ServedMethod>,
         path: &str,
-    ) -> Result<(&'a Served, &'a MethodDescriptor), Refusal> {
+    ) -> Result<(&'a ServedMethod, &'a MethodDescriptor), Refusal> {
         let Some((served, method)) =
             served.and_then(|served| Some((served, self.methods.get(&*served.path)?)))
         else {

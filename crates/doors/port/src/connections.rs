@@ -100,7 +100,7 @@ struct Calls {
 
 /// The connection that a call came over. Cheap to clone.
 #[derive(Clone)]
-pub struct Link(Arc<Linked>);
+pub struct ClientConnection(Arc<Linked>);
 
 struct Linked {
     id: u64,
@@ -119,12 +119,12 @@ struct Linked {
 }
 
 /// Counts an open call on a connection, until this value is dropped.
-pub(crate) struct Busy(Link);
+pub(crate) struct OpenCallGuard(ClientConnection);
 
 /// Bytes of an answer that the client has not read. They count until this value is dropped.
-pub struct Unread {
+pub struct UnreadBytes {
     bytes: usize,
-    link: Link,
+    link: ClientConnection,
 }
 
 impl Connections {
@@ -139,7 +139,7 @@ impl Connections {
     }
 
     /// Adds a new connection. The receiver ends when it has to be closed.
-    pub(crate) fn enter(&self) -> (Link, oneshot::Receiver<()>) {
+    pub(crate) fn enter(&self) -> (ClientConnection, oneshot::Receiver<()>) {
         let mut table = self.table.lock();
         let is_full = table.strangers.len() >= STRANGERS_MAX
             || ConnectionClass::Service.must_shed(table.open.len(), self.places.total() + STRANGERS_MIN);
@@ -164,7 +164,7 @@ impl Connections {
             strangers: Arc::new(Semaphore::new(STRANGER_CALLS_MAX)),
             reads: AtomicU64::new(0),
         };
-        (Link(Arc::new(linked)), end)
+        (ClientConnection(Arc::new(linked)), end)
     }
 
     /// Resets all connections.
@@ -252,7 +252,7 @@ impl Table {
     }
 }
 
-impl Link {
+impl ClientConnection {
     /// Notes who the client is. This must be done before its first call.
     pub(crate) fn meet(&self, remote: &RemotePeer) {
         self.0.remote.get_or_init(|| remote.clone());
@@ -301,10 +301,10 @@ impl Link {
     ///
     /// # Errors
     /// `Overloaded` if there is no place for the connection.
-    pub(crate) fn call(&self, claim: PoolClaim, lasts: bool) -> Result<Busy, Failure> {
+    pub(crate) fn call(&self, claim: PoolClaim, lasts: bool) -> Result<OpenCallGuard, Failure> {
         // This comes first, so that the connection is not closed as an idle one.
         self.0.calls.open.fetch_add(1, Relaxed);
-        let busy = Busy(self.clone());
+        let busy = OpenCallGuard(self.clone());
 
         // Most calls need no look at the table.
         if lasts || self.0.owner.get().is_none() {
@@ -323,7 +323,7 @@ impl Link {
     /// # Errors
     /// `Overloaded` if there is no memory left for unread answers, and no client is stuck, so that no connection can
     /// be closed.
-    pub(crate) fn answer(&self, bytes: usize) -> Result<Unread, Failure> {
+    pub(crate) fn answer(&self, bytes: usize) -> Result<UnreadBytes, Failure> {
         let connections = &self.0.connections;
         let mut table = connections.table.lock();
         connections.make_room(&mut table, self.owner(), bytes);
@@ -332,7 +332,7 @@ impl Link {
 
     /// Counts `bytes` of a stream's answers. They cannot be refused, because the work that they report is already done.
     #[must_use]
-    pub fn stream(&self, bytes: usize) -> Unread {
+    pub fn stream(&self, bytes: usize) -> UnreadBytes {
         let mut held = self.0.connections.answers.nothing(self.owner());
         held.force(bytes);
         self.count(&mut self.0.connections.table.lock(), held)
@@ -353,7 +353,7 @@ impl Link {
             && !connections.make_room(&mut connections.table.lock(), self.owner(), 1)
     }
 
-    fn count(&self, table: &mut Table, held: PoolPermit) -> Unread {
+    fn count(&self, table: &mut Table, held: PoolPermit) -> UnreadBytes {
         let bytes = held.amount();
 
         // The connection may have been closed in the meantime.
@@ -362,7 +362,7 @@ impl Link {
                 || Backlog { bytes: self.0.connections.answers.nothing(held.claim()), moved: Instant::now() };
             table.unread.entry(self.0.id).or_insert_with(new).bytes.merge(held);
         }
-        Unread { bytes, link: self.clone() }
+        UnreadBytes { bytes, link: self.clone() }
     }
 
     /// Removes the connection from the table.
@@ -371,7 +371,7 @@ impl Link {
     }
 }
 
-impl Drop for Busy {
+impl Drop for OpenCallGuard {
     fn drop(&mut self) {
         let linked = &self.0.0;
         linked.calls.changed.store(linked.connections.now(), Relaxed);
@@ -379,7 +379,7 @@ impl Drop for Busy {
     }
 }
 
-impl Unread {
+impl UnreadBytes {
     /// Splits this value in two. The returned one counts the first `bytes`, and this one keeps the rest.
     pub(crate) fn split(&mut self, bytes: usize) -> Self {
         let bytes = bytes.min(self.bytes);
@@ -388,7 +388,7 @@ impl Unread {
     }
 }
 
-impl Drop for Unread {
+impl Drop for UnreadBytes {
     fn drop(&mut self) {
         if self.bytes == 0 {
             return;

@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use z4_host::HostHandle;
 
 /// Counts a call in the metrics when it ends.
-pub(crate) struct End {
+pub(crate) struct CallRecorder {
     handle: HostHandle,
     /// The name of the called method. None if there is no such method: callers can invent any number of names, and
     /// those must not fill the metrics.
@@ -21,8 +21,8 @@ pub(crate) struct End {
     counted: bool,
 }
 
-impl End {
-    /// Creates the `End` of a call that has just begun.
+impl CallRecorder {
+    /// Creates the `CallRecorder` of a call that has just begun.
     pub(crate) fn new(handle: &HostHandle, method: Option<&Arc<str>>) -> Self {
         Self { handle: handle.clone(), method: method.map(Arc::clone), counted: false }
     }
@@ -47,7 +47,7 @@ impl End {
     }
 }
 
-impl Drop for End {
+impl Drop for CallRecorder {
     fn drop(&mut self) {
         self.count(Code::Cancelled);
     }

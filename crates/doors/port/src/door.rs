@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tonic::{Extensions, Request, Response, Status};
 use z4_proto::status::FailureExt as _;
-use z4_service::{Answerer, Call, Caller, Deadline, Service, Session};
+use z4_service::{BuiltinCaller, CallContext, Deadline, RespondingHost, Service, Session};
 use z4_types::Failure;
 
 /// Describes an API that a port offers to one kind of client.
 #[derive(Debug, Clone, Copy)]
-pub struct DoorConfig {
+pub struct ApiConfig {
     /// The .proto files of the API, as an encoded `FileDescriptorSet`. They describe the methods, so that limits need
     /// no code for each method.
     pub descriptors: &'static [u8],
@@ -30,7 +30,7 @@ pub struct DoorConfig {
     pub status: fn(Failure) -> Status,
 }
 
-impl DoorConfig {
+impl ApiConfig {
     /// Returns the description of an API that has only ordinary methods, and z4's own errors.
     #[must_use]
     pub fn new(descriptors: &'static [u8]) -> Self {
@@ -47,20 +47,20 @@ impl DoorConfig {
 
 /// Gives the methods of an API access to the service. Clones are cheap.
 #[derive(Clone)]
-pub struct Door {
+pub struct ApiContext {
     pub(crate) service: Service,
     pub(crate) status: fn(Failure) -> Status,
 }
 
-/// A unary call that is being answered. See [`Door::begin`].
-pub struct Unary<'a> {
-    door: &'a Door,
+/// A unary call that is being answered. See [`ApiContext::begin`].
+pub struct UnaryCall<'a> {
+    door: &'a ApiContext,
     session: Session,
     deadline: Deadline,
-    answerer: Answerer,
+    answerer: RespondingHost,
 }
 
-impl Door {
+impl ApiContext {
     /// Returns the access for whoever has sent `request`. The port has logged the caller in (`login.rs`).
     #[must_use]
     pub fn session<R>(&self, request: &Request<R>) -> Session {
@@ -69,12 +69,12 @@ impl Door {
 
     /// Begins a unary call. If it can `wait` on purpose, it gets this much more time by default.
     #[must_use]
-    pub fn begin<R>(&self, request: &Request<R>, wait: Duration) -> Unary<'_> {
-        Unary {
+    pub fn begin<R>(&self, request: &Request<R>, wait: Duration) -> UnaryCall<'_> {
+        UnaryCall {
             door: self,
             session: self.session(request),
             deadline: deadline(request, wait),
-            answerer: Answerer::default(),
+            answerer: RespondingHost::default(),
         }
     }
 
@@ -85,10 +85,10 @@ impl Door {
     }
 }
 
-impl Unary<'_> {
+impl UnaryCall<'_> {
     /// Returns the call.
     #[must_use]
-    pub fn call(&self) -> Call<'_> {
+    pub fn call(&self) -> CallContext<'_> {
         self.session.call_until(self.deadline).noting(&self.answerer)
     }
 
@@ -107,8 +107,8 @@ impl Unary<'_> {
     }
 }
 
-/// Implements the trait of a gRPC service for a tuple struct whose first field is a [`Door`]. The documentation of the
-/// crate has an example.
+/// Implements the trait of a gRPC service for a tuple struct whose first field is an [`ApiContext`]. The documentation
+/// of the crate has an example.
 ///
 /// Each line names a unary method, its messages, and the async function that answers it. `=>` instead of `=` also sets
 /// the field `forwarded_to` of the answer. A long poll adds `, waits DURATION`. Other methods follow the block, written
@@ -140,10 +140,10 @@ macro_rules! methods {
     };
 }
 
-/// Does the same as [`Door::session`] for a request of plain HTTP with these extensions.
+/// Does the same as [`ApiContext::session`] for a request of plain HTTP with these extensions.
 #[must_use]
 pub fn session(service: &Service, extensions: &Extensions) -> Session {
-    extensions.get::<Session>().cloned().unwrap_or_else(|| service.session(Caller::Anonymous))
+    extensions.get::<Session>().cloned().unwrap_or_else(|| service.session(BuiltinCaller::Anonymous))
 }
 
 /// Returns the deadline of a unary call. If it can `wait` on purpose, it gets this much more time by default.

@@ -32,7 +32,7 @@ const SET_COOKIE: u8 = 0x40 | 55;
 
 /// Follows the frames that a client sends.
 #[derive(Debug)]
-pub(crate) struct Frames {
+pub(crate) struct FrameTracker {
     /// The head of the next frame, of which `arrived` bytes are there.
     head: [u8; HEAD_BYTES],
     arrived: usize,
@@ -58,7 +58,7 @@ enum Expected {
     Nothing,
 }
 
-impl Frames {
+impl FrameTracker {
     pub(crate) fn new() -> Self {
         let (head, payload) = ([0; HEAD_BYTES], PREFACE.len());
         Self { head, arrived: 0, payload, is_small: false, turn: 0, expected: Expected::Nothing }
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn there_are_pauses_between_small_frames_and_none_in_large_ones() {
         for piece in [1, 7, 1_000, usize::MAX] {
-            let mut frames = Frames::new();
+            let mut frames = FrameTracker::new();
             let mut pauses = |mut bytes: Vec<u8>| {
                 let over = bytes.chunks_mut(piece).map(|piece| {
                     frames.follow(piece);
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn large_frames_can_be_read_at_once_and_small_ones_only_in_part() {
-        let mut frames = Frames::new();
+        let mut frames = FrameTracker::new();
         frames.follow(&mut PREFACE.to_vec());
         assert_eq!(frames.room(), TURN_BYTES);
         frames.follow(&mut frame(50_000)[..HEAD_BYTES]);
@@ -173,7 +173,7 @@ mod tests {
             [1, 100].into_iter().flat_map(|piece| cases.map(|case| (piece, case)))
         {
             let mut bytes = [PREFACE, &[0, 0, sent.len() as u8, kind, 4, 0, 0, 0, 1], sent].concat();
-            let mut frames = Frames::new();
+            let mut frames = FrameTracker::new();
             bytes.chunks_mut(piece).for_each(|piece| frames.follow(piece));
             assert!(bytes.ends_with(expected), "{sent:x?}");
         }

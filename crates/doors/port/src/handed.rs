@@ -1,5 +1,5 @@
-//! The body of a streaming request. A method finds it in the extensions, so that [`Messages`](crate::Messages) can read
-//! it instead of tonic.
+//! The body of a streaming request. A method finds it in the extensions, so that
+//! [`MessageStream`](crate::MessageStream) can read it instead of tonic.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,24 +10,24 @@ use http_body::Frame;
 use parking_lot::Mutex;
 use tonic::Status;
 
-use crate::meter::Meter;
+use crate::meter::MeteredBody;
 
 /// The body of a streaming request. tonic reads it, unless somebody takes it first.
 #[derive(Clone)]
-pub(crate) struct Handed(Arc<Mutex<Option<Meter>>>);
+pub(crate) struct StreamingBody(Arc<Mutex<Option<MeteredBody>>>);
 
-impl Handed {
-    pub(crate) fn new(meter: Meter) -> Self {
+impl StreamingBody {
+    pub(crate) fn new(meter: MeteredBody) -> Self {
         Self(Arc::new(Mutex::new(Some(meter))))
     }
 
     /// Takes the body. Returns None if it was taken before.
-    pub(crate) fn take(&self) -> Option<Meter> {
+    pub(crate) fn take(&self) -> Option<MeteredBody> {
         self.0.lock().take()
     }
 }
 
-impl http_body::Body for Handed {
+impl http_body::Body for StreamingBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -8,9 +8,9 @@ use z4_proto::status::FailureExt as _;
 use z4_service::Service;
 
 use crate::connections::Connections;
-use crate::door::DoorConfig;
-use crate::login::Needs;
-use crate::port::Port;
+use crate::door::ApiConfig;
+use crate::login::PathRequirement;
+use crate::port::PortBuilder;
 
 /// How often we check whether the host is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,10 +32,10 @@ pub(crate) struct Health {
 
 impl Health {
     /// Adds health checks and reflection to a port that has all its other services.
-    pub(crate) fn add(port: &mut Port) -> Self {
+    pub(crate) fn add(port: &mut PortBuilder) -> Self {
         let services = std::iter::once("").chain(port.names()).collect();
         for descriptors in DESCRIPTORS {
-            port.open(DoorConfig {
+            port.open(ApiConfig {
                 descriptors,
                 creates: &[],
                 acks: &[],
@@ -54,7 +54,10 @@ impl Health {
         port.add(v1alpha.max_decoding_message_size(REQUEST_BYTES_MAX));
         let (reporter, health) = tonic_health::server::health_reporter();
         port.add(health.max_decoding_message_size(REQUEST_BYTES_MAX));
-        port.exempt(Needs::Nothing, ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"]);
+        port.exempt(
+            PathRequirement::Nothing,
+            ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"],
+        );
         Self { reporter, services }
     }
 

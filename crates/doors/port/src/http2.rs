@@ -33,9 +33,9 @@ use tonic::codegen::http::{Request, Response};
 
 use crate::answer::AnswerBody;
 use crate::calls::Calls;
-use crate::connections::Link;
-use crate::inbound::Inbound;
-use crate::rounds::Rounds;
+use crate::connections::ClientConnection;
+use crate::inbound::InboundBody;
+use crate::rounds::EagerPoller;
 use crate::socket::Socket;
 
 /// How many bytes a client can send ahead on one stream. That is half of what it can send on a connection, so a
@@ -76,7 +76,7 @@ pub(crate) async fn serve(
     };
     let mut silence = pin!(silence(connection.ping_pong().expect("it is taken only here")));
     let (mut requests, mut is_stopping) = (FuturesUnordered::new(), false);
-    let (mut short, rounds) = (FuturesUnordered::new(), Rounds::new());
+    let (mut short, rounds) = (FuturesUnordered::new(), EagerPoller::new());
     let mut round = |cx: &mut Context<'_>, has_calls: &mut bool| {
         if !is_stopping && stop.as_mut().poll(cx).is_ready() {
             is_stopping = true;
@@ -86,7 +86,7 @@ pub(crate) async fn serve(
         while let Poll::Ready(accepted) = connection.poll_accept(cx)? {
             let Some((request, respond)) = accepted else { return Poll::Ready(Ok(())) };
             let (head, frames) = request.into_parts();
-            let (body, filling) = Inbound::new(frames);
+            let (body, filling) = InboundBody::new(frames);
             let is_short = filling.is_none() && calls.is_short(head.uri.path());
             requests.extend(filling);
             let request = Request::from_parts(head, Body::new(body));
@@ -130,7 +130,12 @@ async fn silence(mut pings: PingPong) {
 }
 
 /// Answers one call. It is dropped as soon as its client cancels it.
-async fn call(calls: &Calls, link: Link, request: Request<Body>, mut respond: SendResponse<Bytes>) {
+async fn call(
+    calls: &Calls,
+    link: ClientConnection,
+    request: Request<Body>,
+    mut respond: SendResponse<Bytes>,
+) {
     let answer = {
         // In a box, so that a stream does not keep this memory for as long as it is open.
         let mut answering = Box::pin(calls.answer(link, request));

@@ -28,13 +28,13 @@ use tonic::Status;
 const JOINED_BYTES_MAX: usize = 4 << 10;
 
 /// The body of a request. See the documentation of the module.
-pub(crate) struct Inbound {
+pub(crate) struct InboundBody {
     arrived: Arc<Mutex<Arrived>>,
     window: FlowControl,
 }
 
-/// Fills an [`Inbound`]. It ends with the request, or when nobody reads that any more.
-pub(crate) struct Filling {
+/// Fills an [`InboundBody`]. It ends with the request, or when nobody reads that any more.
+pub(crate) struct InboundWriter {
     frames: RecvStream,
     arrived: Arc<Mutex<Arrived>>,
 }
@@ -52,17 +52,17 @@ struct Arrived {
     filler: Option<Waker>,
 }
 
-impl Inbound {
+impl InboundBody {
     /// Returns the body that has these frames, and a future that must run unless all of them are there already.
-    pub(crate) fn new(mut frames: RecvStream) -> (Self, Option<Filling>) {
+    pub(crate) fn new(mut frames: RecvStream) -> (Self, Option<InboundWriter>) {
         let this = Self { arrived: Arc::default(), window: frames.flow_control().clone() };
-        let mut filling = Filling { frames, arrived: Arc::clone(&this.arrived) };
+        let mut filling = InboundWriter { frames, arrived: Arc::clone(&this.arrived) };
         let is_whole = Pin::new(&mut filling).poll(&mut Context::from_waker(Waker::noop())).is_ready();
         (this, (!is_whole).then_some(filling))
     }
 }
 
-impl http_body::Body for Inbound {
+impl http_body::Body for InboundBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -85,7 +85,7 @@ impl http_body::Body for Inbound {
     }
 }
 
-impl Drop for Inbound {
+impl Drop for InboundBody {
     fn drop(&mut self) {
         let mut arrived = self.arrived.lock();
         let unread: usize = std::iter::from_fn(|| arrived.pop()).map(|data| data.len()).sum();
@@ -99,7 +99,7 @@ impl Drop for Inbound {
     }
 }
 
-impl Future for Filling {
+impl Future for InboundWriter {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
@@ -121,7 +121,7 @@ impl Future for Filling {
     }
 }
 
-impl Drop for Filling {
+impl Drop for InboundWriter {
     fn drop(&mut self) {
         let mut arrived = self.arrived.lock();
         if !arrived.has_ended {

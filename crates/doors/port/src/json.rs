@@ -33,12 +33,12 @@ pub struct JsonStyle {
 
 /// Converts the messages of one API between protobuf and JSON. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Json {
+pub struct JsonTranscoder {
     descriptors: DescriptorPool,
     style: JsonStyle,
 }
 
-impl Json {
+impl JsonTranscoder {
     /// Creates a converter for the messages in an encoded `FileDescriptorSet`.
     ///
     /// # Panics
@@ -86,14 +86,14 @@ impl Json {
     /// Converts JSON to an encoded message, for callers that do not know its Rust type.
     ///
     /// # Errors
-    /// As [`Json::read`].
+    /// As [`JsonTranscoder::read`].
     pub fn to_protobuf(&self, message: MessageDescriptor, value: &Value) -> Result<Vec<u8>, String> {
         let options = DeserializeOptions::new().deny_unknown_fields(self.style.refuses_unknown);
         let message = DynamicMessage::deserialize_with_options(message, value, &options);
         Ok(message.map_err(|error| error.to_string())?.encode_to_vec())
     }
 
-    /// Does the same as [`Json::to_protobuf`] for JSON that is not parsed yet.
+    /// Does the same as [`JsonTranscoder::to_protobuf`] for JSON that is not parsed yet.
     pub(crate) fn text_to_protobuf(
         &self,
         message: MessageDescriptor,
@@ -110,7 +110,7 @@ impl Json {
     /// Converts an encoded message to JSON, for callers that do not know its Rust type.
     ///
     /// # Errors
-    /// As [`Json::write`], or if `bytes` are not such a message.
+    /// As [`JsonTranscoder::write`], or if `bytes` are not such a message.
     pub fn to_json(&self, message: MessageDescriptor, bytes: &[u8]) -> Result<String, String> {
         let message = DynamicMessage::decode(message, bytes).map_err(|error| error.to_string())?;
         let options = SerializeOptions::new().use_proto_field_name(!self.style.camel_case);
@@ -129,8 +129,8 @@ mod tests {
 
     use super::*;
 
-    fn converter(refuses_unknown: bool) -> Json {
-        Json::new(FILE_DESCRIPTOR_SET, JsonStyle { camel_case: true, refuses_unknown })
+    fn converter(refuses_unknown: bool) -> JsonTranscoder {
+        JsonTranscoder::new(FILE_DESCRIPTOR_SET, JsonStyle { camel_case: true, refuses_unknown })
     }
 
     /// Checks that `text` and `message` are converted to each other.

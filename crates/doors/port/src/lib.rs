@@ -1,14 +1,14 @@
 //! Everything that gRPC doors have in common. A new door only adds its services.
 //!
-//! A *door* is an API for one kind of client: the task API, the API of etcd. All doors of a host share a [`Port`].
-//! For each of their calls, it does what must not depend on the API:
+//! A *door* is an API for one kind of client: the task API, the API of etcd. All doors of a host share a
+//! [`PortBuilder`]. For each of their calls, it does what must not depend on the API:
 //!
 //! - it limits memory, calls and connections, so that careless or malicious clients cannot harm others,
 //! - it ends calls in time,
 //! - it speaks TLS, logs callers in, and ends the calls of a user who is removed,
 //! - it counts calls, and serves health checks and reflection,
-//! - it serves plain HTTP on the same port, for clients without gRPC. [`Json`] converts their messages,
-//! - it lets them call any method without streams, by the Connect protocol ([`Port::offer_connect`]).
+//! - it serves plain HTTP on the same port, for clients without gRPC. [`JsonTranscoder`] converts their messages,
+//! - it lets them call any method without streams, by the Connect protocol ([`PortBuilder::offer_connect`]).
 //!
 //! # How to add a door
 //! Compile the .proto files with `tonic-prost-build`, with type names (`Config::enable_type_names`), and keep their
@@ -16,12 +16,12 @@
 //! in [`methods!`]. Limits, deadlines and finding the leader need no code:
 //!
 //! ```no_run
-//! use z4_port::{Door, DoorConfig, Port};
+//! use z4_port::{ApiContext, ApiConfig, PortBuilder};
 //! use z4_proto::v1::{self, sql_server::{Sql, SqlServer}};
-//! use z4_service::Call;
+//! use z4_service::CallContext;
 //! use z4_types::Failure;
 //!
-//! struct Service(Door);
+//! struct Service(ApiContext);
 //!
 //! z4_port::methods! {
 //!     impl Sql for Service, in v1 {
@@ -29,22 +29,23 @@
 //!     }
 //! }
 //!
-//! async fn query(call: Call<'_>, _: v1::QueryRequest) -> Result<v1::QueryResponse, Failure> {
+//! async fn query(call: CallContext<'_>, _: v1::QueryRequest) -> Result<v1::QueryResponse, Failure> {
 //!     let queues = call.cluster().snapshot().await?.queues_total;
 //!     Ok(v1::QueryResponse { freshness: format!("{queues} queues"), ..Default::default() })
 //! }
 //!
 //! /// Adds the door to a port.
-//! pub fn open(port: &mut Port) {
+//! pub fn open(port: &mut PortBuilder) {
 //!     let descriptors = z4_proto::FILE_DESCRIPTOR_SET;
-//!     let door = port.open(DoorConfig::new(descriptors));
+//!     let door = port.open(ApiConfig::new(descriptors));
 //!     port.add(SqlServer::new(Service(door)));
 //!     port.add_routes(axum::Router::new().route("/version", axum::routing::get(async || "1")));
 //! }
 //! ```
 //!
-//! The program makes a `Port::new(service)`, calls `open` of each door, and then `port.serve(listener)`. A method with
-//! a stream of requests reads them with [`Messages`], and gets its caller from [`Door::session`].
+//! The program makes a `PortBuilder::new(service)`, calls `open` of each door, and then `port.serve(listener)`. A
+//! method with a stream of requests reads them with [`MessageStream`], and gets its caller from
+//! [`ApiContext::session`].
 //!
 //! The port is only for clients. Hosts talk to each other on the peer port, and no header says where a call comes from.
 //!
@@ -94,19 +95,19 @@ mod schema;
 mod signed;
 mod socket;
 
-pub use budget::{REQUEST_BYTES_MAX, Share};
-pub use calls::Serve;
-pub use connect::{ConnectConfig, Lanes, Shortcut, check_json_size, did_you_mean};
-pub use connections::{Link, Unread};
-pub use door::{Door, DoorConfig, Unary, deadline, session};
-pub use json::{Json, JsonStyle};
-pub use local::{Local, LocalChannel};
-pub use login::{Needs, token};
-pub use long::LongAnswer;
-pub use messages::{Messages, Next, protocol};
-pub use meter::Broken;
+pub use budget::{MessagePermit, REQUEST_BYTES_MAX};
+pub use calls::GrpcService;
+pub use connect::{ConnectConfig, JsonConversionPool, ShortcutRoute, check_json_size, did_you_mean};
+pub use connections::{ClientConnection, UnreadBytes};
+pub use door::{ApiConfig, ApiContext, UnaryCall, deadline, session};
+pub use json::{JsonStyle, JsonTranscoder};
+pub use local::{LocalChannel, LocalServices};
+pub use login::{PathRequirement, token};
+pub use long::StreamedResponse;
+pub use messages::{MessageStream, NextMessage, protocol};
+pub use meter::RequestAborted;
 pub use openapi::openapi;
-pub use origin::{HostNames, ReadOnly, WEBHOOK_HEADER};
+pub use origin::{AllowedHostNames, ReadOnlyRequest, WEBHOOK_HEADER};
 pub use plain::http_error;
-pub use port::Port;
-pub use signed::{Exchange, Operation, SignedApi};
+pub use port::PortBuilder;
+pub use signed::{SignedApi, SignedOperation, SignedRequest};

@@ -16,21 +16,21 @@ use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 use z4_service::Session;
 
-use crate::calls::Serve;
+use crate::calls::GrpcService;
 
-/// The services of a port, by name. See [`Port::local`](crate::Port::local). Clones are cheap.
+/// The services of a port, by name. See [`PortBuilder::local`](crate::PortBuilder::local). Clones are cheap.
 #[derive(Clone)]
-pub struct Local(pub(crate) Arc<[(&'static str, Arc<dyn Serve>)]>);
+pub struct LocalServices(pub(crate) Arc<[(&'static str, Arc<dyn GrpcService>)]>);
 
 /// Makes calls with one session. Clones are cheap.
 #[derive(Clone)]
 pub struct LocalChannel {
-    services: Local,
+    services: LocalServices,
     session: Session,
     timeout: HeaderValue,
 }
 
-impl Local {
+impl LocalServices {
     /// Returns a channel whose calls are made by `session`. Each has `timeout_ms` milliseconds.
     #[must_use]
     pub fn channel(&self, session: Session, timeout_ms: u16) -> LocalChannel {

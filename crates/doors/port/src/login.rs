@@ -22,8 +22,8 @@ use z4_proto::reason;
 use z4_service::{Service, Session};
 use z4_types::{ErrorKind, Failure};
 
-use crate::answer::Places;
-use crate::connections::Link;
+use crate::answer::CallSlots;
+use crate::connections::ClientConnection;
 use crate::messages::protocol;
 use crate::meter::{PIECE_MAX, PREFIX_BYTES, too_slow};
 
@@ -33,9 +33,9 @@ const STRANGER_BYTES_MAX: usize = 4 << 10;
 /// known.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// What a path needs in place of a login. See [`Port::exempt`](crate::Port::exempt).
+/// What a path needs in place of a login. See [`PortBuilder::exempt`](crate::PortBuilder::exempt).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Needs {
+pub enum PathRequirement {
     /// TLS. This is for calls that log in.
     Tls,
     /// Nothing. This is for health checks, because some who make them cannot speak TLS.
@@ -43,34 +43,38 @@ pub enum Needs {
 }
 
 /// Who makes a call.
-pub(crate) enum Visitor {
+pub(crate) enum CallerKind {
     /// Anybody, because the host is not secured.
     Anybody,
     /// A caller who is logged in.
     Known(Session),
     /// A caller without a login, on a path that needs none.
-    Stranger(Places),
+    Stranger(CallSlots),
 }
 
 /// Decides who may make calls on a port.
 pub(crate) struct Logins {
     pub(crate) service: Service,
-    pub(crate) exempt: BTreeMap<String, Needs>,
+    pub(crate) exempt: BTreeMap<String, PathRequirement>,
 }
 
 impl Logins {
     /// Logs the caller in. On a secured host, puts its [`Session`] and its [`z4_net::RemotePeer`] into the extensions
     /// of the request.
-    pub(crate) async fn admit(&self, link: &Link, request: &mut Request<Body>) -> Result<Visitor, Failure> {
+    pub(crate) async fn admit(
+        &self,
+        link: &ClientConnection,
+        request: &mut Request<Body>,
+    ) -> Result<CallerKind, Failure> {
         if !self.service.is_secured() {
-            return Ok(Visitor::Anybody);
+            return Ok(CallerKind::Anybody);
         }
         let is_exempt = match self.exempt.get(request.uri().path()) {
-            Some(Needs::Tls) => link.remote().proof != TlsIdentity::Plaintext,
+            Some(PathRequirement::Tls) => link.remote().proof != TlsIdentity::Plaintext,
             needs => needs.is_some(),
         };
         if is_exempt {
-            let places = Places::Stranger { _place: link.stranger()? };
+            let places = CallSlots::Stranger { _place: link.stranger()? };
             let body = Box::pin(timeout(PIECE_MAX, read_short(std::mem::take(request.body_mut()))))
                 .await
                 .map_err(|_| too_slow())??;
@@ -82,16 +86,16 @@ impl Logins {
             }
             *request.body_mut() = Body::new(axum::body::Body::from(body.freeze()));
             request.extensions_mut().insert(link.remote().clone());
-            return Ok(Visitor::Stranger(places));
+            return Ok(CallerKind::Stranger(places));
         }
         let session = self.service.login(link.remote(), token(request.headers())).await?;
         link.count_for(&session)?;
         request.extensions_mut().insert(session.clone());
-        Ok(Visitor::Known(session))
+        Ok(CallerKind::Known(session))
     }
 }
 
-impl Visitor {
+impl CallerKind {
     pub(crate) fn session(&self) -> Option<Session> {
         if let Self::Known(session) = self { Some(session.clone()) } else { None }
     }

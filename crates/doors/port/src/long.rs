@@ -18,12 +18,12 @@ use tonic::codegen::http::HeaderMap;
 
 /// Put this into the extensions of a method's response, and it is sent in place of the response's message.
 #[derive(Clone)]
-pub struct LongAnswer(Arc<Mutex<Option<Pieces>>>);
+pub struct StreamedResponse(Arc<Mutex<Option<Pieces>>>);
 
 /// The frames of the answer. None after the trailers.
 struct Pieces(Option<BoxStream<'static, Result<Bytes, Status>>>);
 
-impl LongAnswer {
+impl StreamedResponse {
     /// Returns an answer whose encoded `pieces` have `length` bytes together. An error ends the call with that status.
     pub fn new(length: u32, pieces: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Self {
         let prefix = Bytes::from([&[0][..], &length.to_be_bytes()].concat());

@@ -16,18 +16,18 @@ use tonic::{Request, Streaming};
 use z4_proto::reason;
 use z4_types::{ErrorKind, Failure};
 
-use crate::budget::Share;
+use crate::budget::MessagePermit;
 
-use crate::handed::Handed;
-use crate::meter::{Broken, Meter, PREFIX_BYTES};
+use crate::handed::StreamingBody;
+use crate::meter::{MeteredBody, PREFIX_BYTES, RequestAborted};
 
 /// The result of reading a message: the message and the memory that is counted for it, None at the end of the
 /// stream, or why the stream ended early.
-pub type Next<T> = Result<Option<(T, Option<Share>)>, Broken>;
+pub type NextMessage<T> = Result<Option<(T, Option<MessagePermit>)>, RequestAborted>;
 
 /// The messages of one stream.
-pub struct Messages<T> {
-    meter: Meter,
+pub struct MessageStream<T> {
+    meter: MeteredBody,
     /// The part of the last received frame that was not read yet.
     rest: Bytes,
     prefix: BytesMut,
@@ -36,19 +36,19 @@ pub struct Messages<T> {
     of: PhantomData<fn() -> T>,
 }
 
-impl<T: Message + Default> Messages<T> {
+impl<T: Message + Default> MessageStream<T> {
     /// Returns the messages that the client of a streaming call sends.
     ///
     /// # Errors
-    /// `Internal` if the call did not come through a [`Port`](crate::Port), which would be a bug.
+    /// `Internal` if the call did not come through a [`PortBuilder`](crate::PortBuilder), which would be a bug.
     pub fn of(request: &Request<Streaming<T>>) -> Result<Self, Failure> {
-        let meter = request.extensions().get::<Handed>().and_then(Handed::take);
+        let meter = request.extensions().get::<StreamingBody>().and_then(StreamingBody::take);
         let meter = meter.ok_or_else(|| z4_service::defect("a stream has no body"))?;
         Ok(Self::new(meter))
     }
 
     /// Returns the messages that a body contains.
-    pub(crate) fn new(meter: Meter) -> Self {
+    pub(crate) fn new(meter: MeteredBody) -> Self {
         let (rest, prefix) = (Bytes::new(), BytesMut::new());
         Self { meter, rest, prefix, message: None, of: PhantomData }
     }
@@ -58,16 +58,16 @@ impl<T: Message + Default> Messages<T> {
     ///
     /// # Errors
     /// Why the stream ended early.
-    pub async fn next(&mut self) -> Next<T> {
+    pub async fn next(&mut self) -> NextMessage<T> {
         std::future::poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Next<T>> {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<NextMessage<T>> {
         loop {
-            if let Some(message) = self.cut().map_err(Broken::Refused)? {
+            if let Some(message) = self.cut().map_err(RequestAborted::Refused)? {
                 let share = self.meter.next_share();
                 let message = T::decode(message).map_err(|error| {
-                    Broken::Refused(protocol(&format!("cannot decode a message: {error}")))
+                    RequestAborted::Refused(protocol(&format!("cannot decode a message: {error}")))
                 })?;
                 return Poll::Ready(Ok(Some((message, share))));
             }
@@ -76,7 +76,7 @@ impl<T: Message + Default> Messages<T> {
                 None if self.message.is_none() && self.prefix.is_empty() => return Poll::Ready(Ok(None)),
                 None => {
                     let what = "the stream ended within a message";
-                    return Poll::Ready(Err(Broken::Refused(protocol(what))));
+                    return Poll::Ready(Err(RequestAborted::Refused(protocol(what))));
                 }
             }
         }
@@ -151,9 +151,9 @@ mod tests {
         }
     }
 
-    fn requests(budget: &Budget, frames: Vec<Result<Bytes, Status>>) -> Messages<PushRequest> {
+    fn requests(budget: &Budget, frames: Vec<Result<Bytes, Status>>) -> MessageStream<PushRequest> {
         let body = Body::new(Frames(frames.into()));
-        Messages::new(Meter::new(body, budget.clone()))
+        MessageStream::new(MeteredBody::new(body, budget.clone()))
     }
 
     fn framed(message: &[u8]) -> Vec<u8> {
@@ -161,9 +161,9 @@ mod tests {
         [&[0][..], &length.to_be_bytes(), message].concat()
     }
 
-    fn refused(result: Next<PushRequest>) -> Failure {
+    fn refused(result: NextMessage<PushRequest>) -> Failure {
         match result {
-            Err(Broken::Refused(failure)) => failure,
+            Err(RequestAborted::Refused(failure)) => failure,
             other => panic!("expected a refusal, got {other:?}"),
         }
     }
@@ -199,7 +199,7 @@ mod tests {
         let compressed = refused(requests(&budget, one(vec![1, 0, 0, 0, 0])).next().await);
         assert_eq!(compressed.kind, ErrorKind::Unsupported);
         let gone = requests(&budget, vec![Err(Status::unknown("reset"))]).next().await;
-        assert!(matches!(gone, Err(Broken::Gone(_))), "it was cancelled: {gone:?}");
+        assert!(matches!(gone, Err(RequestAborted::Gone(_))), "it was cancelled: {gone:?}");
         assert_eq!(budget.pool.used(), 0);
     }
 
@@ -210,7 +210,7 @@ mod tests {
             let mut share = budget.announce(1 << 20)?;
             share.grow(1 << 20).map(|()| share)
         };
-        let held: Vec<Share> = std::iter::from_fn(|| whole().ok()).collect();
+        let held: Vec<MessagePermit> = std::iter::from_fn(|| whole().ok()).collect();
         let full = budget.pool.used();
         let empty = framed(&[]);
         let large = framed(&PushRequest { seq: 1, ..Default::default() }.encode_to_vec());

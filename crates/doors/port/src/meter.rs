@@ -36,7 +36,7 @@ use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
 use z4_types::{ErrorKind, Failure};
 
-use crate::budget::{Budget, Share};
+use crate::budget::{Budget, MessagePermit};
 use crate::schema::{DECODED_BYTES_MAX, Method, Reader, Schema};
 
 /// How long a message can take to arrive. The largest message needs 14 Mbit/s for that.
@@ -53,30 +53,30 @@ const PASSED_BYTES_MAX: usize = 1 << 20;
 const DECODED_PART: usize = 8;
 
 /// The memory that is counted for each message that has arrived, until its reader takes it over.
-pub(crate) type Shares = Arc<Mutex<VecDeque<Share>>>;
+pub(crate) type MessagePermits = Arc<Mutex<VecDeque<MessagePermit>>>;
 
 /// Why a request ended early.
 #[derive(Debug)]
-pub enum Broken {
+pub enum RequestAborted {
     /// The server refuses the request. The client gets this failure.
     Refused(Failure),
     /// The client has cancelled the call or is gone, so there is nobody to tell.
     Gone(Status),
 }
 
-impl From<Failure> for Broken {
+impl From<Failure> for RequestAborted {
     fn from(failure: Failure) -> Self {
         Self::Refused(failure)
     }
 }
 
 /// The body of a request, counted while it arrives.
-pub(crate) struct Meter {
+pub(crate) struct MeteredBody {
     inner: Body,
     budget: Budget,
     /// The method that is called. None for the answers of other hosts.
     of: Option<(Schema, Method)>,
-    shares: Shares,
+    shares: MessagePermits,
     prefix: [u8; PREFIX_BYTES],
     /// How many bytes of `prefix` have arrived.
     have: usize,
@@ -91,7 +91,7 @@ pub(crate) struct Meter {
 }
 
 struct Arriving {
-    share: Share,
+    share: MessagePermit,
     reader: Option<Reader>,
     length: usize,
     /// How many bytes of the message are still missing.
@@ -100,14 +100,14 @@ struct Arriving {
     end: Option<Instant>,
 }
 
-impl Meter {
+impl MeteredBody {
     /// Returns a body whose messages count against the budget.
     pub(crate) fn new(inner: Body, budget: Budget) -> Self {
         Self {
             inner,
             budget,
             of: None,
-            shares: Shares::default(),
+            shares: MessagePermits::default(),
             prefix: [0; PREFIX_BYTES],
             have: 0,
             message: None,
@@ -122,20 +122,23 @@ impl Meter {
         Self { of: Some((schema.clone(), method)), ..self }
     }
 
-    pub(crate) fn shares(&self) -> Shares {
+    pub(crate) fn shares(&self) -> MessagePermits {
         Arc::clone(&self.shares)
     }
 
     /// Takes over the memory that is counted for the earliest message.
-    pub(crate) fn next_share(&self) -> Option<Share> {
+    pub(crate) fn next_share(&self) -> Option<MessagePermit> {
         self.shares.lock().pop_front()
     }
 
     /// Waits for a frame. `None` at the end of the body.
-    pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    pub(crate) fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, RequestAborted>>> {
         loop {
             if let Some(failure) = self.refused.take() {
-                return Poll::Ready(Some(Err(Broken::Refused(failure))));
+                return Poll::Ready(Some(Err(RequestAborted::Refused(failure))));
             }
             let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(cx) else {
                 if self.late.is_none() && self.is_unary() {
@@ -143,7 +146,7 @@ impl Meter {
                 }
                 let late = self.late.as_mut().is_some_and(|late| late.as_mut().poll(cx).is_ready());
                 return if late {
-                    Poll::Ready(Some(Err(Broken::Refused(too_slow()))))
+                    Poll::Ready(Some(Err(RequestAborted::Refused(too_slow()))))
                 } else {
                     Poll::Pending
                 };
@@ -152,7 +155,7 @@ impl Meter {
                 // If the last message is incomplete, its reader notices that.
                 None if self.kept.is_empty() => return Poll::Ready(None),
                 None => return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.kept).freeze())))),
-                Some(Err(gone)) => return Poll::Ready(Some(Err(Broken::Gone(gone)))),
+                Some(Err(gone)) => return Poll::Ready(Some(Err(RequestAborted::Gone(gone)))),
                 Some(Ok(frame)) => frame,
             };
             let mut data = match frame.into_data() {
@@ -292,7 +295,7 @@ pub(crate) fn too_slow() -> Failure {
     Failure::new(ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what)
 }
 
-impl http_body::Body for Meter {
+impl http_body::Body for MeteredBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -302,8 +305,8 @@ impl http_body::Body for Meter {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         Poll::Ready(ready!(self.poll_next(cx)).map(|frame| {
             frame.map_err(|broken| match broken {
-                Broken::Refused(failure) => failure.to_status(),
-                Broken::Gone(status) => status,
+                RequestAborted::Refused(failure) => failure.to_status(),
+                RequestAborted::Gone(status) => status,
             })
         }))
     }
@@ -338,8 +341,8 @@ mod tests {
         }
     }
 
-    fn metered(budget: &Budget, frames: impl IntoIterator<Item = Bytes>) -> Meter {
-        Meter::new(Body::new(Frames(frames.into_iter().collect())), budget.clone())
+    fn metered(budget: &Budget, frames: impl IntoIterator<Item = Bytes>) -> MeteredBody {
+        MeteredBody::new(Body::new(Frames(frames.into_iter().collect())), budget.clone())
     }
 
     fn message(length: usize) -> Vec<u8> {
@@ -347,11 +350,11 @@ mod tests {
         [&[0][..], &announced, &vec![7; length]].concat()
     }
 
-    async fn next(meter: &mut Meter) -> Result<Bytes, Failure> {
+    async fn next(meter: &mut MeteredBody) -> Result<Bytes, Failure> {
         match poll_fn(|cx| meter.poll_next(cx)).await.expect("never ends") {
             Ok(frame) => Ok(frame.into_data().expect("is data")),
-            Err(Broken::Refused(failure)) => Err(failure),
-            Err(Broken::Gone(status)) => panic!("{status:?}"),
+            Err(RequestAborted::Refused(failure)) => Err(failure),
+            Err(RequestAborted::Gone(status)) => panic!("{status:?}"),
         }
     }
 

@@ -30,13 +30,13 @@ pub const WEBHOOK_HEADER: &str = "z4-lease-token";
 
 /// In the extensions of a request that came as a GET. A method that only sometimes changes something must look for it.
 #[derive(Debug, Clone, Copy)]
-pub struct ReadOnly;
+pub struct ReadOnlyRequest;
 
 /// The names to which a host answers over HTTP, besides `localhost` and IP addresses. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct HostNames(Arc<[String]>);
+pub struct AllowedHostNames(Arc<[String]>);
 
-impl HostNames {
+impl AllowedHostNames {
     /// Returns a list of names. Ports are ignored. `*.example.com` stands for all names below it, and `*` for any name.
     pub fn new<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
         let without_port = |name: &'a str| name.rsplit_once(':').map_or(name, |(name, _)| name);
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn programs_and_our_own_pages_get_in_and_foreign_pages_do_not() {
-        let names = HostNames::new(["peer1:6356", " *.z4.example"]);
+        let names = AllowedHostNames::new(["peer1:6356", " *.z4.example"]);
         let cases = [
             ("", true),
             ("host=127.0.0.1:6355", true),
@@ -132,6 +132,6 @@ mod tests {
             let remote = RemotePeer { address: ([127, 0, 0, 1], 1).into(), proof: TlsIdentity::Plaintext };
             assert_eq!(names.admit(&remote, &request.body(()).expect("valid")).is_ok(), expected, "{lines}");
         }
-        assert!(HostNames::new(["*"]).knows("any.example"));
+        assert!(AllowedHostNames::new(["*"]).knows("any.example"));
     }
 }

@@ -26,31 +26,31 @@ use z4_service::{CALL_MAX, ClaimPurpose};
 use z4_types::{ErrorKind, Failure};
 
 use crate::answer::{AnswerBody, FREE_BYTES, ToStatus};
-use crate::budget::{Budget, REQUEST_BYTES_MAX, Share};
+use crate::budget::{Budget, MessagePermit, REQUEST_BYTES_MAX};
 use crate::calls::Calls;
-use crate::connections::Link;
-use crate::counts::{End, code_of};
+use crate::connections::ClientConnection;
+use crate::counts::{CallRecorder, code_of};
 use crate::login::while_allowed;
 use crate::messages::protocol;
 use crate::meter::{MESSAGE_MAX, PIECE_MAX, too_slow};
-use crate::origin::HostNames;
+use crate::origin::AllowedHostNames;
 
 /// The plain HTTP routes of all APIs on a port.
-pub(crate) struct Plain {
+pub(crate) struct PlainRoutes {
     pub(crate) routes: Router,
     /// The paths of the routes that get their requests while they arrive.
     pub(crate) streams: Vec<String>,
-    pub(crate) host_names: HostNames,
+    pub(crate) host_names: AllowedHostNames,
     /// How failures are worded for the routes whose paths begin like this.
     pub(crate) statuses: Vec<(&'static str, ToStatus)>,
 }
 
-impl Plain {
+impl PlainRoutes {
     /// Answers a request that is not a gRPC call, with the same limits as for gRPC calls.
     pub(crate) async fn answer(
         &self,
         calls: &Calls,
-        link: Link,
+        link: ClientConnection,
         mut request: Request<Body>,
     ) -> Response<AnswerBody> {
         let path: Arc<str> = request.uri().path().into();
@@ -85,7 +85,7 @@ impl Plain {
         }
         // A refused request has not reached a route, so its path may be made up.
         let exists = places.is_some() && answer.status() != StatusCode::NOT_FOUND;
-        let mut end = End::new(&calls.handle, exists.then_some(&path));
+        let mut end = CallRecorder::new(&calls.handle, exists.then_some(&path));
         end.count(code_of(answer.status()));
         answer.map(|body| {
             AnswerBody::new(Body::new(body), size.is_none(), link, end, places)
@@ -117,7 +117,11 @@ impl Plain {
 }
 
 /// Reads the whole body of a request. Its bytes count as used memory until the returned share is dropped.
-pub(crate) async fn read(head: &Parts, mut body: Body, budget: &Budget) -> Result<(Bytes, Share), Failure> {
+pub(crate) async fn read(
+    head: &Parts,
+    mut body: Body,
+    budget: &Budget,
+) -> Result<(Bytes, MessagePermit), Failure> {
     // If the request announces no length, it counts as one of the largest size.
     let announced = || head.headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok();
     let length =

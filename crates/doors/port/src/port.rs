@@ -26,19 +26,19 @@ use tonic::server::NamedService;
 use z4_net::{Listener, Stream};
 use z4_service::{ClaimPurpose, PoolKind, Service};
 
-use crate::calls::{Calls, Serve, Served};
+use crate::calls::{Calls, GrpcService, ServedMethod};
 use crate::cluster::Membership;
 use crate::connect::{Connect, ConnectConfig};
-use crate::connections::{Connections, Link};
-use crate::door::{Door, DoorConfig};
+use crate::connections::{ClientConnection, Connections};
+use crate::door::{ApiConfig, ApiContext};
 
 use crate::answer::ToStatus;
 use crate::health::Health;
 use crate::http2;
-use crate::local::Local;
-use crate::login::{Logins, Needs};
-use crate::origin::HostNames;
-use crate::plain::Plain;
+use crate::local::LocalServices;
+use crate::login::{Logins, PathRequirement};
+use crate::origin::AllowedHostNames;
+use crate::plain::PlainRoutes;
 use crate::schema::Schema;
 use crate::signed::SignedApi;
 use crate::socket::Socket;
@@ -60,21 +60,21 @@ The dashboard is on another port, the HTTP port.
 const CA_PATH: &str = "/ca.pem";
 
 /// A port that will be opened for clients. The documentation of the crate has an example.
-pub struct Port {
+pub struct PortBuilder {
     service: Service,
-    doors: Vec<(DoorConfig, Schema)>,
+    doors: Vec<(ApiConfig, Schema)>,
     /// The gRPC services of all APIs on the port, by name.
-    services: Vec<(&'static str, Arc<dyn Serve>)>,
+    services: Vec<(&'static str, Arc<dyn GrpcService>)>,
     routes: Router,
     streams: Vec<String>,
-    host_names: HostNames,
-    exempt: BTreeMap<String, Needs>,
+    host_names: AllowedHostNames,
+    exempt: BTreeMap<String, PathRequirement>,
     statuses: Vec<(&'static str, ToStatus)>,
     connect: Option<ConnectConfig>,
     signed: Option<Box<dyn SignedApi>>,
 }
 
-impl Port {
+impl PortBuilder {
     /// Returns a port for the APIs of a host. When the service stops, the port finishes its open calls and closes.
     #[must_use]
     pub fn new(service: Service) -> Self {
@@ -84,7 +84,7 @@ impl Port {
             services: Vec::new(),
             routes: Router::new().fallback(async || (StatusCode::NOT_FOUND, NOT_FOUND)),
             streams: Vec::new(),
-            host_names: HostNames::default(),
+            host_names: AllowedHostNames::default(),
             exempt: BTreeMap::new(),
             statuses: Vec::new(),
             connect: None,
@@ -93,18 +93,18 @@ impl Port {
     }
 
     /// Sets the names under which plain HTTP is answered. By default, these are only `localhost` and IP addresses.
-    pub fn answer_to(&mut self, names: HostNames) {
+    pub fn answer_to(&mut self, names: AllowedHostNames) {
         self.host_names = names;
     }
 
-    /// Adds an API. Its gRPC services need the returned [`Door`].
-    pub fn open(&mut self, config: DoorConfig) -> Door {
+    /// Adds an API. Its gRPC services need the returned [`ApiContext`].
+    pub fn open(&mut self, config: ApiConfig) -> ApiContext {
         self.doors.push((config, Schema::new(config.descriptors)));
-        Door { service: self.service.clone(), status: config.status }
+        ApiContext { service: self.service.clone(), status: config.status }
     }
 
     /// Adds a gRPC service of an API: the type that tonic has generated for it.
-    pub fn add<S: Serve + NamedService + 'static>(&mut self, service: S) {
+    pub fn add<S: GrpcService + NamedService + 'static>(&mut self, service: S) {
         self.services.push((S::NAME, Arc::new(service)));
     }
 
@@ -132,11 +132,11 @@ impl Port {
 
     /// Lets the gRPC methods or routes with these paths be called without a login. Their requests can have 4 KiB. On a
     /// secured host, their session is that of nobody, and their extensions have the [`z4_net::RemotePeer`].
-    pub fn exempt(&mut self, needs: Needs, paths: impl IntoIterator<Item = impl Into<String>>) {
+    pub fn exempt(&mut self, needs: PathRequirement, paths: impl IntoIterator<Item = impl Into<String>>) {
         self.exempt.extend(paths.into_iter().map(|path| (path.into(), needs)));
     }
 
-    /// Sets how a failed login is worded for the routes whose paths begin with `start`. See [`DoorConfig::status`].
+    /// Sets how a failed login is worded for the routes whose paths begin with `start`. See [`ApiConfig::status`].
     pub fn word_logins(&mut self, start: &'static str, status: fn(z4_types::Failure) -> tonic::Status) {
         self.statuses.push((start, status));
     }
@@ -157,7 +157,7 @@ impl Port {
             if let Some(tls) = self.service.handle().tls().cloned() {
                 // A client that has only the hash of the CA gets the CA itself here.
                 self.add_routes(Router::new().route(CA_PATH, axum::routing::get(async move || tls.ca_pem())));
-                self.exempt(Needs::Tls, [CA_PATH]);
+                self.exempt(PathRequirement::Tls, [CA_PATH]);
             }
             let (service, connections) =
                 (self.service.clone(), Connections::new(self.service.handle().pools()));
@@ -194,8 +194,8 @@ impl Port {
 
     /// Returns the services that were added so far, for calls from inside the process.
     #[must_use]
-    pub fn local(&self) -> Local {
-        Local(self.services.clone().into())
+    pub fn local(&self) -> LocalServices {
+        LocalServices(self.services.clone().into())
     }
 
     /// Returns the names of all services.
@@ -206,7 +206,7 @@ impl Port {
     /// Builds the table of all methods and routes.
     fn into_calls(self) -> Calls {
         // Doors can share their descriptors, so what one of them says about a method holds in all.
-        let is_listed = |list: fn(&DoorConfig) -> &[&str], path: &str| {
+        let is_listed = |list: fn(&ApiConfig) -> &[&str], path: &str| {
             self.doors.iter().any(|(config, _)| list(config).contains(&path))
         };
 
@@ -227,7 +227,7 @@ impl Port {
                     };
                     let path: Arc<str> = path.into();
                     let (schema, status) = (schema.clone(), config.status);
-                    let served = Served {
+                    let served = ServedMethod {
                         path: path.clone(),
                         schema,
                         method,
@@ -253,7 +253,7 @@ impl Port {
                 .connect
                 .map(|config| Connect::new(config, self.service.pool(PoolKind::Conversions).clone())),
             signed: self.signed,
-            plain: Plain {
+            plain: PlainRoutes {
                 routes: self.routes,
                 streams: self.streams,
                 host_names: self.host_names,
@@ -267,7 +267,7 @@ impl Port {
 /// ended.
 async fn serve(
     stream: Stream,
-    place: (Link, oneshot::Receiver<()>),
+    place: (ClientConnection, oneshot::Receiver<()>),
     calls: Arc<Calls>,
     _open: mpsc::Sender<()>,
 ) {

@@ -14,7 +14,7 @@ use futures_util::task::AtomicWaker;
 const ROUNDS_MAX: usize = 8;
 
 /// Polls something again and again, as long as it wakes itself.
-pub(crate) struct Rounds {
+pub(crate) struct EagerPoller {
     shared: Arc<Shared>,
     waker: Waker,
 }
@@ -26,7 +26,7 @@ struct Shared {
     is_woken: AtomicBool,
 }
 
-impl Rounds {
+impl EagerPoller {
     pub(crate) fn new() -> Self {
         let shared = Arc::<Shared>::default();
         Self { waker: Waker::from(Arc::clone(&shared)), shared }
@@ -78,7 +78,7 @@ mod tests {
 
     /// Runs something that wakes itself `wakes` times. Returns the number of rounds, and whether the task was woken.
     fn run(wakes: usize, may_repeat: bool) -> (usize, bool) {
-        let (task, rounds, mut count) = (Rounds::new(), Rounds::new(), 0);
+        let (task, rounds, mut count) = (EagerPoller::new(), EagerPoller::new(), 0);
         let poll = rounds.poll::<()>(&Context::from_waker(&task.waker), |cx, repeats| {
             (count, *repeats) = (count + 1, may_repeat);
             if count <= wakes {

@@ -1,7 +1,8 @@
 //! An API whose requests name their caller and their method only in ways that the port cannot read, as those of SQS do.
 //!
 //! The port usually logs a caller in before it reads a body. A signature of the body needs the other order. So such an
-//! API gets an [`Exchange`], and takes the usual steps itself: read the body, take a place, make room for the answer.
+//! API gets a [`SignedRequest`], and takes the usual steps itself: read the body, take a place, make room for the
+//! answer.
 
 use std::time::Duration;
 
@@ -16,12 +17,12 @@ use z4_net::{RemotePeer, TlsIdentity};
 use z4_service::{ClaimPurpose, PoolClaim, Session};
 use z4_types::{ErrorKind, Failure, reason};
 
-use crate::answer::{AnswerBody, FREE_BYTES, Places};
-use crate::budget::Share;
+use crate::answer::{AnswerBody, CallSlots, FREE_BYTES};
+use crate::budget::MessagePermit;
 use crate::calls::Calls;
-use crate::connections::{Link, Unread};
-use crate::counts::{End, code_of};
-use crate::login::{Visitor, read_short, while_allowed};
+use crate::connections::{ClientConnection, UnreadBytes};
+use crate::counts::{CallRecorder, code_of};
+use crate::login::{CallerKind, read_short, while_allowed};
 use crate::plain::read;
 
 /// How long a refusal waits for the rest of its request.
@@ -33,12 +34,16 @@ pub trait SignedApi: Send + Sync {
     fn claims(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> bool;
 
     /// Answers a request, also if it fails.
-    fn answer<'a>(&'a self, head: Parts, exchange: &'a mut Exchange<'_>) -> BoxFuture<'a, Response<Bytes>>;
+    fn answer<'a>(
+        &'a self,
+        head: Parts,
+        exchange: &'a mut SignedRequest<'_>,
+    ) -> BoxFuture<'a, Response<Bytes>>;
 }
 
 /// What a request has turned out to ask for.
 #[derive(Debug, Clone, Copy)]
-pub struct Operation {
+pub struct SignedOperation {
     /// Its name in the metrics.
     pub name: &'static str,
     /// Which reserves it may use.
@@ -48,19 +53,19 @@ pub struct Operation {
 }
 
 /// One request, and what it holds of the port's limits.
-pub struct Exchange<'a> {
+pub struct SignedRequest<'a> {
     calls: &'a Calls,
-    link: Link,
+    link: ClientConnection,
     /// The error says why the request seems to come from a web page.
     admitted: Result<(), String>,
     body: Body,
-    _memory: Option<Share>,
-    places: Option<Places>,
-    unread: Option<Unread>,
-    end: End,
+    _memory: Option<MessagePermit>,
+    places: Option<CallSlots>,
+    unread: Option<UnreadBytes>,
+    end: CallRecorder,
 }
 
-impl Exchange<'_> {
+impl SignedRequest<'_> {
     /// Returns the other end of the connection.
     #[must_use]
     pub fn remote(&self) -> &RemotePeer {
@@ -93,14 +98,14 @@ impl Exchange<'_> {
     pub async fn run<T>(
         &mut self,
         session: &Session,
-        operation: Operation,
+        operation: SignedOperation,
         work: impl Future<Output = T>,
     ) -> Result<T, Failure> {
         self.end.name(operation.name);
         let known = Some(session).filter(|session| session.service().is_secured());
         known.map_or(Ok(()), |session| self.link.count_for(session))?;
 
-        let visitor = known.cloned().map_or(Visitor::Anybody, Visitor::Known);
+        let visitor = known.cloned().map_or(CallerKind::Anybody, CallerKind::Known);
         self.places =
             Some(self.calls.places(&self.link, visitor, operation.purpose, operation.is_long_poll)?);
         while_allowed(known, work).await
@@ -119,7 +124,7 @@ impl Exchange<'_> {
 pub(crate) async fn answer(
     api: &dyn SignedApi,
     calls: &Calls,
-    link: Link,
+    link: ClientConnection,
     request: Request<Body>,
 ) -> Response<AnswerBody> {
     // Here a GET can change things, so even a link or an image is refused. Browsers send `Sec-Fetch-Site` only to
@@ -133,13 +138,13 @@ pub(crate) async fn answer(
     };
 
     let (head, body) = request.into_parts();
-    let end = End::new(&calls.handle, None);
+    let end = CallRecorder::new(&calls.handle, None);
     let mut exchange =
-        Exchange { calls, link, admitted, body, _memory: None, places: None, unread: None, end };
+        SignedRequest { calls, link, admitted, body, _memory: None, places: None, unread: None, end };
     let answer = api.answer(head, &mut exchange).await;
 
     // Over HTTP/2, a body that is left unread resets its stream, and some clients then drop the refusal.
-    let Exchange { link, body, places, unread, mut end, .. } = exchange;
+    let SignedRequest { link, body, places, unread, mut end, .. } = exchange;
     if !body.is_end_stream()
         && let Ok(_place) = link.stranger()
     {

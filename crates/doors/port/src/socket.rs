@@ -13,27 +13,27 @@ use tokio::sync::oneshot;
 use z4_net::{AlpnProtocol, HostTls, Stream};
 use z4_proto::gather::CoalescingSocket;
 
-use crate::connections::Link;
-use crate::frames::{Frames, PREFACE};
+use crate::connections::ClientConnection;
+use crate::frames::{FrameTracker, PREFACE};
 
 /// An accepted connection. When it is dropped, another one can take its place.
 pub(crate) struct Socket {
     stream: CoalescingSocket<Stream>,
-    link: Link,
+    link: ClientConnection,
     /// The bytes that were read to find out the protocol. They are read again.
     first: BytesMut,
     /// Set if the client speaks HTTP/2.
-    frames: Option<Frames>,
-    turn: Turn,
+    frames: Option<FrameTracker>,
+    turn: ReadPause,
     /// Ends when this connection has to be closed.
     end: oneshot::Receiver<()>,
 }
 
 /// Whether a socket has paused for the frames that it has read to be taken. See `frames.rs`.
 #[derive(Clone, Default)]
-pub(crate) struct Turn(Arc<AtomicBool>);
+pub(crate) struct ReadPause(Arc<AtomicBool>);
 
-impl Turn {
+impl ReadPause {
     /// Ends the pause of the socket, and returns whether there was one. Nothing else wakes its task then.
     pub(crate) fn begin_next(&self) -> bool {
         self.0.swap(false, Relaxed)
@@ -45,7 +45,7 @@ impl Socket {
     /// one.
     pub(crate) async fn open(
         stream: Stream,
-        (link, mut end): (Link, oneshot::Receiver<()>),
+        (link, mut end): (ClientConnection, oneshot::Receiver<()>),
         tls: Option<&HostTls>,
     ) -> io::Result<Self> {
         let secured = match tls {
@@ -62,7 +62,7 @@ impl Socket {
             link,
             first: BytesMut::new(),
             frames: None,
-            turn: Turn::default(),
+            turn: ReadPause::default(),
             end,
         })
     }
@@ -77,15 +77,15 @@ impl Socket {
             }
         }
         self.first.extend_from_slice(&first[..count]);
-        self.frames = (first == PREFACE).then(Frames::new);
+        self.frames = (first == PREFACE).then(FrameTracker::new);
         Ok(self.frames.is_some())
     }
 
-    pub(crate) fn link(&self) -> &Link {
+    pub(crate) fn link(&self) -> &ClientConnection {
         &self.link
     }
 
-    pub(crate) fn turn(&self) -> &Turn {
+    pub(crate) fn turn(&self) -> &ReadPause {
         &self.turn
     }
 
@@ -113,11 +113,12 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.frames.as_mut().is_some_and(Frames::is_over) || self.turn.0.load(Relaxed) {
+        if self.frames.as_mut().is_some_and(FrameTracker::is_over) || self.turn.0.load(Relaxed) {
             self.turn.0.store(true, Relaxed);
             return Poll::Pending;
         }
-        let (room, before) = (self.frames.as_ref().map_or(usize::MAX, Frames::room), buf.filled().len());
+        let (room, before) =
+            (self.frames.as_ref().map_or(usize::MAX, FrameTracker::room), buf.filled().len());
         let poll = if !self.first.is_empty() {
             let count = self.first.len().min(buf.remaining());
             buf.put_slice(&self.first[..count]);

@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
-use z4_port::Port;
+use z4_port::PortBuilder;
 use z4_testkit::until;
 use z4_testkit_hosts::{Door, Hosts, TestHost};
 
@@ -35,7 +35,7 @@ impl Served {
     async fn start(connections: usize) -> Self {
         let open = move |Door { service, listener }| {
             service.pool(z4_service::PoolKind::Connections).resize(connections);
-            let mut port = Port::new(service);
+            let mut port = PortBuilder::new(service);
             let routes = Router::new()
                 .route("/version", get(async || "1"))
                 .route("/length", post(async |body: Bytes| body.len().to_string()))

@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde_json::Value;
-use z4_port::Operation;
+use z4_port::SignedOperation;
 use z4_service::ClaimPurpose;
 
 use crate::context::Context;
-use crate::error::{Error, Shape};
+use crate::error::{Error, ErrorShape};
 use crate::input::Input;
 
 /// With the ordinary deadline, this stays below the minute after which SDKs give up.
@@ -38,8 +38,8 @@ macro_rules! actions {
             pub(crate) fn named(name: &str) -> Result<Self, Error> {
                 match name {
                     $(stringify!($name) => Ok(Self::$name),)*
-                    "" => Err(Shape::MissingAction.because("The request names no action of SQS. z4's own API is at /v1/openapi.json.")),
-                    _ => Err(Shape::InvalidAction.because(format!("The action {name:.100} is not valid for this endpoint."))),
+                    "" => Err(ErrorShape::MissingAction.because("The request names no action of SQS. z4's own API is at /v1/openapi.json.")),
+                    _ => Err(ErrorShape::InvalidAction.because(format!("The action {name:.100} is not valid for this endpoint."))),
                 }
             }
 
@@ -85,7 +85,7 @@ actions! {
 }
 
 impl Action {
-    pub(crate) fn describe(self) -> Operation {
+    pub(crate) fn describe(self) -> SignedOperation {
         let purpose = match self {
             Self::SendMessage | Self::SendMessageBatch | Self::ReceiveMessage => ClaimPurpose::Load,
             Self::DeleteMessage
@@ -94,7 +94,7 @@ impl Action {
             | Self::ChangeMessageVisibilityBatch => ClaimPurpose::Ack,
             _ => ClaimPurpose::Other,
         };
-        Operation { name: self.name_in_metrics(), purpose, is_long_poll: self == Self::ReceiveMessage }
+        SignedOperation { name: self.name_in_metrics(), purpose, is_long_poll: self == Self::ReceiveMessage }
     }
 
     /// Returns how much longer than an ordinary call it may take.

@@ -9,7 +9,7 @@ use z4_tasks::{QueueConfig, SettingFields, SettingsPatch};
 use z4_types::limits::LEASE_MS_MIN;
 use z4_types::{DurationMs, QueueName};
 
-use crate::error::{Error, Shape, invalid};
+use crate::error::{Error, ErrorShape, invalid};
 use crate::input::Parameter as _;
 use crate::message::MESSAGE_BYTES_MAX;
 use crate::names;
@@ -23,7 +23,7 @@ const RETENTION_MAX: u32 = 1_209_600;
 const TEXT_BYTES_MAX: usize = 8_192;
 
 /// Attributes or tags, by name.
-pub(crate) type Texts = BTreeMap<String, String>;
+pub(crate) type StringMap = BTreeMap<String, String>;
 
 /// The values that an attribute can have.
 #[derive(Clone, Copy)]
@@ -77,15 +77,16 @@ pub(crate) fn is_known(name: &str) -> bool {
 }
 
 pub(crate) fn unknown(name: &str) -> Error {
-    Shape::InvalidAttributeName.because(format!("Unknown Attribute {name:.100}."))
+    ErrorShape::InvalidAttributeName.because(format!("Unknown Attribute {name:.100}."))
 }
 
 pub(crate) fn bad_value(name: &str, rule: impl std::fmt::Display) -> Error {
-    Shape::InvalidAttributeValue.because(format!("Invalid value for the parameter {name}. Reason: {rule}."))
+    ErrorShape::InvalidAttributeValue
+        .because(format!("Invalid value for the parameter {name}. Reason: {rule}."))
 }
 
 /// Checks the attributes of a request, and normalises numbers and booleans.
-pub(crate) fn check(given: &mut Texts, is_fifo: bool) -> Result<(), Error> {
+pub(crate) fn check(given: &mut StringMap, is_fifo: bool) -> Result<(), Error> {
     for (name, value) in given {
         let (_, rule, _) = table(is_fifo).find(|(known, ..)| known == name).ok_or_else(|| unknown(name))?;
         match *rule {
@@ -114,7 +115,7 @@ pub(crate) fn check(given: &mut Texts, is_fifo: bool) -> Result<(), Error> {
 }
 
 /// Adds attributes that have passed [`check`] to a patch, which has all labels of the queue already.
-pub(crate) fn store(given: &Texts, patch: &mut SettingsPatch) -> Result<(), Error> {
+pub(crate) fn store(given: &StringMap, patch: &mut SettingsPatch) -> Result<(), Error> {
     let labels = patch.set.labels.get_or_insert_default();
     for (name, value) in given {
         let span = || DurationMs::from_secs(value.parse().unwrap_or_default());
@@ -160,7 +161,7 @@ pub(crate) fn store(given: &Texts, patch: &mut SettingsPatch) -> Result<(), Erro
 }
 
 /// Returns the attributes of any queue, also of one that was made or changed through another door.
-pub(crate) fn of(config: &QueueConfig, is_fifo: bool, region: &str) -> Texts {
+pub(crate) fn of(config: &QueueConfig, is_fifo: bool, region: &str) -> StringMap {
     let settings = &config.effective;
     let stored = |name: &str| stored(config, name);
     let has_key = stored("KmsMasterKeyId").is_some();

@@ -1,7 +1,7 @@
 //! What every action works with: the call, and the ways to name, read and change a queue.
 
 use axum::http::request::Parts;
-use z4_service::{Call, RetryBackoff};
+use z4_service::{CallContext, RetryBackoff};
 use z4_tasks::command::{SetMode, SetQueue};
 use z4_tasks::{QueueConfig, QueueSettings, SettingsPatch};
 use z4_types::{Millis, QueueName, reason};
@@ -14,7 +14,7 @@ use crate::wire::{header, host};
 
 /// One request that is being answered.
 pub(crate) struct Context<'a> {
-    pub(crate) call: Call<'a>,
+    pub(crate) call: CallContext<'a>,
     pub(crate) head: &'a Parts,
     pub(crate) cache: &'a Cache,
     /// The region that the client believes it is calling.

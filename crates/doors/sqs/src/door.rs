@@ -10,13 +10,13 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, Response, Uri};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use z4_port::{Exchange, Lanes, Port, SignedApi};
+use z4_port::{JsonConversionPool, PortBuilder, SignedApi, SignedRequest};
 use z4_service::{Deadline, PoolClaim, PoolKind, Service, Session};
 use z4_types::{ErrorKind, Failure, reason};
 
 use crate::actions::Action;
 use crate::context::Context;
-use crate::error::{Error, Shape};
+use crate::error::{Error, ErrorShape};
 use crate::input::Input;
 use crate::names;
 use crate::queue::{CACHED_MAX, Cache};
@@ -28,7 +28,7 @@ const DEFAULT_REGION: &str = "us-east-1";
 struct Door {
     service: Service,
     cache: Cache,
-    lanes: Lanes,
+    lanes: JsonConversionPool,
     /// The ids of requests count up from this random number.
     first_id: u128,
     requests: AtomicU64,
@@ -38,13 +38,13 @@ struct Door {
 ///
 /// # Panics
 /// Panics if the system has no random numbers.
-pub fn open(port: &mut Port, service: &Service) {
+pub fn open(port: &mut PortBuilder, service: &Service) {
     let random =
         ring::rand::generate(&ring::rand::SystemRandom::new()).expect("the system has random numbers");
     port.offer_signed(Box::new(Door {
         service: service.clone(),
         cache: Cache::new(CACHED_MAX),
-        lanes: Lanes(service.pool(PoolKind::Conversions).clone()),
+        lanes: JsonConversionPool(service.pool(PoolKind::Conversions).clone()),
         first_id: u128::from_le_bytes(random.expose()),
         requests: AtomicU64::new(0),
     }));
@@ -65,7 +65,11 @@ impl SignedApi for Door {
         }
     }
 
-    fn answer<'a>(&'a self, head: Parts, exchange: &'a mut Exchange<'_>) -> BoxFuture<'a, Response<Bytes>> {
+    fn answer<'a>(
+        &'a self,
+        head: Parts,
+        exchange: &'a mut SignedRequest<'_>,
+    ) -> BoxFuture<'a, Response<Bytes>> {
         Box::pin(async move {
             let protocol = Protocol::of(&head.headers);
             let id = z4_types::uuid(self.first_id.wrapping_add(self.requests.fetch_add(1, Relaxed).into()));
@@ -80,7 +84,7 @@ impl Door {
         &self,
         protocol: Protocol,
         head: Arc<Parts>,
-        exchange: &mut Exchange<'_>,
+        exchange: &mut SignedRequest<'_>,
         request_id: &str,
     ) -> Result<Response<Bytes>, Error> {
         let signature = Signature::of(&head);
@@ -114,7 +118,7 @@ impl Door {
         &self,
         head: &Parts,
         signature: Option<&Signature>,
-        exchange: &mut Exchange<'_>,
+        exchange: &mut SignedRequest<'_>,
     ) -> Result<(Session, Bytes), Error> {
         let remote = exchange.remote().clone();
         let key =
@@ -137,7 +141,7 @@ impl Door {
                 remote.address,
                 Failure::new(ErrorKind::Unauthenticated, reason::LOGIN_FAILED, what),
             );
-            return Err(Shape::SignatureDoesNotMatch.because(what));
+            return Err(ErrorShape::SignatureDoesNotMatch.because(what));
         }
         Ok((self.service.login(&remote, Some(key.secret.as_bytes())).await?, body))
     }

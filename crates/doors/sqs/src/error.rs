@@ -11,13 +11,13 @@ use z4_types::{ErrorKind, Failure, reason};
 /// An error as a client of SQS gets it.
 #[derive(Debug, Clone)]
 pub struct Error {
-    pub(crate) shape: Shape,
+    pub(crate) shape: ErrorShape,
     pub(crate) message: String,
 }
 
 /// The kinds of errors. Their names are those on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum ErrorShape {
     AccessDeniedException,
     BatchEntryIdsNotDistinct,
     BatchRequestTooLong,
@@ -52,7 +52,7 @@ pub(crate) enum Shape {
     UnsupportedOperation,
 }
 
-impl Shape {
+impl ErrorShape {
     pub(crate) fn because(self, message: impl Into<String>) -> Error {
         Error { shape: self, message: message.into() }
     }
@@ -100,17 +100,17 @@ impl Shape {
 
 /// Returns the error for a bad value. `rule` says what would be a good one.
 pub(crate) fn invalid(parameter: &str, rule: impl Display) -> Error {
-    Shape::InvalidParameterValueException
+    ErrorShape::InvalidParameterValueException
         .because(format!("Value for parameter {parameter} is invalid. Reason: {rule}."))
 }
 
 pub(crate) fn missing(parameter: &str) -> Error {
-    Shape::MissingRequiredParameterException
+    ErrorShape::MissingRequiredParameterException
         .because(format!("The request must contain the parameter {parameter}."))
 }
 
 pub(crate) fn no_queue() -> Error {
-    Shape::QueueDoesNotExist.because("The specified queue does not exist.")
+    ErrorShape::QueueDoesNotExist.because("The specified queue does not exist.")
 }
 
 impl From<Failure> for Error {
@@ -118,28 +118,28 @@ impl From<Failure> for Error {
         let shape = match (failure.kind, &*failure.reason) {
             (_, reason::QUEUE_NOT_FOUND) => return no_queue(),
             (_, reason::TLS_REQUIRED) => {
-                return Shape::InvalidSecurity.because(
+                return ErrorShape::InvalidSecurity.because(
                     "This cluster is secured. Use https://, and set AWS_CA_BUNDLE to a file with the output of `z4t ca`.",
                 );
             }
             (_, reason::UNAUTHENTICATED) => {
-                return Shape::MissingAuthenticationToken.because(
+                return ErrorShape::MissingAuthenticationToken.because(
                     "The request is not signed. Get a key with `z4t user token USER --access-key`.",
                 );
             }
-            (ErrorKind::Unauthenticated, _) => Shape::InvalidClientTokenId,
-            (ErrorKind::Denied, _) => Shape::AccessDeniedException,
-            (ErrorKind::Invalid | ErrorKind::AlreadyExists, _) => Shape::InvalidParameterValueException,
-            (ErrorKind::NotFound, _) => Shape::ResourceNotFoundException,
+            (ErrorKind::Unauthenticated, _) => ErrorShape::InvalidClientTokenId,
+            (ErrorKind::Denied, _) => ErrorShape::AccessDeniedException,
+            (ErrorKind::Invalid | ErrorKind::AlreadyExists, _) => ErrorShape::InvalidParameterValueException,
+            (ErrorKind::NotFound, _) => ErrorShape::ResourceNotFoundException,
 
             // SDKs repeat a call after these two.
-            (ErrorKind::Overloaded, _) => Shape::RequestThrottled,
+            (ErrorKind::Overloaded, _) => ErrorShape::RequestThrottled,
             (ErrorKind::Unavailable | ErrorKind::OutcomeUnknown, _) | (_, reason::ETAG_MISMATCH) => {
-                Shape::ServiceUnavailable
+                ErrorShape::ServiceUnavailable
             }
 
-            (ErrorKind::Unsupported | ErrorKind::Conflict, _) => Shape::UnsupportedOperation,
-            _ => Shape::InternalError,
+            (ErrorKind::Unsupported | ErrorKind::Conflict, _) => ErrorShape::UnsupportedOperation,
+            _ => ErrorShape::InternalError,
         };
         shape.because(failure.message)
     }

@@ -11,7 +11,7 @@ use md5::{Digest as _, Md5};
 use serde_json::{Value, json};
 use z4_types::{TYPE_LABEL, hex, labels};
 
-use crate::error::{Error, Shape, invalid};
+use crate::error::{Error, ErrorShape, invalid};
 use crate::input::Input;
 use crate::wire::is_allowed;
 
@@ -181,9 +181,8 @@ impl Attribute {
     fn read(parameter: &str, mut fields: Input) -> Result<Self, Error> {
         for list in ["StringListValues", "BinaryListValues"] {
             if fields.0.get(list).and_then(Value::as_array).is_some_and(|items| !items.is_empty()) {
-                return Err(
-                    Shape::UnsupportedOperation.because("Message attribute list values are not supported.")
-                );
+                return Err(ErrorShape::UnsupportedOperation
+                    .because("Message attribute list values are not supported."));
             }
         }
 

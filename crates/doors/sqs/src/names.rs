@@ -3,7 +3,7 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use z4_types::QueueName;
 
-use crate::error::{Error, Shape, no_queue};
+use crate::error::{Error, ErrorShape, no_queue};
 
 /// The account in all URLs and ARNs.
 pub(crate) const ACCOUNT: &str = "000000000000";
@@ -40,7 +40,9 @@ pub(crate) fn from_url(url: &str) -> Result<QueueName, Error> {
     let name =
         path.map_or(url, |path| path.split_once('/').map_or(path, |(_, name)| name).trim_end_matches('/'));
     if name.is_empty() {
-        return Err(Shape::InvalidAddress.because("The QueueUrl names no queue. Get it from GetQueueUrl."));
+        return Err(
+            ErrorShape::InvalidAddress.because("The QueueUrl names no queue. Get it from GetQueueUrl.")
+        );
     }
     QueueName::new(&percent_decode_str(name).decode_utf8_lossy()).map_err(|_| no_queue())
 }

@@ -5,17 +5,17 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use md5::{Digest as _, Md5};
 use z4_types::{ByteReader, LeaseToken, QueueName, TaskId};
 
-use crate::error::{Error, Shape};
+use crate::error::{Error, ErrorShape};
 
 /// What a receipt handle stands for (`docs/FORMATS.md`, "SQS").
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Receipt {
+pub(crate) struct ReceiptHandle {
     pub(crate) is_fifo: bool,
     pub(crate) task: TaskId,
     pub(crate) token: LeaseToken,
 }
 
-impl Receipt {
+impl ReceiptHandle {
     pub(crate) fn handle(self, queue: &QueueName) -> String {
         // With the flag first, a handle never begins with a dash, which a command would take for an option.
         let fields =
@@ -29,7 +29,7 @@ impl Receipt {
     pub(crate) fn read(handle: &str, queue: &QueueName) -> Result<Self, Error> {
         Self::decode(handle).filter(|receipt| receipt.handle(queue) == handle).ok_or_else(|| {
             let what = format!("The receipt handle \"{handle:.100}\" is not valid for this queue.");
-            Shape::ReceiptHandleIsInvalid.because(what)
+            ErrorShape::ReceiptHandleIsInvalid.because(what)
         })
     }
 
@@ -52,7 +52,10 @@ mod tests {
     fn a_handle_has_the_released_text() {
         let handle = "AQIAAAAAAAAAAAAAAAAAAAADAAAAAAAAAJjky674";
         let queue = &QueueName::new("mail").expect("is valid");
-        assert_eq!(Receipt { is_fifo: true, task: TaskId(2), token: LeaseToken(3) }.handle(queue), handle);
-        assert!(Receipt::read(handle, queue).is_ok());
+        assert_eq!(
+            ReceiptHandle { is_fifo: true, task: TaskId(2), token: LeaseToken(3) }.handle(queue),
+            handle
+        );
+        assert!(ReceiptHandle::read(handle, queue).is_ok());
     }
 }

@@ -18,7 +18,7 @@ use ring::digest::{SHA256, digest};
 use ring::hmac::{self, HMAC_SHA256, Key};
 use z4_types::{Millis, hex, unhex};
 
-use crate::error::{Error, Shape};
+use crate::error::{Error, ErrorShape};
 use crate::names::RESERVED;
 use crate::wire::{Protocol, header, host};
 
@@ -85,7 +85,7 @@ impl Signature {
     /// If a part is missing, too little is signed, or the signature is not valid at the time `now`.
     pub fn check(&self, head: &Parts, now: Millis) -> Result<(), Error> {
         let incomplete =
-            |what: &str| Shape::IncompleteSignature.because(format!("The signature needs {what}."));
+            |what: &str| ErrorShape::IncompleteSignature.because(format!("The signature needs {what}."));
         let [day, _, service, "aws4_request"] = Vec::from_iter(self.scope.splitn(5, '/'))[..] else {
             return Err(incomplete("a Credential such as KEY/20261225/us-east-1/sqs/aws4_request"));
         };
@@ -111,7 +111,7 @@ impl Signature {
         }
 
         if service != "sqs" || self.time.get(..8) != Some(day) {
-            return Err(Shape::SignatureDoesNotMatch
+            return Err(ErrorShape::SignatureDoesNotMatch
                 .because("The Credential must name the day of X-Amz-Date, and the service sqs."));
         }
         if !(signed_at - SKEW_MAX..=signed_at + lifetime).contains(&(now.0 / 1_000).cast_signed()) {
@@ -120,7 +120,7 @@ impl Signature {
                 self.time,
                 now.rfc3339()
             );
-            return Err(Shape::SignatureDoesNotMatch.because(what));
+            return Err(ErrorShape::SignatureDoesNotMatch.because(what));
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, Response};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
-use crate::error::{Error, Shape};
+use crate::error::{Error, ErrorShape};
 
 const JSON_TYPE: &str = "application/x-amz-json-1.0";
 
@@ -42,7 +42,7 @@ impl Protocol {
         // PHP writes an empty object as `[]`.
         let parameters = serde_json::from_slice(if matches!(body, b"" | b"[]") { b"{}" } else { body })
             .map_err(|error| {
-                Shape::SerializationException
+                ErrorShape::SerializationException
                     .because(format!("The body is not a JSON object: {:.200}.", error.to_string()))
             })?;
         Ok((action.to_owned(), parameters))

@@ -20,7 +20,7 @@ use z4_service::Service;
 use crate::url::Origin;
 
 /// What is not public. All of IPv6 outside of 2000::/3 is among it. 168.63.129.16 is the host of a machine in Azure.
-static PRIVATE: LazyLock<Allowed> = LazyLock::new(|| {
+static PRIVATE: LazyLock<AllowedAddresses> = LazyLock::new(|| {
     let ranges = "0.0.0.0/8, 10.0.0.0/8, 100.64.0.0/10, 127.0.0.0/8, 168.63.129.16, 169.254.0.0/16, 172.16.0.0/12, \
                   192.0.0.0/24, 192.168.0.0/16, 198.18.0.0/15, 224.0.0.0/3, ::/3, 4000::/2, 8000::/1, 2001::/23, 2002::/16";
     ranges.parse().expect("they are valid")
@@ -28,12 +28,12 @@ static PRIVATE: LazyLock<Allowed> = LazyLock::new(|| {
 
 /// Ranges of addresses. It is parsed from a list such as `10.0.0.0/8,::1`.
 #[derive(Debug, Clone, Default)]
-pub struct Allowed(Vec<IpNet>);
+pub struct AllowedAddresses(Vec<IpNet>);
 
 /// Turns receivers into addresses that may be called.
-pub(crate) struct Guard {
+pub(crate) struct AddressGuard {
     service: Service,
-    allowed: Allowed,
+    allowed: AllowedAddresses,
     own_ports: Vec<u16>,
     resolver: Resolver,
 }
@@ -44,7 +44,7 @@ pub(crate) enum Unreachable {
     Forbidden(String),
 }
 
-impl FromStr for Allowed {
+impl FromStr for AllowedAddresses {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -61,7 +61,7 @@ impl FromStr for Allowed {
     }
 }
 
-impl Allowed {
+impl AllowedAddresses {
     fn contains(&self, ip: IpAddr) -> bool {
         self.0.iter().any(|range| range.contains(&ip))
     }
@@ -72,8 +72,8 @@ impl Allowed {
     }
 }
 
-impl Guard {
-    pub(crate) fn new(service: Service, allowed: Allowed, own_ports: Vec<u16>) -> Self {
+impl AddressGuard {
+    pub(crate) fn new(service: Service, allowed: AllowedAddresses, own_ports: Vec<u16>) -> Self {
         Self { service, allowed, own_ports, resolver: Resolver::default() }
     }
 
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn only_public_and_listed_addresses_are_permitted() {
-        let allowed: Allowed = "10.1.0.0/16, fd00::7".parse().expect("valid");
+        let allowed: AllowedAddresses = "10.1.0.0/16, fd00::7".parse().expect("valid");
         let permitted =
             "8.8.8.8 172.32.0.1 100.128.0.1 2606:4700::1 64:ff9b::808:808 10.1.2.3 ::ffff:10.1.2.3 fd00::7";
         let refused = "0.0.0.0 127.9.9.9 10.2.0.1 172.31.0.1 192.168.0.1 169.254.169.254 100.64.0.1 224.0.0.1 255.255.255.255 \

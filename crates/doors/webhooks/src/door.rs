@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
-use z4_service::{Caller, Service, Session, Webhooks};
+use z4_service::{BuiltinCaller, Service, Session, WebhookBackend};
 use z4_tasks::QueueSettings;
 use z4_tasks::command::SetQueue;
 use z4_types::{Failure, QueueName};
 
-use crate::addresses::{Allowed, Guard};
+use crate::addresses::{AddressGuard, AllowedAddresses};
 use crate::http::Dialer;
 use crate::worker::Worker;
 
@@ -19,12 +19,12 @@ struct Door {
 }
 
 /// Lets queues have webhooks, and serves those that this host leads. `own_ports` are all on which it listens.
-pub fn start(service: &Service, allowed: Allowed, own_ports: Vec<u16>) {
-    let dialer = Arc::new(Dialer::new(Guard::new(service.clone(), allowed, own_ports)));
-    service.set_webhooks(Arc::new(Door { session: service.session(Caller::Host), dialer }));
+pub fn start(service: &Service, allowed: AllowedAddresses, own_ports: Vec<u16>) {
+    let dialer = Arc::new(Dialer::new(AddressGuard::new(service.clone(), allowed, own_ports)));
+    service.set_webhooks(Arc::new(Door { session: service.session(BuiltinCaller::Host), dialer }));
 }
 
-impl Webhooks for Door {
+impl WebhookBackend for Door {
     fn prepare<'a>(
         &'a self,
         before: &'a QueueSettings,

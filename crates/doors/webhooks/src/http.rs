@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use z4_types::limits::RESULT_BYTES_MAX;
 
-use crate::addresses::{Guard, Unreachable};
+use crate::addresses::{AddressGuard, Unreachable};
 use crate::url::Origin;
 
 /// The largest head of an answer.
@@ -32,7 +32,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(10);
 
 /// Opens connections. All queues of a host share one.
 pub(crate) struct Dialer {
-    pub(crate) guard: Guard,
+    pub(crate) guard: AddressGuard,
     /// Reading the system's CAs takes a while, and most hosts never need them.
     tls: OnceCell<TlsConnector>,
 }
@@ -50,7 +50,7 @@ impl Drop for Connection {
 }
 
 impl Dialer {
-    pub(crate) fn new(guard: Guard) -> Self {
+    pub(crate) fn new(guard: AddressGuard) -> Self {
         Self { guard, tls: OnceCell::new() }
     }
 

@@ -18,34 +18,34 @@ const STALLED_AFTER: Duration = Duration::from_secs(1);
 const PUT_OFF_MAX: Duration = Duration::from_secs(30);
 
 /// The tasks `T` that a worker has, by their receivers `R`.
-pub(crate) struct Lanes<R, T> {
+pub(crate) struct ReceiverLanes<R, T> {
     /// Invariant: each has a task that runs or waits.
-    lanes: BTreeMap<R, Lane<T>>,
+    lanes: BTreeMap<R, ReceiverLane<T>>,
     /// How many places there are to share. `None` if the queue has a single receiver.
     pub(crate) places: Option<usize>,
 }
 
-struct Lane<T> {
+struct ReceiverLane<T> {
     running: usize,
     waiting: VecDeque<T>,
     moved_at: Instant,
 }
 
 /// What became of a task whose turn had come.
-pub(crate) enum Turn<T> {
+pub(crate) enum StartResult<T> {
     Started,
     /// It was given back, so the next one has its turn.
     Skipped,
     NoRoom(T),
 }
 
-impl<R: Ord, T> Lanes<R, T> {
+impl<R: Ord, T> ReceiverLanes<R, T> {
     pub(crate) fn new() -> Self {
         Self { lanes: BTreeMap::new(), places: None }
     }
 
     pub(crate) fn add(&mut self, receiver: R, task: T, now: Instant) {
-        let lane = self.lanes.entry(receiver).or_insert(Lane {
+        let lane = self.lanes.entry(receiver).or_insert(ReceiverLane {
             running: 0,
             waiting: VecDeque::new(),
             moved_at: now,
@@ -61,7 +61,7 @@ impl<R: Ord, T> Lanes<R, T> {
     pub(crate) fn advance(
         &mut self,
         now: Instant,
-        mut start: impl FnMut(T) -> Turn<T>,
+        mut start: impl FnMut(T) -> StartResult<T>,
     ) -> Vec<(T, Duration)> {
         let running: usize = self.lanes.values().map(|lane| lane.running).sum();
         let mut free = self.places.unwrap_or(usize::MAX).saturating_sub(running);
@@ -71,9 +71,9 @@ impl<R: Ord, T> Lanes<R, T> {
                 && let Some(task) = lane.waiting.pop_front()
             {
                 match start(task) {
-                    Turn::Started => {}
-                    Turn::Skipped => continue,
-                    Turn::NoRoom(task) => {
+                    StartResult::Started => {}
+                    StartResult::Skipped => continue,
+                    StartResult::NoRoom(task) => {
                         lane.waiting.push_front(task);
                         break;
                     }
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn receivers_that_hang_leave_places_for_others() {
-        let mut lanes = Lanes { places: Some(256), ..Lanes::new() };
+        let mut lanes = ReceiverLanes { places: Some(256), ..ReceiverLanes::new() };
         let now = Instant::now();
         let mut started = [0; 30];
         for receiver in 0..started.len() {
@@ -117,13 +117,13 @@ mod tests {
             }
             let put_off = lanes.advance(now, |receiver| {
                 started[receiver] += 1;
-                Turn::Started
+                StartResult::Started
             });
             assert_eq!(put_off, [], "they may only be busy");
         }
 
         let running: usize = started.iter().sum();
         assert_eq!((started[0], running < 256), (29, true));
-        assert_eq!(lanes.advance(now + STALLED_AFTER, |_| Turn::Started).len(), 3_000 - running);
+        assert_eq!(lanes.advance(now + STALLED_AFTER, |_| StartResult::Started).len(), 3_000 - running);
     }
 }

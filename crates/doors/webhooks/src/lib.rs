@@ -31,5 +31,5 @@ mod target;
 mod url;
 mod worker;
 
-pub use addresses::Allowed;
+pub use addresses::AllowedAddresses;
 pub use door::start;

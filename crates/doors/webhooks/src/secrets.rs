@@ -6,7 +6,7 @@ use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
-use z4_service::{Call, Service};
+use z4_service::{CallContext, Service};
 use z4_types::queue_settings::SEALED_PREFIX;
 use z4_types::{DurationMs, Failure, Millis, QueueName};
 
@@ -30,9 +30,9 @@ pub(crate) struct Secrets {
 }
 
 /// What a secret is for. Its sealed form is useless for anything else, so a copy of it gives nothing away.
-pub(crate) struct Purpose(String);
+pub(crate) struct SecretPurpose(String);
 
-impl Purpose {
+impl SecretPurpose {
     pub(crate) fn signing(queue: &QueueName) -> Self {
         Self(format!("webhook secret of queue {queue}"))
     }
@@ -42,7 +42,7 @@ impl Purpose {
         Self(format!("header for {origin} of queue {queue}"))
     }
 
-    pub(crate) async fn seal(&self, call: Call<'_>, secret: &str) -> Result<String, Failure> {
+    pub(crate) async fn seal(&self, call: CallContext<'_>, secret: &str) -> Result<String, Failure> {
         Ok(format!("{SEALED_PREFIX}{}", BASE64_STANDARD.encode(call.seal(&self.0, secret).await?)))
     }
 
@@ -62,7 +62,7 @@ impl Secrets {
     }
 
     pub(crate) fn open(service: &Service, queue: &QueueName, setting: Option<&str>) -> Result<Self, Failure> {
-        let text = Purpose::signing(queue).open(service, setting.unwrap_or_default())?;
+        let text = SecretPurpose::signing(queue).open(service, setting.unwrap_or_default())?;
         Ok(serde_json::from_str(&text).unwrap_or_default())
     }
 
@@ -147,8 +147,8 @@ mod tests {
 
         let queue = &QueueName::new("mail").expect("valid");
         let origin = &Origin { has_tls: true, host: "a.example".into(), port: 443 };
-        assert_eq!(Purpose::signing(queue).0, "webhook secret of queue mail");
-        assert_eq!(Purpose::headers(queue, origin).0, "header for https://a.example:443 of queue mail");
+        assert_eq!(SecretPurpose::signing(queue).0, "webhook secret of queue mail");
+        assert_eq!(SecretPurpose::headers(queue, origin).0, "header for https://a.example:443 of queue mail");
         assert_eq!(SEALED_PREFIX, "sealed:");
     }
 }

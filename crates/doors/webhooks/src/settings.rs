@@ -6,24 +6,24 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
-use z4_service::Call;
+use z4_service::CallContext;
 use z4_tasks::QueueSettings;
 use z4_tasks::command::SetQueue;
 use z4_types::limits::WEBHOOK_TEXT_BYTES_MAX;
 use z4_types::queue_settings::{HIDDEN, SEALED_PREFIX};
 use z4_types::{Failure, QueueName, reason};
 
-use crate::addresses::{Guard, Unreachable};
-use crate::secrets::{Purpose, Secrets, parse_headers};
+use crate::addresses::{AddressGuard, Unreachable};
+use crate::secrets::{SecretPurpose, Secrets, parse_headers};
 use crate::url::{Hosts, Url};
 
 /// The lookup only gives an early warning, so a slow one is not waited for.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
 
-/// See `z4_service::Webhooks::prepare`.
+/// See `z4_service::WebhookBackend::prepare`.
 pub(crate) async fn prepare(
-    call: Call<'_>,
-    guard: &Guard,
+    call: CallContext<'_>,
+    guard: &AddressGuard,
     before: &QueueSettings,
     set: &mut SetQueue,
     payer: Option<&str>,
@@ -66,7 +66,7 @@ pub(crate) async fn prepare(
         patch.set.webhook_secret = if stored.as_ref() == Some(&secrets) {
             before.webhook_secret.clone()
         } else {
-            Some(Purpose::signing(queue).seal(call, &serde_json::json!(secrets).to_string()).await?)
+            Some(SecretPurpose::signing(queue).seal(call, &serde_json::json!(secrets).to_string()).await?)
         };
     }
 
@@ -88,13 +88,13 @@ pub(crate) async fn prepare(
 }
 
 async fn seal_headers(
-    call: Call<'_>,
+    call: CallContext<'_>,
     queue: &QueueName,
     url: Option<Url>,
     headers: &str,
 ) -> Result<String, Failure> {
     let invalid = invalid("webhook_headers");
-    let purpose = url.map(|url| Purpose::headers(queue, &url.origin));
+    let purpose = url.map(|url| SecretPurpose::headers(queue, &url.origin));
     if headers.starts_with(SEALED_PREFIX) {
         if purpose.is_some_and(|purpose| purpose.open(call.service(), headers).is_err()) {
             return Err(invalid("were sealed for another host or cluster; give them again, or unset them"));

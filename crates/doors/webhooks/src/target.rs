@@ -10,7 +10,7 @@ use z4_service::{Delivery, Service};
 use z4_tasks::QueueConfig;
 use z4_types::{Millis, QueueName, labels};
 
-use crate::secrets::{Purpose, Secrets, parse_headers};
+use crate::secrets::{SecretPurpose, Secrets, parse_headers};
 use crate::url::{Hosts, Url};
 
 pub(crate) struct Target {
@@ -31,7 +31,7 @@ impl Target {
         let url = settings.webhook.as_deref().map(Url::parse).transpose()?;
         let mut headers = String::new();
         if let Some((url, sealed)) = url.as_ref().zip(settings.webhook_headers.as_ref()) {
-            headers = Purpose::headers(queue, &url.origin)
+            headers = SecretPurpose::headers(queue, &url.origin)
                 .open(service, sealed)
                 .map_err(|failure| failure.message)?;
         }

@@ -18,16 +18,16 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use z4_service::{Arrival, Arrivals, Consumer, Delivery, LeaseRecall, Session, Subscription};
+use z4_service::{Consumer, ConsumerEvent, Delivery, DeliveryStream, LeaseRecall, Session, SubscribeRequest};
 use z4_tasks::command::{AttemptOutput, LeaseVerdict, Settlement};
 use z4_types::{Failure, LeaseToken, QueueName};
 
 use crate::http::Dialer;
-use crate::lanes::{Lanes, Turn};
+use crate::lanes::{ReceiverLanes, StartResult};
 use crate::outcome::Outcome;
 use crate::target::Target;
 use attempt::{Attempt, LEASE, Shared};
-use places::{Place, Places};
+use places::{RequestSlot, RequestSlots};
 
 const CREDIT_TASKS: u32 = 1_000;
 const CREDIT_BYTES: u64 = 16 << 20;
@@ -38,20 +38,20 @@ const PUT_OFF: &str =
 
 pub(crate) struct Worker {
     shared: Arc<Shared>,
-    subscription: Subscription,
-    consumer: Option<(Consumer, Arrivals)>,
+    subscription: SubscribeRequest,
+    consumer: Option<(Consumer, DeliveryStream)>,
     is_stopping: bool,
     target: Option<Arc<Target>>,
-    lanes: Lanes<crate::url::Origin, Attempt>,
-    places: Places,
-    running: JoinSet<(LeaseToken, Place)>,
+    lanes: ReceiverLanes<crate::url::Origin, Attempt>,
+    places: RequestSlots,
+    running: JoinSet<(LeaseToken, RequestSlot)>,
     /// Dropping one of these cancels the attempt with that lease.
     leases: BTreeMap<LeaseToken, oneshot::Sender<()>>,
 }
 
 impl Worker {
     pub(crate) fn new(session: Session, dialer: Arc<Dialer>, queue: QueueName) -> Self {
-        let subscription = Subscription {
+        let subscription = SubscribeRequest {
             queue: queue.clone(),
             name: format!("webhook@{}", session.service().handle().identity().host),
             id: String::new(),
@@ -63,13 +63,13 @@ impl Worker {
             origin: Default::default(),
         };
         Self {
-            places: Places::new(session.service(), &queue),
+            places: RequestSlots::new(session.service(), &queue),
             shared: Arc::new(Shared { session, dialer, queue, is_shard_slow: false.into() }),
             subscription,
             consumer: None,
             is_stopping: false,
             target: None,
-            lanes: Lanes::new(),
+            lanes: ReceiverLanes::new(),
             running: JoinSet::new(),
             leases: BTreeMap::new(),
         }
@@ -103,7 +103,7 @@ impl Worker {
         }
     }
 
-    async fn connect(&mut self) -> Result<(Consumer, Arrivals), Failure> {
+    async fn connect(&mut self) -> Result<(Consumer, DeliveryStream), Failure> {
         self.subscription.epoch += 1;
         self.subscription.held =
             (!self.subscription.id.is_empty()).then(|| self.leases.keys().copied().collect());
@@ -124,11 +124,11 @@ impl Worker {
         self.give_back_waiting();
     }
 
-    async fn handle(&mut self, arrival: Option<Arrival>) {
+    async fn handle(&mut self, arrival: Option<ConsumerEvent>) {
         match arrival {
-            Some(Arrival::Tasks(tasks)) => self.accept(tasks).await,
-            Some(Arrival::Recall(LeaseRecall::Paused)) => self.give_back_waiting(),
-            Some(Arrival::Recall(LeaseRecall::Revoked(leases))) => {
+            Some(ConsumerEvent::Tasks(tasks)) => self.accept(tasks).await,
+            Some(ConsumerEvent::Recall(LeaseRecall::Paused)) => self.give_back_waiting(),
+            Some(ConsumerEvent::Recall(LeaseRecall::Revoked(leases))) => {
                 for (token, _) in leases {
                     self.leases.remove(&token);
                 }
@@ -195,15 +195,15 @@ impl Worker {
             let Some(place) =
                 self.places.take(&attempt.url.origin, attempt.target.payer(), attempt.task.size())
             else {
-                return Turn::NoRoom(attempt);
+                return StartResult::NoRoom(attempt);
             };
             if attempt.has_waited_too_long() {
                 self.places.give_back(place);
                 skipped.push(attempt.task);
-                return Turn::Skipped;
+                return StartResult::Skipped;
             }
             self.running.spawn(attempt.run(Arc::clone(&self.shared), place));
-            Turn::Started
+            StartResult::Started
         });
 
         self.settle(skipped.iter().map(|task| (task, LeaseVerdict::Unsent)));
@@ -239,7 +239,7 @@ impl Worker {
 }
 
 /// Returns `None` when the consumer was closed. Without one, it waits for ever.
-async fn next_arrival(consumer: &mut Option<(Consumer, Arrivals)>) -> Option<Arrival> {
+async fn next_arrival(consumer: &mut Option<(Consumer, DeliveryStream)>) -> Option<ConsumerEvent> {
     let Some((_, arrivals)) = consumer else { return std::future::pending().await };
     poll_fn(|cx| arrivals.poll_next(cx)).await?.ok()
 }

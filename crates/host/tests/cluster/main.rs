@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use z4_host::{Config, HostHandle};
 use z4_registry::{Registry, RegistryCommand};
-use z4_service::{Listing, Session, Timing};
+use z4_service::{DueFilter, Session, TaskListQuery};
 use z4_task_shard::{ScheduleChange, SchedulePause};
 use z4_tasks::command::{NewTask, SetMode};
 use z4_tasks::{ListFilter, OverlapPolicy, QueueSettings, ScheduleInfo, SchedulePatch, ScheduleSlotOutcome};
@@ -360,11 +360,11 @@ async fn a_schedule_fires_each_slot_once_although_the_leader_changes() {
     let (rows, tasks) = until("they are read", || async {
         let session = machines.session();
         let rows = session.call().schedules().history(&ticks, name.to_owned(), 100).await.ok()?;
-        let all = Listing {
+        let all = TaskListQuery {
             newest_first: false,
             queue: ticks.clone(),
             bounds: ListFilter::default(),
-            timing: Timing::Any,
+            timing: DueFilter::Any,
             filter: String::new(),
             limit: 1_000,
         };

@@ -10,16 +10,16 @@ use z4_tasks::{DependencyStatuses, encode_create, task_of, with_condition, with_
 use z4_types::limits::BATCH_TASKS_MAX;
 use z4_types::{Failure, Millis, QueueName, RequestId, TaskId, reason};
 
-use super::{Admitted, QuotaRule, stored_size};
-use crate::call::Call;
-use crate::ledger::Area;
+use super::{QuotaResult, QuotaRule, stored_size};
+use crate::call::CallContext;
+use crate::ledger::StorageArea;
 use crate::step::Proposal;
 use crate::tasks::ITEM_OVERHEAD;
 
 /// The memory that is counted for each id in `after`, bytes. Even the largest batch must still fit into the budget.
 const AFTER_OVERHEAD: usize = 32;
 
-impl<'a> Call<'a> {
+impl<'a> CallContext<'a> {
     /// Admits a push. Returns its proposal and the dependencies of its tasks.
     ///
     /// The future does not borrow the tasks. It is ready at once unless they have dependencies or join a batch.
@@ -82,9 +82,9 @@ impl<'a> Call<'a> {
         self.session.admit(QuotaRule::Strict, tasks.iter().map(|task| (&queue, task)))?;
 
         let encoded = encode_create(&queue, request, tasks);
-        self.session.count_growth(Area::Queues, stored_size(&encoded, tasks.len()))?;
+        self.session.count_growth(StorageArea::Queues, stored_size(&encoded, tasks.len()))?;
         Ok(Proposal {
-            encoded: Admitted(encoded),
+            encoded: QuotaResult(encoded),
             grows: true,
             due_now: Some((queue, due_now)),
             weight: Some((bytes, false)),
@@ -94,7 +94,7 @@ impl<'a> Call<'a> {
     }
 }
 
-impl Admitted<Bytes> {
+impl QuotaResult<Bytes> {
     /// Makes an encoded push conditional.
     pub(crate) fn with_condition(&self, condition: CreatePrecondition) -> Self {
         Self(with_condition(&self.0, condition))

@@ -14,21 +14,21 @@ use z4_host::{Error, Registry};
 use z4_registry::RegistryRefusal;
 use z4_types::{ErrorKind, Failure, HostId, ShardId, reason};
 
-use super::Cluster;
+use super::ClusterApi;
 
 /// How often a call that waits looks at the registry. The controller takes its steps at the same pace.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What has to happen until all replicas are in place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Moves {
+pub struct PendingMoves {
     /// The shards that are not in place. Those that wait for their turn come last.
     pub shards: Vec<ShardId>,
     /// Whether the host that should get replicas is still starting, or down.
     pub awaits_host: bool,
 }
 
-impl Moves {
+impl PendingMoves {
     fn of(registry: &Registry, host: Option<&HostId>) -> Result<Self, Error> {
         let mut awaits_host = false;
         if let Some(host) = host {
@@ -43,12 +43,12 @@ impl Moves {
     }
 }
 
-impl Cluster<'_> {
+impl ClusterApi<'_> {
     /// Returns what is left to do after all changes so far. `host` is expected to get replicas.
-    pub async fn moves(self, host: Option<&HostId>) -> Result<Moves, Failure> {
+    pub async fn moves(self, host: Option<&HostId>) -> Result<PendingMoves, Failure> {
         let handle = self.inspect()?;
         self.catch_up().await?;
-        Ok(Moves::of(&handle.registry(), host)?)
+        Ok(PendingMoves::of(&handle.registry(), host)?)
     }
 
     /// Waits until `host` has its replicas and they vote, for a caller that has just added or promoted it.
@@ -60,7 +60,7 @@ impl Cluster<'_> {
         while Instant::now() + POLL_INTERVAL < self.0.deadline.at() && !self.0.service().is_stopping() {
             knows_change = knows_change || self.catch_up().await.is_ok();
             if knows_change {
-                let moves = Moves::of(&self.0.handle().registry(), Some(host))?;
+                let moves = PendingMoves::of(&self.0.handle().registry(), Some(host))?;
                 if moves.shards.is_empty() && !moves.awaits_host {
                     return Ok(());
                 }

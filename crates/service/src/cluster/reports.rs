@@ -11,10 +11,10 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use z4_types::{Failure, HostId, Millis, ShardId};
 
-use super::Cluster;
+use super::ClusterApi;
 use crate::bugs::{self, BugSummary};
 use crate::service::Service;
-use crate::step::{Sent, Step};
+use crate::step::{Rpc, RpcMessage};
 
 /// How long a host may take to answer. That is enough for a round trip between continents. A frozen host counts as
 /// silent only after half a minute, and until then every call waits this long.
@@ -39,10 +39,10 @@ pub struct HostReport {
     pub warnings: Vec<String>,
 }
 
-pub(super) static REPORT: Step<(), HostReport> =
-    Step::new("cluster.report", |here, ()| Box::pin(async move { Ok(own(here.service)) }));
+pub(super) static REPORT: Rpc<(), HostReport> =
+    Rpc::new("cluster.report", |here, ()| Box::pin(async move { Ok(own(here.service)) }));
 
-impl Cluster<'_> {
+impl ClusterApi<'_> {
     /// Returns the reports of this host and of the members that answer at once, sorted by name.
     pub async fn host_reports(self) -> Result<Vec<HostReport>, Failure> {
         let mut reports = self.ask_other_hosts(&REPORT).await?;
@@ -60,7 +60,7 @@ impl Cluster<'_> {
         Ok(all)
     }
 
-    async fn ask_other_hosts<R: Sent>(self, step: &Step<(), R>) -> Result<Vec<R>, Failure> {
+    async fn ask_other_hosts<R: RpcMessage>(self, step: &Rpc<(), R>) -> Result<Vec<R>, Failure> {
         let handle = self.inspect()?;
         let call = self.0.until(self.0.deadline.sooner(ANSWER_MAX));
         let registry = handle.registry();

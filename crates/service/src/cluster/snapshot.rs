@@ -16,7 +16,7 @@ const BUSY_WAIT: Duration = Duration::from_secs(1);
 
 /// The state of a host.
 #[derive(Debug, Clone)]
-pub struct Snapshot {
+pub struct HostSnapshot {
     /// All replicas on this host.
     pub replicas: Vec<ReplicaStatus>,
     /// The counters of the queues with the largest backlogs, largest first. At most a thousand.
@@ -28,7 +28,7 @@ pub struct Snapshot {
     pub queues_total: usize,
 }
 
-pub(super) async fn snapshot(handle: &HostHandle) -> Result<Snapshot, Error> {
+pub(super) async fn snapshot(handle: &HostHandle) -> Result<HostSnapshot, Error> {
     let now = handle.wall();
     let local = &handle.router().local;
     let replicas = local.look(|driver| driver.status()).await?;
@@ -56,7 +56,7 @@ pub(super) async fn snapshot(handle: &HostHandle) -> Result<Snapshot, Error> {
         };
         rates.extend(read_tasks(handle, replica.shard, read).await.unwrap_or_default());
     }
-    Ok(Snapshot { replicas, queues, rates, queues_total })
+    Ok(HostSnapshot { replicas, queues, rates, queues_total })
 }
 
 /// Returns None if `shard` has no tasks that can be read now.

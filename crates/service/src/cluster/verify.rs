@@ -17,9 +17,9 @@ use tokio::time::{sleep, timeout};
 use z4_host::Error;
 use z4_types::{Failure, HostId, Index, ShardId};
 
-use super::Cluster;
-use crate::call::Call;
-use crate::step::Step;
+use super::ClusterApi;
+use crate::call::CallContext;
+use crate::step::Rpc;
 
 /// How long to wait before the hosts are asked again. Without new writes, all replicas reach the same index by then.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
@@ -28,7 +28,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// Whether the replicas of a shard have the same state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Agreement {
+pub enum ReplicaAgreement {
     /// All have the same digest at one index.
     Match,
     /// Two of them have different digests at one index.
@@ -39,11 +39,11 @@ pub enum Agreement {
 
 /// The result of comparing the replicas of a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ShardVerdict {
+pub struct ShardVerification {
     /// The shard.
     pub shard: ShardId,
     /// Whether its replicas agree.
-    pub agreement: Agreement,
+    pub agreement: ReplicaAgreement,
     /// The index at which they were compared, or 0.
     pub index: Index,
     /// The replicas.
@@ -71,7 +71,7 @@ pub(super) struct ReplicaId(ShardId, u64);
 /// The digests of each replica of a host, or what is wrong with it.
 type HostDigests = BTreeMap<ReplicaId, Result<Digests, String>>;
 
-pub(super) static DIGESTS: Step<(), HostDigests> = Step::new("cluster.digests", |here, ()| {
+pub(super) static DIGESTS: Rpc<(), HostDigests> = Rpc::new("cluster.digests", |here, ()| {
     Box::pin(async move {
         let replicas = here.service.handle().replicas().await?.into_iter().map(|status| {
             let digests = status.digests.iter().copied().chain([(status.applied, status.digest)]);
@@ -84,17 +84,18 @@ pub(super) static DIGESTS: Step<(), HostDigests> = Step::new("cluster.digests", 
     })
 });
 
-impl Cluster<'_> {
+impl ClusterApi<'_> {
     /// Compares the replicas of `shards`. If that is empty, all are meant.
-    pub async fn verify(self, shards: &[ShardId]) -> Result<Vec<ShardVerdict>, Failure> {
+    pub async fn verify(self, shards: &[ShardId]) -> Result<Vec<ShardVerification>, Failure> {
         let handle = self.inspect()?;
         if let Some(unknown) = shards.iter().find(|shard| handle.registry().shard(**shard).is_none()) {
             return Err(Error::NoSuchShard(*unknown).into());
         }
 
         // If a host does not answer, asking again would not help.
-        let is_open = |verdict: &ShardVerdict| {
-            verdict.agreement == Agreement::Unknown && verdict.replicas.iter().all(|each| each.state.is_ok())
+        let is_open = |verdict: &ShardVerification| {
+            verdict.agreement == ReplicaAgreement::Unknown
+                && verdict.replicas.iter().all(|each| each.state.is_ok())
         };
         let mut verdicts = compare(self.0, shards).await;
         while verdicts.iter().any(is_open) {
@@ -113,7 +114,7 @@ impl Cluster<'_> {
 }
 
 /// Asks all hosts once.
-async fn compare(call: Call<'_>, shards: &[ShardId]) -> Vec<ShardVerdict> {
+async fn compare(call: CallContext<'_>, shards: &[ShardId]) -> Vec<ShardVerification> {
     let asked: Vec<_> = call.handle().registry().members().map(|host| ask(call, host.id.clone())).collect();
     let answers: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
     let digests = |shard, replica: &z4_host::Replica| match answers.get(&replica.host) {
@@ -136,7 +137,7 @@ async fn compare(call: Call<'_>, shards: &[ShardId]) -> Vec<ShardVerdict> {
     verdicts
 }
 
-async fn ask(call: Call<'_>, host: HostId) -> (HostId, Result<HostDigests, String>) {
+async fn ask(call: CallContext<'_>, host: HostId) -> (HostId, Result<HostDigests, String>) {
     // It might answer, but it would never catch up with the others.
     if let Some(impairment) = call.handle().impaired_hosts().get(&host).filter(|known| known.is_outlier) {
         return (host, Err(format!("the host is impaired: {impairment}")));
@@ -147,7 +148,7 @@ async fn ask(call: Call<'_>, host: HostId) -> (HostId, Result<HostDigests, Strin
 }
 
 /// Compares the replicas of one shard. Each is given as its id, its host, and its digests or why they are missing.
-fn verdict(shard: ShardId, replicas: &[(u64, &HostId, Result<&Digests, &str>)]) -> ShardVerdict {
+fn verdict(shard: ShardId, replicas: &[(u64, &HostId, Result<&Digests, &str>)]) -> ShardVerification {
     let mut at: BTreeMap<Index, Vec<u64>> = BTreeMap::new();
     for (index, digest) in replicas.iter().filter_map(|known| known.2.ok()).flatten() {
         at.entry(*index).or_default().push(*digest);
@@ -156,9 +157,9 @@ fn verdict(shard: ShardId, replicas: &[(u64, &HostId, Result<&Digests, &str>)]) 
     let wrong = at.iter().rev().find(|(_, digests)| digests.iter().any(|digest| *digest != digests[0]));
     let right = at.iter().rev().find(|(_, digests)| digests.len() == replicas.len());
     let (agreement, index) = match (wrong, right) {
-        (Some((index, _)), _) => (Agreement::Mismatch, *index),
-        (None, Some((index, _))) => (Agreement::Match, *index),
-        (None, None) => (Agreement::Unknown, Index(0)),
+        (Some((index, _)), _) => (ReplicaAgreement::Mismatch, *index),
+        (None, Some((index, _))) => (ReplicaAgreement::Match, *index),
+        (None, None) => (ReplicaAgreement::Unknown, Index(0)),
     };
     let state = |digests: &Digests| {
         let (applied, newest) =
@@ -170,14 +171,14 @@ fn verdict(shard: ShardId, replicas: &[(u64, &HostId, Result<&Digests, &str>)]) 
         host: host.clone(),
         state: digests.map(state).map_err(str::to_owned),
     });
-    ShardVerdict { shard, agreement, index, replicas: replicas.collect() }
+    ShardVerification { shard, agreement, index, replicas: replicas.collect() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn compare(replicas: &[&[(u64, u64)]]) -> (Agreement, u64) {
+    fn compare(replicas: &[&[(u64, u64)]]) -> (ReplicaAgreement, u64) {
         let all: Vec<Digests> = replicas
             .iter()
             .map(|each| each.iter().map(|(at, digest)| (Index(*at), *digest)).collect())
@@ -193,10 +194,10 @@ mod tests {
 
     #[test]
     fn replicas_are_compared_at_the_newest_index_that_they_have_in_common() {
-        assert_eq!(compare(&[&[(1, 7), (2, 8), (3, 9)], &[(1, 7), (2, 8)]]), (Agreement::Match, 2));
-        assert_eq!(compare(&[&[(1, 7)], &[(2, 8)]]), (Agreement::Unknown, 0));
-        assert_eq!(compare(&[&[(1, 7)], &[(1, 7)], &[]]), (Agreement::Unknown, 0));
-        assert_eq!(compare(&[&[(1, 7), (2, 8)], &[(1, 6), (2, 8)]]), (Agreement::Mismatch, 1));
-        assert_eq!(compare(&[&[(1, 7)], &[(1, 6)], &[]]), (Agreement::Mismatch, 1));
+        assert_eq!(compare(&[&[(1, 7), (2, 8), (3, 9)], &[(1, 7), (2, 8)]]), (ReplicaAgreement::Match, 2));
+        assert_eq!(compare(&[&[(1, 7)], &[(2, 8)]]), (ReplicaAgreement::Unknown, 0));
+        assert_eq!(compare(&[&[(1, 7)], &[(1, 7)], &[]]), (ReplicaAgreement::Unknown, 0));
+        assert_eq!(compare(&[&[(1, 7), (2, 8)], &[(1, 6), (2, 8)]]), (ReplicaAgreement::Mismatch, 1));
+        assert_eq!(compare(&[&[(1, 7)], &[(1, 6)], &[]]), (ReplicaAgreement::Mismatch, 1));
     }
 }

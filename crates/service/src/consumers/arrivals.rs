@@ -1,13 +1,13 @@
 //! Leased tasks on their way from the driver's thread to the socket of a consumer.
 //!
 //! The driver puts them into a channel through a [`Sink`], and the stream that writes to the socket takes them
-//! from [`Arrivals`]. The channel itself has no limit. The consumer's credit is the limit, because it only gets
+//! from [`DeliveryStream`]. The channel itself has no limit. The consumer's credit is the limit, because it only gets
 //! what it has asked for.
 //!
 //! # Invariants
-//! - Each task is either sent or given back. What is left when [`Arrivals`] is dropped returns to its queue at
+//! - Each task is either sent or given back. What is left when [`DeliveryStream`] is dropped returns to its queue at
 //!   once, as if it had not been leased.
-//! - `Unused` is the credit that was granted, minus what was delivered.
+//! - `UnusedCredit` is the credit that was granted, minus what was delivered.
 //!
 //! # Caveats
 //! - "Sent" means that HTTP/2 has taken the task. If the connection breaks after that, the consumer opens another
@@ -29,7 +29,7 @@ use z4_types::limits::SETTLE_BATCH_MAX;
 use z4_types::{ErrorKind, Failure, QueueName};
 
 use crate::service::Service;
-use crate::session::Caller;
+use crate::session::BuiltinCaller;
 
 /// When a message has this many bytes of tasks, no further ones are added. Even with one large task more, it has
 /// less than the 4 MiB that gRPC clients accept by default.
@@ -50,7 +50,7 @@ enum Event {
 
 /// What a consumer gets from its shard, in the order in which it has happened.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
-pub enum Arrival {
+pub enum ConsumerEvent {
     /// Tasks that were leased for it.
     Tasks(Vec<Delivery>),
     /// A message about tasks that it got before.
@@ -60,7 +60,7 @@ pub enum Arrival {
 /// How many more tasks and bytes a consumer accepts: the credit that it has granted, minus what was delivered. The
 /// bytes are negative if a large task has used more than were left.
 #[derive(Debug, Default)]
-pub(crate) struct Unused {
+pub(crate) struct UnusedCredit {
     pub(crate) tasks: AtomicI64,
     pub(crate) bytes: AtomicI64,
     /// Whether the client has taken all tasks and waits for more, and the signal that this has become true.
@@ -71,15 +71,15 @@ pub(crate) struct Unused {
 /// The sending end of the channel for leased tasks. The thread that runs the shards puts the tasks in here.
 pub(crate) struct Sink {
     events: UnboundedSender<Event>,
-    unused: Arc<Unused>,
+    unused: Arc<UnusedCredit>,
 }
 
 /// The tasks that were leased for a consumer. Take them only when they can be sent: those that are left when this value
 /// is dropped go back to their queue at once.
-pub struct Arrivals {
+pub struct DeliveryStream {
     service: Service,
     events: UnboundedReceiver<Event>,
-    unused: Arc<Unused>,
+    unused: Arc<UnusedCredit>,
     /// Tasks that were taken from the channel, but not sent yet.
     rest: VecDeque<Delivery>,
     /// The queue, if acks for these tasks will be checked. See `task_queues.rs`.
@@ -89,11 +89,11 @@ pub struct Arrivals {
 }
 
 /// Returns the two ends of a channel for leased tasks.
-pub(crate) fn arrivals(service: Service, unused: Arc<Unused>) -> (Sink, Arrivals) {
+pub(crate) fn arrivals(service: Service, unused: Arc<UnusedCredit>) -> (Sink, DeliveryStream) {
     let (sender, receiver) = unbounded_channel();
     (
         Sink { events: sender, unused: Arc::clone(&unused) },
-        Arrivals {
+        DeliveryStream {
             service,
             events: receiver,
             unused,
@@ -152,30 +152,30 @@ impl DeliverySink for Sink {
     }
 }
 
-impl Arrivals {
+impl DeliveryStream {
     /// Waits for a message, or for tasks, of which it returns as many as fit into one message. `None` if there will be
     /// no more.
     ///
     /// # Errors
     /// The reason why the consumer was closed.
-    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Arrival, Failure>>> {
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<ConsumerEvent, Failure>>> {
         self.poll_message(cx, MESSAGE_BYTES_TARGET).map_err(|why| self.service.failure(why))
     }
 
-    /// Does the same as [`Arrivals::poll_next`] for messages of `bytes`.
+    /// Does the same as [`DeliveryStream::poll_next`] for messages of `bytes`.
     pub(crate) fn poll_message(
         &mut self,
         cx: &mut Context<'_>,
         bytes: usize,
-    ) -> Poll<Option<Result<Arrival, Error>>> {
+    ) -> Poll<Option<Result<ConsumerEvent, Error>>> {
         self.poll_some(cx).map_ok(|recall| {
             recall.map_or_else(
                 || {
                     let tasks = self.cut(bytes, Delivery::weight);
                     self.checked.iter().for_each(|queue| self.service.0.task_queues.delivered(queue, &tasks));
-                    Arrival::Tasks(tasks)
+                    ConsumerEvent::Tasks(tasks)
                 },
-                Arrival::Recall,
+                ConsumerEvent::Recall,
             )
         })
     }
@@ -267,7 +267,7 @@ fn fitting(weights: impl Iterator<Item = usize>, bytes: usize) -> usize {
         .count()
 }
 
-impl Drop for Arrivals {
+impl Drop for DeliveryStream {
     fn drop(&mut self) {
         // Close first. Then later deliveries are refused, and the driver gives the tasks back itself.
         self.events.close();
@@ -282,7 +282,8 @@ pub(crate) fn release(service: &Service, tasks: Vec<Delivery>) {
         return;
     }
     let unsent = |task: Delivery| Settlement::new(task.pick.id, task.pick.token, LeaseVerdict::Unsent);
-    let (session, words) = (service.session(Caller::Host), tasks.into_iter().map(unsent).collect::<Vec<_>>());
+    let (session, words) =
+        (service.session(BuiltinCaller::Host), tasks.into_iter().map(unsent).collect::<Vec<_>>());
     runtime.spawn(async move {
         for chunk in words.chunks(SETTLE_BATCH_MAX) {
             for _ in 0..RELEASE_TRIES {

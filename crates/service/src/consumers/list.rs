@@ -9,8 +9,8 @@ use z4_task_shard::{ConsumerInfo, ConsumerOrigin, ViewRows};
 use z4_tasks::LeaseOwner;
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, ReplicaFault, ShardId};
 
-use crate::step::Step;
-use crate::tasks::Tasks;
+use crate::step::Rpc;
+use crate::tasks::TaskApi;
 
 /// How many of a consumer's tasks are named.
 const TASKS_SHOWN_MAX: usize = 16;
@@ -30,8 +30,8 @@ pub struct ConsumerList {
     pub without_leader: Vec<ShardId>,
 }
 
-pub(super) static LIST: Step<Option<QueueName>, Vec<ConsumerInfo>> =
-    Step::new("consumer.list", |here, queue| {
+pub(super) static LIST: Rpc<Option<QueueName>, Vec<ConsumerInfo>> =
+    Rpc::new("consumer.list", |here, queue| {
         Box::pin(async move {
             let bucket = queue.as_ref().map(BucketId::of);
             let of = queue.clone();
@@ -96,7 +96,7 @@ fn with_leases(
     Ok(consumers)
 }
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Returns the consumers of a queue, or of all queues that the caller may read.
     pub async fn consumers(self, queue: Option<&QueueName>) -> Result<ConsumerList, Failure> {
         let (call, mut list) = (self.0.aside(), ConsumerList::default());

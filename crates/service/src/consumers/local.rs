@@ -7,11 +7,11 @@ use z4_types::{DurationMs, QueueName, ShardId};
 
 use super::arrivals::Sink;
 use crate::service::Service;
-use crate::step::Here;
+use crate::step::RpcContext;
 
 /// What a shard needs to know about a new consumer.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Opening {
+pub(super) struct OpenConsumer {
     pub(super) queue: QueueName,
     pub(super) name: String,
     pub(super) lease: DurationMs,
@@ -20,7 +20,7 @@ pub(super) struct Opening {
 
 /// What a consumer tells its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Order {
+pub(super) enum ConsumerCommand {
     /// It can take this many more tasks and bytes.
     Credit(u32, u64),
     /// It wants no more tasks, but keeps its leases.
@@ -40,8 +40,8 @@ pub(super) struct LocalConsumer {
 
 impl LocalConsumer {
     /// Opens a consumer. It gets no tasks until it has credit. If the shard refuses it, `sink` is told.
-    pub(super) fn open(here: Here<'_>, opening: Opening, sink: Sink) -> Result<Self, Error> {
-        let (table, Opening { queue, name, lease, terms }) = (&here.service.0.consumers, opening);
+    pub(super) fn open(here: RpcContext<'_>, opening: OpenConsumer, sink: Sink) -> Result<Self, Error> {
+        let (table, OpenConsumer { queue, name, lease, terms }) = (&here.service.0.consumers, opening);
         let (place, id) = (here.place(PoolKind::Consumers)?, ConsumerId(table.number()));
         here.local().write(
             here.shard,
@@ -50,12 +50,12 @@ impl LocalConsumer {
         Ok(Self { service: here.service.clone(), shard: here.shard, id, _place: place })
     }
 
-    pub(super) fn tell(&self, order: Order) {
+    pub(super) fn tell(&self, order: ConsumerCommand) {
         let consumer = self.id;
         let write = match order {
-            Order::Credit(tasks, bytes) => WriteRequest::Credit { consumer, tasks, bytes },
-            Order::Close => WriteRequest::Close { consumer },
-            Order::Leave(how) => WriteRequest::Leave { consumer, how },
+            ConsumerCommand::Credit(tasks, bytes) => WriteRequest::Credit { consumer, tasks, bytes },
+            ConsumerCommand::Close => WriteRequest::Close { consumer },
+            ConsumerCommand::Leave(how) => WriteRequest::Leave { consumer, how },
         };
         self.service.handle().router().local.write(self.shard, write);
     }
@@ -64,6 +64,6 @@ impl LocalConsumer {
 impl Drop for LocalConsumer {
     fn drop(&mut self) {
         // If the consumer has left already, the shard no longer knows it.
-        self.tell(Order::Leave(DisconnectReason::Displaced));
+        self.tell(ConsumerCommand::Leave(DisconnectReason::Displaced));
     }
 }

@@ -22,10 +22,10 @@ use z4_host::{ELECTION_WAIT, Error, PoolClaim};
 use z4_task_shard::{Delivery, DeliverySink as _, DisconnectReason};
 use z4_types::{ErrorKind, Failure, HostId, RequestId, ShardId, reason};
 
-use super::arrivals::{Arrival, Arrivals, Sink, arrivals, release};
-use super::local::{LocalConsumer, Opening, Order};
+use super::arrivals::{ConsumerEvent, DeliveryStream, Sink, arrivals, release};
+use super::local::{ConsumerCommand, LocalConsumer, OpenConsumer};
 use crate::service::Service;
-use crate::step::{Here, Step};
+use crate::step::{Rpc, RpcContext};
 
 /// How many bytes of tasks are fetched at a time, and how many such messages can wait for the client.
 const MESSAGE_BYTES: usize = 256 << 10;
@@ -34,36 +34,38 @@ const MESSAGES_AHEAD: usize = 2;
 const MESSAGE_BYTES_MAX: usize = MESSAGE_BYTES + z4_types::limits::PAYLOAD_BYTES_MAX;
 
 /// A consumer of a shard on this host that is connected to another host.
-pub(super) struct Guest {
+pub(super) struct RemoteConsumer {
     consumer: LocalConsumer,
-    arrivals: Mutex<Arrivals>,
+    arrivals: Mutex<DeliveryStream>,
 }
 
 /// Removes a guest when it is dropped.
-struct Staying<'a>(&'a Service, RequestId);
+struct RemoteConsumerGuard<'a>(&'a Service, RequestId);
 
-static STAY: Step<(RequestId, Opening), ()> = Step::new("consumer.stay", |here, (id, opening)| {
+static STAY: Rpc<(RequestId, OpenConsumer), ()> = Rpc::new("consumer.stay", |here, (id, opening)| {
     Box::pin(async move {
         if !here.service.handle().leads(here.shard) {
             return Err(Error::NotLeader(here.shard));
         }
         let (sink, arrivals) = arrivals(here.service.clone(), Arc::default());
-        let guest =
-            Guest { consumer: LocalConsumer::open(here, opening, sink)?, arrivals: Mutex::new(arrivals) };
+        let guest = RemoteConsumer {
+            consumer: LocalConsumer::open(here, opening, sink)?,
+            arrivals: Mutex::new(arrivals),
+        };
         here.service.0.consumers.guests().insert(id, Arc::new(guest));
-        let _staying = Staying(here.service, id);
+        let _staying = RemoteConsumerGuard(here.service, id);
         std::future::pending().await
     })
 });
 
-static TELL: Step<(RequestId, Vec<Order>), ()> = Step::new("consumer.tell", |here, (id, orders)| {
+static TELL: Rpc<(RequestId, Vec<ConsumerCommand>), ()> = Rpc::new("consumer.tell", |here, (id, orders)| {
     Box::pin(async move {
         guest(here, id).map(|guest| orders.into_iter().for_each(|order| guest.consumer.tell(order)))
     })
 });
 
 /// The answer is None when the consumer has left.
-static FETCH: Step<RequestId, Option<Arrival>> = Step::new("consumer.fetch", |here, id| {
+static FETCH: Rpc<RequestId, Option<ConsumerEvent>> = Rpc::new("consumer.fetch", |here, id| {
     Box::pin(async move {
         let guest = guest(here, id)?;
         let mut arrivals = guest.arrivals.lock().await;
@@ -77,11 +79,11 @@ pub(super) fn offer(service: &Service) {
     FETCH.offer(service);
 }
 
-fn guest(here: Here<'_>, id: RequestId) -> Result<Arc<Guest>, Error> {
+fn guest(here: RpcContext<'_>, id: RequestId) -> Result<Arc<RemoteConsumer>, Error> {
     here.service.0.consumers.guests().get(&id).cloned().ok_or(Error::NotLeader(here.shard))
 }
 
-impl Drop for Staying<'_> {
+impl Drop for RemoteConsumerGuard<'_> {
     fn drop(&mut self) {
         let guest = self.0.0.consumers.guests().remove(&self.1);
         drop(guest);
@@ -94,9 +96,9 @@ pub(super) async fn open(
     service: &Service,
     claim: PoolClaim,
     (host, shard): (HostId, ShardId),
-    opening: Opening,
+    opening: OpenConsumer,
     mut sink: Sink,
-) -> Result<UnboundedSender<Order>, Error> {
+) -> Result<UnboundedSender<ConsumerCommand>, Error> {
     let id = service.handle().router().local.request_id();
 
     // The user pays for this call only. The others must not be refused once the consumer is open.
@@ -142,13 +144,13 @@ struct Visit {
 
 impl Visit {
     /// Sends the consumer's orders until it is gone. Those that arrive during a call go together with the next one.
-    async fn tell(&self, mut orders: UnboundedReceiver<Order>) -> Result<(), Error> {
+    async fn tell(&self, mut orders: UnboundedReceiver<ConsumerCommand>) -> Result<(), Error> {
         loop {
             let mut some = Vec::new();
             if orders.recv_many(&mut some, usize::MAX).await == 0 {
                 return Ok(());
             }
-            if some.contains(&Order::Leave(DisconnectReason::Displaced)) {
+            if some.contains(&ConsumerCommand::Leave(DisconnectReason::Displaced)) {
                 // This ends the visit without a word.
                 return Err(Error::Stopping);
             }
@@ -181,8 +183,8 @@ impl Visit {
             };
             let mut tasks = match fetched? {
                 None => return Ok(()),
-                Some(Arrival::Tasks(tasks)) => tasks,
-                Some(Arrival::Recall(recall)) => {
+                Some(ConsumerEvent::Tasks(tasks)) => tasks,
+                Some(ConsumerEvent::Recall(recall)) => {
                     sink.pass_recall(recall);
                     continue;
                 }

@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use z4_host::HostHandle;
 use z4_types::{HostId, RequestId, hex};
 
-use super::remote::Guest;
+use super::remote::RemoteConsumer;
 use crate::tokens::random;
 
 /// See the documentation of the module.
@@ -16,7 +16,7 @@ pub(crate) struct ConsumerTable {
     host: HostId,
     next: AtomicU64,
     /// Consumers that are connected to another host, and get their tasks from a shard on this one.
-    guests: Mutex<BTreeMap<RequestId, Arc<Guest>>>,
+    guests: Mutex<BTreeMap<RequestId, Arc<RemoteConsumer>>>,
 }
 
 impl ConsumerTable {
@@ -25,7 +25,7 @@ impl ConsumerTable {
         Self { host, next: AtomicU64::new(1), guests: Mutex::default() }
     }
 
-    pub(super) fn guests(&self) -> MutexGuard<'_, BTreeMap<RequestId, Arc<Guest>>> {
+    pub(super) fn guests(&self) -> MutexGuard<'_, BTreeMap<RequestId, Arc<RemoteConsumer>>> {
         self.guests.lock()
     }
 

@@ -8,13 +8,13 @@ use z4_access::{Resource, Verb};
 use z4_kv::{Command, Error, KeyRange, RangeQuery, ReadRequest, ResponseBody, Txn, TxnOperation};
 use z4_types::Failure;
 
-use super::Keys;
-use crate::ledger::Area;
+use super::KvApi;
+use crate::ledger::StorageArea;
 
 /// A lease with too many keys to list counts as this many, so that it gets an entry of its own.
 const COUNTLESS_KEYS: u64 = 1_000_000;
 
-impl Keys<'_> {
+impl KvApi<'_> {
     /// Counts the values that `command` keeps against the caller's quota. Each is stored once more.
     pub(super) async fn count_kept_values(self, command: &Command) -> Result<(), Failure> {
         let keys = match command {
@@ -29,7 +29,9 @@ impl Keys<'_> {
             if let Ok(ResponseBody::Range { pairs, .. }) =
                 self.ask_leader(&question).await?.map(|answer| answer.body)
             {
-                self.0.session.count_growth(Area::Keys, pairs.iter().map(|pair| pair.value.len()).sum())?;
+                self.0
+                    .session
+                    .count_growth(StorageArea::Keys, pairs.iter().map(|pair| pair.value.len()).sum())?;
             }
         }
         Ok(())

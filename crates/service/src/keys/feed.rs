@@ -16,7 +16,7 @@ use crate::refusals::defect;
 use crate::service::Service;
 
 /// All changes of the key-value store. A door has one for all its watchers, and checks what each of them may read.
-pub struct KeyFeed {
+pub struct KvChangeFeed {
     service: Service,
     shard: ShardId,
     source: Source,
@@ -36,14 +36,14 @@ impl Source {
 
 /// What has happened in the key-value store.
 #[derive(Debug, Clone)]
-pub enum KeyNews {
+pub enum KvFeedUpdate {
     /// The next revisions, each as the bytes of [`z4_kv::RevisionEvents`].
     Revisions(Arc<[Bytes]>),
     /// The changes up to this revision are not in the feed; read the history for them. This is always the first news.
     Missed(Revision),
 }
 
-impl KeyFeed {
+impl KvChangeFeed {
     /// Opens a feed.
     ///
     /// # Errors
@@ -68,7 +68,7 @@ impl KeyFeed {
     ///
     /// # Errors
     /// If no replica answers. Open another feed then.
-    pub async fn next(&mut self) -> Result<KeyNews, Failure> {
+    pub async fn next(&mut self) -> Result<KvFeedUpdate, Failure> {
         if self.is_here() {
             let router = Arc::clone(self.service.handle().router());
             match router.unless_outlier(self.shard, self.read()).await {
@@ -79,7 +79,7 @@ impl KeyFeed {
         Ok(self.read().await?)
     }
 
-    async fn read(&mut self) -> Result<KeyNews, Error> {
+    async fn read(&mut self) -> Result<KvFeedUpdate, Error> {
         let (handle, status) = (self.service.handle(), || ReadRequest::Status.encode());
         let news = match &mut self.source {
             Source::Here(watch) => watch.next().await?,
@@ -92,7 +92,7 @@ impl KeyFeed {
             },
         };
         let missed = match news {
-            FeedUpdate::Events { events, .. } => return Ok(KeyNews::Revisions(events)),
+            FeedUpdate::Events { events, .. } => return Ok(KvFeedUpdate::Revisions(events)),
             FeedUpdate::Missed(index) => index,
         };
         let state = match &mut self.source {
@@ -109,6 +109,8 @@ impl KeyFeed {
             }
         };
         let answer = decode_answer(&state.bytes).ok().and_then(Result::ok);
-        Ok(KeyNews::Missed(answer.ok_or_else(|| defect("the store has not told its revision"))?.revision))
+        Ok(KvFeedUpdate::Missed(
+            answer.ok_or_else(|| defect("the store has not told its revision"))?.revision,
+        ))
     }
 }

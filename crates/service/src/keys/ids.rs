@@ -2,11 +2,11 @@
 
 use z4_types::{Failure, RequestId, reason};
 
-use super::Keys;
+use super::KvApi;
 use crate::lease_tag::{LeaseTag, hash};
 use crate::storage::limited;
 
-impl Keys<'_> {
+impl KvApi<'_> {
     /// Returns the id under which the store remembers a request of this caller.
     pub(super) fn own_request_id(self, id: RequestId) -> RequestId {
         if !self.0.session.is_named() {

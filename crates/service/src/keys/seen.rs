@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 
 /// What this host knows about the key-value store from the answers that it has passed on.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedKvState {
     /// The highest term in an answer, or 0. A replica on this host may know a higher one.
     pub(super) term: AtomicU64,
     /// The highest index in an answer.

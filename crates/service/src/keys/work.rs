@@ -12,14 +12,14 @@ use z4_kv::{
 };
 use z4_types::Failure;
 
-use super::Keys;
+use super::KvApi;
 
 /// A transaction with more ranges than this is tried first. Locks, elections and Kubernetes have one or none.
 const UNTRIED_SCANS_MAX: usize = 8;
 /// How long that may take. It is enough for many times the rows that the store allows.
 const TRIAL: Duration = Duration::from_secs(1);
 
-impl Keys<'_> {
+impl KvApi<'_> {
     /// Returns the bytes to propose for `command`, or refuses it.
     pub(super) async fn encode_command(self, command: &Command) -> Result<Result<Bytes, Error>, Failure> {
         let reads = match command {

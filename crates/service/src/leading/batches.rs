@@ -9,7 +9,7 @@ use z4_tasks::{Batch, BatchCommand};
 use z4_types::Failure;
 
 use super::jobs::{Job, RETRY};
-use crate::batches::Batches;
+use crate::batches::BatchApi;
 
 /// The pause between two looks is a tenth of the time since the last news, within these bounds. So a short batch gets
 /// its callback at once, and a long one costs little.
@@ -71,8 +71,8 @@ async fn look(job: &Job) -> Result<Found, Failure> {
     }
 }
 
-async fn take_steps(batches: Batches<'_>, page: Vec<Batch>) -> Found {
-    let hasty = || Batches(batches.0.until(batches.0.deadline.sooner(READ_TIMEOUT)));
+async fn take_steps(batches: BatchApi<'_>, page: Vec<Batch>) -> Found {
+    let hasty = || BatchApi(batches.0.until(batches.0.deadline.sooner(READ_TIMEOUT)));
     let first = hasty().parts(&page).await;
 
     let version = batches.0.handle().registry().upgrade.current.cluster();

@@ -15,7 +15,7 @@ use z4_tasks::command::Command;
 use z4_tasks::{DependencyLinkCommand, DependencyLinkResult, DependencyNotice, DependencyStatuses};
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, ShardId, TaskId, reason};
 
-use crate::call::Call;
+use crate::call::CallContext;
 use crate::session::Session;
 use crate::step::{Proposal, outcome};
 
@@ -58,7 +58,7 @@ pub(super) async fn courier(session: Session, leadership: LeaderContext) {
 /// have no leader, and for buckets that are moving. The outcome is never unknown, because a link that nobody uses does
 /// no harm.
 pub(crate) async fn link(
-    call: Call<'_>,
+    call: CallContext<'_>,
     to: BucketId,
     tasks: &BTreeSet<TaskId>,
 ) -> Result<DependencyStatuses, Failure> {
@@ -109,7 +109,7 @@ async fn deliver(session: &Session, from: ShardId, to: ShardId, notices: Vec<Dep
 /// Proposes a step. It takes no memory from the budget for requests: a create has reserved some for its links, and a
 /// courier has few notices on their way.
 async fn step(
-    call: Call<'_>,
+    call: CallContext<'_>,
     shard: ShardId,
     step: DependencyLinkCommand,
 ) -> Result<DependencyLinkResult, Failure> {

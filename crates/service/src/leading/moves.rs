@@ -10,7 +10,7 @@ use z4_task_shard::{BucketMover, MoveAction, MoveResult};
 use z4_tasks::{MoveCommand, MoveOperation};
 use z4_types::Failure;
 
-use crate::call::Call;
+use crate::call::CallContext;
 use crate::session::Session;
 use crate::step::{Proposal, outcome};
 
@@ -46,7 +46,7 @@ pub(super) async fn run(session: Session, mut leadership: LeaderContext) {
 }
 
 /// Begins a part of the move `next`. Returns whether it has.
-async fn begin(call: Call<'_>, next: BucketMove) -> bool {
+async fn begin(call: CallContext<'_>, next: BucketMove) -> bool {
     // A move cannot be called off, so it does not begin before the target works.
     if call.handle().leader(next.to).is_none() {
         return false;
@@ -104,7 +104,7 @@ async fn wait_for_standby(session: &Session, BucketMove { from, to, buckets, .. 
     }
 }
 
-async fn act(call: Call<'_>, order: BucketMove, action: MoveAction) -> Result<MoveResult, Failure> {
+async fn act(call: CallContext<'_>, order: BucketMove, action: MoveAction) -> Result<MoveResult, Failure> {
     let local = &call.handle().router().local;
     Ok(match action {
         MoveAction::Source(step) => {

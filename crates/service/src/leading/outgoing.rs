@@ -11,8 +11,8 @@ use z4_tasks::{HandOverSource, SourceCleanup, SourceRow, SourceRowId};
 use z4_types::{Failure, QueueName};
 
 use super::jobs::{Job, RETRY};
-use crate::admission::{Admitted, outgoing_rows};
-use crate::hand_over::{HandOver, NextRound, SourceRows};
+use crate::admission::{QuotaResult, outgoing_rows};
+use crate::hand_over::{HandOverRelay, NextHandOverRound, SourceRows};
 use crate::step::{Proposal, outcome};
 
 /// How often we look while queues are slow or full.
@@ -27,7 +27,7 @@ struct Outgoing {
 }
 
 pub(super) async fn send(job: Job) {
-    let mut hand_over = HandOver::new(job.session.clone(), HandOverSource::Bucket(job.bucket));
+    let mut hand_over = HandOverRelay::new(job.session.clone(), HandOverSource::Bucket(job.bucket));
     let turns = Arc::clone(&job.turns);
     let mut rows = Outgoing { job, last: None };
     let mut quiet_since = Instant::now();
@@ -45,9 +45,9 @@ pub(super) async fn send(job: Job) {
         }
 
         match next {
-            Ok(NextRound::Now) => {}
-            Ok(NextRound::Soon) => _ = rows.job.wait(Some(POLL_INTERVAL)).await,
-            Ok(NextRound::Idle) => {
+            Ok(NextHandOverRound::Now) => {}
+            Ok(NextHandOverRound::Soon) => _ = rows.job.wait(Some(POLL_INTERVAL)).await,
+            Ok(NextHandOverRound::Idle) => {
                 rows.job.wait(None).await;
                 quiet_since = Instant::now();
             }
@@ -63,7 +63,7 @@ impl SourceRows for Outgoing {
         session.call().propose(*bucket, Idempotency::Safe, forget, outcome!(Changed)).await.map(drop)
     }
 
-    async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<Admitted<SourceRow>>, Failure> {
+    async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<QuotaResult<SourceRow>>, Failure> {
         let Self { job: Job { bucket, .. }, last } = *self;
         let rows = self.job.read(move |rows, now| outgoing_rows(rows, bucket, &skipped, last, now)).await?;
         self.last = rows.last().map(|row| row.id);

@@ -10,7 +10,7 @@ use z4_host::{Error, PoolClaim};
 use z4_types::{Failure, QueueName};
 
 use super::jobs::{Job, RETRY};
-use crate::step::Here;
+use crate::step::RpcContext;
 
 /// Nothing wakes us when a queue is deleted or its bucket has left. Work that goes on for this long does no harm.
 const RECHECK: Duration = Duration::from_secs(5);
@@ -46,8 +46,12 @@ pub(super) async fn supervise(mut job: Job) {
 
 async fn wanted(job: &Job) -> Result<Vec<(QueueName, Work)>, Failure> {
     let bucket = job.bucket;
-    let here =
-        Here { service: job.session.service(), shard: job.shard, is_sent: false, claim: PoolClaim::NO_USER };
+    let here = RpcContext {
+        service: job.session.service(),
+        shard: job.shard,
+        is_sent: false,
+        claim: PoolClaim::NO_USER,
+    };
     let reading = here.read([bucket], move |tasks| {
         let mut wanted = Vec::new();
         for queue in tasks.shard.machine().queues_with_jobs(bucket) {

@@ -32,7 +32,7 @@ const TASKS_MAX: usize = 200_000;
 const WAITING_MIN: u64 = 10_000;
 
 /// A queue whose tasks should be loaded.
-struct Wanted {
+struct QueueToLoad {
     queue: QueueName,
     view: ReadView,
     now: Millis,
@@ -60,7 +60,7 @@ pub(super) async fn run(service: Service) {
     }
 }
 
-async fn wanted(service: &Service) -> Vec<Wanted> {
+async fn wanted(service: &Service) -> Vec<QueueToLoad> {
     let (handle, registry) = (service.handle(), service.handle().registry());
     let shards = registry.shards.iter().filter(|shard| shard.kind == ShardKind::TASKS);
     let led: Vec<ShardId> = shards.map(|shard| shard.id).filter(|shard| handle.leads(*shard)).collect();
@@ -73,7 +73,7 @@ async fn wanted(service: &Service) -> Vec<Wanted> {
             let of_queue = |queue| {
                 let next = tasks.machine().next_due(&ShardRowsRef(shown.store), &queue).ok().flatten();
                 let head = next.unwrap_or(now).clamp(Millis(now.0.saturating_sub(AHEAD.0)), now);
-                Wanted { queue, view: store.checkpointed(shard), now, head }
+                QueueToLoad { queue, view: store.checkpointed(shard), now, head }
             };
             Some(tasks.consumed_queues(WAITING_MIN).into_iter().map(of_queue).collect::<Vec<_>>())
         });
@@ -83,10 +83,10 @@ async fn wanted(service: &Service) -> Vec<Wanted> {
 }
 
 /// Drops what is no longer needed, and loads the next slice of each queue.
-fn load(wanted: Vec<Wanted>, mut before: BTreeMap<QueueName, Loaded>) -> BTreeMap<QueueName, Loaded> {
+fn load(wanted: Vec<QueueToLoad>, mut before: BTreeMap<QueueName, Loaded>) -> BTreeMap<QueueName, Loaded> {
     let mut bytes: usize =
         before.values().flat_map(|loaded| &loaded.slices).map(|(_, rows)| rows.bytes()).sum();
-    let next = |Wanted { queue, view, now, head }| {
+    let next = |QueueToLoad { queue, view, now, head }| {
         // If the clock was set back, we begin again.
         let known = before.remove(&queue).filter(|loaded| loaded.until <= now + AHEAD);
         let mut loaded = known.unwrap_or(Loaded { until: now, slices: VecDeque::new() });

@@ -7,19 +7,19 @@ use z4_access::Resource;
 use z4_tasks::{DEAD_LETTER_MOVES_MAX, Policies, QueueSettings};
 use z4_types::{BucketId, Failure, QueueName, reason};
 
-use super::Queues;
-use crate::step::Step;
+use super::QueueApi;
+use crate::step::Rpc;
 
 /// Returns the dead-letter queue in the own settings of a queue, which need not exist.
-pub(super) static NEXT: Step<QueueName, Option<QueueName>> =
-    Step::new("queues.dead_letter_queue", |here, queue| {
+pub(super) static NEXT: Rpc<QueueName, Option<QueueName>> =
+    Rpc::new("queues.dead_letter_queue", |here, queue| {
         let reading = here.read([BucketId::of(&queue)], move |tasks| {
             Ok(tasks.shard.setup(&queue).config.settings.dead_letter_queue)
         });
         Box::pin(async { Ok(reading.await?.1) })
     });
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Checks that the dead tasks of `from`, a queue or a pattern, may move to `to`.
     pub(super) async fn check_dead_letter_queue(
         self,

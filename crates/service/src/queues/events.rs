@@ -17,19 +17,19 @@ use z4_task_shard::{EventsRequest, WatcherId, WatcherWaker, WriteRequest};
 use z4_tasks::{EventStart, ReadEventsResult};
 use z4_types::{BucketId, Failure};
 
-use super::Queues;
-use crate::step::{Here, Step};
+use super::QueueApi;
+use crate::step::{Rpc, RpcContext};
 
 /// How long a call can wait for the first event.
 pub const EVENTS_WAIT_MAX: Duration = Duration::from_secs(60);
 
-pub(super) static EVENTS: Step<(EventsRequest, Duration), ReadEventsResult> =
-    Step::new("queues.events", |here, (request, wait)| Box::pin(events(here, request, wait)));
+pub(super) static EVENTS: Rpc<(EventsRequest, Duration), ReadEventsResult> =
+    Rpc::new("queues.events", |here, (request, wait)| Box::pin(events(here, request, wait)));
 
 /// Removes a watcher from its shard when it is dropped.
-struct Watching<'a>(Here<'a>, WatcherId);
+struct Watching<'a>(RpcContext<'a>, WatcherId);
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Returns a page of the events of a queue. If there are none yet, waits for `wait` at most, or until the host
     /// stops.
     pub async fn events(
@@ -58,7 +58,7 @@ impl Queues<'_> {
 }
 
 async fn events(
-    here: Here<'_>,
+    here: RpcContext<'_>,
     mut request: EventsRequest,
     wait: Duration,
 ) -> Result<ReadEventsResult, Error> {

@@ -7,9 +7,9 @@ use z4_access::{Resource, Verb};
 use z4_tasks::FailureSummary;
 use z4_types::{BucketId, Failure, QueueName};
 
-use super::Queues;
+use super::QueueApi;
 use crate::refusals::of_queue;
-use crate::step::Step;
+use crate::step::Rpc;
 
 /// How many different causes an answer has at most.
 const ERRORS_MAX: usize = 50;
@@ -18,13 +18,13 @@ const TASKS_MAX: usize = 100_000;
 /// Reading a task takes about as long as reading so many rows in order.
 const TASK_WORK: u64 = 4;
 
-pub(super) static FAILURES: Step<QueueName, FailureSummary> = Step::new("queues.failures", |here, queue| {
+pub(super) static FAILURES: Rpc<QueueName, FailureSummary> = Rpc::new("queues.failures", |here, queue| {
     Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
         Ok(of_queue(&queue, z4_tasks::failures(rows, &queue, ERRORS_MAX, TASKS_MAX)?)?)
     }))
 });
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Counts the dead tasks of a queue, and those that wait for another try, by their cause. If they are more
     /// than a thousand, the answer can be some seconds old.
     pub async fn failures(self, queue: QueueName) -> Result<FailureSummary, Failure> {

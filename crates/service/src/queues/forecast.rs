@@ -8,10 +8,10 @@ use z4_task_shard::ScheduleForecaster;
 use z4_tasks::{ForecastPeriods, RowReader};
 use z4_types::{BucketId, Failure, Millis, QueueName, ReplicaFault};
 
-use super::Queues;
-use crate::forecast::{Forecast, ForecastPeriod, Horizon};
+use super::QueueApi;
+use crate::forecast::{Forecast, ForecastHorizon, ForecastPeriod};
 use crate::refusals::of_queue;
-use crate::step::Step;
+use crate::step::Rpc;
 
 /// How many schedules are read at most, and how many pages of them. A page has about 1 MiB at most.
 const SCHEDULES_MAX: usize = 20_000;
@@ -24,18 +24,18 @@ const SCHEDULE_WORK: u64 = 20;
 const SLOT_WORK: u64 = 4;
 
 /// The answer comes with its work.
-pub(super) static FORECAST: Step<(QueueName, Horizon), (Forecast, u64)> =
-    Step::new("queues.forecast", |here, (queue, horizon)| {
+pub(super) static FORECAST: Rpc<(QueueName, ForecastHorizon), (Forecast, u64)> =
+    Rpc::new("queues.forecast", |here, (queue, horizon)| {
         Box::pin(here.view(BucketId::of(&queue).into(), move |rows, now| {
             horizon.check(now)?;
             Ok(of_queue(&queue, read(rows, &queue, horizon, now)?)?)
         }))
     });
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Returns how many tasks of a queue will come due in each period. For a large queue, the answer can be some
     /// seconds old.
-    pub async fn forecast(self, queue: QueueName, horizon: Horizon) -> Result<Forecast, Failure> {
+    pub async fn forecast(self, queue: QueueName, horizon: ForecastHorizon) -> Result<Forecast, Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         let compute = self.0.ask(BucketId::of(&queue), &FORECAST, (queue.clone(), horizon));
         self.0.service().0.forecasts.answer((queue, horizon), self.0.deadline, compute).await
@@ -46,7 +46,7 @@ impl Queues<'_> {
 fn read(
     rows: &dyn RowReader,
     queue: &QueueName,
-    horizon: Horizon,
+    horizon: ForecastHorizon,
     now: Millis,
 ) -> Result<Option<(Forecast, u64)>, ReplicaFault> {
     let periods = ForecastPeriods::new(horizon.from.unwrap_or(now), horizon.period, horizon.periods);

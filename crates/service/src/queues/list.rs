@@ -13,10 +13,10 @@ use z4_task_shard::{QueueCounts, ResolvedQueueConfig, ShardReadContext, ShardRow
 use z4_tasks::QueueStats;
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, ShardId, hex, reason, unhex};
 
-use super::Queues;
+use super::QueueApi;
 use crate::refusals::{bad_token, has_moved};
 
-use crate::step::{Here, Ranges, Sent, Step};
+use crate::step::{NameRanges, Rpc, RpcContext, RpcMessage};
 
 /// How many queues the driver's thread is asked about at a time. It needs some microseconds for each.
 const AT_ONCE: usize = 64;
@@ -45,16 +45,16 @@ pub struct QueueStatus {
     pub setup: ResolvedQueueConfig,
 }
 
-type Part = (BucketSet, Ranges, String, Option<QueueName>, usize);
+type Part = (BucketSet, NameRanges, String, Option<QueueName>, usize);
 
 /// The arguments are the buckets, the names that the caller may see, their prefix, the last queue of the page before,
 /// and the limit. The answer says whether there are more.
-type PartStep<T> = Step<Part, (Vec<(QueueName, T)>, bool)>;
+type PartStep<T> = Rpc<Part, (Vec<(QueueName, T)>, bool)>;
 
 pub(super) static NAMES: PartStep<QueueStats> =
-    Step::new("queues.names", |here, part| Box::pin(names(here, part)));
+    Rpc::new("queues.names", |here, part| Box::pin(names(here, part)));
 
-pub(super) static STATUSES: PartStep<QueueStatus> = Step::new("queues.statuses", |here, part| {
+pub(super) static STATUSES: PartStep<QueueStatus> = Rpc::new("queues.statuses", |here, part| {
     Box::pin(async move {
         let ((names, more), mut statuses) = (names(here, part).await?, Vec::new());
         for some in names.chunks(AT_ONCE) {
@@ -78,7 +78,7 @@ pub(super) static STATUSES: PartStep<QueueStatus> = Step::new("queues.statuses",
 });
 
 async fn names(
-    here: Here<'_>,
+    here: RpcContext<'_>,
     (buckets, names, prefix, after, limit): Part,
 ) -> Result<(Vec<(QueueName, QueueStats)>, bool), Error> {
     let names = NameSet::from_iter(names);
@@ -98,7 +98,7 @@ async fn names(
     Ok((found.into_iter().take(limit).map(|info| (info.name, info.stats)).collect(), more))
 }
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Returns a page of the queues in `shards` that the caller may read, with their counters. If `shards` is empty,
     /// all are meant. Only names that begin with `prefix` are listed.
     pub async fn list(
@@ -138,8 +138,8 @@ impl Queues<'_> {
         .await
     }
 
-    /// Does the same as [`Queues::list`] with more about each queue. People look at this when something is wrong. So if
-    /// a shard has no leader, the page has the queues of the other shards, and names this one.
+    /// Does the same as [`QueueApi::list`] with more about each queue. People look at this when something is wrong. So
+    /// if a shard has no leader, the page has the queues of the other shards, and names this one.
     pub async fn statuses(
         self,
         shards: &[ShardId],
@@ -154,7 +154,7 @@ impl Queues<'_> {
         Ok(page)
     }
 
-    pub(super) async fn gather<T: Sent>(
+    pub(super) async fn gather<T: RpcMessage>(
         self,
         step: &PartStep<T>,
         names: NameSet,

@@ -5,10 +5,10 @@
 
 use z4_types::{BucketId, ErrorKind, Failure, QueueName, reason};
 
-use super::{Queues, SETUP};
+use super::{QueueApi, SETUP};
 use crate::refusals::pattern_advice;
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Refuses a pattern. This is for calls that take a queue which does not exist for an empty one. The caller has
     /// checked the rights.
     pub(crate) async fn refuse_pattern(self, queue: &QueueName) -> Result<(), Failure> {

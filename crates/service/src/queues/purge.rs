@@ -10,8 +10,8 @@ use z4_host::Idempotency;
 use z4_tasks::command::{Command, PurgeCursor, PurgeQueue};
 use z4_types::{BucketId, Failure, QueueName, TaskId, TaskStates, hex, unhex};
 
-use super::{Queues, SETUP};
-use crate::pacing::Pacing;
+use super::{QueueApi, SETUP};
+use crate::pacing::BatchPacer;
 use crate::refusals::{accepted, bad_token};
 use crate::step::outcome;
 
@@ -22,14 +22,14 @@ const PAUSE_FACTOR: u32 = 2;
 
 /// How far a purge has come in one call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Purged {
+pub struct PurgeProgress {
     /// How many tasks were deleted.
     pub purged: u64,
     /// Where to continue. Empty if all is done.
     pub next_page_token: String,
 }
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Deletes the tasks of a queue that are in one of these states, as long as there is time. `page_token` is empty at
     /// first.
     pub async fn purge(
@@ -37,7 +37,7 @@ impl Queues<'_> {
         queue: QueueName,
         states: TaskStates,
         page_token: &str,
-    ) -> Result<Purged, Failure> {
+    ) -> Result<PurgeProgress, Failure> {
         self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
         let names = Vec::from_iter(states.iter().map(|state| state.name())).join(", ");
         let text = format!(
@@ -63,8 +63,8 @@ impl Queues<'_> {
         queue: QueueName,
         states: TaskStates,
         page_token: &str,
-    ) -> Result<Purged, Failure> {
-        let batches = Pacing::of(self.0, page_token);
+    ) -> Result<PurgeProgress, Failure> {
+        let batches = BatchPacer::of(self.0, page_token);
 
         // The purge stops at the tasks that exist now. Otherwise producers could keep it going for ever.
         let mut at = match Position::of(page_token)? {
@@ -96,7 +96,7 @@ impl Queues<'_> {
 
             purged += u64::from(done.count);
             let Some(next) = done.next else {
-                return Ok(Purged { purged, next_page_token: String::new() });
+                return Ok(PurgeProgress { purged, next_page_token: String::new() });
             };
             at.after = Some(next);
 
@@ -137,9 +137,9 @@ impl Position {
     }
 
     /// Returns the answer for a purge that is not finished.
-    fn part(&self, purged: u64) -> Purged {
+    fn part(&self, purged: u64) -> PurgeProgress {
         let after = self.after.as_ref().map(PurgeCursor::to_bytes).unwrap_or_default();
         let next_page_token = hex(&[&self.before.0.to_be_bytes(), &after[..]].concat());
-        Purged { purged, next_page_token }
+        PurgeProgress { purged, next_page_token }
     }
 }

@@ -6,11 +6,11 @@ use z4_tasks::command::Command;
 use z4_tasks::{RequeueCommand, RequeueJob, RequeueState};
 use z4_types::{Failure, QueueName};
 
-use super::Queues;
+use super::QueueApi;
 use crate::admission::Proposable;
 use crate::step::outcome;
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Begins to move the due tasks of a queue to another one. Without `to`, each dead letter goes back to its origin.
     pub async fn start_requeue(
         self,

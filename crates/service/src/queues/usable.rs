@@ -8,13 +8,13 @@ use z4_tasks::{QueueConfig, QueueStats};
 use z4_types::{BucketId, Failure, QueueName, hex};
 
 use super::list::{NAMES, STATUSES};
-use super::{COUNTS, QueuePage, Queues, SETUP};
+use super::{COUNTS, QueueApi, QueuePage, SETUP};
 
 const USES: [Verb; 5] = [Verb::Push, Verb::Consume, Verb::Read, Verb::Change, Verb::Configure];
 /// How many queues are searched at a time. With the largest settings, they still fit into a message.
 const SEARCHED_AT_ONCE: usize = 128;
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Returns the settings of a queue.
     pub async fn config_for_use(self, queue: &QueueName) -> Result<QueueConfig, Failure> {
         self.may_use(queue)?;

@@ -8,19 +8,19 @@ use z4_tasks::{QueueSettings, SettingFields};
 use z4_types::queue_settings::hide_path;
 use z4_types::{ErrorKind, Failure, QueueName, labels, reason};
 
-use super::Queues;
+use super::QueueApi;
 use crate::service::Service;
-use crate::webhooks::Webhooks;
+use crate::webhooks::WebhookBackend;
 
 impl Service {
     /// Lets queues have webhooks.
-    pub fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
+    pub fn set_webhooks(&self, webhooks: Arc<dyn WebhookBackend>) {
         self.0.webhooks.send_replace(Some(webhooks));
     }
 }
 
-impl Queues<'_> {
-    /// See [`Webhooks::prepare`]. Does nothing unless the change is about a webhook.
+impl QueueApi<'_> {
+    /// See [`WebhookBackend::prepare`]. Does nothing unless the change is about a webhook.
     pub(crate) async fn prepare_webhook(self, set: &mut SetQueue) -> Result<Option<String>, Failure> {
         let sets_some = set.patch.set.fields().intersects(SettingFields::OF_WEBHOOK);
         let clears_all = set.patch.clear.contains(SettingFields::OF_WEBHOOK);

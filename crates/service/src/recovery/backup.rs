@@ -18,9 +18,9 @@ use z4_tasks::command::Command;
 use z4_types::{ErrorKind, Failure, HostId, Millis, ShardId, ShardKind};
 
 use super::jobs::Views;
-use super::{JOBS_MAX, Recovery, blocking, refusal, too_slow};
+use super::{JOBS_MAX, RecoveryApi, blocking, refusal, too_slow};
 use crate::Service;
-use crate::step::{Here, Proposal, Step};
+use crate::step::{Proposal, Rpc, RpcContext};
 
 /// The views of a backup are dropped if it has not read anything for so long.
 const IDLE_MAX: Duration = Duration::from_secs(300);
@@ -53,7 +53,7 @@ pub struct BackupShard {
     pub bytes: u64,
 }
 
-static HOLD: Step<u64, ()> = Step::new("backup.hold", |here, id| {
+static HOLD: Rpc<u64, ()> = Rpc::new("backup.hold", |here, id| {
     Box::pin(async move {
         here.read([], move |tasks| {
             tasks.shard.begin_hold(id, tasks.now.elapsed);
@@ -64,13 +64,13 @@ static HOLD: Step<u64, ()> = Step::new("backup.hold", |here, id| {
     })
 });
 
-static END_HOLD: Step<u64, bool> = Step::new("backup.end-hold", |here, id| {
+static END_HOLD: Rpc<u64, bool> = Rpc::new("backup.end-hold", |here, id| {
     Box::pin(async move { Ok(here.read([], move |tasks| Ok(tasks.shard.end_hold(id))).await?.1) })
 });
 
-static FREEZE: Step<u64, BackupShard> = Step::new("backup.freeze", |here, id| Box::pin(freeze(here, id)));
+static FREEZE: Rpc<u64, BackupShard> = Rpc::new("backup.freeze", |here, id| Box::pin(freeze(here, id)));
 
-static READ: Step<(u64, u32), (Bytes, bool)> = Step::new("backup.read", |here, (id, part)| {
+static READ: Rpc<(u64, u32), (Bytes, bool)> = Rpc::new("backup.read", |here, (id, part)| {
     let reader =
         here.service.0.jobs.backups.lock().get(&id).and_then(|views| views.readers.get(&here.shard).cloned());
     let shard = here.shard;
@@ -91,7 +91,7 @@ static READ: Step<(u64, u32), (Bytes, bool)> = Step::new("backup.read", |here, (
 });
 
 /// The arguments are the backup, and whether it goes on.
-static KEEP: Step<(u64, bool), ()> = Step::new("backup.keep", |here, (id, goes_on)| {
+static KEEP: Rpc<(u64, bool), ()> = Rpc::new("backup.keep", |here, (id, goes_on)| {
     let mut backups = here.service.0.jobs.backups.lock();
     if let Some(views) = backups.remove(&id).filter(|_| goes_on) {
         backups.insert(id, Views { used_at: Instant::now(), ..views });
@@ -107,7 +107,7 @@ pub(super) fn offer(service: &Service) {
     KEEP.offer(service);
 }
 
-async fn freeze(here: Here<'_>, id: u64) -> Result<BackupShard, Error> {
+async fn freeze(here: RpcContext<'_>, id: u64) -> Result<BackupShard, Error> {
     let (shard, (take, taken)) = (here.shard, tokio::sync::oneshot::channel());
     // A majority confirms that this host has everything.
     here.local().read_view(here.claim, shard, None, |_, _| Ok(())).await?;
@@ -137,7 +137,7 @@ async fn expire(service: Service, id: u64) {
     service.0.jobs.backups.lock().remove(&id);
 }
 
-impl Recovery<'_> {
+impl RecoveryApi<'_> {
     /// Freezes the state of all shards. Each needs a leader.
     pub async fn begin_backup(self) -> Result<Backup, Failure> {
         self.require_admin()?;

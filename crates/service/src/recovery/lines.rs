@@ -11,11 +11,11 @@ use z4_tasks::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
 use z4_types::{BucketId, ErrorKind, Failure, QueueName, TaskId, reason};
 
-use super::Recovery;
-use crate::admission::Admitted;
+use super::RecoveryApi;
+use crate::admission::QuotaResult;
 use crate::leading::link;
 use crate::refusals::{in_part, refused};
-use crate::step::Step;
+use crate::step::Rpc;
 
 /// The lines of one call may have so many bytes, which is enough for the largest task.
 const IMPORT_BYTES_MAX: usize = 4 << 20;
@@ -27,16 +27,16 @@ const MISSING_MAX: usize = 10_000;
 /// How often a page with damage is read. Each try can find more damage, or reach a leader that has not found it yet.
 const DAMAGED_TRIES: usize = 8;
 
-pub(super) static EXPORT: Step<(QueueName, Option<TaskId>), Vec<String>> =
-    Step::new("tasks.export", |here, (queue, after)| {
+pub(super) static EXPORT: Rpc<(QueueName, Option<TaskId>), Vec<String>> =
+    Rpc::new("tasks.export", |here, (queue, after)| {
         Box::pin(here.view([BucketId::of(&queue)].into_iter().collect(), move |rows, _| {
             Ok(lines(rows, &queue, after)?)
         }))
     });
 
 /// This reads the damaged sections and the indexes of the bucket. So it is only for pages on which [`EXPORT`] fails.
-pub(super) static EXPORT_READABLE: Step<(QueueName, Option<TaskId>), Exported> =
-    Step::new("tasks.export-readable", |here, (queue, after)| {
+pub(super) static EXPORT_READABLE: Rpc<(QueueName, Option<TaskId>), ExportPage> =
+    Rpc::new("tasks.export-readable", |here, (queue, after)| {
         let shard = here.shard;
         Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
             let mut salvage = ShardSalvage::of(rows.0).map_err(ReplicaFault::from)?;
@@ -47,13 +47,17 @@ pub(super) static EXPORT_READABLE: Step<(QueueName, Option<TaskId>), Exported> =
             let missing = lost.filter(|id| Some(*id) > after).take(MISSING_MAX).collect();
             let damage =
                 has_gaps.then(|| Error::damaged(shard, "tasks may be missing or outdated").to_string());
-            Ok(Exported { lines: lines(&rows, &queue, after)?, damage: damage.unwrap_or_default(), missing })
+            Ok(ExportPage {
+                lines: lines(&rows, &queue, after)?,
+                damage: damage.unwrap_or_default(),
+                missing,
+            })
         }))
     });
 
 /// A page of an export.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Exported {
+pub struct ExportPage {
     /// One object of JSON for each task. Empty at the end.
     pub lines: Vec<String>,
     /// What to do about the damage that this page has met. Empty if there was none.
@@ -71,7 +75,7 @@ fn lines(
     Ok(tasks.iter().map(|line| serde_json::to_string(line).expect("all keys are texts")).collect())
 }
 
-impl Recovery<'_> {
+impl RecoveryApi<'_> {
     /// Returns whether the caller may export the tasks of a queue.
     #[must_use]
     pub fn may_export(self, queue: &QueueName) -> bool {
@@ -84,7 +88,7 @@ impl Recovery<'_> {
         queue: QueueName,
         after: Option<TaskId>,
         skips_damage: bool,
-    ) -> Result<Exported, Failure> {
+    ) -> Result<ExportPage, Failure> {
         [Verb::Read, Verb::ReadPayloads]
             .into_iter()
             .try_for_each(|verb| self.0.authorize(verb, Resource::Queue(queue.as_str())))?;
@@ -92,7 +96,7 @@ impl Recovery<'_> {
 
         let bucket = BucketId::of(&queue);
         let whole = self.0.ask(bucket, &EXPORT, (queue.clone(), after)).await;
-        let mut page = whole.map(|lines| Exported { lines, ..Exported::default() });
+        let mut page = whole.map(|lines| ExportPage { lines, ..ExportPage::default() });
 
         for _ in 0..DAMAGED_TRIES {
             if !skips_damage || !page.as_ref().is_err_and(|failure| failure.kind == ErrorKind::Corrupt) {
@@ -178,7 +182,7 @@ impl Recovery<'_> {
     /// on with its next lines instead, their missing dependencies would count as done.
     async fn import_in_portions(
         self,
-        mut rest: Admitted<ImportTasks>,
+        mut rest: QuotaResult<ImportTasks>,
         after: &BTreeSet<TaskId>,
     ) -> Result<Vec<Result<CreatedTask, CommandRefusal>>, Failure> {
         let mut results = Vec::with_capacity(rest.tasks.len());
@@ -206,9 +210,9 @@ impl Recovery<'_> {
     /// Imports as many tasks as one work budget allows, and at least one. Returns their results.
     async fn import_portion(
         self,
-        import: &Admitted<ImportTasks>,
+        import: &QuotaResult<ImportTasks>,
     ) -> Result<Vec<Result<CreatedTask, CommandRefusal>>, Failure> {
-        let proposal = self.0.prepare(&Admitted::import(import.clone()), 0, false)?;
+        let proposal = self.0.prepare(&QuotaResult::import(import.clone()), 0, false)?;
         let outcome = self.0.propose(BucketId::of(&import.queue), Idempotency::Safe, proposal, Some).await?;
         let is_done = |result: &Result<_, _>| *result != Err(CommandRefusal::OverBudget);
         match outcome {

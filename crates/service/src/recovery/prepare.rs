@@ -9,9 +9,9 @@ use z4_host::{FencedHosts, Idempotency, Registry, RetryBackoff};
 use z4_registry::RecoveryCommand;
 use z4_types::{ClusterVersion, Failure, Millis, ShardKind};
 
-use super::{Recovery, refusal, rescue, settle, too_slow};
-use crate::step::Step;
-use crate::{Caller, KEY_STORE};
+use super::{RecoveryApi, refusal, rescue, settle, too_slow};
+use crate::step::Rpc;
+use crate::{BuiltinCaller, KEY_STORE};
 
 /// What a restore would find.
 #[derive(Debug)]
@@ -24,11 +24,11 @@ pub struct RestorePlan {
     pub used_shards: Vec<String>,
 }
 
-pub(super) static IS_CLOSED: Step<(), bool> = Step::new("restore.is-closed", |here, ()| {
+pub(super) static IS_CLOSED: Rpc<(), bool> = Rpc::new("restore.is-closed", |here, ()| {
     Box::pin(async move { Ok(here.service.handle().registry().is_closed()) })
 });
 
-impl Recovery<'_> {
+impl RecoveryApi<'_> {
     /// Says what a restore would find. With `finds_data`, all shards and their voters must answer.
     pub async fn plan_restore(self, finds_data: bool) -> Result<RestorePlan, Failure> {
         self.require_admin()?;
@@ -165,7 +165,7 @@ impl Recovery<'_> {
         }
 
         // Only the host itself may read keys in a closed cluster.
-        let session = self.0.service().session(Caller::Host);
+        let session = self.0.service().session(BuiltinCaller::Host);
         let status = session.call_until(self.0.deadline).keys().ask(&z4_kv::ReadRequest::Status).await?;
         Ok(!status.is_ok_and(|answer| answer.revision.0 <= 1))
     }

@@ -12,13 +12,13 @@ use z4_host::{FencedHosts, ForcedMembership, Reachability, RescueAction, RetryBa
 use z4_registry::{RecoveryCommand, RegistryCommand};
 use z4_types::{CounterFloor, Failure, HostId, Index, Millis, ShardId, Term};
 
-use super::{LONG_POLL_TIMEOUT, Recovery, refusal, too_slow};
+use super::{LONG_POLL_TIMEOUT, RecoveryApi, refusal, too_slow};
 use crate::Service;
-use crate::step::Step;
+use crate::step::Rpc;
 
 /// What a rescue does with one shard.
 #[derive(Debug, Clone)]
-pub struct ShardFate {
+pub struct ShardRescuePlan {
     /// The shard.
     pub shard: ShardId,
     /// Its name.
@@ -39,12 +39,12 @@ pub struct RescueOptions {
     /// Whether to go on without proof that the lost hosts have stopped.
     pub assume_stopped: bool,
     /// What the preview has shown for each shard. Empty if there was none.
-    pub previewed: BTreeMap<String, Previewed>,
+    pub previewed: BTreeMap<String, RescuePreview>,
 }
 
 /// How much of a shard is kept according to a preview. More is greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Previewed {
+pub enum RescuePreview {
     /// It begins again.
     Nothing,
     /// It continues from a copy that ends with this entry.
@@ -55,9 +55,9 @@ pub enum Previewed {
 
 /// A rescue that has passed its checks.
 #[derive(Debug, Clone)]
-pub struct Rescue {
+pub struct RescuePlan {
     /// All shards. The first one is the registry.
-    pub shards: Vec<ShardFate>,
+    pub shards: Vec<ShardRescuePlan>,
     /// The hosts that are given up, and what the survivors see of them.
     pub lost: BTreeMap<HostId, Reachability>,
     /// If a standby takes over: the shards that are not lost have all that was confirmed before this wall time.
@@ -69,8 +69,8 @@ pub struct Rescue {
 }
 
 /// Refuses the given hosts for good, and describes the replicas of this one.
-pub(super) static CENSUS: Step<FencedHosts, Vec<SurvivingReplica>> =
-    Step::new("recovery.census", |here, lost| {
+pub(super) static CENSUS: Rpc<FencedHosts, Vec<SurvivingReplica>> =
+    Rpc::new("recovery.census", |here, lost| {
         Box::pin(async move {
             let host = here.service.handle().identity().host.clone();
             here.service.handle().fence(lost).await?;
@@ -79,8 +79,8 @@ pub(super) static CENSUS: Step<FencedHosts, Vec<SurvivingReplica>> =
     });
 
 /// The arguments are the voter, the learners and the floor. The answer is the new term.
-static TAKE_OVER: Step<(u64, Vec<u64>, u64), Option<u64>> =
-    Step::new("recovery.take-over", |here, (voter, learners, floor)| {
+static TAKE_OVER: Rpc<(u64, Vec<u64>, u64), Option<u64>> =
+    Rpc::new("recovery.take-over", |here, (voter, learners, floor)| {
         let (shard, takeover) = (
             here.shard,
             ForcedMembership { voter, learners, renewal: CounterFloor { floor, is_restore: false } },
@@ -88,7 +88,7 @@ static TAKE_OVER: Step<(u64, Vec<u64>, u64), Option<u64>> =
         Box::pin(here.local().look(move |driver| driver.take_over(shard, &takeover).map(|term| term.0)))
     });
 
-static FOLLOW: Step<u64, ()> = Step::new("recovery.follow", |here, term| {
+static FOLLOW: Rpc<u64, ()> = Rpc::new("recovery.follow", |here, term| {
     let shard = here.shard;
     Box::pin(here.local().look(move |driver| driver.follow_takeover(shard, Term(term))))
 });
@@ -99,9 +99,9 @@ pub(super) fn offer(service: &Service) {
     FOLLOW.offer(service);
 }
 
-impl Recovery<'_> {
+impl RecoveryApi<'_> {
     /// Says what a rescue without the `lost` hosts would do. Changes nothing, and needs no majority.
-    pub async fn plan_rescue(self, lost: &[HostId]) -> Result<Vec<ShardFate>, Failure> {
+    pub async fn plan_rescue(self, lost: &[HostId]) -> Result<Vec<ShardRescuePlan>, Failure> {
         self.require_admin()?;
         // A lost host may be back with an empty disk. With this error, the client goes on to the next address.
         if !self.0.handle().registry().is_known() {
@@ -142,11 +142,11 @@ impl Recovery<'_> {
         Err(refusal("this cluster has no standby, or that has taken over already; see `z4t host list`"))
     }
 
-    /// Makes all checks of [`Recovery::rescue`], and returns what it would do. Changes nothing.
+    /// Makes all checks of [`RecoveryApi::rescue`], and returns what it would do. Changes nothing.
     ///
     /// # Errors
     /// As that call. Also `Conflict` if it would do nothing.
-    pub async fn preview_rescue(self, options: &RescueOptions) -> Result<Rescue, Failure> {
+    pub async fn preview_rescue(self, options: &RescueOptions) -> Result<RescuePlan, Failure> {
         let rescue = self.checked_rescue(options).await?;
         if !rescue.is_needed {
             return Err(refusal(
@@ -161,7 +161,7 @@ impl Recovery<'_> {
     /// # Errors
     /// `Conflict` if a lost host may be running, if another one does not answer, or if more would be lost than
     /// `options` allow.
-    pub async fn rescue(self, options: &RescueOptions) -> Result<Rescue, Failure> {
+    pub async fn rescue(self, options: &RescueOptions) -> Result<RescuePlan, Failure> {
         let lost = &options.lost;
         let fenced = self.directories(lost);
         let mut rescue = self.checked_rescue(options).await?;
@@ -206,13 +206,13 @@ impl Recovery<'_> {
         self.settle(floor).await.map(|()| rescue)
     }
 
-    async fn checked_rescue(self, options: &RescueOptions) -> Result<Rescue, Failure> {
+    async fn checked_rescue(self, options: &RescueOptions) -> Result<RescuePlan, Failure> {
         let mut shards = self.plan_rescue(&options.lost).await?;
         let testimony = self.hear_witnesses(self.directories(&options.lost).into_keys().collect()).await?;
         testimony.require_stopped(options.assume_stopped)?;
 
         // If the survivors alone are no majority and a read is confirmed, then a lost host has confirmed it.
-        let is_intact = |shard: &ShardFate| matches!(shard.fate, RescueAction::Intact);
+        let is_intact = |shard: &ShardRescuePlan| matches!(shard.fate, RescueAction::Intact);
         let is_assumed =
             testimony.sightings.values().any(|sighting| matches!(sighting, Reachability::Unknown(_)));
         if is_assumed && !is_intact(&shards[0]) && self.has_registry_leader().await {
@@ -228,7 +228,7 @@ impl Recovery<'_> {
         let is_takeover =
             registry.main_hosts().all(|host| options.lost.contains(&host.id)) || self.is_taking_over();
         let is_done = shards.iter().all(is_intact) && !registry.recovery.is_settling;
-        Ok(Rescue {
+        Ok(RescuePlan {
             is_needed: !is_done || !testimony.sightings.is_empty(),
             complete_until: complete_until(&shards, &testimony.watermarks).filter(|_| is_takeover),
             is_takeover,
@@ -256,7 +256,7 @@ impl Recovery<'_> {
     }
 
     /// Writes the time of a takeover to the audit trail, since the operator will need it long afterwards.
-    async fn note_takeover(self, rescue: &Rescue) -> Result<(), Failure> {
+    async fn note_takeover(self, rescue: &RescuePlan) -> Result<(), Failure> {
         let Some(until) = rescue.complete_until else { return Ok(()) };
         let text = format!("the standby takes over with what was confirmed before {}", until.rfc3339());
         let note = RegistryCommand::Note { kind: "standby-takeover".into(), text };
@@ -280,7 +280,7 @@ impl Recovery<'_> {
     }
 
     /// Returns the fates of all shards. The first one is the registry's.
-    async fn census(self, lost: &[HostId], fenced: &FencedHosts) -> Result<Vec<ShardFate>, Failure> {
+    async fn census(self, lost: &[HostId], fenced: &FencedHosts) -> Result<Vec<ShardRescuePlan>, Failure> {
         let (call, registry) =
             (self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT)), self.0.handle().registry());
         registry.shard(ShardId(0)).ok_or(z4_host::Error::NotJoined)?;
@@ -307,13 +307,18 @@ impl Recovery<'_> {
             // Of equal copies the last one is chosen, and that should not be on the standby.
             let mut copies = copies.remove(&shard.id).unwrap_or_default();
             copies.sort_by_key(|copy| !registry.is_standby(&copy.host));
-            ShardFate { shard: shard.id, name: shard.name.clone(), fate: RescueAction::of(&copies), copies }
+            ShardRescuePlan {
+                shard: shard.id,
+                name: shard.name.clone(),
+                fate: RescueAction::of(&copies),
+                copies,
+            }
         })))
     }
 
     async fn carry_out(
         self,
-        ShardFate { shard, name, fate, copies }: &ShardFate,
+        ShardRescuePlan { shard, name, fate, copies }: &ShardRescuePlan,
         floor: u64,
     ) -> Result<(), Failure> {
         let (followers, term) = match fate {
@@ -343,8 +348,8 @@ impl Recovery<'_> {
 
 /// Returns the time up to which all shards that go on are complete. Each continues from its longest log, so the best
 /// watermark among its sound copies counts.
-fn complete_until(shards: &[ShardFate], watermarks: &BTreeMap<HostId, Millis>) -> Option<Millis> {
-    let of_shard = |shard: &ShardFate| {
+fn complete_until(shards: &[ShardRescuePlan], watermarks: &BTreeMap<HostId, Millis>) -> Option<Millis> {
+    let of_shard = |shard: &ShardRescuePlan| {
         let sound = shard.copies.iter().filter(|copy| copy.is_sound());
         sound.filter_map(|copy| watermarks.get(&copy.host).copied()).max()
     };
@@ -352,13 +357,13 @@ fn complete_until(shards: &[ShardFate], watermarks: &BTreeMap<HostId, Millis>) -
 }
 
 /// Refuses if `shard` would keep less than the preview has shown.
-fn require_previewed(shard: &ShardFate, options: &RescueOptions) -> Result<(), Failure> {
+fn require_previewed(shard: &ShardRescuePlan, options: &RescueOptions) -> Result<(), Failure> {
     let kept = match &shard.fate {
-        RescueAction::Intact => Previewed::Everything,
-        RescueAction::Continues(copies) => Previewed::UpTo(copies[0].end.1),
-        RescueAction::Forked | RescueAction::Lost => Previewed::Nothing,
+        RescueAction::Intact => RescuePreview::Everything,
+        RescueAction::Continues(copies) => RescuePreview::UpTo(copies[0].end.1),
+        RescueAction::Forked | RescueAction::Lost => RescuePreview::Nothing,
     };
-    let promised = options.previewed.get(&shard.name).unwrap_or(&Previewed::Everything);
+    let promised = options.previewed.get(&shard.name).unwrap_or(&RescuePreview::Everything);
     if options.previewed.is_empty() || kept >= *promised {
         return Ok(());
     }
@@ -369,9 +374,9 @@ fn require_previewed(shard: &ShardFate, options: &RescueOptions) -> Result<(), F
 }
 
 /// Gives up the shards in `empty`, and checks that all others can go on.
-fn check(plan: &mut [ShardFate], empty: &[String]) -> Result<(), Failure> {
+fn check(plan: &mut [ShardRescuePlan], empty: &[String]) -> Result<(), Failure> {
     for name in empty {
-        let is_hurt = |shard: &ShardFate| {
+        let is_hurt = |shard: &ShardRescuePlan| {
             matches!(shard.fate, RescueAction::Lost) || shard.copies.iter().all(|copy| copy.trouble.is_some())
         };
         let shard = plan.iter_mut().find(|shard| shard.name == *name && is_hurt(shard));
@@ -381,7 +386,7 @@ fn check(plan: &mut [ShardFate], empty: &[String]) -> Result<(), Failure> {
             })?
             .fate = RescueAction::Lost;
     }
-    plan.iter().try_for_each(|ShardFate { shard, name, fate, .. }| {
+    plan.iter().try_for_each(|ShardRescuePlan { shard, name, fate, .. }| {
         Err(refusal(match fate {
             RescueAction::Forked => format!(
                 "the copies of shard {name} differ; stop the hosts of one side, and name them with --lost"

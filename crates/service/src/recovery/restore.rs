@@ -10,16 +10,16 @@ use z4_host::{Error, Registry, ReplicaFault, RetryBackoff};
 use z4_registry::{RecoveryCommand, ShardToRestore};
 use z4_types::{BucketSet, CounterFloor, ErrorKind, Failure, Index, ShardKind};
 
-use super::{Recovery, blocking, refusal, too_slow};
-use crate::step::{Here, Step};
+use super::{RecoveryApi, blocking, refusal, too_slow};
+use crate::step::{Rpc, RpcContext};
 use crate::{KEY_STORE, Service};
 
 /// What a restore fills. The bytes are the encoded registry of a backup.
 #[derive(Debug, Clone, Copy)]
-pub enum Refilled<'a> {
+pub enum RestoreTarget<'a> {
     /// A new cluster.
     Cluster(&'a [u8]),
-    /// A cluster that [`Recovery::prepare_restore`] has closed. Its present data is deleted.
+    /// A cluster that [`RecoveryApi::prepare_restore`] has closed. Its present data is deleted.
     ClosedCluster(&'a [u8]),
     /// The task shard with this name, which gets the rows of these buckets from any shards of the backup.
     Buckets(&'a [u8], &'a str, &'a BucketSet),
@@ -33,9 +33,9 @@ pub enum Refilled<'a> {
 type Part = (u64, u64, u32, Option<Bytes>);
 
 /// Returns false if the replica does not exist yet.
-static WRITE: Step<Part, bool> = Step::new("restore.write", |here, part| Box::pin(write(here, part)));
+static WRITE: Rpc<Part, bool> = Rpc::new("restore.write", |here, part| Box::pin(write(here, part)));
 
-static START: Step<(u64, bool), ()> = Step::new("restore.start", |here, (floor, is_restore)| {
+static START: Rpc<(u64, bool), ()> = Rpc::new("restore.start", |here, (floor, is_restore)| {
     Box::pin(here.local().look(move |driver| driver.start_loaded(CounterFloor { floor, is_restore })))
 });
 
@@ -44,7 +44,7 @@ pub(super) fn offer(service: &Service) {
     START.offer(service);
 }
 
-async fn write(here: Here<'_>, (floor, replica, part, rows): Part) -> Result<bool, Error> {
+async fn write(here: RpcContext<'_>, (floor, replica, part, rows): Part) -> Result<bool, Error> {
     let shard = here.shard;
     let handle = here.service.handle().clone();
 
@@ -98,12 +98,12 @@ async fn write(here: Here<'_>, (floor, replica, part, rows): Part) -> Result<boo
     .await
 }
 
-impl Recovery<'_> {
+impl RecoveryApi<'_> {
     /// Empties or creates the shards. Returns the floor, which names the restore in the other calls.
     ///
     /// # Errors
     /// `Conflict` if that would delete data.
-    pub async fn begin_restore(self, what: Refilled<'_>) -> Result<u64, Failure> {
+    pub async fn begin_restore(self, what: RestoreTarget<'_>) -> Result<u64, Failure> {
         self.require_admin()?;
         self.0.cluster().catch_up().await?;
         let own = self.0.settled_versions().await?;
@@ -114,11 +114,13 @@ impl Recovery<'_> {
                 .map_err(|why| refusal(format!("the registry of the backup cannot be read: {why}")))
         };
         let (source, only, registry) = match what {
-            Refilled::Cluster(bytes) | Refilled::ClosedCluster(bytes) => (read(bytes)?, None, bytes.to_vec()),
-            Refilled::Shard(bytes, name) | Refilled::Buckets(bytes, name, _) => {
+            RestoreTarget::Cluster(bytes) | RestoreTarget::ClosedCluster(bytes) => {
+                (read(bytes)?, None, bytes.to_vec())
+            }
+            RestoreTarget::Shard(bytes, name) | RestoreTarget::Buckets(bytes, name, _) => {
                 (read(bytes)?, Some(name), Vec::new())
             }
-            Refilled::Keys => (Arc::clone(&own), Some(KEY_STORE), Vec::new()),
+            RestoreTarget::Keys => (Arc::clone(&own), Some(KEY_STORE), Vec::new()),
         };
 
         // The rows of a newer version may have a format that these hosts cannot read.
@@ -131,7 +133,7 @@ impl Recovery<'_> {
         }
 
         // Shard 0 is not replaced, because it lists the hosts of this cluster.
-        let listing = if matches!(what, Refilled::Buckets(..)) { &own } else { &source };
+        let listing = if matches!(what, RestoreTarget::Buckets(..)) { &own } else { &source };
         let wanted = listing
             .shards
             .iter()
@@ -150,25 +152,25 @@ impl Recovery<'_> {
 
         // An interrupted restore may begin again, because the data that it finds is its own.
         match what {
-            Refilled::Cluster(_) | Refilled::ClosedCluster(_) if own.recovery.is_restoring => {}
+            RestoreTarget::Cluster(_) | RestoreTarget::ClosedCluster(_) if own.recovery.is_restoring => {}
             _ if own.recovery.is_restoring => {
                 return Err(refusal("the restore of the cluster has not finished; run it again first"));
             }
-            Refilled::ClosedCluster(_) if own.recovery.is_preparing => {}
-            Refilled::Cluster(_) | Refilled::ClosedCluster(_) if self.has_data(&shards).await? => {
+            RestoreTarget::ClosedCluster(_) if own.recovery.is_preparing => {}
+            RestoreTarget::Cluster(_) | RestoreTarget::ClosedCluster(_) if self.has_data(&shards).await? => {
                 return Err(refusal(
                     "this cluster has data; restore into a new one, or bring back one queue with --queue",
                 ));
             }
-            Refilled::Keys if self.has_keys().await? => {
+            RestoreTarget::Keys if self.has_keys().await? => {
                 return Err(refusal("the key-value store is in use; import into a new cluster"));
             }
             _ => {}
         }
 
         let check_buckets = || match what {
-            Refilled::Shard(_, name) => self.require_buckets(name, &source.buckets_of(name)),
-            Refilled::Buckets(_, name, buckets) => self.require_buckets(name, buckets),
+            RestoreTarget::Shard(_, name) => self.require_buckets(name, &source.buckets_of(name)),
+            RestoreTarget::Buckets(_, name, buckets) => self.require_buckets(name, buckets),
             _ => Ok(()),
         };
         check_buckets()?;

@@ -20,8 +20,8 @@ use tokio::sync::watch;
 use z4_host::Error;
 use z4_types::{Failure, SalvageLosses, ShardId, ShardKind};
 
-use super::{JOBS_MAX, LONG_POLL_TIMEOUT, Recovery, refusal};
-use crate::step::{Here, Step};
+use super::{JOBS_MAX, LONG_POLL_TIMEOUT, RecoveryApi, refusal};
+use crate::step::{Rpc, RpcContext};
 use crate::{KEY_STORE, Service};
 
 /// What a salvage loses.
@@ -42,7 +42,7 @@ pub(super) struct Salvages {
     /// The last jobs that have run here. Invariant: all but the last have ended.
     jobs: Mutex<Vec<(Request, Ending)>>,
     /// The rows of this host's replicas, each with the id of the salvage that works on them.
-    work: Mutex<BTreeMap<ShardId, (u64, Arc<steps::Work>)>>,
+    work: Mutex<BTreeMap<ShardId, (u64, Arc<steps::SalvageState>)>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -53,13 +53,13 @@ struct Request {
     confirm: Option<String>,
 }
 
-static IS_KNOWN: Step<Request, bool> = Step::new("salvage.is-known", |here, request| {
+static IS_KNOWN: Rpc<Request, bool> = Rpc::new("salvage.is-known", |here, request| {
     let is_known = here.service.0.jobs.salvages.jobs.lock().iter().any(|(known, _)| *known == request);
     Box::pin(async move { Ok(is_known) })
 });
 
 /// Begins a job unless it is known, and waits a moment for its end.
-static RUN: Step<Request, Option<SalvageReport>> = Step::new("salvage.run", |here, request| {
+static RUN: Rpc<Request, Option<SalvageReport>> = Rpc::new("salvage.run", |here, request| {
     Box::pin(async move {
         let mut ending = begin(here, request)?;
         match tokio::time::timeout(LONG_POLL_TIMEOUT, ending.wait_for(Option::is_some)).await {
@@ -75,7 +75,7 @@ pub(super) fn offer(service: &Service) {
     steps::offer(service);
 }
 
-fn begin(here: Here<'_>, request: Request) -> Result<Ending, Error> {
+fn begin(here: RpcContext<'_>, request: Request) -> Result<Ending, Error> {
     let mut jobs = here.service.0.jobs.salvages.jobs.lock();
     if let Some((_, ending)) = jobs.iter().find(|(known, _)| *known == request) {
         return Ok(ending.clone());
@@ -104,7 +104,7 @@ fn begin(here: Here<'_>, request: Request) -> Result<Ending, Error> {
     Ok(ending)
 }
 
-impl Recovery<'_> {
+impl RecoveryApi<'_> {
     /// Says what is in the rows of `shard` that have no good copy. If `confirm` is the fingerprint of such an answer,
     /// gives them up. Returns None while the work goes on; repeat the call with the same arguments then.
     ///

@@ -17,11 +17,11 @@ use z4_tasks::{
 };
 use z4_types::{BucketId, BucketSet, ClusterVersion, ErrorKind, Failure, ShardId, TaskId};
 
-use super::{Recovery, too_slow};
+use super::{RecoveryApi, too_slow};
 use crate::Service;
 use crate::leading::{by_holder, link};
 use crate::refusals::refused;
-use crate::step::{Proposal, Step, outcome};
+use crate::step::{Proposal, Rpc, outcome};
 
 /// How many links are renewed at a time.
 const PAGE: usize = 500;
@@ -29,7 +29,7 @@ const PAGE: usize = 500;
 const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the buckets in use, and the number of queues.
-pub(super) static USED: Step<(), (BucketSet, usize)> = Step::new("recovery.used", |here, ()| {
+pub(super) static USED: Rpc<(), (BucketSet, usize)> = Rpc::new("recovery.used", |here, ()| {
     Box::pin(async move {
         Ok(here
             .read([], |tasks| Ok((tasks.shard.machine().used_buckets(), tasks.shard.machine().queue_count())))
@@ -41,7 +41,7 @@ pub(super) static USED: Step<(), (BucketSet, usize)> = Step::new("recovery.used"
 /// Notices, and the row to go on with.
 type Awaited = (Vec<DependencyNotice>, Option<Vec<u8>>);
 
-static AWAITED: Step<Vec<u8>, Awaited> = Step::new("recovery.awaited", |here, from| {
+static AWAITED: Rpc<Vec<u8>, Awaited> = Rpc::new("recovery.awaited", |here, from| {
     Box::pin(async move {
         Ok(here
             .read([], move |tasks| {
@@ -53,8 +53,8 @@ static AWAITED: Step<Vec<u8>, Awaited> = Step::new("recovery.awaited", |here, fr
 });
 
 /// Looks up the notice that a shard has stored for each link, if any.
-static STORED: Step<Vec<DependencyNotice>, Vec<Option<DependencyNotice>>> =
-    Step::new("recovery.stored_notices", |here, links| {
+static STORED: Rpc<Vec<DependencyNotice>, Vec<Option<DependencyNotice>>> =
+    Rpc::new("recovery.stored_notices", |here, links| {
         Box::pin(async move {
             let buckets: Vec<_> = links.iter().map(|link| link.task.bucket()).collect();
             let stored = here.read(buckets, move |tasks| {
@@ -65,8 +65,8 @@ static STORED: Step<Vec<DependencyNotice>, Vec<Option<DependencyNotice>>> =
     });
 
 /// Filters out the notices that are quarantined.
-static UNQUARANTINED: Step<Vec<DependencyNotice>, Vec<DependencyNotice>> =
-    Step::new("recovery.unquarantined", |here, mut notices| {
+static UNQUARANTINED: Rpc<Vec<DependencyNotice>, Vec<DependencyNotice>> =
+    Rpc::new("recovery.unquarantined", |here, mut notices| {
         Box::pin(async move {
             let (_, quarantine) =
                 here.read([], |tasks| Ok(tasks.shard.machine().quarantine().clone())).await?;
@@ -82,7 +82,7 @@ pub(super) fn offer(service: &Service) {
     UNQUARANTINED.offer(service);
 }
 
-impl Recovery<'_> {
+impl RecoveryApi<'_> {
     pub(super) async fn settle(self, floor: u64) -> Result<(), Failure> {
         let (call, shards, mut claims) = (self.0, self.task_shards(), Vec::new());
         let number = call.handle().registry().settling_move();

@@ -14,7 +14,7 @@ use z4_tasks::{
 };
 use z4_types::{ErrorKind, Failure, QueueName, reason};
 
-use super::Recovery;
+use super::RecoveryApi;
 use crate::audit::set_fields;
 use crate::refusals::bad_token;
 
@@ -38,7 +38,7 @@ impl ImportedSetup {
     }
 }
 
-impl Recovery<'_> {
+impl RecoveryApi<'_> {
     /// Returns a page of lines with the settings of a queue and its groups, and the token of the next page.
     pub async fn export_setup(
         self,

@@ -11,44 +11,44 @@ use serde::{Deserialize, Serialize};
 use z4_host::Reachability;
 use z4_types::{Failure, HostId, Millis, ShardId};
 
-use super::{LONG_POLL_TIMEOUT, Recovery, refusal};
-use crate::step::Step;
+use super::{LONG_POLL_TIMEOUT, RecoveryApi, refusal};
+use crate::step::Rpc;
 
 /// What one survivor knows, or all of them together.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Testimony {
+pub(super) struct SurvivorReport {
     /// What is seen of each lost host.
     pub(super) sightings: BTreeMap<HostId, Reachability>,
     /// The time up to which each survivor had everything as a standby.
     pub(super) watermarks: BTreeMap<HostId, Millis>,
 }
 
-pub(super) static TESTIFY: Step<Vec<HostId>, Testimony> = Step::new("recovery.testify", |here, lost| {
+pub(super) static TESTIFY: Rpc<Vec<HostId>, SurvivorReport> = Rpc::new("recovery.testify", |here, lost| {
     Box::pin(async move {
         let handle = here.service.handle();
         let own = &handle.identity().host;
         let sightings = try_join_all(Vec::from_iter(lost.iter().map(|host| handle.look_for(host)))).await?;
-        Ok(Testimony {
+        Ok(SurvivorReport {
             sightings: lost.into_iter().zip(sightings).collect(),
             watermarks: handle.watermark(own).map(|at| (own.clone(), at)).into_iter().collect(),
         })
     })
 });
 
-impl Recovery<'_> {
+impl RecoveryApi<'_> {
     /// Asks all other members about the `lost` ones.
-    pub(super) async fn hear_witnesses(self, lost: Vec<HostId>) -> Result<Testimony, Failure> {
+    pub(super) async fn hear_witnesses(self, lost: Vec<HostId>) -> Result<SurvivorReport, Failure> {
         let call = self.0.until(self.0.deadline.sooner(3 * LONG_POLL_TIMEOUT));
         let registry = call.handle().registry();
 
         let witnesses = registry.members().filter(|host| !lost.contains(&host.id));
         let asked =
             Vec::from_iter(witnesses.map(|host| call.on_host(&host.id, ShardId(0), &TESTIFY, lost.clone())));
-        Ok(Testimony::combine(try_join_all(asked).await?))
+        Ok(SurvivorReport::combine(try_join_all(asked).await?))
     }
 }
 
-impl Testimony {
+impl SurvivorReport {
     fn combine(testimonies: Vec<Self>) -> Self {
         let mut all = Self::default();
         for testimony in testimonies {
@@ -92,11 +92,11 @@ mod tests {
     #[test]
     fn one_witness_of_a_running_host_outweighs_all_others_and_the_operator() {
         let goes_on = |sightings: &[Reachability]| {
-            let testimony = |sighting: &Reachability| Testimony {
+            let testimony = |sighting: &Reachability| SurvivorReport {
                 sightings: [(HostId("a".into()), sighting.clone())].into(),
-                ..Testimony::default()
+                ..SurvivorReport::default()
             };
-            let all = Testimony::combine(sightings.iter().map(testimony).collect());
+            let all = SurvivorReport::combine(sightings.iter().map(testimony).collect());
             [false, true].map(|assume_stopped| all.require_stopped(assume_stopped).is_ok())
         };
         let unknown = || Reachability::Unknown(String::new());

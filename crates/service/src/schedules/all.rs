@@ -12,9 +12,9 @@ use z4_host::{Idempotency, RetryBackoff, RouteDestination};
 use z4_tasks::ScheduleInfo;
 use z4_types::{BucketSet, Failure, Millis, QueueName};
 
-use super::Schedules;
+use super::ScheduleApi;
 use crate::refusals::has_moved;
-use crate::step::{Ranges, Sent, Step};
+use crate::step::{NameRanges, Rpc, RpcMessage};
 
 /// A page ends when its tasks have this many bytes. Without a limit, it would grow with the number of shards.
 const PAGE_BYTES: usize = 1 << 20;
@@ -31,10 +31,10 @@ pub struct SchedulePage {
 }
 
 /// The buckets, the queues that the caller may read, the last schedule of the page before, and the limit.
-type Part = (BucketSet, Ranges, Option<(QueueName, String)>, usize);
+type Part = (BucketSet, NameRanges, Option<(QueueName, String)>, usize);
 
-pub(super) static PART: Step<Part, SchedulePage> =
-    Step::new("schedules.all", |here, (buckets, names, after, limit)| {
+pub(super) static PART: Rpc<Part, SchedulePage> =
+    Rpc::new("schedules.all", |here, (buckets, names, after, limit)| {
         let names = NameSet::from_iter(names);
         Box::pin(here.view(buckets, move |rows, now| {
             let after = after.as_ref().map(|(queue, name)| (queue, name.as_str()));
@@ -44,7 +44,7 @@ pub(super) static PART: Step<Part, SchedulePage> =
         }))
     });
 
-impl Schedules<'_> {
+impl ScheduleApi<'_> {
     /// Returns up to `limit` schedules of all queues that the caller may read. There are fewer if they are large.
     /// `after` is the queue and the name of the last schedule on the page before.
     pub async fn list_all(
@@ -62,9 +62,9 @@ impl Schedules<'_> {
     }
 
     /// Runs `step` on one shard after the other until each bucket has been read once, and gives the answers to `take`.
-    pub(super) async fn read_all_buckets<A: Sent, R: Sent>(
+    pub(super) async fn read_all_buckets<A: RpcMessage, R: RpcMessage>(
         self,
-        step: &Step<A, R>,
+        step: &Rpc<A, R>,
         arguments: impl Fn(BucketSet) -> A + Sync,
         mut take: impl FnMut(R),
     ) -> Result<(), Failure> {

@@ -19,9 +19,9 @@ use z4_tasks::outcome::CommandRefusal;
 use z4_tasks::{ScheduleInfo, SchedulePatch};
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, reason};
 
-use super::{FIND, Schedules, times_text};
+use super::{FIND, ScheduleApi, times_text};
 use crate::refusals::accepted;
-use crate::step::{Ranges, Step, outcome};
+use crate::step::{NameRanges, Rpc, outcome};
 
 /// A declaration with more schedules would not be done within the deadline of one call.
 const DECLARED_MAX: usize = 1_000;
@@ -33,7 +33,7 @@ pub type ScheduleName = (QueueName, String);
 
 /// What a declaration has changed, or would change.
 #[derive(Debug, Default)]
-pub struct Declared {
+pub struct DeclaredSchedules {
     /// The schedules that did not exist.
     pub created: Vec<ScheduleName>,
     /// The schedules that were different.
@@ -50,17 +50,17 @@ enum Stored {
 }
 
 /// The buckets, the queues that the caller may configure, and the set.
-type Part = (BucketSet, Ranges, String);
+type Part = (BucketSet, NameRanges, String);
 
-pub(super) static MEMBERS: Step<Part, Vec<ScheduleName>> =
-    Step::new("schedules.members", |here, (buckets, names, set)| {
+pub(super) static MEMBERS: Rpc<Part, Vec<ScheduleName>> =
+    Rpc::new("schedules.members", |here, (buckets, names, set)| {
         let names = NameSet::from_iter(names);
         Box::pin(here.view(buckets, move |rows, _| {
             Ok(z4_tasks::schedules_of_set(rows, &buckets, &|queue| names.contains(queue.as_bytes()), &set)?)
         }))
     });
 
-impl Schedules<'_> {
+impl ScheduleApi<'_> {
     /// Makes `schedules` the only ones of `set`, in the queues that the caller may configure. Each patch must set all
     /// fields. The caller must also be allowed to push to the queues of the listed schedules.
     pub async fn declare(
@@ -68,7 +68,7 @@ impl Schedules<'_> {
         set: &str,
         schedules: Vec<(ScheduleName, SchedulePatch)>,
         is_dry_run: bool,
-    ) -> Result<Declared, Failure> {
+    ) -> Result<DeclaredSchedules, Failure> {
         let own_queues = self.0.session.allowed_names(Verb::Configure, TargetKind::Queues)?;
         let listed = self.check_declaration(set, &schedules)?;
 
@@ -78,7 +78,7 @@ impl Schedules<'_> {
             ScheduleChange { queue, name, mode: SetMode::Upsert, etag: None, patch }
         }));
         let stored = for_all(&changes, |change| self.compare(set, change, is_dry_run)).await?;
-        let mut declared = Declared::default();
+        let mut declared = DeclaredSchedules::default();
         let mut needed = Vec::new();
         for (change, stored) in changes.into_iter().zip(stored) {
             let name = (change.queue.clone(), change.name.clone());

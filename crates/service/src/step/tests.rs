@@ -30,8 +30,8 @@ thread_local! {
     static SCHEMAS: RefCell<Facts> = RefCell::default();
 }
 
-/// Called by [`Step::offer`], so that no step can be forgotten.
-pub(super) fn note_schema<A: Sent, R: Sent>(name: &str) {
+/// Called by [`Rpc::offer`], so that no step can be forgotten.
+pub(super) fn note_schema<A: RpcMessage, R: RpcMessage>(name: &str) {
     for version in served_versions() {
         let name = name_in(version, name);
         let later = LATER_VARIANTS.iter().filter(|(since, _)| *since > version);

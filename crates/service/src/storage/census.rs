@@ -18,7 +18,7 @@ use z4_task_shard::{TaskShard, ViewRows};
 use z4_tasks::RowReader;
 use z4_types::{Index, QueueName, ReplicaFault, ShardId};
 
-use super::{Area, ROUND, is_above_hard_limit, limited};
+use super::{ROUND, StorageArea, is_above_hard_limit, limited};
 use crate::accounts::Account;
 use crate::lease_tag::LeaseTag;
 use crate::service::Service;
@@ -78,9 +78,10 @@ pub(crate) async fn measure(service: &Service) {
     loop {
         let accounts = limited(service);
         let registry = service.handle().registry();
-        let task_shards = registry.task_shards().map(|shard| (shard.id, Area::Queues));
-        let mut led =
-            Vec::from_iter(task_shards.chain(service.key_store().ok().map(|shard| (shard, Area::Keys))));
+        let task_shards = registry.task_shards().map(|shard| (shard.id, StorageArea::Queues));
+        let mut led = Vec::from_iter(
+            task_shards.chain(service.key_store().ok().map(|shard| (shard, StorageArea::Keys))),
+        );
         led.retain(|(shard, _)| !accounts.is_empty() && service.handle().leads(*shard));
 
         let began = Instant::now();
@@ -110,7 +111,7 @@ pub(crate) async fn measure(service: &Service) {
 
 async fn round(
     service: &Service,
-    (shard, area): (ShardId, Area),
+    (shard, area): (ShardId, StorageArea),
     mut census: Census,
     accounts: Vec<Arc<Account>>,
 ) -> Result<Census, Error> {
@@ -148,19 +149,19 @@ impl Census {
     /// Begins a new pass for each user whose last one has ended and is out of date.
     fn begin_passes(
         &mut self,
-        area: Area,
+        area: StorageArea,
         view: &ReadView,
         accounts: &[Arc<Account>],
         (state, now): (State, Instant),
     ) -> Result<(), ReplicaFault> {
-        if self.state.replace(state) != Some(state) && area == Area::Queues {
+        if self.state.replace(state) != Some(state) && area == StorageArea::Queues {
             self.queues = z4_tasks::queue_numbers(&ViewRows(view))?;
         }
 
         let mut before = std::mem::take(&mut self.passes);
-        let sharing = if area == Area::Keys { accounts.len() } else { 1 };
+        let sharing = if area == StorageArea::Keys { accounts.len() } else { 1 };
         for users in accounts.chunks(sharing) {
-            let name = if area == Area::Keys { Arc::default() } else { Arc::clone(&users[0].name) };
+            let name = if area == StorageArea::Keys { Arc::default() } else { Arc::clone(&users[0].name) };
             let pass = match before.remove(&name) {
                 Some(pass) if pass.began_with == state => Pass { began: now, ..pass },
                 Some(pass) if !pass.is_done() => pass,
@@ -171,23 +172,32 @@ impl Census {
         Ok(())
     }
 
-    fn new_pass(&self, area: Area, users: &[Arc<Account>], (began_with, began): (State, Instant)) -> Pass {
+    fn new_pass(
+        &self,
+        area: StorageArea,
+        users: &[Arc<Account>],
+        (began_with, began): (State, Instant),
+    ) -> Pass {
         let payers = Vec::from_iter(users.iter().map(|account| Payer::new(account, area)));
         let names: NameSet = payers.iter().flat_map(|payer| payer.names.ranges().to_vec()).collect();
-        let has_keys = area == Area::Keys && !names.is_empty();
+        let has_keys = area == StorageArea::Keys && !names.is_empty();
         let ranges = if has_keys { z4_kv::footprint(names.ranges()) } else { Vec::new() };
         let queues = self.queues_among(&names).map(|(_, number)| *number).collect();
         Pass { payers, began, began_with, ranges, queues, free_bytes: 0 }
     }
 
     /// Reads a slice for each pass, and enters the results of those that have ended into the ledgers.
-    fn advance(&mut self, (shard, area): (ShardId, Area), view: &ReadView) -> Result<(), ReplicaFault> {
+    fn advance(
+        &mut self,
+        (shard, area): (ShardId, StorageArea),
+        view: &ReadView,
+    ) -> Result<(), ReplicaFault> {
         let running = self.passes.values().filter(|pass| !pass.is_done()).count();
         let work = (ROUND_WORK / running.max(1)).max(SLICE_WORK_MIN);
         for pass in self.passes.values_mut() {
             match area {
-                Area::Queues => pass.read(area, &ViewRows(view), work)?,
-                Area::Keys => pass.read(area, &MachineRows(view), work)?,
+                StorageArea::Queues => pass.read(area, &ViewRows(view), work)?,
+                StorageArea::Keys => pass.read(area, &MachineRows(view), work)?,
             }
             if pass.is_done() {
                 for Payer { account, bytes, .. } in &pass.payers {
@@ -220,7 +230,7 @@ impl Pass {
     }
 
     /// Goes on until the pass is done, or `work` is used up.
-    fn read(&mut self, area: Area, rows: &dyn RowReader, mut work: usize) -> Result<(), ReplicaFault> {
+    fn read(&mut self, area: StorageArea, rows: &dyn RowReader, mut work: usize) -> Result<(), ReplicaFault> {
         while work > 0 {
             let Some([from, to]) = self.ranges.pop() else {
                 let Some(queue) = self.queues.pop() else { break };
@@ -246,8 +256,8 @@ impl Pass {
         Ok(())
     }
 
-    fn count(&mut self, area: Area, key: &[u8], value: &[u8]) -> Result<(), ReplicaFault> {
-        if area == Area::Queues {
+    fn count(&mut self, area: StorageArea, key: &[u8], value: &[u8]) -> Result<(), ReplicaFault> {
+        if area == StorageArea::Queues {
             let bytes = (key.len() + value.len()) as u64;
             self.payers[0].bytes += bytes.saturating_sub(self.free_bytes);
             self.free_bytes = self.free_bytes.saturating_sub(bytes);
@@ -262,8 +272,8 @@ impl Pass {
 }
 
 impl Payer {
-    fn new(account: &Arc<Account>, area: Area) -> Self {
-        let realm = if area == Area::Keys { TargetKind::Keys } else { TargetKind::Queues };
+    fn new(account: &Arc<Account>, area: StorageArea) -> Self {
+        let realm = if area == StorageArea::Keys { TargetKind::Keys } else { TargetKind::Queues };
         let names = own_names(&account.rights, realm);
         Self { account: Arc::clone(account), names, leases: LeaseTag::of(&account.name), bytes: 0 }
     }

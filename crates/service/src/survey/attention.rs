@@ -24,9 +24,9 @@ const CONSUMED_FOR: DurationMs = DurationMs::from_secs(15);
 /// How many kinds of attention cluster version 1 has.
 const FIRST_KINDS: usize = 4;
 
-/// Why a queue needs attention. [`Attention::ALL`] has the order of urgency.
+/// Why a queue needs attention. [`AttentionReason::ALL`] has the order of urgency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Attention {
+pub enum AttentionReason {
     /// A task has been due for ten seconds, and nobody has consumed the queue lately. A paused queue does not count.
     NoConsumer,
     /// A task has been due for more than a minute. A paused queue does not count.
@@ -55,9 +55,9 @@ pub enum Attention {
 
 /// A number of queues for each kind of attention.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Needing([u64; Attention::ALL.len()]);
+pub struct AttentionCounts([u64; AttentionReason::ALL.len()]);
 
-impl Attention {
+impl AttentionReason {
     /// All kinds, the most urgent first. A cause comes before its effects: a queue that fails is often late too.
     pub const ALL: [Self; 12] = [
         Self::NoConsumer,
@@ -100,10 +100,10 @@ impl Attention {
     }
 }
 
-impl Needing {
+impl AttentionCounts {
     /// Returns how many queues need this kind of attention.
     #[must_use]
-    pub fn of(&self, attention: Attention) -> u64 {
+    pub fn of(&self, attention: AttentionReason) -> u64 {
         self.0[attention as usize]
     }
 
@@ -126,7 +126,7 @@ impl Needing {
         (std::array::from_fn(|kind| self.0[kind]), self.0[FIRST_KINDS..].to_vec())
     }
 
-    /// The opposite of [`Needing::split`]. The later counts may be missing.
+    /// The opposite of [`AttentionCounts::split`]. The later counts may be missing.
     pub(super) fn join(first: &[u64; FIRST_KINDS], later: &[u64]) -> Self {
         let mut counts = first.iter().chain(later).copied();
         Self(std::array::from_fn(|_| counts.next().unwrap_or(0)))
@@ -141,81 +141,87 @@ pub(super) fn from_counters(queue: &QueueSample, consumed_at: Millis, now: Milli
         _ => DurationMs(0),
     };
     let is_forsaken = lateness >= UNCLAIMED_FOR && now.since(consumed_at) >= CONSUMED_FOR;
-    u8::from(is_forsaken) << Attention::NoConsumer as u8
-        | u8::from(lateness > LATE_AFTER) << Attention::Late as u8
-        | u8::from(queue.is_paused) << Attention::Paused as u8
-        | u8::from(queue.stats.dead > queue.stats.moving) << Attention::Dead as u8
+    u8::from(is_forsaken) << AttentionReason::NoConsumer as u8
+        | u8::from(lateness > LATE_AFTER) << AttentionReason::Late as u8
+        | u8::from(queue.is_paused) << AttentionReason::Paused as u8
+        | u8::from(queue.stats.dead > queue.stats.moving) << AttentionReason::Dead as u8
 }
 
 impl SurveyedQueue {
     /// Returns whether the queue needs this kind of attention.
     #[must_use]
-    pub fn needs(&self, attention: Attention) -> bool {
+    pub fn needs(&self, attention: AttentionReason) -> bool {
         let has = |is_there: fn(&QueueProblems) -> bool| self.troubles.as_deref().is_some_and(is_there);
         match attention {
-            Attention::NoConsumer | Attention::Late | Attention::Paused | Attention::Dead => {
-                self.needs >> attention as u8 & 1 == 1
-            }
-            Attention::Failing => has(|troubles| troubles.failing.is_some()),
-            Attention::Interrupted => has(|troubles| troubles.interrupted.is_some()),
-            Attention::Expiring => has(|troubles| troubles.expiring.is_some()),
-            Attention::Stuck => has(|troubles| troubles.stuck.is_some()),
-            Attention::ScheduleSkips => has(|troubles| troubles.skip.is_some()),
-            Attention::Full => has(|troubles| troubles.full_at.is_some()),
-            Attention::OutgoingStuck => has(|troubles| troubles.outgoing.is_some()),
-            Attention::BatchOpen => has(|troubles| troubles.open_batch.is_some()),
+            AttentionReason::NoConsumer
+            | AttentionReason::Late
+            | AttentionReason::Paused
+            | AttentionReason::Dead => self.needs >> attention as u8 & 1 == 1,
+            AttentionReason::Failing => has(|troubles| troubles.failing.is_some()),
+            AttentionReason::Interrupted => has(|troubles| troubles.interrupted.is_some()),
+            AttentionReason::Expiring => has(|troubles| troubles.expiring.is_some()),
+            AttentionReason::Stuck => has(|troubles| troubles.stuck.is_some()),
+            AttentionReason::ScheduleSkips => has(|troubles| troubles.skip.is_some()),
+            AttentionReason::Full => has(|troubles| troubles.full_at.is_some()),
+            AttentionReason::OutgoingStuck => has(|troubles| troubles.outgoing.is_some()),
+            AttentionReason::BatchOpen => has(|troubles| troubles.open_batch.is_some()),
         }
     }
 
     /// Returns why the queue needs attention, the most urgent first.
-    pub fn attention(&self) -> impl Iterator<Item = Attention> {
-        Attention::ALL[self.urgency()..].iter().copied().filter(|attention| self.needs(*attention))
+    pub fn attention(&self) -> impl Iterator<Item = AttentionReason> {
+        AttentionReason::ALL[self.urgency()..].iter().copied().filter(|attention| self.needs(*attention))
     }
 
-    /// Returns the position of its most urgent attention in [`Attention::ALL`], or the length of that if it needs none.
+    /// Returns the position of its most urgent attention in [`AttentionReason::ALL`], or the length of that if it needs
+    /// none.
     pub(super) fn urgency(&self) -> usize {
         if self.needs == 0 && self.troubles.is_none() {
-            return Attention::ALL.len();
+            return AttentionReason::ALL.len();
         }
-        Attention::ALL.iter().take_while(|attention| !self.needs(**attention)).count()
+        AttentionReason::ALL.iter().take_while(|attention| !self.needs(**attention)).count()
     }
 
     /// Says what is wrong, in words that can follow the name of the queue. Returns `None` if that is not wrong.
     #[must_use]
-    pub fn sentence(&self, attention: Attention, now: Millis) -> Option<String> {
+    pub fn sentence(&self, attention: AttentionReason, now: Millis) -> Option<String> {
         let troubles = self.troubles.as_deref();
         let age = |at: Millis| now.since(at).rounded_down();
         let lateness = || self.numbers.due.oldest_due.map(age);
         Some(match attention {
             _ if !self.needs(attention) => return None,
-            Attention::NoConsumer => format!("no consumer, and a task has been due for {}", lateness()?),
-            Attention::Late => format!("a task has been due for {}", lateness()?),
-            Attention::Paused if self.is_paused_by_breaker => "paused by its circuit breaker".to_owned(),
-            Attention::Paused => "paused".to_owned(),
-            Attention::Dead => things(self.numbers.stats.dead, "dead task"),
-            Attention::Failing => failures(troubles?.failing.as_ref()?),
-            Attention::Interrupted => {
+            AttentionReason::NoConsumer => {
+                format!("no consumer, and a task has been due for {}", lateness()?)
+            }
+            AttentionReason::Late => format!("a task has been due for {}", lateness()?),
+            AttentionReason::Paused if self.is_paused_by_breaker => {
+                "paused by its circuit breaker".to_owned()
+            }
+            AttentionReason::Paused => "paused".to_owned(),
+            AttentionReason::Dead => things(self.numbers.stats.dead, "dead task"),
+            AttentionReason::Failing => failures(troubles?.failing.as_ref()?),
+            AttentionReason::Interrupted => {
                 format!(
                     "{} attempts were interrupted: workers crash or give tasks back",
                     last(troubles?.interrupted?)
                 )
             }
-            Attention::Expiring => {
+            AttentionReason::Expiring => {
                 format!("{} tasks expired before they were done", last(troubles?.expiring?))
             }
-            Attention::Stuck => {
+            AttentionReason::Stuck => {
                 format!("a task has been running for {}", troubles?.stuck.map(|(_, at)| age(at))?)
             }
-            Attention::OutgoingStuck => {
+            AttentionReason::OutgoingStuck => {
                 let (since, to) = troubles?.outgoing.as_ref()?;
                 format!("follow-ups or dead letters have waited {} to get into queue {to}", age(*since))
             }
-            Attention::BatchOpen => {
+            AttentionReason::BatchOpen => {
                 let id = troubles?.open_batch?;
                 format!("batch {id} was opened {} ago and never closed", age(id.created_at()))
             }
-            Attention::ScheduleSkips => skipped(troubles?.skip.as_ref()?),
-            Attention::Full => {
+            AttentionReason::ScheduleSkips => skipped(troubles?.skip.as_ref()?),
+            AttentionReason::Full => {
                 format!("full at {}, so new ones are refused", things(troubles?.full_at?, "task"))
             }
         })

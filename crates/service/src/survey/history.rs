@@ -25,7 +25,7 @@ use z4_types::limits::LATE_AFTER;
 use z4_types::{BucketId, BucketSet, DurationMs, Index, Millis, QueueName};
 
 use super::numbers::SurveyedQueue;
-use super::ring::{Counts, HistoryStep, Level, Ring, Seen, Span, clamped};
+use super::ring::{Counts, HistoryRing, HistorySpan, HistoryStep, ObservedSpan, QueueLevel, clamped};
 
 /// If readings are further apart than this, there is a gap between them.
 const APART_MAX: DurationMs = DurationMs::from_secs(60);
@@ -42,7 +42,7 @@ const STRETCHES_MAX: usize = 2_048;
 
 /// The numbers of a replica's queues.
 #[derive(Debug, Clone)]
-pub(super) struct Reading {
+pub(super) struct ReplicaSample {
     pub(super) at: Millis,
     /// The applied index when the reading began, and when it ended.
     pub(super) applied: (Index, Index),
@@ -53,7 +53,7 @@ pub(super) struct Reading {
 
 /// What a history has done with a reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Recorded {
+pub(super) enum RecordResult {
     Continued,
     /// It is the first one, or the first after a gap.
     Began,
@@ -68,7 +68,7 @@ pub(super) struct ShardHistory {
     applied: Index,
     /// In order. The last one ends at the last reading.
     stretches: Vec<Stretch>,
-    total: [Ring; 2],
+    total: [HistoryRing; 2],
     /// The queues of the last reading, in the same order.
     queues: Vec<Tracked>,
 }
@@ -92,7 +92,7 @@ struct Tracked {
     consumed_at: Millis,
     /// The rings are right for steps that begin at this time or later.
     since: Millis,
-    rings: [Ring; 2],
+    rings: [HistoryRing; 2],
 }
 
 /// What one shard contributes to the history of several.
@@ -105,15 +105,15 @@ pub(super) struct Contribution {
 
 impl ShardHistory {
     /// Adds a reading. Afterwards the queues have at most `points_max` points, besides those of their last minute.
-    pub(super) fn record(&mut self, reading: &Reading, points_max: usize) -> Recorded {
+    pub(super) fn record(&mut self, reading: &ReplicaSample, points_max: usize) -> RecordResult {
         if reading.applied.0 < self.applied {
-            return Recorded::Behind;
+            return RecordResult::Behind;
         }
         self.applied = reading.applied.1;
         let known = self.stretches.last().map_or(BucketSet::ALL, |last| last.buckets);
         let (recorded, (from, to)) = self.watch_until(reading.at, reading.buckets);
         let mut before = std::mem::take(&mut self.queues).into_iter().peekable();
-        let (mut counts, mut level, mut points) = ([0; 3], Level::EMPTY, 0);
+        let (mut counts, mut level, mut points) = ([0; 3], QueueLevel::EMPTY, 0);
         self.queues.reserve_exact(reading.queues.len());
         for (queue, consumers) in &reading.queues {
             while before.next_if(|tracked| tracked.number < queue.number).is_some() {}
@@ -122,7 +122,7 @@ impl ShardHistory {
                 None if known.contains(BucketId::of_queue(queue.number)) => Tracked::created(queue),
                 None => Tracked::arrived(queue, to),
             };
-            if recorded == Recorded::Began {
+            if recorded == RecordResult::Began {
                 tracked.skip_to(queue);
             }
             let (more, own) = tracked.record(queue, *consumers, (from, to));
@@ -140,23 +140,23 @@ impl ShardHistory {
     }
 
     /// Notes that there is a reading at `at`, and returns the time that it covers.
-    fn watch_until(&mut self, at: Millis, buckets: BucketSet) -> (Recorded, (Millis, Millis)) {
+    fn watch_until(&mut self, at: Millis, buckets: BucketSet) -> (RecordResult, (Millis, Millis)) {
         let last = self.stretches.last().map(|last| last.to);
         let (recorded, from) = match last {
             Some(last) if at.since(last) <= APART_MAX && last.since(at) <= BACK_MAX => {
-                (Recorded::Continued, last)
+                (RecordResult::Continued, last)
             }
-            _ => (Recorded::Began, at),
+            _ => (RecordResult::Began, at),
         };
         if last.is_some_and(|last| last > from) {
-            self.forget_from(Span::Day.start_of(Span::Day.step_at(at)));
+            self.forget_from(HistorySpan::Day.start_of(HistorySpan::Day.step_at(at)));
         }
         let to = at.max(from);
         match self.stretches.last_mut() {
-            Some(last) if recorded == Recorded::Continued && last.buckets == buckets => last.to = to,
+            Some(last) if recorded == RecordResult::Continued && last.buckets == buckets => last.to = to,
             _ => self.stretches.push(Stretch { from, to, buckets }),
         }
-        let first = Span::Day.start_of(Span::Day.first_step(to));
+        let first = HistorySpan::Day.start_of(HistorySpan::Day.first_step(to));
         let old = self.stretches.partition_point(|stretch| stretch.to < first);
         self.stretches.drain(..old.max(self.stretches.len().saturating_sub(STRETCHES_MAX)));
         (recorded, (from, to))
@@ -170,14 +170,14 @@ impl ShardHistory {
             (tracked.since, tracked.consumed_at) = (tracked.since.min(at), tracked.consumed_at.min(at));
         }
         for rings in self.queues.iter_mut().map(|tracked| &mut tracked.rings).chain([&mut self.total]) {
-            Span::ALL.into_iter().for_each(|span| rings[span as usize].forget_from(span.step_at(at)));
+            HistorySpan::ALL.into_iter().for_each(|span| rings[span as usize].forget_from(span.step_at(at)));
         }
     }
 
     /// Takes the past from the least important queues, until this many points are gone.
-    fn shed(&mut self, mut points: usize, reading: &Reading) {
+    fn shed(&mut self, mut points: usize, reading: &ReplicaSample) {
         let now = self.until();
-        let first = Span::Hour.step_at(now).saturating_sub(RATE_STEPS);
+        let first = HistorySpan::Hour.step_at(now).saturating_sub(RATE_STEPS);
         let both = self.queues.iter_mut().zip(&reading.queues);
         let mut large: Vec<_> = both.filter(|(tracked, _)| tracked.extra_points() > 0).collect();
         large.sort_by_cached_key(|(tracked, (queue, _))| {
@@ -185,7 +185,7 @@ impl ShardHistory {
                 !queue.is_paused && queue.due.oldest_due.is_some_and(|at| now.since(at) > LATE_AFTER);
             (
                 is_late || queue.troubles.is_some(),
-                tracked.rings[Span::Hour as usize].counts_from(0).iter().sum::<u64>(),
+                tracked.rings[HistorySpan::Hour as usize].counts_from(0).iter().sum::<u64>(),
             )
         });
         for (tracked, _) in large {
@@ -193,27 +193,27 @@ impl ShardHistory {
                 break;
             }
             points = points.saturating_sub(tracked.extra_points());
-            tracked.since = tracked.since.max(Span::Hour.start_of(first));
-            tracked.rings[Span::Hour as usize].forget_before(first);
-            tracked.rings[Span::Day as usize].forget_before(Span::Day.step_at(now));
+            tracked.since = tracked.since.max(HistorySpan::Hour.start_of(first));
+            tracked.rings[HistorySpan::Hour as usize].forget_before(first);
+            tracked.rings[HistorySpan::Day as usize].forget_before(HistorySpan::Day.step_at(now));
         }
     }
 
     /// Returns the queues of the reading that was recorded last, with their rates and what they need.
-    pub(super) fn judge(&self, reading: Reading) -> Vec<SurveyedQueue> {
+    pub(super) fn judge(&self, reading: ReplicaSample) -> Vec<SurveyedQueue> {
         assert_eq!(reading.queues.len(), self.queues.len(), "this reading was recorded last");
         let now = self.until();
-        let first = Span::Hour.step_at(now).saturating_sub(RATE_STEPS);
+        let first = HistorySpan::Hour.step_at(now).saturating_sub(RATE_STEPS);
         let watched_from = |from: Millis| {
             let recent = self.stretches.iter().rev().take_while(|stretch| stretch.to > from);
             let ms: u64 = recent.map(|stretch| stretch.to.since(stretch.from.max(from)).0).sum();
             ms.max(SEEN_MIN.0) as f64 / 1_000.0
         };
-        let start = Span::Hour.start_of(first);
+        let start = HistorySpan::Hour.start_of(first);
         let usual = watched_from(start);
         let judge = |(queue, tracked): (_, &Tracked)| {
             let seconds = if tracked.since.0 > start.0 { watched_from(tracked.since) } else { usual };
-            let [created, acked, failed] = tracked.rings[Span::Hour as usize].counts_from(first);
+            let [created, acked, failed] = tracked.rings[HistorySpan::Hour as usize].counts_from(first);
             let rates = [created as f64 / seconds, acked as f64 / seconds, failed as f64 / seconds];
             SurveyedQueue::new(queue, rates, tracked.consumed_at, reading.at)
         };
@@ -227,28 +227,28 @@ impl ShardHistory {
 
     /// Returns how much of the day before `now` this history knows, or will know after its next reading.
     pub(super) fn known(&self, now: Millis) -> DurationMs {
-        let first = Span::Day.start_of(Span::Day.first_step(now));
+        let first = HistorySpan::Day.start_of(HistorySpan::Day.first_step(now));
         let known = self.stretches.iter().map(|stretch| stretch.to.min(now).since(stretch.from.max(first)).0);
         let coming = Some(now.since(self.until())).filter(|since| *since <= APART_MAX).unwrap_or_default();
         DurationMs(known.sum::<u64>() + coming.0)
     }
 
     /// Returns the steps that were watched, and for each the position of its last stretch.
-    fn seen(&self, span: Span) -> (Vec<Seen>, Vec<usize>) {
-        let (first, mut all) = (span.first_step(self.until()), Vec::<(Seen, usize)>::new());
+    fn seen(&self, span: HistorySpan) -> (Vec<ObservedSpan>, Vec<usize>) {
+        let (first, mut all) = (span.first_step(self.until()), Vec::<(ObservedSpan, usize)>::new());
         for (at, stretch) in self.stretches.iter().enumerate() {
             for step in span.step_at(stretch.from).max(first)..=span.step_at(stretch.to) {
                 let until = stretch.to.min(span.start_of(step + 1));
                 let earlier = all.pop_if(|(seen, _)| seen.step == step).map_or(0, |(seen, _)| seen.length.0);
                 let length = DurationMs(earlier + until.since(stretch.from.max(span.start_of(step))).0);
-                all.push((Seen { step, length, until }, at));
+                all.push((ObservedSpan { step, length, until }, at));
             }
         }
         all.into_iter().filter(|(seen, _)| seen.length >= SEEN_MIN).unzip()
     }
 
     /// Returns the known steps of a queue.
-    pub(super) fn of_queue(&self, name: &QueueName, span: Span) -> Vec<HistoryStep> {
+    pub(super) fn of_queue(&self, name: &QueueName, span: HistorySpan) -> Vec<HistoryStep> {
         let bucket = BucketId::of(name);
         let first = self.queues.partition_point(|tracked| BucketId::of_queue(tracked.number) < bucket);
         let mut near =
@@ -260,7 +260,7 @@ impl ShardHistory {
     }
 
     /// Returns the sums of all queues, for each step that was recorded.
-    pub(super) fn of_all(&self, span: Span) -> Contribution {
+    pub(super) fn of_all(&self, span: HistorySpan) -> Contribution {
         let (seen, stretches) = self.seen(span);
         let steps =
             self.total[span as usize].read(span, &seen).map(|(step, _)| step).zip(stretches).collect();
@@ -268,9 +268,10 @@ impl ShardHistory {
     }
 
     /// Returns the steps in which all queues with these names are known, with their sums.
-    pub(super) fn of_some(&self, is_meant: impl Fn(&QueueName) -> bool, span: Span) -> Contribution {
+    pub(super) fn of_some(&self, is_meant: impl Fn(&QueueName) -> bool, span: HistorySpan) -> Contribution {
         let (seen, stretches) = self.seen(span);
-        let empty = |seen: &Seen| HistoryStep { at: span.start_of(seen.step), ..HistoryStep::default() };
+        let empty =
+            |seen: &ObservedSpan| HistoryStep { at: span.start_of(seen.step), ..HistoryStep::default() };
         let (mut sums, mut since) = (seen.iter().map(empty).collect::<Vec<_>>(), Millis(0));
         for tracked in self.queues.iter().filter(|tracked| is_meant(&tracked.name)) {
             since = since.max(tracked.since);
@@ -346,14 +347,19 @@ impl Tracked {
     }
 
     /// Records a reading. Returns what has happened since the last one, and the present level.
-    fn record(&mut self, queue: &QueueSample, consumers: u64, time: (Millis, Millis)) -> (Counts, Level) {
+    fn record(
+        &mut self,
+        queue: &QueueSample,
+        consumers: u64,
+        time: (Millis, Millis),
+    ) -> (Counts, QueueLevel) {
         let (stats, now, before) = (&queue.stats, counts_of(queue), self.counts);
         if consumers > 0 || stats.leased > 0 || stats.deliveries != self.deliveries || queue.is_held {
             self.consumed_at = time.1;
         }
         (self.counts, self.deliveries) = (now, stats.deliveries);
         let counts = [now[0] - before[0], now[1] - before[1], now[2] - before[2]];
-        let level = Level {
+        let level = QueueLevel {
             waiting: clamped(stats.waiting),
             due: clamped(queue.due.due),
             dead: clamped(stats.dead),
@@ -375,13 +381,13 @@ fn counts_of(queue: &QueueSample) -> Counts {
     [stats.pushed, stats.acked, stats.failed + stats.lease_expired]
 }
 
-fn record(rings: &mut [Ring; 2], time: (Millis, Millis), counts: Counts, level: Level) {
-    rings[Span::Hour as usize].record(Span::Hour, time, counts, level);
-    rings[Span::Day as usize].record(Span::Day, time, counts, level);
+fn record(rings: &mut [HistoryRing; 2], time: (Millis, Millis), counts: Counts, level: QueueLevel) {
+    rings[HistorySpan::Hour as usize].record(HistorySpan::Hour, time, counts, level);
+    rings[HistorySpan::Day as usize].record(HistorySpan::Day, time, counts, level);
 }
 
 /// Adds the level of a queue to that of its shard. Nobody expects a paused queue to be on time.
-fn add_level(sum: &mut Level, queue: &Level) {
+fn add_level(sum: &mut QueueLevel, queue: &QueueLevel) {
     sum.waiting = sum.waiting.saturating_add(queue.waiting);
     sum.due = sum.due.saturating_add(queue.due);
     sum.dead = sum.dead.saturating_add(queue.dead);

@@ -7,11 +7,11 @@ use tokio::time::Instant;
 use z4_tasks::{DueCounts, QueueProblems, QueueSample, QueueStats};
 use z4_types::{BucketSet, Millis, QueueName, ShardId, Term};
 
-use super::attention::{self, Needing};
+use super::attention::{self, AttentionCounts};
 
 /// The numbers of a queue, or the sums of several.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Numbers {
+pub struct QueueMetrics {
     /// The counters.
     pub stats: QueueStats,
     /// How many tasks are due now and soon.
@@ -32,7 +32,7 @@ pub struct SurveyedQueue {
     /// The name of the queue.
     pub name: QueueName,
     /// Its numbers.
-    pub numbers: Numbers,
+    pub numbers: QueueMetrics,
     /// Whether a person or the circuit breaker has paused it.
     pub is_paused: bool,
     /// Whether it was the circuit breaker.
@@ -45,18 +45,18 @@ pub struct SurveyedQueue {
 
 /// The numbers of all queues of a shard, as its leader has read them.
 #[derive(Debug)]
-pub struct Survey {
+pub struct ShardSurvey {
     /// The shard.
     pub shard: ShardId,
     /// When the numbers were read, by the shard's wall clock.
     pub read_at: Millis,
     /// The sums of all queues. `oldest_due` leaves out paused queues.
-    pub total: Numbers,
+    pub total: QueueMetrics,
     /// How many queues need each kind of attention.
-    pub(super) needing: Needing,
+    pub(super) needing: AttentionCounts,
     /// The buckets that were read.
     pub(super) buckets: BucketSet,
-    pub(super) origin: Origin,
+    pub(super) origin: SurveyTime,
     queues: Vec<SurveyedQueue>,
     /// The positions in `queues`, the most urgent first.
     order: Vec<usize>,
@@ -64,7 +64,7 @@ pub struct Survey {
 
 /// When a survey was made.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Origin {
+pub(super) struct SurveyTime {
     pub(super) term: Term,
     /// When its round began.
     pub(super) began: Instant,
@@ -72,7 +72,7 @@ pub(super) struct Origin {
     pub(super) clock: Millis,
 }
 
-impl Numbers {
+impl QueueMetrics {
     /// Returns the sums of both, with the earlier `oldest_due`.
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
@@ -110,7 +110,7 @@ impl SurveyedQueue {
         let QueueSample { name, stats, due, is_paused, is_paused_by_breaker, troubles, .. } = reading;
         let [created_per_second, acked_per_second, failed_per_second] = rates;
         let numbers =
-            Numbers { stats, due, consumers, created_per_second, acked_per_second, failed_per_second };
+            QueueMetrics { stats, due, consumers, created_per_second, acked_per_second, failed_per_second };
         Self { name, numbers, is_paused, is_paused_by_breaker, needs, troubles }
     }
 
@@ -126,7 +126,7 @@ impl SurveyedQueue {
     }
 
     /// Adds this queue to the sums of several, and to their counts of queues that need attention.
-    pub(super) fn add_to(&self, total: &mut Numbers, needing: &mut Needing) {
+    pub(super) fn add_to(&self, total: &mut QueueMetrics, needing: &mut AttentionCounts) {
         let oldest_before = total.due.oldest_due;
         *total = total.plus(&self.numbers);
         if self.is_paused {
@@ -136,15 +136,15 @@ impl SurveyedQueue {
     }
 }
 
-impl Survey {
+impl ShardSurvey {
     /// Sorts and sums the queues of these buckets. `before` is the shard's last survey.
     pub(super) fn new(
         (shard, buckets): (ShardId, BucketSet),
-        (read_at, origin): (Millis, Origin),
+        (read_at, origin): (Millis, SurveyTime),
         queues: Vec<SurveyedQueue>,
         before: Option<&Self>,
     ) -> Self {
-        let (mut total, mut needing) = (Numbers::default(), Needing::default());
+        let (mut total, mut needing) = (QueueMetrics::default(), AttentionCounts::default());
         queues.iter().for_each(|queue| queue.add_to(&mut total, &mut needing));
         // Most queues keep their places, and a list that is nearly sorted is sorted much faster.
         let mut order = before.map_or_else(Vec::new, |before| before.order.clone());

@@ -13,12 +13,12 @@ use z4_access::{NameSet, TargetKind, Verb};
 use z4_host::{Error, Idempotency, RetryBackoff, Route};
 use z4_types::{BucketId, BucketSet, Failure, Millis, ShardId};
 
-use super::attention::{Attention, Needing};
-use super::numbers::{Numbers, Survey, SurveyedQueue};
+use super::attention::{AttentionCounts, AttentionReason};
+use super::numbers::{QueueMetrics, ShardSurvey, SurveyedQueue};
 use super::{holders, is_unanswered};
-use crate::queues::Queues;
+use crate::queues::QueueApi;
 use crate::refusals::has_moved;
-use crate::step::{Ranges, Step};
+use crate::step::{NameRanges, Rpc};
 
 /// How long we wait for buckets that are between two shards. That usually takes milliseconds.
 const MOVE_WAIT: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ pub struct QueueSelection {
     /// Only those whose names contain this text.
     pub name_contains: String,
     /// Only those that need this attention.
-    pub attention: Option<Attention>,
+    pub attention: Option<AttentionReason>,
     /// How many to leave out at the beginning.
     pub skip: usize,
     /// How many to list at most.
@@ -40,7 +40,7 @@ pub struct QueueSelection {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct QueueOverview {
     /// The sums. `oldest_due` leaves out paused queues.
-    pub total: Numbers,
+    pub total: QueueMetrics,
     /// How many queues there are.
     pub queue_count: u64,
     /// How many of them need each kind of attention that cluster version 1 has. See [`QueueOverview::needing`].
@@ -58,8 +58,8 @@ pub struct QueueOverview {
 }
 
 /// The answer says which of the buckets it is about. Its queues include those to skip.
-pub(super) static PART: Step<(BucketSet, Ranges, QueueSelection), (BucketSet, QueueOverview)> =
-    Step::new("survey.overview", |here, (buckets, names, selection)| {
+pub(super) static PART: Rpc<(BucketSet, NameRanges, QueueSelection), (BucketSet, QueueOverview)> =
+    Rpc::new("survey.overview", |here, (buckets, names, selection)| {
         Box::pin(async move {
             let survey = here.service.0.surveys.of(here.service.handle(), here.shard, Some(buckets)).await?;
             let found = buckets.intersection(&survey.buckets);
@@ -67,7 +67,7 @@ pub(super) static PART: Step<(BucketSet, Ranges, QueueSelection), (BucketSet, Qu
         })
     });
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Returns the sums of all queues that the caller may read, and the most urgent of the selected ones. The numbers
     /// are up to some seconds old.
     pub async fn overview(self, selection: &QueueSelection) -> Result<QueueOverview, Failure> {
@@ -128,8 +128,8 @@ impl Queues<'_> {
 impl QueueOverview {
     /// Returns how many of the queues need each kind of attention.
     #[must_use]
-    pub fn needing(&self) -> Needing {
-        Needing::join(&self.needing, &self.needing_later)
+    pub fn needing(&self) -> AttentionCounts {
+        AttentionCounts::join(&self.needing, &self.needing_later)
     }
 
     fn add(&mut self, part: Self) {
@@ -145,7 +145,12 @@ impl QueueOverview {
 }
 
 /// Returns the overview of those queues in a survey that are in `buckets` and have one of these names.
-fn part(survey: &Survey, buckets: &BucketSet, names: &NameSet, selection: &QueueSelection) -> QueueOverview {
+fn part(
+    survey: &ShardSurvey,
+    buckets: &BucketSet,
+    names: &NameSet,
+    selection: &QueueSelection,
+) -> QueueOverview {
     let mut part = QueueOverview { read_at: Some(survey.read_at), ..QueueOverview::default() };
     let (has_all_buckets, has_all_names) = (*buckets == survey.buckets, names.is_all());
     let is_whole = has_all_buckets && has_all_names;
@@ -155,7 +160,7 @@ fn part(survey: &Survey, buckets: &BucketSet, names: &NameSet, selection: &Queue
                 && (has_all_buckets || buckets.contains(BucketId::of(&queue.name)))
         })
     };
-    let mut counts = Needing::default();
+    let mut counts = AttentionCounts::default();
     if is_whole {
         (part.total, counts, part.queue_count) = (survey.total, survey.needing, survey.queues().len() as u64);
     } else {

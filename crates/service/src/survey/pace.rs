@@ -25,11 +25,11 @@ const BEAT_EARLY_MS: u64 = 500;
 
 /// What the last rounds have cost.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Pace {
+pub(super) struct SurveyPace {
     costs: [Duration; 2],
 }
 
-impl Pace {
+impl SurveyPace {
     /// Notes for how long a round has kept threads busy.
     pub(super) fn paid(&mut self, cost: Duration) {
         self.costs = [self.costs[1], cost];
@@ -50,7 +50,7 @@ impl Pace {
     }
 
     /// Returns whether it is time for a round, `since` the last one began. The clock showed `then`, and shows `now`.
-    pub(super) fn is_due(&self, since: Duration, (then, now): (Millis, Millis), need: Need) -> bool {
+    pub(super) fn is_due(&self, since: Duration, (then, now): (Millis, Millis), need: SurveyDemand) -> bool {
         let beat = |at: Millis| (at.0 + BEAT_EARLY_MS) / BEAT_MS;
         let is_eager = need.is_unsettled || (need.is_watched && self.cost() > CHEAP);
         let has_rested = since >= (self.cost() * REST_FACTOR).min(PERIOD_MAX);
@@ -60,7 +60,7 @@ impl Pace {
 
 /// Why rounds should be more frequent than the history needs.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Need {
+pub(super) struct SurveyDemand {
     /// A call has asked for a survey lately.
     pub(super) is_watched: bool,
     /// The last round could not use some replica, because it had no leader or was behind.
@@ -73,8 +73,8 @@ mod tests {
 
     /// Returns how many rounds there are in five minutes.
     fn rounds(cost_ms: u64, is_watched: bool) -> usize {
-        let pace = Pace { costs: [Duration::from_millis(cost_ms); 2] };
-        let (need, mut last) = (Need { is_watched, ..Need::default() }, 0);
+        let pace = SurveyPace { costs: [Duration::from_millis(cost_ms); 2] };
+        let (need, mut last) = (SurveyDemand { is_watched, ..SurveyDemand::default() }, 0);
         let is_round = |now: &u64| {
             let is_due = pace.is_due(Duration::from_millis(now - last), (Millis(last), Millis(*now)), need);
             last = if is_due { *now } else { last };
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn one_slow_round_does_not_make_the_numbers_older() {
-        let mut pace = Pace::default();
+        let mut pace = SurveyPace::default();
         [1, 1, 400].into_iter().for_each(|cost| pace.paid(Duration::from_millis(cost)));
         assert_eq!(pace.age_max(), Duration::from_millis(100));
         pace.paid(Duration::from_millis(40));

@@ -18,14 +18,14 @@ use z4_task_shard::TaskShard;
 use z4_types::{BucketId, DurationMs, Failure, Index, Millis, QueueName, ShardId};
 
 use super::history::{Contribution, ShardHistory, add_up};
-use super::ring::{HistoryStep, Span};
-use super::table::Watched;
+use super::ring::{HistorySpan, HistoryStep};
+use super::table::WatchedShard;
 use super::{ANSWER_WAIT, is_unanswered};
-use crate::call::Call;
-use crate::queues::Queues;
+use crate::call::CallContext;
+use crate::queues::QueueApi;
 use crate::refusals::{has_moved, of_queue};
 use crate::service::Service;
-use crate::step::{Here, Ranges, Sent, Step};
+use crate::step::{NameRanges, Rpc, RpcContext, RpcMessage};
 
 /// How often a replica asks the others while some of them do not answer.
 pub(super) const ASKS_MAX: u32 = 20;
@@ -38,7 +38,7 @@ const MORE_MIN: DurationMs = DurationMs(200);
 
 /// What happened in the last hour or day.
 #[derive(Debug, Clone)]
-pub struct History {
+pub struct ActivityHistory {
     /// The steps that are known, oldest first. The last one may not be over yet.
     pub steps: Vec<HistoryStep>,
     /// The end of the span.
@@ -46,8 +46,8 @@ pub struct History {
 }
 
 /// The flag says whether a follower may answer.
-static OF_QUEUE: Step<((QueueName, Span), bool), Vec<HistoryStep>> =
-    Step::new("survey.queue_history", |here, ((queue, span), is_stale)| {
+static OF_QUEUE: Rpc<((QueueName, HistorySpan), bool), Vec<HistoryStep>> =
+    Rpc::new("survey.queue_history", |here, ((queue, span), is_stale)| {
         Box::pin(async move {
             let watched = here.watched(is_stale).await?;
             here.check_exists(queue.clone()).await?;
@@ -55,8 +55,8 @@ static OF_QUEUE: Step<((QueueName, Span), bool), Vec<HistoryStep>> =
         })
     });
 
-static OF_SHARD: Step<((Ranges, Span), bool), Contribution> =
-    Step::new("survey.shard_history", |here, ((names, span), is_stale)| {
+static OF_SHARD: Rpc<((NameRanges, HistorySpan), bool), Contribution> =
+    Rpc::new("survey.shard_history", |here, ((names, span), is_stale)| {
         Box::pin(async move {
             let names = NameSet::from_iter(names);
             let read = move |history: &ShardHistory| match names.is_all() {
@@ -68,8 +68,8 @@ static OF_SHARD: Step<((Ranges, Span), bool), Contribution> =
     });
 
 /// The arguments are the time, and how much of the day before it the other replica knows.
-static COPY: Step<(Millis, DurationMs), Option<ShardHistory>> =
-    Step::new("survey.copy", |here, (now, known)| {
+static COPY: Rpc<(Millis, DurationMs), Option<ShardHistory>> =
+    Rpc::new("survey.copy", |here, (now, known)| {
         Box::pin(async move {
             let copy = move |history: &ShardHistory| {
                 (history.known(now).0 >= known.0 + MORE_MIN.0).then(|| history.clone())
@@ -84,9 +84,13 @@ pub(super) fn offer(service: &Service) {
     COPY.offer(service);
 }
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Returns what happened in a queue. Without one, returns the sums of all queues that the caller may read.
-    pub async fn history(self, queue: Option<&QueueName>, span: Span) -> Result<History, Failure> {
+    pub async fn history(
+        self,
+        queue: Option<&QueueName>,
+        span: HistorySpan,
+    ) -> Result<ActivityHistory, Failure> {
         let call = self.0.aside();
         let mut steps = match queue {
             Some(queue) => {
@@ -98,12 +102,12 @@ impl Queues<'_> {
         // The clock of another host may be a little ahead of ours.
         let until = call.handle().wall().max(steps.last().map_or(Millis(0), |last| last.at));
         steps.retain(|step| step.at >= span.start_of(span.first_step(until)));
-        Ok(History { steps, until })
+        Ok(ActivityHistory { steps, until })
     }
 }
 
-impl Call<'_> {
-    async fn sum(self, names: &NameSet, span: Span) -> Result<Vec<HistoryStep>, Failure> {
+impl CallContext<'_> {
+    async fn sum(self, names: &NameSet, span: HistorySpan) -> Result<Vec<HistoryStep>, Failure> {
         self.handle().router().refuse_if_idle()?;
         let (registry, arguments) = (self.handle().registry(), (names.ranges().to_vec(), span));
         // A shard without buckets may have had some.
@@ -116,10 +120,10 @@ impl Call<'_> {
     }
 
     /// Asks the leader, and any replica if that does not answer soon.
-    async fn ask_replicas<A: Sent + Clone + Sync, R: Sent>(
+    async fn ask_replicas<A: RpcMessage + Clone + Sync, R: RpcMessage>(
         self,
         to: RouteDestination,
-        step: &Step<(A, bool), R>,
+        step: &Rpc<(A, bool), R>,
         arguments: &A,
     ) -> Result<R, Failure> {
         let route = Route::until(to, Idempotency::Reads, self.timeout(to.shard(&self.handle().registry())?));
@@ -133,9 +137,9 @@ impl Call<'_> {
     }
 }
 
-impl Here<'_> {
+impl RpcContext<'_> {
     /// Returns what is known about the shard. Unless it may be stale, this host must lead it and has read it lately.
-    async fn watched(self, is_stale: bool) -> Result<Arc<Watched>, Error> {
+    async fn watched(self, is_stale: bool) -> Result<Arc<WatchedShard>, Error> {
         let surveys = &self.service.0.surveys;
         if !is_stale {
             surveys.of(self.service.handle(), self.shard, None).await?;
@@ -146,7 +150,7 @@ impl Here<'_> {
     /// Reads a history on another thread, because a round may hold it for many milliseconds.
     async fn look_at<T: Send + 'static>(
         self,
-        watched: Arc<Watched>,
+        watched: Arc<WatchedShard>,
         read: impl FnOnce(&ShardHistory) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let reading = tokio::task::spawn_blocking(move || read(&watched.history.lock()));
@@ -174,7 +178,7 @@ pub(super) async fn fetch(service: &Service) {
     let surveys = &service.0.surveys;
     let mut rounds = surveys.pace.subscribe();
     loop {
-        let wanting: Vec<(ShardId, Arc<Watched>)> = surveys
+        let wanting: Vec<(ShardId, Arc<WatchedShard>)> = surveys
             .shards
             .lock()
             .iter()
@@ -193,7 +197,7 @@ pub(super) async fn fetch(service: &Service) {
 }
 
 /// Asks each other replica of a shard once, and keeps the history that knows the most.
-async fn fetch_one(service: &Service, shard: ShardId, watched: Arc<Watched>) {
+async fn fetch_one(service: &Service, shard: ShardId, watched: Arc<WatchedShard>) {
     let (handle, asks_left) = (service.handle(), watched.asks_left.swap(0, Relaxed));
     let registry = handle.registry();
     let others = registry.replicas_of(shard).iter().filter(|replica| replica.host != handle.identity().host);

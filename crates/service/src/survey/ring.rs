@@ -22,7 +22,7 @@ use z4_types::{DurationMs, Millis};
 
 /// How far a history goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Span {
+pub enum HistorySpan {
     /// An hour, in steps of ten seconds.
     Hour,
     /// A day, in steps of five minutes.
@@ -55,7 +55,7 @@ pub(super) type Counts = [u64; 3];
 
 /// The state of a queue at one moment. The numbers stop at four billion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Level {
+pub(super) struct QueueLevel {
     pub(super) waiting: u32,
     pub(super) due: u32,
     pub(super) dead: u32,
@@ -66,7 +66,7 @@ pub(super) struct Level {
 
 /// The part of a step that was watched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct ObservedSpan {
     pub(super) step: u32,
     /// For how long it was watched. Not zero.
     pub(super) length: DurationMs,
@@ -76,7 +76,7 @@ pub(super) struct Seen {
 
 /// The changes of one span. See the documentation of the module.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Ring {
+pub(super) struct HistoryRing {
     /// Invariant: in the order of their steps, at most one for each.
     points: VecDeque<Point>,
 }
@@ -86,12 +86,12 @@ struct Point {
     step: u32,
     counts: [u32; 3],
     /// The last level that was seen.
-    level: Level,
+    level: QueueLevel,
     due_max: u32,
     lateness_max: DurationMs,
 }
 
-impl Span {
+impl HistorySpan {
     pub(super) const ALL: [Self; 2] = [Self::Hour, Self::Day];
 
     /// Returns the length of a step.
@@ -135,13 +135,13 @@ impl HistoryStep {
     }
 }
 
-impl Level {
+impl QueueLevel {
     pub(super) const EMPTY: Self =
         Self { waiting: 0, due: 0, dead: 0, is_paused: false, oldest_due: Millis::NEVER };
 }
 
 impl Point {
-    fn see(&mut self, level: Level, at: Millis) {
+    fn see(&mut self, level: QueueLevel, at: Millis) {
         self.level = level;
         self.due_max = self.due_max.max(level.due);
         self.lateness_max = self.lateness_max.max(at.since(level.oldest_due));
@@ -158,15 +158,21 @@ pub(super) fn clamped(number: u64) -> u32 {
     if number > u32::MAX as u64 { u32::MAX } else { number as u32 }
 }
 
-impl Ring {
+impl HistoryRing {
     /// Notes what has happened between the readings at `from` and `to`, and the level at `to`. If there is a step's end
     /// in between, the counts are divided in proportion to the time. `from` must not be before the `to` of the last
     /// call.
-    pub(super) fn record(&mut self, span: Span, (from, to): (Millis, Millis), counts: Counts, level: Level) {
+    pub(super) fn record(
+        &mut self,
+        span: HistorySpan,
+        (from, to): (Millis, Millis),
+        counts: Counts,
+        level: QueueLevel,
+    ) {
         let last = span.step_at(to);
         let (before, is_open) = match self.points.back() {
             Some(point) => (point.level, point.step == last),
-            None => (Level::EMPTY, false),
+            None => (QueueLevel::EMPTY, false),
         };
         if self.points.len() > 1 {
             self.forget_before(span.first_step(to));
@@ -195,7 +201,7 @@ impl Ring {
     }
 
     /// Returns the point of the newest step, and creates it if it is missing.
-    fn point(&mut self, step: u32, level: Level) -> &mut Point {
+    fn point(&mut self, step: u32, level: QueueLevel) -> &mut Point {
         if self.points.back().is_none_or(|point| point.step < step) {
             // Most rings never have more than one point, so they should not begin with room for four.
             self.points.reserve_exact(usize::from(self.points.is_empty()));
@@ -212,8 +218,12 @@ impl Ring {
 
     /// Returns what happened in each of these steps, which must be in order. With each comes whether the queue was
     /// paused at its end.
-    pub(super) fn read(&self, span: Span, steps: &[Seen]) -> impl Iterator<Item = (HistoryStep, bool)> {
-        let (mut points, mut level) = (self.points.iter().peekable(), Level::EMPTY);
+    pub(super) fn read(
+        &self,
+        span: HistorySpan,
+        steps: &[ObservedSpan],
+    ) -> impl Iterator<Item = (HistoryStep, bool)> {
+        let (mut points, mut level) = (self.points.iter().peekable(), QueueLevel::EMPTY);
         steps.iter().map(move |seen| {
             let mut own = None;
             while let Some(point) = points.next_if(|point| point.step <= seen.step) {
@@ -274,26 +284,30 @@ impl Ring {
 mod tests {
     use super::*;
 
-    fn level(waiting: u32, due: u32, oldest_due: u64) -> Level {
+    fn level(waiting: u32, due: u32, oldest_due: u64) -> QueueLevel {
         let oldest_due = if due == 0 { Millis::NEVER } else { Millis(oldest_due) };
-        Level { waiting, due, oldest_due, ..Level::EMPTY }
+        QueueLevel { waiting, due, oldest_due, ..QueueLevel::EMPTY }
     }
 
     /// Returns the created tasks, the waiting and the due ones, and the lateness in some whole steps of the hour.
-    fn read(ring: &Ring, steps: std::ops::Range<u32>) -> Vec<[u64; 4]> {
-        let whole = |step| Seen { step, length: DurationMs(10_000), until: Span::Hour.start_of(step + 1) };
+    fn read(ring: &HistoryRing, steps: std::ops::Range<u32>) -> Vec<[u64; 4]> {
+        let whole = |step| ObservedSpan {
+            step,
+            length: DurationMs(10_000),
+            until: HistorySpan::Hour.start_of(step + 1),
+        };
         let steps: Vec<_> = steps.map(whole).collect();
         let row = |(step, _): (HistoryStep, _)| {
             [(step.created_per_second * 10.0).round() as u64, step.waiting, step.due, step.lateness.0]
         };
-        ring.read(Span::Hour, &steps).map(row).collect()
+        ring.read(HistorySpan::Hour, &steps).map(row).collect()
     }
 
     #[test]
     fn counts_are_divided_among_steps_by_time_and_none_is_lost() {
-        let mut ring = Ring::default();
-        ring.record(Span::Hour, (Millis(5_000), Millis(30_000)), [101, 0, 0], level(101, 0, 0));
-        ring.record(Span::Hour, (Millis(30_000), Millis(39_000)), [9, 0, 0], level(7, 0, 0));
+        let mut ring = HistoryRing::default();
+        ring.record(HistorySpan::Hour, (Millis(5_000), Millis(30_000)), [101, 0, 0], level(101, 0, 0));
+        ring.record(HistorySpan::Hour, (Millis(30_000), Millis(39_000)), [9, 0, 0], level(7, 0, 0));
         assert_eq!(
             read(&ring, 0..5),
             [[20, 0, 0, 0], [41, 0, 0, 0], [40, 0, 0, 0], [9, 7, 0, 0], [0, 7, 0, 0]]
@@ -303,36 +317,36 @@ mod tests {
 
     #[test]
     fn a_stuck_queue_needs_one_point_and_gets_later_all_the_same() {
-        let mut ring = Ring::default();
+        let mut ring = HistoryRing::default();
         for at in (4_000..600_000).step_by(5_000) {
-            ring.record(Span::Hour, (Millis(at - 4_000), Millis(at)), [0; 3], level(3, 1, 1_000));
+            ring.record(HistorySpan::Hour, (Millis(at - 4_000), Millis(at)), [0; 3], level(3, 1, 1_000));
         }
         assert_eq!(ring.len(), 1);
         assert_eq!(read(&ring, 0..2), [[0, 3, 1, 8_000], [0, 3, 1, 19_000]]);
         // The peaks of a step stay when its tasks are done.
-        ring.record(Span::Hour, (Millis(599_000), Millis(604_000)), [0; 3], level(3, 1, 1_000));
-        ring.record(Span::Hour, (Millis(604_000), Millis(609_000)), [0, 1, 0], level(2, 0, 0));
+        ring.record(HistorySpan::Hour, (Millis(599_000), Millis(604_000)), [0; 3], level(3, 1, 1_000));
+        ring.record(HistorySpan::Hour, (Millis(604_000), Millis(609_000)), [0, 1, 0], level(2, 0, 0));
         assert_eq!(read(&ring, 60..62), [[0, 2, 1, 603_000], [0, 2, 0, 0]]);
     }
 
     #[test]
     fn a_task_that_is_seen_once_is_not_late_for_the_rest_of_its_step() {
-        let mut ring = Ring::default();
-        ring.record(Span::Hour, (Millis(0), Millis(4_000)), [1, 0, 0], level(1, 1, 3_990));
-        ring.record(Span::Hour, (Millis(4_000), Millis(11_000)), [0; 3], Level::EMPTY);
+        let mut ring = HistoryRing::default();
+        ring.record(HistorySpan::Hour, (Millis(0), Millis(4_000)), [1, 0, 0], level(1, 1, 3_990));
+        ring.record(HistorySpan::Hour, (Millis(4_000), Millis(11_000)), [0; 3], QueueLevel::EMPTY);
         assert_eq!(read(&ring, 0..2), [[1, 1, 1, 10], [0, 0, 0, 0]]);
     }
 
     #[test]
     fn a_ring_holds_its_span_and_no_more() {
-        let mut ring = Ring::default();
+        let mut ring = HistoryRing::default();
         for step in 0..1_000 {
-            let at = Span::Hour.start_of(step);
-            ring.record(Span::Hour, (at, at + DurationMs(1)), [1, 0, 0], level(step, 0, 0));
+            let at = HistorySpan::Hour.start_of(step);
+            ring.record(HistorySpan::Hour, (at, at + DurationMs(1)), [1, 0, 0], level(step, 0, 0));
         }
         assert_eq!((ring.len(), read(&ring, 640..641)), (360, vec![[1, 640, 0, 0]]));
         // After an idle day, only the last level is left.
-        ring.record(Span::Hour, (Millis(86_400_000), Millis(86_405_000)), [0; 3], level(999, 0, 0));
+        ring.record(HistorySpan::Hour, (Millis(86_400_000), Millis(86_405_000)), [0; 3], level(999, 0, 0));
         assert_eq!((ring.len(), read(&ring, 8_640..8_641)), (1, vec![[0, 999, 0, 0]]));
     }
 }

@@ -21,12 +21,12 @@ use z4_host::{Error, HostHandle, ReadFreshness, Registry, applied};
 use z4_task_shard::{ShardRowsRef, TaskShard};
 use z4_types::{BucketId, BucketSet, Index, Millis, ReplicaFault, ShardId, Term};
 
-use super::history::{Reading, Recorded};
+use super::history::{RecordResult, ReplicaSample};
 use super::holders;
-use super::numbers::{Origin, Survey};
-use super::pace::Need;
+use super::numbers::{ShardSurvey, SurveyTime};
+use super::pace::SurveyDemand;
 use super::past::ASKS_MAX;
-use super::table::{Surveys, Watched};
+use super::table::{Surveys, WatchedShard};
 use crate::service::Service;
 
 /// How often we check whether it is time for a round, and whether the host has stopped.
@@ -50,7 +50,7 @@ struct Replica {
     shard: ShardId,
     /// The buckets that the registry gives to its shard, as a set and in order.
     held: (BucketSet, Vec<BucketId>),
-    watched: Arc<Watched>,
+    watched: Arc<WatchedShard>,
     /// What the last round has found, if the replica had a leader then.
     before: Option<ReadFreshness>,
     visit: Visit,
@@ -67,7 +67,7 @@ enum Visit {
 }
 
 struct Progress {
-    reading: Reading,
+    reading: ReplicaSample,
     /// The position of the next bucket.
     next: usize,
     term: Term,
@@ -103,7 +103,7 @@ pub(super) async fn run(service: &Service) {
             }
             let is_watched = surveys.asked_at.lock().is_some_and(|at| at.elapsed() < WATCHED_FOR);
             // A new replica should fetch the past at once, before the other hosts are restarted too.
-            let need = Need {
+            let need = SurveyDemand {
                 is_watched,
                 is_unsettled: is_unsettled || !Arc::ptr_eq(&registry, &handle.registry()),
             };
@@ -130,7 +130,7 @@ fn plan(service: &Service, registry: &Registry, before: Vec<Replica>) -> Vec<Rep
     let shards = registry.task_shards().map(|shard| shard.id);
     let plan = |shard| {
         let mut replica = before.remove(&shard).unwrap_or_else(|| {
-            let watched = Arc::new(Watched { asks_left: ASKS_MAX.into(), ..Watched::default() });
+            let watched = Arc::new(WatchedShard { asks_left: ASKS_MAX.into(), ..WatchedShard::default() });
             Replica { shard, held: Default::default(), watched, before: None, visit: Visit::NotBegun }
         });
         let buckets = held.get(&shard).copied().unwrap_or_default();
@@ -193,7 +193,7 @@ impl Visit {
     ) -> Option<&mut Progress> {
         let ReadFreshness { applied, now, .. } = freshness;
         if let Self::NotBegun = self {
-            let reading = Reading { at: now, applied: (applied, applied), buckets, queues: Vec::new() };
+            let reading = ReplicaSample { at: now, applied: (applied, applied), buckets, queues: Vec::new() };
             *self = Self::Reading(Box::new(Progress { reading, next: 0, term, leads, freshness }));
         }
         let Self::Reading(progress) = self else { return None };
@@ -211,7 +211,7 @@ impl Progress {
         held: &[BucketId],
         until: Instant,
     ) -> Result<bool, ReplicaFault> {
-        let (machine, leads, Reading { at, buckets, queues, .. }) =
+        let (machine, leads, ReplicaSample { at, buckets, queues, .. }) =
             (tasks.machine(), self.leads, &mut self.reading);
         *buckets = buckets.without(&machine.move_state().closed);
         if queues.is_empty() {
@@ -269,15 +269,16 @@ impl Replica {
         }
         let mut history = watched.history.lock();
         match history.record(&reading, points_max) {
-            Recorded::Continued => {}
-            Recorded::Began => watched.asks_left.store(ASKS_MAX, Relaxed),
-            Recorded::Behind => return None,
+            RecordResult::Continued => {}
+            RecordResult::Began => watched.asks_left.store(ASKS_MAX, Relaxed),
+            RecordResult::Behind => return None,
         }
         if leads {
-            let (about, when) = ((self.shard, reading.buckets), (reading.at, Origin { term, began, clock }));
+            let (about, when) =
+                ((self.shard, reading.buckets), (reading.at, SurveyTime { term, began, clock }));
             let (queues, last) = (history.judge(reading), watched.survey.lock().clone());
             drop(history);
-            let survey = Survey::new(about, when, queues, last.as_deref());
+            let survey = ShardSurvey::new(about, when, queues, last.as_deref());
             *watched.survey.lock() = Some(Arc::new(survey));
         }
         Some(())

@@ -12,18 +12,18 @@ use z4_host::{Error, HostHandle};
 use z4_types::{BucketSet, Millis, ShardId};
 
 use super::history::ShardHistory;
-use super::numbers::Survey;
-use super::pace::Pace;
+use super::numbers::ShardSurvey;
+use super::pace::SurveyPace;
 
 /// The surveys and histories of a host.
 #[derive(Default)]
 pub(crate) struct Surveys {
     /// The task shards that have a replica here.
-    pub(super) shards: Mutex<BTreeMap<ShardId, Arc<Watched>>>,
+    pub(super) shards: Mutex<BTreeMap<ShardId, Arc<WatchedShard>>>,
     /// Tells that a call waits for a round.
     pub(super) wanted: Notify,
     /// Changes at the end of each round.
-    pub(super) pace: watch::Sender<Pace>,
+    pub(super) pace: watch::Sender<SurveyPace>,
     /// When a call has last asked for a survey.
     pub(super) asked_at: Mutex<Option<Instant>>,
     /// When the host began to count attempts. The uptime would not do, because a test can move the clock.
@@ -32,10 +32,10 @@ pub(crate) struct Surveys {
 
 /// What is known about one shard.
 #[derive(Default)]
-pub(super) struct Watched {
+pub(super) struct WatchedShard {
     pub(super) history: Mutex<ShardHistory>,
     /// The last survey, if this host was the leader in the last round.
-    pub(super) survey: Mutex<Option<Arc<Survey>>>,
+    pub(super) survey: Mutex<Option<Arc<ShardSurvey>>>,
     /// How many more times the other replicas are asked for their history. 0: ours is as good as theirs.
     pub(super) asks_left: AtomicU32,
 }
@@ -48,12 +48,12 @@ impl Surveys {
         handle: &HostHandle,
         shard: ShardId,
         expected: Option<BucketSet>,
-    ) -> Result<Arc<Survey>, Error> {
+    ) -> Result<Arc<ShardSurvey>, Error> {
         let (called, mut rounds) = (Instant::now(), self.pace.subscribe());
         *self.asked_at.lock() = Some(called);
         while handle.leads(shard) {
             let age_max = rounds.borrow_and_update().age_max();
-            let is_recent = |survey: &Survey| {
+            let is_recent = |survey: &ShardSurvey| {
                 // A test can move the clock, and then the survey is old at once.
                 let moved = Duration::from_millis(handle.wall().0.abs_diff(survey.origin.clock.0));
                 survey.age().max(moved) <= age_max && expected.is_none_or(|all| all == survey.buckets)
@@ -69,12 +69,12 @@ impl Surveys {
     }
 
     /// Returns the last survey of a shard, unless there was an election since.
-    pub(super) fn last(&self, handle: &HostHandle, shard: ShardId) -> Option<Arc<Survey>> {
+    pub(super) fn last(&self, handle: &HostHandle, shard: ShardId) -> Option<Arc<ShardSurvey>> {
         let survey = self.watched(shard)?.survey.lock().clone();
         survey.filter(|survey| handle.term(shard) == Some(survey.origin.term))
     }
 
-    pub(super) fn watched(&self, shard: ShardId) -> Option<Arc<Watched>> {
+    pub(super) fn watched(&self, shard: ShardId) -> Option<Arc<WatchedShard>> {
         self.shards.lock().get(&shard).cloned()
     }
 }

@@ -18,11 +18,11 @@ use z4_tasks::CommonError;
 use z4_types::{BucketId, DurationMs, Failure, HostId, Millis, QueueName, ShardId};
 
 use super::is_unanswered;
-use super::ring::Span;
-use crate::call::Call;
-use crate::queues::Queues;
+use super::ring::HistorySpan;
+use crate::call::CallContext;
+use crate::queues::QueueApi;
 use crate::service::Service;
-use crate::step::{Here, Ranges, Sent, Step};
+use crate::step::{NameRanges, Rpc, RpcContext, RpcMessage};
 
 /// How long another host may take to answer. If it hangs, each call waits this long until it counts as silent.
 const ANSWER_MAX: std::time::Duration = std::time::Duration::from_secs(1);
@@ -31,7 +31,7 @@ const TOGETHER: DurationMs = DurationMs::from_secs(60);
 
 /// Which types come first in a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TypeOrder {
+pub enum TaskTypeOrder {
     /// The types with the most attempts.
     Attempts,
     /// The types with the most failed attempts.
@@ -44,16 +44,16 @@ pub enum TypeOrder {
 
 /// The statistics of all types that have had an attempt.
 #[derive(Debug, Clone)]
-pub struct TypeList {
+pub struct TaskTypeList {
     /// The types, in the order that was asked for.
-    pub types: Vec<TypeSummary>,
+    pub types: Vec<TaskTypeSummary>,
     /// What the numbers cover.
-    pub coverage: Coverage,
+    pub coverage: StatsCoverage,
 }
 
 /// The statistics of one type in one queue.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct TypeSummary {
+pub struct TaskTypeSummary {
     /// The queue and the type.
     pub key: TaskTypeKey,
     /// Its attempts.
@@ -64,18 +64,18 @@ pub struct TypeSummary {
 
 /// The attempts of some types, step by step.
 #[derive(Debug, Clone)]
-pub struct TypeHistory {
+pub struct TaskTypeHistory {
     /// The beginning of each step with its attempts, oldest first.
     pub steps: Vec<(Millis, AttemptStats)>,
     /// The length of a step.
     pub step: DurationMs,
     /// What the numbers cover.
-    pub coverage: Coverage,
+    pub coverage: StatsCoverage,
 }
 
 /// The time that statistics are about, and what they leave out.
 #[derive(Debug, Clone)]
-pub struct Coverage {
+pub struct StatsCoverage {
     /// The beginning of the span, or when the first host began to count if that was later.
     pub from: Millis,
     /// The end of the span.
@@ -87,10 +87,10 @@ pub struct Coverage {
 /// Which rows a host should read.
 #[derive(Clone, Serialize, Deserialize)]
 struct Query {
-    names: Ranges,
+    names: NameRanges,
     queue: Option<QueueName>,
     task_type: Option<String>,
-    span: Span,
+    span: HistorySpan,
     until: Millis,
 }
 
@@ -103,14 +103,14 @@ struct Part<T> {
     items: Vec<T>,
 }
 
-static LIST: Step<Query, Part<TypeSummary>> =
-    Step::new("types.list", |here, query| Box::pin(part(here, query, by_type)));
+static LIST: Rpc<Query, Part<TaskTypeSummary>> =
+    Rpc::new("types.list", |here, query| Box::pin(part(here, query, by_type)));
 
-static HISTORY: Step<Query, Part<(u64, AttemptStats)>> =
-    Step::new("types.history", |here, query| Box::pin(part(here, query, by_step)));
+static HISTORY: Rpc<Query, Part<(u64, AttemptStats)>> =
+    Rpc::new("types.history", |here, query| Box::pin(part(here, query, by_step)));
 
-static EXISTS: Step<QueueName, ()> =
-    Step::new("queues.exists", |here, queue| Box::pin(here.check_exists(queue)));
+static EXISTS: Rpc<QueueName, ()> =
+    Rpc::new("queues.exists", |here, queue| Box::pin(here.check_exists(queue)));
 
 pub(super) fn offer(service: &Service) {
     service.0.surveys.started_at.get_or_init(|| service.handle().wall());
@@ -119,35 +119,36 @@ pub(super) fn offer(service: &Service) {
     HISTORY.offer(service);
 }
 
-impl Queues<'_> {
+impl QueueApi<'_> {
     /// Returns the statistics of the types in a queue, or in all queues that the caller may read.
     pub async fn types(
         self,
         queue: Option<QueueName>,
-        span: Span,
-        order: TypeOrder,
-    ) -> Result<TypeList, Failure> {
+        span: HistorySpan,
+        order: TaskTypeOrder,
+    ) -> Result<TaskTypeList, Failure> {
         let query = self.0.type_query(queue, span).await?;
         let (parts, coverage) = self.0.ask_all_hosts(&LIST, &query).await;
 
-        let mut sums = BTreeMap::<TaskTypeKey, TypeSummary>::new();
-        for TypeSummary { key, stats, error } in parts {
-            let sum = sums.entry(key.clone()).or_insert(TypeSummary { key, ..TypeSummary::default() });
+        let mut sums = BTreeMap::<TaskTypeKey, TaskTypeSummary>::new();
+        for TaskTypeSummary { key, stats, error } in parts {
+            let sum =
+                sums.entry(key.clone()).or_insert(TaskTypeSummary { key, ..TaskTypeSummary::default() });
             sum.stats.add(&stats);
             sum.error = sum.error.take().into_iter().chain(error).max_by_key(|error| error.at);
         }
 
         let mut types = Vec::from_iter(sums.into_values());
-        types.sort_by_cached_key(|TypeSummary { stats, .. }| {
+        types.sort_by_cached_key(|TaskTypeSummary { stats, .. }| {
             let rank = match order {
-                TypeOrder::Attempts => None,
-                TypeOrder::Failures => Some(stats.failed),
-                TypeOrder::RunTime => stats.run.percentile(95),
-                TypeOrder::WaitTime => stats.wait.percentile(95),
+                TaskTypeOrder::Attempts => None,
+                TaskTypeOrder::Failures => Some(stats.failed),
+                TaskTypeOrder::RunTime => stats.run.percentile(95),
+                TaskTypeOrder::WaitTime => stats.wait.percentile(95),
             };
             Reverse((rank, stats.attempts()))
         });
-        Ok(TypeList { types, coverage })
+        Ok(TaskTypeList { types, coverage })
     }
 
     /// Returns the attempts of a type step by step. Without a type or a queue, returns the sums of all.
@@ -155,8 +156,8 @@ impl Queues<'_> {
         self,
         queue: Option<QueueName>,
         task_type: Option<String>,
-        span: Span,
-    ) -> Result<TypeHistory, Failure> {
+        span: HistorySpan,
+    ) -> Result<TaskTypeHistory, Failure> {
         let query = Query { task_type, ..self.0.type_query(queue, span).await? };
         let (parts, coverage) = self.0.ask_all_hosts(&HISTORY, &query).await;
 
@@ -164,11 +165,11 @@ impl Queues<'_> {
         let numbers = coverage.from.0 / step.0..=coverage.until.0 / step.0;
         let sums = add_up(numbers.map(|number| (number, AttemptStats::default())).chain(parts));
         let steps = sums.into_iter().map(|(number, stats)| (Millis(number * step.0), stats)).collect();
-        Ok(TypeHistory { steps, step, coverage })
+        Ok(TaskTypeHistory { steps, step, coverage })
     }
 }
 
-impl Coverage {
+impl StatsCoverage {
     /// Returns how many seconds of a period are covered. It is at least one, so that rates are not mostly chance.
     #[must_use]
     pub fn seconds(&self, from: Millis, to: Millis) -> f64 {
@@ -176,9 +177,9 @@ impl Coverage {
     }
 }
 
-impl Call<'_> {
+impl CallContext<'_> {
     /// Checks the caller's rights, and that the queue exists.
-    async fn type_query(self, queue: Option<QueueName>, span: Span) -> Result<Query, Failure> {
+    async fn type_query(self, queue: Option<QueueName>, span: HistorySpan) -> Result<Query, Failure> {
         if let Some(queue) = &queue {
             self.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         }
@@ -197,7 +198,11 @@ impl Call<'_> {
         Ok(Query { names, queue, task_type: None, span, until: self.handle().wall() })
     }
 
-    async fn ask_all_hosts<T: Sent>(self, step: &Step<Query, Part<T>>, query: &Query) -> (Vec<T>, Coverage) {
+    async fn ask_all_hosts<T: RpcMessage>(
+        self,
+        step: &Rpc<Query, Part<T>>,
+        query: &Query,
+    ) -> (Vec<T>, StatsCoverage) {
         let handle = self.handle();
         let silent = handle.silent_hosts();
         let hosts: Vec<HostId> = handle.registry().members().map(|host| host.id.clone()).collect();
@@ -219,8 +224,8 @@ impl Call<'_> {
 impl Query {
     fn resolution(&self) -> TimelineResolution {
         match self.span {
-            Span::Hour => TimelineResolution::Minutes,
-            Span::Day => TimelineResolution::HalfHours,
+            HistorySpan::Hour => TimelineResolution::Minutes,
+            HistorySpan::Day => TimelineResolution::HalfHours,
         }
     }
 
@@ -234,7 +239,7 @@ impl Query {
 }
 
 /// Finds out what the answers of these hosts cover.
-fn coverage<T>(query: &Query, hosts: &[HostId], parts: &[Option<Part<T>>]) -> Coverage {
+fn coverage<T>(query: &Query, hosts: &[HostId], parts: &[Option<Part<T>>]) -> StatsCoverage {
     let until = query.until;
     let resolution = query.resolution();
     let wanted = Millis(resolution.steps_until(until).start() * resolution.step().0);
@@ -261,12 +266,12 @@ fn coverage<T>(query: &Query, hosts: &[HostId], parts: &[Option<Part<T>>]) -> Co
             "There are too many queues to count them all by name, so some attempts may be missing.".into(),
         );
     }
-    Coverage { from, until, gaps }
+    StatsCoverage { from, until, gaps }
 }
 
 /// Reads this host's table on another thread. With a full one, that takes some tens of milliseconds.
-async fn part<T: Sent>(
-    here: Here<'_>,
+async fn part<T: RpcMessage>(
+    here: RpcContext<'_>,
     query: Query,
     sum: fn(Vec<TypeStatsRow>, &Query) -> Vec<T>,
 ) -> Result<Part<T>, Error> {
@@ -284,13 +289,13 @@ async fn part<T: Sent>(
     tokio::task::spawn_blocking(read).await.map_err(|_| Error::Stopping)
 }
 
-fn by_type(records: Vec<TypeStatsRow>, query: &Query) -> Vec<TypeSummary> {
+fn by_type(records: Vec<TypeStatsRow>, query: &Query) -> Vec<TaskTypeSummary> {
     let summary = |TypeStatsRow { key, timeline, error }| {
         let mut stats = AttemptStats::default();
         for (_, step) in timeline.steps(query.resolution(), query.until) {
             stats.add(&step);
         }
-        TypeSummary { key, error: error.filter(|_| stats.failed > 0), stats }
+        TaskTypeSummary { key, error: error.filter(|_| stats.failed > 0), stats }
     };
     records.into_iter().map(summary).filter(|summary| summary.stats.attempts() > 0).collect()
 }

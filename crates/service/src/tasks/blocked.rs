@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use z4_tasks::TaskInfo;
 use z4_types::{BucketId, Failure, Millis, QueueName};
 
-use crate::call::Call;
+use crate::call::CallContext;
 use crate::queues::GROUPS;
 
 /// How many groups are read at a time.
@@ -28,7 +28,7 @@ pub(super) struct BlockedGroups {
 
 impl BlockedGroups {
     /// Reads which groups of a queue have to wait.
-    pub(super) async fn of(call: Call<'_>, queue: &QueueName) -> Result<Self, Failure> {
+    pub(super) async fn of(call: CallContext<'_>, queue: &QueueName) -> Result<Self, Failure> {
         let mut blocked = Self::default();
         let mut after = None;
         loop {

@@ -18,9 +18,9 @@ use super::pending::{self, PendingQuery};
 use super::removal::check_count;
 use super::search::SearchScope;
 use super::selection::REST_MAX;
-use super::{GET, Tasks};
+use super::{GET, TaskApi};
 use crate::ids::QUEUE_OF;
-use crate::pacing::Pacing;
+use crate::pacing::BatchPacer;
 use crate::refusals::{accepted, bad_token};
 use crate::step::outcome;
 
@@ -58,7 +58,7 @@ pub struct ErasureResult {
     pub next_page_token: String,
 }
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Looks up the queues and states of tasks. Leaves out the ids that belong to no queue.
     pub async fn plan_erasure_by_id(self, ids: &[TaskId], page_token: &str) -> Result<ErasurePlan, Failure> {
         check_count(ids.len())?;
@@ -168,7 +168,7 @@ impl Tasks<'_> {
         // The trail cuts the list after about 70 ids.
         let ids = Vec::from_iter(rest.iter().map(ToString::to_string)).join(", ");
         let text = format!("erase {} of queue {queue}: {ids}", things(rest.len() as u64, "task"));
-        let batches = erase_batches(Pacing::of(self.0, page_token), queue, targets, cursor);
+        let batches = erase_batches(BatchPacer::of(self.0, page_token), queue, targets, cursor);
         let result = self.0.audited("tasks-erased", text, batches).await;
         self.0.service().forget_answers(queue);
         result
@@ -180,7 +180,7 @@ impl Tasks<'_> {
 }
 
 async fn erase_batches(
-    batches: Pacing<'_>,
+    batches: BatchPacer<'_>,
     queue: &QueueName,
     targets: &[ErasureTarget],
     start: ErasureCursor,

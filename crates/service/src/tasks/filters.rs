@@ -15,17 +15,17 @@ use z4_filter::{Field, Filter, ParseError, ScanWindow, TaskFields};
 use z4_tasks::{ListFilter, TaskInfo};
 use z4_types::{Failure, Millis, Priority, TaskId, TaskState, TaskStates, reason};
 
-use crate::call::Call;
+use crate::call::CallContext;
 
 /// Which tasks to list: what is read from the queue, and the test that each of these tasks has to pass.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
+pub(crate) struct ListCriteria {
     pub(crate) filter: ListFilter,
     /// The test that each task must pass. None if all tasks do.
     pub(crate) test: Option<Filter>,
 }
 
-impl Wanted {
+impl ListCriteria {
     /// Returns whether a task that was read is listed.
     pub(crate) fn passes(&self, task: &TaskInfo) -> bool {
         self.test.as_ref().is_none_or(|test| test.matches(&Seen(task)))
@@ -36,7 +36,7 @@ impl Wanted {
 ///
 /// # Errors
 /// `Invalid`, with the position of the mistake. Also fails if the caller may not use one of its fields.
-pub(crate) fn check(call: Call<'_>, queues: Resource<'_>, text: &str) -> Result<(), Failure> {
+pub(crate) fn check(call: CallContext<'_>, queues: Resource<'_>, text: &str) -> Result<(), Failure> {
     let needs = parse(text, Millis(0))?.bounds().needs();
 
     // Which tasks match would tell their payloads, one guess at a time.
@@ -60,10 +60,14 @@ pub(crate) fn for_audit(text: &str) -> &str {
 ///
 /// # Errors
 /// `Invalid`, with the position of the mistake.
-pub(crate) fn wanted(text: &str, mut filter: ListFilter, now: Millis) -> Result<Option<Wanted>, Failure> {
+pub(crate) fn wanted(
+    text: &str,
+    mut filter: ListFilter,
+    now: Millis,
+) -> Result<Option<ListCriteria>, Failure> {
     let test = parse(text, now)?;
     if test.is_empty() {
-        return Ok(Some(Wanted { filter, test: None }));
+        return Ok(Some(ListCriteria { filter, test: None }));
     }
     let bounds = test.bounds();
     let possible = bounds.states();
@@ -89,7 +93,7 @@ pub(crate) fn wanted(text: &str, mut filter: ListFilter, now: Millis) -> Result<
         filter.tried_to = sooner(filter.tried_to, behind(waiting.tried_until));
     }
 
-    Ok(Some(Wanted { filter, test: Some(test) }))
+    Ok(Some(ListCriteria { filter, test: Some(test) }))
 }
 
 /// Parses a filter.

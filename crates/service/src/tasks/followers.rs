@@ -12,10 +12,10 @@ use z4_access::{Resource, Verb};
 use z4_tasks::DependentTask;
 use z4_types::{BucketId, BucketSet, Failure, TaskId};
 
-use super::Tasks;
+use super::TaskApi;
 use super::removal::check_count;
 use crate::refusals::bad_token;
-use crate::step::Step;
+use crate::step::Rpc;
 
 /// How many followers a page has. With the longest names of queues, that is below 2 MiB.
 const PAGE_FOLLOWERS: usize = 5_000;
@@ -25,7 +25,7 @@ type Awaited = Vec<(TaskId, Option<TaskId>)>;
 /// For each bucket, the tasks that it waits for.
 type Waiting = BTreeMap<BucketId, BTreeSet<TaskId>>;
 
-pub(super) static AWAITED: Step<Vec<TaskId>, Waiting> = Step::new("tasks.awaited", |here, ids| {
+pub(super) static AWAITED: Rpc<Vec<TaskId>, Waiting> = Rpc::new("tasks.awaited", |here, ids| {
     Box::pin(here.view(BucketSet::from_iter(ids.iter().map(|id| id.bucket())), move |rows, _| {
         let mut waiting = Waiting::new();
         for &id in &ids {
@@ -37,8 +37,8 @@ pub(super) static AWAITED: Step<Vec<TaskId>, Waiting> = Step::new("tasks.awaited
     }))
 });
 
-pub(super) static FOLLOWERS: Step<(BucketId, Awaited, usize), Vec<DependentTask>> =
-    Step::new("tasks.followers", |here, (bucket, awaited, limit)| {
+pub(super) static FOLLOWERS: Rpc<(BucketId, Awaited, usize), Vec<DependentTask>> =
+    Rpc::new("tasks.followers", |here, (bucket, awaited, limit)| {
         Box::pin(here.view(bucket.into(), move |rows, _| {
             let mut found = Vec::new();
             for &(id, after) in &awaited {
@@ -51,7 +51,7 @@ pub(super) static FOLLOWERS: Step<(BucketId, Awaited, usize), Vec<DependentTask>
         }))
     });
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Returns a page of the tasks that wait directly for one of `ids`, and the token of the next page.
     pub async fn followers(
         self,

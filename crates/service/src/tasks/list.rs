@@ -16,11 +16,11 @@ use z4_tasks::{ListFilter, PageToken, RowReader, TaskInfo, TaskListPage};
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{BucketId, DurationMs, ErrorKind, Failure, Millis, QueueName, ReplicaFault, hex, unhex};
 
-use super::Tasks;
-use super::filters::{self, Wanted};
+use super::TaskApi;
+use super::filters::{self, ListCriteria};
 use super::stale::{self, Staleness};
 use crate::refusals::{bad_token, of_queue};
-use crate::step::Step;
+use crate::step::Rpc;
 
 /// If a request to list tasks has a test, about this many tasks are tested for one page, or up to a thousand more.
 /// This takes about a tenth of a second.
@@ -37,13 +37,13 @@ const RESULTS_AT_ONCE: usize = 16;
 
 /// Which tasks to list.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Listing {
+pub struct TaskListQuery {
     /// The queue.
     pub queue: QueueName,
     /// The states and times of the tasks.
     pub bounds: ListFilter,
     /// Whether only scheduled or only due tasks are wanted.
-    pub timing: Timing,
+    pub timing: DueFilter,
     /// A filter in the language of `z4-filter`, or empty. The number of tasks that are tested for a page is limited, so
     /// a page can be empty although there are more.
     pub filter: String,
@@ -55,7 +55,7 @@ pub struct Listing {
 
 /// Which of the waiting tasks to list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Timing {
+pub enum DueFilter {
     /// All of them.
     Any,
     /// Those whose time has come.
@@ -77,11 +77,11 @@ pub struct TaskPage {
     pub staleness: Option<Staleness>,
 }
 
-type Paging = (Listing, Option<PageToken>, Option<Millis>);
+type Paging = (TaskListQuery, Option<PageToken>, Option<Millis>);
 
 /// The arguments are the listing, the end of the previous page, and the time for the filter if it is fixed already.
-pub(super) static LIST: Step<Paging, (Millis, TaskListPage)> =
-    Step::new("tasks.list", |here, (listing, after, at)| {
+pub(super) static LIST: Rpc<Paging, (Millis, TaskListPage)> =
+    Rpc::new("tasks.list", |here, (listing, after, at)| {
         let bucket = BucketId::of(&listing.queue);
         Box::pin(here.view(bucket.into(), move |rows, now| {
             let now = at.unwrap_or(now);
@@ -89,9 +89,9 @@ pub(super) static LIST: Step<Paging, (Millis, TaskListPage)> =
         }))
     });
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Returns a page of tasks. Each page is linearizable. `page_token` is empty for the first one.
-    pub async fn list(self, listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
+    pub async fn list(self, listing: TaskListQuery, page_token: &str) -> Result<TaskPage, Failure> {
         self.check_list(&listing)?;
         let (now, mut page) =
             self.0.ask(BucketId::of(&listing.queue), &LIST, (listing, after(page_token)?, None)).await?;
@@ -101,7 +101,7 @@ impl Tasks<'_> {
     }
 
     /// Returns a page of tasks as the nearest replica knows them. No page is older than the one before it.
-    pub async fn list_stale(self, listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
+    pub async fn list_stale(self, listing: TaskListQuery, page_token: &str) -> Result<TaskPage, Failure> {
         self.check_list(&listing)?;
         let (way, before) = (
             self.0.route(BucketId::of(&listing.queue), Idempotency::Reads),
@@ -112,7 +112,7 @@ impl Tasks<'_> {
         Ok(page)
     }
 
-    fn check_list(self, listing: &Listing) -> Result<(), Failure> {
+    fn check_list(self, listing: &TaskListQuery) -> Result<(), Failure> {
         let queue = Resource::Queue(listing.queue.as_str());
         self.0.authorize(Verb::Read, queue)?;
         filters::check(self.0, queue, &listing.filter)
@@ -151,7 +151,7 @@ impl Tasks<'_> {
     }
 }
 
-impl Listing {
+impl TaskListQuery {
     fn read(
         &self,
         rows: &dyn RowReader,
@@ -175,14 +175,16 @@ impl Listing {
         }
         let next = Some(now + DurationMs(1));
         let bounds = match self.timing {
-            Timing::Any => self.bounds,
-            Timing::Due => ListFilter { tried_to: next, ..self.bounds },
-            Timing::Scheduled => ListFilter { tried_from: next, ..self.bounds },
+            DueFilter::Any => self.bounds,
+            DueFilter::Due => ListFilter { tried_to: next, ..self.bounds },
+            DueFilter::Scheduled => ListFilter { tried_from: next, ..self.bounds },
         };
         Ok(Some(match filters::wanted(&self.filter, bounds, now)? {
             None => TaskListPage { tasks: Vec::new(), next: None },
             // Backwards, due and scheduled tasks are only told apart when they have been read.
-            Some(Wanted { filter, test: None }) if !self.newest_first || self.timing == Timing::Any => {
+            Some(ListCriteria { filter, test: None })
+                if !self.newest_first || self.timing == DueFilter::Any =>
+            {
                 self.read(rows, filter, after, self.limit)?
             }
             Some(wanted) => self.tested_page(rows, after, &wanted)?,
@@ -194,7 +196,7 @@ impl Listing {
         &self,
         rows: &dyn RowReader,
         after: Option<PageToken>,
-        wanted: &Wanted,
+        wanted: &ListCriteria,
     ) -> Result<TaskListPage, ReplicaFault> {
         let limit = self.limit.max(1) as usize;
         let mut page = TaskListPage { tasks: Vec::new(), next: after };

@@ -13,10 +13,10 @@ use z4_types::{
     labels, unhex,
 };
 
-use super::Tasks;
-use crate::call::Call;
+use super::TaskApi;
+use crate::call::CallContext;
 use crate::refusals::bad_token;
-use crate::step::{Ranges, Step};
+use crate::step::{NameRanges, Rpc};
 use crate::tasks::filters;
 
 /// How many bytes of rows a page reads. That is at most a few thousand tasks.
@@ -53,9 +53,9 @@ pub struct PendingTaskPage {
 pub(super) struct PendingQuery {
     pub(super) filter: String,
     /// The caller's rights must cover both the queue that stores a task and the one that will get it.
-    pub(super) allowed: Ranges,
+    pub(super) allowed: NameRanges,
     /// The caller must have asked for one of those two queues.
-    pub(super) selected: Ranges,
+    pub(super) selected: NameRanges,
     /// The tasks for this queue are exported.
     pub(super) exported: Option<QueueName>,
 }
@@ -77,12 +77,12 @@ pub(crate) struct PendingResponse {
     stopped: Option<(BucketId, Vec<u8>)>,
 }
 
-pub(crate) static FIND_PENDING: Step<PendingRequest, PendingResponse> =
-    Step::new("tasks.find_pending", |here, request| {
+pub(crate) static FIND_PENDING: Rpc<PendingRequest, PendingResponse> =
+    Rpc::new("tasks.find_pending", |here, request| {
         Box::pin(here.view(request.buckets, move |rows, now| read(rows, &request, now)))
     });
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Lists the tasks that are on their way to or from a queue. With `exports`, the incoming ones have lines.
     pub async fn list_pending(
         self,
@@ -117,7 +117,7 @@ impl Tasks<'_> {
 
 /// Returns a page from one shard.
 pub(super) async fn find(
-    call: Call<'_>,
+    call: CallContext<'_>,
     query: PendingQuery,
     page_token: &str,
 ) -> Result<PendingTaskPage, Failure> {

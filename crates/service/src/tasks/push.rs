@@ -9,7 +9,7 @@ use z4_tasks::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
 use z4_types::limits::BATCH_LINKS_MAX;
 use z4_types::{BucketId, Failure, QueueName, RequestId, TaskId, reason};
 
-use super::Tasks;
+use super::TaskApi;
 use crate::leading::link;
 use crate::refusals::{in_part, refused};
 use crate::step::{Proposal, outcome};
@@ -18,7 +18,7 @@ use crate::step::{Proposal, outcome};
 /// meanwhile.
 const LINK_ATTEMPTS: u32 = 16;
 
-impl<'a> Tasks<'a> {
+impl<'a> TaskApi<'a> {
     /// Creates tasks in a queue, and returns an answer for each. With a request id, for the batch or for each task, the
     /// call is safe to repeat, and the loss of a leader only delays it.
     ///
@@ -51,8 +51,8 @@ impl<'a> Tasks<'a> {
         }
     }
 
-    /// Does the same as [`Tasks::push`] if the queue exists and has not changed. Otherwise all tasks are refused. They
-    /// can neither wait for others nor join a batch.
+    /// Does the same as [`TaskApi::push`] if the queue exists and has not changed. Otherwise all tasks are refused.
+    /// They can neither wait for others nor join a batch.
     pub async fn push_if(
         self,
         queue: QueueName,

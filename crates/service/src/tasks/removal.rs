@@ -21,14 +21,14 @@ use z4_types::{
     reason,
 };
 
-use super::list::{self, LIST, Listing, Timing};
+use super::list::{self, DueFilter, LIST, TaskListQuery};
 use super::selection::{BATCH, REST_MAX};
-use super::{Tasks, filters};
+use super::{TaskApi, filters};
 use crate::ids::QUEUE_OF;
-use crate::pacing::Pacing;
+use crate::pacing::BatchPacer;
 use crate::queues::{SETUP, reserved_keys_token};
 use crate::refusals::bad_token;
-use crate::step::{Step, outcome};
+use crate::step::{Rpc, outcome};
 
 /// How many pages of a list make one page of a plan. Each removal is an entry in the audit trail, so they are large.
 const LISTS_PER_PAGE: usize = 5;
@@ -45,7 +45,7 @@ const ORDER: [TaskStates; 3] = [
 
 /// Which tasks to remove.
 #[derive(Debug, Clone)]
-pub struct Removal {
+pub struct RemovalRequest {
     /// Their queue.
     pub queue: QueueName,
     /// For a purge, their states. `None` for a cancel.
@@ -54,7 +54,7 @@ pub struct Removal {
     pub filter: String,
 }
 
-/// A page of the tasks of a [`Removal`].
+/// A page of the tasks of a [`RemovalRequest`].
 #[derive(Debug, Clone, Default)]
 pub struct RemovalPlan {
     /// The id and the etag of each task.
@@ -69,8 +69,8 @@ pub struct RemovalPlan {
     pub reserved_keys_token: String,
 }
 
-pub(super) static EXPORT: Step<(BucketId, Vec<TaskId>), Vec<String>> =
-    Step::new("tasks.export_by_id", |here, (bucket, ids)| {
+pub(super) static EXPORT: Rpc<(BucketId, Vec<TaskId>), Vec<String>> =
+    Rpc::new("tasks.export_by_id", |here, (bucket, ids)| {
         Box::pin(here.view(bucket.into(), move |rows, _| {
             let text = |line| serde_json::to_string(&line).expect("all keys are texts");
             let lines = z4_tasks::export_by_id(rows, &ids)?;
@@ -78,16 +78,16 @@ pub(super) static EXPORT: Step<(BucketId, Vec<TaskId>), Vec<String>> =
         }))
     });
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Returns a page of the tasks that `removal` would take. `before` is from an earlier plan.
     pub async fn plan_removal(
         self,
-        removal: &Removal,
+        removal: &RemovalRequest,
         before: Option<u64>,
         page_token: &str,
     ) -> Result<RemovalPlan, Failure> {
         self.check_removal(removal)?;
-        let Removal { queue, purged, filter } = removal;
+        let RemovalRequest { queue, purged, filter } = removal;
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         filters::check(self.0, Resource::Queue(queue.as_str()), filter)?;
         let states = purged.unwrap_or(TaskStates::OPEN);
@@ -108,15 +108,15 @@ impl Tasks<'_> {
             plan.reserved_keys_token = reserved_keys_token(TaskId::new(Millis(0), 0, before));
         }
 
-        let batches = Pacing::of(self.0, page_token);
+        let batches = BatchPacer::of(self.0, page_token);
         for _ in 0..LISTS_PER_PAGE {
             let Some(part) = ORDER.get(place) else { break };
             let bounds = ListFilter { states: part.and(states), ..ListFilter::OPEN };
-            let listing = Listing {
+            let listing = TaskListQuery {
                 newest_first: false,
                 queue: queue.clone(),
                 bounds,
-                timing: Timing::Any,
+                timing: DueFilter::Any,
                 filter: filter.clone(),
                 limit: LIST_PAGE_MAX,
             };
@@ -165,7 +165,7 @@ impl Tasks<'_> {
     /// whether it was removed. Only after `OutcomeUnknown` can a failed call have removed any.
     pub async fn remove(
         self,
-        removal: &Removal,
+        removal: &RemovalRequest,
         tasks: &[(TaskId, Option<u64>)],
     ) -> Result<Vec<bool>, Failure> {
         self.check_removal(removal)?;
@@ -199,10 +199,10 @@ impl Tasks<'_> {
 
     async fn remove_batches(
         self,
-        removal: &Removal,
+        removal: &RemovalRequest,
         tasks: &[(TaskId, Option<u64>)],
     ) -> Result<Vec<bool>, Failure> {
-        let batches = Pacing::of(self.0, "");
+        let batches = BatchPacer::of(self.0, "");
         let command = if removal.purged.is_some() { Command::PurgeIf } else { Command::CancelIf };
         let mut removed = Vec::new();
         for batch in tasks.chunks(BATCH as usize) {
@@ -240,7 +240,7 @@ impl Tasks<'_> {
         Ok(removed)
     }
 
-    fn check_removal(self, removal: &Removal) -> Result<(), Failure> {
+    fn check_removal(self, removal: &RemovalRequest) -> Result<(), Failure> {
         self.0.authorize(Verb::Change, Resource::Queue(removal.queue.as_str()))?;
         let problem = match (removal.purged, removal.filter.trim()) {
             (None, "") => {

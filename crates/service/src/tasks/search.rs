@@ -21,9 +21,9 @@ use z4_tasks::TaskInfo;
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{BucketId, BucketSet, Failure, Millis, TaskId, hex, reason, unhex};
 
-use super::{Tasks, filters};
+use super::{TaskApi, filters};
 use crate::refusals::{bad_token, has_moved};
-use crate::step::{Ranges, Step};
+use crate::step::{NameRanges, Rpc};
 
 /// For about this long a call goes on searching.
 const WORK: Duration = Duration::from_millis(200);
@@ -60,21 +60,21 @@ struct Place {
 
 /// What one shard is asked to search.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Part {
+pub(super) struct ShardSearch {
     filter: String,
     /// The names of the queues that the caller may read.
-    names: Ranges,
+    names: NameRanges,
     buckets: BucketSet,
     /// Where to begin in the first of the buckets.
     from: Place,
-    room: Room,
+    room: ScanBudget,
     #[serde(with = "z4_types::SinceVersion::<3>")]
     has_all_states: bool,
 }
 
 /// What is left of the limits of a call.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Room {
+struct ScanBudget {
     tasks: usize,
     bytes: usize,
     time: Duration,
@@ -82,18 +82,18 @@ struct Room {
 
 /// What one shard has found.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Found {
+pub(super) struct ShardMatches {
     tasks: Vec<TaskInfo>,
     now: Millis,
     /// Where it has stopped, unless it has searched all of its buckets.
     stopped: Option<(BucketId, Place)>,
 }
 
-pub(super) static SEARCH: Step<Part, Found> = Step::new("tasks.search", |here, part| {
+pub(super) static SEARCH: Rpc<ShardSearch, ShardMatches> = Rpc::new("tasks.search", |here, part| {
     Box::pin(here.view(part.buckets, move |rows, now| reading::search(rows, &part, now)))
 });
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Returns up to `limit` tasks that match `filter`, from all queues that the caller may read. `page_token` is empty
     /// for the first page. Finished tasks are found if the filter names their state, or uses `id`, `key` or `metadata`.
     pub async fn search(self, filter: &str, limit: u32, page_token: &str) -> Result<SearchPage, Failure> {
@@ -126,7 +126,7 @@ impl Tasks<'_> {
         call.handle().router().refuse_if_idle()?;
 
         let mut room =
-            Room { tasks: limit.clamp(1, LIST_PAGE_MAX) as usize, bytes: PAGE_BYTES_MAX, time: WORK };
+            ScanBudget { tasks: limit.clamp(1, LIST_PAGE_MAX) as usize, bytes: PAGE_BYTES_MAX, time: WORK };
         let mut page = SearchPage::default();
         let mut pauses = RetryBackoff::default();
         let mut has_advanced = false;
@@ -137,7 +137,7 @@ impl Tasks<'_> {
             let buckets: BucketSet =
                 unread.iter().take_while(|bucket| registry.buckets.holder(*bucket) == Some(shard)).collect();
             let names = scope.names.ranges().to_vec();
-            let part = Part {
+            let part = ShardSearch {
                 filter: filter.to_owned(),
                 names,
                 buckets,
@@ -181,7 +181,7 @@ impl Tasks<'_> {
     }
 }
 
-impl Room {
+impl ScanBudget {
     fn take(&mut self, task: &TaskInfo) {
         self.tasks = self.tasks.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(task.weight());

@@ -27,9 +27,9 @@ use z4_types::{
 };
 
 use super::blocked::BlockedGroups;
-use super::list::{LIST, Listing, Timing};
-use super::{Tasks, filters};
-use crate::pacing::Pacing;
+use super::list::{DueFilter, LIST, TaskListQuery};
+use super::{TaskApi, filters};
+use crate::pacing::BatchPacer;
 use crate::queues::SETUP;
 use crate::refusals::bad_token;
 
@@ -50,20 +50,20 @@ const BATCH_BYTES: usize = 4 << 20;
 
 /// What to do with the selected tasks.
 #[derive(Debug, Clone)]
-pub enum Action {
+pub enum BulkAction {
     /// Cancel all tasks that have not ended.
     Cancel,
     /// Change all waiting tasks that do not have these values already.
-    Update(Change),
+    Update(TaskChange),
     /// Make tasks due that cannot be delivered yet, because of their time or their group.
     Run,
     /// Redrive the dead tasks.
-    Redrive(Spread),
+    Redrive(RedriveRate),
 }
 
 /// New values for one or more tasks. Fields that are `None` stay as they are.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Change {
+pub struct TaskChange {
     /// The new due time of the task.
     pub due: Option<DueTime>,
     /// The new priority of the task.
@@ -74,7 +74,7 @@ pub struct Change {
     pub metadata: Option<Vec<(String, String)>>,
 }
 
-impl Change {
+impl TaskChange {
     /// Returns the command that makes this change to one task.
     #[must_use]
     pub fn of(&self, target: TargetTask) -> UpdateTask {
@@ -90,12 +90,12 @@ fn changes_labels(labels: &[(String, String)], task: &TaskInfo) -> bool {
 
 /// How redriven tasks are spread over time.
 #[derive(Debug, Clone, Copy)]
-pub struct Spread {
+pub struct RedriveRate {
     /// How many tasks per second are redriven. None if all are due at once.
     pub per_second: Option<f64>,
 }
 
-impl Spread {
+impl RedriveRate {
     /// Returns how much later than the first task the task with this number becomes due.
     #[must_use]
     pub fn delay(self, number: u64) -> DurationMs {
@@ -106,7 +106,7 @@ impl Spread {
 
 /// The tasks of a queue that match a filter.
 #[derive(Debug, Clone)]
-pub struct Selection {
+pub struct TaskSelection {
     /// The queue.
     pub queue: QueueName,
     /// A filter in the language of `z4-filter`. If it is empty, all tasks match.
@@ -119,7 +119,7 @@ pub struct Selection {
 
 /// How far a change of many tasks has come in one call.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Matched {
+pub struct BulkProgress {
     /// How many tasks were changed.
     pub changed: u64,
     /// How many were left alone, because somebody else had changed them.
@@ -128,17 +128,21 @@ pub struct Matched {
     pub next_page_token: String,
 }
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Applies `action` to all tasks that match the selection, as long as there is time. Fails only if nothing could be
     /// done.
-    pub async fn change_all(self, selection: Selection, action: Action) -> Result<Matched, Failure> {
-        let Selection { queue, filter, dry_run, page_token } = &selection;
+    pub async fn change_all(
+        self,
+        selection: TaskSelection,
+        action: BulkAction,
+    ) -> Result<BulkProgress, Failure> {
+        let TaskSelection { queue, filter, dry_run, page_token } = &selection;
         self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
         if *dry_run || !filter.trim().is_empty() {
             // Counts of matches would tell all about the tasks, one guess at a time.
             self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         }
-        if let Action::Update(change) = &action
+        if let BulkAction::Update(change) = &action
             && (change.payload.is_some() || crate::queues::names_a_receiver(change.metadata.as_deref()))
         {
             // Tasks that have this payload already are not counted, so the answer tells about payloads.
@@ -149,10 +153,10 @@ impl Tasks<'_> {
             return self.change_batches(selection, action).await;
         }
         let (kind, verb) = match action {
-            Action::Cancel => ("tasks-cancelled", "cancel"),
-            Action::Update(_) => ("tasks-updated", "update"),
-            Action::Run => ("tasks-run", "run"),
-            Action::Redrive(_) => ("tasks-redriven", "redrive"),
+            BulkAction::Cancel => ("tasks-cancelled", "cancel"),
+            BulkAction::Update(_) => ("tasks-updated", "update"),
+            BulkAction::Run => ("tasks-run", "run"),
+            BulkAction::Redrive(_) => ("tasks-redriven", "redrive"),
         };
         let which = if filter.is_empty() {
             format!("of queue {queue}")
@@ -166,10 +170,14 @@ impl Tasks<'_> {
         matched
     }
 
-    async fn change_batches(self, selection: Selection, action: Action) -> Result<Matched, Failure> {
-        let Selection { queue, filter, dry_run, page_token } = selection;
+    async fn change_batches(
+        self,
+        selection: TaskSelection,
+        action: BulkAction,
+    ) -> Result<BulkProgress, Failure> {
+        let TaskSelection { queue, filter, dry_run, page_token } = selection;
         let mut at = Position::of(&page_token)?;
-        let batches = Pacing::of(self.0, &page_token);
+        let batches = BatchPacer::of(self.0, &page_token);
         let mut call = batches.call;
         call.is_audited = true;
         let bucket = BucketId::of(&queue);
@@ -179,20 +187,20 @@ impl Tasks<'_> {
         let began = *at.began.get_or_insert(now);
         let action = action.since(began);
         let blocked = match action {
-            Action::Run => BlockedGroups::of(call, &queue).await?,
+            BulkAction::Run => BlockedGroups::of(call, &queue).await?,
             _ => BlockedGroups::default(),
         };
         let bounds = action.concerns(&blocked, began, now);
-        let listing = Listing {
+        let listing = TaskListQuery {
             queue,
             bounds,
-            timing: Timing::Any,
+            timing: DueFilter::Any,
             filter,
             limit: action.batch(),
             newest_first: false,
         };
 
-        let mut matched = Matched::default();
+        let mut matched = BulkProgress::default();
         loop {
             let batch_began = Instant::now();
             let batch = async {
@@ -205,7 +213,7 @@ impl Tasks<'_> {
             };
             let ((changed, skipped), next) = match batch.await {
                 Ok(done) => done,
-                Err(failure) if batches.is_part(&failure, matched != Matched::default()) => break,
+                Err(failure) if batches.is_part(&failure, matched != BulkProgress::default()) => break,
                 Err(failure) => return Err(failure),
             };
 
@@ -222,20 +230,25 @@ impl Tasks<'_> {
                 break;
             }
         }
-        Ok(Matched { next_page_token: at.to_text(), ..matched })
+        Ok(BulkProgress { next_page_token: at.to_text(), ..matched })
     }
 }
 
-impl Action {
+impl BulkAction {
     /// Converts the delays in an action into fixed times, counted from the time of the first call. So if a task is
     /// listed again, it has the requested time already and is not changed again.
     fn since(self, began: Millis) -> Self {
         match self {
-            Self::Update(Change { due: Some(DueTime::After(delay)), priority, payload, metadata }) => {
-                Self::Update(Change { due: Some(DueTime::At(began + delay)), priority, payload, metadata })
+            Self::Update(TaskChange { due: Some(DueTime::After(delay)), priority, payload, metadata }) => {
+                Self::Update(TaskChange {
+                    due: Some(DueTime::At(began + delay)),
+                    priority,
+                    payload,
+                    metadata,
+                })
             }
-            Self::Update(Change { due: Some(DueTime::Now), priority, payload, metadata }) => {
-                Self::Update(Change { due: Some(DueTime::At(began)), priority, payload, metadata })
+            Self::Update(TaskChange { due: Some(DueTime::Now), priority, payload, metadata }) => {
+                Self::Update(TaskChange { due: Some(DueTime::At(began)), priority, payload, metadata })
             }
             action => action,
         }
@@ -244,7 +257,7 @@ impl Action {
     /// Returns how many tasks a batch can have. Each update contains all new values, so there are fewer if these
     /// are large.
     fn batch(&self) -> u32 {
-        let Self::Update(Change { payload, metadata, .. }) = self else { return BATCH };
+        let Self::Update(TaskChange { payload, metadata, .. }) = self else { return BATCH };
         let pairs = metadata.iter().flatten().map(|(key, value)| key.len() + value.len());
         let bytes = payload.as_ref().map_or(0, |payload| payload.len()) + pairs.sum::<usize>();
         BATCH.min(u32::try_from(BATCH_BYTES / bytes.max(1)).unwrap_or(BATCH)).max(1)
@@ -272,7 +285,7 @@ impl Action {
             Self::Cancel => !task.state.is_finished(),
             Self::Run => blocked.makes_wait(task),
             Self::Redrive(_) => true,
-            Self::Update(Change { due, priority, payload, metadata }) => {
+            Self::Update(TaskChange { due, priority, payload, metadata }) => {
                 due.is_some_and(|due| due != DueTime::At(task.next_try().unwrap_or(task.due)))
                     || priority.is_some_and(|priority| priority != task.priority)
                     || payload.as_ref().is_some_and(|payload| *payload != task.payload)
@@ -285,7 +298,7 @@ impl Action {
     /// has changed them.
     async fn apply(
         &self,
-        calls: Tasks<'_>,
+        calls: TaskApi<'_>,
         tasks: Vec<TaskInfo>,
         began: Millis,
         done: u64,

@@ -9,7 +9,7 @@ use z4_tasks::TaskInfo;
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{Failure, reason, task_type};
 
-use super::{Listing, TaskPage, Tasks};
+use super::{TaskApi, TaskListQuery, TaskPage};
 
 /// How many pages are read for one answer. All recent tasks of a queue fit, unless they are large.
 const PAGES_MAX: usize = 12;
@@ -82,7 +82,7 @@ impl TaskOrder {
         Ok(Self { key, is_descending })
     }
 
-    /// Returns whether [`Tasks::list`] can list in this order. Otherwise it takes [`Tasks::sorted`].
+    /// Returns whether [`TaskApi::list`] can list in this order. Otherwise it takes [`TaskApi::sorted`].
     #[must_use]
     pub fn has_index(&self) -> bool {
         self.key.is_none()
@@ -96,11 +96,11 @@ impl TaskOrder {
     }
 }
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Returns the first tasks of a listing in any order.
-    pub async fn sorted(self, listing: Listing, order: TaskOrder) -> Result<SortedPage, Failure> {
+    pub async fn sorted(self, listing: TaskListQuery, order: TaskOrder) -> Result<SortedPage, Failure> {
         let mut limit = listing.limit as usize;
-        let newest = Listing { limit: LIST_PAGE_MAX, newest_first: true, ..listing };
+        let newest = TaskListQuery { limit: LIST_PAGE_MAX, newest_first: true, ..listing };
         let mut page = self.list(newest.clone(), "").await?;
 
         let mut first = Vec::new();

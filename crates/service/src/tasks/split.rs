@@ -17,7 +17,7 @@ use z4_tasks::outcome::{CommandOutcome, CommandRefusal};
 use z4_types::{BucketId, ErrorKind, Failure, ShardId};
 
 use crate::admission::Proposable;
-use crate::call::Call;
+use crate::call::CallContext;
 use crate::refusals::{has_moved, in_part, refused};
 
 /// The memory that is counted for each task, ack or nack of a request besides its bytes.
@@ -25,11 +25,11 @@ pub(crate) const ITEM_OVERHEAD: usize = 96;
 
 /// Proposes a `command` for the items of each shard, and returns the answers in the order of the items.
 pub(super) async fn each<I: Clone, C: Proposable, T>(
-    call: Call<'_>,
+    call: CallContext<'_>,
     items: Vec<I>,
     bucket_of: fn(&I) -> BucketId,
     command: fn(Vec<I>) -> C,
-    take: fn(CommandOutcome) -> Option<super::Each<T>>,
+    take: fn(CommandOutcome) -> Option<super::PerTaskResults<T>>,
 ) -> Result<Vec<Result<T, CommandRefusal>>, Failure> {
     // All items begin as "moved", so the first round is like the later ones: it sends those that no shard has taken.
     let mut answers: Vec<_> =

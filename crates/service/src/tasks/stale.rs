@@ -19,10 +19,10 @@ use z4_types::{
     BucketId, ErrorKind, Failure, HostId, Index, Millis, ReplicaFault, ShardId, TaskId, hex, reason, unhex,
 };
 
-use super::TaskFound;
-use super::list::{Listing, TaskPage};
+use super::TaskLookup;
+use super::list::{TaskListQuery, TaskPage};
 use crate::refusals::bad_token;
-use crate::step::{Here, Step};
+use crate::step::{Rpc, RpcContext};
 
 /// The first byte of the page token of a stale list, which any replica can answer. The tokens of normal lists
 /// begin with 1.
@@ -51,18 +51,18 @@ struct Holder {
     since: u64,
 }
 
-pub(super) static GET: Step<TaskId, TaskFound> =
-    Step::new("tasks.get_stale", |here, id| Box::pin(get(here, id)));
+pub(super) static GET: Rpc<TaskId, TaskLookup> =
+    Rpc::new("tasks.get_stale", |here, id| Box::pin(get(here, id)));
 
-pub(super) static LIST: Step<(Listing, Position), TaskPage> =
-    Step::new("tasks.list_stale", |here, (listing, before)| Box::pin(list(here, listing, before)));
+pub(super) static LIST: Rpc<(TaskListQuery, Position), TaskPage> =
+    Rpc::new("tasks.list_stale", |here, (listing, before)| Box::pin(list(here, listing, before)));
 
 /// Returns a task with its result and its attempts.
 pub(super) fn find(
     rows: &dyn RowReader,
     which: &TaskRef,
     now: Millis,
-) -> Result<Option<TaskFound>, ReplicaFault> {
+) -> Result<Option<TaskLookup>, ReplicaFault> {
     let task = match which {
         TaskRef::Id(id) => z4_tasks::get(rows, *id)?,
         TaskRef::Key { queue, key } => z4_tasks::by_key(rows, queue, key)?,
@@ -70,10 +70,10 @@ pub(super) fn find(
     let Some(task) = task else { return Ok(None) };
     let result = if task.result_bytes.is_some() { z4_tasks::result(rows, task.id)? } else { None };
     let attempts = z4_tasks::attempts(rows, task.id)?;
-    Ok(Some(TaskFound { task, result, now, staleness: None, attempts }))
+    Ok(Some(TaskLookup { task, result, now, staleness: None, attempts }))
 }
 
-async fn get(here: Here<'_>, id: TaskId) -> Result<TaskFound, Error> {
+async fn get(here: RpcContext<'_>, id: TaskId) -> Result<TaskLookup, Error> {
     let (holder, _permit) = (Holder::of(here, id.bucket())?, here.local().reserve(here.claim, 0)?);
     let found = here.local().read_stale(holder.shard, Index(0), move |freshness, shown| {
         holder.check(&ShardRowsRef(shown.store))?;
@@ -83,11 +83,11 @@ async fn get(here: Here<'_>, id: TaskId) -> Result<TaskFound, Error> {
     let staleness = Staleness::of(here, freshness);
     let found =
         found.ok_or_else(|| staleness.not_there(holder, reason::TASK_NOT_FOUND, &format!("task {id}")))?;
-    Ok(TaskFound { staleness: Some(staleness), ..found })
+    Ok(TaskLookup { staleness: Some(staleness), ..found })
 }
 
 /// Returns a page of the tasks of a queue. The state that it shows is not older than that of the previous page.
-async fn list(here: Here<'_>, listing: Listing, before: Position) -> Result<TaskPage, Error> {
+async fn list(here: RpcContext<'_>, listing: TaskListQuery, before: Position) -> Result<TaskPage, Error> {
     let (holder, queue) = (Holder::of(here, BucketId::of(&listing.queue))?, listing.queue.clone());
     // The indexes of different shards cannot be compared. But any state after a move is newer than all before it.
     let at_least = if holder.since == before.since { before.applied } else { Index(0) };
@@ -115,7 +115,7 @@ async fn list(here: Here<'_>, listing: Listing, before: Position) -> Result<Task
 }
 
 impl Holder {
-    fn of(here: Here<'_>, bucket: BucketId) -> Result<Self, Error> {
+    fn of(here: RpcContext<'_>, bucket: BucketId) -> Result<Self, Error> {
         let registry = here.service.handle().registry();
         Ok(Self {
             bucket,
@@ -134,7 +134,7 @@ impl Holder {
 }
 
 impl Staleness {
-    fn of(here: Here<'_>, ReadFreshness { applied, time, .. }: ReadFreshness) -> Self {
+    fn of(here: RpcContext<'_>, ReadFreshness { applied, time, .. }: ReadFreshness) -> Self {
         Self {
             host: here.service.handle().identity().host.clone(),
             applied,

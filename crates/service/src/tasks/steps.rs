@@ -15,10 +15,10 @@ use z4_types::{
 };
 
 use super::split::each;
-use super::{GET, Tasks};
-use crate::admission::{Admitted, TaskMove};
+use super::{GET, TaskApi};
+use crate::admission::{QuotaResult, TaskMove};
 use crate::refusals::{bad_token, refused};
-use crate::step::{Step, outcome};
+use crate::step::{Rpc, outcome};
 
 /// How many tasks are read at a time. With the largest results, that is below 4 MiB.
 const PAGE: usize = 50;
@@ -45,9 +45,9 @@ pub struct TaskSummary {
 }
 
 /// Tasks by their ids. `None`: the task has finished, and is no longer kept.
-pub type Summaries = Vec<(TaskId, Option<TaskSummary>)>;
+pub type TaskSummaries = Vec<(TaskId, Option<TaskSummary>)>;
 
-pub(super) static SUMMARIES: Step<Vec<TaskId>, Summaries> = Step::new("tasks.summaries", |here, ids| {
+pub(super) static SUMMARIES: Rpc<Vec<TaskId>, TaskSummaries> = Rpc::new("tasks.summaries", |here, ids| {
     Box::pin(here.view(ids.iter().map(|id| id.bucket()).collect(), move |rows, _| {
         let read = |id| z4_tasks::get(rows, id)?.map(|task| TaskSummary::of(rows, task)).transpose();
         ids.iter().map(|id| Ok((*id, read(*id)?))).collect()
@@ -68,9 +68,13 @@ impl TaskSummary {
     }
 }
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Returns a page of the tasks in the `after` of a task, and the token of the next page.
-    pub async fn predecessors(self, id: TaskId, page_token: &str) -> Result<(Summaries, String), Failure> {
+    pub async fn predecessors(
+        self,
+        id: TaskId,
+        page_token: &str,
+    ) -> Result<(TaskSummaries, String), Failure> {
         let verbs = [Verb::Read, Verb::Push, Verb::Consume];
         self.0.authorize_tasks(&verbs, once(id)).await?;
         let from: usize =
@@ -108,7 +112,7 @@ impl Tasks<'_> {
         let targets = Vec::from_iter(moves.iter().map(|task| TargetTask::id(task.id, None)));
         self.0.audit_named("tasks-sent-back", "send back", &Vec::from_iter(&targets)).await;
         let sent =
-            each(self.0, moves, |task| task.id.bucket(), Admitted::send_back, outcome!(Cancelled)).await?;
+            each(self.0, moves, |task| task.id.bucket(), QuotaResult::send_back, outcome!(Cancelled)).await?;
         for (answer, sent) in answers.iter_mut().filter(|answer| answer.is_ok()).zip(sent) {
             if let Err(why) = sent {
                 *answer = Err(refused(&why));
@@ -118,7 +122,7 @@ impl Tasks<'_> {
     }
 
     /// Returns where a dead letter goes back to, if the caller may send it there.
-    fn move_to_origin(self, id: TaskId, task: Option<TaskSummary>) -> Result<Admitted<TaskMove>, Failure> {
+    fn move_to_origin(self, id: TaskId, task: Option<TaskSummary>) -> Result<QuotaResult<TaskMove>, Failure> {
         let task = task.ok_or_else(|| refused(&CommandRefusal::NotFound(id)))?;
         let origin = task.origin.ok_or_else(|| {
             let what = format!("task {id} is not a dead letter; if it is dead, redrive it instead");
@@ -127,7 +131,7 @@ impl Tasks<'_> {
         self.0.session.admit_send_back(id, &task.queue, origin)
     }
 
-    async fn summaries(self, ids: &[TaskId]) -> Result<Summaries, Failure> {
+    async fn summaries(self, ids: &[TaskId]) -> Result<TaskSummaries, Failure> {
         let mut by_bucket = BTreeMap::<BucketId, Vec<TaskId>>::new();
         for id in ids {
             by_bucket.entry(id.bucket()).or_default().push(*id);

@@ -11,14 +11,14 @@ use z4_tasks::TaskEnd;
 use z4_tasks::outcome::CommandRefusal;
 use z4_types::{Failure, Millis, QueueName, TaskId, TaskState};
 
-use super::Tasks;
+use super::TaskApi;
 use crate::consumers::LEASE_WAIT_MAX;
 use crate::refused;
-use crate::step::{Here, Step};
+use crate::step::{Rpc, RpcContext};
 
 /// The answer to a caller who has waited for a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Waited {
+pub enum WaitResult {
     /// The task has ended or is dead.
     Ended {
         /// How it has ended.
@@ -41,8 +41,8 @@ pub enum Waited {
 type Found = (Millis, Option<QueueName>, TaskWaitState);
 
 /// The arguments are the task, whether it was open lately, and how long to wait.
-pub(super) static WAIT: Step<(TaskId, bool, Duration), Found> =
-    Step::new("tasks.wait", |here, (task, was_open, wait)| {
+pub(super) static WAIT: Rpc<(TaskId, bool, Duration), Found> =
+    Rpc::new("tasks.wait", |here, (task, was_open, wait)| {
         Box::pin(async move {
             let _place = (!wait.is_zero()).then(|| here.place(PoolKind::TaskWaits)).transpose()?;
             match look(here, task, was_open, wait).await? {
@@ -56,7 +56,7 @@ pub(super) static WAIT: Step<(TaskId, bool, Duration), Found> =
     });
 
 /// Removes a waiting caller from the shard when it is dropped.
-struct Waiting<'a>(Here<'a>, TaskId, WatcherId);
+struct Waiting<'a>(RpcContext<'a>, TaskId, WatcherId);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
@@ -64,7 +64,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-async fn look(here: Here<'_>, task: TaskId, was_open: bool, wait: Duration) -> Result<Found, Error> {
+async fn look(here: RpcContext<'_>, task: TaskId, was_open: bool, wait: Duration) -> Result<Found, Error> {
     let (waiter, (reply, end)) = (WatcherId(here.service.0.consumers.number()), reply());
     let _waiting = Waiting(here, task, waiter);
     let (now, (queue, found)) = here
@@ -84,13 +84,13 @@ async fn look(here: Here<'_>, task: TaskId, was_open: bool, wait: Duration) -> R
     Ok((now, queue, found))
 }
 
-impl Tasks<'_> {
+impl TaskApi<'_> {
     /// Waits until a task has ended or is dead, but at most for `wait` and `LEASE_WAIT_MAX`. `was_open` says that the
     /// caller has seen the task open within the last ten minutes.
     ///
     /// # Errors
     /// `NotFound` if the task has never existed, or has ended too long ago.
-    pub async fn wait(self, task: TaskId, was_open: bool, wait: Duration) -> Result<Waited, Failure> {
+    pub async fn wait(self, task: TaskId, was_open: bool, wait: Duration) -> Result<WaitResult, Failure> {
         let (call, began) = (self.0, Instant::now());
         // Whoever pushes a task may wait for it. The result needs a right of its own.
         call.authorize_tasks(&[Verb::Read, Verb::Push], std::iter::once(task)).await?;
@@ -108,9 +108,9 @@ impl Tasks<'_> {
             (_, Some(queue), TaskWaitState::Ended(mut end)) => {
                 let is_hidden = !call.shows_payloads(&queue);
                 end.result.iter_mut().filter(|_| is_hidden).for_each(bytes::Bytes::clear);
-                Ok(Waited::Ended { end, is_hidden })
+                Ok(WaitResult::Ended { end, is_hidden })
             }
-            (now, _, TaskWaitState::Open(state, next_try)) => Ok(Waited::Open { state, next_try, now }),
+            (now, _, TaskWaitState::Open(state, next_try)) => Ok(WaitResult::Open { state, next_try, now }),
             _ => Err(refused(&CommandRefusal::NotFound(task))),
         }
     }

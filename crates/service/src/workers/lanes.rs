@@ -18,7 +18,7 @@ use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, QueueName};
 use z4_worker::LeaseKey;
 use z4_worker::dispatch::{self, LeaderRequest, SettleResponse, SubscriptionKey};
 
-use crate::consumers::{Arrival, Arrivals, Consumer, Subscription};
+use crate::consumers::{Consumer, ConsumerEvent, DeliveryStream, SubscribeRequest};
 use crate::session::Session;
 
 /// A consumer's credit for bytes. It is filled up when half is used, because the outbox is what limits memory here.
@@ -26,7 +26,7 @@ const CREDIT_BYTES: u64 = 2 * CONSUMER_OUTBOX_BYTES_MAX as u64;
 
 /// How the consumers of a handler are opened.
 #[derive(Debug, Clone, Default)]
-pub struct Consuming {
+pub struct ConsumeOptions {
     /// The name that `explain` shows. If it is empty, it is made from the worker's origin.
     pub name: String,
     /// The duration of the leases, or zero for that of each queue.
@@ -45,19 +45,19 @@ pub(super) struct Outcome {
 pub(super) enum Event {
     /// Its consumer is open, with leases of this duration.
     Opened(DurationMs),
-    Arrived(Arrival),
+    Arrived(ConsumerEvent),
     Closed(Failure),
-    Answered(Result<Answers, Failure>),
+    Answered(Result<SettleResponses, Failure>),
 }
 
 /// What a call has answered to some settlements.
-pub(super) struct Answers {
+pub(super) struct SettleResponses {
     pub(super) each: Vec<SettleResponse>,
     /// Why an ack does not count. The handler has returned by then, so only the worker's log can say it.
     pub(super) refused_follow_ups: Option<String>,
 }
 
-impl Answers {
+impl SettleResponses {
     fn of(settled: &[Result<SettleResult, CommandRefusal>]) -> Self {
         let refused_follow_ups = settled.iter().find_map(|one| match one {
             Err(CommandRefusal::FollowUpsRefused(why)) => Some(why.clone()),
@@ -68,7 +68,7 @@ impl Answers {
 }
 
 /// A consumer that is open, or is being opened.
-struct Lane {
+struct Subscription {
     consumer: Option<Consumer>,
     /// Ends the opening, and later the arrivals.
     abort: AbortHandle,
@@ -79,7 +79,7 @@ struct Lane {
 type Call<T> = BoxFuture<'static, (SubscriptionKey, Result<T, Failure>)>;
 
 /// The consumers and calls of one worker.
-pub(super) struct Lanes {
+pub(super) struct Subscriptions {
     session: Session,
     id: String,
     origin: ConsumerOrigin,
@@ -87,13 +87,13 @@ pub(super) struct Lanes {
     epoch: u64,
     pub(super) shortest_lease: Option<DurationMs>,
 
-    lanes: BTreeMap<SubscriptionKey, Lane>,
-    opening: FuturesUnordered<Abortable<Call<(Consumer, Arrivals)>>>,
-    settling: FuturesUnordered<Call<Answers>>,
-    arrivals: SelectAll<BoxStream<'static, (SubscriptionKey, Result<Arrival, Failure>)>>,
+    lanes: BTreeMap<SubscriptionKey, Subscription>,
+    opening: FuturesUnordered<Abortable<Call<(Consumer, DeliveryStream)>>>,
+    settling: FuturesUnordered<Call<SettleResponses>>,
+    arrivals: SelectAll<BoxStream<'static, (SubscriptionKey, Result<ConsumerEvent, Failure>)>>,
 }
 
-impl Lanes {
+impl Subscriptions {
     pub(super) fn new(session: Session, id: String, epoch: u32, origin: ConsumerOrigin) -> Self {
         Self {
             session,
@@ -112,7 +112,7 @@ impl Lanes {
         &mut self,
         key: SubscriptionKey,
         request: LeaderRequest<Outcome>,
-        consuming: Option<&Consuming>,
+        consuming: Option<&ConsumeOptions>,
     ) {
         let consumer = self.lanes.get(&key).and_then(|lane| lane.consumer.as_ref());
         match request {
@@ -173,11 +173,11 @@ impl Lanes {
         key: SubscriptionKey,
         queue: QueueName,
         held: Option<Vec<LeaseToken>>,
-        consuming: Consuming,
+        consuming: ConsumeOptions,
     ) {
         self.close(key, DisconnectReason::Displaced);
         self.epoch += 1;
-        let subscription = Subscription {
+        let subscription = SubscribeRequest {
             queue,
             name: consuming.name,
             id: format!("{}/{}", self.id, key.handler.0),
@@ -194,23 +194,23 @@ impl Lanes {
             Box::pin(async move { (key, session.call().tasks().consume(subscription).await) });
         let (call, abort) = abortable(call);
         self.opening.push(call);
-        self.lanes.insert(key, Lane { consumer: None, abort, used_bytes: 0 });
+        self.lanes.insert(key, Subscription { consumer: None, abort, used_bytes: 0 });
     }
 
-    fn opened(&mut self, key: SubscriptionKey, consumer: Consumer, mut arrivals: Arrivals) -> Event {
+    fn opened(&mut self, key: SubscriptionKey, consumer: Consumer, mut arrivals: DeliveryStream) -> Event {
         let lease = consumer.lease;
         self.shortest_lease = Some(self.shortest_lease.map_or(lease, |shortest| shortest.min(lease)));
         consumer.grant(0, CREDIT_BYTES);
 
         let (arrivals, abort) = stream::abortable(stream::poll_fn(move |cx| arrivals.poll_next(cx)));
         self.arrivals.push(arrivals.map(move |arrival| (key, arrival)).boxed());
-        self.lanes.insert(key, Lane { consumer: Some(consumer), abort, used_bytes: 0 });
+        self.lanes.insert(key, Subscription { consumer: Some(consumer), abort, used_bytes: 0 });
         Event::Opened(lease)
     }
 
-    fn arrived(&mut self, key: SubscriptionKey, arrival: Arrival, room: &mut usize) -> Event {
-        if let Arrival::Tasks(tasks) = &arrival
-            && let Some(Lane { consumer: Some(consumer), used_bytes, .. }) = self.lanes.get_mut(&key)
+    fn arrived(&mut self, key: SubscriptionKey, arrival: ConsumerEvent, room: &mut usize) -> Event {
+        if let ConsumerEvent::Tasks(tasks) = &arrival
+            && let Some(Subscription { consumer: Some(consumer), used_bytes, .. }) = self.lanes.get_mut(&key)
         {
             *room = room.saturating_sub(tasks.iter().map(Delivery::weight).sum());
             *used_bytes += tasks.iter().map(|task| task.body.payload.len() as u64).sum::<u64>();
@@ -227,7 +227,7 @@ impl Lanes {
     }
 
     fn close(&mut self, key: SubscriptionKey, how: DisconnectReason) {
-        let Some(Lane { consumer, abort, .. }) = self.lanes.remove(&key) else { return };
+        let Some(Subscription { consumer, abort, .. }) = self.lanes.remove(&key) else { return };
         abort.abort();
         if let Some(consumer) = consumer {
             consumer.depart(how);
@@ -251,11 +251,12 @@ impl Lanes {
         self.settling.push(Box::pin(async move {
             let count = settlements.len();
             let answers = match session.call().tasks().settle(settlements).await {
-                Ok(answers) => Ok(Answers::of(&answers)),
+                Ok(answers) => Ok(SettleResponses::of(&answers)),
                 // The user has lost the right to this queue, and with it the leases.
-                Err(failure) if failure.kind == ErrorKind::Denied => {
-                    Ok(Answers { each: vec![SettleResponse::LeaseLost; count], refused_follow_ups: None })
-                }
+                Err(failure) if failure.kind == ErrorKind::Denied => Ok(SettleResponses {
+                    each: vec![SettleResponse::LeaseLost; count],
+                    refused_follow_ups: None,
+                }),
                 Err(failure) => Err(failure),
             };
             (key, answers)

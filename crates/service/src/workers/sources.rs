@@ -12,7 +12,7 @@ use crate::session::Session;
 
 /// Where the tasks of a handler come from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sources {
+pub struct QueueSources {
     /// The queues that are given by name.
     pub named: BTreeMap<QueueName, SubscriptionPriority>,
     /// The patterns, each without its `*`.
@@ -21,13 +21,13 @@ pub struct Sources {
 
 /// The result of a search.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct MatchedQueues {
     pub(super) queues: BTreeSet<QueueName>,
     /// Whether all shards have answered.
     pub(super) is_complete: bool,
 }
 
-impl Sources {
+impl QueueSources {
     pub(super) fn count(&self) -> usize {
         self.named.len() + self.patterns.len()
     }
@@ -73,10 +73,10 @@ pub(super) async fn search(
     session: Session,
     prefixes: BTreeSet<String>,
     pause: Duration,
-) -> Result<Found, Failure> {
+) -> Result<MatchedQueues, Failure> {
     tokio::time::sleep(pause).await;
 
-    let mut found = Found { queues: BTreeSet::new(), is_complete: true };
+    let mut found = MatchedQueues { queues: BTreeSet::new(), is_complete: true };
     for prefix in &prefixes {
         let mut page_token = String::new();
         while found.queues.len() <= WORKER_QUEUES_MAX {

@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use z4_env::{MemoryDisk, MovableClock};
 use z4_host::{Config, Host};
-use z4_service::{Attention, Caller, Deadline, Lease, QueueSelection, Service, Session, Span, with_tasks};
+use z4_service::{
+    AttentionReason, BuiltinCaller, Deadline, HistorySpan, LeaseRequest, QueueSelection, Service, Session,
+    with_tasks,
+};
 use z4_tasks::command::{DueTime, NewTask};
 use z4_testkit::{TIMEOUT, until};
 use z4_types::{ClusterVersion, QueueName, TaskId};
@@ -29,7 +32,7 @@ async fn on_a_host(test: impl AsyncFnOnce(&Session)) {
     let host = Host::start(in_memory()).await.expect("starts");
     let is_newest = async || host.handle().registry().upgrade.current.cluster() == ClusterVersion::NEWEST;
     until("the cluster has the newest version", is_newest).await;
-    test(&Service::start(host.handle().clone(), stopping).session(Caller::Anonymous)).await;
+    test(&Service::start(host.handle().clone(), stopping).session(BuiltinCaller::Anonymous)).await;
 }
 
 fn deadline() -> Deadline {
@@ -48,7 +51,7 @@ async fn a_host_in_memory_keeps_a_task_over_a_restart_and_delivers_it_when_its_c
     let config = Config { clock: std::sync::Arc::new(clock.clone()), ..in_memory() };
     let start = async || {
         let host = Host::start(config.clone()).await.expect("starts");
-        (Service::start(host.handle().clone(), stopping.clone()).session(Caller::Anonymous), host)
+        (Service::start(host.handle().clone(), stopping.clone()).session(BuiltinCaller::Anonymous), host)
     };
     let (session, host) = start().await;
     let task = NewTask { due: DueTime::After(z4_types::DurationMs::from_secs(WEEK)), ..NewTask::default() };
@@ -59,7 +62,11 @@ async fn a_host_in_memory_keeps_a_task_over_a_restart_and_delivers_it_when_its_c
     let (session, _host) = start().await;
     let lease = async |wait| {
         let call = session.call_until(Deadline::of(None, wait));
-        call.tasks().lease(Lease { wait, ..Lease::new(queue("mail")) }).await.expect("leases").len()
+        call.tasks()
+            .lease(LeaseRequest { wait, ..LeaseRequest::new(queue("mail")) })
+            .await
+            .expect("leases")
+            .len()
     };
     assert_eq!(lease(Duration::ZERO).await, 0);
     clock.advance(Duration::from_secs(WEEK));
@@ -72,7 +79,7 @@ async fn the_survey_follows_a_moved_clock_and_writes_nothing() {
     let (clock, (_stop, stopping)) = (MovableClock::default(), tokio::sync::watch::channel(false));
     let config = Config { clock: std::sync::Arc::new(clock), ..in_memory() };
     let host = Host::start(config).await.expect("starts");
-    let session = Service::start(host.handle().clone(), stopping).session(Caller::Anonymous);
+    let session = Service::start(host.handle().clone(), stopping).session(BuiltinCaller::Anonymous);
     let after = |minutes: u64| NewTask {
         due: DueTime::After(z4_types::DurationMs::from_secs(60 * minutes)),
         ..NewTask::default()
@@ -85,13 +92,18 @@ async fn the_survey_follows_a_moved_clock_and_writes_nothing() {
         (mail.numbers.due.due, mail.numbers.due.in_60_minutes, Vec::from_iter(mail.attention()))
     };
     assert_eq!(look_after(100).await, (0, 1, vec![]));
-    assert_eq!(look_after(1_730).await, (1, 1, vec![Attention::NoConsumer]));
+    assert_eq!(look_after(1_730).await, (1, 1, vec![AttentionReason::NoConsumer]));
     let last = async || host.handle().replicas().await.expect("runs").pop().expect("has the task shard").last;
     let written = last().await;
-    assert_eq!(look_after(50).await, (1, 1, vec![Attention::NoConsumer, Attention::Late]));
+    assert_eq!(look_after(50).await, (1, 1, vec![AttentionReason::NoConsumer, AttentionReason::Late]));
 
-    let steps =
-        session.call().queues().history(Some(&queue("mail")), Span::Hour).await.expect("answers").steps;
+    let steps = session
+        .call()
+        .queues()
+        .history(Some(&queue("mail")), HistorySpan::Hour)
+        .await
+        .expect("answers")
+        .steps;
     let known: Vec<_> = steps.iter().filter(|step| step.due == 1).collect();
     assert!(known.len() >= 5 && known.is_sorted_by(|a, b| a.lateness < b.lateness), "{steps:?}");
     assert!(steps.len() < 20, "the half hour that was skipped is a gap: {steps:?}");

@@ -1,7 +1,7 @@
 //! Work that triggers a bug must not hold up the healthy work that the leader sends along with it.
 
 use z4_host::failpoint;
-use z4_service::{Lease, Session};
+use z4_service::{LeaseRequest, Session};
 use z4_tasks::command::{FollowUp, LeaseVerdict, NewTask, Settlement, TargetTask, TaskRef};
 use z4_tasks::{PauseInfo, WaitReason};
 use z4_testkit::{TIMEOUT, until};
@@ -11,7 +11,7 @@ use super::{deadline, on_a_host, push, queue};
 
 /// Leases a task of a queue, and reports this verdict.
 async fn work(session: &Session, name: &str, verdict: LeaseVerdict) {
-    let lease = Lease { wait: TIMEOUT / 2, ..Lease::new(queue(name)) };
+    let lease = LeaseRequest { wait: TIMEOUT / 2, ..LeaseRequest::new(queue(name)) };
     let delivery = session.call_until(deadline()).tasks().lease(lease).await.expect("answers").pop();
     let pick = delivery.unwrap_or_else(|| panic!("queue {name} delivers nothing")).pick;
     let settlements = vec![Settlement::new(pick.id, pick.token, verdict)];

@@ -13,7 +13,7 @@ use super::arithmetic::{arithmetic, is_exact};
 use super::calls::joined;
 use super::query::position;
 use super::scope::Compiler;
-use super::typed::{Typed, call, one_of, scale, unknown_function};
+use super::typed::{TypedExpr, call, one_of, scale, unknown_function};
 use crate::error::{Error, Result, refuse};
 use crate::value::Type;
 
@@ -36,7 +36,7 @@ impl Call<'_> {
 }
 
 impl Compiler<'_> {
-    pub(super) fn aggregate(&mut self, call: &Call<'_>) -> Result<Typed> {
+    pub(super) fn aggregate(&mut self, call: &Call<'_>) -> Result<TypedExpr> {
         self.scope().aggregated |= call.over.is_none();
         self.scope().has_windows |= call.over.is_some();
         let having = self.scope().having.take();
@@ -55,15 +55,16 @@ impl Compiler<'_> {
         Ok(result)
     }
 
-    fn plain_aggregate(&mut self, aggregate: &Call<'_>) -> Result<Typed> {
+    fn plain_aggregate(&mut self, aggregate: &Call<'_>) -> Result<TypedExpr> {
         let name = aggregate.name;
         let over = aggregate.over.map(|window| self.window(window)).transpose()?.unwrap_or_default();
         let distinct = if aggregate.distinct { "DISTINCT " } else { "" };
-        let apply =
-            |name: &str, arguments: &str, ty| Typed::new(format!("{name}({distinct}{arguments}){over}"), ty);
+        let apply = |name: &str, arguments: &str, ty| {
+            TypedExpr::new(format!("{name}({distinct}{arguments}){over}"), ty)
+        };
         let mut arguments = self.raws(aggregate.arguments.iter().copied())?;
         if aggregate.distinct || !["sum", "avg", "std", "var"].iter().any(|start| name.starts_with(start)) {
-            arguments = arguments.into_iter().map(Typed::settled).collect::<Result<_>>()?;
+            arguments = arguments.into_iter().map(TypedExpr::settled).collect::<Result<_>>()?;
         }
         let count = |value, least| self.known_int(value, least..=i32::MAX.into(), "a number of rows");
         Ok(match (name, &arguments[..]) {
@@ -97,7 +98,7 @@ impl Compiler<'_> {
                     ty if is_exact(ty) => (value.clone(), Type::Decimal(scale(ty))),
                     _ => (value.clone().to(Type::Double)?, Type::Double),
                 };
-                let sum = Typed { kept: value.kept, ..apply("z4_sum", &value.sql, ty) };
+                let sum = TypedExpr { kept: value.kept, ..apply("z4_sum", &value.sql, ty) };
                 if name == "sum" {
                     sum
                 } else {
@@ -121,10 +122,10 @@ impl Compiler<'_> {
         })
     }
 
-    fn json_aggregate(&mut self, aggregate: &Call<'_>) -> Result<Typed> {
+    fn json_aggregate(&mut self, aggregate: &Call<'_>) -> Result<TypedExpr> {
         let over = aggregate.over.map(|window| self.window(window)).transpose()?.unwrap_or_default();
         let enclose = |open, part, close| {
-            Typed::new(format!("('{open}' || group_concat({part}, ', '){over} || '{close}')"), Type::Json)
+            TypedExpr::new(format!("('{open}' || group_concat({part}, ', '){over} || '{close}')"), Type::Json)
         };
         match (aggregate.name, &aggregate.arguments[..]) {
             _ if aggregate.distinct => {
@@ -138,12 +139,12 @@ impl Compiler<'_> {
         }
     }
 
-    fn group_concat(&mut self, aggregate: &Call<'_>) -> Result<Typed> {
+    fn group_concat(&mut self, aggregate: &Call<'_>) -> Result<TypedExpr> {
         if aggregate.distinct && aggregate.arguments.len() > 1 {
             return refuse("GROUP_CONCAT(DISTINCT …) of several values: use CONCAT()");
         }
         let value = self.plain_call("concat", &aggregate.arguments)?;
-        let (mut order, mut separator, ty) = (String::new(), Typed::text(","), value.ty);
+        let (mut order, mut separator, ty) = (String::new(), TypedExpr::text(","), value.ty);
         for clause in aggregate.clauses {
             match clause {
                 FunctionArgumentClause::OrderBy(keys) => {
@@ -174,8 +175,10 @@ impl Compiler<'_> {
             return refuse("GROUP_CONCAT(DISTINCT …) together with COLLATE: use LOWER()");
         }
         // With DISTINCT, SQLite always separates by commas. In hexadecimal the values have none of their own.
-        let all =
-            Typed::new(format!("group_concat(DISTINCT {}{order})", call("_hex", [value])?.sql), Type::Text);
+        let all = TypedExpr::new(
+            format!("group_concat(DISTINCT {}{order})", call("_hex", [value])?.sql),
+            Type::Text,
+        );
         call("_rejoin", [all, separator])?.to(ty)
     }
 

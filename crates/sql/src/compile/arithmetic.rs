@@ -3,7 +3,7 @@
 //! Integers give integers, except that `/` gives a decimal with four more digits. If a decimal takes part, the result
 //! is exact too. If a double or a text takes part, the result is a double.
 
-use super::typed::{Typed, call, scale};
+use super::typed::{TypedExpr, call, scale};
 use crate::error::Result;
 use crate::number::{SCALE, too_long};
 use crate::value::Type::{self, Decimal, Int, Null};
@@ -18,7 +18,7 @@ pub(super) fn is_exact(ty: Type) -> bool {
 }
 
 /// Compiles `add`, `subtract`, `multiply`, `divide`, `div` or `mod`.
-pub(super) fn arithmetic(left: Typed, operation: &str, right: Typed) -> Result<Typed> {
+pub(super) fn arithmetic(left: TypedExpr, operation: &str, right: TypedExpr) -> Result<TypedExpr> {
     if matches!((left.ty, right.ty), (Int | Null, Int | Null)) && operation != "divide" {
         return call(&format!("_{operation}_int"), [left, right]);
     }
@@ -42,15 +42,15 @@ pub(super) fn arithmetic(left: Typed, operation: &str, right: Typed) -> Result<T
     }
     let kept = kept.min(SCALE);
     let mut arguments = vec![left, right];
-    arguments.extend((operation == "divide").then(|| Typed::int(kept)));
-    Ok(Typed { ty: Decimal(shown), kept, ..call(&format!("_{operation}_decimal"), arguments)? })
+    arguments.extend((operation == "divide").then(|| TypedExpr::int(kept)));
+    Ok(TypedExpr { ty: Decimal(shown), kept, ..call(&format!("_{operation}_decimal"), arguments)? })
 }
 
 /// Compiles `abs`, `floor` or `ceiling`.
-pub(super) fn unary(operation: &str, value: Typed) -> Result<Typed> {
+pub(super) fn unary(operation: &str, value: TypedExpr) -> Result<TypedExpr> {
     match (operation, value.ty) {
         ("abs", Int) => call("_abs_int", [value]),
-        ("abs", ty @ Decimal(_)) => Ok(Typed { ty, kept: value.kept, ..call("_abs_decimal", [value])? }),
+        ("abs", ty @ Decimal(_)) => Ok(TypedExpr { ty, kept: value.kept, ..call("_abs_decimal", [value])? }),
         (_, Int) => Ok(value),
         (_, Decimal(_)) => call(&format!("_{operation}_decimal"), [value]),
         _ => call(&format!("_{operation}_double"), [value]),
@@ -58,12 +58,12 @@ pub(super) fn unary(operation: &str, value: Typed) -> Result<Typed> {
 }
 
 /// Compiles `round` or `truncate`.
-pub(super) fn round(operation: &str, value: Typed, places: i64) -> Result<Typed> {
+pub(super) fn round(operation: &str, value: TypedExpr, places: i64) -> Result<TypedExpr> {
     let ty = value.ty;
     // MySQL never shows more digits than the value has.
     let places = if is_exact(ty) { places.min(scale(ty).into()) } else { places };
     let name = format!("_{operation}_{}", if is_exact(ty) { "decimal" } else { "double" });
-    let rounded = call(&name, [value, Typed::int(places)])?;
+    let rounded = call(&name, [value, TypedExpr::int(places)])?;
     match ty {
         Int | Null => rounded.to(Int),
         Decimal(_) => Ok(rounded.with_type(Decimal(places.max(0) as u8))),

@@ -14,7 +14,7 @@ use sqlparser::ast::{BinaryOperator, Expr, FunctionArg, FunctionArgExpr, Functio
 
 use super::query::bare;
 use super::scope::Compiler;
-use super::typed::Typed;
+use super::typed::TypedExpr;
 use crate::error::{Result, refuse};
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(super) struct Assignments {
     /// The right sides of the assignments that may be compiled, by their addresses in the syntax tree.
     expected: BTreeSet<*const Expr>,
     /// What each variable stands for. `None` once the select list that assigned it has ended.
-    values: BTreeMap<String, Option<Typed>>,
+    values: BTreeMap<String, Option<TypedExpr>>,
     /// The variables that were read from the session.
     read: BTreeSet<String>,
 }
@@ -39,7 +39,7 @@ impl Assignments {
     }
 
     /// Returns what a name stands for, if it is a variable that this statement has assigned.
-    pub(super) fn read(&mut self, name: &Expr) -> Result<Option<Typed>> {
+    pub(super) fn read(&mut self, name: &Expr) -> Result<Option<TypedExpr>> {
         let Some(name) = variable(name) else { return Ok(None) };
         match self.values.get(&name) {
             Some(None) => refusal(),
@@ -58,7 +58,7 @@ impl Assignments {
 
 impl Compiler<'_> {
     /// Compiles an item of a select list, and notes what it assigns.
-    pub(super) fn item(&mut self, item: &Expr) -> Result<Typed> {
+    pub(super) fn item(&mut self, item: &Expr) -> Result<TypedExpr> {
         let inner = if let Expr::Cast { expr, .. } = item { expr } else { item };
         let mut values = Vec::new();
         let Some(name) = assigned(inner, &mut values).filter(|_| self.assignments.is_allowed) else {

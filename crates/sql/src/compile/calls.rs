@@ -9,7 +9,7 @@ use super::aggregates::Call;
 use super::arithmetic::{arithmetic, round, unary};
 use super::conditions::{comparable, condition, no_json};
 use super::scope::{Compiler, split_name};
-use super::typed::{Typed, call, collation_of, list, one_of, type_name, unknown_function};
+use super::typed::{TypedExpr, call, collation_of, list, one_of, type_name, unknown_function};
 use crate::error::{Result, refuse};
 use crate::functions::{Cell, FUNCTIONS};
 use crate::session::SERVER_VERSION;
@@ -29,7 +29,7 @@ fn usual_name(name: &str) -> &str {
 }
 
 impl Compiler<'_> {
-    pub(super) fn function(&mut self, function: &Function) -> Result<Typed> {
+    pub(super) fn function(&mut self, function: &Function) -> Result<TypedExpr> {
         let Function {
             name,
             uses_odbc_syntax: _,
@@ -79,7 +79,7 @@ impl Compiler<'_> {
         }
     }
 
-    pub(super) fn plain_call(&mut self, name: &str, arguments: &[&Expr]) -> Result<Typed> {
+    pub(super) fn plain_call(&mut self, name: &str, arguments: &[&Expr]) -> Result<TypedExpr> {
         match (name, arguments) {
             ("date_add", [time, interval @ Expr::Interval(_)]) | ("adddate", [time, interval]) => {
                 self.add_interval(time, interval, 1)
@@ -111,7 +111,7 @@ impl Compiler<'_> {
         }
     }
 
-    pub(super) fn scalar(&self, name: &str, mut arguments: Vec<Typed>) -> Result<Typed> {
+    pub(super) fn scalar(&self, name: &str, mut arguments: Vec<TypedExpr>) -> Result<TypedExpr> {
         if let Some(time) = self.time_function(name, &arguments)? {
             return Ok(time);
         }
@@ -135,14 +135,14 @@ impl Compiler<'_> {
                 Ok(call(name, arguments)?.boolean())
             }
             ("any_value", 1) => Ok(arguments.remove(0)),
-            ("version", 0) => Ok(Typed::text(SERVER_VERSION)),
-            ("database" | "schema", 0) => Ok(Typed::text(session.database())),
+            ("version", 0) => Ok(TypedExpr::text(SERVER_VERSION)),
+            ("database" | "schema", 0) => Ok(TypedExpr::text(session.database())),
             ("user" | "current_user" | "session_user" | "system_user", 0) => {
-                Ok(Typed::text(&format!("{}@%", session.user())))
+                Ok(TypedExpr::text(&format!("{}@%", session.user())))
             }
-            ("connection_id", 0) => Ok(Typed::int(session.connection() as i64)),
-            ("last_insert_id", 0) => Ok(Typed::int(0)),
-            ("pi", 0) => Ok(Typed::constant(Cell::Real(std::f64::consts::PI), Type::Double)),
+            ("connection_id", 0) => Ok(TypedExpr::int(session.connection() as i64)),
+            ("last_insert_id", 0) => Ok(TypedExpr::int(0)),
+            ("pi", 0) => Ok(TypedExpr::constant(Cell::Real(std::f64::consts::PI), Type::Double)),
             ("if", 3) => {
                 let test = arguments.remove(0).truth()?;
                 one_of(arguments, |values| {
@@ -158,7 +158,7 @@ impl Compiler<'_> {
                 let (left, right) = comparable(value.clone(), arguments, "NULLIF")?;
                 let sql =
                     format!("(CASE WHEN {} = {} THEN NULL ELSE {} END)", left.sql, right[0].sql, value.sql);
-                Ok(Typed { kept: value.kept, ..value.passed_on(sql) })
+                Ok(TypedExpr { kept: value.kept, ..value.passed_on(sql) })
             }
             ("field", 2..) => {
                 same_kind(name, &arguments)?;
@@ -168,7 +168,10 @@ impl Compiler<'_> {
                     .zip(1..)
                     .map(|(choice, at)| format!("WHEN {} THEN {at}", choice.sql))
                     .collect();
-                Ok(Typed::new(format!("(CASE {} {} ELSE 0 END)", value.sql, branches.join(" ")), Type::Int))
+                Ok(TypedExpr::new(
+                    format!("(CASE {} {} ELSE 0 END)", value.sql, branches.join(" ")),
+                    Type::Int,
+                ))
             }
             ("greatest" | "least", 2..) => {
                 same_kind(name, &arguments)?;
@@ -225,13 +228,13 @@ impl Compiler<'_> {
 
 /// Returns what a function of SQLite has joined from these parts. It calls its result text, even if the parts are
 /// bytes.
-pub(super) fn joined(sql: String, ty: Type, parts: &[Typed]) -> Typed {
+pub(super) fn joined(sql: String, ty: Type, parts: &[TypedExpr]) -> TypedExpr {
     let sql = if ty == Type::Blob { format!("CAST({sql} AS BLOB)") } else { sql };
-    Typed { collation: collation_of(parts), ..Typed::new(sql, ty) }
+    TypedExpr { collation: collation_of(parts), ..TypedExpr::new(sql, ty) }
 }
 
 /// Calls a function of regular expressions, with the defaults for the arguments that are missing.
-fn regexp(name: &str, mut arguments: Vec<Typed>) -> Result<Typed> {
+fn regexp(name: &str, mut arguments: Vec<TypedExpr>) -> Result<TypedExpr> {
     let (required, defaults): (usize, &[i64]) = match name {
         "regexp_like" => (2, &[]),
         "regexp_substr" => (2, &[1, 1]),
@@ -245,20 +248,20 @@ fn regexp(name: &str, mut arguments: Vec<Typed>) -> Result<Typed> {
     if arguments.iter().any(|argument| argument.ty == Type::Blob) {
         return refuse("REGEXP of bytes: use CAST(… AS CHAR)");
     }
-    let mut flags = vec![Typed::text(if collation_of(&arguments).is_some() { "i" } else { "c" })];
+    let mut flags = vec![TypedExpr::text(if collation_of(&arguments).is_some() { "i" } else { "c" })];
     flags.extend(arguments.split_off(flags_at.min(given)));
-    arguments.extend(defaults.iter().skip(given - required).map(|default| Typed::int(*default)));
+    arguments.extend(defaults.iter().skip(given - required).map(|default| TypedExpr::int(*default)));
     let flags = call("concat", flags)?;
     // A wrong pattern is an error even if no row has a text for it.
     if let (Some(pattern), Some(flags)) = (arguments[1].constant_text(), flags.constant_text()) {
         FUNCTIONS["_regexp_like"].call(&["", pattern, flags].map(Into::into))?;
     }
     arguments.push(flags);
-    Ok(Typed { is_boolean: name == "regexp_like", ..call(&format!("_{name}"), arguments)? })
+    Ok(TypedExpr { is_boolean: name == "regexp_like", ..call(&format!("_{name}"), arguments)? })
 }
 
 /// Calls a function of text with bytes, each of which counts as one character.
-fn on_bytes(name: &str, arguments: Vec<Typed>) -> Result<Typed> {
+fn on_bytes(name: &str, arguments: Vec<TypedExpr>) -> Result<TypedExpr> {
     let spell = |(at, argument)| {
         if at < 2 || name == "replace" { call("_spell_bytes", [argument]) } else { Ok(argument) }
     };
@@ -266,13 +269,13 @@ fn on_bytes(name: &str, arguments: Vec<Typed>) -> Result<Typed> {
     if result.ty == Type::Text { call("_unspell_bytes", [result]) } else { Ok(result) }
 }
 
-fn enclose(open: char, parts: &[String], close: char) -> Typed {
+fn enclose(open: char, parts: &[String], close: char) -> TypedExpr {
     let inside = if parts.is_empty() { "''".to_owned() } else { parts.join(" || ', ' || ") };
-    Typed::new(format!("('{open}' || {inside} || '{close}')"), Type::Json)
+    TypedExpr::new(format!("('{open}' || {inside} || '{close}')"), Type::Json)
 }
 
 /// MySQL has rules of their own for mixed arguments of these functions.
-fn same_kind(name: &str, arguments: &[Typed]) -> Result<()> {
+fn same_kind(name: &str, arguments: &[TypedExpr]) -> Result<()> {
     let name = name.to_uppercase();
     arguments.iter().try_for_each(|argument| no_json(argument, &name))?;
     let mut kinds =
@@ -284,7 +287,7 @@ fn same_kind(name: &str, arguments: &[Typed]) -> Result<()> {
 }
 
 /// Calls a function of which an argument is bytes. A function of text would count characters where MySQL counts bytes.
-fn binary_call(name: &str, arguments: Vec<Typed>) -> Result<Typed> {
+fn binary_call(name: &str, arguments: Vec<TypedExpr>) -> Result<TypedExpr> {
     let twin = format!("_{name}_bytes");
     match FUNCTIONS.get(twin.as_str()).or(FUNCTIONS.get(name)) {
         Some(function) if function.takes[0] == Type::Text => {

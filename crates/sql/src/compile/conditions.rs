@@ -11,9 +11,9 @@
 use sqlparser::ast::{BinaryOperator, Expr, InTarget, Query};
 
 use super::pushdown::{as_match, day_bounds, implied_equality, implied_match, without_cast};
-use super::query::{Block, bare};
+use super::query::{QueryBlock, bare};
 use super::scope::{Compiler, Condition};
-use super::typed::{Origin, Typed, call, list};
+use super::typed::{ColumnOrigin, TypedExpr, call, list};
 use crate::collation::Collation;
 use crate::error::{Error, Result, refuse};
 use crate::functions::{Cell, like_prefix};
@@ -21,8 +21,8 @@ use crate::number::SCALE;
 use crate::value::Type;
 
 /// Returns a condition, whose value is 1, 0 or NULL.
-pub(super) fn condition(sql: String) -> Typed {
-    Typed::new(format!("({sql})"), Type::Int).boolean()
+pub(super) fn condition(sql: String) -> TypedExpr {
+    TypedExpr::new(format!("({sql})"), Type::Int).boolean()
 }
 
 /// How two values are compared.
@@ -36,7 +36,7 @@ enum Basis {
     Collated(Collation),
 }
 
-pub(super) fn compare(left: Typed, operator: &str, right: Typed) -> Result<Typed> {
+pub(super) fn compare(left: TypedExpr, operator: &str, right: TypedExpr) -> Result<TypedExpr> {
     let left = beside(&right, left);
     let right = beside(&left, right);
     let (left, right) = without_cast(&left).zip(without_cast(&right)).unwrap_or((left, right));
@@ -54,15 +54,15 @@ pub(super) fn compare(left: Typed, operator: &str, right: Typed) -> Result<Typed
 }
 
 /// Beside the id of a task, a constant can have the form of a UUID, as it can in every other place that takes an id.
-fn beside(column: &Typed, value: Typed) -> Typed {
+fn beside(column: &TypedExpr, value: TypedExpr) -> TypedExpr {
     let text = value.constant_text().filter(|text| column.is_task_id && text.contains('-'));
     let id = text.and_then(|text| text.parse::<z4_types::TaskId>().ok());
-    id.map_or(value, |id| Typed::text(&id.to_string()))
+    id.map_or(value, |id| TypedExpr::text(&id.to_string()))
 }
 
-fn compared_as(left: &Typed, right: &Typed) -> Result<Basis> {
+fn compared_as(left: &TypedExpr, right: &TypedExpr) -> Result<Basis> {
     use Type::{Blob, Date, DateTime, Decimal, Double, Int, Json, Null, Text, Time};
-    let integer = |value: &Typed| value.constant_text().is_some_and(|text| text.parse::<i64>().is_ok());
+    let integer = |value: &TypedExpr| value.constant_text().is_some_and(|text| text.parse::<i64>().is_ok());
     Ok(Basis::Plain(match (left.ty, right.ty) {
         (Json, Blob) | (Blob, Json) => {
             return refuse("comparing JSON with bytes: use ->> or CAST(… AS JSON)");
@@ -82,11 +82,11 @@ fn compared_as(left: &Typed, right: &Typed) -> Result<Basis> {
     }))
 }
 
-fn operand(value: Typed, basis: Basis) -> Result<Typed> {
+fn operand(value: TypedExpr, basis: Basis) -> Result<TypedExpr> {
     match (value.ty, basis) {
         (_, Basis::Json) => value.into_json()?.comparable(),
         (_, Basis::Digits) => call("_number_key", [value]),
-        (_, Basis::Collated(collation)) => Typed { collation: Some(collation), ..value }.comparable(),
+        (_, Basis::Collated(collation)) => TypedExpr { collation: Some(collation), ..value }.comparable(),
         // A mistyped date should be an error, not an empty result.
         (Type::Text | Type::Int, Basis::Plain(Type::DateTime(_))) if value.constant.is_some() => {
             call("_require_datetime", [value])
@@ -99,7 +99,7 @@ fn operand(value: Typed, basis: Basis) -> Result<Typed> {
 }
 
 /// Only the comparisons and IN compare JSON as JSON. Elsewhere MySQL would compare with the quotes, which nobody means.
-pub(super) fn no_json(value: &Typed, place: &str) -> Result<()> {
+pub(super) fn no_json(value: &TypedExpr, place: &str) -> Result<()> {
     if value.ty == Type::Json {
         refuse(format!("JSON in {place}: use ->> or JSON_UNQUOTE()"))
     } else {
@@ -108,7 +108,11 @@ pub(super) fn no_json(value: &Typed, place: &str) -> Result<()> {
 }
 
 /// Converts a value and all that it is compared with to one type.
-pub(super) fn comparable(value: Typed, others: Vec<Typed>, place: &str) -> Result<(Typed, Vec<Typed>)> {
+pub(super) fn comparable(
+    value: TypedExpr,
+    others: Vec<TypedExpr>,
+    place: &str,
+) -> Result<(TypedExpr, Vec<TypedExpr>)> {
     use Basis::{Collated, Digits, Plain};
     use Type::{Decimal, Double, Int, Text};
     let others = Vec::from_iter(others.into_iter().map(|other| beside(&value, other)));
@@ -166,7 +170,7 @@ impl Compiler<'_> {
         }
     }
 
-    fn possible_bounds(&self, filter: &Expr) -> Vec<Vec<Origin>> {
+    fn possible_bounds(&self, filter: &Expr) -> Vec<Vec<ColumnOrigin>> {
         use BinaryOperator::{And, Eq, Gt, GtEq, Lt, LtEq, Or};
         let (sides, range) = match bare(filter) {
             Expr::BinaryOp { left, op: And | Or, right } => {
@@ -190,7 +194,7 @@ impl Compiler<'_> {
     }
 
     /// Compiles what stands before IN, BETWEEN, LIKE or REGEXP.
-    pub(super) fn subject(&mut self, expr: &Expr) -> Result<Typed> {
+    pub(super) fn subject(&mut self, expr: &Expr) -> Result<TypedExpr> {
         match expr {
             Expr::In { .. } | Expr::Between { .. } | Expr::Like { .. } | Expr::RLike { .. } => {
                 refuse("a chain of IN, BETWEEN, LIKE or REGEXP: add parentheses")
@@ -199,7 +203,7 @@ impl Compiler<'_> {
         }
     }
 
-    pub(super) fn between(&mut self, value: &Expr, low: &Expr, high: &Expr) -> Result<Typed> {
+    pub(super) fn between(&mut self, value: &Expr, low: &Expr, high: &Expr) -> Result<TypedExpr> {
         let (value, ends) =
             comparable(self.subject(value)?, vec![self.raw(low)?, self.raw(high)?], "BETWEEN")?;
         // SQLite offers comparisons to the scans for the sides of a nearby OR, but not a BETWEEN.
@@ -210,7 +214,7 @@ impl Compiler<'_> {
         Ok(condition(format!("{} BETWEEN {} AND {}{bounds}", value.sql, ends[0].sql, ends[1].sql)))
     }
 
-    pub(super) fn is_in(&mut self, value: &Expr, target: &InTarget) -> Result<Typed> {
+    pub(super) fn is_in(&mut self, value: &Expr, target: &InTarget) -> Result<TypedExpr> {
         let value = self.subject(value)?;
         let (value, set) = match target {
             InTarget::List(items) => {
@@ -228,7 +232,7 @@ impl Compiler<'_> {
         Ok(condition(format!("{} IN ({set})", value.sql)))
     }
 
-    pub(super) fn one_column(&mut self, query: &Query) -> Result<Block> {
+    pub(super) fn one_column(&mut self, query: &Query) -> Result<QueryBlock> {
         let block = self.query(query)?;
         if block.items.len() != 1 {
             return Err(Error::new(1241, "21000", "Operand should contain 1 column(s)"));
@@ -236,8 +240,8 @@ impl Compiler<'_> {
         self.wrap(&block.sql(), &block.items)
     }
 
-    pub(super) fn like(&mut self, value: &Expr, pattern: &Expr, escape: Option<&Expr>) -> Result<Typed> {
-        let escape = escape.map_or(Ok(Typed::text("\\")), |escape| self.expr(escape))?;
+    pub(super) fn like(&mut self, value: &Expr, pattern: &Expr, escape: Option<&Expr>) -> Result<TypedExpr> {
+        let escape = escape.map_or(Ok(TypedExpr::text("\\")), |escape| self.expr(escape))?;
         let escape = match escape.constant_text().map(str::as_bytes) {
             Some(&[byte]) if byte != b'%' && byte != b'_' => byte,
             _ => return refuse("this ESCAPE: use one ASCII character other than % and _"),
@@ -247,10 +251,10 @@ impl Compiler<'_> {
             let collation = value.collation.or(pattern.collation);
             let letters = |text| match collation {
                 Some(_) if escape.is_ascii_alphabetic() => refuse("a letter as ESCAPE together with COLLATE"),
-                Some(collation) => call("_collation_letters", [text, Typed::int(collation as u8)]),
+                Some(collation) => call("_collation_letters", [text, TypedExpr::int(collation as u8)]),
                 None => Ok(text),
             };
-            return Ok(call("_like", [letters(value)?, letters(pattern)?, Typed::int(escape)])?.boolean());
+            return Ok(call("_like", [letters(value)?, letters(pattern)?, TypedExpr::int(escape)])?.boolean());
         }
         let (value, pattern) = (value.to(Type::Blob)?, pattern.to(Type::Blob)?);
         let from = if let Some(Cell::Blob(pattern)) = &pattern.constant {
@@ -258,11 +262,11 @@ impl Compiler<'_> {
         } else {
             Vec::new()
         };
-        let like = call("_like_bytes", [value.clone(), pattern, Typed::int(escape)])?.boolean();
+        let like = call("_like_bytes", [value.clone(), pattern, TypedExpr::int(escape)])?.boolean();
         // The range says nothing new, but a scan of keys can use it.
         let Some(last) = from.iter().rposition(|byte| *byte < u8::MAX) else { return Ok(like) };
         let to = [&from[..last], &[from[last] + 1]].concat();
-        let [from, to] = [from, to].map(|key| Typed::constant(Cell::Blob(key), Type::Blob).sql);
+        let [from, to] = [from, to].map(|key| TypedExpr::constant(Cell::Blob(key), Type::Blob).sql);
         Ok(condition(format!("{0} >= {from} AND {0} < {to} AND {1}", value.sql, like.sql)))
     }
 }

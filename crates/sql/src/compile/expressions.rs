@@ -9,7 +9,7 @@ use super::arithmetic::{arithmetic, is_exact, unary};
 use super::conditions::{comparable, compare, condition};
 use super::scope::{Compiler, split_name};
 use super::times::{as_moment, as_time};
-use super::typed::{Typed, call, one_of};
+use super::typed::{TypedExpr, call, one_of};
 use crate::collation::Collation;
 use crate::error::{Error, Result, refuse};
 use crate::functions::IntoCell;
@@ -22,12 +22,12 @@ const DEPTH_MAX: usize = 400;
 
 impl Compiler<'_> {
     /// Compiles an expression whose value is shown, sorted or grouped.
-    pub(super) fn expr(&mut self, expr: &Expr) -> Result<Typed> {
+    pub(super) fn expr(&mut self, expr: &Expr) -> Result<TypedExpr> {
         self.raw(expr)?.settled()
     }
 
     /// Compiles an expression that is computed with further, so a decimal keeps all its digits.
-    pub(super) fn raw(&mut self, expr: &Expr) -> Result<Typed> {
+    pub(super) fn raw(&mut self, expr: &Expr) -> Result<TypedExpr> {
         if self.depth == DEPTH_MAX {
             return Err(Error::limit(format!(
                 "an expression chains more than {DEPTH_MAX} operators: use IN, or split it"
@@ -43,11 +43,11 @@ impl Compiler<'_> {
         Ok(typed)
     }
 
-    pub(super) fn raws<'e>(&mut self, exprs: impl IntoIterator<Item = &'e Expr>) -> Result<Vec<Typed>> {
+    pub(super) fn raws<'e>(&mut self, exprs: impl IntoIterator<Item = &'e Expr>) -> Result<Vec<TypedExpr>> {
         exprs.into_iter().map(|expr| self.raw(expr)).collect()
     }
 
-    fn form(&mut self, whole: &Expr) -> Result<Typed> {
+    fn form(&mut self, whole: &Expr) -> Result<TypedExpr> {
         use CeilFloorKind::DateTimeField as To;
         match whole {
             Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
@@ -65,7 +65,7 @@ impl Compiler<'_> {
             }
             Expr::Nested(expr) | Expr::UnaryOp { op: UnaryOperator::Plus, expr } => self.raw(expr),
             Expr::UnaryOp { op: UnaryOperator::Minus, expr } => {
-                arithmetic(Typed::int(0), "subtract", self.raw(expr)?)
+                arithmetic(TypedExpr::int(0), "subtract", self.raw(expr)?)
             }
             Expr::UnaryOp { op: UnaryOperator::Not, expr } => not(true, self.raw(expr)?),
             Expr::BinaryOp { left, op, right } => self.binary(left, op, right),
@@ -110,8 +110,8 @@ impl Compiler<'_> {
                 in_charset(self.raw(value)?, prefix.value.trim_start_matches('_'))
             }
             Expr::Collate { expr, collation } => match self.raw(expr)? {
-                Typed { ty: Type::Blob, .. } => refuse("COLLATE of bytes: use CAST(… AS CHAR)"),
-                value => Ok(Typed {
+                TypedExpr { ty: Type::Blob, .. } => refuse("COLLATE of bytes: use CAST(… AS CHAR)"),
+                value => Ok(TypedExpr {
                     collation: Collation::named(split_name(collation)?.1)?,
                     ..value.to(Type::Text)?
                 }),
@@ -133,7 +133,7 @@ impl Compiler<'_> {
     }
 
     /// Compiles a column or a variable.
-    pub(super) fn name(&self, expr: &Expr) -> Result<Typed> {
+    pub(super) fn name(&self, expr: &Expr) -> Result<TypedExpr> {
         let parts = match expr {
             Expr::Identifier(name) => std::slice::from_ref(name),
             Expr::CompoundIdentifier(parts) => parts,
@@ -147,7 +147,7 @@ impl Compiler<'_> {
         match parts {
             [first, ..] if first.quote_style.is_none() && first.value.starts_with('@') => {
                 let (cell, ty) = self.context.session.variable(&expr.to_string())?;
-                Ok(Typed::constant(cell, ty))
+                Ok(TypedExpr::constant(cell, ty))
             }
             [name] if name.quote_style.is_none() && is_call(name) => {
                 self.scalar(&name.value.to_lowercase(), Vec::new())
@@ -158,30 +158,30 @@ impl Compiler<'_> {
         }
     }
 
-    pub(super) fn literal(&self, literal: &Value) -> Result<Typed> {
+    pub(super) fn literal(&self, literal: &Value) -> Result<TypedExpr> {
         match literal {
-            Value::Null => Ok(Typed::null()),
-            Value::Boolean(truth) => Ok(Typed::int(*truth).boolean()),
+            Value::Null => Ok(TypedExpr::null()),
+            Value::Boolean(truth) => Ok(TypedExpr::int(*truth).boolean()),
             Value::Number(digits, false) => number(digits),
-            Value::SingleQuotedString(text) | Value::DoubleQuotedString(text) => Ok(Typed::text(text)),
+            Value::SingleQuotedString(text) | Value::DoubleQuotedString(text) => Ok(TypedExpr::text(text)),
             Value::HexStringLiteral(hex) if hex.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
-                call("unhex", [Typed::text(hex)])
+                call("unhex", [TypedExpr::text(hex)])
             }
             Value::Placeholder(mark) => {
-                let Some(parameters) = self.context.parameters else { return Ok(Typed::null()) };
+                let Some(parameters) = self.context.parameters else { return Ok(TypedExpr::null()) };
                 let value =
                     mark.strip_prefix('?').and_then(|number| parameters.get(number.parse::<usize>().ok()?));
-                Typed::parameter(*value.ok_or_else(|| Error::syntax(format!("unexpected {mark}")))?)
+                TypedExpr::parameter(*value.ok_or_else(|| Error::syntax(format!("unexpected {mark}")))?)
             }
             other => refuse(format!("the literal {other}")),
         }
     }
 
-    fn is(&mut self, expr: &Expr, what: &str) -> Result<Typed> {
+    fn is(&mut self, expr: &Expr, what: &str) -> Result<TypedExpr> {
         Ok(condition(format!("{} IS {what}", self.raw(expr)?.truth()?)))
     }
 
-    fn binary(&mut self, left: &Expr, operator: &BinaryOperator, right: &Expr) -> Result<Typed> {
+    fn binary(&mut self, left: &Expr, operator: &BinaryOperator, right: &Expr) -> Result<TypedExpr> {
         use BinaryOperator as Op;
         match (left, operator, right) {
             (time, Op::Plus, interval @ Expr::Interval(_))
@@ -198,7 +198,7 @@ impl Compiler<'_> {
             _ => {}
         }
         let (left, right) = (self.raw(left)?, self.raw(right)?);
-        let bits = |name, left: Typed, right: Typed| match (left.ty, right.ty) {
+        let bits = |name, left: TypedExpr, right: TypedExpr| match (left.ty, right.ty) {
             (Type::Int | Type::Null, Type::Int | Type::Null) => call(name, [left, right]),
             _ => refuse(format!("{operator} of anything but integers: use CAST(… AS SIGNED)")),
         };
@@ -231,7 +231,7 @@ impl Compiler<'_> {
         operand: Option<&Expr>,
         branches: &[CaseWhen],
         otherwise: Option<&Expr>,
-    ) -> Result<Typed> {
+    ) -> Result<TypedExpr> {
         let tests = self.raws(branches.iter().map(|branch| &branch.condition))?;
         let (operand, tests): (_, Vec<_>) = match operand {
             Some(operand) => {
@@ -243,10 +243,10 @@ impl Compiler<'_> {
                 let (operand, tests) = comparable(operand, tests, "CASE")?;
                 (operand.sql, tests.into_iter().map(|test| test.sql).collect())
             }
-            None => (String::new(), tests.into_iter().map(Typed::truth).collect::<Result<_>>()?),
+            None => (String::new(), tests.into_iter().map(TypedExpr::truth).collect::<Result<_>>()?),
         };
         let mut results = self.raws(branches.iter().map(|branch| &branch.result))?;
-        results.push(otherwise.map_or(Ok(Typed::null()), |otherwise| self.raw(otherwise))?);
+        results.push(otherwise.map_or(Ok(TypedExpr::null()), |otherwise| self.raw(otherwise))?);
         one_of(results, |results| {
             let branches: Vec<_> = tests
                 .iter()
@@ -257,8 +257,8 @@ impl Compiler<'_> {
         })
     }
 
-    fn trim(&mut self, side: Option<&TrimWhereField>, what: Option<&Expr>, text: &Expr) -> Result<Typed> {
-        let what = what.map_or(Ok(Typed::text(" ")), |what| self.raw(what))?;
+    fn trim(&mut self, side: Option<&TrimWhereField>, what: Option<&Expr>, text: &Expr) -> Result<TypedExpr> {
+        let what = what.map_or(Ok(TypedExpr::text(" ")), |what| self.raw(what))?;
         let mut text = self.raw(text)?;
         if text.ty == Type::Blob || what.ty == Type::Blob {
             return refuse("TRIM of bytes: use CAST(… AS CHAR)");
@@ -274,25 +274,25 @@ impl Compiler<'_> {
     }
 }
 
-fn not(negated: bool, value: Typed) -> Result<Typed> {
+fn not(negated: bool, value: TypedExpr) -> Result<TypedExpr> {
     Ok(if negated { condition(format!("NOT {}", value.truth()?)) } else { value })
 }
 
-fn number(digits: &str) -> Result<Typed> {
+fn number(digits: &str) -> Result<TypedExpr> {
     if let Ok(int) = digits.parse::<i64>() {
-        return Ok(Typed::int(int));
+        return Ok(TypedExpr::int(int));
     }
     if digits.contains(['e', 'E']) {
-        return Ok(Typed::constant(digits.parse::<f64>().map_err(Error::syntax).cell()?, Type::Double));
+        return Ok(TypedExpr::constant(digits.parse::<f64>().map_err(Error::syntax).cell()?, Type::Double));
     }
     let scale = digits.split_once('.').map_or(0, |(_, fraction)| fraction.len());
     if scale > SCALE.into() {
         return Err(too_long());
     }
-    Ok(Typed::constant(Decimal::parse(digits).cell()?, Type::Decimal(scale as u8)))
+    Ok(TypedExpr::constant(Decimal::parse(digits).cell()?, Type::Decimal(scale as u8)))
 }
 
-fn typed_literal(ty: &DataType, text: Typed) -> Result<Typed> {
+fn typed_literal(ty: &DataType, text: TypedExpr) -> Result<TypedExpr> {
     let shown = format!("the literal {ty} {}", text.sql);
     let name = ty.to_string();
     let value = if name == "TIME" { as_time(text)? } else { as_moment(text)? };
@@ -304,8 +304,8 @@ fn typed_literal(ty: &DataType, text: Typed) -> Result<Typed> {
     }
 }
 
-fn in_charset(value: Typed, charset: &str) -> Result<Typed> {
-    let value = Typed { collation: None, ..value };
+fn in_charset(value: TypedExpr, charset: &str) -> Result<TypedExpr> {
+    let value = TypedExpr { collation: None, ..value };
     match charset.to_lowercase().as_str() {
         "binary" => value.to(Type::Blob),
         name if is_utf8(name) => value.to(Type::Text),
@@ -313,12 +313,12 @@ fn in_charset(value: Typed, charset: &str) -> Result<Typed> {
     }
 }
 
-fn cast(value: Typed, target: &DataType) -> Result<Typed> {
+fn cast(value: TypedExpr, target: &DataType) -> Result<TypedExpr> {
     let shown = target.to_string().to_uppercase();
     let (name, sizes) = shown.trim_end_matches(')').split_once('(').unwrap_or((&shown, ""));
     let sizes: Vec<i64> = sizes.split_terminator(',').map(|size| size.trim().parse().unwrap_or(-1)).collect();
     let size = |at: usize, default| sizes.get(at).copied().unwrap_or(default);
-    let value = Typed { collation: None, is_boolean: value.is_boolean && name == "JSON", ..value };
+    let value = TypedExpr { collation: None, is_boolean: value.is_boolean && name == "JSON", ..value };
     match (name, &sizes[..]) {
         ("SIGNED" | "SIGNED INTEGER" | "INT" | "INTEGER", []) => value.to(Type::Int),
         // An id in a document may need all 64 bits, and our integers have a sign.
@@ -335,19 +335,21 @@ fn cast(value: Typed, target: &DataType) -> Result<Typed> {
                 Type::Text => call("_at_most_20_digits", [value])?,
                 _ => value,
             };
-            let fitted = call("_fit_decimal", [value, Typed::int(size(0, 10)), Typed::int(size(1, 0))])?;
+            let fitted =
+                call("_fit_decimal", [value, TypedExpr::int(size(0, 10)), TypedExpr::int(size(1, 0))])?;
             Ok(fitted.with_type(Type::Decimal(size(1, 0) as u8)))
         }
         ("CHAR", []) => value.to(Type::Text),
-        ("CHAR", [length @ (0..)]) => call("left", [value, Typed::int(*length)]),
+        ("CHAR", [length @ (0..)]) => call("left", [value, TypedExpr::int(*length)]),
         ("BINARY", []) => value.to(Type::Blob),
         ("JSON", []) if matches!(value.ty, Type::Text | Type::Blob) => value.to(Type::Json),
         ("JSON", []) => value.into_json(),
         ("DATE", []) => call("date", [value]),
-        ("DATETIME", [] | [0..=6]) => Ok(call("_round_datetime", [value, Typed::int(size(0, 0))])?
+        ("DATETIME", [] | [0..=6]) => Ok(call("_round_datetime", [value, TypedExpr::int(size(0, 0))])?
             .with_type(Type::DateTime(size(0, 0) as u8))),
         ("TIME", [] | [0..=6]) => {
-            Ok(call("_round_time", [value, Typed::int(size(0, 0))])?.with_type(Type::Time(size(0, 0) as u8)))
+            Ok(call("_round_time", [value, TypedExpr::int(size(0, 0))])?
+                .with_type(Type::Time(size(0, 0) as u8)))
         }
         _ => refuse(format!("CAST AS {shown}")),
     }

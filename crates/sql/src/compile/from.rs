@@ -11,7 +11,7 @@ use super::conditions::compare;
 use super::query::{check_alias, rename, seen_as};
 use super::scope::{Compiler, Field, Fields, Scope, find, split_name};
 use super::task_keys::TaskKeys;
-use super::typed::Typed;
+use super::typed::TypedExpr;
 use crate::catalog::{self, Definition, Listing};
 use crate::error::{Error, Result, refuse};
 use crate::value::Type;
@@ -150,7 +150,7 @@ impl Compiler<'_> {
             };
             let sql = self.task_keys.column(name, (number, at));
             let is_task_id = matches!(name, "id" | "task_id") && ty == Type::Text;
-            let value = Typed { origin: Some((number, at)), is_task_id, ..Typed::new(sql, ty) };
+            let value = TypedExpr { origin: Some((number, at)), is_task_id, ..TypedExpr::new(sql, ty) };
             Field { table: alias.to_owned(), name: name.to_owned(), value }
         };
         let sql = match definition {
@@ -173,7 +173,7 @@ impl Compiler<'_> {
         let mut values = Vec::new();
         for row in rows {
             let cell = |&(name, ty): &(&str, Type)| match row.iter().find(|cell| cell.0 == name) {
-                Some((_, text)) => Ok(Typed::text(text).to(ty)?.sql),
+                Some((_, text)) => Ok(TypedExpr::text(text).to(ty)?.sql),
                 None => Ok("NULL".to_owned()),
             };
             values.push(columns.iter().map(cell).collect::<Result<Vec<_>>>()?.join(", "));

@@ -14,7 +14,7 @@ use sqlparser::ast::{Expr, InTarget};
 
 use super::query::{bare, own_name};
 use super::scope::Compiler;
-use super::typed::Typed;
+use super::typed::TypedExpr;
 use crate::calendar::DAY;
 use crate::error::Result;
 use crate::functions::Cell;
@@ -22,13 +22,13 @@ use crate::json;
 use crate::value::Type;
 
 /// Returns `member = value` as a MATCH, if it compares the text of a member of a column with a constant.
-pub(super) fn as_match(member: &Typed, value: &Typed) -> Option<String> {
+pub(super) fn as_match(member: &TypedExpr, value: &TypedExpr) -> Option<String> {
     match_of(member.sql.strip_prefix("z4__json_extract_text(")?, value.constant_text()?)
 }
 
 /// If `member = value` compares a member as JSON with a constant string, returns the MATCH that follows from it, and an
 /// AND. The comparison must stay, because MATCH does not tell the string `"5"` from the number.
-pub(super) fn implied_match(member: &Typed, value: &Typed) -> Option<String> {
+pub(super) fn implied_match(member: &TypedExpr, value: &TypedExpr) -> Option<String> {
     let text = value.constant_text()?;
     let text = if value.ty == Type::Json { json::string(text)? } else { text.into() };
     Some(
@@ -44,12 +44,12 @@ fn match_of(arguments: &str, text: &str) -> Option<String> {
         return None;
     }
     let pair = json::join_pair(&json::member_name(path)?, text);
-    Some(format!("{column} MATCH {}", Typed::text(&pair).sql))
+    Some(format!("{column} MATCH {}", TypedExpr::text(&pair).sql))
 }
 
 /// If `left operator right` compares the day of a column with a constant, returns the bounds of the column that follow
 /// from it. Each begins with AND. They may be a day too wide, so the comparison must stay.
-pub(super) fn day_bounds(left: &Typed, operator: &str, right: &Typed) -> String {
+pub(super) fn day_bounds(left: &TypedExpr, operator: &str, right: &TypedExpr) -> String {
     let mut bounds = String::new();
     for (day, other, later, earlier) in
         [(left, right, [">", ">="], ["<", "<="]), (right, left, ["<", "<="], [">", ">="])]
@@ -69,8 +69,8 @@ pub(super) fn day_bounds(left: &Typed, operator: &str, right: &Typed) -> String 
 
 /// For `column <=> constant`, returns ` AND column = constant`, which a scan can use. Returns an empty string for NULL,
 /// and for all other comparisons.
-pub(super) fn implied_equality(left: &Typed, operator: &str, right: &Typed) -> String {
-    let is_bound = |column: &Typed, value: &Typed| {
+pub(super) fn implied_equality(left: &TypedExpr, operator: &str, right: &TypedExpr) -> String {
+    let is_bound = |column: &TypedExpr, value: &TypedExpr| {
         is_bare_column(&column.sql) && !matches!(value.constant, None | Some(Cell::Null))
     };
     if operator == "IS" && (is_bound(left, right) || is_bound(right, left)) {
@@ -81,13 +81,15 @@ pub(super) fn implied_equality(left: &Typed, operator: &str, right: &Typed) -> S
 }
 
 /// Returns the text within `CAST(text AS BINARY)`, or a plain text as it is. Texts compare by their bytes anyway.
-pub(super) fn without_cast(value: &Typed) -> Option<Typed> {
+pub(super) fn without_cast(value: &TypedExpr) -> Option<TypedExpr> {
     match &value.constant {
         _ if value.ty == Type::Text => value.collation.is_none().then(|| value.clone()),
-        Some(Cell::Blob(bytes)) if value.ty == Type::Blob => std::str::from_utf8(bytes).ok().map(Typed::text),
+        Some(Cell::Blob(bytes)) if value.ty == Type::Blob => {
+            std::str::from_utf8(bytes).ok().map(TypedExpr::text)
+        }
         _ => {
             let column = value.sql.strip_prefix("z4__text_to_blob(")?.strip_suffix(')')?;
-            is_bare_column(column).then(|| Typed::new(column.to_owned(), Type::Text))
+            is_bare_column(column).then(|| TypedExpr::new(column.to_owned(), Type::Text))
         }
     }
 }

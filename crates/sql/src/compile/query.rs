@@ -10,7 +10,7 @@ use sqlparser::ast::{
 
 use super::scope::{CommonTable, Compiler, Condition, Context, Field, Scope, find, refuse_any};
 use super::task_keys::TaskKeys;
-use super::typed::{Typed, common_type};
+use super::typed::{TypedExpr, common_type};
 use crate::dialect::Tokens;
 use crate::error::{Error, Result, refuse};
 use crate::value::{Column, Type};
@@ -18,7 +18,7 @@ use crate::value::{Column, Type};
 /// MySQL cuts the names of result columns to so many characters.
 pub(super) const LABEL_MAX: usize = 255;
 
-pub(crate) struct Compiled {
+pub(crate) struct CompiledQuery {
     pub(crate) sql: String,
     pub(crate) columns: Vec<Column>,
     /// Whether the query has a LIMIT of its own.
@@ -27,7 +27,7 @@ pub(crate) struct Compiled {
 }
 
 /// Compiles the query that starts at a token.
-pub(crate) fn compile(tokens: &Tokens, start: usize, context: Context<'_>) -> Result<Compiled> {
+pub(crate) fn compile(tokens: &Tokens, start: usize, context: Context<'_>) -> Result<CompiledQuery> {
     let query = tokens.query(start)?;
     let mut compiler = Compiler::new(context, tokens, TaskKeys::default());
     let default_limit = context.session.select_limit().map(|rows| rows as i64);
@@ -37,7 +37,7 @@ pub(crate) fn compile(tokens: &Tokens, start: usize, context: Context<'_>) -> Re
         block = compiler.limited_query(&query, default_limit)?;
     }
     let columns = block.items.iter().map(Field::column).collect();
-    Ok(Compiled {
+    Ok(CompiledQuery {
         sql: block.sql(),
         columns,
         limited: query.limit_clause.is_some(),
@@ -46,13 +46,13 @@ pub(crate) fn compile(tokens: &Tokens, start: usize, context: Context<'_>) -> Re
 }
 
 /// A compiled query: what comes before the select list, the list, and what follows it.
-pub(super) struct Block {
+pub(super) struct QueryBlock {
     pub(super) head: String,
     pub(super) items: Vec<Field>,
     pub(super) tail: String,
 }
 
-impl Block {
+impl QueryBlock {
     pub(super) fn sql(&self) -> String {
         let items: Vec<_> =
             self.items.iter().enumerate().map(|(at, item)| format!("{} AS c{at}", item.value.sql)).collect();
@@ -61,7 +61,7 @@ impl Block {
 
     fn convert(&mut self, types: &[Type]) -> Result<()> {
         for (item, ty) in self.items.iter_mut().zip(types) {
-            item.value = Typed { origin: None, ..item.value.clone().to(*ty)? };
+            item.value = TypedExpr { origin: None, ..item.value.clone().to(*ty)? };
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ pub(super) fn seen_as(number: usize, table: &str, items: &[Field]) -> Vec<Field>
     let field = |(at, item): (usize, &Field)| Field {
         table: table.to_owned(),
         name: item.name.clone(),
-        value: Typed { origin: item.value.origin, ..item.value.passed_on(format!("t{number}.c{at}")) },
+        value: TypedExpr { origin: item.value.origin, ..item.value.passed_on(format!("t{number}.c{at}")) },
     };
     items.iter().enumerate().map(field).collect()
 }
@@ -118,12 +118,12 @@ pub(super) fn rename(mut items: Vec<Field>, alias: &TableAlias) -> Result<Vec<Fi
 }
 
 impl Compiler<'_> {
-    pub(super) fn query(&mut self, query: &Query) -> Result<Block> {
+    pub(super) fn query(&mut self, query: &Query) -> Result<QueryBlock> {
         self.limited_query(query, None)
     }
 
     /// Compiles a query to which the caller adds `default_limit` if it has no LIMIT of its own.
-    fn limited_query(&mut self, query: &Query, default_limit: Option<i64>) -> Result<Block> {
+    fn limited_query(&mut self, query: &Query, default_limit: Option<i64>) -> Result<QueryBlock> {
         let Query {
             with,
             body,
@@ -176,10 +176,10 @@ impl Compiler<'_> {
     }
 
     /// Returns a plain SELECT of all columns of a query.
-    pub(super) fn wrap(&mut self, sql: &str, items: &[Field]) -> Result<Block> {
+    pub(super) fn wrap(&mut self, sql: &str, items: &[Field]) -> Result<QueryBlock> {
         self.spend(sql.len())?;
         let number = self.next_table();
-        Ok(Block {
+        Ok(QueryBlock {
             head: "SELECT".to_owned(),
             items: seen_as(number, "", items),
             tail: format!(" FROM ({sql}) AS t{number}"),
@@ -229,7 +229,7 @@ impl Compiler<'_> {
         Ok(sql)
     }
 
-    fn body(&mut self, body: &SetExpr, order: &[OrderByExpr]) -> Result<Block> {
+    fn body(&mut self, body: &SetExpr, order: &[OrderByExpr]) -> Result<QueryBlock> {
         let mut block = match body {
             SetExpr::Select(select) => return self.select(select, order, None),
             SetExpr::Query(query) => {
@@ -279,7 +279,7 @@ impl Compiler<'_> {
     }
 
     /// Unlike in GROUP BY, an alias comes before a column of the same name.
-    pub(super) fn sort_key(&mut self, key: &Expr) -> Result<Typed> {
+    pub(super) fn sort_key(&mut self, key: &Expr) -> Result<TypedExpr> {
         if let Expr::Identifier(name) = bare(key)
             && let Some(item) = find(self.scope().items.iter(), &name.value)?.cloned()
         {
@@ -293,7 +293,7 @@ impl Compiler<'_> {
     pub(super) fn order_by(
         &mut self,
         keys: &[OrderByExpr],
-        mut compile: impl FnMut(&mut Self, &Expr) -> Result<Typed>,
+        mut compile: impl FnMut(&mut Self, &Expr) -> Result<TypedExpr>,
     ) -> Result<String> {
         let mut sql = String::new();
         for key in keys {

@@ -15,7 +15,7 @@ use sqlparser::ast::Expr;
 
 use super::conditions::condition;
 use super::scope::Compiler;
-use super::typed::Typed;
+use super::typed::TypedExpr;
 use crate::error::{Error, Result, refuse};
 use crate::value::Type;
 
@@ -27,11 +27,11 @@ const KEYS_MAX: usize = 16;
 pub(super) struct Rollup {
     /// The number of the table of levels.
     table: usize,
-    keys: Vec<Typed>,
+    keys: Vec<TypedExpr>,
 }
 
 impl Rollup {
-    pub(super) fn new(table: usize, keys: Vec<Typed>) -> Result<Self> {
+    pub(super) fn new(table: usize, keys: Vec<TypedExpr>) -> Result<Self> {
         if keys.len() > KEYS_MAX
             || keys.iter().any(|key| key.constant.is_some() || key.sql.contains("(SELECT "))
         {
@@ -49,32 +49,32 @@ impl Rollup {
     }
 
     /// Returns the keys to group by. They also sort each total after its parts, as MySQL does.
-    pub(super) fn keys(&self) -> Vec<Typed> {
+    pub(super) fn keys(&self) -> Vec<TypedExpr> {
         (0..self.keys.len()).flat_map(|at| [self.is_total(at), self.key(at)]).collect()
     }
 
     /// Returns what a value is after the grouping, if it is a key.
-    pub(super) fn replace(&self, value: &Typed) -> Option<Typed> {
+    pub(super) fn replace(&self, value: &TypedExpr) -> Option<TypedExpr> {
         self.position(value).map(|at| self.key(at))
     }
 
-    fn position(&self, value: &Typed) -> Option<usize> {
+    fn position(&self, value: &TypedExpr) -> Option<usize> {
         self.keys.iter().position(|key| (&key.sql, key.ty) == (&value.sql, value.ty))
     }
 
-    fn key(&self, at: usize) -> Typed {
+    fn key(&self, at: usize) -> TypedExpr {
         let key = &self.keys[at];
         key.passed_on(format!("(CASE WHEN t{}.column1 > {at} THEN {} END)", self.table, key.sql))
     }
 
-    fn is_total(&self, at: usize) -> Typed {
+    fn is_total(&self, at: usize) -> TypedExpr {
         condition(format!("t{}.column1 <= {at}", self.table))
     }
 }
 
 impl Compiler<'_> {
     /// Returns what an expression is after the grouping, if it is a key of WITH ROLLUP.
-    pub(super) fn rolled_up(&mut self, expr: &Expr) -> Result<Option<Typed>> {
+    pub(super) fn rolled_up(&mut self, expr: &Expr) -> Result<Option<TypedExpr>> {
         let Some(rollup) = self.scope().rollup.take_if(|rollup| !rollup.keys.is_empty()) else {
             return Ok(None);
         };
@@ -84,7 +84,7 @@ impl Compiler<'_> {
     }
 
     /// Compiles `GROUPING(a, b)`, which has a bit for each key that says whether the row is a total over it.
-    pub(super) fn grouping(&mut self, arguments: &[&Expr]) -> Result<Typed> {
+    pub(super) fn grouping(&mut self, arguments: &[&Expr]) -> Result<TypedExpr> {
         let wrong = || Error::new(3602, "HY000", "GROUPING() takes only keys of a GROUP BY WITH ROLLUP");
         let rollup = self.scope().rollup.take().filter(|_| arguments.len() <= KEYS_MAX).ok_or_else(wrong)?;
         let mut sql = "0".to_owned();
@@ -96,11 +96,11 @@ impl Compiler<'_> {
             sql = format!("({sql} * 2 + {})", rollup.is_total(at).sql);
         }
         self.scope().rollup = Some(rollup);
-        Ok(Typed::new(sql, Type::Int))
+        Ok(TypedExpr::new(sql, Type::Int))
     }
 
     /// Compiles an expression without replacing keys. The caller puts its own ROLLUP back into the scope.
-    fn before_grouping(&mut self, expr: &Expr) -> Result<Typed> {
+    fn before_grouping(&mut self, expr: &Expr) -> Result<TypedExpr> {
         self.scope().rollup = Some(Rollup::default());
         self.expr(expr)
     }

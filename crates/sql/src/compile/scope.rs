@@ -8,7 +8,7 @@ use sqlparser::ast::{Ident, NamedWindowDefinition, ObjectName};
 use super::assignments::Assignments;
 use super::rollup::Rollup;
 use super::task_keys::TaskKeys;
-use super::typed::{Origin, Typed};
+use super::typed::{ColumnOrigin, TypedExpr};
 use crate::dialect::Tokens;
 use crate::error::{Error, Result, refuse};
 use crate::functions::Cell;
@@ -35,7 +35,7 @@ pub(crate) struct Context<'a> {
 pub(crate) struct Condition {
     pub(crate) text: String,
     /// For each comparison in it, the columns that it could be a bound of.
-    pub(crate) bounds: Vec<Vec<Origin>>,
+    pub(crate) bounds: Vec<Vec<ColumnOrigin>>,
 }
 
 /// A column of a table, or an item of a select list.
@@ -43,7 +43,7 @@ pub(crate) struct Condition {
 pub(super) struct Field {
     pub(super) table: String,
     pub(super) name: String,
-    pub(super) value: Typed,
+    pub(super) value: TypedExpr,
 }
 
 impl Field {
@@ -133,7 +133,7 @@ impl<'a> Compiler<'a> {
     }
 
     /// Returns whether a condition names this column, directly or from inside a subquery.
-    pub(super) fn is_tested(&self, column: &Typed) -> bool {
+    pub(super) fn is_tested(&self, column: &TypedExpr) -> bool {
         let owns = |scope: &Scope| scope.fields.all.iter().any(|field| field.value.sql == column.sql);
         self.scopes
             .iter()
@@ -157,7 +157,7 @@ impl<'a> Compiler<'a> {
         running::check()
     }
 
-    pub(super) fn column(&self, table: Option<&Ident>, name: &Ident) -> Result<Typed> {
+    pub(super) fn column(&self, table: Option<&Ident>, name: &Ident) -> Result<TypedExpr> {
         let name = name.value.as_str();
         for (distance, scope) in self.scopes.iter().rev().enumerate() {
             if distance > 0
@@ -193,7 +193,7 @@ impl<'a> Compiler<'a> {
     /// Returns an integer that must be known before the query runs, and lie in a range.
     pub(super) fn known_int(
         &self,
-        value: &Typed,
+        value: &TypedExpr,
         range: std::ops::RangeInclusive<i64>,
         what: &str,
     ) -> Result<i64> {
@@ -217,7 +217,7 @@ impl<'a> Compiler<'a> {
 }
 
 /// Returns the value of the field with this name. It is an error if the name has two meanings.
-pub(super) fn find<'a>(fields: impl Iterator<Item = &'a Field>, name: &str) -> Result<Option<&'a Typed>> {
+pub(super) fn find<'a>(fields: impl Iterator<Item = &'a Field>, name: &str) -> Result<Option<&'a TypedExpr>> {
     let mut found = fields.filter(|field| field.name.eq_ignore_ascii_case(name)).map(|field| &field.value);
     match found.next() {
         Some(first) if found.any(|other| other.sql != first.sql) => {

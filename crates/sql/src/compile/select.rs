@@ -9,10 +9,10 @@ use sqlparser::ast::{
 };
 
 use super::preview::without_rule;
-use super::query::{Block, LABEL_MAX, own_name, position};
+use super::query::{LABEL_MAX, QueryBlock, own_name, position};
 use super::rollup::Rollup;
 use super::scope::{Compiler, Field, Fields, Scope, refuse_any, split_name};
-use super::typed::Typed;
+use super::typed::TypedExpr;
 use crate::error::{Error, Result, refuse};
 
 /// How many columns a SELECT may have.
@@ -25,7 +25,7 @@ impl Compiler<'_> {
         select: &Select,
         order: &[OrderByExpr],
         limit: Option<i64>,
-    ) -> Result<Block> {
+    ) -> Result<QueryBlock> {
         let (group_by, has_rollup) = check_clauses(select)?;
         let (mut from, fields) = self.tables(&select.from)?;
         self.scopes.push(Scope { fields, windows: select.named_window.clone(), ..Scope::default() });
@@ -69,7 +69,7 @@ impl Compiler<'_> {
             grouping += &distinct_by_keys(&scope, !group_by.is_empty())?;
         }
         let head = if is_distinct { "SELECT DISTINCT" } else { "SELECT" };
-        Ok(Block { head: head.to_owned(), items: scope.items, tail: tail + &grouping + &order })
+        Ok(QueryBlock { head: head.to_owned(), items: scope.items, tail: tail + &grouping + &order })
     }
 
     fn items(&mut self, select: &Select) -> Result<Vec<Field>> {
@@ -103,7 +103,7 @@ impl Compiler<'_> {
         Ok(items)
     }
 
-    pub(super) fn group_key(&mut self, key: &Expr) -> Result<Typed> {
+    pub(super) fn group_key(&mut self, key: &Expr) -> Result<TypedExpr> {
         let Some(position) = position(key) else { return self.expr(key) };
         let item = self
             .scope()
@@ -118,15 +118,15 @@ impl Compiler<'_> {
 }
 
 /// Returns a GROUP BY or an ORDER BY, or nothing if there are no keys.
-fn by(verb: &str, keys: &[Typed]) -> Result<String> {
-    let keys = keys.iter().cloned().map(Typed::key).collect::<Result<Vec<_>>>()?;
+fn by(verb: &str, keys: &[TypedExpr]) -> Result<String> {
+    let keys = keys.iter().cloned().map(TypedExpr::key).collect::<Result<Vec<_>>>()?;
     Ok(if keys.is_empty() { String::new() } else { format!(" {verb} BY {}", keys.join(", ")) })
 }
 
 /// SQLite's DISTINCT compares bytes. Returns a GROUP BY that also merges the values that are equal in another way.
 fn distinct_by_keys(scope: &Scope, is_grouped: bool) -> Result<String> {
     let values: Vec<_> = scope.items.iter().map(|item| item.value.clone()).collect();
-    if !is_grouped && !scope.aggregated && !scope.has_windows && values.iter().any(Typed::needs_key) {
+    if !is_grouped && !scope.aggregated && !scope.has_windows && values.iter().any(TypedExpr::needs_key) {
         by("GROUP", &values)
     } else if values.iter().any(|value| value.collation.is_some()) {
         refuse("DISTINCT with COLLATE over groups or windows: use a subquery")

@@ -9,21 +9,21 @@
 
 use std::collections::BTreeSet;
 
-use super::typed::{Origin, Typed};
+use super::typed::{ColumnOrigin, TypedExpr};
 use crate::tables::Table;
 
 #[derive(Default)]
 pub(super) struct TaskKeys {
     /// The columns that conditions name.
-    tested: BTreeSet<Origin>,
+    tested: BTreeSet<ColumnOrigin>,
     /// The columns that any expression or UNION has used so far.
-    used: BTreeSet<Origin>,
+    used: BTreeSet<ColumnOrigin>,
     /// The keys that plans must not see. Empty in the first pass.
-    hidden: BTreeSet<Origin>,
+    hidden: BTreeSet<ColumnOrigin>,
 }
 
 impl TaskKeys {
-    pub(super) fn note(&mut self, value: &Typed, is_tested: bool) {
+    pub(super) fn note(&mut self, value: &TypedExpr, is_tested: bool) {
         self.used.extend(value.origin);
         if is_tested {
             self.tested.extend(value.origin);
@@ -38,14 +38,14 @@ impl TaskKeys {
     pub(super) fn for_second_pass(&self) -> Option<Self> {
         let (key, date) = (Table::Tasks.column("task_key")?, Table::Tasks.column("deliver_at")?);
         let tested = &self.tested;
-        let has_date = |&(table, column): &Origin| column == key && tested.contains(&(table, date));
+        let has_date = |&(table, column): &ColumnOrigin| column == key && tested.contains(&(table, date));
         let hidden: BTreeSet<_> = tested.iter().copied().filter(has_date).collect();
         (!hidden.is_empty()).then(|| Self { hidden, ..Self::default() })
     }
 
     /// Returns the SQL for a column of a table. In SQLite a plus changes no value, but keeps a column from being a
     /// bound.
-    pub(super) fn column(&self, name: &str, (table, column): Origin) -> String {
+    pub(super) fn column(&self, name: &str, (table, column): ColumnOrigin) -> String {
         let sql = format!("t{table}.c{column}");
         if name == "task_key" && self.hidden.contains(&(table, column)) { format!("(+{sql})") } else { sql }
     }

@@ -7,7 +7,7 @@ use sqlparser::ast::{DateTimeField, Expr, Interval};
 
 use super::arithmetic::{arithmetic, is_exact};
 use super::scope::Compiler;
-use super::typed::{Typed, call, scale};
+use super::typed::{TypedExpr, call, scale};
 use crate::calendar::{DAY, HOUR, MINUTE, SECOND, UNIT_PARTS, parse_duration, resolution};
 use crate::error::{Result, refuse};
 use crate::functions::Cell;
@@ -50,7 +50,7 @@ fn fraction_digits(text: &str) -> u8 {
 }
 
 /// Returns the value as a DATE or a DATETIME.
-pub(super) fn as_moment(value: Typed) -> Result<Typed> {
+pub(super) fn as_moment(value: TypedExpr) -> Result<TypedExpr> {
     let ty = match (value.ty, &value.constant) {
         (Date | DateTime(_), _) => return Ok(value),
         (Int, Some(_)) => return as_moment(value.to(Text)?),
@@ -65,11 +65,11 @@ pub(super) fn as_moment(value: Typed) -> Result<Typed> {
 }
 
 /// As [`as_moment`], for the functions in which MySQL gives six digits of a second to a text from a row.
-fn with_any_digits(value: Typed) -> Result<Typed> {
+fn with_any_digits(value: TypedExpr) -> Result<TypedExpr> {
     if value.ty == Text && value.constant.is_none() { value.to(DateTime(6)) } else { as_moment(value) }
 }
 
-pub(super) fn as_time(value: Typed) -> Result<Typed> {
+pub(super) fn as_time(value: TypedExpr) -> Result<TypedExpr> {
     let digits = match (value.ty, value.constant_text()) {
         (Text, Some(text)) => fraction_digits(text),
         (Text, None) => return refuse("computing with a time that is text: use CAST(… AS TIME)"),
@@ -79,24 +79,24 @@ pub(super) fn as_time(value: Typed) -> Result<Typed> {
 }
 
 /// Returns a number of seconds as microseconds, and the digits of a second that it has.
-fn to_micros(seconds: Typed) -> Result<(Typed, u8)> {
+fn to_micros(seconds: TypedExpr) -> Result<(TypedExpr, u8)> {
     let digits = if is_exact(seconds.ty) { scale(seconds.ty).min(6) } else { 6 };
     let micros = call("_seconds_to_micros", [seconds])?.with_type(Time(6));
-    Ok((call("_cut_time", [micros, Typed::int(digits)])?.with_type(Int), digits))
+    Ok((call("_cut_time", [micros, TypedExpr::int(digits)])?.with_type(Int), digits))
 }
 
-fn to_seconds(micros: Typed, digits: u8) -> Result<Typed> {
+fn to_seconds(micros: TypedExpr, digits: u8) -> Result<TypedExpr> {
     match digits {
-        0 => arithmetic(micros, "div", Typed::int(SECOND)),
+        0 => arithmetic(micros, "div", TypedExpr::int(SECOND)),
         _ => Ok(call("_micros_to_seconds", [micros])?.with_type(Decimal(digits))),
     }
 }
 
-fn duration(micros: Typed, digits: u8) -> Result<Typed> {
+fn duration(micros: TypedExpr, digits: u8) -> Result<TypedExpr> {
     Ok(call("_time_range", [micros])?.with_type(Time(digits)))
 }
 
-fn shift(time: Typed, amount: Typed, unit: Unit, sign: i64) -> Result<Typed> {
+fn shift(time: TypedExpr, amount: TypedExpr, unit: Unit, sign: i64) -> Result<TypedExpr> {
     // Of a text with a fraction of a second, MySQL shows all six digits.
     let has_fraction = time.constant_text().is_some_and(|text| fraction_digits(text) > 0);
     let time = as_moment(time)?;
@@ -116,11 +116,11 @@ fn shift(time: Typed, amount: Typed, unit: Unit, sign: i64) -> Result<Typed> {
         Unit::Micros(size @ DAY..) => ("_add_micros", amount, size, time.ty),
         Unit::Micros(size) => ("_add_micros", amount, size, at_least(if size == 1 { 6 } else { 0 })),
     };
-    Ok(call(function, [time, amount, Typed::int(size * sign)])?.with_type(ty))
+    Ok(call(function, [time, amount, TypedExpr::int(size * sign)])?.with_type(ty))
 }
 
-fn time_difference(left: Typed, right: Typed) -> Result<Typed> {
-    let read = |value: Typed| {
+fn time_difference(left: TypedExpr, right: TypedExpr) -> Result<TypedExpr> {
+    let read = |value: TypedExpr| {
         let is_time = matches!(value.ty, Time(_)) || value.constant_text().and_then(parse_duration).is_some();
         if is_time { as_time(value) } else { as_moment(value) }
     };
@@ -134,7 +134,7 @@ fn time_difference(left: Typed, right: Typed) -> Result<Typed> {
 }
 
 /// Returns the type that STR_TO_DATE gives with a format.
-fn parsed_type(format: &Typed) -> Type {
+fn parsed_type(format: &TypedExpr) -> Type {
     match format.constant_text().filter(|format| !format.contains("%f")) {
         Some(format) if ["%H", "%k", "%i", "%s", "%S", "%T"].iter().any(|part| format.contains(part)) => {
             DateTime(0)
@@ -146,7 +146,7 @@ fn parsed_type(format: &Typed) -> Type {
 
 impl Compiler<'_> {
     /// Adds an INTERVAL, or a plain number of days.
-    pub(super) fn add_interval(&mut self, time: &Expr, interval: &Expr, sign: i64) -> Result<Typed> {
+    pub(super) fn add_interval(&mut self, time: &Expr, interval: &Expr, sign: i64) -> Result<TypedExpr> {
         let (amount, name) = match interval {
             Expr::Interval(Interval { value, leading_field: Some(field), .. }) => {
                 (&**value, field.to_string())
@@ -158,26 +158,26 @@ impl Compiler<'_> {
         let Some((first, last)) = compound_unit(&name) else {
             return shift(time, amount, unit(&name)?, sign);
         };
-        let amount = call("_interval", [amount, Typed::int(first as i64), Typed::int(last as i64)])?;
+        let amount = call("_interval", [amount, TypedExpr::int(first as i64), TypedExpr::int(last as i64)])?;
         shift(time, amount, unit(UNIT_PARTS[last].0)?, sign)
     }
 
-    pub(super) fn timestamp_add(&mut self, name: &str, amount: &Expr, time: &Expr) -> Result<Typed> {
+    pub(super) fn timestamp_add(&mut self, name: &str, amount: &Expr, time: &Expr) -> Result<TypedExpr> {
         shift(self.raw(time)?, self.raw(amount)?, unit(name)?, 1)
     }
 
-    pub(super) fn timestamp_diff(&mut self, name: &str, from: &Expr, to: &Expr) -> Result<Typed> {
+    pub(super) fn timestamp_diff(&mut self, name: &str, from: &Expr, to: &Expr) -> Result<TypedExpr> {
         let (function, size) = match unit(name)? {
             Unit::Micros(size) => ("_micros_between", size),
             Unit::Months(size) => ("_months_between", size),
         };
-        call(function, [self.raw(from)?, self.raw(to)?, Typed::int(size)])
+        call(function, [self.raw(from)?, self.raw(to)?, TypedExpr::int(size)])
     }
 
-    pub(super) fn extract(&mut self, field: &DateTimeField, time: &Expr) -> Result<Typed> {
+    pub(super) fn extract(&mut self, field: &DateTimeField, time: &Expr) -> Result<TypedExpr> {
         let name = field.to_string().to_lowercase();
         let time = match self.raw(time)? {
-            Typed { ty: Int, .. } => return refuse("EXTRACT from a number: use CAST(… AS DATETIME)"),
+            TypedExpr { ty: Int, .. } => return refuse("EXTRACT from a number: use CAST(… AS DATETIME)"),
             time => with_any_digits(time)?,
         };
         let Some((first, last)) = compound_unit(&name) else {
@@ -185,23 +185,23 @@ impl Compiler<'_> {
         };
 
         let format = ["%Y", "%m", "%d", "%H", "%i", "%s", "%f"][first..=last].concat();
-        call("date_format", [time, Typed::text(&format)])?.to(Int)
+        call("date_format", [time, TypedExpr::text(&format)])?.to(Int)
     }
 
     /// Compiles a call if it is one of the functions of this file.
-    pub(super) fn time_function(&self, name: &str, arguments: &[Typed]) -> Result<Option<Typed>> {
-        let now = || -> Result<Typed> {
+    pub(super) fn time_function(&self, name: &str, arguments: &[TypedExpr]) -> Result<Option<TypedExpr>> {
+        let now = || -> Result<TypedExpr> {
             let digits =
                 arguments.first().map_or(Ok(0), |digits| self.known_int(digits, 0..=6, "a precision"))? as u8;
             let micros = self.context.now_micros;
-            Ok(Typed::int(micros - micros % resolution(digits)).with_type(DateTime(digits)))
+            Ok(TypedExpr::int(micros - micros % resolution(digits)).with_type(DateTime(digits)))
         };
         let at = |at: usize| arguments[at].clone();
         Ok(Some(match (name, arguments.len()) {
             ("now" | "current_timestamp" | "localtime" | "localtimestamp" | "utc_timestamp", 0 | 1) => now()?,
             ("curdate" | "current_date" | "utc_date", 0) => call("date", [now()?])?,
             ("curtime" | "current_time" | "utc_time", 0 | 1) => as_time(now()?)?,
-            ("unix_timestamp", 0) => Typed::int(self.context.now_micros / SECOND),
+            ("unix_timestamp", 0) => TypedExpr::int(self.context.now_micros / SECOND),
             ("unix_timestamp", 1) => {
                 let time = with_any_digits(at(0))?;
                 let digits = scale(time.ty);
@@ -209,7 +209,7 @@ impl Compiler<'_> {
             }
             ("from_unixtime", count @ (1 | 2)) => {
                 let (micros, digits) = match arguments[0].constant_text().map(str::parse::<i64>) {
-                    Some(Ok(seconds)) => (to_micros(Typed::int(seconds))?.0, 6),
+                    Some(Ok(seconds)) => (to_micros(TypedExpr::int(seconds))?.0, 6),
                     _ if matches!(arguments[0].ty, Text | Type::Json) => {
                         return refuse("FROM_UNIXTIME of text: use CAST(… AS SIGNED)");
                     }
@@ -221,7 +221,7 @@ impl Compiler<'_> {
             ("timestamp", 1) | ("convert_tz", 3) => {
                 arguments[1..]
                     .iter()
-                    .filter_map(Typed::constant_text)
+                    .filter_map(TypedExpr::constant_text)
                     .try_for_each(|zone| Zone::named(zone).map(drop))?;
                 let time = with_any_digits(at(0))?;
                 let ty = DateTime(scale(time.ty));
@@ -229,7 +229,7 @@ impl Compiler<'_> {
                     .with_type(ty)
             }
             ("week" | "yearweek", 2) => {
-                call(name, [at(0), Typed::int(self.known_int(&arguments[1], 0..=7, "a mode")?)])?
+                call(name, [at(0), TypedExpr::int(self.known_int(&arguments[1], 0..=7, "a mode")?)])?
             }
             ("time", 1) => as_time(at(0))?,
             ("time_to_sec", 1) => to_seconds(at(0).to(Time(6))?.with_type(Int), 0)?,

@@ -14,10 +14,10 @@ use crate::value::{Type, Value};
 const FOLDED_BYTES_MAX: usize = 4096;
 
 /// A column of a table of the source: the number of the table in the query, and the index of the column.
-pub(crate) type Origin = (usize, usize);
+pub(crate) type ColumnOrigin = (usize, usize);
 
 #[derive(Debug, Clone)]
-pub(super) struct Typed {
+pub(super) struct TypedExpr {
     /// The expression for SQLite. It can be an operand without further parentheses.
     pub(super) sql: String,
     pub(super) ty: Type,
@@ -27,7 +27,7 @@ pub(super) struct Typed {
     /// The value, if it is known now.
     pub(super) constant: Option<Cell>,
     /// The column, if the expression is nothing else.
-    pub(super) origin: Option<Origin>,
+    pub(super) origin: Option<ColumnOrigin>,
     /// For a text, how it compares if not by its bytes. What is made of such a text has its collation too.
     pub(super) collation: Option<Collation>,
     /// Whether this integer is TRUE, FALSE or a condition. As JSON, it is then `true` or `false`.
@@ -36,7 +36,7 @@ pub(super) struct Typed {
     pub(super) is_task_id: bool,
 }
 
-impl Typed {
+impl TypedExpr {
     pub(super) fn new(sql: String, ty: Type) -> Self {
         Self {
             sql,
@@ -238,7 +238,7 @@ impl Typed {
 }
 
 /// Calls one of our functions, after converting the arguments to the types that it takes.
-pub(super) fn call(name: &str, arguments: impl Into<Vec<Typed>>) -> Result<Typed> {
+pub(super) fn call(name: &str, arguments: impl Into<Vec<TypedExpr>>) -> Result<TypedExpr> {
     let arguments = arguments.into();
     let Some(function) = FUNCTIONS
         .get(name)
@@ -247,23 +247,23 @@ pub(super) fn call(name: &str, arguments: impl Into<Vec<Typed>>) -> Result<Typed
         return Err(unknown_function(name, arguments.len()));
     };
     let convert =
-        |(at, argument): (usize, Typed)| argument.to(function.takes[at.min(function.takes.len() - 1)]);
+        |(at, argument): (usize, TypedExpr)| argument.to(function.takes[at.min(function.takes.len() - 1)]);
     let arguments = arguments.into_iter().enumerate().map(convert).collect::<Result<Vec<_>>>()?;
     let constants: Option<Vec<ValueRef<'_>>> =
         arguments.iter().map(|argument| argument.constant.as_ref().map(borrow)).collect();
     let result = match constants.map(|values| function.call(&values)) {
         Some(Ok(result)) if borrow(&result).as_bytes().map_or(0, <[u8]>::len) <= FOLDED_BYTES_MAX => {
-            Typed::constant(result, function.gives)
+            TypedExpr::constant(result, function.gives)
         }
         Some(Err(error)) if error.code == UNREADABLE => return Err(error),
         // Any other error must wait until the call runs: it may be in a branch that is never taken.
-        _ => Typed::new(format!("z4_{name}({})", list(&arguments)), function.gives),
+        _ => TypedExpr::new(format!("z4_{name}({})", list(&arguments)), function.gives),
     };
-    Ok(Typed { collation: collation_of(&arguments).filter(|_| result.ty == Type::Text), ..result })
+    Ok(TypedExpr { collation: collation_of(&arguments).filter(|_| result.ty == Type::Text), ..result })
 }
 
 /// Returns the collation that one of the values asks for.
-pub(super) fn collation_of(values: &[Typed]) -> Option<Collation> {
+pub(super) fn collation_of(values: &[TypedExpr]) -> Option<Collation> {
     values.iter().find_map(|value| value.collation)
 }
 
@@ -272,7 +272,7 @@ pub(super) fn unknown_function(name: &str, arguments: usize) -> Error {
     Error::unsupported(format!("the function {} with {arguments} argument{plural}", name.to_uppercase()))
 }
 
-pub(super) fn list(items: &[Typed]) -> String {
+pub(super) fn list(items: &[TypedExpr]) -> String {
     items.iter().map(|item| item.sql.as_str()).collect::<Vec<_>>().join(", ")
 }
 
@@ -316,9 +316,12 @@ pub(super) fn common_type(left: Type, right: Type) -> Result<Type> {
 }
 
 /// Builds an expression whose value is one of several, after converting them to one type.
-pub(super) fn one_of(values: Vec<Typed>, build: impl FnOnce(&[Typed]) -> String) -> Result<Typed> {
+pub(super) fn one_of(
+    values: Vec<TypedExpr>,
+    build: impl FnOnce(&[TypedExpr]) -> String,
+) -> Result<TypedExpr> {
     let ty = values.iter().map(|value| value.ty).try_fold(Type::Null, common_type)?;
     let kept = values.iter().map(|value| value.kept).max().unwrap_or(0);
     let values = values.into_iter().map(|value| value.to(ty)).collect::<Result<Vec<_>>>()?;
-    Ok(Typed { kept, collation: collation_of(&values), ..Typed::new(build(&values), ty) })
+    Ok(TypedExpr { kept, collation: collation_of(&values), ..TypedExpr::new(build(&values), ty) })
 }

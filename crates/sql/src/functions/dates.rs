@@ -4,7 +4,9 @@
 //! which is the compiler's business. A result after the year 9999 is NULL, as in MySQL.
 
 use super::call::{Arguments, Cell, DATETIME, DECIMAL, Function, IntoCell, TIME, function, typed_value};
-use crate::calendar::{self, Civil, DAY, HOUR, SECOND, month_days, new_year, resolution, week, weekday};
+use crate::calendar::{
+    self, CivilDateTime, DAY, HOUR, SECOND, month_days, new_year, resolution, week, weekday,
+};
 use crate::error::{Error, Result};
 use crate::number::Decimal;
 use crate::value::Type::{self, Date, Int, Text};
@@ -39,7 +41,7 @@ pub(super) const ALL: &[Function] = &[
     function("microsecond", &[TIME], Int, |a| clock(a).micro.cell()),
     function("date", &[DATETIME], Date, |a| (days(a, 0) * DAY).cell()),
     function("last_day", &[DATETIME], Date, |a| {
-        let Civil { year, month, day, .. } = civil(a);
+        let CivilDateTime { year, month, day, .. } = civil(a);
         ((days(a, 0) - day + month_days(year, month)) * DAY).cell()
     }),
     function("makedate", &[Int, Int], Date, |a| {
@@ -100,12 +102,12 @@ pub(super) const ALL: &[Function] = &[
     function("_time_to_text", &[TIME, Int], Text, |a| show(a, Type::Time(a.int(1) as u8))),
 ];
 
-fn civil(a: Arguments<'_>) -> Civil {
-    Civil::from_micros(a.int(0))
+fn civil(a: Arguments<'_>) -> CivilDateTime {
+    CivilDateTime::from_micros(a.int(0))
 }
 
-fn clock(a: Arguments<'_>) -> Civil {
-    Civil::clock(a.int(0).abs())
+fn clock(a: Arguments<'_>) -> CivilDateTime {
+    CivilDateTime::clock(a.int(0).abs())
 }
 
 fn days(a: Arguments<'_>, at: usize) -> i64 {
@@ -127,14 +129,14 @@ fn add_months(a: Arguments<'_>) -> Result<Cell> {
     if year < 1 {
         return Err(Error::unreadable("dates before the year 1"));
     }
-    Civil { year, month, day: old.day.min(month_days(year, month)), ..old }.to_micros().cell()
+    CivilDateTime { year, month, day: old.day.min(month_days(year, month)), ..old }.to_micros().cell()
 }
 
 fn months_between(from: i64, to: i64) -> i64 {
     if to < from {
         return -months_between(to, from);
     }
-    let (first, last) = (Civil::from_micros(from), Civil::from_micros(to));
+    let (first, last) = (CivilDateTime::from_micros(from), CivilDateTime::from_micros(to));
     let incomplete = (last.day, to.rem_euclid(DAY)) < (first.day, from.rem_euclid(DAY));
     (last.year - first.year) * 12 + last.month - first.month - i64::from(incomplete)
 }

@@ -3,7 +3,7 @@
 //! BI tools round times by printing a part of them and reading it back, for example the year and the week.
 
 use super::call::{Arguments, Cell, DATETIME, Function, IntoCell, TIME, fits, function};
-use crate::calendar::{Civil, DAY, first_week, resolution, week, weekday, write_digits};
+use crate::calendar::{CivilDateTime, DAY, first_week, resolution, week, weekday, write_digits};
 use crate::error::{Error, Result, refuse};
 use crate::value::Type::Text;
 
@@ -29,23 +29,23 @@ pub(super) const ALL: &[Function] = &[
     function("monthname", &[DATETIME], Text, |a| format_date(a.int(0), b"%M")),
     function("time_format", &[TIME, Text], Text, |a| {
         let sign = if a.int(0) < 0 { b"-".to_vec() } else { Vec::new() };
-        format(Civil::clock(a.int(0).abs()), None, a.bytes(1), sign)
+        format(CivilDateTime::clock(a.int(0).abs()), None, a.bytes(1), sign)
     }),
     function("_str_to_date", &[Text, Text], DATETIME, str_to_date),
 ];
 
 fn format_date(micros: i64, pattern: &[u8]) -> Result<Cell> {
-    format(Civil::from_micros(micros), Some(micros), pattern, Vec::with_capacity(32))
+    format(CivilDateTime::from_micros(micros), Some(micros), pattern, Vec::with_capacity(32))
 }
 
-fn format(civil: Civil, date: Option<i64>, pattern: &[u8], mut out: Vec<u8>) -> Result<Cell> {
+fn format(civil: CivilDateTime, date: Option<i64>, pattern: &[u8], mut out: Vec<u8>) -> Result<Cell> {
     // No letter grows to more than this.
     fits(pattern.len() * 6)?;
     write(civil, date, pattern, &mut out)?;
     (!pattern.is_empty()).then(|| String::from_utf8_lossy(&out)).cell()
 }
 
-fn write(civil: Civil, date: Option<i64>, pattern: &[u8], out: &mut Vec<u8>) -> Result<()> {
+fn write(civil: CivilDateTime, date: Option<i64>, pattern: &[u8], out: &mut Vec<u8>) -> Result<()> {
     let mut pattern = pattern.iter().copied();
     while let Some(byte) = pattern.next() {
         if byte != b'%' {
@@ -73,7 +73,7 @@ fn write(civil: Civil, date: Option<i64>, pattern: &[u8], out: &mut Vec<u8>) -> 
     Ok(())
 }
 
-fn write_date_part(civil: Civil, micros: i64, letter: u8, out: &mut Vec<u8>) {
+fn write_date_part(civil: CivilDateTime, micros: i64, letter: u8, out: &mut Vec<u8>) {
     let weekday = weekday(micros.div_euclid(DAY));
     let (month_name, day_name) = (MONTHS[civil.month as usize - 1].bytes(), DAYS[weekday as usize].bytes());
     match letter {
@@ -112,7 +112,7 @@ fn write_date_part(civil: Civil, micros: i64, letter: u8, out: &mut Vec<u8>) {
 #[derive(Default)]
 struct Reader<'a> {
     rest: &'a str,
-    civil: Civil,
+    civil: CivilDateTime,
     /// The year of the week and the week, each with the mode of `WEEK()` that its letter stands for.
     week_year: Option<(i64, i64)>,
     week: Option<(i64, i64)>,
@@ -134,8 +134,8 @@ fn str_to_date(a: Arguments<'_>) -> Result<Cell> {
     match (reader.week_year, reader.week, reader.weekday) {
         (Some((year @ 100.., mode)), Some((week @ 1..=53, same)), Some(weekday)) if mode == same => {
             let days = first_week(year, mode) + (week - 1) * 7 + (weekday + 3 - mode) % 7;
-            let Civil { year, month, day, .. } = Civil::from_micros(days * DAY);
-            Civil { year, month, day, ..civil }.to_micros().cell()
+            let CivilDateTime { year, month, day, .. } = CivilDateTime::from_micros(days * DAY);
+            CivilDateTime { year, month, day, ..civil }.to_micros().cell()
         }
         (None, None, _) if civil.year >= 100 && civil.month > 0 && civil.day > 0 => civil.to_micros().cell(),
         _ => Err(Error::unreadable(format!(

@@ -13,7 +13,7 @@ use rusqlite::types::ValueRef;
 use super::plan::{NAME_BYTES_MAX, Plan, queue_column};
 use crate::error::{Error, Result};
 use crate::running;
-use crate::source::{Bounds, Order, RowBudget, Rows, Scan};
+use crate::source::{RowBudget, RowCursor, ScanBounds, ScanOrder, ScanRequest};
 use crate::tables::Table;
 use crate::value::{Type, Value};
 
@@ -34,7 +34,7 @@ pub(crate) struct Reads {
     /// All plans that SQLite considered. It names the chosen ones by their index.
     pub(crate) plans: Vec<Plan>,
     /// For EXPLAIN: the scans that were asked for, each with the index of its plan.
-    pub(crate) explained: Option<Vec<(usize, Scan)>>,
+    pub(crate) explained: Option<Vec<(usize, ScanRequest)>>,
     /// A number for each queue, from which row ids are made.
     queues: BTreeMap<String, i64>,
 }
@@ -48,13 +48,13 @@ impl Reads {
 }
 
 struct Open {
-    scan: Scan,
-    rows: Box<dyn Rows>,
+    scan: ScanRequest,
+    rows: Box<dyn RowCursor>,
     position: i64,
 }
 
 impl Open {
-    fn new(scan: Scan) -> Result<Self> {
+    fn new(scan: ScanRequest) -> Result<Self> {
         running::check()?;
         Ok(Self { rows: running::source().open(&scan)?, scan, position: 0 })
     }
@@ -70,29 +70,29 @@ impl Open {
 }
 
 /// Returns a copy for EXPLAIN, which shows only the start of long keys.
-fn abridged(scan: &Scan) -> Scan {
-    let Bounds::Keys { from, to } = &scan.bounds else { return scan.clone() };
+fn abridged(scan: &ScanRequest) -> ScanRequest {
+    let ScanBounds::Keys { from, to } = &scan.bounds else { return scan.clone() };
     let start = |key: &Vec<u8>| key[..key.len().min(NAME_BYTES_MAX)].to_vec();
-    with_bounds(scan, Bounds::Keys { from: start(from), to: to.as_ref().map(start) })
+    with_bounds(scan, ScanBounds::Keys { from: start(from), to: to.as_ref().map(start) })
 }
 
-fn with_bounds(scan: &Scan, bounds: Bounds) -> Scan {
-    Scan { bounds, metadata: scan.metadata.clone(), states: scan.states.clone(), ..*scan }
+fn with_bounds(scan: &ScanRequest, bounds: ScanBounds) -> ScanRequest {
+    ScanRequest { bounds, metadata: scan.metadata.clone(), states: scan.states.clone(), ..*scan }
 }
 
 /// Repeats a scan of tasks for each queue.
 struct EveryQueue {
     names: Open,
-    pattern: Scan,
+    pattern: ScanRequest,
 }
 
 impl EveryQueue {
-    fn new(pattern: Scan) -> Result<Self> {
+    fn new(pattern: ScanRequest) -> Result<Self> {
         let (table, metadata, states) = (Table::Queues, [].into(), [].into());
         let columns = 1 << Self::name_column();
-        let names = Open::new(Scan {
+        let names = Open::new(ScanRequest {
             table,
-            bounds: Bounds::All,
+            bounds: ScanBounds::All,
             columns,
             order: None,
             limit: None,
@@ -106,22 +106,25 @@ impl EveryQueue {
         queue_column(Table::Queues).expect("queues have names")
     }
 
-    fn next_scan(&mut self) -> Result<Option<Scan>> {
+    fn next_scan(&mut self) -> Result<Option<ScanRequest>> {
         if !self.names.advance()? {
             return Ok(None);
         }
         match (self.names.rows.value(Self::name_column())?, &self.pattern.bounds) {
-            (Value::Text(name), &Bounds::Times { from_ms, to_ms, .. }) => {
-                Ok(Some(with_bounds(&self.pattern, Bounds::Times { queue: name.to_owned(), from_ms, to_ms })))
-            }
+            (Value::Text(name), &ScanBounds::Times { from_ms, to_ms, .. }) => Ok(Some(with_bounds(
+                &self.pattern,
+                ScanBounds::Times { queue: name.to_owned(), from_ms, to_ms },
+            ))),
             _ => Err(Error::internal("a scan of all queues lacks a name or a range")),
         }
     }
 }
 
-fn queue(scan: &Scan) -> Option<&str> {
+fn queue(scan: &ScanRequest) -> Option<&str> {
     match &scan.bounds {
-        Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } => Some(queue),
+        ScanBounds::Queue(queue) | ScanBounds::Times { queue, .. } | ScanBounds::TaskKey { queue, .. } => {
+            Some(queue)
+        }
         _ => None,
     }
 }
@@ -130,7 +133,7 @@ fn queue(scan: &Scan) -> Option<&str> {
 pub(super) struct Cursor {
     columns: &'static [(&'static str, Type)],
     queue_column: Option<usize>,
-    waiting: std::vec::IntoIter<Scan>,
+    waiting: std::vec::IntoIter<ScanRequest>,
     /// Where further scans come from, if the plan names no queue.
     every_queue: Option<EveryQueue>,
     open: Vec<Open>,
@@ -144,7 +147,7 @@ pub(super) struct Cursor {
 
 impl Cursor {
     /// Returns a cursor on the first row of the scans of the plan with this index.
-    pub(super) fn new(index: usize, plan: &Plan, mut scans: Vec<Scan>) -> Result<Self> {
+    pub(super) fn new(index: usize, plan: &Plan, mut scans: Vec<ScanRequest>) -> Result<Self> {
         READS.with_borrow_mut(|reads| {
             let Some(explained) = &mut reads.explained else { return };
             let room = EXPLAINED_MAX - explained.len();
@@ -205,7 +208,7 @@ impl Cursor {
             let Value::DateTime(time) = open.rows.value(column)? else {
                 return Err(Error::internal("a task has no deliver_at"));
             };
-            self.next.push((if open.scan.order == Some(Order::Descending) { time } else { -time }, at));
+            self.next.push((if open.scan.order == Some(ScanOrder::Descending) { time } else { -time }, at));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! This has two steps. While SQLite plans, it offers us the conditions on a table's columns, without their values, once
 //! for each order of joins that it considers. We pick those that a scan can use and name a cost: that is a [`Plan`].
-//! While SQLite runs, it passes the values for the plan that it chose, and we make [`Scan`]s of them.
+//! While SQLite runs, it passes the values for the plan that it chose, and we make [`ScanRequest`]s of them.
 //!
 //! A plan without the bounds that `tasks` needs is not an error at once. It only has a huge cost, so SQLite
 //! looks for a join order that provides them. It fails when it runs. So `WHERE 1 = 0` and `LIMIT 0`, with which tools
@@ -19,7 +19,7 @@ use rusqlite::vtab::{Filters, IndexConstraintOp, IndexInfo};
 use crate::compile::PREVIEW_ROWS_MAX;
 use crate::error::{Error, Result};
 use crate::json;
-use crate::source::{Bounds, Order, Scan, TASK_STATES};
+use crate::source::{ScanBounds, ScanOrder, ScanRequest, TASK_STATES};
 use crate::tables::Table;
 
 /// No queue, id or task key is longer. A longer one matches nothing, and is not copied into scans.
@@ -75,7 +75,7 @@ pub(crate) struct Plan {
     /// The conditions whose values SQLite passes, in this order.
     terms: Vec<Term>,
     columns: u64,
-    pub(super) order: Option<Order>,
+    pub(super) order: Option<ScanOrder>,
     /// What the query must add before this plan may run.
     missing: Option<&'static str>,
 }
@@ -186,7 +186,7 @@ impl Plan {
 
     /// Returns one scan for each queue, or none if no row can match. The plan must have passed [`Self::check`].
     /// If it [reads every queue](Self::reads_every_queue), the one scan has an empty name for them.
-    pub(super) fn scans(&self, values: &Filters<'_>) -> Result<Vec<Scan>> {
+    pub(super) fn scans(&self, values: &Filters<'_>) -> Result<Vec<ScanRequest>> {
         let (mut queues, mut id, mut key, mut limit) = (None, None, None, None);
         let (mut times, mut keys) = (Range::default(), Range::default());
         let (mut metadata, mut states) = (Vec::new(), None);
@@ -229,24 +229,26 @@ impl Plan {
         let to_ms = |micros: i64| (micros.max(0) as u64).div_ceil(1000);
         let (from_ms, end_ms) = (times.from.map_or(0, to_ms), times.end.map_or(NO_END_MS + 1, to_ms));
         let of_queue = |queue| match (&key, self.table.stored()) {
-            (Some(key), _) => Some(Bounds::TaskKey { queue, key: key.clone() }),
+            (Some(key), _) => Some(ScanBounds::TaskKey { queue, key: key.clone() }),
             (None, Table::Tasks) => {
-                (from_ms < end_ms).then(|| Bounds::Times { queue, from_ms, to_ms: end_ms - 1 })
+                (from_ms < end_ms).then(|| ScanBounds::Times { queue, from_ms, to_ms: end_ms - 1 })
             }
-            (None, _) => Some(Bounds::Queue(queue)),
+            (None, _) => Some(ScanBounds::Queue(queue)),
         };
         let bounds = match (id, queues) {
-            (Some(id), _) => vec![Bounds::Id(id)],
+            (Some(id), _) => vec![ScanBounds::Id(id)],
             (_, Some(queues)) => queues.into_iter().filter_map(of_queue).collect(),
             _ if self.table == Table::Kv => {
                 let (from, to) = (keys.from.unwrap_or_default(), keys.end);
-                Vec::from_iter(to.as_ref().is_none_or(|to| from < *to).then_some(Bounds::Keys { from, to }))
+                Vec::from_iter(
+                    to.as_ref().is_none_or(|to| from < *to).then_some(ScanBounds::Keys { from, to }),
+                )
             }
-            _ => vec![Bounds::All],
+            _ => vec![ScanBounds::All],
         };
         Ok(bounds
             .into_iter()
-            .map(|bounds| Scan {
+            .map(|bounds| ScanRequest {
                 table: self.table.stored(),
                 bounds,
                 columns,
@@ -306,14 +308,14 @@ fn missing(queue: bool, lower: bool, upper: bool) -> Option<&'static str> {
 }
 
 /// Returns the order that SQLite wants, if a scan can deliver it.
-fn order(table: Table, info: &IndexInfo) -> Option<Order> {
+fn order(table: Table, info: &IndexInfo) -> Option<ScanOrder> {
     let column = ordered_column(table)?;
     let only =
         info.order_bys().next().filter(|by| info.num_of_order_by() == 1 && by.column() as usize == column)?;
     if only.is_order_by_desc() {
-        (table != Table::Kv).then_some(Order::Descending)
+        (table != Table::Kv).then_some(ScanOrder::Descending)
     } else {
-        Some(Order::Ascending)
+        Some(ScanOrder::Ascending)
     }
 }
 
@@ -323,7 +325,7 @@ fn name_list(values: &Filters<'_>, at: usize) -> Result<BTreeSet<String>> {
         if let ValueRef::Text(name) = value.into()
             && name.len() <= NAME_BYTES_MAX
         {
-            bytes += name.len() + size_of::<Scan>();
+            bytes += name.len() + size_of::<ScanRequest>();
             if bytes > QUEUE_NAMES_BYTES_MAX {
                 return Err(Error::limit("the list of queues is too long: name fewer queues"));
             }

@@ -1,23 +1,23 @@
 //! Which conditions reach the scans, and what happens without them.
 
-use z4_sql::{Bounds, Order, Scan, Table, Value};
+use z4_sql::{ScanBounds, ScanOrder, ScanRequest, Table, Value};
 
 use crate::fixture::{Client, START_MS};
 
 const DAY_MS: u64 = 86_400_000;
 
-fn scans(sql: &str) -> Vec<Scan> {
+fn scans(sql: &str) -> Vec<ScanRequest> {
     let mut client = Client::new();
     client.rows(sql);
     client.source.scans.take().into_iter().filter(|scan| scan.table != Table::Queues).collect()
 }
 
-fn bounds(sql: &str) -> Vec<Bounds> {
+fn bounds(sql: &str) -> Vec<ScanBounds> {
     scans(sql).into_iter().map(|scan| scan.bounds).collect()
 }
 
-fn times(queue: &str, from_ms: u64, to_ms: u64) -> Bounds {
-    Bounds::Times {
+fn times(queue: &str, from_ms: u64, to_ms: u64) -> ScanBounds {
+    ScanBounds::Times {
         queue: queue.to_owned(),
         from_ms: START_MS as u64 + from_ms,
         to_ms: START_MS as u64 + to_ms,
@@ -94,9 +94,9 @@ fn metadata_reaches_the_scan_only_if_every_row_must_have_it() {
 #[test]
 fn order_and_limit_reach_the_scan_only_where_that_is_right() {
     for (rest, order, limit) in [
-        ("ORDER BY deliver_at LIMIT 3", Some(Order::Ascending), Some(3)),
-        ("ORDER BY deliver_at DESC LIMIT 2, 3", Some(Order::Descending), Some(5)),
-        ("AND priority > 1 ORDER BY deliver_at LIMIT 3", Some(Order::Ascending), None),
+        ("ORDER BY deliver_at LIMIT 3", Some(ScanOrder::Ascending), Some(3)),
+        ("ORDER BY deliver_at DESC LIMIT 2, 3", Some(ScanOrder::Descending), Some(5)),
+        ("AND priority > 1 ORDER BY deliver_at LIMIT 3", Some(ScanOrder::Ascending), None),
         ("AND metadata->>'$.n' = '0' LIMIT 3", None, None),
         ("ORDER BY priority LIMIT 3", None, None),
     ] {
@@ -118,14 +118,14 @@ fn large_columns_are_read_only_when_asked_for() {
 
 #[test]
 fn an_id_or_a_key_is_a_point_read() {
-    assert_eq!(bounds("SELECT * FROM tasks WHERE id = 't03'"), [Bounds::Id("t03".to_owned())]);
-    let by_key = Bounds::TaskKey { queue: "mail".to_owned(), key: "k2".to_owned() };
+    assert_eq!(bounds("SELECT * FROM tasks WHERE id = 't03'"), [ScanBounds::Id("t03".to_owned())]);
+    let by_key = ScanBounds::TaskKey { queue: "mail".to_owned(), key: "k2".to_owned() };
     assert_eq!(bounds("SELECT * FROM tasks WHERE queue = 'mail' AND task_key = 'k2'"), [by_key]);
 }
 
 #[test]
 fn a_key_with_a_range_also_finds_its_earlier_holders() {
-    assert!(matches!(bounds("SELECT * $MAIL AND task_key = 'k2'")[..], [Bounds::Times { .. }]));
+    assert!(matches!(bounds("SELECT * $MAIL AND task_key = 'k2'")[..], [ScanBounds::Times { .. }]));
 }
 
 #[test]
@@ -146,11 +146,11 @@ fn a_key_with_a_condition_on_dates_is_never_only_looked_up() {
         assert!(error.message.contains("bound deliver_at on both sides"), "{from}: {error}");
     }
     let found = bounds(&format!("SELECT id $MAIL AND deliver_at >= (SELECT deliver_at FROM {keyed})"));
-    assert!(matches!(found[0], Bounds::TaskKey { .. }), "the dates of another table do not count");
+    assert!(matches!(found[0], ScanBounds::TaskKey { .. }), "the dates of another table do not count");
     let found = bounds(
         "SELECT deliver_at FROM (SELECT 'k1' k UNION SELECT 'k2') x JOIN tasks ON queue = 'mail' AND task_key = k",
     );
-    assert!(matches!(found[0], Bounds::TaskKey { .. }), "a date that is only selected does not count");
+    assert!(matches!(found[0], ScanBounds::TaskKey { .. }), "a date that is only selected does not count");
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn a_key_a_prefix_or_a_range_bounds_kv() {
     {
         assert_eq!(
             bounds(&format!("SELECT * FROM kv WHERE `key` {filter}")),
-            [Bounds::Keys { from: from.into(), to: Some(to.into()) }]
+            [ScanBounds::Keys { from: from.into(), to: Some(to.into()) }]
         );
     }
 }
@@ -265,7 +265,7 @@ fn all_tasks_reads_only_the_queues_dates_and_states_that_a_query_names() {
     assert_eq!(bounds("SELECT id FROM all_tasks WHERE deliver_at = '2022-04-16'").len(), 4);
     assert!(matches!(
         bounds("SELECT id FROM all_tasks WHERE queue = 'mail' AND task_key = 'k2'")[..],
-        [Bounds::Times { .. }]
+        [ScanBounds::Times { .. }]
     ));
     for (filter, states) in [("= 'dead'", "dead"), ("IN ('due', 'dead', 'x')", "dead due"), ("<> 'dead'", "")]
     {

@@ -10,8 +10,8 @@ use std::sync::LazyLock;
 
 use z4_sql::Value::{Blob, DateTime, Int, Null, Text};
 use z4_sql::{
-    Bounds, Column, Engine, Error, Limits, Order, Outcome, Result, RowBudget, Rows, Scan, Session, Sink,
-    Source, Table, Value,
+    Column, DataSource, Engine, Error, Result, ResultSink, RowBudget, RowCursor, ScanBounds, ScanOrder,
+    ScanRequest, Session, StatementLimits, StatementOutcome, Table, Value,
 };
 
 /// 2022-04-16 00:00:00.
@@ -100,26 +100,26 @@ pub(crate) fn lines(file: &str) -> impl Iterator<Item = &str> {
 
 #[derive(Default)]
 pub(crate) struct Memory {
-    pub(crate) scans: RefCell<Vec<Scan>>,
+    pub(crate) scans: RefCell<Vec<ScanRequest>>,
     /// After how many more checks the statement is killed.
     pub(crate) checks_left: Cell<Option<u64>>,
 }
 
-impl Source for Memory {
-    fn open(&self, scan: &Scan) -> Result<Box<dyn Rows>> {
-        assert_ne!(scan.bounds, Bounds::Id("panic".to_owned()), "a test asked for this panic");
+impl DataSource for Memory {
+    fn open(&self, scan: &ScanRequest) -> Result<Box<dyn RowCursor>> {
+        assert_ne!(scan.bounds, ScanBounds::Id("panic".to_owned()), "a test asked for this panic");
         self.scans.borrow_mut().push(scan.clone());
         let due =
             |row: &Row| if let Some(DateTime(micros)) = row.get("deliver_at") { micros / 1000 } else { 0 };
         let within = |row: &&Row| match &scan.bounds {
-            Bounds::All => true,
-            Bounds::Queue(queue) => row.get("queue").or(row.get("name")) == Some(&Text(queue)),
-            Bounds::Times { queue, from_ms, to_ms } => {
+            ScanBounds::All => true,
+            ScanBounds::Queue(queue) => row.get("queue").or(row.get("name")) == Some(&Text(queue)),
+            ScanBounds::Times { queue, from_ms, to_ms } => {
                 row["queue"] == Text(queue) && (*from_ms..=*to_ms).contains(&(due(row) as u64))
             }
-            Bounds::Id(id) => row["id"] == Text(&id.to_lowercase()),
-            Bounds::TaskKey { queue, key } => row["queue"] == Text(queue) && row["task_key"] == Text(key),
-            Bounds::Keys { from, to } => {
+            ScanBounds::Id(id) => row["id"] == Text(&id.to_lowercase()),
+            ScanBounds::TaskKey { queue, key } => row["queue"] == Text(queue) && row["task_key"] == Text(key),
+            ScanBounds::Keys { from, to } => {
                 matches!(row["key"], Blob(key) if key >= &from[..] && to.as_ref().is_none_or(|to| key < &to[..]))
             }
         };
@@ -132,15 +132,15 @@ impl Source for Memory {
             scan.states.is_empty() || scan.states.iter().any(|state| row["state"] == Text(state))
         });
         match scan.order {
-            Some(Order::Ascending) => rows.sort_by_key(|row| due(row)),
-            Some(Order::Descending) => rows.sort_by_key(|row| -due(row)),
+            Some(ScanOrder::Ascending) => rows.sort_by_key(|row| due(row)),
+            Some(ScanOrder::Descending) => rows.sort_by_key(|row| -due(row)),
             None => rows.reverse(),
         }
         rows.truncate(scan.limit.unwrap_or(u64::MAX) as usize);
         Ok(Box::new(ScannedRows { scan: scan.clone(), rows, taken: 0 }))
     }
 
-    fn shards(&self, _: &Scan) -> String {
+    fn shards(&self, _: &ScanRequest) -> String {
         "shard 1".to_owned()
     }
 
@@ -157,12 +157,12 @@ impl Source for Memory {
 }
 
 struct ScannedRows {
-    scan: Scan,
+    scan: ScanRequest,
     rows: Vec<&'static Row>,
     taken: usize,
 }
 
-impl Rows for ScannedRows {
+impl RowCursor for ScannedRows {
     fn advance(&mut self, _: &mut RowBudget) -> Result<bool> {
         self.taken += 1;
         Ok(self.taken <= self.rows.len())
@@ -181,7 +181,7 @@ pub(crate) struct ResultSet {
     pub(crate) rows: Vec<Vec<String>>,
 }
 
-impl Sink for ResultSet {
+impl ResultSink for ResultSet {
     fn columns(&mut self, columns: &[Column]) -> Result<()> {
         self.columns = columns.to_vec();
         Ok(())
@@ -210,10 +210,10 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new() -> Self {
-        Self::with(Limits::default())
+        Self::with(StatementLimits::default())
     }
 
-    pub(crate) fn with(limits: Limits) -> Self {
+    pub(crate) fn with(limits: StatementLimits) -> Self {
         Self {
             engine: Engine::new(limits).unwrap(),
             session: Session::new(7, "ann", "peer1"),
@@ -221,7 +221,11 @@ impl Client {
         }
     }
 
-    pub(crate) fn run(&mut self, sql: &str, parameters: &[Value<'_>]) -> Result<(Outcome, ResultSet)> {
+    pub(crate) fn run(
+        &mut self,
+        sql: &str,
+        parameters: &[Value<'_>],
+    ) -> Result<(StatementOutcome, ResultSet)> {
         self.source.scans.take();
         let mut answer = ResultSet::default();
         let outcome =

@@ -1,6 +1,6 @@
 //! Hostile and careless statements end with an error, and the engine goes on working.
 
-use z4_sql::{Limits, STACK_BYTES, limit_memory};
+use z4_sql::{STACK_BYTES, StatementLimits, limit_memory};
 
 use crate::fixture::{Client, lines};
 
@@ -74,7 +74,7 @@ fn a_kill_ends_endless_queries_and_slow_functions() {
 
 #[test]
 fn rows_read_and_rows_returned_have_limits() {
-    let mut client = Client::with(Limits { rows_read_max: 100, rows_returned_max: 8 });
+    let mut client = Client::with(StatementLimits { rows_read_max: 100, rows_returned_max: 8 });
     assert!(
         client
             .error("SELECT COUNT(*) FROM (SELECT id $ALL) a, (SELECT id $ALL) b")

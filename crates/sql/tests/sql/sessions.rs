@@ -1,6 +1,6 @@
 //! Variables, databases, prepared statements and the types of results.
 
-use z4_sql::{Civil, Outcome, Type, Value, split_statements};
+use z4_sql::{CivilDateTime, StatementOutcome, Type, Value, split_statements};
 
 use crate::fixture::Client;
 
@@ -59,7 +59,10 @@ fn use_changes_where_tables_are_looked_up() {
 #[test]
 fn kill_is_left_to_the_caller() {
     for (sql, query_only) in [("KILL 5", false), ("kill connection 5;", false), ("KILL QUERY 5", true)] {
-        assert_eq!(Client::new().run(sql, &[]).unwrap().0, Outcome::Kill { connection: 5, query_only });
+        assert_eq!(
+            Client::new().run(sql, &[]).unwrap().0,
+            StatementOutcome::Kill { connection: 5, query_only }
+        );
     }
 }
 
@@ -96,7 +99,7 @@ fn a_parameter_is_a_value_and_never_a_part_of_the_statement() {
 #[test]
 fn every_day_of_four_centuries_survives_the_calendar() {
     for micros in (-70_000..80_000).map(|day| day * 86_400_000_000 + 86_399_999_999) {
-        assert_eq!(Civil::from_micros(micros).to_micros(), Some(micros));
+        assert_eq!(CivilDateTime::from_micros(micros).to_micros(), Some(micros));
     }
 }
 

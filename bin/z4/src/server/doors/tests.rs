@@ -23,7 +23,7 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use z4_access::{AccessCommand, User};
 use z4_host::{Config, Host};
 use z4_net::{ClientTls, ClusterSecret, Listener};
-use z4_service::{Caller, Service, with_keys, with_tasks};
+use z4_service::{BuiltinCaller, Service, with_keys, with_tasks};
 use z4_testkit::{https, until};
 use z4_types::TaskId;
 
@@ -213,7 +213,7 @@ impl Doors {
 
     /// Creates a user, and returns its token.
     async fn add_user(&self, name: &str, user: User) -> String {
-        let admin = self.service.session(Caller::SecretHolder);
+        let admin = self.service.session(BuiltinCaller::SecretHolder);
         let (token, stored) = admin.call().users().new_token();
         let create =
             AccessCommand::CreateUser { name: name.into(), user: User { tokens: vec![stored], ..user } };

@@ -4,15 +4,18 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
 use z4_host::PoolKind;
-use z4_port::Door;
+use z4_port::ApiContext;
 use z4_proto::v1;
-use z4_service::{Call, Snapshot};
+use z4_service::{CallContext, HostSnapshot};
 use z4_types::Failure;
 
 /// How many queues the diagnostic output shows. If there are more, those with the largest backlogs are shown.
 const QUEUES_MAX: usize = 1_000;
 
-pub(super) async fn diagnostic(door: &Door, call: Call<'_>) -> Result<v1::DiagnosticResponse, Failure> {
+pub(super) async fn diagnostic(
+    door: &ApiContext,
+    call: CallContext<'_>,
+) -> Result<v1::DiagnosticResponse, Failure> {
     let snapshot = call.cluster().snapshot().await?;
     let mut json = json(door, &snapshot);
     json["bugs"] = json!(call.cluster().bugs().await?);
@@ -20,7 +23,7 @@ pub(super) async fn diagnostic(door: &Door, call: Call<'_>) -> Result<v1::Diagno
     Ok(v1::DiagnosticResponse { json })
 }
 
-fn json(door: &Door, snapshot: &Snapshot) -> Value {
+fn json(door: &ApiContext, snapshot: &HostSnapshot) -> Value {
     let (service, handle) = (door.service(), door.service().handle());
     let registry = handle.registry();
     let identity = handle.identity();

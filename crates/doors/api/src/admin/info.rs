@@ -2,7 +2,7 @@
 
 use z4_host::HostStatus;
 use z4_proto::v1;
-use z4_service::{API, Call};
+use z4_service::{API, CallContext};
 use z4_types::{DurationMs, Failure, ShardId};
 
 use crate::cluster::pb_role;
@@ -11,7 +11,10 @@ use crate::convert::{pb_duration, timestamp};
 /// The shard that stores the registry: the hosts of the cluster and its shards.
 const REGISTRY: ShardId = ShardId(0);
 
-pub(super) async fn info(call: Call<'_>, request: v1::InfoRequest) -> Result<v1::InfoResponse, Failure> {
+pub(super) async fn info(
+    call: CallContext<'_>,
+    request: v1::InfoRequest,
+) -> Result<v1::InfoResponse, Failure> {
     if request.addresses_only {
         return addresses(call);
     }
@@ -86,7 +89,7 @@ pub(super) async fn info(call: Call<'_>, request: v1::InfoRequest) -> Result<v1:
 }
 
 /// Returns what a client needs to find the hosts. The standby is left out, because it is far away.
-fn addresses(call: Call<'_>) -> Result<v1::InfoResponse, Failure> {
+fn addresses(call: CallContext<'_>) -> Result<v1::InfoResponse, Failure> {
     call.session.require_login()?;
     let handle = call.service().handle();
     let (registry, leader) = (handle.registry(), handle.leader(REGISTRY));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use z4_proto::{reason, v1};
-use z4_service::Call;
+use z4_service::CallContext;
 use z4_types::{ErrorKind, Failure, HostId, ShardId};
 
 use crate::convert::duration;
@@ -17,7 +17,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// takes so long.
 const ANSWER_MARGIN: Duration = Duration::from_millis(300);
 
-pub(super) async fn add(call: Call<'_>, request: v1::AddPeerRequest) -> Result<v1::AddPeerResponse, Failure> {
+pub(super) async fn add(
+    call: CallContext<'_>,
+    request: v1::AddPeerRequest,
+) -> Result<v1::AddPeerResponse, Failure> {
     call.session.authorize(z4_service::Verb::Operate, z4_service::Resource::Cluster)?;
     let host = host_id(request.id)?;
 
@@ -37,7 +40,7 @@ pub(super) async fn add(call: Call<'_>, request: v1::AddPeerRequest) -> Result<v
     Ok(v1::AddPeerResponse {})
 }
 
-async fn admit(call: Call<'_>, host: HostId, address: String) -> Result<(), Failure> {
+async fn admit(call: CallContext<'_>, host: HostId, address: String) -> Result<(), Failure> {
     if address.is_empty() {
         let what = "is empty; give the peer address of the new host, as host:port";
         return Err(Failure::invalid("address", reason::FIELD_MISSING, what));
@@ -52,7 +55,7 @@ async fn admit(call: Call<'_>, host: HostId, address: String) -> Result<(), Fail
 }
 
 pub(super) async fn remove(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::RemovePeerRequest,
 ) -> Result<v1::RemovePeerResponse, Failure> {
     let host = host_id(request.id)?;
@@ -80,7 +83,7 @@ pub(super) async fn remove(
 }
 
 pub(super) async fn drain(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::DrainHostRequest,
 ) -> Result<v1::DrainHostResponse, Failure> {
     let (left, draining) = call.cluster().drain(host_id(request.id)?, !request.progress_only).await?;
@@ -92,7 +95,7 @@ pub(super) async fn drain(
 }
 
 pub(super) async fn undrain(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::UndrainHostRequest,
 ) -> Result<v1::UndrainHostResponse, Failure> {
     let host = host_id(request.id)?;
@@ -103,7 +106,7 @@ pub(super) async fn undrain(
 /// Refuses the name of a host that is certainly running. Adding a member again is allowed, because the first
 /// answer may have been lost, or the host may have lost its disk. But if the host with this name answers this call
 /// or leads the cluster, two hosts have the same name.
-fn refuse_leader(call: Call<'_>, host: &HostId) -> Result<(), Failure> {
+fn refuse_leader(call: CallContext<'_>, host: &HostId) -> Result<(), Failure> {
     let handle = call.service().handle();
     let leads = handle.leader(ShardId(0)).as_ref() == Some(host);
     if !leads && *host != handle.identity().host {

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use z4_proto::status::FailureExt as _;
 use z4_proto::{reason, v1};
-use z4_service::{Call, PoolKind, Service, Session};
+use z4_service::{CallContext, PoolKind, Service, Session};
 use z4_types::{Failure, ShardId};
 
 use crate::convert::timestamp;
@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 type Message = Result<v1::ClusterChanges, Status>;
 
 pub(super) async fn list(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListChangesRequest,
 ) -> Result<v1::ClusterChanges, Failure> {
     refuse_future(call, request.after).await?;
@@ -37,7 +37,7 @@ pub(super) async fn list(
 }
 
 pub(super) async fn watch(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::WatchChangesRequest,
 ) -> Result<ReceiverStream<Message>, Failure> {
     let place = call.session.take(PoolKind::ClusterWatches, 1)?;
@@ -88,7 +88,7 @@ async fn wait_for_change(service: &Service, after: u64) -> Result<(), Failure> {
 }
 
 /// Refuses a number that no change has yet. It is from another cluster, and the client would silently miss changes.
-async fn refuse_future(call: Call<'_>, after: u64) -> Result<(), Failure> {
+async fn refuse_future(call: CallContext<'_>, after: u64) -> Result<(), Failure> {
     if after > call.cluster().newest_change()? {
         call.cluster().catch_up().await?;
     }
@@ -101,7 +101,7 @@ async fn refuse_future(call: Call<'_>, after: u64) -> Result<(), Failure> {
     }
 }
 
-async fn page(call: Call<'_>, after: u64, size: u32) -> Result<v1::ClusterChanges, Failure> {
+async fn page(call: CallContext<'_>, after: u64, size: u32) -> Result<v1::ClusterChanges, Failure> {
     let (changes, last) = call.cluster().changes(after, size as usize).await?;
     let changes = changes.into_iter().map(|change| v1::ClusterChange {
         sequence: change.sequence,

@@ -1,6 +1,6 @@
 //! Converts changes of existing tasks: ids with their etags, and the new values.
 
-use z4_service::Change;
+use z4_service::TaskChange;
 use z4_tasks::command::{DueTime, TargetTask};
 
 use super::{below, duration, etag, millis, out_of_limits, task_id};
@@ -39,7 +39,10 @@ pub(crate) fn targets<'a>(
 /// # Errors
 /// `Invalid`, which names the wrong field within `update`, or the unknown path in the mask. Also `Invalid` if the
 /// request changes nothing.
-pub(crate) fn change(update: Option<v1::TaskUpdate>, mask: Option<&FieldMask>) -> Result<Change, Failure> {
+pub(crate) fn change(
+    update: Option<v1::TaskUpdate>,
+    mask: Option<&FieldMask>,
+) -> Result<TaskChange, Failure> {
     use v1::task_update::Schedule;
 
     let pb = update.unwrap_or_default();
@@ -57,10 +60,10 @@ pub(crate) fn change(update: Option<v1::TaskUpdate>, mask: Option<&FieldMask>) -
     let priority = priority.transpose()?;
     let labels: Vec<(String, String)> = pb.metadata.into_iter().collect();
     let paths = mask.map_or(&[][..], |mask| &mask.paths);
-    let mut change = Change::default();
+    let mut change = TaskChange::default();
     if paths.is_empty() {
         let metadata = Some(labels).filter(|labels| !labels.is_empty());
-        change = Change { due, priority, payload: pb.payload, metadata };
+        change = TaskChange { due, priority, payload: pb.payload, metadata };
     } else {
         for path in paths {
             match path.as_str() {
@@ -79,7 +82,7 @@ pub(crate) fn change(update: Option<v1::TaskUpdate>, mask: Option<&FieldMask>) -
             }
         }
     }
-    if change == Change::default() {
+    if change == TaskChange::default() {
         let what = format_args!("changes nothing; set some of {PATHS}");
         return Err(Failure::invalid("update", reason::FIELD_MISSING, what));
     }
@@ -117,7 +120,7 @@ mod tests {
         assert_eq!(all.metadata, Some(vec![("a".to_owned(), "b".to_owned())]));
         let some = change(Some(pb), Some(&mask(&["priority", "schedule"]))).expect("fine");
         let due = Some(DueTime::Now);
-        assert_eq!(some, Change { due, priority: Some(Priority(7)), payload: None, metadata: None });
+        assert_eq!(some, TaskChange { due, priority: Some(Priority(7)), payload: None, metadata: None });
         let cleared = change(None, Some(&mask(&["payload", "metadata"]))).expect("fine");
         assert_eq!((cleared.payload, cleared.metadata), (Some(Bytes::new()), Some(Vec::new())));
     }

@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use z4_proto::status::FailureExt as _;
 use z4_proto::{reason, v1};
-use z4_service::{Answerer, PoolKind, PoolPermit, RetryBackoff, Session};
+use z4_service::{PoolKind, PoolPermit, RespondingHost, RetryBackoff, Session};
 use z4_types::Failure;
 
 use super::list;
@@ -122,7 +122,7 @@ impl Pages {
     /// Asks for a page until a leader of the shard has answered.
     async fn page(&self) -> Result<v1::ListEventsResponse, Failure> {
         let (until, service) = (Instant::now() + TIMEOUT, self.session.service());
-        let (mut pauses, answerer) = (RetryBackoff::default(), Answerer::default());
+        let (mut pauses, answerer) = (RetryBackoff::default(), RespondingHost::default());
         loop {
             let page = list(self.session.call().noting(&answerer), self.request.clone()).await;
             match page {

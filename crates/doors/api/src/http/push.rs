@@ -10,14 +10,15 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use prost::Message as _;
 use serde_json::{Value, json};
-use z4_port::{Shortcut, did_you_mean};
+use z4_port::{ShortcutRoute, did_you_mean};
 use z4_proto::convert::{pb_duration, timestamp};
 use z4_proto::v1::new_task::Schedule;
 use z4_proto::v1::{CreateTaskRequest, KeyPolicy, NewTask, OnFailure};
 use z4_types::values::TimeSpec;
 use z4_types::{Failure, SubMillisPolicy, cut, reason};
 
-pub(super) const SHORTCUT: Shortcut = Shortcut { start: START, method: "/z4.v1.Tasks/CreateTask", translate };
+pub(super) const SHORTCUT: ShortcutRoute =
+    ShortcutRoute { start: START, method: "/z4.v1.Tasks/CreateTask", translate };
 
 const START: &str = "/v1/push/";
 const IDEMPOTENCY_KEY: &str = "Idempotency-Key";

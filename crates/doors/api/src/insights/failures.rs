@@ -1,7 +1,7 @@
 //! `ListFailures`: the failed tasks of a queue, counted by the cause of their last failure.
 
 use z4_proto::v1;
-use z4_service::Call;
+use z4_service::CallContext;
 use z4_tasks::{FailureCount, FailureSummary};
 use z4_types::Failure;
 
@@ -9,7 +9,7 @@ use crate::convert::{queue_name, timestamp};
 use crate::messages::id_text;
 
 pub(super) async fn list(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListFailuresRequest,
 ) -> Result<v1::ListFailuresResponse, Failure> {
     let FailureSummary { errors, counted, is_sample, .. } =

@@ -1,7 +1,7 @@
 //! `GetForecast`: how many tasks of a queue will come due in each of a row of periods.
 
 use z4_proto::v1;
-use z4_service::{Call, Forecast, ForecastPeriod, Horizon};
+use z4_service::{CallContext, Forecast, ForecastHorizon, ForecastPeriod};
 use z4_types::{DurationMs, Failure};
 
 use crate::convert::{duration, millis, queue_name, timestamp};
@@ -11,11 +11,11 @@ const PERIOD_DEFAULT: DurationMs = DurationMs(3_600_000);
 const PERIODS_DEFAULT: u32 = 24;
 
 pub(super) async fn get(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::GetForecastRequest,
 ) -> Result<v1::GetForecastResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let horizon = Horizon {
+    let horizon = ForecastHorizon {
         from: request.from.map(|time| millis(time, "from")).transpose()?,
         period: request.period.map_or(Ok(PERIOD_DEFAULT), |span| duration(span, "period"))?,
         periods: if request.periods == 0 { PERIODS_DEFAULT } else { request.periods },

@@ -1,13 +1,13 @@
 //! `GetHistory`: what happened in the last hour or day.
 
 use z4_proto::v1;
-use z4_service::{Call, HistoryStep, Span};
+use z4_service::{CallContext, HistorySpan, HistoryStep};
 use z4_types::{Failure, QueueName, reason};
 
 use crate::convert::{pb_duration, queue_name, timestamp};
 
 pub(super) async fn get(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::GetHistoryRequest,
 ) -> Result<v1::GetHistoryResponse, Failure> {
     let span = span(request.span)?;
@@ -20,10 +20,10 @@ pub(super) async fn get(
     })
 }
 
-pub(super) fn span(number: i32) -> Result<Span, Failure> {
+pub(super) fn span(number: i32) -> Result<HistorySpan, Failure> {
     match v1::Span::try_from(number) {
-        Ok(v1::Span::Unspecified | v1::Span::Hour) => Ok(Span::Hour),
-        Ok(v1::Span::Day) => Ok(Span::Day),
+        Ok(v1::Span::Unspecified | v1::Span::Hour) => Ok(HistorySpan::Hour),
+        Ok(v1::Span::Day) => Ok(HistorySpan::Day),
         Err(_) => {
             let what = format_args!("{number} is not a span; use SPAN_HOUR or SPAN_DAY");
             Err(Failure::invalid("span", reason::FIELD_INVALID, what))

@@ -1,7 +1,7 @@
 //! `GetOverview`: the sums of all queues, and those that need attention.
 
 use z4_proto::v1;
-use z4_service::{Attention, Call, Numbers, QueueSelection, SurveyedQueue};
+use z4_service::{AttentionReason, CallContext, QueueMetrics, QueueSelection, SurveyedQueue};
 use z4_types::{Failure, Millis, reason};
 
 use crate::convert::timestamp;
@@ -14,14 +14,16 @@ const PAGE_MAX: u32 = 1_000;
 const SKIP_MAX: u32 = 10_000;
 
 pub(super) async fn get(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::GetOverviewRequest,
 ) -> Result<v1::GetOverviewResponse, Failure> {
     let overview = call.queues().overview(&selection(request)?).await?;
     let now = call.service().handle().wall();
     let needing = overview.needing();
-    let needed =
-        Attention::ALL.into_iter().map(|kind| (kind, needing.of(kind))).filter(|(_, queues)| *queues > 0);
+    let needed = AttentionReason::ALL
+        .into_iter()
+        .map(|kind| (kind, needing.of(kind)))
+        .filter(|(_, queues)| *queues > 0);
     Ok(v1::GetOverviewResponse {
         total: Some(summary(&overview.total)),
         queue_count: overview.queue_count,
@@ -37,7 +39,7 @@ pub(super) async fn get(
 
 fn selection(request: v1::GetOverviewRequest) -> Result<QueueSelection, Failure> {
     let v1::GetOverviewRequest { name_contains, attention: number, page_size, skip } = request;
-    let attention = Attention::ALL.into_iter().find(|kind| pb_attention(*kind) == number);
+    let attention = AttentionReason::ALL.into_iter().find(|kind| pb_attention(*kind) == number);
     if attention.is_none() && number != i32::from(v1::Attention::Unspecified) {
         let what = format_args!("{number} is not a kind of attention; leave it out to get all queues");
         return Err(Failure::invalid("attention", reason::FIELD_INVALID, what));
@@ -51,20 +53,20 @@ fn selection(request: v1::GetOverviewRequest) -> Result<QueueSelection, Failure>
     Ok(QueueSelection { name_contains, attention, skip: skip as usize, limit: limit as usize })
 }
 
-fn pb_attention(attention: Attention) -> i32 {
+fn pb_attention(attention: AttentionReason) -> i32 {
     i32::from(match attention {
-        Attention::NoConsumer => v1::Attention::NoConsumer,
-        Attention::Late => v1::Attention::Late,
-        Attention::Paused => v1::Attention::Paused,
-        Attention::Dead => v1::Attention::Dead,
-        Attention::Failing => v1::Attention::Failing,
-        Attention::Interrupted => v1::Attention::Interrupted,
-        Attention::Expiring => v1::Attention::Expiring,
-        Attention::Stuck => v1::Attention::Stuck,
-        Attention::ScheduleSkips => v1::Attention::ScheduleSkips,
-        Attention::Full => v1::Attention::Full,
-        Attention::OutgoingStuck => v1::Attention::OutgoingStuck,
-        Attention::BatchOpen => v1::Attention::BatchOpen,
+        AttentionReason::NoConsumer => v1::Attention::NoConsumer,
+        AttentionReason::Late => v1::Attention::Late,
+        AttentionReason::Paused => v1::Attention::Paused,
+        AttentionReason::Dead => v1::Attention::Dead,
+        AttentionReason::Failing => v1::Attention::Failing,
+        AttentionReason::Interrupted => v1::Attention::Interrupted,
+        AttentionReason::Expiring => v1::Attention::Expiring,
+        AttentionReason::Stuck => v1::Attention::Stuck,
+        AttentionReason::ScheduleSkips => v1::Attention::ScheduleSkips,
+        AttentionReason::Full => v1::Attention::Full,
+        AttentionReason::OutgoingStuck => v1::Attention::OutgoingStuck,
+        AttentionReason::BatchOpen => v1::Attention::BatchOpen,
     })
 }
 
@@ -77,13 +79,13 @@ fn queue(queue: &SurveyedQueue, now: Millis) -> v1::QueueSummary {
     }
 }
 
-fn concern(queue: &SurveyedQueue, attention: Attention, now: Millis) -> v1::Concern {
+fn concern(queue: &SurveyedQueue, attention: AttentionReason, now: Millis) -> v1::Concern {
     let troubles = |kind| queue.troubles.as_deref().filter(|_| attention == kind);
-    let failing = troubles(Attention::Failing).and_then(|troubles| troubles.failing.as_ref());
+    let failing = troubles(AttentionReason::Failing).and_then(|troubles| troubles.failing.as_ref());
     let error = failing.and_then(|failing| failing.error.as_ref());
-    let stuck = troubles(Attention::Stuck).and_then(|troubles| troubles.stuck);
-    let skip = troubles(Attention::ScheduleSkips).and_then(|troubles| troubles.skip.as_ref());
-    let outgoing = troubles(Attention::OutgoingStuck).and_then(|troubles| troubles.outgoing.as_ref());
+    let stuck = troubles(AttentionReason::Stuck).and_then(|troubles| troubles.stuck);
+    let skip = troubles(AttentionReason::ScheduleSkips).and_then(|troubles| troubles.skip.as_ref());
+    let outgoing = troubles(AttentionReason::OutgoingStuck).and_then(|troubles| troubles.outgoing.as_ref());
     v1::Concern {
         attention: pb_attention(attention),
         text: queue.sentence(attention, now).unwrap_or_default(),
@@ -97,8 +99,8 @@ fn concern(queue: &SurveyedQueue, attention: Attention, now: Millis) -> v1::Conc
     }
 }
 
-fn summary(numbers: &Numbers) -> v1::QueueSummary {
-    let Numbers { stats, due, .. } = numbers;
+fn summary(numbers: &QueueMetrics) -> v1::QueueSummary {
+    let QueueMetrics { stats, due, .. } = numbers;
     v1::QueueSummary {
         queue: String::new(),
         attention: Vec::new(),

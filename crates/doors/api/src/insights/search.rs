@@ -1,14 +1,14 @@
 //! `SearchTasks`: the tasks of all queues that match a filter.
 
 use z4_proto::v1;
-use z4_service::Call;
+use z4_service::CallContext;
 use z4_types::Failure;
 
 use crate::convert::page_size;
 use crate::messages;
 
 pub(super) async fn tasks(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::SearchTasksRequest,
 ) -> Result<v1::SearchTasksResponse, Failure> {
     let page =

@@ -1,7 +1,10 @@
 //! `ListTypes` and `GetTypeHistory`: rates, failures and durations for each type of task.
 
 use z4_proto::v1;
-use z4_service::{AttemptStats, Call, DurationHistogram, TypeHistory, TypeList, TypeOrder, TypeSummary};
+use z4_service::{
+    AttemptStats, CallContext, DurationHistogram, TaskTypeHistory, TaskTypeList, TaskTypeOrder,
+    TaskTypeSummary,
+};
 use z4_types::limits::TYPE_BYTES_MAX;
 use z4_types::{Failure, reason};
 
@@ -14,11 +17,11 @@ const PAGE_DEFAULT: u32 = 100;
 const PAGE_MAX: u32 = 1_000;
 
 pub(super) async fn list(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListTypesRequest,
 ) -> Result<v1::ListTypesResponse, Failure> {
     let limit = if request.page_size == 0 { PAGE_DEFAULT } else { request.page_size.min(PAGE_MAX) };
-    let TypeList { types, coverage } =
+    let TaskTypeList { types, coverage } =
         call.queues().types(one_or_all(&request.queue)?, span(request.span)?, order(request.order)?).await?;
     let seconds = coverage.seconds(coverage.from, coverage.until);
     Ok(v1::ListTypesResponse {
@@ -30,14 +33,14 @@ pub(super) async fn list(
 }
 
 pub(super) async fn history(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::GetTypeHistoryRequest,
 ) -> Result<v1::GetTypeHistoryResponse, Failure> {
     if request.r#type.as_ref().is_some_and(|name| name.len() > TYPE_BYTES_MAX) {
         let what = format_args!("is longer than {TYPE_BYTES_MAX} bytes");
         return Err(Failure::invalid("type", reason::FIELD_INVALID, what));
     }
-    let TypeHistory { steps, step, coverage } =
+    let TaskTypeHistory { steps, step, coverage } =
         call.queues().type_history(one_or_all(&request.queue)?, request.r#type, span(request.span)?).await?;
     let pb_step = |(at, attempts): &(_, _)| v1::TypeHistoryStep {
         at: Some(timestamp(*at)),
@@ -55,12 +58,12 @@ pub(super) async fn history(
     })
 }
 
-fn order(number: i32) -> Result<TypeOrder, Failure> {
+fn order(number: i32) -> Result<TaskTypeOrder, Failure> {
     match v1::TypeOrder::try_from(number) {
-        Ok(v1::TypeOrder::Unspecified) => Ok(TypeOrder::Attempts),
-        Ok(v1::TypeOrder::Failures) => Ok(TypeOrder::Failures),
-        Ok(v1::TypeOrder::RunTime) => Ok(TypeOrder::RunTime),
-        Ok(v1::TypeOrder::WaitTime) => Ok(TypeOrder::WaitTime),
+        Ok(v1::TypeOrder::Unspecified) => Ok(TaskTypeOrder::Attempts),
+        Ok(v1::TypeOrder::Failures) => Ok(TaskTypeOrder::Failures),
+        Ok(v1::TypeOrder::RunTime) => Ok(TaskTypeOrder::RunTime),
+        Ok(v1::TypeOrder::WaitTime) => Ok(TaskTypeOrder::WaitTime),
         Err(_) => {
             let what = format_args!("{number} is not an order; leave it out to get the busiest types first");
             Err(Failure::invalid("order", reason::FIELD_INVALID, what))
@@ -68,8 +71,8 @@ fn order(number: i32) -> Result<TypeOrder, Failure> {
     }
 }
 
-fn summary(summary: TypeSummary, seconds: f64) -> v1::TypeSummary {
-    let TypeSummary { key, stats: attempts, error } = summary;
+fn summary(summary: TaskTypeSummary, seconds: f64) -> v1::TypeSummary {
+    let TaskTypeSummary { key, stats: attempts, error } = summary;
     let mut message = v1::TypeSummary {
         queue: key.queue.map(|queue| queue.to_string()).unwrap_or_default(),
         r#type: key.task_type.as_deref().unwrap_or_default().to_owned(),

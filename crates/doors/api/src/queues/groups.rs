@@ -1,7 +1,7 @@
 //! The groups of a queue: set the limits of one, get one, or list all.
 
 use z4_proto::v1;
-use z4_service::{Call, bad_token};
+use z4_service::{CallContext, bad_token};
 use z4_tasks::GroupCursor;
 use z4_types::{Failure, hex, unhex};
 
@@ -15,7 +15,7 @@ const OPEN: u8 = 1;
 const SET: u8 = 2;
 
 pub(super) async fn set(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::SetGroupRequest,
 ) -> Result<v1::SetGroupResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
@@ -27,7 +27,7 @@ pub(super) async fn set(
 }
 
 pub(super) async fn get(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::GetGroupRequest,
 ) -> Result<v1::GetGroupResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
@@ -36,7 +36,7 @@ pub(super) async fn get(
 }
 
 pub(super) async fn list(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListGroupsRequest,
 ) -> Result<v1::ListGroupsResponse, Failure> {
     let (queue, after) = (queue_name(&request.queue, "queue")?, cursor(&request.page_token)?);

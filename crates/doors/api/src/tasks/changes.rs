@@ -3,26 +3,26 @@
 
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
-use z4_service::{Action, Call, Matched, Selection, Spread, defect, refused};
+use z4_service::{BulkAction, BulkProgress, CallContext, RedriveRate, TaskSelection, defect, refused};
 use z4_tasks::command::TargetTask;
 use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{BATCH_BYTES_MAX, SETTLE_BATCH_MAX};
 use z4_types::{DurationMs, Failure, reason};
 
-use super::names::{self, Named, Names, check_count, selected};
+use super::names::{self, NamedTasks, TaskSelectors, check_count, selected};
 use crate::convert::{change, duration, etag, etag_text, settlement, timestamp};
 
 /// The rates that a caller can ask for, in tasks per second.
 const RATES: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;
 
 /// The errors of a batch, while its valid items are on their way.
-pub(super) struct Sorted {
+pub(super) struct BatchErrors {
     /// The position of each valid item in the request.
     pub(super) positions: Vec<usize>,
     errors: Vec<v1::ItemError>,
 }
 
-impl Sorted {
+impl BatchErrors {
     /// Separates the valid items of a batch from the others.
     pub(super) fn out<T>(items: impl IntoIterator<Item = Result<T, Failure>>) -> (Vec<T>, Self) {
         let items = items.into_iter();
@@ -52,12 +52,12 @@ impl Sorted {
 }
 
 pub(super) async fn settle(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::SettleRequest,
 ) -> Result<v1::SettleResponse, Failure> {
     check_count("settlements", request.settlements.len(), SETTLE_BATCH_MAX)?;
     check_results(&request.settlements)?;
-    let (settlements, sorted) = Sorted::out(request.settlements.into_iter().map(settlement));
+    let (settlements, sorted) = BatchErrors::out(request.settlements.into_iter().map(settlement));
     Ok(v1::SettleResponse {
         errors: sorted.errors(&call.tasks().settle(settlements).await?),
         ..Default::default()
@@ -65,64 +65,66 @@ pub(super) async fn settle(
 }
 
 pub(super) async fn cancel(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::CancelTasksRequest,
 ) -> Result<v1::CancelTasksResponse, Failure> {
     let (v1::CancelTasksRequest { ids, queue, keys, etags, selection }, mut response) =
         (&request, v1::CancelTasksResponse::default());
-    match (Names { ids, etags, queue, keys, selection: selection.as_ref() }).read()? {
-        Named::Each(tasks) => {
-            let (tasks, sorted) = Sorted::out(tasks);
+    match (TaskSelectors { ids, etags, queue, keys, selection: selection.as_ref() }).read()? {
+        NamedTasks::Each(tasks) => {
+            let (tasks, sorted) = BatchErrors::out(tasks);
             response.errors = sorted.errors(&call.tasks().cancel(tasks).await?);
         }
-        Named::Matching(selection) if selection.filter.trim().is_empty() => {
+        NamedTasks::Matching(selection) if selection.filter.trim().is_empty() => {
             let what =
                 "is empty, which would cancel all tasks. Give a filter, or purge the queue if you mean all";
             return Err(Failure::invalid("selection.filter", reason::FIELD_MISSING, what));
         }
-        Named::Matching(selection) => response.matched = all(call, selection, Action::Cancel).await?,
+        NamedTasks::Matching(selection) => {
+            response.matched = all(call, selection, BulkAction::Cancel).await?
+        }
     }
     Ok(response)
 }
 
 pub(super) async fn run(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::RunTasksRequest,
 ) -> Result<v1::RunTasksResponse, Failure> {
     let (v1::RunTasksRequest { ids, queue, keys, etags, selection }, mut response) =
         (&request, v1::RunTasksResponse::default());
-    match (Names { ids, etags, queue, keys, selection: selection.as_ref() }).read()? {
-        Named::Each(tasks) => {
-            let (tasks, sorted) = Sorted::out(tasks);
+    match (TaskSelectors { ids, etags, queue, keys, selection: selection.as_ref() }).read()? {
+        NamedTasks::Each(tasks) => {
+            let (tasks, sorted) = BatchErrors::out(tasks);
             response.errors = sorted.errors(&call.tasks().run_now(tasks).await?);
         }
-        Named::Matching(selection) => response.matched = all(call, selection, Action::Run).await?,
+        NamedTasks::Matching(selection) => response.matched = all(call, selection, BulkAction::Run).await?,
     }
     Ok(response)
 }
 
 pub(super) async fn redrive(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::RedriveTasksRequest,
 ) -> Result<v1::RedriveTasksResponse, Failure> {
     let v1::RedriveTasksRequest { ids, queue, keys, etags, selection, rate, .. } = &request;
     let (spread, mut response) = (spread(*rate)?, v1::RedriveTasksResponse::default());
-    match (Names { ids, etags, queue, keys, selection: selection.as_ref() }).read()? {
-        Named::Each(tasks) => {
+    match (TaskSelectors { ids, etags, queue, keys, selection: selection.as_ref() }).read()? {
+        NamedTasks::Each(tasks) => {
             let delays = delays(&request, tasks.len(), spread)?;
             let (tasks, sorted) =
-                Sorted::out(tasks.into_iter().zip(delays).map(|(task, delay)| Ok((task?, delay))));
+                BatchErrors::out(tasks.into_iter().zip(delays).map(|(task, delay)| Ok((task?, delay))));
             response.errors = sorted.errors(&call.tasks().redrive(tasks).await?);
         }
-        Named::Matching(selection) => {
-            response.matched = all(call, selection, Action::Redrive(spread)).await?
+        NamedTasks::Matching(selection) => {
+            response.matched = all(call, selection, BulkAction::Redrive(spread)).await?
         }
     }
     Ok(response)
 }
 
 pub(super) async fn update_one(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::UpdateTaskRequest,
 ) -> Result<v1::UpdateTaskResponse, Failure> {
     let target = TargetTask {
@@ -138,16 +140,21 @@ pub(super) async fn update_one(
 }
 
 pub(super) async fn update_many(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::UpdateTasksRequest,
 ) -> Result<v1::UpdateTasksResponse, Failure> {
     let selection = selected(request.selection.as_ref())?;
-    let action = Action::Update(change(request.update, request.update_mask.as_ref())?);
+    let action = BulkAction::Update(change(request.update, request.update_mask.as_ref())?);
     Ok(v1::UpdateTasksResponse { matched: all(call, selection, action).await?, ..Default::default() })
 }
 
-async fn all(call: Call<'_>, selection: Selection, action: Action) -> Result<Option<v1::Matched>, Failure> {
-    let Matched { changed, skipped, next_page_token } = call.tasks().change_all(selection, action).await?;
+async fn all(
+    call: CallContext<'_>,
+    selection: TaskSelection,
+    action: BulkAction,
+) -> Result<Option<v1::Matched>, Failure> {
+    let BulkProgress { changed, skipped, next_page_token } =
+        call.tasks().change_all(selection, action).await?;
     Ok(Some(v1::Matched { changed, skipped, next_page_token }))
 }
 
@@ -169,10 +176,10 @@ fn check_results(words: &[v1::Settlement]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn spread(rate: f64) -> Result<Spread, Failure> {
+fn spread(rate: f64) -> Result<RedriveRate, Failure> {
     match rate {
-        0.0 => Ok(Spread { per_second: None }),
-        rate if RATES.contains(&rate) => Ok(Spread { per_second: Some(rate) }),
+        0.0 => Ok(RedriveRate { per_second: None }),
+        rate if RATES.contains(&rate) => Ok(RedriveRate { per_second: Some(rate) }),
         rate => {
             let what = format_args!(
                 "{rate} is not a valid rate; use 0.001 to 1,000,000 tasks per second, or 0 for all at once"
@@ -186,7 +193,7 @@ fn spread(rate: f64) -> Result<Spread, Failure> {
 fn delays(
     request: &v1::RedriveTasksRequest,
     count: usize,
-    spread: Spread,
+    spread: RedriveRate,
 ) -> Result<Vec<DurationMs>, Failure> {
     if request.delays.is_empty() {
         return Ok((0..count as u64).map(|number| spread.delay(number)).collect());

@@ -1,16 +1,16 @@
 //! Create one task or a batch. In a batch, an invalid task fails alone.
 
-use z4_port::Share;
+use z4_port::MessagePermit;
 use z4_proto::v1;
-use z4_service::{Call, defect, refused};
+use z4_service::{CallContext, defect, refused};
 use z4_types::Failure;
 
-use super::changes::Sorted;
+use super::changes::BatchErrors;
 use crate::convert::{Create, create_batch, create_one, queue_name};
 use crate::messages::id_text;
 
 pub(super) async fn one(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::CreateTaskRequest,
 ) -> Result<v1::CreateTaskResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
@@ -22,7 +22,7 @@ pub(super) async fn one(
 }
 
 pub(super) async fn batch(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::BatchCreateTasksRequest,
 ) -> Result<v1::BatchCreateTasksResponse, Failure> {
     // The memory that is counted for this request is given back when the call is answered.
@@ -32,15 +32,15 @@ pub(super) async fn batch(
 /// Creates the valid tasks of a batch, and returns an error for each of the others. `share` stands for the memory that
 /// the request uses. It is given back as soon as the tasks are encoded, which is during the first poll of this future.
 pub(super) async fn all(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::BatchCreateTasksRequest,
-    share: Option<Share>,
+    share: Option<MessagePermit>,
 ) -> Result<v1::BatchCreateTasksResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
     let Create { queue, request, tasks } = create_batch(queue, request.tasks, &request.request_id)?;
     let mut created =
         v1::BatchCreateTasksResponse { ids: vec![String::new(); tasks.len()], ..Default::default() };
-    let (tasks, sorted) = Sorted::out(tasks);
+    let (tasks, sorted) = BatchErrors::out(tasks);
     let pushing = (!tasks.is_empty()).then(|| call.tasks().push(queue, request, &tasks));
     // The tasks are encoded now and count in the host's budget. The decoded ones are dropped before we wait for the
     // disk.

@@ -21,27 +21,27 @@ const SPREAD_SECONDS_MAX: u64 = 60;
 
 /// The number of members of each queue that has any. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Crowds(Arc<Mutex<BTreeMap<String, Arc<AtomicU64>>>>);
+pub(super) struct ConsumerCounts(Arc<Mutex<BTreeMap<String, Arc<AtomicU64>>>>);
 
 /// A consumer. It counts until this is dropped.
-pub(super) struct Member {
-    crowds: Crowds,
+pub(super) struct CountedConsumer {
+    crowds: ConsumerCounts,
     queue: String,
     /// Changes only under the lock of `crowds`.
     members: Arc<AtomicU64>,
     told: DurationMs,
 }
 
-impl Crowds {
-    pub(super) fn join(&self, queue: String) -> Member {
+impl ConsumerCounts {
+    pub(super) fn join(&self, queue: String) -> CountedConsumer {
         let mut crowds = self.0.lock();
         let members = Arc::clone(crowds.entry(queue.clone()).or_default());
         members.fetch_add(1, Relaxed);
-        Member { crowds: self.clone(), queue, members, told: DurationMs(0) }
+        CountedConsumer { crowds: self.clone(), queue, members, told: DurationMs(0) }
     }
 }
 
-impl Member {
+impl CountedConsumer {
     /// Returns the longest wait, if the consumer has not been told it yet.
     pub(super) fn new_spread(&mut self) -> Option<DurationMs> {
         let seconds = (self.members.load(Relaxed) / RETURNS_PER_SECOND).min(SPREAD_SECONDS_MAX);
@@ -50,7 +50,7 @@ impl Member {
     }
 }
 
-impl Drop for Member {
+impl Drop for CountedConsumer {
     fn drop(&mut self) {
         let mut crowds = self.crowds.0.lock();
         if self.members.fetch_sub(1, Relaxed) == 1 {
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn only_a_crowd_spreads_out_and_only_while_it_lasts() {
-        let crowds = Crowds::default();
+        let crowds = ConsumerCounts::default();
         let mut first = crowds.join("mail".into());
         assert_eq!(first.new_spread(), None);
 

@@ -1,7 +1,7 @@
 //! The method ListTasks.
 
 use z4_proto::v1;
-use z4_service::{Call, Listing, TaskOrder, Timing};
+use z4_service::{CallContext, DueFilter, TaskListQuery, TaskOrder};
 use z4_tasks::ListFilter;
 use z4_types::{Failure, TaskStates, reason};
 
@@ -9,7 +9,7 @@ use crate::convert::{millis, page_size, queue_name};
 use crate::messages;
 
 pub(super) async fn list(
-    call: Call<'_>,
+    call: CallContext<'_>,
     request: v1::ListTasksRequest,
 ) -> Result<v1::ListTasksResponse, Failure> {
     let order = TaskOrder::parse(&request.order_by)?;
@@ -47,7 +47,7 @@ pub(super) async fn list(
     Ok(answer)
 }
 
-fn listing(request: &v1::ListTasksRequest, order: TaskOrder) -> Result<Listing, Failure> {
+fn listing(request: &v1::ListTasksRequest, order: TaskOrder) -> Result<TaskListQuery, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
     let from = request.from.map(|time| millis(time, "from")).transpose()?;
     let to = request.to.map(|time| millis(time, "to")).transpose()?;
@@ -56,14 +56,14 @@ fn listing(request: &v1::ListTasksRequest, order: TaskOrder) -> Result<Listing, 
         Failure::invalid("state", reason::FIELD_INVALID, what)
     })?;
     let timing = match state {
-        v1::TaskState::Due => Timing::Due,
-        v1::TaskState::Scheduled => Timing::Scheduled,
-        _ => Timing::Any,
+        v1::TaskState::Due => DueFilter::Due,
+        v1::TaskState::Scheduled => DueFilter::Scheduled,
+        _ => DueFilter::Any,
     };
 
     let wants_all = request.include_finished && state == v1::TaskState::Unspecified;
     let states = if wants_all { TaskStates::ALL } else { state.stored() };
-    Ok(Listing {
+    Ok(TaskListQuery {
         queue,
         bounds: ListFilter { states, from, to, ..ListFilter::OPEN },
         timing,

@@ -2,7 +2,7 @@
 //! named by their ids, by queue and keys, or by a filter.
 
 use z4_proto::v1;
-use z4_service::Selection;
+use z4_service::TaskSelection;
 use z4_tasks::command::{TargetTask, TaskRef};
 use z4_types::limits::{BATCH_TASKS_MAX, KEY_BYTES_MAX};
 use z4_types::{Failure, reason};
@@ -10,7 +10,7 @@ use z4_types::{Failure, reason};
 use crate::convert::{queue_name, targets, task_id};
 
 /// The fields by which a request can name several tasks.
-pub(super) struct Names<'a> {
+pub(super) struct TaskSelectors<'a> {
     pub(super) ids: &'a [String],
     pub(super) etags: &'a [String],
     pub(super) queue: &'a str,
@@ -19,24 +19,24 @@ pub(super) struct Names<'a> {
 }
 
 /// The tasks that a request is about.
-pub(super) enum Named {
+pub(super) enum NamedTasks {
     /// These. An id that is not valid fails alone.
     Each(Vec<Result<TargetTask, Failure>>),
     /// All that match.
-    Matching(Selection),
+    Matching(TaskSelection),
 }
 
-impl Names<'_> {
+impl TaskSelectors<'_> {
     /// Returns the tasks.
     ///
     /// # Errors
     /// If they are named in two ways or in none, or if a key is not valid.
-    pub(super) fn read(self) -> Result<Named, Failure> {
+    pub(super) fn read(self) -> Result<NamedTasks, Failure> {
         let Self { ids, etags, queue, keys, selection } = self;
         if keys.is_empty() && queue.is_empty() {
             if selection.is_none() {
                 check_count("ids", ids.len(), BATCH_TASKS_MAX)?;
-                return Ok(Named::Each(targets(ids, etags)?.collect()));
+                return Ok(NamedTasks::Each(targets(ids, etags)?.collect()));
             }
             if !ids.is_empty() {
                 return Err(Failure::invalid(
@@ -45,7 +45,7 @@ impl Names<'_> {
                     "cannot be combined with ids; make two calls",
                 ));
             }
-            return selected(selection).map(Named::Matching);
+            return selected(selection).map(NamedTasks::Matching);
         }
         if !ids.is_empty() || selection.is_some() {
             let what = "give either ids, or a queue and keys, or a selection, but not two of these";
@@ -61,16 +61,16 @@ impl Names<'_> {
             check(key, format_args!("keys[{index}]"))?;
             Ok(Ok(TargetTask { which: TaskRef::Key { queue: queue.clone(), key: key.clone() }, etag: None }))
         };
-        keys.iter().enumerate().map(target).collect::<Result<_, _>>().map(Named::Each)
+        keys.iter().enumerate().map(target).collect::<Result<_, _>>().map(NamedTasks::Each)
     }
 }
 
 /// Returns the selection of a request that needs one.
-pub(super) fn selected(selection: Option<&v1::Selection>) -> Result<Selection, Failure> {
+pub(super) fn selected(selection: Option<&v1::Selection>) -> Result<TaskSelection, Failure> {
     let missing =
         || Failure::invalid("selection", reason::FIELD_MISSING, "is missing; give the queue and a filter");
     let v1::Selection { queue, filter, dry_run, page_token } = selection.ok_or_else(missing)?.clone();
-    Ok(Selection { queue: queue_name(&queue, "selection.queue")?, filter, dry_run, page_token })
+    Ok(TaskSelection { queue: queue_name(&queue, "selection.queue")?, filter, dry_run, page_token })
 }
 
 /// Returns an error if a batch is empty or has more than `limit` items.

@@ -41,18 +41,20 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Sleep, sleep, timeout};
 use tokio_stream::Stream;
 use tonic::Status;
-use z4_port::{Broken, Link, Messages, protocol};
+use z4_port::{ClientConnection, MessageStream, RequestAborted, protocol};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::pull_reply::{Crowded, Draining, Message as Out, Opened, Settled, Tasks};
 use z4_proto::v1::pull_request::{Message as In, Open, Settle};
-use z4_service::{Answerer, Arrival, Arrivals, CALL_DEFAULT, Consumer, Session, Subscription};
+use z4_service::{
+    CALL_DEFAULT, Consumer, ConsumerEvent, DeliveryStream, RespondingHost, Session, SubscribeRequest,
+};
 use z4_task_shard::ConsumerOrigin;
 use z4_types::limits::{CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX, CONSUMER_SILENCE_MS_MIN};
 use z4_types::{ErrorKind, Failure, LeaseToken, reason};
 
 use super::changes::settle;
-use super::crowds::{Crowds, Member};
+use super::crowds::{ConsumerCounts, CountedConsumer};
 use crate::convert::{consumer_name, lease_wish, pb_duration, queue_name};
 use crate::messages::{self, leased_task};
 
@@ -73,7 +75,7 @@ type Reply = Result<v1::PullReply, Status>;
 enum Outgoing {
     Reply(Reply),
     /// The consumer is open. Its tasks follow the reply.
-    Opened(Opened, Arrivals),
+    Opened(Opened, DeliveryStream),
     /// The client has closed its side of the stream. The consumer is closed after the last answer, unless the call
     /// is cancelled.
     Leave(Consumer),
@@ -83,7 +85,7 @@ enum Outgoing {
 pub(crate) struct Replies {
     /// In boxes, because a channel makes room for 32 messages at once, and most streams are idle.
     answers: mpsc::Receiver<Box<Outgoing>>,
-    arrivals: Option<Arrivals>,
+    arrivals: Option<DeliveryStream>,
     /// Set when no more tasks may be sent to the consumer, even if it has asked for some.
     void: Arc<AtomicBool>,
     /// Set when the client has closed its side of the stream. If the call is not cancelled before the timer ends,
@@ -95,8 +97,8 @@ pub(crate) struct Replies {
 /// Reads and handles the requests of one pull stream, in a tokio task of its own.
 struct Reader {
     session: Session,
-    link: Option<Link>,
-    crowds: Crowds,
+    link: Option<ClientConnection>,
+    crowds: ConsumerCounts,
     answers: mpsc::Sender<Box<Outgoing>>,
     settles: Arc<Semaphore>,
     void: Arc<AtomicBool>,
@@ -117,9 +119,9 @@ enum Ended {
 /// Serves one pull stream in the background, in a tokio task of its own.
 pub(super) fn pull(
     session: Session,
-    link: Option<Link>,
-    crowds: Crowds,
-    requests: Messages<v1::PullRequest>,
+    link: Option<ClientConnection>,
+    crowds: ConsumerCounts,
+    requests: MessageStream<v1::PullRequest>,
 ) -> Replies {
     let (answers, receiver) = mpsc::channel(SETTLES_MAX);
     let (void, settles) = (Arc::new(AtomicBool::new(false)), Arc::new(Semaphore::new(SETTLES_MAX)));
@@ -197,10 +199,10 @@ impl Stream for Replies {
         }
         match arrivals.poll_next(cx) {
             Poll::Pending => Poll::Pending,
-            Poll::Ready(Some(Ok(Arrival::Recall(recall)))) => {
+            Poll::Ready(Some(Ok(ConsumerEvent::Recall(recall)))) => {
                 Poll::Ready(Some(Ok(reply(messages::recall(recall)))))
             }
-            Poll::Ready(Some(Ok(Arrival::Tasks(tasks)))) => {
+            Poll::Ready(Some(Ok(ConsumerEvent::Tasks(tasks)))) => {
                 let tasks = tasks.into_iter().map(leased_task).collect();
                 Poll::Ready(Some(Ok(reply(Out::Tasks(Tasks { tasks })))))
             }
@@ -215,12 +217,12 @@ impl Stream for Replies {
 }
 
 impl Reader {
-    async fn run(mut self, mut requests: Messages<v1::PullRequest>) {
+    async fn run(mut self, mut requests: MessageStream<v1::PullRequest>) {
         let result = self.converse(&mut requests).await;
         self.take_no_more();
         let answer = match result {
             Ok(Ended::Closed) if !self.detached => self.consumer.take().map(Outgoing::Leave),
-            Err(Broken::Refused(failure)) => Some(Outgoing::Reply(Err(failure.to_status()))),
+            Err(RequestAborted::Refused(failure)) => Some(Outgoing::Reply(Err(failure.to_status()))),
             // Otherwise, dropping the consumer says that its connection is lost.
             _ => None,
         };
@@ -234,8 +236,11 @@ impl Reader {
     ///
     /// # Errors
     /// The error that the client gets, or the fact that it has disconnected.
-    async fn converse(&mut self, requests: &mut Messages<v1::PullRequest>) -> Result<Ended, Broken> {
-        let refused = |what| Err(Broken::Refused(protocol(what)));
+    async fn converse(
+        &mut self,
+        requests: &mut MessageStream<v1::PullRequest>,
+    ) -> Result<Ended, RequestAborted> {
+        let refused = |what| Err(RequestAborted::Refused(protocol(what)));
         let Ok(first) = timeout(CALL_DEFAULT, requests.next()).await else {
             return refused("the stream was opened, but `open` did not follow within ten seconds");
         };
@@ -266,14 +271,14 @@ impl Reader {
                 why = &mut silent => {
                     // At once, because the answer may have to wait for a client that does not read.
                     self.consumer.take().into_iter().for_each(Consumer::give_up);
-                    return Err(Broken::Refused(why));
+                    return Err(RequestAborted::Refused(why));
                 }
             };
             let Some((request, _share)) = message else { return Ok(Ended::Closed) };
             self.take(request).await?;
 
             // Even an idle consumer sends something every ten seconds.
-            if let Some(spread) = member.as_mut().and_then(Member::new_spread) {
+            if let Some(spread) = member.as_mut().and_then(CountedConsumer::new_spread) {
                 self.answer(Ok(reply(Out::Crowded(Crowded { spread: Some(pb_duration(spread)) })))).await;
             }
         }
@@ -285,7 +290,7 @@ impl Reader {
             let message = tokio::select! {
                 message = requests.next() => message?,
                 () = gone.closed() => return Ok(Ended::Lost),
-                () = &mut grace => return Err(Broken::Refused(z4_host::Error::Stopping.into())),
+                () = &mut grace => return Err(RequestAborted::Refused(z4_host::Error::Stopping.into())),
             };
             let Some((request, _share)) = message else { return Ok(Ended::Closed) };
             self.take(request).await?;
@@ -298,9 +303,9 @@ impl Reader {
         let lease = lease_wish(open.lease_duration, "open.lease_duration")?;
         consumer_name(&open.machine, "open.machine")?;
         check(&open)?;
-        let address = self.link.as_ref().map(Link::address).unwrap_or_default();
+        let address = self.link.as_ref().map(ClientConnection::address).unwrap_or_default();
         let held = open.held.map(|held| held.tokens.into_iter().map(LeaseToken).collect());
-        let subscription = Subscription {
+        let subscription = SubscribeRequest {
             queue,
             name: open.consumer,
             id: open.id,
@@ -316,7 +321,7 @@ impl Reader {
                 ..ConsumerOrigin::default()
             },
         };
-        let answerer = Answerer::default();
+        let answerer = RespondingHost::default();
         let (consumer, arrivals) =
             self.session.call().noting(&answerer).tasks().consume(subscription).await?;
         let opened = Opened {
@@ -393,7 +398,7 @@ impl Reader {
 
 /// Waits until the connection of a consumer with this lease duration has been silent for too long, and returns its
 /// error. Without a connection, it waits for ever.
-pub(super) async fn silence(link: Option<Link>, lease: z4_types::DurationMs) -> Failure {
+pub(super) async fn silence(link: Option<ClientConnection>, lease: z4_types::DurationMs) -> Failure {
     let Some(link) = link else { return std::future::pending().await };
     let span = z4_types::DurationMs(lease.0.max(CONSUMER_SILENCE_MS_MIN));
     link.silent_for(Duration::from_millis(span.0)).await;

@@ -24,10 +24,10 @@ use std::task::{Context, Poll};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::Stream;
 use tonic::Status;
-use z4_port::{Broken, Link, Messages, Share, Unread};
+use z4_port::{ClientConnection, MessagePermit, MessageStream, RequestAborted, UnreadBytes};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
-use z4_service::{Answerer, Session};
+use z4_service::{RespondingHost, Session};
 
 use super::create::all;
 
@@ -45,7 +45,7 @@ type Reply = Result<v1::PushReply, Status>;
 
 /// The answers to the batches of a push stream, in the order in which they are sent. Until the connection takes an
 /// answer, its memory counts towards the limit for answers that were not read yet.
-pub(crate) struct Replies(mpsc::Receiver<(Reply, Option<Unread>)>);
+pub(crate) struct Replies(mpsc::Receiver<(Reply, Option<UnreadBytes>)>);
 
 impl Stream for Replies {
     type Item = Reply;
@@ -56,7 +56,11 @@ impl Stream for Replies {
 }
 
 /// Serves one push stream in the background, in a tokio task of its own.
-pub(super) fn push(session: Session, link: Option<Link>, batches: Messages<v1::PushRequest>) -> Replies {
+pub(super) fn push(
+    session: Session,
+    link: Option<ClientConnection>,
+    batches: MessageStream<v1::PushRequest>,
+) -> Replies {
     let (replies, receiver) = mpsc::channel(WINDOW_BATCHES as usize);
 
     tokio::spawn(async move { read(&session, link.as_ref(), batches, &replies).await });
@@ -65,9 +69,9 @@ pub(super) fn push(session: Session, link: Option<Link>, batches: Messages<v1::P
 
 async fn read(
     session: &Session,
-    link: Option<&Link>,
-    mut batches: Messages<v1::PushRequest>,
-    replies: &mpsc::Sender<(Reply, Option<Unread>)>,
+    link: Option<&ClientConnection>,
+    mut batches: MessageStream<v1::PushRequest>,
+    replies: &mpsc::Sender<(Reply, Option<UnreadBytes>)>,
 ) {
     let slots = Arc::new(Semaphore::new(WINDOW_BATCHES as usize));
     let bytes = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
@@ -76,11 +80,11 @@ async fn read(
         let message = tokio::select! {
             message = batches.next() => message,
             () = replies.closed() => return,
-            () = &mut stopping => Err(Broken::Refused(z4_host::Error::Stopping.into())),
+            () = &mut stopping => Err(RequestAborted::Refused(z4_host::Error::Stopping.into())),
         };
         let (batch, share) = match message {
             Ok(Some(batch)) => batch,
-            Err(Broken::Refused(failure)) => {
+            Err(RequestAborted::Refused(failure)) => {
                 // First we send the answers to all batches that we have read. So the client knows that the rest
                 // was never proposed.
                 drop(slots.acquire_many(WINDOW_BATCHES).await);
@@ -88,7 +92,7 @@ async fn read(
                 return;
             }
             // Batches in progress have clones of `replies`.
-            Ok(None) | Err(Broken::Gone(_)) => return,
+            Ok(None) | Err(RequestAborted::Gone(_)) => return,
         };
         let places = tokio::select! {
             places = places(link, &slots, &bytes, &batch) => places,
@@ -101,7 +105,7 @@ async fn read(
 type Places = (Option<OwnedSemaphorePermit>, Option<OwnedSemaphorePermit>);
 
 async fn places(
-    link: Option<&Link>,
+    link: Option<&ClientConnection>,
     slots: &Arc<Semaphore>,
     bytes: &Arc<Semaphore>,
     batch: &v1::PushRequest,
@@ -118,9 +122,9 @@ async fn places(
 /// Queues a batch of tasks at its shard, and waits for the answer in the background.
 async fn begin(
     session: Session,
-    link: Option<Link>,
-    (batch, share): (v1::PushRequest, Option<Share>),
-    replies: mpsc::Sender<(Reply, Option<Unread>)>,
+    link: Option<ClientConnection>,
+    (batch, share): (v1::PushRequest, Option<MessagePermit>),
+    replies: mpsc::Sender<(Reply, Option<UnreadBytes>)>,
     places: Places,
 ) {
     let mut answer = Box::pin(async move {
@@ -138,10 +142,10 @@ async fn begin(
     }
 }
 
-async fn create(session: &Session, batch: v1::PushRequest, share: Option<Share>) -> v1::PushReply {
+async fn create(session: &Session, batch: v1::PushRequest, share: Option<MessagePermit>) -> v1::PushReply {
     let v1::PushRequest { seq, queue, tasks, request_id } = batch;
     let request = v1::BatchCreateTasksRequest { queue, tasks, request_id };
-    let answerer = Answerer::default();
+    let answerer = RespondingHost::default();
     match all(session.call().noting(&answerer), request, share).await {
         Ok(v1::BatchCreateTasksResponse { ids, errors, existed, .. }) => {
             let forwarded_to = answerer.address(session.service());

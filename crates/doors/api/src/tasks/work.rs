@@ -1,7 +1,8 @@
 //! The service `z4.v1.Workers`: one stream for a whole worker process (ADR-0054).
 //!
-//! One tokio task serves the stream. It passes requests to a [`Worker`] of the service, and packs its instructions into
-//! replies. It goes on while the client does not read, so that leases are kept, but it takes no new tasks then.
+//! One tokio task serves the stream. It passes requests to a [`WorkerSession`] of the service, and packs its
+//! instructions into replies. It goes on while the client does not read, so that leases are kept, but it takes no new
+//! tasks then.
 //!
 //! How the stream ends decides what becomes of the running tasks:
 //!
@@ -23,17 +24,17 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use z4_port::{Broken, Door, Link, Messages, protocol};
+use z4_port::{ApiContext, ClientConnection, MessageStream, RequestAborted, protocol};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::workers_server::Workers;
-use z4_service::{CALL_DEFAULT, Delivery, Session, WORKER_QUEUES_MAX, Worker};
+use z4_service::{CALL_DEFAULT, Delivery, Session, WORKER_QUEUES_MAX, WorkerSession};
 use z4_task_shard::DisconnectReason;
 use z4_types::limits::{LEASE_MS_DEFAULT, PROGRESS_BYTES_MAX};
 use z4_types::{Failure, cut};
 use z4_worker::dispatch::{HandlerId, RunId, WorkerInstruction};
 
-use super::crowds::{Crowds, Member};
+use super::crowds::{ConsumerCounts, CountedConsumer};
 use super::pull::silence;
 use crate::convert::pb_duration;
 
@@ -46,23 +47,23 @@ const UNSENT_MAX: usize = 50_000;
 
 type Replies = mpsc::Sender<Result<v1::WorkReply, Status>>;
 
-pub(crate) struct WorkersService(Door, Crowds);
+pub(crate) struct WorkersService(ApiContext, ConsumerCounts);
 
 /// A stream that has been opened.
 struct Stream {
     session: Session,
-    link: Option<Link>,
-    worker: Worker,
+    link: Option<ClientConnection>,
+    worker: WorkerSession,
     unsent: VecDeque<WorkerInstruction<Delivery>>,
-    member: Member,
+    member: CountedConsumer,
 }
 
 /// Why a stream ends: what the leaders are told, and the error for the client.
 struct End(DisconnectReason, Option<Failure>);
 
 impl WorkersService {
-    pub(crate) fn new(door: Door) -> Self {
-        Self(door, Crowds::default())
+    pub(crate) fn new(door: ApiContext) -> Self {
+        Self(door, ConsumerCounts::default())
     }
 }
 
@@ -74,8 +75,8 @@ impl Workers for WorkersService {
         &self,
         request: Request<Streaming<v1::WorkRequest>>,
     ) -> Result<Response<Self::WorkStream>, Status> {
-        let requests = Messages::of(&request).map_err(|failure| failure.to_status())?;
-        let link = request.extensions().get::<Link>().cloned();
+        let requests = MessageStream::of(&request).map_err(|failure| failure.to_status())?;
+        let link = request.extensions().get::<ClientConnection>().cloned();
         let (replies, receiver) = mpsc::channel(1);
         tokio::spawn(serve(self.0.session(&request), link, self.1.clone(), requests, replies));
         Ok(Response::new(ReceiverStream::new(receiver)))
@@ -84,9 +85,9 @@ impl Workers for WorkersService {
 
 async fn serve(
     session: Session,
-    link: Option<Link>,
-    crowds: Crowds,
-    mut requests: Messages<v1::WorkRequest>,
+    link: Option<ClientConnection>,
+    crowds: ConsumerCounts,
+    mut requests: MessageStream<v1::WorkRequest>,
     replies: Replies,
 ) {
     let fail = async |failure: Option<Failure>| {
@@ -97,7 +98,7 @@ async fn serve(
 
     let (mut first, memory) = match timeout(CALL_DEFAULT, requests.next()).await {
         Ok(Ok(Some(first))) => first,
-        Ok(Err(Broken::Refused(failure))) => return fail(Some(failure)).await,
+        Ok(Err(RequestAborted::Refused(failure))) => return fail(Some(failure)).await,
         Ok(_) => return,
         Err(_) => {
             return fail(Some(protocol(
@@ -123,8 +124,8 @@ impl Stream {
     /// Takes `open` and the handlers out of the first request.
     fn open(
         session: Session,
-        link: Option<Link>,
-        crowds: &Crowds,
+        link: Option<ClientConnection>,
+        crowds: &ConsumerCounts,
         first: &mut v1::WorkRequest,
     ) -> Result<Self, Failure> {
         let open =
@@ -132,7 +133,7 @@ impl Stream {
         let origin = convert::origin(&open, link.as_ref())?;
 
         let member = crowds.join(convert::crowd(&first.handlers));
-        let worker = Worker::open(session.clone(), open.id, open.epoch, origin)?;
+        let worker = WorkerSession::open(session.clone(), open.id, open.epoch, origin)?;
         let mut stream = Self { session, link, worker, unsent: VecDeque::new(), member };
         stream.set_handlers(std::mem::take(&mut first.handlers))?;
 
@@ -149,7 +150,7 @@ impl Stream {
         Ok(stream)
     }
 
-    async fn converse(&mut self, requests: &mut Messages<v1::WorkRequest>, replies: &Replies) -> End {
+    async fn converse(&mut self, requests: &mut MessageStream<v1::WorkRequest>, replies: &Replies) -> End {
         let service = self.session.service().clone();
         let mut stopping = pin!(service.stopping());
         let mut gone = pin!(replies.closed());
@@ -239,9 +240,9 @@ impl Stream {
 
 impl End {
     /// Returns the end of a stream whose requests have ended without a goodbye.
-    fn after(broken: Option<Broken>) -> Self {
+    fn after(broken: Option<RequestAborted>) -> Self {
         match broken {
-            Some(Broken::Refused(failure)) => failure.into(),
+            Some(RequestAborted::Refused(failure)) => failure.into(),
             _ => Self(DisconnectReason::Broken, None),
         }
     }

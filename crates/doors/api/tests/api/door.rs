@@ -30,7 +30,7 @@ use tonic::{Code, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use z4_client::{Client, Error, ErrorKind};
-use z4_port::Port;
+use z4_port::PortBuilder;
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::admin_client::AdminClient;
@@ -61,7 +61,7 @@ impl Served {
 
     fn hosts(count: usize) -> Hosts<JoinHandle<()>> {
         Hosts::with_doors(count, |Door { service, listener }| {
-            let mut port = Port::new(service);
+            let mut port = PortBuilder::new(service);
             z4_api::open(&mut port);
             tokio::spawn(port.serve(listener))
         })

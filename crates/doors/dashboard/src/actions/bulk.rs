@@ -14,8 +14,8 @@ use z4_types::{Failure, TaskId};
 use super::{Question, cluster, form, removal};
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Facts, Field, Form, Notice, Span, Tone, paragraph, progress, stack};
-use crate::visit::{Called as _, Visit, queue_or_any};
+use crate::parts::{Card, Field, Form, Notice, PropertyList, Span, Tone, paragraph, progress, stack};
+use crate::visit::{ApiResult as _, PageRequest, queue_or_any};
 use crate::words::{ShellCommand, count, things};
 
 /// How many tasks of all queues one piece has.
@@ -30,14 +30,14 @@ const PURGES: &[(&str, &str)] = &[
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Bulk {
+pub(crate) enum BulkAction {
     Retry,
     Run,
     Cancel,
     Purge,
 }
 
-impl Bulk {
+impl BulkAction {
     /// Returns the verb, its past, and what will happen.
     pub(super) fn words(self) -> [&'static str; 3] {
         match self {
@@ -56,7 +56,7 @@ impl Bulk {
     }
 
     /// Says which tasks are meant.
-    fn subject(visit: &Visit) -> Facts {
+    fn subject(visit: &PageRequest) -> PropertyList {
         let (queue, filter) = (visit.get("queue"), visit.get("filter"));
         cluster(visit)
             .add("Queue", if queue.is_empty() { "all queues".into() } else { Span::queue(queue) })
@@ -64,7 +64,7 @@ impl Bulk {
     }
 
     /// Returns the page that the visitor has come from.
-    fn back(visit: &Visit) -> Link {
+    fn back(visit: &PageRequest) -> Link {
         match visit.get("filter") {
             "" if !visit.get("queue").is_empty() => Link::queue(visit.get("queue")),
             filter => Link::tasks(visit.get("queue"), "").with("filter", filter),
@@ -72,12 +72,12 @@ impl Bulk {
     }
 
     /// Returns whether the visitor has chosen other tasks to purge than those whose number was on the button.
-    pub(super) fn must_ask_again(self, visit: &Visit) -> bool {
+    pub(super) fn must_ask_again(self, visit: &PageRequest) -> bool {
         self == Self::Purge && !["", purged(visit).0].contains(&visit.get("shown"))
     }
 
     /// Counts the tasks, and asks. If the last piece `has_failed`, asks whether to try it again.
-    pub(super) async fn question(self, visit: &Visit, has_failed: bool) -> Result<Question, Failure> {
+    pub(super) async fn question(self, visit: &PageRequest, has_failed: bool) -> Result<Question, Failure> {
         let ([verb, _, what], queue) = (self.words(), visit.get("queue"));
         visit.session.authorize(Verb::Change, queue_or_any(queue))?;
         let (section, back) = (if queue.is_empty() { "tasks" } else { "queues" }, Self::back(visit));
@@ -118,7 +118,7 @@ impl Bulk {
     }
 
     /// Changes the next piece, and returns the progress or the result.
-    pub(super) async fn run(self, visit: &Visit) -> Result<Page, Failure> {
+    pub(super) async fn run(self, visit: &PageRequest) -> Result<Page, Failure> {
         visit.session.authorize(Verb::Change, queue_or_any(visit.get("queue")))?;
         let [total, changed, skipped] = ["total", "changed", "skipped"].map(|name| visit.link.number(name));
         let (total, changed, skipped) = (total?, changed?, skipped?);
@@ -152,7 +152,7 @@ impl Bulk {
     }
 
     /// Counts or changes the tasks from the token `page` on.
-    async fn piece(self, visit: &Visit, dry_run: bool) -> Result<Matched, Failure> {
+    async fn piece(self, visit: &PageRequest, dry_run: bool) -> Result<Matched, Failure> {
         let [queue, filter, page_token] =
             ["queue", "filter", "page"].map(|value| visit.get(value).to_owned());
         let before = if self.removes() && !dry_run { visit.link.number("before")? } else { 0 };
@@ -190,7 +190,7 @@ impl Bulk {
     /// Returns a piece of the tasks of all queues. Unless `before` is 0, those created after that time are left out.
     pub(super) async fn search(
         self,
-        visit: &Visit,
+        visit: &PageRequest,
         before: u64,
         page_token: String,
     ) -> Result<v1::SearchTasksResponse, Failure> {
@@ -208,7 +208,7 @@ impl Bulk {
 
     pub(super) async fn change(
         self,
-        visit: &Visit,
+        visit: &PageRequest,
         selection: Option<v1::Selection>,
         ids: Vec<String>,
         etags: Vec<String>,
@@ -241,7 +241,7 @@ impl Bulk {
         if filter == states { filter.to_owned() } else { format!("{states} AND ({filter})") }
     }
 
-    fn command(self, visit: &Visit) -> ShellCommand {
+    fn command(self, visit: &PageRequest) -> ShellCommand {
         let (queue, filter) = (visit.get("queue"), visit.get("filter"));
         let words = format!("task {}", self.words()[0].to_lowercase());
         match (self, purged(visit).0) {
@@ -258,7 +258,7 @@ impl Bulk {
 }
 
 /// Returns which tasks to purge, as a word and for the API.
-pub(super) fn purged(visit: &Visit) -> (&'static str, &'static [PurgeState]) {
+pub(super) fn purged(visit: &PageRequest) -> (&'static str, &'static [PurgeState]) {
     match visit.get("which") {
         "dead" => ("dead", &[PurgeState::Dead]),
         "finished" => ("finished", &[PurgeState::Finished]),
@@ -267,7 +267,12 @@ pub(super) fn purged(visit: &Visit) -> (&'static str, &'static [PurgeState]) {
     }
 }
 
-async fn purge(visit: &Visit, queue: String, page_token: String, dry_run: bool) -> Result<Matched, Failure> {
+async fn purge(
+    visit: &PageRequest,
+    queue: String,
+    page_token: String,
+    dry_run: bool,
+) -> Result<Matched, Failure> {
     let states = purged(visit).1;
     if dry_run {
         let stats = visit

@@ -9,7 +9,7 @@ use super::{Question, cluster, form, or_word};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Line, Notice, Span, Tone, paragraph, progress, stack};
-use crate::visit::{Called as _, ROWS, Visit, queue_or_any};
+use crate::visit::{ApiResult as _, PageRequest, ROWS, queue_or_any};
 use crate::words::{ShellCommand, count, things};
 
 /// How many queues the question counts. That is one page of the API.
@@ -33,7 +33,7 @@ impl ByPattern {
         }
     }
 
-    pub(super) async fn question(self, visit: &Visit) -> Result<Question, Failure> {
+    pub(super) async fn question(self, visit: &PageRequest) -> Result<Question, Failure> {
         visit.session.authorize(Verb::Configure, queue_or_any(""))?;
         let [verb, what] = self.words();
         let pattern = or_word(visit.get("pattern"), "*");
@@ -62,7 +62,7 @@ impl ByPattern {
     }
 
     /// Changes the next piece, and returns the progress or the result.
-    pub(super) async fn run(self, visit: &Visit) -> Result<Page, Failure> {
+    pub(super) async fn run(self, visit: &PageRequest) -> Result<Page, Failure> {
         visit.session.authorize(Verb::Configure, queue_or_any(""))?;
         let mut changed = visit.link.number("changed")?;
         let mut skipped = visit.link.number("skipped")?;
@@ -95,7 +95,7 @@ impl ByPattern {
     }
 
     /// Returns whether the queue was changed. One that a person has paused before keeps that person's note.
-    async fn change(self, visit: &Visit, queue: String) -> Result<bool, Failure> {
+    async fn change(self, visit: &PageRequest, queue: String) -> Result<bool, Failure> {
         if !visit.may(Verb::Configure, Resource::Queue(&queue)) {
             return Ok(false);
         }

@@ -16,10 +16,10 @@ use z4_proto::v1::{self, Matched};
 use z4_service::Verb;
 use z4_types::{ErrorKind, Failure, reason};
 
-use super::bulk::{Bulk, purged};
-use crate::frame::Answer;
+use super::bulk::{BulkAction, purged};
+use crate::frame::PageResponse;
 use crate::parts::{Html, Notice, Span, Tone, paragraph, stack};
-use crate::visit::{CALL_MS, Called as _, Visit, queue_or_any};
+use crate::visit::{ApiResult as _, CALL_MS, PageRequest, queue_or_any};
 use crate::words::things;
 
 /// The largest file. It is made in memory, so that a failure shows an error and never leaves half a file.
@@ -34,7 +34,7 @@ const TOO_LARGE: &str = "These tasks are too large to download here. The z4t com
 
 /// What the question of a removal adds to its form.
 #[derive(Default)]
-pub(super) struct Offer {
+pub(super) struct UndoOptions {
     /// The number of tasks, if the plan has seen all.
     pub(super) tasks: Option<u64>,
     /// The bound for newer tasks. Empty if there is none.
@@ -43,7 +43,11 @@ pub(super) struct Offer {
 }
 
 /// Looks at the first page of about `total` tasks, and offers their file or says why there is none.
-pub(super) async fn offer(visit: &Visit, action: Bulk, total: u64) -> Result<Offer, Failure> {
+pub(super) async fn offer(
+    visit: &PageRequest,
+    action: BulkAction,
+    total: u64,
+) -> Result<UndoOptions, Failure> {
     let no_file =
         |why: &str| Html::from(Notice::new(Tone::Warn, "Only a backup can undo this.").line(why.to_owned()));
     let page = plan(visit, action, 0, String::new()).await?;
@@ -70,7 +74,7 @@ pub(super) async fn offer(visit: &Visit, action: Bulk, total: u64) -> Result<Off
     };
 
     let is_all = page.next_page_token.is_empty();
-    Ok(Offer {
+    Ok(UndoOptions {
         tasks: is_all.then_some(page.tasks.len() as u64),
         before: page.before.to_string(),
         about: Some(stack([warning(&mut followers, is_all), file])),
@@ -78,7 +82,7 @@ pub(super) async fn offer(visit: &Visit, action: Bulk, total: u64) -> Result<Off
 }
 
 /// Warns of the tasks that are cancelled with these.
-pub(super) async fn followers_of_tasks(visit: &Visit, ids: Vec<String>) -> Result<Html, Failure> {
+pub(super) async fn followers_of_tasks(visit: &PageRequest, ids: Vec<String>) -> Result<Html, Failure> {
     match followers(visit, ids).await {
         Err(failure) if failure.kind.is_temporary() => Err(failure),
         // The cluster is too old to tell, or the cancel itself will say what is wrong with the id.
@@ -88,16 +92,16 @@ pub(super) async fn followers_of_tasks(visit: &Visit, ids: Vec<String>) -> Resul
 }
 
 /// Returns the file with the tasks and their followers.
-pub(super) async fn download(visit: &Visit, action: Bulk) -> Result<Answer, Failure> {
+pub(super) async fn download(visit: &PageRequest, action: BulkAction) -> Result<PageResponse, Failure> {
     let before = visit.link.number("before")?;
     let lines = timeout(FILE_TIMEOUT, export(visit, action, before)).await.map_err(|_| too_large())??;
-    Ok(Answer::File { name: file_name(visit, before), lines })
+    Ok(PageResponse::File { name: file_name(visit, before), lines })
 }
 
 /// Removes tasks of one queue for about a second, from `page_token` on.
 pub(super) async fn remove_piece(
-    visit: &Visit,
-    action: Bulk,
+    visit: &PageRequest,
+    action: BulkAction,
     before: u64,
     page_token: String,
 ) -> Result<Matched, Failure> {
@@ -138,7 +142,7 @@ pub(super) async fn remove_piece(
     Ok(matched)
 }
 
-async fn export(visit: &Visit, action: Bulk, before: u64) -> Result<String, Failure> {
+async fn export(visit: &PageRequest, action: BulkAction, before: u64) -> Result<String, Failure> {
     let mut file = String::new();
     let mut saved = BTreeSet::new();
     let mut page_token = String::new();
@@ -172,8 +176,8 @@ async fn export(visit: &Visit, action: Bulk, before: u64) -> Result<String, Fail
 
 /// Returns a page of the tasks. For all queues, that comes from a search, and `before` is a time.
 async fn plan(
-    visit: &Visit,
-    action: Bulk,
+    visit: &PageRequest,
+    action: BulkAction,
     before: u64,
     page_token: String,
 ) -> Result<v1::PlanRemovalResponse, Failure> {
@@ -193,17 +197,17 @@ async fn plan(
     })
 }
 
-fn request(visit: &Visit, action: Bulk) -> v1::PlanRemovalRequest {
+fn request(visit: &PageRequest, action: BulkAction) -> v1::PlanRemovalRequest {
     let mut request = v1::PlanRemovalRequest { queue: visit.get("queue").to_owned(), ..Default::default() };
     match action {
-        Bulk::Purge => request.states = purged(visit).1.iter().map(|state| *state as i32).collect(),
+        BulkAction::Purge => request.states = purged(visit).1.iter().map(|state| *state as i32).collect(),
         _ => request.filter = visit.get("filter").to_owned(),
     }
     request
 }
 
 /// Looks for the followers of tasks. If there are too many, the result still has a next request.
-async fn followers(visit: &Visit, ids: Vec<String>) -> Result<DependentGraph, Failure> {
+async fn followers(visit: &PageRequest, ids: Vec<String>) -> Result<DependentGraph, Failure> {
     let mut followers = DependentGraph::of(ids);
     for _ in 0..FOLLOWER_CALLS_MAX {
         let Some(request) = followers.next_request() else { break };
@@ -238,7 +242,7 @@ fn warning(followers: &mut DependentGraph, is_all: bool) -> Html {
         .into()
 }
 
-fn file_name(visit: &Visit, before: u64) -> String {
+fn file_name(visit: &PageRequest, before: u64) -> String {
     let queue = visit.get("queue").replace(|each: char| !each.is_ascii_alphanumeric(), "-");
     format!("z4-{queue:.60}-{before}.jsonl")
 }

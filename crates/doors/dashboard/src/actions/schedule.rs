@@ -12,7 +12,7 @@ use crate::clock::{Clock, millis};
 use crate::link::Link;
 use crate::parts::{Field, Html, Span, Table, Tone, paragraph, remark, row, stack, without_field};
 use crate::payload::editable;
-use crate::visit::{Called as _, Visit, queue_or_any};
+use crate::visit::{ApiResult as _, PageRequest, queue_or_any};
 use crate::words::{ShellCommand, sentence, span};
 
 /// The choices, by the words of `z4t schedule create --overlap`.
@@ -38,7 +38,7 @@ const PATHS: [(&str, &str); 7] = [
     ("payload", "task.payload"),
 ];
 
-pub(super) async fn ask_to_create(visit: &Visit) -> Result<Question, Failure> {
+pub(super) async fn ask_to_create(visit: &PageRequest) -> Result<Question, Failure> {
     visit.session.authorize(Verb::Configure, queue_or_any(""))?;
     let link = with_zone(visit);
     let mut fields = vec![
@@ -59,7 +59,7 @@ pub(super) async fn ask_to_create(visit: &Visit) -> Result<Question, Failure> {
 }
 
 /// Creates the schedule, and returns its page.
-pub(super) async fn create(visit: &Visit) -> Result<Link, Failure> {
+pub(super) async fn create(visit: &PageRequest) -> Result<Link, Failure> {
     let [queue, name] = ["queue", "name"].map(|value| visit.get(value).trim().to_owned());
     let link = Link::schedule(&queue, &name);
     let request = v1::CreateScheduleRequest { queue, name, schedule: Some(typed(&with_zone(visit))?) };
@@ -67,7 +67,7 @@ pub(super) async fn create(visit: &Visit) -> Result<Link, Failure> {
     Ok(link)
 }
 
-pub(super) async fn ask_to_edit(visit: &Visit) -> Result<Question, Failure> {
+pub(super) async fn ask_to_edit(visit: &PageRequest) -> Result<Question, Failure> {
     let [queue, name] = ["queue", "name"].map(|value| visit.get(value));
     let (old, has_payload) = stored(visit).await?;
     let link = old.values.iter().fold(visit.link.clone(), |link, (name, value)| link.or(name, value));
@@ -83,7 +83,7 @@ pub(super) async fn ask_to_edit(visit: &Visit) -> Result<Question, Failure> {
 }
 
 /// Saves the schedule, and returns its page.
-pub(super) async fn edit(visit: &Visit) -> Result<Link, Failure> {
+pub(super) async fn edit(visit: &PageRequest) -> Result<Link, Failure> {
     let [queue, name, etag] = ["queue", "name", "etag"].map(|value| visit.get(value).to_owned());
     let link = Link::schedule(&queue, &name);
     let (old, _) = stored(visit).await?;
@@ -99,7 +99,7 @@ pub(super) async fn edit(visit: &Visit) -> Result<Link, Failure> {
 }
 
 /// Returns the schedule as the values of a form, and whether its payload is among them.
-async fn stored(visit: &Visit) -> Result<(Link, bool), Failure> {
+async fn stored(visit: &PageRequest) -> Result<(Link, bool), Failure> {
     let [queue, name] = ["queue", "name"].map(|value| visit.get(value).to_owned());
     visit.session.authorize(Verb::Configure, queue_or_any(&queue))?;
     let answer = visit.schedules().get_schedule(v1::GetScheduleRequest { queue, name }).await.answer()?;
@@ -141,7 +141,7 @@ fn typed(link: &Link) -> Result<v1::Schedule, Failure> {
     })
 }
 
-fn changes(visit: &Visit, old: &Link) -> impl Iterator<Item = (&'static str, &'static str)> {
+fn changes(visit: &PageRequest, old: &Link) -> impl Iterator<Item = (&'static str, &'static str)> {
     PATHS.into_iter().filter(|(name, _)| visit.link.changed(name, old.get(name)).is_some())
 }
 
@@ -172,11 +172,11 @@ fn with_option(command: ShellCommand, link: &Link, name: &str) -> ShellCommand {
 }
 
 /// Returns the values of the form. If it names no zone, that is the visitor's.
-fn with_zone(visit: &Visit) -> Link {
+fn with_zone(visit: &PageRequest) -> Link {
     visit.here("zone", or_word(visit.get("zone"), visit.clock.zone.name()))
 }
 
-async fn preview(visit: &Visit, link: &Link) -> Html {
+async fn preview(visit: &PageRequest, link: &Link) -> Html {
     let [cron, zone] = ["cron", "zone"].map(|name| link.get(name).trim());
     if cron.is_empty() {
         return remark("The next times show here while you type.");

@@ -10,10 +10,10 @@ use z4_types::queue_settings::{HIDDEN, SETTINGS, SettingKind, SettingSection, Se
 use z4_types::{Failure, reason};
 
 use super::{Question, form, see};
-use crate::frame::{Answer, Page};
+use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Notice, Span, Tone, code, paragraph, stack};
-use crate::visit::{Called as _, Visit};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{ShellCommand, sentence};
 
 const SECTIONS: [(SettingSection, &str); 5] = [
@@ -25,7 +25,7 @@ const SECTIONS: [(SettingSection, &str); 5] = [
 ];
 const SWITCH: &[(&str, &str)] = &[("", "Not set"), ("true", "On"), ("false", "Off")];
 
-pub(super) async fn question(visit: &Visit) -> Result<Question, Failure> {
+pub(super) async fn question(visit: &PageRequest) -> Result<Question, Failure> {
     let config = read(visit).await?;
     let mut link = visit.link.clone().or("etag", &config.etag);
     let mut fields = Vec::new();
@@ -49,7 +49,7 @@ pub(super) async fn question(visit: &Visit) -> Result<Question, Failure> {
 }
 
 /// Saves the settings, and shows the secret of a new webhook.
-pub(super) async fn run(visit: &Visit) -> Result<Answer, Failure> {
+pub(super) async fn run(visit: &PageRequest) -> Result<PageResponse, Failure> {
     let config = read(visit).await?;
     let mut settings = QueueSettings::default();
     let mut paths = Vec::new();
@@ -80,7 +80,7 @@ pub(super) async fn run(visit: &Visit) -> Result<Answer, Failure> {
     Ok(see(visit, back(visit)))
 }
 
-fn secret_page(visit: &Visit, secret: &str) -> Page {
+fn secret_page(visit: &PageRequest, secret: &str) -> Page {
     let notice = Notice::new(Tone::Good, "The settings are saved.")
         .line("The receiver needs this secret to check signatures. Copy it now. It cannot be shown again.");
     let page = Page::new(visit.get("queue")).below("queues").narrow().add(notice);
@@ -88,7 +88,7 @@ fn secret_page(visit: &Visit, secret: &str) -> Page {
         .add(paragraph(Span::button("Continue", &back(visit)).primary()))
 }
 
-async fn read(visit: &Visit) -> Result<QueueConfig, Failure> {
+async fn read(visit: &PageRequest) -> Result<QueueConfig, Failure> {
     let queue = visit.get("queue");
     visit.session.authorize(Verb::Configure, Resource::Queue(queue))?;
     let request = v1::GetQueueSettingsRequest { queue: queue.to_owned() };
@@ -102,7 +102,7 @@ fn editable() -> impl Iterator<Item = &'static SettingSpec> {
         .filter(|setting| !matches!(setting.kind, SettingKind::Secret { .. } | SettingKind::Labels))
 }
 
-fn back(visit: &Visit) -> Link {
+fn back(visit: &PageRequest) -> Link {
     Link::to("settings").with("name", visit.get("queue"))
 }
 
@@ -111,7 +111,7 @@ fn texts(settings: Option<&QueueSettings>, setting: &SettingSpec) -> [String; 2]
 }
 
 /// Returns the settings that the form changes, with their new texts.
-fn changes(visit: &Visit, config: &QueueConfig) -> Vec<(&'static SettingSpec, [String; 2])> {
+fn changes(visit: &PageRequest, config: &QueueConfig) -> Vec<(&'static SettingSpec, [String; 2])> {
     let change = |setting: &'static SettingSpec| {
         let [old, old_second] = texts(config.settings.as_ref(), setting);
         let new = visit.link.changed(setting.flag, &old);
@@ -158,7 +158,7 @@ fn second_field(setting: &SettingSpec) -> Option<(&'static str, Field)> {
     Some((flag, Field::text(flag, label).help(help)))
 }
 
-fn command(visit: &Visit, config: &QueueConfig) -> ShellCommand {
+fn command(visit: &PageRequest, config: &QueueConfig) -> ShellCommand {
     let mut same = ShellCommand::z4t("queue set").value(&config.queue);
     for (setting, [text, second]) in changes(visit, config) {
         same = match setting.kind {

@@ -9,11 +9,11 @@ use z4_types::{Failure, Millis, reason};
 use super::{Question, cluster, form, removal};
 use crate::link::Link;
 use crate::parts::{Field, Notice, Tone, paragraph, stack};
-use crate::visit::{Called as _, Visit, queue_or_any};
+use crate::visit::{ApiResult as _, PageRequest, queue_or_any};
 use crate::words::{ShellCommand, things};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Single {
+pub(crate) enum SingleAction {
     PauseQueue,
     ResumeQueue,
     RunTask,
@@ -41,7 +41,7 @@ enum Subject {
     Host,
 }
 
-impl Single {
+impl SingleAction {
     /// Returns the subject, the text of the button, the words of the command, and what will happen.
     fn words(self) -> (Subject, &'static str, &'static str, &'static str) {
         use Subject::{Batch, Host, Queue, Schedule, Task};
@@ -132,7 +132,7 @@ impl Single {
     }
 
     /// Returns the page to show afterwards.
-    pub(super) fn subject(self, visit: &Visit) -> Link {
+    pub(super) fn subject(self, visit: &PageRequest) -> Link {
         match self.words().0 {
             Subject::Queue => Link::queue(visit.get("queue")),
             Subject::Task => Link::task(visit.get("id")),
@@ -143,7 +143,7 @@ impl Single {
         }
     }
 
-    pub(super) async fn question(self, visit: &Visit) -> Result<Question, Failure> {
+    pub(super) async fn question(self, visit: &PageRequest) -> Result<Question, Failure> {
         let ((subject, button, words, what), queue) = (self.words(), visit.get("queue"));
         let (section, noun, name, verb, resource) = match subject {
             Subject::Queue => ("queues", "queue", queue, Verb::Configure, Resource::Queue(queue)),
@@ -205,7 +205,7 @@ impl Single {
         })
     }
 
-    pub(super) async fn run(self, visit: &Visit) -> Result<(), Failure> {
+    pub(super) async fn run(self, visit: &PageRequest) -> Result<(), Failure> {
         let [queue, name, id, host, note] =
             ["queue", "name", "id", "host", "note"].map(|value| visit.get(value).to_owned());
         let (author, etag, ids) = (visit.author(), String::new(), vec![id.clone()]);
@@ -285,7 +285,7 @@ impl Single {
 }
 
 /// Says what is left of the cluster without `host`.
-async fn after_drain(visit: &Visit, host: &str) -> Result<Notice, Failure> {
+async fn after_drain(visit: &PageRequest, host: &str) -> Result<Notice, Failure> {
     let members = visit
         .admin()
         .info(v1::InfoRequest { without_shards: true, addresses_only: false })
@@ -319,7 +319,7 @@ pub(super) fn only(errors: Vec<v1::ItemError>) -> Result<(), Failure> {
         .map_or(Ok(()), |failure| Err(Failure::from_pb(failure)))
 }
 
-pub(super) fn new_time(visit: &Visit) -> Result<Millis, Failure> {
+pub(super) fn new_time(visit: &PageRequest) -> Result<Millis, Failure> {
     let what = "that is not a time; write it as 2030-01-31 09:30, or as a delay such as 90m";
     visit.clock.read(visit.get("time")).ok_or_else(|| Failure::invalid("time", reason::FIELD_INVALID, what))
 }

@@ -16,9 +16,9 @@ use z4_types::{Failure, Millis, reason};
 use super::single::{new_time, only};
 use super::{Question, form, or_word};
 use crate::link::Link;
-use crate::parts::{Facts, Field, Html, Span, Tone, paragraph, remark, stack};
+use crate::parts::{Field, Html, PropertyList, Span, Tone, paragraph, remark, stack};
 use crate::payload::editable;
-use crate::visit::{Called as _, Visit, queue_or_any};
+use crate::visit::{ApiResult as _, PageRequest, queue_or_any};
 use crate::words::{ShellCommand, shortened, span};
 
 type Labels = BTreeMap<String, String>;
@@ -43,7 +43,7 @@ impl Texts {
     }
 
     /// Returns the texts that the visitor has changed.
-    fn changed(&self, visit: &Visit) -> Self {
+    fn changed(&self, visit: &PageRequest) -> Self {
         let changed = |name, old: &Option<String>| visit.link.changed(name, old.as_deref()?);
         Self {
             payload: changed("payload", &self.payload),
@@ -79,7 +79,7 @@ impl Texts {
     }
 }
 
-pub(super) async fn ask_to_create(visit: &Visit) -> Result<Question, Failure> {
+pub(super) async fn ask_to_create(visit: &PageRequest) -> Result<Question, Failure> {
     let original = original(visit).await?;
     let texts = Texts::of(&original);
     let mut fields = vec![
@@ -110,7 +110,7 @@ pub(super) async fn ask_to_create(visit: &Visit) -> Result<Question, Failure> {
 }
 
 /// Creates the task, and returns its page.
-pub(super) async fn create(visit: &Visit) -> Result<Link, Failure> {
+pub(super) async fn create(visit: &PageRequest) -> Result<Link, Failure> {
     let original = original(visit).await?;
     let link = filled(visit, &original);
     let texts = Texts::of(&original);
@@ -139,7 +139,7 @@ pub(super) async fn create(visit: &Visit) -> Result<Link, Failure> {
     Ok(Link::task(&visit.tasks().create_task(request).await.answer()?.id))
 }
 
-pub(super) async fn ask_to_edit(visit: &Visit) -> Result<Question, Failure> {
+pub(super) async fn ask_to_edit(visit: &PageRequest) -> Result<Question, Failure> {
     let task = edited(visit).await?;
     let is_dead = task.state() == TaskState::Dead;
     let texts = Texts::of(&task);
@@ -159,7 +159,7 @@ pub(super) async fn ask_to_edit(visit: &Visit) -> Result<Question, Failure> {
     let same = if needs_two { same.then("&& z4t task retry").value(&task.id) } else { same };
 
     let error = Span::code(shortened(&task.last_error, 600)).tone(Tone::Bad);
-    let facts = Facts::default()
+    let facts = PropertyList::default()
         .add("Task", Span::task(&task.id))
         .add("Queue", Span::queue(&task.queue))
         .maybe("Last error", (!task.last_error.is_empty()).then_some(error));
@@ -171,7 +171,7 @@ pub(super) async fn ask_to_edit(visit: &Visit) -> Result<Question, Failure> {
 
 /// Saves the task, retries it if it is dead, and returns its page. If only the retry fails, the same form can be sent
 /// again: it has no changes then, so its old etag is not used.
-pub(super) async fn edit(visit: &Visit) -> Result<Link, Failure> {
+pub(super) async fn edit(visit: &PageRequest) -> Result<Link, Failure> {
     let task = edited(visit).await?;
     let changed = Texts::of(&task).changed(visit);
     let paths =
@@ -202,14 +202,14 @@ pub(super) async fn edit(visit: &Visit) -> Result<Link, Failure> {
     Ok(Link::task(&task.id))
 }
 
-async fn edited(visit: &Visit) -> Result<Task, Failure> {
+async fn edited(visit: &PageRequest) -> Result<Task, Failure> {
     let task = visit.task(visit.get("id")).await?;
     visit.session.authorize(Verb::Change, Resource::Queue(&task.queue))?;
     Ok(task)
 }
 
 /// Returns the task to copy, or an empty one.
-async fn original(visit: &Visit) -> Result<Task, Failure> {
+async fn original(visit: &PageRequest) -> Result<Task, Failure> {
     visit.session.authorize(Verb::Push, queue_or_any(""))?;
     if visit.get("id").is_empty() {
         return Ok(Task::default());
@@ -221,11 +221,11 @@ async fn original(visit: &Visit) -> Result<Task, Failure> {
     Ok(task)
 }
 
-fn filled(visit: &Visit, original: &Task) -> Link {
+fn filled(visit: &PageRequest, original: &Task) -> Link {
     visit.link.clone().or("queue", &original.queue).or("type", &original.r#type).or("group", &original.group)
 }
 
-fn push_command(visit: &Visit, link: &Link, original: &Task) -> ShellCommand {
+fn push_command(visit: &PageRequest, link: &Link, original: &Task) -> ShellCommand {
     let same = ShellCommand::z4t("task push").value(or_word(link.get("queue"), "QUEUE"));
     let same = match editable(&original.payload) {
         Some(_) => same.payload(&link.lines("payload")),

@@ -5,16 +5,16 @@ use z4_proto::status::FailureExt as _;
 use z4_service::Verb;
 use z4_types::{Failure, reason};
 
-use super::bulk::Bulk;
+use super::bulk::BulkAction;
 use super::{Question, cluster, form, removal};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::pages::state_badge;
 use crate::parts::{Notice, Span, Table, Tone, paragraph, row, stack};
-use crate::visit::{ROWS, Visit, queue_or_any};
+use crate::visit::{PageRequest, ROWS, queue_or_any};
 use crate::words::{ShellCommand, sentence, things};
 
-pub(super) async fn question(visit: &Visit, action: Bulk) -> Result<Question, Failure> {
+pub(super) async fn question(visit: &PageRequest, action: BulkAction) -> Result<Question, Failure> {
     let ids = ids(visit)?;
     let [verb, _, what] = action.words();
     let rows = join_all(ids.iter().map(async |id| match visit.task(id).await {
@@ -40,7 +40,7 @@ pub(super) async fn question(visit: &Visit, action: Bulk) -> Result<Question, Fa
 }
 
 /// Changes the tasks, and says why if some stay as they are.
-pub(super) async fn run(visit: &Visit, action: Bulk) -> Result<Page, Failure> {
+pub(super) async fn run(visit: &PageRequest, action: BulkAction) -> Result<Page, Failure> {
     let ids = ids(visit)?;
     let ticked = ids.len();
     let (_, errors) = action.change(visit, None, ids, Vec::new()).await?;
@@ -58,7 +58,7 @@ pub(super) async fn run(visit: &Visit, action: Bulk) -> Result<Page, Failure> {
     Ok(page.add(notice).add(paragraph(Span::button("Back", &back(visit)).primary())))
 }
 
-fn ids(visit: &Visit) -> Result<Vec<String>, Failure> {
+fn ids(visit: &PageRequest) -> Result<Vec<String>, Failure> {
     visit.session.authorize(Verb::Change, queue_or_any(""))?;
     let ids = Vec::from_iter(visit.link.all("id").map(str::to_owned));
     if ids.is_empty() || ids.len() > ROWS as usize {
@@ -71,6 +71,6 @@ fn ids(visit: &Visit) -> Result<Vec<String>, Failure> {
     Ok(ids)
 }
 
-fn back(visit: &Visit) -> Link {
+fn back(visit: &PageRequest) -> Link {
     Link::parse(visit.get("back"))
 }

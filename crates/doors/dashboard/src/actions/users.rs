@@ -9,10 +9,10 @@ use z4_types::values::{parse_size, size_text};
 use z4_types::{Failure, reason};
 
 use super::{Question, cluster, form, or_word, see};
-use crate::frame::{Answer, Page};
+use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Notice, Span, Tone, code, paragraph, stack};
-use crate::visit::{Called as _, Visit};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::ShellCommand;
 
 /// The name and the label of each field of a quota.
@@ -70,7 +70,7 @@ impl UserChange {
         }
     }
 
-    pub(super) async fn question(self, visit: &Visit) -> Result<Question, Failure> {
+    pub(super) async fn question(self, visit: &PageRequest) -> Result<Question, Failure> {
         visit.session.authorize(Verb::ManageUsers, Resource::Cluster)?;
 
         let [button, words, what] = self.words();
@@ -131,7 +131,7 @@ impl UserChange {
         Ok(Question { title, section: "users", body: stack([paragraph(what), form.into()]) })
     }
 
-    pub(super) async fn run(self, visit: &Visit) -> Result<Answer, Failure> {
+    pub(super) async fn run(self, visit: &PageRequest) -> Result<PageResponse, Failure> {
         let user = visit.get("user").trim();
         let changed = self.call(visit, user.to_owned()).await?;
         let next = if self == Self::Remove { Link::to("users") } else { Link::user(user) };
@@ -153,7 +153,7 @@ impl UserChange {
         Ok(page.add(paragraph(Span::button("Continue", &next).primary())).into())
     }
 
-    async fn call(self, visit: &Visit, user: String) -> Result<AccessChanged, Failure> {
+    async fn call(self, visit: &PageRequest, user: String) -> Result<AccessChanged, Failure> {
         let mut access = visit.access();
         let expires_in = visit.link.duration("expires")?;
         let answer = match self {
@@ -191,7 +191,7 @@ impl UserChange {
     }
 }
 
-async fn role_fields(visit: &Visit) -> Result<[Field; 3], Failure> {
+async fn role_fields(visit: &PageRequest) -> Result<[Field; 3], Failure> {
     let roles = visit.access().list_roles(v1::ListRolesRequest {}).await.answer()?.roles;
     let choices = Vec::from_iter(roles.iter().map(|role| (role.name.as_str(), role.name.as_str())));
     Ok([
@@ -203,11 +203,11 @@ async fn role_fields(visit: &Visit) -> Result<[Field; 3], Failure> {
     ])
 }
 
-fn listed<'a>(visit: &'a Visit, name: &str) -> impl Iterator<Item = &'a str> {
+fn listed<'a>(visit: &'a PageRequest, name: &str) -> impl Iterator<Item = &'a str> {
     visit.get(name).split(',').map(str::trim).filter(|it| !it.is_empty())
 }
 
-fn role(visit: &Visit) -> v1::UserRole {
+fn role(visit: &PageRequest) -> v1::UserRole {
     let queues = listed(visit, "queues").map(|pattern| target::Kind::Queues(pattern.to_owned()));
     let keys = listed(visit, "keys").map(|prefix| target::Kind::KeyPrefix(prefix.to_owned().into()));
     let scope = queues.chain(keys).map(|kind| v1::Target { kind: Some(kind), text: String::new() }).collect();
@@ -215,7 +215,7 @@ fn role(visit: &Visit) -> v1::UserRole {
 }
 
 /// Returns the values of the form, with the user's present limits for those that it lacks.
-async fn with_quota(visit: &Visit) -> Result<Link, Failure> {
+async fn with_quota(visit: &PageRequest) -> Result<Link, Failure> {
     let quota = visit.user().await?.quota.unwrap_or_default();
     let link = visit.link.clone().or("pushes-per-second", quota.pushes_per_second).or("tasks", quota.tasks);
     Ok(link.or("bytes", size_text(quota.bytes)).or("connections", quota.connections))

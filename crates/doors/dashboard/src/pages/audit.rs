@@ -7,8 +7,8 @@ use z4_types::{DurationMs, FailedChangeAudit, Failure, Millis, TaskChangeText};
 use crate::clock::millis;
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Empty, Field, Form, Line, Notice, Span, Table, Tone, more, progress, row};
-use crate::visit::{Called as _, ROWS, Visit};
+use crate::parts::{Card, EmptyState, Field, Form, Line, Notice, Span, Table, Tone, more, progress, row};
+use crate::visit::{ApiResult as _, PageRequest, ROWS};
 use crate::words::sentence;
 
 /// The most changes that one call returns.
@@ -19,7 +19,7 @@ const CALLS_MAX: usize = 32;
 const CANCEL_TAKES: DurationMs = DurationMs(60_000);
 const CLOCKS_DIFFER: DurationMs = DurationMs(1_000);
 
-pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let (gone, newest) = ends(visit).await?;
     let last =
         Some(visit.link.number("page")?).filter(|last| *last > 0).map_or(newest, |last| last.min(newest));
@@ -70,14 +70,16 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
         let form = Form::get(visit.here("page", next), "Continue").continuing().add(progress(0, None));
         return Ok(page.add(card.add(form)));
     }
-    let empty =
-        Empty::new("No changes here", "Changes of queues, schedules, users, hosts and shards are recorded.");
+    let empty = EmptyState::new(
+        "No changes here",
+        "Changes of queues, schedules, users, hosts and shards are recorded.",
+    );
     let next = next.map(|next| next.to_string()).unwrap_or_default();
     Ok(page.add(card.add(table.or(empty))).add(more(&visit.link, &next)))
 }
 
 /// Says who has cancelled a task. That is certain only if an entry names the task, and not just its queue.
-pub(super) async fn who_cancelled(visit: &Visit, task: &Task) -> Line {
+pub(super) async fn who_cancelled(visit: &PageRequest, task: &Task) -> Line {
     if !visit.session.allows(Verb::Audit, Resource::Cluster) {
         return Span::from("To see who has cancelled it, you need the verb audit.").faint().into();
     }
@@ -119,7 +121,7 @@ pub(super) async fn who_cancelled(visit: &Visit, task: &Task) -> Line {
 }
 
 /// Returns the last changes up to `time`, oldest first. It finds them by bisection.
-async fn before(visit: &Visit, time: Millis) -> Result<Vec<ClusterChange>, Failure> {
+async fn before(visit: &PageRequest, time: Millis) -> Result<Vec<ClusterChange>, Failure> {
     let (gone, mut high) = ends(visit).await?;
     let mut low = gone;
     while low < high {
@@ -137,12 +139,12 @@ async fn before(visit: &Visit, time: Millis) -> Result<Vec<ClusterChange>, Failu
 }
 
 /// Returns the numbers of the last change that is no longer kept, and of the newest one.
-async fn ends(visit: &Visit) -> Result<(u64, u64), Failure> {
+async fn ends(visit: &PageRequest) -> Result<(u64, u64), Failure> {
     let first = list(visit, 0, 1).await?;
     Ok((first.last.saturating_sub(1), first.newest))
 }
 
-async fn list(visit: &Visit, after: u64, changes: u64) -> Result<ClusterChanges, Failure> {
+async fn list(visit: &PageRequest, after: u64, changes: u64) -> Result<ClusterChanges, Failure> {
     visit.cluster().list_changes(v1::ListChangesRequest { after, page_size: changes as u32 }).await.answer()
 }
 

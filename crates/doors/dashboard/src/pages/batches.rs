@@ -10,15 +10,15 @@ use crate::clock::millis;
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{
-    Card, Empty, Facts, Line, Notice, Span, Table, Tabs, Tile, Tiles, Tone, more, row, shares,
+    Card, EmptyState, Line, Notice, PropertyList, Span, Table, Tabs, Tile, Tiles, Tone, more, row, shares,
 };
-use crate::visit::{Called as _, Visit};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{ShellCommand, count, shortened, things};
 
 /// How much of a description is used as a name, bytes.
 const NAME_BYTES_MAX: usize = 80;
 
-pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn list(visit: &PageRequest) -> Result<Page, Failure> {
     let name = visit.get("name");
     let queue = Queue::read(visit, name).await?;
     let finished = !visit.get("finished").is_empty();
@@ -57,7 +57,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
         .number("Opened")
         .spare()
         .rows(rows);
-    let empty = Empty::new(
+    let empty = EmptyState::new(
         if finished { "No finished batches" } else { "No unfinished batches" },
         "A batch counts many tasks together, and creates a callback when they have ended.",
     );
@@ -67,7 +67,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
     Ok(queue.page(visit).live().add(card.add(more(&visit.link, &page.next_page_token))))
 }
 
-pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn one(visit: &PageRequest) -> Result<Page, Failure> {
     let batch = visit.batch(visit.get("id")).await?;
     let button = |verb, text, action| {
         let is_offered = batch.finished_at.is_none() && visit.may(verb, Resource::Queue(&batch.queue));
@@ -99,8 +99,8 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// Returns a batch in short, for the page of a task.
-pub(super) fn summary(batch: &Batch) -> Facts {
-    Facts::default().add("Batch", [link(batch), badge(batch)]).add("Succeeded", meter(batch))
+pub(super) fn summary(batch: &Batch) -> PropertyList {
+    PropertyList::default().add("Batch", [link(batch), badge(batch)]).add("Succeeded", meter(batch))
 }
 
 fn notice(batch: &Batch) -> Notice {
@@ -141,14 +141,14 @@ fn tiles(batch: &Batch) -> Tiles {
     ])
 }
 
-fn details(visit: &Visit, batch: &Batch) -> Card {
+fn details(visit: &PageRequest, batch: &Batch) -> Card {
     let time = |at| millis(at).map(|at| visit.clock.both(at));
     let tasks = |queue: &str, label| Link::tasks(queue, "").with("filter", with_label(label, batch));
     let queues = batch
         .queues
         .iter()
         .flat_map(|queue| [Span::from("·").faint(), Span::link(queue, &tasks(queue, labels::BATCH))]);
-    let facts = Facts::default()
+    let facts = PropertyList::default()
         .add("Id", Span::code(&batch.id))
         .maybe(
             "Description",

@@ -10,7 +10,7 @@ use z4_types::Failure;
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Line, Notice, Span, Table, Tile, Tiles, Tone, more, row};
-use crate::visit::{Called as _, ROWS, Visit};
+use crate::visit::{ApiResult as _, PageRequest, ROWS};
 use crate::words::{bytes, count, roughly, sentence, things};
 
 /// What this host knows about the cluster.
@@ -23,7 +23,7 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) async fn read(visit: &Visit) -> Result<Self, Failure> {
+    pub(super) async fn read(visit: &PageRequest) -> Result<Self, Failure> {
         let (mut first, mut second, mut cluster) = (visit.admin(), visit.admin(), visit.cluster());
         let (info, shards, reports) = tokio::join!(
             first.info(v1::InfoRequest { without_shards: true, addresses_only: false }),
@@ -112,7 +112,7 @@ impl State {
     }
 }
 
-pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let mut cluster = State::read(visit).await?;
     cluster.hosts.sort_by_key(|host| (host.tags.get("zone").cloned(), host.id.clone()));
     cluster.shards.sort_by_key(|shard| (shard_tone(shard), shard.id));
@@ -196,7 +196,7 @@ fn tiles(State { hosts, shards, backup_age, .. }: &State) -> Tiles {
     ])
 }
 
-fn hosts(visit: &Visit, cluster: &State) -> Table {
+fn hosts(visit: &PageRequest, cluster: &State) -> Table {
     let may_drain = visit.may(Verb::Operate, Resource::Cluster);
     let row = |host: &Member| {
         let report = cluster.reports.iter().find(|report| report.host == host.id);

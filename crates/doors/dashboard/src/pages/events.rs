@@ -12,8 +12,8 @@ use z4_types::{Failure, reason};
 use super::queue::Queue;
 use crate::clock::millis;
 use crate::frame::Page;
-use crate::parts::{Card, Empty, Field, Form, Line, Span, Table, Tabs, Tone, command, remark, row};
-use crate::visit::{Called as _, ROWS, Visit};
+use crate::parts::{Card, EmptyState, Field, Form, Line, Span, Table, Tabs, Tone, command, remark, row};
+use crate::visit::{ApiResult as _, PageRequest, ROWS};
 use crate::words::{ShellCommand, count, sentence, things};
 
 /// How many queues are read.
@@ -24,7 +24,7 @@ const CALLS_MAX: usize = 4;
 const TROUBLE: [EventType; 4] =
     [EventType::Failed, EventType::Dead, EventType::Cancelled, EventType::Expired];
 
-pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let queue = visit.get("queue");
     let pattern = [queue, visit.get("pattern").trim()].into_iter().find(|it| !it.is_empty()).unwrap_or("*");
     let only_trouble = visit.get("only") == "trouble";
@@ -70,16 +70,16 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let table =
         table.text("Details").spare().rows(events.iter().map(|(queue, event)| row(visit, queue, event)));
     let empty = match silent.first() {
-        Some(queue) => Empty::new("No events", "A queue keeps events only if its settings say so.")
+        Some(queue) => EmptyState::new("No events", "A queue keeps events only if its settings say so.")
             .command(&ShellCommand::z4t("queue set").value(queue).then("--events-kept 10000")),
-        None => Empty::new("No events", "New ones show up here within seconds."),
+        None => EmptyState::new("No events", "New ones show up here within seconds."),
     };
     let follow = ShellCommand::z4t("task tail").value(pattern);
     let follow = (!events.is_empty()).then(|| Card::new("To miss none").add(command(&follow)));
     Ok(page.live().add(card.add(remark(said.join(" "))).add(table.or(empty))).add(follow))
 }
 
-async fn latest(visit: &Visit, queue: &str, only_trouble: bool) -> Result<Vec<Event>, Failure> {
+async fn latest(visit: &PageRequest, queue: &str, only_trouble: bool) -> Result<Vec<Event>, Failure> {
     let mut request = v1::ListEventsRequest {
         queue: queue.to_owned(),
         from: EventsFrom::Now.into(),
@@ -100,7 +100,7 @@ async fn latest(visit: &Visit, queue: &str, only_trouble: bool) -> Result<Vec<Ev
     Ok(events)
 }
 
-fn row(visit: &Visit, queue: &str, event: &Event) -> [Line; 5] {
+fn row(visit: &PageRequest, queue: &str, event: &Event) -> [Line; 5] {
     let (tone, what) = match event.r#type() {
         EventType::Created => (Tone::Info, "created"),
         EventType::Leased => (Tone::Busy, "delivered"),

@@ -8,16 +8,16 @@ use super::queue::Queue;
 use crate::clock::millis;
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Empty, Html, Line, Span, Tone, code, entry, paragraph, remark};
-use crate::visit::{Called as _, Visit};
+use crate::parts::{Card, EmptyState, Html, Line, Span, Tone, code, entry, paragraph, remark};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{count, shortened, things};
 
-pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let name = visit.get("name");
     let (queue, listed) = tokio::try_join!(Queue::read(visit, name), read(visit, name))?;
     let page = queue.page(visit).live();
     if listed.failures.is_empty() && !listed.is_sample {
-        let empty = Empty::new("No failures", "No task of this queue is dead or waits for another try.");
+        let empty = EmptyState::new("No failures", "No task of this queue is dead or waits for another try.");
         return Ok(page.add(Card::plain().add(empty)));
     }
 
@@ -32,12 +32,12 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     Ok(page.add(card).add(rest))
 }
 
-pub(super) async fn read(visit: &Visit, queue: &str) -> Result<ListFailuresResponse, Failure> {
+pub(super) async fn read(visit: &PageRequest, queue: &str) -> Result<ListFailuresResponse, Failure> {
     visit.insights().list_failures(v1::ListFailuresRequest { queue: queue.to_owned() }).await.answer()
 }
 
 /// Returns one cause: an example, its place in the code, how many tasks have it, and the buttons for these.
-pub(super) fn group(visit: &Visit, queue: &str, failure: &FailureCount) -> Html {
+pub(super) fn group(visit: &PageRequest, queue: &str, failure: &FailureCount) -> Html {
     let error = match failure.error.as_str() {
         "" => Span::from("No text was given").faint(),
         error => Span::from(shortened(error, 300)).strong(),

@@ -6,8 +6,8 @@ use z4_types::{DurationMs, Failure, Millis};
 
 use crate::clock::{Clock, millis};
 use crate::link::Link;
-use crate::parts::{Card, Chart, Colour, Column, Empty, Span, Table, Tabs, folded, row};
-use crate::visit::{Called as _, Visit};
+use crate::parts::{Card, Chart, Colour, Column, EmptyState, Span, Table, Tabs, folded, row};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{count, things};
 
 const SERIES: &[(&str, Colour)] = &[("waiting tasks", Colour::Created), ("from schedules", Colour::Planned)];
@@ -59,7 +59,7 @@ impl Bars {
     }
 }
 
-pub(super) async fn card(visit: &Visit, queue: &str) -> Result<Card, Failure> {
+pub(super) async fn card(visit: &PageRequest, queue: &str) -> Result<Card, Failure> {
     let unit = Some(visit.get("future")).filter(|unit| ["minute", "day"].contains(unit)).unwrap_or("hour");
     let (clock, bars) = (&visit.clock, Bars::by(unit, &visit.clock));
     let (from, until) = (bars.edges[0], bars.edges[bars.edges.len() - 1]);
@@ -105,7 +105,7 @@ pub(super) async fn card(visit: &Visit, queue: &str) -> Result<Card, Failure> {
     let note = format!("{at_least}{} in the next {}{later}", things(total, "task"), bars.length);
     let card = Card::new("What will come due").note(note).tools(switch);
     if total == 0 {
-        return Ok(card.add(Empty::new(
+        return Ok(card.add(EmptyState::new(
             "Nothing is planned in this time",
             "Tasks with a later time, retries and schedules show up here.",
         )));

@@ -10,10 +10,10 @@ use z4_types::{ErrorKind, Failure, hex, reason, unhex};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{
-    Card, Empty, Facts, Field, Form, Html, Line, Span, Table, Tone, beside, more, row, stack,
+    Card, EmptyState, Field, Form, Html, Line, PropertyList, Span, Table, Tone, beside, more, row, stack,
 };
 use crate::payload::{self, as_text, glimpse};
-use crate::visit::{CALL_MS, ROWS, Visit};
+use crate::visit::{CALL_MS, PageRequest, ROWS};
 use crate::words::{ShellCommand, count, shortened};
 
 /// How many revisions of the store are looked through for changes.
@@ -23,7 +23,7 @@ const CALLS_MAX: usize = 4;
 /// How many changes are shown.
 const CHANGES: usize = 15;
 
-pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn list(visit: &PageRequest) -> Result<Page, Failure> {
     let prefix = &named(visit, "prefix");
     let mut page = Page::new(if prefix.is_empty() { "Keys".to_owned() } else { text(prefix) }).live();
     if !prefix.is_empty() {
@@ -39,9 +39,9 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
     };
     let table = Table::new("Keys").text("Key").text("Value").number("Revision").spare().rows(rows);
     let empty = match prefix[..] {
-        [] => Empty::new("No keys yet", "The store has etcd's API, so its clients work too.")
+        [] => EmptyState::new("No keys yet", "The store has etcd's API, so its clients work too.")
             .command(&ShellCommand::z4t("set config/colour blue")),
-        _ => Empty::new("No key begins like this", "Try a shorter prefix."),
+        _ => EmptyState::new("No key begins like this", "Try a shorter prefix."),
     };
     let changes = changes(visit, KeyRange::prefix(prefix), revision).await;
     Ok(page.add(card.add(table.or(empty))).add(more(&visit.link, &hex(&next))).add(changes))
@@ -49,7 +49,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
 
 /// Returns a row for each key and folder that begins with `prefix`, where the next page begins, and the store's
 /// revision.
-async fn browse(visit: &Visit, prefix: &[u8]) -> Result<(Vec<[Line; 3]>, Vec<u8>, Revision), Failure> {
+async fn browse(visit: &PageRequest, prefix: &[u8]) -> Result<(Vec<[Line; 3]>, Vec<u8>, Revision), Failure> {
     let (mut rest, mut rows) = (KeyRange::prefix(prefix), Vec::new());
     rest.key = rest.key.max(unhex(visit.get("page")).unwrap_or_default().into());
     loop {
@@ -86,7 +86,7 @@ async fn browse(visit: &Visit, prefix: &[u8]) -> Result<(Vec<[Line; 3]>, Vec<u8>
     }
 }
 
-pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn one(visit: &PageRequest) -> Result<Page, Failure> {
     let key = named(visit, "key");
     let range = KeyRange::key(key.clone());
     let (pairs, _, revision) =
@@ -95,15 +95,13 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
         (folders(Page::new(text(&key)).live(), &key), changes(visit, range, revision).await);
     let Some(pair) = pairs.first() else {
         return Ok(page
-            .add(
-                Card::plain().add(Empty::new(
-                    "There is no such key",
-                    "This page shows it as soon as somebody sets it.",
-                )),
-            )
+            .add(Card::plain().add(EmptyState::new(
+                "There is no such key",
+                "This page shows it as soon as somebody sets it.",
+            )))
             .add(changes));
     };
-    let facts = Facts::default()
+    let facts = PropertyList::default()
         .add("Created", format!("at revision {}", count(pair.created.0)))
         .add("Changed", format!("at revision {}", count(pair.modified.0)))
         .add("Version", count(pair.version))
@@ -115,7 +113,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// Returns the latest changes of the keys in `range`, up to `revision`.
-async fn changes(visit: &Visit, range: KeyRange, revision: Revision) -> Result<Html, Failure> {
+async fn changes(visit: &PageRequest, range: KeyRange, revision: Revision) -> Result<Html, Failure> {
     let (mut from, mut events) =
         (Revision(revision.0.saturating_sub(REVISIONS).max(1)), Vec::<(Revision, Event)>::new());
     for call in 1..=CALLS_MAX {
@@ -157,7 +155,7 @@ async fn changes(visit: &Visit, range: KeyRange, revision: Revision) -> Result<H
         .spare()
         .number("Revision")
         .rows(events.iter().rev().take(CHANGES).map(row));
-    let empty = Empty::new("No recent changes", "New ones show up here within seconds.");
+    let empty = EmptyState::new("No recent changes", "New ones show up here within seconds.");
     Ok(Card::new("Watch")
         .note(format!(
             "Up to {CHANGES} changes, from at most the last {} revisions. The store is at revision {}",
@@ -169,7 +167,10 @@ async fn changes(visit: &Visit, range: KeyRange, revision: Revision) -> Result<H
 }
 
 /// Returns some megabytes of `range` at most, whether there are more, and the store's revision.
-async fn pairs(visit: &Visit, range: RangeQuery) -> Result<(Vec<KeyValuePair>, bool, Revision), Failure> {
+async fn pairs(
+    visit: &PageRequest,
+    range: RangeQuery,
+) -> Result<(Vec<KeyValuePair>, bool, Revision), Failure> {
     let answer = ask(visit, &ReadRequest::Part { range, after: None }).await?;
     let ResponseBody::Range { pairs, more, .. } = answer.body else {
         return Err(z4_service::defect("a range has got another answer"));
@@ -177,7 +178,7 @@ async fn pairs(visit: &Visit, range: RangeQuery) -> Result<(Vec<KeyValuePair>, b
     Ok((pairs, more, answer.revision))
 }
 
-async fn ask(visit: &Visit, question: &ReadRequest) -> Result<KvResponse, Failure> {
+async fn ask(visit: &PageRequest, question: &ReadRequest) -> Result<KvResponse, Failure> {
     let deadline =
         Deadline::of(Some(std::time::Duration::from_millis(CALL_MS.into())), std::time::Duration::ZERO);
     let answer = visit.session.call_until(deadline).keys().ask(question).await?;
@@ -203,7 +204,7 @@ fn link(page: &str, name: &str, bytes: &[u8]) -> Link {
 }
 
 /// Returns the bytes that a [`link`] names.
-fn named(visit: &Visit, name: &str) -> Vec<u8> {
+fn named(visit: &PageRequest, name: &str) -> Vec<u8> {
     unhex(visit.get(&format!("{name}-hex")))
         .filter(|bytes| !bytes.is_empty())
         .unwrap_or_else(|| visit.get(name).into())

@@ -10,8 +10,8 @@ use super::cluster::State;
 use super::{attention, past, queues};
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Empty, Line, Notice, Span, Tile, Tiles, Tone, paragraph};
-use crate::visit::{Called as _, Visit, queue_or_any};
+use crate::parts::{Card, EmptyState, Line, Notice, Span, Tile, Tiles, Tone, paragraph};
+use crate::visit::{ApiResult as _, PageRequest, queue_or_any};
 use crate::words::{about, count, roughly, sentence, things};
 
 /// How many queues the page lists.
@@ -19,14 +19,14 @@ const QUEUES: u32 = 12;
 /// How many queues the verdict names. If more need attention, it counts them.
 const NAMED: usize = 5;
 
-pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let sees_queues = visit.session.allows(Verb::Read, queue_or_any(""));
     let sees_cluster = visit.session.allows(Verb::Monitor, Resource::Cluster);
     let page = Page::new("Overview").live();
     if !sees_queues && !sees_cluster {
         let text =
             "Your roles let you see neither queues nor the cluster. An admin can grant you the role viewer.";
-        return Ok(page.add(Card::plain().add(Empty::new("Nothing to show", text))));
+        return Ok(page.add(Card::plain().add(EmptyState::new("Nothing to show", text))));
     }
     let (overview, charts, cluster) = tokio::join!(
         when(sees_queues, async {
@@ -130,7 +130,7 @@ fn has_unnamed(overview: &GetOverviewResponse) -> bool {
     overview.queues.get(NAMED).is_some_and(|queue| !queue.attention.is_empty())
 }
 
-fn tiles(visit: &Visit, overview: &GetOverviewResponse) -> Tiles {
+fn tiles(visit: &PageRequest, overview: &GetOverviewResponse) -> Tiles {
     let total = overview.total.clone().unwrap_or_default();
     let late = visit.clock.age(total.oldest_due_at);
     let is_late = overview.attention.iter().any(|it| it.attention() == Attention::Late);

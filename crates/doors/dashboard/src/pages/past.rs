@@ -5,8 +5,8 @@ use z4_proto::v1::{self, AttemptStats, GetTypeHistoryResponse, HistoryStep, Perc
 use z4_types::{DurationMs, Failure, Millis};
 
 use crate::clock::{Clock, millis};
-use crate::parts::{Card, Chart, Colour, Column, Empty, Html, Scale, Tabs, beside, remark, stack};
-use crate::visit::{Called as _, Visit};
+use crate::parts::{Card, Chart, Colour, Column, EmptyState, Html, Scale, Tabs, beside, remark, stack};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{exactly, seconds, sentence, span};
 
 const RATES: &[(&str, Colour)] =
@@ -23,24 +23,24 @@ const DAY: [(u64, u64); 4] = [(60, 15), (240, 60), (720, 180), (1_440, 360)];
 const COLUMNS_MAX: u64 = 120;
 
 /// Returns how far back the visitor wants to look.
-pub(super) fn wanted(visit: &Visit) -> v1::Span {
+pub(super) fn wanted(visit: &PageRequest) -> v1::Span {
     if visit.get("past") == "day" { v1::Span::Day } else { v1::Span::Hour }
 }
 
-pub(super) fn switch(visit: &Visit, label: &'static str) -> Tabs {
+pub(super) fn switch(visit: &PageRequest, label: &'static str) -> Tabs {
     let is_day = wanted(visit) == v1::Span::Day;
     let hour = Tabs::switch(label).add("Hour", visit.here("past", ""), !is_day);
     hour.add("Day", visit.here("past", "day"), is_day)
 }
 
 /// Returns the charts of throughput and lateness for `queue`, or for all queues if that is empty.
-pub(super) async fn charts(visit: &Visit, queue: &str) -> Result<Html, Failure> {
+pub(super) async fn charts(visit: &PageRequest, queue: &str) -> Result<Html, Failure> {
     let request = v1::GetHistoryRequest { queue: queue.to_owned(), span: wanted(visit).into() };
     let history = visit.insights().get_history(request).await.answer()?;
     let rates = Card::new("Throughput").tools(switch(visit, "Span of throughput"));
     let lateness = Card::new("Lateness").tools(switch(visit, "Span of lateness"));
     if history.steps.is_empty() {
-        let empty = || Empty::new("No history yet", "The first numbers come within twenty seconds.");
+        let empty = || EmptyState::new("No history yet", "The first numbers come within twenty seconds.");
         return Ok(beside(rates.add(empty()), lateness.add(empty())));
     }
 
@@ -67,7 +67,7 @@ pub(super) async fn charts(visit: &Visit, queue: &str) -> Result<Html, Failure> 
 }
 
 /// Returns the chart of the attempts that have succeeded and failed.
-pub(super) fn attempts(visit: &Visit, history: &GetTypeHistoryResponse) -> Card {
+pub(super) fn attempts(visit: &PageRequest, history: &GetTypeHistoryResponse) -> Card {
     let values = |stats: AttemptStats| vec![stats.succeeded_per_second, stats.failed_per_second];
     let card = Card::new("Attempts").tools(switch(visit, "Span of attempts"));
     let (axis, columns) = of_attempts(visit, history, values);
@@ -75,7 +75,7 @@ pub(super) fn attempts(visit: &Visit, history: &GetTypeHistoryResponse) -> Card 
 }
 
 /// Returns the charts of run time and waiting time, with notes about missing data.
-pub(super) fn times(visit: &Visit, history: &GetTypeHistoryResponse) -> Html {
+pub(super) fn times(visit: &PageRequest, history: &GetTypeHistoryResponse) -> Html {
     let card = |title, what, of: fn(AttemptStats) -> Option<Percentiles>| {
         let values = |stats| {
             of(stats)
@@ -99,7 +99,7 @@ pub(super) fn times(visit: &Visit, history: &GetTypeHistoryResponse) -> Html {
 
 /// Percentiles cannot be joined. But this history has so few steps that each gets its own column.
 fn of_attempts<'a>(
-    visit: &'a Visit,
+    visit: &'a PageRequest,
     history: &GetTypeHistoryResponse,
     values: impl Fn(AttemptStats) -> Vec<f64>,
 ) -> (Axis<'a>, Vec<Column>) {
@@ -122,7 +122,7 @@ struct Axis<'a> {
 
 impl<'a> Axis<'a> {
     fn new(
-        visit: &'a Visit,
+        visit: &'a PageRequest,
         starts: impl Iterator<Item = Option<Timestamp>>,
         step: DurationMs,
         until: Option<Timestamp>,

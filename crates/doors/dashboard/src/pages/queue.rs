@@ -9,7 +9,7 @@ use crate::clock::{Clock, millis};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Line, Notice, Span, Tabs, Tile, Tiles, Tone};
-use crate::visit::{Called as _, Visit};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{about, count, roughly, sentence, shortened, things};
 
 /// The pages of a queue: the name, the page, and the value of its URL that names the queue.
@@ -36,7 +36,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub(super) async fn read(visit: &Visit, name: &str) -> Result<Self, Failure> {
+    pub(super) async fn read(visit: &PageRequest, name: &str) -> Result<Self, Failure> {
         let (mut first, mut second) = (visit.queues(), visit.queues());
         let (settings, stats) = tokio::join!(
             first.get_queue_settings(v1::GetQueueSettingsRequest { queue: name.to_owned() }),
@@ -63,7 +63,7 @@ impl Queue {
     }
 
     /// Returns a page with the queue's name, its buttons and its tabs.
-    pub(super) fn page(&self, visit: &Visit) -> Page {
+    pub(super) fn page(&self, visit: &PageRequest) -> Page {
         let (name, is_paused) = (self.config.queue.as_str(), self.config.pause.is_some());
         let button = |verb, text, action| {
             visit
@@ -89,7 +89,7 @@ impl Queue {
     }
 }
 
-pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let (name, mut queues) = (visit.get("name"), visit.queues());
     let (queue, explained, summary, future, past, times) = tokio::join!(
         Queue::read(visit, name),
@@ -112,7 +112,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// Returns what the overview knows of a queue. Queues that need attention come first there, so one page is enough.
-async fn summary(visit: &Visit, name: &str) -> Result<QueueSummary, Failure> {
+async fn summary(visit: &PageRequest, name: &str) -> Result<QueueSummary, Failure> {
     let request =
         v1::GetOverviewRequest { name_contains: name.to_owned(), page_size: 1_000, ..Default::default() };
     let queues = visit.insights().get_overview(request).await.answer()?.queues;
@@ -120,7 +120,11 @@ async fn summary(visit: &Visit, name: &str) -> Result<QueueSummary, Failure> {
 }
 
 /// Says why work is not getting done, if that is so. For pauses and dead tasks, the page has newer facts than these.
-fn concerns(visit: &Visit, summary: &QueueSummary, explained: &v1::ExplainQueueResponse) -> Option<Notice> {
+fn concerns(
+    visit: &PageRequest,
+    summary: &QueueSummary,
+    explained: &v1::ExplainQueueResponse,
+) -> Option<Notice> {
     let mut urgent = summary.concerns.iter().filter(|concern| concern.is_urgent).peekable();
     urgent.peek()?;
     let mut notice = Notice::new(Tone::Warn, "This queue needs attention.");
@@ -138,7 +142,7 @@ fn concerns(visit: &Visit, summary: &QueueSummary, explained: &v1::ExplainQueueR
 
 /// Says what keeps the queue from delivering tasks. A healthy queue gets a notice too, so that the layout stays the
 /// same.
-fn state(visit: &Visit, explained: &v1::ExplainQueueResponse) -> Notice {
+fn state(visit: &PageRequest, explained: &v1::ExplainQueueResponse) -> Notice {
     let Some(first) = explained.obstacles.first() else {
         let consumers = things(explained.consumers, "consumer");
         return Notice::new(Tone::Good, "Tasks are being delivered.")
@@ -192,7 +196,7 @@ fn because(clock: &Clock, said: &Explanation) -> String {
     }))
 }
 
-fn tiles(visit: &Visit, queue: &Queue, consumers: u64, is_late: bool) -> Tiles {
+fn tiles(visit: &PageRequest, queue: &Queue, consumers: u64, is_late: bool) -> Tiles {
     let (stats, late) = (&queue.stats, visit.clock.age(queue.stats.oldest_due_at));
     let tasks = |name, number, note: String, state| {
         Tile::new(name, count(number), note).link(Link::tasks(&queue.config.queue, state))

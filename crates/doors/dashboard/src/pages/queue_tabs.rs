@@ -9,11 +9,11 @@ use super::settings::rate;
 use crate::clock::millis;
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Empty, Line, Span, Table, Tone, more, row};
-use crate::visit::{Called as _, ROWS, Visit};
+use crate::parts::{Card, EmptyState, Line, Span, Table, Tone, more, row};
+use crate::visit::{ApiResult as _, PageRequest, ROWS};
 use crate::words::{ShellCommand, count};
 
-pub(super) async fn groups(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn groups(visit: &PageRequest) -> Result<Page, Failure> {
     let (name, mut queues) = (visit.get("name"), visit.queues());
     let request = v1::ListGroupsRequest {
         queue: name.to_owned(),
@@ -41,7 +41,7 @@ pub(super) async fn groups(visit: &Visit) -> Result<Page, Failure> {
     let table =
         Table::new("Groups").text("Group").text("Waiting").number("Running").text("First due").spare();
     let table = table.number("Weight").spare().text("Limits").spare().rows(listed.groups.iter().map(row));
-    let empty = Empty::new(
+    let empty = EmptyState::new(
         "No groups",
         "Give tasks a group, such as their tenant. The groups take turns, so none can crowd out the others.",
     )
@@ -53,7 +53,7 @@ pub(super) async fn groups(visit: &Visit) -> Result<Page, Failure> {
         .add(more(&visit.link, &listed.next_page_token)))
 }
 
-pub(super) async fn consumers(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn consumers(visit: &PageRequest) -> Result<Page, Failure> {
     let (name, mut tasks) = (visit.get("name"), visit.tasks());
     let (queue, listed) = tokio::join!(
         Queue::read(visit, name),
@@ -91,7 +91,7 @@ pub(super) async fn consumers(visit: &Visit) -> Result<Page, Failure> {
     let table = table.text("Address").spare().text("User").spare().text("Connected");
     let table = table.rows(consumers.iter().skip(skip).take(ROWS as usize).map(row));
     let next = Some(skip + ROWS as usize).filter(|next| *next < consumers.len()).map(|next| next.to_string());
-    let empty = Empty::new(
+    let empty = EmptyState::new(
         "No consumer is connected",
         "Tasks wait until a worker asks for them. The simplest worker is a command.",
     )

@@ -7,14 +7,14 @@ use z4_types::{DurationMs, Failure};
 use super::attention;
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Empty, Field, Form, Line, Notice, Span, Table, Tabs, Tone, more, remark, row};
-use crate::visit::{Called as _, ROWS, Visit, queue_or_any};
+use crate::parts::{Card, EmptyState, Field, Form, Line, Notice, Span, Table, Tabs, Tone, more, remark, row};
+use crate::visit::{ApiResult as _, PageRequest, ROWS, queue_or_any};
 use crate::words::{ShellCommand, about, count, roughly, things};
 
 /// `GetOverview` leaves out at most this many queues.
 const SKIP_MAX: u64 = 10_000;
 
-pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let wanted = attention::named(visit.get("attention"));
     let name = visit.get("name").trim().trim_end_matches('*');
     let skip = visit.link.number("page")?.min(SKIP_MAX);
@@ -61,14 +61,14 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
         remark(format!("The list ends here, but {} more match. Filter them by name.", count(unreached)))
     });
     let rows = table(visit, overview.queues)
-        .or(Empty::new("No queue matches", "Try a shorter part of the name, or all queues."));
+        .or(EmptyState::new("No queue matches", "Try a shorter part of the name, or all queues."));
     let more = more(&visit.link, &next.map(|next| next.to_string()).unwrap_or_default());
     Ok(page.add(Card::plain().add(switch).add(form).add(rows)).add(cut).add(more))
 }
 
 /// Returns the table of some queues. Within each kind of attention they are sorted by name, so that rows keep their
 /// place.
-pub(super) fn table(visit: &Visit, mut queues: Vec<QueueSummary>) -> Table {
+pub(super) fn table(visit: &PageRequest, mut queues: Vec<QueueSummary>) -> Table {
     for alike in queues.chunk_by_mut(|a, b| a.attention.first() == b.attention.first()) {
         alike.sort_by(|a, b| a.queue.cmp(&b.queue));
     }
@@ -109,7 +109,7 @@ pub(super) fn missing(shards: &[u32]) -> Option<String> {
 }
 
 /// Returns what a newcomer sees.
-pub(super) fn none() -> Empty {
-    Empty::new("No queues yet", "Its first task creates a queue. Push one, and it shows up here.")
+pub(super) fn none() -> EmptyState {
+    EmptyState::new("No queues yet", "Its first task creates a queue. Push one, and it shows up here.")
         .command(&ShellCommand::z4t("task push mail hello --delay 1m"))
 }

@@ -12,16 +12,16 @@ use crate::clock::millis;
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{
-    Card, Empty, Facts, Line, Notice, Span, Table, Tone, beside, more, paragraph, row, stack,
+    Card, EmptyState, Line, Notice, PropertyList, Span, Table, Tone, beside, more, paragraph, row, stack,
 };
 use crate::payload;
-use crate::visit::{Called as _, ROWS, Visit, queue_or_any};
+use crate::visit::{ApiResult as _, PageRequest, ROWS, queue_or_any};
 use crate::words::{ShellCommand, count, exactly, span, things};
 
 /// How many records of the history are shown, unless the visitor asks for all.
 const HISTORY: u32 = 20;
 
-pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn list(visit: &PageRequest) -> Result<Page, Failure> {
     let queue = visit.get("queue");
     let request = v1::ListSchedulesRequest {
         queue: queue.to_owned(),
@@ -75,7 +75,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
         .value(if queue.is_empty() { "reports" } else { queue })
         .value("daily")
         .option("cron", "0 8 * * MON-FRI");
-    let empty = Empty::new(
+    let empty = EmptyState::new(
         "No schedules",
         "A schedule creates a task again and again, such as every weekday at eight.",
     )
@@ -100,7 +100,7 @@ fn paused(status: &ScheduleStatus) -> Option<Span> {
     status.pause.as_ref().map(|_| Span::badge(Tone::Quiet, "paused"))
 }
 
-pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn one(visit: &PageRequest) -> Result<Page, Failure> {
     let (queue, name) = (visit.get("queue"), visit.get("name"));
     let shows_all = visit.get("history") == "all";
     let (mut first, mut second) = (visit.schedules(), visit.schedules());
@@ -150,7 +150,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
             (!shows_all).then(|| paragraph(Span::link("All that are kept", &visit.here("history", "all"))));
         card = card.note(format!("The last {} of {}", history.len(), count(records))).tools(all);
     }
-    let history = card.add(table.or(Empty::new(
+    let history = card.add(table.or(EmptyState::new(
         "It has not run yet",
         "Each of its times is listed here, with the task that it has created.",
     )));
@@ -158,7 +158,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
     Ok(page.add(notice).add(beside(next, stack([details.into(), payload.into()]))).add(history))
 }
 
-fn details(visit: &Visit, status: &ScheduleStatus, schedule: &v1::Schedule) -> Facts {
+fn details(visit: &PageRequest, status: &ScheduleStatus, schedule: &v1::Schedule) -> PropertyList {
     let overlap = match schedule.overlap() {
         OverlapPolicy::Allow => "create the next one anyway",
         OverlapPolicy::BufferOne => "create the next one when it has ended",
@@ -168,7 +168,7 @@ fn details(visit: &Visit, status: &ScheduleStatus, schedule: &v1::Schedule) -> F
     let task_type = schedule.task.as_ref().map(|task| &task.r#type).filter(|name| !name.is_empty());
     let counts = status.counts.unwrap_or_default();
     let skipped = count(counts.overlapped + counts.late + counts.refused + counts.dropped);
-    Facts::default()
+    PropertyList::default()
         .add("Queue", Span::queue(&status.queue))
         .maybe("Type", task_type.map(|name| Span::link(name, &Link::task_type(&status.queue, name))))
         .add("Times", [Span::code(&schedule.cron), Span::from(schedule.time_zone.as_str()).faint()])
@@ -180,7 +180,7 @@ fn details(visit: &Visit, status: &ScheduleStatus, schedule: &v1::Schedule) -> F
         .add("So far", format!("{} created, {skipped} skipped", things(counts.fired, "task")))
 }
 
-async fn record(visit: &Visit, record: &SlotRecord) -> [Line; 4] {
+async fn record(visit: &PageRequest, record: &SlotRecord) -> [Line; 4] {
     let time = millis(record.slot).map(|at| visit.clock.both(at)).unwrap_or_default();
     let (tone, fate, why) = match record.fate() {
         SlotFate::Fired | SlotFate::Unspecified => {

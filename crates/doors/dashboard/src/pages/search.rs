@@ -7,24 +7,24 @@ use z4_proto::v1;
 use z4_types::{Failure, TaskId};
 
 use super::{queues, tasks};
-use crate::frame::{Answer, Page};
+use crate::frame::{Page, PageResponse};
 use crate::link::Link;
-use crate::parts::{Card, Empty, Facts, Notice, Span, Tone, paragraph};
-use crate::visit::{Called as _, Visit};
+use crate::parts::{Card, EmptyState, Notice, PropertyList, Span, Tone, paragraph};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{sentence, shortened, things};
 
 /// How many queues are shown.
 const QUEUES: u32 = 10;
 
-pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
+pub(super) async fn answer(visit: &PageRequest) -> Result<PageResponse, Failure> {
     let text = visit.get("q").trim();
     // People copy ids out of JSON.
     let bare = text.trim_matches(['"', '\'', ',']);
     if bare.parse::<TaskId>().is_ok() {
-        return Ok(Answer::See(Link::task(bare)));
+        return Ok(PageResponse::See(Link::task(bare)));
     }
     let Err(mistake) = Filter::parse(text, visit.clock.now) else {
-        return Ok(Answer::See(Link::to("tasks").with("filter", text)));
+        return Ok(PageResponse::See(Link::to("tasks").with("filter", text)));
     };
     let request =
         v1::GetOverviewRequest { name_contains: text.to_owned(), page_size: QUEUES, ..Default::default() };
@@ -38,27 +38,27 @@ pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
         && let [queue] = &overview.queues[..]
         && queue.queue == text
     {
-        return Ok(Answer::See(Link::queue(text)));
+        return Ok(PageResponse::See(Link::queue(text)));
     }
     if !has_key {
         filter = tasks::anywhere(visit, bare);
         found = tasks::search(visit, &filter).await?;
     }
 
-    let tasks::Found { tasks, next, .. } = found;
+    let tasks::FoundTasks { tasks, next, .. } = found;
     let (small, is_none) = (text.to_lowercase(), overview.queues.is_empty() && tasks.is_empty());
     if is_none && small != text {
         let request =
             v1::GetOverviewRequest { name_contains: small.clone(), page_size: 1, ..Default::default() };
         if insights.get_overview(request).await.answer()?.selected > 0 {
-            return Ok(Answer::See(Link::to("search").with("q", small)));
+            return Ok(PageResponse::See(Link::to("search").with("q", small)));
         }
     }
     match (&overview.queues[..], &tasks[..]) {
-        ([queue], []) if next.is_empty() => return Ok(Answer::See(Link::queue(&queue.queue))),
-        ([], [task]) if next.is_empty() => return Ok(Answer::See(Link::task(&task.id))),
+        ([queue], []) if next.is_empty() => return Ok(PageResponse::See(Link::queue(&queue.queue))),
+        ([], [task]) if next.is_empty() => return Ok(PageResponse::See(Link::task(&task.id))),
         ([], []) if !next.is_empty() && !tasks::is_meant_as_filter(text) => {
-            return Ok(Answer::See(Link::to("tasks").with("filter", filter).with("page", next)));
+            return Ok(PageResponse::See(Link::to("tasks").with("filter", filter).with("page", next)));
         }
         _ => {}
     }
@@ -73,7 +73,7 @@ pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
         } else {
             "No queue has this in its name. No task has it as its key, type, group or label. You may not search payloads."
         };
-        let page = page.add(Card::plain().add(Empty::new("Nothing found", searched)));
+        let page = page.add(Card::plain().add(EmptyState::new("Nothing found", searched)));
         return Ok(page.add(elsewhere(text)).add(tasks::examples(visit)).into());
     }
     if !overview.queues.is_empty() {
@@ -107,8 +107,9 @@ fn elsewhere(text: &str) -> Card {
     let sql = |statement: String| Link::to("sql").with("statement", statement);
     let schedules =
         format!("SELECT queue, name, cron FROM schedules WHERE INSTR(name, '{text_in_sql}') LIMIT 50");
-    let facts =
-        Facts::default().add("Schedules", Span::link("Search their names with SQL", &sql(schedules))).add(
+    let facts = PropertyList::default()
+        .add("Schedules", Span::link("Search their names with SQL", &sql(schedules)))
+        .add(
             "Key-value store",
             Span::link("Browse the keys that begin like this", &Link::to("keys").with("prefix", text)),
         );

@@ -8,11 +8,11 @@ use z4_types::values::rate_in_words;
 
 use super::queue::Queue;
 use crate::frame::Page;
-use crate::parts::{Card, Facts, Line, Span, Tone, beside, remark, stack};
-use crate::visit::Visit;
+use crate::parts::{Card, Line, PropertyList, Span, Tone, beside, remark, stack};
+use crate::visit::PageRequest;
 use crate::words::{count, exactly, span, things};
 
-pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let queue = Queue::read(visit, visit.get("name")).await?;
     let card = |title, section| Card::new(title).add(facts(&queue.config, section)).into();
     let left = stack([
@@ -27,8 +27,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// Returns the settings of one section. Those that are not defaults have a mark.
-fn facts(config: &QueueConfig, section: SettingSection) -> Facts {
-    let mut facts = Facts::default();
+fn facts(config: &QueueConfig, section: SettingSection) -> PropertyList {
+    let mut facts = PropertyList::default();
     for setting in SETTINGS.iter().filter(|setting| setting.shown.section == section) {
         let value = config.effective.as_ref().and_then(|settings| settings.get(setting));
         let mark = config.sources.get(setting.path).map(|source| match source.as_str() {

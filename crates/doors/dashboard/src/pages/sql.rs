@@ -5,9 +5,9 @@ use z4_types::{Failure, TaskId};
 
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Empty, Facts, Field, Form, Line, Span, Table, command, paragraph};
+use crate::parts::{Card, EmptyState, Field, Form, Line, PropertyList, Span, Table, command, paragraph};
 use crate::payload::{as_text, glimpse};
-use crate::visit::{Called as _, Visit};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{ShellCommand, shortened, things};
 
 /// How many rows are shown.
@@ -38,7 +38,7 @@ const EXAMPLES: [(&str, &str); 7] = [
     ("The columns of a task", "DESCRIBE tasks"),
 ];
 
-pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let statement = visit.get("statement").trim();
     let field = Field::area("statement", "Statement")
         .example(EXAMPLES[0].1)
@@ -48,13 +48,13 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     if !statement.is_empty() {
         let mut request =
             tonic::Request::new(v1::QueryRequest { statement: statement.to_owned(), stale: false });
-        request.extensions_mut().insert(z4_port::ReadOnly);
+        request.extensions_mut().insert(z4_port::ReadOnlyRequest);
         page = match visit.sql().query(request).await.answer() {
             Ok(result) => page.add(card(&result)).add(command(&ShellCommand::z4t("sql").value(statement))),
             Err(failure) => page.failed(&failure),
         };
     }
-    let examples = EXAMPLES.into_iter().fold(Facts::default(), |facts, (name, statement)| {
+    let examples = EXAMPLES.into_iter().fold(PropertyList::default(), |facts, (name, statement)| {
         facts.add(name, Span::code(statement).to(&Link::to("sql").with("statement", statement)))
     });
     Ok(page.add(Card::new("Examples").add(examples)))
@@ -76,7 +76,7 @@ fn card(result: &QueryResponse) -> Card {
     });
     Card::new(things(result.rows.len() as u64, "row"))
         .add(cut)
-        .add(table.or(Empty::new("No rows", "The statement has run, and has found nothing.")))
+        .add(table.or(EmptyState::new("No rows", "The statement has run, and has found nothing.")))
 }
 
 fn cell(value: Option<&[u8]>) -> Span {

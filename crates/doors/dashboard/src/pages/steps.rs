@@ -9,15 +9,15 @@ use z4_types::{ErrorKind, labels};
 use super::batches;
 use super::tasks::badge;
 use crate::link::Link;
-use crate::parts::{Card, Facts, Line, Span, Table, Tone, code, row};
-use crate::visit::{Called as _, Visit};
+use crate::parts::{Card, Line, PropertyList, Span, Table, Tone, code, row};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{count, things};
 
 /// How many tasks are looked up in each direction.
 const SHOWN_MAX: usize = 10;
 
 /// Returns the tasks that `task` waits for. Those in `blockers` have not ended, and come first.
-pub(super) async fn before(visit: &Visit, task: &Task, blockers: &[String]) -> Option<Card> {
+pub(super) async fn before(visit: &PageRequest, task: &Task, blockers: &[String]) -> Option<Card> {
     task.after.first()?;
     let then = match task.on_failure() {
         OnFailure::Run => "It runs even if one fails",
@@ -38,7 +38,7 @@ pub(super) async fn before(visit: &Visit, task: &Task, blockers: &[String]) -> O
 }
 
 /// Returns the tasks that wait for `task`, if there are any and the cluster can tell.
-pub(super) async fn after(visit: &Visit, task: &Task) -> Option<Card> {
+pub(super) async fn after(visit: &PageRequest, task: &Task) -> Option<Card> {
     if task.ended_at.is_some() {
         return None;
     }
@@ -58,7 +58,7 @@ pub(super) async fn after(visit: &Visit, task: &Task) -> Option<Card> {
 }
 
 /// Returns the batch of a task or a callback, if it is kept and the visitor may see it.
-pub(super) async fn batch(visit: &Visit, task: &Task) -> Option<Card> {
+pub(super) async fn batch(visit: &PageRequest, task: &Task) -> Option<Card> {
     let (title, id) = match task.metadata.get(labels::BATCH) {
         Some(id) => ("Part of a batch", id),
         None => ("Callback of a batch", task.metadata.get(labels::CALLBACK_OF)?),
@@ -69,7 +69,7 @@ pub(super) async fn batch(visit: &Visit, task: &Task) -> Option<Card> {
 /// Returns where and why a dead letter has died.
 pub(super) fn origin(task: &Task) -> Option<Card> {
     let label = |name| task.metadata.get(name).map(String::as_str).filter(|value| !value.is_empty());
-    let facts = Facts::default()
+    let facts = PropertyList::default()
         .add("Died in", Span::queue(label(labels::DEAD_QUEUE)?))
         .maybe("As task", label(labels::DEAD_TASK).map(Span::task))
         .maybe("With key", label(labels::DEAD_KEY));
@@ -83,7 +83,7 @@ pub(super) fn moved(task: &Task) -> Option<Line> {
     Some([Span::from("It has moved, and has a new id in"), Span::link(queue, &Link::tasks(queue, ""))].into())
 }
 
-async fn table(visit: &Visit, label: &'static str, ids: &[&String]) -> Table {
+async fn table(visit: &PageRequest, label: &'static str, ids: &[&String]) -> Table {
     let mut rows = Vec::new();
     for id in ids {
         rows.push(match visit.task(id).await {

@@ -12,12 +12,12 @@ use super::tasks::{KEPT, badge, tone};
 use super::{attempts, audit, batches, steps, timeline};
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Empty, Facts, Span, Tone, beside, code, paragraph, stack};
-use crate::visit::{Called as _, Visit};
+use crate::parts::{Card, EmptyState, PropertyList, Span, Tone, beside, code, paragraph, stack};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{count, exactly, span};
 use crate::{arguments, payload};
 
-pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let (id, mut client) = (visit.get("id"), visit.tasks());
     let (task, said) = tokio::join!(
         visit.task(id),
@@ -31,7 +31,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
                 return Ok(page);
             }
             let page = Page::new(id).below("tasks").status(axum::http::StatusCode::NOT_FOUND);
-            let empty = Empty::new("This task is no longer kept, or never existed", KEPT);
+            let empty = EmptyState::new("This task is no longer kept, or never existed", KEPT);
             return Ok(page.add(Card::plain().add(empty)));
         }
         both => both?,
@@ -106,7 +106,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     Ok(page.live().add(why).add(beside(stack(left), stack(right))))
 }
 
-fn can_send_back(visit: &Visit, task: &Task) -> bool {
+fn can_send_back(visit: &PageRequest, task: &Task) -> bool {
     let Some(origin) = task.metadata.get(DEAD_QUEUE) else { return false };
     let can_leave = task.ended_at.is_none() && task.state() != TaskState::Leased;
     let may_take = !task.payload_hidden && visit.may(Verb::Change, Resource::Queue(&task.queue));
@@ -135,7 +135,7 @@ fn details(task: &Task) -> Card {
         u32::MAX => count(task.failures.into()),
         limit => format!("{} of {} allowed", count(task.failures.into()), count(limit.into())),
     };
-    let facts = Facts::default()
+    let facts = PropertyList::default()
         .add("Queue", Span::queue(&task.queue))
         .maybe("Type", text(&task.r#type).map(|name| name.to(&Link::task_type(&task.queue, &task.r#type))))
         .maybe("Key", text(&task.key))
@@ -152,7 +152,7 @@ fn details(task: &Task) -> Card {
 
 /// Returns the metadata. Each value leads to the other tasks that have it.
 fn labels(task: &Task) -> Option<Card> {
-    let facts = task.metadata.iter().fold(Facts::default(), |facts, (name, value)| {
+    let facts = task.metadata.iter().fold(PropertyList::default(), |facts, (name, value)| {
         let alike = Link::to("tasks").with("filter", format!("metadata[{}] = {}", quote(name), quote(value)));
         facts.add(name, if value.is_empty() { Span::nothing() } else { Span::link(value, &alike) })
     });

@@ -15,14 +15,15 @@ use z4_service::{Resource, TargetKind, Verb};
 use z4_types::{Failure, TaskId};
 
 use super::queue::Queue;
-use crate::frame::{Answer, Page};
+use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{
-    Card, Empty, Facts, Field, Form, Html, Line, Span, Tabs, Tone, more, paragraph, progress, remark,
+    Card, EmptyState, Field, Form, Html, Line, PropertyList, Span, Tabs, Tone, more, paragraph, progress,
+    remark,
 };
-use crate::visit::{Visit, queue_or_any};
+use crate::visit::{PageRequest, queue_or_any};
 use crate::words::{count, things};
-pub(super) use find::{Found, search};
+pub(super) use find::{FoundTasks, search};
 pub(super) use table::table;
 
 /// Explains why a finished task may be missing.
@@ -90,12 +91,12 @@ const OFFERS: [Offer; 3] = [
 ];
 
 /// Returns the list. Plain words become a filter first, so that the visitor sees what is searched.
-pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
+pub(super) async fn answer(visit: &PageRequest) -> Result<PageResponse, Failure> {
     let typed = visit.get("filter").trim();
     if !is_meant_as_filter(typed) && Filter::parse(typed, visit.clock.now).is_err() {
-        return Ok(Answer::See(visit.here("filter", anywhere(visit, typed))));
+        return Ok(PageResponse::See(visit.here("filter", anywhere(visit, typed))));
     }
-    page(visit).await.map(Answer::from)
+    page(visit).await.map(PageResponse::from)
 }
 
 pub(super) fn is_meant_as_filter(text: &str) -> bool {
@@ -103,7 +104,7 @@ pub(super) fn is_meant_as_filter(text: &str) -> bool {
 }
 
 /// Returns a filter for the tasks that have `text` as their id, key, type, group or label, or in their payload.
-pub(super) fn anywhere(visit: &Visit, text: &str) -> String {
+pub(super) fn anywhere(visit: &PageRequest, text: &str) -> String {
     if text.parse::<TaskId>().is_ok() {
         return format!("id = {text}");
     }
@@ -113,7 +114,7 @@ pub(super) fn anywhere(visit: &Visit, text: &str) -> String {
 }
 
 /// Returns whether the visitor may read the payloads of all tasks that this page can list.
-pub(super) fn reads_payloads(visit: &Visit) -> bool {
+pub(super) fn reads_payloads(visit: &PageRequest) -> bool {
     let names = |verb| visit.session.allowed_names(verb, TargetKind::Queues).ok();
     match visit.get("queue") {
         "" => names(Verb::Read) == names(Verb::ReadPayloads),
@@ -121,7 +122,7 @@ pub(super) fn reads_payloads(visit: &Visit) -> bool {
     }
 }
 
-async fn page(visit: &Visit) -> Result<Page, Failure> {
+async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let (queue, state, typed) = (visit.get("queue"), visit.get("state"), visit.get("filter").trim());
     let read = if queue.is_empty() { None } else { Some(Queue::read(visit, queue).await?) };
     let new =
@@ -140,7 +141,7 @@ async fn page(visit: &Visit) -> Result<Page, Failure> {
         .example("A word to look for, or a filter such as type = send_receipt AND failures > 0");
     let card = Card::plain().add(switch).add(Form::get(first, "Filter").inline().field(field));
     if queue.is_empty() && state.is_empty() && typed.is_empty() {
-        let empty = Empty::new(
+        let empty = EmptyState::new(
             "Find tasks in all queues",
             "Choose a state or type a filter. Then you can act on all tasks that match.",
         );
@@ -157,7 +158,7 @@ async fn page(visit: &Visit) -> Result<Page, Failure> {
         Ok(found) => found,
         Err(failure) => return Ok(page.add(card).failed(&failure).add(examples(visit))),
     };
-    let Found { tasks, next, .. } = &found;
+    let FoundTasks { tasks, next, .. } = &found;
     if tasks.is_empty() && !next.is_empty() {
         let form = Form::get(visit.here("page", next), "Continue").continuing().add(progress(0, None));
         return Ok(page.add(card).add(Card::new("Searching…").note("No task has matched so far").add(form)));
@@ -167,7 +168,7 @@ async fn page(visit: &Visit) -> Result<Page, Failure> {
     if tasks.is_empty() && !found.is_cut {
         let text = if has_finished { KEPT } else { "Try another state, or a wider filter." };
         let title = if visit.get("page").is_empty() { "No task matches" } else { "No further task matches" };
-        return Ok(page.add(card.add(Empty::new(title, text))).add(more(&visit.link, "")));
+        return Ok(page.add(card.add(EmptyState::new(title, text))).add(more(&visit.link, "")));
     }
     let card = card.add(actions(visit, &found, &filter, counted(state))).add(table(
         visit,
@@ -182,7 +183,7 @@ async fn page(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// Returns the order of the list. The newest tasks come first, but of those that wait, the earliest do.
-fn order(visit: &Visit) -> &str {
+fn order(visit: &PageRequest) -> &str {
     match visit.get("order") {
         "" if ["due", "scheduled", "retrying"].contains(&visit.get("state")) => "deliver_at",
         "" => "deliver_at desc",
@@ -191,7 +192,7 @@ fn order(visit: &Visit) -> &str {
 }
 
 /// Returns how many tasks are shown, and the buttons for all that match.
-fn actions(visit: &Visit, found: &Found, filter: &str, all: Option<u64>) -> Html {
+fn actions(visit: &PageRequest, found: &FoundTasks, filter: &str, all: Option<u64>) -> Html {
     let queue = visit.get("queue");
     let shown = found.tasks.len() as u64;
     let is_last = found.next.is_empty() && !found.is_cut;
@@ -238,11 +239,11 @@ pub(crate) fn badge(state: TaskState) -> Span {
 }
 
 /// Returns filters to learn from.
-pub(super) fn examples(visit: &Visit) -> Card {
+pub(super) fn examples(visit: &PageRequest) -> Card {
     let queue = visit.get("queue");
     let allowed =
         EXAMPLES.into_iter().filter(|(_, filter)| !filter.starts_with("payload") || reads_payloads(visit));
-    let facts = allowed.fold(Facts::default(), |facts, (name, filter)| {
+    let facts = allowed.fold(PropertyList::default(), |facts, (name, filter)| {
         facts.add(name, Span::code(filter).to(&Link::tasks(queue, "").with("filter", filter)))
     });
     let fields = "Fields: state, type, key, label, payload, cause, group, consumer, last_error, failures, deliveries, priority, deliver_at, created_at, id and metadata.NAME";

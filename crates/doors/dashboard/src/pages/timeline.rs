@@ -5,8 +5,8 @@ use z4_proto::v1::{self, Event, EventType, Task, TaskState};
 use z4_types::Failure;
 
 use crate::clock::{Clock, millis};
-use crate::parts::{Card, Line, Moment, Timeline, Tone, remark};
-use crate::visit::{Called as _, Visit};
+use crate::parts::{Card, Line, Timeline, TimelineEntry, Tone, remark};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{shortened, things};
 
 /// How many calls may be made for the events of a task. Each looks at a thousand events of the queue, from the task's
@@ -18,7 +18,7 @@ const EVENTS_MAX: usize = 20;
 /// What happened, further words, when, and the tone.
 type Step = (String, String, Option<Timestamp>, Tone);
 
-pub(super) async fn card(visit: &Visit, task: &Task) -> Card {
+pub(super) async fn card(visit: &PageRequest, task: &Task) -> Card {
     let card = Card::new("Time line");
     let events = events(visit, task).await;
     let mut steps = match &events {
@@ -29,7 +29,7 @@ pub(super) async fn card(visit: &Visit, task: &Task) -> Card {
     steps.extend(to_come(&visit.clock, task));
     let moment = |(at, (what, detail, time, tone)): (usize, Step)| {
         let when = millis(time).map_or_else(Line::default, |time| visit.clock.both(time));
-        Moment {
+        TimelineEntry {
             what,
             detail,
             when,
@@ -44,7 +44,7 @@ pub(super) async fn card(visit: &Visit, task: &Task) -> Card {
 }
 
 /// Returns all events of a task that are kept, or `None` if it takes too long to find them.
-async fn events(visit: &Visit, task: &Task) -> Result<Option<Vec<Event>>, Failure> {
+async fn events(visit: &PageRequest, task: &Task) -> Result<Option<Vec<Event>>, Failure> {
     let mut request = v1::ListEventsRequest {
         queue: task.queue.clone(),
         task_id: task.id.clone(),

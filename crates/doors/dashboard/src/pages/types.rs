@@ -8,8 +8,8 @@ use super::queue::Queue;
 use super::{attempts, failures, past};
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Direction, Empty, Line, Span, Table, Tile, Tiles, paragraph, remark, row};
-use crate::visit::{Called as _, Visit};
+use crate::parts::{Card, Direction, EmptyState, Line, Span, Table, Tile, Tiles, paragraph, remark, row};
+use crate::visit::{ApiResult as _, PageRequest};
 use crate::words::{ShellCommand, about, count, measured, seconds, sentence, things};
 
 /// How many types the list shows.
@@ -22,7 +22,7 @@ const ORDERS: [(&str, TypeOrder); 4] = [
     ("waiting-time", TypeOrder::WaitTime),
 ];
 
-pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn list(visit: &PageRequest) -> Result<Page, Failure> {
     let queue = visit.get("queue");
     let page =
         if queue.is_empty() { Page::new("Types") } else { Queue::read(visit, queue).await?.page(visit) };
@@ -48,12 +48,12 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
     let card = Card::new(title).note(note).tools(past::switch(visit, "Span"));
     let card = listed.gaps.iter().fold(card, |card, gap| card.add(remark(sentence(gap))));
     let empty =
-        Empty::new("No attempts yet", "Give tasks a type, and see here which fail and which are slow.")
+        EmptyState::new("No attempts yet", "Give tasks a type, and see here which fail and which are slow.")
             .command(&ShellCommand::z4t("task push mail hello --type send_receipt"));
     Ok(page.live().add(card.add(table.or(empty))))
 }
 
-fn row(visit: &Visit, summary: &TypeSummary) -> [Line; 7] {
+fn row(visit: &PageRequest, summary: &TypeSummary) -> [Line; 7] {
     let stats = summary.stats.unwrap_or_default();
     let link = Link::task_type(&summary.queue, &summary.r#type).with("past", visit.get("past"));
     let name = match summary.r#type.as_str() {
@@ -81,7 +81,7 @@ fn row(visit: &Visit, summary: &TypeSummary) -> [Line; 7] {
     ]
 }
 
-pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn one(visit: &PageRequest) -> Result<Page, Failure> {
     let [queue, name] = ["queue", "type"].map(|value| visit.get(value));
     let (history, error) =
         tokio::join!(history(visit, queue, Some(name)), commonest_error(visit, queue, name));
@@ -122,7 +122,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// Returns the card about the commonest error of a type, if it has failed lately.
-async fn commonest_error(visit: &Visit, queue: &str, name: &str) -> Result<Option<Card>, Failure> {
+async fn commonest_error(visit: &PageRequest, queue: &str, name: &str) -> Result<Option<Card>, Failure> {
     let mut types = types(visit, TypeOrder::Failures).await?.types.into_iter();
     let Some(summary) = types.find(|it| !it.is_other && it.r#type == name && !it.example_id.is_empty())
     else {
@@ -144,7 +144,7 @@ async fn commonest_error(visit: &Visit, queue: &str, name: &str) -> Result<Optio
     Ok(Some(card.add(example.ok().and_then(|task| attempts::last_trace(&task)))))
 }
 
-async fn types(visit: &Visit, order: TypeOrder) -> Result<v1::ListTypesResponse, Failure> {
+async fn types(visit: &PageRequest, order: TypeOrder) -> Result<v1::ListTypesResponse, Failure> {
     let request = v1::ListTypesRequest {
         queue: visit.get("queue").to_owned(),
         span: past::wanted(visit).into(),
@@ -156,7 +156,7 @@ async fn types(visit: &Visit, order: TypeOrder) -> Result<v1::ListTypesResponse,
 
 /// Returns the history of one type, or of all types of a queue.
 pub(super) async fn history(
-    visit: &Visit,
+    visit: &PageRequest,
     queue: &str,
     name: Option<&str>,
 ) -> Result<GetTypeHistoryResponse, Failure> {

@@ -7,11 +7,13 @@ use z4_types::Failure;
 use crate::clock::millis;
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Empty, Facts, Line, Notice, Span, Table, Tone, more, paragraph, remark, row};
-use crate::visit::{Called as _, ROWS, Visit};
+use crate::parts::{
+    Card, EmptyState, Line, Notice, PropertyList, Span, Table, Tone, more, paragraph, remark, row,
+};
+use crate::visit::{ApiResult as _, PageRequest, ROWS};
 use crate::words::{bytes, count};
 
-pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn list(visit: &PageRequest) -> Result<Page, Failure> {
     let users = visit.access().list_users(v1::ListUsersRequest {}).await.answer()?.users;
     let roles = visit.access().list_roles(v1::ListRolesRequest {}).await.answer()?.roles;
     let row = |user: &User| {
@@ -36,7 +38,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
     let open = Notice::new(Tone::Quiet, "This cluster asks nobody for a login.")
         .line("You can prepare users here. They count as soon as the hosts have a cluster secret.");
     let empty =
-        Empty::new("No users", "Give each person and each program a user with the roles that it needs.");
+        EmptyState::new("No users", "Give each person and each program a user with the roles that it needs.");
     Ok(Page::new("Users")
         .button(button(visit, "New user", Link::to("new-user")).map(Span::primary))
         .add((!visit.session.service().is_secured()).then_some(open))
@@ -45,7 +47,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
         .add(what_roles_allow(&roles)))
 }
 
-pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
+pub(super) async fn one(visit: &PageRequest) -> Result<Page, Failure> {
     let user = visit.user().await?;
     let action = |page| Link::to(page).with("user", &user.name);
     let card = |title, text, page| Card::new(title).tools(button(visit, text, action(page)).map(paragraph));
@@ -77,7 +79,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
 
     let quota = user.quota.unwrap_or_default();
     let limit = |limit, text: fn(u64) -> String| if limit == 0 { "no limit".to_owned() } else { text(limit) };
-    let quota = Facts::default()
+    let quota = PropertyList::default()
         .add("Pushes per second", limit(quota.pushes_per_second, count))
         .add("Stored tasks", limit(quota.tasks, count))
         .add("Stored bytes", limit(quota.bytes, bytes))
@@ -93,7 +95,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
         .add(card("Quota", "Change", "set-quota").add(quota)))
 }
 
-fn button(visit: &Visit, text: &str, action: Link) -> Option<Span> {
+fn button(visit: &PageRequest, text: &str, action: Link) -> Option<Span> {
     visit.may(Verb::ManageUsers, Resource::Cluster).then(|| Span::button(text, &action))
 }
 
@@ -106,6 +108,7 @@ fn what_roles_allow(roles: &[Role]) -> Card {
         format!("{} on {}", grant.verbs.join(", "), grant.target.as_ref().map_or("", |target| &target.text))
     };
     let allowed = |role: &Role| Vec::from_iter(role.grants.iter().map(grant)).join(" · ");
-    let facts = roles.iter().fold(Facts::default(), |facts, role| facts.add(&role.name, allowed(role)));
+    let facts =
+        roles.iter().fold(PropertyList::default(), |facts, role| facts.add(&role.name, allowed(role)));
     Card::new("What the roles allow").note("You can add roles with z4t role create").add(facts)
 }

@@ -13,7 +13,7 @@ pub(crate) struct Table {
     label: &'static str,
     columns: Vec<Column>,
     rows: Vec<Vec<Line>>,
-    ticks: Option<Ticks>,
+    ticks: Option<RowSelection>,
 }
 
 struct Column {
@@ -32,7 +32,7 @@ pub(crate) enum Direction {
 }
 
 /// A checkbox in each row, and the buttons that appear when one is ticked. Only one table of a page can have them.
-pub(crate) struct Ticks {
+pub(crate) struct RowSelection {
     /// The id of each row.
     pub(crate) ids: Vec<String>,
     /// The text and the action of each button.
@@ -90,7 +90,7 @@ impl Table {
     }
 
     /// Lets the visitor tick rows, if there is anything to do with them.
-    pub(crate) fn ticks(self, ticks: Ticks) -> Self {
+    pub(crate) fn ticks(self, ticks: RowSelection) -> Self {
         Self { ticks: Some(ticks).filter(|ticks| !ticks.buttons.is_empty()), ..self }
     }
 

@@ -6,13 +6,13 @@ use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use futures_util::StreamExt as _;
 use tonic::Request;
-use z4_port::{Needs, Port};
+use z4_port::{PathRequirement, PortBuilder};
 
 use super::{Gateway, converter};
 use crate::auth::AuthService;
 use crate::cluster::ClusterService;
 use crate::election::{ElectionService, observe};
-use crate::hub::Hub;
+use crate::hub::WatchHub;
 use crate::kv::KvService;
 use crate::lease::{LeaseService, renew_all};
 use crate::lock::LockService;
@@ -39,18 +39,18 @@ const KEEP_ALIVE: &str = "/lease/keepalive";
 const AUTHENTICATE: &str = "/auth/authenticate";
 
 /// Adds the routes to `port`.
-pub(crate) fn open(port: &mut Port, store: &Store, hub: &Arc<Hub>) {
+pub(crate) fn open(port: &mut PortBuilder, store: &Store, hub: &Arc<WatchHub>) {
     // The port has its own limit, which is higher.
     let routes = routes(store, hub).layer(DefaultBodyLimit::disable());
     for version in VERSIONS {
         port.add_routes(Router::new().nest(version, routes.clone()));
         port.stream_requests([WATCH, KEEP_ALIVE].map(|path| format!("{version}{path}")));
-        port.exempt(Needs::Tls, [format!("{version}{AUTHENTICATE}")]);
+        port.exempt(PathRequirement::Tls, [format!("{version}{AUTHENTICATE}")]);
         port.word_logins(version, failures::status);
     }
 }
 
-fn routes(store: &Store, hub: &Arc<Hub>) -> Router {
+fn routes(store: &Store, hub: &Arc<WatchHub>) -> Router {
     let gateway = Gateway { json: converter(), store: store.clone() };
     let kv = Arc::new(KvService(store.clone()));
     let lease = Arc::new(LeaseService(store.clone()));

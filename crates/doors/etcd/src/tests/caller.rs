@@ -12,7 +12,7 @@ use tonic::client::Grpc;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 use z4_net::ClientTls;
-use z4_port::Json;
+use z4_port::JsonTranscoder;
 use z4_proto::gather;
 use z4_testkit::TIMEOUT;
 
@@ -75,7 +75,7 @@ pub(super) const METHODS: [(&str, &str); 48] = [
 /// The methods that take a stream of requests. The caller keeps it open.
 const TALKING: [&str; 2] = ["Watch/Watch", "Lease/LeaseKeepAlive"];
 
-pub(super) static SCHEMA: LazyLock<Json> = LazyLock::new(converter);
+pub(super) static SCHEMA: LazyLock<JsonTranscoder> = LazyLock::new(converter);
 
 /// A message in the JSON of protobuf, or the code and the text of an error.
 pub(super) type Answer = Result<Value, (Code, String)>;

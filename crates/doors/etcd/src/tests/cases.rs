@@ -8,7 +8,7 @@ use std::time::Duration;
 use prost_reflect::MessageDescriptor;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use z4_port::Json;
+use z4_port::JsonTranscoder;
 use z4_testkit::{assert_latency, until};
 
 use super::client::{Client, Talk};
@@ -26,7 +26,7 @@ const FENCE: &str = "1099511627776";
 
 /// A recorded conversation with etcd that is being repeated with z4.
 struct Case<'a> {
-    schema: &'a Json,
+    schema: &'a JsonTranscoder,
     client: &'a Client,
     context: Context,
     streams: BTreeMap<String, Talk>,
@@ -75,7 +75,7 @@ async fn replay(client: &Client, hosts: usize) {
 
 impl<'a> Case<'a> {
     /// Deletes all leases and keys, so that the next case begins with an empty store.
-    async fn begin(schema: &'a Json, client: &'a Client) -> Self {
+    async fn begin(schema: &'a JsonTranscoder, client: &'a Client) -> Self {
         let (context, streams) = (Context::default(), BTreeMap::new());
         let mut this = Self { schema, client, context, streams, revision: 0 };
         let leases = this.call("Lease/LeaseLeases", &json!({})).await.expect("is answered");

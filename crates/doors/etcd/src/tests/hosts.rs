@@ -1,17 +1,17 @@
 //! Hosts in one process, each with this door.
 
-use z4_port::Port;
+use z4_port::PortBuilder;
 use z4_service::{KEY_STORE, with_keys};
 use z4_testkit::until;
 use z4_testkit_hosts::{Door, Hosts, TestHost};
 use z4_types::HostId;
 
-use crate::{DOOR, Upkeep};
+use crate::{DOOR, KvMaintenance};
 
-pub(super) type Member = TestHost<Upkeep>;
+pub(super) type Member = TestHost<KvMaintenance>;
 
 pub(super) struct Cluster {
-    pub(super) members: Hosts<Upkeep>,
+    pub(super) members: Hosts<KvMaintenance>,
     /// A host that is not started, and not one of the first members.
     outsider: Option<Member>,
 }
@@ -27,9 +27,9 @@ impl Cluster {
         Self::form(hosts, Hosts::secured).await
     }
 
-    async fn form(hosts: usize, prepare: fn(Hosts<Upkeep>) -> Hosts<Upkeep>) -> Self {
+    async fn form(hosts: usize, prepare: fn(Hosts<KvMaintenance>) -> Hosts<KvMaintenance>) -> Self {
         let open = |Door { service, listener }| {
-            let mut port = Port::new(service);
+            let mut port = PortBuilder::new(service);
             let upkeep = crate::open(&mut port);
             tokio::spawn(port.serve(listener));
             upkeep

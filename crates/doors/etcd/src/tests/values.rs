@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost_reflect::{Kind, MessageDescriptor};
 use serde_json::{Map, Value};
-use z4_port::Json;
+use z4_port::JsonTranscoder;
 
 /// Messages whose contents depend on the server, so that they are not compared.
 const OWN_VALUES: [&str; 5] =
@@ -71,7 +71,7 @@ impl Context {
 }
 
 /// Returns the types of the request and the answer of a method, such as `KV/Put`.
-pub(super) fn types(json: &Json, method: &str) -> (MessageDescriptor, MessageDescriptor) {
+pub(super) fn types(json: &JsonTranscoder, method: &str) -> (MessageDescriptor, MessageDescriptor) {
     let (service, method) = method.split_once('/').expect("a service and a method");
     let service = json.descriptors().services().find(|known| known.name() == service).expect("a service");
     let method = service.methods().find(|known| known.name() == method).expect("a method");

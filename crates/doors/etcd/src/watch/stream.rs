@@ -11,14 +11,14 @@ use z4_kv::{
     HistoryPage, KeyRange, NO_WATCHER, ReadRequest, ResponseBody, Revision, WatchNotice, WatchNoticeKind,
     Watchers,
 };
-use z4_port::{Broken, Messages};
+use z4_port::{MessageStream, RequestAborted};
 use z4_proto::reason;
 use z4_service::{PoolKind, PoolPermit};
 use z4_types::{ErrorKind, Failure};
 
 use super::fragment::fragments;
 use super::outbox::{BATCH_BYTES, Sender};
-use crate::hub::{Hub, Subscription, Taken};
+use crate::hub::{InboxBatch, Subscription, WatchHub};
 use crate::pb::watch_request::RequestUnion;
 use crate::store::{Store, unexpected};
 use crate::{answers, failures, pb, requests};
@@ -45,13 +45,13 @@ const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: perm
 /// Serves one watch stream of a client, which can have many watchers.
 pub(super) struct Stream {
     store: Store,
-    hub: Arc<Hub>,
+    hub: Arc<WatchHub>,
     subscription: Subscription,
     watchers: Watchers,
     /// Up to this revision, the stream has got all events from the hub, or was told that some are missing.
     revision: Revision,
     /// Options of each watcher, such as progress reports, by its id.
-    wishes: BTreeMap<i64, Wishes>,
+    wishes: BTreeMap<i64, WatchOptions>,
     responses: Sender,
     /// Whether the stream ends if there is no leader.
     needs_leader: bool,
@@ -61,7 +61,7 @@ pub(super) struct Stream {
     looked: Instant,
 }
 
-struct Wishes {
+struct WatchOptions {
     range: KeyRange,
     /// Whether large responses are split into several messages, because the client has asked for it.
     fragment: bool,
@@ -73,13 +73,13 @@ struct Wishes {
 /// Where the requests of a watch stream come from.
 pub(super) enum Requests {
     /// A stream of gRPC.
-    Stream(Box<Messages<pb::WatchRequest>>),
+    Stream(Box<MessageStream<pb::WatchRequest>>),
     /// The requests of a client that sends JSON.
     Decoded(BoxStream<'static, pb::WatchRequest>),
 }
 
 impl Requests {
-    async fn next(&mut self) -> Result<Option<pb::WatchRequest>, Broken> {
+    async fn next(&mut self) -> Result<Option<pb::WatchRequest>, RequestAborted> {
         match self {
             Self::Stream(requests) => Ok(requests.next().await?.map(|(request, _)| request)),
             Self::Decoded(requests) => Ok(requests.next().await),
@@ -101,17 +101,17 @@ impl From<Failure> for End {
     }
 }
 
-impl From<Broken> for End {
-    fn from(broken: Broken) -> Self {
+impl From<RequestAborted> for End {
+    fn from(broken: RequestAborted) -> Self {
         match broken {
-            Broken::Gone(_) => Self::Gone,
-            Broken::Refused(failure) => Self::Failed(failure),
+            RequestAborted::Gone(_) => Self::Gone,
+            RequestAborted::Refused(failure) => Self::Failed(failure),
         }
     }
 }
 
 impl Stream {
-    pub(super) fn new(store: Store, hub: &Arc<Hub>, responses: Sender, needs_leader: bool) -> Self {
+    pub(super) fn new(store: Store, hub: &Arc<WatchHub>, responses: Sender, needs_leader: bool) -> Self {
         Self {
             store,
             hub: Arc::clone(hub),
@@ -226,7 +226,7 @@ impl Stream {
             let progress_at = create.progress_notify.then(|| Instant::now() + PROGRESS_EVERY);
             self.wishes.insert(
                 created.id,
-                Wishes { range, fragment: create.fragment, progress_at, _memory: memory },
+                WatchOptions { range, fragment: create.fragment, progress_at, _memory: memory },
             );
         } else {
             self.subscription.unwatch(&range);
@@ -254,7 +254,7 @@ impl Stream {
         self.deliver(taken).await
     }
 
-    async fn deliver(&mut self, taken: Taken) -> Result<(), End> {
+    async fn deliver(&mut self, taken: InboxBatch) -> Result<(), End> {
         for events in &taken.events {
             let notices = self.watchers.notify(events);
             self.send(notices).await?;
@@ -308,7 +308,7 @@ impl Stream {
                 return Err(Failure::new(ErrorKind::Unavailable, reason::RIGHTS_CHANGED, what).into());
             }
             let fragment = wishes.as_ref().is_some_and(|wishes| wishes.fragment);
-            if let Some(Wishes { progress_at: Some(at), .. }) = wishes {
+            if let Some(WatchOptions { progress_at: Some(at), .. }) = wishes {
                 // Only quiet watchers need reports.
                 *at = Instant::now() + PROGRESS_EVERY;
             }

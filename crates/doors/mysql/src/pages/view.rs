@@ -9,7 +9,7 @@ use z4_tasks::{ReplicaFault, RowReader, TaskMachine};
 use z4_types::{BucketId, BucketSet, ErrorKind, Index, QueueName, ShardId};
 
 use crate::pb::{OpenRequest, Opened};
-use crate::stop::Stop;
+use crate::stop::StopSignal;
 
 pub(crate) struct ShardView {
     pub(super) shard: ShardId,
@@ -18,7 +18,7 @@ pub(crate) struct ShardView {
     /// The buckets that the shard serves in this view.
     buckets: BucketSet,
     /// Says that nobody waits for pages any more.
-    pub(crate) stop: Arc<Stop>,
+    pub(crate) stop: Arc<StopSignal>,
     handle: HostHandle,
     runtime: tokio::runtime::Handle,
 }
@@ -29,7 +29,7 @@ impl ShardView {
         claim: z4_host::PoolClaim,
         shard: ShardId,
         request: OpenRequest,
-        stop: Arc<Stop>,
+        stop: Arc<StopSignal>,
     ) -> Result<Self, Error> {
         let (handle, registry) = (handle.clone(), handle.registry());
         let bucket = request.bucket.and_then(|number| BucketId::new(number.try_into().ok()?));

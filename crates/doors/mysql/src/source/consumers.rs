@@ -3,15 +3,19 @@
 //! Consumers are not stored: only the leader of a shard knows them. So they are not read from a view, and `z4_stale`
 //! makes no difference. The service leaves out the queues that the caller may not read.
 
-use z4_service::Call;
-use z4_sql::Bounds;
+use z4_service::CallContext;
+use z4_sql::ScanBounds;
 use z4_types::{ErrorKind, Failure, QueueName, reason};
 
 use crate::pages::Builder;
 
-pub(super) async fn list(call: Call<'_>, bounds: &Bounds, page: &mut Builder<'_>) -> Result<(), Failure> {
+pub(super) async fn list(
+    call: CallContext<'_>,
+    bounds: &ScanBounds,
+    page: &mut Builder<'_>,
+) -> Result<(), Failure> {
     let queue = match bounds {
-        Bounds::Queue(name) => match QueueName::new(name) {
+        ScanBounds::Queue(name) => match QueueName::new(name) {
             Ok(queue) => Some(queue),
             Err(_) => return Ok(()),
         },

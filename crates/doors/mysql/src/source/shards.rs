@@ -14,18 +14,18 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 use z4_host::{Idempotency, RouteAttempt, RouteDestination};
-use z4_service::{Call, Service, Session};
+use z4_service::{CallContext, Service, Session};
 use z4_types::{BucketSet, ErrorKind, Failure, HostId, Millis, ShardId};
 
 use crate::errno;
 use crate::pages::{self, ShardView};
 use crate::pb::{OpenRequest, Opened, Page, ReadRequest};
 use crate::processes::Processes;
-use crate::stop::Stop;
+use crate::stop::StopSignal;
 use crate::views::{CLOSE, OPEN, READ, decode, encode};
 
 /// The parts of the host that statements use.
-pub(crate) struct Surroundings {
+pub(crate) struct HostContext {
     pub(crate) service: Service,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) processes: Processes,
@@ -33,9 +33,9 @@ pub(crate) struct Surroundings {
 }
 
 pub(super) struct Shards {
-    pub(super) around: Arc<Surroundings>,
+    pub(super) around: Arc<HostContext>,
     pub(super) caller: Session,
-    pub(super) stop: Arc<Stop>,
+    pub(super) stop: Arc<StopSignal>,
     pub(super) stale: bool,
     /// When the statement's time is over.
     until: Instant,
@@ -65,9 +65,9 @@ impl Held {
 
 impl Shards {
     pub(super) fn new(
-        around: Arc<Surroundings>,
+        around: Arc<HostContext>,
         caller: Session,
-        stop: Arc<Stop>,
+        stop: Arc<StopSignal>,
         stale: bool,
         until: Instant,
     ) -> Self {
@@ -109,7 +109,7 @@ impl Shards {
     }
 
     /// Begins a call that gives up a little before the statement's time limit, because its error says more.
-    pub(super) fn call(&self) -> Call<'_> {
+    pub(super) fn call(&self) -> CallContext<'_> {
         let (call, left) = (self.caller.call(), self.until.saturating_duration_since(Instant::now()));
         call.until(call.deadline.sooner(left.mul_f32(0.9)))
     }

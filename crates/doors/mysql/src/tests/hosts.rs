@@ -2,14 +2,14 @@
 
 use z4_client::NewTask;
 use z4_net::{ClientTls, SecretSource};
-use z4_port::Port;
+use z4_port::PortBuilder;
 
 use z4_testkit::TIMEOUT;
 use z4_testkit_hosts::{Door, Hosts, TestHost};
 use z4_types::{Millis, TaskId};
 
 use crate::client::Client;
-use crate::{Config, Sql};
+use crate::{Config, OpenSqlServer};
 
 /// 2022-04-16 00:00 UTC.
 pub(super) const DAY: u64 = 1_650_067_200_000;
@@ -19,8 +19,8 @@ pub(super) const ENDLESS: &str =
     "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT COUNT(*) FROM r";
 
 pub(super) struct Member {
-    pub(super) host: TestHost<(Sql, z4_testkit::Port)>,
-    pub(super) sql: Sql,
+    pub(super) host: TestHost<(OpenSqlServer, z4_testkit::Port)>,
+    pub(super) sql: OpenSqlServer,
     pub(super) address: String,
     pub(super) api: z4_client::Client,
 }
@@ -38,11 +38,11 @@ pub(super) fn start<const N: usize>(limits: Config) -> [Member; N] {
     form(prepare(N, limits))
 }
 
-pub(super) type WithDoors = Hosts<(Sql, z4_testkit::Port)>;
+pub(super) type WithDoors = Hosts<(OpenSqlServer, z4_testkit::Port)>;
 
 pub(super) fn prepare(count: usize, limits: Config) -> WithDoors {
     let open = move |Door { service, listener }| {
-        let mut port = Port::new(service);
+        let mut port = PortBuilder::new(service);
         z4_api::open(&mut port);
         let (sql, mysql) = (crate::open(&mut port, limits), z4_testkit::Port::reserve());
         tokio::spawn(port.serve(listener));

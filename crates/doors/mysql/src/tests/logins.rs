@@ -12,14 +12,14 @@ use super::hosts::{ENDLESS, Member, ask, begin, code, form, one, patient, prepar
 use super::secured::{connect, request_for_tls, secured};
 use crate::client::Client;
 use crate::processes::{Processes, STRANGERS_MAX};
-use crate::proof::Method::{self, CachingSha2, Native};
+use crate::proof::AuthMethod::{self, CachingSha2, Native};
 
 /// Returns who is logged in, or the number of the error.
 fn outcome(client: z4_sql::Result<Client>) -> String {
     client.map_or_else(|error| error.code.to_string(), |mut client| ask(&mut client, "SELECT CURRENT_USER()"))
 }
 
-fn change_user(client: &mut Client, method: Method, user: &str, token: &str) -> z4_sql::Result<()> {
+fn change_user(client: &mut Client, method: AuthMethod, user: &str, token: &str) -> z4_sql::Result<()> {
     client.command(&[&[0x11], user.as_bytes(), b"\0\0z4\0\x2d\0", method.name().as_bytes(), &[0]])?;
     client.finish_login(token)
 }

@@ -11,7 +11,7 @@ use z4_testkit::{TIMEOUT, until_blocking};
 
 use super::hosts::{Member, form, patient, prepare};
 use crate::client::Client;
-use crate::proof::Method;
+use crate::proof::AuthMethod;
 use crate::wire::decode::capability::{PROTOCOL_41, TLS};
 use crate::wire::encode::Packets;
 
@@ -39,7 +39,7 @@ impl Member {
     /// Logs in with a token. Waits until this host has heard of it.
     pub(super) fn log_in(&self, user: &str, token: &str) -> Client {
         let attempt =
-            || connect(&self.address, &self.host.client_tls(), Method::Native, user, token).map(Some);
+            || connect(&self.address, &self.host.client_tls(), AuthMethod::Native, user, token).map(Some);
         until_blocking("the user can log in", attempt)
     }
 
@@ -58,7 +58,7 @@ impl Member {
 pub(super) fn connect(
     address: &str,
     tls: &ClientTls,
-    method: Method,
+    method: AuthMethod,
     user: &str,
     password: &str,
 ) -> Result<Client> {

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use super::hosts::{MAIL, ask, code, dated, one};
 use crate::client::Client;
-use crate::proof::Method;
+use crate::proof::AuthMethod;
 use crate::wire::decode::field;
 use crate::wire::encode::{PAYLOAD_MAX, STATUS_MORE_RESULTS};
 
@@ -25,7 +25,7 @@ fn execute(client: &mut Client, id: &[u8], parameters: &[&[u8]]) -> z4_sql::Resu
 #[test]
 fn a_host_that_is_not_secured_accepts_any_password() {
     let host = one();
-    for method in [Method::Native, Method::CachingSha2] {
+    for method in [AuthMethod::Native, AuthMethod::CachingSha2] {
         for (user, password) in [("ann", "any"), ("ann", ""), ("", "")] {
             Client::connect_by(method, &host.address, user, password).expect("anybody may");
         }

@@ -3,7 +3,7 @@
 //! The rows of a plain query are text. Those of a prepared statement are binary: numbers and times have fixed forms,
 //! and a bitmap says which values are NULL.
 
-use z4_sql::{Civil, Column, Error, Result, SERVER_VERSION, Session, Type, Value};
+use z4_sql::{CivilDateTime, Column, Error, Result, SERVER_VERSION, Session, Type, Value};
 
 use super::decode::{capability, field};
 use crate::errno;
@@ -209,7 +209,8 @@ fn put_binary(out: &mut Vec<u8>, ty: Type, value: &Value<'_>) -> Result<()> {
         (Type::Int, Value::Int(int)) => out.extend(int.to_le_bytes()),
         (Type::Double, Value::Double(double)) => out.extend(double.to_le_bytes()),
         (Type::Date | Type::DateTime(_), Value::DateTime(micros)) => {
-            let Civil { year, month, day, hour, minute, second, micro } = Civil::from_micros(micros);
+            let CivilDateTime { year, month, day, hour, minute, second, micro } =
+                CivilDateTime::from_micros(micros);
             out.push(if ty == Type::Date { 4 } else { 11 });
             out.extend([year, year >> 8, month, day].map(|part| part as u8));
             if ty != Type::Date {

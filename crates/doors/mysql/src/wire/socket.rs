@@ -14,7 +14,7 @@ use z4_sql::Result;
 
 use super::encode::{PAYLOAD_MAX, Packets};
 use crate::errno;
-use crate::memory::{FREE_BYTES, Memory, Share};
+use crate::memory::{FREE_BYTES, Memory, MemoryShare};
 
 /// How long a client may take for a packet that it has begun, or to accept the end of an answer.
 const TRANSFER_MAX: Duration = Duration::from_secs(30);
@@ -28,7 +28,7 @@ pub(crate) struct Socket {
     pub(crate) memory: Memory,
     /// What was read and not used yet. It never grows beyond its first capacity.
     input: Vec<u8>,
-    output: VecDeque<(Vec<u8>, Share)>,
+    output: VecDeque<(Vec<u8>, MemoryShare)>,
     /// How much of the first element of `output` has been written.
     written: usize,
     /// The number of the next packet that we send.
@@ -61,7 +61,7 @@ impl Socket {
     }
 
     /// Sends what is queued, and returns the next payload. After an error the connection must be closed.
-    pub(crate) async fn receive(&mut self, bytes_max: usize) -> Result<(Vec<u8>, Share)> {
+    pub(crate) async fn receive(&mut self, bytes_max: usize) -> Result<(Vec<u8>, MemoryShare)> {
         self.flush_in_time().await?;
         timeout(IDLE_MAX, self.fill(1)).await.map_err(|_| errno::too_slow())??;
         timeout(TRANSFER_MAX, self.packet(bytes_max)).await.map_err(|_| errno::too_slow())?
@@ -76,7 +76,7 @@ impl Socket {
     pub(crate) fn say(&mut self, write: impl FnOnce(&mut Packets)) {
         let mut packets = self.next_packets();
         write(&mut packets);
-        self.queue((packets, Share::default()));
+        self.queue((packets, MemoryShare::default()));
     }
 
     /// Queues an answer that may be long.
@@ -86,7 +86,7 @@ impl Socket {
         Ok(())
     }
 
-    pub(crate) fn queue(&mut self, (packets, share): (Packets, Share)) {
+    pub(crate) fn queue(&mut self, (packets, share): (Packets, MemoryShare)) {
         self.sequence = packets.sequence;
         match self.output.back_mut() {
             // A short answer should take one system call.
@@ -134,7 +134,7 @@ impl Socket {
         Ok(())
     }
 
-    async fn packet(&mut self, bytes_max: usize) -> Result<(Vec<u8>, Share)> {
+    async fn packet(&mut self, bytes_max: usize) -> Result<(Vec<u8>, MemoryShare)> {
         let mut length = self.header().await?;
         let share =
             if length > bytes_max { Err(errno::too_large()) } else { self.memory.take_if_large(length) };

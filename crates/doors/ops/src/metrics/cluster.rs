@@ -4,7 +4,7 @@
 //! is lost, and they must never be added up.
 
 use z4_host::{HostHandle, HostLiveness, ReplicaState, ReplicaStatus, ShardState};
-use z4_service::Combine::{Max, Min, Never, Sum};
+use z4_service::GaugeAggregation::{Max, Min, Never, Sum};
 use z4_service::Metric;
 use z4_types::ShardKind;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use z4_host::{DiskFullness, HostHandle, ImpairmentCause, PoolKind, ResourcePool};
-use z4_service::Combine::{Max, Min, Never, Sum};
+use z4_service::GaugeAggregation::{Max, Min, Never, Sum};
 use z4_service::{Metric, Service};
 
 use crate::text::Page;

@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use z4_host::HostHandle;
-use z4_service::Combine::{Max, Sum};
-use z4_service::{Attention, Metric, Needing, Numbers, Survey, SurveyedQueue};
+use z4_service::GaugeAggregation::{Max, Sum};
+use z4_service::{AttentionCounts, AttentionReason, Metric, QueueMetrics, ShardSurvey, SurveyedQueue};
 use z4_types::{Millis, QueueName};
 
 use super::OTHER;
@@ -34,11 +34,11 @@ const QUEUES_MAX: usize = 100;
 /// What the gauges show of one queue, or of several together.
 #[derive(Clone, Copy, Default)]
 struct Row {
-    numbers: Numbers,
+    numbers: QueueMetrics,
     /// How many of the queues are paused.
     paused: u64,
     /// How many of the queues need each kind of attention.
-    needing: Needing,
+    needing: AttentionCounts,
     /// The age of the oldest due task in the queues that are not paused, milliseconds.
     running_age_ms: u64,
     /// The same for those that are paused.
@@ -74,7 +74,7 @@ const SUMS: [(&str, &str, Gauge); 12] = [
     (
         "z4_queue_without_consumer",
         "1 for each queue with due tasks that nobody has asked for lately.",
-        |row| row.needing.of(Attention::NoConsumer),
+        |row| row.needing.of(AttentionReason::NoConsumer),
     ),
 ];
 
@@ -82,7 +82,7 @@ const SUMS: [(&str, &str, Gauge); 12] = [
 pub(super) fn gauges(
     page: &mut Page,
     handle: &HostHandle,
-    surveys: &[Arc<Survey>],
+    surveys: &[Arc<ShardSurvey>],
     counted: &[QueueName],
     may_name: &dyn Fn(&QueueName) -> bool,
 ) {
@@ -115,7 +115,9 @@ pub(super) fn gauges(
         "1 for each queue that needs attention for this reason, as in z4t status and the dashboard.";
     let mut needs = page.begin(Metric::gauge("z4_queue_needs_attention", Sum, meaning));
     for (queue, row) in rows().chain([(OTHER, &others)]) {
-        for kind in Attention::ALL.into_iter().filter(|kind| queue == OTHER || row.needing.of(*kind) > 0) {
+        for kind in
+            AttentionReason::ALL.into_iter().filter(|kind| queue == OTHER || row.needing.of(*kind) > 0)
+        {
             needs.add(&[("queue", queue), ("reason", kind.name())], row.needing.of(kind));
         }
     }
@@ -163,7 +165,7 @@ fn choose<'a>(
 impl Row {
     fn of(queue: &SurveyedQueue, now: Millis) -> Self {
         let age_ms = queue.numbers.due.oldest_due.map_or(0, |since| now.since(since).0);
-        let mut needing = Needing::default();
+        let mut needing = AttentionCounts::default();
         needing.count(queue);
         Self {
             numbers: queue.numbers,
@@ -171,7 +173,7 @@ impl Row {
             needing,
             running_age_ms: if queue.is_paused { 0 } else { age_ms },
             paused_age_ms: if queue.is_paused { age_ms } else { 0 },
-            is_urgent: queue.attention().any(Attention::is_urgent),
+            is_urgent: queue.attention().any(AttentionReason::is_urgent),
         }
     }
 

@@ -19,8 +19,8 @@ use z4_proto::reason;
 use z4_types::{ErrorKind, Failure};
 
 use super::mistakes;
-use super::readable::{self, Standard};
-use crate::json::Json;
+use super::readable::{self, StandardJson};
+use crate::json::JsonTranscoder;
 use crate::schema::DECODED_BYTES_MAX;
 
 /// Messages of up to this many bytes are converted on the spot, and in one piece. That takes about a millisecond at
@@ -32,9 +32,9 @@ const OBJECT_BYTES: usize = 768;
 const ITEM_BYTES: usize = 128;
 
 /// Runs conversions between JSON and protobuf. Large ones get another thread and a place in this pool.
-pub struct Lanes(pub ResourcePool);
+pub struct JsonConversionPool(pub ResourcePool);
 
-impl Lanes {
+impl JsonConversionPool {
     /// Runs the conversion of a message that has this many `bytes`.
     ///
     /// # Errors
@@ -58,7 +58,7 @@ impl Lanes {
 /// Returns the encoded message for a request in JSON, and a warning for its answer. An empty text stands for an empty
 /// message.
 pub(super) fn from_json(
-    json: &Json,
+    json: &JsonTranscoder,
     message: &MessageDescriptor,
     text: &[u8],
 ) -> Result<(Vec<u8>, Option<String>), Failure> {
@@ -67,7 +67,7 @@ pub(super) fn from_json(
     }
     check_json_size(text)?;
 
-    let Standard { text, warning } = readable::request(message, text)?;
+    let StandardJson { text, warning } = readable::request(message, text)?;
     let encoded = json.text_to_protobuf(message.clone(), &text);
     Ok((encoded.map_err(|why| mistakes::find(json, message, &text, &why))?, warning))
 }
@@ -105,7 +105,11 @@ fn tree_bytes(text: &[u8]) -> usize {
 }
 
 /// Returns an encoded answer as JSON. It ends with a line break, for people with curl.
-pub(super) fn to_json(json: &Json, message: &MessageDescriptor, bytes: &[u8]) -> Result<String, Failure> {
+pub(super) fn to_json(
+    json: &JsonTranscoder,
+    message: &MessageDescriptor,
+    bytes: &[u8],
+) -> Result<String, Failure> {
     let text = match bytes.len() {
         ..=SMALL_BYTES_MAX => json.to_json(message.clone(), bytes),
         _ => item_by_item(json, message, bytes).map_err(|error| error.to_string()),
@@ -115,7 +119,7 @@ pub(super) fn to_json(json: &Json, message: &MessageDescriptor, bytes: &[u8]) ->
 
 /// Converts each element of a message's lists by itself, and then the other fields.
 fn item_by_item(
-    json: &Json,
+    json: &JsonTranscoder,
     message: &MessageDescriptor,
     mut bytes: &[u8],
 ) -> Result<String, Box<dyn std::error::Error>> {
@@ -160,8 +164,11 @@ mod tests {
     use super::*;
     use crate::json::JsonStyle;
 
-    fn converter() -> Json {
-        Json::new(z4_proto::FILE_DESCRIPTOR_SET, JsonStyle { camel_case: true, refuses_unknown: true })
+    fn converter() -> JsonTranscoder {
+        JsonTranscoder::new(
+            z4_proto::FILE_DESCRIPTOR_SET,
+            JsonStyle { camel_case: true, refuses_unknown: true },
+        )
     }
 
     #[test]

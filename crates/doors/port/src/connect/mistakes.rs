@@ -10,13 +10,13 @@ use z4_proto::reason;
 use z4_types::{ErrorKind, Failure, cut, edit_distance};
 
 use super::has_readable_forms;
-use crate::json::Json;
+use crate::json::JsonTranscoder;
 
 /// How many bytes of a wrong name are looked at and shown.
 const NAME_BYTES_MAX: usize = 64;
 
 /// Returns the first mistake in `text`. `why` is what the converter has said about it.
-pub(super) fn find(json: &Json, message: &MessageDescriptor, text: &[u8], why: &str) -> Failure {
+pub(super) fn find(json: &JsonTranscoder, message: &MessageDescriptor, text: &[u8], why: &str) -> Failure {
     let what = match serde_json::from_slice(text) {
         Ok(Value::Object(fields)) => match check_message(json, message, "", fields) {
             Err(failure) => return failure,
@@ -51,7 +51,7 @@ pub(super) fn object_of(field: &FieldDescriptor) -> Option<MessageDescriptor> {
 
 /// Checks the fields of a message. `start` is its path in the request, with a dot at the end.
 fn check_message(
-    json: &Json,
+    json: &JsonTranscoder,
     message: &MessageDescriptor,
     start: &str,
     fields: Map<String, Value>,
@@ -151,8 +151,10 @@ mod tests {
 
     #[test]
     fn a_mistake_is_named_with_its_place_and_with_what_to_write() {
-        let json =
-            Json::new(z4_proto::FILE_DESCRIPTOR_SET, JsonStyle { camel_case: true, refuses_unknown: true });
+        let json = JsonTranscoder::new(
+            z4_proto::FILE_DESCRIPTOR_SET,
+            JsonStyle { camel_case: true, refuses_unknown: true },
+        );
         let message = json.descriptor::<v1::BatchCreateTasksRequest>();
         for (text, expected) in [
             (r#"{"tasks":[{},{"dealy":"5s"}]}"#, "tasks[1].dealy: unknown field; did you mean delay?"),

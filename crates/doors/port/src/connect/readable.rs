@@ -34,14 +34,14 @@ const DEPTH_MAX: usize = 8;
 
 /// How bytes are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum BytesEncoding {
     Base64,
     Text,
     Json,
 }
 
 /// A request in protobuf's own JSON.
-pub(super) struct Standard<'a> {
+pub(super) struct StandardJson<'a> {
     pub(super) text: Cow<'a, [u8]>,
     /// Set if a value was probably not meant as base64.
     pub(super) warning: Option<String>,
@@ -53,7 +53,7 @@ pub(crate) fn has_readable_forms(field: &FieldDescriptor) -> bool {
 }
 
 /// Replaces the text and the JSON in a request by base64. Mistakes of syntax are left to the converter.
-pub(super) fn request<'a>(message: &MessageDescriptor, bytes: &'a [u8]) -> Result<Standard<'a>, Failure> {
+pub(super) fn request<'a>(message: &MessageDescriptor, bytes: &'a [u8]) -> Result<StandardJson<'a>, Failure> {
     let text = str::from_utf8(bytes).unwrap_or_default();
     let mut changes = Vec::new();
     let mut given = BTreeSet::new();
@@ -65,17 +65,17 @@ pub(super) fn request<'a>(message: &MessageDescriptor, bytes: &'a [u8]) -> Resul
         }
 
         let encoded = match form {
-            Form::Base64 => {
+            BytesEncoding::Base64 => {
                 warning = warning.or_else(|| doubt(name, value));
                 continue;
             }
             // As for all fields, null means that it is not set.
-            Form::Text if value == "null" => {
+            BytesEncoding::Text if value == "null" => {
                 changes.push((place, format!(r#""{name}":null"#)));
                 continue;
             }
-            Form::Json => STANDARD.encode(value),
-            Form::Text => STANDARD.encode(serde_json::from_str::<String>(value).map_err(|_| {
+            BytesEncoding::Json => STANDARD.encode(value),
+            BytesEncoding::Text => STANDARD.encode(serde_json::from_str::<String>(value).map_err(|_| {
                 let what = format!("must be a string; for other values, use {name}Json");
                 Failure::invalid(&format!("{name}Text"), reason::FIELD_INVALID, what)
             })?),
@@ -84,17 +84,17 @@ pub(super) fn request<'a>(message: &MessageDescriptor, bytes: &'a [u8]) -> Resul
     }
 
     let text = if changes.is_empty() { bytes.into() } else { replaced(text, changes).into_bytes().into() };
-    Ok(Standard { text, warning })
+    Ok(StandardJson { text, warning })
 }
 
 /// Writes the bytes in an answer in this form, as far as they have it, and adds the warning.
 pub(super) fn answer(
     message: &MessageDescriptor,
     mut text: String,
-    form: Form,
+    form: BytesEncoding,
     warning: Option<String>,
 ) -> String {
-    if form != Form::Base64 {
+    if form != BytesEncoding::Base64 {
         let found = Search::all(message, &text).into_iter();
         text = replaced(&text, found.filter_map(|each| Some((each.place.clone(), each.readable(form)?))));
     }
@@ -144,18 +144,18 @@ struct Found<'a> {
     /// Where it is, from its name to the end of its value.
     place: Range<usize>,
     name: &'static str,
-    form: Form,
+    form: BytesEncoding,
     value: &'a str,
 }
 
 impl Found<'_> {
-    fn readable(&self, form: Form) -> Option<String> {
+    fn readable(&self, form: BytesEncoding) -> Option<String> {
         let bytes = STANDARD.decode(self.value.trim_matches('"')).ok()?;
         let text = as_text(&bytes)?;
 
         // We parse all of it, because a payload that is nested too deeply would make the whole answer unreadable.
         let is_json = || check_json_size(&bytes).is_ok() && serde_json::from_str::<Value>(text).is_ok();
-        Some(if form == Form::Json && is_json() {
+        Some(if form == BytesEncoding::Json && is_json() {
             format!(r#""{}Json":{}"#, self.name, text.trim())
         } else {
             format!(r#""{}Text":{}"#, self.name, Value::from(text))
@@ -207,9 +207,9 @@ impl<'a> Search<'a> {
         let value = self.value()?;
         for name in FIELDS {
             let form = match written.strip_prefix(name) {
-                Some("") => Form::Base64,
-                Some("Text" | "_text") => Form::Text,
-                Some("Json" | "_json") => Form::Json,
+                Some("") => BytesEncoding::Base64,
+                Some("Text" | "_text") => BytesEncoding::Text,
+                Some("Json" | "_json") => BytesEncoding::Json,
                 _ => continue,
             };
             if field_of(message, name).is_some_and(|field| has_readable_forms(&field)) {

@@ -15,9 +15,9 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use z4_proto::reason;
 use z4_types::{ErrorKind, Failure, cut};
 
-use super::readable::Form;
+use super::readable::BytesEncoding;
 use super::refusal::Refusal;
-use crate::budget::{Budget, Share};
+use crate::budget::{Budget, MessagePermit};
 
 /// The longest timeout that gRPC can write in milliseconds. No call gets that much time anyway.
 const TIMEOUT_MS_MAX: u64 = 99_999_999;
@@ -39,15 +39,15 @@ impl Codec {
 }
 
 /// A request as it was sent.
-pub(super) struct Sent {
+pub(super) struct RawRequest {
     pub(super) codec: Codec,
     /// How the answer should write payloads and results.
-    pub(super) form: Form,
+    pub(super) form: BytesEncoding,
     body: Bytes,
     is_gzip: bool,
 }
 
-impl Sent {
+impl RawRequest {
     /// Reads a request to the path of a method.
     pub(super) fn to_method(head: &Parts, body: Bytes, method: &MethodDescriptor) -> Result<Self, Refusal> {
         if let Some(version) = header(head, "connect-protocol-version").filter(|version| *version != "1") {
@@ -93,7 +93,7 @@ impl Sent {
         require_post(head, "POST", "as `curl -d` does")?;
         Ok(Self {
             codec: Codec::Json,
-            form: Form::Base64,
+            form: BytesEncoding::Base64,
             body,
             is_gzip: is_gzip(header(head, "content-encoding"))?,
         })
@@ -138,7 +138,7 @@ impl Sent {
     }
 
     /// Returns the body without compression, and the share of the budget for the memory that this has taken.
-    pub(super) fn unpack(self, budget: &Budget) -> Result<(Bytes, Option<Share>), Failure> {
+    pub(super) fn unpack(self, budget: &Budget) -> Result<(Bytes, Option<MessagePermit>), Failure> {
         let Some(length) = self.unpacked_bytes() else { return Ok((self.body, None)) };
         let broken = |why: &dyn std::fmt::Display| malformed(format!("the request is not valid gzip: {why}"));
         if !self.body.starts_with(&[0x1f, 0x8b]) {
@@ -207,12 +207,12 @@ fn codec(content_type: &str) -> Result<Codec, Refusal> {
     Err(Refusal::unsupported(StatusCode::UNSUPPORTED_MEDIA_TYPE, accepted, what))
 }
 
-fn form(bytes: Option<&str>, codec: Codec) -> Result<Form, Failure> {
+fn form(bytes: Option<&str>, codec: Codec) -> Result<BytesEncoding, Failure> {
     match bytes {
         Some(_) if codec == Codec::Proto => Err(malformed("`bytes` is only for JSON; leave it out")),
-        None | Some("base64") => Ok(Form::Base64),
-        Some("text") => Ok(Form::Text),
-        Some("json") => Ok(Form::Json),
+        None | Some("base64") => Ok(BytesEncoding::Base64),
+        Some("text") => Ok(BytesEncoding::Text),
+        Some("json") => Ok(BytesEncoding::Json),
         Some(other) => Err(malformed(format!("`bytes` must be text, json or base64, not `{other:.20}`"))),
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::Output;
-use crate::error::{Error, Shape};
+use crate::error::{Error, ErrorShape};
 use crate::input::Input;
 use crate::names::{NAME_RULE, is_name};
 
@@ -13,23 +13,22 @@ const ENTRIES_MAX: usize = 10;
 pub(super) fn entries(input: &mut Input) -> Result<(Vec<String>, Vec<Input>), Error> {
     let mut entries: Vec<Input> = input.or_empty("Entries")?;
     if entries.is_empty() {
-        return Err(Shape::EmptyBatchRequest.because("The batch must have at least one entry."));
+        return Err(ErrorShape::EmptyBatchRequest.because("The batch must have at least one entry."));
     }
     if entries.len() > ENTRIES_MAX {
         let what = format!("The batch has {} entries, and the limit is {ENTRIES_MAX}.", entries.len());
-        return Err(Shape::TooManyEntriesInBatchRequest.because(what));
+        return Err(ErrorShape::TooManyEntriesInBatchRequest.because(what));
     }
 
     let mut ids = Vec::new();
     for entry in &mut entries {
         let id: String = entry.or_empty("Id")?;
         if !is_name(&id) {
-            return Err(
-                Shape::InvalidBatchEntryId.because(format!("The Id of an entry is invalid. {NAME_RULE}."))
-            );
+            return Err(ErrorShape::InvalidBatchEntryId
+                .because(format!("The Id of an entry is invalid. {NAME_RULE}.")));
         }
         if ids.contains(&id) {
-            return Err(Shape::BatchEntryIdsNotDistinct.because(format!("Id {id} is repeated.")));
+            return Err(ErrorShape::BatchEntryIdsNotDistinct.because(format!("Id {id} is repeated.")));
         }
         ids.push(id);
     }

@@ -7,9 +7,9 @@ use z4_service::{Resource, RetryBackoff, Verb};
 use z4_types::{ErrorKind, Failure, QueueName, TaskStates, reason};
 
 use super::Output;
-use crate::attributes::{self, Texts};
+use crate::attributes::{self, StringMap};
 use crate::context::Context;
-use crate::error::{Error, Shape};
+use crate::error::{Error, ErrorShape};
 use crate::input::Input;
 use crate::queue::DELETING;
 
@@ -32,7 +32,7 @@ pub(super) async fn delete(context: &Context<'_>, mut input: Input) -> Output {
     if batches > 0 || context.call.schedules().exist_in(&name).await? {
         let what =
             "The queue has schedules or batches of z4, so nothing was deleted. Use `z4t queue delete`.";
-        return Err(Shape::UnsupportedOperation.because(what));
+        return Err(ErrorShape::UnsupportedOperation.because(what));
     }
 
     // On a full disk the label is refused, and a delete is needed most.
@@ -46,7 +46,7 @@ pub(super) async fn delete(context: &Context<'_>, mut input: Input) -> Output {
 }
 
 async fn mark(context: &Context<'_>, name: &QueueName, since: String) -> Result<(), Error> {
-    let mark = Texts::from([(DELETING.into(), since)]);
+    let mark = StringMap::from([(DELETING.into(), since)]);
     context.change(name, |_, patch| attributes::store(&mark, patch)).await
 }
 

@@ -9,7 +9,7 @@ use z4_types::QueueName;
 
 use super::Output;
 use crate::context::Context;
-use crate::error::{Error, Shape, invalid};
+use crate::error::{Error, ErrorShape, invalid};
 use crate::input::Input;
 use crate::names;
 use crate::queue::is_fifo;
@@ -86,10 +86,10 @@ async fn find(
 
 /// These actions have another error for a missing queue.
 fn not_found(parameter: &str, error: Error) -> Error {
-    if error.shape != Shape::QueueDoesNotExist {
+    if error.shape != ErrorShape::QueueDoesNotExist {
         return error;
     }
-    Shape::ResourceNotFoundException.because(format!("The queue in {parameter} does not exist."))
+    ErrorShape::ResourceNotFoundException.because(format!("The queue in {parameter} does not exist."))
 }
 
 fn handle(source: &QueueName, requeue: &RequeueJob) -> String {

@@ -5,9 +5,9 @@ use z4_tasks::{QueueConfig, SettingsPatch};
 use z4_types::QueueName;
 
 use super::{Action, Output};
-use crate::attributes::{self, Texts};
+use crate::attributes::{self, StringMap};
 use crate::context::Context;
-use crate::error::{Error, Shape, invalid};
+use crate::error::{Error, ErrorShape, invalid};
 use crate::input::Input;
 use crate::names::{self, NAME_RULE};
 
@@ -26,7 +26,9 @@ pub(super) async fn add(context: &Context<'_>, mut input: Input) -> Output {
         return Err(invalid("AWSAccountIds", "An account has 12 digits"));
     }
     if actions.len() > ACTIONS_MAX {
-        return Err(Shape::OverLimit.because(format!("A permission can have at most {ACTIONS_MAX} actions.")));
+        return Err(
+            ErrorShape::OverLimit.because(format!("A permission can have at most {ACTIONS_MAX} actions."))
+        );
     }
     if !actions.iter().all(|action| action == "*" || Action::named(action).is_ok()) {
         return Err(invalid("ActionName", "Must be the name of an action, or *"));
@@ -80,7 +82,7 @@ async fn edit_statements(
         let is_empty = statements.is_empty();
         policy["Statement"] = statements.into();
         let mut given =
-            Texts::from([("Policy".into(), if is_empty { String::new() } else { policy.to_string() })]);
+            StringMap::from([("Policy".into(), if is_empty { String::new() } else { policy.to_string() })]);
         attributes::check(&mut given, false)?;
         attributes::store(&given, patch)
     };

@@ -7,9 +7,9 @@ use z4_tasks::{QueueConfig, SettingsPatch};
 use z4_types::{QueueName, reason};
 
 use super::{Output, tags};
-use crate::attributes::{self, AllowedSources, Redrive, Texts, label};
+use crate::attributes::{self, AllowedSources, Redrive, StringMap, label};
 use crate::context::Context;
-use crate::error::{Error, Shape, invalid, no_queue};
+use crate::error::{Error, ErrorShape, invalid, no_queue};
 use crate::input::Input;
 use crate::names::{self, FIFO_SUFFIX, NAME_BYTES_MAX, NAME_RULE};
 use crate::queue::{self, CREATED, MODIFIED, Queue};
@@ -21,7 +21,7 @@ const DEFAULTS: [(&str, &str); 2] = [("MessageRetentionPeriod", "345600"), ("Red
 
 pub(super) async fn create(context: &Context<'_>, mut input: Input) -> Output {
     let text: String = input.required("QueueName")?;
-    let mut given: Texts = input.or_empty("Attributes")?;
+    let mut given: StringMap = input.or_empty("Attributes")?;
     given.retain(|name, value| name != "FifoQueue" || !value.eq_ignore_ascii_case("false"));
     let is_fifo = given.contains_key("FifoQueue");
 
@@ -35,7 +35,7 @@ pub(super) async fn create(context: &Context<'_>, mut input: Input) -> Output {
     attributes::check(&mut given, is_fifo)?;
 
     let mut patch = SettingsPatch::default();
-    let mut all = Texts::from(DEFAULTS.map(|(name, value)| (name.into(), value.into())));
+    let mut all = StringMap::from(DEFAULTS.map(|(name, value)| (name.into(), value.into())));
     all.extend(given.clone());
     all.insert(CREATED.into(), context.now().0.to_string());
     attributes::store(&all, &mut patch)?;
@@ -46,7 +46,7 @@ pub(super) async fn create(context: &Context<'_>, mut input: Input) -> Output {
 
     // Frameworks create their queues at every start. That needs no right to configure, and no entry in the audit trail.
     match context.config(&name).await {
-        Err(error) if error.shape == Shape::QueueDoesNotExist => {}
+        Err(error) if error.shape == ErrorShape::QueueDoesNotExist => {}
         existing => return compare(context, &name, &existing?, &given),
     }
 
@@ -62,10 +62,10 @@ pub(super) async fn create(context: &Context<'_>, mut input: Input) -> Output {
 }
 
 /// Answers a request to create a queue that exists.
-fn compare(context: &Context<'_>, name: &QueueName, config: &QueueConfig, given: &Texts) -> Output {
+fn compare(context: &Context<'_>, name: &QueueName, config: &QueueConfig, given: &StringMap) -> Output {
     let queue = Queue::new(name, config);
     if queue.is_being_deleted(context.now()) {
-        return Err(Shape::QueueDeletedRecently
+        return Err(ErrorShape::QueueDeletedRecently
             .because("A queue of this name is being deleted. Try again in a moment."));
     }
 
@@ -75,7 +75,7 @@ fn compare(context: &Context<'_>, name: &QueueName, config: &QueueConfig, given:
             let what = format!(
                 "A queue already exists with the same name and a different value for attribute {attribute}"
             );
-            return Err(Shape::QueueNameExists.because(what));
+            return Err(ErrorShape::QueueNameExists.because(what));
         }
     }
     Ok(json!({ "QueueUrl": context.url(name) }))
@@ -86,12 +86,12 @@ async fn check_target(
     context: &Context<'_>,
     source: &QueueName,
     is_fifo: bool,
-    given: &Texts,
+    given: &StringMap,
 ) -> Result<(), Error> {
     let text = given.get("RedrivePolicy").map_or("", String::as_str);
     let Some(Redrive { target, .. }) = Redrive::parse(text)? else { return Ok(()) };
     let config = context.config(&target).await.map_err(|error| match error.shape {
-        Shape::QueueDoesNotExist => invalid("RedrivePolicy", "Dead letter target does not exist"),
+        ErrorShape::QueueDoesNotExist => invalid("RedrivePolicy", "Dead letter target does not exist"),
         _ => error,
     })?;
 
@@ -111,7 +111,7 @@ async fn check_target(
 
 pub(super) async fn set_attributes(context: &Context<'_>, mut input: Input) -> Output {
     let name = context.queue_name(&mut input)?;
-    let mut given: Texts = input.required("Attributes")?;
+    let mut given: StringMap = input.required("Attributes")?;
     let is_fifo = context.fresh_queue(&name).await?.is_fifo;
     attributes::check(&mut given, is_fifo)?;
     check_target(context, &name, is_fifo, &given).await?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
-use z4_service::{Delivery, Lease};
+use z4_service::{Delivery, LeaseRequest};
 use z4_tasks::command::{LeaseVerdict, Settlement};
 use z4_types::limits::LEASE_MS_MIN;
 use z4_types::{DurationMs, ErrorKind, Millis, QueueName, TaskId, labels};
@@ -19,7 +19,7 @@ use crate::input::Input;
 use crate::message::{self, Attribute, Attributes, md5};
 use crate::names;
 use crate::queue::Queue;
-use crate::receipt::Receipt;
+use crate::receipt::ReceiptHandle;
 use crate::wire::{is_allowed, unless_empty};
 
 /// How old the settings may be with which a long poll begins. A large fleet of idle workers then causes few reads.
@@ -66,13 +66,13 @@ pub(super) async fn receive(context: &Context<'_>, mut input: Input) -> Output {
         Some(queue) if wait(&queue) > STALE_MAX && queue.read_at.elapsed() < STALE_MAX => queue,
         _ => Box::pin(context.fresh_queue(&name)).await?,
     };
-    let lease = Lease {
+    let lease = LeaseRequest {
         consumer: format!("sqs@{}", context.client),
         duration: visibility.unwrap_or(DurationMs(0)),
         tasks,
         wait: aligned(wait(&queue), context.call.service().handle().wall()),
         in_runs: queue.is_fifo,
-        ..Lease::new(name.clone())
+        ..LeaseRequest::new(name.clone())
     };
     let tasks = match context.call.tasks().lease(lease).await {
         // The leader has died. An empty answer is always allowed, and upsets no worker.
@@ -143,7 +143,8 @@ impl Receive<'_> {
             }
         };
 
-        let receipt = Receipt { is_fifo: self.queue.is_fifo, task: task.pick.id, token: task.pick.token };
+        let receipt =
+            ReceiptHandle { is_fifo: self.queue.is_fifo, task: task.pick.id, token: task.pick.token };
         json!({
             "MessageId": z4_types::uuid(first_id(task).0),
             "ReceiptHandle": receipt.handle(&self.name),

@@ -15,7 +15,7 @@ use z4_types::{DurationMs, QueueName, RequestId, TaskId};
 use super::{Output, batch};
 use crate::attributes::DELAY_MAX;
 use crate::context::Context;
-use crate::error::{Error, Shape, invalid, missing, no_queue};
+use crate::error::{Error, ErrorShape, invalid, missing, no_queue};
 use crate::input::Input;
 use crate::message::{self, Attributes, MESSAGE_BYTES_MAX, md5};
 use crate::queue::Queue;
@@ -48,7 +48,7 @@ pub(super) async fn batch(context: &Context<'_>, mut input: Input) -> Output {
     let bytes: usize = messages.iter().flatten().map(Message::bytes).sum();
     if bytes > MESSAGE_BYTES_MAX as usize {
         let what = format!("The batch has {bytes} bytes, and the limit is {MESSAGE_BYTES_MAX}.");
-        return Err(Shape::BatchRequestTooLong.because(what));
+        return Err(ErrorShape::BatchRequestTooLong.because(what));
     }
     batch::answer(ids, send(context, &name, &messages).await?)
 }
@@ -122,7 +122,7 @@ impl Message {
                 "The body has the character #x{:X}, which is not allowed. Use base64.",
                 u32::from(wrong)
             );
-            return Err(Shape::InvalidMessageContents.because(what));
+            return Err(ErrorShape::InvalidMessageContents.because(what));
         }
         Ok(Self {
             body_md5: md5(body.as_bytes()),

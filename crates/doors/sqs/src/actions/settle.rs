@@ -9,9 +9,9 @@ use z4_types::{DurationMs, ErrorKind, QueueName};
 use super::{Output, batch};
 use crate::attributes::VISIBILITY_MAX;
 use crate::context::Context;
-use crate::error::{Error, Shape, invalid, missing};
+use crate::error::{Error, ErrorShape, invalid, missing};
 use crate::input::Input;
-use crate::receipt::Receipt;
+use crate::receipt::ReceiptHandle;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {
@@ -21,7 +21,7 @@ enum Change {
 
 /// What should happen to one message.
 struct Entry {
-    receipt: Receipt,
+    receipt: ReceiptHandle,
     /// `None`: it is deleted.
     visibility: Option<DurationMs>,
 }
@@ -88,7 +88,7 @@ impl Entry {
             visibility =
                 Some(DurationMs::from_secs(seconds.ok_or_else(|| missing("VisibilityTimeout"))?.into()));
         }
-        Ok(Self { receipt: Receipt::read(&handle, queue)?, visibility })
+        Ok(Self { receipt: ReceiptHandle::read(&handle, queue)?, visibility })
     }
 
     fn settlement(&self) -> Settlement {
@@ -111,7 +111,7 @@ impl Entry {
             {
                 Ok(Value::Null)
             }
-            Err(CommandRefusal::LeaseLost { .. }) => Err(Shape::MessageNotInflight
+            Err(CommandRefusal::LeaseLost { .. }) => Err(ErrorShape::MessageNotInflight
                 .because("The message was received again, or is moving to its dead-letter queue.")),
             Err(CommandRefusal::NotFound(_)) => Err(invalid(
                 "ReceiptHandle",

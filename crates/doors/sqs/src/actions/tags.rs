@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use z4_tasks::{QueueConfig, SettingsPatch};
 
 use super::Output;
-use crate::attributes::{LABEL_PREFIX, Texts};
+use crate::attributes::{LABEL_PREFIX, StringMap};
 use crate::context::Context;
 use crate::error::{Error, invalid};
 use crate::input::Input;
@@ -16,7 +16,7 @@ const VALUE_CHARACTERS_MAX: usize = 256;
 
 pub(super) async fn add(context: &Context<'_>, mut input: Input) -> Output {
     let name = context.queue_name(&mut input)?;
-    let tags: Texts = input.required("Tags")?;
+    let tags: StringMap = input.required("Tags")?;
     context.change(&name, |_, patch| store(&tags, patch)).await.map(|()| Value::Null)
 }
 
@@ -37,7 +37,7 @@ pub(super) async fn list(context: &Context<'_>, mut input: Input) -> Output {
 }
 
 /// Checks tags, and adds them to a patch that has all labels of the queue already.
-pub(super) fn store(tags: &Texts, patch: &mut SettingsPatch) -> Result<(), Error> {
+pub(super) fn store(tags: &StringMap, patch: &mut SettingsPatch) -> Result<(), Error> {
     let fits = |text: &str, most| text.chars().count() <= most && text.chars().all(is_allowed);
     let is_key = |key: &str| !key.is_empty() && is_tag(key) && fits(key, KEY_CHARACTERS_MAX);
     if !tags.iter().all(|(key, value)| is_key(key) && fits(value, VALUE_CHARACTERS_MAX)) {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use percent_encoding::percent_decode;
 use serde_json::{Map, Value};
 
-use crate::error::{Error, Shape, missing};
+use crate::error::{Error, ErrorShape, missing};
 
 /// A full batch with all its attributes has about 400.
 const PARAMETERS_MAX: usize = 1_000;
@@ -30,7 +30,7 @@ pub(super) fn read(query: &[u8], body: &[u8]) -> Result<(String, Map<String, Val
     let pairs = [query, body].into_iter().flat_map(|text| text.split(|byte| *byte == b'&'));
     for (count, pair) in pairs.enumerate() {
         if count > PARAMETERS_MAX {
-            return Err(Shape::MalformedQueryString
+            return Err(ErrorShape::MalformedQueryString
                 .because(format!("There are more than {PARAMETERS_MAX} parameters.")));
         }
         let mut halves = pair.splitn(2, |byte| *byte == b'=');
@@ -49,7 +49,7 @@ pub(super) fn read(query: &[u8], body: &[u8]) -> Result<(String, Map<String, Val
 fn decode(text: &[u8]) -> Result<String, Error> {
     let spaced = Vec::from_iter(text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }));
     String::from_utf8(percent_decode(&spaced).collect()).map_err(|_| {
-        Shape::InvalidMessageContents
+        ErrorShape::InvalidMessageContents
             .because("The request has bytes that are not UTF-8. Use base64 for them.")
     })
 }
@@ -134,6 +134,9 @@ mod tests {
 
     #[test]
     fn bytes_that_are_no_text_are_refused() {
-        assert_eq!(read(b"", b"MessageBody=%FF").expect_err("no text").shape, Shape::InvalidMessageContents);
+        assert_eq!(
+            read(b"", b"MessageBody=%FF").expect_err("no text").shape,
+            ErrorShape::InvalidMessageContents
+        );
     }
 }

@@ -12,7 +12,7 @@ use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{LeaseToken, QueueName};
 
-use super::places::Place;
+use super::places::RequestSlot;
 use crate::http::Dialer;
 use crate::outcome::Outcome;
 use crate::target::{Target, own_url};
@@ -51,7 +51,11 @@ impl Attempt {
         self.task.pick.has_time_limit && self.ready_at.elapsed() > READY_WAIT_MAX
     }
 
-    pub(super) async fn run(mut self, shared: Arc<Shared>, mut place: Place) -> (LeaseToken, Place) {
+    pub(super) async fn run(
+        mut self,
+        shared: Arc<Shared>,
+        mut place: RequestSlot,
+    ) -> (LeaseToken, RequestSlot) {
         // From here on the place counts the task. A receiver that hangs must not keep the memory for deliveries.
         self.task.held = None;
         let pick = self.task.pick;

@@ -19,30 +19,35 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 /// For each so many bytes that a queue uses, it leaves one to the other queues of its user.
 const USED_PER_FREE: usize = 3;
 
-pub(super) struct Places {
+pub(super) struct RequestSlots {
     pool: ResourcePool,
     queue: QueueName,
     /// The bytes of the places that are not idle.
     in_use: usize,
     /// Each with the time since when it is idle, the oldest first.
-    idle: VecDeque<(Instant, Place)>,
+    idle: VecDeque<(Instant, RequestSlot)>,
 }
 
-pub(super) struct Place {
+pub(super) struct RequestSlot {
     pub(super) origin: Origin,
     pub(super) connection: Option<Connection>,
     taken_at: Instant,
     held: PoolPermit,
 }
 
-impl Places {
+impl RequestSlots {
     pub(super) fn new(service: &Service, queue: &QueueName) -> Self {
         let pool = service.pool(PoolKind::Webhooks).clone();
         Self { pool, queue: queue.clone(), in_use: 0, idle: VecDeque::new() }
     }
 
     /// Returns a place for a task of this size, if possible with a connection. `None` if the queue has its share.
-    pub(super) fn take(&mut self, origin: &Origin, payer: Option<&str>, task_bytes: usize) -> Option<Place> {
+    pub(super) fn take(
+        &mut self,
+        origin: &Origin,
+        payer: Option<&str>,
+        task_bytes: usize,
+    ) -> Option<RequestSlot> {
         let owner = payer.unwrap_or(self.queue.as_str());
         let user = xxhash_rust::xxh3::xxh3_64_with_seed(owner.as_bytes(), payer.is_some().into()).max(1);
         let claim = PoolClaim { user, is_admin: false, purpose: ClaimPurpose::Load };
@@ -50,7 +55,7 @@ impl Places {
         let position = self.idle.iter().rposition(|(_, place)| place.origin == *origin);
         let mut place = match position.and_then(|position| self.idle.remove(position)) {
             Some((_, place)) => place,
-            None => Place {
+            None => RequestSlot {
                 origin: origin.clone(),
                 connection: None,
                 taken_at: Instant::now(),
@@ -70,7 +75,7 @@ impl Places {
         Some(place)
     }
 
-    pub(super) fn give_back(&mut self, mut place: Place) {
+    pub(super) fn give_back(&mut self, mut place: RequestSlot) {
         self.in_use -= place.held.amount();
         if place.connection.is_some() && place.taken_at.elapsed() < AGE_MAX {
             place.held.shrink(place.held.amount() - WEBHOOK_CONNECTION_BYTES);

@@ -18,7 +18,7 @@ use super::steps::{FILL, Keys, MEND, OPEN, ORDER, READ, REPLACE, STAGE, interrup
 use super::{Request, SalvageReport, larger_cure};
 use crate::Service;
 use crate::recovery::refusal;
-use crate::step::{Sent, Step};
+use crate::step::{Rpc, RpcMessage};
 
 /// How long a replica may take to answer an order. It is well below the time after which its pause ends.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -264,10 +264,10 @@ impl<'a> Job<'a> {
         answer.ok().and_then(Result::ok).ok_or_else(|| silent(host))
     }
 
-    async fn on<A: Sent, R: Sent>(
+    async fn on<A: RpcMessage, R: RpcMessage>(
         &self,
         host: &HostId,
-        step: &Step<A, R>,
+        step: &Rpc<A, R>,
         arguments: A,
     ) -> Result<R, Failure> {
         let answer = step.run_at(self.service, host, self.request.shard, arguments).await;

@@ -16,7 +16,7 @@ use z4_types::{CounterFloor, Index, SalvageLosses, ShardId, ShardKind};
 
 use crate::Service;
 use crate::recovery::{blocking, refusal};
-use crate::step::{Here, Step};
+use crate::step::{Rpc, RpcContext};
 
 /// The rows are dropped if their salvage says nothing for so long.
 const IDLE_MAX: Duration = Duration::from_secs(15);
@@ -29,14 +29,14 @@ type Page = (Keys, Vec<(Vec<u8>, Vec<u8>)>);
 
 /// The rows of a replica: first in memory, and then mended on the disk.
 #[derive(Default)]
-pub(super) struct Work {
+pub(super) struct SalvageState {
     rows: Mutex<Option<ShardSalvage>>,
     staged: Mutex<Option<StagedSnapshot>>,
     is_needed: Notify,
 }
 
-pub(super) static ORDER: Step<(u64, SalvageRequest), SalvageStatus> =
-    Step::new("salvage.order", |here, (id, order)| {
+pub(super) static ORDER: Rpc<(u64, SalvageRequest), SalvageStatus> =
+    Rpc::new("salvage.order", |here, (id, order)| {
         let shard = here.shard;
         if let Ok(work) = work(here, id) {
             work.is_needed.notify_one();
@@ -45,10 +45,10 @@ pub(super) static ORDER: Step<(u64, SalvageRequest), SalvageStatus> =
     });
 
 /// Reads what is left of the rows at this index, and returns their gaps.
-pub(super) static OPEN: Step<(u64, Index), Vec<Keys>> =
-    Step::new("salvage.open", |here, (id, applied)| Box::pin(open(here, id, applied)));
+pub(super) static OPEN: Rpc<(u64, Index), Vec<Keys>> =
+    Rpc::new("salvage.open", |here, (id, applied)| Box::pin(open(here, id, applied)));
 
-pub(super) static READ: Step<(u64, Keys), Page> = Step::new("salvage.read", |here, (id, keys)| {
+pub(super) static READ: Rpc<(u64, Keys), Page> = Rpc::new("salvage.read", |here, (id, keys)| {
     Box::pin(with_rows(here, id, move |salvage| {
         let (rows, until) = salvage.certain_rows(&keys, PAGE_BYTES)?;
         Ok((keys.start..until, rows))
@@ -56,8 +56,8 @@ pub(super) static READ: Step<(u64, Keys), Page> = Step::new("salvage.read", |her
 });
 
 /// Takes a page of another replica, and the gaps of that one. Returns the gaps that are left.
-pub(super) static FILL: Step<(u64, Page, Vec<Keys>), Vec<Keys>> =
-    Step::new("salvage.fill", |here, (id, (keys, rows), gaps)| {
+pub(super) static FILL: Rpc<(u64, Page, Vec<Keys>), Vec<Keys>> =
+    Rpc::new("salvage.fill", |here, (id, (keys, rows), gaps)| {
         Box::pin(with_rows(here, id, move |salvage| {
             salvage.fill(&keys, rows, &gaps)?;
             Ok(salvage.gaps().to_vec())
@@ -65,14 +65,14 @@ pub(super) static FILL: Step<(u64, Page, Vec<Keys>), Vec<Keys>> =
     });
 
 /// Lets the state machine mend the rows in memory. The flag says whether entries are waiting for them.
-pub(super) static MEND: Step<(u64, bool), SalvageLosses> =
-    Step::new("salvage.mend", |here, (id, are_waiting)| {
+pub(super) static MEND: Rpc<(u64, bool), SalvageLosses> =
+    Rpc::new("salvage.mend", |here, (id, are_waiting)| {
         let handle = here.service.handle().clone();
         let shard = here.shard;
         Box::pin(with_rows(here, id, move |salvage| mend(&handle, shard, salvage, are_waiting)))
     });
 
-pub(super) static STAGE: Step<u64, ()> = Step::new("salvage.stage", |here, id| {
+pub(super) static STAGE: Rpc<u64, ()> = Rpc::new("salvage.stage", |here, id| {
     let handle = here.service.handle().clone();
     let work = work(here, id);
     Box::pin(blocking(move || {
@@ -83,7 +83,7 @@ pub(super) static STAGE: Step<u64, ()> = Step::new("salvage.stage", |here, id| {
     }))
 });
 
-pub(super) static REPLACE: Step<u64, ()> = Step::new("salvage.replace", |here, id| {
+pub(super) static REPLACE: Rpc<u64, ()> = Rpc::new("salvage.replace", |here, id| {
     Box::pin(async move {
         let staged = work(here, id)?.staged.lock().take().ok_or_else(interrupted)?;
         let has_begun = here.local().look(move |driver| driver.replace_rows(id, staged)).await?;
@@ -105,14 +105,14 @@ pub(super) fn interrupted() -> Error {
     refusal("a replica has restarted, has a full disk, or takes part in another salvage; give the same command again").into()
 }
 
-async fn open(here: Here<'_>, id: u64, applied: Index) -> Result<Vec<Keys>, Error> {
+async fn open(here: RpcContext<'_>, id: u64, applied: Index) -> Result<Vec<Keys>, Error> {
     let shard = here.shard;
     let view = here
         .local()
         .look(move |driver| driver.paused_view(shard, id, applied))
         .await?
         .ok_or_else(interrupted)?;
-    let work = Arc::new(Work::default());
+    let work = Arc::new(SalvageState::default());
     let earlier = here.service.0.jobs.salvages.work.lock().insert(shard, (id, Arc::clone(&work)));
     tokio::spawn(expire(here.service.clone(), Arc::clone(&work)));
 
@@ -125,7 +125,7 @@ async fn open(here: Here<'_>, id: u64, applied: Index) -> Result<Vec<Keys>, Erro
     .await
 }
 
-async fn expire(service: Service, work: Arc<Work>) {
+async fn expire(service: Service, work: Arc<SalvageState>) {
     while tokio::time::timeout(IDLE_MAX, work.is_needed.notified()).await.is_ok() {}
     service.0.jobs.salvages.work.lock().retain(|_, (_, other)| !Arc::ptr_eq(other, &work));
     tokio::task::spawn_blocking(move || work.staged.lock().take().map(StagedSnapshot::discard));
@@ -155,13 +155,13 @@ fn mend(
     )
 }
 
-fn work(here: Here<'_>, id: u64) -> Result<Arc<Work>, Error> {
+fn work(here: RpcContext<'_>, id: u64) -> Result<Arc<SalvageState>, Error> {
     let found = here.service.0.jobs.salvages.work.lock().get(&here.shard).cloned();
     found.filter(|(known, _)| *known == id).map(|(_, work)| work).ok_or_else(interrupted)
 }
 
 async fn with_rows<T: Send + 'static>(
-    here: Here<'_>,
+    here: RpcContext<'_>,
     id: u64,
     run: impl FnOnce(&mut ShardSalvage) -> Result<T, ReplicaFault> + Send + 'static,
 ) -> Result<T, Error> {

@@ -26,7 +26,7 @@ use z4_tasks::{
 };
 use z4_types::{BucketId, Millis, Priority, QueueName, ReplicaFault, TaskId, TaskState, TaskStates};
 
-use super::{Found, Part, Place, Room};
+use super::{Place, ScanBudget, ShardMatches, ShardSearch};
 use crate::tasks::filters;
 
 /// How many queues are read at a time.
@@ -36,14 +36,14 @@ const BATCH_FIRST: usize = 256;
 const BATCH_MAX: usize = 4_096;
 
 /// Searches the buckets of `part`.
-pub(super) fn search(rows: &dyn RowReader, part: &Part, now: Millis) -> Result<Found, Error> {
+pub(super) fn search(rows: &dyn RowReader, part: &ShardSearch, now: Millis) -> Result<ShardMatches, Error> {
     let filter = filters::parse(&part.filter, now)?;
     let needs = filter.bounds().needs();
     let identifying = [Field::Id, Field::Key, Field::Metadata, Field::Label, Field::Payload, Field::Type];
     let is_about_one = identifying.into_iter().any(|field| needs.has(field));
     let states = if is_about_one || part.has_all_states { TaskStates::ALL } else { TaskStates::OPEN };
     let Some(wanted) = filters::wanted(&part.filter, ListFilter { states, ..ListFilter::OPEN }, now)? else {
-        return Ok(Found { tasks: Vec::new(), now, stopped: None });
+        return Ok(ShardMatches { tasks: Vec::new(), now, stopped: None });
     };
     let required = filter.required();
     let mut search = Search {
@@ -62,10 +62,10 @@ pub(super) fn search(rows: &dyn RowReader, part: &Part, now: Millis) -> Result<F
     let mut from = part.from.clone();
     for bucket in part.buckets.iter() {
         if let ControlFlow::Break(place) = search.bucket(bucket, std::mem::take(&mut from))? {
-            return Ok(Found { tasks: search.found, now, stopped: Some((bucket, place)) });
+            return Ok(ShardMatches { tasks: search.found, now, stopped: Some((bucket, place)) });
         }
     }
-    Ok(Found { tasks: search.found, now, stopped: None })
+    Ok(ShardMatches { tasks: search.found, now, stopped: None })
 }
 
 struct Search<'a> {
@@ -78,7 +78,7 @@ struct Search<'a> {
     /// Whether the filter uses anything that the indexes do not know.
     needs_details: bool,
     names: NameSet,
-    room: Room,
+    room: ScanBudget,
     until: Instant,
     has_advanced: bool,
     found: Vec<TaskInfo>,

@@ -12,7 +12,7 @@ use prost_reflect::{DynamicMessage, MethodDescriptor};
 use z4_access::{Quota, User};
 use z4_client::{Client, KeyPolicy, Lease, NewTask, QueuePatch, SchedulePatch, UserRole, Verdict};
 use z4_kv::{Command, Put};
-use z4_service::Caller;
+use z4_service::BuiltinCaller;
 use z4_testkit::{TIMEOUT, until};
 use z4_types::{ShardId, TaskId};
 
@@ -80,13 +80,13 @@ impl Walk {
         let role =
             z4_access::Role { grants: [(target, [z4_access::Verb::Read].into_iter().collect())].into() };
         let create = z4_access::AccessCommand::CreateRole { name: name.into(), role };
-        self.doors.service.session(Caller::SecretHolder).call().users().change(create).await?;
+        self.doors.service.session(BuiltinCaller::SecretHolder).call().users().change(create).await?;
         let id = self.doors.service.handle().registry().access.users[name].tokens[0].id();
         Ok([("PASSWORD", token), ("TOKEN", id)])
     }
 
     async fn create_keys(&self, name: &str) -> anyhow::Result<[(&'static str, String); 2]> {
-        let session = self.doors.service.session(Caller::SecretHolder);
+        let session = self.doors.service.session(BuiltinCaller::SecretHolder);
         let run = async |command| session.call().keys().run(&command, None).await;
         let put = |end| {
             Command::Put(Put { key: format!("{name}/{end}").into(), lease: self.count, ..Put::default() })

@@ -3,11 +3,11 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use prost::Message;
-use z4_port::{Link, protocol};
+use z4_port::{ClientConnection, protocol};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::work_request::finished::Outcome;
 use z4_proto::v1::{self, work_reply, work_request};
-use z4_service::{Consuming, Delivery, Handler, Sources};
+use z4_service::{ConsumeOptions, Delivery, HandlerSpec, QueueSources};
 use z4_task_shard::ConsumerOrigin;
 use z4_tasks::command::{AttemptReport, LeaseVerdict};
 use z4_types::limits::CONSUMER_CREDIT_TASKS_MAX;
@@ -54,7 +54,10 @@ struct PbTicket {
 }
 
 /// Checks `open`, and returns where the worker runs.
-pub(super) fn origin(open: &work_request::Open, link: Option<&Link>) -> Result<ConsumerOrigin, Failure> {
+pub(super) fn origin(
+    open: &work_request::Open,
+    link: Option<&ClientConnection>,
+) -> Result<ConsumerOrigin, Failure> {
     let invalid = |field, what: String| Err(Failure::invalid(field, reason::FIELD_INVALID, what));
     if !(1..=ID_BYTES_MAX).contains(&open.id.len()) {
         return invalid(
@@ -70,7 +73,7 @@ pub(super) fn origin(open: &work_request::Open, link: Option<&Link>) -> Result<C
     }
     consumer_name(&open.machine, "open.machine")?;
 
-    let address = link.map(Link::address).unwrap_or_default();
+    let address = link.map(ClientConnection::address).unwrap_or_default();
     Ok(ConsumerOrigin {
         machine: open.machine.clone(),
         process: open.process,
@@ -86,7 +89,7 @@ pub(super) fn crowd(handlers: &[work_request::Handler]) -> String {
     hasher.finish().to_string()
 }
 
-pub(super) fn handler(handler: work_request::Handler) -> Result<Handler, Failure> {
+pub(super) fn handler(handler: work_request::Handler) -> Result<HandlerSpec, Failure> {
     let work_request::Handler { concurrency, hold, total, .. } = handler;
     for (field, number) in [("concurrency", concurrency), ("hold", hold)] {
         if number > CONSUMER_CREDIT_TASKS_MAX {
@@ -98,7 +101,7 @@ pub(super) fn handler(handler: work_request::Handler) -> Result<Handler, Failure
         if hold == 0 { (4 * concurrency).clamp(HOLD_DEFAULT, CONSUMER_CREDIT_TASKS_MAX) } else { hold };
 
     consumer_name(&handler.name, "name")?;
-    Ok(Handler {
+    Ok(HandlerSpec {
         sources: sources(&handler.sources)?,
         rules: HandlerOptions {
             size: PoolLimits { concurrency, hold, total },
@@ -106,15 +109,15 @@ pub(super) fn handler(handler: work_request::Handler) -> Result<Handler, Failure
             is_forking: handler.forking,
             is_draining: handler.draining,
         },
-        consuming: Consuming {
+        consuming: ConsumeOptions {
             name: handler.name,
             lease: lease_wish(handler.lease_duration, "lease_duration")?,
         },
     })
 }
 
-fn sources(given: &[work_request::Source]) -> Result<Sources, Failure> {
-    let mut sources = Sources::default();
+fn sources(given: &[work_request::Source]) -> Result<QueueSources, Failure> {
+    let mut sources = QueueSources::default();
     for work_request::Source { queue, rank, weight } in given {
         let invalid =
             |what| Failure::invalid("queue", reason::FIELD_INVALID, format_args!("`{queue}` {what}"));

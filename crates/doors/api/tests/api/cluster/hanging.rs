@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use z4_client::NewTask;
 use z4_proto::v1::{self, tasks_client::TasksClient};
-use z4_service::{Deadline, Lease};
+use z4_service::{Deadline, LeaseRequest};
 use z4_testkit::{TIMEOUT, until};
 use z4_types::{ErrorKind, QueueName};
 
@@ -27,7 +27,8 @@ async fn p17_a_host_that_hangs_passes_its_calls_on_and_is_named() {
     // One long poll waits on the leader itself, and one was forwarded to it.
     let polls = [sick, other].map(|at| {
         let session = cluster.machines[at].session();
-        let lease = Lease { wait: TIMEOUT, ..Lease::new(QueueName::new("mail").expect("a name")) };
+        let lease =
+            LeaseRequest { wait: TIMEOUT, ..LeaseRequest::new(QueueName::new("mail").expect("a name")) };
         let deadline = Deadline::of(Some(TIMEOUT), Duration::from_secs(60));
         tokio::spawn(async move { session.call_until(deadline).tasks().lease(lease).await })
     });

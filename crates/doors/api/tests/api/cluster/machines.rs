@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use z4_client::Client;
-use z4_port::Port;
+use z4_port::PortBuilder;
 use z4_testkit::until;
 use z4_testkit_hosts::{Door, Hosts};
 use z4_types::QueueName;
@@ -27,7 +27,7 @@ impl Cluster {
     /// As [`Cluster::start`], but with this many replicas of each task shard.
     pub(crate) async fn replicated(replication: u32) -> Self {
         let open = |Door { service, listener }| {
-            let mut port = Port::new(service);
+            let mut port = PortBuilder::new(service);
             z4_api::open(&mut port);
             tokio::spawn(port.serve(listener));
         };

@@ -7,7 +7,7 @@ use z4_client::{
     Client, Error, Lease, ListTasks, NewTask, Pull, QueuePatch, SchedulePatch, ScheduleSet, Selection,
     Settlement, TaskId, TaskPatch, Verdict, WatchEvents,
 };
-use z4_port::Port;
+use z4_port::PortBuilder;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{reason, v1};
 use z4_testkit::{TIMEOUT, until};
@@ -22,7 +22,7 @@ struct Secured {
 impl Secured {
     async fn start(count: usize) -> Self {
         let open = |Door { service, listener }| {
-            let mut port = Port::new(service);
+            let mut port = PortBuilder::new(service);
             z4_api::open(&mut port);
             tokio::spawn(port.serve(listener));
         };

@@ -2,7 +2,7 @@
 //!
 //! The server sorts the tasks of one queue. A search of all queues goes through them one by one. If all that it
 //! finds fits on a page, we sort that. Otherwise we take the first tasks of each queue and merge them, unless there are
-//! too many queues. Whenever the order is not that of all matching tasks, [`Found::caveat`] says so.
+//! too many queues. Whenever the order is not that of all matching tasks, [`FoundTasks::caveat`] says so.
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use z4_proto::v1::{self, Task};
 use z4_types::{Failure, TaskId};
 
 use crate::clock::millis;
-use crate::visit::{Called as _, ROWS, Visit};
+use crate::visit::{ApiResult as _, PageRequest, ROWS};
 use crate::words::count;
 
 /// After this time, or this many calls, a request makes no further one.
@@ -25,7 +25,7 @@ const MERGED_MAX: u32 = 32;
 pub(super) const BY_QUEUE: &str = "queue";
 
 #[derive(Default)]
-pub(crate) struct Found {
+pub(crate) struct FoundTasks {
     pub(crate) tasks: Vec<Task>,
     /// The token for more. It is empty on the last page.
     pub(crate) next: String,
@@ -37,12 +37,12 @@ pub(crate) struct Found {
 
 /// Returns a page in an `order` of `ListTasks`, from `token` on. An empty `queue` stands for all.
 pub(super) async fn sorted(
-    visit: &Visit,
+    visit: &PageRequest,
     queue: &str,
     filter: &str,
     order: &str,
     token: &str,
-) -> Result<Found, Failure> {
+) -> Result<FoundTasks, Failure> {
     match queue {
         "" => of_all_queues(visit, filter, order, token).await,
         _ => read(visit, queue, filter, order, token).await,
@@ -50,11 +50,16 @@ pub(super) async fn sorted(
 }
 
 /// Searches all queues, and returns the first matches.
-pub(crate) async fn search(visit: &Visit, filter: &str) -> Result<Found, Failure> {
+pub(crate) async fn search(visit: &PageRequest, filter: &str) -> Result<FoundTasks, Failure> {
     read(visit, "", filter, "", "").await
 }
 
-async fn of_all_queues(visit: &Visit, filter: &str, order: &str, token: &str) -> Result<Found, Failure> {
+async fn of_all_queues(
+    visit: &PageRequest,
+    filter: &str,
+    order: &str,
+    token: &str,
+) -> Result<FoundTasks, Failure> {
     let mut found = read(visit, "", filter, "", token).await?;
     if order == BY_QUEUE {
         return Ok(found);
@@ -74,10 +79,10 @@ async fn of_all_queues(visit: &Visit, filter: &str, order: &str, token: &str) ->
 }
 
 /// Returns the first tasks of each queue, or `None` if we cannot get them all.
-async fn merged(visit: &Visit, filter: &str, order: &str) -> Option<Found> {
+async fn merged(visit: &PageRequest, filter: &str, order: &str) -> Option<FoundTasks> {
     let (queues, _) = visit.matching("*", MERGED_MAX, "").await.ok().filter(|(_, more)| more.is_empty())?;
     let pages = try_join_all(queues.iter().map(|queue| read(visit, queue, filter, order, ""))).await.ok()?;
-    let mut all = Found::default();
+    let mut all = FoundTasks::default();
     for page in pages {
         let is_unfinished = !page.next.is_empty() && page.tasks.len() < ROWS as usize;
         if is_unfinished || !page.caveat.is_empty() {
@@ -90,9 +95,15 @@ async fn merged(visit: &Visit, filter: &str, order: &str) -> Option<Found> {
     (all.tasks.len() >= ROWS as usize).then_some(all)
 }
 
-async fn read(visit: &Visit, queue: &str, filter: &str, order: &str, token: &str) -> Result<Found, Failure> {
+async fn read(
+    visit: &PageRequest,
+    queue: &str,
+    filter: &str,
+    order: &str,
+    token: &str,
+) -> Result<FoundTasks, Failure> {
     let until = Instant::now() + SEARCH_MAX;
-    let mut found = Found { next: token.to_owned(), ..Found::default() };
+    let mut found = FoundTasks { next: token.to_owned(), ..FoundTasks::default() };
     for _ in 0..CALLS_MAX {
         let page_size = ROWS - found.tasks.len() as u32;
         let page_token = std::mem::take(&mut found.next);

@@ -8,13 +8,13 @@ use super::{OFFERS, badge};
 use crate::arguments;
 use crate::clock::millis;
 use crate::link::Link;
-use crate::parts::{Direction, Line, Span, Table, Ticks, row};
+use crate::parts::{Direction, Line, RowSelection, Span, Table, row};
 use crate::payload::glimpse;
-use crate::visit::Visit;
+use crate::visit::PageRequest;
 use crate::words::{roughly, shortened};
 
 /// Returns the table. It can be sorted if it has an `order`.
-pub(crate) fn table(visit: &Visit, tasks: &[Task], order: Option<&str>) -> Table {
+pub(crate) fn table(visit: &PageRequest, tasks: &[Task], order: Option<&str>) -> Table {
     let sorts = |table: Table, field: &str| {
         let Some(order) = order else { return table };
         let descending = format!("{field} desc");
@@ -45,14 +45,14 @@ pub(crate) fn table(visit: &Visit, tasks: &[Task], order: Option<&str>) -> Table
     };
     let changeable = || tasks.iter().filter(|task| visit.may(Verb::Change, Resource::Queue(&task.queue)));
     let offers = OFFERS.iter().filter(|offer| changeable().any(|task| offer.states.contains(&task.state())));
-    table.rows(tasks.iter().map(row)).ticks(Ticks {
+    table.rows(tasks.iter().map(row)).ticks(RowSelection {
         ids: tasks.iter().map(|task| task.id.clone()).collect(),
         buttons: offers.map(|offer| offer.ticked).collect(),
         back: visit.here("done", ""),
     })
 }
 
-fn cells(visit: &Visit, task: &Task) -> [Line; 5] {
+fn cells(visit: &PageRequest, task: &Task) -> [Line; 5] {
     let queue = visit.get("queue").is_empty().then(|| Span::queue(&task.queue).below());
     let mut name = match task.r#type.as_str() {
         "" => vec![Span::task(&task.id)],
@@ -84,7 +84,7 @@ fn cells(visit: &Visit, task: &Task) -> [Line; 5] {
 }
 
 /// Says since when a task is in its state, or until when.
-fn when(visit: &Visit, task: &Task) -> Span {
+fn when(visit: &PageRequest, task: &Task) -> Span {
     let clock = &visit.clock;
     let (words, time) = match task.state() {
         TaskState::Leased if task.started_at.is_some() => {
@@ -103,7 +103,7 @@ fn when(visit: &Visit, task: &Task) -> Span {
 }
 
 /// Returns the button for what cannot be done by ticking, because it needs a form.
-fn button(visit: &Visit, task: &Task) -> Option<Span> {
+fn button(visit: &PageRequest, task: &Task) -> Option<Span> {
     let (text, action, verb) = match task.state() {
         TaskState::Dead => ("Edit", "edit-task", Verb::Change),
         _ if task.ended_at.is_some() && !task.payload_hidden => ("Run again", "copy-task", Verb::Push),
