@@ -7,12 +7,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use z4_client::{Error, Matched, Selection, TaskPatch};
+use z4_client::{BulkResult, Error, TaskPatch, TaskSelection};
 
 use crate::large::{beside, with_pushes};
 use crate::report::{Micros, Sample};
 use crate::target::Target;
-use crate::{Plan, sustained};
+use crate::{BenchOptions, sustained};
 
 const TASKS_DEFAULT: u64 = 50_000;
 /// How long single tasks are pushed without other load, to compare the latency with that during bulk changes.
@@ -26,7 +26,7 @@ const FILTER: &str = "failures = 0";
 ///
 /// # Errors
 /// If a call is refused, or not all tasks were changed.
-pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, target: &mut Target) -> Result<Vec<Sample>> {
     let queue = target.queue("bulk").await?;
     let total = plan.tasks.unwrap_or(TASKS_DEFAULT);
     sustained::create(plan, target, &queue, total, None).await?;
@@ -58,9 +58,9 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
 }
 
 /// Repeats a bulk change until it has handled all tasks of the queue. Returns how many tasks were changed.
-async fn all(queue: &str, call: impl AsyncFn(Selection) -> Result<Matched, Error>) -> Result<u64> {
+async fn all(queue: &str, call: impl AsyncFn(TaskSelection) -> Result<BulkResult, Error>) -> Result<u64> {
     let mut selection =
-        Selection { queue: queue.to_owned(), filter: FILTER.to_owned(), ..Selection::default() };
+        TaskSelection { queue: queue.to_owned(), filter: FILTER.to_owned(), ..TaskSelection::default() };
     let mut changed = 0;
     loop {
         let matched = call(selection.clone()).await?;

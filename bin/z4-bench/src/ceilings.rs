@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use crate::Plan;
+use crate::BenchOptions;
 use crate::echo::Echo;
-use crate::link::{Batch, Consumer, Goal, Producer, body, connect};
+use crate::link::{Batch, ConsumeTarget, Consumer, Producer, body, connect};
 use crate::report::{Sample, micros, record};
 use crate::sync::Load;
 use crate::throughput;
@@ -41,7 +41,7 @@ const ECHO_TIME: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// If the disk cannot be written, or the echo server fails.
-pub(crate) async fn run(plan: &Plan, dir: &Path) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, dir: &Path) -> Result<Vec<Sample>> {
     let mut samples = disk(dir).with_context(|| format!("fdatasync in {}", dir.display()))?;
     let echo = Echo::start(plan.payload)?;
     samples.push(push(plan, &echo).await.context("push echo")?);
@@ -84,7 +84,7 @@ fn sync_writes(file: &File, size: usize, name: &str) -> Result<Sample> {
     Ok(sample.detail("megabytes_per_s", rate * size as f64 / 1e6))
 }
 
-async fn push(plan: &Plan, echo: &Echo) -> Result<Sample> {
+async fn push(plan: &BenchOptions, echo: &Echo) -> Result<Sample> {
     let over = Arc::new(AtomicBool::new(false));
     let frames = body("echo", plan.batch, plan.payload);
     let mut producers = Vec::new();
@@ -111,8 +111,8 @@ async fn push(plan: &Plan, echo: &Echo) -> Result<Sample> {
     Ok(Sample::new(PUSH_ECHO, rate, "tasks/s").latency("frame to answer", &pushed.latency))
 }
 
-async fn pull(plan: &Plan, echo: &Echo) -> Result<Sample> {
-    let goal = Goal::new(u64::MAX);
+async fn pull(plan: &BenchOptions, echo: &Echo) -> Result<Sample> {
+    let goal = ConsumeTarget::new(u64::MAX);
     let mut consumers = Vec::new();
     for _ in 0..plan.consumers {
         let consumer = Consumer {

@@ -27,15 +27,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tokio::time::sleep;
-use z4_local_cluster::{Process, Servers, Wait};
+use z4_local_cluster::{Poller, Process, Servers};
 
-use crate::Plan;
+use crate::BenchOptions;
 use crate::cgroup::Cgroup;
 use crate::report::Sample;
 use crate::target::command;
 use crate::target::{LEADERS_SETTLE, Source, until_quiet};
 use crate::usage::{self, Memory};
-use crate::what::What;
+use crate::what::Benchmark;
 use calls::Caller;
 use etcd::Etcd;
 
@@ -49,8 +49,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// # Errors
 /// If a server does not start, a call fails, or keys or events are missing.
 pub(crate) async fn run(
-    what: What,
-    plan: &Plan,
+    what: Benchmark,
+    plan: &BenchOptions,
     source: &Source,
     memory: Option<u64>,
     program: &Path,
@@ -71,14 +71,14 @@ pub(crate) async fn run(
     Ok(compared(ours, theirs))
 }
 
-async fn measure(what: What, plan: &Plan, mut store: Store) -> Result<Vec<Sample>> {
+async fn measure(what: Benchmark, plan: &BenchOptions, mut store: Store) -> Result<Vec<Sample>> {
     match what {
-        What::Kv => speed::run(plan, &mut store).await,
-        What::KvPages => size::pages(plan, &mut store).await,
-        What::KvLarge => size::large(plan, &mut store).await,
-        What::KvCompaction => beside::compaction(plan, &mut store).await,
-        What::KvWatchers => beside::watchers(plan, &mut store).await,
-        What::KvLeases => beside::leases(plan, &mut store).await,
+        Benchmark::Kv => speed::run(plan, &mut store).await,
+        Benchmark::KvPages => size::pages(plan, &mut store).await,
+        Benchmark::KvLarge => size::large(plan, &mut store).await,
+        Benchmark::KvCompaction => beside::compaction(plan, &mut store).await,
+        Benchmark::KvWatchers => beside::watchers(plan, &mut store).await,
+        Benchmark::KvLeases => beside::leases(plan, &mut store).await,
         _ => unreachable!("{what:?} does not measure the key-value store"),
     }
 }
@@ -141,7 +141,7 @@ impl Store {
             }
             self.processes().into_iter().try_for_each(Process::check).err().map(Err)
         };
-        Wait::at_most(START_MAX).every(POLL_INTERVAL).until("the store has a leader", find).await?
+        Poller::at_most(START_MAX).every(POLL_INTERVAL).until("the store has a leader", find).await?
     }
 
     /// Kills all servers with SIGKILL and starts them again. They may not answer yet when this returns.

@@ -16,7 +16,7 @@ use z4_client::{Client, PurgeState, TaskId};
 use crate::report::{Micros, Sample, micros, record};
 use crate::sustained;
 use crate::target::Target;
-use crate::{Plan, throughput};
+use crate::{BenchOptions, throughput};
 
 const TASKS_DEFAULT: u64 = 10_000_000;
 /// The purged queue has this many times fewer tasks than the large queue.
@@ -32,7 +32,7 @@ pub(super) const BASELINE_TIME: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// If a call is refused, a stream breaks, or tasks are missing.
-pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, target: &mut Target) -> Result<Vec<Sample>> {
     let queue = target.queue("large").await?;
     let total = plan.tasks.unwrap_or(TASKS_DEFAULT);
     let (mut samples, pushed) = sustained::create(plan, target, &queue, total, None).await?;

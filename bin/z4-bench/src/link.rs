@@ -33,7 +33,7 @@ use z4_proto::{gather, v1};
 
 use crate::login::{Bearer, Login};
 use crate::report::{Micros, micros, record};
-use crate::wire::{self, Frame, ID_BYTES, Leases, PullAnswer, PushAnswer, Raw, Reply};
+use crate::wire::{self, Frame, ID_BYTES, Leases, PullAnswer, PushAnswer, RawCodec, Reply};
 
 /// How long the benchmark waits for an answer from the server before it fails.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -119,7 +119,7 @@ impl<R: Reply + Sync> Link<R> {
             let mut grpc = Grpc::new(channel).max_decoding_message_size(z4_proto::MESSAGE_BYTES_MAX);
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
             let path = PathAndQuery::from_static(method);
-            grpc.streaming(Request::new(ReceiverStream::new(requests)), path, Raw::<R>::default()).await
+            grpc.streaming(Request::new(ReceiverStream::new(requests)), path, RawCodec::<R>::default()).await
         };
         Self { sender, opening: Some(Box::pin(opening)), replies: None }
     }
@@ -188,7 +188,7 @@ pub(crate) struct Batch {
 
 /// What a producer has done, and how long it took.
 #[derive(Debug)]
-pub(crate) struct Pushed {
+pub(crate) struct PushedStats {
     /// Number of tasks that were created.
     pub(crate) tasks: u64,
     /// How often the server refused a request temporarily, so that it was repeated.
@@ -199,13 +199,13 @@ pub(crate) struct Pushed {
     pub(crate) samples: Vec<[u8; ID_BYTES]>,
 }
 
-impl Default for Pushed {
+impl Default for PushedStats {
     fn default() -> Self {
         Self { tasks: 0, refusals: 0, latency: micros(), samples: Vec::new() }
     }
 }
 
-impl Pushed {
+impl PushedStats {
     /// Adds the result of another producer.
     ///
     /// # Errors
@@ -249,10 +249,10 @@ impl Producer {
         self,
         frame_tasks: u32,
         mut next: impl FnMut() -> Option<Batch>,
-    ) -> Result<Pushed> {
+    ) -> Result<PushedStats> {
         let mut link = Link::<PushAnswer>::open(self.channel.clone(), PUSH, self.window + 8);
         let mut in_flight: BTreeMap<u64, InFlight> = BTreeMap::new();
-        let (mut pushed, mut seq, mut more) = (Pushed::default(), 0, true);
+        let (mut pushed, mut seq, mut more) = (PushedStats::default(), 0, true);
         while more || !in_flight.is_empty() {
             let room = more && in_flight.len() < self.window;
             tokio::select! {
@@ -310,13 +310,13 @@ fn delay_of(failure: &v1::Failure) -> Result<Duration> {
 
 /// Tells the consumers of a queue when to stop.
 #[derive(Debug)]
-pub(crate) struct Goal {
+pub(crate) struct ConsumeTarget {
     settled: AtomicU64,
     wanted: AtomicU64,
     reached: watch::Sender<bool>,
 }
 
-impl Goal {
+impl ConsumeTarget {
     /// Creates a goal: the consumers stop after `wanted` acks. Use `u64::MAX` until the number is known.
     pub(crate) fn new(wanted: u64) -> Arc<Self> {
         Arc::new(Self {
@@ -355,7 +355,7 @@ pub(crate) struct Consumer {
     /// How many tasks the consumer may hold at a time.
     pub(crate) credit: u32,
     /// Tells the consumer when to stop.
-    pub(crate) goal: Arc<Goal>,
+    pub(crate) goal: Arc<ConsumeTarget>,
     /// Gets a permit for each acked task, so that a producer can push another one.
     pub(crate) gate: Option<Arc<Semaphore>>,
     /// How long the consumer works on each task before the ack. Must be whole milliseconds.
@@ -497,7 +497,7 @@ mod tests {
 
     #[test]
     fn a_goal_that_is_set_late_is_reached_at_once() {
-        let goal = Goal::new(u64::MAX);
+        let goal = ConsumeTarget::new(u64::MAX);
         goal.add(5);
         assert!(!*goal.reached.borrow());
         goal.set(5);

@@ -14,13 +14,13 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::time::sleep;
-use z4_local_cluster::{Port, Process};
+use z4_local_cluster::{Process, ReservedPort};
 
-use crate::Plan;
+use crate::BenchOptions;
 use crate::report::{SERVER_CPU, Sample, micros};
 use crate::target::Source;
 use crate::usage::{cpu_seconds, memory};
-use host::{Load, Order, Report};
+use host::{HostCommand, Load, Report};
 
 const HOSTS: usize = 3;
 /// How long a host has for an order, besides the time that it was told to run.
@@ -32,7 +32,7 @@ const SETTLE: Duration = Duration::from_secs(5);
 struct Hosts {
     all: Vec<Host>,
     timeout: Duration,
-    _ports: [Port; HOSTS],
+    _ports: [ReservedPort; HOSTS],
     _dir: TempDir,
 }
 
@@ -43,9 +43,9 @@ struct Host {
 }
 
 /// Measures proposals and queries of one counter. Every host has the same number of callers.
-pub(crate) async fn counter(plan: &Plan, source: &Source, program: &Path) -> Result<Vec<Sample>> {
+pub(crate) async fn counter(plan: &BenchOptions, source: &Source, program: &Path) -> Result<Vec<Sample>> {
     let mut hosts = Hosts::start(plan, source, program).await?;
-    hosts.ask(0, &Order::Create { shards: 1, callers: 1 }).await?;
+    hosts.ask(0, &HostCommand::Create { shards: 1, callers: 1 }).await?;
     let (mut samples, seconds) = (Vec::new(), plan.seconds.unwrap_or(5));
     for (load, name, unit) in [
         (Load::Propose, "machine propose", "proposals/s"),
@@ -53,8 +53,9 @@ pub(crate) async fn counter(plan: &Plan, source: &Source, program: &Path) -> Res
         (Load::QueryStale, "machine stale query", "queries/s"),
     ] {
         let (began, cpu) = (Instant::now(), hosts.cpu().iter().sum::<f64>());
-        let reports =
-            hosts.ask_all(&Order::Run { load, seconds, batch: plan.batch, callers: plan.producers }).await?;
+        let reports = hosts
+            .ask_all(&HostCommand::Run { load, seconds, batch: plan.batch, callers: plan.producers })
+            .await?;
         let (took, cpu) = (began.elapsed(), hosts.cpu().iter().sum::<f64>() - cpu);
         let (count, mut latency) = (reports.iter().map(|report| report.count).sum::<u64>(), micros());
         for (micros, calls) in reports.iter().flat_map(|report| &report.latency) {
@@ -70,13 +71,13 @@ pub(crate) async fn counter(plan: &Plan, source: &Source, program: &Path) -> Res
 }
 
 /// Measures how long it takes to create many shards, what they cost when idle, and how they recover from a crash.
-pub(crate) async fn shards(plan: &Plan, source: &Source, program: &Path) -> Result<Vec<Sample>> {
+pub(crate) async fn shards(plan: &BenchOptions, source: &Source, program: &Path) -> Result<Vec<Sample>> {
     let mut hosts = Hosts::start(plan, source, program).await?;
     let (shards, callers) = (plan.shards, plan.callers);
     let since = |name, began: Instant| Sample::new(name, began.elapsed().as_secs_f64() * 1e3, "ms");
 
     let began = Instant::now();
-    hosts.ask(0, &Order::Create { shards, callers }).await?;
+    hosts.ask(0, &HostCommand::Create { shards, callers }).await?;
     let created = since("shards created and written", began).detail("shards", f64::from(shards));
     hosts.check(shards, u64::from(shards)).await?;
 
@@ -94,7 +95,7 @@ pub(crate) async fn shards(plan: &Plan, source: &Source, program: &Path) -> Resu
     let began = Instant::now();
     let mut killed = hosts.all.remove(1).process;
     killed.kill()?;
-    hosts.ask(0, &Order::Add { shards }).await?;
+    hosts.ask(0, &HostCommand::Add { shards }).await?;
     let failover = since("shards written after kill -9", began);
 
     let began = Instant::now();
@@ -104,39 +105,43 @@ pub(crate) async fn shards(plan: &Plan, source: &Source, program: &Path) -> Resu
 }
 
 impl Hosts {
-    async fn start(plan: &Plan, source: &Source, program: &Path) -> Result<Self> {
+    async fn start(plan: &BenchOptions, source: &Source, program: &Path) -> Result<Self> {
         let Source::Child(dir, _) = source else {
             bail!("this benchmark starts its own hosts; leave out --target")
         };
         let dir =
             tempfile::Builder::new().prefix("z4-bench-").tempdir_in(dir).context("cannot create a folder")?;
-        let ports = [(); HOSTS].map(|()| Port::reserve());
+        let ports = [(); HOSTS].map(|()| ReservedPort::reserve());
         let start = |own: usize| {
             let mut command = Command::new(program.with_file_name("z4-bench"));
-            command.arg("host").arg(own.to_string()).arg(dir.path()).args(ports.iter().map(Port::address));
+            command
+                .arg("host")
+                .arg(own.to_string())
+                .arg(dir.path())
+                .args(ports.iter().map(ReservedPort::address));
             Host::start(Process::new(command, dir.path().join(format!("host{own}.log"))))
         };
         let all = (0..HOSTS).map(start).collect::<Result<_>>()?;
         let timeout = TIMEOUT + Duration::from_secs(plan.seconds.unwrap_or(0));
         let mut hosts = Self { all, timeout, _ports: ports, _dir: dir };
-        hosts.ask_all(&Order::Join).await?;
+        hosts.ask_all(&HostCommand::Join).await?;
         Ok(hosts)
     }
 
     /// Checks that the counters of all shards add up to `expected`, on the replicas of each host.
     async fn check(&mut self, shards: u32, expected: u64) -> Result<()> {
-        for Report { count, .. } in self.ask_all(&Order::Sum { shards }).await? {
+        for Report { count, .. } in self.ask_all(&HostCommand::Sum { shards }).await? {
             ensure!(count == expected, "a host has counted {count} proposals, but {expected} were answered");
         }
         Ok(())
     }
 
-    async fn ask(&mut self, host: usize, order: &Order) -> Result<Report> {
+    async fn ask(&mut self, host: usize, order: &HostCommand) -> Result<Report> {
         self.all[host].send(order).await?;
         self.all[host].receive(self.timeout).await
     }
 
-    async fn ask_all(&mut self, order: &Order) -> Result<Vec<Report>> {
+    async fn ask_all(&mut self, order: &HostCommand) -> Result<Vec<Report>> {
         for host in &mut self.all {
             host.send(order).await?;
         }
@@ -164,7 +169,7 @@ impl Host {
         Ok(Self { process, orders: ChildStdin::from_std(orders)?, reports })
     }
 
-    async fn send(&mut self, order: &Order) -> Result<()> {
+    async fn send(&mut self, order: &HostCommand) -> Result<()> {
         let line = serde_json::to_string(order)? + "\n";
         self.orders.write_all(line.as_bytes()).await.context("a host has ended")
     }

@@ -58,11 +58,11 @@ use z4_types::limits::BATCH_BYTES_MAX;
 use cloud_disk::CloudDisk;
 use comparison::compare;
 use hardware::Hardware;
-use peers::Peer;
+use peers::ComparedSystem;
 use report::{Document, Sample, figures};
-use shape::Shape;
+use shape::TaskShape;
 use target::{Source, Target};
-use what::{What, wanted};
+use what::{Benchmark, wanted};
 
 /// The same allocator as in the server, because the benchmarks of state machines run hosts in this program.
 #[global_allocator]
@@ -117,7 +117,7 @@ struct Arguments {
     part: Option<Part>,
     /// The benchmarks to run. Default: push consume cycle e2e delayed sync. Example: z4-bench e2e
     #[arg(value_enum, value_name = "WHAT")]
-    what: Vec<What>,
+    what: Vec<Benchmark>,
     /// Measure a running host instead of starting one. The tasks of sync, neighbour, large, bulk, sustained and
     /// overload stay there, in queues named z4-bench/…. Example: -t localhost:6355
     #[arg(short = 't', long, value_name = "HOST:PORT")]
@@ -149,10 +149,10 @@ struct Arguments {
     cloud_disk: bool,
     /// For shapes and peers: the kinds of tasks. Default: shapes all, peers bare,json-2k,full. Example: --shape full
     #[arg(long, value_enum, value_delimiter = ',')]
-    shape: Vec<Shape>,
+    shape: Vec<TaskShape>,
     /// For peers: which ones to start. Example: --peer redis
     #[arg(long, value_enum, value_delimiter = ',', default_value = "redis,postgresql,rabbitmq")]
-    peer: Vec<Peer>,
+    peer: Vec<ComparedSystem>,
     /// For peers: draw the results into this file. Example: --chart peers.svg
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
@@ -234,7 +234,7 @@ struct Contender<'a> {
     program: &'a Path,
     is_secured: bool,
     /// The other systems that `peers` measures after it.
-    peers: &'a [Peer],
+    peers: &'a [ComparedSystem],
 }
 
 impl Arguments {
@@ -243,30 +243,31 @@ impl Arguments {
     }
 
     /// Refuses options that would fail only after minutes, or would be ignored.
-    fn check(&self, wanted: &[What]) -> Result<()> {
+    fn check(&self, wanted: &[Benchmark]) -> Result<()> {
         ensure!(
             !self.is_secured() || wanted.iter().all(|what| what.can_be_secured()),
             "only push, consume, cycle, e2e, delayed, sync, groups and neighbour can run on secured servers"
         );
-        let has_any = |some: &[What]| wanted.iter().any(|what| some.contains(what));
+        let has_any = |some: &[Benchmark]| wanted.iter().any(|what| some.contains(what));
         ensure!(
-            !self.unique || has_any(&[What::Sustained, What::Large, What::Space]),
+            !self.unique || has_any(&[Benchmark::Sustained, Benchmark::Large, Benchmark::Space]),
             "--unique is only for sustained, large and space"
         );
         ensure!(
-            self.target.is_none() || !has_any(&[What::Space, What::Split, What::Zones, What::Peers]),
+            self.target.is_none()
+                || !has_any(&[Benchmark::Space, Benchmark::Split, Benchmark::Zones, Benchmark::Peers]),
             "space, split, zones and peers start their own hosts; leave out --target"
         );
-        ensure!(self.chart.is_none() || wanted == [What::Peers], "--chart is only for peers alone");
+        ensure!(self.chart.is_none() || wanted == [Benchmark::Peers], "--chart is only for peers alone");
         let folder =
             self.chart.as_deref().and_then(Path::parent).filter(|folder| !folder.as_os_str().is_empty());
         ensure!(folder.is_none_or(Path::is_dir), "the folder for --chart does not exist; create it");
         ensure!(
-            self.hosts == 1 || !has_any(&[What::Peers]),
+            self.hosts == 1 || !has_any(&[Benchmark::Peers]),
             "peers compares single servers; leave out --hosts"
         );
         ensure!(
-            self.shape.is_empty() || has_any(&[What::Shapes, What::Peers]),
+            self.shape.is_empty() || has_any(&[Benchmark::Shapes, Benchmark::Peers]),
             "--shape is only for shapes and peers"
         );
         for other in [&self.etcd, &self.redis, &self.mariadb].into_iter().flatten().chain(&self.against) {
@@ -302,7 +303,7 @@ enum Part {
 
 /// The options that all benchmarks use.
 #[derive(Debug, Clone)]
-pub(crate) struct Plan {
+pub(crate) struct BenchOptions {
     seconds: Option<u64>,
     tasks: Option<u64>,
     keys: Option<u64>,
@@ -311,7 +312,7 @@ pub(crate) struct Plan {
     follower: bool,
     mariadb: Option<PathBuf>,
     unique: bool,
-    shapes: Vec<Shape>,
+    shapes: Vec<TaskShape>,
     shards: u32,
     rate: u64,
     payload: usize,
@@ -324,7 +325,7 @@ pub(crate) struct Plan {
     outstanding: u32,
 }
 
-impl Plan {
+impl BenchOptions {
     fn new(arguments: &Arguments) -> Self {
         let count = |value: u64| usize::try_from(value).expect("bounded by the options");
         Self {
@@ -350,7 +351,7 @@ impl Plan {
         }
     }
 
-    fn shapes_or(&self, default: &[Shape]) -> Vec<Shape> {
+    fn shapes_or(&self, default: &[TaskShape]) -> Vec<TaskShape> {
         if self.shapes.is_empty() { default.to_vec() } else { self.shapes.clone() }
     }
 
@@ -403,7 +404,7 @@ fn run(arguments: &Arguments) -> Result<ExitCode> {
 }
 
 async fn measure(arguments: &Arguments) -> Result<Document> {
-    let plan = Plan::new(arguments);
+    let plan = BenchOptions::new(arguments);
     let dir = arguments.data.clone().unwrap_or_else(std::env::temp_dir);
     let cloud_disk = arguments.cloud_disk.then(|| CloudDisk::mount(&dir)).transpose()?;
     let dir = cloud_disk.as_ref().map_or(dir, |disk| disk.path().to_owned());
@@ -442,10 +443,17 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
     // The key-value store is compared with etcd instead, and SQL with MariaDB.
     if arguments.what.is_empty()
         || !arguments.what.iter().all(|what| {
-            What::KV.contains(what)
-                || [What::Shapes, What::Cold, What::Peers].contains(what)
-                || [What::Sql, What::Machine, What::Shards, What::Space, What::Split, What::Zones]
-                    .contains(what)
+            Benchmark::KV.contains(what)
+                || [Benchmark::Shapes, Benchmark::Cold, Benchmark::Peers].contains(what)
+                || [
+                    Benchmark::Sql,
+                    Benchmark::Machine,
+                    Benchmark::Shards,
+                    Benchmark::Space,
+                    Benchmark::Split,
+                    Benchmark::Zones,
+                ]
+                .contains(what)
         })
     {
         let batch_max = BATCH_BYTES_MAX / plan.payload.max(1);
@@ -478,8 +486,8 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
 /// Runs the benchmarks on all contenders. Returns the samples by contender and round, and what has failed.
 async fn take_turns(
     arguments: &Arguments,
-    wanted: &[What],
-    plan: &Plan,
+    wanted: &[Benchmark],
+    plan: &BenchOptions,
     source: &Source,
     contenders: &[Contender<'_>],
 ) -> (Vec<Vec<Vec<Sample>>>, Vec<String>) {
@@ -510,8 +518,8 @@ async fn take_turns(
 }
 
 async fn one(
-    what: What,
-    plan: &Plan,
+    what: Benchmark,
+    plan: &BenchOptions,
     source: &Source,
     memory: Option<u64>,
     &Contender { program, is_secured, peers, .. }: &Contender<'_>,
@@ -521,36 +529,39 @@ async fn one(
     };
     let target = open();
     match what {
-        What::All | What::Ceilings => Ok(Vec::new()),
-        What::Push | What::Consume => throughput::push_and_consume(plan, &target.await?).await,
-        What::Cycle => throughput::cycle(plan, &target.await?).await,
-        What::E2e => paced::e2e(plan, &target.await?).await,
-        What::Delayed => paced::delayed(plan, &target.await?).await,
-        What::Sync => sync::run(plan, &target.await?).await,
-        What::Groups => throughput::groups(plan, &target.await?).await,
-        What::Neighbour => neighbour::run(plan, &target.await?).await,
-        What::Large => large::run(plan, &mut target.await?).await,
-        What::Bulk => bulk::run(plan, &mut target.await?).await,
-        What::Sustained => sustained::run(plan, &mut target.await?).await,
-        What::Kv | What::KvPages | What::KvLarge | What::KvCompaction | What::KvWatchers | What::KvLeases => {
-            kv::run(what, plan, source, memory, program).await
-        }
-        What::Space => space::run(plan, &mut target.await?).await,
-        What::Sql => sql::run(plan, &mut target.await?).await,
-        What::Split => split::run(plan, source, program).await,
-        What::Zones => zones::run(plan, source, program).await,
-        What::Machine => machine::counter(plan, source, program).await,
-        What::Shards => machine::shards(plan, source, program).await,
-        What::Overload => overload::run(plan, &mut target.await?).await,
-        What::Cold => shapes::cold(plan, memory, &target.await?).await,
-        What::Shapes => {
+        Benchmark::All | Benchmark::Ceilings => Ok(Vec::new()),
+        Benchmark::Push | Benchmark::Consume => throughput::push_and_consume(plan, &target.await?).await,
+        Benchmark::Cycle => throughput::cycle(plan, &target.await?).await,
+        Benchmark::E2e => paced::e2e(plan, &target.await?).await,
+        Benchmark::Delayed => paced::delayed(plan, &target.await?).await,
+        Benchmark::Sync => sync::run(plan, &target.await?).await,
+        Benchmark::Groups => throughput::groups(plan, &target.await?).await,
+        Benchmark::Neighbour => neighbour::run(plan, &target.await?).await,
+        Benchmark::Large => large::run(plan, &mut target.await?).await,
+        Benchmark::Bulk => bulk::run(plan, &mut target.await?).await,
+        Benchmark::Sustained => sustained::run(plan, &mut target.await?).await,
+        Benchmark::Kv
+        | Benchmark::KvPages
+        | Benchmark::KvLarge
+        | Benchmark::KvCompaction
+        | Benchmark::KvWatchers
+        | Benchmark::KvLeases => kv::run(what, plan, source, memory, program).await,
+        Benchmark::Space => space::run(plan, &mut target.await?).await,
+        Benchmark::Sql => sql::run(plan, &mut target.await?).await,
+        Benchmark::Split => split::run(plan, source, program).await,
+        Benchmark::Zones => zones::run(plan, source, program).await,
+        Benchmark::Machine => machine::counter(plan, source, program).await,
+        Benchmark::Shards => machine::shards(plan, source, program).await,
+        Benchmark::Overload => overload::run(plan, &mut target.await?).await,
+        Benchmark::Cold => shapes::cold(plan, memory, &target.await?).await,
+        Benchmark::Shapes => {
             let mut samples = Vec::new();
-            for shape in plan.shapes_or(Shape::value_variants()) {
+            for shape in plan.shapes_or(TaskShape::value_variants()) {
                 samples.extend(shapes::run(plan, shape, &open().await?).await?);
             }
             Ok(samples)
         }
-        What::Peers => {
+        Benchmark::Peers => {
             let Source::Child(dir, _) = source else { unreachable!("the options were checked") };
             peers::run(plan, target.await?, peers, dir).await
         }
@@ -571,10 +582,10 @@ fn broken_promise(sample: &Sample) -> Option<String> {
 
 fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> {
     let only_machines =
-        wanted(&arguments.what).iter().all(|what| matches!(what, What::Machine | What::Shards))
-            && !arguments.what.contains(&What::Ceilings);
+        wanted(&arguments.what).iter().all(|what| matches!(what, Benchmark::Machine | Benchmark::Shards))
+            && !arguments.what.contains(&Benchmark::Ceilings);
     let target = arguments.target.clone().unwrap_or_else(|| match arguments.hosts {
-        _ if arguments.what == [What::Split] => "4 child servers".to_owned(),
+        _ if arguments.what == [Benchmark::Split] => "4 child servers".to_owned(),
         _ if only_machines => "3 hosts with their callers".to_owned(),
         1 => "child server".to_owned(),
         hosts => format!("{hosts} child servers"),
@@ -596,7 +607,8 @@ fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> 
     ]);
 
     // These benchmarks have their own tasks and batches, whatever the options say.
-    let has_shapes = |what: &What| matches!(what, What::Shapes | What::Cold | What::Peers);
+    let has_shapes =
+        |what: &Benchmark| matches!(what, Benchmark::Shapes | Benchmark::Cold | Benchmark::Peers);
     if !arguments.what.is_empty() && arguments.what.iter().all(has_shapes) {
         for unused in ["payload_bytes", "batch_tasks", "window_frames", "credit_tasks", "outstanding_tasks"] {
             settings.remove(unused);

@@ -19,7 +19,7 @@ const THREADS: [(&str, &str); 7] = [
 ];
 
 /// The counters of the servers at the start of some work.
-pub(crate) struct Meter {
+pub(crate) struct UsageMeter {
     began: Instant,
     cpu_seconds: f64,
     counters: Counters,
@@ -28,7 +28,7 @@ pub(crate) struct Meter {
 /// Counters by the id of their thread or process, and their name.
 type Counters = BTreeMap<(String, &'static str), f64>;
 
-impl Meter {
+impl UsageMeter {
     pub(crate) fn start(target: &Target) -> Self {
         Self { counters: counters(target), cpu_seconds: target.cpu_seconds(), began: Instant::now() }
     }

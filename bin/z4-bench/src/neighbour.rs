@@ -15,10 +15,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use crate::link::{Batch, Consumer, Goal, Producer, grouped_body, now_ns, stamp_of, stamped_payload};
+use crate::link::{
+    Batch, ConsumeTarget, Consumer, Producer, grouped_body, now_ns, stamp_of, stamped_payload,
+};
 use crate::report::{Micros, Sample, micros, record};
 use crate::target::Target;
-use crate::{Plan, throughput, wire};
+use crate::{BenchOptions, throughput, wire};
 
 /// Number of tasks of the large tenant.
 const NOISE_DEFAULT: u64 = 1_000_000;
@@ -37,7 +39,7 @@ const WITHIN: Duration = Duration::from_secs(120);
 ///
 /// # Errors
 /// If a call is refused, a stream breaks, or tasks are missing.
-pub(crate) async fn run(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, target: &Target) -> Result<Vec<Sample>> {
     let noise = plan.tasks.unwrap_or(NOISE_DEFAULT);
     let (quiet, quiet_rate) = waits(plan, target, 0).await.context("the small tenants alone")?;
     let (loud, loud_rate) = waits(plan, target, noise).await.context("beside the large tenant")?;
@@ -53,10 +55,10 @@ pub(crate) async fn run(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
 
 /// Pushes and consumes the tasks of all tenants, `noise` of them for the large tenant. Returns how long the small
 /// tenants' tasks waited, and how many were delivered per second.
-async fn waits(plan: &Plan, target: &Target, noise: u64) -> Result<(Micros, f64)> {
+async fn waits(plan: &BenchOptions, target: &Target, noise: u64) -> Result<(Micros, f64)> {
     let queue = target.queue("neighbour").await?;
     push_noise(plan, target, &queue, noise).await?;
-    let (total, goal) = (TENANTS * TASKS_EACH, Goal::new(u64::MAX));
+    let (total, goal) = (TENANTS * TASKS_EACH, ConsumeTarget::new(u64::MAX));
     let seen = Arc::new(AtomicU64::new(0));
     let mut consumers = Vec::new();
     for channel in target.channels(CONSUMERS).await? {
@@ -93,14 +95,14 @@ async fn waits(plan: &Plan, target: &Target, noise: u64) -> Result<(Micros, f64)
 }
 
 /// Pushes the large tenant's tasks.
-async fn push_noise(plan: &Plan, target: &Target, queue: &str, noise: u64) -> Result<()> {
+async fn push_noise(plan: &BenchOptions, target: &Target, queue: &str, noise: u64) -> Result<()> {
     let body = grouped_body(queue, plan.batch, plan.payload, 1);
     let (channels, frames) = (target.channels(plan.producers).await?, noise.div_ceil(u64::from(plan.batch)));
     throughput::push_frames(plan, channels, &body, frames).await.context("push of the large tenant").map(drop)
 }
 
 /// Pushes the small tenants' tasks, with one task of each tenant in every batch.
-async fn push_small(plan: &Plan, target: &Target, queue: &str) -> Result<()> {
+async fn push_small(plan: &BenchOptions, target: &Target, queue: &str) -> Result<()> {
     let (payload, body) = (plan.payload, wire::push_body(queue, &[]));
     let mut left = TASKS_EACH;
     let next = move || {

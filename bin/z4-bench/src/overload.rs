@@ -20,7 +20,7 @@ use z4_client::{Client, NewTask};
 use z4_proto::status::FailureExt as _;
 use z4_types::Failure;
 
-use crate::Plan;
+use crate::BenchOptions;
 use crate::link::{Channel, Link, PUSH, body};
 use crate::report::{Latency, Micros, Sample, micros, record};
 use crate::target::Target;
@@ -73,7 +73,7 @@ impl Counts {
 ///
 /// # Errors
 /// If the server ends, tasks are missing, or calls fail for good.
-pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, target: &mut Target) -> Result<Vec<Sample>> {
     let queue = target.queue("overload").await?;
     let lone = target.queue("lone").await?;
     let client = target.client()?;

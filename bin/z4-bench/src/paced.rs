@@ -15,12 +15,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, bail, ensure};
 use tokio::task::JoinHandle;
 
-use crate::link::{Batch, Consumer, Goal, Link, PUSH, Producer, TIMEOUT, now_ns, stamp_of, stamped};
+use crate::link::{Batch, ConsumeTarget, Consumer, Link, PUSH, Producer, TIMEOUT, now_ns, stamp_of, stamped};
 use crate::report::{Micros, Sample, micros, record};
 use crate::schedule::Schedule;
 use crate::target::Target;
 use crate::wire::{self, Leases, PushAnswer};
-use crate::{Plan, throughput};
+use crate::{BenchOptions, throughput};
 
 const E2E_SECONDS_DEFAULT: u64 = 10;
 /// Time before measuring, for opening connections and the first log segments.
@@ -40,10 +40,10 @@ pub(super) fn wall_ns() -> u64 {
 
 /// Starts consumers. Each has a function that gets its batches of tasks, and a histogram of its own.
 async fn consumers(
-    plan: &Plan,
+    plan: &BenchOptions,
     target: &Target,
     queue: &str,
-    goal: &Arc<Goal>,
+    goal: &Arc<ConsumeTarget>,
     seen: impl Fn(&Leases, &mut Micros) -> Result<()> + Clone + Send + Sync + 'static,
 ) -> Result<Vec<JoinHandle<Result<Micros>>>> {
     let mut running = Vec::new();
@@ -75,13 +75,13 @@ pub(super) async fn join(consumers: Vec<JoinHandle<Result<Micros>>>, within: Dur
 ///
 /// # Errors
 /// If a call is refused, a stream breaks, or tasks are missing.
-pub(crate) async fn e2e(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
+pub(crate) async fn e2e(plan: &BenchOptions, target: &Target) -> Result<Vec<Sample>> {
     let queue = target.queue("e2e").await?;
     let seconds = plan.seconds.unwrap_or(E2E_SECONDS_DEFAULT);
     let total = plan.rate * (WARM_UP_SECONDS + seconds);
     let start = now_ns() + 200_000_000;
     let from = start + WARM_UP_SECONDS * 1_000_000_000;
-    let goal = Goal::new(total);
+    let goal = ConsumeTarget::new(total);
     let running = consumers(plan, target, &queue, &goal, move |leases, times| {
         let now = now_ns();
         for task in leases.iter() {
@@ -130,12 +130,12 @@ pub(crate) async fn e2e(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
 
 /// Starts consumers that measure how late `total` tasks are. Also returns the counter of early ones.
 pub(super) async fn timed_consumers(
-    plan: &Plan,
+    plan: &BenchOptions,
     target: &Target,
     queue: &str,
     total: u64,
 ) -> Result<(Vec<JoinHandle<Result<Micros>>>, Arc<AtomicU64>)> {
-    let (goal, early) = (Goal::new(total), Arc::new(AtomicU64::new(0)));
+    let (goal, early) = (ConsumeTarget::new(total), Arc::new(AtomicU64::new(0)));
     let counted = Arc::clone(&early);
     let running = consumers(plan, target, queue, &goal, move |leases, times| {
         let now = wall_ns();
@@ -157,7 +157,7 @@ pub(super) async fn timed_consumers(
 ///
 /// # Errors
 /// If a call is refused, a stream breaks, or tasks are missing.
-pub(crate) async fn delayed(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
+pub(crate) async fn delayed(plan: &BenchOptions, target: &Target) -> Result<Vec<Sample>> {
     let queue = target.queue("delayed").await?;
     let total = plan.tasks.unwrap_or(DELAYED_TASKS_DEFAULT);
     let span_ms = plan.seconds.unwrap_or(DELAYED_SECONDS_DEFAULT) * 1_000;

@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 
-use crate::Plan;
+use crate::BenchOptions;
 use crate::redis::Redis;
 use crate::report::{Latency, SERVER_CPU, Sample};
-use crate::shape::Shape;
+use crate::shape::TaskShape;
 use crate::target::Target;
 use crate::work::generated::{self, Calls, Stream};
 use crate::work::{self, Consumer, Producer, several};
@@ -32,7 +32,7 @@ const SECONDS_DEFAULT: u64 = 3;
 
 /// A system that z4 is compared with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Peer {
+pub(crate) enum ComparedSystem {
     Redis,
     Postgresql,
     Rabbitmq,
@@ -44,7 +44,7 @@ trait Broker {
     const HAS_FULL_TASKS: bool;
 
     /// Creates a queue, and returns its name.
-    async fn create_queue(&self, shape: Shape) -> Result<String>;
+    async fn create_queue(&self, shape: TaskShape) -> Result<String>;
     async fn producer(&self, queue: &str) -> Result<impl Producer + use<Self>>;
     async fn consumer(&self, queue: &str) -> Result<impl Consumer + use<Self>>;
     fn cpu_seconds(&self) -> f64;
@@ -54,7 +54,7 @@ impl Broker for Target {
     const NAME: &str = "z4";
     const HAS_FULL_TASKS: bool = true;
 
-    async fn create_queue(&self, shape: Shape) -> Result<String> {
+    async fn create_queue(&self, shape: TaskShape) -> Result<String> {
         generated::queue(self, shape).await
     }
 
@@ -72,15 +72,20 @@ impl Broker for Target {
 }
 
 /// Measures z4, and then `peers` with their data in `dir`. Samples are named `what: system`.
-pub(crate) async fn run(plan: &Plan, z4: Target, peers: &[Peer], dir: &Path) -> Result<Vec<Sample>> {
+pub(crate) async fn run(
+    plan: &BenchOptions,
+    z4: Target,
+    peers: &[ComparedSystem],
+    dir: &Path,
+) -> Result<Vec<Sample>> {
     z4.until_idle().await;
     let mut samples = measure(plan, z4).await?;
     for peer in peers {
         let redis = plan.redis.as_deref().unwrap_or(Path::new("redis-server"));
         let found = match peer {
-            Peer::Redis => measure(plan, Redis::start(redis, dir)?).await,
-            Peer::Postgresql => measure(plan, postgresql::Server::start(dir).await?).await,
-            Peer::Rabbitmq => measure(plan, rabbitmq::Server::start(dir).await?).await,
+            ComparedSystem::Redis => measure(plan, Redis::start(redis, dir)?).await,
+            ComparedSystem::Postgresql => measure(plan, postgresql::Server::start(dir).await?).await,
+            ComparedSystem::Rabbitmq => measure(plan, rabbitmq::Server::start(dir).await?).await,
         };
         samples.extend(found.with_context(|| format!("{peer:?}"))?);
     }
@@ -90,7 +95,7 @@ pub(crate) async fn run(plan: &Plan, z4: Target, peers: &[Peer], dir: &Path) -> 
     Ok(samples)
 }
 
-async fn measure<B: Broker>(plan: &Plan, broker: B) -> Result<Vec<Sample>> {
+async fn measure<B: Broker>(plan: &BenchOptions, broker: B) -> Result<Vec<Sample>> {
     let seconds = plan.seconds.unwrap_or(SECONDS_DEFAULT);
     let producers = async |count, queue: &str| several(count, async || broker.producer(queue).await).await;
     let consumers = async |queue: &str| several(plan.consumers, async || broker.consumer(queue).await).await;
@@ -101,7 +106,7 @@ async fn measure<B: Broker>(plan: &Plan, broker: B) -> Result<Vec<Sample>> {
     let mut samples = Vec::new();
 
     // The light work comes first, so that no clean-up of a backlog disturbs it.
-    let queue = broker.create_queue(Shape::Bare).await?;
+    let queue = broker.create_queue(TaskShape::Bare).await?;
     let (pushing, taking) = (producers(plan.callers, &queue).await?, consumers(&queue).await?);
     let cpu = broker.cpu_seconds();
     let times = work::push_to_consumer(pushing, taking, plan.rate, seconds).await?;
@@ -109,7 +114,7 @@ async fn measure<B: Broker>(plan: &Plan, broker: B) -> Result<Vec<Sample>> {
     let paced = sample(format!("latency at {}/s", plan.rate), median, "µs", cpu, plan.rate * (seconds + 1));
     samples.push(paced.latency("planned push to consumer", &times));
 
-    let pushing = producers(plan.callers, &broker.create_queue(Shape::Bare).await?).await?;
+    let pushing = producers(plan.callers, &broker.create_queue(TaskShape::Bare).await?).await?;
     let cpu = broker.cpu_seconds();
     let times = work::push_singly(pushing, Duration::from_secs(seconds)).await?;
     let rate = times.len() as f64 / seconds as f64;
@@ -117,7 +122,7 @@ async fn measure<B: Broker>(plan: &Plan, broker: B) -> Result<Vec<Sample>> {
     samples.push(single.latency("call to OK", &times));
 
     let tasks = plan.tasks.unwrap_or(TASKS_DEFAULT);
-    for &shape in &plan.shapes_or(&[Shape::Bare, Shape::Json2k, Shape::Full]) {
+    for &shape in &plan.shapes_or(&[TaskShape::Bare, TaskShape::Json2k, TaskShape::Full]) {
         if shape.is_full() && !B::HAS_FULL_TASKS {
             continue;
         }

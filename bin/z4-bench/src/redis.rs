@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use z4_local_cluster::{Port, Process, TIMEOUT, Wait};
+use z4_local_cluster::{Poller, Process, ReservedPort, TIMEOUT};
 
 use crate::sync::Caller;
 use crate::usage;
@@ -18,7 +18,7 @@ use crate::usage;
 /// A Redis server on this machine.
 pub(crate) struct Redis {
     server: Process,
-    port: Port,
+    port: ReservedPort,
     /// The last field, so that it is removed after the server has ended.
     _folder: TempDir,
 }
@@ -30,7 +30,7 @@ impl Redis {
     /// Starts a server with its data in a new folder inside `parent`. It may not answer yet when this returns.
     pub(crate) fn start(program: &Path, parent: &Path) -> Result<Self> {
         let (folder, port) =
-            (tempfile::Builder::new().prefix("z4-redis-").tempdir_in(parent)?, Port::reserve());
+            (tempfile::Builder::new().prefix("z4-redis-").tempdir_in(parent)?, ReservedPort::reserve());
         let address = port.address();
         let (host, number) = address.rsplit_once(':').context("an address has a port")?;
         let mut command = Command::new(program);
@@ -48,7 +48,7 @@ impl Redis {
         let mut connections = Vec::new();
         for _ in 0..count {
             let connect = async || TcpStream::connect(self.port.address()).await.ok();
-            let socket = Wait::at_most(TIMEOUT).until("Redis listens", connect).await?;
+            let socket = Poller::at_most(TIMEOUT).until("Redis listens", connect).await?;
             socket.set_nodelay(true)?;
             connections.push(Connection(BufReader::new(socket)));
         }

@@ -1,8 +1,8 @@
 //! Turns the measurements of all runs into medians and percentiles, and prints them as a table or as JSON.
 //!
-//! Each run returns [`Sample`]s. The samples with the same name become one [`Figure`], with the median of their values
-//! and of each percentile. So a single disturbed run among three does not matter. The values of all runs are kept as
-//! well, to show how much they vary.
+//! Each run returns [`Sample`]s. The samples with the same name become one [`BenchResult`], with the median of their
+//! values and of each percentile. So a single disturbed run among three does not matter. The values of all runs are
+//! kept as well, to show how much they vary.
 //!
 //! # Not here
 //! - Judgements: a figure is not a promise. Broken promises, such as a task that was early, lost or not counted, are in
@@ -133,7 +133,7 @@ impl Sample {
 
 /// The results of all runs of one benchmark, combined.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Figure {
+pub(crate) struct BenchResult {
     /// What was measured.
     pub(crate) name: String,
     /// Median of the main value.
@@ -163,7 +163,7 @@ pub(crate) struct Ratio {
 }
 
 /// Combines samples into figures, in the order in which their names first appear.
-pub(crate) fn figures(samples: &[Sample], ceilings: &[Figure]) -> Vec<Figure> {
+pub(crate) fn figures(samples: &[Sample], ceilings: &[BenchResult]) -> Vec<BenchResult> {
     let mut names: Vec<&str> = Vec::new();
     for sample in samples {
         if !names.contains(&sample.name.as_str()) {
@@ -176,7 +176,7 @@ pub(crate) fn figures(samples: &[Sample], ceilings: &[Figure]) -> Vec<Figure> {
         .collect()
 }
 
-fn figure(of: Vec<&Sample>, ceilings: &[Figure]) -> Figure {
+fn figure(of: Vec<&Sample>, ceilings: &[BenchResult]) -> BenchResult {
     let runs: Vec<f64> = of.iter().map(|sample| round(sample.value)).collect();
     let value = median(runs.clone());
     let latencies: Vec<Latency> = of.iter().filter_map(|sample| sample.latency.clone()).collect();
@@ -188,7 +188,7 @@ fn figure(of: Vec<&Sample>, ceilings: &[Figure]) -> Figure {
     for (name, value) in of.iter().flat_map(|sample| &sample.details) {
         details.entry(name).or_default().push(*value);
     }
-    Figure {
+    BenchResult {
         name: of[0].name.clone(),
         median: value,
         unit: of[0].unit,
@@ -227,9 +227,9 @@ pub(crate) struct Document {
     /// The options with which the benchmarks ran.
     pub(crate) settings: BTreeMap<&'static str, serde_json::Value>,
     /// The limits of the machine.
-    pub(crate) ceilings: Vec<Figure>,
+    pub(crate) ceilings: Vec<BenchResult>,
     /// The results of z4.
-    pub(crate) results: Vec<Figure>,
+    pub(crate) results: Vec<BenchResult>,
     /// The results compared with those of other builds.
     pub(crate) comparisons: Vec<Comparison>,
     /// Notes on the benchmarks that do not use the same client as users do.
@@ -278,7 +278,7 @@ impl Document {
     }
 }
 
-fn figure_lines(line: &mut impl FnMut(String), figure: &Figure) {
+fn figure_lines(line: &mut impl FnMut(String), figure: &BenchResult) {
     let mut text = format!("  {:<30} {:>12} {:<10}", figure.name, number(figure.median), figure.unit);
     match &figure.latency {
         Some(l) => {

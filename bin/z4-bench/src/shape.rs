@@ -18,7 +18,7 @@ const WORDS: &str = "amber basket cable desk engine filter garden hammer indoor 
 
 /// A kind of task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Shape {
+pub(crate) enum TaskShape {
     /// 200 random bytes, and nothing else
     Bare,
     /// The same with three labels, a random key, a random request id, one of 10,000 groups and one of ten priorities.
@@ -38,13 +38,13 @@ pub(crate) enum Shape {
 }
 
 /// Makes tasks of one shape.
-pub(crate) struct Maker {
-    shape: Shape,
+pub(crate) struct TaskGenerator {
+    shape: TaskShape,
     rng: SeededRng,
     words: Vec<&'static str>,
 }
 
-impl Shape {
+impl TaskShape {
     pub(crate) fn name(self) -> String {
         self.to_possible_value().expect("none is skipped").get_name().to_owned()
     }
@@ -62,15 +62,18 @@ impl Shape {
     }
 
     /// Makers with different seeds make different keys.
-    pub(crate) fn maker(self, seed: u64) -> Maker {
-        Maker { shape: self, rng: SeededRng::new(seed), words: WORDS.split(' ').collect() }
+    pub(crate) fn maker(self, seed: u64) -> TaskGenerator {
+        TaskGenerator { shape: self, rng: SeededRng::new(seed), words: WORDS.split(' ').collect() }
     }
 }
 
-impl Maker {
+impl TaskGenerator {
     pub(crate) fn task(&mut self) -> v1::NewTask {
-        let payload =
-            if matches!(self.shape, Shape::Json2k | Shape::Json64k) { self.json() } else { self.noise() };
+        let payload = if matches!(self.shape, TaskShape::Json2k | TaskShape::Json64k) {
+            self.json()
+        } else {
+            self.noise()
+        };
         let bare = v1::NewTask { payload: payload.into(), ..v1::NewTask::default() };
         if !self.shape.is_full() {
             return bare;
@@ -88,7 +91,7 @@ impl Maker {
             request_id: self.id(),
             group: format!("tenant-{}", self.rng.below(GROUPS)),
             priority: Some(self.rng.below(PRIORITIES) as u32),
-            keep: (self.shape == Shape::FullKeep).then_some(keep),
+            keep: (self.shape == TaskShape::FullKeep).then_some(keep),
             ..bare
         }
     }
@@ -142,7 +145,7 @@ mod tests {
 
     #[test]
     fn payloads_have_their_size_differ_and_are_what_their_name_says() {
-        for shape in Shape::value_variants() {
+        for shape in TaskShape::value_variants() {
             let mut maker = shape.maker(1);
             let [one, other] = [(); 2].map(|()| maker.task().payload);
             assert_ne!(one, other);

@@ -9,13 +9,13 @@ use anyhow::{Context, Result};
 use tokio::task::JoinSet;
 use z4_env::{Rng as _, SeededRng};
 
-use crate::meter::Meter;
+use crate::meter::UsageMeter;
 use crate::report::{Latency, SERVER_CPU, Sample};
-use crate::shape::Shape;
+use crate::shape::TaskShape;
 use crate::target::Target;
 use crate::work::generated::{self, Calls};
 use crate::work::{self, CALL_TASKS, several};
-use crate::{Plan, usage};
+use crate::{BenchOptions, usage};
 
 const TASKS_DEFAULT: u64 = 400_000;
 /// The limit for all payloads of a run together. With large tasks, we push fewer.
@@ -31,7 +31,7 @@ const STORED_BYTES_MIN: u64 = 75 << 20;
 const BYSTANDER_RATE: u64 = 200;
 
 /// Pushes a backlog of one shape, and drains it.
-pub(crate) async fn run(plan: &Plan, shape: Shape, target: &Target) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, shape: TaskShape, target: &Target) -> Result<Vec<Sample>> {
     let payload_bytes = shape.payload_bytes() as u64;
     let total = plan.tasks.unwrap_or(TASKS_DEFAULT.min(PAYLOAD_BYTES_MAX / payload_bytes));
     let queue = generated::queue(target, shape).await?;
@@ -39,7 +39,7 @@ pub(crate) async fn run(plan: &Plan, shape: Shape, target: &Target) -> Result<Ve
     let name = shape.name();
     target.until_idle().await;
 
-    let meter = Meter::start(target);
+    let meter = UsageMeter::start(target);
     work::push(several(plan.producers, connect).await?, shape, total).await?;
     let pushed = meter.sample(format!("{name}: push"), target, total);
     target.until_idle().await;
@@ -48,7 +48,7 @@ pub(crate) async fn run(plan: &Plan, shape: Shape, target: &Target) -> Result<Ve
         pushed = pushed.detail("base_per_payload_byte", base_bytes(target) / (total * payload_bytes) as f64);
     }
 
-    let meter = Meter::start(target);
+    let meter = UsageMeter::start(target);
     work::drain(several(plan.consumers, connect).await?, total).await?;
     let drained = meter.sample(format!("{name}: lease and ack"), target, total);
     target.until_idle().await;
@@ -66,15 +66,15 @@ pub(crate) async fn run(plan: &Plan, shape: Shape, target: &Target) -> Result<Ve
 }
 
 /// Pushes far more full tasks than fit into `memory`. Then cancels random ones for a while, and drains for a while.
-pub(crate) async fn cold(plan: &Plan, memory: Option<u64>, target: &Target) -> Result<Vec<Sample>> {
+pub(crate) async fn cold(plan: &BenchOptions, memory: Option<u64>, target: &Target) -> Result<Vec<Sample>> {
     let memory = memory.context("cold needs a memory limit; add --cloud-disk --memory 512M")?;
     let total = plan.tasks.unwrap_or(TIMES_MEMORY * memory / FULL_TASK_BYTES);
     let time = Duration::from_secs(plan.seconds.unwrap_or(COLD_SECONDS_DEFAULT));
-    let queue = generated::queue(target, Shape::Full).await?;
+    let queue = generated::queue(target, TaskShape::Full).await?;
     let connect = async || Calls::connect(target, &queue).await;
 
-    let meter = Meter::start(target);
-    let producers = work::push(several(plan.producers, connect).await?, Shape::Full, total).await?;
+    let meter = UsageMeter::start(target);
+    let producers = work::push(several(plan.producers, connect).await?, TaskShape::Full, total).await?;
     let pushed = meter.sample("cold: push".into(), target, total);
     target.until_quiet().await;
     let pushed = pushed.detail("base_times_memory", base_bytes(target) / memory as f64);
@@ -85,7 +85,7 @@ pub(crate) async fn cold(plan: &Plan, memory: Option<u64>, target: &Target) -> R
         work::push_paced(producers, BYSTANDER_RATE, BYSTANDER_RATE * time.as_secs()).await
     };
     let usual = Latency::new("", &bystander().await?).p99_ms;
-    let finish = |meter: Meter, name: &str, (tasks, times)| {
+    let finish = |meter: UsageMeter, name: &str, (tasks, times)| {
         meter
             .sample(format!("cold: {name}"), target, tasks)
             .latency("push to another shard", &times)
@@ -93,10 +93,10 @@ pub(crate) async fn cold(plan: &Plan, memory: Option<u64>, target: &Target) -> R
             .detail("peak_memory_mib", peak_mib(target))
     };
 
-    let meter = Meter::start(target);
+    let meter = UsageMeter::start(target);
     let cancelled = finish(meter, "cancel", tokio::try_join!(cancel(producers, time), bystander())?);
 
-    let meter = Meter::start(target);
+    let meter = UsageMeter::start(target);
     let draining = async {
         let end = Instant::now() + time;
         let mut taken = 0;

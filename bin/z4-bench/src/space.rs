@@ -14,7 +14,7 @@ use crate::large::{BASELINE_TIME, beside, with_pushes};
 use crate::report::{Micros, Sample};
 use crate::target::Target;
 use crate::usage::disk_bytes;
-use crate::{Plan, sustained};
+use crate::{BenchOptions, sustained};
 
 const TASKS_DEFAULT: u64 = 2_000_000;
 const SLACK_BYTES: u64 = 200 << 20;
@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// If a call fails, tasks are missing, or the space does not come back.
-pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, target: &mut Target) -> Result<Vec<Sample>> {
     let folder =
         target.folder().context("this benchmark starts its own hosts; leave out --target")?.to_owned();
     let (client, each) = (target.client()?, plan.tasks.unwrap_or(TASKS_DEFAULT) / 2);

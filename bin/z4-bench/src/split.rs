@@ -21,7 +21,7 @@ use z4_client::{Client, ListTasks};
 use z4_local_cluster::Servers;
 use z4_types::{BUCKETS, BucketId};
 
-use crate::Plan;
+use crate::BenchOptions;
 use crate::report::{Micros, Sample, micros, record};
 use crate::target::{Source, until_quiet};
 use crate::usage;
@@ -47,7 +47,7 @@ struct Phase {
 ///
 /// # Errors
 /// If a push fails, the queue does not move, or the number of tasks is wrong.
-pub(crate) async fn run(plan: &Plan, source: &Source, program: &Path) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, source: &Source, program: &Path) -> Result<Vec<Sample>> {
     let Source::Child(dir, _) = source else {
         bail!("this benchmark starts its own hosts; leave out --target")
     };
@@ -56,7 +56,7 @@ pub(crate) async fn run(plan: &Plan, source: &Source, program: &Path) -> Result<
     let (client, queue) = (Client::connect(cluster.addresses())?, last_queue());
     let producers = vec![client.producer(&queue).build()?];
     let stored =
-        fill(&Plan { tasks: plan.tasks.or(Some(TASKS_DEFAULT)), ..plan.clone() }, &producers).await?;
+        fill(&BenchOptions { tasks: plan.tasks.or(Some(TASKS_DEFAULT)), ..plan.clone() }, &producers).await?;
     until_quiet(|| cpu_seconds(&cluster)).await;
 
     let (load, span) =

@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use z4_client::{Millis, NewTask};
 use z4_mysql::client::Client;
 
-use crate::Plan;
+use crate::BenchOptions;
 use crate::link::{Link, PUSH, now_ns};
 use crate::report::{Micros, SERVER_CPU, Sample, micros, record};
 use crate::schedule::Schedule;
@@ -47,7 +47,7 @@ struct Tasks {
     count: u64,
 }
 
-pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, target: &mut Target) -> Result<Vec<Sample>> {
     let address =
         target.child().context("this benchmark starts its own server; leave out --target")?.sql.address();
     let tasks = Tasks { queue: target.queue("sql").await?, count: plan.tasks.unwrap_or(TASKS_DEFAULT) };
@@ -70,7 +70,7 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
 }
 
 /// Creates the tasks. The other benchmarks have no metadata, so only this shows what it costs.
-async fn create(plan: &Plan, target: &Target, tasks: &Tasks) -> Result<Sample> {
+async fn create(plan: &BenchOptions, target: &Target, tasks: &Tasks) -> Result<Sample> {
     let (client, began, cpu) = (target.client()?, Instant::now(), target.cpu_seconds());
     for first in (0..tasks.count).step_by(plan.batch as usize) {
         let batch = (first..tasks.count).take(plan.batch as usize).map(|n| task(n, plan));
@@ -83,7 +83,7 @@ async fn create(plan: &Plan, target: &Target, tasks: &Tasks) -> Result<Sample> {
     Ok(Sample::new("sql: create with metadata", rate, "tasks/s").detail(SERVER_CPU, cpu))
 }
 
-fn task(n: u64, plan: &Plan) -> NewTask {
+fn task(n: u64, plan: &BenchOptions) -> NewTask {
     NewTask::new(plan.value())
         .deliver_at(Millis((FIRST_DATE + n) * 1_000))
         .metadata("campaign", "spring-welcome")
@@ -184,7 +184,12 @@ fn ratio(times: &Micros, other: &Micros, quantile: f64) -> f64 {
     times.value_at_quantile(quantile) as f64 / other.value_at_quantile(quantile) as f64
 }
 
-async fn pushes_and_scans(plan: &Plan, target: &Target, address: &str, tasks: &Tasks) -> Result<[Sample; 2]> {
+async fn pushes_and_scans(
+    plan: &BenchOptions,
+    target: &Target,
+    address: &str,
+    tasks: &Tasks,
+) -> Result<[Sample; 2]> {
     let (mut alone, mut beside, mut scans) = (Vec::new(), Vec::new(), 0);
     for turn in 0..2 * PUSH_TURNS {
         // This order (ABBA BAAB …) has no period, so regular checkpoints cannot always hit the same side.
@@ -230,7 +235,7 @@ fn sum_up(name: &str, turns: &[Micros]) -> Result<(Sample, Micros)> {
 }
 
 /// Pushes into the queue that is scanned. These tasks are due now, so they are outside the range of the scans.
-async fn pushes(plan: &Plan, target: &Target, queue: &str) -> Result<Micros> {
+async fn pushes(plan: &BenchOptions, target: &Target, queue: &str) -> Result<Micros> {
     let total = PUSHES_PER_SECOND * plan.seconds.unwrap_or(TURN_SECONDS_DEFAULT);
     let mut link = Link::<PushAnswer>::open(target.channels(1).await?.remove(0), PUSH, total as usize);
     let mut tasks = Vec::new();

@@ -20,12 +20,12 @@ use anyhow::{Context, Result, ensure};
 use z4_client::{Client, ListTasks, TaskId};
 use z4_env::{Rng as _, SeededRng};
 
-use crate::link::{Batch, Producer, Pushed};
+use crate::link::{Batch, Producer, PushedStats};
 use crate::report::{Micros, Sample, micros, record};
 use crate::target::Target;
 use crate::usage::{disk_bytes, memory};
 use crate::wire::{self, ID_BYTES};
-use crate::{Plan, throughput};
+use crate::{BenchOptions, throughput};
 use due::Due;
 
 const TASKS_DEFAULT: u64 = 5_000_000;
@@ -49,7 +49,7 @@ const MIB: f64 = 1_048_576.0;
 ///
 /// # Errors
 /// If a call is refused, a stream breaks, or tasks are missing.
-pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, target: &mut Target) -> Result<Vec<Sample>> {
     let queue = target.queue("sustained").await?;
     let total = plan.tasks.unwrap_or(TASKS_DEFAULT);
     let due = plan.seconds.map(|seconds| Arc::new(Due::new(total / 2, seconds)));
@@ -86,12 +86,12 @@ pub(super) fn parse(id: &[u8; ID_BYTES]) -> Result<TaskId> {
 /// # Errors
 /// If a call is refused or a stream breaks.
 pub(super) async fn create(
-    plan: &Plan,
+    plan: &BenchOptions,
     target: &mut Target,
     queue: &str,
     total: u64,
     due: Option<&Arc<Due>>,
-) -> Result<(Vec<Sample>, Pushed)> {
+) -> Result<(Vec<Sample>, PushedStats)> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let first_ms = u64::try_from(now).context("a clock past all time")? + DUE_FROM_MS;
     let (left, progress) = (Arc::new(AtomicU64::new(total)), Arc::new(AtomicU64::new(0)));

@@ -19,7 +19,7 @@ use z4_client::{Client, NewTask};
 use z4_proto::v1;
 use z4_proto::v1::tasks_client::TasksClient;
 
-use crate::Plan;
+use crate::BenchOptions;
 use crate::ceilings::{UNARY_ECHO_1, UNARY_ECHO_MANY};
 use crate::echo::Echo;
 use crate::link::{Channel, connect_plainly};
@@ -124,7 +124,7 @@ pub(crate) async fn all_times(mut running: JoinSet<Result<Micros>>) -> Result<Mi
 ///
 /// # Errors
 /// If a call fails, or Redis does not start.
-pub(crate) async fn run(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, target: &Target) -> Result<Vec<Sample>> {
     let time = Duration::from_secs(plan.seconds.unwrap_or(SECONDS_DEFAULT));
     let (echo, client) = (Echo::start(plan.payload)?, target.login().client(target.address())?);
     let redis = plan.redis.as_deref().zip(target.folder());

@@ -14,10 +14,11 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use z4_client::{ErrorKind, QueuePatch};
 
-use crate::Plan;
+use crate::BenchOptions;
 use crate::ceilings::{PULL_ECHO, PUSH_ECHO};
 use crate::link::{
-    Batch, Channel, Consumer, Goal, Producer, Pushed, TIMEOUT, body, grouped_body, now_ns, stamp_of, stamped,
+    Batch, Channel, ConsumeTarget, Consumer, Producer, PushedStats, TIMEOUT, body, grouped_body, now_ns,
+    stamp_of, stamped,
 };
 use crate::report::{Micros, SERVER_CPU, Sample, micros, record};
 use crate::target::Target;
@@ -37,8 +38,8 @@ const WARM_UP: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The first error of a producer.
-pub(crate) async fn join(producers: Vec<JoinHandle<Result<Pushed>>>) -> Result<Pushed> {
-    let mut sum = Pushed::default();
+pub(crate) async fn join(producers: Vec<JoinHandle<Result<PushedStats>>>) -> Result<PushedStats> {
+    let mut sum = PushedStats::default();
     for producer in producers {
         sum.add(producer.await.context("a producer panicked")??)?;
     }
@@ -47,11 +48,11 @@ pub(crate) async fn join(producers: Vec<JoinHandle<Result<Pushed>>>) -> Result<P
 
 /// Pushes `frame` `frames` times in all, with one producer on each channel.
 pub(crate) async fn push_frames(
-    plan: &Plan,
+    plan: &BenchOptions,
     channels: Vec<Channel>,
     frame: &Bytes,
     frames: u64,
-) -> Result<Pushed> {
+) -> Result<PushedStats> {
     let left = Arc::new(AtomicU64::new(frames));
     let mut producers = Vec::new();
     for channel in channels {
@@ -100,7 +101,7 @@ fn per_million(seconds: f64, tasks: u64) -> f64 {
 ///
 /// # Errors
 /// If a call is refused, a stream breaks, or tasks are missing.
-pub(crate) async fn push_and_consume(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
+pub(crate) async fn push_and_consume(plan: &BenchOptions, target: &Target) -> Result<Vec<Sample>> {
     let queue = target.queue("push").await?;
     let frames = plan.tasks.unwrap_or(TASKS_DEFAULT).div_ceil(u64::from(plan.batch));
     let frame = body(&queue, plan.batch, plan.payload);
@@ -115,7 +116,7 @@ pub(crate) async fn push_and_consume(plan: &Plan, target: &Target) -> Result<Vec
         .detail("refused_frames", pushed.refusals as f64)
         .detail(SERVER_CPU, per_million(target.cpu_seconds() - cpu, pushed.tasks));
 
-    let goal = Goal::new(pushed.tasks);
+    let goal = ConsumeTarget::new(pushed.tasks);
     let channels = target.channels(plan.consumers).await?;
     let (begin, cpu) = (Instant::now(), target.cpu_seconds());
     let mut consumers = Vec::new();
@@ -140,7 +141,7 @@ pub(crate) async fn push_and_consume(plan: &Plan, target: &Target) -> Result<Vec
 ///
 /// # Errors
 /// If a call is refused, a stream breaks, or tasks are missing.
-pub(crate) async fn cycle(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
+pub(crate) async fn cycle(plan: &BenchOptions, target: &Target) -> Result<Vec<Sample>> {
     let time = Duration::from_secs(plan.seconds.unwrap_or(SECONDS_DEFAULT));
     Ok(vec![steady(plan, target, 0, time).await?.sample("cycle")])
 }
@@ -154,7 +155,7 @@ pub(crate) async fn cycle(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
 ///
 /// # Errors
 /// As [`cycle`].
-pub(crate) async fn groups(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
+pub(crate) async fn groups(plan: &BenchOptions, target: &Target) -> Result<Vec<Sample>> {
     let time = Duration::from_secs(plan.seconds.unwrap_or(SECONDS_DEFAULT)) / TURNS;
     let (mut plain, mut grouped) = (Steady::new(), Steady::new());
     for turn in 0..=TURNS {
@@ -216,14 +217,14 @@ async fn limit(target: &Target, queue: &str) -> Result<()> {
 
 /// Pushes, consumes and acks tasks for `time`. The tasks belong to `groups` groups. If `groups` is 0, there are no
 /// groups and no limits.
-async fn steady(plan: &Plan, target: &Target, groups: usize, time: Duration) -> Result<Steady> {
+async fn steady(plan: &BenchOptions, target: &Target, groups: usize, time: Duration) -> Result<Steady> {
     let queue = target.queue("cycle").await?;
     if groups > 0 {
         limit(target, &queue).await?;
     }
     let over = Arc::new(AtomicBool::new(false));
     let gate = Arc::new(Semaphore::new(plan.outstanding.max(plan.batch) as usize));
-    let goal = Goal::new(u64::MAX);
+    let goal = ConsumeTarget::new(u64::MAX);
     // Only stamps from within the measured time count, not those from before.
     let from = now_ns() + u64::try_from(WARM_UP.as_nanos()).expect("a second");
     let mut consumers = Vec::new();

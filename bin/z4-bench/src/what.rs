@@ -4,7 +4,7 @@ use clap::ValueEnum;
 
 /// The benchmarks that `z4-bench` can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(crate) enum What {
+pub(crate) enum Benchmark {
     /// All benchmarks. They take about twenty minutes and several GB of disk space
     All,
     /// The limits of this machine: how fast it writes to the disk, and answers gRPC calls that do nothing. Measured
@@ -74,7 +74,7 @@ pub(crate) enum What {
     Peers,
 }
 
-impl What {
+impl Benchmark {
     /// The benchmarks that run if the user names none. Together they take only a few minutes.
     const STANDARD: [Self; 6] =
         [Self::Push, Self::Consume, Self::Cycle, Self::E2e, Self::Delayed, Self::Sync];
@@ -123,10 +123,10 @@ impl What {
 }
 
 /// Returns what the output says about the clients of these benchmarks.
-pub(crate) fn notes(wanted: &[What], has_redis: bool) -> Vec<String> {
+pub(crate) fn notes(wanted: &[Benchmark], has_redis: bool) -> Vec<String> {
     let lean = wanted.iter().filter(|what| what.is_lean()).filter_map(ValueEnum::to_possible_value);
     let mut lean: Vec<String> = lean.map(|value| value.get_name().to_owned()).collect();
-    lean.extend((has_redis && wanted.contains(&What::Sync)).then(|| "redis".to_owned()));
+    lean.extend((has_redis && wanted.contains(&Benchmark::Sync)).then(|| "redis".to_owned()));
     let note = format!(
         "the load for {} comes from a lean client that writes its requests by hand; a client library needs more CPU time",
         lean.join(", ")
@@ -136,35 +136,35 @@ pub(crate) fn notes(wanted: &[What], has_redis: bool) -> Vec<String> {
 
 /// Returns the benchmarks to run, without duplicates. `consume` is a part of `push`, because it consumes the tasks
 /// that `push` has created.
-pub(crate) fn wanted(named: &[What]) -> Vec<What> {
+pub(crate) fn wanted(named: &[Benchmark]) -> Vec<Benchmark> {
     let long = [
-        What::Groups,
-        What::Neighbour,
-        What::Large,
-        What::Bulk,
-        What::Sustained,
-        What::Space,
-        What::Overload,
-        What::Shapes,
+        Benchmark::Groups,
+        Benchmark::Neighbour,
+        Benchmark::Large,
+        Benchmark::Bulk,
+        Benchmark::Sustained,
+        Benchmark::Space,
+        Benchmark::Overload,
+        Benchmark::Shapes,
     ];
     let all = [
-        &What::STANDARD[..],
+        &Benchmark::STANDARD[..],
         &long,
-        &What::KV,
-        &[What::Zones, What::Split, What::Sql, What::Machine, What::Shards],
+        &Benchmark::KV,
+        &[Benchmark::Zones, Benchmark::Split, Benchmark::Sql, Benchmark::Machine, Benchmark::Shards],
     ]
     .concat();
     let mut wanted = match named {
-        [] => What::STANDARD.to_vec(),
-        named if named.contains(&What::All) => all,
+        [] => Benchmark::STANDARD.to_vec(),
+        named if named.contains(&Benchmark::All) => all,
         named => named.to_vec(),
     };
     wanted.sort_unstable();
     wanted.dedup();
-    if wanted.contains(&What::Push) {
-        wanted.retain(|what| *what != What::Consume);
+    if wanted.contains(&Benchmark::Push) {
+        wanted.retain(|what| *what != Benchmark::Consume);
     }
-    wanted.retain(|what| *what != What::Ceilings);
+    wanted.retain(|what| *what != Benchmark::Ceilings);
     wanted
 }
 
@@ -174,19 +174,22 @@ mod tests {
 
     #[test]
     fn the_output_names_the_benchmarks_that_use_a_lean_client() {
-        assert!(notes(&[What::Sync], false).is_empty());
+        assert!(notes(&[Benchmark::Sync], false).is_empty());
         assert!(
-            notes(&[What::Push, What::Sync, What::KvPages], true)[0]
+            notes(&[Benchmark::Push, Benchmark::Sync, Benchmark::KvPages], true)[0]
                 .contains(" for push, kv-pages, redis comes ")
         );
     }
 
     #[test]
     fn what_is_named_is_measured_once_and_push_brings_consume() {
-        assert_eq!(wanted(&[What::Sync, What::Consume, What::Push, What::Sync]), [What::Push, What::Sync]);
-        assert_eq!(wanted(&[What::Consume]), [What::Consume]);
-        assert_eq!(wanted(&[What::Ceilings]), []);
-        assert!(!wanted(&[]).contains(&What::Overload));
-        assert!(wanted(&[What::All]).contains(&What::Overload));
+        assert_eq!(
+            wanted(&[Benchmark::Sync, Benchmark::Consume, Benchmark::Push, Benchmark::Sync]),
+            [Benchmark::Push, Benchmark::Sync]
+        );
+        assert_eq!(wanted(&[Benchmark::Consume]), [Benchmark::Consume]);
+        assert_eq!(wanted(&[Benchmark::Ceilings]), []);
+        assert!(!wanted(&[]).contains(&Benchmark::Overload));
+        assert!(wanted(&[Benchmark::All]).contains(&Benchmark::Overload));
     }
 }

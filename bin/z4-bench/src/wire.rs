@@ -42,15 +42,15 @@ pub(crate) trait Reply: Send + Sized + 'static {
 
 /// The gRPC codec of the benchmark: it sends [`Frame`]s and receives [`Reply`]s.
 #[derive(Debug)]
-pub(crate) struct Raw<R>(PhantomData<fn() -> R>);
+pub(crate) struct RawCodec<R>(PhantomData<fn() -> R>);
 
-impl<R> Default for Raw<R> {
+impl<R> Default for RawCodec<R> {
     fn default() -> Self {
         Self(PhantomData)
     }
 }
 
-impl<R: Reply> Codec for Raw<R> {
+impl<R: Reply> Codec for RawCodec<R> {
     type Encode = Frame;
     type Decode = R;
     type Encoder = Self;
@@ -65,7 +65,7 @@ impl<R: Reply> Codec for Raw<R> {
     }
 }
 
-impl<R> Encoder for Raw<R> {
+impl<R> Encoder for RawCodec<R> {
     type Item = Frame;
     type Error = Status;
 
@@ -77,7 +77,7 @@ impl<R> Encoder for Raw<R> {
     }
 }
 
-impl<R: Reply> Decoder for Raw<R> {
+impl<R: Reply> Decoder for RawCodec<R> {
     type Item = R;
     type Error = Status;
 

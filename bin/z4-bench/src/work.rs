@@ -18,7 +18,7 @@ use z4_proto::v1::NewTask;
 use crate::link::{TIMEOUT, now_ns};
 use crate::report::{Micros, micros, record};
 use crate::schedule::Schedule;
-use crate::shape::Shape;
+use crate::shape::TaskShape;
 use crate::sync::all_times;
 
 /// The most tasks in a call, and the most bytes of their payloads.
@@ -47,7 +47,7 @@ pub(crate) async fn several<T>(count: usize, connect: impl AsyncFn() -> Result<T
 }
 
 /// Pushes `total` tasks as fast as possible, and gives the producers back.
-pub(crate) async fn push<P: Producer>(producers: Vec<P>, shape: Shape, total: u64) -> Result<Vec<P>> {
+pub(crate) async fn push<P: Producer>(producers: Vec<P>, shape: TaskShape, total: u64) -> Result<Vec<P>> {
     let call = CALL_TASKS.min(CALL_BYTES / shape.payload_bytes()) as u64;
     let begun = Arc::new(AtomicU64::new(0));
     let mut running = JoinSet::new();
@@ -108,7 +108,7 @@ pub(crate) async fn push_singly(producers: Vec<impl Producer>, time: Duration) -
     let mut running = JoinSet::new();
     for (seed, mut producer) in (1..).zip(producers) {
         running.spawn(async move {
-            let mut maker = Shape::Bare.maker(seed);
+            let mut maker = TaskShape::Bare.maker(seed);
             let mut times = micros();
             while let Some(began) = Some(Instant::now()).filter(|now| *now < end) {
                 producer.push(vec![maker.task()]).await?;
@@ -132,7 +132,7 @@ pub(crate) async fn push_paced(producers: Vec<impl Producer>, rate: u64, total: 
             let mut times = micros();
             while let Some(at) = planned.recv().await {
                 let mut payload = at.to_le_bytes().to_vec();
-                payload.resize(Shape::Bare.payload_bytes(), b'x');
+                payload.resize(TaskShape::Bare.payload_bytes(), b'x');
                 producer.push(vec![NewTask { payload: payload.into(), ..NewTask::default() }]).await?;
                 record(&mut times, Duration::from_nanos(now_ns() - at));
             }

@@ -24,9 +24,9 @@ use anyhow::{Result, anyhow, bail, ensure};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use z4_client::{Client, Info, NewTask, Producer, ReplicaRole, ShardPlacement};
-use z4_local_cluster::{Servers, Wait};
+use z4_local_cluster::{Poller, Servers};
 
-use crate::Plan;
+use crate::BenchOptions;
 use crate::report::{Micros, Sample, micros, record};
 use crate::target::{Source, until_quiet};
 use crate::usage;
@@ -54,7 +54,7 @@ pub(super) type Push = (Instant, Duration);
 ///
 /// # Errors
 /// If a push fails, tasks are missing, or replicas do not get to where they belong.
-pub(crate) async fn run(plan: &Plan, source: &Source, program: &Path) -> Result<Vec<Sample>> {
+pub(crate) async fn run(plan: &BenchOptions, source: &Source, program: &Path) -> Result<Vec<Sample>> {
     let Source::Child(dir, _) = source else {
         bail!("this benchmark kills its own hosts; leave out --target")
     };
@@ -145,7 +145,7 @@ fn has_surplus(host: &Info, shards: &[ShardPlacement]) -> bool {
 }
 
 /// Pushes the tasks that have to be copied later, and returns their number.
-pub(super) async fn fill(plan: &Plan, producers: &[Producer]) -> Result<u64> {
+pub(super) async fn fill(plan: &BenchOptions, producers: &[Producer]) -> Result<u64> {
     let (batches, task) =
         (plan.tasks.unwrap_or(TASKS_DEFAULT).div_ceil(plan.batch.into()), NewTask::new(plan.value()));
     for (_, producer) in (0..batches).zip(producers.iter().cycle()) {
@@ -198,7 +198,7 @@ async fn pass(span: Duration) -> Range<Instant> {
 
 /// Waits until `holds` is true, and returns that time.
 async fn time_when(what: &str, holds: impl AsyncFnMut() -> Result<bool>) -> Result<Instant> {
-    Wait::at_most(STEP_MAX).every(POLL_INTERVAL).until(what, holds).await.map(|()| Instant::now())
+    Poller::at_most(STEP_MAX).every(POLL_INTERVAL).until(what, holds).await.map(|()| Instant::now())
 }
 
 /// Pushes single tasks at a fixed rate, whether or not earlier ones were answered, until it is stopped or dropped.
@@ -209,7 +209,7 @@ pub(super) struct Load {
 }
 
 impl Load {
-    pub(super) fn start(plan: &Plan, producers: Vec<Producer>) -> Self {
+    pub(super) fn start(plan: &BenchOptions, producers: Vec<Producer>) -> Self {
         let (stop, (sender, answers)) = (Arc::new(AtomicBool::new(false)), mpsc::unbounded_channel());
         let (stopped, runtime) = (Arc::clone(&stop), tokio::runtime::Handle::current());
         let (gap, task) = (Duration::from_nanos(1_000_000_000 / plan.rate), NewTask::new(plan.value()));

@@ -26,7 +26,7 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use z4_local_cluster::crash::{Counts, CrashTest, Load, Report, Violation};
+use z4_local_cluster::crash::{CrashReport, CrashTest, LoadConfig, TaskCounts, Violation};
 use z4_local_cluster::{Servers, TIMEOUT, run_until_signal, say};
 use z4_types::values;
 
@@ -138,7 +138,7 @@ async fn play(arguments: &Arguments, parent: &Path) -> Result<bool> {
 
     // A killed host is back after some seconds. The next kill should also happen under load.
     let push_time = arguments.kills * if arguments.kills > 1 { PUSH_TIME + 2 * DOWN } else { PUSH_TIME };
-    let load = Load {
+    let load = LoadConfig {
         queues: vec![QUEUE.to_owned()],
         tasks: arguments.tasks,
         rate: arguments.tasks as f64 / push_time.as_secs_f64(),
@@ -158,7 +158,7 @@ async fn play(arguments: &Arguments, parent: &Path) -> Result<bool> {
         test.watch(limit, |counts| screen.draw(Phase::Running, counts).pushed >= part).await?;
         gaps.push(lose_the_leader(&mut test, &mut screen, arguments.gracefully).await?);
     }
-    let phase = |counts: &Counts| if counts.is_complete() { Phase::Listening } else { Phase::Running };
+    let phase = |counts: &TaskCounts| if counts.is_complete() { Phase::Listening } else { Phase::Running };
     let report = test.finish(limit + push_time, |counts| _ = screen.draw(phase(counts), counts)).await?;
     screen.end();
     print_summary(&report, &mut gaps, screen.color());
@@ -192,7 +192,7 @@ async fn lose_the_leader(
         test.watch(ANSWERS_ARRIVE, |_| false).await?;
     }
     let pushed = test.counts().pushed;
-    let goes_on = |counts: &Counts| counts.pushed > pushed || counts.pushed == counts.total;
+    let goes_on = |counts: &TaskCounts| counts.pushed > pushed || counts.pushed == counts.total;
     let works = test.watch(TIMEOUT, |counts| goes_on(screen.draw(Phase::Failover, counts))).await?;
     ensure!(works, "no push has succeeded for {TIMEOUT:?} after the leader was lost\n{}", test.so_far());
     if lone {
@@ -211,8 +211,8 @@ async fn lose_the_leader(
     Ok(gap)
 }
 
-fn print_summary(report: &Report, gaps: &mut [Duration], color: bool) {
-    let Report { pushed, delivered, acked, lateness_ms, .. } = report;
+fn print_summary(report: &CrashReport, gaps: &mut [Duration], color: bool) {
+    let CrashReport { pushed, delivered, acked, lateness_ms, .. } = report;
     let equal = if pushed == delivered && delivered == acked { "=" } else { "≠" };
     let rate =
         |count: u64, time: Duration| values::count((count as f64 / time.as_secs_f64().max(0.001)) as u64);

@@ -27,7 +27,9 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use z4_local_cluster::say;
 
-use crate::config::{Error, Flags, Raw, Resolved, Settings, Short, parse_file, parse_members, resolve};
+use crate::config::{
+    Error, Flags, RawValue, ResolvedSettings, Settings, ShortFlags, parse_file, parse_members, resolve,
+};
 pub(crate) use backups::Backups;
 pub(crate) use run::Signals;
 
@@ -68,7 +70,7 @@ pub(crate) struct Arguments {
     #[command(flatten)]
     flags: Flags,
     #[command(flatten)]
-    short: Short,
+    short: ShortFlags,
 }
 
 /// Runs the server until it is stopped or fails.
@@ -94,7 +96,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     }
     logs::start(settings.debug)?;
     limits::raise_open_files();
-    run::serve(settings, run::Purpose::Server, arguments.print_ports)
+    run::serve(settings, run::ServerMode::Server, arguments.print_ports)
 }
 
 /// Starts a thread that ends the process when standard input is closed.
@@ -108,7 +110,7 @@ fn exit_with_stdin() -> Result<()> {
     Ok(())
 }
 
-fn load(arguments: &Arguments) -> Result<Resolved, Error> {
+fn load(arguments: &Arguments) -> Result<ResolvedSettings, Error> {
     // Our variables are always valid text, so others can be skipped.
     let environment: BTreeMap<String, String> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -130,7 +132,7 @@ fn load(arguments: &Arguments) -> Result<Resolved, Error> {
         if arguments.short.is_flag(&key) {
             flags.entry(key).or_insert(value);
         } else {
-            table.entry(key).or_insert(Raw::Text(value));
+            table.entry(key).or_insert(RawValue::Text(value));
         }
     }
     resolve(&flags, &environment, Some((&shown, &table)))

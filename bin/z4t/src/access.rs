@@ -9,7 +9,7 @@ use z4_types::values::size_text;
 
 use crate::args::{QuotaFlags, Targets};
 use crate::failure::Failure;
-use crate::output::{self, Mark, count, things};
+use crate::output::{self, TextTone, count, things};
 use crate::session::Session;
 use crate::settings::millis;
 use crate::time::format_time;
@@ -146,6 +146,6 @@ pub(crate) fn warn_of_unconfirmed(changed: &AccessChanged) {
         let what = format!(
             "not confirmed by {hosts}; a host that is cut off goes on as before until it hears of the change"
         );
-        output::talk_of("warning", Mark::Warn, what);
+        output::talk_of("warning", TextTone::Warn, what);
     }
 }

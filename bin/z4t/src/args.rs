@@ -39,7 +39,7 @@ use crate::time::parse_span;
 pub(crate) use access::{Audit, QuotaFlags, RoleVerb, Targets, UserCreate, UserVerb};
 pub(crate) use batch::{BatchOpen, BatchVerb};
 pub(crate) use connection::{ConnectionFlags, ContextVerb};
-pub(crate) use consent::{Consent, Saving};
+pub(crate) use consent::{ConfirmOptions, UndoOptions};
 pub(crate) use consume::Consume;
 pub(crate) use host::{HostAdd, HostDrain, HostKeep, HostRemove, HostVerb, UpgradeVerb};
 pub(crate) use insights::{HistorySpan, Period, QueueForecast, QueueStats, QueueTypes, Search, TypeSort};
@@ -51,12 +51,14 @@ pub(crate) use queue::{
     WhichEvents,
 };
 pub(crate) use recovery::{BackupKey, BackupVerb, RescueFlags, RescueVerb, Restore};
-pub(crate) use schedule::{Named, OverlapFlag, ScheduleFlags, ScheduleSet, ScheduleVerb};
+pub(crate) use schedule::{OverlapFlag, ScheduleFlags, ScheduleRef, ScheduleSet, ScheduleVerb};
 pub(crate) use settings::SettingFlags;
-pub(crate) use shard::{ClusterEvents, Feed, Listed, NamedReplica, ReplicaVerb, ShardVerb, Voters, Wait};
+pub(crate) use shard::{
+    ClusterEvents, Feed, NamedReplica, ReplicaVerb, ShardFilter, ShardVerb, Voters, Wait,
+};
 pub(crate) use task::{
-    EraseArgs, Import, List, NamedTask, NamedTasks, QueueRedrive, Redrive, State, Tail, TaskCopy, TaskVerb,
-    Update, Which,
+    EraseArgs, Import, List, NamedTask, NamedTasks, QueueRedrive, Redrive, State, Tail, TaskCopy,
+    TaskSelector, TaskVerb, Update,
 };
 
 /// Talk to a z4 server: push tasks, look at them, run the cluster.
@@ -64,7 +66,7 @@ pub(crate) use task::{
 #[command(name = "z4t", version, override_help = help::ROOT)]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) all: Everywhere,
+    pub(crate) all: GlobalOptions,
 
     /// The command. Without one, z4t runs `status`.
     #[command(subcommand)]
@@ -73,7 +75,7 @@ pub(crate) struct Cli {
 
 /// Options that every command accepts.
 #[derive(Debug, Args)]
-pub(crate) struct Everywhere {
+pub(crate) struct GlobalOptions {
     #[command(flatten)]
     pub(crate) connection: ConnectionFlags,
 

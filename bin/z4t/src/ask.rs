@@ -8,7 +8,7 @@ use std::io::{BufRead as _, Write as _};
 
 use serde_json::{Map, Value};
 
-pub(crate) use crate::args::Consent;
+pub(crate) use crate::args::ConfirmOptions;
 use crate::failure::Failure;
 use crate::output::{self, Text, is_person};
 use crate::session::Session;
@@ -85,7 +85,12 @@ impl Preview {
     ///
     /// # Errors
     /// If the user does not agree, or a script lacks `--yes`.
-    pub(crate) fn agreed(self, z4: &Session, consent: Consent, question: &str) -> Result<bool, Failure> {
+    pub(crate) fn agreed(
+        self,
+        z4: &Session,
+        consent: ConfirmOptions,
+        question: &str,
+    ) -> Result<bool, Failure> {
         if consent.dry_run {
             if z4.is_json() {
                 output::json(&self.facts)?
@@ -137,7 +142,7 @@ pub(crate) fn some_of<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> Stri
 /// Warns that a command has found nothing to change. That is no error, or a nightly purge would fail on a good night.
 pub(crate) fn warn_of_nothing(queue: &str) {
     let what = format_args!("no task of {queue} matches, so nothing was changed");
-    output::talk_of("warning", output::Mark::Warn, what);
+    output::talk_of("warning", output::TextTone::Warn, what);
 }
 
 /// Asks the user whether to continue. If there is no terminal, does not ask and continues.

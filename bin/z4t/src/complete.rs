@@ -65,7 +65,7 @@ pub(crate) struct Request {
 
 /// The completions for the next word.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Offer {
+pub(crate) enum Suggestions {
     /// Offer these words, each with a description.
     Words(Vec<(String, String)>),
     /// Offer names that the server knows. `of` says which kind: QUEUE, SCHEDULE, GROUP or HOST. `queue` is the queue
@@ -114,7 +114,7 @@ impl Request {
 
     /// Returns the completions for the word that is being typed. `root` is the definition of all commands, after
     /// `Command::build`.
-    pub(crate) fn offer(&self, root: &Command) -> Offer {
+    pub(crate) fn offer(&self, root: &Command) -> Suggestions {
         let (mut command, mut positional, mut queue, mut waiting) = (root, 0, None, None);
         let typed = self.words.split_last().map_or(&[][..], |(_, typed)| typed);
         for word in typed {
@@ -136,7 +136,7 @@ impl Request {
             }
         }
         match waiting {
-            Some(Waiting::Queue) => return Offer::Names { of: "QUEUE".to_owned(), queue: None },
+            Some(Waiting::Queue) => return Suggestions::Names { of: "QUEUE".to_owned(), queue: None },
             Some(Waiting::Value(arg)) => return value(arg, queue),
             None => {}
         }
@@ -148,7 +148,7 @@ impl Request {
         let subcommands: Vec<_> =
             subcommands.map(|each| (each.get_name().to_owned(), about(each.get_about()))).collect();
         if !subcommands.is_empty() {
-            return Offer::Words(subcommands);
+            return Suggestions::Words(subcommands);
         }
         let arguments: Vec<&Arg> = command.get_positionals().collect();
         match arguments.get(positional).or(arguments.last().filter(|last| takes_many(last))) {
@@ -173,26 +173,26 @@ fn option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     })
 }
 
-fn options(command: &Command, root: &Command) -> Offer {
+fn options(command: &Command, root: &Command) -> Suggestions {
     // The options of every command are hidden in the help of each, but may be completed.
     let every =
         |arg: &&Arg| !arg.is_hide_set() || root.get_arguments().any(|known| known.get_id() == arg.get_id());
     let all = command.get_arguments().filter(every);
-    Offer::Words(
+    Suggestions::Words(
         all.filter_map(|arg| Some((format!("--{}", arg.get_long()?), about(arg.get_help())))).collect(),
     )
 }
 
-fn value(arg: &Arg, queue: Option<String>) -> Offer {
+fn value(arg: &Arg, queue: Option<String>) -> Suggestions {
     let known = arg.get_possible_values();
     if !known.is_empty() {
         let known = known.iter().filter(|value| !value.is_hide_set());
-        return Offer::Words(
+        return Suggestions::Words(
             known.map(|value| (value.get_name().to_owned(), about(value.get_help()))).collect(),
         );
     }
     let of = arg.get_value_names().and_then(|names| names.first()).map(ToString::to_string);
-    Offer::Names { of: of.unwrap_or_default(), queue }
+    Suggestions::Names { of: of.unwrap_or_default(), queue }
 }
 
 /// Returns the first line of a command's or option's help text.
@@ -205,7 +205,7 @@ fn about(text: Option<&clap::builder::StyledStr>) -> String {
 mod tests {
     use super::*;
 
-    fn offer(line: &str) -> Offer {
+    fn offer(line: &str) -> Suggestions {
         let args: Vec<OsString> =
             ["z4t", COMMAND].into_iter().chain(line.split(' ')).map(Into::into).collect();
         Request::of(&args).expect("a request").offer(&crate::args::command())
@@ -213,14 +213,14 @@ mod tests {
 
     fn words(line: &str) -> Vec<String> {
         match offer(line) {
-            Offer::Words(words) => words.into_iter().map(|(word, _)| word).collect(),
-            Offer::Names { of, .. } => panic!("{line}: names of {of}"),
+            Suggestions::Words(words) => words.into_iter().map(|(word, _)| word).collect(),
+            Suggestions::Names { of, .. } => panic!("{line}: names of {of}"),
         }
     }
 
     #[track_caller]
     fn names(line: &str, of: &str, queue: Option<&str>) {
-        assert_eq!(offer(line), Offer::Names { of: of.into(), queue: queue.map(Into::into) }, "{line}");
+        assert_eq!(offer(line), Suggestions::Names { of: of.into(), queue: queue.map(Into::into) }, "{line}");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use z4_client::{Error, ErrorKind};
 
-use crate::output::Mark;
+use crate::output::TextTone;
 
 /// Why a command failed.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl Failure {
     pub(crate) fn report(self) -> ExitCode {
         let code = self.code();
         if !matches!(self, Self::Closed | Self::Partly(_)) {
-            crate::output::talk_of("error", Mark::Bad, &self);
+            crate::output::talk_of("error", TextTone::Bad, &self);
         }
         ExitCode::from(code)
     }

@@ -14,7 +14,7 @@ use std::fmt;
 use std::io::{self, IsTerminal as _, Write as _};
 
 use serde::Serialize;
-use z4_client::Freshness;
+use z4_client::ReadFreshness;
 
 use crate::failure::Failure;
 use crate::time::format_time;
@@ -22,7 +22,7 @@ use crate::time::format_time;
 pub(crate) use json::{DeliveryJson, Payload, TaskJson, TaskResult, base64, outcome};
 pub(crate) use progress::Progress;
 pub(crate) use table::{Column, Table, cut, fields};
-pub(crate) use terminal::{Mark, Text, columns, is_person};
+pub(crate) use terminal::{Text, TextTone, columns, is_person};
 pub(crate) use z4_types::values::{count, things};
 
 /// What is shown in place of a payload that the server has left out.
@@ -50,7 +50,7 @@ pub(crate) fn talk(text: fmt::Arguments<'_>) {
 }
 
 /// Prints a message on stderr that begins with a coloured word: `error: …`.
-pub(crate) fn talk_of(word: &str, mark: Mark, text: impl fmt::Display) {
+pub(crate) fn talk_of(word: &str, mark: TextTone, text: impl fmt::Display) {
     let text = text.to_string();
     let lines: Vec<String> = text.split('\n').map(harmless).collect();
     let word = mark.paint(word, terminal::has_colours(&io::stderr()));
@@ -59,7 +59,7 @@ pub(crate) fn talk_of(word: &str, mark: Mark, text: impl fmt::Display) {
 
 /// Prints a remark on stderr, for example about what a list leaves out.
 pub(crate) fn note(text: impl fmt::Display) {
-    talk_of("note", Mark::Warn, text);
+    talk_of("note", TextTone::Warn, text);
 }
 
 /// Makes a text safe to print on one line: replaces each control character, such as a line break, by a dot.
@@ -68,8 +68,8 @@ pub(crate) fn harmless(text: &str) -> String {
 }
 
 /// Prints how fresh the answer to a --stale request is.
-pub(crate) fn talk_of_freshness(freshness: Option<&Freshness>) {
-    let Some(Freshness { host, applied, time, .. }) = freshness else {
+pub(crate) fn talk_of_freshness(freshness: Option<&ReadFreshness>) {
+    let Some(ReadFreshness { host, applied, time, .. }) = freshness else {
         return talk(format_args!("not stale: this version of the server always asks the leader"));
     };
     let time = time.map(|at| format!(", written at {}", format_time(at))).unwrap_or_default();

@@ -6,11 +6,11 @@ use std::time::Duration;
 use z4_client::Client;
 use z4_types::reason;
 
-use crate::args::Everywhere;
+use crate::args::GlobalOptions;
 use crate::connection::Connection;
 use crate::contexts::Contexts;
 use crate::failure::Failure;
-use crate::output::{self, Format, Mark};
+use crate::output::{self, Format, TextTone};
 use crate::time::Clock;
 
 /// How many rows of a list people see if they do not use `--limit`.
@@ -42,7 +42,7 @@ impl Session {
     ///
     /// # Errors
     /// If an address, a URL, a context or a file for TLS cannot be used.
-    pub(crate) fn new(all: &Everywhere) -> Result<Self, Failure> {
+    pub(crate) fn new(all: &GlobalOptions) -> Result<Self, Failure> {
         let connection = Connection::chosen(&all.connection)?;
         let timeout = all.timeout.unwrap_or(TIMEOUT_DEFAULT).min(TIMEOUT_MAX);
         let client = connection.builder()?.timeout(timeout).fail_fast(true).build()?;
@@ -72,14 +72,14 @@ impl Session {
     pub(crate) fn tell_of_context(&self, failure: &Failure) {
         let (Failure::Api(error), named_by) = (failure, &self.connection.named_by) else { return };
         if error.reason() == reason::UNREACHABLE && self.connection.is_from_context {
-            output::talk_of("note", Mark::Warn, format_args!("the addresses come from {named_by}"));
+            output::talk_of("note", TextTone::Warn, format_args!("the addresses come from {named_by}"));
         } else if error.reason() == reason::TLS_REQUIRED
             && let Ok(Some(current)) = Contexts::read().and_then(|all| all.connection(None))
             && current.named_by != *named_by
         {
             output::talk_of(
                 "note",
-                Mark::Warn,
+                TextTone::Warn,
                 format_args!("to use your saved login, add --{}", current.named_by),
             );
         }
@@ -114,5 +114,5 @@ impl Session {
 /// Tells the user after a list that there are more rows than were shown.
 pub(crate) fn tell_of_more(shown: u64, thing: &str) {
     let shown = output::things(shown, thing);
-    output::talk_of("note", Mark::Warn, format_args!("showing {shown}; --limit 0 shows all"));
+    output::talk_of("note", TextTone::Warn, format_args!("showing {shown}; --limit 0 shows all"));
 }

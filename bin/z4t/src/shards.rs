@@ -8,7 +8,7 @@ use z4_client::{Error, Moves, Placement, ReplicaPlacement, ReplicaRole, ShardPla
 
 use crate::args::Wait;
 use crate::failure::Failure;
-use crate::output::{self, Mark, Progress, Text, things};
+use crate::output::{self, Progress, Text, TextTone, things};
 use crate::session::Session;
 use crate::time::format_exact;
 
@@ -28,7 +28,7 @@ pub(crate) async fn finish(
     } else {
         output::line(format_args!("accepted; `z4t shard show {}` shows the progress", shard.name))?;
     }
-    shard.problems.iter().for_each(|problem| output::talk_of("warning", Mark::Warn, problem));
+    shard.problems.iter().for_each(|problem| output::talk_of("warning", TextTone::Warn, problem));
     Ok(())
 }
 

@@ -18,7 +18,7 @@ use rustix::fs::{Access, access, statvfs};
 use z4_types::shell::quoted;
 use z4_types::values::rough_size;
 
-pub(crate) use crate::args::Saving;
+pub(crate) use crate::args::UndoOptions;
 use crate::ask::Preview;
 use crate::failure::Failure;
 use crate::output::{self, Text};
@@ -30,7 +30,7 @@ const KEPT_DAYS: u64 = 30;
 const SUFFIX: &str = ".z4-undo.jsonl";
 const ADVICE: &str = "choose another place with --save FILE, or give up the undo with --no-save";
 
-impl Saving {
+impl UndoOptions {
     /// Chooses the file for about `bytes` of a queue, and names it in the preview. If saving is impossible, `bytes` is
     /// the reason. Returns `None` if nothing will be saved.
     ///

@@ -30,7 +30,7 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::{reason, v1};
 use z4_types::{ErrorKind, Failure};
 
-use crate::batches::{Answer, Batch, Lane, Member, Together};
+use crate::batches::{Batch, BatchedCreate, CreateBatcher, CreateResult, QueueCreates};
 use crate::channel::{Channel, TIMER_GRACE, tasks};
 
 /// How long a task waits at most for the request before it. So a host that is far away or slow does not double the
@@ -46,7 +46,7 @@ const TASK_BYTES_MAX: usize = 16 << 10;
 
 /// Counts a request in its lane. Dropping it lets the next batch leave.
 struct Turn {
-    together: Together,
+    together: CreateBatcher,
     queue: String,
     /// The tasks, unless the request is for a single one.
     batch: Option<Batch>,
@@ -55,7 +55,7 @@ struct Turn {
 /// How a task is sent.
 enum Route {
     Alone(Turn),
-    InBatch(oneshot::Receiver<Answer>),
+    InBatch(oneshot::Receiver<CreateResult>),
 }
 
 /// Makes one attempt to create a task. For the first one, which may be shared, `until` is the deadline of the call.
@@ -81,16 +81,16 @@ pub(crate) async fn create(
     Box::pin(tasks(channel).create_task(request)).await
 }
 
-impl Together {
+impl CreateBatcher {
     fn enter(&self, channel: &Channel, queue: &str, task: &v1::NewTask, until: Instant) -> Route {
         let turn = |batch| Turn { together: self.clone(), queue: queue.to_owned(), batch };
         let mut lanes = self.lanes.lock();
         let Some(lane) = lanes.get_mut(queue) else {
-            lanes.insert(queue.to_owned(), Lane { turns: 1, ..Lane::default() });
+            lanes.insert(queue.to_owned(), QueueCreates { turns: 1, ..QueueCreates::default() });
             return Route::Alone(turn(None));
         };
         let (caller, answer) = oneshot::channel();
-        let member = Member { task: task.clone(), until, caller };
+        let member = BatchedCreate { task: task.clone(), until, caller };
         if let Some(mut members) =
             lane.open.as_deref().map(Mutex::lock).filter(|members| members.len() < TASKS_MAX)
         {
@@ -101,7 +101,7 @@ impl Together {
             return Route::InBatch(answer);
         }
         let (batch, (hold, released)) = (Arc::new(Mutex::new(vec![member])), oneshot::channel());
-        *lane = Lane { turns: lane.turns + 1, open: Some(Arc::clone(&batch)), hold: Some(hold) };
+        *lane = QueueCreates { turns: lane.turns + 1, open: Some(Arc::clone(&batch)), hold: Some(hold) };
         // A runtime that is shutting down drops the turn at once, which takes the lock.
         drop(lanes);
         // The batch has a tokio task of its own, so that no caller's cancellation affects the others.
@@ -112,7 +112,7 @@ impl Together {
 
 impl Turn {
     /// Closes the batch, and returns its tasks.
-    fn close(&mut self) -> Vec<Member> {
+    fn close(&mut self) -> Vec<BatchedCreate> {
         let Some(batch) = self.batch.take() else { return Vec::new() };
         if let Some(lane) = self.together.lanes.lock().get_mut(&self.queue) {
             lane.open.take_if(|open| Arc::ptr_eq(open, &batch));
@@ -157,7 +157,7 @@ async fn send(channel: Channel, mut turn: Turn, released: oneshot::Receiver<()>)
 }
 
 /// Returns the answer for each of the `count` tasks of a batch.
-fn answers(count: usize, reply: Result<v1::BatchCreateTasksResponse, Status>) -> Vec<Answer> {
+fn answers(count: usize, reply: Result<v1::BatchCreateTasksResponse, Status>) -> Vec<CreateResult> {
     let v1::BatchCreateTasksResponse { ids, errors, existed, forwarded_to } = match reply {
         Ok(reply) => reply,
         Err(status) if differs_alone(&Failure::from_status(&status)) => return vec![None; count],
@@ -170,7 +170,7 @@ fn answers(count: usize, reply: Result<v1::BatchCreateTasksResponse, Status>) ->
             forwarded_to: forwarded_to.clone(),
         }))
     });
-    let mut answers: Vec<Answer> = created.collect();
+    let mut answers: Vec<CreateResult> = created.collect();
     for error in errors {
         if let Some(answer) = answers.get_mut(error.index as usize) {
             let failure = error.failure.map(Failure::from_pb).filter(|failure| !differs_alone(failure));

@@ -13,7 +13,7 @@ use z4_net::{ClientTls, SecretSource};
 use z4_proto::reason;
 use z4_types::ErrorKind;
 
-use crate::call::{Rules, SPAN_MAX};
+use crate::call::{CallOptions, SPAN_MAX};
 use crate::channel::Login;
 use crate::endpoints::Endpoints;
 use crate::token::Token;
@@ -33,7 +33,7 @@ pub struct ClientBuilder {
     /// It counts before the token of the URL.
     token: Option<SecretSource>,
     tls: Option<ClientTls>,
-    rules: Rules,
+    rules: CallOptions,
 }
 
 impl ClientBuilder {
@@ -87,7 +87,12 @@ impl ClientBuilder {
     }
 
     fn new(url: Result<Url, Error>) -> Self {
-        Self { url, token: None, tls: None, rules: Rules { timeout: TIMEOUT_DEFAULT, fail_fast: false } }
+        Self {
+            url,
+            token: None,
+            tls: None,
+            rules: CallOptions { timeout: TIMEOUT_DEFAULT, fail_fast: false },
+        }
     }
 
     /// Makes the client speak TLS. It also trusts the CAs of its URL, if it has one.

@@ -22,7 +22,7 @@ use crate::Error;
 use crate::backoff::Backoff;
 use crate::channel::{Channel, TIMER_GRACE};
 use crate::endpoints::{CONNECT_TIMEOUT, Endpoints, RouteKey};
-use crate::tls::{Round, TLS_FAILED};
+use crate::tls::{FailedAddresses, TLS_FAILED};
 
 /// If less time than this is left, the call is not repeated. The answer would come after the deadline, and turn a
 /// clear "nothing was done" into "it may have been done".
@@ -94,7 +94,7 @@ impl Idempotency {
 
 /// Settings for all calls of a client.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Rules {
+pub(crate) struct CallOptions {
     /// How long a call may take.
     pub(crate) timeout: Duration,
     /// Whether to give up as soon as every address has refused the connection, instead of trying until the deadline.
@@ -105,7 +105,7 @@ pub(crate) struct Rules {
 /// failure.
 pub(crate) async fn call<Req, Rep, Answer>(
     endpoints: &Endpoints,
-    rules: Rules,
+    rules: CallOptions,
     route_key: RouteKey<'_>,
     idempotency: Idempotency,
     request: Req,
@@ -137,7 +137,7 @@ type AttemptFuture<'a> = Pin<Box<dyn Future<Output = Result<(), Status>> + Send 
 /// The part of [`call`] that does not depend on the message types, so that all methods share one copy of it.
 async fn retry<'a>(
     endpoints: &Endpoints,
-    rules: Rules,
+    rules: CallOptions,
     route_key: RouteKey<'_>,
     idempotency: Idempotency,
     attempt: &'a (dyn Fn(Channel, Duration) -> AttemptFuture<'a> + Sync),
@@ -150,7 +150,7 @@ async fn retry<'a>(
     let until = Instant::now() + timeout;
     crate::first_host::find(endpoints, timeout, false).await;
 
-    let (mut backoff, mut round) = (Backoff::default(), Round::default());
+    let (mut backoff, mut round) = (Backoff::default(), FailedAddresses::default());
     let (mut refused, mut hops) = (0, 0);
     let mut doubt = None;
     let mut told: Option<Error> = None;
@@ -294,7 +294,7 @@ pub(crate) fn named(error: Error, address: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Fake, dead_address};
+    use crate::fake::{FakeServer, dead_address};
     use crate::{Client, NewTask};
     use z4_proto::status::FailureExt as _;
     use z4_proto::v1;
@@ -303,7 +303,7 @@ mod tests {
 
     #[tokio::test]
     async fn p6_a_retried_create_has_the_same_request_id() {
-        let mut fake = Fake::start().await;
+        let mut fake = FakeServer::start().await;
         let client = Client::connect([fake.address.as_str()]).expect("address");
         let create = tokio::spawn(async move { client.create("q", NewTask::new("x")).await });
         let first = fake.creates.recv().await.expect("the server runs");
@@ -322,7 +322,7 @@ mod tests {
     /// that answered.
     #[tokio::test]
     async fn calls_follow_the_leader_at_once_and_stay_with_it() {
-        let (mut follower, mut leader) = (Fake::start().await, Fake::start().await);
+        let (mut follower, mut leader) = (FakeServer::start().await, FakeServer::start().await);
         let client = Client::connect([follower.address.as_str()]).expect("address");
         let create = |queue: &'static str| {
             let client = client.clone();
@@ -361,7 +361,7 @@ mod tests {
     async fn if_the_deadline_ends_between_attempts_the_refusal_is_returned() {
         let endpoints = Endpoints::new(&["h:1".to_owned()]).expect("address");
         for round in 0..2_000u64 {
-            let rules = Rules { timeout: Duration::from_micros(50_000 + round * 37), fail_fast: false };
+            let rules = CallOptions { timeout: Duration::from_micros(50_000 + round * 37), fail_fast: false };
             let refuse = |_: Channel, _: Request<()>| async {
                 // This takes no time, but the answer is not there at once, like every answer that comes over a socket.
                 tokio::task::yield_now().await;
@@ -384,7 +384,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn if_one_attempt_may_have_succeeded_a_later_refusal_does_not_hide_it() {
         let endpoints = Endpoints::new(&["h:1".to_owned()]).expect("address");
-        let rules = Rules { timeout: Duration::from_secs(3), fail_fast: false };
+        let rules = CallOptions { timeout: Duration::from_secs(3), fail_fast: false };
         let attempts = std::sync::atomic::AtomicU32::new(0);
         let answer = |_: Channel, _: Request<()>| {
             let first = attempts.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == 0;
@@ -409,7 +409,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_timeout_error_contains_the_error_of_the_attempt_before() {
         let endpoints = Endpoints::new(&["h:1".to_owned()]).expect("address");
-        let rules = Rules { timeout: Duration::from_secs(2), fail_fast: false };
+        let rules = CallOptions { timeout: Duration::from_secs(2), fail_fast: false };
         let attempts = std::sync::atomic::AtomicU32::new(0);
         let answer = |_: Channel, _: Request<()>| {
             let first = attempts.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == 0;
@@ -450,7 +450,7 @@ mod tests {
                 let failure = Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, "no leader");
                 Err::<Response<()>, _>(failure.with_retry_after(Duration::from_millis(200)).to_status())
             };
-            let rules = Rules { timeout, fail_fast: false };
+            let rules = CallOptions { timeout, fail_fast: false };
             let error = call(&endpoints, rules, RouteKey::Nothing, Idempotency::SameId, (), answer).await;
             assert_eq!(error.expect_err("no leader").reason(), reason::NO_LEADER, "{timeout:?}");
         }
@@ -459,7 +459,7 @@ mod tests {
     #[tokio::test]
     async fn a_push_leaves_a_host_that_finds_no_leader_or_takes_too_long() {
         for is_silent in [false, true] {
-            let (mut cut_off, mut other) = (Fake::start().await, Fake::start().await);
+            let (mut cut_off, mut other) = (FakeServer::start().await, FakeServer::start().await);
             let client = Client::builder([cut_off.address.as_str(), other.address.as_str()])
                 .timeout(SPAN_MAX)
                 .build()
@@ -490,7 +490,7 @@ mod tests {
                 }
             };
 
-            let rules = Rules { timeout: Duration::from_secs(10), fail_fast: false };
+            let rules = CallOptions { timeout: Duration::from_secs(10), fail_fast: false };
             call(&endpoints, rules, RouteKey::Queue("q"), idempotency, (), answer).await.expect("in time");
             assert_eq!(*attempts.lock(), expected, "{idempotency:?}");
         }
@@ -502,7 +502,7 @@ mod tests {
     async fn if_a_host_is_stopping_another_one_is_asked_at_once() {
         let endpoints = Endpoints::new(&["h:1".to_owned(), "h:2".to_owned()]).expect("address");
         endpoints.searched.set(()).expect("these hosts need no ping");
-        let rules = Rules { timeout: Duration::from_secs(5), fail_fast: false };
+        let rules = CallOptions { timeout: Duration::from_secs(5), fail_fast: false };
         let attempts = std::sync::atomic::AtomicU32::new(0);
         let answer = |_: Channel, _: Request<()>| {
             let first = attempts.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == 0;
@@ -557,7 +557,7 @@ mod tests {
                 async move { Err::<Response<()>, _>(Failure::new(ErrorKind::Unavailable, reason, "").to_status()) }
             };
 
-            let rules = Rules { timeout: Duration::from_millis(ms), fail_fast };
+            let rules = CallOptions { timeout: Duration::from_millis(ms), fail_fast };
             let error = call(&endpoints, rules, RouteKey::Nothing, Idempotency::Always, (), answer).await;
             assert_eq!(error.expect_err("no majority").reason(), reason::NO_LEADER, "{rules:?}");
         }
@@ -594,7 +594,7 @@ mod tests {
             }
         };
 
-        let rules = Rules { timeout: Duration::from_secs(5), fail_fast: true };
+        let rules = CallOptions { timeout: Duration::from_secs(5), fail_fast: true };
         let answer = call(&endpoints, rules, RouteKey::Nothing, Idempotency::IfNotDone, (), connect).await;
         assert_eq!(
             (answer.expect_err("it never connects").reason(), *attempts.lock()),

@@ -99,28 +99,28 @@ impl TaskPatch {
 
 /// Selects the tasks of a queue that match a filter, such as `state = dead AND last_error:timeout`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Selection {
+pub struct TaskSelection {
     /// The name of the queue.
     pub queue: String,
     /// The filter that the tasks must match.
     pub filter: String,
     /// Whether to only count the tasks, without changing them.
     pub dry_run: bool,
-    /// The token that the previous call returned as [`Matched::next`]. Empty for the first call.
+    /// The token that the previous call returned as [`BulkResult::next`]. Empty for the first call.
     pub page_token: String,
 }
 
-impl Selection {
+impl TaskSelection {
     fn to_pb(&self) -> v1::Selection {
         let Self { queue, filter, dry_run, page_token } = self.clone();
         v1::Selection { queue, filter, dry_run, page_token }
     }
 }
 
-/// What a call has done with the tasks of a [`Selection`].
+/// What a call has done with the tasks of a [`TaskSelection`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Matched {
+pub struct BulkResult {
     /// How many tasks matched and were changed. In a dry run, how many would have been changed.
     pub changed: u64,
     /// How many tasks matched, but were changed by somebody else at the same time and therefore skipped.
@@ -129,7 +129,7 @@ pub struct Matched {
     pub next: Option<String>,
 }
 
-impl Matched {
+impl BulkResult {
     fn from_pb(matched: Option<v1::Matched>) -> Result<Self, Error> {
         let v1::Matched { changed, skipped, next_page_token } = matched.ok_or_else(|| incomplete("count"))?;
         Ok(Self { changed, skipped, next: Some(next_page_token).filter(|token| !token.is_empty()) })
@@ -139,7 +139,7 @@ impl Matched {
 /// A task after it was changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Updated {
+pub struct UpdatedTask {
     /// The new etag of the task.
     pub etag: String,
     /// When the task is delivered next.
@@ -164,7 +164,7 @@ impl Client {
     /// # Errors
     /// `NotFound`; `Conflict` with reason `TASK_LEASED` if a consumer holds it, `TASK_STATE` if it is dead, or
     /// `TASK_CHANGED` if it has another etag than the patch; `Invalid`, which names the wrong field; any other kind.
-    pub async fn update(&self, id: TaskId, patch: TaskPatch) -> Result<Updated, Error> {
+    pub async fn update(&self, id: TaskId, patch: TaskPatch) -> Result<UpdatedTask, Error> {
         let request = v1::UpdateTaskRequest { id: id.to_string(), ..patch.into_pb() };
         self.update_one(about(id), request).await
     }
@@ -173,7 +173,12 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::update`].
-    pub async fn update_by_key(&self, queue: &str, key: &str, patch: TaskPatch) -> Result<Updated, Error> {
+    pub async fn update_by_key(
+        &self,
+        queue: &str,
+        key: &str,
+        patch: TaskPatch,
+    ) -> Result<UpdatedTask, Error> {
         let request = v1::UpdateTaskRequest { queue: queue.into(), key: key.into(), ..patch.into_pb() };
         self.update_one(RouteKey::Queue(queue), request).await
     }
@@ -182,13 +187,13 @@ impl Client {
         &self,
         about: RouteKey<'_>,
         request: v1::UpdateTaskRequest,
-    ) -> Result<Updated, Error> {
+    ) -> Result<UpdatedTask, Error> {
         let send = |c, r| async move { tasks(c).update_task(r).await };
         let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         let next_try = reply.next_try.ok_or_else(|| incomplete("time"))?;
         let next_try = z4_proto::convert::millis(next_try, "next_try")?;
-        Ok(Updated { etag: reply.etag, next_try })
+        Ok(UpdatedTask { etag: reply.etag, next_try })
     }
 
     /// Changes the waiting tasks of a selection, as many as one call has time for. Call it again with the returned
@@ -197,7 +202,7 @@ impl Client {
     /// # Errors
     /// `NotFound` if there is no such queue; `Invalid`, which names the wrong field; any other kind. Tasks that were
     /// changed before the error stay changed.
-    pub async fn update_all(&self, selection: &Selection, patch: TaskPatch) -> Result<Matched, Error> {
+    pub async fn update_all(&self, selection: &TaskSelection, patch: TaskPatch) -> Result<BulkResult, Error> {
         let TaskPatch { update, paths, .. } = patch;
         let request = v1::UpdateTasksRequest {
             selection: Some(selection.to_pb()),
@@ -208,7 +213,7 @@ impl Client {
         let send = |c, r| async move { tasks(c).update_tasks(r).await };
         let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
-        Matched::from_pb(reply.matched)
+        BulkResult::from_pb(reply.matched)
     }
 
     /// Cancels up to 8,192 tasks, whatever they are doing. Those that come with an etag are cancelled only if they
@@ -233,13 +238,13 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::update_all`].
-    pub async fn cancel_all(&self, selection: &Selection) -> Result<Matched, Error> {
+    pub async fn cancel_all(&self, selection: &TaskSelection) -> Result<BulkResult, Error> {
         let request = v1::CancelTasksRequest { selection: Some(selection.to_pb()), ..Default::default() };
         let about = RouteKey::Queue(&selection.queue);
         let send = |c, r| async move { tasks(c).cancel_tasks(r).await };
         let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
-        Matched::from_pb(reply.matched)
+        BulkResult::from_pb(reply.matched)
     }
 
     /// Makes waiting tasks due now. Returns one result for each task, in the same order.
@@ -260,13 +265,13 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::update_all`].
-    pub async fn run_all(&self, selection: &Selection) -> Result<Matched, Error> {
+    pub async fn run_all(&self, selection: &TaskSelection) -> Result<BulkResult, Error> {
         let request = v1::RunTasksRequest { selection: Some(selection.to_pb()), ..Default::default() };
         let about = RouteKey::Queue(&selection.queue);
         let send = |c, r| async move { tasks(c).run_tasks(r).await };
         let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
-        Matched::from_pb(reply.matched)
+        BulkResult::from_pb(reply.matched)
     }
 
     /// Redrives dead tasks: each gets all its attempts again. Returns one result for each task, in the same order.
@@ -296,16 +301,16 @@ impl Client {
     /// As [`Client::update_all`].
     pub async fn redrive_all(
         &self,
-        selection: &Selection,
+        selection: &TaskSelection,
         per_second: Option<f64>,
-    ) -> Result<Matched, Error> {
+    ) -> Result<BulkResult, Error> {
         let (selected, rate) = (Some(selection.to_pb()), per_second.unwrap_or(0.0));
         let request = v1::RedriveTasksRequest { selection: selected, rate, ..Default::default() };
         let about = RouteKey::Queue(&selection.queue);
         let send = |c, r| async move { tasks(c).redrive_tasks(r).await };
         let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
-        Matched::from_pb(reply.matched)
+        BulkResult::from_pb(reply.matched)
     }
 
     /// Returns why a task is not running, and what to do about it.

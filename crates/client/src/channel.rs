@@ -22,8 +22,8 @@ use z4_net::ClientTls;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{CLUSTER, MESSAGE_BYTES_MAX, SUCCESSOR_OF, gather};
 
-use crate::batches::Together;
-use crate::tls::Dial;
+use crate::batches::CreateBatcher;
+use crate::tls::TlsDialer;
 use crate::token::Token;
 
 /// The server is told a deadline that is this much later than ours. Otherwise the timer of the gRPC library would end
@@ -65,7 +65,7 @@ pub(crate) struct Channel {
     inner: tonic::transport::Channel,
     cluster: Cluster,
     token: Option<Token>,
-    pub(crate) together: Together,
+    pub(crate) together: CreateBatcher,
 }
 
 pub(crate) fn tasks(channel: Channel) -> TasksClient<Channel> {
@@ -77,17 +77,17 @@ pub(crate) fn tasks(channel: Channel) -> TasksClient<Channel> {
 impl Channel {
     /// Returns a channel that connects when it is first used. This must be called inside a tokio runtime.
     pub(crate) fn new(endpoint: &Endpoint, cluster: Cluster, login: Option<&Login>) -> Self {
-        let together = Together::default();
+        let together = CreateBatcher::default();
         let Some(Login { tls, token }) = login else {
             return Self { inner: gather::channel(endpoint), cluster, token: None, together };
         };
-        let inner = endpoint.connect_with_connector_lazy(Dial(tls.clone()));
+        let inner = endpoint.connect_with_connector_lazy(TlsDialer(tls.clone()));
         Self { inner, cluster, token: token.clone(), together }
     }
 }
 
 /// Waits for the headers of an answer.
-pub(crate) struct Answering {
+pub(crate) struct PendingResponse {
     inner: ResponseFuture,
     cluster: Cluster,
 }
@@ -95,24 +95,24 @@ pub(crate) struct Answering {
 impl Service<Request<Body>> for Channel {
     type Response = Response<Body>;
     type Error = tonic::transport::Error;
-    type Future = Answering;
+    type Future = PendingResponse;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Answering {
+    fn call(&mut self, mut request: Request<Body>) -> PendingResponse {
         if let Some(token) = &self.token {
             request.headers_mut().insert(AUTHORIZATION, token.header());
         }
         if let Some(name) = self.cluster.get() {
             request.headers_mut().insert(CLUSTER, name.clone());
         }
-        Answering { cluster: Arc::clone(&self.cluster), inner: self.inner.call(request) }
+        PendingResponse { cluster: Arc::clone(&self.cluster), inner: self.inner.call(request) }
     }
 }
 
-impl Future for Answering {
+impl Future for PendingResponse {
     type Output = Result<Response<Body>, tonic::transport::Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {

@@ -17,15 +17,15 @@ use z4_proto::v1::admin_client::AdminClient;
 use z4_proto::{reason, v1};
 use z4_types::{ErrorKind, Millis, TaskId};
 
-use crate::call::{Idempotency, Rules, SPAN_MAX, call};
+use crate::call::{CallOptions, Idempotency, SPAN_MAX, call};
 use crate::channel::Channel;
 pub(crate) use crate::channel::tasks;
 use crate::endpoints::{Endpoints, RouteKey};
 use crate::task::pb_duration;
 use crate::trace::Sending;
 use crate::{
-    ConsumerBuilder, Created, Error, Freshness, Info, NewTask, ProducerBuilder, Pull, PullStream, Queue,
-    Settlement, StoredTask, Task, TaskState, batching, random,
+    ConsumerBuilder, CreatedTask, Error, Info, NewTask, ProducerBuilder, PullOptions, PullStream, Queue,
+    ReadFreshness, Settlement, StoredTask, Task, TaskState, batching, random,
 };
 
 /// The deadline when we ask for the hosts of the cluster. This happens in the background.
@@ -42,12 +42,12 @@ pub struct Client {
 #[derive(Debug)]
 struct Inner {
     endpoints: Endpoints,
-    rules: Rules,
+    rules: CallOptions,
 }
 
 /// Which tasks to lease; see [`Client::lease`].
 #[derive(Debug, Clone)]
-pub struct Lease {
+pub struct LeaseOptions {
     /// The name of the queue.
     pub queue: String,
     /// Name of the consumer, which is shown with the tasks that it holds. If it is empty, the server chooses a name.
@@ -62,7 +62,7 @@ pub struct Lease {
     pub wait: Duration,
 }
 
-impl Lease {
+impl LeaseOptions {
     /// Returns a request for one task of `queue`, which is answered at once even if no task is due.
     #[must_use]
     pub fn one(queue: impl Into<String>) -> Self {
@@ -117,15 +117,15 @@ pub struct Page<T> {
     /// The token for the next page. None if this is the last one.
     pub next: Option<String>,
     /// How up to date a page is that was read with `stale`. None if it is fully up to date.
-    pub freshness: Option<Freshness>,
+    pub freshness: Option<ReadFreshness>,
     /// For tasks in an order that has no index: what the page was chosen from.
-    pub sorted: Option<Sorted>,
+    pub sorted: Option<SortCoverage>,
 }
 
 /// The tasks that the server has sorted for a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Sorted {
+pub struct SortCoverage {
     /// How many tasks were sorted. The page has the first of them.
     pub among: u32,
     /// Whether more tasks may match. Then only the newest ones were sorted.
@@ -205,7 +205,7 @@ pub(crate) fn created(
 }
 
 impl Client {
-    pub(crate) fn new(endpoints: Endpoints, rules: Rules) -> Self {
+    pub(crate) fn new(endpoints: Endpoints, rules: CallOptions) -> Self {
         Self { inner: Arc::new(Inner { endpoints, rules }) }
     }
 
@@ -224,7 +224,7 @@ impl Client {
     ///
     /// # Errors
     /// An error of any kind; `Invalid` names the field.
-    pub async fn pull(&self, pull: Pull) -> Result<PullStream, Error> {
+    pub async fn pull(&self, pull: PullOptions) -> Result<PullStream, Error> {
         PullStream::open(self, pull).await
     }
 
@@ -285,7 +285,7 @@ impl Client {
         }
         let client = self.clone();
         tokio::spawn(async move {
-            let rules = Rules { timeout: LOOK_TIMEOUT, fail_fast: true };
+            let rules = CallOptions { timeout: LOOK_TIMEOUT, fail_fast: true };
             let request = v1::InfoRequest { without_shards: true, addresses_only: true };
             let send = |c, r| async move { admin(c).info(r).await };
             let info = match open {
@@ -328,7 +328,7 @@ impl Client {
     /// # Errors
     /// As [`Client::create`]; also `AlreadyExists` if the key is taken and the policy refuses the new task.
     /// [`Error::task`] is the one that has the key.
-    pub async fn make(&self, queue: &str, mut task: NewTask) -> Result<Created, Error> {
+    pub async fn make(&self, queue: &str, mut task: NewTask) -> Result<CreatedTask, Error> {
         let span = Sending::begin(queue, std::slice::from_mut(&mut task));
         let mut task = task.0;
         if task.request_id.is_empty() {
@@ -346,7 +346,7 @@ impl Client {
         let reply = self.call(about, Idempotency::SameId, request, send).await;
         let reply = reply.map_err(|error| error.of_create(&id)).inspect_err(|error| span.failed(error))?;
         self.endpoints().leads(about, &reply.forwarded_to);
-        Ok(Created { id: convert::task_id(&reply.id, "id")?, existed: reply.existed })
+        Ok(CreatedTask { id: convert::task_id(&reply.id, "id")?, existed: reply.existed })
     }
 
     /// Creates up to 8,192 tasks of one queue in one call. Returns one result for each, in the same order.
@@ -392,7 +392,7 @@ impl Client {
     /// # Errors
     /// An error of any kind. After `OutcomeUnknown`, tasks may have been leased that you do not know of; they come
     /// back when their leases end.
-    pub async fn lease(&self, lease: Lease) -> Result<Vec<Task>, Error> {
+    pub async fn lease(&self, lease: LeaseOptions) -> Result<Vec<Task>, Error> {
         let queue: Arc<str> = lease.queue.as_str().into();
         let wait = lease.wait.min(SPAN_MAX);
         let request = v1::LeaseTasksRequest {
@@ -404,7 +404,7 @@ impl Client {
             wait: (!wait.is_zero()).then(|| pb_duration(wait)),
         };
         let timeout = self.timeout().max(wait.saturating_add(LEASE_WAIT_MARGIN));
-        let rules = Rules { timeout, ..self.inner.rules };
+        let rules = CallOptions { timeout, ..self.inner.rules };
         let send = |c, r| async move { tasks(c).lease_tasks(r).await };
         let about = RouteKey::Queue(&queue);
         let reply = call(self.endpoints(), rules, about, Idempotency::IfNotDone, request, send).await?;
@@ -454,12 +454,12 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::get`]; `NotFound` also if the task is newer than the replica.
-    pub async fn get_stale(&self, id: TaskId) -> Result<(StoredTask, Option<Freshness>), Error> {
+    pub async fn get_stale(&self, id: TaskId) -> Result<(StoredTask, Option<ReadFreshness>), Error> {
         let request = v1::GetTaskRequest { id: id.to_string(), stale: true, ..Default::default() };
         let send = |c, r| async move { tasks(c).get_task(r).await };
         // Any host can answer this, so the answer does not tell us who the leader is.
         let reply = self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?;
-        let freshness = reply.freshness.map(Freshness::from_pb).transpose()?;
+        let freshness = reply.freshness.map(ReadFreshness::from_pb).transpose()?;
         Ok((StoredTask::from_pb(reply.task.ok_or_else(|| incomplete("task"))?)?, freshness))
     }
 
@@ -486,9 +486,9 @@ impl Client {
         let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         let items = reply.tasks.into_iter().map(StoredTask::from_pb).collect::<Result<_, _>>()?;
-        let freshness = reply.freshness.map(Freshness::from_pb).transpose()?;
+        let freshness = reply.freshness.map(ReadFreshness::from_pb).transpose()?;
         let sorted = (reply.sorted_among > 0 || reply.is_sample)
-            .then_some(Sorted { among: reply.sorted_among, is_sample: reply.is_sample });
+            .then_some(SortCoverage { among: reply.sorted_among, is_sample: reply.is_sample });
         Ok(Page {
             items,
             next: Some(reply.next_page_token).filter(|token| !token.is_empty()),

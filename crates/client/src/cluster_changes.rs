@@ -15,7 +15,7 @@ use crate::call::{Idempotency, deadline};
 use crate::channel::Channel;
 use crate::endpoints::RouteKey;
 use crate::shards::cluster;
-use crate::tls::Round;
+use crate::tls::FailedAddresses;
 use crate::{Client, ClusterChanges, Error};
 
 /// A host that sends nothing for this long has failed. That is three heartbeats.
@@ -67,7 +67,7 @@ impl ClusterWatch {
     pub async fn next(&mut self) -> Result<ClusterChanges, Error> {
         let until = Instant::now() + if self.began { TIMEOUT } else { self.client.timeout() };
         self.client.find_host(false).await;
-        let (mut backoff, mut round) = (Backoff::default(), Round::default());
+        let (mut backoff, mut round) = (Backoff::default(), FailedAddresses::default());
         loop {
             let (other, channel) = self.client.endpoints().to(RouteKey::Nothing);
             let address = self.open.as_ref().map_or(other, |(address, _)| address.clone());

@@ -46,7 +46,7 @@ use crate::call::SPAN_MAX;
 use crate::{Client, Error, Task};
 pub use attempt::Attempt;
 pub use handlers::Handlers;
-pub use outcome::{Done, HandlerError, Success};
+pub use outcome::{HandlerError, HandlerOutput, HandlerSuccess};
 use sources::Sources;
 
 /// How many handlers run at the same time by default.
@@ -61,7 +61,7 @@ const DRAIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// How many tasks a consumer has handled, counted by their results.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Counts {
+pub struct ConsumerCounts {
     /// How many tasks were delivered.
     pub delivered: u64,
     /// How many tasks were acked, as confirmed by the server. None of them is delivered again.
@@ -79,7 +79,7 @@ pub struct Counts {
 /// Whether a consumer reaches its queues; see [`Consumer::connection`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Connection {
+pub enum ConnectionState {
     /// The consumer is opening its first streams.
     Opening,
     /// The streams of all its queues are open.
@@ -212,13 +212,13 @@ impl ConsumerBuilder {
     where
         H: Fn(Task) -> F + Send + Sync + 'static,
         F: Future<Output = Result<D, HandlerError>> + Send + 'static,
-        D: Done,
+        D: HandlerOutput,
     {
         self.sources.check()?;
         convert::consumer_name(&self.name, "consumer")?;
         convert::lease_duration(self.lease.map(crate::task::pb_duration), "lease_duration")?;
         let (stop, stopped) = watch::channel(false);
-        let (reporter, connection) = watch::channel(Connection::Opening);
+        let (reporter, connection) = watch::channel(ConnectionState::Opening);
         let driver = driver::Driver::new(self, handler, stopped, reporter);
         Ok(Consumer { stop, connection, driver: tokio::spawn(driver.run()) })
     }
@@ -242,8 +242,8 @@ impl ConsumerBuilder {
 #[derive(Debug)]
 pub struct Consumer {
     stop: watch::Sender<bool>,
-    connection: watch::Receiver<Connection>,
-    driver: JoinHandle<Result<Counts, Error>>,
+    connection: watch::Receiver<ConnectionState>,
+    driver: JoinHandle<Result<ConsumerCounts, Error>>,
 }
 
 impl Consumer {
@@ -252,8 +252,9 @@ impl Consumer {
     /// end of the last handler.
     ///
     /// # Errors
-    /// As [`Consumer::wait`]. Settlements that were not confirmed are not an error: [`Counts::unsettled`] counts them.
-    pub async fn drain(self) -> Result<Counts, Error> {
+    /// As [`Consumer::wait`]. Settlements that were not confirmed are not an error: [`ConsumerCounts::unsettled`]
+    /// counts them.
+    pub async fn drain(self) -> Result<ConsumerCounts, Error> {
         // If this fails, the driver has ended already, and its result says why.
         let _ = self.stop.send(true);
         self.wait().await
@@ -266,7 +267,7 @@ impl Consumer {
     /// `Invalid` or `Unsupported` if the server will never serve this consumer. `Unauthenticated` or `Denied` if it has
     /// no login or no right to consume, or has lost it. Running handlers are then cut off, because their tasks cannot
     /// be settled.
-    pub async fn wait(self) -> Result<Counts, Error> {
+    pub async fn wait(self) -> Result<ConsumerCounts, Error> {
         let Self { stop, driver, .. } = self;
         let result = driver.await;
         drop(stop);
@@ -286,7 +287,7 @@ impl Consumer {
 
     /// Returns a channel that says whether the consumer reaches its queues, for example for a health check.
     #[must_use]
-    pub fn connection(&self) -> watch::Receiver<Connection> {
+    pub fn connection(&self) -> watch::Receiver<ConnectionState> {
         self.connection.clone()
     }
 

@@ -25,13 +25,13 @@ const START_MAX: Duration = Duration::from_secs(60);
 ///
 /// ```no_run
 /// # use std::time::Duration;
-/// # use z4_client::{DevServer, Lease, NewTask};
+/// # use z4_client::{DevServer, LeaseOptions, NewTask};
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let server = DevServer::start().await?;
 /// let (client, three_days) = (server.client(), Duration::from_secs(3 * 86_400));
 /// client.create("reminders", NewTask::new("ann").delay(three_days)).await?;
 /// client.advance_clock(three_days).await?;
-/// assert_eq!(client.lease(Lease::one("reminders")).await?.len(), 1);
+/// assert_eq!(client.lease(LeaseOptions::one("reminders")).await?.len(), 1);
 /// # Ok(())
 /// # }
 /// ```

@@ -23,7 +23,7 @@ use crate::channel::Channel;
 use crate::client::incomplete;
 use crate::endpoints::RouteKey;
 use crate::task::pb_duration;
-use crate::tls::Round;
+use crate::tls::FailedAddresses;
 use crate::{Client, Error, EventType};
 
 /// If nothing has arrived for this many heartbeats, the stream is closed and opened again.
@@ -259,7 +259,7 @@ impl EventStream {
         let patience = if self.began { patience } else { patience.min(self.client.timeout()) };
         let until = Instant::now() + patience;
         let (mut backoff, mut refused) = (Backoff::default(), 0);
-        let mut round = Round::default();
+        let mut round = FailedAddresses::default();
         loop {
             let (address, error) = match self.receive().await {
                 Ok(batch) => return Ok(batch),

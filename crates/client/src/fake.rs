@@ -55,7 +55,7 @@ pub(crate) type Batch = Call<v1::BatchCreateTasksRequest, v1::BatchCreateTasksRe
 pub(crate) type Settle = Call<v1::SettleRequest, v1::SettleResponse>;
 
 /// A server whose streams and calls are answered by a test.
-pub(crate) struct Fake {
+pub(crate) struct FakeServer {
     pub(crate) address: String,
     pub(crate) pushes: mpsc::UnboundedReceiver<Push>,
     pub(crate) pulls: mpsc::UnboundedReceiver<Pull>,
@@ -72,7 +72,7 @@ struct Service {
     settles: mpsc::UnboundedSender<Settle>,
 }
 
-impl Fake {
+impl FakeServer {
     pub(crate) async fn start() -> Self {
         z4_testkit::begin_test();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");

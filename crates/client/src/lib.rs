@@ -93,11 +93,12 @@ mod url;
 mod wait;
 
 pub use builder::ClientBuilder;
-pub use changes::{Matched, Selection, TaskPatch, Updated};
-pub use client::{Client, Health, Lease, ListTasks, Page, Ping, Sorted};
+pub use changes::{BulkResult, TaskPatch, TaskSelection, UpdatedTask};
+pub use client::{Client, Health, LeaseOptions, ListTasks, Page, Ping, SortCoverage};
 pub use cluster_changes::ClusterWatch;
 pub use consumer::{
-    Attempt, Connection, Consumer, ConsumerBuilder, Counts, Done, HandlerError, Handlers, Success,
+    Attempt, ConnectionState, Consumer, ConsumerBuilder, ConsumerCounts, HandlerError, HandlerOutput,
+    HandlerSuccess, Handlers,
 };
 pub use dev::DevServer;
 pub use error::Error;
@@ -105,19 +106,20 @@ pub use events::{Event, EventBatch, EventStream, EventsFrom, WatchEvents};
 pub use follow_up::FollowUp;
 pub use groups::GroupPatch;
 pub use kv::KeyWatch;
-pub use producer::{Producer, ProducerBuilder, Receipt};
-pub use pull::{Pull, PullStream};
-pub use queues::{PurgedPart, QueuePatch, QueueStatsPage};
+pub use producer::{Producer, ProducerBuilder, PushReceipt};
+pub use pull::{PullOptions, PullStream};
+pub use queues::{PurgeProgress, QueuePatch, QueueStatsPage};
 pub use random::request_id;
 pub use schedules::{SchedulePatch, ScheduleRun, ScheduleSet};
 pub use steps::NewBatch;
-pub use stored::{Freshness, Queue, StoredAttempt, StoredTask};
+pub use stored::{Queue, ReadFreshness, StoredAttempt, StoredTask};
 pub use task::{
-    AttemptDetails, Created, KeyPolicy, NewTask, OnFailure, RetryPolicy, Settlement, Task, Verdict,
+    AttemptDetails, CreatedTask, KeyPolicy, NewTask, OnDependencyFailure, RetryPolicy, Settlement, Task,
+    Verdict,
 };
 pub use tls::TLS_FAILED;
 pub use url::Url;
-pub use wait::Waited;
+pub use wait::WaitResult;
 
 pub use z4_net::{CaHash, ClientTls, ClusterSecret, SecretSource};
 pub use z4_proto::v1::shard_verdict::Result as Verified;
@@ -154,6 +156,10 @@ pub use z4_worker::{IsolationMode, StopReason};
 // Names from 0.2.0, kept so that existing programs compile.
 #[doc(hidden)]
 pub use self::{
-    ClusterIncarnation as Life, ClusterSecret as Secret, ErrorKind as Kind, IsolationMode as Care,
-    LeaseToken as Token, SecretSource as Source, StopReason as Stop,
+    BulkResult as Matched, ClusterIncarnation as Life, ClusterSecret as Secret,
+    ConnectionState as Connection, ConsumerCounts as Counts, CreatedTask as Created, ErrorKind as Kind,
+    HandlerOutput as Done, HandlerSuccess as Success, IsolationMode as Care, LeaseOptions as Lease,
+    LeaseToken as Token, OnDependencyFailure as OnFailure, PullOptions as Pull, PurgeProgress as PurgedPart,
+    PushReceipt as Receipt, ReadFreshness as Freshness, SecretSource as Source, SortCoverage as Sorted,
+    StopReason as Stop, TaskSelection as Selection, UpdatedTask as Updated, WaitResult as Waited,
 };

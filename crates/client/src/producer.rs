@@ -140,9 +140,9 @@ pub struct Producer {
 /// The answer to one push, which you can await. Dropping it does not undo the push.
 #[derive(Debug)]
 #[must_use = "a push can fail; await its receipt"]
-pub struct Receipt(oneshot::Receiver<Result<TaskId, Error>>, Sending);
+pub struct PushReceipt(oneshot::Receiver<Result<TaskId, Error>>, Sending);
 
-impl Future for Receipt {
+impl Future for PushReceipt {
     type Output = Result<TaskId, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -165,7 +165,7 @@ impl Producer {
     ///
     /// # Errors
     /// `Overloaded` if there was no room in time; `Invalid` if the task is too large for a batch.
-    pub async fn enqueue(&self, mut task: NewTask) -> Result<Receipt, Error> {
+    pub async fn enqueue(&self, mut task: NewTask) -> Result<PushReceipt, Error> {
         let span = Sending::begin(&self.queue, std::slice::from_mut(&mut task));
         if let Some(error) = refusal(&task.0) {
             return Err(error);
@@ -174,7 +174,7 @@ impl Producer {
         let permit = self.room(weight(&task.0), since).await?;
         let (waiter, receipt) = oneshot::channel();
         self.jobs.send(Job::One { task: Box::new(task.0), waiter, permit, since }).map_err(|_| gone())?;
-        Ok(Receipt(receipt, span))
+        Ok(PushReceipt(receipt, span))
     }
 
     /// Pushes many tasks and waits for all answers. Returns one answer for each task, in the same order. The tasks

@@ -1,7 +1,7 @@
 //! A stream of tasks in batches, for consumers that do not want a handler for each task.
 //!
 //! The server sends only as many tasks as the consumer has asked for, its *credit*. The stream takes care of that:
-//! whenever a task is settled, it asks for another one. So at most [`Pull::tasks`] are held at any time.
+//! whenever a task is settled, it asks for another one. So at most [`PullOptions::tasks`] are held at any time.
 //!
 //! # Not here
 //! - Connecting again, extending leases, settling again after a failure: a [`Consumer`](crate::Consumer) does these.
@@ -25,7 +25,7 @@ use crate::client::tasks;
 use crate::duplex::Duplex;
 use crate::endpoints::RouteKey;
 use crate::task::{fitting, pb_duration};
-use crate::tls::Round;
+use crate::tls::FailedAddresses;
 use crate::{Client, Error, Settlement, StopReason, Task, Verdict, random};
 
 /// How many requests can wait to be sent. If there are more, sending has to wait.
@@ -40,7 +40,7 @@ static MACHINE: LazyLock<String> = LazyLock::new(|| {
 
 /// Which tasks to pull; see [`Client::pull`].
 #[derive(Debug, Clone)]
-pub struct Pull {
+pub struct PullOptions {
     /// The name of the queue.
     pub queue: String,
     /// Name of the consumer, which is shown with the tasks that it holds. If it is empty, the server chooses a name.
@@ -54,7 +54,7 @@ pub struct Pull {
     /// How many tasks to take in total. None for no limit.
     pub total: Option<u64>,
     /// The id of this consumer. If it opens another stream with the same id within two seconds, it keeps its
-    /// leases. [`Pull::new`] uses a random id.
+    /// leases. [`PullOptions::new`] uses a random id.
     pub id: String,
     /// For a consumer that reconnects: the leases that it knows of. The server gives back the tasks of all its
     /// other leases, because they were lost on their way. `None` to keep all leases.
@@ -67,7 +67,7 @@ pub struct Pull {
     pub managed: bool,
 }
 
-impl Pull {
+impl PullOptions {
     /// Returns a request for the tasks of `queue`, for a consumer that holds up to 1,000 tasks and 16 MiB of
     /// payloads at a time.
     #[must_use]
@@ -167,9 +167,9 @@ impl std::fmt::Debug for PullStream {
 impl PullStream {
     /// Opens a stream at the leader, if we can reach it. If the first host would only forward the stream to the
     /// leader, we close it and open one at the leader instead.
-    pub(crate) async fn open(client: &Client, pull: Pull) -> Result<Self, Error> {
+    pub(crate) async fn open(client: &Client, pull: PullOptions) -> Result<Self, Error> {
         let (endpoints, about) = (client.endpoints(), RouteKey::Queue(&pull.queue));
-        let (mut hops, mut round) = (0, Round::default());
+        let (mut hops, mut round) = (0, FailedAddresses::default());
         loop {
             let (mut stream, opened) = Self::open_once(client, &pull).await;
             let last = hops >= HOPS_MAX;
@@ -203,7 +203,7 @@ impl PullStream {
     }
 
     /// Opens a stream at the host that probably is the leader. Does not ask for tasks yet.
-    async fn open_once(client: &Client, pull: &Pull) -> (Self, Result<pull_reply::Opened, Error>) {
+    async fn open_once(client: &Client, pull: &PullOptions) -> (Self, Result<pull_reply::Opened, Error>) {
         client.find_host(pull.managed).await;
         let (endpoints, about) = (client.endpoints(), RouteKey::Queue(&pull.queue));
         let (address, channel) = if pull.managed { endpoints.steady_to(about) } else { endpoints.to(about) };
@@ -477,7 +477,7 @@ pub(crate) fn lease_of(opened: &pull_reply::Opened, asked: Duration) -> Duration
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Fake, Pull as Session};
+    use crate::fake::{FakeServer, Pull as Session};
 
     async fn open(session: &mut Session, forwarded_to: &str) {
         let open = session.next().await.and_then(|request| request.message);
@@ -488,9 +488,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_is_opened_at_the_known_leader_and_only_that_gets_credit() {
-        let (mut follower, mut leader) = (Fake::start().await, Fake::start().await);
+        let (mut follower, mut leader) = (FakeServer::start().await, FakeServer::start().await);
         let client = Client::connect([follower.address.as_str()]).expect("address");
-        let pull = Pull { tasks: 10, total: Some(7), ..Pull::new("q") };
+        let pull = PullOptions { tasks: 10, total: Some(7), ..PullOptions::new("q") };
         let opening = tokio::spawn(async move { client.pull(pull).await });
         let mut session = follower.pull().await;
         open(&mut session, &leader.address).await;

@@ -234,7 +234,7 @@ impl From<v1::QueueSettings> for QueuePatch {
 /// The result of one part of a purge; see [`Client::purge_queue_part`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct PurgedPart {
+pub struct PurgeProgress {
     /// How many tasks were purged.
     pub purged: u64,
     /// The token for the next part. None if this was the last one.
@@ -378,7 +378,7 @@ impl Client {
         queue: &str,
         states: &[v1::PurgeState],
         token: Option<&str>,
-    ) -> Result<PurgedPart, Error> {
+    ) -> Result<PurgeProgress, Error> {
         let request = v1::PurgeQueueRequest {
             queue: queue.into(),
             states: states.iter().map(|state| *state as i32).collect(),
@@ -390,7 +390,7 @@ impl Client {
         let reply = self.call(about, again, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         let next = Some(reply.next_page_token).filter(|token| !token.is_empty());
-        Ok(PurgedPart { purged: reply.purged, next })
+        Ok(PurgeProgress { purged: reply.purged, next })
     }
 
     /// Returns the statistics of a queue. This takes the same time however many tasks it has.

@@ -3,7 +3,7 @@
 //! All of it needs cluster version 2. A batch has an id of the same form as a task.
 //!
 //! # Not here
-//! - How a handler gives follow-ups: [`Success`](crate::Success).
+//! - How a handler gives follow-ups: [`HandlerSuccess`](crate::HandlerSuccess).
 //! - Pushes that merely share a request: `batching.rs`.
 
 use z4_proto::v1::{self, steps_client::StepsClient};
@@ -15,7 +15,7 @@ use crate::channel::Channel;
 use crate::client::about;
 use crate::endpoints::RouteKey;
 use crate::{
-    Batch, Client, Error, FollowUp, ListTasks, Matched, NewTask, Page, Predecessor, Selection, random,
+    Batch, BulkResult, Client, Error, FollowUp, ListTasks, NewTask, Page, Predecessor, TaskSelection, random,
 };
 
 /// How many tasks the server sends back in one call.
@@ -194,8 +194,8 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::update_all`].
-    pub async fn send_back_all(&self, selection: &Selection) -> Result<Matched, Error> {
-        let Selection { queue, filter, dry_run, page_token } = selection.clone();
+    pub async fn send_back_all(&self, selection: &TaskSelection) -> Result<BulkResult, Error> {
+        let TaskSelection { queue, filter, dry_run, page_token } = selection.clone();
         let list = ListTasks { queue, filter, page_token, page_size: SENT_BACK_MAX, ..Default::default() };
         let page = self.list(list).await?;
         let letters = page.items.iter().filter(|task| task.metadata.contains_key(labels::DEAD_QUEUE));
@@ -210,7 +210,7 @@ impl Client {
                 }
             }
         }
-        Ok(Matched { changed: ids.len() as u64 - skipped, skipped, next: page.next })
+        Ok(BulkResult { changed: ids.len() as u64 - skipped, skipped, next: page.next })
     }
 }
 

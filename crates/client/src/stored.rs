@@ -206,7 +206,7 @@ impl StoredTask {
 /// How up to date a stale answer is. Of two answers about the same shard, the one with the larger `applied` is newer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Freshness {
+pub struct ReadFreshness {
     /// The host that answered from its own replica.
     pub host: String,
     /// The index of the last entry in the shard's log that the answer includes.
@@ -216,7 +216,7 @@ pub struct Freshness {
     pub time: Option<Millis>,
 }
 
-impl Freshness {
+impl ReadFreshness {
     pub(crate) fn from_pb(freshness: v1::Freshness) -> Result<Self, Error> {
         let time = freshness.time.map(|at| convert::millis(at, "freshness.time")).transpose()?;
         Ok(Self { host: freshness.host, applied: freshness.applied, time })

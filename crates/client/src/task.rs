@@ -113,10 +113,10 @@ impl NewTask {
     /// add more tasks, up to 10,000 in all.
     ///
     /// ```
-    /// # use z4_client::{NewTask, OnFailure, TaskId};
+    /// # use z4_client::{NewTask, OnDependencyFailure, TaskId};
     /// # let (cut, subtitles) = (TaskId(1), TaskId(2));
-    /// let publish = NewTask::new("publish").after([cut, subtitles]).on_failure(OnFailure::Wait);
-    /// let report = NewTask::new("report").after([cut, subtitles]).on_failure(OnFailure::Run);
+    /// let publish = NewTask::new("publish").after([cut, subtitles]).on_failure(OnDependencyFailure::Wait);
+    /// let report = NewTask::new("report").after([cut, subtitles]).on_failure(OnDependencyFailure::Run);
     /// ```
     #[must_use]
     pub fn after(mut self, tasks: impl IntoIterator<Item = TaskId>) -> Self {
@@ -126,11 +126,11 @@ impl NewTask {
 
     /// Sets what happens if one of the tasks in [`NewTask::after`] fails. By default, this task is cancelled.
     #[must_use]
-    pub fn on_failure(mut self, policy: OnFailure) -> Self {
+    pub fn on_failure(mut self, policy: OnDependencyFailure) -> Self {
         self.0.on_failure = match policy {
-            OnFailure::Cancel => v1::OnFailure::Cancel,
-            OnFailure::Run => v1::OnFailure::Run,
-            OnFailure::Wait => v1::OnFailure::Wait,
+            OnDependencyFailure::Cancel => v1::OnFailure::Cancel,
+            OnDependencyFailure::Run => v1::OnFailure::Run,
+            OnDependencyFailure::Wait => v1::OnFailure::Wait,
         }
         .into();
         self
@@ -191,7 +191,7 @@ impl NewTask {
 /// What happens to a task if one of the tasks that it waits for fails. A task counts as failed here if it is dead,
 /// cancelled, purged or expired.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum OnFailure {
+pub enum OnDependencyFailure {
     /// The task is cancelled.
     #[default]
     Cancel,
@@ -205,7 +205,7 @@ pub enum OnFailure {
 /// The answer to a create request: the id of the task, and whether the task existed before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Created {
+pub struct CreatedTask {
     /// The id of the task.
     pub id: TaskId,
     /// Whether no new task was created, because this older task has the same key. If the create request had to be
@@ -325,8 +325,8 @@ pub struct Task {
     pub key: Option<String>,
     /// The group of the task, if it has one.
     pub group: Option<String>,
-    /// How a [managed](crate::Pull::managed) stream must begin the task. A [`Consumer`](crate::Consumer) does that for
-    /// you.
+    /// How a [managed](crate::PullOptions::managed) stream must begin the task. A [`Consumer`](crate::Consumer) does
+    /// that for you.
     pub care: IsolationMode,
     /// How often in a row its lease has ended without a report. A server of 0.1.0 always says 0.
     pub interruptions: u32,
@@ -456,8 +456,8 @@ pub enum Verdict {
     },
     /// The consumer gives back a task that it has not begun. This does not even count as a delivery.
     Unstarted,
-    /// A [managed](crate::Pull::managed) consumer says whether this is the only task that runs in its process. The
-    /// lease is extended.
+    /// A [managed](crate::PullOptions::managed) consumer says whether this is the only task that runs in its process.
+    /// The lease is extended.
     Alone {
         /// When the lease ends: this long from now, 100 ms to 12 h.
         lease: Duration,

@@ -2,7 +2,7 @@
 //!
 //! If one side does not trust the other, it takes a person to change that. So a client should give up at once, and say
 //! why. But it may be only one host that has a wrong certificate, or that has not got the new secret yet. So a
-//! [`Round`] first tries each of the other addresses once.
+//! [`FailedAddresses`] first tries each of the other addresses once.
 //!
 //! In TLS 1.3 the client's handshake ends before the host has looked at the client's certificate. A refusal would
 //! arrive in place of the first answer, and look like a connection that broke after the request was sent. So a client
@@ -38,7 +38,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The addresses to which a call or a stream could not connect, since it last reached a host.
 #[derive(Debug, Default)]
-pub(crate) struct Round {
+pub(crate) struct FailedAddresses {
     tried: Vec<String>,
     /// The first of these failures that was about TLS.
     refusal: Option<Error>,
@@ -46,7 +46,7 @@ pub(crate) struct Round {
     leaderless: Option<(String, Error)>,
 }
 
-impl Round {
+impl FailedAddresses {
     /// Returns what the failure of an attempt at `address` means for the caller. A failure of TLS counts as a host that
     /// cannot be reached while another address is left, and that one is asked next. After the last one, it is
     /// `Unauthenticated`.
@@ -91,10 +91,10 @@ impl Round {
 
 /// Opens connections with TLS for a gRPC channel.
 #[derive(Clone)]
-pub(crate) struct Dial(pub(crate) ClientTls);
+pub(crate) struct TlsDialer(pub(crate) ClientTls);
 
-impl Service<Uri> for Dial {
-    type Response = TokioIo<CoalescingSocket<Accepted>>;
+impl Service<Uri> for TlsDialer {
+    type Response = TokioIo<CoalescingSocket<AcceptedConnection>>;
     type Error = z4_net::Error;
     type Future = BoxFuture<Self::Response, Self::Error>;
 
@@ -113,7 +113,7 @@ impl Service<Uri> for Dial {
                 )),
                 error => error,
             })?;
-            let mut accepted = Accepted { stream, read: None, written: 0 };
+            let mut accepted = AcceptedConnection { stream, read: None, written: 0 };
             if tls.certificate.is_some() || tls.secrets.is_some() {
                 accepted.confirm(CONNECT_TIMEOUT).await.map_err(|error| match error.kind() {
                     io::ErrorKind::PermissionDenied => z4_net::Error::Untrusted(error.to_string()),
@@ -126,7 +126,7 @@ impl Service<Uri> for Dial {
 }
 
 /// A connection that both sides have accepted.
-pub(crate) struct Accepted {
+pub(crate) struct AcceptedConnection {
     stream: Stream,
     /// The host's first byte, if we have read it and HTTP/2 has not.
     read: Option<u8>,
@@ -134,7 +134,7 @@ pub(crate) struct Accepted {
     written: usize,
 }
 
-impl Accepted {
+impl AcceptedConnection {
     /// Waits until the host has accepted our certificate.
     async fn confirm(&mut self, timeout: Duration) -> io::Result<()> {
         let first = async {
@@ -148,7 +148,7 @@ impl Accepted {
     }
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -162,7 +162,7 @@ impl AsyncRead for Accepted {
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(buf)])
     }
@@ -199,7 +199,7 @@ mod tests {
         let endpoints = Endpoints::new(&["a:1".to_owned(), "b:2".to_owned()]).expect("addresses");
         endpoints.learn(["c:3"].into_iter());
         endpoints.failed("c:3");
-        let mut round = Round::default();
+        let mut round = FailedAddresses::default();
         let mut fail = |kind, reason| {
             let address = endpoints.to(RouteKey::Nothing).0;
             let error = round.failed(&endpoints, &address, Error::new(kind, reason, "why"));

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use z4_proto::v1::{self, TaskState};
 use z4_types::TaskId;
 
-use crate::call::{Idempotency, Rules, call};
+use crate::call::{CallOptions, Idempotency, call};
 use crate::client::{about, tasks};
 use crate::task::pb_duration;
 use crate::{Client, Error};
@@ -21,7 +21,7 @@ const ROUND: Duration = Duration::from_secs(30);
 /// What has become of a task. See [`Client::wait`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Waited {
+pub enum WaitResult {
     /// The task is done. This is its result, which is empty if the consumer gave none.
     Done(Bytes),
     /// The task is done, but its result is gone: it ended while we were not waiting, and was not kept. Use
@@ -45,7 +45,7 @@ pub enum Waited {
     TimedOut(TaskState),
 }
 
-impl From<v1::WaitTaskResponse> for Waited {
+impl From<v1::WaitTaskResponse> for WaitResult {
     fn from(reply: v1::WaitTaskResponse) -> Self {
         let state = reply.state();
         let last_error = Some(reply.last_error).filter(|text| !text.is_empty());
@@ -70,11 +70,11 @@ impl Client {
     ///
     /// ```no_run
     /// # use std::time::Duration;
-    /// # use z4_client::{Client, NewTask, Waited};
+    /// # use z4_client::{Client, NewTask, WaitResult};
     /// # async fn example(client: Client) -> Result<(), z4_client::Error> {
     /// let id = client.create("thumbnails", NewTask::new("cat.png").keep(Duration::from_secs(600))).await?;
     /// match client.wait(id, Some(Duration::from_secs(30))).await? {
-    ///     Waited::Done(result) => println!("{} bytes", result.len()),
+    ///     WaitResult::Done(result) => println!("{} bytes", result.len()),
     ///     other => println!("no thumbnail: {other:?}"),
     /// }
     /// # Ok(())
@@ -84,7 +84,7 @@ impl Client {
     /// # Errors
     /// `NotFound` if nothing is known about the task any more. `Unavailable` or `OutcomeUnknown` if the cluster does
     /// not answer when the timeout is over, or has not answered for about a minute. Any other kind.
-    pub async fn wait(&self, id: TaskId, timeout: Option<Duration>) -> Result<Waited, Error> {
+    pub async fn wait(&self, id: TaskId, timeout: Option<Duration>) -> Result<WaitResult, Error> {
         let began = Instant::now();
         let left = || timeout.map_or(ROUND, |timeout| timeout.saturating_sub(began.elapsed()).min(ROUND));
         // A client that fails fast first finds out whether there is a server. After that, it is as patient as others.
@@ -95,7 +95,7 @@ impl Client {
                 request.get_mut().wait = Some(pb_duration(until.saturating_duration_since(Instant::now())));
                 tasks(channel).wait_task(request).await
             };
-            let rules = Rules {
+            let rules = CallOptions {
                 timeout: until.saturating_duration_since(Instant::now()) + self.timeout(),
                 fail_fast,
             };
@@ -106,8 +106,8 @@ impl Client {
             match call(self.endpoints(), rules, about(id), Idempotency::LongPoll, request, send).await {
                 Ok(reply) => {
                     self.endpoints().leads(about(id), &reply.forwarded_to);
-                    match Waited::from(reply) {
-                        Waited::TimedOut(_) if !left().is_zero() => {
+                    match WaitResult::from(reply) {
+                        WaitResult::TimedOut(_) if !left().is_zero() => {
                             (fail_fast, has_failed, was_open) = (false, false, true)
                         }
                         waited => return Ok(waited),

@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 use z4_embed::{
     ApplyOutcome, Bytes, FileMachine, InMemoryMachine, Index, LogPosition, ShardTime, ValueMachine,
 };
-use z4_embed::{Config, Host, Json, MachineCatalog, PlacementRules, RequestId, TypedShard};
-use z4_embed::{Context, DurationMs, LeaderTime, Millis, ReplicaFault, Table, Typed, TypedStream};
+use z4_embed::{
+    CommandContext, DurationMs, LeaderTime, Millis, ReplicaFault, TableReader, TypedMachine, TypedStream,
+};
+use z4_embed::{Config, Host, JsonMachine, MachineCatalog, PlacementRules, RequestId, TypedShard};
 
 type AnyError = Box<dyn std::error::Error>;
 
@@ -27,7 +29,7 @@ struct Hold {
     until: u64,
 }
 
-impl Typed for Seats {
+impl TypedMachine for Seats {
     type Command = Command;
     type Answer = Result<(), String>;
     type Query = String; // the first seat of a page
@@ -36,7 +38,7 @@ impl Typed for Seats {
 
     fn apply(
         &self,
-        context: &mut Context<'_, String>,
+        context: &mut CommandContext<'_, String>,
         command: Command,
     ) -> Result<Self::Answer, ReplicaFault> {
         let now = context.at.time.elapsed;
@@ -64,7 +66,7 @@ impl Typed for Seats {
         Ok(Ok(()))
     }
 
-    fn query(&self, table: &Table<'_>, first: String) -> Result<Self::Reply, ReplicaFault> {
+    fn query(&self, table: &TableReader<'_>, first: String) -> Result<Self::Reply, ReplicaFault> {
         // `0` is the character after `/`, so "seat0" is the end of all keys that begin with "seat/".
         let rows = table.range::<Hold>(format!("seat/{first}").as_bytes(), Some(b"seat0"), 100)?;
         let seat = |key: &[u8]| String::from_utf8_lossy(&key["seat/".len()..]).into_owned();
@@ -79,7 +81,11 @@ impl Typed for Seats {
         }))
     }
 
-    fn alarm(&self, table: &Table<'_>, _: &LeaderTime) -> Result<Option<(Millis, Command)>, ReplicaFault> {
+    fn alarm(
+        &self,
+        table: &TableReader<'_>,
+        _: &LeaderTime,
+    ) -> Result<Option<(Millis, Command)>, ReplicaFault> {
         let first = table.range::<(u64, String)>(b"until/", Some(b"until0"), 1)?.pop();
         Ok(first.map(|(_, (until, _))| (Millis(until), Command::FreeExpired)))
     }
@@ -89,7 +95,7 @@ impl Typed for Seats {
 async fn main() -> Result<(), AnyError> {
     let dir = std::env::args().nth(1).ok_or("name a directory for the data")?;
     let machines = MachineCatalog::new()
-        .with("seats", |_shard| Json(Seats))
+        .with("seats", |_shard| JsonMachine(Seats))
         .with("sum", |_shard| InMemoryMachine::new(Sum::default))
         .with_files("sum-file", |_shard| SumFile::default());
     let config = Config::new("a", dir, "127.0.0.1:0").with_tags([("zone", "east")]).with_machines(machines);

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use z4_host::{BootError, Config, Error, Registry};
 use z4_types::{HostId, ReplicaFault};
 
-/// One member of a cluster, which runs in this process. It has all methods of its [`Handle`].
+/// One member of a cluster, which runs in this process. It has all methods of its [`HostHandle`].
 pub struct Host {
     running: z4_host::Host,
-    handle: Handle,
+    handle: HostHandle,
 }
 
 /// Gives access to the shards and the registry through a host. Clones are cheap, and can be used in other tasks.
 #[derive(Clone)]
-pub struct Handle(pub(crate) z4_host::HostHandle);
+pub struct HostHandle(pub(crate) z4_host::HostHandle);
 
 impl Host {
     /// Starts a host that listens at its address, and returns when it belongs to its cluster. A host that has joined
@@ -42,7 +42,7 @@ impl Host {
 
     /// Returns the handle, to clone it.
     #[must_use]
-    pub fn handle(&self) -> &Handle {
+    pub fn handle(&self) -> &HostHandle {
         &self.handle
     }
 
@@ -60,7 +60,7 @@ impl Host {
     }
 }
 
-impl Handle {
+impl HostHandle {
     /// Returns the name of this host.
     #[must_use]
     pub fn id(&self) -> &HostId {
@@ -89,22 +89,22 @@ impl Handle {
 }
 
 impl Deref for Host {
-    type Target = Handle;
+    type Target = HostHandle;
 
-    fn deref(&self) -> &Handle {
+    fn deref(&self) -> &HostHandle {
         &self.handle
     }
 }
 
-impl From<z4_host::HostHandle> for Handle {
+impl From<z4_host::HostHandle> for HostHandle {
     fn from(handle: z4_host::HostHandle) -> Self {
         Self(handle)
     }
 }
 
 /// For doors, such as the one for `z4t`.
-impl From<Handle> for z4_host::HostHandle {
-    fn from(handle: Handle) -> Self {
+impl From<HostHandle> for z4_host::HostHandle {
+    fn from(handle: HostHandle) -> Self {
         handle.0
     }
 }

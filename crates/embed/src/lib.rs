@@ -11,26 +11,26 @@
 //!
 //! # A whole program
 //! ```
-//! use z4_embed::{Config, Context, ReplicaFault, Host, Index, Json, MachineCatalog, PlacementRules, Table, Typed};
+//! use z4_embed::{Config, CommandContext, ReplicaFault, Host, Index, JsonMachine, MachineCatalog, PlacementRules, TableReader, TypedMachine};
 //!
 //! /// Hands out ticket numbers for each desk.
 //! struct Tickets;
 //!
-//! impl Typed for Tickets {
+//! impl TypedMachine for Tickets {
 //!     type Command = String; // take a ticket at this desk
 //!     type Answer = u64;
 //!     type Query = String; // which was the last ticket at this desk?
 //!     type Reply = Option<u64>;
 //!     type Event = (String, u64);
 //!
-//!     fn apply(&self, context: &mut Context<'_, Self::Event>, desk: String) -> Result<u64, ReplicaFault> {
+//!     fn apply(&self, context: &mut CommandContext<'_, Self::Event>, desk: String) -> Result<u64, ReplicaFault> {
 //!         let number = context.get(&desk)?.unwrap_or(0) + 1;
 //!         context.put(&desk, &number)?;
 //!         context.emit((desk, number));
 //!         Ok(number)
 //!     }
 //!
-//!     fn query(&self, table: &Table<'_>, desk: String) -> Result<Option<u64>, ReplicaFault> {
+//!     fn query(&self, table: &TableReader<'_>, desk: String) -> Result<Option<u64>, ReplicaFault> {
 //!         table.get(desk)
 //!     }
 //! }
@@ -38,7 +38,7 @@
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let dir = tempfile::tempdir()?;
-//!     let machines = MachineCatalog::new().with("tickets", |_shard| Json(Tickets));
+//!     let machines = MachineCatalog::new().with("tickets", |_shard| JsonMachine(Tickets));
 //!     let host = Host::start(Config::new("a", &dir, "127.0.0.1:0").with_machines(machines)).await?;
 //!     let tickets = host.create_shard("tickets", "town-hall", PlacementRules::new()).await?.typed::<Tickets>();
 //!
@@ -61,7 +61,7 @@
 //!
 //! | To keep the state in | implement | and register it with |
 //! |---|---|---|
-//! | rows, with serde types | [`Typed`] | [`MachineCatalog::with`] and [`Json`] |
+//! | rows, with serde types | [`TypedMachine`] | [`MachineCatalog::with`] and [`JsonMachine`] |
 //! | rows, as bytes | [`RowMachine`] | [`MachineCatalog::with`] |
 //! | a value in memory | [`ValueMachine`] | [`MachineCatalog::with`] and [`InMemoryMachine`] |
 //! | files of your own | [`FileMachine`] | [`MachineCatalog::with_files`] |
@@ -84,9 +84,9 @@
 //! If the leader dies during a proposal, the library repeats it at the next leader, and a request id makes sure that it
 //! takes effect once. If your own process may die too, choose the id yourself ([`CommandRequest::with_id`]).
 //!
-//! A host has all methods of its [`Handle`]. [`Handle::registry`] lists the hosts, shards and replicas as this host
-//! knows them, and [`Handle::newest_registry`] asks the leader. `examples/locks` and `examples/ledger` are complete
-//! services.
+//! A host has all methods of its [`HostHandle`]. [`HostHandle::registry`] lists the hosts, shards and replicas as this
+//! host knows them, and [`HostHandle::newest_registry`] asks the leader. `examples/locks` and `examples/ledger` are
+//! complete services.
 //!
 //! # Not here
 //! - Tasks and the key-value store. A program that wants them too uses `z4-service`, as the server `z4` does.
@@ -101,12 +101,12 @@ mod typed_shard;
 mod watch;
 
 pub use bytes::Bytes;
-pub use host::{Handle, Host};
-pub use shard::{Answers, Batch, Shard};
+pub use host::{Host, HostHandle};
+pub use shard::{BatchResponses, CommandBatch, Shard};
 pub use stream::ShardStream;
-pub use typed::{Context, Json, Table, Typed, TypedStream};
-pub use typed_shard::{Indexed, TypedShard};
-pub use watch::{Events, ShardWatch};
+pub use typed::{CommandContext, JsonMachine, TableReader, TypedMachine, TypedStream};
+pub use typed_shard::{IndexedResponse, TypedShard};
+pub use watch::{EntryEvents, ShardWatch};
 pub use z4_host::{
     BootError, CommandRequest, Config, Error, MachineCatalog, MachineResponse, PlacementRules, Registry,
 };
@@ -121,9 +121,12 @@ pub use z4_types::{
 // Names from 0.2.0, kept so that existing programs compile.
 #[doc(hidden)]
 pub use self::{
-    ApplyOutcome as Outcome, CommandRequest as Request, CounterFloor as Renewal, DurationMs as Duration,
-    ErrorKind as Kind, FileMachine as Files, InMemoryMachine as InMemory, LeaderTime as Lead,
-    LogPosition as At, MachineCatalog as Machines, MachineResponse as Answer, PlacementRules as Placement,
+    ApplyOutcome as Outcome, BatchResponses as Answers, CommandBatch as Batch, CommandContext as Context,
+    CommandRequest as Request, CounterFloor as Renewal, DurationMs as Duration, EntryEvents as Events,
+    ErrorKind as Kind, FileMachine as Files, HostHandle as Handle, InMemoryMachine as InMemory,
+    IndexedResponse as Indexed, JsonMachine as Json, LeaderTime as Lead, LogPosition as At,
+    MachineCatalog as Machines, MachineResponse as Answer, PlacementRules as Placement,
     ReplicaFault as Fault, RowMachine as Apply, RowReader as Read, RowStore as Store,
-    ScheduledCommand as Alarm, ShardTime as Time, StreamSink as Sink, ValueMachine as Value,
+    ScheduledCommand as Alarm, ShardTime as Time, StreamSink as Sink, TableReader as Table,
+    TypedMachine as Typed, ValueMachine as Value,
 };

@@ -7,11 +7,11 @@ use z4_host::{Error, HostTags, PlacementRules};
 use z4_registry::{RegistryCommand, UpgradeCommand};
 use z4_types::{HostId, ShardId};
 
-use crate::host::Handle;
+use crate::host::HostHandle;
 
-/// These calls work on any host and for any host. Each changes what *should* be, and returns when [`Handle::registry`]
-/// shows that. The data moves afterwards. A change that is refused gives [`Error::Registry`].
-impl Handle {
+/// These calls work on any host and for any host. Each changes what *should* be, and returns when
+/// [`HostHandle::registry`] shows that. The data moves afterwards. A change that is refused gives [`Error::Registry`].
+impl HostHandle {
     /// Gives a shard a new placement. This also releases the replicas that were created or moved by hand.
     /// Fails if no host fits the placement.
     pub async fn update_shard(&self, shard: ShardId, placement: PlacementRules) -> Result<(), Error> {
@@ -76,7 +76,7 @@ impl Handle {
         self.0.operate(RegistryCommand::Upgrade(UpgradeCommand::Finish)).await
     }
 
-    /// Keeps upgrades from finishing by themselves, until [`Handle::finish_upgrade`].
+    /// Keeps upgrades from finishing by themselves, until [`HostHandle::finish_upgrade`].
     pub async fn hold_upgrade(&self) -> Result<(), Error> {
         self.0.operate(RegistryCommand::Upgrade(UpgradeCommand::Hold)).await
     }

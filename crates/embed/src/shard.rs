@@ -12,7 +12,7 @@ use z4_multiraft::{MachineResponse, ProposalMode, pack, unpack};
 use z4_registry::{PlacementRules, Registry};
 use z4_types::{ErrorKind, HostId, Index, RequestId, ShardId, ShardKind};
 
-use crate::host::Handle;
+use crate::host::HostHandle;
 use crate::stream::ShardStream;
 use crate::watch::ShardWatch;
 use z4_host::{CommandRequest, Error, Idempotency, Route, RoutedResponse};
@@ -20,8 +20,8 @@ use z4_host::{CommandRequest, Error, Idempotency, Route, RoutedResponse};
 /// The largest command, question or batch, bytes.
 const CALL_BYTES_MAX: usize = 4 << 20;
 
-/// A shard that runs a state machine of your program. Get it from [`Handle::create_shard`] or [`Handle::shard`]. Clones
-/// are cheap, and stay valid while replicas move and leaders change.
+/// A shard that runs a state machine of your program. Get it from [`HostHandle::create_shard`] or
+/// [`HostHandle::shard`]. Clones are cheap, and stay valid while replicas move and leaders change.
 ///
 /// # Errors
 /// A call is tried again for ten seconds, so an election is a delay and not an error. [`Error::kind`] says what to do
@@ -35,7 +35,7 @@ const CALL_BYTES_MAX: usize = 4 << 20;
 /// - `NotFound`: the shard was deleted.
 #[derive(Clone)]
 pub struct Shard {
-    handle: Handle,
+    handle: HostHandle,
     id: ShardId,
     /// The last entry that [`Shard::wait_for`] has waited for. Stale queries show at least this entry.
     waited_for: Arc<AtomicU64>,
@@ -44,19 +44,19 @@ pub struct Shard {
 /// Commands that are proposed together. They are applied in order with no other command in between, and share one
 /// request id. Any list of byte strings converts into a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Batch(pub(crate) CommandRequest);
+pub struct CommandBatch(pub(crate) CommandRequest);
 
 /// The answers to a batch of commands or questions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Answers {
+pub struct BatchResponses {
     /// The entry that contained the commands, or the last entry that was applied when the questions were answered.
     pub index: Index,
     /// One answer for each command or question, in the same order.
     pub items: Vec<Bytes>,
 }
 
-impl Handle {
+impl HostHandle {
     /// Creates a shard that runs the state machine `kind`, and returns it. If the shard exists with the same kind and
     /// placement, nothing changes. So every host can call this at every start, also after an operator has updated the
     /// placement. The shard can be used at once: the first call waits for its leader.
@@ -98,11 +98,11 @@ impl Handle {
 }
 
 impl Shard {
-    fn new(handle: &Handle, id: ShardId) -> Self {
+    fn new(handle: &HostHandle, id: ShardId) -> Self {
         Self { handle: handle.clone(), id, waited_for: Arc::default() }
     }
 
-    /// Returns the id of the shard, which the registry and calls such as [`Handle::move_replica`] use.
+    /// Returns the id of the shard, which the registry and calls such as [`HostHandle::move_replica`] use.
     #[must_use]
     pub fn id(&self) -> ShardId {
         self.id
@@ -115,8 +115,8 @@ impl Shard {
     }
 
     /// Runs many commands for about the price of one, and returns their answers.
-    pub async fn propose_batch(&self, batch: impl Into<Batch>) -> Result<Answers, Error> {
-        Answers::read(self.send(ProposalMode { batch: true, at_commit: false }, batch.into().0).await?)
+    pub async fn propose_batch(&self, batch: impl Into<CommandBatch>) -> Result<BatchResponses, Error> {
+        BatchResponses::read(self.send(ProposalMode { batch: true, at_commit: false }, batch.into().0).await?)
     }
 
     /// Puts a command on the disks of a majority, and returns its index without waiting for the state machine. The
@@ -129,8 +129,8 @@ impl Shard {
     }
 
     /// Does the same as [`Shard::commit`] for many commands.
-    pub async fn commit_batch(&self, batch: impl Into<Batch>) -> Result<Index, Error> {
-        let Batch(request) = batch.into();
+    pub async fn commit_batch(&self, batch: impl Into<CommandBatch>) -> Result<Index, Error> {
+        let CommandBatch(request) = batch.into();
         Ok(self.send(ProposalMode { batch: true, at_commit: request.id.is_none() }, request).await?.index)
     }
 
@@ -144,7 +144,7 @@ impl Shard {
     pub async fn query_batch(
         &self,
         questions: impl IntoIterator<Item: AsRef<[u8]>>,
-    ) -> Result<Answers, Error> {
+    ) -> Result<BatchResponses, Error> {
         self.ask(None, questions).await
     }
 
@@ -158,7 +158,7 @@ impl Shard {
     pub async fn query_stale_batch(
         &self,
         questions: impl IntoIterator<Item: AsRef<[u8]>>,
-    ) -> Result<Answers, Error> {
+    ) -> Result<BatchResponses, Error> {
         self.ask(Some(Index(self.waited_for.load(Relaxed))), questions).await
     }
 
@@ -217,11 +217,11 @@ impl Shard {
         &self,
         stale: Option<Index>,
         questions: impl IntoIterator<Item: AsRef<[u8]>>,
-    ) -> Result<Answers, Error> {
+    ) -> Result<BatchResponses, Error> {
         let questions =
             questions.into_iter().map(|question| Bytes::copy_from_slice(question.as_ref())).collect();
         let RoutedResponse { index, answers, .. } = self.read(stale, questions).await?;
-        Ok(Answers { index, items: answers })
+        Ok(BatchResponses { index, items: answers })
     }
 
     async fn read(&self, stale: Option<Index>, questions: Vec<Bytes>) -> Result<RoutedResponse, Error> {
@@ -241,7 +241,7 @@ fn check_size(bytes: usize) -> Result<(), Error> {
     Ok(())
 }
 
-impl Handle {
+impl HostHandle {
     /// Returns one error for all the ways in which no replica of `shard` has answered.
     pub(crate) fn simplified(&self, error: Error, shard: ShardId) -> Error {
         let registry = self.registry();
@@ -269,7 +269,7 @@ impl fmt::Debug for Shard {
     }
 }
 
-impl Batch {
+impl CommandBatch {
     /// Sets the request id of the whole batch. See [`CommandRequest::with_id`].
     #[must_use]
     pub fn with_id(self, id: RequestId) -> Self {
@@ -283,13 +283,13 @@ impl Batch {
     }
 }
 
-impl<C: IntoIterator<Item: AsRef<[u8]>>> From<C> for Batch {
+impl<C: IntoIterator<Item: AsRef<[u8]>>> From<C> for CommandBatch {
     fn from(commands: C) -> Self {
         Self(pack(commands).into())
     }
 }
 
-impl Answers {
+impl BatchResponses {
     fn read(MachineResponse { index, bytes }: MachineResponse) -> Result<Self, Error> {
         Ok(Self { index, items: unpack(bytes).ok_or_else(Error::unreadable)? })
     }

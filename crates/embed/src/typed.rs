@@ -18,12 +18,12 @@ use z4_machine::{
 };
 use z4_types::{ErrorKind, Millis, ReplicaFault, ShardTime};
 
-/// A state machine with serde types. Give it to a host as [`Json`], and call it through
+/// A state machine with serde types. Give it to a host as [`JsonMachine`], and call it through
 /// [`Shard::typed`](crate::Shard::typed). The documentation of the crate has an example.
 ///
 /// The rules of [`RowMachine`] hold here too. In particular, equal values must have equal JSON on every replica: use
-/// `BTreeMap` instead of `HashMap`. And raise [`Typed::version`] when you add a command, or a field of one.
-pub trait Typed: Send + 'static {
+/// `BTreeMap` instead of `HashMap`. And raise [`TypedMachine::version`] when you add a command, or a field of one.
+pub trait TypedMachine: Send + 'static {
     /// What callers propose.
     type Command: Serialize + DeserializeOwned;
     /// What a command returns. Use a `Result` if commands can be refused.
@@ -41,7 +41,7 @@ pub trait Typed: Send + 'static {
     /// Only pass on the faults of `context`. A fault stops the replica.
     fn apply(
         &self,
-        context: &mut Context<'_, Self::Event>,
+        context: &mut CommandContext<'_, Self::Event>,
         command: Self::Command,
     ) -> Result<Self::Answer, ReplicaFault>;
 
@@ -49,7 +49,7 @@ pub trait Typed: Send + 'static {
     ///
     /// # Errors
     /// Only pass on the faults of `table`.
-    fn query(&self, table: &Table<'_>, query: Self::Query) -> Result<Self::Reply, ReplicaFault>;
+    fn query(&self, table: &TableReader<'_>, query: Self::Query) -> Result<Self::Reply, ReplicaFault>;
 
     /// Returns a function that answers a query with any number of replies. See [`RowMachine::stream_query`].
     fn stream_query(&self, _query: Self::Query) -> Option<TypedStream<Self::Reply>> {
@@ -62,7 +62,7 @@ pub trait Typed: Send + 'static {
     /// Only pass on the faults of `table`.
     fn alarm(
         &self,
-        _table: &Table<'_>,
+        _table: &TableReader<'_>,
         _lead: &LeaderTime,
     ) -> Result<Option<(Millis, Self::Command)>, ReplicaFault> {
         Ok(None)
@@ -84,23 +84,24 @@ pub trait Typed: Send + 'static {
     }
 }
 
-/// Sends the replies to a query, from a frozen table. See [`Typed::stream_query`].
+/// Sends the replies to a query, from a frozen table. See [`TypedMachine::stream_query`].
 pub type TypedStream<Reply> =
-    Box<dyn FnOnce(&Table<'_>, &mut StreamSink<'_, Reply>) -> Result<(), ReplicaFault> + Send>;
+    Box<dyn FnOnce(&TableReader<'_>, &mut StreamSink<'_, Reply>) -> Result<(), ReplicaFault> + Send>;
 
-/// Turns a [`Typed`] machine into one that a host can run: `MachineCatalog::new().with("locks", |_| Json(Locks))`.
+/// Turns a [`TypedMachine`] machine into one that a host can run:
+/// `MachineCatalog::new().with("locks", |_| Json(Locks))`.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Json<M>(pub M);
+pub struct JsonMachine<M>(pub M);
 
-/// Reads the rows of a [`Typed`] machine. Its methods fail if storage fails or a row has another type.
-pub struct Table<'a> {
+/// Reads the rows of a [`TypedMachine`] machine. Its methods fail if storage fails or a row has another type.
+pub struct TableReader<'a> {
     rows: &'a dyn RowReader,
     /// The current time of the shard.
     pub now: ShardTime,
 }
 
-/// What a command of a [`Typed`] machine works with: the rows, its place in the log, and its events.
-pub struct Context<'a, E> {
+/// What a command of a [`TypedMachine`] machine works with: the rows, its place in the log, and its events.
+pub struct CommandContext<'a, E> {
     rows: &'a mut dyn RowStore,
     /// The index and the time of the command. Use this time and never a clock.
     pub at: LogPosition,
@@ -108,7 +109,7 @@ pub struct Context<'a, E> {
     pub events: Vec<E>,
 }
 
-impl<'a> Table<'a> {
+impl<'a> TableReader<'a> {
     /// Returns a table over `rows`, for example over a [`MemoryStore`](crate::MemoryStore) in a test.
     pub fn new(rows: &'a dyn RowReader, now: ShardTime) -> Self {
         Self { rows, now }
@@ -151,7 +152,7 @@ impl<'a> Table<'a> {
     }
 }
 
-impl<'a, E> Context<'a, E> {
+impl<'a, E> CommandContext<'a, E> {
     /// Returns a context over `rows`, for example over a [`MemoryStore`](crate::MemoryStore) in a test.
     pub fn new(rows: &'a mut dyn RowStore, at: LogPosition) -> Self {
         Self { rows, at, events: Vec::new() }
@@ -159,11 +160,11 @@ impl<'a, E> Context<'a, E> {
 
     /// Returns the rows for reading, with all changes so far.
     #[must_use]
-    pub fn table(&self) -> Table<'_> {
-        Table::new(&*self.rows, self.at.time)
+    pub fn table(&self) -> TableReader<'_> {
+        TableReader::new(&*self.rows, self.at.time)
     }
 
-    /// Returns the value of `key`. See [`Table::get`].
+    /// Returns the value of `key`. See [`TableReader::get`].
     pub fn get<V: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, ReplicaFault> {
         self.table().get(key)
     }
@@ -185,7 +186,7 @@ impl<'a, E> Context<'a, E> {
     }
 }
 
-impl<M: Typed> RowMachine for Json<M> {
+impl<M: TypedMachine> RowMachine for JsonMachine<M> {
     fn check(command: &Bytes) -> Result<(), String> {
         decode::<M::Command>(command).map(drop)
     }
@@ -210,21 +211,23 @@ impl<M: Typed> RowMachine for Json<M> {
                 "the log has a command of another build: {why}; start a build that knows the command"
             ),
         })?;
-        let mut context = Context::new(rows, *at);
+        let mut context = CommandContext::new(rows, *at);
         let answer = encode(&Ok::<_, ()>(self.0.apply(&mut context, command)?))?;
         Ok(ApplyOutcome { answer, events: context.events.iter().map(encode).collect::<Result<_, _>>()? })
     }
 
     fn query(&self, rows: &dyn RowReader, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
         encode(&match decode(question) {
-            Ok(query) => Ok(self.0.query(&Table::new(rows, now), query)?),
+            Ok(query) => Ok(self.0.query(&TableReader::new(rows, now), query)?),
             Err(why) => Err(why),
         })
     }
 
     fn stream_query(&self, now: ShardTime, question: &Bytes) -> Option<StreamQuery> {
         let query = self.0.stream_query(decode(question).ok()?)?;
-        Some(Box::new(move |rows, send| query(&Table::new(rows, now), &mut |reply| send(encode(&reply)?))))
+        Some(Box::new(move |rows, send| {
+            query(&TableReader::new(rows, now), &mut |reply| send(encode(&reply)?))
+        }))
     }
 
     fn alarm(
@@ -232,7 +235,9 @@ impl<M: Typed> RowMachine for Json<M> {
         rows: &dyn RowReader,
         lead: &LeaderTime,
     ) -> Result<Option<ScheduledCommand>, ReplicaFault> {
-        let Some((at, command)) = self.0.alarm(&Table::new(rows, lead.now), lead)? else { return Ok(None) };
+        let Some((at, command)) = self.0.alarm(&TableReader::new(rows, lead.now), lead)? else {
+            return Ok(None);
+        };
         Ok(Some(ScheduledCommand { at, command: encode(&command)?, grows: M::grows(&command) }))
     }
 }

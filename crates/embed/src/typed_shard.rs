@@ -1,4 +1,4 @@
-//! The caller's side of a [`Typed`] state machine: the methods of a [`Shard`], with types instead of bytes.
+//! The caller's side of a [`TypedMachine`] state machine: the methods of a [`Shard`], with types instead of bytes.
 
 use std::marker::PhantomData;
 use std::ops::Deref;
@@ -9,9 +9,9 @@ use serde::de::DeserializeOwned;
 use z4_multiraft::MachineResponse;
 use z4_types::{Index, RequestId};
 
-use crate::shard::{Answers, Batch, Shard};
+use crate::shard::{BatchResponses, CommandBatch, Shard};
 use crate::stream::ShardStream;
-use crate::typed::Typed;
+use crate::typed::TypedMachine;
 use crate::watch::ShardWatch;
 use z4_host::{CommandRequest, Error};
 
@@ -27,7 +27,7 @@ pub struct TypedShard<M> {
 /// An answer, with the entry of the log that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Indexed<T> {
+pub struct IndexedResponse<T> {
     /// The entry that contained the command, or the last entry that was applied when the query was answered.
     pub index: Index,
     /// The answer.
@@ -37,12 +37,12 @@ pub struct Indexed<T> {
 impl Shard {
     /// Returns this shard with the types of the machine `M`.
     #[must_use]
-    pub fn typed<M: Typed>(self) -> TypedShard<M> {
+    pub fn typed<M: TypedMachine>(self) -> TypedShard<M> {
         TypedShard { shard: self, request: None, machine: PhantomData }
     }
 }
 
-impl<M: Typed> TypedShard<M> {
+impl<M: TypedMachine> TypedShard<M> {
     /// Returns a copy for one proposal that you may have to repeat: `shard.with_id(id).propose(&command)`. See
     /// [`CommandRequest::with_id`].
     #[must_use]
@@ -51,12 +51,15 @@ impl<M: Typed> TypedShard<M> {
     }
 
     /// Runs a command. See [`Shard::propose`].
-    pub async fn propose(&self, command: &M::Command) -> Result<Indexed<M::Answer>, Error> {
+    pub async fn propose(&self, command: &M::Command) -> Result<IndexedResponse<M::Answer>, Error> {
         one(self.shard.propose(self.request(command)?).await?)
     }
 
     /// Runs many commands. See [`Shard::propose_batch`].
-    pub async fn propose_batch(&self, commands: &[M::Command]) -> Result<Indexed<Vec<M::Answer>>, Error> {
+    pub async fn propose_batch(
+        &self,
+        commands: &[M::Command],
+    ) -> Result<IndexedResponse<Vec<M::Answer>>, Error> {
         many(self.shard.propose_batch(self.batch(commands)?).await?)
     }
 
@@ -71,22 +74,25 @@ impl<M: Typed> TypedShard<M> {
     }
 
     /// Asks the leader. See [`Shard::query`].
-    pub async fn query(&self, query: &M::Query) -> Result<Indexed<M::Reply>, Error> {
+    pub async fn query(&self, query: &M::Query) -> Result<IndexedResponse<M::Reply>, Error> {
         one(self.shard.query(encode(query)?).await?)
     }
 
     /// Asks the leader many queries. See [`Shard::query_batch`].
-    pub async fn query_batch(&self, queries: &[M::Query]) -> Result<Indexed<Vec<M::Reply>>, Error> {
+    pub async fn query_batch(&self, queries: &[M::Query]) -> Result<IndexedResponse<Vec<M::Reply>>, Error> {
         many(self.shard.query_batch(encode_all(queries)?).await?)
     }
 
     /// Asks the nearest replica. See [`Shard::query_stale`].
-    pub async fn query_stale(&self, query: &M::Query) -> Result<Indexed<M::Reply>, Error> {
+    pub async fn query_stale(&self, query: &M::Query) -> Result<IndexedResponse<M::Reply>, Error> {
         one(self.shard.query_stale(encode(query)?).await?)
     }
 
     /// Asks the nearest replica many queries. See [`Shard::query_stale_batch`].
-    pub async fn query_stale_batch(&self, queries: &[M::Query]) -> Result<Indexed<Vec<M::Reply>>, Error> {
+    pub async fn query_stale_batch(
+        &self,
+        queries: &[M::Query],
+    ) -> Result<IndexedResponse<Vec<M::Reply>>, Error> {
         many(self.shard.query_stale_batch(encode_all(queries)?).await?)
     }
 
@@ -110,9 +116,9 @@ impl<M: Typed> TypedShard<M> {
         Ok(CommandRequest { command: encode(command)?.into(), grows: M::grows(command), id: self.request })
     }
 
-    fn batch(&self, commands: &[M::Command]) -> Result<Batch, Error> {
-        let Batch(packed) = encode_all(commands)?.into();
-        Ok(Batch(CommandRequest { grows: commands.iter().any(M::grows), id: self.request, ..packed }))
+    fn batch(&self, commands: &[M::Command]) -> Result<CommandBatch, Error> {
+        let CommandBatch(packed) = encode_all(commands)?.into();
+        Ok(CommandBatch(CommandRequest { grows: commands.iter().any(M::grows), id: self.request, ..packed }))
     }
 }
 
@@ -131,12 +137,16 @@ impl<M> Deref for TypedShard<M> {
     }
 }
 
-fn one<T: DeserializeOwned>(MachineResponse { index, bytes }: MachineResponse) -> Result<Indexed<T>, Error> {
-    Ok(Indexed { index, value: decode_answer(&bytes)? })
+fn one<T: DeserializeOwned>(
+    MachineResponse { index, bytes }: MachineResponse,
+) -> Result<IndexedResponse<T>, Error> {
+    Ok(IndexedResponse { index, value: decode_answer(&bytes)? })
 }
 
-fn many<T: DeserializeOwned>(Answers { index, items }: Answers) -> Result<Indexed<Vec<T>>, Error> {
-    Ok(Indexed { index, value: items.iter().map(decode_answer).collect::<Result<_, _>>()? })
+fn many<T: DeserializeOwned>(
+    BatchResponses { index, items }: BatchResponses,
+) -> Result<IndexedResponse<Vec<T>>, Error> {
+    Ok(IndexedResponse { index, value: items.iter().map(decode_answer).collect::<Result<_, _>>()? })
 }
 
 fn encode(value: &impl Serialize) -> Result<Vec<u8>, Error> {

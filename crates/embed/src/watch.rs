@@ -12,7 +12,7 @@ use bytes::Bytes;
 use z4_multiraft::FeedUpdate;
 use z4_types::{Index, ShardId};
 
-use crate::host::Handle;
+use crate::host::HostHandle;
 
 use z4_host::Error;
 
@@ -38,7 +38,7 @@ type Asking = Pin<Box<dyn Future<Output = Result<(Index, Vec<FeedUpdate>), Error
 /// # }
 /// ```
 pub struct ShardWatch<E = Bytes> {
-    handle: Handle,
+    handle: HostHandle,
     shard: ShardId,
     /// Invariant: the events up to this entry were returned or are in `received`.
     after: Index,
@@ -51,7 +51,7 @@ pub struct ShardWatch<E = Bytes> {
 /// The events of all commands in one entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Events<E = Bytes> {
+pub struct EntryEvents<E = Bytes> {
     /// The index of the entry. A new watcher can continue after it, on any host.
     pub index: Index,
     /// The events in the order in which they happened. There is at least one.
@@ -60,7 +60,7 @@ pub struct Events<E = Bytes> {
 
 impl<E> ShardWatch<E> {
     pub(crate) fn new(
-        handle: Handle,
+        handle: HostHandle,
         shard: ShardId,
         after: Index,
         decode: fn(&Bytes) -> Result<E, Error>,
@@ -73,7 +73,7 @@ impl<E> ShardWatch<E> {
     ///
     /// # Errors
     /// `EventsGone` if the next events are no longer kept. Otherwise as other calls of a [`Shard`](crate::Shard).
-    pub async fn next(&mut self) -> Result<Events<E>, Error> {
+    pub async fn next(&mut self) -> Result<EntryEvents<E>, Error> {
         loop {
             match self.received.front() {
                 None => self.receive().await?,
@@ -82,7 +82,7 @@ impl<E> ShardWatch<E> {
                 }
                 Some(FeedUpdate::Events { index, events }) => {
                     let items = events.iter().map(self.decode).collect::<Result<_, _>>()?;
-                    let events = Events { index: *index, items };
+                    let events = EntryEvents { index: *index, items };
                     self.received.pop_front();
                     return Ok(events);
                 }

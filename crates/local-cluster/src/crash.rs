@@ -20,10 +20,10 @@ use tokio::task::JoinSet;
 use z4_client::{Client, ErrorKind};
 
 use crate::servers::Servers;
-pub use ledger::Counts;
-pub use load::Load;
+pub use ledger::TaskCounts;
+pub use load::LoadConfig;
 use load::Shared;
-pub use report::{Report, Violation};
+pub use report::{CrashReport, Violation};
 
 /// How often [`CrashTest::watch`] looks at the counts and the servers.
 const TICK: Duration = Duration::from_millis(50);
@@ -46,7 +46,7 @@ impl<'a> CrashTest<'a> {
     ///
     /// # Errors
     /// If the name of a queue is not valid.
-    pub fn start(servers: &'a mut Servers, load: Load) -> Result<Self> {
+    pub fn start(servers: &'a mut Servers, load: LoadConfig) -> Result<Self> {
         Self::with_client(Client::connect(servers.addresses())?, servers, load)
     }
 
@@ -54,20 +54,20 @@ impl<'a> CrashTest<'a> {
     ///
     /// # Errors
     /// As [`CrashTest::start`].
-    pub fn with_client(client: Client, servers: &'a mut Servers, load: Load) -> Result<Self> {
+    pub fn with_client(client: Client, servers: &'a mut Servers, load: LoadConfig) -> Result<Self> {
         let shared = Arc::new(Shared::new(load, client));
         Ok(Self { servers, workers: load::spawn(&shared)?, shared, recovered: Instant::now() })
     }
 
     /// Returns how many tasks were pushed, delivered and acked so far.
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> TaskCounts {
         self.shared.ledger().counts()
     }
 
     /// Returns what has gone wrong so far. Tasks that are still under way do not count.
     #[must_use]
-    pub fn so_far(&self) -> Report {
+    pub fn so_far(&self) -> CrashReport {
         self.shared.ledger().so_far().clone()
     }
 
@@ -75,7 +75,11 @@ impl<'a> CrashTest<'a> {
     ///
     /// # Errors
     /// If a server ends by itself, or a worker panics.
-    pub async fn watch(&mut self, limit: Duration, mut done: impl FnMut(&Counts) -> bool) -> Result<bool> {
+    pub async fn watch(
+        &mut self,
+        limit: Duration,
+        mut done: impl FnMut(&TaskCounts) -> bool,
+    ) -> Result<bool> {
         let begin = Instant::now();
         while !done(&self.counts()) {
             let Some(left) = limit.checked_sub(begin.elapsed()) else { return Ok(false) };
@@ -106,7 +110,7 @@ impl<'a> CrashTest<'a> {
 
     /// Ends the test because the servers no longer work. All tasks without an ack count as lost.
     #[must_use]
-    pub fn give_up(self) -> Report {
+    pub fn give_up(self) -> CrashReport {
         self.shared.ledger().report()
     }
 
@@ -114,10 +118,14 @@ impl<'a> CrashTest<'a> {
     /// result. Calls `progress` every now and then.
     ///
     /// # Errors
-    /// If a server ends by itself or does not answer. A broken promise is not an error; see [`Report::is_clean`].
-    pub async fn finish(mut self, limit: Duration, mut progress: impl FnMut(&Counts)) -> Result<Report> {
+    /// If a server ends by itself or does not answer. A broken promise is not an error; see [`CrashReport::is_clean`].
+    pub async fn finish(
+        mut self,
+        limit: Duration,
+        mut progress: impl FnMut(&TaskCounts),
+    ) -> Result<CrashReport> {
         let shared = Arc::clone(&self.shared);
-        let is_complete = |counts: &Counts| {
+        let is_complete = |counts: &TaskCounts| {
             progress(counts);
             counts.is_complete()
         };

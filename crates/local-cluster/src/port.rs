@@ -23,12 +23,12 @@ const UNASSIGNED: Range<u16> = 23_000..32_000;
 
 /// A TCP port that is reserved until this is dropped.
 #[derive(Debug)]
-pub struct Port {
+pub struct ReservedPort {
     number: u16,
     _socket: OwnedFd,
 }
 
-impl Port {
+impl ReservedPort {
     /// Reserves a free port.
     ///
     /// # Panics
@@ -40,7 +40,7 @@ impl Port {
     }
 
     /// Reserves the port `number` if nobody listens on it, or else any free port. Tests should use
-    /// [`Port::reserve`], because two callers can get the same number here as long as neither listens.
+    /// [`ReservedPort::reserve`], because two callers can get the same number here as long as neither listens.
     ///
     /// # Panics
     /// Panics if the system has no free port or file descriptor.
@@ -106,7 +106,7 @@ mod tests {
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "other systems use a lock")]
     async fn a_port_stays_reserved_while_nobody_listens() {
-        let port = Port::reserve();
+        let port = ReservedPort::reserve();
         for _ in 0..2 {
             // A process that another test is spawning keeps our previous listener open until its `exec`.
             crate::until("nobody listens", async || TcpStream::connect(port.address()).await.is_err()).await;
@@ -119,8 +119,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_locked_port_refuses_connections_and_other_owners() {
-        let port = Port::lock_any().expect("a free port");
-        assert!(Port::lock(port.number()).is_err());
+        let port = ReservedPort::lock_any().expect("a free port");
+        assert!(ReservedPort::lock(port.number()).is_err());
         crate::until("nobody listens", async || TcpStream::connect(port.address()).await.is_err()).await;
 
         let _listener = port.listen();
@@ -130,9 +130,9 @@ mod tests {
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "only Linux lets two sockets bind the same address")]
     async fn a_preferred_port_is_taken_only_if_nobody_listens() {
-        let port = Port::reserve();
-        assert_eq!(Port::prefer(port.number()).number(), port.number());
+        let port = ReservedPort::reserve();
+        assert_eq!(ReservedPort::prefer(port.number()).number(), port.number());
         let _listener = port.listen();
-        assert_ne!(Port::prefer(port.number()).number(), port.number());
+        assert_ne!(ReservedPort::prefer(port.number()).number(), port.number());
     }
 }

@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::wait::{Condition, TIMEOUT, Wait};
+use crate::wait::{Poller, TIMEOUT, WaitCondition};
 
 /// How many lines of the log an error shows.
 const LOG_LINES_SHOWN: usize = 20;
@@ -85,13 +85,13 @@ impl Process {
         }
     }
 
-    /// Waits until `check` holds, as [`Wait::until`] does, but gives up at once if the process ends.
+    /// Waits until `check` holds, as [`Poller::until`] does, but gives up at once if the process ends.
     ///
     /// # Errors
     /// If the process ends, or the time runs out. The message contains the end of its log.
-    pub async fn until<C: Condition>(
+    pub async fn until<C: WaitCondition>(
         &mut self,
-        wait: Wait,
+        wait: Poller,
         what: &str,
         mut check: impl AsyncFnMut(&Self) -> C,
     ) -> Result<C::Value> {
@@ -140,7 +140,7 @@ impl Process {
     /// If it was not started, or does not end within [`TIMEOUT`].
     pub fn wait(&mut self) -> Result<ExitStatus> {
         let (what, child) = (format!("{} ends", self.name()), self.running()?);
-        let wait = Wait::at_most(TIMEOUT).every(Duration::from_millis(1));
+        let wait = Poller::at_most(TIMEOUT).every(Duration::from_millis(1));
         let status = wait.until_blocking(&what, || child.try_wait()).with_context(|| self.log_tail())?;
         self.child = None;
         Ok(status)
@@ -223,7 +223,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let mut process = shell("echo no disk >&2; exit 3", &dir);
         process.start().expect("starts");
-        let error = process.until(Wait::at_most(TIMEOUT), "it serves", async |_| false).await;
+        let error = process.until(Poller::at_most(TIMEOUT), "it serves", async |_| false).await;
         let expected = "script ended unexpectedly (exit status: 3); last lines of its log:\n  no disk";
         assert_eq!(error.expect_err("it ends").to_string(), expected);
         assert!(process.kill().is_err(), "it was not running");

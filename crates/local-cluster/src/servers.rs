@@ -20,9 +20,9 @@ use z4_client::{Client, ClientBuilder, ClientTls, ClusterSecret, SecretSource};
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{gather, v1};
 
-use crate::port::Port;
+use crate::port::ReservedPort;
 use crate::process::Process;
-use crate::wait::{TIMEOUT, Wait};
+use crate::wait::{Poller, TIMEOUT};
 
 /// How often we ask whether a server is ready. The pause is short, because it adds to the measured time of a restart.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -38,19 +38,19 @@ pub struct Server {
     /// The name of the host: `peer1`, `peer2`, and so on.
     pub id: String,
     /// The port for gRPC clients.
-    pub service: Port,
+    pub service: ReservedPort,
     /// The port for other hosts.
-    pub peer: Port,
+    pub peer: ReservedPort,
     /// The port for `/metrics` and health checks.
-    pub metrics: Port,
+    pub metrics: ReservedPort,
     /// The port for MySQL clients.
-    pub sql: Port,
+    pub sql: ReservedPort,
 }
 
 impl Server {
     fn new(mut command: Command, id: String, folder: &Path) -> Self {
         isolate(&mut command);
-        let [service, peer, metrics, sql] = [(); 4].map(|()| Port::reserve());
+        let [service, peer, metrics, sql] = [(); 4].map(|()| ReservedPort::reserve());
         let ports = [("SERVICE", &service), ("PEER", &peer), ("METRICS", &metrics), ("SQL", &sql)];
         command
             .arg("server")
@@ -121,7 +121,7 @@ impl Server {
             client.list_queues(1, "").await?;
             anyhow::Ok(true)
         };
-        self.until(Wait::at_most(limit).every(POLL_INTERVAL), "it is ready", is_ready).await
+        self.until(Poller::at_most(limit).every(POLL_INTERVAL), "it is ready", is_ready).await
     }
 }
 
@@ -222,7 +222,7 @@ impl Servers {
                 anyhow::Ok(have_reported && !state.under_way.contains("is finishing"))
             };
             server
-                .until(Wait::at_most(TIMEOUT).every(POLL_INTERVAL), "it has its version", has_version)
+                .until(Poller::at_most(TIMEOUT).every(POLL_INTERVAL), "it has its version", has_version)
                 .await?;
         }
         Ok(())
@@ -252,7 +252,7 @@ impl Servers {
             }
             None
         };
-        Wait::at_most(TIMEOUT).until(&format!("a host leads the shard of queue {queue}"), find).await
+        Poller::at_most(TIMEOUT).until(&format!("a host leads the shard of queue {queue}"), find).await
     }
 
     /// Checks that no server has ended by itself.

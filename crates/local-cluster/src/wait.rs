@@ -12,7 +12,7 @@ use anyhow::{Error, Result, anyhow};
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The result of one check.
-pub trait Condition {
+pub trait WaitCondition {
     /// What the waiting returns when the condition holds.
     type Value;
 
@@ -23,7 +23,7 @@ pub trait Condition {
     fn holds(self) -> Result<Self::Value, String>;
 }
 
-impl Condition for bool {
+impl WaitCondition for bool {
     type Value = ();
 
     fn holds(self) -> Result<(), String> {
@@ -31,7 +31,7 @@ impl Condition for bool {
     }
 }
 
-impl<T> Condition for Option<T> {
+impl<T> WaitCondition for Option<T> {
     type Value = T;
 
     fn holds(self) -> Result<T, String> {
@@ -39,7 +39,7 @@ impl<T> Condition for Option<T> {
     }
 }
 
-impl<C: Condition, E: Display> Condition for Result<C, E> {
+impl<C: WaitCondition, E: Display> WaitCondition for Result<C, E> {
     type Value = C::Value;
 
     fn holds(self) -> Result<C::Value, String> {
@@ -49,13 +49,13 @@ impl<C: Condition, E: Display> Condition for Result<C, E> {
 
 /// How long to wait, and how often to check.
 #[derive(Debug, Clone, Copy)]
-pub struct Wait {
+pub struct Poller {
     limit: Duration,
     pause: Duration,
     first_pause: Duration,
 }
 
-impl Wait {
+impl Poller {
     /// Waits for at most `limit`, with up to 20 ms between two checks.
     #[must_use]
     pub const fn at_most(limit: Duration) -> Self {
@@ -78,7 +78,7 @@ impl Wait {
     ///
     /// # Errors
     /// If the time runs out. The message contains `what`, which should describe the condition.
-    pub async fn until<C: Condition>(
+    pub async fn until<C: WaitCondition>(
         self,
         what: &str,
         mut check: impl AsyncFnMut() -> C,
@@ -96,11 +96,15 @@ impl Wait {
         found.await.map_err(|_| self.timed_out(what, &reason))
     }
 
-    /// Does the same as [`Wait::until`], but blocks the thread.
+    /// Does the same as [`Poller::until`], but blocks the thread.
     ///
     /// # Errors
     /// If the time runs out.
-    pub fn until_blocking<C: Condition>(self, what: &str, mut check: impl FnMut() -> C) -> Result<C::Value> {
+    pub fn until_blocking<C: WaitCondition>(
+        self,
+        what: &str,
+        mut check: impl FnMut() -> C,
+    ) -> Result<C::Value> {
         let begin = Instant::now();
         loop {
             match check().holds() {
@@ -126,8 +130,8 @@ impl Wait {
 ///
 /// # Panics
 /// Panics after [`TIMEOUT`]. The message contains `what`, which should describe the condition.
-pub async fn until<C: Condition>(what: &str, check: impl AsyncFnMut() -> C) -> C::Value {
-    Wait::at_most(TIMEOUT).until(what, check).await.unwrap_or_else(|error| panic!("{error}"))
+pub async fn until<C: WaitCondition>(what: &str, check: impl AsyncFnMut() -> C) -> C::Value {
+    Poller::at_most(TIMEOUT).until(what, check).await.unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Does the same as [`until`], but blocks the thread.
@@ -135,8 +139,8 @@ pub async fn until<C: Condition>(what: &str, check: impl AsyncFnMut() -> C) -> C
 /// # Panics
 /// Panics after [`TIMEOUT`].
 #[track_caller]
-pub fn until_blocking<C: Condition>(what: &str, check: impl FnMut() -> C) -> C::Value {
-    match Wait::at_most(TIMEOUT).until_blocking(what, check) {
+pub fn until_blocking<C: WaitCondition>(what: &str, check: impl FnMut() -> C) -> C::Value {
+    match Poller::at_most(TIMEOUT).until_blocking(what, check) {
         Ok(value) => value,
         Err(error) => panic!("{error}"),
     }
@@ -156,7 +160,7 @@ mod tests {
             Some(answer) => answer,
             None => std::future::pending().await,
         };
-        let error = Wait::at_most(TIMEOUT).until("it serves", hangs).await.expect_err("it never does");
+        let error = Poller::at_most(TIMEOUT).until("it serves", hangs).await.expect_err("it never does");
         assert_eq!(error.to_string(), "waited 120s in vain until it serves; the last error was: no leader");
     }
 }

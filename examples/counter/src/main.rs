@@ -9,27 +9,27 @@
 use std::{error::Error, path::Path, time::Duration};
 
 use z4_embed::{
-    Config, Context, Host, HostId, Index, Json, MachineCatalog, PlacementRules, ReplicaFault, RequestId,
-    Table, Typed, TypedShard,
+    CommandContext, Config, Host, HostId, Index, JsonMachine, MachineCatalog, PlacementRules, ReplicaFault,
+    RequestId, TableReader, TypedMachine, TypedShard,
 };
 
 struct Counter;
 
-impl Typed for Counter {
+impl TypedMachine for Counter {
     type Command = u64;
     type Answer = u64;
     type Query = ();
     type Reply = u64;
     type Event = u64;
 
-    fn apply(&self, context: &mut Context<'_, u64>, number: u64) -> Result<u64, ReplicaFault> {
+    fn apply(&self, context: &mut CommandContext<'_, u64>, number: u64) -> Result<u64, ReplicaFault> {
         let sum = number.saturating_add(context.get("sum")?.unwrap_or(0));
         context.put("sum", &sum)?;
         context.emit(sum);
         Ok(sum)
     }
 
-    fn query(&self, table: &Table<'_>, (): ()) -> Result<u64, ReplicaFault> {
+    fn query(&self, table: &TableReader<'_>, (): ()) -> Result<u64, ReplicaFault> {
         Ok(table.get("sum")?.unwrap_or(0))
     }
 }
@@ -41,7 +41,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let address = addresses.get(own.parse::<usize>()?).ok_or("no address has this number")?;
     let config = Config::new(own, Path::new(dir).join(own), address)
         .with_peers((0..).map(|number: u32| number.to_string()).zip(addresses))
-        .with_machines(MachineCatalog::new().with("counter", |_shard| Json(Counter)));
+        .with_machines(MachineCatalog::new().with("counter", |_shard| JsonMachine(Counter)));
     let host = Host::start(config).await?;
     let counter = host.create_shard("counter", "counter", PlacementRules::new().voters(3)).await?.typed();
     for line in std::io::stdin().lines() {

@@ -8,7 +8,7 @@ use std::process::{ChildStdin, Command};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use tempfile::TempDir;
-use z4_testkit::{Port, Process, Signal, TIMEOUT};
+use z4_testkit::{Process, ReservedPort, Signal, TIMEOUT};
 
 /// How many requests wait at each host.
 const WINDOW: usize = 8;
@@ -26,7 +26,7 @@ struct Running {
 
 struct Cluster {
     hosts: [Option<Running>; 3],
-    ports: [Port; 3],
+    ports: [ReservedPort; 3],
     /// The lines that the hosts print, and None when one has ended.
     printed: Receiver<(usize, Option<String>)>,
     sender: Sender<(usize, Option<String>)>,
@@ -44,7 +44,7 @@ impl Cluster {
         let (sender, printed) = channel();
         Self {
             hosts: [None, None, None],
-            ports: [(); 3].map(|()| Port::reserve()),
+            ports: [(); 3].map(|()| ReservedPort::reserve()),
             printed,
             sender,
             is_loaded: true,
@@ -59,7 +59,7 @@ impl Cluster {
     fn start(&mut self, own: usize) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_counter"));
         command.arg(own.to_string()).arg(self.dir.path());
-        command.args(self.ports.iter().map(Port::address));
+        command.args(self.ports.iter().map(ReservedPort::address));
         let mut process = Process::new(command, self.dir.path().join(format!("{own}.log")));
         let (input, output) = process.start_piped().expect("starts");
         let (output, sender) = (BufReader::new(output), self.sender.clone());

@@ -5,24 +5,24 @@ use std::path::Path;
 use std::process::Command;
 
 use tokio::time::timeout;
-use z4_testkit::{Port, Process, TIMEOUT, Wait, http, until};
+use z4_testkit::{Poller, Process, ReservedPort, TIMEOUT, http, until};
 
 /// The ports of the three hosts: for each other, for clients and for z4t.
 struct Ports {
-    peers: [Port; 3],
-    http: [Port; 3],
-    admin: [Port; 3],
+    peers: [ReservedPort; 3],
+    http: [ReservedPort; 3],
+    admin: [ReservedPort; 3],
 }
 
 impl Ports {
     fn new() -> Self {
-        let [peers, http, admin] = [(); 3].map(|()| [(); 3].map(|()| Port::reserve()));
+        let [peers, http, admin] = [(); 3].map(|()| [(); 3].map(|()| ReservedPort::reserve()));
         Self { peers, http, admin }
     }
 
     /// Starts a host, and waits until it prints that it serves.
     async fn start(&self, own: usize, dir: &Path) -> Process {
-        let (name, [a, b, c]) = (["a", "b", "c"][own], self.peers.each_ref().map(Port::address));
+        let (name, [a, b, c]) = (["a", "b", "c"][own], self.peers.each_ref().map(ReservedPort::address));
         let mut command = Command::new(env!("CARGO_BIN_EXE_ledger"));
         command.args([name, "--peers", &format!("a={a},b={b},c={c}"), "--dir"]).arg(dir.join(name));
         command.args(["--http", &self.http[own].address(), "--admin", &self.admin[own].address()]);
@@ -30,7 +30,7 @@ impl Ports {
         let printed = process.log().len();
         process.start().expect("starts");
         let serves = async |process: &Process| process.log()[printed..].contains("serves http");
-        process.until(Wait::at_most(TIMEOUT), "it serves", serves).await.expect("serves");
+        process.until(Poller::at_most(TIMEOUT), "it serves", serves).await.expect("serves");
         process
     }
 

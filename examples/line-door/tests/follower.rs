@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
 use z4_testkit::until_blocking;
-use z4_testkit_hosts::{Door, Hosts};
+use z4_testkit_hosts::{DoorContext, TestHosts};
 use z4_types::ShardId;
 
 fn ask(address: &str, line: &str) -> String {
@@ -16,8 +16,9 @@ fn ask(address: &str, line: &str) -> String {
 
 #[test]
 fn a_follower_pushes_and_leases_also_after_the_leader_has_died() {
-    let open = |Door { service, listener }| drop(tokio::spawn(line_door::serve(service, listener.into())));
-    let mut hosts = Hosts::with_doors(3, open).configure(|config| config.task_shards = 1).form();
+    let open =
+        |DoorContext { service, listener }| drop(tokio::spawn(line_door::serve(service, listener.into())));
+    let mut hosts = TestHosts::with_doors(3, open).configure(|config| config.task_shards = 1).form();
     hosts.wait_for_preferred_leaders();
     let leader = || hosts.iter().position(|host| host.host().leads(ShardId(1)));
     let leader = until_blocking("the task shard has a leader", leader);

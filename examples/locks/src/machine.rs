@@ -7,7 +7,7 @@
 //! An alarm releases a lock whose time is over. Only comparing times would also end locks during an outage.
 
 use serde::{Deserialize, Serialize};
-use z4_embed::{Context, DurationMs, LeaderTime, Millis, ReplicaFault, Table, Typed};
+use z4_embed::{CommandContext, DurationMs, LeaderTime, Millis, ReplicaFault, TableReader, TypedMachine};
 
 /// How long holders have after an outage to renew their locks.
 const GRACE: DurationMs = DurationMs(2_000);
@@ -41,7 +41,7 @@ struct Row {
     until_ms: u64,
 }
 
-impl Typed for Locks {
+impl TypedMachine for Locks {
     type Command = (String, Claim);
     /// The changed lock, or the current one if the claim is refused.
     type Answer = Result<Lock, Lock>;
@@ -51,7 +51,7 @@ impl Typed for Locks {
 
     fn apply(
         &self,
-        context: &mut Context<'_, Lock>,
+        context: &mut CommandContext<'_, Lock>,
         (name, claim): Self::Command,
     ) -> Result<Self::Answer, ReplicaFault> {
         let old = context.get::<Row>(format!("lock/{name}"))?.unwrap_or_default();
@@ -77,13 +77,13 @@ impl Typed for Locks {
         Ok(Ok(lock))
     }
 
-    fn query(&self, table: &Table<'_>, name: String) -> Result<Lock, ReplicaFault> {
+    fn query(&self, table: &TableReader<'_>, name: String) -> Result<Lock, ReplicaFault> {
         Ok(table.get::<Row>(format!("lock/{name}"))?.unwrap_or_default().into_lock(name))
     }
 
     fn alarm(
         &self,
-        table: &Table<'_>,
+        table: &TableReader<'_>,
         lead: &LeaderTime,
     ) -> Result<Option<(Millis, Self::Command)>, ReplicaFault> {
         let first = table.range::<(u64, Self::Command)>(b"until/", Some(b"until0"), 1)?.pop();
@@ -109,7 +109,7 @@ mod tests {
         let mut claim = |now_ms, serves_since, holder: &str, version| {
             let lead = LeaderTime { now: ShardTime::new(Millis(now_ms), 0), since: Millis(serves_since) };
             let context =
-                &mut Context::new(&mut rows, LogPosition { time: lead.now, ..LogPosition::default() });
+                &mut CommandContext::new(&mut rows, LogPosition { time: lead.now, ..LogPosition::default() });
             let alarm = Locks.alarm(&context.table(), &lead).expect("no fault");
             if let Some((_, release)) = alarm.filter(|(at, _)| at.0 <= now_ms) {
                 Locks.apply(context, release).expect("no fault").expect("is released");

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use clap::Parser;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use z4_embed::{Config, Host, Json, MachineCatalog, PlacementRules};
+use z4_embed::{Config, Host, JsonMachine, MachineCatalog, PlacementRules};
 
 /// Optimistic locks with fencing tokens, kept on three hosts.
 #[derive(Parser)]
@@ -37,7 +37,7 @@ async fn main() -> Result<()> {
     let Arguments { name, peers, dir, http, admin } = Arguments::parse();
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let (_, address) = peers.iter().find(|(peer, _)| *peer == name).context("name this host in --peers")?;
-    let machines = MachineCatalog::new().with("locks", |_shard| Json(machine::Locks));
+    let machines = MachineCatalog::new().with("locks", |_shard| JsonMachine(machine::Locks));
     let mut config = Config::new(&name, dir, address).with_peers(peers).with_machines(machines);
     let clients = TcpListener::bind(&http).await.with_context(|| format!("cannot listen at {http}"))?;
     let operators =

@@ -13,20 +13,20 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::cluster::Setup;
 use crate::program::Bug;
-use crate::trial::Trial;
+use crate::trial::TestCase;
 
 /// A promise that every client has to keep.
-pub(crate) struct Case {
+pub(crate) struct CaseDefinition {
     pub(crate) name: String,
     pub(crate) setup: Setup,
     /// If set, the Rust program gets this bug, and the case must fail with these words.
     pub(crate) planted: Option<(Bug, &'static str)>,
-    run: for<'a> fn(&'a Trial<'a>) -> LocalBoxFuture<'a, Result<()>>,
+    run: for<'a> fn(&'a TestCase<'a>) -> LocalBoxFuture<'a, Result<()>>,
 }
 
 macro_rules! case {
     ($setup:ident, $module:ident::$name:ident) => {
-        Case {
+        CaseDefinition {
             name: concat!(stringify!($module), "::", stringify!($name)).to_owned(),
             setup: Setup::$setup,
             planted: None,
@@ -35,7 +35,7 @@ macro_rules! case {
     };
 }
 
-pub(crate) fn all(is_long: bool) -> Vec<Case> {
+pub(crate) fn all(is_long: bool) -> Vec<CaseDefinition> {
     let mut cases = vec![
         case!(One, connections::sigterm_ends_a_worker_during_an_outage),
         case!(One, outages::all_hosts_are_down_for_longer_than_a_lease),
@@ -86,13 +86,13 @@ pub(crate) fn all(is_long: bool) -> Vec<Case> {
     cases
 }
 
-impl Case {
+impl CaseDefinition {
     fn finds(self, bug: Bug, words: &'static str) -> Self {
         Self { name: format!("planted::{bug:?}"), planted: Some((bug, words)), ..self }
     }
 
     /// Runs the case with one client.
-    pub(crate) async fn judge(&self, trial: &mut Trial<'_>) -> Result<()> {
+    pub(crate) async fn judge(&self, trial: &mut TestCase<'_>) -> Result<()> {
         trial.bug = self.planted.map(|(bug, _)| bug);
         trial.create_queue().await?;
         let result = (self.run)(trial).await;

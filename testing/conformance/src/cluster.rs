@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::sync::Mutex;
 use z4_client::{Client, ClusterSecret, QueuePatch};
-use z4_testkit::{Servers, TIMEOUT, Wait};
+use z4_testkit::{Poller, Servers, TIMEOUT};
 
 use crate::names::with_hosts;
 use crate::proxy::Proxy;
@@ -106,7 +106,7 @@ impl Cluster {
         let number = self.arrivals.borrow()[trial].expect("the trial has not ended") + 1;
         self.arrivals.borrow_mut()[trial] = Some(number);
         let have_arrived = async || self.arrivals.borrow().iter().flatten().all(|other| *other >= number);
-        Wait::at_most(2 * TIMEOUT).until("the other clients are ready for the fault", have_arrived).await?;
+        Poller::at_most(2 * TIMEOUT).until("the other clients are ready for the fault", have_arrived).await?;
 
         let mut servers = self.servers.lock().await;
         if self.faults_made.replace(number) < number { make(&mut servers).await } else { Ok(()) }
@@ -125,7 +125,7 @@ async fn choose_leader(admin: &Client, servers: &Servers) -> Result<()> {
         admin.transfer_leader(admin.get_queue("runner").await?.shard, &servers[LEADER].id).await?;
         servers[LEADER].leads("runner").await
     };
-    Wait::at_most(TIMEOUT).until("the first host leads", leads).await
+    Poller::at_most(TIMEOUT).until("the first host leads", leads).await
 }
 
 /// Lets the hosts find each other by name. Names on the other side lead to 127.0.0.2, where the proxies listen.

@@ -32,11 +32,11 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use z4_testkit::say;
 
-use cases::Case;
+use cases::CaseDefinition;
 use cluster::Cluster;
 use languages::{Language, Tools};
 use program::Bug;
-use trial::Trial;
+use trial::TestCase;
 
 /// Runs the cases of the conformance suite with the clients of z4.
 #[derive(Parser)]
@@ -84,7 +84,7 @@ fn main() -> Result<()> {
             if arguments.long { Language::value_variants() } else { &Language::MAIN }.to_vec();
     }
 
-    let is_named = |case: &Case| arguments.words.iter().any(|word| case.name.contains(word));
+    let is_named = |case: &CaseDefinition| arguments.words.iter().any(|word| case.name.contains(word));
     let mut cases = cases::all(arguments.long);
     cases.retain(|case| arguments.words.is_empty() || is_named(case));
     cases.retain(|case| case.planted.is_none() || arguments.clients.contains(&Language::Rust));
@@ -106,7 +106,7 @@ fn main() -> Result<()> {
     z4_testkit::run_until_signal(work)?.context("interrupted")
 }
 
-async fn run_all(cases: &[Case], tools: &Tools, arguments: &Arguments) -> Result<()> {
+async fn run_all(cases: &[CaseDefinition], tools: &Tools, arguments: &Arguments) -> Result<()> {
     let began = Instant::now();
     let jobs = arguments.jobs.map_or(if z4_testkit::checks_latency() { 1 } else { 3 }, NonZeroUsize::get);
     let running = stream::iter(cases).map(|case| run_case(case, tools, arguments));
@@ -119,7 +119,7 @@ async fn run_all(cases: &[Case], tools: &Tools, arguments: &Arguments) -> Result
 }
 
 /// Runs a case with all clients, and prints the result. Returns the names of the trials that have failed.
-async fn run_case(case: &Case, tools: &Tools, arguments: &Arguments) -> Vec<String> {
+async fn run_case(case: &CaseDefinition, tools: &Tools, arguments: &Arguments) -> Vec<String> {
     let began = Instant::now();
     let cluster = match Cluster::start(&tools.z4, case.setup).await {
         Ok(cluster) => cluster,
@@ -127,7 +127,7 @@ async fn run_case(case: &Case, tools: &Tools, arguments: &Arguments) -> Vec<Stri
     };
 
     let clients = if case.planted.is_some() { &[Language::Rust] } else { &arguments.clients[..] };
-    let trials = Vec::from_iter(clients.iter().map(|language| Trial::new(&cluster, tools, *language)));
+    let trials = Vec::from_iter(clients.iter().map(|language| TestCase::new(&cluster, tools, *language)));
     let results = join_all(trials.into_iter().map(async |mut trial| {
         let error = case.judge(&mut trial).await.err()?;
         let name = format!("{} ({})", case.name, trial.language);

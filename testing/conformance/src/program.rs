@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use z4_client::{
     Client, ClientBuilder, Consumer, HandlerError, KeyPolicy, NewTask, SchedulePatch, ScheduleSet,
-    StopReason, Task, Waited,
+    StopReason, Task, WaitResult,
 };
 use z4_testkit::say;
 
@@ -84,7 +84,7 @@ async fn obey(client: &Client, order: &Value, bug: Option<Bug>) -> Result<Value>
             json!({ "state": format!("{:?}", task.state).to_lowercase(), "payload": base64(task.payload) })
         }
         "wait" => match client.wait(id?, Some(Duration::from_secs(60))).await? {
-            Waited::Done(result) => json!({ "result": base64(result) }),
+            WaitResult::Done(result) => json!({ "result": base64(result) }),
             other => bail!("{other:?}"),
         },
         "cancel" => client.cancel(&[id?]).await?.remove(0).map(|()| json!({}))?,

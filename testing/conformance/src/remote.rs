@@ -14,18 +14,18 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::sync::Semaphore;
 use z4_client::TaskId;
-use z4_testkit::{Process, Signal, TIMEOUT, Wait};
+use z4_testkit::{Poller, Process, Signal, TIMEOUT};
 
 /// How long a case waits for anything. That is longer than the timeout of the programs' calls.
-pub(crate) const WAIT: Wait = Wait::at_most(TIMEOUT).every(Duration::from_millis(50));
+pub(crate) const WAIT: Poller = Poller::at_most(TIMEOUT).every(Duration::from_millis(50));
 
 /// An interpreter needs a whole core to start. Many at once would make the running cases miss their timeouts.
 static STARTING: Semaphore = Semaphore::const_new(2);
 
 /// What a program has printed.
 #[derive(Default)]
-pub(crate) struct Printed {
-    pub(crate) begun: Vec<Begin>,
+pub(crate) struct ProgramOutput {
+    pub(crate) begun: Vec<HandlerCall>,
     /// All other events.
     events: Vec<Value>,
     answers: VecDeque<Value>,
@@ -35,7 +35,7 @@ pub(crate) struct Printed {
 
 /// A call of the handler.
 #[derive(Debug, Clone)]
-pub(crate) struct Begin {
+pub(crate) struct HandlerCall {
     pub(crate) id: TaskId,
     pub(crate) queue: String,
     pub(crate) task_type: String,
@@ -43,13 +43,13 @@ pub(crate) struct Begin {
 }
 
 /// A running program. Dropping it kills it with SIGKILL.
-pub(crate) struct Remote {
+pub(crate) struct RemoteProgram {
     pub(crate) process: Process,
     input: ChildStdin,
-    printed: Arc<Mutex<Printed>>,
+    printed: Arc<Mutex<ProgramOutput>>,
 }
 
-impl Remote {
+impl RemoteProgram {
     pub(crate) async fn start(command: Command, log: &Path) -> Result<Self> {
         let _turn = STARTING.acquire().await?;
         let mut process = Process::new(command, log);
@@ -105,7 +105,7 @@ impl Remote {
         self.order(json!({ "order": "open_gate" })).await.map(drop)
     }
 
-    pub(crate) fn printed(&self) -> MutexGuard<'_, Printed> {
+    pub(crate) fn printed(&self) -> MutexGuard<'_, ProgramOutput> {
         self.printed.lock()
     }
 
@@ -115,8 +115,8 @@ impl Remote {
     }
 
     /// Waits until the handler has been called for a task.
-    pub(crate) async fn begins(&self, id: TaskId) -> Result<Begin> {
-        let find = |printed: &mut Printed| printed.begun.iter().find(|begin| begin.id == id).cloned();
+    pub(crate) async fn begins(&self, id: TaskId) -> Result<HandlerCall> {
+        let find = |printed: &mut ProgramOutput| printed.begun.iter().find(|begin| begin.id == id).cloned();
         self.until(&format!("task {id} begins"), find).await
     }
 
@@ -152,7 +152,11 @@ impl Remote {
     }
 
     /// Waits until `find` finds something in the output. Fails at once if no more can come.
-    pub(crate) async fn until<T>(&self, what: &str, find: impl Fn(&mut Printed) -> Option<T>) -> Result<T> {
+    pub(crate) async fn until<T>(
+        &self,
+        what: &str,
+        find: impl Fn(&mut ProgramOutput) -> Option<T>,
+    ) -> Result<T> {
         let look = async || {
             let mut printed = self.printed();
             find(&mut printed).map(Ok).or_else(|| printed.end.clone().map(Err))
@@ -170,7 +174,7 @@ impl Remote {
     }
 }
 
-async fn read(output: ChildStdout, printed: &Mutex<Printed>) -> Result<()> {
+async fn read(output: ChildStdout, printed: &Mutex<ProgramOutput>) -> Result<()> {
     let mut lines = BufReader::new(output).lines();
     while let Some(line) = lines.next_line().await? {
         let line: Value =
@@ -181,7 +185,7 @@ async fn read(output: ChildStdout, printed: &Mutex<Printed>) -> Result<()> {
             Some("begin") => {
                 let [queue, task_type, token] =
                     ["queue", "type", "token"].map(|name| text_of(&line[name]).to_owned());
-                printed.begun.push(Begin { id: id_of(&line["id"])?, queue, task_type, token });
+                printed.begun.push(HandlerCall { id: id_of(&line["id"])?, queue, task_type, token });
             }
             Some(_) => printed.events.push(line),
         }

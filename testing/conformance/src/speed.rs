@@ -14,7 +14,7 @@ use z4_testkit::say;
 use crate::cluster::{Cluster, Setup};
 use crate::languages::{Language, Tools};
 use crate::proxy::Network;
-use crate::trial::Trial;
+use crate::trial::TestCase;
 
 const ROUNDS: usize = 5;
 const PLACES: usize = 64;
@@ -66,7 +66,7 @@ async fn medians(
 
 async fn measure(tools: &Tools, client: Language, round_trip: Duration) -> Result<f64> {
     let cluster = Cluster::start(&tools.z4, Setup::One).await?;
-    let trial = Trial::new(&cluster, tools, client);
+    let trial = TestCase::new(&cluster, tools, client);
     for _ in 0..TASKS / BATCH {
         trial.add_all(vec![NewTask::new(""); BATCH as usize]).await?;
     }

@@ -14,13 +14,13 @@ use crate::cluster::Cluster;
 use crate::languages::{Language, Tools};
 use crate::program::{Bug, TIMEOUT_VARIABLE};
 use crate::proxy::Proxy;
-use crate::remote::{Remote, WAIT};
+use crate::remote::{RemoteProgram, WAIT};
 
 /// How many lines of the programs' log a failure shows.
 const LOG_LINES_SHOWN: usize = 12;
 
 /// See the documentation of the module.
-pub(crate) struct Trial<'a> {
+pub(crate) struct TestCase<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) admin: &'a Client,
     pub(crate) tools: &'a Tools,
@@ -31,7 +31,7 @@ pub(crate) struct Trial<'a> {
     number: usize,
 }
 
-impl<'a> Trial<'a> {
+impl<'a> TestCase<'a> {
     pub(crate) fn new(cluster: &'a Cluster, tools: &'a Tools, language: Language) -> Self {
         let queue = language.to_string();
         Self { cluster, admin: &cluster.admin, tools, language, queue, bug: None, number: cluster.enter() }
@@ -56,28 +56,28 @@ impl<'a> Trial<'a> {
         command
     }
 
-    pub(crate) async fn start(&self, command: Command) -> Result<Remote> {
-        Remote::start(command, &self.file("log")).await
+    pub(crate) async fn start(&self, command: Command) -> Result<RemoteProgram> {
+        RemoteProgram::start(command, &self.file("log")).await
     }
 
     /// Starts a program that knows all hosts.
-    pub(crate) async fn program(&self) -> Result<Remote> {
+    pub(crate) async fn program(&self) -> Result<RemoteProgram> {
         self.start(self.command(&self.cluster.addresses.join(","))).await
     }
 
     /// Starts a worker for the queue.
-    pub(crate) async fn worker(&self, places: usize) -> Result<Remote> {
+    pub(crate) async fn worker(&self, places: usize) -> Result<RemoteProgram> {
         self.worker_at(&self.cluster.addresses.join(","), places).await
     }
 
-    pub(crate) async fn worker_at(&self, target: &str, places: usize) -> Result<Remote> {
+    pub(crate) async fn worker_at(&self, target: &str, places: usize) -> Result<RemoteProgram> {
         let mut worker = self.start(self.command(target)).await?;
         worker.work(self.handler(places)).await?;
         Ok(worker)
     }
 
     /// Starts a worker that loses its tasks after five seconds of silence, which is the least.
-    pub(crate) async fn worker_with_short_leases(&self, places: usize) -> Result<Remote> {
+    pub(crate) async fn worker_with_short_leases(&self, places: usize) -> Result<RemoteProgram> {
         let mut worker = self.program().await?;
         worker.work(json!({ "queues": [self.queue], "concurrency": places, "lease_ms": 2_000 })).await?;
         Ok(worker)
@@ -130,7 +130,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Waits until tasks are done, and checks that `worker` has run each once, and that none has failed.
-    pub(crate) async fn done_once(&self, worker: &Remote, ids: &[TaskId]) -> Result<()> {
+    pub(crate) async fn done_once(&self, worker: &RemoteProgram, ids: &[TaskId]) -> Result<()> {
         for &id in ids {
             worker.begins(id).await?;
             let task = self.ends_as(id, TaskState::Done).await?;
@@ -141,7 +141,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Checks that a worker takes a new task.
-    pub(crate) async fn serves(&self, worker: &Remote) -> Result<()> {
+    pub(crate) async fn serves(&self, worker: &RemoteProgram) -> Result<()> {
         self.done_once(worker, &[self.add(NewTask::new("")).await?]).await
     }
 
@@ -185,7 +185,7 @@ impl<'a> Trial<'a> {
     }
 }
 
-impl Drop for Trial<'_> {
+impl Drop for TestCase<'_> {
     fn drop(&mut self) {
         self.cluster.leave(self.number);
     }

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use z4_testkit::crash::{CrashTest, Load};
+use z4_testkit::crash::{CrashTest, LoadConfig};
 use z4_testkit::{Server, Servers, TIMEOUT, say};
 
 use crate::store::WAIT;
@@ -77,7 +77,8 @@ async fn under_load(first: &Path, others: &Path) -> Result<()> {
 
     // The load consumes its own tasks. These stay, so that there are rows to compare and to transfer.
     z4t("task push kept hello --repeat 2000 --timeout 60s").await?;
-    let mut test = CrashTest::start(&mut servers, Load { rate: PUSHES_PER_SECOND, ..Load::light(1) })?;
+    let mut test =
+        CrashTest::start(&mut servers, LoadConfig { rate: PUSHES_PER_SECOND, ..LoadConfig::light(1) })?;
     for leader in ["peer1", "peer2"] {
         for shard in ["0", "1", "kv"] {
             let transfer = format!("shard transfer-leader {shard} {leader}");

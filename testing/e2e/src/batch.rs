@@ -17,9 +17,10 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
 use z4_client::{
-    Batch, BatchState, Client, HandlerError, ListTasks, NewBatch, NewTask, QueuePatch, Success, Task, TaskId,
+    Batch, BatchState, Client, HandlerError, HandlerSuccess, ListTasks, NewBatch, NewTask, QueuePatch, Task,
+    TaskId,
 };
-use z4_testkit::{Servers, TIMEOUT, Wait, say};
+use z4_testkit::{Poller, Servers, TIMEOUT, say};
 
 /// The queues of the tasks. The first is the home of the batch.
 const QUEUES: [&str; 6] = ["parts/a", "parts/b", "parts/c", "parts/d", "parts/e", "parts/f"];
@@ -30,7 +31,7 @@ const PUSHED_TOGETHER: u64 = 500;
 /// How many leaders are killed in the first phase.
 const KILLS: u64 = 4;
 /// Each look at the batch reads from all shards.
-const WATCH: Wait = Wait::at_most(Duration::from_secs(900)).every(Duration::from_millis(100));
+const WATCH: Poller = Poller::at_most(Duration::from_secs(900)).every(Duration::from_millis(100));
 
 /// What the handlers know. Of a hundred tasks, one dies, one fails once, and ten have a follow-up.
 #[derive(Default)]
@@ -108,7 +109,7 @@ async fn push_and_close(client: Client, batch: TaskId, count: u64) -> Result<()>
 }
 
 impl Work {
-    fn handle(&mut self, task: &Task) -> Result<Success, HandlerError> {
+    fn handle(&mut self, task: &Task) -> Result<HandlerSuccess, HandlerError> {
         let number: u64 = str::from_utf8(&task.payload)?.parse()?;
         if number % 100 == 1 && !self.is_repaired {
             return Err(HandlerError::new("it is broken").for_good());
@@ -121,8 +122,8 @@ impl Work {
             self.last_success_ms = SystemTime::UNIX_EPOCH.elapsed()?.as_millis();
         }
         Ok(match task.batch().filter(|_| number % 10 == 3) {
-            Some(batch) => Success::new().follow_up(FOLLOW_UPS, NewTask::new("0").batch(batch)),
-            None => Success::new(),
+            Some(batch) => HandlerSuccess::new().follow_up(FOLLOW_UPS, NewTask::new("0").batch(batch)),
+            None => HandlerSuccess::new(),
         })
     }
 }
@@ -199,7 +200,7 @@ impl Run {
 
         let list = ListTasks { queue: queue.into(), ..Default::default() };
         let first = async || self.client.list(list.clone()).await.map(|page| page.items.into_iter().next());
-        let callback = Wait::at_most(TIMEOUT).until("the callback comes", first).await?;
+        let callback = Poller::at_most(TIMEOUT).until("the callback comes", first).await?;
         let label = |name| callback.metadata.get(&format!("z4.batch.{name}"))?.parse().ok();
         let counts = ["total", "succeeded", "dead", "cancelled"].map(label);
         ensure!(counts == expected.map(Some), "not {expected:?}: {:?}", callback.metadata);

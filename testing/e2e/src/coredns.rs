@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use tokio::net::UdpSocket;
-use z4_testkit::{Port, Process, say};
+use z4_testkit::{Process, ReservedPort, say};
 
 use super::store::{Store, WAIT};
 use super::tools::{self, etcdctl};
@@ -41,7 +41,7 @@ async fn status_by_url(store: &Store) -> Result<()> {
 }
 
 async fn serve_names(store: &mut Store) -> Result<()> {
-    let (port, corefile) = (Port::reserve(), store.folder().join("Corefile"));
+    let (port, corefile) = (ReservedPort::reserve(), store.folder().join("Corefile"));
     let plugins = format!("bind 127.0.0.1\nerrors\netcd {{\nendpoint {}\n}}", store.urls().join(" "));
     std::fs::write(&corefile, format!("z4.test:{} {{\n{plugins}\n}}\n", port.number()))?;
     let mut command = Command::new(tools::install("coredns")?.join("coredns"));

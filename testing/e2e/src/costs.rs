@@ -188,7 +188,7 @@ impl Fuzzer {
         // A command goes on without its caller. These reads wait for it, in whichever shard it is.
         for read in self.grammar.alternatives("barrier") {
             let is_answered = async || self.send(read).await.map(|(status, _)| status == 200);
-            z4_testkit::Wait::at_most(z4_testkit::TIMEOUT).until("all shards answer", is_answered).await?;
+            z4_testkit::Poller::at_most(z4_testkit::TIMEOUT).until("all shards answer", is_answered).await?;
         }
         let cost = Reading::of(&self.servers[0]).await?.since(&before);
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use z4_env::{Rng, SeededRng};
-use z4_testkit::crash::{CrashTest, Load, Report};
+use z4_testkit::crash::{CrashReport, CrashTest, LoadConfig};
 use z4_testkit::{Servers, TIMEOUT, run_until_signal};
 
 use crate::workspace::seed_or_random;
@@ -46,7 +46,7 @@ pub(crate) fn run(programs: &Path, hosts: u8, cycles: u32, seed: Option<u64>, is
         report.is_clean(),
         "the servers broke their promises; repeat the run with --seed {seed}\n{report}"
     );
-    let Report { pushed, redelivered, .. } = report;
+    let CrashReport { pushed, redelivered, .. } = report;
     let seconds = begin.elapsed().as_secs();
     println!(
         "crash: nothing lost; {pushed} tasks pushed and acked, {redelivered} redelivered before their ack, {seconds} s"
@@ -54,9 +54,14 @@ pub(crate) fn run(programs: &Path, hosts: u8, cycles: u32, seed: Option<u64>, is
     Ok(())
 }
 
-async fn kill_again_and_again(servers: &mut Servers, cycles: u32, seed: u64, rate: f64) -> Result<Report> {
+async fn kill_again_and_again(
+    servers: &mut Servers,
+    cycles: u32,
+    seed: u64,
+    rate: f64,
+) -> Result<CrashReport> {
     servers.start().await?;
-    let load = Load {
+    let load = LoadConfig {
         queues: QUEUES.map(str::to_owned).into(),
         tasks: u64::MAX,
         rate,

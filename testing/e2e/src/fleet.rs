@@ -15,13 +15,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 use z4_client::{
-    Client, ClientBuilder, ClientTls, Connection, Consumer, HandlerError, NewTask, NewUser, SecretSource,
-    UserRole,
+    Client, ClientBuilder, ClientTls, ConnectionState, Consumer, HandlerError, NewTask, NewUser,
+    SecretSource, UserRole,
 };
-use z4_testkit::{Servers, TIMEOUT, Wait, checks_latency, https, say};
+use z4_testkit::{Poller, Servers, TIMEOUT, checks_latency, https, say};
 
 const QUEUE: &str = "fleet";
-const WAIT: Wait = Wait::at_most(TIMEOUT).every(Duration::from_millis(100));
+const WAIT: Poller = Poller::at_most(TIMEOUT).every(Duration::from_millis(100));
 /// How many workers start at the same moment.
 const WAVE: usize = 250;
 /// Workers that are back within this time must keep their tasks. A busy machine can keep them away for much longer.
@@ -231,7 +231,7 @@ impl Fleet {
     }
 
     fn connected(&self) -> usize {
-        self.workers.iter().filter(|worker| *worker.connection().borrow() == Connection::Open).count()
+        self.workers.iter().filter(|worker| *worker.connection().borrow() == ConnectionState::Open).count()
     }
 
     /// Pushes at most 200 tasks a second, one at a time, and waits until the workers have got them.

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use z4_client::Client;
-use z4_testkit::crash::{CrashTest, Load};
-use z4_testkit::{Process, Servers, Wait, say};
+use z4_testkit::crash::{CrashTest, LoadConfig};
+use z4_testkit::{Poller, Process, Servers, say};
 
 use super::pushers::Pushers;
 use super::store::WAIT;
@@ -94,7 +94,7 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
         };
         let done = async {
             shell(line).await?;
-            Wait::at_most(Duration::from_secs(240)).every(Duration::from_secs(2)).until(what, is_done).await
+            Poller::at_most(Duration::from_secs(240)).every(Duration::from_secs(2)).until(what, is_done).await
         };
         if let Err(error) = done.await {
             let state = shell(
@@ -118,7 +118,7 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
         .args(["-c", PYTHON]);
     python.start()?;
     let pushers = Pushers::start(Client::from_url(&url)?, tools::z4t(programs, ("Z4_URL", url.clone())));
-    let test = CrashTest::with_client(Client::from_url(&url)?, &mut store, Load::light(1))?;
+    let test = CrashTest::with_client(Client::from_url(&url)?, &mut store, LoadConfig::light(1))?;
     for each in STEPS {
         step(each).await?;
     }

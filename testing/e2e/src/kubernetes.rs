@@ -13,7 +13,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
-use z4_testkit::{Port, Process, say};
+use z4_testkit::{Process, ReservedPort, say};
 
 use super::store::{Store, WAIT};
 use super::tools;
@@ -35,7 +35,7 @@ async fn prepare(store: &Store) -> Result<Kubectl> {
     let kubectl = Kubectl {
         programs: tools::install("kubernetes")?,
         folder: store.folder().to_owned(),
-        port: Port::reserve(),
+        port: ReservedPort::reserve(),
     };
     let mut key = Command::new(kubectl.programs.join("openssl"));
     key.current_dir(&kubectl.folder).args(["genrsa", "-out", "accounts.key", "2048"]);
@@ -225,7 +225,7 @@ struct Kubectl {
     programs: PathBuf,
     folder: PathBuf,
     /// The apiserver's port.
-    port: Port,
+    port: ReservedPort,
 }
 
 impl Kubectl {

@@ -16,9 +16,9 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::ChildStdout;
-use z4_client::{Lease, OverviewRequest, Span};
+use z4_client::{LeaseOptions, OverviewRequest, Span};
 use z4_proto::v1::{ExportTasksByIdRequest, ListFollowersRequest, PlanRestoreRequest};
-use z4_testkit::{Port, Process, Servers, TIMEOUT, isolate, say};
+use z4_testkit::{Process, ReservedPort, Servers, TIMEOUT, isolate, say};
 
 use crate::previous_release::{self, VERSION};
 use crate::store::WAIT;
@@ -114,11 +114,11 @@ pub(super) async fn make_all_calls(caller: &Path, called: &Path) -> Result<()> {
 /// Runs the counter of the examples with both libraries. Each host makes the other one leader, and then itself again.
 async fn hand_over(previous: &Path) -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let ports = [Port::reserve(), Port::reserve()];
+    let ports = [ReservedPort::reserve(), ReservedPort::reserve()];
     let mut hosts = Vec::new();
     for (number, programs) in [previous, &workspace::build(&["counter"])?].into_iter().enumerate() {
         let mut command = Command::new(programs.join("counter"));
-        command.arg(number.to_string()).arg(folder.path()).args(ports.iter().map(Port::address));
+        command.arg(number.to_string()).arg(folder.path()).args(ports.iter().map(ReservedPort::address));
         let mut process = Process::new(command, folder.path().join(format!("{number}.log")));
         let (input, output) = process.start_piped()?;
         hosts.push((process, input, BufReader::new(ChildStdout::from_std(output)?).lines()));
@@ -233,7 +233,7 @@ impl<'a> Cluster<'a> {
 
         // `z4t` has no commands for these calls.
         let client = self.servers[0].admin();
-        let leased = client.lease(Lease::one("reports")).await?;
+        let leased = client.lease(LeaseOptions::one("reports")).await?;
         ensure!(leased.len() == 1 && leased[0].payload == "report", "{leased:?}");
         ensure!(client.list_queues(10, "").await?.items.len() == 2, "a queue is not listed");
         client.overview(OverviewRequest::default()).await?;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, interval, sleep, timeout};
 use z4_client::{ClientBuilder, NewTask};
 use z4_testkit::{TIMEOUT, say};
 
-use scene::{Ongoing, Scene, Tenant};
+use scene::{OngoingAttack, Tenant, TenantCluster};
 
 /// How much slower the other tenant may get.
 const SLOWDOWN_MAX: f64 = 3.0;
@@ -33,7 +33,7 @@ const MEASURED_SHORT: Duration = Duration::from_millis(200);
 /// An attack makes thousands of calls, so it gets more time than a single wait.
 const ATTACK_TIMEOUT: Duration = TIMEOUT.saturating_mul(5);
 
-type Attack = for<'a> fn(&'a Scene, &'a Tenant) -> LocalBoxFuture<'a, Result<Ongoing>>;
+type Attack = for<'a> fn(&'a TenantCluster, &'a Tenant) -> LocalBoxFuture<'a, Result<OngoingAttack>>;
 
 /// The name of each attack and of its user, and the user's role. If `transaction` works, the cluster is lost.
 const ATTACKS: [(&str, Option<&str>, Attack); 11] = [
@@ -55,7 +55,7 @@ pub(super) async fn run(programs: &Path, long: bool, only: &[String]) -> Result<
     let names = ATTACKS.map(|(name, ..)| name);
     ensure!(only.iter().all(|name| names.contains(&name.as_str())), "the attacks are: {}", names.join(", "));
 
-    let mut scene = Scene::start(programs).await?;
+    let mut scene = TenantCluster::start(programs).await?;
     let mut failed = Vec::new();
     for (name, role, attack) in ATTACKS {
         // Creating 50,000 queues takes a minute.
@@ -79,7 +79,7 @@ pub(super) async fn run(programs: &Path, long: bool, only: &[String]) -> Result<
     scene.servers.check()
 }
 
-async fn withstand(scene: &Scene, user: &Tenant, attack: Attack, long: bool) -> Result<()> {
+async fn withstand(scene: &TenantCluster, user: &Tenant, attack: Attack, long: bool) -> Result<()> {
     // Latencies are sampled for this long.
     let measure = async || {
         sleep(if long { MEASURED_LONG } else { MEASURED_SHORT }).await;
@@ -110,7 +110,7 @@ async fn withstand(scene: &Scene, user: &Tenant, attack: Attack, long: bool) -> 
 
 /// Returns the p99 of the other tenant's pushes. They have a thread of their own, so that our `work` cannot delay them.
 async fn p99_during(
-    scene: &Scene,
+    scene: &TenantCluster,
     pace: Duration,
     work: impl Future<Output = Result<()>>,
 ) -> Result<Duration> {

@@ -14,7 +14,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::{Value, json};
-use z4_testkit::{Port, Process, say};
+use z4_testkit::{Process, ReservedPort, say};
 
 use super::store::{HOSTS, Store, WAIT, ask};
 use super::tools;
@@ -90,8 +90,8 @@ struct Patroni {
     /// The folder with the programs of PostgreSQL.
     postgresql: PathBuf,
     data: PathBuf,
-    api: Port,
-    sql: Port,
+    api: ReservedPort,
+    sql: ReservedPort,
 }
 
 impl Patroni {
@@ -100,7 +100,7 @@ impl Patroni {
         let (postgresql, folder) = (tools::install("postgresql")?, store.folder().join("patroni"));
         std::fs::create_dir(&folder)?;
         std::fs::set_permissions(&folder, Permissions::from_mode(0o777))?;
-        let (data, api, sql) = (folder.join("data"), Port::reserve(), Port::reserve());
+        let (data, api, sql) = (folder.join("data"), ReservedPort::reserve(), ReservedPort::reserve());
         let settings = json!({
             "scope": "trial",
             "name": "first",

@@ -19,7 +19,7 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::task::JoinSet;
 use z4_client::{Client, NewTask};
 use z4_env::{Rng as _, SeededRng};
-use z4_testkit::crash::{CrashTest, Load, Report, Violation};
+use z4_testkit::crash::{CrashReport, CrashTest, LoadConfig, Violation};
 use z4_testkit::{Servers, TIMEOUT, say};
 
 use super::store::WAIT;
@@ -56,7 +56,11 @@ pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool, seed: 
     let client = Client::builder(servers.addresses()).timeout(TIMEOUT).build()?;
 
     // The shortest run is that of the quick suite, which shares the machine with other tests.
-    let load = if minutes > 1 { Load::light(seed) } else { Load { rate: 150.0, ..Load::light(seed) } };
+    let load = if minutes > 1 {
+        LoadConfig::light(seed)
+    } else {
+        LoadConfig { rate: 150.0, ..LoadConfig::light(seed) }
+    };
     let mut test = CrashTest::start(&mut servers, load)?;
     let mut healed = Ok(());
     for fault in Fault::ALL.into_iter().cycle() {
@@ -166,7 +170,7 @@ async fn settle(test: &mut CrashTest<'_>, programs: &Path, is_damaged: bool) -> 
 }
 
 fn table(
-    report: &Report,
+    report: &CrashReport,
     calls: &[keys::Call],
     not_linearizable: usize,
     mut tally: Tally,

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
-use z4_testkit::{Port, Process, say};
+use z4_testkit::{Process, ReservedPort, say};
 
 use super::store::{Store, WAIT, ask};
 use super::tools;
@@ -160,7 +160,7 @@ async fn grpcurl(store: &Store) -> Result<()> {
 }
 
 /// Starts a Prometheus with two jobs for the same hosts, of which only one has a token. Returns it and its port.
-async fn start_prometheus(store: &Store) -> Result<(Process, Port)> {
+async fn start_prometheus(store: &Store) -> Result<(Process, ReservedPort)> {
     let targets: Vec<_> = store.servers()?.iter().map(|server| server.metrics.address()).collect();
     let job = |name| {
         let tls = json!({"ca_file": store.ca_file()});
@@ -172,14 +172,14 @@ async fn start_prometheus(store: &Store) -> Result<(Process, Port)> {
     // JSON is valid YAML.
     std::fs::write(store.folder().join("prometheus.yml"), settings.to_string())?;
     let (mut command, port) =
-        (Command::new(tools::install("prometheus")?.join("prometheus")), Port::reserve());
+        (Command::new(tools::install("prometheus")?.join("prometheus")), ReservedPort::reserve());
     command.current_dir(store.folder()).arg(format!("--web.listen-address={}", port.address()));
     let mut prometheus = Process::new(command, store.folder().join("prometheus.log"));
     prometheus.start()?;
     Ok((prometheus, port))
 }
 
-async fn check_targets(prometheus: &mut Process, port: &Port) -> Result<()> {
+async fn check_targets(prometheus: &mut Process, port: &ReservedPort) -> Result<()> {
     let is_right = |target: &Value| match target["labels"]["job"].as_str() {
         Some("known") => target["health"] == "up",
         _ => target["health"] == "down" && target["lastError"].to_string().contains("401"),

@@ -11,15 +11,15 @@ use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 use z4_client::{ClientTls, ClusterSecret, NewUser, SecretSource, UserRole};
-use z4_testkit::{Port, Process, Servers, Signal, TIMEOUT, Wait, http, https};
+use z4_testkit::{Poller, Process, ReservedPort, Servers, Signal, TIMEOUT, http, https};
 
 use super::tools;
 
 /// The number of hosts.
 pub(super) const HOSTS: usize = 3;
 /// How the tests wait. Many of their checks start a program, so they should not be repeated too often.
-pub(super) const WAIT: Wait =
-    Wait::at_most(TIMEOUT).first_pause(Duration::from_millis(150)).every(Duration::from_millis(500));
+pub(super) const WAIT: Poller =
+    Poller::at_most(TIMEOUT).first_pause(Duration::from_millis(150)).every(Duration::from_millis(500));
 /// The name of the file with the CA of a secured cluster.
 const CA_FILE: &str = "ca.pem";
 
@@ -36,7 +36,7 @@ pub(super) struct Store {
 
 enum Hosts {
     Z4(Servers),
-    Etcd { members: Vec<Process>, _ports: Vec<[Port; 2]> },
+    Etcd { members: Vec<Process>, _ports: Vec<[ReservedPort; 2]> },
 }
 
 impl Store {
@@ -56,8 +56,8 @@ impl Store {
     pub(super) async fn etcd() -> Result<Self> {
         let program = tools::install("etcd")?.join("etcd");
         let folder = tempfile::Builder::new().prefix("z4-real-").tempdir()?;
-        let ports: Vec<_> = (0..HOSTS).map(|_| [Port::reserve(), Port::reserve()]).collect();
-        let url = |port: &Port| format!("http://{}", port.address());
+        let ports: Vec<_> = (0..HOSTS).map(|_| [ReservedPort::reserve(), ReservedPort::reserve()]).collect();
+        let url = |port: &ReservedPort| format!("http://{}", port.address());
         let peers: Vec<_> = (0..HOSTS).map(|at| format!("etcd{at}={}", url(&ports[at][1]))).collect();
         let mut members = Vec::new();
         for (at, [client, peer]) in ports.iter().enumerate() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use z4_client::{Client, NewTask};
-use z4_testkit::crash::{CrashTest, Load};
+use z4_testkit::crash::{CrashTest, LoadConfig};
 use z4_testkit::{Server, Servers, TIMEOUT, checks_latency, say};
 
 use super::pushers::Pushers;
@@ -24,7 +24,7 @@ const MIXED: Duration = Duration::from_secs(2);
 
 /// Which programs the hosts run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Route {
+pub(super) enum UpgradeRoute {
     /// Only this build, which is restarted.
     Restart,
     /// The real previous release, this build, and both once more.
@@ -33,15 +33,18 @@ pub(super) enum Route {
     ToNextRelease,
 }
 
-pub(super) async fn run(programs: &Path, route: Route) -> Result<()> {
-    let first =
-        if route == Route::Restart { programs.to_owned() } else { previous_release::DEBUG.folder()? };
+pub(super) async fn run(programs: &Path, route: UpgradeRoute) -> Result<()> {
+    let first = if route == UpgradeRoute::Restart {
+        programs.to_owned()
+    } else {
+        previous_release::DEBUG.folder()?
+    };
     let old = first.join("z4");
     let mut stages = vec![("this build", programs.join("z4"))];
-    if route == Route::ToNextRelease {
+    if route == UpgradeRoute::ToNextRelease {
         stages.push(("the next release", build_next().await?));
     }
-    if route != Route::Restart {
+    if route != UpgradeRoute::Restart {
         stages.extend([("the previous release", old.clone()), stages[stages.len() - 1].clone()]);
     }
 
@@ -66,7 +69,7 @@ pub(super) async fn run(programs: &Path, route: Route) -> Result<()> {
     let first_version = cluster_version(&servers[0]).await?;
 
     // That the default timeouts cover a restart is a latency limit.
-    let pushers = if route != Route::Restart || checks_latency() {
+    let pushers = if route != UpgradeRoute::Restart || checks_latency() {
         Pushers::start(Client::connect(servers.addresses())?, old_z4t)
     } else {
         Pushers::start(Client::builder(servers.addresses()).timeout(TIMEOUT).build()?, move || {
@@ -75,7 +78,7 @@ pub(super) async fn run(programs: &Path, route: Route) -> Result<()> {
             command
         })
     };
-    let mut test = CrashTest::start(&mut servers, Load::light(1))?;
+    let mut test = CrashTest::start(&mut servers, LoadConfig::light(1))?;
 
     for (what, program) in &stages {
         for host in 0..3 {
@@ -107,16 +110,16 @@ pub(super) async fn run(programs: &Path, route: Route) -> Result<()> {
     test.watch(MIXED, |_| false).await?;
     pushers.finish(test).await?;
     say!("{}", z4t("shard verify --deep").await?);
-    check_new_field(&servers, (route == Route::ToNextRelease).then_some("blue")).await?;
+    check_new_field(&servers, (route == UpgradeRoute::ToNextRelease).then_some("blue")).await?;
 
     servers[0].stop()?;
-    ensure!(has_new_bytes() == [route == Route::ToNextRelease; 2], "the new formats are not used");
-    if route != Route::Restart {
+    ensure!(has_new_bytes() == [route == UpgradeRoute::ToNextRelease; 2], "the new formats are not used");
+    if route != UpgradeRoute::Restart {
         install(0, &old)?;
         check_no_way_back(&mut servers).await?;
     }
     drop(servers);
-    if route != Route::Restart {
+    if route != UpgradeRoute::Restart {
         upgrade_retired_directories(programs, &first).await?;
     }
     check_restore(programs, &backup).await

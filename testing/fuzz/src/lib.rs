@@ -1,8 +1,8 @@
 //! Fuzz targets for the parsers that a stranger can reach: those that run before a login.
 //!
-//! A [`Target`] is one function that takes any bytes, and some valid inputs to start from. It is used in two ways. The
-//! normal tests give it a few thousand damaged inputs (`tests/damage.rs`). `cargo xtask fuzz` gives it to libFuzzer,
-//! which watches which code each input reaches, and so gets much deeper (`main.rs`).
+//! A [`FuzzTarget`] is one function that takes any bytes, and some valid inputs to start from. It is used in two ways.
+//! The normal tests give it a few thousand damaged inputs (`tests/damage.rs`). `cargo xtask fuzz` gives it to
+//! libFuzzer, which watches which code each input reaches, and so gets much deeper (`main.rs`).
 //!
 //! # Not here
 //! - The parsers of libraries, such as those of TLS records and of HTTP. Their own projects fuzz them.
@@ -16,4 +16,4 @@ mod targets;
 
 // The included files look for each other at the root of the crate.
 use targets::*;
-pub use targets::{TARGETS, Target};
+pub use targets::{FuzzTarget, TARGETS};

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 
 use targets::*;
 
-static TARGET: LazyLock<&Target> = LazyLock::new(|| {
+static TARGET: LazyLock<&FuzzTarget> = LazyLock::new(|| {
     let Ok(name) = std::env::var("Z4_FUZZ_TARGET") else {
         TARGETS.iter().for_each(|target| println!("{}", target.name));
         std::process::exit(0);

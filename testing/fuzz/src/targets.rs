@@ -46,7 +46,7 @@ pub(crate) mod stream {
 }
 
 /// A parser under test.
-pub struct Target {
+pub struct FuzzTarget {
     /// The name for `cargo xtask fuzz`.
     pub name: &'static str,
     /// Parses an input. Panics if it finds a bug.
@@ -56,34 +56,34 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 11] = [
-    Target { name: "mysql", run: mysql, examples: mysql_examples },
-    Target { name: "hello", run: peer_hello, examples: hello_examples },
-    Target { name: "frames", run: http2_frames, examples: frames_examples },
-    Target { name: "origin", run: origin, examples: origin_examples },
-    Target {
+pub const TARGETS: [FuzzTarget; 11] = [
+    FuzzTarget { name: "mysql", run: mysql, examples: mysql_examples },
+    FuzzTarget { name: "hello", run: peer_hello, examples: hello_examples },
+    FuzzTarget { name: "frames", run: http2_frames, examples: frames_examples },
+    FuzzTarget { name: "origin", run: origin, examples: origin_examples },
+    FuzzTarget {
         name: "token",
         run: token,
         examples: || vec![b"Bearer z4token_00ff".into(), b" z4token_00ff".into()],
     },
-    Target { name: "meter", run: grpc_body, examples: body_examples },
-    Target { name: "json", run: json_request, examples: json_examples },
-    Target {
+    FuzzTarget { name: "meter", run: grpc_body, examples: body_examples },
+    FuzzTarget { name: "json", run: json_request, examples: json_examples },
+    FuzzTarget {
         name: "certificate",
         run: client_certificate,
         examples: || SIGNED.all().map(|each| each.to_vec()).into(),
     },
-    Target {
+    FuzzTarget {
         name: "sqs-json",
         run: |bytes| sqs_request(Protocol::Json, bytes),
         examples: || vec![SQS_JSON.into()],
     },
-    Target {
+    FuzzTarget {
         name: "sqs-query",
         run: |bytes| sqs_request(Protocol::Query, bytes),
         examples: || vec![SQS_FORM.into()],
     },
-    Target { name: "sqs-signature", run: sqs_signature, examples: || SQS_SIGNED.map(Vec::from).into() },
+    FuzzTarget { name: "sqs-signature", run: sqs_signature, examples: || SQS_SIGNED.map(Vec::from).into() },
 ];
 
 const SQS_JSON: &str =

@@ -4,8 +4,8 @@
 //! `UPDATE_SCRIPTS=1` rewrites it. A recording shows what a release has done, which stays true for ever. Other hosts
 //! and other people's programs rely on it, so nothing rewrites it (ADR-0040).
 //!
-//! A recording is a list of [`Facts`] in `releases/VERSION/NAME.txt`. A test computes the same facts from this build
-//! and gives them to [`pin`]. New facts are fine, but the recorded ones must all still hold. These tests have
+//! A recording is a list of [`RecordedFacts`] in `releases/VERSION/NAME.txt`. A test computes the same facts from this
+//! build and gives them to [`pin`]. New facts are fine, but the recorded ones must all still hold. These tests have
 //! `released` in their names.
 //!
 //! # Not here
@@ -19,9 +19,9 @@ mod schema;
 mod scripts;
 mod texts;
 
-pub use pins::{Facts, pin, pin_except};
+pub use pins::{RecordedFacts, pin, pin_except};
 pub use proto::pin_proto;
-pub use replay::{DigestStore, Log, ROWS_ADVICE, record_logs, replay};
+pub use replay::{DigestStore, ROWS_ADVICE, RecordedLog, record_logs, replay};
 pub use schema::schema;
 pub use scripts::{Script, check_scripts, scripts};
 pub use texts::{TEXTS_ADVICE, assert_all_texts_occur};

@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 use crate::scripts::files_below;
 
 /// What a build does: a value for each subject. Both fit on one line.
-pub type Facts = BTreeMap<String, String>;
+pub type RecordedFacts = BTreeMap<String, String>;
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases");
 /// One edit can change hundreds of facts. The first few tell what has happened.
 const DIFFERENCES_SHOWN: usize = 6;
 
 /// Panics with `advice` unless `facts` has all that the releases have recorded under `name`.
-pub fn pin(name: &str, facts: &Facts, advice: &str) {
+pub fn pin(name: &str, facts: &RecordedFacts, advice: &str) {
     pin_except(name, facts, advice, |_| false);
 }
 
 /// Like [`pin`], but skips the recorded subjects that belong to a retired cluster version.
-pub fn pin_except(name: &str, facts: &Facts, advice: &str, is_retired: fn(&str) -> bool) {
+pub fn pin_except(name: &str, facts: &RecordedFacts, advice: &str, is_retired: fn(&str) -> bool) {
     let file = format!("{name}.txt");
     record(&file, || to_lines(facts));
     for path in recordings(&file) {
@@ -50,11 +50,11 @@ pub(crate) fn recordings(file: &str) -> Vec<PathBuf> {
     files_below(Path::new(RELEASES)).into_iter().filter(|path| path.ends_with(file)).collect()
 }
 
-pub(crate) fn to_lines(facts: &Facts) -> Vec<u8> {
+pub(crate) fn to_lines(facts: &RecordedFacts) -> Vec<u8> {
     facts.iter().flat_map(|(subject, value)| format!("{subject} => {value}\n").into_bytes()).collect()
 }
 
-pub(crate) fn compare(path: &Path, facts: &Facts, advice: &str, is_retired: fn(&str) -> bool) {
+pub(crate) fn compare(path: &Path, facts: &RecordedFacts, advice: &str, is_retired: fn(&str) -> bool) {
     let recorded = fs::read_to_string(path).unwrap_or_default();
     assert!(!recorded.is_empty(), "{} is missing or empty", path.display());
 

@@ -4,7 +4,7 @@ use prost::Message as _;
 use prost_types::field_descriptor_proto::Label;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-use crate::pins::{Facts, pin};
+use crate::pins::{RecordedFacts, pin};
 
 const ADVICE: &str = "Programs were built from the released .proto files. Add new fields, values and methods, and mark \
     old ones as deprecated, but keep their names, numbers and types.";
@@ -12,7 +12,7 @@ const ADVICE: &str = "Programs were built from the released .proto files. Add ne
 /// Panics unless the encoded `descriptors` have all that the releases have recorded under `name`.
 pub fn pin_proto(name: &str, descriptors: &[u8]) {
     let files = FileDescriptorSet::decode(descriptors).expect("is a set of descriptors").file;
-    let mut facts = Facts::new();
+    let mut facts = RecordedFacts::new();
     for file in files.iter().filter(|file| file.package() != "google.protobuf") {
         add_messages(file.package(), &file.message_type, &mut facts);
         add_enums(file.package(), &file.enum_type, &mut facts);
@@ -30,7 +30,7 @@ pub fn pin_proto(name: &str, descriptors: &[u8]) {
     pin(name, &facts, ADVICE);
 }
 
-fn add_messages(scope: &str, messages: &[DescriptorProto], facts: &mut Facts) {
+fn add_messages(scope: &str, messages: &[DescriptorProto], facts: &mut RecordedFacts) {
     for message in messages {
         let scope = format!("{scope}.{}", message.name());
         add_messages(&scope, &message.nested_type, facts);
@@ -49,7 +49,7 @@ fn add_messages(scope: &str, messages: &[DescriptorProto], facts: &mut Facts) {
     }
 }
 
-fn add_enums(scope: &str, enums: &[EnumDescriptorProto], facts: &mut Facts) {
+fn add_enums(scope: &str, enums: &[EnumDescriptorProto], facts: &mut RecordedFacts) {
     for each in enums {
         for value in &each.value {
             facts.insert(format!("{scope}.{}.{}", each.name(), value.name()), value.number().to_string());

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_machine::{MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor};
 use z4_types::{hex, unhex};
 
-use crate::pins::{Facts, compare, own, record, recordings, to_lines};
+use crate::pins::{RecordedFacts, compare, own, record, recordings, to_lines};
 
 /// What to do if the same entries cause other writes.
 pub const ROWS_ADVICE: &str = "The entries of these scripts no longer give the same bytes, so replicas of two releases \
@@ -19,7 +19,7 @@ pub const ROWS_ADVICE: &str = "The entries of these scripts no longer give the s
     your change is a fix or only rewords a stored text.";
 
 /// The entries that one script has applied.
-pub struct Log {
+pub struct RecordedLog {
     /// The name of the script.
     pub name: String,
     /// The entries, in their order.
@@ -27,7 +27,7 @@ pub struct Log {
 }
 
 /// Stores `logs` under `name`, if a release is being recorded.
-pub fn record_logs(name: &str, logs: impl FnOnce() -> Vec<Log>) {
+pub fn record_logs(name: &str, logs: impl FnOnce() -> Vec<RecordedLog>) {
     record(&format!("{name}.entries.zst"), || {
         let mut text = String::new();
         for log in logs() {
@@ -40,7 +40,7 @@ pub fn record_logs(name: &str, logs: impl FnOnce() -> Vec<Log>) {
 }
 
 /// Runs the `logs` of each release. Panics with `advice` unless that gives the facts which it has recorded as `name`.
-pub fn replay(logs: &str, name: &str, advice: &str, run: impl Fn(&Log) -> Facts) {
+pub fn replay(logs: &str, name: &str, advice: &str, run: impl Fn(&RecordedLog) -> RecordedFacts) {
     let logs = format!("{logs}.entries.zst");
     let file = format!("{name}.txt");
     for path in recordings(&logs) {
@@ -52,12 +52,12 @@ pub fn replay(logs: &str, name: &str, advice: &str, run: impl Fn(&Log) -> Facts)
     }
 }
 
-fn read_logs(path: &Path) -> Vec<Log> {
+fn read_logs(path: &Path) -> Vec<RecordedLog> {
     let bytes = File::open(path).and_then(zstd::decode_all).expect("the recording is intact");
     let read_log = |line: &str| {
         let mut parts = line.split('\t');
         let name = parts.next().expect("a log has a name").to_owned();
-        Log { name, entries: parts.map(|entry| unhex(entry).expect("is hexadecimal")).collect() }
+        RecordedLog { name, entries: parts.map(|entry| unhex(entry).expect("is hexadecimal")).collect() }
     };
     String::from_utf8_lossy(&bytes).lines().map(read_log).collect()
 }
@@ -78,7 +78,7 @@ impl DigestStore {
 
     /// Returns the digests as the fact about `log`.
     #[must_use]
-    pub fn facts(&self, log: &Log) -> Facts {
+    pub fn facts(&self, log: &RecordedLog) -> RecordedFacts {
         let Self { rows, writes, messages } = self;
         [(
             log.name.clone(),

@@ -16,7 +16,7 @@ use serde::de::value::{Error, U32Deserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Error as _, Visitor};
 use z4_types::BucketSet;
 
-use crate::Facts;
+use crate::RecordedFacts;
 
 /// Only a recursive type has a longer path.
 const PATH_BYTES_MAX: usize = 400;
@@ -27,7 +27,7 @@ type Choices = BTreeMap<String, usize>;
 /// Returns the schema of `T`, with paths that begin with `root`. The `later_variants`, as `Enum::Variant`, are left out
 /// if they are at the end of their enum.
 #[must_use]
-pub fn schema<T: DeserializeOwned>(root: &str, later_variants: &[&'static str]) -> Facts {
+pub fn schema<T: DeserializeOwned>(root: &str, later_variants: &[&'static str]) -> RecordedFacts {
     let mut tracer = Tracer { path: root.into(), later_variants: later_variants.into(), ..Tracer::default() };
     loop {
         if let Err(error) = T::deserialize(&mut tracer) {
@@ -41,7 +41,7 @@ pub fn schema<T: DeserializeOwned>(root: &str, later_variants: &[&'static str]) 
 
 #[derive(Default)]
 struct Tracer {
-    facts: Facts,
+    facts: RecordedFacts,
     /// Where in the type we are.
     path: String,
     /// What was read of the current variant, or of the root.

@@ -1,6 +1,6 @@
 //! Checks that a test has an example of every sentence in a module `stored_texts`.
 
-use crate::Facts;
+use crate::RecordedFacts;
 
 /// What to do if a stored sentence has changed.
 pub const TEXTS_ADVICE: &str = "These sentences are replicated rows, so replicas of two releases would differ and stop. \
@@ -8,7 +8,7 @@ pub const TEXTS_ADVICE: &str = "These sentences are replicated rows, so replicas
     sentence when it is shown.";
 
 /// Panics unless the words of every string literal in the Rust `source` occur in one of the `examples`.
-pub fn assert_all_texts_occur(source: &str, examples: &Facts) {
+pub fn assert_all_texts_occur(source: &str, examples: &RecordedFacts) {
     let lines = source.lines().map(str::trim_start).filter(|line| !line.starts_with("//"));
     let code: String = lines.map(|line| line.trim_end_matches('\\')).collect();
 

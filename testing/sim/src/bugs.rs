@@ -4,29 +4,29 @@ use std::collections::BTreeMap;
 
 use z4_sim::checks::Violation;
 use z4_sim::cluster;
-use z4_sim::report::{Outcome, Seeded};
+use z4_sim::report::{Outcome, SeedResult};
 use z4_types::PlantedBug;
 
 use crate::run_all;
 
 /// How many seeds to simulate in order to find a planted bug.
-struct Effort {
+struct SearchBudget {
     /// After how many seeds without success the search for the bug ends.
     most: u64,
     /// Only violations of promises whose names begin with this count.
     promises: &'static str,
 }
 
-const ONE_HOST: Effort = Effort { most: 2_000, promises: "" };
+const ONE_HOST: SearchBudget = SearchBudget { most: 2_000, promises: "" };
 /// The effort for bugs that only show in a cluster. Its simulation takes longer than that of one host.
-const CLUSTER: Effort = Effort { most: 3_000, promises: "" };
+const CLUSTER: SearchBudget = SearchBudget { most: 3_000, promises: "" };
 /// The effort for bugs that the checks of the key-value store must find themselves, even if other checks can.
-const KV: Effort = Effort { most: 3_000, promises: "KV-" };
+const KV: SearchBudget = SearchBudget { most: 3_000, promises: "KV-" };
 /// The same for the linearizability checker of the registers, and for the checks of hibernation.
-const REGISTER: Effort = Effort { promises: "REG-", ..KV };
-const HIBERNATION: Effort = Effort { promises: "SLEEP", ..KV };
+const REGISTER: SearchBudget = SearchBudget { promises: "REG-", ..KV };
+const HIBERNATION: SearchBudget = SearchBudget { promises: "SLEEP", ..KV };
 /// The same for the checkers of consensus, which must not excuse too much after damage.
-const CONSENSUS: Effort = Effort { promises: "C", ..KV };
+const CONSENSUS: SearchBudget = SearchBudget { promises: "C", ..KV };
 
 /// Looks for the planted bugs with these names, or for all of them if there are no names, and prints how many seeds
 /// each needed. Returns whether all were found.
@@ -87,8 +87,8 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
     missed.is_empty()
 }
 
-fn find<S: Seeded>(bug: PlantedBug, effort: &Effort, jobs: usize) -> bool {
-    let &Effort { most, promises } = effort;
+fn find<S: SeedResult>(bug: PlantedBug, effort: &SearchBudget, jobs: usize) -> bool {
+    let &SearchBudget { most, promises } = effort;
     let counts = |outcome: &S| outcome.violation().is_some_and(|found| found.promise.starts_with(promises));
     let seeds: Vec<u64> = (1..=most).collect();
     let found = found_by(run_all::<S>(&seeds, jobs, false, counts), counts);
@@ -102,7 +102,7 @@ fn find<S: Seeded>(bug: PlantedBug, effort: &Effort, jobs: usize) -> bool {
 }
 
 /// Returns the seeds that found a violation that `counts`, in order.
-fn found_by<S: Seeded>(
+fn found_by<S: SeedResult>(
     outcomes: BTreeMap<usize, (u64, S, Option<S>)>,
     counts: impl Fn(&S) -> bool,
 ) -> Vec<(u64, Violation)> {

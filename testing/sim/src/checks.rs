@@ -35,7 +35,7 @@ use z4_multiraft::{DigestObserver, Driver, ReplicaStatus};
 use z4_task_shard::ShardRowsRef;
 use z4_types::{Index, ShardId, Term};
 
-use crate::full_api::Tap;
+use crate::full_api::EntryCollector;
 
 /// A promise of z4 that was broken in a simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl fmt::Display for Violation {
 }
 
 /// The result of a check: nothing, or the promise that was broken.
-pub type Checked = Result<(), Violation>;
+pub type CheckResult = Result<(), Violation>;
 
 /// Returns a violation from the surrounding function unless the condition is true.
 macro_rules! ensure {
@@ -75,10 +75,10 @@ pub(crate) use ensure;
 /// The digest of the state after every entry that was applied, in all shards. All replicas must have the same
 /// digests. Clones share the data.
 #[derive(Debug, Clone, Default)]
-pub struct Digests {
+pub struct StateDigests {
     seen: Arc<Mutex<Seen>>,
     /// Collects every entry that is added to these digests.
-    pub tap: Tap,
+    pub tap: EntryCollector,
 }
 
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ struct Seen {
     wrong: Option<Violation>,
 }
 
-impl Digests {
+impl StateDigests {
     fn seen(&self) -> MutexGuard<'_, Seen> {
         self.seen.lock()
     }
@@ -143,22 +143,22 @@ impl Digests {
     ///
     /// # Errors
     /// A violation of P11; see the documentation of the module.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         self.seen().wrong.clone().map_or(Ok(()), Err)
     }
 }
 
 /// The highest term, commit index and applied index of each shard that were seen so far. They must never go back.
 #[derive(Debug, Clone, Default)]
-pub struct Progress(BTreeMap<ShardId, (Term, Index, Index)>);
+pub struct RaftProgress(BTreeMap<ShardId, (Term, Index, Index)>);
 
-impl Progress {
+impl RaftProgress {
     /// Checks that no term or index of a host's shards has gone back. After a restart, the indexes may be lower
     /// until the log was replayed; `recovered` says that this is over.
     ///
     /// # Errors
     /// A violation of C5; see the documentation of the module.
-    pub fn check(&mut self, replicas: &[ReplicaStatus], recovered: bool) -> Checked {
+    pub fn check(&mut self, replicas: &[ReplicaStatus], recovered: bool) -> CheckResult {
         for status in replicas {
             let seen = self.0.entry(status.shard).or_default();
             let shard = status.shard;

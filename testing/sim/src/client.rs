@@ -22,10 +22,10 @@ use z4_types::{DurationMs, LeaseToken, Millis, Priority, QueueName, RequestId, S
 
 use crate::calls::{cancelled, create_tasks, get_task, made, read_stats, settled};
 use crate::clock::SimClock;
-use crate::model::{Model, TAG_BYTES, Tag};
-use crate::report::Reached;
-use crate::shell::Shell;
-use crate::swarm::Work;
+use crate::model::{ClientModel, TAG_BYTES, TaskTag};
+use crate::report::CoverageCounts;
+use crate::shell::SimulatedHost;
+use crate::swarm::WorkloadConfig;
 
 /// Memory that is reserved for each request, in bytes. It is the same as in a real host.
 pub(crate) const REQUEST_OVERHEAD: usize = 512;
@@ -37,7 +37,7 @@ pub(crate) const CREDIT_BYTES: u64 = 1 << 30;
 const OLD_LEASES_MAX: usize = 64;
 
 /// The number of a client's call.
-pub type Call = u64;
+pub type CallId = u64;
 
 type All<T> = Result<Vec<Result<T, CommandRefusal>>, Error>;
 
@@ -49,17 +49,17 @@ pub(crate) fn ids(answer: All<CreatedTask>) -> All<TaskId> {
 /// An answer or a delivery from the host.
 pub enum Message {
     /// The answer to a create request.
-    Created(Call, All<TaskId>),
+    Created(CallId, All<TaskId>),
     /// The answer to a settle request.
-    Settled(Call, All<SettleResult>),
+    Settled(CallId, All<SettleResult>),
     /// The answer to a cancel request.
-    Cancelled(Call, All<()>),
+    Cancelled(CallId, All<()>),
     /// The answer to a get request.
-    Got(Call, Result<(Millis, Option<Box<TaskInfo>>), Error>),
+    Got(CallId, Result<(Millis, Option<Box<TaskInfo>>), Error>),
     /// The answer to a list request: a view of the data, from which the tasks are then read.
-    Viewed(Call, Result<(Millis, ReadView), Error>),
+    Viewed(CallId, Result<(Millis, ReadView), Error>),
     /// The answer to a request for the counters of a shard.
-    Counted(Call, Result<Vec<(QueueName, QueueStats)>, Error>),
+    Counted(CallId, Result<Vec<(QueueName, QueueStats)>, Error>),
     /// Tasks for a consumer of the queue with this number, and the duration of their leases.
     Delivered(usize, DurationMs, Vec<Delivery>),
     /// The host has disconnected a consumer.
@@ -73,7 +73,7 @@ pub struct Messages(Arc<Mutex<Vec<Message>>>);
 impl Message {
     /// Returns the message that tells a client the answer to a get request.
     #[must_use]
-    pub fn got(call: Call, answer: Result<(Millis, Option<TaskInfo>), Error>) -> Self {
+    pub fn got(call: CallId, answer: Result<(Millis, Option<TaskInfo>), Error>) -> Self {
         Self::Got(call, answer.map(|(now, info)| (now, info.map(Box::new))))
     }
 }
@@ -100,7 +100,7 @@ impl Messages {
 
 /// A create request, which may be sent several times.
 #[derive(Debug, Clone)]
-pub struct Create {
+pub struct CreateRequest {
     /// The number of the queue in which the tasks are created.
     pub queue: usize,
     /// The request id of the whole batch.
@@ -115,9 +115,9 @@ pub struct Create {
 
 /// A call without an answer so far.
 #[derive(Debug, Clone)]
-pub enum Waiting {
+pub enum PendingCall {
     /// The client has asked to create tasks.
-    Create(Create),
+    Create(CreateRequest),
     /// The client has settled tasks.
     Settle(Vec<Settlement>),
     /// The client has asked to cancel tasks.
@@ -132,7 +132,7 @@ pub enum Waiting {
 
 /// A lease that a client has, or had.
 #[derive(Debug, Clone, Copy)]
-pub struct Held {
+pub struct HeldLease {
     /// The id of the leased task.
     pub id: TaskId,
     /// The token of the lease.
@@ -172,32 +172,32 @@ pub struct Clients {
     /// Answers and deliveries that were not read yet.
     pub messages: Messages,
     /// Calls without an answer.
-    pub waiting: BTreeMap<Call, Waiting>,
+    pub waiting: BTreeMap<CallId, PendingCall>,
     /// Create requests that got no answer. They should be sent again.
-    pub unfinished: Vec<Create>,
+    pub unfinished: Vec<CreateRequest>,
     /// Create requests that were answered. They can be sent again to test that this changes nothing.
-    pub finished: Vec<Create>,
+    pub finished: Vec<CreateRequest>,
     /// Connected consumers.
     pub consumers: BTreeMap<ConsumerId, Consumer>,
     /// Leases that clients have and can settle.
-    pub held: Vec<Held>,
+    pub held: Vec<HeldLease>,
     /// Leases that have ended. Clients sometimes try to use them, which must fail.
-    pub old: Vec<Held>,
+    pub old: Vec<HeldLease>,
     /// Names of the queues.
     pub queues: Vec<QueueName>,
     /// Number of calls so far.
     pub calls: u64,
     rng: SeededRng,
-    work: Work,
+    work: WorkloadConfig,
     clock: SimClock,
-    next_tag: Tag,
+    next_tag: TaskTag,
     next_consumer: u64,
 }
 
 impl Clients {
     /// Returns the clients of a new simulation.
     #[must_use]
-    pub fn new(work: &Work, rng: SeededRng, clock: &SimClock) -> Self {
+    pub fn new(work: &WorkloadConfig, rng: SeededRng, clock: &SimClock) -> Self {
         let queues = (0..work.queues)
             .map(|n| QueueName::new(&format!("team-{n}/mail")).expect("a valid name"))
             .collect();
@@ -219,7 +219,7 @@ impl Clients {
         }
     }
 
-    fn call(&mut self, waiting: Waiting) -> Call {
+    fn call(&mut self, waiting: PendingCall) -> CallId {
         self.calls += 1;
         self.waiting.insert(self.calls, waiting);
         self.calls
@@ -238,14 +238,20 @@ impl Clients {
     }
 
     /// Sends a random request to create tasks.
-    pub fn create(&mut self, shell: &mut Shell, model: &mut Model, life: u64, reached: &mut Reached) {
+    pub fn create(
+        &mut self,
+        shell: &mut SimulatedHost,
+        model: &mut ClientModel,
+        life: u64,
+        reached: &mut CoverageCounts,
+    ) {
         let queue = self.some_queue();
         let count = 1 + self.rng.below(self.work.batch_max);
         let each = self.percent(self.work.task_requests);
         let request =
             (!each && self.percent(self.work.batch_requests)).then(|| RequestId(self.next_tag.into()));
         let tasks: Arc<[NewTask]> = (0..count).map(|_| self.new_task(each)).collect();
-        let create = Create { queue, request, tasks, life, named: each || request.is_some() };
+        let create = CreateRequest { queue, request, tasks, life, named: each || request.is_some() };
         self.send_create(shell, model, create, reached);
     }
 
@@ -255,7 +261,13 @@ impl Clients {
         draw_task(&mut self.rng, &self.work, self.clock.wall(), tag, named)
     }
 
-    fn send_create(&mut self, shell: &mut Shell, model: &mut Model, create: Create, reached: &mut Reached) {
+    fn send_create(
+        &mut self,
+        shell: &mut SimulatedHost,
+        model: &mut ClientModel,
+        create: CreateRequest,
+        reached: &mut CoverageCounts,
+    ) {
         let bytes =
             create.tasks.iter().map(|t| t.payload.len() + ITEM_OVERHEAD).sum::<usize>() + REQUEST_OVERHEAD;
         let Some(permit) = shell.budget.take(bytes) else {
@@ -271,13 +283,18 @@ impl Clients {
         let due_now = create.tasks.iter().filter(|task| is_due(task.due, now)).count() as u32;
         let encoded = encode_create(&queue, create.request, &create.tasks);
         let shard = shell.registry.shard_of(&queue);
-        let call = self.call(Waiting::Create(create));
+        let call = self.call(PendingCall::Create(create));
         let reply = self.messages.reply(move |answer| Message::Created(call, ids(answer.map(made))));
         shell.write(shard, create_tasks(queue, encoded, due_now, reply, permit));
     }
 
     /// Repeats an earlier create request: one without a result if there is any, otherwise an answered one.
-    pub fn retry(&mut self, shell: &mut Shell, model: &mut Model, reached: &mut Reached) {
+    pub fn retry(
+        &mut self,
+        shell: &mut SimulatedHost,
+        model: &mut ClientModel,
+        reached: &mut CoverageCounts,
+    ) {
         if !self.unfinished.is_empty() {
             let create = self.unfinished.swap_remove(self.rng.below(self.unfinished.len() as u64) as usize);
             reached.reach("unanswered create repeated");
@@ -289,7 +306,7 @@ impl Clients {
     }
 
     /// Connects a consumer to a queue, by default a random one.
-    pub fn open(&mut self, shell: &mut Shell, queue: Option<usize>) -> ConsumerId {
+    pub fn open(&mut self, shell: &mut SimulatedHost, queue: Option<usize>) -> ConsumerId {
         let queue = queue.unwrap_or_else(|| self.some_queue());
         let (id, lease, alive) =
             (ConsumerId(self.next_consumer), self.some_lease(), Arc::new(AtomicBool::new(true)));
@@ -320,7 +337,7 @@ impl Clients {
     }
 
     /// Disconnects a random consumer. Sometimes the consumer tells the host before, and sometimes it just vanishes.
-    pub fn close(&mut self, shell: &mut Shell) {
+    pub fn close(&mut self, shell: &mut SimulatedHost) {
         let Some(id) = self.some_consumer() else { return };
         if self.rng.chance(1, 2) {
             self.consumers[&id].alive.store(false, Ordering::Relaxed);
@@ -331,7 +348,7 @@ impl Clients {
     }
 
     /// Gives a consumer more credit. By default, both the consumer and the number of tasks are random.
-    pub fn credit(&mut self, shell: &mut Shell, id: Option<ConsumerId>, tasks: Option<u32>) {
+    pub fn credit(&mut self, shell: &mut SimulatedHost, id: Option<ConsumerId>, tasks: Option<u32>) {
         let Some(id) = id.or_else(|| self.some_consumer()) else { return };
         let tasks = tasks.unwrap_or(1 + self.rng.below(20) as u32);
         shell.write(
@@ -341,7 +358,7 @@ impl Clients {
     }
 
     /// Settles some of the leases that clients have, and sometimes one that is over.
-    pub fn settle(&mut self, shell: &mut Shell) {
+    pub fn settle(&mut self, shell: &mut SimulatedHost) {
         let mut leases = Vec::new();
         for _ in 0..=self.rng.below(8) {
             if !self.held.is_empty() {
@@ -362,7 +379,7 @@ impl Clients {
         self.send_settle(shell, settlements);
     }
 
-    fn remember(&mut self, held: Held) {
+    fn remember(&mut self, held: HeldLease) {
         if self.old.len() < OLD_LEASES_MAX {
             self.old.push(held);
         } else {
@@ -372,13 +389,13 @@ impl Clients {
     }
 
     /// Acknowledges all leases that clients have.
-    pub fn ack_all(&mut self, shell: &mut Shell) {
+    pub fn ack_all(&mut self, shell: &mut SimulatedHost) {
         let held = std::mem::take(&mut self.held);
-        let ack = |held: &Held| Settlement::new(held.id, held.token, LeaseVerdict::Ack);
+        let ack = |held: &HeldLease| Settlement::new(held.id, held.token, LeaseVerdict::Ack);
         self.send_settle(shell, held.iter().map(ack).collect());
     }
 
-    fn send_settle(&mut self, shell: &mut Shell, settlements: Vec<Settlement>) {
+    fn send_settle(&mut self, shell: &mut SimulatedHost, settlements: Vec<Settlement>) {
         let mut by_shard: BTreeMap<ShardId, Vec<Settlement>> = BTreeMap::new();
         for settlement in settlements {
             by_shard.entry(shell.registry.shard_of_task(settlement.id)).or_default().push(settlement);
@@ -386,10 +403,10 @@ impl Clients {
         for (shard, settlements) in by_shard {
             let bytes = REQUEST_OVERHEAD + settlements.len() * ITEM_OVERHEAD;
             let Some(permit) = shell.budget.take_freeing(bytes) else {
-                self.held.extend(settlements.iter().map(|s| Held { id: s.id, token: s.token }));
+                self.held.extend(settlements.iter().map(|s| HeldLease { id: s.id, token: s.token }));
                 continue;
             };
-            let call = self.call(Waiting::Settle(settlements.clone()));
+            let call = self.call(PendingCall::Settle(settlements.clone()));
             let reply = self.messages.reply(move |answer| Message::Settled(call, answer.map(settled)));
             shell.write(
                 shard,
@@ -402,62 +419,62 @@ impl Clients {
         }
     }
 
-    fn some_task(&mut self, model: &Model) -> Option<TaskId> {
+    fn some_task(&mut self, model: &ClientModel) -> Option<TaskId> {
         let count = model.created();
         (count > 0).then(|| model.ids().nth(self.rng.below(count) as usize).expect("below the count"))
     }
 
     /// Cancels a random task.
-    pub fn cancel(&mut self, shell: &mut Shell, model: &Model) {
+    pub fn cancel(&mut self, shell: &mut SimulatedHost, model: &ClientModel) {
         let Some(id) = self.some_task(model) else { return };
         let Some(permit) = shell.budget.take_freeing(REQUEST_OVERHEAD + ITEM_OVERHEAD) else { return };
-        let call = self.call(Waiting::Cancel(vec![id]));
+        let call = self.call(PendingCall::Cancel(vec![id]));
         let reply = self.messages.reply(move |answer| Message::Cancelled(call, answer.map(cancelled)));
         let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(Arc::new(permit)));
         shell.write(shell.registry.shard_of_task(id), WriteRequest::Propose(proposal));
     }
 
     /// Asks for a task, by default a random one.
-    pub fn get(&mut self, shell: &mut Shell, model: &Model, id: Option<TaskId>) {
+    pub fn get(&mut self, shell: &mut SimulatedHost, model: &ClientModel, id: Option<TaskId>) {
         let Some(id) = id.or_else(|| self.some_task(model)) else { return };
-        let call = self.call(Waiting::Get(id));
+        let call = self.call(PendingCall::Get(id));
         let reply = self.messages.reply(move |answer| Message::got(call, answer));
         let shard = shell.registry.shard_of_task(id);
         shell.read(shard, get_task(shard, id, reply));
     }
 
     /// Lists the tasks of a queue, by default of a random one.
-    pub fn list(&mut self, shell: &mut Shell, queue: Option<usize>) {
+    pub fn list(&mut self, shell: &mut SimulatedHost, queue: Option<usize>) {
         let queue = queue.unwrap_or_else(|| self.some_queue());
         let shard = shell.registry.shard_of(&self.queues[queue]);
-        let call = self.call(Waiting::List(queue));
+        let call = self.call(PendingCall::List(queue));
         let reply = self.messages.reply(move |answer| Message::Viewed(call, answer));
         shell.read(shard, read_view(shard, reply));
     }
 
     /// Asks all shards with tasks for their counters.
-    pub fn count(&mut self, shell: &mut Shell) {
+    pub fn count(&mut self, shell: &mut SimulatedHost) {
         let shards: Vec<ShardId> = shell.registry.task_shards().map(|shard| shard.id).collect();
         for shard in shards {
-            let call = self.call(Waiting::Count);
+            let call = self.call(PendingCall::Count);
             let reply = self.messages.reply(move |answer| Message::Counted(call, answer));
             shell.read(shard, read_stats(shard, reply));
         }
     }
 
     /// Notes that the host has died, so open calls will not be answered.
-    pub fn host_died(&mut self, model: &mut Model) {
+    pub fn host_died(&mut self, model: &mut ClientModel) {
         for waiting in std::mem::take(&mut self.waiting).into_values() {
             match waiting {
-                Waiting::Create(create) => {
+                PendingCall::Create(create) => {
                     model.create_unknown(&create.tasks);
                     if create.named {
                         self.unfinished.push(create);
                     }
                 }
-                Waiting::Settle(settlements) => settlements.iter().for_each(|s| model.settle_unknown(s)),
-                Waiting::Cancel(ids) => ids.iter().for_each(|id| model.cancel_unknown(*id)),
-                Waiting::Get(_) | Waiting::List(_) | Waiting::Count => {}
+                PendingCall::Settle(settlements) => settlements.iter().for_each(|s| model.settle_unknown(s)),
+                PendingCall::Cancel(ids) => ids.iter().for_each(|id| model.cancel_unknown(*id)),
+                PendingCall::Get(_) | PendingCall::List(_) | PendingCall::Count => {}
             }
         }
         self.consumers.clear();
@@ -465,7 +482,13 @@ impl Clients {
 }
 
 /// Returns a random task to create. Its payload contains `tag`. If `named` is set, it has a request id of its own.
-pub(crate) fn draw_task(rng: &mut SeededRng, work: &Work, now: Millis, tag: Tag, named: bool) -> NewTask {
+pub(crate) fn draw_task(
+    rng: &mut SeededRng,
+    work: &WorkloadConfig,
+    now: Millis,
+    tag: TaskTag,
+    named: bool,
+) -> NewTask {
     let percent = |rng: &mut SeededRng, chance: u64| chance > 0 && rng.chance(chance, 100);
     let filler = rng.below(work.payload_max + 1) as usize;
     let mut payload = Vec::with_capacity(TAG_BYTES + filler);
@@ -498,7 +521,7 @@ pub(crate) fn draw_task(rng: &mut SeededRng, work: &Work, now: Millis, tag: Tag,
 }
 
 /// Returns at random what a consumer does with a leased task, such as an ack. `None`: it does nothing.
-pub(crate) fn draw_verdict(rng: &mut SeededRng, work: &Work) -> Option<LeaseVerdict> {
+pub(crate) fn draw_verdict(rng: &mut SeededRng, work: &WorkloadConfig) -> Option<LeaseVerdict> {
     let weights = work.verdicts;
     let mut at = rng.below(weights.iter().sum());
     let mut choice = 0;
@@ -521,7 +544,7 @@ pub(crate) fn draw_verdict(rng: &mut SeededRng, work: &Work) -> Option<LeaseVerd
 }
 
 /// Returns a random lease duration.
-pub(crate) fn draw_lease(rng: &mut SeededRng, work: &Work) -> DurationMs {
+pub(crate) fn draw_lease(rng: &mut SeededRng, work: &WorkloadConfig) -> DurationMs {
     let (low, high) = work.lease_ms;
     DurationMs(low + rng.below(high - low + 1))
 }

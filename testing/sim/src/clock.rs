@@ -14,7 +14,7 @@ const START_MS: i128 = 1_704_067_200_000;
 const NS_PER_MS: i128 = 1_000_000;
 
 #[derive(Debug)]
-struct Face {
+struct ClockState {
     monotonic_ns: u64,
     /// The wall time, in nanoseconds since 1970. It can be set back, even to before 1970, but then readers get 0.
     wall_ns: i128,
@@ -23,16 +23,20 @@ struct Face {
 
 /// A simulated clock. Clones show the same time.
 #[derive(Debug, Clone)]
-pub struct SimClock(Arc<Mutex<Face>>);
+pub struct SimClock(Arc<Mutex<ClockState>>);
 
 impl SimClock {
     /// Returns a clock whose monotonic time is zero and whose wall time starts in 2024.
     #[must_use]
     pub fn new() -> Self {
-        Self(Arc::new(Mutex::new(Face { monotonic_ns: 0, wall_ns: START_MS * NS_PER_MS, drift_ppm: 0 })))
+        Self(Arc::new(Mutex::new(ClockState {
+            monotonic_ns: 0,
+            wall_ns: START_MS * NS_PER_MS,
+            drift_ppm: 0,
+        })))
     }
 
-    fn face(&self) -> MutexGuard<'_, Face> {
+    fn face(&self) -> MutexGuard<'_, ClockState> {
         self.0.lock()
     }
 

@@ -40,13 +40,13 @@ use z4_registry::{Registry, RegistryRefusal};
 use z4_tasks::QueueStats;
 use z4_types::{ErrorKind, Millis, ShardId};
 
-use crate::checks::{Checked, Digests, Violation, check_machines, ensure};
+use crate::checks::{CheckResult, StateDigests, Violation, check_machines, ensure};
 use crate::clock::SimClock;
 use crate::faults as disk_faults;
-use crate::full_api::FullApi;
+use crate::full_api::FullApiWorkload;
 use crate::kv::{self, KvClients};
 use crate::net::SimNet;
-use crate::report::Reached;
+use crate::report::CoverageCounts;
 
 mod calm;
 pub mod clients;
@@ -77,16 +77,16 @@ pub mod swarm;
 mod trace;
 pub mod workers;
 
-use clients::{Clients, Context};
-use consensus::Consensus;
+use clients::{ClientContext, Clients};
+use consensus::ConsensusChecker;
 use counter::CounterClients;
-use history::History;
+use history::ClientHistory;
 use joining::Answers;
 use node::Node;
 use register::RegisterClients;
 
 pub use report::{Outcome, REACHED, Totals};
-pub use swarm::Swarm;
+pub use swarm::ClusterSimConfig;
 
 /// How often all rows of a host are checked: on average after one in this many steps. When the faults have ended,
 /// steps are much shorter, and the check is ten times rarer.
@@ -100,8 +100,8 @@ const SHARD_TIME_PPM: u128 = 1_000_000 * 126 / 100;
 const SPOIL_EVERY: u64 = 8;
 
 /// The simulation of a cluster. See the module documentation.
-pub struct World {
-    swarm: Swarm,
+pub struct ClusterSimulation {
+    swarm: ClusterSimConfig,
     rng: SeededRng,
     /// Random numbers for everything that concerns hosts that join, leave or lose their disks.
     changes_rng: SeededRng,
@@ -111,8 +111,8 @@ pub struct World {
     net: SimNet,
     nodes: Vec<Node>,
     clients: Clients,
-    history: History,
-    full_api: FullApi,
+    history: ClientHistory,
+    full_api: FullApiWorkload,
     /// The clients of the counter. None if this seed has no counter.
     counter: Option<CounterClients>,
     /// The clients of the key-value store. None if this seed has no store.
@@ -123,9 +123,9 @@ pub struct World {
     registry: Arc<Registry>,
     /// How many bytes the hosts have received from each other.
     received_bytes: u64,
-    consensus: Consensus,
-    digests: Digests,
-    reached: Reached,
+    consensus: ConsensusChecker,
+    digests: StateDigests,
+    reached: CoverageCounts,
     hash: Xxh3,
     trace: bool,
     /// When the network links that were cut are repaired, real time in nanoseconds.
@@ -154,7 +154,7 @@ pub struct World {
 /// Simulates a cluster with the random seed `seed`. If `trace` is set, prints what happens.
 #[must_use]
 pub fn run(seed: u64, trace: bool) -> Outcome {
-    let mut world = World::new(Swarm::draw(seed), trace);
+    let mut world = ClusterSimulation::new(ClusterSimConfig::draw(seed), trace);
     let lived = world.live();
     world.clients.end(&mut world.history);
     let judged = world.history.judge(&world.digests.tap, &mut world.reached);
@@ -172,8 +172,8 @@ pub fn run(seed: u64, trace: bool) -> Outcome {
     Outcome { seed, ..world.finish(violation) }
 }
 
-impl World {
-    fn new(swarm: Swarm, trace: bool) -> Self {
+impl ClusterSimulation {
+    fn new(swarm: ClusterSimConfig, trace: bool) -> Self {
         let rng = SeededRng::new(swarm.seed);
         let time = SimClock::new();
         let net = SimNet::new(rng.fork(12).next_u64(), &time);
@@ -181,9 +181,9 @@ impl World {
         let first_registry: Registry =
             swarm.config(0).first_registry().expect("the drawn peers can form a cluster");
         let clients = Clients::new(&swarm, rng.fork(13), |queue| first_registry.shard_of(queue));
-        let digests = Digests::default();
+        let digests = StateDigests::default();
         let counter = first_registry.shard_named(counter::KIND).map(|shard| shard.id);
-        let mut full_api = FullApi::new(swarm.seed, &swarm.work, &digests.tap);
+        let mut full_api = FullApiWorkload::new(swarm.seed, &swarm.work, &digests.tap);
         let kv = first_registry.shard_named(kv::KIND).map(|shard| shard.id);
         full_api.other_entries = counter.into_iter().chain(kv).map(|shard| (shard, Vec::new())).collect();
         full_api.last_shard = ShardId(swarm.sizes.task_shards);
@@ -207,16 +207,16 @@ impl World {
             net,
             nodes,
             clients,
-            history: History::default(),
+            history: ClientHistory::default(),
             full_api,
             counter: counter.map(|shard| CounterClients::new(shard, rng.fork(16))),
             registers: RegisterClients::new(rng.fork(18)),
             operator_rng: rng.fork(19),
             registry: Arc::new(first_registry),
             received_bytes: 0,
-            consensus: Consensus::default(),
+            consensus: ConsensusChecker::default(),
             digests,
-            reached: Reached::default(),
+            reached: CoverageCounts::default(),
             hash: Xxh3::new(),
             trace,
             mend_at: 0,
@@ -275,11 +275,11 @@ impl World {
         self.time.monotonic_ns()
     }
 
-    fn live(&mut self) -> Checked {
+    fn live(&mut self) -> CheckResult {
         for _ in 0..self.swarm.steps {
             self.step()?;
             let Self { clients, nodes, history, reached, time, rng, swarm, .. } = self;
-            let mut context = Context { nodes, history, reached, now: time.monotonic_ns() };
+            let mut context = ClientContext { nodes, history, reached, now: time.monotonic_ns() };
             for _ in 0..rng.below(swarm.calls_max + 1) {
                 clients.act(&mut context);
             }
@@ -301,7 +301,7 @@ impl World {
     /// reach. Returns None if this seed has no store.
     fn with_kv<T>(
         &mut self,
-        act: impl FnOnce(&mut KvClients, &mut [kv::Host<'_>], &mut Reached) -> Result<T, Violation>,
+        act: impl FnOnce(&mut KvClients, &mut [kv::Host<'_>], &mut CoverageCounts) -> Result<T, Violation>,
     ) -> Result<Option<T>, Violation> {
         let now = self.now();
         let Self { kv: Some(clients), full_api, digests, nodes, reached, .. } = self else { return Ok(None) };
@@ -316,12 +316,12 @@ impl World {
     }
 
     /// Lets a short time pass. Messages arrive, hosts run, and clients give up waiting.
-    fn step(&mut self) -> Checked {
+    fn step(&mut self) -> CheckResult {
         let ns = 1 + self.rng.below(self.swarm.step_ms * 1_000_000);
         self.step_by(ns)
     }
 
-    fn step_by(&mut self, ns: u64) -> Checked {
+    fn step_by(&mut self, ns: u64) -> CheckResult {
         self.pass_time(ns);
         let now = self.now();
         if self.mend_at > 0 && now >= self.mend_at {
@@ -379,7 +379,7 @@ impl World {
     }
 
     /// Starts hosts, delivers messages, and runs each host once.
-    fn move_on(&mut self) -> Checked {
+    fn move_on(&mut self) -> CheckResult {
         self.compare_clocks();
         let now = self.now();
         for at in 0..self.nodes.len() {
@@ -446,7 +446,7 @@ impl World {
     }
 
     /// Checks a host after something has happened to it, and cleans up if it has died.
-    fn after(&mut self, at: usize, result: Result<(), ReplicaFault>) -> Checked {
+    fn after(&mut self, at: usize, result: Result<(), ReplicaFault>) -> CheckResult {
         if !self.nodes[at].is_up() {
             return Ok(());
         }
@@ -482,7 +482,7 @@ impl World {
     }
 
     /// Tells the checker of consensus which log records a running host has synced since the last call.
-    fn note_synced(&mut self, at: usize) -> Checked {
+    fn note_synced(&mut self, at: usize) -> CheckResult {
         let shell = self.nodes[at].shell.as_mut().expect("it is up");
         let records = shell.take_synced();
         // The replica may have been removed right after it had written and confirmed these records.
@@ -491,7 +491,7 @@ impl World {
     }
 
     /// Checks the replicas of a running host, and what its disk says about them.
-    fn look(&mut self, at: usize) -> Checked {
+    fn look(&mut self, at: usize) -> CheckResult {
         self.check_consensus(at)?;
         if self.rng.chance(1, if self.healed { 10 * CHECK_EVERY } else { CHECK_EVERY }) {
             self.check_rows(at)?;
@@ -499,7 +499,7 @@ impl World {
         Ok(())
     }
 
-    fn check_consensus(&mut self, at: usize) -> Checked {
+    fn check_consensus(&mut self, at: usize) -> CheckResult {
         let (replicas, terms) = self.nodes[at].replicas();
         if self.trace {
             self.show(at, &replicas);
@@ -511,7 +511,7 @@ impl World {
         self.consensus.look(disk, &replicas, &terms, &mut self.reached)
     }
 
-    fn check_rows(&mut self, at: usize) -> Checked {
+    fn check_rows(&mut self, at: usize) -> CheckResult {
         let Some(shell) = self.nodes[at].shell.as_mut() else { return Ok(()) };
         match check_machines(&mut shell.driver) {
             Err(_) if !self.nodes[at].disk.is_up() || self.nodes[at].has_eio() => return Ok(()),
@@ -552,7 +552,7 @@ impl World {
     }
 
     /// Starts a host. If the start fails because of a fault, it is tried again later.
-    fn start(&mut self, at: usize) -> Checked {
+    fn start(&mut self, at: usize) -> CheckResult {
         let Self { nodes, swarm, net, digests, latest_ns, rng, .. } = self;
         let node = &mut nodes[at];
         node.disk.restart();

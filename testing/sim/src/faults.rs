@@ -17,12 +17,12 @@ use z4_host::{Config, HostMachine};
 use z4_task_shard::ShardRowsRef;
 use z4_types::TaskId;
 
-use crate::checks::{Checked, Digests, Violation, check_machines, ensure};
+use crate::checks::{CheckResult, StateDigests, Violation, check_machines, ensure};
 use crate::clock::SimClock;
-use crate::model::Model;
-use crate::report::Reached;
-use crate::shell::Shell;
-use crate::swarm::Swarm;
+use crate::model::ClientModel;
+use crate::report::CoverageCounts;
+use crate::shell::SimulatedHost;
+use crate::swarm::HostSimConfig;
 
 /// A scheduled crash or error happens within this many disk calls of a running host.
 const SOON: u64 = 120;
@@ -97,9 +97,9 @@ fn is_segment(path: &Path) -> bool {
 }
 
 /// A stopped host, with everything that is needed to start it from a copy of its disk.
-pub struct Stopped<'a> {
+pub struct StoppedHost<'a> {
     /// The settings of the host's simulation.
-    pub swarm: &'a Swarm,
+    pub swarm: &'a HostSimConfig,
     /// The configuration of the host.
     pub config: &'a Config,
     /// The disk of the host.
@@ -107,20 +107,20 @@ pub struct Stopped<'a> {
     /// The clock of the host.
     pub clock: &'a SimClock,
     /// The digests of the entries that the host has applied.
-    pub digests: &'a Digests,
+    pub digests: &'a StateDigests,
     /// What the clients of the host know about its tasks.
-    pub model: &'a Model,
+    pub model: &'a ClientModel,
     /// Whether the log was sealed after its last batch, which proves that this batch was synced.
     pub sealed: bool,
 }
 
-impl Stopped<'_> {
+impl StoppedHost<'_> {
     /// Flips a bit in a copy of the disk, and starts a host from it.
     ///
     /// # Errors
     /// A violation of P8 if the host starts with wrong data, or does not start and does not name the damaged file;
     /// or any other violation.
-    pub fn try_damage(&self, rng: &mut SeededRng, reached: &mut Reached) -> Checked {
+    pub fn try_damage(&self, rng: &mut SeededRng, reached: &mut CoverageCounts) -> CheckResult {
         let copy = self.disk.copy(rng.next_u64());
         copy.set_faults(DiskFaults::default());
         copy.set_capacity(None);
@@ -134,7 +134,7 @@ impl Stopped<'_> {
             _ => path.ends_with("HOST"),
         });
         let Some(struck) = struck else { return Ok(()) };
-        let started = Shell::start(
+        let started = SimulatedHost::start(
             self.swarm,
             self.config,
             &copy,
@@ -170,7 +170,7 @@ impl Stopped<'_> {
 
     /// Compares the data of the host that was started from a damaged copy with the right data. If a read reports the
     /// damage after all, returns that error.
-    fn compare(&self, shell: &mut Shell) -> Result<Option<String>, Violation> {
+    fn compare(&self, shell: &mut SimulatedHost) -> Result<Option<String>, Violation> {
         self.digests.check()?;
         // The host runs, and says what is damaged.
         let trouble = shell.driver.troubles().pop().map(|(_, text)| text);

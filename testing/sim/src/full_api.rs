@@ -15,8 +15,8 @@
 //! every replica's apply ──entries──> Tap ──each once──> Twin ──commands, outcomes──> Judge: fine, or Violation
 //!                       └──rows────────── compare ──────┘  └──outcomes──> Ledger <──answers, deliveries── clients
 //! ```
-//! The simulations of one host and of clusters both use this module. They tell it which host leads a shard ([`Hosts`]),
-//! let its clients act, and let them read their answers.
+//! The simulations of one host and of clusters both use this module. They tell it which host leads a shard
+//! ([`HostAccess`]), let its clients act, and let them read their answers.
 //!
 //! # Invariants
 //! - Full-API queues have random numbers of their own. So they influence what the plain clients do only through time
@@ -42,14 +42,14 @@ use z4_tasks::{decode_entry, encode};
 use z4_types::{LogEntry, Millis, QueueName, ShardId};
 
 pub use clients::Clients;
-pub use tap::Tap;
+pub use tap::EntryCollector;
 
-use crate::checks::{Checked, Violation};
-use crate::report::Reached;
-use crate::swarm::Work;
-use draw::Features;
-use ledger::Ledger;
-use twin::Twin;
+use crate::checks::{CheckResult, Violation};
+use crate::report::CoverageCounts;
+use crate::swarm::WorkloadConfig;
+use draw::QueueFeatures;
+use ledger::ClientLedger;
+use twin::ReferenceShard;
 
 /// Events that must have happened at least once in a batch of seeds, in simulations of one host and of clusters
 /// alike. Otherwise the queues of this module are tested too little.
@@ -153,7 +153,7 @@ pub const REACHED: &[&str] = &[
 const RNG_STREAM: u64 = 21;
 
 /// What the clients of this module need from the hosts.
-pub trait Hosts {
+pub trait HostAccess {
     /// Returns a host that is believed to lead `shard`, or `None` if no host responds.
     fn leader(&mut self, shard: ShardId, rng: &mut SeededRng) -> Option<usize>;
     /// Reserves memory for a request in a host's budget, if there is room.
@@ -166,18 +166,18 @@ pub trait Hosts {
 }
 
 /// The full-API queues of a simulation, on which clients use every kind of command. See the module documentation.
-pub struct FullApi {
+pub struct FullApiWorkload {
     /// Collects all log entries that are applied.
-    tap: Tap,
-    twins: BTreeMap<ShardId, Twin>,
+    tap: EntryCollector,
+    twins: BTreeMap<ShardId, ReferenceShard>,
     /// The new entries of the shards that hold no tasks and are not the registry. Other parts of the simulator check
     /// them.
     pub other_entries: BTreeMap<ShardId, Vec<LogEntry>>,
     /// The last shard that can have full-API queues.
     pub last_shard: ShardId,
-    ledger: Ledger,
+    ledger: ClientLedger,
     clients: Clients,
-    features: Features,
+    features: QueueFeatures,
     /// At the end of the simulation: when each schedule has to create its next task before it is paused.
     pending: Option<calm::PendingSlots>,
     /// At the end of the simulation: the queues that were deleted.
@@ -186,12 +186,12 @@ pub struct FullApi {
     rng: SeededRng,
 }
 
-impl FullApi {
+impl FullApiWorkload {
     /// Returns the full-API queues, on which clients use every kind of command, for the random seed `seed`. Some seeds
     /// have none. `tap` collects the log entries.
     #[must_use]
-    pub fn new(seed: u64, work: &Work, tap: &Tap) -> Self {
-        let (rng, features) = (SeededRng::new(seed).fork(RNG_STREAM), Features::of(seed));
+    pub fn new(seed: u64, work: &WorkloadConfig, tap: &EntryCollector) -> Self {
+        let (rng, features) = (SeededRng::new(seed).fork(RNG_STREAM), QueueFeatures::of(seed));
         let queue = |n| {
             let name = QueueName::new(&format!("{}q{n}", judge::PREFIX)).expect("a valid name");
             (name, ShardId(0))
@@ -203,7 +203,7 @@ impl FullApi {
             twins: BTreeMap::new(),
             other_entries: BTreeMap::new(),
             last_shard: ShardId(u32::MAX),
-            ledger: Ledger::default(),
+            ledger: ClientLedger::default(),
             clients,
             features,
             pending: None,
@@ -227,7 +227,7 @@ impl FullApi {
 
     /// Returns which features of queues the simulation uses.
     #[must_use]
-    pub fn features(&self) -> &Features {
+    pub fn features(&self) -> &QueueFeatures {
         &self.features
     }
 
@@ -253,7 +253,7 @@ impl FullApi {
     ///
     /// # Errors
     /// The first violation.
-    pub fn follow(&mut self, reached: &mut Reached) -> Checked {
+    pub fn follow(&mut self, reached: &mut CoverageCounts) -> CheckResult {
         for (shard, entry) in self.tap.take()? {
             if let Some(entries) = self.other_entries.get_mut(&shard) {
                 entries.push(entry);
@@ -262,7 +262,7 @@ impl FullApi {
             if shard.0 == 0 || shard > self.last_shard || !self.is_on() {
                 continue;
             }
-            let twin = self.twins.entry(shard).or_insert_with(|| Twin::new(shard));
+            let twin = self.twins.entry(shard).or_insert_with(|| ReferenceShard::new(shard));
             let outcomes = twin.apply(&entry, reached)?;
             let (_, commands) =
                 decode_entry(&entry.data).map_err(|fault| Violation::new("STATE", fault.what))?;
@@ -274,7 +274,7 @@ impl FullApi {
     }
 
     /// Lets a client act with the probability that the seed has chosen; otherwise does nothing.
-    pub fn act(&mut self, hosts: &mut dyn Hosts) {
+    pub fn act(&mut self, hosts: &mut dyn HostAccess) {
         if self.is_on() && self.rng.chance(self.features.often, 100) {
             self.clients.act(hosts, &self.twins, &mut self.ledger, &self.features);
         }
@@ -310,8 +310,8 @@ impl FullApi {
     /// # Errors
     /// The inner error is a violation (P11 or STATE). The outer one is an error of the host's storage, which the
     /// caller must judge.
-    pub fn compare(&mut self, driver: &mut Driver<HostMachine>) -> Result<Checked, String> {
-        let mut seen: Result<Checked, String> = Ok(Ok(()));
+    pub fn compare(&mut self, driver: &mut Driver<HostMachine>) -> Result<CheckResult, String> {
+        let mut seen: Result<CheckResult, String> = Ok(Ok(()));
         let twins = &self.twins;
         driver.for_each(|shard, machine, store| {
             if let (HostMachine::Native(_), Some(twin), Ok(Ok(()))) = (machine, twins.get(&shard), &seen) {

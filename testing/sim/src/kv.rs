@@ -25,8 +25,8 @@ use z4_kv::{Command, KeyRange, LEADER_GRACE, RangeQuery, ReadRequest};
 use z4_multiraft::{AppliedState, Proposal, ProposalError, ProposalMode, RefusalReason, ShardRequest};
 use z4_types::{Index, LogEntry, RequestId, ShardId};
 
-use crate::checks::{Checked, Violation};
-use crate::report::Reached;
+use crate::checks::{CheckResult, Violation};
+use crate::report::CoverageCounts;
 
 mod draw;
 mod history;
@@ -36,7 +36,7 @@ mod stream;
 
 pub(crate) use host::Host;
 
-use draw::Draw;
+use draw::RequestGenerator;
 use history::{History, Request};
 use stream::Stream;
 
@@ -80,7 +80,7 @@ impl KvClients {
         entries: &[LogEntry],
         last: Index,
         is_reached: impl Fn(usize) -> bool,
-        reached: &mut Reached,
+        reached: &mut CoverageCounts,
     ) -> Result<Vec<String>, Violation> {
         for entry in entries {
             self.history.logged(entry, reached)?;
@@ -92,9 +92,9 @@ impl KvClients {
     }
 
     /// Sometimes lets a client send a request, and lets the watchers go on; chance decides.
-    pub(crate) fn act(&mut self, hosts: &mut [Host<'_>], reached: &mut Reached) -> Checked {
+    pub(crate) fn act(&mut self, hosts: &mut [Host<'_>], reached: &mut CoverageCounts) -> CheckResult {
         if self.rng.chance(REQUESTS.min(self.steps), self.steps) {
-            let request = Draw { rng: &mut self.rng, model: self.history.model() }.request();
+            let request = RequestGenerator { rng: &mut self.rng, model: self.history.model() }.request();
             self.send(hosts, request, reached)?;
         }
         for stream in &mut self.streams {
@@ -108,7 +108,7 @@ impl KvClients {
     pub(crate) fn leave_a_lease(
         &mut self,
         hosts: &mut [Host<'_>],
-        reached: &mut Reached,
+        reached: &mut CoverageCounts,
     ) -> Result<Option<Violation>, Violation> {
         let Some(command) = draw::towards_last_lease(self.history.model()) else { return Ok(None) };
         self.send(hosts, Request::Write(command), reached)?;
@@ -120,7 +120,7 @@ impl KvClients {
     pub(crate) fn calm(
         &mut self,
         hosts: &mut [Host<'_>],
-        reached: &mut Reached,
+        reached: &mut CoverageCounts,
     ) -> Result<Option<Violation>, Violation> {
         self.streams.iter_mut().for_each(Stream::calm);
         self.watch(hosts, reached)?;
@@ -146,12 +146,17 @@ impl KvClients {
         Ok(None)
     }
 
-    fn watch(&mut self, hosts: &mut [Host<'_>], reached: &mut Reached) -> Checked {
-        let mut draw = Draw { rng: &mut self.rng, model: self.history.model() };
+    fn watch(&mut self, hosts: &mut [Host<'_>], reached: &mut CoverageCounts) -> CheckResult {
+        let mut draw = RequestGenerator { rng: &mut self.rng, model: self.history.model() };
         self.streams.iter_mut().try_for_each(|stream| stream.step(hosts, &mut draw, reached))
     }
 
-    fn send(&mut self, hosts: &mut [Host<'_>], request: Request, reached: &mut Reached) -> Checked {
+    fn send(
+        &mut self,
+        hosts: &mut [Host<'_>],
+        request: Request,
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let any_will_do = matches!(request, Request::StaleRead(_))
             || !hosts.iter().any(Host::leads)
             || self.rng.chance(1, 8);

@@ -3,8 +3,8 @@
 //!
 //! [`SimClock`] and [`SimNet`] implement the traits of `z4-env`, and its `MemoryDisk` is the disk. So `z4-wal`,
 //! `z4-store`, `z4-multiraft`, `z4-tasks` and the start of `z4-host` run unchanged, and in a single thread. A
-//! [`world::World`] simulates one host with clients and faults. The seed decides everything that happens (`swarm`).
-//! Whatever clients see is compared with what they must see (`model`, `checks`).
+//! [`world::HostSimulation`] simulates one host with clients and faults. The seed decides everything that happens
+//! (`swarm`). Whatever clients see is compared with what they must see (`model`, `checks`).
 //!
 //! ```text
 //! seed ──> Swarm ──> World ──events──> Shell (driver, log, base) ──messages──> Clients ──facts──> Model: fine, or Violation
@@ -36,4 +36,4 @@ mod versions;
 pub mod world;
 
 pub use clock::SimClock;
-pub use net::{Delivery, Links, NetCounters, SimNet, SimPort};
+pub use net::{DeliveredFrame, LinkConfig, NetCounters, SimNet, SimPort};

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use z4_env::{Clock, RealClock};
 use z4_sim::checks::Violation;
 use z4_sim::cluster;
-use z4_sim::report::{Outcome, Seeded, Tally};
+use z4_sim::report::{Outcome, SeedResult, SeedTotals};
 
 /// Seeds for a single host that have found a bug before.
 const REGRESSIONS: &str = include_str!("../regressions.txt");
@@ -119,7 +119,7 @@ struct Seeds {
 
 impl Seeds {
     /// Simulates the seeds, after the `old` ones that have found a bug before. Returns whether all was well.
-    fn run<S: Seeded>(self, old: &str) -> bool {
+    fn run<S: SeedResult>(self, old: &str) -> bool {
         match self.seed {
             Some(seed) => replay::<S>(seed, self.trace),
             None => run::<S>(old, self.seeds, self.start, self.jobs, false),
@@ -151,14 +151,14 @@ fn main() -> ExitCode {
 }
 
 /// Simulates one seed. A panic counts as a violation.
-fn run_seed<S: Seeded>(seed: u64, trace: bool) -> S {
+fn run_seed<S: SeedResult>(seed: u64, trace: bool) -> S {
     catch_unwind(AssertUnwindSafe(|| S::run(seed, trace)))
         .unwrap_or_else(|_| S::failed(seed, Violation::new("PANIC", PANIC.take())))
 }
 
 /// Simulates `seeds` on `jobs` threads until `enough` returns true for an outcome. Returns, for each position in
 /// `seeds`, the seed, its outcome, and that of its second run if it ran twice.
-fn run_all<S: Seeded>(
+fn run_all<S: SeedResult>(
     seeds: &[u64],
     jobs: usize,
     twice: bool,
@@ -185,7 +185,7 @@ fn run_all<S: Seeded>(
     outcomes.into_inner()
 }
 
-fn run<S: Seeded>(old: &str, seeds: u64, start: u64, jobs: usize, quiet: bool) -> bool {
+fn run<S: SeedResult>(old: &str, seeds: u64, start: u64, jobs: usize, quiet: bool) -> bool {
     let clock = RealClock::new();
     let old = old.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
     let all: Vec<u64> = old.chain(start..start + seeds).collect();
@@ -217,7 +217,7 @@ fn run<S: Seeded>(old: &str, seeds: u64, start: u64, jobs: usize, quiet: bool) -
     ok
 }
 
-fn replay<S: Seeded>(seed: u64, trace: bool) -> bool {
+fn replay<S: SeedResult>(seed: u64, trace: bool) -> bool {
     println!("{}", S::describe(seed));
     let first = run_seed::<S>(seed, trace);
     let second = run_seed::<S>(seed, false);
@@ -242,7 +242,7 @@ fn many_shards(seed: u64, shards: usize) -> bool {
     result.is_ok()
 }
 
-fn print_violation<S: Seeded>(seed: u64, violation: &Violation) {
+fn print_violation<S: SeedResult>(seed: u64, violation: &Violation) {
     let commit = Command::new("git").args(["rev-parse", "--short", "HEAD"]).output();
     let commit =
         commit.map_or_else(|_| String::new(), |out| String::from_utf8_lossy(&out.stdout).trim().to_owned());

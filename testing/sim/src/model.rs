@@ -21,8 +21,8 @@ use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{MAX_ATTEMPTS_DEFAULT, REQUEST_WINDOW_MS};
 use z4_types::{BucketId, LeaseToken, Millis, TaskId};
 
-use crate::checks::{Checked, Violation, ensure};
-use crate::report::Reached;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::report::CoverageCounts;
 
 mod leases;
 mod reads;
@@ -31,14 +31,14 @@ mod tests;
 
 /// The client's number for a task, which is at the start of the task's payload. It stays the same when the create
 /// request is repeated or the host restarts.
-pub type Tag = u64;
+pub type TaskTag = u64;
 
 /// Size of a tag, bytes.
 pub const TAG_BYTES: usize = 8;
 
 /// A task that a client has asked to create.
 #[derive(Debug, Clone)]
-struct Wanted {
+struct RequestedTask {
     queue: usize,
     task: NewTask,
     /// Whether the task has a request id, so that it can be sent again.
@@ -76,7 +76,7 @@ enum End {
 
 #[derive(Debug, Clone)]
 struct Task {
-    tag: Tag,
+    tag: TaskTag,
     queue: usize,
     /// When the task is due next, if that is known.
     due: Option<Millis>,
@@ -102,8 +102,8 @@ struct Count {
 /// What clients know about the tasks of plain queues, which have no groups, limits or other settings. It is used to
 /// check what clients are told. See the module documentation.
 #[derive(Debug, Default)]
-pub struct Model {
-    wanted: BTreeMap<Tag, Wanted>,
+pub struct ClientModel {
+    wanted: BTreeMap<TaskTag, RequestedTask>,
     tasks: BTreeMap<TaskId, Task>,
     tokens: BTreeMap<BucketId, LeaseToken>,
     logged: BTreeMap<BucketId, Millis>,
@@ -120,7 +120,7 @@ pub struct Model {
     timeless: bool,
 }
 
-impl Model {
+impl ClientModel {
     /// Returns the model for one shard of a cluster. It must be told everything in the order of the shard's log.
     #[must_use]
     pub fn of_cluster() -> Self {
@@ -165,7 +165,7 @@ impl Model {
     pub fn creating(&mut self, queue: usize, tasks: &[NewTask], named: bool) {
         for task in tasks {
             let tag = read_tag(&task.payload).expect("the client wrote it");
-            let wanted = self.wanted.entry(tag).or_insert_with(|| Wanted {
+            let wanted = self.wanted.entry(tag).or_insert_with(|| RequestedTask {
                 queue,
                 task: task.clone(),
                 named,
@@ -210,7 +210,7 @@ impl Model {
     }
 
     /// Notes that the task with the number `tag` has the id `id`.
-    fn know(&mut self, id: TaskId, tag: Tag) -> Checked {
+    fn know(&mut self, id: TaskId, tag: TaskTag) -> CheckResult {
         if let Some(task) = self.tasks.get(&id) {
             ensure!(task.tag == tag, "P6", "task {id} belongs to tag {}, but now it has tag {tag}", task.tag);
             return Ok(());
@@ -264,8 +264,8 @@ impl Model {
         &mut self,
         id: TaskId,
         answer: &Result<(), CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         if answer.is_err() {
             return self.absent(id, self.latest, reached);
         }
@@ -303,7 +303,7 @@ impl Model {
     }
 
     /// Compares the sum of all counters with what is known. Call it after all tasks were delivered.
-    pub fn check_counters(&self, sum: &QueueStats) -> Checked {
+    pub fn check_counters(&self, sum: &QueueStats) -> CheckResult {
         let created = self.created();
         let within = |name, found: u64, count: Count| {
             ensure!(
@@ -363,6 +363,6 @@ fn first_due(task: &NewTask, id: TaskId) -> Millis {
 }
 
 /// Returns the tag at the start of a payload.
-pub(crate) fn read_tag(payload: &[u8]) -> Option<Tag> {
-    payload.first_chunk().map(|bytes| Tag::from_le_bytes(*bytes))
+pub(crate) fn read_tag(payload: &[u8]) -> Option<TaskTag> {
+    payload.first_chunk().map(|bytes| TaskTag::from_le_bytes(*bytes))
 }

@@ -23,7 +23,7 @@ const RECONNECT_NS: u64 = 3_000_000_000;
 
 /// Properties of all links between hosts. Chances are per million frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Links {
+pub struct LinkConfig {
     /// The chance that a frame is lost.
     pub loss_ppm: u32,
     /// The chance that a frame arrives twice, each time with its own delay.
@@ -34,7 +34,7 @@ pub struct Links {
     pub delay_ns_max: u64,
 }
 
-impl Default for Links {
+impl Default for LinkConfig {
     /// Returns the properties of a good local network: delays of 50–200 µs and no losses.
     fn default() -> Self {
         Self { loss_ppm: 0, duplicate_ppm: 0, delay_ns_min: 50_000, delay_ns_max: 200_000 }
@@ -72,7 +72,7 @@ impl NetCounters {
 
 /// A frame that has arrived.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Delivery {
+pub struct DeliveredFrame {
     /// The host that sent the frame.
     pub from: HostId,
     /// The instance id of the sender's data directories, or 0 if it was not set.
@@ -85,13 +85,13 @@ pub struct Delivery {
 
 struct State {
     rng: SeededRng,
-    links: Links,
+    links: LinkConfig,
     cuts: BTreeSet<(HostId, HostId)>,
     /// The links that lose large frames, and until when their bulk and their urgent lane are blocked.
     narrow: BTreeMap<(HostId, HostId), [u64; 2]>,
     /// Frames on their way. The key is the time of arrival and a serial number, so that frames that arrive at the
     /// same time keep their order.
-    under_way: BTreeMap<(u64, u64), Delivery>,
+    under_way: BTreeMap<(u64, u64), DeliveredFrame>,
     on_link: BTreeMap<(HostId, HostId), usize>,
     serial: u64,
     counters: NetCounters,
@@ -113,12 +113,12 @@ pub struct SimPort {
 }
 
 impl SimNet {
-    /// Returns a network with [`Links::default`]. `clock` tells its time, and `seed` decides delays and losses.
+    /// Returns a network with [`LinkConfig::default`]. `clock` tells its time, and `seed` decides delays and losses.
     #[must_use]
     pub fn new(seed: u64, clock: &SimClock) -> Self {
         let state = State {
             rng: SeededRng::new(seed).fork(4),
-            links: Links::default(),
+            links: LinkConfig::default(),
             cuts: BTreeSet::new(),
             narrow: BTreeMap::new(),
             under_way: BTreeMap::new(),
@@ -146,7 +146,7 @@ impl SimNet {
     }
 
     /// Sets the properties of links for frames that are sent from now on.
-    pub fn set_links(&self, links: Links) {
+    pub fn set_links(&self, links: LinkConfig) {
         assert!(links.delay_ns_min <= links.delay_ns_max, "the shortest delay is not the longest");
         self.state().links = links;
     }
@@ -194,7 +194,7 @@ impl SimNet {
 
     /// Returns the next frame that has arrived by now.
     #[must_use]
-    pub fn deliver(&self) -> Option<Delivery> {
+    pub fn deliver(&self) -> Option<DeliveredFrame> {
         let now = self.clock.monotonic_ns();
         let mut state = self.state();
         let entry = state.under_way.first_entry().filter(|entry| entry.key().0 <= now)?;
@@ -219,7 +219,7 @@ impl SimNet {
 }
 
 impl State {
-    fn send(&mut self, now: u64, delivery: &Delivery) -> bool {
+    fn send(&mut self, now: u64, delivery: &DeliveredFrame) -> bool {
         self.counters.sent += 1;
         let link = (delivery.from.clone(), delivery.to.clone());
         let waiting = self.on_link.entry(link.clone()).or_default();
@@ -263,7 +263,7 @@ impl PeerNetwork for SimPort {
     fn send(&mut self, to: &HostId, frame: Frame) -> bool {
         let now = self.net.clock.monotonic_ns();
         let (from, instance) = (self.from.clone(), self.instance);
-        let delivery = Delivery { from, instance, to: to.clone(), frame };
+        let delivery = DeliveredFrame { from, instance, to: to.clone(), frame };
         self.net.state().send(now, &delivery)
     }
 }
@@ -295,7 +295,7 @@ mod tests {
         clock.step(at);
         assert_eq!(
             net.deliver(),
-            Some(Delivery { from: host("a"), instance: 0, to: host("b"), frame: frame(1) })
+            Some(DeliveredFrame { from: host("a"), instance: 0, to: host("b"), frame: frame(1) })
         );
     }
 
@@ -304,7 +304,7 @@ mod tests {
         let run = |seed| {
             let clock = SimClock::new();
             let net = SimNet::new(seed, &clock);
-            net.set_links(Links { loss_ppm: 200_000, duplicate_ppm: 200_000, ..Links::default() });
+            net.set_links(LinkConfig { loss_ppm: 200_000, duplicate_ppm: 200_000, ..LinkConfig::default() });
             let mut port = net.port(host("a"));
             (0..100).for_each(|number| assert!(port.send(&host("b"), frame(number))));
             (drain(&net, &clock), net.counters())

@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use z4_env::disk::DiskCounters;
 
 use crate::checks::Violation;
-use crate::full_api::draw::Features;
+use crate::full_api::draw::QueueFeatures;
 
 /// States and events, each of which must have been reached at least once in a batch of seeds. Otherwise the
 /// simulation tests too little.
@@ -111,9 +111,9 @@ pub const REACHED_BY_STALLS: &[&str] = &[
 
 /// How often each state or event was reached.
 #[derive(Debug, Clone, Default)]
-pub struct Reached(BTreeMap<&'static str, u64>);
+pub struct CoverageCounts(BTreeMap<&'static str, u64>);
 
-impl Reached {
+impl CoverageCounts {
     /// Notes that `state` was reached once more. It must be in [`REACHED`], or in the list of [`crate::cluster`] or
     /// [`crate::full_api`].
     pub fn reach(&mut self, state: &'static str) {
@@ -155,7 +155,7 @@ pub struct Outcome {
     /// The first promise of z4 that was broken, if there was one.
     pub violation: Option<Violation>,
     /// Which states were reached, and how often.
-    pub reached: Reached,
+    pub reached: CoverageCounts,
     /// Calls and faults of the disk.
     pub disk: DiskCounters,
     /// How much time has passed in the simulation, milliseconds.
@@ -171,9 +171,9 @@ pub struct Outcome {
 }
 
 /// The result of a seed, for single hosts or for clusters.
-pub trait Seeded: Default + Send {
+pub trait SeedResult: Default + Send {
     /// Totals over many seeds.
-    type Totals: Tally<Self>;
+    type Totals: SeedTotals<Self>;
     /// Simulates the given seed. If `trace` is set, prints what happens.
     fn run(seed: u64, trace: bool) -> Self;
     /// Returns the settings of a seed, as text.
@@ -189,7 +189,7 @@ pub trait Seeded: Default + Send {
 }
 
 /// Totals over many seeds, for single hosts or for clusters.
-pub trait Tally<S>: Default {
+pub trait SeedTotals<S>: Default {
     /// Adds the result of a seed.
     fn add(&mut self, outcome: &S);
     /// Notes that a seed was run twice. `differed` says whether the two runs were different, which is a bug.
@@ -206,7 +206,7 @@ pub trait Tally<S>: Default {
     fn table(&self, seconds: f64) -> String;
 }
 
-impl Seeded for Outcome {
+impl SeedResult for Outcome {
     type Totals = Totals;
 
     fn run(seed: u64, trace: bool) -> Self {
@@ -214,7 +214,7 @@ impl Seeded for Outcome {
     }
 
     fn describe(seed: u64) -> String {
-        format!("{}\n  {:?}", crate::swarm::Swarm::draw(seed), Features::of(seed))
+        format!("{}\n  {:?}", crate::swarm::HostSimConfig::draw(seed), QueueFeatures::of(seed))
     }
 
     fn again(seed: u64) -> String {
@@ -244,14 +244,14 @@ pub struct Totals {
     entries: (u64, u64),
     boots: u64,
     disk: DiskCounters,
-    reached: Reached,
+    reached: CoverageCounts,
     violations: Vec<(u64, Violation)>,
     twice: u64,
     differed: Vec<u64>,
     digest: u64,
 }
 
-impl Tally<Outcome> for Totals {
+impl SeedTotals<Outcome> for Totals {
     fn add(&mut self, outcome: &Outcome) {
         self.seeds += 1;
         self.simulated_ms += outcome.simulated_ms;

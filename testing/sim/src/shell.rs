@@ -43,17 +43,17 @@ use z4_tasks::{decode_entry, encode};
 use z4_types::{EntryKind, ErrorKind, HostId, Index, LogEntry, Millis, PlantedBug, ShardId, Term};
 use z4_wal::{SegmentPreallocator, ShardRecord, Wal, WriteBatch};
 
-use crate::checks::Digests;
+use crate::checks::StateDigests;
 use crate::clock::SimClock;
 use crate::net::SimPort;
-use crate::swarm::{HostSizes, Swarm};
+use crate::swarm::{HostSimConfig, HostSizes};
 
 /// If the host still has work to do after this many passes, it will never finish.
 const PASSES_MAX: u32 = 10_000;
 
 /// How far writing the oldest batch of log records has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub enum LogWriteStage {
     /// There is no batch, or it was not written yet.
     Waiting,
     /// The batch was written.
@@ -70,7 +70,7 @@ enum Checkpoint {
 
 /// The result of one step in writing a checkpoint or the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum WriteStepResult {
     /// The thread had nothing to do.
     Nothing,
     /// The step was taken.
@@ -80,7 +80,7 @@ pub enum Step {
 }
 
 /// A running host in a simulation. See the module documentation.
-pub struct Shell {
+pub struct SimulatedHost {
     /// Runs the replicas of the host.
     pub driver: Driver<HostMachine>,
     /// The registry as the host knew it after its last pass. It tells which shard a queue belongs to.
@@ -93,7 +93,7 @@ pub struct Shell {
     wal: Wal,
     spares: SegmentPreallocator,
     batches: VecDeque<WriteBatch>,
-    stage: Stage,
+    stage: LogWriteStage,
     checkpoint: Checkpoint,
     releases: Vec<(ShardId, Index)>,
     /// What the log should do after the current batch, such as deleting old segments.
@@ -130,7 +130,7 @@ pub struct Shell {
     _locks: Vec<Box<dyn DirLock>>,
 }
 
-impl Shell {
+impl SimulatedHost {
     /// Starts the host. `latest` is a time that the shards' clocks have not passed yet. `digests` compares every
     /// entry that the host applies. `learn` is false for a host that is started from a copy only as a test; then its
     /// entries are not added to the history.
@@ -138,11 +138,11 @@ impl Shell {
     /// # Errors
     /// See `z4_host::boot`.
     pub fn start(
-        swarm: &Swarm,
+        swarm: &HostSimConfig,
         config: &Config,
         disk: &MemoryDisk,
         clock: &SimClock,
-        digests: &Digests,
+        digests: &StateDigests,
         learn: bool,
         latest: Millis,
     ) -> Result<Self, BootError> {
@@ -176,7 +176,7 @@ impl Shell {
             spares: wal.spare_maker(),
             wal,
             batches: VecDeque::new(),
-            stage: Stage::Waiting,
+            stage: LogWriteStage::Waiting,
             checkpoint: Checkpoint::Nothing,
             releases: Vec::new(),
             orders: Vec::new(),
@@ -414,27 +414,27 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn log_step(&mut self) -> Result<Step, ReplicaFault> {
-        let Some(batch) = self.batches.front() else { return Ok(Step::Nothing) };
+    pub fn log_step(&mut self) -> Result<WriteStepResult, ReplicaFault> {
+        let Some(batch) = self.batches.front() else { return Ok(WriteStepResult::Nothing) };
         match self.stage {
-            Stage::Waiting => match self.wal.append(batch) {
-                Ok(()) => (self.stage, self.sealed) = (Stage::Written, false),
+            LogWriteStage::Waiting => match self.wal.append(batch) {
+                Ok(()) => (self.stage, self.sealed) = (LogWriteStage::Written, false),
                 Err(error) if error.kind() == ErrorKind::Overloaded => {
                     self.driver.want_checkpoint();
-                    return Ok(Step::Full);
+                    return Ok(WriteStepResult::Full);
                 }
                 Err(error) => return Err(log_fault(&error)),
             },
-            Stage::Written => {
+            LogWriteStage::Written => {
                 self.wal.sync().map_err(|error| log_fault(&error))?;
-                self.stage = Stage::Synced;
+                self.stage = LogWriteStage::Synced;
                 if let Some(synced) = &mut self.synced {
                     synced.extend_from_slice(&batch.records);
                 }
             }
-            Stage::Synced => {
+            LogWriteStage::Synced => {
                 self.batches.pop_front();
-                self.stage = Stage::Waiting;
+                self.stage = LogWriteStage::Waiting;
                 self.carry_out_orders();
                 self.release()?;
                 if !PlantedBug::OkBeforeFsync.is_on() {
@@ -442,11 +442,11 @@ impl Shell {
                 }
             }
         }
-        Ok(Step::Done)
+        Ok(WriteStepResult::Done)
     }
 
     fn finish_batches(&mut self) -> Result<(), ReplicaFault> {
-        while self.log_step()? == Step::Done {}
+        while self.log_step()? == WriteStepResult::Done {}
         Ok(())
     }
 
@@ -454,18 +454,18 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn checkpoint_step(&mut self) -> Result<Step, ReplicaFault> {
+    pub fn checkpoint_step(&mut self) -> Result<WriteStepResult, ReplicaFault> {
         match std::mem::replace(&mut self.checkpoint, Checkpoint::Nothing) {
             // Nobody waits for merges, so they do not count as a step.
-            Checkpoint::Nothing => Ok(self.driver.store().maintain().map(|_| Step::Nothing)?),
+            Checkpoint::Nothing => Ok(self.driver.store().maintain().map(|_| WriteStepResult::Nothing)?),
             Checkpoint::Frozen(frozen) => match self.driver.store().clone().checkpoint(&frozen) {
                 Ok(done) => {
                     self.checkpoint = Checkpoint::Done(frozen, done);
-                    Ok(Step::Done)
+                    Ok(WriteStepResult::Done)
                 }
                 Err(error) if error.kind() == ErrorKind::Overloaded => {
                     self.driver.checkpointed(frozen, None)?;
-                    Ok(Step::Full)
+                    Ok(WriteStepResult::Full)
                 }
                 Err(error) => {
                     // This tells the simulation that the host crashed during a checkpoint.
@@ -476,11 +476,11 @@ impl Shell {
             Checkpoint::Done(frozen, done) => {
                 let released = self.driver.checkpointed(frozen, Some(&done))?;
                 self.releases.extend(released);
-                if self.stage != Stage::Written {
+                if self.stage != LogWriteStage::Written {
                     self.release()?;
                 }
                 self.driver.store().maintain()?;
-                Ok(Step::Done)
+                Ok(WriteStepResult::Done)
             }
         }
     }
@@ -571,9 +571,9 @@ impl Shell {
             self.finish_batches()?;
             let full = !self.batches.is_empty();
             match self.checkpoint_step()? {
-                Step::Nothing if !full => return self.seal(),
-                Step::Nothing | Step::Full => return Ok(()),
-                Step::Done => {}
+                WriteStepResult::Nothing if !full => return self.seal(),
+                WriteStepResult::Nothing | WriteStepResult::Full => return Ok(()),
+                WriteStepResult::Done => {}
             }
         }
         Err(ReplicaFault {
@@ -591,7 +591,7 @@ impl Shell {
         for _ in 0..PASSES_MAX {
             self.pass()?;
             self.finish_batches()?;
-            if self.checkpoint_step()? == Step::Done {
+            if self.checkpoint_step()? == WriteStepResult::Done {
                 continue;
             }
             let full = !self.batches.is_empty();

@@ -15,7 +15,7 @@ use z4_multiraft::{DriverSettings, LogMode};
 
 /// The settings of one simulation, all chosen from its seed. They are printed if the simulation finds a bug.
 #[derive(Debug, Clone)]
-pub struct Swarm {
+pub struct HostSimConfig {
     /// The random seed of the simulation.
     pub seed: u64,
     /// Number of events before all faults end.
@@ -23,7 +23,7 @@ pub struct Swarm {
     /// Sizes and limits of the host.
     pub host: HostSizes,
     /// What clients do.
-    pub work: Work,
+    pub work: WorkloadConfig,
     /// Which faults happen.
     pub faults: FaultRates,
 }
@@ -63,7 +63,7 @@ pub struct HostSizes {
 
 /// What clients do. Chances are percentages, for each task or call. 0 turns a thing off.
 #[derive(Debug, Clone)]
-pub struct Work {
+pub struct WorkloadConfig {
     /// Number of queues.
     pub queues: u32,
     /// How many tasks a create request has at most.
@@ -125,13 +125,13 @@ pub(crate) fn half(rng: &mut SeededRng, value: u64) -> u64 {
     if rng.chance(1, 2) { value } else { 0 }
 }
 
-impl Swarm {
+impl HostSimConfig {
     /// Chooses the settings for `seed`.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
         let mut rng = SeededRng::new(seed).fork(1);
         let host = HostSizes::draw(&mut rng);
-        let work = Work::draw(&mut rng);
+        let work = WorkloadConfig::draw(&mut rng);
         let faults = FaultRates {
             stall_ppm: if rng.chance(1, 4) { 20_000 } else { 0 },
             writeback_ppm: if rng.chance(1, 2) { 50_000 } else { 0 },
@@ -195,7 +195,7 @@ impl HostSizes {
     }
 }
 
-impl Work {
+impl WorkloadConfig {
     /// Chooses what clients do.
     pub(crate) fn draw(rng: &mut SeededRng) -> Self {
         use crate::world::Event as E;
@@ -254,11 +254,11 @@ impl Work {
     }
 }
 
-impl fmt::Display for Swarm {
+impl fmt::Display for HostSimConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}: {} events", self.seed, self.events)?;
         writeln!(f, "  {:?}", self.host)?;
-        let Work { weights, .. } = &self.work;
+        let WorkloadConfig { weights, .. } = &self.work;
         let mut work = self.work.clone();
         work.weights = Vec::new();
         writeln!(f, "  {work:?}")?;

@@ -21,15 +21,15 @@ use z4_tasks::QueueStats;
 use z4_tasks::outcome::SettleResult;
 use z4_types::{ErrorKind, Millis, ShardId};
 
-use crate::checks::{Checked, Digests, Progress, Violation, check_machines, ensure};
+use crate::checks::{CheckResult, RaftProgress, StateDigests, Violation, check_machines, ensure};
 use crate::client::Clients;
 use crate::clock::SimClock;
-use crate::faults::{self, Stopped};
-use crate::full_api::FullApi;
-use crate::model::Model;
-use crate::report::{Outcome, Reached};
-use crate::shell::{Shell, Stage, Step};
-use crate::swarm::Swarm;
+use crate::faults::{self, StoppedHost};
+use crate::full_api::FullApiWorkload;
+use crate::model::ClientModel;
+use crate::report::{CoverageCounts, Outcome};
+use crate::shell::{LogWriteStage, SimulatedHost, WriteStepResult};
+use crate::swarm::HostSimConfig;
 use crate::versions::VersionPlan;
 
 mod drain;
@@ -46,7 +46,7 @@ const VERSIONS_EVERY: u32 = 8;
 
 /// What can happen in a simulation of one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names say it; `World::act` does it")]
+#[expect(missing_docs, reason = "the names say it; `HostSimulation::act` does it")]
 pub enum Event {
     Create,
     Retry,
@@ -84,19 +84,19 @@ struct Death {
 }
 
 /// The simulation of one host. See the module documentation.
-pub struct World {
-    swarm: Swarm,
+pub struct HostSimulation {
+    swarm: HostSimConfig,
     config: Config,
     rng: SeededRng,
     disk: MemoryDisk,
     clock: SimClock,
-    shell: Option<Shell>,
+    shell: Option<SimulatedHost>,
     clients: Clients,
-    model: Model,
-    full_api: FullApi,
-    digests: Digests,
-    progress: Progress,
-    reached: Reached,
+    model: ClientModel,
+    full_api: FullApiWorkload,
+    digests: StateDigests,
+    progress: RaftProgress,
+    reached: CoverageCounts,
     hash: Xxh3,
     trace: bool,
     life: u64,
@@ -119,13 +119,13 @@ pub struct World {
 /// Simulates one host with the random seed `seed`. If `trace` is set, prints what happens.
 #[must_use]
 pub fn run(seed: u64, trace: bool) -> Outcome {
-    let mut world = World::new(Swarm::draw(seed), trace);
+    let mut world = HostSimulation::new(HostSimConfig::draw(seed), trace);
     let violation = world.live().err();
     world.finish(violation)
 }
 
-impl World {
-    fn new(swarm: Swarm, trace: bool) -> Self {
+impl HostSimulation {
+    fn new(swarm: HostSimConfig, trace: bool) -> Self {
         let rng = SeededRng::new(swarm.seed);
         let (disk, clock) = (MemoryDisk::new(rng.fork(2).next_u64()), SimClock::new());
         clock.follow_stalls(&disk);
@@ -136,8 +136,8 @@ impl World {
             ..DiskFaults::default()
         });
         let config = swarm.config("sim".as_ref());
-        let digests = Digests::default();
-        let full_api = FullApi::new(swarm.seed, &swarm.work, &digests.tap);
+        let digests = StateDigests::default();
+        let full_api = FullApiWorkload::new(swarm.seed, &swarm.work, &digests.tap);
         Self {
             config,
             full_api,
@@ -147,10 +147,10 @@ impl World {
             disk,
             clock,
             shell: None,
-            model: Model::default(),
+            model: ClientModel::default(),
             digests,
-            progress: Progress::default(),
-            reached: Reached::default(),
+            progress: RaftProgress::default(),
+            reached: CoverageCounts::default(),
             hash: Xxh3::new(),
             trace,
             life: 0,
@@ -205,7 +205,7 @@ impl World {
         }
     }
 
-    fn live(&mut self) -> Checked {
+    fn live(&mut self) -> CheckResult {
         self.start()?;
         let registry = self.shell().registry();
         self.full_api.place(|queue| registry.shard_of(queue));
@@ -249,7 +249,7 @@ impl World {
         unreachable!("drawn below the sum of the weights")
     }
 
-    fn shell(&mut self) -> &mut Shell {
+    fn shell(&mut self) -> &mut SimulatedHost {
         self.shell.as_mut().expect("a host that died was started again")
     }
 
@@ -281,13 +281,13 @@ impl World {
             }
             Event::Persist => {
                 for _ in 0..=rng.below(3) {
-                    if shell.log_step()? == Step::Full {
+                    if shell.log_step()? == WriteStepResult::Full {
                         reached.reach("full disk held a batch");
                     }
                 }
             }
             Event::Checkpoint => {
-                if shell.checkpoint_step()? == Step::Full {
+                if shell.checkpoint_step()? == WriteStepResult::Full {
                     reached.reach("full disk failed a checkpoint");
                 }
             }
@@ -329,7 +329,7 @@ impl World {
     }
 
     /// Reads the answers after an event. If the host has died, checks that there was a reason, and starts it again.
-    fn after(&mut self, result: Result<(), ReplicaFault>) -> Checked {
+    fn after(&mut self, result: Result<(), ReplicaFault>) -> CheckResult {
         self.read_messages()?;
         self.digests.check()?;
         match result {
@@ -357,7 +357,7 @@ impl World {
     }
 
     /// Checks that the terms and indexes of a running host do not go back. Sometimes also checks all its rows.
-    fn look(&mut self) -> Checked {
+    fn look(&mut self) -> CheckResult {
         let shell = self.shell.as_mut().expect("it runs");
         self.recovered = self.recovered || shell.is_recovered();
         self.progress.check(&shell.driver.status(), self.recovered && !shell.has_seen_damage())?;
@@ -367,7 +367,7 @@ impl World {
         Ok(())
     }
 
-    fn check_rows(&mut self) -> Checked {
+    fn check_rows(&mut self) -> CheckResult {
         let shell = self.shell.as_mut().expect("it runs");
         match check_machines(&mut shell.driver) {
             // The check reads from the disk itself, so it can fail because of an injected fault.
@@ -391,8 +391,8 @@ impl World {
             if lost_power { self.disk.crash() } else { self.disk.kill() }
         }
         match shell.stage() {
-            Some(Stage::Written) => self.reached.reach("crash with an unsynced batch"),
-            Some(Stage::Synced) => self.reached.reach("crash between sync and reply"),
+            Some(LogWriteStage::Written) => self.reached.reach("crash with an unsynced batch"),
+            Some(LogWriteStage::Synced) => self.reached.reach("crash between sync and reply"),
             _ => {}
         }
         if shell.is_checkpointing() {
@@ -408,7 +408,7 @@ impl World {
     }
 
     /// Starts the host. If the start fails because of a fault, repeats it until it succeeds.
-    fn start(&mut self) -> Checked {
+    fn start(&mut self) -> CheckResult {
         let mut bad_starts = 0;
         loop {
             self.disk.restart();
@@ -423,7 +423,7 @@ impl World {
             let counters = self.disk.counters();
             (self.errors_before, self.eios_before) = (faults::errors(&counters), faults::eios(&counters));
             let Self { swarm, config, disk, clock, digests, model, .. } = self;
-            match Shell::start(swarm, config, disk, clock, digests, true, model.latest()) {
+            match SimulatedHost::start(swarm, config, disk, clock, digests, true, model.latest()) {
                 Ok(shell) => {
                     if shell.replayed > 0 {
                         self.reached.reach("replayed entries");
@@ -451,7 +451,7 @@ impl World {
         Ok(())
     }
 
-    fn excuse(&mut self, refusal: &str) -> Checked {
+    fn excuse(&mut self, refusal: &str) -> CheckResult {
         if !self.disk.is_up() {
             self.reached.reach(if self.formed { "crash while starting" } else { "crash while forming" });
             return Ok(());
@@ -472,9 +472,10 @@ impl World {
         Ok(())
     }
 
-    fn try_damage(&mut self) -> Checked {
+    fn try_damage(&mut self) -> CheckResult {
         let Self { swarm, config, disk, clock, digests, model, rng, reached, .. } = self;
-        let stopped = Stopped { swarm, config, disk, clock, digests, model, sealed: self.last_death.sealed };
+        let stopped =
+            StoppedHost { swarm, config, disk, clock, digests, model, sealed: self.last_death.sealed };
         stopped.try_damage(rng, reached)
     }
 }

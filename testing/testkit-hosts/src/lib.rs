@@ -26,11 +26,11 @@ use z4_access::{AccessCommand, GrantTarget, RoleScope, User};
 use z4_host::{Config, Host, HostHandle, Network};
 use z4_net::{ClientTls, ClusterSecret};
 use z4_service::{API, BuiltinCaller, Service, Session, with_tasks};
-use z4_testkit::{Port, TIMEOUT, until, until_blocking};
+use z4_testkit::{ReservedPort, TIMEOUT, until, until_blocking};
 use z4_types::HostId;
 
 /// What a test needs to open its doors on a host. It is called inside the runtime of that host.
-pub struct Door {
+pub struct DoorContext {
     /// The service of the host.
     pub service: Service,
     /// The port for clients.
@@ -44,10 +44,10 @@ pub struct TestHost<D = ()> {
     /// The folder with all data of this host.
     pub dir: PathBuf,
     /// The port for other hosts.
-    pub peer: Port,
+    pub peer: ReservedPort,
     /// The port for clients.
-    pub service: Port,
-    open: Arc<dyn Fn(Door) -> D + Send + Sync>,
+    pub service: ReservedPort,
+    open: Arc<dyn Fn(DoorContext) -> D + Send + Sync>,
     running: Option<Running<D>>,
     /// `None` if the host is not running, or was killed.
     runtime: Option<Runtime>,
@@ -107,7 +107,7 @@ impl<D> TestHost<D> {
         let _inside = self.runtime.as_ref().expect("was started").enter();
         let (stop, stopping) = watch::channel(false);
         let service = Service::start(host.handle().clone(), stopping);
-        let doors = (self.open)(Door { service: service.clone(), listener: self.service.listen() });
+        let doors = (self.open)(DoorContext { service: service.clone(), listener: self.service.listen() });
         self.running = Some(Running { doors, host, service, stop });
     }
 
@@ -162,8 +162,9 @@ impl<D> TestHost<D> {
     /// Gives the host new ports for its next start, which the other hosts do not know. Returns the old ones: keep them,
     /// so that no other test gets the calls that were meant for this host.
     #[must_use]
-    pub fn change_ports(&mut self) -> [Port; 2] {
-        let old = [&mut self.peer, &mut self.service].map(|port| std::mem::replace(port, Port::reserve()));
+    pub fn change_ports(&mut self) -> [ReservedPort; 2] {
+        let old =
+            [&mut self.peer, &mut self.service].map(|port| std::mem::replace(port, ReservedPort::reserve()));
         self.advertise();
         old
     }
@@ -271,20 +272,20 @@ impl<D> Drop for TestHost<D> {
 }
 
 /// The hosts of a test, named `a`, `b`, and so on. It can be used as a vector of [`TestHost`]s.
-pub struct Hosts<D = ()>(Vec<TestHost<D>>);
+pub struct TestHosts<D = ()>(Vec<TestHost<D>>);
 
-impl Hosts {
-    /// Prepares `count` hosts without doors; see [`Hosts::with_doors`].
+impl TestHosts {
+    /// Prepares `count` hosts without doors; see [`TestHosts::with_doors`].
     #[must_use]
     pub fn new(count: usize) -> Self {
         Self::with_doors(count, drop)
     }
 }
 
-impl<D> Hosts<D> {
+impl<D> TestHosts<D> {
     /// Prepares `count` hosts with two task shards and small log files. None is started, and none would form a cluster.
     /// `open` is called at each start of a host.
-    pub fn with_doors(count: usize, open: impl Fn(Door) -> D + Send + Sync + 'static) -> Self {
+    pub fn with_doors(count: usize, open: impl Fn(DoorContext) -> D + Send + Sync + 'static) -> Self {
         z4_testkit::begin_test();
 
         // The log is shown if a test fails. Another test of this process may have set this up already.
@@ -296,7 +297,7 @@ impl<D> Hosts<D> {
             config.disk = Arc::new(disk::UnsyncedDisk);
             (config.bootstrap, config.task_shards, config.sizes.segment_bytes) = (false, 2, 1 << 20);
             let (peer, service, open, folder) =
-                (Port::reserve(), Port::reserve(), open.clone(), folder.clone());
+                (ReservedPort::reserve(), ReservedPort::reserve(), open.clone(), folder.clone());
             let mut host =
                 TestHost { config, dir, peer, service, open, running: None, runtime: None, folder };
             host.advertise();
@@ -384,7 +385,7 @@ impl<D> Hosts<D> {
     }
 }
 
-impl<D> Deref for Hosts<D> {
+impl<D> Deref for TestHosts<D> {
     type Target = Vec<TestHost<D>>;
 
     fn deref(&self) -> &Self::Target {
@@ -392,7 +393,7 @@ impl<D> Deref for Hosts<D> {
     }
 }
 
-impl<D> DerefMut for Hosts<D> {
+impl<D> DerefMut for TestHosts<D> {
     fn deref_mut(&mut self) -> &mut Self::Target {
         &mut self.0
     }

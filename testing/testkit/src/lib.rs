@@ -6,8 +6,8 @@
 //!
 //! | you need | use |
 //! |---|---|
-//! | a port that stays yours | [`Port`] |
-//! | to wait for a condition | [`until`], [`until_blocking`]; [`Wait`] for an error instead of a panic |
+//! | a port that stays yours | [`ReservedPort`] |
+//! | to wait for a condition | [`until`], [`until_blocking`]; [`Poller`] for an error instead of a panic |
 //! | a latency limit | [`assert_latency`], [`checks_latency`] |
 //! | a time limit for a test, or to run it alone | [`begin_test`], [`begin_exclusive_test`] |
 //! | any program as a child process | [`Process`] |

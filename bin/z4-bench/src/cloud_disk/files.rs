@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use fuser::*;
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::timing::{Line, READ, SYNC};
+use super::timing::{DiskLink, READ, SYNC};
 
 /// How long the kernel may remember an answer. Nothing changes behind its back.
 const VALID: Duration = Duration::from_secs(86_400);
@@ -23,7 +23,7 @@ const BLOCKS: u64 = 16 << 20;
 
 struct Files {
     nodes: Nodes,
-    line: Line,
+    line: DiskLink,
 }
 
 /// Files and folders by their number, which begins at 1 and is never used again.
@@ -41,7 +41,7 @@ pub(super) fn mount(folder: &Path) -> io::Result<BackgroundSession> {
     nodes.add(None, 0o777, (0, 0));
 
     // PostgreSQL runs as another user.
-    spawn_mount2(Files { nodes, line: Line::new() }, folder, &[MountOption::AllowOther])
+    spawn_mount2(Files { nodes, line: DiskLink::new() }, folder, &[MountOption::AllowOther])
 }
 
 impl Nodes {

@@ -14,13 +14,13 @@ const SLEEP_MIN: Duration = Duration::from_micros(70);
 type Answer = (Instant, Box<dyn FnOnce() + Send>);
 
 /// The line between the machine and its disk.
-pub(super) struct Line {
+pub(super) struct DiskLink {
     /// When all bytes so far have passed.
     free_at: Instant,
     answers: Sender<Answer>,
 }
 
-impl Line {
+impl DiskLink {
     pub(super) fn new() -> Self {
         let (answers, waiting) = channel();
         std::thread::spawn(move || answer_in_time(&waiting));
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn bytes_take_turns_and_a_pause_saves_nothing_up() {
-        let mut line = Line::new();
+        let mut line = DiskLink::new();
         let start = line.free_at;
         let ms = |count| start + Duration::from_millis(count);
         assert_eq!(line.book(ms(0), 125_000), ms(1));

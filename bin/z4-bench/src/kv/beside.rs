@@ -15,7 +15,7 @@ use tokio::time::{sleep, sleep_until};
 use super::Store;
 use super::calls::{Caller, EncodedAnswer, watch};
 use super::speed::{fill, load, scattered};
-use crate::Plan;
+use crate::BenchOptions;
 use crate::link::Link;
 use crate::report::{Micros, Sample, micros, record};
 use crate::sync::all_times;
@@ -37,7 +37,7 @@ const GRANTS_PER_SECOND_MIN: u64 = 2_000;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Sets each key several times, and then removes the whole history.
-pub(super) async fn compaction(plan: &Plan, store: &mut Store) -> Result<Vec<Sample>> {
+pub(super) async fn compaction(plan: &BenchOptions, store: &mut Store) -> Result<Vec<Sample>> {
     let keys = plan.keys.unwrap_or(COMPACTED_KEYS_DEFAULT);
     for _ in 0..VERSIONS {
         fill(store, keys, &plan.value()).await?;
@@ -54,7 +54,7 @@ pub(super) async fn compaction(plan: &Plan, store: &mut Store) -> Result<Vec<Sam
 }
 
 /// Lets many watchers watch one key, which changes once a second. Each must get every change once and in order.
-pub(super) async fn watchers(plan: &Plan, store: &mut Store) -> Result<Vec<Sample>> {
+pub(super) async fn watchers(plan: &BenchOptions, store: &mut Store) -> Result<Vec<Sample>> {
     let each = usize::try_from(plan.keys.unwrap_or(WATCHERS_DEFAULT) / STREAMS)?;
     let changes = plan.seconds.unwrap_or(SECONDS_DEFAULT);
     fill(store, OTHER_KEYS, &plan.value()).await?;
@@ -109,7 +109,7 @@ async fn hear(
 }
 
 /// Grants many leases that end in the same second, each with a key. A watcher must see every key go, and none early.
-pub(super) async fn leases(plan: &Plan, store: &mut Store) -> Result<Vec<Sample>> {
+pub(super) async fn leases(plan: &BenchOptions, store: &mut Store) -> Result<Vec<Sample>> {
     let (count, value) = (plan.keys.unwrap_or(LEASES_DEFAULT), plan.value());
     let keys = OTHER_KEYS..OTHER_KEYS + count;
     fill(store, OTHER_KEYS, &value).await?;
@@ -157,7 +157,7 @@ struct Puts {
 }
 
 impl Puts {
-    async fn in_peace(plan: &Plan, store: &mut Store) -> Result<Self> {
+    async fn in_peace(plan: &BenchOptions, store: &mut Store) -> Result<Self> {
         let mut puts = Self { address: store.leader().await?, value: plan.value(), peace: micros() };
         let time = Duration::from_secs(plan.seconds.unwrap_or(SECONDS_DEFAULT));
         (puts.peace, ()) = puts.during(sleep(time)).await?;

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use tempfile::TempDir;
-use z4_local_cluster::{Port, Process};
+use z4_local_cluster::{Process, ReservedPort};
 
 const QUOTA_BYTES: u64 = 8 << 30;
 
@@ -16,7 +16,7 @@ const QUOTA_BYTES: u64 = 8 << 30;
 pub(super) struct Etcd {
     pub(super) members: Vec<Process>,
     /// For each member: its port for clients, and its port for the others.
-    ports: Vec<[Port; 2]>,
+    ports: Vec<[ReservedPort; 2]>,
     /// The last field, so that it is removed after the servers have ended.
     pub(super) folder: TempDir,
 }
@@ -26,7 +26,7 @@ impl Etcd {
     /// returns.
     pub(super) fn start(program: &Path, parent: &Path, count: usize) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("z4-etcd-").tempdir_in(parent)?;
-        let ports: Vec<_> = (0..count).map(|_| [Port::reserve(), Port::reserve()]).collect();
+        let ports: Vec<_> = (0..count).map(|_| [ReservedPort::reserve(), ReservedPort::reserve()]).collect();
         let urls = ports.iter().map(|pair| pair.each_ref().map(|port| format!("http://{}", port.address())));
         let all: Vec<_> =
             urls.clone().enumerate().map(|(at, [_, peer])| format!("etcd-{at}={peer}")).collect();

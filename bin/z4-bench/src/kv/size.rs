@@ -13,7 +13,7 @@ use anyhow::Result;
 use super::Store;
 use super::calls::Caller;
 use super::speed::{fill, scattered};
-use crate::Plan;
+use crate::BenchOptions;
 use crate::report::{Micros, Sample, micros, record};
 use crate::usage::disk_bytes;
 
@@ -29,7 +29,7 @@ const SCAN_SECONDS_DEFAULT: u64 = 120;
 const MEMORY_EVERY: u64 = 20;
 
 /// Reads the first page of a short list and of a long one, in turn.
-pub(super) async fn pages(plan: &Plan, store: &mut Store) -> Result<Vec<Sample>> {
+pub(super) async fn pages(plan: &BenchOptions, store: &mut Store) -> Result<Vec<Sample>> {
     let keys = plan.keys.unwrap_or(LONG_LIST_DEFAULT);
     let time = Duration::from_secs(plan.seconds.unwrap_or(PAGES_SECONDS_DEFAULT));
     // The lists begin at many different keys, because some beginnings are cheaper to count from than others.
@@ -55,7 +55,7 @@ pub(super) async fn pages(plan: &Plan, store: &mut Store) -> Result<Vec<Sample>>
 }
 
 /// Creates many keys, kills all servers right after the last one, starts them again, and reads all keys.
-pub(super) async fn large(plan: &Plan, store: &mut Store) -> Result<Vec<Sample>> {
+pub(super) async fn large(plan: &BenchOptions, store: &mut Store) -> Result<Vec<Sample>> {
     let keys = plan.keys.unwrap_or(LARGE_DEFAULT);
     store.leader().await?;
     let begin = Instant::now();
@@ -77,7 +77,7 @@ pub(super) async fn large(plan: &Plan, store: &mut Store) -> Result<Vec<Sample>>
 }
 
 /// Reads all keys page by page, at one revision that is no longer the newest.
-async fn scan(plan: &Plan, store: &mut Store, keys: u64) -> Result<Sample> {
+async fn scan(plan: &BenchOptions, store: &mut Store, keys: u64) -> Result<Sample> {
     let time = Duration::from_secs(plan.seconds.unwrap_or(SCAN_SECONDS_DEFAULT));
     let mut caller = Caller::connect(&store.leader().await?).await?;
     let revision = caller.put(0, &plan.value(), 0).await?.revision() - 1;

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use super::Store;
 use super::calls::Caller;
-use crate::Plan;
+use crate::BenchOptions;
 use crate::report::{Micros, SERVER_CPU, Sample, micros, record};
 use crate::sync::all_times;
 
@@ -64,7 +64,7 @@ pub(super) fn scattered(number: u64, below: u64) -> u64 {
     (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 24) % below
 }
 
-pub(super) async fn run(plan: &Plan, store: &mut Store) -> Result<Vec<Sample>> {
+pub(super) async fn run(plan: &BenchOptions, store: &mut Store) -> Result<Vec<Sample>> {
     let (keys, value) = (plan.keys.unwrap_or(KEYS_DEFAULT), plan.value());
     let time = Duration::from_secs(plan.seconds.unwrap_or(SECONDS_DEFAULT));
     fill(store, keys, &value).await?;

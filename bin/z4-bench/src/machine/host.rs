@@ -1,7 +1,7 @@
 //! `z4-bench host`: one process of the benchmarks of state machines. It is a host with a counter, and its callers.
 //!
-//! It reads an [`Order`] from each line of its input, answers with a [`Report`], and ends with its input. It uses only
-//! the public interface of `z4-host`, with the default settings.
+//! It reads a [`HostCommand`] from each line of its input, answers with a [`Report`], and ends with its input. It uses
+//! only the public interface of `z4-host`, with the default settings.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use z4_embed::{
-    ApplyOutcome, Bytes, Config, Handle, Host, LogPosition, MachineCatalog, PlacementRules, ReplicaFault,
+    ApplyOutcome, Bytes, Config, Host, HostHandle, LogPosition, MachineCatalog, PlacementRules, ReplicaFault,
     RowMachine, RowReader, RowStore, Shard, ShardTime,
 };
 
@@ -38,7 +38,7 @@ pub(crate) struct Arguments {
 
 /// What a host should do.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Order {
+pub(super) enum HostCommand {
     /// Wait until all hosts are in the cluster.
     Join,
     /// Create shards, and then add one to each.
@@ -106,21 +106,21 @@ pub(crate) fn run(Arguments { own, dir, addresses }: &Arguments) -> Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-async fn obey(host: &Handle, order: Order) -> Result<Report> {
+async fn obey(host: &HostHandle, order: HostCommand) -> Result<Report> {
     let count = match order {
-        Order::Join => {
+        HostCommand::Join => {
             while !host.newest_registry().await?.members().all(|member| member.announced) {
                 sleep(POLL_INTERVAL).await;
             }
             0
         }
-        Order::Create { shards, callers } => {
+        HostCommand::Create { shards, callers } => {
             for_each(host, shards, callers, create).await?;
             for_each(host, shards, AT_ONCE, add).await?
         }
-        Order::Add { shards } => for_each(host, shards, AT_ONCE, add).await?,
-        Order::Sum { shards } => for_each(host, shards, AT_ONCE, read_here).await?,
-        Order::Run { load, seconds, batch, callers } => {
+        HostCommand::Add { shards } => for_each(host, shards, AT_ONCE, add).await?,
+        HostCommand::Sum { shards } => for_each(host, shards, AT_ONCE, read_here).await?,
+        HostCommand::Run { load, seconds, batch, callers } => {
             let (shard, until) =
                 (host.shard(&shard_name(0)).await?, Instant::now() + Duration::from_secs(seconds));
             let callers: JoinSet<_> =
@@ -138,7 +138,12 @@ async fn obey(host: &Handle, order: Order) -> Result<Report> {
 }
 
 /// Runs `work` with the name of each shard, and returns the sum of the results.
-async fn for_each<F>(host: &Handle, shards: u32, at_once: usize, work: fn(Handle, String) -> F) -> Result<u64>
+async fn for_each<F>(
+    host: &HostHandle,
+    shards: u32,
+    at_once: usize,
+    work: fn(HostHandle, String) -> F,
+) -> Result<u64>
 where
     F: Future<Output = Result<u64>> + Send + 'static,
 {
@@ -153,17 +158,17 @@ where
     Ok(sum)
 }
 
-async fn create(host: Handle, name: String) -> Result<u64> {
+async fn create(host: HostHandle, name: String) -> Result<u64> {
     host.create_shard("counter", &name, PlacementRules::new().voters(3)).await?;
     Ok(1)
 }
 
-async fn add(host: Handle, name: String) -> Result<u64> {
+async fn add(host: HostHandle, name: String) -> Result<u64> {
     Ok(number(&host.shard(&name).await?.propose(ONE).await?.bytes))
 }
 
 /// Reads a counter from the replica on this host and no other, when that has caught up with the leader.
-async fn read_here(host: Handle, name: String) -> Result<u64> {
+async fn read_here(host: HostHandle, name: String) -> Result<u64> {
     let shard = host.shard(&name).await?;
     let newest = shard.query("").await?.index;
     loop {

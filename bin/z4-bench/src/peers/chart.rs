@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::report::{Figure, number};
+use crate::report::{BenchResult, number};
 
 /// The size of a panel, and of what is in it, in pixels.
 const PANEL: (usize, usize) = (400, 146);
@@ -15,7 +15,7 @@ const STYLE: &str = "text{font:13px Inter,system-ui,sans-serif;fill:#1f2328}.tit
     .note{font-size:12px;fill:#59636e}rect{fill:#afb8c1}rect.z4{fill:#2563eb}rect.page{fill:#fff;stroke:#d1d9e0}";
 
 /// Draws all `figures` that are named `what: system`. The lines of `notes` fill one more panel.
-pub(crate) fn draw(figures: &[Figure], notes: &[String]) -> String {
+pub(crate) fn draw(figures: &[BenchResult], notes: &[String]) -> String {
     let named: Vec<_> =
         figures.iter().filter_map(|figure| Some((figure.name.split_once(": ")?, figure))).collect();
     let mut panels = Vec::new();

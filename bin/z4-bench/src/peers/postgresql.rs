@@ -14,11 +14,11 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use tempfile::TempDir;
 use tokio_postgres::{NoTls, Statement};
-use z4_local_cluster::{Port, Process, Signal, TIMEOUT, Wait};
+use z4_local_cluster::{Poller, Process, ReservedPort, Signal, TIMEOUT};
 use z4_proto::v1::NewTask;
 
 use super::{Broker, fresh_name};
-use crate::shape::Shape;
+use crate::shape::TaskShape;
 use crate::work::{CALL_TASKS, Consumer, Producer};
 
 /// A table that was empty a moment ago has no statistics yet. Without the last two, plans would read all of it.
@@ -60,7 +60,7 @@ const ACK_FULL: &str = "UPDATE jobs SET finished_at = now() WHERE id = ANY($1)";
 
 pub(super) struct Server {
     process: Process,
-    port: Port,
+    port: ReservedPort,
     /// The last field, so that it is removed after the server has ended.
     _folder: TempDir,
 }
@@ -90,7 +90,7 @@ impl Server {
         let made = command("initdb").args(["--no-sync", "--locale=C", "--username=postgres"]).output()?;
         ensure!(made.status.success(), "initdb has failed: {}", String::from_utf8_lossy(&made.stderr));
 
-        let port = Port::reserve();
+        let port = ReservedPort::reserve();
         let address = port.address();
         let (host, number) = address.rsplit_once(':').context("an address has a port")?;
         let mut process = Process::new(command("postgres"), folder.path().join("postgresql.log"));
@@ -102,7 +102,7 @@ impl Server {
 
         let server = Self { process, port, _folder: folder };
         let answers =
-            Wait::at_most(TIMEOUT).until("PostgreSQL answers", async || server.connect().await.ok());
+            Poller::at_most(TIMEOUT).until("PostgreSQL answers", async || server.connect().await.ok());
         answers.await.with_context(|| server.process.log_tail())?;
         Ok(server)
     }
@@ -132,7 +132,7 @@ impl Broker for Server {
     const NAME: &str = "PostgreSQL";
     const HAS_FULL_TASKS: bool = true;
 
-    async fn create_queue(&self, shape: Shape) -> Result<String> {
+    async fn create_queue(&self, shape: TaskShape) -> Result<String> {
         let (kind, indexes) = if shape.is_full() { ("full", FULL_INDEXES) } else { ("bare", "") };
         let table = fresh_name(kind);
         self.connect().await?.batch_execute(&[TABLE, indexes].concat().replace("jobs", &table)).await?;

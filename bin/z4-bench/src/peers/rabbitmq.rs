@@ -17,11 +17,11 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use z4_local_cluster::{Port, Process, TIMEOUT, Wait};
+use z4_local_cluster::{Poller, Process, ReservedPort, TIMEOUT};
 use z4_proto::v1::NewTask;
 
 use super::{Broker, fresh_name};
-use crate::shape::Shape;
+use crate::shape::TaskShape;
 use crate::usage;
 use crate::work::{CALL_TASKS, Consumer, Producer};
 
@@ -32,7 +32,7 @@ pub(super) struct Server {
     process: Process,
     /// Erlang's name service. If we did not start it, the server would leave one behind.
     _names: Process,
-    ports: [Port; 3],
+    ports: [ReservedPort; 3],
     /// The last field, so that it is removed after the server has ended.
     _folder: TempDir,
 }
@@ -58,7 +58,7 @@ struct Confirms(UnboundedSender<Option<Ack>>);
 impl Server {
     pub(super) async fn start(parent: &Path) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("z4-rabbitmq-").tempdir_in(parent)?;
-        let ports = [(); 3].map(|()| Port::reserve());
+        let ports = [(); 3].map(|()| ReservedPort::reserve());
         let [amqp, erlang, epmd] = ports.each_ref().map(|port| port.number().to_string());
         let missing = "RabbitMQ is missing; install the package rabbitmq-server";
 
@@ -83,7 +83,8 @@ impl Server {
         process.start().context(missing)?;
 
         let server = Self { process, _names: names, ports, _folder: folder };
-        let answers = Wait::at_most(TIMEOUT).until("RabbitMQ answers", async || server.connect().await.ok());
+        let answers =
+            Poller::at_most(TIMEOUT).until("RabbitMQ answers", async || server.connect().await.ok());
         answers.await.with_context(|| server.process.log_tail())?;
         Ok(server)
     }
@@ -99,7 +100,7 @@ impl Broker for Server {
     const NAME: &str = "RabbitMQ";
     const HAS_FULL_TASKS: bool = false;
 
-    async fn create_queue(&self, _: Shape) -> Result<String> {
+    async fn create_queue(&self, _: TaskShape) -> Result<String> {
         let queue = fresh_name("tasks");
         let mut kind = FieldTable::new();
         kind.insert("x-queue-type".try_into()?, "quorum".into());

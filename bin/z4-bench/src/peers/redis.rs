@@ -8,7 +8,7 @@ use z4_proto::v1::NewTask;
 
 use super::{Broker, fresh_name};
 use crate::redis::{Connection, Redis};
-use crate::shape::Shape;
+use crate::shape::TaskShape;
 use crate::work::{CALL_TASKS, Consumer, Producer};
 
 pub(super) struct Client {
@@ -22,7 +22,7 @@ impl Broker for Redis {
     const NAME: &str = "Redis";
     const HAS_FULL_TASKS: bool = false;
 
-    async fn create_queue(&self, _: Shape) -> Result<String> {
+    async fn create_queue(&self, _: TaskShape) -> Result<String> {
         let stream = fresh_name("tasks");
         let create = format!("XGROUP CREATE {stream} workers 0 MKSTREAM");
         self.connect(1).await?[0].pipeline(&[words(&create, &[])]).await?;

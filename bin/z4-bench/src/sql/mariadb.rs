@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use z4_local_cluster::{Port, Process, TIMEOUT, Wait};
+use z4_local_cluster::{Poller, Process, ReservedPort, TIMEOUT};
 use z4_mysql::client::Client;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -22,13 +22,13 @@ const TABLE: &str = "CREATE TABLE z4.tasks (
 /// The server. Dropping it kills it.
 pub(super) struct MariaDb {
     _process: Process,
-    port: Port,
+    port: ReservedPort,
 }
 
 impl MariaDb {
     pub(super) async fn start(program: &Path, dir: &Path) -> Result<Self> {
         std::fs::create_dir(dir)?;
-        let (port, dir) = (Port::reserve(), dir.canonicalize()?);
+        let (port, dir) = (ReservedPort::reserve(), dir.canonicalize()?);
         let mut command = Command::new(program);
         command
             // Without the tables of users, it starts in an empty folder. `--user` is ignored unless we are root.
@@ -50,7 +50,7 @@ impl MariaDb {
         let mut process = Process::new(command, dir.join("mariadb.log"));
         process.start()?;
         let connects = async |_: &Process| Client::connect(&port.address(), "root", "").map(Some);
-        process.until(Wait::at_most(TIMEOUT).every(POLL_INTERVAL), "it accepts clients", connects).await?;
+        process.until(Poller::at_most(TIMEOUT).every(POLL_INTERVAL), "it accepts clients", connects).await?;
         Ok(Self { _process: process, port })
     }
 

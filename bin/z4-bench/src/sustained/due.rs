@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use z4_env::{Rng as _, SeededRng};
 
-use crate::Plan;
+use crate::BenchOptions;
 use crate::link::TIMEOUT;
 use crate::paced::{join, timed_consumers, wall_ns};
 use crate::report::Sample;
@@ -56,7 +56,12 @@ impl Due {
     ///
     /// # Errors
     /// If they are due already, or some are missing.
-    pub(super) async fn measure(&self, plan: &Plan, target: &Target, queue: &str) -> Result<Vec<Sample>> {
+    pub(super) async fn measure(
+        &self,
+        plan: &BenchOptions,
+        target: &Target,
+        queue: &str,
+    ) -> Result<Vec<Sample>> {
         let mut samples = Vec::new();
         for (phase, name) in PHASES.into_iter().enumerate() {
             if phase > 0 {

@@ -10,13 +10,13 @@ use z4_proto::v1::{self, pull_reply, pull_request};
 
 use super::{CALL_BYTES, CALL_TASKS, Consumer, Producer};
 use crate::link::{Channel, connect_plainly};
-use crate::shape::{RETENTION, Shape};
+use crate::shape::{RETENTION, TaskShape};
 use crate::target::Target;
 
 /// Returns a new queue for tasks of this shape.
-pub(crate) async fn queue(target: &Target, shape: Shape) -> Result<String> {
+pub(crate) async fn queue(target: &Target, shape: TaskShape) -> Result<String> {
     let queue = target.queue(&shape.name()).await?;
-    if shape == Shape::Full {
+    if shape == TaskShape::Full {
         target.client()?.create_queue(&queue, QueuePatch::new().retention(RETENTION, None)).await?;
     }
     Ok(queue)

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::error::Error;
-use super::value::Raw;
+use super::value::RawValue;
 
 /// Returns the keys and values in the text of the file at `path`.
 ///
 /// # Errors
 /// If the text is not valid; the message names the line.
-pub(crate) fn parse_file(path: &str, text: &str) -> Result<BTreeMap<String, Raw>, Error> {
+pub(crate) fn parse_file(path: &str, text: &str) -> Result<BTreeMap<String, RawValue>, Error> {
     let bad = |problem: String| Error::File { path: path.to_owned(), problem };
     if path.to_ascii_lowercase().ends_with(".json") || text.trim_start().starts_with('{') {
         let value: serde_json::Value =
@@ -40,25 +40,27 @@ pub(crate) fn parse_members(path: &str, text: &str) -> Result<super::short::Memb
     })
 }
 
-fn from_json(value: serde_json::Value) -> Raw {
+fn from_json(value: serde_json::Value) -> RawValue {
     match value {
-        serde_json::Value::String(text) => Raw::Text(text),
-        serde_json::Value::Bool(value) => Raw::Bool(value),
-        serde_json::Value::Number(number) => number.as_i128().map_or(Raw::Other("a fraction"), Raw::Number),
-        serde_json::Value::Null => Raw::Other("null"),
-        serde_json::Value::Array(_) => Raw::Other("a list"),
-        serde_json::Value::Object(_) => Raw::Other("a table"),
+        serde_json::Value::String(text) => RawValue::Text(text),
+        serde_json::Value::Bool(value) => RawValue::Bool(value),
+        serde_json::Value::Number(number) => {
+            number.as_i128().map_or(RawValue::Other("a fraction"), RawValue::Number)
+        }
+        serde_json::Value::Null => RawValue::Other("null"),
+        serde_json::Value::Array(_) => RawValue::Other("a list"),
+        serde_json::Value::Object(_) => RawValue::Other("a table"),
     }
 }
 
-fn from_toml(value: toml::Value) -> Raw {
+fn from_toml(value: toml::Value) -> RawValue {
     match value {
-        toml::Value::String(text) => Raw::Text(text),
-        toml::Value::Boolean(value) => Raw::Bool(value),
-        toml::Value::Integer(number) => Raw::Number(number.into()),
-        toml::Value::Float(_) => Raw::Other("a fraction"),
-        toml::Value::Datetime(_) => Raw::Other("a date"),
-        toml::Value::Array(_) => Raw::Other("a list"),
-        toml::Value::Table(_) => Raw::Other("a table"),
+        toml::Value::String(text) => RawValue::Text(text),
+        toml::Value::Boolean(value) => RawValue::Bool(value),
+        toml::Value::Integer(number) => RawValue::Number(number.into()),
+        toml::Value::Float(_) => RawValue::Other("a fraction"),
+        toml::Value::Datetime(_) => RawValue::Other("a date"),
+        toml::Value::Array(_) => RawValue::Other("a list"),
+        toml::Value::Table(_) => RawValue::Other("a table"),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::error::Error;
 use super::keys::{FOREIGN_PREFIX, FOREIGN_VARIABLES, KEYS, Key, key};
-use super::value::{Raw, Value, parse};
+use super::value::{RawValue, Value, parse};
 
 const PREFIX: &str = "Z4_";
 /// For a misspelled setting, a similar name is suggested if at most one in this many letters is wrong.
@@ -21,7 +21,7 @@ pub(crate) enum Source {
 
 /// All settings that have a value, by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Resolved(pub(crate) BTreeMap<&'static str, (Value, Source)>);
+pub(crate) struct ResolvedSettings(pub(crate) BTreeMap<&'static str, (Value, Source)>);
 
 /// Combines flags, environment and file. Returns the value of each setting, and where it comes from. `environment`
 /// may contain all variables; only those with `Z4_` are used.
@@ -31,8 +31,8 @@ pub(crate) struct Resolved(pub(crate) BTreeMap<&'static str, (Value, Source)>);
 pub(crate) fn resolve(
     flags: &BTreeMap<String, String>,
     environment: &BTreeMap<String, String>,
-    file: Option<(&str, &BTreeMap<String, Raw>)>,
-) -> Result<Resolved, Error> {
+    file: Option<(&str, &BTreeMap<String, RawValue>)>,
+) -> Result<ResolvedSettings, Error> {
     let environment = &without_service_links(environment);
     refuse_unknown(environment, file)?;
     let mut resolved = BTreeMap::new();
@@ -43,33 +43,33 @@ pub(crate) fn resolve(
             Err(problem) => return Err(Error::Value { source, problem }),
         };
     }
-    Ok(Resolved(resolved))
+    Ok(ResolvedSettings(resolved))
 }
 
 fn find(
     key: &Key,
     flags: &BTreeMap<String, String>,
     environment: &BTreeMap<String, String>,
-    file: Option<(&str, &BTreeMap<String, Raw>)>,
-) -> Option<(Raw, Source)> {
+    file: Option<(&str, &BTreeMap<String, RawValue>)>,
+) -> Option<(RawValue, Source)> {
     if let Some(text) = flags.get(key.name) {
-        return Some((Raw::Text(text.clone()), Source::Flag(key.flag())));
+        return Some((RawValue::Text(text.clone()), Source::Flag(key.flag())));
     }
     let variable = key.variable();
     if let Some(text) = environment.get(&variable).filter(|text| !text.is_empty()) {
-        return Some((Raw::Text(text.clone()), Source::Environment(variable)));
+        return Some((RawValue::Text(text.clone()), Source::Environment(variable)));
     }
     if let Some((path, table)) = file
         && let Some(raw) = table.get(key.name)
     {
         return Some((raw.clone(), Source::File { path: path.into(), key: key.name.into() }));
     }
-    (key.default)().map(|text| (Raw::Text(text), Source::Default))
+    (key.default)().map(|text| (RawValue::Text(text), Source::Default))
 }
 
 fn refuse_unknown(
     environment: &BTreeMap<String, String>,
-    file: Option<(&str, &BTreeMap<String, Raw>)>,
+    file: Option<(&str, &BTreeMap<String, RawValue>)>,
 ) -> Result<(), Error> {
     for name in environment.keys().filter(|name| name.starts_with(PREFIX)) {
         if name == "Z4_SQL_USERS" {
@@ -120,7 +120,7 @@ pub(crate) fn nearest(typo: &str, names: impl Iterator<Item = String>) -> Option
     (distance <= typo.len().div_ceil(TYPO_PART)).then_some(name)
 }
 
-impl Resolved {
+impl ResolvedSettings {
     /// Returns whether the setting has its default value.
     pub(crate) fn is_default(&self, name: &str) -> bool {
         self.0.get(name).is_none_or(|(_, source)| *source == Source::Default)

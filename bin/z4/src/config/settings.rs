@@ -16,7 +16,7 @@ use z4_types::{HostId, QueueName};
 
 use super::error::Error;
 use super::keys::{key, log_mode_name};
-use super::resolve::Resolved;
+use super::resolve::ResolvedSettings;
 use super::value::{Value, addresses, peers, queues};
 use crate::server::Backups;
 
@@ -77,7 +77,7 @@ impl Settings {
     ///
     /// # Errors
     /// If a required setting is missing, or two settings contradict each other.
-    pub(crate) fn new(resolved: &Resolved) -> Result<Self, Error> {
+    pub(crate) fn new(resolved: &ResolvedSettings) -> Result<Self, Error> {
         let read = Reader(resolved);
         let mut host = Config::single(&read.text("peer_id")?, std::path::Path::new(""));
         host.host = HostId(read.text("peer_id")?);
@@ -339,7 +339,7 @@ impl Settings {
     }
 
     /// Checks that the host does not send others to a port on which it does not listen, unless somebody has said so.
-    fn check_advertised_ports(&self, resolved: &Resolved) -> Result<(), Error> {
+    fn check_advertised_ports(&self, resolved: &ResolvedSettings) -> Result<(), Error> {
         let peers = Some(&self.host.advertise).filter(|_| !self.advertise_open);
         let source =
             if resolved.is_default("peer_advertise_addr") { "INITIAL_PEERS" } else { "PEER_ADVERTISE_ADDR" };
@@ -388,7 +388,7 @@ fn outbox(read: &Reader<'_>) -> Result<Option<z4_outbox::Config>, Error> {
     Ok(Some(z4_outbox::Config { database, user: read.optional("outbox_user"), is_dev: false }))
 }
 
-struct Reader<'a>(&'a Resolved);
+struct Reader<'a>(&'a ResolvedSettings);
 
 impl Reader<'_> {
     fn value(&self, name: &str) -> Result<&Value, Error> {

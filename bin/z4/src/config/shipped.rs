@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{Raw, Settings, parse_file, resolve};
+use super::{RawValue, Settings, parse_file, resolve};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
@@ -20,7 +20,7 @@ fn uncomment(text: &str) -> String {
 
 #[test]
 fn each_setup_that_the_debian_file_describes_is_valid() {
-    let check = |table: &BTreeMap<String, Raw>| {
+    let check = |table: &BTreeMap<String, RawValue>| {
         let resolved = resolve(&BTreeMap::new(), &BTreeMap::new(), Some(("z4.toml", table)));
         if let Err(error) = resolved.and_then(|resolved| Settings::new(&resolved)) {
             panic!("{error}, with {:?}", table.keys());

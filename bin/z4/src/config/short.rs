@@ -16,7 +16,7 @@ pub(crate) type Members = BTreeMap<String, (String, u16)>;
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Short forms")]
-pub(crate) struct Short {
+pub(crate) struct ShortFlags {
     /// Directory for all data of this host
     #[arg(short, long, value_name = "DIR")]
     storage: Option<String>,
@@ -35,7 +35,7 @@ pub(crate) struct Short {
     remote_port: Vec<u16>,
 }
 
-impl Short {
+impl ShortFlags {
     /// Returns the settings that the short forms stand for. `listed` is the `cluster` of the file, and `id` the name of
     /// this host.
     pub(crate) fn expand(

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::resolve::Source;
-use super::{Error, Resolved, Settings, parse_file, resolve};
+use super::{Error, ResolvedSettings, Settings, parse_file, resolve};
 
 fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-fn load(flags: &[(&str, &str)], environment: &[(&str, &str)], file: &str) -> Result<Resolved, Error> {
+fn load(flags: &[(&str, &str)], environment: &[(&str, &str)], file: &str) -> Result<ResolvedSettings, Error> {
     let name = if file.starts_with('{') { "z4.json" } else { "z4.toml" };
     let table = parse_file(name, file)?;
     resolve(&map(flags), &map(environment), Some((name, &table)))

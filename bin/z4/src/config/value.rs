@@ -9,7 +9,7 @@ use z4_types::values::{parse_count, parse_size, size_text};
 /// The value of a setting before it is parsed. Flags and environment variables contain only text, the file also
 /// numbers and booleans.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Raw {
+pub(crate) enum RawValue {
     Text(String),
     Number(i128),
     Bool(bool),
@@ -69,16 +69,16 @@ const NAME_CHARS_MAX: usize = 255;
 /// # Errors
 /// A text that says what is wrong with the value. The caller puts the source and the name of the setting in front
 /// of it.
-pub(crate) fn parse(kind: Kind, raw: &Raw) -> Result<Value, String> {
+pub(crate) fn parse(kind: Kind, raw: &RawValue) -> Result<Value, String> {
     let wrong = |wanted: &str| Err(format!("{} is not {wanted}", show(raw)));
     match (kind, raw) {
-        (Kind::Secret, Raw::Text(text)) => Ok(Value::Secret(SecretSource::Text(text.clone()))),
-        (_, Raw::Text(text)) if z4_net::is_secret(text) => {
+        (Kind::Secret, RawValue::Text(text)) => Ok(Value::Secret(SecretSource::Text(text.clone()))),
+        (_, RawValue::Text(text)) if z4_net::is_secret(text) => {
             Err("this is a secret or a key, which does not belong here; put it into a file, and name that"
                 .into())
         }
-        (Kind::Bool, Raw::Bool(value)) => Ok(Value::Bool(*value)),
-        (Kind::Bool, Raw::Text(text)) => match text.trim().to_ascii_lowercase().as_str() {
+        (Kind::Bool, RawValue::Bool(value)) => Ok(Value::Bool(*value)),
+        (Kind::Bool, RawValue::Text(text)) => match text.trim().to_ascii_lowercase().as_str() {
             "true" | "1" | "yes" | "on" => Ok(Value::Bool(true)),
             "false" | "0" | "no" | "off" => Ok(Value::Bool(false)),
             _ => wrong("true or false"),
@@ -96,12 +96,14 @@ pub(crate) fn parse(kind: Kind, raw: &Raw) -> Result<Value, String> {
             Some(bytes) if bytes >= least => Ok(Value::Number(bytes)),
             _ => wrong(&format!("a size such as 64MiB, at least {}", size_text(least))),
         },
-        (Kind::Tags, Raw::Text(text)) => {
+        (Kind::Tags, RawValue::Text(text)) => {
             // `zone=$ZONE` must also work on a machine without a zone.
             let text = Vec::from_iter(text.split(',').filter(|tag| !tag.ends_with('='))).join(",");
             z4_host::parse_tags(&text).map(|_| Value::Text(text)).map_err(|why| why.to_string())
         }
-        (_, Raw::Text(text)) => parse_text(kind, text).map_or_else(wrong, |()| Ok(Value::Text(text.clone()))),
+        (_, RawValue::Text(text)) => {
+            parse_text(kind, text).map_or_else(wrong, |()| Ok(Value::Text(text.clone())))
+        }
         _ => wrong("text; write it in quotes"),
     }
 }
@@ -172,16 +174,16 @@ impl Value {
     }
 }
 
-fn number(raw: &Raw) -> Option<u64> {
+fn number(raw: &RawValue) -> Option<u64> {
     match raw {
-        Raw::Number(number) => u64::try_from(*number).ok(),
-        Raw::Text(text) => parse_count(text),
+        RawValue::Number(number) => u64::try_from(*number).ok(),
+        RawValue::Text(text) => parse_count(text),
         _ => None,
     }
 }
 
-fn bytes(raw: &Raw) -> Option<u64> {
-    let Raw::Text(text) = raw else { return number(raw) };
+fn bytes(raw: &RawValue) -> Option<u64> {
+    let RawValue::Text(text) = raw else { return number(raw) };
     parse_size(text).ok()
 }
 
@@ -192,11 +194,11 @@ fn is_address(text: &str) -> bool {
     })
 }
 
-fn show(raw: &Raw) -> String {
+fn show(raw: &RawValue) -> String {
     match raw {
-        Raw::Text(text) => format!("{text:?}"),
-        Raw::Number(number) => number.to_string(),
-        Raw::Bool(value) => value.to_string(),
-        Raw::Other(what) => (*what).to_owned(),
+        RawValue::Text(text) => format!("{text:?}"),
+        RawValue::Number(number) => number.to_string(),
+        RawValue::Bool(value) => value.to_string(),
+        RawValue::Other(what) => (*what).to_owned(),
     }
 }

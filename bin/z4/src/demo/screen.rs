@@ -5,7 +5,7 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use z4_local_cluster::crash::Counts;
+use z4_local_cluster::crash::TaskCounts;
 use z4_local_cluster::say;
 use z4_types::values::count;
 
@@ -56,7 +56,7 @@ impl Screen {
     }
 
     /// Updates the progress line, and returns the counts.
-    pub(crate) fn draw<'a>(&mut self, phase: Phase, counts: &'a Counts) -> &'a Counts {
+    pub(crate) fn draw<'a>(&mut self, phase: Phase, counts: &'a TaskCounts) -> &'a TaskCounts {
         let line = line(phase, counts, self.begin.elapsed(), self.color);
         if self.terminal {
             // Turn off wrapping: a line that is too long is cut off and can still be updated. If the line cannot be
@@ -90,7 +90,7 @@ impl Drop for Screen {
     }
 }
 
-fn line(phase: Phase, counts: &Counts, elapsed: Duration, color: bool) -> String {
+fn line(phase: Phase, counts: &TaskCounts, elapsed: Duration, color: bool) -> String {
     let (state, code) = match phase {
         Phase::Running => ("running", "32"),
         Phase::Down => ("server killed, restarting", "31"),
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn the_line_has_no_escape_codes_without_colour() {
-        let counts = Counts { total: 100, pushed: 60, delivered: 55, acked: 50 };
+        let counts = TaskCounts { total: 100, pushed: 60, delivered: 55, acked: 50 };
         let plain = line(Phase::Down, &counts, Duration::from_secs(2), false);
         assert!(!plain.contains('\x1b'), "{plain}");
         assert!(plain.contains("pushed 60 · delivered 55 · acked 50 of 100 · server killed"), "{plain}");

@@ -23,13 +23,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tokio::task::JoinSet;
 use z4_client::{
-    AttemptDetails, Client, Consumer, GroupPatch, Lease, NewTask, NewUser, QueuePatch, SchedulePatch,
+    AttemptDetails, Client, Consumer, GroupPatch, LeaseOptions, NewTask, NewUser, QueuePatch, SchedulePatch,
     UserRole, Verdict,
 };
 
-use dice::Dice;
+use dice::DemoRng;
 use plan::{QUEUES, Queue, SCHEDULES, TENANTS};
-use troubles::{Trouble, Victims};
+use troubles::{AffectedTasks, FailureMode};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -38,7 +38,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const BATCH: usize = 2_000;
 
 /// The running shop. It closes when this is dropped.
-pub(super) struct Open {
+pub(super) struct RunningShop {
     _producers: JoinSet<()>,
     _consumers: Vec<Consumer>,
 }
@@ -48,7 +48,7 @@ pub(super) struct Open {
 /// # Errors
 /// If a call fails.
 pub(super) async fn set_up(client: &Client) -> Result<()> {
-    let mut dice = Dice::new(0);
+    let mut dice = DemoRng::new(0);
     client.set_policy("mail/*", plan::mail_policy()).await?;
     for queue in &QUEUES {
         create(client, queue, &mut dice).await.with_context(|| format!("queue {}", queue.name))?;
@@ -70,10 +70,10 @@ pub(super) async fn set_up(client: &Client) -> Result<()> {
 ///
 /// # Errors
 /// If an address is not valid.
-pub(super) fn open(addresses: &[String]) -> Result<Open> {
+pub(super) fn open(addresses: &[String]) -> Result<RunningShop> {
     let client = Client::connect(addresses)?;
     let (mut producers, mut consumers) = (JoinSet::new(), Vec::new());
-    let mut dice = Dice::new(1);
+    let mut dice = DemoRng::new(1);
     for queue in &QUEUES {
         producers.spawn(traffic::produce(client.clone(), queue, dice.fork()));
         for name in queue.consumers {
@@ -84,11 +84,11 @@ pub(super) fn open(addresses: &[String]) -> Result<Open> {
     producers.spawn(traffic::sell(client.clone(), dice.fork()));
     producers.spawn(keys::count_visitors(client.clone(), dice.fork()));
     producers.spawn(keys::stay_registered(client, addresses.to_vec()));
-    Ok(Open { _producers: producers, _consumers: consumers })
+    Ok(RunningShop { _producers: producers, _consumers: consumers })
 }
 
 /// Creates a queue with its dead tasks.
-async fn create(client: &Client, queue: &Queue, dice: &mut Dice) -> Result<()> {
+async fn create(client: &Client, queue: &Queue, dice: &mut DemoRng) -> Result<()> {
     client.create_queue(queue.name, (queue.settings)(plan::bounds())).await?;
     for trouble in queue.troubles.iter().rev().filter(|trouble| trouble.dead_at_start > 0) {
         let_die(client, queue, trouble, dice).await?;
@@ -97,15 +97,19 @@ async fn create(client: &Client, queue: &Queue, dice: &mut Dice) -> Result<()> {
 }
 
 /// Creates dead webhook tasks, as an incident would leave them.
-async fn let_die(client: &Client, queue: &Queue, trouble: &Trouble, dice: &mut Dice) -> Result<()> {
+async fn let_die(client: &Client, queue: &Queue, trouble: &FailureMode, dice: &mut DemoRng) -> Result<()> {
     let count = trouble.dead_at_start;
     let victim = |_| match trouble.victims {
-        Victims::Containing(_) => tasks::refund(',', dice),
-        Victims::Share(_) => tasks::ordinary_webhook(dice),
+        AffectedTasks::Containing(_) => tasks::refund(',', dice),
+        AffectedTasks::Share(_) => tasks::ordinary_webhook(dice),
     };
     push_all(client, queue.name, (0..count).map(victim).collect()).await?;
 
-    let lease = Lease { consumer: queue.consumers[0].into(), max_tasks: count, ..Lease::one(queue.name) };
+    let lease = LeaseOptions {
+        consumer: queue.consumers[0].into(),
+        max_tasks: count,
+        ..LeaseOptions::one(queue.name)
+    };
     let mut settlements = Vec::new();
     for task in client.lease(lease).await? {
         let (reason, stack_trace) = trouble.report(&task.payload);
@@ -126,7 +130,7 @@ async fn push_all(client: &Client, queue: &str, tasks: Vec<NewTask>) -> Result<(
 }
 
 /// Makes the changes that the shop's operators have made lately. They are the newest entries of the audit trail.
-async fn operate(client: &Client, dice: &mut Dice) -> Result<()> {
+async fn operate(client: &Client, dice: &mut DemoRng) -> Result<()> {
     for (name, role) in
         [("maria", "admin"), ("jonas", "viewer"), ("storefront", "producer"), ("workers", "consumer")]
     {

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use z4_client::Client;
-use z4_local_cluster::{Port, Server, Servers, TIMEOUT, run_until_signal, say};
+use z4_local_cluster::{ReservedPort, Server, Servers, TIMEOUT, run_until_signal, say};
 
 use super::shop;
 use crate::server::Signals;
@@ -137,7 +137,8 @@ impl Hosts {
 }
 
 fn prefer_usual_ports(server: &mut Server) {
-    [server.service, server.metrics, server.sql] = [SERVICE_PORT, METRICS_PORT, SQL_PORT].map(Port::prefer);
+    [server.service, server.metrics, server.sql] =
+        [SERVICE_PORT, METRICS_PORT, SQL_PORT].map(ReservedPort::prefer);
     server.set("Z4_SERVICE_PORT", server.service.number().to_string());
     server.set("Z4_METRICS_PORT", server.metrics.number().to_string());
     server.set("Z4_SQL_PORT", server.sql.number().to_string());

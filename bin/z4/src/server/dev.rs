@@ -10,7 +10,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use z4_env::{MemoryDisk, MovableClock};
 
-use super::run::{Purpose, serve};
+use super::run::{ServerMode, serve};
 use super::{exit_with_stdin, limits, logs};
 use crate::config::{Settings, resolve};
 
@@ -70,5 +70,5 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     }
     logs::start_quietly()?;
     limits::raise_open_files();
-    serve(settings, Purpose::Dev, arguments.print_ports)
+    serve(settings, ServerMode::Dev, arguments.print_ports)
 }

@@ -39,7 +39,7 @@ const READY_MAX: Duration = Duration::from_secs(30);
 
 /// What a server is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum ServerMode {
     /// `z4 server`.
     Server,
     /// `z4 dev`. It says when it is ready, and has nothing to save when it stops.
@@ -50,7 +50,7 @@ pub(crate) enum Purpose {
 ///
 /// # Errors
 /// If it cannot start its threads. Later errors are written to stderr.
-pub(crate) fn serve(settings: Settings, purpose: Purpose, print_ports: bool) -> Result<ExitCode> {
+pub(crate) fn serve(settings: Settings, purpose: ServerMode, print_ports: bool) -> Result<ExitCode> {
     if std::env::var_os("Z4_FAILPOINTS").is_some_and(|value| value == "true") {
         tracing::warn!("Z4_FAILPOINTS is set, so any client can inject failures; use it only in tests");
         z4_host::failpoint::arm_process();
@@ -67,7 +67,7 @@ pub(crate) fn serve(settings: Settings, purpose: Purpose, print_ports: bool) -> 
 
     // If `main` printed the error, a full stderr would keep the process from ending.
     let code = code.unwrap_or_else(|error| {
-        let verb = if purpose == Purpose::Dev { "dev" } else { "server" };
+        let verb = if purpose == ServerMode::Dev { "dev" } else { "server" };
         logs::say(&format!("z4 {verb}: {error:#}"));
         ExitCode::FAILURE
     });
@@ -75,7 +75,7 @@ pub(crate) fn serve(settings: Settings, purpose: Purpose, print_ports: bool) -> 
     Ok(code)
 }
 
-async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Result<ExitCode> {
+async fn live(mut settings: Settings, purpose: ServerMode, print_ports: bool) -> Result<ExitCode> {
     let backups = settings.backups.as_ref().map(super::Backups::open).transpose()?;
     #[cfg(feature = "oidc")]
     let issuers = settings.oidc.as_ref().map(z4_oidc::TrustedIssuers::open).transpose()?;
@@ -92,7 +92,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
     let sql_address = mysql.as_ref().ok().map(Listener::local_addr).transpose()?;
     let (service_address, metrics_address) = (service.local_addr()?, metrics.local_addr()?);
     let peer_address = peers.local_addr()?;
-    if print_ports && purpose == Purpose::Server {
+    if print_ports && purpose == ServerMode::Server {
         say_ports(service_address, metrics_address, peer_address, sql_address)?;
     }
     settings.reached_at(service_address.port(), peer_address.port());
@@ -123,7 +123,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
     }
     #[cfg(feature = "outbox")]
     if let Some(mut outbox) = settings.outbox.take() {
-        outbox.is_dev = purpose == Purpose::Dev;
+        outbox.is_dev = purpose == ServerMode::Dev;
         z4_outbox::start(outbox, &calls, Arc::clone(&doors::OUTBOX));
     }
     #[cfg(feature = "webhooks")]
@@ -169,7 +169,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
             "Z4_INSECURE is set and there is no cluster secret, so whoever reaches a port can do everything"
         );
     }
-    if purpose == Purpose::Dev {
+    if purpose == ServerMode::Dev {
         let host = Arc::clone(&host);
         let is_ready = tokio::task::spawn_blocking(move || host.wait_until_serving(READY_MAX)).await?;
         ensure!(is_ready, "the server is not ready after {READY_MAX:?}; is this machine overloaded?");
@@ -185,7 +185,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
         name = signals.next() => tracing::info!(signal = name, "stopping"),
         true = was_removed(&host), if settings.rejoins => return rejoin(host, &settings).await,
     }
-    if purpose == Purpose::Dev {
+    if purpose == ServerMode::Dev {
         return Ok(ExitCode::SUCCESS);
     }
     tokio::spawn(async move {
@@ -273,11 +273,11 @@ fn report(fault: Option<&ReplicaFault>) -> ExitCode {
     ExitCode::from(FAULT)
 }
 
-async fn bind(address: SocketAddr, key: &str, purpose: Purpose) -> Result<Listener> {
+async fn bind(address: SocketAddr, key: &str, purpose: ServerMode) -> Result<Listener> {
     Listener::bind(address).await.map_err(|error| {
         let (variable, flag) = (key.to_ascii_uppercase(), key.replace('_', "-"));
         match error.kind() {
-            _ if purpose == Purpose::Dev => {
+            _ if purpose == ServerMode::Dev => {
                 anyhow!("cannot listen on {address}: {error}; with --port 0, all ports are free ones")
             }
             io::ErrorKind::AddrInUse => anyhow!(

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use z4_client::{
-    Attention, Client, Concern, Lease, NewTask, OverviewRequest, QueuePatch, SchedulePatch, Selection, Span,
-    Task, TypeOrder, Verdict,
+    Attention, Client, Concern, LeaseOptions, NewTask, OverviewRequest, QueuePatch, SchedulePatch, Span,
+    Task, TaskSelection, TypeOrder, Verdict,
 };
 use z4_testkit::{http, until};
 
@@ -21,8 +21,12 @@ async fn lease(client: &Client, queue: &str, consumer: &str, count: usize) -> Ve
     let mut tasks = Vec::new();
     while tasks.len() < count {
         let max_tasks = (count - tasks.len()) as u32;
-        let lease =
-            Lease { max_tasks, consumer: consumer.into(), lease: Some(600 * MINUTE), ..Lease::one(queue) };
+        let lease = LeaseOptions {
+            max_tasks,
+            consumer: consumer.into(),
+            lease: Some(600 * MINUTE),
+            ..LeaseOptions::one(queue)
+        };
         let more = async || client.lease(lease.clone()).await.ok().filter(|tasks| !tasks.is_empty());
         tasks.extend(until("tasks are due", more).await);
     }
@@ -77,7 +81,7 @@ async fn a_failing_queue_is_named_with_its_commonest_error_until_it_is_cured() {
     assert_eq!(Vec::from_iter(groups.iter().map(|group| (group.retrying, group.dead))), [(74, 0), (0, 1)]);
     assert_eq!(groups[0].cause, failing.cause);
     let selection =
-        Selection { queue: "mail".into(), filter: groups[1].filter.clone(), ..Default::default() };
+        TaskSelection { queue: "mail".into(), filter: groups[1].filter.clone(), ..Default::default() };
     assert_eq!(client.redrive_all(&selection, None).await.expect("redrives").changed, 1);
 
     assert!(concern_after(&client, 120 * MINUTE, "mail", Attention::Failing).await.is_some());

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use z4_client::{Client, KeyPolicy, Lease, NewBatch, NewTask, QueuePatch, SchedulePatch, TaskId, Verdict};
+use z4_client::{
+    Client, KeyPolicy, LeaseOptions, NewBatch, NewTask, QueuePatch, SchedulePatch, TaskId, Verdict,
+};
 use z4_proto::etcd::{PutRequest, RequestOp, TxnRequest, request_op};
 use z4_testkit::{TIMEOUT, http, until};
 use z4_types::queue_settings::SETTINGS;
@@ -97,7 +99,11 @@ async fn fill(client: &Client) -> TaskId {
 
     client.open_batch(NewBatch::new("reports").description("the yearly report")).await.expect("a batch");
     client.create("reports", NewTask::new("held")).await.expect("a task");
-    let lease = Lease { consumer: "poller-1".into(), lease: Some(10 * TIMEOUT), ..Lease::one("reports") };
+    let lease = LeaseOptions {
+        consumer: "poller-1".into(),
+        lease: Some(10 * TIMEOUT),
+        ..LeaseOptions::one("reports")
+    };
     client.lease(lease).await.expect("it is due");
 
     let put = PutRequest { key: "colour".into(), value: "dark red".into(), ..PutRequest::default() };
@@ -106,7 +112,7 @@ async fn fill(client: &Client) -> TaskId {
 
     let dead =
         client.create(QUEUE, NewTask::new("bill for ann").task_type("send_bill")).await.expect("a task");
-    let leased = client.lease(Lease::one(QUEUE)).await.expect("it is due");
+    let leased = client.lease(LeaseOptions::one(QUEUE)).await.expect("it is due");
     let verdict = Verdict::NackDead { reason: "mailbox is full".into() };
     client.settle(&[leased[0].settle(verdict)]).await.expect("settles");
     dead

@@ -6,7 +6,7 @@ use rustix::process::{Pid, kill_process};
 use tempfile::TempDir;
 use z4_client::{Client, ListTasks, StoredTask, TaskState, WatchEvents};
 use z4_proto::etcd::{KeyValue, RangeRequest};
-use z4_testkit::{Process, Signal, TIMEOUT, Wait, until};
+use z4_testkit::{Poller, Process, Signal, TIMEOUT, until};
 
 #[test]
 fn the_demo_loses_nothing_and_leaves_nothing_behind() {
@@ -32,7 +32,7 @@ fn the_demo_loses_nothing_and_leaves_nothing_behind() {
 }
 
 /// A running `z4 demo --stay`.
-struct Staying {
+struct RunningDemo {
     process: Process,
     /// The service address and the pid of each host.
     hosts: Vec<(String, Pid)>,
@@ -41,7 +41,7 @@ struct Staying {
     _log: TempDir,
 }
 
-impl Staying {
+impl RunningDemo {
     async fn start() -> Self {
         z4_testkit::begin_exclusive_test();
         let [data, log] = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
@@ -50,7 +50,7 @@ impl Staying {
         let mut process = Process::new(command, log.path().join("demo.log"));
         process.start().expect("starts");
         let is_open = async |process: &Process| process.log().contains("Ctrl-C");
-        process.until(Wait::at_most(TIMEOUT), "it has printed its addresses", is_open).await.expect("runs");
+        process.until(Poller::at_most(TIMEOUT), "it has printed its addresses", is_open).await.expect("runs");
         let host = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
             [_, "zone", _, address, _, "pid", pid] => {
                 Some((address.to_owned(), Pid::from_raw(pid.parse().ok()?)?))
@@ -79,7 +79,7 @@ async fn key(client: &Client, key: &'static str) -> Option<KeyValue> {
 
 #[tokio::test]
 async fn the_demo_that_stays_shows_a_shop_survives_a_killed_host_and_leaves_nothing_behind() {
-    let mut demo = Staying::start().await;
+    let mut demo = RunningDemo::start().await;
     let client =
         Client::builder([&demo.hosts[1].0, &demo.hosts[2].0]).timeout(TIMEOUT).build().expect("addresses");
     let stats = async |queue| client.queue_stats(queue).await.expect("is there");
@@ -136,7 +136,7 @@ async fn the_demo_that_stays_shows_a_shop_survives_a_killed_host_and_leaves_noth
 
 #[tokio::test]
 async fn the_hosts_end_if_the_demo_that_stays_is_killed() {
-    let mut demo = Staying::start().await;
+    let mut demo = RunningDemo::start().await;
     assert_eq!(demo.listening(), 3);
     demo.process.kill().expect("runs");
     until("no host listens", async || demo.listening() == 0).await;

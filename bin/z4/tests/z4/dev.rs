@@ -9,8 +9,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use z4_client::{
-    Client, DevServer, ErrorKind, HandlerError, Lease, NewTask, SchedulePatch, Task, TaskState, Verdict,
-    Waited,
+    Client, DevServer, ErrorKind, HandlerError, LeaseOptions, NewTask, SchedulePatch, Task, TaskState,
+    Verdict, WaitResult,
 };
 use z4_testkit::{TIMEOUT, until_blocking};
 
@@ -26,7 +26,7 @@ pub(crate) async fn start() -> (DevServer, Client) {
 
 /// Leases all tasks that are due, without waiting.
 async fn due(client: &Client, queue: &str) -> Vec<Task> {
-    client.lease(Lease { max_tasks: 100, ..Lease::one(queue) }).await.expect("leases")
+    client.lease(LeaseOptions { max_tasks: 100, ..LeaseOptions::one(queue) }).await.expect("leases")
 }
 
 #[tokio::test]
@@ -39,9 +39,9 @@ async fn remind_after_three_days() {
     let _worker = client.consumer("reminders").run(remind).expect("starts");
 
     client.advance_clock(3 * DAY - HOUR).await.expect("moves");
-    assert_eq!(client.wait(id, Some(Duration::ZERO)).await, Ok(Waited::TimedOut(TaskState::Scheduled)));
+    assert_eq!(client.wait(id, Some(Duration::ZERO)).await, Ok(WaitResult::TimedOut(TaskState::Scheduled)));
     client.advance_clock(HOUR).await.expect("moves");
-    assert_eq!(client.wait(id, Some(TIMEOUT)).await, Ok(Waited::Done("".into())));
+    assert_eq!(client.wait(id, Some(TIMEOUT)).await, Ok(WaitResult::Done("".into())));
     println!("first push after {pushed:?}, done after {:?}", began.elapsed());
 }
 
@@ -123,6 +123,6 @@ async fn the_example_reminds_only_who_has_not_paid() {
     let id = client.create("cart/mail", NewTask::new("hello").keep(HOUR)).await.expect("pushes");
     tokio::select! {
         ended = cart::run(&client, "work") => panic!("the worker has ended: {ended:?}"),
-        waited = client.wait(id, Some(TIMEOUT)) => assert_eq!(waited, Ok(Waited::Done("".into()))),
+        waited = client.wait(id, Some(TIMEOUT)) => assert_eq!(waited, Ok(WaitResult::Done("".into()))),
     }
 }

@@ -5,13 +5,15 @@ use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use z4_client::{Client, HandlerError, Lease, Millis, NewTask, QueueStats, QueueStatus, Task, Verdict};
+use z4_client::{
+    Client, HandlerError, LeaseOptions, Millis, NewTask, QueueStats, QueueStatus, Task, Verdict,
+};
 use z4_env::{Clock as _, RealClock};
-use z4_testkit::{Servers, TIMEOUT, Wait, http, until};
+use z4_testkit::{Poller, Servers, TIMEOUT, http, until};
 
 const AGE: &str = "z4_queue_oldest_due_age_seconds";
 const DAY: Duration = Duration::from_secs(86_400);
-const WAIT: Wait = Wait::at_most(TIMEOUT).every(Duration::from_millis(250));
+const WAIT: Poller = Poller::at_most(TIMEOUT).every(Duration::from_millis(250));
 
 /// Reads one number of a queue.
 type Number = fn(&QueueStats) -> u64;
@@ -224,7 +226,9 @@ async fn hundreds_of_queues_add_up_and_the_important_ones_keep_their_names() -> 
     client
         .create_batch("work", vec![later(55), later(115), later(175), later(280), later(3_000), later(3_000)])
         .await?;
-    let leased = client.lease(Lease { max_tasks: 9, lease: Some(DAY / 2), ..Lease::one("work") }).await?;
+    let leased = client
+        .lease(LeaseOptions { max_tasks: 9, lease: Some(DAY / 2), ..LeaseOptions::one("work") })
+        .await?;
     client.create_batch("work", vec![NewTask::new("").after([first]); 5]).await?;
     let verdicts = [vec![Verdict::Ack; 2], vec![Verdict::NackDead { reason: "broken".into() }; 3]].concat();
     let others = leased.iter().filter(|task| task.id != first);

@@ -432,8 +432,10 @@ async fn thousands_of_unfinished_handshakes_and_wrong_tokens_cost_a_healthy_clie
             .build()
             .expect("is valid")
     };
-    let (mut stream, guesser) =
-        (connect(&token).pull(z4_client::Pull::new("mail")).await.expect("opens"), connect("z4token_0"));
+    let (mut stream, guesser) = (
+        connect(&token).pull(z4_client::PullOptions::new("mail")).await.expect("opens"),
+        connect("z4token_0"),
+    );
     z4_env::platform::raise_open_files_limit().expect("may be raised");
 
     let mut unfinished = Vec::new();

@@ -86,6 +86,6 @@ async fn a_consumer_that_fails_fast_still_asks_for_the_other_hosts() {
     let server = Server::start("env").await;
     let address = server.0[0].service.address();
     let client = z4_client::Client::builder([address]).fail_fast(true).build().expect("a valid address");
-    let _stream = client.pull(z4_client::Pull::new("mail")).await.expect("opens");
+    let _stream = client.pull(z4_client::PullOptions::new("mail")).await.expect("opens");
     server.until_shown("/metrics", r#"method="/z4.v1.Admin/Info",code="OK""#).await;
 }

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use z4_client::{
-    Client, ErrorKind, KeyPolicy, Lease, NewTask, QueuePatch, SchedulePatch, Selection, Verdict,
+    Client, ErrorKind, KeyPolicy, LeaseOptions, NewTask, QueuePatch, SchedulePatch, TaskSelection, Verdict,
 };
 use z4_net::ClientTls;
 use z4_proto::v1;
@@ -87,7 +87,7 @@ impl Cluster {
     async fn work(&self, queue: &str, tasks: Vec<NewTask>, verdict: Verdict) -> Result<()> {
         let mut left = self.admin.create_batch(queue, tasks).await?.len();
         while left > 0 {
-            let lease = Lease { max_tasks: 1_000, wait: TIMEOUT / 4, ..Lease::one(queue) };
+            let lease = LeaseOptions { max_tasks: 1_000, wait: TIMEOUT / 4, ..LeaseOptions::one(queue) };
             let leased = self.admin.lease(lease).await?;
             self.admin
                 .settle(&Vec::from_iter(leased.iter().map(|task| task.settle(verdict.clone()))))
@@ -206,7 +206,7 @@ async fn filters_and_previews_need_the_right_to_read() -> Result<()> {
 
     let filter = || r#"metadata.pin = "1234""#.to_owned();
     let guess =
-        |dry_run| Selection { queue: "ann".into(), filter: filter(), dry_run, page_token: String::new() };
+        |dry_run| TaskSelection { queue: "ann".into(), filter: filter(), dry_run, page_token: String::new() };
     let plan = v1::PlanRemovalRequest { queue: "ann".into(), filter: filter(), ..Default::default() };
     let refusals = [
         ann.cancel_all(&guess(true)).await.err(),

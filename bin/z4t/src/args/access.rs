@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use z4_access::Verb;
 
 use super::Feed;
-use super::consent::Consent;
+use super::consent::ConfirmOptions;
 use super::values::{Count, parse_size};
 use crate::time::parse_span;
 
@@ -78,7 +78,7 @@ it to your programs, and then revoke the old one with --revoke.")]
         #[arg(long, value_name = "DURATION", value_parser = parse_span, conflicts_with = "revoke")]
         expires: Option<Duration>,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 
     /// Show or change how much of the cluster a user may use
@@ -131,7 +131,7 @@ The command names such hosts."
         /// Name of the user
         user: String,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 }
 
@@ -270,7 +270,7 @@ forbid anything, so you cannot take one queue out of a pattern.")]
         /// Name of the role
         role: String,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 }
 

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use z4_client::TaskId;
 
-use super::consent::Consent;
+use super::consent::ConfirmOptions;
 use super::values::{Count, parse_id};
 
 #[derive(Debug, Subcommand)]
@@ -53,7 +53,7 @@ Add tasks with `z4t task push --batch ID`, and then close the batch. A callback 
         #[command(flatten)]
         batch: BatchId,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 // The options of every destructive command. A doc comment would replace the help of those commands.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
-pub(crate) struct Consent {
+pub(crate) struct ConfirmOptions {
     /// Do not ask
     #[arg(short, long)]
     pub(crate) yes: bool,
@@ -15,7 +15,7 @@ pub(crate) struct Consent {
 
 // The options of commands that save what they remove. A doc comment would replace the help of those commands.
 #[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct Saving {
+pub(crate) struct UndoOptions {
     /// Save what is removed in this new file [default: one in ~/.local/state/z4/undo, which stays for 30 days]
     #[arg(long, value_name = "FILE")]
     pub(crate) save: Option<PathBuf>,

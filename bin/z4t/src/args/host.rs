@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::consent::Consent;
+use super::consent::ConfirmOptions;
 use super::shard::Wait;
 use super::values::parse_pair;
 use crate::time::parse_span;
@@ -111,7 +111,7 @@ pub(crate) struct HostDrain {
     pub(crate) no_wait: bool,
 
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
 }
 
 #[derive(Debug, Args)]
@@ -148,7 +148,7 @@ pub(crate) struct HostRemove {
     pub(crate) no_wait: bool,
 
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
 }
 
 #[derive(Debug, Args)]
@@ -160,7 +160,7 @@ pub(crate) struct HostKeep {
     #[arg(long)]
     pub(crate) drain: bool,
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
 }
 
 #[derive(Debug, Subcommand)]
@@ -175,6 +175,6 @@ pub(crate) enum UpgradeVerb {
     #[command(after_help = "Example:\n  z4t upgrade finish --yes")]
     Finish {
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 }

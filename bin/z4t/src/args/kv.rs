@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand, value_parser};
 
-use super::consent::Consent;
+use super::consent::ConfirmOptions;
 use super::values::Count;
 
 #[derive(Debug, Subcommand)]
@@ -33,7 +33,7 @@ The text has three parts, and an empty line ends each: the conditions, what to d
 
 A condition compares value, version, create, mod or lease with =, !=, < or >. The operations are put KEY VALUE, get KEY [END] and \
 del KEY [END]. Exit code 4 if a condition did not hold.")]
-    Txn(Consent),
+    Txn(ConfirmOptions),
 
     /// Fill an unused store from a snapshot of etcd, with its revisions and leases
     #[command(after_help = "Example:\n  z4t kv import snapshot.db")]
@@ -41,7 +41,7 @@ del KEY [END]. Exit code 4 if a condition did not hold.")]
         /// What `etcdctl snapshot save` has written, from etcd or from z4
         file: String,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 }
 

@@ -146,7 +146,7 @@ pub(crate) enum OnFailure {
     Wait,
 }
 
-impl From<OnFailure> for z4_client::OnFailure {
+impl From<OnFailure> for z4_client::OnDependencyFailure {
     fn from(policy: OnFailure) -> Self {
         match policy {
             OnFailure::Cancel => Self::Cancel,

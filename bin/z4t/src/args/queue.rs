@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::{EventType, EventsFrom, PurgeState, TaskId};
 
-use super::consent::{Consent, Saving};
+use super::consent::{ConfirmOptions, UndoOptions};
 use super::values::{Count, parse_rate};
 use super::{QueueForecast, QueueRedrive, QueueStats, SettingFlags};
 use crate::time::parse_span;
@@ -101,7 +101,7 @@ RUN and WAIT are medians. 95 of 100 attempts stay within P95.")]
         #[arg(value_name = "QUEUE")]
         queue: String,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 
     /// Create a queue with settings of its own. A queue with default settings is created by its first task
@@ -157,7 +157,7 @@ Examples:
         #[arg(long, default_value = "", hide_default_value = true, value_name = "FILTER")]
         filter: String,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 
     /// Show what happened to the tasks of a queue, oldest first. The queue must have the setting --events-kept
@@ -183,9 +183,9 @@ To follow them live: `z4t task tail QUEUE`.")]
         if_etag: Option<String>,
 
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
         #[command(flatten)]
-        saving: Saving,
+        saving: UndoOptions,
     },
 
     /// Look at the groups of a queue (such as its customers), and set limits for single groups
@@ -222,7 +222,7 @@ pub(crate) struct QueuePause {
     pub(crate) author: Option<String>,
 
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
 }
 
 #[derive(Debug, Args)]
@@ -355,7 +355,7 @@ a queue, each setting comes from the longest pattern that has it."
         pattern: String,
 
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
 
         #[command(flatten)]
         settings: Box<SettingFlags>,
@@ -373,7 +373,7 @@ a queue, each setting comes from the longest pattern that has it."
         pattern: String,
 
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 }
 
@@ -468,7 +468,7 @@ pub(crate) struct QueueSet {
     pub(crate) if_etag: Option<String>,
 
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
 
     #[command(flatten)]
     pub(crate) settings: SettingFlags,
@@ -489,10 +489,10 @@ pub(crate) struct Purge {
     pub(crate) all: bool,
 
     #[command(flatten)]
-    pub(crate) saving: Saving,
+    pub(crate) saving: UndoOptions,
 
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
 }
 
 /// States of tasks that can be purged.

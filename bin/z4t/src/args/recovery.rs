@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use z4_types::ClusterIncarnation;
 
-use super::consent::Consent;
+use super::consent::ConfirmOptions;
 use super::values::parse_size;
 
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT."
         #[arg(long, value_parser = parse_size, value_name = "BYTES")]
         rate: Option<u64>,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
         #[command(flatten)]
         key: BackupKey,
     },
@@ -94,7 +94,7 @@ pub(crate) struct Restore {
     #[arg(long, conflicts_with_all = ["from", "queue", "shard", "life", "replace", "save_to", "old_users"])]
     release: bool,
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
     #[command(flatten)]
     pub(crate) key: BackupKey,
 }
@@ -130,7 +130,7 @@ pub(crate) struct RescueFlags {
     #[arg(long)]
     pub(crate) assume_stopped: bool,
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
 }
 
 fn parse_life(text: &str) -> Result<ClusterIncarnation, &'static str> {

@@ -5,14 +5,14 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::RetryPolicy;
 
-use super::consent::Consent;
+use super::consent::ConfirmOptions;
 use super::settings::parse_retry;
 use super::values::{Count, parse_pair};
 use crate::time::{Time, parse_span, parse_time};
 
 /// Arguments that name a schedule: its queue and its own name.
 #[derive(Debug, Args)]
-pub(crate) struct Named {
+pub(crate) struct ScheduleRef {
     /// Name of the queue in which the schedule creates tasks
     #[arg(value_name = "QUEUE")]
     pub(crate) queue: String,
@@ -34,7 +34,7 @@ Examples:
 A cron expression has five fields: minute, hour, day of month, month, day of week. `z4t schedule next --cron …` shows what one means.")]
     Create {
         #[command(flatten)]
-        named: Named,
+        named: ScheduleRef,
 
         #[command(flatten)]
         flags: Box<ScheduleFlags>,
@@ -57,7 +57,7 @@ Examples:
     /// Show a schedule: when it runs next, and how often it has run
     #[command(aliases = ["show", "info", "describe"])]
     #[command(after_help = "Example:\n  z4t schedule get shop/reports daily")]
-    Get(Named),
+    Get(ScheduleRef),
 
     /// Show the next times of a schedule, or of a cron expression before you use it
     #[command(
@@ -94,7 +94,7 @@ Examples:
     #[command(alias = "log", after_help = "Example:\n  z4t schedule history shop/reports daily")]
     History {
         #[command(flatten)]
-        named: Named,
+        named: ScheduleRef,
 
         /// Show at most N entries; the last 100 are kept
         #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -127,14 +127,14 @@ The file has a [[schedule]] for each one, with queue, name, and the options of `
         file: String,
 
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 
     /// Pause a schedule. Tasks that it would have created during the pause are not created later
     #[command(after_help = "Example:\n  z4t schedule pause shop/reports daily --note 'the warehouse moves'")]
     Pause {
         #[command(flatten)]
-        named: Named,
+        named: ScheduleRef,
 
         /// Why the schedule is paused, for everybody who looks at it
         #[arg(long, aliases = ["reason", "message"], default_value = "", hide_default_value = true)]
@@ -149,32 +149,32 @@ The file has a [[schedule]] for each one, with queue, name, and the options of `
     /// Resume a paused schedule
     #[command(aliases = ["unpause", "continue"])]
     #[command(after_help = "Example:\n  z4t schedule resume shop/reports daily")]
-    Resume(Named),
+    Resume(ScheduleRef),
 
     /// Create a task of the schedule now, even if the schedule is paused, and print the task's ID
     #[command(alias = "trigger", after_help = "Example:\n  z4t schedule run shop/reports daily")]
-    Run(Named),
+    Run(ScheduleRef),
 
     /// Delete a schedule and its history; tasks that it has created stay
     #[command(aliases = ["rm", "remove"])]
     #[command(after_help = "Example:\n  z4t schedule delete shop/reports daily")]
     Delete {
         #[command(flatten)]
-        named: Named,
+        named: ScheduleRef,
 
         /// Delete the schedule only if it has not changed since `z4t schedule get` showed this etag
         #[arg(long, value_name = "ETAG")]
         if_etag: Option<String>,
 
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ScheduleSet {
     #[command(flatten)]
-    pub(crate) named: Named,
+    pub(crate) named: ScheduleRef,
 
     #[command(flatten)]
     pub(crate) flags: ScheduleFlags,

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::consent::Consent;
+use super::consent::ConfirmOptions;
 use super::placement::{PlacementFlags, Rule};
 use super::values::Count;
 
@@ -15,7 +15,7 @@ pub(crate) enum ShardVerb {
         #[arg(long, value_name = "KIND")]
         kind: Option<String>,
         #[command(flatten)]
-        which: Listed,
+        which: ShardFilter,
     },
 
     /// Create a shard. Repeating the same command changes nothing
@@ -77,7 +77,7 @@ Examples:
         #[command(flatten)]
         wait: Wait,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 
     /// Move a replica to another host. The shard stays in use
@@ -144,7 +144,7 @@ Use this when `z4t status` says \"no good copy\". It prints what was lost.")]
         /// Name or number of the shard
         shard: String,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 
     /// Delete a shard and its data for good. A task shard first gives its queues to the others
@@ -153,7 +153,7 @@ Use this when `z4t status` says \"no good copy\". It prints what was lost.")]
         /// Name or number of the shard
         shard: String,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
         #[command(flatten)]
         wait: Wait,
     },
@@ -168,7 +168,7 @@ pub(crate) enum ReplicaVerb {
         #[arg(long)]
         shard: Option<String>,
         #[command(flatten)]
-        which: Listed,
+        which: ShardFilter,
     },
 
     /// Give a shard one more replica, on this host
@@ -189,7 +189,7 @@ pub(crate) enum ReplicaVerb {
         #[command(flatten)]
         replica: NamedReplica,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConfirmOptions,
     },
 
     /// Make a learner a voter
@@ -231,7 +231,7 @@ pub(crate) struct NamedReplica {
 
 /// Which shards or replicas a list shows.
 #[derive(Debug, Args)]
-pub(crate) struct Listed {
+pub(crate) struct ShardFilter {
     /// Show only those on this host
     #[arg(long)]
     pub(crate) host: Option<String>,

@@ -1,7 +1,7 @@
 //! The arguments of `task …`.
 //!
 //! A task is named by its ID; or by its queue and a key; or many by their queue and a filter. The first word is the
-//! queue wherever --key or --filter is given, which [`Which::named`] and [`One::named`] sort out.
+//! queue wherever --key or --filter is given, which [`TaskSelector::named`] and [`SingleTaskArgs::named`] sort out.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::{EventsFrom, TaskId, TaskState};
 
-use super::consent::{Consent, Saving};
+use super::consent::{ConfirmOptions, UndoOptions};
 use super::insights::Search;
 use super::push::Push;
 use super::queue::{WhichEvents, parse_from};
@@ -101,7 +101,7 @@ Examples:
   z4t task get shop/mail --key order-7 -o json")]
     Get {
         #[command(flatten)]
-        one: One,
+        one: SingleTaskArgs,
 
         /// Ask any host that has a copy, even if no leader can be reached; the answer may be out of date
         #[arg(long, conflicts_with = "key")]
@@ -125,7 +125,7 @@ Example:
 Examples:
   z4t task explain $(z4t task push shop/mail 'hello' --delay 5m)
   z4t task explain shop/mail --key order-7")]
-    Explain(One),
+    Explain(SingleTaskArgs),
 
     /// Run waiting tasks now, before the time at which they should be delivered
     #[command(override_usage = "\
@@ -138,7 +138,7 @@ Examples:
   z4t task run shop/mail --filter 'metadata.customer = c7'
 
 To run dead tasks again, use `z4t task redrive`.")]
-    Run(Which),
+    Run(TaskSelector),
 
     /// Try dead tasks again; each gets all its attempts back
     #[command(visible_alias = "retry")]
@@ -200,9 +200,9 @@ Examples:
   z4t task cancel shop/mail --filter 'metadata.customer = c7' --dry-run")]
     Cancel {
         #[command(flatten)]
-        which: Which,
+        which: TaskSelector,
         #[command(flatten)]
-        saving: Saving,
+        saving: UndoOptions,
     },
 
     /// Delete tasks in any state for good, with their payloads, results, errors and logs
@@ -261,7 +261,7 @@ pub(crate) struct Import {
     #[arg(long)]
     pub(crate) without_batch: bool,
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
 }
 
 #[derive(Debug, Args)]
@@ -368,7 +368,7 @@ impl State {
 
 /// Arguments that name one task: its ID, or its queue and key.
 #[derive(Debug, Args)]
-pub(crate) struct One {
+pub(crate) struct SingleTaskArgs {
     /// ID of the task; with --key, the name of its queue
     #[arg(value_name = "ID", required = true, num_args = 1..=2)]
     words: Vec<String>,
@@ -384,7 +384,7 @@ pub(crate) enum NamedTask {
     Key { queue: String, key: String },
 }
 
-impl One {
+impl SingleTaskArgs {
     /// Returns which task the arguments name.
     ///
     /// # Errors
@@ -402,7 +402,7 @@ impl One {
 
 /// Arguments that name some tasks: by their IDs or keys, or by a filter for a queue.
 #[derive(Debug, Args)]
-pub(crate) struct Which {
+pub(crate) struct TaskSelector {
     /// IDs of the tasks; with --key or --filter, the name of their queue
     #[arg(value_name = "ID", required = true)]
     words: Vec<String>,
@@ -420,7 +420,7 @@ pub(crate) struct Which {
     pub(crate) if_etag: Option<String>,
 
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
 }
 
 /// How the user has named some tasks: by their IDs, by their keys, or by a filter.
@@ -430,7 +430,7 @@ pub(crate) enum NamedTasks {
     Filter { queue: String, filter: String },
 }
 
-impl Which {
+impl TaskSelector {
     /// Returns which tasks the arguments name.
     ///
     /// # Errors
@@ -465,7 +465,7 @@ pub(crate) struct EraseArgs {
     filter: Option<String>,
 
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
 }
 
 impl EraseArgs {
@@ -479,7 +479,7 @@ impl EraseArgs {
             return Err(Failure::Usage("an ID or a queue cannot be empty".to_owned()));
         }
         let words = if self.words.is_empty() { vec![String::new()] } else { self.words.clone() };
-        Which {
+        TaskSelector {
             words,
             key: self.key.clone(),
             filter: self.filter.clone(),
@@ -519,7 +519,7 @@ fn ids(words: &[String], queue_options: &str) -> Result<Vec<TaskId>, Failure> {
 #[derive(Debug, Args)]
 pub(crate) struct Update {
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) which: TaskSelector,
 
     /// Run the tasks this long from now
     #[arg(long, value_parser = parse_span, value_name = "DURATION", allow_hyphen_values = true)]
@@ -545,7 +545,7 @@ pub(crate) struct Update {
 #[derive(Debug, Args)]
 pub(crate) struct Redrive {
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) which: TaskSelector,
 
     /// Run the tasks at this rate: 100/s, 30/m or 5/h [default: all at once]
     #[arg(long, value_parser = parse_rate, value_name = "RATE")]
@@ -594,7 +594,7 @@ pub(crate) struct QueueRedrive {
     pub(crate) rate: Option<f64>,
 
     #[command(flatten)]
-    pub(crate) consent: Consent,
+    pub(crate) consent: ConfirmOptions,
 }
 
 #[derive(Debug, Args)]

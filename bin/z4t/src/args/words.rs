@@ -53,14 +53,17 @@ const WITHOUT_NOUN: [(&str, &str, &str); 21] = [
 /// An option that users may write anywhere on the command line, and that names the queue, the ID or the host of a
 /// command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Loose {
+enum LooseArgument {
     Queue,
     Id,
     Peer,
 }
 
-const LOOSE: [(&str, &str, Loose); 3] =
-    [("-q", "--queue", Loose::Queue), ("-id", "--id", Loose::Id), ("-p", "--peer", Loose::Peer)];
+const LOOSE: [(&str, &str, LooseArgument); 3] = [
+    ("-q", "--queue", LooseArgument::Queue),
+    ("-id", "--id", LooseArgument::Id),
+    ("-p", "--peer", LooseArgument::Peer),
+];
 
 /// Rewrites a command line into the form that clap can parse: adds missing words, and moves options such as `-q` to
 /// their place. `root` is the definition of all commands, after `Command::build`.
@@ -78,7 +81,7 @@ pub(super) fn arrange(mut args: Vec<OsString>, root: &Command) -> Vec<OsString> 
     let words = |range: std::ops::Range<usize>| range.filter(stays).map(|at| args[at].clone());
     let mut arranged: Vec<OsString> = words(0..walk.verb_end).collect();
     for found in &placed {
-        if found.what == Loose::Peer {
+        if found.what == LooseArgument::Peer {
             arranged.push("--peer".into());
         }
         arranged.push(found.value.clone());
@@ -103,7 +106,7 @@ fn add_noun(args: &mut Vec<OsString>, root: &Command) {
 /// An option such as `-q mail` that was found on the command line and may have to be moved.
 #[derive(Debug)]
 struct LooseOption {
-    what: Loose,
+    what: LooseArgument,
     at: usize,
     /// How many words the option takes: 2 if its value is a word of its own (`-q mail`), otherwise 1 (`-q=mail`).
     length: usize,
@@ -151,11 +154,11 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// If `text` is an option that may stand anywhere (see [`Loose`]), returns it with the number of words that it
+/// If `text` is an option that may stand anywhere (see [`LooseArgument`]), returns it with the number of words that it
 /// takes and its value.
-fn loose(text: &str, next: Option<&OsString>, command: &Command) -> Option<(Loose, usize, OsString)> {
+fn loose(text: &str, next: Option<&OsString>, command: &Command) -> Option<(LooseArgument, usize, OsString)> {
     LOOSE.iter().find_map(|(short, long, what)| {
-        if *what == Loose::Peer && accepts(command, *what) {
+        if *what == LooseArgument::Peer && accepts(command, *what) {
             // An option of this very command.
             return None;
         }
@@ -170,14 +173,14 @@ fn loose(text: &str, next: Option<&OsString>, command: &Command) -> Option<(Loos
 }
 
 /// Returns whether `command` has an argument that the option can set.
-fn accepts(command: &Command, what: Loose) -> bool {
+fn accepts(command: &Command, what: LooseArgument) -> bool {
     let first = command.get_positionals().next().and_then(|arg| arg.get_value_names()?.first());
     let first = first.map_or("", |name| name.as_str());
     match what {
         // Where an ID is asked for, a queue may stand with --key or --filter.
-        Loose::Queue => ["QUEUE", "ID"].contains(&first),
-        Loose::Id => ["ID", "HOST"].contains(&first),
-        Loose::Peer => command.get_arguments().any(|arg| arg.get_long() == Some("peer")),
+        LooseArgument::Queue => ["QUEUE", "ID"].contains(&first),
+        LooseArgument::Id => ["ID", "HOST"].contains(&first),
+        LooseArgument::Peer => command.get_arguments().any(|arg| arg.get_long() == Some("peer")),
     }
 }
 

@@ -10,7 +10,7 @@ use std::os::fd::AsFd as _;
 use std::process::Command;
 
 use clap::FromArgMatches as _;
-use z4_testkit::{Port, Process, Servers, TIMEOUT, isolate, until, until_blocking};
+use z4_testkit::{Process, ReservedPort, Servers, TIMEOUT, isolate, until, until_blocking};
 
 use super::samples::Samples;
 use crate::args::{self, Cli};
@@ -67,7 +67,7 @@ pub(super) fn in_child_process(topology: Topology, check: &dyn Fn(&mut Runner) -
 
     match topology {
         Topology::SingleHost => {
-            let port = Port::reserve();
+            let port = ReservedPort::reserve();
             let mut command = Command::new(&z4);
             isolate(&mut command).args(["dev", "--port", &port.number().to_string()]);
             let mut server = Process::new(command, path("z4.log"));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::Serialize;
 use serde_json::Value;
-use z4_client::{AttemptOutcome, Freshness, Millis, StoredAttempt, StoredTask, Task};
+use z4_client::{AttemptOutcome, Millis, ReadFreshness, StoredAttempt, StoredTask, Task};
 
 use crate::settings::retry_json;
 use crate::time::{format_exact, format_time};
@@ -205,7 +205,7 @@ struct FreshnessJson<'a> {
 }
 
 impl<'a> TaskJson<'a> {
-    pub(crate) fn new(task: &'a StoredTask, freshness: Option<&'a Freshness>) -> Self {
+    pub(crate) fn new(task: &'a StoredTask, freshness: Option<&'a ReadFreshness>) -> Self {
         let time = |at: Option<Millis>| at.map(format_time);
         Self {
             id: task.id.to_string(),

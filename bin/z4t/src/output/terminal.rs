@@ -15,7 +15,7 @@ const COLUMNS_MIN: usize = 40;
 
 /// Whether a text is good or bad news, which decides its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Mark {
+pub(crate) enum TextTone {
     /// Nothing special.
     #[default]
     Plain,
@@ -27,7 +27,7 @@ pub(crate) enum Mark {
     Bad,
 }
 
-impl Mark {
+impl TextTone {
     /// Returns the text with the escape codes for its colour, if `colours` is true.
     pub(crate) fn paint(self, text: &str, colours: bool) -> String {
         let code = match self {
@@ -45,20 +45,20 @@ impl Mark {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Text {
     pub(crate) text: String,
-    pub(crate) mark: Mark,
+    pub(crate) mark: TextTone,
 }
 
 impl Text {
     pub(crate) fn good(text: impl Into<String>) -> Self {
-        Self { text: text.into(), mark: Mark::Good }
+        Self { text: text.into(), mark: TextTone::Good }
     }
 
     pub(crate) fn warn(text: impl Into<String>) -> Self {
-        Self { text: text.into(), mark: Mark::Warn }
+        Self { text: text.into(), mark: TextTone::Warn }
     }
 
     pub(crate) fn bad(text: impl Into<String>) -> Self {
-        Self { text: text.into(), mark: Mark::Bad }
+        Self { text: text.into(), mark: TextTone::Bad }
     }
 
     /// Returns a number that should be 0, marked as bad (red) if it is not.
@@ -69,7 +69,7 @@ impl Text {
 
 impl From<String> for Text {
     fn from(text: String) -> Self {
-        Self { text, mark: Mark::Plain }
+        Self { text, mark: TextTone::Plain }
     }
 }
 
@@ -124,10 +124,10 @@ mod tests {
 
     #[test]
     fn only_what_means_something_is_coloured() {
-        assert_eq!(Mark::Bad.paint("2", true), "\x1b[31m2\x1b[0m");
-        assert_eq!(Mark::Bad.paint("2", false), "2");
-        assert_eq!(Mark::Plain.paint("2", true), "2");
+        assert_eq!(TextTone::Bad.paint("2", true), "\x1b[31m2\x1b[0m");
+        assert_eq!(TextTone::Bad.paint("2", false), "2");
+        assert_eq!(TextTone::Plain.paint("2", true), "2");
         assert_eq!(Text::bad_unless_zero(0), Text::from(0_u64));
-        assert_eq!(Text::bad_unless_zero(3).mark, Mark::Bad);
+        assert_eq!(Text::bad_unless_zero(3).mark, TextTone::Bad);
     }
 }

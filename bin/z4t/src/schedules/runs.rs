@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use z4_client::{Client, ErrorKind, StoredTask, TaskId, TaskState};
 
-use crate::output::{self, Mark, Text};
+use crate::output::{self, Text, TextTone};
 use crate::time::format_run_time;
 
 /// How many tasks are requested at the same time.
@@ -39,7 +39,7 @@ impl Runs {
                     Err(error) => {
                         output::talk_of(
                             "warning",
-                            Mark::Warn,
+                            TextTone::Warn,
                             format_args!("cannot tell how all runs have ended: {error}"),
                         );
                         return Self(runs);

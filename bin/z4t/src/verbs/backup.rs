@@ -9,7 +9,7 @@ use z4_types::values::rough_size;
 use z4_types::{ClusterIncarnation, ErrorKind};
 
 use crate::args::{BackupKey, BackupVerb};
-use crate::ask::{Consent, Preview};
+use crate::ask::{ConfirmOptions, Preview};
 use crate::failure::Failure;
 use crate::output::{self, Column, Progress, Table, Text};
 use crate::session::Session;
@@ -56,7 +56,7 @@ async fn preview_retention(
     z4: &Session,
     place: &str,
     keep: Option<NonZeroUsize>,
-    consent: Consent,
+    consent: ConfirmOptions,
 ) -> Result<Option<Vec<String>>, Failure> {
     let mut preview = Preview::of(z4).await?;
     let outdated = match (keep, z4.client.life(), BackupLocation::open(place, false)) {

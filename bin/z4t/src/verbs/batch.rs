@@ -5,7 +5,7 @@ use z4_client::{Batch, BatchState, NewBatch, NewTask, TaskId};
 
 use super::push::{payload, task_for_each_line};
 use crate::args::{BatchOpen, BatchVerb};
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text, count, things};
 use crate::session::{Session, tell_of_more};
@@ -144,7 +144,7 @@ async fn print_table(z4: &Session, batches: &[Batch]) -> Result<(), Failure> {
     table.print()
 }
 
-async fn cancel(z4: &Session, id: TaskId, consent: Consent) -> Result<(), Failure> {
+async fn cancel(z4: &Session, id: TaskId, consent: ConfirmOptions) -> Result<(), Failure> {
     let mut preview = Preview::of(z4).await?;
     preview.fact("id", id.to_string());
     if let Some(batch) = preview.if_allowed(z4.client.get_batch(id).await)? {

@@ -8,7 +8,7 @@ use z4_client::ClusterSecret;
 use z4_proto::reason;
 
 use crate::failure::Failure;
-use crate::output::{self, Mark};
+use crate::output::{self, TextTone};
 use crate::session::Session;
 
 pub(super) async fn run(z4: &Session, hash: bool) -> Result<(), Failure> {
@@ -23,7 +23,7 @@ pub(super) async fn run(z4: &Session, hash: bool) -> Result<(), Failure> {
             if error.reason() != reason::UNREACHABLE {
                 output::talk_of(
                     "note",
-                    Mark::Warn,
+                    TextTone::Warn,
                     format_args!("this is from the secret, and not from a host: {error}"),
                 );
             }

@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use z4_client::{
-    Client, Connection, Consumer, ConsumerBuilder, Counts, Done, Error, ErrorKind, HandlerError, NewTask,
-    Success, Task,
+    Client, ConnectionState, Consumer, ConsumerBuilder, ConsumerCounts, Error, ErrorKind, HandlerError,
+    HandlerOutput, HandlerSuccess, NewTask, Task,
 };
 use z4_proto::reason;
 use z4_types::limits::RESULT_BYTES_MAX;
@@ -96,7 +96,7 @@ async fn print(
         let tasks = output::things(lost, "task");
         let what =
             format_args!("{tasks} printed but not acknowledged: cancelled meanwhile, or the lease was over");
-        output::talk_of("warning", output::Mark::Warn, what);
+        output::talk_of("warning", output::TextTone::Warn, what);
         return Err(Failure::Partly(4));
     }
     ended
@@ -107,11 +107,11 @@ async fn execute(
     commands: Arc<Commands>,
     queue: Option<String>,
     task: Task,
-) -> Result<Success, HandlerError> {
+) -> Result<HandlerSuccess, HandlerError> {
     let batch = task.batch();
     let printed = commands.execute(task).await?;
 
-    let mut success = Success::new();
+    let mut success = HandlerSuccess::new();
     if let Some(queue) = queue {
         for next in task_for_each_line(&printed) {
             success = success.follow_up(&queue, batch.into_iter().fold(next, NewTask::batch));
@@ -162,7 +162,7 @@ fn start<F, D>(
 ) -> Result<(Consumer, Activity), Error>
 where
     F: Future<Output = Result<D, HandlerError>> + Send + 'static,
-    D: Done,
+    D: HandlerOutput,
 {
     let activity = Activity::new((0, Instant::now()));
     let shared = activity.clone();
@@ -210,11 +210,11 @@ async fn watch(
     let (mut known, mut said) = (false, String::new());
     loop {
         let state = connection.borrow_and_update().clone();
-        if is_open != (state == Connection::Open) {
+        if is_open != (state == ConnectionState::Open) {
             (is_open, since, known) = (!is_open, Instant::now(), true);
             said.clear();
         }
-        if let Connection::Broken(error) = &state {
+        if let ConnectionState::Broken(error) = &state {
             if !known && error.reason() == reason::UNREACHABLE {
                 // This tries the other addresses too.
                 z4.client.ping().await?;
@@ -234,7 +234,7 @@ async fn watch(
             _ = activity.changed(), if idle.is_some() => {}
             () = at(idle_until) => return Ok(()),
             () = at(give_up) => return Err(match state {
-                Connection::Broken(error) => error,
+                ConnectionState::Broken(error) => error,
                 _ => z4_types::Failure::new(ErrorKind::Unavailable, reason::DEADLINE_EXCEEDED, "no host has answered").into(),
             }),
         }
@@ -242,7 +242,7 @@ async fn watch(
 }
 
 /// Fails if the server has not answered all settlements.
-fn confirmed(counts: Counts) -> Result<(), Failure> {
+fn confirmed(counts: ConsumerCounts) -> Result<(), Failure> {
     if counts.unsettled == 0 {
         return Ok(());
     }

@@ -5,16 +5,16 @@ use std::path::{PathBuf, absolute};
 use serde_json::{Value, json};
 use z4_client::CaHash;
 
-use crate::args::{ContextVerb, Everywhere};
+use crate::args::{ContextVerb, GlobalOptions};
 use crate::connection::Connection;
 use crate::contexts::Contexts;
 use crate::failure::Failure;
-use crate::output::{self, Column, Format, Mark, Table, Text};
+use crate::output::{self, Column, Format, Table, Text, TextTone};
 
 /// How long the name of a context can be.
 const NAME_BYTES_MAX: usize = 64;
 
-pub(super) fn run(all: &Everywhere, verb: ContextVerb) -> Result<(), Failure> {
+pub(super) fn run(all: &GlobalOptions, verb: ContextVerb) -> Result<(), Failure> {
     let mut contexts = Contexts::read()?;
     let (said, is_chosen) = match verb {
         ContextVerb::List => return list(all.output, &contexts),
@@ -72,7 +72,7 @@ pub(super) fn run(all: &Everywhere, verb: ContextVerb) -> Result<(), Failure> {
     {
         output::talk_of(
             "note",
-            Mark::Warn,
+            TextTone::Warn,
             format_args!("{variable} is set, and counts before the current context; unset it"),
         );
     }
@@ -90,7 +90,7 @@ fn check_name(name: &str) -> Result<(), Failure> {
 }
 
 /// Returns what the options and the variables say, in a form that works from every folder.
-fn to_keep(all: &Everywhere) -> Result<Connection, Failure> {
+fn to_keep(all: &GlobalOptions) -> Result<Connection, Failure> {
     let mut kept = Connection::given(&all.connection)?;
     if kept.named_by.is_empty() {
         return Err(Failure::Usage("name the cluster of the context, with --url, -t or Z4_URL".to_owned()));

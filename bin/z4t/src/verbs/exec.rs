@@ -205,7 +205,11 @@ impl Commands {
         }
         streams.result().map_err(|bytes| {
             let why = self.stdout.too_large(bytes);
-            output::talk_of("warning", output::Mark::Warn, format_args!("task {} is dead: {why}", task.id));
+            output::talk_of(
+                "warning",
+                output::TextTone::Warn,
+                format_args!("task {} is dead: {why}", task.id),
+            );
             HandlerError::new(why).stack_trace("").for_good()
         })
     }

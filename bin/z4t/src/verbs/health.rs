@@ -8,7 +8,7 @@ use serde_json::json;
 use z4_client::Health;
 
 use crate::failure::Failure;
-use crate::output::{self, Mark, Text};
+use crate::output::{self, Text, TextTone};
 use crate::session::Session;
 
 pub(super) async fn run(z4: &Session, no_warnings: bool) -> Result<(), Failure> {
@@ -29,7 +29,7 @@ pub(super) async fn run(z4: &Session, no_warnings: bool) -> Result<(), Failure> 
         output::json(&json!({ "status": said.text, "warnings": warnings }))?;
     } else {
         output::text(&said)?;
-        warnings.iter().for_each(|warning| output::talk_of("warning", Mark::Warn, warning));
+        warnings.iter().for_each(|warning| output::talk_of("warning", TextTone::Warn, warning));
     }
     match health {
         Health::Serving => Ok(()),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::remove_peer::{Leaving, describe, wait_until_empty};
+use super::remove_peer::{LeaveReason, describe, wait_until_empty};
 use crate::args::{HostDrain, Wait};
 use crate::ask::Preview;
 use crate::failure::Failure;
@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn drain(z4: &Session, drain: HostDrain) -> Result<(), Failure> {
     let HostDrain { host, no_wait, consent } = drain;
     let mut preview = Preview::asking_only_people(z4).await?;
-    describe(z4, std::slice::from_ref(&host), Leaving::Drained, consent, &mut preview).await?;
+    describe(z4, std::slice::from_ref(&host), LeaveReason::Drained, consent, &mut preview).await?;
     if !preview.agreed(z4, consent, &format!("Drain {host}?"))? {
         return Ok(());
     }

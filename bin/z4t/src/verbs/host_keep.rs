@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::host_drain;
-use super::remove_peer::{self, Leaving};
+use super::remove_peer::{self, LeaveReason};
 use crate::args::{HostKeep, Wait};
 use crate::ask::{Preview, some_of};
 use crate::failure::Failure;
@@ -34,7 +34,7 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
     if others.is_empty() {
         preview.line("removes", "nothing: there are no other hosts");
     } else {
-        let leaving = if drain { Leaving::Drained } else { Leaving::ForGood };
+        let leaving = if drain { LeaveReason::Drained } else { LeaveReason::ForGood };
         remove_peer::describe(z4, &others, leaving, consent, &mut preview).await?;
     }
     if !drained.is_empty() {

@@ -17,7 +17,7 @@ use z4_proto::etcd::{
 use crate::args::{KvRead, KvSet};
 use crate::failure::Failure;
 use crate::output;
-use crate::output::Mark;
+use crate::output::TextTone;
 use crate::pairs::{self, REQUEST_BYTES_MAX};
 use crate::session::Session;
 
@@ -69,7 +69,7 @@ pub(super) async fn delete(z4: &Session, key: String) -> Result<(), Failure> {
     }
     output::talk_of(
         "note",
-        Mark::Warn,
+        TextTone::Warn,
         format_args!("deleted {key}, but the answer with its old value was lost"),
     );
     if z4.is_json() { output::json(&json!({ "key": key })) } else { Ok(()) }

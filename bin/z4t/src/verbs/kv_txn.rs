@@ -12,12 +12,12 @@ use z4_proto::etcd::response_op::Response;
 use z4_proto::etcd::{KeyValue, RangeRequest, TxnRequest};
 
 use super::kv_key::read_value;
-use crate::ask::{Consent, Preview};
+use crate::ask::{ConfirmOptions, Preview};
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::{output, pairs};
 
-pub(super) async fn run(z4: &Session, consent: Consent) -> Result<(), Failure> {
+pub(super) async fn run(z4: &Session, consent: ConfirmOptions) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
         output::talk(format_args!("type the transaction and then Ctrl-D; z4t kv txn --help shows its form"));
     }
@@ -42,7 +42,7 @@ pub(super) async fn run(z4: &Session, consent: Consent) -> Result<(), Failure> {
 }
 
 /// Counts the keys that a transaction may delete, and asks. That is needless if its text names each of them.
-async fn agreed(z4: &Session, request: &TxnRequest, consent: Consent) -> Result<bool, Failure> {
+async fn agreed(z4: &Session, request: &TxnRequest, consent: ConfirmOptions) -> Result<bool, Failure> {
     let mut deletes = Vec::new();
     for (operations, when) in [(&request.success, ""), (&request.failure, ", if a condition fails")] {
         for operation in operations {

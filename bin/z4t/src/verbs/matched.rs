@@ -3,14 +3,14 @@
 use std::fmt::Display;
 
 use serde_json::json;
-use z4_client::{Error, ErrorKind, Matched, Selection, TaskId};
+use z4_client::{BulkResult, Error, ErrorKind, TaskId, TaskSelection};
 use z4_types::limits::BATCH_TASKS_MAX;
 
 use super::removal::{describe_followers, followers};
-use crate::args::{NamedTasks, Which};
-use crate::ask::{Consent, Preview, some_of, warn_of_nothing};
+use crate::args::{NamedTasks, TaskSelector};
+use crate::ask::{ConfirmOptions, Preview, some_of, warn_of_nothing};
 use crate::failure::{Failure, code_of};
-use crate::output::{self, Mark, Progress, Text, things};
+use crate::output::{self, Progress, Text, TextTone, things};
 use crate::session::Session;
 
 /// A command that would change more tasks than this asks for confirmation. Running a few is harmless.
@@ -20,18 +20,18 @@ const MANY: u64 = 100;
 type Results = Result<Vec<Result<(), Error>>, Error>;
 
 /// The tasks that a command is about.
-pub(super) enum Chosen {
+pub(super) enum ChosenTasks {
     /// The tasks with these IDs. If an etag is given, they must still have it.
     Ids(Vec<TaskId>, Option<String>),
     /// The tasks of a queue that have these keys.
     Keys(String, Vec<String>),
     /// All tasks that match a filter.
-    All(Selection),
+    All(TaskSelection),
 }
 
-impl Chosen {
+impl ChosenTasks {
     /// Returns the tasks that a command line names.
-    pub(super) async fn of(z4: &Session, which: &Which) -> Result<Self, Failure> {
+    pub(super) async fn of(z4: &Session, which: &TaskSelector) -> Result<Self, Failure> {
         Ok(match which.named()? {
             NamedTasks::Ids(ids) => Self::Ids(ids, which.if_etag.clone()),
             // An etag belongs to the task that was seen, and not to whichever has the key now.
@@ -40,7 +40,7 @@ impl Chosen {
             }
             NamedTasks::Keys { queue, keys } => Self::Keys(queue, keys),
             NamedTasks::Filter { queue, filter } => {
-                Self::All(Selection { queue, filter, ..Selection::default() })
+                Self::All(TaskSelection { queue, filter, ..TaskSelection::default() })
             }
         })
     }
@@ -51,9 +51,9 @@ impl Chosen {
         &self,
         z4: &Session,
         action: Action,
-        consent: Consent,
+        consent: ConfirmOptions,
     ) -> Result<bool, Failure> {
-        let removes = action.loses == Loses::Tasks;
+        let removes = action.loses == LossKind::Tasks;
         if matches!(self, Self::All(_)) || !(removes || consent.dry_run) {
             return Ok(true);
         }
@@ -113,12 +113,12 @@ pub(super) struct Action {
     pub(super) done: &'static str,
     /// The name of the result in JSON.
     pub(super) key: &'static str,
-    pub(super) loses: Loses,
+    pub(super) loses: LossKind,
 }
 
 /// What is gone after a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Loses {
+pub(super) enum LossKind {
     Nothing,
     OldValues,
     Tasks,
@@ -185,23 +185,23 @@ pub(super) fn tell_of_error(name: &str, error: &Error) {
     let text = error.to_string();
     let is_named = text.split([' ', ',', ':', ';']).any(|word| word == name);
     let text = if is_named { text } else { format!("{name}: {text}") };
-    output::talk_of("error", Mark::Bad, text);
+    output::talk_of("error", TextTone::Bad, text);
 }
 
 /// Changes all tasks of a selection and prints how many there were. On a terminal, asks first if values would be lost
 /// or many tasks would change. Cancels are in `removal.rs`.
 pub(super) async fn all<Answer>(
     z4: &Session,
-    mut selection: Selection,
+    mut selection: TaskSelection,
     action: Action,
-    consent: Consent,
-    call: impl Fn(Selection) -> Answer,
+    consent: ConfirmOptions,
+    call: impl Fn(TaskSelection) -> Answer,
 ) -> Result<(), Failure>
 where
-    Answer: Future<Output = Result<Matched, Error>>,
+    Answer: Future<Output = Result<BulkResult, Error>>,
 {
     let mut preview = Preview::asking_only_people(z4).await?;
-    let (count, _) = each_part(Selection { dry_run: true, ..selection.clone() }, &call, |_| ()).await?;
+    let (count, _) = each_part(TaskSelection { dry_run: true, ..selection.clone() }, &call, |_| ()).await?;
     let queue = selection.queue.clone();
     let tasks = things(count, "task");
     preview.line("changes", format!("{tasks} of {queue}"));
@@ -210,14 +210,14 @@ where
     preview.fact("skipped", 0);
     preview.dry_result = Some(format!("{tasks} would be {}", action.done));
 
-    if action.loses == Loses::OldValues {
+    if action.loses == LossKind::OldValues {
         preview.line("undo", Text::warn("none: the old values are not saved"));
         // Tasks that are pushed from now on are not in the preview.
         selection.filter = up_to_now(z4, &selection.filter).await;
     }
 
-    let is_harmless = count == 0 || (action.loses == Loses::Nothing && count <= MANY);
-    let consent = Consent { yes: consent.yes || is_harmless, ..consent };
+    let is_harmless = count == 0 || (action.loses == LossKind::Nothing && count <= MANY);
+    let consent = ConfirmOptions { yes: consent.yes || is_harmless, ..consent };
     if !preview.agreed(z4, consent, &format!("{} {tasks} of {queue}?", action.question))? {
         return Ok(());
     }
@@ -266,12 +266,12 @@ fn were(number: u64) -> &'static str {
 
 /// Repeats the call until it has covered all tasks. Returns how many were changed and how many were skipped.
 async fn each_part<Answer>(
-    mut selection: Selection,
-    call: &impl Fn(Selection) -> Answer,
+    mut selection: TaskSelection,
+    call: &impl Fn(TaskSelection) -> Answer,
     mut tell: impl FnMut(u64),
 ) -> Result<(u64, u64), Failure>
 where
-    Answer: Future<Output = Result<Matched, Error>>,
+    Answer: Future<Output = Result<BulkResult, Error>>,
 {
     let (mut changed, mut skipped) = (0, 0);
     loop {

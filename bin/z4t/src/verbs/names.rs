@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::access::role_text;
 use crate::args;
-use crate::complete::{Offer, Request};
+use crate::complete::{Request, Suggestions};
 use crate::connection::Connection;
 use crate::contexts::Contexts;
 use crate::failure::Failure;
@@ -22,8 +22,8 @@ const NAMES_MAX: u32 = 1_000;
 /// Answers a shell's request for completions.
 pub(crate) async fn complete(request: Request) -> Result<(), Failure> {
     let offered = match request.offer(&args::command()) {
-        Offer::Words(words) => words,
-        Offer::Names { of, queue } => {
+        Suggestions::Words(words) => words,
+        Suggestions::Names { of, queue } => {
             let found = tokio::time::timeout(TIMEOUT, names(&request, &of, queue.as_deref())).await;
             found.ok().and_then(Result::ok).unwrap_or_default()
         }

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
-use z4_client::{Created, KeyPolicy, NewTask, TaskId};
+use z4_client::{CreatedTask, KeyPolicy, NewTask, TaskId};
 use z4_types::limits::{AFTER_TASKS_MAX, PAYLOAD_BYTES_MAX};
 
 use super::{push_many, task_wait};
 use crate::args::{After, Push};
 use crate::failure::Failure;
-use crate::output::{self, Mark};
+use crate::output::{self, TextTone};
 use crate::session::Session;
 use crate::time::Time;
 
@@ -46,12 +46,16 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
         output::talk(format_args!("task {} has this key already; waiting for that one", made.id));
     }
     if let Some(doubt) = doubt {
-        output::talk_of("note", Mark::Warn, format_args!("{doubt}; to undo: z4t task cancel {}", made.id));
+        output::talk_of(
+            "note",
+            TextTone::Warn,
+            format_args!("{doubt}; to undo: z4t task cancel {}", made.id),
+        );
     }
     if push.wait { task_wait::run(z4, made.id).await } else { Ok(()) }
 }
 
-fn print(z4: &Session, Created { id, existed, .. }: Created) -> Result<(), Failure> {
+fn print(z4: &Session, CreatedTask { id, existed, .. }: CreatedTask) -> Result<(), Failure> {
     if z4.is_json() && existed {
         return output::json(&json!({ "id": id.to_string(), "existed": true }));
     }

@@ -26,7 +26,7 @@ use super::follow::{Signals, retry_timeout};
 use super::push::{payload, template};
 use crate::args::Push;
 use crate::failure::{Failure, code_of};
-use crate::output::{self, Mark, Progress, things};
+use crate::output::{self, Progress, TextTone, things};
 use crate::session::Session;
 
 /// A batch is full when it has this many tasks, or [`BATCH_BYTES`] of payloads. A server needs some milliseconds
@@ -109,7 +109,7 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
         Ok(()) => Err(Failure::Partly(tally.worst)),
         Err(why) => {
             if let Some(why) = &why {
-                output::talk_of("error", Mark::Bad, why);
+                output::talk_of("error", TextTone::Bad, why);
             }
             if push.lines && (work.known || why.is_none()) {
                 output::talk(format_args!(
@@ -221,7 +221,7 @@ impl Tally {
                     self.worst = self.worst.max(code_of(&error));
                     if self.failed <= ERRORS_SHOWN {
                         progress.clear();
-                        output::talk_of("error", Mark::Bad, format_args!("line {}: {error}", number + 1));
+                        output::talk_of("error", TextTone::Bad, format_args!("line {}: {error}", number + 1));
                     }
                 }
             }

@@ -6,18 +6,18 @@ use z4_proto::v1::ExportSetupRequest;
 use z4_types::reason;
 
 use super::queue_set::settings_text;
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, things};
 use crate::session::Session;
-use crate::undo::{Saving, UndoFile};
+use crate::undo::{UndoFile, UndoOptions};
 
 pub(super) async fn run(
     z4: &Session,
     name: &str,
     mut etag: Option<String>,
-    consent: Consent,
-    saving: &Saving,
+    consent: ConfirmOptions,
+    saving: &UndoOptions,
 ) -> Result<(), Failure> {
     let mut preview = Preview::asking_only_people(z4).await?;
     preview.line("deletes", format!("queue {name}, with its counters and events"));

@@ -50,7 +50,7 @@ pub(super) async fn run(z4: &Session, events: QueueEvents) -> Result<(), Failure
                 event.sequence.into(),
                 clock.when(event.time).into(),
                 what(&event),
-                Facts::of(&event).text().into(),
+                EventDetails::of(&event).text().into(),
             ]),
         }
     }
@@ -175,13 +175,13 @@ pub(super) struct EventJson<'a> {
     queue: &'a str,
     task: String,
     #[serde(flatten)]
-    facts: Facts<'a>,
+    facts: EventDetails<'a>,
     resume_token: &'a str,
 }
 
 /// The details of an event, such as the consumer or the reason of a failure.
 #[derive(Debug, Serialize)]
-pub(super) struct Facts<'a> {
+pub(super) struct EventDetails<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     next_try: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -204,7 +204,7 @@ pub(super) struct Facts<'a> {
     reason: Option<&'a str>,
 }
 
-impl<'a> Facts<'a> {
+impl<'a> EventDetails<'a> {
     pub(super) fn of(event: &'a Event) -> Self {
         Self {
             next_try: event.next_try.map(format_time),
@@ -248,7 +248,7 @@ impl<'a> EventJson<'a> {
             event: word(event),
             queue,
             task: event.task.to_string(),
-            facts: Facts::of(event),
+            facts: EventDetails::of(event),
             resume_token: &event.resume_token,
         }
     }

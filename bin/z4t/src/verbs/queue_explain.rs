@@ -15,7 +15,7 @@ pub(super) async fn run(z4: &Session, name: &str) -> Result<(), Failure> {
     for concern in attention::of_work(z4, name).await {
         let trouble = attention::trouble(&concern).text;
         let next = attention::next_command(name, &concern);
-        output::talk_of("warning", output::Mark::Warn, format_args!("{trouble}; see `{next}`"));
+        output::talk_of("warning", output::TextTone::Warn, format_args!("{trouble}; see `{next}`"));
     }
 
     if z4.is_json() {

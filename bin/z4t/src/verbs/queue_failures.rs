@@ -5,7 +5,7 @@ use z4_client::{FailureCount, Failures};
 use z4_types::shell::ShellCommand;
 
 use crate::failure::Failure;
-use crate::output::{self, Column, Mark, Table, Text};
+use crate::output::{self, Column, Table, Text, TextTone};
 use crate::session::Session;
 use crate::settings::millis;
 use crate::time::format_time;
@@ -51,12 +51,12 @@ pub(super) async fn run(z4: &Session, queue: &str) -> Result<(), Failure> {
 
     if listed < counted {
         let others = output::things(counted - listed, "more task");
-        output::talk_of("note", Mark::Warn, format_args!("{others} failed with other errors"));
+        output::talk_of("note", TextTone::Warn, format_args!("{others} failed with other errors"));
     }
     if is_sample {
         output::talk_of(
             "note",
-            Mark::Warn,
+            TextTone::Warn,
             "there are too many tasks to read them all, so the numbers may be too low",
         );
     } else if counted == 0 && !z4.is_json() {

@@ -10,7 +10,7 @@ use z4_client::{Forecast, ForecastPeriod, Millis};
 
 use crate::args::{Period, QueueForecast};
 use crate::failure::Failure;
-use crate::output::{self, Column, Mark, Table};
+use crate::output::{self, Column, Table, TextTone};
 use crate::session::Session;
 use crate::settings::millis;
 use crate::time::format_time;
@@ -57,7 +57,7 @@ pub(super) async fn run(
     output::line(format_args!("{} due now, {} later", output::things(due, "task"), output::count(later)))?;
     if schedules_cut {
         let note = "the schedules fire too often to count them all, so later periods show too few";
-        output::talk_of("note", Mark::Warn, note);
+        output::talk_of("note", TextTone::Warn, note);
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use z4_types::limits::LATE_AFTER;
 
 use super::attention::{Concerns, trouble};
 use crate::failure::Failure;
-use crate::output::{self, Column, Mark, Table, Text};
+use crate::output::{self, Column, Table, Text, TextTone};
 use crate::session::Session;
 use crate::settings::{millis, paused, paused_json};
 use crate::time::{Clock, format_time};
@@ -80,7 +80,7 @@ pub(super) async fn run(z4: &Session, pattern: Option<&str>) -> Result<(), Failu
     for shard in &queues.shards_without_leader {
         let what =
             format_args!("shard {shard} has no leader: its queues are missing here; see `z4t shard list`");
-        output::talk_of("warning", Mark::Warn, what);
+        output::talk_of("warning", TextTone::Warn, what);
     }
     if queues.list.is_empty() && queues.shards_without_leader.is_empty() && !z4.is_json() {
         match pattern {
@@ -137,7 +137,7 @@ async fn print(z4: &Session, queues: &[QueueStatus]) -> Result<(), Failure> {
     }
     table.print()?;
     if let Some(warning) = concerns.warning {
-        output::talk_of("warning", Mark::Warn, warning);
+        output::talk_of("warning", TextTone::Warn, warning);
     }
     Ok(())
 }

@@ -13,9 +13,9 @@ use super::matched::tell_of_error;
 use super::queue_list::Queues;
 use super::{author, pattern};
 use crate::args::QueuePause;
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::{Failure, code_of};
-use crate::output::{self, Mark};
+use crate::output::{self, TextTone};
 use crate::session::Session;
 
 pub(super) async fn pause(z4: &Session, pause: QueuePause) -> Result<(), Failure> {
@@ -25,7 +25,7 @@ pub(super) async fn pause(z4: &Session, pause: QueuePause) -> Result<(), Failure
         .await
 }
 
-pub(super) async fn resume(z4: &Session, queue: &str, consent: Consent) -> Result<(), Failure> {
+pub(super) async fn resume(z4: &Session, queue: &str, consent: ConfirmOptions) -> Result<(), Failure> {
     let last = Cell::new(None);
     let call =
         async |name: &str| z4.client.resume_queue(name).await.map(|()| last.set(Some(name.to_owned())));
@@ -44,7 +44,7 @@ pub(super) async fn tell_of_pause(z4: &Session, queue: &str) {
     if let Some(pause) = obstacles.iter().find(|each| each.obstacle() == Obstacle::QueuePaused) {
         output::talk_of(
             "note",
-            Mark::Warn,
+            TextTone::Warn,
             format_args!("nothing is delivered yet: {}; {}", pause.because, pause.remedy),
         );
     }
@@ -54,7 +54,7 @@ async fn change(
     z4: &Session,
     queue: &str,
     pauses: bool,
-    consent: Consent,
+    consent: ConfirmOptions,
     call: impl AsyncFn(&str) -> Result<(), Error>,
 ) -> Result<(), Failure> {
     let names = match pattern::queues(&z4.client, queue).await? {
@@ -84,7 +84,7 @@ async fn agreed(
     z4: &Session,
     names: Vec<String>,
     pauses: bool,
-    consent: Consent,
+    consent: ConfirmOptions,
 ) -> Result<Vec<String>, Failure> {
     let known = Queues::all(z4).await?.list;
     let known = BTreeMap::from_iter(known.into_iter().map(|QueueStatus { queue, pause, .. }| (queue, pause)));
@@ -108,7 +108,7 @@ async fn agreed(
     }
     preview.fact("queues", changed.clone());
 
-    let consent = Consent { yes: consent.yes || changed.is_empty(), ..consent };
+    let consent = ConfirmOptions { yes: consent.yes || changed.is_empty(), ..consent };
     let is_agreed = preview.agreed(z4, consent, if pauses { "Pause them?" } else { "Resume them?" })?;
     Ok(if is_agreed { changed } else { Vec::new() })
 }

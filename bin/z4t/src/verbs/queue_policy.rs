@@ -6,7 +6,7 @@ use z4_client::{Policy, QueueSettings};
 use super::queue_list::{Queues, matches};
 use super::queue_set::{settings, settings_text};
 use crate::args::{PolicyVerb, SettingFlags};
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text, things};
 use crate::session::Session;
@@ -30,7 +30,12 @@ pub(super) async fn run(z4: &Session, verb: PolicyVerb) -> Result<(), Failure> {
     }
 }
 
-async fn set(z4: &Session, pattern: &str, flags: SettingFlags, consent: Consent) -> Result<(), Failure> {
+async fn set(
+    z4: &Session,
+    pattern: &str,
+    flags: SettingFlags,
+    consent: ConfirmOptions,
+) -> Result<(), Failure> {
     let new = flags.0.clone();
     let patch = flags.patch();
     if patch.is_empty() {
@@ -56,7 +61,7 @@ async fn agreed(
     z4: &Session,
     pattern: &str,
     new: Option<&QueueSettings>,
-    consent: Consent,
+    consent: ConfirmOptions,
 ) -> Result<bool, Failure> {
     let verb = if new.is_some() { "Set" } else { "Delete" };
     let question = format!("{verb} the policy of {pattern}?");

@@ -1,8 +1,8 @@
 //! `queue redrive QUEUE`: tries the dead tasks of a queue again, with all their attempts.
 
-use z4_client::Selection;
+use z4_client::TaskSelection;
 
-use super::matched::Chosen;
+use super::matched::ChosenTasks;
 use super::task_redrive;
 use crate::args::QueueRedrive;
 use crate::failure::Failure;
@@ -10,6 +10,6 @@ use crate::session::Session;
 
 pub(super) async fn run(z4: &Session, redrive: QueueRedrive) -> Result<(), Failure> {
     let QueueRedrive { queue, filter, rate, consent } = redrive;
-    let selection = Selection { queue, filter, ..Selection::default() };
-    task_redrive::chosen(z4, Chosen::All(selection), rate, consent).await
+    let selection = TaskSelection { queue, filter, ..TaskSelection::default() };
+    task_redrive::chosen(z4, ChosenTasks::All(selection), rate, consent).await
 }

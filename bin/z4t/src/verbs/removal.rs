@@ -18,11 +18,11 @@ use z4_proto::removals::DependentGraph;
 use z4_proto::v1::{Follower, PlanRemovalRequest};
 
 use super::queue_purge::ALL_STATES;
-use crate::ask::{Consent, Preview, some_of, warn_of_nothing};
+use crate::ask::{ConfirmOptions, Preview, some_of, warn_of_nothing};
 use crate::failure::Failure;
 use crate::output::{self, Progress, Text, things};
 use crate::session::Session;
-use crate::undo::{Saving, UndoFile};
+use crate::undo::{UndoFile, UndoOptions};
 use pending::PendingRemoval;
 use sweep::Sweep;
 
@@ -62,7 +62,12 @@ struct Tally {
 
 impl Removal {
     /// Shows the preview, asks, and then saves and removes the tasks.
-    pub(super) async fn run(&self, z4: &Session, consent: Consent, saving: &Saving) -> Result<(), Failure> {
+    pub(super) async fn run(
+        &self,
+        z4: &Session,
+        consent: ConfirmOptions,
+        saving: &UndoOptions,
+    ) -> Result<(), Failure> {
         let mut preview = Preview::of(z4).await?;
         let client = z4.patient_client()?;
         let plan = Plan::of(&client, self).await?;

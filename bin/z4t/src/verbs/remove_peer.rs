@@ -11,7 +11,7 @@ use serde_json::json;
 use z4_client::{Error, ErrorKind};
 
 use crate::args::HostRemove;
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, talk, things};
 use crate::session::Session;
@@ -24,7 +24,7 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(60);
 pub(super) async fn run(z4: &Session, remove: HostRemove) -> Result<(), Failure> {
     let HostRemove { host, no_wait, consent } = remove;
     let mut preview = Preview::asking_only_people(z4).await?;
-    describe(z4, std::slice::from_ref(&host), Leaving::ForGood, consent, &mut preview).await?;
+    describe(z4, std::slice::from_ref(&host), LeaveReason::ForGood, consent, &mut preview).await?;
     if !preview.agreed(z4, consent, &format!("Remove {host} from the cluster?"))? {
         return Ok(());
     }
@@ -33,7 +33,7 @@ pub(super) async fn run(z4: &Session, remove: HostRemove) -> Result<(), Failure>
 
 /// Why data moves off a host.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Leaving {
+pub(super) enum LeaveReason {
     Drained,
     ForGood,
 }
@@ -42,15 +42,15 @@ pub(super) enum Leaving {
 pub(super) async fn describe(
     z4: &Session,
     hosts: &[String],
-    leaving: Leaving,
-    consent: Consent,
+    leaving: LeaveReason,
+    consent: ConfirmOptions,
     preview: &mut Preview,
 ) -> Result<(), Failure> {
     preview.fact("hosts", hosts);
     let read = tokio::try_join!(z4.client.cluster_info(), z4.client.list_shards());
     let Some((info, shards)) = preview.if_allowed(read)? else { return Ok(()) };
 
-    let label = if leaving == Leaving::ForGood { "removes" } else { "drains" };
+    let label = if leaving == LeaveReason::ForGood { "removes" } else { "drains" };
     for host in hosts {
         let copies =
             shards.iter().filter(|shard| shard.replicas.iter().any(|each| each.host == *host)).count();
@@ -77,7 +77,7 @@ pub(super) async fn describe(
     // Of fewer than three hosts, a majority is all of them.
     let risk = if matches!(others.len(), 1 | 2) { "; after this, no host may fail" } else { "" };
     preview.line("leaves", format!("{}{risk}", some_of(others)));
-    if leaving == Leaving::ForGood {
+    if leaving == LeaveReason::ForGood {
         preview.line("undo", "none: the data directory of a removed host cannot be used again");
     }
     Ok(())

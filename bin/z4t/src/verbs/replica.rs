@@ -4,7 +4,7 @@ use z4_client::ShardPlacement;
 
 use super::shard_list;
 use crate::args::{NamedReplica, ReplicaVerb};
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::shards::{finish, role, settle};
@@ -37,7 +37,11 @@ pub(super) async fn run(z4: &Session, verb: ReplicaVerb) -> Result<(), Failure> 
     finish(z4, shard, named.wait, &done).await
 }
 
-async fn agreed_to_delete(z4: &Session, named: &NamedReplica, consent: Consent) -> Result<bool, Failure> {
+async fn agreed_to_delete(
+    z4: &Session,
+    named: &NamedReplica,
+    consent: ConfirmOptions,
+) -> Result<bool, Failure> {
     let NamedReplica { shard: name, host, .. } = named;
     let mut preview = Preview::asking_only_people(z4).await?;
     preview.line("deletes", format!("the replica of shard {name} on {host}"));

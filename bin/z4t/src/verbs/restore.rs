@@ -20,7 +20,7 @@ use z4_types::{ErrorKind, Millis};
 use super::backup;
 use super::queue_list::Queues;
 use crate::args::{Restore, Wait};
-use crate::ask::{Consent, Preview};
+use crate::ask::{ConfirmOptions, Preview};
 use crate::failure::Failure;
 use crate::output::{self, Text, things};
 use crate::session::Session;
@@ -124,7 +124,7 @@ async fn release(z4: &Session, options: &Restore) -> Result<(), Failure> {
     say(z4, &json!({ "released": was_held }), text)
 }
 
-pub(super) async fn import_keys(z4: &Session, file: &str, consent: Consent) -> Result<(), Failure> {
+pub(super) async fn import_keys(z4: &Session, file: &str, consent: ConfirmOptions) -> Result<(), Failure> {
     let bytes =
         std::fs::read(file).map_err(|error| Failure::Failed(format!("cannot read {file}: {error}")))?;
     let EtcdSnapshot { revision, keys, leases, rows } =
@@ -264,7 +264,7 @@ async fn wait_for_copies(z4: &Session, shard: Option<&str>) {
     if let Err(error) = copied.await {
         output::talk_of(
             "warning",
-            output::Mark::Warn,
+            output::TextTone::Warn,
             format_args!("the data does not have all its copies yet: {error}"),
         );
     }

@@ -13,8 +13,8 @@ use z4_types::{Millis, QueueName, TaskId};
 
 use super::backup::meter;
 use super::task_export::Export;
-use super::task_import::{Head, Importer};
-use crate::ask::{Consent, Preview, some_of};
+use super::task_import::{ImportHeader, Importer};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Text, count, things};
 use crate::session::Session;
@@ -26,7 +26,7 @@ pub(super) async fn run(
     backup: &Backup,
     queue: &str,
     mut preview: Preview,
-    consent: Consent,
+    consent: ConfirmOptions,
     without_batch: bool,
 ) -> Result<(), Failure> {
     let place = &backup.place;
@@ -129,7 +129,7 @@ async fn missing_tasks(
 /// Returns the id of an exported task, and whether it is cancelled. The id lacks the number of the queue, because a
 /// queue that was deleted may have another one now.
 fn identify(line: &str) -> Option<((Millis, u64), bool)> {
-    let head: Head = serde_json::from_str(line).ok()?;
+    let head: ImportHeader = serde_json::from_str(line).ok()?;
     let id: TaskId = head.id.parse().ok()?;
     Some(((id.created_at(), id.counter()), head.state == "cancelled"))
 }

@@ -13,7 +13,7 @@ use z4_client::{AccessChanged, Grant, Role};
 
 use crate::access::{report, role_json, target_text};
 use crate::args::{RoleVerb, Targets};
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Column, Table};
 use crate::session::Session;
@@ -44,7 +44,7 @@ pub(super) async fn run(z4: &Session, verb: RoleVerb) -> Result<(), Failure> {
     }
 }
 
-async fn agreed_to_remove(z4: &Session, name: &str, consent: Consent) -> Result<bool, Failure> {
+async fn agreed_to_remove(z4: &Session, name: &str, consent: ConfirmOptions) -> Result<bool, Failure> {
     let role = named(z4, name).await?;
     let mut users = z4.client.list_users().await?;
     users.retain(|user| user.roles.iter().any(|own| own.role == name));

@@ -1,12 +1,12 @@
 //! `schedule create QUEUE SCHEDULE`: creates a schedule and shows it.
 
 use super::push::payload;
-use crate::args::{Named, ScheduleFlags};
+use crate::args::{ScheduleFlags, ScheduleRef};
 use crate::failure::Failure;
 use crate::schedules::show;
 use crate::session::Session;
 
-pub(super) async fn run(z4: &Session, named: &Named, flags: ScheduleFlags) -> Result<(), Failure> {
+pub(super) async fn run(z4: &Session, named: &ScheduleRef, flags: ScheduleFlags) -> Result<(), Failure> {
     if flags.cron.is_none() {
         return Err(Failure::Usage(
             "say when it runs: --cron '0 8 * * MON-FRI', or --cron '@every 90s'".to_owned(),

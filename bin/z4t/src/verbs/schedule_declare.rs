@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use z4_client::{DeclaredSchedules, ScheduleName, SchedulePatch, ScheduleSet};
 
 use crate::args::ScheduleFlags;
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
@@ -32,7 +32,12 @@ struct Entry {
     options: toml::Table,
 }
 
-pub(super) async fn run(z4: &Session, name: &str, path: &str, consent: Consent) -> Result<(), Failure> {
+pub(super) async fn run(
+    z4: &Session,
+    name: &str,
+    path: &str,
+    consent: ConfirmOptions,
+) -> Result<(), Failure> {
     let text =
         if path == "-" { std::io::read_to_string(std::io::stdin()) } else { std::fs::read_to_string(path) };
     let text = text.map_err(|error| Failure::Usage(format!("cannot read {path}: {error}")))?;

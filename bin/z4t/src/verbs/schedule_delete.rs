@@ -2,19 +2,19 @@
 
 use serde_json::json;
 
-use crate::args::Named;
-use crate::ask::{Consent, Preview};
+use crate::args::ScheduleRef;
+use crate::ask::{ConfirmOptions, Preview};
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
 
 pub(super) async fn run(
     z4: &Session,
-    named: &Named,
+    named: &ScheduleRef,
     mut etag: Option<String>,
-    consent: Consent,
+    consent: ConfirmOptions,
 ) -> Result<(), Failure> {
-    let Named { queue, name } = named;
+    let ScheduleRef { queue, name } = named;
     let mut preview = Preview::asking_only_people(z4).await?;
     preview.line("deletes", format!("schedule {name} of {queue} and its history; its tasks stay"));
     preview.fact("queue", queue.as_str());

@@ -2,14 +2,14 @@
 
 use z4_client::{SlotFate, SlotRecord};
 
-use crate::args::Named;
+use crate::args::ScheduleRef;
 use crate::failure::Failure;
 use crate::output::{self, Column, Table};
 use crate::schedules::{Runs, fate, in_zone, record_json};
 use crate::session::Session;
 use crate::settings::millis;
 
-pub(super) async fn run(z4: &Session, named: &Named, limit: u32) -> Result<(), Failure> {
+pub(super) async fn run(z4: &Session, named: &ScheduleRef, limit: u32) -> Result<(), Failure> {
     let records = z4.client.schedule_history(&named.queue, &named.name, limit).await?;
     let runs = Runs::of(&z4.client, records.iter().map(created)).await;
     if z4.is_json() {

@@ -3,12 +3,12 @@
 use serde_json::json;
 use z4_client::ScheduleRun;
 
-use crate::args::Named;
+use crate::args::ScheduleRef;
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
 
-pub(super) async fn run(z4: &Session, named: &Named) -> Result<(), Failure> {
+pub(super) async fn run(z4: &Session, named: &ScheduleRef) -> Result<(), Failure> {
     match (z4.client.run_schedule(&named.queue, &named.name).await?, z4.is_json()) {
         (ScheduleRun::Created(id), true) => output::json(&json!({ "id": id.to_string() })),
         (ScheduleRun::Created(id), false) => output::line(id),

@@ -1,14 +1,14 @@
 //! `task send-back` and `queue send-back`: move dead letters back to the queues in which they first died.
 
-use z4_client::{Selection, TaskId};
+use z4_client::{TaskId, TaskSelection};
 
-use super::matched::{self, Action, Loses};
-use crate::ask::Consent;
+use super::matched::{self, Action, LossKind};
+use crate::ask::ConfirmOptions;
 use crate::failure::Failure;
 use crate::session::Session;
 
 const SEND_BACK: Action =
-    Action { question: "Send back", done: "sent back", key: "sent_back", loses: Loses::Nothing };
+    Action { question: "Send back", done: "sent back", key: "sent_back", loses: LossKind::Nothing };
 
 pub(super) async fn tasks(z4: &Session, ids: &[TaskId]) -> Result<(), Failure> {
     let call = |targets: Vec<(TaskId, _)>| async move {
@@ -22,10 +22,11 @@ pub(super) async fn queue(
     z4: &Session,
     queue: String,
     filter: &str,
-    consent: Consent,
+    consent: ConfirmOptions,
 ) -> Result<(), Failure> {
     // Otherwise we would never finish if the tasks die again as fast as we send them back.
     let filter = matched::up_to_now(z4, filter).await;
     let call = |selection| async move { z4.client.send_back_all(&selection).await };
-    matched::all(z4, Selection { queue, filter, ..Selection::default() }, SEND_BACK, consent, call).await
+    matched::all(z4, TaskSelection { queue, filter, ..TaskSelection::default() }, SEND_BACK, consent, call)
+        .await
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 use z4_client::{ErrorKind, Placement, ShardPlacement};
 
 use crate::args::{PlacementFlags, Rule, Voters, Wait};
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, things};
 use crate::session::Session;
@@ -78,7 +78,12 @@ pub(super) async fn split(
     finish(z4, new, wait, &done).await
 }
 
-pub(super) async fn delete(z4: &Session, shard: &str, consent: Consent, wait: Wait) -> Result<(), Failure> {
+pub(super) async fn delete(
+    z4: &Session,
+    shard: &str,
+    consent: ConfirmOptions,
+    wait: Wait,
+) -> Result<(), Failure> {
     let shard = z4.client.get_newest_shard(shard).await?;
     let (name, has_tasks) = (&shard.name, shard.kind == "tasks");
     if shard.id == 0 {
@@ -152,7 +157,7 @@ async fn unused_name(z4: &Session) -> Result<String, Failure> {
 pub(super) async fn voters(
     z4: &Session,
     voters: Voters,
-    consent: Consent,
+    consent: ConfirmOptions,
     wait: Wait,
 ) -> Result<(), Failure> {
     let Voters::Fixed(count) = voters else { return automatic_voters(z4, consent, wait).await };
@@ -176,7 +181,7 @@ pub(super) async fn voters(
     finish_voters(z4, count.into(), &text, wait).await
 }
 
-async fn automatic_voters(z4: &Session, consent: Consent, wait: Wait) -> Result<(), Failure> {
+async fn automatic_voters(z4: &Session, consent: ConfirmOptions, wait: Wait) -> Result<(), Failure> {
     let text = "up to 3 voters, 5 from five hosts on, and 7 from seven on";
     if consent.dry_run {
         let mut preview = Preview::asking_only_people(z4).await?;

@@ -3,13 +3,13 @@
 use z4_client::{ReplicaPlacement, ReplicaRole};
 
 use super::host_list::member;
-use crate::args::Listed;
+use crate::args::ShardFilter;
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text};
 use crate::session::{Session, tell_of_more};
 use crate::shards::{replica_json, role, role_in, shard_json, state};
 
-pub(super) async fn shards(z4: &Session, kind: Option<String>, which: Listed) -> Result<(), Failure> {
+pub(super) async fn shards(z4: &Session, kind: Option<String>, which: ShardFilter) -> Result<(), Failure> {
     let mut shards = z4.client.list_shards().await?;
     shards.retain(|shard| {
         kind.as_ref().is_none_or(|kind| shard.kind == *kind)
@@ -50,7 +50,7 @@ pub(super) async fn shards(z4: &Session, kind: Option<String>, which: Listed) ->
     end(z4, &which, shards.len(), "shard").await
 }
 
-pub(super) async fn replicas(z4: &Session, shard: Option<String>, which: Listed) -> Result<(), Failure> {
+pub(super) async fn replicas(z4: &Session, shard: Option<String>, which: ShardFilter) -> Result<(), Failure> {
     let shards = match shard {
         Some(shard) => vec![z4.client.get_shard(&shard).await?],
         None => z4.client.list_shards().await?,
@@ -84,16 +84,16 @@ pub(super) async fn replicas(z4: &Session, shard: Option<String>, which: Listed)
     end(z4, &which, replicas.len(), "replica").await
 }
 
-fn is_listed(which: &Listed, replica: &ReplicaPlacement, state: &str) -> bool {
+fn is_listed(which: &ShardFilter, replica: &ReplicaPlacement, state: &str) -> bool {
     which.host.as_ref().is_none_or(|host| replica.host == *host) && !(which.problems && state == "ok")
 }
 
-fn limit(z4: &Session, which: &Listed) -> usize {
+fn limit(z4: &Session, which: &ShardFilter) -> usize {
     usize::try_from(z4.limit(which.limit)).unwrap_or(usize::MAX)
 }
 
 /// Explains a list that is empty or was cut short.
-async fn end(z4: &Session, which: &Listed, found: usize, thing: &str) -> Result<(), Failure> {
+async fn end(z4: &Session, which: &ShardFilter, found: usize, thing: &str) -> Result<(), Failure> {
     if found > limit(z4, which) {
         tell_of_more(z4.limit(which.limit), thing);
     } else if found == 0 {

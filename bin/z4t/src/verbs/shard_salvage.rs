@@ -10,12 +10,12 @@ use z4_proto::v1::{Loss, SalvageRequest, SalvageResponse};
 use z4_types::shell::ShellCommand;
 
 use super::shard_verify::{job_id, read_disks};
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Progress, Text, count, things};
 use crate::session::{Session, TIMEOUT};
 
-pub(super) async fn run(z4: &Session, shard: &str, consent: Consent) -> Result<(), Failure> {
+pub(super) async fn run(z4: &Session, shard: &str, consent: ConfirmOptions) -> Result<(), Failure> {
     let shard = z4.client.get_shard(shard).await?;
     let mut preview = Preview::of(z4).await?;
 

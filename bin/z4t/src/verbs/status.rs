@@ -17,7 +17,7 @@ use super::attention::{self, Concerns};
 use super::queue_list::Queues;
 use super::schedule_list;
 use crate::failure::Failure;
-use crate::output::{self, Column, Mark, Table, Text, things};
+use crate::output::{self, Column, Table, Text, TextTone, things};
 use crate::session::Session;
 use crate::settings::paused;
 use crate::time::{Clock, format_time};
@@ -181,7 +181,7 @@ async fn report(z4: &Session, View { cluster, mut warnings, .. }: View) -> Resul
         }
     }
     // Keeps the order otherwise.
-    problems.sort_by_key(|problem| problem.trouble.mark != Mark::Bad);
+    problems.sort_by_key(|problem| problem.trouble.mark != TextTone::Bad);
 
     let sum = |count: fn(&z4_client::QueueStats) -> u64| {
         queues.list.iter().filter_map(|queue| queue.stats.as_ref()).map(count).sum::<u64>()
@@ -365,7 +365,7 @@ fn of_shards(shards: &[ShardPlacement]) -> Vec<Problem> {
     let mut alike: BTreeMap<(bool, String), Vec<&str>> = BTreeMap::new();
     for shard in shards.iter().filter(|shard| shard.state != "ok") {
         let Text { text, mark } = trouble_of(shard);
-        alike.entry((mark == Mark::Bad, text)).or_default().push(&shard.name);
+        alike.entry((mark == TextTone::Bad, text)).or_default().push(&shard.name);
     }
     let problem = |((is_bad, text), names): ((bool, String), Vec<&str>)| {
         let trouble = if is_bad { Text::bad(text) } else { Text::warn(text) };

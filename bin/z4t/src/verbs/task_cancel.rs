@@ -1,19 +1,19 @@
 //! `task cancel`: cancels tasks, even if a consumer is working on them.
 
-use super::matched::{self, Action, Chosen, Loses};
+use super::matched::{self, Action, ChosenTasks, LossKind};
 use super::removal::Removal;
-use crate::args::Which;
+use crate::args::TaskSelector;
 use crate::failure::Failure;
 use crate::session::Session;
-use crate::undo::Saving;
+use crate::undo::UndoOptions;
 
 const CANCEL: Action =
-    Action { question: "Cancel", done: "cancelled", key: "cancelled", loses: Loses::Tasks };
+    Action { question: "Cancel", done: "cancelled", key: "cancelled", loses: LossKind::Tasks };
 
-pub(super) async fn run(z4: &Session, which: Which, saving: &Saving) -> Result<(), Failure> {
+pub(super) async fn run(z4: &Session, which: TaskSelector, saving: &UndoOptions) -> Result<(), Failure> {
     let (client, json) = (&z4.client, z4.is_json());
-    let chosen = Chosen::of(z4, &which).await?;
-    if saving.save.is_some() && !matches!(chosen, Chosen::All(_)) {
+    let chosen = ChosenTasks::of(z4, &which).await?;
+    if saving.save.is_some() && !matches!(chosen, ChosenTasks::All(_)) {
         return Err(Failure::Usage("--save goes with --filter, such as --filter 'id = ID'".to_owned()));
     }
     if !chosen.agreed(z4, CANCEL, which.consent).await? {
@@ -21,14 +21,14 @@ pub(super) async fn run(z4: &Session, which: Which, saving: &Saving) -> Result<(
     }
 
     match chosen {
-        Chosen::Ids(ids, etag) => {
+        ChosenTasks::Ids(ids, etag) => {
             let call = |targets: Vec<_>| async move { client.cancel_if(&targets).await };
             matched::each(&ids, etag.as_deref(), CANCEL, json, call).await
         }
-        Chosen::Keys(queue, keys) => {
+        ChosenTasks::Keys(queue, keys) => {
             matched::each_key(&keys, CANCEL, json, |keys| client.cancel_by_key(&queue, keys)).await
         }
-        Chosen::All(selection) => {
+        ChosenTasks::All(selection) => {
             let removal = Removal { queue: selection.queue, states: Vec::new(), filter: selection.filter };
             removal.run(z4, which.consent, saving).await
         }

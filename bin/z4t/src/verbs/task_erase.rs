@@ -15,7 +15,7 @@ use z4_proto::v1::{EraseTasksRequest, ErasureItem, PlanErasureRequest};
 use super::removal::{describe_followers, followers};
 use super::task_list::literal;
 use crate::args::{EraseArgs, NamedTasks};
-use crate::ask::{Consent, Preview, some_of, warn_of_nothing};
+use crate::ask::{ConfirmOptions, Preview, some_of, warn_of_nothing};
 use crate::failure::Failure;
 use crate::output::{self, Progress, Text, things};
 use crate::session::Session;
@@ -39,7 +39,7 @@ pub(super) async fn run(z4: &Session, args: &EraseArgs) -> Result<(), Failure> {
         preview.line("keeps", "dead letters, follow-ups and other copies; --filter finds those");
     }
 
-    let consent = Consent { yes: args.consent.yes || stored.is_empty(), ..args.consent };
+    let consent = ConfirmOptions { yes: args.consent.yes || stored.is_empty(), ..args.consent };
     if !preview.agreed(z4, consent, &format!("Erase {} for good?", things(stored.len() as u64, "task")))? {
         return require_all(&request.ids, &stored);
     }

@@ -46,7 +46,7 @@ pub(super) async fn warn_of_impaired_hosts(z4: &Session) {
         BTreeSet::from_iter(shards.iter().flat_map(|shard| &shard.replicas).map(|replica| &replica.host));
     for host in hosts {
         if let Some(cause) = z4_proto::impairment(&shards, host) {
-            output::talk_of("warning", output::Mark::Warn, format!("host {host} is impaired: {cause}"));
+            output::talk_of("warning", output::TextTone::Warn, format!("host {host} is impaired: {cause}"));
         }
     }
 }

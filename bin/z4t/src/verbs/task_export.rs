@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use z4_client::Client;
 use z4_proto::v1::ExportTasksRequest;
 
-use super::task_import::Head;
+use super::task_import::ImportHeader;
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
@@ -39,7 +39,7 @@ pub(super) async fn export(z4: &Session, queues: &[String]) -> Result<(), Failur
             let missing = output::things(export.missing.len() as u64, "known task");
             output::talk_of(
                 "error",
-                output::Mark::Bad,
+                output::TextTone::Bad,
                 format_args!("the export of {queue} lacks {missing}: {damage}"),
             );
             result = Err(Failure::Partly(1));
@@ -77,7 +77,7 @@ impl Export {
     pub(super) async fn next(&mut self, client: &Client) -> Result<Option<Vec<String>>, Failure> {
         let page = client.export_tasks(self.request.clone()).await?;
         let id = |line| {
-            serde_json::from_str::<Head>(line)
+            serde_json::from_str::<ImportHeader>(line)
                 .map(|head| head.id)
                 .map_err(|error| Failure::Failed(error.to_string()))
         };

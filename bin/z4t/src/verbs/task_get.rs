@@ -1,6 +1,6 @@
 //! `task get`: one task, whatever it is doing, and its attempts.
 
-use z4_client::{AttemptOutcome, Freshness, Millis, StoredAttempt, StoredTask};
+use z4_client::{AttemptOutcome, Millis, ReadFreshness, StoredAttempt, StoredTask};
 use z4_types::labels;
 
 use super::task_list::state;
@@ -36,7 +36,7 @@ pub(super) async fn run(z4: &Session, one: NamedTask, stale: bool) -> Result<(),
     }
 }
 
-async fn show(z4: &Session, task: &StoredTask, freshness: Option<&Freshness>) -> Result<(), Failure> {
+async fn show(z4: &Session, task: &StoredTask, freshness: Option<&ReadFreshness>) -> Result<(), Failure> {
     if z4.is_json() {
         return output::json(&TaskJson::new(task, freshness));
     }

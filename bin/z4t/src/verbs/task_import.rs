@@ -24,7 +24,7 @@ const NO_TASKS: &str = "nothing was imported: the input has no tasks; give a fil
 
 /// The fields of a line that z4t needs. The server checks the others.
 #[derive(Deserialize)]
-pub(super) struct Head {
+pub(super) struct ImportHeader {
     #[serde(default)]
     pub(super) id: String,
     #[serde(default)]
@@ -41,7 +41,7 @@ pub(super) struct Head {
 
 struct Line {
     number: u64,
-    head: Head,
+    head: ImportHeader,
     text: String,
 }
 
@@ -102,7 +102,7 @@ fn describe(file: &str, into: Option<&str>, preview: &mut Preview) -> Result<(),
     let mut tasks = BTreeMap::<String, u64>::new();
     let mut setups = BTreeSet::new();
     for line in lines(file)? {
-        let Ok(head) = serde_json::from_str::<Head>(&line?) else { continue };
+        let Ok(head) = serde_json::from_str::<ImportHeader>(&line?) else { continue };
         let queue = into.map_or(head.queue, str::to_owned);
         match head.setup {
             Some(_) => _ = setups.insert(queue),
@@ -164,7 +164,7 @@ impl Importer {
         }
 
         self.lines += 1;
-        match serde_json::from_str::<Head>(&text) {
+        match serde_json::from_str::<ImportHeader>(&text) {
             // Tasks of two queues could get the same id there.
             Ok(head)
                 if self.into.is_some()

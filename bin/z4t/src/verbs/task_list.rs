@@ -3,7 +3,7 @@
 //! What a table shows depends on what was found: of tasks that are due, since when; of dead ones, when they failed and
 //! why. Empty columns are left out, so most tables are narrow.
 
-use z4_client::{ListTasks, Sorted, StoredTask, TaskState};
+use z4_client::{ListTasks, SortCoverage, StoredTask, TaskState};
 use z4_types::limits::LIST_PAGE_MAX;
 
 use crate::args::{List, State};
@@ -81,7 +81,7 @@ pub(super) async fn run(z4: &Session, list: List) -> Result<(), Failure> {
     Ok(())
 }
 
-fn tell_of_sorting(sorted: Sorted, shown: u64) {
+fn tell_of_sorting(sorted: SortCoverage, shown: u64) {
     let among = output::things(sorted.among.into(), "task");
     if sorted.is_sample {
         output::note(format_args!("only the newest {among} were sorted; narrow the list, or use `z4t sql`"));

@@ -3,20 +3,20 @@
 use z4_client::{TaskPatch, TaskState};
 use z4_types::limits::BATCH_TASKS_MAX;
 
-use super::matched::{self, Action, Chosen, Loses};
+use super::matched::{self, Action, ChosenTasks, LossKind};
 use super::push;
 use crate::args::Redrive;
-use crate::ask::Consent;
+use crate::ask::ConfirmOptions;
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
 
 const REDRIVE: Action =
-    Action { question: "Redrive", done: "redriven", key: "redriven", loses: Loses::Nothing };
+    Action { question: "Redrive", done: "redriven", key: "redriven", loses: LossKind::Nothing };
 
 pub(super) async fn run(z4: &Session, redrive: Redrive) -> Result<(), Failure> {
     let Redrive { which, rate, payload } = redrive;
-    let mut tasks = Chosen::of(z4, &which).await?;
+    let mut tasks = ChosenTasks::of(z4, &which).await?;
     if let Some(text) = payload {
         tasks = correct(z4, tasks, push::payload(&text)?, which.consent).await?;
     }
@@ -26,13 +26,15 @@ pub(super) async fn run(z4: &Session, redrive: Redrive) -> Result<(), Failure> {
 /// Gives a dead task another payload. Returns it with its new etag, so that only this version is redriven.
 async fn correct(
     z4: &Session,
-    chosen: Chosen,
+    chosen: ChosenTasks,
     payload: Vec<u8>,
-    consent: Consent,
-) -> Result<Chosen, Failure> {
+    consent: ConfirmOptions,
+) -> Result<ChosenTasks, Failure> {
     let (task, etag) = match &chosen {
-        Chosen::Ids(ids, etag) if ids.len() == 1 => (z4.client.get(ids[0]).await?, etag.clone()),
-        Chosen::Keys(queue, keys) if keys.len() == 1 => (z4.client.get_by_key(queue, &keys[0]).await?, None),
+        ChosenTasks::Ids(ids, etag) if ids.len() == 1 => (z4.client.get(ids[0]).await?, etag.clone()),
+        ChosenTasks::Keys(queue, keys) if keys.len() == 1 => {
+            (z4.client.get_by_key(queue, &keys[0]).await?, None)
+        }
         _ => return Err(Failure::Usage("--payload goes with one task".to_owned())),
     };
     if task.state != TaskState::Dead {
@@ -49,21 +51,21 @@ async fn correct(
 
     let patch = TaskPatch::new().payload(payload).if_etag(etag.unwrap_or(task.etag));
     let updated = z4.client.update(task.id, patch).await?;
-    Ok(Chosen::Ids(vec![task.id], Some(updated.etag)))
+    Ok(ChosenTasks::Ids(vec![task.id], Some(updated.etag)))
 }
 
 /// Redrives the chosen tasks: gives dead tasks all their attempts again. Used by `task redrive` and `queue redrive`.
 pub(super) async fn chosen(
     z4: &Session,
-    chosen: Chosen,
+    chosen: ChosenTasks,
     rate: Option<f64>,
-    consent: Consent,
+    consent: ConfirmOptions,
 ) -> Result<(), Failure> {
     let (client, json) = (&z4.client, z4.is_json());
     let named = match &chosen {
-        Chosen::Ids(ids, _) => ids.len(),
-        Chosen::Keys(_, keys) => keys.len(),
-        Chosen::All(_) => 0,
+        ChosenTasks::Ids(ids, _) => ids.len(),
+        ChosenTasks::Keys(_, keys) => keys.len(),
+        ChosenTasks::All(_) => 0,
     };
     if rate.is_some() && named > BATCH_TASKS_MAX {
         // Each call counts its own tasks from zero.
@@ -76,7 +78,7 @@ pub(super) async fn chosen(
     }
 
     match chosen {
-        Chosen::Ids(ids, etag) => {
+        ChosenTasks::Ids(ids, etag) => {
             let call = |targets: Vec<_>| async move { client.redrive(&targets, rate).await };
             let redriven = matched::each(&ids, etag.as_deref(), REDRIVE, json, call).await;
             if let (Err(Failure::Partly(_)), [id]) = (&redriven, &ids[..])
@@ -86,10 +88,10 @@ pub(super) async fn chosen(
             }
             redriven
         }
-        Chosen::Keys(queue, keys) => {
+        ChosenTasks::Keys(queue, keys) => {
             matched::each_key(&keys, REDRIVE, json, |keys| client.redrive_by_key(&queue, keys, rate)).await
         }
-        Chosen::All(selection) => {
+        ChosenTasks::All(selection) => {
             let call = |selection| async move { client.redrive_all(&selection, rate).await };
             matched::all(z4, selection, REDRIVE, consent, call).await
         }

@@ -1,28 +1,28 @@
 //! `task run`: runs waiting tasks now instead of at their time.
 
-use super::matched::{self, Action, Chosen, Loses};
-use crate::args::Which;
+use super::matched::{self, Action, ChosenTasks, LossKind};
+use crate::args::TaskSelector;
 use crate::failure::Failure;
 use crate::session::Session;
 
-const RUN: Action = Action { question: "Run", done: "due now", key: "due", loses: Loses::Nothing };
+const RUN: Action = Action { question: "Run", done: "due now", key: "due", loses: LossKind::Nothing };
 
-pub(super) async fn run(z4: &Session, which: Which) -> Result<(), Failure> {
+pub(super) async fn run(z4: &Session, which: TaskSelector) -> Result<(), Failure> {
     let (client, json) = (&z4.client, z4.is_json());
-    let chosen = Chosen::of(z4, &which).await?;
+    let chosen = ChosenTasks::of(z4, &which).await?;
     if !chosen.agreed(z4, RUN, which.consent).await? {
         return Ok(());
     }
 
     match chosen {
-        Chosen::Ids(ids, etag) => {
+        ChosenTasks::Ids(ids, etag) => {
             let call = |targets: Vec<_>| async move { client.run(&targets).await };
             matched::each(&ids, etag.as_deref(), RUN, json, call).await
         }
-        Chosen::Keys(queue, keys) => {
+        ChosenTasks::Keys(queue, keys) => {
             matched::each_key(&keys, RUN, json, |keys| client.run_by_key(&queue, keys)).await
         }
-        Chosen::All(selection) => {
+        ChosenTasks::All(selection) => {
             let call = |selection| async move { client.run_all(&selection).await };
             matched::all(z4, selection, RUN, which.consent, call).await
         }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use z4_client::{Event, WatchEvents};
 
 use super::follow::{Signals, at, reader_gone, retry_timeout};
-use super::queue_events::{EventJson, Facts, request, what};
+use super::queue_events::{EventDetails, EventJson, request, what};
 use crate::args::Tail;
 use crate::failure::Failure;
 use crate::output;
@@ -67,7 +67,7 @@ fn print(queue: Option<&str>, event: &Event) -> Result<(), Failure> {
     let queue = queue.map(|name| format!("{name}  ")).unwrap_or_default();
     let mut said = what(event);
     let time = &format_time(event.time)[11..19];
-    said.text = format!("{time}  {}  {:9}  {queue}{}", event.task, said.text, Facts::of(event).text());
+    said.text = format!("{time}  {}  {:9}  {queue}{}", event.task, said.text, EventDetails::of(event).text());
     if let Some(columns) = output::columns() {
         said.text = output::cut(&said.text, columns);
     }

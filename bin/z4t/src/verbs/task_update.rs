@@ -1,9 +1,9 @@
 //! `task update`: changes waiting or dead tasks.
 
 use serde_json::json;
-use z4_client::{Error, TaskPatch, Updated};
+use z4_client::{Error, TaskPatch, UpdatedTask};
 
-use super::matched::{self, Action, Chosen, Loses};
+use super::matched::{self, Action, ChosenTasks, LossKind};
 use super::push::payload;
 use crate::args::Update;
 use crate::failure::{Failure, code_of};
@@ -12,13 +12,13 @@ use crate::session::Session;
 use crate::time::{Time, format_time};
 
 const UPDATE: Action =
-    Action { question: "Change", done: "updated", key: "updated", loses: Loses::OldValues };
+    Action { question: "Change", done: "updated", key: "updated", loses: LossKind::OldValues };
 
 pub(super) async fn run(z4: &Session, update: Update) -> Result<(), Failure> {
     let client = &z4.client;
     let json = z4.is_json();
     let consent = update.which.consent;
-    let chosen = Chosen::of(z4, &update.which).await?;
+    let chosen = ChosenTasks::of(z4, &update.which).await?;
     let patch = patch(update)?;
     if !chosen.agreed(z4, UPDATE, consent).await? {
         return Ok(());
@@ -26,19 +26,19 @@ pub(super) async fn run(z4: &Session, update: Update) -> Result<(), Failure> {
 
     let mut worst = 0;
     match chosen {
-        Chosen::Ids(ids, etag) => {
+        ChosenTasks::Ids(ids, etag) => {
             for id in ids {
                 let patch = etag.iter().fold(patch.clone(), TaskPatch::if_etag);
                 worst = worst.max(tell("id", &id.to_string(), client.update(id, patch).await, json)?);
             }
         }
-        Chosen::Keys(queue, keys) => {
+        ChosenTasks::Keys(queue, keys) => {
             for key in keys {
                 let updated = client.update_by_key(&queue, &key, patch.clone()).await;
                 worst = worst.max(tell("key", &key, updated, json)?);
             }
         }
-        Chosen::All(selection) => {
+        ChosenTasks::All(selection) => {
             let call = |selection| {
                 let patch = patch.clone();
                 async move { client.update_all(&selection, patch).await }
@@ -50,9 +50,9 @@ pub(super) async fn run(z4: &Session, update: Update) -> Result<(), Failure> {
 }
 
 /// Prints whether one task was updated, and returns the exit code for it.
-fn tell(kind: &str, name: &str, updated: Result<Updated, Error>, json: bool) -> Result<u8, Failure> {
+fn tell(kind: &str, name: &str, updated: Result<UpdatedTask, Error>, json: bool) -> Result<u8, Failure> {
     match updated {
-        Ok(Updated { etag, next_try, .. }) if json => {
+        Ok(UpdatedTask { etag, next_try, .. }) if json => {
             output::json(&json!({ kind: name, "etag": etag, "next_try": format_time(next_try) }))?;
         }
         Ok(_) => output::line(name)?,

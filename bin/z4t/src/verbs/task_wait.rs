@@ -4,10 +4,10 @@
 //! known.
 
 use serde::Serialize;
-use z4_client::{TaskId, TaskState, Waited};
+use z4_client::{TaskId, TaskState, WaitResult};
 
 use crate::failure::Failure;
-use crate::output::{self, Mark, TaskResult};
+use crate::output::{self, TaskResult, TextTone};
 use crate::session::Session;
 use crate::time::format_exact;
 
@@ -33,12 +33,12 @@ pub(super) async fn run(z4: &Session, id: TaskId) -> Result<(), Failure> {
         }
     })?;
     let (state, result, last_error) = match &waited {
-        Waited::Done(result) => (TaskState::Done, Some(&result[..]), None),
-        Waited::DoneResultGone | Waited::DoneResultHidden => (TaskState::Done, None, None),
-        Waited::Dead { last_error } => (TaskState::Dead, None, last_error.as_deref()),
-        Waited::Cancelled { last_error } => (TaskState::Cancelled, None, last_error.as_deref()),
-        Waited::Expired => (TaskState::Expired, None, None),
-        Waited::TimedOut(state) => (*state, None, None),
+        WaitResult::Done(result) => (TaskState::Done, Some(&result[..]), None),
+        WaitResult::DoneResultGone | WaitResult::DoneResultHidden => (TaskState::Done, None, None),
+        WaitResult::Dead { last_error } => (TaskState::Dead, None, last_error.as_deref()),
+        WaitResult::Cancelled { last_error } => (TaskState::Cancelled, None, last_error.as_deref()),
+        WaitResult::Expired => (TaskState::Expired, None, None),
+        WaitResult::TimedOut(state) => (*state, None, None),
         other => return Err(Failure::Failed(format!("z4t cannot show this answer: {other:?}"))),
     };
     if z4.is_json() {
@@ -46,25 +46,25 @@ pub(super) async fn run(z4: &Session, id: TaskId) -> Result<(), Failure> {
             id: id.to_string(),
             state: state.name(),
             result: TaskResult::new(result),
-            result_gone: waited == Waited::DoneResultGone,
-            result_hidden: waited == Waited::DoneResultHidden,
+            result_gone: waited == WaitResult::DoneResultGone,
+            result_hidden: waited == WaitResult::DoneResultHidden,
             last_error,
         })?;
     } else if let Some(result) = result {
         output::value(result)?;
     }
     let note = |why| {
-        output::talk_of("note", Mark::Warn, format_args!("task {id} is done, but {why}"));
+        output::talk_of("note", TextTone::Warn, format_args!("task {id} is done, but {why}"));
         Ok(())
     };
     let why = last_error.map(|error| format!(": {error}")).unwrap_or_default();
     match waited {
-        Waited::DoneResultGone => note("its result is gone; next time, push it with --keep or --wait"),
-        Waited::DoneResultHidden => note("its result is hidden: that needs the verb read-payloads"),
-        Waited::Dead { .. } => Err(Failure::Failed(format!("task {id} is dead{why}"))),
-        Waited::Cancelled { .. } => Err(Failure::Failed(format!("task {id} was cancelled{why}"))),
-        Waited::Expired => Err(Failure::Failed(format!("task {id} has expired before it was done"))),
-        Waited::TimedOut(state) => Err(Failure::NotServing(format!(
+        WaitResult::DoneResultGone => note("its result is gone; next time, push it with --keep or --wait"),
+        WaitResult::DoneResultHidden => note("its result is hidden: that needs the verb read-payloads"),
+        WaitResult::Dead { .. } => Err(Failure::Failed(format!("task {id} is dead{why}"))),
+        WaitResult::Cancelled { .. } => Err(Failure::Failed(format!("task {id} was cancelled{why}"))),
+        WaitResult::Expired => Err(Failure::Failed(format!("task {id} has expired before it was done"))),
+        WaitResult::TimedOut(state) => Err(Failure::NotServing(format!(
             "task {id} is still {} after {}; `z4t task explain {id}` says why",
             state.name(),
             format_exact(z4.given_timeout.unwrap_or_default()),

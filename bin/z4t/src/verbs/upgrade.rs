@@ -6,7 +6,7 @@ use serde_json::json;
 use z4_proto::v1::{CanStopRequest, CanStopResponse, UpgradeRequest};
 
 use crate::args::UpgradeVerb;
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, things};
 use crate::session::Session;
@@ -51,7 +51,7 @@ pub(super) async fn run(z4: &Session, verb: UpgradeVerb) -> Result<(), Failure> 
     output::line(format_args!("the cluster has version {}; {under_way}", state.version))
 }
 
-async fn agreed_to_finish(z4: &Session, consent: Consent) -> Result<bool, Failure> {
+async fn agreed_to_finish(z4: &Session, consent: ConfirmOptions) -> Result<bool, Failure> {
     let mut preview = Preview::asking_only_people(z4).await?;
     if let Some(state) = preview.if_allowed(z4.client.get_upgrade(UpgradeRequest {}).await)? {
         let under_way = if state.under_way.is_empty() { "no upgrade is under way" } else { &state.under_way };

@@ -17,9 +17,9 @@ use crate::access::{
     quota_json, quota_limits, quota_text, report, role_text, user_json, warn_of_unconfirmed,
 };
 use crate::args::{QuotaFlags, UserCreate, UserVerb};
-use crate::ask::{Consent, Preview, some_of};
+use crate::ask::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
-use crate::output::{self, Column, Mark, Table, Text, things};
+use crate::output::{self, Column, Table, Text, TextTone, things};
 use crate::session::Session;
 use crate::settings::millis;
 use crate::time::format_time;
@@ -91,7 +91,7 @@ pub(super) async fn run(z4: &Session, verb: UserVerb) -> Result<(), Failure> {
     }
 }
 
-async fn agreed_to_remove(z4: &Session, name: &str, consent: Consent) -> Result<bool, Failure> {
+async fn agreed_to_remove(z4: &Session, name: &str, consent: ConfirmOptions) -> Result<bool, Failure> {
     let user = named(z4, name).await?;
     let mut preview = Preview::asking_only_people(z4).await?;
     preview.line("removes", format!("user {name} with {}", things(user.tokens.len() as u64, "token")));
@@ -116,7 +116,12 @@ fn claims_note(name: &str) -> String {
     )
 }
 
-async fn agreed_to_revoke(z4: &Session, name: &str, id: &str, consent: Consent) -> Result<bool, Failure> {
+async fn agreed_to_revoke(
+    z4: &Session,
+    name: &str,
+    id: &str,
+    consent: ConfirmOptions,
+) -> Result<bool, Failure> {
     let tokens = named(z4, name).await?.tokens;
     let others = Vec::from_iter(tokens.iter().map(|token| token.id.as_str()).filter(|other| *other != id));
     if others.len() == tokens.len() {
@@ -203,7 +208,7 @@ async fn hand_out(
     match url {
         None => output::talk_of(
             "note",
-            Mark::Warn,
+            TextTone::Warn,
             "the cluster has no secret yet, so it asks nobody for a login",
         ),
         Some(_) if !is_watched => {}

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use z4_client::DevServer;
-use z4_golden::Facts;
+use z4_golden::RecordedFacts;
 use z4_testkit::{Servers, isolate};
 
 const Z4T: &str = env!("CARGO_BIN_EXE_z4t");
@@ -41,8 +41,8 @@ async fn commands_for_operators_print_the_released_keys() {
 }
 
 /// Runs each line with the shell, and returns the paths of all keys that it prints.
-fn run(script: &str, folder: &Path, options: &str) -> Facts {
-    let mut keys = Facts::new();
+fn run(script: &str, folder: &Path, options: &str) -> RecordedFacts {
+    let mut keys = RecordedFacts::new();
     let mut id = String::new();
     for line in script.lines().filter(|line| !line.is_empty()) {
         let words = line.trim_start_matches('-').replace("ID", &id);
@@ -62,7 +62,7 @@ fn run(script: &str, folder: &Path, options: &str) -> Facts {
     keys
 }
 
-fn add_keys(path: &str, value: &Value, keys: &mut Facts) {
+fn add_keys(path: &str, value: &Value, keys: &mut RecordedFacts) {
     for item in value.as_array().into_iter().flatten() {
         add_keys(&format!("{path}[]"), item, keys);
     }

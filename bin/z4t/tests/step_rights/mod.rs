@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use z4_client::{
-    Client, Error, ErrorKind, FollowUp, Grant, Lease, NewBatch, NewTask, QueuePatch, Target, Task, Verdict,
-    target,
+    Client, Error, ErrorKind, FollowUp, Grant, LeaseOptions, NewBatch, NewTask, QueuePatch, Target, Task,
+    Verdict, target,
 };
 use z4_testkit::until;
 use z4_types::{labels, reason};
@@ -44,8 +44,10 @@ impl Cluster {
 
 /// Settles the next task of a queue.
 async fn work(client: &Client, queue: &str, verdict: Verdict) -> Result<Task, Error> {
-    let task =
-        until("a task is due", async || client.lease(Lease::one(queue)).await.map(|mut all| all.pop())).await;
+    let task = until("a task is due", async || {
+        client.lease(LeaseOptions::one(queue)).await.map(|mut all| all.pop())
+    })
+    .await;
     client.settle(&[task.settle(verdict)]).await?.remove(0).map(|()| task)
 }
 

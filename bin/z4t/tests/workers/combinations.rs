@@ -1,7 +1,8 @@
 //! Checks the guide's table of feature combinations against a server (promise P22).
 
 use z4_client::{
-    Error, FollowUp, KeyPolicy, NewBatch, NewTask, OnFailure, QueuePatch, TaskId, TaskState, Verdict,
+    Error, FollowUp, KeyPolicy, NewBatch, NewTask, OnDependencyFailure, QueuePatch, TaskId, TaskState,
+    Verdict,
 };
 use z4_types::{labels, reason};
 
@@ -146,8 +147,8 @@ async fn create_with(z4: &Cluster, queue: &str, task: NewTask, feature: &str) ->
             (task.batch(z4.client.open_batch(NewBatch::new(queue)).await.expect("opens")), None)
         }
         "is blocked" => (task.after([z4.push(NewTask::new("")).await]), None),
-        "has a dependent" => (task, Some(OnFailure::Cancel)),
-        "has a `wait` dependent" => (task, Some(OnFailure::Wait)),
+        "has a dependent" => (task, Some(OnDependencyFailure::Cancel)),
+        "has a `wait` dependent" => (task, Some(OnDependencyFailure::Wait)),
         _ => panic!("the test does not know the column {feature:?}"),
     };
     let id = z4.client.create(queue, task).await.expect("is created");

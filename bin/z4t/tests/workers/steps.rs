@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use z4_client::{
-    Batch, BatchState, ErrorKind, FollowUp, KeyPolicy, Lease, NewBatch, NewTask, OnFailure, QueuePatch,
-    Selection, Success, Task, TaskId, TaskState, Verdict,
+    Batch, BatchState, ErrorKind, FollowUp, HandlerSuccess, KeyPolicy, LeaseOptions, NewBatch, NewTask,
+    OnDependencyFailure, QueuePatch, Task, TaskId, TaskSelection, TaskState, Verdict,
 };
 use z4_testkit::until;
 use z4_types::{labels, reason};
@@ -14,7 +14,7 @@ use crate::{Cluster, PROCESS, QUEUE, once};
 impl Cluster {
     /// Waits for the next task of a queue, and leases it.
     pub(crate) async fn next(&self, queue: &str) -> Task {
-        let lease = Lease { lease: Some(Duration::from_secs(600)), ..Lease::one(queue) };
+        let lease = LeaseOptions { lease: Some(Duration::from_secs(600)), ..LeaseOptions::one(queue) };
         let take = async || self.client.lease(lease.clone()).await.map(|mut tasks| tasks.pop());
         until(&format!("{queue} has a task"), take).await
     }
@@ -34,7 +34,7 @@ impl Cluster {
     }
 
     async fn has_nothing_due(&self, queue: &str) {
-        assert_eq!(self.client.lease(Lease::one(queue)).await, Ok(Vec::new()));
+        assert_eq!(self.client.lease(LeaseOptions::one(queue)).await, Ok(Vec::new()));
     }
 
     async fn batch_is(&self, id: TaskId, state: BatchState) -> Batch {
@@ -61,7 +61,7 @@ fn counts(callback: &Task) -> [&str; 4] {
 async fn a_follower_waits_for_the_retry_of_a_dead_task_and_reads_its_result() {
     let z4 = Cluster::start(1).await;
     let charges = z4.push_all("charge", [NewTask::new("7"), NewTask::new("8")]).await;
-    let ship = |charge| once("ship").after([charge]).on_failure(OnFailure::Wait);
+    let ship = |charge| once("ship").after([charge]).on_failure(OnDependencyFailure::Wait);
     let ships = z4.push_all("ship", charges.iter().copied().map(ship)).await;
     z4.work("charge", dies()).await;
     z4.work("charge", dies()).await;
@@ -124,7 +124,7 @@ async fn bad_follow_ups_fail_their_attempt_and_no_other() {
             b"huge" => NewTask::new(vec![0; 64 << 20]),
             _ => NewTask::new("next"),
         };
-        Ok(Success::new().result("done").follow_up("mail", next))
+        Ok(HandlerSuccess::new().result("done").follow_up("mail", next))
     });
     let counts = consumer.expect("it starts").wait().await.expect("it ends");
     assert_eq!((counts.acked, counts.failed, counts.lost), (1, 4, 0));
@@ -220,7 +220,7 @@ async fn a_dead_letter_goes_there_and_back_and_a_loop_is_refused() {
     z4.until(id, "the original has ended", |task| task.state == TaskState::Cancelled).await;
 
     z4.push_all("dead", [NewTask::new("not a dead letter")]).await;
-    let all = Selection { queue: "dead".into(), ..Selection::default() };
+    let all = TaskSelection { queue: "dead".into(), ..TaskSelection::default() };
     assert_eq!(z4.client.send_back_all(&all).await.expect("sent back").changed, 1);
     let back = z4.next(QUEUE).await;
     assert_eq!((back.payload, back.key, back.metadata), (original.payload, original.key, original.metadata));

@@ -7,10 +7,10 @@ use tokio::task::JoinHandle;
 use z4_types::TaskId;
 
 use super::*;
-use crate::fake::{Create, Fake};
-use crate::{Client, Created, Error, NewTask};
+use crate::fake::{Create, FakeServer};
+use crate::{Client, CreatedTask, Error, NewTask};
 
-type Making = Pin<Box<dyn Future<Output = Result<Created, Error>> + Send>>;
+type Making = Pin<Box<dyn Future<Output = Result<CreatedTask, Error>> + Send>>;
 
 /// Begins a create, whose request id is `name`.
 fn begin(client: &Client, queue: &'static str, name: &'static str) -> Making {
@@ -22,8 +22,8 @@ fn begin(client: &Client, queue: &'static str, name: &'static str) -> Making {
 }
 
 /// Returns a server, a client, and a create in the queue `q` that is not answered yet.
-async fn busy() -> (Fake, Client, (JoinHandle<Result<Created, Error>>, Create)) {
-    let mut fake = Fake::start().await;
+async fn busy() -> (FakeServer, Client, (JoinHandle<Result<CreatedTask, Error>>, Create)) {
+    let mut fake = FakeServer::start().await;
     let client = Client::connect([fake.address.as_str()]).expect("address");
     let first = tokio::spawn(begin(&client, "q", "first"));
     let call = fake.creates.recv().await.expect("a lone task is sent as it is");
@@ -52,8 +52,8 @@ async fn concurrent_creates_share_a_request_and_each_gets_its_own_answer() {
         errors: vec![refusal.to_item(2), mistake("tasks[3].priority").to_item(3)],
         ..Default::default()
     }));
-    assert_eq!(new.await.expect("no panic"), Ok(Created { id: TaskId(1), existed: false }));
-    assert_eq!(old.await.expect("no panic"), Ok(Created { id: TaskId(2), existed: true }));
+    assert_eq!(new.await.expect("no panic"), Ok(CreatedTask { id: TaskId(1), existed: false }));
+    assert_eq!(old.await.expect("no panic"), Ok(CreatedTask { id: TaskId(2), existed: true }));
     assert_eq!(taken.await.expect("no panic"), Err(refusal.into()));
     fake.creates.recv().await.expect("it is sent alone").answer(Err(mistake("task.priority").to_status()));
     assert_eq!(wrong.await.expect("no panic"), Err(mistake("task.priority").into()));

@@ -18,11 +18,13 @@ use z4_worker::{
     SubscriptionPriority,
 };
 
-use super::lane::Lane;
+use super::lane::Subscription;
 use super::outcome::{self, Outcome};
-use super::process::Books;
-use super::sources::{Found, SEARCH_EVERY};
-use super::{Attempt, Connection, ConsumerBuilder, Counts, Done, HandlerError, stack_trace};
+use super::process::ConsumerState;
+use super::sources::{MatchedQueues, SEARCH_EVERY};
+use super::{
+    Attempt, ConnectionState, ConsumerBuilder, ConsumerCounts, HandlerError, HandlerOutput, stack_trace,
+};
 use crate::{AttemptDetails, Error, Settlement, Task, Verdict, trace};
 
 /// How long to wait for the last confirmations: this many times the client's deadline for a call.
@@ -30,7 +32,7 @@ const DRAIN_DEADLINES: u32 = 2;
 /// How long a stopped consumer waits for its streams to close, when everything is confirmed. The host may be frozen.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
 
-type Search = Pin<Box<dyn Future<Output = Result<Found, Error>> + Send>>;
+type Search = Pin<Box<dyn Future<Output = Result<MatchedQueues, Error>> + Send>>;
 
 /// A handler that runs. It is cut off when this is dropped.
 struct Run {
@@ -42,12 +44,12 @@ pub(super) struct Driver<H> {
     rules: ConsumerBuilder,
     handler: Arc<H>,
     stop: watch::Receiver<bool>,
-    connection: watch::Sender<Connection>,
-    books: Books,
-    lanes: BTreeMap<SubscriptionId, Lane>,
+    connection: watch::Sender<ConnectionState>,
+    books: ConsumerState,
+    lanes: BTreeMap<SubscriptionId, Subscription>,
     /// The next search for queues, if the consumer has patterns, and how the last one has ended.
     search: Option<Search>,
-    searched: Connection,
+    searched: ConnectionState,
     handlers: JoinSet<Outcome>,
     leases: HashMap<Id, LeaseKey>,
     runs: HashMap<LeaseKey, Run>,
@@ -63,25 +65,25 @@ impl<H, F, D> Driver<H>
 where
     H: Fn(Task) -> F + Send + Sync + 'static,
     F: Future<Output = Result<D, HandlerError>> + Send + 'static,
-    D: Done,
+    D: HandlerOutput,
 {
     pub(super) fn new(
         rules: ConsumerBuilder,
         handler: H,
         stop: watch::Receiver<bool>,
-        connection: watch::Sender<Connection>,
+        connection: watch::Sender<ConnectionState>,
     ) -> Self {
         let concurrency = u32::try_from(rules.concurrency).expect("bounded by the builder");
         let sources = rules.sources.clone();
         let mut driver = Self {
-            books: Books::new(PoolLimits { concurrency, hold: rules.held_max(), total: rules.total }),
+            books: ConsumerState::new(PoolLimits { concurrency, hold: rules.held_max(), total: rules.total }),
             rules,
             handler: Arc::new(handler),
             stop,
             connection,
             lanes: BTreeMap::new(),
             search: None,
-            searched: Connection::Open,
+            searched: ConnectionState::Open,
             handlers: JoinSet::new(),
             leases: HashMap::new(),
             runs: HashMap::new(),
@@ -91,13 +93,13 @@ where
         };
         sources.named().for_each(|(queue, share)| driver.add_lane(queue, share, false));
         if sources.has_patterns() {
-            driver.searched = Connection::Opening;
+            driver.searched = ConnectionState::Opening;
             driver.search_in(Duration::ZERO);
         }
         driver
     }
 
-    pub(super) async fn run(mut self) -> Result<Counts, Error> {
+    pub(super) async fn run(mut self) -> Result<ConsumerCounts, Error> {
         let (mut neighbours, mut stop) = (self.books.neighbours(), self.stop.clone());
         let client = self.rules.client.clone();
         tokio::select! {
@@ -113,8 +115,8 @@ where
             let give_up = self.plan_end(is_stopped, now);
             let is_done = self.lanes.is_empty() && self.runs.is_empty();
             if give_up.is_some_and(|at| is_done || at <= now) {
-                let unsettled = self.lanes.values().map(Lane::unsettled).sum();
-                return Ok(Counts { unsettled, ..self.books.counts });
+                let unsettled = self.lanes.values().map(Subscription::unsettled).sum();
+                return Ok(ConsumerCounts { unsettled, ..self.books.counts });
             }
             let lanes = self.lanes.values().map(|lane| lane.timer(now));
             let own = [self.books.timer(), self.cut_off.filter(|at| now < *at), give_up];
@@ -140,7 +142,7 @@ where
         let confirming = self.rules.client.timeout() * DRAIN_DEADLINES;
         let mut end = self.give_up.unwrap_or(self.cut_off? + confirming);
         if is_stopped && self.runs.is_empty() {
-            let is_confirmed = self.lanes.values().all(Lane::is_settled);
+            let is_confirmed = self.lanes.values().all(Subscription::is_settled);
             end = end.min(now + if is_confirmed { GOODBYE_MAX } else { confirming });
         }
 
@@ -274,13 +276,13 @@ where
         );
     }
 
-    fn lane(&mut self, id: SubscriptionId) -> &mut Lane {
+    fn lane(&mut self, id: SubscriptionId) -> &mut Subscription {
         self.lanes.get_mut(&id).expect("a lane stays until its tasks have ended")
     }
 
     fn add_lane(&mut self, queue: &str, share: SubscriptionPriority, found: bool) {
         let id = self.books.pool.add_lane(share);
-        self.lanes.insert(id, Lane::new(id, queue, found, &self.rules));
+        self.lanes.insert(id, Subscription::new(id, queue, found, &self.rules));
     }
 
     fn search_in(&mut self, pause: Duration) {
@@ -288,17 +290,17 @@ where
     }
 
     /// Opens lanes for new queues, and lets those of deleted queues leave. If the search has failed, all lanes stay.
-    fn found(&mut self, found: Result<Found, Error>) -> Result<(), Error> {
+    fn found(&mut self, found: Result<MatchedQueues, Error>) -> Result<(), Error> {
         self.search_in(SEARCH_EVERY);
         let mut found = match found {
             Ok(found) => found,
             Err(error) if error.is_refusal() => return Err(error),
             Err(error) => {
-                self.searched = Connection::Broken(error);
+                self.searched = ConnectionState::Broken(error);
                 return Ok(());
             }
         };
-        self.searched = Connection::Open;
+        self.searched = ConnectionState::Open;
         for (id, lane) in self.lanes.iter_mut().filter(|(_, lane)| lane.found && !lane.leaving) {
             if found.remove(&*lane.queue).is_none() {
                 lane.leaving = true;
@@ -313,11 +315,11 @@ where
     fn report_connection(&self) {
         let states = self.lanes.values().map(|lane| &lane.connection).chain([&self.searched]);
         let worst = states.max_by_key(|state| match state {
-            Connection::Open => 0,
-            Connection::Opening => 1,
-            Connection::Broken(_) => 2,
+            ConnectionState::Open => 0,
+            ConnectionState::Opening => 1,
+            ConnectionState::Broken(_) => 2,
         });
-        if let Some(worst) = worst.filter(|worst| **worst != Connection::Opening)
+        if let Some(worst) = worst.filter(|worst| **worst != ConnectionState::Opening)
             && *self.connection.borrow() != *worst
         {
             self.connection.send_replace(worst.clone());

@@ -9,7 +9,7 @@ use std::fmt;
 use std::pin::Pin;
 
 use super::outcome::Outcome;
-use super::{Done, HandlerError, Success};
+use super::{HandlerError, HandlerOutput, HandlerSuccess};
 use crate::Task;
 
 type Handler = Box<dyn Fn(Task) -> Pin<Box<dyn Future<Output = Outcome> + Send>> + Send + Sync>;
@@ -47,7 +47,7 @@ impl Handlers {
     pub fn on<F, D>(mut self, task_type: &str, handler: impl Fn(Task) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<D, HandlerError>> + Send + 'static,
-        D: Done,
+        D: HandlerOutput,
     {
         let earlier = self.by_type.insert(task_type.to_owned(), boxed(handler));
         assert!(earlier.is_none(), "the type {task_type} has two handlers; remove one");
@@ -58,7 +58,7 @@ impl Handlers {
     pub fn otherwise<F, D>(mut self, handler: impl Fn(Task) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<D, HandlerError>> + Send + 'static,
-        D: Done,
+        D: HandlerOutput,
     {
         self.otherwise = Some(boxed(handler));
         self
@@ -68,7 +68,10 @@ impl Handlers {
     ///
     /// # Errors
     /// Those of the handler, or that there is none.
-    pub fn handle(&self, task: Task) -> impl Future<Output = Result<Success, HandlerError>> + Send + use<> {
+    pub fn handle(
+        &self,
+        task: Task,
+    ) -> impl Future<Output = Result<HandlerSuccess, HandlerError>> + Send + use<> {
         let own = self.by_type.get(task.task_type.as_deref().unwrap_or_default());
         match own.or(self.otherwise.as_ref()) {
             Some(handler) => handler(task),
@@ -97,7 +100,7 @@ impl fmt::Debug for Handlers {
 fn boxed<F, D>(handler: impl Fn(Task) -> F + Send + Sync + 'static) -> Handler
 where
     F: Future<Output = Result<D, HandlerError>> + Send + 'static,
-    D: Done,
+    D: HandlerOutput,
 {
     Box::new(move |task| {
         let running = handler(task);

@@ -23,16 +23,16 @@ use z4_types::{ErrorKind, LeaseToken};
 use z4_worker::{Delivery, IsolationMode, LeaseKey, StopReason, SubscriptionId};
 
 use super::leases::Leases;
-use super::link::{Link, answers, silence};
-use super::outbox::{Answer, Outbox};
-use super::process::Books;
-use super::{Connection, ConsumerBuilder, Counts};
+use super::link::{SubscriptionStream, answers, silence};
+use super::outbox::{Outbox, SettleResult};
+use super::process::ConsumerState;
+use super::{ConnectionState, ConsumerBuilder, ConsumerCounts};
 use crate::backoff::Backoff;
 use crate::call::{HOPS_MAX, Idempotency, deadline, learn};
 use crate::endpoints::{CONNECT_TIMEOUT, RouteKey};
-use crate::pull::{Pull, lease_of, over, revocations};
+use crate::pull::{PullOptions, lease_of, over, revocations};
 use crate::task::whole_millis;
-use crate::tls::Round;
+use crate::tls::FailedAddresses;
 use crate::{Client, Error, Settlement, Task, Verdict, random};
 
 /// How long to wait before we try again if the stream's queue is full. Nothing tells us when there is room again.
@@ -52,23 +52,23 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 
 type Settling = Pin<Box<dyn Future<Output = Result<Vec<Result<(), Error>>, Error>> + Send>>;
 
-pub(super) struct Lane {
+pub(super) struct Subscription {
     id: SubscriptionId,
     client: Client,
     pub(super) queue: Arc<str>,
     /// Whether the queue was found by a pattern, and not named by the user.
     pub(super) found: bool,
     /// How each stream is opened. It has the id by which the server knows which leases are ours.
-    pull: Pull,
-    pub(super) connection: Connection,
+    pull: PullOptions,
+    pub(super) connection: ConnectionState,
     /// Whether a stream was open before. If so, the server may have leased tasks to us that have not arrived.
     known: bool,
     pub(super) leaving: bool,
-    link: Option<Link>,
+    link: Option<SubscriptionStream>,
     /// A frame of settlements that is sent by a call, with its number.
     settling: Option<(u64, Settling)>,
     backoff: Backoff,
-    round: Round,
+    round: FailedAddresses,
     paused_until: Instant,
     /// How often in a row we have left a stream for another leader.
     hops: u32,
@@ -81,7 +81,7 @@ pub(super) struct Lane {
     warn_at: Instant,
 }
 
-impl Lane {
+impl Subscription {
     pub(super) fn new(id: SubscriptionId, queue: &str, found: bool, rules: &ConsumerBuilder) -> Self {
         let (consumer, lease, bytes) = (rules.name.clone(), rules.lease, rules.credit_bytes);
         Self {
@@ -89,14 +89,14 @@ impl Lane {
             client: rules.client.clone(),
             queue: queue.into(),
             found,
-            pull: Pull { consumer, lease, bytes, managed: true, ..Pull::new(queue) },
-            connection: Connection::Opening,
+            pull: PullOptions { consumer, lease, bytes, managed: true, ..PullOptions::new(queue) },
+            connection: ConnectionState::Opening,
             known: false,
             leaving: false,
             link: None,
             settling: None,
             backoff: Backoff::default(),
-            round: Round::default(),
+            round: FailedAddresses::default(),
             paused_until: Instant::now(),
             hops: 0,
             timeouts: 0,
@@ -115,7 +115,7 @@ impl Lane {
     }
 
     /// Ends a lease with this verdict.
-    pub(super) fn settle(&mut self, settlement: Settlement, counts: &mut Counts) {
+    pub(super) fn settle(&mut self, settlement: Settlement, counts: &mut ConsumerCounts) {
         let token = settlement.token;
         // The last progress of a failed attempt says how far it has got.
         self.leases.extended(token, &mut self.outbox);
@@ -148,7 +148,7 @@ impl Lane {
     }
 
     /// Does what is due: extends leases, opens or closes a stream, and sends what waits.
-    pub(super) fn work(&mut self, books: &mut Books, now: Instant) -> Result<(), Error> {
+    pub(super) fn work(&mut self, books: &mut ConsumerState, now: Instant) -> Result<(), Error> {
         self.leases.extend_due(now, &mut self.outbox);
         self.leave_link(books, now)?;
         if now < self.paused_until || self.settling.is_some() {
@@ -173,24 +173,27 @@ impl Lane {
             }
             None => {
                 let held = self.leases.tokens().chain(self.outbox.ending_tokens());
-                let pull = Pull { held: self.known.then(|| held.collect()), ..self.pull.clone() };
-                self.link = Some(Link::open(&self.client, &pull, now));
+                let pull = PullOptions { held: self.known.then(|| held.collect()), ..self.pull.clone() };
+                self.link = Some(SubscriptionStream::open(&self.client, &pull, now));
             }
         }
         Ok(())
     }
 
-    /// Returns when [`Lane::work`] has something to do.
+    /// Returns when [`Subscription::work`] has something to do.
     pub(super) fn timer(&self, worked_at: Instant) -> Option<Instant> {
         let is_paused = self.paused_until > worked_at;
-        let send_at =
-            if is_paused { Some(self.paused_until) } else { self.link.as_ref().and_then(Link::timer) };
+        let send_at = if is_paused {
+            Some(self.paused_until)
+        } else {
+            self.link.as_ref().and_then(SubscriptionStream::timer)
+        };
         [send_at, self.leases.timer(), self.stalled_at()].into_iter().flatten().min()
     }
 
     /// Handles everything that has arrived. Returns whether there was anything. It reads to the end, so that a task
     /// does not begin if its cancel is here already.
-    pub(super) fn poll(&mut self, books: &mut Books, cx: &mut Context<'_>) -> Result<bool, Error> {
+    pub(super) fn poll(&mut self, books: &mut ConsumerState, cx: &mut Context<'_>) -> Result<bool, Error> {
         let mut heard = false;
         while let Some(link) = &mut self.link {
             let Poll::Ready(reply) = pin!(link.stream.recv()).poll(cx) else { break };
@@ -227,7 +230,7 @@ impl Lane {
     }
 
     /// Leaves a stream that does not answer in time, or that we do not need any more.
-    fn leave_link(&mut self, books: &mut Books, now: Instant) -> Result<(), Error> {
+    fn leave_link(&mut self, books: &mut ConsumerState, now: Instant) -> Result<(), Error> {
         let (is_settled, is_stalled) = (self.is_settled(), self.stalled_at().is_some_and(|at| at <= now));
         match &mut self.link {
             Some(link) if is_stalled => {
@@ -242,7 +245,7 @@ impl Lane {
         Ok(())
     }
 
-    fn replied(&mut self, reply: v1::PullReply, books: &mut Books) {
+    fn replied(&mut self, reply: v1::PullReply, books: &mut ConsumerState) {
         let Some(link) = &mut self.link else { return };
         match reply.message {
             Some(pull_reply::Message::Opened(opened)) => self.opened(&opened, books),
@@ -268,11 +271,11 @@ impl Lane {
 
     /// Handles the message that the stream is open. If the host only forwards the stream to the leader, we close it
     /// and open one at the leader. That is possible because we have not asked for tasks yet.
-    fn opened(&mut self, opened: &pull_reply::Opened, books: &mut Books) {
+    fn opened(&mut self, opened: &pull_reply::Opened, books: &mut ConsumerState) {
         let Some(link) = &mut self.link else { return };
         // The back-off is not reset here. If something that we send makes the server end the stream, it still opens a
         // new one each time.
-        self.round = Round::default();
+        self.round = FailedAddresses::default();
         self.leases.duration = lease_of(opened, self.leases.duration);
         let (endpoints, about) = (self.client.endpoints(), RouteKey::Queue(&self.queue));
         self.client.look_around_over(Some(link.channel.clone()));
@@ -300,15 +303,15 @@ impl Lane {
     }
 
     /// Begins to use the stream.
-    fn stay(&mut self, books: &mut Books) {
+    fn stay(&mut self, books: &mut ConsumerState) {
         let Some(link) = &mut self.link else { return };
         self.timeouts = 0;
-        (link.opened, self.known, self.hops, self.connection) = (true, true, 0, Connection::Open);
+        (link.opened, self.known, self.hops, self.connection) = (true, true, 0, ConnectionState::Open);
         self.leases.extend_all(&mut self.outbox);
         books.pool.connected(self.id);
     }
 
-    fn delivered(&mut self, batch: Vec<v1::LeasedTask>, books: &mut Books) {
+    fn delivered(&mut self, batch: Vec<v1::LeasedTask>, books: &mut ConsumerState) {
         let now = Instant::now();
         let mut deliveries = Vec::with_capacity(batch.len());
         for task in batch {
@@ -344,7 +347,7 @@ impl Lane {
         books.pool.delivered(self.id, deliveries, books.millis(now));
     }
 
-    fn revoked(&mut self, token: LeaseToken, stop: StopReason, books: &mut Books) {
+    fn revoked(&mut self, token: LeaseToken, stop: StopReason, books: &mut ConsumerState) {
         // If we do not hold the task any more, its settlement is on its way, and will get an answer of its own.
         if let Some(id) = self.leases.remove(token) {
             books.counts.lost += 1;
@@ -352,7 +355,7 @@ impl Lane {
         }
     }
 
-    fn settled(&mut self, settled: pull_reply::Settled, books: &mut Books) {
+    fn settled(&mut self, settled: pull_reply::Settled, books: &mut ConsumerState) {
         if let Some(failure) = settled.failure {
             return self.not_settled(settled.seq, &failure.into(), books);
         }
@@ -366,7 +369,12 @@ impl Lane {
     }
 
     /// Handles the server's answer to a frame. `failure` returns the error of the settlement at a position.
-    fn answered(&mut self, seq: u64, mut failure: impl FnMut(usize) -> Option<Error>, books: &mut Books) {
+    fn answered(
+        &mut self,
+        seq: u64,
+        mut failure: impl FnMut(usize) -> Option<Error>,
+        books: &mut ConsumerState,
+    ) {
         let mut again = false;
         let failure = |index| {
             let error = failure(index)?;
@@ -374,7 +382,7 @@ impl Lane {
             Some(error)
         };
 
-        for Answer { settlement, over } in self.outbox.answered(seq, failure, &mut books.counts) {
+        for SettleResult { settlement, over } in self.outbox.answered(seq, failure, &mut books.counts) {
             let lease = LeaseKey { id: settlement.id, lane: self.id, token: settlement.token };
             match (settlement.verdict, over) {
                 (verdict, _) if !verdict.extends() => books.pool.settled(lease),
@@ -408,7 +416,7 @@ impl Lane {
     }
 
     /// Handles the failure of a whole frame of settlements. The settlements are sent again if that can help.
-    fn not_settled(&mut self, seq: u64, error: &Error, books: &mut Books) {
+    fn not_settled(&mut self, seq: u64, error: &Error, books: &mut ConsumerState) {
         if !error.is_retryable() {
             return self.answered(seq, |_| Some(error.clone()), books);
         }
@@ -428,7 +436,7 @@ impl Lane {
     }
 
     /// Handles the end of the stream. We keep the tasks that we hold. Returns an error if the consumer has to end.
-    fn link_failed(&mut self, error: Option<Error>, books: &mut Books) -> Result<(), Error> {
+    fn link_failed(&mut self, error: Option<Error>, books: &mut ConsumerState) -> Result<(), Error> {
         let Some(link) = self.link.take() else { return Ok(()) };
         books.pool.disconnected(self.id);
         // Nobody knows whether settlements without an answer were done, so they are sent again.
@@ -446,7 +454,7 @@ impl Lane {
                 self.paused_until = now + AWAY_MAX;
             } else if self.found && error.kind() == ErrorKind::Denied {
                 tracing::warn!(queue = &*self.queue, %error, "a queue that matches the pattern is left out");
-                (self.paused_until, self.connection) = (now + DENIED_PAUSE, Connection::Open);
+                (self.paused_until, self.connection) = (now + DENIED_PAUSE, ConnectionState::Open);
             } else {
                 return Err(error.clone());
             }
@@ -483,7 +491,7 @@ impl Lane {
             let spread_ms = (u64::from(self.timeouts) * SPREAD_STEP_MS).min(SPREAD_MS_MAX);
             self.paused_until += Duration::from_millis(random::below(spread_ms));
         }
-        self.connection = Connection::Broken(error.unwrap_or_else(over));
+        self.connection = ConnectionState::Broken(error.unwrap_or_else(over));
         Ok(())
     }
 }

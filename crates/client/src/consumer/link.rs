@@ -12,7 +12,7 @@ use crate::client::tasks;
 use crate::duplex::Duplex;
 use crate::endpoints::RouteKey;
 use crate::pull::{credit, detach, drain, settle};
-use crate::{Client, Pull};
+use crate::{Client, PullOptions};
 
 /// If this many frames (messages with several settlements) are on their way, the next one is sent only when it is
 /// full.
@@ -48,9 +48,9 @@ pub(super) async fn answers(channel: Channel) -> bool {
 }
 
 /// The stream's queue of requests is full.
-pub(super) struct Full;
+pub(super) struct RequestQueueFull;
 
-pub(super) struct Link {
+pub(super) struct SubscriptionStream {
     pub(super) address: String,
     pub(super) channel: Channel,
     /// See [`silence`].
@@ -78,9 +78,9 @@ pub(super) struct Link {
     pub(super) bytes: i64,
 }
 
-impl Link {
+impl SubscriptionStream {
     /// Begins to open a stream, at the leader if we know it.
-    pub(super) fn open(client: &Client, pull: &Pull, now: Instant) -> Self {
+    pub(super) fn open(client: &Client, pull: &PullOptions, now: Instant) -> Self {
         let (address, channel) = client.endpoints().steady_to(RouteKey::Queue(&pull.queue));
         let mut tasks = tasks(channel.clone());
         let open = |requests| async move { tasks.pull(requests).await };
@@ -120,29 +120,34 @@ impl Link {
         self.closed.is_some()
     }
 
-    /// Returns when [`Link::send`] has to send a sign of life.
+    /// Returns when [`SubscriptionStream::send`] has to send a sign of life.
     pub(super) fn timer(&self) -> Option<Instant> {
         (self.opened && !self.is_closed()).then_some(self.asked_at + self.silence)
     }
 
     /// Sends settlements, and then asks for tasks. `room` is how many more bytes of payloads the lane can hold. It is
     /// `None` if the lane wants no more tasks.
-    pub(super) fn send(&mut self, outbox: &mut Outbox, room: Option<i64>, now: Instant) -> Result<(), Full> {
+    pub(super) fn send(
+        &mut self,
+        outbox: &mut Outbox,
+        room: Option<i64>,
+        now: Instant,
+    ) -> Result<(), RequestQueueFull> {
         if room.is_none() && !self.told {
-            self.stream.try_send(drain()).map_err(|_| Full)?;
+            self.stream.try_send(drain()).map_err(|_| RequestQueueFull)?;
             self.told = true;
         }
         while let Some((seq, words)) = outbox.next(PARTIAL_FRAMES_MAX, FRAMES_MAX, now) {
             if self.stream.try_send(settle(seq, words)).is_err() {
                 outbox.unsent(seq);
-                return Err(Full);
+                return Err(RequestQueueFull);
             }
         }
         // We ask for a new task together with the settlement of an old one, but never before it.
         let wanted = |room: i64| (self.unsent.saturating_sub(outbox.ending()), (room - self.bytes).max(0));
         let (tasks, bytes) = room.filter(|_| !self.draining).map_or((0, 0), wanted);
         if tasks > 0 || (bytes > 0 && self.bytes <= 0) || self.asked_at + self.silence <= now {
-            self.stream.try_send(credit(tasks, bytes.unsigned_abs())).map_err(|_| Full)?;
+            self.stream.try_send(credit(tasks, bytes.unsigned_abs())).map_err(|_| RequestQueueFull)?;
             self.asked_at = now;
             self.unsent -= tasks;
             self.bytes += bytes;

@@ -17,7 +17,7 @@ use z4_proto::v1;
 use z4_types::limits::SETTLE_BATCH_MAX;
 use z4_types::{ErrorKind, LeaseToken, reason};
 
-use crate::consumer::Counts;
+use crate::consumer::ConsumerCounts;
 use crate::consumer::outcome::follow_ups_refused;
 use crate::task::fitting;
 use crate::{Error, Settlement, StopReason, Verdict};
@@ -67,7 +67,7 @@ fn is_over(error: &Error) -> bool {
 
 /// The server's final answer to a settlement.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct SettleResult {
     pub(super) settlement: Settlement,
     /// Why the lease was over already, if it was.
     pub(super) over: Option<StopReason>,
@@ -207,8 +207,8 @@ impl Outbox {
         &mut self,
         seq: u64,
         mut failure: impl FnMut(usize) -> Option<Error>,
-        counts: &mut Counts,
-    ) -> Vec<Answer> {
+        counts: &mut ConsumerCounts,
+    ) -> Vec<SettleResult> {
         let Some(frame) = self.in_flight.remove(&seq) else { return Vec::new() };
         let (mut answers, mut again) = (Vec::with_capacity(frame.words.len()), Vec::new());
         for (index, mut word) in frame.words.into_iter().enumerate() {
@@ -252,7 +252,7 @@ impl Outbox {
                 Verdict::Nack { .. } | Verdict::NackDead { .. } => counts.failed += 1,
                 Verdict::Release { .. } | Verdict::Unstarted => counts.released += 1,
             }
-            answers.push(Answer { settlement: word.settlement, over });
+            answers.push(SettleResult { settlement: word.settlement, over });
         }
         self.requeue(again, false);
         answers
@@ -279,7 +279,7 @@ mod tests {
 
     /// Sends `verdict` twice, as after a lost answer, and lets the server refuse the second one with an error of
     /// this kind. Returns the consumer's counts.
-    fn counted(verdict: Verdict, first: First, kind: ErrorKind) -> Counts {
+    fn counted(verdict: Verdict, first: First, kind: ErrorKind) -> ConsumerCounts {
         let mut outbox = Outbox::default();
         outbox.push(Settlement::new(TaskId(1), LeaseToken(1), verdict));
         let now = Instant::now();
@@ -287,7 +287,7 @@ mod tests {
         outbox.all_back(first == First::Lost);
         assert_eq!(outbox.unsettled(), 1);
         let (seq, _) = outbox.next(1, 1, now).expect("the second time");
-        let mut counts = Counts::default();
+        let mut counts = ConsumerCounts::default();
         outbox.answered(seq, |_| Some(Error::new(kind, reason::LEASE_LOST, "x")), &mut counts);
         assert!(outbox.is_empty());
         counts
@@ -297,10 +297,10 @@ mod tests {
     fn a_refused_settlement_only_counts_as_done_if_it_was_sent_before() {
         let nack = || Verdict::Nack { delay: None, slow_group: None, reason: String::new() };
         let release = || Verdict::Release { delay: Duration::ZERO };
-        let lost = Counts { lost: 1, ..Counts::default() };
-        let acked = Counts { acked: 1, ..Counts::default() };
-        let failed = Counts { failed: 1, ..Counts::default() };
-        let released = Counts { released: 1, ..Counts::default() };
+        let lost = ConsumerCounts { lost: 1, ..ConsumerCounts::default() };
+        let acked = ConsumerCounts { acked: 1, ..ConsumerCounts::default() };
+        let failed = ConsumerCounts { failed: 1, ..ConsumerCounts::default() };
+        let released = ConsumerCounts { released: 1, ..ConsumerCounts::default() };
 
         assert_eq!(counted(Verdict::Ack, First::Lost, ErrorKind::NotFound), acked);
         assert_eq!(
@@ -355,7 +355,7 @@ mod tests {
 
     #[test]
     fn a_verdict_that_is_refused_for_its_values_is_sent_again_without_them() {
-        let (mut outbox, mut counts) = (Outbox::default(), Counts::default());
+        let (mut outbox, mut counts) = (Outbox::default(), ConsumerCounts::default());
         let verdict = Verdict::Nack { delay: Some(Duration::MAX), slow_group: None, reason: "no".into() };
         outbox.push(Settlement::new(TaskId(1), LeaseToken(1), verdict));
         let invalid = |_| Some(Error::new(ErrorKind::Invalid, reason::FIELD_INVALID, "x"));

@@ -20,7 +20,7 @@ use crate::{FollowUp, NewTask, Verdict};
 const DELAY_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 
 /// What a handler has returned.
-pub(super) type Outcome = Result<Success, HandlerError>;
+pub(super) type Outcome = Result<HandlerSuccess, HandlerError>;
 
 /// Why a handler failed. `?` turns any error into this.
 ///
@@ -31,12 +31,12 @@ pub struct HandlerError {
     delay: Option<Duration>,
     slow_group: Option<Duration>,
     reason: String,
-    manner: Manner,
+    manner: FailureKind,
     trace: StackTrace,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Manner {
+enum FailureKind {
     Failed,
     ForGood,
     GivenBack,
@@ -55,7 +55,7 @@ impl HandlerError {
             delay: None,
             slow_group: None,
             reason,
-            manner: Manner::Failed,
+            manner: FailureKind::Failed,
             trace: StackTrace::at(Location::caller()),
         }
     }
@@ -68,7 +68,7 @@ impl HandlerError {
             delay: None,
             slow_group: None,
             reason: String::new(),
-            manner: Manner::GivenBack,
+            manner: FailureKind::GivenBack,
             trace: StackTrace::default(),
         }
     }
@@ -94,7 +94,7 @@ impl HandlerError {
     /// attempts left.
     #[must_use]
     pub fn for_good(mut self) -> Self {
-        self.manner = Manner::ForGood;
+        self.manner = FailureKind::ForGood;
         self
     }
 
@@ -112,7 +112,11 @@ impl HandlerError {
 
 impl fmt::Display for HandlerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.manner == Manner::GivenBack { "the task is given back" } else { &self.reason })
+        f.write_str(if self.manner == FailureKind::GivenBack {
+            "the task is given back"
+        } else {
+            &self.reason
+        })
     }
 }
 
@@ -129,17 +133,17 @@ impl<E: std::error::Error> From<E> for HandlerError {
 
 /// What a handler returns for a task that is done: nothing, or a result of at most 64 KiB. The result goes to those
 /// who wait for the task, and is stored if the task is kept. A larger result makes the task dead, with an error that
-/// says so. For follow-ups, return a [`Success`].
-pub trait Done: Send + 'static {
+/// says so. For follow-ups, return a [`HandlerSuccess`].
+pub trait HandlerOutput: Send + 'static {
     /// Returns the result, if there is one.
     fn into_result(self) -> Option<Bytes>;
 
     /// Returns the result with the follow-ups.
-    fn into_success(self) -> Success
+    fn into_success(self) -> HandlerSuccess
     where
         Self: Sized,
     {
-        Success { result: self.into_result(), follow_ups: Vec::new() }
+        HandlerSuccess { result: self.into_result(), follow_ups: Vec::new() }
     }
 }
 
@@ -147,21 +151,21 @@ pub trait Done: Send + 'static {
 /// however often the handler runs. If they cannot be accepted, the attempt has failed, and its error says why.
 ///
 /// ```
-/// # use z4_client::{HandlerError, NewTask, Success, Task};
-/// async fn charge(order: Task) -> Result<Success, HandlerError> {
-///     Ok(Success::new().result("paid").follow_up("shipping", NewTask::new(order.payload)))
+/// # use z4_client::{HandlerError, NewTask, HandlerSuccess, Task};
+/// async fn charge(order: Task) -> Result<HandlerSuccess, HandlerError> {
+///     Ok(HandlerSuccess::new().result("paid").follow_up("shipping", NewTask::new(order.payload)))
 /// }
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Success {
+pub struct HandlerSuccess {
     /// The result, at most 64 KiB.
     pub result: Option<Bytes>,
     /// At most 1,000 tasks, with 1 MiB together.
     pub follow_ups: Vec<FollowUp>,
 }
 
-impl Success {
+impl HandlerSuccess {
     /// Returns a success without a result or follow-ups.
     #[must_use]
     pub fn new() -> Self {
@@ -183,47 +187,47 @@ impl Success {
     }
 }
 
-impl Done for Success {
+impl HandlerOutput for HandlerSuccess {
     fn into_result(self) -> Option<Bytes> {
         self.result
     }
 
-    fn into_success(self) -> Success {
+    fn into_success(self) -> HandlerSuccess {
         self
     }
 }
 
-impl Done for () {
+impl HandlerOutput for () {
     fn into_result(self) -> Option<Bytes> {
         None
     }
 }
 
-impl Done for Bytes {
+impl HandlerOutput for Bytes {
     fn into_result(self) -> Option<Bytes> {
         Some(self)
     }
 }
 
-impl Done for Option<Bytes> {
+impl HandlerOutput for Option<Bytes> {
     fn into_result(self) -> Option<Bytes> {
         self
     }
 }
 
-impl Done for Option<Vec<u8>> {
+impl HandlerOutput for Option<Vec<u8>> {
     fn into_result(self) -> Option<Bytes> {
         self.map(Bytes::from)
     }
 }
 
-impl Done for Vec<u8> {
+impl HandlerOutput for Vec<u8> {
     fn into_result(self) -> Option<Bytes> {
         Some(self.into())
     }
 }
 
-impl Done for String {
+impl HandlerOutput for String {
     fn into_result(self) -> Option<Bytes> {
         Some(self.into())
     }
@@ -240,7 +244,7 @@ pub(super) fn of_broken(error: JoinError) -> Outcome {
 pub(super) fn verdict(id: TaskId, outcome: Outcome) -> Verdict {
     match outcome {
         // The work is done, so the task must not run again. But whoever needs the result has to learn that it is lost.
-        Ok(Success { result: Some(result), .. }) if result.len() > RESULT_BYTES_MAX => {
+        Ok(HandlerSuccess { result: Some(result), .. }) if result.len() > RESULT_BYTES_MAX => {
             let reason = format!(
                 "the handler succeeded, but its result cannot be stored: it has {} bytes, and the limit is \
                  {RESULT_BYTES_MAX}. Store the data elsewhere, and return its address",
@@ -251,9 +255,9 @@ pub(super) fn verdict(id: TaskId, outcome: Outcome) -> Verdict {
         }
         Ok(success) => ack(success),
         Err(HandlerError { delay, slow_group, reason, manner, .. }) => match manner {
-            Manner::Failed => Verdict::Nack { delay, slow_group, reason },
-            Manner::ForGood => Verdict::NackDead { reason },
-            Manner::GivenBack => Verdict::Release { delay: delay.unwrap_or_default() },
+            FailureKind::Failed => Verdict::Nack { delay, slow_group, reason },
+            FailureKind::ForGood => Verdict::NackDead { reason },
+            FailureKind::GivenBack => Verdict::Release { delay: delay.unwrap_or_default() },
         },
     }
 }
@@ -263,7 +267,7 @@ pub(super) fn follow_ups_refused(why: impl fmt::Display) -> Verdict {
     Verdict::Nack { delay: None, slow_group: None, reason: format!("the follow-ups were refused: {why}") }
 }
 
-fn ack(Success { result, follow_ups }: Success) -> Verdict {
+fn ack(HandlerSuccess { result, follow_ups }: HandlerSuccess) -> Verdict {
     if follow_ups.is_empty() {
         return result.map_or(Verdict::Ack, |result| Verdict::AckWith { result });
     }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use z4_types::Millis;
 use z4_worker::{IsolationCoordinator, PoolAction, PoolLimits, SlotPool};
 
-use super::Counts;
+use super::ConsumerCounts;
 use crate::Task;
 
 #[derive(Default)]
@@ -46,19 +46,19 @@ impl Shared {
 }
 
 /// What the driver and all its lanes write to: the pool and the counts. Dropping it takes the pool out of the process.
-pub(super) struct Books {
+pub(super) struct ConsumerState {
     pub(super) pool: SlotPool<Task, Bytes>,
-    pub(super) counts: Counts,
+    pub(super) counts: ConsumerCounts,
     shared: Arc<Shared>,
     /// The time at which the pool's clock shows zero.
     start: Instant,
 }
 
-impl Books {
+impl ConsumerState {
     pub(super) fn new(rules: PoolLimits) -> Self {
         let shared = Shared::get();
         let pool = shared.with(|process| SlotPool::new(rules, process));
-        Self { pool, counts: Counts::default(), shared, start: Instant::now() }
+        Self { pool, counts: ConsumerCounts::default(), shared, start: Instant::now() }
     }
 
     /// Returns a channel that changes when the pool needs a step because of another one.
@@ -81,7 +81,7 @@ impl Books {
     }
 }
 
-impl Drop for Books {
+impl Drop for ConsumerState {
     fn drop(&mut self) {
         self.shared.with(|process| self.pool.leave(process));
     }

@@ -18,7 +18,7 @@ pub(super) const SEARCH_EVERY: Duration = Duration::from_secs(2);
 const FOUND_MAX: usize = 500;
 
 /// The queues that match the patterns, by name.
-pub(super) type Found = BTreeMap<String, SubscriptionPriority>;
+pub(super) type MatchedQueues = BTreeMap<String, SubscriptionPriority>;
 
 /// Names and patterns, in the order in which they were given. The list is never empty.
 #[derive(Debug, Clone)]
@@ -75,9 +75,9 @@ impl Sources {
 
     /// Waits for `pause`, and then returns the queues that match. A name beats a pattern, and an earlier pattern a
     /// later one.
-    pub(super) async fn search(self, client: Client, pause: Duration) -> Result<Found, Error> {
+    pub(super) async fn search(self, client: Client, pause: Duration) -> Result<MatchedQueues, Error> {
         sleep(pause).await;
-        let mut found = Found::new();
+        let mut found = MatchedQueues::new();
         for (source, share) in &self.0 {
             let Some(prefix) = source.strip_suffix('*') else { continue };
             let mut next = Some(String::new());

@@ -15,7 +15,7 @@ use z4_proto::v1::{self, pull_reply, pull_request};
 use z4_types::TaskId;
 
 use super::*;
-use crate::fake::{Fake, Pull, dead_address};
+use crate::fake::{FakeServer, Pull, dead_address};
 
 fn leased(number: u128) -> v1::LeasedTask {
     v1::LeasedTask {
@@ -65,13 +65,13 @@ fn acks(words: &[v1::Settlement]) -> Vec<u64> {
     words.iter().filter(|w| matches!(w.verdict, Some(Pb::Ack(_)))).map(|w| w.token).collect()
 }
 
-fn builder(fake: &Fake) -> ConsumerBuilder {
+fn builder(fake: &FakeServer) -> ConsumerBuilder {
     Client::connect([fake.address.as_str()]).expect("address").consumer("q").name("w")
 }
 
 #[tokio::test]
 async fn every_task_is_handled_and_settled_as_the_handler_returned() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let consumer = builder(&fake)
         .run(|task: Task| async move {
             match task.token.0 {
@@ -102,12 +102,12 @@ async fn every_task_is_handled_and_settled_as_the_handler_returned() {
     while session.next().await.is_some() {}
     drop(session);
     let counts = drained.await.expect("no panic").expect("drained");
-    assert_eq!(counts, Counts { delivered: 3, acked: 1, failed: 2, ..Default::default() });
+    assert_eq!(counts, ConsumerCounts { delivered: 3, acked: 1, failed: 2, ..Default::default() });
 }
 
 #[tokio::test]
 async fn a_broken_stream_is_opened_again_and_unanswered_acks_are_sent_again() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let consumer = builder(&fake).run(|_| async { Ok(()) }).expect("consumer");
     let mut session = fake.pull().await;
     opened(&mut session).await;
@@ -161,7 +161,7 @@ async fn refuse(session: &Pull, seq: u64, index: usize, kind: ErrorKind, reason:
     send(session, pull_reply::Message::Settled(pull_reply::Settled { seq, errors, failure: None })).await;
 }
 
-async fn drained(consumer: Consumer, mut session: Pull) -> Counts {
+async fn drained(consumer: Consumer, mut session: Pull) -> ConsumerCounts {
     let drained = tokio::spawn(consumer.drain());
     while session.next().await.is_some() {}
     drop(session);
@@ -170,7 +170,7 @@ async fn drained(consumer: Consumer, mut session: Pull) -> Counts {
 
 #[tokio::test]
 async fn an_unanswered_ack_counts_as_lost_if_the_task_still_exists() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let consumer = builder(&fake).run(|_| async { Ok(()) }).expect("consumer");
     let mut session = fake.pull().await;
     opened(&mut session).await;
@@ -189,7 +189,7 @@ async fn an_unanswered_ack_counts_as_lost_if_the_task_still_exists() {
 
 #[tokio::test]
 async fn an_ack_that_could_not_be_sent_was_certainly_not_done() {
-    let (mut first, mut second) = (Fake::start().await, Fake::start().await);
+    let (mut first, mut second) = (FakeServer::start().await, FakeServer::start().await);
     let addresses = [first.address.clone(), dead_address(), second.address.clone()];
     let client = Client::connect(addresses).expect("addresses");
     let finish = Arc::new(Notify::new());
@@ -223,7 +223,7 @@ async fn an_ack_that_could_not_be_sent_was_certainly_not_done() {
 /// them, the server would end the stream every time.
 #[tokio::test]
 async fn p10_long_reasons_are_cut_to_the_length_that_is_kept() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     // With RUST_BACKTRACE, a thousand traces would keep the only thread busy until the stream times out.
     let handler = |_| async { Err::<(), _>(HandlerError::new("é".repeat(9_000)).stack_trace("")) };
     let consumer = builder(&fake).concurrency(1_000).run(handler).expect("consumer");
@@ -246,7 +246,7 @@ async fn p10_long_reasons_are_cut_to_the_length_that_is_kept() {
 /// send, it still opens a new one every time.
 #[tokio::test]
 async fn a_stream_that_breaks_with_every_settlement_is_opened_with_a_growing_delay() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let consumer = builder(&fake).run(|_| async { Ok(()) }).expect("consumer");
     let mut session = fake.pull().await;
     opened(&mut session).await;
@@ -272,7 +272,7 @@ async fn a_stream_that_breaks_with_every_settlement_is_opened_with_a_growing_del
 
 #[tokio::test]
 async fn p10_without_a_stream_only_one_extension_of_each_lease_is_queued() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let finish = Arc::new(Notify::new());
     let may_finish = Arc::clone(&finish);
     let handler = move |_| {
@@ -310,7 +310,7 @@ async fn p10_without_a_stream_only_one_extension_of_each_lease_is_queued() {
 
 #[tokio::test]
 async fn drain_finishes_running_tasks_and_releases_the_others() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let (begun_in, mut begun) = mpsc::unbounded_channel();
     let finish = Arc::new(Notify::new());
     let may_finish = Arc::clone(&finish);
@@ -358,12 +358,12 @@ async fn drain_finishes_running_tasks_and_releases_the_others() {
     assert!(session.next().await.is_none(), "closed properly");
     drop(session);
     let counts = drained.await.expect("no panic").expect("drained");
-    assert_eq!(counts, Counts { delivered: 4, acked: 1, released: 3, ..Default::default() });
+    assert_eq!(counts, ConsumerCounts { delivered: 4, acked: 1, released: 3, ..Default::default() });
 }
 
 #[tokio::test]
 async fn leases_of_long_handlers_are_extended_at_half_their_time() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let finish = Arc::new(Notify::new());
     let may_finish = Arc::clone(&finish);
     let handler = move |_| {
@@ -404,7 +404,7 @@ async fn leases_of_long_handlers_are_extended_at_half_their_time() {
 
 #[tokio::test]
 async fn a_consumer_never_holds_more_tasks_than_allowed() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let consumer = builder(&fake).concurrency(2).credit(4).run(|_| async { Ok(()) }).expect("consumer");
     let mut session = fake.pull().await;
     let mut credit = u128::from(opened(&mut session).await);
@@ -431,7 +431,7 @@ async fn a_consumer_never_holds_more_tasks_than_allowed() {
 
 #[tokio::test]
 async fn a_refused_consumer_ends_with_the_reason() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let consumer = builder(&fake).run(|_| async { Ok(()) }).expect("consumer");
     let refusal = z4_types::Failure::invalid("open.lease_duration", reason::FIELD_INVALID, "too long");
     fake.pull().await.fail(refusal.to_status()).await;
@@ -441,7 +441,7 @@ async fn a_refused_consumer_ends_with_the_reason() {
 
 #[tokio::test]
 async fn a_consumer_with_a_task_keeps_a_forwarded_stream_if_the_leader_does_not_answer() {
-    let mut follower = Fake::start().await;
+    let mut follower = FakeServer::start().await;
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let _consumer = builder(&follower).run(|_| std::future::pending::<Result<(), _>>()).expect("consumer");
     let mut session = follower.pull().await;
@@ -460,7 +460,7 @@ async fn a_consumer_with_a_task_keeps_a_forwarded_stream_if_the_leader_does_not_
 
 #[tokio::test]
 async fn a_consumer_with_a_task_does_not_wait_for_its_crowd() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let _consumer = builder(&fake).run(|_| std::future::pending::<Result<(), _>>()).expect("consumer");
     let mut session = fake.pull().await;
     opened(&mut session).await;
@@ -474,7 +474,7 @@ async fn a_consumer_with_a_task_does_not_wait_for_its_crowd() {
 
 #[tokio::test]
 async fn a_consumer_leaves_a_forwarded_stream_for_the_leader_before_it_asks_for_tasks() {
-    let (mut follower, mut leader) = (Fake::start().await, Fake::start().await);
+    let (mut follower, mut leader) = (FakeServer::start().await, FakeServer::start().await);
     let consumer = builder(&follower).run(|_| async { Ok(()) }).expect("consumer");
     let mut session = follower.pull().await;
     let open = session.next().await.and_then(|r| r.message);
@@ -503,12 +503,15 @@ async fn a_consumer_leaves_a_forwarded_stream_for_the_leader_before_it_asks_for_
     session.fail(refusal.to_status()).await;
     let mut session = follower.pull().await;
     opened(&mut session).await;
-    assert_eq!(drained(consumer, session).await, Counts { delivered: 1, acked: 1, ..Default::default() });
+    assert_eq!(
+        drained(consumer, session).await,
+        ConsumerCounts { delivered: 1, acked: 1, ..Default::default() }
+    );
 }
 
 #[tokio::test]
 async fn p9_if_a_host_does_not_open_the_stream_another_one_is_tried() {
-    let (mut silent, mut second) = (Fake::start().await, Fake::start().await);
+    let (mut silent, mut second) = (FakeServer::start().await, FakeServer::start().await);
     let client = Client::builder([silent.address.as_str(), second.address.as_str()])
         .timeout(Duration::from_secs(4))
         .build()
@@ -518,14 +521,14 @@ async fn p9_if_a_host_does_not_open_the_stream_another_one_is_tried() {
     let mut session = second.pull().await;
     opened(&mut session).await;
     drop(held);
-    assert_eq!(drained(consumer, session).await, Counts::default());
+    assert_eq!(drained(consumer, session).await, ConsumerCounts::default());
 }
 
 /// If the consumer did not send its id and its leases, the server would give its tasks to others, or keep leases
 /// for it that it has never received.
 #[tokio::test]
 async fn a_consumer_that_reconnects_sends_its_id_and_its_leases() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let finish = Arc::new(Notify::new());
     let may_finish = Arc::clone(&finish);
     let handler = move |task: Task| {
@@ -564,7 +567,7 @@ async fn a_consumer_that_reconnects_sends_its_id_and_its_leases() {
 /// The consumer does not depend on a single connection, not even for its last settlements.
 #[tokio::test]
 async fn if_the_stream_breaks_while_draining_the_last_settlements_are_sent_with_a_call() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let consumer = builder(&fake).run(|_| async { Ok(()) }).expect("consumer");
     let mut session = fake.pull().await;
     opened(&mut session).await;
@@ -580,5 +583,5 @@ async fn if_the_stream_breaks_while_draining_the_last_settlements_are_sent_with_
     assert_eq!(acks(&call.request.settlements), [1]);
     call.answer(Ok(v1::SettleResponse::default()));
     let counts = drained.await.expect("no panic").expect("drained");
-    assert_eq!(counts, Counts { delivered: 1, acked: 1, ..Default::default() });
+    assert_eq!(counts, ConsumerCounts { delivered: 1, acked: 1, ..Default::default() });
 }

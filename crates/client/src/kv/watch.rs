@@ -20,7 +20,7 @@ use super::translated;
 use crate::backoff::Backoff;
 use crate::call::{Idempotency, deadline};
 use crate::endpoints::RouteKey;
-use crate::tls::Round;
+use crate::tls::FailedAddresses;
 use crate::{Client, Error};
 
 /// A stream is given up after this long without a message. The server reports its progress every five seconds.
@@ -74,7 +74,7 @@ impl KeyWatch {
     /// Gets one response, from whichever host, and returns its events.
     async fn advance(&mut self, timeout: Duration) -> Result<Vec<Event>, Error> {
         let (until, mut backoff) = (Instant::now() + timeout, Backoff::default());
-        let mut round = Round::default();
+        let mut round = FailedAddresses::default();
         loop {
             let taken = match tokio::time::timeout(SILENCE_MAX, self.receive()).await {
                 Ok(Ok(response)) => take(&mut self.request.start_revision, response),

@@ -19,7 +19,7 @@ use crate::call::{ATTEMPT_MIN, HOPS_MAX, learn};
 use crate::client::{created, tasks};
 use crate::duplex::{Duplex, NotSent};
 use crate::endpoints::RouteKey;
-use crate::tls::Round;
+use crate::tls::FailedAddresses;
 use crate::{Error, random};
 
 /// If this many frames (requests with several tasks) are on their way, the next one is sent only when it is full.
@@ -39,7 +39,7 @@ pub(super) struct Driver {
     again: VecDeque<Frame>,
     link: Option<Link>,
     backoff: Backoff,
-    round: Round,
+    round: FailedAddresses,
     /// Nothing is sent before this time, because the server has asked us to wait or the connection has just failed.
     paused_until: Instant,
     next_seq: u64,
@@ -70,7 +70,7 @@ impl Driver {
             again: VecDeque::new(),
             link: None,
             backoff: Backoff::default(),
-            round: Round::default(),
+            round: FailedAddresses::default(),
             paused_until: Instant::now(),
             next_seq: 1,
             trouble: None,
@@ -276,7 +276,7 @@ impl Driver {
     }
 
     fn replied(&mut self, reply: v1::PushReply) {
-        self.round = Round::default();
+        self.round = FailedAddresses::default();
         self.link.iter_mut().for_each(|link| link.answered = true);
         // If the frame is not there any more, its deadline had passed before this answer came.
         let Some(mut frame) = self.in_flight.remove(&reply.seq) else { return };

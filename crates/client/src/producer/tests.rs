@@ -8,7 +8,7 @@ use z4_proto::v1;
 use z4_types::Failure;
 
 use super::*;
-use crate::fake::{Fake, Push, dead_address};
+use crate::fake::{FakeServer, Push, dead_address};
 
 fn id(number: u128) -> String {
     TaskId(number).to_string()
@@ -33,7 +33,7 @@ fn producer(addresses: &[&str]) -> Producer {
 
 #[tokio::test]
 async fn p6_a_push_without_an_answer_is_sent_again_under_the_same_request_id() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let producer = producer(&[&fake.address]);
     let push = tokio::spawn(async move { producer.push(NewTask::new("x")).await });
 
@@ -55,7 +55,7 @@ async fn p6_a_push_without_an_answer_is_sent_again_under_the_same_request_id() {
 
 #[tokio::test]
 async fn p10_an_overloaded_server_gets_no_requests_for_as_long_as_it_asks() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let producer = producer(&[&fake.address]);
     let push = tokio::spawn(async move { producer.push(NewTask::new("x")).await });
 
@@ -75,7 +75,7 @@ async fn p10_an_overloaded_server_gets_no_requests_for_as_long_as_it_asks() {
 
 #[tokio::test]
 async fn the_next_frame_is_filled_while_two_are_in_flight() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let producer = producer(&[&fake.address]);
     let mut receipts = vec![producer.enqueue(NewTask::new("0")).await.expect("room")];
     let mut session = fake.push().await;
@@ -99,7 +99,7 @@ async fn the_next_frame_is_filled_while_two_are_in_flight() {
 
 #[tokio::test]
 async fn an_invalid_task_does_not_affect_the_others() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let producer = producer(&[&fake.address]);
     let batch = (0..3).map(|n| NewTask::new(n.to_string())).collect();
     let push = tokio::spawn(async move { producer.push_batch(batch).await });
@@ -137,7 +137,7 @@ async fn p9_a_push_to_a_dead_port_fails_within_its_deadline() {
 
 #[tokio::test]
 async fn a_push_without_an_answer_in_time_is_an_unknown_outcome() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let client = Client::connect([fake.address.as_str()]).expect("address");
     let producer = client.producer("q").timeout(Duration::from_secs(4)).build().expect("producer");
     let push = tokio::spawn(async move { producer.push(NewTask::new("x")).await });
@@ -148,7 +148,7 @@ async fn a_push_without_an_answer_in_time_is_an_unknown_outcome() {
 
 #[tokio::test]
 async fn if_an_address_fails_the_second_one_is_used() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let producer = producer(&[&dead_address(), &fake.address]);
     let push = tokio::spawn(async move { producer.push(NewTask::new("x")).await });
     let mut session = fake.push().await;
@@ -160,7 +160,7 @@ async fn if_an_address_fails_the_second_one_is_used() {
 /// All pushes share one stream. If a message is too large for the server, it ends the stream for all of them.
 #[tokio::test]
 async fn p10_a_task_that_is_larger_than_a_batch_is_refused_without_sending_it() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let producer = producer(&[&fake.address]);
     let large = || NewTask::new(vec![0; 17 << 20]);
     let error = producer.push(large()).await.expect_err("too large");
@@ -190,7 +190,7 @@ async fn p10_a_task_that_is_larger_than_a_batch_is_refused_without_sending_it() 
 
 #[tokio::test]
 async fn every_deadline_can_be_the_longest_possible_duration() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let longest = Duration::MAX;
     let client = Client::builder([fake.address.as_str()]).timeout(longest).build().expect("address");
 
@@ -206,7 +206,7 @@ async fn every_deadline_can_be_the_longest_possible_duration() {
     session.reply(done(&request)).await;
     assert_eq!(push.await.expect("no panic"), Ok(TaskId(1)));
 
-    let lease = crate::Lease { wait: longest, ..crate::Lease::one("q") };
+    let lease = crate::LeaseOptions { wait: longest, ..crate::LeaseOptions::one("q") };
     assert_eq!(client.lease(lease).await.expect_err("not faked").kind(), ErrorKind::Unsupported);
 
     let consumer = client.consumer("q").drain_timeout(longest).run(|_| async { Ok(()) }).expect("consumer");
@@ -224,7 +224,7 @@ async fn no_server_can_make_a_client_wait_longer_than_a_day() {
 
 #[tokio::test]
 async fn p6_a_push_is_repeated_at_the_leader_at_once_with_its_request_id() {
-    let (mut follower, mut leader) = (Fake::start().await, Fake::start().await);
+    let (mut follower, mut leader) = (FakeServer::start().await, FakeServer::start().await);
     let producer = producer(&[&follower.address]);
     let push = |payload: &'static str| {
         let producer = producer.clone();
@@ -257,7 +257,7 @@ async fn p6_a_push_is_repeated_at_the_leader_at_once_with_its_request_id() {
 
 #[tokio::test]
 async fn a_producer_leaves_a_forwarded_stream_for_the_leader_when_all_is_answered() {
-    let (mut follower, mut leader) = (Fake::start().await, Fake::start().await);
+    let (mut follower, mut leader) = (FakeServer::start().await, FakeServer::start().await);
     let producer = producer(&[&follower.address]);
     let push = |payload: &'static str| {
         let producer = producer.clone();
@@ -285,7 +285,7 @@ async fn a_producer_leaves_a_forwarded_stream_for_the_leader_when_all_is_answere
 /// the calls.
 #[tokio::test]
 async fn a_leader_that_the_client_cannot_reach_is_asked_through_another_host() {
-    let mut follower = Fake::start().await;
+    let mut follower = FakeServer::start().await;
     let elsewhere = dead_address();
     let producer = producer(&[&follower.address]);
     let push = || {
@@ -315,7 +315,7 @@ async fn p17_a_producer_leaves_a_host_that_has_lost_its_leader_without_waiting()
     for (kind, reason) in
         [(ErrorKind::Unavailable, reason::NO_LEADER), (ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN)]
     {
-        let (mut cut_off, mut other) = (Fake::start().await, Fake::start().await);
+        let (mut cut_off, mut other) = (FakeServer::start().await, FakeServer::start().await);
         let producer = producer(&[&cut_off.address, &other.address]);
         let push = tokio::spawn(async move { producer.push(NewTask::new("x")).await });
 

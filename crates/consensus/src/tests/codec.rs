@@ -153,7 +153,7 @@ fn other_versions_and_impossible_messages_are_refused() {
 #[test]
 fn messages_have_the_released_bytes() {
     let mut rng = Rng::new(1);
-    let mut facts = z4_golden::Facts::new();
+    let mut facts = z4_golden::RecordedFacts::new();
     for kind in KINDS {
         for sample in 0..4 {
             facts.insert(format!("{kind:?} {sample}"), z4_types::hex(&encode(&any(kind, &mut rng))));

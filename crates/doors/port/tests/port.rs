@@ -17,7 +17,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use z4_port::PortBuilder;
 use z4_testkit::until;
-use z4_testkit_hosts::{Door, Hosts, TestHost};
+use z4_testkit_hosts::{DoorContext, TestHost, TestHosts};
 
 /// A test fails after this time. It is much longer than anything here takes.
 const SOON: Duration = Duration::from_secs(30);
@@ -33,7 +33,7 @@ struct Served {
 impl Served {
     /// Starts a port with a few routes, and with the services that every port has.
     async fn start(connections: usize) -> Self {
-        let open = move |Door { service, listener }| {
+        let open = move |DoorContext { service, listener }| {
             service.pool(z4_service::PoolKind::Connections).resize(connections);
             let mut port = PortBuilder::new(service);
             let routes = Router::new()
@@ -43,7 +43,7 @@ impl Served {
             port.add_routes(routes);
             tokio::spawn(port.serve(listener))
         };
-        let mut host = Hosts::with_doors(1, open).remove(0);
+        let mut host = TestHosts::with_doors(1, open).remove(0);
         host.start_alone();
         Self { address: host.address(), host }
     }

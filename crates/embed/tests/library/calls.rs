@@ -5,12 +5,12 @@ use std::sync::Arc;
 use tokio::sync::RwLock;
 use tokio::time::timeout;
 use z4_embed::{
-    ApplyOutcome, Batch, Bytes, Context, Error, ErrorKind, Handle, HostId, Index, Json, LeaderTime,
-    LogPosition, MachineCatalog, Millis, PlacementRules, ReplicaFault, RequestId, RowMachine, RowReader,
-    RowStore, Shard, ShardId, ShardTime, ShardWatch, Table, Typed,
+    ApplyOutcome, Bytes, CommandBatch, CommandContext, Error, ErrorKind, HostHandle, HostId, Index,
+    JsonMachine, LeaderTime, LogPosition, MachineCatalog, Millis, PlacementRules, ReplicaFault, RequestId,
+    RowMachine, RowReader, RowStore, Shard, ShardId, ShardTime, ShardWatch, TableReader, TypedMachine,
 };
 use z4_testkit::{TIMEOUT, until};
-use z4_testkit_hosts::Hosts;
+use z4_testkit_hosts::TestHosts;
 
 /// Counts its commands. The answer and the event are the new count; a long command is its own event.
 struct Count {
@@ -46,7 +46,7 @@ impl RowMachine for Count {
 /// Keeps words. By itself, it deletes the word "old" and reports that as an event.
 struct Words;
 
-impl Typed for Words {
+impl TypedMachine for Words {
     type Command = (String, bool);
     type Answer = ();
     type Query = usize;
@@ -55,7 +55,7 @@ impl Typed for Words {
 
     fn apply(
         &self,
-        context: &mut Context<'_, String>,
+        context: &mut CommandContext<'_, String>,
         (word, keep): (String, bool),
     ) -> Result<(), ReplicaFault> {
         if keep {
@@ -66,13 +66,13 @@ impl Typed for Words {
         Ok(())
     }
 
-    fn query(&self, table: &Table<'_>, limit: usize) -> Result<Vec<String>, ReplicaFault> {
+    fn query(&self, table: &TableReader<'_>, limit: usize) -> Result<Vec<String>, ReplicaFault> {
         Ok(table.range(b"", None, limit)?.into_iter().map(|(_, word)| word).collect())
     }
 
     fn alarm(
         &self,
-        table: &Table<'_>,
+        table: &TableReader<'_>,
         lead: &LeaderTime,
     ) -> Result<Option<(Millis, (String, bool))>, ReplicaFault> {
         Ok(table.get("old")?.map(|word| (lead.since, (word, false))))
@@ -80,22 +80,23 @@ impl Typed for Words {
 }
 
 struct Cluster {
-    hosts: Hosts,
+    hosts: TestHosts,
     gate: Arc<RwLock<()>>,
 }
 
 impl Cluster {
-    fn host(&self, at: usize) -> Handle {
+    fn host(&self, at: usize) -> HostHandle {
         self.hosts[at].handle().into()
     }
 
     /// Starts the first host alone, and lets the others join it.
     async fn start(count: usize) -> Self {
         let gate = Arc::<RwLock<()>>::default();
-        let mut hosts = Hosts::new(count).configure(|config| {
+        let mut hosts = TestHosts::new(count).configure(|config| {
             let (host, gate) = (config.host.0.clone(), Arc::clone(&gate));
             let count = move |_| Count { host: host.clone(), gate: Arc::clone(&gate) };
-            config.machines = MachineCatalog::new().with("count", count).with("words", |_| Json(Words));
+            config.machines =
+                MachineCatalog::new().with("count", count).with("words", |_| JsonMachine(Words));
             (config.task_shards, config.sizes.segment_bytes, config.bootstrap) = (0, 4 << 20, true);
         });
         // With port 0, a new host does not listen for an older cluster first.
@@ -149,7 +150,7 @@ async fn a_host_without_a_replica_writes_reads_and_watches_while_others_fail() {
     let mut cluster = Cluster::start(4).await;
     let shard = cluster.count_on(&["a", "b", "c"]).await;
     let mut watch = shard.watch(Index(0));
-    let batch = Batch::from(vec!["add"; 500]).with_id(RequestId(1));
+    let batch = CommandBatch::from(vec!["add"; 500]).with_id(RequestId(1));
     let first = shard.propose_batch(batch.clone()).await.expect("proposes");
     assert!(first.items.iter().map(|answer| number(answer)).eq(1..=500));
     assert!(next(&mut watch).await.into_iter().eq(1..=500));
@@ -171,7 +172,7 @@ async fn a_host_without_a_replica_writes_reads_and_watches_while_others_fail() {
         until("the replica has the entry", || async { host.query_stale(shard.id(), "", index).await.ok() })
             .await;
         let here =
-            Handle::from(host.clone()).shard("count").await.expect("exists").query_stale("where").await;
+            HostHandle::from(host.clone()).shard("count").await.expect("exists").query_stale("where").await;
         assert_eq!(here.expect("answers").bytes, host.identity().host.0, "no replica is nearer than its own");
     }
 

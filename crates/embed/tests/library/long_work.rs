@@ -99,7 +99,7 @@ async fn a_query_stops_when_its_caller_has_gone() {
         call.abort();
 
         // After a minute, a query of a threaded machine would end anyway.
-        let wait = z4_testkit::Wait::at_most(std::time::Duration::from_secs(40));
+        let wait = z4_testkit::Poller::at_most(std::time::Duration::from_secs(40));
         wait.until("the query has ended", || async { machine.running.load(SeqCst) == 0 }).await.expect(kind);
     }
 }

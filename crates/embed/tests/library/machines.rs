@@ -151,18 +151,20 @@ fn the_code_in_the_guide_is_the_whole_example() {
 /// A machine that adds its commands. The old build knows only small numbers, and the new one all.
 struct Adder<N>(std::marker::PhantomData<fn() -> N>);
 
-impl<N: serde::Serialize + serde::de::DeserializeOwned + Into<u64> + 'static> z4_embed::Typed for Adder<N> {
+impl<N: serde::Serialize + serde::de::DeserializeOwned + Into<u64> + 'static> z4_embed::TypedMachine
+    for Adder<N>
+{
     type Command = N;
     type Answer = ();
     type Query = ();
     type Reply = u64;
     type Event = ();
 
-    fn apply(&self, context: &mut z4_embed::Context<'_, ()>, number: N) -> Result<(), ReplicaFault> {
+    fn apply(&self, context: &mut z4_embed::CommandContext<'_, ()>, number: N) -> Result<(), ReplicaFault> {
         context.put("sum", &(context.get("sum")?.unwrap_or(0) + number.into()))
     }
 
-    fn query(&self, table: &z4_embed::Table<'_>, (): ()) -> Result<u64, ReplicaFault> {
+    fn query(&self, table: &z4_embed::TableReader<'_>, (): ()) -> Result<u64, ReplicaFault> {
         Ok(table.get("sum")?.unwrap_or(0))
     }
 }
@@ -171,7 +173,8 @@ impl<N: serde::Serialize + serde::de::DeserializeOwned + Into<u64> + 'static> z4
 async fn a_command_that_is_refused_never_gets_into_the_log_and_an_id_is_for_one_command() {
     z4_testkit::begin_test();
     let dir = tempfile::tempdir().expect("a directory");
-    let old = MachineCatalog::new().with("adder", |_| z4_embed::Json(Adder::<u8>(std::marker::PhantomData)));
+    let old =
+        MachineCatalog::new().with("adder", |_| z4_embed::JsonMachine(Adder::<u8>(std::marker::PhantomData)));
     let host =
         Host::start(Config::new("a", dir.path(), "127.0.0.1:0").with_machines(old)).await.expect("starts");
     let new = host

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use z4_embed::{
-    ApplyOutcome, Bytes, ErrorKind, Handle, LogPosition, MachineCatalog, PlacementRules, ReplicaFault,
+    ApplyOutcome, Bytes, ErrorKind, HostHandle, LogPosition, MachineCatalog, PlacementRules, ReplicaFault,
     RowMachine, RowReader, RowStore, Shard, ShardTime, StreamQuery,
 };
 use z4_testkit::until;
-use z4_testkit_hosts::Hosts;
+use z4_testkit_hosts::TestHosts;
 
 /// Together the items are larger than any single answer can be.
 const ITEMS: usize = 300;
@@ -54,14 +54,14 @@ fn item(number: usize, last: &[u8]) -> Bytes {
 }
 
 /// Returns two hosts, and a shard on the first one as host number `caller` sees it.
-async fn start(caller: usize, sent: &Arc<AtomicUsize>) -> (Hosts, Shard) {
-    let hosts = Hosts::new(2).configure(|config| {
+async fn start(caller: usize, sent: &Arc<AtomicUsize>) -> (TestHosts, Shard) {
+    let hosts = TestHosts::new(2).configure(|config| {
         let sent = Arc::clone(sent);
         config.machines = MachineCatalog::new().with("echo", move |_| Echo(Arc::clone(&sent)));
         config.task_shards = 0;
     });
     let hosts = hosts.form();
-    let host = Handle::from(hosts[caller].handle());
+    let host = HostHandle::from(hosts[caller].handle());
     let shard = host.create_shard("echo", "echo", PlacementRules::new().voters(1).pin("a")).await;
     (hosts, shard.expect("is created"))
 }

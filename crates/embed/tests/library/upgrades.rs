@@ -1,13 +1,16 @@
 //! Two builds of a state machine in one cluster.
 
-use z4_embed::{Context, Handle, Json, MachineCatalog, PlacementRules, ReplicaFault, Table, Typed};
+use z4_embed::{
+    CommandContext, HostHandle, JsonMachine, MachineCatalog, PlacementRules, ReplicaFault, TableReader,
+    TypedMachine,
+};
 use z4_testkit::until;
-use z4_testkit_hosts::Hosts;
+use z4_testkit_hosts::TestHosts;
 
 /// A command is the version that has introduced it, and its answer is the version under which it has run.
 struct Build<const VERSION: u32>;
 
-impl<const VERSION: u32> Typed for Build<VERSION> {
+impl<const VERSION: u32> TypedMachine for Build<VERSION> {
     type Command = u32;
     type Answer = u32;
     type Query = ();
@@ -22,33 +25,34 @@ impl<const VERSION: u32> Typed for Build<VERSION> {
         *command
     }
 
-    fn apply(&self, context: &mut Context<'_, ()>, command: u32) -> Result<u32, ReplicaFault> {
+    fn apply(&self, context: &mut CommandContext<'_, ()>, command: u32) -> Result<u32, ReplicaFault> {
         let version = context.at.version;
         assert!(command <= version && version <= VERSION);
         context.put("row", &version).map(|()| version)
     }
 
-    fn query(&self, _: &Table<'_>, (): ()) -> Result<(), ReplicaFault> {
+    fn query(&self, _: &TableReader<'_>, (): ()) -> Result<(), ReplicaFault> {
         Ok(())
     }
 }
 
 fn build<const VERSION: u32>() -> MachineCatalog {
-    MachineCatalog::new().with("notes", |_| Json(Build::<VERSION>))
+    MachineCatalog::new().with("notes", |_| JsonMachine(Build::<VERSION>))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_command_waits_for_all_hosts_and_then_the_old_build_is_refused() {
-    let mut hosts =
-        Hosts::new(3).configure(|config| (config.machines, config.task_shards) = (build::<1>(), 0)).form();
-    let restart = |hosts: &mut Hosts, at: usize, machines| {
+    let mut hosts = TestHosts::new(3)
+        .configure(|config| (config.machines, config.task_shards) = (build::<1>(), 0))
+        .form();
+    let restart = |hosts: &mut TestHosts, at: usize, machines| {
         hosts[at].stop();
         hosts[at].config.machines = machines;
         hosts[at].start();
     };
     until("the cluster has versions", async || hosts[0].handle().registry().upgrade.current.number > 0).await;
     restart(&mut hosts, 0, build::<2>());
-    let first: Handle = hosts[0].handle().into();
+    let first: HostHandle = hosts[0].handle().into();
     let shard = until("there is a shard", async || {
         first.create_shard("notes", "n", PlacementRules::new()).await.map(Some)
     })

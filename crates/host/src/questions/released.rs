@@ -3,7 +3,7 @@
 //! The fields of a sample differ from each other, so that two swapped numbers show. Leave a new field empty in these
 //! samples, and add another one that uses it.
 
-use z4_golden::Facts;
+use z4_golden::RecordedFacts;
 use z4_types::hex;
 
 use super::*;
@@ -39,7 +39,7 @@ fn questions_have_the_released_bytes() {
             payer: None,
         }),
     ];
-    let mut facts = Facts::new();
+    let mut facts = RecordedFacts::new();
     for question in questions {
         facts.insert(question.name().into(), hex(&question.into_bytes()));
     }
@@ -78,7 +78,7 @@ fn questions_have_the_released_bytes() {
 
 #[test]
 fn answers_have_the_released_bytes() {
-    let mut facts = Facts::new();
+    let mut facts = RecordedFacts::new();
     let mut add = |name: &str, answer: PeerResponse| facts.insert(name.into(), hex(&answer.into_bytes()));
     add("done", PeerResponse::Done(()));
     add("elsewhere", PeerResponse::Elsewhere(LeaderRedirect { host: "a".into(), address: "b".into() }));

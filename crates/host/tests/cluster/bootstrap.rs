@@ -38,7 +38,7 @@ async fn a_first_host_that_has_lost_its_disk_returns_to_its_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_whose_voters_all_start_late_gets_a_leader() {
-    let mut hosts = Hosts::new(3)
+    let mut hosts = TestHosts::new(3)
         .configure(|config| {
             config.task_shards = 3;
             config.replication = 1;

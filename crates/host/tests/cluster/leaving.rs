@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use z4_testkit::{TIMEOUT, until};
-use z4_testkit_hosts::{Hosts, TestHost};
+use z4_testkit_hosts::{TestHost, TestHosts};
 use z4_types::{ErrorKind, HostId};
 
 use crate::{Machines, queue};
@@ -14,7 +14,7 @@ const HAND_OVER: Duration = Duration::from_millis(1_500);
 
 /// Starts a cluster of two hosts with one task.
 async fn pair() -> Machines {
-    let mut machines = Machines { all: Hosts::new(2) };
+    let mut machines = Machines { all: TestHosts::new(2) };
     machines.all[0].config.bootstrap = true;
     machines.all.iter_mut().for_each(TestHost::start);
     machines.push(&queue("mail")).await;

@@ -19,12 +19,12 @@ use z4_task_shard::{ScheduleChange, SchedulePause};
 use z4_tasks::command::{NewTask, SetMode};
 use z4_tasks::{ListFilter, OverlapPolicy, QueueSettings, ScheduleInfo, SchedulePatch, ScheduleSlotOutcome};
 use z4_testkit::{TIMEOUT, until};
-use z4_testkit_hosts::Hosts;
+use z4_testkit_hosts::TestHosts;
 use z4_types::{BucketId, ErrorKind, HostId, QueueName, ShardId, ShardKind, reason};
 
 /// The hosts of a test, and what the tests wait for.
 struct Machines {
-    all: Hosts,
+    all: TestHosts,
 }
 
 impl Machines {
@@ -138,7 +138,7 @@ async fn formed() -> Machines {
 }
 
 async fn formed_with(change: impl Fn(&mut Config)) -> Machines {
-    let machines = Machines { all: Hosts::new(3).configure(change).form() };
+    let machines = Machines { all: TestHosts::new(3).configure(change).form() };
     machines.have_voters(3).await;
     machines
 }
@@ -212,7 +212,7 @@ async fn three_hosts_form_a_cluster_and_continue_without_one_of_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_grows_from_one_host_to_three_and_shrinks_again() {
-    let mut machines = Machines { all: Hosts::new(3) };
+    let mut machines = Machines { all: TestHosts::new(3) };
     let mail = queue("mail");
     machines.all[0].config.bootstrap = true;
     machines.all[0].start();

@@ -31,7 +31,7 @@ impl RowMachine for Note {
 /// Starts hosts in these zones, and creates a shard with a note in it.
 async fn with_note(zones: &[u8]) -> (Machines, ShardId) {
     let mut zone = zones.iter();
-    let hosts = Hosts::new(zones.len()).configure(|config| {
+    let hosts = TestHosts::new(zones.len()).configure(|config| {
         config.tags = parse_tags(&format!("zone={}", zone.next().expect("one each"))).expect("a tag");
         config.replication = 3;
         config.machines = z4_host::MachineCatalog::new().with("note", |_| Note);
@@ -49,7 +49,7 @@ async fn with_note(zones: &[u8]) -> (Machines, ShardId) {
     (machines, shard)
 }
 
-fn operator(handle: &HostHandle) -> z4_embed::Handle {
+fn operator(handle: &HostHandle) -> z4_embed::HostHandle {
     handle.clone().into()
 }
 

@@ -2,12 +2,12 @@
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use z4_testkit::{TIMEOUT, until};
-use z4_testkit_hosts::{Hosts, TestHost};
+use z4_testkit_hosts::{TestHost, TestHosts};
 use z4_transport::{Config, HostIdentity};
 
 use super::{queue, task};
 
-async fn push_through_all(hosts: &Hosts) {
+async fn push_through_all(hosts: &TestHosts) {
     for host in hosts.iter() {
         until("a push", async || {
             host.session().call().tasks().push(queue("mail"), None, &[task()]).await.map(Some)
@@ -35,7 +35,7 @@ async fn ask_as(name: &str, like: Option<&TestHost>, host: &TestHost) -> Option<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_given_a_secret_host_by_host() {
-    let mut hosts = Hosts::new(3).form();
+    let mut hosts = TestHosts::new(3).form();
     for at in 0..3 {
         hosts[at].stop();
         hosts[at].secure();
@@ -63,7 +63,7 @@ async fn a_cluster_is_given_a_secret_host_by_host() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_must_use_the_name_in_its_certificate_and_idle_strangers_do_not_lock_it_out() {
-    let hosts = Hosts::new(2).secured().form();
+    let hosts = TestHosts::new(2).secured().form();
     let mut strangers = Vec::new();
     for _ in 0..600 {
         let mut stranger = z4_net::dial(&hosts[0].peer.address(), TIMEOUT).await.expect("connects");

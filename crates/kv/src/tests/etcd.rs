@@ -15,7 +15,7 @@ mod requests;
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use z4_golden::Log;
+use z4_golden::RecordedLog;
 
 use super::harness::Harness;
 use crate::{
@@ -64,12 +64,12 @@ fn the_machine_answers_as_etcd_does() {
 }
 
 /// Returns the commands and questions of each case.
-pub(super) fn logs() -> impl Iterator<Item = Log> {
+pub(super) fn logs() -> impl Iterator<Item = RecordedLog> {
     CASES.lines().map(|line| {
         let case: Value = serde_json::from_str(line).expect("each line is JSON");
         let mut running = Case::begin(false, false);
         replay(&case, &mut running);
-        Log { name: format!("etcd {}", case["name"]), entries: running.harness.log.take() }
+        RecordedLog { name: format!("etcd {}", case["name"]), entries: running.harness.log.take() }
     })
 }
 

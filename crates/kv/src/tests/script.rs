@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use z4_golden::{Log, Script};
+use z4_golden::{RecordedLog, Script};
 
 use super::harness::Harness;
 use crate::{
@@ -36,9 +36,11 @@ fn golden_scripts_print_the_expected_output() {
 }
 
 /// Returns the commands and questions of each script.
-pub(super) fn logs() -> impl Iterator<Item = Log> {
-    let log =
-        |script: Script| Log { entries: Runner::run(&script, false).harness.log.take(), name: script.name };
+pub(super) fn logs() -> impl Iterator<Item = RecordedLog> {
+    let log = |script: Script| RecordedLog {
+        entries: Runner::run(&script, false).harness.log.take(),
+        name: script.name,
+    };
     z4_golden::scripts(env!("CARGO_MANIFEST_DIR")).into_iter().map(log)
 }
 

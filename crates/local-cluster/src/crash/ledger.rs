@@ -17,14 +17,14 @@ use std::time::Duration;
 
 use z4_client::{LeaseToken, Millis, TaskId};
 
-use super::report::{Report, Violation};
+use super::report::{CrashReport, Violation};
 
 /// For this many milliseconds after an outage, a server may deliver tasks late, because it has a backlog.
 const CATCH_UP_MS: u64 = 1_000;
 
 /// How many tasks were pushed, delivered and acked so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct TaskCounts {
     /// How many tasks are to be pushed in total.
     pub total: u64,
     /// How many pushes have returned OK.
@@ -35,7 +35,7 @@ pub struct Counts {
     pub acked: u64,
 }
 
-impl Counts {
+impl TaskCounts {
     /// Returns whether all tasks are pushed and acked.
     #[must_use]
     pub fn is_complete(&self) -> bool {
@@ -77,7 +77,7 @@ pub(super) struct Ledger {
     records: Vec<Record>,
     total: u64,
     /// The result so far. It lacks the violations that can only be known at the end.
-    report: Report,
+    report: CrashReport,
     began: Millis,
     outages: u32,
     /// From the last kill until the servers had caught up.
@@ -96,13 +96,13 @@ impl Ledger {
         Self { total, began: now, ..Self::default() }
     }
 
-    pub(super) fn counts(&self) -> Counts {
-        let Report { pushed, delivered, acked, .. } = self.report;
-        Counts { total: self.total, pushed, delivered, acked }
+    pub(super) fn counts(&self) -> TaskCounts {
+        let CrashReport { pushed, delivered, acked, .. } = self.report;
+        TaskCounts { total: self.total, pushed, delivered, acked }
     }
 
     /// Returns what has gone wrong so far, without the tasks that are still under way.
-    pub(super) fn so_far(&self) -> &Report {
+    pub(super) fn so_far(&self) -> &CrashReport {
         &self.report
     }
 
@@ -217,7 +217,7 @@ impl Ledger {
     }
 
     /// Returns the result. Call it when all tasks should have been acked.
-    pub(super) fn report(&self) -> Report {
+    pub(super) fn report(&self) -> CrashReport {
         let mut report = self.report.clone();
         for (number, record) in self.records.iter().enumerate() {
             let violation = match record {

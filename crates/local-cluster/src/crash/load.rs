@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use z4_client::{
-    Client, Error, ErrorKind, LeaseToken, Millis, NewTask, Producer, Pull, Settlement, Task, Verdict,
+    Client, Error, ErrorKind, LeaseToken, Millis, NewTask, Producer, PullOptions, Settlement, Task, Verdict,
 };
 use z4_env::{Clock as _, RealClock, Rng as _, SeededRng};
 
@@ -37,7 +37,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// What the producers and consumers do.
 #[derive(Debug, Clone)]
-pub struct Load {
+pub struct LoadConfig {
     /// The names of the queues. There must be at least one.
     pub queues: Vec<String>,
     /// How many tasks to push in total.
@@ -56,7 +56,7 @@ pub struct Load {
     pub seed: u64,
 }
 
-impl Load {
+impl LoadConfig {
     /// Returns a light load that goes on until it is stopped.
     #[must_use]
     pub fn light(seed: u64) -> Self {
@@ -78,14 +78,14 @@ impl Load {
 /// What all producers and consumers share.
 #[derive(Debug)]
 pub(super) struct Shared {
-    pub(super) load: Load,
+    pub(super) load: LoadConfig,
     pub(super) client: Client,
     ledger: Mutex<Ledger>,
     clock: RealClock,
 }
 
 impl Shared {
-    pub(super) fn new(load: Load, client: Client) -> Self {
+    pub(super) fn new(load: LoadConfig, client: Client) -> Self {
         let clock = RealClock::new();
         Self { ledger: Mutex::new(Ledger::new(load.tasks, clock.wall())), load, client, clock }
     }
@@ -101,18 +101,18 @@ impl Shared {
 
 /// Starts the workers. Producers end when all tasks are pushed; consumers run until they are aborted.
 pub(super) fn spawn(shared: &Arc<Shared>) -> Result<JoinSet<()>> {
-    let Load { queues, rate, lease, seed, .. } = &shared.load;
+    let LoadConfig { queues, rate, lease, seed, .. } = &shared.load;
     let (count, rng, mut workers) = (queues.len().max(WORKERS_MIN), SeededRng::new(*seed), JoinSet::new());
     for (number, queue) in (1..).zip(queues.iter().cycle().take(count)) {
         let producer = shared.client.producer(queue).timeout(PUSH_MAX).build()?;
         workers.spawn(produce(Arc::clone(shared), producer, rate / count as f64, rng.fork(2 * number)));
         let consumer = Consumer {
             shared: Arc::clone(shared),
-            pull: Pull {
+            pull: PullOptions {
                 consumer: format!("worker-{number}"),
                 lease: Some(*lease),
                 tasks: CREDIT,
-                ..Pull::new(queue)
+                ..PullOptions::new(queue)
             },
             rng: rng.fork(2 * number + 1),
             in_doubt: Vec::new(),
@@ -166,7 +166,7 @@ fn new_batch(shared: &Shared, rng: &mut SeededRng) -> (Vec<u64>, Vec<NewTask>) {
 struct Consumer {
     shared: Arc<Shared>,
     /// All streams use the same id. So when a new one says which tasks have arrived, the others are given back at once.
-    pull: Pull,
+    pull: PullOptions,
     rng: SeededRng,
     /// The acks that have no answer yet, with the numbers of their tasks.
     in_doubt: Vec<(u64, Settlement)>,
@@ -191,7 +191,7 @@ impl Consumer {
         self.repeat_acks().await?;
         let held = self.in_doubt.iter().map(|(_, ack)| ack.token).chain(self.dropped.iter().copied());
         let (held, outages) = (Some(held.collect()), self.shared.ledger().outages());
-        let mut stream = self.shared.client.pull(Pull { held, ..self.pull.clone() }).await?;
+        let mut stream = self.shared.client.pull(PullOptions { held, ..self.pull.clone() }).await?;
         self.dropped.clear();
         // Each dropped task uses up credit, which only a new stream brings back.
         while self.in_doubt.is_empty() && self.dropped.len() < CREDIT as usize / 2 {

@@ -30,7 +30,7 @@ pub enum Violation {
 
 /// What was done, how fast, and which promises were broken.
 #[derive(Debug, Clone, Default)]
-pub struct Report {
+pub struct CrashReport {
     /// How many pushes returned OK.
     pub pushed: u64,
     /// How many tasks were delivered at least once.
@@ -51,7 +51,7 @@ pub struct Report {
     pub best_second: u64,
 }
 
-impl Report {
+impl CrashReport {
     /// Returns whether z4 has kept all its promises.
     #[must_use]
     pub fn is_clean(&self) -> bool {
@@ -66,7 +66,7 @@ impl Report {
 }
 
 /// Shows the broken promises with their first tasks, on indented lines. Shows nothing if the run was clean.
-impl fmt::Display for Report {
+impl fmt::Display for CrashReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (violation, items) in &self.violations {
             let what = match violation {

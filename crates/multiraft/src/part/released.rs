@@ -2,7 +2,7 @@
 //! `part.rs` tests the other parts.
 
 use z4_consensus::{LogPosition, LogReport, Membership};
-use z4_golden::Facts;
+use z4_golden::RecordedFacts;
 use z4_store::TermHistory;
 use z4_types::{ByteReader, EntryKind, HostId, Index, LogEntry, ShardId, Term, hex};
 use z4_wal::LogFragment;
@@ -22,7 +22,7 @@ fn parts_have_the_released_bytes() {
         healing().into_iter().map(|(name, what)| (name, FramePart::Healing { to: 1, from: 2, what })),
     );
 
-    let mut facts = Facts::new();
+    let mut facts = RecordedFacts::new();
     for (name, part) in parts {
         let mut frame = Vec::new();
         part.encode(ShardId(9), &mut frame);

@@ -7,7 +7,7 @@
 //! - The rows that these logs cause. `z4-host` writes them, and its tests compare them.
 
 use z4_access::{AccessCommand, GrantTarget, PasswordHash, Quota, RoleScope, StoredToken, User};
-use z4_golden::{Facts, Log, TEXTS_ADVICE};
+use z4_golden::{RecordedFacts, RecordedLog, TEXTS_ADVICE};
 use z4_types::{Index, Millis, ShardId};
 
 use super::{LOCKS, address, announce, host, registry, script, settle};
@@ -24,7 +24,7 @@ fn stored_texts_have_the_released_words() {
         script::logs().chain([Tour::log(), Tour::second_version()]).collect()
     });
     z4_golden::replay("registry", "registry-texts", TEXTS_ADVICE, |log| {
-        if log.name == TOUR { feed(log) } else { Facts::new() }
+        if log.name == TOUR { feed(log) } else { RecordedFacts::new() }
     });
 }
 
@@ -35,9 +35,9 @@ fn the_tour_has_every_stored_text() {
     z4_golden::assert_all_texts_occur(include_str!("../../../access/src/stored_texts.rs"), &feed);
 }
 
-fn feed(log: &Log) -> Facts {
+fn feed(log: &RecordedLog) -> RecordedFacts {
     let mut registry = Registry::decode(&log.entries[0]).expect("a released registry can be read");
-    let mut facts = Facts::new();
+    let mut facts = RecordedFacts::new();
     for entry in &log.entries[1..] {
         let before = registry.clone();
         registry
@@ -59,7 +59,7 @@ struct Tour {
 }
 
 impl Tour {
-    fn log() -> Log {
+    fn log() -> RecordedLog {
         let mut tour = Self { registry: registry(1), entries: vec![registry(1).encode()] };
         tour.settings();
         tour.hosts();
@@ -70,11 +70,11 @@ impl Tour {
         tour.recovery();
         tour.apply(RegistryCommand::AutomateReplication { founded_with: None });
         tour.expiry();
-        Log { name: TOUR.into(), entries: tour.entries }
+        RecordedLog { name: TOUR.into(), entries: tour.entries }
     }
 
     /// Returns a log with the commands of cluster version 2 that no other log has.
-    fn second_version() -> Log {
+    fn second_version() -> RecordedLog {
         let mut registry = registry(1);
         registry.upgrade.current.number = 2;
         let mut tour = Self { entries: vec![registry.encode()], registry };
@@ -91,7 +91,7 @@ impl Tour {
             closes: true,
             carried: "early".into(),
         }));
-        Log { name: "second version".into(), entries: tour.entries }
+        RecordedLog { name: "second version".into(), entries: tour.entries }
     }
 
     #[track_caller]

@@ -26,7 +26,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use z4_golden::{Log, Script};
+use z4_golden::{RecordedLog, Script};
 use z4_types::{ClusterId, HostId, Index, Millis, ShardId, ShardKind};
 
 use super::{announce, reports, settle};
@@ -41,10 +41,10 @@ fn golden_scripts_print_the_expected_output() {
 }
 
 /// Returns a log for each cluster that a script forms.
-pub(super) fn logs() -> impl Iterator<Item = Log> {
+pub(super) fn logs() -> impl Iterator<Item = RecordedLog> {
     z4_golden::scripts(env!("CARGO_MANIFEST_DIR")).into_iter().flat_map(|script| {
         let logs = Runner::run(&script).logs.into_iter().zip(1..);
-        logs.map(move |(entries, number)| Log { name: format!("{} {number}", script.name), entries })
+        logs.map(move |(entries, number)| RecordedLog { name: format!("{} {number}", script.name), entries })
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use z4_golden::{Facts, schema};
+use z4_golden::{RecordedFacts, schema};
 use z4_host::{Config, Host};
 
 use super::*;
@@ -27,7 +27,7 @@ const ADVICE: &str = "Hosts send these types by position, so two releases would 
 
 thread_local! {
     /// The schemas of all steps that were offered on this thread.
-    static SCHEMAS: RefCell<Facts> = RefCell::default();
+    static SCHEMAS: RefCell<RecordedFacts> = RefCell::default();
 }
 
 /// Called by [`Rpc::offer`], so that no step can be forgotten.

@@ -1,6 +1,6 @@
 //! The entries of each release still cause the same writes, and stored sentences keep their words (ADR-0040).
 
-use z4_golden::{DigestStore, Log, ROWS_ADVICE, TEXTS_ADVICE};
+use z4_golden::{DigestStore, ROWS_ADVICE, RecordedLog, TEXTS_ADVICE};
 use z4_types::{ClusterVersion, DurationMs, Millis, QueueName, TaskId};
 
 use crate::command::{Command, NewTask, SetMode, SetQueue};
@@ -59,7 +59,7 @@ fn stored_texts_have_the_released_words() {
 }
 
 /// Returns a log with the formats of cluster version 2 that no script has.
-fn second_version() -> Log {
+fn second_version() -> RecordedLog {
     let mut store = MemoryStore::new();
     let mut machine = TaskMachine::open(&store).expect("is empty");
     let mut entries = Vec::new();
@@ -97,7 +97,7 @@ fn second_version() -> Log {
     assert!(matches!(&outcome, CommandOutcome::Taken(taken) if taken.receipt.rows.len() == 1), "{outcome:?}");
     assert!(entries.iter().all(|entry| entry.len() < 2_000), "the offer is compressed");
 
-    Log { name: "second version".into(), entries }
+    RecordedLog { name: "second version".into(), entries }
 }
 
 fn labels_and_webhook() -> QueueSettings {

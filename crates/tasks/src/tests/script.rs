@@ -51,7 +51,7 @@ mod workflows;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use z4_golden::{Log, Script};
+use z4_golden::{RecordedLog, Script};
 use z4_types::{ClusterVersion, LeaseToken, Millis, ShardTime, TaskId, TaskState, TaskStates};
 
 use super::strict::StrictStore;
@@ -83,8 +83,9 @@ fn golden_scripts_print_what_they_claim() {
 }
 
 /// Returns the entries that each script builds, unless it leaves inconsistent rows on purpose.
-pub(super) fn logs() -> Vec<Log> {
-    let log = |script: Script| Log { entries: Runner::run(&script, false, 0).entries, name: script.name };
+pub(super) fn logs() -> Vec<RecordedLog> {
+    let log =
+        |script: Script| RecordedLog { entries: Runner::run(&script, false, 0).entries, name: script.name };
     let is_newest = |script: &Script| !script.lines().any(|line| line.starts_with("version "));
     z4_golden::scripts(env!("CARGO_MANIFEST_DIR")).into_iter().filter(is_newest).map(log).collect()
 }

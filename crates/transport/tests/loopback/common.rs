@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use z4_env::Frame;
-use z4_testkit::{Port, TIMEOUT, until};
+use z4_testkit::{ReservedPort, TIMEOUT, until};
 use z4_transport::{
     BoxedFuture, Config, ConnectionPurpose, HandshakeRefusal, HostIdentity, PeerHandler, PeerStatus,
     ReceivedFrame, SizeLimits, TimingConfig, Transport,
@@ -63,7 +63,7 @@ pub(crate) struct Node {
     pub recorder: Arc<Recorder>,
     pub arrivals: mpsc::UnboundedReceiver<(HostId, ReceivedFrame)>,
     /// Bound but not listening. It keeps other tests from getting the port after the transport has stopped.
-    pub(crate) port: Arc<Port>,
+    pub(crate) port: Arc<ReservedPort>,
 }
 
 pub(crate) fn host(name: &str) -> HostId {
@@ -95,7 +95,7 @@ pub(crate) fn config(name: &str) -> Config {
 }
 
 /// Starts a host on `port`, which may have belonged to another one.
-pub(crate) fn start_on(config: Config, port: Arc<Port>) -> Node {
+pub(crate) fn start_on(config: Config, port: Arc<ReservedPort>) -> Node {
     let (sender, arrivals) = mpsc::unbounded_channel();
     let recorder = Arc::new(Recorder {
         running: Arc::default(),
@@ -108,7 +108,7 @@ pub(crate) fn start_on(config: Config, port: Arc<Port>) -> Node {
 }
 
 pub(crate) fn start_with(config: Config) -> Node {
-    start_on(config, Arc::new(Port::reserve()))
+    start_on(config, Arc::new(ReservedPort::reserve()))
 }
 
 pub(crate) fn start(name: &str) -> Node {

@@ -8,19 +8,24 @@ use z4_client::{NewTask, TaskId, TaskState};
 use z4_testkit::{Signal, say};
 
 use crate::remote::WAIT;
-use crate::trial::{Trial, doing, summary};
+use crate::trial::{TestCase, doing, summary};
 
-pub(super) async fn a_poison_task_dies_alone(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn a_poison_task_dies_alone(trial: &TestCase<'_>) -> Result<()> {
     // It takes two crashes to become a suspect, and then one for each attempt.
     survive_poison(trial, 16, 2, 4).await
 }
 
-pub(super) async fn a_poison_task_with_one_attempt_dies_alone(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn a_poison_task_with_one_attempt_dies_alone(trial: &TestCase<'_>) -> Result<()> {
     survive_poison(trial, 1, 1, 1).await
 }
 
 /// Restarts a worker after each crash, until a task that crashes it is dead, and those around it are done.
-async fn survive_poison(trial: &Trial<'_>, places: usize, attempts: u32, crashes_max: usize) -> Result<()> {
+async fn survive_poison(
+    trial: &TestCase<'_>,
+    places: usize,
+    attempts: u32,
+    crashes_max: usize,
+) -> Result<()> {
     /// After so many short tasks, a worker takes more than it has places. Those must not hide the culprit.
     const BEFORE: usize = 200;
     const HEALTHY: usize = 230;
@@ -51,7 +56,7 @@ async fn survive_poison(trial: &Trial<'_>, places: usize, attempts: u32, crashes
     )
 }
 
-pub(super) async fn a_killed_worker_counts_no_failure(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn a_killed_worker_counts_no_failure(trial: &TestCase<'_>) -> Result<()> {
     let ids = trial.add_all(vec![doing("gate").max_attempts(2); 8]).await?;
     interrupt(trial, &ids[..4]).await?;
 
@@ -61,7 +66,7 @@ pub(super) async fn a_killed_worker_counts_no_failure(trial: &Trial<'_>) -> Resu
 }
 
 /// Kills a worker while it runs these tasks, and waits until they are back in the queue.
-async fn interrupt(trial: &Trial<'_>, ids: &[TaskId]) -> Result<()> {
+async fn interrupt(trial: &TestCase<'_>, ids: &[TaskId]) -> Result<()> {
     let mut worker = trial.program().await?;
     // The lease is so long that only the end of the connection can bring them back.
     worker.work(json!({ "queues": [trial.queue], "concurrency": ids.len(), "lease_ms": 600_000 })).await?;
@@ -71,7 +76,7 @@ async fn interrupt(trial: &Trial<'_>, ids: &[TaskId]) -> Result<()> {
     trial.counts("the tasks of the killed worker are back", |stats| stats.leased == 0).await.map(drop)
 }
 
-pub(super) async fn isolation_does_not_hold_up_an_urgent_task(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn isolation_does_not_hold_up_an_urgent_task(trial: &TestCase<'_>) -> Result<()> {
     let suspects = trial.add_all(vec![doing("gate"); 2]).await?;
     for _ in 0..2 {
         interrupt(trial, &suspects).await?;
@@ -102,7 +107,7 @@ pub(super) async fn isolation_does_not_hold_up_an_urgent_task(trial: &Trial<'_>)
 }
 
 pub(super) async fn a_handler_that_blocks_for_longer_than_its_lease_runs_once(
-    trial: &Trial<'_>,
+    trial: &TestCase<'_>,
 ) -> Result<()> {
     let worker = trial.worker_with_short_leases(4).await?;
     let id = trial.add(doing("block").metadata("ms", "8000").max_attempts(1)).await?;
@@ -114,7 +119,7 @@ pub(super) async fn a_handler_that_blocks_for_longer_than_its_lease_runs_once(
 }
 
 pub(super) async fn a_task_that_comes_again_while_it_runs_does_not_run_twice(
-    trial: &Trial<'_>,
+    trial: &TestCase<'_>,
 ) -> Result<()> {
     let mut worker = trial.worker_with_short_leases(8).await?;
     let id = trial.add(doing("gate")).await?;
@@ -123,7 +128,7 @@ pub(super) async fn a_task_that_comes_again_while_it_runs_does_not_run_twice(
 
     worker.process.signal(Signal::STOP)?;
     trial.counts("the leases are lost", |stats| stats.due == 2).await?;
-    let leased = trial.admin.lease(z4_client::Lease::one(&trial.queue)).await?;
+    let leased = trial.admin.lease(z4_client::LeaseOptions::one(&trial.queue)).await?;
     ensure!(leased.first().map(|task| task.id) == Some(taken));
     worker.process.signal(Signal::CONT)?;
     worker.stops(taken, "lease_lost").await?;

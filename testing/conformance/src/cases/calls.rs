@@ -9,10 +9,10 @@ use z4_proto::reason;
 
 use crate::gateway::Gateway;
 use crate::proxy::{Network, Proxy};
-use crate::remote::{Remote, about, base64, bytes_of, empty, push_order, text_of};
-use crate::trial::Trial;
+use crate::remote::{RemoteProgram, about, base64, bytes_of, empty, push_order, text_of};
+use crate::trial::TestCase;
 
-pub(super) async fn a_task_is_pushed_explained_and_cancelled(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn a_task_is_pushed_explained_and_cancelled(trial: &TestCase<'_>) -> Result<()> {
     let mut program = trial.program().await?;
     make_calls(trial, &mut program).await?;
 
@@ -27,7 +27,7 @@ pub(super) async fn a_task_is_pushed_explained_and_cancelled(trial: &Trial<'_>) 
     Ok(())
 }
 
-async fn make_calls(trial: &Trial<'_>, program: &mut Remote) -> Result<()> {
+async fn make_calls(trial: &TestCase<'_>, program: &mut RemoteProgram) -> Result<()> {
     let task = json!({
         "payload": base64("hello"), "type": "mail", "key": "ann", "metadata": { "to": "Zoë 🦀" },
         "delay_ms": 3_600_000, "max_attempts": 7, "time_limit_ms": 1_500,
@@ -53,7 +53,7 @@ async fn make_calls(trial: &Trial<'_>, program: &mut Remote) -> Result<()> {
     program.refusal(about("wait", id)).await.map(drop)
 }
 
-pub(super) async fn payloads_arrive_unchanged(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn payloads_arrive_unchanged(trial: &TestCase<'_>) -> Result<()> {
     let mut worker = trial.worker(8).await?;
     for payload in [binary(0), binary(256), binary(60_000), "\u{feff}\"null\" 🦀".into()] {
         echo(trial, &mut worker, &payload).await?;
@@ -78,7 +78,7 @@ pub(super) async fn payloads_arrive_unchanged(trial: &Trial<'_>) -> Result<()> {
         .map(drop)
 }
 
-pub(super) async fn answers_come_in_pieces_and_with_unknown_fields(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn answers_come_in_pieces_and_with_unknown_fields(trial: &TestCase<'_>) -> Result<()> {
     let gateway = Gateway::to(&trial.cluster.addresses[0]).await?;
     let proxy = Proxy::to(&gateway.address).await?;
     proxy.set(Network::Splits);
@@ -95,7 +95,7 @@ fn binary(bytes: usize) -> Vec<u8> {
 }
 
 /// Sends a payload from the client's producer to its handler, and back as the result.
-async fn echo(trial: &Trial<'_>, worker: &mut Remote, payload: &[u8]) -> Result<()> {
+async fn echo(trial: &TestCase<'_>, worker: &mut RemoteProgram, payload: &[u8]) -> Result<()> {
     let task = json!({ "payload": base64(payload), "type": "echo", "metadata": { "do": "echo" } });
     let id = worker.push(&trial.queue, task).await?;
     let result = bytes_of(&worker.order(about("wait", id)).await?["result"])?;
@@ -107,7 +107,7 @@ async fn echo(trial: &Trial<'_>, worker: &mut Remote, payload: &[u8]) -> Result<
     Ok(())
 }
 
-pub(super) async fn a_schedule_that_leaves_its_set_stops(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn a_schedule_that_leaves_its_set_stops(trial: &TestCase<'_>) -> Result<()> {
     let queue = &trial.queue;
     let order = |schedules: &[(&str, &str)]| {
         let listed = schedules.iter().map(

@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::json;
 use z4_client::{NewTask, TaskState};
-use z4_testkit::{Port, say};
+use z4_testkit::{ReservedPort, say};
 
 use crate::cluster::NOWHERE;
 use crate::names::with_hosts;
 use crate::program::TIMEOUT_VARIABLE;
 use crate::proxy::{Network, Proxy};
-use crate::remote::{Remote, WAIT, empty};
-use crate::trial::{Trial, doing};
+use crate::remote::{RemoteProgram, WAIT, empty};
+use crate::trial::{TestCase, doing};
 
-pub(super) async fn the_answer_to_a_push_is_lost(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn the_answer_to_a_push_is_lost(trial: &TestCase<'_>) -> Result<()> {
     let proxy = trial.proxy().await?;
     let mut program = trial.start(trial.command(&proxy.address)).await?;
     let cut_when_stored = async |tasks| {
@@ -39,7 +39,7 @@ pub(super) async fn the_answer_to_a_push_is_lost(trial: &Trial<'_>) -> Result<()
     Ok(())
 }
 
-pub(super) async fn an_ack_or_its_answer_is_lost(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn an_ack_or_its_answer_is_lost(trial: &TestCase<'_>) -> Result<()> {
     for network in [Network::LosesAnswers, Network::Silent] {
         let proxy = trial.proxy().await?;
         let mut worker = trial.worker_at(&proxy.address, 2).await?;
@@ -65,7 +65,7 @@ pub(super) async fn an_ack_or_its_answer_is_lost(trial: &Trial<'_>) -> Result<()
     Ok(())
 }
 
-pub(super) async fn silent_addresses_are_passed_over(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn silent_addresses_are_passed_over(trial: &TestCase<'_>) -> Result<()> {
     /// Three head starts take 750 ms. Three timeouts would take six seconds.
     const FIRST_ANSWER_MAX: Duration = Duration::from_secs(4);
 
@@ -78,11 +78,11 @@ pub(super) async fn silent_addresses_are_passed_over(trial: &Trial<'_>) -> Resul
 }
 
 /// Returns the time from a new program's first connection, so without that for loading its code.
-async fn time_to_first_answer(trial: &Trial<'_>, is_worker: bool) -> Result<Duration> {
+async fn time_to_first_answer(trial: &TestCase<'_>, is_worker: bool) -> Result<Duration> {
     // The kernel accepts their connections, and nobody reads them, as at a frozen host.
-    let ports = [(); 3].map(|()| Port::reserve());
-    let listeners = ports.each_ref().map(Port::listen);
-    let silent = ports.each_ref().map(Port::address).join(",");
+    let ports = [(); 3].map(|()| ReservedPort::reserve());
+    let listeners = ports.each_ref().map(ReservedPort::listen);
+    let silent = ports.each_ref().map(ReservedPort::address).join(",");
     let target = format!("{silent},{NOWHERE},{}", trial.cluster.addresses[0]);
 
     let id = trial.add(NewTask::new("")).await?;
@@ -105,8 +105,8 @@ async fn time_to_first_answer(trial: &Trial<'_>, is_worker: bool) -> Result<Dura
     answered.await.map(|()| began.elapsed())
 }
 
-pub(super) async fn a_name_gets_a_new_ip_address(trial: &Trial<'_>) -> Result<()> {
-    let port = Port::reserve();
+pub(super) async fn a_name_gets_a_new_ip_address(trial: &TestCase<'_>) -> Result<()> {
+    let port = ReservedPort::reserve();
     let hosts = trial.file("hosts");
     let move_to = async |ip: &str| {
         let proxy = Proxy::at(&format!("{ip}:{}", port.number()), &trial.cluster.addresses[0]).await?;
@@ -134,12 +134,12 @@ pub(super) async fn a_name_gets_a_new_ip_address(trial: &Trial<'_>) -> Result<()
     Ok(())
 }
 
-async fn push_and_work(trial: &Trial<'_>, worker: &mut Remote) -> Result<()> {
+async fn push_and_work(trial: &TestCase<'_>, worker: &mut RemoteProgram) -> Result<()> {
     let id = worker.push(&trial.queue, empty()).await?;
     trial.done_once(worker, &[id]).await
 }
 
-pub(super) async fn sigterm_ends_a_worker_during_an_outage(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn sigterm_ends_a_worker_during_an_outage(trial: &TestCase<'_>) -> Result<()> {
     let proxy = trial.proxy().await?;
     let start = async |queue: &str| {
         let mut command = trial.command(&proxy.address);
@@ -169,7 +169,9 @@ pub(super) async fn sigterm_ends_a_worker_during_an_outage(trial: &Trial<'_>) ->
     Ok(())
 }
 
-pub(super) async fn a_thousand_queues_need_no_more_threads_or_connections(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn a_thousand_queues_need_no_more_threads_or_connections(
+    trial: &TestCase<'_>,
+) -> Result<()> {
     let (few_threads, few_connections) = threads_and_connections(trial, 1).await?;
     let (threads, connections) = threads_and_connections(trial, 1_000).await?;
     let figures =
@@ -182,7 +184,7 @@ pub(super) async fn a_thousand_queues_need_no_more_threads_or_connections(trial:
     Ok(())
 }
 
-async fn threads_and_connections(trial: &Trial<'_>, count: usize) -> Result<(usize, usize)> {
+async fn threads_and_connections(trial: &TestCase<'_>, count: usize) -> Result<(usize, usize)> {
     let queues = Vec::from_iter((0..count).map(|number| format!("{}/{count}/{number}", trial.queue)));
     let proxy = trial.proxy().await?;
     let mut worker = trial.start(trial.command(&proxy.address)).await?;

@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use z4_client::TaskId;
 use z4_testkit::{Servers, Signal, TIMEOUT, say};
 
-use crate::remote::Remote;
-use crate::trial::Trial;
+use crate::remote::RemoteProgram;
+use crate::trial::TestCase;
 
 const ROUNDS: usize = 16;
 const BATCHES: usize = 25;
@@ -21,7 +21,7 @@ const PLACES: usize = 32;
 /// Long enough for a frozen worker to lose its leases, and for a frozen host to lose its workers.
 const FREEZE: Duration = Duration::from_secs(7);
 
-pub(super) async fn no_task_is_lost_while_workers_and_hosts_fail(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn no_task_is_lost_while_workers_and_hosts_fail(trial: &TestCase<'_>) -> Result<()> {
     let mut producer = trial.program().await?;
     // The last two are alive. The others are kept for what they have printed.
     let mut workers =
@@ -66,7 +66,7 @@ pub(super) async fn no_task_is_lost_while_workers_and_hosts_fail(trial: &Trial<'
     Ok(())
 }
 
-async fn push(trial: &Trial<'_>, producer: &mut Remote) -> Result<Vec<TaskId>> {
+async fn push(trial: &TestCase<'_>, producer: &mut RemoteProgram) -> Result<Vec<TaskId>> {
     // One failure can be right, because the task may run alone when its worker is killed.
     let task = json!({ "payload": "", "max_attempts": 2, "metadata": { "do": "sleep", "ms": "30" } });
     let mut ids = Vec::new();
@@ -78,7 +78,7 @@ async fn push(trial: &Trial<'_>, producer: &mut Remote) -> Result<Vec<TaskId>> {
 }
 
 /// Kills or freezes the older worker: in some rounds before the fault of the host, and in others after it.
-async fn harm_worker(trial: &Trial<'_>, workers: &mut Vec<Remote>, round: usize) -> Result<()> {
+async fn harm_worker(trial: &TestCase<'_>, workers: &mut Vec<RemoteProgram>, round: usize) -> Result<()> {
     sleep(Duration::from_millis(500 + 400 * (round as u64 % 5))).await;
     let older = workers.len() - 2;
     if round % 3 == 2 {

@@ -8,9 +8,9 @@ use z4_client::{NewTask, TaskState};
 use z4_testkit::Signal;
 
 use crate::remote::{WAIT, about};
-use crate::trial::{Trial, doing, summary};
+use crate::trial::{TestCase, doing, summary};
 
-pub(super) async fn failures_are_recorded(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn failures_are_recorded(trial: &TestCase<'_>) -> Result<()> {
     let mut worker = trial.worker(4).await?;
     for (what, failures, error) in
         [("fail", 3, "planned failure"), ("panic", 3, "planned panic"), ("give_up", 1, "planned failure")]
@@ -33,7 +33,7 @@ pub(super) async fn failures_are_recorded(trial: &Trial<'_>) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn a_cancel_and_a_time_limit_stop_a_handler(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn a_cancel_and_a_time_limit_stop_a_handler(trial: &TestCase<'_>) -> Result<()> {
     let worker = trial.worker(1).await?;
     let running = trial.add(doing("until_stop")).await?;
     trial.task(running, "has progress", |task| task.progress.as_deref() == Some("waiting")).await?;
@@ -52,12 +52,12 @@ pub(super) async fn a_cancel_and_a_time_limit_stop_a_handler(trial: &Trial<'_>) 
     Ok(())
 }
 
-pub(super) async fn nothing_begins_during_a_pause(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn nothing_begins_during_a_pause(trial: &TestCase<'_>) -> Result<()> {
     // After short tasks, a worker holds some that it has not begun.
     let tasks = [vec![NewTask::new(""); 100], vec![doing("gate"); 10]].concat();
     let ids = trial.add_all(tasks).await?;
     let mut worker = trial.worker(1).await?;
-    let find = |printed: &mut crate::remote::Printed| printed.begun.last().map(|begin| begin.id);
+    let find = |printed: &mut crate::remote::ProgramOutput| printed.begun.last().map(|begin| begin.id);
     let running = worker
         .until("a long task begins", |printed| find(printed).filter(|id| ids[100..].contains(id)))
         .await?;
@@ -73,7 +73,7 @@ pub(super) async fn nothing_begins_during_a_pause(trial: &Trial<'_>) -> Result<(
     trial.done_once(&worker, &ids[100..]).await
 }
 
-pub(super) async fn sigterm_lets_handlers_finish(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn sigterm_lets_handlers_finish(trial: &TestCase<'_>) -> Result<()> {
     let mut worker = trial.worker(2).await?;
     let finishing = trial.add(doing("gate")).await?;
     let yielding = trial.add(doing("until_stop")).await?;
@@ -97,7 +97,7 @@ pub(super) async fn sigterm_lets_handlers_finish(trial: &Trial<'_>) -> Result<()
     Ok(())
 }
 
-pub(super) async fn the_drain_timeout_gives_tasks_back(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn the_drain_timeout_gives_tasks_back(trial: &TestCase<'_>) -> Result<()> {
     let mut worker = trial.program().await?;
     worker.order(json!({ "order": "work", "handlers": [trial.handler(1)], "drain_ms": 300 })).await?;
     let id = trial.add(doing("gate").max_attempts(1)).await?;
@@ -109,7 +109,7 @@ pub(super) async fn the_drain_timeout_gives_tasks_back(trial: &Trial<'_>) -> Res
     Ok(())
 }
 
-pub(super) async fn long_tasks_are_shared_among_idle_workers(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn long_tasks_are_shared_among_idle_workers(trial: &TestCase<'_>) -> Result<()> {
     let workers = [trial.worker(4).await?, trial.worker(4).await?, trial.worker(4).await?];
     let consumers =
         async || trial.admin.consumers(Some(&trial.queue)).await.map(|list| list.consumers.len() == 3);
@@ -130,7 +130,7 @@ pub(super) async fn long_tasks_are_shared_among_idle_workers(trial: &Trial<'_>) 
     Ok(())
 }
 
-pub(super) async fn each_handler_has_its_own_places_and_patterns(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn each_handler_has_its_own_places_and_patterns(trial: &TestCase<'_>) -> Result<()> {
     let pattern = json!({ "queues": [format!("{}/*", trial.queue)], "concurrency": 1 });
     let mut worker = trial.program().await?;
     worker

@@ -10,33 +10,33 @@ use z4_testkit::{Servers, Signal};
 
 use crate::cluster::{BETWEEN, LEADER};
 use crate::proxy::Network;
-use crate::remote::{Remote, WAIT, empty};
-use crate::trial::{Trial, doing, summary};
+use crate::remote::{RemoteProgram, WAIT, empty};
+use crate::trial::{TestCase, doing, summary};
 
 /// Longer than a short lease, and than the time after which either side gives up on a silent connection.
 const OUTAGE: Duration = Duration::from_secs(7);
 /// How long a client may need to work again. Most need five seconds at worst; the rest is for a busy machine.
 const RECOVERY_MAX: Duration = Duration::from_secs(20);
 
-pub(super) async fn the_leader_is_killed(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn the_leader_is_killed(trial: &TestCase<'_>) -> Result<()> {
     outlive(trial, trial.worker(4).await?, async |hosts| hosts[LEADER].kill()).await
 }
 
-pub(super) async fn the_leader_is_frozen(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn the_leader_is_frozen(trial: &TestCase<'_>) -> Result<()> {
     // It has to learn the other addresses from the cluster.
     let worker = trial.worker_at(&trial.cluster.addresses[LEADER], 4).await?;
     outlive(trial, worker, async |hosts| hosts[LEADER].signal(Signal::STOP)).await
 }
 
-pub(super) async fn the_host_in_between_is_killed(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn the_host_in_between_is_killed(trial: &TestCase<'_>) -> Result<()> {
     outlive(trial, worker_at_follower(trial).await?, async |hosts| hosts[BETWEEN].kill()).await
 }
 
-pub(super) async fn the_host_in_between_is_frozen(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn the_host_in_between_is_frozen(trial: &TestCase<'_>) -> Result<()> {
     outlive(trial, worker_at_follower(trial).await?, async |hosts| hosts[BETWEEN].signal(Signal::STOP)).await
 }
 
-pub(super) async fn the_host_in_between_is_cut_off(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn the_host_in_between_is_cut_off(trial: &TestCase<'_>) -> Result<()> {
     let cut_off = async |_: &mut Servers| {
         trial.cluster.links.iter().for_each(|link| link.set(Network::Silent));
         Ok(())
@@ -44,7 +44,7 @@ pub(super) async fn the_host_in_between_is_cut_off(trial: &Trial<'_>) -> Result<
     outlive(trial, worker_at_follower(trial).await?, cut_off).await
 }
 
-pub(super) async fn all_hosts_are_down_for_longer_than_a_lease(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn all_hosts_are_down_for_longer_than_a_lease(trial: &TestCase<'_>) -> Result<()> {
     let restart = async |hosts: &mut Servers| {
         hosts.iter_mut().try_for_each(|host| host.kill())?;
         tokio::time::sleep(OUTAGE).await;
@@ -53,7 +53,7 @@ pub(super) async fn all_hosts_are_down_for_longer_than_a_lease(trial: &Trial<'_>
     outlive(trial, trial.worker_with_short_leases(4).await?, restart).await
 }
 
-pub(super) async fn all_hosts_are_frozen_for_longer_than_a_lease(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn all_hosts_are_frozen_for_longer_than_a_lease(trial: &TestCase<'_>) -> Result<()> {
     let freeze = async |hosts: &mut Servers| {
         hosts[0].signal(Signal::STOP)?;
         tokio::time::sleep(OUTAGE).await;
@@ -62,7 +62,7 @@ pub(super) async fn all_hosts_are_frozen_for_longer_than_a_lease(trial: &Trial<'
     outlive(trial, trial.worker_with_short_leases(4).await?, freeze).await
 }
 
-pub(super) async fn a_bucket_moves(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn a_bucket_moves(trial: &TestCase<'_>) -> Result<()> {
     let shard = trial.admin.get_queue(&trial.queue).await?.shard;
     // The split moves one half of the buckets, and the deletion the other one.
     let move_all = async |_: &mut Servers| {
@@ -80,7 +80,7 @@ pub(super) async fn a_bucket_moves(trial: &Trial<'_>) -> Result<()> {
     finish(trial, worker, &ids).await
 }
 
-pub(super) async fn tokens_are_large_after_a_rescue(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn tokens_are_large_after_a_rescue(trial: &TestCase<'_>) -> Result<()> {
     let rescue = async |hosts: &mut Servers| {
         hosts[1..].iter_mut().try_for_each(|host| host.kill())?;
         let lost = hosts[1..].iter().map(|host| host.id.clone()).collect();
@@ -101,15 +101,15 @@ pub(super) async fn tokens_are_large_after_a_rescue(trial: &Trial<'_>) -> Result
     finish(trial, worker, &ids).await
 }
 
-async fn worker_at_follower(trial: &Trial<'_>) -> Result<Remote> {
+async fn worker_at_follower(trial: &TestCase<'_>) -> Result<RemoteProgram> {
     let mut addresses = trial.cluster.addresses.clone();
     addresses.swap(0, BETWEEN);
     trial.worker_at(&addresses.join(","), 4).await
 }
 
 async fn outlive(
-    trial: &Trial<'_>,
-    mut worker: Remote,
+    trial: &TestCase<'_>,
+    mut worker: RemoteProgram,
     fault: impl AsyncFnOnce(&mut Servers) -> Result<()>,
 ) -> Result<()> {
     let ids = begin_two(trial, &mut worker).await?;
@@ -118,7 +118,7 @@ async fn outlive(
 }
 
 /// Lets the worker push and begin two tasks that would die of a single failure.
-async fn begin_two(trial: &Trial<'_>, worker: &mut Remote) -> Result<Vec<TaskId>> {
+async fn begin_two(trial: &TestCase<'_>, worker: &mut RemoteProgram) -> Result<Vec<TaskId>> {
     let task = json!({ "payload": "", "max_attempts": 1, "metadata": { "do": "gate" } });
     let ids = vec![worker.push(&trial.queue, task).await?, trial.add(doing("gate").max_attempts(1)).await?];
     worker.begins_all(&ids).await?;
@@ -126,7 +126,7 @@ async fn begin_two(trial: &Trial<'_>, worker: &mut Remote) -> Result<Vec<TaskId>
 }
 
 /// Checks that the client pushes and works again, and that it has kept its tasks.
-async fn finish(trial: &Trial<'_>, mut worker: Remote, ids: &[TaskId]) -> Result<()> {
+async fn finish(trial: &TestCase<'_>, mut worker: RemoteProgram, ids: &[TaskId]) -> Result<()> {
     let began = Instant::now();
     let new = worker.push(&trial.queue, empty()).await?;
     trial.check_latency("the first push", began.elapsed(), RECOVERY_MAX)?;

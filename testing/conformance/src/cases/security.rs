@@ -9,10 +9,10 @@ use z4_client::{ClusterSecret, NewTask, NewUser, Quota, UserRole};
 use crate::cluster::{Cluster, Setup};
 use crate::program::TIMEOUT_VARIABLE;
 use crate::proxy::Proxy;
-use crate::remote::{Remote, empty, push_order, text_of};
-use crate::trial::Trial;
+use crate::remote::{RemoteProgram, empty, push_order, text_of};
+use crate::trial::TestCase;
 
-pub(super) async fn another_cluster_at_the_same_address_gets_no_call(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn another_cluster_at_the_same_address_gets_no_call(trial: &TestCase<'_>) -> Result<()> {
     let other = Cluster::start(&trial.tools.z4, Setup::One).await?;
     other.admin.create(&trial.queue, NewTask::new("")).await?;
 
@@ -37,7 +37,7 @@ pub(super) async fn another_cluster_at_the_same_address_gets_no_call(trial: &Tri
     Ok(())
 }
 
-pub(super) async fn a_wrong_ca_or_token_is_refused(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn a_wrong_ca_or_token_is_refused(trial: &TestCase<'_>) -> Result<()> {
     let token = create_user(trial, None).await?;
     let (head, tail) = token.split_at(token.len() - 12);
     let wrong_token = format!("{head}{}", String::from_iter(tail.chars().rev()));
@@ -56,7 +56,7 @@ pub(super) async fn a_wrong_ca_or_token_is_refused(trial: &Trial<'_>) -> Result<
     Ok(())
 }
 
-pub(super) async fn a_ca_file_is_checked_with_the_address(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn a_ca_file_is_checked_with_the_address(trial: &TestCase<'_>) -> Result<()> {
     std::fs::write(trial.file("token"), create_user(trial, None).await? + "\n")?;
     let can_push = async |address: &str, secret: &ClusterSecret| {
         std::fs::write(trial.file("pem"), secret.ca_pem())?;
@@ -74,7 +74,7 @@ pub(super) async fn a_ca_file_is_checked_with_the_address(trial: &Trial<'_>) -> 
     Ok(())
 }
 
-pub(super) async fn a_removed_user_ends_its_worker(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn a_removed_user_ends_its_worker(trial: &TestCase<'_>) -> Result<()> {
     let token = create_user(trial, None).await?;
     let mut worker = log_in(trial, &trial.cluster.addresses[0], &token, own_secret(trial)?).await?;
     worker.work(trial.handler(4)).await?;
@@ -85,7 +85,7 @@ pub(super) async fn a_removed_user_ends_its_worker(trial: &Trial<'_>) -> Result<
     check_error(trial, &worker.ends().await?, &token)
 }
 
-pub(super) async fn an_overloaded_producer_backs_off(trial: &Trial<'_>) -> Result<()> {
+pub(super) async fn an_overloaded_producer_backs_off(trial: &TestCase<'_>) -> Result<()> {
     const PUSHES: usize = 8;
     /// A push that obeys the delay is sent two or three times, each in a few writes.
     const WRITES_MAX: usize = PUSHES * 25;
@@ -108,25 +108,30 @@ pub(super) async fn an_overloaded_producer_backs_off(trial: &Trial<'_>) -> Resul
 }
 
 /// Creates a user with the name of the queue, and returns its token.
-async fn create_user(trial: &Trial<'_>, quota: Option<Quota>) -> Result<String> {
+async fn create_user(trial: &TestCase<'_>, quota: Option<Quota>) -> Result<String> {
     let roles = ["producer", "consumer"].map(|role| UserRole { role: role.into(), scope: Vec::new() }).into();
     let user = NewUser { name: trial.queue.clone(), roles, quota, ..NewUser::default() };
     Ok(trial.admin.create_user(user).await?.token)
 }
 
-fn own_secret<'a>(trial: &Trial<'a>) -> Result<&'a ClusterSecret> {
+fn own_secret<'a>(trial: &TestCase<'a>) -> Result<&'a ClusterSecret> {
     trial.cluster.secret.as_ref().context("the cluster is not secured")
 }
 
 /// Starts a program that trusts the CA of `secret`.
-async fn log_in(trial: &Trial<'_>, address: &str, token: &str, secret: &ClusterSecret) -> Result<Remote> {
+async fn log_in(
+    trial: &TestCase<'_>,
+    address: &str,
+    token: &str,
+    secret: &ClusterSecret,
+) -> Result<RemoteProgram> {
     let mut command = trial.command(&format!("{token}@{address}?ca={}", secret.ca_hash()));
     // With this timeout, a client that retries after a refusal never answers, which fails the case.
     command.env(TIMEOUT_VARIABLE, "600000");
     trial.start(command).await
 }
 
-fn check_error(trial: &Trial<'_>, error: &Value, token: &str) -> Result<()> {
+fn check_error(trial: &TestCase<'_>, error: &Value, token: &str) -> Result<()> {
     ensure!(!text_of(&error["message"]).is_empty(), "it has ended without an error");
     let secret_part = &token[token.len() - 16..];
     ensure!(!error.to_string().contains(secret_part), "an error shows the token: {error}");

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result, ensure};
 
 use super::fleet::Fleet;
-use super::tool::Tool;
+use super::tool::Z4tCommand;
 use crate::workspace;
 
 /// The ports for clients that docker/docker-compose.yaml publishes on this machine.
@@ -14,7 +14,7 @@ const SERVICES: [u16; 3] = [6355, 6455, 6555];
 
 /// Three running containers. Dropping this removes them and their data.
 pub(crate) struct Containers {
-    tool: Tool,
+    tool: Z4tCommand,
     compose: Vec<String>,
 }
 
@@ -29,7 +29,7 @@ impl Containers {
             .is_ok_and(|status| status.success());
         let compose = if has_plugin { vec!["docker", "compose"] } else { vec!["docker-compose"] };
         let compose = compose.into_iter().map(str::to_owned).collect();
-        let fleet = Self { tool: Tool::new(binaries), compose };
+        let fleet = Self { tool: Z4tCommand::new(binaries), compose };
         make("compose_down")?;
         make("compose_up")?;
         Ok(fleet)
@@ -81,7 +81,7 @@ impl Fleet for Containers {
         self.compose(&["stop", &self.id(at)])
     }
 
-    fn tool(&self) -> &Tool {
+    fn tool(&self) -> &Z4tCommand {
         &self.tool
     }
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use serde_json::Value;
-use z4_testkit::Wait;
+use z4_testkit::Poller;
 
-use super::tool::Tool;
+use super::tool::Z4tCommand;
 
 /// How long to wait between two checks of a condition.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -26,7 +26,7 @@ pub(crate) trait Fleet {
     /// Stops a host as an operator would, and waits until it has ended.
     fn stop(&mut self, at: usize) -> Result<()>;
     /// Returns the `z4t` program that the test uses to talk to the hosts.
-    fn tool(&self) -> &Tool;
+    fn tool(&self) -> &Z4tCommand;
     /// Returns the last lines of a host's log.
     fn log_tail(&self, at: usize) -> String;
 }
@@ -59,7 +59,7 @@ pub(crate) trait FleetExt: Fleet {
     /// Waits until `done` returns true. If `done` returns false or an error, it is called again until the time is
     /// up.
     fn wait(&self, what: &str, within: Duration, mut done: impl FnMut(&Self) -> Result<bool>) -> Result<()> {
-        Wait::at_most(within).every(CHECK_INTERVAL).until_blocking(what, || done(self)).map_err(|error| {
+        Poller::at_most(within).every(CHECK_INTERVAL).until_blocking(what, || done(self)).map_err(|error| {
             let logs: Vec<_> =
                 (0..self.len()).map(|at| format!("{}: {}", self.id(at), self.log_tail(at))).collect();
             anyhow!("{error}\n{}", logs.join("\n"))

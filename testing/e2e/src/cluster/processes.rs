@@ -7,12 +7,12 @@ use anyhow::Result;
 use z4_testkit::Servers;
 
 use super::fleet::Fleet;
-use super::tool::Tool;
+use super::tool::Z4tCommand;
 
 /// Several hosts that are not started yet. Dropping this kills the processes and deletes their data.
 pub(crate) struct Processes {
     pub(crate) servers: Servers,
-    tool: Tool,
+    tool: Z4tCommand,
 }
 
 impl Processes {
@@ -39,7 +39,7 @@ impl Processes {
         if count.is_multiple_of(2) {
             servers.iter_mut().for_each(|server| server.set("Z4_REPLICATION", count.to_string()));
         }
-        Self { servers, tool: Tool::new(programs) }
+        Self { servers, tool: Z4tCommand::new(programs) }
     }
 }
 
@@ -68,7 +68,7 @@ impl Fleet for Processes {
         self.servers[at].stop()
     }
 
-    fn tool(&self) -> &Tool {
+    fn tool(&self) -> &Z4tCommand {
         &self.tool
     }
 

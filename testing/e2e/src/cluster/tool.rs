@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result, bail};
 
 /// The command-line program `z4t`, by its path.
 #[derive(Clone)]
-pub(crate) struct Tool(PathBuf);
+pub(crate) struct Z4tCommand(PathBuf);
 
-impl Tool {
+impl Z4tCommand {
     /// Returns the `z4t` in `folder`.
     pub(crate) fn new(folder: &Path) -> Self {
         Self(folder.join("z4t"))

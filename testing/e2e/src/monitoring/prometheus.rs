@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use z4_client::{NewUser, UserRole};
-use z4_testkit::{Port, Process, Signal, checks_latency, http, https, say};
+use z4_testkit::{Process, ReservedPort, Signal, checks_latency, http, https, say};
 
 use super::deployed;
 use super::hosts::Hosts;
@@ -30,7 +30,7 @@ const EXAMPLE_TARGETS: &str = "[peer1:2112, peer2:2112, peer3:2112]";
 /// The running Prometheus.
 pub(super) struct Prometheus {
     process: Process,
-    port: Port,
+    port: ReservedPort,
     folder: PathBuf,
     /// The name of each host, and the address of its metrics.
     targets: Vec<(String, String)>,
@@ -51,7 +51,7 @@ impl Prometheus {
         std::fs::write(folder.join("alerts.yml"), shortened(&deployed("prometheus/alerts.yml")?))?;
 
         let (mut command, port) =
-            (Command::new(tools::install("prometheus")?.join("prometheus")), Port::reserve());
+            (Command::new(tools::install("prometheus")?.join("prometheus")), ReservedPort::reserve());
         command.current_dir(&folder).arg(format!("--web.listen-address={}", port.address()));
         let mut prometheus = Self {
             process: Process::new(command, folder.join("prometheus.log")),
@@ -191,7 +191,7 @@ impl Prometheus {
 }
 
 /// Returns the present samples of an expression.
-async fn query(port: &Port, expression: &str) -> Result<Vec<Value>> {
+async fn query(port: &ReservedPort, expression: &str) -> Result<Vec<Value>> {
     let encoded = String::from_iter(expression.bytes().map(|byte| format!("%{byte:02x}")));
     let (address, request) = (port.address(), format!("GET /api/v1/query?query={encoded}"));
     let (_, answer) = http(&address, &request, &[&format!("Host: {address}")], "").await?;

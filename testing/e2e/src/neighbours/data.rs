@@ -13,13 +13,13 @@ use z4_proto::etcd::kv_client::KvClient;
 use z4_proto::etcd::{self, RequestOp, TxnRequest, range_request, request_op};
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{CLUSTER, KV_REQUEST_ID, v1};
-use z4_testkit::{Wait, say};
+use z4_testkit::{Poller, say};
 use z4_types::{BucketId, TaskId};
 
-use super::scene::{CALL_TIMEOUT, Ongoing, Scene, Tenant};
+use super::scene::{CALL_TIMEOUT, OngoingAttack, Tenant, TenantCluster};
 
 /// Sends the request ids that the host and the other tenant will use next.
-pub(super) async fn take_request_ids(scene: &Scene, user: &Tenant) -> Result<Ongoing> {
+pub(super) async fn take_request_ids(scene: &TenantCluster, user: &Tenant) -> Result<OngoingAttack> {
     let keys = KvClient::new(scene.channel()?);
     let write = async |user: &Tenant, id: Option<String>| {
         let mut request = user.request(transaction([put(format!("{}/key", user.name))]));
@@ -40,11 +40,11 @@ pub(super) async fn take_request_ids(scene: &Scene, user: &Tenant) -> Result<Ong
         write(&scene.victim, None).await.context("a write without a request id fails")?;
     }
     write(&scene.victim, id(300)).await.context("a write with the attacker's request id fails")?;
-    Ok(Ongoing::new())
+    Ok(OngoingAttack::new())
 }
 
 /// Imports the highest id that it may, into the bucket of another tenant's queue.
-pub(super) async fn use_up_task_ids(scene: &Scene, user: &Tenant) -> Result<Ongoing> {
+pub(super) async fn use_up_task_ids(scene: &TenantCluster, user: &Tenant) -> Result<OngoingAttack> {
     let queue = "shop/bills";
     let beside = names_beside(queue, user).next().context("no such name")?;
     let attacker = scene.client(user)?;
@@ -68,11 +68,11 @@ pub(super) async fn use_up_task_ids(scene: &Scene, user: &Tenant) -> Result<Ongo
     let imported = victim.import_tasks(v1::ImportTasksRequest { queue: queue.into(), lines }).await?.tasks;
     ensure!(imported[0].error.is_empty(), "the other queue cannot be restored: {imported:?}");
     victim.get(id).await?;
-    Ok(Ongoing::new())
+    Ok(OngoingAttack::new())
 }
 
 /// Pushes 7 MB of tasks that expire at once and are kept for ten years, with a quota of 1 MB.
-pub(super) async fn keep_expired_tasks(scene: &Scene, user: &Tenant) -> Result<Ongoing> {
+pub(super) async fn keep_expired_tasks(scene: &TenantCluster, user: &Tenant) -> Result<OngoingAttack> {
     const TASK_BYTES: usize = 50_000;
     scene.z4t(&format!("user quota {} --bytes 1000000", user.name)).await?;
     let task = v1::NewTask {
@@ -101,12 +101,12 @@ pub(super) async fn keep_expired_tasks(scene: &Scene, user: &Tenant) -> Result<O
         "{stored} bytes are stored against a quota of 1,000,000"
     );
     say!("{:<12} {stored} bytes are stored", user.name);
-    Ok(Ongoing::new())
+    Ok(OngoingAttack::new())
 }
 
 /// Cancels the tasks of all queues on the dashboard, and reads all data without finishing the backup. Also looks for
 /// files that another user of the machine could read.
-pub(super) async fn act_unseen(scene: &Scene, user: &Tenant) -> Result<Ongoing> {
+pub(super) async fn act_unseen(scene: &TenantCluster, user: &Tenant) -> Result<OngoingAttack> {
     for queue in ["a", "b"] {
         scene.client(user)?.create(&format!("{}/{queue}", user.name), NewTask::new("")).await?;
     }
@@ -130,14 +130,14 @@ pub(super) async fn act_unseen(scene: &Scene, user: &Tenant) -> Result<Ongoing> 
     for (user, text) in expected {
         let is_entry = |line: &str| line.contains(user.name) && line.contains(text);
         let has_it = async || anyhow::Ok(scene.z4t("audit").await?.lines().any(is_entry));
-        Wait::at_most(CALL_TIMEOUT).until(&format!("the audit trail has: {text}"), has_it).await?;
+        Poller::at_most(CALL_TIMEOUT).until(&format!("the audit trail has: {text}"), has_it).await?;
     }
 
     scene.z4t("backup create saved").await?;
     for folder in ["saved", "peer1"] {
         check_private(&scene.servers.folder().join(folder))?;
     }
-    Ok(Ongoing::new())
+    Ok(OngoingAttack::new())
 }
 
 fn check_private(path: &Path) -> Result<()> {
@@ -154,7 +154,7 @@ fn check_private(path: &Path) -> Result<()> {
 const LATE_QUEUE: &str = "shop/late";
 
 /// Creates queues in one bucket until it is refused.
-pub(super) async fn create_queues(scene: &Scene, user: &Tenant) -> Result<()> {
+pub(super) async fn create_queues(scene: &TenantCluster, user: &Tenant) -> Result<()> {
     let tasks = TasksClient::new(scene.channel()?);
     let create = async |queue| tasks.clone().create_task(user.request(empty_task(queue))).await;
 
@@ -172,14 +172,14 @@ pub(super) async fn create_queues(scene: &Scene, user: &Tenant) -> Result<()> {
 }
 
 /// Checks that only new queues of the attacker are refused after [`create_queues`].
-pub(super) async fn use_up_queues(scene: &Scene, user: &Tenant) -> Result<Ongoing> {
+pub(super) async fn use_up_queues(scene: &TenantCluster, user: &Tenant) -> Result<OngoingAttack> {
     let mut tasks = TasksClient::new(scene.channel()?);
     let late = scene.victim.request(empty_task(LATE_QUEUE.into()));
     tasks.create_task(late).await.context("the other tenant cannot create a queue")?;
 
     let first = names_beside(LATE_QUEUE, user).next().context("no such name")?;
     tasks.create_task(user.request(empty_task(first))).await.context("its own queues have stopped")?;
-    Ok(Ongoing::new())
+    Ok(OngoingAttack::new())
 }
 
 /// Returns the user's names for queues in the same bucket as `queue`.
@@ -195,7 +195,7 @@ fn empty_task(queue: String) -> v1::CreateTaskRequest {
 }
 
 /// Stores the 100,000 keys for [`sort_keys_endlessly`].
-pub(super) async fn store_keys(scene: &Scene, user: &Tenant) -> Result<()> {
+pub(super) async fn store_keys(scene: &TenantCluster, user: &Tenant) -> Result<()> {
     let client = scene.client(user)?;
     for round in 0..100 {
         let puts = |part| transaction((0..125).map(|key| put(format!("{}/{round}/{part}/{key}", user.name))));
@@ -205,7 +205,7 @@ pub(super) async fn store_keys(scene: &Scene, user: &Tenant) -> Result<()> {
 }
 
 /// Sends a transaction that writes, and sorts all its keys 3,844 times. Then sends it again each second.
-pub(super) async fn sort_keys_endlessly(scene: &Scene, user: &Tenant) -> Result<Ongoing> {
+pub(super) async fn sort_keys_endlessly(scene: &TenantCluster, user: &Tenant) -> Result<OngoingAttack> {
     let range = request_op::Request::RequestRange(etcd::RangeRequest {
         key: format!("{}/", user.name).into(),
         range_end: format!("{}0", user.name).into(),
@@ -227,7 +227,7 @@ pub(super) async fn sort_keys_endlessly(scene: &Scene, user: &Tenant) -> Result<
     scene.client(&scene.victim)?.kv_txn(transaction([put("shop/key".into())])).await?;
 
     let user = user.clone();
-    Ok(Ongoing::from_iter([async move {
+    Ok(OngoingAttack::from_iter([async move {
         loop {
             // This sets the rate of the attack.
             sleep(Duration::from_secs(1)).await;

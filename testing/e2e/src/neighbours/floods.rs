@@ -9,15 +9,15 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::codegen::{Bytes, http};
-use z4_client::{Lease, NewTask};
+use z4_client::{LeaseOptions, NewTask};
 use z4_proto::etcd::watch_client::WatchClient;
 use z4_proto::v1::events_client::EventsClient;
 use z4_proto::v1::sql_client::SqlClient;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{etcd, v1};
-use z4_testkit::{Wait, say};
+use z4_testkit::{Poller, say};
 
-use super::scene::{CALL_TIMEOUT, Ongoing, Scene, Tenant, holding};
+use super::scene::{CALL_TIMEOUT, OngoingAttack, Tenant, TenantCluster, holding};
 
 const ENDLESS: &str =
     "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT COUNT(*) FROM r";
@@ -25,7 +25,7 @@ const ENDLESS: &str =
 const STREAMS: usize = 64;
 
 /// Creates 626 watchers with keys of 1 MB on one stream. Gives up after twenty refusals.
-pub(super) async fn watch_long_keys(scene: &Scene, user: &Tenant) -> Result<Ongoing> {
+pub(super) async fn watch_long_keys(scene: &TenantCluster, user: &Tenant) -> Result<OngoingAttack> {
     const WATCHERS: usize = 626;
     let before = resident_mib(scene)?;
     let name = user.name;
@@ -53,7 +53,7 @@ pub(super) async fn watch_long_keys(scene: &Scene, user: &Tenant) -> Result<Ongo
     Ok(holding(answers))
 }
 
-fn resident_mib(scene: &Scene) -> Result<u64> {
+fn resident_mib(scene: &TenantCluster) -> Result<u64> {
     let status =
         std::fs::read_to_string(format!("/proc/{}/status", scene.servers[0].pid().context("it has ended")?))?;
     let kib = status.split_whitespace().skip_while(|word| *word != "VmRSS:").nth(1).context("no VmRSS")?;
@@ -61,10 +61,14 @@ fn resident_mib(scene: &Scene) -> Result<u64> {
 }
 
 /// Sends 50 MB of pushes that lack their last byte.
-pub(super) async fn leave_pushes_unfinished(scene: &Scene, user: &Tenant) -> Result<Ongoing> {
+pub(super) async fn leave_pushes_unfinished(scene: &TenantCluster, user: &Tenant) -> Result<OngoingAttack> {
     let victim = scene.client(&scene.victim)?;
     victim.create("shop/work", NewTask::new("")).await?;
-    let lease = Lease { wait: CALL_TIMEOUT / 2, lease: Some(10 * CALL_TIMEOUT), ..Lease::one("shop/work") };
+    let lease = LeaseOptions {
+        wait: CALL_TIMEOUT / 2,
+        lease: Some(10 * CALL_TIMEOUT),
+        ..LeaseOptions::one("shop/work")
+    };
     let task = victim.lease(lease).await?.pop().context("no task")?;
 
     let socket = scene.tls.dial(&scene.servers[0].service.address(), &[b"h2"], CALL_TIMEOUT).await?;
@@ -127,7 +131,7 @@ async fn send_whole(body: &mut h2::SendStream<Bytes>, bytes: Bytes) -> Result<()
 }
 
 /// Opens 256 watches of events, while a user without roles runs eight endless statements on the dashboard.
-pub(super) async fn occupy_sql_and_watches(scene: &Scene, user: &Tenant) -> Result<Ongoing> {
+pub(super) async fn occupy_sql_and_watches(scene: &TenantCluster, user: &Tenant) -> Result<OngoingAttack> {
     let admin = scene.client(&scene.admin)?;
     let queue = |user: &Tenant| format!("{}/watched", user.name);
     let watch = async |channel, user: &Tenant| {
@@ -168,7 +172,7 @@ pub(super) async fn occupy_sql_and_watches(scene: &Scene, user: &Tenant) -> Resu
     let runs = async || {
         anyhow::Ok(format!("{:?}", admin.sql("SHOW PROCESSLIST", false).await?).contains("RECURSIVE"))
     };
-    Wait::at_most(CALL_TIMEOUT).until("the statements run", runs).await?;
+    Poller::at_most(CALL_TIMEOUT).until("the statements run", runs).await?;
 
     let query = v1::QueryRequest { statement: "SELECT * FROM queues".into(), stale: false };
     let mut sql = SqlClient::new(scene.channel()?);
@@ -186,7 +190,7 @@ pub(super) async fn occupy_sql_and_watches(scene: &Scene, user: &Tenant) -> Resu
 }
 
 /// Opens 130 connections to the HTTP port that send nothing.
-pub(super) async fn connect_silently(scene: &Scene) -> Result<Ongoing> {
+pub(super) async fn connect_silently(scene: &TenantCluster) -> Result<OngoingAttack> {
     let address = scene.servers[0].metrics.address();
     let mut browser = BufReader::new(scene.tls.dial(&address, &[b"http/1.1"], CALL_TIMEOUT).await?);
     let request = format!(
@@ -214,7 +218,7 @@ pub(super) async fn connect_silently(scene: &Scene) -> Result<Ongoing> {
 }
 
 /// Connects 1,200 workers, each with a connection of its own.
-pub(super) async fn connect_idle_workers(scene: &Scene, user: &Tenant) -> Result<Ongoing> {
+pub(super) async fn connect_idle_workers(scene: &TenantCluster, user: &Tenant) -> Result<OngoingAttack> {
     const WORKERS: usize = 1_200;
     let connect = async || {
         let open = v1::pull_request::Open { queue: format!("{}/idle", user.name), ..Default::default() };

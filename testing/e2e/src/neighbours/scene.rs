@@ -18,7 +18,7 @@ use crate::tools;
 /// How long a call may take, even on a busy machine.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) struct Scene {
+pub(super) struct TenantCluster {
     pub(super) servers: Servers,
     pub(super) tls: ClientTls,
     /// The tenant `shop`, which must not be disturbed.
@@ -35,17 +35,17 @@ pub(super) struct Tenant {
 }
 
 /// The tasks that keep up an attack until this is dropped.
-pub(super) type Ongoing = JoinSet<()>;
+pub(super) type OngoingAttack = JoinSet<()>;
 
 /// Returns an attack that only keeps something open.
-pub(super) fn holding(open: impl Send + 'static) -> Ongoing {
-    Ongoing::from_iter([async move {
+pub(super) fn holding(open: impl Send + 'static) -> OngoingAttack {
+    OngoingAttack::from_iter([async move {
         let _open = open;
         std::future::pending().await
     }])
 }
 
-impl Scene {
+impl TenantCluster {
     pub(super) async fn start(programs: &Path) -> Result<Self> {
         let files = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;

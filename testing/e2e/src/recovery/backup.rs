@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use z4_client::{Client, NewTask};
-use z4_testkit::{Port, Process, say};
+use z4_testkit::{Process, ReservedPort, say};
 
 use super::{Cluster, QUEUES, WAIT, payload, tools};
 
@@ -16,7 +16,7 @@ use super::{Cluster, QUEUES, WAIT, payload, tools};
 const PUSH_EVERY: Duration = Duration::from_millis(5);
 
 pub(crate) async fn backup(programs: &Path, is_long: bool) -> Result<()> {
-    let (folder, port) = (tempfile::tempdir()?, Port::reserve());
+    let (folder, port) = (tempfile::tempdir()?, ReservedPort::reserve());
     std::fs::create_dir_all(folder.path().join("s3/bucket"))?;
     std::fs::write(folder.path().join("key"), "k".repeat(32))?;
     let mut command = Command::new(tools::install("minio")?.join("minio"));
@@ -91,7 +91,7 @@ pub(crate) async fn backup(programs: &Path, is_long: bool) -> Result<()> {
             "the restored data differs"
         );
         ensure!(
-            cluster.client()?.lease(z4_client::Lease::one("first")).await?.is_empty(),
+            cluster.client()?.lease(z4_client::LeaseOptions::one("first")).await?.is_empty(),
             "deliveries are not held"
         );
         for words in ["restore --release", "consume first --count 1", "consume second --count 1"] {

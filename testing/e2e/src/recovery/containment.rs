@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
-use z4_client::{Client, Lease, NewTask, Verdict};
+use z4_client::{Client, LeaseOptions, NewTask, Verdict};
 use z4_testkit::{Servers, say};
 
 use super::tools::shell;
@@ -126,7 +126,7 @@ async fn bad_ack(cluster: &Cluster, client: &Client, how: &str) -> Result<()> {
     let mut acks = Vec::new();
     for queue in [&bad, &good] {
         client.create(queue, NewTask::new(PRIVATE)).await?;
-        let lease = Lease { wait: z4_testkit::TIMEOUT, ..Lease::one(queue) };
+        let lease = LeaseOptions { wait: z4_testkit::TIMEOUT, ..LeaseOptions::one(queue) };
         acks.push(client.lease(lease).await?.first().context("no task")?.settle(Verdict::Ack));
     }
 

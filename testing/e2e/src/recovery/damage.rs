@@ -42,7 +42,7 @@ pub(crate) async fn damage(programs: &Path, is_long: bool, seed: Option<u64>) ->
         let load = async {
             for queue in QUEUES.into_iter().cycle() {
                 confirmed.extend(push(&client, 10).await?);
-                drop(client.lease(z4_client::Lease::one(queue)).await);
+                drop(client.lease(z4_client::LeaseOptions::one(queue)).await);
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             anyhow::Ok(())

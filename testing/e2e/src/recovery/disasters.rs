@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use z4_testkit::{Port, say};
+use z4_testkit::{ReservedPort, say};
 
 use super::{Cluster, files, push, tools};
 
@@ -29,7 +29,7 @@ async fn new_addresses(programs: &Path, voters: u32) -> Result<()> {
     let confirmed = push(&cluster.client()?, 100).await?;
 
     cluster.power_off(0..3);
-    let ports = [(); 3].map(|()| Port::reserve());
+    let ports = [(); 3].map(|()| ReservedPort::reserve());
     let peers = Vec::from_iter(
         cluster.servers.iter().zip(&ports).map(|(server, port)| format!("{}={}", server.id, port.address())),
     );

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use z4_client::{KeyPolicy, Lease, NewTask};
+use z4_client::{KeyPolicy, LeaseOptions, NewTask};
 use z4_env::{Rng as _, SeededRng};
 use z4_testkit::say;
 
@@ -88,7 +88,7 @@ async fn no_good_copy(programs: &Path) -> Result<()> {
     // Only the victim is due.
     let client = cluster.client()?;
     for _ in 0..3 {
-        drop(client.lease(Lease::one("alpha")).await);
+        drop(client.lease(LeaseOptions::one("alpha")).await);
     }
 
     let export =

@@ -20,14 +20,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
-use z4_testkit::crash::{CrashTest, Load};
-use z4_testkit::{Servers, TIMEOUT, Wait, assert_latency, http, say};
+use z4_testkit::crash::{CrashTest, LoadConfig};
+use z4_testkit::{Poller, Servers, TIMEOUT, assert_latency, http, say};
 
 use super::{PROBE, keep_logs};
 use crate::store::WAIT;
 use crate::{tools, workspace};
 pub(crate) use disks::WITH_WATCHDOG;
-use faults::{ROWS, Row, Stage};
+use faults::{FaultCluster, ROWS, Row};
 use probes::{Pauses, Probes};
 
 pub(crate) const TOOLS: &[&str] = &["network", "etcd"];
@@ -93,7 +93,7 @@ pub(crate) async fn run(programs: &Path, is_long: bool, chosen: &[String]) -> Re
 
 /// Runs a round and prints its row. Returns its figures, and whether it has passed.
 async fn judge(programs: &Path, row: &Row, role: &str, is_long: bool) -> Result<(Value, Result<()>)> {
-    let mut stage = Stage::start(programs, row).await?;
+    let mut stage = FaultCluster::start(programs, row).await?;
     let mut found = Findings::default();
     let outcome = round(programs, &mut stage, row, role == "leader", &mut found).await;
 
@@ -126,23 +126,23 @@ async fn judge(programs: &Path, row: &Row, role: &str, is_long: bool) -> Result<
 
 async fn round(
     programs: &Path,
-    stage: &mut Stage,
+    stage: &mut FaultCluster,
     row: &Row,
     is_leader: bool,
     found: &mut Findings,
 ) -> Result<()> {
-    let Stage { servers, faults } = stage;
+    let FaultCluster { servers, faults } = stage;
     let (leader, follower) = gather_leaders(servers).await?;
     let victim = if is_leader { leader } else { follower };
     let bystander =
         (0..servers.len()).find(|at| ![leader, follower].contains(at)).context("too few hosts")?;
 
-    let load = Load {
+    let load = LoadConfig {
         rate: 100.0,
         delay: Duration::from_millis(100),
         lease: Duration::from_secs(1),
         careless: false,
-        ..Load::light(1)
+        ..LoadConfig::light(1)
     };
     let mut test = CrashTest::start(servers, load)?;
     let probes = Probes::start(test.servers, victim).await?;
@@ -150,7 +150,7 @@ async fn round(
     faults.begin(test.servers, row, victim, bystander).await?;
 
     // All of this must happen while the fault lasts.
-    let served = Wait::at_most(FAULT_MAX).until("service goes on", async || probes.are_done()).await;
+    let served = Poller::at_most(FAULT_MAX).until("service goes on", async || probes.are_done()).await;
     found.pauses = probes.end();
     let witness = if is_leader { follower } else { leader };
     found.status = status(programs, test.servers, witness).await?;

@@ -12,13 +12,13 @@ use z4_env::{Clock as _, Rng as _};
 use z4_types::ShardId;
 use z4_types::limits::OUTAGE_GRACE_MS;
 
-use super::World;
-use super::clients::Context;
-use super::node::{Directories, Node};
-use crate::checks::{Checked, Violation, ensure};
+use super::ClusterSimulation;
+use super::clients::ClientContext;
+use super::node::{DataDirOrigin, Node};
+use crate::checks::{CheckResult, Violation, ensure};
 use crate::kv::{self, KvClients};
-use crate::net::Links;
-use crate::report::Reached;
+use crate::net::LinkConfig;
+use crate::report::CoverageCounts;
 
 /// How many ticks it can take until all hosts agree after the faults have ended. This is enough for elections,
 /// several changes of members one after the other, and snapshots that must start again.
@@ -51,8 +51,8 @@ const PLENTY: u32 = 10_000;
 /// The time between two steps of the clients of the key-value store, milliseconds.
 const KV_STEP_MS: u64 = 50;
 
-impl World {
-    pub(super) fn end(&mut self) -> Checked {
+impl ClusterSimulation {
+    pub(super) fn end(&mut self) -> CheckResult {
         self.heal();
         self.mend_programs()?;
         // As long as consumers ask for tasks, there are always new entries.
@@ -98,7 +98,7 @@ impl World {
         self.converged_ms = self.now() / 1_000_000;
         self.mend_at = 0;
         self.net.heal();
-        self.net.set_links(Links::default());
+        self.net.set_links(LinkConfig::default());
         for node in &mut self.nodes {
             node.disk.set_faults(DiskFaults::default());
             node.disk.set_capacity(None);
@@ -110,19 +110,19 @@ impl World {
         self.clients.hang_up(&mut self.history, |_| true);
     }
 
-    pub(super) fn moment(&mut self, ns: u64) -> Checked {
+    pub(super) fn moment(&mut self, ns: u64) -> CheckResult {
         self.pass_time(ns);
         self.move_on()
     }
 
     /// Lets the time of one tick pass.
-    pub(super) fn tick(&mut self) -> Checked {
+    pub(super) fn tick(&mut self) -> CheckResult {
         (0..STEPS_PER_TICK)
             .try_for_each(|_| self.moment(self.swarm.sizes.tick_ms * 1_000_000 / STEPS_PER_TICK))
     }
 
     /// Lets time pass until all hosts agree with each other and with the registry.
-    pub(super) fn converge(&mut self) -> Checked {
+    pub(super) fn converge(&mut self) -> CheckResult {
         let step = self.swarm.sizes.tick_ms * 1_000_000 / STEPS_PER_TICK;
         let mut why = String::new();
         for _ in 0..CONVERGE_TICKS {
@@ -141,7 +141,7 @@ impl World {
     }
 
     /// Checks that some seconds after the last clock was set, every host uses the time that most clocks show.
-    fn agree_on_time(&mut self) -> Checked {
+    fn agree_on_time(&mut self) -> CheckResult {
         for _ in 0..SECONDS_TO_AGREE * 10 {
             self.moment(100_000_000)?;
         }
@@ -162,7 +162,7 @@ impl World {
 
     /// Lets the removed hosts go on sending messages. The others must not be disturbed by them, and no new term may
     /// start because of them (C10).
-    fn run_with_removed_hosts(&mut self) -> Checked {
+    fn run_with_removed_hosts(&mut self) -> CheckResult {
         let outsiders = self.outsiders();
         if outsiders.is_empty() {
             return Ok(());
@@ -181,10 +181,10 @@ impl World {
     /// Returns a description of something that the hosts do not agree on yet, or that differs from the registry.
     /// None if there is nothing.
     fn differs(&mut self) -> Option<String> {
-        if self.nodes.iter().any(|node| node.directories == Directories::Empty) {
+        if self.nodes.iter().any(|node| node.directories == DataDirOrigin::Empty) {
             return Some("a host waits to join".into());
         }
-        let there = |node: &&Node| node.directories != Directories::Absent;
+        let there = |node: &&Node| node.directories != DataDirOrigin::Absent;
         if self.nodes.iter().filter(there).any(|node| !node.is_up()) {
             return Some("a host is down".into());
         }
@@ -251,8 +251,12 @@ impl World {
     /// Repeats a `step` of the clients of the key-value store until it says that nothing is missing.
     fn calm_kv(
         &mut self,
-        step: impl Fn(&mut KvClients, &mut [kv::Host<'_>], &mut Reached) -> Result<Option<Violation>, Violation>,
-    ) -> Checked {
+        step: impl Fn(
+            &mut KvClients,
+            &mut [kv::Host<'_>],
+            &mut CoverageCounts,
+        ) -> Result<Option<Violation>, Violation>,
+    ) -> CheckResult {
         let until = self.now() + kv::CALM_MS * 1_000_000;
         while let Some(missing) = self.with_kv(&step)?.flatten() {
             if self.now() > until {
@@ -264,14 +268,14 @@ impl World {
         self.with_kv(|_, _, _| Ok(())).map(drop)
     }
 
-    fn with_clients(&mut self, act: impl FnOnce(&mut super::Clients, &mut Context<'_>)) {
+    fn with_clients(&mut self, act: impl FnOnce(&mut super::Clients, &mut ClientContext<'_>)) {
         let Self { clients, nodes, history, reached, time, .. } = self;
         let now = z4_env::Clock::monotonic_ns(time);
-        act(clients, &mut Context { nodes, history, reached, now });
+        act(clients, &mut ClientContext { nodes, history, reached, now });
     }
 
     /// Lets time pass until every request is answered.
-    fn answered_all(&mut self) -> Checked {
+    fn answered_all(&mut self) -> CheckResult {
         for _ in 0..ANSWER_STEPS {
             if self.clients.waiting.is_empty() {
                 return Ok(());
@@ -284,7 +288,7 @@ impl World {
     }
 
     /// Repeats the create requests that were not answered, until each has an answer.
-    fn ask_again(&mut self) -> Checked {
+    fn ask_again(&mut self) -> CheckResult {
         for _ in 0..TRIES_MAX {
             self.answered_all()?;
             if self.clients.unfinished.is_empty() {
@@ -302,12 +306,12 @@ impl World {
     }
 
     /// To the hosts, a leap in time is an outage. Their leases end only if they then run for a while.
-    pub(super) fn outlast_grace(&mut self) -> Checked {
+    pub(super) fn outlast_grace(&mut self) -> CheckResult {
         let step_ms = self.swarm.sizes.tick_ms.min(100);
         (0..2 * OUTAGE_GRACE_MS / step_ms).try_for_each(|_| self.moment(step_ms * 1_000_000))
     }
 
-    fn deliver_all(&mut self) -> Checked {
+    fn deliver_all(&mut self) -> CheckResult {
         let mut leap = LEAP_MS.0;
         for _ in 0..ROUNDS_MAX {
             self.open_all();
@@ -346,7 +350,7 @@ impl World {
         });
     }
 
-    fn ack_everything(&mut self) -> Checked {
+    fn ack_everything(&mut self) -> CheckResult {
         // If the host's outbox is tiny, it delivers one task at a time.
         for _ in 0..u64::from(TRIES_MAX) + self.clients.wanted() {
             // The host may first check whether earlier deliveries were taken.
@@ -396,7 +400,7 @@ impl World {
     }
 
     /// Checks that all remaining tasks are listed, and that the counters match everything that happened.
-    fn scan(&mut self) -> Checked {
+    fn scan(&mut self) -> CheckResult {
         self.scanning = true;
         for queue in 0..self.clients.queues.len() {
             self.until_told(|clients, context| clients.list(context, queue))?;
@@ -410,7 +414,10 @@ impl World {
     }
 
     /// Repeats a request until a leader answers it.
-    fn until_told(&mut self, mut ask: impl FnMut(&mut super::Clients, &mut Context<'_>)) -> Checked {
+    fn until_told(
+        &mut self,
+        mut ask: impl FnMut(&mut super::Clients, &mut ClientContext<'_>),
+    ) -> CheckResult {
         let before = self.scanned;
         for _ in 0..TRIES_MAX {
             self.with_clients(&mut ask);

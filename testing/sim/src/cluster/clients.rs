@@ -23,19 +23,19 @@ use z4_tasks::command::{Command, LeaseVerdict, NewTask, Settlement};
 use z4_tasks::encode_create;
 use z4_types::{BucketId, DurationMs, Index, QueueName, RequestId, ShardId, TaskId};
 
-use super::history::{History, Unanswered};
-use super::messages::{CallId, Message, Sink};
+use super::history::{ClientHistory, UnansweredRequest};
+use super::messages::{CallId, ConsumerSink, Message};
 use super::node::Node;
-use super::swarm::{Call, Swarm, choose};
+use super::swarm::{ClientCall, ClusterSimConfig, choose};
 use crate::calls::{cancelled, create_tasks, get_task, made, read_stats, settled};
 use crate::client::{
-    CREDIT_BYTES, Create, Held, ITEM_OVERHEAD, REQUEST_OVERHEAD, draw_lease, draw_task, draw_verdict, ids,
-    is_due,
+    CREDIT_BYTES, CreateRequest, HeldLease, ITEM_OVERHEAD, REQUEST_OVERHEAD, draw_lease, draw_task,
+    draw_verdict, ids, is_due,
 };
-use crate::model::Tag;
-use crate::report::Reached;
-use crate::shell::Shell;
-use crate::swarm::Work;
+use crate::model::TaskTag;
+use crate::report::CoverageCounts;
+use crate::shell::SimulatedHost;
+use crate::swarm::WorkloadConfig;
 
 /// How many ended leases are remembered, so that clients can try to use them.
 const OLD_LEASES_MAX: usize = 64;
@@ -46,9 +46,9 @@ const IDS_MAX: usize = 512;
 
 /// What a client's request asks for.
 #[derive(Debug, Clone)]
-pub enum Asked {
+pub enum RequestKind {
     /// The client has asked to create tasks.
-    Create(Create),
+    Create(CreateRequest),
     /// The client has asked to settle tasks.
     Settle(Vec<Settlement>),
     /// The client has asked to cancel tasks.
@@ -63,9 +63,9 @@ pub enum Asked {
 
 /// A request that waits for its answer.
 #[derive(Debug, Clone)]
-pub struct Waiting {
+pub struct PendingRequest {
     /// What the request asks for.
-    pub asked: Asked,
+    pub asked: RequestKind,
     /// The shard that the request is about.
     pub shard: ShardId,
     /// The host that the request was sent to.
@@ -104,17 +104,17 @@ impl Consumer {
 /// All clients of plain queues, which have no groups, limits or other settings. See the module documentation.
 pub struct Clients {
     /// Requests without an answer.
-    pub waiting: BTreeMap<CallId, Waiting>,
+    pub waiting: BTreeMap<CallId, PendingRequest>,
     /// Create requests that got no answer. They should be sent again.
-    pub unfinished: Vec<Create>,
+    pub unfinished: Vec<CreateRequest>,
     /// Create requests that were answered. They can be sent again to test that this changes nothing.
-    pub finished: Vec<Create>,
+    pub finished: Vec<CreateRequest>,
     /// Connected consumers.
     pub consumers: BTreeMap<ConsumerId, Consumer>,
     /// Leases that clients have and can settle.
-    pub held: Vec<Held>,
+    pub held: Vec<HeldLease>,
     /// Leases that have ended. Clients sometimes try to use them, which must fail.
-    old: Vec<Held>,
+    old: Vec<HeldLease>,
     /// The ids of some tasks. Clients ask for these tasks, or cancel them.
     ids: Vec<TaskId>,
     /// The queues with their shards.
@@ -124,25 +124,25 @@ pub struct Clients {
     /// Number of requests so far.
     pub calls: u64,
     rng: SeededRng,
-    work: Work,
-    choices: Vec<(Call, u64)>,
-    next_tag: Tag,
+    work: WorkloadConfig,
+    choices: Vec<(ClientCall, u64)>,
+    next_tag: TaskTag,
     next_consumer: u64,
 }
 
 /// Everything that the clients need when they act.
-pub struct Context<'a> {
+pub struct ClientContext<'a> {
     /// All hosts of the simulated cluster.
     pub nodes: &'a mut [Node],
     /// Everything that clients were told so far.
-    pub history: &'a mut History,
+    pub history: &'a mut ClientHistory,
     /// Counts how often each interesting state was reached.
-    pub reached: &'a mut Reached,
+    pub reached: &'a mut CoverageCounts,
     /// The real time of the simulation now, in nanoseconds. The hosts' clocks can differ from it.
     pub now: u64,
 }
 
-impl Context<'_> {
+impl ClientContext<'_> {
     /// Returns whether clients cannot reach this host at the moment.
     fn is_cut_off(&self, node: usize) -> bool {
         self.now < self.nodes[node].cut_off_until
@@ -166,7 +166,7 @@ impl Context<'_> {
 impl Clients {
     /// Returns new clients. `shard_of` returns the shard of a queue.
     #[must_use]
-    pub fn new(swarm: &Swarm, rng: SeededRng, shard_of: impl Fn(&QueueName) -> ShardId) -> Self {
+    pub fn new(swarm: &ClusterSimConfig, rng: SeededRng, shard_of: impl Fn(&QueueName) -> ShardId) -> Self {
         let queue = |n| {
             let name = QueueName::new(&format!("team-{n}/mail")).expect("a valid name");
             let shard = shard_of(&name);
@@ -192,20 +192,20 @@ impl Clients {
     }
 
     /// Sends a random request, if a host can be reached.
-    pub fn act(&mut self, context: &mut Context<'_>) {
+    pub fn act(&mut self, context: &mut ClientContext<'_>) {
         match choose(&mut self.rng, &self.choices.clone()) {
-            Call::Create => self.create(context),
-            Call::Retry => self.retry(context),
-            Call::Open => {
+            ClientCall::Create => self.create(context),
+            ClientCall::Retry => self.retry(context),
+            ClientCall::Open => {
                 let queue = self.some_queue();
                 self.open(context, queue);
             }
-            Call::Close => self.close(context),
-            Call::Credit => self.credit(context),
-            Call::Settle => self.settle(context),
-            Call::Cancel => self.cancel(context),
-            Call::Get => self.get(context),
-            Call::List => {
+            ClientCall::Close => self.close(context),
+            ClientCall::Credit => self.credit(context),
+            ClientCall::Settle => self.settle(context),
+            ClientCall::Cancel => self.cancel(context),
+            ClientCall::Get => self.get(context),
+            ClientCall::List => {
                 let queue = self.some_queue();
                 self.list(context, queue);
             }
@@ -259,16 +259,23 @@ impl Clients {
         }
     }
 
-    fn call(&mut self, context: &Context<'_>, node: usize, shard: ShardId, asked: Asked) -> CallId {
+    fn call(
+        &mut self,
+        context: &ClientContext<'_>,
+        node: usize,
+        shard: ShardId,
+        asked: RequestKind,
+    ) -> CallId {
         self.calls += 1;
         let floor = context.history.known(shard);
         let unheard = context.is_cut_off(node);
-        let waiting = Waiting { asked, shard, node, since: context.now, floor, given_up: false, unheard };
+        let waiting =
+            PendingRequest { asked, shard, node, since: context.now, floor, given_up: false, unheard };
         self.waiting.insert(self.calls, waiting);
         self.calls
     }
 
-    fn create(&mut self, context: &mut Context<'_>) {
+    fn create(&mut self, context: &mut ClientContext<'_>) {
         let queue = self.some_queue();
         let count = 1 + self.rng.below(self.work.batch_max);
         let each = self.percent(self.work.task_requests);
@@ -284,11 +291,11 @@ impl Clients {
         let tasks: Arc<[NewTask]> = tasks.into();
         self.send_create(
             context,
-            Create { queue, request, tasks, life: 0, named: each || request.is_some() },
+            CreateRequest { queue, request, tasks, life: 0, named: each || request.is_some() },
         );
     }
 
-    fn send_create(&mut self, context: &mut Context<'_>, create: Create) {
+    fn send_create(&mut self, context: &mut ClientContext<'_>, create: CreateRequest) {
         let (queue, shard) = self.queues[create.queue].clone();
         let bytes =
             create.tasks.iter().map(|t| t.payload.len() + ITEM_OVERHEAD).sum::<usize>() + REQUEST_OVERHEAD;
@@ -298,7 +305,7 @@ impl Clients {
         let now = context.nodes[node].clock.wall();
         let due_now = create.tasks.iter().filter(|task| is_due(task.due, now)).count() as u32;
         let encoded = encode_create(&queue, create.request, &create.tasks);
-        let call = self.call(context, node, shard, Asked::Create(create.clone()));
+        let call = self.call(context, node, shard, RequestKind::Create(create.clone()));
         context.history.creating(shard, call, create.queue, &create.tasks, create.named);
         let messages = context.nodes[node].messages.clone();
         let reply = messages.reply(move |answer| Message::Created(call, ids(answer.map(made))));
@@ -308,14 +315,14 @@ impl Clients {
 
     /// Remembers a create request, so that it is sent again. Does nothing if it has no request ids, because then it
     /// must not be repeated.
-    pub fn again(&mut self, create: Create) {
+    pub fn again(&mut self, create: CreateRequest) {
         if create.named && self.unfinished.len() < CREATES_MAX {
             self.unfinished.push(create);
         }
     }
 
     /// Repeats an earlier create request: one without a result if there is any, otherwise an answered one.
-    pub fn retry(&mut self, context: &mut Context<'_>) {
+    pub fn retry(&mut self, context: &mut ClientContext<'_>) {
         if !self.unfinished.is_empty() {
             let at = self.rng.below(self.unfinished.len() as u64) as usize;
             let create = self.unfinished.swap_remove(at);
@@ -329,7 +336,7 @@ impl Clients {
     }
 
     /// Connects a consumer to `queue`.
-    pub fn open(&mut self, context: &mut Context<'_>, queue: usize) -> Option<ConsumerId> {
+    pub fn open(&mut self, context: &mut ClientContext<'_>, queue: usize) -> Option<ConsumerId> {
         let (name, shard) = self.queues[queue].clone();
         let node = self.route(context.nodes, shard)?;
         if context.is_cut_off(node) {
@@ -341,7 +348,7 @@ impl Clients {
         let lease = draw_lease(&mut self.rng, &self.work);
         let alive = Arc::new(AtomicBool::new(true));
         let messages = context.nodes[node].messages.clone();
-        let sink = Box::new(Sink { id, messages, alive: Arc::clone(&alive) });
+        let sink = Box::new(ConsumerSink { id, messages, alive: Arc::clone(&alive) });
         self.consumers.insert(id, Consumer { node, shard, queue, lease, alive });
         let shell = running(context.nodes, node);
         let write = WriteRequest::Open {
@@ -364,7 +371,7 @@ impl Clients {
             .then(|| *self.consumers.keys().nth(self.rng.below(count) as usize).expect("below the count"))
     }
 
-    fn close(&mut self, context: &mut Context<'_>) {
+    fn close(&mut self, context: &mut ClientContext<'_>) {
         let Some(id) = self.some_consumer() else { return };
         if self.rng.chance(1, 2) {
             self.consumers[&id].alive.store(false, Ordering::Relaxed);
@@ -377,27 +384,27 @@ impl Clients {
     }
 
     /// Disconnects all consumers.
-    pub fn close_all(&mut self, context: &mut Context<'_>) {
+    pub fn close_all(&mut self, context: &mut ClientContext<'_>) {
         for (id, consumer) in std::mem::take(&mut self.consumers) {
             consumer.alive.store(false, Ordering::Relaxed);
             context.write(consumer.node, consumer.shard, WriteRequest::Close { consumer: id });
         }
     }
 
-    fn credit(&mut self, context: &mut Context<'_>) {
+    fn credit(&mut self, context: &mut ClientContext<'_>) {
         let Some(id) = self.some_consumer() else { return };
         let tasks = 1 + self.rng.below(20) as u32;
         self.give_credit(context, id, tasks);
     }
 
     /// Gives a consumer credit for `tasks` more tasks.
-    pub fn give_credit(&mut self, context: &mut Context<'_>, id: ConsumerId, tasks: u32) {
+    pub fn give_credit(&mut self, context: &mut ClientContext<'_>, id: ConsumerId, tasks: u32) {
         let Consumer { node, shard, .. } = self.consumers[&id];
         let write = WriteRequest::Credit { consumer: id, tasks, bytes: CREDIT_BYTES };
         context.write(node, shard, write);
     }
 
-    fn settle(&mut self, context: &mut Context<'_>) {
+    fn settle(&mut self, context: &mut ClientContext<'_>) {
         let mut leases = Vec::new();
         for _ in 0..=self.rng.below(8) {
             if !self.held.is_empty() {
@@ -417,7 +424,7 @@ impl Clients {
         self.send_settle(context, settlements);
     }
 
-    fn remember(&mut self, held: Held) {
+    fn remember(&mut self, held: HeldLease) {
         if self.old.len() < OLD_LEASES_MAX {
             self.old.push(held);
         } else {
@@ -427,13 +434,13 @@ impl Clients {
     }
 
     /// Acknowledges all leases that clients have.
-    pub fn ack_all(&mut self, context: &mut Context<'_>) {
+    pub fn ack_all(&mut self, context: &mut ClientContext<'_>) {
         let held = std::mem::take(&mut self.held);
-        let ack = |held: &Held| Settlement::new(held.id, held.token, LeaseVerdict::Ack);
+        let ack = |held: &HeldLease| Settlement::new(held.id, held.token, LeaseVerdict::Ack);
         self.send_settle(context, held.iter().map(ack).collect());
     }
 
-    fn send_settle(&mut self, context: &mut Context<'_>, settlements: Vec<Settlement>) {
+    fn send_settle(&mut self, context: &mut ClientContext<'_>, settlements: Vec<Settlement>) {
         let mut by_shard: BTreeMap<ShardId, Vec<Settlement>> = BTreeMap::new();
         for settlement in settlements {
             by_shard.entry(self.shard_of(settlement.id)).or_default().push(settlement);
@@ -446,7 +453,7 @@ impl Clients {
                 self.hold(&settlements);
                 continue;
             };
-            let call = self.call(context, node, shard, Asked::Settle(settlements.clone()));
+            let call = self.call(context, node, shard, RequestKind::Settle(settlements.clone()));
             let messages = context.nodes[node].messages.clone();
             let reply = messages.reply(move |answer| Message::Settled(call, answer.map(settled)));
             let proposal = TaskProposal::new(&Command::Settle(settlements), reply, Some(Arc::new(permit)));
@@ -456,7 +463,7 @@ impl Clients {
 
     /// Takes back settlements that perhaps had no effect: their leases count again as leases that clients have.
     pub fn hold(&mut self, settlements: &[Settlement]) {
-        self.held.extend(settlements.iter().map(|one| Held { id: one.id, token: one.token }));
+        self.held.extend(settlements.iter().map(|one| HeldLease { id: one.id, token: one.token }));
     }
 
     /// Remembers the id of a task, so that clients can ask for the task or cancel it.
@@ -480,13 +487,13 @@ impl Clients {
         (count > 0).then(|| self.ids[self.rng.below(count) as usize])
     }
 
-    fn cancel(&mut self, context: &mut Context<'_>) {
+    fn cancel(&mut self, context: &mut ClientContext<'_>) {
         let Some(id) = self.some_task() else { return };
         let shard = self.shard_of(id);
         let Some(node) = self.route(context.nodes, shard) else { return };
         let bytes = REQUEST_OVERHEAD + ITEM_OVERHEAD;
         let Some(permit) = running(context.nodes, node).budget.take_freeing(bytes) else { return };
-        let call = self.call(context, node, shard, Asked::Cancel(vec![id]));
+        let call = self.call(context, node, shard, RequestKind::Cancel(vec![id]));
         let messages = context.nodes[node].messages.clone();
         let reply = messages.reply(move |answer| Message::Cancelled(call, answer.map(cancelled)));
         let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(Arc::new(permit)));
@@ -503,36 +510,36 @@ impl Clients {
         self.route(nodes, shard)
     }
 
-    fn get(&mut self, context: &mut Context<'_>) {
+    fn get(&mut self, context: &mut ClientContext<'_>) {
         let Some(id) = self.some_task() else { return };
         let shard = self.shard_of(id);
         let Some(node) = self.route_read(context.nodes, shard) else { return };
-        let call = self.call(context, node, shard, Asked::Get(id));
+        let call = self.call(context, node, shard, RequestKind::Get(id));
         let messages = context.nodes[node].messages.clone();
         let reply = messages.reply(move |answer| Message::got(call, answer));
         context.read(node, shard, get_task(shard, id, reply));
     }
 
     /// Lists all tasks of a queue.
-    pub fn list(&mut self, context: &mut Context<'_>, queue: usize) {
+    pub fn list(&mut self, context: &mut ClientContext<'_>, queue: usize) {
         let shard = self.queues[queue].1;
         let Some(node) = self.route_read(context.nodes, shard) else { return };
-        let call = self.call(context, node, shard, Asked::List(queue));
+        let call = self.call(context, node, shard, RequestKind::List(queue));
         let messages = context.nodes[node].messages.clone();
         let reply = messages.reply(move |answer| Message::Viewed(call, answer));
         context.read(node, shard, read_view(shard, reply));
     }
 
     /// Asks for the counters of a shard.
-    pub fn count(&mut self, context: &mut Context<'_>, shard: ShardId) {
+    pub fn count(&mut self, context: &mut ClientContext<'_>, shard: ShardId) {
         let Some(node) = self.route(context.nodes, shard) else { return };
-        let call = self.call(context, node, shard, Asked::Count);
+        let call = self.call(context, node, shard, RequestKind::Count);
         let messages = context.nodes[node].messages.clone();
         let reply = messages.reply(move |answer| Message::Counted(call, answer));
         context.read(node, shard, read_stats(shard, reply));
     }
 }
 
-fn running(nodes: &mut [Node], at: usize) -> &mut Shell {
+fn running(nodes: &mut [Node], at: usize) -> &mut SimulatedHost {
     nodes[at].shell.as_mut().expect("it is up")
 }

@@ -21,17 +21,17 @@ use z4_tasks::command::{Command, DueTime, LeaseVerdict, NewTask, Settlement};
 use z4_tasks::encode_create;
 use z4_types::{DurationMs, Millis, QueueName, ShardId, TaskId};
 
-use super::World;
-use super::messages::{Message, Messages, Sink};
-use super::swarm::Swarm;
+use super::ClusterSimulation;
+use super::messages::{ConsumerSink, Message, Messages};
+use super::swarm::ClusterSimConfig;
 use crate::calls::{create_tasks, made};
-use crate::checks::{Checked, Violation, ensure};
+use crate::checks::{CheckResult, Violation, ensure};
 use crate::client::{CREDIT_BYTES, REQUEST_OVERHEAD, ids};
-use crate::shell::Shell;
+use crate::shell::SimulatedHost;
 
 /// What happens to the clocks. The numbers are hours; a negative number sets a clock back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Upset {
+pub enum ClockFault {
     /// The clocks of all hosts are set.
     SetAll(i64),
     /// All clocks are set but that of the leader.
@@ -62,12 +62,12 @@ const SHARD: ShardId = ShardId(1);
 ///
 /// # Errors
 /// A task that came early or late, or another broken promise.
-pub fn upset(seed: u64, hosts: usize, upsets: &[Upset]) -> Result<usize, Violation> {
-    let mut swarm = Swarm::draw(seed);
+pub fn upset(seed: u64, hosts: usize, upsets: &[ClockFault]) -> Result<usize, Violation> {
+    let mut swarm = ClusterSimConfig::draw(seed);
     (swarm.hosts, swarm.replication) = (hosts, hosts as u32);
     (swarm.sizes.task_shards, swarm.sizes.tick_ms) = (1, 100);
     (swarm.host_changes, swarm.has_counter) = Default::default();
-    let mut world = World::new(swarm, false);
+    let mut world = ClusterSimulation::new(swarm, false);
     world.heal();
     world.converge()?;
     let mut watch = Watch::new(world);
@@ -79,7 +79,7 @@ pub fn upset(seed: u64, hosts: usize, upsets: &[Upset]) -> Result<usize, Violati
 
 /// A cluster with one client, which creates tasks and notes when they come.
 struct Watch {
-    world: World,
+    world: ClusterSimulation,
     queue: QueueName,
     messages: Messages,
     /// The tasks that have not come yet: their dates, and since when they are due, in real time.
@@ -93,7 +93,7 @@ struct Watch {
 }
 
 impl Watch {
-    fn new(world: World) -> Self {
+    fn new(world: ClusterSimulation) -> Self {
         Self {
             world,
             queue: QueueName::new("dates").expect("a valid name"),
@@ -106,7 +106,7 @@ impl Watch {
         }
     }
 
-    fn round(&mut self, upset: Upset) -> Checked {
+    fn round(&mut self, upset: ClockFault) -> CheckResult {
         self.create()?;
         let ns = 500_000_000 + self.world.rng.below(3_000_000_000);
         self.run(ns)?;
@@ -122,22 +122,22 @@ impl Watch {
         self.run(FOLLOW_NS)
     }
 
-    fn strike(&mut self, upset: Upset) -> Checked {
+    fn strike(&mut self, upset: ClockFault) -> CheckResult {
         let leader = self.find_leader()?;
         let all: Vec<usize> = (0..self.world.nodes.len()).collect();
         match upset {
             // A host cannot tell whether it was suspended or its clock was set, unless others went on meanwhile.
-            Upset::SetAll(hours) | Upset::SuspendAll(hours) => self.set_most(hours, None),
-            Upset::SetOthers(hours) => self.set_most(hours, Some(leader)),
-            Upset::SetLeader(hours) => self.world.nodes[leader].clock.jump_wall_ms(hours * HOUR_MS),
-            Upset::RestartWithOneWrong(hours) => {
+            ClockFault::SetAll(hours) | ClockFault::SuspendAll(hours) => self.set_most(hours, None),
+            ClockFault::SetOthers(hours) => self.set_most(hours, Some(leader)),
+            ClockFault::SetLeader(hours) => self.world.nodes[leader].clock.jump_wall_ms(hours * HOUR_MS),
+            ClockFault::RestartWithOneWrong(hours) => {
                 let at = self.world.rng.below(all.len() as u64) as usize;
                 self.world.lose_power(&all)?;
                 self.world.nodes[at].clock.jump_wall_ms(hours * HOUR_MS);
                 self.world.clocks_unheard_until = self.world.now() + self.world.rng.below(FIRST_HEARD_NS);
                 self.connected = None;
             }
-            Upset::SuspendLeader(hours) => {
+            ClockFault::SuspendLeader(hours) => {
                 let node = &mut self.world.nodes[leader];
                 (node.paused_until, node.rate_ppm) = (u64::MAX, -1_000_000);
                 self.run(FOLLOW_NS + FOLLOW_NS / 2)?;
@@ -173,11 +173,11 @@ impl Watch {
         Err(Violation::new("LIVE", "the shard has no leader"))
     }
 
-    fn shell(&mut self, at: usize) -> &mut Shell {
+    fn shell(&mut self, at: usize) -> &mut SimulatedHost {
         self.world.nodes[at].shell.as_mut().expect("it leads")
     }
 
-    fn create(&mut self) -> Checked {
+    fn create(&mut self) -> CheckResult {
         let leader = self.find_leader()?;
         for seconds in DATES {
             let date = Millis(self.world.time.wall().0 + seconds * 1_000);
@@ -192,7 +192,7 @@ impl Watch {
         Ok(())
     }
 
-    fn run(&mut self, ns: u64) -> Checked {
+    fn run(&mut self, ns: u64) -> CheckResult {
         for _ in 0..ns / MOMENT_NS {
             self.connect();
             self.world.moment(MOMENT_NS)?;
@@ -224,13 +224,13 @@ impl Watch {
             // A delivery can be lost when the leader changes. Then it is repeated soon.
             lease: DurationMs::from_secs(1),
             terms: ConsumerOptions::default(),
-            sink: Box::new(Sink { id: consumer, messages: self.messages.clone(), alive }),
+            sink: Box::new(ConsumerSink { id: consumer, messages: self.messages.clone(), alive }),
         };
         self.shell(at).write(SHARD, open);
         self.shell(at).write(SHARD, WriteRequest::Credit { consumer, tasks: 1_000, bytes: CREDIT_BYTES });
     }
 
-    fn read_messages(&mut self) -> Checked {
+    fn read_messages(&mut self) -> CheckResult {
         for message in self.messages.take() {
             match message {
                 Message::Created(date, Ok(ids)) => {
@@ -251,7 +251,7 @@ impl Watch {
         Ok(())
     }
 
-    fn came(&mut self, id: TaskId) -> Checked {
+    fn came(&mut self, id: TaskId) -> CheckResult {
         let Some((date, _)) = self.awaited.remove(&id) else { return Ok(()) };
         let (back_ms, until) = self.set_back;
         let excused_ms = if self.world.now() < until { back_ms } else { 0 };

@@ -27,8 +27,8 @@ use z4_multiraft::ReplicaStatus;
 use z4_types::{Index, ShardId, Term};
 use z4_wal::ShardRecord;
 
-use crate::checks::{Checked, ensure};
-use crate::report::Reached;
+use crate::checks::{CheckResult, ensure};
+use crate::report::CoverageCounts;
 
 /// What is known about a replica.
 #[derive(Debug, Default)]
@@ -64,7 +64,7 @@ pub type DiskId = (usize, u64);
 
 /// What is known about all replicas. See the module documentation.
 #[derive(Debug, Default)]
-pub struct Consensus {
+pub struct ConsensusChecker {
     /// The disk of each replica. Invariant: it never changes.
     disks: BTreeMap<(ShardId, u64), DiskId>,
     /// Disks that were lost.
@@ -84,7 +84,7 @@ pub struct Consensus {
     replicas: BTreeMap<(ShardId, u64), Replica>,
 }
 
-impl Consensus {
+impl ConsensusChecker {
     /// Notes which log records became durable on a host. `replica_of` returns the host's replica of a shard.
     ///
     /// # Errors
@@ -93,7 +93,7 @@ impl Consensus {
         &mut self,
         records: &[ShardRecord],
         replica_of: impl Fn(ShardId) -> Option<u64>,
-    ) -> Checked {
+    ) -> CheckResult {
         for record in records {
             let Some(id) = replica_of(record.shard) else { continue };
             let replica = self.replicas.entry((record.shard, id)).or_default();
@@ -197,7 +197,7 @@ impl Consensus {
     ///
     /// # Errors
     /// A violation of C5; see the documentation of the module.
-    pub fn restarted(&mut self, disk: DiskId, replicas: &[ReplicaStatus]) -> Checked {
+    pub fn restarted(&mut self, disk: DiskId, replicas: &[ReplicaStatus]) -> CheckResult {
         for status in replicas {
             self.check_disk(disk, status.shard, status.replica)?;
             let replica = self.replicas.entry((status.shard, status.replica)).or_default();
@@ -235,7 +235,7 @@ impl Consensus {
         Ok(())
     }
 
-    fn check_disk(&mut self, disk: DiskId, shard: ShardId, id: u64) -> Checked {
+    fn check_disk(&mut self, disk: DiskId, shard: ShardId, id: u64) -> CheckResult {
         let home = *self.disks.entry((shard, id)).or_insert(disk);
         ensure!(
             home == disk,
@@ -259,8 +259,8 @@ impl Consensus {
         disk: DiskId,
         replicas: &[ReplicaStatus],
         terms: &[Term],
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         for (status, applied_term) in replicas.iter().zip(terms) {
             self.check_disk(disk, status.shard, status.replica)?;
             // The first replica that is seen in a term has started it, because it has not sent any messages yet.
@@ -289,7 +289,12 @@ impl Consensus {
         }
     }
 
-    fn look_at(&mut self, status: &ReplicaStatus, applied_term: Term, reached: &mut Reached) -> Checked {
+    fn look_at(
+        &mut self,
+        status: &ReplicaStatus,
+        applied_term: Term,
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let ReplicaStatus { shard, replica: id, term, commit, applied, durable, last, .. } = status;
         let (shard, id) = (*shard, *id);
         let own = self.replicas.entry((shard, id)).or_default();
@@ -362,7 +367,7 @@ impl Consensus {
     }
 
     /// Checks that a new leader has all committed entries (C4).
-    fn check_complete(&self, status: &ReplicaStatus) -> Checked {
+    fn check_complete(&self, status: &ReplicaStatus) -> CheckResult {
         let ReplicaStatus { shard, term, last, .. } = status;
         let earlier = self.committed.range((*shard, Term(0))..(*shard, *term));
         let most = earlier.map(|(_, index)| *index).max().unwrap_or_default();
@@ -375,7 +380,7 @@ impl Consensus {
     }
 
     /// Checks that the last applied entry is on the disks of a majority (C6).
-    fn check_quorum(&self, status: &ReplicaStatus) -> Checked {
+    fn check_quorum(&self, status: &ReplicaStatus) -> CheckResult {
         let ReplicaStatus { shard, applied, term, membership, .. } = status;
         for voters in [&membership.voters, &membership.voters_outgoing] {
             let has = |id: &&u64| {

@@ -26,14 +26,14 @@ use z4_multiraft::{
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{DurationMs, Index, LogEntry, Millis, RequestId, ShardId};
 
-use super::World;
+use super::ClusterSimulation;
 use super::node::Node;
-use crate::checks::{Checked, Violation, ensure};
-use crate::report::Reached;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::report::CoverageCounts;
 
 mod machine;
 
-pub use machine::{Counter, KIND};
+pub use machine::{CounterMachine, KIND};
 
 use machine::Command;
 
@@ -106,7 +106,7 @@ pub struct CounterClients {
 }
 
 impl CounterClients {
-    /// Returns the clients of `shard`, which runs a [`Counter`].
+    /// Returns the clients of `shard`, which runs a [`CounterMachine`].
     #[must_use]
     pub fn new(shard: ShardId, rng: SeededRng) -> Self {
         Self {
@@ -207,7 +207,7 @@ impl CounterClients {
     }
 
     /// Checks the answers that have arrived at clients. Answers from hosts that clients cannot reach are lost.
-    fn receive(&mut self, is_reached: impl Fn(usize) -> bool, reached: &mut Reached) -> Checked {
+    fn receive(&mut self, is_reached: impl Fn(usize) -> bool, reached: &mut CoverageCounts) -> CheckResult {
         let messages = std::mem::take(&mut *self.messages.lock());
         for (_, asked, answer) in messages.into_iter().filter(|(host, ..)| is_reached(*host)) {
             let answer = match answer {
@@ -243,8 +243,8 @@ impl CounterClients {
         number: usize,
         sum: u64,
         answer: MachineResponse,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let Addition { amount, delay, floor, answer: first, forgotten, .. } = &mut self.additions[number];
         if let Some(first) = first {
             let is_same = *first == answer || *forgotten > 0;
@@ -274,7 +274,11 @@ impl CounterClients {
     }
 
     /// Lets the watchers on all hosts receive the counter's new events, and checks them.
-    fn watch(&mut self, nodes: &mut [Node], reached: &mut Reached) -> Result<Checked, ReplicaFault> {
+    fn watch(
+        &mut self,
+        nodes: &mut [Node],
+        reached: &mut CoverageCounts,
+    ) -> Result<CheckResult, ReplicaFault> {
         for node in nodes {
             let watcher = self.watchers.entry(node.at).or_default();
             let shown = node.shell.as_mut().and_then(|shell| shell.driver.applied(self.shard));
@@ -302,8 +306,8 @@ impl Watcher {
     fn follow(
         &mut self,
         shown: &AppliedState<'_, HostMachine>,
-        reached: &mut Reached,
-    ) -> Result<Checked, ReplicaFault> {
+        reached: &mut CoverageCounts,
+    ) -> Result<CheckResult, ReplicaFault> {
         let feed = counter(shown).feed();
         let mut place = self.place.take().unwrap_or_else(|| feed.watch(self.heard));
         while let Poll::Ready(news) = place.poll_next(&mut Context::from_waker(Waker::noop())) {
@@ -356,7 +360,7 @@ fn read_sum(shown: &AppliedState<'_, HostMachine>) -> Result<MachineResponse, Re
     Ok(MachineResponse { index: shown.store.meta().applied, bytes })
 }
 
-impl World {
+impl ClusterSimulation {
     /// Sometimes lets a client of the counter make a request; chance decides.
     pub(super) fn act_counter(&mut self) {
         let Self { counter, nodes, time, .. } = self;
@@ -366,7 +370,7 @@ impl World {
     }
 
     /// Checks the answers and events that the clients of the counter have received.
-    pub(super) fn follow_counter(&mut self) -> Checked {
+    pub(super) fn follow_counter(&mut self) -> CheckResult {
         let Self { counter, full_api, nodes, time, reached, .. } = self;
         let Some(clients) = counter else { return Ok(()) };
         let read = clients.read_log(full_api.take_entries(clients.shard));
@@ -379,7 +383,7 @@ impl World {
 
     /// At the end of a simulation: repeats requests until they are answered, waits until every number is added, and
     /// checks the sum.
-    pub(super) fn calm_counter(&mut self) -> Checked {
+    pub(super) fn calm_counter(&mut self) -> CheckResult {
         if let Some(clients) = &mut self.counter {
             clients.read = None;
         }

@@ -26,8 +26,8 @@ use z4_tasks::command::NewTask;
 use z4_types::{CounterFloor, QueueName, ShardId, TaskId, Term};
 
 use super::scenario::{self, Scenario};
-use super::{Swarm, World};
-use crate::checks::{Checked, Digests, Violation, check_machines, ensure};
+use super::{ClusterSimConfig, ClusterSimulation};
+use crate::checks::{CheckResult, StateDigests, Violation, check_machines, ensure};
 
 const STEP_NS: u64 = 20_000_000;
 /// Anything that happens by itself does so within this many steps.
@@ -37,17 +37,17 @@ const TASKS: ShardId = ShardId(1);
 
 /// See the documentation of the module.
 #[derive(Debug, Default)]
-pub struct Disasters;
+pub struct DisasterScenario;
 
 /// What has happened in one run.
-pub type Outcome = scenario::Outcome<Disasters>;
+pub type Outcome = scenario::Outcome<DisasterScenario>;
 
-impl Scenario for Disasters {
+impl Scenario for DisasterScenario {
     const COMMAND: &str = "disasters";
     const REACHED: &[&str] = crate::report::REACHED_BY_DISASTERS;
 
-    fn swarm(seed: u64) -> Swarm {
-        let (mut swarm, hosts) = (Swarm::draw(seed), if seed.is_multiple_of(8) { 5 } else { 3 });
+    fn swarm(seed: u64) -> ClusterSimConfig {
+        let (mut swarm, hosts) = (ClusterSimConfig::draw(seed), if seed.is_multiple_of(8) { 5 } else { 3 });
         (swarm.hosts, swarm.replication, swarm.sizes.task_shards, swarm.sizes.tick_ms) =
             (hosts, hosts as u32, 1, 100);
         (swarm.host_changes, swarm.has_counter, swarm.has_kv) = Default::default();
@@ -70,14 +70,14 @@ impl Scenario for Disasters {
 }
 
 struct Run {
-    world: World,
+    world: ClusterSimulation,
     answers: (Sender<TaskId>, Receiver<TaskId>),
     /// The tasks that must exist.
     confirmed: BTreeSet<TaskId>,
     /// The hosts that the operator has given up.
     lost: Vec<usize>,
     /// The digests of the current history.
-    digests: Digests,
+    digests: StateDigests,
     /// The hosts that have an earlier history. They are not compared with the others.
     left_behind: Vec<usize>,
     /// The hosts whose failpoints are armed.
@@ -85,19 +85,19 @@ struct Run {
 }
 
 impl Run {
-    fn new(swarm: Swarm, trace: bool) -> Self {
+    fn new(swarm: ClusterSimConfig, trace: bool) -> Self {
         Self {
-            world: World::new(swarm, trace),
+            world: ClusterSimulation::new(swarm, trace),
             answers: channel(),
             confirmed: BTreeSet::new(),
             lost: Vec::new(),
-            digests: Digests::default(),
+            digests: StateDigests::default(),
             left_behind: Vec::new(),
             buggy: Vec::new(),
         }
     }
 
-    fn rot(&mut self) -> Checked {
+    fn rot(&mut self) -> CheckResult {
         let first = self.world.rng.below(3) as usize;
         let [victim, second, third] = [0, 1, 2].map(|next| (first + next) % 3);
         if self.world.rng.chance(1, 2) {
@@ -123,7 +123,7 @@ impl Run {
         self.judge()
     }
 
-    fn damage(&mut self, at: usize) -> Checked {
+    fn damage(&mut self, at: usize) -> CheckResult {
         if self.world.rng.chance(1, 2) {
             // A real host seals its log when it has been idle for 50 ms.
             self.until("the log is idle", |run| !run.driver(at).is_writing())?;
@@ -137,7 +137,7 @@ impl Run {
         } else {
             self.world.nodes[at].disk.kill();
             self.world.nodes[at].shell = None;
-            self.world.net.forget(&Swarm::host(at));
+            self.world.net.forget(&ClusterSimConfig::host(at));
         }
         self.world.nodes[at].disk.restart();
         for _ in 0..=self.world.rng.below(4) {
@@ -151,7 +151,7 @@ impl Run {
         self.start(at)
     }
 
-    fn fork(&mut self) -> Checked {
+    fn fork(&mut self) -> CheckResult {
         [1, 2].into_iter().for_each(|at| self.stop(at));
         let (old, common) =
             (self.world.nodes[1].disk.copy(self.world.rng.next_u64()), self.confirmed.clone());
@@ -189,11 +189,11 @@ impl Run {
 
     fn begin_history(&mut self, left_behind: Vec<usize>) {
         self.world.consensus.forget_history();
-        self.digests = Digests::default();
+        self.digests = StateDigests::default();
         self.left_behind = left_behind;
     }
 
-    fn lose_majority(&mut self) -> Checked {
+    fn lose_majority(&mut self) -> CheckResult {
         let hosts = self.world.nodes.len();
 
         // The survivors are behind, each by another amount.
@@ -216,7 +216,7 @@ impl Run {
     }
 
     /// The first attempt may end with a power cut, and the last one finds nothing to do.
-    fn rescue(&mut self) -> Checked {
+    fn rescue(&mut self) -> CheckResult {
         self.lost.clone().into_iter().for_each(|at| self.stop(at));
         self.begin_history(self.lost.clone());
         // On real hosts, the fence drops these messages.
@@ -240,7 +240,7 @@ impl Run {
     }
 
     /// Rescues the registry, and then takes so many more steps.
-    fn attempt(&mut self, steps: usize) -> Checked {
+    fn attempt(&mut self, steps: usize) -> CheckResult {
         let registries: Vec<_> = self.world.nodes.iter().filter_map(|node| node.registry()).collect();
         let floor = CounterFloor::floor_at(
             self.world.latest,
@@ -251,7 +251,7 @@ impl Run {
         let shards: Vec<_> = registries[0].shards.iter().map(|shard| shard.id).collect();
         self.take_over(&copies(REGISTRY), floor)?;
         let Some(steps) = steps.checked_sub(1) else { return Ok(()) };
-        let lost = self.lost.iter().map(|at| Swarm::host(*at)).collect();
+        let lost = self.lost.iter().map(|at| ClusterSimConfig::host(*at)).collect();
         self.record(
             &RecoveryCommand::Rescue {
                 floor,
@@ -271,7 +271,7 @@ impl Run {
         }
     }
 
-    fn record(&mut self, command: &RecoveryCommand, wanted: (u64, bool)) -> Checked {
+    fn record(&mut self, command: &RecoveryCommand, wanted: (u64, bool)) -> CheckResult {
         self.until("the registry records the rescue", |run| {
             run.world.nodes.iter_mut().filter(|node| node.leads(REGISTRY)).any(|node| {
                 node.change(z4_registry::RegistryCommand::Recovery(command.clone()));
@@ -282,7 +282,7 @@ impl Run {
         })
     }
 
-    fn take_over(&mut self, copies: &[SurvivingReplica], floor: u64) -> Checked {
+    fn take_over(&mut self, copies: &[SurvivingReplica], floor: u64) -> CheckResult {
         let (mut followers, mut term) = (copies.to_vec(), Some(Term(0)));
         match RescueAction::of(copies) {
             RescueAction::Intact => {}
@@ -308,12 +308,12 @@ impl Run {
     }
 
     /// Pushes, scrubs, waits until all is well, and checks the rows.
-    fn judge(&mut self) -> Checked {
+    fn judge(&mut self) -> CheckResult {
         self.push()?;
         self.judge_replicas()
     }
 
-    fn judge_replicas(&mut self) -> Checked {
+    fn judge_replicas(&mut self) -> CheckResult {
         for at in self.members() {
             self.driver(at).store().scrub(&mut |_| true);
         }
@@ -344,7 +344,7 @@ impl Run {
     }
 
     /// Pushes until some more tasks are confirmed.
-    fn push(&mut self) -> Checked {
+    fn push(&mut self) -> CheckResult {
         let (wanted, queue) = (
             self.confirmed.len() + 5 + self.world.rng.below(60) as usize,
             QueueName::new("q").expect("a valid name"),
@@ -406,7 +406,7 @@ impl Run {
     fn survivors(&mut self) -> Vec<SurvivingReplica> {
         self.members()
             .into_iter()
-            .flat_map(|at| SurvivingReplica::all(&Swarm::host(at), self.driver(at)))
+            .flat_map(|at| SurvivingReplica::all(&ClusterSimConfig::host(at), self.driver(at)))
             .collect()
     }
 
@@ -418,15 +418,15 @@ impl Run {
         self.world.note(format_args!("host {at} loses power"));
         self.world.nodes[at].disk.crash();
         self.world.nodes[at].shell = None;
-        self.world.net.forget(&Swarm::host(at));
+        self.world.net.forget(&ClusterSimConfig::host(at));
     }
 
-    fn start(&mut self, at: usize) -> Checked {
+    fn start(&mut self, at: usize) -> CheckResult {
         self.world.note(format_args!("host {at} starts"));
         failpoint::arm_thread(self.buggy.contains(&at));
-        let World { nodes, swarm, net, latest, consensus, .. } = &mut self.world;
+        let ClusterSimulation { nodes, swarm, net, latest, consensus, .. } = &mut self.world;
         nodes[at].disk.restart();
-        let digests = if self.left_behind.contains(&at) { &Digests::default() } else { &self.digests };
+        let digests = if self.left_behind.contains(&at) { &StateDigests::default() } else { &self.digests };
         nodes[at].start(swarm, net, digests, *latest).map_err(|error| ended(at, error))?;
         let (replicas, _) = nodes[at].replicas();
         consensus.restarted(nodes[at].disk_id(), &replicas)?;
@@ -450,7 +450,7 @@ impl Run {
         Ok(())
     }
 
-    fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) -> Checked {
+    fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) -> CheckResult {
         for _ in 0..STEPS_MAX {
             if holds(self) {
                 return Ok(());
@@ -465,7 +465,7 @@ impl Run {
         Err(Violation::new("LIVE", format!("it does not happen that {what}: {copies:?}")))
     }
 
-    fn step(&mut self) -> Checked {
+    fn step(&mut self) -> CheckResult {
         let world = &mut self.world;
         world.pass_time(STEP_NS);
         world.compare_clocks();

@@ -4,17 +4,17 @@ use z4_env::Rng;
 use z4_registry::{HostStatus, RegistryCommand};
 use z4_types::ShardId;
 
-use super::World;
+use super::ClusterSimulation;
 use super::swarm::Fault;
-use crate::checks::Checked;
+use crate::checks::CheckResult;
 use crate::faults;
 
 /// By how much a clock can run too fast or too slow, in millionths.
 const RATE_PPM_MAX: u64 = 200_000;
 
-impl World {
+impl ClusterSimulation {
     /// Causes the given fault.
-    pub(super) fn strike(&mut self, fault: Fault) -> Checked {
+    pub(super) fn strike(&mut self, fault: Fault) -> CheckResult {
         self.note(format_args!("{fault:?}"));
         let count = self.nodes.len() as u64;
         match fault {
@@ -134,7 +134,7 @@ impl World {
     }
 
     /// Ends the process of a host. Its kernel closes the connections, which the others see before its last entries.
-    pub(super) fn kill(&mut self, at: usize) -> Checked {
+    pub(super) fn kill(&mut self, at: usize) -> CheckResult {
         self.nodes[at].disk.kill();
         self.after(at, Ok(()))?;
 
@@ -214,7 +214,7 @@ impl World {
     }
 
     /// Cuts the power of several hosts at the same time.
-    pub(super) fn lose_power(&mut self, which: &[usize]) -> Checked {
+    pub(super) fn lose_power(&mut self, which: &[usize]) -> CheckResult {
         for at in which {
             self.nodes[*at].disk.crash();
         }

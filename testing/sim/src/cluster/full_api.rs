@@ -6,10 +6,10 @@ use z4_host::MemoryPermit;
 use z4_task_shard::WriteRequest;
 use z4_types::{Millis, ShardId};
 
-use super::World;
+use super::ClusterSimulation;
 use super::node::Node;
-use crate::checks::{Checked, Violation, ensure};
-use crate::full_api::Hosts;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::full_api::HostAccess;
 
 /// At the end of a simulation, how many rounds can pass without any progress. The time steps grow from round to
 /// round, so these are years of simulated time.
@@ -29,7 +29,7 @@ struct Reach<'a> {
     now: u64,
 }
 
-impl Hosts for Reach<'_> {
+impl HostAccess for Reach<'_> {
     fn leader(&mut self, shard: ShardId, rng: &mut SeededRng) -> Option<usize> {
         let up = self.nodes.iter().filter(|node| node.is_up());
         let (leaders, others): (Vec<&Node>, Vec<&Node>) = up.partition(|node| node.leads(shard));
@@ -59,7 +59,7 @@ impl Hosts for Reach<'_> {
     }
 }
 
-impl World {
+impl ClusterSimulation {
     /// Lets the clients of `full_api.rs` act. They use every kind of command.
     pub(super) fn act_full_api(&mut self) {
         let Self { full_api, nodes, time, .. } = self;
@@ -67,7 +67,7 @@ impl World {
     }
 
     /// Checks the new entries of all logs, and the answers that the clients of `full_api.rs` have received.
-    pub(super) fn follow_full_api(&mut self) -> Checked {
+    pub(super) fn follow_full_api(&mut self) -> CheckResult {
         self.full_api.follow(&mut self.reached)?;
         let Self { full_api, nodes, time, .. } = self;
         let now = time.monotonic_ns();
@@ -79,7 +79,7 @@ impl World {
 
     /// Compares the rows of a host with those of reference copies, which applied the same log entries but were never
     /// restarted.
-    pub(super) fn compare_full_api(&mut self, at: usize) -> Checked {
+    pub(super) fn compare_full_api(&mut self, at: usize) -> CheckResult {
         let Some(shell) = self.nodes[at].shell.as_mut() else { return Ok(()) };
         match self.full_api.compare(&mut shell.driver) {
             Ok(seen) => seen,
@@ -96,7 +96,7 @@ impl World {
 
     /// At the end of a simulation: removes all limits and pauses on the queues of `full_api.rs`, and delivers their
     /// tasks.
-    pub(super) fn calm_full_api(&mut self) -> Checked {
+    pub(super) fn calm_full_api(&mut self) -> CheckResult {
         if !self.full_api.is_on() {
             return Ok(());
         }

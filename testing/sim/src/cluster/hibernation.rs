@@ -5,9 +5,9 @@
 
 use z4_types::ShardId;
 
-use super::World;
+use super::ClusterSimulation;
 use super::register::registers;
-use crate::checks::{Checked, Violation, ensure};
+use crate::checks::{CheckResult, Violation, ensure};
 
 /// How many ticks it can take until all idle registers hibernate. Leaders may be handed over first.
 const HIBERNATE_TICKS: u64 = 300;
@@ -15,9 +15,9 @@ const HIBERNATE_TICKS: u64 = 300;
 /// last message. It is the same without hibernation.
 const NOTICE_TICKS: u64 = 16;
 
-impl World {
+impl ClusterSimulation {
     /// Lets time pass until all replicas of registers hibernate, on the members that are running.
-    pub(super) fn until_registers_hibernate(&mut self) -> Checked {
+    pub(super) fn until_registers_hibernate(&mut self) -> CheckResult {
         let outsiders = self.outsiders();
         let shards = registers(&self.registry);
         let mut awake = None;
@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Cuts the power of a host and keeps it down. Checks that the followers of its leaders notice that in time.
-    pub(super) fn fail_host(&mut self, at: usize) -> Checked {
+    pub(super) fn fail_host(&mut self, at: usize) -> CheckResult {
         let outsiders = self.outsiders();
         let mut led = self.nodes[at].replicas().0;
         led.retain(|status| status.leading);
@@ -68,7 +68,7 @@ impl World {
     }
 
     /// Waits until the registers hibernate, lets the leader of the first one fail, and starts it again.
-    pub(super) fn fail_a_hibernating_leader(&mut self) -> Checked {
+    pub(super) fn fail_a_hibernating_leader(&mut self) -> CheckResult {
         self.until_registers_hibernate()?;
         let Some((at, _)) = self.newest_leader(registers(&self.registry)[0]) else { return Ok(()) };
         self.note(format_args!("host {at} fails while it leads a hibernating shard"));

@@ -4,10 +4,10 @@
 //! has a place in the log of its shard: the entry that caused it, or, for a read, the last entry that it saw. Two
 //! checks together show that the history is linearizable:
 //!
-//! - Time ([`History::told`]): a request that was sent after an answer had arrived has a later place than that answer.
-//!   (A read may have the same place.)
-//! - Meaning ([`History::judge`]): sorted by place, everything that was told about a shard agrees with the model, which
-//!   also checks single hosts.
+//! - Time ([`ClientHistory::told`]): a request that was sent after an answer had arrived has a later place than that
+//!   answer. (A read may have the same place.)
+//! - Meaning ([`ClientHistory::judge`]): sorted by place, everything that was told about a shard agrees with the model,
+//!   which also checks single hosts.
 //!
 //! A request without an answer may have taken effect at any place after those that its client knew when it was sent.
 //!
@@ -23,13 +23,13 @@ use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_tasks::{QueueStats, TaskInfo};
 use z4_types::{DurationMs, Index, Millis, ShardId, TaskId};
 
-use crate::checks::{Checked, Violation, ensure};
-use crate::full_api::Tap;
-use crate::model::Model;
-use crate::report::Reached;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::full_api::EntryCollector;
+use crate::model::ClientModel;
+use crate::report::CoverageCounts;
 
 /// Something that a client was told.
-pub enum Told {
+pub enum ClientObservation {
     /// The answer to a create request.
     Created(Arc<[NewTask]>, Vec<Result<TaskId, CommandRefusal>>),
     /// The answer to settlements.
@@ -47,7 +47,7 @@ pub enum Told {
 }
 
 /// A request that was not answered. It may have taken effect.
-pub enum Unanswered {
+pub enum UnansweredRequest {
     /// A request to create tasks.
     Create(Arc<[NewTask]>),
     /// A request to settle tasks.
@@ -56,9 +56,9 @@ pub enum Unanswered {
     Cancel(Vec<TaskId>),
 }
 
-enum What {
-    Told(Box<Told>),
-    Unanswered(Unanswered),
+enum FactKind {
+    Told(Box<ClientObservation>),
+    Unanswered(UnansweredRequest),
 }
 
 /// The order of facts that have the same log index: first what the entry did, then reads after it, then requests
@@ -76,12 +76,12 @@ type Sent = (usize, Arc<[NewTask]>, bool);
 struct Fact {
     at: (Index, Rank, u64),
     latest: Millis,
-    what: What,
+    what: FactKind,
 }
 
 /// Everything that clients were told. See the module documentation.
 #[derive(Default)]
-pub struct History {
+pub struct ClientHistory {
     facts: BTreeMap<ShardId, Vec<Fact>>,
     /// The create requests that were sent, by shard and number, without those that certainly had no effect.
     creates: BTreeMap<ShardId, BTreeMap<u64, Sent>>,
@@ -92,7 +92,7 @@ pub struct History {
     pub facts_told: u64,
 }
 
-impl History {
+impl ClientHistory {
     /// Returns the newest log entry of `shard` that any client knows of. Requests that are sent now must take effect
     /// after it.
     #[must_use]
@@ -122,10 +122,13 @@ impl History {
         index: Index,
         floor: Index,
         latest: Millis,
-        told: Told,
-    ) -> Checked {
-        let is_read = matches!(told, Told::Got(..) | Told::Listed(..) | Told::Counted(_));
-        let pushed = matches!(told, Told::Delivered(..));
+        told: ClientObservation,
+    ) -> CheckResult {
+        let is_read = matches!(
+            told,
+            ClientObservation::Got(..) | ClientObservation::Listed(..) | ClientObservation::Counted(_)
+        );
+        let pushed = matches!(told, ClientObservation::Delivered(..));
         ensure!(
             index > floor || index == floor && (is_read || pushed),
             "LIN",
@@ -134,25 +137,25 @@ impl History {
         let known = self.known.entry(shard).or_default();
         *known = index.max(*known);
         let told = match told {
-            Told::Delivered(queue, ttl, tasks) => {
+            ClientObservation::Delivered(queue, ttl, tasks) => {
                 let without = |task: Delivery| Delivery { held: None, ..task };
-                Told::Delivered(queue, ttl, tasks.into_iter().map(without).collect())
+                ClientObservation::Delivered(queue, ttl, tasks.into_iter().map(without).collect())
             }
             other => other,
         };
         self.facts_told += 1;
         let rank = if is_read { Rank::Read } else { Rank::Write };
-        self.put(shard, (index, rank), latest, What::Told(Box::new(told)));
+        self.put(shard, (index, rank), latest, FactKind::Told(Box::new(told)));
         Ok(())
     }
 
     /// Records a request that will not be answered. `floor` is the newest log entry that any client knew of when the
     /// request was sent.
-    pub fn unanswered(&mut self, shard: ShardId, floor: Index, call: Unanswered) {
-        self.put(shard, (floor, Rank::Later), Millis(0), What::Unanswered(call));
+    pub fn unanswered(&mut self, shard: ShardId, floor: Index, call: UnansweredRequest) {
+        self.put(shard, (floor, Rank::Later), Millis(0), FactKind::Unanswered(call));
     }
 
-    fn put(&mut self, shard: ShardId, at: (Index, Rank), latest: Millis, what: What) {
+    fn put(&mut self, shard: ShardId, at: (Index, Rank), latest: Millis, what: FactKind) {
         self.next += 1;
         let at = (at.0, at.1, self.next);
         self.facts.entry(shard).or_default().push(Fact { at, latest, what });
@@ -163,12 +166,12 @@ impl History {
     ///
     /// # Errors
     /// The first violation.
-    pub fn judge(&mut self, tap: &Tap, reached: &mut Reached) -> Result<u64, Violation> {
+    pub fn judge(&mut self, tap: &EntryCollector, reached: &mut CoverageCounts) -> Result<u64, Violation> {
         let mut tasks = 0;
         let nothing = BTreeMap::new();
         for (shard, facts) in &mut self.facts {
             facts.sort_by_key(|fact| fact.at);
-            let mut model = Model::of_cluster();
+            let mut model = ClientModel::of_cluster();
             if tap.has_stepped(*shard) {
                 model.clock_was_set();
             }
@@ -188,47 +191,47 @@ impl History {
     }
 }
 
-fn judge(model: &mut Model, what: &What, reached: &mut Reached) -> Checked {
+fn judge(model: &mut ClientModel, what: &FactKind, reached: &mut CoverageCounts) -> CheckResult {
     let told = match what {
-        What::Unanswered(Unanswered::Create(tasks)) => {
+        FactKind::Unanswered(UnansweredRequest::Create(tasks)) => {
             model.create_unknown(tasks);
             return Ok(());
         }
-        What::Unanswered(Unanswered::Settle(all)) => {
+        FactKind::Unanswered(UnansweredRequest::Settle(all)) => {
             all.iter().for_each(|one| model.settle_unknown(one));
             return Ok(());
         }
-        What::Unanswered(Unanswered::Cancel(all)) => {
+        FactKind::Unanswered(UnansweredRequest::Cancel(all)) => {
             all.iter().for_each(|id| model.cancel_unknown(*id));
             return Ok(());
         }
-        What::Told(told) => &**told,
+        FactKind::Told(told) => &**told,
     };
     match told {
-        Told::Created(tasks, answers) => {
+        ClientObservation::Created(tasks, answers) => {
             if model.created_ok(tasks, answers)? {
                 reached.reach("repeat answered as before");
             }
         }
-        Told::Settled(asked, answers) => {
+        ClientObservation::Settled(asked, answers) => {
             ensure!(answers.len() == asked.len(), "P3", "{} answers to {asked:?}", answers.len());
             for (one, answer) in asked.iter().zip(answers) {
                 model.settled(one, answer, reached)?;
             }
         }
-        Told::Cancelled(asked, answers) => {
+        ClientObservation::Cancelled(asked, answers) => {
             for (id, answer) in asked.iter().zip(answers) {
                 model.cancelled(*id, answer, reached)?;
             }
         }
-        Told::Delivered(queue, ttl, tasks) => {
+        ClientObservation::Delivered(queue, ttl, tasks) => {
             for task in tasks {
                 model.delivered(*queue, *ttl, task, reached)?;
             }
         }
-        Told::Got(id, now, None) => model.absent(*id, *now, reached)?,
-        Told::Got(_, _, Some(info)) => model.seen(None, info, reached)?,
-        Told::Listed(queue, now, tasks) => {
+        ClientObservation::Got(id, now, None) => model.absent(*id, *now, reached)?,
+        ClientObservation::Got(_, _, Some(info)) => model.seen(None, info, reached)?,
+        ClientObservation::Listed(queue, now, tasks) => {
             for info in tasks {
                 model.seen(Some(*queue), info, reached)?;
             }
@@ -239,7 +242,7 @@ fn judge(model: &mut Model, what: &What, reached: &mut Reached) -> Checked {
                 model.absent(id, *now, reached)?;
             }
         }
-        Told::Counted(stats) => model.check_counters(stats)?,
+        ClientObservation::Counted(stats) => model.check_counters(stats)?,
     }
     Ok(())
 }

@@ -12,18 +12,18 @@ use z4_env::Rng;
 use z4_registry::{HostRecord, Registry};
 use z4_types::ShardId;
 
-use super::World;
+use super::ClusterSimulation;
 use super::joining::Request;
-use super::node::{Directories, Node, Stop};
+use super::node::{DataDirOrigin, Node, PendingShutdown};
 use super::swarm::{HostChange, choose};
-use crate::checks::Checked;
+use crate::checks::CheckResult;
 
 /// How long a host that stops tries to hand over leadership, nanoseconds. `z4 server` does the same.
 const HAND_OVER_NS: u64 = 1_500_000_000;
 
-impl World {
+impl ClusterSimulation {
     /// Sometimes lets a random host join, leave, lose its disk, or stop.
-    pub(super) fn change_a_host(&mut self) -> Checked {
+    pub(super) fn change_a_host(&mut self) -> CheckResult {
         let host_changes = &self.swarm.host_changes;
         if host_changes.weights.is_empty() || !self.changes_rng.chance(1, host_changes.every) {
             return Ok(());
@@ -31,7 +31,7 @@ impl World {
         let change = choose(&mut self.changes_rng, &host_changes.weights);
         match change {
             HostChange::Join => {
-                if let Some(at) = self.one_of(|node| node.directories == Directories::Absent) {
+                if let Some(at) = self.one_of(|node| node.directories == DataDirOrigin::Absent) {
                     self.note(format_args!("host {at} is switched on"));
                     self.begin_empty(at, "host joined");
                 }
@@ -40,7 +40,7 @@ impl World {
             HostChange::Empty => self.lose_some_disk(true)?,
             HostChange::Remove if self.is_loss_unnoticed() => {}
             HostChange::Remove => {
-                if let Some(at) = self.one_of(|node| node.directories != Directories::Absent) {
+                if let Some(at) = self.one_of(|node| node.directories != DataDirOrigin::Absent) {
                     self.request(at, Request::Remove);
                 }
             }
@@ -63,7 +63,7 @@ impl World {
                 if let Some(at) = self.one_of(|node| node.is_up() && node.stop.is_none()) {
                     self.note(format_args!("host {at} is told to stop"));
                     let (until, led) = (self.now() + HAND_OVER_NS, self.leads_something(at));
-                    self.nodes[at].stop = Some(Stop { until, led });
+                    self.nodes[at].stop = Some(PendingShutdown { until, led });
                 }
             }
             HostChange::CutOff => {
@@ -87,7 +87,7 @@ impl World {
     }
 
     /// Loses the disk of a member or of a removed host, if the cluster can do without it.
-    fn lose_some_disk(&mut self, removed: bool) -> Checked {
+    fn lose_some_disk(&mut self, removed: bool) -> CheckResult {
         let Some((leader, _)) = self.newest_leader(ShardId(0)) else { return Ok(()) };
         let registry = self.nodes[leader].registry().expect("it leads");
         let fits = |node: &Node| {
@@ -113,8 +113,8 @@ impl World {
     }
 
     /// Takes the next step in stopping a host: handing over leadership, finishing its work, or ending.
-    pub(super) fn stop_on(&mut self, at: usize) -> Checked {
-        let Some(Stop { until, led }) = self.nodes[at].stop else { return Ok(()) };
+    pub(super) fn stop_on(&mut self, at: usize) -> CheckResult {
+        let Some(PendingShutdown { until, led }) = self.nodes[at].stop else { return Ok(()) };
         let in_time = self.now() < until;
         let shell = self.nodes[at].shell.as_mut().expect("only a running host is told to stop");
         let left = shell.driver.hand_over();

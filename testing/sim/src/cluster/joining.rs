@@ -28,11 +28,11 @@ use z4_store::Store;
 use z4_types::{HostId, ShardId};
 use z4_wal::Wal;
 
-use super::node::Directories;
-use super::{SPOIL_EVERY, World};
-use crate::checks::{Checked, ensure};
+use super::node::DataDirOrigin;
+use super::{ClusterSimulation, SPOIL_EVERY};
+use crate::checks::{CheckResult, ensure};
 use crate::faults;
-use crate::net::Delivery;
+use crate::net::DeliveredFrame;
 
 /// Time between two requests of a host that wants to join, nanoseconds.
 const ASK_AGAIN_NS: u64 = 300_000_000;
@@ -74,11 +74,11 @@ pub(super) struct Answers {
     awaited: Arc<()>,
 }
 
-impl World {
+impl ClusterSimulation {
     /// Returns whether the receiver of a message accepts it. Each host looks into its registry whether the sender is
     /// a member and has the right instance id. If the receiver does not know the sender, the sender can show a newer
     /// registry.
-    pub(super) fn is_admitted(&self, to: usize, delivery: &Delivery) -> bool {
+    pub(super) fn is_admitted(&self, to: usize, delivery: &DeliveredFrame) -> bool {
         if self.swarm.host_changes.lax {
             return true;
         }
@@ -106,13 +106,13 @@ impl World {
     pub(super) fn begin_empty(&mut self, at: usize, joins_as: &'static str) {
         let (seed, instance) = (self.changes_rng.next_u64(), self.changes_rng.next_u64().max(1));
         let node = &mut self.nodes[at];
-        if node.directories != Directories::Absent {
+        if node.directories != DataDirOrigin::Absent {
             self.consensus.lost(node.disk_id());
             node.lose_disk(seed);
             node.disks += 1;
             node.disk.set_faults(DiskFaults { writeback_ppm: 20_000, ..DiskFaults::default() });
         }
-        (node.directories, node.instance, node.joins_as) = (Directories::Empty, instance, joins_as);
+        (node.directories, node.instance, node.joins_as) = (DataDirOrigin::Empty, instance, joins_as);
     }
 
     /// Sends a request about `host` to the leader of the registry, or to a host that believes it is the leader.
@@ -159,11 +159,11 @@ impl World {
     }
 
     /// Lets hosts with empty directories ask to join, and handles the answers.
-    pub(super) fn let_join(&mut self) -> Checked {
+    pub(super) fn let_join(&mut self) -> CheckResult {
         let now = self.now();
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
-            if node.directories == Directories::Empty && now >= node.down_until.max(node.ask_at) {
+            if node.directories == DataDirOrigin::Empty && now >= node.down_until.max(node.ask_at) {
                 node.ask_at = now + ASK_AGAIN_NS;
                 let request = Request::Join(node.instance);
                 self.request(at, request);
@@ -175,7 +175,7 @@ impl World {
         Ok(())
     }
 
-    fn told(&mut self, answer: RegistryReply) -> Checked {
+    fn told(&mut self, answer: RegistryReply) -> CheckResult {
         let RegistryReply { host, request, by, life, said } = answer;
         self.note(format_args!("host {by} says of host {host}, {request:?}: {said:?}"));
         match (request, said) {
@@ -189,7 +189,7 @@ impl World {
                     return Ok(());
                 }
                 let node = &self.nodes[host];
-                if (node.directories, node.instance) == (Directories::Empty, instance) {
+                if (node.directories, node.instance) == (DataDirOrigin::Empty, instance) {
                     return self.settle(host, &registry);
                 }
             }
@@ -197,7 +197,7 @@ impl World {
                 self.reached.reach("host that asks to join refused");
                 let node = &mut self.nodes[host];
                 if matches!(refusal, RegistryRefusal::Removed(_))
-                    && (node.directories, node.instance) == (Directories::Empty, instance)
+                    && (node.directories, node.instance) == (DataDirOrigin::Empty, instance)
                 {
                     // It was removed before it had joined. The refusal tells the operator to start with new
                     // directories, so that happens here.
@@ -214,7 +214,7 @@ impl World {
     }
 
     /// Makes a host a member of the cluster of `registry`.
-    fn settle(&mut self, at: usize, registry: &Registry) -> Checked {
+    fn settle(&mut self, at: usize, registry: &Registry) -> CheckResult {
         let node = &mut self.nodes[at];
         let Some(replica) = registry.replica_on(REGISTRY, &node.name).map(|replica| replica.id) else {
             return Ok(());
@@ -226,7 +226,7 @@ impl World {
         let disk: Arc<dyn Disk> = Arc::new(node.disk.clone());
         match write_directories(&node.config, &disk, registry, replica, node.instance) {
             Ok(()) => {
-                node.directories = Directories::Joined;
+                node.directories = DataDirOrigin::Joined;
                 let joined = node.joins_as;
                 self.reached.reach(joined);
                 self.note(format_args!("host {at} has joined"));

@@ -17,14 +17,14 @@ use z4_multiraft::MembershipStatus;
 use z4_registry::{Registry, ReplicaRole, ShardRecord};
 use z4_types::ShardId;
 
-use super::World;
+use super::ClusterSimulation;
 
 /// A shard can lose a disk only if it has at least this many voters.
 const VOTERS_MIN: usize = 3;
 /// The shard of the registry.
 const REGISTRY: ShardId = ShardId(0);
 
-impl World {
+impl ClusterSimulation {
     /// Returns the host that leads a shard in its newest term, with the members that it knows. None if that host no
     /// longer leads the shard.
     pub(super) fn newest_leader(&self, shard: ShardId) -> Option<(usize, MembershipStatus)> {

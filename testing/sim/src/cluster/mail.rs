@@ -12,22 +12,22 @@ use z4_tasks::outcome::SettleResult;
 use z4_tasks::{ListFilter, QueueStats, TaskInfo};
 use z4_types::{ErrorKind, Index, QueueName, ShardId};
 
-use super::World;
-use super::clients::{Asked, Waiting};
-use super::history::Told;
+use super::ClusterSimulation;
+use super::clients::{PendingRequest, RequestKind};
+use super::history::ClientObservation;
 use super::messages::{CallId, Message};
-use crate::checks::{Checked, Violation, ensure};
-use crate::client::Held;
-use crate::full_api::FullApi;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::client::HeldLease;
+use crate::full_api::FullApiWorkload;
 
 /// How many tasks a page of a list has. There are few, so that most lists have several pages.
 const PAGE: u32 = 7;
 /// How many answered create requests are kept, so that they can be sent again to test that this changes nothing.
 const FINISHED_MAX: usize = 16;
 
-impl World {
+impl ClusterSimulation {
     /// Handles all answers and deliveries that host `at` has sent to clients.
-    pub(super) fn read_messages(&mut self, at: usize) -> Checked {
+    pub(super) fn read_messages(&mut self, at: usize) -> CheckResult {
         let messages = self.nodes[at].messages.take();
         if self.now() < self.nodes[at].cut_off_until {
             self.lose_messages(at, messages);
@@ -81,7 +81,7 @@ impl World {
 
     /// Removes the request with the id `call` from those that wait for an answer, and returns it. `None` if it was
     /// given up, for example because its host has died.
-    fn answered(&mut self, call: CallId) -> Option<Waiting> {
+    fn answered(&mut self, call: CallId) -> Option<PendingRequest> {
         self.clients.waiting.remove(&call)
     }
 
@@ -89,17 +89,19 @@ impl World {
         self.nodes[at].placed.get(&shard).copied().unwrap_or_default()
     }
 
-    fn read_message(&mut self, at: usize, message: Message, place: Option<(ShardId, Index)>) -> Checked {
+    fn read_message(&mut self, at: usize, message: Message, place: Option<(ShardId, Index)>) -> CheckResult {
         match message {
             Message::Applied(..) => unreachable!("marks are not read"),
             Message::Created(call, answer) => {
                 let Some(waiting) = self.answered(call) else { return Ok(()) };
                 self.note(format_args!("created {call} by {at} at {place:?}: {answer:?}"));
-                let Asked::Create(create) = &waiting.asked else { unreachable!("call {call} is a create") };
+                let RequestKind::Create(create) = &waiting.asked else {
+                    unreachable!("call {call} is a create")
+                };
                 match answer {
                     Ok(ids) => {
                         ids.iter().flatten().for_each(|id| self.clients.learn(*id));
-                        let told = Told::Created(Arc::clone(&create.tasks), ids);
+                        let told = ClientObservation::Created(Arc::clone(&create.tasks), ids);
                         self.tell(&waiting, place, told)?;
                         if create.named && self.clients.finished.len() < FINISHED_MAX {
                             self.clients.finished.push(create.clone());
@@ -120,15 +122,17 @@ impl World {
             Message::Settled(call, answer) => {
                 let Some(waiting) = self.answered(call) else { return Ok(()) };
                 self.note(format_args!("settled {call} by {at} at {place:?}: {answer:?}"));
-                let Asked::Settle(asked) = &waiting.asked else { unreachable!("call {call} is a settle") };
+                let RequestKind::Settle(asked) = &waiting.asked else {
+                    unreachable!("call {call} is a settle")
+                };
                 match answer {
                     Ok(answers) => {
                         for (one, answer) in asked.iter().zip(&answers) {
                             if let Ok(SettleResult::Extended(_)) = answer {
-                                self.clients.held.push(Held { id: one.id, token: one.token });
+                                self.clients.held.push(HeldLease { id: one.id, token: one.token });
                             }
                         }
-                        self.tell(&waiting, place, Told::Settled(asked.clone(), answers))?;
+                        self.tell(&waiting, place, ClientObservation::Settled(asked.clone(), answers))?;
                     }
                     Err(error) => {
                         if !self.failed(at, &waiting, &error) {
@@ -142,9 +146,13 @@ impl World {
             Message::Cancelled(call, answer) => {
                 let Some(waiting) = self.answered(call) else { return Ok(()) };
                 self.note(format_args!("cancelled {call} by {at} at {place:?}: {answer:?}"));
-                let Asked::Cancel(asked) = &waiting.asked else { unreachable!("call {call} is a cancel") };
+                let RequestKind::Cancel(asked) = &waiting.asked else {
+                    unreachable!("call {call} is a cancel")
+                };
                 match answer {
-                    Ok(answers) => self.tell(&waiting, place, Told::Cancelled(asked.clone(), answers))?,
+                    Ok(answers) => {
+                        self.tell(&waiting, place, ClientObservation::Cancelled(asked.clone(), answers))?
+                    }
                     Err(error) => {
                         if !self.failed(at, &waiting, &error) {
                             self.clients.lost(&mut self.history, waiting);
@@ -155,12 +163,12 @@ impl World {
             Message::Got(call, answer) => {
                 let Some(waiting) = self.answered(call) else { return Ok(()) };
                 self.note(format_args!("got {call} by {at}: {answer:?}"));
-                let Asked::Get(id) = waiting.asked else { unreachable!("call {call} is a get") };
+                let RequestKind::Get(id) = waiting.asked else { unreachable!("call {call} is a get") };
                 match answer {
                     Ok((now, info)) => {
                         let place = (waiting.shard, self.place(at, waiting.shard));
                         self.reached.reach("read served");
-                        self.tell(&waiting, Some(place), Told::Got(id, now, info))?;
+                        self.tell(&waiting, Some(place), ClientObservation::Got(id, now, info))?;
                     }
                     Err(error) => {
                         self.failed(at, &waiting, &error);
@@ -169,14 +177,14 @@ impl World {
             }
             Message::Viewed(call, answer) => {
                 let Some(waiting) = self.answered(call) else { return Ok(()) };
-                let Asked::List(queue) = waiting.asked else { unreachable!("call {call} is a list") };
+                let RequestKind::List(queue) = waiting.asked else { unreachable!("call {call} is a list") };
                 match answer {
                     Ok((now, view)) => {
                         let name = self.clients.queues[queue].0.clone();
                         let place = (waiting.shard, self.place(at, waiting.shard));
                         let Some(tasks) = self.read_list(at, &name, &view)? else { return Ok(()) };
                         self.note(format_args!("listed {} of {name} by {at} at {place:?}", tasks.len()));
-                        self.tell(&waiting, Some(place), Told::Listed(queue, now, tasks))?;
+                        self.tell(&waiting, Some(place), ClientObservation::Listed(queue, now, tasks))?;
                         if self.scanning {
                             self.scanned += 1;
                         }
@@ -191,13 +199,13 @@ impl World {
                 match answer {
                     Ok(stats) => {
                         let none = QueueStats::default();
-                        let plain = stats.iter().filter(|(queue, _)| !FullApi::owns(queue));
+                        let plain = stats.iter().filter(|(queue, _)| !FullApiWorkload::owns(queue));
                         let sum = plain.fold(none, |sum, (_, stats)| sum.plus(stats));
                         self.note(format_args!("counted {} by {at}: {sum:?}", waiting.shard));
                         self.counted.insert(waiting.shard, sum);
                         if self.scanning {
                             let place = (waiting.shard, self.place(at, waiting.shard));
-                            self.tell(&waiting, Some(place), Told::Counted(Box::new(sum)))?;
+                            self.tell(&waiting, Some(place), ClientObservation::Counted(Box::new(sum)))?;
                             self.scanned += 1;
                         }
                     }
@@ -214,12 +222,12 @@ impl World {
                         task.pick, task.until
                     ));
                     self.clients.learn(task.pick.id);
-                    self.clients.held.push(Held { id: task.pick.id, token: task.pick.token });
+                    self.clients.held.push(HeldLease { id: task.pick.id, token: task.pick.token });
                 }
                 let Some(consumer) = self.clients.consumers.get(&id) else {
                     return Err(Violation::new("STATE", format!("tasks for {id:?}, which is closed")));
                 };
-                let told = Told::Delivered(consumer.queue, consumer.lease, tasks);
+                let told = ClientObservation::Delivered(consumer.queue, consumer.lease, tasks);
                 let latest = self.latest;
                 self.history.told(shard, index, Index(0), latest, told)?;
             }
@@ -232,7 +240,12 @@ impl World {
         Ok(())
     }
 
-    fn tell(&mut self, waiting: &Waiting, place: Option<(ShardId, Index)>, told: Told) -> Checked {
+    fn tell(
+        &mut self,
+        waiting: &PendingRequest,
+        place: Option<(ShardId, Index)>,
+        told: ClientObservation,
+    ) -> CheckResult {
         let Some((shard, index)) = place else { unreachable!("answers that tell of entries have a place") };
         ensure!(
             shard == waiting.shard,
@@ -248,7 +261,7 @@ impl World {
 
     /// Handles a request that a host has refused. Returns whether the request certainly had no effect. The rule of the
     /// real router decides that, so the history checks it.
-    fn failed(&mut self, at: usize, waiting: &Waiting, error: &Error) -> bool {
+    fn failed(&mut self, at: usize, waiting: &PendingRequest, error: &Error) -> bool {
         let mut retries = RetryState::new(Idempotency::Safe);
         let goes_on = retries.failed(error, std::time::Duration::ZERO);
         let is_in_doubt = retries.give_up(error.clone()).kind() == ErrorKind::OutcomeUnknown;

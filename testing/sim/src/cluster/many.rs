@@ -9,10 +9,10 @@
 use z4_registry::{PlacementRules, RegistryCommand};
 use z4_types::ShardKind;
 
-use super::World;
+use super::ClusterSimulation;
 use super::register::{KIND, registers};
-use super::swarm::{HostChanges, Swarm};
-use crate::checks::{Checked, ensure};
+use super::swarm::{ClusterSimConfig, HostChanges};
+use crate::checks::{CheckResult, ensure};
 
 /// How many shards are asked for in one tick.
 const CREATES_PER_TICK: usize = 1_000;
@@ -27,23 +27,23 @@ const IDLE_BYTES_MAX: u64 = 2_000;
 ///
 /// # Errors
 /// What did not happen in time, or a broken promise.
-pub fn run(seed: u64, shards: usize, mut tell: impl FnMut(&str, u64)) -> Checked {
-    let mut world = World::new(settings(seed), false);
+pub fn run(seed: u64, shards: usize, mut tell: impl FnMut(&str, u64)) -> CheckResult {
+    let mut world = ClusterSimulation::new(settings(seed), false);
     world.heal();
     world.converge()?;
-    let mut phase = |name, run: &dyn Fn(&mut World) -> Checked| {
+    let mut phase = |name, run: &dyn Fn(&mut ClusterSimulation) -> CheckResult| {
         let began = world.now();
         run(&mut world).map(|()| tell(name, (world.now() - began) / 1_000_000))
     };
     phase("all shards are created and written", &|world| world.create_registers(shards))?;
-    phase("all hibernate", &World::until_registers_hibernate)?;
-    phase("the network stays quiet", &World::stay_idle)?;
+    phase("all hibernate", &ClusterSimulation::until_registers_hibernate)?;
+    phase("the network stays quiet", &ClusterSimulation::stay_idle)?;
     phase("a host dies, and all are written", &|world| {
         world.fail_host(1)?;
         world.write_all_registers()
     })?;
-    phase("all hibernate without that host", &World::until_registers_hibernate)?;
-    phase("the host returns and catches up", &World::bring_back)?;
+    phase("all hibernate without that host", &ClusterSimulation::until_registers_hibernate)?;
+    phase("the host returns and catches up", &ClusterSimulation::bring_back)?;
     phase("all hosts lose power, and all are written", &|world| {
         world.lose_power(&[0, 1, 2])?;
         world.converge()?;
@@ -54,9 +54,13 @@ pub fn run(seed: u64, shards: usize, mut tell: impl FnMut(&str, u64)) -> Checked
 }
 
 /// Returns three hosts whose limits are large enough for many shards.
-fn settings(seed: u64) -> Swarm {
-    let mut swarm =
-        Swarm { hosts: 3, replication: 3, host_changes: HostChanges::default(), ..Swarm::draw(seed) };
+fn settings(seed: u64) -> ClusterSimConfig {
+    let mut swarm = ClusterSimConfig {
+        hosts: 3,
+        replication: 3,
+        host_changes: HostChanges::default(),
+        ..ClusterSimConfig::draw(seed)
+    };
     (swarm.has_counter, swarm.has_kv) = (false, false);
     let sizes = &mut swarm.sizes;
     (sizes.task_shards, sizes.tick_ms, sizes.checkpoint_age_ms) = (1, 100, 60_000);
@@ -65,8 +69,8 @@ fn settings(seed: u64) -> Swarm {
     swarm
 }
 
-impl World {
-    fn create_registers(&mut self, count: usize) -> Checked {
+impl ClusterSimulation {
+    fn create_registers(&mut self, count: usize) -> CheckResult {
         for number in 1..=count {
             let (kind, name) = (ShardKind::literal(KIND), format!("register-{number}"));
             self.change(RegistryCommand::CreateShard { kind, name, placement: PlacementRules::new() });
@@ -80,7 +84,7 @@ impl World {
         self.write_all_registers()
     }
 
-    fn stay_idle(&mut self) -> Checked {
+    fn stay_idle(&mut self) -> CheckResult {
         // First the hosts tell each other that the last claims have arrived.
         (0..QUIET_AFTER_TICKS).try_for_each(|_| self.tick())?;
         let before = self.received_bytes;
@@ -91,7 +95,7 @@ impl World {
     }
 
     /// Starts the host that is down, after a checkpoint has let the others compact their logs.
-    fn bring_back(&mut self) -> Checked {
+    fn bring_back(&mut self) -> CheckResult {
         self.nodes
             .iter_mut()
             .filter_map(|node| node.shell.as_mut())

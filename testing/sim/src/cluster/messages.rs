@@ -70,7 +70,7 @@ impl Messages {
 }
 
 /// Receives the deliveries for a consumer.
-pub struct Sink {
+pub struct ConsumerSink {
     /// The id of the consumer that gets the deliveries.
     pub id: ConsumerId,
     /// Where the deliveries are put.
@@ -79,7 +79,7 @@ pub struct Sink {
     pub alive: Arc<AtomicBool>,
 }
 
-impl DeliverySink for Sink {
+impl DeliverySink for ConsumerSink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         let alive = self.alive.load(Ordering::Relaxed);
         if alive {

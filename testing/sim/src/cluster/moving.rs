@@ -31,14 +31,14 @@ use z4_tasks::command::{Command, FollowUp, LeaseVerdict, NewTask, SetMode, SetQu
 use z4_tasks::{LeaseOwner, QueueSettings, SettingsPatch};
 use z4_types::{BucketId, DurationMs, QueueName, RequestId, ShardId, ShardKind};
 
-use super::World;
+use super::ClusterSimulation;
 use super::scenario;
-use super::swarm::{Swarm, choose};
-use crate::checks::{Checked, Violation};
-use crate::full_api::{FullApi, Tap};
-use crate::shell::Shell;
+use super::swarm::{ClusterSimConfig, choose};
+use crate::checks::{CheckResult, Violation};
+use crate::full_api::{EntryCollector, FullApiWorkload};
+use crate::shell::SimulatedHost;
 use hand_overs::HandOvers;
-use judge::Judge;
+use judge::MoveOracle;
 use links::Links;
 use movers::Movers;
 
@@ -53,17 +53,17 @@ const CALM_STEPS: u32 = 60_000;
 const CALM_STEP_NS: u64 = 10_000_000;
 
 /// What has happened in one simulation with moving buckets.
-pub type Outcome = scenario::Outcome<Moves>;
+pub type Outcome = scenario::Outcome<BucketMoveScenario>;
 
 /// The scenario with moving buckets.
 #[derive(Debug, Default)]
-pub struct Moves;
+pub struct BucketMoveScenario;
 
-impl scenario::Scenario for Moves {
+impl scenario::Scenario for BucketMoveScenario {
     const COMMAND: &str = "moves";
     const REACHED: &[&str] = REACHED;
 
-    fn swarm(seed: u64) -> Swarm {
+    fn swarm(seed: u64) -> ClusterSimConfig {
         swarm(seed)
     }
 
@@ -73,8 +73,8 @@ impl scenario::Scenario for Moves {
 }
 
 /// Returns the settings for a seed. A move needs many round trips, so messages are faster than in other simulations.
-fn swarm(seed: u64) -> Swarm {
-    let mut swarm = Swarm::draw(seed);
+fn swarm(seed: u64) -> ClusterSimConfig {
+    let mut swarm = ClusterSimConfig::draw(seed);
     (swarm.has_counter, swarm.has_kv) = (false, false);
     swarm.hosts = swarm.hosts.min(5);
     swarm.sizes.task_shards = 1 + (seed % 2) as u32;
@@ -88,13 +88,13 @@ fn swarm(seed: u64) -> Swarm {
 }
 
 fn run(seed: u64, trace: bool) -> super::Outcome {
-    let mut world = World::new(swarm(seed), trace);
+    let mut world = ClusterSimulation::new(swarm(seed), trace);
     // The other judges expect queues to stay in their shards, so they get no entries.
-    world.full_api = FullApi::new(seed, &world.swarm.work, &Tap::default());
+    world.full_api = FullApiWorkload::new(seed, &world.swarm.work, &EntryCollector::default());
     let first = Arc::new(world.swarm.config(0).first_registry().expect("the peers can form a cluster"));
     let queues: Vec<_> =
         (0..QUEUES).map(|n| QueueName::new(&format!("q{seed}-{n}")).expect("valid")).collect();
-    let (judge, movers) = (Judge::new(&first), Movers::new(1 << (seed % 5)));
+    let (judge, movers) = (MoveOracle::new(&first), Movers::new(1 << (seed % 5)));
     let mut scenario = Scenario {
         world,
         judge,
@@ -112,8 +112,8 @@ fn run(seed: u64, trace: bool) -> super::Outcome {
 }
 
 struct Scenario {
-    world: World,
-    judge: Judge,
+    world: ClusterSimulation,
+    judge: MoveOracle,
     movers: Movers,
     links: Links,
     hand_overs: HandOvers,
@@ -127,7 +127,7 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn live(&mut self) -> Checked {
+    fn live(&mut self) -> CheckResult {
         for _ in 0..self.world.swarm.steps {
             self.world.step()?;
             self.backups.run(&mut self.world, self.judge.promises.steps)?;
@@ -166,7 +166,7 @@ impl Scenario {
     }
 
     /// Checks the new log entries, lets the movers act, and sometimes updates the routes of the clients.
-    fn follow(&mut self) -> Checked {
+    fn follow(&mut self) -> CheckResult {
         self.movers.run(&mut self.world)?;
         self.carry_links();
         self.hand_over();
@@ -217,7 +217,7 @@ impl Scenario {
         if self.settled().is_none() && !self.world.rng.chance(1, 20) {
             return;
         }
-        let World { rng, nodes, .. } = &mut self.world;
+        let ClusterSimulation { rng, nodes, .. } = &mut self.world;
         let shards: Vec<ShardId> = self.routes.task_shards().map(|shard| shard.id).collect();
         let Some(&shard) = shards.get(rng.below(shards.len().max(1) as u64) as usize) else { return };
         let name = format!("new-{}", rng.next_u64());
@@ -326,7 +326,7 @@ impl Scenario {
         }
     }
 
-    fn leader_of(&mut self, bucket: BucketId) -> Option<(ShardId, &mut Shell)> {
+    fn leader_of(&mut self, bucket: BucketId) -> Option<(ShardId, &mut SimulatedHost)> {
         let shard = self.routes.buckets.holder(bucket)?;
         Some((shard, self.world.nodes.iter_mut().find(|node| node.leads(shard))?.shell.as_mut()?))
     }

@@ -19,14 +19,14 @@ use z4_types::{ErrorKind, HostId, Index, Millis, ShardId, Term};
 use super::consensus::DiskId;
 use super::messages::{Message, Messages};
 use super::register::Defect;
-use super::swarm::Swarm;
-use crate::checks::Digests;
+use super::swarm::ClusterSimConfig;
+use crate::checks::StateDigests;
 use crate::clock::SimClock;
 use crate::faults;
 use crate::kv;
 use crate::net::SimNet;
-use crate::report::Reached;
-use crate::shell::{Shell, Step};
+use crate::report::CoverageCounts;
+use crate::shell::{SimulatedHost, WriteStepResult};
 use crate::versions::VersionPlan;
 
 /// Time between two runs of the controller, nanoseconds on the host's own clock.
@@ -34,7 +34,7 @@ const CONTROL_NS: u64 = 100_000_000;
 
 /// Where the data directories of a host come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Directories {
+pub enum DataDirOrigin {
     /// There are no directories, because the host was never started.
     Absent,
     /// The host forms the cluster together with others when it is first started.
@@ -47,7 +47,7 @@ pub enum Directories {
 
 /// A host that was told to stop.
 #[derive(Debug, Clone, Copy)]
-pub struct Stop {
+pub struct PendingShutdown {
     /// Until when the host tries to hand over leadership, real time in nanoseconds.
     pub until: u64,
     /// Whether the host led any shard when it was told to stop.
@@ -67,7 +67,7 @@ pub struct Node {
     /// The sum of the counters of all disks that this host has lost.
     pub lost: DiskCounters,
     /// Where the directories of the host come from.
-    pub directories: Directories,
+    pub directories: DataDirOrigin,
     /// The instance id of the host's directories, or 0 if it has none yet.
     pub instance: u64,
     /// The event that is counted when the host joins, for example that a host with an empty disk has joined again.
@@ -75,7 +75,7 @@ pub struct Node {
     /// When the host next asks to join, real time in nanoseconds.
     pub ask_at: u64,
     /// Set if the host was told to stop.
-    pub stop: Option<Stop>,
+    pub stop: Option<PendingShutdown>,
     /// Until when clients cannot reach the host, and it cannot reach them, real time in nanoseconds.
     pub cut_off_until: u64,
     /// The clock of the host.
@@ -85,7 +85,7 @@ pub struct Node {
     /// How many other clocks the host knows. None if it has not asked since it was started.
     pub clocks_heard: Option<usize>,
     /// The running host, or `None` while it is down.
-    pub shell: Option<Shell>,
+    pub shell: Option<SimulatedHost>,
     /// What the host has sent to clients since it was last started.
     pub messages: Messages,
     /// How often the host was started so far.
@@ -117,16 +117,16 @@ pub struct Node {
 impl Node {
     /// Returns a host that was never started.
     #[must_use]
-    pub fn new(swarm: &Swarm, at: usize, rng: &SeededRng) -> Self {
+    pub fn new(swarm: &ClusterSimConfig, at: usize, rng: &SeededRng) -> Self {
         let rng = rng.fork(100 + at as u64);
         let defect = Defect::default();
         Self {
             at,
-            name: Swarm::host(at),
+            name: ClusterSimConfig::host(at),
             disk: MemoryDisk::new(rng.fork(1).next_u64()),
             disks: 0,
             lost: DiskCounters::default(),
-            directories: if at < swarm.hosts { Directories::Formed } else { Directories::Absent },
+            directories: if at < swarm.hosts { DataDirOrigin::Formed } else { DataDirOrigin::Absent },
             instance: 0,
             joins_as: "host joined",
             ask_at: 0,
@@ -166,9 +166,9 @@ impl Node {
     /// See `z4_host::boot`.
     pub fn start(
         &mut self,
-        swarm: &Swarm,
+        swarm: &ClusterSimConfig,
         net: &SimNet,
-        digests: &Digests,
+        digests: &StateDigests,
         latest: Millis,
     ) -> Result<(), BootError> {
         let counters = self.disk.counters();
@@ -194,7 +194,7 @@ impl Node {
         self.commands.clear();
         self.placed = boot.driver.status().iter().map(|status| (status.shard, status.applied)).collect();
         let (disk, clock) = (&self.disk, &self.clock);
-        let mut shell = Shell::around(boot, &swarm.sizes, &self.config, disk, clock, booted, latest);
+        let mut shell = SimulatedHost::around(boot, &swarm.sizes, &self.config, disk, clock, booted, latest);
         if swarm.seed >= crate::shell::FIRST_SEED_WITH_TURNS {
             shell.use_turns(self.rng.fork(booted.0));
         }
@@ -231,7 +231,7 @@ impl Node {
     /// Returns whether the host can be started: it has directories, or creates them when it is first started.
     #[must_use]
     pub fn may_start(&self) -> bool {
-        matches!(self.directories, Directories::Formed | Directories::Joined)
+        matches!(self.directories, DataDirOrigin::Formed | DataDirOrigin::Joined)
     }
 
     /// Returns whether the host is running.
@@ -257,7 +257,12 @@ impl Node {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn run(&mut self, runs: (u64, u64), slow: bool, reached: &mut Reached) -> Result<bool, ReplicaFault> {
+    pub fn run(
+        &mut self,
+        runs: (u64, u64),
+        slow: bool,
+        reached: &mut CoverageCounts,
+    ) -> Result<bool, ReplicaFault> {
         let Some(shell) = self.shell.as_mut() else { return Ok(false) };
         let mut ran = false;
         if !slow {
@@ -274,7 +279,7 @@ impl Node {
             }
             if shell.is_checkpointing() && self.rng.chance(runs.1, 100) {
                 ran = true;
-                if shell.checkpoint_step()? == Step::Full {
+                if shell.checkpoint_step()? == WriteStepResult::Full {
                     reached.reach("full disk failed a checkpoint");
                 }
             }
@@ -284,7 +289,7 @@ impl Node {
                         break;
                     }
                     ran = true;
-                    if shell.log_step()? == Step::Full {
+                    if shell.log_step()? == WriteStepResult::Full {
                         reached.reach("full disk held a batch");
                         break;
                     }
@@ -315,7 +320,7 @@ impl Node {
         Ok(ran)
     }
 
-    fn control(&mut self, reached: &mut Reached) -> Result<(), ReplicaFault> {
+    fn control(&mut self, reached: &mut CoverageCounts) -> Result<(), ReplicaFault> {
         let (Some(shell), Some(controller)) = (self.shell.as_mut(), self.controller.as_mut()) else {
             return Ok(());
         };
@@ -367,7 +372,7 @@ impl Node {
     /// Returns the newest registry that the host knows.
     #[must_use]
     pub fn registry(&self) -> Option<Arc<Registry>> {
-        self.shell.as_ref().map(Shell::registry)
+        self.shell.as_ref().map(SimulatedHost::registry)
     }
 
     /// Returns the host for the clients of the key-value store in `shard`, if they can reach it at the time `now`.

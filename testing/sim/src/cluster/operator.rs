@@ -10,11 +10,11 @@ use z4_env::{Clock as _, Rng, SeededRng};
 use z4_registry::{HostTags, PlacementRules, Registry, RegistryCommand, ReplicaRole};
 use z4_types::{HostId, ShardId, ShardKind};
 
-use super::World;
-use super::node::{Directories, Node};
+use super::ClusterSimulation;
+use super::node::{DataDirOrigin, Node};
 use super::register::{KIND, pick, registers};
-use super::swarm::{Action, choose, zone};
-use crate::checks::Checked;
+use super::swarm::{OperatorAction, choose, zone};
+use crate::checks::CheckResult;
 
 /// How many names the operator has for new registers. There are few, so that names are used again.
 const NAMES: u64 = 3;
@@ -27,9 +27,9 @@ const HANG_TICKS_MAX: u64 = 160;
 /// How long callers rest, in ticks. This is enough for shards to hibernate.
 const REST_TICKS: u64 = 25;
 
-impl World {
+impl ClusterSimulation {
     /// Sometimes lets the operator act, or causes a trouble; chance decides.
-    pub(super) fn operate(&mut self) -> Checked {
+    pub(super) fn operate(&mut self) -> CheckResult {
         let rng = &mut self.operator_rng;
         if self.swarm.actions.is_empty() || !rng.chance(1, self.swarm.action_every) {
             return Ok(());
@@ -37,19 +37,19 @@ impl World {
         let (action, at) = (choose(rng, &self.swarm.actions), rng.below(self.nodes.len() as u64) as usize);
         self.note(format_args!("{action:?}, host {at}"));
         match action {
-            Action::StayAway => self.stay_away(at)?,
-            Action::Hang => self.hang(at)?,
-            Action::Rest => self.rest(action, REST_TICKS * self.swarm.sizes.tick_ms)?,
-            Action::Panic => drop(self.nodes[at].defect.set(true)),
-            Action::PanicEverywhere => self.nodes.iter().for_each(|node| _ = node.defect.set(true)),
-            Action::Mend => self.mend_programs()?,
-            Action::Command => self.command(at),
+            OperatorAction::StayAway => self.stay_away(at)?,
+            OperatorAction::Hang => self.hang(at)?,
+            OperatorAction::Rest => self.rest(action, REST_TICKS * self.swarm.sizes.tick_ms)?,
+            OperatorAction::Panic => drop(self.nodes[at].defect.set(true)),
+            OperatorAction::PanicEverywhere => self.nodes.iter().for_each(|node| _ = node.defect.set(true)),
+            OperatorAction::Mend => self.mend_programs()?,
+            OperatorAction::Command => self.command(at),
         }
         Ok(())
     }
 
     /// Restarts the hosts whose registers panic, with a program in which they do not.
-    pub(super) fn mend_programs(&mut self) -> Checked {
+    pub(super) fn mend_programs(&mut self) -> CheckResult {
         for at in 0..self.nodes.len() {
             if self.nodes[at].defect.set(false) && self.nodes[at].is_up() {
                 self.nodes[at].disk.kill();
@@ -60,7 +60,7 @@ impl World {
     }
 
     /// Keeps a host down for so long that its replicas may be replaced.
-    fn stay_away(&mut self, at: usize) -> Checked {
+    fn stay_away(&mut self, at: usize) -> CheckResult {
         let is_another_down = self.nodes.iter().any(|node| node.may_start() && !node.is_up());
         if is_another_down || !self.nodes[at].is_up() || self.registry.grace_ms > GRACE_MS_MAX {
             return Ok(());
@@ -68,20 +68,20 @@ impl World {
         self.lose_power(&[at])?;
         let away_ms = AWAY_MS_MIN + self.operator_rng.below(AWAY_MS_MIN);
         self.nodes[at].down_until = self.now() + away_ms * 1_000_000;
-        self.rest(Action::StayAway, AWAY_MS_MIN)
+        self.rest(OperatorAction::StayAway, AWAY_MS_MIN)
     }
 
     /// Lets the registers of a host hang, often for so long that their replicas give up.
-    fn hang(&mut self, at: usize) -> Checked {
+    fn hang(&mut self, at: usize) -> CheckResult {
         let ms = self.operator_rng.below(HANG_TICKS_MAX) * self.swarm.sizes.tick_ms;
         self.nodes[at].machines_slow_until = self.nodes[at].clock.monotonic_ns() + ms * 1_000_000;
         self.registers.burst(&mut self.nodes, &mut self.reached);
-        self.rest(Action::Hang, ms * 3 / 4)
+        self.rest(OperatorAction::Hang, ms * 3 / 4)
     }
 
     /// Lets time pass without new calls or faults. Otherwise something would nearly always happen before a long timeout
     /// ends. This is expensive, so `action` becomes rarer each time.
-    fn rest(&mut self, action: Action, ms: u64) -> Checked {
+    fn rest(&mut self, action: OperatorAction, ms: u64) -> CheckResult {
         for (_, weight) in self.swarm.actions.iter_mut().filter(|(each, _)| *each == action) {
             *weight /= 3;
         }
@@ -92,7 +92,7 @@ impl World {
     /// Sends a random command to the registry. If it names a host, that is host `at`.
     fn command(&mut self, at: usize) {
         // A shard must not be founded on a disk whose loss the registry has not heard of.
-        if self.nodes.iter().any(|node| node.directories == Directories::Empty && node.lives > 0) {
+        if self.nodes.iter().any(|node| node.directories == DataDirOrigin::Empty && node.lives > 0) {
             return;
         }
         let leader = self.nodes.iter().find(|node| node.leads(ShardId(0)));

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use z4_registry::{HostLiveness, HostRecord, HostTags, Registry, ReplicaRole, ShardRecord};
 use z4_types::ShardId;
 
-use super::World;
-use crate::checks::{Checked, Violation, ensure};
-use crate::report::Reached;
+use super::ClusterSimulation;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::report::CoverageCounts;
 
-impl World {
+impl ClusterSimulation {
     /// Checks the registry of host `at` if it is newer than all before it, and counts what has happened.
-    pub(super) fn follow_registry(&mut self, at: usize) -> Checked {
+    pub(super) fn follow_registry(&mut self, at: usize) -> CheckResult {
         let is_newer = |registry: &Arc<Registry>| registry.sequence > self.registry.sequence;
         let Some(registry) = self.nodes[at].registry().filter(is_newer) else { return Ok(()) };
         registry.check().map_err(|what| Violation::new("PLACE", what))?;
@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Checks the placement of every shard, after the hosts have come to agree.
-    pub(super) fn check_placements(&mut self) -> Checked {
+    pub(super) fn check_placements(&mut self) -> CheckResult {
         let Some(registry) = self.newest_registry() else { return Ok(()) };
         for shard in &registry.shards {
             let (voters, rules) = (shard.voters().count(), shard.rules());
@@ -170,7 +170,7 @@ fn broken_rule(registry: &Registry, shard: &ShardRecord) -> Option<&'static str>
     broken.into_iter().find_map(|(is_broken, rule)| is_broken.then_some(rule))
 }
 
-fn count_host_changes(before: &Registry, after: &Registry, reached: &mut Reached) {
+fn count_host_changes(before: &Registry, after: &Registry, reached: &mut CoverageCounts) {
     for (old, new) in after.hosts.iter().filter_map(|new| Some((before.host(&new.id)?, new))) {
         match (old.liveness, new.liveness) {
             (HostLiveness::Up, HostLiveness::Missing) => reached.reach("host missing"),
@@ -182,7 +182,12 @@ fn count_host_changes(before: &Registry, after: &Registry, reached: &mut Reached
     }
 }
 
-fn count_shard_changes(registry: &Registry, old: &ShardRecord, new: &ShardRecord, reached: &mut Reached) {
+fn count_shard_changes(
+    registry: &Registry,
+    old: &ShardRecord,
+    new: &ShardRecord,
+    reached: &mut CoverageCounts,
+) {
     let mut count = |has_happened: bool, what| has_happened.then(|| reached.reach(what));
     count(old.placement != new.placement, "placement updated");
     count(new.adjusted.is_some() && old.adjusted != new.adjusted, "replica changed by the operator");

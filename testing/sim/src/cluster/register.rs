@@ -27,11 +27,11 @@ use z4_multiraft::{Driver, Proposal, ProposalError, ProposalMode, ShardRequest};
 use z4_registry::Registry;
 use z4_types::ShardId;
 
-use super::World;
+use super::ClusterSimulation;
 use super::node::Node;
-use crate::checks::{Checked, Violation};
+use crate::checks::{CheckResult, Violation};
 use crate::linearizability::{self, Call, Operation};
-use crate::report::Reached;
+use crate::report::CoverageCounts;
 
 pub(super) use machine::{Defect, KIND, add_to};
 
@@ -65,7 +65,7 @@ impl RegisterClients {
     }
 
     /// Sometimes makes a call; chance decides.
-    pub(super) fn act(&mut self, nodes: &mut [Node], reached: &mut Reached) {
+    pub(super) fn act(&mut self, nodes: &mut [Node], reached: &mut CoverageCounts) {
         self.in_burst ^= self.rng.chance(1, BURST_STEPS);
         if self.in_burst && self.rng.chance(1, 2) {
             self.call_any(nodes, reached);
@@ -73,11 +73,11 @@ impl RegisterClients {
     }
 
     /// Makes several calls at the same time.
-    pub(super) fn burst(&mut self, nodes: &mut [Node], reached: &mut Reached) {
+    pub(super) fn burst(&mut self, nodes: &mut [Node], reached: &mut CoverageCounts) {
         (0..6).for_each(|_| self.call_any(nodes, reached));
     }
 
-    fn call_any(&mut self, nodes: &mut [Node], reached: &mut Reached) {
+    fn call_any(&mut self, nodes: &mut [Node], reached: &mut CoverageCounts) {
         let Some(registry) = nodes[self.rng.below(nodes.len() as u64) as usize].registry() else { return };
         let Some(&shard) = pick(&mut self.rng, &registers(&registry)) else { return };
         let asks_anybody = self.rng.chance(1, 10);
@@ -117,7 +117,7 @@ impl RegisterClients {
     }
 
     /// Checks that the history of every register is linearizable.
-    pub(super) fn judge(&self, reached: &mut Reached) -> Checked {
+    pub(super) fn judge(&self, reached: &mut CoverageCounts) -> CheckResult {
         for (shard, history) in &self.seen.0.lock().histories {
             let history: Vec<Operation> = history.values().copied().collect();
             linearizability::check(&history).map_err(|operation| {
@@ -161,10 +161,10 @@ impl Seen {
     }
 }
 
-impl World {
+impl ClusterSimulation {
     /// Writes to every register, and lets time pass until each has answered. The answer says which value the register
     /// had, so it shows whether an earlier write was lost.
-    pub(super) fn write_all_registers(&mut self) -> Checked {
+    pub(super) fn write_all_registers(&mut self) -> CheckResult {
         let mut open = self.newest_registry().map_or_else(Vec::new, |registry| registers(&registry));
         let first = self.registers.seen.0.lock().events + 1;
         for tick in 0..WRITE_TICKS {
@@ -218,7 +218,7 @@ fn read(reply: impl FnOnce(&[u8]) + Send + 'static) -> HostRead {
 }
 
 /// Counts the cases that make a history worth checking.
-fn count_cases(history: &[Operation], reached: &mut Reached) {
+fn count_cases(history: &[Operation], reached: &mut CoverageCounts) {
     let found: BTreeSet<u64> = history.iter().filter_map(|each| Some(each.answer?.1)).collect();
     for operation in history {
         reached.reach(match (operation.call, operation.answer) {

@@ -10,9 +10,9 @@ use std::fmt::Write as _;
 use z4_env::disk::DiskCounters;
 
 use crate::checks::Violation;
-use crate::full_api::draw::Features;
+use crate::full_api::draw::QueueFeatures;
 use crate::net::NetCounters;
-use crate::report::{Reached, Seeded, Tally};
+use crate::report::{CoverageCounts, SeedResult, SeedTotals};
 
 /// States and events, each of which must have been reached at least once in a batch of seeds. Otherwise the
 /// simulation tests too little.
@@ -148,7 +148,7 @@ pub struct Outcome {
     /// The first promise of z4 that was broken, if there was one.
     pub violation: Option<Violation>,
     /// Which states were reached, and how often.
-    pub reached: Reached,
+    pub reached: CoverageCounts,
     /// Calls and faults of all disks.
     pub disk: DiskCounters,
     /// What happened to the messages between hosts.
@@ -172,7 +172,7 @@ pub struct Outcome {
     pub converged_ms: u64,
 }
 
-impl Seeded for Outcome {
+impl SeedResult for Outcome {
     type Totals = Totals;
 
     fn run(seed: u64, trace: bool) -> Self {
@@ -180,8 +180,8 @@ impl Seeded for Outcome {
     }
 
     fn describe(seed: u64) -> String {
-        let swarm = super::Swarm::draw(seed);
-        format!("{swarm}\n  {:?}", Features::of(swarm.seed))
+        let swarm = super::ClusterSimConfig::draw(seed);
+        format!("{swarm}\n  {:?}", QueueFeatures::of(swarm.seed))
     }
 
     fn again(seed: u64) -> String {
@@ -212,7 +212,7 @@ pub struct Totals {
     differed: Vec<u64>,
 }
 
-impl Tally<Outcome> for Totals {
+impl SeedTotals<Outcome> for Totals {
     fn add(&mut self, outcome: &Outcome) {
         self.seeds += 1;
         let sum = &mut self.sum;

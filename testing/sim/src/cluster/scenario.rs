@@ -2,10 +2,10 @@
 
 use std::marker::PhantomData;
 
-use super::Swarm;
+use super::ClusterSimConfig;
 use crate::checks::Violation;
 use crate::cluster;
-use crate::report::{Reached, Seeded, Tally};
+use crate::report::{CoverageCounts, SeedResult, SeedTotals};
 
 /// A kind of simulation.
 pub trait Scenario: Default + Send {
@@ -15,7 +15,7 @@ pub trait Scenario: Default + Send {
     const REACHED: &[&str];
 
     /// Returns the settings for a seed.
-    fn swarm(seed: u64) -> Swarm;
+    fn swarm(seed: u64) -> ClusterSimConfig;
 
     /// Simulates a seed. If `trace` is set, prints what happens.
     fn run(seed: u64, trace: bool) -> cluster::Outcome;
@@ -25,7 +25,7 @@ pub trait Scenario: Default + Send {
 #[derive(Debug, Default)]
 pub struct Outcome<S>(cluster::Outcome, PhantomData<S>);
 
-impl<S: Scenario> Seeded for Outcome<S> {
+impl<S: Scenario> SeedResult for Outcome<S> {
     type Totals = Totals<S>;
 
     fn run(seed: u64, trace: bool) -> Self {
@@ -58,10 +58,10 @@ impl<S: Scenario> Seeded for Outcome<S> {
 pub struct Totals<S> {
     scenario: PhantomData<S>,
     clusters: cluster::Totals,
-    reached: Reached,
+    reached: CoverageCounts,
 }
 
-impl<S: Scenario> Tally<Outcome<S>> for Totals<S> {
+impl<S: Scenario> SeedTotals<Outcome<S>> for Totals<S> {
     fn add(&mut self, outcome: &Outcome<S>) {
         self.clusters.add(&outcome.0);
         self.reached.add(&outcome.0.reached);

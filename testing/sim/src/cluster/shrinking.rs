@@ -13,15 +13,15 @@ use z4_multiraft::ReplicaStatus;
 use z4_registry::HostRecord;
 use z4_types::ShardId;
 
-use super::World;
+use super::ClusterSimulation;
 use super::joining::Request;
-use super::node::{Directories, Node};
-use super::swarm::Swarm;
-use crate::checks::{Checked, Violation, ensure};
+use super::node::{DataDirOrigin, Node};
+use super::swarm::ClusterSimConfig;
+use crate::checks::{CheckResult, Violation, ensure};
 
 /// How a host goes away after it was removed from the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Exit {
+pub enum HostExit {
     /// The host is stopped after its last replica has left.
     Stopped,
     /// The power of the host fails after its last replica has left.
@@ -44,13 +44,13 @@ const EARLY_MAX: u64 = 400;
 ///
 /// # Errors
 /// What did not happen in time, or a broken promise.
-pub fn shrink(seed: u64, hosts: usize, order: &[(usize, Exit)]) -> Result<(), Violation> {
-    let mut swarm = Swarm::draw(seed);
+pub fn shrink(seed: u64, hosts: usize, order: &[(usize, HostExit)]) -> Result<(), Violation> {
+    let mut swarm = ClusterSimConfig::draw(seed);
     swarm.hosts = hosts;
     swarm.replication = if seed.is_multiple_of(2) { 3 } else { 5 };
     swarm.sizes.task_shards = 1 + (seed % 3) as u32;
     swarm.host_changes = Default::default();
-    let mut world = World::new(swarm, false);
+    let mut world = ClusterSimulation::new(swarm, false);
     world.heal();
     world.converge()?;
     for (at, exit) in order {
@@ -62,8 +62,8 @@ pub fn shrink(seed: u64, hosts: usize, order: &[(usize, Exit)]) -> Result<(), Vi
     Ok(())
 }
 
-impl World {
-    fn remove(&mut self, at: usize, exit: Exit) -> Checked {
+impl ClusterSimulation {
+    fn remove(&mut self, at: usize, exit: HostExit) -> CheckResult {
         let name = self.nodes[at].name.clone();
         let is_removed = |world: &mut Self| {
             world
@@ -78,14 +78,14 @@ impl World {
             }
             removed
         })?;
-        if matches!(exit, Exit::StoppedEarly | Exit::CrashedEarly) {
+        if matches!(exit, HostExit::StoppedEarly | HostExit::CrashedEarly) {
             for _ in 0..self.changes_rng.below(EARLY_MAX) {
                 self.moment(MOMENT_NS)?;
             }
         } else {
             self.until_released(at)?;
         }
-        if matches!(exit, Exit::Stopped | Exit::StoppedEarly) {
+        if matches!(exit, HostExit::Stopped | HostExit::StoppedEarly) {
             // `z4_host::Host::hand_over` waits for the same.
             self.until("it can be stopped", |world| {
                 let released = world.is_released(at);
@@ -96,18 +96,18 @@ impl World {
         }
         self.nodes[at].disk.crash();
         self.after(at, Ok(()))?;
-        if exit == Exit::CrashedEarly && is_alone {
+        if exit == HostExit::CrashedEarly && is_alone {
             self.until("it is back", |world| world.nodes[at].is_up())?;
             self.until_released(at)?;
             self.nodes[at].disk.crash();
             self.after(at, Ok(()))?;
         }
         // It never comes back.
-        self.nodes[at].directories = Directories::Absent;
+        self.nodes[at].directories = DataDirOrigin::Absent;
         Ok(())
     }
 
-    fn until_released(&mut self, at: usize) -> Checked {
+    fn until_released(&mut self, at: usize) -> CheckResult {
         self.until("nothing is left on it", |world| world.is_released(at))
     }
 
@@ -118,7 +118,7 @@ impl World {
         registry.is_some_and(|registry| registry.shards_on(&self.nodes[at].name) == 0)
     }
 
-    fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) -> Checked {
+    fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) -> CheckResult {
         for _ in 0..MOMENTS_MAX {
             if holds(self) {
                 return Ok(());

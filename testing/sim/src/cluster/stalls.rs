@@ -20,13 +20,13 @@ use z4_tasks::command::NewTask;
 use z4_tasks::encode_create;
 use z4_types::{HostId, QueueName, ShardId, TaskId, Term};
 
-use super::World;
+use super::ClusterSimulation;
 use super::scenario::{self, Scenario};
-use super::swarm::{Swarm, choose};
+use super::swarm::{ClusterSimConfig, choose};
 use crate::calls::{create_tasks, get_task, made};
-use crate::checks::{Checked, Violation, ensure};
+use crate::checks::{CheckResult, Violation, ensure};
 use crate::client::REQUEST_OVERHEAD;
-use crate::full_api::{FullApi, Tap};
+use crate::full_api::{EntryCollector, FullApiWorkload};
 
 const ROUNDS: usize = 2;
 /// The length of a time step. A message and a write each take one.
@@ -52,18 +52,18 @@ enum Fault {
 }
 
 /// What has happened in one simulation of stalls.
-pub type Outcome = scenario::Outcome<Stalls>;
+pub type Outcome = scenario::Outcome<StallScenario>;
 
 /// See the documentation of the module.
 #[derive(Debug, Default)]
-pub struct Stalls;
+pub struct StallScenario;
 
-impl Scenario for Stalls {
+impl Scenario for StallScenario {
     const COMMAND: &str = "stalls";
     const REACHED: &[&str] = crate::report::REACHED_BY_STALLS;
 
-    fn swarm(seed: u64) -> Swarm {
-        let mut swarm = Swarm::draw(seed);
+    fn swarm(seed: u64) -> ClusterSimConfig {
+        let mut swarm = ClusterSimConfig::draw(seed);
         swarm.hosts = if seed.is_multiple_of(4) { 5 } else { 3 };
         swarm.replication = swarm.hosts as u32;
         (swarm.host_changes, swarm.actions, swarm.has_counter, swarm.has_kv) = Default::default();
@@ -79,9 +79,9 @@ impl Scenario for Stalls {
     }
 
     fn run(seed: u64, trace: bool) -> super::Outcome {
-        let mut world = World::new(Self::swarm(seed), trace);
+        let mut world = ClusterSimulation::new(Self::swarm(seed), trace);
         // The other judges do not know our pushes, so they get no entries.
-        world.full_api = FullApi::new(seed, &world.swarm.work, &Tap::default());
+        world.full_api = FullApiWorkload::new(seed, &world.swarm.work, &EntryCollector::default());
         let producers =
             (1..=world.swarm.sizes.task_shards).map(|id| Producer::new(&world, ShardId(id))).collect();
         let mut run = Run { write_ms: vec![0; world.nodes.len()], world, producers };
@@ -91,7 +91,7 @@ impl Scenario for Stalls {
 }
 
 struct Run {
-    world: World,
+    world: ClusterSimulation,
     producers: Vec<Producer>,
     /// How long a write takes on each host.
     write_ms: Vec<u64>,
@@ -110,7 +110,7 @@ struct Producer {
 }
 
 impl Run {
-    fn live(&mut self) -> Checked {
+    fn live(&mut self) -> CheckResult {
         self.world.heal();
         self.world.converge()?;
         self.run(2_000)?;
@@ -125,7 +125,7 @@ impl Run {
         self.producers.iter().try_for_each(|producer| producer.check_tasks(&mut self.world))
     }
 
-    fn slow_down_all(&mut self) -> Checked {
+    fn slow_down_all(&mut self) -> CheckResult {
         self.world.note(format_args!("all disks are slow"));
         self.world.reached.reach("all disks slow");
         self.write_ms.fill(700);
@@ -138,7 +138,7 @@ impl Run {
         Ok(())
     }
 
-    fn impair_some(&mut self) -> Checked {
+    fn impair_some(&mut self) -> CheckResult {
         let hosts = self.world.nodes.len();
         let terms = self.terms();
         self.producers.iter_mut().for_each(|producer| producer.longest_ms = 0);
@@ -193,7 +193,7 @@ impl Run {
         Ok(STALL_PAUSE_MS)
     }
 
-    fn check_verdicts(&self, victims: &BTreeSet<usize>) -> Checked {
+    fn check_verdicts(&self, victims: &BTreeSet<usize>) -> CheckResult {
         let running = || self.world.nodes.iter().filter_map(|node| Some((node, node.shell.as_ref()?)));
         let impaired = running().filter(|(node, _)| victims.contains(&node.at));
         let impaired: Vec<HostId> = impaired.map(|(node, _)| node.name.clone()).collect();
@@ -214,7 +214,7 @@ impl Run {
         Ok(())
     }
 
-    fn recover(&mut self) -> Checked {
+    fn recover(&mut self) -> CheckResult {
         self.world.heal();
         self.write_ms.fill(0);
 
@@ -242,7 +242,7 @@ impl Run {
         self.producers.iter().map(term).collect()
     }
 
-    fn run(&mut self, ms: u64) -> Checked {
+    fn run(&mut self, ms: u64) -> CheckResult {
         for _ in 0..ms.div_ceil(MOMENT_MS) {
             // A slow disk stands still from the beginning of a write until its time is over.
             let now = self.world.now();
@@ -261,7 +261,7 @@ impl Run {
 }
 
 impl Producer {
-    fn new(world: &World, shard: ShardId) -> Self {
+    fn new(world: &ClusterSimulation, shard: ShardId) -> Self {
         let mut queues =
             (0..1_000).map(|number| QueueName::new(&format!("q{number}")).expect("a valid name"));
         let queue =
@@ -269,7 +269,7 @@ impl Producer {
         Self { shard, queue, began_ms: 0, longest_ms: 0, attempt: None, confirmed: Vec::new() }
     }
 
-    fn act(&mut self, world: &mut World) {
+    fn act(&mut self, world: &mut ClusterSimulation) {
         let now_ms = world.now() / 1_000_000;
         self.longest_ms = self.longest_ms.max(now_ms - self.began_ms);
         if let Some(answer) = self.attempt.as_ref().and_then(|(_, answer)| answer.try_recv().ok()) {
@@ -298,7 +298,7 @@ impl Producer {
         self.attempt = Some((members.term, answer));
     }
 
-    fn check_tasks(&self, world: &mut World) -> Checked {
+    fn check_tasks(&self, world: &mut ClusterSimulation) -> CheckResult {
         // A hand-over can come in between, and refuse the reads.
         let mut missing = BTreeSet::from_iter(self.confirmed.iter().copied());
         for _ in 0..3 {

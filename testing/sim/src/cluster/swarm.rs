@@ -10,11 +10,11 @@ use z4_env::{Rng, SeededRng};
 use z4_host::Config;
 use z4_types::HostId;
 
-use super::counter::{Counter, KIND};
+use super::counter::{CounterMachine, KIND};
 use super::register::{self, Defect};
 use crate::kv;
-use crate::net::Links;
-use crate::swarm::{HostSizes, Work, half, spread};
+use crate::net::LinkConfig;
+use crate::swarm::{HostSizes, WorkloadConfig, half, spread};
 
 /// The number of the random stream that chooses the [`HostChanges`] of a simulation. This number was chosen so that
 /// old seeds in `regressions-cluster.txt`, from before there were host changes, still have none.
@@ -100,7 +100,7 @@ pub struct HostChanges {
 
 /// Something that gives the coordinator work. See `operator.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum OperatorAction {
     /// The operator changes a shard, a replica or the tags of a host.
     Command,
     /// All callers pause, so that the next calls and faults meet hibernating shards.
@@ -120,7 +120,7 @@ pub enum Action {
 /// What a client can do in one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names say it; `clients.rs` does it")]
-pub enum Call {
+pub enum ClientCall {
     Create,
     Retry,
     Open,
@@ -134,7 +134,7 @@ pub enum Call {
 
 /// The settings of one simulation, all chosen from its seed.
 #[derive(Debug, Clone)]
-pub struct Swarm {
+pub struct ClusterSimConfig {
     /// The random seed of the simulation.
     pub seed: u64,
     /// Number of steps before all faults end.
@@ -146,9 +146,9 @@ pub struct Swarm {
     /// Sizes and limits of each host.
     pub sizes: HostSizes,
     /// How large and how frequent tasks are, and what consumers do.
-    pub work: Work,
+    pub work: WorkloadConfig,
     /// What clients do, and how often, as weights.
-    pub calls: Vec<(Call, u64)>,
+    pub calls: Vec<(ClientCall, u64)>,
     /// How many requests clients can send in one step.
     pub calls_max: u64,
     /// The kinds of faults, with their weights.
@@ -168,11 +168,11 @@ pub struct Swarm {
     /// Whether they keep it in files of their own instead.
     pub registers_in_files: bool,
     /// What gives the coordinator work, with weights. If this is empty, there is no operator, and hosts have no tags.
-    pub actions: Vec<(Action, u64)>,
+    pub actions: Vec<(OperatorAction, u64)>,
     /// How often there is such an action: on average in one of this many steps.
     pub action_every: u64,
     /// How the network delays and loses messages.
-    pub links: Links,
+    pub links: LinkConfig,
     /// The longest time step, milliseconds.
     pub step_ms: u64,
     /// Two chances in percent: that a host runs in a step, and that each of its threads that use the disk runs.
@@ -183,7 +183,7 @@ pub struct Swarm {
     pub trouble_ms: u64,
 }
 
-impl Swarm {
+impl ClusterSimConfig {
     /// Chooses the settings for `seed`.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
@@ -197,7 +197,7 @@ impl Swarm {
         sizes.tick_ms = [50, 100, 100, 250][rng.below(4) as usize];
         sizes.task_shards = if rng.chance(3, 4) { 1 + rng.below(3) } else { 1 + rng.below(16) } as u32;
         sizes.inbox_bytes = sizes.inbox_bytes.max(32 << 10);
-        let mut work = Work::draw(rng);
+        let mut work = WorkloadConfig::draw(rng);
         work.queues = 1 + rng.below(6) as u32;
         work.payload_max = work.payload_max.min(1_000);
         work.lease_ms.0 = work.lease_ms.0.min(20_000);
@@ -212,7 +212,7 @@ impl Swarm {
             steps: spread(rng, 300, 2_000) as u32,
             hosts,
             replication: if hosts >= 5 && rng.chance(1, 2) { 5 } else { 3 },
-            calls: Call::draw(rng),
+            calls: ClientCall::draw(rng),
             calls_max: 1 + rng.below(4),
             faults: Fault::draw(rng),
             fault_every: spread(rng, 8, 200),
@@ -223,8 +223,8 @@ impl Swarm {
             registers_in_files: seed % 3 == 2,
             registers_in_memory: operator.chance(1, 3),
             action_every: spread(&mut operator, 8, 80),
-            actions: Action::draw(&mut operator),
-            links: Links {
+            actions: OperatorAction::draw(&mut operator),
+            links: LinkConfig {
                 loss_ppm: loss,
                 duplicate_ppm: twice,
                 delay_ns_min: delay_min,
@@ -268,7 +268,7 @@ impl Swarm {
         config.initial_peers = (0..self.hosts).map(|at| (Self::host(at), address(at))).collect();
         config.replication = self.replication;
         if self.has_counter {
-            config.machines = config.machines.with_inline(KIND, |_| Counter).with_first_shard(KIND);
+            config.machines = config.machines.with_inline(KIND, |_| CounterMachine).with_first_shard(KIND);
         }
         if self.has_kv {
             config.machines =
@@ -350,7 +350,7 @@ impl HostChanges {
     }
 }
 
-impl Action {
+impl OperatorAction {
     fn draw(rng: &mut SeededRng) -> Vec<(Self, u64)> {
         if rng.chance(1, 2) {
             return Vec::new();
@@ -372,7 +372,7 @@ pub(super) fn zone(at: usize) -> String {
     ["a", "b", "c"][at % 3].into()
 }
 
-impl Call {
+impl ClientCall {
     fn draw(rng: &mut SeededRng) -> Vec<(Self, u64)> {
         vec![
             (Self::Create, 10 + rng.below(30)),
@@ -400,7 +400,7 @@ pub(super) fn choose<T: Copy>(rng: &mut SeededRng, choices: &[(T, u64)]) -> T {
     unreachable!("drawn below the sum of the weights")
 }
 
-impl fmt::Display for Swarm {
+impl fmt::Display for ClusterSimConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rest = self.clone();
         writeln!(f, "seed {}: {} hosts, {} steps", self.seed, self.hosts, self.steps)?;

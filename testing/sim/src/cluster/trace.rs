@@ -2,9 +2,9 @@
 
 use z4_multiraft::ReplicaStatus;
 
-use super::World;
+use super::ClusterSimulation;
 
-impl World {
+impl ClusterSimulation {
     /// Prints what has changed in a host's replicas since the last call.
     pub(super) fn show(&mut self, at: usize, replicas: &[ReplicaStatus]) {
         for status in replicas {

@@ -26,16 +26,16 @@ use z4_tasks::command::{NewTask, RetryPolicy};
 use z4_tasks::{TaskInfo, encode_create};
 use z4_types::{DurationMs, Millis, QueueName, ShardId, TaskId};
 
-use super::World;
+use super::ClusterSimulation;
 use super::scenario::{self, Scenario};
-use super::swarm::{Swarm, choose};
+use super::swarm::{ClusterSimConfig, choose};
 use crate::calls::{create_tasks, get_task, made};
-use crate::checks::{Checked, Violation, ensure};
+use crate::checks::{CheckResult, Violation, ensure};
 use crate::client::REQUEST_OVERHEAD;
-use crate::full_api::{FullApi, Tap};
+use crate::full_api::{EntryCollector, FullApiWorkload};
 use hosted::HostedWorker;
 use process::{Inbox, Process};
-use truth::{Job, Nature, Truth};
+use truth::{AttemptOracle, HandlerBehavior, Job};
 use worker::Worker;
 
 /// The only shard with tasks.
@@ -49,7 +49,7 @@ const TROUBLE_MS: u64 = 8_000;
 const CALM_MS: u64 = 1_200_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Upset {
+enum WorkerFault {
     KillLeader,
     FreezeLeader,
     PowerLossOfAll,
@@ -62,18 +62,18 @@ enum Upset {
 }
 
 /// What has happened in one simulation of workers.
-pub type Outcome = scenario::Outcome<Workers>;
+pub type Outcome = scenario::Outcome<WorkerScenario>;
 
 /// See the documentation of the module.
 #[derive(Debug, Default)]
-pub struct Workers;
+pub struct WorkerScenario;
 
-impl Scenario for Workers {
+impl Scenario for WorkerScenario {
     const COMMAND: &str = "workers";
     const REACHED: &[&str] = crate::report::REACHED_BY_WORKERS;
 
-    fn swarm(seed: u64) -> Swarm {
-        let mut swarm = Swarm::draw(seed);
+    fn swarm(seed: u64) -> ClusterSimConfig {
+        let mut swarm = ClusterSimConfig::draw(seed);
         let hosts = if seed.is_multiple_of(3) { 1 } else { 3 };
         (swarm.hosts, swarm.replication) = (hosts, hosts as u32);
         (swarm.sizes.task_shards, swarm.sizes.tick_ms) = (1, 100);
@@ -82,9 +82,9 @@ impl Scenario for Workers {
     }
 
     fn run(seed: u64, trace: bool) -> super::Outcome {
-        let mut world = World::new(Self::swarm(seed), trace);
+        let mut world = ClusterSimulation::new(Self::swarm(seed), trace);
         // The other judges know nothing of managed consumers, so they get no entries.
-        world.full_api = FullApi::new(seed, &world.swarm.work, &Tap::default());
+        world.full_api = FullApiWorkload::new(seed, &world.swarm.work, &EntryCollector::default());
         let queues = ["first", "second"].map(|name| QueueName::new(name).expect("a valid name"));
         let last = world.rng.below(3);
         let new = |number| -> Box<dyn Process> {
@@ -96,20 +96,20 @@ impl Scenario for Workers {
             }
         };
         let workers = (0..=last).map(new).collect();
-        let mut run = Run { world, queues, workers, truth: Truth::default() };
+        let mut run = Run { world, queues, workers, truth: AttemptOracle::default() };
         let violation = run.live().err();
         run.world.finish(violation)
     }
 }
 
 struct Run {
-    world: World,
+    world: ClusterSimulation,
     queues: [QueueName; 2],
     workers: Vec<Box<dyn Process>>,
-    truth: Truth,
+    truth: AttemptOracle,
 }
 
-impl World {
+impl ClusterSimulation {
     /// Returns the host that leads the shard with tasks and answers.
     fn task_leader(&self) -> Option<usize> {
         self.nodes.iter().position(|node| self.now() >= node.paused_until && node.leads(SHARD))
@@ -129,7 +129,7 @@ impl World {
 }
 
 impl Run {
-    fn live(&mut self) -> Checked {
+    fn live(&mut self) -> CheckResult {
         self.world.heal();
         self.world.converge()?;
         for _ in 0..ROUNDS {
@@ -149,7 +149,7 @@ impl Run {
     }
 
     /// Creates some tasks of all natures.
-    fn create(&mut self) -> Checked {
+    fn create(&mut self) -> CheckResult {
         for _ in 0..=self.world.rng.below(3) {
             let rng = &mut self.world.rng;
             let queue = self.queues[rng.below(2) as usize].clone();
@@ -175,8 +175,8 @@ impl Run {
         Ok(())
     }
 
-    fn strike(&mut self) -> Checked {
-        use Upset::*;
+    fn strike(&mut self) -> CheckResult {
+        use WorkerFault::*;
 
         let all = [
             KillLeader,
@@ -218,7 +218,7 @@ impl Run {
         Ok(())
     }
 
-    fn run(&mut self, ms: u64) -> Checked {
+    fn run(&mut self, ms: u64) -> CheckResult {
         for _ in 0..ms.div_ceil(MOMENT_MS) {
             self.world.moment(MOMENT_MS * 1_000_000)?;
             for worker in &mut self.workers {
@@ -280,10 +280,17 @@ impl Run {
 }
 
 fn draw(rng: &mut z4_env::SeededRng) -> Job {
-    let nature =
-        choose(rng, &[(Nature::Healthy, 30), (Nature::Fails, 2), (Nature::Hangs, 1), (Nature::Poison, 1)]);
+    let nature = choose(
+        rng,
+        &[
+            (HandlerBehavior::Healthy, 30),
+            (HandlerBehavior::Fails, 2),
+            (HandlerBehavior::Hangs, 1),
+            (HandlerBehavior::Poison, 1),
+        ],
+    );
     let takes = DurationMs(choose(rng, &[(0, 10), (300, 3), (4_000, 2), (14_000, 1)]));
-    let has_limit = nature == Nature::Hangs || rng.chance(1, 4);
+    let has_limit = nature == HandlerBehavior::Hangs || rng.chance(1, 4);
     Job {
         nature,
         takes,

@@ -3,7 +3,8 @@
 //! are deleted if possible.
 //!
 //! # Not here
-//! - Time, and starting hosts: the simulations do that. They call [`FullApi::calm`] until nothing is left to do.
+//! - Time, and starting hosts: the simulations do that. They call [`FullApiWorkload::calm`] until nothing is left to
+//!   do.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +17,13 @@ use z4_tasks::{
 use z4_types::{DurationMs, Millis, QueueName, ShardId, TaskId};
 
 use super::clients::Context;
-use super::judge::Judge;
-use super::judge::schedules::Scheduled;
-use super::judge::state::{self, Queue, State};
-use super::twin::Twin;
-use super::{FullApi, Hosts};
-use crate::checks::{Checked, ensure};
-use crate::report::Reached;
+use super::judge::TaskOracle;
+use super::judge::schedules::ScheduleModel;
+use super::judge::state::{self, ModelTaskState, QueueModel};
+use super::twin::ReferenceShard;
+use super::{FullApiWorkload, HostAccess};
+use crate::checks::{CheckResult, ensure};
+use crate::report::CoverageCounts;
 
 /// For how many tasks each consumer gets credit: more than it can ever use.
 const PLENTY: u32 = 10_000;
@@ -32,9 +33,9 @@ const REDRIVEN_MAX: usize = 20;
 /// When each schedule must create its next task before it is paused, by its queue and its name.
 pub(super) type PendingSlots = BTreeMap<(QueueName, String), Millis>;
 
-impl FullApi {
+impl FullApiWorkload {
     /// Disconnects all consumers of full-API queues, on which clients use every kind of command.
-    pub fn close_all(&mut self, hosts: &mut dyn Hosts) {
+    pub fn close_all(&mut self, hosts: &mut dyn HostAccess) {
         let Self { clients, twins, ledger, .. } = self;
         clients.close_all(&mut Context { hosts, twins, ledger });
     }
@@ -43,7 +44,7 @@ impl FullApi {
     #[must_use]
     pub fn open(&self) -> usize {
         let queues = self.twins.values().flat_map(|twin| twin.judge.queues.values());
-        let awake = |queue: &Queue| queue.schedules.values().filter(|one| is_awake(one)).count();
+        let awake = |queue: &QueueModel| queue.schedules.values().filter(|one| is_awake(one)).count();
         queues.map(|queue| queue.open.len() + awake(queue)).sum()
     }
 
@@ -52,8 +53,8 @@ impl FullApi {
     #[must_use]
     pub fn progress(&self) -> (u64, usize, usize) {
         // A lease that is spared after an outage gets a new etag, but that is no progress.
-        let steps = |task: &state::Task| match task.state {
-            State::Leased { token, .. } => token.0,
+        let steps = |task: &state::TaskModel| match task.state {
+            ModelTaskState::Leased { token, .. } => token.0,
             _ => task.etag,
         };
         let etags: u64 = self.twins.values().flat_map(|twin| twin.judge.tasks.values()).map(steps).sum();
@@ -77,7 +78,7 @@ impl FullApi {
 
     /// Takes the next step towards the end of the simulation: removes limits and pauses, then consumes and acks
     /// tasks. Call it only when no calls are waiting for an answer.
-    pub fn calm(&mut self, hosts: &mut dyn Hosts) {
+    pub fn calm(&mut self, hosts: &mut dyn HostAccess) {
         let Self { clients, twins, ledger, pending, left, .. } = self;
         let context = &mut Context { hosts, twins, ledger };
         let pending = pending.get_or_insert_with(|| pending_slots(twins));
@@ -112,7 +113,7 @@ impl FullApi {
     ///
     /// # Errors
     /// The first violation.
-    pub fn end(&mut self, reached: &mut Reached) -> Checked {
+    pub fn end(&mut self, reached: &mut CoverageCounts) -> CheckResult {
         if !self.is_on() {
             return Ok(());
         }
@@ -130,12 +131,12 @@ impl FullApi {
 }
 
 /// Returns whether a schedule will create another task.
-fn is_awake(one: &Scheduled) -> bool {
+fn is_awake(one: &ScheduleModel) -> bool {
     one.info.next.is_some() || one.info.buffered.is_some()
 }
 
 /// Returns when each schedule should next create a task. Schedules without such a time are left out.
-fn pending_slots(twins: &BTreeMap<ShardId, Twin>) -> PendingSlots {
+fn pending_slots(twins: &BTreeMap<ShardId, ReferenceShard>) -> PendingSlots {
     let queues = twins.values().flat_map(|twin| &twin.judge.queues);
     let schedules = queues.flat_map(|(queue, known)| known.schedules.iter().map(move |one| (queue, one)));
     schedules
@@ -145,7 +146,7 @@ fn pending_slots(twins: &BTreeMap<ShardId, Twin>) -> PendingSlots {
 
 /// Returns the commands that remove whatever keeps the tasks of a queue from being delivered, such as pauses and
 /// limits.
-fn undo_commands(judge: &Judge, name: &QueueName, pending: &PendingSlots) -> Vec<Command> {
+fn undo_commands(judge: &TaskOracle, name: &QueueName, pending: &PendingSlots) -> Vec<Command> {
     let mut commands = Vec::new();
     if !judge.policies.list.is_empty() {
         let version = judge.policies.version + 1;
@@ -161,7 +162,7 @@ fn undo_commands(judge: &Judge, name: &QueueName, pending: &PendingSlots) -> Vec
         let set = SetQueue { queue: name.clone(), mode: SetMode::Update, etag: None, patch };
         commands.push(Command::SetQueue(Box::new(set)));
     }
-    if queue.pause != state::Pause::No {
+    if queue.pause != state::PauseState::No {
         let (note, author) = ("the end".to_owned(), String::new());
         commands.push(Command::Pause(PauseQueue { queue: name.clone(), paused: false, note, author }));
     }
@@ -186,7 +187,7 @@ fn undo_commands(judge: &Judge, name: &QueueName, pending: &PendingSlots) -> Vec
             }));
         }
     }
-    let is_dead = |id: &&TaskId| judge.tasks[*id].state == State::Dead;
+    let is_dead = |id: &&TaskId| judge.tasks[*id].state == ModelTaskState::Dead;
     let dead = queue.open.iter().filter(is_dead).take(REDRIVEN_MAX);
     let dead: Vec<_> = dead.map(|id| (TargetTask::id(*id, None), DurationMs(0))).collect();
     if !dead.is_empty() {

@@ -18,15 +18,15 @@ use z4_tasks::outcome::{CommandOutcome, PurgeResult, SettleResult};
 use z4_tasks::{LeaseOwner, encode};
 use z4_types::{BucketId, DurationMs, QueueName, RequestId, ShardId, TaskId, TaskStates};
 
-use super::Hosts;
-use super::draw::{Action, Features, Generator};
-use super::judge::Judge;
-use super::ledger::Ledger;
-use super::twin::Twin;
-use crate::checks::{Checked, Violation, ensure};
-use crate::client::{CREDIT_BYTES, Held, ITEM_OVERHEAD, REQUEST_OVERHEAD, draw_task, is_due};
-use crate::model::{Tag, read_tag};
-use crate::swarm::Work;
+use super::HostAccess;
+use super::draw::{ClientAction, CommandGenerator, QueueFeatures};
+use super::judge::TaskOracle;
+use super::ledger::ClientLedger;
+use super::twin::ReferenceShard;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::client::{CREDIT_BYTES, HeldLease, ITEM_OVERHEAD, REQUEST_OVERHEAD, draw_task, is_due};
+use crate::model::{TaskTag, read_tag};
+use crate::swarm::WorkloadConfig;
 
 /// The id of the first consumer. Consumers of other queues in the same simulation have smaller ids.
 const CONSUMERS_FROM: u64 = 1 << 40;
@@ -89,9 +89,9 @@ impl DeliverySink for Sink {
 
 /// Everything that the clients need when they act.
 pub(super) struct Context<'a> {
-    pub(super) hosts: &'a mut dyn Hosts,
-    pub(super) twins: &'a BTreeMap<ShardId, Twin>,
-    pub(super) ledger: &'a mut Ledger,
+    pub(super) hosts: &'a mut dyn HostAccess,
+    pub(super) twins: &'a BTreeMap<ShardId, ReferenceShard>,
+    pub(super) ledger: &'a mut ClientLedger,
 }
 
 /// All clients of the full-API queues, on which they use every kind of command. See the module documentation.
@@ -100,24 +100,24 @@ pub struct Clients {
     messages: Messages,
     waiting: BTreeMap<u64, Call>,
     consumers: BTreeMap<ConsumerId, Consumer>,
-    pub(super) held: Vec<Held>,
-    old: Vec<Held>,
+    pub(super) held: Vec<HeldLease>,
+    old: Vec<HeldLease>,
     /// Commands that create tasks and have request ids, so that clients can send them again.
     repeatable: Vec<(ShardId, Command)>,
     /// Where purges have stopped at their limit, so that clients can continue them.
     cursors: Vec<(QueueName, TaskStates, PurgeCursor)>,
     pub(super) calls: u64,
-    next_tag: Tag,
+    next_tag: TaskTag,
     next_consumer: u64,
-    work: Work,
+    work: WorkloadConfig,
     pub(super) rng: SeededRng,
-    nothing: Judge,
+    nothing: TaskOracle,
 }
 
 impl Clients {
     /// Returns the clients of these queues.
     #[must_use]
-    pub(super) fn new(queues: Vec<(QueueName, ShardId)>, work: &Work, rng: SeededRng) -> Self {
+    pub(super) fn new(queues: Vec<(QueueName, ShardId)>, work: &WorkloadConfig, rng: SeededRng) -> Self {
         Self {
             queues,
             messages: Messages::default(),
@@ -132,7 +132,7 @@ impl Clients {
             next_consumer: CONSUMERS_FROM,
             work: work.clone(),
             rng,
-            nothing: Judge::default(),
+            nothing: TaskOracle::default(),
         }
     }
 
@@ -142,10 +142,10 @@ impl Clients {
 
     pub(super) fn act(
         &mut self,
-        hosts: &mut dyn Hosts,
-        twins: &BTreeMap<ShardId, Twin>,
-        ledger: &mut Ledger,
-        features: &Features,
+        hosts: &mut dyn HostAccess,
+        twins: &BTreeMap<ShardId, ReferenceShard>,
+        ledger: &mut ClientLedger,
+        features: &QueueFeatures,
     ) {
         let mut at = self.rng.below(features.weights.iter().map(|(_, weight)| weight).sum());
         let action = features.weights.iter().find(|(_, weight)| {
@@ -157,22 +157,25 @@ impl Clients {
         let context = &mut Context { hosts, twins, ledger };
         let (queue, shard) = self.queues[self.rng.below(self.queues.len() as u64) as usize].clone();
         match action {
-            Action::Create => self.create(context, features, &queue, shard),
-            Action::Again => self.again(context, |_| true),
-            Action::RunAgain => self.again(context, |command| matches!(command, Command::RunSchedule(_))),
-            Action::Open => {
+            ClientAction::Create => self.create(context, features, &queue, shard),
+            ClientAction::Again => self.again(context, |_| true),
+            ClientAction::RunAgain => {
+                self.again(context, |command| matches!(command, Command::RunSchedule(_)))
+            }
+            ClientAction::Open => {
                 let tasks = 1 + self.rng.below(20) as u32;
                 self.open(context, &queue, shard, tasks);
             }
-            Action::Close => self.close(context),
-            Action::Credit => self.credit(context),
-            Action::Settle => self.settle(context, features),
+            ClientAction::Close => self.close(context),
+            ClientAction::Credit => self.credit(context),
+            ClientAction::Settle => self.settle(context, features),
             _ => {
                 self.next_tag += 1;
                 let cursor = self.cursor(&queue);
                 let (tag, rng, work) = (self.next_tag, &mut self.rng, &self.work);
                 let judge = context.twins.get(&shard).map_or(&self.nothing, |twin| &twin.judge);
-                let command = Generator { rng, features, work, judge }.command(*action, &queue, tag, cursor);
+                let command =
+                    CommandGenerator { rng, features, work, judge }.command(*action, &queue, tag, cursor);
                 if let Some(command) = command {
                     if let Command::RunSchedule(RunSchedule { request: Some(_), .. }) = command {
                         keep(&mut self.repeatable, (shard, command.clone()), &mut self.rng);
@@ -244,7 +247,13 @@ impl Clients {
         true
     }
 
-    fn create(&mut self, context: &mut Context<'_>, features: &Features, queue: &QueueName, shard: ShardId) {
+    fn create(
+        &mut self,
+        context: &mut Context<'_>,
+        features: &QueueFeatures,
+        queue: &QueueName,
+        shard: ShardId,
+    ) {
         let percent = |rng: &mut SeededRng, chance: u64| chance > 0 && rng.chance(chance, 100);
         let count = 1 + self.rng.below(self.work.batch_max.min(8));
         let each = percent(&mut self.rng, self.work.task_requests);
@@ -259,7 +268,7 @@ impl Clients {
             task.payload.truncate(200);
             let judge = context.twins.get(&shard).map_or(&self.nothing, |twin| &twin.judge);
             let (rng, work) = (&mut self.rng, &self.work);
-            let mut generator = Generator { rng, features, work, judge };
+            let mut generator = CommandGenerator { rng, features, work, judge };
             (task.group, task.key) = (generator.group(), generator.key());
             (task.after, task.on_failure) = generator.after(queue);
             tasks.push(task);
@@ -376,7 +385,7 @@ impl Clients {
         }
     }
 
-    fn settle(&mut self, context: &mut Context<'_>, features: &Features) {
+    fn settle(&mut self, context: &mut Context<'_>, features: &QueueFeatures) {
         let mut leases = Vec::new();
         for _ in 0..=self.rng.below(6) {
             if !self.held.is_empty() {
@@ -389,7 +398,7 @@ impl Clients {
         let mut by_shard: BTreeMap<ShardId, Vec<Settlement>> = BTreeMap::new();
         for held in leases {
             let (rng, work, judge) = (&mut self.rng, &self.work, &self.nothing);
-            if let Some(verdict) = (Generator { rng, features, work, judge }).verdict() {
+            if let Some(verdict) = (CommandGenerator { rng, features, work, judge }).verdict() {
                 let one = Settlement::new(held.id, held.token, verdict);
                 by_shard.entry(self.shard_of(held.id)).or_default().push(one);
             }
@@ -409,13 +418,13 @@ impl Clients {
     /// Sends settlements. If that is impossible now, keeps their leases so that they can be settled later.
     pub(super) fn send_settle(&mut self, context: &mut Context<'_>, shard: ShardId, all: Vec<Settlement>) {
         if !self.send(context, shard, Command::Settle(all.clone())) {
-            self.held.extend(all.iter().map(|one| Held { id: one.id, token: one.token }));
+            self.held.extend(all.iter().map(|one| HeldLease { id: one.id, token: one.token }));
         }
     }
 
     pub(super) fn listen(
         &mut self,
-        ledger: &mut Ledger,
+        ledger: &mut ClientLedger,
         heard: impl Fn(usize) -> bool,
     ) -> Result<Vec<String>, Violation> {
         let messages = std::mem::take(&mut *self.messages.lock());
@@ -432,11 +441,11 @@ impl Clients {
 
     fn read(
         &mut self,
-        ledger: &mut Ledger,
+        ledger: &mut ClientLedger,
         host: usize,
         message: Message,
         said: &mut Vec<String>,
-    ) -> Checked {
+    ) -> CheckResult {
         match message {
             Message::Answer(id, answer) => {
                 let Some(call) = self.waiting.remove(&id) else { return Ok(()) };
@@ -452,7 +461,8 @@ impl Clients {
                     Err(_) => {
                         ledger.failed(call.shard, &call.encoded);
                         if let Command::Settle(all) = &call.command {
-                            self.held.extend(all.iter().map(|one| Held { id: one.id, token: one.token }));
+                            self.held
+                                .extend(all.iter().map(|one| HeldLease { id: one.id, token: one.token }));
                         }
                     }
                 }
@@ -471,7 +481,7 @@ impl Clients {
                         task.body.payload.len()
                     );
                     ledger.delivered(token, id, task.until)?;
-                    self.held.push(Held { id, token });
+                    self.held.push(HeldLease { id, token });
                 }
             }
             Message::Closed(id) => drop(self.consumers.remove(&id)),
@@ -487,7 +497,7 @@ impl Clients {
                 let extended =
                     |answer: &&Result<SettleResult, _>| matches!(answer, Ok(SettleResult::Extended(_)));
                 let again = asked.iter().zip(answers).filter(|(_, answer)| extended(answer));
-                self.held.extend(again.map(|(one, _)| Held { id: one.id, token: one.token }));
+                self.held.extend(again.map(|(one, _)| HeldLease { id: one.id, token: one.token }));
             }
             (Command::Purge(purge), CommandOutcome::Purged(Ok(PurgeResult { next: Some(next), .. }))) => {
                 let stopped = (purge.queue.clone(), purge.states, next.clone());
@@ -525,7 +535,7 @@ fn is_own(command: &Command) -> bool {
 }
 
 /// Returns a request id made from `tag`. It is larger than all request ids that are used on other queues.
-pub(super) fn request(tag: Tag) -> RequestId {
+pub(super) fn request(tag: TaskTag) -> RequestId {
     RequestId(1 << 64 | u128::from(tag))
 }
 

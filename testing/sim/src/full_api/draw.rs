@@ -17,19 +17,19 @@ use z4_tasks::{
 };
 use z4_types::{DurationMs, Millis, Priority, QueueName, TaskId, TaskState, TaskStates};
 
-use super::judge::Judge;
-use super::judge::state::State;
-use crate::model::Tag;
-use crate::swarm::{Work, half};
+use super::judge::TaskOracle;
+use super::judge::state::ModelTaskState;
+use crate::model::TaskTag;
+use crate::swarm::{WorkloadConfig, half};
 
-/// The number of the random stream that chooses the [`Features`] of a simulation. This number was chosen so that old
-/// seeds in the regression files, from before there were full-API queues, still have none.
+/// The number of the random stream that chooses the [`QueueFeatures`] of a simulation. This number was chosen so that
+/// old seeds in the regression files, from before there were full-API queues, still have none.
 const FEATURES_STREAM: u64 = 25_047;
 
 /// An action that a client can choose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names say it")]
-pub enum Action {
+pub enum ClientAction {
     Create,
     Again,
     Open,
@@ -59,7 +59,7 @@ pub enum Action {
 
 /// Which features of queues a simulation uses, and how often.
 #[derive(Debug, Clone, Default)]
-pub struct Features {
+pub struct QueueFeatures {
     /// The number of full-API queues, on which clients use every kind of command. 0 if the simulation has none.
     pub queues: u64,
     /// Number of groups in a queue.
@@ -73,42 +73,42 @@ pub struct Features {
     /// Chance that a client does something after an event of the simulation, percent.
     pub often: u64,
     /// What clients do, and how often, as weights.
-    pub weights: Vec<(Action, u64)>,
+    pub weights: Vec<(ClientAction, u64)>,
     /// Chance that each single setting of a queue is set, percent.
     pub settings: u64,
     /// Chance that a change has a condition on an etag, and chance that this etag is wrong, percent.
     pub etags: (u64, u64),
 }
 
-impl Features {
+impl QueueFeatures {
     /// Chooses the features for the random seed `seed`. This uses a random stream of its own, so that old seeds
     /// without full-API queues still behave as before.
     #[must_use]
     pub fn of(seed: u64) -> Self {
-        use Action as W;
+        use ClientAction;
         let rng = &mut SeededRng::new(seed).fork(FEATURES_STREAM);
         if !rng.chance(3, 5) {
             return Self::default();
         }
         let mut weights = vec![
-            (W::Create, 20 + rng.below(30)),
-            (W::Again, half(rng, 4)),
-            (W::Open, 4),
-            (W::Close, half(rng, 2)),
-            (W::Credit, 6 + rng.below(12)),
-            (W::Settle, 15 + rng.below(25)),
-            (W::SetQueue, 1 + rng.below(5)),
-            (W::DeleteQueue, half(rng, 1)),
-            (W::SetPolicies, half(rng, 1)),
-            (W::Pause, half(rng, 2)),
-            (W::Resume, 2 + rng.below(4)),
-            (W::Purge, half(rng, 2)),
-            (W::Cancel, half(rng, 3)),
-            (W::CancelIf, half(rng, 3)),
-            (W::Redrive, half(rng, 4)),
-            (W::Update, half(rng, 5)),
-            (W::RunNow, half(rng, 4)),
-            (W::SetGroup, half(rng, 4)),
+            (ClientAction::Create, 20 + rng.below(30)),
+            (ClientAction::Again, half(rng, 4)),
+            (ClientAction::Open, 4),
+            (ClientAction::Close, half(rng, 2)),
+            (ClientAction::Credit, 6 + rng.below(12)),
+            (ClientAction::Settle, 15 + rng.below(25)),
+            (ClientAction::SetQueue, 1 + rng.below(5)),
+            (ClientAction::DeleteQueue, half(rng, 1)),
+            (ClientAction::SetPolicies, half(rng, 1)),
+            (ClientAction::Pause, half(rng, 2)),
+            (ClientAction::Resume, 2 + rng.below(4)),
+            (ClientAction::Purge, half(rng, 2)),
+            (ClientAction::Cancel, half(rng, 3)),
+            (ClientAction::CancelIf, half(rng, 3)),
+            (ClientAction::Redrive, half(rng, 4)),
+            (ClientAction::Update, half(rng, 5)),
+            (ClientAction::RunNow, half(rng, 4)),
+            (ClientAction::SetGroup, half(rng, 4)),
         ];
         let mut features = Self {
             queues: 1 + rng.below(3),
@@ -125,13 +125,13 @@ impl Features {
         features.schedules = half(rng, 4);
         if features.schedules > 0 {
             weights.extend([
-                (W::SetSchedule, 3 + rng.below(6)),
-                (W::DeleteSchedule, half(rng, 2)),
-                (W::PauseSchedule, half(rng, 4)),
-                (W::ResumeSchedule, 1 + rng.below(3)),
-                (W::RunSchedule, half(rng, 6)),
-                (W::RunAgain, 3),
-                (W::FireAgain, half(rng, 3)),
+                (ClientAction::SetSchedule, 3 + rng.below(6)),
+                (ClientAction::DeleteSchedule, half(rng, 2)),
+                (ClientAction::PauseSchedule, half(rng, 4)),
+                (ClientAction::ResumeSchedule, 1 + rng.below(3)),
+                (ClientAction::RunSchedule, half(rng, 6)),
+                (ClientAction::RunAgain, 3),
+                (ClientAction::FireAgain, half(rng, 3)),
             ]);
         }
         features.after = half(rng, 40);
@@ -140,18 +140,18 @@ impl Features {
 }
 
 /// Generates random commands that fit the queues and tasks which exist.
-pub struct Generator<'a> {
+pub struct CommandGenerator<'a> {
     /// The source of random numbers.
     pub rng: &'a mut SeededRng,
     /// Which features of queues the simulation uses.
-    pub features: &'a Features,
+    pub features: &'a QueueFeatures,
     /// How large tasks are, when they are due, and so on.
-    pub work: &'a Work,
+    pub work: &'a WorkloadConfig,
     /// Knows which queues and tasks exist.
-    pub judge: &'a Judge,
+    pub judge: &'a TaskOracle,
 }
 
-impl Generator<'_> {
+impl CommandGenerator<'_> {
     fn percent(&mut self, chance: u64) -> bool {
         chance > 0 && self.rng.chance(chance, 100)
     }
@@ -193,12 +193,12 @@ impl Generator<'_> {
             let queue = other.and_then(|at| queues.get(at).copied()).unwrap_or(own);
             let Some(open) = self.judge.queues.get(queue).map(|queue| &queue.open) else { break };
             let oldest = open.first().copied().filter(|_| first);
-            after.extend(oldest.or_else(|| self.task(queue, |state| state != State::Dead)));
+            after.extend(oldest.or_else(|| self.task(queue, |state| state != ModelTaskState::Dead)));
         }
         (after, if self.rng.chance(1, 2) { OnDependencyFailure::Run } else { OnDependencyFailure::Cancel })
     }
 
-    fn task(&mut self, queue: &QueueName, wanted: impl Fn(State) -> bool) -> Option<TaskId> {
+    fn task(&mut self, queue: &QueueName, wanted: impl Fn(ModelTaskState) -> bool) -> Option<TaskId> {
         let fits = |id: &TaskId| wanted(self.judge.tasks[id].state);
         let open = &self.judge.queues.get(queue)?.open;
         let ids: Vec<TaskId> = open.iter().copied().filter(fits).collect();
@@ -220,7 +220,7 @@ impl Generator<'_> {
         }
     }
 
-    fn target(&mut self, queue: &QueueName, wanted: impl Fn(State) -> bool) -> Option<TargetTask> {
+    fn target(&mut self, queue: &QueueName, wanted: impl Fn(ModelTaskState) -> bool) -> Option<TargetTask> {
         let id = self.task(queue, wanted)?;
         let etag = if self.percent(self.features.etags.0) { Some(self.etag(id)) } else { None };
         let key = self.judge.tasks[&id].key.as_ref().filter(|_| self.rng.chance(1, 3));
@@ -232,7 +232,11 @@ impl Generator<'_> {
         })
     }
 
-    fn targets(&mut self, queue: &QueueName, wanted: impl Fn(State) -> bool + Copy) -> Vec<TargetTask> {
+    fn targets(
+        &mut self,
+        queue: &QueueName,
+        wanted: impl Fn(ModelTaskState) -> bool + Copy,
+    ) -> Vec<TargetTask> {
         (0..=self.rng.below(3)).filter_map(|_| self.target(queue, wanted)).collect()
     }
 
@@ -335,39 +339,39 @@ impl Generator<'_> {
     /// Returns the command for an action. None if the action is not a command, or if there is nothing to do.
     pub fn command(
         &mut self,
-        action: Action,
+        action: ClientAction,
         queue: &QueueName,
-        tag: Tag,
+        tag: TaskTag,
         cursor: Option<(TaskStates, PurgeCursor)>,
     ) -> Option<Command> {
         let queue = queue.clone();
         Some(match action {
-            Action::SetQueue => {
+            ClientAction::SetQueue => {
                 let mode = [SetMode::Upsert, SetMode::Upsert, SetMode::Update, SetMode::Create];
                 let mode = mode[self.rng.below(4) as usize];
                 let patch = SettingsPatch { set: self.settings(), clear: self.clear() };
                 Command::SetQueue(Box::new(SetQueue { etag: self.queue_etag(&queue), queue, mode, patch }))
             }
-            Action::DeleteQueue => {
+            ClientAction::DeleteQueue => {
                 // An empty queue is preferred, because there are few.
                 let mut queues = self.judge.queues.iter();
                 let empty = queues.find(|(_, queue)| queue.open.is_empty());
                 let queue = empty.map_or(queue, |(name, _)| name.clone());
                 Command::DeleteQueue { etag: self.queue_etag(&queue), queue }
             }
-            Action::SetPolicies => {
+            ClientAction::SetPolicies => {
                 let version = (self.judge.policies.version + 3).saturating_sub(self.rng.below(5));
                 let patterns = ["lively/*".to_owned(), queue.as_str().to_owned()];
                 let list = patterns.into_iter().map(|pattern| (pattern, self.settings())).collect();
                 Command::SetPolicies(Policies { version, list, ..self.judge.policies.clone() })
             }
-            Action::Pause | Action::Resume => Command::Pause(PauseQueue {
+            ClientAction::Pause | ClientAction::Resume => Command::Pause(PauseQueue {
                 queue,
-                paused: action == Action::Pause,
+                paused: action == ClientAction::Pause,
                 note: format!("call {tag}"),
                 author: "the simulator".into(),
             }),
-            Action::Purge => {
+            ClientAction::Purge => {
                 let before = match self.task(&queue, |_| true) {
                     Some(id) if self.rng.chance(1, 2) => id,
                     _ => TaskId(u128::MAX),
@@ -380,25 +384,27 @@ impl Generator<'_> {
                 };
                 Command::Purge(PurgeQueue { queue, states, before, limit, after })
             }
-            Action::Cancel => Command::Cancel(vec![self.task(&queue, |_| true)?]),
-            Action::CancelIf => Command::CancelIf(vec![self.target(&queue, |_| true)?]),
-            Action::Redrive => {
-                let targets = self.targets(&queue, |state| state == State::Dead);
+            ClientAction::Cancel => Command::Cancel(vec![self.task(&queue, |_| true)?]),
+            ClientAction::CancelIf => Command::CancelIf(vec![self.target(&queue, |_| true)?]),
+            ClientAction::Redrive => {
+                let targets = self.targets(&queue, |state| state == ModelTaskState::Dead);
                 Command::Redrive(targets.into_iter().map(|target| (target, self.delay())).collect())
             }
-            Action::Update => self.update(&queue, tag)?,
-            Action::RunNow => Command::RunNow(
-                self.targets(&queue, |state| matches!(state, State::Waiting | State::Blocked)),
-            ),
-            Action::SetGroup => {
+            ClientAction::Update => self.update(&queue, tag)?,
+            ClientAction::RunNow => {
+                Command::RunNow(self.targets(&queue, |state| {
+                    matches!(state, ModelTaskState::Waiting | ModelTaskState::Blocked)
+                }))
+            }
+            ClientAction::SetGroup => {
                 let set = self.group_settings();
                 let clear = GroupFields(self.rng.below(16) as u8);
                 Command::SetGroup(SetGroup { queue, group: self.group()?, patch: GroupPatch { set, clear } })
             }
-            Action::SetSchedule | Action::PauseSchedule | Action::ResumeSchedule => {
+            ClientAction::SetSchedule | ClientAction::PauseSchedule | ClientAction::ResumeSchedule => {
                 self.schedule(action, &queue, tag)?
             }
-            Action::DeleteSchedule | Action::RunSchedule | Action::FireAgain => {
+            ClientAction::DeleteSchedule | ClientAction::RunSchedule | ClientAction::FireAgain => {
                 self.schedule_event(action, &queue, tag)?
             }
             _ => return None,
@@ -431,9 +437,10 @@ impl Generator<'_> {
         set
     }
 
-    fn update(&mut self, queue: &QueueName, tag: Tag) -> Option<Command> {
-        let target =
-            self.target(queue, |state| matches!(state, State::Waiting | State::Blocked | State::Dead))?;
+    fn update(&mut self, queue: &QueueName, tag: TaskTag) -> Option<Command> {
+        let target = self.target(queue, |state| {
+            matches!(state, ModelTaskState::Waiting | ModelTaskState::Blocked | ModelTaskState::Dead)
+        })?;
         let now = self.judge.now;
         let due = match self.rng.below(5) {
             0 => Some(DueTime::Now),

@@ -48,14 +48,15 @@ use z4_types::{
     BucketId, DurationMs, LeaseToken, Millis, QueueName, RequestId, ShardTime, TaskId, TaskState,
 };
 
-use crate::checks::{Checked, Violation, ensure};
-use crate::model::Tag;
-use crate::report::Reached;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::model::TaskTag;
+use crate::report::CoverageCounts;
 use after::compare_waits;
 use state::KeyStatus;
-use state::{LateAck, Pause, Queue, State, Task, row, state_of};
+use state::{LateAck, ModelTaskState, PauseState, QueueModel, TaskModel, row, state_of};
 
-/// How a purged task has ended, as text for [`State::Ended`]. The key of such a task can be used again at once.
+/// How a purged task has ended, as text for [`ModelTaskState::Ended`]. The key of such a task can be used again at
+/// once.
 const PURGE: &str = "a purge";
 
 /// The names of all queues that the judge checks begin with this.
@@ -65,7 +66,7 @@ pub const PREFIX: &str = "lively/";
 
 /// The expected state of all queues and tasks of a shard. See the module documentation.
 #[derive(Debug, Default)]
-pub struct Judge {
+pub struct TaskOracle {
     /// The wall time of the shard.
     pub now: Millis,
     /// The elapsed time of the shard. Unlike wall time, it never goes back.
@@ -86,13 +87,13 @@ pub struct Judge {
     /// The newest policies.
     pub policies: Policies,
     /// The queues that exist.
-    pub queues: BTreeMap<QueueName, Queue>,
+    pub queues: BTreeMap<QueueName, QueueModel>,
     /// All tasks that were ever created.
-    pub tasks: BTreeMap<TaskId, Task>,
+    pub tasks: BTreeMap<TaskId, TaskModel>,
     /// Tasks that wait for other tasks.
     blocked: BTreeSet<TaskId>,
     /// The task of each tag. A tag is the client's number for a task.
-    tags: BTreeMap<Tag, TaskId>,
+    tags: BTreeMap<TaskTag, TaskId>,
     /// The latest commands with which leaders let schedules create tasks. Clients send some of them again.
     pub fires: Vec<FireSchedule>,
     /// The highest etag of each deleted queue, and of each deleted schedule (by queue and name).
@@ -118,7 +119,7 @@ pub struct Judge {
     used_later: BTreeSet<TaskId>,
 }
 
-impl Judge {
+impl TaskOracle {
     /// Checks the outcomes of a log entry that was just applied, and what the entry did to the rows.
     ///
     /// # Errors
@@ -129,8 +130,8 @@ impl Judge {
         rows: &dyn RowReader,
         (stamp, commands): (ShardTime, &[Command]),
         outcomes: &[CommandOutcome],
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         self.set_time(machine.time());
         self.stamp = stamp.wall;
         let moves = std::mem::replace(&mut self.moving, machine.is_moving());
@@ -195,10 +196,10 @@ impl Judge {
         let move_on = |at: &mut Millis| *at = time.wall_at(unset.elapsed_at(*at));
         self.moving = true;
         for (id, task) in &mut self.tasks {
-            if task.state == State::Waiting && task.due <= unset.wall && !task.is_dated {
+            if task.state == ModelTaskState::Waiting && task.due <= unset.wall && !task.is_dated {
                 self.still_due.insert(*id, task.etag);
             }
-            if let State::Leased { until, .. } = &mut task.state {
+            if let ModelTaskState::Leased { until, .. } = &mut task.state {
                 move_on(until);
             }
             task.held.iter_mut().for_each(move_on);
@@ -207,7 +208,7 @@ impl Judge {
             queue.rests.values_mut().for_each(move_on);
             queue.used.values_mut().filter_map(|used| used.1.as_mut()).for_each(move_on);
             queue.meters.values_mut().chain([&mut queue.meter]).for_each(|meter| move_on(&mut meter.at));
-            if let Pause::Breaker(until) = &mut queue.pause {
+            if let PauseState::Breaker(until) = &mut queue.pause {
                 move_on(until);
             }
         }
@@ -216,16 +217,17 @@ impl Judge {
     /// Notes that the judge does not know the times of waiting tasks any more, because the shard is moving them.
     /// They are read from the rows instead.
     fn doubt_places(&mut self) {
-        let waits = |(id, task): (&TaskId, &Task)| (task.state == State::Waiting).then_some(*id);
+        let waits =
+            |(id, task): (&TaskId, &TaskModel)| (task.state == ModelTaskState::Waiting).then_some(*id);
         let all: Vec<TaskId> = self.tasks.iter().filter_map(waits).collect();
         all.into_iter().for_each(|id| self.doubt(id));
     }
 
     /// Checks that tasks without a fixed date that were due when the clock was set back are still due.
-    fn stay_due(&mut self, reached: &mut Reached) -> Checked {
+    fn stay_due(&mut self, reached: &mut CoverageCounts) -> CheckResult {
         for (id, etag) in std::mem::take(&mut self.still_due) {
             let task = &self.tasks[&id];
-            let is_late = task.state == State::Waiting && !task.is_dated && task.due > self.now;
+            let is_late = task.state == ModelTaskState::Waiting && !task.is_dated && task.due > self.now;
             // It may have failed again since then, or a client may have moved it to a later time.
             ensure!(
                 !is_late || task.deliveries > 0 || task.etag != etag,
@@ -243,8 +245,8 @@ impl Judge {
         rows: &dyn RowReader,
         command: &Command,
         outcome: &CommandOutcome,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         match (command, outcome) {
             (Command::Create { queue, tasks, .. }, CommandOutcome::Created(answers)) => {
                 self.created(queue, tasks, answers, reached)
@@ -324,13 +326,13 @@ impl Judge {
     }
 
     /// Returns a queue if it exists and is checked by the judge, and notes that the current log entry has used it.
-    fn queue(&mut self, name: &QueueName) -> Option<&mut Queue> {
+    fn queue(&mut self, name: &QueueName) -> Option<&mut QueueModel> {
         let queue = self.queues.get_mut(name)?;
         self.touched_queues.insert(name.clone());
         Some(queue)
     }
 
-    fn queue_of(&mut self, id: TaskId) -> &mut Queue {
+    fn queue_of(&mut self, id: TaskId) -> &mut QueueModel {
         let name = &self.tasks[&id].queue;
         self.touched_queues.insert(name.clone());
         self.queues.get_mut(name).expect("a queue with open tasks exists")
@@ -338,7 +340,7 @@ impl Judge {
 
     /// Returns a task if the judge is certain of its state. None if it is uncertain, or if the task belongs to a
     /// queue that the judge does not check.
-    fn sure(&self, id: TaskId) -> Option<&Task> {
+    fn sure(&self, id: TaskId) -> Option<&TaskModel> {
         if self.doubted.contains(&id) { None } else { self.tasks.get(&id) }
     }
 
@@ -359,7 +361,7 @@ impl Judge {
         self.doubted.insert(id);
     }
 
-    fn change(&mut self, id: TaskId, change: impl FnOnce(&mut Task)) {
+    fn change(&mut self, id: TaskId, change: impl FnOnce(&mut TaskModel)) {
         self.touched.insert(id);
         let task = self.tasks.get_mut(&id).expect("it is judged");
         let before = task.state;
@@ -369,7 +371,7 @@ impl Judge {
             task.ended_at.get_or_insert(self.elapsed);
         }
         let key = task.key.clone().filter(|key| key.1.0 > 0);
-        let keeps = task.state != State::Ended(PURGE) && task.key_status != KeyStatus::Surrendered;
+        let keeps = task.state != ModelTaskState::Ended(PURGE) && task.key_status != KeyStatus::Surrendered;
         let knows_window = task.key_status == KeyStatus::Original;
         let until = (self.now + key.as_ref().map_or(DurationMs(0), |key| key.1)).min(Millis::MAX_NAMEABLE);
         // Of two tasks with a key, the one that ends last reserves it.
@@ -419,7 +421,12 @@ impl Judge {
     }
 
     /// Compares everything that the current log entry has changed or used with the rows.
-    fn compare(&mut self, machine: &TaskMachine, rows: &dyn RowReader, reached: &mut Reached) -> Checked {
+    fn compare(
+        &mut self,
+        machine: &TaskMachine,
+        rows: &dyn RowReader,
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         self.compare_schedules(machine, rows)?;
         for id in std::mem::take(&mut self.touched) {
             self.compare_task(rows, id)?;
@@ -432,7 +439,7 @@ impl Judge {
         Ok(())
     }
 
-    fn compare_task(&mut self, rows: &dyn RowReader, id: TaskId) -> Checked {
+    fn compare_task(&mut self, rows: &dyn RowReader, id: TaskId) -> CheckResult {
         let Some(task) = self.tasks.get_mut(&id) else { return Ok(()) };
         let info = row(rows, id);
         if let Some(info) = info.as_ref().filter(|info| info.state == TaskState::Blocked) {
@@ -470,7 +477,7 @@ impl Judge {
             "P4",
             "task {id}: due, deliveries, failures, priority and attempts are {found:?} but must be {known:?}"
         );
-        let known = task.expires.filter(|_| state != State::Dead);
+        let known = task.expires.filter(|_| state != ModelTaskState::Dead);
         ensure!(
             info.expires_at == known,
             "P4",
@@ -491,7 +498,12 @@ impl Judge {
         Ok(())
     }
 
-    fn compare_queue(&mut self, machine: &TaskMachine, name: &QueueName, reached: &mut Reached) -> Checked {
+    fn compare_queue(
+        &mut self,
+        machine: &TaskMachine,
+        name: &QueueName,
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let (config, awaited) = (machine.config(name), self.awaited(name));
         let Some(queue) = self.queues.get_mut(name) else {
             ensure!(config.is_none(), "STATE", "queue {name} was deleted but exists");
@@ -517,11 +529,11 @@ impl Judge {
             queue.etag
         );
         let pause = match config.paused.as_ref().map(|paused| paused.until) {
-            None => Pause::No,
-            Some(None) => Pause::Asked,
-            Some(Some(until)) => Pause::Breaker(until),
+            None => PauseState::No,
+            Some(None) => PauseState::Asked,
+            Some(Some(until)) => PauseState::Breaker(until),
         };
-        if matches!(pause, Pause::Breaker(_)) && pause != queue.pause {
+        if matches!(pause, PauseState::Breaker(_)) && pause != queue.pause {
             reached.reach("breaker opened");
         }
         ensure!(
@@ -531,7 +543,7 @@ impl Judge {
             queue.pause
         );
         ensure!(
-            queue.effective.breaker.is_some() || !matches!(pause, Pause::Breaker(_)),
+            queue.effective.breaker.is_some() || !matches!(pause, PauseState::Breaker(_)),
             "PAUSE",
             "queue {name} is paused by a circuit breaker that it no longer has"
         );
@@ -546,11 +558,11 @@ impl Judge {
         (known.blocked, known.awaited, known.bytes) = (0, awaited, stats.bytes);
         for id in &queue.open {
             match self.tasks[id].state {
-                State::Waiting => known.waiting += 1,
-                State::Blocked => known.blocked += 1,
-                State::Leased { .. } => known.leased += 1,
-                State::Dead => known.dead += 1,
-                State::Ended(_) => {}
+                ModelTaskState::Waiting => known.waiting += 1,
+                ModelTaskState::Blocked => known.blocked += 1,
+                ModelTaskState::Leased { .. } => known.leased += 1,
+                ModelTaskState::Dead => known.dead += 1,
+                ModelTaskState::Ended(_) => {}
             }
         }
         ensure!(stats == known, "P4", "queue {name} counts {stats:?} but must count {known:?}");
@@ -561,14 +573,14 @@ impl Judge {
     ///
     /// # Errors
     /// The first difference.
-    pub fn check_all(&mut self, machine: &TaskMachine, rows: &dyn RowReader) -> Checked {
+    pub fn check_all(&mut self, machine: &TaskMachine, rows: &dyn RowReader) -> CheckResult {
         self.touched = self.tasks.keys().copied().collect();
         self.touched_queues = self.queues.keys().cloned().collect();
         let schedules = self.queues.iter().flat_map(|(name, queue)| {
             queue.schedules.keys().map(|schedule| (name.clone(), schedule.clone()))
         });
         self.touched_schedules = schedules.collect();
-        self.compare(machine, rows, &mut Reached::default())
+        self.compare(machine, rows, &mut CoverageCounts::default())
     }
 }
 

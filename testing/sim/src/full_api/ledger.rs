@@ -11,8 +11,8 @@ use bytes::Bytes;
 use z4_tasks::outcome::CommandOutcome;
 use z4_types::{BucketId, LeaseToken, Millis, ShardId, TaskId};
 
-use super::twin::Twin;
-use crate::checks::{Checked, ensure};
+use super::twin::ReferenceShard;
+use crate::checks::{CheckResult, ensure};
 
 /// All calls of clients whose commands have the same bytes.
 #[derive(Debug, Default)]
@@ -25,14 +25,14 @@ struct Calls {
 
 /// What clients did and were told. See the module documentation.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct ClientLedger {
     calls: BTreeMap<(ShardId, Bytes), Calls>,
     delivered: BTreeMap<(BucketId, LeaseToken), (TaskId, Millis)>,
     /// How many answers clients got, all of which are compared with the log.
     pub told: u64,
 }
 
-impl Ledger {
+impl ClientLedger {
     /// Notes that a command is about to be sent.
     pub fn sending(&mut self, shard: ShardId, command: &Bytes) {
         self.calls.entry((shard, command.clone())).or_default().possible += 1;
@@ -60,7 +60,7 @@ impl Ledger {
     ///
     /// # Errors
     /// A violation of P3 if the same lease was delivered before.
-    pub fn delivered(&mut self, token: LeaseToken, id: TaskId, until: Millis) -> Checked {
+    pub fn delivered(&mut self, token: LeaseToken, id: TaskId, until: Millis) -> CheckResult {
         let before = self.delivered.insert((id.bucket(), token), (id, until));
         ensure!(before.is_none(), "P3", "lease {token} of task {id} was delivered twice");
         Ok(())
@@ -70,7 +70,7 @@ impl Ledger {
     ///
     /// # Errors
     /// A violation of P1, D2 or T1.
-    pub fn check(&self, twins: &BTreeMap<ShardId, Twin>) -> Checked {
+    pub fn check(&self, twins: &BTreeMap<ShardId, ReferenceShard>) -> CheckResult {
         for ((shard, _), calls) in &self.calls {
             ensure!(
                 calls.logged.len() <= calls.possible,

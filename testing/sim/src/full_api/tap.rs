@@ -14,7 +14,7 @@ use crate::checks::Violation;
 
 /// Collects the log entries that replicas have applied. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Tap(Arc<Mutex<Tapped>>);
+pub struct EntryCollector(Arc<Mutex<Tapped>>);
 
 #[derive(Debug, Default)]
 struct Tapped {
@@ -26,7 +26,7 @@ struct Tapped {
     stepped: BTreeSet<ShardId>,
 }
 
-impl Tap {
+impl EntryCollector {
     fn tapped(&self) -> MutexGuard<'_, Tapped> {
         self.0.lock()
     }

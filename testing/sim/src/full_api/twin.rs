@@ -11,31 +11,31 @@ use z4_tasks::outcome::CommandOutcome;
 use z4_tasks::{MemoryStore, RowReader, TaskMachine, decode_entry};
 use z4_types::{Index, LogEntry, ShardId};
 
-use super::judge::Judge;
-use crate::checks::{Checked, Violation, ensure};
-use crate::report::Reached;
+use super::judge::TaskOracle;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::report::CoverageCounts;
 
 /// A row key that is greater than the keys of all rows about tasks.
 const END: &[u8] = &[0xff];
 
 /// A reference copy of one shard. It applies the shard's log in memory and is never restarted. See the module
 /// documentation.
-pub struct Twin {
+pub struct ReferenceShard {
     shard: ShardId,
     machine: TaskMachine,
     store: MemoryStore,
     applied: Index,
     /// Checks that the outcomes of all commands are allowed.
-    pub judge: Judge,
+    pub judge: TaskOracle,
 }
 
-impl Twin {
+impl ReferenceShard {
     /// Returns the reference copy of an empty shard.
     #[must_use]
     pub fn new(shard: ShardId) -> Self {
         let store = MemoryStore::new();
         let machine = TaskMachine::open(&store).expect("an empty store is a new shard");
-        Self { shard, machine, store, applied: Index(0), judge: Judge::default() }
+        Self { shard, machine, store, applied: Index(0), judge: TaskOracle::default() }
     }
 
     /// Applies an entry, checks the outcomes, and returns them.
@@ -45,7 +45,7 @@ impl Twin {
     pub fn apply(
         &mut self,
         entry: &LogEntry,
-        reached: &mut Reached,
+        reached: &mut CoverageCounts,
     ) -> Result<Vec<CommandOutcome>, Violation> {
         let fault = |fault: z4_tasks::ReplicaFault| Violation::new("STATE", fault.what);
         let (stamp, commands) = decode_entry(&entry.data).map_err(fault)?;
@@ -64,7 +64,11 @@ impl Twin {
     /// # Errors
     /// The inner error is a violation of P11 with the first row that differs. The outer one is an error of the
     /// replica's storage, which the caller must judge.
-    pub fn compare(&self, rows: &dyn RowReader, applied: Index) -> Result<Checked, z4_tasks::ReplicaFault> {
+    pub fn compare(
+        &self,
+        rows: &dyn RowReader,
+        applied: Index,
+    ) -> Result<CheckResult, z4_tasks::ReplicaFault> {
         if applied != self.applied {
             return Ok(Ok(()));
         }
@@ -98,7 +102,7 @@ impl Twin {
     ///
     /// # Errors
     /// A violation of STATE if they contradict each other.
-    pub fn check(&mut self) -> Checked {
+    pub fn check(&mut self) -> CheckResult {
         let wrong = self.machine.check(&self.store);
         ensure!(wrong.is_ok(), "STATE", "shard {}, twin: {wrong:?}", self.shard);
         self.judge.check_all(&self.machine, &self.store)

@@ -24,12 +24,12 @@ const LEASES: u64 = 5;
 const LARGE_BYTES: usize = 4_200;
 
 /// Draws requests that fit the state of the store.
-pub(super) struct Draw<'a> {
+pub(super) struct RequestGenerator<'a> {
     pub(super) rng: &'a mut SeededRng,
     pub(super) model: &'a Model,
 }
 
-impl Draw<'_> {
+impl RequestGenerator<'_> {
     pub(super) fn request(&mut self) -> Request {
         match self.rng.below(10) {
             0..6 => Request::Write(self.command()),

@@ -19,8 +19,8 @@ use z4_types::{Index, LogEntry, Millis, ShardTime, Term};
 
 use super::host::decode;
 use super::model::Model;
-use crate::checks::{Checked, Violation, ensure};
-use crate::report::Reached;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::report::CoverageCounts;
 
 /// What a client asks for.
 #[derive(Debug, Clone)]
@@ -89,7 +89,7 @@ impl History {
     }
 
     /// Lets the model run the next entry of the log.
-    pub(super) fn logged(&mut self, entry: &LogEntry, reached: &mut Reached) -> Checked {
+    pub(super) fn logged(&mut self, entry: &LogEntry, reached: &mut CoverageCounts) -> CheckResult {
         let commands = EntryCommands::read(&entry.data).expect("a replica has read the entry");
         let (mut model, index) = (self.model().clone(), entry.index);
         if entry.term > self.last.0 {
@@ -155,7 +155,7 @@ impl History {
         &mut self,
         number: usize,
         answer: Result<z4_host::MachineResponse, ProposalError>,
-    ) -> Checked {
+    ) -> CheckResult {
         let call = &mut self.calls[number];
         let answer = match answer {
             Ok(answer) => answer,
@@ -177,7 +177,11 @@ impl History {
 
     /// Compares the answers up to entry `last` with the model, and returns a line for each. Later answers wait: their
     /// host has died while it applied the entry.
-    pub(super) fn judge(&mut self, last: Index, reached: &mut Reached) -> Result<Vec<String>, Violation> {
+    pub(super) fn judge(
+        &mut self,
+        last: Index,
+        reached: &mut CoverageCounts,
+    ) -> Result<Vec<String>, Violation> {
         let due: Vec<_> = self.unjudged.extract_if(.., |(_, answer)| answer.index <= last).collect();
         let mut lines = Vec::new();
         for (number, answer) in due {
@@ -207,7 +211,7 @@ impl History {
 }
 
 impl Call {
-    fn check_refusal(&self) -> Checked {
+    fn check_refusal(&self) -> CheckResult {
         let is_refused = matches!(self.failure, Some(ProposalError::Refused(_)));
         ensure!(!is_refused || self.logged.is_none(), "KV-LIN", "{:?} was refused, but ran", self.request);
         Ok(())

@@ -19,8 +19,8 @@ use z4_kv::{
 };
 use z4_types::{DurationMs, Millis};
 
-use crate::checks::{Checked, ensure};
-use crate::report::Reached;
+use crate::checks::{CheckResult, ensure};
+use crate::report::CoverageCounts;
 
 /// The pairs of a revision, and the changes that led to them.
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl Model {
         &mut self,
         command: &Command,
         now: Millis,
-        reached: &mut Reached,
+        reached: &mut CoverageCounts,
     ) -> Result<KvResponse, Error> {
         let mut next = self.begin();
         let body = match *command {
@@ -127,7 +127,12 @@ impl Model {
 
     /// Notes that the store has compacted itself up to `oldest`. How far it goes is its own choice, as long as it keeps
     /// every revision that was current within the configured age.
-    pub(super) fn swept(&mut self, oldest: Revision, now: Millis, reached: &mut Reached) -> Checked {
+    pub(super) fn swept(
+        &mut self,
+        oldest: Revision,
+        now: Millis,
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         if oldest > self.compacted {
             let is_old = self.states.get(oldest.0 as usize).is_some_and(|state| state.at + self.age <= now);
             ensure!(

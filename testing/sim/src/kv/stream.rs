@@ -17,11 +17,11 @@ use z4_kv::{
 };
 use z4_multiraft::{FeedCursor, FeedUpdate};
 
-use super::draw::Draw;
+use super::draw::RequestGenerator;
 use super::host::{Host, decode};
 use super::model::Model;
-use crate::checks::{Checked, Violation, ensure};
-use crate::report::Reached;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::report::CoverageCounts;
 
 /// How many watchers a stream has.
 const WATCHERS: usize = 3;
@@ -85,9 +85,9 @@ impl Stream {
     pub(super) fn step(
         &mut self,
         hosts: &mut [Host<'_>],
-        draw: &mut Draw<'_>,
-        reached: &mut Reached,
-    ) -> Checked {
+        draw: &mut RequestGenerator<'_>,
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         if self.asleep > 0 {
             self.asleep -= 1;
             return Ok(());
@@ -118,7 +118,12 @@ impl Stream {
     }
 
     /// Tries to open a stream on a random host, and to continue all watchers there.
-    fn connect(&mut self, hosts: &mut [Host<'_>], draw: &mut Draw<'_>, reached: &mut Reached) -> Checked {
+    fn connect(
+        &mut self,
+        hosts: &mut [Host<'_>],
+        draw: &mut RequestGenerator<'_>,
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let at = draw.rng.below(hosts.len().max(1) as u64) as usize;
         let Some(host) = hosts.get_mut(at) else { return Ok(()) };
         let Some(mut place) = host.subscribe() else { return Ok(()) };
@@ -138,7 +143,7 @@ impl Stream {
         Ok(())
     }
 
-    fn check(&mut self, notice: WatchNotice, model: &Model, reached: &mut Reached) -> Checked {
+    fn check(&mut self, notice: WatchNotice, model: &Model, reached: &mut CoverageCounts) -> CheckResult {
         let unexpected = || Violation::new("KV-WATCH", format!("a client did not expect {notice:?}"));
         let watch = self.watches.get_mut(&notice.id).ok_or_else(unexpected)?;
         match &notice.kind {
@@ -168,7 +173,7 @@ impl Connection {
     fn receive(
         &mut self,
         host: &mut Host<'_>,
-        reached: &mut Reached,
+        reached: &mut CoverageCounts,
     ) -> Result<Option<Vec<WatchNotice>>, Violation> {
         let (mut notices, mut has_missed) = (Vec::new(), std::mem::take(&mut self.has_overflowed));
         while !has_missed
@@ -205,7 +210,7 @@ impl Connection {
         &mut self,
         host: &mut Host<'_>,
         rng: &mut SeededRng,
-        reached: &mut Reached,
+        reached: &mut CoverageCounts,
     ) -> Result<Vec<WatchNotice>, Violation> {
         let Some(question) = self.watchers.missing(1 + rng.below(HISTORY_CHANGES_MAX)) else {
             return Ok(Vec::new());
@@ -234,7 +239,7 @@ fn next(watch: &WatchRequest) -> Revision {
 }
 
 /// Checks that `events` are all that a watcher has to get up to the revision `last`, and moves the watcher there.
-fn advance(watch: &mut WatchRequest, last: Revision, events: &[Event], model: &Model) -> Checked {
+fn advance(watch: &mut WatchRequest, last: Revision, events: &[Event], model: &Model) -> CheckResult {
     let is_possible = next(watch) <= last.next() && last <= model.revision();
     ensure!(
         is_possible,

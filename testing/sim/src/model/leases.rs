@@ -9,19 +9,19 @@ use z4_tasks::command::{DueTime, LeaseVerdict, Settlement};
 use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_types::{DurationMs, Millis};
 
-use super::{End, Lease, Model, first_due, read_tag};
-use crate::checks::{Checked, Violation, ensure};
-use crate::report::Reached;
+use super::{ClientModel, End, Lease, first_due, read_tag};
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::report::CoverageCounts;
 
-impl Model {
+impl ClientModel {
     /// Checks a delivered task, whose lease has the duration `ttl`.
     pub fn delivered(
         &mut self,
         queue: usize,
         ttl: DurationMs,
         delivery: &Delivery,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let Delivery { pick, until, body, .. } = delivery;
         let (id, now) = (pick.id, Millis(until.0.saturating_sub(ttl.0)));
         self.deliveries += 1;
@@ -178,8 +178,8 @@ impl Model {
         &mut self,
         settlement: &Settlement,
         answer: &Result<SettleResult, CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let Settlement { id, token, verdict, .. } = settlement;
         let (latest, timeless) = (self.latest, self.timeless);
         let Some(task) = self.tasks.get_mut(id) else {

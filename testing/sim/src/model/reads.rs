@@ -6,13 +6,13 @@
 use z4_tasks::{LeaseInfo, TaskInfo};
 use z4_types::{Millis, TaskId, TaskState, TaskStates};
 
-use super::{End, Lease, Model, read_tag};
-use crate::checks::{Checked, Violation, ensure};
-use crate::report::Reached;
+use super::{ClientModel, End, Lease, read_tag};
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::report::CoverageCounts;
 
-impl Model {
+impl ClientModel {
     /// Checks that a task which a read did not find can have ended by `now`, and notes that it has.
-    pub fn absent(&mut self, id: TaskId, now: Millis, reached: &mut Reached) -> Checked {
+    pub fn absent(&mut self, id: TaskId, now: Millis, reached: &mut CoverageCounts) -> CheckResult {
         let Some(task) = self.tasks.get_mut(&id) else { return Ok(()) };
         if task.end.is_some() {
             return Ok(());
@@ -35,7 +35,7 @@ impl Model {
     }
 
     /// Checks a recent task: it must have had a reason to end, and a confirmed ack must show.
-    fn seen_finished(&mut self, info: &TaskInfo, reached: &mut Reached) -> Checked {
+    fn seen_finished(&mut self, info: &TaskInfo, reached: &mut CoverageCounts) -> CheckResult {
         let TaskInfo { id, state, .. } = *info;
         let is_acked = self.tasks[&id].end == Some(End::Acked);
         ensure!(
@@ -49,7 +49,12 @@ impl Model {
     }
 
     /// Checks a task that a linearizable read has returned, and updates what is known about it.
-    pub fn seen(&mut self, queue: Option<usize>, info: &TaskInfo, reached: &mut Reached) -> Checked {
+    pub fn seen(
+        &mut self,
+        queue: Option<usize>,
+        info: &TaskInfo,
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let id = info.id;
         let Some(tag) = read_tag(&info.payload) else {
             return Err(Violation::new("T1", format!("task {id} has a payload that nobody pushed")));

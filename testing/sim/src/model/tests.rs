@@ -7,9 +7,9 @@ use z4_tasks::command::{DueTime, LeaseVerdict, NewTask, Settlement};
 use z4_tasks::outcome::{CommandRefusal, LeasedTask, SettleResult};
 use z4_types::{DurationMs, LeaseToken, Millis, TaskId};
 
-use super::Model;
-use crate::checks::Checked;
-use crate::report::Reached;
+use super::ClientModel;
+use crate::checks::CheckResult;
+use crate::report::CoverageCounts;
 
 const LEASE: DurationMs = DurationMs(1_000);
 
@@ -27,16 +27,22 @@ fn new_task(due: DueTime) -> NewTask {
 }
 
 /// Returns a model with one task, which was created at the time 100 and has this due time.
-fn model(due: DueTime) -> (Model, Reached) {
-    let mut model = Model::default();
+fn model(due: DueTime) -> (ClientModel, CoverageCounts) {
+    let mut model = ClientModel::default();
     model.not_later_than(Millis(10_000_000));
     let tasks = [new_task(due)];
     model.creating(0, &tasks, false);
     model.created_ok(&tasks, &[Ok(id(100, 1))]).expect("a first create");
-    (model, Reached::default())
+    (model, CoverageCounts::default())
 }
 
-fn deliver(model: &mut Model, reached: &mut Reached, now: u64, token: u64, deliveries: u32) -> Checked {
+fn deliver(
+    model: &mut ClientModel,
+    reached: &mut CoverageCounts,
+    now: u64,
+    token: u64,
+    deliveries: u32,
+) -> CheckResult {
     let task = new_task(DueTime::Now);
     let pick = LeasedTask {
         id: id(100, 1),
@@ -67,17 +73,17 @@ fn deliver(model: &mut Model, reached: &mut Reached, now: u64, token: u64, deliv
 }
 
 fn settle(
-    model: &mut Model,
-    reached: &mut Reached,
+    model: &mut ClientModel,
+    reached: &mut CoverageCounts,
     token: u64,
     answer: &Result<SettleResult, CommandRefusal>,
-) -> Checked {
+) -> CheckResult {
     let ack = Settlement::new(id(100, 1), LeaseToken(token), LeaseVerdict::Ack);
     model.settled(&ack, answer, reached)
 }
 
 #[track_caller]
-fn breaks(promise: &str, checked: Checked) {
+fn breaks(promise: &str, checked: CheckResult) {
     let violation = checked.expect_err("a promise was broken");
     assert_eq!(violation.promise, promise, "{violation}");
 }
@@ -97,9 +103,9 @@ fn a_second_lease_during_the_first_one_breaks_p3() {
 
 #[test]
 fn a_settlement_that_is_refused_during_its_lease_breaks_p3() {
-    let mut model = Model::default();
+    let mut model = ClientModel::default();
     model.not_later_than(Millis(300));
-    let (tasks, mut reached) = ([new_task(DueTime::Now)], Reached::default());
+    let (tasks, mut reached) = ([new_task(DueTime::Now)], CoverageCounts::default());
     model.creating(0, &tasks, false);
     model.created_ok(&tasks, &[Ok(id(100, 1))]).expect("a first create");
     deliver(&mut model, &mut reached, 200, 1, 1).expect("the first lease");
@@ -142,10 +148,10 @@ fn a_missing_task_breaks_p8_unless_it_may_have_been_acked() {
 
 #[test]
 fn a_task_that_exists_although_its_create_failed_breaks_d2() {
-    let mut model = Model::default();
+    let mut model = ClientModel::default();
     model.not_later_than(Millis(1_000));
     let tasks = [new_task(DueTime::Now)];
     model.creating(0, &tasks, false);
     model.create_failed(&tasks);
-    breaks("D2", deliver(&mut model, &mut Reached::default(), 200, 1, 1));
+    breaks("D2", deliver(&mut model, &mut CoverageCounts::default(), 200, 1, 1));
 }

@@ -4,7 +4,7 @@
 use z4_host::HostMachine;
 use z4_multiraft::{MachineJob, MachineJobResult, ReplicaFault, ShardWork};
 
-use super::Shell;
+use super::SimulatedHost;
 
 /// A job, or its result on the way to the driver.
 pub(super) enum Work {
@@ -13,7 +13,7 @@ pub(super) enum Work {
     Turn(Box<ShardWork<HostMachine>>),
 }
 
-impl Shell {
+impl SimulatedHost {
     /// Lets each job take its next steps for as long as `runs` returns true. Returns whether the driver got a result.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use z4_host::HostMachine;
 use z4_multiraft::{ReplicaFault, ShardWork};
 use z4_types::{ShardId, Term};
 
-use super::Shell;
+use super::SimulatedHost;
 use super::machines::Work;
 
 /// Clusters use turns from this seed on. Lower seeds are known to find certain bugs, so they run as they did.
@@ -23,7 +23,7 @@ pub(super) struct Turns {
     terms: BTreeMap<ShardId, Term>,
 }
 
-impl Shell {
+impl SimulatedHost {
     /// Lets the driver hand out turns from now on.
     pub fn use_turns(&mut self, rng: SeededRng) {
         self.driver.use_turns();

@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl Shell {
+impl SimulatedHost {
     /// Returns whether a read has failed since the start. A replica then goes back to its checkpoint, and applies
     /// entries again.
     #[must_use]
@@ -18,7 +18,7 @@ impl Shell {
 
     /// Returns how far writing the oldest batch of log records has come, or `None` if there is no batch.
     #[must_use]
-    pub fn stage(&self) -> Option<Stage> {
+    pub fn stage(&self) -> Option<LogWriteStage> {
         (!self.batches.is_empty()).then_some(self.stage)
     }
 

@@ -4,11 +4,11 @@
 //! # Invariants
 //! - If consumers always have credit, a task is delivered in the first pass of the driver after it became due.
 
-use super::{Checked, DiskFaults, Event, QueueStats, ReplicaFault, World, ensure};
+use super::{CheckResult, DiskFaults, Event, HostSimulation, QueueStats, ReplicaFault, ensure};
 use z4_env::Rng;
 use z4_types::limits::OUTAGE_GRACE_MS;
 
-use crate::shell::Shell;
+use crate::shell::SimulatedHost;
 
 /// For how many tasks each consumer gets credit: more than it can ever use.
 const PLENTY: u32 = 10_000;
@@ -30,8 +30,8 @@ const TRIES_MAX: u32 = 40;
 /// After a read has failed, a replica tries again within this many ticks.
 const REPAIR_TICKS: u32 = 100;
 
-impl World {
-    pub(super) fn drain(&mut self) -> Checked {
+impl HostSimulation {
+    pub(super) fn drain(&mut self) -> CheckResult {
         self.note(format_args!("heal"));
         self.healed = true;
         self.disk.set_faults(DiskFaults::default());
@@ -61,7 +61,10 @@ impl World {
 
     /// Runs one part of the end phase, and repeats it if the host dies in it. This can happen because of a fault
     /// that was injected before.
-    pub(super) fn through(&mut self, mut part: impl FnMut(&mut Self) -> Result<(), ReplicaFault>) -> Checked {
+    pub(super) fn through(
+        &mut self,
+        mut part: impl FnMut(&mut Self) -> Result<(), ReplicaFault>,
+    ) -> CheckResult {
         for _ in 0..TRIES_MAX {
             let life = self.life;
             let mut result = part(self);
@@ -77,19 +80,19 @@ impl World {
         Ok(())
     }
 
-    fn ready(&mut self) -> Checked {
+    fn ready(&mut self) -> CheckResult {
         self.through(|_| Ok(()))
     }
 
     /// Lets the host repeat a checkpoint that failed because the disk was full. Until then, it accepts no new tasks.
-    fn settle(&mut self) -> Checked {
+    fn settle(&mut self) -> CheckResult {
         self.clock.step_ms(RETRY_MS);
         self.ready()
     }
 
     /// Lets replicas heal that a failed read has paused. That needs ticks, and the snapshot thread, which a single host
     /// has no other use for.
-    fn await_repairs(&mut self) -> Checked {
+    fn await_repairs(&mut self) -> CheckResult {
         for _ in 0..REPAIR_TICKS {
             let shell = self.shell();
             if !shell.has_seen_damage() || shell.driver.status().iter().all(|status| status.leading) {
@@ -102,7 +105,7 @@ impl World {
     }
 
     /// Checks that the host leads all its shards and that its rows are right.
-    fn verify(&mut self) -> Checked {
+    fn verify(&mut self) -> CheckResult {
         self.settle()?;
         ensure!(
             self.recovered,
@@ -114,7 +117,7 @@ impl World {
     }
 
     /// Checks that the host's time follows the wall clock within seconds, no matter how the clock was set.
-    fn follow_the_wall(&mut self) -> Checked {
+    fn follow_the_wall(&mut self) -> CheckResult {
         for _ in 0..SECONDS_TO_FOLLOW {
             self.settle()?;
         }
@@ -124,7 +127,7 @@ impl World {
     }
 
     /// Repeats the create requests that were not answered, until each has an answer.
-    fn ask_again(&mut self) -> Checked {
+    fn ask_again(&mut self) -> CheckResult {
         for _ in 0..TRIES_MAX {
             self.settle()?;
             if self.clients.unfinished.is_empty() {
@@ -143,14 +146,14 @@ impl World {
     }
 
     /// To the host, a long step is an outage. Its leases end only if it then runs for a while.
-    pub(super) fn outlast_grace(&mut self) -> Checked {
+    pub(super) fn outlast_grace(&mut self) -> CheckResult {
         (0..=OUTAGE_GRACE_MS / STEP_MS.0 + 1).try_for_each(|_| {
             self.clock.step_ms(STEP_MS.0);
             self.ready()
         })
     }
 
-    fn deliver_all(&mut self) -> Checked {
+    fn deliver_all(&mut self) -> CheckResult {
         let mut step = STEP_MS.0;
         self.none_due_before = None;
         let mut life = 0;
@@ -195,7 +198,7 @@ impl World {
         Ok(())
     }
 
-    fn ack_everything(&mut self) -> Checked {
+    fn ack_everything(&mut self) -> CheckResult {
         // If the host's outbox is tiny, it delivers one task at a time.
         for _ in 0..u64::from(TRIES_MAX) + self.model.wanted() {
             if self.clients.held.is_empty() {
@@ -229,7 +232,7 @@ impl World {
     }
 
     /// Checks that all remaining tasks are listed, and that the counters match everything that happened.
-    fn scan(&mut self) -> Checked {
+    fn scan(&mut self) -> CheckResult {
         for queue in 0..self.clients.queues.len() {
             self.through(|world| {
                 let Self { clients, shell, .. } = world;
@@ -243,6 +246,6 @@ impl World {
     }
 }
 
-fn running(shell: &mut Option<Shell>) -> &mut Shell {
+fn running(shell: &mut Option<SimulatedHost>) -> &mut SimulatedHost {
     shell.as_mut().expect("a host that died was started again")
 }

@@ -5,10 +5,10 @@ use z4_host::MemoryPermit;
 use z4_task_shard::WriteRequest;
 use z4_types::{Millis, ShardId};
 
-use super::{Checked, Violation, World, ensure};
+use super::{CheckResult, HostSimulation, Violation, ensure};
 use crate::clock::SimClock;
-use crate::full_api::Hosts;
-use crate::shell::Shell;
+use crate::full_api::HostAccess;
+use crate::shell::SimulatedHost;
 
 /// At the end of a simulation, how many rounds can pass without any progress. The time steps grow from round to
 /// round, so these are years of simulated time.
@@ -21,11 +21,11 @@ const OUTBOX_MS: u64 = 12;
 
 /// The only host of this simulation, in the form in which the clients of `full_api.rs` use it.
 struct One<'a> {
-    shell: &'a mut Shell,
+    shell: &'a mut SimulatedHost,
     clock: &'a SimClock,
 }
 
-impl Hosts for One<'_> {
+impl HostAccess for One<'_> {
     fn leader(&mut self, _shard: ShardId, _rng: &mut SeededRng) -> Option<usize> {
         Some(0)
     }
@@ -45,7 +45,7 @@ impl Hosts for One<'_> {
     }
 }
 
-impl World {
+impl HostSimulation {
     /// Lets the clients of `full_api.rs` act. They use every kind of command.
     pub(super) fn act_full_api(&mut self) {
         let Self { full_api, shell, clock, .. } = self;
@@ -54,7 +54,7 @@ impl World {
     }
 
     /// Checks the new entries of the log, and the answers that the clients of `full_api.rs` have received.
-    pub(super) fn follow_full_api(&mut self) -> Checked {
+    pub(super) fn follow_full_api(&mut self) -> CheckResult {
         self.full_api.follow(&mut self.reached)?;
         for line in self.full_api.listen(|_| true)? {
             self.note(format_args!("{line}"));
@@ -64,7 +64,7 @@ impl World {
 
     /// Compares the rows of the host with those of reference copies, which applied the same log entries but were
     /// never restarted.
-    pub(super) fn compare_full_api(&mut self) -> Checked {
+    pub(super) fn compare_full_api(&mut self) -> CheckResult {
         let shell = self.shell.as_mut().expect("it runs");
         match self.full_api.compare(&mut shell.driver) {
             Ok(seen) => seen,
@@ -85,7 +85,7 @@ impl World {
 
     /// At the end of a simulation: removes all limits and pauses on the queues of `full_api.rs`, and delivers their
     /// tasks.
-    pub(super) fn calm_full_api(&mut self) -> Checked {
+    pub(super) fn calm_full_api(&mut self) -> CheckResult {
         if !self.full_api.is_on() {
             return Ok(());
         }
@@ -94,7 +94,7 @@ impl World {
             let before = self.full_api.progress();
             self.clock.step_ms(OUTBOX_MS);
             self.through(|world| {
-                let World { full_api, shell, clock, .. } = world;
+                let HostSimulation { full_api, shell, clock, .. } = world;
                 let shell = shell.as_mut().expect("a host that died was started again");
                 full_api.calm(&mut One { shell, clock: &*clock });
                 Ok(())

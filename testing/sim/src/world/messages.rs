@@ -8,17 +8,17 @@ use z4_task_shard::{Delivery, ViewRows};
 use z4_tasks::ListFilter;
 use z4_types::{DurationMs, Millis, ShardId};
 
-use super::{Checked, Error, SettleResult, Violation, World, ensure};
-use crate::client::{Held, Message, Waiting};
-use crate::full_api::FullApi;
+use super::{CheckResult, Error, HostSimulation, SettleResult, Violation, ensure};
+use crate::client::{HeldLease, Message, PendingCall};
+use crate::full_api::FullApiWorkload;
 
 /// How many tasks a page of a list has. There are few, so that most lists have several pages.
 const PAGE: u32 = 7;
 /// How many answered create requests are kept, so that they can be sent again to test that this changes nothing.
 const FINISHED_MAX: usize = 16;
 
-impl World {
-    pub(super) fn read_messages(&mut self) -> Checked {
+impl HostSimulation {
+    pub(super) fn read_messages(&mut self) -> CheckResult {
         let shell = self.shell.as_ref().expect("messages come from a host that ran");
         self.model.not_later_than(shell.latest());
         if (1..=self.swarm.host.task_shards).any(|shard| self.digests.tap.has_stepped(ShardId(shard))) {
@@ -30,14 +30,14 @@ impl World {
         self.follow_full_api()
     }
 
-    fn answered(&mut self, call: u64) -> Waiting {
+    fn answered(&mut self, call: u64) -> PendingCall {
         self.clients.waiting.remove(&call).expect("a call is answered once")
     }
 
-    fn read_message(&mut self, message: Message) -> Checked {
+    fn read_message(&mut self, message: Message) -> CheckResult {
         match message {
             Message::Created(call, answer) => {
-                let Waiting::Create(create) = self.answered(call) else {
+                let PendingCall::Create(create) = self.answered(call) else {
                     unreachable!("call {call} is a create")
                 };
                 self.note(format_args!("created {call}: {answer:?}"));
@@ -66,7 +66,7 @@ impl World {
                 }
             }
             Message::Settled(call, answer) => {
-                let Waiting::Settle(asked) = self.answered(call) else {
+                let PendingCall::Settle(asked) = self.answered(call) else {
                     unreachable!("call {call} is a settle")
                 };
                 self.note(format_args!("settled {call}: {answer:?}"));
@@ -80,18 +80,22 @@ impl World {
                                 self.reached.reach("ack while the disk is full");
                             }
                             if let Ok(SettleResult::Extended(_)) = answer {
-                                self.clients.held.push(Held { id: settlement.id, token: settlement.token });
+                                self.clients
+                                    .held
+                                    .push(HeldLease { id: settlement.id, token: settlement.token });
                             }
                         }
                     }
                     Err(Error::Unknown) => asked.iter().for_each(|s| self.model.settle_unknown(s)),
                     Err(_) => {
-                        self.clients.held.extend(asked.iter().map(|s| Held { id: s.id, token: s.token }));
+                        self.clients
+                            .held
+                            .extend(asked.iter().map(|s| HeldLease { id: s.id, token: s.token }));
                     }
                 }
             }
             Message::Cancelled(call, answer) => {
-                let Waiting::Cancel(ids) = self.answered(call) else {
+                let PendingCall::Cancel(ids) = self.answered(call) else {
                     unreachable!("call {call} is a cancel")
                 };
                 self.note(format_args!("cancelled {call}: {answer:?}"));
@@ -106,7 +110,7 @@ impl World {
                 }
             }
             Message::Got(call, answer) => {
-                let Waiting::Get(id) = self.answered(call) else { unreachable!("call {call} is a get") };
+                let PendingCall::Get(id) = self.answered(call) else { unreachable!("call {call} is a get") };
                 self.note(format_args!("got {call}: {answer:?}"));
                 match answer {
                     Ok((_, Some(info))) => self.model.seen(None, &info, &mut self.reached)?,
@@ -115,7 +119,9 @@ impl World {
                 }
             }
             Message::Viewed(call, answer) => {
-                let Waiting::List(queue) = self.answered(call) else { unreachable!("call {call} is a list") };
+                let PendingCall::List(queue) = self.answered(call) else {
+                    unreachable!("call {call} is a list")
+                };
                 self.note(format_args!("viewed {call}"));
                 if let Ok((now, view)) = answer {
                     self.read_list(queue, now, &view)?;
@@ -124,7 +130,7 @@ impl World {
             Message::Counted(call, answer) => {
                 self.answered(call);
                 self.note(format_args!("counted {call}: {answer:?}"));
-                let plain = answer.into_iter().flatten().filter(|(queue, _)| !FullApi::owns(queue));
+                let plain = answer.into_iter().flatten().filter(|(queue, _)| !FullApiWorkload::owns(queue));
                 for (_, stats) in plain {
                     self.counted = self.counted.plus(&stats);
                 }
@@ -138,7 +144,7 @@ impl World {
         Ok(())
     }
 
-    fn read_deliveries(&mut self, queue: usize, lease: DurationMs, tasks: &[Delivery]) -> Checked {
+    fn read_deliveries(&mut self, queue: usize, lease: DurationMs, tasks: &[Delivery]) -> CheckResult {
         let order = |task: &Delivery| (task.body.priority, task.pick.due, task.pick.id);
         for two in tasks.windows(2) {
             ensure!(
@@ -161,13 +167,13 @@ impl World {
                 );
             }
             self.model.delivered(queue, lease, task, &mut self.reached)?;
-            self.clients.held.push(Held { id: task.pick.id, token: task.pick.token });
+            self.clients.held.push(HeldLease { id: task.pick.id, token: task.pick.token });
         }
         Ok(())
     }
 
     /// Reads all tasks of a queue from a view, page by page, and compares them with the model.
-    fn read_list(&mut self, queue: usize, now: Millis, view: &ReadView) -> Checked {
+    fn read_list(&mut self, queue: usize, now: Millis, view: &ReadView) -> CheckResult {
         let name = self.clients.queues[queue].clone();
         let rows = ViewRows(view);
         let mut after = None;
@@ -208,7 +214,7 @@ impl World {
     }
 
     /// Accepts a failed read if there was a disk error. Otherwise returns a violation.
-    fn unless_excused(&self, what: &str) -> Checked {
+    fn unless_excused(&self, what: &str) -> CheckResult {
         if !self.disk.is_up() || self.has_eio() {
             return Ok(());
         }

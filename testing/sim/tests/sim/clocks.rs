@@ -1,10 +1,10 @@
 //! Sets clocks by hours and suspends hosts. No task comes early by the clock of most hosts, or more than ten seconds
 //! late.
 
-use z4_sim::cluster::clocks::Upset::{self, *};
+use z4_sim::cluster::clocks::ClockFault::{self, *};
 use z4_sim::cluster::clocks::upset;
 
-fn check(hosts: usize, upsets: &[Upset]) {
+fn check(hosts: usize, upsets: &[ClockFault]) {
     for seed in 1..=6 {
         let delivered =
             upset(seed, hosts, upsets).unwrap_or_else(|why| panic!("seed {seed}, {hosts} hosts: {why}"));

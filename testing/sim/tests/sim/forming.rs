@@ -5,9 +5,9 @@ use std::path::Path;
 
 use z4_env::disk::{DiskOp, MemoryDisk};
 use z4_sim::SimClock;
-use z4_sim::checks::Digests;
-use z4_sim::shell::Shell;
-use z4_sim::swarm::Swarm;
+use z4_sim::checks::StateDigests;
+use z4_sim::shell::SimulatedHost;
+use z4_sim::swarm::HostSimConfig;
 use z4_types::Millis;
 
 /// The first start of a host makes at most this many disk calls of each kind.
@@ -17,12 +17,12 @@ const CALLS_MAX: u64 = 80;
 /// the file, and must make its name durable before it relies on it.
 #[test]
 fn a_start_after_a_failed_one_syncs_the_files_that_it_finds() {
-    let swarm = Swarm::draw(1);
+    let swarm = HostSimConfig::draw(1);
     for op in [DiskOp::SyncDir, DiskOp::Sync, DiskOp::Rename, DiskOp::Write, DiskOp::SetLen, DiskOp::Open] {
         for nth in 1..=CALLS_MAX {
-            let (disk, clock, digests) = (MemoryDisk::new(nth), SimClock::new(), Digests::default());
+            let (disk, clock, digests) = (MemoryDisk::new(nth), SimClock::new(), StateDigests::default());
             let config = swarm.config(Path::new("host"));
-            let start = || Shell::start(&swarm, &config, &disk, &clock, &digests, true, Millis(0));
+            let start = || SimulatedHost::start(&swarm, &config, &disk, &clock, &digests, true, Millis(0));
             disk.fail_nth(op, nth);
             if start().is_ok() {
                 break;

@@ -9,9 +9,9 @@ use z4_env::{Clock, MemoryDisk};
 use z4_host::Error;
 use z4_sim::SimClock;
 use z4_sim::calls::create_tasks;
-use z4_sim::checks::Digests;
-use z4_sim::shell::Shell;
-use z4_sim::swarm::Swarm;
+use z4_sim::checks::StateDigests;
+use z4_sim::shell::SimulatedHost;
+use z4_sim::swarm::HostSimConfig;
 use z4_task_shard::{ConsumerId, ConsumerOptions, Delivery, DeliverySink, TaskProposal, WriteRequest};
 use z4_tasks::command::{Command, LeaseVerdict, NewTask, SetGroup, Settlement};
 use z4_tasks::{GroupFields, GroupPatch, GroupSettings, encode_create};
@@ -45,19 +45,19 @@ impl DeliverySink for Sink {
 }
 
 struct Rig {
-    swarm: Swarm,
+    swarm: HostSimConfig,
     disk: MemoryDisk,
     clock: SimClock,
-    digests: Digests,
-    shell: Shell,
+    digests: StateDigests,
+    shell: SimulatedHost,
     inbox: Inbox,
     queue: QueueName,
     shard: ShardId,
     consumers: u64,
 }
 
-fn swarm() -> Swarm {
-    let mut swarm = Swarm::draw(1);
+fn swarm() -> HostSimConfig {
+    let mut swarm = HostSimConfig::draw(1);
     let host = &mut swarm.host;
     (host.task_shards, host.log_thread, host.segment_bytes, host.spares) = (1, true, 4 << 20, 1);
     (host.cache_bytes, host.inbox_bytes, host.outbox_bytes) = (16 << 20, 64 << 20, 64 << 20);
@@ -69,7 +69,7 @@ fn swarm() -> Swarm {
 impl Rig {
     fn new() -> Self {
         let (swarm, disk, clock, digests) =
-            (swarm(), MemoryDisk::new(1), SimClock::new(), Digests::default());
+            (swarm(), MemoryDisk::new(1), SimClock::new(), StateDigests::default());
         clock.follow_stalls(&disk);
         let shell = start(&swarm, &disk, &clock, &digests);
         let queue = QueueName::new("mail").expect("a valid name");
@@ -154,9 +154,14 @@ impl Rig {
     }
 }
 
-fn start(swarm: &Swarm, disk: &MemoryDisk, clock: &SimClock, digests: &Digests) -> Shell {
+fn start(
+    swarm: &HostSimConfig,
+    disk: &MemoryDisk,
+    clock: &SimClock,
+    digests: &StateDigests,
+) -> SimulatedHost {
     let config = swarm.config("shares".as_ref());
-    let mut shell = Shell::start(swarm, &config, disk, clock, digests, true, Millis(clock.wall().0))
+    let mut shell = SimulatedHost::start(swarm, &config, disk, clock, digests, true, Millis(clock.wall().0))
         .expect("undamaged directories");
     shell.rest().expect("nothing goes wrong");
     shell

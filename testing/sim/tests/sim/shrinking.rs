@@ -1,7 +1,7 @@
 //! Removes the hosts of a cluster of five, one after the other and in every order. The remaining hosts must lead all
 //! shards.
 
-use z4_sim::cluster::shrinking::{Exit, shrink};
+use z4_sim::cluster::shrinking::{HostExit, shrink};
 
 const HOSTS: usize = 5;
 
@@ -23,7 +23,7 @@ fn orders() -> Vec<Vec<usize>> {
 
 #[test]
 fn the_remaining_hosts_lead_every_shard_in_whatever_order_the_others_are_removed() {
-    let exits = [Exit::Stopped, Exit::Crashed, Exit::StoppedEarly, Exit::CrashedEarly];
+    let exits = [HostExit::Stopped, HostExit::Crashed, HostExit::StoppedEarly, HostExit::CrashedEarly];
     let orders = orders();
     assert_eq!(orders.len(), 120);
     for (seed, order) in orders.into_iter().enumerate() {

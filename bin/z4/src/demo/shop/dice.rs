@@ -5,9 +5,9 @@ use std::ops::Range;
 use z4_env::{Rng as _, SeededRng};
 
 /// A source of random choices.
-pub(super) struct Dice(SeededRng);
+pub(super) struct DemoRng(SeededRng);
 
-impl Dice {
+impl DemoRng {
     /// Creates dice that make the same choices for the same seed.
     pub(super) fn new(seed: u64) -> Self {
         Self(SeededRng::new(seed))

@@ -11,7 +11,7 @@ use z4_proto::etcd::lease_client::LeaseClient;
 use z4_proto::etcd::request_op::Request;
 use z4_proto::etcd::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RequestOp, TxnRequest};
 
-use super::dice::Dice;
+use super::dice::DemoRng;
 use super::traffic::business;
 
 const SETTINGS: [(&str, &str); 8] = [
@@ -44,7 +44,7 @@ pub(super) async fn set_up(client: &Client) -> Result<(), Error> {
 }
 
 /// Writes the number of visitors every few seconds, for ever.
-pub(super) async fn count_visitors(client: Client, mut dice: Dice) {
+pub(super) async fn count_visitors(client: Client, mut dice: DemoRng) {
     let begin = Instant::now();
     loop {
         let visitors = (1_200.0 * business(begin.elapsed())) as u64 + dice.number(0..40);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use z4_client::{NewTask, QueuePatch, RetryPolicy};
 
-use super::dice::Dice;
-use super::troubles::{BAD_AMOUNT, DECLINED, GONE, GREYLISTED, TIMED_OUT, Trouble, UNAVAILABLE};
+use super::dice::DemoRng;
+use super::troubles::{BAD_AMOUNT, DECLINED, FailureMode, GONE, GREYLISTED, TIMED_OUT, UNAVAILABLE};
 use super::{DAY, HOUR, MINUTE, reminders, tasks};
 
 pub(super) const CHARGES: &str = "billing/charges";
@@ -28,7 +28,7 @@ pub(super) struct Queue {
     /// Adds the settings of this queue to those that all have.
     pub(super) settings: fn(QueuePatch) -> QueuePatch,
     /// Makes up a task.
-    pub(super) task: fn(&mut Dice) -> NewTask,
+    pub(super) task: fn(&mut DemoRng) -> NewTask,
     /// How many tasks are pushed in a second, on average.
     pub(super) per_second: f64,
     /// How many tasks it has at the start.
@@ -42,9 +42,9 @@ pub(super) struct Queue {
     /// The steps that a consumer reports as its progress. If there are none, it reports nothing.
     pub(super) steps: &'static [&'static str],
     /// Makes up the result of a task.
-    pub(super) result: Option<fn(&mut Dice) -> String>,
+    pub(super) result: Option<fn(&mut DemoRng) -> String>,
     /// What can go wrong.
-    pub(super) troubles: &'static [Trouble],
+    pub(super) troubles: &'static [FailureMode],
 }
 
 /// A merchant who sells in the shop. Each is a group in the queue of webhooks.

@@ -14,7 +14,7 @@ use serde_json::json;
 use z4_client::{Millis, NewTask};
 use z4_env::{Clock as _, RealClock};
 
-use super::dice::Dice;
+use super::dice::DemoRng;
 use super::tasks::Customer;
 use super::{DAY, HOUR, MINUTE};
 
@@ -55,7 +55,7 @@ const HOUR_MS: u64 = HOUR.as_millis() as u64;
 const DAY_MS: u64 = DAY.as_millis() as u64;
 
 /// Returns the reminders that wait when the demo starts.
-pub(super) fn booked(dice: &mut Dice) -> Vec<NewTask> {
+pub(super) fn booked(dice: &mut DemoRng) -> Vec<NewTask> {
     // None should be late when the shop opens, and the setup takes a while.
     let now = Millis(RealClock::new().wall().0 + MINUTE.as_millis() as u64);
     let mut all = Vec::new();
@@ -70,19 +70,19 @@ pub(super) fn booked(dice: &mut Dice) -> Vec<NewTask> {
 }
 
 /// Returns a new reminder.
-pub(super) fn new(dice: &mut Dice) -> NewTask {
+pub(super) fn new(dice: &mut DemoRng) -> NewTask {
     let kind = dice.pick_by(&KINDS, |kind| kind.per_second() / PER_SECOND).unwrap_or(&KINDS[0]);
     reminder(kind.name, due(kind, RealClock::new().wall(), dice), dice)
 }
 
-fn reminder(kind: &str, due: Millis, dice: &mut Dice) -> NewTask {
+fn reminder(kind: &str, due: Millis, dice: &mut DemoRng) -> NewTask {
     let (customer, channel) = (Customer::new(dice), dice.pick(&["email", "email", "push"]));
     let payload = json!({"reminder": kind, "to": customer.email, "channel": channel});
     customer.task("send_reminder", &payload).metadata("kind", kind).deliver_at(due)
 }
 
 /// Draws times until one is accepted. The more popular a time is, the more likely that is.
-fn due(kind: &Kind, now: Millis, dice: &mut Dice) -> Millis {
+fn due(kind: &Kind, now: Millis, dice: &mut DemoRng) -> Millis {
     loop {
         let leads = -(1.0 - dice.fraction()).ln();
         let time = now.0 + (leads * kind.lead.as_millis() as f64) as u64;
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn mornings_and_working_days_have_more_reminders() {
-        let mut dice = Dice::new(1);
+        let mut dice = DemoRng::new(1);
         let times: Vec<u64> =
             (0..20_000).map(|_| due(&KINDS[2], Millis(MONDAY), &mut dice).0 - MONDAY).collect();
         let in_hour = |hour| times.iter().filter(|time| *time / HOUR_MS == hour).count();

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use z4_client::{KeyPolicy, NewTask};
 
-use super::dice::Dice;
+use super::dice::DemoRng;
 use super::plan::{NOISY_TENANT, TENANTS};
 
 const FIRST_NAMES: [&str; 10] =
@@ -23,7 +23,7 @@ pub(super) struct Customer {
 }
 
 impl Customer {
-    pub(super) fn new(dice: &mut Dice) -> Self {
+    pub(super) fn new(dice: &mut DemoRng) -> Self {
         let (first, last) = (dice.pick(&FIRST_NAMES), dice.pick(&LAST_NAMES));
         Self {
             id: format!("c{}", dice.number(100_000..1_000_000)),
@@ -38,7 +38,7 @@ impl Customer {
     }
 }
 
-pub(super) fn welcome(dice: &mut Dice) -> NewTask {
+pub(super) fn welcome(dice: &mut DemoRng) -> NewTask {
     let customer = Customer::new(dice);
     let payload = json!({"to": customer.email, "name": customer.name, "language": dice.pick(&LANGUAGES)});
     let task = customer
@@ -47,13 +47,13 @@ pub(super) fn welcome(dice: &mut Dice) -> NewTask {
     task.key(format!("welcome-{}", customer.id), KeyPolicy::Keep)
 }
 
-pub(super) fn receipt(dice: &mut Dice) -> NewTask {
+pub(super) fn receipt(dice: &mut DemoRng) -> NewTask {
     let [.., receipt] = sale(dice);
     receipt
 }
 
 /// Returns the steps of a sale: charge the card, write the invoice, send the receipt.
-pub(super) fn sale(dice: &mut Dice) -> [NewTask; 3] {
+pub(super) fn sale(dice: &mut DemoRng) -> [NewTask; 3] {
     let (customer, order) = (Customer::new(dice), order(dice));
     let (mut items, mut cents) = (Vec::new(), 0);
     for _ in 0..dice.number(1..4) {
@@ -77,7 +77,7 @@ pub(super) fn sale(dice: &mut Dice) -> [NewTask; 3] {
     })
 }
 
-pub(super) fn webhook(dice: &mut Dice) -> NewTask {
+pub(super) fn webhook(dice: &mut DemoRng) -> NewTask {
     // One of the shop's apps writes amounts with a comma. See `BAD_AMOUNT`.
     if dice.fraction() < 0.1 {
         let point = dice.pick(&[',', '.', '.', '.']);
@@ -86,7 +86,7 @@ pub(super) fn webhook(dice: &mut Dice) -> NewTask {
     ordinary_webhook(dice)
 }
 
-pub(super) fn ordinary_webhook(dice: &mut Dice) -> NewTask {
+pub(super) fn ordinary_webhook(dice: &mut DemoRng) -> NewTask {
     let (task_type, event) = dice.pick(&[
         ("notify_order", "order.created"),
         ("notify_payment", "order.paid"),
@@ -95,11 +95,11 @@ pub(super) fn ordinary_webhook(dice: &mut Dice) -> NewTask {
     notification(event, '.', dice).task_type(task_type)
 }
 
-pub(super) fn refund(point: char, dice: &mut Dice) -> NewTask {
+pub(super) fn refund(point: char, dice: &mut DemoRng) -> NewTask {
     notification("order.refunded", point, dice).task_type("notify_refund")
 }
 
-fn notification(event: &str, point: char, dice: &mut Dice) -> NewTask {
+fn notification(event: &str, point: char, dice: &mut DemoRng) -> NewTask {
     let tenant = dice.pick_by(&TENANTS, |tenant| tenant.share).map_or(NOISY_TENANT, |tenant| tenant.name);
     let order = order(dice);
     let payload = json!({
@@ -110,21 +110,21 @@ fn notification(event: &str, point: char, dice: &mut Dice) -> NewTask {
     NewTask::new(payload.to_string()).group(tenant).metadata("order", order)
 }
 
-pub(super) fn image(dice: &mut Dice) -> NewTask {
+pub(super) fn image(dice: &mut DemoRng) -> NewTask {
     let mut bytes = PNG_HEADER.to_vec();
     bytes.extend((0..dice.number(100..400)).map(|_| dice.number(0..256) as u8));
     let task = NewTask::new(bytes).metadata("content-type", "image/png").metadata("product", product(dice));
     task.task_type("resize_image").metadata("width", dice.pick(&["160", "320", "640"]))
 }
 
-pub(super) fn reindex(dice: &mut Dice) -> NewTask {
+pub(super) fn reindex(dice: &mut DemoRng) -> NewTask {
     let (product, field) = (product(dice), dice.pick(&["price", "stock", "stock", "title", "reviews"]));
     NewTask::new(format!("update {field} of product {product}"))
         .task_type("index_product")
         .key(format!("{product}-{field}"), KeyPolicy::Coalesce)
 }
 
-pub(super) fn report(dice: &mut Dice) -> NewTask {
+pub(super) fn report(dice: &mut DemoRng) -> NewTask {
     let (report, period) =
         (dice.pick(&["sales", "returns", "taxes"]), dice.pick(&["last-week", "last-month"]));
     let tenant = dice.pick(&TENANTS.each_ref()).name;
@@ -133,7 +133,7 @@ pub(super) fn report(dice: &mut Dice) -> NewTask {
         .metadata("tenant", tenant)
 }
 
-pub(super) fn export(dice: &mut Dice) -> NewTask {
+pub(super) fn export(dice: &mut DemoRng) -> NewTask {
     let customer = Customer::new(dice);
     let (what, format) = (dice.pick(&["orders", "invoices", "all-my-data"]), dice.pick(&["csv", "json"]));
     let task =
@@ -141,7 +141,7 @@ pub(super) fn export(dice: &mut Dice) -> NewTask {
     task.key(format!("export-{}", customer.id), KeyPolicy::Keep)
 }
 
-pub(super) fn contact(dice: &mut Dice) -> NewTask {
+pub(super) fn contact(dice: &mut DemoRng) -> NewTask {
     let customer = Customer::new(dice);
     customer.task(
         "sync_contact",
@@ -149,23 +149,23 @@ pub(super) fn contact(dice: &mut Dice) -> NewTask {
     )
 }
 
-pub(super) fn charged(dice: &mut Dice) -> String {
+pub(super) fn charged(dice: &mut DemoRng) -> String {
     json!({"status": "captured", "payment": format!("pay_{:08x}", dice.number(0..1 << 32))}).to_string()
 }
 
-pub(super) fn invoiced(dice: &mut Dice) -> String {
+pub(super) fn invoiced(dice: &mut DemoRng) -> String {
     json!({"pdf": format!("s3://shop-invoices/{}.pdf", dice.number(100_000..1_000_000))}).to_string()
 }
 
-pub(super) fn reported(dice: &mut Dice) -> String {
+pub(super) fn reported(dice: &mut DemoRng) -> String {
     let file = format!("s3://shop-reports/{:06x}.pdf", dice.number(0..1 << 24));
     json!({"pdf": file, "orders": dice.number(2_000..90_000), "pages": dice.number(3..40)}).to_string()
 }
 
-fn order(dice: &mut Dice) -> String {
+fn order(dice: &mut DemoRng) -> String {
     format!("o{}", dice.number(1_000_000..10_000_000))
 }
 
-fn product(dice: &mut Dice) -> String {
+fn product(dice: &mut DemoRng) -> String {
     format!("p{}", dice.number(10_000..100_000))
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use z4_client::{Client, Error, HandlerError, Task};
 use z4_env::{Clock as _, RealClock};
 
-use super::dice::Dice;
+use super::dice::DemoRng;
 use super::plan::{CHARGES, INVOICES, Queue, RECEIPTS};
 use super::{MINUTE, tasks, troubles};
 
@@ -26,7 +26,7 @@ const SALE_EVERY: Duration = Duration::from_secs(4);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 /// Pushes the tasks of `queue`, for ever.
-pub(super) async fn produce(client: Client, queue: &Queue, mut dice: Dice) {
+pub(super) async fn produce(client: Client, queue: &Queue, mut dice: DemoRng) {
     let (begin, shift) = (Instant::now(), Duration::from_secs(dice.number(0..WAVE_SHIFT_MAX)));
     let mut backlog = queue.backlog as usize;
     loop {
@@ -40,14 +40,14 @@ pub(super) async fn produce(client: Client, queue: &Queue, mut dice: Dice) {
 }
 
 /// Starts the workflow of a sale every few seconds, for ever.
-pub(super) async fn sell(client: Client, mut dice: Dice) {
+pub(super) async fn sell(client: Client, mut dice: DemoRng) {
     loop {
         drop(sell_once(&client, &mut dice).await);
         sleep(SALE_EVERY).await;
     }
 }
 
-async fn sell_once(client: &Client, dice: &mut Dice) -> Result<(), Error> {
+async fn sell_once(client: &Client, dice: &mut DemoRng) -> Result<(), Error> {
     let [charge, invoice, receipt] = tasks::sale(dice);
     // The card is charged when the parcel is packed. Until then, the other steps are blocked.
     let packing = MINUTE.mul_f64(0.25 + 8.0 * dice.fraction());
@@ -59,13 +59,13 @@ async fn sell_once(client: &Client, dice: &mut Dice) -> Result<(), Error> {
 /// Pretends to do a task of `queue`.
 pub(super) async fn work(queue: &Queue, task: Task) -> Result<Option<Vec<u8>>, HandlerError> {
     // The id decides, so a task has the same trouble in each attempt.
-    let mut dice = Dice::new((task.id.0 >> 64) as u64 ^ task.id.0 as u64);
+    let mut dice = DemoRng::new((task.id.0 >> 64) as u64 ^ task.id.0 as u64);
     let trouble = queue.troubles.iter().find(|trouble| trouble.hits(&task.payload, dice.fraction()));
     if let Some(line) = troubles::log(&task.payload) {
         task.attempt.log(line);
     }
 
-    let mut dice = Dice::new(dice.number(0..1 << 32) + u64::from(task.deliveries));
+    let mut dice = DemoRng::new(dice.number(0..1 << 32) + u64::from(task.deliveries));
     let time = run_time(queue, &mut dice);
     tokio::select! {
         () = spend(time, queue.steps, &task) => {}
@@ -81,7 +81,7 @@ pub(super) async fn work(queue: &Queue, task: Task) -> Result<Option<Vec<u8>>, H
 }
 
 /// Returns how long an attempt takes. As in real programs, most are quick and a few are slow.
-pub(super) fn run_time(queue: &Queue, dice: &mut Dice) -> Duration {
+pub(super) fn run_time(queue: &Queue, dice: &mut DemoRng) -> Duration {
     let spread = Duration::from_millis(queue.work_ms.end - queue.work_ms.start);
     Duration::from_millis(queue.work_ms.start) + spread.mul_f64(dice.fraction() * dice.fraction().powi(2))
 }

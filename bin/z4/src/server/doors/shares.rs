@@ -14,7 +14,7 @@ use z4_proto::etcd::watch_client::WatchClient;
 use z4_proto::etcd::watch_request::RequestUnion;
 use z4_proto::etcd::{WatchCreateRequest, WatchRequest};
 use z4_service::{Service, Session, with_keys, with_tasks};
-use z4_testkit::{Port, TIMEOUT, https, until};
+use z4_testkit::{ReservedPort, TIMEOUT, https, until};
 use z4_types::{ClusterVersion, ShardId, TaskId};
 
 const ROLES: [&str; 4] = ["viewer", "producer", "consumer", "key-reader"];
@@ -80,7 +80,7 @@ async fn acks_and_admins_get_through_when_many_users_have_filled_all_pools() {
     let cluster = Cluster::start(1).await;
     let worker = cluster.add_user("worker").await;
     cluster.admin.create("mail", NewTask::new("x")).await.expect("is pushed");
-    let task = cluster.admin.lease(z4_client::Lease::one("mail")).await.expect("is leased").remove(0);
+    let task = cluster.admin.lease(z4_client::LeaseOptions::one("mail")).await.expect("is leased").remove(0);
 
     let _all = Vec::from_iter(PoolKind::ALL.iter().map(|kind| {
         let pool = cluster.hosts[0].service.pool(*kind);
@@ -231,8 +231,8 @@ impl Cluster {
         std::fs::write(&file, secret.reveal()).expect("is written");
 
         let (stop, stopping) = watch::channel(false);
-        let ports = Vec::from_iter((0..count).map(|_| Port::reserve()));
-        let peers = Vec::from_iter(["a", "b"].into_iter().zip(ports.iter().map(Port::address)));
+        let ports = Vec::from_iter((0..count).map(|_| ReservedPort::reserve()));
+        let peers = Vec::from_iter(["a", "b"].into_iter().zip(ports.iter().map(ReservedPort::address)));
         let starts = peers.iter().map(|(name, address)| {
             let dir = folder.path().join(name);
             let config = match count {

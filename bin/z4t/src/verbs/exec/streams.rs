@@ -17,12 +17,12 @@ const PROGRESS: &[u8] = b"z4-progress:";
 
 /// The output of one command. Dropping it ends the reading.
 pub(super) struct Streams {
-    kept: Arc<Mutex<Kept>>,
+    kept: Arc<Mutex<CapturedOutput>>,
     readers: JoinSet<()>,
 }
 
 #[derive(Default)]
-struct Kept {
+struct CapturedOutput {
     /// The beginning of stdout, and how many bytes it has had in all.
     result: Vec<u8>,
     printed: usize,
@@ -38,9 +38,9 @@ struct Kept {
 
 impl Streams {
     pub(super) fn read(child: &mut Child, attempt: Attempt, result_max: usize) -> Self {
-        let kept = Arc::new(Mutex::new(Kept { result_max, ..Kept::default() }));
+        let kept = Arc::new(Mutex::new(CapturedOutput { result_max, ..CapturedOutput::default() }));
         let mut readers = JoinSet::new();
-        readers.spawn(read(child.stdout.take(), Arc::clone(&kept), Kept::stdout));
+        readers.spawn(read(child.stdout.take(), Arc::clone(&kept), CapturedOutput::stdout));
         readers.spawn(read(child.stderr.take(), Arc::clone(&kept), move |kept, came| {
             let shown = kept.stderr(came, |progress| attempt.progress(progress));
             let _ = std::io::stderr().write_all(&shown);
@@ -71,7 +71,7 @@ impl Streams {
     }
 }
 
-impl Kept {
+impl CapturedOutput {
     fn stdout(&mut self, came: &[u8]) {
         let room = self.result_max - self.result.len();
         self.result.extend_from_slice(&came[..room.min(came.len())]);
@@ -105,8 +105,8 @@ impl Kept {
 
 async fn read(
     output: Option<impl AsyncRead + Unpin>,
-    kept: Arc<Mutex<Kept>>,
-    take: impl Fn(&mut Kept, &[u8]),
+    kept: Arc<Mutex<CapturedOutput>>,
+    take: impl Fn(&mut CapturedOutput, &[u8]),
 ) {
     let Some(mut output) = output else { return };
     let mut buffer = vec![0; 8 << 10];
@@ -124,7 +124,7 @@ mod tests {
     fn progress_is_told_from_messages_wherever_the_output_is_split() {
         let text = b"one\nz4-progress: 1 of 2\nnot z4-progress: this\nz4\nz4-progress: 2 of 2\nz4-pro";
         for size in 1..text.len() {
-            let (mut kept, mut reports, mut shown) = (Kept::default(), Vec::new(), Vec::new());
+            let (mut kept, mut reports, mut shown) = (CapturedOutput::default(), Vec::new(), Vec::new());
             for came in text.chunks(size).chain([&[][..]]) {
                 shown.extend(kept.stderr(came, |progress| reports.push(progress.to_owned())));
             }

@@ -18,7 +18,7 @@ use z4_proto::v1::{ExportTasksByIdRequest, PlanRemovalRequest, PlannedTask, Remo
 
 use super::{Plan, Removal, Tally, followers};
 use crate::failure::Failure;
-use crate::output::{self, Mark, Progress, things};
+use crate::output::{self, Progress, TextTone, things};
 use crate::undo::UndoFile;
 
 /// How often we go through the queue if tasks keep changing, as they do while a worker fails on them.
@@ -149,7 +149,7 @@ impl<'a> Sweep<'a> {
                     let tasks = things(tasks.len() as u64, "more task");
                     output::talk_of(
                         "warning",
-                        Mark::Warn,
+                        TextTone::Warn,
                         format_args!("up to {tasks} may have been removed"),
                     );
                 }

@@ -16,7 +16,7 @@ use super::{Source, Target, described_queues, tasks_by_queue, users};
 use crate::args::Restore;
 use crate::ask::{Preview, some_of};
 use crate::failure::Failure;
-use crate::output::{self, Mark, Text};
+use crate::output::{self, Text, TextTone};
 use crate::session::Session;
 use crate::verbs::backup::{self, meter};
 use crate::verbs::queue_list::Queues;
@@ -24,7 +24,7 @@ use crate::verbs::task_import::Importer;
 
 /// What a restore finds in the cluster.
 #[derive(Debug, PartialEq, Eq)]
-struct Present {
+struct ExistingData {
     has_queues: bool,
     /// The other shards whose data would be replaced.
     used_shards: Vec<String>,
@@ -46,7 +46,7 @@ pub(super) async fn run(
         return resume(z4, &source, &state.carried, options).await;
     }
 
-    let present = Present::of(&source, target);
+    let present = ExistingData::of(&source, target);
     present.check(options)?;
     if target.registry.has_retired_version() {
         return Err(Failure::Conflict(
@@ -95,13 +95,13 @@ pub(super) async fn run(
     super::wait_for_copies(z4, None).await;
     source.report(z4, &contents).await?;
     if let Some(warning) = warning {
-        output::talk_of("warning", Mark::Warn, format_args!("{warning}; check `z4t user list`"));
+        output::talk_of("warning", TextTone::Warn, format_args!("{warning}; check `z4t user list`"));
     }
     tell_of_hold();
     Ok(())
 }
 
-impl Present {
+impl ExistingData {
     fn of(source: &Source, target: &Target) -> Self {
         let has_tasks = |name: &String| target.registry.task_shards().any(|shard| shard.name == *name);
         let is_replaced = |name: &&String| !has_tasks(name) && source.registry.shard_named(name).is_some();
@@ -199,7 +199,7 @@ async fn close_and_save(
     prepare(z4, true, "").await?;
 
     // Clients may have written since the preview, and now they cannot.
-    let present = Present::of(source, &Target::read(z4, true).await?);
+    let present = ExistingData::of(source, &Target::read(z4, true).await?);
     present.check(options)?;
     if !present.has_data() {
         return Ok(String::new());

@@ -32,10 +32,10 @@ pub(super) struct Streams {
     request: WatchEvents,
     /// The queues that we follow or have left out.
     known: BTreeSet<String>,
-    waiting: JoinSet<News>,
+    waiting: JoinSet<TailUpdate>,
 }
 
-enum News {
+enum TailUpdate {
     Read { queue: String, stream: Box<EventStream>, events: Result<Vec<Event>, Error> },
     Searched(Result<(Vec<String>, Vec<WatchEvents>), Error>),
 }
@@ -64,13 +64,13 @@ impl Streams {
         loop {
             let news = self.waiting.join_next().await.expect("a stream or the search is always waiting");
             match news.map_err(|panic| Failure::Failed(format!("cannot read the events: {panic}")))? {
-                News::Read { queue, stream, events: Ok(events) } => {
+                TailUpdate::Read { queue, stream, events: Ok(events) } => {
                     self.read(queue.clone(), stream);
                     if !events.is_empty() {
                         return Ok(Batch { queue, events });
                     }
                 }
-                News::Read { queue, events: Err(error), .. } => {
+                TailUpdate::Read { queue, events: Err(error), .. } => {
                     let has_ended =
                         error.kind() == ErrorKind::NotFound || error.reason() == reason::EVENTS_OFF;
                     if !(self.is_pattern && has_ended) {
@@ -79,14 +79,14 @@ impl Streams {
                     output::note(format_args!("{queue} is no longer followed: {error}"));
                     self.known.remove(&queue);
                 }
-                News::Searched(Ok((new, requests))) => {
+                TailUpdate::Searched(Ok((new, requests))) => {
                     self.known.extend(new);
                     self.follow(requests)?;
                     self.search();
                 }
                 // The streams decide how long an outage may last.
-                News::Searched(Err(_)) if !self.waiting.is_empty() => self.search(),
-                News::Searched(Err(error)) => return Err(error.into()),
+                TailUpdate::Searched(Err(_)) if !self.waiting.is_empty() => self.search(),
+                TailUpdate::Searched(Err(error)) => return Err(error.into()),
             }
         }
     }
@@ -106,7 +106,7 @@ impl Streams {
     fn read(&mut self, queue: String, mut stream: Box<EventStream>) {
         self.waiting.spawn(async move {
             let events = stream.next().await.map(|batch| batch.events);
-            News::Read { queue, stream, events }
+            TailUpdate::Read { queue, stream, events }
         });
     }
 
@@ -120,6 +120,6 @@ impl Streams {
             new.retain(|name| !known.contains(name));
             Ok((new.clone(), with_events(&client, &request, new).await?))
         };
-        self.waiting.spawn(async { News::Searched(searching.await) });
+        self.waiting.spawn(async { TailUpdate::Searched(searching.await) });
     }
 }

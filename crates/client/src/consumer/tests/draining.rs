@@ -6,7 +6,7 @@ use super::*;
 
 #[tokio::test]
 async fn a_draining_consumer_reconnects_to_keep_its_tasks() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let (started, mut has_started) = mpsc::unbounded_channel();
     let handler = move |_| {
         started.send(()).expect("the test listens");

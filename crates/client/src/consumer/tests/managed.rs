@@ -7,7 +7,7 @@ type Outcome = Result<Vec<u8>, HandlerError>;
 type Runs = mpsc::UnboundedReceiver<(Attempt, tokio::sync::oneshot::Sender<Outcome>)>;
 
 /// Starts a consumer whose handlers the test ends by hand, and opens its stream.
-async fn by_hand(fake: &mut Fake) -> (Consumer, Pull, Runs) {
+async fn by_hand(fake: &mut FakeServer) -> (Consumer, Pull, Runs) {
     let (begun, runs) = mpsc::unbounded_channel();
     let handler = move |task: Task| {
         let (end, outcome) = tokio::sync::oneshot::channel();
@@ -30,7 +30,7 @@ async fn next_one(session: &mut Pull) -> (u64, Pb) {
 
 #[tokio::test]
 async fn p13_two_consumers_of_one_process_do_not_run_beside_a_task_that_is_alone() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let (_first, mut session, mut runs) = by_hand(&mut fake).await;
     let (_second, other_session, mut other_runs) = by_hand(&mut fake).await;
     let tasks = vec![v1::LeasedTask { care: v1::Care::Confirm.into(), ..leased(1) }];
@@ -49,7 +49,7 @@ async fn p13_two_consumers_of_one_process_do_not_run_beside_a_task_that_is_alone
 
 #[tokio::test]
 async fn after_a_reconnect_a_handler_learns_of_its_lost_lease_and_its_result_settles_the_twin() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let (consumer, session, mut runs) = by_hand(&mut fake).await;
     deliver(&session, [1]).await;
     let (attempt, end) = runs.recv().await.expect("begins");
@@ -69,13 +69,13 @@ async fn after_a_reconnect_a_handler_learns_of_its_lost_lease_and_its_result_set
     assert!(runs.is_empty(), "it has run once");
     assert_eq!(
         drained(consumer, session).await,
-        Counts { delivered: 2, acked: 1, lost: 1, ..Counts::default() }
+        ConsumerCounts { delivered: 2, acked: 1, lost: 1, ..ConsumerCounts::default() }
     );
 }
 
 #[tokio::test]
 async fn a_late_ack_is_sent_and_counted() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let (consumer, mut session, mut runs) = by_hand(&mut fake).await;
     deliver(&session, [1]).await;
     let (attempt, end) = runs.recv().await.expect("begins");
@@ -84,12 +84,15 @@ async fn a_late_ack_is_sent_and_counted() {
     assert_eq!(attempt.revoked().await, StopReason::LeaseLost);
     end.send(Ok(Vec::new())).expect("it runs");
     assert!(matches!(next_one(&mut session).await, (1, Pb::Ack(_))));
-    assert_eq!(drained(consumer, session).await, Counts { delivered: 1, acked: 1, ..Counts::default() });
+    assert_eq!(
+        drained(consumer, session).await,
+        ConsumerCounts { delivered: 1, acked: 1, ..ConsumerCounts::default() }
+    );
 }
 
 #[tokio::test]
 async fn of_many_reports_of_progress_the_last_one_arrives() {
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let (_consumer, mut session, mut runs) = by_hand(&mut fake).await;
     deliver(&session, [1]).await;
     let (attempt, _end) = runs.recv().await.expect("begins");

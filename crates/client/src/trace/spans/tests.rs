@@ -12,7 +12,7 @@ use z4_types::TaskId;
 
 use super::*;
 use crate::Client;
-use crate::fake::Fake;
+use crate::fake::FakeServer;
 
 /// A span that has ended: its name, kind, parent, own id and status.
 type Ended = (String, SpanKind, SpanId, SpanId, Status);
@@ -95,7 +95,7 @@ fn request() -> Context {
 #[tokio::test]
 async fn the_span_of_a_handler_is_current_and_a_child_of_the_push() {
     global::set_tracer_provider(Recorder);
-    let mut fake = Fake::start().await;
+    let mut fake = FakeServer::start().await;
     let client = Client::connect([fake.address.as_str()]).expect("address");
     let id = TaskId(7).to_string();
     let (created, metadata) =

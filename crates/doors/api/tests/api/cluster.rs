@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use z4_client::{Lease, ListTasks, NewTask, Task, TaskId, Verdict, Verified};
+use z4_client::{LeaseOptions, ListTasks, NewTask, Task, TaskId, Verdict, Verified};
 use z4_types::{ErrorKind, HostId, QueueName, ShardId};
 
 use machines::{Cluster, NAMES, QUEUES};
@@ -58,7 +58,7 @@ async fn every_host_answers_every_call() {
         let client = cluster.client(at);
         let mut words = Vec::new();
         for queue in QUEUES {
-            let wish = Lease { wait: Duration::from_secs(20), ..Lease::one(queue) };
+            let wish = LeaseOptions { wait: Duration::from_secs(20), ..LeaseOptions::one(queue) };
             let leased = client.lease(wish).await.expect("leases");
             words.extend(leased.iter().map(|task: &Task| task.settle(Verdict::Ack)));
         }

@@ -40,7 +40,7 @@ use z4_proto::v1::settlement::Verdict;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::v1::{self, pull_reply, pull_request};
 use z4_testkit::{TIMEOUT, until};
-use z4_testkit_hosts::{Door, Hosts, TestHost};
+use z4_testkit_hosts::{DoorContext, TestHost, TestHosts};
 use z4_types::Failure;
 
 /// A host whose task API is served on a port, for tests.
@@ -59,8 +59,8 @@ impl Served {
         Self::new(host)
     }
 
-    fn hosts(count: usize) -> Hosts<JoinHandle<()>> {
-        Hosts::with_doors(count, |Door { service, listener }| {
+    fn hosts(count: usize) -> TestHosts<JoinHandle<()>> {
+        TestHosts::with_doors(count, |DoorContext { service, listener }| {
             let mut port = PortBuilder::new(service);
             z4_api::open(&mut port);
             tokio::spawn(port.serve(listener))

@@ -3,7 +3,7 @@
 use z4_port::PortBuilder;
 use z4_service::{KEY_STORE, with_keys};
 use z4_testkit::until;
-use z4_testkit_hosts::{Door, Hosts, TestHost};
+use z4_testkit_hosts::{DoorContext, TestHost, TestHosts};
 use z4_types::HostId;
 
 use crate::{DOOR, KvMaintenance};
@@ -11,7 +11,7 @@ use crate::{DOOR, KvMaintenance};
 pub(super) type Member = TestHost<KvMaintenance>;
 
 pub(super) struct Cluster {
-    pub(super) members: Hosts<KvMaintenance>,
+    pub(super) members: TestHosts<KvMaintenance>,
     /// A host that is not started, and not one of the first members.
     outsider: Option<Member>,
 }
@@ -24,17 +24,17 @@ impl Cluster {
 
     /// Does the same as [`Cluster::start`] with a cluster secret.
     pub(super) async fn secured(hosts: usize) -> Self {
-        Self::form(hosts, Hosts::secured).await
+        Self::form(hosts, TestHosts::secured).await
     }
 
-    async fn form(hosts: usize, prepare: fn(Hosts<KvMaintenance>) -> Hosts<KvMaintenance>) -> Self {
-        let open = |Door { service, listener }| {
+    async fn form(hosts: usize, prepare: fn(TestHosts<KvMaintenance>) -> TestHosts<KvMaintenance>) -> Self {
+        let open = |DoorContext { service, listener }| {
             let mut port = PortBuilder::new(service);
             let upkeep = crate::open(&mut port);
             tokio::spawn(port.serve(listener));
             upkeep
         };
-        let mut members = prepare(Hosts::with_doors(hosts + 1, open)).configure(|config| {
+        let mut members = prepare(TestHosts::with_doors(hosts + 1, open)).configure(|config| {
             config.doors.insert(DOOR.to_owned(), config.doors["api"].clone());
             config.task_shards = 1;
             *config = with_keys(config.clone());

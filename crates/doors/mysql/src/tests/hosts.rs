@@ -5,7 +5,7 @@ use z4_net::{ClientTls, SecretSource};
 use z4_port::PortBuilder;
 
 use z4_testkit::TIMEOUT;
-use z4_testkit_hosts::{Door, Hosts, TestHost};
+use z4_testkit_hosts::{DoorContext, TestHost, TestHosts};
 use z4_types::{Millis, TaskId};
 
 use crate::client::Client;
@@ -19,7 +19,7 @@ pub(super) const ENDLESS: &str =
     "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT COUNT(*) FROM r";
 
 pub(super) struct Member {
-    pub(super) host: TestHost<(OpenSqlServer, z4_testkit::Port)>,
+    pub(super) host: TestHost<(OpenSqlServer, z4_testkit::ReservedPort)>,
     pub(super) sql: OpenSqlServer,
     pub(super) address: String,
     pub(super) api: z4_client::Client,
@@ -38,18 +38,18 @@ pub(super) fn start<const N: usize>(limits: Config) -> [Member; N] {
     form(prepare(N, limits))
 }
 
-pub(super) type WithDoors = Hosts<(OpenSqlServer, z4_testkit::Port)>;
+pub(super) type WithDoors = TestHosts<(OpenSqlServer, z4_testkit::ReservedPort)>;
 
 pub(super) fn prepare(count: usize, limits: Config) -> WithDoors {
-    let open = move |Door { service, listener }| {
+    let open = move |DoorContext { service, listener }| {
         let mut port = PortBuilder::new(service);
         z4_api::open(&mut port);
-        let (sql, mysql) = (crate::open(&mut port, limits), z4_testkit::Port::reserve());
+        let (sql, mysql) = (crate::open(&mut port, limits), z4_testkit::ReservedPort::reserve());
         tokio::spawn(port.serve(listener));
         tokio::spawn(sql.clone().serve(mysql.listen()));
         (sql, mysql)
     };
-    Hosts::with_doors(count, open).configure(|config| {
+    TestHosts::with_doors(count, open).configure(|config| {
         config.sizes.segment_bytes = 16 << 20;
         *config = z4_service::with_keys(config.clone());
     })

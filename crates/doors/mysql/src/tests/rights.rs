@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use z4_access::{AccessCommand, GrantTarget, Role, RoleScope, Verb};
-use z4_client::{KeyPolicy, Lease, NewTask, Pull, QueuePatch, Verdict};
+use z4_client::{KeyPolicy, LeaseOptions, NewTask, PullOptions, QueuePatch, Verdict};
 use z4_sql::Table;
 use z4_testkit::{TIMEOUT, until_blocking};
 use z4_types::TaskId;
@@ -45,7 +45,7 @@ fn check(hosts: &[Member], (user, token): (&str, &str), cases: &[(&str, &str)]) 
 fn finished(host: &Member, queue: &str) -> TaskId {
     host.call(host.api.create_queue(queue, QueuePatch::new().retention(Duration::from_secs(3_600), None)));
     let id = host.push(queue, [NewTask::new("hello")])[0];
-    let leased = host.call(host.api.lease(Lease::one(queue)));
+    let leased = host.call(host.api.lease(LeaseOptions::one(queue)));
     host.call(host.api.settle(&[leased[0].settle(Verdict::AckWith { result: "sent".into() })]));
     id
 }
@@ -120,7 +120,7 @@ fn consumers_are_shown_for_the_queues_that_the_user_may_read() {
     let host = &hosts[0];
     let _streams = ["own/mail", "other"].map(|queue| {
         host.push(queue, [dated(0)]);
-        host.call(host.api.pull(Pull { consumer: "sender".into(), ..Pull::new(queue) }))
+        host.call(host.api.pull(PullOptions { consumer: "sender".into(), ..PullOptions::new(queue) }))
     });
     let role =
         Role { grants: [(GrantTarget::Queues("own/*".into()), [Verb::Read].into_iter().collect())].into() };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use z4_client::{KeyPolicy, Lease, NewTask, QueuePatch, SchedulePatch, Verdict};
+use z4_client::{KeyPolicy, LeaseOptions, NewTask, QueuePatch, SchedulePatch, Verdict};
 use z4_kv::{Command, Put};
 use z4_sql::Table;
 
@@ -90,11 +90,11 @@ fn tasks_are_shown_in_every_state_and_found_by_id_and_key() {
     let ids = host
         .push("mail", (0..5).map(|n| dated(n).key(format!("k{n}"), KeyPolicy::Fail).metadata("a\"", "ü\n")));
     host.push("mail", [dated(5).after([ids[4]])]);
-    let lease = Lease {
+    let lease = LeaseOptions {
         max_tasks: 4,
         consumer: "w".into(),
         lease: Some(Duration::from_secs(600)),
-        ..Lease::one("mail")
+        ..LeaseOptions::one("mail")
     };
     let leased = host.call(host.api.lease(lease));
     host.call(host.api.settle(&[

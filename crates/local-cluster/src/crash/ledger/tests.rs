@@ -43,7 +43,7 @@ fn a_task_pushed_delivered_and_acked_breaks_no_promise() {
 #[test]
 fn a_run_that_acked_everything_is_complete() {
     let ledger = play("push 7; at 103; deliver 7 1; ack 1");
-    assert_eq!(ledger.counts(), Counts { total: 1, pushed: 1, delivered: 1, acked: 1 });
+    assert_eq!(ledger.counts(), TaskCounts { total: 1, pushed: 1, delivered: 1, acked: 1 });
     assert!(ledger.counts().is_complete());
     assert_eq!(ledger.report().lateness_ms, [3]);
 }

@@ -95,7 +95,7 @@ enum Fault {
 }
 
 /// The cluster of a round.
-pub(super) struct Stage {
+pub(super) struct FaultCluster {
     /// The first field, so that the disks are thawed before the hosts are killed.
     pub(super) faults: Faults,
     pub(super) servers: Servers,
@@ -136,7 +136,7 @@ impl Row {
     }
 }
 
-impl Stage {
+impl FaultCluster {
     pub(super) async fn start(programs: &Path, row: &Row) -> Result<Self> {
         let program = || {
             let mut command = Command::new("prlimit");

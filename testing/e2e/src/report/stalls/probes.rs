@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use z4_client::{Client, Consumer, Error, HandlerError, Millis, NewTask, Task};
 use z4_env::{Clock as _, RealClock};
 use z4_proto::etcd::{PutRequest, RequestOp, TxnRequest, request_op};
-use z4_testkit::{Servers, TIMEOUT, Wait};
+use z4_testkit::{Poller, Servers, TIMEOUT};
 
 use crate::report::PROBE;
 
@@ -97,7 +97,7 @@ impl Probes {
         let puts = repeat(&mut callers, putter, put);
 
         let has_begun = async || !timers.lock().pending.contains(&Millis(first));
-        Wait::at_most(TIMEOUT).until("the first timer fires", has_begun).await?;
+        Poller::at_most(TIMEOUT).until("the first timer fires", has_begun).await?;
         Ok(Self { calls: [single, stream, puts], timers, _callers: callers, _worker: worker })
     }
 

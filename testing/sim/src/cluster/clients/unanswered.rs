@@ -4,7 +4,13 @@ use super::*;
 
 impl Clients {
     /// Gives up requests that have waited for more than `timeout` nanoseconds. The next request goes to another host.
-    pub fn give_up(&mut self, history: &mut History, now: u64, timeout: u64, reached: &mut Reached) {
+    pub fn give_up(
+        &mut self,
+        history: &mut ClientHistory,
+        now: u64,
+        timeout: u64,
+        reached: &mut CoverageCounts,
+    ) {
         self.hang_up(history, |waiting| now >= waiting.since + timeout);
         let mut lost = Vec::new();
         for waiting in self.waiting.values_mut().filter(|waiting| !waiting.given_up) {
@@ -22,7 +28,7 @@ impl Clients {
 
     /// Gives up those requests that were lost on the way, or whose answers were lost, and for which `over` returns
     /// true.
-    pub fn hang_up(&mut self, history: &mut History, over: impl Fn(&Waiting) -> bool) {
+    pub fn hang_up(&mut self, history: &mut ClientHistory, over: impl Fn(&PendingRequest) -> bool) {
         self.lose(history, |waiting| waiting.unheard && over(waiting));
     }
 
@@ -42,25 +48,29 @@ impl Clients {
     }
 
     /// Handles a request that may or may not have taken effect. The client may repeat it.
-    fn unsure(&mut self, asked: Asked) {
+    fn unsure(&mut self, asked: RequestKind) {
         match asked {
-            Asked::Create(create) => self.again(create),
+            RequestKind::Create(create) => self.again(create),
             // Repeating it is harmless, because a lease can be settled only once.
-            Asked::Settle(settlements) if self.rng.chance(1, 2) => self.hold(&settlements),
+            RequestKind::Settle(settlements) if self.rng.chance(1, 2) => self.hold(&settlements),
             _ => {}
         }
     }
 
     /// Notes that nobody will answer a request, because its host has died or has stopped leading.
-    pub fn lost(&mut self, history: &mut History, waiting: Waiting) {
-        let Waiting { asked, shard, floor, given_up, .. } = waiting;
+    pub fn lost(&mut self, history: &mut ClientHistory, waiting: PendingRequest) {
+        let PendingRequest { asked, shard, floor, given_up, .. } = waiting;
         match &asked {
-            Asked::Create(create) => {
-                history.unanswered(shard, floor, Unanswered::Create(Arc::clone(&create.tasks)));
+            RequestKind::Create(create) => {
+                history.unanswered(shard, floor, UnansweredRequest::Create(Arc::clone(&create.tasks)));
             }
-            Asked::Settle(all) => history.unanswered(shard, floor, Unanswered::Settle(all.clone())),
-            Asked::Cancel(all) => history.unanswered(shard, floor, Unanswered::Cancel(all.clone())),
-            Asked::Get(_) | Asked::List(_) | Asked::Count => {}
+            RequestKind::Settle(all) => {
+                history.unanswered(shard, floor, UnansweredRequest::Settle(all.clone()))
+            }
+            RequestKind::Cancel(all) => {
+                history.unanswered(shard, floor, UnansweredRequest::Cancel(all.clone()))
+            }
+            RequestKind::Get(_) | RequestKind::List(_) | RequestKind::Count => {}
         }
         if !given_up {
             self.unsure(asked);
@@ -68,14 +78,14 @@ impl Clients {
     }
 
     /// Notes that a host has died, so it will answer nothing any more.
-    pub fn host_died(&mut self, history: &mut History, node: usize) {
+    pub fn host_died(&mut self, history: &mut ClientHistory, node: usize) {
         self.lose(history, |waiting| waiting.node == node);
         self.consumers.retain(|_, consumer| consumer.node != node);
         self.leaders.retain(|_, at| *at != node);
     }
 
     /// Notes that some requests will not be answered.
-    fn lose(&mut self, history: &mut History, which: impl Fn(&Waiting) -> bool) {
+    fn lose(&mut self, history: &mut ClientHistory, which: impl Fn(&PendingRequest) -> bool) {
         let gone: Vec<CallId> =
             self.waiting.iter().filter(|(_, waiting)| which(waiting)).map(|(call, _)| *call).collect();
         for call in gone {
@@ -86,7 +96,7 @@ impl Clients {
     }
 
     /// Notes that all open requests stay unanswered, because the simulation is over.
-    pub fn end(&mut self, history: &mut History) {
+    pub fn end(&mut self, history: &mut ClientHistory) {
         for waiting in std::mem::take(&mut self.waiting).into_values() {
             self.lost(history, waiting);
         }

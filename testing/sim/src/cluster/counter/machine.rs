@@ -20,7 +20,7 @@ const NEXT: &[u8] = b"next";
 const LATER: u8 = b'l';
 
 /// The state machine of the counter. See the documentation of the module.
-pub struct Counter;
+pub struct CounterMachine;
 
 /// A command of the counter.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +52,7 @@ impl Command {
 
 /// Applies the counter's commands. The answer to a command is the sum after it. If the sum changes, the event
 /// contains the old and the new one.
-impl RowMachine for Counter {
+impl RowMachine for CounterMachine {
     fn apply(
         &mut self,
         rows: &mut dyn RowStore,

@@ -17,26 +17,26 @@ use z4_tasks::outcome::{CommandOutcome, CommandRefusal, LeasedTask};
 use z4_tasks::{LeaseOwner, QueueStats};
 use z4_types::{BucketId, DurationMs, QueueName, TaskId};
 
-use super::{Disasters, Run, TASKS};
-use crate::checks::{Checked, Violation, ensure};
-use crate::cluster::Swarm;
+use super::{DisasterScenario, Run, TASKS};
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::cluster::ClusterSimConfig;
 use crate::cluster::scenario::{self, Scenario};
 
 /// See the documentation of the module.
 #[derive(Debug, Default)]
-pub struct Containment;
+pub struct ContainmentScenario;
 
 /// What has happened in one run.
-pub type Outcome = scenario::Outcome<Containment>;
+pub type Outcome = scenario::Outcome<ContainmentScenario>;
 
 type Reply = Result<CommandOutcome, Error>;
 
-impl Scenario for Containment {
+impl Scenario for ContainmentScenario {
     const COMMAND: &str = "containment";
     const REACHED: &[&str] = crate::report::REACHED_BY_CONTAINMENT;
 
-    fn swarm(seed: u64) -> Swarm {
-        Disasters::swarm(seed)
+    fn swarm(seed: u64) -> ClusterSimConfig {
+        DisasterScenario::swarm(seed)
     }
 
     fn run(seed: u64, trace: bool) -> crate::cluster::Outcome {
@@ -61,7 +61,7 @@ impl Scenario for Containment {
 
 impl Run {
     /// Good and bad pushes share entries, and the bad ones keep coming.
-    fn bad_commands(&mut self) -> Checked {
+    fn bad_commands(&mut self) -> CheckResult {
         // The second one fails at the end of its entry, where only a bisection finds it.
         let bad = [self.bad_push(), push(&queue(&self.trigger("record")), vec![NewTask::default()])];
         let good = push(&queue("mixed"), vec![NewTask::default()]);
@@ -98,7 +98,7 @@ impl Run {
     }
 
     /// Work fails for some tasks of one queue. Another queue of its bucket goes on, and an upgrade resumes the work.
-    fn bad_background_work(&mut self) -> Checked {
+    fn bad_background_work(&mut self) -> CheckResult {
         let site = ["ack", "timer", "dependent", "lease"][self.world.rng.below(4) as usize];
         let bad = queue(&self.trigger(site));
         let mut names = (0..).map(|number| queue(&format!("neighbour-{number}")));
@@ -124,7 +124,7 @@ impl Run {
     }
 
     /// Creates tasks and a dependent, leases the tasks, and acks half of them. All others run into their TTL.
-    fn start_work(&mut self, queue: &QueueName, count: usize) -> Checked {
+    fn start_work(&mut self, queue: &QueueName, count: usize) -> CheckResult {
         let task = NewTask { ttl: Some(DurationMs(8_000)), ..NewTask::default() };
         let after = ids(&self.call(&push(queue, vec![task.clone(); count]))?);
         drop(self.call(&push(queue, vec![NewTask { after, ..task }]))?);
@@ -138,7 +138,7 @@ impl Run {
     }
 
     /// The task of a refused ack comes back after its quarantine, and has not failed (P13).
-    fn refused_ack(&mut self) -> Checked {
+    fn refused_ack(&mut self) -> CheckResult {
         let site = if self.world.rng.chance(1, 2) { "ack" } else { "record" };
         let bad = queue(&self.trigger(site));
         let hosts = std::mem::take(&mut self.buggy);
@@ -168,7 +168,7 @@ impl Run {
     }
 
     /// All hosts lose power, and start with a build that fails on a confirmed push. Going back must lose nothing.
-    fn regression_on_replay(&mut self) -> Checked {
+    fn regression_on_replay(&mut self) -> CheckResult {
         let hosts = std::mem::take(&mut self.buggy);
         self.confirm_bad_push()?;
         (0..300).try_for_each(|_| self.step())?;
@@ -183,7 +183,7 @@ impl Run {
         self.upgrade_all()
     }
 
-    fn power_cuts(&mut self) -> Checked {
+    fn power_cuts(&mut self) -> CheckResult {
         for _ in 0..4 {
             let bad = self.bad_push();
             self.send(&bad)?;
@@ -198,7 +198,7 @@ impl Run {
         self.upgrade_all()
     }
 
-    fn local_failure(&mut self) -> Checked {
+    fn local_failure(&mut self) -> CheckResult {
         let victim = self.world.rng.below(3) as usize;
         let is_leader = victim == self.leader()?;
         self.buggy = vec![victim];
@@ -216,7 +216,7 @@ impl Run {
     }
 
     /// Only the leader can apply the push. It confirms that, and is down before the others know.
-    fn failing_followers(&mut self) -> Checked {
+    fn failing_followers(&mut self) -> CheckResult {
         let leader = self.leader()?;
         self.buggy.retain(|at| *at != leader);
         self.confirm_bad_push()?;
@@ -227,7 +227,7 @@ impl Run {
     }
 
     /// A majority decides, and the absent voter returns without the bug.
-    fn absent_voter(&mut self) -> Checked {
+    fn absent_voter(&mut self) -> CheckResult {
         let absent = (self.leader()? + 1) % 3;
         self.stop(absent);
         self.push()?;
@@ -244,7 +244,7 @@ impl Run {
         self.start(absent)
     }
 
-    fn lost_proposer(&mut self) -> Checked {
+    fn lost_proposer(&mut self) -> CheckResult {
         let leader = self.leader()?;
         let bad = self.bad_push();
         self.send(&bad)?;
@@ -261,7 +261,7 @@ impl Run {
     }
 
     /// Restarts all hosts without the bug. They must replay their logs with the same results.
-    fn upgrade_all(&mut self) -> Checked {
+    fn upgrade_all(&mut self) -> CheckResult {
         let hosts = self.members();
         for at in &hosts {
             self.stop(*at);
@@ -272,7 +272,7 @@ impl Run {
         self.judge()
     }
 
-    fn restart_any(&mut self) -> Checked {
+    fn restart_any(&mut self) -> CheckResult {
         let at = self.world.rng.below(self.world.nodes.len() as u64) as usize;
         self.stop(at);
         self.start(at)
@@ -289,7 +289,7 @@ impl Run {
         push(&queue("mixed"), vec![NewTask::default(), bad, NewTask::default()])
     }
 
-    fn confirm_bad_push(&mut self) -> Checked {
+    fn confirm_bad_push(&mut self) -> CheckResult {
         let bad = self.bad_push();
         let reply = self.call(&bad)?;
         ensure!(!is_rejected(&reply), "P21", "a push was rejected although a voter can apply it");

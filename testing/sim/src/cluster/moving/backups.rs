@@ -8,8 +8,8 @@ use z4_task_shard::{ShardReadContext, TaskProposal, WriteRequest, read_tasks};
 use z4_tasks::command::Command;
 use z4_types::{BucketSet, ShardId};
 
-use crate::checks::{Checked, ensure};
-use crate::cluster::World;
+use crate::checks::{CheckResult, ensure};
+use crate::cluster::ClusterSimulation;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
@@ -41,7 +41,7 @@ pub(super) struct Backups {
 }
 
 impl Backups {
-    pub(super) fn run(&mut self, world: &mut World, hand_overs: u64) -> Checked {
+    pub(super) fn run(&mut self, world: &mut ClusterSimulation, hand_overs: u64) -> CheckResult {
         match self.answer.as_ref().map(Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return Ok(()),
             Some(Err(TryRecvError::Disconnected)) => (self.shards, self.steps) = Default::default(),
@@ -94,7 +94,7 @@ impl Backups {
         Ok(())
     }
 
-    fn take(&mut self, world: &mut World, step: Step, shard: ShardId) {
+    fn take(&mut self, world: &mut ClusterSimulation, step: Step, shard: ShardId) {
         let (id, (sender, answer)) = (self.number, channel());
         self.answer = Some(answer);
         let Some(shell) =

@@ -21,11 +21,11 @@ use z4_types::{
 };
 
 use super::promises::Promises;
-use crate::checks::{Checked, Violation, ensure};
-use crate::report::Reached;
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::report::CoverageCounts;
 
 #[derive(Default)]
-pub(super) struct Judge {
+pub(super) struct MoveOracle {
     /// A copy of each shard, which is never restarted.
     shards: BTreeMap<ShardId, (TaskMachine, MemoryStore)>,
     /// The shard that serves each bucket. Frozen buckets are missing.
@@ -42,7 +42,7 @@ pub(super) struct Judge {
     pub(super) promises: Promises,
 }
 
-impl Judge {
+impl MoveOracle {
     pub(super) fn new(first: &Registry) -> Self {
         let owners =
             BucketId::all().filter_map(|bucket| Some((bucket, first.buckets.holder(bucket)?))).collect();
@@ -79,7 +79,12 @@ impl Judge {
             .filter_map(|(id, lease)| Some((*id, (*lease)?)))
     }
 
-    pub(super) fn apply(&mut self, shard: ShardId, entry: &LogEntry, reached: &mut Reached) -> Checked {
+    pub(super) fn apply(
+        &mut self,
+        shard: ShardId,
+        entry: &LogEntry,
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let broken = |fault: z4_tasks::ReplicaFault| Violation::new("STATE", fault.what);
         let new = || {
             (
@@ -129,8 +134,8 @@ impl Judge {
         shard: ShardId,
         offer: &HandOverOffer,
         taken: &OfferResult,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         self.must_own(shard, BucketId::of(&offer.queue))?;
         self.promises.steps += 1;
         if offer.rows.first().is_some_and(|(row, _)| !taken.receipt.rows.contains(row)) {
@@ -184,8 +189,8 @@ impl Judge {
         shard: ShardId,
         before: &MoveState,
         after: &MoveState,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         if before.closed != after.closed {
             self.owners.retain(|bucket, owner| *owner != shard || !after.closed.contains(*bucket));
         }
@@ -215,7 +220,13 @@ impl Judge {
         Ok(())
     }
 
-    fn served(&mut self, shard: ShardId, now: Millis, command: Command, outcome: CommandOutcome) -> Checked {
+    fn served(
+        &mut self,
+        shard: ShardId,
+        now: Millis,
+        command: Command,
+        outcome: CommandOutcome,
+    ) -> CheckResult {
         match (command, outcome) {
             (Command::Create { queue, request: Some(request), tasks }, CommandOutcome::Created(made)) => {
                 self.must_own(shard, BucketId::of(&queue))?;
@@ -273,7 +284,7 @@ impl Judge {
         Ok(())
     }
 
-    fn must_own(&self, shard: ShardId, bucket: BucketId) -> Checked {
+    fn must_own(&self, shard: ShardId, bucket: BucketId) -> CheckResult {
         let owner = self.owners.get(&bucket);
         ensure!(
             owner == Some(&shard),
@@ -284,7 +295,7 @@ impl Judge {
     }
 
     /// Checks that routes and counters are right, and that no old rows are left.
-    pub(super) fn end(&self, registry: &Registry, queues: &[QueueName]) -> Checked {
+    pub(super) fn end(&self, registry: &Registry, queues: &[QueueName]) -> CheckResult {
         self.promises.end()?;
         for bucket in BucketId::all() {
             self.must_own(registry.buckets.holder(bucket).expect("the cluster is formed"), bucket)?;

@@ -11,8 +11,8 @@ use z4_task_shard::{BucketMover, MoveAction, MoveResult};
 use z4_tasks::{MoveCommand, MoveOperation};
 use z4_types::ShardId;
 
-use crate::checks::Checked;
-use crate::cluster::World;
+use crate::checks::CheckResult;
+use crate::cluster::ClusterSimulation;
 
 /// How late a request can arrive, nanoseconds. This is enough for several later moves.
 const LATE_NS: u64 = 8_000_000_000;
@@ -50,7 +50,7 @@ impl Movers {
     }
 
     /// Lets each mover act, and delivers the requests whose time has come.
-    pub(super) fn run(&mut self, world: &mut World) -> Checked {
+    pub(super) fn run(&mut self, world: &mut ClusterSimulation) -> CheckResult {
         let now = world.now();
         for host in 0..world.nodes.len() {
             if now < world.nodes[host].paused_until {
@@ -72,7 +72,7 @@ impl Movers {
     }
 
     /// Returns a mover for the running move, or asks the registry to begin the next one.
-    fn start(&mut self, world: &mut World, host: usize) -> Option<Running> {
+    fn start(&mut self, world: &mut ClusterSimulation, host: usize) -> Option<Running> {
         let node = &mut world.nodes[host];
         let registry = node.registry()?;
         if let Some(&order) = registry.buckets.current_move() {
@@ -91,7 +91,7 @@ impl Movers {
     }
 
     /// Gives a mover its result, and sends its next request. Returns false if it has finished.
-    fn advance(&mut self, world: &mut World, host: usize, running: &mut Running) -> bool {
+    fn advance(&mut self, world: &mut ClusterSimulation, host: usize, running: &mut Running) -> bool {
         let now = world.now();
         if let Some(awaited) = &running.result {
             let took = Duration::from_nanos(now - running.since);
@@ -109,7 +109,7 @@ impl Movers {
         true
     }
 
-    fn send(&mut self, world: &mut World, request: Request) {
+    fn send(&mut self, world: &mut ClusterSimulation, request: Request) {
         let is_safe = world.healed || matches!(request.action, MoveAction::Read(_));
         if !is_safe && world.rng.chance(1, 10) {
             self.requests.push((world.now() + world.rng.below(LATE_NS), request.clone()));
@@ -121,7 +121,7 @@ impl Movers {
 }
 
 impl Request {
-    fn deliver(self, world: &mut World) -> Checked {
+    fn deliver(self, world: &mut ClusterSimulation) -> CheckResult {
         let Self { host, order, action, reply } = self;
         world.note(format_args!("the mover of host {host}: {action:?}"));
         let answer = move |result: Option<MoveResult>| drop(reply.send(result.unwrap_or(MoveResult::Failed)));

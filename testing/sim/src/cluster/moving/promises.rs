@@ -7,7 +7,7 @@ use z4_tasks::TaskInfo;
 use z4_tasks::command::NewTask;
 use z4_types::{TaskId, labels};
 
-use crate::checks::{Checked, ensure};
+use crate::checks::{CheckResult, ensure};
 
 #[derive(Default)]
 pub(super) struct Promises {
@@ -28,14 +28,14 @@ impl Promises {
         self.open.insert(id.to_string().into_bytes());
     }
 
-    pub(super) fn keep(&mut self, task: &TaskInfo) -> Checked {
+    pub(super) fn keep(&mut self, task: &TaskInfo) -> CheckResult {
         let name = labels::get(&task.metadata, labels::DEAD_TASK).map_or(&task.payload[..], str::as_bytes);
         ensure!(self.open.remove(name), "P20", "task {} was created twice, or without a promise", task.id);
         self.kept.insert(task.id);
         Ok(())
     }
 
-    pub(super) fn end(&self) -> Checked {
+    pub(super) fn end(&self) -> CheckResult {
         ensure!(self.open.is_empty(), "P20", "{} promised tasks were never created", self.open.len());
         Ok(())
     }

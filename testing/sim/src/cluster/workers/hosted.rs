@@ -12,11 +12,11 @@ use z4_types::{DurationMs, Millis, QueueName, TaskId};
 use z4_worker::dispatch::{HandlerId, HandlerOptions, RunId, RunResumeInfo, WorkerInstruction};
 use z4_worker::{PoolLimits, READY_WAIT_MAX, StopReason};
 
-use super::World;
+use super::ClusterSimulation;
 use super::process::{Process, RESTART, Running, SILENCE};
-use super::stream::{Opening, Said, Stream};
-use super::truth::{Nature, Truth};
-use crate::checks::{Checked, ensure};
+use super::stream::{RunReport, Stream, WorkerHello};
+use super::truth::{AttemptOracle, HandlerBehavior};
+use crate::checks::{CheckResult, ensure};
 use crate::cluster::swarm::choose;
 
 enum State {
@@ -33,7 +33,7 @@ struct Run {
 
 /// See the documentation of the module.
 pub(super) struct HostedWorker {
-    opening: Opening,
+    opening: WorkerHello,
     lives: u64,
     /// Until then the process is starting.
     down_until: Millis,
@@ -50,7 +50,7 @@ impl HostedWorker {
         let concurrency = choose(rng, &[(1, 1), (4, 1), (16, 1)]);
         let size = PoolLimits { concurrency, hold: 4 * concurrency, total: None };
         let queues_of_each = choose(rng, &[(1, 1), (queues.len(), 1)]);
-        let opening = Opening {
+        let opening = WorkerHello {
             number,
             id: number.to_string(),
             epoch: 0,
@@ -75,7 +75,7 @@ impl HostedWorker {
     }
 
     /// Opens a stream at any host that answers, and repeats what the last one may have lost.
-    fn connect(&mut self, world: &mut World) {
+    fn connect(&mut self, world: &mut ClusterSimulation) {
         let host = world.rng.below(world.nodes.len() as u64) as usize;
         if !world.answers(host) {
             return;
@@ -94,18 +94,18 @@ impl HostedWorker {
                     } else {
                         "run adopted"
                     });
-                    stream.say(Said::Begun(*id));
+                    stream.say(RunReport::Begun(*id));
                 }
                 State::Finished(verdict) => {
                     world.reached.reach("outcome repeated at another host");
-                    stream.say(Said::Finished(*id, verdict.clone(), DurationMs(0)));
+                    stream.say(RunReport::Finished(*id, verdict.clone(), DurationMs(0)));
                 }
             }
         }
         self.stream = Some(stream);
     }
 
-    fn obey(&mut self, instruction: WorkerInstruction<Delivery>, now: Millis) -> Checked {
+    fn obey(&mut self, instruction: WorkerInstruction<Delivery>, now: Millis) -> CheckResult {
         match instruction {
             WorkerInstruction::Begin(id, ticket, _) => {
                 let earlier =
@@ -129,20 +129,24 @@ impl HostedWorker {
     }
 
     /// Ends the handlers whose time has come. Returns a task that crashes the process, if there is one.
-    fn finish_handlers(&mut self, world: &mut World, truth: &mut Truth) -> Option<TaskId> {
+    fn finish_handlers(
+        &mut self,
+        world: &mut ClusterSimulation,
+        truth: &mut AttemptOracle,
+    ) -> Option<TaskId> {
         for (id, run) in &mut self.runs {
             let State::Running(running) = &run.state else { continue };
             let task = run.ticket.id;
             if !running.is_over(task, truth, world.now_ms()) {
                 continue;
             }
-            if truth.job(task).nature == Nature::Poison {
+            if truth.job(task).nature == HandlerBehavior::Poison {
                 return Some(task);
             }
 
             let verdict = running.verdict(task, world, truth);
             if let Some(stream) = &mut self.stream {
-                stream.say(Said::Finished(*id, verdict.clone(), truth.job(task).takes));
+                stream.say(RunReport::Finished(*id, verdict.clone(), truth.job(task).takes));
             }
             run.state = State::Finished(verdict);
         }
@@ -150,7 +154,7 @@ impl HostedWorker {
     }
 
     /// Begins the runs that have a place, and gives back those that were stopped or have waited too long.
-    fn begin_handlers(&mut self, truth: &mut Truth, now: Millis) -> Checked {
+    fn begin_handlers(&mut self, truth: &mut AttemptOracle, now: Millis) -> CheckResult {
         let mut taken = BTreeMap::<HandlerId, u32>::new();
         for run in self.runs.values().filter(|run| matches!(run.state, State::Running(_))) {
             *taken.entry(run.ticket.handler).or_default() += 1;
@@ -164,12 +168,12 @@ impl HostedWorker {
 
             let said = if run.told.is_some() || since + READY_WAIT_MAX <= now {
                 run.state = State::Finished(LeaseVerdict::Unsent);
-                Said::Finished(*id, LeaseVerdict::Unsent, DurationMs(0))
+                RunReport::Finished(*id, LeaseVerdict::Unsent, DurationMs(0))
             } else if has_place && self.busy_until <= now {
                 truth.begun(run.ticket.id)?;
                 *taken += 1;
                 run.state = State::Running(Running::new(now));
-                Said::Begun(*id)
+                RunReport::Begun(*id)
             } else {
                 continue;
             };
@@ -189,7 +193,7 @@ impl HostedWorker {
 }
 
 impl Process for HostedWorker {
-    fn act(&mut self, world: &mut World, truth: &mut Truth) -> Checked {
+    fn act(&mut self, world: &mut ClusterSimulation, truth: &mut AttemptOracle) -> CheckResult {
         let now = world.now_ms();
         self.running().for_each(|(task, running)| running.watch_limit(task, truth, now));
 
@@ -222,14 +226,14 @@ impl Process for HostedWorker {
         self.stream.as_ref().map(|stream| stream.host.at)
     }
 
-    fn disconnect(&mut self, _: &mut World) {
+    fn disconnect(&mut self, _: &mut ClusterSimulation) {
         if let Some(mut stream) = self.stream.take() {
             stream.cut();
             self.old_streams.push(stream);
         }
     }
 
-    fn keep_busy(&mut self, _: &mut Truth, until: Millis) {
+    fn keep_busy(&mut self, _: &mut AttemptOracle, until: Millis) {
         self.busy_until = until;
         self.running().for_each(|(_, running)| running.outlived = Some("run outlived a busy worker"));
     }
@@ -238,7 +242,7 @@ impl Process for HostedWorker {
         self.running().for_each(|(_, running)| running.outlived = Some("run outlived an outage"));
     }
 
-    fn die(&mut self, world: &mut World, truth: &mut Truth, poison: Option<TaskId>) {
+    fn die(&mut self, world: &mut ClusterSimulation, truth: &mut AttemptOracle, poison: Option<TaskId>) {
         world.note(format_args!("worker {} dies of {poison:?}", self.opening.id));
         let running: Vec<TaskId> = self.running().map(|(task, _)| task).collect();
         let mut tickets: Vec<RunResumeInfo> =

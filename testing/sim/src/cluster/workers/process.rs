@@ -10,9 +10,9 @@ use z4_tasks::outcome::CommandOutcome;
 use z4_types::{DurationMs, Millis, TaskId};
 use z4_worker::SubscriptionId;
 
-use super::World;
-use super::truth::{Nature, Truth};
-use crate::checks::Checked;
+use super::ClusterSimulation;
+use super::truth::{AttemptOracle, HandlerBehavior};
+use crate::checks::CheckResult;
 
 /// How long a client needs to give up a host that does not answer.
 pub(super) const SILENCE: DurationMs = DurationMs(4_000);
@@ -22,22 +22,22 @@ pub(super) const RESTART: DurationMs = DurationMs(500);
 /// The process of a worker.
 pub(super) trait Process {
     /// Does what the worker does in one moment.
-    fn act(&mut self, world: &mut World, truth: &mut Truth) -> Checked;
+    fn act(&mut self, world: &mut ClusterSimulation, truth: &mut AttemptOracle) -> CheckResult;
 
     /// Returns the host that it is connected to.
     fn host(&self) -> Option<usize>;
 
     /// Breaks its connection.
-    fn disconnect(&mut self, world: &mut World);
+    fn disconnect(&mut self, world: &mut ClusterSimulation);
 
     /// Keeps its handlers from going on, as one does that holds the GIL. Its connection stays.
-    fn keep_busy(&mut self, truth: &mut Truth, until: Millis);
+    fn keep_busy(&mut self, truth: &mut AttemptOracle, until: Millis);
 
     /// Notes that the running handlers have seen an outage.
     fn note_outage(&mut self);
 
     /// Ends the process, because of a `poison` task or from outside.
-    fn die(&mut self, world: &mut World, truth: &mut Truth, poison: Option<TaskId>);
+    fn die(&mut self, world: &mut ClusterSimulation, truth: &mut AttemptOracle, poison: Option<TaskId>);
 }
 
 /// A handler that runs.
@@ -54,10 +54,10 @@ impl Running {
     }
 
     /// Tells the truth if the attempt runs past its time limit.
-    pub(super) fn watch_limit(&mut self, task: TaskId, truth: &mut Truth, now: Millis) {
+    pub(super) fn watch_limit(&mut self, task: TaskId, truth: &mut AttemptOracle, now: Millis) {
         let job = truth.job(task);
         let is_overdue =
-            job.nature == Nature::Hangs || job.limit.is_some_and(|limit| self.since + limit <= now);
+            job.nature == HandlerBehavior::Hangs || job.limit.is_some_and(|limit| self.since + limit <= now);
         if is_overdue && !self.is_overdue {
             self.is_overdue = true;
             truth.failed(task);
@@ -65,15 +65,20 @@ impl Running {
     }
 
     /// Returns whether the handler returns or crashes now.
-    pub(super) fn is_over(&self, task: TaskId, truth: &Truth, now: Millis) -> bool {
+    pub(super) fn is_over(&self, task: TaskId, truth: &AttemptOracle, now: Millis) -> bool {
         let job = truth.job(task);
-        job.nature != Nature::Hangs && self.since + job.takes <= now
+        job.nature != HandlerBehavior::Hangs && self.since + job.takes <= now
     }
 
     /// Returns the verdict of a handler that has returned.
-    pub(super) fn verdict(&self, task: TaskId, world: &mut World, truth: &mut Truth) -> LeaseVerdict {
+    pub(super) fn verdict(
+        &self,
+        task: TaskId,
+        world: &mut ClusterSimulation,
+        truth: &mut AttemptOracle,
+    ) -> LeaseVerdict {
         self.outlived.into_iter().for_each(|state| world.reached.reach(state));
-        if truth.job(task).nature == Nature::Healthy {
+        if truth.job(task).nature == HandlerBehavior::Healthy {
             return LeaseVerdict::Ack;
         }
         truth.failed(task);
@@ -117,26 +122,26 @@ impl<T: Send + 'static> Inbox<T> {
     }
 }
 
-pub(super) enum Mail {
+pub(super) enum HostMessage {
     Tasks(SubscriptionId, Vec<Delivery>),
     Recall(SubscriptionId, LeaseRecall),
     Settled(Result<CommandOutcome, Error>),
     Closed,
 }
 
-pub(super) struct Sink(pub(super) SubscriptionId, pub(super) Inbox<Mail>);
+pub(super) struct Sink(pub(super) SubscriptionId, pub(super) Inbox<HostMessage>);
 
 impl DeliverySink for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
-        self.1.put(Mail::Tasks(self.0, tasks));
+        self.1.put(HostMessage::Tasks(self.0, tasks));
         true
     }
 
     fn recall(&mut self, recall: LeaseRecall) {
-        self.1.put(Mail::Recall(self.0, recall));
+        self.1.put(HostMessage::Recall(self.0, recall));
     }
 
     fn closed(&mut self, _why: Error) {
-        self.1.put(Mail::Closed);
+        self.1.put(HostMessage::Closed);
     }
 }

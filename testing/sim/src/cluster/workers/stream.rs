@@ -18,11 +18,11 @@ use z4_worker::dispatch::{
 };
 use z4_worker::{StopReason, SubscriptionPriority};
 
-use super::World;
-use super::process::{Inbox, Mail, Sink};
-use super::truth::Truth;
+use super::ClusterSimulation;
+use super::process::{HostMessage, Inbox, Sink};
+use super::truth::AttemptOracle;
 use crate::calls::settled;
-use crate::checks::Checked;
+use crate::checks::CheckResult;
 use crate::client::CREDIT_BYTES;
 
 /// How long a host needs to notice that another one is silent.
@@ -32,7 +32,7 @@ const LEAVE_WAIT: DurationMs = DurationMs(1_000);
 
 /// What a worker says about itself.
 #[derive(Clone)]
-pub(super) struct Opening {
+pub(super) struct WorkerHello {
     pub(super) number: u64,
     pub(super) id: String,
     pub(super) epoch: u32,
@@ -43,7 +43,7 @@ pub(super) struct Opening {
 }
 
 /// What a worker says about a run.
-pub(super) enum Said {
+pub(super) enum RunReport {
     Begun(RunId),
     Finished(RunId, LeaseVerdict, DurationMs),
 }
@@ -59,7 +59,7 @@ pub(super) struct Host {
 struct Call {
     leader: Host,
     consumer: ConsumerId,
-    inbox: Inbox<Mail>,
+    inbox: Inbox<HostMessage>,
     heard_at: Millis,
 }
 
@@ -78,9 +78,9 @@ pub(super) struct Stream {
     /// When the host last ran.
     pub(super) heard_at: Millis,
     phase: Phase,
-    opening: Opening,
+    opening: WorkerHello,
     dispatcher: Dispatcher<Delivery, LeaseVerdict>,
-    to_host: Vec<Said>,
+    to_host: Vec<RunReport>,
     to_worker: Vec<WorkerInstruction<Delivery>>,
     consumers: BTreeMap<SubscriptionKey, Call>,
     batches: BTreeMap<SubscriptionKey, Call>,
@@ -88,15 +88,15 @@ pub(super) struct Stream {
 }
 
 impl Host {
-    fn is_alive(self, world: &World) -> bool {
+    fn is_alive(self, world: &ClusterSimulation) -> bool {
         world.nodes[self.at].is_up() && world.nodes[self.at].lives == self.life
     }
 
-    fn answers(self, world: &World) -> bool {
+    fn answers(self, world: &ClusterSimulation) -> bool {
         self.is_alive(world) && world.answers(self.at)
     }
 
-    fn write(self, world: &mut World, write: WriteRequest) {
+    fn write(self, world: &mut ClusterSimulation, write: WriteRequest) {
         if self.is_alive(world) {
             world.write_to(self.at, write);
         }
@@ -104,12 +104,12 @@ impl Host {
 }
 
 impl Call {
-    fn mail(&mut self, world: &World) -> Vec<Mail> {
+    fn mail(&mut self, world: &ClusterSimulation) -> Vec<HostMessage> {
         let mut mail = self.inbox.take();
         if self.leader.answers(world) {
             self.heard_at = world.now_ms();
         } else if self.heard_at + HOST_SILENCE <= world.now_ms() {
-            mail.push(Mail::Closed);
+            mail.push(HostMessage::Closed);
         }
         mail
     }
@@ -117,7 +117,7 @@ impl Call {
 
 /// For the worker.
 impl Stream {
-    pub(super) fn open(world: &World, at: usize, opening: Opening) -> Self {
+    pub(super) fn open(world: &ClusterSimulation, at: usize, opening: WorkerHello) -> Self {
         let mut dispatcher = Dispatcher::new(opening.epoch);
         for (number, queues) in (0..).zip(&opening.handlers) {
             let queues =
@@ -149,7 +149,7 @@ impl Stream {
         self.dispatcher.adopt(run, ticket, told, now);
     }
 
-    pub(super) fn say(&mut self, said: Said) {
+    pub(super) fn say(&mut self, said: RunReport) {
         self.to_host.push(said);
     }
 
@@ -177,7 +177,7 @@ impl Stream {
 
 /// On the host.
 impl Stream {
-    pub(super) fn act(&mut self, world: &mut World, truth: &Truth) -> Checked {
+    pub(super) fn act(&mut self, world: &mut ClusterSimulation, truth: &AttemptOracle) -> CheckResult {
         let now = world.now_ms();
         if !self.host.answers(world) {
             if self.heard_at + HOST_SILENCE <= now {
@@ -213,8 +213,8 @@ impl Stream {
     fn hear_worker(&mut self, now: Millis) {
         for said in self.to_host.drain(..) {
             match said {
-                Said::Begun(run) => self.dispatcher.begun(run),
-                Said::Finished(run, outcome, took) => {
+                RunReport::Begun(run) => self.dispatcher.begun(run),
+                RunReport::Finished(run, outcome, took) => {
                     let ending = match outcome {
                         LeaseVerdict::Ack => RunOutcome::Done,
                         LeaseVerdict::Unsent => RunOutcome::Unstarted,
@@ -227,35 +227,39 @@ impl Stream {
         }
     }
 
-    fn hear_leaders(&mut self, world: &mut World, truth: &Truth) -> Checked {
+    fn hear_leaders(&mut self, world: &mut ClusterSimulation, truth: &AttemptOracle) -> CheckResult {
         let now = world.now_ms();
         let mail = Vec::from_iter(self.consumers.iter_mut().map(|(key, call)| (*key, call.mail(world))));
         for (key, mail) in
             mail.into_iter().flat_map(|(key, all)| all.into_iter().map(move |mail| (key, mail)))
         {
             match mail {
-                Mail::Tasks(_, tasks) => {
+                HostMessage::Tasks(_, tasks) => {
                     for Delivery { pick, body, .. } in &tasks {
                         world.note(format_args!("worker {} gets {pick:?} {:?}", self.opening.id, body.care));
                         truth.counted(pick.id, pick.failures)?;
                     }
                     self.dispatcher.delivered(key, tasks.into_iter().map(arrived).collect(), now);
                 }
-                Mail::Recall(_, LeaseRecall::Paused) => self.dispatcher.paused(key),
-                Mail::Recall(_, LeaseRecall::Revoked(leases)) => {
+                HostMessage::Recall(_, LeaseRecall::Paused) => self.dispatcher.paused(key),
+                HostMessage::Recall(_, LeaseRecall::Revoked(leases)) => {
                     world.note(format_args!("worker {} loses {leases:?}", self.opening.id));
                     for (token, why) in leases {
                         self.dispatcher.revoked(key, token, stop_of(why), now);
                     }
                 }
-                Mail::Closed | Mail::Settled(_) => self.close(key, world, DisconnectReason::Displaced),
+                HostMessage::Closed | HostMessage::Settled(_) => {
+                    self.close(key, world, DisconnectReason::Displaced)
+                }
             }
         }
 
         self.batches.retain(|key, call| {
             let answers = match call.mail(world).into_iter().next() {
                 None => return true,
-                Some(Mail::Settled(Ok(outcome))) => Ok(settled(outcome).iter().map(answer_of).collect()),
+                Some(HostMessage::Settled(Ok(outcome))) => {
+                    Ok(settled(outcome).iter().map(answer_of).collect())
+                }
                 Some(_) => Err(RetryCause::Outage),
             };
             self.dispatcher.answered(*key, answers, now);
@@ -264,7 +268,12 @@ impl Stream {
         Ok(())
     }
 
-    fn carry_out(&mut self, key: SubscriptionKey, request: LeaderRequest<LeaseVerdict>, world: &mut World) {
+    fn carry_out(
+        &mut self,
+        key: SubscriptionKey,
+        request: LeaderRequest<LeaseVerdict>,
+        world: &mut ClusterSimulation,
+    ) {
         world.note(format_args!("worker {} #{}: {request:?}", self.opening.id, self.opening.epoch));
         let now = world.now_ms();
         let lease = self.opening.lease;
@@ -301,7 +310,11 @@ impl Stream {
 
                 call.leader.write(
                     world,
-                    WriteRequest::Propose(TaskProposal::new(&command, call.inbox.reply(Mail::Settled), None)),
+                    WriteRequest::Propose(TaskProposal::new(
+                        &command,
+                        call.inbox.reply(HostMessage::Settled),
+                        None,
+                    )),
                 );
                 self.batches.insert(key, call);
             }
@@ -317,7 +330,7 @@ impl Stream {
     }
 
     /// Begins a call to the leader, if there is one. Its number is unique, and grows with the worker's epoch.
-    fn call(&mut self, world: &World) -> Option<Call> {
+    fn call(&mut self, world: &ClusterSimulation) -> Option<Call> {
         let at = world.task_leader()?;
         self.calls += 1;
         Some(Call {
@@ -330,19 +343,19 @@ impl Stream {
         })
     }
 
-    fn leave(&mut self, world: &mut World, how: DisconnectReason) {
+    fn leave(&mut self, world: &mut ClusterSimulation, how: DisconnectReason) {
         self.depart(world, how);
         self.dispatcher.close();
         self.phase = Phase::LeavingUntil(world.now_ms() + LEAVE_WAIT);
     }
 
-    fn depart(&mut self, world: &mut World, how: DisconnectReason) {
+    fn depart(&mut self, world: &mut ClusterSimulation, how: DisconnectReason) {
         while let Some(&key) = self.consumers.keys().next() {
             self.close(key, world, how);
         }
     }
 
-    fn close(&mut self, key: SubscriptionKey, world: &mut World, how: DisconnectReason) {
+    fn close(&mut self, key: SubscriptionKey, world: &mut ClusterSimulation, how: DisconnectReason) {
         if let Some(Call { leader, consumer, .. }) = self.consumers.remove(&key) {
             leader.write(world, WriteRequest::Leave { consumer, how });
             self.dispatcher.disconnected(key, RetryCause::Outage, world.now_ms());

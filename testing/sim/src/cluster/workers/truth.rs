@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use z4_tasks::TaskInfo;
 use z4_types::{DurationMs, TaskId, TaskState};
 
-use crate::checks::{Checked, ensure};
-use crate::report::Reached;
+use crate::checks::{CheckResult, ensure};
+use crate::report::CoverageCounts;
 
 /// What a handler does with a task, after some time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Nature {
+pub(super) enum HandlerBehavior {
     Healthy,
     Fails,
     /// It never returns.
@@ -30,7 +30,7 @@ pub(super) enum Nature {
 /// A task to be created.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Job {
-    pub(super) nature: Nature,
+    pub(super) nature: HandlerBehavior,
     pub(super) takes: DurationMs,
     pub(super) attempts: u32,
     pub(super) limit: Option<DurationMs>,
@@ -48,9 +48,9 @@ struct Record {
 
 /// See the documentation of the module.
 #[derive(Debug, Default)]
-pub(super) struct Truth(BTreeMap<TaskId, Record>);
+pub(super) struct AttemptOracle(BTreeMap<TaskId, Record>);
 
-impl Truth {
+impl AttemptOracle {
     pub(super) fn created(&mut self, jobs: impl Iterator<Item = (TaskId, Job)>) {
         self.0
             .extend(jobs.map(|(id, job)| (id, Record { job, failed: 0, may_begin: true, has_ended: false })));
@@ -69,7 +69,7 @@ impl Truth {
         self.0.get_mut(&id).expect("only tasks that were created are delivered")
     }
 
-    pub(super) fn begun(&mut self, id: TaskId) -> Checked {
+    pub(super) fn begun(&mut self, id: TaskId) -> CheckResult {
         let record = self.record(id);
         ensure!(
             record.may_begin,
@@ -92,24 +92,24 @@ impl Truth {
     }
 
     /// Checks the number of failures that the server has counted.
-    pub(super) fn counted(&self, id: TaskId, failures: u32) -> Checked {
+    pub(super) fn counted(&self, id: TaskId, failures: u32) -> CheckResult {
         let record = &self.0[&id];
         ensure!(failures <= record.failed, "P13", "task {id} has {failures} failures, but it is {record:?}");
         Ok(())
     }
 
     /// Checks a task as the server stores it.
-    pub(super) fn stored(&mut self, task: &TaskInfo, reached: &mut Reached) -> Checked {
+    pub(super) fn stored(&mut self, task: &TaskInfo, reached: &mut CoverageCounts) -> CheckResult {
         self.counted(task.id, task.failures)?;
         let record = self.record(task.id);
         record.has_ended = task.ended_at.is_some();
         let (id, nature) = (task.id, record.job.nature);
         ensure!(
-            task.state != TaskState::Done || nature == Nature::Healthy,
+            task.state != TaskState::Done || nature == HandlerBehavior::Healthy,
             "P4",
             "task {id} is done, but it is {record:?}"
         );
-        if task.state == TaskState::Dead && nature == Nature::Poison {
+        if task.state == TaskState::Dead && nature == HandlerBehavior::Poison {
             reached.reach("poison dead");
         }
         Ok(())

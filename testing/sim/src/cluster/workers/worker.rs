@@ -19,11 +19,11 @@ use z4_worker::{
     LeaseKey, PoolAction, PoolLimits, SlotPool, StopReason, SubscriptionId, SubscriptionPriority,
 };
 
-use super::World;
-use super::process::{Inbox, Mail, Process, RESTART, Running, SILENCE, Sink};
-use super::truth::{Nature, Truth};
+use super::ClusterSimulation;
+use super::process::{HostMessage, Inbox, Process, RESTART, Running, SILENCE, Sink};
+use super::truth::{AttemptOracle, HandlerBehavior};
 use crate::calls::settled;
-use crate::checks::Checked;
+use crate::checks::CheckResult;
 use crate::client::CREDIT_BYTES;
 use crate::cluster::swarm::choose;
 
@@ -32,7 +32,7 @@ struct Link {
     host: usize,
     life: u64,
     streams: BTreeMap<SubscriptionId, ConsumerId>,
-    inbox: Inbox<Mail>,
+    inbox: Inbox<HostMessage>,
     heard_at: Millis,
     /// How many of the worker's settlements are on their way.
     in_flight: usize,
@@ -113,7 +113,7 @@ impl Worker {
 impl Process for Worker {
     /// It cannot report what it has finished, or begin what it has said to run alone. If such a task has a time limit,
     /// the server cannot tell that from a handler that hangs.
-    fn keep_busy(&mut self, truth: &mut Truth, until: Millis) {
+    fn keep_busy(&mut self, truth: &mut AttemptOracle, until: Millis) {
         self.busy_until = until;
         for lease in self.life.alone.iter().chain(self.life.outbox.iter().map(|(lease, _)| lease)) {
             if truth.job(lease.id).limit.is_some() && !self.life.running.contains_key(lease) {
@@ -127,7 +127,7 @@ impl Process for Worker {
         self.life.running.values_mut().for_each(|run| run.outlived = Some("run outlived an outage"));
     }
 
-    fn die(&mut self, world: &mut World, truth: &mut Truth, poison: Option<TaskId>) {
+    fn die(&mut self, world: &mut ClusterSimulation, truth: &mut AttemptOracle, poison: Option<TaskId>) {
         world.note(format_args!("worker {} dies of {poison:?}", self.number));
         self.disconnect(world);
         self.counter += 1;
@@ -144,7 +144,7 @@ impl Process for Worker {
         self.busy_until = world.now_ms() + RESTART;
     }
 
-    fn act(&mut self, world: &mut World, truth: &mut Truth) -> Checked {
+    fn act(&mut self, world: &mut ClusterSimulation, truth: &mut AttemptOracle) -> CheckResult {
         let now = world.now_ms();
         self.life.running.iter_mut().for_each(|(lease, run)| run.watch_limit(lease.id, truth, now));
         if now < self.busy_until {
@@ -164,7 +164,7 @@ impl Process for Worker {
         Ok(())
     }
 
-    fn disconnect(&mut self, world: &mut World) {
+    fn disconnect(&mut self, world: &mut ClusterSimulation) {
         let Some(streams) = self.life.link.as_ref().map(|link| link.streams.clone()) else { return };
         for (lane, consumer) in streams {
             self.write(world, WriteRequest::Leave { consumer, how: z4_task_shard::DisconnectReason::Broken });
@@ -179,7 +179,7 @@ impl Process for Worker {
 }
 
 impl Worker {
-    fn keep_connected(&mut self, world: &mut World, now: Millis) {
+    fn keep_connected(&mut self, world: &mut ClusterSimulation, now: Millis) {
         if let Some(link) = &mut self.life.link {
             let node = &world.nodes[link.host];
             if node.is_up() && node.lives == link.life && world.now() >= node.paused_until {
@@ -216,7 +216,7 @@ impl Worker {
     }
 
     /// Sends a request, which is lost if the host has died.
-    fn write(&self, world: &mut World, write: WriteRequest) {
+    fn write(&self, world: &mut ClusterSimulation, write: WriteRequest) {
         let is_alive =
             |link: &&Link| world.nodes[link.host].is_up() && world.nodes[link.host].lives == link.life;
         if let Some(host) = self.life.link.as_ref().filter(is_alive).map(|link| link.host) {
@@ -224,12 +224,17 @@ impl Worker {
         }
     }
 
-    fn read_mail(&mut self, world: &mut World, truth: &mut Truth, now: Millis) -> Checked {
+    fn read_mail(
+        &mut self,
+        world: &mut ClusterSimulation,
+        truth: &mut AttemptOracle,
+        now: Millis,
+    ) -> CheckResult {
         for mail in self.life.link.as_ref().map(|link| link.inbox.take()).unwrap_or_default() {
             match mail {
-                Mail::Tasks(lane, tasks) => self.delivered(lane, &tasks, world, truth)?,
-                Mail::Recall(lane, LeaseRecall::Paused) => self.life.pool.paused(lane),
-                Mail::Recall(lane, LeaseRecall::Revoked(leases)) => {
+                HostMessage::Tasks(lane, tasks) => self.delivered(lane, &tasks, world, truth)?,
+                HostMessage::Recall(lane, LeaseRecall::Paused) => self.life.pool.paused(lane),
+                HostMessage::Recall(lane, LeaseRecall::Revoked(leases)) => {
                     for (token, why) in leases {
                         let stop = if why == RevocationReason::TimeLimit {
                             StopReason::TimeLimit
@@ -245,8 +250,8 @@ impl Worker {
                         self.revoked(lease, stop, now);
                     }
                 }
-                Mail::Settled(Ok(outcome)) => self.answered(outcome, now),
-                Mail::Settled(Err(_)) | Mail::Closed => {
+                HostMessage::Settled(Ok(outcome)) => self.answered(outcome, now),
+                HostMessage::Settled(Err(_)) | HostMessage::Closed => {
                     self.disconnect(world);
                     break;
                 }
@@ -259,9 +264,9 @@ impl Worker {
         &mut self,
         lane: SubscriptionId,
         tasks: &[Delivery],
-        world: &mut World,
-        truth: &Truth,
-    ) -> Checked {
+        world: &mut ClusterSimulation,
+        truth: &AttemptOracle,
+    ) -> CheckResult {
         for Delivery { pick, body, .. } in tasks {
             world.note(format_args!("worker {} gets {pick:?} {:?}", self.number, body.care));
             truth.counted(pick.id, pick.failures)?;
@@ -314,11 +319,16 @@ impl Worker {
     }
 
     /// Ends the handlers whose time has come. Returns a task that crashes the process, if there is one.
-    fn finish_handlers(&mut self, world: &mut World, truth: &mut Truth, now: Millis) -> Option<TaskId> {
+    fn finish_handlers(
+        &mut self,
+        world: &mut ClusterSimulation,
+        truth: &mut AttemptOracle,
+        now: Millis,
+    ) -> Option<TaskId> {
         let is_over = |(lease, run): &(&LeaseKey, &Running)| run.is_over(lease.id, truth, now);
         let over: Vec<LeaseKey> = self.life.running.iter().filter(is_over).map(|(lease, _)| *lease).collect();
         for lease in over {
-            if truth.job(lease.id).nature == Nature::Poison {
+            if truth.job(lease.id).nature == HandlerBehavior::Poison {
                 return Some(lease.id);
             }
             let run = self.life.running.remove(&lease).expect("it was found there");
@@ -329,7 +339,12 @@ impl Worker {
         None
     }
 
-    fn carry_out(&mut self, action: PoolAction<Delivery>, world: &mut World, truth: &mut Truth) -> Checked {
+    fn carry_out(
+        &mut self,
+        action: PoolAction<Delivery>,
+        world: &mut ClusterSimulation,
+        truth: &mut AttemptOracle,
+    ) -> CheckResult {
         if !matches!(action, PoolAction::Credit { .. }) {
             world.note(format_args!("worker {}: {action:?}", self.number));
         }
@@ -363,7 +378,7 @@ impl Worker {
         Ok(())
     }
 
-    fn send(&mut self, world: &mut World, now: Millis) {
+    fn send(&mut self, world: &mut ClusterSimulation, now: Millis) {
         let life = &mut self.life;
         let Some(link) = life.link.as_mut().filter(|link| link.in_flight == 0) else { return };
         life.extensions.retain(|lease, _| life.held.contains(lease));
@@ -379,7 +394,7 @@ impl Worker {
         };
         let command = Command::Settle(life.outbox.iter().map(word).collect());
         if link.in_flight > 0 {
-            let proposal = TaskProposal::new(&command, link.inbox.reply(Mail::Settled), None);
+            let proposal = TaskProposal::new(&command, link.inbox.reply(HostMessage::Settled), None);
             self.write(world, WriteRequest::Propose(proposal));
         }
     }

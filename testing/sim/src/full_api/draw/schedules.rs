@@ -9,25 +9,30 @@ use z4_tasks::{OverlapPolicy, ScheduleInfo, SchedulePatch, TemplateField};
 use z4_types::limits::{CATCH_UP_MS_MAX, CATCH_UP_MS_MIN};
 use z4_types::{DurationMs, Millis, QueueName};
 
-use super::{Action, Generator};
+use super::{ClientAction, CommandGenerator};
 use crate::full_api::clients::request;
 use crate::full_api::judge::slots::{CRONS, EVERY};
-use crate::model::Tag;
+use crate::model::TaskTag;
 
-impl Generator<'_> {
+impl CommandGenerator<'_> {
     fn schedule_name(&mut self) -> String {
         format!("s{}", self.rng.below(self.features.schedules.max(1)))
     }
 
     /// Returns a command that sets, pauses or resumes a schedule. `None` if there is no schedule for it.
-    pub(super) fn schedule(&mut self, action: Action, queue: &QueueName, tag: Tag) -> Option<Command> {
+    pub(super) fn schedule(
+        &mut self,
+        action: ClientAction,
+        queue: &QueueName,
+        tag: TaskTag,
+    ) -> Option<Command> {
         let (mut name, judge) = (self.schedule_name(), self.judge);
         if judge.now == Millis(0) {
             // Without a time, the schedule would start in 1970.
             return None;
         }
         let schedules = judge.queues.get(queue).map(|queue| &queue.schedules);
-        if action == Action::PauseSchedule {
+        if action == ClientAction::PauseSchedule {
             // A schedule that remembers a slot is preferred, because there are few.
             let mut known = schedules.into_iter().flatten();
             name = known.find(|(_, one)| one.info.buffered.is_some()).map_or(name, |(name, _)| name.clone());
@@ -35,7 +40,7 @@ impl Generator<'_> {
         let found = schedules.and_then(|schedules| schedules.get(&name)).map(|found| &found.info);
         let etag = self.schedule_etag(found);
         let queue = queue.clone();
-        if action == Action::SetSchedule {
+        if action == ClientAction::SetSchedule {
             let mode = [SetMode::Upsert, SetMode::Upsert, SetMode::Update, SetMode::Create];
             let mode = mode[self.rng.below(4) as usize];
             let etag = etag.filter(|_| mode != SetMode::Create);
@@ -44,22 +49,27 @@ impl Generator<'_> {
             let set = change.worked_out(found, judge.now).ok()?.ok()?;
             return Some(Command::SetSchedule(Box::new(set)));
         }
-        let paused = action == Action::PauseSchedule;
+        let paused = action == ClientAction::PauseSchedule;
         let (note, author) = (format!("call {tag}"), "the simulator".to_owned());
         let pause = SchedulePause { queue, name, etag, paused, note, author };
         pause.worked_out(found, judge.now).ok()?.ok().map(Command::PauseSchedule)
     }
 
     /// Returns a command that lets a schedule create a task, at its time or by hand, or that deletes a schedule.
-    pub(super) fn schedule_event(&mut self, action: Action, queue: &QueueName, tag: Tag) -> Option<Command> {
-        if action == Action::FireAgain {
+    pub(super) fn schedule_event(
+        &mut self,
+        action: ClientAction,
+        queue: &QueueName,
+        tag: TaskTag,
+    ) -> Option<Command> {
+        if action == ClientAction::FireAgain {
             // An old leader could send such a command.
             let count = self.judge.fires.len() as u64;
             let at = (count > 0).then(|| self.rng.below(count) as usize)?;
             return Some(Command::Fire(self.judge.fires[at].clone()));
         }
         let (queue, name) = (queue.clone(), self.schedule_name());
-        if action == Action::RunSchedule {
+        if action == ClientAction::RunSchedule {
             let request = self.rng.chance(3, 4).then(|| request(tag));
             return Some(Command::RunSchedule(RunSchedule { queue, name, request }));
         }
@@ -79,7 +89,7 @@ impl Generator<'_> {
 
     /// Returns a random change of a schedule. If the schedule does not exist yet, the change contains everything
     /// that is needed to create it.
-    fn patch(&mut self, found: Option<&ScheduleInfo>, tag: Tag) -> SchedulePatch {
+    fn patch(&mut self, found: Option<&ScheduleInfo>, tag: TaskTag) -> SchedulePatch {
         let is_new = found.is_none();
         let mut patch = SchedulePatch::default();
         let now = self.judge.now;
@@ -121,7 +131,7 @@ impl Generator<'_> {
         patch
     }
 
-    fn template(&mut self, tag: Tag) -> NewTask {
+    fn template(&mut self, tag: TaskTag) -> NewTask {
         let mut payload = tag.to_le_bytes().to_vec();
         payload.resize(payload.len() + self.rng.below(100) as usize, tag as u8);
         let mut task = NewTask { payload: Bytes::from(payload), ..NewTask::empty() };

@@ -21,10 +21,10 @@ use z4_tasks::{EventKind, RowReader, TaskMachine, WaitReason};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{BucketId, Millis, QueueName, TaskId};
 
-use super::Judge;
-use super::state::{State, Task};
-use crate::checks::{Checked, Violation, ensure};
-use crate::report::Reached;
+use super::TaskOracle;
+use super::state::{ModelTaskState, TaskModel};
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::report::CoverageCounts;
 
 /// When an entry is applied, at least this many notices are delivered: a notice tells a waiting task that another
 /// task has ended.
@@ -32,7 +32,7 @@ const NOTICES_PER_ENTRY: usize = 64;
 
 /// The tasks that a blocked task waits for.
 #[derive(Debug, Clone, Default)]
-pub struct Waits {
+pub struct TaskDependencies {
     /// The tasks that have not ended yet, or whose end was not reported to the blocked task yet.
     pub on: BTreeSet<TaskId>,
     /// The tasks in `on` that have ended, and whether they succeeded. None if that is uncertain.
@@ -41,7 +41,7 @@ pub struct Waits {
     pub runs_anyway: bool,
 }
 
-impl Waits {
+impl TaskDependencies {
     /// Returns whether the blocked task will be cancelled because one of the tasks that it waits for has failed.
     fn fails(&self) -> bool {
         !self.runs_anyway && self.ended.values().any(|done| *done == Some(false))
@@ -54,16 +54,16 @@ impl Waits {
 
 /// Returns whether a task in this state counts as successful for the tasks that wait for it. `None`: it has not
 /// ended, or that is uncertain.
-fn is_done(state: State) -> Option<bool> {
+fn is_done(state: ModelTaskState) -> Option<bool> {
     match state {
-        State::Ended("something") => None,
-        State::Ended(why) => Some(why == "its ack"),
-        State::Dead => Some(false),
+        ModelTaskState::Ended("something") => None,
+        ModelTaskState::Ended(why) => Some(why == "its ack"),
+        ModelTaskState::Dead => Some(false),
         _ => None,
     }
 }
 
-impl Judge {
+impl TaskOracle {
     /// Returns the tasks that wait for the task `id`.
     pub(super) fn behind(&self, id: TaskId) -> Vec<TaskId> {
         let waits = |other: &&TaskId| self.tasks[*other].waits.on.contains(&id);
@@ -71,9 +71,9 @@ impl Judge {
     }
 
     /// Returns which tasks a new task waits for, and whether that is certain.
-    pub(super) fn waits_of(&self, id: TaskId, task: &NewTask) -> Result<(Waits, bool), Violation> {
+    pub(super) fn waits_of(&self, id: TaskId, task: &NewTask) -> Result<(TaskDependencies, bool), Violation> {
         let runs_anyway = task.on_failure == OnDependencyFailure::Run;
-        let (mut waits, mut sure) = (Waits { runs_anyway, ..Waits::default() }, true);
+        let (mut waits, mut sure) = (TaskDependencies { runs_anyway, ..TaskDependencies::default() }, true);
         for before in &task.after {
             let Some(known) = self.sure(*before) else {
                 ensure!(
@@ -85,7 +85,7 @@ impl Judge {
                 continue;
             };
             match (known.state, is_done(known.state)) {
-                (State::Waiting | State::Blocked | State::Leased { .. }, _) => {
+                (ModelTaskState::Waiting | ModelTaskState::Blocked | ModelTaskState::Leased { .. }, _) => {
                     waits.on.insert(*before);
                 }
                 // The end of a task that is not stored is remembered for a limited time.
@@ -108,8 +108,8 @@ impl Judge {
         name: &QueueName,
         task: &NewTask,
         refusal: &CommandRefusal,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let is_live = |id: &TaskId| self.sure(*id).is_some_and(|known| known.state.is_open());
         match refusal {
             CommandRefusal::AfterUnknown(id) | CommandRefusal::AfterForgotten(id) => {
@@ -125,8 +125,8 @@ impl Judge {
                 let key = task.key.as_ref().map(|key| key.name.as_str());
                 let is_replaced = key.is_some_and(|key| self.holders(name, key).contains(id));
                 let state = self.sure(*id).map(|known| known.state);
-                let failed = state.is_none_or(|state| state == State::Dead || !state.is_open());
-                let is_acked = state == Some(State::Ended("its ack"));
+                let failed = state.is_none_or(|state| state == ModelTaskState::Dead || !state.is_open());
+                let is_acked = state == Some(ModelTaskState::Ended("its ack"));
                 ensure!(
                     task.on_failure == OnDependencyFailure::Cancel && (is_replaced || failed && !is_acked),
                     "AFTER",
@@ -149,9 +149,9 @@ impl Judge {
     }
 
     /// Notes that a task has ended, for all tasks that wait for it.
-    pub(super) fn record_end(&mut self, id: TaskId, before: State) {
+    pub(super) fn record_end(&mut self, id: TaskId, before: ModelTaskState) {
         let state = self.tasks[&id].state;
-        if state == State::Blocked {
+        if state == ModelTaskState::Blocked {
             self.blocked.insert(id);
         } else if self.blocked.remove(&id) {
             let waits = std::mem::take(&mut self.tasks.get_mut(&id).expect("it is judged").waits);
@@ -159,7 +159,7 @@ impl Judge {
                 self.touched_queues.insert(self.tasks[&other].queue.clone());
             }
         }
-        let is_over = |state: State| state == State::Dead || !state.is_open();
+        let is_over = |state: ModelTaskState| state == ModelTaskState::Dead || !state.is_open();
         if is_over(before) || !is_over(state) {
             return;
         }
@@ -171,7 +171,7 @@ impl Judge {
 
     /// Tells all waiting tasks which of the tasks they wait for have ended. This can end further tasks, whose ends
     /// are reported as well.
-    pub(super) fn notify_all(&mut self, reached: &mut Reached) {
+    pub(super) fn notify_all(&mut self, reached: &mut CoverageCounts) {
         loop {
             let hears = |id: &&TaskId| !self.tasks[*id].waits.ended.is_empty() && !self.doubted.contains(id);
             let Some(id) = self.blocked.iter().find(hears).copied() else { return };
@@ -179,14 +179,14 @@ impl Judge {
         }
     }
 
-    fn notify_one(&mut self, id: TaskId, reached: &mut Reached) {
+    fn notify_one(&mut self, id: TaskId, reached: &mut CoverageCounts) {
         let waits = &self.tasks[&id].waits;
         if waits.is_unsure() {
             self.doubt(id);
             return;
         }
         if waits.fails() {
-            self.change(id, |task| task.state = State::Ended("the end of one before it"));
+            self.change(id, |task| task.state = ModelTaskState::Ended("the end of one before it"));
             self.queue_of(id).stats.cancelled += 1;
             self.expect_event(id, EventKind::Cancelled);
             reached.reach("task cancelled because another failed");
@@ -205,10 +205,11 @@ impl Judge {
                     task.due = now;
                 }
                 task.is_dated &= task.due >= now;
-                (task.state, task.due) = (State::Waiting, task.due.max(now).min(Millis::MAX_NAMEABLE));
+                (task.state, task.due) =
+                    (ModelTaskState::Waiting, task.due.max(now).min(Millis::MAX_NAMEABLE));
             }
         });
-        if self.tasks[&id].state == State::Waiting {
+        if self.tasks[&id].state == ModelTaskState::Waiting {
             self.expect_event(id, EventKind::Updated);
             reached.reach("task unblocked");
             if has_failed {
@@ -220,7 +221,7 @@ impl Judge {
     /// Tells waiting tasks at the end of an entry which others have ended, if one entry can report all of these
     /// ends. Otherwise it is uncertain which tasks were told. That is also so if earlier entries have left some
     /// over, because an entry only works in the buckets that it uses.
-    pub(super) fn notify_some(&mut self, has_old_notices: bool, reached: &mut Reached) {
+    pub(super) fn notify_some(&mut self, has_old_notices: bool, reached: &mut CoverageCounts) {
         let edges: usize = self.blocked.iter().map(|id| self.tasks[id].waits.on.len()).sum();
         let are_few =
             edges <= NOTICES_PER_ENTRY || self.doubted.is_empty() && self.open_notices() <= NOTICES_PER_ENTRY;
@@ -283,7 +284,7 @@ impl Judge {
         let why = z4_tasks::explain(rows, machine, id, Millis(0).into()).expect("rows in memory can be read");
         let Some(WaitReason::Blocked { first, .. }) = why else { return };
         let on: BTreeSet<TaskId> = first.into_iter().collect();
-        let over = |state: State| state == State::Dead || !state.is_open();
+        let over = |state: ModelTaskState| state == ModelTaskState::Dead || !state.is_open();
         let ended =
             on.iter().map(|other| (*other, self.tasks[other].state)).filter(|(_, state)| over(*state));
         let ended = ended.map(|(other, state)| (other, is_done(state))).collect();
@@ -300,7 +301,7 @@ impl Judge {
 }
 
 /// Checks that a blocked task waits for as many others as its row says.
-pub(super) fn compare_waits(id: TaskId, task: &Task, blockers: u32) -> Checked {
+pub(super) fn compare_waits(id: TaskId, task: &TaskModel, blockers: u32) -> CheckResult {
     let known = &task.waits.on;
     ensure!(
         blockers as usize == known.len() && blockers > 0,

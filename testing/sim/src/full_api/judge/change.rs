@@ -7,29 +7,29 @@ use z4_tasks::outcome::{CommandRefusal, PurgeResult, SetQueueResult, UpdatedTask
 use z4_tasks::{EventKind, GroupSettings, Policies, RowReader};
 use z4_types::{DurationMs, Millis, QueueName, TaskId, TaskState, TaskStates};
 
-use super::keys::Named;
-use super::state::{LateAck, Pause, Queue, State, after, due_of, row, state_of};
-use super::{Judge, PREFIX, PURGE};
-use crate::checks::{Checked, Violation, ensure};
-use crate::report::Reached;
+use super::keys::NamedTask;
+use super::state::{LateAck, ModelTaskState, PauseState, QueueModel, after, due_of, row, state_of};
+use super::{PREFIX, PURGE, TaskOracle};
+use crate::checks::{CheckResult, Violation, ensure};
+use crate::report::CoverageCounts;
 
-impl Judge {
+impl TaskOracle {
     /// Checks what every change of a task has in common: whether the task was found, and whether the condition on its
     /// etag was respected. Returns the task if there is more to check.
     fn condition<T>(
         &mut self,
         target: &TargetTask,
         answer: &Result<T, CommandRefusal>,
-        reached: &mut Reached,
+        reached: &mut CoverageCounts,
     ) -> Result<Option<TaskId>, Violation> {
         let id = match self.named(target) {
-            Named::Task(id) => id,
-            Named::Nobody => {
+            NamedTask::Task(id) => id,
+            NamedTask::Nobody => {
                 ensure!(answer.is_err(), "KEY", "no task has the key of {target:?}, but one was found");
                 reached.reach("no task with a key");
                 return Ok(None);
             }
-            Named::Unsure => {
+            NamedTask::Unsure => {
                 self.doubt_holders(target);
                 return Ok(None);
             }
@@ -70,11 +70,11 @@ impl Judge {
         &mut self,
         target: &TargetTask,
         answer: &Result<(), CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let found = self.condition(target, answer, reached)?;
         let Some(id) = found.filter(|_| answer.is_ok()) else { return Ok(()) };
-        self.change(id, |task| task.state = State::Ended("its cancel"));
+        self.change(id, |task| task.state = ModelTaskState::Ended("its cancel"));
         self.queue_of(id).stats.cancelled += 1;
         self.expect_event(id, EventKind::Cancelled);
         reached.reach(if target.etag.is_some() { "cancelled by etag" } else { "full-API task cancelled" });
@@ -86,8 +86,8 @@ impl Judge {
         target: &TargetTask,
         delay: DurationMs,
         answer: &Result<Millis, CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         if let (TaskRef::Id(id), Ok(_)) = (&target.which, answer) {
             self.reclaims_key(*id);
         }
@@ -96,11 +96,12 @@ impl Judge {
         match answer {
             Ok(due) => {
                 let wanted = after(self.now, delay);
-                ensure!(state == State::Dead, "P4", "task {id} is {state:?} but was redriven");
+                ensure!(state == ModelTaskState::Dead, "P4", "task {id} is {state:?} but was redriven");
                 ensure!(*due == wanted, "P2", "task {id} was redriven to {due}, not to {wanted}");
                 let of_queue = self.queue_of(id).effective.max_attempts;
                 self.change(id, |task| {
-                    (task.state, task.due, task.failures, task.expires) = (State::Waiting, wanted, 0, None);
+                    (task.state, task.due, task.failures, task.expires) =
+                        (ModelTaskState::Waiting, wanted, 0, None);
                     task.late_ack = LateAck::None;
                     task.is_dated = false;
                     task.max_attempts = task.own_attempts.unwrap_or(of_queue);
@@ -109,7 +110,7 @@ impl Judge {
                 reached.reach("dead task redriven");
             }
             Err(CommandRefusal::TaskNotDead(_)) => {
-                ensure!(state != State::Dead, "P4", "task {id} is dead but was not redriven");
+                ensure!(state != ModelTaskState::Dead, "P4", "task {id} is dead but was not redriven");
                 reached.reach("redrive of a living task refused");
             }
             Err(_) => {}
@@ -129,8 +130,8 @@ impl Judge {
         &mut self,
         update: &UpdateTask,
         answer: &Result<UpdatedTask, CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         // The rows do not tell whether the time is a fixed date.
         if let (Ok(updated), Some(due)) = (answer, update.due)
             && let Some(task) = self.tasks.get_mut(&updated.id)
@@ -141,7 +142,8 @@ impl Judge {
         let now = self.now;
 
         // The content of a dead task can be corrected before its redrive.
-        let corrects_dead = self.tasks[&id].state == State::Dead && update.due.is_none() && answer.is_ok();
+        let corrects_dead =
+            self.tasks[&id].state == ModelTaskState::Dead && update.due.is_none() && answer.is_ok();
         if corrects_dead {
             self.change(id, |task| task.late_ack = LateAck::None);
         } else if self.is_changeable(id, answer, reached)? {
@@ -172,8 +174,8 @@ impl Judge {
         &mut self,
         target: &TargetTask,
         answer: &Result<UpdatedTask, CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         // The group goes on even if the judge is not sure of the task's state.
         if let Ok(updated) = answer
             && let Some(group) = self.tasks.get(&updated.id).and_then(|task| task.group.clone())
@@ -192,7 +194,7 @@ impl Judge {
             return Ok(());
         }
         ensure!(
-            self.tasks[&id].state != State::Blocked,
+            self.tasks[&id].state != ModelTaskState::Blocked,
             "AFTER",
             "task {id} waits for others but was made due"
         );
@@ -220,12 +222,12 @@ impl Judge {
         &self,
         id: TaskId,
         answer: &Result<UpdatedTask, CommandRefusal>,
-        reached: &mut Reached,
+        reached: &mut CoverageCounts,
     ) -> Result<bool, Violation> {
         let state = self.tasks[&id].state;
         match answer {
             Ok(_) => {
-                let waits = matches!(state, State::Waiting | State::Blocked);
+                let waits = matches!(state, ModelTaskState::Waiting | ModelTaskState::Blocked);
                 ensure!(waits, "P3", "task {id} is {state:?} but was changed");
                 return Ok(true);
             }
@@ -240,12 +242,13 @@ impl Judge {
                 reached.reach("run of a blocked task refused");
             }
             Err(CommandRefusal::TaskLeased { until, .. }) => {
-                let is_leased = matches!(state, State::Leased { until: known, .. } if known == *until);
+                let is_leased =
+                    matches!(state, ModelTaskState::Leased { until: known, .. } if known == *until);
                 ensure!(is_leased, "P4", "task {id} is {state:?}, not leased until {until}");
                 reached.reach("change of a leased task refused");
             }
             Err(CommandRefusal::TaskDead(_)) => {
-                ensure!(state == State::Dead, "P4", "task {id} is {state:?}, not dead");
+                ensure!(state == ModelTaskState::Dead, "P4", "task {id} is {state:?}, not dead");
                 reached.reach("change of a dead task refused");
             }
             Err(refusal) => {
@@ -260,7 +263,12 @@ impl Judge {
         Ok(false)
     }
 
-    fn moved(&mut self, id: TaskId, due: Millis, answer: &Result<UpdatedTask, CommandRefusal>) -> Checked {
+    fn moved(
+        &mut self,
+        id: TaskId,
+        due: Millis,
+        answer: &Result<UpdatedTask, CommandRefusal>,
+    ) -> CheckResult {
         let Ok(updated) = answer else { return Ok(()) };
         // A task that holds up its group keeps its place, and is not tried before that.
         let task = &self.tasks[&id];
@@ -292,8 +300,8 @@ impl Judge {
         &mut self,
         set: &SetQueue,
         answer: &Result<SetQueueResult, CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let name = &set.queue;
         if !name.as_str().starts_with(PREFIX) {
             return Ok(());
@@ -340,7 +348,7 @@ impl Judge {
             "the answer says created = {created}, but queue {name} had etag {before:?}"
         );
         let (policies, now) = (&self.policies, self.now);
-        let queue = self.queues.entry(name.clone()).or_insert_with(|| Queue::new(name, policies));
+        let queue = self.queues.entry(name.clone()).or_insert_with(|| QueueModel::new(name, policies));
         let old = queue.settings.clone();
         queue.settings.patch(&set.patch);
         if created || old != queue.settings {
@@ -361,7 +369,7 @@ impl Judge {
     }
 
     /// Checks that no deleted queue or schedule of this name had this etag or a higher one.
-    pub(super) fn fresh_etag(&self, queue: &QueueName, schedule: Option<&str>, etag: u64) -> Checked {
+    pub(super) fn fresh_etag(&self, queue: &QueueName, schedule: Option<&str>, etag: u64) -> CheckResult {
         let name = (queue.clone(), schedule.map(str::to_owned));
         let spent = self.deleted_etags.get(&name).copied().unwrap_or(0);
         ensure!(
@@ -383,8 +391,8 @@ impl Judge {
         name: &QueueName,
         etag: Option<u64>,
         answer: &Result<(), CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         if !name.as_str().starts_with(PREFIX) {
             return Ok(());
         }
@@ -409,7 +417,7 @@ impl Judge {
                 let queue = self.queues.remove(name).expect("looked at above");
                 self.spend_etag(name, None, queue.etag);
                 for id in queue.open {
-                    self.change(id, |task| task.state = State::Ended(PURGE));
+                    self.change(id, |task| task.state = ModelTaskState::Ended(PURGE));
                     self.doubted.remove(&id);
                 }
                 reached.reach("queue deleted");
@@ -455,8 +463,8 @@ impl Judge {
         &mut self,
         policies: &Policies,
         version: u64,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let newest = policies.version.max(self.policies.version);
         ensure!(version == newest, "STATE", "the policies have version {version} but must have {newest}");
         if !policies.replace(&self.policies) {
@@ -476,8 +484,8 @@ impl Judge {
         &mut self,
         pause: &PauseQueue,
         answer: &Result<(), CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let name = &pause.queue;
         if !name.as_str().starts_with(PREFIX) {
             return Ok(());
@@ -488,7 +496,7 @@ impl Judge {
             return Ok(());
         };
         ensure!(answer.is_ok(), "STATE", "queue {name} exists but was not paused or resumed: {answer:?}");
-        queue.pause = if pause.paused { Pause::Asked } else { Pause::No };
+        queue.pause = if pause.paused { PauseState::Asked } else { PauseState::No };
         reached.reach(if pause.paused { "queue paused" } else { "queue resumed" });
         Ok(())
     }
@@ -497,8 +505,8 @@ impl Judge {
         &mut self,
         set: &SetGroup,
         answer: &Result<GroupSettings, CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let (name, now) = (&set.queue, self.now);
         if !name.as_str().starts_with(PREFIX) {
             return Ok(());
@@ -529,8 +537,8 @@ impl Judge {
         rows: &dyn RowReader,
         purge: &PurgeQueue,
         answer: &Result<PurgeResult, CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let name = &purge.queue;
         if !name.as_str().starts_with(PREFIX) {
             return Ok(());
@@ -560,13 +568,13 @@ impl Judge {
             }
             if self.used_later.contains(&id) || state_of(row(rows, id).as_ref()).is_open() {
                 left += 1;
-            } else if task.state == State::Blocked || task.expires.is_some_and(|at| at <= now) {
+            } else if task.state == ModelTaskState::Blocked || task.expires.is_some_and(|at| at <= now) {
                 // A later lease, or the end of a task that it waits for, may have ended it instead.
                 unsure += 1;
                 self.doubt(id);
             } else {
                 purged += 1;
-                self.change(id, |task| task.state = State::Ended(PURGE));
+                self.change(id, |task| task.state = ModelTaskState::Ended(PURGE));
                 self.queue_of(id).stats.cancelled += 1;
                 self.expect_event(id, EventKind::Cancelled);
             }
@@ -599,12 +607,12 @@ impl Judge {
 }
 
 /// Returns the state under which the rows store an open task.
-fn stored(state: State) -> TaskState {
+fn stored(state: ModelTaskState) -> TaskState {
     match state {
-        State::Waiting => TaskState::Waiting,
-        State::Blocked => TaskState::Blocked,
-        State::Leased { .. } => TaskState::Leased,
-        State::Dead => TaskState::Dead,
-        State::Ended(_) => TaskState::Done,
+        ModelTaskState::Waiting => TaskState::Waiting,
+        ModelTaskState::Blocked => TaskState::Blocked,
+        ModelTaskState::Leased { .. } => TaskState::Leased,
+        ModelTaskState::Dead => TaskState::Dead,
+        ModelTaskState::Ended(_) => TaskState::Done,
     }
 }

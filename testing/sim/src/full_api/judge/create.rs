@@ -7,20 +7,20 @@ use z4_tasks::outcome::{CommandRefusal, CreatedTask};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
-use super::state::{KeyStatus, LateAck, Queue, State, Task, due_of};
-use super::{Judge, PREFIX};
-use crate::checks::{Checked, ensure};
+use super::state::{KeyStatus, LateAck, ModelTaskState, QueueModel, TaskModel, due_of};
+use super::{PREFIX, TaskOracle};
+use crate::checks::{CheckResult, ensure};
 use crate::model::read_tag;
-use crate::report::Reached;
+use crate::report::CoverageCounts;
 
-impl Judge {
+impl TaskOracle {
     pub(super) fn created(
         &mut self,
         name: &QueueName,
         tasks: &[NewTask],
         answers: &[Result<CreatedTask, CommandRefusal>],
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         if !name.as_str().starts_with(PREFIX) {
             return Ok(());
         }
@@ -36,11 +36,11 @@ impl Judge {
     }
 
     /// Returns a queue that a command uses, and creates it if it does not exist.
-    pub(super) fn used(&mut self, name: &QueueName) -> &mut Queue {
+    pub(super) fn used(&mut self, name: &QueueName) -> &mut QueueModel {
         let (policies, now) = (&self.policies, self.now);
         self.touched_queues.insert(name.clone());
         self.queues.entry(name.clone()).or_insert_with(|| {
-            let mut queue = Queue::new(name, policies);
+            let mut queue = QueueModel::new(name, policies);
             queue.resolve(name, policies, now);
             queue
         })
@@ -51,8 +51,8 @@ impl Judge {
         name: &QueueName,
         task: &NewTask,
         id: TaskId,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let tag = read_tag(&task.payload).expect("the client wrote it");
         if let Some(known) = self.tasks.get(&id) {
             let key = task.key.as_ref().map(|key| key.name.as_str());
@@ -91,8 +91,8 @@ impl Judge {
         task: &NewTask,
         id: TaskId,
         due: Millis,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let now = self.now;
         self.used(name);
         if let Some(key) = &task.key {
@@ -102,7 +102,7 @@ impl Judge {
         let queue = self.used(name);
         let effective = &queue.effective;
         let of_queue = effective.ttl.map(|ttl| now + DurationMs(due.since(now).0.saturating_add(ttl.0)));
-        let made = Task {
+        let made = TaskModel {
             queue: name.clone(),
             tag: read_tag(&task.payload).expect("the client wrote it"),
             group: task.group.clone(),
@@ -119,7 +119,7 @@ impl Judge {
             payload: task.payload.len() as u64,
             deliveries: 0,
             failures: 0,
-            state: if waits.on.is_empty() { State::Waiting } else { State::Blocked },
+            state: if waits.on.is_empty() { ModelTaskState::Waiting } else { ModelTaskState::Blocked },
             waits,
             late_ack: LateAck::None,
             ended_at: None,
@@ -136,7 +136,7 @@ impl Judge {
         self.tasks.insert(id, made);
         self.created_at.insert(id, self.elapsed);
         self.change(id, |_| ());
-        if self.tasks[&id].state == State::Blocked {
+        if self.tasks[&id].state == ModelTaskState::Blocked {
             reached.reach("task waits for others");
         }
         if !sure {
@@ -152,8 +152,8 @@ impl Judge {
         name: &QueueName,
         task: &NewTask,
         refusal: &CommandRefusal,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         self.used(name);
         let before = self.backlog(name);
         match refusal {
@@ -191,7 +191,9 @@ impl Judge {
     /// Returns the size of a queue's backlog: its tasks that are waiting, blocked or leased.
     pub(super) fn backlog(&self, name: &QueueName) -> u64 {
         let open = self.queues[name].open.iter();
-        let to_do = |state| matches!(state, State::Waiting | State::Blocked | State::Leased { .. });
+        let to_do = |state| {
+            matches!(state, ModelTaskState::Waiting | ModelTaskState::Blocked | ModelTaskState::Leased { .. })
+        };
         open.filter(|id| to_do(self.tasks[id].state)).count() as u64
     }
 }

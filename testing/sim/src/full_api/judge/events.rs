@@ -3,21 +3,21 @@
 use z4_tasks::{EventFilter, EventStart, ReadEventsResult, RowReader};
 use z4_types::QueueName;
 
-use super::Judge;
-use crate::checks::{Checked, ensure};
-use crate::report::Reached;
+use super::TaskOracle;
+use crate::checks::{CheckResult, ensure};
+use crate::report::CoverageCounts;
 
 /// How many events of a queue are read after each entry. No entry causes that many.
 const PAGE: usize = 100_000;
 
-impl Judge {
+impl TaskOracle {
     /// Compares the new events of a queue with what happened in the current log entry.
     pub(super) fn compare_events(
         &mut self,
         rows: &dyn RowReader,
         name: &QueueName,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let Some(queue) = self.queues.get_mut(name) else { return Ok(()) };
         let read = |start| z4_tasks::events(rows, name, start, &EventFilter::default(), PAGE);
         let at = queue.events.map_or(EventStart::Now, EventStart::At);

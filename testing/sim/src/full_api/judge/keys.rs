@@ -8,13 +8,13 @@ use z4_tasks::command::{
 use z4_tasks::outcome::CommandRefusal;
 use z4_types::{Millis, QueueName, TaskId};
 
-use super::Judge;
-use super::state::{KeyStatus, LateAck, State, after, due_of};
-use crate::checks::{Checked, ensure};
-use crate::report::Reached;
+use super::TaskOracle;
+use super::state::{KeyStatus, LateAck, ModelTaskState, after, due_of};
+use crate::checks::{CheckResult, ensure};
+use crate::report::CoverageCounts;
 
 /// Which task a command names, by its id or by its key.
-pub(super) enum Named {
+pub(super) enum NamedTask {
     /// The command names this task.
     Task(TaskId),
     /// No task has the key.
@@ -23,7 +23,7 @@ pub(super) enum Named {
     Unsure,
 }
 
-impl Judge {
+impl TaskOracle {
     /// Returns the open tasks that have a key.
     pub(super) fn holders(&self, name: &QueueName, key: &str) -> Vec<TaskId> {
         let Some(queue) = self.queues.get(name) else { return Vec::new() };
@@ -47,7 +47,9 @@ impl Judge {
             .as_ref()
             .filter(|key| key.on_conflict == OnKeyConflict::Debounce && task.after.is_empty());
         let mut after = key.map_or(Vec::new(), |key| self.holders(name, &key.name));
-        after.retain(|id| self.sure(*id).is_none_or(|holder| matches!(holder.state, State::Leased { .. })));
+        after.retain(|id| {
+            self.sure(*id).is_none_or(|holder| matches!(holder.state, ModelTaskState::Leased { .. }))
+        });
 
         if after.is_empty() {
             task.clone()
@@ -63,7 +65,7 @@ impl Judge {
             self.doubt(next);
             return self.doubt(id);
         }
-        self.change(id, |task| task.state = State::Ended("a newer one with its key"));
+        self.change(id, |task| task.state = ModelTaskState::Ended("a newer one with its key"));
         self.expect_event(id, EventKind::Cancelled);
         // It inherits a back-off that only the rows tell.
         self.doubt(next);
@@ -83,13 +85,13 @@ impl Judge {
     }
 
     /// Returns the task that a command names.
-    pub(super) fn named(&self, target: &TargetTask) -> Named {
+    pub(super) fn named(&self, target: &TargetTask) -> NamedTask {
         match &target.which {
-            TaskRef::Id(id) => Named::Task(*id),
+            TaskRef::Id(id) => NamedTask::Task(*id),
             TaskRef::Key { queue, key } => match self.holders(queue, key)[..] {
-                [id] if !self.doubted.contains(&id) => Named::Task(id),
-                [] => Named::Nobody,
-                _ => Named::Unsure,
+                [id] if !self.doubted.contains(&id) => NamedTask::Task(id),
+                [] => NamedTask::Nobody,
+                _ => NamedTask::Unsure,
             },
         }
     }
@@ -121,21 +123,23 @@ impl Judge {
         name: &QueueName,
         id: TaskId,
         key: &UniqueKey,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         for other in self.holders(name, &key.name) {
             if self.doubted.contains(&other) {
                 continue;
             }
             let state = self.tasks[&other].state;
-            if key.on_conflict == OnKeyConflict::Debounce && matches!(state, State::Leased { .. }) {
+            if key.on_conflict == OnKeyConflict::Debounce && matches!(state, ModelTaskState::Leased { .. }) {
                 continue;
             }
 
             let replaces = match key.on_conflict {
-                OnKeyConflict::Replace => matches!(state, State::Waiting | State::Blocked | State::Dead),
+                OnKeyConflict::Replace => {
+                    matches!(state, ModelTaskState::Waiting | ModelTaskState::Blocked | ModelTaskState::Dead)
+                }
                 OnKeyConflict::Keep | OnKeyConflict::Debounce | OnKeyConflict::Coalesce => {
-                    state == State::Dead
+                    state == ModelTaskState::Dead
                 }
                 OnKeyConflict::Fail => false,
             };
@@ -145,7 +149,7 @@ impl Judge {
                 "task {id} was created with key {}, but task {other} has it and is {state:?}",
                 key.name
             );
-            self.change(other, |task| task.state = State::Ended("another one with its key"));
+            self.change(other, |task| task.state = ModelTaskState::Ended("another one with its key"));
             self.queue_of(other).stats.cancelled += 1;
             self.expect_event(other, EventKind::Cancelled);
             reached.reach("task replaced by its key");
@@ -153,7 +157,7 @@ impl Judge {
         let now = self.now;
         let queue = self.queues.get_mut(name).expect("it has a new task");
         if let Some((other, Some(until))) = queue.used.remove(&key.name) {
-            let replaced = self.tasks[&other].state == State::Ended("another one with its key");
+            let replaced = self.tasks[&other].state == ModelTaskState::Ended("another one with its key");
             ensure!(
                 until <= now || replaced,
                 "KEY",
@@ -170,8 +174,8 @@ impl Judge {
         name: &QueueName,
         task: &NewTask,
         id: TaskId,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let Some(key) = &task.key else {
             ensure!(false, "KEY", "a create without a key was answered with the existing task {id}");
             return Ok(());
@@ -186,7 +190,7 @@ impl Judge {
             key.name
         );
         if key.on_conflict == OnKeyConflict::Keep {
-            let is_dead = self.sure(id).is_some_and(|task| task.state == State::Dead);
+            let is_dead = self.sure(id).is_some_and(|task| task.state == ModelTaskState::Dead);
             ensure!(!is_dead, "KEY", "no new task was created because of task {id}, but that is dead");
             reached.reach("task kept by its key");
             return Ok(());
@@ -206,7 +210,7 @@ impl Judge {
             self.doubt(id);
             return Ok(());
         };
-        let is_in_line = matches!(known.state, State::Waiting | State::Blocked);
+        let is_in_line = matches!(known.state, ModelTaskState::Waiting | ModelTaskState::Blocked);
         ensure!(is_in_line, "KEY", "task {id} is {:?} but was changed", known.state);
         let now = self.now;
         let wanted = due_of(task.due, now).min(Millis::MAX_NAMEABLE);
@@ -232,8 +236,8 @@ impl Judge {
         name: &QueueName,
         task: &NewTask,
         refusal: &CommandRefusal,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let key = task.key.as_ref().map(|key| key.name.as_str()).unwrap_or_default();
         let holders = self.holders(name, key);
         match refusal {
@@ -246,7 +250,8 @@ impl Judge {
                 reached.reach("key taken");
             }
             CommandRefusal::KeyConflict { id, .. } => {
-                let may_be_blocked = self.sure(*id).is_none_or(|holder| holder.state == State::Blocked);
+                let may_be_blocked =
+                    self.sure(*id).is_none_or(|holder| holder.state == ModelTaskState::Blocked);
                 let has_relationships =
                     may_be_blocked || !task.after.is_empty() || !self.behind(*id).is_empty();
                 ensure!(
@@ -257,7 +262,7 @@ impl Judge {
             }
             CommandRefusal::KeyLeased { id, until, .. } => {
                 let leased = self.sure(*id).is_none_or(
-                    |task| matches!(task.state, State::Leased { until: known, .. } if known == *until),
+                    |task| matches!(task.state, ModelTaskState::Leased { until: known, .. } if known == *until),
                 );
                 ensure!(
                     leased && holders.contains(id),

@@ -6,12 +6,12 @@ use z4_tasks::outcome::{LeaseResult, LeasedTask};
 use z4_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN, LEASE_TASKS_MAX};
 use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
-use super::Judge;
-use super::state::{LateAck, Pause, Queue, State, Task};
-use crate::checks::{Checked, ensure};
-use crate::report::Reached;
+use super::TaskOracle;
+use super::state::{LateAck, ModelTaskState, PauseState, QueueModel, TaskModel};
+use crate::checks::{CheckResult, ensure};
+use crate::report::CoverageCounts;
 
-impl Judge {
+impl TaskOracle {
     pub(super) fn leased(
         &mut self,
         name: &QueueName,
@@ -19,8 +19,8 @@ impl Judge {
         max_bytes: u64,
         ttl: DurationMs,
         leased: &LeaseResult,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         for pick in &leased.picks {
             let newest = self.tokens.entry(pick.id.bucket()).or_default();
             ensure!(
@@ -39,11 +39,11 @@ impl Judge {
         let until = now + DurationMs(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX));
         ensure!(leased.until == until, "P3", "a lease ends at {} but must end at {until}", leased.until);
         match queue.pause {
-            Pause::Asked => {
+            PauseState::Asked => {
                 ensure!(leased.picks.is_empty(), "PAUSE", "queue {name} is paused but delivers tasks");
                 return Ok(());
             }
-            Pause::Breaker(until) => {
+            PauseState::Breaker(until) => {
                 let most = usize::from(until <= now);
                 ensure!(
                     leased.picks.len() <= most,
@@ -55,7 +55,7 @@ impl Judge {
                     reached.reach("breaker tried a delivery");
                 }
             }
-            Pause::No | Pause::Unsure => {}
+            PauseState::No | PauseState::Unsure => {}
         }
         self.doubt_expired(name);
         for pick in &leased.picks {
@@ -70,7 +70,9 @@ impl Judge {
         let now = self.now;
         let expired = |id: &&TaskId| {
             let task = &self.tasks[*id];
-            task.state == State::Waiting && task.expires.is_some_and(|at| at <= now) && task.due <= now
+            task.state == ModelTaskState::Waiting
+                && task.expires.is_some_and(|at| at <= now)
+                && task.due <= now
         };
         let expired: Vec<TaskId> = self.queues[name].open.iter().filter(expired).copied().collect();
         expired.into_iter().for_each(|id| self.doubt(id));
@@ -81,8 +83,8 @@ impl Judge {
         name: &QueueName,
         pick: &LeasedTask,
         leased: &LeaseResult,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let now = self.now;
         let id = pick.id;
         self.leases.insert((id.bucket(), pick.token), (id, leased.until));
@@ -98,12 +100,12 @@ impl Judge {
         );
         let on = &task.waits.on;
         ensure!(
-            task.state != State::Blocked,
+            task.state != ModelTaskState::Blocked,
             "AFTER",
             "task {id} was delivered although it waits for {on:?}"
         );
         ensure!(
-            task.state == State::Waiting,
+            task.state == ModelTaskState::Waiting,
             "P3",
             "task {id} was delivered although it is {:?}",
             task.state
@@ -128,7 +130,7 @@ impl Judge {
         self.change(id, |task| {
             task.deliveries += 1;
             task.late_ack = LateAck::None;
-            task.state = State::Leased { token: pick.token, until: leased.until };
+            task.state = ModelTaskState::Leased { token: pick.token, until: leased.until };
             task.held = None;
         });
         self.expect_event(id, EventKind::Leased);
@@ -145,8 +147,8 @@ impl Judge {
         name: &QueueName,
         id: TaskId,
         group: Option<&str>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let now = self.now;
         let out = self.leased_count(name, None);
         let in_group = group.map_or(0, |group| self.leased_count(name, Some(group)));
@@ -211,16 +213,18 @@ impl Judge {
     fn leased_count(&self, name: &QueueName, group: Option<&str>) -> u64 {
         let open = self.queues[name].open.iter().filter_map(|id| self.sure(*id));
         let of_it = open.filter(|task| group.is_none() || task.group.as_deref() == group);
-        of_it.filter(|task| matches!(task.state, State::Leased { .. })).count() as u64
+        of_it.filter(|task| matches!(task.state, ModelTaskState::Leased { .. })).count() as u64
     }
 
     /// Checks that no other task had to be delivered first: an older one of the same group and priority, or a more
     /// urgent one.
-    fn in_order(&self, name: &QueueName, id: TaskId) -> Checked {
+    fn in_order(&self, name: &QueueName, id: TaskId) -> CheckResult {
         let queue = &self.queues[name];
         let this = &self.tasks[&id];
         for other in &queue.open {
-            let Some(task) = self.sure(*other).filter(|task| task.state == State::Waiting) else { continue };
+            let Some(task) = self.sure(*other).filter(|task| task.state == ModelTaskState::Waiting) else {
+                continue;
+            };
             if *other == id || task.due > self.now {
                 continue;
             }
@@ -247,7 +251,7 @@ impl Judge {
 
     /// Returns the failed task for which the other tasks of a serial group have to wait, with its priority and the
     /// time of its next try.
-    pub(super) fn hold(&self, queue: &Queue, group: &str) -> Option<(TaskId, u8, Millis)> {
+    pub(super) fn hold(&self, queue: &QueueModel, group: &str) -> Option<(TaskId, u8, Millis)> {
         queue.open.iter().find_map(|id| {
             let task = &self.tasks[id];
             let until = task.held.filter(|_| task.group.as_deref() == Some(group))?;
@@ -257,21 +261,21 @@ impl Judge {
 
     /// Like [`Self::hold`], but ignores a task whose TTL is over. Such a task is ended when its turn comes, without
     /// an event in this entry.
-    fn surely_held(&self, queue: &Queue, group: &str) -> Option<(TaskId, u8, Millis)> {
+    fn surely_held(&self, queue: &QueueModel, group: &str) -> Option<(TaskId, u8, Millis)> {
         self.hold(queue, group).filter(|(id, _, until)| {
             *until > self.now || self.tasks[id].expires.is_none_or(|at| at > self.now)
         })
     }
 
     /// Returns whether the state of any task in a group is uncertain.
-    pub(super) fn is_unsure(&self, queue: &Queue, group: &str) -> bool {
+    pub(super) fn is_unsure(&self, queue: &QueueModel, group: &str) -> bool {
         self.doubted
             .iter()
             .any(|id| queue.open.contains(id) && self.tasks[id].group.as_deref() == Some(group))
     }
 
     /// Returns whether the group of a waiting task certainly allows it to be delivered.
-    fn is_free(&self, queue: &Queue, task: &Task) -> bool {
+    fn is_free(&self, queue: &QueueModel, task: &TaskModel) -> bool {
         let Some(group) = task.group.as_deref() else { return true };
         let rules = queue.rules(group);
         let most = if rules.serial { Some(1) } else { rules.concurrency };
@@ -291,10 +295,10 @@ impl Judge {
         max: u32,
         max_bytes: u64,
         picks: &[LeasedTask],
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let queue = &self.queues[name];
-        let is_open = queue.pause == Pause::No && queue.effective.rate.is_none();
+        let is_open = queue.pause == PauseState::No && queue.effective.rate.is_none();
         let out = self.leased_count(name, None);
         let has_room = queue.effective.concurrency.is_none_or(|limit| out < u64::from(limit));
         let in_doubt = queue.open.iter().any(|id| self.doubted.contains(id));
@@ -304,7 +308,7 @@ impl Judge {
         let picked: u64 = picks.iter().map(|pick| u64::from(pick.payload_bytes)).sum();
         for id in &queue.open {
             let task = &self.tasks[id];
-            if task.state != State::Waiting || task.due > self.now || !self.is_free(queue, task) {
+            if task.state != ModelTaskState::Waiting || task.due > self.now || !self.is_free(queue, task) {
                 continue;
             }
             // Any of them may have been too large for the rest of the lease.
@@ -314,7 +318,7 @@ impl Judge {
         }
         let idle = queue.open.iter().find(|id| {
             let task = &self.tasks[*id];
-            task.state == State::Waiting && task.due <= self.now && self.is_free(queue, task)
+            task.state == ModelTaskState::Waiting && task.due <= self.now && self.is_free(queue, task)
         });
         ensure!(
             idle.is_none(),

@@ -19,9 +19,9 @@ use z4_types::limits::SCHEDULE_HISTORY_MAX;
 use z4_types::{Millis, QueueName, TaskId};
 
 use super::slots::slot_after;
-use super::{Judge, PREFIX};
-use crate::checks::{Checked, ensure};
-use crate::report::Reached;
+use super::{PREFIX, TaskOracle};
+use crate::checks::{CheckResult, ensure};
+use crate::report::CoverageCounts;
 
 /// How many postponed tasks of schedules are read at once, to find those that can be created now. There are never
 /// that many.
@@ -29,7 +29,7 @@ const RELEASED_MAX: usize = 10_000;
 
 /// What is known about a schedule.
 #[derive(Debug, Clone)]
-pub struct Scheduled {
+pub struct ScheduleModel {
     /// What the API returns for the schedule.
     pub info: ScheduleInfo,
     /// The latest time at which the schedule should create a task and that was already handled: the task was created,
@@ -47,7 +47,7 @@ pub struct Scheduled {
     fresh: Vec<(Millis, Millis, Option<ScheduleSlotOutcome>)>,
 }
 
-impl Scheduled {
+impl ScheduleModel {
     /// Adds a row to the expected history of the schedule.
     pub(super) fn note(&mut self, slot: Millis, at: Millis, fate: Option<ScheduleSlotOutcome>) {
         self.rows += 1;
@@ -60,7 +60,7 @@ impl Scheduled {
     }
 }
 
-impl Judge {
+impl TaskOracle {
     /// Notes that the current log entry has changed a schedule.
     pub(super) fn moved_schedule(&mut self, queue: &QueueName, name: &str) {
         self.touched_queues.insert(queue.clone());
@@ -74,7 +74,7 @@ impl Judge {
         (queue, name): (&QueueName, &str),
         given: Option<u64>,
         answer: &Result<T, CommandRefusal>,
-        reached: &mut Reached,
+        reached: &mut CoverageCounts,
     ) -> Result<bool, crate::checks::Violation> {
         let known = self.queues.get(queue).and_then(|queue| queue.schedules.get(name));
         let etag = known.map(|known| known.info.etag);
@@ -109,8 +109,8 @@ impl Judge {
         &mut self,
         set: &SetSchedule,
         answer: &Result<SetScheduleResult, CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let (queue, name, now) = (&set.queue, set.name.as_str(), self.now);
         if !queue.as_str().starts_with(PREFIX) {
             return Ok(());
@@ -176,7 +176,7 @@ impl Judge {
                 counts: ScheduleCounts::default(),
             };
             let (passed, fresh) = (Millis(0), Vec::new());
-            let one = Scheduled { info, passed, watched: None, unsure: false, rows: 0, fresh };
+            let one = ScheduleModel { info, passed, watched: None, unsure: false, rows: 0, fresh };
             self.used(queue).schedules.insert(name.to_owned(), one);
             self.moved_schedule(queue, name);
             reached.reach("schedule made");
@@ -229,7 +229,7 @@ impl Judge {
         Ok(())
     }
 
-    fn put_schedule(&mut self, one: Scheduled) {
+    fn put_schedule(&mut self, one: ScheduleModel) {
         let (queue, name) = (one.info.queue.clone(), one.info.name.clone());
         self.moved_schedule(&queue, &name);
         self.queues.get_mut(&queue).expect("it has a schedule").schedules.insert(name, one);
@@ -241,8 +241,8 @@ impl Judge {
         name: &str,
         etag: Option<u64>,
         answer: &Result<(), CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         if !queue.as_str().starts_with(PREFIX)
             || !self.schedule_condition((queue, name), etag, answer, reached)?
         {
@@ -263,8 +263,8 @@ impl Judge {
         &mut self,
         pause: &PauseSchedule,
         answer: &Result<u64, CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let (queue, name, now, latest) = (&pause.queue, pause.name.as_str(), self.now, self.latest);
         if !queue.as_str().starts_with(PREFIX) {
             return Ok(());
@@ -343,7 +343,7 @@ impl Judge {
     }
 
     /// Compares the schedules that the current log entry has changed or used with the rows.
-    pub(super) fn compare_schedules(&mut self, machine: &TaskMachine, rows: &dyn RowReader) -> Checked {
+    pub(super) fn compare_schedules(&mut self, machine: &TaskMachine, rows: &dyn RowReader) -> CheckResult {
         self.adopt_released(machine, rows);
         for (queue, name) in std::mem::take(&mut self.touched_schedules) {
             let found = z4_tasks::schedule(rows, &queue, &name).expect("rows in memory can be read");
@@ -406,7 +406,7 @@ impl Judge {
 }
 
 /// Checks that the next time of a schedule is the first one after `now`.
-fn first_slot(schedule: &Schedule, next: Option<Millis>, now: Millis) -> Checked {
+fn first_slot(schedule: &Schedule, next: Option<Millis>, now: Millis) -> CheckResult {
     let latest = slot_after(schedule, now);
     let Some(next) = next else {
         ensure!(

@@ -7,18 +7,18 @@ use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, LEASE_MS_MAX, LEASE_MS_MIN, SLOW_GROUP_MS_MAX};
 use z4_types::{DurationMs, Millis, TaskId};
 
-use super::Judge;
-use super::state::{LateAck, Pause, Queue, State, after};
-use crate::checks::{Checked, ensure};
-use crate::report::Reached;
+use super::TaskOracle;
+use super::state::{LateAck, ModelTaskState, PauseState, QueueModel, after};
+use crate::checks::{CheckResult, ensure};
+use crate::report::CoverageCounts;
 
-impl Judge {
+impl TaskOracle {
     pub(super) fn settled(
         &mut self,
         asked: &[Settlement],
         answers: &[Result<SettleResult, CommandRefusal>],
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         asked.iter().zip(answers).try_for_each(|(one, answer)| match answer {
             Ok(settled) => self.settled_one(one, *settled, reached),
             Err(refusal) => self.settle_refused(one, refusal, reached),
@@ -30,10 +30,10 @@ impl Judge {
     fn holds(&self, one: &Settlement) -> Option<bool> {
         let task = self.sure(one.id)?;
         Some(match task.state {
-            State::Leased { token, until } => {
+            ModelTaskState::Leased { token, until } => {
                 token == one.token && (one.verdict != LeaseVerdict::Overdue || until <= self.now)
             }
-            State::Waiting | State::Dead
+            ModelTaskState::Waiting | ModelTaskState::Dead
                 if matches!(one.verdict, LeaseVerdict::Ack | LeaseVerdict::AckWith { .. }) =>
             {
                 match task.late_ack {
@@ -49,8 +49,8 @@ impl Judge {
         &mut self,
         one: &Settlement,
         refusal: &CommandRefusal,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         ensure!(
             self.holds(one) != Some(true),
             "P3",
@@ -64,7 +64,12 @@ impl Judge {
         Ok(())
     }
 
-    fn settled_one(&mut self, one: &Settlement, settled: SettleResult, reached: &mut Reached) -> Checked {
+    fn settled_one(
+        &mut self,
+        one: &Settlement,
+        settled: SettleResult,
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let (id, now) = (one.id, self.now);
         let Some(holds) = self.holds(one) else {
             if self.tasks.contains_key(&id) {
@@ -82,7 +87,8 @@ impl Judge {
             one.token,
             task.state
         );
-        let leased_until = if let State::Leased { until, .. } = task.state { Some(until) } else { None };
+        let leased_until =
+            if let ModelTaskState::Leased { until, .. } = task.state { Some(until) } else { None };
         let (failures, max_attempts, due) = (task.failures + 1, task.max_attempts, task.due);
         // When the task is due if it is given back. It was due when it was leased, even if the clock was set back since
         // then.
@@ -102,7 +108,7 @@ impl Judge {
 
         match (&one.verdict, settled) {
             (LeaseVerdict::Ack | LeaseVerdict::AckWith { .. }, SettleResult::Acked) => {
-                self.change(id, |task| task.state = State::Ended("its ack"));
+                self.change(id, |task| task.state = ModelTaskState::Ended("its ack"));
                 self.queue_of(id).stats.acked += 1;
                 self.expect_event(id, EventKind::Acked);
                 if leased_until.is_none() {
@@ -154,7 +160,7 @@ impl Judge {
                 if delay.0 > 0 || self.tasks[&id].failures > 0 {
                     self.put_back(id, at, false, reached);
                 } else {
-                    self.change(id, |task| (task.state, task.due) = (State::Waiting, at));
+                    self.change(id, |task| (task.state, task.due) = (ModelTaskState::Waiting, at));
                 }
                 self.expect_event(id, EventKind::Released);
             }
@@ -169,7 +175,7 @@ impl Judge {
                 if self.tasks[&id].failures > 0 {
                     self.put_back(id, at, false, reached);
                 } else {
-                    self.change(id, |task| (task.state, task.due) = (State::Waiting, at));
+                    self.change(id, |task| (task.state, task.due) = (ModelTaskState::Waiting, at));
                 }
                 self.expect_event(id, EventKind::Released);
                 reached.reach("full-API task not sent");
@@ -213,7 +219,7 @@ impl Judge {
                     "P3",
                     "the lease of task {id} was extended until {until}, not until {wanted}"
                 );
-                self.change(id, |task| task.state = State::Leased { token: one.token, until });
+                self.change(id, |task| task.state = ModelTaskState::Leased { token: one.token, until });
                 if let LeaseVerdict::ExtendWith { .. } = one.verdict {
                     reached.reach("extended with progress");
                 }
@@ -225,7 +231,7 @@ impl Judge {
                     "P3",
                     "the lease of task {id} was spared until {until}, not until {wanted}"
                 );
-                self.change(id, |task| task.state = State::Leased { token: one.token, until });
+                self.change(id, |task| task.state = ModelTaskState::Leased { token: one.token, until });
                 reached.reach("lease spared after an outage");
             }
             (verdict, settled) => ensure!(false, "P3", "task {id}: wrong answer to {verdict:?}: {settled:?}"),
@@ -247,7 +253,7 @@ impl Judge {
     }
 
     /// Checks that a consumer was given enough time to reconnect before its leases were ended.
-    fn had_time(&self, one: &Settlement, until: Option<Millis>) -> Checked {
+    fn had_time(&self, one: &Settlement, until: Option<Millis>) -> CheckResult {
         if until.is_some_and(|until| until <= self.now) {
             return Ok(());
         }
@@ -273,7 +279,7 @@ impl Judge {
         }
     }
 
-    fn slow(&mut self, one: &Settlement, reached: &mut Reached) {
+    fn slow(&mut self, one: &Settlement, reached: &mut CoverageCounts) {
         if let LeaseVerdict::Nack { slow_group: Some(span), .. } = &one.verdict {
             self.rest_group(one.id, after(self.now, DurationMs(span.0.min(SLOW_GROUP_MS_MAX))));
             reached.reach("group slowed");
@@ -288,7 +294,7 @@ impl Judge {
 
     /// Puts a task back into its queue when its lease has ended. If the task failed and its group is serial, the
     /// others in the group wait until it is tried again.
-    fn put_back(&mut self, id: TaskId, at: Millis, failed: bool, reached: &mut Reached) {
+    fn put_back(&mut self, id: TaskId, at: Millis, failed: bool, reached: &mut CoverageCounts) {
         let task = &self.tasks[&id];
         let (queue, group) = (&self.queues[&task.queue], task.group.as_deref());
         let serial = group.filter(|group| queue.rules(group).serial);
@@ -301,7 +307,7 @@ impl Judge {
             reached.reach("serial group waits for a retry");
         }
         self.change(id, |task| {
-            task.state = State::Waiting;
+            task.state = ModelTaskState::Waiting;
             task.failures += u32::from(failed);
             if holds {
                 task.held = Some(at);
@@ -315,11 +321,11 @@ impl Judge {
     /// If a group is no longer serial, the others in the group do not have to wait for a failed task any more, and
     /// this one waits for its next try like any other task. `perhaps`: an `Advance` stopped at its limit, so this
     /// may happen later.
-    pub(super) fn release_groups(&mut self, perhaps: bool, reached: &mut Reached) {
-        let is_loose = |queue: &Queue, id: &TaskId| {
+    pub(super) fn release_groups(&mut self, perhaps: bool, reached: &mut CoverageCounts) {
+        let is_loose = |queue: &QueueModel, id: &TaskId| {
             let task = &self.tasks[id];
             let is_serial = task.group.as_deref().is_some_and(|group| queue.rules(group).serial);
-            task.held.is_some() && task.state == State::Waiting && !is_serial
+            task.held.is_some() && task.state == ModelTaskState::Waiting && !is_serial
         };
         let all = self.queues.values().flat_map(|queue| queue.open.iter().map(move |id| (queue, id)));
         let loose: Vec<TaskId> = all.filter(|(queue, id)| is_loose(queue, id)).map(|(_, id)| *id).collect();
@@ -333,9 +339,9 @@ impl Judge {
         }
     }
 
-    fn dies(&mut self, id: TaskId, reached: &mut Reached) {
+    fn dies(&mut self, id: TaskId, reached: &mut CoverageCounts) {
         self.change(id, |task| {
-            task.state = State::Dead;
+            task.state = ModelTaskState::Dead;
             task.failures += 1;
             task.expires = None;
         });
@@ -347,26 +353,26 @@ impl Judge {
     /// which is then read from the rows.
     fn breaker_may_open(&mut self, id: TaskId) {
         let queue = self.queue_of(id);
-        if queue.has_breaker && queue.pause != Pause::Asked {
-            queue.pause = Pause::Unsure;
+        if queue.has_breaker && queue.pause != PauseState::Asked {
+            queue.pause = PauseState::Unsure;
         }
     }
 
     /// Ends the leases and tasks whose time is over. If `more` is set, the command stopped at its limit, so it is
     /// uncertain which of them have ended.
-    pub(super) fn advanced(&mut self, more: bool, reached: &mut Reached) {
+    pub(super) fn advanced(&mut self, more: bool, reached: &mut CoverageCounts) {
         let now = self.now;
         let mut open: Vec<TaskId> = self.queues.values().flat_map(|queue| &queue.open).copied().collect();
         // They are handled in the order in which the leases end, because the first failed task of a serial group
         // holds up the others.
         open.sort_by_key(|id| match self.tasks[id].state {
-            State::Leased { until, token } => Some((until, token)),
+            ModelTaskState::Leased { until, token } => Some((until, token)),
             _ => None,
         });
         for id in open {
             let Some(task) = self.sure(id) else { continue };
-            let lapses = matches!(task.state, State::Leased { until, .. } if until <= now);
-            let expires = task.state != State::Dead && task.expires.is_some_and(|at| at <= now);
+            let lapses = matches!(task.state, ModelTaskState::Leased { until, .. } if until <= now);
+            let expires = task.state != ModelTaskState::Dead && task.expires.is_some_and(|at| at <= now);
             if !lapses && !expires {
                 continue;
             }
@@ -377,14 +383,14 @@ impl Judge {
                 continue;
             }
             if expires {
-                self.change(id, |task| task.state = State::Ended("its TTL"));
+                self.change(id, |task| task.state = ModelTaskState::Ended("its TTL"));
                 self.queue_of(id).stats.expired += 1;
                 self.expect_event(id, EventKind::Expired);
                 reached.reach("full-API task expired");
                 continue;
             }
             let is_last = task.failures + 1 >= task.max_attempts;
-            if let State::Leased { token, .. } = task.state {
+            if let ModelTaskState::Leased { token, .. } = task.state {
                 self.change(id, |task| task.late_ack = LateAck::Of(token));
             }
             self.queue_of(id).stats.lease_expired += 1;

@@ -19,11 +19,11 @@ use z4_types::labels::{SCHEDULE, SLOT};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
-use super::schedules::Scheduled;
-use super::state::{State, row};
-use super::{Judge, PREFIX};
-use crate::checks::{Checked, ensure};
-use crate::report::Reached;
+use super::schedules::ScheduleModel;
+use super::state::{ModelTaskState, row};
+use super::{PREFIX, TaskOracle};
+use crate::checks::{CheckResult, ensure};
+use crate::report::CoverageCounts;
 
 /// The cron expressions that clients use besides `@every`, each with the time between two tasks in milliseconds. The
 /// schedule's times are multiples of it.
@@ -38,7 +38,7 @@ const FIRES_MAX: usize = 16;
 pub const EVERY: &str = "@every ";
 
 /// What has happened when a schedule should create a task, according to the outcome of the command.
-enum Became {
+enum FiringOutcome {
     Task(TaskId),
     Remembered,
     Overlapped,
@@ -78,8 +78,8 @@ fn slots_between(schedule: &Schedule, first: Millis, last: Millis) -> Option<u64
     (span.is_multiple_of(period) && schedule.end.is_none_or(|end| last <= end)).then_some(span / period + 1)
 }
 
-impl Judge {
-    fn scheduled(&mut self, queue: &QueueName, name: &str) -> Option<&mut Scheduled> {
+impl TaskOracle {
+    fn scheduled(&mut self, queue: &QueueName, name: &str) -> Option<&mut ScheduleModel> {
         self.queues.get_mut(queue)?.schedules.get_mut(name)
     }
 
@@ -88,8 +88,8 @@ impl Judge {
         rows: &dyn RowReader,
         fire: &FireSchedule,
         fired: FireScheduleResult,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let (queue, name, slot) = (&fire.queue, fire.name.as_str(), fire.slot);
         let (now, stamp) = (self.now, self.stamp);
         if !queue.as_str().starts_with(PREFIX) {
@@ -188,10 +188,10 @@ impl Judge {
             return Ok(());
         };
         let became = match fired {
-            FireScheduleResult::Created(id) => Became::Task(id),
-            FireScheduleResult::Buffered => Became::Remembered,
-            FireScheduleResult::Overlapped => Became::Overlapped,
-            FireScheduleResult::Refused => Became::Refused,
+            FireScheduleResult::Created(id) => FiringOutcome::Task(id),
+            FireScheduleResult::Buffered => FiringOutcome::Remembered,
+            FireScheduleResult::Overlapped => FiringOutcome::Overlapped,
+            FireScheduleResult::Refused => FiringOutcome::Refused,
             FireScheduleResult::Stale | FireScheduleResult::Late(_) => {
                 ensure!(
                     false,
@@ -217,8 +217,8 @@ impl Judge {
         rows: &dyn RowReader,
         run: &RunSchedule,
         answer: &Result<RunScheduleResult, CommandRefusal>,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let (queue, name, now) = (&run.queue, run.name.as_str(), self.now);
         if !queue.as_str().starts_with(PREFIX) {
             return Ok(());
@@ -254,10 +254,10 @@ impl Judge {
                 reached.reach("no such schedule");
                 return Ok(());
             }
-            Ok(RunScheduleResult::Created(id)) => Became::Task(*id),
-            Ok(RunScheduleResult::Buffered { .. }) => Became::Remembered,
-            Err(CommandRefusal::ScheduleOverlaps { .. }) => Became::Overlapped,
-            Err(_) => Became::Refused,
+            Ok(RunScheduleResult::Created(id)) => FiringOutcome::Task(*id),
+            Ok(RunScheduleResult::Buffered { .. }) => FiringOutcome::Remembered,
+            Err(CommandRefusal::ScheduleOverlaps { .. }) => FiringOutcome::Overlapped,
+            Err(_) => FiringOutcome::Refused,
         };
         reached.reach("schedule run by hand");
         self.happens(rows, &At { queue, name, slot: now, due: now, by_hand: true }, &became, reached)
@@ -268,9 +268,9 @@ impl Judge {
         &mut self,
         rows: &dyn RowReader,
         at: &At<'_>,
-        became: &Became,
-        reached: &mut Reached,
-    ) -> Checked {
+        became: &FiringOutcome,
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let &At { queue, name, slot, by_hand, .. } = at;
         let info = &self.scheduled(queue, name).expect("its caller looked at it").info;
         let (overlap, remembers, template) =
@@ -280,7 +280,7 @@ impl Judge {
         let is_open = last.map_or(Some(false), |last| self.is_unfinished(last));
         let maybe = is_open != Some(false);
         let fate = match became {
-            Became::Remembered => {
+            FiringOutcome::Remembered => {
                 ensure!(
                     overlap == OverlapPolicy::BufferOne && maybe && !remembers,
                     "SLOT",
@@ -289,7 +289,7 @@ impl Judge {
                 reached.reach("slot remembered");
                 last.map(|open| ScheduleSlotOutcome::Buffered { open })
             }
-            Became::Overlapped => {
+            FiringOutcome::Overlapped => {
                 let holds =
                     overlap == OverlapPolicy::Skip || overlap == OverlapPolicy::BufferOne && remembers;
                 ensure!(
@@ -300,7 +300,7 @@ impl Judge {
                 reached.reach("slot overlapped");
                 last.map(|open| ScheduleSlotOutcome::Overlapped { open })
             }
-            Became::Task(_) | Became::Refused => {
+            FiringOutcome::Task(_) | FiringOutcome::Refused => {
                 let cancels = overlap == OverlapPolicy::CancelPrevious;
                 ensure!(
                     cancels || is_open != Some(true),
@@ -314,7 +314,7 @@ impl Judge {
                 }
                 let unsure = cancelled.is_some() && is_open.is_none();
                 match became {
-                    Became::Task(id) => {
+                    FiringOutcome::Task(id) => {
                         self.made_by(rows, at, &template, *id, reached)?;
                         (!unsure).then_some(ScheduleSlotOutcome::Fired { task: *id, cancelled })
                     }
@@ -327,23 +327,23 @@ impl Judge {
             }
         };
         self.moved_schedule(queue, name);
-        if by_hand && matches!(became, Became::Overlapped | Became::Refused) {
+        if by_hand && matches!(became, FiringOutcome::Overlapped | FiringOutcome::Refused) {
             return Ok(());
         }
         let now = self.now;
         let one = self.scheduled(queue, name).expect("looked at above");
         let counts = &mut one.info.counts;
         match became {
-            Became::Task(task) => {
+            FiringOutcome::Task(task) => {
                 counts.fired += 1;
                 one.info.last = Some(LastRun { slot, task: *task });
             }
-            Became::Remembered => {
+            FiringOutcome::Remembered => {
                 counts.buffered += 1;
                 (one.info.buffered, one.watched) = (Some(slot), last);
             }
-            Became::Overlapped => counts.overlapped += 1,
-            Became::Refused => counts.refused += 1,
+            FiringOutcome::Overlapped => counts.overlapped += 1,
+            FiringOutcome::Refused => counts.refused += 1,
         }
         one.note(slot, now, fate);
         Ok(())
@@ -355,7 +355,9 @@ impl Judge {
         if self.doubted.contains(&id) {
             return None;
         }
-        let open = |state| matches!(state, State::Waiting | State::Blocked | State::Leased { .. });
+        let open = |state| {
+            matches!(state, ModelTaskState::Waiting | ModelTaskState::Blocked | ModelTaskState::Leased { .. })
+        };
         Some(self.tasks.get(&id).is_some_and(|task| open(task.state)))
     }
 
@@ -365,7 +367,7 @@ impl Judge {
             self.doubt(open);
             return;
         }
-        self.change(open, |task| task.state = State::Ended("the next slot of its schedule"));
+        self.change(open, |task| task.state = ModelTaskState::Ended("the next slot of its schedule"));
         self.queue_of(open).stats.cancelled += 1;
         self.expect_event(open, EventKind::Cancelled);
     }
@@ -377,8 +379,8 @@ impl Judge {
         at: &At<'_>,
         template: &NewTask,
         id: TaskId,
-        reached: &mut Reached,
-    ) -> Checked {
+        reached: &mut CoverageCounts,
+    ) -> CheckResult {
         let &At { queue, name, slot, due, .. } = at;
         ensure!(
             !self.tasks.contains_key(&id),
@@ -407,7 +409,7 @@ impl Judge {
     }
 
     /// Checks that a schedule created no task for a good reason: the backlog of the queue must be full.
-    fn refused_by(&self, queue: &QueueName) -> Checked {
+    fn refused_by(&self, queue: &QueueName) -> CheckResult {
         let (limit, before) = (self.queues[queue].effective.max_backlog, self.backlog(queue));
         ensure!(
             limit.is_some_and(|limit| before >= limit || !self.doubted.is_empty()),

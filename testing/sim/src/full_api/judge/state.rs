@@ -9,9 +9,9 @@ use z4_tasks::{
 };
 use z4_types::{DurationMs, LeaseToken, Millis, QueueName, TaskId, TaskState};
 
-use super::after::Waits;
-use super::schedules::Scheduled;
-use crate::model::Tag;
+use super::after::TaskDependencies;
+use super::schedules::ScheduleModel;
+use crate::model::TaskTag;
 
 /// One token of a rate limit, in the unit in which tokens are counted here: billionths of a token per second, times
 /// milliseconds.
@@ -19,7 +19,7 @@ const TOKEN: u128 = 1_000_000_000_000;
 
 /// The state of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum ModelTaskState {
     /// The task waits for its time or for a consumer.
     Waiting,
     /// The task waits for other tasks to end.
@@ -37,7 +37,7 @@ pub enum State {
     Ended(&'static str),
 }
 
-impl State {
+impl ModelTaskState {
     /// Returns whether the task has not ended.
     #[must_use]
     pub fn is_open(self) -> bool {
@@ -47,11 +47,11 @@ impl State {
 
 /// What is known about a task.
 #[derive(Debug, Clone)]
-pub struct Task {
+pub struct TaskModel {
     /// The name of the task's queue.
     pub queue: QueueName,
     /// The client's number for the task.
-    pub tag: Tag,
+    pub tag: TaskTag,
     /// The group of the task, if it has one.
     pub group: Option<String>,
     /// The key of the task, and how long after its end nobody else can use this key.
@@ -82,9 +82,9 @@ pub struct Task {
     /// How often the task has failed so far.
     pub failures: u32,
     /// The tasks that this one waits for.
-    pub waits: Waits,
+    pub waits: TaskDependencies,
     /// The state of the task.
-    pub state: State,
+    pub state: ModelTaskState,
     /// Which ack counts although its lease has ended.
     pub late_ack: LateAck,
     /// When the task has ended, in elapsed time.
@@ -106,7 +106,7 @@ pub enum LateAck {
 
 /// Whether a queue is paused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Pause {
+pub enum PauseState {
     /// The queue is not paused.
     No,
     /// Somebody has paused the queue.
@@ -120,14 +120,14 @@ pub enum Pause {
 
 /// A rate limit as a token bucket: each delivery takes a token, and new tokens arrive at the given rate.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Meter {
+pub struct TokenBucket {
     rate: Option<RateLimit>,
     tokens: u128,
     /// When new tokens were last added.
     pub at: Millis,
 }
 
-impl Meter {
+impl TokenBucket {
     /// Sets the rate. If it has changed, the bucket starts full.
     pub fn set(&mut self, rate: Option<RateLimit>, now: Millis) {
         if self.rate != rate {
@@ -166,7 +166,7 @@ pub struct GroupRules {
 
 /// What is known about a queue.
 #[derive(Debug, Clone)]
-pub struct Queue {
+pub struct QueueModel {
     /// The settings that were made for this queue.
     pub settings: QueueSettings,
     /// The settings that apply after policies and defaults are added.
@@ -179,13 +179,13 @@ pub struct Queue {
     /// its tasks is delivered.
     pub rests: BTreeMap<String, Millis>,
     /// Whether the queue is paused.
-    pub pause: Pause,
+    pub pause: PauseState,
     /// Whether the queue has a circuit breaker, or had one.
     pub has_breaker: bool,
     /// The rate limit of the queue.
-    pub meter: Meter,
+    pub meter: TokenBucket,
     /// The rate limits of the queue's groups.
-    pub meters: BTreeMap<String, Meter>,
+    pub meters: BTreeMap<String, TokenBucket>,
     /// The tasks of the queue that have not ended.
     pub open: BTreeSet<TaskId>,
     /// Keys of ended tasks that cannot be used again yet: the task that had the key, and until when it is
@@ -196,12 +196,12 @@ pub struct Queue {
     /// Where to continue reading the events of the queue.
     pub events: Option<EventPosition>,
     /// The schedules of the queue, by name.
-    pub schedules: BTreeMap<String, Scheduled>,
+    pub schedules: BTreeMap<String, ScheduleModel>,
     /// Whether something uncertain happened to the queue in this entry. Then its counters are read from the rows.
     pub recount: bool,
 }
 
-impl Task {
+impl TaskModel {
     /// Returns the earliest time at which the task can be delivered.
     #[must_use]
     pub fn may_go(&self) -> Millis {
@@ -209,7 +209,7 @@ impl Task {
     }
 }
 
-impl Queue {
+impl QueueModel {
     /// Returns a new queue without settings.
     #[must_use]
     pub fn new(name: &QueueName, policies: &Policies) -> Self {
@@ -219,9 +219,9 @@ impl Queue {
             etag: 0,
             groups: BTreeMap::new(),
             rests: BTreeMap::new(),
-            pause: Pause::No,
+            pause: PauseState::No,
             has_breaker: false,
-            meter: Meter::default(),
+            meter: TokenBucket::default(),
             meters: BTreeMap::new(),
             open: BTreeSet::new(),
             used: BTreeMap::new(),
@@ -248,9 +248,9 @@ impl Queue {
     pub fn resolve(&mut self, name: &QueueName, policies: &Policies, now: Millis) {
         self.effective = policies.resolve(name.as_str(), Some(&self.settings));
         self.has_breaker |= self.effective.breaker.is_some();
-        if matches!(self.pause, Pause::Breaker(_)) {
+        if matches!(self.pause, PauseState::Breaker(_)) {
             // With the new settings, the circuit breaker may be open for longer or shorter.
-            self.pause = Pause::Unsure;
+            self.pause = PauseState::Unsure;
         }
         self.meter.set(self.effective.rate, now);
         let groups: Vec<String> = self.meters.keys().cloned().collect();
@@ -260,7 +260,7 @@ impl Queue {
     }
 
     /// Returns the rate limit of a group.
-    pub fn meter_of(&mut self, group: &str, now: Millis) -> &mut Meter {
+    pub fn meter_of(&mut self, group: &str, now: Millis) -> &mut TokenBucket {
         let rate = self.rules(group).rate;
         let meter = self.meters.entry(group.to_owned()).or_default();
         meter.set(rate, now);
@@ -307,16 +307,16 @@ pub fn row(rows: &dyn RowReader, id: TaskId) -> Option<TaskInfo> {
 
 /// Returns the state of a task according to its row.
 #[must_use]
-pub fn state_of(info: Option<&TaskInfo>) -> State {
-    let Some(info) = info else { return State::Ended("something") };
+pub fn state_of(info: Option<&TaskInfo>) -> ModelTaskState {
+    let Some(info) = info else { return ModelTaskState::Ended("something") };
     match (info.state, &info.lease) {
-        (TaskState::Done, _) => State::Ended("its ack"),
-        (TaskState::Cancelled, _) => State::Ended("its cancel"),
-        (TaskState::Expired, _) => State::Ended("its TTL"),
-        (TaskState::Blocked, _) => State::Blocked,
-        (TaskState::Dead, _) => State::Dead,
-        (_, Some(lease)) => State::Leased { token: lease.token, until: lease.until },
-        (_, None) => State::Waiting,
+        (TaskState::Done, _) => ModelTaskState::Ended("its ack"),
+        (TaskState::Cancelled, _) => ModelTaskState::Ended("its cancel"),
+        (TaskState::Expired, _) => ModelTaskState::Ended("its TTL"),
+        (TaskState::Blocked, _) => ModelTaskState::Blocked,
+        (TaskState::Dead, _) => ModelTaskState::Dead,
+        (_, Some(lease)) => ModelTaskState::Leased { token: lease.token, until: lease.until },
+        (_, None) => ModelTaskState::Waiting,
     }
 }
 
@@ -337,7 +337,7 @@ mod tests {
 
     #[test]
     fn a_meter_allows_as_many_deliveries_as_the_rate_limit() {
-        let mut meter = Meter::default();
+        let mut meter = TokenBucket::default();
         assert!((0..9).all(|_| meter.take(Millis(1))), "no rate, no limit");
         meter.set(Some(RateLimit { billionths: 2_000_000_000, burst: 2 }), Millis(1_000));
         assert!(meter.take(Millis(1_000)) && meter.take(Millis(1_000)));

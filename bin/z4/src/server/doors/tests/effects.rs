@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use z4_access::{Quota, User};
-use z4_client::{Client, KeyPolicy, Lease, NewTask, QueuePatch, SchedulePatch, UserRole, Verdict};
+use z4_client::{Client, KeyPolicy, LeaseOptions, NewTask, QueuePatch, SchedulePatch, UserRole, Verdict};
 use z4_kv::{Command, Put};
 use z4_service::BuiltinCaller;
 use z4_testkit::{TIMEOUT, until};
@@ -113,7 +113,7 @@ impl Walk {
         {
             admin.create(queue, NewTask::new("").key(word, KeyPolicy::Keep).key_window(hour)).await?;
             let task = admin
-                .lease(Lease { wait: TIMEOUT / 4, lease: Some(hour), ..Lease::one(queue) })
+                .lease(LeaseOptions { wait: TIMEOUT / 4, lease: Some(hour), ..LeaseOptions::one(queue) })
                 .await?
                 .remove(0);
             words.push((word, task.id.to_string()));

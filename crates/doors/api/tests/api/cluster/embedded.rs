@@ -7,7 +7,7 @@ use z4_client::{Client, Health};
 use z4_host::{HostHandle, MachineCatalog, ReplicaFault};
 use z4_machine::{ApplyOutcome, LogPosition, RowMachine, RowReader, RowStore};
 use z4_testkit::{TIMEOUT, until};
-use z4_testkit_hosts::Hosts;
+use z4_testkit_hosts::TestHosts;
 use z4_types::ShardTime;
 
 use super::machines::NAMES;
@@ -38,8 +38,8 @@ impl RowMachine for Faulty {
 }
 
 /// Starts the hosts a, b and c. The machine on c has the gate. Returns a client of a.
-async fn start(gate: &Arc<OnceLock<()>>) -> (Hosts, Client) {
-    let mut hosts = Hosts::new(NAMES.len()).together().configure(|config| {
+async fn start(gate: &Arc<OnceLock<()>>) -> (TestHosts, Client) {
+    let mut hosts = TestHosts::new(NAMES.len()).together().configure(|config| {
         let gate = (config.host.0 == "c").then(|| Arc::clone(gate));
         config.machines = MachineCatalog::new().with("faulty", move |_| Faulty(gate.clone()));
         config.doors.clear();
@@ -61,7 +61,7 @@ async fn a_machine_that_hangs_or_panics_is_named_and_the_host_stays_ready() {
     let (mut hosts, client) = start(&gate).await;
     client.create_shard("faulty", "mine", None).await.expect("is created");
     client.wait_for_shard("mine", |_| {}).await.expect("settles");
-    let shard = z4_embed::Handle::from(hosts[0].handle()).shard("mine").await.expect("is there");
+    let shard = z4_embed::HostHandle::from(hosts[0].handle()).shard("mine").await.expect("is there");
     let in_state =
         async |state: &str| client.get_shard("mine").await.ok().filter(|shard| shard.state == state);
 
@@ -103,7 +103,7 @@ async fn a_machine_that_is_not_deterministic_is_named_with_its_shard_and_host() 
     let (mut hosts, client) = start(&gate).await;
     client.create_shard("faulty", "mine", None).await.expect("is created");
     client.wait_for_shard("mine", |_| {}).await.expect("settles");
-    let shard = z4_embed::Handle::from(hosts[0].handle()).shard("mine").await.expect("is there");
+    let shard = z4_embed::HostHandle::from(hosts[0].handle()).shard("mine").await.expect("is there");
     shard.commit("differ").await.expect("is committed");
     let stopped = until("a replica has stopped", || async {
         let replicas = client.get_shard("mine").await.ok()?.replicas;

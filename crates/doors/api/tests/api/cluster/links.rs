@@ -1,6 +1,6 @@
 //! Tasks that wait for tasks of other queues, in other shards and on other hosts.
 
-use z4_client::{Client, Lease, NewTask, OnFailure, Task, TaskId, Verdict};
+use z4_client::{Client, LeaseOptions, NewTask, OnDependencyFailure, Task, TaskId, Verdict};
 use z4_proto::v1::{self, tasks_client::TasksClient};
 use z4_testkit::{TIMEOUT, until};
 
@@ -9,7 +9,7 @@ use super::split::{moving_queues, settled};
 
 async fn next(client: &Client, queue: &str) -> Task {
     until("a task is due", || async {
-        client.lease(Lease { wait: TIMEOUT / 10, ..Lease::one(queue) }).await.ok()?.pop()
+        client.lease(LeaseOptions { wait: TIMEOUT / 10, ..LeaseOptions::one(queue) }).await.ok()?.pop()
     })
     .await
 }
@@ -58,7 +58,7 @@ async fn a_failure_reaches_other_queues_although_the_leader_dies() {
     let client = cluster.client((leader + 1) % NAMES.len());
     let build = client.create(QUEUES[0], NewTask::new("build")).await.expect("created");
     let roll_out = client.create(QUEUES[1], NewTask::new("roll out").after([build])).await.expect("created");
-    let clean_up = NewTask::new("clean up").after([roll_out]).on_failure(OnFailure::Run);
+    let clean_up = NewTask::new("clean up").after([roll_out]).on_failure(OnDependencyFailure::Run);
     let clean_up = client.create(QUEUES[2], clean_up).await.expect("created");
     client.cancel(&[build]).await.expect("answers").remove(0).expect("is cancelled");
     cluster.kill(leader);
@@ -109,11 +109,14 @@ async fn a_task_waits_for_thousands_in_other_shards_of_which_some_are_done_alrea
     ack(&client, &next(&client, QUEUES[0]).await).await;
     let sum = client.create(QUEUES[2], NewTask::new("sum").after(parts)).await.expect("created");
     assert_eq!(blockers(&client, sum).await, 9_999);
-    let long_lease = Lease { lease: Some(10 * TIMEOUT), ..Lease::one(QUEUES[1]) };
+    let long_lease = LeaseOptions { lease: Some(10 * TIMEOUT), ..LeaseOptions::one(QUEUES[1]) };
     let last = client.lease(long_lease).await.expect("leases").remove(0);
     for queue in &QUEUES[..2] {
         for _ in 0..5 {
-            let tasks = client.lease(Lease { max_tasks: 1_000, ..Lease::one(*queue) }).await.expect("leases");
+            let tasks = client
+                .lease(LeaseOptions { max_tasks: 1_000, ..LeaseOptions::one(*queue) })
+                .await
+                .expect("leases");
             let acks: Vec<_> = tasks.iter().map(|task| task.settle(Verdict::Ack)).collect();
             client.settle(&acks).await.expect("answers");
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use z4_client::Client;
 use z4_port::PortBuilder;
 use z4_testkit::until;
-use z4_testkit_hosts::{Door, Hosts};
+use z4_testkit_hosts::{DoorContext, TestHosts};
 use z4_types::QueueName;
 
 pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -13,9 +13,9 @@ pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
 pub(crate) const QUEUES: [&str; 4] = ["mail", "sms", "fax", "post"];
 
 pub(crate) struct Cluster {
-    pub(crate) machines: Hosts,
+    pub(crate) machines: TestHosts,
     /// The ports that hosts have left.
-    old_ports: Vec<z4_testkit::Port>,
+    old_ports: Vec<z4_testkit::ReservedPort>,
 }
 
 impl Cluster {
@@ -26,13 +26,13 @@ impl Cluster {
 
     /// As [`Cluster::start`], but with this many replicas of each task shard.
     pub(crate) async fn replicated(replication: u32) -> Self {
-        let open = |Door { service, listener }| {
+        let open = |DoorContext { service, listener }| {
             let mut port = PortBuilder::new(service);
             z4_api::open(&mut port);
             tokio::spawn(port.serve(listener));
         };
         let machines =
-            Hosts::with_doors(NAMES.len(), open).configure(|config| config.replication = replication);
+            TestHosts::with_doors(NAMES.len(), open).configure(|config| config.replication = replication);
         let this = Self { machines: machines.form(), old_ports: Vec::new() };
         this.machines.wait_for_preferred_leaders();
         until("every door names every leader", async || {

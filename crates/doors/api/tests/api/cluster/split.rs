@@ -6,8 +6,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use z4_client::{
-    Client, EventType, EventsFrom, KeyPolicy, Lease, ListTasks, NewTask, QueuePatch, SchedulePatch, Task,
-    Verdict, WatchEvents,
+    Client, EventType, EventsFrom, KeyPolicy, LeaseOptions, ListTasks, NewTask, QueuePatch, SchedulePatch,
+    Task, Verdict, WatchEvents,
 };
 use z4_proto::v1::{self, tasks_client::TasksClient};
 use z4_testkit::{TIMEOUT, until};
@@ -52,7 +52,7 @@ async fn everything_about_a_queue_moves_with_it_and_comes_back_when_the_shard_is
     let keyed = |request: &str| NewTask::new("first").key("k", KeyPolicy::Fail).request_id(request);
     let first = client.create(queue, keyed("one")).await.expect("created");
     let second = client.create(queue, NewTask::new("second").after([first])).await.expect("created");
-    let lease = || client.lease(Lease { wait: TIMEOUT / 2, ..Lease::one(queue) });
+    let lease = || client.lease(LeaseOptions { wait: TIMEOUT / 2, ..LeaseOptions::one(queue) });
     let held = lease().await.expect("leases").remove(0);
     let mut events = client.watch(WatchEvents {
         from: EventsFrom::Earliest,

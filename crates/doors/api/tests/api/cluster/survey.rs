@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use z4_client::{
-    Attention, Client, HistoryStep, Lease, Millis, NewTask, Overview, OverviewRequest, QueuePatch, Span,
-    TypeOrder, Verdict,
+    Attention, Client, HistoryStep, LeaseOptions, Millis, NewTask, Overview, OverviewRequest, QueuePatch,
+    Span, TypeOrder, Verdict,
 };
 use z4_testkit::{TIMEOUT, until};
 use z4_types::ErrorKind;
@@ -76,7 +76,10 @@ async fn one_stuck_task_stands_out_among_larger_queues_and_nothing_is_counted_tw
     // A paused queue is not late, and a queue with a dead task comes after it.
     client.pause_queue("stuck", "", "").await.expect("pauses");
     push(&client, "later/20", 1, NewTask::new("")).await;
-    let leased = client.lease(Lease { wait: TIMEOUT / 4, ..Lease::one("later/20") }).await.expect("leases");
+    let leased = client
+        .lease(LeaseOptions { wait: TIMEOUT / 4, ..LeaseOptions::one("later/20") })
+        .await
+        .expect("leases");
     client.settle(&[leased[0].settle(Verdict::NackDead { reason: "no".into() })]).await.expect("settles");
     let all = overview_when(&client, "the dead task and the pause are seen", |all| {
         // Their shards may be surveyed at different times.
@@ -211,8 +214,10 @@ async fn a_new_leader_knows_that_a_queue_fails_and_types_are_added_up_over_hosts
         }
         push(&client, "mail", 6, NewTask::new("").task_type("receipt")).await;
         for _ in 0..6 {
-            let leased =
-                client.lease(Lease { wait: TIMEOUT / 4, ..Lease::one("mail") }).await.expect("leases");
+            let leased = client
+                .lease(LeaseOptions { wait: TIMEOUT / 4, ..LeaseOptions::one("mail") })
+                .await
+                .expect("leases");
             let nack = Verdict::Nack { delay: Some(DAY), slow_group: None, reason: "no template".into() };
             client.settle(&[leased[0].settle(nack)]).await.expect("settles");
         }

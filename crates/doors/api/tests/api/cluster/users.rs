@@ -4,29 +4,29 @@ use std::time::Duration;
 
 use z4_access::{AccessCommand, GrantTarget, Quota, Role, Verb, VerbSet};
 use z4_client::{
-    Client, Error, Lease, ListTasks, NewTask, Pull, QueuePatch, SchedulePatch, ScheduleSet, Selection,
-    Settlement, TaskId, TaskPatch, Verdict, WatchEvents,
+    Client, Error, LeaseOptions, ListTasks, NewTask, PullOptions, QueuePatch, SchedulePatch, ScheduleSet,
+    Settlement, TaskId, TaskPatch, TaskSelection, Verdict, WatchEvents,
 };
 use z4_port::PortBuilder;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{reason, v1};
 use z4_testkit::{TIMEOUT, until};
-use z4_testkit_hosts::{Door, Hosts};
+use z4_testkit_hosts::{DoorContext, TestHosts};
 use z4_types::{BucketId, ErrorKind};
 
 struct Secured {
-    hosts: Hosts,
+    hosts: TestHosts,
     admin: Client,
 }
 
 impl Secured {
     async fn start(count: usize) -> Self {
-        let open = |Door { service, listener }| {
+        let open = |DoorContext { service, listener }| {
             let mut port = PortBuilder::new(service);
             z4_api::open(&mut port);
             tokio::spawn(port.serve(listener));
         };
-        let hosts = Hosts::with_doors(count, open).secured().form();
+        let hosts = TestHosts::with_doors(count, open).secured().form();
         hosts.wait_for_preferred_leaders();
         let admin = client(&hosts, 0, &hosts[0].add_user("boss", &["admin"], &[]).await);
         Self { hosts, admin }
@@ -51,7 +51,7 @@ impl Secured {
     }
 }
 
-fn client(hosts: &Hosts, at: usize, token: &str) -> Client {
+fn client(hosts: &TestHosts, at: usize, token: &str) -> Client {
     Client::builder([hosts[at].address()])
         .tls(hosts[at].client_tls())
         .token(token)
@@ -78,7 +78,7 @@ fn neighbour_of(queue: &str) -> String {
 async fn refusals(client: &Client, id: TaskId) -> Vec<String> {
     let ack = [Settlement::new(id, z4_client::LeaseToken(1), Verdict::Ack)];
     let in_stream = async {
-        let mut stream = client.pull(Pull::new("mail/empty")).await?;
+        let mut stream = client.pull(PullOptions::new("mail/empty")).await?;
         stream.settle(&ack, 0).await?;
         stream.flush().await?;
         stream.take_refused().pop().map_or(Ok(()), |refused| Err(refused.1))
@@ -117,7 +117,8 @@ async fn a_guessed_id_gives_nothing_and_tells_nothing() {
     denied(ann.cancel(&[own, foreign]).await);
     assert!(cluster.admin.get(foreign).await.is_ok() && ann.get(own).await.is_ok());
 
-    let leased = ann.lease(Lease { wait: TIMEOUT / 4, ..Lease::one("mail/a") }).await.expect("leases");
+    let leased =
+        ann.lease(LeaseOptions { wait: TIMEOUT / 4, ..LeaseOptions::one("mail/a") }).await.expect("leases");
     assert!(ann.settle(&[leased[0].settle(Verdict::Ack)]).await.expect("is hers")[0].is_ok());
 }
 
@@ -232,7 +233,8 @@ async fn payloads_and_schedules_need_their_own_verbs() {
     admin.create_schedule("mail/a", "daily", daily()).await.expect("is created");
     let id = cluster.push("mail/a").await;
     let listed = ann.list(ListTasks { queue: "mail/a".into(), ..ListTasks::default() }).await.expect("lists");
-    let leased = admin.lease(Lease { wait: TIMEOUT / 4, ..Lease::one("mail/a") }).await.expect("leases");
+    let leased =
+        admin.lease(LeaseOptions { wait: TIMEOUT / 4, ..LeaseOptions::one("mail/a") }).await.expect("leases");
     let mut ack = leased[0].settle(Verdict::AckWith { result: "payload".into() });
     ack.details.log = "payload".into();
     admin.settle(&[ack]).await.expect("acks");
@@ -247,11 +249,15 @@ async fn payloads_and_schedules_need_their_own_verbs() {
     assert_eq!((shown(admin).await, shown(&ann).await, listed.items[0].payload.len()), (9, 0, 0));
     let guess = ListTasks { queue: "mail/a".into(), filter: "payload:pay".into(), ..ListTasks::default() };
     assert!(denied(ann.list(guess).await).contains("read-payloads"));
-    let all =
-        Selection { queue: "mail/a".into(), filter: String::new(), dry_run: true, page_token: String::new() };
+    let all = TaskSelection {
+        queue: "mail/a".into(),
+        filter: String::new(),
+        dry_run: true,
+        page_token: String::new(),
+    };
     assert!(denied(ann.update_all(&all, TaskPatch::new().payload("guess")).await).contains("read-payloads"));
     assert!(denied(ann.create_schedule("mail/a", "mine", daily()).await).contains("`push`"));
-    denied(ann.lease(Lease::one("mail/a")).await);
+    denied(ann.lease(LeaseOptions::one("mail/a")).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -335,7 +341,7 @@ async fn the_streams_of_a_removed_user_end_on_every_host_that_hears_of_it() {
     }
     let ann = client(&cluster.hosts, 2, &token);
     let polling = tokio::spawn(async move {
-        ann.lease(Lease { wait: Duration::from_secs(60), ..Lease::one("mail/b") }).await
+        ann.lease(LeaseOptions { wait: Duration::from_secs(60), ..LeaseOptions::one("mail/b") }).await
     });
 
     // A new right ends nothing, so the streams end with the reason of the removal.
@@ -381,7 +387,7 @@ async fn a_consumer_ends_when_it_loses_its_role_and_users_survive_a_restart() {
     cluster.hosts[0].stop();
     cluster.hosts[0].start();
     until("the host is back", async || cluster.admin.list_queues(1, "").await.map(Some)).await;
-    denied(ann.lease(Lease::one("mail/a")).await);
+    denied(ann.lease(LeaseOptions::one("mail/a")).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -463,7 +469,7 @@ fn encrypted() -> z4_net::RemotePeer {
 async fn every_change_of_an_operator_is_in_the_audit_trail() {
     let cluster = Secured::start(3).await;
     let (admin, ann) = (&cluster.admin, cluster.ann(&["admin"]).await);
-    let all = Selection {
+    let all = TaskSelection {
         queue: "mail/a".into(),
         filter: "priority > 3".into(),
         dry_run: false,
@@ -539,7 +545,7 @@ async fn the_overview_and_the_history_have_only_her_queues_also_in_their_sums() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn she_sees_only_the_types_of_her_queues_and_no_line_of_code() {
-    use z4_client::{Lease, Span, TypeOrder, Verdict};
+    use z4_client::{LeaseOptions, Span, TypeOrder, Verdict};
 
     let cluster = Secured::start(1).await;
     let (admin, ann) = (&cluster.admin, cluster.ann(&["viewer"]).await);
@@ -547,7 +553,7 @@ async fn she_sees_only_the_types_of_her_queues_and_no_line_of_code() {
     until("the cluster answers", async || types(admin, None).await.is_ok()).await;
     for queue in ["mail/a", "pay/a"] {
         cluster.push(queue).await;
-        let task = until("it is due", async || admin.lease(Lease::one(queue)).await.ok()?.pop()).await;
+        let task = until("it is due", async || admin.lease(LeaseOptions::one(queue)).await.ok()?.pop()).await;
         let mut word = task.settle(Verdict::NackDead { reason: "KeyError: 7".into() });
         word.details.stack_trace = "  File \"mail.py\", line 42, in send\n    users[id]".into();
         admin.settle(&[word]).await.expect("settles");

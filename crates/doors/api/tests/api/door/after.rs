@@ -1,7 +1,7 @@
 //! Tasks that have to run after others.
 
 use tonic::Code;
-use z4_client::{ErrorKind, ListTasks, NewTask, OnFailure, TaskId, TaskState, Verdict};
+use z4_client::{ErrorKind, ListTasks, NewTask, OnDependencyFailure, TaskId, TaskState, Verdict};
 use z4_proto::{reason, v1};
 
 use super::{Served, client, refused, task};
@@ -42,7 +42,7 @@ async fn if_a_task_fails_the_tasks_that_wait_for_it_are_cancelled_or_run() {
     let build = client.create("deploy", NewTask::new("build")).await.expect("created");
     let out = client.create("deploy", NewTask::new("out").after([build])).await.expect("created");
     let behind = client.create("deploy", NewTask::new("tell").after([out])).await.expect("created");
-    let clean = NewTask::new("clean").after([build]).on_failure(OnFailure::Run);
+    let clean = NewTask::new("clean").after([build]).on_failure(OnDependencyFailure::Run);
     let clean = client.create("deploy", clean).await.expect("created");
     assert!(client.cancel(&[build]).await.expect("an answer")[0].is_ok());
     for id in [out, behind] {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use z4_client::{
-    Client, Error, ErrorKind, ListTasks, NewTask, QueuePatch, Selection, Settlement, Task, TaskId, TaskPatch,
-    TaskState, Verdict,
+    Client, Error, ErrorKind, ListTasks, NewTask, QueuePatch, Settlement, Task, TaskId, TaskPatch,
+    TaskSelection, TaskState, Verdict,
 };
 use z4_proto::reason;
 
@@ -13,8 +13,8 @@ use super::{Served, client};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-fn all(queue: &str, filter: &str) -> Selection {
-    Selection { queue: queue.into(), filter: filter.into(), ..Default::default() }
+fn all(queue: &str, filter: &str) -> TaskSelection {
+    TaskSelection { queue: queue.into(), filter: filter.into(), ..Default::default() }
 }
 
 async fn list(client: &Client, queue: &str, filter: &str) -> Result<Vec<TaskId>, Error> {
@@ -35,7 +35,7 @@ async fn list_by(page_size: u32, client: &Client, queue: &str, filter: &str) -> 
 }
 
 async fn lease(client: &Client, queue: &str, max_tasks: u32) -> Vec<Task> {
-    let lease = z4_client::Lease { max_tasks, ..z4_client::Lease::one(queue) };
+    let lease = z4_client::LeaseOptions { max_tasks, ..z4_client::LeaseOptions::one(queue) };
     client.lease(lease).await.expect("leases")
 }
 
@@ -174,7 +174,7 @@ async fn all_tasks_that_match_a_filter_are_changed_once_and_counted() {
     client.create_batch("mail", tasks).await.expect("created");
     let count = async |filter: &str| list_by(1_000, &client, "mail", filter).await.expect(filter).len();
 
-    let dry = Selection { dry_run: true, ..all("mail", "metadata.odd = 1") };
+    let dry = TaskSelection { dry_run: true, ..all("mail", "metadata.odd = 1") };
     let patch = TaskPatch::new().delay(HOUR).priority(9);
     assert_eq!(client.update_all(&dry, patch.clone()).await.expect("counts").changed, 2_500);
     assert_eq!(count("priority = 9").await, 0, "nothing was done");
@@ -210,7 +210,7 @@ async fn dead_tasks_can_be_redriven_by_filter_and_at_a_limited_rate() {
     for reason in ["timeout", "refused", "a timeout", "timeout", "gone"] {
         kill(&client, "mail", reason).await;
     }
-    let dry = Selection { dry_run: true, ..all("mail", "") };
+    let dry = TaskSelection { dry_run: true, ..all("mail", "") };
     assert_eq!(client.redrive_all(&dry, None).await.expect("counts").changed, 5);
     let redriven =
         client.redrive_all(&all("mail", "last_error:timeout"), Some(0.001)).await.expect("redrives");
@@ -255,7 +255,7 @@ async fn run_by_filter_makes_tasks_due_even_if_their_group_has_to_wait() {
     let failed = settle("docs", None).await;
     settle("mail", Some(HOUR)).await;
     let only = all("docs", "group = a");
-    let dry = client.run_all(&Selection { dry_run: true, ..only.clone() }).await.expect("counts");
+    let dry = client.run_all(&TaskSelection { dry_run: true, ..only.clone() }).await.expect("counts");
     assert_eq!(dry.changed, 1, "the other task of the group waits for this one alone");
     assert_eq!(client.run_all(&only).await.expect("runs").changed, 1);
     let due = lease(&client, "docs", 9).await;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tonic::Code;
 use z4_client::{
-    ErrorKind, Event, EventStream, EventType, EventsFrom, Lease, NewTask, QueuePatch, Verdict, WatchEvents,
+    ErrorKind, Event, EventStream, EventType, EventsFrom, LeaseOptions, NewTask, QueuePatch, Verdict,
+    WatchEvents,
 };
 use z4_proto::v1::events_client::EventsClient;
 use z4_proto::{reason, v1};
@@ -41,7 +42,10 @@ async fn a_watch_sees_all_events_in_order_and_can_continue_anywhere() {
 
     let id = client.create("mail", NewTask::new("a").priority(7)).await.expect("created");
     let other = client.create("mail", NewTask::new("b")).await.expect("created");
-    let leased = client.lease(Lease { consumer: "w".into(), ..Lease::one("mail") }).await.expect("leases");
+    let leased = client
+        .lease(LeaseOptions { consumer: "w".into(), ..LeaseOptions::one("mail") })
+        .await
+        .expect("leases");
     let words: Vec<_> = leased.iter().map(|task| task.settle(Verdict::Ack)).collect();
     assert!(client.settle(&words).await.expect("settles").iter().all(Result::is_ok));
     client.cancel(&[other]).await.expect("cancels");

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use z4_client::{
-    Breaker, Client, ErrorKind, GroupPatch, Lease, NewTask, Obstacle, Pull, QueuePatch, Task, TaskId, Verdict,
+    Breaker, Client, ErrorKind, GroupPatch, LeaseOptions, NewTask, Obstacle, PullOptions, QueuePatch, Task,
+    TaskId, Verdict,
 };
 use z4_proto::reason;
 
@@ -15,7 +16,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 async fn lease(client: &Client, queue: &str, max_tasks: u32) -> Vec<Task> {
     client
-        .lease(Lease { max_tasks, wait: Duration::from_secs(10), ..Lease::one(queue) })
+        .lease(LeaseOptions { max_tasks, wait: Duration::from_secs(10), ..LeaseOptions::one(queue) })
         .await
         .expect("leases")
 }
@@ -64,7 +65,7 @@ async fn explain_says_why_a_task_does_not_run() {
     client.pause_queue("mail", "lunch", "ann").await.expect("paused");
     check(&client, second, Obstacle::QueuePaused, "by ann: lunch").await;
     // Somebody waits for tasks of the paused queue.
-    let stream = client.pull(Pull { tasks: 1, ..Pull::new("mail") }).await.expect("opens");
+    let stream = client.pull(PullOptions { tasks: 1, ..PullOptions::new("mail") }).await.expect("opens");
     z4.until_hungry(&client, "mail").await;
     held(&client, "mail", &[Obstacle::QueuePaused]).await;
     stream.close().await.expect("ends properly");
@@ -158,7 +159,7 @@ async fn explain_says_which_limits_of_a_group_are_reached() {
 
     // Others come first: tasks of its own group, and other groups.
     let d = [push(&client, "mail", task("d")).await, push(&client, "mail", task("d")).await];
-    let stream = client.pull(Pull { tasks: 1, ..Pull::new("other") }).await.expect("opens");
+    let stream = client.pull(PullOptions { tasks: 1, ..PullOptions::new("other") }).await.expect("opens");
     check(&client, d[1], Obstacle::NoConsumer, "1 task of its group d and").await;
     drop(stream);
 
@@ -207,7 +208,7 @@ async fn an_extension_without_a_duration_uses_the_lease_duration_of_the_queue() 
     let client = client(&z4);
     client.create_queue("mail", QueuePatch::new().lease_duration(HOUR).max_attempts(3)).await.expect("made");
     let id = push(&client, "mail", NewTask::new("x")).await;
-    let lease = Lease { lease: Some(Duration::from_secs(60)), ..Lease::one("mail") };
+    let lease = LeaseOptions { lease: Some(Duration::from_secs(60)), ..LeaseOptions::one("mail") };
     let task = client.lease(lease).await.expect("leases").pop().expect("is due");
     z4.extend(&task).await;
     let stored = client.get(id).await.expect("is there");

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use z4_client::{
-    Client, ErrorKind, KeyPolicy, Lease, ListTasks, Millis, NewTask, SchedulePatch, Selection, TaskId,
-    Verdict,
+    Client, ErrorKind, KeyPolicy, LeaseOptions, ListTasks, Millis, NewTask, SchedulePatch, TaskId,
+    TaskSelection, Verdict,
 };
 use z4_proto::reason;
 use z4_testkit::TIMEOUT;
@@ -24,7 +24,8 @@ async fn push(client: &Client, queue: &str, tasks: impl IntoIterator<Item = NewT
 
 /// Leases the next `count` tasks, and gives them the verdict, if there is one.
 async fn work(client: &Client, queue: &str, count: u32, verdict: Option<Verdict>) {
-    let lease = Lease { max_tasks: count, wait: TIMEOUT / 4, lease: Some(HOUR), ..Lease::one(queue) };
+    let lease =
+        LeaseOptions { max_tasks: count, wait: TIMEOUT / 4, lease: Some(HOUR), ..LeaseOptions::one(queue) };
     let leased = client.lease(lease).await.expect("leases");
     assert_eq!(leased.len(), count as usize);
     let Some(verdict) = verdict else { return };
@@ -170,7 +171,8 @@ async fn a_filter_with_the_quoted_error_redrives_exactly_its_tasks() {
     for (count, error) in (1..).zip(errors) {
         let quoted = z4_filter::quote(z4_types::cut(error, REASON_BYTES_MAX));
         let filter = format!("state = dead AND last_error = {quoted}");
-        let selection = Selection { queue: "mail".into(), filter, dry_run: false, page_token: String::new() };
+        let selection =
+            TaskSelection { queue: "mail".into(), filter, dry_run: false, page_token: String::new() };
         assert_eq!(client.redrive_all(&selection, None).await.expect("redrives").changed, count);
     }
     assert_eq!(client.failures("mail").await.expect("counts").counted, 11);
@@ -187,8 +189,12 @@ async fn whoever_redrives_many_tasks_does_not_get_the_kept_count_again() {
         work(&client, "mail", 1_000, kill("timeout")).await;
     }
     assert_eq!(client.failures("mail").await.expect("counts").counted, 2_000);
-    let all =
-        Selection { queue: "mail".into(), filter: String::new(), dry_run: false, page_token: String::new() };
+    let all = TaskSelection {
+        queue: "mail".into(),
+        filter: String::new(),
+        dry_run: false,
+        page_token: String::new(),
+    };
     let redriven = client.redrive_all(&all, None).await.expect("redrives").changed;
     assert_eq!(client.failures("mail").await.expect("counts").counted, 2_000 - redriven);
     z4.stop().await;

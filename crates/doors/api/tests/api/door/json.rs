@@ -280,7 +280,7 @@ async fn a_pattern_is_refused_unless_a_queue_has_that_name() {
         assert_says(&answer, status, "not a pattern");
     }
     let client = client(&z4);
-    let refused = client.pull(z4_client::Pull::new("js/*")).await.expect_err("a pattern");
+    let refused = client.pull(z4_client::PullOptions::new("js/*")).await.expect_err("a pattern");
     assert_eq!(refused.reason(), reason::QUEUE_NAME_INVALID);
 
     let made = z4.call(CREATE, json!({ "queue": "js/*", "task": {} })).await;

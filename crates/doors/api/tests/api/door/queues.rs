@@ -165,7 +165,7 @@ async fn the_statistics_of_a_queue_count_events_and_due_times() {
         let task = NewTask::new("x").delay(Duration::from_secs(delay));
         client.create("mail", task).await.expect("created");
     }
-    let leased = client.lease(z4_client::Lease::one("mail")).await.expect("leases");
+    let leased = client.lease(z4_client::LeaseOptions::one("mail")).await.expect("leases");
     let words: Vec<_> = leased.iter().map(|task| task.settle(Verdict::Ack)).collect();
     assert_eq!(client.settle(&words).await.expect("settles"), [Ok(())]);
     let stats = client.queue_stats("mail").await.expect("is there");
@@ -201,7 +201,7 @@ async fn finished_tasks_are_kept_with_their_results_and_progress() {
     client.create_queue("jobs", QueuePatch::new().retention(MINUTE, None)).await.expect("made");
     let lease = async || {
         let id = client.create("jobs", NewTask::new("work")).await.expect("created");
-        let wish = z4_client::Lease { wait: MINUTE / 3, ..z4_client::Lease::one("jobs") };
+        let wish = z4_client::LeaseOptions { wait: MINUTE / 3, ..z4_client::LeaseOptions::one("jobs") };
         (id, client.lease(wish).await.expect("leases").pop().expect("a task"))
     };
     let (done, leased) = lease().await;
@@ -282,7 +282,7 @@ async fn the_list_of_queues_says_which_have_due_or_dead_tasks_or_are_paused() {
         client.create(queue, NewTask::new("x")).await.expect("created");
     }
     client.pause_queue("b/paused", "the relay is down", "ann").await.expect("paused");
-    let leased = client.lease(z4_client::Lease::one("c/dead")).await.expect("leases");
+    let leased = client.lease(z4_client::LeaseOptions::one("c/dead")).await.expect("leases");
     let words = [leased[0].settle(Verdict::NackDead { reason: "gone".into() })];
     assert_eq!(client.settle(&words).await.expect("settles"), [Ok(())]);
     let dead = ListTasks { queue: "c/dead".into(), ..Default::default() };
