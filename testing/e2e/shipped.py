@@ -170,7 +170,7 @@ def help_examples(text):
 
 #: The first pattern that matches a file counts.
 FILES = {
-    "deploy/debian/z4.toml": "bin/z4/src/config/shipped.rs",
+    "deploy/debian/z4.toml": "bin/z4/src/config/packaged_configs.rs",
     "deploy/debian/z4.service": systemd_unit,
     "deploy/debian/postinst": script,
     "deploy/debian/prerm": script,

@@ -11,7 +11,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use crate::workspace::{self, Crate, cargo};
-use crate::{arrows, changed, circles, essays, features, wrap};
+use crate::{changed, features, import_cycles, layering, module_docs, wrap};
 
 /// Options of `lint` and `check`.
 #[derive(clap::Args)]
@@ -44,10 +44,10 @@ impl Arguments {
 
 /// Runs all lints, and stops at the first one that fails.
 pub(crate) fn lint(arguments: &Arguments) -> Result<()> {
-    arrows::check(&workspace::load()?)?;
+    layering::check(&workspace::load()?)?;
     println!("arrows: every dependency points inward");
-    println!("{}", essays::check()?);
-    println!("{}", circles::check()?);
+    println!("{}", module_docs::check()?);
+    println!("{}", import_cycles::check()?);
     wrap::check()?;
 
     let mut crates = arguments.crates()?;

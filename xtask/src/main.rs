@@ -10,14 +10,14 @@ use std::process::{Command, ExitCode};
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
 
-mod arrows;
 mod bugs;
 mod changed;
 mod check;
-mod circles;
-mod essays;
 mod features;
 mod fuzz;
+mod import_cycles;
+mod layering;
+mod module_docs;
 mod repeat;
 mod workspace;
 mod wrap;
@@ -86,16 +86,16 @@ fn run(task: Task) -> anyhow::Result<()> {
         Task::Lint(arguments) => check::lint(&arguments),
         Task::Check(arguments) => check::lint(&arguments).and_then(|()| check::test(&arguments)),
         Task::Arrows => {
-            arrows::check(&workspace::load()?)?;
+            layering::check(&workspace::load()?)?;
             println!("arrows: every dependency points inward");
             Ok(())
         }
         Task::Essays => {
-            println!("{}", essays::check()?);
+            println!("{}", module_docs::check()?);
             Ok(())
         }
         Task::Circles => {
-            println!("{}", circles::check()?);
+            println!("{}", import_cycles::check()?);
             Ok(())
         }
         Task::Wrap => wrap::run(),

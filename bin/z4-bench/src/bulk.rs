@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use z4_client::{BulkResult, Error, TaskPatch, TaskSelection};
 
-use crate::large::{beside, with_pushes};
+use crate::large_queue::{beside, with_pushes};
 use crate::report::{Micros, Sample};
 use crate::target::Target;
 use crate::{BenchOptions, sustained};

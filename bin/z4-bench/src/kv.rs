@@ -8,16 +8,16 @@
 //! |---|---|
 //! | [`speed`] | puts, gets and ranges, as fast as the store answers |
 //! | [`size`] | what becomes more expensive with millions of keys |
-//! | [`beside`] | how much puts notice of compaction, of watchers, and of leases that end |
+//! | [`interference`] | how much puts notice of compaction, of watchers, and of leases that end |
 //! | [`calls`], [`unary`] | the requests and answers, and how they are sent |
 //! | [`etcd`] | starts and stops etcd |
 //!
 //! # Not here
 //! - Running hosts (`--target`). These benchmarks compact the history and kill servers, so they start their own.
 
-mod beside;
 mod calls;
 mod etcd;
+mod interference;
 mod size;
 mod speed;
 mod unary;
@@ -30,12 +30,12 @@ use tokio::time::sleep;
 use z4_local_cluster::{Poller, Process, Servers};
 
 use crate::BenchOptions;
+use crate::benchmarks::Benchmark;
 use crate::cgroup::Cgroup;
 use crate::report::Sample;
 use crate::target::command;
 use crate::target::{LEADERS_SETTLE, Source, until_quiet};
 use crate::usage::{self, Memory};
-use crate::what::Benchmark;
 use calls::Caller;
 use etcd::Etcd;
 
@@ -76,9 +76,9 @@ async fn measure(what: Benchmark, plan: &BenchOptions, mut store: Store) -> Resu
         Benchmark::Kv => speed::run(plan, &mut store).await,
         Benchmark::KvPages => size::pages(plan, &mut store).await,
         Benchmark::KvLarge => size::large(plan, &mut store).await,
-        Benchmark::KvCompaction => beside::compaction(plan, &mut store).await,
-        Benchmark::KvWatchers => beside::watchers(plan, &mut store).await,
-        Benchmark::KvLeases => beside::leases(plan, &mut store).await,
+        Benchmark::KvCompaction => interference::compaction(plan, &mut store).await,
+        Benchmark::KvWatchers => interference::watchers(plan, &mut store).await,
+        Benchmark::KvLeases => interference::leases(plan, &mut store).await,
         _ => unreachable!("{what:?} does not measure the key-value store"),
     }
 }

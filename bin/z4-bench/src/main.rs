@@ -11,27 +11,27 @@
 //! # Caveats
 //! - On a shared machine, absolute figures vary by a fifth from one minute to the next. Compare ratios within a run.
 
+mod benchmarks;
 mod bulk;
-mod ceilings;
 mod cgroup;
 mod cloud_disk;
 mod comparison;
 mod echo;
 mod hardware;
+mod hardware_limits;
 mod kv;
-mod large;
-mod link;
+mod large_queue;
+mod load_streams;
 mod login;
 mod machine;
 mod meter;
-mod neighbour;
+mod noisy_neighbour;
 mod overload;
 mod paced;
 mod peers;
 mod redis;
 mod report;
 mod schedule;
-mod shape;
 mod shapes;
 mod space;
 mod split;
@@ -39,11 +39,11 @@ mod sql;
 mod sustained;
 mod sync;
 mod target;
+mod task_shape;
 mod throughput;
 mod usage;
-mod what;
 mod wire;
-mod work;
+mod workload;
 mod zones;
 
 use std::collections::BTreeMap;
@@ -55,14 +55,14 @@ use clap::{Parser, Subcommand, ValueEnum};
 use z4_local_cluster::{run_until_signal, say};
 use z4_types::limits::BATCH_BYTES_MAX;
 
+use benchmarks::{Benchmark, wanted};
 use cloud_disk::CloudDisk;
 use comparison::compare;
 use hardware::Hardware;
 use peers::ComparedSystem;
 use report::{Document, Sample, figures};
-use shape::TaskShape;
 use target::{Source, Target};
-use what::{Benchmark, wanted};
+use task_shape::TaskShape;
 
 /// The same allocator as in the server, because the benchmarks of state machines run hosts in this program.
 #[global_allocator]
@@ -463,7 +463,7 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
             batch_max / 2
         );
         eprintln!("ceilings …");
-        ceilings = figures(&ceilings::run(&plan, &dir).await.context("ceilings")?, &[]);
+        ceilings = figures(&hardware_limits::run(&plan, &dir).await.context("ceilings")?, &[]);
     }
     let contenders = arguments.contenders(&program);
     let (rounds, failures) = take_turns(arguments, &wanted, &plan, &source, &contenders).await;
@@ -477,7 +477,7 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
         results: figures(&rounds[0].concat(), &ceilings),
         comparisons: comparisons.collect(),
         ceilings,
-        notes: what::notes(&wanted, plan.redis.is_some()),
+        notes: benchmarks::notes(&wanted, plan.redis.is_some()),
         warnings,
         failures,
     })
@@ -536,8 +536,8 @@ async fn one(
         Benchmark::Delayed => paced::delayed(plan, &target.await?).await,
         Benchmark::Sync => sync::run(plan, &target.await?).await,
         Benchmark::Groups => throughput::groups(plan, &target.await?).await,
-        Benchmark::Neighbour => neighbour::run(plan, &target.await?).await,
-        Benchmark::Large => large::run(plan, &mut target.await?).await,
+        Benchmark::Neighbour => noisy_neighbour::run(plan, &target.await?).await,
+        Benchmark::Large => large_queue::run(plan, &mut target.await?).await,
         Benchmark::Bulk => bulk::run(plan, &mut target.await?).await,
         Benchmark::Sustained => sustained::run(plan, &mut target.await?).await,
         Benchmark::Kv

@@ -21,7 +21,7 @@ use z4_proto::status::FailureExt as _;
 use z4_types::Failure;
 
 use crate::BenchOptions;
-use crate::link::{Channel, Link, PUSH, body};
+use crate::load_streams::{Channel, Link, PUSH, body};
 use crate::report::{Latency, Micros, Sample, micros, record};
 use crate::target::Target;
 use crate::wire::{PushAnswer, push_frame};

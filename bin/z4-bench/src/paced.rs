@@ -15,7 +15,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, bail, ensure};
 use tokio::task::JoinHandle;
 
-use crate::link::{Batch, ConsumeTarget, Consumer, Link, PUSH, Producer, TIMEOUT, now_ns, stamp_of, stamped};
+use crate::load_streams::{
+    Batch, ConsumeTarget, Consumer, Link, PUSH, Producer, TIMEOUT, now_ns, stamp_of, stamped,
+};
 use crate::report::{Micros, Sample, micros, record};
 use crate::schedule::Schedule;
 use crate::target::Target;

@@ -22,10 +22,10 @@ use clap::ValueEnum;
 use crate::BenchOptions;
 use crate::redis::Redis;
 use crate::report::{Latency, SERVER_CPU, Sample};
-use crate::shape::TaskShape;
 use crate::target::Target;
-use crate::work::generated::{self, Calls, Stream};
-use crate::work::{self, Consumer, Producer, several};
+use crate::task_shape::TaskShape;
+use crate::workload::generated::{self, Calls, Stream};
+use crate::workload::{self, Consumer, Producer, several};
 
 const TASKS_DEFAULT: u64 = 200_000;
 const SECONDS_DEFAULT: u64 = 3;
@@ -109,14 +109,14 @@ async fn measure<B: Broker>(plan: &BenchOptions, broker: B) -> Result<Vec<Sample
     let queue = broker.create_queue(TaskShape::Bare).await?;
     let (pushing, taking) = (producers(plan.callers, &queue).await?, consumers(&queue).await?);
     let cpu = broker.cpu_seconds();
-    let times = work::push_to_consumer(pushing, taking, plan.rate, seconds).await?;
+    let times = workload::push_to_consumer(pushing, taking, plan.rate, seconds).await?;
     let median = Latency::new("", &times).p50_ms * 1e3;
     let paced = sample(format!("latency at {}/s", plan.rate), median, "µs", cpu, plan.rate * (seconds + 1));
     samples.push(paced.latency("planned push to consumer", &times));
 
     let pushing = producers(plan.callers, &broker.create_queue(TaskShape::Bare).await?).await?;
     let cpu = broker.cpu_seconds();
-    let times = work::push_singly(pushing, Duration::from_secs(seconds)).await?;
+    let times = workload::push_singly(pushing, Duration::from_secs(seconds)).await?;
     let rate = times.len() as f64 / seconds as f64;
     let single = sample(format!("single pushes x{}", plan.callers), rate, "calls/s", cpu, times.len());
     samples.push(single.latency("call to OK", &times));
@@ -131,8 +131,8 @@ async fn measure<B: Broker>(plan: &BenchOptions, broker: B) -> Result<Vec<Sample
         let pushing = producers(plan.producers, &queue).await?;
 
         let (cpu, began) = (broker.cpu_seconds(), Instant::now());
-        work::push(pushing, shape, total).await?;
-        work::drain(consumers(&queue).await?, total).await?;
+        workload::push(pushing, shape, total).await?;
+        workload::drain(consumers(&queue).await?, total).await?;
         let rate = total as f64 / began.elapsed().as_secs_f64();
         samples.push(sample(format!("{} tasks", shape.name()), rate, "tasks/s", cpu, total));
     }
@@ -141,5 +141,5 @@ async fn measure<B: Broker>(plan: &BenchOptions, broker: B) -> Result<Vec<Sample
 
 /// Returns a name that no queue has yet, and that all peers accept.
 fn fresh_name(prefix: &str) -> String {
-    format!("{prefix}_{}", crate::link::now_ns())
+    format!("{prefix}_{}", crate::load_streams::now_ns())
 }

@@ -30,7 +30,7 @@ impl Schedule {
     /// Blocks the thread until it is time for request number `n`, and returns that time.
     pub(crate) fn wait_for(self, n: u64) -> u64 {
         let at = self.at(n);
-        while let Some(wait) = at.checked_sub(crate::link::now_ns()).filter(|wait| *wait > 0) {
+        while let Some(wait) = at.checked_sub(crate::load_streams::now_ns()).filter(|wait| *wait > 0) {
             std::thread::sleep(std::time::Duration::from_nanos(wait));
         }
         at

@@ -11,10 +11,10 @@ use z4_env::{Rng as _, SeededRng};
 
 use crate::meter::UsageMeter;
 use crate::report::{Latency, SERVER_CPU, Sample};
-use crate::shape::TaskShape;
 use crate::target::Target;
-use crate::work::generated::{self, Calls};
-use crate::work::{self, CALL_TASKS, several};
+use crate::task_shape::TaskShape;
+use crate::workload::generated::{self, Calls};
+use crate::workload::{self, CALL_TASKS, several};
 use crate::{BenchOptions, usage};
 
 const TASKS_DEFAULT: u64 = 400_000;
@@ -40,7 +40,7 @@ pub(crate) async fn run(plan: &BenchOptions, shape: TaskShape, target: &Target) 
     target.until_idle().await;
 
     let meter = UsageMeter::start(target);
-    work::push(several(plan.producers, connect).await?, shape, total).await?;
+    workload::push(several(plan.producers, connect).await?, shape, total).await?;
     let pushed = meter.sample(format!("{name}: push"), target, total);
     target.until_idle().await;
     let mut pushed = meter.add_to(pushed, target, total);
@@ -49,7 +49,7 @@ pub(crate) async fn run(plan: &BenchOptions, shape: TaskShape, target: &Target) 
     }
 
     let meter = UsageMeter::start(target);
-    work::drain(several(plan.consumers, connect).await?, total).await?;
+    workload::drain(several(plan.consumers, connect).await?, total).await?;
     let drained = meter.sample(format!("{name}: lease and ack"), target, total);
     target.until_idle().await;
     let drained = meter.add_to(drained, target, total);
@@ -74,7 +74,7 @@ pub(crate) async fn cold(plan: &BenchOptions, memory: Option<u64>, target: &Targ
     let connect = async || Calls::connect(target, &queue).await;
 
     let meter = UsageMeter::start(target);
-    let producers = work::push(several(plan.producers, connect).await?, TaskShape::Full, total).await?;
+    let producers = workload::push(several(plan.producers, connect).await?, TaskShape::Full, total).await?;
     let pushed = meter.sample("cold: push".into(), target, total);
     target.until_quiet().await;
     let pushed = pushed.detail("base_times_memory", base_bytes(target) / memory as f64);
@@ -82,7 +82,7 @@ pub(crate) async fn cold(plan: &BenchOptions, memory: Option<u64>, target: &Targ
     let other = target.queue_beside(&queue).await?;
     let bystander = async || {
         let producers = several(plan.callers, async || Calls::connect(target, &other).await).await?;
-        work::push_paced(producers, BYSTANDER_RATE, BYSTANDER_RATE * time.as_secs()).await
+        workload::push_paced(producers, BYSTANDER_RATE, BYSTANDER_RATE * time.as_secs()).await
     };
     let usual = Latency::new("", &bystander().await?).p99_ms;
     let finish = |meter: UsageMeter, name: &str, (tasks, times)| {
@@ -104,7 +104,7 @@ pub(crate) async fn cold(plan: &BenchOptions, memory: Option<u64>, target: &Targ
             taken += payloads.len() as u64;
             Instant::now() < end && taken < total / 2
         };
-        work::consume(several(plan.consumers, connect).await?, goes_on).await.map(|()| taken)
+        workload::consume(several(plan.consumers, connect).await?, goes_on).await.map(|()| taken)
     };
     let drained = finish(meter, "lease and ack", tokio::try_join!(draining, bystander())?);
     Ok(vec![pushed, cancelled, drained])

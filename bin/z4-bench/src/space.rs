@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use tokio::time::sleep;
 use z4_client::PurgeState;
 
-use crate::large::{BASELINE_TIME, beside, with_pushes};
+use crate::large_queue::{BASELINE_TIME, beside, with_pushes};
 use crate::report::{Micros, Sample};
 use crate::target::Target;
 use crate::usage::disk_bytes;

@@ -19,7 +19,7 @@ use z4_client::{Millis, NewTask};
 use z4_mysql::client::Client;
 
 use crate::BenchOptions;
-use crate::link::{Link, PUSH, now_ns};
+use crate::load_streams::{Link, PUSH, now_ns};
 use crate::report::{Micros, SERVER_CPU, Sample, micros, record};
 use crate::schedule::Schedule;
 use crate::target::Target;

@@ -20,7 +20,7 @@ use anyhow::{Context, Result, ensure};
 use z4_client::{Client, ListTasks, TaskId};
 use z4_env::{Rng as _, SeededRng};
 
-use crate::link::{Batch, Producer, PushedStats};
+use crate::load_streams::{Batch, Producer, PushedStats};
 use crate::report::{Micros, Sample, micros, record};
 use crate::target::Target;
 use crate::usage::{disk_bytes, memory};

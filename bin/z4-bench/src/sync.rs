@@ -20,9 +20,9 @@ use z4_proto::v1;
 use z4_proto::v1::tasks_client::TasksClient;
 
 use crate::BenchOptions;
-use crate::ceilings::{UNARY_ECHO_1, UNARY_ECHO_MANY};
 use crate::echo::Echo;
-use crate::link::{Channel, connect_plainly};
+use crate::hardware_limits::{UNARY_ECHO_1, UNARY_ECHO_MANY};
+use crate::load_streams::{Channel, connect_plainly};
 use crate::login::Login;
 use crate::redis::Redis;
 use crate::report::{Micros, SERVER_CPU, Sample, micros, record};

@@ -15,7 +15,7 @@ use z4_client::Client;
 use z4_local_cluster::{Server, Servers, TIMEOUT, leads};
 
 use crate::cgroup::Cgroup;
-use crate::link::{Channel, connect_as};
+use crate::load_streams::{Channel, connect_as};
 use crate::login::Login;
 use crate::usage;
 

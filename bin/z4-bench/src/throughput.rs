@@ -15,8 +15,8 @@ use tokio::task::JoinHandle;
 use z4_client::{ErrorKind, QueuePatch};
 
 use crate::BenchOptions;
-use crate::ceilings::{PULL_ECHO, PUSH_ECHO};
-use crate::link::{
+use crate::hardware_limits::{PULL_ECHO, PUSH_ECHO};
+use crate::load_streams::{
     Batch, Channel, ConsumeTarget, Consumer, Producer, PushedStats, TIMEOUT, body, grouped_body, now_ns,
     stamp_of, stamped,
 };

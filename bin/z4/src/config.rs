@@ -21,11 +21,11 @@ mod keys;
 #[cfg(test)]
 mod limits_page;
 mod memory;
+#[cfg(test)]
+mod packaged_configs;
 mod resolve;
 mod settings;
-#[cfg(test)]
-mod shipped;
-mod short;
+mod short_flags;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -35,5 +35,5 @@ pub(crate) use file::{parse_file, parse_members};
 pub(crate) use flags::Flags;
 pub(crate) use resolve::{ResolvedSettings, resolve};
 pub(crate) use settings::Settings;
-pub(crate) use short::ShortFlags;
+pub(crate) use short_flags::ShortFlags;
 pub(crate) use value::RawValue;

@@ -1,16 +1,17 @@
 //! The command line: `z4t NOUN VERB …`, read by clap.
 //!
 //! Each file below has the arguments of one noun. Two steps come before clap, so that it sees one grammar only:
-//! [`words::arrange`] turns other spellings into it (`-q QUEUE consume` into `consume QUEUE`, `pause` into `queue
+//! [`aliases::arrange`] turns other spellings into it (`-q QUEUE consume` into `consume QUEUE`, `pause` into `queue
 //! pause`), and [`hints::explain`] adds the right word to an error where we know what was meant.
 //!
 //! The options that every command has are hidden from the commands' own help, which would drown in them: it names them
 //! in its last line, and `z4t --help` explains them.
 
 mod access;
+mod aliases;
 mod batch;
+mod confirm_options;
 mod connection;
-mod consent;
 mod consume;
 mod help;
 mod hints;
@@ -26,7 +27,6 @@ mod settings;
 mod shard;
 mod task;
 mod values;
-mod words;
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -38,8 +38,8 @@ use crate::time::parse_span;
 
 pub(crate) use access::{Audit, QuotaFlags, RoleVerb, Targets, UserCreate, UserVerb};
 pub(crate) use batch::{BatchOpen, BatchVerb};
+pub(crate) use confirm_options::{ConfirmOptions, UndoOptions};
 pub(crate) use connection::{ConnectionFlags, ContextVerb};
-pub(crate) use consent::{ConfirmOptions, UndoOptions};
 pub(crate) use consume::Consume;
 pub(crate) use host::{HostAdd, HostDrain, HostKeep, HostRemove, HostVerb, UpgradeVerb};
 pub(crate) use insights::{HistorySpan, Period, QueueForecast, QueueStats, QueueTypes, Search, TypeSort};
@@ -345,7 +345,7 @@ fn with_template(command: Command) -> Command {
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let command = command();
     let args: Vec<OsString> = args.into_iter().collect();
-    let args = words::arrange(args, &command);
+    let args = aliases::arrange(args, &command);
     let parsed = command.clone().try_get_matches_from(&args);
     let parsed = parsed.and_then(|matches| Cli::from_arg_matches(&matches));
     parsed.map_err(|error| hints::explain(error, &command, &args))

@@ -10,15 +10,15 @@
 
 mod access;
 mod args;
-mod ask;
 mod complete;
+mod confirmation;
 mod connection;
 mod contexts;
 mod failure;
+mod key_values;
 #[cfg(test)]
 mod option_pairs;
 mod output;
-mod pairs;
 mod schedules;
 mod session;
 mod settings;

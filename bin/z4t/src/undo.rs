@@ -19,7 +19,7 @@ use z4_types::shell::quoted;
 use z4_types::values::rough_size;
 
 pub(crate) use crate::args::UndoOptions;
-use crate::ask::Preview;
+use crate::confirmation::Preview;
 use crate::failure::Failure;
 use crate::output::{self, Text};
 use crate::session::Session;

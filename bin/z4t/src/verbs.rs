@@ -5,6 +5,7 @@ mod attention;
 mod backup;
 mod batch;
 mod bug_report;
+mod bulk_change;
 mod ca;
 mod clock;
 mod cluster_events;
@@ -15,7 +16,6 @@ mod consumer_list;
 mod context;
 mod diagnostic;
 mod exec;
-mod follow;
 mod health;
 mod host_drain;
 mod host_keep;
@@ -26,8 +26,6 @@ mod kv_key;
 mod kv_scan;
 mod kv_txn;
 mod kv_watch;
-mod matched;
-mod names;
 mod pattern;
 mod ping;
 mod push;
@@ -77,6 +75,8 @@ mod shard_transfer_leader;
 mod shard_verify;
 mod sql;
 mod status;
+mod stop_signals;
+mod suggestions;
 mod task_cancel;
 mod task_copy;
 mod task_erase;
@@ -89,10 +89,10 @@ mod task_list;
 mod task_redrive;
 mod task_run;
 mod task_search;
-mod task_steps;
 mod task_tail;
 mod task_update;
 mod task_wait;
+mod task_workflow;
 mod upgrade;
 mod user;
 mod user_certificate;
@@ -107,7 +107,7 @@ use crate::failure::Failure;
 use crate::output::Format;
 use crate::session::Session;
 
-pub(crate) use names::complete;
+pub(crate) use suggestions::complete;
 
 /// Runs the command that the user has typed.
 pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
@@ -192,7 +192,7 @@ async fn task(z4: &Session, verb: TaskVerb) -> Result<(), Failure> {
         TaskVerb::List(list) => task_list::run(z4, list).await,
         TaskVerb::Search(search) => task_search::run(z4, search).await,
         TaskVerb::Get { one, stale } => task_get::run(z4, one.named()?, stale).await,
-        TaskVerb::Predecessors { id } => task_steps::predecessors(z4, id).await,
+        TaskVerb::Predecessors { id } => task_workflow::predecessors(z4, id).await,
         TaskVerb::Explain(one) => task_explain::run(z4, one.named()?).await,
         TaskVerb::Copy(copy) => task_copy::run(z4, copy).await,
         TaskVerb::Run(which) => task_run::run(z4, which).await,

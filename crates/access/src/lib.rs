@@ -25,7 +25,7 @@
 //! Sources: ADR-0031.
 
 mod command;
-mod names;
+mod name_set;
 mod rights;
 mod stored_texts;
 mod table;
@@ -35,7 +35,7 @@ mod tests;
 mod verb;
 
 pub use command::{AccessCommand, AccessRefusal, is_name};
-pub use names::NameSet;
+pub use name_set::NameSet;
 pub use rights::{Resource, UserRights};
 pub use table::{
     AccessTable, BUILT_IN_ROLES, PasswordHash, Quota, Role, RoleScope, StoredToken, User, WrappedKeys,

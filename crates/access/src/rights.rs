@@ -5,7 +5,7 @@ use std::fmt;
 
 use z4_types::cut;
 
-use crate::names::NameSet;
+use crate::name_set::NameSet;
 use crate::table::{Role, RoleScope};
 use crate::target::{GrantTarget, TargetKind, keys};
 use crate::verb::Verb;

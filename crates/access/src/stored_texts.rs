@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use crate::names::beginning_with;
+use crate::name_set::beginning_with;
 use crate::table::{AccessTable, Quota, Role, RoleScope, User};
 use crate::target::{GrantTarget, keys};
 use crate::verb::{Verb, VerbSet};

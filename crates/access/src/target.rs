@@ -1,6 +1,6 @@
 //! What a role is about: some queues, some keys, some shards, or the cluster.
 
-use crate::names::{NameSet, Range, beginning_with, only};
+use crate::name_set::{NameSet, Range, beginning_with, only};
 use crate::verb::{Verb, VerbSet};
 
 /// What a role allows verbs on. A pattern is a name, or the beginning of names followed by `*`.

@@ -8,8 +8,8 @@ use z4_proto::v1::{BeginBackupResponse, ReadBackupRequest, ReadBackupResponse};
 use z4_registry::Registry;
 use z4_types::{ClusterIncarnation, ErrorKind, Failure, Millis, reason};
 
+use crate::encryption::{self, BackupCipher, sha256};
 use crate::manifest::{FORMAT, MANIFEST};
-use crate::seal::{self, BackupCipher, sha256};
 use crate::{BackupLocation, EncryptionKey, Manifest, PartFile, ShardManifest, damaged, invalid};
 
 /// A part ends when it has so many bytes of rows.
@@ -44,7 +44,7 @@ impl Backup {
 
         // With a new salt, each backup is encrypted with a key of its own.
         let at = Millis(frozen.at_ms);
-        let salt = key.map(|_| z4_types::hex(&seal::random::<32>()));
+        let salt = key.map(|_| z4_types::hex(&encryption::random::<32>()));
         let place = place.for_backup(life, at);
         let seal = key.zip(salt.as_ref()).map(|(key, salt)| key.seal(salt));
         let registry = write(&place, (0, 0), frozen.registry.to_vec(), seal.clone()).await?;
@@ -143,7 +143,7 @@ impl Backup {
         let bytes = Some(self.place.get(&part.name).await?.ok_or_else(|| wrong("missing"))?)
             .filter(|bytes| sha256(bytes) == part.sha256);
         Ok(bytes
-            .and_then(|bytes| seal::unpack(bytes, part.plain_bytes as usize, self.seal.as_ref()))
+            .and_then(|bytes| encryption::unpack(bytes, part.plain_bytes as usize, self.seal.as_ref()))
             .ok_or_else(|| wrong("damaged"))?
             .into())
     }
@@ -156,7 +156,7 @@ async fn write(
     seal: Option<BackupCipher>,
 ) -> Result<PartFile, Failure> {
     let packed = tokio::task::spawn_blocking(move || {
-        let bytes = seal::pack(&rows, seal.as_ref());
+        let bytes = encryption::pack(&rows, seal.as_ref());
         (
             PartFile {
                 name: format!("{shard}-{number}.part"),

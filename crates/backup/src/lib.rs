@@ -11,12 +11,12 @@
 mod backup;
 mod bbolt;
 mod contents;
+mod encryption;
 mod etcd;
 mod lives;
+mod location;
 mod manifest;
-mod place;
 mod rows;
-mod seal;
 #[cfg(test)]
 mod tests;
 
@@ -24,12 +24,12 @@ use z4_types::{ErrorKind, Failure, reason};
 
 pub use backup::Backup;
 pub use contents::{BackupContents, MergedRows};
+pub use encryption::EncryptionKey;
 pub use etcd::EtcdSnapshot;
 pub use lives::ListedBackup;
+pub use location::BackupLocation;
 pub use manifest::{Manifest, PartFile, ShardManifest};
-pub use place::BackupLocation;
 pub use rows::{SavedQueue, pieces};
-pub use seal::EncryptionKey;
 
 /// How many bytes of rows a backup reads in a second, unless it is told otherwise. More would slow down the clients.
 pub const RATE_DEFAULT: u64 = 32 << 20;

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use z4_types::{Failure, Millis};
 
-use crate::seal::{BackupCipher, sha256};
+use crate::encryption::{BackupCipher, sha256};
 use crate::{damaged, invalid};
 
 pub(crate) const MANIFEST: &str = "manifest.jsonl";

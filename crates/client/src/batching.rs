@@ -30,8 +30,8 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::{reason, v1};
 use z4_types::{ErrorKind, Failure};
 
-use crate::batches::{Batch, BatchedCreate, CreateBatcher, CreateResult, QueueCreates};
 use crate::channel::{Channel, TIMER_GRACE, tasks};
+use crate::pending_creates::{Batch, BatchedCreate, CreateBatcher, CreateResult, QueueCreates};
 
 /// How long a task waits at most for the request before it. So a host that is far away or slow does not double the
 /// time of a call.

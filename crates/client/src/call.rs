@@ -294,7 +294,7 @@ pub(crate) fn named(error: Error, address: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{FakeServer, dead_address};
+    use crate::fake_server::{FakeServer, dead_address};
     use crate::{Client, NewTask};
     use z4_proto::status::FailureExt as _;
     use z4_proto::v1;
@@ -307,7 +307,7 @@ mod tests {
         let client = Client::connect([fake.address.as_str()]).expect("address");
         let create = tokio::spawn(async move { client.create("q", NewTask::new("x")).await });
         let first = fake.creates.recv().await.expect("the server runs");
-        let id = |call: &crate::fake::Create| call.request.task.clone().unwrap_or_default().request_id;
+        let id = |call: &crate::fake_server::Create| call.request.task.clone().unwrap_or_default().request_id;
         let request_id = id(&first);
         assert_eq!(request_id.len(), 32);
         let failure = Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, "election");

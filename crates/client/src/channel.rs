@@ -22,7 +22,7 @@ use z4_net::ClientTls;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{CLUSTER, MESSAGE_BYTES_MAX, SUCCESSOR_OF, gather};
 
-use crate::batches::CreateBatcher;
+use crate::pending_creates::CreateBatcher;
 use crate::tls::TlsDialer;
 use crate::token::Token;
 

@@ -6,9 +6,9 @@
 //!   queue ══ lane ══╝                └──> handler ──┘
 //! ```
 //! The decisions are made by a [`z4_worker::SlotPool`]: which task to begin, which to give back, and how many to ask
-//! for. A [`Lane`](lane) is the stream of one queue. It reconnects, extends leases, and sends settlements in batches:
-//! while one batch is on its way, the next one fills. One background task, the [`Driver`](driver), connects the pool
-//! with the lanes and the handlers.
+//! for. A [`Lane`](subscription) is the stream of one queue. It reconnects, extends leases, and sends settlements in
+//! batches: while one batch is on its way, the next one fills. One background task, the [`Driver`](driver), connects
+//! the pool with the lanes and the handlers.
 //!
 //! The consumer is *managed* (ADR-0032). Its leases last as long as its connection, which has a thread of its own. So a
 //! handler that blocks the runtime loses nothing. If the process dies, only a task that ran alone has failed.
@@ -24,14 +24,14 @@
 mod attempt;
 mod driver;
 mod handlers;
-mod lane;
 mod leases;
-mod link;
 mod outbox;
 mod outcome;
 mod process;
 mod sources;
 mod stack_trace;
+mod subscription;
+mod subscription_stream;
 
 use std::future::Future;
 use std::time::Duration;

@@ -142,7 +142,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_transaction_is_not_repeated_after_the_store_may_have_forgotten_its_id() {
-        let client = Client::builder([crate::fake::dead_address()]).timeout(Duration::from_secs(600));
+        let client = Client::builder([crate::fake_server::dead_address()]).timeout(Duration::from_secs(600));
         let begin = tokio::time::Instant::now();
         client.build().expect("address").kv_txn(TxnRequest::default()).await.expect_err("nobody is there");
         assert!(begin.elapsed() < Duration::from_secs(20), "{:?}", begin.elapsed());

@@ -50,11 +50,9 @@
 
 mod access;
 mod backoff;
-mod batches;
 mod batching;
 mod builder;
 mod call;
-mod changes;
 mod channel;
 mod client;
 mod cluster_changes;
@@ -65,15 +63,15 @@ mod endpoints;
 mod error;
 mod events;
 #[cfg(test)]
-mod fake;
+mod fake_server;
 mod first_host;
 mod follow_up;
 mod groups;
 mod history;
 mod insights;
-mod keys;
 mod kv;
 mod members;
+mod pending_creates;
 mod policies;
 mod producer;
 mod pull;
@@ -83,17 +81,18 @@ mod recovery;
 mod schedules;
 mod shards;
 mod sql;
-mod steps;
 mod stored;
 mod task;
+mod task_changes;
 mod tls;
 mod token;
 mod trace;
+mod unique_keys;
 mod url;
 mod wait;
+mod workflows;
 
 pub use builder::ClientBuilder;
-pub use changes::{BulkResult, TaskPatch, TaskSelection, UpdatedTask};
 pub use client::{Client, Health, LeaseOptions, ListTasks, Page, Ping, SortCoverage};
 pub use cluster_changes::ClusterWatch;
 pub use consumer::{
@@ -111,15 +110,16 @@ pub use pull::{PullOptions, PullStream};
 pub use queues::{PurgeProgress, QueuePatch, QueueStatsPage};
 pub use random::request_id;
 pub use schedules::{SchedulePatch, ScheduleRun, ScheduleSet};
-pub use steps::NewBatch;
 pub use stored::{Queue, ReadFreshness, StoredAttempt, StoredTask};
 pub use task::{
     AttemptDetails, CreatedTask, KeyPolicy, NewTask, OnDependencyFailure, RetryPolicy, Settlement, Task,
     Verdict,
 };
+pub use task_changes::{BulkResult, TaskPatch, TaskSelection, UpdatedTask};
 pub use tls::TLS_FAILED;
 pub use url::Url;
 pub use wait::WaitResult;
+pub use workflows::NewBatch;
 
 pub use z4_net::{CaHash, ClientTls, ClusterSecret, SecretSource};
 pub use z4_proto::v1::shard_verdict::Result as Verified;

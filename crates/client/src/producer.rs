@@ -22,7 +22,7 @@
 
 mod driver;
 mod frame;
-mod weight;
+mod task_size;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -41,7 +41,7 @@ use crate::trace::Sending;
 use crate::{Client, Error, NewTask};
 use driver::Driver;
 use frame::Job;
-use weight::{refusal, weight};
+use task_size::{refusal, weight};
 
 /// How many tasks a full frame has by default. The server needs about a millisecond for them.
 const FRAME_TASKS_DEFAULT: usize = 1_000;

@@ -477,7 +477,7 @@ pub(crate) fn lease_of(opened: &pull_reply::Opened, asked: Duration) -> Duration
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{FakeServer, Pull as Session};
+    use crate::fake_server::{FakeServer, Pull as Session};
 
     async fn open(session: &mut Session, forwarded_to: &str) {
         let open = session.next().await.and_then(|request| request.message);

@@ -37,6 +37,7 @@
 
 mod change;
 mod codec;
+mod election_timeout;
 mod error;
 mod log;
 mod log_recovery;
@@ -46,7 +47,6 @@ mod node;
 mod progress;
 mod ready;
 mod recovered;
-mod votes;
 
 pub use change::{ForcedMembership, MembershipChange};
 pub use codec::MalformedMessage;

@@ -8,10 +8,11 @@
 //! B is *in doubt*, and first asks the other voters for a [`LogReport`]. Whatever B has promised, one of them was the
 //! other party: it has that term, and that entry. The reports are the [`RecoveryEvidence`] for two decisions:
 //!
-//! 1. [`RecoveryEvidence::rejoin`]: may B take part in Raft again? If so, it takes their highest term, and votes as if its log
-//!    were as up to date as the best of theirs.
-//! 2. [`RecoveryEvidence::verdict`]: is the recovery over? Usually a leader fills in the log. But all logs may have holes. If
-//!    none of them grows any more, the best one wins, unless it lacks entries that are known to be committed.
+//! 1. [`RecoveryEvidence::rejoin`] asks: may B take part in Raft again? If so, it takes their highest term, and votes
+//!    as if its log were as up to date as the best of theirs.
+//! 2. [`RecoveryEvidence::verdict`] asks: is the recovery over? Usually a leader fills in the log. But all logs may
+//!    have holes. If none of them grows any more, the best one wins, unless it lacks entries that are known to be
+//!    committed.
 //!
 //! With five voters, one may be silent. It could be a candidate that has our forgotten vote, so we skip one more term.
 //! One is enough: a candidate needs the pre-votes of a majority, and whoever gives one first stores the term before the

@@ -29,6 +29,7 @@ use z4_types::{EntryKind, HardState, Index, LogEntry, PlantedBug, ShardId, Term}
 
 use crate::change::{MembershipChange, MembershipStep};
 use crate::codec::is_sent_to_replicas;
+use crate::election_timeout::{ELECTION_TICKS, election_timeout};
 use crate::error::Error;
 use crate::log::{LogTail, from_raft};
 use crate::log_recovery::LogPosition;
@@ -36,7 +37,6 @@ use crate::membership::Membership;
 use crate::message::{Message, SnapshotMeta};
 use crate::ready::{Outbox, ReadState, Ready};
 use crate::recovered::{Config, RecoveredState};
-use crate::votes::{ELECTION_TICKS, election_timeout};
 
 mod early_election;
 mod opening;

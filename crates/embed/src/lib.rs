@@ -11,7 +11,10 @@
 //!
 //! # A whole program
 //! ```
-//! use z4_embed::{Config, CommandContext, ReplicaFault, Host, Index, JsonMachine, MachineCatalog, PlacementRules, TableReader, TypedMachine};
+//! use z4_embed::{
+//!     CommandContext, Config, Host, Index, JsonMachine, MachineCatalog, PlacementRules, ReplicaFault,
+//!     TableReader, TypedMachine,
+//! };
 //!
 //! /// Hands out ticket numbers for each desk.
 //! struct Tickets;
@@ -92,8 +95,8 @@
 //! - Tasks and the key-value store. A program that wants them too uses `z4-service`, as the server `z4` does.
 //! - How hosts find each other and place shards: `z4-host`.
 
+mod admin;
 mod host;
-mod operating;
 mod shard;
 mod stream;
 mod typed;

@@ -9,13 +9,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+mod io_priority;
 mod memory;
 mod real;
-mod urgency;
 mod waits;
+pub use io_priority::{IoPriority, IoPriorityHandle};
 pub use memory::{BitRot, DiskCounters, DiskFaults, DiskOp, InjectedFault, MemoryDisk};
 pub use real::RealDisk;
-pub use urgency::{IoPriority, IoPriorityHandle};
 pub use waits::DiskWaitTime;
 
 /// How a file is opened.

@@ -6,12 +6,12 @@
 //! that does not belong to a cluster has no replicas. It waits for a cluster, and gets its replicas while it runs.
 //!
 //! # Not here
-//! - Creating directories: `boot/form.rs`. Opening a replica: `open.rs`.
+//! - Creating directories: `boot/directories.rs`. Opening a replica: `open.rs`.
 
-mod form;
+mod directories;
 mod secured;
 
-pub use form::erase;
+pub use directories::erase;
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -110,10 +110,13 @@ pub(crate) fn boot_as(
             }
             identity.clone()
         }
-        Contents::Waiting(identity) => {
-            form::form(config, &disk, registry_to_form(config, draw, absent)?.as_ref(), identity.instance)?
-        }
-        Contents::Nothing => form::form(
+        Contents::Waiting(identity) => directories::form(
+            config,
+            &disk,
+            registry_to_form(config, draw, absent)?.as_ref(),
+            identity.instance,
+        )?,
+        Contents::Nothing => directories::form(
             config,
             &disk,
             registry_to_form(config, draw, absent)?.as_ref(),

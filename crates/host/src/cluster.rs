@@ -5,7 +5,7 @@
 //! every 100 ms:  Controller::pass ──> tasks for this module: create or remove a replica, send a command to the registry
 //!                the registry     ──> which hosts the transport connects to
 //!
-//! answers.rs    answers questions of other hosts          changes.rs   changes the registry
+//! transport_handler.rs    answers questions of other hosts          changes.rs   changes the registry
 //! joining.rs    finds a cluster for a new host            clocks.rs    compares clocks
 //! unknown_peers.rs  decides which hosts may connect           replicas.rs  creates and removes replicas
 //! invited.rs    adds invited and emptied hosts            recovery.rs  finds hosts that have moved
@@ -19,13 +19,13 @@
 //! # Caveats
 //! - If this host has no replica of a shard, only other hosts know the leader of it. They are asked twice a second.
 
-mod answers;
 mod changes;
 mod clocks;
 mod disks;
-mod hand_over;
 mod invited;
 mod joining;
+mod leader_transfer;
+mod transport_handler;
 
 mod leaving;
 
@@ -57,11 +57,11 @@ use crate::first_calls::CallName;
 use crate::identity::HostIdentity;
 use crate::machine::HostMachine;
 use crate::open::ReplicaOpener;
-use crate::questions::{PeerRequest, PeerResponse};
+use crate::peer_requests::{PeerRequest, PeerResponse};
 use crate::records::{self, FirstState, NewReplica, ReplicaRecords};
 use crate::routing::Router;
 
-pub(crate) use answers::TransportHandler;
+pub(crate) use transport_handler::TransportHandler;
 use unknown_peers::UnknownPeers;
 
 /// The time between two passes of the controller.

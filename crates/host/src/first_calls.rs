@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 use z4_types::HostId;
 
-use crate::questions::{PeerRequest, PeerResponse};
+use crate::peer_requests::{PeerRequest, PeerResponse};
 
 /// The calls that were logged. Only a call that exists can succeed, so there are few for each host.
 #[derive(Default)]

@@ -5,14 +5,14 @@
 //! # Not here
 //! - Calls about tasks and keys, and who may make them: `z4-service`. It uses [`HostHandle::router`].
 
+mod admin;
 mod changes;
 mod clock;
 mod cluster;
 mod draining;
 mod health;
-mod leading;
+mod leader_jobs;
 mod machines;
-mod operating;
 mod overview;
 mod recovery;
 
@@ -36,7 +36,7 @@ use crate::pools::ResourcePools;
 use crate::routing::Router;
 
 pub use changes::RegistryWatch;
-pub use leading::LeaderContext;
+pub use leader_jobs::LeaderContext;
 pub use machines::EventWatch;
 pub use overview::{ClusterOverview, ReplicaState, ShardHealth, ShardState};
 

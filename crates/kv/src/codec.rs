@@ -7,8 +7,8 @@
 //! - Decoding never panics, and never allocates more than a small multiple of the input, plus a few KiB for each
 //!   level of nesting.
 
-mod answer;
 mod request;
+mod response;
 
 use bytes::Bytes;
 use z4_machine::ReplicaFault;
@@ -16,8 +16,8 @@ use z4_types::ByteReader;
 
 use crate::pair::{KeyValuePair, LeaseId, Revision};
 
-pub(crate) use answer::encode_whole_range;
-pub use answer::{decode_answer, encode_answer};
+pub(crate) use response::encode_whole_range;
+pub use response::{decode_answer, encode_answer};
 
 /// How deeply transactions can be nested. If they are nested more deeply, they have too many operations anyway.
 const DEPTH_MAX: usize = crate::request::TXN_OPERATIONS_MAX + 1;

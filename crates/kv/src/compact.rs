@@ -27,13 +27,13 @@ use z4_machine::{Millis, ReplicaFault, RowReader, RowStore};
 use z4_types::DurationMs;
 
 use crate::Error;
-use crate::answer::ResponseBody;
 use crate::changes;
 use crate::machine::State;
 use crate::pair::Revision;
-use crate::quiet::CompactedSummary;
 use crate::request::RevisionRetention;
+use crate::response::ResponseBody;
 use crate::rows::{self, EXISTENCE, MARK, Meta, RETENTION, SWEEP, UPDATE, scan};
+use crate::unchanged_ranges::CompactedSummary;
 use crate::write::Write;
 
 /// A sweep, which deletes the rows of compacted history, removes at least this many changes, if there are any.

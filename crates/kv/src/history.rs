@@ -12,13 +12,13 @@ use z4_machine::{ReplicaFault, RowReader};
 use crate::budget::ANSWER_BYTES_MAX;
 use crate::changes::{self, Change};
 use crate::event::{Event, RevisionEvents};
+use crate::old_revisions;
 use crate::pair::{KeyValuePair, Revision};
-use crate::past;
-use crate::quiet::{self, UnchangedRange};
 use crate::range::pair;
 use crate::request::KeyRange;
 use crate::rows::{EXISTENCE, Meta, UPDATE, Version};
-use crate::work::{self, QUESTION_ROWS_MAX};
+use crate::txn_limits::{self, QUESTION_ROWS_MAX};
+use crate::unchanged_ranges::{self, UnchangedRange};
 
 /// An answer about the history ends after the revision in which its values exceed this many bytes.
 const HISTORY_BYTES_MAX: usize = 1 << 20;
@@ -55,8 +55,9 @@ pub(crate) fn read(
         let mut left = QUESTION_ROWS_MAX;
         for range in ranges {
             if left > 0 && quiet.iter().all(|known| known.range != *range) {
-                quiet
-                    .extend(work::within(&mut left, rows, |rows| quiet::read(rows, meta, range, &mut room))?);
+                quiet.extend(txn_limits::within(&mut left, rows, |rows| {
+                    unchanged_ranges::read(rows, meta, range, &mut room)
+                })?);
             }
         }
         return Ok(HistoryPage { revision, oldest, events: Vec::new(), next: from, quiet });
@@ -136,12 +137,12 @@ fn event(
     let now = if deleted {
         KeyValuePair { key: key.to_vec().into(), modified: revision, ..KeyValuePair::default() }
     } else {
-        read(&past::version(rows, key, revision)?)?
+        read(&old_revisions::version(rows, key, revision)?)?
     };
     let previous = match change.anchor(revision) {
         // If the previous version was compacted, it may have been removed.
         _ if before == Revision(0) || revision <= meta.compacted => None,
-        Some(anchor) => Some(read(&rows.get(&anchor)?.ok_or_else(past::missing)?)?),
+        Some(anchor) => Some(read(&rows.get(&anchor)?.ok_or_else(old_revisions::missing)?)?),
         None => Some(read(change.previous)?),
     };
     Ok(Event { pair: now, deleted, previous })

@@ -7,8 +7,8 @@ use z4_machine::{LogPosition, MemoryStore, RowStore};
 use z4_types::{ReplicaFault, ShardTime};
 
 use crate::machine::{State, read_lease};
-use crate::quiet::CompactedSummary;
 use crate::rows::{self, META, VALUE_INLINE_MAX, Value, Version};
+use crate::unchanged_ranges::CompactedSummary;
 use crate::write::Write;
 use crate::{KeyValuePair, LeaseId, Revision};
 

@@ -19,11 +19,11 @@ use z4_machine::{LeaderTime, Millis, ReplicaFault, RowReader, ShardTime};
 use z4_types::DurationMs;
 
 use crate::Error;
-use crate::answer::{KvResponse, ResponseBody};
 use crate::budget::{PAIR_BYTES, ResponseBudget};
 use crate::machine::{State, read_lease};
 use crate::pair::LeaseId;
 use crate::request::{LEASE_SECONDS_MAX, LEASE_SECONDS_MIN};
+use crate::response::{KvResponse, ResponseBody};
 use crate::rows::{self, LEASE_END, Meta, scan};
 use crate::write::Write;
 

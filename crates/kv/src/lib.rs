@@ -44,7 +44,6 @@
 //! - Protobuf and gRPC. The etcd door converts them.
 //! - Finding the leader, and reading from other hosts: `z4-service`.
 
-mod answer;
 mod budget;
 mod changes;
 mod check;
@@ -58,22 +57,22 @@ mod history;
 mod import;
 mod lease;
 mod machine;
+mod old_revisions;
 mod pair;
-mod past;
-mod quiet;
 mod range;
 mod request;
+mod response;
 mod rows;
 mod salvage;
-mod short;
+mod short_ranges;
 #[cfg(test)]
 mod tests;
 mod txn;
+mod txn_limits;
+mod unchanged_ranges;
 mod watch;
-mod work;
 mod write;
 
-pub use answer::{KvResponse, ResponseBody, RevisionStatus};
 pub use codec::{MalformedBytes, decode_answer, encode_answer};
 pub use error::Error;
 pub use event::{Event, LIVE_BYTES_MAX, RevisionEvents};
@@ -83,13 +82,14 @@ pub use import::first_rows;
 pub use lease::LEADER_GRACE;
 pub use machine::KvMachine;
 pub use pair::{KeyValuePair, LeaseId, Revision};
-pub use quiet::UnchangedRange;
 pub use range::range;
 pub use request::{
     Command, ComparisonOp, Delete, ExpectedValue, KeyRange, LEASE_SECONDS_MAX, LEASE_SECONDS_MIN, Put,
     RangeQuery, ReadRequest, RevisionRetention, SortField, SortOrder, TXN_OPERATIONS_MAX,
     TXN_OPERATIONS_TOTAL_MAX, Txn, TxnCondition, TxnOperation,
 };
+pub use response::{KvResponse, ResponseBody, RevisionStatus};
 pub use salvage::salvage;
+pub use txn_limits::{TXN_ROWS_MAX, TXN_SCANS_MAX, TxnReadSet, limited};
+pub use unchanged_ranges::UnchangedRange;
 pub use watch::{NO_WATCHER, WatchNotice, WatchNoticeKind, WatchRefusal, WatchRequest, Watchers};
-pub use work::{TXN_ROWS_MAX, TXN_SCANS_MAX, TxnReadSet, limited};

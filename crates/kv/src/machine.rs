@@ -9,17 +9,17 @@ use z4_machine::{
 };
 use z4_types::{DurationMs, PlantedBug};
 
-use crate::answer::{KvResponse, ResponseBody, RevisionStatus};
 use crate::budget::ResponseBudget;
 use crate::codec::encode_answer;
 use crate::compact::first_mark;
 use crate::counts::KeyCounts;
 use crate::pair::LeaseId;
 use crate::request::{Command, ReadRequest, RevisionRetention};
+use crate::response::{KvResponse, ResponseBody, RevisionStatus};
 use crate::rows::{self, META, Meta};
-use crate::work::{self, EntryWork, QUESTION_ROWS_MAX};
+use crate::txn_limits::{self, EntryWork, QUESTION_ROWS_MAX};
 use crate::write::Write;
-use crate::{Error, history, lease, range, short, txn};
+use crate::{Error, history, lease, range, short_ranges, txn};
 
 /// The pause between two steps of the machine's own work: sweeping, and ending leases. Without it, these steps would
 /// keep the log and the CPU busy, and every request would wait behind one.
@@ -85,7 +85,7 @@ impl RowMachine for KvMachine {
         at: &LogPosition,
         command: &Bytes,
     ) -> Result<ApplyOutcome, ReplicaFault> {
-        let limited = work::unmarked(command);
+        let limited = txn_limits::unmarked(command);
         let command = Command::decode(limited.as_ref().unwrap_or(command))?;
         let (answer, events) = match command.check() {
             Err(error) => (Err(error), Vec::new()),
@@ -101,19 +101,20 @@ impl RowMachine for KvMachine {
 
     fn short_query(&self, rows: &dyn RowReader, question: &Bytes) -> Result<Option<Bytes>, ReplicaFault> {
         match ReadRequest::decode(question) {
-            Ok(ReadRequest::Range(range)) => short::read(rows, &self.state.meta, &range),
+            Ok(ReadRequest::Range(range)) => short_ranges::read(rows, &self.state.meta, &range),
             _ => Ok(None),
         }
     }
 
     fn long_query(&self, now: ShardTime, question: &Bytes) -> Option<LongQuery> {
-        let is_long = match ReadRequest::decode(work::unmarked(question).as_ref().unwrap_or(question)).ok()? {
-            ReadRequest::Range(range) => !range.range.end.is_empty(),
-            ReadRequest::Txn(_) | ReadRequest::Leases => true,
-            ReadRequest::Lease { with_keys, .. } => with_keys,
-            ReadRequest::Status => false,
-            ReadRequest::Part { .. } | ReadRequest::History { .. } | ReadRequest::Hash { .. } => true,
-        };
+        let is_long =
+            match ReadRequest::decode(txn_limits::unmarked(question).as_ref().unwrap_or(question)).ok()? {
+                ReadRequest::Range(range) => !range.range.end.is_empty(),
+                ReadRequest::Txn(_) | ReadRequest::Leases => true,
+                ReadRequest::Lease { with_keys, .. } => with_keys,
+                ReadRequest::Status => false,
+                ReadRequest::Part { .. } | ReadRequest::History { .. } | ReadRequest::Hash { .. } => true,
+            };
         let question = question.clone();
         is_long
             .then(|| -> LongQuery { Box::new(move |rows| answer(rows, &Meta::read(rows)?, now, &question)) })
@@ -155,7 +156,7 @@ impl RowMachine for KvMachine {
 }
 
 fn operation_name(command: &Bytes) -> &'static str {
-    match Command::decode(work::unmarked(command).as_ref().unwrap_or(command)) {
+    match Command::decode(txn_limits::unmarked(command).as_ref().unwrap_or(command)) {
         Ok(Command::Put(_)) => "put",
         Ok(Command::Delete(_)) => "delete",
         Ok(Command::Txn(_)) => "transaction",
@@ -174,7 +175,7 @@ fn answer(
     question: &Bytes,
 ) -> Result<Bytes, ReplicaFault> {
     // The question may come from a host with a newer version. That is no reason to stop the replica.
-    let limited = work::unmarked(question);
+    let limited = txn_limits::unmarked(question);
     let Ok(question) = ReadRequest::decode(limited.as_ref().unwrap_or(question)) else {
         return Ok(encode_answer(&Err(Error::UnknownQuestion)));
     };
@@ -185,7 +186,7 @@ fn answer(
             // A host that does not mark its questions does not know the error either.
             let refusal = if limited.is_some() { Error::TooMuchWork } else { Error::AnswerTooLarge };
             let mut left = QUESTION_ROWS_MAX;
-            work::within(&mut left, rows, |rows| txn::read(rows, meta, &txn))?.unwrap_or(Err(refusal))
+            txn_limits::within(&mut left, rows, |rows| txn::read(rows, meta, &txn))?.unwrap_or(Err(refusal))
         }
         ReadRequest::Lease { id, with_keys } => lease::look(rows, meta, now, id.into(), with_keys)?,
         ReadRequest::Leases => Ok(lease::all(rows, meta)?),

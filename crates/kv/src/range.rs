@@ -11,11 +11,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_machine::{ReplicaFault, RowReader};
 
 use crate::Error;
-use crate::answer::{KvResponse, ResponseBody};
 use crate::budget::{ANSWER_BYTES_MAX, ResponseBudget, cost};
+use crate::old_revisions::{self, VisitPair};
 use crate::pair::{KeyValuePair, Revision};
-use crate::past::{self, VisitPair};
 use crate::request::{KeyRange, RangeQuery, SortField, SortOrder};
+use crate::response::{KvResponse, ResponseBody};
 use crate::rows::{self, EXISTENCE, Meta, Span, Version, scan};
 use crate::{changes, counts};
 
@@ -127,7 +127,7 @@ pub(crate) fn visit(
     }
     let span = Span::present(range);
     match revision {
-        Some(revision) => past::visit(rows, span, revision, visit),
+        Some(revision) => old_revisions::visit(rows, span, revision, visit),
         None => scan(rows, &span.from, &span.to, |row, value| visit(&row[1..], &Version::read(value)?)),
     }
 }

@@ -16,7 +16,7 @@ const ROWS_VERSION: u8 = 2;
 
 pub(crate) const META: &[u8] = b"M";
 pub(crate) const RETENTION: &[u8] = b"G";
-/// What compaction has forgotten: see `quiet.rs`.
+/// What compaction has forgotten: see `unchanged_ranges.rs`.
 pub(crate) const FORGOTTEN: &[u8] = b"F";
 pub(crate) const PRESENT: u8 = b'K';
 pub(crate) const ANCHOR: u8 = b'H';

@@ -10,8 +10,8 @@ use z4_types::{Millis, ReplicaFault, SalvageLosses};
 
 use crate::counts::KeyCounts;
 use crate::machine::read_lease;
-use crate::quiet::CompactedSummary;
 use crate::rows::{self, META, Meta, PRESENT, Value, Version, unreadable};
+use crate::unchanged_ranges::CompactedSummary;
 use crate::{LeaseId, Revision, changes};
 
 /// Mends the rows, and returns what is lost. The revision jumps to `floor`, so that watchers read again.

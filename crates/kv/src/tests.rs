@@ -8,8 +8,8 @@ mod random;
 mod released;
 mod salvage;
 mod script;
-mod strict;
-mod work;
+mod strict_store;
+mod txn_limits;
 
 use proptest::test_runner::{Config, RngSeed};
 

@@ -11,13 +11,13 @@ use z4_machine::{ReplicaFault, RowReader};
 use z4_types::PlantedBug;
 
 use crate::Error;
-use crate::answer::{KvResponse, ResponseBody};
 use crate::budget::ResponseBudget;
 use crate::machine::read_lease;
 use crate::range::{self, visit};
 use crate::request::{ComparisonOp, ExpectedValue, KeyRange, Put, Txn, TxnCondition, TxnOperation};
+use crate::response::{KvResponse, ResponseBody};
 use crate::rows::{Meta, Version, present};
-use crate::work::{self, TXN_ROWS_MAX};
+use crate::txn_limits::{self, TXN_ROWS_MAX};
 use crate::write::Write;
 
 /// A transaction after we have decided which branch runs.
@@ -227,7 +227,7 @@ fn run_chosen(
             (TxnOperation::Range(range), _) => {
                 let meta = Meta { revision: write.revision(), ..write.state.meta };
                 let read = |rows: &dyn RowReader| range::read(rows, &meta, range, &mut write.budget);
-                match work::within(&mut write.rows_left, write.rows, read)? {
+                match txn_limits::within(&mut write.rows_left, write.rows, read)? {
                     Some(Ok(answer)) => answer.body,
                     // The other operations must still run.
                     None | Some(Err(Error::AnswerTooLarge)) => {

@@ -5,7 +5,7 @@
 //!
 //! # Not here
 //! - What the digest contains: `z4-store`. What happens if there is a difference: `replica.rs` stops the replica.
-//! - Users' state machines: `replica/agreement.rs`.
+//! - Users' state machines: `replica/divergence.rs`.
 
 use std::collections::VecDeque;
 

@@ -49,7 +49,7 @@
 //! # Invariants
 //! - There is at most one batch at a time. `persisted` ends it.
 //! - There is at most one checkpoint at a time.
-//! - A shard without input, tick or answer costs nothing in a pass. An idle shard gets no ticks (`idle.rs`).
+//! - A shard without input, tick or answer costs nothing in a pass. An idle shard gets no ticks (`hibernation.rs`).
 //!
 //! # Not here
 //! - Checkpoints: `driver/checkpoints.rs`. Full disks: `driver/admission.rs`. Frames and snapshots: `driver/peers.rs`.
@@ -68,17 +68,17 @@ use z4_wal::WriteBatch;
 
 use crate::clock::WallClock;
 use crate::deadlines::Deadlines;
+use crate::frame_part::FramePart;
+use crate::hibernation::Hibernation;
 use crate::host_health::{HealthMonitor, HostHealthTable};
-use crate::idle::Hibernation;
 use crate::leaders::{ShardLeader, ShardLeaders};
 use crate::machine::{
     AppliedState, LinearizableRead, RefusableWrite, RefusalReason, StateMachine, WriteAdmission, refuse,
 };
-use crate::part::FramePart;
-use crate::post::OutgoingMessages;
+use crate::outgoing::OutgoingMessages;
 use crate::replica::{Replica, ReplicaStatus};
 use memory::WorkingSetMemory;
-use pace::WriteThrottle;
+use write_throttle::WriteThrottle;
 
 mod admission;
 mod checkpoints;
@@ -87,13 +87,13 @@ mod healing;
 mod machines;
 mod members;
 mod memory;
-mod pace;
 mod peers;
 mod recovery;
 mod retention;
 mod stalls;
 mod ticks;
 mod turns;
+mod write_throttle;
 
 pub use peers::LogInstruction;
 pub use recovery::loaded_meta;

@@ -8,25 +8,25 @@
 //! - While a snapshot is being installed (`installing`), nothing is handed out, applied or answered.
 //!
 //! # Not here
-//! - How a snapshot gets to this host: `snapshot/`. Sending messages: `post.rs`.
+//! - How a snapshot gets to this host: `snapshot/`. Sending messages: `outgoing.rs`.
 
-mod agreement;
 mod bugs;
+mod divergence;
 mod health;
 mod log_recovery;
+mod machine_slot;
 mod remedies;
 mod repair;
-mod slot;
 mod status;
 #[cfg(test)]
 mod tests;
 mod threaded;
 mod turn;
 
-pub(crate) use agreement::PeerDigest;
+pub(crate) use divergence::PeerDigest;
 pub use health::{DamageIncident, IncidentKind};
+pub(crate) use machine_slot::MachineSlot;
 pub use repair::{SalvageRequest, SalvageStatus};
-pub(crate) use slot::MachineSlot;
 pub use status::{MembershipStatus, ReplicaCondition, ReplicaStatus};
 pub use turn::ShardWork;
 

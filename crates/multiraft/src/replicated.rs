@@ -26,8 +26,8 @@ mod entry;
 mod executor;
 mod feed;
 mod history;
-mod questions;
-mod requests;
+mod queries;
+mod request_ids;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -47,14 +47,14 @@ use z4_types::{
 use crate::containment::BugContainment;
 use crate::machine::{RefusableWrite, RefusalReason, StateMachine, WriteAdmission};
 use entry::EntryBuilder;
-use questions::{CALL_OVERHEAD, PendingQueries, WAITING_BYTES_MAX};
+use queries::{CALL_OVERHEAD, PendingQueries, WAITING_BYTES_MAX};
 
 pub use batch::{pack, unpack};
 pub use entry::{EntryCommands, LoggedCommand};
 pub(crate) use executor::{ExecutedEntry, Executor};
 pub use feed::{EventFeed, FeedCursor, FeedUpdate};
-pub(crate) use questions::QueryRequest;
-pub use questions::{QueryCallback, QueryError, StreamSink};
+pub(crate) use queries::QueryRequest;
+pub use queries::{QueryCallback, QueryError, StreamSink};
 pub use rows::{MachineRows, machine_key};
 
 /// The pause after an alarm, a command that the state machine asks for itself, has changed nothing. Without it, a

@@ -9,8 +9,8 @@
 //! a [`ClientTls`].
 //!
 //! ```text
-//! secret ──signs──> a host's certificate (for servers)  ──> Proof::Host: a peer, or an admin on the other ports
-//!        └─signs──> a user's certificate (for clients)  ──> Proof::User
+//! secret ──signs──> a host's certificate (for servers)  ──> TlsIdentity::Host: a peer, or an admin on the other ports
+//!        └─signs──> a user's certificate (for clients)  ──> TlsIdentity::User
 //! ```
 //!
 //! # Not here
@@ -26,13 +26,13 @@ mod descriptors;
 mod dial;
 mod error;
 mod listener;
-mod material;
 mod read_ahead;
 mod resolver;
 mod secret;
 mod source;
 mod stream;
 mod tls;
+mod tls_material;
 mod trust;
 mod verifier;
 
@@ -42,9 +42,9 @@ pub use descriptors::{ConnectionClass, connections_shed, set_descriptor_limit};
 pub use dial::{connect, machine};
 pub use error::{Error, InvalidCredential};
 pub use listener::Listener;
-pub use material::{CertificateFiles, TlsConfig};
 pub use resolver::{Resolver, dial};
 pub use secret::{ClusterSecret, UserCertificate};
 pub use source::{SecretSource, is_secret};
 pub use stream::{RemotePeer, Stream, StreamReader, StreamWriter, TlsIdentity};
 pub use tls::{AlpnProtocol, HostTls};
+pub use tls_material::{CertificateFiles, TlsConfig};

@@ -20,8 +20,8 @@ use tokio::sync::watch;
 use crate::certificate::{CaHash, Certificate, pem};
 use crate::dial::{connect, within};
 use crate::error::{Error, InvalidCredential, explain};
-use crate::material::{CredentialContents, PEER_PROTOCOL, TlsConfig, TlsMaterial};
 use crate::stream::{Stream, TlsIdentity, TrustCheck};
+use crate::tls_material::{CredentialContents, PEER_PROTOCOL, TlsConfig, TlsMaterial};
 use crate::verifier::Acceptor;
 
 /// How long a client may take for its handshake.

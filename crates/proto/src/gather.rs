@@ -9,7 +9,7 @@
 //! writes at once.
 //!
 //! ```text
-//!   task 1 ─► HTTP/2 ─► Gather lets the others run         task 1 ─┐
+//!   task 1 ─► HTTP/2 ─► the socket lets the others run     task 1 ─┐
 //!   task 2 ─► HTTP/2 adds its message              then    task 2 ─┼─► one write
 //!   task 3 ─► HTTP/2 adds its message                      task 3 ─┘
 //! ```

@@ -27,7 +27,7 @@ pub(crate) mod upgrade;
 use z4_types::{HostId, ShardId};
 
 use crate::host::HostRecord;
-use crate::plan::choice::PlacementChoice;
+use crate::plan::host_selection::PlacementChoice;
 use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 use crate::role::ReplicaRole;

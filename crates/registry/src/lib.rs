@@ -19,7 +19,7 @@
 //! ```text
 //! command ──> hosts ──plan──> replicas of a shard ──next_step──> the members of its Raft group
 //!                                     ^                                        │
-//!                                     └──── Command::Left <──── departed ──────┘
+//!                                     └─ RegistryCommand::Left <── departed ───┘
 //! ```
 //!
 //! Each shard has a [`PlacementRules`] that tells the plan which hosts it may choose. Hosts also report what really is:
@@ -45,17 +45,17 @@
 //!
 //! Sources: ADR-0019.
 
+mod bootstrap;
 mod buckets;
 mod changes;
 mod check;
 mod codec;
 mod command;
 mod commands;
-mod form;
 mod host;
-mod later;
 mod limits;
 mod lives;
+mod membership_steps;
 mod placement;
 mod plan;
 mod refusal;
@@ -64,25 +64,26 @@ mod role;
 mod routing;
 mod shard;
 mod shards;
-mod steps;
 mod stored_texts;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod versions;
 
+pub use bootstrap::InitialLayout;
 pub use buckets::{BucketCommand, BucketMove, BucketProgress, BucketTable};
 pub use changes::ChangeEvent;
 pub use codec::MalformedRecord;
 pub use command::RegistryCommand;
 pub use commands::recovery::{RecoveryCommand, RecoveryState, ShardToRestore, SurvivingReplicas};
 pub use commands::upgrade::UpgradeCommand;
-pub use form::InitialLayout;
 pub use host::{FOR_CLIENTS, HostLiveness, HostRecord, HostStatus};
 pub use limits::{
     DOORS_MAX, FORMER_INSTANCES_MAX, GRACE_MS_DEFAULT, GRACE_MS_MAX, HOSTS_MAX, INVITATIONS_MAX, KINDS_MAX,
     LEVELLING_MOVES_MAX, MOVES_MAX, PLACEMENT_BYTES_MAX, POLICIES_BYTES_MAX, POLICY_BYTES_MAX,
     REPLICATION_DEFAULT, REPLICATION_MAX, SHARDS_MAX, STOP_TEXT_BYTES_MAX, TAGS_MAX, TEXT_BYTES_MAX,
 };
+pub use membership_steps::{MembershipStep, RaftMembers, departed, next_step, observed};
 pub use placement::{HostTags, LearnerRule, PlacementRules, parse_tags};
 pub use plan::{VoterMove, voters_for};
 pub use refusal::RegistryRefusal;
@@ -90,5 +91,4 @@ pub use registry::{AuditNote, HostInvitation, QueuePolicies, Registry};
 pub use role::ReplicaRole;
 pub use shard::{Replica, ReplicaFailure, ShardRecord};
 pub use shards::{HostUsage, ShardTable};
-pub use steps::{MembershipStep, RaftMembers, departed, next_step, observed};
 pub use versions::{FormatVersions, ProgramVersions, UpgradeState};

@@ -1,7 +1,7 @@
 //! The plan decides on which hosts the replicas of every shard should be. It runs after every command.
 //!
-//! It has two parts. *Repair* gives each shard the replicas that its placement asks for (`plan/choice.rs`).
-//! *Levelling* then moves voters from fuller hosts to emptier ones, within the same rules (`plan/level.rs`).
+//! It has two parts. *Repair* gives each shard the replicas that its placement asks for (`plan/host_selection.rs`).
+//! *Levelling* then moves voters from fuller hosts to emptier ones, within the same rules (`plan/rebalance.rs`).
 //!
 //! Most commands concern one shard, and only that one is planned again. All shards are looked at when a host changes.
 //!
@@ -20,15 +20,15 @@
 //! - Running the plan again changes nothing.
 //! - A shard always has a voter. A replica that has begun to leave is never wanted again.
 //! # Not here
-//! - The order in which members are changed so that a majority always works: `steps.rs`.
+//! - The order in which members are changed so that a majority always works: `membership_steps.rs`.
 //! # Caveats
 //! - Every replica of shard 0 runs the plan by itself. Hosts with different plans would place replicas differently
 //!   for the same command. So a new version of the plan needs new commands that use it.
 
-mod automatic;
-pub(crate) mod choice;
-mod level;
+pub(crate) mod host_selection;
 mod problems;
+mod rebalance;
+mod voter_count;
 
 use z4_types::{ClusterVersion, ShardId};
 
@@ -38,9 +38,9 @@ use crate::registry::Registry;
 use crate::role::ReplicaRole;
 use crate::shard::{Replica, ShardRecord};
 
-pub use automatic::voters_for;
-use choice::{PlacementChoice, Target};
-pub use level::VoterMove;
+use host_selection::{PlacementChoice, Target};
+pub use rebalance::VoterMove;
+pub use voter_count::voters_for;
 
 impl Registry {
     /// Returns whether `shard` has arrived: the plan has nothing more to repair, and its Raft group has the wanted

@@ -1,11 +1,9 @@
 //! Tests of the registry: golden scripts, properties of the plan, a model of Raft groups, and the encoding.
 
-mod automatic;
 mod buckets;
 mod bytes;
 mod cluster;
 mod forming;
-mod later;
 mod operating;
 mod placement;
 mod random;
@@ -14,6 +12,8 @@ mod regressions;
 mod released;
 mod script;
 mod standby;
+mod succession;
+mod voter_count;
 
 use std::collections::BTreeMap;
 

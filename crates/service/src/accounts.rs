@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use z4_access::{AccessTable, RoleScope, User, UserRights};
 use z4_host::HostHandle;
 
-use crate::browsers::BrowserSessions;
+use crate::browser_sessions::BrowserSessions;
 use crate::credential::Credential;
 use crate::single_sign_on::{SingleSignOn, SsoIdentity};
 use crate::token_uses::TokenUses;

@@ -39,9 +39,9 @@ use z4_tasks::command::{Command, NewTask};
 use z4_tasks::{RequeueCommand, encode};
 use z4_types::{Failure, QueueName, labels};
 
-use crate::ledger::ROW_OVERHEAD;
 use crate::refusals::valid;
 use crate::session::Session;
+use crate::storage_ledger::ROW_OVERHEAD;
 use crate::usage::Amount;
 pub(crate) use commands::{TaskMove, offers, outgoing_rows};
 

@@ -4,8 +4,8 @@
 //! another shard is written to the trail *before* it is made, so that none can be missing. If it then fails, a second
 //! entry says so (ADR-0031).
 //!
-//! Exports, imports and changes of tasks by id come in series of calls, which share their entries (`series.rs`). They
-//! must work while the registry has no majority, so then their entry goes to the host's log instead (ADR-0050).
+//! Exports, imports and changes of tasks by id come in series of calls, which share their entries (`audit_series.rs`).
+//! They must work while the registry has no majority, so then their entry goes to the host's log instead (ADR-0050).
 
 use serde::Serialize;
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! Calls about batches (ADR-0058). `batch.rs` in `z4-tasks` explains how they are counted.
 //!
 //! # Not here
-//! - Callbacks, and carrying out a cancel or a retry: `leading/batches.rs`.
+//! - Callbacks, and carrying out a cancel or a retry: `leader_jobs/batches.rs`.
 
 use std::collections::BTreeMap;
 use std::iter::once;
@@ -16,8 +16,8 @@ use z4_types::{BucketId, ErrorKind, Failure, QueueName, TaskId};
 
 use crate::call::CallContext;
 use crate::refusals::{accepted, bad_token, refused};
+use crate::rpc::{Proposal, Rpc, outcome};
 use crate::service::Service;
-use crate::step::{Proposal, Rpc, outcome};
 
 /// How many batches a page has.
 const PAGE: usize = 100;

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use z4_host::bug_log::{BugRecord, FailedWork, WorkScope};
 use z4_types::{DurationMs, Millis, ShardId};
 
+use crate::rpc::Rpc;
 use crate::service::Service;
-use crate::step::Rpc;
 
 /// A bug is a warning for this long after it was last hit. That is longer than any quarantine.
 const WARNING_AGE: DurationMs = DurationMs::from_secs(3_600);

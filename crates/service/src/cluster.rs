@@ -21,8 +21,8 @@ use z4_types::{ErrorKind, Failure, HostId, Millis, QueueName, ShardId, reason};
 
 use crate::call::CallContext;
 use crate::refusals::defect;
+use crate::rpc::Rpc;
 use crate::service::Service;
-use crate::step::Rpc;
 pub use moves::PendingMoves;
 pub use reports::HostReport;
 pub use snapshot::HostSnapshot;

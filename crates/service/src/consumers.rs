@@ -2,7 +2,7 @@
 //! to the shard, a consumer that exists as long as the call and gets one delivery.
 //!
 //! Both work on any host. Tasks that were leased but never handed to the caller go back to their queue at once, as if
-//! they had not been leased (`arrivals.rs`).
+//! they had not been leased (`deliveries.rs`).
 //!
 //! # Caveats
 //! - A consumer belongs to one leader. If the leader changes or the bucket moves, its arrivals end with `Unavailable`,
@@ -10,7 +10,7 @@
 //! - A lease call that does not wait first checks whether anything is due. If so, it gives the delivery a moment. If
 //!   other consumers are faster, it returns nothing, as it would have done a moment later.
 
-mod arrivals;
+mod deliveries;
 mod list;
 mod local;
 mod remote;
@@ -30,12 +30,12 @@ use z4_tasks::LeaseOwner;
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEASE_TASKS_MAX};
 use z4_types::{BucketId, Failure, LeaseToken, QueueName, reason};
 
+use crate::rpc::{Rpc, RpcContext};
 use crate::service::Service;
 use crate::session::Session;
-use crate::step::{Rpc, RpcContext};
 use crate::tasks::TaskApi;
-pub use arrivals::{ConsumerEvent, DeliveryStream};
-use arrivals::{MESSAGE_BYTES_TARGET, UnusedCredit, arrivals};
+pub use deliveries::{ConsumerEvent, DeliveryStream};
+use deliveries::{MESSAGE_BYTES_TARGET, UnusedCredit, arrivals};
 pub use list::ConsumerList;
 use local::{ConsumerCommand, LocalConsumer, OpenConsumer};
 pub(crate) use table::ConsumerTable;

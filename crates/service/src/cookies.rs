@@ -13,11 +13,11 @@ use tokio::time::timeout;
 use z4_net::RemotePeer;
 use z4_types::{Failure, HostId, Millis, ShardId, hex};
 
-use crate::browsers::BrowserSession;
+use crate::browser_sessions::BrowserSession;
 use crate::login::login_failed;
+use crate::rpc::Rpc;
 use crate::service::Service;
 use crate::session::Session;
-use crate::step::Rpc;
 use crate::tokens::{TokenDigest, digest_of, random};
 
 /// A working day. This is also how long somebody stays in after the issuer has disabled them.

@@ -1,7 +1,7 @@
 //! Runs a hand-over: asks a source for rows, and offers them to their queues. `hand_over.rs` in `z4-tasks` explains it.
 //!
 //! # Not here
-//! - The sources: `leading/outgoing.rs`, and the crate `z4-outbox`.
+//! - The sources: `leader_jobs/outgoing.rs`, and the crate `z4-outbox`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,8 +17,8 @@ use z4_types::{BucketId, ErrorKind, Failure, Millis, QueueName, reason};
 use crate::admission::{QuotaResult, offers};
 use crate::call::CallContext;
 use crate::refusals::{defect, refused};
+use crate::rpc::outcome;
 use crate::session::Session;
-use crate::step::outcome;
 
 /// How long an offer can take. After that its leader may be frozen, and the next offer goes to whoever leads then.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -11,7 +11,7 @@ use z4_access::{Resource, TargetKind, UserRights, Verb};
 use z4_types::{Failure, QueueName, TaskId};
 
 use crate::call::CallContext;
-use crate::step::Rpc;
+use crate::rpc::Rpc;
 
 pub(crate) static QUEUE_OF: Rpc<TaskId, Option<(QueueName, u64)>> = Rpc::new("tasks.queue_of", |here, id| {
     Box::pin(async move {

@@ -33,7 +33,7 @@
 //!
 //! # What every call does
 //! It asks [`Session::authorize`] whether its caller may. Then it runs on the host that the client has reached, in
-//! *steps*: one command, or one read (`step.rs`). The host's router takes each step to the leader of its shard, waits
+//! *steps*: one command, or one read (`rpc.rs`). The host's router takes each step to the leader of its shard, waits
 //! for elections, and follows buckets that move. A call that creates tasks must get them past `admission.rs` first.
 //!
 //! # Errors
@@ -49,8 +49,9 @@
 mod accounts;
 mod admission;
 mod audit;
+mod audit_series;
 mod batches;
-mod browsers;
+mod browser_sessions;
 mod bugs;
 mod call;
 mod cluster;
@@ -63,10 +64,9 @@ mod forecast;
 mod hand_over;
 mod ids;
 mod keyring;
-mod keys;
-mod leading;
+mod kv;
+mod leader_jobs;
 mod lease_tag;
-mod ledger;
 mod login;
 mod metric;
 mod pacing;
@@ -75,17 +75,17 @@ mod queues;
 mod quotas;
 mod recovery;
 mod refusals;
-mod reuse;
+mod response_cache;
+mod rpc;
 mod schedules;
 mod sealing;
-mod series;
 mod service;
 mod session;
 mod shares;
 mod single_sign_on;
 mod start;
-mod step;
 mod storage;
+mod storage_ledger;
 mod survey;
 mod task_queues;
 mod tasks;
@@ -111,7 +111,7 @@ pub use deadline::{CALL_DEFAULT, CALL_MAX, Deadline};
 pub use denials::DenialCounts;
 pub use forecast::{Forecast, ForecastHorizon, ForecastPeriod};
 pub use hand_over::{HandOverRelay, NextHandOverRound, SourceRows};
-pub use keys::{KEY_STORE, KvApi, KvChangeFeed, KvFeedUpdate, with_keys};
+pub use kv::{KEY_STORE, KvApi, KvChangeFeed, KvFeedUpdate, with_keys};
 pub use login::AccessKey;
 pub use metric::{GaugeAggregation, Metric, MetricReading};
 pub use queues::{EVENTS_WAIT_MAX, PurgeProgress, QueueApi, QueuePage, QueueStatus};

@@ -1,5 +1,6 @@
 //! Calls about queues: their settings, groups, policies and counters. Reads are linearizable, and none creates a queue.
 
+mod basic_info;
 mod dead_letters;
 mod events;
 mod failures;
@@ -8,7 +9,6 @@ mod list;
 mod patterns;
 mod purge;
 mod requeue;
-mod usable;
 mod webhook;
 
 pub(crate) use webhook::names_a_receiver;
@@ -24,10 +24,10 @@ use z4_types::{BucketId, Failure, Millis, QueueName, ReplicaFault};
 
 use crate::audit::set_fields;
 use crate::call::CallContext;
-use crate::leading::tell_policies;
+use crate::leader_jobs::tell_policies;
 use crate::refusals::{after_change, of_queue, valid};
+use crate::rpc::{Rpc, RpcContext, RpcMessage, outcome};
 use crate::service::Service;
-use crate::step::{Rpc, RpcContext, RpcMessage, outcome};
 pub use events::EVENTS_WAIT_MAX;
 pub use list::{QueuePage, QueueStatus};
 pub use purge::PurgeProgress;

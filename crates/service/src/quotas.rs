@@ -25,9 +25,9 @@ use z4_task_shard::TaskShard;
 use z4_types::{ErrorKind, Failure, HostId, Index, QueueName, ShardId, ShardKind, reason};
 
 use crate::accounts::{Account, Table};
+use crate::rpc::{Rpc, RpcContext};
 use crate::service::Service;
 use crate::session::Session;
-use crate::step::{Rpc, RpcContext};
 use crate::usage::{Admitted, Amount, CountedConnection, Pushes, QUOTA_WAIT};
 
 /// How often hosts ask each other, and how long they wait for an answer.

@@ -7,15 +7,15 @@
 //! - The files of a backup: `z4-backup`. Repairs, which need no operator: `z4-multiraft`.
 
 mod backup;
+mod export_import;
 mod jobs;
-mod lines;
 mod prepare;
 mod rescue;
 mod restore;
 mod salvage;
 mod settle;
 mod setup;
-mod witnesses;
+mod survivor_reports;
 
 use std::time::Duration;
 
@@ -26,12 +26,12 @@ use z4_host::Error;
 use z4_registry::{RecoveryCommand, RegistryCommand};
 use z4_types::{CounterFloor, ErrorKind, Failure, HostId, ShardId, reason};
 
-use crate::step::{Rpc, RpcMessage};
+use crate::rpc::{Rpc, RpcMessage};
 use crate::{CallContext, Service};
 
 pub use backup::{Backup, BackupShard};
+pub use export_import::ExportPage;
 pub(crate) use jobs::Jobs;
-pub use lines::ExportPage;
 pub use prepare::RestorePlan;
 pub use rescue::{RescueOptions, RescuePlan, RescuePreview, ShardRescuePlan};
 pub use restore::RestoreTarget;
@@ -69,9 +69,9 @@ static SCRUB: Rpc<u64, bool> = Rpc::new("recovery.scrub", |here, id| {
 pub(crate) fn offer(service: &Service) {
     SCRUB.offer(service);
     prepare::IS_CLOSED.offer(service);
-    witnesses::TESTIFY.offer(service);
-    lines::EXPORT.offer(service);
-    lines::EXPORT_READABLE.offer(service);
+    survivor_reports::TESTIFY.offer(service);
+    export_import::EXPORT.offer(service);
+    export_import::EXPORT_READABLE.offer(service);
     for offer in [backup::offer, rescue::offer, restore::offer, salvage::offer, settle::offer] {
         offer(service);
     }

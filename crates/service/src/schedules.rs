@@ -22,8 +22,8 @@ use z4_types::{BucketId, BucketSet, ErrorKind, Failure, Millis, QueueName, Reque
 use crate::admission::{Proposable, QuotaResult};
 use crate::call::CallContext;
 use crate::refusals::{accepted, after_change, of_queue, valid};
+use crate::rpc::{Rpc, outcome};
 use crate::service::Service;
-use crate::step::{Rpc, outcome};
 pub use all::SchedulePage;
 pub use sets::{DeclaredSchedules, ScheduleName, of_schedule};
 

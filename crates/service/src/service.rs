@@ -12,9 +12,9 @@ use crate::accounts::Accounts;
 use crate::consumers::ConsumerTable;
 use crate::denials::{DenialCounts, Denials};
 use crate::forecast::{Forecast, ForecastHorizon};
-use crate::keys::ObservedKvState;
+use crate::kv::ObservedKvState;
 use crate::passwords::Passwords;
-use crate::reuse::ResponseCache;
+use crate::response_cache::ResponseCache;
 use crate::survey::Surveys;
 use crate::task_queues::TaskQueues;
 

@@ -7,7 +7,7 @@ use z4_host::HostHandle;
 
 use crate::service::Service;
 use crate::{
-    cluster, consumers, ids, leading, queues, quotas, recovery, schedules, step, storage, survey, tasks,
+    cluster, consumers, ids, leader_jobs, queues, quotas, recovery, rpc, schedules, storage, survey, tasks,
     users,
 };
 
@@ -24,7 +24,7 @@ impl Service {
     pub fn start(handle: HostHandle, stopping: watch::Receiver<bool>) -> Self {
         let service = Self::new(handle, stopping);
         for offer in [
-            step::offer,
+            rpc::offer,
             tasks::offer,
             consumers::offer,
             queues::offer,
@@ -41,7 +41,7 @@ impl Service {
         quotas::REPORT.offer(&service);
         storage::REPORT.offer(&service);
         users::CONFIRM.offer(&service);
-        leading::start(&service);
+        leader_jobs::start(&service);
         survey::start(&service);
         crate::bugs::start(&service);
         if service.is_secured() {
@@ -61,7 +61,7 @@ impl Service {
             let shards = Vec::from_iter(handle.registry().task_shards().map(|shard| shard.id));
             for shard in shards {
                 let may_lead = || handle.leads(shard) || handle.leader(shard).is_none();
-                while may_lead() && leading::tell_policies(self, shard).await.is_err() {
+                while may_lead() && leader_jobs::tell_policies(self, shard).await.is_err() {
                     tokio::time::sleep(FOUNDING_POLL).await;
                 }
             }

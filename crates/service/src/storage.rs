@@ -1,8 +1,8 @@
 //! Keeps what a user stores within its quota of bytes (ADR-0050).
 //!
 //! A list of everything that takes space would always lack the newest feature. So leaders measure the rows of each
-//! user's queues and keys (`census.rs`). That takes time, so hosts also add up the sizes of the commands that they let
-//! through (`ledger.rs`). Twice a second they tell each other both numbers:
+//! user's queues and keys (`measurement.rs`). That takes time, so hosts also add up the sizes of the commands that they
+//! let through (`storage_ledger.rs`). Twice a second they tell each other both numbers:
 //!
 //! ```text
 //! stored = what was measured + what was written since that measurement began
@@ -11,7 +11,7 @@
 //! - The quotas of tasks and of pushes: `quotas.rs`. It also limits the bytes of payloads, which needs no
 //!   measurement.
 
-mod census;
+mod measurement;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use tokio::time::{Instant, sleep, timeout};
 use z4_types::{Failure, HostId, ShardId};
 
 use crate::accounts::Account;
-use crate::ledger::{StorageArea, StorageLedger, UsageReport};
+use crate::rpc::Rpc;
 use crate::service::Service;
 use crate::session::Session;
-use crate::step::Rpc;
+use crate::storage_ledger::{StorageArea, StorageLedger, UsageReport};
 use crate::usage::{HARD_LIMIT_FACTOR, QUOTA_WAIT};
-pub(crate) use census::measure;
+pub(crate) use measurement::measure;
 
 /// How often hosts measure and ask each other, and how long they wait for an answer.
 const ROUND: Duration = Duration::from_millis(500);

@@ -14,8 +14,8 @@
 //! ```
 //! A *round* reads all task replicas of the host, in slices of a millisecond on the driver's thread (`rounds.rs`). It
 //! writes nothing and wakes no shard. Another thread adds the numbers to the shard's *history* (`history.rs`). For a
-//! shard that the host leads, it also sorts and sums them into a [`ShardSurvey`] (`numbers.rs`). Calls only copy from
-//! these.
+//! shard that the host leads, it also sorts and sums them into a [`ShardSurvey`] (`queue_metrics.rs`). Calls only copy
+//! from these.
 //!
 //! What needs attention is decided in `attention.rs`. The statistics of types need no rounds (`types.rs`).
 //!
@@ -31,10 +31,10 @@
 
 mod attention;
 mod history;
-mod numbers;
+mod history_exchange;
 mod overview;
 mod pace;
-mod past;
+mod queue_metrics;
 mod ring;
 mod rounds;
 mod table;
@@ -53,9 +53,9 @@ use crate::call::CallContext;
 use crate::cluster::ClusterApi;
 use crate::service::Service;
 pub use attention::{AttentionCounts, AttentionReason};
-pub use numbers::{QueueMetrics, ShardSurvey, SurveyedQueue};
+pub use history_exchange::ActivityHistory;
 pub use overview::{QueueOverview, QueueSelection};
-pub use past::ActivityHistory;
+pub use queue_metrics::{QueueMetrics, ShardSurvey, SurveyedQueue};
 pub use ring::{HistorySpan, HistoryStep};
 pub(crate) use table::Surveys;
 pub use types::{StatsCoverage, TaskTypeHistory, TaskTypeList, TaskTypeOrder, TaskTypeSummary};
@@ -68,13 +68,13 @@ const ANSWER_WAIT: Duration = Duration::from_secs(3);
 
 pub(crate) fn start(service: &Service) {
     overview::PART.offer(service);
-    past::offer(service);
+    history_exchange::offer(service);
     types::offer(service);
     let service = service.clone();
     tokio::spawn(async move {
         tokio::select! {
             () = rounds::run(&service) => {}
-            () = past::fetch(&service) => {}
+            () = history_exchange::fetch(&service) => {}
         }
     });
 }

@@ -1,9 +1,9 @@
 //! Calls about tasks. Leasing and consuming are in `consumers.rs`.
 
-mod blocked;
+mod blocked_groups;
+mod dependents;
 mod erasure;
 mod filters;
-mod followers;
 mod list;
 mod pending;
 mod push;
@@ -13,8 +13,8 @@ mod selection;
 mod sorted;
 mod split;
 mod stale;
-mod steps;
 mod wait;
+mod workflows;
 
 use std::collections::BTreeMap;
 
@@ -32,9 +32,9 @@ use z4_types::{BucketId, DurationMs, Failure, Millis, QueueName, TaskId};
 use crate::admission::QuotaResult;
 use crate::call::CallContext;
 use crate::refusals::{in_part, of_task, valid};
+use crate::rpc::{Rpc, outcome};
 use crate::service::Service;
 use crate::session::Session;
-use crate::step::{Rpc, outcome};
 pub use erasure::{ErasureItem, ErasurePlan, ErasureResult};
 pub use list::{DueFilter, TaskListQuery, TaskPage};
 pub use pending::{PendingTaskInfo, PendingTaskPage};
@@ -45,8 +45,8 @@ pub use sorted::{SortedPage, TaskOrder};
 pub(crate) use split::ITEM_OVERHEAD;
 use split::each;
 pub use stale::Staleness;
-pub use steps::{TaskSummaries, TaskSummary};
 pub use wait::WaitResult;
+pub use workflows::{TaskSummaries, TaskSummary};
 
 /// The answers of a call about several tasks, in their order. Each succeeds or is refused alone; see
 /// [`crate::refused`].
@@ -100,15 +100,15 @@ pub(crate) fn offer(service: &Service) {
     GET.offer(service);
     EXPLAIN.offer(service);
     FIRST_DELIVERIES.offer(service);
-    followers::AWAITED.offer(service);
-    followers::FOLLOWERS.offer(service);
+    dependents::AWAITED.offer(service);
+    dependents::FOLLOWERS.offer(service);
     pending::FIND_PENDING.offer(service);
     removal::EXPORT.offer(service);
     list::LIST.offer(service);
     search::SEARCH.offer(service);
     stale::GET.offer(service);
     stale::LIST.offer(service);
-    steps::SUMMARIES.offer(service);
+    workflows::SUMMARIES.offer(service);
     wait::WAIT.offer(service);
 }
 

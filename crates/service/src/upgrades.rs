@@ -12,7 +12,7 @@ use z4_registry::{Registry, RegistryCommand, RegistryRefusal, UpgradeCommand};
 use z4_types::{ClusterVersion, ErrorKind, Failure, HostId, ShardId, reason};
 
 use crate::CallContext;
-use crate::step::Rpc;
+use crate::rpc::Rpc;
 
 /// Hosts need a fraction of this to record new versions.
 const FINISH_WAIT: Duration = Duration::from_secs(3);

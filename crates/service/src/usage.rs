@@ -28,8 +28,8 @@ const FOLLOW_UP_BURST: Duration = Duration::from_secs(60);
 pub(crate) struct Usage {
     pushes: Mutex<Pushes>,
     pub(crate) connections: AtomicU64,
-    pub(crate) ledgers: Mutex<crate::ledger::StorageLedgers>,
-    pub(crate) series: Mutex<crate::series::AuditSeries>,
+    pub(crate) ledgers: Mutex<crate::storage_ledger::StorageLedgers>,
+    pub(crate) series: Mutex<crate::audit_series::AuditSeries>,
     /// When the next password may be tried for this user. It is locked while one is.
     pub(crate) next_password: tokio::sync::Mutex<Option<Instant>>,
 }

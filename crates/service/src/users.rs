@@ -12,8 +12,8 @@ use z4_access::{AccessCommand, AccessTable, PasswordHash, Resource, StoredToken,
 use z4_types::{Failure, HostId, Millis, ShardId, reason};
 
 use crate::call::CallContext;
+use crate::rpc::Rpc;
 use crate::service::Service;
-use crate::step::Rpc;
 use crate::tokens::{is_token, new_password, new_token};
 
 /// How long a host has to confirm a change.

@@ -7,8 +7,8 @@
 //! # Not here
 //! - The stream, and noticing that it has fallen silent: the door.
 
-mod lanes;
 mod sources;
+mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -31,10 +31,10 @@ use z4_worker::dispatch::{
 
 use crate::consumers::ConsumerEvent;
 use crate::session::Session;
-pub use lanes::ConsumeOptions;
-use lanes::{Event, Outcome, SettleResponses, Subscriptions};
 pub use sources::QueueSources;
 use sources::{MatchedQueues, search};
+pub use subscriptions::ConsumeOptions;
+use subscriptions::{Event, Outcome, SettleResponses, Subscriptions};
 
 /// How many handlers a worker can have, and how many queues in all of them.
 pub const WORKER_QUEUES_MAX: usize = 2_000;

@@ -7,9 +7,9 @@
 //! spelled out and every scalar function is our own. A form for which we have no rule is refused by name.
 //!
 //! ```text
-//! text ─> dialect ─> statement ─> compile ─> sqlite ─> Sink
+//! text ─> dialect ─> statement ─> compile ─> sqlite ─> ResultSink
 //!                     │   └ show    │          ├ functions
-//!                   session       catalog      └ plan, cursor ─> Source
+//!                   session       catalog      └ plan, cursor ─> DataSource
 //! ```
 //!
 //! # Invariants

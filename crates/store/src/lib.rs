@@ -72,9 +72,9 @@
 mod background;
 mod base;
 mod delta;
+mod empty_ranges;
 mod error;
 mod frozen;
-mod gaps;
 mod history;
 mod merge;
 mod meta;

@@ -29,7 +29,7 @@ use z4_types::{Index, ShardId, Term};
 
 use crate::base::{Cursor, Generation, StoredShard};
 use crate::delta::{Key, Layer, UndoLogSize, rotated};
-use crate::gaps::EmptyRanges;
+use crate::empty_ranges::EmptyRanges;
 use crate::meta::digest;
 use crate::stack::{self, BaseAccess};
 use crate::{CompletedCheckpoint, Error, FrozenChanges, ReadView, RowVisitor, ShardMeta, Store};

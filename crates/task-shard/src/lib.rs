@@ -8,20 +8,22 @@
 //! - Async calls that work on any host, and the jobs that a leader runs in the background: `z4-service`.
 
 mod dispatching;
+mod firing_times;
 mod kind;
 mod mover;
 pub mod policies;
 mod rows;
+mod schedule_forecast;
 mod schedules;
 mod shard;
-mod times;
-mod upcoming;
-mod work;
+mod type_stats;
 
 pub use dispatching::{answer_of, arrived, settlement_of, stop_of};
+pub use firing_times::schedule_out_of_limits;
 pub use kind::{ShardReadContext, TaskShardFactory, read_tasks, with_tasks};
 pub use mover::{BucketMover, ChunkReadRequest, MoveAction, MoveResult};
 pub use rows::{ShardRows, ShardRowsRef, ViewRows};
+pub use schedule_forecast::{FiringCounts, ScheduleForecaster};
 pub use schedules::{ScheduleChange, SchedulePause, next_slots, preview_slots};
 pub use shard::{
     ConsumerCounts, ConsumerId, ConsumerInfo, ConsumerOptions, ConsumerOrigin, Delivery, DeliverySink,
@@ -29,9 +31,7 @@ pub use shard::{
     ResolvedQueueConfig, TaskExplanation, TaskMetrics, TaskProposal, TaskShard, TaskWaitState, WatcherId,
     WatcherWaker, WriteRequest,
 };
-pub use times::schedule_out_of_limits;
-pub use upcoming::{FiringCounts, ScheduleForecaster};
-pub use work::{
+pub use type_stats::{
     AttemptStats, AttemptTimeline, DurationHistogram, TaskTypeKey, TimelineResolution, TypeStatsRow,
     TypeStatsTable,
 };

@@ -1,7 +1,7 @@
 //! Decides what to do next when buckets move to another shard. The steps are explained in `transfer.rs` of `z4-tasks`.
 //!
 //! A mover runs on the host that leads the source. It does no I/O: it names one [`MoveAction`] at a time and is told
-//! the result. So real hosts (`leading/moves.rs` in `z4-service`) and the simulator run the same code.
+//! the result. So real hosts (`leader_jobs/moves.rs` in `z4-service`) and the simulator run the same code.
 //! ```text
 //! Start ─> Prepare ─> read ⇄ Rows ─> Freeze ─> read ⇄ Rows ─> Release ─> Switch ─> Adopt ─> Delete ─> Finish
 //!                             ▲                        │ the target does not answer

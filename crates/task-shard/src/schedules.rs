@@ -10,7 +10,7 @@ use z4_tasks::outcome::CommandRefusal;
 use z4_tasks::{ScheduleInfo, SchedulePatch};
 use z4_types::{Millis, QueueName};
 
-use crate::times::{FiringTimes, anchored, schedule_out_of_limits, unreadable};
+use crate::firing_times::{FiringTimes, anchored, schedule_out_of_limits, unreadable};
 
 /// A schedule to create or change.
 #[derive(Debug, Clone)]

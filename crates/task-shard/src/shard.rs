@@ -64,27 +64,27 @@
 //!
 //! Sources: ADR-0005, ADR-0013, ADR-0032.
 
-mod acks;
+mod ack_batching;
 mod agenda;
-mod answers;
+mod backup_barrier;
 mod containable;
 mod delivery;
+mod disk_full;
 mod expiry;
 mod firing;
-mod holds;
 mod jobs;
+mod lease_owners;
+mod memory_budget;
 mod metrics;
 mod moves;
 mod notices;
-mod owners;
 mod pollers;
 mod probes;
 mod rates;
 mod reads;
 mod requests;
-mod results;
-mod room;
-mod spent;
+mod responses;
+mod result_waiters;
 #[cfg(test)]
 mod tests;
 mod watchers;
@@ -107,16 +107,16 @@ use z4_types::{
 };
 
 use crate::rows::{ShardRows, ShardRowsRef};
-use crate::work::RunningTasks;
+use crate::type_stats::RunningTasks;
 use delivery::{Backlog, Consumers, ProposedLease};
 use expiry::Outages;
 use jobs::JobWaiters;
+use lease_owners::LeaseOwners;
+use memory_budget::{DELIVERY_OVERHEAD, metadata_weight};
 use notices::NoticeWaiter;
-use owners::LeaseOwners;
 use pollers::Pollers;
 use rates::Activity;
-use results::ResultWaiters;
-use room::{DELIVERY_OVERHEAD, metadata_weight};
+use result_waiters::ResultWaiters;
 use z4_host::{Error, HostWrite, MemoryBudget, ReplySender};
 
 pub use delivery::{ConsumerId, DeliverySink};
@@ -127,7 +127,7 @@ pub use requests::{
     LeaseRecall, QueueCounts, QueueExplanation, ResolvedQueueConfig, TaskExplanation, TaskProposal,
     WriteRequest,
 };
-pub use results::TaskWaitState;
+pub use result_waiters::TaskWaitState;
 use watchers::Watchers;
 pub use watchers::{WatcherId, WatcherWaker};
 
@@ -172,9 +172,9 @@ pub struct TaskShard {
     /// For the first of the `pending` commands, if a turn has probed them: how many tasks each changes (`probes.rs`).
     probed: VecDeque<usize>,
     compressor: EntryCompressor,
-    /// The elapsed time until which the acks in `pending` wait for other commands (`acks.rs`).
+    /// The elapsed time until which the acks in `pending` wait for other commands (`ack_batching.rs`).
     acks_held_until: Option<Millis>,
-    flow: acks::PushBurst,
+    flow: ack_batching::PushBurst,
     /// Who waits for the results of the log entry that was built last. Its index is not known yet.
     packed: Vec<Waiter>,
     inflight: VecDeque<(Index, Term, Vec<Waiter>)>,
@@ -192,7 +192,7 @@ pub struct TaskShard {
     watchers: Watchers,
     courier: NoticeWaiter,
     jobs: JobWaiters,
-    /// The backups that are taking their views, each with the elapsed time until which it may (`holds.rs`).
+    /// The backups that are taking their views, each with the elapsed time until which it may (`backup_barrier.rs`).
     holds: Vec<(u64, Millis)>,
     /// Whether an Advance command, which ends leases that have run out, is proposed and not applied yet. One is
     /// enough.
@@ -244,7 +244,7 @@ impl TaskShard {
             probed: VecDeque::new(),
             compressor: EntryCompressor::default(),
             acks_held_until: None,
-            flow: acks::PushBurst::default(),
+            flow: ack_batching::PushBurst::default(),
             gate: Arc::new(Default::default),
             over_quota: Default::default(),
             packed: Vec::new(),
@@ -302,7 +302,7 @@ impl TaskShard {
         }
 
         if self.admission == WriteAdmission::BareOnly {
-            proposal = spent::spare(proposal);
+            proposal = disk_full::spare(proposal);
         }
         let TaskProposal { encoded, due_now, reply, user, permit, .. } = proposal;
         self.pend(encoded, Waiter::Caller { due_now, reply, user, _permit: permit });
@@ -398,7 +398,7 @@ impl StateMachine for TaskShard {
             WriteRequest::Propose(proposal) => self.propose(proposal),
             WriteRequest::Freeze(proposal) => self.freeze(proposal),
             WriteRequest::Open { terms, mut sink, .. } if self.owners.has_newer(terms.owner, terms.epoch) => {
-                sink.closed(owners::replaced().into())
+                sink.closed(lease_owners::replaced().into())
             }
             WriteRequest::Open { consumer, queue, name, lease, mut terms, sink } => {
                 let renewal = terms.is_managed.then_some(lease);
@@ -406,7 +406,7 @@ impl StateMachine for TaskShard {
                 let before =
                     self.owners.came(terms.owner, terms.epoch, consumer, terms.held.take(), renewal, holds);
                 if let Some(mut before) = before.and_then(|before| self.consumers.close(before)) {
-                    before.sink.closed(owners::replaced().into());
+                    before.sink.closed(lease_owners::replaced().into());
                 }
                 if terms.once {
                     self.pollers.polled(&queue, &name, &terms.origin);

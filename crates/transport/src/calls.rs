@@ -1,7 +1,7 @@
 //! Many questions over one connection that stays open.
 //!
-//! [`crate::ask()`] opens a connection for each question. That is right for a host that asks to join, but a host that
-//! passes thousands of calls a second on to a leader would spend its time on handshakes, and run out of ports. So
+//! [`crate::request()`] opens a connection for each question. That is right for a host that asks to join, but a host
+//! that passes thousands of calls a second on to a leader would spend its time on handshakes, and run out of ports. So
 //! calls share one connection to each host. Each call has a number, and its answer comes back with that number. Answers
 //! can come in any order, so a slow call delays no other.
 //!

@@ -23,7 +23,7 @@ use crate::batch::Batch;
 use crate::config::Config;
 use crate::error::Error;
 use crate::frame::{BadFrame, Kind};
-use crate::greet;
+use crate::handshake;
 use crate::hello::{ConnectionPurpose, HandshakeRefusal, HostIdentity, RefusalReason, TrafficLane};
 use crate::queue::{Queue, Wire};
 use crate::reader::FrameReader;
@@ -158,7 +158,7 @@ async fn open(shared: &Shared, outgoing: &Outgoing, address: &str) -> Result<(St
     let own = &shared.config.own();
     let purpose = ConnectionPurpose::Lane(outgoing.lane);
     let vet = |peer: &HostIdentity| {
-        greet::same_cluster(own, peer).and_then(|()| shared.handler.admit(peer, purpose))
+        handshake::same_cluster(own, peer).and_then(|()| shared.handler.admit(peer, purpose))
     };
     let opened = connect(&shared.config, address, Some(&outgoing.host), purpose, vet).await?;
     outgoing.contact.touch();
@@ -188,7 +188,7 @@ pub(crate) async fn connect(
     })?;
     let greeting = async {
         let mut stream = Stream::from(socket);
-        let who = greet::dial(&mut stream, config, expects, purpose, vet).await?;
+        let who = handshake::dial(&mut stream, config, expects, purpose, vet).await?;
         Ok((stream, who))
     };
     match timeout(timing.handshake, greeting).await {
@@ -230,7 +230,7 @@ async fn write(writer: StreamWriter, queue: &Queue, beat: Duration) -> Result<()
             if closed {
                 let why =
                     HandshakeRefusal::new(RefusalReason::Closing, "the other host has closed this lane");
-                greet::bye(&mut *wire.writer, &why).await;
+                handshake::bye(&mut *wire.writer, &why).await;
                 return Ok(());
             }
             wire = queue.wait(wire, beat).await;

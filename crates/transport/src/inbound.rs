@@ -21,8 +21,8 @@ use z4_types::HostId;
 use crate::config::Config;
 use crate::error::Error;
 use crate::frame::{BadFrame, Kind};
-use crate::greet;
 use crate::handler::{MemoryPermit, ReceivedFrame};
+use crate::handshake;
 use crate::hello::{ConnectionPurpose, HandshakeRefusal, HostIdentity, RefusalReason, TrafficLane};
 use crate::reader::FrameReader;
 use crate::status::{IncomingStatus, LastContact, TrafficCount, count};
@@ -282,7 +282,7 @@ async fn beats(writer: &mut (dyn AsyncWrite + Send + Unpin), every: Duration) ->
     let mut ticks = interval(every);
     loop {
         ticks.tick().await;
-        if let Err(error) = greet::write_frame(writer, Kind::Beat, Bytes::new()).await {
+        if let Err(error) = handshake::write_frame(writer, Kind::Beat, Bytes::new()).await {
             return error.into();
         }
     }
@@ -344,5 +344,5 @@ async fn report_progress(shared: &Shared, slot: &Slot) -> std::convert::Infallib
 /// Tells the other host why the connection ends, if it still listens.
 pub(crate) async fn send_bye(writer: &mut (dyn AsyncWrite + Send + Unpin), refusal: &HandshakeRefusal) {
     // The connection is dropped next, whether this worked or not.
-    let _ = timeout(BYE_TIMEOUT, greet::bye(writer, refusal)).await;
+    let _ = timeout(BYE_TIMEOUT, handshake::bye(writer, refusal)).await;
 }

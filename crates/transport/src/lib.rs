@@ -1,8 +1,8 @@
 //! Messages between hosts: two TCP connections to each other host, and a handshake that checks who is who.
 //!
 //! ```text
-//!  driver ── Port::send ──> Queue ──> lane's task ══ TCP ══> reader ── Handler::frame ──> driver's inbox
-//!            never blocks   bounded   connects, batches      checks, limits memory
+//!  driver ── FrameSender::send ──> Queue ──> lane's task ══ TCP ══> reader ── PeerHandler::frame ──> driver's inbox
+//!            never blocks          bounded   connects, batches      checks, limits memory
 //! ```
 //! **Two lanes.** Raft sends tiny heartbeats and snapshots of many gigabytes. If a heartbeat had to wait behind a
 //! snapshot, the other hosts would take the leader for dead. So there are two *lanes* to each host, urgent and bulk.
@@ -21,7 +21,7 @@
 //! [`MemoryPermit`]. When it is used up, we stop reading. TCP then slows the sender, its queue fills up, and `send`
 //! returns false there.
 //!
-//! **Questions.** Besides messages there are questions with answers: [`ask()`] for a single one, and
+//! **Questions.** Besides messages there are questions with answers: [`request()`] for a single one, and
 //! [`Transport::call`] for many over a connection that stays open.
 //!
 //! # Invariants
@@ -37,31 +37,30 @@
 //!
 //! Sources: ADR-0010; etcd's rafthttp (streams beside pipelines); Dragonboat's and TiKV's drop-and-report transports.
 
-mod ask;
 mod backoff;
 mod batch;
+mod bootstrap_probe;
 mod calls;
 mod config;
 mod dial;
 mod error;
-mod expected;
 mod foreign;
 mod frame;
-mod greet;
 mod handler;
+mod handshake;
 mod hello;
 mod inbound;
 mod listen;
 mod queue;
 mod reader;
+mod request;
 mod status;
 mod stream;
 mod transport;
 
-pub use ask::{RawResponse, ask};
+pub use bootstrap_probe::expected_by;
 pub use config::{Config, SizeLimits, TimingConfig};
 pub use error::Error;
-pub use expected::expected_by;
 pub use foreign::ForeignProtocol;
 pub use frame::BadFrame;
 pub use handler::{BoxedFuture, MemoryPermit, PeerHandler, ReceivedFrame};
@@ -69,5 +68,6 @@ pub use hello::{
     BadHandshake, ConnectionPurpose, HandshakeRefusal, HostIdentity, NAME_BYTES_MAX, RefusalReason,
     TrafficLane,
 };
+pub use request::{RawResponse, ask};
 pub use status::{IncomingStatus, ListeningStatus, OutgoingStatus, PeerStatus, Status, TrafficCount};
 pub use transport::{FrameSender, Transport};

@@ -14,13 +14,13 @@ use tokio::sync::{oneshot, watch};
 use z4_env::LogLimiter;
 use z4_net::{ConnectionClass, Listener};
 
-use crate::ask;
 use crate::calls;
 use crate::error::Error;
 use crate::foreign::ForeignProtocol;
-use crate::greet;
+use crate::handshake;
 use crate::hello::{BadHandshake, ConnectionPurpose, Hello};
 use crate::inbound;
+use crate::request;
 use crate::status::count;
 use crate::stream::Stream;
 use crate::transport::{Shared, ShutdownGuard};
@@ -88,7 +88,7 @@ async fn greet(shared: &Shared, socket: z4_net::Stream) -> Result<(Stream, Hello
     let timeout = shared.config.timing.handshake;
     let greeting = async {
         let mut stream = Stream::accept(socket, shared.config.tls.as_ref()).await?;
-        let hello = greet::accept(&mut stream, &shared.config, &shared.handler).await?;
+        let hello = handshake::accept(&mut stream, &shared.config, &shared.handler).await?;
         Ok((stream, hello))
     };
     let late = || Error::Silent(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
@@ -107,7 +107,7 @@ async fn serve(shared: &Shared, stream: Stream, hello: Hello, mut stop: watch::R
         ConnectionPurpose::Ask => tokio::select! {
             biased;
             () = stopped(&mut stop) => {}
-            () = ask::serve(shared, stream, hello.identity) => {}
+            () = request::serve(shared, stream, hello.identity) => {}
         },
     }
 }

@@ -13,7 +13,6 @@ use z4_env::{Frame, PeerNetwork};
 use z4_net::Listener;
 use z4_types::HostId;
 
-use crate::ask::{self, RawResponse, RequestLimiter};
 use crate::calls::Calls;
 use crate::config::Config;
 use crate::dial::{self, Control, Outgoing};
@@ -23,6 +22,7 @@ use crate::hello::{ConnectionPurpose, HandshakeRefusal, RefusalReason, TrafficLa
 use crate::inbound::Inbound;
 use crate::listen;
 use crate::queue::Queue;
+use crate::request::{self, RawResponse, RequestLimiter};
 use crate::status::{LastContact, Link, ListenerCounters, OutgoingStatus, PeerStatus, Status};
 
 /// Every tokio task of the transport holds a clone of this sender, so that a shutdown can wait until the last task
@@ -181,7 +181,7 @@ impl Transport {
         question: Bytes,
         deadline: Duration,
     ) -> Result<RawResponse, Error> {
-        ask::ask(&self.shared.config, address, expects, question, deadline).await
+        request::ask(&self.shared.config, address, expects, question, deadline).await
     }
 
     /// Sends a request to the member `host` at `address`, and returns its answer. All calls to a host share one

@@ -6,8 +6,8 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use crate::error_kind::ErrorKind;
 use crate::id::TaskId;
-use crate::kind::ErrorKind;
 
 /// An error, and what the caller should do about it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,10 +10,11 @@
 
 mod bucket;
 mod bucket_set;
+mod counter_floor;
+mod error_kind;
 mod failure;
 mod fault;
 mod id;
-mod kind;
 pub mod labels;
 pub mod limits;
 mod log;
@@ -23,10 +24,9 @@ mod queue;
 pub mod queue_settings;
 mod reader;
 pub mod reason;
-mod renewal;
 mod shard_kind;
 pub mod shell;
-mod since;
+mod since_version;
 mod stored_texts;
 mod task_state;
 mod task_type;
@@ -39,10 +39,11 @@ mod version;
 
 pub use bucket::{BUCKETS, BucketId};
 pub use bucket_set::BucketSet;
+pub use counter_floor::CounterFloor;
+pub use error_kind::ErrorKind;
 pub use failure::{Failure, FailureDetail, LeaderHint};
 pub use fault::{CaughtFault, ReplicaFault, panic_message};
 pub use id::{ClusterId, ClusterIncarnation, HostId, LeaseToken, ParseIdError, RequestId, ShardId, TaskId};
-pub use kind::ErrorKind;
 pub use log::{EntryKind, HardState, LogEntry};
 pub use losses::{SalvageLoss, SalvageLosses};
 pub use planted::PlantedBug;
@@ -50,9 +51,8 @@ pub use queue::{InvalidQueueName, QueueName};
 pub use reader::{
     ByteReader, MalformedBytes, put_len, put_long_bytes, put_long_text, put_u32, put_u64, put_u128,
 };
-pub use renewal::CounterFloor;
 pub use shard_kind::{InvalidShardKind, ShardKind};
-pub use since::{SinceVersion, with_wire_version};
+pub use since_version::{SinceVersion, with_wire_version};
 pub use stored_texts::{FailedChangeAudit, RESCUE_ADVICE, TaskChangeText, host_state_text, needs_rescue};
 pub use task_state::{TaskState, TaskStates};
 pub use task_type::{TYPE_LABEL, set_task_type, take_task_type, task_type};

@@ -12,7 +12,7 @@
 //! second, at 256 entries each.
 //!
 //! ```text
-//!   append ──► newest segment ── full ──► next: a spare, renamed    spares ◄── SpareMaker (background thread)
+//!   append ──► newest segment ── full ──► next: a spare, renamed    spares ◄── SegmentPreallocator (background thread)
 //!   Reader ──► any segment                                             ▲
 //!   recycle ─► oldest segments that no shard needs ────────────────────┘
 //! ```
@@ -46,12 +46,12 @@ pub mod body;
 mod error;
 mod format;
 mod index;
-mod mark;
 mod reader;
 mod recover;
 mod recycle;
 mod salvage;
-mod spare;
+mod spare_segments;
+mod sync_mark;
 mod vacuum;
 mod wal;
 
@@ -62,5 +62,5 @@ pub use error::Error;
 pub use reader::Reader;
 pub use recover::{RecoveredLog, ShardLog};
 pub use salvage::{LogFragment, SalvagedLog, SalvagedShardLog};
-pub use spare::SegmentPreallocator;
+pub use spare_segments::SegmentPreallocator;
 pub use wal::{Config, ShardRecord, Stats, Wal, WriteBatch};

@@ -20,8 +20,8 @@ use z4_types::{HardState, Index, LogEntry, ShardId, Term};
 
 use crate::format::{ALIGN, RECORD_HEADER, RecordView, SEGMENT_HEADER, SegmentHeader};
 use crate::index::{parse_name, segment_path};
-use crate::mark::{self, SyncMark};
 use crate::recover::{io_error, read_pages};
+use crate::sync_mark::{self, SyncMark};
 use crate::{Error, Reader, Wal};
 
 const MARKER: &str = "DAMAGED";
@@ -228,7 +228,7 @@ fn rename_segments(disk: &dyn Disk, dir: &Path, is_again: bool) -> std::io::Resu
         let path = dir.join(&name);
         if parse_name(&name, "wal").is_some() {
             disk.rename(&path, &path.with_extension(ASIDE))?;
-        } else if parse_name(&name, "spare").is_some() || name == mark::NAME {
+        } else if parse_name(&name, "spare").is_some() || name == sync_mark::NAME {
             // The new log may get a number that the old records in a spare were written for.
             disk.remove(&path)?;
         }

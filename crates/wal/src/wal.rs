@@ -26,10 +26,10 @@ use z4_types::{HardState, Index, LogEntry, ShardId};
 use crate::error::{Error, is_full};
 use crate::format::{Encoder, RecordView, SEGMENT_HEADER, SegmentHeader, stamp};
 use crate::index::{Log, Segment, segment_path};
-use crate::mark::{self, SyncMark};
 use crate::reader::Reader;
 use crate::recover::{self, RecoveredLog};
-use crate::spare::{SegmentPreallocator, SpareSegments};
+use crate::spare_segments::{SegmentPreallocator, SpareSegments};
+use crate::sync_mark::{self, SyncMark};
 
 /// Batches are encoded into a buffer that is reused. Between batches, the buffer keeps at most this many bytes of
 /// memory, so that a single large batch does not use the memory forever.
@@ -185,7 +185,7 @@ impl Wal {
         };
 
         // The mark only helps to notice damage. The log works without it.
-        let mark_file = disk.open(&config.dir.join(mark::NAME), OpenMode::CreateOrOpen).ok();
+        let mark_file = disk.open(&config.dir.join(sync_mark::NAME), OpenMode::CreateOrOpen).ok();
         let mut wal = Self {
             mark: SyncMark::at(found.next_batch - 1),
             mark_file,

@@ -23,7 +23,7 @@
 //! - Patterns, rights, and credit for bytes: the driver sees to these.
 
 mod handler;
-mod lane;
+mod subscription;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -90,7 +90,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
         handler.adopt(&mut self.runs, run, ticket, told, now);
 
         if ticket.was_alone {
-            self.held_until = Some(now + lane::OUTAGE_MAX);
+            self.held_until = Some(now + subscription::OUTAGE_MAX);
         }
     }
 
@@ -205,7 +205,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
     /// Returns whether all settlements were answered.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.handlers.values().flat_map(Handler::lanes).all(lane::Subscription::is_settled)
+        self.handlers.values().flat_map(Handler::lanes).all(subscription::Subscription::is_settled)
     }
 
     /// Returns the size of the tasks that wait here, as of the last step.

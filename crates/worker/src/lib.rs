@@ -13,7 +13,7 @@
 //! A worker that asks for a task only when a place is free waits for the network after every task. A worker that asks
 //! for many in advance keeps long tasks from idle workers. So a pool measures its handler, and holds beyond its places
 //! only as many tasks as it begins in 50 ms. If that guess was wrong, a task waits. After 200 ms it is given back, and
-//! the pool forgets its measurement. `lanes.rs` explains how several queues share the places.
+//! the pool forgets its measurement. `subscriptions.rs` explains how several queues share the places.
 //!
 //! # Who has crashed the process
 //! When a worker dies, the server cannot see which of its tasks is to blame. It blames only a task of which the worker
@@ -28,7 +28,9 @@
 //! enforces the time limit of a run without a lease.
 //!
 //! ```
-//! use z4_worker::{PoolAction, IsolationMode, Delivery, SlotPool, IsolationCoordinator, PoolLimits, SubscriptionPriority};
+//! use z4_worker::{
+//!     Delivery, IsolationCoordinator, IsolationMode, PoolAction, PoolLimits, SlotPool, SubscriptionPriority,
+//! };
 //! use z4_types::{Millis, TaskId, LeaseToken};
 //!
 //! let mut process = IsolationCoordinator::default();
@@ -69,9 +71,9 @@
 
 pub mod dispatch;
 mod isolation;
-mod lanes;
 mod pool;
 mod process;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod types;

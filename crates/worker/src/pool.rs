@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_types::{DurationMs, LeaseToken, Millis, TaskId};
 
 use crate::isolation::{Isolation, LONG_RUN, SUSPECT_HOLD_MAX, SuspectAge, grown};
-use crate::lanes::{ReadyTask, Subscriptions};
 use crate::process::PoolId;
+use crate::subscriptions::{ReadyTask, Subscriptions};
 use crate::{
     Delivery, IsolationCoordinator, IsolationMode, LeaseKey, PoolAction, PoolLimits, StopReason,
     SubscriptionId, SubscriptionPriority,

@@ -1,9 +1,9 @@
 //! The list of all cases. The slowest ones come first, so that the others run beside them.
 
-mod blame;
 mod calls;
 mod connections;
 mod endurance;
+mod failure_attribution;
 mod handlers;
 mod outages;
 mod security;
@@ -13,7 +13,7 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::cluster::Setup;
 use crate::program::Bug;
-use crate::trial::TestCase;
+use crate::test_case::TestCase;
 
 /// A promise that every client has to keep.
 pub(crate) struct CaseDefinition {
@@ -47,12 +47,12 @@ pub(crate) fn all(is_long: bool) -> Vec<CaseDefinition> {
         case!(Divisible, outages::the_host_in_between_is_cut_off),
         case!(One, outages::a_bucket_moves),
         case!(Three, outages::tokens_are_large_after_a_rescue),
-        case!(One, blame::a_poison_task_dies_alone),
-        case!(One, blame::a_poison_task_with_one_attempt_dies_alone),
-        case!(One, blame::isolation_does_not_hold_up_an_urgent_task),
-        case!(One, blame::a_killed_worker_counts_no_failure),
-        case!(One, blame::a_handler_that_blocks_for_longer_than_its_lease_runs_once),
-        case!(One, blame::a_task_that_comes_again_while_it_runs_does_not_run_twice),
+        case!(One, failure_attribution::a_poison_task_dies_alone),
+        case!(One, failure_attribution::a_poison_task_with_one_attempt_dies_alone),
+        case!(One, failure_attribution::isolation_does_not_hold_up_an_urgent_task),
+        case!(One, failure_attribution::a_killed_worker_counts_no_failure),
+        case!(One, failure_attribution::a_handler_that_blocks_for_longer_than_its_lease_runs_once),
+        case!(One, failure_attribution::a_task_that_comes_again_while_it_runs_does_not_run_twice),
         case!(One, connections::a_name_gets_a_new_ip_address),
         case!(One, connections::a_thousand_queues_need_no_more_threads_or_connections),
         case!(One, connections::silent_addresses_are_passed_over),

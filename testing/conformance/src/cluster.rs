@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use z4_client::{Client, ClusterSecret, QueuePatch};
 use z4_testkit::{Poller, Servers, TIMEOUT};
 
-use crate::names::with_hosts;
+use crate::host_names::with_hosts;
 use crate::proxy::Proxy;
 
 /// The host that leads when a case begins.

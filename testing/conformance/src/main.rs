@@ -14,13 +14,13 @@
 mod cases;
 mod cluster;
 mod gateway;
+mod host_names;
 mod languages;
-mod names;
 mod program;
 mod proxy;
-mod remote;
+mod remote_program;
 mod speed;
-mod trial;
+mod test_case;
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -36,7 +36,7 @@ use cases::CaseDefinition;
 use cluster::Cluster;
 use languages::{Language, Tools};
 use program::Bug;
-use trial::TestCase;
+use test_case::TestCase;
 
 /// Runs the cases of the conformance suite with the clients of z4.
 #[derive(Parser)]

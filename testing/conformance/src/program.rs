@@ -17,7 +17,7 @@ use z4_client::{
 };
 use z4_testkit::say;
 
-use crate::remote::{base64, bytes_of, id_of, text_of};
+use crate::remote_program::{base64, bytes_of, id_of, text_of};
 
 /// The variable with the timeout of a program's calls.
 pub(crate) const TIMEOUT_VARIABLE: &str = "Z4_CONFORMANCE_TIMEOUT_MS";

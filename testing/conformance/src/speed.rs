@@ -14,7 +14,7 @@ use z4_testkit::say;
 use crate::cluster::{Cluster, Setup};
 use crate::languages::{Language, Tools};
 use crate::proxy::Network;
-use crate::trial::TestCase;
+use crate::test_case::TestCase;
 
 const ROUNDS: usize = 5;
 const PLACES: usize = 64;

@@ -22,16 +22,16 @@ pub(crate) mod etcdctl;
 mod fleet;
 mod processes;
 pub(crate) mod starts;
-mod tool;
-mod walk;
+mod walkthrough;
+mod z4t_command;
 
 /// Does what a new user does, with so many processes.
 pub(crate) fn walk_processes(programs: &Path, hosts: u8) -> Result<()> {
     ensure!((3..=5).contains(&hosts), "give --hosts a number from 3 to 5");
-    walk::run(&mut processes::Processes::by_hand(programs, hosts.into())?)
+    walkthrough::run(&mut processes::Processes::by_hand(programs, hosts.into())?)
 }
 
 /// The same with the containers of `make compose_up`. They must not be running yet, and are removed at the end.
 pub(crate) fn walk_containers(programs: &Path) -> Result<()> {
-    walk::run(&mut containers::Containers::up(programs)?)
+    walkthrough::run(&mut containers::Containers::up(programs)?)
 }

@@ -31,8 +31,8 @@
 //! - Examples in Rust: those are doc tests. Those in Python, also the README's: `clients/python/tests/test_guide.py`.
 
 mod help;
+mod normalize;
 mod shell;
-mod steady;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -246,7 +246,7 @@ fn matches(expected: &[&str], printed: &[&str]) -> bool {
 
 /// Returns whether the printed line matches the expected one, in which `...` matches any text.
 fn line_matches(expected: &str, printed: &str) -> bool {
-    let (expected, printed) = (&steady::line(expected), &*steady::line(printed));
+    let (expected, printed) = (&normalize::line(expected), &*normalize::line(printed));
     let mut parts = expected.split("...");
     let first = parts.next().unwrap_or_default();
     let Some(mut rest) = printed.strip_prefix(first) else { return false };

@@ -6,7 +6,7 @@
 
 mod data;
 mod floods;
-mod scene;
+mod tenant_cluster;
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, interval, sleep, timeout};
 use z4_client::{ClientBuilder, NewTask};
 use z4_testkit::{TIMEOUT, say};
 
-use scene::{OngoingAttack, Tenant, TenantCluster};
+use tenant_cluster::{OngoingAttack, Tenant, TenantCluster};
 
 /// How much slower the other tenant may get.
 const SLOWDOWN_MAX: f64 = 3.0;

@@ -1,15 +1,15 @@
 //! The report card: three real hosts get one fault after the other, while clients use tasks and keys.
 //!
-//! The ledger of `z4-testkit` judges the tasks, and `keys.rs` the keys. After each fault, the replicas must agree again
-//! without help.
+//! The ledger of `z4-testkit` judges the tasks, and `kv_clients.rs` the keys. After each fault, the replicas must agree
+//! again without help.
 //!
 //! # Not here
-//! - Hosts that hang, and two faults at a time: `stalls.rs`. Needless elections: `steady.rs`.
+//! - Hosts that hang, and two faults at a time: `stalls.rs`. Needless elections: `leader_stability.rs`.
 
 mod faults;
-mod keys;
+mod kv_clients;
+pub(crate) mod leader_stability;
 pub(crate) mod stalls;
-pub(crate) mod steady;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -47,11 +47,11 @@ pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool, seed: 
     eprintln!("report: seed {seed}");
 
     let mut servers = faults::start(programs, skips_fsync).await?;
-    let (mut rng, began, history) = (SeededRng::new(seed), Instant::now(), keys::History::default());
+    let (mut rng, began, history) = (SeededRng::new(seed), Instant::now(), kv_clients::History::default());
     let (end, mut workers, mut tally) =
         (began + Duration::from_secs(60 * minutes), JoinSet::new(), Tally::default());
     for (number, server) in (0..6).zip(servers.iter().cycle()) {
-        workers.spawn(keys::work(server.admin(), rng.fork(100 + number), history.clone(), end));
+        workers.spawn(kv_clients::work(server.admin(), rng.fork(100 + number), history.clone(), end));
     }
     let client = Client::builder(servers.addresses()).timeout(TIMEOUT).build()?;
 
@@ -85,7 +85,7 @@ pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool, seed: 
     let serves = test.servers.check().is_ok() && client.create(PROBE, NewTask::new("last")).await.is_ok();
     let report = if serves { test.finish(TIMEOUT, |_| {}).await? } else { test.give_up() };
     let history = history.lock().clone();
-    let wrong = Vec::from_iter(history.iter().flat_map(|calls| keys::violations(calls)));
+    let wrong = Vec::from_iter(history.iter().flat_map(|calls| kv_clients::violations(calls)));
     let mut rows = table(&report, &history.concat(), wrong.len(), tally, began.elapsed());
     rows.insert(0, ("faults from which the cluster has not recovered".into(), healed.is_err().into()));
     say!("| figure | this run |\n|---|---|");
@@ -171,7 +171,7 @@ async fn settle(test: &mut CrashTest<'_>, programs: &Path, is_damaged: bool) -> 
 
 fn table(
     report: &CrashReport,
-    calls: &[keys::Call],
+    calls: &[kv_clients::Call],
     not_linearizable: usize,
     mut tally: Tally,
     took: Duration,

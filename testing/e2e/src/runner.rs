@@ -81,7 +81,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Rescue => block_on(recovery::rescue(programs)),
         Test::Standby => block_on(recovery::standby(programs, long)),
         Test::Scrub => block_on(recovery::scrub(programs)),
-        Test::Steady => block_on(report::steady::run(programs, arguments.minutes, more)),
+        Test::Steady => block_on(report::leader_stability::run(programs, arguments.minutes, more)),
         Test::Upgrade if long => block_on(upgrade::run(programs, upgrade::UpgradeRoute::ToNextRelease)),
         Test::Upgrade => block_on(upgrade::run(programs, upgrade::UpgradeRoute::Restart)),
         Test::RealUpgrade => block_on(upgrade::run(programs, upgrade::UpgradeRoute::ToThisBuild)),

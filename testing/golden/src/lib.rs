@@ -12,15 +12,15 @@
 //! - How to change a format, and how to record a release: `docs/FORMATS.md`.
 //! - Tests with the real programs of a release: `testing/e2e`.
 
-mod pins;
 mod proto;
+mod recordings;
 mod replay;
 mod schema;
 mod scripts;
 mod texts;
 
-pub use pins::{RecordedFacts, pin, pin_except};
 pub use proto::pin_proto;
+pub use recordings::{RecordedFacts, pin, pin_except};
 pub use replay::{DigestStore, ROWS_ADVICE, RecordedLog, record_logs, replay};
 pub use schema::schema;
 pub use scripts::{Script, check_scripts, scripts};

@@ -4,7 +4,7 @@ use prost::Message as _;
 use prost_types::field_descriptor_proto::Label;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-use crate::pins::{RecordedFacts, pin};
+use crate::recordings::{RecordedFacts, pin};
 
 const ADVICE: &str = "Programs were built from the released .proto files. Add new fields, values and methods, and mark \
     old ones as deprecated, but keep their names, numbers and types.";

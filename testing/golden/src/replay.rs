@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_machine::{MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor};
 use z4_types::{hex, unhex};
 
-use crate::pins::{RecordedFacts, compare, own, record, recordings, to_lines};
+use crate::recordings::{RecordedFacts, compare, own, record, recordings, to_lines};
 
 /// What to do if the same entries cause other writes.
 pub const ROWS_ADVICE: &str = "The entries of these scripts no longer give the same bytes, so replicas of two releases \

@@ -24,7 +24,7 @@ use crate::calls::{cancelled, create_tasks, get_task, made, read_stats, settled}
 use crate::clock::SimClock;
 use crate::model::{ClientModel, TAG_BYTES, TaskTag};
 use crate::report::CoverageCounts;
-use crate::shell::SimulatedHost;
+use crate::simulated_host::SimulatedHost;
 use crate::swarm::WorkloadConfig;
 
 /// Memory that is reserved for each request, in bytes. It is the same as in a real host.

@@ -3,12 +3,13 @@
 //!
 //! Time passes in small steps. In each step messages arrive, the threads of the hosts run or are delayed, clients send
 //! requests, and now and then there is a fault. The hosts run the same code as in the simulation of a single host
-//! (`shell.rs`). `z4_host::boot` opens them from their list of initial peers, and `z4_host::Controller` controls them.
+//! (`simulated_host.rs`). `z4_host::boot` opens them from their list of initial peers, and `z4_host::Controller`
+//! controls them.
 //!
 //! ```text
-//! seed ──> Swarm ──> World ──step──> Node × 1…7 (Shell, Controller) ──frames──> SimNet ──> Node
-//!                      │               ├──records, status──> Consensus (C1…C10)
-//!                      │               └──messages, with places in the log──> Clients, History ──> Model: fine, or Violation
+//! seed ─> config ──> world ──step──> Node × 1…7 (SimulatedHost, Controller) ──frames──> SimNet ──> Node
+//!                      │               ├──records, status──> ConsensusChecker (C1…C10)
+//!                      │               └──messages, with places in the log──> Clients, history ──> model: fine, or Violation
 //!                      ├──faults──> SimNet, MemoryDisk, SimClock, the registry
 //!                      └──host changes──> hosts join, lose their disks, are removed, added again, stop
 //! ```
@@ -48,7 +49,6 @@ use crate::kv::{self, KvClients};
 use crate::net::SimNet;
 use crate::report::CoverageCounts;
 
-mod calm;
 pub mod clients;
 pub mod clocks;
 pub mod consensus;
@@ -61,15 +61,16 @@ pub mod history;
 mod hosts;
 mod joining;
 mod losses;
-mod mail;
-pub mod many;
+pub mod many_shards;
 pub mod messages;
 pub mod moving;
 pub mod node;
 mod operator;
 mod placement;
+mod quiesce;
 mod register;
 mod report;
+mod responses;
 pub mod scenario;
 pub mod shrinking;
 pub mod stalls;

@@ -21,7 +21,7 @@ use crate::checks::{CheckResult, StateDigests, Violation, check_machines, ensure
 use crate::clock::SimClock;
 use crate::model::ClientModel;
 use crate::report::CoverageCounts;
-use crate::shell::SimulatedHost;
+use crate::simulated_host::SimulatedHost;
 use crate::swarm::HostSimConfig;
 
 /// A scheduled crash or error happens within this many disk calls of a running host.

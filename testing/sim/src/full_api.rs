@@ -4,16 +4,16 @@
 //! A simulation has two kinds of queues in the same shards. The *plain* queues of `model.rs` are checked only against
 //! what their clients know. That is hard, because a client whose call got no answer does not know whether it had an
 //! effect. For full-API queues this would be too hard, but the simulator can also read the log. So each committed entry
-//! is applied once to a reference copy of the shard in memory, which is never restarted ([`twin`]). This gives three
-//! checks:
+//! is applied once to a reference copy of the shard in memory, which is never restarted ([`reference_shard`]). This
+//! gives three checks:
 //!
-//! - The [`judge`] checks that each outcome was allowed.
+//! - The [`oracle`] checks that each outcome was allowed.
 //! - The [`ledger`] checks that clients were told exactly these outcomes.
 //! - Every replica must have the same rows as the twin, byte for byte.
 //!
 //! ```text
-//! every replica's apply ──entries──> Tap ──each once──> Twin ──commands, outcomes──> Judge: fine, or Violation
-//!                       └──rows────────── compare ──────┘  └──outcomes──> Ledger <──answers, deliveries── clients
+//! every replica's apply ──> EntryCollector ──> ReferenceShard ──commands, outcomes──> TaskOracle: fine, or Violation
+//!                       └──rows────────── compare ──────┘  └──outcomes──> ClientLedger <──answers, deliveries── clients
 //! ```
 //! The simulations of one host and of clusters both use this module. They tell it which host leads a shard
 //! ([`HostAccess`]), let its clients act, and let them read their answers.
@@ -24,13 +24,13 @@
 //! # Not here
 //! - Reads: they are checked on the plain queues.
 
-mod calm;
 mod clients;
-pub mod draw;
-pub mod judge;
+mod entry_collector;
+pub mod generator;
 pub mod ledger;
-mod tap;
-pub mod twin;
+pub mod oracle;
+mod quiesce;
+pub mod reference_shard;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,14 +42,14 @@ use z4_tasks::{decode_entry, encode};
 use z4_types::{LogEntry, Millis, QueueName, ShardId};
 
 pub use clients::Clients;
-pub use tap::EntryCollector;
+pub use entry_collector::EntryCollector;
 
 use crate::checks::{CheckResult, Violation};
 use crate::report::CoverageCounts;
 use crate::swarm::WorkloadConfig;
-use draw::QueueFeatures;
+use generator::QueueFeatures;
 use ledger::ClientLedger;
-use twin::ReferenceShard;
+use reference_shard::ReferenceShard;
 
 /// Events that must have happened at least once in a batch of seeds, in simulations of one host and of clusters
 /// alike. Otherwise the queues of this module are tested too little.
@@ -179,7 +179,7 @@ pub struct FullApiWorkload {
     clients: Clients,
     features: QueueFeatures,
     /// At the end of the simulation: when each schedule has to create its next task before it is paused.
-    pending: Option<calm::PendingSlots>,
+    pending: Option<quiesce::PendingSlots>,
     /// At the end of the simulation: the queues that were deleted.
     left: BTreeSet<QueueName>,
     /// Decides when clients act.
@@ -193,7 +193,7 @@ impl FullApiWorkload {
     pub fn new(seed: u64, work: &WorkloadConfig, tap: &EntryCollector) -> Self {
         let (rng, features) = (SeededRng::new(seed).fork(RNG_STREAM), QueueFeatures::of(seed));
         let queue = |n| {
-            let name = QueueName::new(&format!("{}q{n}", judge::PREFIX)).expect("a valid name");
+            let name = QueueName::new(&format!("{}q{n}", oracle::PREFIX)).expect("a valid name");
             (name, ShardId(0))
         };
         let queues = (0..features.queues).map(queue).collect();
@@ -234,7 +234,7 @@ impl FullApiWorkload {
     /// Returns whether `queue` is one of the full-API queues, on which clients use every kind of command.
     #[must_use]
     pub fn owns(queue: &QueueName) -> bool {
-        queue.as_str().starts_with(judge::PREFIX)
+        queue.as_str().starts_with(oracle::PREFIX)
     }
 
     /// Returns how many calls were made, how many answers were checked, and how many tasks were created.

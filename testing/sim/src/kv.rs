@@ -4,7 +4,7 @@
 //! meet. They ask any host that claims to be the leader, and sometimes another one. Other clients watch the keys.
 //!
 //! ```text
-//! draw ──requests──> hosts ──answers──> history <──what the answers must be── model <── the log of the shard
+//! generator ───────> hosts ──answers──> history <──what the answers must be── model <── the log of the shard
 //!                      └─────events───> stream  <──what the events must be──────┘
 //! ```
 //! # What is checked
@@ -28,7 +28,7 @@ use z4_types::{Index, LogEntry, RequestId, ShardId};
 use crate::checks::{CheckResult, Violation};
 use crate::report::CoverageCounts;
 
-mod draw;
+mod generator;
 mod history;
 mod host;
 mod model;
@@ -36,7 +36,7 @@ mod stream;
 
 pub(crate) use host::Host;
 
-use draw::RequestGenerator;
+use generator::RequestGenerator;
 use history::{History, Request};
 use stream::Stream;
 
@@ -44,7 +44,7 @@ use stream::Stream;
 pub(crate) const KIND: &str = "kv";
 /// How long it can take without faults until all leases have ended and all watchers know it, milliseconds. This allows
 /// for a few changes of the leader.
-pub(crate) const CALM_MS: u64 = draw::LEASE_SECONDS_MAX * 1_000 + 10 * LEADER_GRACE.0;
+pub(crate) const CALM_MS: u64 = generator::LEASE_SECONDS_MAX * 1_000 + 10 * LEADER_GRACE.0;
 /// About how many requests clients send in one simulation, however many steps it has.
 const REQUESTS: u64 = 300;
 /// How many clients have a watch stream.
@@ -110,7 +110,7 @@ impl KvClients {
         hosts: &mut [Host<'_>],
         reached: &mut CoverageCounts,
     ) -> Result<Option<Violation>, Violation> {
-        let Some(command) = draw::towards_last_lease(self.history.model()) else { return Ok(None) };
+        let Some(command) = generator::towards_last_lease(self.history.model()) else { return Ok(None) };
         self.send(hosts, Request::Write(command), reached)?;
         Ok(Some(Violation::new("LIVE", "after all faults have ended, the key-value store takes no writes")))
     }

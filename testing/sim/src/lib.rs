@@ -7,7 +7,7 @@
 //! (`swarm`). Whatever clients see is compared with what they must see (`model`, `checks`).
 //!
 //! ```text
-//! seed ──> Swarm ──> World ──events──> Shell (driver, log, base) ──messages──> Clients ──facts──> Model: fine, or Violation
+//! seed ─> config ──> world ──events──> host (driver, log, base) ──messages──> Clients ──facts──> model: fine, or Violation
 //!                      └──faults──> MemoryDisk, SimClock
 //! ```
 //!
@@ -30,7 +30,7 @@ mod linearizability;
 pub mod model;
 mod net;
 pub mod report;
-pub mod shell;
+pub mod simulated_host;
 pub mod swarm;
 mod versions;
 pub mod world;

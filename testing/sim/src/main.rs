@@ -233,7 +233,7 @@ fn replay<S: SeedResult>(seed: u64, trace: bool) -> bool {
 
 fn many_shards(seed: u64, shards: usize) -> bool {
     let tell = |phase: &str, ms| println!("{phase:<44}{ms:>7} ms of simulated time");
-    let result = catch_unwind(|| cluster::many::run(seed, shards, tell))
+    let result = catch_unwind(|| cluster::many_shards::run(seed, shards, tell))
         .unwrap_or_else(|_| Err(Violation::new("PANIC", PANIC.take())));
     match &result {
         Ok(()) => println!("shards {shards}  violations 0"),

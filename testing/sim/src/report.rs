@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use z4_env::disk::DiskCounters;
 
 use crate::checks::Violation;
-use crate::full_api::draw::QueueFeatures;
+use crate::full_api::generator::QueueFeatures;
 
 /// States and events, each of which must have been reached at least once in a batch of seeds. Otherwise the
 /// simulation tests too little.

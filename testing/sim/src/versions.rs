@@ -1,8 +1,9 @@
 //! Gives simulated hosts their cluster version and the server's defaults.
 //!
 //! On a real host, background jobs report the program's version (`host/src/cluster/upgrade.rs`) and give each shard its
-//! share of the recent tasks (`service/src/leading.rs`). The simulator does not run those jobs, so this module stands
-//! in for them. Five seeds in eight use the newest version, two upgrade to it under load, and one stays on the oldest.
+//! share of the recent tasks (`service/src/leader_jobs.rs`). The simulator does not run those jobs, so this module
+//! stands in for them. Five seeds in eight use the newest version, two upgrade to it under load, and one stays on the
+//! oldest.
 //!
 //! # Caveats
 //! - All hosts run this build. Only the end-to-end tests run the previous release.

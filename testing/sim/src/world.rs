@@ -28,7 +28,7 @@ use crate::faults::{self, StoppedHost};
 use crate::full_api::FullApiWorkload;
 use crate::model::ClientModel;
 use crate::report::{CoverageCounts, Outcome};
-use crate::shell::{LogWriteStage, SimulatedHost, WriteStepResult};
+use crate::simulated_host::{LogWriteStage, SimulatedHost, WriteStepResult};
 use crate::swarm::HostSimConfig;
 use crate::versions::VersionPlan;
 

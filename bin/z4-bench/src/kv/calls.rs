@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::unary::Unary;
-use crate::link::{Link, TIMEOUT, connect};
+use crate::load_streams::{Link, TIMEOUT, connect};
 use crate::wire::{Fields, Frame, Reply, Value, bytes_field, varint_field};
 
 /// How long to wait before a request is repeated that a busy server has refused.

@@ -16,7 +16,7 @@ use tonic::codegen::http::uri::{Authority, PathAndQuery, Scheme};
 use tonic::codegen::http::{HeaderValue, Request, Uri};
 use z4_proto::gather::CoalescingSocket;
 
-use crate::link::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::load_streams::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
 /// A message begins with a flag for compression and its length.
 const PREFIX_BYTES: usize = 5;

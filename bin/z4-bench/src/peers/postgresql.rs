@@ -18,8 +18,8 @@ use z4_local_cluster::{Poller, Process, ReservedPort, Signal, TIMEOUT};
 use z4_proto::v1::NewTask;
 
 use super::{Broker, fresh_name};
-use crate::shape::TaskShape;
-use crate::work::{CALL_TASKS, Consumer, Producer};
+use crate::task_shape::TaskShape;
+use crate::workload::{CALL_TASKS, Consumer, Producer};
 
 /// A table that was empty a moment ago has no statistics yet. Without the last two, plans would read all of it.
 const SETTINGS: [&str; 6] = [

@@ -21,9 +21,9 @@ use z4_local_cluster::{Poller, Process, ReservedPort, TIMEOUT};
 use z4_proto::v1::NewTask;
 
 use super::{Broker, fresh_name};
-use crate::shape::TaskShape;
+use crate::task_shape::TaskShape;
 use crate::usage;
-use crate::work::{CALL_TASKS, Consumer, Producer};
+use crate::workload::{CALL_TASKS, Consumer, Producer};
 
 /// The script in `/usr/sbin` would change to another user, and use the folders of the system's own server.
 const PROGRAM: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";

@@ -8,8 +8,8 @@ use z4_proto::v1::NewTask;
 
 use super::{Broker, fresh_name};
 use crate::redis::{Connection, Redis};
-use crate::shape::TaskShape;
-use crate::work::{CALL_TASKS, Consumer, Producer};
+use crate::task_shape::TaskShape;
+use crate::workload::{CALL_TASKS, Consumer, Producer};
 
 pub(super) struct Client {
     connection: Connection,

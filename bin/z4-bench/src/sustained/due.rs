@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use z4_env::{Rng as _, SeededRng};
 
 use crate::BenchOptions;
-use crate::link::TIMEOUT;
+use crate::load_streams::TIMEOUT;
 use crate::paced::{join, timed_consumers, wall_ns};
 use crate::report::Sample;
 use crate::target::Target;

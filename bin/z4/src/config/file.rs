@@ -31,7 +31,7 @@ pub(crate) fn parse_file(path: &str, text: &str) -> Result<BTreeMap<String, RawV
 ///
 /// # Errors
 /// If they have another shape.
-pub(crate) fn parse_members(path: &str, text: &str) -> Result<super::short::Members, Error> {
+pub(crate) fn parse_members(path: &str, text: &str) -> Result<super::short_flags::Members, Error> {
     let mut file: serde_json::Value =
         serde_json::from_str(text).ok().or_else(|| toml::from_str(text).ok()).unwrap_or_default();
     serde_json::from_value(file["cluster"].take()).map_err(|error| Error::File {

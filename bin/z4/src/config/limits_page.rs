@@ -9,7 +9,7 @@ const MARK: &str = "<!-- The rest is made from the code: UPDATE_SCRIPTS=1 cargo 
 const FIXED: [(&str, &str); 4] = [
     ("Tasks and queues", "crates/types/src/limits.rs"),
     ("Keys", "crates/kv/src/request.rs"),
-    ("The work of a transaction", "crates/kv/src/work.rs"),
+    ("The work of a transaction", "crates/kv/src/txn_limits.rs"),
     ("Requests", "crates/doors/port/src/budget.rs"),
 ];
 

@@ -10,13 +10,13 @@
 //! # Not here
 //! - Real work. Consumers only wait, and then succeed or fail as [`plan`] says.
 
-mod dice;
-mod keys;
+mod failure_modes;
+mod kv;
 mod plan;
 mod reminders;
+mod rng;
 mod tasks;
 mod traffic;
-mod troubles;
 
 use std::time::Duration;
 
@@ -27,9 +27,9 @@ use z4_client::{
     UserRole, Verdict,
 };
 
-use dice::DemoRng;
+use failure_modes::{AffectedTasks, FailureMode};
 use plan::{QUEUES, Queue, SCHEDULES, TENANTS};
-use troubles::{AffectedTasks, FailureMode};
+use rng::DemoRng;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -62,7 +62,7 @@ pub(super) async fn set_up(client: &Client) -> Result<()> {
             .task_type(plan::scheduled_type(queue));
         client.create_schedule(queue, name, schedule).await?;
     }
-    keys::set_up(client).await?;
+    kv::set_up(client).await?;
     operate(client, &mut dice).await
 }
 
@@ -82,8 +82,8 @@ pub(super) fn open(addresses: &[String]) -> Result<RunningShop> {
         }
     }
     producers.spawn(traffic::sell(client.clone(), dice.fork()));
-    producers.spawn(keys::count_visitors(client.clone(), dice.fork()));
-    producers.spawn(keys::stay_registered(client, addresses.to_vec()));
+    producers.spawn(kv::count_visitors(client.clone(), dice.fork()));
+    producers.spawn(kv::stay_registered(client, addresses.to_vec()));
     Ok(RunningShop { _producers: producers, _consumers: consumers })
 }
 
@@ -113,7 +113,7 @@ async fn let_die(client: &Client, queue: &Queue, trouble: &FailureMode, dice: &m
     let mut settlements = Vec::new();
     for task in client.lease(lease).await? {
         let (reason, stack_trace) = trouble.report(&task.payload);
-        let log = troubles::log(&task.payload).unwrap_or_default();
+        let log = failure_modes::log(&task.payload).unwrap_or_default();
         let mut settlement = task.settle(Verdict::NackDead { reason });
         settlement.details =
             AttemptDetails { run_time: Some(traffic::run_time(queue, dice)), stack_trace, log };

@@ -1,18 +1,18 @@
 //! Runs the program `z4` as a process.
 
 mod attention;
+mod cluster_growth;
 mod dashboard;
 mod demo;
 mod dev;
 mod etcd;
-mod growing;
 mod metrics;
 mod secured;
 mod server;
 mod shortages;
 mod sql_port;
-mod strangers;
 mod tenants;
+mod unauthenticated;
 
 use std::process::Command;
 

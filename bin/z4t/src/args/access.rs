@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use z4_access::Verb;
 
 use super::Feed;
-use super::consent::ConfirmOptions;
+use super::confirm_options::ConfirmOptions;
 use super::values::{Count, parse_size};
 use crate::time::parse_span;
 

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use z4_client::TaskId;
 
-use super::consent::ConfirmOptions;
+use super::confirm_options::ConfirmOptions;
 use super::values::{Count, parse_id};
 
 #[derive(Debug, Subcommand)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::consent::ConfirmOptions;
+use super::confirm_options::ConfirmOptions;
 use super::shard::Wait;
 use super::values::parse_pair;
 use crate::time::parse_span;

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand, value_parser};
 
-use super::consent::ConfirmOptions;
+use super::confirm_options::ConfirmOptions;
 use super::values::Count;
 
 #[derive(Debug, Subcommand)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::{EventType, EventsFrom, PurgeState, TaskId};
 
-use super::consent::{ConfirmOptions, UndoOptions};
+use super::confirm_options::{ConfirmOptions, UndoOptions};
 use super::values::{Count, parse_rate};
 use super::{QueueForecast, QueueRedrive, QueueStats, SettingFlags};
 use crate::time::parse_span;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use z4_types::ClusterIncarnation;
 
-use super::consent::ConfirmOptions;
+use super::confirm_options::ConfirmOptions;
 use super::values::parse_size;
 
 #[derive(Debug, Args)]

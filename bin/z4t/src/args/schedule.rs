@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::RetryPolicy;
 
-use super::consent::ConfirmOptions;
+use super::confirm_options::ConfirmOptions;
 use super::settings::parse_retry;
 use super::values::{Count, parse_pair};
 use crate::time::{Time, parse_span, parse_time};

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::consent::ConfirmOptions;
+use super::confirm_options::ConfirmOptions;
 use super::placement::{PlacementFlags, Rule};
 use super::values::Count;
 

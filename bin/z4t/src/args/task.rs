@@ -9,7 +9,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::{EventsFrom, TaskId, TaskState};
 
-use super::consent::{ConfirmOptions, UndoOptions};
+use super::confirm_options::{ConfirmOptions, UndoOptions};
 use super::insights::Search;
 use super::push::Push;
 use super::queue::{WhichEvents, parse_from};

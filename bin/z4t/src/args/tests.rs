@@ -8,7 +8,7 @@ fn parse_line(line: &str) -> Result<Cli, clap::Error> {
 
 #[track_caller]
 fn arranged(typed: &str, expected: &str) {
-    let args = words::arrange(typed.split(' ').map(OsString::from).collect(), &command());
+    let args = aliases::arrange(typed.split(' ').map(OsString::from).collect(), &command());
     let args: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
     assert_eq!(args.join(" "), expected);
 }

@@ -9,7 +9,7 @@ use z4_types::values::rough_size;
 use z4_types::{ClusterIncarnation, ErrorKind};
 
 use crate::args::{BackupKey, BackupVerb};
-use crate::ask::{ConfirmOptions, Preview};
+use crate::confirmation::{ConfirmOptions, Preview};
 use crate::failure::Failure;
 use crate::output::{self, Column, Progress, Table, Text};
 use crate::session::Session;

@@ -5,7 +5,7 @@ use z4_client::{Batch, BatchState, NewBatch, NewTask, TaskId};
 
 use super::push::{payload, task_for_each_line};
 use crate::args::{BatchOpen, BatchVerb};
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text, count, things};
 use crate::session::{Session, tell_of_more};

@@ -19,8 +19,8 @@ use z4_types::limits::RESULT_BYTES_MAX;
 
 use super::consume_print::Printer;
 use super::exec::{Commands, Stdout};
-use super::follow::{Signals, at, reader_gone, retry_timeout};
 use super::push::task_for_each_line;
+use super::stop_signals::{Signals, at, reader_gone, retry_timeout};
 use crate::args::Consume;
 use crate::failure::Failure;
 use crate::output;

@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use z4_client::{HandlerError, Task};
 
-use super::follow::{has_read_line, has_room};
+use super::stop_signals::{has_read_line, has_room};
 use crate::args::Consume;
 use crate::failure::Failure;
 use crate::output::{self, DeliveryJson};

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::remove_peer::{LeaveReason, describe, wait_until_empty};
 use crate::args::{HostDrain, Wait};
-use crate::ask::Preview;
+use crate::confirmation::Preview;
 use crate::failure::Failure;
 use crate::output::{self, talk};
 use crate::session::Session;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::host_drain;
 use super::remove_peer::{self, LeaveReason};
 use crate::args::{HostKeep, Wait};
-use crate::ask::{Preview, some_of};
+use crate::confirmation::{Preview, some_of};
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::shards::settle_all;

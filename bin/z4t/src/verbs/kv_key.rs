@@ -16,9 +16,9 @@ use z4_proto::etcd::{
 
 use crate::args::{KvRead, KvSet};
 use crate::failure::Failure;
+use crate::key_values::{self, REQUEST_BYTES_MAX};
 use crate::output;
 use crate::output::TextTone;
-use crate::pairs::{self, REQUEST_BYTES_MAX};
 use crate::session::Session;
 
 pub(super) async fn get(z4: &Session, key: String, read: KvRead) -> Result<(), Failure> {
@@ -54,7 +54,7 @@ pub(super) async fn set(z4: &Session, set: KvSet) -> Result<(), Failure> {
             None => format!("{key} does not exist; --if-revision 0 creates it"),
         }));
     }
-    let revision = pairs::revision(answer.header);
+    let revision = key_values::revision(answer.header);
     if z4.is_json() {
         return output::json(&json!({ "key": key, "revision": revision }));
     }
@@ -127,7 +127,7 @@ fn missing(key: &str) -> Failure {
 
 fn print(z4: &Session, pair: &KeyValue) -> Result<(), Failure> {
     if z4.is_json() {
-        return output::json(&pairs::json(pair, true));
+        return output::json(&key_values::json(pair, true));
     }
     if !z4.is_wide() {
         return output::value(&pair.value);
@@ -138,7 +138,7 @@ fn print(z4: &Session, pair: &KeyValue) -> Result<(), Failure> {
         ("revision", pair.mod_revision.to_string().into()),
         ("created in", pair.create_revision.to_string().into()),
         ("version", pair.version.to_string().into()),
-        ("lease", pairs::lease(pair).into()),
+        ("lease", key_values::lease(pair).into()),
     ])
 }
 

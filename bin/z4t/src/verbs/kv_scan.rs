@@ -11,8 +11,8 @@ use z4_proto::reason;
 
 use crate::args::KvScan;
 use crate::failure::Failure;
+use crate::key_values::{self, UNBOUNDED, prefix_range};
 use crate::output::{self, payload};
-use crate::pairs::{self, UNBOUNDED, prefix_range};
 use crate::session::{Session, tell_of_more};
 
 /// The first page has few keys, because we do not know yet how large the values are.
@@ -58,7 +58,7 @@ pub(super) async fn run(z4: &Session, scan: KvScan) -> Result<(), Failure> {
         shown += page.kvs.len() as u64;
         request.key = [&last.key[..], &[0]].concat().into();
         if request.revision == 0 {
-            request.revision = pairs::revision(page.header);
+            request.revision = key_values::revision(page.header);
         }
         let largest = page.kvs.iter().map(|pair| pair.key.len() + pair.value.len()).fold(1, usize::max);
         page_keys = ((PAGE_BYTES / largest) as u64).clamp(1, PAGE_KEYS_MAX.min(2 * page_keys));
@@ -69,7 +69,7 @@ pub(super) async fn run(z4: &Session, scan: KvScan) -> Result<(), Failure> {
 
 fn line(z4: &Session, pair: &KeyValue, with_value: bool) -> String {
     if z4.is_json() {
-        return pairs::json(pair, with_value).to_string();
+        return key_values::json(pair, with_value).to_string();
     }
     let mut cells = vec![payload(&pair.key)];
     cells.extend(z4.is_wide().then(|| pair.mod_revision.to_string()));

@@ -12,10 +12,10 @@ use z4_proto::etcd::response_op::Response;
 use z4_proto::etcd::{KeyValue, RangeRequest, TxnRequest};
 
 use super::kv_key::read_value;
-use crate::ask::{ConfirmOptions, Preview};
+use crate::confirmation::{ConfirmOptions, Preview};
 use crate::failure::Failure;
 use crate::session::Session;
-use crate::{output, pairs};
+use crate::{key_values, output};
 
 pub(super) async fn run(z4: &Session, consent: ConfirmOptions) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
@@ -32,7 +32,8 @@ pub(super) async fn run(z4: &Session, consent: ConfirmOptions) -> Result<(), Fai
     let answer = z4.client.kv_txn(request).await?;
     let responses = answer.responses.iter().filter_map(|each| each.response.as_ref());
     if z4.is_json() {
-        let (revision, results) = (pairs::revision(answer.header), responses.map(to_json).collect::<Value>());
+        let (revision, results) =
+            (key_values::revision(answer.header), responses.map(to_json).collect::<Value>());
         output::json(&json!({ "succeeded": answer.succeeded, "revision": revision, "results": results }))?;
     } else {
         output::line(if answer.succeeded { "SUCCESS" } else { "FAILURE" })?;
@@ -85,7 +86,7 @@ fn pairs_of(response: &Response) -> &[KeyValue] {
 }
 
 fn to_json(response: &Response) -> Value {
-    let pairs: Value = pairs_of(response).iter().map(|pair| pairs::json(pair, true)).collect();
+    let pairs: Value = pairs_of(response).iter().map(|pair| key_values::json(pair, true)).collect();
     match response {
         Response::ResponseRange(range) => json!({ "count": range.count, "pairs": pairs }),
         Response::ResponseDeleteRange(deleted) => json!({ "deleted": deleted.deleted, "previous": pairs }),

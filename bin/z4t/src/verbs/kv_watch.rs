@@ -8,8 +8,8 @@ use z4_proto::etcd::{Event, WatchCreateRequest};
 
 use crate::args::KvWatch;
 use crate::failure::Failure;
+use crate::key_values::{self, prefix_range};
 use crate::output::{self, payload};
-use crate::pairs::{self, prefix_range};
 use crate::session::Session;
 
 pub(super) async fn run(z4: &Session, watch: KvWatch) -> Result<(), Failure> {
@@ -37,7 +37,7 @@ fn print(z4: &Session, event: Event) -> Result<(), Failure> {
     let is_set = event.r#type() == EventType::Put;
     let (verb, pair) = (if is_set { "set" } else { "delete" }, event.kv.unwrap_or_default());
     if z4.is_json() {
-        let mut json = pairs::json(&pair, is_set);
+        let mut json = key_values::json(&pair, is_set);
         json["event"] = verb.into();
         return output::json(&json);
     }

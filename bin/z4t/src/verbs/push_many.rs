@@ -22,8 +22,8 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use z4_client::{Client, Error, NewTask, TaskId};
 
-use super::follow::{Signals, retry_timeout};
 use super::push::{payload, template};
+use super::stop_signals::{Signals, retry_timeout};
 use crate::args::Push;
 use crate::failure::{Failure, code_of};
 use crate::output::{self, Progress, TextTone, things};

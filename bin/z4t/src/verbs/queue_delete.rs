@@ -6,7 +6,7 @@ use z4_proto::v1::ExportSetupRequest;
 use z4_types::reason;
 
 use super::queue_set::settings_text;
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, things};
 use crate::session::Session;

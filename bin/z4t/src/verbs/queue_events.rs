@@ -10,7 +10,7 @@ use z4_types::reason;
 
 use super::pattern;
 use crate::args::{QueueEvents, WhichEvents};
-use crate::ask::some_of;
+use crate::confirmation::some_of;
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text};
 use crate::session::{Session, tell_of_more};

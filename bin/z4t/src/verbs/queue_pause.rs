@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::json;
 use z4_client::{Error, Obstacle, QueueStatus};
 
-use super::matched::tell_of_error;
+use super::bulk_change::tell_of_error;
 use super::queue_list::Queues;
 use super::{author, pattern};
 use crate::args::QueuePause;
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::{Failure, code_of};
 use crate::output::{self, TextTone};
 use crate::session::Session;

@@ -6,7 +6,7 @@ use z4_client::{Policy, QueueSettings};
 use super::queue_list::{Queues, matches};
 use super::queue_set::{settings, settings_text};
 use crate::args::{PolicyVerb, SettingFlags};
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text, things};
 use crate::session::Session;

@@ -2,7 +2,7 @@
 
 use z4_client::TaskSelection;
 
-use super::matched::ChosenTasks;
+use super::bulk_change::ChosenTasks;
 use super::task_redrive;
 use crate::args::QueueRedrive;
 use crate::failure::Failure;

@@ -5,7 +5,7 @@ use z4_proto::v1::{Labels, Retention};
 use z4_types::queue_settings::HIDDEN;
 
 use crate::args::QueueSet;
-use crate::ask::{Preview, some_of};
+use crate::confirmation::{Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Text, things};
 use crate::session::Session;

@@ -13,9 +13,9 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 use z4_client::{Error, ExplainQueueResponse, QueueStats, QueueStatus};
 
-use super::follow::{Signals, reader_gone, retry_timeout};
 use super::queue_explain;
 use super::queue_list::{Queues, is_late};
+use super::stop_signals::{Signals, reader_gone, retry_timeout};
 use crate::args::QueueTop;
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text, things};

@@ -18,7 +18,7 @@ use z4_proto::removals::DependentGraph;
 use z4_proto::v1::{Follower, PlanRemovalRequest};
 
 use super::queue_purge::ALL_STATES;
-use crate::ask::{ConfirmOptions, Preview, some_of, warn_of_nothing};
+use crate::confirmation::{ConfirmOptions, Preview, some_of, warn_of_nothing};
 use crate::failure::Failure;
 use crate::output::{self, Progress, Text, things};
 use crate::session::Session;

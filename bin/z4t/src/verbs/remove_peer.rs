@@ -11,7 +11,7 @@ use serde_json::json;
 use z4_client::{Error, ErrorKind};
 
 use crate::args::HostRemove;
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, talk, things};
 use crate::session::Session;

@@ -4,7 +4,7 @@ use z4_client::ShardPlacement;
 
 use super::shard_list;
 use crate::args::{NamedReplica, ReplicaVerb};
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::shards::{finish, role, settle};

@@ -5,7 +5,7 @@ use z4_proto::v1::{LostHost, RescueRequest, RescueResponse, ShardFate, Surviving
 use z4_types::Millis;
 
 use crate::args::{RescueFlags, RescueVerb};
-use crate::ask::Preview;
+use crate::confirmation::Preview;
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text};
 use crate::session::Session;

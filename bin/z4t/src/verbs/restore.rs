@@ -20,7 +20,7 @@ use z4_types::{ErrorKind, Millis};
 use super::backup;
 use super::queue_list::Queues;
 use crate::args::{Restore, Wait};
-use crate::ask::{ConfirmOptions, Preview};
+use crate::confirmation::{ConfirmOptions, Preview};
 use crate::failure::Failure;
 use crate::output::{self, Text, things};
 use crate::session::Session;

@@ -14,7 +14,7 @@ use z4_types::{Millis, QueueName, TaskId};
 use super::backup::meter;
 use super::task_export::Export;
 use super::task_import::{ImportHeader, Importer};
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Text, count, things};
 use crate::session::Session;

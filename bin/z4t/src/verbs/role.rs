@@ -13,7 +13,7 @@ use z4_client::{AccessChanged, Grant, Role};
 
 use crate::access::{report, role_json, target_text};
 use crate::args::{RoleVerb, Targets};
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Column, Table};
 use crate::session::Session;

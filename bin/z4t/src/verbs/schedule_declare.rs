@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use z4_client::{DeclaredSchedules, ScheduleName, SchedulePatch, ScheduleSet};
 
 use crate::args::ScheduleFlags;
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::args::ScheduleRef;
-use crate::ask::{ConfirmOptions, Preview};
+use crate::confirmation::{ConfirmOptions, Preview};
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;

@@ -2,8 +2,8 @@
 
 use z4_client::{TaskId, TaskSelection};
 
-use super::matched::{self, Action, LossKind};
-use crate::ask::ConfirmOptions;
+use super::bulk_change::{self, Action, LossKind};
+use crate::confirmation::ConfirmOptions;
 use crate::failure::Failure;
 use crate::session::Session;
 
@@ -15,7 +15,7 @@ pub(super) async fn tasks(z4: &Session, ids: &[TaskId]) -> Result<(), Failure> {
         let ids = Vec::from_iter(targets.into_iter().map(|(id, _)| id));
         Ok(z4.client.send_back(&ids).await?.into_iter().map(|sent| sent.map(drop)).collect())
     };
-    matched::each(ids, None, SEND_BACK, z4.is_json(), call).await
+    bulk_change::each(ids, None, SEND_BACK, z4.is_json(), call).await
 }
 
 pub(super) async fn queue(
@@ -25,8 +25,14 @@ pub(super) async fn queue(
     consent: ConfirmOptions,
 ) -> Result<(), Failure> {
     // Otherwise we would never finish if the tasks die again as fast as we send them back.
-    let filter = matched::up_to_now(z4, filter).await;
+    let filter = bulk_change::up_to_now(z4, filter).await;
     let call = |selection| async move { z4.client.send_back_all(&selection).await };
-    matched::all(z4, TaskSelection { queue, filter, ..TaskSelection::default() }, SEND_BACK, consent, call)
-        .await
+    bulk_change::all(
+        z4,
+        TaskSelection { queue, filter, ..TaskSelection::default() },
+        SEND_BACK,
+        consent,
+        call,
+    )
+    .await
 }

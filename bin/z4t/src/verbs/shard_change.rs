@@ -10,7 +10,7 @@ use serde_json::json;
 use z4_client::{ErrorKind, Placement, ShardPlacement};
 
 use crate::args::{PlacementFlags, Rule, Voters, Wait};
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, things};
 use crate::session::Session;

@@ -10,7 +10,7 @@ use z4_proto::v1::{Loss, SalvageRequest, SalvageResponse};
 use z4_types::shell::ShellCommand;
 
 use super::shard_verify::{job_id, read_disks};
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Progress, Text, count, things};
 use crate::session::{Session, TIMEOUT};

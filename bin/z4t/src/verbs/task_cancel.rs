@@ -1,6 +1,6 @@
 //! `task cancel`: cancels tasks, even if a consumer is working on them.
 
-use super::matched::{self, Action, ChosenTasks, LossKind};
+use super::bulk_change::{self, Action, ChosenTasks, LossKind};
 use super::removal::Removal;
 use crate::args::TaskSelector;
 use crate::failure::Failure;
@@ -23,10 +23,10 @@ pub(super) async fn run(z4: &Session, which: TaskSelector, saving: &UndoOptions)
     match chosen {
         ChosenTasks::Ids(ids, etag) => {
             let call = |targets: Vec<_>| async move { client.cancel_if(&targets).await };
-            matched::each(&ids, etag.as_deref(), CANCEL, json, call).await
+            bulk_change::each(&ids, etag.as_deref(), CANCEL, json, call).await
         }
         ChosenTasks::Keys(queue, keys) => {
-            matched::each_key(&keys, CANCEL, json, |keys| client.cancel_by_key(&queue, keys)).await
+            bulk_change::each_key(&keys, CANCEL, json, |keys| client.cancel_by_key(&queue, keys)).await
         }
         ChosenTasks::All(selection) => {
             let removal = Removal { queue: selection.queue, states: Vec::new(), filter: selection.filter };

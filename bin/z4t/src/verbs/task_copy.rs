@@ -3,7 +3,7 @@
 use serde_json::json;
 use z4_client::NewTask;
 
-use super::matched::tell_of_error;
+use super::bulk_change::tell_of_error;
 use super::push::payload;
 use crate::args::TaskCopy;
 use crate::failure::{Failure, code_of};

@@ -15,7 +15,7 @@ use z4_proto::v1::{EraseTasksRequest, ErasureItem, PlanErasureRequest};
 use super::removal::{describe_followers, followers};
 use super::task_list::literal;
 use crate::args::{EraseArgs, NamedTasks};
-use crate::ask::{ConfirmOptions, Preview, some_of, warn_of_nothing};
+use crate::confirmation::{ConfirmOptions, Preview, some_of, warn_of_nothing};
 use crate::failure::Failure;
 use crate::output::{self, Progress, Text, things};
 use crate::session::Session;

@@ -4,7 +4,7 @@ use z4_client::{AttemptOutcome, Millis, ReadFreshness, StoredAttempt, StoredTask
 use z4_types::labels;
 
 use super::task_list::state;
-use super::task_steps;
+use super::task_workflow;
 use crate::args::NamedTask;
 use crate::failure::Failure;
 use crate::output::{self, TaskJson, Text};
@@ -76,9 +76,9 @@ async fn show(z4: &Session, task: &StoredTask, freshness: Option<&ReadFreshness>
         ("key", task.key.clone().into()),
         ("group", task.group.clone().into()),
     ];
-    pairs.extend(task_steps::before(z4, task, freshness.is_some()).await);
+    pairs.extend(task_workflow::before(z4, task, freshness.is_some()).await);
     if freshness.is_none() && task.ended_at.is_none() {
-        pairs.extend(task_steps::behind(z4, task).await);
+        pairs.extend(task_workflow::behind(z4, task).await);
     }
 
     let mut metadata = task.metadata.clone();

@@ -13,7 +13,7 @@ use z4_proto::v1::{ImportSetupRequest, ImportTasksRequest};
 use z4_types::{TaskId, labels};
 
 use crate::args::Import;
-use crate::ask::{Preview, some_of};
+use crate::confirmation::{Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Progress, count, things};
 use crate::session::Session;

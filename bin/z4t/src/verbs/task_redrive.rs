@@ -3,10 +3,10 @@
 use z4_client::{TaskPatch, TaskState};
 use z4_types::limits::BATCH_TASKS_MAX;
 
-use super::matched::{self, Action, ChosenTasks, LossKind};
+use super::bulk_change::{self, Action, ChosenTasks, LossKind};
 use super::push;
 use crate::args::Redrive;
-use crate::ask::ConfirmOptions;
+use crate::confirmation::ConfirmOptions;
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
@@ -80,7 +80,7 @@ pub(super) async fn chosen(
     match chosen {
         ChosenTasks::Ids(ids, etag) => {
             let call = |targets: Vec<_>| async move { client.redrive(&targets, rate).await };
-            let redriven = matched::each(&ids, etag.as_deref(), REDRIVE, json, call).await;
+            let redriven = bulk_change::each(&ids, etag.as_deref(), REDRIVE, json, call).await;
             if let (Err(Failure::Partly(_)), [id]) = (&redriven, &ids[..])
                 && client.get(*id).await.is_ok_and(|task| task.ended_at.is_some())
             {
@@ -89,11 +89,12 @@ pub(super) async fn chosen(
             redriven
         }
         ChosenTasks::Keys(queue, keys) => {
-            matched::each_key(&keys, REDRIVE, json, |keys| client.redrive_by_key(&queue, keys, rate)).await
+            bulk_change::each_key(&keys, REDRIVE, json, |keys| client.redrive_by_key(&queue, keys, rate))
+                .await
         }
         ChosenTasks::All(selection) => {
             let call = |selection| async move { client.redrive_all(&selection, rate).await };
-            matched::all(z4, selection, REDRIVE, consent, call).await
+            bulk_change::all(z4, selection, REDRIVE, consent, call).await
         }
     }
 }

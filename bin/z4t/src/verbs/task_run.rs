@@ -1,6 +1,6 @@
 //! `task run`: runs waiting tasks now instead of at their time.
 
-use super::matched::{self, Action, ChosenTasks, LossKind};
+use super::bulk_change::{self, Action, ChosenTasks, LossKind};
 use crate::args::TaskSelector;
 use crate::failure::Failure;
 use crate::session::Session;
@@ -17,14 +17,14 @@ pub(super) async fn run(z4: &Session, which: TaskSelector) -> Result<(), Failure
     match chosen {
         ChosenTasks::Ids(ids, etag) => {
             let call = |targets: Vec<_>| async move { client.run(&targets).await };
-            matched::each(&ids, etag.as_deref(), RUN, json, call).await
+            bulk_change::each(&ids, etag.as_deref(), RUN, json, call).await
         }
         ChosenTasks::Keys(queue, keys) => {
-            matched::each_key(&keys, RUN, json, |keys| client.run_by_key(&queue, keys)).await
+            bulk_change::each_key(&keys, RUN, json, |keys| client.run_by_key(&queue, keys)).await
         }
         ChosenTasks::All(selection) => {
             let call = |selection| async move { client.run_all(&selection).await };
-            matched::all(z4, selection, RUN, which.consent, call).await
+            bulk_change::all(z4, selection, RUN, which.consent, call).await
         }
     }
 }

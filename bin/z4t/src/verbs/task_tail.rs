@@ -12,8 +12,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use z4_client::{Event, WatchEvents};
 
-use super::follow::{Signals, at, reader_gone, retry_timeout};
 use super::queue_events::{EventDetails, EventJson, request, what};
+use super::stop_signals::{Signals, at, reader_gone, retry_timeout};
 use crate::args::Tail;
 use crate::failure::Failure;
 use crate::output;

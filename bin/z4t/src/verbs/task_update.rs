@@ -3,7 +3,7 @@
 use serde_json::json;
 use z4_client::{Error, TaskPatch, UpdatedTask};
 
-use super::matched::{self, Action, ChosenTasks, LossKind};
+use super::bulk_change::{self, Action, ChosenTasks, LossKind};
 use super::push::payload;
 use crate::args::Update;
 use crate::failure::{Failure, code_of};
@@ -43,7 +43,7 @@ pub(super) async fn run(z4: &Session, update: Update) -> Result<(), Failure> {
                 let patch = patch.clone();
                 async move { client.update_all(&selection, patch).await }
             };
-            matched::all(z4, selection, UPDATE, consent, call).await?;
+            bulk_change::all(z4, selection, UPDATE, consent, call).await?;
         }
     }
     if worst == 0 { Ok(()) } else { Err(Failure::Partly(worst)) }
@@ -57,7 +57,7 @@ fn tell(kind: &str, name: &str, updated: Result<UpdatedTask, Error>, json: bool)
         }
         Ok(_) => output::line(name)?,
         Err(error) => {
-            matched::tell_of_error(name, &error);
+            bulk_change::tell_of_error(name, &error);
             return Ok(code_of(&error));
         }
     }

@@ -6,7 +6,7 @@ use serde_json::json;
 use z4_proto::v1::{CanStopRequest, CanStopResponse, UpgradeRequest};
 
 use crate::args::UpgradeVerb;
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, things};
 use crate::session::Session;

@@ -17,7 +17,7 @@ use crate::access::{
     quota_json, quota_limits, quota_text, report, role_text, user_json, warn_of_unconfirmed,
 };
 use crate::args::{QuotaFlags, UserCreate, UserVerb};
-use crate::ask::{ConfirmOptions, Preview, some_of};
+use crate::confirmation::{ConfirmOptions, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text, TextTone, things};
 use crate::session::Session;

@@ -9,7 +9,7 @@ mod erasure;
 mod handlers;
 mod hints;
 mod outages;
-mod steps;
+mod workflows;
 
 use std::path::Path;
 use std::process::Command;

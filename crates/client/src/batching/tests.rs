@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use z4_types::TaskId;
 
 use super::*;
-use crate::fake::{Create, FakeServer};
+use crate::fake_server::{Create, FakeServer};
 use crate::{Client, CreatedTask, Error, NewTask};
 
 type Making = Pin<Box<dyn Future<Output = Result<CreatedTask, Error>> + Send>>;

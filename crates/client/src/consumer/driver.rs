@@ -18,10 +18,10 @@ use z4_worker::{
     SubscriptionPriority,
 };
 
-use super::lane::Subscription;
 use super::outcome::{self, Outcome};
 use super::process::ConsumerState;
 use super::sources::{MatchedQueues, SEARCH_EVERY};
+use super::subscription::Subscription;
 use super::{
     Attempt, ConnectionState, ConsumerBuilder, ConsumerCounts, HandlerError, HandlerOutput, stack_trace,
 };

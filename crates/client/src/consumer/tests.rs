@@ -15,7 +15,7 @@ use z4_proto::v1::{self, pull_reply, pull_request};
 use z4_types::TaskId;
 
 use super::*;
-use crate::fake::{FakeServer, Pull, dead_address};
+use crate::fake_server::{FakeServer, Pull, dead_address};
 
 fn leased(number: u128) -> v1::LeasedTask {
     v1::LeasedTask {

@@ -12,7 +12,7 @@ use z4_proto::{reason, v1};
 use z4_types::ErrorKind;
 
 use super::frame::{Frame, Job, Waiters};
-use super::weight::weight;
+use super::task_size::weight;
 use super::{FRAME_BYTES, ProducerBuilder};
 use crate::backoff::Backoff;
 use crate::call::{ATTEMPT_MIN, HOPS_MAX, learn};

@@ -8,7 +8,7 @@ use z4_proto::v1;
 use z4_types::Failure;
 
 use super::*;
-use crate::fake::{FakeServer, Push, dead_address};
+use crate::fake_server::{FakeServer, Push, dead_address};
 
 fn id(number: u128) -> String {
     TaskId(number).to_string()

@@ -8,7 +8,7 @@
 use raft::eraftpb::{Message, MessageType};
 
 use super::Node;
-use crate::votes::ELECTION_TICKS;
+use crate::election_timeout::ELECTION_TICKS;
 
 /// How many ticks each follower has before the next one begins. The first tick can come at once, so one is too few.
 const TURN_TICKS: usize = 2;

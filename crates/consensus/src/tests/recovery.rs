@@ -10,7 +10,7 @@ use z4_types::{CounterFloor, EntryKind, HardState, Index, LogEntry, Term};
 use super::at;
 use super::single::Nothing;
 use super::world::SHARD;
-use crate::votes::ELECTION_TICKS;
+use crate::election_timeout::ELECTION_TICKS;
 use crate::{
     Config, ForcedMembership, LogPosition, LogReport, LogReports, Membership, Message, Node, RecoveredState,
     RecoveryEvidence, SnapshotMeta,

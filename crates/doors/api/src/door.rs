@@ -26,8 +26,8 @@ use crate::keda::Scaler;
 use crate::queues::QueuesService;
 use crate::recovery::RecoveryService;
 use crate::schedules::SchedulesService;
-use crate::steps::StepsService;
 use crate::upgrades::UpgradesService;
+use crate::workflows::StepsService;
 
 use crate::tasks::{TasksService, WorkersService};
 

@@ -46,9 +46,9 @@ mod removals;
 mod schedules;
 
 mod keda;
-mod steps;
 mod tasks;
 mod upgrades;
+mod workflows;
 
 pub use door::open;
 pub use http::task_from_json;

@@ -1,12 +1,12 @@
 //! The service `z4.v1.Tasks`, and its methods that read or lease.
 
 mod changes;
+mod consumer_counts;
 mod create;
-mod crowds;
 mod list;
-mod names;
 mod pull;
 mod push;
+mod selectors;
 mod work;
 
 use tonic::{Request, Response, Status, Streaming};
@@ -22,11 +22,11 @@ use crate::convert::{consumer_name, lease_wish, page_size, queue_name, task_id, 
 use crate::{explain, messages};
 pub(crate) use work::WorkersService;
 
-pub(crate) struct TasksService(ApiContext, crowds::ConsumerCounts);
+pub(crate) struct TasksService(ApiContext, consumer_counts::ConsumerCounts);
 
 impl TasksService {
     pub(crate) fn new(door: ApiContext) -> Self {
-        Self(door, crowds::ConsumerCounts::default())
+        Self(door, consumer_counts::ConsumerCounts::default())
     }
 }
 
@@ -88,7 +88,7 @@ async fn lease(
 
 async fn get(call: CallContext<'_>, request: v1::GetTaskRequest) -> Result<v1::GetTaskResponse, Failure> {
     let TaskLookup { task, result, now, staleness, attempts } =
-        match names::one(&request.id, &request.queue, &request.key)? {
+        match selectors::one(&request.id, &request.queue, &request.key)? {
             which if !request.stale => call.tasks().get(which).await?,
             TaskRef::Id(id) => call.tasks().get_stale(id).await?,
             TaskRef::Key { .. } => {
@@ -152,7 +152,7 @@ async fn explain(
     request: v1::ExplainTaskRequest,
 ) -> Result<v1::ExplainTaskResponse, Failure> {
     let (now, explained) =
-        call.tasks().explain(names::one(&request.id, &request.queue, &request.key)?).await?;
+        call.tasks().explain(selectors::one(&request.id, &request.queue, &request.key)?).await?;
     Ok(v1::ExplainTaskResponse { explanation: Some(explain::task(explained, now)), ..Default::default() })
 }
 

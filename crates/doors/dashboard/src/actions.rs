@@ -7,19 +7,19 @@ mod bulk;
 mod pattern;
 mod removal;
 mod schedule;
+mod selected;
 mod settings;
 mod single;
 mod task;
-mod ticked;
 mod users;
 
 use z4_types::{ErrorKind, Failure};
 
+use crate::formatting::ShellCommand;
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Html, Line, PropertyList, Span, command, paragraph, stack};
-use crate::visit::PageRequest;
-use crate::words::ShellCommand;
+use crate::request::PageRequest;
 use bulk::BulkAction;
 use pattern::ByPattern;
 pub(crate) use schedule::next_times;
@@ -122,7 +122,7 @@ impl Action {
         match self {
             Self::Single(action) => action.question(visit).await,
             Self::Bulk(action) => action.question(visit, has_failed).await,
-            Self::Ticked(action) => ticked::question(visit, action).await,
+            Self::Ticked(action) => selected::question(visit, action).await,
             Self::ByPattern(action) => action.question(visit).await,
             Self::User(action) => action.question(visit).await,
             Self::NewTask => task::ask_to_create(visit).await,
@@ -137,7 +137,7 @@ impl Action {
         Ok(match self {
             Self::Single(action) => action.run(visit).await.map(|()| see(visit, action.subject(visit)))?,
             Self::Bulk(action) => action.run(visit).await?.into(),
-            Self::Ticked(action) => ticked::run(visit, action).await?.into(),
+            Self::Ticked(action) => selected::run(visit, action).await?.into(),
             Self::ByPattern(action) => action.run(visit).await?.into(),
             Self::User(action) => action.run(visit).await?,
             Self::NewTask => see(visit, task::create(visit).await?),

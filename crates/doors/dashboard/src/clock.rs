@@ -7,8 +7,8 @@ use z4_proto::Timestamp;
 use z4_types::values::TimeSpec;
 use z4_types::{DurationMs, Millis, SubMillisPolicy};
 
+use crate::formatting::roughly;
 use crate::parts::{Line, Span};
-use crate::words::roughly;
 
 const DATE_WITH_YEAR: &str = "%a %-d %b %Y, %H:%M:%S";
 

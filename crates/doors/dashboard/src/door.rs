@@ -20,7 +20,7 @@ use crate::clock::Clock;
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::login::{Login, cookie};
-use crate::visit::PageRequest;
+use crate::request::PageRequest;
 use crate::{actions, pages};
 
 /// How long a request may take to arrive, and how long it waits for its turn.

@@ -7,7 +7,7 @@ use z4_types::{ErrorKind, Failure};
 
 use crate::link::Link;
 use crate::parts::{Html, Line, Notice, Span, html};
-use crate::visit::PageRequest;
+use crate::request::PageRequest;
 
 /// An entry of the navigation.
 struct Section {

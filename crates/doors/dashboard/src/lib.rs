@@ -32,13 +32,13 @@ mod actions;
 mod arguments;
 mod clock;
 mod door;
+mod formatting;
 mod frame;
 mod link;
 mod login;
 mod pages;
 mod parts;
 mod payload;
-mod visit;
-mod words;
+mod request;
 
 pub use door::Dashboard;

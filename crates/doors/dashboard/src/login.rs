@@ -11,10 +11,10 @@ use z4_net::{RemotePeer, TlsIdentity};
 use z4_service::{Service, Session, SingleSignOn};
 use z4_types::{ErrorKind, Failure, reason};
 
+use crate::formatting::{ShellCommand, sentence};
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Notice, Span, Tone, command, paragraph};
-use crate::words::{ShellCommand, sentence};
 
 const SESSION: &str = "z4_session";
 /// While the visitor is at the issuer, these have the secret of the sign-in, and the page that was wanted.

@@ -7,10 +7,10 @@ mod batches;
 mod cluster;
 mod events;
 mod failures;
-mod future;
-mod keys;
+mod forecast;
+mod history;
+mod kv;
 mod overview;
-mod past;
 mod queue;
 mod queue_tabs;
 mod queues;
@@ -18,17 +18,17 @@ mod schedules;
 mod search;
 mod settings;
 mod sql;
-mod steps;
 mod task;
 mod tasks;
 mod timeline;
 mod types;
 mod users;
+mod workflows;
 
 use z4_types::{ErrorKind, Failure, reason};
 
 use crate::frame::PageResponse;
-use crate::visit::PageRequest;
+use crate::request::PageRequest;
 pub(crate) use tasks::badge as state_badge;
 
 /// Returns the page that `visit` asks for.
@@ -54,8 +54,8 @@ pub(crate) async fn show(visit: &PageRequest) -> Result<PageResponse, Failure> {
         "user" => Box::pin(users::one(visit)).await,
         "schedules" => Box::pin(schedules::list(visit)).await,
         "schedule" => Box::pin(schedules::one(visit)).await,
-        "keys" => Box::pin(keys::list(visit)).await,
-        "key" => Box::pin(keys::one(visit)).await,
+        "keys" => Box::pin(kv::list(visit)).await,
+        "key" => Box::pin(kv::one(visit)).await,
         "sql" => Box::pin(sql::page(visit)).await,
         "cluster" => Box::pin(cluster::page(visit)).await,
         "audit" => Box::pin(audit::page(visit)).await,

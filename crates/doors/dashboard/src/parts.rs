@@ -13,8 +13,8 @@ use std::fmt;
 use askama::Template;
 use z4_types::{ErrorKind, Failure};
 
+use crate::formatting::{ShellCommand, sentence};
 use crate::link::Link;
-use crate::words::{ShellCommand, sentence};
 pub(crate) use chart::{Chart, Colour, Column, Scale};
 pub(crate) use form::{Field, Form};
 pub(crate) use table::{Direction, RowSelection, Table, more, row};

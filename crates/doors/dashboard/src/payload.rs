@@ -4,9 +4,9 @@
 
 use std::fmt::Write as _;
 
+use crate::formatting::{self, shortened};
 use crate::parts::{Card, Span, Tabs, code, paragraph};
-use crate::visit::PageRequest;
-use crate::words::{self, shortened};
+use crate::request::PageRequest;
 
 /// How many bytes are shown.
 const SHOWN_MAX: usize = 32 << 10;
@@ -34,9 +34,9 @@ pub(crate) fn card(visit: &PageRequest, title: &'static str, choice: &'static st
     let forms = [("JSON", "json"), ("Text", "text"), ("Hex", "hex")].into_iter().skip(usize::from(!is_json));
     let switch = forms
         .fold(Tabs::switch(choice), |tabs, (name, it)| tabs.add(name, visit.here(choice, it), it == form));
-    let size = words::bytes(bytes.len() as u64);
+    let size = formatting::bytes(bytes.len() as u64);
     let note = if shown.len() < bytes.len() {
-        format!("The first {} of {size}", words::bytes(SHOWN_MAX as u64))
+        format!("The first {} of {size}", formatting::bytes(SHOWN_MAX as u64))
     } else {
         size
     };
@@ -48,7 +48,7 @@ pub(crate) fn glimpse(bytes: &[u8]) -> Span {
     match as_text(bytes) {
         Some("") => Span::nothing(),
         Some(text) => Span::code(shortened(text, GLIMPSE_MAX)).clipped(),
-        None => Span::from(format!("{} of binary data", words::bytes(bytes.len() as u64))).faint(),
+        None => Span::from(format!("{} of binary data", formatting::bytes(bytes.len() as u64))).faint(),
     }
 }
 

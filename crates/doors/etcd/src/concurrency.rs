@@ -26,8 +26,8 @@ use z4_kv::{
 };
 use z4_types::Failure;
 
-use crate::hub::{Subscription, WatchHub};
 use crate::store::{Store, unexpected};
+use crate::watch_hub::{Subscription, WatchHub};
 
 /// The duration of the lease that we create for a client that does not bring one, in seconds. Nobody renews it.
 const LEASE_SECONDS: i64 = 60;

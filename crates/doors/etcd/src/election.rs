@@ -11,14 +11,14 @@ use z4_kv::Revision;
 use z4_types::Failure;
 
 use crate::concurrency::{Changes, WaitPosition, first, leave, line, only_pair, replace, wait_in_line};
-use crate::hub::WatchHub;
 use crate::proto::v3electionpb::election_server::Election;
 use crate::proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use crate::store::Store;
-use crate::{answers, failures};
+use crate::watch_hub::WatchHub;
+use crate::{failures, responses};
 
 pub(crate) struct ElectionService {
     pub(crate) store: Store,
@@ -93,7 +93,7 @@ async fn leader(store: Store, request: LeaderRequest) -> Result<LeaderResponse, 
     let answer = store.ask(&first(&request.name)).await?;
     let header = store.headers().at(answer.revision);
     let pair = only_pair(answer)?.ok_or_else(|| failures::unknown("election: no leader"))?;
-    Ok(LeaderResponse { header, kv: Some(answers::pair(pair)) })
+    Ok(LeaderResponse { header, kv: Some(responses::pair(pair)) })
 }
 
 async fn resign(store: Store, request: ResignRequest) -> Result<ResignResponse, Failure> {
@@ -134,7 +134,7 @@ async fn send_leaders(
         let header = store.headers().at(answer.revision);
         if let Some(pair) = only_pair(answer)?.filter(|pair| pair.modified != sent) {
             sent = pair.modified;
-            let response = LeaderResponse { header, kv: Some(answers::pair(pair)) };
+            let response = LeaderResponse { header, kv: Some(responses::pair(pair)) };
             if responses.send(Ok(response)).await.is_err() {
                 return Ok(());
             }

@@ -9,7 +9,7 @@ use z4_kv::{MalformedBytes, RevisionEvents};
 use z4_service::{KvChangeFeed, KvFeedUpdate, Service, defect};
 use z4_types::Failure;
 
-use crate::hub::WatchHub;
+use crate::watch_hub::WatchHub;
 
 /// How long to wait after an error, for example until this host belongs to a cluster.
 const RETRY_AFTER: Duration = Duration::from_millis(500);

@@ -12,7 +12,7 @@ use crate::pb::kv_server::Kv;
 use crate::pb::request_op::Request as Operation;
 use crate::pb::response_op::Response as Body;
 use crate::store::Store;
-use crate::{answers, failures, pb, requests};
+use crate::{failures, pb, requests, responses};
 
 pub(crate) struct KvService(pub(crate) Store);
 
@@ -80,7 +80,7 @@ fn is_serializable(txn: &pb::TxnRequest) -> bool {
 /// Returns the response to a request about keys.
 fn respond(store: &Store, answer: KvResponse) -> Result<Body, Failure> {
     let header = store.headers().at(answer.revision);
-    answers::response(answer, header).ok_or_else(mismatch)
+    responses::response(answer, header).ok_or_else(mismatch)
 }
 
 /// Returns the failure for an answer of the store that does not fit the request. This cannot happen without a bug.

@@ -12,7 +12,7 @@ use z4_types::Failure;
 
 use crate::pb::lease_server::Lease;
 use crate::store::{Store, unexpected};
-use crate::{answers, failures, pb};
+use crate::{failures, pb, responses};
 
 /// How many lease renewals of one stream can be in progress. Above that, the stream is not read until one of them
 /// is done.
@@ -170,7 +170,7 @@ pub(crate) async fn leases(
     let header = store.headers().at(answer.revision);
     match answer.body {
         ResponseBody::Leases(leases) => {
-            Ok(pb::LeaseLeasesResponse { header, leases: answers::leases(leases) })
+            Ok(pb::LeaseLeasesResponse { header, leases: responses::leases(leases) })
         }
         body => Err(unexpected(&body)),
     }

@@ -13,7 +13,6 @@
 //! - Limits, deadlines, connections and the login of each call: `z4-port`.
 //! - What requests mean: `z4-kv`. Who may make them, and how they reach the leader: `z4-service`.
 
-mod answers;
 mod auth;
 mod cluster;
 mod concurrency;
@@ -21,8 +20,6 @@ mod election;
 mod failures;
 mod feed;
 mod health;
-mod hub;
-mod interest;
 mod json;
 mod kv;
 mod lease;
@@ -30,25 +27,28 @@ mod lock;
 mod long_range;
 mod maintenance;
 mod members;
+mod responses;
+mod watch_hub;
+mod watch_index;
 
+mod kv_maintenance;
 mod requests;
 mod snapshot;
 mod store;
 #[cfg(test)]
 mod tests;
-mod upkeep;
 mod watch;
 
 use std::sync::Arc;
 
 use z4_port::{ApiConfig, PathRequirement, PortBuilder, REQUEST_BYTES_MAX};
 
-use crate::hub::WatchHub;
 use crate::proto::v3electionpb::election_server::ElectionServer;
 use crate::proto::v3lockpb::lock_server::LockServer;
 use crate::store::Store;
+use crate::watch_hub::WatchHub;
 
-pub use upkeep::KvMaintenance;
+pub use kv_maintenance::KvMaintenance;
 
 /// The name of the etcd API, under which the registry stores its address on each host.
 pub const DOOR: &str = "etcd";

@@ -10,10 +10,10 @@ use z4_types::Failure;
 
 use crate::concurrency::wait_in_line;
 use crate::failures;
-use crate::hub::WatchHub;
 use crate::proto::v3lockpb::lock_server::Lock;
 use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use crate::store::Store;
+use crate::watch_hub::WatchHub;
 
 pub(crate) struct LockService {
     pub(crate) store: Store,

@@ -16,7 +16,7 @@ use z4_port::StreamedResponse;
 use z4_types::{ErrorKind, Failure};
 
 use crate::store::{Store, unexpected};
-use crate::{answers, failures, pb};
+use crate::{failures, pb, responses};
 
 /// The longest message that protobuf allows, bytes.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
@@ -88,7 +88,7 @@ impl LongRange {
         pairs.iter_mut().filter(|_| self.range.keys_only).for_each(|pair| pair.value.clear());
         let is_at_limit = self.range.limit == pairs.len() as i64;
         self.range.limit = self.range.limit.saturating_sub(pairs.len() as i64);
-        let kvs = pairs.into_iter().map(answers::pair).collect();
+        let kvs = pairs.into_iter().map(responses::pair).collect();
         let part = pb::RangeResponse { kvs, more: more && is_at_limit, ..Default::default() };
         Ok((part, (more && !is_at_limit).then_some(self)))
     }

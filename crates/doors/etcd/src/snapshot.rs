@@ -29,7 +29,7 @@ use z4_kv::{KeyRange, KvResponse, RangeQuery, ReadRequest, ResponseBody, Revisio
 use z4_types::Failure;
 
 use crate::store::{Store, unexpected};
-use crate::{VERSION, answers, failures, pb};
+use crate::{VERSION, failures, pb, responses};
 use bbolt::{Head, Writer};
 
 /// The size of the parts in which a snapshot file is sent, in bytes. etcd uses the same size.
@@ -153,7 +153,7 @@ async fn write(
             limit = (PAGE_BYTES * pairs.len() / bytes.max(1)).clamp(1, PAGE_PAIRS_MAX);
         }
         for pair in pairs {
-            file.put(&stored(revision, number), &answers::pair(pair).encode_to_vec());
+            file.put(&stored(revision, number), &responses::pair(pair).encode_to_vec());
             number += 1;
         }
         let pages = file.take();

@@ -10,7 +10,7 @@ use z4_port::ApiContext;
 use z4_service::{BuiltinCaller, CallContext, Deadline, Resource, Service, Session, Verb, defect};
 use z4_types::{Failure, RequestId};
 
-use crate::answers::Headers;
+use crate::responses::Headers;
 use crate::{failures, members};
 
 /// How long to wait before a query is repeated, if it could not be answered.

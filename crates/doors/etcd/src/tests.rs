@@ -7,9 +7,9 @@ mod failover;
 mod hosts;
 mod learners;
 mod limits;
+mod lock_waits;
 mod operation;
 mod rights;
-mod turns;
 mod users;
 mod values;
 

@@ -26,9 +26,9 @@ use futures_util::stream::{BoxStream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming, async_trait};
 use z4_port::MessageStream;
 
-use crate::hub::WatchHub;
 use crate::pb::watch_server::Watch;
 use crate::store::Store;
+use crate::watch_hub::WatchHub;
 use crate::{failures, pb};
 use outbox::Responses;
 use stream::{Requests, Stream};

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 pub use z4_sql::{Error, Result};
 
+use crate::auth_methods::AuthMethod;
 use crate::errno::malformed;
-use crate::proof::AuthMethod;
 use crate::wire::decode::{Reader, capability};
 use crate::wire::encode::{PAYLOAD_MAX, Packets};
 

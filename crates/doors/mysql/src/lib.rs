@@ -24,7 +24,7 @@
 //! | opens thousands of connections | error 1040; those that have not logged in give way to new ones | `processes.rs` |
 //! | has no TLS or no token, on a secured host | error 3159 or 1045 | `login.rs` |
 //! | stays connected after its user was removed | the end of its connection | `connection.rs` |
-//! | asks for what belongs to others | no such rows, or error 1142 | `sight.rs` |
+//! | asks for what belongs to others | no such rows, or error 1142 | `visibility.rs` |
 //!
 //! # Not here
 //! - The dialect, the functions and the columns of the tables: `z4-sql`.
@@ -33,6 +33,7 @@
 //!
 //! Sources: MySQL's "Client/Server Protocol"; ADR-0018; ADR-0031.
 
+mod auth_methods;
 pub mod client;
 mod connection;
 mod door;
@@ -43,15 +44,14 @@ mod memory;
 mod pages;
 mod prepared;
 mod processes;
-mod proof;
 mod results;
-mod sight;
 mod source;
 mod statements;
 mod stop;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod visibility;
 
 mod views;
 mod wire;

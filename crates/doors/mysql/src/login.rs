@@ -19,9 +19,9 @@ use z4_service::{Service, Session};
 use z4_sql::{Error, Result};
 use z4_types::{ErrorKind, Failure};
 
+use crate::auth_methods::AuthMethod;
 use crate::errno;
 use crate::memory::FREE_BYTES;
-use crate::proof::AuthMethod;
 use crate::wire::decode::{Login, asks_for_tls};
 use crate::wire::socket::Socket;
 

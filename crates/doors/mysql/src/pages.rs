@@ -5,7 +5,7 @@
 //! stopped after each.
 
 mod cells;
-mod keys;
+mod kv;
 mod queues;
 mod tasks;
 mod view;
@@ -46,7 +46,7 @@ fn page(view: &ShardView, request: &ReadRequest) -> Result<Page, ReplicaFault> {
         (Table::Tasks, Some(Rows::TaskId(id)), None) => {
             tasks::one(view, request, z4_tasks::get(&view.rows(), id.parse().map_err(|_| unknown())?)?)
         }
-        (Table::Kv, Some(Rows::Keys(range)), None) => keys::page(view, request, range),
+        (Table::Kv, Some(Rows::Keys(range)), None) => kv::page(view, request, range),
         (_, None, queue) => queues::page(view, request, table, queue),
         _ => Err(unknown()),
     }

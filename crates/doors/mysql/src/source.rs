@@ -28,9 +28,9 @@ use crate::memory::{Memory, MemoryShare};
 use crate::pages::{self, Builder};
 use crate::pb::read_request::Rows as Which;
 use crate::pb::{Keys, Page, Pair, ReadRequest, Times};
-use crate::sight;
 use crate::stop::StopSignal;
 use crate::threads::offer_core;
+use crate::visibility;
 pub(crate) use shards::HostContext;
 use shards::Shards;
 
@@ -91,7 +91,7 @@ impl Cluster {
 
 impl DataSource for Cluster {
     fn open(&self, scan: &ScanRequest) -> Result<Box<dyn RowCursor>> {
-        let sight = sight::of(&self.shards.caller, scan).map_err(errno::of_failure)?;
+        let sight = visibility::of(&self.shards.caller, scan).map_err(errno::of_failure)?;
         let request = ReadRequest { sight, ..request(scan) };
         let around = &self.shards.around;
 
@@ -129,7 +129,7 @@ impl DataSource for Cluster {
     }
 
     fn shards(&self, scan: &ScanRequest) -> String {
-        if sight::of(&self.shards.caller, scan).is_err() {
+        if visibility::of(&self.shards.caller, scan).is_err() {
             return "not allowed".to_owned();
         }
 

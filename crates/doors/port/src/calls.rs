@@ -30,20 +30,20 @@ use z4_proto::status::FailureExt as _;
 use z4_service::{CALL_MAX, Session};
 use z4_types::{ErrorKind, Failure};
 
-use crate::answer::{AnswerBody, CallSlots};
 use crate::budget::Budget;
+use crate::response::{AnswerBody, CallSlots};
 
+use crate::call_counts::CallRecorder;
 use crate::cluster::Membership;
 use crate::connect::Connect;
 use crate::connections::ClientConnection;
-use crate::counts::CallRecorder;
-use crate::handed::StreamingBody;
 use crate::login::{CallerKind, Logins, is_grpc, while_allowed};
-use crate::long::StreamedResponse;
 use crate::meter::{MESSAGE_MAX, MeteredBody};
-use crate::plain::PlainRoutes;
+use crate::plain_http::PlainRoutes;
 use crate::schema::{Method, Schema};
 use crate::signed::{self, SignedApi};
+use crate::streamed_response::StreamedResponse;
+use crate::streaming_body::StreamingBody;
 
 /// A call is ended after this time if its method does not end by itself. A request can take `MESSAGE_MAX` to
 /// arrive, and a method can take `CALL_MAX`.

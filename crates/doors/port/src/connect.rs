@@ -18,8 +18,8 @@
 //! Sources: Connect Protocol Reference, "Unary (Request-Response) RPCs"; ADR-0033.
 
 mod convert;
-mod mistakes;
-mod readable;
+mod diagnostics;
+mod payload_encoding;
 mod refusal;
 mod request;
 
@@ -37,17 +37,17 @@ use tonic::{Code, Status};
 use z4_proto::reason;
 use z4_types::{ErrorKind, Failure, cut};
 
-use crate::answer::{AnswerBody, CallSlots, FREE_BYTES};
+use crate::call_counts::CallRecorder;
 use crate::calls::{Calls, ServedMethod};
 use crate::connections::ClientConnection;
-use crate::counts::CallRecorder;
 use crate::json::{JsonStyle, JsonTranscoder};
 use crate::login::while_allowed;
 use crate::meter::PREFIX_BYTES;
-use crate::plain;
+use crate::plain_http;
+use crate::response::{AnswerBody, CallSlots, FREE_BYTES};
 pub use convert::{JsonConversionPool, check_json_size};
-pub use mistakes::did_you_mean;
-pub(crate) use readable::has_readable_forms;
+pub use diagnostics::did_you_mean;
+pub(crate) use payload_encoding::has_readable_forms;
 use refusal::Refusal;
 pub(crate) use request::has_no_side_effects;
 use request::{Codec, RawRequest};
@@ -161,7 +161,7 @@ impl Connect {
         // The body is read before the head is judged. Otherwise HTTP/1 would have to close the connection after a
         // mistake.
         let (mut head, body) = request.into_parts();
-        let reading = plain::read(&head, body, &budget);
+        let reading = plain_http::read(&head, body, &budget);
         let (body, share) = while_allowed(session.as_ref(), reading).await??;
         let shortcut = self.shortcut(head.uri.path());
         let sent = match shortcut {
@@ -203,7 +203,7 @@ impl Connect {
         let _counted = (message.len() > FREE_BYTES).then(|| link.answer(message.len())).transpose()?;
         let (json, output) = (self.json.clone(), method.output());
         let converting = self.lanes.run(claim, message.len(), move || {
-            Ok(readable::answer(&output, convert::to_json(&json, &output, &message)?, form, warning))
+            Ok(payload_encoding::answer(&output, convert::to_json(&json, &output, &message)?, form, warning))
         });
         Ok((codec, converting.await?.into()))
     }

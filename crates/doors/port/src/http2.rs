@@ -31,11 +31,11 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
-use crate::answer::AnswerBody;
 use crate::calls::Calls;
 use crate::connections::ClientConnection;
+use crate::eager_poll::EagerPoller;
 use crate::inbound::InboundBody;
-use crate::rounds::EagerPoller;
+use crate::response::AnswerBody;
 use crate::socket::Socket;
 
 /// How many bytes a client can send ahead on one stream. That is half of what it can send on a connection, so a

@@ -56,7 +56,7 @@
 //! | sends a message slowly, or stops in the middle | the end of its call | `meter.rs` |
 //! | sends a small message that is huge once decoded | a refusal before it is decoded | `schema.rs` |
 //! | does the same with JSON or gzip | the same | `connect/convert.rs`, `connect/request.rs` |
-//! | does not read its answers | the end of its connection, if others need the memory | `answer.rs` |
+//! | does not read its answers | the end of its connection, if others need the memory | `response.rs` |
 //! | opens many connections and sends nothing | the end of idle ones, if others need the place | `connections.rs` |
 //! | keeps thousands of long polls or streams open | a refusal at its share; short calls have other places | `calls.rs`, `connections.rs` |
 //! | sends small messages faster than they are handled | back-pressure | `inbound.rs` |
@@ -67,33 +67,33 @@
 //! # Not here
 //! - What the methods of an API do, and which errors they have.
 
-mod answer;
 mod budget;
+mod call_counts;
 mod calls;
 mod cluster;
 mod connect;
 mod connections;
-mod counts;
 mod door;
+mod eager_poll;
 mod frames;
-mod handed;
 mod health;
 mod http2;
 mod inbound;
 mod json;
 mod local;
 mod login;
-mod long;
 mod messages;
 mod meter;
 mod openapi;
 mod origin;
-mod plain;
+mod plain_http;
 mod port;
-mod rounds;
+mod response;
 mod schema;
 mod signed;
 mod socket;
+mod streamed_response;
+mod streaming_body;
 
 pub use budget::{MessagePermit, REQUEST_BYTES_MAX};
 pub use calls::GrpcService;
@@ -103,11 +103,11 @@ pub use door::{ApiConfig, ApiContext, UnaryCall, deadline, session};
 pub use json::{JsonStyle, JsonTranscoder};
 pub use local::{LocalChannel, LocalServices};
 pub use login::{PathRequirement, token};
-pub use long::StreamedResponse;
 pub use messages::{MessageStream, NextMessage, protocol};
 pub use meter::RequestAborted;
 pub use openapi::openapi;
 pub use origin::{AllowedHostNames, ReadOnlyRequest, WEBHOOK_HEADER};
-pub use plain::http_error;
+pub use plain_http::http_error;
 pub use port::PortBuilder;
 pub use signed::{SignedApi, SignedOperation, SignedRequest};
+pub use streamed_response::StreamedResponse;

@@ -22,10 +22,10 @@ use z4_proto::reason;
 use z4_service::{Service, Session};
 use z4_types::{ErrorKind, Failure};
 
-use crate::answer::CallSlots;
 use crate::connections::ClientConnection;
 use crate::messages::protocol;
 use crate::meter::{PIECE_MAX, PREFIX_BYTES, too_slow};
+use crate::response::CallSlots;
 
 /// The largest request without a login, bytes. It has at most a name and a password.
 const STRANGER_BYTES_MAX: usize = 4 << 10;

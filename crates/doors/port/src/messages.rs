@@ -18,8 +18,8 @@ use z4_types::{ErrorKind, Failure};
 
 use crate::budget::MessagePermit;
 
-use crate::handed::StreamingBody;
 use crate::meter::{MeteredBody, PREFIX_BYTES, RequestAborted};
+use crate::streaming_body::StreamingBody;
 
 /// The result of reading a message: the message and the memory that is counted for it, None at the end of the
 /// stream, or why the stream ended early.

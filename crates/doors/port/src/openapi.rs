@@ -118,7 +118,7 @@ fn has_payloads(message: &MessageDescriptor, depth: usize) -> bool {
     })
 }
 
-/// Returns the fields that `connect/readable.rs` offers in place of the field `name`.
+/// Returns the fields that `connect/payload_encoding.rs` offers in place of the field `name`.
 fn readable_forms(name: &str) -> [(String, Value); 2] {
     let text =
         format!("In place of `{name}`: the same as text. Answers use it with `bytes=text` or `bytes=json`.");

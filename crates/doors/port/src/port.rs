@@ -1,8 +1,8 @@
 //! Opens one TCP port for any number of doors, over HTTP/2 and HTTP/1.1.
 //!
 //! Clients are told apart by their first bytes: HTTP/2 begins with a fixed text. gRPC calls are found by their
-//! path, as are calls by the Connect protocol (`connect.rs`). All other requests go to the plain routes (`plain.rs`).
-//! Health checks and reflection for all services are added here.
+//! path, as are calls by the Connect protocol (`connect.rs`). All other requests go to the plain routes
+//! (`plain_http.rs`). Health checks and reflection for all services are added here.
 //!
 //! When the host stops, health says NOT_SERVING, streams end, long polls return, and no connection is accepted any
 //! more. Calls that have begun are answered. What is left after `DRAIN_MAX` is cut off.
@@ -32,13 +32,13 @@ use crate::connect::{Connect, ConnectConfig};
 use crate::connections::{ClientConnection, Connections};
 use crate::door::{ApiConfig, ApiContext};
 
-use crate::answer::ToStatus;
 use crate::health::Health;
 use crate::http2;
 use crate::local::LocalServices;
 use crate::login::{Logins, PathRequirement};
 use crate::origin::AllowedHostNames;
-use crate::plain::PlainRoutes;
+use crate::plain_http::PlainRoutes;
+use crate::response::ToStatus;
 use crate::schema::Schema;
 use crate::signed::SignedApi;
 use crate::socket::Socket;

@@ -17,13 +17,13 @@ use z4_net::{RemotePeer, TlsIdentity};
 use z4_service::{ClaimPurpose, PoolClaim, Session};
 use z4_types::{ErrorKind, Failure, reason};
 
-use crate::answer::{AnswerBody, CallSlots, FREE_BYTES};
 use crate::budget::MessagePermit;
+use crate::call_counts::{CallRecorder, code_of};
 use crate::calls::Calls;
 use crate::connections::{ClientConnection, UnreadBytes};
-use crate::counts::{CallRecorder, code_of};
 use crate::login::{CallerKind, read_short, while_allowed};
-use crate::plain::read;
+use crate::plain_http::read;
+use crate::response::{AnswerBody, CallSlots, FREE_BYTES};
 
 /// How long a refusal waits for the rest of its request.
 const DRAIN_MAX: Duration = Duration::from_millis(500);

@@ -4,9 +4,9 @@
 //! `explain` need no code here.
 //!
 //! ```text
-//! worker.rs ─▶ lanes.rs ────▶ target.rs ─────▶ http.rs ─────────▶ outcome.rs
-//! takes a      waits for a    builds and       posts it, where    turns the answer
-//! task         place          signs a request  addresses.rs lets  into an ack or a nack
+//! worker.rs ─▶ receiver_lanes.rs ─▶ target.rs ─────▶ http.rs ─────────▶ outcome.rs
+//! takes a      waits for a          builds and       posts it, where    turns the answer
+//! task         slot                 signs a request  addresses.rs lets  into an ack or a nack
 //! ```
 //!
 //! # Invariants
@@ -23,8 +23,8 @@
 mod addresses;
 mod door;
 mod http;
-mod lanes;
 mod outcome;
+mod receiver_lanes;
 mod secrets;
 mod settings;
 mod target;

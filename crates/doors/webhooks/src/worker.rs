@@ -8,7 +8,7 @@
 //! - Credit limits nothing. The queue's concurrency does, which a queue with a webhook always has.
 
 mod attempt;
-mod places;
+mod slots;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -23,11 +23,11 @@ use z4_tasks::command::{AttemptOutput, LeaseVerdict, Settlement};
 use z4_types::{Failure, LeaseToken, QueueName};
 
 use crate::http::Dialer;
-use crate::lanes::{ReceiverLanes, StartResult};
 use crate::outcome::Outcome;
+use crate::receiver_lanes::{ReceiverLanes, StartResult};
 use crate::target::Target;
 use attempt::{Attempt, LEASE, Shared};
-use places::{RequestSlot, RequestSlots};
+use slots::{RequestSlot, RequestSlots};
 
 const CREDIT_TASKS: u32 = 1_000;
 const CREDIT_BYTES: u64 = 16 << 20;

@@ -5,8 +5,8 @@
 //!
 //! The simulator and crash tests turn faults on. After a power failure, everything that was synced is still there.
 //! Everything else may be lost, kept, or partly written; this is decided for each sector and each file name (see
-//! `inode.rs` and `names.rs`). Tests keep a second handle to the disk, with which they can cut the power, restart, flip
-//! bits, fill the disk and read its counters.
+//! `inode.rs` and `directory.rs`). Tests keep a second handle to the disk, with which they can cut the power, restart,
+//! flip bits, fill the disk and read its counters.
 //!
 //! ```
 //! use std::path::Path;
@@ -42,10 +42,10 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::{DirLock, Disk, File, FilesystemSpace, OpenMode, Rng};
 
+mod directory;
 mod faults;
 mod file;
 mod inode;
-mod names;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -13,7 +13,7 @@ use z4_types::{ErrorKind, HostId, ShardKind};
 
 use super::{CHANGE_TIMEOUT, Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
-use crate::questions::{HostDescription, PeerRequest, PeerResponse};
+use crate::peer_requests::{HostDescription, PeerRequest, PeerResponse};
 
 use crate::registry_shard::{self, SHARD};
 

@@ -13,7 +13,7 @@ use z4_types::{HostId, Millis};
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::clocks::{ClockSample, ClockWarning, PeerClock, PeerClocks};
 use crate::first_calls::CallName;
-use crate::questions::{PeerRequest, PeerResponse};
+use crate::peer_requests::{PeerRequest, PeerResponse};
 
 /// The beginning of 2026, milliseconds. If a clock shows an earlier time, nobody has set it.
 const BUILT_AFTER: Millis = Millis(1_767_225_600_000);

@@ -13,7 +13,7 @@ use z4_types::HostId;
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::disks::{HANGING_MAX, HangingShards, HostDiskUsage, for_most, too_full};
 use crate::machine::HostMachine;
-use crate::questions::{PeerRequest, PeerResponse};
+use crate::peer_requests::{PeerRequest, PeerResponse};
 
 impl Cluster {
     /// Returns how full this host's disk is.

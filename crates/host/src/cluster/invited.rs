@@ -16,7 +16,7 @@ use z4_registry::{HostRecord, Registry, RegistryCommand};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
-use crate::questions::{HostDescription, PeerRequest, PeerResponse};
+use crate::peer_requests::{HostDescription, PeerRequest, PeerResponse};
 use crate::registry_shard::SHARD;
 
 /// How long one attempt to add a host may take. If it fails, there will be another one.

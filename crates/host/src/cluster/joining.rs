@@ -39,7 +39,7 @@ use super::upgrade::require_supported;
 use super::{CHANGE_TIMEOUT, Cluster, QUESTION_TIMEOUT};
 use crate::bootstrap::NETWORK_WAIT;
 use crate::error::Error;
-use crate::questions::{HostDescription, PeerRequest, PeerResponse, read_registry};
+use crate::peer_requests::{HostDescription, PeerRequest, PeerResponse, read_registry};
 
 /// How long a host without a cluster waits before it asks the configured hosts again.
 const ROUND: Duration = Duration::from_millis(300);

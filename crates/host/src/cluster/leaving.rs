@@ -17,7 +17,7 @@ use z4_types::{HostId, ShardId};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
-use crate::questions::{PeerRequest, PeerResponse, read_registry};
+use crate::peer_requests::{PeerRequest, PeerResponse, read_registry};
 
 /// The shard of the registry.
 const REGISTRY: ShardId = ShardId(0);

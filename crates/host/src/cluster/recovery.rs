@@ -19,7 +19,7 @@ use z4_types::{HostId, ShardId};
 
 use super::replicas::blocking;
 use super::{Cluster, QUESTION_TIMEOUT};
-use crate::questions::{PeerRequest, PeerResponse};
+use crate::peer_requests::{PeerRequest, PeerResponse};
 use crate::records::LocalState;
 use crate::{Error, FencedHosts, Reachability};
 

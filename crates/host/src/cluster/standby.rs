@@ -34,7 +34,7 @@ use super::replicas::blocking;
 use super::{Cluster, PASS, QUESTION_TIMEOUT};
 use crate::error::Error;
 use crate::machine::{read, reply};
-use crate::questions::OfShard;
+use crate::peer_requests::OfShard;
 use crate::registry_shard::SHARD;
 
 const FILE: &str = "STANDBY";

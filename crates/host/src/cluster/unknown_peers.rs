@@ -31,7 +31,7 @@ use z4_transport::{HandshakeRefusal, HostIdentity, RefusalReason};
 use z4_types::{ClusterIncarnation, HostId};
 
 use super::{Cluster, QUESTION_TIMEOUT};
-use crate::questions::{PeerRequest, PeerResponse, read_registry};
+use crate::peer_requests::{PeerRequest, PeerResponse, read_registry};
 
 /// How many unknown hosts are asked for their registries at the same time.
 const ASKED_MAX: usize = 4;

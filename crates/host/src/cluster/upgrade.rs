@@ -13,7 +13,7 @@ use super::{Cluster, PASS};
 use crate::boot::write_identity;
 use crate::error::{Error, UPGRADE_PATH};
 use crate::identity::HostIdentity;
-use crate::questions::HostDescription;
+use crate::peer_requests::HostDescription;
 use crate::registry_shard::SHARD;
 
 /// The pause between two steps of a host that forms a cluster alone. Its first callers wait for these.

@@ -13,8 +13,8 @@ use z4_types::{Index, RequestId, ShardId};
 use super::{LocalReplicas, applied};
 use crate::error::Error;
 use crate::machine::HostMachine;
+use crate::peer_requests::{EntryEvents, MachineAnswer, MachineOperation, ProposeRequest, Query};
 use crate::pool::{ClaimPurpose, PoolClaim, PoolPermit};
-use crate::questions::{EntryEvents, MachineAnswer, MachineOperation, ProposeRequest, Query};
 use crate::request::CommandRequest;
 
 /// How long a replica waits for new events before it answers that there are none.

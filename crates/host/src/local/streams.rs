@@ -32,7 +32,7 @@ use z4_types::{ErrorKind, Index, ShardId};
 use super::LocalReplicas;
 use crate::error::{Error, RETRY_AFTER};
 use crate::machine::HostMachine;
-use crate::questions::{MachineAnswer, Query, StreamPlace};
+use crate::peer_requests::{MachineAnswer, Query, StreamPlace};
 
 /// How many streams a host serves at a time. Each has a thread and a view. More callers are refused.
 const STREAMS_MAX: usize = 32;

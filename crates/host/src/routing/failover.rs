@@ -29,7 +29,7 @@ use z4_types::{HostId, ShardId};
 
 use super::{EligibleReplicas, Idempotency, Route, RouteAttempt, Router, is_healthy};
 use crate::error::Error;
-use crate::questions::{ImpairmentReport, PeerRequest, PeerResponse};
+use crate::peer_requests::{ImpairmentReport, PeerRequest, PeerResponse};
 
 /// How often the table is checked, and how long a call waits before it enters the table.
 const CHECK_INTERVAL: Duration = Duration::from_millis(40);

@@ -14,7 +14,7 @@ use z4_types::{ErrorKind, HostId, Index, ShardId, Term};
 use super::{EligibleReplicas, Idempotency, Route, RouteAttempt, Router, is_learner};
 use crate::error::Error;
 use crate::local::EVENTS_WAIT;
-use crate::questions::{
+use crate::peer_requests::{
     ChargedUser, MachineAnswer, MachineCall, MachineOperation, PeerRequest, PeerResponse, ProposeRequest,
     Query,
 };

@@ -11,9 +11,9 @@ use z4_types::{ErrorKind, HostId, ShardId};
 use super::Router;
 use crate::error::Error;
 use crate::first_calls::CallName;
+use crate::peer_requests::{ChargedUser, PeerRequest, PeerResponse, ServiceCall};
 use crate::pool::{ClaimPurpose, PoolClaim, PoolPermit};
 use crate::pools::PoolKind;
-use crate::questions::{ChargedUser, PeerRequest, PeerResponse, ServiceCall};
 
 /// How long a replica has to say whether it leads.
 const SEARCH_MAX: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@
 //! # Invariants
 //! - If any attempt may have been done, the caller is not told that nothing was done.
 //! - A write is in doubt for at most [`DOUBT_MAX`] before its last attempt begins. Shards remember request ids for
-//!   longer than that (`multiraft/src/replicated/requests.rs`), so it takes effect once.
+//!   longer than that (`multiraft/src/replicated/request_ids.rs`), so it takes effect once.
 
 use std::time::Duration;
 

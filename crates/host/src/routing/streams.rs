@@ -18,7 +18,7 @@ use z4_types::{ErrorKind, Index};
 
 use super::{Route, RouteAttempt, Router};
 use crate::error::Error;
-use crate::questions::{
+use crate::peer_requests::{
     MachineAnswer, MachineCall, MachineOperation, PeerRequest, PeerResponse, Query, StreamPlace,
 };
 

@@ -9,8 +9,8 @@
 //! Each case runs four times: with and without a restart before each command, and with watchers that get live events or
 //! read the history.
 
-mod answers;
 mod requests;
+mod responses;
 
 use std::collections::BTreeMap;
 
@@ -83,7 +83,7 @@ fn replay(case: &Value, at: &mut Case) -> Vec<String> {
             continue;
         }
         let answer = at.answer(method, request);
-        let (answer, expected) = (answers::canonical(&answer), answers::canonical(&expected));
+        let (answer, expected) = (responses::canonical(&answer), responses::canonical(&expected));
         if answer != expected {
             differences.push(format!("{request}\nexpected {expected}\ngot      {answer}"));
         }

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use z4_machine::{Index, LeaderTime, LogPosition, Millis, RowMachine, ShardTime, Term};
 
-use super::strict::StrictStore;
+use super::strict_store::StrictStore;
 use crate::machine::State;
 use crate::{
     Command, Error, HistoryPage, KvMachine, KvResponse, ReadRequest, ResponseBody, RevisionEvents,

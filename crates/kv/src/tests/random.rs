@@ -4,7 +4,7 @@
 //! has just restarted writes the same rows and events. `z4-random` shrinks failures, and runs this test as a fuzzer.
 //!
 //! # Not here
-//! - Requests that reach the limits for work and answer size: `work.rs` and `limits.rs`.
+//! - Requests that reach the limits for work and answer size: `txn_limits.rs` and `limits.rs`.
 
 mod model;
 mod requests;

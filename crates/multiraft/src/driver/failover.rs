@@ -13,9 +13,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use z4_types::{HostId, PlantedBug};
 
 use super::Driver;
+use crate::frame_part::FramePart;
 use crate::host_health::{HealthReport, HealthVerdicts, HostHealthTable, HostImpairment};
 use crate::machine::StateMachine;
-use crate::part::FramePart;
 
 impl<M: StateMachine> Driver<M> {
     /// Returns the health of this host and of others. Any thread can read it.

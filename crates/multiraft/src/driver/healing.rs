@@ -10,8 +10,8 @@ use z4_types::{Index, ReplicaFault, ShardId};
 
 use super::{Driver, LogInstruction};
 use crate::containment::ShardBugs;
+use crate::frame_part::FramePart;
 use crate::machine::StateMachine;
-use crate::part::FramePart;
 use crate::replica::{DamageIncident, IncidentKind, SalvageRequest, SalvageStatus};
 use crate::snapshot::SnapshotJob;
 

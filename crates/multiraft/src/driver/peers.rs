@@ -20,9 +20,9 @@ use z4_wal::ShardRecord;
 
 use super::retention::LogRetention;
 use super::{Driver, Promise};
+use crate::frame_part::{BadFrame, FramePart, FrameParts, HealingMessage};
 use crate::leaders::ShardLeader;
 use crate::machine::StateMachine;
-use crate::part::{BadFrame, FramePart, FrameParts, HealingMessage};
 use crate::replica::PeerDigest;
 use crate::snapshot::{
     Outcome, ReceiveAction, SENDING_MAX, SnapshotJob, SnapshotJobResult, SnapshotReceiver, SnapshotSender,

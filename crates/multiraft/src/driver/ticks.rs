@@ -5,15 +5,15 @@
 //! down.
 //!
 //! # Not here
-//! - Why this is safe, and how hosts find out that they agree: `idle.rs`.
+//! - Why this is safe, and how hosts find out that they agree: `hibernation.rs`.
 
 use z4_consensus::{HEARTBEAT_TICKS, Node};
 use z4_types::ShardId;
 
 use super::Driver;
-use crate::idle::{IdleClaim, PartnerStatus};
+use crate::frame_part::FramePart;
+use crate::hibernation::{IdleClaim, PartnerStatus};
 use crate::machine::StateMachine;
-use crate::part::FramePart;
 
 /// The clocks of hibernating shards are updated once in this many ticks. In between, the wall clock cannot be corrected
 /// by so much that it seems to have been set.

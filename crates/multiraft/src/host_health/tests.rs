@@ -1,7 +1,7 @@
 //! Three monitors with made-up disks and links. The simulator's scenario `stalls` has them in whole clusters.
 
 use super::*;
-use crate::part::{FramePart, FrameParts};
+use crate::frame_part::{FramePart, FrameParts};
 
 const STEP_MS: u64 = 10;
 const FROZEN: u64 = u64::MAX;

@@ -36,8 +36,8 @@ use super::Replica;
 use super::health::IncidentKind;
 use super::remedies::Remedies;
 use crate::containment::{ApplyError, EntryDiagnosis, Remedy, ShardBugs, is_bug, is_remedy, read_bug_log};
+use crate::frame_part::{FailureReport, HealingMessage};
 use crate::machine::StateMachine;
-use crate::part::{FailureReport, HealingMessage};
 
 /// How long a majority waits for the other voters. One of them may be able to apply the entry.
 const MINORITY_TICKS: u32 = 3;

@@ -19,8 +19,8 @@ use super::Replica;
 use super::bugs::Bugs;
 use super::log_recovery::LogRecovery;
 use super::repair::{PinnedCheckpoint, Repair};
+use crate::frame_part::HealingMessage;
 use crate::machine::StateMachine;
-use crate::part::HealingMessage;
 use crate::snapshot::RepairJob;
 
 /// How often a replica that differs tells the others, and a paused leader tries to hand over.

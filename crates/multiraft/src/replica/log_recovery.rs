@@ -18,8 +18,8 @@ use z4_wal::{LogFragment, SalvagedShardLog};
 
 use super::Replica;
 use super::health::{ADVICE, IncidentKind};
+use crate::frame_part::HealingMessage;
 use crate::machine::StateMachine;
-use crate::part::HealingMessage;
 
 /// An answer has entries until they have this many bytes.
 const ANSWER_BYTES: usize = 512 << 10;

@@ -31,8 +31,8 @@ use super::Replica;
 use super::health::{ADVICE, IncidentKind};
 use crate::containment::is_bug;
 use crate::digests::Digests;
+use crate::frame_part::HealingMessage;
 use crate::machine::StateMachine;
-use crate::part::HealingMessage;
 use crate::snapshot::{RepairDone, RepairJob};
 pub use salvage::{SalvageRequest, SalvageStatus};
 

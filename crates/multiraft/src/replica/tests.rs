@@ -7,7 +7,7 @@ use z4_consensus::{ForcedMembership, LogPosition};
 use z4_types::{CounterFloor, ErrorKind, HostId, Index, ReplicaFault, Term};
 
 use super::IncidentKind::{Damaged, Lost, Repaired};
-use crate::part::HealingMessage;
+use crate::frame_part::HealingMessage;
 use shard::{Host, Shard, log};
 
 /// Offsets in the file of the rows, in different blocks.

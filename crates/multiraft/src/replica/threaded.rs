@@ -5,7 +5,7 @@
 //! five seconds. It then refuses callers and hands over its leadership. After that it is silent, like a replica on a
 //! host that is down. Raft knows how to deal with that, and a silent replica collects no more entries. Its log and its
 //! rows stay as they are, so a restart with a mended machine goes on at the entry that failed. A replica that
-//! waits for a copy of the leader's state (`agreement.rs`) has stopped too, but is not silent.
+//! waits for a copy of the leader's state (`divergence.rs`) has stopped too, but is not silent.
 //!
 //! # Invariants
 //! - An entry stays in `committed` until its changes are in the rows.
@@ -18,9 +18,9 @@ use z4_store::SnapshotReader;
 use z4_types::{EntryKind, Index, LogEntry, Millis, ReplicaFault, ShardId, ShardTime};
 
 use super::Replica;
-use super::agreement::{DigestAgreement, DivergenceVerdict, PeerDigest};
+use super::divergence::{DigestAgreement, DivergenceVerdict, PeerDigest};
+use crate::frame_part::FramePart;
 use crate::machine::{RefusalReason, StateMachine};
-use crate::part::FramePart;
 use crate::replicated::{QueryCallback, QueryError, ReplicatedMachine};
 use crate::worker::{
     JobOutput, LoadedMachine, MachineFactory, MachineJob, MachineJobResult, MachineSetup, Readers, Round,

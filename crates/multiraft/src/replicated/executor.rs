@@ -17,7 +17,7 @@ use z4_store::ShardStore;
 use z4_types::{CounterFloor, LogEntry, Millis, ReplicaFault, ShardTime};
 
 use super::entry::{EntryCommands, LoggedCommand};
-use super::requests::{Request, Requests};
+use super::request_ids::{Request, Requests};
 use super::rows::{MachineRows, SHARED};
 use super::{MachineResponse, ProposalError, batch, history};
 use crate::containment::read_bug_log;

@@ -18,8 +18,8 @@ use z4_store::Store;
 use z4_types::ShardId;
 
 use super::LogMode;
+use crate::frame_part::FramePart;
 use crate::host_health::{HealthReport, HostHealthTable, HostImpairment, ImpairmentCause};
-use crate::part::FramePart;
 
 /// The time between two checks.
 const CHECK_MS: u32 = 100;

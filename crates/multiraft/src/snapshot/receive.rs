@@ -8,7 +8,7 @@ use z4_store::{ChunkHeader, IncomingSnapshot};
 use z4_types::ShardId;
 
 use super::{AGAIN_TICKS, GIVE_UP_TICKS, SnapshotJob, StagingState, WINDOW_CHUNKS};
-use crate::part::FramePart;
+use crate::frame_part::FramePart;
 
 /// How many chunks can wait to be written. The sender never sends more in advance.
 const WAITING_MAX: usize = 2 * WINDOW_CHUNKS as usize;

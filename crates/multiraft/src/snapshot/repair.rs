@@ -5,7 +5,7 @@ use std::sync::Arc;
 use z4_store::{Error, KeyRange, ReadView, RepairPatch, StagedSnapshot, Store};
 use z4_types::{ErrorKind, ShardId};
 
-use crate::part::HealingMessage;
+use crate::frame_part::HealingMessage;
 
 /// A message has rows until they have this many bytes.
 const ROWS_BYTES: usize = 256 << 10;

@@ -6,7 +6,7 @@ use z4_store::SnapshotReader;
 use z4_types::ShardId;
 
 use super::{AGAIN_TICKS, GIVE_UP_TICKS, INSTALL_TICKS_MAX, SnapshotJob, WINDOW_CHUNKS};
-use crate::part::FramePart;
+use crate::frame_part::FramePart;
 
 /// A snapshot that is being sent. The parent module explains how.
 pub(crate) struct SnapshotSender {

@@ -12,7 +12,7 @@ use z4_types::{BucketSet, ClusterIncarnation, ClusterVersion, HostId, Millis, Sh
 
 use crate::buckets::Assignment;
 use crate::command::check;
-use crate::plan::choice::PlacementChoice;
+use crate::plan::host_selection::PlacementChoice;
 use crate::{
     BucketTable, HostStatus, PlacementRules, Registry, RegistryRefusal, Replica, ReplicaRole, ShardRecord,
 };

@@ -11,7 +11,7 @@ use z4_types::{HostId, ShardId};
 use crate::host::HostStatus;
 use crate::limits::{MOVES_MAX, REPLICATION_MAX};
 use crate::placement::PlacementRules;
-use crate::plan::choice::PlacementChoice;
+use crate::plan::host_selection::PlacementChoice;
 use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 use crate::role::ReplicaRole;

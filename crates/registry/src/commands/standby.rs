@@ -5,7 +5,7 @@
 
 use z4_types::{ClusterVersion, HostId};
 
-use crate::plan::choice::PlacementChoice;
+use crate::plan::host_selection::PlacementChoice;
 use crate::{HostRecord, HostStatus, PlacementRules, Registry, RegistryRefusal, ReplicaRole, ShardRecord};
 
 impl Registry {

@@ -8,7 +8,7 @@ use z4_types::ShardId;
 
 use crate::host::HostRecord;
 use crate::placement::PlacementRules;
-use crate::plan::choice::PlacementChoice;
+use crate::plan::host_selection::PlacementChoice;
 use crate::refusal::RegistryRefusal;
 use crate::registry::Registry;
 use crate::role::ReplicaRole;

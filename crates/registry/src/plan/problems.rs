@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use z4_types::needs_rescue;
 
-use super::choice::{PlacementChoice, PlacementObstacle};
+use super::host_selection::{PlacementChoice, PlacementObstacle};
 use crate::host::{HostLiveness, HostRecord};
 use crate::registry::Registry;
 use crate::role::ReplicaRole;

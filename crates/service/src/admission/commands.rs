@@ -21,10 +21,10 @@ use z4_types::{
 use super::{QuotaResult, QuotaRule};
 use crate::call::CallContext;
 use crate::ids::QUEUE_OF;
-use crate::ledger::StorageArea;
 use crate::queues::names_a_receiver;
 use crate::refusals::valid;
 use crate::session::Session;
+use crate::storage_ledger::StorageArea;
 use crate::usage::Amount;
 
 /// How long a task waits if its follow-ups exceeded a quota. Each new attempt runs its handler again.

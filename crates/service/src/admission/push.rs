@@ -12,8 +12,8 @@ use z4_types::{Failure, Millis, QueueName, RequestId, TaskId, reason};
 
 use super::{QuotaResult, QuotaRule, stored_size};
 use crate::call::CallContext;
-use crate::ledger::StorageArea;
-use crate::step::Proposal;
+use crate::rpc::Proposal;
+use crate::storage_ledger::StorageArea;
 use crate::tasks::ITEM_OVERHEAD;
 
 /// The memory that is counted for each id in `after`, bytes. Even the largest batch must still fit into the budget.

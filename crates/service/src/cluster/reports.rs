@@ -13,8 +13,8 @@ use z4_types::{Failure, HostId, Millis, ShardId};
 
 use super::ClusterApi;
 use crate::bugs::{self, BugSummary};
+use crate::rpc::{Rpc, RpcMessage};
 use crate::service::Service;
-use crate::step::{Rpc, RpcMessage};
 
 /// How long a host may take to answer. That is enough for a round trip between continents. A frozen host counts as
 /// silent only after half a minute, and until then every call waits this long.

@@ -19,7 +19,7 @@ use z4_types::{Failure, HostId, Index, ShardId};
 
 use super::ClusterApi;
 use crate::call::CallContext;
-use crate::step::Rpc;
+use crate::rpc::Rpc;
 
 /// How long to wait before the hosts are asked again. Without new writes, all replicas reach the same index by then.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);

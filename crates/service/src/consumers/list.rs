@@ -9,7 +9,7 @@ use z4_task_shard::{ConsumerInfo, ConsumerOrigin, ViewRows};
 use z4_tasks::LeaseOwner;
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, ReplicaFault, ShardId};
 
-use crate::step::Rpc;
+use crate::rpc::Rpc;
 use crate::tasks::TaskApi;
 
 /// How many of a consumer's tasks are named.

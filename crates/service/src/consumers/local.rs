@@ -5,9 +5,9 @@ use z4_host::{Error, PoolKind, PoolPermit};
 use z4_task_shard::{ConsumerId, ConsumerOptions, DisconnectReason, WriteRequest};
 use z4_types::{DurationMs, QueueName, ShardId};
 
-use super::arrivals::Sink;
+use super::deliveries::Sink;
+use crate::rpc::RpcContext;
 use crate::service::Service;
-use crate::step::RpcContext;
 
 /// What a shard needs to know about a new consumer.
 #[derive(Clone, Serialize, Deserialize)]

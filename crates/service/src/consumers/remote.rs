@@ -22,10 +22,10 @@ use z4_host::{ELECTION_WAIT, Error, PoolClaim};
 use z4_task_shard::{Delivery, DeliverySink as _, DisconnectReason};
 use z4_types::{ErrorKind, Failure, HostId, RequestId, ShardId, reason};
 
-use super::arrivals::{ConsumerEvent, DeliveryStream, Sink, arrivals, release};
+use super::deliveries::{ConsumerEvent, DeliveryStream, Sink, arrivals, release};
 use super::local::{ConsumerCommand, LocalConsumer, OpenConsumer};
+use crate::rpc::{Rpc, RpcContext};
 use crate::service::Service;
-use crate::step::{Rpc, RpcContext};
 
 /// How many bytes of tasks are fetched at a time, and how many such messages can wait for the client.
 const MESSAGE_BYTES: usize = 256 << 10;

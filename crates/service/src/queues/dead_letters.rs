@@ -8,7 +8,7 @@ use z4_tasks::{DEAD_LETTER_MOVES_MAX, Policies, QueueSettings};
 use z4_types::{BucketId, Failure, QueueName, reason};
 
 use super::QueueApi;
-use crate::step::Rpc;
+use crate::rpc::Rpc;
 
 /// Returns the dead-letter queue in the own settings of a queue, which need not exist.
 pub(super) static NEXT: Rpc<QueueName, Option<QueueName>> =

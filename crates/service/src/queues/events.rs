@@ -18,7 +18,7 @@ use z4_tasks::{EventStart, ReadEventsResult};
 use z4_types::{BucketId, Failure};
 
 use super::QueueApi;
-use crate::step::{Rpc, RpcContext};
+use crate::rpc::{Rpc, RpcContext};
 
 /// How long a call can wait for the first event.
 pub const EVENTS_WAIT_MAX: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
 //! The failed tasks of a queue, counted by the cause of their last failure.
 //!
 //! Whoever may list the tasks sees their errors there, so only the line of code needs another right. With many failed
-//! tasks, the answer is used again for some seconds (`reuse.rs`).
+//! tasks, the answer is used again for some seconds (`response_cache.rs`).
 
 use z4_access::{Resource, Verb};
 use z4_tasks::FailureSummary;
@@ -9,7 +9,7 @@ use z4_types::{BucketId, Failure, QueueName};
 
 use super::QueueApi;
 use crate::refusals::of_queue;
-use crate::step::Rpc;
+use crate::rpc::Rpc;
 
 /// How many different causes an answer has at most.
 const ERRORS_MAX: usize = 50;

@@ -1,7 +1,7 @@
 //! The future of a queue: how many tasks come due in each of a row of periods, and how many its schedules will create.
 //!
 //! Both are read from the same view, so a task that a schedule has just created is counted once. A month of a large
-//! queue has a quarter of a million rows, so such answers are used again for some seconds (`reuse.rs`).
+//! queue has a quarter of a million rows, so such answers are used again for some seconds (`response_cache.rs`).
 
 use z4_access::{Resource, Verb};
 use z4_task_shard::ScheduleForecaster;
@@ -11,7 +11,7 @@ use z4_types::{BucketId, Failure, Millis, QueueName, ReplicaFault};
 use super::QueueApi;
 use crate::forecast::{Forecast, ForecastHorizon, ForecastPeriod};
 use crate::refusals::of_queue;
-use crate::step::Rpc;
+use crate::rpc::Rpc;
 
 /// How many schedules are read at most, and how many pages of them. A page has about 1 MiB at most.
 const SCHEDULES_MAX: usize = 20_000;

@@ -16,7 +16,7 @@ use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, ShardId, hex,
 use super::QueueApi;
 use crate::refusals::{bad_token, has_moved};
 
-use crate::step::{NameRanges, Rpc, RpcContext, RpcMessage};
+use crate::rpc::{NameRanges, Rpc, RpcContext, RpcMessage};
 
 /// How many queues the driver's thread is asked about at a time. It needs some microseconds for each.
 const AT_ONCE: usize = 64;

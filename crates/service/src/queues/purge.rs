@@ -13,7 +13,7 @@ use z4_types::{BucketId, Failure, QueueName, TaskId, TaskStates, hex, unhex};
 use super::{QueueApi, SETUP};
 use crate::pacing::BatchPacer;
 use crate::refusals::{accepted, bad_token};
-use crate::step::outcome;
+use crate::rpc::outcome;
 
 /// How many tasks one batch deletes. That takes the shard about a millisecond, for which others have to wait.
 const BATCH: u32 = 128;

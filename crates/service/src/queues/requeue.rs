@@ -1,4 +1,4 @@
-//! Starts and cancels requeues (`requeue.rs` in `z4-tasks`). The leader carries them out: `leading/requeues.rs`.
+//! Starts and cancels requeues (`requeue.rs` in `z4-tasks`). The leader carries them out: `leader_jobs/requeues.rs`.
 
 use z4_access::{Resource, Verb};
 use z4_host::Idempotency;
@@ -8,7 +8,7 @@ use z4_types::{Failure, QueueName};
 
 use super::QueueApi;
 use crate::admission::Proposable;
-use crate::step::outcome;
+use crate::rpc::outcome;
 
 impl QueueApi<'_> {
     /// Begins to move the due tasks of a queue to another one. Without `to`, each dead letter goes back to its origin.

@@ -1,7 +1,7 @@
 //! Freezes a view of each shard on its leader, and gives out its rows part by part.
 //!
 //! A view stays valid if its host stops leading. It keeps old files on the disk, so it is dropped when nobody reads any
-//! more. `holds.rs` in `z4-task-shard` says why the views of task shards fit together.
+//! more. `backup_barrier.rs` in `z4-task-shard` says why the views of task shards fit together.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use z4_types::{ErrorKind, Failure, HostId, Millis, ShardId, ShardKind};
 use super::jobs::Views;
 use super::{JOBS_MAX, RecoveryApi, blocking, refusal, too_slow};
 use crate::Service;
-use crate::step::{Proposal, Rpc, RpcContext};
+use crate::rpc::{Proposal, Rpc, RpcContext};
 
 /// The views of a backup are dropped if it has not read anything for so long.
 const IDLE_MAX: Duration = Duration::from_secs(300);

@@ -10,7 +10,7 @@ use z4_registry::RecoveryCommand;
 use z4_types::{ClusterVersion, Failure, Millis, ShardKind};
 
 use super::{RecoveryApi, refusal, rescue, settle, too_slow};
-use crate::step::Rpc;
+use crate::rpc::Rpc;
 use crate::{BuiltinCaller, KEY_STORE};
 
 /// What a restore would find.

@@ -14,7 +14,7 @@ use z4_types::{CounterFloor, Failure, HostId, Index, Millis, ShardId, Term};
 
 use super::{LONG_POLL_TIMEOUT, RecoveryApi, refusal, too_slow};
 use crate::Service;
-use crate::step::Rpc;
+use crate::rpc::Rpc;
 
 /// What a rescue does with one shard.
 #[derive(Debug, Clone)]

@@ -11,7 +11,7 @@ use z4_registry::{RecoveryCommand, ShardToRestore};
 use z4_types::{BucketSet, CounterFloor, ErrorKind, Failure, Index, ShardKind};
 
 use super::{RecoveryApi, blocking, refusal, too_slow};
-use crate::step::{Rpc, RpcContext};
+use crate::rpc::{Rpc, RpcContext};
 use crate::{KEY_STORE, Service};
 
 /// What a restore fills. The bytes are the encoded registry of a backup.

@@ -5,11 +5,11 @@
 //! last steps, and returns a fingerprint of the losses, without which nothing is changed.
 //!
 //! # Not here
-//! - The order of the steps: `salvage/job.rs`. What each host does: `salvage/steps.rs`.
+//! - The order of the steps: `salvage/job.rs`. What each host does: `salvage/rpcs.rs`.
 //! - Why the replicas stay equal: `replica/repair/salvage.rs` in `z4-multiraft`.
 
 mod job;
-mod steps;
+mod rpcs;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use z4_host::Error;
 use z4_types::{Failure, SalvageLosses, ShardId, ShardKind};
 
 use super::{JOBS_MAX, LONG_POLL_TIMEOUT, RecoveryApi, refusal};
-use crate::step::{Rpc, RpcContext};
+use crate::rpc::{Rpc, RpcContext};
 use crate::{KEY_STORE, Service};
 
 /// What a salvage loses.
@@ -42,7 +42,7 @@ pub(super) struct Salvages {
     /// The last jobs that have run here. Invariant: all but the last have ended.
     jobs: Mutex<Vec<(Request, Ending)>>,
     /// The rows of this host's replicas, each with the id of the salvage that works on them.
-    work: Mutex<BTreeMap<ShardId, (u64, Arc<steps::SalvageState>)>>,
+    work: Mutex<BTreeMap<ShardId, (u64, Arc<rpcs::SalvageState>)>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -72,7 +72,7 @@ static RUN: Rpc<Request, Option<SalvageReport>> = Rpc::new("salvage.run", |here,
 pub(super) fn offer(service: &Service) {
     IS_KNOWN.offer(service);
     RUN.offer(service);
-    steps::offer(service);
+    rpcs::offer(service);
 }
 
 fn begin(here: RpcContext<'_>, request: Request) -> Result<Ending, Error> {

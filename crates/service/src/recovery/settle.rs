@@ -19,9 +19,9 @@ use z4_types::{BucketId, BucketSet, ClusterVersion, ErrorKind, Failure, ShardId,
 
 use super::{RecoveryApi, too_slow};
 use crate::Service;
-use crate::leading::{by_holder, link};
+use crate::leader_jobs::{by_holder, link};
 use crate::refusals::refused;
-use crate::step::{Proposal, Rpc, outcome};
+use crate::rpc::{Proposal, Rpc, outcome};
 
 /// How many links are renewed at a time.
 const PAGE: usize = 500;

@@ -14,7 +14,7 @@ use z4_types::{BucketSet, Failure, Millis, QueueName};
 
 use super::ScheduleApi;
 use crate::refusals::has_moved;
-use crate::step::{NameRanges, Rpc, RpcMessage};
+use crate::rpc::{NameRanges, Rpc, RpcMessage};
 
 /// A page ends when its tasks have this many bytes. Without a limit, it would grow with the number of shards.
 const PAGE_BYTES: usize = 1 << 20;

@@ -21,7 +21,7 @@ use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, reason};
 
 use super::{FIND, ScheduleApi, times_text};
 use crate::refusals::accepted;
-use crate::step::{NameRanges, Rpc, outcome};
+use crate::rpc::{NameRanges, Rpc, outcome};
 
 /// A declaration with more schedules would not be done within the deadline of one call.
 const DECLARED_MAX: usize = 1_000;

@@ -13,7 +13,7 @@ use z4_types::limits::LATE_AFTER;
 use z4_types::values::{count, things};
 use z4_types::{DurationMs, Millis};
 
-use super::numbers::SurveyedQueue;
+use super::queue_metrics::SurveyedQueue;
 
 /// For how long a task must be due before we miss a consumer. One that takes queues by a pattern needs a few seconds to
 /// find a new queue.

@@ -24,7 +24,7 @@ use z4_tasks::QueueSample;
 use z4_types::limits::LATE_AFTER;
 use z4_types::{BucketId, BucketSet, DurationMs, Index, Millis, QueueName};
 
-use super::numbers::SurveyedQueue;
+use super::queue_metrics::SurveyedQueue;
 use super::ring::{Counts, HistoryRing, HistorySpan, HistoryStep, ObservedSpan, QueueLevel, clamped};
 
 /// If readings are further apart than this, there is a gap between them.

@@ -14,11 +14,11 @@ use z4_host::{Error, Idempotency, RetryBackoff, Route};
 use z4_types::{BucketId, BucketSet, Failure, Millis, ShardId};
 
 use super::attention::{AttentionCounts, AttentionReason};
-use super::numbers::{QueueMetrics, ShardSurvey, SurveyedQueue};
+use super::queue_metrics::{QueueMetrics, ShardSurvey, SurveyedQueue};
 use super::{holders, is_unanswered};
 use crate::queues::QueueApi;
 use crate::refusals::has_moved;
-use crate::step::{NameRanges, Rpc};
+use crate::rpc::{NameRanges, Rpc};
 
 /// How long we wait for buckets that are between two shards. That usually takes milliseconds.
 const MOVE_WAIT: Duration = Duration::from_secs(1);

@@ -22,10 +22,10 @@ use z4_task_shard::{ShardRowsRef, TaskShard};
 use z4_types::{BucketId, BucketSet, Index, Millis, ReplicaFault, ShardId, Term};
 
 use super::history::{RecordResult, ReplicaSample};
+use super::history_exchange::ASKS_MAX;
 use super::holders;
-use super::numbers::{ShardSurvey, SurveyTime};
 use super::pace::SurveyDemand;
-use super::past::ASKS_MAX;
+use super::queue_metrics::{ShardSurvey, SurveyTime};
 use super::table::{Surveys, WatchedShard};
 use crate::service::Service;
 

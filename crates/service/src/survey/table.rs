@@ -12,8 +12,8 @@ use z4_host::{Error, HostHandle};
 use z4_types::{BucketSet, Millis, ShardId};
 
 use super::history::ShardHistory;
-use super::numbers::ShardSurvey;
 use super::pace::SurveyPace;
+use super::queue_metrics::ShardSurvey;
 
 /// The surveys and histories of a host.
 #[derive(Default)]

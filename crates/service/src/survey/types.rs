@@ -1,8 +1,8 @@
 //! The statistics of types, added up over all hosts.
 //!
-//! Each host has counted the attempts that ended while it was their leader (`work.rs` in `z4-task-shard`). Any host may
-//! have been that, so we ask all of them at the same time. This needs no leader and no majority. If a host does not
-//! answer or has been restarted, its part is missing, and the answer says so.
+//! Each host has counted the attempts that ended while it was their leader (`type_stats.rs` in `z4-task-shard`). Any
+//! host may have been that, so we ask all of them at the same time. This needs no leader and no majority. If a host
+//! does not answer or has been restarted, its part is missing, and the answer says so.
 //!
 //! Sources: ADR-0053.
 
@@ -21,8 +21,8 @@ use super::is_unanswered;
 use super::ring::HistorySpan;
 use crate::call::CallContext;
 use crate::queues::QueueApi;
+use crate::rpc::{NameRanges, Rpc, RpcContext, RpcMessage};
 use crate::service::Service;
-use crate::step::{NameRanges, Rpc, RpcContext, RpcMessage};
 
 /// How long another host may take to answer. If it hangs, each call waits this long until it counts as silent.
 const ANSWER_MAX: std::time::Duration = std::time::Duration::from_secs(1);

@@ -22,7 +22,7 @@ use super::{GET, TaskApi};
 use crate::ids::QUEUE_OF;
 use crate::pacing::BatchPacer;
 use crate::refusals::{accepted, bad_token};
-use crate::step::outcome;
+use crate::rpc::outcome;
 
 /// How many ids a page of a plan looks up. Each takes two reads at a leader.
 const IDS_PER_PAGE: usize = 50;

@@ -20,7 +20,7 @@ use super::TaskApi;
 use super::filters::{self, ListCriteria};
 use super::stale::{self, Staleness};
 use crate::refusals::{bad_token, of_queue};
-use crate::step::Rpc;
+use crate::rpc::Rpc;
 
 /// If a request to list tasks has a test, about this many tasks are tested for one page, or up to a thousand more.
 /// This takes about a tenth of a second.

@@ -16,7 +16,7 @@ use z4_types::{
 use super::TaskApi;
 use crate::call::CallContext;
 use crate::refusals::bad_token;
-use crate::step::{NameRanges, Rpc};
+use crate::rpc::{NameRanges, Rpc};
 use crate::tasks::filters;
 
 /// How many bytes of rows a page reads. That is at most a few thousand tasks.

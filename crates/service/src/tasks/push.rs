@@ -10,9 +10,9 @@ use z4_types::limits::BATCH_LINKS_MAX;
 use z4_types::{BucketId, Failure, QueueName, RequestId, TaskId, reason};
 
 use super::TaskApi;
-use crate::leading::link;
+use crate::leader_jobs::link;
 use crate::refusals::{in_part, refused};
-use crate::step::{Proposal, outcome};
+use crate::rpc::{Proposal, outcome};
 
 /// How many times a push tries to link a task to its predecessors. It tries again only if one of them has ended
 /// meanwhile.

@@ -7,7 +7,7 @@
 //! as it was removed. The host keeps nothing between the calls.
 //!
 //! # Not here
-//! - The tasks that are cancelled because they wait for these: `followers.rs`.
+//! - The tasks that are cancelled because they wait for these: `dependents.rs`.
 
 use tokio::time::Instant;
 use z4_access::{Resource, Verb};
@@ -28,7 +28,7 @@ use crate::ids::QUEUE_OF;
 use crate::pacing::BatchPacer;
 use crate::queues::{SETUP, reserved_keys_token};
 use crate::refusals::bad_token;
-use crate::step::{Rpc, outcome};
+use crate::rpc::{Rpc, outcome};
 
 /// How many pages of a list make one page of a plan. Each removal is an entry in the audit trail, so they are large.
 const LISTS_PER_PAGE: usize = 5;

@@ -23,7 +23,7 @@ use z4_types::{BucketId, BucketSet, Failure, Millis, TaskId, hex, reason, unhex}
 
 use super::{TaskApi, filters};
 use crate::refusals::{bad_token, has_moved};
-use crate::step::{NameRanges, Rpc};
+use crate::rpc::{NameRanges, Rpc};
 
 /// For about this long a call goes on searching.
 const WORK: Duration = Duration::from_millis(200);

@@ -26,7 +26,7 @@ use z4_types::{
     unhex,
 };
 
-use super::blocked::BlockedGroups;
+use super::blocked_groups::BlockedGroups;
 use super::list::{DueFilter, LIST, TaskListQuery};
 use super::{TaskApi, filters};
 use crate::pacing::BatchPacer;

@@ -22,7 +22,7 @@ use z4_types::{
 use super::TaskLookup;
 use super::list::{TaskListQuery, TaskPage};
 use crate::refusals::bad_token;
-use crate::step::{Rpc, RpcContext};
+use crate::rpc::{Rpc, RpcContext};
 
 /// The first byte of the page token of a stale list, which any replica can answer. The tokens of normal lists
 /// begin with 1.

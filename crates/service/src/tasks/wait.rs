@@ -14,7 +14,7 @@ use z4_types::{Failure, Millis, QueueName, TaskId, TaskState};
 use super::TaskApi;
 use crate::consumers::LEASE_WAIT_MAX;
 use crate::refused;
-use crate::step::{Rpc, RpcContext};
+use crate::rpc::{Rpc, RpcContext};
 
 /// The answer to a caller who has waited for a task.
 #[derive(Debug, Clone, PartialEq, Eq)]

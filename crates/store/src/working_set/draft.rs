@@ -15,7 +15,7 @@ use std::sync::Arc;
 use super::ShardStore;
 use crate::ShardMeta;
 use crate::delta::{Layer, rotated};
-use crate::gaps::EmptyRanges;
+use crate::empty_ranges::EmptyRanges;
 
 /// A private copy of the rows of a shard. Creating it copies no rows. See [`ShardStore::draft`].
 pub struct DraftRows {

@@ -5,7 +5,7 @@
 
 use super::ShardStore;
 use crate::delta::UndoLog;
-use crate::gaps::EmptyRanges;
+use crate::empty_ranges::EmptyRanges;
 
 /// A state that [`ShardStore::roll_back`] can return to.
 #[must_use = "release the savepoint, or roll back to it"]

@@ -13,7 +13,7 @@
 //!   task due must mark the line.
 //! # Not here
 //! - Which task is next: the state machine decides, in the same way on every replica.
-//! - How much memory deliveries can use: `room.rs`.
+//! - How much memory deliveries can use: `memory_budget.rs`.
 
 #[cfg(test)]
 mod tests;
@@ -28,8 +28,8 @@ use z4_types::limits::CONSUMER_OUTBOX_BYTES_MAX;
 use z4_types::{BucketId, BucketSet, DurationMs, Millis, QueueName};
 
 use super::agenda::{DeliveryAgenda, LineId};
+use super::memory_budget::{DeliveryBudget, TaskSizeEstimate, room};
 use super::requests::{ConsumerCounts, ConsumerInfo, ConsumerOptions, Delivery, LeaseRecall};
-use super::room::{DeliveryBudget, TaskSizeEstimate, room};
 use timers::{ROUND_TASKS, Timers};
 use waiting::WaitingConsumer;
 use z4_host::{Error, MemoryBudget, MemoryPermit};

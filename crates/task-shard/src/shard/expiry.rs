@@ -8,7 +8,7 @@
 //! | the lease | is extended |
 //! |---|---|
 //! | is older than an outage that ended less than ten seconds ago | until these ten seconds are over |
-//! | belongs to a managed consumer that is connected, or may just be reconnecting | by its lease duration (`owners.rs`) |
+//! | belongs to a managed consumer that is connected, or may just be reconnecting | by its lease duration (`lease_owners.rs`) |
 //!
 //! A holder that stays away gets these ten seconds once, however many outages there are. They are given in steps, so
 //! that the next leader knows how many of them the holder has really had (`absence.rs` in `z4-tasks`).

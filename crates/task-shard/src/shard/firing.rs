@@ -16,7 +16,7 @@ use z4_tasks::command::{Command, FireSchedule, PauseSchedule, ScheduleFiring};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{Millis, QueueName};
 
-use crate::times::{FiringTimes, delay};
+use crate::firing_times::{FiringTimes, delay};
 
 /// At most this many schedules create tasks with one log entry.
 pub(super) const SCHEDULES_PER_PASS: usize = 256;

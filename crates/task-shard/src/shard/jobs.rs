@@ -1,4 +1,5 @@
-//! Tells the leader's background work which buckets have outgoing rows or batches (`leading/jobs.rs` in `z4-service`).
+//! Tells the leader's background work which buckets have outgoing rows or batches (`leader_jobs/jobs.rs` in
+//! `z4-service`).
 //!
 //! That work waits here, as a long poll does. So a shard without either costs nothing.
 

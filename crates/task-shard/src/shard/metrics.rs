@@ -12,7 +12,7 @@ use z4_tasks::ActivityCounts;
 use z4_tasks::outcome::{CommandRefusal, FireScheduleResult, LeasedTask, SettleResult};
 use z4_types::{Millis, QueueName};
 
-use crate::work::TypeStatsTable;
+use crate::type_stats::TypeStatsTable;
 
 /// For how many queues there are separate counters, besides those that the operator has named.
 const QUEUES_MAX: usize = 100;

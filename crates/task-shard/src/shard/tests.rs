@@ -10,16 +10,16 @@ use z4_tasks::encode_create;
 use z4_types::{DurationMs, EntryKind};
 
 mod budget;
-mod cold;
+mod cold_disk;
+mod disconnects;
 mod expiry;
-mod gone;
 mod moves;
 mod timers;
 
-use super::room::TaskSizeEstimate;
+use super::memory_budget::TaskSizeEstimate;
 use super::*;
 
-mod full;
+mod disk_full;
 
 const SHARD: ShardId = ShardId(1);
 /// A time step that is longer than the pause after deliveries have used too much memory.

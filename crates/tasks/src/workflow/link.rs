@@ -26,7 +26,7 @@
 //! - The notices from one bucket to another are handled in the order of their links. So if a task fails, is redriven
 //!   and succeeds, the tasks that waited for the first attempt learn of the failure.
 //! # Not here
-//! - Applying the steps: `apply/link.rs`. Sending them: `leading/links.rs` in `z4-service`.
+//! - Applying the steps: `apply/link.rs`. Sending them: `leader_jobs/links.rs` in `z4-service`.
 //!
 //! Sources: ADR-0026.
 

@@ -1,7 +1,7 @@
 //! A *requeue* moves the due tasks of a queue to another one, or each dead letter back to where it came from.
 //!
 //! `SendBack` does that for the tasks that a caller lists, and stops when the caller does. A requeue is stored with its
-//! queue, so whoever leads the shard carries it on (`leading/requeues.rs` in `z4-service`).
+//! queue, so whoever leads the shard carries it on (`leader_jobs/requeues.rs` in `z4-service`).
 //!
 //! # Invariants
 //! - Only the last requeue of a queue can be running.

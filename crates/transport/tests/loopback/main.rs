@@ -5,6 +5,6 @@
 mod common;
 mod damage;
 mod lanes;
-mod questions;
 mod refusals;
+mod requests;
 mod stopping;

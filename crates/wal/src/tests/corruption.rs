@@ -62,7 +62,7 @@ fn a_sealed_log_notices_damage_to_its_last_batch() {
     unsealed.rot(&segment(1), 4096 + 60).expect("in memory");
     assert!(refusal(&unsealed, 8192).is_some(), "the mark says that the batch was synced");
     // A power cut can take the mark.
-    unsealed.remove(&Path::new(DIR).join(crate::mark::NAME)).expect("in memory");
+    unsealed.remove(&Path::new(DIR).join(crate::sync_mark::NAME)).expect("in memory");
     let (_, recovered) = open(&unsealed, 8192).expect("it looks like a torn write");
     assert_eq!(recovered, RecoveredLog::default());
 

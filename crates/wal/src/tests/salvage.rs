@@ -74,7 +74,7 @@ fn a_shard_has_its_end_if_the_mark_shows_that_its_last_entry_was_read() {
     }
 
     let (disk, _) = log(&batches, &[0]);
-    disk.remove(&Path::new(DIR).join(crate::mark::NAME)).expect("in memory");
+    disk.remove(&Path::new(DIR).join(crate::sync_mark::NAME)).expect("in memory");
     assert_eq!(ends(&disk), [false, false]);
 }
 
@@ -153,7 +153,7 @@ fn an_unreadable_sector_is_damage_unless_it_is_behind_the_end_of_the_log() {
         drop(wal);
 
         // Without the mark, nothing else tells that the batch was complete.
-        disk.remove(&Path::new(DIR).join(crate::mark::NAME)).expect("in memory");
+        disk.remove(&Path::new(DIR).join(crate::sync_mark::NAME)).expect("in memory");
         disk.make_unreadable(&segment(1), offset).expect("in memory");
         match open(&disk, 65_536) {
             Ok((_, found)) => {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
-use super::lane::{ActiveRun, PendingVerdict, Subscription};
+use super::subscription::{ActiveRun, PendingVerdict, Subscription};
 use super::types::{
     ArrivedTask, DispatchEffects, FinishedRun, HandlerId, HandlerOptions, LeaderRequest, LeaseVerdict,
     RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse, SubscriptionKey, WorkerInstruction,

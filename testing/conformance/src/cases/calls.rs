@@ -9,8 +9,8 @@ use z4_proto::reason;
 
 use crate::gateway::Gateway;
 use crate::proxy::{Network, Proxy};
-use crate::remote::{RemoteProgram, about, base64, bytes_of, empty, push_order, text_of};
-use crate::trial::TestCase;
+use crate::remote_program::{RemoteProgram, about, base64, bytes_of, empty, push_order, text_of};
+use crate::test_case::TestCase;
 
 pub(super) async fn a_task_is_pushed_explained_and_cancelled(trial: &TestCase<'_>) -> Result<()> {
     let mut program = trial.program().await?;

@@ -9,11 +9,11 @@ use z4_client::{NewTask, TaskState};
 use z4_testkit::{ReservedPort, say};
 
 use crate::cluster::NOWHERE;
-use crate::names::with_hosts;
+use crate::host_names::with_hosts;
 use crate::program::TIMEOUT_VARIABLE;
 use crate::proxy::{Network, Proxy};
-use crate::remote::{RemoteProgram, WAIT, empty};
-use crate::trial::{TestCase, doing};
+use crate::remote_program::{RemoteProgram, WAIT, empty};
+use crate::test_case::{TestCase, doing};
 
 pub(super) async fn the_answer_to_a_push_is_lost(trial: &TestCase<'_>) -> Result<()> {
     let proxy = trial.proxy().await?;

@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use z4_client::TaskId;
 use z4_testkit::{Servers, Signal, TIMEOUT, say};
 
-use crate::remote::RemoteProgram;
-use crate::trial::TestCase;
+use crate::remote_program::RemoteProgram;
+use crate::test_case::TestCase;
 
 const ROUNDS: usize = 16;
 const BATCHES: usize = 25;

@@ -7,8 +7,8 @@ use serde_json::json;
 use z4_client::{NewTask, TaskState};
 use z4_testkit::Signal;
 
-use crate::remote::{WAIT, about};
-use crate::trial::{TestCase, doing, summary};
+use crate::remote_program::{WAIT, about};
+use crate::test_case::{TestCase, doing, summary};
 
 pub(super) async fn failures_are_recorded(trial: &TestCase<'_>) -> Result<()> {
     let mut worker = trial.worker(4).await?;
@@ -57,7 +57,8 @@ pub(super) async fn nothing_begins_during_a_pause(trial: &TestCase<'_>) -> Resul
     let tasks = [vec![NewTask::new(""); 100], vec![doing("gate"); 10]].concat();
     let ids = trial.add_all(tasks).await?;
     let mut worker = trial.worker(1).await?;
-    let find = |printed: &mut crate::remote::ProgramOutput| printed.begun.last().map(|begin| begin.id);
+    let find =
+        |printed: &mut crate::remote_program::ProgramOutput| printed.begun.last().map(|begin| begin.id);
     let running = worker
         .until("a long task begins", |printed| find(printed).filter(|id| ids[100..].contains(id)))
         .await?;

@@ -10,8 +10,8 @@ use z4_testkit::{Servers, Signal};
 
 use crate::cluster::{BETWEEN, LEADER};
 use crate::proxy::Network;
-use crate::remote::{RemoteProgram, WAIT, empty};
-use crate::trial::{TestCase, doing, summary};
+use crate::remote_program::{RemoteProgram, WAIT, empty};
+use crate::test_case::{TestCase, doing, summary};
 
 /// Longer than a short lease, and than the time after which either side gives up on a silent connection.
 const OUTAGE: Duration = Duration::from_secs(7);

@@ -9,8 +9,8 @@ use z4_client::{ClusterSecret, NewTask, NewUser, Quota, UserRole};
 use crate::cluster::{Cluster, Setup};
 use crate::program::TIMEOUT_VARIABLE;
 use crate::proxy::Proxy;
-use crate::remote::{RemoteProgram, empty, push_order, text_of};
-use crate::trial::TestCase;
+use crate::remote_program::{RemoteProgram, empty, push_order, text_of};
+use crate::test_case::TestCase;
 
 pub(super) async fn another_cluster_at_the_same_address_gets_no_call(trial: &TestCase<'_>) -> Result<()> {
     let other = Cluster::start(&trial.tools.z4, Setup::One).await?;

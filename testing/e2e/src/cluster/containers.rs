@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result, ensure};
 
 use super::fleet::Fleet;
-use super::tool::Z4tCommand;
+use super::z4t_command::Z4tCommand;
 use crate::workspace;
 
 /// The ports for clients that docker/docker-compose.yaml publishes on this machine.

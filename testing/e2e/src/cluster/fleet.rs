@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, anyhow};
 use serde_json::Value;
 use z4_testkit::Poller;
 
-use super::tool::Z4tCommand;
+use super::z4t_command::Z4tCommand;
 
 /// How long to wait between two checks of a condition.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);

@@ -7,7 +7,7 @@ use anyhow::Result;
 use z4_testkit::Servers;
 
 use super::fleet::Fleet;
-use super::tool::Z4tCommand;
+use super::z4t_command::Z4tCommand;
 
 /// Several hosts that are not started yet. Dropping this kills the processes and deletes their data.
 pub(crate) struct Processes {

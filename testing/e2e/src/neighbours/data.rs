@@ -16,7 +16,7 @@ use z4_proto::{CLUSTER, KV_REQUEST_ID, v1};
 use z4_testkit::{Poller, say};
 use z4_types::{BucketId, TaskId};
 
-use super::scene::{CALL_TIMEOUT, OngoingAttack, Tenant, TenantCluster};
+use super::tenant_cluster::{CALL_TIMEOUT, OngoingAttack, Tenant, TenantCluster};
 
 /// Sends the request ids that the host and the other tenant will use next.
 pub(super) async fn take_request_ids(scene: &TenantCluster, user: &Tenant) -> Result<OngoingAttack> {

@@ -17,7 +17,7 @@ use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{etcd, v1};
 use z4_testkit::{Poller, say};
 
-use super::scene::{CALL_TIMEOUT, OngoingAttack, Tenant, TenantCluster, holding};
+use super::tenant_cluster::{CALL_TIMEOUT, OngoingAttack, Tenant, TenantCluster, holding};
 
 const ENDLESS: &str =
     "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT COUNT(*) FROM r";

@@ -8,7 +8,7 @@
 //! are its consumers.
 //!
 //! # Not here
-//! - Checks: see `history.rs`. Reading answers: see `mail.rs`.
+//! - Checks: see `history.rs`. Reading answers: see `responses.rs`.
 
 mod unanswered;
 
@@ -34,7 +34,7 @@ use crate::client::{
 };
 use crate::model::TaskTag;
 use crate::report::CoverageCounts;
-use crate::shell::SimulatedHost;
+use crate::simulated_host::SimulatedHost;
 use crate::swarm::WorkloadConfig;
 
 /// How many ended leases are remembered, so that clients can try to use them.

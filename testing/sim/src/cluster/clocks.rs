@@ -27,7 +27,7 @@ use super::swarm::ClusterSimConfig;
 use crate::calls::{create_tasks, made};
 use crate::checks::{CheckResult, Violation, ensure};
 use crate::client::{CREDIT_BYTES, REQUEST_OVERHEAD, ids};
-use crate::shell::SimulatedHost;
+use crate::simulated_host::SimulatedHost;
 
 /// What happens to the clocks. The numbers are hours; a negative number sets a clock back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

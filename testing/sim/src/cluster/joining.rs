@@ -6,8 +6,9 @@
 //!   └──── if the disk failed: starts again ──── directories with an empty replica of shard 0 <─────────┘ ──> starts
 //! ```
 //! The registry's commands and answers, and the start from these directories, are the real code of hosts. But the code
-//! between connections (`cluster/joining.rs` and `cluster/answers.rs` in `z4-host`) is replaced here: which command the
-//! request of a host leads to, whose messages are accepted, and what is written to disk before a host becomes a member.
+//! between connections (`cluster/joining.rs` and `cluster/transport_handler.rs` in `z4-host`) is replaced here: which
+//! command the request of a host leads to, whose messages are accepted, and what is written to disk before a host
+//! becomes a member.
 //!
 //! # Not here
 //! - Finding a cluster: a host that wants to join always finds a host that is the leader, or believes to be it.

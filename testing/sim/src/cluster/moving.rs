@@ -3,7 +3,7 @@
 //! Every host that believes it leads the source runs a real `BucketMover`, whose requests can be lost, late or doubled
 //! (`moving/movers.rs`). Clients create, lease and ack tasks, some of which wait for tasks of other buckets
 //! (`moving/links.rs`). They often use an old copy of the registry. On top of the
-//! random faults, leaders die in the middle of moves. `moving/judge.rs` checks the logs of all shards together.
+//! random faults, leaders die in the middle of moves. `moving/oracle.rs` checks the logs of all shards together.
 //!
 //! The cluster also hands tasks over (`moving/hand_overs.rs`).
 //!
@@ -14,9 +14,9 @@
 
 mod backups;
 mod hand_overs;
-mod judge;
 mod links;
 mod movers;
+mod oracle;
 mod promises;
 
 mod states;
@@ -36,11 +36,11 @@ use super::scenario;
 use super::swarm::{ClusterSimConfig, choose};
 use crate::checks::{CheckResult, Violation};
 use crate::full_api::{EntryCollector, FullApiWorkload};
-use crate::shell::SimulatedHost;
+use crate::simulated_host::SimulatedHost;
 use hand_overs::HandOvers;
-use judge::MoveOracle;
 use links::Links;
 use movers::Movers;
+use oracle::MoveOracle;
 
 pub use states::REACHED;
 

@@ -26,7 +26,7 @@ use crate::faults;
 use crate::kv;
 use crate::net::SimNet;
 use crate::report::CoverageCounts;
-use crate::shell::{SimulatedHost, WriteStepResult};
+use crate::simulated_host::{SimulatedHost, WriteStepResult};
 use crate::versions::VersionPlan;
 
 /// Time between two runs of the controller, nanoseconds on the host's own clock.
@@ -195,7 +195,7 @@ impl Node {
         self.placed = boot.driver.status().iter().map(|status| (status.shard, status.applied)).collect();
         let (disk, clock) = (&self.disk, &self.clock);
         let mut shell = SimulatedHost::around(boot, &swarm.sizes, &self.config, disk, clock, booted, latest);
-        if swarm.seed >= crate::shell::FIRST_SEED_WITH_TURNS {
+        if swarm.seed >= crate::simulated_host::FIRST_SEED_WITH_TURNS {
             shell.use_turns(self.rng.fork(booted.0));
         }
         shell.connect(net.port_of(self.name.clone(), self.instance));

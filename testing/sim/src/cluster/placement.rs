@@ -3,7 +3,7 @@
 //!
 //! At any time the registry must be consistent. When the faults have ended and the hosts agree, each shard must follow
 //! its placement, or the registry must say why it does not. That the Raft groups really have these members is part of
-//! agreeing (`calm.rs`).
+//! agreeing (`quiesce.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use z4_env::disk::DiskCounters;
 
 use crate::checks::Violation;
-use crate::full_api::draw::QueueFeatures;
+use crate::full_api::generator::QueueFeatures;
 use crate::net::NetCounters;
 use crate::report::{CoverageCounts, SeedResult, SeedTotals};
 

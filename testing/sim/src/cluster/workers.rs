@@ -7,16 +7,16 @@
 //! Their tasks are short or long, fail, hang, or crash
 //! their process. One upset follows another: the leader dies or freezes, all hosts lose their power or stand still, a
 //! worker loses its host or its connection, is too busy to talk, or is killed. The simulation knows what each attempt
-//! has really done, and compares (`truth.rs`).
+//! has really done, and compares (`oracle.rs`).
 //!
 //! # Not here
 //! - Partitions that keep a worker from all hosts for long. It loses its leases then, as it should.
 //! - The door, which ends the stream of a worker whose machine has fallen silent.
 
 mod hosted;
+mod oracle;
 mod process;
 mod stream;
-mod truth;
 mod worker;
 
 use z4_env::Rng;
@@ -34,8 +34,8 @@ use crate::checks::{CheckResult, Violation, ensure};
 use crate::client::REQUEST_OVERHEAD;
 use crate::full_api::{EntryCollector, FullApiWorkload};
 use hosted::HostedWorker;
+use oracle::{AttemptOracle, HandlerBehavior, Job};
 use process::{Inbox, Process};
-use truth::{AttemptOracle, HandlerBehavior, Job};
 use worker::Worker;
 
 /// The only shard with tasks.

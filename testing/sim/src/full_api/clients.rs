@@ -2,7 +2,7 @@
 //! calls that wait for an answer, and consume tasks.
 //!
 //! # Not here
-//! - Checks: the ledger and the judge do them. The choice of commands: see `draw.rs`.
+//! - Checks: the ledger and the judge do them. The choice of commands: see `generator.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use z4_tasks::{LeaseOwner, encode};
 use z4_types::{BucketId, DurationMs, QueueName, RequestId, ShardId, TaskId, TaskStates};
 
 use super::HostAccess;
-use super::draw::{ClientAction, CommandGenerator, QueueFeatures};
-use super::judge::TaskOracle;
+use super::generator::{ClientAction, CommandGenerator, QueueFeatures};
 use super::ledger::ClientLedger;
-use super::twin::ReferenceShard;
+use super::oracle::TaskOracle;
+use super::reference_shard::ReferenceShard;
 use crate::checks::{CheckResult, Violation, ensure};
 use crate::client::{CREDIT_BYTES, HeldLease, ITEM_OVERHEAD, REQUEST_OVERHEAD, draw_task, is_due};
 use crate::model::{TaskTag, read_tag};

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use z4_tasks::outcome::CommandOutcome;
 use z4_types::{BucketId, LeaseToken, Millis, ShardId, TaskId};
 
-use super::twin::ReferenceShard;
+use super::reference_shard::ReferenceShard;
 use crate::checks::{CheckResult, ensure};
 
 /// All calls of clients whose commands have the same bytes.

@@ -6,8 +6,8 @@
 //! log.
 //!
 //! # Not here
-//! - What `draw.rs` never asks for: sorting, filters, and requests that are invalid in any state. Faults change nothing
-//!   about them, and the tests of `z4-kv` cover them.
+//! - What `generator.rs` never asks for: sorting, filters, and requests that are invalid in any state. Faults change
+//!   nothing about them, and the tests of `z4-kv` cover them.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -17,7 +17,7 @@ use z4_kv::{
 };
 use z4_multiraft::{FeedCursor, FeedUpdate};
 
-use super::draw::RequestGenerator;
+use super::generator::RequestGenerator;
 use super::host::{Host, decode};
 use super::model::Model;
 use crate::checks::{CheckResult, Violation, ensure};

@@ -8,7 +8,7 @@ use super::{CheckResult, DiskFaults, Event, HostSimulation, QueueStats, ReplicaF
 use z4_env::Rng;
 use z4_types::limits::OUTAGE_GRACE_MS;
 
-use crate::shell::SimulatedHost;
+use crate::simulated_host::SimulatedHost;
 
 /// For how many tasks each consumer gets credit: more than it can ever use.
 const PLENTY: u32 = 10_000;

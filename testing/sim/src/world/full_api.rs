@@ -8,7 +8,7 @@ use z4_types::{Millis, ShardId};
 use super::{CheckResult, HostSimulation, Violation, ensure};
 use crate::clock::SimClock;
 use crate::full_api::HostAccess;
-use crate::shell::SimulatedHost;
+use crate::simulated_host::SimulatedHost;
 
 /// At the end of a simulation, how many rounds can pass without any progress. The time steps grow from round to
 /// round, so these are years of simulated time.

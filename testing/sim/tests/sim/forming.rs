@@ -6,7 +6,7 @@ use std::path::Path;
 use z4_env::disk::{DiskOp, MemoryDisk};
 use z4_sim::SimClock;
 use z4_sim::checks::StateDigests;
-use z4_sim::shell::SimulatedHost;
+use z4_sim::simulated_host::SimulatedHost;
 use z4_sim::swarm::HostSimConfig;
 use z4_types::Millis;
 

@@ -1,6 +1,6 @@
 //! Runs a few seeds completely: no promise is broken, and the same seed gives the same digest.
 
-use z4_sim::shell::FIRST_SEED_WITH_TURNS;
+use z4_sim::simulated_host::FIRST_SEED_WITH_TURNS;
 use z4_sim::{cluster, world};
 
 #[test]
@@ -34,6 +34,6 @@ fn clusters_keep_every_promise_while_some_turns_take_long() {
 #[test]
 fn many_shards_hibernate_and_survive_the_death_of_a_host() {
     for seed in [1, 2] {
-        assert_eq!(cluster::many::run(seed, 100, |_, _| ()), Ok(()), "seed {seed}");
+        assert_eq!(cluster::many_shards::run(seed, 100, |_, _| ()), Ok(()), "seed {seed}");
     }
 }

@@ -10,7 +10,7 @@ use z4_host::Error;
 use z4_sim::SimClock;
 use z4_sim::calls::create_tasks;
 use z4_sim::checks::StateDigests;
-use z4_sim::shell::SimulatedHost;
+use z4_sim::simulated_host::SimulatedHost;
 use z4_sim::swarm::HostSimConfig;
 use z4_task_shard::{ConsumerId, ConsumerOptions, Delivery, DeliverySink, TaskProposal, WriteRequest};
 use z4_tasks::command::{Command, LeaseVerdict, NewTask, SetGroup, Settlement};

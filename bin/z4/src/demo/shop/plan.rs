@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use z4_client::{NewTask, QueuePatch, RetryPolicy};
 
-use super::dice::DemoRng;
-use super::troubles::{BAD_AMOUNT, DECLINED, FailureMode, GONE, GREYLISTED, TIMED_OUT, UNAVAILABLE};
+use super::failure_modes::{BAD_AMOUNT, DECLINED, FailureMode, GONE, GREYLISTED, TIMED_OUT, UNAVAILABLE};
+use super::rng::DemoRng;
 use super::{DAY, HOUR, MINUTE, reminders, tasks};
 
 pub(super) const CHARGES: &str = "billing/charges";

@@ -14,7 +14,7 @@ use serde_json::json;
 use z4_client::{Millis, NewTask};
 use z4_env::{Clock as _, RealClock};
 
-use super::dice::DemoRng;
+use super::rng::DemoRng;
 use super::tasks::Customer;
 use super::{DAY, HOUR, MINUTE};
 

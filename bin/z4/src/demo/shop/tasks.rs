@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use z4_client::{KeyPolicy, NewTask};
 
-use super::dice::DemoRng;
 use super::plan::{NOISY_TENANT, TENANTS};
+use super::rng::DemoRng;
 
 const FIRST_NAMES: [&str; 10] =
     ["Ada", "Bruno", "Chen", "Dara", "Elif", "Femi", "Greta", "Hugo", "Ines", "Kenji"];

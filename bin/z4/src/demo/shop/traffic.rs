@@ -11,9 +11,9 @@ use tokio::time::sleep;
 use z4_client::{Client, Error, HandlerError, Task};
 use z4_env::{Clock as _, RealClock};
 
-use super::dice::DemoRng;
 use super::plan::{CHARGES, INVOICES, Queue, RECEIPTS};
-use super::{MINUTE, tasks, troubles};
+use super::rng::DemoRng;
+use super::{MINUTE, failure_modes, tasks};
 
 /// The period in minutes and the height of each wave. The periods have no common rhythm, so the sum does not repeat.
 const WAVES: [(f64, f64); 3] = [(3.1, 0.15), (11.0, 0.35), (47.0, 0.2)];
@@ -61,7 +61,7 @@ pub(super) async fn work(queue: &Queue, task: Task) -> Result<Option<Vec<u8>>, H
     // The id decides, so a task has the same trouble in each attempt.
     let mut dice = DemoRng::new((task.id.0 >> 64) as u64 ^ task.id.0 as u64);
     let trouble = queue.troubles.iter().find(|trouble| trouble.hits(&task.payload, dice.fraction()));
-    if let Some(line) = troubles::log(&task.payload) {
+    if let Some(line) = failure_modes::log(&task.payload) {
         task.attempt.log(line);
     }
 

@@ -19,7 +19,7 @@ use z4_proto::etcd::compare::{CompareResult, CompareTarget, TargetUnion};
 use z4_proto::etcd::request_op::Request;
 use z4_proto::etcd::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
-use crate::pairs::{UNBOUNDED, prefix_range};
+use crate::key_values::{UNBOUNDED, prefix_range};
 
 /// A line with an operation. The names of the options are etcdctl's.
 #[derive(Parser)]

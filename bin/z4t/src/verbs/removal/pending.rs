@@ -11,7 +11,7 @@ use z4_client::{Client, ErrorKind};
 use z4_proto::v1::ListPendingTasksRequest;
 use z4_types::reason;
 
-use crate::ask::Preview;
+use crate::confirmation::Preview;
 use crate::failure::Failure;
 use crate::output::{self, Text, things};
 use crate::undo::UndoFile;

@@ -14,7 +14,7 @@ use z4_types::{BucketSet, QueueName};
 use super::upload::Upload;
 use super::{Source, Target, described_queues, tasks_by_queue, users};
 use crate::args::Restore;
-use crate::ask::{Preview, some_of};
+use crate::confirmation::{Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Text, TextTone};
 use crate::session::Session;

@@ -11,7 +11,7 @@ use z4_types::{BucketId, BucketSet, ShardId, ShardKind};
 use super::upload::Upload;
 use super::{Source, Target, described_queues, tasks_by_queue};
 use crate::args::Restore;
-use crate::ask::{Preview, some_of};
+use crate::confirmation::{Preview, some_of};
 use crate::failure::Failure;
 use crate::output::Text;
 use crate::session::Session;

@@ -10,7 +10,7 @@ use z4_backup::{Backup, BackupLocation};
 use z4_types::Millis;
 
 use super::{Source, Target};
-use crate::ask::{Preview, some_of};
+use crate::confirmation::{Preview, some_of};
 use crate::output::Text;
 use crate::time::format_time;
 

@@ -12,7 +12,7 @@ use z4_types::TaskId;
 
 use super::*;
 use crate::Client;
-use crate::fake::FakeServer;
+use crate::fake_server::FakeServer;
 
 /// A span that has ended: its name, kind, parent, own id and status.
 type Ended = (String, SpanKind, SpanId, SpanId, Status);

@@ -9,7 +9,7 @@ use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{BATCH_BYTES_MAX, SETTLE_BATCH_MAX};
 use z4_types::{DurationMs, Failure, reason};
 
-use super::names::{self, NamedTasks, TaskSelectors, check_count, selected};
+use super::selectors::{self, NamedTasks, TaskSelectors, check_count, selected};
 use crate::convert::{change, duration, etag, etag_text, settlement, timestamp};
 
 /// The rates that a caller can ask for, in tasks per second.
@@ -128,7 +128,7 @@ pub(super) async fn update_one(
     request: v1::UpdateTaskRequest,
 ) -> Result<v1::UpdateTaskResponse, Failure> {
     let target = TargetTask {
-        which: names::one(&request.id, &request.queue, &request.key)?,
+        which: selectors::one(&request.id, &request.queue, &request.key)?,
         etag: etag(&request.etag)?,
     };
     let update = change(request.update, request.update_mask.as_ref())?.of(target);

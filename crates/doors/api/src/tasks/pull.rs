@@ -54,7 +54,7 @@ use z4_types::limits::{CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX, CONSUME
 use z4_types::{ErrorKind, Failure, LeaseToken, reason};
 
 use super::changes::settle;
-use super::crowds::{ConsumerCounts, CountedConsumer};
+use super::consumer_counts::{ConsumerCounts, CountedConsumer};
 use crate::convert::{consumer_name, lease_wish, pb_duration, queue_name};
 use crate::messages::{self, leased_task};
 

@@ -34,7 +34,7 @@ use z4_types::limits::{LEASE_MS_DEFAULT, PROGRESS_BYTES_MAX};
 use z4_types::{Failure, cut};
 use z4_worker::dispatch::{HandlerId, RunId, WorkerInstruction};
 
-use super::crowds::{ConsumerCounts, CountedConsumer};
+use super::consumer_counts::{ConsumerCounts, CountedConsumer};
 use super::pull::silence;
 use crate::convert::pb_duration;
 

@@ -1,21 +1,21 @@
 //! Tests the task API with real clients and a real host. What tasks do is tested in `z4-tasks`, where tests are
 //! much faster.
 
-mod after;
 mod attempts;
 mod changes;
-mod ends;
+mod dependencies;
+mod disconnects;
 mod events;
 mod explain;
-mod finding;
 mod forward;
-mod gone;
 mod hostile;
+mod insights;
 mod json;
-mod keys;
 mod limits;
 mod queues;
 mod schedules;
+mod termination;
+mod unique_keys;
 pub(crate) mod work;
 
 use std::time::Duration;

@@ -12,11 +12,11 @@ use z4_service::Verb;
 use z4_types::{Failure, TaskId};
 
 use super::{Question, cluster, form, removal};
+use crate::formatting::{ShellCommand, count, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Notice, PropertyList, Span, Tone, paragraph, progress, stack};
-use crate::visit::{ApiResult as _, PageRequest, queue_or_any};
-use crate::words::{ShellCommand, count, things};
+use crate::request::{ApiResult as _, PageRequest, queue_or_any};
 
 /// How many tasks of all queues one piece has.
 const PIECE: u32 = 1_000;

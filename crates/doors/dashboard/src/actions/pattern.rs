@@ -6,11 +6,11 @@ use z4_service::{Resource, Verb};
 use z4_types::{ErrorKind, Failure};
 
 use super::{Question, cluster, form, or_word};
+use crate::formatting::{ShellCommand, count, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Line, Notice, Span, Tone, paragraph, progress, stack};
-use crate::visit::{ApiResult as _, PageRequest, ROWS, queue_or_any};
-use crate::words::{ShellCommand, count, things};
+use crate::request::{ApiResult as _, PageRequest, ROWS, queue_or_any};
 
 /// How many queues the question counts. That is one page of the API.
 const COUNTED_MAX: u32 = 1_000;

@@ -17,10 +17,10 @@ use z4_service::Verb;
 use z4_types::{ErrorKind, Failure, reason};
 
 use super::bulk::{BulkAction, purged};
+use crate::formatting::things;
 use crate::frame::PageResponse;
 use crate::parts::{Html, Notice, Span, Tone, paragraph, stack};
-use crate::visit::{ApiResult as _, CALL_MS, PageRequest, queue_or_any};
-use crate::words::things;
+use crate::request::{ApiResult as _, CALL_MS, PageRequest, queue_or_any};
 
 /// The largest file. It is made in memory, so that a failure shows an error and never leaves half a file.
 const FILE_BYTES_MAX: usize = 16 << 20;

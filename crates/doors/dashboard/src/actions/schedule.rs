@@ -9,11 +9,11 @@ use z4_types::Failure;
 
 use super::{Question, form, or_word};
 use crate::clock::{Clock, millis};
+use crate::formatting::{ShellCommand, sentence, span};
 use crate::link::Link;
 use crate::parts::{Field, Html, Span, Table, Tone, paragraph, remark, row, stack, without_field};
 use crate::payload::editable;
-use crate::visit::{ApiResult as _, PageRequest, queue_or_any};
-use crate::words::{ShellCommand, sentence, span};
+use crate::request::{ApiResult as _, PageRequest, queue_or_any};
 
 /// The choices, by the words of `z4t schedule create --overlap`.
 const OVERLAPS: &[(&str, &str)] = &[

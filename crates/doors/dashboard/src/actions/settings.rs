@@ -10,11 +10,11 @@ use z4_types::queue_settings::{HIDDEN, SETTINGS, SettingKind, SettingSection, Se
 use z4_types::{Failure, reason};
 
 use super::{Question, form, see};
+use crate::formatting::{ShellCommand, sentence};
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Notice, Span, Tone, code, paragraph, stack};
-use crate::visit::{ApiResult as _, PageRequest};
-use crate::words::{ShellCommand, sentence};
+use crate::request::{ApiResult as _, PageRequest};
 
 const SECTIONS: [(SettingSection, &str); 5] = [
     (SettingSection::Delivery, "Delivery"),

@@ -7,10 +7,10 @@ use z4_service::{Resource, Verb};
 use z4_types::{Failure, Millis, reason};
 
 use super::{Question, cluster, form, removal};
+use crate::formatting::{ShellCommand, things};
 use crate::link::Link;
 use crate::parts::{Field, Notice, Tone, paragraph, stack};
-use crate::visit::{ApiResult as _, PageRequest, queue_or_any};
-use crate::words::{ShellCommand, things};
+use crate::request::{ApiResult as _, PageRequest, queue_or_any};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SingleAction {

@@ -15,11 +15,11 @@ use z4_types::{Failure, Millis, reason};
 
 use super::single::{new_time, only};
 use super::{Question, form, or_word};
+use crate::formatting::{ShellCommand, shortened, span};
 use crate::link::Link;
 use crate::parts::{Field, Html, PropertyList, Span, Tone, paragraph, remark, stack};
 use crate::payload::editable;
-use crate::visit::{ApiResult as _, PageRequest, queue_or_any};
-use crate::words::{ShellCommand, shortened, span};
+use crate::request::{ApiResult as _, PageRequest, queue_or_any};
 
 type Labels = BTreeMap<String, String>;
 

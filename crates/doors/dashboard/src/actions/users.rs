@@ -9,11 +9,11 @@ use z4_types::values::{parse_size, size_text};
 use z4_types::{Failure, reason};
 
 use super::{Question, cluster, form, or_word, see};
+use crate::formatting::ShellCommand;
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Notice, Span, Tone, code, paragraph, stack};
-use crate::visit::{ApiResult as _, PageRequest};
-use crate::words::ShellCommand;
+use crate::request::{ApiResult as _, PageRequest};
 
 /// The name and the label of each field of a quota.
 const QUOTA: [(&str, &str); 4] = [

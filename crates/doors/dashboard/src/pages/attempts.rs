@@ -3,8 +3,8 @@
 use z4_proto::v1::{Attempt, AttemptOutcome, Task};
 
 use crate::clock::{Clock, millis};
+use crate::formatting::{roughly, things};
 use crate::parts::{Card, Html, Line, Span, Tone, code, entry, folded, paragraph, remark, stack};
-use crate::words::{roughly, things};
 
 pub(super) fn card(clock: &Clock, task: &Task) -> Option<Card> {
     let latest = task.attempts.last()?.number;

@@ -2,9 +2,9 @@
 
 use z4_proto::v1::{Attention, Concern, QueueSummary};
 
+use crate::formatting::shortened;
 use crate::link::Link;
 use crate::parts::{Line, Span, Tone};
-use crate::words::shortened;
 
 /// Returns the name of a kind of attention.
 pub(super) fn name(attention: Attention) -> &'static str {

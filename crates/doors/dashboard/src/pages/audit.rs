@@ -5,11 +5,11 @@ use z4_service::{Resource, Verb};
 use z4_types::{DurationMs, FailedChangeAudit, Failure, Millis, TaskChangeText};
 
 use crate::clock::millis;
+use crate::formatting::sentence;
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, EmptyState, Field, Form, Line, Notice, Span, Table, Tone, more, progress, row};
-use crate::visit::{ApiResult as _, PageRequest, ROWS};
-use crate::words::sentence;
+use crate::request::{ApiResult as _, PageRequest, ROWS};
 
 /// The most changes that one call returns.
 const CALL_CHANGES: u64 = 256;

@@ -7,13 +7,13 @@ use z4_types::{Failure, labels};
 
 use super::queue::Queue;
 use crate::clock::millis;
+use crate::formatting::{ShellCommand, count, shortened, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{
     Card, EmptyState, Line, Notice, PropertyList, Span, Table, Tabs, Tile, Tiles, Tone, more, row, shares,
 };
-use crate::visit::{ApiResult as _, PageRequest};
-use crate::words::{ShellCommand, count, shortened, things};
+use crate::request::{ApiResult as _, PageRequest};
 
 /// How much of a description is used as a name, bytes.
 const NAME_BYTES_MAX: usize = 80;

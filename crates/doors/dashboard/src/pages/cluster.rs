@@ -7,11 +7,11 @@ use z4_proto::{failures_tolerated, impairment};
 use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
+use crate::formatting::{bytes, count, roughly, sentence, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Line, Notice, Span, Table, Tile, Tiles, Tone, more, row};
-use crate::visit::{ApiResult as _, PageRequest, ROWS};
-use crate::words::{bytes, count, roughly, sentence, things};
+use crate::request::{ApiResult as _, PageRequest, ROWS};
 
 /// What this host knows about the cluster.
 pub(super) struct State {

@@ -11,10 +11,10 @@ use z4_types::{Failure, reason};
 
 use super::queue::Queue;
 use crate::clock::millis;
+use crate::formatting::{ShellCommand, count, sentence, things};
 use crate::frame::Page;
 use crate::parts::{Card, EmptyState, Field, Form, Line, Span, Table, Tabs, Tone, command, remark, row};
-use crate::visit::{ApiResult as _, PageRequest, ROWS};
-use crate::words::{ShellCommand, count, sentence, things};
+use crate::request::{ApiResult as _, PageRequest, ROWS};
 
 /// How many queues are read.
 const QUEUES_MAX: u32 = 50;

@@ -6,11 +6,11 @@ use z4_types::Failure;
 
 use super::queue::Queue;
 use crate::clock::millis;
+use crate::formatting::{count, shortened, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, EmptyState, Html, Line, Span, Tone, code, entry, paragraph, remark};
-use crate::visit::{ApiResult as _, PageRequest};
-use crate::words::{count, shortened, things};
+use crate::request::{ApiResult as _, PageRequest};
 
 pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let name = visit.get("name");

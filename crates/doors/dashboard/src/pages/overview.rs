@@ -7,12 +7,12 @@ use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
 use super::cluster::State;
-use super::{attention, past, queues};
+use super::{attention, history, queues};
+use crate::formatting::{about, count, roughly, sentence, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, EmptyState, Line, Notice, Span, Tile, Tiles, Tone, paragraph};
-use crate::visit::{ApiResult as _, PageRequest, queue_or_any};
-use crate::words::{about, count, roughly, sentence, things};
+use crate::request::{ApiResult as _, PageRequest, queue_or_any};
 
 /// How many queues the page lists.
 const QUEUES: u32 = 12;
@@ -33,7 +33,7 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
             let request = v1::GetOverviewRequest { page_size: QUEUES, ..Default::default() };
             visit.insights().get_overview(request).await.answer()
         }),
-        when(sees_queues, past::charts(visit, "")),
+        when(sees_queues, history::charts(visit, "")),
         when(sees_cluster, State::read(visit)),
     );
     let page = page.add(verdict(overview.as_ref(), cluster.as_ref()));

@@ -4,13 +4,13 @@ use z4_proto::v1::{self, Explanation, Obstacle, QueueConfig, QueueStats, QueueSu
 use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
-use super::{attention, future, past, types};
+use super::{attention, forecast, history, types};
 use crate::clock::{Clock, millis};
+use crate::formatting::{about, count, roughly, sentence, shortened, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Line, Notice, Span, Tabs, Tile, Tiles, Tone};
-use crate::visit::{ApiResult as _, PageRequest};
-use crate::words::{about, count, roughly, sentence, shortened, things};
+use crate::request::{ApiResult as _, PageRequest};
 
 /// The pages of a queue: the name, the page, and the value of its URL that names the queue.
 const TABS: [(&str, &str, &str); 10] = [
@@ -95,8 +95,8 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
         Queue::read(visit, name),
         queues.explain_queue(v1::ExplainQueueRequest { queue: name.to_owned() }),
         summary(visit, name),
-        future::card(visit, name),
-        past::charts(visit, name),
+        forecast::card(visit, name),
+        history::charts(visit, name),
         types::history(visit, name, None),
     );
     let (queue, explained) = (queue?, explained.answer()?);
@@ -108,7 +108,7 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     }
     let page = queue.page(visit).live().add(notice);
     let tiles = tiles(visit, &queue, explained.consumers, attention::is_late(&summary));
-    Ok(page.add(tiles).add(future).add(past).add(times.map(|history| past::times(visit, &history))))
+    Ok(page.add(tiles).add(future).add(past).add(times.map(|history| history::times(visit, &history))))
 }
 
 /// Returns what the overview knows of a queue. Queues that need attention come first there, so one page is enough.

@@ -7,11 +7,11 @@ use z4_types::Failure;
 use super::queue::Queue;
 use super::settings::rate;
 use crate::clock::millis;
+use crate::formatting::{ShellCommand, count};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, EmptyState, Line, Span, Table, Tone, more, row};
-use crate::visit::{ApiResult as _, PageRequest, ROWS};
-use crate::words::{ShellCommand, count};
+use crate::request::{ApiResult as _, PageRequest, ROWS};
 
 pub(super) async fn groups(visit: &PageRequest) -> Result<Page, Failure> {
     let (name, mut queues) = (visit.get("name"), visit.queues());

@@ -5,11 +5,11 @@ use z4_service::Verb;
 use z4_types::{DurationMs, Failure};
 
 use super::attention;
+use crate::formatting::{ShellCommand, about, count, roughly, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, EmptyState, Field, Form, Line, Notice, Span, Table, Tabs, Tone, more, remark, row};
-use crate::visit::{ApiResult as _, PageRequest, ROWS, queue_or_any};
-use crate::words::{ShellCommand, about, count, roughly, things};
+use crate::request::{ApiResult as _, PageRequest, ROWS, queue_or_any};
 
 /// `GetOverview` leaves out at most this many queues.
 const SKIP_MAX: u64 = 10_000;

@@ -9,14 +9,14 @@ use super::queue::Queue;
 use super::tasks::badge;
 use crate::actions::next_times;
 use crate::clock::millis;
+use crate::formatting::{ShellCommand, count, exactly, span, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{
     Card, EmptyState, Line, Notice, PropertyList, Span, Table, Tone, beside, more, paragraph, row, stack,
 };
 use crate::payload;
-use crate::visit::{ApiResult as _, PageRequest, ROWS, queue_or_any};
-use crate::words::{ShellCommand, count, exactly, span, things};
+use crate::request::{ApiResult as _, PageRequest, ROWS, queue_or_any};
 
 /// How many records of the history are shown, unless the visitor asks for all.
 const HISTORY: u32 = 20;

@@ -7,11 +7,11 @@ use z4_proto::v1;
 use z4_types::{Failure, TaskId};
 
 use super::{queues, tasks};
+use crate::formatting::{sentence, shortened, things};
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, EmptyState, Notice, PropertyList, Span, Tone, paragraph};
-use crate::visit::{ApiResult as _, PageRequest};
-use crate::words::{sentence, shortened, things};
+use crate::request::{ApiResult as _, PageRequest};
 
 /// How many queues are shown.
 const QUEUES: u32 = 10;

@@ -7,10 +7,10 @@ use z4_types::queue_settings::{SETTINGS, SettingDisplay, SettingKind, SettingSec
 use z4_types::values::rate_in_words;
 
 use super::queue::Queue;
+use crate::formatting::{count, exactly, span, things};
 use crate::frame::Page;
 use crate::parts::{Card, Line, PropertyList, Span, Tone, beside, remark, stack};
-use crate::visit::PageRequest;
-use crate::words::{count, exactly, span, things};
+use crate::request::PageRequest;
 
 pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let queue = Queue::read(visit, visit.get("name")).await?;

@@ -3,12 +3,12 @@
 use z4_proto::v1::{self, QueryResponse, query_response::Kind};
 use z4_types::{Failure, TaskId};
 
+use crate::formatting::{ShellCommand, shortened, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, EmptyState, Field, Form, Line, PropertyList, Span, Table, command, paragraph};
 use crate::payload::{as_text, glimpse};
-use crate::visit::{ApiResult as _, PageRequest};
-use crate::words::{ShellCommand, shortened, things};
+use crate::request::{ApiResult as _, PageRequest};
 
 /// How many rows are shown.
 const ROWS_MAX: usize = 200;

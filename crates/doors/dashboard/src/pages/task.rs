@@ -9,12 +9,12 @@ use z4_types::{ErrorKind, Failure};
 use super::queue::explanation;
 use super::settings::retry;
 use super::tasks::{KEPT, badge, tone};
-use super::{attempts, audit, batches, steps, timeline};
+use super::{attempts, audit, batches, timeline, workflows};
+use crate::formatting::{count, exactly, span};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, EmptyState, PropertyList, Span, Tone, beside, code, paragraph, stack};
-use crate::visit::{ApiResult as _, PageRequest};
-use crate::words::{count, exactly, span};
+use crate::request::{ApiResult as _, PageRequest};
 use crate::{arguments, payload};
 
 pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
@@ -38,9 +38,9 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     };
     let (life, before, after, batch) = tokio::join!(
         timeline::card(visit, &task),
-        steps::before(visit, &task, &said.blockers),
-        steps::after(visit, &task),
-        steps::batch(visit, &task),
+        workflows::before(visit, &task, &said.blockers),
+        workflows::after(visit, &task),
+        workflows::batch(visit, &task),
     );
     let has_followers = after.is_some();
     let tone = if said.obstacle() == Obstacle::Next { Tone::Good } else { tone(task.state()) };
@@ -57,7 +57,7 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let error = text("Last error", if is_shown { "" } else { &task.last_error });
     let attempts = attempts::card(&visit.clock, &task);
     let left = [
-        steps::origin(&task).into(),
+        workflows::origin(&task).into(),
         text("Progress", &task.progress),
         before.into(),
         after.into(),
@@ -78,7 +78,7 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
         why = why.line(Span::from(text).faint());
     }
     if task.state() == TaskState::Cancelled {
-        why = why.line(match steps::moved(&task) {
+        why = why.line(match workflows::moved(&task) {
             Some(line) => line,
             None => audit::who_cancelled(visit, &task).await,
         });

@@ -15,14 +15,14 @@ use z4_service::{Resource, TargetKind, Verb};
 use z4_types::{Failure, TaskId};
 
 use super::queue::Queue;
+use crate::formatting::{count, things};
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{
     Card, EmptyState, Field, Form, Html, Line, PropertyList, Span, Tabs, Tone, more, paragraph, progress,
     remark,
 };
-use crate::visit::{PageRequest, queue_or_any};
-use crate::words::{count, things};
+use crate::request::{PageRequest, queue_or_any};
 pub(super) use find::{FoundTasks, search};
 pub(super) use table::table;
 

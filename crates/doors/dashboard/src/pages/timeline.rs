@@ -5,9 +5,9 @@ use z4_proto::v1::{self, Event, EventType, Task, TaskState};
 use z4_types::Failure;
 
 use crate::clock::{Clock, millis};
+use crate::formatting::{shortened, things};
 use crate::parts::{Card, Line, Timeline, TimelineEntry, Tone, remark};
-use crate::visit::{ApiResult as _, PageRequest};
-use crate::words::{shortened, things};
+use crate::request::{ApiResult as _, PageRequest};
 
 /// How many calls may be made for the events of a task. Each looks at a thousand events of the queue, from the task's
 /// creation on.

@@ -5,12 +5,12 @@ use z4_proto::v1::{self, AttemptStats, GetTypeHistoryResponse, Percentiles, Type
 use z4_types::Failure;
 
 use super::queue::Queue;
-use super::{attempts, failures, past};
+use super::{attempts, failures, history};
+use crate::formatting::{ShellCommand, about, count, measured, seconds, sentence, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Direction, EmptyState, Line, Span, Table, Tile, Tiles, paragraph, remark, row};
-use crate::visit::{ApiResult as _, PageRequest};
-use crate::words::{ShellCommand, about, count, measured, seconds, sentence, things};
+use crate::request::{ApiResult as _, PageRequest};
 
 /// How many types the list shows.
 const TYPES: u32 = 200;
@@ -41,11 +41,11 @@ pub(super) async fn list(visit: &PageRequest) -> Result<Page, Failure> {
 
     let all = things(listed.type_count, "type");
     let title = if listed.type_count > TYPES.into() { format!("The first {TYPES} of {all}") } else { all };
-    let period = if past::wanted(visit) == v1::Span::Day { "day" } else { "hour" };
+    let period = if history::wanted(visit) == v1::Span::Day { "day" } else { "hour" };
     let note = format!(
         "Attempts that have ended in the last {period}. Times are 95th percentiles, with the median below"
     );
-    let card = Card::new(title).note(note).tools(past::switch(visit, "Span"));
+    let card = Card::new(title).note(note).tools(history::switch(visit, "Span"));
     let card = listed.gaps.iter().fold(card, |card, gap| card.add(remark(sentence(gap))));
     let empty =
         EmptyState::new("No attempts yet", "Give tasks a type, and see here which fail and which are slow.")
@@ -117,8 +117,8 @@ pub(super) async fn one(visit: &PageRequest) -> Result<Page, Failure> {
         .live()
         .add(tiles)
         .add(error)
-        .add(past::attempts(visit, &history))
-        .add(past::times(visit, &history)))
+        .add(history::attempts(visit, &history))
+        .add(history::times(visit, &history)))
 }
 
 /// Returns the card about the commonest error of a type, if it has failed lately.
@@ -147,7 +147,7 @@ async fn commonest_error(visit: &PageRequest, queue: &str, name: &str) -> Result
 async fn types(visit: &PageRequest, order: TypeOrder) -> Result<v1::ListTypesResponse, Failure> {
     let request = v1::ListTypesRequest {
         queue: visit.get("queue").to_owned(),
-        span: past::wanted(visit).into(),
+        span: history::wanted(visit).into(),
         order: order.into(),
         page_size: TYPES,
     };
@@ -163,7 +163,7 @@ pub(super) async fn history(
     let request = v1::GetTypeHistoryRequest {
         queue: queue.to_owned(),
         r#type: name.map(str::to_owned),
-        span: past::wanted(visit).into(),
+        span: history::wanted(visit).into(),
     };
     visit.insights().get_type_history(request).await.answer()
 }

@@ -5,13 +5,13 @@ use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
 use crate::clock::millis;
+use crate::formatting::{bytes, count};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{
     Card, EmptyState, Line, Notice, PropertyList, Span, Table, Tone, more, paragraph, remark, row,
 };
-use crate::visit::{ApiResult as _, PageRequest, ROWS};
-use crate::words::{bytes, count};
+use crate::request::{ApiResult as _, PageRequest, ROWS};
 
 pub(super) async fn list(visit: &PageRequest) -> Result<Page, Failure> {
     let users = visit.access().list_users(v1::ListUsersRequest {}).await.answer()?.users;

@@ -8,8 +8,8 @@ use std::fmt::Write as _;
 use askama::Template;
 use z4_types::DurationMs;
 
+use crate::formatting::{about, count, exactly, measured, roughly};
 use crate::link::Link;
-use crate::words::{about, count, exactly, measured, roughly};
 
 /// The colour of a series, by what it counts.
 #[derive(Clone, Copy)]

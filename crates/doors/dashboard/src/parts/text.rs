@@ -2,8 +2,8 @@
 
 use askama::Template;
 
+use crate::formatting::{count, measured, seconds, shortened};
 use crate::link::Link;
-use crate::words::{count, measured, seconds, shortened};
 
 /// What a colour means. It means the same on every page, and never stands without a word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,7 +12,6 @@ use super::{Gateway, converter};
 use crate::auth::AuthService;
 use crate::cluster::ClusterService;
 use crate::election::{ElectionService, observe};
-use crate::hub::WatchHub;
 use crate::kv::KvService;
 use crate::lease::{LeaseService, renew_all};
 use crate::lock::LockService;
@@ -28,6 +27,7 @@ use crate::proto::v3lockpb::lock_server::Lock;
 use crate::snapshot::snapshot;
 use crate::store::Store;
 use crate::watch::watch_decoded;
+use crate::watch_hub::WatchHub;
 use crate::{failures, pb};
 
 /// What the paths begin with. Clients that were written for etcd 3.3 use the second.

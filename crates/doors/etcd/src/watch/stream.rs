@@ -18,10 +18,10 @@ use z4_types::{ErrorKind, Failure};
 
 use super::fragment::fragments;
 use super::outbox::{BATCH_BYTES, Sender};
-use crate::hub::{InboxBatch, Subscription, WatchHub};
 use crate::pb::watch_request::RequestUnion;
 use crate::store::{Store, unexpected};
-use crate::{answers, failures, pb, requests};
+use crate::watch_hub::{InboxBatch, Subscription, WatchHub};
+use crate::{failures, pb, requests, responses};
 
 /// About how many changes are read from the history at a time.
 const HISTORY_CHANGES: u64 = 1_000;
@@ -317,7 +317,7 @@ impl Stream {
             {
                 self.subscription.unwatch(&wishes.range);
             }
-            let response = answers::notice(notice, headers);
+            let response = responses::notice(notice, headers);
             for part in fragments(response, fragment) {
                 bytes += part.encoded_len();
                 batch.push(part);

@@ -10,9 +10,9 @@ use z4_testkit::until_blocking;
 
 use super::hosts::{ENDLESS, Member, ask, begin, code, form, one, patient, prepare};
 use super::secured::{connect, request_for_tls, secured};
+use crate::auth_methods::AuthMethod::{self, CachingSha2, Native};
 use crate::client::Client;
 use crate::processes::{Processes, STRANGERS_MAX};
-use crate::proof::AuthMethod::{self, CachingSha2, Native};
 
 /// Returns who is logged in, or the number of the error.
 fn outcome(client: z4_sql::Result<Client>) -> String {

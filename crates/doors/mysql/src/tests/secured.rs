@@ -10,8 +10,8 @@ use z4_sql::{Error, Result};
 use z4_testkit::{TIMEOUT, until_blocking};
 
 use super::hosts::{Member, form, patient, prepare};
+use crate::auth_methods::AuthMethod;
 use crate::client::Client;
-use crate::proof::AuthMethod;
 use crate::wire::decode::capability::{PROTOCOL_41, TLS};
 use crate::wire::encode::Packets;
 

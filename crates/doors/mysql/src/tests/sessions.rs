@@ -3,8 +3,8 @@
 use std::io::Write as _;
 
 use super::hosts::{MAIL, ask, code, dated, one};
+use crate::auth_methods::AuthMethod;
 use crate::client::Client;
-use crate::proof::AuthMethod;
 use crate::wire::decode::field;
 use crate::wire::encode::{PAYLOAD_MAX, STATUS_MORE_RESULTS};
 

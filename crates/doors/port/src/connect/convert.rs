@@ -18,8 +18,8 @@ use z4_host::{PoolClaim, ResourcePool};
 use z4_proto::reason;
 use z4_types::{ErrorKind, Failure};
 
-use super::mistakes;
-use super::readable::{self, StandardJson};
+use super::diagnostics;
+use super::payload_encoding::{self, StandardJson};
 use crate::json::JsonTranscoder;
 use crate::schema::DECODED_BYTES_MAX;
 
@@ -67,9 +67,9 @@ pub(super) fn from_json(
     }
     check_json_size(text)?;
 
-    let StandardJson { text, warning } = readable::request(message, text)?;
+    let StandardJson { text, warning } = payload_encoding::request(message, text)?;
     let encoded = json.text_to_protobuf(message.clone(), &text);
-    Ok((encoded.map_err(|why| mistakes::find(json, message, &text, &why))?, warning))
+    Ok((encoded.map_err(|why| diagnostics::find(json, message, &text, &why))?, warning))
 }
 
 /// Checks that a text is small enough to be parsed into a tree.

@@ -17,8 +17,8 @@ use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
 use z4_types::{ErrorKind, Failure};
 
-use crate::counts;
-use crate::plain::{status_of, tell_retry};
+use crate::call_counts;
+use crate::plain_http::{status_of, tell_retry};
 
 /// Why a call has failed.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ impl Refusal {
         let text = Text {
             code: match self.code() {
                 Code::Cancelled => "canceled".to_owned(),
-                code => counts::name(code).to_ascii_lowercase(),
+                code => call_counts::name(code).to_ascii_lowercase(),
             },
             message: failure.message,
             reason: failure.reason,

@@ -15,7 +15,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use z4_proto::reason;
 use z4_types::{ErrorKind, Failure, cut};
 
-use super::readable::BytesEncoding;
+use super::payload_encoding::BytesEncoding;
 use super::refusal::Refusal;
 use crate::budget::{Budget, MessagePermit};
 

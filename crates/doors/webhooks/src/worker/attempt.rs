@@ -12,7 +12,7 @@ use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{LeaseToken, QueueName};
 
-use super::places::RequestSlot;
+use super::slots::RequestSlot;
 use crate::http::Dialer;
 use crate::outcome::Outcome;
 use crate::target::{Target, own_url};

@@ -5,8 +5,8 @@ use std::io;
 use parking_lot::MutexGuard;
 
 use super::MemoryDisk;
+use super::directory::InodeId;
 use super::faults::DiskOp;
-use super::names::InodeId;
 use super::state::{DiskCallOutcome, State, down, eio};
 use crate::File;
 

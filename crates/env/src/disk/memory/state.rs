@@ -14,9 +14,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::directory::{Directory, InodeId};
 use super::faults::{DiskCounters, DiskFaults, DiskOp, InjectedFault};
 use super::inode::{BLOCK, Inode};
-use super::names::{Directory, InodeId};
 use crate::{Rng, SeededRng};
 
 /// The capacity of a simulated disk by default: 1 TiB.

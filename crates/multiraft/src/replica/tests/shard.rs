@@ -13,7 +13,7 @@ use z4_types::{
 };
 use z4_wal::{LogFragment, SalvagedShardLog};
 
-use crate::part::FramePart;
+use crate::frame_part::FramePart;
 use crate::worker::tests::hosts::NoReadBack;
 use crate::{IncidentKind, Replica, ReplicaConfig, ReplicatedMachine};
 

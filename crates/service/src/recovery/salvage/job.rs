@@ -14,11 +14,11 @@ use z4_host::{SalvageRequest, SalvageStatus};
 use z4_types::values::things;
 use z4_types::{ErrorKind, Failure, HostId, Index, SalvageLosses, hex};
 
-use super::steps::{FILL, Keys, MEND, OPEN, ORDER, READ, REPLACE, STAGE, interrupted};
+use super::rpcs::{FILL, Keys, MEND, OPEN, ORDER, READ, REPLACE, STAGE, interrupted};
 use super::{Request, SalvageReport, larger_cure};
 use crate::Service;
 use crate::recovery::refusal;
-use crate::step::{Rpc, RpcMessage};
+use crate::rpc::{Rpc, RpcMessage};
 
 /// How long a replica may take to answer an order. It is well below the time after which its pause ends.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -63,14 +63,14 @@ fn in_a_steady_flow_acks_travel_with_the_next_push_but_never_while_tasks_wait() 
         (0..pushes).map(push).sum()
     };
     assert_eq!(entries_for(&mut rig, 10), 20);
-    entries_for(&mut rig, acks::STEADY_ENTRIES);
+    entries_for(&mut rig, ack_batching::STEADY_ENTRIES);
     assert_eq!(entries_for(&mut rig, 10), 10);
 
     rig.create("unheard", 1, &task(10));
     rig.rest();
     assert_eq!(entries_for(&mut rig, 10), 20);
 
-    entries_for(&mut rig, acks::STEADY_ENTRIES);
+    entries_for(&mut rig, ack_batching::STEADY_ENTRIES);
     assert_eq!(rig.shard.pending.len(), 1);
     work(&mut rig, &reader, 2);
     assert!(rig.shard.pending.is_empty(), "the last ack waits no longer for a push");

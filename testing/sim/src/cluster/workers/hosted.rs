@@ -13,9 +13,9 @@ use z4_worker::dispatch::{HandlerId, HandlerOptions, RunId, RunResumeInfo, Worke
 use z4_worker::{PoolLimits, READY_WAIT_MAX, StopReason};
 
 use super::ClusterSimulation;
+use super::oracle::{AttemptOracle, HandlerBehavior};
 use super::process::{Process, RESTART, Running, SILENCE};
 use super::stream::{RunReport, Stream, WorkerHello};
-use super::truth::{AttemptOracle, HandlerBehavior};
 use crate::checks::{CheckResult, ensure};
 use crate::cluster::swarm::choose;
 

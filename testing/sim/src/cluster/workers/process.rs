@@ -11,7 +11,7 @@ use z4_types::{DurationMs, Millis, TaskId};
 use z4_worker::SubscriptionId;
 
 use super::ClusterSimulation;
-use super::truth::{AttemptOracle, HandlerBehavior};
+use super::oracle::{AttemptOracle, HandlerBehavior};
 use crate::checks::CheckResult;
 
 /// How long a client needs to give up a host that does not answer.

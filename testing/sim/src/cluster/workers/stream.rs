@@ -19,8 +19,8 @@ use z4_worker::dispatch::{
 use z4_worker::{StopReason, SubscriptionPriority};
 
 use super::ClusterSimulation;
+use super::oracle::AttemptOracle;
 use super::process::{HostMessage, Inbox, Sink};
-use super::truth::AttemptOracle;
 use crate::calls::settled;
 use crate::checks::CheckResult;
 use crate::client::CREDIT_BYTES;

@@ -20,8 +20,8 @@ use z4_worker::{
 };
 
 use super::ClusterSimulation;
+use super::oracle::{AttemptOracle, HandlerBehavior};
 use super::process::{HostMessage, Inbox, Process, RESTART, Running, SILENCE, Sink};
-use super::truth::{AttemptOracle, HandlerBehavior};
 use crate::calls::settled;
 use crate::checks::CheckResult;
 use crate::client::CREDIT_BYTES;

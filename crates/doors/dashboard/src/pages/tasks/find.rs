@@ -13,8 +13,8 @@ use z4_proto::v1::{self, Task};
 use z4_types::{Failure, TaskId};
 
 use crate::clock::millis;
-use crate::visit::{ApiResult as _, PageRequest, ROWS};
-use crate::words::count;
+use crate::formatting::count;
+use crate::request::{ApiResult as _, PageRequest, ROWS};
 
 /// After this time, or this many calls, a request makes no further one.
 const SEARCH_MAX: Duration = Duration::from_secs(1);

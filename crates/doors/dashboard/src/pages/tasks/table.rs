@@ -7,11 +7,11 @@ use z4_types::Millis;
 use super::{OFFERS, badge};
 use crate::arguments;
 use crate::clock::millis;
+use crate::formatting::{roughly, shortened};
 use crate::link::Link;
 use crate::parts::{Direction, Line, RowSelection, Span, Table, row};
 use crate::payload::glimpse;
-use crate::visit::PageRequest;
-use crate::words::{roughly, shortened};
+use crate::request::PageRequest;
 
 /// Returns the table. It can be sorted if it has an `order`.
 pub(crate) fn table(visit: &PageRequest, tasks: &[Task], order: Option<&str>) -> Table {
