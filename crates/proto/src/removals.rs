@@ -12,18 +12,18 @@ use crate::v1::{Follower, ListFollowersRequest, ListFollowersResponse};
 
 // Names from 0.2.0, kept so that existing programs compile.
 #[doc(hidden)]
-pub use self::DependentGraph as Followers;
+pub use self::DependentGraph as Dependents;
 
 /// All tasks that are cancelled together with some others.
 #[derive(Debug, Default)]
 pub struct DependentGraph {
-    /// The followers by id, without the tasks that we began with.
+    /// The dependents by id, without the tasks that we began with.
     pub cancelled: BTreeMap<String, Follower>,
     /// The tasks that wait for any of them, and run in spite of the failure.
     pub released: BTreeSet<String>,
     first: BTreeSet<String>,
     /// For each task, those that are cancelled directly with it.
-    successors: Edges,
+    dependents: Edges,
     /// The same edges in the other direction.
     predecessors: Edges,
     unasked: Vec<String>,
@@ -39,7 +39,7 @@ impl DependentGraph {
         Self { unasked: first.iter().cloned().collect(), first, ..Self::default() }
     }
 
-    /// Returns the next request, or `None` if all followers are known. Give its answer to [`DependentGraph::add`].
+    /// Returns the next request, or `None` if all dependents are known. Give its answer to [`DependentGraph::add`].
     pub fn next_request(&mut self) -> Option<ListFollowersRequest> {
         if self.request.page_token.is_empty() {
             self.request.ids = self.unasked.split_off(self.unasked.len().saturating_sub(BATCH_TASKS_MAX));
@@ -50,39 +50,39 @@ impl DependentGraph {
     /// Takes the answer to the last request.
     pub fn add(&mut self, answer: ListFollowersResponse) {
         self.request.page_token = answer.next_page_token;
-        for follower in answer.followers {
-            let id = follower.id.clone();
-            if follower.runs_after_failure {
+        for dependent in answer.followers {
+            let id = dependent.id.clone();
+            if dependent.runs_after_failure {
                 self.released.extend(Some(id).filter(|id| !self.first.contains(id)));
                 continue;
             }
 
-            self.successors.entry(follower.waits_for.clone()).or_default().push(id.clone());
-            self.predecessors.entry(id.clone()).or_default().push(follower.waits_for.clone());
+            self.dependents.entry(dependent.waits_for.clone()).or_default().push(id.clone());
+            self.predecessors.entry(id.clone()).or_default().push(dependent.waits_for.clone());
             if self.first.contains(&id) || self.cancelled.contains_key(&id) {
                 continue;
             }
 
             // We would be refused if we asked about a task of a hidden queue.
-            if !follower.queue.is_empty() {
+            if !dependent.queue.is_empty() {
                 self.unasked.push(id.clone());
             }
-            self.cancelled.insert(id, follower);
+            self.cancelled.insert(id, dependent);
         }
     }
 
-    /// Returns the followers that the caller may export, ordered by queue.
+    /// Returns the dependents that the caller may export, ordered by queue.
     #[must_use]
     pub fn exportable(&self) -> Vec<String> {
-        let mut followers = Vec::from_iter(self.cancelled.values().filter(|follower| follower.exportable));
-        followers.sort_by_key(|follower| &follower.queue);
-        followers.into_iter().map(|follower| follower.id.clone()).collect()
+        let mut dependents = Vec::from_iter(self.cancelled.values().filter(|dependent| dependent.exportable));
+        dependents.sort_by_key(|dependent| &dependent.queue);
+        dependents.into_iter().map(|dependent| dependent.id.clone()).collect()
     }
 
     /// Returns `ids`, and all tasks that are cancelled with them.
     #[must_use]
-    pub fn with_successors(&self, ids: Vec<String>) -> BTreeSet<String> {
-        reachable(&self.successors, ids)
+    pub fn with_dependents(&self, ids: Vec<String>) -> BTreeSet<String> {
+        reachable(&self.dependents, ids)
     }
 
     /// Returns `ids`, and all tasks whose removal would cancel one of them.

@@ -101,7 +101,7 @@ pub(crate) fn offer(service: &Service) {
     EXPLAIN.offer(service);
     FIRST_DELIVERIES.offer(service);
     dependents::AWAITED.offer(service);
-    dependents::FOLLOWERS.offer(service);
+    dependents::DEPENDENTS.offer(service);
     pending::FIND_PENDING.offer(service);
     removal::EXPORT.offer(service);
     list::LIST.offer(service);

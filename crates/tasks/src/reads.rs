@@ -27,7 +27,7 @@ mod setup;
 mod survey;
 
 pub use ahead::bodies_coming_due;
-pub use dependents::{DependentTask, buckets_with_followers, followers};
+pub use dependents::{DependentTask, buckets_with_dependents, dependents};
 pub use events::{EventFilter, EventPage, EventPosition, EventStart, ReadEventsResult, ResumeToken, events};
 pub use explain::{AHEAD_MAX, WaitReason, explain};
 pub use explain_queue::{GROUPS_COUNTED_MAX, HeldGroupCounts, QueueHoldReason, explain_queue};

@@ -157,7 +157,7 @@ pub const BATCHES_PER_QUEUE_MAX: u64 = 10_000;
 pub const FINISHED_BATCHES_MAX: u64 = 1_000;
 /// The largest number of queues that the tasks of a batch can be in.
 pub const QUEUES_PER_BATCH_MAX: usize = 256;
-/// How long a result is kept for a follower with `on_failure = wait`, in milliseconds, if no retention is set.
+/// How long a result is kept for a dependent with `on_failure = wait`, in milliseconds, if no retention is set.
 pub const AWAITED_RESULT_MS: u64 = 7 * 24 * 3_600 * 1_000;
 /// The largest size of a task's payload and its labels `z4.data.*` together, in bytes. That is room for 1 MiB in
 /// base64.

@@ -149,7 +149,7 @@ async fn cancel(z4: &Session, id: TaskId, consent: ConfirmOptions) -> Result<(),
     preview.fact("id", id.to_string());
     if let Some(batch) = preview.if_allowed(z4.client.get_batch(id).await)? {
         let tasks = format!("{} open and {} dead tasks", count(batch.open), count(batch.dead));
-        preview.line("cancels", format!("{tasks} in {}, and their followers", some_of(&batch.queues)));
+        preview.line("cancels", format!("{tasks} in {}, and their dependents", some_of(&batch.queues)));
         preview.fact("cancelled", batch.open + batch.dead);
     }
     preview.line("undo", Text::warn("none: the tasks are not saved"));

@@ -6,7 +6,7 @@ use serde_json::json;
 use z4_client::{BulkResult, Error, ErrorKind, TaskId, TaskSelection};
 use z4_types::limits::BATCH_TASKS_MAX;
 
-use super::removal::{describe_followers, followers};
+use super::removal::{dependents, describe_dependents};
 use crate::args::{NamedTasks, TaskSelector};
 use crate::confirmation::{ConfirmOptions, Preview, some_of, warn_of_nothing};
 use crate::failure::{Failure, code_of};
@@ -59,7 +59,7 @@ impl ChosenTasks {
         }
 
         let ids = self.ids(z4, consent.dry_run).await?;
-        let found = if removes { followers(&z4.client, ids.clone()).await } else { Ok(Default::default()) };
+        let found = if removes { dependents(&z4.client, ids.clone()).await } else { Ok(Default::default()) };
         let found = match found {
             // The cancel itself will name the right that is missing.
             Err(error) if error.is_refusal() && !consent.dry_run => return Ok(true),
@@ -72,7 +72,7 @@ impl ChosenTasks {
         let mut preview = Preview::asking_only_people(z4).await?;
         preview.line(if removes { "removes" } else { "changes" }, some_of(&ids));
         preview.fact("ids", ids);
-        describe_followers(&found.cancelled, found.released.len(), &mut preview);
+        describe_dependents(&found.cancelled, found.released.len(), &mut preview);
         preview.agreed(z4, consent, "Cancel them? Only a backup brings them back.")
     }
 

@@ -1,6 +1,6 @@
 //! A purge or a cancel by filter that can be undone (ADR-0043).
 //!
-//! We go through the tasks twice. The first time only notes their ids and their followers, for the preview. The second
+//! We go through the tasks twice. The first time only notes their ids and their dependents, for the preview. The second
 //! time saves and removes them page by page (`sweep.rs`), and passes over everything that the first has not seen. So it
 //! does not matter how long a person thinks about the question, or what producers and workers do meanwhile.
 //!
@@ -43,7 +43,7 @@ struct Plan {
     /// Sorted.
     ids: Vec<TaskId>,
     /// The other tasks that are cancelled with them, by id.
-    followers: BTreeMap<String, Follower>,
+    dependents: BTreeMap<String, Follower>,
     /// The tasks that stop waiting for them.
     released: BTreeSet<String>,
     bytes: u64,
@@ -57,7 +57,7 @@ struct Plan {
 #[derive(Default)]
 struct Tally {
     removed: u64,
-    followers: u64,
+    dependents: u64,
 }
 
 impl Removal {
@@ -82,7 +82,7 @@ impl Removal {
         };
         let count = plan.ids.len() as u64 + pending.count();
         self.summarize(count, &mut preview);
-        describe_followers(&plan.followers, plan.released.len(), &mut preview);
+        describe_dependents(&plan.dependents, plan.released.len(), &mut preview);
         let path = if count == 0 {
             None
         } else {
@@ -144,12 +144,12 @@ impl Removal {
         if z4.is_json() {
             return output::json(&json!({
                 "queue": self.queue, self.done(): tally.removed, "skipped": skipped, "dry_run": false,
-                "followers": tally.followers, "undo_file": saved,
+                "followers": tally.dependents, "undo_file": saved,
             }));
         }
 
-        if tally.followers > 0 {
-            output::talk(format_args!("{} cancelled too", things(tally.followers, "follower")));
+        if tally.dependents > 0 {
+            output::talk(format_args!("{} cancelled too", things(tally.dependents, "dependent")));
         }
         if skipped > 0 {
             output::talk(format_args!(
@@ -181,7 +181,7 @@ impl Plan {
             plan.reserved_keys_token = page.reserved_keys_token;
             progress.at(plan.ids.len() as u64, None);
 
-            let found = followers(client, page.tasks.into_iter().map(|task| task.id)).await?;
+            let found = dependents(client, page.tasks.into_iter().map(|task| task.id)).await?;
             cancelled.extend(found.cancelled);
             released.extend(found.released);
 
@@ -198,7 +198,7 @@ impl Plan {
         plan.ids.dedup();
         cancelled.retain(|id, _| !plan.selects(id));
         released.retain(|id| !plan.selects(id) && !cancelled.contains_key(id));
-        Ok(Self { followers: cancelled, released, ..plan })
+        Ok(Self { dependents: cancelled, released, ..plan })
     }
 
     fn selects(&self, id: &str) -> bool {
@@ -207,35 +207,36 @@ impl Plan {
 }
 
 /// Returns all tasks that are cancelled together with `ids`.
-pub(super) async fn followers(
+pub(super) async fn dependents(
     client: &Client,
     ids: impl IntoIterator<Item = String>,
 ) -> Result<DependentGraph, Error> {
-    let mut followers = DependentGraph::of(ids);
-    while let Some(request) = followers.next_request() {
-        followers.add(client.list_followers(request).await?);
+    let mut dependents = DependentGraph::of(ids);
+    while let Some(request) = dependents.next_request() {
+        dependents.add(client.list_followers(request).await?);
     }
-    Ok(followers)
+    Ok(dependents)
 }
 
-/// Adds the followers that are `cancelled` to a preview, and the number of those that run instead.
-pub(super) fn describe_followers(
+/// Adds the dependents that are `cancelled` to a preview, and the number of those that run instead.
+pub(super) fn describe_dependents(
     cancelled: &BTreeMap<String, Follower>,
     released: usize,
     preview: &mut Preview,
 ) {
     let mut counts = BTreeMap::<(&str, bool), u64>::new();
-    for follower in cancelled.values() {
-        *counts.entry((&follower.queue, follower.exportable)).or_default() += 1;
+    for dependent in cancelled.values() {
+        *counts.entry((&dependent.queue, dependent.exportable)).or_default() += 1;
     }
 
     for ((queue, exportable), count) in counts {
-        let place = if queue.is_empty() { "queues that you may not see, and their followers" } else { queue };
+        let place =
+            if queue.is_empty() { "queues that you may not see, and their dependents" } else { queue };
         let unsaved = if exportable { String::new() } else { format!("; not saved, because {NO_PAYLOADS}") };
-        preview.line("cancels", Text::warn(format!("{} in {place}{unsaved}", things(count, "follower"))));
+        preview.line("cancels", Text::warn(format!("{} in {place}{unsaved}", things(count, "dependent"))));
     }
     if released > 0 {
-        preview.line("unblocks", format!("{} with --on-failure run", things(released as u64, "follower")));
+        preview.line("unblocks", format!("{} with --on-failure run", things(released as u64, "dependent")));
     }
     preview.fact("followers", cancelled.len());
 }

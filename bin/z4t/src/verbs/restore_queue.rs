@@ -48,7 +48,7 @@ pub(super) async fn run(
         "not back",
         "attempts, counters, events, keys of tasks that are gone, the history of schedules",
     );
-    preview.line("not back", "policies, and followers in other queues");
+    preview.line("not back", "policies, and dependents in other queues");
     preview.line("pauses", format!("{queue}, because tasks that have run since the backup come back too"));
     preview.needs_yes = false;
     if !preview.agreed(z4, consent, &format!("Restore queue {queue}?"))? {

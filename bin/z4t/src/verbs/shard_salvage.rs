@@ -91,7 +91,7 @@ fn describe(preview: &mut Preview, plan: &SalvageResponse) {
         let label = match kind {
             "task-lost" => "lost tasks",
             "task-reset" => "tasks that lose their state",
-            "task-cancelled" => "cancelled with their successors",
+            "task-cancelled" => "cancelled with their dependents",
             "task-awaited" => "failed for other queues",
             "result-lost" => "lost results",
             "key-lost" => "lost keys",

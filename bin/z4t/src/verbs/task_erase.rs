@@ -12,7 +12,7 @@ use serde_json::json;
 use z4_client::{Client, Error, TaskId};
 use z4_proto::v1::{EraseTasksRequest, ErasureItem, PlanErasureRequest};
 
-use super::removal::{describe_followers, followers};
+use super::removal::{dependents, describe_dependents};
 use super::task_list::literal;
 use crate::args::{EraseArgs, NamedTasks};
 use crate::confirmation::{ConfirmOptions, Preview, some_of, warn_of_nothing};
@@ -128,10 +128,10 @@ async fn describe(client: &Client, items: &[&ErasureItem], preview: &mut Preview
 
     let ids: BTreeSet<_> =
         items.iter().map(|item| &item.id).filter(|id| id.parse::<TaskId>().is_ok()).collect();
-    let mut dependents = followers(client, ids.iter().copied().cloned()).await?;
+    let mut dependents = dependents(client, ids.iter().copied().cloned()).await?;
     dependents.cancelled.retain(|id, _| !ids.contains(id));
     let released = dependents.released.iter().filter(|id| !ids.contains(id)).count();
-    describe_followers(&dependents.cancelled, released, preview);
+    describe_dependents(&dependents.cancelled, released, preview);
 
     preview.line("undo", Text::warn("none: nothing is saved"));
     Ok(())

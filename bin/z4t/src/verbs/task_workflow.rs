@@ -77,12 +77,12 @@ pub(super) async fn behind(z4: &Session, task: &StoredTask) -> Vec<(&'static str
     let state = if task.state == TaskState::Dead { "waits for a redrive" } else { "blocked" };
 
     let mut lines = Vec::new();
-    for follower in page.followers.iter().take(SHOWN_MAX) {
-        let queue = if follower.queue.is_empty() { "another queue" } else { &follower.queue };
-        lines.push(("follower", format!("{} ({state}, in {queue})", follower.id).into()));
+    for dependent in page.followers.iter().take(SHOWN_MAX) {
+        let queue = if dependent.queue.is_empty() { "another queue" } else { &dependent.queue };
+        lines.push(("dependent", format!("{} ({state}, in {queue})", dependent.id).into()));
     }
     if page.followers.len() > SHOWN_MAX || !page.next_page_token.is_empty() {
-        lines.push(("follower", "and more".into()));
+        lines.push(("dependent", "and more".into()));
     }
     lines
 }

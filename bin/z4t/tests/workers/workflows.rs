@@ -1,4 +1,5 @@
-//! Work of several steps through the Rust client: followers, follow-ups, batches and dead letters (ADR-0057, ADR-0058).
+//! Work of several steps through the Rust client: dependents, follow-ups, batches and dead letters (ADR-0057,
+//! ADR-0058).
 
 use std::time::Duration;
 
@@ -58,7 +59,7 @@ fn counts(callback: &Task) -> [&str; 4] {
 }
 
 #[tokio::test]
-async fn a_follower_waits_for_the_retry_of_a_dead_task_and_reads_its_result() {
+async fn a_dependent_waits_for_the_retry_of_a_dead_task_and_reads_its_result() {
     let z4 = Cluster::start(1).await;
     let charges = z4.push_all("charge", [NewTask::new("7"), NewTask::new("8")]).await;
     let ship = |charge| once("ship").after([charge]).on_failure(OnDependencyFailure::Wait);
@@ -67,7 +68,7 @@ async fn a_follower_waits_for_the_retry_of_a_dead_task_and_reads_its_result() {
     z4.work("charge", dies()).await;
 
     z4.client.cancel(&charges[1..]).await.expect("it is given up");
-    z4.until(ships[1], "its follower is cancelled", |task| task.state == TaskState::Cancelled).await;
+    z4.until(ships[1], "its dependent is cancelled", |task| task.state == TaskState::Cancelled).await;
     z4.has_nothing_due("ship").await;
 
     z4.redrive(charges[0]).await;

@@ -32,15 +32,15 @@ pub(crate) async fn list_followers(
     call: CallContext<'_>,
     request: v1::ListFollowersRequest,
 ) -> Result<v1::ListFollowersResponse, Failure> {
-    let (found, next_page_token) = call.tasks().followers(&ids(&request.ids)?, &request.page_token).await?;
-    let followers = found.into_iter().map(|follower| v1::Follower {
-        id: follower.id.to_string(),
-        waits_for: follower.waits_for.to_string(),
-        runs_after_failure: follower.on_failure == OnDependencyFailure::Run,
-        exportable: follower.queue.as_ref().is_some_and(|queue| call.recovery().may_export(queue)),
-        queue: follower.queue.map(|queue| queue.to_string()).unwrap_or_default(),
+    let (found, next_page_token) = call.tasks().dependents(&ids(&request.ids)?, &request.page_token).await?;
+    let dependents = found.into_iter().map(|dependent| v1::Follower {
+        id: dependent.id.to_string(),
+        waits_for: dependent.waits_for.to_string(),
+        runs_after_failure: dependent.on_failure == OnDependencyFailure::Run,
+        exportable: dependent.queue.as_ref().is_some_and(|queue| call.recovery().may_export(queue)),
+        queue: dependent.queue.map(|queue| queue.to_string()).unwrap_or_default(),
     });
-    Ok(v1::ListFollowersResponse { followers: followers.collect(), next_page_token })
+    Ok(v1::ListFollowersResponse { followers: dependents.collect(), next_page_token })
 }
 
 pub(crate) async fn export_tasks_by_id(

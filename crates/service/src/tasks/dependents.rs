@@ -1,10 +1,10 @@
 //! Lists the tasks that wait for others, so that a preview can name what a cancel takes with it (ADR-0043).
 //!
-//! We ask the buckets of the tasks which buckets wait for them, and then ask those. The followers are ordered by their
+//! We ask the buckets of the tasks which buckets wait for them, and then ask those. The dependents are ordered by their
 //! bucket, and then by the task that they wait for. The page token has both ids of the last pair.
 //!
 //! # Not here
-//! - Followers of followers. The caller asks again, so that the work of one call is bounded.
+//! - Dependents of dependents. The caller asks again, so that the work of one call is bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +17,10 @@ use super::removal::check_count;
 use crate::refusals::bad_token;
 use crate::rpc::Rpc;
 
-/// How many followers a page has. With the longest names of queues, that is below 2 MiB.
-const PAGE_FOLLOWERS: usize = 5_000;
+/// How many dependents a page has. With the longest names of queues, that is below 2 MiB.
+const PAGE_DEPENDENTS: usize = 5_000;
 
-/// Tasks that are waited for, each with the last of its followers that the caller has already.
+/// Tasks that are waited for, each with the last of its dependents that the caller has already.
 type Awaited = Vec<(TaskId, Option<TaskId>)>;
 /// For each bucket, the tasks that it waits for.
 type Waiting = BTreeMap<BucketId, BTreeSet<TaskId>>;
@@ -29,7 +29,7 @@ pub(super) static AWAITED: Rpc<Vec<TaskId>, Waiting> = Rpc::new("tasks.awaited",
     Box::pin(here.view(BucketSet::from_iter(ids.iter().map(|id| id.bucket())), move |rows, _| {
         let mut waiting = Waiting::new();
         for &id in &ids {
-            for bucket in z4_tasks::buckets_with_followers(rows, id)? {
+            for bucket in z4_tasks::buckets_with_dependents(rows, id)? {
                 waiting.entry(bucket).or_default().insert(id);
             }
         }
@@ -37,12 +37,12 @@ pub(super) static AWAITED: Rpc<Vec<TaskId>, Waiting> = Rpc::new("tasks.awaited",
     }))
 });
 
-pub(super) static FOLLOWERS: Rpc<(BucketId, Awaited, usize), Vec<DependentTask>> =
+pub(super) static DEPENDENTS: Rpc<(BucketId, Awaited, usize), Vec<DependentTask>> =
     Rpc::new("tasks.followers", |here, (bucket, awaited, limit)| {
         Box::pin(here.view(bucket.into(), move |rows, _| {
             let mut found = Vec::new();
             for &(id, after) in &awaited {
-                found.extend(z4_tasks::followers(rows, bucket, id, after, limit - found.len())?);
+                found.extend(z4_tasks::dependents(rows, bucket, id, after, limit - found.len())?);
                 if found.len() >= limit {
                     break;
                 }
@@ -53,7 +53,7 @@ pub(super) static FOLLOWERS: Rpc<(BucketId, Awaited, usize), Vec<DependentTask>>
 
 impl TaskApi<'_> {
     /// Returns a page of the tasks that wait directly for one of `ids`, and the token of the next page.
-    pub async fn followers(
+    pub async fn dependents(
         self,
         ids: &[TaskId],
         page_token: &str,
@@ -61,25 +61,25 @@ impl TaskApi<'_> {
         check_count(ids.len())?;
         self.0.authorize_tasks(&[Verb::Read], ids.iter().copied()).await?;
         let last = last_pair(page_token)?;
-        let start = last.map(|(waits_for, follower)| (follower.bucket(), waits_for));
+        let start = last.map(|(waits_for, dependent)| (dependent.bucket(), waits_for));
 
         let mut found = Vec::new();
         for (bucket, ids) in self.waiting_for(ids).await? {
             let rest = ids.into_iter().filter(|id| Some((bucket, *id)) >= start);
-            let after = |id| last.filter(|_| start == Some((bucket, id))).map(|(_, follower)| follower);
+            let after = |id| last.filter(|_| start == Some((bucket, id))).map(|(_, dependent)| dependent);
             let awaited: Awaited = rest.map(|id| (id, after(id))).collect();
 
-            let room = PAGE_FOLLOWERS - found.len();
+            let room = PAGE_DEPENDENTS - found.len();
             if room > 0 && !awaited.is_empty() {
-                found.extend(self.0.ask(bucket, &FOLLOWERS, (bucket, awaited, room)).await?);
+                found.extend(self.0.ask(bucket, &DEPENDENTS, (bucket, awaited, room)).await?);
             }
         }
 
         let may_know = |queue: &str| self.0.session.allows(Verb::Read, Resource::Queue(queue));
-        for follower in &mut found {
-            follower.queue.take_if(|queue| !may_know(queue.as_str()));
+        for dependent in &mut found {
+            dependent.queue.take_if(|queue| !may_know(queue.as_str()));
         }
-        let next = found.get(PAGE_FOLLOWERS - 1).map(|last| format!("{}.{}", last.waits_for, last.id));
+        let next = found.get(PAGE_DEPENDENTS - 1).map(|last| format!("{}.{}", last.waits_for, last.id));
         Ok((found, next.unwrap_or_default()))
     }
 
@@ -99,12 +99,12 @@ impl TaskApi<'_> {
     }
 }
 
-/// Reads a page token: a task, and its follower.
+/// Reads a page token: a task, and its dependent.
 fn last_pair(token: &str) -> Result<Option<(TaskId, TaskId)>, Failure> {
     if token.is_empty() {
         return Ok(None);
     }
     let pair =
-        token.split_once('.').and_then(|(task, follower)| task.parse().ok().zip(follower.parse().ok()));
+        token.split_once('.').and_then(|(task, dependent)| task.parse().ok().zip(dependent.parse().ok()));
     pair.map(Some).ok_or_else(bad_token)
 }

@@ -30,7 +30,7 @@ pub struct DependentTask {
 ///
 /// # Errors
 /// If storage fails.
-pub fn buckets_with_followers(store: &dyn RowReader, id: TaskId) -> Result<Vec<BucketId>, ReplicaFault> {
+pub fn buckets_with_dependents(store: &dyn RowReader, id: TaskId) -> Result<Vec<BucketId>, ReplicaFault> {
     let mut buckets = [buckets_behind(store, id)?, buckets_behind(store, final_end(id))?].concat();
     buckets.sort_unstable();
     buckets.dedup();
@@ -59,7 +59,7 @@ fn buckets_behind(store: &dyn RowReader, id: TaskId) -> Result<Vec<BucketId>, Re
 ///
 /// # Errors
 /// If storage fails.
-pub fn followers(
+pub fn dependents(
     store: &dyn RowReader,
     bucket: BucketId,
     waits_for: TaskId,

@@ -26,7 +26,7 @@ pub(crate) async fn mistakes(programs: &Path) -> Result<()> {
     deleted_queue(&cluster).await.context("a deleted queue")?;
     every_kind_of_task(&cluster).await.context("every kind of task")?;
     slow_answer(&cluster).await.context("a slow answer")?;
-    many_followers(&cluster).await.context("many followers")?;
+    many_dependents(&cluster).await.context("many dependents")?;
     beside_a_worker(&cluster).await.context("beside a worker")?;
     no_room(&cluster).await.context("no room for the file")?;
     hidden_payloads(&cluster).await.context("hidden payloads")?;
@@ -96,11 +96,11 @@ async fn every_kind_of_task(cluster: &Cluster) -> Result<()> {
     let before = tasks(cluster, queues).await?;
 
     for (mistake, result) in [
-        ("task cancel mail --filter metadata.bad=yes", ["1 task cancelled", "3 followers cancelled"]),
-        ("queue purge mail --all --yes", ["5 tasks purged", "2 followers cancelled"]),
+        ("task cancel mail --filter metadata.bad=yes", ["1 task cancelled", "3 dependents cancelled"]),
+        ("queue purge mail --all --yes", ["5 tasks purged", "2 dependents cancelled"]),
     ] {
         let preview = shell(cluster, &format!("z4t {mistake} --dry-run")).await?;
-        contains(&preview, &["1 follower in post", "1 follower in archive"])?;
+        contains(&preview, &["1 dependent in post", "1 dependent in archive"])?;
         let said = shell(cluster, &format!("z4t {mistake}")).await?;
         contains(&said, &result)?;
         ensure!(tasks(cluster, "post archive").await?.is_empty());
@@ -114,7 +114,7 @@ async fn every_kind_of_task(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// While the question is open, a task arrives, another gets a follower, and a worker finishes a third.
+/// While the question is open, a task arrives, another gets a dependent, and a worker finishes a third.
 async fn slow_answer(cluster: &Cluster) -> Result<()> {
     let ids = cluster.z4t("task push slow x --repeat 5").await?;
     let last = ids.lines().last().context("no ids")?;
@@ -147,14 +147,14 @@ async fn slow_answer(cluster: &Cluster) -> Result<()> {
     contains(&cluster.z4t("task import slow.jsonl").await?, &["3 tasks imported, 0 there already"])
 }
 
-/// There are more followers than one answer has.
-async fn many_followers(cluster: &Cluster) -> Result<()> {
+/// There are more dependents than one answer has.
+async fn many_dependents(cluster: &Cluster) -> Result<()> {
     let client = cluster.client()?;
     let root = client.create("root", NewTask::new("x")).await?;
     client.create_batch("leaves", vec![NewTask::new("x").after([root]); 5_100]).await?;
 
     let said = shell(cluster, "z4t queue purge root --yes").await?;
-    contains(&said, &["5,100 followers in leaves"])?;
+    contains(&said, &["5,100 dependents in leaves"])?;
     contains(&undo(cluster, &said).await?, &["5,101 tasks imported"])
 }
 
@@ -218,7 +218,7 @@ async fn hidden_payloads(cluster: &Cluster) -> Result<()> {
         z4t queue purge open --yes";
     let said = shell(cluster, script).await?;
     let texts =
-        ["exit 4", "only from a backup", "1 follower in queues that you may not see", "1 task purged"];
+        ["exit 4", "only from a backup", "1 dependent in queues that you may not see", "1 task purged"];
     contains(&said, &texts)?;
     ensure!(!said.contains("private") && !said.contains("to undo"), "{said}");
     contains(&cluster.z4t("audit --user janitor -o json").await?, &["purge 1 task of queue open"])
@@ -245,7 +245,7 @@ async fn dry_runs(cluster: &Cluster) -> Result<()> {
         ("queue redrive mail", "1 task would be redriven"),
         ("queue policy set mail --lease 1m", "ttl 7d"),
         ("queue policy delete mail", "1 queue: mail"),
-        ("task cancel mail --key order", "1 follower in post"),
+        ("task cancel mail --key order", "1 dependent in post"),
         ("task update mail --filter key=order --payload y", "1 task would be updated"),
         ("task update mail --key order --payload y", "changes"),
         ("task run mail --key again", "changes"),

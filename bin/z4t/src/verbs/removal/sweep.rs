@@ -1,12 +1,12 @@
 //! Saves and removes the tasks of a plan, one page after the other.
 //!
-//! Each page is listed again, so that its etags and its followers are only moments old. Its tasks and followers are
+//! Each page is listed again, so that its etags and its dependents are only moments old. Its tasks and dependents are
 //! synced to the file. Then the host removes those whose etags still hold, and we strike the others out of the file.
 //!
 //! # Invariants
 //! - A line is struck out only if its task is certain to have stayed. If an answer is lost, the file keeps too much.
 //! # Caveats
-//! - A follower that is pushed between the listing of a page and its removal is cancelled without being saved.
+//! - A dependent that is pushed between the listing of a page and its removal is cancelled without being saved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -16,7 +16,7 @@ use serde_json::Value;
 use z4_client::{Client, ErrorKind};
 use z4_proto::v1::{ExportTasksByIdRequest, PlanRemovalRequest, PlannedTask, RemoveTasksRequest};
 
-use super::{Plan, Removal, Tally, followers};
+use super::{Plan, Removal, Tally, dependents};
 use crate::failure::Failure;
 use crate::output::{self, Progress, TextTone, things};
 use crate::undo::UndoFile;
@@ -25,8 +25,8 @@ use crate::undo::UndoFile;
 const PASSES_MAX: usize = 5;
 /// A host exports no more tasks than this in one call.
 const EXPORT_TASKS: usize = 1_000;
-/// How long we wait for a follower to be cancelled, and how often we look. It usually takes milliseconds.
-const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long we wait for a dependent to be cancelled, and how often we look. It usually takes milliseconds.
+const DEPENDENTS_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A removal that is under way.
@@ -36,7 +36,7 @@ pub(super) struct Sweep<'a> {
     plan: &'a Plan,
     file: Option<&'a mut UndoFile>,
     tally: &'a mut Tally,
-    /// The tasks that were cancelled as followers. They are saved and counted, but a later page may list them again.
+    /// The tasks that were cancelled as dependents. They are saved and counted, but a later page may list them again.
     followed: BTreeSet<String>,
     /// Whether this pass may have left something that another can remove.
     is_incomplete: bool,
@@ -90,14 +90,14 @@ impl<'a> Sweep<'a> {
     }
 
     async fn page(&mut self, mut tasks: Vec<PlannedTask>) -> Result<(), Failure> {
-        // A task that has got a follower since the preview stays, because the follower would go with it.
-        let followers = followers(self.client, tasks.iter().map(|task| task.id.clone())).await?;
-        let is_new = |id: &&String| !self.plan.selects(id) && !self.plan.followers.contains_key(*id);
+        // A task that has got a dependent since the preview stays, because the dependent would go with it.
+        let dependents = dependents(self.client, tasks.iter().map(|task| task.id.clone())).await?;
+        let is_new = |id: &&String| !self.plan.selects(id) && !self.plan.dependents.contains_key(*id);
         let spared =
-            followers.with_predecessors(followers.cancelled.keys().filter(is_new).cloned().collect());
+            dependents.with_predecessors(dependents.cancelled.keys().filter(is_new).cloned().collect());
         tasks.retain(|task| !spared.contains(&task.id));
 
-        let mut ids = Vec::from_iter(tasks.iter().map(|task| task.id.clone()).chain(followers.exportable()));
+        let mut ids = Vec::from_iter(tasks.iter().map(|task| task.id.clone()).chain(dependents.exportable()));
         ids.retain(|id| !self.followed.contains(id));
         let mut places = BTreeMap::new();
         let mut removed = Vec::new();
@@ -106,7 +106,7 @@ impl<'a> Sweep<'a> {
             unsaved => unsaved,
         };
 
-        let gone = followers.with_successors(removed.clone());
+        let gone = dependents.with_dependents(removed.clone());
         self.count(&gone, &removed.into_iter().collect());
         let is_in_doubt = matches!(&done, Err(Failure::Api(error)) if !error.is_refusal());
         if let Some(file) = self.file.as_mut().filter(|_| !is_in_doubt) {
@@ -116,7 +116,7 @@ impl<'a> Sweep<'a> {
         }
         done?;
 
-        let mut cancelled = followers.exportable();
+        let mut cancelled = dependents.exportable();
         cancelled.retain(|id| gone.contains(id));
         self.wait_until_cancelled(&cancelled).await
     }
@@ -164,7 +164,7 @@ impl<'a> Sweep<'a> {
         Ok(())
     }
 
-    /// Counts the tasks that are `gone`. Those that were not `removed` directly have gone as followers.
+    /// Counts the tasks that are `gone`. Those that were not `removed` directly have gone as dependents.
     fn count(&mut self, gone: &BTreeSet<String>, removed: &BTreeSet<String>) {
         for id in gone {
             if self.followed.contains(id) {
@@ -172,7 +172,7 @@ impl<'a> Sweep<'a> {
             }
             let is_selected = self.plan.selects(id);
             self.tally.removed += u64::from(is_selected);
-            self.tally.followers += u64::from(!is_selected);
+            self.tally.dependents += u64::from(!is_selected);
 
             if !removed.contains(id) {
                 self.followed.insert(id.clone());
@@ -182,7 +182,7 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    /// Followers are cancelled a moment after their tasks. An undo before that would find them, and then lose them.
+    /// Dependents are cancelled a moment after their tasks. An undo before that would find them, and then lose them.
     async fn wait_until_cancelled(&self, mut ids: &[String]) -> Result<(), Failure> {
         let is_blocked =
             |line: &str| serde_json::from_str::<Value>(line).is_ok_and(|task| task["state"] == "blocked");
@@ -193,11 +193,11 @@ impl<'a> Sweep<'a> {
             if ended > 0 {
                 ids = &ids[ended..];
                 advanced = Instant::now();
-            } else if advanced.elapsed() < FOLLOWERS_TIMEOUT {
+            } else if advanced.elapsed() < DEPENDENTS_TIMEOUT {
                 tokio::time::sleep(POLL_INTERVAL).await;
             } else {
                 return Err(Failure::NotServing(format!(
-                    "follower {first} is not cancelled yet; see `z4t status`"
+                    "dependent {first} is not cancelled yet; see `z4t status`"
                 )));
             }
         }

@@ -25,9 +25,9 @@ use crate::request::{ApiResult as _, CALL_MS, PageRequest, queue_or_any};
 /// The largest file. It is made in memory, so that a failure shows an error and never leaves half a file.
 const FILE_BYTES_MAX: usize = 16 << 20;
 const FILE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How many followers we look for, and in how many calls. A file could not hold more.
-const FOLLOWERS_MAX: usize = 30_000;
-const FOLLOWER_CALLS_MAX: usize = 200;
+/// How many dependents we look for, and in how many calls. A file could not hold more.
+const DEPENDENTS_MAX: usize = 30_000;
+const DEPENDENT_CALLS_MAX: usize = 200;
 /// A host exports no more tasks than this in one call.
 const EXPORT_TASKS: usize = 1_000;
 const TOO_LARGE: &str = "These tasks are too large to download here. The z4t command saves them in a file.";
@@ -51,7 +51,7 @@ pub(super) async fn offer(
     let no_file =
         |why: &str| Html::from(Notice::new(Tone::Warn, "Only a backup can undo this.").line(why.to_owned()));
     let page = plan(visit, action, 0, String::new()).await?;
-    let mut followers = followers(visit, page.tasks.iter().map(|task| task.id.clone()).collect()).await?;
+    let mut dependents = dependents(visit, page.tasks.iter().map(|task| task.id.clone()).collect()).await?;
 
     let bytes = (page.bytes / page.tasks.len().max(1) as u64).saturating_mul(total);
     let file = if total == 0 {
@@ -77,21 +77,21 @@ pub(super) async fn offer(
     Ok(UndoOptions {
         tasks: is_all.then_some(page.tasks.len() as u64),
         before: page.before.to_string(),
-        about: Some(stack([warning(&mut followers, is_all), file])),
+        about: Some(stack([warning(&mut dependents, is_all), file])),
     })
 }
 
 /// Warns of the tasks that are cancelled with these.
-pub(super) async fn followers_of_tasks(visit: &PageRequest, ids: Vec<String>) -> Result<Html, Failure> {
-    match followers(visit, ids).await {
+pub(super) async fn dependents_of_tasks(visit: &PageRequest, ids: Vec<String>) -> Result<Html, Failure> {
+    match dependents(visit, ids).await {
         Err(failure) if failure.kind.is_temporary() => Err(failure),
         // The cluster is too old to tell, or the cancel itself will say what is wrong with the id.
         Err(_) => Ok(warning(&mut DependentGraph::default(), false)),
-        Ok(mut followers) => Ok(warning(&mut followers, true)),
+        Ok(mut dependents) => Ok(warning(&mut dependents, true)),
     }
 }
 
-/// Returns the file with the tasks and their followers.
+/// Returns the file with the tasks and their dependents.
 pub(super) async fn download(visit: &PageRequest, action: BulkAction) -> Result<PageResponse, Failure> {
     let before = visit.link.number("before")?;
     let lines = timeout(FILE_TIMEOUT, export(visit, action, before)).await.map_err(|_| too_large())??;
@@ -149,11 +149,11 @@ async fn export(visit: &PageRequest, action: BulkAction, before: u64) -> Result<
     loop {
         let page = plan(visit, action, before, page_token).await?;
         let mut ids = Vec::from_iter(page.tasks.into_iter().map(|task| task.id));
-        let mut followers = followers(visit, ids.clone()).await?;
-        if followers.next_request().is_some() {
+        let mut dependents = dependents(visit, ids.clone()).await?;
+        if dependents.next_request().is_some() {
             return Err(too_large());
         }
-        ids.extend(followers.exportable());
+        ids.extend(dependents.exportable());
         ids.retain(|id| saved.insert(id.clone()));
 
         while !ids.is_empty() {
@@ -206,39 +206,39 @@ fn request(visit: &PageRequest, action: BulkAction) -> v1::PlanRemovalRequest {
     request
 }
 
-/// Looks for the followers of tasks. If there are too many, the result still has a next request.
-async fn followers(visit: &PageRequest, ids: Vec<String>) -> Result<DependentGraph, Failure> {
-    let mut followers = DependentGraph::of(ids);
-    for _ in 0..FOLLOWER_CALLS_MAX {
-        let Some(request) = followers.next_request() else { break };
-        followers.add(visit.recovery().list_followers(request).await.answer()?);
-        if followers.cancelled.len() > FOLLOWERS_MAX {
+/// Looks for the dependents of tasks. If there are too many, the result still has a next request.
+async fn dependents(visit: &PageRequest, ids: Vec<String>) -> Result<DependentGraph, Failure> {
+    let mut dependents = DependentGraph::of(ids);
+    for _ in 0..DEPENDENT_CALLS_MAX {
+        let Some(request) = dependents.next_request() else { break };
+        dependents.add(visit.recovery().list_followers(request).await.answer()?);
+        if dependents.cancelled.len() > DEPENDENTS_MAX {
             break;
         }
     }
-    Ok(followers)
+    Ok(dependents)
 }
 
-/// Names the followers. They are those of the first tasks only, unless `is_all`.
-fn warning(followers: &mut DependentGraph, is_all: bool) -> Html {
-    if !is_all || followers.next_request().is_some() {
+/// Names the dependents. They are those of the first tasks only, unless `is_all`.
+fn warning(dependents: &mut DependentGraph, is_all: bool) -> Html {
+    if !is_all || dependents.next_request().is_some() {
         return paragraph(
             "Tasks that wait for these are cancelled too. The z4t command counts them with --dry-run.",
         );
     }
-    if followers.cancelled.is_empty() {
+    if dependents.cancelled.is_empty() {
         return stack([]);
     }
 
-    let queues = followers.cancelled.values().map(|follower| match &*follower.queue {
+    let queues = dependents.cancelled.values().map(|dependent| match &*dependent.queue {
         "" => "queues that you may not see (not saved)".to_owned(),
-        queue if follower.exportable => queue.to_owned(),
+        queue if dependent.exportable => queue.to_owned(),
         queue => format!("{queue} (not saved)"),
     });
     let queues = Vec::from_iter(BTreeSet::from_iter(queues)).join(", ");
-    let count = things(followers.cancelled.len() as u64, "follower");
+    let count = things(dependents.cancelled.len() as u64, "dependent");
     Notice::new(Tone::Warn, format!("This also cancels {count}."))
-        .line(format!("Followers are tasks that wait for these. Their queues: {queues}."))
+        .line(format!("Dependents are tasks that wait for these. Their queues: {queues}."))
         .into()
 }
 

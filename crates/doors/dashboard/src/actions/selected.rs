@@ -25,7 +25,7 @@ pub(super) async fn question(visit: &PageRequest, action: BulkAction) -> Result<
     let mut about = vec![table.spare().rows(rows.await).into()];
     if action.removes() {
         about.push(cluster(visit).into());
-        about.push(removal::followers_of_tasks(visit, ids.clone()).await?);
+        about.push(removal::dependents_of_tasks(visit, ids.clone()).await?);
         about.push(paragraph("This cannot be undone."));
     }
 

@@ -93,7 +93,7 @@ impl SingleAction {
                 Batch,
                 "Cancel",
                 "batch cancel --yes",
-                "Its open and dead tasks are cancelled, and so are their followers. This cannot be undone.",
+                "Its open and dead tasks are cancelled, and so are their dependents. This cannot be undone.",
             ),
             Self::PauseSchedule => (
                 Schedule,
@@ -179,8 +179,8 @@ impl SingleAction {
             }
             Self::DrainHost => (Vec::new(), Some(after_drain(visit, name).await.into()), same),
             Self::CancelTask => {
-                let followers = removal::followers_of_tasks(visit, vec![name.to_owned()]).await?;
-                (Vec::new(), Some(stack([cluster(visit).into(), followers])), same)
+                let dependents = removal::dependents_of_tasks(visit, vec![name.to_owned()]).await?;
+                (Vec::new(), Some(stack([cluster(visit).into(), dependents])), same)
             }
             Self::CancelBatch => {
                 let tasks = visit.batch(name).await.ok().map(|batch| things(batch.open + batch.dead, "task"));

@@ -42,7 +42,7 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
         workflows::after(visit, &task),
         workflows::batch(visit, &task),
     );
-    let has_followers = after.is_some();
+    let has_dependents = after.is_some();
     let tone = if said.obstacle() == Obstacle::Next { Tone::Good } else { tone(task.state()) };
     let text = |title, text: &str| (!text.is_empty()).then(|| Card::new(title).add(code(title, text))).into();
     let payload = if task.payload_hidden {
@@ -70,7 +70,7 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
         [arguments, payload.into(), result.into(), batch.into(), labels(&task).into(), details(&task).into()];
 
     let mut why = explanation(&visit.clock, tone, &said);
-    if task.state() == TaskState::Dead && has_followers {
+    if task.state() == TaskState::Dead && has_dependents {
         why = why.line("The steps after it wait for its retry. If you cancel it, they are cancelled too.");
     }
     if task.state() == TaskState::Dead && task.failures < task.max_attempts {

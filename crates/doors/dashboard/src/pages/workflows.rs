@@ -1,7 +1,7 @@
 //! The cards that link a task to others: the steps before and after it, its batch, and where a dead letter comes from.
 //!
 //! # Caveats
-//! - z4 knows the followers of a task only while they wait for it, so a finished task shows none.
+//! - z4 knows the dependents of a task only while they wait for it, so a finished task shows none.
 
 use z4_proto::v1::{self, OnFailure, Task};
 use z4_types::{ErrorKind, labels};
@@ -46,15 +46,15 @@ pub(super) async fn after(visit: &PageRequest, task: &Task) -> Option<Card> {
     let page = visit.recovery().list_followers(request).await.answer().ok()?;
     page.followers.first()?;
 
-    let mut note = things(page.followers.len() as u64, "follower");
+    let mut note = things(page.followers.len() as u64, "dependent");
     if !page.next_page_token.is_empty() {
         note += " or more";
     }
     if page.followers.len() > SHOWN_MAX {
         note += &format!(", and {SHOWN_MAX} are shown");
     }
-    let ids = Vec::from_iter(page.followers.iter().take(SHOWN_MAX).map(|follower| &follower.id));
-    Some(Card::new("Steps after").note(note).add(table(visit, "Followers", &ids).await))
+    let ids = Vec::from_iter(page.followers.iter().take(SHOWN_MAX).map(|dependent| &dependent.id));
+    Some(Card::new("Steps after").note(note).add(table(visit, "Dependents", &ids).await))
 }
 
 /// Returns the batch of a task or a callback, if it is kept and the visitor may see it.

@@ -134,7 +134,7 @@ def test_a_purge_asks_again_if_its_number_was_for_other_tasks(
 def test_the_offered_file_undoes_it(page: Page, cluster: Cluster, tmp_path: Path, action: str) -> None:
     client, queue = cluster.client, f"undone/{action}"
     first = client.push(queue, "x", metadata={"undone": action})
-    follower = client.push(queue + "/next", "y", after=[first])
+    dependent = client.push(queue + "/next", "y", after=[first])
     matching = f'metadata.undone = "{action}"'
     links = {
         "purge-queue": link(action, queue=queue),
@@ -142,7 +142,7 @@ def test_the_offered_file_undoes_it(page: Page, cluster: Cluster, tmp_path: Path
         "cancel-everywhere": link("cancel-tasks", filter=matching),
     }
     page.goto(cluster.url + links[action])
-    expect(main(page)).to_contain_text("This also cancels 1 follower")
+    expect(main(page)).to_contain_text("This also cancels 1 dependent")
     undo = page.get_by_text("z4t task import").inner_text()
     with page.expect_download() as download:
         page.get_by_role("link", name="Download the tasks first").click()
@@ -151,10 +151,10 @@ def test_the_offered_file_undoes_it(page: Page, cluster: Cluster, tmp_path: Path
     later = client.push(queue, "not in the file", metadata={"undone": action})
     submit(page).click()
     expect(main(page)).to_contain_text("ed 1 task.")
-    until(lambda: client.queue_stats(queue + "/next").blocked == 0, "the end of the follower")
+    until(lambda: client.queue_stats(queue + "/next").blocked == 0, "the end of the dependent")
 
     cluster.shell(f"cd '{tmp_path}' && {undo}")
-    assert [client.get(id).state for id in (first, follower, later)] == ["due", "blocked", "due"]
+    assert [client.get(id).state for id in (first, dependent, later)] == ["due", "blocked", "due"]
 
 
 def test_a_file_that_is_too_large_is_not_offered(page: Page, cluster: Cluster, queue: str) -> None:

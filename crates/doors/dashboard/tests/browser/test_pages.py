@@ -333,4 +333,4 @@ def test_a_batch_leads_to_its_dead_task_and_its_steps(page: Page, cluster: Clust
     offer(rows(page, "Tasks"), "task").first.click()
     expect(main(page)).to_contain_text("The steps after it wait for its retry.")
     expect(rows(page, "Tasks to wait for")).to_contain_text(["done"])
-    expect(rows(page, "Followers")).to_contain_text(["blocked"] * 3)
+    expect(rows(page, "Dependents")).to_contain_text(["blocked"] * 3)

@@ -65,7 +65,7 @@ impl MoveOracle {
         all.any(|buckets| bucket.map_or(buckets != BucketSet::NONE, |bucket| buckets.contains(bucket)))
     }
 
-    /// Returns whether this task would move to a dead-letter queue, and has no followers.
+    /// Returns whether this task would move to a dead-letter queue, and has no dependents.
     pub(super) fn may_die(&self, id: TaskId) -> bool {
         let target =
             |machine: &TaskMachine| machine.config(machine.queue_of(id)?.0)?.settings.dead_letter_queue;
