@@ -1,4 +1,4 @@
-// A consumer is one call of Consume: a handler with its queues and places. This file has its options, and how it stops.
+// A consumer is one call of Consume: a handler with its queues and slots. This file has its options, and how it stops.
 
 package z4
 
@@ -21,7 +21,7 @@ const (
 	confirmMax = 10 * time.Second
 )
 
-// Source is a queue, and its share of a consumer's places.
+// Source is a queue, and its share of a consumer's slots.
 type Source struct {
 	// Queue is a name, or a pattern such as "mail/*". New queues that match are found within two seconds.
 	Queue string
@@ -44,8 +44,8 @@ func Queues(names ...string) []Source {
 type ConsumeOption func(*consumer)
 
 // Concurrency says how many tasks run at the same time, each in its own goroutine. The default is 16.
-func Concurrency(places int) ConsumeOption {
-	return func(c *consumer) { c.Concurrency = places }
+func Concurrency(slots int) ConsumeOption {
+	return func(c *consumer) { c.Concurrency = slots }
 }
 
 // Hold limits the tasks that are leased for the consumer, including those that run. The default is four times the
@@ -138,8 +138,8 @@ type consumer struct {
 	drainTimeout time.Duration
 	onReady      func()
 
-	waiting  []*run        // runs without a place, oldest first; some may have been given back
-	running  int           // places that are taken
+	waiting  []*run        // runs without a slot, oldest first; some may have been given back
+	running  int           // slots that are taken
 	kept     int           // its runs in worker.runs
 	err      error         // why it cannot work
 	stopping chan struct{} // closed when Draining is set

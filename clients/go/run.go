@@ -1,6 +1,6 @@
-// The life of a run: it may wait for a place, it runs, it has an outcome, and it is forgotten.
+// The life of a run: it may wait for a slot, it runs, it has an outcome, and it is forgotten.
 //
-// A run waits only if tasks are very short. The host then sends a few ahead, so that no place waits for the network.
+// A run waits only if tasks are very short. The host then sends a few ahead, so that no slot waits for the network.
 // All functions here need the worker's lock, except execute.
 
 package z4
@@ -157,14 +157,14 @@ func (w *worker) stop(run *run, reason wire.StopReason) {
 		run.cancel(causeOf(reason))
 	}
 
-	// We cannot end a goroutine, but we can give its place away.
+	// We cannot end a goroutine, but we can give its slot away.
 	if reason == wire.Abandoned {
 		w.forget(run)
 		w.finish(run, wire.Outcome{Verdict: wire.Release})
 	}
 }
 
-// finish sets the outcome of a run unless it has one, and passes its place on.
+// finish sets the outcome of a run unless it has one, and passes its slot on.
 func (w *worker) finish(run *run, outcome wire.Outcome) {
 	if run.outcome != nil {
 		return

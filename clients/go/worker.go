@@ -189,7 +189,7 @@ func (w *worker) obey(reply *wire.Reply) []string {
 		}
 	}
 
-	// A run gets its place only after the stops, because one of them may be for it.
+	// A run gets its slot only after the stops, because one of them may be for it.
 	for _, begin := range reply.Begin {
 		w.accept(begin)
 	}

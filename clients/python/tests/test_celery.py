@@ -356,7 +356,7 @@ def test_priorities_and_revokes_from_before_the_worker(site: Site) -> None:
 
 
 @pytest.mark.parametrize("multiplier", [2, 0])
-def test_tasks_push_tasks_in_new_processes_and_the_places_follow_the_pool(site: Site, multiplier: int) -> None:
+def test_tasks_push_tasks_in_new_processes_and_the_slots_follow_the_pool(site: Site, multiplier: int) -> None:
     worker = site.start("-c", "1", "--max-tasks-per-child", "1", worker_prefetch_multiplier=multiplier)
     site.send("count_down", 2)
     until(lambda: len(site.noted("count_down")) == 3, "three tasks")

@@ -134,7 +134,7 @@ def test_no_result_stays_pending_when_z4_ends_a_task(site: Site) -> None:
     assert list(map(type, errors)) == [TimeLimitExceeded, TaskRevokedError, WorkerLostError, ChordError]
     for _ in range(2):
         site.send("hold", "again")
-    until(lambda: site.noted("hold").count("again") == 2, "that both places are free")
+    until(lambda: site.noted("hold").count("again") == 2, "that both slots are free")
     assert site.noted("complain") == ["TimeLimitExceeded"]
     assert not site.command(site.workers[0], "revoked"), "a copy of the cancelled task could not run"
 
@@ -158,7 +158,7 @@ def test_a_soft_time_limit_comes_after_the_outage_that_has_put_it_off(server: Se
         result.get(WITHIN)
 
 
-def test_a_task_that_ends_its_thread_frees_its_place(site: Site) -> None:
+def test_a_task_that_ends_its_thread_frees_its_slot(site: Site) -> None:
     site.start("-P", "threads", "-c", "1")
     site.send("leave")
     assert site.send("add", 1).get(WITHIN) == 1

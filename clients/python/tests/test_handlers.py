@@ -161,7 +161,7 @@ def test_a_function_is_told_why_to_stop(client: Client, server: Server, queue: s
 
 
 @both_clients
-def test_a_function_that_ignores_its_time_limit_loses_its_place(
+def test_a_function_that_ignores_its_time_limit_loses_its_slot(
     client: Client, server: Server, queue: str, kind: str
 ) -> None:
     client.push(queue, "hangs", time_limit=1, max_attempts=1)
@@ -181,7 +181,7 @@ def test_a_function_that_ignores_its_time_limit_loses_its_place(
         end.set()
 
 
-def test_a_function_that_ignores_a_cancel_loses_its_place_after_its_time_limit(
+def test_a_function_that_ignores_a_cancel_loses_its_slot_after_its_time_limit(
     client: Client, server: Server, queue: str
 ) -> None:
     client.push(queue, "hangs", time_limit=2, max_attempts=1)

@@ -8,9 +8,9 @@ from z4 import CheckFirst, Counts, FixRequest
 from z4._consumer import Consumer
 from z4._endpoints import Endpoints
 from z4._link import Link
-from z4._places import HUNG_MAX, Places, Run
 from z4._rules import rules
 from z4._session import Session
+from z4._slots import HUNG_MAX, Run, Slots
 from z4._streams import TOO_OLD
 from z4._verdicts import ack
 from z4.v1 import workers_pb2 as pb
@@ -47,7 +47,7 @@ class Rig:
         self.now = 100.0
         self.session = Session(lambda run: self.session.progressed(run))  # noqa: PLW0108
         checked = rules(queues, concurrency=concurrency, **options)
-        self.consumer = Passive(checked, Places(concurrency, checked.total, lambda: None))
+        self.consumer = Passive(checked, Slots(concurrency, checked.total, lambda: None))
         endpoints = Endpoints(["a:1", "b:1"])
         self.link = Link(self.session, endpoints, lambda: Recorder(endpoints.address(), self.now))
         self.session.add([self.consumer], self.now)
@@ -74,10 +74,10 @@ class Rig:
         return self.hear(begin=[{"run": number, "handler": 1, "ticket": b"t"} for number in numbers], **fields)
 
     def take(self) -> Run:
-        return self.consumer.places.take(self.now)
+        return self.consumer.slots.take(self.now)
 
     def finish(self, run: Run, result: bytes = b"") -> None:
-        self.consumer.places.leave(run)
+        self.consumer.slots.leave(run)
         self.session.finished(run, ack(result))
 
 
@@ -142,7 +142,7 @@ def test_a_blocked_event_loop_gets_no_tasks_until_it_works_again() -> None:
     assert (rig.take(), rig.step().handlers[0].concurrency) == (None, 4)
 
 
-def test_only_so_many_functions_may_hang_without_a_place() -> None:
+def test_only_so_many_functions_may_hang_without_a_slot() -> None:
     rig = Rig()
     for _ in range(HUNG_MAX + 1):
         rig.begin(1)

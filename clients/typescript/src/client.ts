@@ -67,7 +67,7 @@ export class Client extends BaseClient implements AsyncDisposable {
     return new MixedQueue(this, name, options);
   }
 
-  /** Starts a worker whose places are shared by several queues. */
+  /** Starts a worker whose slots are shared by several queues. */
   consume<T = unknown>(
     queues: Queues,
     handler: Handler<T>,

@@ -1,14 +1,14 @@
 //! The consumer: runs a handler for each task and does everything else.
 //!
 //! ```text
-//!   queue ══ lane ══╗                ┌──> handler ──┐
-//!   queue ══ lane ══╬══> pool ─ begin┼──> handler ──┼─ verdict ──> the outbox of the task's lane
-//!   queue ══ lane ══╝                └──> handler ──┘
+//!   queue ══ subscription ══╗                ┌──> handler ──┐
+//!   queue ══ subscription ══╬══> pool ─ begin┼──> handler ──┼─ verdict ──> the outbox of the task's subscription
+//!   queue ══ subscription ══╝                └──> handler ──┘
 //! ```
 //! The decisions are made by a [`z4_worker::SlotPool`]: which task to begin, which to give back, and how many to ask
-//! for. A [`Lane`](subscription) is the stream of one queue. It reconnects, extends leases, and sends settlements in
-//! batches: while one batch is on its way, the next one fills. One background task, the [`Driver`](driver), connects
-//! the pool with the lanes and the handlers.
+//! for. A [`Subscription`](subscription) is the stream of one queue. It reconnects, extends leases, and sends
+//! settlements in batches: while one batch is on its way, the next one fills. One background task, the
+//! [`Driver`](driver), connects the pool with the subscriptions and the handlers.
 //!
 //! The consumer is *managed* (ADR-0032). Its leases last as long as its connection, which has a thread of its own. So a
 //! handler that blocks the runtime loses nothing. If the process dies, only a task that ran alone has failed.

@@ -27,7 +27,7 @@ use crate::dial::connect;
 use crate::error::Error;
 use crate::stream::Stream;
 
-/// Strangers can name any address, so we remember only this many.
+/// Unauthenticated clients can name any address, so we remember only this many.
 const NAMES_MAX: usize = 4_096;
 /// How many addresses we try if a host name has several.
 const ADDRESSES_MAX: usize = 8;

@@ -27,7 +27,7 @@ use crate::config::Config;
 use crate::http::{TIMEOUT, read, secure_url};
 use crate::issuer::{Issuer, unavailable};
 
-/// How many codes are redeemed at the same time. Strangers can make us try any.
+/// How many codes are redeemed at the same time. Unauthenticated clients can make us try any.
 const REDEEMING_MAX: usize = 16;
 
 type Client = oauth2::Client<

@@ -11,7 +11,7 @@ use z4_types::Millis;
 
 /// How many valid JWTs are remembered: one for each worker of a large fleet. They take about 16 MiB.
 const REMEMBERED_MAX: usize = 32_768;
-/// How many keys are tried for a JWT that does not name its key. Strangers can send such JWTs.
+/// How many keys are tried for a JWT that does not name its key. Unauthenticated clients can send such JWTs.
 const ATTEMPTS_MAX: usize = 4;
 /// How far our clock may be behind that of the issuer.
 const CLOCK_SKEW_MS: u64 = 60_000;

@@ -50,22 +50,22 @@ pub enum BatchState {
     Cancelled,
 }
 
-static GET: Rpc<TaskId, Option<Batch>> = Rpc::new("batches.get", |here, id| {
-    Box::pin(
-        async move { Ok(here.read([id.bucket()], move |tasks| z4_tasks::batch(&tasks.rows(), id)).await?.1) },
-    )
+static GET: Rpc<TaskId, Option<Batch>> = Rpc::new("batches.get", |context, id| {
+    Box::pin(async move {
+        Ok(context.read([id.bucket()], move |tasks| z4_tasks::batch(&tasks.rows(), id)).await?.1)
+    })
 });
 
 static LIST: Rpc<(QueueName, bool, Option<TaskId>), Vec<Batch>> =
-    Rpc::new("batches.list", |here, (queue, are_finished, after)| {
-        Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
+    Rpc::new("batches.list", |context, (queue, are_finished, after)| {
+        Box::pin(context.view(BucketId::of(&queue).into(), move |rows, _| {
             Ok(z4_tasks::batches(rows, &queue, are_finished, after, PAGE)?)
         }))
     });
 
 static PARTS: Rpc<(BucketId, Vec<TaskId>), BTreeMap<TaskId, Option<BucketBatchState>>> =
-    Rpc::new("batches.parts", |here, (bucket, ids)| {
-        let reading = here.read([bucket], move |tasks| {
+    Rpc::new("batches.parts", |context, (bucket, ids)| {
+        let reading = context.read([bucket], move |tasks| {
             ids.into_iter().map(|id| Ok((id, z4_tasks::batch_part(&tasks.rows(), bucket, id)?))).collect()
         });
         Box::pin(async { Ok(reading.await?.1) })

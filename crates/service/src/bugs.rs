@@ -45,7 +45,7 @@ pub struct BugSummary {
 }
 
 pub(crate) static LIST: Rpc<(), Vec<BugSummary>> =
-    Rpc::new("cluster.bugs", |here, ()| Box::pin(async move { Ok(here.service.bugs()) }));
+    Rpc::new("cluster.bugs", |context, ()| Box::pin(async move { Ok(context.service.bugs()) }));
 
 /// Keeps the log and the warnings up to date until the host stops.
 pub(crate) fn start(service: &Service) {

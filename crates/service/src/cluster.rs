@@ -36,17 +36,17 @@ const NEWEST_WAIT: Duration = Duration::from_secs(1);
 pub struct ClusterApi<'a>(pub(crate) CallContext<'a>);
 
 /// The arguments are the new leader, and the user.
-static TRANSFER: Rpc<(HostId, String), ()> = Rpc::new("cluster.transfer", |here, (to, user)| {
-    Box::pin(async move { here.service.handle().by(&user).transfer_leader(here.shard, to).await })
+static TRANSFER: Rpc<(HostId, String), ()> = Rpc::new("cluster.transfer", |context, (to, user)| {
+    Box::pin(async move { context.service.handle().by(&user).transfer_leader(context.shard, to).await })
 });
 
 /// Only the leader of the registry knows whether a host's vote is still needed. The user is given if the drain begins.
 static DRAIN: Rpc<(HostId, Option<String>), (usize, bool)> =
-    Rpc::new("cluster.drain", |here, (host, user)| {
+    Rpc::new("cluster.drain", |context, (host, user)| {
         Box::pin(async move {
-            let handle = here.service.handle();
-            if !handle.leads(here.shard) {
-                return Err(Error::NotLeader(here.shard));
+            let handle = context.service.handle();
+            if !handle.leads(context.shard) {
+                return Err(Error::NotLeader(context.shard));
             }
             if let Some(user) = user {
                 handle.by(&user).drain(&host).await?;

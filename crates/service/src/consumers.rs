@@ -133,15 +133,15 @@ enum ConsumerLocation {
 
 /// The arguments are the consumer, its credit, and how long it waits.
 static LEASE: Rpc<(OpenConsumer, u32, u64, Duration), Vec<Delivery>> =
-    Rpc::new("tasks.lease", |here, (opening, tasks, bytes, wait)| {
-        Box::pin(lease(here, opening, (tasks, bytes), wait))
+    Rpc::new("tasks.lease", |context, (opening, tasks, bytes, wait)| {
+        Box::pin(lease(context, opening, (tasks, bytes), wait))
     });
 
 static LEASE_DURATION: Rpc<QueueName, z4_types::DurationMs> =
-    Rpc::new("queues.lease_duration", |here, queue| {
+    Rpc::new("queues.lease_duration", |context, queue| {
         Box::pin(async move {
             let (_, setup) =
-                here.read([BucketId::of(&queue)], move |tasks| Ok(tasks.shard.setup(&queue))).await?;
+                context.read([BucketId::of(&queue)], move |tasks| Ok(tasks.shard.setup(&queue))).await?;
             Ok(setup.config.effective.lease_duration)
         })
     });
@@ -293,19 +293,19 @@ impl TaskApi<'_> {
 }
 
 async fn lease(
-    here: RpcContext<'_>,
+    context: RpcContext<'_>,
     opening: OpenConsumer,
     (tasks, bytes): (u32, u64),
     wait: Duration,
 ) -> Result<Vec<Delivery>, Error> {
     let (queue, (sink, mut arrived)) =
-        (opening.queue.clone(), arrivals(here.service.clone(), Arc::default()));
-    let consumer = LocalConsumer::open(here, opening, sink)?;
+        (opening.queue.clone(), arrivals(context.service.clone(), Arc::default()));
+    let consumer = LocalConsumer::open(context, opening, sink)?;
     consumer.tell(ConsumerCommand::Credit(tasks, bytes));
     let waiting = async {
         if wait.is_zero() {
             let bucket = BucketId::of(&queue);
-            let (now, due) = here
+            let (now, due) = context
                 .read([bucket], move |tasks| tasks.shard.machine().next_due(&tasks.rows(), &queue))
                 .await?;
             if due.is_none_or(|at| at > now) {

@@ -27,12 +27,12 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 type SessionStep = Rpc<TokenDigest, Option<BrowserSession>>;
 
-static FIND: SessionStep = Rpc::new("sessions.find", |here, cookie| {
-    Box::pin(async move { Ok(here.service.0.accounts.browsers.get(&cookie)) })
+static FIND: SessionStep = Rpc::new("sessions.find", |context, cookie| {
+    Box::pin(async move { Ok(context.service.0.accounts.browsers.get(&cookie)) })
 });
 
-static END: SessionStep = Rpc::new("sessions.end", |here, cookie| {
-    Box::pin(async move { Ok(here.service.0.accounts.browsers.remove(&cookie)) })
+static END: SessionStep = Rpc::new("sessions.end", |context, cookie| {
+    Box::pin(async move { Ok(context.service.0.accounts.browsers.remove(&cookie)) })
 });
 
 pub(crate) fn offer(service: &Service) {

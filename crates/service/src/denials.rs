@@ -28,7 +28,7 @@ pub struct DenialCounts {
 
 pub(crate) struct Denials {
     counts: Mutex<DenialCounts>,
-    /// Strangers have their own, so that they cannot hide what a user tries.
+    /// Unauthenticated clients have their own, so that they cannot hide what a user tries.
     logins: LogLimiter,
     users: LogLimiter,
 }

@@ -13,14 +13,15 @@ use z4_types::{Failure, QueueName, TaskId};
 use crate::call::CallContext;
 use crate::rpc::Rpc;
 
-pub(crate) static QUEUE_OF: Rpc<TaskId, Option<(QueueName, u64)>> = Rpc::new("tasks.queue_of", |here, id| {
-    Box::pin(async move {
-        let found = here.read([id.bucket()], move |tasks| {
-            Ok(tasks.shard.machine().queue_of(id).map(|(queue, next)| (queue.clone(), next)))
-        });
-        Ok(found.await?.1)
-    })
-});
+pub(crate) static QUEUE_OF: Rpc<TaskId, Option<(QueueName, u64)>> =
+    Rpc::new("tasks.queue_of", |context, id| {
+        Box::pin(async move {
+            let found = context.read([id.bucket()], move |tasks| {
+                Ok(tasks.shard.machine().queue_of(id).map(|(queue, next)| (queue.clone(), next)))
+            });
+            Ok(found.await?.1)
+        })
+    });
 
 impl CallContext<'_> {
     /// Checks that the caller may do one of `verbs` to the queue of each task.

@@ -33,7 +33,7 @@
 //!
 //! # What every call does
 //! It asks [`Session::authorize`] whether its caller may. Then it runs on the host that the client has reached, in
-//! *steps*: one command, or one read (`rpc.rs`). The host's router takes each step to the leader of its shard, waits
+//! *RPCs*: one command, or one read (`rpc.rs`). The host's router takes each RPC to the leader of its shard, waits
 //! for elections, and follows buckets that move. A call that creates tasks must get them past `admission.rs` first.
 //!
 //! # Errors

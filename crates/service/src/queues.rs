@@ -45,31 +45,33 @@ const TENANT_POLICY_BYTES_MAX: usize = z4_registry::POLICIES_BYTES_MAX / 10;
 pub struct QueueApi<'a>(pub(crate) CallContext<'a>);
 
 pub(crate) static SETUP: Rpc<QueueName, (Millis, ResolvedQueueConfig)> =
-    Rpc::new("queues.setup", |here, queue| {
-        Box::pin(here.read_queue(queue, |tasks, queue| {
+    Rpc::new("queues.setup", |context, queue| {
+        Box::pin(context.read_queue(queue, |tasks, queue| {
             Ok(Some(tasks.shard.setup(queue)).filter(|setup| setup.exists))
         }))
     });
 
 static COUNTS: Rpc<QueueName, (Millis, QueueCounts)> =
-    Rpc::new("queues.counts", |here, queue| {
-        Box::pin(here.read_queue(queue, |tasks, queue| {
+    Rpc::new("queues.counts", |context, queue| {
+        Box::pin(context.read_queue(queue, |tasks, queue| {
             tasks.shard.counts(&ShardRowsRef(tasks.store), queue, tasks.now)
         }))
     });
 
-static EXPLAIN: Rpc<QueueName, (Millis, QueueExplanation)> = Rpc::new("queues.explain", |here, queue| {
-    Box::pin(here.read_queue(queue, |tasks, queue| tasks.shard.held(&tasks.rows(), queue, tasks.now)))
+static EXPLAIN: Rpc<QueueName, (Millis, QueueExplanation)> = Rpc::new("queues.explain", |context, queue| {
+    Box::pin(context.read_queue(queue, |tasks, queue| tasks.shard.held(&tasks.rows(), queue, tasks.now)))
 });
 
 static GROUP: Rpc<(QueueName, String), (Millis, GroupInfo)> =
-    Rpc::new("queues.group", |here, (queue, group)| {
-        Box::pin(here.read_queue(queue, move |tasks, queue| Ok(tasks.shard.machine().group(queue, &group))))
+    Rpc::new("queues.group", |context, (queue, group)| {
+        Box::pin(
+            context.read_queue(queue, move |tasks, queue| Ok(tasks.shard.machine().group(queue, &group))),
+        )
     });
 
 pub(crate) static GROUPS: Rpc<(QueueName, Option<GroupCursor>, usize), (Millis, GroupPage)> =
-    Rpc::new("queues.groups", |here, (queue, after, limit)| {
-        Box::pin(here.read_queue(queue, move |tasks, queue| {
+    Rpc::new("queues.groups", |context, (queue, after, limit)| {
+        Box::pin(context.read_queue(queue, move |tasks, queue| {
             Ok(tasks.shard.machine().groups(queue, after.as_ref(), limit))
         }))
     });
@@ -308,11 +310,11 @@ impl QueueApi<'_> {
     async fn read<A: RpcMessage + Clone, R: RpcMessage>(
         self,
         queue: &QueueName,
-        step: &Rpc<A, (Millis, R)>,
+        rpc: &Rpc<A, (Millis, R)>,
         arguments: A,
     ) -> Result<R, Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
-        Ok(self.0.ask(BucketId::of(queue), step, arguments).await?.1)
+        Ok(self.0.ask(BucketId::of(queue), rpc, arguments).await?.1)
     }
 
     fn may_configure(self, queue: &QueueName) -> Result<QueueName, Failure> {

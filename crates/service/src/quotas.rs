@@ -37,7 +37,8 @@ const ROUND: Duration = Duration::from_millis(500);
 /// leads.
 type Report = BTreeMap<String, (u64, Amount)>;
 
-pub(crate) static REPORT: Rpc<(), Report> = Rpc::new("quotas.report", |here, ()| Box::pin(report(here)));
+pub(crate) static REPORT: Rpc<(), Report> =
+    Rpc::new("quotas.report", |context, ()| Box::pin(report(context)));
 
 impl Session {
     /// Counts a connection against the user's quota, unless the user has none or is among the `counted` ones of that
@@ -97,13 +98,13 @@ fn limited(table: &Table) -> impl Iterator<Item = &Arc<Account>> {
     table.by_name.values().filter(|account| limits_pushes(account))
 }
 
-async fn report(here: RpcContext<'_>) -> Result<Report, Error> {
-    let (table, handle) = (here.service.0.accounts.table(), here.service.handle().clone());
+async fn report(context: RpcContext<'_>) -> Result<Report, Error> {
+    let (table, handle) = (context.service.0.accounts.table(), context.service.handle().clone());
     let mut queues = Vec::new();
     if limited(&table).any(|account| account.user.quota.tasks > 0 || account.user.quota.bytes > 0) {
         for shard in handle.registry().shards.iter().filter(|shard| shard.kind == ShardKind::TASKS) {
             if handle.leads(shard.id) {
-                queues.extend(stored_in(here, shard.id).await.unwrap_or_default());
+                queues.extend(stored_in(context, shard.id).await.unwrap_or_default());
             }
         }
         queues.sort_by(|a, b| a.0.cmp(&b.0));
@@ -121,8 +122,8 @@ async fn report(here: RpcContext<'_>) -> Result<Report, Error> {
 }
 
 /// Returns the queues of `shard` that have tasks, and what each stores.
-async fn stored_in(here: RpcContext<'_>, shard: ShardId) -> Result<Vec<(QueueName, Amount)>, Error> {
-    let reading = here.local().read_stale(shard, Index(0), move |_, shown| {
+async fn stored_in(context: RpcContext<'_>, shard: ShardId) -> Result<Vec<(QueueName, Amount)>, Error> {
+    let reading = context.local().read_stale(shard, Index(0), move |_, shown| {
         let tasks = shown.machine.native::<TaskShard>().ok_or(Error::NoSuchShard(shard))?;
         let amounts = tasks.machine().queues().into_iter().map(|(name, stats)| {
             (
@@ -154,7 +155,7 @@ pub(crate) async fn keep(service: &Service) {
         let asked: Vec<_> =
             registry.members().filter(|_| !began.is_empty()).map(|host| ask(&host.id)).collect();
         let reports: Vec<(HostId, Report)> = join_all(asked).await.into_iter().flatten().collect();
-        for (account, here) in began {
+        for (account, context) in began {
             let (mut pushes, mut stored) = (account.usage.pushes(), Amount::default());
             for (host, (pushed, amount)) in
                 reports.iter().filter_map(|(host, report)| Some((host, *report.get(&*account.name)?)))
@@ -164,7 +165,7 @@ pub(crate) async fn keep(service: &Service) {
                     pushes.take(&account.user.quota, pushed.saturating_sub(earlier), Instant::now());
                 }
             }
-            pushes.stored = (stored, here);
+            pushes.stored = (stored, context);
         }
         sleep(ROUND).await;
     }

@@ -48,11 +48,11 @@ const JOBS_MAX: usize = 4;
 pub struct RecoveryApi<'a>(CallContext<'a>);
 
 /// Begins the scrub with this id unless it is known, and returns whether it has ended.
-static SCRUB: Rpc<u64, bool> = Rpc::new("recovery.scrub", |here, id| {
-    let mut scrubs = here.service.0.jobs.scrubs.lock();
+static SCRUB: Rpc<u64, bool> = Rpc::new("recovery.scrub", |context, id| {
+    let mut scrubs = context.service.0.jobs.scrubs.lock();
     let known = scrubs.iter().find(|scrub| scrub.0 == id).map(|scrub| scrub.1.clone());
     let mut ended = known.unwrap_or_else(|| {
-        let (handle, (end, ended)) = (here.service.handle().clone(), watch::channel(false));
+        let (handle, (end, ended)) = (context.service.handle().clone(), watch::channel(false));
         tokio::spawn(async move { end.send(handle.scrub().await.is_ok()) });
         if scrubs.len() == JOBS_MAX {
             scrubs.remove(0);
@@ -105,10 +105,10 @@ impl RecoveryApi<'_> {
         self.0.cluster().catch_up().await
     }
 
-    /// Runs a step on all members. One that is frozen holds up the answer only for a few seconds.
+    /// Runs an RPC on all members. One that is frozen holds up the answer only for a few seconds.
     pub(crate) async fn everywhere<A: RpcMessage + Clone + Sync, R: RpcMessage>(
         self,
-        step: &Rpc<A, R>,
+        rpc: &Rpc<A, R>,
         arguments: A,
     ) -> Vec<(HostId, Result<R, Failure>)> {
         let call = self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT));
@@ -120,7 +120,7 @@ impl RecoveryApi<'_> {
             call.handle().registry().members().filter(is_asked).map(|host| host.id.clone()).collect();
 
         let asked: Vec<_> =
-            hosts.iter().map(|host| call.on_host(host, ShardId(0), step, arguments.clone())).collect();
+            hosts.iter().map(|host| call.on_host(host, ShardId(0), rpc, arguments.clone())).collect();
         let answers = join_all(asked).await;
         hosts.into_iter().zip(answers).collect()
     }

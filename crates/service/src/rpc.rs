@@ -1,11 +1,11 @@
-//! The steps of calls: functions that run on the host with the right replica.
+//! RPCs between hosts: functions that run on the host with the right replica.
 //!
-//! A step has a name, and arguments and an answer that `serde` can write. On this host it is simply called. For another
-//! host, both are encoded with `postcard`, and go over the peer port. Each module offers its steps when the service
+//! An RPC has a name, and arguments and an answer that `serde` can write. On this host it is simply called. For another
+//! host, both are encoded with `postcard`, and go over the peer port. Each module offers its RPCs when the service
 //! starts.
 //!
-//! # Changing a step
-//! `postcard` writes no field names, so what is sent under a name must never change. Instead, a step has one name for
+//! # Changing an RPC
+//! `postcard` writes no field names, so what is sent under a name must never change. Instead, an RPC has one name for
 //! each cluster version: `tasks.get@2`, `tasks.get@3`, and so on. A host serves all that it supports, and calls the one
 //! of its cluster. Mark a new field with [`z4_types::SinceVersion`], and it is left out under the older names
 //! (ADR-0040).
@@ -52,14 +52,14 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> RpcMessage for T {
 /// The names that a caller may use, as they are sent: see [`z4_access::NameSet::ranges`].
 pub(crate) type NameRanges = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
-/// Where a step runs.
+/// Where an RPC runs.
 #[derive(Clone, Copy)]
 pub(crate) struct RpcContext<'a> {
     pub(crate) service: &'a Service,
     pub(crate) shard: ShardId,
-    /// Whether another host has sent the step.
+    /// Whether another host has sent the RPC.
     pub(crate) is_sent: bool,
-    /// Whose shares the step uses.
+    /// Whose shares the RPC uses.
     pub(crate) claim: PoolClaim,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Proposal {
 }
 
 static PROPOSE: Rpc<Proposal, CommandOutcome> =
-    Rpc::new("tasks.propose", |here, proposal| Box::pin(here.propose(proposal)));
+    Rpc::new("tasks.propose", |context, proposal| Box::pin(context.propose(proposal)));
 
 pub(crate) fn offer(service: &Service) {
     PROPOSE.offer(service);
@@ -91,7 +91,7 @@ impl<A: RpcMessage, R: RpcMessage> Rpc<A, R> {
         Self { name, run }
     }
 
-    /// Lets other hosts run this step here.
+    /// Lets other hosts run this RPC here.
     pub(crate) fn offer(&'static self, service: &Service) {
         #[cfg(test)]
         tests::note_schema::<A, R>(self.name);
@@ -101,15 +101,15 @@ impl<A: RpcMessage, R: RpcMessage> Rpc<A, R> {
             service.handle().router().offer(&name_in(version, self.name), move |claim, shard, arguments| {
                 let service = shared.clone();
                 async move {
-                    let here = RpcContext { service: &service, shard, is_sent: true, claim };
-                    let running = (self.run)(here, read(version, &arguments)?);
+                    let context = RpcContext { service: &service, shard, is_sent: true, claim };
+                    let running = (self.run)(context, read(version, &arguments)?);
                     Ok(written(version, &running.await?))
                 }
             });
         }
     }
 
-    /// Runs this step once on `host`, without a user and without a time limit.
+    /// Runs this RPC once on `host`, without a user and without a time limit.
     pub(crate) fn run_at<'a>(
         &self,
         service: &'a Service,
@@ -133,7 +133,7 @@ impl<A: RpcMessage, R: RpcMessage> Rpc<A, R> {
         }
     }
 
-    /// Sends this step to another host, at once.
+    /// Sends this RPC to another host, at once.
     pub(crate) fn send(
         &self,
         claim: PoolClaim,
@@ -157,12 +157,12 @@ fn attempt_on(service: &Service, host: &HostId, shard: ShardId) -> RouteAttempt 
     RouteAttempt { shard, host: is_other.then(|| host.clone()) }
 }
 
-/// Returns the name that a step has in a cluster version.
+/// Returns the name that an RPC has in a cluster version.
 fn name_in(version: u8, name: &str) -> String {
     format!("{name}@{version}")
 }
 
-/// Returns the cluster versions in which other hosts may call a step.
+/// Returns the cluster versions in which other hosts may call an RPC.
 fn served_versions() -> impl Iterator<Item = u8> {
     ClusterVersion::OLDEST.number()..=ClusterVersion::NEWEST.number()
 }
@@ -190,16 +190,16 @@ fn unreadable(unreadable_type: &str) -> Error {
 }
 
 impl CallContext<'_> {
-    /// Runs a step wherever `route` leads. `arguments` is called for each attempt.
+    /// Runs an RPC wherever `route` leads. `arguments` is called for each attempt.
     pub(crate) async fn run<A: RpcMessage, R: RpcMessage>(
         self,
         route: Route<'_>,
-        step: &Rpc<A, R>,
+        rpc: &Rpc<A, R>,
         arguments: impl Fn() -> A + Sync,
     ) -> Result<R, Failure> {
         let response = Mutex::new(None);
         let attempt = |at| -> BoxFuture<'_, Result<(), Error>> {
-            let running = step.run_for(route.claim, self.service(), at, arguments());
+            let running = rpc.run_for(route.claim, self.service(), at, arguments());
             Box::pin(async {
                 let value = running.await?;
                 *response.lock() = Some(value);
@@ -211,7 +211,7 @@ impl CallContext<'_> {
         Ok(response.into_inner().expect("the successful attempt stored its response"))
     }
 
-    /// The part of [`CallContext::run`] that does not depend on the step's types, so the router's loop is compiled only
+    /// The part of [`CallContext::run`] that does not depend on the RPC's types, so the router's loop is compiled only
     /// once.
     fn route_attempts<'a>(
         &'a self,
@@ -226,26 +226,26 @@ impl CallContext<'_> {
         })
     }
 
-    /// Runs a step once on `host`, whether or not that leads anything.
+    /// Runs an RPC once on `host`, whether or not that leads anything.
     pub(crate) async fn on_host<A: RpcMessage, R: RpcMessage>(
         self,
         host: &HostId,
         shard: ShardId,
-        step: &Rpc<A, R>,
+        rpc: &Rpc<A, R>,
         arguments: A,
     ) -> Result<R, Failure> {
         let at = attempt_on(self.service(), host, shard);
-        self.read(step.run_for(self.session.claim(), self.service(), at, arguments)).await
+        self.read(rpc.run_for(self.session.claim(), self.service(), at, arguments)).await
     }
 
-    /// Runs a step that only reads, on the leader of a bucket.
+    /// Runs an RPC that only reads, on the leader of a bucket.
     pub(crate) async fn ask<A: RpcMessage + Clone, R: RpcMessage>(
         self,
         bucket: BucketId,
-        step: &Rpc<A, R>,
+        rpc: &Rpc<A, R>,
         arguments: A,
     ) -> Result<R, Failure> {
-        self.run(self.route(bucket, Idempotency::Reads), step, move || arguments.clone()).await
+        self.run(self.route(bucket, Idempotency::Reads), rpc, move || arguments.clone()).await
     }
 
     /// Proposes a command to a task shard. `take` extracts the answer from its outcome.

@@ -36,8 +36,8 @@ const ATTEMPTS: usize = 8;
 pub struct ScheduleApi<'a>(CallContext<'a>);
 
 static FIND: Rpc<(QueueName, String), (Millis, Option<ScheduleInfo>)> =
-    Rpc::new("schedules.find", |here, (queue, name)| {
-        Box::pin(here.view(BucketId::of(&queue).into(), move |rows, now| {
+    Rpc::new("schedules.find", |context, (queue, name)| {
+        Box::pin(context.view(BucketId::of(&queue).into(), move |rows, now| {
             Ok((now, z4_tasks::schedule(rows, &queue, &name)?))
         }))
     });
@@ -46,15 +46,15 @@ static FIND: Rpc<(QueueName, String), (Millis, Option<ScheduleInfo>)> =
 type Paging = (QueueName, Option<String>, usize);
 
 static LIST: Rpc<Paging, (Millis, Vec<ScheduleInfo>)> =
-    Rpc::new("schedules.list", |here, (queue, after, limit)| {
-        Box::pin(here.view(BucketId::of(&queue).into(), move |rows, now| {
+    Rpc::new("schedules.list", |context, (queue, after, limit)| {
+        Box::pin(context.view(BucketId::of(&queue).into(), move |rows, now| {
             Ok((now, of_queue(&queue, z4_tasks::schedules(rows, &queue, after.as_deref(), limit)?)?))
         }))
     });
 
 static HISTORY: Rpc<(QueueName, String, usize), Vec<ScheduleSlotRecord>> =
-    Rpc::new("schedules.history", |here, (queue, name, limit)| {
-        Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
+    Rpc::new("schedules.history", |context, (queue, name, limit)| {
+        Box::pin(context.view(BucketId::of(&queue).into(), move |rows, _| {
             Ok(z4_tasks::schedule_history(rows, &queue, &name, None, limit)?
                 .ok_or_else(|| not_found(&queue, &name))?)
         }))
@@ -62,17 +62,17 @@ static HISTORY: Rpc<(QueueName, String, usize), Vec<ScheduleSlotRecord>> =
 
 /// Fails if a tenant has its share of the schedules in the shard of this bucket.
 static CHECK_SHARE: Rpc<(BucketId, Arc<Tenant>), ()> =
-    Rpc::new("schedules.check_share", |here, (bucket, tenant)| {
+    Rpc::new("schedules.check_share", |context, (bucket, tenant)| {
         Box::pin(async move {
-            let (_, all) = here
+            let (_, all) = context
                 .read([bucket], |tasks| Ok(ShardResource::Schedules.count(tasks.shard.machine())))
                 .await?;
             if !ShardResource::Schedules.is_crowded(all) {
                 return Ok(());
             }
 
-            let held: BucketSet = here.service.handle().registry().buckets.of(here.shard).collect();
-            let counting = here.view(bucket.into(), move |rows, _| {
+            let held: BucketSet = context.service.handle().registry().buckets.of(context.shard).collect();
+            let counting = context.view(bucket.into(), move |rows, _| {
                 let served = held.without(&z4_tasks::move_state(rows)?.closed);
                 Ok(z4_tasks::schedule_count(rows, &served, &|queue| tenant.has(queue))?)
             });

@@ -1,4 +1,4 @@
-//! Starts the service of a host: offers its steps to the other hosts, and gives the leaders their jobs.
+//! Starts the service of a host: offers its RPCs to the other hosts, and gives the leaders their jobs.
 
 use std::time::Duration;
 

@@ -34,13 +34,13 @@ const ROUND: Duration = Duration::from_millis(500);
 
 /// Returns this host's statements for each user with a quota of bytes.
 pub(crate) static REPORT: Rpc<(), BTreeMap<String, [UsageReport; 2]>> =
-    Rpc::new("quotas.storage", |here, ()| {
+    Rpc::new("quotas.storage", |context, ()| {
         let now = Instant::now();
         let of = |account: &Arc<Account>| {
             let statements = account.usage.ledgers.lock().each_ref().map(|ledger| ledger.statement(now));
             (account.name.to_string(), statements)
         };
-        let report = limited(here.service).iter().map(of).collect();
+        let report = limited(context.service).iter().map(of).collect();
         Box::pin(async { Ok(report) })
     });
 

@@ -72,22 +72,27 @@ pub struct TaskLookup {
     pub attempts: Vec<AttemptInfo>,
 }
 
-static GET: Rpc<TaskRef, TaskLookup> = Rpc::new("tasks.get", |here, which| {
+static GET: Rpc<TaskRef, TaskLookup> = Rpc::new("tasks.get", |context, which| {
     Box::pin(async move {
         let asked = which.clone();
-        let (now, found) =
-            here.read([which.bucket()], move |tasks| stale::find(&tasks.rows(), &asked, Millis(0))).await?;
+        let (now, found) = context
+            .read([which.bucket()], move |tasks| stale::find(&tasks.rows(), &asked, Millis(0)))
+            .await?;
         Ok(TaskLookup { now, ..of_task(&which, found)? })
     })
 });
 
-static EXPLAIN: Rpc<TaskRef, (Millis, Option<TaskExplanation>)> = Rpc::new("tasks.explain", |here, which| {
-    Box::pin(here.read([which.bucket()], move |tasks| tasks.shard.explain(&tasks.rows(), &which, tasks.now)))
-});
+static EXPLAIN: Rpc<TaskRef, (Millis, Option<TaskExplanation>)> =
+    Rpc::new("tasks.explain", |context, which| {
+        Box::pin(
+            context
+                .read([which.bucket()], move |tasks| tasks.shard.explain(&tasks.rows(), &which, tasks.now)),
+        )
+    });
 
 static FIRST_DELIVERIES: Rpc<Vec<TaskId>, BTreeMap<TaskId, Millis>> =
-    Rpc::new("tasks.first_deliveries", |here, ids| {
-        Box::pin(here.view(ids.iter().map(|id| id.bucket()).collect(), move |rows, _| {
+    Rpc::new("tasks.first_deliveries", |context, ids| {
+        Box::pin(context.view(ids.iter().map(|id| id.bucket()).collect(), move |rows, _| {
             let mut times = BTreeMap::new();
             for &id in &ids {
                 times.extend(z4_tasks::attempts(rows, id)?.first().map(|first| (id, first.started_at)));

@@ -28,10 +28,10 @@ pub(crate) struct WorkingReplica {
     caught_up: Vec<u64>,
 }
 
-pub(crate) static WORKING: Rpc<(), Vec<WorkingReplica>> = Rpc::new("upgrades.working", |here, ()| {
+pub(crate) static WORKING: Rpc<(), Vec<WorkingReplica>> = Rpc::new("upgrades.working", |context, ()| {
     Box::pin(async move {
         // The replicas of an impaired host may be up to date, but no majority can rely on them.
-        let handle = here.service.handle();
+        let handle = context.service.handle();
         if handle.impairment().is_some() {
             return Ok(Vec::new());
         }

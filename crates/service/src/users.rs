@@ -28,13 +28,14 @@ const LIFETIME_MS_MAX: u64 = 36_525 * 86_400_000;
 pub struct UserApi<'a>(CallContext<'a>);
 
 /// Returns whether the host uses this version of the users, or a later one.
-pub(crate) static CONFIRM: Rpc<u64, bool> = Rpc::new("users.confirm", |here, version| {
+pub(crate) static CONFIRM: Rpc<u64, bool> = Rpc::new("users.confirm", |context, version| {
     Box::pin(async move {
-        here.service
+        context
+            .service
             .handle()
             .wait_for_registry(CONFIRM_MAX, |registry| registry.access.version >= version)
             .await?;
-        Ok(here.service.0.accounts.table().version >= version)
+        Ok(context.service.0.accounts.table().version >= version)
     })
 });
 

@@ -56,7 +56,7 @@ const LEAVE_WAIT: Duration = Duration::from_secs(1);
 pub struct HandlerSpec {
     /// Its queues and patterns.
     pub sources: QueueSources,
-    /// Its places.
+    /// Its slots.
     pub rules: HandlerOptions,
     /// How its consumers are opened.
     pub consuming: ConsumeOptions,
@@ -66,7 +66,7 @@ pub struct HandlerSpec {
 pub struct WorkerSession {
     session: Session,
     dispatcher: Dispatcher<Delivery, Outcome>,
-    lanes: Subscriptions,
+    subscriptions: Subscriptions,
     handlers: BTreeMap<HandlerId, HandlerSpec>,
     /// Whether the dispatcher has yet to hear of a change in `handlers` or `found`.
     has_new_queues: bool,
@@ -100,7 +100,7 @@ impl WorkerSession {
         }
 
         Ok(Self {
-            lanes: Subscriptions::new(session.clone(), id, epoch, origin),
+            subscriptions: Subscriptions::new(session.clone(), id, epoch, origin),
             session,
             dispatcher: Dispatcher::new(epoch),
             handlers: BTreeMap::new(),
@@ -198,7 +198,7 @@ impl WorkerSession {
     pub async fn leave(mut self, how: DisconnectReason) {
         // A goodbye ends all leases, so it must not overtake their outcomes.
         if how != DisconnectReason::Goodbye {
-            self.lanes.depart(how);
+            self.subscriptions.depart(how);
         }
 
         self.dispatcher.close();
@@ -211,7 +211,7 @@ impl WorkerSession {
             if self.dispatcher.is_settled() { Poll::Ready(()) } else { Poll::Pending }
         });
         _ = timeout(LEAVE_WAIT, settled).await;
-        self.lanes.depart(how);
+        self.subscriptions.depart(how);
     }
 }
 
@@ -233,7 +233,7 @@ impl WorkerSession {
     /// Returns the shortest duration that any of the worker's leases has had.
     #[must_use]
     pub fn shortest_lease(&self) -> Option<z4_types::DurationMs> {
-        self.lanes.shortest_lease
+        self.subscriptions.shortest_lease
     }
 
     fn poll_next(
@@ -251,7 +251,7 @@ impl WorkerSession {
             } else {
                 0
             };
-            while let Poll::Ready((key, event)) = self.lanes.poll_event(cx, &mut room) {
+            while let Poll::Ready((key, event)) = self.subscriptions.poll_event(cx, &mut room) {
                 self.happened(key, event, now)?;
             }
             self.check_leaders(now)?;
@@ -260,7 +260,7 @@ impl WorkerSession {
             let has_requests = !requests.is_empty();
             for (key, request) in requests {
                 let consuming = self.handlers.get(&key.handler).map(|handler| &handler.consuming);
-                self.lanes.carry_out(key, request, consuming);
+                self.subscriptions.carry_out(key, request, consuming);
             }
 
             instructions.extend(self.warnings.drain(..).map(WorkerInstruction::Warning));

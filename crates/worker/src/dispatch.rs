@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!           Instruction                                         Request
-//!   worker <─────────── Dispatcher ── handler ── pool ── lane ─────────> leader
+//!   worker <─────────── Dispatcher ── handler ── pool ── subscription ─> leader
 //!          ───────────>                                       <─────────
 //!     finished, progress                                 delivered, answered
 //! ```
@@ -97,13 +97,13 @@ impl<T, O: Clone> Dispatcher<T, O> {
     /// Notes that the handler of a run has been called.
     pub fn begun(&mut self, run: RunId) {
         let Some((id, lease)) = self.runs.get(run) else { return };
-        self.with(id, |handler, _| handler.lane(lease).begun(lease.token));
+        self.with(id, |handler, _| handler.subscription(lease).begun(lease.token));
     }
 
     /// Notes how far a run has got.
     pub fn progress(&mut self, run: RunId, text: String) {
         let Some((id, lease)) = self.runs.get(run) else { return };
-        self.with(id, |handler, _| handler.lane(lease).progress(lease.token, text));
+        self.with(id, |handler, _| handler.subscription(lease).progress(lease.token, text));
     }
 
     /// Notes that a run has ended.
@@ -123,31 +123,31 @@ impl<T, O: Clone> Dispatcher<T, O> {
     }
 }
 
-/// What the leaders say. A lane that has left is ignored.
+/// What the leaders say. A subscription that has left is ignored.
 impl<T, O: Clone> Dispatcher<T, O> {
     /// Notes that a [`LeaderRequest::Open`] has succeeded, and how long its leases last.
     pub fn opened(&mut self, key: SubscriptionKey, lease: DurationMs) {
-        self.with(key.handler, |handler, _| handler.opened(key.lane, lease));
+        self.with(key.handler, |handler, _| handler.opened(key.subscription, lease));
     }
 
     /// Notes that a [`LeaderRequest::Open`] has failed, or that its consumer has ended.
     pub fn disconnected(&mut self, key: SubscriptionKey, setback: RetryCause, now: Millis) {
-        self.with(key.handler, |handler, _| handler.disconnected(key.lane, setback, now));
+        self.with(key.handler, |handler, _| handler.disconnected(key.subscription, setback, now));
     }
 
     /// Takes the tasks of one delivery.
     pub fn delivered(&mut self, key: SubscriptionKey, tasks: Vec<ArrivedTask<T>>, now: Millis) {
-        self.with(key.handler, |handler, _| handler.delivered(key.lane, tasks, now));
+        self.with(key.handler, |handler, _| handler.delivered(key.subscription, tasks, now));
     }
 
     /// Notes that a leader has ended a lease.
     pub fn revoked(&mut self, key: SubscriptionKey, token: LeaseToken, stop: StopReason, now: Millis) {
-        self.with(key.handler, |handler, _| handler.revoked(key.lane, token, stop, now));
+        self.with(key.handler, |handler, _| handler.revoked(key.subscription, token, stop, now));
     }
 
     /// Notes that a queue was paused.
     pub fn paused(&mut self, key: SubscriptionKey) {
-        self.with(key.handler, |handler, effects| handler.paused(key.lane, effects));
+        self.with(key.handler, |handler, effects| handler.paused(key.subscription, effects));
     }
 
     /// Takes the answers to a [`LeaderRequest::Settle`], in its order. After a setback, the batch is sent again.
@@ -157,7 +157,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
         answers: Result<Vec<SettleResponse>, RetryCause>,
         now: Millis,
     ) {
-        self.with(key.handler, |handler, effects| handler.answered(key.lane, answers, now, effects));
+        self.with(key.handler, |handler, effects| handler.answered(key.subscription, answers, now, effects));
     }
 }
 
@@ -190,22 +190,24 @@ impl<T, O: Clone> Dispatcher<T, O> {
     }
 
     /// Returns a queue whose leader has been out of reach for so long that the worker should try another host. This
-    /// looks at all lanes, so ask about once a second.
+    /// looks at all subscriptions, so ask about once a second.
     ///
     /// If this host `is_isolated`, a lost leader counts at once, because the host cannot learn who leads next.
     #[must_use]
     pub fn unreachable(&self, now: Millis, is_isolated: impl FnOnce() -> bool) -> Option<&QueueName> {
-        let lanes = || self.handlers.values().flat_map(Handler::lanes);
-        let none_works = lanes().all(|lane| !lane.is_open());
-        let overdue = lanes().find(|lane| lane.is_unreachable(none_works, now));
-        let hopeless = || lanes().find(|lane| lane.has_lost_its_leader()).filter(|_| is_isolated());
-        overdue.or_else(hopeless).map(|lane| &lane.queue)
+        let subscriptions = || self.handlers.values().flat_map(Handler::subscriptions);
+        let none_works = subscriptions().all(|subscription| !subscription.is_open());
+        let overdue = subscriptions().find(|subscription| subscription.is_unreachable(none_works, now));
+        let hopeless = || {
+            subscriptions().find(|subscription| subscription.has_lost_its_leader()).filter(|_| is_isolated())
+        };
+        overdue.or_else(hopeless).map(|subscription| &subscription.queue)
     }
 
     /// Returns whether all settlements were answered.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.handlers.values().flat_map(Handler::lanes).all(subscription::Subscription::is_settled)
+        self.handlers.values().flat_map(Handler::subscriptions).all(subscription::Subscription::is_settled)
     }
 
     /// Returns the size of the tasks that wait here, as of the last step.

@@ -5,7 +5,7 @@
 //! run for an hour.
 //!
 //! So a pool *objects* to isolation while one of its handlers has been running for two seconds, and for a moment after
-//! each isolated task. While any pool of the process objects, all work goes on, and suspects wait without a place. A
+//! each isolated task. While any pool of the process objects, all work goes on, and suspects wait without a slot. A
 //! suspect that finds no chance for a minute runs beside the others. One that is about to expire gets only one chance.
 //!
 //! A culprit could hide behind both limits. So they grow with each further interruption.

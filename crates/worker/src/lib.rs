@@ -1,8 +1,9 @@
 //! The decisions of a worker: which task to begin, which to give back, and how many to ask for.
 //!
-//! A [`SlotPool`] is one handler with a number of places, which takes tasks from one or more queues. Each queue has its
-//! own stream, called a *lane*. The pool does no I/O and reads no clock. Its driver tells it what has happened, calls
-//! [`SlotPool::step`], and carries out the [`PoolAction`]s. So the client library and the simulator run the same code.
+//! A [`SlotPool`] is one handler with a number of slots, which takes tasks from one or more queues. Each queue has its
+//! own stream, called a *subscription*. The pool does no I/O and reads no clock. Its driver tells it what has happened,
+//! calls [`SlotPool::step`], and carries out the [`PoolAction`]s. So the client library and the simulator run the same
+//! code.
 //!
 //! ```text
 //!   delivered ──> ready ──(say `alone`, wait for the answer)──> running ──finished──> settled by the driver
@@ -10,10 +11,10 @@
 //! ```
 //!
 //! # How much to hold
-//! A worker that asks for a task only when a place is free waits for the network after every task. A worker that asks
-//! for many in advance keeps long tasks from idle workers. So a pool measures its handler, and holds beyond its places
+//! A worker that asks for a task only when a slot is free waits for the network after every task. A worker that asks
+//! for many in advance keeps long tasks from idle workers. So a pool measures its handler, and holds beyond its slots
 //! only as many tasks as it begins in 50 ms. If that guess was wrong, a task waits. After 200 ms it is given back, and
-//! the pool forgets its measurement. `subscriptions.rs` explains how several queues share the places.
+//! the pool forgets its measurement. `subscriptions.rs` explains how several queues share the slots.
 //!
 //! # Who has crashed the process
 //! When a worker dies, the server cannot see which of its tasks is to blame. It blames only a task of which the worker
@@ -35,9 +36,9 @@
 //!
 //! let mut process = IsolationCoordinator::default();
 //! let mut pool = SlotPool::new(PoolLimits { concurrency: 2, hold: 4, total: None }, &mut process);
-//! let lane = pool.add_lane(SubscriptionPriority::default());
-//! pool.connected(lane);
-//! assert_eq!(pool.step(&mut process, Millis(0)), [PoolAction::Credit { lane, tasks: 2 }]);
+//! let subscription = pool.add_subscription(SubscriptionPriority::default());
+//! pool.connected(subscription);
+//! assert_eq!(pool.step(&mut process, Millis(0)), [PoolAction::Credit { subscription, tasks: 2 }]);
 //!
 //! let care = IsolationMode::Ordinary;
 //! let delivery = Delivery {
@@ -51,7 +52,7 @@
 //!     payload: (),
 //!     task: "mail",
 //! };
-//! pool.delivered(lane, [delivery], Millis(1));
+//! pool.delivered(subscription, [delivery], Millis(1));
 //! let [PoolAction::Begin { lease, task: "mail" }] = pool.step(&mut process, Millis(1))[..] else { panic!() };
 //! assert_eq!(pool.finished(lease, true, Millis(9)), Some(lease));
 //! ```
@@ -61,7 +62,7 @@
 //!   server has answered the message that takes it back, or the task's settlement. The one exception is a server that
 //!   does not answer for [`ANSWER_WAIT_MAX`]: one silent shard must not stop all other queues.
 //! - Every delivery ends in exactly one way: it is given back, it is revoked, or [`SlotPool::finished`] returns it.
-//! - A lane never has more credit than [`PoolLimits::hold`].
+//! - A subscription never has more credit than [`PoolLimits::hold`].
 //!
 //! # Not here
 //! - Streams, extending leases, repeating settlements, and credit for bytes: the driver does these. [`dispatch`] is

@@ -12,7 +12,7 @@ use crate::{
     SubscriptionId, SubscriptionPriority,
 };
 
-/// A task that has waited this long for a place is given back, because another worker may be idle. This also limits how
+/// A task that has waited this long for a slot is given back, because another worker may be idle. This also limits how
 /// late a task can begin after a cancel whose message was lost.
 pub const READY_WAIT_MAX: DurationMs = DurationMs(200);
 /// A task that is still held after this time has begun. If it has a time limit, its lease is extended then, to tell the
@@ -24,7 +24,7 @@ pub const TIME_LIMIT_GRACE: DurationMs = DurationMs(5_000);
 pub const ANSWER_WAIT_MAX: DurationMs = DurationMs(10_000);
 /// How much of its time limit a task may lose while it waits for an answer about `alone`.
 pub const START_DELAY_MAX: DurationMs = DurationMs(1_000);
-/// Beyond its places, a pool holds as many tasks as it begins in this many microseconds. That hides a few commits.
+/// Beyond its slots, a pool holds as many tasks as it begins in this many microseconds. That hides a few commits.
 const AHEAD_US: u64 = 50_000;
 /// After a shorter run, the estimate moves towards it by one part in this many.
 const ESTIMATE_INERTIA: u64 = 8;
@@ -69,8 +69,8 @@ pub struct SlotPool<T, P = ()> {
     /// How many more tasks may begin. It is 0 when the pool is stopping.
     left: u64,
     is_draining: bool,
-    lanes: Subscriptions<T, P>,
-    /// Tasks that wait for isolation, the oldest first. They have no places.
+    subscriptions: Subscriptions<T, P>,
+    /// Tasks that wait for isolation, the oldest first. They have no slots.
     suspects: Vec<ReadyTask<T, P>>,
     /// Whether the process begins nothing, so that the first suspect can run alone.
     makes_room: bool,
@@ -94,7 +94,7 @@ pub struct SlotPool<T, P = ()> {
 }
 
 impl<T, P: PartialEq> SlotPool<T, P> {
-    /// Creates a pool without lanes.
+    /// Creates a pool without subscriptions.
     pub fn new(rules: PoolLimits, process: &mut IsolationCoordinator) -> Self {
         let concurrency = rules.concurrency.max(1);
         Self {
@@ -102,7 +102,7 @@ impl<T, P: PartialEq> SlotPool<T, P> {
             rules: PoolLimits { concurrency, hold: rules.hold.max(concurrency), ..rules },
             left: rules.total.unwrap_or(u64::MAX),
             is_draining: false,
-            lanes: Subscriptions::new(),
+            subscriptions: Subscriptions::new(),
             suspects: Vec::new(),
             makes_room: false,
             isolation: Isolation::default(),
@@ -118,39 +118,39 @@ impl<T, P: PartialEq> SlotPool<T, P> {
         }
     }
 
-    /// Adds a lane, which is not connected yet.
-    pub fn add_lane(&mut self, share: SubscriptionPriority) -> SubscriptionId {
-        self.lanes.add(share)
+    /// Adds a subscription, which is not connected yet.
+    pub fn add_subscription(&mut self, share: SubscriptionPriority) -> SubscriptionId {
+        self.subscriptions.add(share)
     }
 
-    /// Takes no more tasks from a lane, and gives back those that have not begun.
-    pub fn remove_lane(&mut self, lane: SubscriptionId) {
-        self.paused(lane);
-        self.lanes.remove(lane);
+    /// Takes no more tasks from a subscription, and gives back those that have not begun.
+    pub fn remove_subscription(&mut self, subscription: SubscriptionId) {
+        self.paused(subscription);
+        self.subscriptions.remove(subscription);
     }
 
-    /// Notes that the lane has a new stream, which can be given credit.
-    pub fn connected(&mut self, lane: SubscriptionId) {
-        self.lanes.set_connected(lane, true);
+    /// Notes that the subscription has a new stream, which can be given credit.
+    pub fn connected(&mut self, subscription: SubscriptionId) {
+        self.subscriptions.set_connected(subscription, true);
     }
 
-    /// Notes that the lane's stream delivers no more. Its credit is gone, and its leases stay.
-    pub fn disconnected(&mut self, lane: SubscriptionId) {
-        self.lanes.set_connected(lane, false);
+    /// Notes that the subscription's stream delivers no more. Its credit is gone, and its leases stay.
+    pub fn disconnected(&mut self, subscription: SubscriptionId) {
+        self.subscriptions.set_connected(subscription, false);
     }
 
     /// Takes the tasks of one message.
     pub fn delivered(
         &mut self,
-        lane: SubscriptionId,
+        subscription: SubscriptionId,
         tasks: impl IntoIterator<Item = Delivery<T, P>>,
         now: Millis,
     ) {
         let mut count = 0;
         for delivery in tasks {
             count += 1;
-            let ready = ReadyTask::new(delivery, lane, now);
-            match self.old_run(ready.lease.id, lane) {
+            let ready = ReadyTask::new(delivery, subscription, now);
+            match self.old_run(ready.lease.id, subscription) {
                 Some(old) => {
                     // The new delivery proves that the old lease is over, even if we have not heard of it yet.
                     self.revoked(old, StopReason::LeaseLost, now);
@@ -162,7 +162,7 @@ impl<T, P: PartialEq> SlotPool<T, P> {
                 None => self.admit(ready),
             }
         }
-        self.lanes.used(lane, count);
+        self.subscriptions.used(subscription, count);
     }
 
     /// Notes that a handler has ended. Returns the lease to settle with its verdict, which is that of a twin if there
@@ -193,13 +193,13 @@ impl<T, P: PartialEq> SlotPool<T, P> {
     /// Notes that the server has ended a lease: it has said so, or has refused to extend it. Unknown leases are
     /// ignored.
     pub fn revoked(&mut self, lease: LeaseKey, stop: StopReason, now: Millis) {
-        self.lanes.forget(lease);
+        self.subscriptions.forget(lease);
         self.suspects.retain(|suspect| suspect.lease != lease);
         self.claim.take_if(|claim| claim.lease == lease);
         self.unsettled.remove(&lease);
         let is_it = |twin: &mut ReadyTask<T, P>| twin.lease == lease;
         // An old run works for its twin, so what ends the twin is meant for that run.
-        let mut runs = self.running.range_mut(leases_of(lease.id, lease.lane));
+        let mut runs = self.running.range_mut(leases_of(lease.id, lease.subscription));
         let found = runs.find_map(|(key, run)| {
             (*key == lease || run.twin.take_if(is_it).is_some()).then_some((*key, run))
         });
@@ -210,7 +210,7 @@ impl<T, P: PartialEq> SlotPool<T, P> {
             run.told = Some(stop);
             self.actions.push(PoolAction::Tell { lease, stop });
 
-            // Without a lease, the server will not say when the time is over. A hung handler would keep its place.
+            // Without a lease, the server will not say when the time is over. A hung handler would keep its slot.
             let limit_at = run.time_limit.map(|limit| (run.since + limit).max(now));
             let overdue_at = match stop {
                 StopReason::TimeLimit => Some(now + TIME_LIMIT_GRACE),
@@ -225,10 +225,10 @@ impl<T, P: PartialEq> SlotPool<T, P> {
         }
     }
 
-    /// Notes that the lane's queue was paused, and gives back its tasks that have not begun.
-    pub fn paused(&mut self, lane: SubscriptionId) {
-        self.give_back(|ready| ready.lease.lane == lane);
-        for (_, run) in self.running.iter_mut().filter(|(lease, _)| lease.lane == lane) {
+    /// Notes that the subscription's queue was paused, and gives back its tasks that have not begun.
+    pub fn paused(&mut self, subscription: SubscriptionId) {
+        self.give_back(|ready| ready.lease.subscription == subscription);
+        for (_, run) in self.running.iter_mut().filter(|(lease, _)| lease.subscription == subscription) {
             run.twin_paused = true;
         }
     }
@@ -248,8 +248,8 @@ impl<T, P: PartialEq> SlotPool<T, P> {
 
     /// Notes how long the server has taken to answer some settlements. Without this, the queues of a slow or distant
     /// server look empty, and their order and weights are lost.
-    pub fn round_trip(&mut self, lane: SubscriptionId, took: DurationMs) {
-        self.lanes.round_trip(lane, took);
+    pub fn round_trip(&mut self, subscription: SubscriptionId, took: DurationMs) {
+        self.subscriptions.round_trip(subscription, took);
     }
 
     /// Begins no more tasks, and tells the running handlers that the worker is stopping.
@@ -279,7 +279,7 @@ impl<T, P: PartialEq> SlotPool<T, P> {
             since.get_or_insert(now);
         }
         let free = if process.isolator.is_some() { 0 } else { self.free() };
-        self.lanes.deal(free, now, &mut self.actions);
+        self.subscriptions.deal(free, now, &mut self.actions);
         std::mem::take(&mut self.actions)
     }
 
@@ -288,8 +288,8 @@ impl<T, P: PartialEq> SlotPool<T, P> {
     pub fn timer(&self) -> Option<Millis> {
         let asked = self.claim.iter().map(|claim| &claim.asked).chain(self.unsettled.values());
         let timers = [
-            self.lanes.oldest().map(|since| since + READY_WAIT_MAX),
-            self.lanes.dries_at(),
+            self.subscriptions.oldest().map(|since| since + READY_WAIT_MAX),
+            self.subscriptions.dries_at(),
             self.overdue.first().map(|(at, _)| *at),
             self.isolation.timer(self.stepped_at),
             self.suspects.first().filter(|_| !self.makes_room).map(|first| first.since + SUSPECT_HOLD_MAX),
@@ -304,7 +304,7 @@ impl<T, P: PartialEq> SlotPool<T, P> {
         self.left == 0
     }
 
-    /// Returns how many tasks wait or run. A twin shares the place of its old run, and is not counted.
+    /// Returns how many tasks wait or run. A twin shares the slot of its old run, and is not counted.
     #[must_use]
     pub fn held(&self) -> usize {
         self.waiting() + self.running.len()
@@ -320,18 +320,18 @@ impl<T, P: PartialEq> SlotPool<T, P> {
         process.set_objecting(self.id, false);
     }
 
-    /// Changes the number of places, which may be 0. Runs beyond it go on.
+    /// Changes the number of slots, which may be 0. Runs beyond it go on.
     pub(crate) fn resize(&mut self, concurrency: u32, hold: u32) {
         self.rules = PoolLimits { concurrency, hold: hold.max(concurrency), ..self.rules };
     }
 
-    /// Returns the microseconds between the ends of two runs, if all places are taken.
+    /// Returns the microseconds between the ends of two runs, if all slots are taken.
     pub(crate) fn interval_us(&self) -> Option<u64> {
         self.estimate_us?.checked_div(self.rules.concurrency.into())
     }
 
-    pub(crate) fn set_share(&mut self, lane: SubscriptionId, share: SubscriptionPriority) {
-        self.lanes.set_share(lane, share);
+    pub(crate) fn set_share(&mut self, subscription: SubscriptionId, share: SubscriptionPriority) {
+        self.subscriptions.set_share(subscription, share);
     }
 
     /// Takes over a handler that another pool has begun. It may have been running for long. `time_limit` counts from
@@ -356,15 +356,15 @@ impl<T, P: PartialEq> SlotPool<T, P> {
     }
 
     /// Returns the run of this task whose result may still count.
-    fn old_run(&self, id: TaskId, lane: SubscriptionId) -> Option<LeaseKey> {
-        let mut runs = self.running.range(leases_of(id, lane));
+    fn old_run(&self, id: TaskId, subscription: SubscriptionId) -> Option<LeaseKey> {
+        let mut runs = self.running.range(leases_of(id, subscription));
         let found = runs
             .find(|(_, run)| matches!(run.told, None | Some(StopReason::Stopping | StopReason::LeaseLost)));
         found.map(|(lease, _)| *lease)
     }
 
     fn admit(&mut self, ready: ReadyTask<T, P>) {
-        if !self.lanes.has(ready.lease.lane) {
+        if !self.subscriptions.has(ready.lease.subscription) {
             self.actions.push(PoolAction::GiveBack(ready.lease));
         } else if ready.is_suspect() {
             match self.isolation.met(ready.lease.id, ready.interruptions, ready.since) {
@@ -373,10 +373,10 @@ impl<T, P: PartialEq> SlotPool<T, P> {
                     self.suspects.push(ready);
                 }
                 SuspectAge::AWhile if !ready.expires_soon => self.suspects.push(ready),
-                SuspectAge::AWhile | SuspectAge::TooLong => self.lanes.push(ready),
+                SuspectAge::AWhile | SuspectAge::TooLong => self.subscriptions.push(ready),
             }
         } else {
-            self.lanes.push(ready);
+            self.subscriptions.push(ready);
         }
     }
 
@@ -402,7 +402,7 @@ impl<T, P: PartialEq> SlotPool<T, P> {
         }
         let suspects = self.suspects.extract_if(.., |suspect| unwanted(suspect));
         self.actions.extend(suspects.map(|suspect| PoolAction::GiveBack(suspect.lease)));
-        self.lanes.give_back(unwanted, &mut self.actions);
+        self.subscriptions.give_back(unwanted, &mut self.actions);
     }
 
     /// Ends every wait that has lasted too long.
@@ -420,7 +420,7 @@ impl<T, P: PartialEq> SlotPool<T, P> {
                 self.actions.push(PoolAction::Abandon(lease));
             }
         }
-        if self.lanes.give_back(|ready| ready.since + READY_WAIT_MAX <= now, &mut self.actions) {
+        if self.subscriptions.give_back(|ready| ready.since + READY_WAIT_MAX <= now, &mut self.actions) {
             self.estimate_us = None;
         }
         let is_late = |since: Option<Millis>| since.is_some_and(|since| since + ANSWER_WAIT_MAX <= now);
@@ -495,9 +495,9 @@ impl<T, P: PartialEq> SlotPool<T, P> {
             self.run(ready, long_after, now);
         }
 
-        let places = (self.rules.concurrency as usize).saturating_sub(self.running.len());
+        let slots = (self.rules.concurrency as usize).saturating_sub(self.running.len());
         let could_begin =
-            places.min(self.lanes.ready()).min(usize::try_from(self.left).unwrap_or(usize::MAX));
+            slots.min(self.subscriptions.ready()).min(usize::try_from(self.left).unwrap_or(usize::MAX));
         let others_wait = process.waiting.iter().any(|pool| *pool != self.id);
         if process.claimant.is_some_and(|pool| pool != self.id) {
             return could_begin > 0 && process.isolator.is_none();
@@ -516,12 +516,13 @@ impl<T, P: PartialEq> SlotPool<T, P> {
         let would_be_alone = is_idle && could_begin == 1 && !others_wait;
         let claimed = if process.isolator.is_some() {
             if is_idle { self.suspects.pop() } else { None }
-        } else if would_be_alone && self.lanes.peek().is_some_and(|next| next.care != IsolationMode::Ordinary)
+        } else if would_be_alone
+            && self.subscriptions.peek().is_some_and(|next| next.care != IsolationMode::Ordinary)
         {
-            self.lanes.pop()
+            self.subscriptions.pop()
         } else {
             for _ in 0..if self.unsettled.is_empty() { could_begin } else { 0 } {
-                let ready = self.lanes.pop().expect("the ready tasks were counted");
+                let ready = self.subscriptions.pop().expect("the ready tasks were counted");
                 if ready.care == IsolationMode::Isolate {
                     self.actions.push(PoolAction::Beside(ready.lease));
                 }
@@ -569,18 +570,18 @@ impl<T, P: PartialEq> SlotPool<T, P> {
         self.running.insert(lease, run);
     }
 
-    /// Returns how many tasks wait for a place, for isolation, or for the answer to `alone`.
+    /// Returns how many tasks wait for a slot, for isolation, or for the answer to `alone`.
     fn waiting(&self) -> usize {
         let claimed = self.claim.as_ref().is_some_and(|claim| claim.ready.is_some());
-        self.lanes.ready() + self.suspects.len() + usize::from(claimed)
+        self.subscriptions.ready() + self.suspects.len() + usize::from(claimed)
     }
 
     /// Returns how many more tasks the pool should hold.
     fn free(&self) -> u32 {
-        let (places, hold) = (u64::from(self.rules.concurrency), u64::from(self.rules.hold));
-        let ahead = self.estimate_us.map_or(0, |took_us| places * AHEAD_US / took_us.max(1));
-        // Suspects are first in their queue. If they took places, the tasks behind them would never come.
-        let wanted = places + ahead + self.suspects.len() as u64;
+        let (slots, hold) = (u64::from(self.rules.concurrency), u64::from(self.rules.hold));
+        let ahead = self.estimate_us.map_or(0, |took_us| slots * AHEAD_US / took_us.max(1));
+        // Suspects are first in their queue. If they took slots, the tasks behind them would never come.
+        let wanted = slots + ahead + self.suspects.len() as u64;
         let free = hold.min(wanted).saturating_sub(self.held() as u64);
         u32::try_from(free.min(self.left.saturating_sub(self.waiting() as u64))).expect("at most `hold`")
     }
@@ -593,6 +594,10 @@ pub(crate) fn estimate_after(estimate_us: Option<u64>, took_us: u64) -> u64 {
 }
 
 /// Returns the range of all leases of one task.
-fn leases_of(id: TaskId, lane: SubscriptionId) -> std::ops::RangeInclusive<LeaseKey> {
-    LeaseKey { id, lane, token: LeaseToken(0) }..=LeaseKey { id, lane, token: LeaseToken(u64::MAX) }
+fn leases_of(id: TaskId, subscription: SubscriptionId) -> std::ops::RangeInclusive<LeaseKey> {
+    LeaseKey { id, subscription, token: LeaseToken(0) }..=LeaseKey {
+        id,
+        subscription,
+        token: LeaseToken(u64::MAX),
+    }
 }

@@ -1,18 +1,18 @@
-//! How the queues of a pool share its places: which lane gets credit, and whose task begins next.
+//! How the queues of a pool share its slots: which subscription gets credit, and whose task begins next.
 //!
-//! Credit cannot be taken back, and we do not know which queues have tasks. If we split the free places among all
-//! lanes, empty queues would keep places idle. If we offered every place to every lane, order and weights would mean
-//! nothing. So we guess from the last delivery:
+//! Credit cannot be taken back, and we do not know which queues have tasks. If we split the free slots among all
+//! subscriptions, empty queues would keep slots idle. If we offered every slot to every subscription, order and weights
+//! would mean nothing. So we guess from the last delivery:
 //!
-//! - A *wet* lane has used up what it was given, so it probably has more. Credit for it reserves a place. The free
-//!   places are dealt to the wet lanes by rank and weight.
-//! - A *dry* lane has left credit unused. It may fill all free places, and reserves none. If several dry lanes deliver
-//!   at once, the pool holds too much for a moment, and gives back what it does not begin soon.
+//! - A *wet* subscription has used up what it was given, so it probably has more. Credit for it reserves a slot. The
+//!   free slots are dealt to the wet subscriptions by rank and weight.
+//! - A *dry* subscription has left credit unused. It may fill all free slots, and reserves none. If several dry
+//!   subscriptions deliver at once, the pool holds too much for a moment, and gives back what it does not begin soon.
 //!
-//! A dry lane gets no credit while a lane of a better rank is wet, or is new and has not shown yet whether it has
-//! tasks.
+//! A dry subscription gets no credit while a subscription of a better rank is wet, or is new and has not shown yet
+//! whether it has tasks.
 //!
-//! With one lane, both cases are the same: its credit is the number of free places.
+//! With one subscription, both cases are the same: its credit is the number of free slots.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,11 +21,12 @@ use z4_types::{DurationMs, Millis};
 
 use crate::{Delivery, IsolationMode, LeaseKey, PoolAction, SubscriptionId, SubscriptionPriority};
 
-/// A queue with tasks answers within one commit. So a lane is dry if its credit has been unused for two round trips,
-/// but at least and at most for this many milliseconds.
+/// A queue with tasks answers within one commit. So a subscription is dry if its credit has been unused for two round
+/// trips, but at least and at most for this many milliseconds.
 const DRY_AFTER_MS: (u64, u64) = (50, 1_000);
 
-/// How long a new lane may take to connect and deliver, before lanes of worse ranks stop waiting for it.
+/// How long a new subscription may take to connect and deliver, before subscriptions of worse ranks stop waiting for
+/// it.
 const TRIAL: DurationMs = DurationMs(300);
 
 /// A task that has not begun.
@@ -43,9 +44,9 @@ pub(crate) struct ReadyTask<T, P> {
 }
 
 impl<T, P> ReadyTask<T, P> {
-    pub(crate) fn new(delivery: Delivery<T, P>, lane: SubscriptionId, since: Millis) -> Self {
+    pub(crate) fn new(delivery: Delivery<T, P>, subscription: SubscriptionId, since: Millis) -> Self {
         Self {
-            lease: LeaseKey { id: delivery.id, lane, token: delivery.token },
+            lease: LeaseKey { id: delivery.id, subscription, token: delivery.token },
             care: delivery.care,
             interruptions: delivery.interruptions,
             expires_soon: delivery.expires_soon,
@@ -63,7 +64,7 @@ impl<T, P> ReadyTask<T, P> {
     }
 }
 
-/// The two things for which lanes take turns. Each has its own round.
+/// The two things for which subscriptions take turns. Each has its own round.
 #[derive(Debug, Clone, Copy)]
 enum Turn {
     Credit,
@@ -75,7 +76,7 @@ struct Subscription<T, P> {
     share: SubscriptionPriority,
     connected: bool,
     wet: bool,
-    /// Until when the lane is new, unless it delivers. `None`: it has not been dealt with yet.
+    /// Until when the subscription is new, unless it delivers. `None`: it has not been dealt with yet.
     new_until: Option<Millis>,
     dry_after: DurationMs,
     /// The unused credit, as it was given: when and how much, the oldest first.
@@ -84,7 +85,7 @@ struct Subscription<T, P> {
     credit: u32,
     /// The oldest first.
     ready: VecDeque<ReadyTask<T, P>>,
-    /// For each kind of turn, how far the lane is behind its share.
+    /// For each kind of turn, how far the subscription is behind its share.
     owed: [i64; 2],
 }
 
@@ -103,19 +104,19 @@ impl<T, P> Subscription<T, P> {
 
 #[derive(Debug)]
 pub(crate) struct Subscriptions<T, P> {
-    lanes: BTreeMap<SubscriptionId, Subscription<T, P>>,
+    subscriptions: BTreeMap<SubscriptionId, Subscription<T, P>>,
     next: u64,
 }
 
 impl<T, P> Subscriptions<T, P> {
     pub(crate) fn new() -> Self {
-        Self { lanes: BTreeMap::new(), next: 0 }
+        Self { subscriptions: BTreeMap::new(), next: 0 }
     }
 
     pub(crate) fn add(&mut self, share: SubscriptionPriority) -> SubscriptionId {
         let id = SubscriptionId(self.next);
         self.next += 1;
-        let lane = Subscription {
+        let subscription = Subscription {
             share: SubscriptionPriority { weight: share.weight.max(1), ..share },
             connected: false,
             wet: false,
@@ -126,79 +127,81 @@ impl<T, P> Subscriptions<T, P> {
             ready: VecDeque::new(),
             owed: [0; 2],
         };
-        self.lanes.insert(id, lane);
+        self.subscriptions.insert(id, subscription);
         id
     }
 
-    pub(crate) fn set_share(&mut self, lane: SubscriptionId, share: SubscriptionPriority) {
-        self.lanes
-            .entry(lane)
-            .and_modify(|lane| lane.share = SubscriptionPriority { weight: share.weight.max(1), ..share });
+    pub(crate) fn set_share(&mut self, subscription: SubscriptionId, share: SubscriptionPriority) {
+        self.subscriptions.entry(subscription).and_modify(|subscription| {
+            subscription.share = SubscriptionPriority { weight: share.weight.max(1), ..share }
+        });
     }
 
-    pub(crate) fn remove(&mut self, lane: SubscriptionId) {
-        self.lanes.remove(&lane);
+    pub(crate) fn remove(&mut self, subscription: SubscriptionId) {
+        self.subscriptions.remove(&subscription);
     }
 
-    pub(crate) fn has(&self, lane: SubscriptionId) -> bool {
-        self.lanes.contains_key(&lane)
+    pub(crate) fn has(&self, subscription: SubscriptionId) -> bool {
+        self.subscriptions.contains_key(&subscription)
     }
 
     /// Notes that a stream has begun or ended. Credit belongs to one stream.
-    pub(crate) fn set_connected(&mut self, lane: SubscriptionId, connected: bool) {
-        if let Some(lane) = self.lanes.get_mut(&lane) {
-            (lane.connected, lane.wet, lane.credit) = (connected, false, 0);
-            lane.grants.clear();
+    pub(crate) fn set_connected(&mut self, subscription: SubscriptionId, connected: bool) {
+        if let Some(subscription) = self.subscriptions.get_mut(&subscription) {
+            (subscription.connected, subscription.wet, subscription.credit) = (connected, false, 0);
+            subscription.grants.clear();
         }
     }
 
-    pub(crate) fn round_trip(&mut self, lane: SubscriptionId, took: DurationMs) {
-        if let Some(lane) = self.lanes.get_mut(&lane) {
+    pub(crate) fn round_trip(&mut self, subscription: SubscriptionId, took: DurationMs) {
+        if let Some(subscription) = self.subscriptions.get_mut(&subscription) {
             // It rises at once and falls slowly, because round trips vary.
-            let wanted = took.0.saturating_mul(2).max(lane.dry_after.0 * 7 / 8);
-            lane.dry_after = DurationMs(wanted.clamp(DRY_AFTER_MS.0, DRY_AFTER_MS.1));
+            let wanted = took.0.saturating_mul(2).max(subscription.dry_after.0 * 7 / 8);
+            subscription.dry_after = DurationMs(wanted.clamp(DRY_AFTER_MS.0, DRY_AFTER_MS.1));
         }
     }
 
     /// Notes that one delivery has used the credit for `tasks`.
-    pub(crate) fn used(&mut self, lane: SubscriptionId, mut tasks: u32) {
-        let Some(lane) = self.lanes.get_mut(&lane) else { return };
-        lane.new_until = Some(Millis(0));
+    pub(crate) fn used(&mut self, subscription: SubscriptionId, mut tasks: u32) {
+        let Some(subscription) = self.subscriptions.get_mut(&subscription) else { return };
+        subscription.new_until = Some(Millis(0));
         // Later grants may not have reached the server yet. So only a grant that is used in part shows an empty queue.
         while tasks > 0
-            && let Some((_, left)) = lane.grants.front_mut()
+            && let Some((_, left)) = subscription.grants.front_mut()
         {
             let used = tasks.min(*left);
-            (tasks, *left, lane.credit) = (tasks - used, *left - used, lane.credit - used);
-            lane.wet = *left == 0;
-            if lane.wet {
-                lane.grants.pop_front();
+            (tasks, *left, subscription.credit) = (tasks - used, *left - used, subscription.credit - used);
+            subscription.wet = *left == 0;
+            if subscription.wet {
+                subscription.grants.pop_front();
             }
         }
     }
 
-    /// Gives credit for `free` places.
+    /// Gives credit for `free` slots.
     pub(crate) fn deal(&mut self, free: u32, now: Millis, actions: &mut Vec<PoolAction<T>>) {
         let mut given = BTreeMap::new();
         let (mut room, mut wet) = (free, 0);
         let mut best = None;
-        for lane in self.lanes.values_mut() {
-            lane.wet &= lane.dries_at().is_none_or(|at| now < at);
-            let new_until = lane.new_until.get_or_insert(now + TRIAL);
+        for subscription in self.subscriptions.values_mut() {
+            subscription.wet &= subscription.dries_at().is_none_or(|at| now < at);
+            let new_until = subscription.new_until.get_or_insert(now + TRIAL);
             if *new_until <= now {
                 *new_until = Millis(0);
             }
-            if lane.wet || *new_until > now {
-                best = Some(best.map_or(lane.share.rank, |best| lane.share.rank.min(best)));
+            if subscription.wet || *new_until > now {
+                best = Some(best.map_or(subscription.share.rank, |best| subscription.share.rank.min(best)));
             }
         }
-        for (id, lane) in &self.lanes {
-            if lane.wet {
-                room = room.saturating_sub(lane.credit);
+        for (id, subscription) in &self.subscriptions {
+            if subscription.wet {
+                room = room.saturating_sub(subscription.credit);
                 wet += 1;
-            } else if lane.connected && lane.credit < free && best.is_none_or(|best| lane.share.rank <= best)
+            } else if subscription.connected
+                && subscription.credit < free
+                && best.is_none_or(|best| subscription.share.rank <= best)
             {
-                given.insert(*id, free - lane.credit);
+                given.insert(*id, free - subscription.credit);
             }
         }
         while room > 0
@@ -209,91 +212,111 @@ impl<T, P> Subscriptions<T, P> {
             room -= tasks;
         }
         for (id, tasks) in given {
-            let lane = self.lanes.get_mut(&id).expect("it was just seen");
-            lane.credit += tasks;
-            lane.grants.push_back((now, tasks));
-            actions.push(PoolAction::Credit { lane: id, tasks });
+            let subscription = self.subscriptions.get_mut(&id).expect("it was just seen");
+            subscription.credit += tasks;
+            subscription.grants.push_back((now, tasks));
+            actions.push(PoolAction::Credit { subscription: id, tasks });
         }
     }
 
-    /// Returns when a wet or new lane becomes dry, so that its places can go to another lane.
+    /// Returns when a wet or new subscription becomes dry, so that its slots can go to another subscription.
     pub(crate) fn dries_at(&self) -> Option<Millis> {
-        let new = self.lanes.values().filter_map(|lane| lane.new_until).filter(|until| until.0 > 0);
-        self.lanes
+        let new = self
+            .subscriptions
+            .values()
+            .filter_map(|subscription| subscription.new_until)
+            .filter(|until| until.0 > 0);
+        self.subscriptions
             .values()
             .filter_map(Subscription::dries_at)
             .chain(new)
             .min()
-            .filter(|_| self.lanes.len() > 1)
+            .filter(|_| self.subscriptions.len() > 1)
     }
 
     pub(crate) fn ready(&self) -> usize {
-        self.lanes.values().map(|lane| lane.ready.len()).sum()
+        self.subscriptions.values().map(|subscription| subscription.ready.len()).sum()
     }
 
     /// Returns since when the oldest ready task has been waiting.
     pub(crate) fn oldest(&self) -> Option<Millis> {
-        self.lanes.values().filter_map(|lane| lane.ready.front()).map(|ready| ready.since).min()
+        self.subscriptions
+            .values()
+            .filter_map(|subscription| subscription.ready.front())
+            .map(|ready| ready.since)
+            .min()
     }
 
     pub(crate) fn push(&mut self, ready: ReadyTask<T, P>) {
-        self.lanes.get_mut(&ready.lease.lane).expect("the pool has checked the lane").ready.push_back(ready);
+        self.subscriptions
+            .get_mut(&ready.lease.subscription)
+            .expect("the pool has checked the subscription")
+            .ready
+            .push_back(ready);
     }
 
     /// Returns the task that `pop` would return.
     pub(crate) fn peek(&self) -> Option<&ReadyTask<T, P>> {
-        self.lanes[&self.whose_turn(Turn::Begin)?].ready.front()
+        self.subscriptions[&self.whose_turn(Turn::Begin)?].ready.front()
     }
 
     pub(crate) fn pop(&mut self) -> Option<ReadyTask<T, P>> {
         let id = self.take_turn(Turn::Begin)?;
-        self.lanes.get_mut(&id)?.ready.pop_front()
+        self.subscriptions.get_mut(&id)?.ready.pop_front()
     }
 
     /// Forgets a ready task.
     pub(crate) fn forget(&mut self, lease: LeaseKey) {
-        if let Some(lane) = self.lanes.get_mut(&lease.lane)
-            && let Some(index) = lane.ready.iter().position(|ready| ready.lease == lease)
+        if let Some(subscription) = self.subscriptions.get_mut(&lease.subscription)
+            && let Some(index) = subscription.ready.iter().position(|ready| ready.lease == lease)
         {
-            lane.ready.remove(index);
+            subscription.ready.remove(index);
         }
     }
 
-    /// Gives back the oldest tasks of each lane, as long as they are `unwanted`. Returns whether there were any.
+    /// Gives back the oldest tasks of each subscription, as long as they are `unwanted`. Returns whether there were
+    /// any.
     pub(crate) fn give_back(
         &mut self,
         unwanted: impl Fn(&ReadyTask<T, P>) -> bool,
         actions: &mut Vec<PoolAction<T>>,
     ) -> bool {
         let before = actions.len();
-        for lane in self.lanes.values_mut() {
-            while let Some(ready) = lane.ready.front().filter(|ready| unwanted(ready)) {
+        for subscription in self.subscriptions.values_mut() {
+            while let Some(ready) = subscription.ready.front().filter(|ready| unwanted(ready)) {
                 actions.push(PoolAction::GiveBack(ready.lease));
-                lane.ready.pop_front();
+                subscription.ready.pop_front();
             }
         }
         actions.len() > before
     }
 
-    /// Returns the lane of the best rank that is furthest behind its share.
+    /// Returns the subscription of the best rank that is furthest behind its share.
     fn whose_turn(&self, turn: Turn) -> Option<SubscriptionId> {
-        let wanting = self.lanes.iter().filter(|(_, lane)| lane.wants(turn));
-        let order = |lane: &Subscription<T, P>| {
-            (lane.share.rank, -lane.owed[turn as usize] - i64::from(lane.share.weight))
+        let wanting = self.subscriptions.iter().filter(|(_, subscription)| subscription.wants(turn));
+        let order = |subscription: &Subscription<T, P>| {
+            (
+                subscription.share.rank,
+                -subscription.owed[turn as usize] - i64::from(subscription.share.weight),
+            )
         };
-        wanting.min_by_key(|(_, lane)| order(lane)).map(|(id, _)| *id)
+        wanting.min_by_key(|(_, subscription)| order(subscription)).map(|(id, _)| *id)
     }
 
     /// Smooth weighted round robin, as in nginx: every rival gains its weight, and the chosen one pays for all.
     fn take_turn(&mut self, turn: Turn) -> Option<SubscriptionId> {
         let chosen = self.whose_turn(turn)?;
-        let rank = self.lanes[&chosen].share.rank;
+        let rank = self.subscriptions[&chosen].share.rank;
         let mut total = 0;
-        for lane in self.lanes.values_mut().filter(|lane| lane.wants(turn) && lane.share.rank == rank) {
-            lane.owed[turn as usize] += i64::from(lane.share.weight);
-            total += i64::from(lane.share.weight);
+        for subscription in self
+            .subscriptions
+            .values_mut()
+            .filter(|subscription| subscription.wants(turn) && subscription.share.rank == rank)
+        {
+            subscription.owed[turn as usize] += i64::from(subscription.share.weight);
+            total += i64::from(subscription.share.weight);
         }
-        self.lanes.get_mut(&chosen)?.owed[turn as usize] -= total;
+        self.subscriptions.get_mut(&chosen)?.owed[turn as usize] -= total;
         Some(chosen)
     }
 }

@@ -8,11 +8,11 @@ use crate::IsolationMode::{Confirm, Isolate, Ordinary};
 use crate::PoolAction::{Abandon, Alone, Begin, Beside, Credit, GiveBack, Suspect, Tell};
 use crate::*;
 
-const LANE: SubscriptionId = SubscriptionId(0);
+const SUBSCRIPTION: SubscriptionId = SubscriptionId(0);
 
 /// Returns the lease of a task. The tens are the task's id, so 10 and 11 are two deliveries of one task.
 fn lease(token: u64) -> LeaseKey {
-    LeaseKey { id: TaskId((token / 10).into()), lane: LANE, token: LeaseToken(token) }
+    LeaseKey { id: TaskId((token / 10).into()), subscription: SUBSCRIPTION, token: LeaseToken(token) }
 }
 
 fn begin(token: u64) -> PoolAction<()> {
@@ -23,7 +23,7 @@ fn alone(token: u64, alone: bool) -> PoolAction<()> {
     Alone { lease: lease(token), alone }
 }
 
-/// One pool with one lane.
+/// One pool with one subscription.
 struct Worker {
     process: IsolationCoordinator,
     pool: SlotPool<(), u8>,
@@ -41,8 +41,8 @@ impl Worker {
     fn new(concurrency: u32, total: Option<u64>) -> Self {
         let mut process = IsolationCoordinator::default();
         let mut pool = SlotPool::new(PoolLimits { concurrency, hold: 100, total }, &mut process);
-        pool.add_lane(SubscriptionPriority::default());
-        pool.connected(LANE);
+        pool.add_subscription(SubscriptionPriority::default());
+        pool.connected(SUBSCRIPTION);
         let mut worker = Self {
             process,
             pool,
@@ -81,7 +81,7 @@ impl Worker {
             payload: 0,
             task: (),
         };
-        self.pool.delivered(LANE, tasks.iter().map(delivery), self.now);
+        self.pool.delivered(SUBSCRIPTION, tasks.iter().map(delivery), self.now);
         self.step()
     }
 
@@ -114,7 +114,7 @@ fn it_asks_in_advance_only_for_what_it_begins_in_50_ms() {
 }
 
 #[test]
-fn a_task_that_has_waited_is_given_back_even_if_a_place_is_free_by_then() {
+fn a_task_that_has_waited_is_given_back_even_if_a_slot_is_free_by_then() {
     let mut worker = Worker::new(1, None);
     assert_eq!(worker.deliver(&[(10, Ordinary), (20, Ordinary)]), [begin(10)]);
     assert_eq!(worker.pool.timer(), Some(Millis(200)));
@@ -181,7 +181,7 @@ fn healthy_tasks_do_not_wait_for_a_suspect_behind_a_long_run() {
     worker.now = Millis(500);
     worker.deliver(&[(20, Isolate)]);
     assert_eq!(worker.pool.timer(), Some(Millis(2_000)));
-    assert_eq!((worker.at(2_000), worker.credit), (vec![], 1), "the suspect has no place");
+    assert_eq!((worker.at(2_000), worker.credit), (vec![], 1), "the suspect has no slot");
     assert_eq!(worker.deliver(&[(30, Ordinary)]), [begin(30)]);
     worker.finish(30, true);
 
@@ -255,7 +255,7 @@ fn a_revoked_or_paused_task_does_not_begin() {
     let mut worker = Worker::new(1, None);
     worker.deliver(&[(10, Confirm), (20, Ordinary), (30, Ordinary)]);
     worker.revoke(20, StopReason::Expired);
-    worker.pool.paused(LANE);
+    worker.pool.paused(SUBSCRIPTION);
     assert_eq!(worker.answer(10), [GiveBack(lease(10)), GiveBack(lease(30))]);
     assert_eq!(worker.pool.held(), 0);
 }
@@ -273,7 +273,7 @@ fn only_a_success_after_a_lost_lease_is_still_reported() {
 }
 
 #[test]
-fn a_handler_loses_its_place_five_seconds_after_its_time_limit() {
+fn a_handler_loses_its_slot_five_seconds_after_its_time_limit() {
     let mut worker = Worker::new(1, None);
     worker.deliver(&[(10, Ordinary)]);
     worker.revoke(10, StopReason::TimeLimit);
@@ -298,7 +298,7 @@ fn a_twin_waits_for_the_old_run_and_begins_only_if_that_has_not_done_its_work() 
             payload,
             task: (),
         };
-        worker.pool.delivered(LANE, [twin], worker.now);
+        worker.pool.delivered(SUBSCRIPTION, [twin], worker.now);
         assert_eq!(worker.at(60_000), [Tell { lease: lease(10), stop: StopReason::LeaseLost }]);
         let expected = if succeeded && payload == 0 { (Some(11), vec![]) } else { (None, vec![begin(11)]) };
         assert_eq!((worker.finish(10, succeeded), worker.step()), expected);
@@ -364,7 +364,7 @@ fn p13_a_twin_does_not_begin_after_the_old_run_has_used_up_its_time() {
 
 /// Found by `z4-sim workers --seed 143`.
 #[test]
-fn a_hung_handler_loses_its_place_even_if_its_lease_ends_before_its_time_limit() {
+fn a_hung_handler_loses_its_slot_even_if_its_lease_ends_before_its_time_limit() {
     for stop in [StopReason::LeaseLost, StopReason::Cancelled, StopReason::Expired] {
         let mut worker = Worker { time_limit: Some(DurationMs(60_000)), ..Worker::new(1, None) };
         worker.deliver(&[(10, Ordinary)]);

@@ -15,16 +15,16 @@ pub struct PoolLimits {
     pub total: Option<u64>,
 }
 
-/// Names one lane of a pool. The number of a removed lane is not used again.
+/// Names one subscription of a pool. The number of a removed subscription is not used again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubscriptionId(pub u64);
 
-/// How a lane shares the places with the other lanes that have tasks.
+/// How a subscription shares the slots with the other subscriptions that have tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SubscriptionPriority {
-    /// Lanes with a lower rank go first.
+    /// Subscriptions with a lower rank go first.
     pub rank: u32,
-    /// Lanes of the same rank take turns in proportion to their weights. At least 1.
+    /// Subscriptions of the same rank take turns in proportion to their weights. At least 1.
     pub weight: u32,
 }
 
@@ -39,8 +39,8 @@ impl Default for SubscriptionPriority {
 pub struct LeaseKey {
     /// The task.
     pub id: TaskId,
-    /// The lane that has delivered it.
-    pub lane: SubscriptionId,
+    /// The subscription that has delivered it.
+    pub subscription: SubscriptionId,
     /// The token of this delivery.
     pub token: LeaseToken,
 }
@@ -114,7 +114,7 @@ pub const SUSPECT_WARNING: &str = "was interrupted several times in a row. To se
 /// What a worker's log says after [`PoolAction::Beside`], behind the id of the task.
 pub const BESIDE_WARNING: &str = "has found no chance to run alone, so it now runs beside other tasks";
 
-/// What the driver of a pool has to do. Messages to one lane must be sent in the order of their actions.
+/// What the driver of a pool has to do. Messages to one subscription must be sent in the order of their actions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PoolAction<T> {
     /// Run the handler, and call [`SlotPool::finished`](crate::SlotPool::finished) when it ends.
@@ -143,7 +143,7 @@ pub enum PoolAction<T> {
     /// Ask for more tasks.
     Credit {
         /// Where to ask.
-        lane: SubscriptionId,
+        subscription: SubscriptionId,
         /// How many more.
         tasks: u32,
     },
@@ -154,6 +154,6 @@ pub enum PoolAction<T> {
         /// Why it should stop.
         stop: StopReason,
     },
-    /// Cut off a handler that has ignored its time limit. It has lost its place, and nothing is reported for it.
+    /// Cut off a handler that has ignored its time limit. It has lost its slot, and nothing is reported for it.
     Abandon(LeaseKey),
 }

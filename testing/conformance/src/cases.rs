@@ -30,7 +30,7 @@ macro_rules! case {
             name: concat!(stringify!($module), "::", stringify!($name)).to_owned(),
             setup: Setup::$setup,
             planted: None,
-            run: |trial| Box::pin($module::$name(trial)),
+            run: |test| Box::pin($module::$name(test)),
         }
     };
 }
@@ -69,7 +69,7 @@ pub(crate) fn all(is_long: bool) -> Vec<CaseDefinition> {
         case!(One, handlers::nothing_begins_during_a_pause),
         case!(One, handlers::sigterm_lets_handlers_finish),
         case!(One, handlers::the_drain_timeout_gives_tasks_back),
-        case!(One, handlers::each_handler_has_its_own_places_and_patterns),
+        case!(One, handlers::each_handler_has_its_own_slots_and_patterns),
         case!(One, calls::a_task_is_pushed_explained_and_cancelled),
         case!(One, calls::payloads_arrive_unchanged),
         case!(One, calls::answers_come_in_pieces_and_with_unknown_fields),
@@ -92,12 +92,12 @@ impl CaseDefinition {
     }
 
     /// Runs the case with one client.
-    pub(crate) async fn judge(&self, trial: &mut TestCase<'_>) -> Result<()> {
-        trial.bug = self.planted.map(|(bug, _)| bug);
-        trial.create_queue().await?;
-        let result = (self.run)(trial).await;
+    pub(crate) async fn judge(&self, test: &mut TestCase<'_>) -> Result<()> {
+        test.bug = self.planted.map(|(bug, _)| bug);
+        test.create_queue().await?;
+        let result = (self.run)(test).await;
 
-        let log = trial.log();
+        let log = test.log();
         if let Some(at) = log.find("WARNING: DATA RACE") {
             bail!("{:.4000}", &log[at..]);
         }

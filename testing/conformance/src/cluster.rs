@@ -1,6 +1,6 @@
-//! The hosts of one case, which all its trials share.
+//! The hosts of one case, which all its tests share.
 //!
-//! There is one shard of tasks, and the first host leads it. So one fault hits the queues of all trials alike.
+//! There is one shard of tasks, and the first host leads it. So one fault hits the queues of all tests alike.
 
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
@@ -46,7 +46,7 @@ pub(crate) struct Cluster {
     pub(crate) links: Vec<Proxy>,
     pub(crate) folder: PathBuf,
     servers: Mutex<Servers>,
-    /// For each trial, at how many faults it has arrived. `None` once it has ended.
+    /// For each test, at how many faults it has arrived. `None` once it has ended.
     arrivals: RefCell<Vec<Option<usize>>>,
     faults_made: Cell<usize>,
 }
@@ -85,26 +85,26 @@ impl Cluster {
         })
     }
 
-    /// Adds a trial that faults wait for, and returns its number.
+    /// Adds a test that faults wait for, and returns its number.
     pub(crate) fn enter(&self) -> usize {
         let mut arrivals = self.arrivals.borrow_mut();
         arrivals.push(Some(0));
         arrivals.len() - 1
     }
 
-    /// Lets the others go on without this trial.
-    pub(crate) fn leave(&self, trial: usize) {
-        self.arrivals.borrow_mut()[trial] = None;
+    /// Lets the others go on without this test.
+    pub(crate) fn leave(&self, test: usize) {
+        self.arrivals.borrow_mut()[test] = None;
     }
 
-    /// Waits until all trials have come this far. Then one of them makes the fault, and all go on.
+    /// Waits until all tests have come this far. Then one of them makes the fault, and all go on.
     pub(crate) async fn fault(
         &self,
-        trial: usize,
+        test: usize,
         make: impl AsyncFnOnce(&mut Servers) -> Result<()>,
     ) -> Result<()> {
-        let number = self.arrivals.borrow()[trial].expect("the trial has not ended") + 1;
-        self.arrivals.borrow_mut()[trial] = Some(number);
+        let number = self.arrivals.borrow()[test].expect("the test has not ended") + 1;
+        self.arrivals.borrow_mut()[test] = Some(number);
         let have_arrived = async || self.arrivals.borrow().iter().flatten().all(|other| *other >= number);
         Poller::at_most(2 * TIMEOUT).until("the other clients are ready for the fault", have_arrived).await?;
 

@@ -1,11 +1,11 @@
 //! Checks that the clients of all languages behave in the same way. `README.md` has the protocol.
 //!
 //! ```text
-//!   case ──> trial ── orders ──> program ── client ──> (proxy) ──> hosts
+//!   case ──> test ─── orders ──> program ── client ──> (proxy) ──> hosts
 //!              └────────────── faults, and questions ───────────────┘
 //! ```
 //! A *case* is a function in `cases/`. It gets a cluster of its own, and runs once for each client, all at the same
-//! time. Each of these runs is a *trial*, with its own queue. So four languages wait for one election.
+//! time. Each of these runs is a *test*, with its own queue. So four languages wait for one election.
 //!
 //! # Not here
 //! - What only one language has, such as forks or generics: the tests of that client.
@@ -118,7 +118,7 @@ async fn run_all(cases: &[CaseDefinition], tools: &Tools, arguments: &Arguments)
     Ok(())
 }
 
-/// Runs a case with all clients, and prints the result. Returns the names of the trials that have failed.
+/// Runs a case with all clients, and prints the result. Returns the names of the tests that have failed.
 async fn run_case(case: &CaseDefinition, tools: &Tools, arguments: &Arguments) -> Vec<String> {
     let began = Instant::now();
     let cluster = match Cluster::start(&tools.z4, case.setup).await {
@@ -127,11 +127,11 @@ async fn run_case(case: &CaseDefinition, tools: &Tools, arguments: &Arguments) -
     };
 
     let clients = if case.planted.is_some() { &[Language::Rust] } else { &arguments.clients[..] };
-    let trials = Vec::from_iter(clients.iter().map(|language| TestCase::new(&cluster, tools, *language)));
-    let results = join_all(trials.into_iter().map(async |mut trial| {
-        let error = case.judge(&mut trial).await.err()?;
-        let name = format!("{} ({})", case.name, trial.language);
-        say!("FAILED {name}: {error:#}{}", trial.log_tail());
+    let tests = Vec::from_iter(clients.iter().map(|language| TestCase::new(&cluster, tools, *language)));
+    let results = join_all(tests.into_iter().map(async |mut test| {
+        let error = case.judge(&mut test).await.err()?;
+        let name = format!("{} ({})", case.name, test.language);
+        say!("FAILED {name}: {error:#}{}", test.log_tail());
         Some(name)
     }));
     let failed = Vec::from_iter(results.await.into_iter().flatten());

@@ -1,4 +1,4 @@
-//! Measures how many empty tasks a worker with 64 places drains in a second.
+//! Measures how many empty tasks a worker with 64 slots drains in a second.
 //!
 //! The clients take turns in each round, so that a busy minute of the machine hits them all. Each measurement has a new
 //! host with a full queue. The host, the worker and the proxy share the machine, so only the ratios mean much.
@@ -17,7 +17,7 @@ use crate::proxy::Network;
 use crate::test_case::TestCase;
 
 const ROUNDS: usize = 5;
-const PLACES: usize = 64;
+const SLOTS: usize = 64;
 const TASKS: u64 = 200_000;
 const BATCH: u64 = 1_000;
 /// These tasks are not measured, because the worker connects and its JIT compiles meanwhile.
@@ -66,23 +66,23 @@ async fn medians(
 
 async fn measure(tools: &Tools, client: Language, round_trip: Duration) -> Result<f64> {
     let cluster = Cluster::start(&tools.z4, Setup::One).await?;
-    let trial = TestCase::new(&cluster, tools, client);
+    let test = TestCase::new(&cluster, tools, client);
     for _ in 0..TASKS / BATCH {
-        trial.add_all(vec![NewTask::new(""); BATCH as usize]).await?;
+        test.add_all(vec![NewTask::new(""); BATCH as usize]).await?;
     }
 
-    let proxy = trial.proxy().await?;
+    let proxy = test.proxy().await?;
     proxy.set(Network::Delays(round_trip / 2));
     let target = if round_trip.is_zero() { &cluster.addresses[0] } else { &proxy.address };
-    let mut worker = trial.start(trial.command(target)).await?;
+    let mut worker = test.start(test.command(target)).await?;
     let order =
-        json!({ "order": "work", "handlers": [trial.handler(PLACES)], "drain_ms": 1_000, "quiet": true });
+        json!({ "order": "work", "handlers": [test.handler(SLOTS)], "drain_ms": 1_000, "quiet": true });
     worker.order(order).await?;
 
-    let first = trial.counts("the worker is warm", |stats| stats.acked_total >= WARM_UP_TASKS).await?;
+    let first = test.counts("the worker is warm", |stats| stats.acked_total >= WARM_UP_TASKS).await?;
     let began = Instant::now();
     // We stop before the queue is empty, or the time until we notice that would count.
     let is_over = |acked| acked >= TASKS * 9 / 10 || began.elapsed() >= MEASURED_MAX;
-    let last = trial.counts("the measurement is over", |stats| is_over(stats.acked_total)).await?;
+    let last = test.counts("the measurement is over", |stats| is_over(stats.acked_total)).await?;
     Ok((last.acked_total - first.acked_total) as f64 / began.elapsed().as_secs_f64())
 }

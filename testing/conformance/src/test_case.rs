@@ -66,25 +66,25 @@ impl<'a> TestCase<'a> {
     }
 
     /// Starts a worker for the queue.
-    pub(crate) async fn worker(&self, places: usize) -> Result<RemoteProgram> {
-        self.worker_at(&self.cluster.addresses.join(","), places).await
+    pub(crate) async fn worker(&self, slots: usize) -> Result<RemoteProgram> {
+        self.worker_at(&self.cluster.addresses.join(","), slots).await
     }
 
-    pub(crate) async fn worker_at(&self, target: &str, places: usize) -> Result<RemoteProgram> {
+    pub(crate) async fn worker_at(&self, target: &str, slots: usize) -> Result<RemoteProgram> {
         let mut worker = self.start(self.command(target)).await?;
-        worker.work(self.handler(places)).await?;
+        worker.work(self.handler(slots)).await?;
         Ok(worker)
     }
 
     /// Starts a worker that loses its tasks after five seconds of silence, which is the least.
-    pub(crate) async fn worker_with_short_leases(&self, places: usize) -> Result<RemoteProgram> {
+    pub(crate) async fn worker_with_short_leases(&self, slots: usize) -> Result<RemoteProgram> {
         let mut worker = self.program().await?;
-        worker.work(json!({ "queues": [self.queue], "concurrency": places, "lease_ms": 2_000 })).await?;
+        worker.work(json!({ "queues": [self.queue], "concurrency": slots, "lease_ms": 2_000 })).await?;
         Ok(worker)
     }
 
-    pub(crate) fn handler(&self, places: usize) -> Value {
-        json!({ "queues": [self.queue], "concurrency": places })
+    pub(crate) fn handler(&self, slots: usize) -> Value {
+        json!({ "queues": [self.queue], "concurrency": slots })
     }
 
     /// Starts a proxy in front of the first host.
@@ -168,7 +168,7 @@ impl<'a> TestCase<'a> {
         Ok(())
     }
 
-    /// Returns the path for a file of this trial.
+    /// Returns the path for a file of this test.
     pub(crate) fn file(&self, ending: &str) -> PathBuf {
         self.cluster.folder.join(format!("{}.{ending}", self.language))
     }

@@ -1,4 +1,4 @@
-//! Fuzz targets for the parsers that a stranger can reach: those that run before a login.
+//! Fuzz targets for the parsers that an unauthenticated client can reach: those that run before a login.
 //!
 //! A [`FuzzTarget`] is one function that takes any bytes, and some valid inputs to start from. It is used in two ways.
 //! The normal tests give it a few thousand damaged inputs (`tests/damage.rs`). `cargo xtask fuzz` gives it to

@@ -1,4 +1,4 @@
-"""One consumer as its worker sees it: its options, its places, and what it has done. The host calls it a *handler*.
+"""One consumer as its worker sees it: its options, its slots, and what it has done. The host calls it a *handler*.
 
 The stream's thread keeps these books. The subclasses in `_driving` say how a function is called and stopped.
 """
@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import List, Optional
 
 from z4 import _convert as convert
-from z4._places import Places, Run
 from z4._rules import HOLD_MAX, Rules
+from z4._slots import Run, Slots
 from z4.errors import Error
 from z4.v1 import workers_pb2 as pb
 
@@ -39,11 +39,11 @@ class Counts:
 
 
 class Consumer(ABC):
-    """A function with its queues and places. None of its methods waits or raises."""
+    """A function with its queues and slots. None of its methods waits or raises."""
 
-    def __init__(self, rules: Rules, places: Places) -> None:
+    def __init__(self, rules: Rules, slots: Slots) -> None:
         self.rules = rules
-        self.places = places
+        self.slots = slots
         self.counts = Counts()
         #: Why it can never work.
         self.error: Optional[Error] = None
@@ -53,8 +53,8 @@ class Consumer(ABC):
         self.arrived: List[Run] = []
         #: How many runs the session keeps for it, and how many of them have no verdict.
         self.kept = self.unfinished = 0
-        #: The number of places that the host knows.
-        self.places_told = 0
+        #: The number of slots that the host knows.
+        self.slots_told = 0
         #: It begins no more tasks.
         self.is_draining = False
         #: The host has ended it, so its number must not be sent again.
@@ -82,7 +82,7 @@ class Consumer(ABC):
         if run in self.arrived:
             self.arrived.remove(run)
             return True
-        return self.places.withdraw(run)
+        return self.slots.withdraw(run)
 
     def count(self, run: Run, is_confirmed: Optional[bool]) -> None:
         """Counts a run that the session has forgotten. `is_confirmed` is None if no host has answered."""
@@ -109,18 +109,18 @@ class Consumer(ABC):
 
     def handler(self) -> pb.WorkRequest.Handler:
         """Returns its options for the host."""
-        rules, places = self.rules, self.places
-        self.places_told = places.usable()
-        # Celery changes the number of places, and `hold` keeps its proportion to that.
-        hold = rules.hold * places.count // rules.concurrency
+        rules, slots = self.rules, self.slots
+        self.slots_told = slots.usable()
+        # Celery changes the number of slots, and `hold` keeps its proportion to that.
+        hold = rules.hold * slots.count // rules.concurrency
         return pb.WorkRequest.Handler(
             number=self.number,
             sources=[pb.WorkRequest.Source(queue=it.name, rank=it.rank, weight=it.weight) for it in rules.sources],
-            concurrency=self.places_told,
+            concurrency=self.slots_told,
             hold=min(hold, HOLD_MAX),
             name=rules.name,
             lease_duration=convert.duration(rules.lease) if rules.lease else None,
-            total=None if rules.total is None else int(places.left),
+            total=None if rules.total is None else int(slots.left),
             draining=self.is_draining,
             buffered=True,
             forking=rules.is_forking,

@@ -1,4 +1,4 @@
-"""The drivers, which take runs from their places and call a function for them.
+"""The drivers, which take runs from their slots and call a function for them.
 
 `ThreadDriver` does that in threads, and `AsyncDriver` in an event loop. Celery has a driver of its own.
 
@@ -19,8 +19,8 @@ from z4 import _forking as forking
 from z4 import _signals as signals
 from z4._attempt import CANCELLED, EXPIRED, TIME_LIMIT, Attempt
 from z4._consumer import Consumer
-from z4._places import Places, Run
 from z4._rules import Rules
+from z4._slots import Run, Slots
 from z4._tracing import processing
 from z4._verdicts import Outcome, Verdict, add_details, raised, release, returned
 from z4._worker import Worker
@@ -40,18 +40,18 @@ class Driver(Consumer):
     begins_at_once = True
 
     def __init__(self, worker: Worker, rules: Rules) -> None:
-        super().__init__(rules, Places(rules.concurrency, rules.total, self.announce))
+        super().__init__(rules, Slots(rules.concurrency, rules.total, self.announce))
         self._worker = worker
         self._session = worker.session
         self._ended = threading.Event()
 
     def announce(self) -> None:
-        """Tells the host that the queues or the places have changed."""
+        """Tells the host that the queues or the slots have changed."""
         self._worker.post(self._session.changed, self)
 
     def take(self) -> Optional[Task]:
-        """Returns a task that begins now, if there is one. It has a place until `finish`."""
-        run = self.places.take(time.monotonic())
+        """Returns a task that begins now, if there is one. It has a slot until `finish`."""
+        run = self.slots.take(time.monotonic())
         if not run:
             return None
         task = Task.from_pb(run.begin.task, run.begin.queue, run)
@@ -68,17 +68,17 @@ class Driver(Consumer):
     def finish(self, task: Task, verdict: Verdict, error: Optional[Error] = None) -> None:
         """Settles a task. An `error` says why this function must get no more tasks."""
         if error:
-            self.places.is_closed = True
+            self.slots.is_closed = True
             self._worker.post(self._session.fail, self, error, time.monotonic())
         run = cast(Run, task._attempt)
-        self.places.leave(run)
+        self.slots.leave(run)
         self._worker.post(self._session.finished, run, verdict)
 
     def stop(self, at_once: bool = False) -> None:
         """Takes no more tasks. With `at_once`, it also gives back the running ones. A signal handler may call this."""
         if self.is_draining and not at_once:
             return
-        self.places.is_closed = True
+        self.slots.is_closed = True
         self._worker.post(self._session.drain, self, 0.0 if at_once else time.monotonic() + self.rules.drain_timeout)
 
     def join(self, timeout: Optional[float] = None) -> bool:
@@ -86,7 +86,7 @@ class Driver(Consumer):
         return self._worker.is_inherited or self._ended.wait(timeout)
 
     def end(self) -> None:
-        self.places.is_closed = True
+        self.slots.is_closed = True
         self._ended.set()
 
 
@@ -159,7 +159,7 @@ class ThreadDriver(Driver):
         self._is_waking = False
 
     def wake(self) -> None:
-        if not self._is_waking and self.places.startable() > 0:
+        if not self._is_waking and self.slots.startable() > 0:
             self._is_waking = True
             if not self._threads.run(self._work):
                 self._is_waking = False
@@ -243,7 +243,7 @@ class AsyncDriver(Driver):
         if self._is_torn_down():
             return
         # One job looks even if the runs were given back meanwhile. That shows that the loop works again.
-        for _ in range(max(self.places.startable(), 1) - len(self._fresh)):
+        for _ in range(max(self.slots.startable(), 1) - len(self._fresh)):
             self._fresh.add(self._context.run(self._loop.create_task, self._work()))
 
     def _cancel(self, run: Run) -> None:
@@ -281,7 +281,7 @@ class AsyncDriver(Driver):
             self._cancelled.discard(task._attempt)
             self.finish(task, *outcome)
 
-        if self.places.startable() > len(self._fresh):
+        if self.slots.startable() > len(self._fresh):
             self._add_jobs()
 
     def _is_torn_down(self) -> bool:

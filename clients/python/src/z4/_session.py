@@ -22,7 +22,7 @@ from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Set,
 
 from z4._attempt import CANCELLED, EXPIRED, LEASE_LOST, STOPPING, TIME_LIMIT
 from z4._consumer import Consumer
-from z4._places import Run
+from z4._slots import Run
 from z4._verdicts import Verdict, cut, release
 from z4.errors import Error, from_failure
 from z4.v1 import workers_pb2 as pb
@@ -99,11 +99,11 @@ class Session:
         consumer.cut_off = min(consumer.cut_off, cut_off)
         if consumer.is_draining:
             return
-        consumer.is_draining = consumer.places.is_closed = True
+        consumer.is_draining = consumer.slots.is_closed = True
         self.changed(consumer)
 
         self._give_back_waiting(consumer)
-        for run in consumer.places.running():
+        for run in consumer.slots.running():
             if not run.reason:
                 consumer.tell(run, STOPPING)
 
@@ -196,7 +196,7 @@ class Session:
             self.finished(run, release(unstarted=True))
 
         if reason == pb.STOP_REASON_ABANDONED:
-            consumer.places.abandon(run)
+            consumer.slots.abandon(run)
             consumer.abandon(run)
             self._active.add(consumer)
             self._forget(run.number, is_confirmed=False)
@@ -232,7 +232,7 @@ class Session:
         """Passes runs on, gives back those that wait too long, and ends consumers. Returns when to call it again."""
         timer = math.inf
         for consumer in list(self._active):
-            if not consumer.places.left and not consumer.unfinished:
+            if not consumer.slots.left and not consumer.unfinished:
                 self.drain(consumer, math.inf)
             step = self._step_draining if consumer.is_draining else self._step_working
             timer = min(timer, step(consumer, now))
@@ -249,9 +249,9 @@ class Session:
         return min(timer, self._report_at) if has_report_waiting else timer
 
     def can_wait(self) -> bool:
-        """Returns whether there are outcomes to send, but so many buffered runs that no place would be idle soon."""
+        """Returns whether there are outcomes to send, but so many buffered runs that no slot would be idle soon."""
         unsent = len(self._verdicts)
-        return unsent > 0 and all(consumer.places.waiting() > unsent for consumer in self._active)
+        return unsent > 0 and all(consumer.slots.waiting() > unsent for consumer in self._active)
 
     def part_by(self, now: float) -> float:
         """Returns until when a consumer without runs waits for the host to end it."""
@@ -264,18 +264,18 @@ class Session:
             consumer.end()
 
     def _step_working(self, consumer: Consumer, now: float) -> float:
-        places = consumer.places
-        for run in places.overdue(now):
+        slots = consumer.slots
+        for run in slots.overdue(now):
             self.finished(run, release(unstarted=True))
         if consumer.arrived:
-            places.offer(consumer.arrived, now)
+            slots.offer(consumer.arrived, now)
             consumer.arrived = []
-        if places.startable() > 0:
+        if slots.startable() > 0:
             consumer.wake()
 
         # In this order, because another thread may end a stall in between.
-        timer = places.timer()
-        if places.usable() != consumer.places_told:
+        timer = slots.timer()
+        if slots.usable() != consumer.slots_told:
             self._changed.add(consumer)
         if timer == math.inf:
             self._active.discard(consumer)
@@ -316,7 +316,7 @@ class Session:
             log.warning("no host has confirmed the end of %d tasks, so they may run again", consumer.counts.unsettled)
 
     def _give_back_waiting(self, consumer: Consumer) -> None:
-        for run in consumer.places.withdraw_all() + consumer.arrived:
+        for run in consumer.slots.withdraw_all() + consumer.arrived:
             self.finished(run, release(unstarted=True))
         consumer.arrived = []
 

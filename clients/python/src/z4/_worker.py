@@ -4,7 +4,7 @@ They share one stream, because the host must know whether a task runs alone in t
 consumer starts the `Worker`, and it ends with the last one. It has connections of its own, since it can outlive the
 client that has started it.
 
-    the host ◄──► Stream ◄──► Link ◄──► Session ──► Places ──► threads, an event loop, or Celery
+    the host ◄──► Stream ◄──► Link ◄──► Session ──► Slots ──► threads, an event loop, or Celery
                               └─ this thread ─┘ ◄─── post ─────────────┘
 
 Only this thread touches the link and the session. Others `post` what it should do.
@@ -27,8 +27,8 @@ from z4._calls import look_around
 from z4._cluster import Cluster, Hosts
 from z4._consumer import Consumer
 from z4._link import Link
-from z4._places import WAIT_MAX
 from z4._session import Session
+from z4._slots import WAIT_MAX
 from z4._streams import News, Stream
 from z4.errors import ReportBug
 

@@ -1,6 +1,6 @@
-// One worker on the main thread: a handler and its places.
+// One worker on the main thread: a handler and its slots.
 //
-// A run waits for a place only if tasks are very short. The host then sends a few ahead, so that no place waits for the
+// A run waits for a slot only if tasks are very short. The host then sends a few ahead, so that no slot waits for the
 // network. Each run begins in a callback of its own, and each outcome goes to the stream's thread at once. So a handler
 // that blocks the event loop cannot hold back the outcome of the one before it.
 
@@ -40,9 +40,9 @@ export class Consumer implements Worker {
   readonly #closed = deferred();
   readonly #stopping = new AbortController();
 
-  /** Runs without a place, oldest first. Some may have been given back. */
+  /** Runs without a slot, oldest first. Some may have been given back. */
   readonly #waiting: Offer[] = [];
-  /** How many places are reserved for runs that are about to begin. */
+  /** How many slots are reserved for runs that are about to begin. */
   #beginning = 0;
   readonly #running = new Map<number, Attempt>();
 
@@ -87,13 +87,13 @@ export class Consumer implements Worker {
 
   offer(offer: Offer): void {
     this.#waiting.push(offer);
-    this.#fillPlaces();
+    this.#fillSlots();
   }
 
   stop(serial: number, reason: number): void {
     this.#running.get(serial)?.stop(REASONS[reason] ?? "lease_lost");
 
-    // We cannot end a function, but we can give its place away.
+    // We cannot end a function, but we can give its slot away.
     if (reason === STOP.abandoned) this.#finish(serial, { verdict: "release" });
   }
 
@@ -105,7 +105,7 @@ export class Consumer implements Worker {
     void this.#closeIfIdle();
   }
 
-  #fillPlaces(): void {
+  #fillSlots(): void {
     while (this.#waiting.length && this.#running.size + this.#beginning < this.spec.concurrency) {
       const offer = this.#waiting.shift()!;
       this.#beginning++;
@@ -114,7 +114,7 @@ export class Consumer implements Worker {
         this.#beginning--;
         const mayBegin = !this.#stopping.signal.aborted && this.#port.claims.take(offer.serial);
         if (mayBegin) void this.#run(offer);
-        else this.#fillPlaces();
+        else this.#fillSlots();
       });
     }
   }
@@ -143,7 +143,7 @@ export class Consumer implements Worker {
     }
   }
 
-  /** Sets the outcome of a run unless it has one, and passes its place on. */
+  /** Sets the outcome of a run unless it has one, and passes its slot on. */
   #finish(serial: number, outcome: Outcome): void {
     const attempt = this.#running.get(serial);
     if (!attempt) return;
@@ -151,7 +151,7 @@ export class Consumer implements Worker {
     attempt.flush();
     this.#port.post({ kind: "finished", serial, outcome });
 
-    this.#fillPlaces();
+    this.#fillSlots();
     if (this.#end) void this.#closeIfIdle();
   }
 

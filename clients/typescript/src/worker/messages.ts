@@ -5,7 +5,7 @@
 //
 //     main thread                                stream's thread
 //     workers.ts  all workers of a client  <-->  thread.ts  its entry
-//     consumer.ts one handler's places           runs.ts    the runs, until they are confirmed
+//     consumer.ts one handler's slots           runs.ts    the runs, until they are confirmed
 //     task.ts     what a handler sees            stream.ts  the connection                      <-->  a host
 //
 // A blocked main thread reads no messages, so a message cannot take a run back from it. `Claims` does that.

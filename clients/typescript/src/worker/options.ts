@@ -5,7 +5,7 @@ import { invalid, refuseUnknown } from "../failures.ts";
 import type { HandlerSpec } from "./wire.ts";
 
 // The server's limits.
-const PLACES_MAX = 10_000;
+const SLOTS_MAX = 10_000;
 const WEIGHT_MAX = 2 ** 32 - 1;
 const LEASE_MIN_MS = 100;
 const LEASE_MAX_MS = 12 * 3_600_000;
@@ -60,8 +60,8 @@ export interface Settings {
 export function toSettings(number: number, queues: Queues, options: WorkerOptions): Settings {
   const { concurrency = 16, drainTimeout = "30s", leaseDuration, hold, name = "", ...rest } = options;
   refuseUnknown(rest);
-  checkCount("concurrency", concurrency, PLACES_MAX);
-  checkCount("hold", hold, PLACES_MAX);
+  checkCount("concurrency", concurrency, SLOTS_MAX);
+  checkCount("hold", hold, SLOTS_MAX);
 
   const leaseMs = toMillis("leaseDuration", leaseDuration);
   const isLeaseValid = leaseMs === undefined || leaseMs >= LEASE_MIN_MS && leaseMs <= LEASE_MAX_MS;

@@ -98,7 +98,7 @@ export class Runs {
     this.#unsent.add(run);
   }
 
-  /** While the main thread is blocked, all handlers have no places. */
+  /** While the main thread is blocked, all handlers have no slots. */
   setBlocked(isBlocked: boolean): void {
     if (isBlocked === this.#isBlocked) return;
     this.#isBlocked = isBlocked;

@@ -1,7 +1,7 @@
 //! The background task of a consumer. It carries out what the pool decides, and tells the pool what has happened.
 //!
-//! Each round reads everything that has arrived from lanes and handlers, lets the pool take one step, and lets the
-//! lanes send. So under load, many tasks share one step and one message.
+//! Each round reads everything that has arrived from subscriptions and handlers, lets the pool take one step, and lets
+//! the subscriptions send. So under load, many tasks share one step and one message.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::{Future, poll_fn};
@@ -46,7 +46,7 @@ pub(super) struct Driver<H> {
     stop: watch::Receiver<bool>,
     connection: watch::Sender<ConnectionState>,
     books: ConsumerState,
-    lanes: BTreeMap<SubscriptionId, Subscription>,
+    subscriptions: BTreeMap<SubscriptionId, Subscription>,
     /// The next search for queues, if the consumer has patterns, and how the last one has ended.
     search: Option<Search>,
     searched: ConnectionState,
@@ -81,7 +81,7 @@ where
             handler: Arc::new(handler),
             stop,
             connection,
-            lanes: BTreeMap::new(),
+            subscriptions: BTreeMap::new(),
             search: None,
             searched: ConnectionState::Open,
             handlers: JoinSet::new(),
@@ -91,7 +91,7 @@ where
             cut_off: None,
             give_up: None,
         };
-        sources.named().for_each(|(queue, share)| driver.add_lane(queue, share, false));
+        sources.named().for_each(|(queue, share)| driver.add_subscription(queue, share, false));
         if sources.has_patterns() {
             driver.searched = ConnectionState::Opening;
             driver.search_in(Duration::ZERO);
@@ -113,14 +113,14 @@ where
             let is_stopped = self.stop.has_changed().unwrap_or(true);
             self.step(is_stopped, now)?;
             let give_up = self.plan_end(is_stopped, now);
-            let is_done = self.lanes.is_empty() && self.runs.is_empty();
+            let is_done = self.subscriptions.is_empty() && self.runs.is_empty();
             if give_up.is_some_and(|at| is_done || at <= now) {
-                let unsettled = self.lanes.values().map(Subscription::unsettled).sum();
+                let unsettled = self.subscriptions.values().map(Subscription::unsettled).sum();
                 return Ok(ConsumerCounts { unsettled, ..self.books.counts });
             }
-            let lanes = self.lanes.values().map(|lane| lane.timer(now));
+            let subscriptions = self.subscriptions.values().map(|subscription| subscription.timer(now));
             let own = [self.books.timer(), self.cut_off.filter(|at| now < *at), give_up];
-            let timer = lanes.chain(own).flatten().min();
+            let timer = subscriptions.chain(own).flatten().min();
             // An alarm that rings too early costs one round. Setting it anew in every round would cost more.
             if let Some(at) = timer.filter(|at| *at < alarm.deadline() || alarm.is_elapsed()) {
                 alarm.as_mut().reset(at);
@@ -142,7 +142,7 @@ where
         let confirming = self.rules.client.timeout() * DRAIN_DEADLINES;
         let mut end = self.give_up.unwrap_or(self.cut_off? + confirming);
         if is_stopped && self.runs.is_empty() {
-            let is_confirmed = self.lanes.values().all(Subscription::is_settled);
+            let is_confirmed = self.subscriptions.values().all(Subscription::is_settled);
             end = end.min(now + if is_confirmed { GOODBYE_MAX } else { confirming });
         }
 
@@ -164,12 +164,14 @@ where
         }
         let is_closing = self.books.pool.is_closing();
         self.search.take_if(|_| is_closing);
-        for lane in self.lanes.values_mut() {
-            lane.leaving |= is_closing;
-            lane.work(&mut self.books, now)?;
+        for subscription in self.subscriptions.values_mut() {
+            subscription.leaving |= is_closing;
+            subscription.work(&mut self.books, now)?;
         }
-        // A lane stays for a handler whose lease is lost, because its ack may still count.
-        self.lanes.retain(|id, lane| !lane.has_left() || self.runs.keys().any(|lease| lease.lane == *id));
+        // A subscription stays for a handler whose lease is lost, because its ack may still count.
+        self.subscriptions.retain(|id, subscription| {
+            !subscription.has_left() || self.runs.keys().any(|lease| lease.subscription == *id)
+        });
         self.report_connection();
         Ok(())
     }
@@ -178,16 +180,18 @@ where
         match action {
             PoolAction::Begin { lease, task } => self.begin(lease, task),
             PoolAction::GiveBack(lease) => self.settle(lease, Verdict::Unstarted, AttemptDetails::default()),
-            PoolAction::Alone { lease, alone } => self.lane(lease.lane).say_alone(lease, alone),
+            PoolAction::Alone { lease, alone } => {
+                self.subscription(lease.subscription).say_alone(lease, alone)
+            }
             PoolAction::Suspect(lease) => (self.rules.warn)(&format!("task {} {SUSPECT_WARNING}", lease.id)),
             PoolAction::Beside(lease) => {
                 (self.rules.warn)(&format!("task {} {BESIDE_WARNING}", lease.id));
-                self.lane(lease.lane).say_alone(lease, true);
-                self.lane(lease.lane).say_alone(lease, false);
+                self.subscription(lease.subscription).say_alone(lease, true);
+                self.subscription(lease.subscription).say_alone(lease, false);
             }
-            PoolAction::Credit { lane, tasks } => {
-                // A lane that has left may still get credit, until the pool knows that it is closing.
-                self.lanes.entry(lane).and_modify(|lane| lane.credit(tasks));
+            PoolAction::Credit { subscription, tasks } => {
+                // A subscription that has left may still get credit, until the pool knows that it is closing.
+                self.subscriptions.entry(subscription).and_modify(|subscription| subscription.credit(tasks));
             }
             PoolAction::Tell { lease, stop } => {
                 self.runs.entry(lease).and_modify(|run| run.attempt.tell(stop));
@@ -221,8 +225,8 @@ where
     /// Handles all that has happened. It is ready if there was anything.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let mut happened = false;
-        for lane in self.lanes.values_mut() {
-            happened |= lane.poll(&mut self.books, cx)?;
+        for subscription in self.subscriptions.values_mut() {
+            happened |= subscription.poll(&mut self.books, cx)?;
         }
         while let Poll::Ready(Some(done)) = self.handlers.poll_join_next_with_id(cx) {
             self.handled(done);
@@ -256,7 +260,7 @@ where
             let has_succeeded = outcome.is_ok();
             let verdict = outcome::verdict(lease.id, outcome);
             if has_succeeded && let Verdict::Nack { reason, .. } = &verdict {
-                self.lane(lease.lane).warn_of_refused_ack(reason);
+                self.subscription(lease.subscription).warn_of_refused_ack(reason);
             }
             self.settle(lease, verdict, details);
         }
@@ -264,32 +268,36 @@ where
 
     fn report(&mut self, lease: LeaseKey) {
         if let Some(progress) = self.runs.get(&lease).and_then(|run| run.attempt.take_progress()) {
-            self.lane(lease.lane).report(lease.token, progress);
+            self.subscription(lease.subscription).report(lease.token, progress);
         }
     }
 
     fn settle(&mut self, lease: LeaseKey, verdict: Verdict, details: AttemptDetails) {
-        let lane = self.lanes.get_mut(&lease.lane).expect("a lane stays until its tasks have ended");
-        lane.settle(
+        let subscription = self
+            .subscriptions
+            .get_mut(&lease.subscription)
+            .expect("a subscription stays until its tasks have ended");
+        subscription.settle(
             Settlement { id: lease.id, token: lease.token, verdict, details },
             &mut self.books.counts,
         );
     }
 
-    fn lane(&mut self, id: SubscriptionId) -> &mut Subscription {
-        self.lanes.get_mut(&id).expect("a lane stays until its tasks have ended")
+    fn subscription(&mut self, id: SubscriptionId) -> &mut Subscription {
+        self.subscriptions.get_mut(&id).expect("a subscription stays until its tasks have ended")
     }
 
-    fn add_lane(&mut self, queue: &str, share: SubscriptionPriority, found: bool) {
-        let id = self.books.pool.add_lane(share);
-        self.lanes.insert(id, Subscription::new(id, queue, found, &self.rules));
+    fn add_subscription(&mut self, queue: &str, share: SubscriptionPriority, found: bool) {
+        let id = self.books.pool.add_subscription(share);
+        self.subscriptions.insert(id, Subscription::new(id, queue, found, &self.rules));
     }
 
     fn search_in(&mut self, pause: Duration) {
         self.search = Some(Box::pin(self.rules.sources.clone().search(self.rules.client.clone(), pause)));
     }
 
-    /// Opens lanes for new queues, and lets those of deleted queues leave. If the search has failed, all lanes stay.
+    /// Opens subscriptions for new queues, and lets those of deleted queues leave. If the search has failed, all
+    /// subscriptions stay.
     fn found(&mut self, found: Result<MatchedQueues, Error>) -> Result<(), Error> {
         self.search_in(SEARCH_EVERY);
         let mut found = match found {
@@ -301,19 +309,25 @@ where
             }
         };
         self.searched = ConnectionState::Open;
-        for (id, lane) in self.lanes.iter_mut().filter(|(_, lane)| lane.found && !lane.leaving) {
-            if found.remove(&*lane.queue).is_none() {
-                lane.leaving = true;
-                self.books.pool.remove_lane(*id);
+        for (id, subscription) in self
+            .subscriptions
+            .iter_mut()
+            .filter(|(_, subscription)| subscription.found && !subscription.leaving)
+        {
+            if found.remove(&*subscription.queue).is_none() {
+                subscription.leaving = true;
+                self.books.pool.remove_subscription(*id);
             }
         }
-        found.into_iter().for_each(|(queue, share)| self.add_lane(&queue, share, true));
+        found.into_iter().for_each(|(queue, share)| self.add_subscription(&queue, share, true));
         Ok(())
     }
 
-    /// Publishes the worst state of all lanes. A lane for a new queue does not make an open consumer `Opening` again.
+    /// Publishes the worst state of all subscriptions. A subscription for a new queue does not make an open consumer
+    /// `Opening` again.
     fn report_connection(&self) {
-        let states = self.lanes.values().map(|lane| &lane.connection).chain([&self.searched]);
+        let states =
+            self.subscriptions.values().map(|subscription| &subscription.connection).chain([&self.searched]);
         let worst = states.max_by_key(|state| match state {
             ConnectionState::Open => 0,
             ConnectionState::Opening => 1,

@@ -1,4 +1,4 @@
-//! The leases that a lane holds, when each has to be extended, and the progress that goes with the extension.
+//! The leases that a subscription holds, when each has to be extended, and the progress that goes with the extension.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use z4_types::{LeaseToken, TaskId};
 use super::outbox::Outbox;
 use crate::{Settlement, Task, Verdict};
 
-/// A task that the lane holds.
+/// A task that the subscription holds.
 struct Held {
     id: TaskId,
     bytes: i64,
@@ -21,7 +21,7 @@ struct Held {
     progress: Option<String>,
 }
 
-/// The leases of one lane.
+/// The leases of one subscription.
 pub(super) struct Leases {
     /// How long a lease lasts. The server tells it when the stream is opened.
     pub(super) duration: Duration,

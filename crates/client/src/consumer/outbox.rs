@@ -98,7 +98,7 @@ struct Frame {
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// Why follow-ups were last refused, until the lane has warned of it.
+    /// Why follow-ups were last refused, until the subscription has warned of it.
     pub(super) follow_up_refusal: Option<String>,
     waiting: VecDeque<Word>,
     /// How many settlements in `waiting` end a lease. They were not sent yet, so the server still counts these

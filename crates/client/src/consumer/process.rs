@@ -45,7 +45,8 @@ impl Shared {
     }
 }
 
-/// What the driver and all its lanes write to: the pool and the counts. Dropping it takes the pool out of the process.
+/// What the driver and all its subscriptions write to: the pool and the counts. Dropping it takes the pool out of the
+/// process.
 pub(super) struct ConsumerState {
     pub(super) pool: SlotPool<Task, Bytes>,
     pub(super) counts: ConsumerCounts,

@@ -1,8 +1,9 @@
-//! A lane: the stream of one queue, with its leases and its settlements. It tells the pool what the server says.
+//! A subscription: the stream of one queue, with its leases and its settlements. It tells the pool what the server
+//! says.
 //!
 //! **While it runs**, it keeps a stream open. The stream goes to the leader, if we can reach it: if another host passes
 //! the stream on, that host names the leader, and we open another stream there before we ask for tasks. Each stream has
-//! the same consumer id, so the lane keeps its leases, and it repeats settlements that were not answered.
+//! the same consumer id, so the subscription keeps its leases, and it repeats settlements that were not answered.
 //!
 //! **While it leaves**, it asks for no more tasks, but keeps the stream open until everything is settled, because a
 //! consumer that is not connected for two seconds loses its tasks. If the stream breaks when it holds no task any more,
@@ -134,7 +135,7 @@ impl Subscription {
         self.leases.report(token, progress, &mut self.outbox);
     }
 
-    /// Returns whether the lane has left, and has nothing more to do.
+    /// Returns whether the subscription has left, and has nothing more to do.
     pub(super) fn has_left(&self) -> bool {
         self.leaving && self.is_settled() && self.link.is_none()
     }
@@ -351,7 +352,11 @@ impl Subscription {
         // If we do not hold the task any more, its settlement is on its way, and will get an answer of its own.
         if let Some(id) = self.leases.remove(token) {
             books.counts.lost += 1;
-            books.pool.revoked(LeaseKey { id, lane: self.id, token }, stop, books.millis(Instant::now()));
+            books.pool.revoked(
+                LeaseKey { id, subscription: self.id, token },
+                stop,
+                books.millis(Instant::now()),
+            );
         }
     }
 
@@ -383,7 +388,7 @@ impl Subscription {
         };
 
         for SettleResult { settlement, over } in self.outbox.answered(seq, failure, &mut books.counts) {
-            let lease = LeaseKey { id: settlement.id, lane: self.id, token: settlement.token };
+            let lease = LeaseKey { id: settlement.id, subscription: self.id, token: settlement.token };
             match (settlement.verdict, over) {
                 (verdict, _) if !verdict.extends() => books.pool.settled(lease),
                 (_, Some(stop)) => self.revoked(lease.token, stop, books),

@@ -1,4 +1,4 @@
-//! One stream of a lane: what was asked for over it, and which answers are missing.
+//! One stream of a subscription: what was asked for over it, and which answers are missing.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -125,8 +125,8 @@ impl SubscriptionStream {
         (self.opened && !self.is_closed()).then_some(self.asked_at + self.silence)
     }
 
-    /// Sends settlements, and then asks for tasks. `room` is how many more bytes of payloads the lane can hold. It is
-    /// `None` if the lane wants no more tasks.
+    /// Sends settlements, and then asks for tasks. `room` is how many more bytes of payloads the subscription can hold.
+    /// It is `None` if the subscription wants no more tasks.
     pub(super) fn send(
         &mut self,
         outbox: &mut Outbox,

@@ -44,7 +44,7 @@ pub(crate) async fn serve(statements: Arc<Statements>, stream: Stream, peer: Soc
     let anonymous = statements.around.service.session(BuiltinCaller::Anonymous);
     let mut socket = Socket::new(stream, Memory::of(&anonymous, PoolKind::SqlBuffers));
     let talk = async {
-        let process = &statements.around.processes.add_stranger(peer, anonymous.clone());
+        let process = &statements.around.processes.add_unauthenticated(peer, anonymous.clone());
         let (session, prepared) = (
             statements.new_session(process, ""),
             Prepared::new(Memory::of(&anonymous, PoolKind::SqlPrepared)),

@@ -3,9 +3,9 @@
 //! A statement can quote payloads and the names of queues. So users see and kill only their own connections, unless
 //! they may `operate` the cluster.
 //!
-//! A connection that has not logged in is a *stranger*. Strangers have places of their own, and a new one is never
-//! refused, because then anybody could close the port by leaving logins unfinished. Instead the oldest one gives way,
-//! of the address that has the most.
+//! A connection that has not logged in is an *unauthenticated client*. Unauthenticated clients have places of their
+//! own, and a new one is never refused, because then anybody could close the port by leaving logins unfinished. Instead
+//! the oldest one gives way, of the address that has the most.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ use crate::stop::StopSignal;
 
 /// How many connections can be on their way to a login. That takes milliseconds, so this is enough for all pools to
 /// connect at once.
-pub(crate) const STRANGERS_MAX: usize = 512;
+pub(crate) const UNAUTHENTICATED_MAX: usize = 512;
 /// How much of a statement the list shows.
 const SHOWN_CHARS: usize = 500;
 
@@ -35,8 +35,8 @@ pub(crate) struct Processes(Arc<Mutex<List>>);
 struct List {
     last_id: u32,
     entries: BTreeMap<u32, Entry>,
-    /// The ids of the strangers, by their addresses. Invariant: no set is empty.
-    strangers: BTreeMap<IpAddr, BTreeSet<u32>>,
+    /// The ids of the unauthenticated clients, by their addresses. Invariant: no set is empty.
+    unauthenticated: BTreeMap<IpAddr, BTreeSet<u32>>,
 }
 
 struct Entry {
@@ -71,21 +71,21 @@ impl Processes {
         process.log_in(caller).map(|()| process)
     }
 
-    /// Adds a new connection, and ends that of another stranger if there are too many.
-    pub(crate) fn add_stranger(&self, peer: SocketAddr, anonymous: z4_service::Session) -> Process {
+    /// Adds a new connection, and ends that of another unauthenticated client if there are too many.
+    pub(crate) fn add_unauthenticated(&self, peer: SocketAddr, anonymous: z4_service::Session) -> Process {
         let mut list = self.0.lock();
         if ConnectionClass::SqlLogins
-            .must_shed(list.strangers.values().map(BTreeSet::len).sum(), STRANGERS_MAX)
+            .must_shed(list.unauthenticated.values().map(BTreeSet::len).sum(), UNAUTHENTICATED_MAX)
         {
-            let most = list.strangers.values().max_by_key(|ids| (ids.len(), Reverse(ids.first())));
-            let oldest = *most.and_then(BTreeSet::first).expect("there are strangers");
+            let most = list.unauthenticated.values().max_by_key(|ids| (ids.len(), Reverse(ids.first())));
+            let oldest = *most.and_then(BTreeSet::first).expect("there are unauthenticated clients");
             list.entries[&oldest]
                 .killed
                 .stop(errno::too_many("many have not finished their login; connect again"));
-            list.forget_stranger(oldest);
+            list.forget_unauthenticated(oldest);
         }
         let process = self.insert(&mut list, Some(peer), anonymous);
-        list.strangers.entry(peer.ip()).or_default().insert(process.id);
+        list.unauthenticated.entry(peer.ip()).or_default().insert(process.id);
         process
     }
 
@@ -161,10 +161,10 @@ impl Processes {
 }
 
 impl List {
-    fn forget_stranger(&mut self, id: u32) {
+    fn forget_unauthenticated(&mut self, id: u32) {
         let Some(address) = self.entries.get(&id).and_then(|entry| Some(entry.peer?.ip())) else { return };
-        if self.strangers.get_mut(&address).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
-            self.strangers.remove(&address);
+        if self.unauthenticated.get_mut(&address).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+            self.unauthenticated.remove(&address);
         }
     }
 }
@@ -199,7 +199,7 @@ impl Process {
         })?);
         entry.owner = Some(caller.name().to_owned());
 
-        list.forget_stranger(self.id);
+        list.forget_unauthenticated(self.id);
         *self.caller.lock() = caller;
         Ok(())
     }
@@ -233,7 +233,7 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         let mut list = self.all.0.lock();
-        list.forget_stranger(self.id);
+        list.forget_unauthenticated(self.id);
         if let Some(entry) = list.entries.remove(&self.id) {
             entry.interrupt();
         }

@@ -249,7 +249,7 @@ impl Calls {
         lasts: bool,
     ) -> Result<CallSlots, Failure> {
         let claim = match visitor {
-            CallerKind::Stranger(places) => return Ok(places),
+            CallerKind::Unauthenticated(places) => return Ok(places),
             CallerKind::Known(session) => session.claim(),
             CallerKind::Anybody => PoolClaim::NO_USER,
         };

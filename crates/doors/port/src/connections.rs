@@ -5,8 +5,9 @@
 //! solve this: a short time disconnects honest clients that are idle, and a long one is too late. So a connection
 //! is closed only when its place or its memory is needed:
 //!
-//! - **Too many connections.** A new one is always accepted, and is a *stranger* until its first call with a login.
-//!   Then it gets a place in the pool `connections`. If the port is full, the oldest stranger is closed for a new one.
+//! - **Too many connections.** A new one is always accepted, and is an *unauthenticated client* until its first call
+//!   with a login. Then it gets a place in the pool `connections`. If the port is full, the oldest unauthenticated
+//!   client is closed for a new one.
 //! - **No place in the pool.** An idle connection of the same user, or of one who has more, is closed. Its client opens
 //!   another with its next call. If there is none, the call is refused with `HOST_FULL`, so the client learns why.
 //!   Short calls can use the reserve, so a fleet of workers does not lock its producers out.
@@ -34,12 +35,13 @@ use z4_service::{CountedConnection, Session};
 use z4_types::Failure;
 
 /// All callers without a login have one share together.
-pub(crate) const STRANGERS: PoolClaim =
+pub(crate) const UNAUTHENTICATED: PoolClaim =
     PoolClaim { user: u64::MAX, is_admin: false, purpose: ClaimPurpose::Other };
-/// How many strangers a port keeps at least, if it has descriptors for them. Each needs some milliseconds to log in.
-const STRANGERS_MIN: usize = 256;
-/// How many strangers a port keeps at most. This bounds the memory that can be taken without a login.
-const STRANGERS_MAX: usize = 2_048;
+/// How many unauthenticated clients a port keeps at least, if it has descriptors for them. Each needs some milliseconds
+/// to log in.
+const UNAUTHENTICATED_MIN: usize = 256;
+/// How many unauthenticated clients a port keeps at most. This bounds the memory that can be taken without a login.
+const UNAUTHENTICATED_MAX: usize = 2_048;
 /// How many connections are looked at to find an idle one. The next search goes on from there.
 const SEARCHED_MAX: usize = 128;
 /// If a client has read nothing for this long, it counts as stuck. Even at 1 Mbit/s, a client can read a piece of
@@ -49,7 +51,7 @@ const STUCK_AFTER: Duration = Duration::from_millis(500);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How many calls without a login can be open on one connection.
-const STRANGER_CALLS_MAX: usize = 8;
+const UNAUTHENTICATED_CALLS_MAX: usize = 8;
 
 /// The open connections of a port. Cheap to clone.
 #[derive(Clone)]
@@ -64,7 +66,7 @@ pub(crate) struct Connections {
 struct Table {
     open: BTreeMap<u64, Open>,
     /// The open connections that have no place.
-    strangers: BTreeSet<u64>,
+    unauthenticated: BTreeSet<u64>,
     /// The open connections whose clients have answers to read.
     unread: BTreeMap<u64, Backlog>,
     /// The number that the next connection gets.
@@ -113,7 +115,7 @@ struct Linked {
     /// The users against whose quotas the connection counts.
     counted: Mutex<Vec<CountedConnection>>,
     /// The places for calls without a login.
-    strangers: Arc<Semaphore>,
+    unauthenticated: Arc<Semaphore>,
     /// How often something was read from the client.
     reads: AtomicU64,
 }
@@ -141,9 +143,10 @@ impl Connections {
     /// Adds a new connection. The receiver ends when it has to be closed.
     pub(crate) fn enter(&self) -> (ClientConnection, oneshot::Receiver<()>) {
         let mut table = self.table.lock();
-        let is_full = table.strangers.len() >= STRANGERS_MAX
-            || ConnectionClass::Service.must_shed(table.open.len(), self.places.total() + STRANGERS_MIN);
-        if is_full && let Some(&oldest) = table.strangers.first() {
+        let is_full = table.unauthenticated.len() >= UNAUTHENTICATED_MAX
+            || ConnectionClass::Service
+                .must_shed(table.open.len(), self.places.total() + UNAUTHENTICATED_MIN);
+        if is_full && let Some(&oldest) = table.unauthenticated.first() {
             table.close(oldest);
         }
 
@@ -152,7 +155,7 @@ impl Connections {
         let calls = Arc::<Calls>::default();
         table.next += 1;
         table.open.insert(id, Open { calls: Arc::clone(&calls), place: None, end: sender });
-        table.strangers.insert(id);
+        table.unauthenticated.insert(id);
 
         let linked = Linked {
             id,
@@ -161,7 +164,7 @@ impl Connections {
             remote: OnceLock::new(),
             owner: OnceLock::new(),
             counted: Mutex::default(),
-            strangers: Arc::new(Semaphore::new(STRANGER_CALLS_MAX)),
+            unauthenticated: Arc::new(Semaphore::new(UNAUTHENTICATED_CALLS_MAX)),
             reads: AtomicU64::new(0),
         };
         (ClientConnection(Arc::new(linked)), end)
@@ -170,7 +173,7 @@ impl Connections {
     /// Resets all connections.
     pub(crate) fn reset_all(&self) {
         let mut table = self.table.lock();
-        table.strangers.clear();
+        table.unauthenticated.clear();
         table.unread.clear();
         for open in std::mem::take(&mut table.open).into_values() {
             // It may have just ended by itself.
@@ -195,7 +198,7 @@ impl Connections {
         }
 
         let place = self.places.take(if lasts { claim } else { claim.to(ClaimPurpose::Ack) }, 1)?;
-        table.strangers.remove(&id);
+        table.unauthenticated.remove(&id);
         table.open.entry(id).and_modify(|open| open.place = Some(place));
         Ok(())
     }
@@ -224,7 +227,7 @@ impl Connections {
 impl Table {
     fn close(&mut self, id: u64) {
         self.open.remove(&id);
-        self.strangers.remove(&id);
+        self.unauthenticated.remove(&id);
         self.unread.remove(&id);
     }
 
@@ -291,8 +294,8 @@ impl ClientConnection {
     }
 
     /// Takes a place for a call without a login.
-    pub(crate) fn stranger(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        Arc::clone(&self.0.strangers)
+    pub(crate) fn unauthenticated_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
+        Arc::clone(&self.0.unauthenticated)
             .try_acquire_owned()
             .map_err(|_| z4_host::Error::Overloaded(z4_host::RETRY_AFTER).into())
     }
@@ -315,7 +318,7 @@ impl ClientConnection {
     }
 
     fn owner(&self) -> PoolClaim {
-        self.0.owner.get().copied().unwrap_or(STRANGERS)
+        self.0.owner.get().copied().unwrap_or(UNAUTHENTICATED)
     }
 
     /// Counts an answer of `bytes` that is about to be sent.
@@ -426,7 +429,7 @@ mod tests {
         let connections = with_places(17);
         let connect = |user, lasts| {
             let (link, end) = connections.enter();
-            link.call(PoolClaim { user, ..STRANGERS }, lasts).map(|busy| (busy, end))
+            link.call(PoolClaim { user, ..UNAUTHENTICATED }, lasts).map(|busy| (busy, end))
         };
         let (_, mut neighbour) = connect(1, false).expect("room");
         let (_, mut own) = connect(2, false).expect("room");
@@ -438,7 +441,7 @@ mod tests {
         assert!(connect(2, false).is_ok(), "short calls have a reserve");
         assert!(connect(3, true).is_ok());
 
-        let mut silent: Vec<_> = (0..2 * STRANGERS_MIN).map(|_| connections.enter().1).collect();
+        let mut silent: Vec<_> = (0..2 * UNAUTHENTICATED_MIN).map(|_| connections.enter().1).collect();
         assert!(is_closed(&mut silent[0]) && !is_closed(&mut neighbour));
         assert!(!fleet.iter_mut().any(|(_, end)| is_closed(end)));
     }

@@ -1,8 +1,8 @@
 //! Logs the caller of each request in, before the request is read, and ends its calls when the login does.
 //!
-//! A stranger gets nothing of what the port has only a limited amount of. Its call takes no place and no memory, and
-//! its connection is the first to be closed if there are too many. The few paths that need no login have places of
-//! their own on each connection.
+//! An unauthenticated client gets nothing of what the port has only a limited amount of. Its call takes no place and no
+//! memory, and its connection is the first to be closed if there are too many. The few paths that need no login have
+//! places of their own on each connection.
 //!
 //! # Not here
 //! - Tokens and rights: `z4-service`.
@@ -28,7 +28,7 @@ use crate::meter::{PIECE_MAX, PREFIX_BYTES, too_slow};
 use crate::response::CallSlots;
 
 /// The largest request without a login, bytes. It has at most a name and a password.
-const STRANGER_BYTES_MAX: usize = 4 << 10;
+const UNAUTHENTICATED_BYTES_MAX: usize = 4 << 10;
 /// How long a call with one answer may go on after its user has lost a right. Most end by then, and their outcome is
 /// known.
 const GRACE: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ pub(crate) enum CallerKind {
     /// A caller who is logged in.
     Known(Session),
     /// A caller without a login, on a path that needs none.
-    Stranger(CallSlots),
+    Unauthenticated(CallSlots),
 }
 
 /// Decides who may make calls on a port.
@@ -74,7 +74,7 @@ impl Logins {
             needs => needs.is_some(),
         };
         if is_exempt {
-            let places = CallSlots::Stranger { _place: link.stranger()? };
+            let places = CallSlots::Unauthenticated { _place: link.unauthenticated_permit()? };
             let body = Box::pin(timeout(PIECE_MAX, read_short(std::mem::take(request.body_mut()))))
                 .await
                 .map_err(|_| too_slow())??;
@@ -86,7 +86,7 @@ impl Logins {
             }
             *request.body_mut() = Body::new(axum::body::Body::from(body.freeze()));
             request.extensions_mut().insert(link.remote().clone());
-            return Ok(CallerKind::Stranger(places));
+            return Ok(CallerKind::Unauthenticated(places));
         }
         let session = self.service.login(link.remote(), token(request.headers())).await?;
         link.count_for(&session)?;
@@ -143,8 +143,8 @@ pub(crate) async fn read_short(mut body: Body) -> Result<BytesMut, Failure> {
             .map_err(|error| protocol(&format!("cannot read the request: {error}")))?
             .into_data()
             .unwrap_or_default();
-        if all.len() + data.len() > STRANGER_BYTES_MAX {
-            let what = format!("this request can have at most {STRANGER_BYTES_MAX} bytes");
+        if all.len() + data.len() > UNAUTHENTICATED_BYTES_MAX {
+            let what = format!("this request can have at most {UNAUTHENTICATED_BYTES_MAX} bytes");
             return Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what));
         }
         all.extend_from_slice(&data);

@@ -25,7 +25,7 @@ use z4_service::{PoolClaim, PoolPermit, Session};
 use z4_types::Failure;
 
 use crate::call_counts::CallRecorder;
-use crate::connections::{ClientConnection, OpenCallGuard, POLL_INTERVAL, STRANGERS, UnreadBytes};
+use crate::connections::{ClientConnection, OpenCallGuard, POLL_INTERVAL, UNAUTHENTICATED, UnreadBytes};
 use crate::meter::MessagePermits;
 
 /// Answers of up to this size (in bytes) do not count towards the limit for unread answers.
@@ -42,7 +42,7 @@ pub(crate) enum CallSlots {
         _busy: OpenCallGuard,
     },
     /// See `login.rs`.
-    Stranger { _place: OwnedSemaphorePermit },
+    Unauthenticated { _place: OwnedSemaphorePermit },
 }
 
 impl CallSlots {
@@ -50,7 +50,7 @@ impl CallSlots {
     pub(crate) fn claim(&self) -> PoolClaim {
         match self {
             Self::Client { place, .. } => place.claim(),
-            Self::Stranger { .. } => STRANGERS,
+            Self::Unauthenticated { .. } => UNAUTHENTICATED,
         }
     }
 }

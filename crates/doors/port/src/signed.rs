@@ -146,7 +146,7 @@ pub(crate) async fn answer(
     // Over HTTP/2, a body that is left unread resets its stream, and some clients then drop the refusal.
     let SignedRequest { link, body, places, unread, mut end, .. } = exchange;
     if !body.is_end_stream()
-        && let Ok(_place) = link.stranger()
+        && let Ok(_place) = link.unauthenticated_permit()
     {
         drop(timeout(DRAIN_MAX, read_short(body)).await);
     }

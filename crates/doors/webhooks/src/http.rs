@@ -1,7 +1,7 @@
 //! Posts a request over HTTP/1.1, and keeps the connection for the next one.
 //!
 //! hyper speaks the protocol, and rustls does TLS. We open the connections ourselves, so that each is checked, and has
-//! a place in a pool even while it is idle.
+//! a slot in a pool even while it is idle.
 
 use std::pin::Pin;
 use std::sync::Arc;

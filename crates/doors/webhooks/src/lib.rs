@@ -11,7 +11,7 @@
 //!
 //! # Invariants
 //! - No connection is opened to an address that `addresses.rs` has not just allowed.
-//! - Every request has a time limit, and a place in the pool `webhook_bytes`.
+//! - Every request has a time limit, and a slot in the pool `webhook_bytes`.
 //! # Not here
 //! - Who may set a webhook, sealing, and when a worker starts: `z4-service`.
 //! - Redirects, proxies and compressed answers. We support none of them, on purpose.

@@ -1,7 +1,7 @@
-//! Shares the places of a queue among its receivers.
+//! Shares the slots of a queue among its receivers.
 //!
 //! A queue leases only so many tasks at a time. If they name their own URLs, a receiver that hangs would soon have all
-//! of them. So each receiver has a *lane*, which may use only a part of the places that are still free. Its other tasks
+//! of them. So each receiver has a *lane*, which may use only a part of the slots that are still free. Its other tasks
 //! wait while it makes progress. When it does not, they are put off, and the queue leases others.
 //!
 //! Sources: Choudhury and Hahne, "Dynamic queue length thresholds" (1998).
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A lane uses one in so many free places. Alone it gets 29 of 256, and 30 lanes that hang still leave some.
+/// A lane uses one in so many free slots. Alone it gets 29 of 256, and 30 lanes that hang still leave some.
 const FREE_PER_USED: usize = 8;
 /// A lane in which no request has begun for this long is stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
@@ -21,8 +21,8 @@ const PUT_OFF_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct ReceiverLanes<R, T> {
     /// Invariant: each has a task that runs or waits.
     lanes: BTreeMap<R, ReceiverLane<T>>,
-    /// How many places there are to share. `None` if the queue has a single receiver.
-    pub(crate) places: Option<usize>,
+    /// How many slots there are to share. `None` if the queue has a single receiver.
+    pub(crate) slots: Option<usize>,
 }
 
 struct ReceiverLane<T> {
@@ -41,7 +41,7 @@ pub(crate) enum StartResult<T> {
 
 impl<R: Ord, T> ReceiverLanes<R, T> {
     pub(crate) fn new() -> Self {
-        Self { lanes: BTreeMap::new(), places: None }
+        Self { lanes: BTreeMap::new(), slots: None }
     }
 
     pub(crate) fn add(&mut self, receiver: R, task: T, now: Instant) {
@@ -64,7 +64,7 @@ impl<R: Ord, T> ReceiverLanes<R, T> {
         mut start: impl FnMut(T) -> StartResult<T>,
     ) -> Vec<(T, Duration)> {
         let running: usize = self.lanes.values().map(|lane| lane.running).sum();
-        let mut free = self.places.unwrap_or(usize::MAX).saturating_sub(running);
+        let mut free = self.slots.unwrap_or(usize::MAX).saturating_sub(running);
         let mut put_off = Vec::new();
         self.lanes.retain(|_, lane| {
             while lane.running * FREE_PER_USED <= free
@@ -107,8 +107,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn receivers_that_hang_leave_places_for_others() {
-        let mut lanes = ReceiverLanes { places: Some(256), ..ReceiverLanes::new() };
+    fn receivers_that_hang_leave_slots_for_others() {
+        let mut lanes = ReceiverLanes { slots: Some(256), ..ReceiverLanes::new() };
         let now = Instant::now();
         let mut started = [0; 30];
         for receiver in 0..started.len() {

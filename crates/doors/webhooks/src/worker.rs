@@ -43,7 +43,7 @@ pub(crate) struct Worker {
     is_stopping: bool,
     target: Option<Arc<Target>>,
     lanes: ReceiverLanes<crate::url::Origin, Attempt>,
-    places: RequestSlots,
+    slots: RequestSlots,
     running: JoinSet<(LeaseToken, RequestSlot)>,
     /// Dropping one of these cancels the attempt with that lease.
     leases: BTreeMap<LeaseToken, oneshot::Sender<()>>,
@@ -63,7 +63,7 @@ impl Worker {
             origin: Default::default(),
         };
         Self {
-            places: RequestSlots::new(session.service(), &queue),
+            slots: RequestSlots::new(session.service(), &queue),
             shared: Arc::new(Shared { session, dialer, queue, is_shard_slow: false.into() }),
             subscription,
             consumer: None,
@@ -83,15 +83,15 @@ impl Worker {
             self.start_attempts();
 
             let must_look_again =
-                self.consumer.is_none() || self.lanes.has_waiting() || self.places.has_idle();
+                self.consumer.is_none() || self.lanes.has_waiting() || self.slots.has_idle();
             tokio::select! {
                 biased;
                 _ = &mut stop, if !self.is_stopping => self.stop(),
                 Some(finished) = self.running.join_next() => {
-                    let (token, place) = finished.expect("an attempt does not panic");
+                    let (token, slot) = finished.expect("an attempt does not panic");
                     self.leases.remove(&token);
-                    self.lanes.finished(&place.origin);
-                    self.places.give_back(place);
+                    self.lanes.finished(&slot.origin);
+                    self.slots.give_back(slot);
                 }
                 arrival = next_arrival(&mut self.consumer) => self.handle(arrival).await,
                 () = sleep(TICK), if must_look_again => {}
@@ -178,8 +178,8 @@ impl Worker {
             .filter(|config| config.settings.has_webhook() && !self.is_stopping)
             .ok_or(LeaseVerdict::Unsent)?;
 
-        let shared_places = config.settings.webhook_hosts.as_ref().and(config.effective.concurrency);
-        self.lanes.places = shared_places.map(|places| places as usize);
+        let shared_slots = config.settings.webhook_hosts.as_ref().and(config.effective.concurrency);
+        self.lanes.slots = shared_slots.map(|slots| slots as usize);
         if let Some(target) = self.target.clone().filter(|target| target.etag == config.etag) {
             return Ok(target);
         }
@@ -189,20 +189,20 @@ impl Worker {
     }
 
     fn start_attempts(&mut self) {
-        self.places.close_old();
+        self.slots.close_old();
         let mut skipped = Vec::new();
         let put_off = self.lanes.advance(Instant::now(), |attempt| {
-            let Some(place) =
-                self.places.take(&attempt.url.origin, attempt.target.payer(), attempt.task.size())
+            let Some(slot) =
+                self.slots.take(&attempt.url.origin, attempt.target.payer(), attempt.task.size())
             else {
                 return StartResult::NoRoom(attempt);
             };
             if attempt.has_waited_too_long() {
-                self.places.give_back(place);
+                self.slots.give_back(slot);
                 skipped.push(attempt.task);
                 return StartResult::Skipped;
             }
-            self.running.spawn(attempt.run(Arc::clone(&self.shared), place));
+            self.running.spawn(attempt.run(Arc::clone(&self.shared), slot));
             StartResult::Started
         });
 

@@ -40,7 +40,7 @@ pub struct HostReport {
 }
 
 pub(super) static REPORT: Rpc<(), HostReport> =
-    Rpc::new("cluster.report", |here, ()| Box::pin(async move { Ok(own(here.service)) }));
+    Rpc::new("cluster.report", |context, ()| Box::pin(async move { Ok(own(context.service)) }));
 
 impl ClusterApi<'_> {
     /// Returns the reports of this host and of the members that answer at once, sorted by name.
@@ -60,7 +60,7 @@ impl ClusterApi<'_> {
         Ok(all)
     }
 
-    async fn ask_other_hosts<R: RpcMessage>(self, step: &Rpc<(), R>) -> Result<Vec<R>, Failure> {
+    async fn ask_other_hosts<R: RpcMessage>(self, rpc: &Rpc<(), R>) -> Result<Vec<R>, Failure> {
         let handle = self.inspect()?;
         let call = self.0.until(self.0.deadline.sooner(ANSWER_MAX));
         let registry = handle.registry();
@@ -69,7 +69,7 @@ impl ClusterApi<'_> {
         let asked: Vec<_> = registry
             .members()
             .filter(|host| host.id != handle.identity().host && !silent.contains(&host.id))
-            .map(|host| call.read(step.send(call.session.claim(), call.service(), &host.id, ShardId(0), &())))
+            .map(|host| call.read(rpc.send(call.session.claim(), call.service(), &host.id, ShardId(0), &())))
             .collect();
         Ok(join_all(asked).await.into_iter().flatten().collect())
     }

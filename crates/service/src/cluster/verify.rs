@@ -71,9 +71,9 @@ pub(super) struct ReplicaId(ShardId, u64);
 /// The digests of each replica of a host, or what is wrong with it.
 type HostDigests = BTreeMap<ReplicaId, Result<Digests, String>>;
 
-pub(super) static DIGESTS: Rpc<(), HostDigests> = Rpc::new("cluster.digests", |here, ()| {
+pub(super) static DIGESTS: Rpc<(), HostDigests> = Rpc::new("cluster.digests", |context, ()| {
     Box::pin(async move {
-        let replicas = here.service.handle().replicas().await?.into_iter().map(|status| {
+        let replicas = context.service.handle().replicas().await?.into_iter().map(|status| {
             let digests = status.digests.iter().copied().chain([(status.applied, status.digest)]);
             (
                 ReplicaId(status.shard, status.replica),

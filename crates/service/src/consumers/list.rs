@@ -31,11 +31,11 @@ pub struct ConsumerList {
 }
 
 pub(super) static LIST: Rpc<Option<QueueName>, Vec<ConsumerInfo>> =
-    Rpc::new("consumer.list", |here, queue| {
+    Rpc::new("consumer.list", |context, queue| {
         Box::pin(async move {
             let bucket = queue.as_ref().map(BucketId::of);
             let of = queue.clone();
-            let (_, (known, buckets)) = here
+            let (_, (known, buckets)) = context
                 .read(bucket, move |tasks| {
                     let in_use = tasks.shard.machine().next_tokens().map(|(bucket, _)| bucket);
                     let buckets: Vec<_> =
@@ -47,7 +47,7 @@ pub(super) static LIST: Rpc<Option<QueueName>, Vec<ConsumerInfo>> =
             // A bucket that is leaving still has its rows, which are good enough here.
             let count =
                 move |rows: &ViewRows<'_>, _| Ok(with_leases(rows, known.clone(), &buckets, queue.as_ref())?);
-            here.view(BucketSet::NONE, count).await
+            context.view(BucketSet::NONE, count).await
         })
     });
 

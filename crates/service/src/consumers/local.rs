@@ -40,14 +40,14 @@ pub(super) struct LocalConsumer {
 
 impl LocalConsumer {
     /// Opens a consumer. It gets no tasks until it has credit. If the shard refuses it, `sink` is told.
-    pub(super) fn open(here: RpcContext<'_>, opening: OpenConsumer, sink: Sink) -> Result<Self, Error> {
-        let (table, OpenConsumer { queue, name, lease, terms }) = (&here.service.0.consumers, opening);
-        let (place, id) = (here.place(PoolKind::Consumers)?, ConsumerId(table.number()));
-        here.local().write(
-            here.shard,
+    pub(super) fn open(context: RpcContext<'_>, opening: OpenConsumer, sink: Sink) -> Result<Self, Error> {
+        let (table, OpenConsumer { queue, name, lease, terms }) = (&context.service.0.consumers, opening);
+        let (place, id) = (context.place(PoolKind::Consumers)?, ConsumerId(table.number()));
+        context.local().write(
+            context.shard,
             WriteRequest::Open { consumer: id, queue, name, lease, terms, sink: Box::new(sink) },
         );
-        Ok(Self { service: here.service.clone(), shard: here.shard, id, _place: place })
+        Ok(Self { service: context.service.clone(), shard: context.shard, id, _place: place })
     }
 
     pub(super) fn tell(&self, order: ConsumerCommand) {

@@ -42,32 +42,33 @@ pub(super) struct RemoteConsumer {
 /// Removes a guest when it is dropped.
 struct RemoteConsumerGuard<'a>(&'a Service, RequestId);
 
-static STAY: Rpc<(RequestId, OpenConsumer), ()> = Rpc::new("consumer.stay", |here, (id, opening)| {
+static STAY: Rpc<(RequestId, OpenConsumer), ()> = Rpc::new("consumer.stay", |context, (id, opening)| {
     Box::pin(async move {
-        if !here.service.handle().leads(here.shard) {
-            return Err(Error::NotLeader(here.shard));
+        if !context.service.handle().leads(context.shard) {
+            return Err(Error::NotLeader(context.shard));
         }
-        let (sink, arrivals) = arrivals(here.service.clone(), Arc::default());
+        let (sink, arrivals) = arrivals(context.service.clone(), Arc::default());
         let guest = RemoteConsumer {
-            consumer: LocalConsumer::open(here, opening, sink)?,
+            consumer: LocalConsumer::open(context, opening, sink)?,
             arrivals: Mutex::new(arrivals),
         };
-        here.service.0.consumers.guests().insert(id, Arc::new(guest));
-        let _staying = RemoteConsumerGuard(here.service, id);
+        context.service.0.consumers.guests().insert(id, Arc::new(guest));
+        let _staying = RemoteConsumerGuard(context.service, id);
         std::future::pending().await
     })
 });
 
-static TELL: Rpc<(RequestId, Vec<ConsumerCommand>), ()> = Rpc::new("consumer.tell", |here, (id, orders)| {
-    Box::pin(async move {
-        guest(here, id).map(|guest| orders.into_iter().for_each(|order| guest.consumer.tell(order)))
-    })
-});
+static TELL: Rpc<(RequestId, Vec<ConsumerCommand>), ()> =
+    Rpc::new("consumer.tell", |context, (id, orders)| {
+        Box::pin(async move {
+            guest(context, id).map(|guest| orders.into_iter().for_each(|order| guest.consumer.tell(order)))
+        })
+    });
 
 /// The answer is None when the consumer has left.
-static FETCH: Rpc<RequestId, Option<ConsumerEvent>> = Rpc::new("consumer.fetch", |here, id| {
+static FETCH: Rpc<RequestId, Option<ConsumerEvent>> = Rpc::new("consumer.fetch", |context, id| {
     Box::pin(async move {
-        let guest = guest(here, id)?;
+        let guest = guest(context, id)?;
         let mut arrivals = guest.arrivals.lock().await;
         std::future::poll_fn(|cx| arrivals.poll_message(cx, MESSAGE_BYTES)).await.transpose()
     })
@@ -79,8 +80,8 @@ pub(super) fn offer(service: &Service) {
     FETCH.offer(service);
 }
 
-fn guest(here: RpcContext<'_>, id: RequestId) -> Result<Arc<RemoteConsumer>, Error> {
-    here.service.0.consumers.guests().get(&id).cloned().ok_or(Error::NotLeader(here.shard))
+fn guest(context: RpcContext<'_>, id: RequestId) -> Result<Arc<RemoteConsumer>, Error> {
+    context.service.0.consumers.guests().get(&id).cloned().ok_or(Error::NotLeader(context.shard))
 }
 
 impl Drop for RemoteConsumerGuard<'_> {

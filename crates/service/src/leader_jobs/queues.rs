@@ -46,13 +46,13 @@ pub(super) async fn supervise(mut job: Job) {
 
 async fn wanted(job: &Job) -> Result<Vec<(QueueName, Work)>, Failure> {
     let bucket = job.bucket;
-    let here = RpcContext {
+    let context = RpcContext {
         service: job.session.service(),
         shard: job.shard,
         is_sent: false,
         claim: PoolClaim::NO_USER,
     };
-    let reading = here.read([bucket], move |tasks| {
+    let reading = context.read([bucket], move |tasks| {
         let mut wanted = Vec::new();
         for queue in tasks.shard.machine().queues_with_jobs(bucket) {
             let Some(config) = tasks.shard.machine().config(queue) else { continue };

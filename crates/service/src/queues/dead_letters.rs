@@ -12,8 +12,8 @@ use crate::rpc::Rpc;
 
 /// Returns the dead-letter queue in the own settings of a queue, which need not exist.
 pub(super) static NEXT: Rpc<QueueName, Option<QueueName>> =
-    Rpc::new("queues.dead_letter_queue", |here, queue| {
-        let reading = here.read([BucketId::of(&queue)], move |tasks| {
+    Rpc::new("queues.dead_letter_queue", |context, queue| {
+        let reading = context.read([BucketId::of(&queue)], move |tasks| {
             Ok(tasks.shard.setup(&queue).config.settings.dead_letter_queue)
         });
         Box::pin(async { Ok(reading.await?.1) })

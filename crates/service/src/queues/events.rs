@@ -24,7 +24,7 @@ use crate::rpc::{Rpc, RpcContext};
 pub const EVENTS_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) static EVENTS: Rpc<(EventsRequest, Duration), ReadEventsResult> =
-    Rpc::new("queues.events", |here, (request, wait)| Box::pin(events(here, request, wait)));
+    Rpc::new("queues.events", |context, (request, wait)| Box::pin(events(context, request, wait)));
 
 /// Removes a watcher from its shard when it is dropped.
 struct Watching<'a>(RpcContext<'a>, WatcherId);
@@ -58,7 +58,7 @@ impl QueueApi<'_> {
 }
 
 async fn events(
-    here: RpcContext<'_>,
+    context: RpcContext<'_>,
     mut request: EventsRequest,
     wait: Duration,
 ) -> Result<ReadEventsResult, Error> {
@@ -66,17 +66,17 @@ async fn events(
     let _watching = if wait.is_zero() {
         None
     } else {
-        let place = here.place(PoolKind::EventWaits)?;
-        let watcher = WatcherId(here.service.0.consumers.number());
-        here.local().write(
-            here.shard,
+        let place = context.place(PoolKind::EventWaits)?;
+        let watcher = WatcherId(context.service.0.consumers.number());
+        context.local().write(
+            context.shard,
             WriteRequest::Watch { watcher, queue: request.queue.clone(), bell: Arc::clone(&bell) },
         );
-        Some((place, Watching(here, watcher)))
+        Some((place, Watching(context, watcher)))
     };
     loop {
         let EventsRequest { queue, start, filter, limit } = request.clone();
-        let reading = here.read([BucketId::of(&queue)], move |tasks| {
+        let reading = context.read([BucketId::of(&queue)], move |tasks| {
             z4_tasks::events(&tasks.rows(), &queue, start, &filter, limit)
         });
         let (_, found) = reading.await?;

@@ -18,8 +18,8 @@ const TASKS_MAX: usize = 100_000;
 /// Reading a task takes about as long as reading so many rows in order.
 const TASK_WORK: u64 = 4;
 
-pub(super) static FAILURES: Rpc<QueueName, FailureSummary> = Rpc::new("queues.failures", |here, queue| {
-    Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
+pub(super) static FAILURES: Rpc<QueueName, FailureSummary> = Rpc::new("queues.failures", |context, queue| {
+    Box::pin(context.view(BucketId::of(&queue).into(), move |rows, _| {
         Ok(of_queue(&queue, z4_tasks::failures(rows, &queue, ERRORS_MAX, TASKS_MAX)?)?)
     }))
 });

@@ -25,8 +25,8 @@ const SLOT_WORK: u64 = 4;
 
 /// The answer comes with its work.
 pub(super) static FORECAST: Rpc<(QueueName, ForecastHorizon), (Forecast, u64)> =
-    Rpc::new("queues.forecast", |here, (queue, horizon)| {
-        Box::pin(here.view(BucketId::of(&queue).into(), move |rows, now| {
+    Rpc::new("queues.forecast", |context, (queue, horizon)| {
+        Box::pin(context.view(BucketId::of(&queue).into(), move |rows, now| {
             horizon.check(now)?;
             Ok(of_queue(&queue, read(rows, &queue, horizon, now)?)?)
         }))

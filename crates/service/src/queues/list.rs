@@ -52,11 +52,11 @@ type Part = (BucketSet, NameRanges, String, Option<QueueName>, usize);
 type PartStep<T> = Rpc<Part, (Vec<(QueueName, T)>, bool)>;
 
 pub(super) static NAMES: PartStep<QueueStats> =
-    Rpc::new("queues.names", |here, part| Box::pin(names(here, part)));
+    Rpc::new("queues.names", |context, part| Box::pin(names(context, part)));
 
-pub(super) static STATUSES: PartStep<QueueStatus> = Rpc::new("queues.statuses", |here, part| {
+pub(super) static STATUSES: PartStep<QueueStatus> = Rpc::new("queues.statuses", |context, part| {
     Box::pin(async move {
-        let ((names, more), mut statuses) = (names(here, part).await?, Vec::new());
+        let ((names, more), mut statuses) = (names(context, part).await?, Vec::new());
         for some in names.chunks(AT_ONCE) {
             let some: Vec<QueueName> = some.iter().map(|(name, _)| name.clone()).collect();
             let buckets: Vec<BucketId> = some.iter().map(BucketId::of).collect();
@@ -71,19 +71,19 @@ pub(super) static STATUSES: PartStep<QueueStatus> = Rpc::new("queues.statuses", 
                     };
                 some.into_iter().filter_map(status).collect::<Result<Vec<_>, _>>()
             };
-            statuses.extend(here.read(buckets, read).await?.1);
+            statuses.extend(context.read(buckets, read).await?.1);
         }
         Ok((statuses, more))
     })
 });
 
 async fn names(
-    here: RpcContext<'_>,
+    context: RpcContext<'_>,
     (buckets, names, prefix, after, limit): Part,
 ) -> Result<(Vec<(QueueName, QueueStats)>, bool), Error> {
     let names = NameSet::from_iter(names);
     // We read one queue more than we return, to see whether there is a next page.
-    let found = here
+    let found = context
         .view(buckets, move |rows, _| {
             Ok(z4_tasks::queues_in(
                 rows,

@@ -53,27 +53,34 @@ pub struct BackupShard {
     pub bytes: u64,
 }
 
-static HOLD: Rpc<u64, ()> = Rpc::new("backup.hold", |here, id| {
+static HOLD: Rpc<u64, ()> = Rpc::new("backup.hold", |context, id| {
     Box::pin(async move {
-        here.read([], move |tasks| {
-            tasks.shard.begin_hold(id, tasks.now.elapsed);
-            Ok(())
-        })
-        .await
-        .map(drop)
+        context
+            .read([], move |tasks| {
+                tasks.shard.begin_hold(id, tasks.now.elapsed);
+                Ok(())
+            })
+            .await
+            .map(drop)
     })
 });
 
-static END_HOLD: Rpc<u64, bool> = Rpc::new("backup.end-hold", |here, id| {
-    Box::pin(async move { Ok(here.read([], move |tasks| Ok(tasks.shard.end_hold(id))).await?.1) })
+static END_HOLD: Rpc<u64, bool> = Rpc::new("backup.end-hold", |context, id| {
+    Box::pin(async move { Ok(context.read([], move |tasks| Ok(tasks.shard.end_hold(id))).await?.1) })
 });
 
-static FREEZE: Rpc<u64, BackupShard> = Rpc::new("backup.freeze", |here, id| Box::pin(freeze(here, id)));
+static FREEZE: Rpc<u64, BackupShard> = Rpc::new("backup.freeze", |context, id| Box::pin(freeze(context, id)));
 
-static READ: Rpc<(u64, u32), (Bytes, bool)> = Rpc::new("backup.read", |here, (id, part)| {
-    let reader =
-        here.service.0.jobs.backups.lock().get(&id).and_then(|views| views.readers.get(&here.shard).cloned());
-    let shard = here.shard;
+static READ: Rpc<(u64, u32), (Bytes, bool)> = Rpc::new("backup.read", |context, (id, part)| {
+    let reader = context
+        .service
+        .0
+        .jobs
+        .backups
+        .lock()
+        .get(&id)
+        .and_then(|views| views.readers.get(&context.shard).cloned());
+    let shard = context.shard;
     Box::pin(blocking(move || {
         let gone = || {
             Error::Peer(
@@ -91,8 +98,8 @@ static READ: Rpc<(u64, u32), (Bytes, bool)> = Rpc::new("backup.read", |here, (id
 });
 
 /// The arguments are the backup, and whether it goes on.
-static KEEP: Rpc<(u64, bool), ()> = Rpc::new("backup.keep", |here, (id, goes_on)| {
-    let mut backups = here.service.0.jobs.backups.lock();
+static KEEP: Rpc<(u64, bool), ()> = Rpc::new("backup.keep", |context, (id, goes_on)| {
+    let mut backups = context.service.0.jobs.backups.lock();
     if let Some(views) = backups.remove(&id).filter(|_| goes_on) {
         backups.insert(id, Views { used_at: Instant::now(), ..views });
     }
@@ -107,17 +114,18 @@ pub(super) fn offer(service: &Service) {
     KEEP.offer(service);
 }
 
-async fn freeze(here: RpcContext<'_>, id: u64) -> Result<BackupShard, Error> {
-    let (shard, (take, taken)) = (here.shard, tokio::sync::oneshot::channel());
+async fn freeze(context: RpcContext<'_>, id: u64) -> Result<BackupShard, Error> {
+    let (shard, (take, taken)) = (context.shard, tokio::sync::oneshot::channel());
     // A majority confirms that this host has everything.
-    here.local().read_view(here.claim, shard, None, |_, _| Ok(())).await?;
-    here.local()
+    context.local().read_view(context.claim, shard, None, |_, _| Ok(())).await?;
+    context
+        .local()
         .look_at(shard, move |driver| driver.export(shard, move |reader| drop(take.send(reader))))
         .await?;
     let reader = taken.await.map_err(|_| Error::NotLeader(shard))?;
-    let (bytes, mut backups) = (reader.bytes_about(), here.service.0.jobs.backups.lock());
+    let (bytes, mut backups) = (reader.bytes_about(), context.service.0.jobs.backups.lock());
     let views = backups.entry(id).or_insert_with(|| {
-        tokio::spawn(expire(here.service.clone(), id));
+        tokio::spawn(expire(context.service.clone(), id));
         Views { readers: BTreeMap::new(), used_at: Instant::now() }
     });
     views.readers.insert(shard, Arc::new(Mutex::new(reader)));
@@ -125,7 +133,7 @@ async fn freeze(here: RpcContext<'_>, id: u64) -> Result<BackupShard, Error> {
         let oldest = backups.values().map(|views| views.used_at).min();
         backups.retain(|_, views| Some(views.used_at) != oldest);
     }
-    Ok(BackupShard { shard, host: here.service.handle().identity().host.clone(), bytes })
+    Ok(BackupShard { shard, host: context.service.handle().identity().host.clone(), bytes })
 }
 
 async fn expire(service: Service, id: u64) {

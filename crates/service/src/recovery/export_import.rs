@@ -28,17 +28,17 @@ const MISSING_MAX: usize = 10_000;
 const DAMAGED_TRIES: usize = 8;
 
 pub(super) static EXPORT: Rpc<(QueueName, Option<TaskId>), Vec<String>> =
-    Rpc::new("tasks.export", |here, (queue, after)| {
-        Box::pin(here.view([BucketId::of(&queue)].into_iter().collect(), move |rows, _| {
+    Rpc::new("tasks.export", |context, (queue, after)| {
+        Box::pin(context.view([BucketId::of(&queue)].into_iter().collect(), move |rows, _| {
             Ok(lines(rows, &queue, after)?)
         }))
     });
 
 /// This reads the damaged sections and the indexes of the bucket. So it is only for pages on which [`EXPORT`] fails.
 pub(super) static EXPORT_READABLE: Rpc<(QueueName, Option<TaskId>), ExportPage> =
-    Rpc::new("tasks.export-readable", |here, (queue, after)| {
-        let shard = here.shard;
-        Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
+    Rpc::new("tasks.export-readable", |context, (queue, after)| {
+        let shard = context.shard;
+        Box::pin(context.view(BucketId::of(&queue).into(), move |rows, _| {
             let mut salvage = ShardSalvage::of(rows.0).map_err(ReplicaFault::from)?;
             let has_gaps = !salvage.gaps().is_empty();
             let mut rows = SalvagedRows::all(&mut salvage);

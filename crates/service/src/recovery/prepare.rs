@@ -24,8 +24,8 @@ pub struct RestorePlan {
     pub used_shards: Vec<String>,
 }
 
-pub(super) static IS_CLOSED: Rpc<(), bool> = Rpc::new("restore.is-closed", |here, ()| {
-    Box::pin(async move { Ok(here.service.handle().registry().is_closed()) })
+pub(super) static IS_CLOSED: Rpc<(), bool> = Rpc::new("restore.is-closed", |context, ()| {
+    Box::pin(async move { Ok(context.service.handle().registry().is_closed()) })
 });
 
 impl RecoveryApi<'_> {

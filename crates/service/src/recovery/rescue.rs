@@ -70,27 +70,27 @@ pub struct RescuePlan {
 
 /// Refuses the given hosts for good, and describes the replicas of this one.
 pub(super) static CENSUS: Rpc<FencedHosts, Vec<SurvivingReplica>> =
-    Rpc::new("recovery.census", |here, lost| {
+    Rpc::new("recovery.census", |context, lost| {
         Box::pin(async move {
-            let host = here.service.handle().identity().host.clone();
-            here.service.handle().fence(lost).await?;
-            here.local().look(move |driver| SurvivingReplica::all(&host, driver)).await
+            let host = context.service.handle().identity().host.clone();
+            context.service.handle().fence(lost).await?;
+            context.local().look(move |driver| SurvivingReplica::all(&host, driver)).await
         })
     });
 
 /// The arguments are the voter, the learners and the floor. The answer is the new term.
 static TAKE_OVER: Rpc<(u64, Vec<u64>, u64), Option<u64>> =
-    Rpc::new("recovery.take-over", |here, (voter, learners, floor)| {
+    Rpc::new("recovery.take-over", |context, (voter, learners, floor)| {
         let (shard, takeover) = (
-            here.shard,
+            context.shard,
             ForcedMembership { voter, learners, renewal: CounterFloor { floor, is_restore: false } },
         );
-        Box::pin(here.local().look(move |driver| driver.take_over(shard, &takeover).map(|term| term.0)))
+        Box::pin(context.local().look(move |driver| driver.take_over(shard, &takeover).map(|term| term.0)))
     });
 
-static FOLLOW: Rpc<u64, ()> = Rpc::new("recovery.follow", |here, term| {
-    let shard = here.shard;
-    Box::pin(here.local().look(move |driver| driver.follow_takeover(shard, Term(term))))
+static FOLLOW: Rpc<u64, ()> = Rpc::new("recovery.follow", |context, term| {
+    let shard = context.shard;
+    Box::pin(context.local().look(move |driver| driver.follow_takeover(shard, Term(term))))
 });
 
 pub(super) fn offer(service: &Service) {

@@ -33,10 +33,10 @@ pub enum RestoreTarget<'a> {
 type Part = (u64, u64, u32, Option<Bytes>);
 
 /// Returns false if the replica does not exist yet.
-static WRITE: Rpc<Part, bool> = Rpc::new("restore.write", |here, part| Box::pin(write(here, part)));
+static WRITE: Rpc<Part, bool> = Rpc::new("restore.write", |context, part| Box::pin(write(context, part)));
 
-static START: Rpc<(u64, bool), ()> = Rpc::new("restore.start", |here, (floor, is_restore)| {
-    Box::pin(here.local().look(move |driver| driver.start_loaded(CounterFloor { floor, is_restore })))
+static START: Rpc<(u64, bool), ()> = Rpc::new("restore.start", |context, (floor, is_restore)| {
+    Box::pin(context.local().look(move |driver| driver.start_loaded(CounterFloor { floor, is_restore })))
 });
 
 pub(super) fn offer(service: &Service) {
@@ -44,9 +44,9 @@ pub(super) fn offer(service: &Service) {
     START.offer(service);
 }
 
-async fn write(here: RpcContext<'_>, (floor, replica, part, rows): Part) -> Result<bool, Error> {
-    let shard = here.shard;
-    let handle = here.service.handle().clone();
+async fn write(context: RpcContext<'_>, (floor, replica, part, rows): Part) -> Result<bool, Error> {
+    let shard = context.shard;
+    let handle = context.service.handle().clone();
 
     // The controller may not have created the new replica yet.
     if part == 0
@@ -57,7 +57,7 @@ async fn write(here: RpcContext<'_>, (floor, replica, part, rows): Part) -> Resu
 
     // Loads of earlier restores will never be finished.
     let load = {
-        let mut loads = here.service.0.jobs.loads.lock();
+        let mut loads = context.service.0.jobs.loads.lock();
         loads.retain(|(other, _), _| *other >= floor);
         Arc::clone(loads.entry((floor, shard)).or_default())
     };

@@ -53,15 +53,15 @@ struct Request {
     confirm: Option<String>,
 }
 
-static IS_KNOWN: Rpc<Request, bool> = Rpc::new("salvage.is-known", |here, request| {
-    let is_known = here.service.0.jobs.salvages.jobs.lock().iter().any(|(known, _)| *known == request);
+static IS_KNOWN: Rpc<Request, bool> = Rpc::new("salvage.is-known", |context, request| {
+    let is_known = context.service.0.jobs.salvages.jobs.lock().iter().any(|(known, _)| *known == request);
     Box::pin(async move { Ok(is_known) })
 });
 
 /// Begins a job unless it is known, and waits a moment for its end.
-static RUN: Rpc<Request, Option<SalvageReport>> = Rpc::new("salvage.run", |here, request| {
+static RUN: Rpc<Request, Option<SalvageReport>> = Rpc::new("salvage.run", |context, request| {
     Box::pin(async move {
-        let mut ending = begin(here, request)?;
+        let mut ending = begin(context, request)?;
         match tokio::time::timeout(LONG_POLL_TIMEOUT, ending.wait_for(Option::is_some)).await {
             Ok(ended) => ended.map_err(|_| Error::Stopping)?.clone().transpose(),
             Err(_) => Ok(None),
@@ -75,8 +75,8 @@ pub(super) fn offer(service: &Service) {
     rpcs::offer(service);
 }
 
-fn begin(here: RpcContext<'_>, request: Request) -> Result<Ending, Error> {
-    let mut jobs = here.service.0.jobs.salvages.jobs.lock();
+fn begin(context: RpcContext<'_>, request: Request) -> Result<Ending, Error> {
+    let mut jobs = context.service.0.jobs.salvages.jobs.lock();
     if let Some((_, ending)) = jobs.iter().find(|(known, _)| *known == request) {
         return Ok(ending.clone());
     }
@@ -97,7 +97,7 @@ fn begin(here: RpcContext<'_>, request: Request) -> Result<Ending, Error> {
 
     let (end, ending) = watch::channel(None);
     jobs.push((request.clone(), ending.clone()));
-    let service = here.service.clone();
+    let service = context.service.clone();
     tokio::spawn(
         async move { drop(end.send(Some(job::run(&service, &request).await.map_err(Error::from)))) },
     );

@@ -29,9 +29,9 @@ const PAGE: usize = 500;
 const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the buckets in use, and the number of queues.
-pub(super) static USED: Rpc<(), (BucketSet, usize)> = Rpc::new("recovery.used", |here, ()| {
+pub(super) static USED: Rpc<(), (BucketSet, usize)> = Rpc::new("recovery.used", |context, ()| {
     Box::pin(async move {
-        Ok(here
+        Ok(context
             .read([], |tasks| Ok((tasks.shard.machine().used_buckets(), tasks.shard.machine().queue_count())))
             .await?
             .1)
@@ -41,9 +41,9 @@ pub(super) static USED: Rpc<(), (BucketSet, usize)> = Rpc::new("recovery.used", 
 /// Notices, and the row to go on with.
 type Awaited = (Vec<DependencyNotice>, Option<Vec<u8>>);
 
-static AWAITED: Rpc<Vec<u8>, Awaited> = Rpc::new("recovery.awaited", |here, from| {
+static AWAITED: Rpc<Vec<u8>, Awaited> = Rpc::new("recovery.awaited", |context, from| {
     Box::pin(async move {
-        Ok(here
+        Ok(context
             .read([], move |tasks| {
                 tasks.shard.machine().awaited_notices(&ShardRowsRef(tasks.store), &from, PAGE)
             })
@@ -54,10 +54,10 @@ static AWAITED: Rpc<Vec<u8>, Awaited> = Rpc::new("recovery.awaited", |here, from
 
 /// Looks up the notice that a shard has stored for each link, if any.
 static STORED: Rpc<Vec<DependencyNotice>, Vec<Option<DependencyNotice>>> =
-    Rpc::new("recovery.stored_notices", |here, links| {
+    Rpc::new("recovery.stored_notices", |context, links| {
         Box::pin(async move {
             let buckets: Vec<_> = links.iter().map(|link| link.task.bucket()).collect();
-            let stored = here.read(buckets, move |tasks| {
+            let stored = context.read(buckets, move |tasks| {
                 links.iter().map(|link| link.stored(&ShardRowsRef(tasks.store))).collect()
             });
             Ok(stored.await?.1)
@@ -66,10 +66,10 @@ static STORED: Rpc<Vec<DependencyNotice>, Vec<Option<DependencyNotice>>> =
 
 /// Filters out the notices that are quarantined.
 static UNQUARANTINED: Rpc<Vec<DependencyNotice>, Vec<DependencyNotice>> =
-    Rpc::new("recovery.unquarantined", |here, mut notices| {
+    Rpc::new("recovery.unquarantined", |context, mut notices| {
         Box::pin(async move {
             let (_, quarantine) =
-                here.read([], |tasks| Ok(tasks.shard.machine().quarantine().clone())).await?;
+                context.read([], |tasks| Ok(tasks.shard.machine().quarantine().clone())).await?;
             notices.retain(|notice| !quarantine.covers(notice.scope()));
             Ok(notices)
         })

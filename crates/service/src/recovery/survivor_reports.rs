@@ -23,17 +23,19 @@ pub(super) struct SurvivorReport {
     pub(super) watermarks: BTreeMap<HostId, Millis>,
 }
 
-pub(super) static TESTIFY: Rpc<Vec<HostId>, SurvivorReport> = Rpc::new("recovery.testify", |here, lost| {
-    Box::pin(async move {
-        let handle = here.service.handle();
-        let own = &handle.identity().host;
-        let sightings = try_join_all(Vec::from_iter(lost.iter().map(|host| handle.look_for(host)))).await?;
-        Ok(SurvivorReport {
-            sightings: lost.into_iter().zip(sightings).collect(),
-            watermarks: handle.watermark(own).map(|at| (own.clone(), at)).into_iter().collect(),
+pub(super) static TESTIFY: Rpc<Vec<HostId>, SurvivorReport> =
+    Rpc::new("recovery.testify", |context, lost| {
+        Box::pin(async move {
+            let handle = context.service.handle();
+            let own = &handle.identity().host;
+            let sightings =
+                try_join_all(Vec::from_iter(lost.iter().map(|host| handle.look_for(host)))).await?;
+            Ok(SurvivorReport {
+                sightings: lost.into_iter().zip(sightings).collect(),
+                watermarks: handle.watermark(own).map(|at| (own.clone(), at)).into_iter().collect(),
+            })
         })
-    })
-});
+    });
 
 impl RecoveryApi<'_> {
     /// Asks all other members about the `lost` ones.

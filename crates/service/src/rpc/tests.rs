@@ -1,4 +1,4 @@
-//! Steps keep the schemas that were released, and can gain fields in a later cluster version.
+//! RPCs keep the schemas that were released, and can gain fields in a later cluster version.
 
 use std::cell::RefCell;
 
@@ -26,11 +26,11 @@ const ADVICE: &str = "Hosts send these types by position, so two releases would 
     - If you have only renamed something, add #[serde(rename = \"old_name\")].";
 
 thread_local! {
-    /// The schemas of all steps that were offered on this thread.
+    /// The schemas of all RPCs that were offered on this thread.
     static SCHEMAS: RefCell<RecordedFacts> = RefCell::default();
 }
 
-/// Called by [`Rpc::offer`], so that no step can be forgotten.
+/// Called by [`Rpc::offer`], so that no RPC can be forgotten.
 pub(super) fn note_schema<A: RpcMessage, R: RpcMessage>(name: &str) {
     for version in served_versions() {
         let name = name_in(version, name);
@@ -43,7 +43,7 @@ pub(super) fn note_schema<A: RpcMessage, R: RpcMessage>(name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn steps_have_the_released_schemas() {
+async fn rpcs_have_the_released_schemas() {
     let mut config = crate::with_tasks(Config::new("a", "/nowhere/z4", "127.0.0.1:0"), 1);
     config.disk = Arc::new(z4_env::MemoryDisk::default());
     config.sizes.segment_bytes = 1 << 20;

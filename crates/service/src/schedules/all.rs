@@ -34,9 +34,9 @@ pub struct SchedulePage {
 type Part = (BucketSet, NameRanges, Option<(QueueName, String)>, usize);
 
 pub(super) static PART: Rpc<Part, SchedulePage> =
-    Rpc::new("schedules.all", |here, (buckets, names, after, limit)| {
+    Rpc::new("schedules.all", |context, (buckets, names, after, limit)| {
         let names = NameSet::from_iter(names);
-        Box::pin(here.view(buckets, move |rows, now| {
+        Box::pin(context.view(buckets, move |rows, now| {
             let after = after.as_ref().map(|(queue, name)| (queue, name.as_str()));
             let wanted = |queue: &str| names.contains(queue.as_bytes());
             let (schedules, has_more) = z4_tasks::schedules_in(rows, &buckets, &wanted, after, limit)?;
@@ -61,10 +61,10 @@ impl ScheduleApi<'_> {
         Ok(page)
     }
 
-    /// Runs `step` on one shard after the other until each bucket has been read once, and gives the answers to `take`.
+    /// Runs `rpc` on one shard after the other until each bucket has been read once, and gives the answers to `take`.
     pub(super) async fn read_all_buckets<A: RpcMessage, R: RpcMessage>(
         self,
-        step: &Rpc<A, R>,
+        rpc: &Rpc<A, R>,
         arguments: impl Fn(BucketSet) -> A + Sync,
         mut take: impl FnMut(R),
     ) -> Result<(), Failure> {
@@ -75,7 +75,7 @@ impl ScheduleApi<'_> {
             let registry = call.handle().registry();
             let shard = RouteDestination::Bucket(first).shard(&registry)?;
             let buckets = unread.intersection(&registry.buckets.of(shard).collect());
-            match call.run(call.route(shard, Idempotency::Reads), step, || arguments(buckets)).await {
+            match call.run(call.route(shard, Idempotency::Reads), rpc, || arguments(buckets)).await {
                 Ok(found) => {
                     take(found);
                     unread = unread.without(&buckets);

@@ -53,9 +53,9 @@ enum Stored {
 type Part = (BucketSet, NameRanges, String);
 
 pub(super) static MEMBERS: Rpc<Part, Vec<ScheduleName>> =
-    Rpc::new("schedules.members", |here, (buckets, names, set)| {
+    Rpc::new("schedules.members", |context, (buckets, names, set)| {
         let names = NameSet::from_iter(names);
-        Box::pin(here.view(buckets, move |rows, _| {
+        Box::pin(context.view(buckets, move |rows, _| {
             Ok(z4_tasks::schedules_of_set(rows, &buckets, &|queue| names.contains(queue.as_bytes()), &set)?)
         }))
     });

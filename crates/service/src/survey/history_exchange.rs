@@ -47,34 +47,34 @@ pub struct ActivityHistory {
 
 /// The flag says whether a follower may answer.
 static OF_QUEUE: Rpc<((QueueName, HistorySpan), bool), Vec<HistoryStep>> =
-    Rpc::new("survey.queue_history", |here, ((queue, span), is_stale)| {
+    Rpc::new("survey.queue_history", |context, ((queue, span), is_stale)| {
         Box::pin(async move {
-            let watched = here.watched(is_stale).await?;
-            here.check_exists(queue.clone()).await?;
-            here.look_at(watched, move |history| history.of_queue(&queue, span)).await
+            let watched = context.watched(is_stale).await?;
+            context.check_exists(queue.clone()).await?;
+            context.look_at(watched, move |history| history.of_queue(&queue, span)).await
         })
     });
 
 static OF_SHARD: Rpc<((NameRanges, HistorySpan), bool), Contribution> =
-    Rpc::new("survey.shard_history", |here, ((names, span), is_stale)| {
+    Rpc::new("survey.shard_history", |context, ((names, span), is_stale)| {
         Box::pin(async move {
             let names = NameSet::from_iter(names);
             let read = move |history: &ShardHistory| match names.is_all() {
                 true => history.of_all(span),
                 false => history.of_some(|queue| names.contains(queue.as_str().as_bytes()), span),
             };
-            here.look_at(here.watched(is_stale).await?, read).await
+            context.look_at(context.watched(is_stale).await?, read).await
         })
     });
 
 /// The arguments are the time, and how much of the day before it the other replica knows.
 static COPY: Rpc<(Millis, DurationMs), Option<ShardHistory>> =
-    Rpc::new("survey.copy", |here, (now, known)| {
+    Rpc::new("survey.copy", |context, (now, known)| {
         Box::pin(async move {
             let copy = move |history: &ShardHistory| {
                 (history.known(now).0 >= known.0 + MORE_MIN.0).then(|| history.clone())
             };
-            here.look_at(here.watched(true).await?, copy).await
+            context.look_at(context.watched(true).await?, copy).await
         })
     });
 
@@ -123,14 +123,14 @@ impl CallContext<'_> {
     async fn ask_replicas<A: RpcMessage + Clone + Sync, R: RpcMessage>(
         self,
         to: RouteDestination,
-        step: &Rpc<(A, bool), R>,
+        rpc: &Rpc<(A, bool), R>,
         arguments: &A,
     ) -> Result<R, Failure> {
         let route = Route::until(to, Idempotency::Reads, self.timeout(to.shard(&self.handle().registry())?));
-        match self.run(route, step, || (arguments.clone(), false)).await {
+        match self.run(route, rpc, || (arguments.clone(), false)).await {
             Err(failure) if is_unanswered(&failure) => {
                 let route = Route::until(to, Idempotency::Reads, self.deadline.within(ANSWER_WAIT)).stale();
-                self.run(route, step, || (arguments.clone(), true)).await
+                self.run(route, rpc, || (arguments.clone(), true)).await
             }
             answer => answer,
         }

@@ -59,9 +59,10 @@ pub struct QueueOverview {
 
 /// The answer says which of the buckets it is about. Its queues include those to skip.
 pub(super) static PART: Rpc<(BucketSet, NameRanges, QueueSelection), (BucketSet, QueueOverview)> =
-    Rpc::new("survey.overview", |here, (buckets, names, selection)| {
+    Rpc::new("survey.overview", |context, (buckets, names, selection)| {
         Box::pin(async move {
-            let survey = here.service.0.surveys.of(here.service.handle(), here.shard, Some(buckets)).await?;
+            let survey =
+                context.service.0.surveys.of(context.service.handle(), context.shard, Some(buckets)).await?;
             let found = buckets.intersection(&survey.buckets);
             Ok((found, part(&survey, &found, &NameSet::from_iter(names), &selection)))
         })

@@ -104,13 +104,13 @@ struct Part<T> {
 }
 
 static LIST: Rpc<Query, Part<TaskTypeSummary>> =
-    Rpc::new("types.list", |here, query| Box::pin(part(here, query, by_type)));
+    Rpc::new("types.list", |context, query| Box::pin(part(context, query, by_type)));
 
 static HISTORY: Rpc<Query, Part<(u64, AttemptStats)>> =
-    Rpc::new("types.history", |here, query| Box::pin(part(here, query, by_step)));
+    Rpc::new("types.history", |context, query| Box::pin(part(context, query, by_step)));
 
 static EXISTS: Rpc<QueueName, ()> =
-    Rpc::new("queues.exists", |here, queue| Box::pin(here.check_exists(queue)));
+    Rpc::new("queues.exists", |context, queue| Box::pin(context.check_exists(queue)));
 
 pub(super) fn offer(service: &Service) {
     service.0.surveys.started_at.get_or_init(|| service.handle().wall());
@@ -200,7 +200,7 @@ impl CallContext<'_> {
 
     async fn ask_all_hosts<T: RpcMessage>(
         self,
-        step: &Rpc<Query, Part<T>>,
+        rpc: &Rpc<Query, Part<T>>,
         query: &Query,
     ) -> (Vec<T>, StatsCoverage) {
         let handle = self.handle();
@@ -210,8 +210,7 @@ impl CallContext<'_> {
         for host in &hosts {
             let is_own = *host == handle.identity().host;
             let call = if is_own { self } else { self.until(self.deadline.sooner(ANSWER_MAX)) };
-            let answer =
-                (!silent.contains(host)).then(|| call.on_host(host, ShardId(0), step, query.clone()));
+            let answer = (!silent.contains(host)).then(|| call.on_host(host, ShardId(0), rpc, query.clone()));
             asked.push(async move { answer?.await.ok() });
         }
         let parts = join_all(asked).await;
@@ -271,12 +270,12 @@ fn coverage<T>(query: &Query, hosts: &[HostId], parts: &[Option<Part<T>>]) -> St
 
 /// Reads this host's table on another thread. With a full one, that takes some tens of milliseconds.
 async fn part<T: RpcMessage>(
-    here: RpcContext<'_>,
+    context: RpcContext<'_>,
     query: Query,
     sum: fn(Vec<TypeStatsRow>, &Query) -> Vec<T>,
 ) -> Result<Part<T>, Error> {
-    let turn = here.service.pool(PoolKind::Views).turn(here.claim).await;
-    let service = here.service.clone();
+    let turn = context.service.pool(PoolKind::Views).turn(context.claim).await;
+    let service = context.service.clone();
     let read = move || {
         let _turn = turn;
         let work = &service.task_metrics().work;

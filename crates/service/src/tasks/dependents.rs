@@ -25,8 +25,8 @@ type Awaited = Vec<(TaskId, Option<TaskId>)>;
 /// For each bucket, the tasks that it waits for.
 type Waiting = BTreeMap<BucketId, BTreeSet<TaskId>>;
 
-pub(super) static AWAITED: Rpc<Vec<TaskId>, Waiting> = Rpc::new("tasks.awaited", |here, ids| {
-    Box::pin(here.view(BucketSet::from_iter(ids.iter().map(|id| id.bucket())), move |rows, _| {
+pub(super) static AWAITED: Rpc<Vec<TaskId>, Waiting> = Rpc::new("tasks.awaited", |context, ids| {
+    Box::pin(context.view(BucketSet::from_iter(ids.iter().map(|id| id.bucket())), move |rows, _| {
         let mut waiting = Waiting::new();
         for &id in &ids {
             for bucket in z4_tasks::buckets_with_dependents(rows, id)? {
@@ -38,8 +38,8 @@ pub(super) static AWAITED: Rpc<Vec<TaskId>, Waiting> = Rpc::new("tasks.awaited",
 });
 
 pub(super) static DEPENDENTS: Rpc<(BucketId, Awaited, usize), Vec<DependentTask>> =
-    Rpc::new("tasks.followers", |here, (bucket, awaited, limit)| {
-        Box::pin(here.view(bucket.into(), move |rows, _| {
+    Rpc::new("tasks.followers", |context, (bucket, awaited, limit)| {
+        Box::pin(context.view(bucket.into(), move |rows, _| {
             let mut found = Vec::new();
             for &(id, after) in &awaited {
                 found.extend(z4_tasks::dependents(rows, bucket, id, after, limit - found.len())?);

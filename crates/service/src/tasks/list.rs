@@ -81,9 +81,9 @@ type Paging = (TaskListQuery, Option<PageToken>, Option<Millis>);
 
 /// The arguments are the listing, the end of the previous page, and the time for the filter if it is fixed already.
 pub(super) static LIST: Rpc<Paging, (Millis, TaskListPage)> =
-    Rpc::new("tasks.list", |here, (listing, after, at)| {
+    Rpc::new("tasks.list", |context, (listing, after, at)| {
         let bucket = BucketId::of(&listing.queue);
-        Box::pin(here.view(bucket.into(), move |rows, now| {
+        Box::pin(context.view(bucket.into(), move |rows, now| {
             let now = at.unwrap_or(now);
             Ok((now, of_queue(&listing.queue, listing.page(rows, after, now)?)?))
         }))

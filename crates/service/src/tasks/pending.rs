@@ -78,8 +78,8 @@ pub(crate) struct PendingResponse {
 }
 
 pub(crate) static FIND_PENDING: Rpc<PendingRequest, PendingResponse> =
-    Rpc::new("tasks.find_pending", |here, request| {
-        Box::pin(here.view(request.buckets, move |rows, now| read(rows, &request, now)))
+    Rpc::new("tasks.find_pending", |context, request| {
+        Box::pin(context.view(request.buckets, move |rows, now| read(rows, &request, now)))
     });
 
 impl TaskApi<'_> {

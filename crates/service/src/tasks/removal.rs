@@ -70,8 +70,8 @@ pub struct RemovalPlan {
 }
 
 pub(super) static EXPORT: Rpc<(BucketId, Vec<TaskId>), Vec<String>> =
-    Rpc::new("tasks.export_by_id", |here, (bucket, ids)| {
-        Box::pin(here.view(bucket.into(), move |rows, _| {
+    Rpc::new("tasks.export_by_id", |context, (bucket, ids)| {
+        Box::pin(context.view(bucket.into(), move |rows, _| {
             let text = |line| serde_json::to_string(&line).expect("all keys are texts");
             let lines = z4_tasks::export_by_id(rows, &ids)?;
             Ok(lines.into_iter().map(|line| line.map(text).unwrap_or_default()).collect())

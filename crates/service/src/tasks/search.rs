@@ -89,8 +89,8 @@ pub(super) struct ShardMatches {
     stopped: Option<(BucketId, Place)>,
 }
 
-pub(super) static SEARCH: Rpc<ShardSearch, ShardMatches> = Rpc::new("tasks.search", |here, part| {
-    Box::pin(here.view(part.buckets, move |rows, now| reading::search(rows, &part, now)))
+pub(super) static SEARCH: Rpc<ShardSearch, ShardMatches> = Rpc::new("tasks.search", |context, part| {
+    Box::pin(context.view(part.buckets, move |rows, now| reading::search(rows, &part, now)))
 });
 
 impl TaskApi<'_> {

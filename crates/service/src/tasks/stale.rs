@@ -52,10 +52,10 @@ struct Holder {
 }
 
 pub(super) static GET: Rpc<TaskId, TaskLookup> =
-    Rpc::new("tasks.get_stale", |here, id| Box::pin(get(here, id)));
+    Rpc::new("tasks.get_stale", |context, id| Box::pin(get(context, id)));
 
 pub(super) static LIST: Rpc<(TaskListQuery, Position), TaskPage> =
-    Rpc::new("tasks.list_stale", |here, (listing, before)| Box::pin(list(here, listing, before)));
+    Rpc::new("tasks.list_stale", |context, (listing, before)| Box::pin(list(context, listing, before)));
 
 /// Returns a task with its result and its attempts.
 pub(super) fn find(
@@ -73,22 +73,22 @@ pub(super) fn find(
     Ok(Some(TaskLookup { task, result, now, staleness: None, attempts }))
 }
 
-async fn get(here: RpcContext<'_>, id: TaskId) -> Result<TaskLookup, Error> {
-    let (holder, _permit) = (Holder::of(here, id.bucket())?, here.local().reserve(here.claim, 0)?);
-    let found = here.local().read_stale(holder.shard, Index(0), move |freshness, shown| {
+async fn get(context: RpcContext<'_>, id: TaskId) -> Result<TaskLookup, Error> {
+    let (holder, _permit) = (Holder::of(context, id.bucket())?, context.local().reserve(context.claim, 0)?);
+    let found = context.local().read_stale(holder.shard, Index(0), move |freshness, shown| {
         holder.check(&ShardRowsRef(shown.store))?;
         Ok::<_, Error>((freshness, find(&ShardRowsRef(shown.store), &TaskRef::Id(id), freshness.now)?))
     });
     let (freshness, found) = found.await?;
-    let staleness = Staleness::of(here, freshness);
+    let staleness = Staleness::of(context, freshness);
     let found =
         found.ok_or_else(|| staleness.not_there(holder, reason::TASK_NOT_FOUND, &format!("task {id}")))?;
     Ok(TaskLookup { staleness: Some(staleness), ..found })
 }
 
 /// Returns a page of the tasks of a queue. The state that it shows is not older than that of the previous page.
-async fn list(here: RpcContext<'_>, listing: TaskListQuery, before: Position) -> Result<TaskPage, Error> {
-    let (holder, queue) = (Holder::of(here, BucketId::of(&listing.queue))?, listing.queue.clone());
+async fn list(context: RpcContext<'_>, listing: TaskListQuery, before: Position) -> Result<TaskPage, Error> {
+    let (holder, queue) = (Holder::of(context, BucketId::of(&listing.queue))?, listing.queue.clone());
     // The indexes of different shards cannot be compared. But any state after a move is newer than all before it.
     let at_least = if holder.since == before.since { before.applied } else { Index(0) };
     let read = move |freshness: ReadFreshness, view: &ReadView| {
@@ -97,11 +97,11 @@ async fn list(here: RpcContext<'_>, listing: TaskListQuery, before: Position) ->
         Ok((freshness, now, listing.page(&ViewRows(view), before.after, now)?))
     };
     let (freshness, now, page) =
-        here.local().read_view(here.claim, holder.shard, Some(at_least), read).await?;
-    if holder.since < before.since || holder != Holder::of(here, holder.bucket)? {
+        context.local().read_view(context.claim, holder.shard, Some(at_least), read).await?;
+    if holder.since < before.since || holder != Holder::of(context, holder.bucket)? {
         return Err(Error::NoReplica(holder.shard));
     }
-    let staleness = Staleness::of(here, freshness);
+    let staleness = Staleness::of(context, freshness);
     let page =
         page.ok_or_else(|| staleness.not_there(holder, reason::QUEUE_NOT_FOUND, &format!("queue {queue}")))?;
     let next = page.next.map(|token| Position {
@@ -115,8 +115,8 @@ async fn list(here: RpcContext<'_>, listing: TaskListQuery, before: Position) ->
 }
 
 impl Holder {
-    fn of(here: RpcContext<'_>, bucket: BucketId) -> Result<Self, Error> {
-        let registry = here.service.handle().registry();
+    fn of(context: RpcContext<'_>, bucket: BucketId) -> Result<Self, Error> {
+        let registry = context.service.handle().registry();
         Ok(Self {
             bucket,
             shard: RouteDestination::Bucket(bucket).shard(&registry)?,
@@ -134,9 +134,9 @@ impl Holder {
 }
 
 impl Staleness {
-    fn of(here: RpcContext<'_>, ReadFreshness { applied, time, .. }: ReadFreshness) -> Self {
+    fn of(context: RpcContext<'_>, ReadFreshness { applied, time, .. }: ReadFreshness) -> Self {
         Self {
-            host: here.service.handle().identity().host.clone(),
+            host: context.service.handle().identity().host.clone(),
             applied,
             time: Some(time).filter(|time| time.0 > 0),
         }

@@ -42,13 +42,13 @@ type Found = (Millis, Option<QueueName>, TaskWaitState);
 
 /// The arguments are the task, whether it was open lately, and how long to wait.
 pub(super) static WAIT: Rpc<(TaskId, bool, Duration), Found> =
-    Rpc::new("tasks.wait", |here, (task, was_open, wait)| {
+    Rpc::new("tasks.wait", |context, (task, was_open, wait)| {
         Box::pin(async move {
-            let _place = (!wait.is_zero()).then(|| here.place(PoolKind::TaskWaits)).transpose()?;
-            match look(here, task, was_open, wait).await? {
+            let _place = (!wait.is_zero()).then(|| context.place(PoolKind::TaskWaits)).transpose()?;
+            match look(context, task, was_open, wait).await? {
                 // Its state may have changed meanwhile.
                 (.., TaskWaitState::Open(..)) if !wait.is_zero() => {
-                    look(here, task, true, Duration::ZERO).await
+                    look(context, task, true, Duration::ZERO).await
                 }
                 found => Ok(found),
             }
@@ -64,10 +64,10 @@ impl Drop for Waiting<'_> {
     }
 }
 
-async fn look(here: RpcContext<'_>, task: TaskId, was_open: bool, wait: Duration) -> Result<Found, Error> {
-    let (waiter, (reply, end)) = (WatcherId(here.service.0.consumers.number()), reply());
-    let _waiting = Waiting(here, task, waiter);
-    let (now, (queue, found)) = here
+async fn look(context: RpcContext<'_>, task: TaskId, was_open: bool, wait: Duration) -> Result<Found, Error> {
+    let (waiter, (reply, end)) = (WatcherId(context.service.0.consumers.number()), reply());
+    let _waiting = Waiting(context, task, waiter);
+    let (now, (queue, found)) = context
         .read([task.bucket()], move |tasks| {
             let (rows, now) = (z4_task_shard::ShardRowsRef(tasks.store), tasks.now.wall);
             let open_at = if was_open { now } else { task.created_at() };

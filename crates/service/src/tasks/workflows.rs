@@ -47,8 +47,8 @@ pub struct TaskSummary {
 /// Tasks by their ids. `None`: the task has finished, and is no longer kept.
 pub type TaskSummaries = Vec<(TaskId, Option<TaskSummary>)>;
 
-pub(super) static SUMMARIES: Rpc<Vec<TaskId>, TaskSummaries> = Rpc::new("tasks.summaries", |here, ids| {
-    Box::pin(here.view(ids.iter().map(|id| id.bucket()).collect(), move |rows, _| {
+pub(super) static SUMMARIES: Rpc<Vec<TaskId>, TaskSummaries> = Rpc::new("tasks.summaries", |context, ids| {
+    Box::pin(context.view(ids.iter().map(|id| id.bucket()).collect(), move |rows, _| {
         let read = |id| z4_tasks::get(rows, id)?.map(|task| TaskSummary::of(rows, task)).transpose();
         ids.iter().map(|id| Ok((*id, read(*id)?))).collect()
     }))

@@ -1,7 +1,7 @@
-//! Carries out the requests of a dispatcher: a consumer for each lane, and calls that settle its leases.
+//! Carries out the requests of a dispatcher: a consumer for each subscription, and calls that settle its leases.
 //!
 //! # Invariants
-//! - After a lane has left or was opened again, nothing more is heard from its old consumer.
+//! - After a subscription has left or was opened again, nothing more is heard from its old consumer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub(super) struct Outcome {
     pub(super) _memory: Arc<dyn Send + Sync>,
 }
 
-/// What has happened to a lane.
+/// What has happened to a subscription.
 pub(super) enum Event {
     /// Its consumer is open, with leases of this duration.
     Opened(DurationMs),
@@ -87,7 +87,7 @@ pub(super) struct Subscriptions {
     epoch: u64,
     pub(super) shortest_lease: Option<DurationMs>,
 
-    lanes: BTreeMap<SubscriptionKey, Subscription>,
+    subscriptions: BTreeMap<SubscriptionKey, Subscription>,
     opening: FuturesUnordered<Abortable<Call<(Consumer, DeliveryStream)>>>,
     settling: FuturesUnordered<Call<SettleResponses>>,
     arrivals: SelectAll<BoxStream<'static, (SubscriptionKey, Result<ConsumerEvent, Failure>)>>,
@@ -101,7 +101,7 @@ impl Subscriptions {
             origin,
             epoch: u64::from(epoch) << 32,
             shortest_lease: None,
-            lanes: BTreeMap::new(),
+            subscriptions: BTreeMap::new(),
             opening: FuturesUnordered::new(),
             settling: FuturesUnordered::new(),
             arrivals: SelectAll::new(),
@@ -114,7 +114,7 @@ impl Subscriptions {
         request: LeaderRequest<Outcome>,
         consuming: Option<&ConsumeOptions>,
     ) {
-        let consumer = self.lanes.get(&key).and_then(|lane| lane.consumer.as_ref());
+        let consumer = self.subscriptions.get(&key).and_then(|subscription| subscription.consumer.as_ref());
         match request {
             LeaderRequest::Open { queue, held } => {
                 self.open(key, queue, held, consuming.cloned().unwrap_or_default())
@@ -132,7 +132,7 @@ impl Subscriptions {
 
     /// Closes all consumers. Tasks that were not taken from them are given back.
     pub(super) fn depart(&mut self, how: DisconnectReason) {
-        while let Some(&key) = self.lanes.keys().next() {
+        while let Some(&key) = self.subscriptions.keys().next() {
             self.close(key, how);
         }
         self.arrivals.clear();
@@ -177,7 +177,7 @@ impl Subscriptions {
     ) {
         self.close(key, DisconnectReason::Displaced);
         self.epoch += 1;
-        let subscription = SubscribeRequest {
+        let request = SubscribeRequest {
             queue,
             name: consuming.name,
             id: format!("{}/{}", self.id, key.handler.0),
@@ -190,11 +190,10 @@ impl Subscriptions {
         };
 
         let session = self.session.clone();
-        let call: Call<_> =
-            Box::pin(async move { (key, session.call().tasks().consume(subscription).await) });
+        let call: Call<_> = Box::pin(async move { (key, session.call().tasks().consume(request).await) });
         let (call, abort) = abortable(call);
         self.opening.push(call);
-        self.lanes.insert(key, Subscription { consumer: None, abort, used_bytes: 0 });
+        self.subscriptions.insert(key, Subscription { consumer: None, abort, used_bytes: 0 });
     }
 
     fn opened(&mut self, key: SubscriptionKey, consumer: Consumer, mut arrivals: DeliveryStream) -> Event {
@@ -204,13 +203,14 @@ impl Subscriptions {
 
         let (arrivals, abort) = stream::abortable(stream::poll_fn(move |cx| arrivals.poll_next(cx)));
         self.arrivals.push(arrivals.map(move |arrival| (key, arrival)).boxed());
-        self.lanes.insert(key, Subscription { consumer: Some(consumer), abort, used_bytes: 0 });
+        self.subscriptions.insert(key, Subscription { consumer: Some(consumer), abort, used_bytes: 0 });
         Event::Opened(lease)
     }
 
     fn arrived(&mut self, key: SubscriptionKey, arrival: ConsumerEvent, room: &mut usize) -> Event {
         if let ConsumerEvent::Tasks(tasks) = &arrival
-            && let Some(Subscription { consumer: Some(consumer), used_bytes, .. }) = self.lanes.get_mut(&key)
+            && let Some(Subscription { consumer: Some(consumer), used_bytes, .. }) =
+                self.subscriptions.get_mut(&key)
         {
             *room = room.saturating_sub(tasks.iter().map(Delivery::weight).sum());
             *used_bytes += tasks.iter().map(|task| task.body.payload.len() as u64).sum::<u64>();
@@ -227,7 +227,7 @@ impl Subscriptions {
     }
 
     fn close(&mut self, key: SubscriptionKey, how: DisconnectReason) {
-        let Some(Subscription { consumer, abort, .. }) = self.lanes.remove(&key) else { return };
+        let Some(Subscription { consumer, abort, .. }) = self.subscriptions.remove(&key) else { return };
         abort.abort();
         if let Some(consumer) = consumer {
             consumer.depart(how);

@@ -1,4 +1,5 @@
-//! One handler of a worker: a pool with its lanes. This turns the pool's actions into requests and instructions.
+//! One handler of a worker: a pool with its subscriptions. This turns the pool's actions into requests and
+//! instructions.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use crate::{
     SUSPECT_WARNING, SlotPool, StopReason, SubscriptionId, SubscriptionPriority,
 };
 
-/// Beyond its places, a buffered handler gets as many runs as it finishes in this many microseconds.
+/// Beyond its slots, a buffered handler gets as many runs as it finishes in this many microseconds.
 const BUFFER_US: u64 = 5_000;
 /// So many interruptions of a task do not count for a forking handler.
 const INTERRUPTIONS_EXCUSED: u32 = 2;
@@ -49,9 +50,9 @@ pub(super) struct Handler<T, O> {
     rules: HandlerOptions,
     phase: Phase,
     pool: SlotPool<T, u64>,
-    /// Invariant: a lane stays while the pool has a task of it.
-    lanes: BTreeMap<SubscriptionId, Subscription<O>>,
-    /// Invariant: names exactly the `lanes`.
+    /// Invariant: a subscription stays while the pool has a task of it.
+    subscriptions: BTreeMap<SubscriptionId, Subscription<O>>,
+    /// Invariant: names exactly the `subscriptions`.
     by_queue: BTreeMap<QueueName, SubscriptionId>,
     /// How long the handler takes by the worker's clock, in microseconds. The pool's estimate includes the network.
     estimate_us: Option<u64>,
@@ -95,7 +96,7 @@ impl<T, O: Clone> Handler<T, O> {
             rules,
             phase: Phase::New,
             pool: SlotPool::new(rules.size, process),
-            lanes: BTreeMap::new(),
+            subscriptions: BTreeMap::new(),
             by_queue: BTreeMap::new(),
             estimate_us: None,
             careful_until: Millis(0),
@@ -117,8 +118,8 @@ impl<T, O: Clone> Handler<T, O> {
             self.phase = Phase::Opening;
         }
         for (queue, share) in queues {
-            let lane = self.lane_of(queue, now);
-            self.pool.set_share(lane, *share);
+            let subscription = self.subscription_of(queue, now);
+            self.pool.set_share(subscription, *share);
         }
         self.want(|queue| queues.contains_key(queue));
     }
@@ -131,15 +132,19 @@ impl<T, O: Clone> Handler<T, O> {
         told: Option<StopReason>,
         now: Millis,
     ) {
-        let lease = LeaseKey { id: ticket.id, lane: self.lane_of(&ticket.queue, now), token: ticket.token };
-        let lane = self.lane(lease);
-        if runs.get(run).is_some() || lane.running.contains_key(&lease) {
+        let lease = LeaseKey {
+            id: ticket.id,
+            subscription: self.subscription_of(&ticket.queue, now),
+            token: ticket.token,
+        };
+        let subscription = self.subscription(lease);
+        if runs.get(run).is_some() || subscription.running.contains_key(&lease) {
             return;
         }
 
-        lane.running.insert(lease, ActiveRun { run, is_adopted: true });
+        subscription.running.insert(lease, ActiveRun { run, is_adopted: true });
         if told.is_none() {
-            lane.adopt(lease, ticket, now);
+            subscription.adopt(lease, ticket, now);
         }
         runs.leases.insert(run, (self.id, lease));
         self.pool.adopt(lease, ticket.payload_hash, ticket.time_limit, told, now);
@@ -154,7 +159,7 @@ impl<T, O: Clone> Handler<T, O> {
     ) {
         let FinishedRun { ending, run_micros, outcome, bytes } = finished;
         let ActiveRun { run, is_adopted } =
-            self.lane(lease).running.remove(&lease).expect("a run is in its lane");
+            self.subscription(lease).running.remove(&lease).expect("a run is in its subscription");
 
         if ending == RunOutcome::Unstarted {
             self.estimate_us = None;
@@ -171,7 +176,7 @@ impl<T, O: Clone> Handler<T, O> {
             return effects.instructions.push(WorkerInstruction::Lost(run));
         };
         let verdict = LeaseVerdict::Outcome(outcome);
-        self.lane(lease).end(PendingVerdict {
+        self.subscription(lease).end(PendingVerdict {
             lease,
             verdict,
             run: Some((run, ending)),
@@ -185,25 +190,29 @@ impl<T, O: Clone> Handler<T, O> {
         self.set_rules(HandlerOptions::DRAINING);
     }
 
-    /// Returns the lane of a queue, which is added if there is none.
-    fn lane_of(&mut self, queue: &QueueName, now: Millis) -> SubscriptionId {
+    /// Returns the subscription of a queue, which is added if there is none.
+    fn subscription_of(&mut self, queue: &QueueName, now: Millis) -> SubscriptionId {
         *self.by_queue.entry(queue.clone()).or_insert_with(|| {
-            let lane = self.pool.add_lane(SubscriptionPriority::default());
-            self.lanes.insert(
-                lane,
-                Subscription::new(SubscriptionKey { handler: self.id, lane }, queue.clone(), now),
+            let subscription = self.pool.add_subscription(SubscriptionPriority::default());
+            self.subscriptions.insert(
+                subscription,
+                Subscription::new(SubscriptionKey { handler: self.id, subscription }, queue.clone(), now),
             );
-            lane
+            subscription
         })
     }
 
     /// Takes tasks only from the queues that are wanted, and gives back those of the others.
     fn want(&mut self, is_wanted: impl Fn(&QueueName) -> bool) {
-        for (id, lane) in self.lanes.iter_mut().filter(|(_, lane)| lane.is_wanted != is_wanted(&lane.queue)) {
-            lane.is_wanted = !lane.is_wanted;
-            if lane.takes_credit() {
+        for (id, subscription) in self
+            .subscriptions
+            .iter_mut()
+            .filter(|(_, subscription)| subscription.is_wanted != is_wanted(&subscription.queue))
+        {
+            subscription.is_wanted = !subscription.is_wanted;
+            if subscription.takes_credit() {
                 self.pool.connected(*id);
-            } else if !lane.is_wanted {
+            } else if !subscription.is_wanted {
                 self.pool.disconnected(*id);
                 self.pool.paused(*id);
             }
@@ -214,23 +223,27 @@ impl<T, O: Clone> Handler<T, O> {
 /// What the leaders say.
 impl<T, O: Clone> Handler<T, O> {
     pub(super) fn opened(&mut self, id: SubscriptionId, lease_duration: DurationMs) {
-        let Some(lane) = self.lanes.get_mut(&id) else { return };
-        lane.opened(lease_duration);
-        if lane.takes_credit() {
+        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+        subscription.opened(lease_duration);
+        if subscription.takes_credit() {
             self.pool.connected(id);
         }
     }
 
     pub(super) fn disconnected(&mut self, id: SubscriptionId, setback: RetryCause, now: Millis) {
-        self.lanes.entry(id).and_modify(|lane| lane.disconnected(setback, now));
+        self.subscriptions.entry(id).and_modify(|subscription| subscription.disconnected(setback, now));
         self.pool.disconnected(id);
     }
 
     pub(super) fn delivered(&mut self, id: SubscriptionId, mut tasks: Vec<ArrivedTask<T>>, now: Millis) {
-        let Some(lane) = self.lanes.get_mut(&id) else { return };
+        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
         // Only a forged ticket can have named a lease before it was given.
         tasks.retain(|ArrivedTask { delivery, .. }| {
-            !lane.running.contains_key(&LeaseKey { id: delivery.id, lane: id, token: delivery.token })
+            !subscription.running.contains_key(&LeaseKey {
+                id: delivery.id,
+                subscription: id,
+                token: delivery.token,
+            })
         });
 
         if tasks.iter().any(|task| task.delivery.care != IsolationMode::Ordinary) {
@@ -239,27 +252,29 @@ impl<T, O: Clone> Handler<T, O> {
         let excused = if self.rules.is_forking { INTERRUPTIONS_EXCUSED } else { 0 };
         for task in &mut tasks {
             task.delivery.interruptions = task.delivery.interruptions.saturating_sub(excused);
-            lane.hold(task, now);
+            subscription.hold(task, now);
         }
         self.pool.delivered(id, tasks.into_iter().map(|task| task.delivery), now);
-        if !lane.is_wanted {
+        if !subscription.is_wanted {
             self.pool.paused(id);
         }
     }
 
     pub(super) fn revoked(&mut self, id: SubscriptionId, token: LeaseToken, stop: StopReason, now: Millis) {
         // If we no longer hold it, its last verdict gets an answer of its own.
-        if let Some(lease) = self.lanes.get_mut(&id).and_then(|lane| lane.forget(token)) {
+        if let Some(lease) =
+            self.subscriptions.get_mut(&id).and_then(|subscription| subscription.forget(token))
+        {
             self.pool.revoked(lease, stop, now);
         }
     }
 
     pub(super) fn paused(&mut self, id: SubscriptionId, effects: &mut DispatchEffects<T, O>) {
-        let Some(lane) = self.lanes.get(&id) else { return };
+        let Some(subscription) = self.subscriptions.get(&id) else { return };
         self.pool.paused(id);
         effects
             .instructions
-            .extend(lane.running.values().map(|running| WorkerInstruction::Paused(running.run)));
+            .extend(subscription.running.values().map(|running| WorkerInstruction::Paused(running.run)));
     }
 
     pub(super) fn answered(
@@ -269,12 +284,12 @@ impl<T, O: Clone> Handler<T, O> {
         now: Millis,
         effects: &mut DispatchEffects<T, O>,
     ) {
-        let Some(lane) = self.lanes.get_mut(&id) else { return };
+        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
         let answers = match answers {
             Ok(answers) => answers,
-            Err(setback) => return lane.not_answered(setback, now),
+            Err(setback) => return subscription.not_answered(setback, now),
         };
-        let (batch, took) = lane.answered(now);
+        let (batch, took) = subscription.answered(now);
         self.pool.round_trip(id, took);
 
         for (pending, answer) in batch.into_iter().zip(answers) {
@@ -287,7 +302,9 @@ impl<T, O: Clone> Handler<T, O> {
                 (_, SettleResponse::LeaseLost) => self.revoked(id, lease.token, StopReason::LeaseLost, now),
                 (_, SettleResponse::NotFound) => self.revoked(id, lease.token, StopReason::Cancelled, now),
                 (LeaseVerdict::Alone(_), SettleResponse::Accepted) => self.pool.alone_answered(lease),
-                (LeaseVerdict::Extend(_), SettleResponse::Accepted) => self.lane(lease).extended(lease.token),
+                (LeaseVerdict::Extend(_), SettleResponse::Accepted) => {
+                    self.subscription(lease).extended(lease.token)
+                }
             }
         }
     }
@@ -308,30 +325,34 @@ impl<T, O: Clone> Handler<T, O> {
             self.want(|_| false);
         }
 
-        self.pool.resize(if may_begin { self.places(now) } else { 0 }, self.rules.size.hold);
+        self.pool.resize(if may_begin { self.slots(now) } else { 0 }, self.rules.size.hold);
         for action in self.pool.step(process, now) {
             self.carry_out(action, runs, effects);
         }
-        self.step_lanes(runs.is_back, now, &mut effects.requests);
+        self.step_subscriptions(runs.is_back, now, &mut effects.requests);
 
-        if self.rules.is_draining && self.lanes.is_empty() {
+        if self.rules.is_draining && self.subscriptions.is_empty() {
             self.phase = Phase::Ended;
             self.pool.leave(process);
             effects.instructions.push(WorkerInstruction::Ended(self.id));
-        } else if self.phase == Phase::Opening && self.lanes().all(Subscription::is_open) {
+        } else if self.phase == Phase::Opening && self.subscriptions().all(Subscription::is_open) {
             self.phase = Phase::Ready;
             effects.instructions.push(WorkerInstruction::Ready(self.id));
         }
 
-        self.due_at = self.lanes().filter_map(|lane| lane.timer(now)).chain(self.pool.timer()).min();
-        self.waiting_bytes = self.lanes().map(|lane| lane.waiting_bytes).sum();
+        self.due_at = self
+            .subscriptions()
+            .filter_map(|subscription| subscription.timer(now))
+            .chain(self.pool.timer())
+            .min();
+        self.waiting_bytes = self.subscriptions().map(|subscription| subscription.waiting_bytes).sum();
     }
 
     /// Returns how many runs the worker may have.
-    fn places(&self, now: Millis) -> u32 {
+    fn slots(&self, now: Millis) -> u32 {
         let HandlerOptions { size, is_buffered, .. } = self.rules;
 
-        // With one place, each task runs alone. The pool would not see that if it began several.
+        // With one slot, each task runs alone. The pool would not see that if it began several.
         let must_see_alone = size.concurrency == 1 && now < self.careful_until;
         let took_us = self.estimate_us.filter(|_| is_buffered && !must_see_alone);
         let rounds_ahead = took_us.map_or(0, |took_us| BUFFER_US / took_us.max(1));
@@ -346,12 +367,16 @@ impl<T, O: Clone> Handler<T, O> {
         match action {
             PoolAction::Begin { lease, task } => {
                 let run = runs.add(self.id, lease);
-                instructions.push(WorkerInstruction::Begin(run, self.lane(lease).begin(lease, run), task));
+                instructions.push(WorkerInstruction::Begin(
+                    run,
+                    self.subscription(lease).begin(lease, run),
+                    task,
+                ));
             }
             PoolAction::GiveBack(lease) => {
-                self.lane(lease).end(PendingVerdict::new(lease, LeaseVerdict::GiveBack))
+                self.subscription(lease).end(PendingVerdict::new(lease, LeaseVerdict::GiveBack))
             }
-            PoolAction::Alone { lease, alone } => self.lane(lease).say_alone(lease, alone),
+            PoolAction::Alone { lease, alone } => self.subscription(lease).say_alone(lease, alone),
             PoolAction::Suspect(lease) => {
                 instructions.push(WorkerInstruction::Warning(format!("task {} {SUSPECT_WARNING}", lease.id)));
             }
@@ -360,24 +385,29 @@ impl<T, O: Clone> Handler<T, O> {
                     instructions
                         .push(WorkerInstruction::Warning(format!("task {} {BESIDE_WARNING}", lease.id)));
                 }
-                self.lane(lease).say_alone(lease, true);
-                self.lane(lease).say_alone(lease, false);
+                self.subscription(lease).say_alone(lease, true);
+                self.subscription(lease).say_alone(lease, false);
             }
-            PoolAction::Credit { lane, tasks } => {
-                self.lanes.entry(lane).and_modify(|lane| lane.credit += tasks);
+            PoolAction::Credit { subscription, tasks } => {
+                self.subscriptions
+                    .entry(subscription)
+                    .and_modify(|subscription| subscription.credit += tasks);
             }
             // The worker knows best that it is stopping.
             PoolAction::Tell { stop: StopReason::Stopping, .. } => {}
             PoolAction::Tell { lease, stop } => {
                 // A twin can show that the lease is over before its leader says so.
-                let lane = self.lane(lease);
-                lane.forget(lease.token);
+                let subscription = self.subscription(lease);
+                subscription.forget(lease.token);
                 instructions.extend(
-                    lane.running.get(&lease).map(|running| WorkerInstruction::Stop(running.run, stop)),
+                    subscription
+                        .running
+                        .get(&lease)
+                        .map(|running| WorkerInstruction::Stop(running.run, stop)),
                 );
             }
             PoolAction::Abandon(lease) => {
-                if let Some(ActiveRun { run, .. }) = self.lane(lease).running.remove(&lease) {
+                if let Some(ActiveRun { run, .. }) = self.subscription(lease).running.remove(&lease) {
                     runs.remove(run);
                     instructions.push(WorkerInstruction::Abandon(run));
                 }
@@ -385,38 +415,40 @@ impl<T, O: Clone> Handler<T, O> {
         }
     }
 
-    /// Lets each lane make its requests, and removes those that are not needed any more.
-    fn step_lanes(
+    /// Lets each subscription make its requests, and removes those that are not needed any more.
+    fn step_subscriptions(
         &mut self,
         is_back: bool,
         now: Millis,
         requests: &mut Vec<(SubscriptionKey, LeaderRequest<O>)>,
     ) {
         let is_closed = self.phase == Phase::Closed;
-        self.lanes.retain(|id, lane| {
-            let key = SubscriptionKey { handler: self.id, lane: *id };
-            if !lane.is_wanted && lane.is_idle() {
-                self.pool.remove_lane(*id);
-                self.by_queue.remove(&lane.queue);
+        self.subscriptions.retain(|id, subscription| {
+            let key = SubscriptionKey { handler: self.id, subscription: *id };
+            if !subscription.is_wanted && subscription.is_idle() {
+                self.pool.remove_subscription(*id);
+                self.by_queue.remove(&subscription.queue);
                 requests.push((key, LeaderRequest::Leave));
                 return false;
             }
 
-            lane.sweep(now);
-            requests.extend(lane.send(is_closed, now).map(|request| (key, request)));
+            subscription.sweep(now);
+            requests.extend(subscription.send(is_closed, now).map(|request| (key, request)));
             if !is_closed {
-                requests.extend(lane.connect(is_back, now).map(|request| (key, request)));
+                requests.extend(subscription.connect(is_back, now).map(|request| (key, request)));
             }
             true
         });
     }
 
-    pub(super) fn lane(&mut self, lease: LeaseKey) -> &mut Subscription<O> {
-        self.lanes.get_mut(&lease.lane).expect("a lane stays until its tasks have ended")
+    pub(super) fn subscription(&mut self, lease: LeaseKey) -> &mut Subscription<O> {
+        self.subscriptions
+            .get_mut(&lease.subscription)
+            .expect("a subscription stays until its tasks have ended")
     }
 
-    pub(super) fn lanes(&self) -> impl Iterator<Item = &Subscription<O>> {
-        self.lanes.values()
+    pub(super) fn subscriptions(&self) -> impl Iterator<Item = &Subscription<O>> {
+        self.subscriptions.values()
     }
 
     pub(super) fn wake(&mut self) {
@@ -440,7 +472,7 @@ impl<T, O: Clone> Handler<T, O> {
     }
 
     pub(super) fn may_be_alone(&self) -> bool {
-        self.lanes().any(Subscription::may_be_alone)
+        self.subscriptions().any(Subscription::may_be_alone)
     }
 }
 

@@ -24,14 +24,15 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const RETRY_PAUSE: DurationMs = DurationMs(50);
 /// Leases are looked through at most so often, however many there are.
 const SWEEP_PAUSE: DurationMs = DurationMs(20);
-/// A lane that matters may be without a leader for this long. An election takes less.
+/// A subscription that matters may be without a leader for this long. An election takes less.
 pub(super) const OUTAGE_MAX: DurationMs = DurationMs(3_000);
-/// The same for an idle lane beside others that work. If its shard is down for all hosts, moving on only disturbs them.
+/// The same for an idle subscription beside others that work. If its shard is down for all hosts, moving on only
+/// disturbs them.
 const IDLE_OUTAGE_MAX: DurationMs = DurationMs(30_000);
 /// The same for an answer to verdicts, which may also wait for a slow disk.
 const ANSWER_OUTAGE_MAX: DurationMs = DurationMs(8_000);
 
-/// The state of a lane's consumer.
+/// The state of a subscription's consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Link {
     ClosedUntil(Millis),
@@ -83,7 +84,7 @@ pub(super) struct ActiveRun {
 pub(super) struct Subscription<O> {
     key: SubscriptionKey,
     pub(super) queue: QueueName,
-    /// Whether the handler wants tasks from this queue. If not, the lane leaves when it is idle.
+    /// Whether the handler wants tasks from this queue. If not, the subscription leaves when it is idle.
     pub(super) is_wanted: bool,
     /// Credit that the pool has given, and the leader has not got yet.
     pub(super) credit: u32,
@@ -214,7 +215,7 @@ impl<O: Clone> Subscription<O> {
             || self.unanswered_since.is_some_and(|since| since + limit.max(ANSWER_OUTAGE_MAX) <= now)
     }
 
-    /// Returns when the lane has something to do after `now`.
+    /// Returns when the subscription has something to do after `now`.
     pub(super) fn timer(&self, now: Millis) -> Option<Millis> {
         let open_at = if let Link::ClosedUntil(at) = self.link { at } else { Millis::NEVER };
         [open_at, self.sweep_at, self.send_at]
@@ -228,7 +229,7 @@ impl<O: Clone> Subscription<O> {
 impl<O: Clone> Subscription<O> {
     pub(super) fn hold<T>(&mut self, task: &ArrivedTask<T>, now: Millis) {
         let ArrivedTask { delivery, bytes } = task;
-        let lease = LeaseKey { id: delivery.id, lane: self.key.lane, token: delivery.token };
+        let lease = LeaseKey { id: delivery.id, subscription: self.key.subscription, token: delivery.token };
         let mut held = Held {
             bytes: *bytes,
             time_limit: delivery.time_limit,

@@ -8,7 +8,7 @@ use super::*;
 use crate::{Delivery, IsolationMode, LeaseKey, PoolLimits, SubscriptionId};
 
 const HANDLER: HandlerId = HandlerId(1);
-const KEY: SubscriptionKey = SubscriptionKey { handler: HANDLER, lane: SubscriptionId(0) };
+const KEY: SubscriptionKey = SubscriptionKey { handler: HANDLER, subscription: SubscriptionId(0) };
 const RULES: HandlerOptions = HandlerOptions {
     size: PoolLimits { concurrency: 2, hold: 20, total: None },
     is_buffered: false,
@@ -22,7 +22,7 @@ fn queue() -> QueueName {
 
 /// The tens of a token are the id of its task.
 fn lease(token: u64) -> LeaseKey {
-    LeaseKey { id: TaskId((token / 10).into()), lane: KEY.lane, token: LeaseToken(token) }
+    LeaseKey { id: TaskId((token / 10).into()), subscription: KEY.subscription, token: LeaseToken(token) }
 }
 
 fn ticket(token: u64) -> RunResumeInfo {
@@ -231,7 +231,7 @@ fn a_buffered_handler_gets_more_runs_only_while_they_are_short() {
 }
 
 #[test]
-fn p13_a_buffer_does_not_hide_that_the_tasks_of_one_place_run_alone() {
+fn p13_a_buffer_does_not_hide_that_the_tasks_of_one_slot_run_alone() {
     let size = PoolLimits { concurrency: 1, ..RULES.size };
     let mut host = Host::open(HandlerOptions { size, is_buffered: true, ..RULES });
     host.deliver([task(10)]).finish(1, RunOutcome::Done).answer(Ok(SettleResponse::Accepted));

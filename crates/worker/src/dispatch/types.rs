@@ -17,8 +17,8 @@ pub struct RunId(pub u64);
 pub struct SubscriptionKey {
     /// The handler.
     pub handler: HandlerId,
-    /// The lane within its pool.
-    pub lane: SubscriptionId,
+    /// The subscription within its pool.
+    pub subscription: SubscriptionId,
 }
 
 /// How a handler wants to get tasks.
@@ -26,7 +26,7 @@ pub struct SubscriptionKey {
 pub struct HandlerOptions {
     /// Its size. Here the concurrency may be 0, and the total counts only when the handler is added.
     pub size: PoolLimits,
-    /// Whether it takes more runs than it has places, while they are very short.
+    /// Whether it takes more runs than it has slots, while they are very short.
     pub is_buffered: bool,
     /// Whether its tasks run in child processes, so that they can hardly crash the worker.
     pub is_forking: bool,
@@ -131,10 +131,11 @@ pub enum RetryCause {
     Refused(DurationMs),
 }
 
-/// What the driver has to ask of the leader of a lane's queue.
+/// What the driver has to ask of the leader of a subscription's queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaderRequest<O> {
-    /// Open a managed consumer, in place of the one that the lane may have. Then call `opened` or `disconnected`.
+    /// Open a managed consumer, in place of the one that the subscription may have. Then call `opened` or
+    /// `disconnected`.
     Open {
         /// The queue.
         queue: QueueName,
@@ -145,9 +146,9 @@ pub enum LeaderRequest<O> {
     Credit(u32),
     /// Ask for no more tasks.
     Drain,
-    /// Send these verdicts as one batch, and call `answered`. A lane has one batch in flight at most.
+    /// Send these verdicts as one batch, and call `answered`. A subscription has one batch in flight at most.
     Settle(Vec<(LeaseKey, LeaseVerdict<O>)>),
-    /// Say goodbye, and forget the lane with all that it still waits for.
+    /// Say goodbye, and forget the subscription with all that it still waits for.
     Leave,
 }
 

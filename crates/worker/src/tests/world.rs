@@ -1,5 +1,6 @@
-//! Pools of one process with a simple server. Messages take time and keep their order within a lane. A pool gets a step
-//! only when its documentation asks for one, so a missing timer or wake-up shows as work that is never done.
+//! Pools of one process with a simple server. Messages take time and keep their order within a subscription. A pool
+//! gets a step only when its documentation asks for one, so a missing timer or wake-up shows as work that is never
+//! done.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -50,10 +51,12 @@ impl World {
         let rules = PoolLimits { concurrency, hold, total: None };
         let mut pool = SlotPool::new(rules, &mut self.process);
         for (share, latency, jobs) in queues {
-            let lane = pool.add_lane(share);
-            pool.connected(lane);
-            self.queues
-                .insert((self.pools.len(), lane), Queue { due: jobs.into(), latency, ..Queue::default() });
+            let subscription = pool.add_subscription(share);
+            pool.connected(subscription);
+            self.queues.insert(
+                (self.pools.len(), subscription),
+                Queue { due: jobs.into(), latency, ..Queue::default() },
+            );
         }
         self.pools.push((pool, rules));
         self.step(self.pools.len() - 1);
@@ -64,12 +67,12 @@ impl World {
         self.events.insert((self.now + delay, self.numbers), (pool, event));
     }
 
-    fn send(&mut self, pool: usize, lane: SubscriptionId, event: Event) {
-        self.after(self.queues[&(pool, lane)].latency, pool, event);
+    fn send(&mut self, pool: usize, subscription: SubscriptionId, event: Event) {
+        self.after(self.queues[&(pool, subscription)].latency, pool, event);
     }
 
-    fn queue(&mut self, pool: usize, lane: SubscriptionId) -> &mut Queue {
-        self.queues.get_mut(&(pool, lane)).expect("a lane")
+    fn queue(&mut self, pool: usize, subscription: SubscriptionId) -> &mut Queue {
+        self.queues.get_mut(&(pool, subscription)).expect("a subscription")
     }
 
     /// Runs until nothing more happens, or until `end`.
@@ -105,16 +108,19 @@ impl World {
                 self.end_lease(at, lease);
                 return;
             }
-            Event::Deliver(lane, tasks) => pool.delivered(lane, tasks, now),
+            Event::Deliver(subscription, tasks) => pool.delivered(subscription, tasks, now),
             Event::AloneAnswered(lease) => pool.alone_answered(lease),
             Event::Settled(lease) => {
-                pool.round_trip(lease.lane, DurationMs(self.queues[&(at, lease.lane)].latency * 2));
+                pool.round_trip(
+                    lease.subscription,
+                    DurationMs(self.queues[&(at, lease.subscription)].latency * 2),
+                );
                 pool.settled(lease);
             }
             Event::Finish(lease) => {
                 assert_eq!(pool.finished(lease, true, now), Some(lease));
                 self.running.remove(&lease.token);
-                self.send(at, lease.lane, Event::HearAck(lease));
+                self.send(at, lease.subscription, Event::HearAck(lease));
             }
         }
         self.step(at);
@@ -122,20 +128,20 @@ impl World {
 
     fn step(&mut self, at: usize) {
         let (pool, rules) = &mut self.pools[at];
-        let lanes = self.queues.keys().filter(|(pool, _)| *pool == at).count();
-        assert!(pool.held() <= rules.hold as usize * lanes, "it holds {}", pool.held());
+        let subscriptions = self.queues.keys().filter(|(pool, _)| *pool == at).count();
+        assert!(pool.held() <= rules.hold as usize * subscriptions, "it holds {}", pool.held());
         for action in pool.step(&mut self.process, Millis(self.now)) {
             match action {
                 PoolAction::Begin { lease, task: (care, takes) } => {
                     let must_be_alone = care == IsolationMode::Isolate && self.now < isolation_wait(2).0;
                     assert!(!must_be_alone || self.alone.contains(&lease.token), "not isolated");
                     self.running.insert(lease.token);
-                    self.queue(at, lease.lane).begun += 1;
+                    self.queue(at, lease.subscription).begun += 1;
                     self.after(takes, at, Event::Finish(lease));
                 }
-                PoolAction::GiveBack(LeaseKey { lane, .. })
-                | PoolAction::Alone { lease: LeaseKey { lane, .. }, .. }
-                | PoolAction::Credit { lane, .. } => self.send(at, lane, Event::Hear(action)),
+                PoolAction::GiveBack(LeaseKey { subscription, .. })
+                | PoolAction::Alone { lease: LeaseKey { subscription, .. }, .. }
+                | PoolAction::Credit { subscription, .. } => self.send(at, subscription, Event::Hear(action)),
                 PoolAction::Suspect(_) | PoolAction::Beside(_) => {}
                 PoolAction::Tell { .. } | PoolAction::Abandon(_) => panic!("nothing was revoked"),
             }
@@ -144,34 +150,34 @@ impl World {
 
     fn end_lease(&mut self, pool: usize, lease: LeaseKey) -> Job {
         self.alone.remove(&lease.token);
-        self.send(pool, lease.lane, Event::Settled(lease));
+        self.send(pool, lease.subscription, Event::Settled(lease));
         self.leased.remove(&lease.token).expect("a lease ends once")
     }
 
     fn serve(&mut self, pool: usize, action: PoolAction<Job>) {
-        let lane = match action {
+        let subscription = match action {
             PoolAction::Alone { lease, alone } => {
                 self.alone.retain(|token| *token != lease.token);
                 self.alone.extend(alone.then_some(lease.token));
-                return self.send(pool, lease.lane, Event::AloneAnswered(lease));
+                return self.send(pool, lease.subscription, Event::AloneAnswered(lease));
             }
             PoolAction::GiveBack(lease) => {
                 let job = self.end_lease(pool, lease);
-                self.queue(pool, lease.lane).due.push_front(job);
-                lease.lane
+                self.queue(pool, lease.subscription).due.push_front(job);
+                lease.subscription
             }
-            PoolAction::Credit { lane, tasks } => {
-                self.queue(pool, lane).credit += tasks;
-                assert!(self.queue(pool, lane).credit <= self.pools[pool].1.hold);
-                lane
+            PoolAction::Credit { subscription, tasks } => {
+                self.queue(pool, subscription).credit += tasks;
+                assert!(self.queue(pool, subscription).credit <= self.pools[pool].1.hold);
+                subscription
             }
             _ => unreachable!("not a message"),
         };
         let mut tasks = Vec::new();
-        while self.queue(pool, lane).credit > 0
-            && let Some(task) = self.queue(pool, lane).due.pop_front()
+        while self.queue(pool, subscription).credit > 0
+            && let Some(task) = self.queue(pool, subscription).due.pop_front()
         {
-            self.queue(pool, lane).credit -= 1;
+            self.queue(pool, subscription).credit -= 1;
             self.numbers += 1;
             let token = LeaseToken(self.numbers);
             self.leased.insert(token, task);
@@ -188,12 +194,12 @@ impl World {
             });
         }
         if !tasks.is_empty() {
-            self.send(pool, lane, Event::Deliver(lane, tasks));
+            self.send(pool, subscription, Event::Deliver(subscription, tasks));
         }
     }
 }
 
-/// Lets four places work for the time of 2,000 tasks. Each queue has a rank, a weight and a number of tasks. Returns
+/// Lets four slots work for the time of 2,000 tasks. Each queue has a rank, a weight and a number of tasks. Returns
 /// how many have begun from each.
 fn shares(takes: u64, queues: &[(u32, u32, usize)]) -> Vec<u64> {
     let mut world = World::default();
@@ -204,7 +210,7 @@ fn shares(takes: u64, queues: &[(u32, u32, usize)]) -> Vec<u64> {
     // The others wait for an empty queue of a better rank while that is new.
     world.run(takes * 500 + if queues[0].2 == 0 { 300 } else { 0 });
     let begun: Vec<u64> = world.queues.values().map(|queue| queue.begun).collect();
-    assert!(begun.iter().sum::<u64>() > 1_800, "places were idle: {begun:?} of {takes} ms");
+    assert!(begun.iter().sum::<u64>() > 1_800, "slots were idle: {begun:?} of {takes} ms");
     begun
 }
 

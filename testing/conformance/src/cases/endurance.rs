@@ -17,28 +17,28 @@ use crate::test_case::TestCase;
 const ROUNDS: usize = 16;
 const BATCHES: usize = 25;
 const BATCH_TASKS: usize = 250;
-const PLACES: usize = 32;
+const SLOTS: usize = 32;
 /// Long enough for a frozen worker to lose its leases, and for a frozen host to lose its workers.
 const FREEZE: Duration = Duration::from_secs(7);
 
-pub(super) async fn no_task_is_lost_while_workers_and_hosts_fail(trial: &TestCase<'_>) -> Result<()> {
-    let mut producer = trial.program().await?;
+pub(super) async fn no_task_is_lost_while_workers_and_hosts_fail(test: &TestCase<'_>) -> Result<()> {
+    let mut producer = test.program().await?;
     // The last two are alive. The others are kept for what they have printed.
     let mut workers =
-        vec![trial.worker_with_short_leases(PLACES).await?, trial.worker_with_short_leases(PLACES).await?];
+        vec![test.worker_with_short_leases(SLOTS).await?, test.worker_with_short_leases(SLOTS).await?];
     let mut pushed = HashSet::new();
     for round in 0..ROUNDS {
-        trial.counts("the workers catch up", |stats| stats.waiting < 2_000).await?;
-        trial.fault(async |hosts| hosts.check()).await?;
+        test.counts("the workers catch up", |stats| stats.waiting < 2_000).await?;
+        test.fault(async |hosts| hosts.check()).await?;
         let (ids, (), ()) = tokio::try_join!(
-            push(trial, &mut producer),
-            harm_worker(trial, &mut workers, round),
-            trial.fault(async |hosts| harm_host(hosts, &trial.queue, round).await),
+            push(test, &mut producer),
+            harm_worker(test, &mut workers, round),
+            test.fault(async |hosts| harm_host(hosts, &test.queue, round).await),
         )?;
         pushed.extend(ids);
     }
 
-    let stats = trial.counts("the queue is empty", |stats| stats.waiting + stats.leased == 0).await?;
+    let stats = test.counts("the queue is empty", |stats| stats.waiting + stats.leased == 0).await?;
     for worker in workers.iter_mut().rev().take(2) {
         worker.terminate().await?;
     }
@@ -50,7 +50,7 @@ pub(super) async fn no_task_is_lost_while_workers_and_hosts_fail(trial: &TestCas
     let fates = format!("{} done, {lost} lost, {} dead", stats.acked_total, stats.dead);
     say!(
         "  {}: {} tasks, {fates}; {} runs, {} failures",
-        trial.language,
+        test.language,
         pushed.len(),
         runs.len(),
         stats.failed_total
@@ -66,19 +66,19 @@ pub(super) async fn no_task_is_lost_while_workers_and_hosts_fail(trial: &TestCas
     Ok(())
 }
 
-async fn push(trial: &TestCase<'_>, producer: &mut RemoteProgram) -> Result<Vec<TaskId>> {
+async fn push(test: &TestCase<'_>, producer: &mut RemoteProgram) -> Result<Vec<TaskId>> {
     // One failure can be right, because the task may run alone when its worker is killed.
     let task = json!({ "payload": "", "max_attempts": 2, "metadata": { "do": "sleep", "ms": "30" } });
     let mut ids = Vec::new();
     for _ in 0..BATCHES {
-        ids.extend(producer.push_many(&trial.queue, vec![task.clone(); BATCH_TASKS]).await?);
+        ids.extend(producer.push_many(&test.queue, vec![task.clone(); BATCH_TASKS]).await?);
         sleep(Duration::from_millis(100)).await;
     }
     Ok(ids)
 }
 
 /// Kills or freezes the older worker: in some rounds before the fault of the host, and in others after it.
-async fn harm_worker(trial: &TestCase<'_>, workers: &mut Vec<RemoteProgram>, round: usize) -> Result<()> {
+async fn harm_worker(test: &TestCase<'_>, workers: &mut Vec<RemoteProgram>, round: usize) -> Result<()> {
     sleep(Duration::from_millis(500 + 400 * (round as u64 % 5))).await;
     let older = workers.len() - 2;
     if round % 3 == 2 {
@@ -88,7 +88,7 @@ async fn harm_worker(trial: &TestCase<'_>, workers: &mut Vec<RemoteProgram>, rou
     }
 
     workers[older].process.kill()?;
-    workers.push(trial.worker_with_short_leases(PLACES).await?);
+    workers.push(test.worker_with_short_leases(SLOTS).await?);
     Ok(())
 }
 

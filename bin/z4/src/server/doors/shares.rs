@@ -133,7 +133,7 @@ async fn silent_connections_to_the_http_port_do_not_close_one_that_has_logged_in
         for _ in 0..130 {
             silent.push(z4_net::dial(address, TIMEOUT).await.expect("connects"));
         }
-        assert!(silent[0].read_u8().await.is_err(), "the oldest stranger is closed");
+        assert!(silent[0].read_u8().await.is_err(), "the oldest unauthenticated client is closed");
         ask().await;
     }
 }

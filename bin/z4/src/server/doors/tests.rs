@@ -38,14 +38,14 @@ async fn line(
     call: impl AsyncFn(Option<&str>) -> bool,
 ) -> String {
     let before = service.denials();
-    let is_stranger_refused = call(None).await && service.denials().logins != before.logins;
+    let is_unauthenticated_refused = call(None).await && service.denials().logins != before.logins;
     let is_user_refused = call(Some(token)).await;
     let lacked =
         service.denials().rights.into_iter().filter(|(right, count)| before.rights.get(right) != Some(count));
     let lacked =
         Vec::from_iter(lacked.map(|((verb, realm), _)| format!("{verb} on {realm:?}").to_lowercase()))
             .join(", ");
-    let needs = match (is_stranger_refused, &*lacked) {
+    let needs = match (is_unauthenticated_refused, &*lacked) {
         (false, _) => "NOTHING",
         (true, "") => "only a login",
         (true, _) if is_user_refused => &lacked,

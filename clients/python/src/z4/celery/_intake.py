@@ -1,10 +1,10 @@
 """The tasks that one channel takes from z4. The consumer of this package gets them, and Celery is its handler.
 
-The consumer has a place for each process of the pool, so Celery gets a task only when it can begin it. The host does
-the prefetching. A task that Celery puts aside, as for its `rate_limit`, is *parked*: it gets an extra place, up to the
+The consumer has a slot for each process of the pool, so Celery gets a task only when it can begin it. The host does
+the prefetching. A task that Celery puts aside, as for its `rate_limit`, is *parked*: it gets an extra slot, up to the
 prefetch count. So do the messages that a plain consumer of kombu keeps without an ack.
 
-    places ── deliver ──► Celery ── begin ──► the pool ── ended ──►
+    slots ── deliver ──► Celery ── begin ──► the pool ── ended ──►
                             └─► parked ─┘           ack or reject, at any time
 
 The stream to the host has a thread of its own, so Celery does not notice when a host fails.
@@ -29,7 +29,7 @@ import celery
 from celery.exceptions import InvalidTaskError, NotRegistered, Reject
 from celery.worker import state
 
-from z4 import _places as places
+from z4 import _slots as slots
 from z4._attempt import CANCELLED, EXPIRED, TIME_LIMIT, Attempt
 from z4._driving import Driver
 from z4._rules import Rules, rules, sources
@@ -47,9 +47,9 @@ from z4.tasks import Task
 log = logging.getLogger("z4")
 
 PREFETCH_MAX = 10_000
-"""The most places that the server takes. It also stands for Celery's 0, which means no limit."""
+"""The most slots that the server takes. It also stands for Celery's 0, which means no limit."""
 HOLD_FACTOR = 128
-"""If tasks are very short, the host fetches up to so many for each place. That hides the time that z4 needs to write a
+"""If tasks are very short, the host fetches up to so many for each slot. That hides the time that z4 needs to write a
 delivery to disk."""
 DRAIN_TIMEOUT = 7 * 24 * 3600.0
 """How long a task may go on after its channel was closed. Celery has time limits of its own."""
@@ -83,16 +83,16 @@ class Intake:
         # Reentrant, because Celery settles tasks in its signal handlers.
         self._lock = threading.RLock()
         self._tags = itertools.count(1)
-        #: The runs that have a place, by delivery tag.
+        #: The runs that have a slot, by delivery tag.
         self._runs: Dict[int, Run] = {}
         self._parked: Set[int] = set()
-        #: The runs that have lost their place for their time limit, but still keep a thread of the pool busy.
+        #: The runs that have lost their slot for their time limit, but still keep a thread of the pool busy.
         self._hung: Set[int] = set()
         #: The types of which one task has waited for Celery's rate limit, and was then given back.
         self._passes: Set[str] = set()
         self._are_runs_short = False
 
-    # Queues and places
+    # Queues and slots
 
     def prefetch(self, count: int) -> None:
         """Sets how many tasks may be here without an ack."""
@@ -198,8 +198,8 @@ class Intake:
     def begin(self, run: Run) -> bool:
         """Notes that a task goes to the pool. Returns False if it must not."""
         with self._lock:
-            has_waited = run.tag in self._parked and run.since + places.WAIT_MAX < time.monotonic()
-            if has_waited and _place(run).begin.task.has_time_limit:
+            has_waited = run.tag in self._parked and run.since + slots.WAIT_MAX < time.monotonic()
+            if has_waited and _slot(run).begin.task.has_time_limit:
                 # Its time has been running since the delivery, so it needs a new one.
                 self._passes.add(run.request.name)
                 self._settle(run, release(unstarted=True))
@@ -224,7 +224,7 @@ class Intake:
             self.reject(tag, requeue=False)
             return
         if self._reporter and run.is_revoked():
-            _place(run).is_cancelled_here = True
+            _slot(run).is_cancelled_here = True
             self._reporter.cancel(run.task)
         self._settle(run, run.acked(self._options.get("failures_are_dead", True)))
 
@@ -249,7 +249,7 @@ class Intake:
         self._settle(run, run.rejected(requeue))
 
     def ended(self, run: Run) -> None:
-        """Frees the place of a task. If it has no verdict, it is given back."""
+        """Frees the slot of a task. If it has no verdict, it is given back."""
         self._are_runs_short = time.monotonic() < run.since + SHORT_RUN
         self._leave(run, release())
 
@@ -301,7 +301,7 @@ class Intake:
         with self._lock:
             if run := self._find(attempt):
                 advice = "restart this worker if that lasts. The pool prefork can end tasks"
-                log.error("task %s blocks a place in Celery's pool until it returns; %s", run.task.id, advice)
+                log.error("task %s blocks a slot in Celery's pool until it returns; %s", run.task.id, advice)
                 self._hung.add(run.tag)
                 self._resize()
 
@@ -394,9 +394,9 @@ class _Driver(Driver):
         self._is_waking = False
 
     def resize(self, count: int) -> None:
-        """Changes the number of places."""
-        if count != self.places.count:
-            self.places.count = count
+        """Changes the number of slots."""
+        if count != self.slots.count:
+            self.slots.count = count
             self.announce()
 
     def follow(self, queues: Any) -> None:
@@ -405,19 +405,19 @@ class _Driver(Driver):
         self.announce()
 
     def finish(self, task: Task, verdict: Verdict, error: Optional[Error] = None) -> None:
-        run = cast(places.Run, task._attempt)
+        run = cast(slots.Run, task._attempt)
         if 0 < verdict.run_micros < BUFFERED_RUN_MICROS and not run.begin.task.has_time_limit:
-            self.places.leave(run)
+            self.slots.leave(run)
             # With a backlog, the host must hear from us before the buffer is empty.
-            together = self.places.waiting() // 2 if run.is_buffered else ACKS_TOGETHER
+            together = self.slots.waiting() // 2 if run.is_buffered else ACKS_TOGETHER
             self._worker.post_soon(together, self._session.finished, run, verdict)
         else:
             super().finish(task, verdict, error)
 
     def settle_early(self, task: Task, verdict: Verdict, expected_seconds: float) -> None:
-        """Settles a task that keeps its place until `finish`."""
-        run = cast(places.Run, task._attempt)
-        self.places.linger(run, time.monotonic() + expected_seconds)
+        """Settles a task that keeps its slot until `finish`."""
+        run = cast(slots.Run, task._attempt)
+        self.slots.linger(run, time.monotonic() + expected_seconds)
         self._worker.post(self._session.finished, run, verdict)
 
     def has_outage(self) -> bool:
@@ -425,11 +425,11 @@ class _Driver(Driver):
         return self._worker.has_outage()
 
     def wake(self) -> None:
-        if not self._is_waking and self.places.startable() > 0:
+        if not self._is_waking and self.slots.startable() > 0:
             self._is_waking = True
             self._inbox.put(self._take_one)
 
-    def withdraw(self, run: places.Run) -> bool:
+    def withdraw(self, run: slots.Run) -> bool:
         return super().withdraw(run) or self._intake._withdraw(run)
 
     def tell(self, run: Attempt, reason: str) -> None:
@@ -451,5 +451,5 @@ class _Driver(Driver):
         return task is not None and self._intake._deliver(self, task)
 
 
-def _place(run: Run) -> places.Run:
-    return cast(places.Run, run.task._attempt)
+def _slot(run: Run) -> slots.Run:
+    return cast(slots.Run, run.task._attempt)

@@ -174,7 +174,7 @@ def _when_done(job: Any, callback: Callable[[], object]) -> None:
 
 
 def _check_reported(run: Run) -> None:
-    """If Celery's own code around a task raises, nobody hears of it. The task would keep its place for ever."""
+    """If Celery's own code around a task raises, nobody hears of it. The task would keep its slot for ever."""
     if run.is_in_pool and run.request:
         run.failed(WorkerLostError("Celery's pool has ended the task without an outcome; see the worker's log"))
         state.task_ready(run.request)

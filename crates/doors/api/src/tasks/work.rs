@@ -138,11 +138,11 @@ impl Stream {
         stream.set_handlers(std::mem::take(&mut first.handlers))?;
 
         let now = stream.session.service().handle().wall();
-        let mut lanes = BTreeSet::new();
+        let mut subscriptions = BTreeSet::new();
         for run in open.runs {
             let ticket = convert::ticket(&run.ticket, now)?;
-            lanes.insert((ticket.handler, ticket.queue.clone()));
-            if lanes.len() > 2 * WORKER_QUEUES_MAX {
+            subscriptions.insert((ticket.handler, ticket.queue.clone()));
+            if subscriptions.len() > 2 * WORKER_QUEUES_MAX {
                 return Err(protocol("the runs are from more queues than a worker can have"));
             }
             stream.worker.adopt(RunId(run.run), &ticket, convert::told(run.stopped()));

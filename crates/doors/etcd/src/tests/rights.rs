@@ -16,7 +16,7 @@ pub(super) const INVALID_TOKEN: (Code, &str) = (Code::Unauthenticated, "invalid 
 /// The callers of a test.
 pub(super) struct Users {
     pub(super) way: Way,
-    pub(super) stranger: Caller,
+    pub(super) unauthenticated: Caller,
     pub(super) admin: Caller,
     /// The user `app`, who may read and change the keys that begin with `app/`.
     pub(super) app: Caller,
@@ -27,11 +27,11 @@ pub(super) async fn both_ways(hosts: usize, test: impl AsyncFn(&mut Cluster, Use
     for way in [Way::Grpc, Way::Json] {
         let mut cluster = Cluster::secured(hosts).await;
         let host = &cluster.members[0];
-        let stranger = Caller::new(way, host);
-        let admin = stranger.with_token(&host.add_user("admin", &["admin"], &[]).await);
-        let app = stranger
+        let unauthenticated = Caller::new(way, host);
+        let admin = unauthenticated.with_token(&host.add_user("admin", &["admin"], &[]).await);
+        let app = unauthenticated
             .with_token(&host.add_user("app", &["key-writer"], &[GrantTarget::key_prefix(b"app/")]).await);
-        test(&mut cluster, Users { way, stranger, admin, app }).await;
+        test(&mut cluster, Users { way, unauthenticated, admin, app }).await;
         cluster.stop();
     }
 }
@@ -63,8 +63,8 @@ fn assert_cancelled(answer: &Value) {
 async fn every_method_needs_a_login_and_nearly_every_one_a_right() {
     let services = SCHEMA.descriptors().services();
     assert_eq!(services.map(|service| service.methods().len()).sum::<usize>(), METHODS.len());
-    both_ways(1, async |cluster, Users { stranger, .. }| {
-        let nobody = stranger.with_token(&cluster.members[0].add_user("nobody", &[], &[]).await);
+    both_ways(1, async |cluster, Users { unauthenticated, .. }| {
+        let nobody = unauthenticated.with_token(&cluster.members[0].add_user("nobody", &[], &[]).await);
         for (method, _) in METHODS.into_iter().filter(|(method, _)| *method != "Auth/Authenticate") {
             let request = match method {
                 "KV/Txn" => json!({"compare": [key("a")]}),
@@ -74,8 +74,10 @@ async fn every_method_needs_a_login_and_nearly_every_one_a_right() {
                 }
                 _ => json!({}),
             };
-            stranger.fails(method, request.clone(), (Code::InvalidArgument, "user name is empty")).await;
-            stranger.with_token("wrong").fails(method, request.clone(), INVALID_TOKEN).await;
+            unauthenticated
+                .fails(method, request.clone(), (Code::InvalidArgument, "user name is empty"))
+                .await;
+            unauthenticated.with_token("wrong").fails(method, request.clone(), INVALID_TOKEN).await;
             match method {
                 "Cluster/MemberList" | "Maintenance/Status" | "Maintenance/Alarm" | "Auth/AuthStatus" => {
                     nobody.ok(method, request).await;
@@ -210,10 +212,10 @@ async fn the_lease_of_another_user_cannot_be_used_and_does_not_show_its_keys() {
 /// GHSA-xg4h-6gfc-h4m8.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_denied_watcher_is_cancelled_and_the_others_get_only_their_keys() {
-    both_ways(1, async |cluster, Users { stranger, admin, .. }| {
+    both_ways(1, async |cluster, Users { unauthenticated, admin, .. }| {
         let only = GrantTarget::Keys { key: b"a".into(), end: Vec::new() };
-        let reader =
-            stranger.with_token(&cluster.members[0].add_user("reader", &["key-reader"], &[only]).await);
+        let reader = unauthenticated
+            .with_token(&cluster.members[0].add_user("reader", &["key-reader"], &[only]).await);
         // This makes the hub pass on the events of all keys.
         let mut all = admin.open("Watch/Watch", &[watch(range("\0", "\0"))]).await;
         all.message().await;

@@ -67,9 +67,9 @@ async fn users_and_roles_are_managed_as_in_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_token_of_a_password_works_on_every_host_until_the_password_changes() {
-    both_ways(3, async |cluster, Users { way, stranger, admin, .. }| {
+    both_ways(3, async |cluster, Users { way, unauthenticated, admin, .. }| {
         admin.ok("Auth/UserChangePassword", json!({"name": "app", "password": "first"})).await;
-        let token = stranger.log_in("app", "first").await.expect("is right");
+        let token = unauthenticated.log_in("app", "first").await.expect("is right");
         let app = Caller::new(way, &cluster.members[1]).with_token(&token);
         app.ok("KV/Put", key("app/a")).await;
         cluster.members[1].stop();
@@ -80,10 +80,14 @@ async fn the_token_of_a_password_works_on_every_host_until_the_password_changes(
         let change = json!({"name": "app", "password": "second"});
         let changes = async || admin.call("Auth/UserChangePassword", change.clone()).await.ok();
         until("the password is changed", changes).await;
-        stranger.with_token(&token).fails("KV/Range", key("app/a"), INVALID_TOKEN).await;
+        unauthenticated.with_token(&token).fails("KV/Range", key("app/a"), INVALID_TOKEN).await;
         // The second user does not exist, and the third has no password.
         let wrong = [("app", "first"), ("ghost", "first"), ("admin", "")].map(|(name, password)| {
-            stranger.fails("Auth/Authenticate", json!({"name": name, "password": password}), WRONG_PASSWORD)
+            unauthenticated.fails(
+                "Auth/Authenticate",
+                json!({"name": name, "password": password}),
+                WRONG_PASSWORD,
+            )
         });
         futures_util::future::join_all(wrong).await;
     })
@@ -93,16 +97,16 @@ async fn the_token_of_a_password_works_on_every_host_until_the_password_changes(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_passwords_do_not_delay_another_user() {
     const GUESSES: usize = 100;
-    both_ways(1, async |_, Users { stranger, admin, .. }| {
+    both_ways(1, async |_, Users { unauthenticated, admin, .. }| {
         for name in ["victim", "other"] {
             admin.ok("Auth/UserAdd", json!({"name": name, "password": "right"})).await;
         }
         let mut guesses: FuturesUnordered<_> =
-            (0..GUESSES).map(|_| stranger.log_in("victim", "wrong")).collect();
+            (0..GUESSES).map(|_| unauthenticated.log_in("victim", "wrong")).collect();
         // The first answer takes a second. By then the other guesses wait on the host.
         guesses.next().await.expect("there is one").expect_err("is wrong");
         tokio::select! {
-            token = stranger.log_in("other", "right") => drop(token.expect("is right")),
+            token = unauthenticated.log_in("other", "right") => drop(token.expect("is right")),
             _ = guesses.by_ref().take(GUESSES / 4).count() => panic!("the login waits behind the guesses"),
         }
     })
@@ -122,7 +126,7 @@ async fn users_can_be_prepared_before_the_cluster_has_a_secret() {
     host.stop();
     host.secure();
     host.start();
-    let stranger = Caller::new(Way::Grpc, host);
-    until("root can log in", async || stranger.log_in("root", "right").await.ok()).await;
+    let unauthenticated = Caller::new(Way::Grpc, host);
+    until("root can log in", async || unauthenticated.log_in("root", "right").await.ok()).await;
     cluster.stop();
 }

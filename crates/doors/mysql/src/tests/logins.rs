@@ -12,7 +12,7 @@ use super::hosts::{ENDLESS, Member, ask, begin, code, form, one, patient, prepar
 use super::secured::{connect, request_for_tls, secured};
 use crate::auth_methods::AuthMethod::{self, CachingSha2, Native};
 use crate::client::Client;
-use crate::processes::{Processes, STRANGERS_MAX};
+use crate::processes::{Processes, UNAUTHENTICATED_MAX};
 
 /// Returns who is logged in, or the number of the error.
 fn outcome(client: z4_sql::Result<Client>) -> String {
@@ -28,9 +28,9 @@ fn change_user(client: &mut Client, method: AuthMethod, user: &str, token: &str)
 fn a_login_needs_tls_and_a_token_or_a_certificate_of_that_user() {
     let [host] = secured();
     let (ann, bob) = (host.add_user("ann", &["viewer"], &[]), host.add_user("bob", &[], &[]));
-    let (trusting, stranger) = (host.host.client_tls(), ClusterSecret::generate());
-    let wrong_ca = ClientTls { hashes: vec![stranger.ca_hash()], ..ClientTls::default() };
-    let forged = stranger.user_certificate("ann", 1);
+    let (trusting, other_secret) = (host.host.client_tls(), ClusterSecret::generate());
+    let wrong_ca = ClientTls { hashes: vec![other_secret.ca_hash()], ..ClientTls::default() };
+    let forged = other_secret.user_certificate("ann", 1);
     let forged = ClientTls {
         certificate: Some((SecretSource::Text(forged.certificate), SecretSource::Text(forged.key))),
         ..trusting.clone()
@@ -183,7 +183,7 @@ fn thousands_of_unfinished_logins_do_not_lock_anybody_out() {
     let (mut earlier, mut flood) = (host.log_in("ann", &token), VecDeque::new());
     for number in 0..3_000 {
         flood.push_back(unfinished(&host, number));
-        if flood.len() > STRANGERS_MAX + 100 {
+        if flood.len() > UNAUTHENTICATED_MAX + 100 {
             // The host has closed it.
             drop(std::io::copy(&mut flood.pop_front().expect("there is one").stream, &mut std::io::sink()));
         }
@@ -191,7 +191,7 @@ fn thousands_of_unfinished_logins_do_not_lock_anybody_out() {
             let tls = host.host.client_tls();
             assert_eq!(outcome(connect(&host.address, &tls, Native, "ann", "wrong")), "1045");
             assert_eq!(outcome(connect(&host.address, &tls, Native, "ann", &token)), "ann@%");
-            assert!(host.metric("connections") < STRANGERS_MAX as u64 + 100);
+            assert!(host.metric("connections") < UNAUTHENTICATED_MAX as u64 + 100);
         }
     }
     assert_eq!(ask(&mut earlier, "SELECT 1"), "1");
@@ -201,8 +201,12 @@ fn thousands_of_unfinished_logins_do_not_lock_anybody_out() {
 #[test]
 fn a_flood_from_one_address_does_not_end_a_slow_login_from_another() {
     let (host, processes) = (one(), Processes::default());
-    let add = |last| processes.add_stranger(SocketAddr::from(([10, 0, 0, last], 1)), host.host.session());
-    let (slow, flood): (_, Vec<_>) = (add(1), (0..2 * STRANGERS_MAX).map(|_| add(2)).collect());
+    let add =
+        |last| processes.add_unauthenticated(SocketAddr::from(([10, 0, 0, last], 1)), host.host.session());
+    let (slow, flood): (_, Vec<_>) = (add(1), (0..2 * UNAUTHENTICATED_MAX).map(|_| add(2)).collect());
     assert!(slow.killed.check().is_ok());
-    assert_eq!(flood.iter().position(|process| process.killed.check().is_ok()), Some(STRANGERS_MAX + 1));
+    assert_eq!(
+        flood.iter().position(|process| process.killed.check().is_ok()),
+        Some(UNAUTHENTICATED_MAX + 1)
+    );
 }

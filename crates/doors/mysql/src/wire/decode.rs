@@ -1,7 +1,7 @@
 //! Decodes what clients send: logins, commands, and the parameters of prepared statements.
 //!
-//! These bytes come from strangers. Every function returns `None` for what it cannot understand, and none allocates by
-//! a length that the client names. The file needs only `std`, so the fuzz target includes it as it is.
+//! These bytes come from unauthenticated clients. Every function returns `None` for what it cannot understand, and none
+//! allocates by a length that the client names. The file needs only `std`, so the fuzz target includes it as it is.
 
 /// The features that a client and a server agree on.
 pub(crate) mod capability {

@@ -41,7 +41,7 @@ pub(super) struct Attempt {
     /// Ends when the lease does, for example because the task was cancelled.
     pub(super) cancelled: oneshot::Receiver<()>,
     pub(super) arrived_at: Instant,
-    /// Since when it waits only for a place.
+    /// Since when it waits only for a slot.
     pub(super) ready_at: Instant,
 }
 
@@ -54,24 +54,24 @@ impl Attempt {
     pub(super) async fn run(
         mut self,
         shared: Arc<Shared>,
-        mut place: RequestSlot,
+        mut slot: RequestSlot,
     ) -> (LeaseToken, RequestSlot) {
-        // From here on the place counts the task. A receiver that hangs must not keep the memory for deliveries.
+        // From here on the slot counts the task. A receiver that hangs must not keep the memory for deliveries.
         self.task.held = None;
         let pick = self.task.pick;
 
         let must_announce = pick.has_time_limit || pick.interruptions >= INTERRUPTIONS_TO_ISOLATE;
         if must_announce && !self.announce(&shared).await {
             shared.settle(vec![Settlement::new(pick.id, pick.token, LeaseVerdict::Unsent)]).await;
-            return (pick.token, place);
+            return (pick.token, slot);
         }
 
         let began = Instant::now();
         let request = || self.target.request(&self.task, &self.url, shared.session.service().handle().wall());
         let answer = tokio::select! {
             biased;
-            _ = self.cancelled => return (pick.token, place),
-            answer = shared.dialer.post(&self.url.origin, &mut place.connection, request, self.target.timeout) => answer,
+            _ = self.cancelled => return (pick.token, slot),
+            answer = shared.dialer.post(&self.url.origin, &mut slot.connection, request, self.target.timeout) => answer,
         };
         let run_micros = began.elapsed().as_micros() as u64;
 
@@ -93,7 +93,7 @@ impl Attempt {
             output: Some(Box::new(AttemptOutput { log, ..AttemptOutput::default() })),
         };
         shared.settle(vec![Settlement { id: pick.id, token: pick.token, verdict, report }]).await;
-        (pick.token, place)
+        (pick.token, slot)
     }
 
     /// Tells the shard that the task is starting. Returns false if an outage has cost it too much of its time limit.

@@ -1,4 +1,4 @@
-//! The places that a queue has in the host's pool `webhook_bytes`: one for each request, and each idle connection.
+//! The slots that a queue has in the host's pool `webhook_bytes`: one for each request, and each idle connection.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const USED_PER_FREE: usize = 3;
 pub(super) struct RequestSlots {
     pool: ResourcePool,
     queue: QueueName,
-    /// The bytes of the places that are not idle.
+    /// The bytes of the slots that are not idle.
     in_use: usize,
     /// Each with the time since when it is idle, the oldest first.
     idle: VecDeque<(Instant, RequestSlot)>,
@@ -41,7 +41,7 @@ impl RequestSlots {
         Self { pool, queue: queue.clone(), in_use: 0, idle: VecDeque::new() }
     }
 
-    /// Returns a place for a task of this size, if possible with a connection. `None` if the queue has its share.
+    /// Returns a slot for a task of this size, if possible with a connection. `None` if the queue has its share.
     pub(super) fn take(
         &mut self,
         origin: &Origin,
@@ -52,9 +52,9 @@ impl RequestSlots {
         let user = xxhash_rust::xxh3::xxh3_64_with_seed(owner.as_bytes(), payer.is_some().into()).max(1);
         let claim = PoolClaim { user, is_admin: false, purpose: ClaimPurpose::Load };
 
-        let position = self.idle.iter().rposition(|(_, place)| place.origin == *origin);
-        let mut place = match position.and_then(|position| self.idle.remove(position)) {
-            Some((_, place)) => place,
+        let position = self.idle.iter().rposition(|(_, slot)| slot.origin == *origin);
+        let mut slot = match position.and_then(|position| self.idle.remove(position)) {
+            Some((_, slot)) => slot,
             None => RequestSlot {
                 origin: origin.clone(),
                 connection: None,
@@ -63,23 +63,23 @@ impl RequestSlots {
             },
         };
 
-        let missing = WEBHOOK_CONNECTION_BYTES + task_bytes - place.held.amount();
+        let missing = WEBHOOK_CONNECTION_BYTES + task_bytes - slot.held.amount();
         let has_room = || self.pool.has_room(claim, missing + self.in_use / USED_PER_FREE);
         while !has_room() && self.idle.pop_front().is_some() {}
         if payer.is_some() && self.in_use > 0 && !has_room() {
             return None;
         }
 
-        place.held.grow(missing).ok()?;
-        self.in_use += place.held.amount();
-        Some(place)
+        slot.held.grow(missing).ok()?;
+        self.in_use += slot.held.amount();
+        Some(slot)
     }
 
-    pub(super) fn give_back(&mut self, mut place: RequestSlot) {
-        self.in_use -= place.held.amount();
-        if place.connection.is_some() && place.taken_at.elapsed() < AGE_MAX {
-            place.held.shrink(place.held.amount() - WEBHOOK_CONNECTION_BYTES);
-            self.idle.push_back((Instant::now(), place));
+    pub(super) fn give_back(&mut self, mut slot: RequestSlot) {
+        self.in_use -= slot.held.amount();
+        if slot.connection.is_some() && slot.taken_at.elapsed() < AGE_MAX {
+            slot.held.shrink(slot.held.amount() - WEBHOOK_CONNECTION_BYTES);
+            self.idle.push_back((Instant::now(), slot));
         }
     }
 

@@ -267,10 +267,10 @@ impl<'a> Job<'a> {
     async fn on<A: RpcMessage, R: RpcMessage>(
         &self,
         host: &HostId,
-        step: &Rpc<A, R>,
+        rpc: &Rpc<A, R>,
         arguments: A,
     ) -> Result<R, Failure> {
-        let answer = step.run_at(self.service, host, self.request.shard, arguments).await;
+        let answer = rpc.run_at(self.service, host, self.request.shard, arguments).await;
 
         // A client would repeat a temporary error, and only get the result of this job again.
         answer.map_err(|error| match error.kind() {

@@ -1,4 +1,4 @@
-//! What a host does with its replica for a salvage. The first argument of each step is the id of the salvage.
+//! What a host does with its replica for a salvage. The first argument of each RPC is the id of the salvage.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -36,20 +36,20 @@ pub(super) struct SalvageState {
 }
 
 pub(super) static ORDER: Rpc<(u64, SalvageRequest), SalvageStatus> =
-    Rpc::new("salvage.order", |here, (id, order)| {
-        let shard = here.shard;
-        if let Ok(work) = work(here, id) {
+    Rpc::new("salvage.order", |context, (id, order)| {
+        let shard = context.shard;
+        if let Ok(work) = work(context, id) {
             work.is_needed.notify_one();
         }
-        Box::pin(here.local().look(move |driver| driver.obey_salvage(shard, id, order)))
+        Box::pin(context.local().look(move |driver| driver.obey_salvage(shard, id, order)))
     });
 
 /// Reads what is left of the rows at this index, and returns their gaps.
 pub(super) static OPEN: Rpc<(u64, Index), Vec<Keys>> =
-    Rpc::new("salvage.open", |here, (id, applied)| Box::pin(open(here, id, applied)));
+    Rpc::new("salvage.open", |context, (id, applied)| Box::pin(open(context, id, applied)));
 
-pub(super) static READ: Rpc<(u64, Keys), Page> = Rpc::new("salvage.read", |here, (id, keys)| {
-    Box::pin(with_rows(here, id, move |salvage| {
+pub(super) static READ: Rpc<(u64, Keys), Page> = Rpc::new("salvage.read", |context, (id, keys)| {
+    Box::pin(with_rows(context, id, move |salvage| {
         let (rows, until) = salvage.certain_rows(&keys, PAGE_BYTES)?;
         Ok((keys.start..until, rows))
     }))
@@ -57,8 +57,8 @@ pub(super) static READ: Rpc<(u64, Keys), Page> = Rpc::new("salvage.read", |here,
 
 /// Takes a page of another replica, and the gaps of that one. Returns the gaps that are left.
 pub(super) static FILL: Rpc<(u64, Page, Vec<Keys>), Vec<Keys>> =
-    Rpc::new("salvage.fill", |here, (id, (keys, rows), gaps)| {
-        Box::pin(with_rows(here, id, move |salvage| {
+    Rpc::new("salvage.fill", |context, (id, (keys, rows), gaps)| {
+        Box::pin(with_rows(context, id, move |salvage| {
             salvage.fill(&keys, rows, &gaps)?;
             Ok(salvage.gaps().to_vec())
         }))
@@ -66,15 +66,15 @@ pub(super) static FILL: Rpc<(u64, Page, Vec<Keys>), Vec<Keys>> =
 
 /// Lets the state machine mend the rows in memory. The flag says whether entries are waiting for them.
 pub(super) static MEND: Rpc<(u64, bool), SalvageLosses> =
-    Rpc::new("salvage.mend", |here, (id, are_waiting)| {
-        let handle = here.service.handle().clone();
-        let shard = here.shard;
-        Box::pin(with_rows(here, id, move |salvage| mend(&handle, shard, salvage, are_waiting)))
+    Rpc::new("salvage.mend", |context, (id, are_waiting)| {
+        let handle = context.service.handle().clone();
+        let shard = context.shard;
+        Box::pin(with_rows(context, id, move |salvage| mend(&handle, shard, salvage, are_waiting)))
     });
 
-pub(super) static STAGE: Rpc<u64, ()> = Rpc::new("salvage.stage", |here, id| {
-    let handle = here.service.handle().clone();
-    let work = work(here, id);
+pub(super) static STAGE: Rpc<u64, ()> = Rpc::new("salvage.stage", |context, id| {
+    let handle = context.service.handle().clone();
+    let work = work(context, id);
     Box::pin(blocking(move || {
         let work = work?;
         let salvage = work.rows.lock().take().ok_or_else(interrupted)?;
@@ -83,10 +83,10 @@ pub(super) static STAGE: Rpc<u64, ()> = Rpc::new("salvage.stage", |here, id| {
     }))
 });
 
-pub(super) static REPLACE: Rpc<u64, ()> = Rpc::new("salvage.replace", |here, id| {
+pub(super) static REPLACE: Rpc<u64, ()> = Rpc::new("salvage.replace", |context, id| {
     Box::pin(async move {
-        let staged = work(here, id)?.staged.lock().take().ok_or_else(interrupted)?;
-        let has_begun = here.local().look(move |driver| driver.replace_rows(id, staged)).await?;
+        let staged = work(context, id)?.staged.lock().take().ok_or_else(interrupted)?;
+        let has_begun = context.local().look(move |driver| driver.replace_rows(id, staged)).await?;
         has_begun.then_some(()).ok_or_else(interrupted)
     })
 });
@@ -105,16 +105,16 @@ pub(super) fn interrupted() -> Error {
     refusal("a replica has restarted, has a full disk, or takes part in another salvage; give the same command again").into()
 }
 
-async fn open(here: RpcContext<'_>, id: u64, applied: Index) -> Result<Vec<Keys>, Error> {
-    let shard = here.shard;
-    let view = here
+async fn open(context: RpcContext<'_>, id: u64, applied: Index) -> Result<Vec<Keys>, Error> {
+    let shard = context.shard;
+    let view = context
         .local()
         .look(move |driver| driver.paused_view(shard, id, applied))
         .await?
         .ok_or_else(interrupted)?;
     let work = Arc::new(SalvageState::default());
-    let earlier = here.service.0.jobs.salvages.work.lock().insert(shard, (id, Arc::clone(&work)));
-    tokio::spawn(expire(here.service.clone(), Arc::clone(&work)));
+    let earlier = context.service.0.jobs.salvages.work.lock().insert(shard, (id, Arc::clone(&work)));
+    tokio::spawn(expire(context.service.clone(), Arc::clone(&work)));
 
     blocking(move || {
         // The rows of the preview must not double the memory.
@@ -155,16 +155,16 @@ fn mend(
     )
 }
 
-fn work(here: RpcContext<'_>, id: u64) -> Result<Arc<SalvageState>, Error> {
-    let found = here.service.0.jobs.salvages.work.lock().get(&here.shard).cloned();
+fn work(context: RpcContext<'_>, id: u64) -> Result<Arc<SalvageState>, Error> {
+    let found = context.service.0.jobs.salvages.work.lock().get(&context.shard).cloned();
     found.filter(|(known, _)| *known == id).map(|(_, work)| work).ok_or_else(interrupted)
 }
 
 async fn with_rows<T: Send + 'static>(
-    here: RpcContext<'_>,
+    context: RpcContext<'_>,
     id: u64,
     run: impl FnOnce(&mut ShardSalvage) -> Result<T, ReplicaFault> + Send + 'static,
 ) -> Result<T, Error> {
-    let work = work(here, id)?;
+    let work = work(context, id)?;
     blocking(move || Ok(run(work.rows.lock().as_mut().ok_or_else(interrupted)?)?)).await
 }

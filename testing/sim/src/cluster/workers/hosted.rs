@@ -153,7 +153,7 @@ impl HostedWorker {
         None
     }
 
-    /// Begins the runs that have a place, and gives back those that were stopped or have waited too long.
+    /// Begins the runs that have a slot, and gives back those that were stopped or have waited too long.
     fn begin_handlers(&mut self, truth: &mut AttemptOracle, now: Millis) -> CheckResult {
         let mut taken = BTreeMap::<HandlerId, u32>::new();
         for run in self.runs.values().filter(|run| matches!(run.state, State::Running(_))) {
@@ -163,13 +163,13 @@ impl HostedWorker {
         for (id, run) in &mut self.runs {
             let State::Waiting { since } = run.state else { continue };
             let taken = taken.entry(run.ticket.handler).or_default();
-            let has_place = *taken < self.opening.rules.size.concurrency;
-            ensure!(has_place || self.opening.rules.is_buffered, "P13", "run {id:?} has no place");
+            let has_slot = *taken < self.opening.rules.size.concurrency;
+            ensure!(has_slot || self.opening.rules.is_buffered, "P13", "run {id:?} has no slot");
 
             let said = if run.told.is_some() || since + READY_WAIT_MAX <= now {
                 run.state = State::Finished(LeaseVerdict::Unsent);
                 RunReport::Finished(*id, LeaseVerdict::Unsent, DurationMs(0))
-            } else if has_place && self.busy_until <= now {
+            } else if has_slot && self.busy_until <= now {
                 truth.begun(run.ticket.id)?;
                 *taken += 1;
                 run.state = State::Running(Running::new(now));

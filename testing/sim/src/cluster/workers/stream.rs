@@ -292,7 +292,7 @@ impl Stream {
                     is_managed: true,
                     ..ConsumerOptions::default()
                 };
-                let sink = Box::new(Sink(key.lane, call.inbox.clone()));
+                let sink = Box::new(Sink(key.subscription, call.inbox.clone()));
 
                 leader.write(world, WriteRequest::Open { consumer, queue, name, lease, terms, sink });
                 leader.write(world, WriteRequest::Credit { consumer, tasks: 0, bytes: CREDIT_BYTES });

@@ -43,7 +43,7 @@ struct Life {
     id: String,
     process: z4_worker::IsolationCoordinator,
     pool: SlotPool<Delivery, u64>,
-    lanes: Vec<SubscriptionId>,
+    subscriptions: Vec<SubscriptionId>,
     link: Option<Link>,
     /// The leases that the worker knows, until their settlement is answered.
     held: BTreeSet<LeaseKey>,
@@ -75,13 +75,14 @@ impl Life {
         let mut process = z4_worker::IsolationCoordinator::default();
         let mut pool =
             SlotPool::new(PoolLimits { concurrency, hold: 2 * concurrency, total: None }, &mut process);
-        let lanes = (0..queues).map(|_| pool.add_lane(SubscriptionPriority::default())).collect();
+        let subscriptions =
+            (0..queues).map(|_| pool.add_subscription(SubscriptionPriority::default())).collect();
         let (held, running, alone, outbox) = Default::default();
         Self {
             id,
             process,
             pool,
-            lanes,
+            subscriptions,
             link: None,
             held,
             running,
@@ -166,9 +167,9 @@ impl Process for Worker {
 
     fn disconnect(&mut self, world: &mut ClusterSimulation) {
         let Some(streams) = self.life.link.as_ref().map(|link| link.streams.clone()) else { return };
-        for (lane, consumer) in streams {
+        for (subscription, consumer) in streams {
             self.write(world, WriteRequest::Leave { consumer, how: z4_task_shard::DisconnectReason::Broken });
-            self.life.pool.disconnected(lane);
+            self.life.pool.disconnected(subscription);
         }
         self.life.link = None;
     }
@@ -191,23 +192,28 @@ impl Worker {
         let Some(host) = world.task_leader().filter(|_| self.life.link.is_none()) else { return };
         let (life, inbox) = (&mut self.life, Inbox::default());
         let mut streams = BTreeMap::new();
-        for (&lane, queue) in life.lanes.iter().zip(&self.queues) {
+        for (&subscription, queue) in life.subscriptions.iter().zip(&self.queues) {
             self.counter += 1;
             let consumer = ConsumerId(self.number << 32 | self.counter);
-            let held = life.held.iter().filter(|lease| lease.lane == lane).map(|lease| lease.token).collect();
+            let held = life
+                .held
+                .iter()
+                .filter(|lease| lease.subscription == subscription)
+                .map(|lease| lease.token)
+                .collect();
             let terms = ConsumerOptions {
                 owner: LeaseOwner::of(queue, &life.id),
                 held: Some(held),
                 is_managed: true,
                 ..ConsumerOptions::default()
             };
-            let sink = Box::new(Sink(lane, inbox.clone()));
+            let sink = Box::new(Sink(subscription, inbox.clone()));
             let (queue, name) = (queue.clone(), life.id.clone());
             world
                 .write_to(host, WriteRequest::Open { consumer, queue, name, lease: self.lease, terms, sink });
             world.write_to(host, WriteRequest::Credit { consumer, tasks: 0, bytes: CREDIT_BYTES });
-            streams.insert(lane, consumer);
-            life.pool.connected(lane);
+            streams.insert(subscription, consumer);
+            life.pool.connected(subscription);
         }
         life.link =
             Some(Link { host, life: world.nodes[host].lives, streams, inbox, heard_at: now, in_flight: 0 });
@@ -232,17 +238,22 @@ impl Worker {
     ) -> CheckResult {
         for mail in self.life.link.as_ref().map(|link| link.inbox.take()).unwrap_or_default() {
             match mail {
-                HostMessage::Tasks(lane, tasks) => self.delivered(lane, &tasks, world, truth)?,
-                HostMessage::Recall(lane, LeaseRecall::Paused) => self.life.pool.paused(lane),
-                HostMessage::Recall(lane, LeaseRecall::Revoked(leases)) => {
+                HostMessage::Tasks(subscription, tasks) => {
+                    self.delivered(subscription, &tasks, world, truth)?
+                }
+                HostMessage::Recall(subscription, LeaseRecall::Paused) => self.life.pool.paused(subscription),
+                HostMessage::Recall(subscription, LeaseRecall::Revoked(leases)) => {
                     for (token, why) in leases {
                         let stop = if why == RevocationReason::TimeLimit {
                             StopReason::TimeLimit
                         } else {
                             StopReason::LeaseLost
                         };
-                        let found =
-                            self.life.held.iter().find(|lease| (lease.lane, lease.token) == (lane, token));
+                        let found = self
+                            .life
+                            .held
+                            .iter()
+                            .find(|lease| (lease.subscription, lease.token) == (subscription, token));
                         let Some(&lease) = found else { continue };
                         if stop == StopReason::TimeLimit {
                             world.reached.reach("time limit reached");
@@ -262,7 +273,7 @@ impl Worker {
 
     fn delivered(
         &mut self,
-        lane: SubscriptionId,
+        subscription: SubscriptionId,
         tasks: &[Delivery],
         world: &mut ClusterSimulation,
         truth: &AttemptOracle,
@@ -270,7 +281,7 @@ impl Worker {
         for Delivery { pick, body, .. } in tasks {
             world.note(format_args!("worker {} gets {pick:?} {:?}", self.number, body.care));
             truth.counted(pick.id, pick.failures)?;
-            let lease = LeaseKey { id: pick.id, lane, token: pick.token };
+            let lease = LeaseKey { id: pick.id, subscription, token: pick.token };
             let first =
                 if pick.has_time_limit { z4_worker::BEGUN_AFTER } else { DurationMs(self.lease.0 / 2) };
             self.life.held.insert(lease);
@@ -282,7 +293,7 @@ impl Worker {
             }
         }
         let convert = |task: &Delivery| arrived(task.clone()).delivery;
-        self.life.pool.delivered(lane, tasks.iter().map(convert), self.read_at);
+        self.life.pool.delivered(subscription, tasks.iter().map(convert), self.read_at);
         Ok(())
     }
 
@@ -362,9 +373,10 @@ impl Worker {
                 self.life.alone.insert(lease);
                 self.life.outbox.push((lease, LeaseVerdict::Alone { ttl: self.lease, is_alone: alone }));
             }
-            PoolAction::Credit { lane, tasks } => {
+            PoolAction::Credit { subscription, tasks } => {
                 let consumer =
-                    self.life.link.as_ref().expect("only connected lanes get credit").streams[&lane];
+                    self.life.link.as_ref().expect("only connected subscriptions get credit").streams
+                        [&subscription];
                 self.write(world, WriteRequest::Credit { consumer, tasks, bytes: 0 });
             }
             PoolAction::Beside(lease) => {

@@ -1,7 +1,7 @@
-"""The places of one consumer, and the runs that wait for them.
+"""The slots of one consumer, and the runs that wait for them.
 
 The stream's thread adds the runs that the host sends. Whoever calls the function takes them from here, at the last
-moment. So a place goes from one short task to the next without waiting for another thread, and a run that is cancelled
+moment. So a slot goes from one short task to the next without waiting for another thread, and a run that is cancelled
 while the event loop is blocked never begins.
 
     offer ──► waiting ── take ──► running ── leave ──►
@@ -30,15 +30,15 @@ log = logging.getLogger("z4")
 WAIT_MAX = 0.2
 """A run that has not begun after so many seconds is given back, so that another worker can have it."""
 STALL_MAX = 2.0
-"""If free places stay unused, as when the event loop is blocked, we do not offer them for up to so many seconds."""
+"""If free slots stay unused, as when the event loop is blocked, we do not offer them for up to so many seconds."""
 HUNG_MAX = 64
-"""How many functions may go on without a place. Further ones keep theirs, so that memory has a limit."""
+"""How many functions may go on without a slot. Further ones keep theirs, so that memory has a limit."""
 
 
 class Run(Attempt):
     """A task that the host has told us to begin. We keep it until the host has confirmed its outcome."""
 
-    #: Whether all places were taken when it came.
+    #: Whether all slots were taken when it came.
     is_buffered = False
     #: Whether it has a time limit and has begun. Each new host must be told.
     is_timed = False
@@ -57,8 +57,8 @@ class Run(Attempt):
         self.handler = begin.handler
 
 
-class Places:
-    """Any thread may use it. It calls `resumed` when places are used again after a stall."""
+class Slots:
+    """Any thread may use it. It calls `resumed` when slots are used again after a stall."""
 
     def __init__(self, count: int, total: Optional[int], resumed: Callable[[], object]) -> None:
         self.count = count
@@ -73,7 +73,7 @@ class Places:
         self._running: Set[Run] = set()
         self._hung: Set[Run] = set()
         self._stalled_until = 0.0
-        #: The running ones that are settled already: until when the host may take their places for free, and the rest.
+        #: The running ones that are settled already: until when the host may take their slots for free, and the rest.
         self._lingering: Dict[Run, float] = {}
         self._hidden: Set[Run] = set()
 
@@ -84,7 +84,7 @@ class Places:
         return min(len(self._waiting), self._free()) if self._waiting else 0
 
     def take(self, now: float) -> Optional[Run]:
-        """Gives a free place to the oldest run, and returns it."""
+        """Gives a free slot to the oldest run, and returns it."""
         with self._lock:
             if self._stalled_until:
                 self._stalled_until = 0.0
@@ -102,7 +102,7 @@ class Places:
             return run
 
     def linger(self, run: Run, until: float) -> None:
-        """Notes that a run is settled but goes on. If it has not ended by then, the host must not fill its place."""
+        """Notes that a run is settled but goes on. If it has not ended by then, the host must not fill its slot."""
         with self._lock:
             self._lingering[run] = until
 
@@ -160,7 +160,7 @@ class Places:
         return runs
 
     def abandon(self, run: Run) -> None:
-        """Frees the place of a function that has ignored its time limit."""
+        """Frees the slot of a function that has ignored its time limit."""
         with self._lock:
             if run not in self._running:
                 return
@@ -169,12 +169,12 @@ class Places:
             hung = len(self._hung)
 
         if hung > HUNG_MAX:
-            log.error("task %s keeps its place, as %d functions hang; restart this worker", run.begin.task.id, hung)
+            log.error("task %s keeps its slot, as %d functions hang; restart this worker", run.begin.task.id, hung)
         else:
             log.warning("task %s still runs after its time limit, and is given up", run.begin.task.id)
 
     def running(self) -> List[Run]:
-        """Returns the runs that have a place."""
+        """Returns the runs that have a slot."""
         with self._lock:
             return list(self._running)
 
@@ -183,9 +183,9 @@ class Places:
         return len(self._waiting)
 
     def usable(self) -> int:
-        """Returns how many places the host should fill."""
-        places = min(self._capacity(), len(self._running)) if self._stalled_until else self._capacity()
-        return max(places - len(self._hidden), 0)
+        """Returns how many slots the host should fill."""
+        slots = min(self._capacity(), len(self._running)) if self._stalled_until else self._capacity()
+        return max(slots - len(self._hidden), 0)
 
     def timer(self) -> float:
         """Returns when `overdue` must be called again."""
