@@ -139,6 +139,7 @@ impl FailureExt for Failure {
             return from_foreign(status);
         };
         Self {
+            detail: None,
             kind: own_kind(status.code(), &info.reason),
             reason: Cow::Owned(info.reason.clone()),
             message: status.message().to_owned(),
@@ -165,6 +166,7 @@ impl FailureExt for Failure {
 
     fn from_pb(failure: v1::Failure) -> Self {
         Self {
+            detail: None,
             kind: own_kind(Code::from(failure.code), &failure.reason),
             reason: Cow::Owned(failure.reason),
             message: failure.message,
