@@ -179,7 +179,7 @@ impl BulkAction {
                 Self::Run => ("tasks-run", "run"),
                 Self::Cancel | Self::Purge => ("tasks-cancelled", "cancel"),
             };
-            let which = z4_types::TaskChangeText::filter(None, filter);
+            let which = z4_types::TaskChangeText::filter(None, &filter);
             let text = format!("{verb} {} {which}", things(matched, "task"));
             let change = self.change(visit, None, ids, etags);
             visit.session.call().audited(kind, text, change).await?.1.len() as u64
