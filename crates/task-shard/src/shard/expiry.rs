@@ -11,7 +11,7 @@
 //! | belongs to a managed consumer that is connected, or may just be reconnecting | by its lease duration (`lease_owners.rs`) |
 //!
 //! A holder that stays away gets these ten seconds once, however many outages there are. They are given in steps, so
-//! that the next leader knows how many of them the holder has really had (`absence.rs` in `z4-tasks`).
+//! that the next leader knows how many of them the holder has really had (`lease_absence.rs` in `z4-tasks`).
 //!
 //! This costs nothing as long as consumers extend their leases themselves.
 //!

@@ -1,4 +1,4 @@
-//! Finds the followers of tasks: the blocked tasks that are cancelled if those fail (`workflow/dependencies.rs`).
+//! Finds the dependents of tasks: the blocked tasks that are cancelled if those fail (`workflow/dependencies.rs`).
 //!
 //! This takes two reads. The bucket of a task knows only which buckets wait for it (`workflow/link.rs`). Each of those
 //! knows which of its tasks do.
@@ -68,7 +68,7 @@ pub fn dependents(
 ) -> Result<Vec<DependentTask>, ReplicaFault> {
     let mut found = behind(store, bucket, waits_for, after, limit)?;
     found.extend(behind(store, bucket, final_end(waits_for), after, limit)?);
-    found.sort_by_key(|follower| key::order(&follower.id));
+    found.sort_by_key(|dependent| key::order(&dependent.id));
     found.truncate(limit);
     Ok(found)
 }
