@@ -75,8 +75,8 @@ pub use registry_shard::{PublishedRegistry, change_registry};
 pub use request::CommandRequest;
 pub use rescue::{Reachability, RescueAction, SurvivingReplica};
 pub use routing::{
-    Idempotency, ResponseStream, RetryBackoff, RetryState, Route, RouteAttempt, RouteDestination,
-    RoutedResponse, Router, WaitingCalls,
+    Idempotency, LongPollSlots, ResponseStream, RetryBackoff, RetryState, Route, RouteAttempt,
+    RouteDestination, RoutedResponse, Router,
 };
 pub use running::{Host, Network};
 pub use z4_consensus::ForcedMembership;

@@ -47,7 +47,7 @@ use peers::RpcHandler;
 pub use retries::{Idempotency, RetryState};
 use routes::Routes;
 pub use streams::ResponseStream;
-pub use waiting::{RetryBackoff, WaitingCalls};
+pub use waiting::{LongPollSlots, RetryBackoff};
 
 /// How long a replica has for a stale read while there are others to ask.
 const STALE_ANSWER: Duration = Duration::from_secs(2);
@@ -78,7 +78,7 @@ pub struct Route<'a> {
     /// When the call has to be answered.
     pub deadline: Instant,
     /// Where the call waits, if it is a client's.
-    pub room: Option<&'a WaitingCalls>,
+    pub room: Option<&'a LongPollSlots>,
     /// Whose shares the call uses, here and on the host that answers it.
     pub claim: PoolClaim,
     who: EligibleReplicas,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use z4_host::{Error, FOR_CLIENTS, HostHandle, PoolKind, ResourcePool, WaitingCalls};
+use z4_host::{Error, FOR_CLIENTS, HostHandle, LongPollSlots, PoolKind, ResourcePool};
 use z4_task_shard::{TaskMetrics, TaskShardFactory};
 use z4_types::{Failure, HostId, LeaderHint, ThreadSafe};
 
@@ -33,7 +33,7 @@ pub(crate) struct Shared {
     pub(crate) webhooks: watch::Sender<Option<Arc<dyn crate::webhooks::WebhookBackend>>>,
     pub(crate) denials: Denials,
     pub(crate) task_queues: TaskQueues,
-    room: WaitingCalls,
+    room: LongPollSlots,
     /// Empty if the program has no task shards.
     pub(crate) tasks: Arc<TaskShardFactory>,
     started: tokio::time::Instant,
@@ -65,7 +65,7 @@ impl Service {
             webhooks: watch::Sender::new(None),
             denials: Denials::default(),
             task_queues: TaskQueues::default(),
-            room: WaitingCalls::new(handle.pools()[PoolKind::Waiting].clone(), stopping),
+            room: LongPollSlots::new(handle.pools()[PoolKind::Waiting].clone(), stopping),
             tasks: handle.native().unwrap_or_else(|| TaskShardFactory::new(0)),
             started: tokio::time::Instant::now(),
             consumers: ConsumerTable::new(&handle),
@@ -105,7 +105,7 @@ impl Service {
 
     /// Returns the places for calls that wait.
     #[must_use]
-    pub fn room(&self) -> &WaitingCalls {
+    pub fn room(&self) -> &LongPollSlots {
         &self.0.room
     }
 

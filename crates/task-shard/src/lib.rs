@@ -21,7 +21,7 @@ mod type_stats;
 pub use dispatching::{answer_of, arrived, settlement_of, stop_of};
 pub use firing_times::schedule_out_of_limits;
 pub use kind::{ShardReadContext, TaskShardFactory, read_tasks, with_tasks};
-pub use mover::{BucketMover, ChunkReadRequest, MoveAction, MoveResult};
+pub use mover::{BucketChunkRequest, BucketMover, MoveAction, MoveResult};
 pub use rows::{ShardRows, ShardRowsRef, ViewRows};
 pub use schedule_forecast::{FiringCounts, ScheduleForecaster};
 pub use schedules::{ScheduleChange, SchedulePause, next_slots, preview_slots};

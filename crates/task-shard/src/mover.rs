@@ -54,7 +54,7 @@ pub enum MoveAction {
     /// Propose this step to the target, on the host that leads it.
     Target(MoveCommand),
     /// Run this on the driver's thread.
-    Read(ChunkReadRequest),
+    Read(BucketChunkRequest),
     /// Change the registry.
     Registry(BucketCommand),
 }
@@ -74,14 +74,14 @@ pub enum MoveResult {
 
 /// A request for the next rows of the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ChunkReadRequest {
+pub struct BucketChunkRequest {
     shard: ShardId,
     attempt: MoveAttempt,
     number: u64,
     limit: u32,
 }
 
-impl ChunkReadRequest {
+impl BucketChunkRequest {
     /// Reads the rows from this host's replica.
     pub fn run(self, driver: &mut Driver<HostMachine>) -> MoveResult {
         let chunk = driver.applied(self.shard).and_then(|shown| {
@@ -196,7 +196,9 @@ impl BucketMover {
         Some(match &self.stage {
             Stage::Start => source(MoveOperation::Start(buckets)),
             Stage::Prepare => target(MoveOperation::Prepare(buckets, limit)),
-            Stage::Read => MoveAction::Read(ChunkReadRequest { shard: from, attempt, number: chunks, limit }),
+            Stage::Read => {
+                MoveAction::Read(BucketChunkRequest { shard: from, attempt, number: chunks, limit })
+            }
             Stage::Rows(chunk) => target(MoveOperation::Rows(chunks, chunk.rows.clone())),
             Stage::Freeze => source(MoveOperation::Freeze(round)),
             Stage::Thaw(_) => source(MoveOperation::Thaw(round)),

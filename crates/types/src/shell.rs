@@ -8,18 +8,18 @@
 
 // Names from 0.2.0, kept so that existing programs compile.
 #[doc(hidden)]
-pub use self::ShellCommand as Command;
+pub use self::QuotedCommand as Command;
 
 /// A command line with quoted values, which is safe to paste into a shell.
 #[derive(Debug)]
 #[must_use]
-pub struct ShellCommand {
+pub struct QuotedCommand {
     line: String,
     /// The first argument that starts with a hyphen, and all later ones. They go at the end, after `--`.
     last: String,
 }
 
-impl ShellCommand {
+impl QuotedCommand {
     /// Begins a `z4t` command with `words`, which are not quoted.
     pub fn z4t(words: &str) -> Self {
         Self { line: format!("z4t {words}"), last: String::new() }
@@ -88,9 +88,9 @@ mod tests {
     #[test]
     fn a_value_cannot_break_out_of_a_command() {
         let command =
-            ShellCommand::z4t("queue pause").value("a/b").option("note", "it's $(x)").option("author", "");
+            QuotedCommand::z4t("queue pause").value("a/b").option("note", "it's $(x)").option("author", "");
         assert_eq!(command.text(), r"z4t queue pause a/b --note 'it'\''s $(x)'");
-        let command = ShellCommand::z4t("schedule pause").value("--help").value("daily").option("note", "-");
+        let command = QuotedCommand::z4t("schedule pause").value("--help").value("daily").option("note", "-");
         assert_eq!(command.text(), "z4t schedule pause --note=- -- --help daily");
         assert_eq!(quoted(r"\n\'; x"), r"'\n'\\''\''; x'");
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use tokio::task::JoinSet;
 use z4_client::{Attention, Client, Concern, Obstacle, OverviewRequest, QueueSummary};
-use z4_types::shell::ShellCommand;
+use z4_types::shell::QuotedCommand;
 
 use crate::output::Text;
 use crate::session::Session;
@@ -103,17 +103,17 @@ pub(super) fn trouble(concern: &Concern) -> Text {
 
 /// Returns the command that shows more.
 pub(super) fn next_command(queue: &str, concern: &Concern) -> String {
-    let on_queue = |words| ShellCommand::z4t(words).value(queue);
+    let on_queue = |words| QuotedCommand::z4t(words).value(queue);
     let command = match concern.attention() {
         Attention::Failing => on_queue("queue failures"),
         Attention::Interrupted => on_queue("consumer list"),
-        Attention::Stuck => ShellCommand::z4t("task get").value(&concern.task_id),
+        Attention::Stuck => QuotedCommand::z4t("task get").value(&concern.task_id),
         Attention::ScheduleSkips => on_queue("schedule history").value(&concern.schedule),
         Attention::Expiring => on_queue("task list").option("state", "expired"),
         Attention::Full => on_queue("queue get"),
         Attention::BatchOpen => on_queue("batch list"),
         Attention::OutgoingStuck if !concern.target_queue.is_empty() => {
-            ShellCommand::z4t("queue get").value(&concern.target_queue)
+            QuotedCommand::z4t("queue get").value(&concern.target_queue)
         }
         _ => on_queue("queue explain"),
     };

@@ -9,7 +9,7 @@ use z4_access::Verb;
 use z4_client::{ClusterChange, ErrorKind, Millis};
 use z4_proto::convert::millis;
 use z4_proto::reason;
-use z4_types::shell::ShellCommand;
+use z4_types::shell::QuotedCommand;
 
 use super::whoami::may;
 use crate::args::{Audit, ClusterEvents, Feed};
@@ -31,7 +31,7 @@ enum View {
 pub(super) async fn run(z4: &Session, events: ClusterEvents) -> Result<(), Failure> {
     if !events.cluster {
         let queue = events.queue.as_deref().unwrap_or("QUEUE");
-        let of_queue = ShellCommand::z4t("queue events").value(queue).text();
+        let of_queue = QuotedCommand::z4t("queue events").value(queue).text();
         return Err(Failure::Usage(format!("use `z4t events --cluster`, or `{of_queue}`")));
     }
     View::All.show(z4, events.feed).await

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use z4_client::{FailureCount, Failures};
-use z4_types::shell::ShellCommand;
+use z4_types::shell::QuotedCommand;
 
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text, TextTone};
@@ -71,7 +71,7 @@ fn advise(queue: &str, first: &FailureCount) {
         output::talk(format_args!("the first cause is at {}", output::harmless(&first.location)));
     }
     let verb = if first.dead > 0 { "task redrive" } else { "task run" };
-    let retry = ShellCommand::z4t(verb).value(queue).option("filter", &first.filter);
+    let retry = QuotedCommand::z4t(verb).value(queue).option("filter", &first.filter);
     output::talk(format_args!("to see an example: z4t task get {}", first.example_id));
     output::talk(format_args!("to retry those now: {}", retry.text()));
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use z4_backup::{Backup, SavedQueue};
 use z4_client::{Client, ErrorKind};
 use z4_proto::v1::ImportSetupRequest;
-use z4_types::shell::ShellCommand;
+use z4_types::shell::QuotedCommand;
 use z4_types::{Millis, QueueName, TaskId};
 
 use super::backup::meter;
@@ -63,7 +63,7 @@ pub(super) async fn run(
         return Err(error.into());
     }
     client.pause_queue(queue, "restored from a backup", &super::author(None)).await?;
-    let resume = ShellCommand::z4t("queue resume").value(queue).text();
+    let resume = QuotedCommand::z4t("queue resume").value(queue).text();
     output::talk(format_args!("{queue} is paused; when you are ready: {resume}"));
 
     // The settings are first, because they decide whether finished tasks are kept.

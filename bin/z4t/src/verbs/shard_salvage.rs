@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use z4_client::Verified;
 use z4_proto::v1::{Loss, SalvageRequest, SalvageResponse};
-use z4_types::shell::ShellCommand;
+use z4_types::shell::QuotedCommand;
 
 use super::shard_verify::{job_id, read_disks};
 use crate::confirmation::{ConfirmOptions, Preview, some_of};
@@ -37,7 +37,7 @@ pub(super) async fn run(z4: &Session, shard: &str, consent: ConfirmOptions) -> R
 
     output::talk(format_args!("shard {} is salvaged, and its copies agree", shard.name));
     for queue in plan.lost_tasks.keys() {
-        let restore = ShellCommand::z4t("restore FROM").option("queue", queue).text();
+        let restore = QuotedCommand::z4t("restore FROM").option("queue", queue).text();
         output::talk(format_args!("to bring the tasks back from a backup: {restore}"));
     }
     Ok(())

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use z4_client::{Client, Error, ErrorKind, Info, Member, ScheduleStatus, ShardPlacement};
 use z4_proto::{failures_tolerated, impairment};
-use z4_types::shell::ShellCommand;
+use z4_types::shell::QuotedCommand;
 
 use super::attention::{self, Concerns};
 use super::queue_list::Queues;
@@ -335,7 +335,7 @@ fn incomplete(queues: &Queues) -> Option<String> {
 fn of_schedule(schedule: &ScheduleStatus) -> Option<Problem> {
     let ScheduleStatus { queue, name, pause, .. } = schedule;
     let trouble = Text::warn(format!("schedule {name} is paused"));
-    let resume = ShellCommand::z4t("schedule resume").value(queue).value(name);
+    let resume = QuotedCommand::z4t("schedule resume").value(queue).value(name);
     pause.as_ref().map(|_| Problem::new(queue, trouble, resume.text()))
 }
 
@@ -407,14 +407,14 @@ fn of_queues(queues: &Queues, concerns: &Concerns, clock: Clock) -> Vec<Problem>
         }
         if stats.dead > stats.moving {
             let trouble = Text::warn(format!("{} dead", things(stats.dead, "task")));
-            let list = ShellCommand::z4t("task list").value(name).option("state", "dead");
+            let list = QuotedCommand::z4t("task list").value(name).option("state", "dead");
             problems.push(Problem::new(name, trouble, list.text()));
         }
         if let Some(pause) = &queue.pause {
             problems.push(Problem::new(
                 name,
                 Text::warn(paused(pause, clock)),
-                ShellCommand::z4t("queue resume").value(name).text(),
+                QuotedCommand::z4t("queue resume").value(name).text(),
             ));
         }
     }

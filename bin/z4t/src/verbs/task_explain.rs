@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 use z4_client::{Explanation, Obstacle};
-use z4_types::shell::ShellCommand;
+use z4_types::shell::QuotedCommand;
 
 use crate::args::NamedTask;
 use crate::failure::Failure;
@@ -55,12 +55,12 @@ pub(super) async fn warn_of_impaired_hosts(z4: &Session) {
 pub(super) fn fix(said: &Explanation) -> String {
     let command = match said.obstacle() {
         Obstacle::Dead if said.remedy.contains("redrive") => {
-            ShellCommand::z4t("task redrive").value(&said.task)
+            QuotedCommand::z4t("task redrive").value(&said.task)
         }
-        Obstacle::NotDue if !said.task.is_empty() => ShellCommand::z4t("task run").value(&said.task),
-        Obstacle::NoConsumer if said.consumers == 0 => ShellCommand::z4t("consume").value(&said.queue),
+        Obstacle::NotDue if !said.task.is_empty() => QuotedCommand::z4t("task run").value(&said.task),
+        Obstacle::NoConsumer if said.consumers == 0 => QuotedCommand::z4t("consume").value(&said.queue),
         Obstacle::QueuePaused | Obstacle::QueueProbing if said.remedy.contains("resume") => {
-            ShellCommand::z4t("queue resume").value(&said.queue)
+            QuotedCommand::z4t("queue resume").value(&said.queue)
         }
         _ => return said.remedy.clone(),
     };

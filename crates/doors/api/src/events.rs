@@ -13,7 +13,7 @@ use z4_proto::v1::events_server::Events as EventsApi;
 use z4_service::{CallContext, EVENTS_WAIT_MAX};
 use z4_task_shard::EventsRequest;
 use z4_tasks::{EventPage, EventPosition, EventStart, ReadEventsResult, ResumeToken};
-use z4_types::shell::ShellCommand;
+use z4_types::shell::QuotedCommand;
 use z4_types::{ErrorKind, Failure, QueueName, reason};
 
 use crate::convert::{event_filter, events_start, page_size, pb_event, queue_name, resume_token, wait};
@@ -90,7 +90,7 @@ fn page(queue: &QueueName, found: ReadEventsResult) -> Result<EventPage, Failure
             )
         }
         ReadEventsResult::Off => {
-            let set = ShellCommand::z4t("queue set").value(queue.as_str()).option("events-kept", "N").text();
+            let set = QuotedCommand::z4t("queue set").value(queue.as_str()).option("events-kept", "N").text();
             let what = format!("queue {queue} does not keep events; turn them on with `{set}`");
             Failure::new(ErrorKind::Conflict, reason::EVENTS_OFF, what)
         }

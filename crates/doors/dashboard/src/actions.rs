@@ -15,7 +15,7 @@ mod users;
 
 use z4_types::{ErrorKind, Failure};
 
-use crate::formatting::ShellCommand;
+use crate::formatting::QuotedCommand;
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Html, Line, PropertyList, Span, command, paragraph, stack};
@@ -189,7 +189,7 @@ fn cluster(visit: &PageRequest) -> PropertyList {
 }
 
 /// Returns the form of an action. `about` is shown below its fields, and then the command.
-fn form(link: Link, button: &str, fields: Vec<Field>, about: Option<Html>, same: &ShellCommand) -> Form {
+fn form(link: Link, button: &str, fields: Vec<Field>, about: Option<Html>, same: &QuotedCommand) -> Form {
     let form = fields.into_iter().fold(Form::post(link, button), Form::field).previewed();
     form.add(about).add(stack([paragraph(Span::from("The same in a shell").faint()), command(same)]))
 }

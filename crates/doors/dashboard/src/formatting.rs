@@ -1,7 +1,7 @@
 //! Numbers, durations and commands as people read them.
 
 use z4_types::DurationMs;
-pub(crate) use z4_types::shell::ShellCommand;
+pub(crate) use z4_types::shell::QuotedCommand;
 pub(crate) use z4_types::values::{count, rough_size as bytes, things};
 
 /// Returns a measured value with two or three digits: `0.25`, `12`, `1.2k`.

@@ -11,7 +11,7 @@ use z4_net::{RemotePeer, TlsIdentity};
 use z4_service::{Service, Session, SingleSignOn};
 use z4_types::{ErrorKind, Failure, reason};
 
-use crate::formatting::{ShellCommand, sentence};
+use crate::formatting::{QuotedCommand, sentence};
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Notice, Span, Tone, command, paragraph};
@@ -154,7 +154,7 @@ impl Login<'_> {
             Form::post(Link::to("login").with("next", next), "Log in").field(Field::secret("token", "Token"));
         let help =
             paragraph(Span::from("An admin can make you a user. The command prints its token.").faint());
-        let example = command(&ShellCommand::z4t("user create ann --role viewer"));
+        let example = command(&QuotedCommand::z4t("user create ann --role viewer"));
         page.add(Card::plain().add(form).add(help).add(example)).into()
     }
 }

@@ -13,7 +13,7 @@ use std::fmt;
 use askama::Template;
 use z4_types::{ErrorKind, Failure};
 
-use crate::formatting::{ShellCommand, sentence};
+use crate::formatting::{QuotedCommand, sentence};
 use crate::link::Link;
 pub(crate) use chart::{Chart, Colour, Column, Scale};
 pub(crate) use form::{Field, Form};
@@ -95,7 +95,7 @@ pub(crate) fn remark(text: impl Into<Span>) -> Html {
 }
 
 /// Returns a command with a button that copies it.
-pub(crate) fn command(command: &ShellCommand) -> Html {
+pub(crate) fn command(command: &QuotedCommand) -> Html {
     html(&Small::Command { text: &command.text() })
 }
 
@@ -231,7 +231,7 @@ impl EmptyState {
         Self { title, text, command: Html::default() }
     }
 
-    pub(crate) fn command(self, line: &ShellCommand) -> Self {
+    pub(crate) fn command(self, line: &QuotedCommand) -> Self {
         Self { command: command(line), ..self }
     }
 }

@@ -51,7 +51,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(CALL_MAX.as_secs() + MESSAGE_MA
 
 /// Everything that is served on a port.
 pub(crate) struct Calls {
-    pub(crate) room: z4_host::WaitingCalls,
+    pub(crate) room: z4_host::LongPollSlots,
     pub(crate) cluster: Membership,
     pub(crate) logins: Logins,
     pub(crate) handle: HostHandle,

@@ -23,7 +23,7 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 
 /// The places for clients' calls that wait. It closes when the host begins to stop. Clones share the places.
 #[derive(Debug, Clone)]
-pub struct WaitingCalls {
+pub struct LongPollSlots {
     places: ResourcePool,
     closed: watch::Receiver<bool>,
 }
@@ -37,7 +37,7 @@ pub struct RetryBackoff {
     place: Option<PoolPermit>,
 }
 
-impl WaitingCalls {
+impl LongPollSlots {
     /// Returns a room that closes when `closed` becomes true.
     #[must_use]
     pub fn new(places: ResourcePool, closed: watch::Receiver<bool>) -> Self {
@@ -67,7 +67,7 @@ impl RetryBackoff {
     pub async fn wait(
         &mut self,
         deadline: Instant,
-        room: Option<(&WaitingCalls, PoolClaim)>,
+        room: Option<(&LongPollSlots, PoolClaim)>,
     ) -> Result<bool, Failure> {
         self.last = (self.last * 2).clamp(PAUSE_FIRST, PAUSE_MAX);
         self.total += self.last;

@@ -12,7 +12,7 @@ use z4_service::Verb;
 use z4_types::{Failure, TaskId};
 
 use super::{Question, cluster, form, removal};
-use crate::formatting::{ShellCommand, count, things};
+use crate::formatting::{QuotedCommand, count, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Notice, PropertyList, Span, Tone, paragraph, progress, stack};
@@ -241,16 +241,16 @@ impl BulkAction {
         if filter == states { filter.to_owned() } else { format!("{states} AND ({filter})") }
     }
 
-    fn command(self, visit: &PageRequest) -> ShellCommand {
+    fn command(self, visit: &PageRequest) -> QuotedCommand {
         let (queue, filter) = (visit.get("queue"), visit.get("filter"));
         let words = format!("task {}", self.words()[0].to_lowercase());
         match (self, purged(visit).0) {
-            (Self::Purge, "all") => ShellCommand::z4t("queue purge").value(queue).then("--all"),
-            (Self::Purge, which) => ShellCommand::z4t("queue purge").value(queue).option("state", which),
-            _ if queue.is_empty() => ShellCommand::z4t("task search")
+            (Self::Purge, "all") => QuotedCommand::z4t("queue purge").value(queue).then("--all"),
+            (Self::Purge, which) => QuotedCommand::z4t("queue purge").value(queue).option("state", which),
+            _ if queue.is_empty() => QuotedCommand::z4t("task search")
                 .value(&self.narrowed(filter))
                 .then(&format!("-o json | jq -r .id | xargs z4t {words}")),
-            _ => ShellCommand::z4t(&words)
+            _ => QuotedCommand::z4t(&words)
                 .value(queue)
                 .option("filter", if filter.is_empty() { "state = dead" } else { filter }),
         }

@@ -6,7 +6,7 @@ use z4_service::{Resource, Verb};
 use z4_types::{ErrorKind, Failure};
 
 use super::{Question, cluster, form, or_word};
-use crate::formatting::{ShellCommand, count, things};
+use crate::formatting::{QuotedCommand, count, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Line, Notice, Span, Tone, paragraph, progress, stack};
@@ -47,7 +47,7 @@ impl ByPattern {
 
         let help = "The beginning of their names and a star, such as mail/*.";
         let mut fields = vec![Field::text("pattern", "Which queues?").required().help(help)];
-        let mut same = ShellCommand::z4t(&format!("queue {}", verb.to_lowercase())).value(pattern);
+        let mut same = QuotedCommand::z4t(&format!("queue {}", verb.to_lowercase())).value(pattern);
         if self == Self::Pause {
             fields.push(Field::text("note", "Why?").help("Your colleagues see this note."));
             same = same.option("note", visit.get("note"));

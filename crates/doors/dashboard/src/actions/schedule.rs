@@ -9,7 +9,7 @@ use z4_types::Failure;
 
 use super::{Question, form, or_word};
 use crate::clock::{Clock, millis};
-use crate::formatting::{ShellCommand, sentence, span};
+use crate::formatting::{QuotedCommand, sentence, span};
 use crate::link::Link;
 use crate::parts::{Field, Html, Span, Table, Tone, paragraph, remark, row, stack, without_field};
 use crate::payload::editable;
@@ -47,7 +47,7 @@ pub(super) async fn ask_to_create(visit: &PageRequest) -> Result<Question, Failu
     ];
     fields.extend(self::fields(true));
 
-    let same = ShellCommand::z4t("schedule create")
+    let same = QuotedCommand::z4t("schedule create")
         .value(or_word(link.get("queue"), "QUEUE"))
         .value(or_word(link.get("name"), "NAME"));
     let given = PATHS.iter().filter(|(name, _)| !link.get(name).is_empty());
@@ -72,7 +72,7 @@ pub(super) async fn ask_to_edit(visit: &PageRequest) -> Result<Question, Failure
     let (old, has_payload) = stored(visit).await?;
     let link = old.values.iter().fold(visit.link.clone(), |link, (name, value)| link.or(name, value));
 
-    let same = ShellCommand::z4t("schedule set").value(queue).value(name);
+    let same = QuotedCommand::z4t("schedule set").value(queue).value(name);
     let same = changes(visit, &old).fold(same, |same, (name, _)| with_option(same, &link, name));
     let kept =
         "The payload stays as it is. It is binary, large or hidden from you, so it cannot be edited here.";
@@ -163,7 +163,7 @@ fn fields(has_payload: bool) -> Vec<Field> {
     fields
 }
 
-fn with_option(command: ShellCommand, link: &Link, name: &str) -> ShellCommand {
+fn with_option(command: QuotedCommand, link: &Link, name: &str) -> QuotedCommand {
     match (name, link.get(name).trim()) {
         ("payload", _) => command.then("--payload").payload(&link.lines(name)),
         (_, "") => command.option("unset", name),

@@ -7,7 +7,7 @@ use z4_types::{Failure, reason};
 
 use super::bulk::BulkAction;
 use super::{Question, cluster, form, removal};
-use crate::formatting::{ShellCommand, sentence, things};
+use crate::formatting::{QuotedCommand, sentence, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::pages::state_badge;
@@ -29,7 +29,7 @@ pub(super) async fn question(visit: &PageRequest, action: BulkAction) -> Result<
         about.push(paragraph("This cannot be undone."));
     }
 
-    let same = ShellCommand::z4t(&format!("task {}", verb.to_lowercase()));
+    let same = QuotedCommand::z4t(&format!("task {}", verb.to_lowercase()));
     let same = ids.iter().fold(same, |same, id| same.value(id));
     let button = format!("{verb} {}", things(ids.len() as u64, "task"));
     let form =

@@ -10,7 +10,7 @@ use z4_types::queue_settings::{HIDDEN, SETTINGS, SettingKind, SettingSection, Se
 use z4_types::{Failure, reason};
 
 use super::{Question, form, see};
-use crate::formatting::{ShellCommand, sentence};
+use crate::formatting::{QuotedCommand, sentence};
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Notice, Span, Tone, code, paragraph, stack};
@@ -158,8 +158,8 @@ fn second_field(setting: &SettingSpec) -> Option<(&'static str, Field)> {
     Some((flag, Field::text(flag, label).help(help)))
 }
 
-fn command(visit: &PageRequest, config: &QueueConfig) -> ShellCommand {
-    let mut same = ShellCommand::z4t("queue set").value(&config.queue);
+fn command(visit: &PageRequest, config: &QueueConfig) -> QuotedCommand {
+    let mut same = QuotedCommand::z4t("queue set").value(&config.queue);
     for (setting, [text, second]) in changes(visit, config) {
         same = match setting.kind {
             _ if text.is_empty() => same.option("unset", setting.flag),

@@ -7,7 +7,7 @@ use z4_service::{Resource, Verb};
 use z4_types::{Failure, Millis, reason};
 
 use super::{Question, cluster, form, removal};
-use crate::formatting::{ShellCommand, things};
+use crate::formatting::{QuotedCommand, things};
 use crate::link::Link;
 use crate::parts::{Field, Notice, Tone, paragraph, stack};
 use crate::request::{ApiResult as _, PageRequest, queue_or_any};
@@ -158,7 +158,7 @@ impl SingleAction {
             Subject::Host => ("cluster", "host", visit.get("host"), Verb::Operate, Resource::Cluster),
         };
         visit.session.authorize(verb, resource)?;
-        let same = ShellCommand::z4t(words);
+        let same = QuotedCommand::z4t(words);
         let same = if matches!(subject, Subject::Schedule) { same.value(queue) } else { same }.value(name);
         let (fields, about, same) = match self {
             Self::PauseQueue | Self::PauseSchedule => {

@@ -15,7 +15,7 @@ use z4_types::{Failure, Millis, reason};
 
 use super::single::{new_time, only};
 use super::{Question, form, or_word};
-use crate::formatting::{ShellCommand, shortened, span};
+use crate::formatting::{QuotedCommand, shortened, span};
 use crate::link::Link;
 use crate::parts::{Field, Html, PropertyList, Span, Tone, paragraph, remark, stack};
 use crate::payload::editable;
@@ -150,7 +150,7 @@ pub(super) async fn ask_to_edit(visit: &PageRequest) -> Result<Question, Failure
     // `task retry` can change only the payload.
     let needs_two = is_dead && (changed.labels.is_some() || changed.priority.is_some());
     let mut same =
-        ShellCommand::z4t(if is_dead && !needs_two { "task retry" } else { "task update" }).value(&task.id);
+        QuotedCommand::z4t(if is_dead && !needs_two { "task retry" } else { "task update" }).value(&task.id);
     if let Some(payload) = &changed.payload {
         same = same.then("--payload").payload(payload);
     }
@@ -225,8 +225,8 @@ fn filled(visit: &PageRequest, original: &Task) -> Link {
     visit.link.clone().or("queue", &original.queue).or("type", &original.r#type).or("group", &original.group)
 }
 
-fn push_command(visit: &PageRequest, link: &Link, original: &Task) -> ShellCommand {
-    let same = ShellCommand::z4t("task push").value(or_word(link.get("queue"), "QUEUE"));
+fn push_command(visit: &PageRequest, link: &Link, original: &Task) -> QuotedCommand {
+    let same = QuotedCommand::z4t("task push").value(or_word(link.get("queue"), "QUEUE"));
     let same = match editable(&original.payload) {
         Some(_) => same.payload(&link.lines("payload")),
         None => same.then("@FILE"),
@@ -243,7 +243,7 @@ fn push_command(visit: &PageRequest, link: &Link, original: &Task) -> ShellComma
         .option("keep", &duration(original.keep))
 }
 
-fn with_labels(command: ShellCommand, labels: &str) -> ShellCommand {
+fn with_labels(command: QuotedCommand, labels: &str) -> QuotedCommand {
     labels.lines().fold(command, |command, line| command.option("meta", line))
 }
 

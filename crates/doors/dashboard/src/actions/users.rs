@@ -9,7 +9,7 @@ use z4_types::values::{parse_size, size_text};
 use z4_types::{Failure, reason};
 
 use super::{Question, cluster, form, or_word, see};
-use crate::formatting::ShellCommand;
+use crate::formatting::QuotedCommand;
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Notice, Span, Tone, code, paragraph, stack};
@@ -76,7 +76,7 @@ impl UserChange {
         let [button, words, what] = self.words();
         let user = visit.get("user");
         let mut link = visit.link.clone();
-        let mut same = ShellCommand::z4t(words).value(or_word(user, "NAME"));
+        let mut same = QuotedCommand::z4t(words).value(or_word(user, "NAME"));
         let mut about = cluster(visit);
         let mut fields = Vec::new();
 

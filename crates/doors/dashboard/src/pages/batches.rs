@@ -7,7 +7,7 @@ use z4_types::{Failure, labels};
 
 use super::queue::Queue;
 use crate::clock::millis;
-use crate::formatting::{ShellCommand, count, shortened, things};
+use crate::formatting::{QuotedCommand, count, shortened, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{
@@ -61,7 +61,7 @@ pub(super) async fn list(visit: &PageRequest) -> Result<Page, Failure> {
         if finished { "No finished batches" } else { "No unfinished batches" },
         "A batch counts many tasks together, and creates a callback when they have ended.",
     );
-    let table = table.or(empty.command(&ShellCommand::z4t("batch open").value(name)));
+    let table = table.or(empty.command(&QuotedCommand::z4t("batch open").value(name)));
 
     let card = Card::new("Batches").note("The oldest first").tools(switch).add(table);
     Ok(queue.page(visit).live().add(card.add(more(&visit.link, &page.next_page_token))))

@@ -11,7 +11,7 @@ use z4_types::{Failure, reason};
 
 use super::queue::Queue;
 use crate::clock::millis;
-use crate::formatting::{ShellCommand, count, sentence, things};
+use crate::formatting::{QuotedCommand, count, sentence, things};
 use crate::frame::Page;
 use crate::parts::{Card, EmptyState, Field, Form, Line, Span, Table, Tabs, Tone, command, remark, row};
 use crate::request::{ApiResult as _, PageRequest, ROWS};
@@ -71,10 +71,10 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
         table.text("Details").spare().rows(events.iter().map(|(queue, event)| row(visit, queue, event)));
     let empty = match silent.first() {
         Some(queue) => EmptyState::new("No events", "A queue keeps events only if its settings say so.")
-            .command(&ShellCommand::z4t("queue set").value(queue).then("--events-kept 10000")),
+            .command(&QuotedCommand::z4t("queue set").value(queue).then("--events-kept 10000")),
         None => EmptyState::new("No events", "New ones show up here within seconds."),
     };
-    let follow = ShellCommand::z4t("task tail").value(pattern);
+    let follow = QuotedCommand::z4t("task tail").value(pattern);
     let follow = (!events.is_empty()).then(|| Card::new("To miss none").add(command(&follow)));
     Ok(page.live().add(card.add(remark(said.join(" "))).add(table.or(empty))).add(follow))
 }

@@ -7,7 +7,7 @@ use z4_kv::{Event, KeyRange, KeyValuePair, KvResponse, RangeQuery, ReadRequest, 
 use z4_service::Deadline;
 use z4_types::{ErrorKind, Failure, hex, reason, unhex};
 
-use crate::formatting::{ShellCommand, count, shortened};
+use crate::formatting::{QuotedCommand, count, shortened};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{
@@ -40,7 +40,7 @@ pub(super) async fn list(visit: &PageRequest) -> Result<Page, Failure> {
     let table = Table::new("Keys").text("Key").text("Value").number("Revision").spare().rows(rows);
     let empty = match prefix[..] {
         [] => EmptyState::new("No keys yet", "The store has etcd's API, so its clients work too.")
-            .command(&ShellCommand::z4t("set config/colour blue")),
+            .command(&QuotedCommand::z4t("set config/colour blue")),
         _ => EmptyState::new("No key begins like this", "Try a shorter prefix."),
     };
     let changes = changes(visit, KeyRange::prefix(prefix), revision).await;

@@ -7,7 +7,7 @@ use z4_types::Failure;
 use super::queue::Queue;
 use super::settings::rate;
 use crate::clock::millis;
-use crate::formatting::{ShellCommand, count};
+use crate::formatting::{QuotedCommand, count};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, EmptyState, Line, Span, Table, Tone, more, row};
@@ -45,7 +45,7 @@ pub(super) async fn groups(visit: &PageRequest) -> Result<Page, Failure> {
         "No groups",
         "Give tasks a group, such as their tenant. The groups take turns, so none can crowd out the others.",
     )
-    .command(&ShellCommand::z4t("task push").value(name).value("hello").option("group", "acme"));
+    .command(&QuotedCommand::z4t("task push").value(name).value("hello").option("group", "acme"));
     Ok(queue
         .page(visit)
         .live()
@@ -95,7 +95,7 @@ pub(super) async fn consumers(visit: &PageRequest) -> Result<Page, Failure> {
         "No consumer is connected",
         "Tasks wait until a worker asks for them. The simplest worker is a command.",
     )
-    .command(&ShellCommand::z4t("consume").value(name).then("--exec ./handle-it"));
+    .command(&QuotedCommand::z4t("consume").value(name).then("--exec ./handle-it"));
     Ok(queue
         .page(visit)
         .live()

@@ -5,7 +5,7 @@ use z4_service::Verb;
 use z4_types::{DurationMs, Failure};
 
 use super::attention;
-use crate::formatting::{ShellCommand, about, count, roughly, things};
+use crate::formatting::{QuotedCommand, about, count, roughly, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, EmptyState, Field, Form, Line, Notice, Span, Table, Tabs, Tone, more, remark, row};
@@ -111,5 +111,5 @@ pub(super) fn missing(shards: &[u32]) -> Option<String> {
 /// Returns what a newcomer sees.
 pub(super) fn none() -> EmptyState {
     EmptyState::new("No queues yet", "Its first task creates a queue. Push one, and it shows up here.")
-        .command(&ShellCommand::z4t("task push mail hello --delay 1m"))
+        .command(&QuotedCommand::z4t("task push mail hello --delay 1m"))
 }

@@ -9,7 +9,7 @@ use super::queue::Queue;
 use super::tasks::badge;
 use crate::actions::next_times;
 use crate::clock::millis;
-use crate::formatting::{ShellCommand, count, exactly, span, things};
+use crate::formatting::{QuotedCommand, count, exactly, span, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{
@@ -71,7 +71,7 @@ pub(super) async fn list(visit: &PageRequest) -> Result<Page, Failure> {
         .text("Next")
         .text("Last run")
         .rows(join_all(listed.schedules.iter().map(row)).await);
-    let example = ShellCommand::z4t("schedule create")
+    let example = QuotedCommand::z4t("schedule create")
         .value(if queue.is_empty() { "reports" } else { queue })
         .value("daily")
         .option("cron", "0 8 * * MON-FRI");

@@ -3,7 +3,7 @@
 use z4_proto::v1::{self, QueryResponse, query_response::Kind};
 use z4_types::{Failure, TaskId};
 
-use crate::formatting::{ShellCommand, shortened, things};
+use crate::formatting::{QuotedCommand, shortened, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, EmptyState, Field, Form, Line, PropertyList, Span, Table, command, paragraph};
@@ -50,7 +50,7 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
             tonic::Request::new(v1::QueryRequest { statement: statement.to_owned(), stale: false });
         request.extensions_mut().insert(z4_port::ReadOnlyRequest);
         page = match visit.sql().query(request).await.answer() {
-            Ok(result) => page.add(card(&result)).add(command(&ShellCommand::z4t("sql").value(statement))),
+            Ok(result) => page.add(card(&result)).add(command(&QuotedCommand::z4t("sql").value(statement))),
             Err(failure) => page.failed(&failure),
         };
     }

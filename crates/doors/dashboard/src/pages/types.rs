@@ -6,7 +6,7 @@ use z4_types::Failure;
 
 use super::queue::Queue;
 use super::{attempts, failures, history};
-use crate::formatting::{ShellCommand, about, count, measured, seconds, sentence, things};
+use crate::formatting::{QuotedCommand, about, count, measured, seconds, sentence, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Direction, EmptyState, Line, Span, Table, Tile, Tiles, paragraph, remark, row};
@@ -49,7 +49,7 @@ pub(super) async fn list(visit: &PageRequest) -> Result<Page, Failure> {
     let card = listed.gaps.iter().fold(card, |card, gap| card.add(remark(sentence(gap))));
     let empty =
         EmptyState::new("No attempts yet", "Give tasks a type, and see here which fail and which are slow.")
-            .command(&ShellCommand::z4t("task push mail hello --type send_receipt"));
+            .command(&QuotedCommand::z4t("task push mail hello --type send_receipt"));
     Ok(page.live().add(card.add(table.or(empty))))
 }
 
