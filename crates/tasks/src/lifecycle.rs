@@ -34,6 +34,7 @@
 //! - Whether one task may stand in for another: `workflow/relationships.rs`.
 //! - The index rows of each state: `lifecycle/index.rs`.
 //! - What remains of a finished task: `lifecycle/retention.rs`, `lifecycle/recent.rs` and `lifecycle/tombstones.rs`.
+//! - Erasure, which is a cancellation followed by a purge: `apply/erase.rs`.
 //! - Rebuilding a lost state: `salvage/tasks.rs`.
 
 pub(crate) mod attempt_info;

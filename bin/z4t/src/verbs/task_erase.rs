@@ -119,7 +119,8 @@ async fn describe(client: &Client, items: &[&ErasureItem], preview: &mut Preview
         *queues.entry(&item.queue).or_default().entry(&item.state).or_default() += 1;
     }
     for (queue, states) in &queues {
-        let counts = some_of(states.iter().map(|(state, count)| format!("{count} {state}")));
+        let counts =
+            some_of(states.iter().map(|(state, count)| format!("{} {state}", output::count(*count))));
         preview.line("erases", format!("{} of {queue} ({counts})", things(states.values().sum(), "task")));
     }
     preview.fact("queues", json!(queues));

@@ -38,7 +38,8 @@ impl Command {
             | Self::Settle(_)
             | Self::Cancel(_)
             | Self::CancelIf(_)
-            | Self::PurgeIf(_) | Self::Erase(_)
+            | Self::PurgeIf(_)
+            | Self::Erase(_)
             | Self::Advance { .. }
             | Self::DeleteQueue { .. }
             | Self::SetPolicies(_)
