@@ -282,7 +282,8 @@ pub struct ImportTasks {
 pub struct ExportedState {
     /// The id that the task has had.
     pub id: TaskId,
-    pub(crate) state: z4_types::TaskState,
+    /// The state that the task was in.
+    pub state: z4_types::TaskState,
     /// When it is tried next, or when it has ended.
     pub(crate) at: z4_types::Millis,
     pub(crate) deliveries: u32,
