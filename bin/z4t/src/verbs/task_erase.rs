@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::json;
 use z4_client::{Client, Error, TaskId};
 use z4_proto::v1::{EraseTasksRequest, ErasureItem, PlanErasureRequest};
+use z4_types::labels::DEAD_KEY;
 
 use super::removal::{dependents, describe_dependents};
 use super::task_list::literal;
@@ -37,6 +38,8 @@ pub(super) async fn run(z4: &Session, args: &EraseArgs) -> Result<(), Failure> {
     describe(&client, &stored, &mut preview).await?;
     if !request.ids.is_empty() {
         preview.line("keeps", "dead letters, follow-ups and other copies; --filter finds those");
+    } else if !request.queue.is_empty() {
+        preview.line("keeps", "copies in other queues, such as dead letters");
     }
 
     let consent = ConfirmOptions { yes: args.consent.yes || stored.is_empty(), ..args.consent };
@@ -80,8 +83,9 @@ fn request_for(named: NamedTasks) -> PlanErasureRequest {
         }
         NamedTasks::Filter { queue, filter } => PlanErasureRequest { queue, filter, ..empty },
         NamedTasks::Keys { queue, keys } => {
-            let filter =
-                Vec::from_iter(keys.iter().map(|key| format!("key = {}", literal(key)))).join(" OR ");
+            // A dead letter has its key in a label.
+            let term = |key: &String| format!("key = {0} OR metadata[{DEAD_KEY:?}] = {0}", literal(key));
+            let filter = Vec::from_iter(keys.iter().map(term)).join(" OR ");
             PlanErasureRequest { queue, filter, ..empty }
         }
     }

@@ -55,6 +55,7 @@ async fn a_push_that_races_with_the_end_of_its_batch_is_counted_or_refused() {
 #[tokio::test]
 async fn a_full_purge_names_saves_and_removes_the_follow_ups_that_wait_for_room() {
     const PURGE: &str = r#"
+z4t task erase charge --filter 'state = waiting' --yes
 test $(z4t queue pending ship -o json | wc -l) = 3
 [[ $(z4t queue purge charge --all --yes --no-save 2>&1) == *"3 pending follow-ups for ship"* ]]
 [[ $(z4t queue purge ship --all --yes --save undo 2>&1) == *"3 pending follow-ups from charge"* ]]
@@ -62,10 +63,10 @@ test -z "$(z4t queue pending ship -o json; z4t task export ship)"
 
 z4t task import undo
 z4t task import undo
-test $(z4t task export ship | wc -l) = 4
+test $(z4t task export ship | grep -c '"max_attempts":2,') = 4
 "#;
     let z4 = Cluster::start(1).await;
-    z4.client.create_queue("ship", QueuePatch::new().max_backlog(1)).await.expect("is new");
+    z4.client.create_queue("ship", QueuePatch::new().max_backlog(1).max_attempts(2)).await.expect("is new");
     z4.push_all("ship", [NewTask::new("0")]).await;
     z4.push_all("charge", [NewTask::new("")]).await;
     let follow_ups = ["1", "2", "3"].map(|payload| FollowUp::new("ship", NewTask::new(payload))).to_vec();

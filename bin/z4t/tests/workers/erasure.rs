@@ -194,6 +194,10 @@ z4t task erase mail --filter 'group = ann' --yes
 exits 3 task get $id
 z4t task get $other
 test ! -e state
+
+id=$(z4t task push dead "$1" --meta z4.dead.queue=mail --meta z4.dead.key=ann)
+z4t task erase dead --key ann
+exits 3 task get $id
 "#;
     assert_eq!(Cluster::start(1).await.bash(SCRIPT, MARKER), Ok(()));
 }

@@ -119,7 +119,9 @@ impl TaskApi<'_> {
                 selected: selected.ranges().to_vec(),
                 exported: None,
             };
-            let page = pending::find(self.0.aside(), query, page_token).await?;
+            let mut page = pending::find(self.0.aside(), query, page_token).await?;
+            // A pending task is work for its destination, even though another queue stores it.
+            page.tasks.retain(|task| selected.contains(task.destination.as_str().as_bytes()));
             let items = page.tasks.into_iter().map(|task| ErasureItem {
                 target: task.target,
                 queue: task.source,

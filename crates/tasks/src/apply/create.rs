@@ -394,7 +394,7 @@ impl Bucket {
 
     /// Returns the settings that a new task takes from its queue: those that its creator did not specify, and that
     /// differ from z4's built-in defaults.
-    fn defaults(&self, effective: &EffectiveSettings, item: &RawTask<'_>) -> Defaults {
+    pub(super) fn defaults(&self, effective: &EffectiveSettings, item: &RawTask<'_>) -> Defaults {
         if std::ptr::eq(effective, &*self.standard) {
             // The most common case: nobody has set anything for this queue.
             return Defaults::default();

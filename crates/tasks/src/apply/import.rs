@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use z4_types::{ByteReader, ClusterVersion, CounterFloor, TaskId, TaskState, labels};
+use z4_types::{ByteReader, ClusterVersion, CounterFloor, DurationMs, TaskId, TaskState, labels};
 
 use crate::bucket::Bucket;
 use crate::codec::{RawTask, put_item};
@@ -20,7 +20,7 @@ use crate::rows::{AttemptHistory, Defaults, State, Texts, key, write_body};
 use crate::workflow::batch::part::batch_part;
 use crate::workflow::dependencies::OpenDependency;
 use crate::workflow::unique_keys::{KeyClaim, KeyHolder, holder};
-use crate::{DependencyStatuses, EventKind, ReplicaFault, RowStore};
+use crate::{DependencyStatuses, EventKind, PendingTask, ReplicaFault, RowStore};
 
 /// An import gives a task at least this revision, whatever the clock shows. Other tasks rarely reach it.
 const IMPORTED_REVISION_MIN: u32 = 1_000;
@@ -99,7 +99,7 @@ impl Bucket {
         }
 
         put_item(&mut bytes, &task);
-        let item = RawTask::read(&mut ByteReader::new(&bytes))?;
+        let mut item = RawTask::read(&mut ByteReader::new(&bytes))?;
         self.budget.allow_new_task(&item);
         let found = self.find(store, id)?;
         // Undoing a cancel is what an import is for. And a task that is kept only by default must not be in the way of
@@ -160,10 +160,13 @@ impl Bucket {
 
         self.meta.next_counter = self.meta.next_counter.max(id.counter() + 1);
         self.meta.latest = self.meta.latest.max(id.created_at());
+        let defaults = self.import_defaults(queue, past.id, &item)?;
         self.buffer.clear();
-        write_body(&Defaults::default(), &item, &mut self.buffer);
+        write_body(&defaults, &item, &mut self.buffer);
         store.put(&key::body(id), &self.buffer);
         self.note_body(queue, &item)?;
+        defaults.fill(&mut item);
+
         // One for each second is above the etags that the task has had before.
         let revision = (CounterFloor::floor_at(self.time().wall, 0) / 1_000_000) as u32;
         let mut state = State {
@@ -191,6 +194,24 @@ impl Bucket {
             self.join_batch(store, id, batch, is_back)?;
         }
         Ok(Ok(id.into()))
+    }
+
+    /// An exported task has all its options, but a follow-up has yet to get the defaults of its queue.
+    fn import_defaults(
+        &self,
+        queue: u32,
+        exported: TaskId,
+        item: &RawTask<'_>,
+    ) -> Result<Defaults, ReplicaFault> {
+        if self.version < ClusterVersion::THIRD || exported.queue() != PendingTask::QUEUE_NUMBER {
+            return Ok(Defaults::default());
+        }
+
+        // A stored TTL counts from the time in the id.
+        let age = self.time().wall.since(exported.created_at());
+        let mut defaults = self.defaults(&self.queue(queue)?.effective, item);
+        defaults.ttl = defaults.ttl.map(|ttl| DurationMs(ttl.0.saturating_add(age.0)));
+        Ok(defaults)
     }
 
     /// Returns the batch of an imported task, if it can join that.

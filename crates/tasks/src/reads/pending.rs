@@ -27,6 +27,9 @@ pub struct PendingTask {
 }
 
 impl PendingTask {
+    /// The queue number in the id of an exported pending task.
+    pub(crate) const QUEUE_NUMBER: u32 = u32::MAX;
+
     /// Returns a line that an import turns into the task. Returns `None` for a callback that has not been sent.
     #[must_use]
     pub fn export(&self) -> Option<ExportedTask> {
@@ -36,7 +39,10 @@ impl PendingTask {
         // other tasks of its millisecond, and the row number keeps follow-ups in order.
         let offset = xxh3_64(&row.tag.to_le_bytes());
         let counter = 1 + u64::from(offset.wrapping_add(row.number) as u32);
-        Some(ExportedTask::of_follow_up(TaskId::new(self.since, u32::MAX, counter), &self.follow_up))
+        Some(ExportedTask::of_follow_up(
+            TaskId::new(self.since, Self::QUEUE_NUMBER, counter),
+            &self.follow_up,
+        ))
     }
 }
 
