@@ -68,6 +68,7 @@ impl Session {
         let mut ledgers = account.usage.ledgers.lock();
         let [queues, keys] = ledgers.each_ref().map(StorageLedger::stored);
         if queues + keys + bytes as u64 > limit.saturating_mul(factor) {
+            let limit = z4_types::values::count(limit);
             let what = format!(
                 "{limit} stored bytes, and this call would add {bytes} to the {queues} in its queues (with finished \
                  tasks) and the {keys} in its keys (with old versions)"

@@ -452,9 +452,13 @@ async fn quotas_hold_over_all_hosts() {
     until("its place is free", async || second.ping().await.map(Some)).await;
 
     let session = through(0).await;
-    let calls: Vec<_> =
-        std::iter::from_fn(|| session.take(z4_service::PoolKind::Calls, 1).ok()).take(10_000).collect();
-    assert_eq!(calls.len(), 4_096);
+    // The ping may still hold its slot for a moment.
+    let take_all = async || {
+        let calls: Vec<_> =
+            std::iter::from_fn(|| session.take(z4_service::PoolKind::Calls, 1).ok()).take(10_000).collect();
+        (calls.len() == 4_096).then_some(calls)
+    };
+    let calls = until("exactly 4,096 slots can be taken", take_all).await;
     assert!(second.who_am_i().await.is_err());
     cluster.push("mail/c").await;
     drop(calls);
