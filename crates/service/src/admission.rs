@@ -1,7 +1,7 @@
 //! Admission: the checks that every new task passes, whatever creates it.
 //!
 //! A task must be valid, its creator must be allowed to push to its queue and to use its reserved labels, and it must
-//! fit the creator's quotas. [`Session::admit`] applies these rules. `admission/commands.rs` calls it for each kind of
+//! fit the creator's quotas. `admission/rules.rs` applies these rules. `admission/commands.rs` calls it for each kind of
 //! command, and adds what is special about that kind.
 //!
 //! A task is admitted when z4 accepts responsibility for it, which can be long before it appears in its queue. A
@@ -17,7 +17,7 @@
 //! | a send-back, a requeue, a dead-letter queue | the move is requested or configured | none: the task exists already |
 //!
 //! # Invariants
-//! - A proposal holds [`QuotaResult`] bytes, and only this module can construct or modify a `QuotaResult` value.
+//! - A proposal holds [`Admitted`] bytes, and only this module can construct or modify an `Admitted` value.
 //! - A bare [`Command`] is encoded only if [`admitted_rows`] exempts it. That `match` is exhaustive, so each new
 //!   command needs a decision.
 //!
@@ -29,26 +29,22 @@
 
 mod commands;
 mod push;
+mod rules;
 
 use std::ops::Deref;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use z4_access::{Resource, Verb};
-use z4_tasks::command::{Command, NewTask};
+use z4_tasks::command::Command;
 use z4_tasks::{RequeueCommand, encode};
-use z4_types::{Failure, QueueName, labels};
 
-use crate::refusals::valid;
-use crate::session::Session;
 use crate::storage_ledger::ROW_OVERHEAD;
-use crate::usage::Amount;
 pub(crate) use commands::{TaskMove, offers, outgoing_rows};
 
 /// A value whose tasks have passed admission. It is read-only, so it cannot change after its checks.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct QuotaResult<T>(T);
+pub struct Admitted<T>(T);
 
 /// A command that can be proposed: an admitted one, or a bare one that needs no admission.
 pub(crate) trait Proposable: Send + Sync {
@@ -58,23 +54,12 @@ pub(crate) trait Proposable: Send + Sync {
 
 /// The bytes of a command, and what storing it costs.
 pub(crate) struct EncodedCommand {
-    pub(crate) bytes: QuotaResult<Bytes>,
+    pub(crate) bytes: Admitted<Bytes>,
     /// How many bytes count against the caller's storage quota. `None` if the command adds no lasting data.
     pub(crate) growth: Option<usize>,
 }
 
-/// How new tasks count against the quotas for pushes and stored tasks.
-#[derive(Clone, Copy)]
-enum QuotaRule {
-    /// They must fit.
-    Strict,
-    /// They may exceed the quotas for a while, because refusing follow-ups runs their handler again.
-    Overdraft,
-    /// They are counted later, when they are created.
-    Deferred,
-}
-
-impl<T> Deref for QuotaResult<T> {
+impl<T> Deref for Admitted<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -82,7 +67,7 @@ impl<T> Deref for QuotaResult<T> {
     }
 }
 
-impl Proposable for QuotaResult<Command> {
+impl Proposable for Admitted<Command> {
     fn encode(&self) -> EncodedCommand {
         EncodedCommand::of(&self.0)
     }
@@ -99,51 +84,7 @@ impl EncodedCommand {
     fn of(command: &Command) -> Self {
         let bytes = encode(command);
         let growth = command.grows().then(|| stored_size(&bytes, admitted_rows(command).unwrap_or(0)));
-        Self { bytes: QuotaResult(bytes), growth }
-    }
-}
-
-impl Session {
-    /// Checks new tasks, and counts them against the caller's quotas only if all of them pass.
-    fn admit<'t>(
-        &self,
-        quota: QuotaRule,
-        tasks: impl Iterator<Item = (&'t QueueName, &'t NewTask)> + Clone,
-    ) -> Result<(), Failure> {
-        // Most calls have many tasks for a single queue.
-        let mut authorized = None;
-        for (queue, task) in tasks.clone() {
-            if authorized.replace(queue) != Some(queue) {
-                self.authorize_push(queue)?;
-            }
-            valid(task.check())?;
-
-            // An operator may send a dead letter back to the queue in its label, so the label counts as a push there.
-            if let Some(origin) = labels::origin(&task.metadata) {
-                self.authorize_push(&origin)?;
-            }
-        }
-
-        let tasks = tasks.map(|(_, task)| task);
-        match quota {
-            QuotaRule::Strict => self.count_push(Amount::of(tasks)),
-            QuotaRule::Overdraft => {
-                self.count_follow_ups(Amount::of(tasks.clone()))?;
-                self.count_results(tasks.map(|task| task.weight() + ROW_OVERHEAD).sum())
-            }
-            QuotaRule::Deferred => Ok(()),
-        }
-    }
-
-    /// Checks that the caller may move existing tasks from a queue, or from all that match a pattern, to `to`.
-    pub(crate) fn authorize_move(&self, from: Resource<'_>, to: &QueueName) -> Result<(), Failure> {
-        // Whoever moves a task to a queue of their own can read it there.
-        self.authorize(Verb::ReadPayloads, from)?;
-        self.authorize_push(to)
-    }
-
-    fn authorize_push(&self, queue: &QueueName) -> Result<(), Failure> {
-        self.authorize(Verb::Push, Resource::Queue(queue.as_str()))
+        Self { bytes: Admitted(bytes), growth }
     }
 }
 

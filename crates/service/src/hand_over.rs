@@ -14,7 +14,7 @@ use z4_tasks::command::DueTime;
 use z4_tasks::{HandOverOffer, HandOverSender, HandOverSource, OfferResult, SourceCleanup, SourceRow};
 use z4_types::{BucketId, ErrorKind, Failure, Millis, QueueName, reason};
 
-use crate::admission::{QuotaResult, offers};
+use crate::admission::{Admitted, offers};
 use crate::call::CallContext;
 use crate::refusals::{defect, refused};
 use crate::rpc::outcome;
@@ -35,7 +35,7 @@ pub trait SourceRows: Send {
     fn select(
         &mut self,
         skipped: BTreeSet<QueueName>,
-    ) -> impl Future<Output = Result<Vec<QuotaResult<SourceRow>>, Failure>> + Send;
+    ) -> impl Future<Output = Result<Vec<Admitted<SourceRow>>, Failure>> + Send;
 }
 
 /// When the next round is needed.
@@ -142,7 +142,7 @@ impl CallContext<'_> {
     }
 }
 
-async fn send(call: CallContext<'_>, offer: QuotaResult<HandOverOffer>) -> Result<OfferResult, Failure> {
+async fn send(call: CallContext<'_>, offer: Admitted<HandOverOffer>) -> Result<OfferResult, Failure> {
     let call = call.until(call.deadline.sooner(OFFER_TIMEOUT));
     let queue = offer.queue.clone();
     let tasks = || offer.rows.iter().map(|(_, task)| task);

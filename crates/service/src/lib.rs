@@ -97,7 +97,7 @@ mod users;
 mod webhooks;
 mod workers;
 
-pub use admission::QuotaResult;
+pub use admission::Admitted;
 pub use batches::{BatchApi, BatchState, BatchStatus};
 pub use bugs::BugSummary;
 pub use call::{CallContext, RespondingHost};

@@ -28,7 +28,7 @@ use crate::accounts::{Account, Table};
 use crate::rpc::{Rpc, RpcContext};
 use crate::service::Service;
 use crate::session::Session;
-use crate::usage::{Admitted, Amount, CountedConnection, Pushes, QUOTA_WAIT};
+use crate::usage::{Amount, CountedConnection, Pushes, QUOTA_WAIT, QuotaResult};
 
 /// How often hosts ask each other, and how long they wait for an answer.
 const ROUND: Duration = Duration::from_millis(500);
@@ -69,7 +69,7 @@ impl Session {
         self.count_by(|pushes, quota| pushes.admit_follow_ups(quota, push, Instant::now()))
     }
 
-    fn count_by(&self, admit: impl FnOnce(&mut Pushes, &Quota) -> Admitted) -> Result<(), Failure> {
+    fn count_by(&self, admit: impl FnOnce(&mut Pushes, &Quota) -> QuotaResult) -> Result<(), Failure> {
         let account = self.account()?;
         if !limits_pushes(&account) {
             return Ok(());

@@ -30,7 +30,7 @@ use z4_types::{
     with_wire_version,
 };
 
-use crate::admission::{EncodedCommand, Proposable, QuotaResult};
+use crate::admission::{Admitted, EncodedCommand, Proposable};
 use crate::call::CallContext;
 use crate::refusals::defect;
 use crate::service::Service;
@@ -66,7 +66,7 @@ pub(crate) struct RpcContext<'a> {
 /// An encoded command for a task shard.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Proposal {
-    pub(crate) encoded: QuotaResult<Bytes>,
+    pub(crate) encoded: Admitted<Bytes>,
     /// See [`TaskProposal`].
     pub(crate) grows: bool,
     pub(crate) due_now: Option<(QueueName, u32)>,

@@ -19,7 +19,7 @@ use z4_tasks::outcome::{CommandOutcome, CommandRefusal, RunScheduleResult};
 use z4_tasks::{ScheduleInfo, SchedulePatch, ScheduleSlotRecord, ShardResource, TemplateField, Tenant};
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, Millis, QueueName, RequestId, reason};
 
-use crate::admission::{Proposable, QuotaResult};
+use crate::admission::{Admitted, Proposable};
 use crate::call::CallContext;
 use crate::refusals::{accepted, after_change, of_queue, valid};
 use crate::rpc::{Rpc, outcome};
@@ -237,7 +237,7 @@ impl ScheduleApi<'_> {
         change: &ScheduleChange,
         found: Option<&ScheduleInfo>,
         now: Millis,
-    ) -> Result<QuotaResult<Command>, Failure> {
+    ) -> Result<Admitted<Command>, Failure> {
         self.0.session.admit_schedule(accepted(change.worked_out(found, now)?)?)
     }
 

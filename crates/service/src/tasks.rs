@@ -29,7 +29,7 @@ use z4_tasks::outcome::{CommandRefusal, SettleResult, UpdatedTask};
 use z4_tasks::{AttemptInfo, FailureCause, TaskInfo};
 use z4_types::{BucketId, DurationMs, Failure, Millis, QueueName, TaskId};
 
-use crate::admission::QuotaResult;
+use crate::admission::Admitted;
 use crate::call::CallContext;
 use crate::refusals::{in_part, of_task, valid};
 use crate::rpc::{Rpc, outcome};
@@ -186,14 +186,9 @@ impl TaskApi<'_> {
             refusals.extend(refusal.map(|refusal| (at, refusal)));
         }
 
-        let mut answers = each(
-            self.0,
-            admitted,
-            |settlement| settlement.id.bucket(),
-            QuotaResult::settle,
-            outcome!(Settled),
-        )
-        .await?;
+        let mut answers =
+            each(self.0, admitted, |settlement| settlement.id.bucket(), Admitted::settle, outcome!(Settled))
+                .await?;
         for (at, refusal) in refusals {
             if answers[at].is_ok() {
                 answers[at] = Err(refusal);
@@ -249,9 +244,9 @@ impl TaskApi<'_> {
         self.0.audit_named("tasks-updated", "update", &targets).await;
 
         // An update contains a payload, so each is a command of its own. They still share a log entry.
-        let prepare = |update: QuotaResult<UpdateTask>| {
+        let prepare = |update: Admitted<UpdateTask>| {
             let bucket = update.target.which.bucket();
-            Ok((bucket, self.0.prepare(&QuotaResult::update(update), ITEM_OVERHEAD, false)?))
+            Ok((bucket, self.0.prepare(&Admitted::update(update), ITEM_OVERHEAD, false)?))
         };
         let prepared: Vec<_> = updates.into_iter().map(prepare).collect::<Result<_, Failure>>()?;
         let propose =

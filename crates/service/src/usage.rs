@@ -72,16 +72,16 @@ impl Amount {
 }
 
 /// The error says which quota is exceeded, and how long to wait.
-pub(crate) type Admitted = Result<(), (String, Duration)>;
+pub(crate) type QuotaResult = Result<(), (String, Duration)>;
 
 impl Pushes {
     /// Counts a push, unless it is above the quota.
-    pub(crate) fn admit(&mut self, quota: &Quota, push: Amount, now: Instant) -> Admitted {
+    pub(crate) fn admit(&mut self, quota: &Quota, push: Amount, now: Instant) -> QuotaResult {
         self.admit_within(1, Duration::from_secs(1), quota, push, now)
     }
 
     /// Does the same for the follow-ups of an ack.
-    pub(crate) fn admit_follow_ups(&mut self, quota: &Quota, push: Amount, now: Instant) -> Admitted {
+    pub(crate) fn admit_follow_ups(&mut self, quota: &Quota, push: Amount, now: Instant) -> QuotaResult {
         self.admit_within(HARD_LIMIT_FACTOR, FOLLOW_UP_BURST, quota, push, now)
     }
 
@@ -92,7 +92,7 @@ impl Pushes {
         quota: &Quota,
         push: Amount,
         now: Instant,
-    ) -> Admitted {
+    ) -> QuotaResult {
         let stored = self.stored.0.plus(self.here.minus(self.stored.1)).plus(push);
         for (limit, stored, unit) in
             [(quota.tasks, stored.tasks, "stored task"), (quota.bytes, stored.bytes, "stored byte")]

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_postgres::Row;
 use tokio_postgres::types::{FromSql, Type};
 use z4_proto::convert::{queue_name, request_id};
-use z4_service::{QuotaResult, Session, SourceRows};
+use z4_service::{Admitted, Session, SourceRows};
 use z4_tasks::{HandOverSource, SourceCleanup, SourceRow, SourceRowId};
 use z4_types::{ClusterVersion, DurationMs, ErrorKind, Failure, QueueName, cut, labels, reason};
 
@@ -224,7 +224,7 @@ impl Table {
     }
 
     /// Returns the task of a row. If the row is bad, the error is `Invalid` or `Denied`.
-    fn convert(&self, id: SourceRowId, row: &Row) -> Result<QuotaResult<SourceRow>, Failure> {
+    fn convert(&self, id: SourceRowId, row: &Row) -> Result<Admitted<SourceRow>, Failure> {
         let queue = queue_name(get(row, "queue")?, "queue")?;
         let mut task = z4_api::task_from_json(get(row, "options")?, &queue, "options")?;
         if !task.payload.is_empty() {
@@ -263,7 +263,7 @@ impl SourceRows for Table {
         self.verify(&cleanup).await
     }
 
-    async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<QuotaResult<SourceRow>>, Failure> {
+    async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<Admitted<SourceRow>>, Failure> {
         let sql = format!(
             "oldest AS (
                 SELECT seq, id::text, queue, payload, options::text, {AGE} AS age

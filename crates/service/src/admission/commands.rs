@@ -18,7 +18,8 @@ use z4_types::{
     labels, reason,
 };
 
-use super::{QuotaResult, QuotaRule};
+use super::Admitted;
+use super::rules::QuotaRule;
 use crate::call::CallContext;
 use crate::ids::QUEUE_OF;
 use crate::queues::names_a_receiver;
@@ -46,7 +47,7 @@ impl Session {
         &self,
         mut row: SourceRow,
         waited: DurationMs,
-    ) -> Result<QuotaResult<SourceRow>, Failure> {
+    ) -> Result<Admitted<SourceRow>, Failure> {
         self.admit(QuotaRule::Deferred, once((&row.queue, &row.task)))?;
         valid(row.task.check_for_hand_over())?;
         if row.task.batch().is_some() {
@@ -56,41 +57,41 @@ impl Session {
 
         // This comes last, because validation would refuse a TTL that is used up.
         row.task.count_wait(waited);
-        Ok(QuotaResult(row))
+        Ok(Admitted(row))
     }
 
     /// Counts admitted rows against the quotas. A row can be selected many times before it is offered.
     pub(crate) fn admit_offer(
         &self,
-        QuotaResult(offer): QuotaResult<HandOverOffer>,
-    ) -> Result<QuotaResult<Command>, Failure> {
+        Admitted(offer): Admitted<HandOverOffer>,
+    ) -> Result<Admitted<Command>, Failure> {
         self.authorize_push(&offer.queue)?;
         self.count_push(Amount::of(offer.rows.iter().map(|(_, task)| task)))?;
-        Ok(QuotaResult(Command::Offer(Box::new(offer))))
+        Ok(Admitted(Command::Offer(Box::new(offer))))
     }
 
     /// Admits a batch's first tasks and its callbacks.
-    pub(crate) fn admit_batch(&self, open: OpenBatch) -> Result<QuotaResult<Command>, Failure> {
+    pub(crate) fn admit_batch(&self, open: OpenBatch) -> Result<Admitted<Command>, Failure> {
         self.authorize_push(&open.queue)?;
         valid(open.check())?;
         self.admit(QuotaRule::Strict, open.follow_ups().map(queue_and_task))?;
-        Ok(QuotaResult(Command::OpenBatch(Box::new(open))))
+        Ok(Admitted(Command::OpenBatch(Box::new(open))))
     }
 
     /// Admits a settlement. An ack with unacceptable follow-ups becomes a nack or a release, and comes with a refusal.
     pub(crate) fn admit_settlement(
         &self,
         mut settlement: Settlement,
-    ) -> Result<(QuotaResult<Settlement>, Option<CommandRefusal>), Failure> {
+    ) -> Result<(Admitted<Settlement>, Option<CommandRefusal>), Failure> {
         let refusal = self.admit_follow_ups(&mut settlement.verdict)?;
         self.prepare_report(&mut settlement);
-        Ok((QuotaResult(settlement), refusal))
+        Ok((Admitted(settlement), refusal))
     }
 
     /// Admits a schedule's template, on behalf of all the tasks that it will create.
-    pub(crate) fn admit_schedule(&self, set: SetSchedule) -> Result<QuotaResult<Command>, Failure> {
+    pub(crate) fn admit_schedule(&self, set: SetSchedule) -> Result<Admitted<Command>, Failure> {
         self.admit(QuotaRule::Deferred, once((&set.queue, &set.schedule.template)))?;
-        Ok(QuotaResult(Command::SetSchedule(Box::new(set))))
+        Ok(Admitted(Command::SetSchedule(Box::new(set))))
     }
 
     /// Admits a manual run of a schedule with this template.
@@ -98,12 +99,12 @@ impl Session {
         &self,
         run: RunSchedule,
         template: &NewTask,
-    ) -> Result<QuotaResult<Command>, Failure> {
+    ) -> Result<Admitted<Command>, Failure> {
         self.admit(QuotaRule::Strict, once((&run.queue, template)))?;
 
         // The command is small, but the task is as large as the template.
         self.count_growth(StorageArea::Queues, template.weight())?;
-        Ok(QuotaResult(Command::RunSchedule(run)))
+        Ok(Admitted(Command::RunSchedule(run)))
     }
 
     /// Admits the move of a dead letter from the queue `from` back to its origin.
@@ -112,9 +113,9 @@ impl Session {
         id: TaskId,
         from: &QueueName,
         origin: QueueName,
-    ) -> Result<QuotaResult<TaskMove>, Failure> {
+    ) -> Result<Admitted<TaskMove>, Failure> {
         self.authorize_move(Resource::Queue(from.as_str()), &origin)?;
-        Ok(QuotaResult(TaskMove { id, to: origin }))
+        Ok(Admitted(TaskMove { id, to: origin }))
     }
 
     /// Admits a requeue. Without `to`, each task has its own destination: see [`Session::admit_requeued_task`].
@@ -123,7 +124,7 @@ impl Session {
         queue: &QueueName,
         to: Option<QueueName>,
         per_second: Option<u64>,
-    ) -> Result<QuotaResult<Command>, Failure> {
+    ) -> Result<Admitted<Command>, Failure> {
         // Whoever moves a task to a queue of their own can read it there. A consumer could do that anyway.
         let source = Resource::Queue(queue.as_str());
         if !self.allows(Verb::Consume, source) {
@@ -142,7 +143,7 @@ impl Session {
 
         let is_checked = to.is_some() || self.allows(Verb::Push, Resource::Queues("*"));
         let user = (!is_checked).then(|| self.name().to_owned());
-        Ok(QuotaResult(Command::Requeue(
+        Ok(Admitted(Command::Requeue(
             queue.clone(),
             RequeueCommand::Start(RequeueRequest { to, per_second, user }),
         )))
@@ -154,14 +155,14 @@ impl Session {
         order: &RequeueRequest,
         id: TaskId,
         to: QueueName,
-    ) -> Result<QuotaResult<TaskMove>, String> {
+    ) -> Result<Admitted<TaskMove>, String> {
         if let Some(user) = &order.user {
             let session = self.service().session_of(user);
             if !session.is_ok_and(|session| session.allows(Verb::Push, Resource::Queue(to.as_str()))) {
                 return Err(format!("user {user} may not push to queue {to}"));
             }
         }
-        Ok(QuotaResult(TaskMove { id, to }))
+        Ok(Admitted(TaskMove { id, to }))
     }
 
     fn admit_follow_ups(&self, verdict: &mut LeaseVerdict) -> Result<Option<CommandRefusal>, Failure> {
@@ -191,7 +192,7 @@ impl CallContext<'_> {
         self,
         queue: QueueName,
         mut tasks: Vec<(NewTask, ExportedState)>,
-    ) -> Result<QuotaResult<ImportTasks>, Failure> {
+    ) -> Result<Admitted<ImportTasks>, Failure> {
         self.drop_unusable_sources(&mut tasks).await?;
         let after: BTreeSet<_> = tasks.iter().flat_map(|(task, _)| task.awaited()).collect();
         self.authorize_dependencies(&after).await?;
@@ -200,7 +201,7 @@ impl CallContext<'_> {
         }
 
         self.session.admit(QuotaRule::Strict, tasks.iter().map(|(task, _)| (&queue, task)))?;
-        Ok(QuotaResult(ImportTasks { queue, standings: DependencyStatuses::new(), tasks }))
+        Ok(Admitted(ImportTasks { queue, standings: DependencyStatuses::new(), tasks }))
     }
 
     /// Leaves out the finished dependencies that the caller may not use, or that older hosts could not decode. They
@@ -254,7 +255,7 @@ impl CallContext<'_> {
     pub(crate) async fn admit_updates(
         self,
         updates: Vec<UpdateTask>,
-    ) -> Result<Vec<QuotaResult<UpdateTask>>, Failure> {
+    ) -> Result<Vec<Admitted<UpdateTask>>, Failure> {
         let targets = Vec::from_iter(updates.iter().map(|update| &update.target.which));
         if updates.iter().any(|update| names_a_receiver(update.metadata.as_deref())) {
             self.tasks().may(Verb::ReadPayloads, targets.clone()).await?;
@@ -265,40 +266,37 @@ impl CallContext<'_> {
         for payload in updates.iter().filter_map(|update| update.payload.as_ref()) {
             self.session.count_push(Amount { tasks: 0, bytes: payload.len() as u64 })?;
         }
-        Ok(updates.into_iter().map(QuotaResult).collect())
+        Ok(updates.into_iter().map(Admitted).collect())
     }
 }
 
 /// A command that consists of admitted parts is admitted too.
-impl QuotaResult<Command> {
-    pub(crate) fn settle(settlements: Vec<QuotaResult<Settlement>>) -> Self {
+impl Admitted<Command> {
+    pub(crate) fn settle(settlements: Vec<Admitted<Settlement>>) -> Self {
         Self(Command::Settle(unwrapped(settlements)))
     }
 
-    pub(crate) fn update(update: QuotaResult<UpdateTask>) -> Self {
+    pub(crate) fn update(update: Admitted<UpdateTask>) -> Self {
         Self(Command::UpdateTask(Box::new(update.0)))
     }
 
-    pub(crate) fn import(import: QuotaResult<ImportTasks>) -> Self {
+    pub(crate) fn import(import: Admitted<ImportTasks>) -> Self {
         Self(Command::Import(Box::new(import.0)))
     }
 
-    pub(crate) fn send_back(moves: Vec<QuotaResult<TaskMove>>) -> Self {
+    pub(crate) fn send_back(moves: Vec<Admitted<TaskMove>>) -> Self {
         Self(Command::SendBack(
-            moves
-                .into_iter()
-                .map(|QuotaResult(TaskMove { id, to })| (TargetTask::id(id, None), to))
-                .collect(),
+            moves.into_iter().map(|Admitted(TaskMove { id, to })| (TargetTask::id(id, None), to)).collect(),
         ))
     }
 
-    pub(crate) fn requeue(queue: QueueName, id: u64, moves: Vec<QuotaResult<TaskMove>>) -> Self {
-        let tasks = moves.into_iter().map(|QuotaResult(task)| (task.id, task.to)).collect();
+    pub(crate) fn requeue(queue: QueueName, id: u64, moves: Vec<Admitted<TaskMove>>) -> Self {
+        let tasks = moves.into_iter().map(|Admitted(task)| (task.id, task.to)).collect();
         Self(Command::Requeue(queue, RequeueCommand::Send { id, tasks }))
     }
 }
 
-impl QuotaResult<ImportTasks> {
+impl Admitted<ImportTasks> {
     pub(crate) fn set_standings(&mut self, standings: DependencyStatuses) {
         self.0.standings = standings;
     }
@@ -316,19 +314,19 @@ pub(crate) fn outgoing_rows(
     skipped: &BTreeSet<QueueName>,
     last: Option<SourceRowId>,
     now: Millis,
-) -> Result<Vec<QuotaResult<SourceRow>>, ReplicaFault> {
-    Ok(z4_tasks::outgoing(store, bucket, skipped, last, now)?.into_iter().map(QuotaResult).collect())
+) -> Result<Vec<Admitted<SourceRow>>, ReplicaFault> {
+    Ok(z4_tasks::outgoing(store, bucket, skipped, last, now)?.into_iter().map(Admitted).collect())
 }
 
 /// Groups admitted rows into offers. See [`HandOverSender::selected`].
 pub(crate) fn offers(
     sender: &mut HandOverSender,
-    rows: Vec<QuotaResult<SourceRow>>,
-) -> Vec<QuotaResult<HandOverOffer>> {
-    sender.selected(unwrapped(rows)).into_iter().map(QuotaResult).collect()
+    rows: Vec<Admitted<SourceRow>>,
+) -> Vec<Admitted<HandOverOffer>> {
+    sender.selected(unwrapped(rows)).into_iter().map(Admitted).collect()
 }
 
-fn unwrapped<T>(parts: Vec<QuotaResult<T>>) -> Vec<T> {
+fn unwrapped<T>(parts: Vec<Admitted<T>>) -> Vec<T> {
     parts.into_iter().map(|part| part.0).collect()
 }
 

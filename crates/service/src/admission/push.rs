@@ -10,7 +10,8 @@ use z4_tasks::{DependencyStatuses, encode_create, task_of, with_condition, with_
 use z4_types::limits::BATCH_TASKS_MAX;
 use z4_types::{Failure, Millis, QueueName, RequestId, TaskId, reason};
 
-use super::{QuotaResult, QuotaRule, stored_size};
+use super::rules::QuotaRule;
+use super::{Admitted, stored_size};
 use crate::call::CallContext;
 use crate::rpc::Proposal;
 use crate::storage_ledger::StorageArea;
@@ -84,7 +85,7 @@ impl<'a> CallContext<'a> {
         let encoded = encode_create(&queue, request, tasks);
         self.session.count_growth(StorageArea::Queues, stored_size(&encoded, tasks.len()))?;
         Ok(Proposal {
-            encoded: QuotaResult(encoded),
+            encoded: Admitted(encoded),
             grows: true,
             due_now: Some((queue, due_now)),
             weight: Some((bytes, false)),
@@ -94,7 +95,7 @@ impl<'a> CallContext<'a> {
     }
 }
 
-impl QuotaResult<Bytes> {
+impl Admitted<Bytes> {
     /// Makes an encoded push conditional.
     pub(crate) fn with_condition(&self, condition: CreatePrecondition) -> Self {
         Self(with_condition(&self.0, condition))

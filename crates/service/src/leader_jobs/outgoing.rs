@@ -11,7 +11,7 @@ use z4_tasks::{HandOverSource, SourceCleanup, SourceRow, SourceRowId};
 use z4_types::{Failure, QueueName};
 
 use super::jobs::{Job, RETRY};
-use crate::admission::{QuotaResult, outgoing_rows};
+use crate::admission::{Admitted, outgoing_rows};
 use crate::hand_over::{HandOverRelay, NextHandOverRound, SourceRows};
 use crate::rpc::{Proposal, outcome};
 
@@ -63,7 +63,7 @@ impl SourceRows for Outgoing {
         session.call().propose(*bucket, Idempotency::Safe, forget, outcome!(Changed)).await.map(drop)
     }
 
-    async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<QuotaResult<SourceRow>>, Failure> {
+    async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<Admitted<SourceRow>>, Failure> {
         let Self { job: Job { bucket, .. }, last } = *self;
         let rows = self.job.read(move |rows, now| outgoing_rows(rows, bucket, &skipped, last, now)).await?;
         self.last = rows.last().map(|row| row.id);

@@ -14,7 +14,7 @@ use z4_tasks::{ListFilter, RequeueCommand, RequeueJob, RequeueRequest, RequeueSt
 use z4_types::{ErrorKind, Failure, QueueName, TaskState, TaskStates, labels};
 
 use super::jobs::RETRY;
-use crate::admission::{Proposable, QuotaResult, TaskMove};
+use crate::admission::{Admitted, Proposable, TaskMove};
 use crate::refusals::accepted;
 use crate::rpc::outcome;
 use crate::session::Session;
@@ -84,7 +84,7 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
             rate.map_or(Duration::ZERO, |rate| Duration::from_micros(tasks.len() as u64 * 1_000_000 / rate));
         if !tasks.is_empty() {
             let expected = moved + tasks.len() as u64;
-            moved = take_step(session, queue, QuotaResult::requeue(queue.clone(), id, tasks)).await?.moved;
+            moved = take_step(session, queue, Admitted::requeue(queue.clone(), id, tasks)).await?.moved;
 
             // The shard skips tasks with dependents, but also those that a consumer has just taken.
             if moved < expected && state == RequeueState::Done {
@@ -124,11 +124,7 @@ async fn is_deleted(
 }
 
 /// Returns where a task goes, or why it must stay.
-fn target(
-    session: &Session,
-    order: &RequeueRequest,
-    task: &TaskInfo,
-) -> Result<QuotaResult<TaskMove>, String> {
+fn target(session: &Session, order: &RequeueRequest, task: &TaskInfo) -> Result<Admitted<TaskMove>, String> {
     // The shard would skip such a task without telling anybody.
     if task.key.is_some() || labels::get(&task.metadata, labels::BATCH).is_some() {
         return Err("it would lose its key or its batch".into());

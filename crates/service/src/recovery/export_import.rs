@@ -12,7 +12,7 @@ use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
 use z4_types::{BucketId, ErrorKind, Failure, QueueName, TaskId, reason};
 
 use super::RecoveryApi;
-use crate::admission::QuotaResult;
+use crate::admission::Admitted;
 use crate::leader_jobs::link;
 use crate::refusals::{in_part, refused};
 use crate::rpc::Rpc;
@@ -182,7 +182,7 @@ impl RecoveryApi<'_> {
     /// on with its next lines instead, their missing dependencies would count as done.
     async fn import_in_portions(
         self,
-        mut rest: QuotaResult<ImportTasks>,
+        mut rest: Admitted<ImportTasks>,
         after: &BTreeSet<TaskId>,
     ) -> Result<Vec<Result<CreatedTask, CommandRefusal>>, Failure> {
         let mut results = Vec::with_capacity(rest.tasks.len());
@@ -210,9 +210,9 @@ impl RecoveryApi<'_> {
     /// Imports as many tasks as one work budget allows, and at least one. Returns their results.
     async fn import_portion(
         self,
-        import: &QuotaResult<ImportTasks>,
+        import: &Admitted<ImportTasks>,
     ) -> Result<Vec<Result<CreatedTask, CommandRefusal>>, Failure> {
-        let proposal = self.0.prepare(&QuotaResult::import(import.clone()), 0, false)?;
+        let proposal = self.0.prepare(&Admitted::import(import.clone()), 0, false)?;
         let outcome = self.0.propose(BucketId::of(&import.queue), Idempotency::Safe, proposal, Some).await?;
         let is_done = |result: &Result<_, _>| *result != Err(CommandRefusal::OverBudget);
         match outcome {

@@ -16,7 +16,7 @@ use z4_types::{
 
 use super::split::each;
 use super::{GET, TaskApi};
-use crate::admission::{QuotaResult, TaskMove};
+use crate::admission::{Admitted, TaskMove};
 use crate::refusals::{bad_token, refused};
 use crate::rpc::{Rpc, outcome};
 
@@ -112,7 +112,7 @@ impl TaskApi<'_> {
         let targets = Vec::from_iter(moves.iter().map(|task| TargetTask::id(task.id, None)));
         self.0.audit_named("tasks-sent-back", "send back", &Vec::from_iter(&targets)).await;
         let sent =
-            each(self.0, moves, |task| task.id.bucket(), QuotaResult::send_back, outcome!(Cancelled)).await?;
+            each(self.0, moves, |task| task.id.bucket(), Admitted::send_back, outcome!(Cancelled)).await?;
         for (answer, sent) in answers.iter_mut().filter(|answer| answer.is_ok()).zip(sent) {
             if let Err(why) = sent {
                 *answer = Err(refused(&why));
@@ -122,7 +122,7 @@ impl TaskApi<'_> {
     }
 
     /// Returns where a dead letter goes back to, if the caller may send it there.
-    fn move_to_origin(self, id: TaskId, task: Option<TaskSummary>) -> Result<QuotaResult<TaskMove>, Failure> {
+    fn move_to_origin(self, id: TaskId, task: Option<TaskSummary>) -> Result<Admitted<TaskMove>, Failure> {
         let task = task.ok_or_else(|| refused(&CommandRefusal::NotFound(id)))?;
         let origin = task.origin.ok_or_else(|| {
             let what = format!("task {id} is not a dead letter; if it is dead, redrive it instead");
