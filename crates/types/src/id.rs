@@ -81,6 +81,9 @@ pub enum ParseIdError {
 }
 
 impl TaskId {
+    /// The queue number in the made-up id of a follow-up that was exported before it had reached its queue.
+    pub const PENDING_QUEUE: u32 = u32::MAX;
+
     /// Returns the id of a task that is created at `now` in the queue with this number. The queue's number begins
     /// with that of its bucket.
     ///

@@ -39,6 +39,12 @@ pub(super) struct ImportHeader {
     all_after: Vec<String>,
 }
 
+impl ImportHeader {
+    fn is_follow_up(&self) -> bool {
+        self.id.parse::<TaskId>().is_ok_and(|id| id.queue() == TaskId::PENDING_QUEUE)
+    }
+}
+
 struct Line {
     number: u64,
     head: ImportHeader,
@@ -173,7 +179,7 @@ impl Importer {
                 self.refuse(self.lines, "with --into, all tasks must come from one queue")
             }
             Ok(head) if head.setup.is_some() => self.set_up(head.queue, text).await?,
-            Ok(head) if head.after.is_empty() && head.all_after.is_empty() => {
+            Ok(head) if head.after.is_empty() && head.all_after.is_empty() && !head.is_follow_up() => {
                 self.push(Line { number: self.lines, head, text }).await?
             }
             Ok(head) => self.blocked.push(Line { number: self.lines, head, text }),
@@ -186,7 +192,8 @@ impl Importer {
     /// Sends all lines that are left. Returns how many were refused in all.
     pub(super) async fn flush(&mut self) -> Result<u64, Failure> {
         self.send().await?;
-        self.blocked.sort_by(|one, other| one.head.id.cmp(&other.head.id));
+        // Follow-ups go last, so that they take neither the room nor the keys of the tasks that were there before them.
+        self.blocked.sort_by_cached_key(|line| (line.head.is_follow_up(), line.head.id.clone()));
         for mut line in std::mem::take(&mut self.blocked) {
             let renumber = |text: &String| {
                 let id: TaskId = text.parse().ok()?;

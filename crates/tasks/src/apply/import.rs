@@ -20,7 +20,7 @@ use crate::rows::{AttemptHistory, Defaults, State, Texts, key, write_body};
 use crate::workflow::batch::part::batch_part;
 use crate::workflow::dependencies::OpenDependency;
 use crate::workflow::unique_keys::{KeyClaim, KeyHolder, holder};
-use crate::{DependencyStatuses, EventKind, PendingTask, ReplicaFault, RowStore};
+use crate::{DependencyStatuses, EventKind, ReplicaFault, RowStore};
 
 /// An import gives a task at least this revision, whatever the clock shows. Other tasks rarely reach it.
 const IMPORTED_REVISION_MIN: u32 = 1_000;
@@ -135,8 +135,12 @@ impl Bucket {
             Ok(blockers) => blockers,
             Err(refusal) => return Ok(Err(refusal)),
         };
+
+        // A follow-up was waiting because the queue was full, so no undo would fit within the limit.
+        let is_follow_up = self.version >= ClusterVersion::THIRD && past.id.queue() == TaskId::PENDING_QUEUE;
         if let Some(refusal) =
             self.too_many(queue, &Arc::clone(&self.queue(queue)?.effective), &item, false)?
+            && !(is_follow_up && matches!(refusal, CommandRefusal::BacklogFull { .. }))
         {
             return Ok(Err(refusal));
         }
@@ -160,7 +164,7 @@ impl Bucket {
 
         self.meta.next_counter = self.meta.next_counter.max(id.counter() + 1);
         self.meta.latest = self.meta.latest.max(id.created_at());
-        let defaults = self.import_defaults(queue, past.id, &item)?;
+        let defaults = if is_follow_up { self.follow_up_defaults(id, &item)? } else { Defaults::default() };
         self.buffer.clear();
         write_body(&defaults, &item, &mut self.buffer);
         store.put(&key::body(id), &self.buffer);
@@ -197,19 +201,10 @@ impl Bucket {
     }
 
     /// An exported task has all its options, but a follow-up has yet to get the defaults of its queue.
-    fn import_defaults(
-        &self,
-        queue: u32,
-        exported: TaskId,
-        item: &RawTask<'_>,
-    ) -> Result<Defaults, ReplicaFault> {
-        if self.version < ClusterVersion::THIRD || exported.queue() != PendingTask::QUEUE_NUMBER {
-            return Ok(Defaults::default());
-        }
-
+    fn follow_up_defaults(&self, id: TaskId, item: &RawTask<'_>) -> Result<Defaults, ReplicaFault> {
         // A stored TTL counts from the time in the id.
-        let age = self.time().wall.since(exported.created_at());
-        let mut defaults = self.defaults(&self.queue(queue)?.effective, item);
+        let age = self.time().wall.since(id.created_at());
+        let mut defaults = self.defaults(&self.queue(id.queue())?.effective, item);
         defaults.ttl = defaults.ttl.map(|ttl| DurationMs(ttl.0.saturating_add(age.0)));
         Ok(defaults)
     }

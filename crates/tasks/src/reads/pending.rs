@@ -27,9 +27,6 @@ pub struct PendingTask {
 }
 
 impl PendingTask {
-    /// The queue number in the id of an exported pending task.
-    pub(crate) const QUEUE_NUMBER: u32 = u32::MAX;
-
     /// Returns a line that an import turns into the task. Returns `None` for a callback that has not been sent.
     #[must_use]
     pub fn export(&self) -> Option<ExportedTask> {
@@ -40,7 +37,7 @@ impl PendingTask {
         let offset = xxh3_64(&row.tag.to_le_bytes());
         let counter = 1 + u64::from(offset.wrapping_add(row.number) as u32);
         Some(ExportedTask::of_follow_up(
-            TaskId::new(self.since, Self::QUEUE_NUMBER, counter),
+            TaskId::new(self.since, TaskId::PENDING_QUEUE, counter),
             &self.follow_up,
         ))
     }
