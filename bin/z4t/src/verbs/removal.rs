@@ -48,6 +48,7 @@ struct Plan {
     released: BTreeSet<String>,
     bytes: u64,
     exportable: bool,
+    has_batch_members: bool,
     /// Lists the tasks again, without newer ones.
     request: PlanRemovalRequest,
     reserved_keys_token: String,
@@ -83,6 +84,12 @@ impl Removal {
         let count = plan.ids.len() as u64 + pending.count();
         self.summarize(count, &mut preview);
         describe_dependents(&plan.dependents, plan.released.len(), &mut preview);
+        if plan.has_batch_members {
+            preview.line(
+                "caution",
+                Text::warn("a closed batch may end without on_success; no undo can reopen it"),
+            );
+        }
         let path = if count == 0 {
             None
         } else {
@@ -178,6 +185,7 @@ impl Plan {
             plan.ids.extend(page.tasks.iter().filter_map(|task| task.id.parse::<TaskId>().ok()));
             plan.bytes += page.bytes;
             plan.exportable = page.exportable;
+            plan.has_batch_members |= page.has_batch_members;
             plan.reserved_keys_token = page.reserved_keys_token;
             progress.at(plan.ids.len() as u64, None);
 

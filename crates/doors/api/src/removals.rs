@@ -25,6 +25,7 @@ pub(crate) async fn plan_removal(
         before: plan.before,
         next_page_token: plan.next_page_token,
         reserved_keys_token: plan.reserved_keys_token,
+        has_batch_members: plan.has_batch_members,
     })
 }
 

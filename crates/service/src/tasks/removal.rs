@@ -18,7 +18,7 @@ use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{BATCH_TASKS_MAX, LIST_PAGE_MAX};
 use z4_types::{
     BucketId, ErrorKind, Failure, Millis, QueueName, TaskChangeText, TaskId, TaskState, TaskStates, hex,
-    reason,
+    labels, reason,
 };
 
 use super::list::{self, DueFilter, LIST, TaskListQuery};
@@ -67,6 +67,8 @@ pub struct RemovalPlan {
     pub next_page_token: String,
     /// For a purge of finished tasks, the page token of a purge that frees their keys.
     pub reserved_keys_token: String,
+    /// Whether some of the tasks are unfinished members of a batch.
+    pub has_batch_members: bool,
 }
 
 pub(super) static EXPORT: Rpc<(BucketId, Vec<TaskId>), Vec<String>> =
@@ -124,6 +126,8 @@ impl TaskApi<'_> {
 
             for task in page.tasks.iter().filter(|task| task.id.counter() < before) {
                 plan.tasks.push((task.id, task.revision));
+                plan.has_batch_members |=
+                    !task.state.is_finished() && labels::get(&task.metadata, labels::BATCH).is_some();
                 plan.bytes += LINE_BYTES + task.weight() as u64 + u64::from(task.result_bytes.unwrap_or(0));
             }
             after = page.next;
