@@ -1,8 +1,8 @@
 //! Admission: the checks that every new task passes, whatever creates it.
 //!
 //! A task must be valid, its creator must be allowed to push to its queue and to use its reserved labels, and it must
-//! fit the creator's quotas. `admission/rules.rs` applies these rules. `admission/commands.rs` calls it for each kind of
-//! command, and adds what is special about that kind.
+//! fit the creator's quotas. `admission/rules.rs` applies these rules. `admission/commands.rs` calls it for each kind
+//! of command, and adds what is special about that kind.
 //!
 //! A task is admitted when z4 accepts responsibility for it, which can be long before it appears in its queue. A
 //! refusal at that later point would have nobody to go to.
