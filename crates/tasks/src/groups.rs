@@ -13,9 +13,9 @@
 
 pub(crate) mod chunks;
 mod release_holds;
+mod state;
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 
 use z4_types::limits::GROUPS_PER_SHARD_MAX;
 use z4_types::{DurationMs, Millis, PlantedBug, TaskId};
@@ -28,6 +28,7 @@ use crate::queue::{Queue, limits_of};
 use crate::rows::head::{FirstRow, IndexPoint, locate, sooner};
 use crate::rows::{GroupMember, State, key, read_group_settings, read_unlabelled_body};
 use crate::{ReplicaFault, RowReader, RowStore};
+pub(crate) use state::GroupIndex;
 
 /// Groups without tasks are forgotten at the end of a log entry. This is the largest number for each queue that the
 /// entry has changed.
@@ -37,36 +38,6 @@ const FORGOTTEN_PER_ENTRY: usize = 256;
 /// there are at least this many such groups, an `Advance` command checks those whose time has come. If there are
 /// fewer, the next lease checks them.
 const RECHECKED_EARLY_FROM: usize = 10_000;
-
-/// Which of a bucket's queues have groups, and how many.
-#[derive(Debug, Default)]
-pub(crate) struct GroupIndex {
-    /// The queues that have groups. Invariant: exactly those whose `groups` is not `None`.
-    queues: BTreeSet<u32>,
-    /// Queues in which tasks wait for a failed task although their group is not serial any more. See
-    /// `groups/release_holds.rs`.
-    needless_holds: BTreeSet<u32>,
-    /// The number of groups in all queues. Invariant: the sum of their `groups_counted`.
-    count: usize,
-}
-
-impl GroupIndex {
-    pub(crate) fn queues(&self) -> &BTreeSet<u32> {
-        &self.queues
-    }
-
-    pub(crate) fn count(&self) -> usize {
-        self.count
-    }
-
-    pub(crate) fn has_needless_holds(&self) -> bool {
-        !self.needless_holds.is_empty()
-    }
-
-    pub(crate) fn add_needless_holds(&mut self, queue: u32) {
-        self.needless_holds.insert(queue);
-    }
-}
 
 impl Bucket {
     /// Reads the groups of all queues and their settings. The settings of the queues must have been read before.

@@ -12,7 +12,7 @@
 //! - Whether an answer still counts depends only on its age, and not on whether it has been deleted yet.
 //! - Each row with an answer has exactly one row in the index by age, from which old ones are found.
 
-use std::cell::Cell;
+mod state;
 
 use z4_machine::ReadExt as _;
 use z4_types::limits::REQUEST_WINDOW_MS;
@@ -20,10 +20,11 @@ use z4_types::{DurationMs, PlantedBug, RequestId, TaskId};
 
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
-use crate::rows::head::{IndexHead, IndexPoint, locate};
+use crate::rows::head::{IndexPoint, locate};
 use crate::rows::key::{self, RequestScope};
 use crate::rows::{RememberedResponse, write_list, write_run};
 use crate::{ReplicaFault, RowReader, RowStore};
+pub(crate) use state::RequestIds;
 
 /// How many old answers to requests are deleted at the end of each log entry, in addition to two for each answer
 /// that the entry has stored.
@@ -39,31 +40,6 @@ pub(crate) enum EarlierRequest {
     TooOld(Elapsed),
     /// The request id has not been used, or the answer has been deleted.
     Unknown,
-}
-
-/// A bucket's in-memory state for request ids.
-#[derive(Debug, Default)]
-pub(crate) struct RequestIds {
-    /// Where to find the oldest request id that is remembered.
-    head: Cell<IndexHead>,
-    /// How many request ids the current log entry has remembered. For each of them, the entry deletes a few old ones.
-    stored_in_entry: u32,
-    /// When this bucket was opened, in elapsed time. Used by a planted bug, which forgets older request ids.
-    opened_at: Elapsed,
-}
-
-impl RequestIds {
-    pub(crate) fn new(opened_at: Elapsed) -> Self {
-        Self { opened_at, ..Self::default() }
-    }
-
-    pub(crate) fn begin_entry(&mut self) {
-        self.stored_in_entry = 0;
-    }
-
-    pub(crate) fn head(&self) -> IndexHead {
-        self.head.get()
-    }
 }
 
 impl Bucket {

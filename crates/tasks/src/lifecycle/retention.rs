@@ -17,8 +17,8 @@
 //! - Each entry deletes at most `EVICTIONS_PER_ENTRY` tasks, and two for each one that it has ended. So deleting
 //!   is faster than adding, but no entry takes long. `Advance` commands delete more.
 
-use std::cell::{Ref, RefCell};
-use std::collections::BTreeSet;
+mod state;
+
 use std::fmt::Display;
 
 use z4_machine::ReadExt as _;
@@ -35,6 +35,7 @@ use crate::settings::EffectiveSettings;
 use crate::workflow::dependencies::{final_end, is_awaited};
 use crate::workflow::results::RECHECK_MIN;
 use crate::{ReplicaFault, RowReader, RowStore};
+pub(crate) use state::EvictionOrder;
 
 /// How many old finished tasks are deleted at the end of each log entry, in addition to two for each task that has
 /// finished in this entry.
@@ -81,31 +82,6 @@ impl FinishedRow {
             attempt_rows: flags >> ATTEMPTS_SHIFT,
             deliver_at: Millis(reader.u64("finished deliver_at")?),
         })
-    }
-}
-
-/// Which of a bucket's queues must delete a finished task next.
-#[derive(Debug, Default)]
-pub(crate) struct EvictionOrder {
-    /// The queues that keep finished tasks, each with a time. Before that time, none of the queue's finished tasks
-    /// has to be deleted.
-    queues: RefCell<BTreeSet<(Millis, u32)>>,
-    /// How many finished tasks were kept since the current log entry began. For each of them, the entry deletes a few
-    /// old ones.
-    kept_in_entry: u32,
-}
-
-impl EvictionOrder {
-    pub(crate) fn begin_entry(&mut self) {
-        self.kept_in_entry = 0;
-    }
-
-    pub(super) fn kept_in_entry(&self) -> u32 {
-        self.kept_in_entry
-    }
-
-    pub(crate) fn queues(&self) -> Ref<'_, BTreeSet<(Millis, u32)>> {
-        self.queues.borrow()
     }
 }
 

@@ -33,7 +33,8 @@
 //! - A task still counts as blocked until the edges of its predecessors have been processed.
 //! - When a blocked task becomes due, its group is created even if the shard has too many groups already.
 
-use std::cell::Cell;
+mod state;
+
 use std::collections::BTreeSet;
 
 use z4_machine::ReadExt as _;
@@ -49,6 +50,7 @@ use crate::rows::stored_texts::StoredText;
 use crate::rows::{State, key, read_unlabelled_body};
 use crate::workflow::link::{DependencyStatus, DependencyStatuses};
 use crate::{ReplicaFault, RowReader, RowStore};
+pub(crate) use state::PendingEndings;
 
 /// How many dependents are told at the end of each entry that a task has ended. `Advance` commands tell the rest.
 const EDGES_PER_ENTRY: u32 = 64;
@@ -135,24 +137,6 @@ pub(crate) fn read_ending(value: &[u8]) -> Result<DependencyOutcome, MalformedBy
         [1] => Ok(DependencyOutcome::Done),
         [2] => Ok(DependencyOutcome::Failed),
         _ => Err(MalformedBytes("unknown ending")),
-    }
-}
-
-/// Caches whether a bucket has endings, so that most entries need not scan for them.
-#[derive(Debug, Default)]
-pub(crate) struct PendingEndings {
-    /// Whether tasks have ended and those that wait for them must still be told (see `workflow/dependencies.rs`).
-    /// `None`: not known.
-    exist: Cell<Option<bool>>,
-}
-
-impl PendingEndings {
-    pub(crate) fn cached(&self) -> Option<bool> {
-        self.exist.get()
-    }
-
-    pub(crate) fn invalidate(&self) {
-        self.exist.set(None);
     }
 }
 

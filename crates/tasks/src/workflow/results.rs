@@ -16,7 +16,8 @@
 //!
 //! Sources: ADR-0072.
 
-use std::cell::Cell;
+mod state;
+
 use std::collections::BTreeSet;
 
 use z4_machine::DamagedRows;
@@ -30,6 +31,7 @@ use crate::command::OnDependencyFailure;
 use crate::lifecycle::index::{FoundTask, state_row};
 use crate::rows::{State, key};
 use crate::{ReplicaFault, RowReader, RowStore};
+pub(crate) use state::ResultReaders;
 
 /// The time until the next look for readers is the age of the result, within these bounds.
 pub(crate) const RECHECK_MIN: DurationMs = DurationMs::from_secs(60);
@@ -37,12 +39,6 @@ const RECHECK_MAX: DurationMs = DurationMs::from_secs(24 * 3_600);
 
 /// The value of a pin: the readers' bucket, and the link number of the last query to it, or 0.
 type Pin = (BucketId, u64);
-
-/// Caches whether a bucket may have readers or pins. Most have none, and then the end of a task reads nothing here.
-#[derive(Debug, Default)]
-pub(crate) struct ResultReaders {
-    may_exist: Cell<Option<bool>>,
-}
 
 impl DependencyNotice {
     /// Returns whether this notice asks if a result is still needed. In its answer, `is_done` means that it is not.

@@ -30,7 +30,7 @@
 //! - Cluster version 2 could break the invariants by sending back a task that waited behind another. Its rows may
 //!   therefore name a dead next task, omit an open task, or have a stale window. Version 3 tolerates these (ADR-0070).
 
-use std::cell::Cell;
+mod state;
 
 use z4_machine::ReadExt as _;
 use z4_types::limits::REASON_BYTES_MAX;
@@ -43,12 +43,13 @@ use crate::codec::{ByteReader, MalformedBytes, RawKey, RawTask};
 use crate::command::{DueTime, NewTask, OnKeyConflict, TargetTask, UniqueKey, UpdateTask};
 use crate::lifecycle::index::{FoundTask, state_row};
 use crate::outcome::{CommandRefusal, KeyConflict};
-use crate::rows::head::{IndexHead, IndexPoint, collect_due, locate};
+use crate::rows::head::{IndexPoint, collect_due, locate};
 use crate::rows::prefetch::load;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{State, key, read_body, read_unlabelled_body};
 use crate::task::check::check_key;
 use crate::{ReplicaFault, RowReader, RowStore};
+pub(crate) use state::KeyWindows;
 
 /// When a queue is deleted, so are the task keys that are still reserved after the end of their tasks. This is the
 /// largest number of such keys that can be deleted at once.
@@ -133,19 +134,6 @@ pub(crate) fn take_unused_key(store: &mut dyn RowStore, queue: u32, name: &str, 
 /// Reads a row of the index of reserved keys. The value of the row is the key.
 pub(crate) fn read_end(value: &[u8]) -> Result<&str, MalformedBytes> {
     std::str::from_utf8(value).map_err(|_| MalformedBytes("key end"))
-}
-
-/// A bucket's in-memory state for the keys that finished tasks still reserve.
-#[derive(Debug, Default)]
-pub(crate) struct KeyWindows {
-    /// Where to find the key of an ended task that becomes free first.
-    head: Cell<IndexHead>,
-}
-
-impl KeyWindows {
-    pub(crate) fn head(&self) -> IndexHead {
-        self.head.get()
-    }
 }
 
 impl Bucket {
