@@ -403,7 +403,10 @@ impl Bucket {
         if found.state.phase().is_finished() {
             // Before its TTL, the task is being evicted because its queue has too many, which is a hard limit.
             let is_due = found.state.ttl_at <= self.time().wall;
-            if is_due && self.keep_for_readers(store, id, &found)? {
+            if is_due
+                && (self.keep_for_readers(store, id, &found)?
+                    || self.return_to_retention(store, id, &found.state)?)
+            {
                 return Ok(());
             }
             return self.remove(store, id, &found);

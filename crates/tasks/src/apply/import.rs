@@ -52,6 +52,7 @@ impl Bucket {
         let mut known_open = BTreeSet::new();
         let mut made = Vec::with_capacity(import.tasks.len());
         let mut skipped = Vec::new();
+        let mut refused = Vec::new();
         self.each_within_budget(
             store,
             &Vec::from_iter(&import.tasks),
@@ -59,6 +60,7 @@ impl Bucket {
                 // The row is too large to be written for each task, but a dependent must see it.
                 if !task.after.is_empty() {
                     bucket.skip_ids(store, std::mem::take(&mut skipped))?;
+                    bucket.refuse_ids(store, queue, std::mem::take(&mut refused))?;
                 }
                 let next_counter = bucket.meta.next_counter;
                 let result = bucket.import_one(store, queue, line, &import.standings, &mut known_open)?;
@@ -67,7 +69,7 @@ impl Bucket {
                 let counter = past.id.counter();
                 match result {
                     Ok(_) => skipped.push((next_counter, counter.saturating_sub(1))),
-                    Err(_) if counter < next_counter => skipped.push((counter, counter)),
+                    Err(_) if counter < next_counter => refused.push((counter, counter)),
                     Err(_) => {}
                 }
                 made.push(result);
@@ -75,6 +77,7 @@ impl Bucket {
             },
         )?;
         self.skip_ids(store, skipped)?;
+        self.refuse_ids(store, queue, refused)?;
 
         made.resize(import.tasks.len(), Err(CommandRefusal::OverBudget));
         Ok(CommandOutcome::Created(made))

@@ -36,9 +36,14 @@ impl Meta {
         if is_lower {
             (self.floor, self.next_token, self.spent_etag) =
                 (floor, self.next_token.max(floor), self.spent_etag.max(floor));
-            self.next_counter = (self.next_counter + SKIPPED_IDS).max(floor / 1_000);
+            self.next_counter = (self.next_counter + SKIPPED_IDS).max(self.counter_floor());
         }
         is_lower
+    }
+
+    /// Returns the lowest id counter that a task can have got since the last restore or rescue.
+    pub(crate) fn counter_floor(&self) -> u64 {
+        self.floor / 1_000
     }
 }
 

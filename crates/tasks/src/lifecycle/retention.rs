@@ -30,7 +30,7 @@ use crate::codec::{ByteReader, MalformedBytes};
 use crate::lifecycle::index::{FoundTask, delete_attempts};
 use crate::queue::decrease;
 use crate::rows::head::{FirstRow, IndexHead, locate};
-use crate::rows::{State, key};
+use crate::rows::{State, key, read_unlabelled_body};
 use crate::settings::EffectiveSettings;
 use crate::workflow::dependencies::{final_end, is_awaited};
 use crate::workflow::results::RECHECK_MIN;
@@ -147,7 +147,7 @@ impl Bucket {
         if settings.keeps_recent {
             DurationMs(AWAITED_RESULT_MS)
         } else if self.version >= ClusterVersion::THIRD {
-            settings.retention.age.max(RECHECK_MIN)
+            RECHECK_MIN
         } else {
             DurationMs(0)
         }
@@ -172,10 +172,41 @@ impl Bucket {
             if has_readers { self.keep_of_awaited_result(settings) } else { DurationMs(AWAITED_RESULT_MS) };
         let mut kept = State { keep, ..recent };
         kept.history.recent_row = None;
-        let until = (kept.ended_at().expect("a recent task has ended") + kept.keep).min(Millis::MAX_NAMEABLE);
-        self.set_ttl(store, id, &mut kept, until);
+        let mut until = kept.ended_at().expect("a recent task has ended") + kept.keep;
+        if has_readers {
+            // A reader in another bucket needs a moment to be created.
+            until = until.max(self.time().wall + RECHECK_MIN);
+        }
+        self.set_ttl(store, id, &mut kept, until.min(Millis::MAX_NAMEABLE));
         self.write_state(store, id, Some(&recent), &kept, texts.as_texts());
         self.add_retained(store, id, &kept)
+    }
+
+    /// Hands a result that has lost its readers back to its queue's retention. Returns false if it should be deleted.
+    pub(super) fn return_to_retention(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+        state: &State,
+    ) -> Result<bool, ReplicaFault> {
+        let has_retention = self.queue(id.queue())?.effective.retention.age.0 > 0;
+        if self.version < ClusterVersion::THIRD || !has_retention || state.keep != RECHECK_MIN {
+            return Ok(false);
+        }
+        let body = store
+            .get(&key::body(id))?
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no body")))?;
+        let has_own_keep = read_unlabelled_body(&body)?.keep.is_some();
+        if has_own_keep {
+            return Ok(false);
+        }
+
+        let texts = self.texts(store, id)?;
+        self.remove_from_indexes(store, id, state)?;
+        let retained = State { keep: DurationMs(0), ttl_at: Millis::NEVER, ..*state };
+        self.write_state(store, id, Some(state), &retained, texts.as_texts());
+        self.add_retained(store, id, &retained)?;
+        Ok(true)
     }
 
     /// Adds a task to the index of finished tasks.

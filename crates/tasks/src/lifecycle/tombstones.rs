@@ -6,9 +6,9 @@
 //! ten minutes, among the request ids (`request_ids.rs`): a row for each task that was cancelled or has expired, and
 //! one for each purged queue, with the range of the purged ids.
 //!
-//! When such a *tombstone* expires, its id moves into a bounded summary (`counter_ranges.rs`). A second summary has the
+//! When such a *tombstone* expires, its id moves into a bounded summary (`counter_ranges.rs`). Other summaries have the
 //! ids that the bucket has skipped, which belong to tasks that a restore has lost or an import has left out. A task
-//! that is gone counts as done only if it has no tombstone and is in neither summary.
+//! that is gone counts as done only if it has no tombstone and is in no summary.
 //!
 //! # Invariants
 //! - A summary can err in one direction only: it may turn a success into an unknown outcome.
@@ -167,7 +167,9 @@ impl Bucket {
         if self.version < ClusterVersion::THIRD || state_row(store, id)?.is_some() {
             return Ok(false);
         }
-        Ok(was_skipped(store, id)? || self.may_have_failed(store, id)?)
+        Ok(was_skipped(store, id)?
+            || self.predates_unrecorded_restore(store, id)?
+            || self.may_have_failed(store, id)?)
     }
 
     /// Returns whether a task may have finished in this bucket without success, however long ago.
@@ -227,6 +229,27 @@ impl Bucket {
         counter_ranges::add(store, &key::skipped_ids(self.id), ranges)
     }
 
+    /// Records the ids that an import has refused. Other queues may have tasks with the same counters.
+    pub(crate) fn refuse_ids(
+        &self,
+        store: &mut dyn RowStore,
+        queue: u32,
+        ranges: Vec<CounterRange>,
+    ) -> Result<(), ReplicaFault> {
+        if self.version < ClusterVersion::THIRD {
+            return Ok(());
+        }
+        counter_ranges::add(store, &key::refused_ids(queue), ranges)
+    }
+
+    /// Returns whether a task is older than a restore or a rescue that ran before cluster version 3, and so has left no
+    /// record of the ids that it skipped.
+    fn predates_unrecorded_restore(&self, store: &dyn RowReader, id: TaskId) -> Result<bool, ReplicaFault> {
+        let first_new = self.meta.counter_floor();
+        Ok(id.counter() < first_new
+            && !counter_ranges::contains(store, &key::skipped_ids(self.id), first_new - 1)?)
+    }
+
     /// Returns the range in a queue's purge tombstone, even if that has expired.
     fn purged_range(&self, store: &dyn RowReader, queue: u32) -> Result<Option<CounterRange>, ReplicaFault> {
         let Some(row) = store.get(&key::request(self.id, RequestScope::Purged, RequestId(queue.into())))?
@@ -239,5 +262,6 @@ impl Bucket {
 }
 
 fn was_skipped(store: &dyn RowReader, id: TaskId) -> Result<bool, ReplicaFault> {
-    counter_ranges::contains(store, &key::skipped_ids(id.bucket()), id.counter())
+    let is_in = |row: &[u8]| counter_ranges::contains(store, row, id.counter());
+    Ok(is_in(&key::skipped_ids(id.bucket()))? || is_in(&key::refused_ids(id.queue()))?)
 }

@@ -17,7 +17,7 @@ pub(crate) use hand_over::{
 };
 pub(crate) use link::{NOTICES, link_floor, linked_edge, notice, read_linked_edge};
 pub(crate) use relationships::{
-    cancelled_member, forgotten_failures, result_pin, result_reader, result_sources, skipped_ids,
+    cancelled_member, forgotten_failures, refused_ids, result_pin, result_reader, result_sources, skipped_ids,
 };
 pub(crate) use schedule::{
     SlotTrigger, history, progress, read_history, read_schedule_of, read_slot, read_watch, schedule_of,

@@ -32,7 +32,7 @@
 //! recent BYTES                        gives the shard room for recent tasks
 //! cancelif ID… [etag=]
 //! group QUEUE NAME [weight= serial= conc= rate= clear=weight,serial,conc,rate raw=1]
-//! restart      entry HEX              applies these bytes as an entry
+//! restart   rescue   entry HEX        applies these bytes as an entry
 //! version N                           sets the cluster version. After an older one, only `check` checks the rows
 //! A & B                               both commands in the same entry
 //! ```
@@ -231,6 +231,10 @@ impl Runner {
                 self.clock = to;
             }
             "restart" => self.reopen(),
+            "rescue" => {
+                let renewal = z4_types::CounterFloor { floor: 1_000_000, is_restore: false };
+                self.machine.renew(&mut self.store, renewal).expect("renews");
+            }
             "version" => {
                 let number: u8 = line.about[0].parse().expect("a number");
                 self.version = ClusterVersion::new(number).expect("a cluster version");

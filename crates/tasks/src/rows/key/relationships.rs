@@ -14,6 +14,11 @@ pub(crate) fn forgotten_failures(queue: u32) -> Vec<u8> {
     [&b"l"[..], &queue.to_be_bytes()].concat()
 }
 
+/// Returns the key of the id counters of the tasks that imports into a queue have refused.
+pub(crate) fn refused_ids(queue: u32) -> Vec<u8> {
+    [&b"l"[..], &queue.to_be_bytes(), &[0]].concat()
+}
+
 /// Returns the key of the row that says that a batch counts this task of `queue` as cancelled.
 pub(crate) fn cancelled_member(queue: u32, batch: TaskId, task: TaskId) -> Vec<u8> {
     [&b"y"[..], &queue.to_be_bytes(), &by_queue(batch), &by_queue(task)].concat()
