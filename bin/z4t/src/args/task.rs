@@ -456,7 +456,7 @@ pub(crate) struct EraseArgs {
     #[arg(value_name = "ID", required_unless_present = "filter")]
     words: Vec<String>,
 
-    /// Choose all tasks with this key, including finished ones; may be given several times
+    /// Choose all tasks with this key, including finished ones; may be given up to 50 times
     #[arg(long, conflicts_with = "filter", value_parser = NonEmptyStringValueParser::new())]
     key: Vec<String>,
 

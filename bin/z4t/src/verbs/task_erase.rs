@@ -127,6 +127,12 @@ async fn describe(client: &Client, items: &[&ErasureItem], preview: &mut Preview
             some_of(states.iter().map(|(state, count)| format!("{} {state}", output::count(*count))));
         preview.line("erases", format!("{} of {queue} ({counts})", things(states.values().sum(), "task")));
     }
+    if items.iter().any(|item| item.state == "pending") {
+        preview.line(
+            "caution",
+            Text::warn("pending tasks are follow-ups and batch callbacks, which will never run"),
+        );
+    }
     preview.fact("queues", json!(queues));
     preview.fact("erased", items.len());
     preview.dry_result = Some(format!("{} would be erased", things(items.len() as u64, "task")));

@@ -195,6 +195,10 @@ exits 3 task get $id
 z4t task get $other
 test ! -e state
 
+z4t batch open jobs --on-success reports
+[[ $(z4t task erase reports --filter 'state = waiting' --dry-run) == *"0 tasks would"* ]]
+[[ $(z4t task erase reports --filter 'state = blocked' --dry-run) == *"1 task would"* ]]
+
 id=$(z4t task push dead "$1" --meta z4.dead.queue=mail --meta z4.dead.key=ann)
 z4t task erase dead --key ann
 exits 3 task get $id

@@ -148,7 +148,11 @@ fn read(rows: &dyn RowReader, request: &PendingRequest, now: Millis) -> Result<P
         let is_selected = queues.iter().any(|queue| selected.contains(queue));
         is_allowed
             && is_selected
-            && filter.matches(&PendingFields { task: &pending.follow_up.task, since: pending.since })
+            && filter.matches(&PendingFields {
+                task: &pending.follow_up.task,
+                since: pending.since,
+                is_sent: matches!(pending.target, ErasureTarget::Outgoing(_)),
+            })
     };
 
     let mut items = Vec::new();
@@ -176,10 +180,12 @@ fn read(rows: &dyn RowReader, request: &PendingRequest, now: Millis) -> Result<P
     Ok(PendingResponse { items, stopped: None })
 }
 
-/// Shows a pending task to filters as a waiting task that was created when its row was.
+/// Shows a pending task to filters as a task that was created when its row was.
 struct PendingFields<'a> {
     task: &'a NewTask,
     since: Millis,
+    /// False for a callback whose batch has not finished.
+    is_sent: bool,
 }
 
 impl TaskFields for PendingFields<'_> {
@@ -189,7 +195,7 @@ impl TaskFields for PendingFields<'_> {
     }
 
     fn state(&self) -> TaskState {
-        TaskState::Waiting
+        if self.is_sent { TaskState::Waiting } else { TaskState::Blocked }
     }
 
     fn priority(&self) -> Priority {
