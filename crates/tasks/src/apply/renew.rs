@@ -1,7 +1,7 @@
 //! After a rescue or a restore, a shard has forgotten a part of its past, but its clients have not. So it raises the
 //! numbers that they compare: lease tokens and etags (ADR-0038).
 
-use z4_types::{CounterFloor, PlantedBug};
+use z4_types::{ClusterVersion, CounterFloor, PlantedBug};
 
 use crate::bucket::Bucket;
 use crate::rows::{Definition, Meta, key};
@@ -79,7 +79,11 @@ impl Bucket {
 
     /// Raises the bucket's counters to the floor of the policies. Returns false if that was done before.
     pub(crate) fn raise_counters(&mut self, store: &mut dyn RowStore) -> Result<bool, ReplicaFault> {
-        let first_skipped = self.meta.next_counter;
+        // The old floor is the only trace of a restore that has left no record.
+        let has_unrecorded_losses = self.version >= ClusterVersion::THIRD
+            && self.meta.floor < self.policies.floor
+            && self.predates_unrecorded_restore(store, 1)?;
+        let first_skipped = if has_unrecorded_losses { 1 } else { self.meta.next_counter };
         let is_raised = self.meta.raise(self.policies.floor);
         // Lost tasks have such ids, and must not pass for tasks that were done.
         self.skip_ids(store, vec![(first_skipped, self.meta.next_counter - 1)])?;

@@ -44,8 +44,11 @@ impl TaskMachine {
     /// # Errors
     /// If storage fails.
     pub fn ending(&self, store: &dyn RowReader, id: TaskId) -> Result<Option<TaskState>, ReplicaFault> {
-        let ending = self.bucket(id.bucket()).map_or(Ok(None), |bucket| bucket.ending(store, id))?;
-        let may_be_lost = ending == Some(TaskState::Done) && was_skipped(store, id)?;
+        let Some(bucket) = self.bucket(id.bucket()) else { return Ok(None) };
+        let ending = bucket.ending(store, id)?;
+        let may_be_lost = ending == Some(TaskState::Done)
+            && self.version >= ClusterVersion::THIRD
+            && (was_skipped(store, id)? || bucket.predates_unrecorded_restore(store, id.counter())?);
         Ok(ending.filter(|_| !may_be_lost))
     }
 }
@@ -168,7 +171,7 @@ impl Bucket {
             return Ok(false);
         }
         Ok(was_skipped(store, id)?
-            || self.predates_unrecorded_restore(store, id)?
+            || self.predates_unrecorded_restore(store, id.counter())?
             || self.may_have_failed(store, id)?)
     }
 
@@ -242,11 +245,15 @@ impl Bucket {
         counter_ranges::add(store, &key::refused_ids(queue), ranges)
     }
 
-    /// Returns whether a task is older than a restore or a rescue that ran before cluster version 3, and so has left no
+    /// Returns whether an id is older than a restore or a rescue that ran before cluster version 3, and so has left no
     /// record of the ids that it skipped.
-    fn predates_unrecorded_restore(&self, store: &dyn RowReader, id: TaskId) -> Result<bool, ReplicaFault> {
+    pub(crate) fn predates_unrecorded_restore(
+        &self,
+        store: &dyn RowReader,
+        counter: u64,
+    ) -> Result<bool, ReplicaFault> {
         let first_new = self.meta.counter_floor();
-        Ok(id.counter() < first_new
+        Ok(counter < first_new
             && !counter_ranges::contains(store, &key::skipped_ids(self.id), first_new - 1)?)
     }
 

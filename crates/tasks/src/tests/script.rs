@@ -232,7 +232,10 @@ impl Runner {
             }
             "restart" => self.reopen(),
             "rescue" => {
-                let renewal = z4_types::CounterFloor { floor: 1_000_000, is_restore: false };
+                let renewal = z4_types::CounterFloor {
+                    floor: self.machine.policies().floor + 1_000_000_000_000,
+                    is_restore: false,
+                };
                 self.machine.renew(&mut self.store, renewal).expect("renews");
             }
             "version" => {
