@@ -17,6 +17,10 @@ const LATER_VARIANTS: &[(u8, &str)] = &[
     (3, "CommandRefusal::OverBudget"),
     (3, "CommandRefusal::TaskNotMovable"),
     (3, "CommandRefusal::RowQuarantined"),
+    (3, "CommandRefusal::KeyConflict"),
+    (3, "CommandRefusal::AfterForgotten"),
+    (3, "CommandRefusal::BatchNotRejoinable"),
+    (3, "DependencyStatus::Forgotten"),
 ];
 
 const ADVICE: &str = "Hosts send these types by position, so two releases would misread each other. Keep the order and \

@@ -233,7 +233,7 @@ impl Runner {
             "restart" => self.reopen(),
             "rescue" => {
                 let renewal = z4_types::CounterFloor {
-                    floor: self.machine.policies().floor + 1_000_000_000_000,
+                    floor: self.machine.policies().floor + (1 << 52),
                     is_restore: false,
                 };
                 self.machine.renew(&mut self.store, renewal).expect("renews");

@@ -132,9 +132,7 @@ impl Gone {
         let covers = |&(queue, low, high): &(u32, u64, u64)| {
             queue == id.queue() && (low..=high).contains(&id.counter())
         };
-        let has_failed =
-            self.failed.keys().any(|failed| covers(&(failed.queue(), failed.counter(), failed.counter())));
-        has_failed || self.all_purged.iter().any(covers)
+        self.failed.contains_key(&id) || self.all_purged.iter().any(covers)
     }
 }
 

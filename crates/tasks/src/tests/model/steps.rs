@@ -282,10 +282,15 @@ pub(super) fn queue(number: u8) -> QueueName {
 }
 
 /// Replaces the positions in the `after` field by task ids. Some of these tasks were never created.
-fn after_those(new: &NewTask, id: impl Fn(u8) -> TaskId) -> NewTask {
+fn after_those(new: &NewTask, ids: &[TaskId], id: impl Fn(u8) -> TaskId) -> NewTask {
+    // A made-up id with the counter of a real task would get an answer that depends on when tombstones are evicted,
+    // which the model does not track.
+    let first_queue = u32::from(BucketId::of(&queue(0)).number()) << 16;
+    let first_task = ids.iter().copied().find(|id| id.queue() == first_queue && id.counter() == 1);
+
     let name = |place: &TaskId| match place.0 as u8 {
         250 => TaskId::new(Millis(0), 1, 1),
-        251.. => TaskId::new(Millis(0), u32::from(BucketId::of(&queue(0)).number()) << 16, 1),
+        251.. => first_task.unwrap_or_else(|| TaskId::new(Millis(0), first_queue, 1)),
         place => id(place),
     };
     NewTask { after: new.after.iter().map(name).collect(), ..new.clone() }
@@ -306,7 +311,7 @@ pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, LeaseToken
         Step::Create { queue: number, request, tasks } => Command::Create {
             queue: queue(*number),
             request: request.map(|request| RequestId(request.into())),
-            tasks: tasks.iter().map(|new| after_those(new, id)).collect(),
+            tasks: tasks.iter().map(|new| after_those(new, ids, id)).collect(),
         },
         Step::Lease { queue: number, max, max_bytes, ttl } => Command::Lease {
             queue: queue(*number),
