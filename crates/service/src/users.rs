@@ -82,7 +82,7 @@ impl UserApi<'_> {
         new_token(self.0.handle().wall())
     }
 
-    /// Does the same as [`UserApi::new_token`] for a token that expires after `lifetime`.
+    /// Like [`UserApi::new_token`], but the token expires after `lifetime`.
     pub fn new_expiring_token(
         self,
         lifetime: z4_types::DurationMs,

@@ -97,7 +97,7 @@ impl Cluster {
         self.arrivals.borrow_mut()[test] = None;
     }
 
-    /// Waits until all tests have come this far. Then one of them makes the fault, and all go on.
+    /// Waits for all tests to reach this point. One of them then injects the fault, and they all continue.
     pub(crate) async fn fault(
         &self,
         test: usize,

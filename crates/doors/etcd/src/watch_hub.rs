@@ -36,7 +36,7 @@ pub(crate) struct WatchHub {
     /// The same revision as in `state`, for callers that wait until it is new enough. It is updated after the
     /// events were put into the inboxes.
     reached: watch::Sender<Revision>,
-    /// The line of streams that have events to send. See [`WatchHub::turn`].
+    /// The queue of streams that have events to send. See [`WatchHub::turn`].
     line: tokio::sync::Mutex<()>,
     /// Notified for each new stream.
     subscribed: Notify,

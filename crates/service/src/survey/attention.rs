@@ -126,7 +126,7 @@ impl AttentionCounts {
         (std::array::from_fn(|kind| self.0[kind]), self.0[FIRST_KINDS..].to_vec())
     }
 
-    /// The opposite of [`AttentionCounts::split`]. The later counts may be missing.
+    /// The inverse of [`AttentionCounts::split`]. The later counts may be missing.
     pub(super) fn join(first: &[u64; FIRST_KINDS], later: &[u64]) -> Self {
         let mut counts = first.iter().chain(later).copied();
         Self(std::array::from_fn(|_| counts.next().unwrap_or(0)))

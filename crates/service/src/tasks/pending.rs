@@ -69,11 +69,11 @@ pub(crate) struct PendingRequest {
     from: Vec<u8>,
 }
 
-/// What one shard has found.
+/// One shard's matches.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PendingResponse {
     items: Vec<PendingTaskInfo>,
-    /// Where it has stopped, unless it has read all its buckets.
+    /// Where to resume, or `None` if the shard has read all its buckets.
     stopped: Option<(BucketId, Vec<u8>)>,
 }
 

@@ -25,7 +25,7 @@ use crate::rows::key::{self, Callback};
 use crate::workflow::unique_keys::holder;
 use crate::{ReplicaFault, RowStore};
 
-/// How many targets one command handles. That takes a few milliseconds.
+/// The maximum number of targets that one command handles.
 const TARGETS_MAX: usize = 500;
 
 impl Bucket {
@@ -62,7 +62,7 @@ impl Bucket {
         Ok(Ok(progress))
     }
 
-    /// Returns whether the target has existed.
+    /// Returns whether the target existed.
     fn erase_target(
         &mut self,
         store: &mut dyn RowStore,

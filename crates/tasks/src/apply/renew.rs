@@ -30,7 +30,7 @@ impl TaskMachine {
 }
 
 impl Meta {
-    /// Raises the counters to `floor`. Returns false if that was done before.
+    /// Raises the counters to `floor`. Returns false if they were already raised.
     pub(crate) fn raise(&mut self, floor: u64) -> bool {
         let is_lower = self.floor < floor && !PlantedBug::NumbersGoBack.is_on();
         if is_lower {
@@ -41,7 +41,7 @@ impl Meta {
         is_lower
     }
 
-    /// Returns the lowest id counter that a task can have got since the last restore or rescue.
+    /// Returns the lowest id counter that a task can have been given since the last restore or rescue.
     pub(crate) fn counter_floor(&self) -> u64 {
         self.floor / 1_000
     }
@@ -77,7 +77,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Raises the bucket's counters to the floor of the policies. Returns false if that was done before.
+    /// Raises the bucket's counters to the floor of the policies. Returns false if they were already raised.
     pub(crate) fn raise_counters(&mut self, store: &mut dyn RowStore) -> Result<bool, ReplicaFault> {
         // The old floor is the only trace of a restore that has left no record.
         let has_unrecorded_losses = self.version >= ClusterVersion::THIRD

@@ -14,7 +14,7 @@ use crate::bucket::Bucket;
 use crate::rows::{key, read_event, read_event_head, write_event};
 use crate::{ReplicaFault, RowStore};
 
-/// How many events one command reads. That takes a few milliseconds.
+/// The maximum number of events that one command reads.
 const EVENTS_MAX: u64 = 10_000;
 
 impl Bucket {

@@ -57,7 +57,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Notes that a task has ended or is dead, if somebody is watching it.
+    /// Queues a notification when a watched task finishes or dies.
     #[inline]
     pub(crate) fn notify_waiters(
         &mut self,

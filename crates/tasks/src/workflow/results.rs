@@ -57,7 +57,7 @@ pub(crate) fn has_reader(
     Ok(!<()>::scan(store, &from, &to, 1)?.is_empty())
 }
 
-/// Removes the pin that an answered query was about, unless a new reader has renewed it since.
+/// Removes a pin when its bucket reports no readers, unless a new reader has renewed it since the query.
 pub(crate) fn unpin(store: &mut dyn RowStore, answer: DependencyNotice) -> Result<(), ReplicaFault> {
     let row = key::result_pin(answer.task, answer.to.number());
     if answer.is_done && Pin::load(store, &row)? == Some((answer.to, answer.link)) {
