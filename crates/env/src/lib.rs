@@ -10,7 +10,7 @@
 //!
 //! # Not here
 //! - The simulated clock and network: `z4-sim`.
-//! - tokio: the core never awaits, and sockets are opened by `z4-net`.
+//! - tokio: the core needs no runtime, and sockets are opened by `z4-net`.
 
 mod clock;
 mod cpu;
@@ -19,6 +19,8 @@ mod log_limiter;
 mod net;
 pub mod platform;
 mod rng;
+pub mod simulation;
+pub mod thread;
 
 pub use clock::{Clock, MovableClock, RealClock};
 pub use cpu::share_cpu;

@@ -60,6 +60,9 @@ impl Rng for SeededRng {
 /// # Errors
 /// Fails if `/dev/urandom` cannot be read.
 pub fn entropy() -> std::io::Result<[u8; 16]> {
+    if let Some(seeded) = crate::simulation::seeded_bytes() {
+        return Ok(seeded);
+    }
     let mut bytes = [0; 16];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(bytes)

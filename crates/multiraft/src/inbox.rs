@@ -11,6 +11,7 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use z4_env::thread::TaskParker;
 
 /// Number of messages for which memory is kept while the inbox is empty.
 const CAPACITY_KEPT: usize = 1_024;
@@ -49,12 +50,18 @@ pub struct Inbox<T> {
     /// The messages. None if the inbox is closed.
     waiting: Mutex<Option<Vec<T>>>,
     reader: Mutex<Option<Thread>>,
+    simulated_reader: TaskParker,
     sleep: AtomicU8,
 }
 
 impl<T> Default for Inbox<T> {
     fn default() -> Self {
-        Self { waiting: Mutex::new(Some(Vec::new())), reader: Mutex::new(None), sleep: AtomicU8::new(AWAKE) }
+        Self {
+            waiting: Mutex::new(Some(Vec::new())),
+            reader: Mutex::new(None),
+            simulated_reader: TaskParker::default(),
+            sleep: AtomicU8::new(AWAKE),
+        }
     }
 }
 
@@ -92,6 +99,7 @@ impl<T> Inbox<T> {
     }
 
     fn wake(&self) {
+        self.simulated_reader.unpark();
         let Some(reader) = self.reader.lock().clone() else { return };
         let later = TO_WAKE
             .try_with(|readers| readers.borrow_mut().as_mut().map(|readers| readers.push(reader.clone())));
@@ -120,13 +128,15 @@ impl<T> Inbox<T> {
     }
 
     /// Sleeps until a message arrives or `timeout` has passed. If `patient` is set, only urgent messages end the
-    /// sleep.
-    pub fn wait(&self, timeout: Duration, patient: bool) {
+    /// sleep. On a real thread, this blocks.
+    pub async fn wait(&self, timeout: Duration, patient: bool) {
         self.sleep.store(if patient { DEEP } else { LIGHT }, Ordering::SeqCst);
         // `sleep` is set before this check. So a message that arrives now is either seen here, or it wakes this
         // thread.
         let empty = self.waiting.lock().as_ref().is_none_or(Vec::is_empty);
-        if empty {
+        if empty && z4_env::simulation::is_active() {
+            self.simulated_reader.park(timeout).await;
+        } else if empty {
             std::thread::park_timeout(timeout);
         }
         self.sleep.store(AWAKE, Ordering::SeqCst);

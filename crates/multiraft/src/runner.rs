@@ -18,12 +18,11 @@ mod watchdog;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::Sender;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use z4_env::thread::{self, JoinHandle, Sender};
 use z4_env::{Clock, CpuClock, Frame, IoPriority, PeerNetwork, ThreadState};
 use z4_store::{CompletedCheckpoint, FrozenChanges};
 use z4_types::{ErrorKind, HostId, ReplicaFault};
@@ -186,17 +185,17 @@ impl<M: StateMachine + 'static> Runner<M> {
             net: Arc::clone(&config.net),
             log_mode: config.log_mode,
         };
-        let (watched, to_watch) = std::sync::mpsc::channel();
-        others.push(shared.clone().spawn("z4-watchdog", move |_| {
-            watchdog.run(&to_watch);
+        let (watched, to_watch) = thread::channel();
+        others.push(shared.clone().spawn("z4-watchdog", move |_| async move {
+            watchdog.run(to_watch).await;
             Ok(())
         })?);
 
         let room = DiskSpace::new(config.reserve);
         let results = Arc::clone(&inbox);
         let pool = Pool::new(move |done| drop(results.push(DriverMessage::Machine(done))));
-        let driver = std::thread::Builder::new().name("z4-driver".into()).spawn(move || {
-            let _ = watched.send(ThreadState::of_this_thread());
+        let driver = thread::spawn("z4-driver", async move {
+            watched.send(ThreadState::of_this_thread());
             driver.use_turns();
             let cpu = CpuClock::of_this_thread();
             let shell = Shell {
@@ -235,7 +234,11 @@ impl<M: StateMachine + 'static> Runner<M> {
             };
 
             let shell = Mutex::new(shell);
-            let result = deputy::run(&shell);
+            let result = if z4_env::simulation::is_active() {
+                deputy::run_simulated(&shell).await
+            } else {
+                deputy::run(&shell)
+            };
             drop(watched);
 
             // Users' machines are closed on the pool, where one that hangs cannot keep the host from stopping.
@@ -321,7 +324,7 @@ impl<M: StateMachine + 'static> Runner<M> {
         let result = driver.join().unwrap_or(Ok(()));
         for thread in others {
             // If a thread has panicked, the driver was told.
-            let _ = thread.join();
+            thread.join();
         }
         result
     }
@@ -398,7 +401,7 @@ impl<M: StateMachine> Shell<'_, M> {
     fn begin_checkpoint(&mut self) {
         if let Some(frozen) = self.driver.checkpoint_due() {
             self.checkpointing = true;
-            let _ = self.checkpoints.send(CheckpointJob::Run(frozen));
+            self.checkpoints.send(CheckpointJob::Run(frozen));
         }
     }
 
@@ -424,7 +427,7 @@ impl<M: StateMachine> Shell<'_, M> {
             DriverMessage::Machine(done) => self.driver.machine_done(done)?,
             DriverMessage::TurnDone(turn) => self.driver.turn_done(*turn)?,
             DriverMessage::LogFull => self.log_full(),
-            DriverMessage::Scrub(done) => drop(self.scrub.send(done)),
+            DriverMessage::Scrub(done) => self.scrub.send(done),
             DriverMessage::Look(look) => look(self.driver),
             DriverMessage::Checkpointed(frozen, result) => self.checkpointed(frozen, result)?,
             DriverMessage::Failed(fault) => return Err(fault),
@@ -474,7 +477,7 @@ impl<M: StateMachine> Shell<'_, M> {
         self.pool.run(self.driver.machine_jobs());
         for work in self.driver.snapshot_work() {
             // If that thread has failed, it has sent a message before.
-            let _ = self.snapshots.send(work);
+            self.snapshots.send(work);
         }
     }
 
@@ -568,7 +571,7 @@ impl<M: StateMachine> Shell<'_, M> {
             Ok(done) => {
                 let release = self.driver.checkpointed(frozen.clone(), Some(&done))?;
                 // Freeing so many rows takes long, so another thread does it.
-                let _ = self.checkpoints.send(CheckpointJob::Free(frozen, done));
+                self.checkpoints.send(CheckpointJob::Free(frozen, done));
                 match &mut self.log {
                     Log::Inline(wal) => threads::release_and_recycle(wal, &release, &self.shared.metrics)?,
                     Log::Thread(jobs) => jobs.send(LogJob::Release(release)),
@@ -598,6 +601,21 @@ impl<M: StateMachine> Shell<'_, M> {
     }
 
     fn sleep(&mut self) -> Result<(), ReplicaFault> {
+        if let Some(timeout) = self.begin_sleep()? {
+            // While a batch is being written, nothing can be done with new writes.
+            thread::block_on(self.shared.inbox.wait(timeout, self.driver.is_writing()));
+            self.end_sleep();
+        }
+        Ok(())
+    }
+
+    fn end_sleep(&mut self) {
+        self.progress.note();
+        self.counted_ns = self.shared.clock.unmoved_ns();
+    }
+
+    /// Returns how long the driver may sleep, or `None` if it has work to do.
+    fn begin_sleep(&mut self) -> Result<Option<Duration>, ReplicaFault> {
         let now = self.shared.clock.monotonic_ns();
         let mut ns = self.driver.idle_ns();
         if let Some(written) = self.written_ns
@@ -616,14 +634,11 @@ impl<M: StateMachine> Shell<'_, M> {
         let busy_ns = self.shared.clock.unmoved_ns() - self.counted_ns;
         self.shared.metrics.driver_busy_ns.fetch_add(busy_ns, Relaxed);
         self.counted_ns += busy_ns;
-        if ns > 0 {
-            // While a batch is being written, nothing can be done with new writes.
-            self.progress.note_sleep();
-            self.shared.inbox.wait(Duration::from_nanos(ns), self.driver.is_writing());
-            self.progress.note();
-            self.counted_ns = self.shared.clock.unmoved_ns();
+        if ns == 0 {
+            return Ok(None);
         }
-        Ok(())
+        self.progress.note_sleep();
+        Ok(Some(Duration::from_nanos(ns)))
     }
 }
 

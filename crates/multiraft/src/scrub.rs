@@ -5,11 +5,11 @@
 //! (`driver/healing.rs`).
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::thread::JoinHandle;
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use z4_env::IoPriority;
+use z4_env::thread::{JoinHandle, Sender, channel};
 use z4_store::Store;
 
 use crate::Driver;
@@ -34,8 +34,8 @@ pub(crate) fn start<M: StateMachine + 'static>(
     bytes_per_second: u64,
     shared: Shared<M>,
 ) -> std::io::Result<(Sender<ScrubRequest>, JoinHandle<()>)> {
-    let (sender, asked) = channel::<ScrubRequest>();
-    let thread = shared.spawn("z4-scrub", move |shared| {
+    let (sender, mut asked) = channel::<ScrubRequest>();
+    let thread = shared.spawn("z4-scrub", move |shared| async move {
         ThreadIoPriority::default().begin(IoPriority::Last);
         let report = |kind, text| {
             shared.tell(DriverMessage::Look(Box::new(move |driver: &mut Driver<M>| {
@@ -48,7 +48,7 @@ pub(crate) fn start<M: StateMachine + 'static>(
         let mut next = Vec::new();
         let mut rested = Duration::ZERO;
         loop {
-            match asked.recv_timeout(if next.is_empty() { POLL_INTERVAL } else { Duration::ZERO }) {
+            match asked.recv_timeout(if next.is_empty() { POLL_INTERVAL } else { Duration::ZERO }).await {
                 Ok(hurry) => next.push(hurry),
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 Err(RecvTimeoutError::Timeout) => rested += POLL_INTERVAL,
@@ -69,7 +69,7 @@ pub(crate) fn start<M: StateMachine + 'static>(
                 shared.metrics.scrubbed_bytes.fetch_add(bytes, Relaxed);
                 let seconds =
                     if waiting.is_empty() && is_whole { bytes as f64 / bytes_per_second as f64 } else { 0.0 };
-                match asked.recv_timeout(Duration::from_secs_f64(seconds)) {
+                match asked.blocking_recv_timeout(Duration::from_secs_f64(seconds)) {
                     // A slow pass makes way for the fast one.
                     Ok(hurry) => {
                         next.push(hurry);

@@ -3,15 +3,18 @@
 //!
 //! Each thread ends when its queue is closed. If one fails or panics, it tells the driver, so that no host continues
 //! without one of its threads.
+//!
+//! The bodies are futures only so that a simulation can run them. On a real thread, each `await` blocks
+//! ([`z4_env::thread`]).
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, OnceLock};
-use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use z4_env::simulation::{self, BlockingWork};
+use z4_env::thread::{self, JoinHandle, Receiver, Sender, channel};
 use z4_env::{Clock, IoPriority, IoPriorityHandle};
 use z4_store::{CompletedCheckpoint, FrozenChanges, Store};
 use z4_types::{ErrorKind, Index, ReplicaFault, ShardId};
@@ -79,26 +82,38 @@ impl<M: StateMachine> Shared<M> {
     }
 
     /// Starts a thread. If the thread fails or panics, the driver is told.
-    pub(crate) fn spawn(
+    pub(crate) fn spawn<Body>(
         self,
         name: &'static str,
-        work: impl FnOnce(&Self) -> Result<(), ReplicaFault> + Send + 'static,
+        body: impl FnOnce(Self) -> Body,
     ) -> std::io::Result<JoinHandle<()>>
     where
         M: 'static,
+        Body: Future<Output = Result<(), ReplicaFault>> + Send + 'static,
     {
-        Builder::new().name(name.into()).spawn(move || {
-            let result = catch_unwind(AssertUnwindSafe(|| work(&self)));
-            let fault = match result {
-                Ok(Ok(())) => return,
-                Ok(Err(fault)) => fault,
-                Err(_) => ReplicaFault {
-                    kind: ErrorKind::Internal,
-                    what: format!("thread {name} panicked; see its message above"),
-                },
-            };
-            self.tell(DriverMessage::Failed(fault));
+        let body = body(self.clone());
+        let reporter = PanicReporter { shared: self, thread: name };
+        thread::spawn(name, async move {
+            if let Err(fault) = body.await {
+                reporter.shared.tell(DriverMessage::Failed(fault));
+            }
+            drop(reporter);
         })
+    }
+}
+
+/// Tells the driver if a thread ends with a panic.
+struct PanicReporter<M: StateMachine> {
+    shared: Shared<M>,
+    thread: &'static str,
+}
+
+impl<M: StateMachine> Drop for PanicReporter<M> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let what = format!("thread {} panicked; see its message above", self.thread);
+            self.shared.tell(DriverMessage::Failed(ReplicaFault { kind: ErrorKind::Internal, what }));
+        }
     }
 }
 
@@ -109,6 +124,10 @@ pub(crate) struct ThreadIoPriority(Arc<OnceLock<IoPriorityHandle>>);
 impl ThreadIoPriority {
     /// Called by the thread itself when it begins. Sets its first priority.
     pub(crate) fn begin(&self, urgency: IoPriority) {
+        // Simulated threads share one real thread.
+        if simulation::is_active() {
+            return;
+        }
         self.0.set(IoPriorityHandle::of_this_thread()).expect("a turn is one thread's");
         self.ask(urgency);
     }
@@ -211,7 +230,7 @@ type LogWork = (LogJob, Arc<Mutex<Wal>>);
 impl LogThread {
     /// Queues a job. If the thread has failed, it has sent a message before.
     pub(crate) fn send(&self, job: LogJob) {
-        drop(self.jobs.send((job, Arc::clone(&self.wal))));
+        self.jobs.send((job, Arc::clone(&self.wal)));
     }
 
     /// Returns the log, unless a job is left that must come first.
@@ -224,11 +243,12 @@ pub(crate) fn start_log<M: StateMachine + 'static>(
     wal: Wal,
     shared: Shared<M>,
 ) -> std::io::Result<(LogThread, JoinHandle<()>)> {
-    let (jobs, queue) = channel();
-    let thread = shared.spawn("z4-log", move |shared| {
+    let (jobs, mut queue) = channel();
+    let thread = shared.spawn("z4-log", move |shared| async move {
         ThreadIoPriority::default().begin(IoPriority::First);
         let mut held = None;
-        while let Some((job, log)) = next_job(&queue, &mut held) {
+        while let Some((job, log)) = next_job(&mut queue, &mut held).await {
+if matches!(job, LogJob::Write(_)) { simulation::delay(BlockingWork::LogSync).await; }
             let wal = &mut *log.lock();
             match job {
                 LogJob::Write(batch) => {
@@ -255,11 +275,11 @@ pub(crate) fn start_log<M: StateMachine + 'static>(
 
 /// Returns the next job, or None if the driver has ended. A batch that found the disk full is tried again after other
 /// jobs, which may free space, or after a pause.
-fn next_job(queue: &Receiver<LogWork>, held: &mut Option<LogWork>) -> Option<LogWork> {
+async fn next_job(queue: &mut Receiver<LogWork>, held: &mut Option<LogWork>) -> Option<LogWork> {
     if held.is_none() {
-        return queue.recv().ok();
+        return queue.recv().await;
     }
-    match queue.recv_timeout(FULL_RETRY) {
+    match queue.recv_timeout(FULL_RETRY).await {
         Ok(job) => Some(job),
         Err(RecvTimeoutError::Timeout) => held.take(),
         Err(RecvTimeoutError::Disconnected) => None,
@@ -271,21 +291,21 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
     mut vacuum: VacuumScheduler,
     shared: Shared<M>,
 ) -> std::io::Result<(Sender<CheckpointJob>, ThreadIoPriority, JoinHandle<()>)> {
-    let (jobs, queue) = channel();
+    let (jobs, mut queue) = channel();
     let turn = ThreadIoPriority::default();
     let turn_here = turn.clone();
     measure_base(&store, &shared.metrics);
-    let thread = shared.spawn("z4-checkpoint", move |shared| {
+    let thread = shared.spawn("z4-checkpoint", move |shared| async move {
         turn_here.begin(IoPriority::Last);
         let mut pause = MAINTAIN_EVERY;
         loop {
-            let job = queue.recv_timeout(pause);
+            let job = queue.recv_timeout(pause).await;
             pause = MAINTAIN_PAUSE;
             let began_ns = shared.clock.unmoved_ns();
             match job {
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 Err(RecvTimeoutError::Timeout) => {
-                    vacuum.poll(&store, shared);
+                    vacuum.poll(&store, &shared);
                     if !store.maintain()? {
                         pause = MAINTAIN_EVERY;
                     }
@@ -294,6 +314,7 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
                 Ok(CheckpointJob::Free(frozen, done)) => drop((frozen, done)),
                 Ok(CheckpointJob::Run(frozen)) => {
                     let started = shared.clock.monotonic_ns();
+                    simulation::delay(BlockingWork::Background).await;
                     let result = store.checkpoint(&frozen);
                     shared.metrics.checkpoint.record_ns(shared.clock.monotonic_ns() - started);
                     measure_base(&store, &shared.metrics);
@@ -310,12 +331,13 @@ pub(crate) fn start_snapshots<M: StateMachine + 'static>(
     store: Store,
     shared: Shared<M>,
 ) -> std::io::Result<(Sender<SnapshotJob>, ThreadIoPriority, JoinHandle<()>)> {
-    let (jobs, queue) = channel::<SnapshotJob>();
+    let (jobs, mut queue) = channel::<SnapshotJob>();
     let turn = ThreadIoPriority::default();
     let turn_here = turn.clone();
-    let thread = shared.spawn("z4-snapshot", move |shared| {
+    let thread = shared.spawn("z4-snapshot", move |shared| async move {
         turn_here.begin(IoPriority::Last);
-        for work in queue {
+        while let Some(work) = queue.recv().await {
+            simulation::delay(BlockingWork::Background).await;
             work.count(&shared.metrics);
             let done = work.run(&store);
             done.count(&shared.metrics);
@@ -336,10 +358,10 @@ pub(crate) fn start_spares<M: StateMachine + 'static>(
     maker: SegmentPreallocator,
     shared: Shared<M>,
 ) -> std::io::Result<(Sender<()>, JoinHandle<()>)> {
-    let (jobs, queue) = channel();
-    let thread = shared.spawn("z4-spares", move |_| {
+    let (jobs, mut queue) = channel();
+    let thread = shared.spawn("z4-spares", move |_| async move {
         ThreadIoPriority::default().begin(IoPriority::Last);
-        for () in queue {
+        while queue.recv().await.is_some() {
             // If the disk is full, the log works without new files. It gives a warning when it cannot.
             if let Err(error) = maker.make() {
                 tracing::debug!(%error, "a spare log file cannot be written");

@@ -36,6 +36,7 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use z4_env::simulation::{self, BlockingWork};
 use z4_env::{CpuClock, DiskWaitTime};
 use z4_types::{ErrorKind, ReplicaFault};
 use z4_wal::WriteBatch;
@@ -56,6 +57,8 @@ const LONG_TURN_NS: u64 = 2_000_000;
 const LONG_WAIT_NS: u64 = 200_000;
 /// After this time, a pass begins no more turns, and a turn no more entries.
 const TURNS_NS: u64 = 10_000_000;
+/// Often enough that every simulated run lends shards to the pool.
+const SIMULATED_TURNS_PER_LONG_TURN: u64 = 16;
 
 /// What the driver's thread and its deputy tell each other.
 #[derive(Default)]
@@ -77,7 +80,7 @@ struct Signals {
 struct Looper<'l, 's, M: StateMachine> {
     shell: MutexGuard<'l, Shell<'s, M>>,
     signals: &'l Signals,
-    /// None if this is the deputy.
+    /// None if this is the deputy, or a simulated driver.
     deputy: Option<&'l Thread>,
     messages: Vec<DriverMessage<M>>,
 }
@@ -103,6 +106,27 @@ pub(super) fn run<M: StateMachine>(shell: &Mutex<Shell<'_, M>>) -> Result<(), Re
     })
 }
 
+/// Like [`run`], as a task of a simulation. It needs no deputy, because a turn on this task takes no simulated time.
+pub(super) async fn run_simulated<M: StateMachine>(shell: &Mutex<Shell<'_, M>>) -> Result<(), ReplicaFault> {
+    let signals = Signals::default();
+    let shared = shell.lock().shared;
+    let looper = || Looper { shell: shell.lock(), signals: &signals, deputy: None, messages: Vec::new() };
+
+    looper().first_passes()?;
+    loop {
+        simulation::delay(BlockingWork::DriverPass).await;
+        let is_idle = looper().step()?;
+        if shell.lock().may_end(is_idle) {
+            return shell.lock().seal();
+        }
+
+        let Some(timeout) = shell.lock().begin_sleep()? else { continue };
+        let is_writing = shell.lock().driver.is_writing();
+        shared.inbox.wait(timeout, is_writing).await;
+        shell.lock().end_sleep();
+    }
+}
+
 /// Even after a panic, callers must be answered and the host must learn that we have ended.
 fn catch<T>(run: impl FnOnce() -> Result<T, ReplicaFault>) -> Result<T, ReplicaFault> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
@@ -114,7 +138,11 @@ fn catch<T>(run: impl FnOnce() -> Result<T, ReplicaFault>) -> Result<T, ReplicaF
 }
 
 fn is_long(computed_ns: u64, waited_ns: u64) -> bool {
-    computed_ns >= LONG_TURN_NS || waited_ns >= LONG_WAIT_NS
+    match simulation::current() {
+        // Real CPU time would differ between two runs of a seed.
+        Some(simulator) => simulator.random().is_multiple_of(SIMULATED_TURNS_PER_LONG_TURN),
+        None => computed_ns >= LONG_TURN_NS || waited_ns >= LONG_WAIT_NS,
+    }
 }
 
 /// Returns how long `work` has waited for reads.
@@ -193,15 +221,18 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
         self.shell.shared.metrics.held_ns_max.fetch_max(held_ns, Relaxed);
     }
 
-    /// The loop of the driver's thread.
-    fn run(&mut self) -> Result<(), ReplicaFault> {
-        // A shard with a single voter has a leader after the first pass. So requests that are already waiting find
-        // one.
+    /// Elects the leaders of shards with a single voter, so that requests that are already waiting find one.
+    fn first_passes(&mut self) -> Result<(), ReplicaFault> {
         self.passes()?;
         while self.shell.driver.is_interrupted() && !self.shell.driver.is_writing() {
             self.passes()?;
         }
+        Ok(())
+    }
 
+    /// The loop of the driver's thread.
+    fn run(&mut self) -> Result<(), ReplicaFault> {
+        self.first_passes()?;
         loop {
             let is_idle = self.step()?;
             if self.shell.may_end(is_idle) {
@@ -263,9 +294,14 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
 
             let started_ns = shared.clock.unmoved_ns();
             let is_late = || shared.clock.unmoved_ns() >= started_ns + TURNS_NS;
-            while let Some(turn) = self.shell.driver.next_turn(is_late()) {
+            while let Some(mut turn) = self.shell.driver.next_turn(is_late()) {
                 match self.deputy.filter(|_| !turn.is_long) {
                     Some(deputy) => self.run_here(turn, deputy, &is_late)?,
+                    None if simulation::is_active() && !turn.is_long => {
+                        turn.run(&is_late);
+                        turn.is_long = is_long(0, 0);
+                        self.shell.driver.turn_done(turn)?;
+                    }
                     None => self.run_in_pool(turn),
                 }
             }

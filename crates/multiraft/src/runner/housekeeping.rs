@@ -59,7 +59,7 @@ impl<M: StateMachine> Shell<'_, M> {
     /// Asks for new log files, unless the disk is nearly full. The log can work without them.
     pub(super) fn want_spares(&self) {
         if self.room.fullness() < DiskFullness::Full {
-            let _ = self.spares.send(());
+            self.spares.send(());
         }
     }
 }

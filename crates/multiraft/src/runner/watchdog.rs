@@ -9,10 +9,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use z4_env::thread::Receiver;
 use z4_env::{Frame, PeerNetwork, ThreadState};
 use z4_store::Store;
 use z4_types::ShardId;
@@ -57,15 +58,17 @@ impl Progress {
 
 impl Watchdog {
     /// Watches the thread that `driver` names, until the channel is closed.
-    pub(super) fn run(&self, driver: &Receiver<ThreadState>) {
-        let Ok(thread) = driver.recv() else { return };
+    pub(super) async fn run(&self, mut driver: Receiver<ThreadState>) {
+        let Some(thread) = driver.recv().await else { return };
+        // Computing takes no simulated time, so a simulated driver that stands still is blocked.
+        let is_blocked = || z4_env::simulation::is_active() || thread.is_blocked();
         let mut seen = 0;
         let mut checks = 0_u32;
         let mut blocked = 0_u32;
         let mut read_checks = 0_u32;
 
         while matches!(
-            driver.recv_timeout(Duration::from_millis(CHECK_MS.into())),
+            driver.recv_timeout(Duration::from_millis(CHECK_MS.into())).await,
             Err(RecvTimeoutError::Timeout)
         ) {
             // A read can be pending at a check that succeeds, so that one counts too.
@@ -82,7 +85,7 @@ impl Watchdog {
 
             // A driver that writes the log itself is blocked by each fsync, also when all disks are slow.
             checks += 1;
-            blocked += u32::from(self.log_mode == LogMode::Thread && thread.is_blocked());
+            blocked += u32::from(self.log_mode == LogMode::Thread && is_blocked());
 
             // If the driver runs into the same disk as the turn, the time must not begin again.
             let blocked_max = if has_hung_turn { 1 } else { BLOCKED_CHECKS };

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use z4_env::simulation::{self, BlockingWork};
 
 use super::job::{MachineJob, MachineJobResult};
 
@@ -47,6 +48,17 @@ impl Pool {
 
     /// Adds jobs. Also tries again to start a thread, if that has failed before.
     pub(crate) fn run(self: &Arc<Self>, jobs: Vec<MachineJob>) {
+        if let Some(simulator) = simulation::current() {
+            for job in jobs {
+                let pool = Arc::clone(self);
+                simulator.spawn(Box::pin(async move {
+                    simulation::delay(BlockingWork::Background).await;
+                    (pool.deliver)(job.run());
+                }));
+            }
+            return;
+        }
+
         let mut state = self.state();
         state.jobs.extend(jobs);
         self.call_thread(state);
