@@ -296,7 +296,8 @@ impl Endpoints {
 
     fn channel_of(&self, address: &mut Address, steady: bool) -> (String, Channel) {
         // A channel and all its connections stay in the runtime in which it was created.
-        let _inside = steady.then(|| STEADY.as_ref().map(Handle::enter));
+        let uses_own_thread = steady && z4_net::simulation::current().is_none();
+        let _inside = uses_own_thread.then(|| STEADY.as_ref().map(Handle::enter));
         let connect = || Channel::new(&address.endpoint, self.cluster.clone(), self.login.as_ref());
         let channel = if steady { &mut address.steady } else { &mut address.channel };
         let channel = channel.get_or_insert_with(connect).clone();

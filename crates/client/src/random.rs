@@ -11,6 +11,9 @@ static KEY: OnceLock<RandomState> = OnceLock::new();
 static COUNTER: AtomicU64 = AtomicU64::new(0);
 
 fn draw() -> (u64, u64) {
+    if let Some(simulation) = z4_net::simulation::current() {
+        return (simulation.random(), simulation.random());
+    }
     let key = KEY.get_or_init(RandomState::new);
     let number = COUNTER.fetch_add(1, Ordering::Relaxed);
     (key.hash_one((number, 0u8)), key.hash_one((number, 1u8)))
@@ -27,6 +30,10 @@ pub fn request_id() -> String {
 /// which costs them less than random ones.
 pub(crate) fn next_request_id() -> String {
     static FIRST: OnceLock<(u64, u64)> = OnceLock::new();
+    // The statics would be shared by all simulations of a process.
+    if z4_net::simulation::current().is_some() {
+        return request_id();
+    }
     let (high, low) = FIRST.get_or_init(draw);
     format!("{high:016x}{:016x}", low.wrapping_add(COUNTER.fetch_add(1, Ordering::Relaxed)))
 }

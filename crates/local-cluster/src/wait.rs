@@ -4,9 +4,10 @@
 //! yet". The last one is shown if the time runs out, because it usually says why.
 
 use std::fmt::Display;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Error, Result, anyhow};
+use tokio::time::Instant;
 
 /// How long a test waits for anything before it fails. This is far more than needed, even on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(120);

@@ -4,21 +4,19 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
-
 use crate::error::Error;
+use crate::socket::Socket;
 use crate::stream::Stream;
 
 /// Connects to the first of `targets` that accepts.
 ///
 /// # Errors
 /// If none does within `timeout`.
-#[expect(clippy::disallowed_methods, reason = "the one place that connects")]
 pub async fn connect(targets: &[SocketAddr], timeout: Duration) -> Result<Stream, Error> {
     let mut last = io::Error::from(ErrorKind::NotFound);
     for target in targets {
         // Each address gets its share of the time, so that one which never answers leaves some for the next.
-        match within(timeout / targets.len() as u32, TcpStream::connect(target)).await {
+        match within(timeout / targets.len() as u32, Socket::connect(*target)).await {
             Ok(socket) => return Ok(Stream::new(socket, *target)),
             Err(error) => last = error,
         }

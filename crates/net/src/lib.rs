@@ -29,6 +29,9 @@ mod listener;
 mod read_ahead;
 mod resolver;
 mod secret;
+#[doc(hidden)]
+pub mod simulation;
+mod socket;
 mod source;
 mod stream;
 mod tls;

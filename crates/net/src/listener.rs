@@ -7,6 +7,8 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 
 use crate::descriptors::{RESERVE_FROM_CLIENTS, RESERVE_FROM_HOSTS, is_reserved};
+use crate::simulation::SimulatedListener;
+use crate::socket::Socket;
 use crate::stream::Stream;
 
 /// How long to wait after the system has failed to accept a connection, most likely because there are no free file
@@ -15,7 +17,13 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// An open port. Dropping it closes the port, but not the connections that it has accepted.
 #[derive(Debug)]
-pub struct Listener(TcpListener);
+pub struct Listener(Port);
+
+#[derive(Debug)]
+enum Port {
+    Real(TcpListener),
+    Simulated(Box<dyn SimulatedListener>),
+}
 
 impl Listener {
     /// Opens a port at `address`. With port 0, the system chooses one.
@@ -23,7 +31,14 @@ impl Listener {
     /// # Errors
     /// If the address is not valid, is in use, or may not be used.
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
-        TcpListener::bind(address).await.and_then(with_long_backlog).map(Self)
+        TcpListener::bind(address).await.and_then(with_long_backlog).map(Self::from)
+    }
+
+    /// Wraps a port of a simulated network.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn simulated(port: Box<dyn SimulatedListener>) -> Self {
+        Self(Port::Simulated(port))
     }
 
     /// Returns the address of the port.
@@ -31,7 +46,10 @@ impl Listener {
     /// # Errors
     /// Any error of the system.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        match &self.0 {
+            Port::Real(port) => port.local_addr(),
+            Port::Simulated(port) => Ok(port.address()),
+        }
     }
 
     /// Waits for the next connection, and returns it with the address of the other side. If the system fails to accept
@@ -48,14 +66,21 @@ impl Listener {
 
     #[expect(clippy::disallowed_methods, reason = "the one place that accepts")]
     async fn accept_leaving(&self, reserve: usize) -> Option<(Stream, SocketAddr)> {
-        match self.0.accept().await {
+        let port = match &self.0 {
+            Port::Real(port) => port,
+            Port::Simulated(port) => {
+                let (socket, from) = std::future::poll_fn(|cx| port.poll_accept(cx)).await;
+                return Some((Stream::new(Socket::Simulated(socket), from), from));
+            }
+        };
+        match port.accept().await {
             Ok((socket, _)) if is_reserved(descriptor(&socket), reserve) => {
                 // Connections that a port has told to end need a turn to do so.
                 drop(socket);
                 tokio::task::yield_now().await;
                 None
             }
-            Ok((socket, from)) => Some((Stream::new(socket, from), from)),
+            Ok((socket, from)) => Some((Stream::new(Socket::real(socket), from), from)),
             Err(error) => {
                 let port = self.local_addr().ok().map(|address| address.port());
                 tracing::warn!(port, %error, "cannot accept a connection");
@@ -93,6 +118,6 @@ fn descriptor(_: &TcpStream) -> usize {
 /// For programs and tests that have opened the port themselves.
 impl From<TcpListener> for Listener {
     fn from(socket: TcpListener) -> Self {
-        Self(socket)
+        Self(Port::Real(socket))
     }
 }

@@ -3,17 +3,18 @@
 //! rustls reads 4 KiB at a time. With a buffer in between, a large batch needs an eighth of the system calls. But
 //! 20,000 idle connections with such a buffer would take 625 MiB.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
-use tokio::net::tcp::OwnedReadHalf;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+
+use crate::socket::Socket;
 
 const BUFFER_BYTES: usize = 32 << 10;
 
 pub(crate) struct ReadAhead {
-    socket: OwnedReadHalf,
+    pub(crate) socket: Socket,
     buffer: Vec<u8>,
     /// How many bytes of the buffer the reader has got.
     taken: usize,
@@ -23,7 +24,7 @@ pub(crate) struct ReadAhead {
 
 impl ReadAhead {
     /// Creates a reader that returns `first`, and then the bytes of the socket.
-    pub(crate) fn new(first: Vec<u8>, socket: OwnedReadHalf) -> Self {
+    pub(crate) fn new(first: Vec<u8>, socket: Socket) -> Self {
         Self { socket, buffer: first, taken: 0, expects_more: false }
     }
 }
@@ -52,5 +53,31 @@ impl AsyncRead for ReadAhead {
             this.taken = 0;
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for ReadAhead {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.get_mut().socket).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.get_mut().socket).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().socket).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().socket).poll_shutdown(cx)
     }
 }

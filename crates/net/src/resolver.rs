@@ -160,12 +160,17 @@ fn start_thread(threads: &Arc<Semaphore>, address: String, name: watch::Sender<N
     let place = Arc::clone(threads)
         .try_acquire_owned()
         .map_err(|_| io::Error::other("too many lookups wait for DNS"))?;
-    let resolve = move || {
-        let began = Instant::now();
-        let resolved = address.to_socket_addrs().map(|all| all.take(ADDRESSES_MAX).collect());
+    let began = Instant::now();
+    let finish = move |resolved| {
         name.send_modify(|name| name.finish(resolved, began.elapsed()));
         drop(place);
     };
+
+    if let Some(network) = crate::simulation::current() {
+        tokio::spawn(async move { finish(network.resolve(&address).await) });
+        return Ok(());
+    }
+    let resolve = move || finish(address.to_socket_addrs().map(|all| all.take(ADDRESSES_MAX).collect()));
     std::thread::Builder::new().name("z4-dns".into()).spawn(resolve).map(drop)
 }
 

@@ -8,15 +8,14 @@ use std::task::{Context, Poll, ready};
 
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf};
-use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedWriteHalf;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
 use crate::certificate::Certificate;
 use crate::dial::machine;
 use crate::error::advice;
 use crate::read_ahead::ReadAhead;
+use crate::socket::Socket;
 use crate::tls::HostTls;
 use crate::verifier::Acceptor;
 
@@ -36,12 +35,9 @@ pub struct Stream {
 }
 
 enum Wire {
-    Plain(TcpStream),
-    Encrypted(Box<TlsStream<Buffered>>),
+    Plain(Socket),
+    Encrypted(Box<TlsStream<ReadAhead>>),
 }
-
-/// A socket, and in front of it the bytes that were read before TLS began.
-type Buffered = Join<ReadAhead, OwnedWriteHalf>;
 
 /// The other side of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,12 +78,7 @@ macro_rules! on_wire {
 }
 
 impl Stream {
-    pub(crate) fn new(socket: TcpStream, address: SocketAddr) -> Self {
-        // Our protocols collect small messages themselves, so the system should send at once. If this setting fails,
-        // messages are late, but not wrong.
-        if let Err(error) = socket.set_nodelay(true) {
-            tracing::debug!(%error, "cannot set TCP_NODELAY");
-        }
+    pub(crate) fn new(socket: Socket, address: SocketAddr) -> Self {
         Self {
             wire: Wire::Plain(socket),
             remote: RemotePeer { address, proof: TlsIdentity::Plaintext },
@@ -103,12 +94,9 @@ impl Stream {
 
     /// Makes dropping this reset the connection. An ordinary close would wait behind data that does not get through.
     pub fn reset_on_drop(&self) {
-        let socket: &TcpStream = match &self.wire {
-            Wire::Plain(socket) => socket,
-            Wire::Encrypted(tls) => tls.get_ref().0.writer().as_ref(),
-        };
-        if let Err(error) = socket.set_zero_linger() {
-            tracing::debug!(%error, "cannot set SO_LINGER");
+        match &self.wire {
+            Wire::Plain(socket) => socket.reset_on_drop(),
+            Wire::Encrypted(tls) => tls.get_ref().0.socket.reset_on_drop(),
         }
     }
 
@@ -117,7 +105,7 @@ impl Stream {
     pub fn split(self) -> (StreamReader, StreamWriter) {
         match self {
             // These halves need no lock.
-            Self { wire: Wire::Plain(socket), trust_check: None, .. } => {
+            Self { wire: Wire::Plain(Socket::Real(socket)), trust_check: None, .. } => {
                 let (reader, writer) = socket.into_split();
                 (Box::new(reader), Box::new(writer))
             }
@@ -130,11 +118,8 @@ impl Stream {
 
     /// Waits for the first byte, and leaves it to be read.
     pub(crate) async fn begins_with_tls(&self) -> io::Result<bool> {
-        let (Wire::Plain(socket), mut first) = (&self.wire, [0]) else { return Ok(false) };
-        match socket.peek(&mut first).await? {
-            0 => Err(ErrorKind::UnexpectedEof.into()),
-            _ => Ok(first == [TLS_HANDSHAKE]),
-        }
+        let Wire::Plain(socket) = &self.wire else { return Ok(false) };
+        Ok(socket.peek().await?.ok_or(ErrorKind::UnexpectedEof)? == TLS_HANDSHAKE)
     }
 
     /// Does the server's part of a handshake. `read` is what was already read of it.
@@ -163,13 +148,12 @@ impl Stream {
         Ok(Self::encrypted(connected.into(), address))
     }
 
-    fn buffered(self, read: Vec<u8>) -> io::Result<Buffered> {
+    fn buffered(self, read: Vec<u8>) -> io::Result<ReadAhead> {
         let Wire::Plain(socket) = self.wire else { return Err(io::Error::other("TLS has begun already")) };
-        let (reader, writer) = socket.into_split();
-        Ok(tokio::io::join(ReadAhead::new(read, reader), writer))
+        Ok(ReadAhead::new(read, socket))
     }
 
-    fn encrypted(socket: TlsStream<Buffered>, address: SocketAddr) -> Self {
+    fn encrypted(socket: TlsStream<ReadAhead>, address: SocketAddr) -> Self {
         Self {
             wire: Wire::Encrypted(Box::new(socket)),
             remote: RemotePeer { address, proof: TlsIdentity::Nothing },
