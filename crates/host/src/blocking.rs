@@ -1,8 +1,9 @@
-//! Runs blocking work on tokio's thread pool, for generic callers.
+//! Runs blocking work on tokio's thread pool. Hosts and their service use only this, so that they can be simulated.
 
 use std::any::Any;
 
 use tokio::task::{JoinError, JoinHandle};
+use z4_env::simulation::{self, BlockingWork};
 
 type AnyResult = Box<dyn Any + Send>;
 
@@ -19,6 +20,22 @@ pub async fn run_blocking<T: Send + 'static>(
     Ok(*result.downcast().expect("the work returns a T"))
 }
 
+/// Like [`run_blocking`], for work that waits with [`z4_env::thread`].
+pub(crate) async fn run_thread_body<T: Send + 'static>(
+    body: impl Future<Output = T> + Send + 'static,
+) -> Result<T, JoinError> {
+    if simulation::is_active() {
+        return Ok(body.await);
+    }
+    run_blocking(|| z4_env::thread::block_on(body)).await
+}
+
 fn spawn(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
+    if simulation::is_active() {
+        return tokio::spawn(async {
+            simulation::delay(BlockingWork::Background).await;
+            work()
+        });
+    }
     tokio::task::spawn_blocking(work)
 }

@@ -12,7 +12,6 @@
 
 use std::time::Duration;
 
-use z4_env::RealDisk;
 use z4_net::Listener;
 use z4_transport::expected_by;
 
@@ -30,7 +29,7 @@ impl Config {
     /// you.
     pub async fn check_bootstrap(&mut self, listener: &Listener) {
         // A directory that cannot be read is reported when the host starts.
-        let found = identity::read(&RealDisk, &self.data_dir);
+        let found = identity::read(&*self.disk, &self.data_dir);
         if !self.bootstrap || !found.is_ok_and(|found| found.is_none_or(|found| !found.is_member())) {
             return;
         }

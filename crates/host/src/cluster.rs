@@ -249,7 +249,7 @@ impl Cluster {
             if let Some(tls) = cluster.config.tls.clone().filter(|_| pass.is_multiple_of(TLS_PASSES))
                 && refreshing.as_ref().is_none_or(JoinHandle::is_finished)
             {
-                refreshing = Some(tokio::task::spawn_blocking(move || tls.refresh()));
+                refreshing = Some(tokio::spawn(crate::blocking::run_blocking(move || tls.refresh())));
             }
 
             // The rest runs in the background, so that a host that does not answer delays nothing else. The flags keep

@@ -324,7 +324,7 @@ impl LocalReplicas {
 
             // Reading a view can block on the disk.
             let view = view.for_caller(Arc::downgrade(&waiting));
-            let answer = tokio::task::spawn_blocking(move || {
+            let answer = crate::blocking::run_blocking(move || {
                 let answer: Result<_, _> = reads.into_iter().map(|read| read(&MachineRows(&view))).collect();
                 // Even if the caller has stopped waiting, the view counts until it is gone.
                 drop(view);

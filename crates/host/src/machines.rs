@@ -43,6 +43,8 @@ pub struct MachineCatalog {
     native: BTreeMap<ShardKind, NewKind>,
     /// The kinds of which a new cluster gets a shard.
     first_shards: BTreeSet<ShardKind>,
+    /// `None` for the newest version.
+    cluster_version: Option<ClusterVersion>,
 }
 
 impl MachineCatalog {
@@ -166,10 +168,18 @@ impl MachineCatalog {
         self.kinds.keys().copied()
     }
 
+    /// Makes the host claim that its program supports only `version`. For tests of upgrades.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_cluster_version(mut self, version: ClusterVersion) -> Self {
+        self.cluster_version = Some(version);
+        self
+    }
+
     /// Returns the newest versions that this program can run.
     pub(crate) fn versions(&self) -> FormatVersions {
         let machines = self.kinds.iter().map(|(kind, (_, check))| (*kind, check.version.max(1)));
-        FormatVersions::new(ClusterVersion::NEWEST, machines.collect())
+        FormatVersions::new(self.cluster_version.unwrap_or(ClusterVersion::NEWEST), machines.collect())
     }
 
     /// Returns how to check the commands for a shard of `kind`, if this program has such a machine.

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use z4_env::thread;
 use z4_env::{Clock, Disk, PeerNetwork, entropy};
 use z4_multiraft::{
     Driver, HostDisks, NoNet, ReplicaFault, ReplicaStatus, Runner, RunnerConfig, ShardRequest,
@@ -216,14 +217,19 @@ impl Host {
             replicas.iter().all(|g| if g.leading { g.applied == g.last } else { g.leader > 0 || g.stopped })
                 && !replicas.is_empty()
         };
-        self.wait_until(timeout, is_serving)
+        thread::block_on(self.wait_until(timeout, is_serving))
     }
 
     /// Hands over the leadership of every shard to other hosts, so that stopping this host interrupts nobody.
     /// Gives up after `timeout`. If this host was removed or drained but some shards still need its vote,
     /// it keeps running for up to five seconds more. Blocks the thread.
     pub fn hand_over(&self, timeout: Duration) {
-        if !self.wait_until(timeout, |driver| driver.hand_over() == 0) {
+        thread::block_on(self.hand_over_on_thread(timeout));
+    }
+
+    /// The body of [`Host::hand_over`], which waits with [`z4_env::thread`].
+    pub(crate) async fn hand_over_on_thread(&self, timeout: Duration) {
+        if !self.wait_until(timeout, |driver| driver.hand_over() == 0).await {
             tracing::warn!(
                 "not every shard could be handed over; the others elect a new leader when this host has stopped"
             );
@@ -239,7 +245,7 @@ impl Host {
         let is_released = move |driver: &mut Driver<HostMachine>| {
             handle.is_removed() || !driver.status().iter().any(ReplicaStatus::is_irreplaceable)
         };
-        if !self.wait_until(RELEASE_MAX, is_released) {
+        if !self.wait_until(RELEASE_MAX, is_released).await {
             tracing::error!(
                 "this host is being removed or drained, but some shards still need its vote: start it again, repeat \
                 `z4t host remove` or `z4t host drain`, and stop it when that command has ended"
@@ -247,23 +253,21 @@ impl Host {
         }
     }
 
-    fn wait_until(
+    async fn wait_until(
         &self,
         timeout: Duration,
         holds: impl Fn(&mut Driver<HostMachine>) -> bool + Clone + Send + 'static,
     ) -> bool {
-        let (sender, answers) = std::sync::mpsc::channel();
         let until =
             self.clock.monotonic_ns().saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         loop {
             let left = Duration::from_nanos(until.saturating_sub(self.clock.monotonic_ns()));
-            let (reply, holds) = (sender.clone(), holds.clone());
-            self.runner.look(move |driver| {
-                let _ = reply.send(holds(driver));
-            });
-            match answers.recv_timeout(left) {
+            let (reply, mut answer) = thread::channel();
+            let holds = holds.clone();
+            self.runner.look(move |driver| reply.send(holds(driver)));
+            match answer.recv_timeout(left).await {
                 Ok(true) => return true,
-                Ok(false) if !left.is_zero() => std::thread::park_timeout(POLL_INTERVAL),
+                Ok(false) if !left.is_zero() => thread::pause(POLL_INTERVAL).await,
                 _ => return false,
             }
         }
@@ -275,12 +279,31 @@ impl Host {
     /// # Errors
     /// If the host has ended by itself before, returns the reason.
     pub fn stop(&self) -> Result<(), ReplicaFault> {
+        let stopped = self.stop_runner();
+        self.disconnect();
+        stopped
+    }
+
+    /// Like [`Host::stop`], but also waits for a simulated driver, which cannot be joined.
+    pub(crate) async fn stop_on_thread(&self) -> Result<(), ReplicaFault> {
+        let stopped = self.stop_runner();
+        // The driver drops the sender of `fault` when it ends.
+        while self.fault.has_changed().is_ok() {
+            thread::pause(POLL_INTERVAL).await;
+        }
+        self.disconnect();
+        stopped
+    }
+
+    fn stop_runner(&self) -> Result<(), ReplicaFault> {
         self.handle.router().stopping.store(true, Relaxed);
         self.handle.router().local.streams.close_all();
-        let stopped = self.runner.stop();
+        self.runner.stop()
+    }
+
+    fn disconnect(&self) {
         self.handle.router().close();
         self.living.iter().for_each(tokio::task::AbortHandle::abort);
-        stopped
     }
 }
 

@@ -8,10 +8,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::task::spawn_blocking;
 use z4_net::{HostTls, Listener, SecretSource, TlsConfig, machine};
 use z4_types::{ErrorKind, HostId, ReplicaFault};
 
+use crate::blocking::{run_blocking, run_thread_body};
 use crate::config::Config;
 use crate::error::BootError;
 use crate::handle::HostHandle;
@@ -128,7 +128,7 @@ impl Host {
                 config.check_bootstrap(&listener).await;
             }
             let network = Network { runtime: tokio::runtime::Handle::current(), listener };
-            let host = spawn_blocking(move || Self::start_with(&config, network, |_| {}))
+            let host = run_blocking(move || Self::start_with(&config, network, |_| {}))
                 .await
                 .map_err(panicked)??;
             while !host.is_joined() && !host.is_removed() {
@@ -146,11 +146,11 @@ impl Host {
     /// # Errors
     /// If the host has ended by itself before, returns the reason.
     pub async fn shutdown(self) -> Result<(), ReplicaFault> {
-        let stop = move || {
-            self.hand_over(HAND_OVER_MAX);
-            self.stop()
+        let stop = async move {
+            self.hand_over_on_thread(HAND_OVER_MAX).await;
+            self.stop_on_thread().await
         };
-        spawn_blocking(stop).await.map_err(panicked)?
+        run_thread_body(stop).await.map_err(panicked)?
     }
 }
 

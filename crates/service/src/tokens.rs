@@ -65,5 +65,6 @@ fn stored(token: &str, created_at: Millis) -> StoredToken {
 }
 
 pub(crate) fn random<const BYTES: usize>() -> [u8; BYTES] {
-    generate(&SystemRandom::new()).expect("the system has random numbers").expose()
+    z4_env::simulation::seeded_bytes()
+        .unwrap_or_else(|| generate(&SystemRandom::new()).expect("the system has random numbers").expose())
 }

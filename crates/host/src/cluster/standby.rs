@@ -81,7 +81,7 @@ pub(super) async fn follow(this: Weak<Cluster>) {
     let Some(cluster) = this.upgrade() else { return };
     cluster.offer_standby_calls();
     // Without a good file there is no watermark until the first round ends.
-    _ = tokio::task::spawn_blocking(move || cluster.load_watermark()).await;
+    _ = crate::blocking::run_blocking(move || cluster.load_watermark()).await;
 
     while let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) {
         let registry = cluster.registry();
@@ -105,7 +105,8 @@ pub(super) async fn follow(this: Weak<Cluster>) {
         if has_taken_over && cluster.watermarks.lock().remove(&cluster.config.host).is_some() {
             let cluster = Arc::clone(&cluster);
             // If this fails, it is done again after the next start.
-            tokio::task::spawn_blocking(move || cluster.disk.remove(&cluster.config.data_dir.join(FILE)));
+            let remove = move || cluster.disk.remove(&cluster.config.data_dir.join(FILE));
+            tokio::spawn(crate::blocking::run_blocking(remove));
         }
 
         drop(cluster);

@@ -55,7 +55,7 @@ pub(super) async fn run(service: Service) {
         rounds.tick().await;
         let wanted = wanted(&service).await;
         if !wanted.is_empty() || !loaded.is_empty() {
-            loaded = tokio::task::spawn_blocking(move || load(wanted, loaded)).await.unwrap_or_default();
+            loaded = z4_host::run_blocking(move || load(wanted, loaded)).await.unwrap_or_default();
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use z4_host::{SnapshotLoader, SnapshotReader};
 use z4_types::ShardId;
 
-type SharedLoad = Arc<Mutex<Load>>;
+type SharedLoad = Arc<tokio::sync::Mutex<Load>>;
 
 #[derive(Default)]
 pub(crate) struct Jobs {

@@ -63,8 +63,8 @@ async fn write(context: RpcContext<'_>, (floor, replica, part, rows): Part) -> R
     };
 
     // This goes on if the caller hangs up. So a part counts either completely or not at all.
-    blocking(move || {
-        let mut load = load.lock();
+    let writing = tokio::spawn(async move {
+        let mut load = load.lock().await;
 
         // This part is repeated, because our answer was lost.
         if part < load.parts {
@@ -74,7 +74,10 @@ async fn write(context: RpcContext<'_>, (floor, replica, part, rows): Part) -> R
         let mut loader = match load.loader.take() {
             Some(loader) if part == load.parts => loader,
             // With the floor as their index, the rows are newer than any that a client has seen.
-            None if part == 0 => handle.loader(shard, replica, Index(floor))?,
+            None if part == 0 => {
+                let handle = handle.clone();
+                blocking(move || handle.loader(shard, replica, Index(floor))).await?
+            }
             _ => {
                 return Err(Error::Peer(
                     ErrorKind::Conflict,
@@ -85,17 +88,19 @@ async fn write(context: RpcContext<'_>, (floor, replica, part, rows): Part) -> R
 
         // A part without rows is the last one.
         if let Some(rows) = rows {
-            loader.push(&rows).map_err(ReplicaFault::from)?;
-            load.loader = Some(loader);
+            let push = move || {
+                loader.push(&rows).map_err(ReplicaFault::from)?;
+                Ok(loader)
+            };
+            load.loader = Some(blocking(push).await?);
         } else {
-            let staged = loader.finish().map_err(ReplicaFault::from)?;
-            tokio::runtime::Handle::current()
-                .block_on(handle.router().local.look(|driver| driver.load(staged)))??;
+            let staged = blocking(move || Ok(loader.finish().map_err(ReplicaFault::from)?)).await?;
+            handle.router().local.look(|driver| driver.load(staged)).await??;
         }
         load.parts += 1;
         Ok(true)
-    })
-    .await
+    });
+    writing.await.unwrap_or(Err(Error::Stopping))
 }
 
 impl RecoveryApi<'_> {

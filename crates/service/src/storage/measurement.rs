@@ -121,7 +121,7 @@ async fn round(
     let (freshness, view) = timeout(DRIVER_TIMEOUT, viewing).await.map_err(|_| Error::Expired)??;
     let state = (freshness.applied, service.0.accounts.table().version);
 
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = z4_host::run_blocking(move || {
         census.begin_passes(area, &view, &accounts, (state, now))?;
         census.advance((shard, area), &view)?;
         let over_quota = census.queues_over_quota(&accounts);

@@ -153,7 +153,7 @@ impl RpcContext<'_> {
         watched: Arc<WatchedShard>,
         read: impl FnOnce(&ShardHistory) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let reading = tokio::task::spawn_blocking(move || read(&watched.history.lock()));
+        let reading = z4_host::run_blocking(move || read(&watched.history.lock()));
         reading.await.map_err(|_| Error::Stopping)
     }
 

@@ -86,7 +86,7 @@ pub(super) async fn run(service: &Service) {
         }
         let (began, clock) = (Instant::now(), handle.wall());
         let Ok((read, reading_cost)) = read(handle, replicas).await else { return };
-        let recording = tokio::task::spawn_blocking(move || record(read, began, clock));
+        let recording = z4_host::run_blocking(move || record(read, began, clock));
         let Ok((recorded, is_unsettled, recording_cost)) = recording.await else { return };
         replicas = recorded;
         let cost = reading_cost + recording_cost;

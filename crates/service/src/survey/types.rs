@@ -285,7 +285,7 @@ async fn part<T: RpcMessage>(
         let started_at = service.0.surveys.started_at.get().copied().unwrap_or_default();
         Part { started_at, lacks_queues: !by_type(left_out, &query).is_empty(), items }
     };
-    tokio::task::spawn_blocking(read).await.map_err(|_| Error::Stopping)
+    z4_host::run_blocking(read).await.map_err(|_| Error::Stopping)
 }
 
 fn by_type(records: Vec<TypeStatsRow>, query: &Query) -> Vec<TaskTypeSummary> {

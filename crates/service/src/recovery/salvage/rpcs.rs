@@ -128,7 +128,7 @@ async fn open(context: RpcContext<'_>, id: u64, applied: Index) -> Result<Vec<Ke
 async fn expire(service: Service, work: Arc<SalvageState>) {
     while tokio::time::timeout(IDLE_MAX, work.is_needed.notified()).await.is_ok() {}
     service.0.jobs.salvages.work.lock().retain(|_, (_, other)| !Arc::ptr_eq(other, &work));
-    tokio::task::spawn_blocking(move || work.staged.lock().take().map(StagedSnapshot::discard));
+    _ = z4_host::run_blocking(move || work.staged.lock().take().map(StagedSnapshot::discard)).await;
 }
 
 fn mend(
