@@ -166,6 +166,7 @@ const ARROWS: &[(&str, Allowed)] = &[
         Only(&["z4db-types", "z4-host", "z4-net", "z4-proto", "z4-port", "z4-sqs", "z4-workspace-hack"]),
     ),
     ("z4-sim", AnythingBut(&["z4", "z4t", "xtask"])),
+    ("z4-server-sim", AnythingBut(&["z4-sim", "z4", "z4t", "xtask"])),
     ("z4", AnythingBut(&["z4-sim", "z4-workspace-hack", "z4t", "xtask"])),
     ("z4-bench", AnythingBut(&["z4-sim", "z4-workspace-hack", "z4", "z4t", "xtask"])),
     ("z4t", AnythingBut(&["z4-sim", "z4-workspace-hack", "z4-host", "z4-tasks", "z4", "xtask"])),

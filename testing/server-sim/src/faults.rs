@@ -1,0 +1,275 @@
+//! The faults. Each one begins, lasts for a while, and is then repaired.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use z4_env::MemoryDisk;
+
+use crate::cluster::{Cluster, eventually};
+use crate::monitor::STALL_MAX;
+use crate::scenario::{Run, Step, steps};
+use crate::server::{ADMIN, Server, call};
+use crate::world::{
+    DiskFailure, Link, MachineState, below, millis, note, one_in, pick, random, with_network,
+};
+
+pub(crate) const FAULTS: &[Step] = steps![
+    kill,
+    power_loss,
+    lost_disk,
+    blackout,
+    lost_majority,
+    isolated_host,
+    broken_link,
+    slow_links,
+    connection_resets,
+    dns_outage,
+    slow_disks,
+    hanging_host,
+    disk_errors,
+    no_inodes,
+    full_disk,
+    bit_rot,
+    wrong_clock,
+    cloned_disks,
+];
+
+/// Waits for the end of a fault. Short faults provoke races, and long ones let the monitor judge progress.
+async fn endure() {
+    sleep(match below(3) {
+        0 => millis(0..1_500),
+        1 => millis(1_500..8_000),
+        _ => STALL_MAX + millis(5_000..10_000),
+    })
+    .await;
+}
+
+async fn kill(run: &Run) {
+    let victim = run.cluster.any_server();
+    victim.kill();
+    endure().await;
+    victim.start();
+}
+
+async fn power_loss(run: &Run) {
+    let victim = run.cluster.any_server();
+    cut_power_during_write(&victim).await;
+    endure().await;
+    victim.start();
+}
+
+async fn cut_power_during_write(victim: &Server) {
+    victim.may_exit.set(true);
+    victim.disk.borrow().crash_at_change(1 + below(10));
+    for _ in 0..1_000 {
+        if victim.disk.borrow().is_up() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+    victim.cut_power();
+    victim.may_exit.set(false);
+}
+
+async fn lost_disk(run: &Run) {
+    let victim = run.cluster.any_server();
+    victim.wipe();
+    endure().await;
+    victim.start();
+}
+
+async fn blackout(run: &Run) {
+    run.monitor.set_outage(true);
+    cut_power_during_write(&run.cluster.any_server()).await;
+    run.cluster.servers().iter().for_each(|server| server.cut_power());
+    for server in run.cluster.servers() {
+        sleep(millis(0..1_500)).await;
+        server.start();
+    }
+    run.monitor.set_outage(false);
+}
+
+/// All hosts keep running, but they cannot reach each other, or their disks hang.
+async fn lost_majority(run: &Run) {
+    let is_network = one_in(2);
+    let set_broken = |is_broken| {
+        run.monitor.set_outage(is_broken);
+        for server in run.cluster.servers() {
+            if is_network {
+                set_links(&run.cluster, &server, Link { is_broken, ..Link::default() });
+            } else {
+                server.set_state(MachineState { disk_hangs: is_broken, ..MachineState::default() });
+            }
+        }
+    };
+    set_broken(true);
+    endure().await;
+    set_broken(false);
+}
+
+async fn isolated_host(run: &Run) {
+    degrade_links(run, Link { is_broken: true, ..Link::default() }).await;
+}
+
+async fn slow_links(run: &Run) {
+    degrade_links(
+        run,
+        Link {
+            latency: millis(10..200),
+            bytes_per_second: Some(pick(&[100_000, 1_000_000])),
+            is_broken: false,
+        },
+    )
+    .await;
+}
+
+async fn degrade_links(run: &Run, link: Link) {
+    let victim = run.cluster.any_server();
+    set_links(&run.cluster, &victim, link);
+    endure().await;
+    set_links(&run.cluster, &victim, Link::default());
+}
+
+/// Changes the links between `server` and all other hosts.
+pub(crate) fn set_links(cluster: &Cluster, server: &Server, link: Link) {
+    note(format_args!("the links of {}: {link:?}", server.name()));
+    for other in cluster.others(server) {
+        with_network(|network| network.set_link(server.ip(), other.ip(), link));
+    }
+}
+
+async fn broken_link(run: &Run) {
+    let one = run.cluster.any_server();
+    let other = pick(&run.cluster.others(&one));
+    note(format_args!("the link between {} and {} breaks", one.name(), other.name()));
+    with_network(|network| {
+        network.set_link(one.ip(), other.ip(), Link { is_broken: true, ..Link::default() })
+    });
+    endure().await;
+    with_network(|network| network.set_link(one.ip(), other.ip(), Link::default()));
+}
+
+async fn connection_resets(run: &Run) {
+    for _ in 0..1 + below(10) {
+        let victim = run.cluster.any_server();
+        with_network(|network| network.reset_connections(victim.ip()));
+        sleep(millis(0..700)).await;
+    }
+}
+
+/// Webhooks need DNS, so this is kept shorter than a stall.
+async fn dns_outage(run: &Run) {
+    with_network(|network| network.is_dns_down = true);
+    connection_resets(run).await;
+    with_network(|network| network.is_dns_down = false);
+}
+
+async fn slow_disks(run: &Run) {
+    let (victims, sync_delay) = if one_in(2) {
+        (run.cluster.servers(), millis(50..350))
+    } else {
+        (vec![run.cluster.any_server()], millis(100..3_000))
+    };
+    degrade(&victims, MachineState { sync_delay, ..MachineState::default() }).await;
+}
+
+async fn hanging_host(run: &Run) {
+    let disk_hangs = one_in(2);
+    degrade(
+        &[run.cluster.any_server()],
+        MachineState { disk_hangs, driver_hangs: !disk_hangs, ..MachineState::default() },
+    )
+    .await;
+}
+
+async fn wrong_clock(run: &Run) {
+    let clock_error_ms = pick(&[-3_600_000, -20_000, 20_000, 3_600_000]);
+    degrade(&[run.cluster.any_server()], MachineState { clock_error_ms, ..MachineState::default() }).await;
+}
+
+async fn degrade(victims: &[Rc<Server>], state: MachineState) {
+    victims.iter().for_each(|victim| victim.set_state(state));
+    endure().await;
+    victims.iter().for_each(|victim| victim.set_state(MachineState::default()));
+}
+
+async fn disk_errors(run: &Run) {
+    run.monitor.allow_warning("damage");
+    fail_disk_calls(run, DiskFailure::random()).await;
+}
+
+async fn no_inodes(run: &Run) {
+    fail_disk_calls(run, DiskFailure::NoInodes).await;
+}
+
+async fn fail_disk_calls(run: &Run, failure: DiskFailure) {
+    let victim = run.cluster.any_server();
+    note(format_args!("the disk of {} fails: {failure:?}", victim.name()));
+    victim.may_exit.set(true);
+    *victim.disk_failure.lock() = Some(failure);
+    endure().await;
+    *victim.disk_failure.lock() = None;
+
+    // The last error may still be on its way to the driver.
+    sleep(Duration::from_secs(1)).await;
+    victim.may_exit.set(false);
+}
+
+async fn full_disk(run: &Run) {
+    let victim = run.cluster.any_server();
+    let disk = victim.disk.borrow().clone();
+    note(format_args!("the disk of {} fills up", victim.name()));
+    disk.set_capacity(Some(disk.used_bytes() + below(100_000)));
+    endure().await;
+    disk.set_capacity(None);
+}
+
+async fn bit_rot(run: &Run) {
+    run.monitor.allow_warning("damage");
+    let victim = run.cluster.any_server();
+    let rot = victim.disk.borrow().rot_random(|path| path.extension().is_some());
+    note(format_args!("on {}: {rot:?}", victim.name()));
+    scrub(&run.cluster).await;
+}
+
+/// Makes every host read all its files.
+pub(crate) async fn scrub(cluster: &Cluster) {
+    let id = random();
+    eventually("the scrub ends", async || {
+        let hosts = cluster.must("scrub", ADMIN, call!(|call| call.recovery().scrub(id).await)).await;
+        if hosts.iter().all(|(_, has_ended)| matches!(has_ended, Ok(true))) {
+            Ok(())
+        } else {
+            Err(format!("{hosts:?}"))
+        }
+    })
+    .await;
+}
+
+/// Somebody snapshots the volumes of one or all hosts, and starts the copies on the same network (P19).
+async fn cloned_disks(run: &Run) {
+    run.monitor.allow_warning("copy");
+    let originals = if one_in(2) { run.cluster.servers() } else { vec![run.cluster.any_server()] };
+    let staging = Cluster::empty(run.cluster.options.clone(), "staging");
+    for original in &originals {
+        let copy = Server::new(original.config.borrow().clone(), "staging");
+        let snapshot = MemoryDisk::copy(&original.disk.borrow(), random());
+        snapshot.crash();
+        copy.disk.replace(snapshot);
+        copy.may_exit.set(true);
+        staging.enlist(&copy);
+    }
+    if originals.len() > 1 {
+        staging.set_initial_peers();
+    }
+
+    sleep(millis(0..3_000)).await;
+    staging.servers().iter().for_each(Server::start);
+    endure().await;
+    for original in &originals {
+        let registry = original.handle().expect("P19: the original keeps running").registry();
+        let address = registry.host(&original.id).map(|host| host.address.clone());
+        assert_eq!(address, Some(original.address()), "P19: a copy has taken the place of its original");
+    }
+    staging.servers().iter().for_each(|copy| copy.kill());
+}

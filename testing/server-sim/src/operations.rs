@@ -1,0 +1,367 @@
+//! What operators and other tenants do to a cluster that is in use.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+use z4_host::{CommandRequest, Idempotency, PlacementRules};
+use z4_registry::RegistryCommand;
+use z4_service::{LeaseRequest, UpgradeCommand};
+use z4_tasks::QueueSettings;
+use z4_tasks::command::{AttemptReport, FollowUp, LeaseVerdict, NewTask, Settlement};
+use z4_types::{BucketId, ClusterVersion, ErrorKind, QueueName, ShardId};
+
+use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, eventually};
+use crate::counter::Counter;
+use crate::monitor::STALL_MAX;
+use crate::scenario::{Run, Step, steps};
+use crate::server::{ADMIN, Server, call};
+use crate::workload::{NEIGHBOUR, explore, queue, request_id};
+use crate::world::{below, millis, one_in, pick, random};
+
+/// These run at the same time as a fault.
+pub(crate) const ONLINE: &[Step] =
+    steps![move_buckets, transfer_leader, use_state_machine, random_calls, take_backup];
+
+/// These run alone, mostly because they take a host out themselves.
+pub(crate) const MAINTENANCE: &[Step] =
+    steps![rolling_upgrade, replace_host, drain_host, change_address, full_queues];
+
+async fn random_calls(run: &Run) {
+    run.monitor.allow_warning("queue dan/");
+    explore(&run.cluster).await;
+}
+
+async fn take_backup(run: &Run) {
+    crate::recovery::back_up(&run.cluster).await;
+}
+
+/// Splits a task shard, and sometimes deletes a shard afterwards. Both move queues while they are in use.
+async fn move_buckets(run: &Run) {
+    let name = format!("split-{:x}", random() as u32);
+    let source = any_task_shard(&run.cluster).await;
+    eventually("the split is accepted", async || {
+        match run
+            .cluster
+            .retry("split", ADMIN, call!(|call| call.cluster().split_shard(source, &name).await))
+            .await
+        {
+            Err(failure) if failure.kind != ErrorKind::AlreadyExists => Err(failure.message),
+            _ => Ok(()),
+        }
+    })
+    .await;
+
+    if one_in(2) {
+        sleep(millis(0..3_000)).await;
+        delete_shard(&run.cluster, any_task_shard(&run.cluster).await).await;
+    }
+}
+
+async fn any_task_shard(cluster: &Cluster) -> ShardId {
+    let registry = cluster
+        .must(
+            "read the registry",
+            ADMIN,
+            call!(|call| call.read(call.cluster().inspect()?.newest_registry()).await),
+        )
+        .await;
+    pick(&Vec::from_iter(registry.task_shards().map(|shard| shard.id)))
+}
+
+async fn delete_shard(cluster: &Cluster, shard: ShardId) {
+    let delete = RegistryCommand::DeleteShard { shard };
+    eventually("the deletion is accepted", async || {
+        match cluster
+            .retry("delete a shard", ADMIN, call!(|call| call.cluster().operate(delete.clone()).await))
+            .await
+        {
+            Err(failure) if failure.kind != ErrorKind::NotFound => Err(failure.message),
+            _ => Ok(()),
+        }
+    })
+    .await;
+}
+
+/// The target may be the victim of a fault, so a transfer may fail. It must not stop the shard.
+async fn transfer_leader(run: &Run) {
+    for _ in 0..1 + below(3) {
+        let shard = if one_in(3) { ShardId(0) } else { any_task_shard(&run.cluster).await };
+        let target = run.cluster.any_server().id.clone();
+        run.monitor.disturbed_by("transfer_leader");
+        _ = run
+            .cluster
+            .any_server()
+            .call(
+                "transfer",
+                ADMIN,
+                ATTEMPT_TIMEOUT,
+                call!(|call| call.cluster().transfer_leader(shard, target.clone()).await),
+            )
+            .await;
+    }
+}
+
+/// Creates a shard with a user's state machine, and checks that each command is applied exactly once.
+async fn use_state_machine(run: &Run) {
+    let cluster = &run.cluster;
+    let name = format!("counter-{:x}", random() as u32);
+    let shard = cluster
+        .must(
+            "create a shard",
+            ADMIN,
+            call!(|call| {
+                call.cluster().create_shard(Counter::KIND, &name, PlacementRules::default()).await
+            }),
+        )
+        .await;
+
+    for expected in (1..=5).map(|count: u32| count.to_string()) {
+        let request = CommandRequest::from(bytes::Bytes::from("add")).with_id(request_id());
+        let applied = cluster
+            .must(
+                "propose",
+                ADMIN,
+                call!(|call| {
+                    call.cluster().catch_up().await?;
+                    call.read(call.service().handle().propose(shard, request.clone())).await
+                }),
+            )
+            .await;
+        assert_eq!(applied.bytes, expected, "P6: a command was lost or applied twice");
+
+        let answers = cluster
+            .must(
+                "query",
+                ADMIN,
+                call!(|call| {
+                    call.cluster().catch_up().await?;
+                    let host = call.service().handle();
+                    let fresh = call.read(host.query(shard, "")).await?.bytes;
+                    let stale = call.read(host.query_stale(shard, "", applied.index)).await?.bytes;
+                    let route = call.route(shard, Idempotency::Reads);
+                    let mut stream = call.read(host.router().stream(route, "".into(), None)).await?;
+                    let streamed = call.read(stream.next()).await?.unwrap_or_default();
+                    let mut watch =
+                        call.read(host.watch(shard, Some(z4_types::Index(applied.index.0 - 1)))).await?;
+                    call.read(watch.next()).await?;
+                    Ok([fresh, stale, streamed])
+                }),
+            )
+            .await;
+        assert!(
+            answers.iter().all(|answer| *answer == expected),
+            "P7: {answers:?} after {expected} commands"
+        );
+        sleep(millis(0..1_000)).await;
+    }
+    delete_shard(cluster, shard).await;
+}
+
+/// Restarts the hosts one by one with the newest program, and raises the cluster version if it was older.
+async fn rolling_upgrade(run: &Run) {
+    let cluster = &run.cluster;
+    cluster.options.version.set(ClusterVersion::NEWEST);
+    for server in cluster.servers() {
+        eventually("the host may stop", async || {
+            let shards =
+                cluster.must("ask to stop", ADMIN, call!(|call| call.shards_needing(&server.id).await)).await;
+            if shards.is_empty() { Ok(()) } else { Err(format!("{shards:?} need it")) }
+        })
+        .await;
+        run.monitor.disturbed_by("rolling_upgrade");
+        server.stop().await;
+        server.config.replace_with(|config| cluster.options.install_program(config.clone()));
+        sleep(millis(0..1_000)).await;
+        server.start();
+    }
+
+    eventually("the upgrade finishes", async || {
+        let finished = cluster
+            .retry(
+                "finish the upgrade",
+                ADMIN,
+                call!(|call| call.upgrade(Some(UpgradeCommand::Finish)).await),
+            )
+            .await;
+        let registry = finished.map_err(|failure| failure.message)?;
+        if registry.has_version(ClusterVersion::NEWEST) {
+            Ok(())
+        } else {
+            Err(format!("{:?}", registry.upgrade))
+        }
+    })
+    .await;
+}
+
+/// Adds a host in one of the three ways, and then removes another one.
+async fn replace_host(run: &Run) {
+    let cluster = &run.cluster;
+    let old = cluster.any_server();
+    add_host(cluster, &cluster.new_server()).await;
+    cluster.wait_until_settled().await;
+
+    run.monitor.disturbed_by("replace_host");
+    cluster.delist(&old);
+    if one_in(2) {
+        old.kill();
+    }
+    eventually("the removed host has no replicas", async || {
+        let removal = cluster
+            .retry(
+                "remove a host",
+                ADMIN,
+                call!(|call| call.cluster().change(|host| host.remove_peer(&old.id)).await),
+            )
+            .await;
+        match removal {
+            Ok(0) => Ok(()),
+            Err(failure) if failure.kind == ErrorKind::NotFound => Ok(()),
+            unfinished => Err(format!("{unfinished:?}")),
+        }
+    })
+    .await;
+    old.stop().await;
+    point_at_each_other(cluster);
+}
+
+async fn add_host(cluster: &Cluster, new: &Rc<Server>) {
+    let address = new.address();
+    let joins_by_itself = one_in(3);
+    if !joins_by_itself {
+        new.config.borrow_mut().join.clear();
+    }
+    new.start();
+
+    if !joins_by_itself && one_in(2) {
+        cluster
+            .must(
+                "invite",
+                ADMIN,
+                call!(|call| call.cluster().change(|host| host.invite(&address, false)).await),
+            )
+            .await;
+    } else if !joins_by_itself {
+        cluster
+            .must(
+                "add a host",
+                ADMIN,
+                call!(|call| {
+                    call.cluster()
+                        .change(|host| host.add_peer(new.id.clone(), address.clone(), Duration::from_secs(5)))
+                        .await
+                }),
+            )
+            .await;
+    }
+    cluster.enlist(new);
+}
+
+/// Updates the configurations after a change of hosts, so that a host that loses its disk can find the others.
+fn point_at_each_other(cluster: &Cluster) {
+    for server in cluster.servers() {
+        let others = cluster.others(&server);
+        server
+            .config
+            .replace_with(|config| config.clone().with_join(others.iter().map(|other| other.address())));
+        server.config.borrow_mut().initial_peers.clear();
+    }
+}
+
+async fn drain_host(run: &Run) {
+    let cluster = &run.cluster;
+    let server = cluster.any_server();
+    eventually("the host is drained", async || {
+        match cluster
+            .must("drain", ADMIN, call!(|call| call.cluster().drain(server.id.clone(), true).await))
+            .await
+        {
+            (0, _) => Ok(()),
+            (shards, _) => Err(format!("{shards} shards need it")),
+        }
+    })
+    .await;
+
+    server.stop().await;
+    sleep(millis(0..3_000)).await;
+    server.start();
+    cluster
+        .must("undrain", ADMIN, call!(|call| call.cluster().change(|host| host.undrain(&server.id)).await))
+        .await;
+}
+
+/// A host comes back with a new IP address, as a pod does, and sometimes with a new DNS name as well.
+async fn change_address(run: &Run) {
+    let server = run.cluster.any_server();
+    server.stop().await;
+    server.move_to(&if one_in(2) { server.name() } else { format!("new.{}", server.name()) });
+    sleep(millis(0..3_000)).await;
+    server.start();
+    point_at_each_other(&run.cluster);
+}
+
+/// A neighbour's follow-ups wait for hundreds of full queues. The other tenants' work must go on (P18).
+async fn full_queues(run: &Run) {
+    run.monitor.allow_warning("dan/");
+    let cluster = &run.cluster;
+    let prefix = format!("{NEIGHBOUR}/full-{:x}", random() as u32);
+    let pattern = format!("{prefix}/*");
+    let tiny = QueueSettings { max_backlog: Some(1), ..QueueSettings::default() };
+    cluster
+        .must("set a policy", ADMIN, call!(|call| call.queues().set_policy(&pattern, Some(&tiny)).await))
+        .await;
+    sleep(Duration::from_secs(1)).await;
+
+    // Follow-ups share a path with those of other tenants if both their buckets are the same.
+    let [from, to] = run.workload.dead_letter_path();
+    let source = queues_beside(&from, &format!("{prefix}-source")).next().expect("there are endless names");
+    let targets = Vec::from_iter(queues_beside(&to, &format!("{prefix}/")).take(300));
+    let twice = targets
+        .iter()
+        .chain(&targets)
+        .map(|target| FollowUp { queue: target.clone(), task: NewTask::default() });
+    let follow_ups = Vec::from_iter(twice);
+
+    let ack_with = async |follow_ups: &[FollowUp]| {
+        cluster
+            .must(
+                "ack with follow-ups",
+                NEIGHBOUR,
+                call!(|call| {
+                    call.tasks().push(source.clone(), None, &[NewTask::default()]).await?;
+                    let request = LeaseRequest {
+                        tasks: 1,
+                        wait: Duration::from_secs(1),
+                        ..LeaseRequest::new(source.clone())
+                    };
+                    let lease = call.tasks().lease(request).await?.remove(0).pick;
+                    let verdict = LeaseVerdict::AckThen { result: "".into(), follow_ups: follow_ups.into() };
+                    let ack = Settlement {
+                        id: lease.id,
+                        token: lease.token,
+                        verdict,
+                        report: AttemptReport::default(),
+                    };
+                    call.tasks().settle(vec![ack]).await?.remove(0).map_err(|refusal| z4_service::refused(&refusal))
+                }),
+            )
+            .await
+    };
+    join_all(follow_ups.chunks(100).map(|some| ack_with(some))).await;
+
+    sleep(Duration::from_secs(2)).await;
+    run.workload.push_doomed_task().await;
+    sleep(STALL_MAX + Duration::from_secs(3)).await;
+    cluster
+        .must("delete a policy", ADMIN, call!(|call| call.queues().set_policy(&pattern, None).await))
+        .await;
+}
+
+/// Returns queue names with `prefix` that fall into the same bucket as `other`.
+fn queues_beside(other: &QueueName, prefix: &str) -> impl Iterator<Item = QueueName> {
+    let bucket = BucketId::of(other);
+    (0_u64..)
+        .map(move |number| queue(&format!("{prefix}{number}")))
+        .filter(move |name| BucketId::of(name) == bucket)
+}

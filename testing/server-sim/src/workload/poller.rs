@@ -1,0 +1,77 @@
+//! A consumer that polls with `LeaseTasks`, and checks that "no tasks" is only said when it is true.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use z4_service::{Delivery, LeaseRequest};
+use z4_tasks::command::{AttemptReport, Settlement};
+
+use super::{POLLED, Workload, queue, tenant_of};
+use crate::cluster::ATTEMPT_TIMEOUT;
+use crate::server::call;
+use crate::world::{elapsed, millis, one_in};
+
+/// A poll that has failed may have leased tasks all the same. They are back after this time at the latest.
+const LOST_LEASE_MAX: Duration = Duration::from_secs(30);
+
+pub(super) async fn poll(workload: Rc<Workload>) {
+    let mut may_have_lost_leases_until = Duration::ZERO;
+    loop {
+        sleep(millis(0..1_500)).await;
+        let wait = if one_in(2) { Duration::ZERO } else { millis(1..1_500) };
+        let request = LeaseRequest { tasks: 10, wait, ..LeaseRequest::new(queue(POLLED)) };
+        let due_task =
+            workload.ledger.first_untouched(POLLED).filter(|_| elapsed() > may_have_lost_leases_until);
+
+        let server = workload.cluster.any_server();
+        let leased = server
+            .call(
+                "lease",
+                tenant_of(POLLED),
+                ATTEMPT_TIMEOUT,
+                call!(|call| call.tasks().lease(request.clone()).await),
+            )
+            .await;
+        let Ok(deliveries) = leased else {
+            may_have_lost_leases_until = elapsed() + LOST_LEASE_MAX;
+            continue;
+        };
+        if let Some(id) = due_task {
+            assert!(
+                !deliveries.is_empty(),
+                "P17: after {wait:?}, {} says that the queue is empty, but task {id} is due",
+                server.name()
+            );
+        }
+        for delivery in deliveries {
+            handle(&workload, delivery);
+        }
+    }
+}
+
+fn handle(workload: &Rc<Workload>, delivery: Delivery) {
+    let number = workload.ledger.check_delivery(POLLED, &delivery);
+    let lease = delivery.pick;
+    let settlement = Settlement {
+        id: lease.id,
+        token: lease.token,
+        verdict: workload.ledger.handle(number),
+        report: AttemptReport::default(),
+    };
+
+    let workload = Rc::clone(workload);
+    tokio::task::spawn_local(async move {
+        let results = workload
+            .cluster
+            .must(
+                "settle",
+                tenant_of(POLLED),
+                call!(|call| call.tasks().settle(vec![settlement.clone()]).await),
+            )
+            .await;
+        if results[0].is_ok() {
+            workload.ledger.confirm(number, lease.deliveries, &settlement.verdict);
+        }
+    });
+}
