@@ -11,6 +11,7 @@ use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::pull_request::{Credit, Drain, Message, Open, Settle};
 use z4_proto::v1::{self, events_client::EventsClient, tasks_client::TasksClient};
+use z4_server_sim::world::simulated_test;
 use z4_testkit::{TIMEOUT, until};
 use z4_types::{DurationMs, ErrorKind, Failure};
 
@@ -21,7 +22,7 @@ type Stream = (mpsc::Sender<v1::PullRequest>, Streaming<v1::PullReply>);
 
 pub(super) async fn connect(cluster: &Cluster, at: usize) -> Channel {
     let endpoint = Channel::from_shared(format!("http://{}", cluster.machines[at].address())).expect("valid");
-    endpoint.initial_stream_window_size(64 << 10).connect().await.expect("connects")
+    z4_proto::gather::connect(&endpoint.initial_stream_window_size(64 << 10)).await.expect("connects")
 }
 
 /// Opens a stream at the leader and sends `messages`. Its leases outlast the stream and the test.
@@ -54,83 +55,87 @@ pub(super) async fn end_of(stream: &mut Stream) -> Failure {
     Failure::from_status(&end.expect_err("says why"))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_draining_consumer_is_told_to_reconnect_when_the_leader_changes() {
-    let (cluster, queue) = (Cluster::start().await, &moving_queues(1)[0]);
-    let mut stream = draining(&cluster, queue).await;
-    // Whoever leads now, one of these is a change.
-    for host in &NAMES[..2] {
-        until("it leads", || async { cluster.client(0).transfer_leader(2, host).await.ok() }).await;
-    }
-    assert_eq!(end_of(&mut stream).await.kind, ErrorKind::Unavailable);
-    cluster.stop();
+#[test]
+fn a_draining_consumer_is_told_to_reconnect_when_the_leader_changes() {
+    simulated_test(|| async {
+        let (cluster, queue) = (Cluster::start().await, &moving_queues(1)[0]);
+        let mut stream = draining(&cluster, queue).await;
+        // Whoever leads now, one of these is a change.
+        for host in &NAMES[..2] {
+            until("it leads", || async { cluster.client(0).transfer_leader(2, host).await.ok() }).await;
+        }
+        assert_eq!(end_of(&mut stream).await.kind, ErrorKind::Unavailable);
+    });
 }
 
 /// Shards have one replica here, so that no election can end the streams.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_move_draining_consumers_are_told_and_unsent_tasks_are_given_back() {
-    const COUNT: u64 = 7;
-    let (cluster, queue) = (Cluster::replicated(1).await, &moving_queues(1)[0]);
-    let client = cluster.client(0);
-    let leased = async || client.get_queue(queue).await.ok().map(|queue| queue.leased);
-    // This consumer reads nothing. So HTTP/2 takes the first tasks, and the others wait at the server.
-    let stuck = pull(&cluster, queue, vec![Message::Credit(Credit { tasks: 100, bytes: 32 << 20 })]).await;
-    for _ in 0..COUNT {
-        client.create(queue, NewTask::new(vec![1_u8; 512 << 10])).await.expect("created");
-    }
-    until("all are leased", || async { leased().await.filter(|count| *count == COUNT) }).await;
-    let mut stream = draining(&cluster, queue).await;
+#[test]
+fn after_a_move_draining_consumers_are_told_and_unsent_tasks_are_given_back() {
+    simulated_test(|| async {
+        const COUNT: u64 = 7;
+        let (cluster, queue) = (Cluster::replicated(1).await, &moving_queues(1)[0]);
+        let client = cluster.client(0);
+        let leased = async || client.get_queue(queue).await.ok().map(|queue| queue.leased);
+        // This consumer reads nothing. So HTTP/2 takes the first tasks, and the others wait at the server.
+        let stuck =
+            pull(&cluster, queue, vec![Message::Credit(Credit { tasks: 100, bytes: 32 << 20 })]).await;
+        for _ in 0..COUNT {
+            client.create(queue, NewTask::new(vec![1_u8; 512 << 10])).await.expect("created");
+        }
+        until("all are leased", || async { leased().await.filter(|count| *count == COUNT) }).await;
+        let mut stream = draining(&cluster, queue).await;
 
-    client.split_shard("tasks-2", "half").await.expect("splits");
-    assert_eq!(end_of(&mut stream).await.reason, reason::BUCKET_MOVED);
-    drop(stuck);
-    until("some are given back", || async { leased().await.filter(|count| *count < COUNT) }).await;
-    cluster.stop();
+        client.split_shard("tasks-2", "half").await.expect("splits");
+        assert_eq!(end_of(&mut stream).await.reason, reason::BUCKET_MOVED);
+        drop(stuck);
+        until("some are given back", || async { leased().await.filter(|count| *count < COUNT) }).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_polls_end_although_their_bucket_moves_again_and_again() {
-    let (cluster, queue) = (Cluster::start().await, &moving_queues(1)[0]);
-    let client = cluster.client(0);
-    client.create_queue(queue, QueuePatch::new().events_kept(10)).await.expect("made");
-    let wait = Some(pb_duration(DurationMs::from_secs(5)));
-    let poll = async |at| {
-        let channel = connect(&cluster, at).await;
-        let (mut tasks, mut events) = (TasksClient::new(channel.clone()), EventsClient::new(channel));
-        let lease = v1::LeaseTasksRequest { queue: queue.clone(), wait, ..Default::default() };
-        let list = v1::ListEventsRequest { queue: queue.clone(), wait, ..Default::default() };
-        let (leased, listed) = tokio::join!(tasks.lease_tasks(lease), events.list_events(list));
-        // An election can end a poll as well.
-        for status in leased.err().into_iter().chain(listed.err()) {
-            assert!(
-                matches!(
-                    Failure::from_status(&status).kind,
-                    ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
-                ),
-                "{status}"
-            );
-        }
-    };
-    let moves = async {
-        for round in 0..u32::MAX {
-            let name = format!("half-{round}");
-            client.split_shard("tasks-2", &name).await.expect("splits");
-            settled(&cluster, 0, 3).await;
-            // The leader of the registry may change meanwhile.
-            while let Err(error) = client.delete_shard(&name).await {
-                if error.kind() == ErrorKind::NotFound {
-                    break;
-                }
-                assert_eq!(error.kind(), ErrorKind::OutcomeUnknown, "{error}");
+#[test]
+fn long_polls_end_although_their_bucket_moves_again_and_again() {
+    simulated_test(|| async {
+        let (cluster, queue) = (Cluster::start().await, &moving_queues(1)[0]);
+        let client = cluster.client(0);
+        client.create_queue(queue, QueuePatch::new().events_kept(10)).await.expect("made");
+        let wait = Some(pb_duration(DurationMs::from_secs(5)));
+        let poll = async |at| {
+            let channel = connect(&cluster, at).await;
+            let (mut tasks, mut events) = (TasksClient::new(channel.clone()), EventsClient::new(channel));
+            let lease = v1::LeaseTasksRequest { queue: queue.clone(), wait, ..Default::default() };
+            let list = v1::ListEventsRequest { queue: queue.clone(), wait, ..Default::default() };
+            let (leased, listed) = tokio::join!(tasks.lease_tasks(lease), events.list_events(list));
+            // An election can end a poll as well.
+            for status in leased.err().into_iter().chain(listed.err()) {
+                assert!(
+                    matches!(
+                        Failure::from_status(&status).kind,
+                        ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
+                    ),
+                    "{status}"
+                );
             }
-            settled(&cluster, 0, 2).await;
+        };
+        let moves = async {
+            for round in 0..u32::MAX {
+                let name = format!("half-{round}");
+                client.split_shard("tasks-2", &name).await.expect("splits");
+                settled(&cluster, 0, 3).await;
+                // The leader of the registry may change meanwhile.
+                while let Err(error) = client.delete_shard(&name).await {
+                    if error.kind() == ErrorKind::NotFound {
+                        break;
+                    }
+                    assert_eq!(error.kind(), ErrorKind::OutcomeUnknown, "{error}");
+                }
+                settled(&cluster, 0, 2).await;
+            }
+        };
+        // A poll that begins anew with each move lasts until the server's deadline of 70 seconds.
+        let polls = timeout(TIMEOUT / 2, async { tokio::join!(poll(0), poll(1), poll(2)) });
+        tokio::select! {
+            ended = polls => assert!(ended.is_ok(), "the polls still wait"),
+            () = moves => {}
         }
-    };
-    // A poll that begins anew with each move lasts until the server's deadline of 70 seconds.
-    let polls = timeout(TIMEOUT / 2, async { tokio::join!(poll(0), poll(1), poll(2)) });
-    tokio::select! {
-        ended = polls => assert!(ended.is_ok(), "the polls still wait"),
-        () = moves => {}
-    }
-    cluster.stop();
+    });
 }
