@@ -75,6 +75,13 @@ impl Message {
         )
     }
 
+    /// For an append with entries, returns the index of the first one and the size of all their data.
+    #[must_use]
+    pub fn appended(&self) -> Option<(Index, usize)> {
+        let entries = self.0.get_entries();
+        Some((Index(entries.first()?.index), entries.iter().map(|entry| entry.data.len()).sum()))
+    }
+
     /// Returns the same message without its entries. For an append, the receiver then tells the leader how far its log
     /// reaches, and gets nothing new.
     #[must_use]

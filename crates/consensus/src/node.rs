@@ -51,6 +51,8 @@ pub const HEARTBEAT_TICKS: usize = 2;
 const TERM_JUMP_MAX: u64 = 1 << 26;
 /// How many bytes of entries one message to a follower can have. Less in tests, whose entries are small.
 const MESSAGE_BYTES_MAX: u64 = if cfg!(test) { 100 } else { 1 << 20 };
+/// The same for an append that follows a heartbeat.
+const PROBE_BYTES_MAX: u64 = 8 << 10;
 /// How many messages may be on their way to one follower. Together with their size, this limits what a follower
 /// with a slow disk has to keep in memory.
 const MESSAGES_INFLIGHT_MAX: usize = 16;
@@ -290,7 +292,17 @@ impl Node {
             }
             _ => {}
         }
-        match self.engine.step(message) {
+
+        // The engine follows each heartbeat with an append, even if earlier ones are still on their way. That append
+        // only has to reveal a loss, and at full size it would flood a slow link.
+        let usual_bytes = self.engine.raft.max_msg_size;
+        if kind == MessageType::MsgHeartbeatResponse {
+            self.engine.raft.max_msg_size = usual_bytes.min(PROBE_BYTES_MAX);
+        }
+        let stepped = self.engine.step(message);
+        self.engine.raft.max_msg_size = usual_bytes;
+
+        match stepped {
             // The message comes from a replica that was removed in the meantime.
             Ok(()) | Err(raft::Error::StepPeerNotFound) => Ok(()),
             Err(e) => Err(Error::Engine(self.id, e.to_string())),
