@@ -88,6 +88,8 @@ mod machines;
 mod members;
 mod memory;
 mod peers;
+mod probes;
+mod progress;
 mod recovery;
 mod retention;
 mod stalls;
@@ -217,6 +219,7 @@ pub struct Driver<M: StateMachine> {
     turns: turns::Turns<M>,
     healing: healing::HealingState,
     monitor: HealthMonitor,
+    progress: progress::LeaderProgress,
     health: Arc<HostHealthTable>,
 }
 
@@ -267,6 +270,7 @@ impl<M: StateMachine> Driver<M> {
             turns: turns::Turns::default(),
             healing: healing::HealingState::default(),
             monitor: HealthMonitor::default(),
+            progress: progress::LeaderProgress::default(),
             health: Arc::default(),
         }
     }
@@ -325,6 +329,7 @@ impl<M: StateMachine> Driver<M> {
             // silent for long.
             self.next_tick_ns = mono + self.settings.tick_ns;
             self.tick_health();
+            self.tick_progress();
             self.tick_replicas();
             self.tick_snapshots();
             self.tick_machines();
@@ -368,7 +373,7 @@ impl<M: StateMachine> Driver<M> {
         if stalled {
             self.pace.hold_up();
         }
-        self.monitor.set_awaits_checkpoint(stalled && self.checkpoint_failed.is_none());
+        self.monitor.set_awaits_checkpoint(stalled);
         let may_propose = self.writing.is_none() && !stalled;
         if !may_propose {
             self.deferred.extend(&self.dirty);

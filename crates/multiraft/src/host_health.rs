@@ -37,12 +37,12 @@ use std::fmt;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::RwLock;
-use z4_types::HostId;
+use z4_types::{HostId, ShardId};
 
 pub(crate) use monitor::HealthMonitor;
 pub(crate) use report::{HealthReport, LinkProbe};
 
-/// What keeps a host from doing its work. The numbers are those in a health report.
+/// What keeps a host from doing its work. The numbers up to 5 are those in a health report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ImpairmentCause {
     /// Writes to the log hang or are slow.
@@ -55,6 +55,8 @@ pub enum ImpairmentCause {
     Driver = 4,
     /// Another thread hangs in a read from the disk, for example for SQL, a backup or a merge.
     Read = 5,
+    /// Checkpoints fail although the disk has free space, for example because it has no inodes left.
+    Write = 6,
 }
 
 /// Why a running host does not get its work done. As text, it can follow the name of the host and a colon.
@@ -76,6 +78,8 @@ pub struct HostHealthTable {
     pub(crate) hang: RwLock<Option<HostImpairment>>,
     /// Set by the watchdog while a shard's turn hangs in a disk read.
     pub(crate) has_hung_turn: AtomicBool,
+    /// The driver updates these at each tick.
+    pub(crate) stuck_work: RwLock<Vec<(ShardId, String)>>,
 }
 
 /// The result of the monitor's last check.
@@ -93,7 +97,8 @@ pub(crate) struct HealthVerdicts {
 
 impl ImpairmentCause {
     /// All causes.
-    pub const ALL: [Self; 5] = [Self::Log, Self::Checkpoint, Self::Network, Self::Driver, Self::Read];
+    pub const ALL: [Self; 6] =
+        [Self::Log, Self::Checkpoint, Self::Network, Self::Driver, Self::Read, Self::Write];
 
     /// Returns one word for the cause, for labels and JSON.
     #[must_use]
@@ -104,6 +109,7 @@ impl ImpairmentCause {
             Self::Network => "network",
             Self::Driver => "driver",
             Self::Read => "read",
+            Self::Write => "write",
         }
     }
 }
@@ -123,6 +129,10 @@ impl fmt::Display for HostImpairment {
                 write!(out, "it has stood still for {time}, probably in a read from its disk")
             }
             ImpairmentCause::Read => write!(out, "it has waited {time} for a read from its disk"),
+            ImpairmentCause::Write => write!(
+                out,
+                "its disk has free space, but has refused writes for {time} (check inodes and quotas)"
+            ),
         }
     }
 }
@@ -139,6 +149,12 @@ impl HostHealthTable {
     #[must_use]
     pub fn others(&self) -> BTreeMap<HostId, HostImpairment> {
         self.verdicts.read().others.clone()
+    }
+
+    /// Returns a sentence for each leader and each snapshot on this host that makes no progress.
+    #[must_use]
+    pub fn stuck_work(&self) -> Vec<(ShardId, String)> {
+        self.stuck_work.read().clone()
     }
 
     /// Returns the hosts to which, or from which, only small messages get through.

@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use z4_types::{HostId, PlantedBug};
+use z4_types::{HostId, PlantedBug, ShardId};
 
 use super::Driver;
 use crate::frame_part::FramePart;
 use crate::host_health::{HealthReport, HealthVerdicts, HostHealthTable, HostImpairment};
-use crate::machine::StateMachine;
+use crate::machine::{StateMachine, WriteAdmission};
 
 impl<M: StateMachine> Driver<M> {
     /// Returns the health of this host and of others. Any thread can read it.
@@ -39,6 +39,7 @@ impl<M: StateMachine> Driver<M> {
     /// Tells the driver that a part of a large frame has arrived from `host`. So that link is slow, but not broken.
     pub fn receiving_from(&mut self, host: &HostId) {
         self.monitor.hear_bulk(host);
+        self.peers.busy_lanes.insert(host.clone());
     }
 
     /// Tells the driver that `host` has probably stopped leading, for example because its connection was closed. Its
@@ -83,6 +84,9 @@ impl<M: StateMachine> Driver<M> {
             self.monitor.begin_probation();
         }
 
+        // A disk that is known to be full has its own warning and its own rule for handing over.
+        let has_free_space = self.admission == WriteAdmission::All;
+        self.monitor.set_refuses_writes(has_free_space && self.checkpoint_failed.is_some());
         self.monitor.set_awaits_read(!self.store.check_reads());
         self.monitor.set_has_hung_turn(self.health.has_hung_turn.load(Relaxed));
         let was_outlier = self.monitor.is_outlier();
@@ -106,25 +110,40 @@ impl<M: StateMachine> Driver<M> {
     /// Steps down in each shard that has a quorum on hosts that do better. For the others, a slow leader is better than
     /// none.
     fn resign(&mut self) {
-        for (&shard, local) in self.replicas.iter_mut().filter(|(_, local)| local.consensus.is_leader()) {
-            let successors = &self.monitor.verdicts().successors;
-            let mut able = local.consensus.progress();
-            able.retain(|peer| {
-                peer.recent_active
-                    && self.post.host_of(shard, peer.replica).is_some_and(|host| successors.contains(host))
-            });
-
-            let has_quorum = |voters: &[u64]| {
-                voters.is_empty()
-                    || 2 * able.iter().filter(|peer| voters.contains(&peer.replica)).count() > voters.len()
-            };
-            let members = local.consensus.membership();
-            if has_quorum(&members.voters) && has_quorum(&members.voters_outgoing) {
-                local.step_down();
-                self.dirty.insert(shard);
-                self.monitor.resigned();
-            }
+        let shards =
+            Vec::from_iter(self.replicas.keys().copied().filter(|shard| self.has_successors(*shard)));
+        for shard in shards {
+            self.step_down(shard);
+            self.monitor.resigned();
         }
+    }
+
+    pub(super) fn step_down(&mut self, shard: ShardId) {
+        if let Some(local) = self.replicas.get_mut(&shard) {
+            local.step_down();
+            self.dirty.insert(shard);
+        }
+    }
+
+    /// Returns whether this host leads `shard`, and hosts that could take over have a quorum without it.
+    pub(super) fn has_successors(&self, shard: ShardId) -> bool {
+        let Some(local) = self.replicas.get(&shard).filter(|local| local.consensus.is_leader()) else {
+            return false;
+        };
+
+        let successors = &self.monitor.verdicts().successors;
+        let mut able = local.consensus.progress();
+        able.retain(|peer| {
+            peer.recent_active
+                && self.post.host_of(shard, peer.replica).is_some_and(|host| successors.contains(host))
+        });
+
+        let has_quorum = |voters: &[u64]| {
+            voters.is_empty()
+                || 2 * able.iter().filter(|peer| voters.contains(&peer.replica)).count() > voters.len()
+        };
+        let members = local.consensus.membership();
+        has_quorum(&members.voters) && has_quorum(&members.voters_outgoing)
     }
 
     pub(super) fn send_health_reports(&mut self) {

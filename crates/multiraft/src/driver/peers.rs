@@ -18,6 +18,7 @@ use z4_store::{SnapshotReader, StagedSnapshot};
 use z4_types::{ErrorKind, HostId, Index, PlantedBug, ReplicaFault, ShardId};
 use z4_wal::ShardRecord;
 
+use super::probes::ProbePacer;
 use super::retention::LogRetention;
 use super::{Driver, Promise};
 use crate::frame_part::{BadFrame, FramePart, FrameParts, HealingMessage};
@@ -26,6 +27,7 @@ use crate::machine::StateMachine;
 use crate::replica::PeerDigest;
 use crate::snapshot::{
     Outcome, ReceiveAction, SENDING_MAX, SnapshotJob, SnapshotJobResult, SnapshotReceiver, SnapshotSender,
+    SnapshotWatch, StagingState,
 };
 
 /// What the log must do before it takes the next batch.
@@ -42,9 +44,16 @@ pub enum LogInstruction {
 /// The time between two log messages about frames that cannot be read. Each message says how many there were.
 const BAD_FRAMES_GAP: Duration = Duration::from_secs(10);
 
+/// A frame of this size shows that its lane is busy. Health probes are smaller.
+const BUSY_FRAME_BYTES: usize = 16 << 10;
+
 /// What the driver remembers for exchanging messages and snapshots with other hosts.
 pub(super) struct Peers {
     pub(super) retention: LogRetention,
+    pub(super) watch: SnapshotWatch,
+    /// The hosts from which a large frame, or a part of one, has arrived since the last tick.
+    pub(super) busy_lanes: BTreeSet<HostId>,
+    probes: ProbePacer,
     sending: BTreeMap<(ShardId, u64), SnapshotSender>,
     receiving: BTreeMap<ShardId, SnapshotReceiver>,
     /// Snapshots that are complete on disk, and that the consensus engine knows.
@@ -71,6 +80,9 @@ impl Default for Peers {
     fn default() -> Self {
         Self {
             retention: LogRetention::default(),
+            watch: SnapshotWatch::default(),
+            busy_lanes: BTreeSet::new(),
+            probes: ProbePacer::default(),
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
             staged: BTreeMap::new(),
@@ -147,6 +159,10 @@ impl<M: StateMachine> Driver<M> {
     /// # Errors
     /// If the consensus engine has failed. The host must stop.
     pub fn receive(&mut self, from: &HostId, body: Bytes) -> Result<(), ReplicaFault> {
+        if body.len() >= BUSY_FRAME_BYTES && !self.peers.receiving.is_empty() {
+            self.peers.busy_lanes.insert(from.clone());
+        }
+
         let parts = match FrameParts::new(body) {
             Ok(parts) => parts,
             Err(error) => {
@@ -284,6 +300,10 @@ impl<M: StateMachine> Driver<M> {
             .get(&shard)
             .filter(|local| !message.is_answer() && !local.consensus.is_replicating(message.to()))
         {
+            if !self.peers.probes.admits(shard, &message) {
+                return Ok(());
+            }
+
             // The receiver must see a fork before it lets anybody change its log.
             let history = FramePart::Healing {
                 to: message.to(),
@@ -338,6 +358,7 @@ impl<M: StateMachine> Driver<M> {
         self.post.put(shard, &sending.offer());
         self.peers.sending.insert((shard, to), sending);
         self.peers.retention.offered(shard, to);
+        self.peers.watch.began(shard, to);
         Ok(())
     }
 
@@ -366,10 +387,12 @@ impl<M: StateMachine> Driver<M> {
             if self.peers.large_snapshots.allow(self.mono_ns).is_some() {
                 tracing::warn!(%shard, bytes, "the disk has no room for a snapshot, so the replica stays behind");
             }
+            self.peers.watch.refused(shard, message.to());
             // The leader gives up after a while, and offers a newer one.
             return Ok(());
         }
         tracing::info!(%shard, index = %mark.index, "receiving a snapshot");
+        self.peers.watch.began(shard, message.to());
         let (receiving, work) = SnapshotReceiver::new(shard, stream, message);
         self.peers.receiving.insert(shard, receiving);
         self.peers.work.push(work);
@@ -437,6 +460,9 @@ impl<M: StateMachine> Driver<M> {
 
             // Receiving. We can give up at any point, because the leader offers its snapshot again.
             Outcome::Staged { shard, stream, appended } => {
+                if matches!(appended, StagingState::Full { .. }) {
+                    self.note_refused_snapshot(shard);
+                }
                 // If another stream has replaced this one, its file is deleted together with the next one.
                 if let Some(receiving) = self.peers.take_receiving(shard, stream) {
                     let (receiving, received) = receiving.appended(appended);
@@ -444,17 +470,29 @@ impl<M: StateMachine> Driver<M> {
                     self.received(shard, received)?;
                 }
             }
-            Outcome::NotStaged { shard, stream } => drop(self.peers.take_receiving(shard, stream)),
+            Outcome::NotStaged { shard, stream } => {
+                self.note_refused_snapshot(shard);
+                self.peers.take_receiving(shard, stream);
+            }
 
             // Installing and deleting are decided already, so they are repeated until they succeed.
             Outcome::Installed { shard, applied, rows } => {
                 self.between_turns(shard, move |driver| driver.installed(shard, applied, rows))?;
             }
-            Outcome::NotInstalled(staged) => self.peers.retries.push(SnapshotJob::Install(staged)),
+            Outcome::NotInstalled(staged) => {
+                self.note_refused_snapshot(staged.shard());
+                self.peers.retries.push(SnapshotJob::Install(staged));
+            }
             Outcome::Deleted(shard) => drop(self.peers.deleting.remove(&shard)),
             Outcome::NotDeleted(shard) => self.peers.retries.push(SnapshotJob::Delete(shard)),
         }
         Ok(())
+    }
+
+    fn note_refused_snapshot(&mut self, shard: ShardId) {
+        if let Some(local) = self.replicas.get(&shard) {
+            self.peers.watch.refused(shard, local.consensus.replica());
+        }
     }
 
     pub(super) fn received(&mut self, shard: ShardId, received: ReceiveAction) -> Result<(), ReplicaFault> {
@@ -495,6 +533,7 @@ impl<M: StateMachine> Driver<M> {
         let Some((record, promise)) = self.peers.held.remove(&shard) else { return Ok(()) };
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         local.installed()?;
+        self.peers.watch.installed(shard, local.consensus.replica());
         tracing::info!(%shard, index = %applied, rows, "a snapshot was installed");
         local.clock.applied(local.machine.time(), self.now, self.mono_ns);
         self.peers.orders.push(LogInstruction::Release(shard, applied));
@@ -516,6 +555,9 @@ impl<M: StateMachine> Driver<M> {
     /// have made no progress for too long.
     pub(super) fn tick_snapshots(&mut self) {
         self.peers.work.append(&mut self.peers.retries);
+        self.peers.probes.tick();
+        self.peers.watch.tick();
+
         let mut given_up = Vec::new();
         for ((shard, to), sending) in &mut self.peers.sending {
             let progress =
@@ -523,6 +565,7 @@ impl<M: StateMachine> Driver<M> {
             let waiting =
                 progress.iter().find(|peer| peer.replica == *to && peer.state == ReplicationMode::Snapshot);
             let (goes_on, offer) = sending.tick(waiting.is_some_and(|peer| peer.recent_active));
+            self.peers.watch.running(*shard, *to, sending.progress().filter(|_| waiting.is_some()));
             if !goes_on || waiting.is_none() {
                 given_up.push((*shard, *to));
             } else if let Some(offer) = offer {
@@ -530,9 +573,17 @@ impl<M: StateMachine> Driver<M> {
             }
         }
         given_up.into_iter().for_each(|(shard, to)| self.give_up_sending(shard, to));
+
         let post = &mut self.post;
+        let busy_lanes = std::mem::take(&mut self.peers.busy_lanes);
         self.peers.receiving.retain(|shard, receiving| {
-            let (goes_on, want) = receiving.tick();
+            // Only the sender judges progress, because it knows whether this stream is still needed.
+            let offer = receiving.offer();
+            self.peers.watch.running(*shard, offer.to(), None);
+
+            let is_link_busy =
+                post.host_of(*shard, offer.from()).is_some_and(|host| busy_lanes.contains(host));
+            let (goes_on, want) = receiving.tick(is_link_busy);
             if let Some(want) = want {
                 post.put(*shard, &want);
             }

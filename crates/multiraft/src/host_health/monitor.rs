@@ -36,6 +36,9 @@ const RETEST_MS: u64 = 1_000;
 const ASKED_MS: u64 = 250;
 /// How long all changes can wait for a checkpoint. In a flood, a second or two are usual.
 const CHECKPOINT_MS: u64 = 5_000;
+/// How long checkpoints can fail before we blame something other than a full disk, which is noticed sooner. The router
+/// holds a refused push for two seconds, so the next leader still gets it.
+const REFUSED_MS: u64 = 300;
 /// How long a read outside a turn can take. On a busy disk, a low-priority read may wait ten seconds.
 const READ_MS: u64 = 15_000;
 /// An outlier takes no more entries when a write has taken this long, because they would pile up in memory.
@@ -63,6 +66,7 @@ pub(crate) struct HealthMonitor {
     slow_writes: u32,
     checkpoint_awaited_since_ms: Option<u64>,
     read_awaited_since_ms: Option<u64>,
+    refused_since_ms: Option<u64>,
     has_hung_turn: bool,
     links_broken_since_ms: Option<u64>,
     /// The length of the current or last probation, and its end.
@@ -135,6 +139,11 @@ impl HealthMonitor {
     pub(crate) fn set_awaits_checkpoint(&mut self, awaits: bool) {
         self.checkpoint_awaited_since_ms =
             awaits.then(|| self.checkpoint_awaited_since_ms.unwrap_or(self.now_ms));
+    }
+
+    /// Notes whether this host refuses new data although its disk has free space.
+    pub(crate) fn set_refuses_writes(&mut self, refuses: bool) {
+        self.refused_since_ms = refuses.then(|| self.refused_since_ms.unwrap_or(self.now_ms));
     }
 
     /// Notes whether a read is still pending that was so at the last call too.
@@ -294,6 +303,7 @@ impl HealthMonitor {
         let faster = self.faster_disks();
         let well = self.successors(|_| true);
         let checkpoint_ms = self.checkpoint_awaited_since_ms.map_or(0, |since| self.now_ms - since);
+        let refused_ms = self.refused_since_ms.map_or(0, |since| self.now_ms - since);
         let read_ms = self.read_awaited_since_ms.map_or(0, |since| self.now_ms - since);
 
         let (cause, delay_ms, successors) = if let Some(since) = self.links_broken_since_ms {
@@ -304,6 +314,8 @@ impl HealthMonitor {
             (ImpairmentCause::Checkpoint, checkpoint_ms, well)
         } else if read_ms >= READ_MS || (self.has_hung_turn && read_ms > 0) {
             (ImpairmentCause::Read, read_ms, well)
+        } else if refused_ms >= REFUSED_MS {
+            (ImpairmentCause::Write, refused_ms, well)
         } else {
             return (None, well);
         };

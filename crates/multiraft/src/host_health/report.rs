@@ -7,6 +7,9 @@ use super::{HostImpairment, ImpairmentCause};
 const IS_OUTLIER: u8 = 1;
 const IS_ON_PROBATION: u8 = 2;
 const MISSES_BULK: u8 = 4;
+/// Release 0.2.0 drops a frame with an unknown cause, but ignores unknown flags. So [`ImpairmentCause::Write`] travels
+/// as the cause `Checkpoint` with this flag.
+const REFUSES_WRITES: u8 = 8;
 
 /// What a host tells another one about itself. It is a whole state, so a lost report does no harm.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -48,13 +51,18 @@ impl HealthReport {
         let delay_ms = self.impairment.map_or(0, |impairment| impairment.delay_ms);
         let numbers = [self.probe, self.asked, self.answered, self.write_ms, self.resignations, delay_ms];
         frame.extend_from_slice(numbers.map(u32::to_le_bytes).as_flattened());
-        frame.push(self.impairment.map_or(0, |impairment| impairment.cause as u8));
+
+        let cause = self.impairment.map(|impairment| impairment.cause);
+        let refuses_writes = cause == Some(ImpairmentCause::Write);
+        let released_cause = if refuses_writes { Some(ImpairmentCause::Checkpoint) } else { cause };
+        frame.push(released_cause.map_or(0, |cause| cause as u8));
 
         let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
         frame.push(
             flag(self.is_outlier(), IS_OUTLIER)
                 | flag(self.is_on_probation, IS_ON_PROBATION)
-                | flag(self.misses_bulk, MISSES_BULK),
+                | flag(self.misses_bulk, MISSES_BULK)
+                | flag(refuses_writes, REFUSES_WRITES),
         );
     }
 
@@ -77,7 +85,7 @@ impl HealthReport {
             write_ms,
             resignations,
             impairment: cause.map(|cause| HostImpairment {
-                cause,
+                cause: if flags & REFUSES_WRITES == 0 { cause } else { ImpairmentCause::Write },
                 delay_ms,
                 is_outlier: flags & IS_OUTLIER != 0,
             }),

@@ -269,3 +269,28 @@ fn reports_and_probes_have_their_golden_bytes() {
     let read = FrameParts::new(frame.into()).expect("our version").map(|part| part.expect("is whole").1);
     assert_eq!(Vec::from_iter(read), parts);
 }
+
+#[test]
+fn refused_writes_make_an_outlier_unless_the_other_disks_refuse_too() {
+    let mut cluster = Cluster::new();
+    for (at, refuses, verdict) in [
+        (0, true, Some((ImpairmentCause::Write, true))),
+        (1, true, Some((ImpairmentCause::Write, false))),
+        (0, false, None),
+    ] {
+        cluster.hosts[at].monitor.set_refuses_writes(refuses);
+        cluster.run(1_000);
+        assert_eq!(cluster.verdict(), verdict);
+    }
+}
+
+#[test]
+fn refused_writes_travel_as_a_cause_that_the_previous_release_knows() {
+    let impairment = Some(HostImpairment { cause: ImpairmentCause::Write, delay_ms: 1, is_outlier: true });
+    let report = HealthReport { impairment, ..HealthReport::default() };
+    let mut bytes = Vec::new();
+    report.put(&mut bytes);
+
+    assert_eq!(bytes[24..], [ImpairmentCause::Checkpoint as u8, 9]);
+    assert_eq!(HealthReport::read(&mut bytes.into()), Some(report));
+}

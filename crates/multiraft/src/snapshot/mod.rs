@@ -15,6 +15,10 @@
 //! of their own ([`SnapshotJob`]). The types here only decide what comes next. The number of a stream depends only
 //! on its content, so a follower can continue a stream even if the leader had to start it again.
 //!
+//! A late chunk is not a lost chunk. On a slow link it waits behind others for seconds, and asking for it again would
+//! only lengthen that queue. So while data from the leader's host keeps arriving, the follower just says that it is
+//! still there (ADR-0077).
+//!
 //! # Invariants
 //! - While the rows of a shard are being replaced, its replica writes, applies and sends nothing.
 //! - The engine learns of the snapshot only when all its rows are in the staging file on disk.
@@ -25,6 +29,7 @@
 mod receive;
 mod repair;
 mod send;
+mod watch;
 mod work;
 
 pub(crate) use repair::RepairDone;
@@ -32,6 +37,7 @@ pub use repair::RepairJob;
 
 pub(crate) use receive::{ReceiveAction, SnapshotReceiver};
 pub(crate) use send::SnapshotSender;
+pub(crate) use watch::SnapshotWatch;
 pub(crate) use work::{Outcome, StagingState};
 pub use work::{SnapshotJob, SnapshotJobResult};
 

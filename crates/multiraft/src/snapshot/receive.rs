@@ -13,6 +13,12 @@ use crate::frame_part::FramePart;
 /// How many chunks can wait to be written. The sender never sends more in advance.
 const WAITING_MAX: usize = 2 * WINDOW_CHUNKS as usize;
 
+/// The wait before asking again doubles each time that asking has not helped, up to this many ticks.
+const AGAIN_TICKS_MAX: u32 = 8 * AGAIN_TICKS;
+/// While the link or our disk is busy, timeouts are this many times as long. They still end, because other shards can
+/// keep a link busy after our chunks were lost.
+const BUSY_FACTOR: u32 = 30;
+
 /// A snapshot that is being received. The parent module explains how.
 pub(crate) struct SnapshotReceiver {
     stream: u64,
@@ -22,7 +28,14 @@ pub(crate) struct SnapshotReceiver {
     /// The next chunk that is needed.
     next: u32,
     waiting: VecDeque<Bytes>,
+    /// Ticks since the last useful chunk.
     idle_ticks: u32,
+    /// How many of the latest of these ticks were without traffic from the sender's host.
+    quiet_ticks: u32,
+    /// Ticks since the last useful chunk or the last request to send again.
+    waited_ticks: u32,
+    /// The current timeout for asking again.
+    again_ticks: u32,
 }
 
 /// What to do after chunks of a snapshot were written to disk.
@@ -37,14 +50,28 @@ pub(crate) enum ReceiveAction {
 impl SnapshotReceiver {
     /// Starts to receive a stream that was offered. Returns the first job as well.
     pub(crate) fn new(shard: ShardId, stream: u64, offer: Message) -> (Self, SnapshotJob) {
-        let receiving =
-            Self { stream, offer, staging: None, next: 0, waiting: VecDeque::new(), idle_ticks: 0 };
+        let receiving = Self {
+            stream,
+            offer,
+            staging: None,
+            next: 0,
+            waiting: VecDeque::new(),
+            idle_ticks: 0,
+            quiet_ticks: 0,
+            waited_ticks: 0,
+            again_ticks: AGAIN_TICKS,
+        };
         (receiving, SnapshotJob::Stage { shard, stream })
     }
 
     /// Returns the number of the stream.
     pub(crate) fn stream(&self) -> u64 {
         self.stream
+    }
+
+    /// Returns the message that has offered the snapshot.
+    pub(crate) fn offer(&self) -> &Message {
+        &self.offer
     }
 
     /// Takes a newer offer of the same stream. Returns a request for the next chunks, unless something is being
@@ -60,7 +87,7 @@ impl SnapshotReceiver {
             head.shard == shard && head.stream == self.stream && head.number >= self.next
         });
         if ours && self.waiting.len() < WAITING_MAX {
-            self.idle_ticks = 0;
+            (self.idle_ticks, self.quiet_ticks, self.waited_ticks) = (0, 0, 0);
             self.waiting.push_back(bytes);
         }
         self.append()
@@ -82,6 +109,9 @@ impl SnapshotReceiver {
                 (None, ReceiveAction::Complete(offer, staged))
             }
             StagingState::More { staging, again } => {
+                if staging.next_number() > self.next {
+                    self.again_ticks = AGAIN_TICKS;
+                }
                 self.next = staging.next_number();
                 self.staging = Some(staging);
                 if again {
@@ -112,9 +142,25 @@ impl SnapshotReceiver {
     }
 
     /// Called at every tick. Returns false if the snapshot must be given up, and a message to send, if one is due.
-    pub(crate) fn tick(&mut self) -> (bool, Option<FramePart>) {
+    /// `is_link_busy` says whether much data has arrived from the sender's host since the last tick.
+    pub(crate) fn tick(&mut self, is_link_busy: bool) -> (bool, Option<FramePart>) {
+        let is_writing = self.staging.is_none();
         self.idle_ticks += 1;
-        let ask = self.staging.is_some() && self.idle_ticks.is_multiple_of(AGAIN_TICKS);
-        (self.idle_ticks < GIVE_UP_TICKS, ask.then(|| self.want(true)))
+        self.waited_ticks += 1;
+        self.quiet_ticks = if is_link_busy || is_writing { 0 } else { self.quiet_ticks + 1 };
+
+        let is_overdue = self.quiet_ticks.min(self.waited_ticks) >= self.again_ticks
+            || self.waited_ticks >= BUSY_FACTOR * self.again_ticks;
+        let asks_again = is_overdue && !is_writing;
+        if asks_again {
+            self.waited_ticks = 0;
+            self.again_ticks = AGAIN_TICKS_MAX.min(2 * self.again_ticks);
+        }
+
+        // Until the staging file is open, we do not know which chunks we have.
+        let knows_position = !is_writing || self.next > 0;
+        let keeps_alive = knows_position && self.idle_ticks.is_multiple_of(AGAIN_TICKS);
+        let goes_on = self.quiet_ticks < GIVE_UP_TICKS && self.idle_ticks < BUSY_FACTOR * AGAIN_TICKS_MAX;
+        (goes_on, (asks_again || keeps_alive).then(|| self.want(asks_again)))
     }
 }

@@ -25,6 +25,8 @@ pub(crate) struct SnapshotSender {
     /// Whether all chunks were read once.
     at_end: bool,
     idle_ticks: u32,
+    /// For this many more ticks, a request to send again has probably crossed our last chunks.
+    in_flight_ticks: u32,
     /// For how many ticks the receiver has been silent after the last chunk.
     installing_ticks: u32,
 }
@@ -44,6 +46,7 @@ impl SnapshotSender {
             rewind: None,
             at_end: false,
             idle_ticks: 0,
+            in_flight_ticks: 0,
             installing_ticks: 0,
         }
     }
@@ -56,6 +59,12 @@ impl SnapshotSender {
     /// Returns the number of the stream.
     pub(crate) fn stream(&self) -> u64 {
         self.stream
+    }
+
+    /// Returns a number that grows as the receiver confirms chunks, or None while it seems to be installing them.
+    pub(crate) fn progress(&self) -> Option<u32> {
+        // Every follower seems silent for a tick or two after the leader has checked its quorum.
+        (self.installing_ticks < AGAIN_TICKS).then_some(self.until.saturating_sub(WINDOW_CHUNKS))
     }
 
     /// Returns the message that offers the snapshot to its receiver.
@@ -74,8 +83,13 @@ impl SnapshotSender {
         if stream != self.stream {
             return None;
         }
-        self.idle_ticks = 0;
-        if again {
+        (self.idle_ticks, self.installing_ticks) = (0, 0);
+
+        // If the chunks were late because our disk was slow, they are on their way now. If they are really lost, the
+        // receiver asks once more.
+        let is_lost = again && self.in_flight_ticks == 0;
+        let resumes = next > self.next;
+        if self.reader.is_some() && (is_lost || resumes) {
             self.rewind = Some(next);
             self.at_end = false;
         }
@@ -92,6 +106,7 @@ impl SnapshotSender {
     ) -> Option<SnapshotJob> {
         self.next = reader.next_number();
         self.at_end = at_end;
+        self.in_flight_ticks = AGAIN_TICKS / 2;
         self.reader = Some(reader);
         self.read(shard)
     }
@@ -109,12 +124,14 @@ impl SnapshotSender {
     /// Called at every tick. Returns false if the snapshot must be given up, and a message to send, if one is due.
     /// `answers` says whether the receiver answers heartbeats.
     pub(crate) fn tick(&mut self, answers: bool) -> (bool, Option<FramePart>) {
+        self.in_flight_ticks = self.in_flight_ticks.saturating_sub(1);
         if self.at_end && !answers {
             // It is silent while it installs the rows. If we gave up, its first word afterwards would get it a new
             // snapshot.
             self.installing_ticks += 1;
             return (self.installing_ticks < INSTALL_TICKS_MAX, None);
         }
+        self.installing_ticks = 0;
         self.idle_ticks += 1;
         // Nobody has asked for the snapshot yet, so perhaps the offer was lost.
         let offer = (self.until == 0 && self.idle_ticks.is_multiple_of(AGAIN_TICKS)).then(|| self.offer());

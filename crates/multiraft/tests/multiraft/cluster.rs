@@ -18,6 +18,7 @@ use z4_types::{HardState, HostId, Index, LogEntry, Millis, ShardId, ShardTime, T
 use z4_wal::Wal;
 
 mod hibernation;
+mod slow_links;
 mod turns;
 
 const SHARD: ShardId = ShardId(1);
