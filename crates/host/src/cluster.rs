@@ -228,6 +228,7 @@ impl Cluster {
         helpers.spawn(Self::follow_leaders(Weak::clone(&this)));
         if let Some(cluster) = this.upgrade() {
             helpers.spawn(Arc::clone(&cluster.router).watch_awaited());
+            helpers.spawn(Arc::clone(&cluster.router).watch_links());
             helpers.spawn(Arc::clone(&cluster.router).keep_registry_fresh());
         }
 
@@ -343,6 +344,7 @@ impl Cluster {
             let mut controller = this.controller.lock();
             let mut unfit = this.hosts_with_wrong_clocks();
             unfit.extend(this.apply_disk_limits(driver));
+            unfit.extend(this.router.cut_links().into_iter().flatten());
             controller.set_unfit_leaders(unfit);
             controller.set_full_hosts(crate::disks::full(&this.all_disks()));
             controller.set_impaired_hosts(this.router.impaired_hosts());

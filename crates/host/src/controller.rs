@@ -18,7 +18,8 @@
 //! # Spreading the leaders
 //! Any voter can win an election, so after some restarts one host might lead most shards. To avoid that, each shard has
 //! a preferred leader ([`home`]), and these are spread evenly over the hosts. If another replica leads, it hands over
-//! when the Raft group has been quiet for a while, or at once if its host has a wrong clock or a full disk.
+//! when the Raft group has been quiet for a while, or at once if its host has a wrong clock, a full disk or a broken
+//! link.
 //!
 //! # Invariants
 //! - A replica is created only if its id is newer than that of any removed replica of the same shard. It is
@@ -144,7 +145,7 @@ pub struct Controller {
     /// For each Raft group that this host leads: for how many passes of the controller its members and its leader
     /// have not changed, while its preferred leader could take over.
     quiet: BTreeMap<ShardId, u32>,
-    /// Hosts that should not lead, because of a wrong clock or a full disk.
+    /// Hosts that should not lead, because of a wrong clock, a full disk or a broken link.
     unfit: BTreeSet<HostId>,
     /// Hosts whose disks are full, even if no other host has much more room.
     full: BTreeSet<HostId>,
@@ -372,11 +373,13 @@ fn lead(
 
     let is_at_rest = matches!(step, MembershipStep::Wait | MembershipStep::Nothing);
     let done = match step {
-        MembershipStep::Wait => Ok(()),
-        MembershipStep::Nothing => {
+        // A new leader would restart the snapshot that we wait for. Only an unfit host is worth that.
+        MembershipStep::Wait if !is_on(shard, members.replica, unfit) => Ok(()),
+        MembershipStep::Wait | MembershipStep::Nothing => {
             // An unfit host hands over at once. Otherwise we wait a while, so that leadership does not go back and
             // forth.
-            let can_lead = |id: &u64| *id != members.replica && caught_up.contains(id);
+            let can_lead =
+                |id: &u64| *id != members.replica && caught_up.contains(id) && actual.voters.contains(id);
             let home = home(shard, unfit).filter(can_lead);
             let next = if is_on(shard, members.replica, unfit) {
                 // The preferred leader may be down. Then any fit voter is better than this one.

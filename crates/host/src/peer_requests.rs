@@ -236,6 +236,20 @@ pub(crate) struct DiskReport {
     /// See [`crate::ResourcePools::nearly_full`]. 0.1.0 neither sends nor reads it.
     #[prost(bool, tag = "5")]
     pub(crate) is_nearly_full: bool,
+    /// 0.2.0 neither sends nor reads it.
+    #[prost(message, optional, tag = "6")]
+    pub(crate) links: Option<LinkReport>,
+}
+
+/// A host's links to the other members, apart from the standby (ADR-0077).
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct LinkReport {
+    /// The members that it does not reach at the moment.
+    #[prost(string, repeated, tag = "1")]
+    pub(crate) unreached: Vec<String>,
+    /// Those of them that other hosts do reach.
+    #[prost(string, repeated, tag = "2")]
+    pub(crate) cut: Vec<String>,
 }
 
 /// The fields of a [`HostImpairment`].

@@ -16,6 +16,7 @@
 
 mod failover;
 mod fetched_registry;
+mod links;
 mod machines;
 mod peers;
 mod retries;
@@ -110,6 +111,7 @@ pub struct Router {
     transport: RwLock<Option<Arc<Transport>>>,
     routes: Mutex<Routes>,
     failover: Failover,
+    links: Mutex<links::LinkTable>,
     /// See [`Router::has_outdated_registry`].
     is_registry_outdated: AtomicBool,
     /// The leaders of shards that have no replica here, as replica ids. Other hosts have reported them.
@@ -188,6 +190,7 @@ impl Router {
             transport: RwLock::new(transport.map(Arc::new)),
             routes: Mutex::default(),
             failover: Failover::default(),
+            links: Mutex::default(),
             is_registry_outdated: AtomicBool::new(false),
             reported_leaders: RwLock::default(),
             offered: RwLock::default(),

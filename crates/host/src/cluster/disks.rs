@@ -91,6 +91,7 @@ impl Cluster {
                     && let Some(fullness) = DiskFullness::from_number(report.fullness as u8)
                 {
                     this.router.note_health(&host, report.impairment);
+                    this.router.note_links(&host, report.links);
                     this.router.note_room(&host, report.is_nearly_full);
                     let now = this.clock.monotonic_ns();
                     let mut disks = this.disks.lock();

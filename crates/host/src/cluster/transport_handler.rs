@@ -111,6 +111,7 @@ impl Cluster {
                     hanging,
                     impairment: self.router.local.impairment().map(ImpairmentReport::of),
                     is_nearly_full: self.router.local.pools.nearly_full().is_some(),
+                    links: self.router.link_report(),
                 }))
             }
             PeerRequest::Leaders(()) if self.router.local.has_outdated_leaders() => {

@@ -191,6 +191,7 @@ impl HostHandle {
             warnings.extend(cluster.clock_warnings().into_iter().chain(cluster.leaving_warnings()));
         }
         warnings.extend(self.health_warnings());
+        warnings.extend(self.progress_warnings());
         warnings.extend(self.registry().warnings());
         let (registry, host) = (self.registry(), &self.identity().host);
         let slow = self.runner_metrics().slow_machines.lock().clone();

@@ -29,6 +29,9 @@ const DEAD_MS: u32 = 60_000;
 /// How often a report that waits for the driver's thread checks whether it hangs.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// One cause can stop a thousand shards. The log names them all.
+const STUCK_SHOWN_MAX: usize = 5;
+
 impl HostHandle {
     /// Returns what keeps this host from making progress, if anything.
     #[must_use]
@@ -95,6 +98,19 @@ impl HostHandle {
         }
     }
 
+    /// Returns warnings about leaders and snapshots that make no progress, and about links that are down.
+    pub(super) fn progress_warnings(&self) -> Vec<String> {
+        let stuck = self.router().local.runner.health().stuck_work().into_iter().take(STUCK_SHOWN_MAX);
+        let stuck = stuck.map(|(shard, text)| format!("shard {shard}: {text}"));
+        let links = self.router().cut_links().into_iter().map(|[one, other]| {
+            format!(
+                "the link between the hosts {one} and {other} is broken, although both are running; \
+                 check routes and firewalls"
+            )
+        });
+        stuck.chain(links).collect()
+    }
+
     /// Returns warnings about this host and its links. Other hosts speak for themselves.
     pub(super) fn health_warnings(&self) -> Vec<String> {
         let own = &self.identity().host;
@@ -119,7 +135,8 @@ impl HostHandle {
 }
 
 fn is_unready(own: HostImpairment) -> bool {
-    let stops_all_calls = matches!(own.cause, ImpairmentCause::Log | ImpairmentCause::Driver);
+    let stops_all_calls =
+        matches!(own.cause, ImpairmentCause::Log | ImpairmentCause::Checkpoint | ImpairmentCause::Driver);
     own.is_outlier || (stops_all_calls && own.delay_ms >= UNREADY_MS)
 }
 
@@ -137,6 +154,9 @@ mod tests {
             ("all disks are slow", ImpairmentCause::Log, 6_000, false, (false, false)),
             ("only this disk is slow", ImpairmentCause::Log, 800, true, (true, false)),
             ("the only disk hangs", ImpairmentCause::Log, 600_000, false, (true, false)),
+            ("only this disk has no inodes", ImpairmentCause::Write, 300, true, (true, false)),
+            ("acks still work", ImpairmentCause::Write, 600_000, false, (false, false)),
+            ("memory stays full", ImpairmentCause::Checkpoint, 30_000, false, (true, false)),
             ("a short stall", ImpairmentCause::Driver, 5_000, true, (true, false)),
             ("a deadlock", ImpairmentCause::Driver, 60_000, false, (true, true)),
         ] {

@@ -92,6 +92,7 @@ fn answers_have_the_released_bytes() {
             left_bytes: 2,
             hanging: vec![OF_SHARD],
             impairment: None,
+            links: None,
         }),
     );
     add("leaders", PeerResponse::Leaders(Leaders { leaders: vec![OF_SHARD] }));
