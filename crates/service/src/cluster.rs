@@ -99,10 +99,14 @@ impl<'a> ClusterApi<'a> {
     }
 
     /// Moves the clock of a server for tests, and returns its new time when everything that is due has happened. If the
-    /// host is so busy that it never catches up, this returns after half of the call's time.
+    /// host is so busy that it never catches up, the call fails, and says that the clock has moved.
     pub async fn advance_clock(self, span: Duration) -> Result<Millis, Failure> {
         self.change(|handle| handle.advance_clock(span)).await?;
-        drop(timeout_at(self.0.deadline.part(2).at(), self.0.handle().caught_up()).await);
+        if !matches!(timeout_at(self.0.deadline.at(), self.0.handle().caught_up()).await, Ok(Ok(()))) {
+            let what = "the clock has moved, but the server has not finished the work that came due; do not move it \
+                        again, and allow a longer timeout next time";
+            return Err(Failure::new(ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what));
+        }
         Ok(self.0.handle().wall())
     }
 

@@ -7,8 +7,8 @@
 //! # Caveats
 //! - A consumer belongs to one leader. If the leader changes or the bucket moves, its arrivals end with `Unavailable`,
 //!   and it must connect again to keep its leases (ADR-0013, ADR-0032).
-//! - A lease call that does not wait first checks whether anything is due. If so, it gives the delivery a moment. If
-//!   other consumers are faster, it returns nothing, as it would have done a moment later.
+//! - A lease call returns nothing only if nothing is due. If something is, it waits for the commit of its lease, even
+//!   beyond its `wait`, and fails at its deadline (ADR-0077).
 
 mod deliveries;
 mod list;
@@ -25,10 +25,10 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout};
 use z4_access::{Resource, Verb};
 use z4_host::{ClaimPurpose, Error, Idempotency, RouteAttempt};
-use z4_task_shard::{ConsumerOptions, ConsumerOrigin, Delivery, DisconnectReason};
+use z4_task_shard::{ConsumerOptions, ConsumerOrigin, Delivery, DisconnectReason, ShardReadContext};
 use z4_tasks::LeaseOwner;
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEASE_TASKS_MAX};
-use z4_types::{BucketId, Failure, LeaseToken, QueueName, reason};
+use z4_types::{BucketId, Failure, Index, LeaseToken, QueueName, ReplicaFault, reason};
 
 use crate::rpc::{Rpc, RpcContext};
 use crate::service::Service;
@@ -43,9 +43,8 @@ pub(crate) use table::ConsumerTable;
 /// How long a lease call can wait for the first task.
 pub const LEASE_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How long a lease call that asks not to wait still waits for tasks that are just being leased. This is enough for a
-/// few commits.
-const NO_WAIT: Duration = Duration::from_millis(250);
+/// While tasks are due, a lease call whose wait is over checks this often whether other consumers have taken them.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How many bytes of tasks a lease call can ask for.
 const LEASE_BYTES_MAX: u64 = 16 << 20;
@@ -154,7 +153,8 @@ pub(crate) fn offer(service: &Service) {
 }
 
 impl TaskApi<'_> {
-    /// Leases the tasks that are due, or waits for the first one. Returns none if the wait is over, or the host stops.
+    /// Leases the tasks that are due, or waits for the first one. Returns none if nothing is due when the wait is
+    /// over, or if the host stops during the wait.
     pub async fn lease(self, lease: LeaseRequest) -> Result<Vec<Delivery>, Failure> {
         let (call, began, LeaseRequest { queue, consumer, duration, tasks, bytes, wait, in_runs }) =
             (self.0, Instant::now(), lease);
@@ -202,7 +202,7 @@ impl TaskApi<'_> {
         let tasks = tokio::select! {
             biased;
             leased = leasing => leased?,
-            () = call.service().stopping() => Vec::new(),
+            () = call.service().stopping(), if !wait.is_zero() => Vec::new(),
         };
         checked.iter().for_each(|queue| call.service().0.task_queues.delivered(queue, &tasks));
         Ok(tasks)
@@ -302,29 +302,57 @@ async fn lease(
         (opening.queue.clone(), arrivals(context.service.clone(), Arc::default()));
     let consumer = LocalConsumer::open(context, opening, sink)?;
     consumer.tell(ConsumerCommand::Credit(tasks, bytes));
-    let waiting = async {
-        if wait.is_zero() {
-            let bucket = BucketId::of(&queue);
-            let (now, due) = context
-                .read([bucket], move |tasks| tasks.shard.machine().next_due(&tasks.rows(), &queue))
-                .await?;
-            if due.is_none_or(|at| at > now) {
-                return Ok(());
-            }
-        }
-        timeout(if wait.is_zero() { NO_WAIT } else { wait }, arrived.some())
-            .await
-            .ok()
-            .flatten()
-            .unwrap_or(Ok(()))
-    };
-    let waited = waiting.await;
+    let waited = await_delivery(context, &queue, wait, &mut arrived).await;
+
     // The credit is for payloads, but metadata needs room as well. What does not fit is given back.
     let tasks = arrived.take(usize::try_from(bytes).unwrap_or(usize::MAX));
     // The consumer is closed before `arrived` is dropped, so that nothing more is leased for it.
     drop(consumer);
     // Tasks that were leased just before their bucket or its leader changed are still valid.
     if tasks.is_empty() { waited.map(|()| tasks) } else { Ok(tasks) }
+}
+
+/// Waits until tasks have arrived, or until `wait` is over and no task is due.
+async fn await_delivery(
+    context: RpcContext<'_>,
+    queue: &QueueName,
+    mut wait: Duration,
+    arrived: &mut DeliveryStream,
+) -> Result<(), Error> {
+    if wait.is_zero() {
+        let name = queue.clone();
+        let (_, is_due) =
+            context.read([BucketId::of(queue)], move |tasks| has_due_task(&tasks, &name)).await?;
+        if !is_due {
+            return Ok(());
+        }
+        wait = RECHECK_INTERVAL;
+    }
+
+    // The caller's deadline ends this loop.
+    loop {
+        if let Ok(arrival) = timeout(wait, arrived.some()).await {
+            return arrival.unwrap_or(Err(Error::Stopping));
+        }
+
+        // Tasks stay due until their lease is applied, and that also delivers them. This read asks no other host,
+        // because every idle long poll ends with it. A deposed leader closes its consumers anyway.
+        let (name, shard) = (queue.clone(), context.shard);
+        let is_due = context.local().read_stale(shard, Index(0), move |_, shown| {
+            let tasks = shown.machine.native().ok_or(Error::NoSuchShard(shard))?;
+            let tasks = ShardReadContext { shard: tasks, store: shown.store, now: shown.now };
+            has_due_task(&tasks, &name).map_err(|fault| Error::Storage(fault.kind, fault.what))
+        });
+        if !is_due.await? {
+            return Ok(());
+        }
+        wait = RECHECK_INTERVAL;
+    }
+}
+
+fn has_due_task(tasks: &ShardReadContext<'_>, queue: &QueueName) -> Result<bool, ReplicaFault> {
+    let due = tasks.shard.machine().next_due(&tasks.rows(), queue)?;
+    Ok(due.is_some_and(|at| at <= tasks.now.wall))
 }
 
 impl Consumer {

@@ -249,7 +249,15 @@ async fn host_warnings(z4: &Session, hosts: &[Member]) -> (Vec<String>, Vec<Stri
     let mut reports = BTreeMap::new();
     let began = Instant::now();
     for _ in 0..REPORT_ATTEMPTS {
-        let Ok(answered) = z4.client.host_reports().await else { return Default::default() };
+        let answered = match z4.client.host_reports().await {
+            Ok(answered) => answered,
+            Err(error) if is_denied(&error) || error.kind() == ErrorKind::Unsupported => {
+                return Default::default();
+            }
+            Err(error) => {
+                return (Vec::new(), vec![format!("cannot ask the hosts for their warnings: {error}")]);
+            }
+        };
         reports.extend(answered.into_iter().map(|report| (report.host, report.warnings)));
         unheard.retain(|host| !reports.contains_key(host));
         if unheard.is_empty() {

@@ -26,6 +26,8 @@ pub struct HostSnapshot {
     pub rates: BTreeMap<QueueName, QueueRates>,
     /// The number of queues on this host.
     pub queues_total: usize,
+    /// The task shards that could not be read in time. Their queues are missing above.
+    pub unread_shards: Vec<ShardId>,
 }
 
 pub(super) async fn snapshot(handle: &HostHandle) -> Result<HostSnapshot, Error> {
@@ -35,11 +37,16 @@ pub(super) async fn snapshot(handle: &HostHandle) -> Result<HostSnapshot, Error>
 
     let mut queues = Vec::new();
     let mut queues_total = 0;
+    let mut unread_shards = Vec::new();
+    let registry = handle.registry();
     for replica in &replicas {
         let read = |tasks: &mut TaskShard| {
             (tasks.machine().largest(SNAPSHOT_QUEUES_MAX), tasks.machine().queue_count())
         };
-        let (largest, count) = read_tasks(handle, replica.shard, read).await.unwrap_or_default();
+        let Some((largest, count)) = read_tasks(handle, replica.shard, read).await else {
+            unread_shards.extend(registry.has_task_shard(replica.shard).then_some(replica.shard));
+            continue;
+        };
         queues.extend(largest);
         queues_total += count;
     }
@@ -56,7 +63,7 @@ pub(super) async fn snapshot(handle: &HostHandle) -> Result<HostSnapshot, Error>
         };
         rates.extend(read_tasks(handle, replica.shard, read).await.unwrap_or_default());
     }
-    Ok(HostSnapshot { replicas, queues, rates, queues_total })
+    Ok(HostSnapshot { replicas, queues, rates, queues_total, unread_shards })
 }
 
 /// Returns None if `shard` has no tasks that can be read now.

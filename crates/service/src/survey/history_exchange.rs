@@ -113,10 +113,18 @@ impl CallContext<'_> {
         // A shard without buckets may have had some.
         let all =
             registry.task_shards().map(|shard| self.ask_replicas(shard.id.into(), &OF_SHARD, &arguments));
-        let answers = join_all(all.collect::<Vec<_>>()).await.into_iter();
-        let answered =
-            answers.filter(|answer| !answer.as_ref().is_err_and(|why| is_unanswered(why) || has_moved(why)));
-        Ok(add_up(&answered.collect::<Result<Vec<_>, _>>()?))
+        let answers = join_all(all.collect::<Vec<_>>()).await;
+
+        // A sum without a shard's queues would look like a drop in traffic. A new shard has none yet.
+        let mut parts = Vec::new();
+        for (shard, answer) in registry.task_shards().zip(answers) {
+            let is_empty = registry.buckets.of(shard.id).next().is_none();
+            match answer {
+                Err(why) if has_moved(&why) || (is_empty && is_unanswered(&why)) => {}
+                answer => parts.push(answer?),
+            }
+        }
+        Ok(add_up(&parts))
     }
 
     /// Asks the leader, and any replica if that does not answer soon.

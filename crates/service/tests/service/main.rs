@@ -109,3 +109,28 @@ async fn the_survey_follows_a_moved_clock_and_writes_nothing() {
     assert!(steps.len() < 20, "the half hour that was skipped is a gap: {steps:?}");
     assert_eq!(last().await, written);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_poll_whose_lease_is_not_stored_in_time_fails_instead_of_finding_nothing() {
+    on_a_host(async |session| {
+        push(session, "mail", NewTask::default()).await;
+        let poll = async |deadline| {
+            let lease = LeaseRequest { wait: Duration::from_millis(1), ..LeaseRequest::new(queue("mail")) };
+            session.call_until(deadline).tasks().lease(lease).await.map(|tasks| tasks.len())
+        };
+
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let hang = session.service().handle().router().local.look(move |_| released.recv());
+        let answer = tokio::select! {
+            biased;
+            _ = hang => unreachable!("the driver has not been released"),
+            answer = poll(deadline().sooner(Duration::from_millis(100))) => answer,
+        };
+        assert_eq!(answer.map_err(|failure| failure.kind), Err(z4_types::ErrorKind::OutcomeUnknown));
+
+        drop(release);
+        push(session, "mail", NewTask::default()).await;
+        assert_eq!(poll(deadline()).await, Ok(1));
+    })
+    .await;
+}

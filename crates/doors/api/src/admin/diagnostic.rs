@@ -77,6 +77,7 @@ fn json(door: &ApiContext, snapshot: &HostSnapshot) -> Value {
             })).collect::<Vec<_>>(),
         })).collect::<Vec<_>>(),
         "queues_total": snapshot.queues_total,
+        "unread_shards": snapshot.unread_shards.iter().map(|shard| shard.0).collect::<Vec<_>>(),
         "queues": queues.iter().take(QUEUES_MAX).map(|(name, stats)| json!({
             "name": name.as_str(),
             "shard": registry.shard_of(name).0,

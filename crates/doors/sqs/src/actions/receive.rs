@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use z4_service::{Delivery, LeaseRequest};
 use z4_tasks::command::{LeaseVerdict, Settlement};
 use z4_types::limits::LEASE_MS_MIN;
-use z4_types::{DurationMs, ErrorKind, Millis, QueueName, TaskId, labels};
+use z4_types::{DurationMs, Millis, QueueName, TaskId, labels};
 
 use super::Output;
 use super::send::sequence_number;
@@ -74,11 +74,7 @@ pub(super) async fn receive(context: &Context<'_>, mut input: Input) -> Output {
         in_runs: queue.is_fifo,
         ..LeaseRequest::new(name.clone())
     };
-    let tasks = match context.call.tasks().lease(lease).await {
-        // The leader has died. An empty answer is always allowed, and upsets no worker.
-        Err(failure) if failure.kind == ErrorKind::OutcomeUnknown => Vec::new(),
-        leased => leased?,
-    };
+    let tasks = context.call.tasks().lease(lease).await?;
     if tasks.is_empty() {
         return Ok(json!({}));
     }
