@@ -26,6 +26,8 @@ pub(crate) enum Test {
     Lives,
     /// Cut off a standby 80 ms away, and let it take over. With --long: measure what it costs instead.
     Standby,
+    /// Run out of inodes, break one link, slow down the disks, and catch up over 8 Mbit/s. Needs a C compiler.
+    Progress,
     /// Lose a majority while DNS is down, and while empty hosts wait.
     Rescue,
     /// The report card: check tasks and keys under all kinds of faults. Needs root.
@@ -159,8 +161,8 @@ impl Test {
             Conformance | Python | Logins | Disasters | Rescue | Report | Damage | Containment | Backup
             | Shipped | Etcdctl | Gateway | Secured | Upgrade | Outbox | Sqs | Webhooks | Django
             | Coredns | Crash | Costs | Releases | Sql => Some(Suite::Quick),
-            Browser | Monitoring | Mistakes | Lives | Standby | Stalls | Salvage | Packages | Neighbours
-            | Clients | Fleet => Some(Suite::Extended),
+            Progress | Browser | Monitoring | Mistakes | Lives | Standby | Stalls | Salvage | Packages
+            | Neighbours | Clients | Fleet => Some(Suite::Extended),
             Mixed | RealUpgrade | Json | Million | Accounts | Kubernetes | Migration | Patroni
             | SqlClients | SqlCorpus | EtcdClients | SqsClients | CeleryFaults | CeleryVersions
             | CelerySuite | Airflow | Batch | Walk | Starts | Shop => Some(Suite::Slow),

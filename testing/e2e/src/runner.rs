@@ -80,6 +80,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Lives => block_on(recovery::lives(programs)),
         Test::Rescue => block_on(recovery::rescue(programs)),
         Test::Standby => block_on(recovery::standby(programs, long)),
+        Test::Progress => block_on(recovery::progress(programs, more)),
         Test::Scrub => block_on(recovery::scrub(programs)),
         Test::Steady => block_on(report::leader_stability::run(programs, arguments.minutes, more)),
         Test::Upgrade if long => block_on(upgrade::run(programs, upgrade::UpgradeRoute::ToNextRelease)),

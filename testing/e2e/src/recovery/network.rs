@@ -8,9 +8,11 @@
 //! - The proxy delays data, but not the handshake of TCP, and it loses no packets.
 
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -70,11 +72,24 @@ impl Cluster {
 
     /// Lets all names resolve, or none.
     pub(super) fn set_dns(&self, works: bool) -> Result<()> {
+        self.write_names(|own, other| {
+            works.then_some(if (own < MAIN_HOSTS) == (other < MAIN_HOSTS) { NEAR } else { FAR })
+        })
+    }
+
+    /// Lets only the pairs of hosts that are `far` apart use the [`Link`].
+    pub(super) fn set_far(&self, far: &[[usize; 2]]) -> Result<()> {
+        self.write_names(|own, other| {
+            Some(if far.contains(&[own, other]) || far.contains(&[other, own]) { FAR } else { NEAR })
+        })
+    }
+
+    fn write_names(&self, address: impl Fn(usize, usize) -> Option<&'static str>) -> Result<()> {
         for own in 0..self.servers.len() {
-            let lines = self.servers.iter().enumerate().filter(|_| works).map(|(other, server)| {
-                let is_near = (own < MAIN_HOSTS) == (other < MAIN_HOSTS);
-                format!("{} {}.test\n", if is_near { NEAR } else { FAR }, server.id)
-            });
+            let lines =
+                self.servers.iter().enumerate().filter_map(|(other, server)| {
+                    Some(format!("{} {}.test\n", address(own, other)?, server.id))
+                });
             std::fs::write(self.folder(own).with_extension("hosts"), String::from_iter(lines))?;
         }
         Ok(())
@@ -84,23 +99,52 @@ impl Cluster {
 /// The link between the two regions.
 pub(super) struct Link {
     is_cut: watch::Sender<bool>,
+    bandwidth: Arc<Mutex<Bandwidth>>,
     _proxies: JoinSet<()>,
+}
+
+/// All connections share it, in both directions.
+#[derive(Default)]
+struct Bandwidth {
+    bytes_per_second: Option<u32>,
+    busy_until: Option<Instant>,
+    carried_bytes: usize,
+}
+
+impl Bandwidth {
+    /// Returns when so many more bytes will have been sent, if there is a limit.
+    fn reserve(&mut self, bytes: usize) -> Option<Instant> {
+        self.carried_bytes += bytes;
+        let duration = Duration::from_secs(bytes as u64) / self.bytes_per_second?;
+        self.busy_until = self.busy_until.max(Some(Instant::now())).map(|free| free + duration);
+        self.busy_until
+    }
 }
 
 impl Link {
     pub(super) async fn open(cluster: &Cluster) -> Result<Self> {
         let is_cut = watch::Sender::new(false);
+        let bandwidth = Arc::<Mutex<Bandwidth>>::default();
         let mut proxies = JoinSet::new();
         for port in cluster.servers.iter().map(|server| server.peer.number()) {
             let listener = TcpListener::bind((FAR, port)).await?;
             let is_cut = is_cut.subscribe();
+            let bandwidth = Arc::clone(&bandwidth);
             proxies.spawn(async move {
                 while let Ok((caller, _)) = listener.accept().await {
-                    tokio::spawn(relay(caller, port, is_cut.clone()));
+                    tokio::spawn(relay(caller, port, is_cut.clone(), Arc::clone(&bandwidth)));
                 }
             });
         }
-        Ok(Self { is_cut, _proxies: proxies })
+        Ok(Self { is_cut, bandwidth, _proxies: proxies })
+    }
+
+    pub(super) fn limit(&self, bytes_per_second: u32) {
+        self.bandwidth.lock().bytes_per_second = Some(bytes_per_second);
+    }
+
+    pub(super) fn carried_bytes(&self) -> usize {
+        self.bandwidth.lock().carried_bytes
     }
 
     /// While the link is cut, nothing arrives and nothing is refused.
@@ -109,7 +153,12 @@ impl Link {
     }
 }
 
-async fn relay(mut caller: TcpStream, port: u16, is_cut: watch::Receiver<bool>) -> Result<()> {
+async fn relay(
+    mut caller: TcpStream,
+    port: u16,
+    is_cut: watch::Receiver<bool>,
+    bandwidth: Arc<Mutex<Bandwidth>>,
+) -> Result<()> {
     if *is_cut.borrow() {
         tokio::io::copy(&mut caller, &mut tokio::io::sink()).await?;
         return Ok(());
@@ -120,8 +169,10 @@ async fn relay(mut caller: TcpStream, port: u16, is_cut: watch::Receiver<bool>) 
     called.set_nodelay(true)?;
     let (from_caller, to_caller) = caller.split();
     let (from_called, to_called) = called.split();
-    let (there, back) =
-        tokio::join!(delay(from_caller, to_called, is_cut.clone()), delay(from_called, to_caller, is_cut));
+    let (there, back) = tokio::join!(
+        delay(from_caller, to_called, is_cut.clone(), &bandwidth),
+        delay(from_called, to_caller, is_cut, &bandwidth)
+    );
     there.and(back)
 }
 
@@ -129,11 +180,16 @@ async fn delay(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     mut is_cut: watch::Receiver<bool>,
+    bandwidth: &Mutex<Bandwidth>,
 ) -> Result<()> {
     let (sent, mut arriving) = mpsc::channel(CHUNKS_MAX);
     let read = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            let sent_at = bandwidth.lock().reserve(length);
+            if let Some(sent_at) = sent_at {
+                sleep_until(sent_at).await;
+            }
             sent.send((Instant::now() + DELAY, buffer[..length].to_vec())).await?;
         }
         anyhow::Ok(())

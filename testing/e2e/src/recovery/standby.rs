@@ -79,7 +79,7 @@ async fn start(programs: &Path, hosts: usize, apart: Option<&Path>) -> Result<(C
 }
 
 /// Waits until all hosts of the standby say that they have everything up to this call.
-async fn caught_up(cluster: &Cluster) -> Result<()> {
+pub(super) async fn caught_up(cluster: &Cluster) -> Result<()> {
     let began = Instant::now();
     let client = cluster.servers[0].admin();
     let has_all = async || {
