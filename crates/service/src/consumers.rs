@@ -33,6 +33,7 @@ use z4_types::{BucketId, Failure, Index, LeaseToken, QueueName, ReplicaFault, re
 use crate::rpc::{Rpc, RpcContext};
 use crate::service::Service;
 use crate::session::Session;
+use crate::shares::owner_of;
 use crate::tasks::TaskApi;
 pub use deliveries::{ConsumerEvent, DeliveryStream};
 use deliveries::{MESSAGE_BYTES_TARGET, UnusedCredit, arrivals};
@@ -246,8 +247,15 @@ impl TaskApi<'_> {
             terms: ConsumerOptions { owner, epoch, held, once: false, is_managed, origin, in_runs: false },
         };
 
+        // The host consumes for webhooks. Without a share, one tenant's webhooks could fill the pool of consumers.
+        let mut claim = call.session.claim().to(ClaimPurpose::Load);
+        if claim.user == 0
+            && let Some((_, owner)) = owner_of(service, &opening.queue)
+        {
+            claim.user = owner.user;
+        }
+
         // Each attempt gets its own channel, so that one that has failed cannot end the next.
-        let claim = call.session.claim().to(ClaimPurpose::Load);
         let open = |RouteAttempt { shard, host }| async move {
             let unused = Arc::new(UnusedCredit::default());
             let (sink, arrivals) = arrivals(service.clone(), Arc::clone(&unused));

@@ -19,6 +19,7 @@ use crate::call::CallContext;
 use crate::refusals::{defect, refused};
 use crate::rpc::outcome;
 use crate::session::Session;
+use crate::shares::owner_of;
 
 /// How long an offer can take. After that its leader may be frozen, and the next offer goes to whoever leads then.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -114,8 +115,14 @@ impl HandOverRelay {
                 Ok(taken) => taken.obstacle.as_ref().map(refused),
                 Err(failure) => Some(failure.clone()),
             };
-            self.sender.answered(&queue, answer.ok(), self.now());
-            if let Some(failure) = obstacle {
+            match answer {
+                Err(failure) if !is_outage(&failure) => self.sender.rejected(&queue, self.now()),
+                answer => self.sender.answered(&queue, answer.ok(), self.now()),
+            }
+
+            // One tenant's full queues must not hide an outage.
+            let has_outage = self.obstacle.as_ref().is_some_and(|(_, failure)| is_outage(failure));
+            if let Some(failure) = obstacle.filter(|_| !has_outage) {
                 self.obstacle = Some((queue, failure));
             }
         }
@@ -142,6 +149,11 @@ impl CallContext<'_> {
     }
 }
 
+/// Returns whether a failure is the cluster's, as opposed to a full queue or another limit of a tenant.
+pub(crate) fn is_outage(failure: &Failure) -> bool {
+    matches!(failure.kind, ErrorKind::Unavailable | ErrorKind::OutcomeUnknown | ErrorKind::Corrupt)
+}
+
 async fn send(call: CallContext<'_>, offer: Admitted<HandOverOffer>) -> Result<OfferResult, Failure> {
     let call = call.until(call.deadline.sooner(OFFER_TIMEOUT));
     let queue = offer.queue.clone();
@@ -162,9 +174,7 @@ async fn send(call: CallContext<'_>, offer: Admitted<HandOverOffer>) -> Result<O
 
     // The row does not say who has written it. Without this, follow-ups could take all queues of a shard.
     if is_from_bucket && proposal.grows {
-        let accounts = call.service().0.accounts.table();
-        let mut tenants = accounts.by_name.values().filter_map(|account| account.tenant.as_ref());
-        proposal.tenant = tenants.find(|tenant| tenant.has(queue.as_str())).cloned();
+        proposal.tenant = owner_of(call.service(), &queue).map(|(tenant, _)| tenant);
     }
     Ok(*call.propose(BucketId::of(&queue), Idempotency::Safe, proposal, outcome!(Taken)).await?)
 }

@@ -66,7 +66,7 @@ impl SourceRows for Outgoing {
     async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<Admitted<SourceRow>>, Failure> {
         let Self { job: Job { bucket, .. }, last } = *self;
         let rows = self.job.read(move |rows, now| outgoing_rows(rows, bucket, &skipped, last, now)).await?;
-        self.last = rows.last().map(|row| row.id);
+        self.last = rows.last().map(|row| row.id).or(last);
         Ok(rows)
     }
 }

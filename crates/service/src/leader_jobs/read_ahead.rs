@@ -86,12 +86,19 @@ async fn wanted(service: &Service) -> Vec<QueueToLoad> {
 fn load(wanted: Vec<QueueToLoad>, mut before: BTreeMap<QueueName, Loaded>) -> BTreeMap<QueueName, Loaded> {
     let mut bytes: usize =
         before.values().flat_map(|loaded| &loaded.slices).map(|(_, rows)| rows.bytes()).sum();
+    let is_shared = wanted.len() > 1;
     let next = |QueueToLoad { queue, view, now, head }| {
         // If the clock was set back, we begin again.
         let known = before.remove(&queue).filter(|loaded| loaded.until <= now + AHEAD);
         let mut loaded = known.unwrap_or(Loaded { until: now, slices: VecDeque::new() });
         loaded.slices.retain(|(end, rows)| head < *end && rows.bytes() > 0);
-        let (from, room) = (loaded.until.max(head), BYTES_MAX.saturating_sub(bytes));
+
+        // As in a pool, a queue may hold three quarters of what the others leave.
+        let own: usize = loaded.slices.iter().map(|(_, rows)| rows.bytes()).sum();
+        let free = BYTES_MAX.saturating_sub(bytes);
+        let room = if is_shared { free.saturating_sub((free + own) / 4) } else { free };
+
+        let from = loaded.until.max(head);
         let to = (from + SLICE).min(now + if room > 0 { AHEAD } else { AHEAD_IF_FULL });
         if from < to {
             // Errors are left to the delivery, which meets them too.

@@ -25,6 +25,7 @@
 //!
 //! Sources: ADR-0057.
 
+mod schedule;
 mod sender;
 
 use serde::{Deserialize, Serialize};

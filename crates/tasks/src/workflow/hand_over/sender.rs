@@ -12,13 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{BucketId, DurationMs, Millis, PlantedBug, QueueName};
 
+use super::schedule::TargetSchedule;
 use super::{HandOverOffer, HandOverSource, SourceRow, SourceRowId};
 use crate::outcome::{CommandRefusal, OfferResult};
 
-/// How long a queue gets no offer after it was full or has not answered.
-const BACK_OFF: DurationMs = DurationMs(250);
-/// When such a queue is forgotten, because it has no rows any more.
-const FORGOTTEN_AFTER: DurationMs = DurationMs::from_secs(10);
 /// How long a quarantined row is left out of offers. Each offer writes it to the log again.
 const PARKED_FOR: DurationMs = DurationMs::from_secs(10);
 /// The queue must join each batch before an offer is sent, and that must fit into the offer's timeout.
@@ -30,8 +27,7 @@ pub struct HandOverSender {
     source: HandOverSource,
     /// A bucket is missing if we do not know its receipt.
     buckets: BTreeMap<BucketId, Phase>,
-    /// The queues whose last offer has failed, and when they get the next one.
-    backing_off: BTreeMap<QueueName, Millis>,
+    schedule: TargetSchedule,
     /// The rows that were quarantined, and when they are offered again.
     parked: BTreeMap<SourceRowId, Millis>,
     /// When the current select began.
@@ -44,11 +40,8 @@ pub struct HandOverSender {
 enum Phase {
     /// The rows of the receipt with this version are deleted.
     Ready(u64),
-    /// An offer is in flight. These queues of the bucket have rows.
-    Offered {
-        queues: BTreeSet<QueueName>,
-        has_rows: bool,
-    },
+    /// An offer with this version is in flight. Without a version, it only asks for the receipt.
+    Offered(Option<u64>),
     Answered(OfferResult),
     Deleting(OfferResult),
 }
@@ -69,7 +62,7 @@ impl HandOverSender {
         Self {
             source,
             buckets: BTreeMap::new(),
-            backing_off: BTreeMap::new(),
+            schedule: TargetSchedule::default(),
             parked: BTreeMap::new(),
             now: Millis(0),
             selected_too_early: Vec::new(),
@@ -102,16 +95,7 @@ impl HandOverSender {
     pub fn skipped(&mut self, now: Millis) -> BTreeSet<QueueName> {
         self.now = now;
         self.parked.retain(|_, until| now < *until);
-        self.backing_off.retain(|_, until| now < *until + FORGOTTEN_AFTER);
-        let waiting = self.backing_off.iter().filter(|(_, until)| now < **until);
-        let mut skipped: BTreeSet<_> = waiting.map(|(queue, _)| queue.clone()).collect();
-
-        for phase in self.buckets.values() {
-            if let Phase::Offered { queues, .. } = phase {
-                skipped.extend(queues.iter().cloned());
-            }
-        }
-        skipped
+        self.schedule.skipped(now, |bucket| matches!(self.buckets.get(&bucket), Some(Phase::Offered(_))))
     }
 
     /// Returns the offers for the selected rows, at most one for each bucket. Rows that are in none must be selected
@@ -126,6 +110,7 @@ impl HandOverSender {
             self.remove_parked(&mut rows);
         }
 
+        self.schedule.selected(&rows, self.now);
         let mut by_bucket = BTreeMap::<_, Vec<_>>::new();
         for row in rows {
             by_bucket.entry(BucketId::of(&row.queue)).or_default().push(row);
@@ -136,17 +121,27 @@ impl HandOverSender {
     /// Notes the answer to the offer for `queue`. `None`: it has failed, or its outcome is unknown.
     pub fn answered(&mut self, queue: &QueueName, answer: Option<OfferResult>, now: Millis) {
         let bucket = BucketId::of(queue);
-        let Some(Phase::Offered { has_rows, .. }) = self.buckets.remove(&bucket) else { return };
+        let Some(Phase::Offered(version)) = self.buckets.remove(&bucket) else { return };
 
         if let Some(OfferResult { obstacle: Some(CommandRefusal::RowQuarantined(row)), .. }) = answer {
             self.parked.insert(row, now + PARKED_FOR);
         }
         if answer.as_ref().is_none_or(|taken| taken.obstacle.is_some()) {
-            self.backing_off.insert(queue.clone(), now + BACK_OFF);
-        } else if has_rows {
-            self.backing_off.remove(queue);
+            self.schedule.back_off(queue, now);
+        } else if version.is_some() {
+            self.schedule.succeeded(queue, now);
         }
         self.buckets.extend(answer.map(|taken| (bucket, Phase::Answered(taken))));
+    }
+
+    /// Notes that the offer for `queue` failed without any effect, for example because of a quota. The receipt is still
+    /// known, so the other queues of the bucket lose no round.
+    pub fn rejected(&mut self, queue: &QueueName, now: Millis) {
+        let bucket = BucketId::of(queue);
+        if let Some(Phase::Offered(Some(version))) = self.buckets.remove(&bucket) {
+            self.buckets.insert(bucket, Phase::Ready(version));
+        }
+        self.schedule.back_off(queue, now);
     }
 
     /// Returns whether rows wait for a quarantine, so that rounds must go on even without offers.
@@ -176,28 +171,29 @@ impl HandOverSender {
 
         // Otherwise a queue with only held rows could fill every select, and starve the other queues.
         held_queues.retain(|queue| rows.iter().all(|row| row.queue != *queue));
-        self.backing_off.extend(held_queues.into_iter().map(|queue| (queue, self.now + BACK_OFF)));
+        for queue in held_queues {
+            self.schedule.back_off(&queue, self.now);
+        }
     }
 
     fn offer(&mut self, bucket: BucketId, rows: Vec<SourceRow>) -> Option<HandOverOffer> {
-        let queues: BTreeSet<_> = rows.iter().map(|row| row.queue.clone()).collect();
-        let version = match self.buckets.get_mut(&bucket) {
+        let version = match self.buckets.get(&bucket) {
             None => None,
             Some(Phase::Ready(version)) => Some(*version),
-            Some(Phase::Offered { queues: known, .. }) => {
-                known.extend(queues);
-                return None;
-            }
-            Some(Phase::Answered(_) | Phase::Deleting(_)) => return None,
+            Some(Phase::Offered(_) | Phase::Answered(_) | Phase::Deleting(_)) => return None,
         };
-        self.buckets.insert(bucket, Phase::Offered { queues, has_rows: version.is_some() });
+        let queue = self.schedule.next_queue(&rows)?;
+        self.buckets.insert(bucket, Phase::Offered(version));
 
-        // The queues of a bucket take turns by their oldest rows.
-        let queue = rows.first()?.queue.clone();
+        // Asking for the receipt does not use up the queue's turn.
+        if version.is_some() {
+            self.schedule.offered(&queue, self.now);
+        }
+
         let mut room = match version {
             None => 0,
             // A refused offer is in the log too, so a queue that may still be full gets a single row.
-            Some(_) if self.backing_off.contains_key(&queue) => 1,
+            Some(_) if self.schedule.has_failed(&queue) => 1,
             Some(_) => ENTRY_BYTES_TARGET,
         };
         let mut offered = Vec::new();
@@ -230,6 +226,67 @@ mod tests {
 
     use super::*;
     use crate::command::NewTask;
+
+    /// Runs rounds that are slower than the back-off, over queues with endless backlogs. A select is full after the
+    /// first `width` queues. Returns how many offers the last queue has taken.
+    fn offers_to_last(queues: &[QueueName], width: usize, is_full: impl Fn(usize, u64) -> bool) -> usize {
+        let mut sender = HandOverSender::new(HandOverSource::Outbox(1));
+        let mut taken = 0;
+        for round in 0..1_000 {
+            let now = Millis(round * 300);
+            sender.cleanup();
+            sender.cleaned();
+            let skipped = sender.skipped(now);
+            let selected = (0..).zip(queues).filter(|(_, queue)| !skipped.contains(*queue)).take(width);
+            let rows = selected.map(|(number, queue)| SourceRow {
+                id: SourceRowId { number, tag: 0 },
+                queue: queue.clone(),
+                task: NewTask::empty(),
+            });
+
+            for offer in sender.selected(rows.collect()) {
+                let index = offer.rows.first().map(|(id, _)| id.number as usize);
+                let obstacle =
+                    index.filter(|index| is_full(*index, round)).map(|_| CommandRefusal::OverBudget);
+                taken += usize::from(obstacle.is_none() && index == Some(queues.len() - 1));
+                sender.answered(&offer.queue, Some(OfferResult { obstacle, ..OfferResult::default() }), now);
+            }
+        }
+        taken
+    }
+
+    fn queues() -> impl Iterator<Item = QueueName> {
+        (0..).map(|number| QueueName::new(&format!("q{number}")).expect("is valid"))
+    }
+
+    fn queues_in_one_bucket(count: usize) -> Vec<QueueName> {
+        queues().filter(|queue| BucketId::of(queue).number() == 0).take(count).collect()
+    }
+
+    #[test]
+    fn full_queues_with_older_rows_starve_no_other_queue() {
+        for queues in [queues().take(101).collect(), queues_in_one_bucket(101)] {
+            for width in [1, 1_000] {
+                assert!(offers_to_last(&queues, width, |index, _| index < 100) >= 30, "width {width}");
+
+                let recovers = |index, round| index < 100 || round < 600;
+                assert!(offers_to_last(&queues, width, recovers) >= 10, "width {width}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_namespace_with_many_queues_gets_only_half_of_the_turns() {
+        let mut all = queues_in_one_bucket(50);
+        let mut others = queues().map(|queue| QueueName::new(&format!("shop/{queue}")).expect("is valid"));
+        all.extend(others.find(|queue| BucketId::of(queue).number() == 0));
+        assert!(offers_to_last(&all, 1_000, |_, _| false) >= 490);
+    }
+
+    #[test]
+    fn busy_queues_of_a_bucket_take_turns() {
+        assert_eq!(offers_to_last(&queues_in_one_bucket(3), 1_000, |_, _| false), 333);
+    }
 
     #[test]
     fn a_backlog_of_many_batches_goes_in_several_offers() {
