@@ -91,6 +91,8 @@ pools! { sizes =>
     Connections("connections", FLEET, sizes.per_gib(2_560).min(places(ConnectionClass::Service, 20))),
     /// Open streams and long polls
     Streams("streams", FLEET, sizes.per_gib(6_144)),
+    /// What streams hold: workers' runs and queues, and replies that wait to be sent
+    StreamMemory("stream_bytes", FLEET, sizes.per_gib(256 << 20)),
     /// Other open calls
     Calls("calls", HALF, 8_192),
     /// Calls that wait for a leader, or for a queue that moves

@@ -7,6 +7,7 @@
 //! # Not here
 //! - The stream, and noticing that it has fallen silent: the door.
 
+mod memory;
 mod sources;
 mod subscriptions;
 
@@ -20,6 +21,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use z4_access::{Resource, TargetKind, Verb};
+use z4_host::PoolKind;
 use z4_task_shard::{ConsumerOrigin, Delivery, DisconnectReason, LeaseRecall, arrived, stop_of};
 use z4_tasks::command::{AttemptReport, LeaseVerdict};
 use z4_types::{ErrorKind, Failure, Millis, QueueName, reason};
@@ -31,6 +33,7 @@ use z4_worker::dispatch::{
 
 use crate::consumers::ConsumerEvent;
 use crate::session::Session;
+use memory::{ADOPTED_RUN_BYTES, HANDLER_BYTES, NAME_BYTES, SUBSCRIPTION_BYTES, WorkerMemory};
 pub use sources::QueueSources;
 use sources::{MatchedQueues, search};
 pub use subscriptions::ConsumeOptions;
@@ -77,6 +80,10 @@ pub struct WorkerSession {
     found: Option<BTreeSet<QueueName>>,
     search: Option<BoxFuture<'static, Result<MatchedQueues, Failure>>>,
 
+    memory: WorkerMemory,
+    /// How many queue names and patterns the handlers have.
+    source_count: usize,
+
     warnings: Vec<String>,
     /// When each reason was last mentioned.
     warned: BTreeMap<String, Millis>,
@@ -92,7 +99,8 @@ impl WorkerSession {
     /// Begins to serve a stream. `id` is the same for all streams of the process, and `epoch` counts them from 1.
     ///
     /// # Errors
-    /// `Denied` if the user may consume no queue. `Unavailable` if this host is stopping.
+    /// `Denied` if the user may consume no queue. `Unavailable` if this host is stopping. `Overloaded` if the
+    /// user's share of `stream_bytes` is used up.
     pub fn open(session: Session, id: String, epoch: u32, origin: ConsumerOrigin) -> Result<Self, Failure> {
         session.call().authorize(Verb::Consume, Resource::Any(TargetKind::Queues))?;
         if session.service().is_stopping() {
@@ -100,6 +108,8 @@ impl WorkerSession {
         }
 
         Ok(Self {
+            memory: WorkerMemory::new(session.service().pool(PoolKind::StreamMemory), session.claim())?,
+            source_count: 0,
             subscriptions: Subscriptions::new(session.clone(), id, epoch, origin),
             session,
             dispatcher: Dispatcher::new(epoch),
@@ -119,12 +129,16 @@ impl WorkerSession {
     /// Adds or changes a handler. One that cannot work ends alone; see [`WorkerSession::take_failure`].
     ///
     /// # Errors
-    /// `Invalid` if the worker has too many handlers or queues.
+    /// `Invalid` if the worker has too many handlers or queues. `Overloaded` if there is no memory for them.
     pub fn set_handler(
         &mut self,
         id: HandlerId,
         handler: Result<HandlerSpec, Failure>,
     ) -> Result<(), Failure> {
+        if !self.handlers.contains_key(&id) {
+            self.memory.reserve(HANDLER_BYTES)?;
+        }
+
         match handler.and_then(|handler| handler.sources.authorize(&self.session).map(|()| handler)) {
             Err(failure) => self.fail(id, failure),
             Ok(handler) => {
@@ -143,7 +157,18 @@ impl WorkerSession {
                 format_args!("have more than {WORKER_QUEUES_MAX} queues; share them among several processes");
             return Err(Failure::invalid("handlers", reason::FIELD_INVALID, what));
         }
-        Ok(())
+
+        let before = std::mem::replace(&mut self.source_count, sources);
+        self.memory.reserve(sources.saturating_sub(before) * NAME_BYTES)
+    }
+
+    /// Reserves memory for the runs that will be adopted, and for the queues that they come from.
+    ///
+    /// # Errors
+    /// `Overloaded` if the user's share of `stream_bytes` has no room for them.
+    pub fn reserve_adoptions(&mut self, runs: usize, queues: usize) -> Result<(), Failure> {
+        // Each queue may belong to a handler that the worker no longer has.
+        self.memory.reserve(runs * ADOPTED_RUN_BYTES + queues * (HANDLER_BYTES + SUBSCRIPTION_BYTES))
     }
 
     /// Takes over a run from an earlier stream, before the first [`WorkerSession::next`].
@@ -158,17 +183,28 @@ impl WorkerSession {
 
     /// Notes how far a run has got.
     pub fn progress(&mut self, run: RunId, text: String) {
-        self.dispatcher.progress(run, text);
+        // Progress is only informative, so it is dropped if there is no memory for it.
+        if self.memory.reserve_progress(text.len()).is_ok() {
+            self.dispatcher.progress(run, text);
+        }
     }
 
     /// Notes that a run has ended with a valid ack, nack or release. `memory` is kept until that is stored.
+    ///
+    /// # Errors
+    /// `Overloaded` if the run is unknown, and there is no memory for the instruction that says so.
     pub fn finished(
         &mut self,
         run: RunId,
         verdict: LeaseVerdict,
         report: AttemptReport,
         memory: Arc<dyn Send + Sync>,
-    ) {
+    ) -> Result<(), Failure> {
+        if !self.dispatcher.has_run(run) {
+            // A growing buffer doubles its capacity.
+            self.memory.reserve_for_run(2 * size_of::<WorkerInstruction<Delivery>>())?;
+        }
+
         let (ending, verdict_bytes) = match &verdict {
             LeaseVerdict::Ack => (RunOutcome::Done, 0),
             LeaseVerdict::AckWith { result } => (RunOutcome::Done, result.len()),
@@ -192,6 +228,7 @@ impl WorkerSession {
             outcome: Outcome { verdict, report, _memory: memory },
         };
         self.dispatcher.finished(run, finished, self.now());
+        Ok(())
     }
 
     /// Ends the stream. For a moment, it still stores outcomes and gives back the tasks that have not begun.
@@ -225,6 +262,11 @@ impl WorkerSession {
         poll_fn(|cx| self.poll_next(cx, takes_tasks)).await
     }
 
+    /// Charges the stream for the door's buffer of unsent instructions, which has this capacity.
+    pub fn set_unsent_capacity(&mut self, instructions: usize) {
+        self.memory.set_unsent(instructions * size_of::<WorkerInstruction<Delivery>>());
+    }
+
     /// Returns why a handler that has ended could not work, if that is why it has ended.
     pub fn take_failure(&mut self, id: HandlerId) -> Option<Failure> {
         self.failures.remove(&id)
@@ -243,7 +285,8 @@ impl WorkerSession {
     ) -> Poll<Result<Vec<WorkerInstruction<Delivery>>, Failure>> {
         loop {
             let now = self.now();
-            self.find_queues(cx, now);
+            self.find_queues(cx, now)?;
+            let takes_tasks = takes_tasks && self.has_room_for_tasks();
 
             // All that has arrived is read first, so that a task does not begin if its cancel is here already.
             let mut room = if takes_tasks {
@@ -257,6 +300,8 @@ impl WorkerSession {
             self.check_leaders(now)?;
 
             let DispatchEffects { requests, mut instructions } = self.dispatcher.step(now);
+            self.update_memory();
+
             let has_requests = !requests.is_empty();
             for (key, request) in requests {
                 let consuming = self.handlers.get(&key.handler).map(|handler| &handler.consuming);
@@ -280,6 +325,22 @@ impl WorkerSession {
                 return Poll::Pending;
             }
         }
+    }
+
+    /// Nothing wakes the stream when there is room again, but the door polls it after each heartbeat.
+    fn has_room_for_tasks(&mut self) -> bool {
+        let has_room = self.memory.has_room_for_tasks();
+        if !has_room {
+            let text = "no new tasks for now: the host's pool `stream_bytes` is full; raise its Z4_MEMORY";
+            self.warn(reason::HOST_FULL, text.to_owned());
+        }
+        has_room
+    }
+
+    fn update_memory(&mut self) {
+        let mut footprint = self.dispatcher.footprint();
+        footprint.handlers += self.failures.len();
+        self.memory.update(footprint, self.source_count + self.found.as_ref().map_or(0, BTreeSet::len));
     }
 
     fn poll_alarm(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -323,7 +384,7 @@ impl WorkerSession {
     }
 
     /// Keeps a search going while there are patterns, and tells the dispatcher of new queues.
-    fn find_queues(&mut self, cx: &mut Context<'_>, now: Millis) {
+    fn find_queues(&mut self, cx: &mut Context<'_>, now: Millis) -> Result<(), Failure> {
         if self.has_new_queues && self.search.is_none() {
             self.search_after(Duration::ZERO);
         }
@@ -332,12 +393,13 @@ impl WorkerSession {
             self.search_after(SEARCH_EVERY);
         }
         if !std::mem::take(&mut self.has_new_queues) {
-            return;
+            return Ok(());
         }
 
         let named: usize = self.handlers.values().map(|handler| handler.sources.named.len()).sum();
         let mut room = WORKER_QUEUES_MAX.saturating_sub(named);
         let mut is_cut = false;
+        let mut already_charged = self.dispatcher.footprint().subscriptions;
         for (id, HandlerSpec { sources, .. }) in &self.handlers {
             if sources.has_patterns() && self.found.is_none() {
                 continue;
@@ -347,6 +409,9 @@ impl WorkerSession {
             queues.extend(matching.by_ref().take(room));
             room -= queues.len() - sources.named.len();
             is_cut |= matching.next().is_some();
+
+            self.memory.reserve(queues.len().saturating_sub(already_charged) * SUBSCRIPTION_BYTES)?;
+            already_charged = already_charged.saturating_sub(queues.len());
             self.dispatcher.set_queues(*id, &queues, now);
         }
         if is_cut {
@@ -355,6 +420,7 @@ impl WorkerSession {
             );
             self.warn("too many queues", text);
         }
+        Ok(())
     }
 
     fn search_after(&mut self, pause: Duration) {

@@ -35,8 +35,9 @@ use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 use crate::{IsolationCoordinator, StopReason, SubscriptionPriority};
 use handler::{Handler, Runs};
 pub use types::{
-    ArrivedTask, DispatchEffects, FinishedRun, HandlerId, HandlerOptions, LeaderRequest, LeaseVerdict,
-    RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse, SubscriptionKey, WorkerInstruction,
+    ArrivedTask, DispatchEffects, DispatchFootprint, FinishedRun, HandlerId, HandlerOptions, LeaderRequest,
+    LeaseVerdict, RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse, SubscriptionKey,
+    WorkerInstruction,
 };
 
 /// Runs the rules for one stream of a worker. `T` is a task, and `O` the outcome of a run.
@@ -214,6 +215,22 @@ impl<T, O: Clone> Dispatcher<T, O> {
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
         self.handlers.values().map(Handler::waiting_bytes).sum()
+    }
+
+    /// Returns what the dispatcher holds besides payloads, as of the last step.
+    #[must_use]
+    pub fn footprint(&self) -> DispatchFootprint {
+        let mut total = DispatchFootprint::default();
+        for handler in self.handlers.values() {
+            handler.add_footprint(&mut total);
+        }
+        total
+    }
+
+    /// Returns whether a run has begun or was adopted, and has not ended.
+    #[must_use]
+    pub fn has_run(&self, run: RunId) -> bool {
+        self.runs.get(run).is_some()
     }
 
     /// Changes a handler, if it exists, and makes it due for a step.

@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 use z4_kv::Revision;
+use z4_service::PoolKind;
 use z4_types::Failure;
 
 use crate::concurrency::{Changes, WaitPosition, first, leave, line, only_pair, replace, wait_in_line};
@@ -130,14 +131,15 @@ async fn send_leaders(
     changes.watch(line(name));
     let mut sent = Revision(0);
     loop {
+        // Nothing is read until the port has taken the last response, so the stream holds at most one.
+        let Ok(slot) = responses.reserve().await else { return Ok(()) };
         let answer = store.ask_with_retries(&first(name)).await?;
         let header = store.headers().at(answer.revision);
         if let Some(pair) = only_pair(answer)?.filter(|pair| pair.modified != sent) {
             sent = pair.modified;
-            let response = LeaderResponse { header, kv: Some(responses::pair(pair)) };
-            if responses.send(Ok(response)).await.is_err() {
-                return Ok(());
-            }
+            let _memory = store.session.take(PoolKind::StreamMemory, pair.key.len() + pair.value.len())?;
+            slot.send(Ok(LeaderResponse { header, kv: Some(responses::pair(pair)) }));
+            drop(responses.reserve().await);
         }
         changes.next().await?;
     }

@@ -26,6 +26,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use z4_kv::{KeyRange, KvResponse, RangeQuery, ReadRequest, ResponseBody, Revision};
+use z4_service::PoolKind;
 use z4_types::Failure;
 
 use crate::store::{Store, unexpected};
@@ -66,8 +67,12 @@ async fn send(store: &Store, parts: &mpsc::Sender<Part>) -> Result<(), Failure> 
     store.may_read(&KeyRange::prefix(b""))?;
     store.call().audit_series("keys-exported", "", 1, || "read all keys for a snapshot".into()).await;
 
+    // A page is in memory both as pairs and as a part of the file, and can exceed its target size.
+    let mut memory = store.session.take(PoolKind::StreamMemory, 4 * PAGE_BYTES)?;
     let revision = store.own().ask_here(&ReadRequest::Status).await?.revision;
     let leases = leases(store).await?;
+    memory.grow(size_of_val(&leases[..]))?;
+
     // The first time only to learn what the head says.
     let head = write(store, revision, &leases, None).await?;
     let Some(head) = head else { return Ok(()) };

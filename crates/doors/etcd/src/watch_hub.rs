@@ -179,11 +179,7 @@ impl State {
         if streams.is_empty() {
             return;
         }
-        let bytes = all.iter().map(|event| {
-            event.pair.key.len()
-                + event.pair.value.len()
-                + event.previous.as_ref().map_or(0, |pair| pair.value.len())
-        });
+        let bytes = all.iter().map(event_bytes);
         let (bytes, events) = (bytes.sum(), Arc::new(events));
         for stream in streams {
             let inbox = self.inboxes.get_mut(&stream).expect("a stream with an interest has an inbox");
@@ -261,6 +257,11 @@ impl Drop for Subscription {
         self.ranges.iter().for_each(|range| state.interest.remove(self.stream, range));
         state.inboxes.remove(&self.stream);
     }
+}
+
+/// Returns the size of the keys and values in an event.
+pub(crate) fn event_bytes(event: &z4_kv::Event) -> usize {
+    event.pair.key.len() + event.pair.value.len() + event.previous.as_ref().map_or(0, |pair| pair.value.len())
 }
 
 #[cfg(test)]

@@ -7,8 +7,9 @@ use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
 use super::subscription::{ActiveRun, PendingVerdict, Subscription};
 use super::types::{
-    ArrivedTask, DispatchEffects, FinishedRun, HandlerId, HandlerOptions, LeaderRequest, LeaseVerdict,
-    RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse, SubscriptionKey, WorkerInstruction,
+    ArrivedTask, DispatchEffects, DispatchFootprint, FinishedRun, HandlerId, HandlerOptions, LeaderRequest,
+    LeaseVerdict, RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse, SubscriptionKey,
+    WorkerInstruction,
 };
 use crate::pool::estimate_after;
 use crate::{
@@ -58,9 +59,11 @@ pub(super) struct Handler<T, O> {
     estimate_us: Option<u64>,
     /// Until then, a task that needs care may wait in the pool.
     careful_until: Millis,
-    /// Each step leaves these two behind, so that a thousand idle handlers cost next to nothing.
+    /// Each step leaves these behind, so that a thousand idle handlers cost next to nothing.
     due_at: Option<Millis>,
     waiting_bytes: usize,
+    held_tasks: usize,
+    outbox_capacity: usize,
 }
 
 impl Runs {
@@ -102,6 +105,8 @@ impl<T, O: Clone> Handler<T, O> {
             careful_until: Millis(0),
             due_at: None,
             waiting_bytes: 0,
+            held_tasks: 0,
+            outbox_capacity: 0,
         }
     }
 
@@ -346,6 +351,8 @@ impl<T, O: Clone> Handler<T, O> {
             .chain(self.pool.timer())
             .min();
         self.waiting_bytes = self.subscriptions().map(|subscription| subscription.waiting_bytes).sum();
+        self.held_tasks = self.pool.held();
+        self.outbox_capacity = self.subscriptions().map(Subscription::outbox_capacity).sum();
     }
 
     /// Returns how many runs the worker may have.
@@ -465,6 +472,13 @@ impl<T, O: Clone> Handler<T, O> {
 
     pub(super) fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
+    }
+
+    pub(super) fn add_footprint(&self, total: &mut DispatchFootprint) {
+        total.handlers += 1;
+        total.subscriptions += self.subscriptions.len();
+        total.tasks += self.held_tasks;
+        total.verdicts += self.outbox_capacity;
     }
 
     pub(super) fn has_ended(&self) -> bool {

@@ -376,7 +376,18 @@ impl<O: Clone> Subscription<O> {
     pub(super) fn answered(&mut self, now: Millis) -> (Vec<PendingVerdict<O>>, DurationMs) {
         self.unanswered_since = None;
         let count = std::mem::take(&mut self.in_flight);
-        (self.outbox.drain(..count).collect(), now.since(self.sent_at))
+        let batch = self.outbox.drain(..count).collect();
+
+        // The buffer is charged to a pool, so it must not keep the size of a burst.
+        let needed = count + self.outbox.len();
+        if self.outbox.capacity() > 8 * needed {
+            self.outbox.shrink_to(2 * needed);
+        }
+        (batch, now.since(self.sent_at))
+    }
+
+    pub(super) fn outbox_capacity(&self) -> usize {
+        self.outbox.capacity()
     }
 
     pub(super) fn not_answered(&mut self, setback: RetryCause, now: Millis) {

@@ -189,3 +189,16 @@ impl<T, O> Default for DispatchEffects<T, O> {
         Self { requests: Vec::new(), instructions: Vec::new() }
     }
 }
+
+/// What a dispatcher holds. Its driver estimates the memory from this.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DispatchFootprint {
+    /// Handlers that have not ended.
+    pub handlers: usize,
+    /// The queues of all handlers.
+    pub subscriptions: usize,
+    /// Tasks that wait or run.
+    pub tasks: usize,
+    /// The capacity of the buffers for unanswered verdicts.
+    pub verdicts: usize,
+}

@@ -13,6 +13,8 @@ use z4_net::{ClientTls, ClusterSecret, Listener, RemotePeer, SecretSource, TlsId
 use z4_proto::etcd::watch_client::WatchClient;
 use z4_proto::etcd::watch_request::RequestUnion;
 use z4_proto::etcd::{WatchCreateRequest, WatchRequest};
+use z4_proto::v1::workers_client::WorkersClient;
+use z4_proto::v1::{WorkRequest, work_request};
 use z4_service::{Service, Session, with_keys, with_tasks};
 use z4_testkit::{ReservedPort, TIMEOUT, https, until};
 use z4_types::{ClusterVersion, ShardId, TaskId};
@@ -157,6 +159,7 @@ impl User<'_> {
             EventWaits => self.post("Events/ListEvents", r#"{"queue":"mail","wait":"0.1s"}"#).await,
             EventWatches => Ok(client.watch(WatchEvents::new("mail")).next().await.map(drop)?),
             ClusterWatches => Ok(client.watch_cluster(Some(0)).next().await.map(drop)?),
+            StreamMemory => self.open_worker().await,
             KeyWatchers => self.watch_keys(1, 1).await,
             Views => {
                 Ok(client.list(ListTasks { queue: "mail".into(), ..Default::default() }).await.map(drop)?)
@@ -199,6 +202,18 @@ impl User<'_> {
         let headers = [&*format!("Authorization: Bearer {}", self.token), "Content-Type: application/json"];
         let (status, text) = https(&self.cluster.tls, address, request, &headers, body).await?;
         ensure!(status == 200, "{status}: {text}");
+        Ok(())
+    }
+
+    async fn open_worker(&self) -> Result<()> {
+        let open = work_request::Open { id: "worker".into(), epoch: 1, ..Default::default() };
+        let first = WorkRequest { open: Some(open), ..Default::default() };
+        let mut request = tonic::Request::new(stream::iter([first]).chain(stream::pending()));
+        request.metadata_mut().insert("authorization", self.token.parse()?);
+
+        let endpoint = format!("http://{}", self.cluster.follower().address).parse()?;
+        let mut client = WorkersClient::new(z4_proto::gather::secured_channel(&endpoint, &self.cluster.tls));
+        client.work(request).await?.into_inner().message().await?;
         Ok(())
     }
 

@@ -37,6 +37,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use prost::Message as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Sleep, sleep, timeout};
 use tokio_stream::Stream;
@@ -47,7 +48,8 @@ use z4_proto::v1;
 use z4_proto::v1::pull_reply::{Crowded, Draining, Message as Out, Opened, Settled, Tasks};
 use z4_proto::v1::pull_request::{Message as In, Open, Settle};
 use z4_service::{
-    CALL_DEFAULT, Consumer, ConsumerEvent, DeliveryStream, RespondingHost, Session, SubscribeRequest,
+    CALL_DEFAULT, ClaimPurpose, Consumer, ConsumerEvent, DeliveryStream, PoolKind, PoolPermit,
+    RespondingHost, Session, SubscribeRequest,
 };
 use z4_task_shard::ConsumerOrigin;
 use z4_types::limits::{CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX, CONSUMER_SILENCE_MS_MIN};
@@ -74,6 +76,8 @@ type Reply = Result<v1::PullReply, Status>;
 /// What is sent to a consumer over its stream, apart from tasks.
 enum Outgoing {
     Reply(Reply),
+    /// An answer with errors, which can be large. Its memory is charged until the port takes it.
+    Settled(Settled, PoolPermit),
     /// The consumer is open. Its tasks follow the reply.
     Opened(Opened, DeliveryStream),
     /// The client has closed its side of the stream. The consumer is closed after the last answer, unless the call
@@ -145,6 +149,9 @@ impl Replies {
         loop {
             match ready!(self.answers.poll_recv(cx)).map(|boxed| *boxed) {
                 Some(Outgoing::Reply(reply)) => return Poll::Ready(Some(reply)),
+                Some(Outgoing::Settled(settled, _memory)) => {
+                    return Poll::Ready(Some(Ok(reply(Out::Settled(settled)))));
+                }
                 Some(Outgoing::Opened(opened, arrivals)) => {
                     self.arrivals = Some(arrivals);
                     return Poll::Ready(Some(Ok(reply(Out::Opened(opened)))));
@@ -372,7 +379,7 @@ impl Reader {
                 Ok(reply) => settled.errors = reply.errors,
                 Err(failure) => settled.failure = Some(failure.to_pb()),
             }
-            drop(answers.send(Box::new(Outgoing::Reply(Ok(reply(Out::Settled(settled)))))).await);
+            drop(answers.send(Box::new(charged(&session, settled))).await);
             drop(place);
         });
         // The first poll sends them, so they are sent in the order of the stream. See `push.rs`.
@@ -384,8 +391,10 @@ impl Reader {
 
     /// Stops deliveries. Tasks that were leased for the consumer and not sent are given back.
     fn take_no_more(&self) {
-        self.void.store(true, Relaxed);
-        if let Some(consumer) = &self.consumer {
+        // Only once, or a client could fill the shard's inbox by repeating `drain`.
+        if !self.void.swap(true, Relaxed)
+            && let Some(consumer) = &self.consumer
+        {
             consumer.close();
         }
     }
@@ -393,6 +402,21 @@ impl Reader {
     async fn answer(&self, answer: Reply) {
         // If the client is gone, nobody needs the answer.
         drop(self.answers.send(Box::new(Outgoing::Reply(answer))).await);
+    }
+}
+
+/// Charges an answer to the pool `stream_bytes`. Without room the stream ends, and the client repeats its settlements.
+fn charged(session: &Session, settled: Settled) -> Outgoing {
+    if settled.errors.is_empty() {
+        return Outgoing::Reply(Ok(reply(Out::Settled(settled))));
+    }
+
+    // Strings take about twice their encoded length.
+    let bytes = 2 * settled.encoded_len() + settled.errors.capacity() * size_of::<v1::ItemError>();
+    let pool = session.service().pool(PoolKind::StreamMemory);
+    match pool.take(session.claim().to(ClaimPurpose::Ack), bytes) {
+        Ok(memory) => Outgoing::Settled(settled, memory),
+        Err(failure) => Outgoing::Reply(Err(failure.to_status())),
     }
 }
 

@@ -22,13 +22,17 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 use z4_port::{ApiContext, ClientConnection, MessageStream, RequestAborted, protocol};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::workers_server::Workers;
-use z4_service::{CALL_DEFAULT, Delivery, Session, WORKER_QUEUES_MAX, WorkerSession};
+use z4_service::{
+    CALL_DEFAULT, ClaimPurpose, Delivery, PoolKind, PoolPermit, Session, WORKER_QUEUES_MAX, WorkerSession,
+};
 use z4_task_shard::DisconnectReason;
 use z4_types::limits::{LEASE_MS_DEFAULT, PROGRESS_BYTES_MAX};
 use z4_types::{Failure, cut};
@@ -44,8 +48,11 @@ const HEARTBEAT: Duration = Duration::from_millis(1_500);
 const REPLY_BYTES_TARGET: usize = 1 << 20;
 /// While so many instructions wait for a client that does not read, we do not read its requests either.
 const UNSENT_MAX: usize = 50_000;
+/// Smaller replies are covered by what every stream is charged.
+const CHARGED_REPLY_BYTES_MIN: usize = 4 << 10;
 
-type Replies = mpsc::Sender<Result<v1::WorkReply, Status>>;
+/// A reply comes with its memory, which is charged until the port takes it.
+type Replies = mpsc::Sender<(Result<v1::WorkReply, Status>, Option<PoolPermit>)>;
 
 pub(crate) struct WorkersService(ApiContext, ConsumerCounts);
 
@@ -69,7 +76,7 @@ impl WorkersService {
 
 #[tonic::async_trait]
 impl Workers for WorkersService {
-    type WorkStream = ReceiverStream<Result<v1::WorkReply, Status>>;
+    type WorkStream = BoxStream<v1::WorkReply>;
 
     async fn work(
         &self,
@@ -79,7 +86,7 @@ impl Workers for WorkersService {
         let link = request.extensions().get::<ClientConnection>().cloned();
         let (replies, receiver) = mpsc::channel(1);
         tokio::spawn(serve(self.0.session(&request), link, self.1.clone(), requests, replies));
-        Ok(Response::new(ReceiverStream::new(receiver)))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver).map(|(reply, _memory)| reply))))
     }
 }
 
@@ -92,7 +99,7 @@ async fn serve(
 ) {
     let fail = async |failure: Option<Failure>| {
         if let Some(failure) = failure {
-            drop(replies.send(Err(failure.to_status())).await);
+            drop(replies.send((Err(failure.to_status()), None)).await);
         }
     };
 
@@ -138,10 +145,13 @@ impl Stream {
         stream.set_handlers(std::mem::take(&mut first.handlers))?;
 
         let now = stream.session.service().handle().wall();
+        stream.worker.reserve_adoptions(open.runs.len(), 0)?;
         let mut subscriptions = BTreeSet::new();
         for run in open.runs {
             let ticket = convert::ticket(&run.ticket, now)?;
-            subscriptions.insert((ticket.handler, ticket.queue.clone()));
+            if subscriptions.insert((ticket.handler, ticket.queue.clone())) {
+                stream.worker.reserve_adoptions(0, 1)?;
+            }
             if subscriptions.len() > 2 * WORKER_QUEUES_MAX {
                 return Err(protocol("the runs are from more queues than a worker can have"));
             }
@@ -160,6 +170,7 @@ impl Stream {
         let mut owes_reply = true;
 
         loop {
+            self.worker.set_unsent_capacity(self.unsent.capacity());
             if let Some(shortest) = self.worker.shortest_lease().filter(|shortest| *shortest != lease) {
                 lease = shortest;
                 silent.set(silence(self.link.clone(), lease));
@@ -168,7 +179,8 @@ impl Stream {
             tokio::select! {
                 () = &mut stopping => return End(DisconnectReason::Displaced, Some(z4_host::Error::Stopping.into())),
                 Ok(place) = replies.reserve(), if owes_reply || !self.unsent.is_empty() => {
-                    place.send(Ok(self.reply()));
+                    let (reply, memory) = self.reply();
+                    place.send((Ok(reply), memory));
                     owes_reply = false;
                     heartbeat.as_mut().reset(Instant::now() + HEARTBEAT);
                 }
@@ -183,6 +195,7 @@ impl Stream {
                 }
                 () = &mut gone => return End(DisconnectReason::Broken, None),
                 next = self.worker.next(self.unsent.is_empty()) => match next {
+                    Ok(instructions) if self.unsent.is_empty() => self.unsent = instructions.into(),
                     Ok(instructions) => self.unsent.extend(instructions),
                     Err(failure) => return End(DisconnectReason::Displaced, Some(failure)),
                 },
@@ -209,7 +222,7 @@ impl Stream {
         for finished in finished {
             let run = RunId(finished.run);
             let (verdict, report) = convert::outcome(finished)?;
-            self.worker.finished(run, verdict, report, Arc::clone(&memory));
+            self.worker.finished(run, verdict, report, Arc::clone(&memory))?;
         }
         if goodbye { Err(End(DisconnectReason::Goodbye, None)) } else { Ok(()) }
     }
@@ -224,7 +237,7 @@ impl Stream {
     }
 
     /// Packs the oldest instructions into a reply.
-    fn reply(&mut self) -> v1::WorkReply {
+    fn reply(&mut self) -> (v1::WorkReply, Option<PoolPermit>) {
         let mut reply =
             v1::WorkReply { spread: self.member.new_spread().map(pb_duration), ..Default::default() };
         let now = self.session.service().handle().wall();
@@ -234,7 +247,17 @@ impl Stream {
         {
             bytes += convert::add(&mut reply, instruction, now, |handler| self.worker.take_failure(handler));
         }
-        reply
+        if self.unsent.is_empty() {
+            self.unsent.shrink_to_fit();
+        }
+
+        let memory = (bytes >= CHARGED_REPLY_BYTES_MIN).then(|| {
+            let pool = self.session.service().pool(PoolKind::StreamMemory);
+            let mut memory = pool.nothing(self.session.claim().to(ClaimPurpose::Load));
+            memory.force(bytes);
+            memory
+        });
+        (reply, memory)
     }
 }
 

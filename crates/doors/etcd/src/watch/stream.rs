@@ -20,7 +20,7 @@ use super::fragment::fragments;
 use super::outbox::{BATCH_BYTES, Sender};
 use crate::pb::watch_request::RequestUnion;
 use crate::store::{Store, unexpected};
-use crate::watch_hub::{InboxBatch, Subscription, WatchHub};
+use crate::watch_hub::{InboxBatch, Subscription, WatchHub, event_bytes};
 use crate::{failures, pb, requests, responses};
 
 /// About how many changes are read from the history at a time.
@@ -271,8 +271,32 @@ impl Stream {
     async fn catch_up(&mut self) -> Result<(), End> {
         while let Some(question) = self.watchers.missing(HISTORY_CHANGES) {
             let history = self.history(&question).await?;
+
+            // Unlike live events, a page is this stream's own copy. Without room, it is dropped and read again later.
+            let events = history.events.iter().flat_map(|revision| revision.events.iter().flatten());
+            let bytes = events.map(|event| size_of_val(event) + event_bytes(event)).sum();
+            let Ok(_memory) = self.store.session.take(PoolKind::StreamMemory, bytes) else {
+                drop(history);
+                self.wait_for_memory(bytes).await?;
+                continue;
+            };
+
             let notices = self.watchers.catch_up(&history);
             self.send(notices).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_memory(&self, bytes: usize) -> Result<(), End> {
+        let service = self.store.service();
+        while !service.pool(PoolKind::StreamMemory).has_room(self.store.session.claim(), bytes) {
+            if self.responses.is_closed() {
+                return Err(End::Gone);
+            }
+            if service.is_stopping() {
+                return Err(End::Failed(z4_host::Error::Stopping.into()));
+            }
+            sleep(HISTORY_RETRY).await;
         }
         Ok(())
     }

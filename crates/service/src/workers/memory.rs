@@ -1,0 +1,115 @@
+//! Charges the memory of a worker's stream to the pool `stream_bytes`.
+//!
+//! Whatever the worker brings, such as tickets and queues, is *reserved* before it is allocated, and can be refused.
+//! Delivered tasks cannot be refused. They are counted after each step, and the stream takes no more of them while its
+//! user's share is used up.
+//!
+//! # Not here
+//! - Payloads, which count against the memory for deliveries, and outcomes, which count as their requests.
+//!
+//! Sources: ADR-0078.
+
+use z4_host::{ClaimPurpose, PoolClaim, PoolPermit, ResourcePool};
+use z4_types::Failure;
+use z4_types::limits::PROGRESS_BYTES_MAX;
+use z4_worker::dispatch::DispatchFootprint;
+
+// Estimates that include the overhead of maps and futures. `cargo xtask e2e resources` checks them.
+const STREAM_BYTES: usize = 8 << 10;
+pub(super) const HANDLER_BYTES: usize = 8 << 10;
+pub(super) const SUBSCRIPTION_BYTES: usize = 6 << 10;
+pub(super) const NAME_BYTES: usize = 320;
+const TASK_BYTES: usize = 1 << 10;
+const VERDICT_BYTES: usize = 256;
+/// An adopted run is extended at once, so it also needs room for verdicts.
+pub(super) const ADOPTED_RUN_BYTES: usize = TASK_BYTES + 2 * VERDICT_BYTES;
+
+/// Reservations leave the rest of a user's share to the tasks of workers that are already connected.
+const RESERVABLE_PERCENT: usize = 75;
+
+pub(super) struct WorkerMemory {
+    pool: ResourcePool,
+    permit: PoolPermit,
+    /// An upper bound for the progress texts that have not been stored.
+    progress_bytes: usize,
+    /// What the door holds for instructions that it has not sent.
+    unsent: PoolPermit,
+}
+
+impl WorkerMemory {
+    pub(super) fn new(pool: &ResourcePool, claim: PoolClaim) -> Result<Self, Failure> {
+        let empty = || pool.nothing(claim.to(ClaimPurpose::Load));
+        let mut memory = Self { pool: pool.clone(), permit: empty(), progress_bytes: 0, unsent: empty() };
+        memory.reserve(STREAM_BYTES)?;
+        Ok(memory)
+    }
+
+    /// Reserves memory until the next [`WorkerMemory::update`].
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Failure> {
+        self.permit.grow_within(bytes, RESERVABLE_PERCENT)
+    }
+
+    /// Like [`WorkerMemory::reserve`], but may use the whole share, as a worker's normal operation does.
+    pub(super) fn reserve_for_run(&mut self, bytes: usize) -> Result<(), Failure> {
+        self.permit.grow(bytes)
+    }
+
+    pub(super) fn reserve_progress(&mut self, bytes: usize) -> Result<(), Failure> {
+        self.reserve_for_run(bytes)?;
+        self.progress_bytes += bytes;
+        Ok(())
+    }
+
+    /// Replaces the reservations by what the stream holds now.
+    pub(super) fn update(&mut self, footprint: DispatchFootprint, names: usize) {
+        let DispatchFootprint { handlers, subscriptions, tasks, verdicts } = footprint;
+        self.progress_bytes = self.progress_bytes.min((tasks + verdicts) * PROGRESS_BYTES_MAX);
+
+        let setup = handlers * HANDLER_BYTES + subscriptions * SUBSCRIPTION_BYTES + names * NAME_BYTES;
+        let work = tasks * TASK_BYTES + verdicts * VERDICT_BYTES + self.progress_bytes;
+        resize(&mut self.permit, STREAM_BYTES + setup + work);
+    }
+
+    pub(super) fn set_unsent(&mut self, bytes: usize) {
+        resize(&mut self.unsent, bytes);
+    }
+
+    pub(super) fn has_room_for_tasks(&self) -> bool {
+        self.pool.has_room(self.permit.claim(), TASK_BYTES)
+    }
+}
+
+/// Keeps some slack, so that a steady stream rarely changes the pool.
+fn resize(permit: &mut PoolPermit, bytes: usize) {
+    let held = permit.amount();
+    if held < bytes {
+        permit.force(bytes - held);
+    } else if held > bytes + STREAM_BYTES {
+        permit.shrink(held - bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use z4_host::PoolKind;
+
+    use super::*;
+
+    #[test]
+    fn tickets_are_refused_before_connected_workers_run_out_of_room() {
+        let pool = ResourcePool::new(PoolKind::StreamMemory, 256 << 20);
+        let open =
+            |user| WorkerMemory::new(&pool, PoolClaim { user, ..PoolClaim::NO_USER }).expect("has room");
+        let mut first = open(1);
+        first.reserve(100_000 * ADOPTED_RUN_BYTES).expect("the largest worker fits");
+        assert!(open(1).reserve(100_000 * ADOPTED_RUN_BYTES).is_err());
+        assert!(first.has_room_for_tasks());
+
+        first.update(DispatchFootprint { tasks: 250_000, ..Default::default() }, 0);
+        assert!(!first.has_room_for_tasks());
+        assert!(open(2).has_room_for_tasks(), "another user has its own share");
+
+        first.update(DispatchFootprint::default(), 0);
+        assert_eq!(pool.used(), STREAM_BYTES);
+    }
+}
