@@ -125,6 +125,9 @@ impl Settings {
         host.sizes.cache_bytes = read.size_or("cache_bytes", host.sizes.cache_bytes)?;
         host.sizes.driver.checkpoint_bytes = read.size("checkpoint_bytes")?;
         host.sizes.driver.stall_bytes = read.size("stall_bytes")?;
+        if resolved.is_default("checkpoint_bytes") && resolved.is_default("stall_bytes") {
+            super::memory::fit_working_set(&mut host.sizes, z4_env::platform::container_memory_bytes());
+        }
         host.sizes.scrub_rate = read.number("scrub_rate")?;
         host.sizes.set_vacuum_interval(std::time::Duration::from_secs(read.number("vacuum_seconds")?));
         let (schedule, keep, key_file) = (

@@ -23,7 +23,7 @@ use z4_types::ErrorKind;
 
 use super::doors::{self, Doors};
 use super::{logs, shortages};
-use crate::config::Settings;
+use crate::config::{Settings, check_container};
 
 /// Exit code when the host stopped because of an error.
 const FAULT: u8 = 3;
@@ -76,6 +76,7 @@ pub(crate) fn serve(settings: Settings, purpose: ServerMode, print_ports: bool) 
 }
 
 async fn live(mut settings: Settings, purpose: ServerMode, print_ports: bool) -> Result<ExitCode> {
+    let memory_warning = check_memory(&settings, purpose)?;
     let backups = settings.backups.as_ref().map(super::Backups::open).transpose()?;
     #[cfg(feature = "oidc")]
     let issuers = settings.oidc.as_ref().map(z4_oidc::TrustedIssuers::open).transpose()?;
@@ -108,6 +109,7 @@ async fn live(mut settings: Settings, purpose: ServerMode, print_ports: bool) ->
     });
     let host = Arc::new(started.await.context("the host panicked while starting")??);
     let mut signals = Signals::new()?;
+    host.handle().set_warning("memory", memory_warning);
     let is_founder = settings.host.bootstrap && host.handle().registry().is_new();
 
     let (stop, stopping) = watch::channel(false);
@@ -231,6 +233,22 @@ async fn live(mut settings: Settings, purpose: ServerMode, print_ports: bool) ->
     drop(stop);
     drop(timeout(Duration::from_secs(1), http).await);
     Ok(code)
+}
+
+/// Refuses a container that is too small, or logs and returns a warning. This comes before the log is replayed, so that
+/// a host in a crash loop still says why.
+fn check_memory(settings: &Settings, purpose: ServerMode) -> Result<Option<String>> {
+    let host = &settings.host.host;
+    let limit = z4_env::platform::container_memory_bytes();
+    let problem = match check_container(limit, settings.host.sizes.memory_bytes) {
+        Ok(problem) => problem,
+        // It has no log to replay, and small tests fit.
+        Err(problem) if purpose == ServerMode::Dev => Some(problem),
+        Err(problem) => return Err(anyhow!("host {host} cannot start: {problem}")),
+    };
+
+    let warning = problem.map(|problem| format!("host {host} may run out of memory: {problem}"));
+    Ok(warning.inspect(|warning| tracing::warn!("{warning}")))
 }
 
 /// Returns whether the host was removed before this start, and has nothing but its copy of the registry.
