@@ -40,6 +40,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tokio::task::JoinHandle;
 use z4_env::{Clock, Disk, LogLimiter};
@@ -60,6 +61,7 @@ use crate::open::ReplicaOpener;
 use crate::peer_requests::{PeerRequest, PeerResponse};
 use crate::records::{self, FirstState, NewReplica, ReplicaRecords};
 use crate::routing::Router;
+use crate::supervisor::JobSpec;
 
 pub(crate) use transport_handler::TransportHandler;
 use unknown_peers::UnknownPeers;
@@ -212,26 +214,44 @@ impl Cluster {
         }
     }
 
-    /// Runs the controller, pass by pass, until the host stops. Between passes it does not keep the `Cluster` alive.
+    /// Runs the controller and the other jobs of a member, until the host stops.
     pub(crate) async fn live(this: Weak<Self>) {
-        if let Some(cluster) = this.upgrade().filter(|cluster| !cluster.identity().is_member()) {
-            tokio::spawn(joining::seek(Weak::clone(&this)));
-            drop(cluster);
+        let Some(cluster) = this.upgrade() else { return };
+        if !cluster.identity().is_member() {
+            tokio::spawn(cluster.job("join", joining::seek));
         }
 
         // They end with this task.
         let mut helpers = tokio::task::JoinSet::new();
-        helpers.spawn(recovery::keep_in_touch(Weak::clone(&this)));
-        helpers.spawn(recovery::report_incidents(Weak::clone(&this)));
-        helpers.spawn(upgrade::follow(Weak::clone(&this)));
-        helpers.spawn(standby::follow(Weak::clone(&this)));
-        helpers.spawn(Self::follow_leaders(Weak::clone(&this)));
-        if let Some(cluster) = this.upgrade() {
-            helpers.spawn(Arc::clone(&cluster.router).watch_awaited());
-            helpers.spawn(Arc::clone(&cluster.router).watch_links());
-            helpers.spawn(Arc::clone(&cluster.router).keep_registry_fresh());
-        }
+        helpers.spawn(cluster.job("peer-contact", recovery::keep_in_touch));
+        helpers.spawn(cluster.job("incident-reports", recovery::report_incidents));
+        helpers.spawn(cluster.job("upgrade", upgrade::follow));
+        helpers.spawn(cluster.job("standby", standby::follow));
+        helpers.spawn(cluster.job("leader-hints", Self::follow_leaders));
+        let router = Arc::clone(&cluster.router);
+        helpers.spawn(cluster.job("failover", move |_| Arc::clone(&router).watch_awaited()));
+        let router = Arc::clone(&cluster.router);
+        helpers.spawn(cluster.job("link-check", move |_| Arc::clone(&router).watch_links()));
+        let router = Arc::clone(&cluster.router);
+        helpers.spawn(cluster.job("registry-refresh", move |_| Arc::clone(&router).keep_registry_fresh()));
 
+        let controller = cluster.job("controller", Self::run_controller);
+        drop(cluster);
+        controller.await;
+    }
+
+    /// Returns a supervised job that does not keep the `Cluster` alive.
+    fn job<Run: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        name: &'static str,
+        start: impl Fn(Weak<Self>) -> Run + Send + 'static,
+    ) -> BoxFuture<'static, ()> {
+        let this = Arc::downgrade(self);
+        self.router.supervisor.run(JobSpec::new(name), move |_| start(Weak::clone(&this)))
+    }
+
+    /// Runs the controller, pass by pass, until the host stops. Between passes it does not keep the `Cluster` alive.
+    async fn run_controller(this: Weak<Self>) {
         let mut refreshing = None;
         for pass in 0_u32.. {
             let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) else { return };
@@ -261,7 +281,7 @@ impl Cluster {
             if compare && !cluster.comparing.swap(true, Relaxed) {
                 let cluster = Arc::clone(&cluster);
                 tokio::spawn(async move {
-                    cluster.compare_clocks().await;
+                    cluster.router.supervisor.run_once("clocks", cluster.compare_clocks()).await;
                     cluster.comparing.store(false, Relaxed);
                 });
             }
@@ -272,21 +292,21 @@ impl Cluster {
             {
                 let cluster = Arc::clone(&cluster);
                 tokio::spawn(async move {
-                    cluster.ask_disks().await;
+                    cluster.router.supervisor.run_once("disks", cluster.ask_disks()).await;
                     cluster.asking_disks.store(false, Relaxed);
                 });
             }
             if pass.is_multiple_of(INVITED_PASSES) && !cluster.greeting_invited.swap(true, Relaxed) {
                 let cluster = Arc::clone(&cluster);
                 tokio::spawn(async move {
-                    cluster.add_invited().await;
+                    cluster.router.supervisor.run_once("invited-hosts", cluster.add_invited()).await;
                     cluster.greeting_invited.store(false, Relaxed);
                 });
             }
             if pass.is_multiple_of(EMPTIED_PASSES) && !cluster.greeting_missing.swap(true, Relaxed) {
                 let cluster = Arc::clone(&cluster);
                 tokio::spawn(async move {
-                    cluster.add_emptied().await;
+                    cluster.router.supervisor.run_once("emptied-hosts", cluster.add_emptied()).await;
                     cluster.greeting_missing.store(false, Relaxed);
                 });
             }

@@ -45,6 +45,7 @@ mod rescue;
 mod routing;
 mod running;
 mod start;
+mod supervisor;
 
 pub use blocking::run_blocking;
 pub use boot::{OpenedHost, boot, erase, write_identity};
@@ -79,6 +80,7 @@ pub use routing::{
     RouteDestination, RoutedResponse, Router,
 };
 pub use running::{Host, Network};
+pub use supervisor::{JobMonitor, JobResult, JobSpec, Supervisor};
 pub use z4_consensus::ForcedMembership;
 #[doc(hidden)]
 pub use z4_machine::{bug_log, failpoint};

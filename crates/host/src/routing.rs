@@ -42,6 +42,7 @@ use crate::failures::{ELECTION_WAIT, not_leader};
 use crate::first_calls::FirstCalls;
 use crate::local::LocalReplicas;
 use crate::pool::PoolClaim;
+use crate::supervisor::Supervisor;
 use failover::Failover;
 pub use machines::RoutedResponse;
 use peers::RpcHandler;
@@ -125,6 +126,7 @@ pub struct Router {
     /// The functions that other hosts can call, by name.
     offered: RwLock<BTreeMap<String, RpcHandler>>,
     pub(crate) first_calls: FirstCalls,
+    pub(crate) supervisor: Supervisor,
     pub(crate) stopping: AtomicBool,
     /// Whether another host has said that this one was removed. A Raft group does not tell a member that.
     pub(crate) removed: AtomicBool,
@@ -186,6 +188,7 @@ impl Router {
     pub(crate) fn new(local: LocalReplicas, own: HostId, transport: Option<Transport>) -> Self {
         Self {
             local,
+            supervisor: Supervisor::new(own.clone()),
             own,
             transport: RwLock::new(transport.map(Arc::new)),
             routes: Mutex::default(),

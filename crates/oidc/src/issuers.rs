@@ -68,14 +68,16 @@ impl TrustedIssuers {
 
     /// Lets callers of `service` log in, and fetches keys until it stops. Must be called in a tokio runtime.
     pub fn start(self, service: &Service) {
-        for issuer in self.all.clone() {
+        for issuer in &self.all {
             let service = service.clone();
-            tokio::spawn(async move {
-                tokio::select! {
-                    () = issuer.follow(&service) => {}
-                    () = service.stopping() => {}
-                }
-            });
+            service.handle().clone().spawn_job(
+                z4_service::JobSpec::new("oidc-keys"),
+                issuer,
+                move |issuer, _| {
+                    let service = service.clone();
+                    async move { issuer.follow(&service).await }
+                },
+            );
         }
 
         let handle = service.handle().clone();

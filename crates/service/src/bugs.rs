@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use z4_host::JobSpec;
 use z4_host::bug_log::{BugRecord, FailedWork, WorkScope};
 use z4_types::{DurationMs, Millis, ShardId};
 
@@ -51,8 +52,7 @@ pub(crate) static LIST: Rpc<(), Vec<BugSummary>> =
 pub(crate) fn start(service: &Service) {
     LIST.offer(service);
 
-    let service = service.clone();
-    tokio::spawn(async move {
+    service.handle().spawn_job(JobSpec::new("bug-warnings"), service, async |service: Service, _| {
         let mut logged = BTreeSet::new();
         while !service.handle().is_stopping() {
             let recent = service.recent_bugs();

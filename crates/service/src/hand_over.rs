@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
+use tracing::Instrument as _;
 use z4_host::Idempotency;
 use z4_tasks::command::DueTime;
 use z4_tasks::{HandOverOffer, HandOverSender, HandOverSource, OfferResult, SourceCleanup, SourceRow};
@@ -16,7 +17,7 @@ use z4_types::{BucketId, ErrorKind, Failure, Millis, QueueName, reason};
 
 use crate::admission::{Admitted, offers};
 use crate::call::CallContext;
-use crate::refusals::{defect, refused};
+use crate::refusals::{refused, rethrow};
 use crate::rpc::outcome;
 use crate::session::Session;
 use crate::shares::owner_of;
@@ -99,7 +100,8 @@ impl HandOverRelay {
         let slow_ones = self.in_flight.len();
         for offer in offers {
             let session = self.session.clone();
-            self.in_flight.spawn(async move { (offer.queue.clone(), send(session.call(), offer).await) });
+            let sending = async move { (offer.queue.clone(), send(session.call(), offer).await) };
+            self.in_flight.spawn(sending.in_current_span());
         }
         self.take_answers(slow_ones, Instant::now() + ROUND_WAIT).await?;
         Ok(NextHandOverRound::Now)
@@ -110,7 +112,7 @@ impl HandOverRelay {
         while self.in_flight.len() > left
             && let Ok(Some(joined)) = timeout_at(deadline, self.in_flight.join_next()).await
         {
-            let (queue, answer) = joined.map_err(|error| defect(&error.to_string()))?;
+            let (queue, answer) = joined.map_err(rethrow)?;
             let obstacle = match &answer {
                 Ok(taken) => taken.obstacle.as_ref().map(refused),
                 Err(failure) => Some(failure.clone()),

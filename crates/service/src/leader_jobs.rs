@@ -11,38 +11,43 @@ mod queues;
 mod read_ahead;
 mod requeues;
 
-use z4_host::{Error, LeaderContext, applied, reply};
+use z4_host::{Error, JobResult, JobSpec, LeaderContext, applied, reply};
 use z4_registry::Registry;
 use z4_task_shard::{TaskProposal, TaskShard, WriteRequest, policies};
 use z4_tasks::Policies;
-use z4_types::{Index, ShardId, ShardKind};
+use z4_types::{Failure, Index, ShardId, ShardKind};
 
 use crate::service::Service;
 use crate::session::{BuiltinCaller, Session};
 pub(crate) use links::{by_holder, link};
 
 pub(crate) fn start(service: &Service) {
-    fn lead<Job: Future<Output = ()> + Send + 'static>(
+    fn lead<Run: Future<Output: JobResult> + Send + 'static>(
         service: &Service,
-        job: fn(Session, LeaderContext) -> Job,
+        name: &'static str,
+        job: fn(Session, LeaderContext) -> Run,
     ) {
         let session = service.session(BuiltinCaller::Host);
-        service.handle().while_leading(ShardKind::TASKS, move |leadership| job(session.clone(), leadership));
+        service.handle().while_leading(ShardKind::TASKS, JobSpec::new(name), move |leadership| {
+            job(session.clone(), leadership)
+        });
     }
-    lead(service, keep_policies);
-    lead(service, links::courier);
-    lead(service, jobs::run);
-    lead(service, moves::run);
-    tokio::spawn(read_ahead::run(service.clone()));
+    lead(service, "policies", keep_policies);
+    lead(service, "dependencies", links::courier);
+    lead(service, "bucket-jobs", jobs::run);
+    lead(service, "bucket-moves", moves::run);
+    service.handle().spawn_job(JobSpec::new("read-ahead"), service, |service, _| read_ahead::run(service));
 }
 
-async fn keep_policies(session: Session, mut leadership: LeaderContext) {
+async fn keep_policies(session: Session, mut leadership: LeaderContext) -> Result<(), Failure> {
     let mut told = Policies::default();
     loop {
         let wanted = outline(&session.service().handle().registry());
-        if wanted.replace(&told) && tell_policies(session.service(), leadership.shard).await.is_err() {
-            return;
+        if wanted.replace(&told) {
+            session.call().write(tell_policies(session.service(), leadership.shard)).await?;
         }
+        leadership.monitor.succeeded();
+
         told = wanted;
         leadership.registry_changed().await;
     }

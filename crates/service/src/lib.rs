@@ -142,7 +142,8 @@ pub use webhooks::WebhookBackend;
 pub use workers::{ConsumeOptions, HandlerSpec, QueueSources, WORKER_QUEUES_MAX, WorkerSession};
 pub use z4_access::{NameSet, Resource, TargetKind, Verb};
 pub use z4_host::{
-    ClaimPurpose, PoolClaim, PoolKind, PoolPermit, ResourcePool, RetryBackoff, WEBHOOK_CONNECTION_BYTES,
+    ClaimPurpose, JobMonitor, JobSpec, PoolClaim, PoolKind, PoolPermit, ResourcePool, RetryBackoff,
+    WEBHOOK_CONNECTION_BYTES,
 };
 pub use z4_registry::UpgradeCommand;
 pub use z4_task_shard::{

@@ -285,3 +285,11 @@ pub fn defect(what: &str) -> Failure {
 pub(crate) fn has_moved(failure: &Failure) -> bool {
     [reason::BUCKET_MOVED, reason::SHARD_NOT_FOUND].contains(&&*failure.reason)
 }
+
+/// Passes the panic of a job's subtask on to the supervisor. A subtask that was cancelled means that the host stops.
+pub(crate) fn rethrow(error: tokio::task::JoinError) -> Failure {
+    match error.try_into_panic() {
+        Ok(panic) => std::panic::resume_unwind(panic),
+        Err(_) => z4_host::Error::Stopping.into(),
+    }
+}

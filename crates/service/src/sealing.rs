@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use z4_access::AccessCommand;
+use z4_host::JobMonitor;
 use z4_types::{ErrorKind, Failure, reason};
 
 use crate::call::CallContext;
@@ -93,7 +94,7 @@ impl Service {
 }
 
 /// Wraps the keys when the host gets a new secret, and warns of access keys that it cannot open. Never returns.
-pub(crate) async fn keep(service: &Service) {
+pub(crate) async fn keep(service: &Service, monitor: &JobMonitor) {
     let handle = service.handle();
     let session = service.session(BuiltinCaller::Host);
     let mut renewals = handle.tls().expect("the host is secured").renewals();
@@ -106,11 +107,14 @@ pub(crate) async fn keep(service: &Service) {
                 Some(format!("token {}: {}", token.id(), failure.message))
             });
             handle.set_warning("sealing", unreadable);
+            monitor.succeeded();
         } else {
             // An operator takes the next step when nothing warns, so this comes first.
             let early = "the new cluster secret cannot open the sealed secrets yet; keep the old one until this warning is gone";
             handle.set_warning("sealing", Some(early.to_owned()));
-            drop(session.call().wrap_keys(None).await);
+            if let Err(failure) = session.call().wrap_keys(None).await {
+                monitor.record_failure(&failure);
+            }
         }
         drop(timeout(ROUND, renewals.changed()).await);
     }

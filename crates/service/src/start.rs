@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
-use z4_host::HostHandle;
+use z4_host::{HostHandle, JobSpec};
 
 use crate::service::Service;
 use crate::{
@@ -11,8 +11,6 @@ use crate::{
     users,
 };
 
-/// How often the background work of a secured host checks whether the host has stopped.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A new cluster needs a fraction of this to agree on its version.
 const FOUNDING_WAIT: Duration = Duration::from_secs(3);
 const FOUNDING_POLL: Duration = Duration::from_millis(2);
@@ -45,7 +43,7 @@ impl Service {
         survey::start(&service);
         crate::bugs::start(&service);
         if service.is_secured() {
-            tokio::spawn(guard(service.clone()));
+            start_account_jobs(&service);
         }
         service
     }
@@ -71,18 +69,17 @@ impl Service {
 }
 
 /// Follows the users and their quotas until the host stops.
-async fn guard(service: Service) {
-    let stopped = async {
-        while !service.handle().is_stopping() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        () = stopped => {}
-        () = users::follow(&service) => {}
-        () = quotas::keep(&service) => {}
-        () = crate::sealing::keep(&service) => {}
-        () = storage::measure(&service) => {}
-        () = storage::compare(&service) => {}
-    }
+fn start_account_jobs(service: &Service) {
+    let handle = service.handle();
+    handle.spawn_job(JobSpec::new("users"), service, async |service, _| users::follow(&service).await);
+    handle.spawn_job(JobSpec::new("push-quotas"), service, async |service, _| quotas::keep(&service).await);
+    handle.spawn_job(JobSpec::new("storage-quotas"), service, async |service, _| {
+        storage::compare(&service).await
+    });
+    handle.spawn_job(JobSpec::new("storage-usage"), service, async |service, monitor| {
+        storage::measure(&service, &monitor).await
+    });
+    handle.spawn_job(JobSpec::new("sealing").with_own_warning(), service, async |service, monitor| {
+        crate::sealing::keep(&service, &monitor).await
+    });
 }

@@ -46,7 +46,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
-use z4_host::HostHandle;
+use z4_host::{HostHandle, JobSpec};
 use z4_types::{BucketId, BucketSet, ErrorKind, Failure, ShardId};
 
 use crate::call::CallContext;
@@ -70,12 +70,13 @@ pub(crate) fn start(service: &Service) {
     overview::PART.offer(service);
     history_exchange::offer(service);
     types::offer(service);
-    let service = service.clone();
-    tokio::spawn(async move {
-        tokio::select! {
-            () = rounds::run(&service) => {}
-            () = history_exchange::fetch(&service) => {}
-        }
+
+    let handle = service.handle();
+    handle.spawn_job(JobSpec::new("survey"), service, async |service, monitor| {
+        rounds::run(&service, &monitor).await
+    });
+    handle.spawn_job(JobSpec::new("survey-history"), service, async |service, _| {
+        history_exchange::fetch(&service).await
     });
 }
 

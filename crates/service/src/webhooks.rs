@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use tokio::sync::oneshot;
+use tokio::sync::watch;
+use z4_host::JobMonitor;
 use z4_tasks::QueueSettings;
 use z4_tasks::command::SetQueue;
 use z4_types::{Failure, QueueName};
@@ -19,6 +20,11 @@ pub trait WebhookBackend: Send + Sync {
         payer: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Option<String>, Failure>>;
 
-    /// Starts to work on a queue. When `stop` ends, it takes no more tasks, and finishes those that it has.
-    fn start(self: Arc<Self>, queue: QueueName, stop: oneshot::Receiver<()>);
+    /// Works on a queue. When `stop` ends, it takes no more tasks, and finishes those that it has.
+    fn run(
+        self: Arc<Self>,
+        queue: QueueName,
+        stop: watch::Receiver<()>,
+        monitor: JobMonitor,
+    ) -> BoxFuture<'static, ()>;
 }

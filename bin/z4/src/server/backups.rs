@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use z4_backup::{Backup, BackupLocation, EncryptionKey, RATE_DEFAULT};
 use z4_cron::{Expression, Schedule, Zone};
-use z4_host::HostHandle;
+use z4_host::{HostHandle, JobMonitor, JobSpec};
 use z4_ops::BACKUPS_TOPIC;
 use z4_proto::v1::BeginBackupRequest;
 use z4_registry::RegistryCommand;
@@ -76,16 +76,26 @@ impl Scheduler {
     pub(super) fn start(self, service: &Service) {
         let this = Arc::new(self);
         let session = service.session(BuiltinCaller::Host);
-        tokio::spawn(Arc::clone(&this).warn_of_failures(service.handle().clone()));
-        tokio::spawn(Arc::clone(&this).warn_of_predecessor(session.clone()));
-        service.handle().while_leading(ShardKind::REGISTRY, move |_| Arc::clone(&this).run(session.clone()));
+        let handle = service.handle();
+        let state = (Arc::clone(&this), session.clone());
+        handle.spawn_job(JobSpec::new("backup-warnings"), &state, |(this, session), _| {
+            this.warn_of_failures(session.service().handle().clone())
+        });
+        handle.spawn_job(JobSpec::new("earlier-backups"), &state, |(this, session), _| {
+            this.warn_of_predecessor(session)
+        });
+
+        // Our warning outlasts the leadership, and also covers backups that hang.
+        let spec = JobSpec::new("backup").backoff(POLL_INTERVAL, RETRY_PAUSE_MAX).with_own_warning();
+        handle.while_leading(ShardKind::REGISTRY, spec, move |leadership| {
+            Arc::clone(&this).run(session.clone(), leadership.monitor)
+        });
     }
 
-    async fn run(self: Arc<Self>, session: Session) {
+    async fn run(self: Arc<Self>, session: Session, monitor: JobMonitor) {
         let handle = session.service().handle();
-        let mut pause = POLL_INTERVAL;
         loop {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let is_due = self.due_at(handle).is_some_and(|due| due <= handle.wall());
             // A backup by hand goes to another place, and must not hide that this one fails.
             let retries = self.failure.lock().is_some() && self.due_at(handle).is_some();
@@ -93,17 +103,24 @@ impl Scheduler {
                 continue;
             }
 
-            let made = Arc::clone(&self).attempt(session.clone()).await;
-            pause = if matches!(made, Ok(true)) { POLL_INTERVAL } else { (pause * 2).min(RETRY_PAUSE_MAX) };
-            let Err(error) = made else {
-                *self.failure.lock() = None;
-                continue;
-            };
-
-            tracing::error!(%error, "the scheduled backup has failed; it is tried again in {pause:?}");
-            let earlier = self.failure.lock().replace((error.to_string(), handle.wall()));
-            if earlier.is_none() {
-                note(handle, "backup-failed", &error.to_string()).await;
+            match Arc::clone(&self).attempt(session.clone()).await {
+                Ok(true) => {
+                    *self.failure.lock() = None;
+                    monitor.succeeded();
+                }
+                Ok(false) => {
+                    *self.failure.lock() = None;
+                    monitor
+                        .failed(&"skipped, because this cluster is empty and has backups of an earlier life")
+                        .await;
+                }
+                Err(error) => {
+                    let earlier = self.failure.lock().replace((error.to_string(), handle.wall()));
+                    if earlier.is_none() {
+                        note(handle, "backup-failed", &error.to_string()).await;
+                    }
+                    monitor.failed(&error).await;
+                }
             }
         }
     }

@@ -18,7 +18,7 @@ use z4_multiraft::ReplicaFault;
 
 use z4_local_cluster::say;
 use z4_net::Listener;
-use z4_service::Service;
+use z4_service::{JobSpec, Service};
 use z4_types::ErrorKind;
 
 use super::doors::{self, Doors};
@@ -114,7 +114,7 @@ async fn live(mut settings: Settings, purpose: ServerMode, print_ports: bool) ->
 
     let (stop, stopping) = watch::channel(false);
     let calls = Service::start(host.handle().clone(), stopping.clone());
-    tokio::spawn(shortages::warn(calls.clone()));
+    calls.handle().spawn_job(JobSpec::new("shortage-warnings"), &calls, |calls, _| shortages::warn(calls));
     calls.task_metrics().always_count(&settings.metrics_queues);
     if let Some(backups) = backups {
         backups.start(&calls);

@@ -6,30 +6,39 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 use z4_kv::{MalformedBytes, RevisionEvents};
-use z4_service::{KvChangeFeed, KvFeedUpdate, Service, defect};
+use z4_service::{JobMonitor, JobSpec, KvChangeFeed, KvFeedUpdate, Service, defect};
 use z4_types::Failure;
 
 use crate::watch_hub::WatchHub;
 
-/// How long to wait after an error, for example until this host belongs to a cluster.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// How often we check whether this host belongs to a cluster.
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Passes the events of the key-value store to the watch streams of this host, until the host stops.
-pub(crate) async fn run(service: Service, hub: Arc<WatchHub>) {
+pub(crate) fn start(service: &Service, hub: Arc<WatchHub>) {
+    service.handle().spawn_job(JobSpec::new("kv-events"), service, move |service, monitor| {
+        run(service, Arc::clone(&hub), monitor)
+    });
+}
+
+async fn run(service: Service, hub: Arc<WatchHub>, monitor: JobMonitor) -> Result<(), Failure> {
     while !service.is_stopping() {
-        let ended = tokio::select! {
-            ended = follow(&service, &hub) => ended,
-            () = service.stopping() => return,
-        };
-        if let Err(failure) = ended {
-            tracing::debug!(why = failure.message, "this host gets no events of the key-value store now");
-            sleep(RETRY_AFTER).await;
+        if !service.handle().is_joined() || service.key_store().is_err() {
+            monitor.succeeded();
+            sleep(JOIN_POLL_INTERVAL).await;
+            continue;
+        }
+
+        tokio::select! {
+            ended = follow(&service, &hub, &monitor) => ended?,
+            () = service.stopping() => {}
         }
     }
+    Ok(())
 }
 
 /// Passes the events on until something fails. Events from other hosts are fetched only while there are streams.
-async fn follow(service: &Service, hub: &WatchHub) -> Result<(), Failure> {
+async fn follow(service: &Service, hub: &WatchHub, monitor: &JobMonitor) -> Result<(), Failure> {
     let mut feed = KvChangeFeed::open(service).await?;
     while feed.is_here() || !hub.rest() {
         match feed.next().await? {
@@ -38,7 +47,10 @@ async fn follow(service: &Service, hub: &WatchHub) -> Result<(), Failure> {
             }
             KvFeedUpdate::Missed(revision) => hub.miss(revision),
         }
+        monitor.succeeded();
     }
+
+    monitor.succeeded();
     hub.subscribed().await;
     Ok(())
 }

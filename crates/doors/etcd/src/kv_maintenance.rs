@@ -8,16 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
 use z4_kv::{Command, KeyRange, RangeQuery, ReadRequest, ResponseBody, RevisionRetention};
-use z4_service::{GaugeAggregation, KEY_STORE, Metric, MetricReading};
+use z4_service::{GaugeAggregation, JobSpec, KEY_STORE, Metric, MetricReading};
 use z4_types::ShardKind;
 
 use crate::store::Store;
 use crate::watch_hub::WatchHub;
 
-/// How long to wait if the retention could not be set.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long the metrics wait for this host's replica. Prometheus gives up on the whole page after ten seconds.
 const METRICS_WAIT: Duration = Duration::from_secs(2);
 
@@ -34,14 +31,10 @@ impl KvMaintenance {
         let store = self.store.clone();
         self.store.service().handle().while_leading(
             ShardKind::new(KEY_STORE).expect("is valid"),
+            JobSpec::new("kv-retention"),
             move |_| {
                 let store = store.clone();
-                async move {
-                    while store.run(&Command::Retain(retention)).await.is_err() {
-                        sleep(RETRY_AFTER).await;
-                    }
-                    std::future::pending().await
-                }
+                async move { store.run(&Command::Retain(retention)).await.map(drop) }
             },
         );
     }

@@ -87,7 +87,7 @@ pub fn open(port: &mut PortBuilder) -> KvMaintenance {
         status: failures::status,
     });
     let (store, hub) = (Store::new(door), Arc::new(WatchHub::default()));
-    tokio::spawn(feed::run(store.service().clone(), Arc::clone(&hub)));
+    feed::start(store.service(), Arc::clone(&hub));
     json::open(port, &store, &hub);
     health::open(port, &store.own());
     port.exempt(PathRequirement::Tls, [auth::AUTHENTICATE]);

@@ -66,7 +66,6 @@ impl RelayHealth {
     }
 
     pub(crate) fn failed(&self, error: String) {
-        tracing::debug!(error, "the outbox connects again");
         self.0.lock().error = Some(error);
     }
 

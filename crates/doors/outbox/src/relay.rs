@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use z4_service::{BuiltinCaller, HandOverRelay, NextHandOverRound, Service, Session};
+use z4_service::{BuiltinCaller, HandOverRelay, JobMonitor, JobSpec, NextHandOverRound, Service, Session};
 use z4_tasks::SourceCleanup;
 use z4_types::{ErrorKind, Failure};
 
@@ -18,7 +18,7 @@ use crate::database::DatabaseConfig;
 use crate::health::RelayHealth;
 use crate::table::Table;
 
-/// How often a host asks for the turn, and how long it waits after an error.
+/// How often a host asks for the turn.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The pause while rows keep coming. Without it, each row would cost two more commits.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
@@ -49,30 +49,25 @@ struct Relay {
 /// Runs the relay until the host stops, and keeps `health` and the host's warnings up to date.
 pub fn start(config: Config, service: &Service, health: Arc<RelayHealth>) {
     let relay = Arc::new(Relay { config, service: service.clone(), health });
-    tokio::spawn(async move {
-        // A task of its own, so that even a panic ends in a warning.
-        let running = tokio::spawn(Arc::clone(&relay).run());
-        tokio::select! {
-            () = relay.health.warn(&relay.service) => {}
-            () = relay.service.stopping() => {}
-        }
-        running.abort();
+    let handle = service.handle();
+    handle.spawn_job(JobSpec::new("outbox").with_own_warning(), &relay, Relay::run);
+    handle.spawn_job(JobSpec::new("outbox-warnings"), &relay, async |relay: Arc<Relay>, _| {
+        relay.health.warn(&relay.service).await
     });
 }
 
 impl Relay {
-    async fn run(self: Arc<Self>) {
-        // A host that has just started needs a moment, and its first rows should not wait for a second.
-        let mut pause = IDLE_PAUSE;
-        loop {
-            let Err(failure) = self.connect_and_relay().await;
-            self.health.failed(failure.message);
-            sleep(pause).await;
-            pause = (pause * 2).min(INTERVAL);
-        }
+    async fn run(self: Arc<Self>, monitor: JobMonitor) -> Result<(), Failure> {
+        let Err(failure) = tokio::select! {
+            biased;
+            () = self.service.stopping() => return Ok(()),
+            result = self.connect_and_relay(&monitor) => result,
+        };
+        self.health.failed(failure.message.clone());
+        Err(failure)
     }
 
-    async fn connect_and_relay(&self) -> Result<Infallible, Failure> {
+    async fn connect_and_relay(&self, monitor: &JobMonitor) -> Result<Infallible, Failure> {
         // A cluster that may not relay must not become the owner either.
         self.service.session(BuiltinCaller::Host).call().may_hand_over()?;
         let session = match &self.config.user {
@@ -102,6 +97,7 @@ impl Relay {
                 sleep(INTERVAL).await;
             }
             self.health.worked();
+            monitor.succeeded();
         }
     }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use tokio::sync::oneshot;
-use z4_service::{BuiltinCaller, Service, Session, WebhookBackend};
+use tokio::sync::watch;
+use z4_service::{BuiltinCaller, JobMonitor, Service, Session, WebhookBackend};
 use z4_tasks::QueueSettings;
 use z4_tasks::command::SetQueue;
 use z4_types::{Failure, QueueName};
@@ -34,7 +34,12 @@ impl WebhookBackend for Door {
         Box::pin(crate::settings::prepare(self.session.call(), &self.dialer.guard, before, set, payer))
     }
 
-    fn start(self: Arc<Self>, queue: QueueName, stop: oneshot::Receiver<()>) {
-        tokio::spawn(Worker::new(self.session.clone(), Arc::clone(&self.dialer), queue).run(stop));
+    fn run(
+        self: Arc<Self>,
+        queue: QueueName,
+        stop: watch::Receiver<()>,
+        monitor: JobMonitor,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(Worker::new(self.session.clone(), Arc::clone(&self.dialer), queue).run(stop, monitor))
     }
 }

@@ -15,10 +15,13 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use z4_service::{Consumer, ConsumerEvent, Delivery, DeliveryStream, LeaseRecall, Session, SubscribeRequest};
+use tracing::Instrument as _;
+use z4_service::{
+    Consumer, ConsumerEvent, Delivery, DeliveryStream, JobMonitor, LeaseRecall, Session, SubscribeRequest,
+};
 use z4_tasks::command::{AttemptOutput, LeaseVerdict, Settlement};
 use z4_types::{Failure, LeaseToken, QueueName};
 
@@ -31,7 +34,7 @@ use slots::{RequestSlot, RequestSlots};
 
 const CREDIT_TASKS: u32 = 1_000;
 const CREDIT_BYTES: u64 = 16 << 20;
-/// How often a worker looks at what waits: tasks, idle connections, or its way to the leader.
+/// How often a worker looks at what waits: tasks or idle connections.
 const TICK: Duration = Duration::from_millis(100);
 const PUT_OFF: &str =
     "not posted: slow requests fill the share of its receiver, or of the pool webhook_bytes";
@@ -75,10 +78,17 @@ impl Worker {
         }
     }
 
-    pub(crate) async fn run(mut self, mut stop: oneshot::Receiver<()>) {
+    pub(crate) async fn run(mut self, mut stop: watch::Receiver<()>, monitor: JobMonitor) {
         while !self.is_stopping || !self.running.is_empty() {
+            let mut pause = TICK;
             if self.consumer.is_none() {
-                self.consumer = self.connect().await.ok();
+                match self.connect().await {
+                    Ok(consumer) => {
+                        self.consumer = Some(consumer);
+                        monitor.succeeded();
+                    }
+                    Err(failure) => pause = monitor.record_failure(&failure),
+                }
             }
             self.start_attempts();
 
@@ -86,7 +96,7 @@ impl Worker {
                 self.consumer.is_none() || self.lanes.has_waiting() || self.slots.has_idle();
             tokio::select! {
                 biased;
-                _ = &mut stop, if !self.is_stopping => self.stop(),
+                _ = stop.changed(), if !self.is_stopping => self.stop(),
                 Some(finished) = self.running.join_next() => {
                     let (token, slot) = finished.expect("an attempt does not panic");
                     self.leases.remove(&token);
@@ -94,7 +104,7 @@ impl Worker {
                     self.slots.give_back(slot);
                 }
                 arrival = next_arrival(&mut self.consumer) => self.handle(arrival).await,
-                () = sleep(TICK), if must_look_again => {}
+                () = sleep(pause), if must_look_again => {}
             }
         }
 
@@ -202,7 +212,7 @@ impl Worker {
                 skipped.push(attempt.task);
                 return StartResult::Skipped;
             }
-            self.running.spawn(attempt.run(Arc::clone(&self.shared), slot));
+            self.running.spawn(attempt.run(Arc::clone(&self.shared), slot).in_current_span());
             StartResult::Started
         });
 

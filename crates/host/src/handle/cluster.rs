@@ -202,6 +202,7 @@ impl HostHandle {
             ))
         }));
         warnings.extend(self.damage_warnings());
+        warnings.extend(self.supervisor().warnings());
         if let Some(tls) = self.tls() {
             warnings.extend(
                 tls.problem().map(|why| format!("host {host} keeps its previous certificate: {why}")),

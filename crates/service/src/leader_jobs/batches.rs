@@ -5,10 +5,11 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use tokio::time::{Instant, sleep};
+use z4_host::JobMonitor;
 use z4_tasks::{Batch, BatchCommand};
-use z4_types::Failure;
+use z4_types::{ErrorKind, Failure};
 
-use super::jobs::{Job, RETRY};
+use super::jobs::{Job, wait_until_released};
 use crate::batches::BatchApi;
 
 /// The pause between two looks is a tenth of the time since the last news, within these bounds. So a short batch gets
@@ -21,6 +22,8 @@ const PAGE: usize = 100;
 const STEPS_IN_FLIGHT: usize = 16;
 /// How long a shard that does not answer delays the batches that do not need it.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a step. Without it, a few stuck steps would use up the time of their whole page in every look.
+const STEP_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// What a look has found, the least pressing first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,15 +35,29 @@ enum Found {
     Progress,
 }
 
-pub(super) async fn watch(mut job: Job) {
+pub(super) async fn watch(mut job: Job, monitor: JobMonitor) {
     let mut news_at = Instant::now();
     loop {
+        wait_until_released(&job.session, &monitor).await;
         let began = Instant::now();
-        let limit = match look(&job).await {
-            Ok(Found::Progress) => continue,
-            Ok(Found::Waiting) => Some((news_at.elapsed() / 10).min(PAUSE_MAX)),
-            Ok(Found::Nothing) => None,
-            Err(_) => Some(RETRY),
+        let mut batch_failure = None;
+        let found = match look(&job, &mut batch_failure).await {
+            Ok(found) => found,
+            Err(failure) => {
+                monitor.failed(&failure).await;
+                continue;
+            }
+        };
+
+        // The job does not back off for a single batch, because the others must go on.
+        match batch_failure {
+            Some(failure) => _ = monitor.record_failure(&failure),
+            None => monitor.succeeded(),
+        }
+        let limit = match found {
+            Found::Progress => continue,
+            Found::Waiting => Some((news_at.elapsed() / 10).min(PAUSE_MAX)),
+            Found::Nothing => None,
         };
 
         // Every follow-up of the bucket wakes us, and looking at many batches takes long.
@@ -51,8 +68,8 @@ pub(super) async fn watch(mut job: Job) {
     }
 }
 
-async fn look(job: &Job) -> Result<Found, Failure> {
-    job.session.call().may_hand_over()?;
+/// Looks at all batches. If some of them fail, it goes on, and leaves one error in `batch_failure`.
+async fn look(job: &Job, batch_failure: &mut Option<Failure>) -> Result<Found, Failure> {
     let bucket = job.bucket;
     let mut found = Found::Nothing;
     let mut after = None;
@@ -63,7 +80,7 @@ async fn look(job: &Job) -> Result<Found, Failure> {
 
         page.retain(|batch| batch.is_closed || batch.sweeps > 0);
         if !page.is_empty() {
-            found = found.max(take_steps(job.session.call().batches(), page).await);
+            found = found.max(take_steps(job.session.call().batches(), page, batch_failure).await);
         }
         if after.is_none() {
             return Ok(found);
@@ -71,8 +88,11 @@ async fn look(job: &Job) -> Result<Found, Failure> {
     }
 }
 
-async fn take_steps(batches: BatchApi<'_>, page: Vec<Batch>) -> Found {
+async fn take_steps(batches: BatchApi<'_>, page: Vec<Batch>, batch_failure: &mut Option<Failure>) -> Found {
     let hasty = || BatchApi(batches.0.until(batches.0.deadline.sooner(READ_TIMEOUT)));
+    let take_step = |id, step| async move {
+        BatchApi(batches.0.until(batches.0.deadline.sooner(STEP_TIMEOUT))).step(id, step).await
+    };
     let first = hasty().parts(&page).await;
 
     let version = batches.0.handle().registry().upgrade.current.cluster();
@@ -80,13 +100,19 @@ async fn take_steps(batches: BatchApi<'_>, page: Vec<Batch>) -> Found {
     let mut ending = Vec::new();
     let mut unconfirmed = Vec::new();
     for (batch, parts) in page.into_iter().zip(first) {
-        let Ok(parts) = parts else { continue };
+        let parts = match parts {
+            Ok(parts) => parts,
+            Err(failure) => {
+                *batch_failure = Some(failure);
+                continue;
+            }
+        };
         let next = batch.next_steps(&parts, version);
         if next.iter().any(BatchCommand::needs_confirmation) {
             unconfirmed.push((batch.id, next, parts));
             ending.push(batch);
         } else {
-            steps.extend(next.into_iter().map(|step| batches.step(batch.id, step)));
+            steps.extend(next.into_iter().map(|step| take_step(batch.id, step)));
         }
     }
 
@@ -95,11 +121,20 @@ async fn take_steps(batches: BatchApi<'_>, page: Vec<Batch>) -> Found {
     for ((id, next, before), now) in unconfirmed.into_iter().zip(second) {
         if now.is_ok_and(|now| now == before) {
             for step in next {
-                steps.insert(0, batches.step(id, step));
+                steps.insert(0, take_step(id, step));
             }
         }
     }
 
     let results: Vec<_> = stream::iter(steps).buffer_unordered(STEPS_IN_FLIGHT).collect().await;
-    if results.iter().any(Result::is_ok) { Found::Progress } else { Found::Waiting }
+    let mut found = Found::Waiting;
+    for result in results {
+        match result {
+            Ok(()) => found = Found::Progress,
+            // The batch has changed since we read it.
+            Err(failure) if matches!(failure.kind, ErrorKind::Conflict | ErrorKind::NotFound) => {}
+            Err(failure) => *batch_failure = Some(failure),
+        }
+    }
+    found
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::sleep;
-use z4_host::{Idempotency, LeaderContext, Registry, RetryBackoff, reply};
+use z4_host::{Error, Idempotency, JobMonitor, JobSpec, LeaderContext, Registry, RetryBackoff, reply};
 use z4_task_shard::WriteRequest;
 use z4_tasks::command::Command;
 use z4_tasks::{DependencyLinkCommand, DependencyLinkResult, DependencyNotice, DependencyStatuses};
@@ -27,30 +27,45 @@ const LINKS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long to wait after notices were not handled.
 const RETRY: Duration = Duration::from_millis(20);
+/// The longest pause if a shard does not answer.
+const RETRY_MAX: Duration = Duration::from_millis(200);
+/// If a shard that has failed gets no notices for this long, there are none left for it.
+const IDLE_AFTER: Duration = Duration::from_secs(2);
 
 /// Sends the notices of a shard.
-pub(super) async fn courier(session: Session, leadership: LeaderContext) {
-    let shard = leadership.shard;
-    let (mut deliveries, mut busy) = (FuturesUnordered::new(), BTreeMap::<ShardId, BucketSet>::new());
+pub(super) async fn courier(session: Session, leadership: LeaderContext) -> Result<(), Failure> {
+    let LeaderContext { shard, monitor, .. } = leadership;
     let handle = session.service().handle();
+    let mut deliveries = FuturesUnordered::new();
+    let mut busy = BTreeMap::<ShardId, BucketSet>::new();
+
+    // Each target has its own monitor, so that the healthy ones neither hide its failures nor share its back-off.
+    let mut targets = BTreeMap::<ShardId, JobMonitor>::new();
+    let spec = JobSpec::new("dependency-notices").shard(shard).backoff(RETRY, RETRY_MAX);
     loop {
         let (reply, notices) = reply();
         let all_busy = busy.values().fold(BucketSet::NONE, |all, buckets| all.union(buckets));
         handle.router().local.write(shard, WriteRequest::AwaitNotices { busy: Box::new(all_busy), reply });
-        tokio::select! {
-            Some(to) = deliveries.next() => drop(busy.remove(&to)),
-            notices = notices => {
-                let (Ok(Ok(notices)), registry) = (notices, handle.registry()) else { return };
-                for (to, notices) in by_holder(&registry, notices, |notice| notice.to) {
-                    let buckets = registry.buckets.of(to).chain(notices.iter().map(|notice| notice.to)).collect();
-                    // If a bucket has just moved to `to`, a batch may still be on its way there. These notices wait for
-                    // it.
-                    if busy.insert(to, buckets).is_none() {
-                        deliveries.push(deliver(&session, shard, to, notices));
-                    }
-                }
+        let notices = tokio::select! {
+            Some(to) = deliveries.next() => {
+                busy.remove(&to);
+                continue;
+            }
+            () = sleep(IDLE_AFTER), if targets.values().any(JobMonitor::is_failing) => Vec::new(),
+            notices = monitor.wait_for_work(notices) => notices.unwrap_or(Err(Error::Stopping))?,
+        };
+        monitor.succeeded();
+
+        let registry = handle.registry();
+        for (to, notices) in by_holder(&registry, notices, |notice| notice.to) {
+            let buckets = registry.buckets.of(to).chain(notices.iter().map(|notice| notice.to)).collect();
+            // If a bucket has just moved to `to`, a batch may still be on its way there. These notices wait for it.
+            if busy.insert(to, buckets).is_none() {
+                let target = targets.entry(to).or_insert_with(|| handle.supervisor().monitor(spec.clone()));
+                deliveries.push(deliver(&session, target.clone(), shard, to, notices));
             }
         }
+        targets.retain(|to, target| busy.contains_key(to) || !target.is_failing());
     }
 }
 
@@ -88,20 +103,33 @@ pub(crate) async fn link(
         let why = format!(
             "nothing was created: task {task} in `after` is in shard {shard}, which does not answer; retry"
         );
-        call.pause(&mut pauses, z4_host::Error::Peer(ErrorKind::Unavailable, why).into()).await?;
+        call.pause(&mut pauses, Error::Peer(ErrorKind::Unavailable, why).into()).await?;
     }
 }
 
 /// Sends notices of the shard `from`, and deletes those that were handled. Returns `to`.
-async fn deliver(session: &Session, from: ShardId, to: ShardId, notices: Vec<DependencyNotice>) -> ShardId {
-    let is_forgotten = match step(session.call(), to, DependencyLinkCommand::Notify(notices)).await {
+async fn deliver(
+    session: &Session,
+    monitor: JobMonitor,
+    from: ShardId,
+    to: ShardId,
+    notices: Vec<DependencyNotice>,
+) -> ShardId {
+    let result = match step(session.call(), to, DependencyLinkCommand::Notify(notices)).await {
         Ok(DependencyLinkResult::Handled(handled)) if !handled.is_empty() => {
-            step(session.call(), from, DependencyLinkCommand::Forget(handled)).await.is_ok()
+            step(session.call(), from, DependencyLinkCommand::Forget(handled)).await.map(drop)
         }
-        _ => false,
+        // Their bucket is moving, or they are quarantined. A longer back-off would delay other tenants' notices.
+        Ok(_) => {
+            sleep(RETRY).await;
+            Ok(())
+        }
+        Err(failure) => Err(failure),
     };
-    if !is_forgotten {
-        sleep(RETRY).await;
+
+    match result {
+        Ok(()) => monitor.succeeded(),
+        Err(failure) => monitor.failed(&format!("cannot notify shard {to}: {failure}")).await,
     }
     to
 }

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use z4_env::LogLimiter;
-use z4_host::{Error, Idempotency, LeaderContext, reply};
+use z4_host::{Error, Idempotency, JobMonitor, LeaderContext, reply};
 use z4_registry::{BucketMove, RegistryCommand};
 use z4_task_shard::{BucketMover, MoveAction, MoveResult};
 use z4_tasks::{MoveCommand, MoveOperation};
@@ -19,37 +18,36 @@ use crate::session::Session;
 const STEP_ROWS: u32 = 512;
 /// How long it usually takes until this host's copy of the registry shows a change.
 const REGISTRY_LAG: Duration = Duration::from_millis(5);
-/// How often the log says that a move is held up.
-const WARNING_GAP: Duration = Duration::from_secs(10);
-
 /// How often a move that cannot begin yet is looked at again.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long the standby may take to catch up before it is asked again, and the pause after a failure.
+/// How long the standby may take to catch up before it is asked again.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(60);
-const STANDBY_RETRY: Duration = Duration::from_secs(1);
 
 /// Carries out the moves whose source is this shard.
-pub(super) async fn run(session: Session, mut leadership: LeaderContext) {
+pub(super) async fn run(session: Session, mut leadership: LeaderContext) -> Result<(), Failure> {
     let (handle, shard) = (session.service().handle(), leadership.shard);
     loop {
         let registry = handle.registry();
         if let Some(order) = registry.buckets.current_move().filter(|order| order.from == shard) {
-            carry_out(&session, *order).await;
+            carry_out(&session, &leadership.monitor, *order).await;
             sleep(REGISTRY_LAG).await;
         } else if let Some(next) = registry.next_move().filter(|next| next.from == shard) {
-            sleep(if begin(session.call(), next).await { REGISTRY_LAG } else { POLL_INTERVAL }).await;
+            let has_begun = begin(session.call(), next).await?;
+            leadership.monitor.succeeded();
+            sleep(if has_begun { REGISTRY_LAG } else { POLL_INTERVAL }).await;
         } else {
+            leadership.monitor.succeeded();
             leadership.registry_changed().await;
         }
     }
 }
 
 /// Begins a part of the move `next`. Returns whether it has.
-async fn begin(call: CallContext<'_>, next: BucketMove) -> bool {
+async fn begin(call: CallContext<'_>, next: BucketMove) -> Result<bool, Failure> {
     // A move cannot be called off, so it does not begin before the target works.
     if call.handle().leader(next.to).is_none() {
-        return false;
+        return Ok(false);
     }
     let chosen = call
         .handle()
@@ -57,31 +55,36 @@ async fn begin(call: CallContext<'_>, next: BucketMove) -> bool {
         .local
         .look_at(next.from, move |driver| BucketMover::choose(next, driver))
         .await;
-    let Ok(Some(begin)) = chosen else { return false };
-    call.handle().change(RegistryCommand::Buckets(begin)).await.is_ok()
+    let Some(begin) = chosen? else { return Ok(false) };
+    call.handle().change(RegistryCommand::Buckets(begin)).await?;
+    Ok(true)
 }
 
-async fn carry_out(session: &Session, order: BucketMove) {
-    let (BucketMove { from, to, buckets, .. }, started) = (order, Instant::now());
-    let (mut mover, warnings) = (BucketMover::new(order, STEP_ROWS), LogLimiter::new(WARNING_GAP));
+async fn carry_out(session: &Session, monitor: &JobMonitor, order: BucketMove) {
+    let BucketMove { from, to, buckets, .. } = order;
+    let mut mover = BucketMover::new(order, STEP_ROWS);
     let mut may_delete = false;
     while let Some(action) = mover.action().filter(|_| session.service().handle().leads(from)) {
         if !may_delete
             && matches!(action, MoveAction::Source(MoveCommand { step: MoveOperation::Delete(_), .. }))
         {
-            wait_for_standby(session, order).await;
+            wait_for_standby(session, monitor, order).await;
             may_delete = true;
         }
 
         let began = Instant::now();
         let result = timeout(mover.timeout(), act(session.call(), order, action)).await;
-        let result = result.unwrap_or_else(|_| Err(Error::Unknown.into())).unwrap_or_else(|error| {
-            if warnings.allow(started.elapsed().as_nanos() as u64).is_some() {
-                tracing::warn!(%buckets, %from, %to, %error, "a step of moving buckets has failed; it is repeated");
+        let result = result.unwrap_or_else(|_| Err(Error::Unknown.into()));
+        match &result {
+            // The mover chooses its own pauses, because the buckets may be closed meanwhile.
+            Err(error) => {
+                _ = monitor
+                    .record_failure(&format_args!("cannot move buckets {buckets} to shard {to}: {error}"))
             }
-            MoveResult::Failed
-        });
-        let rest = mover.done(result, began.elapsed());
+            Ok(_) => monitor.succeeded(),
+        }
+
+        let rest = mover.done(result.unwrap_or(MoveResult::Failed), began.elapsed());
         if !rest.is_zero() {
             sleep(rest).await;
         }
@@ -90,17 +93,16 @@ async fn carry_out(session: &Session, order: BucketMove) {
 
 /// Waits until the standby has the target's copy. If it got the source's deletion first, a takeover would lose tasks of
 /// any age. The target serves the buckets meanwhile.
-async fn wait_for_standby(session: &Session, BucketMove { from, to, buckets, .. }: BucketMove) {
-    let started = Instant::now();
-    let warnings = LogLimiter::new(WARNING_GAP);
+async fn wait_for_standby(
+    session: &Session,
+    monitor: &JobMonitor,
+    BucketMove { to, buckets, .. }: BucketMove,
+) {
     while !matches!(
         timeout(STANDBY_TIMEOUT, session.service().handle().wait_for_standby(to)).await,
         Ok(Ok(()))
     ) {
-        if warnings.allow(started.elapsed().as_nanos() as u64).is_some() {
-            tracing::warn!(%buckets, %from, %to, "a move of buckets waits for the standby; see `z4t status`");
-        }
-        sleep(STANDBY_RETRY).await;
+        monitor.failed(&format!("the move of buckets {buckets} to shard {to} waits for the standby")).await;
     }
 }
 

@@ -1,15 +1,14 @@
 //! Starts and stops the work that the queues of a bucket ask for: their webhooks, and their requeues.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::time::sleep;
-use z4_host::{Error, PoolClaim};
+use z4_host::{Error, JobMonitor, JobSpec, PoolClaim};
 use z4_types::{Failure, QueueName};
 
-use super::jobs::{Job, RETRY};
+use super::jobs::Job;
 use crate::rpc::RpcContext;
 
 /// Nothing wakes us when a queue is deleted or its bucket has left. Work that goes on for this long does no harm.
@@ -23,14 +22,19 @@ enum Work {
     Requeue(u64),
 }
 
-pub(super) async fn supervise(mut job: Job) {
+pub(super) async fn run(mut job: Job, monitor: JobMonitor) {
     // Dropping a sender stops its work. So does the end of our leadership, which drops this future.
-    let mut running = BTreeMap::<(QueueName, Work), oneshot::Sender<()>>::new();
+    let mut running = BTreeMap::<(QueueName, Work), watch::Sender<()>>::new();
     loop {
-        let Ok(wanted) = wanted(&job).await else {
-            sleep(RETRY).await;
-            continue;
+        let wanted = match wanted(&job).await {
+            Ok(wanted) => wanted,
+            // Returning the error would stop the work that is running.
+            Err(failure) => {
+                monitor.failed(&failure).await;
+                continue;
+            }
         };
+        monitor.succeeded();
 
         let mut before = std::mem::take(&mut running);
         for key in wanted {
@@ -69,24 +73,45 @@ async fn wanted(job: &Job) -> Result<Vec<(QueueName, Work)>, Failure> {
     }
 }
 
-fn start(job: &Job, (queue, work): (QueueName, Work)) -> oneshot::Sender<()> {
-    let (stop, mut stopped) = oneshot::channel();
-    let session = job.session.clone();
-    let turns = Arc::clone(&job.turns);
-    tokio::spawn(async move {
-        // A host can lead before its doors are open.
-        let mut webhooks = session.service().0.webhooks.subscribe();
-        let ready = async { webhooks.wait_for(Option::is_some).await.ok()?.clone() };
-        match work {
-            Work::Webhook => tokio::select! {
-                _ = &mut stopped => {}
-                Some(webhooks) = ready => webhooks.start(queue, stopped),
-            },
-            Work::Requeue(id) => tokio::select! {
-                _ = stopped => {}
-                () = super::requeues::run(&session, &turns, queue, id) => {}
-            },
-        }
-    });
+fn start(job: &Job, (queue, work): (QueueName, Work)) -> watch::Sender<()> {
+    let (stop, stopped) = watch::channel(());
+    let name = match work {
+        Work::Webhook => "webhook",
+        Work::Requeue(_) => "requeue",
+    };
+    let spec = JobSpec::new(name).shard(job.shard).queue(queue.clone());
+
+    let supervisor = job.session.service().handle().supervisor();
+    let job = job.clone();
+    tokio::spawn(
+        supervisor
+            .run(spec, move |monitor| carry_out(job.clone(), queue.clone(), work, stopped.clone(), monitor)),
+    );
     stop
+}
+
+async fn carry_out(
+    job: Job,
+    queue: QueueName,
+    work: Work,
+    mut stopped: watch::Receiver<()>,
+    monitor: JobMonitor,
+) -> Result<(), Failure> {
+    if let Work::Requeue(id) = work {
+        return tokio::select! {
+            biased;
+            _ = stopped.changed() => Ok(()),
+            result = super::requeues::run(&job, &monitor, &queue, id) => result,
+        };
+    }
+
+    // A host can lead before its doors are open.
+    let mut webhooks = job.session.service().0.webhooks.subscribe();
+    let ready = async { webhooks.wait_for(Option::is_some).await.ok()?.clone() };
+    tokio::select! {
+        biased;
+        _ = stopped.changed() => {}
+        Some(webhooks) = ready => webhooks.run(queue, stopped, monitor).await,
+    }
+    Ok(())
 }

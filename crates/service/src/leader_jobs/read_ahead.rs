@@ -14,8 +14,9 @@ use tokio::time::{MissedTickBehavior, interval};
 use z4_host::{PinnedRows, ReadFreshness, ReadView, applied};
 use z4_task_shard::{ShardRowsRef, TaskShard, ViewRows};
 use z4_tasks::bodies_coming_due;
-use z4_types::{DurationMs, Index, Millis, QueueName, ShardId, ShardKind};
+use z4_types::{DurationMs, Failure, Index, Millis, QueueName, ShardId, ShardKind};
 
+use crate::refusals::rethrow;
 use crate::service::Service;
 
 const ROUND: std::time::Duration = std::time::Duration::from_millis(500);
@@ -48,16 +49,17 @@ struct Loaded {
 }
 
 /// Runs until the host stops.
-pub(super) async fn run(service: Service) {
+pub(super) async fn run(service: Service) -> Result<(), Failure> {
     let (mut loaded, mut rounds) = (BTreeMap::new(), interval(ROUND));
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !service.handle().is_stopping() {
         rounds.tick().await;
         let wanted = wanted(&service).await;
         if !wanted.is_empty() || !loaded.is_empty() {
-            loaded = z4_host::run_blocking(move || load(wanted, loaded)).await.unwrap_or_default();
+            loaded = z4_host::run_blocking(move || load(wanted, loaded)).await.map_err(rethrow)?;
         }
     }
+    Ok(())
 }
 
 async fn wanted(service: &Service) -> Vec<QueueToLoad> {

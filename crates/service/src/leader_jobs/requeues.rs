@@ -6,14 +6,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
-use z4_host::Idempotency;
+use z4_host::{Idempotency, JobMonitor};
 use z4_tasks::command::Command;
 use z4_tasks::{ListFilter, RequeueCommand, RequeueJob, RequeueRequest, RequeueState, TaskInfo};
 use z4_types::{ErrorKind, Failure, QueueName, TaskState, TaskStates, labels};
 
-use super::jobs::RETRY;
+use super::jobs::{Job, wait_until_released};
 use crate::admission::{Admitted, Proposable, TaskMove};
 use crate::refusals::accepted;
 use crate::rpc::outcome;
@@ -23,18 +22,20 @@ use crate::tasks::{DueFilter, TaskListQuery};
 const PAGE_MAX: u64 = 200;
 /// With a rate, so many pages go in a second.
 const PAGES_PER_SECOND: u64 = 10;
-const ARRIVAL_POLL: Duration = Duration::from_millis(10);
+const ARRIVAL_POLL_MIN: Duration = Duration::from_millis(10);
+const ARRIVAL_POLL_MAX: Duration = Duration::from_millis(200);
 
 /// Returns when the requeue has ended, or its queue is gone.
-pub(super) async fn run(session: &Session, turns: &Semaphore, queue: QueueName, id: u64) {
-    while send_all(session, turns, &queue, id).await.is_err_and(|failure| failure.kind != ErrorKind::NotFound)
-    {
-        sleep(RETRY).await;
+pub(super) async fn run(job: &Job, monitor: &JobMonitor, queue: &QueueName, id: u64) -> Result<(), Failure> {
+    wait_until_released(&job.session, monitor).await;
+    match send_all(job, monitor, queue, id).await {
+        Err(failure) if failure.kind == ErrorKind::NotFound => Ok(()),
+        result => result,
     }
 }
 
-async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u64) -> Result<(), Failure> {
-    session.call().may_hand_over()?;
+async fn send_all(job: &Job, monitor: &JobMonitor, queue: &QueueName, id: u64) -> Result<(), Failure> {
+    let Job { session, turns, .. } = job;
     let requeues = session.call().queues().setup(queue).await?.config.requeues;
     let Some(requeue) = requeues.into_iter().find(|requeue| requeue.id == id) else { return Ok(()) };
     if requeue.order.user.is_some() {
@@ -85,6 +86,7 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
         if !tasks.is_empty() {
             let expected = moved + tasks.len() as u64;
             moved = take_step(session, queue, Admitted::requeue(queue.clone(), id, tasks)).await?.moved;
+            monitor.succeeded();
 
             // The shard skips tasks with dependents, but also those that a consumer has just taken.
             if moved < expected && state == RequeueState::Done {
@@ -95,7 +97,8 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
             }
         }
         while session.call().queues().counts(queue).await?.stats.outgoing > 0 {
-            sleep((began.elapsed() / 2).clamp(ARRIVAL_POLL, RETRY)).await;
+            monitor.succeeded();
+            sleep((began.elapsed() / 2).clamp(ARRIVAL_POLL_MIN, ARRIVAL_POLL_MAX)).await;
         }
 
         if token.is_empty() {

@@ -73,7 +73,7 @@ struct Payer {
 }
 
 /// Measures round by round.
-pub(crate) async fn measure(service: &Service) {
+pub(crate) async fn measure(service: &Service, monitor: &z4_host::JobMonitor) {
     let mut all = BTreeMap::<ShardId, Census>::new();
     loop {
         let accounts = limited(service);
@@ -86,12 +86,17 @@ pub(crate) async fn measure(service: &Service) {
 
         let began = Instant::now();
         let mut before = std::mem::take(&mut all);
+        let mut failure = None;
         for (shard, area) in led {
             let census = std::mem::take(before.entry(shard).or_default());
             match round(service, (shard, area), census, accounts.clone()).await {
                 Ok(census) => drop(all.insert(shard, census)),
-                Err(error) => tracing::debug!(%shard, %error, "cannot measure what users store"),
+                Err(error) => failure = Some(format!("cannot measure shard {shard}: {error}")),
             }
+        }
+        match failure {
+            Some(failure) => _ = monitor.record_failure(&failure),
+            None => monitor.succeeded(),
         }
 
         // Numbers that we no longer keep up to date must neither be reported nor stop a schedule.

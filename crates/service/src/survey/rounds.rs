@@ -17,9 +17,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use z4_host::{Error, HostHandle, ReadFreshness, Registry, applied};
+use z4_host::{Error, HostHandle, JobMonitor, ReadFreshness, Registry, applied};
 use z4_task_shard::{ShardRowsRef, TaskShard};
-use z4_types::{BucketId, BucketSet, Index, Millis, ReplicaFault, ShardId, Term};
+use z4_types::{BucketId, BucketSet, Failure, Index, Millis, ReplicaFault, ShardId, Term};
 
 use super::history::{RecordResult, ReplicaSample};
 use super::history_exchange::ASKS_MAX;
@@ -27,6 +27,7 @@ use super::holders;
 use super::pace::SurveyDemand;
 use super::queue_metrics::{ShardSurvey, SurveyTime};
 use super::table::{Surveys, WatchedShard};
+use crate::refusals::rethrow;
 use crate::service::Service;
 
 /// How often we check whether it is time for a round, and whether the host has stopped.
@@ -76,7 +77,7 @@ struct Progress {
 }
 
 /// Makes rounds until the host stops.
-pub(super) async fn run(service: &Service) {
+pub(super) async fn run(service: &Service, monitor: &JobMonitor) -> Result<(), Failure> {
     let (handle, surveys) = (service.handle(), &service.0.surveys);
     let (mut registry, mut replicas) = (Arc::new(Registry::unknown()), Vec::new());
     loop {
@@ -85,9 +86,11 @@ pub(super) async fn run(service: &Service) {
             replicas = plan(service, &registry, replicas);
         }
         let (began, clock) = (Instant::now(), handle.wall());
-        let Ok((read, reading_cost)) = read(handle, replicas).await else { return };
+        let (read, reading_cost) = read(handle, replicas).await?;
         let recording = z4_host::run_blocking(move || record(read, began, clock));
-        let Ok((recorded, is_unsettled, recording_cost)) = recording.await else { return };
+        let (recorded, is_unsettled, recording_cost) = recording.await.map_err(rethrow)?;
+        monitor.succeeded();
+
         replicas = recorded;
         let cost = reading_cost + recording_cost;
         tracing::trace!(?reading_cost, ?recording_cost, "surveyed the queues");
@@ -99,7 +102,7 @@ pub(super) async fn run(service: &Service) {
         sleep((pace.cost() * REST_FACTOR).max(unready_rest)).await;
         while timeout(POLL_INTERVAL, surveys.wanted.notified()).await.is_err() {
             if handle.is_stopping() {
-                return;
+                return Ok(());
             }
             let is_watched = surveys.asked_at.lock().is_some_and(|at| at.elapsed() < WATCHED_FOR);
             // A new replica should fetch the past at once, before the other hosts are restarted too.
