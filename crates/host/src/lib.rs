@@ -76,7 +76,7 @@ pub use registry_shard::{PublishedRegistry, change_registry};
 pub use request::CommandRequest;
 pub use rescue::{Reachability, RescueAction, SurvivingReplica};
 pub use routing::{
-    Idempotency, LongPollSlots, ResponseStream, RetryBackoff, RetryState, Route, RouteAttempt,
+    CallLabels, Idempotency, LongPollSlots, ResponseStream, RetryBackoff, RetryState, Route, RouteAttempt,
     RouteDestination, RoutedResponse, Router,
 };
 pub use running::{Host, Network};

@@ -14,6 +14,7 @@
 //!
 //! Sources: ADR-0030.
 
+mod call_log;
 mod failover;
 mod fetched_registry;
 mod links;
@@ -43,6 +44,8 @@ use crate::first_calls::FirstCalls;
 use crate::local::LocalReplicas;
 use crate::pool::PoolClaim;
 use crate::supervisor::Supervisor;
+pub use call_log::CallLabels;
+use call_log::CallLog;
 use failover::Failover;
 pub use machines::RoutedResponse;
 use peers::RpcHandler;
@@ -83,6 +86,8 @@ pub struct Route<'a> {
     pub room: Option<&'a LongPollSlots>,
     /// Whose shares the call uses, here and on the host that answers it.
     pub claim: PoolClaim,
+    /// What the log says about the call if it is delayed or fails.
+    pub labels: CallLabels<'a>,
     who: EligibleReplicas,
 }
 
@@ -113,6 +118,7 @@ pub struct Router {
     routes: Mutex<Routes>,
     failover: Failover,
     links: Mutex<links::LinkTable>,
+    call_log: CallLog,
     /// See [`Router::has_outdated_registry`].
     is_registry_outdated: AtomicBool,
     /// The leaders of shards that have no replica here, as replica ids. Other hosts have reported them.
@@ -173,6 +179,7 @@ impl Route<'_> {
             deadline,
             room: None,
             claim: PoolClaim::NO_USER,
+            labels: CallLabels::default(),
             who: EligibleReplicas::Leader,
         }
     }
@@ -194,6 +201,7 @@ impl Router {
             routes: Mutex::default(),
             failover: Failover::default(),
             links: Mutex::default(),
+            call_log: CallLog::default(),
             is_registry_outdated: AtomicBool::new(false),
             reported_leaders: RwLock::default(),
             offered: RwLock::default(),
@@ -249,7 +257,12 @@ impl Router {
                     self.await_attempt(route, &at, until, attempt).await
                 };
                 let error = match attempted {
-                    Some(Ok(answer)) => return Ok((answer, at)),
+                    Some(Ok(answer)) => {
+                        if last.is_some() || !pauses.total.is_zero() {
+                            self.log_delayed(&route, began.elapsed(), at.host.as_ref(), last.as_ref());
+                        }
+                        return Ok((answer, at));
+                    }
                     Some(Err(error)) => error,
                     // The earlier failure says more than that the time is over.
                     None if route.repeat == Idempotency::Reads => last.take().unwrap_or(Error::Expired),
@@ -293,6 +306,8 @@ impl Router {
                 Err(error) => break error,
             }
         };
+
+        self.log_failed(&route, began.elapsed(), &error);
 
         // If any attempt may have been done, the caller must hear that, whatever the last error was.
         Err(retries.give_up(error))

@@ -26,8 +26,8 @@ use z4_tasks::command::Command;
 use z4_tasks::outcome::CommandOutcome;
 use z4_tasks::{Tenant, decode};
 use z4_types::{
-    BucketId, BucketSet, ClusterVersion, Failure, HostId, Millis, QueueName, ReplicaFault, ShardId,
-    with_wire_version,
+    BucketId, BucketSet, ClusterVersion, Failure, HostId, Millis, QueueName, ReplicaFault, RequestId,
+    ShardId, with_wire_version,
 };
 
 use crate::admission::{Admitted, EncodedCommand, Proposable};
@@ -77,6 +77,9 @@ pub(crate) struct Proposal {
     /// The memory that this host has reserved for it.
     #[serde(skip)]
     pub(crate) held: Option<Arc<PoolPermit>>,
+    /// The request id of a push, or of its first task. Only the log needs it.
+    #[serde(skip)]
+    pub(crate) request: Option<RequestId>,
 }
 
 static PROPOSE: Rpc<Proposal, CommandOutcome> =
@@ -193,10 +196,11 @@ impl CallContext<'_> {
     /// Runs an RPC wherever `route` leads. `arguments` is called for each attempt.
     pub(crate) async fn run<A: RpcMessage, R: RpcMessage>(
         self,
-        route: Route<'_>,
+        mut route: Route<'_>,
         rpc: &Rpc<A, R>,
         arguments: impl Fn() -> A + Sync,
     ) -> Result<R, Failure> {
+        route.labels.rpc = Some(rpc.name);
         let response = Mutex::new(None);
         let attempt = |at| -> BoxFuture<'_, Result<(), Error>> {
             let running = rpc.run_for(route.claim, self.service(), at, arguments());
@@ -258,6 +262,9 @@ impl CallContext<'_> {
     ) -> Result<T, Failure> {
         let mut route = self.route(to, repeat);
         route.claim.purpose = proposal.purpose();
+        route.labels.queue = proposal.due_now.as_ref().map(|(queue, _)| queue);
+        route.labels.request = proposal.request.as_ref();
+
         let outcome = self.run(route, &PROPOSE, || proposal.clone()).await?;
         take(outcome).ok_or_else(|| defect("a shard has given the answer to another command"))
     }
@@ -316,6 +323,7 @@ impl Proposal {
             weight: None,
             tenant: None,
             held: None,
+            request: None,
         }
     }
 

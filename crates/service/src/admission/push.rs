@@ -91,6 +91,7 @@ impl<'a> CallContext<'a> {
             weight: Some((bytes, false)),
             tenant: self.session.account()?.tenant.clone(),
             held: Some(held),
+            request: request.or_else(|| tasks.first()?.request),
         })
     }
 }
