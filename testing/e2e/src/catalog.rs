@@ -72,6 +72,8 @@ pub(crate) enum Test {
     Crash,
     /// Connect 1,200 workers, fill a host, and kill their leader. With --long: 20,000, and a release build.
     Fleet,
+    /// Check small containers, the memory of streams, and stuck background jobs. Needs user namespaces.
+    Resources,
     /// Search for the most expensive request to each door. With --long: over a million tasks and keys.
     Costs,
     /// Read the recorded data and backups of all releases.
@@ -161,8 +163,8 @@ impl Test {
             Conformance | Python | Logins | Disasters | Rescue | Report | Damage | Containment | Backup
             | Shipped | Etcdctl | Gateway | Secured | Upgrade | Outbox | Sqs | Webhooks | Django
             | Coredns | Crash | Costs | Releases | Sql => Some(Suite::Quick),
-            Progress | Browser | Monitoring | Mistakes | Lives | Standby | Stalls | Salvage | Packages
-            | Neighbours | Clients | Fleet => Some(Suite::Extended),
+            Progress |             Browser | Monitoring | Mistakes | Lives | Standby | Stalls | Salvage | Packages | Neighbours
+            | Clients | Fleet | Resources => Some(Suite::Extended),
             Mixed | RealUpgrade | Json | Million | Accounts | Kubernetes | Migration | Patroni
             | SqlClients | SqlCorpus | EtcdClients | SqsClients | CeleryFaults | CeleryVersions
             | CelerySuite | Airflow | Batch | Walk | Starts | Shop => Some(Suite::Slow),

@@ -35,6 +35,7 @@ mod previous_release;
 mod pushers;
 mod recovery;
 mod report;
+mod resources;
 mod runner;
 mod scripts;
 mod secured;

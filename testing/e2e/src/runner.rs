@@ -67,6 +67,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Crash => crash::run(programs, hosts.unwrap_or(1), rounds.get(), seed, long),
         Test::Batch => block_on(batch::run(programs, long, more)),
         Test::Fleet => block_on(fleet::run(programs, long, more)),
+        Test::Resources => block_on(crate::resources::run(programs, more)),
         Test::Costs => block_on(costs::run(programs, long, arguments.minutes, seed)),
         Test::Walk => cluster::walk_processes(programs, hosts.unwrap_or(3)),
         Test::Compose => cluster::walk_containers(programs),
