@@ -42,6 +42,15 @@ pub struct FilesystemSpace {
     pub filesystem: u64,
 }
 
+/// What tells a file from a copy of it. A field is None if the system does not provide it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FileOrigin {
+    /// When the file was created. This survives a rename, a reboot and a block-level snapshot, but not `cp` or `tar`.
+    pub created_ns: Option<u64>,
+    /// The running kernel, the device and the inode. No two files share these, but a reboot changes them.
+    pub location: Option<String>,
+}
+
 /// An open file. Each read and write names its position in the file, so `&self` is enough.
 #[expect(clippy::len_without_is_empty, reason = "a length may fail to be read; it is no collection")]
 pub trait File: Send + Sync {
@@ -115,6 +124,10 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// `NotFound`, `AlreadyExists`, or any error of the system.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
+    /// Returns as much as is known about the origin of a file.
+    fn origin(&self, _path: &Path) -> FileOrigin {
+        FileOrigin::default()
+    }
     /// Creates a directory and its parents, and makes their names durable.
     ///
     /// # Errors

@@ -25,8 +25,8 @@ pub mod thread;
 pub use clock::{Clock, MovableClock, RealClock};
 pub use cpu::share_cpu;
 pub use disk::{
-    DirLock, Disk, DiskWaitTime, File, FilesystemSpace, IoPriority, IoPriorityHandle, MemoryDisk, OpenMode,
-    RealDisk,
+    DirLock, Disk, DiskWaitTime, File, FileOrigin, FilesystemSpace, IoPriority, IoPriorityHandle, MemoryDisk,
+    OpenMode, RealDisk,
 };
 pub use log_limiter::LogLimiter;
 pub use net::{Frame, PeerNetwork};

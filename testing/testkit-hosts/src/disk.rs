@@ -11,7 +11,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use z4_env::{DirLock, Disk, File, FilesystemSpace, OpenMode, RealDisk};
+use z4_env::{DirLock, Disk, File, FileOrigin, FilesystemSpace, OpenMode, RealDisk};
 
 /// A [`RealDisk`] whose syncs return immediately.
 pub(crate) struct UnsyncedDisk;
@@ -21,6 +21,10 @@ struct UnsyncedFile(Arc<dyn File>);
 impl Disk for UnsyncedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         Ok(Arc::new(UnsyncedFile(RealDisk.open(path, mode)?)))
+    }
+
+    fn origin(&self, path: &Path) -> FileOrigin {
+        RealDisk.origin(path)
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

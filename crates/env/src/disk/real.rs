@@ -7,9 +7,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use super::{DirLock, Disk, DiskWaitTime, File, FilesystemSpace, IoPriorityHandle, OpenMode};
+use super::{DirLock, Disk, DiskWaitTime, File, FileOrigin, FilesystemSpace, IoPriorityHandle, OpenMode};
 use crate::platform;
 
 /// Longest pause in [`File::give_way`]. If the disk is slow for other reasons, waiting longer does not help.
@@ -122,6 +122,17 @@ impl Disk for RealDisk {
             OpenMode::CreateOrOpen => options.write(true).create(true).truncate(false),
         };
         Ok(Arc::new(RealFile(options.open(path)?)))
+    }
+
+    fn origin(&self, path: &Path) -> FileOrigin {
+        let Ok(metadata) = fs::metadata(path) else { return FileOrigin::default() };
+        let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        // Only Linux has this file.
+        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+        FileOrigin {
+            created_ns: created.and_then(|age| age.as_nanos().try_into().ok()),
+            location: boot_id.map(|boot| format!("{}/{}/{}", boot.trim(), metadata.dev(), metadata.ino())),
+        }
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
