@@ -139,6 +139,8 @@ one_of! {
         6 BackedUp { 1 at }
         7 Prepare { 1 closes, 2 carried }
         8 BeginEmpty
+        9 BeginFork { 1 cluster, 2 floor }
+        10 FinishFork { 1 cluster, 2 life }
     }
     z4_access::AccessCommand, "this command about users is unknown" {
         1 CreateUser { 1 name, 2 user }

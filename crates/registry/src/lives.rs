@@ -77,6 +77,27 @@ impl Registry {
         Ok(())
     }
 
+    /// Cuts the last ties of a copy to its original (ADR-0076).
+    pub(crate) fn finish_fork(
+        &mut self,
+        cluster: ClusterId,
+        life: ClusterIncarnation,
+    ) -> Result<(), RegistryRefusal> {
+        if !self.policies.is_held || cluster.0 == 0 || life.0 == 0 {
+            return Err(RegistryRefusal::Invalid(
+                "a fork needs an id, a life, and deliveries on hold".into(),
+            ));
+        }
+        self.cluster = cluster;
+        self.first_instance = life.0;
+
+        // The original's clients, backups and invited hosts are not ours.
+        self.recovery.predecessors.clear();
+        self.recovery.backed_up_at = Millis(0);
+        self.invited.clear();
+        Ok(())
+    }
+
     /// Notes that all data now comes from the cluster of `backup`.
     pub(crate) fn succeed(&mut self, backup: &Self) {
         if !self.has_version(ClusterVersion::SECOND) {
@@ -130,6 +151,27 @@ mod tests {
         let last = (2..100).fold(cluster(1, 2), |backup, life| restored(cluster(life, 2), &backup));
         assert_eq!(last.recovery.predecessors.len(), PREDECESSORS_MAX);
         assert!(last.descends_from(ClusterIncarnation(98)));
+    }
+
+    #[test]
+    fn a_fork_is_held_and_continues_no_other_life() {
+        let mut fork = cluster(2, 3);
+        fork.recovery.predecessors.push(ClusterIncarnation(1));
+        let begin = |floor| RecoveryCommand::BeginFork { cluster: ClusterId(7), floor };
+        let finish =
+            |life| RecoveryCommand::FinishFork { cluster: ClusterId(7), life: ClusterIncarnation(life) };
+
+        apply(&mut fork, finish(3)).expect_err("it is not held yet");
+        for command in [begin(1), RecoveryCommand::Finish { floor: 1 }, finish(3)] {
+            assert_eq!(apply(&mut fork, command), Ok(true));
+        }
+        assert!(fork.policies.is_held && !fork.is_closed());
+        assert_eq!([1, 2, 3].map(|life| fork.descends_from(ClusterIncarnation(life))), [false, false, true]);
+
+        apply(&mut fork, RecoveryCommand::Release).expect("it has finished");
+        for repeated in [begin(2), finish(4)] {
+            assert_eq!(apply(&mut fork, repeated), Ok(false));
+        }
     }
 
     #[test]

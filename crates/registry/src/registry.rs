@@ -18,7 +18,7 @@ use crate::shards::ShardTable;
 pub struct Registry {
     /// The id of the cluster. It was chosen when the cluster was formed.
     pub cluster: ClusterId,
-    /// The first instance id that any host has announced, or 0 until then. It never changes after that. Clusters that
+    /// The first instance id that any host has announced, or 0 until then. Only a fork changes it. Clusters that
     /// were formed from the same list of peers have the same id, so this is their [`Registry::life`].
     pub first_instance: u64,
     /// The name that the operator gave to the cluster.

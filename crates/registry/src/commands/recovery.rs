@@ -8,7 +8,9 @@
 
 use std::sync::Arc;
 
-use z4_types::{BucketSet, ClusterIncarnation, ClusterVersion, HostId, Millis, ShardId, ShardKind, Term};
+use z4_types::{
+    BucketSet, ClusterId, ClusterIncarnation, ClusterVersion, HostId, Millis, ShardId, ShardKind, Term,
+};
 
 use crate::buckets::Assignment;
 use crate::command::check;
@@ -62,6 +64,11 @@ pub enum RecoveryCommand {
     Prepare { closes: bool, carried: String },
     /// Sets [`RecoveryState::began_empty`]. Needs cluster version 2.
     BeginEmpty,
+    /// Holds deliveries in a copy that is becoming `cluster`, and lets its shards settle. Only in a fork, whose
+    /// directories all require cluster version 3.
+    BeginFork { cluster: ClusterId, floor: u64 },
+    /// Gives that copy its own id and life.
+    FinishFork { cluster: ClusterId, life: ClusterIncarnation },
 }
 
 /// The replicas with which a shard goes on.
@@ -104,6 +111,15 @@ impl Registry {
                 self.require_buckets()?;
                 self.begin_recovery(*floor)?;
             }
+
+            // A late repeat must not hold a fork that has been released, or give it yet another life.
+            RecoveryCommand::BeginFork { cluster, .. } | RecoveryCommand::FinishFork { cluster, .. }
+                if *cluster == self.cluster => {}
+            RecoveryCommand::BeginFork { floor, .. } if *floor > self.policies.floor => {
+                self.begin_recovery(*floor)?;
+                self.policies.is_held = true;
+            }
+            RecoveryCommand::FinishFork { cluster, life } => self.finish_fork(*cluster, *life)?,
 
             // The later steps count only for the newest one.
             RecoveryCommand::Settle { floor, holders } if *floor == self.policies.floor => {
@@ -338,7 +354,7 @@ impl Registry {
                  `z4t restore --release --empty`",
             ),
             _ => self.policies.is_held.then_some(
-                "deliveries and schedules are held since the restore; run `z4t restore --release`",
+                "deliveries and schedules are held since the restore or fork; run `z4t restore --release`",
             ),
         }
     }

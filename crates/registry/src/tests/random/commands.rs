@@ -1,7 +1,7 @@
 //! Generates every command of the registry, with all options. Those about users are in `access.rs`.
 
 use z4_random::{TestCase, VariantGenerators, variants};
-use z4_types::{Index, Millis, ShardId, Term};
+use z4_types::{ClusterId, ClusterIncarnation, Index, Millis, ShardId, Term};
 
 use super::Test;
 use super::access::ACCESS;
@@ -106,6 +106,11 @@ pub(super) const RECOVERY: VariantGenerators<RecoveryCommand, Test> = variants!(
     1 BackedUp => RecoveryCommand::BackedUp { at: Millis(number(case)) },
     1 Prepare => RecoveryCommand::Prepare { closes: case.one_in(2), carried: text(case, &["", "saved"]) },
     1 BeginEmpty => RecoveryCommand::BeginEmpty,
+    1 BeginFork => RecoveryCommand::BeginFork { cluster: ClusterId(number(case).into()), floor: floor(case, test, 1_000) },
+    2 FinishFork => RecoveryCommand::FinishFork {
+        cluster: ClusterId(number(case).into()),
+        life: ClusterIncarnation(number(case)),
+    },
 });
 
 pub(super) const UPGRADE: VariantGenerators<UpgradeCommand, Test> = variants!(UpgradeCommand, |case, test| {
