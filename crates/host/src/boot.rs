@@ -282,7 +282,8 @@ fn check_registry(
     let registry = Arc::clone(&published.read());
     // A registry without rows was sent to this host when it was about to join. It may not have finished that.
     let has_rows = metas.get(&ShardId(0)).is_some_and(|meta| meta.applied > Index(0));
-    if has_rows && registry.cluster != identity.cluster {
+    let is_forking = crate::copies::fork::is_fork_of(identity.cluster, registry.cluster);
+    if has_rows && registry.cluster != identity.cluster && !is_forking {
         return Err(BootError::Foreign {
             dir: config.data_dir.clone(),
             what: format!("cluster id {}, according to its base", registry.cluster),
@@ -320,7 +321,7 @@ fn draw_instance(config: &Config, draw: u128) -> u64 {
     SeededRng::new((draw >> 64) as u64 ^ draw as u64).fork(name).next_u64().max(1)
 }
 
-fn lock_dirs(config: &Config, disk: &dyn Disk) -> Result<Vec<Box<dyn DirLock>>, BootError> {
+pub(crate) fn lock_dirs(config: &Config, disk: &dyn Disk) -> Result<Vec<Box<dyn DirLock>>, BootError> {
     let mut locks = Vec::new();
     for dir in dirs(config) {
         let io = |error| BootError::Io { path: dir.into(), error };

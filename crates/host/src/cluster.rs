@@ -9,7 +9,7 @@
 //! joining.rs    finds a cluster for a new host            clocks.rs    compares clocks
 //! unknown_peers.rs  decides which hosts may connect           replicas.rs  creates and removes replicas
 //! invited.rs    adds invited and emptied hosts            recovery.rs  finds hosts that have moved
-//! standby.rs    measures the lag of the standby
+//! standby.rs    measures the lag of the standby            duplicates.rs  refuses copies of members
 //! ```
 //! # Invariants
 //! - A replica runs only after its record is on disk. Its data is deleted only after the record was removed on disk.
@@ -22,6 +22,7 @@
 mod changes;
 mod clocks;
 mod disks;
+mod duplicates;
 mod invited;
 mod joining;
 mod leader_transfer;
@@ -134,6 +135,7 @@ pub(crate) struct Cluster {
     peers_of: Mutex<Option<Registries>>,
     /// The addresses that members have named when they connected.
     named: Mutex<BTreeMap<HostId, String>>,
+    duplicates: Mutex<duplicates::Duplicates>,
     fenced: RwLock<crate::FencedHosts>,
     /// For each host of the standby: it has everything that was confirmed before this wall time.
     watermarks: Mutex<BTreeMap<HostId, z4_types::Millis>>,
@@ -183,6 +185,7 @@ impl Cluster {
             identity,
             joined: OnceLock::new(),
             named: Mutex::default(),
+            duplicates: Mutex::default(),
             watermarks: Mutex::default(),
             fenced: RwLock::new(opener.fenced()),
             runner,

@@ -42,6 +42,13 @@ pub struct Config {
     pub join: Vec<String>,
     /// Whether to join as a host of the standby. Has no effect on a member.
     pub standby: bool,
+    /// Turns copied directories into a cluster of their own, which consists of this host and its initial peers. All
+    /// need the same name here, and must run `z4-service`. Has no effect on a host of the fork with that name.
+    pub fork: Option<String>,
+    /// Whether to start without proof that the directories have moved and are not a copy.
+    pub assume_moved: bool,
+    /// Why the directories may be a copy. [`Config::check_copy`] sets it; see [`crate::HostHandle::copy_hold`].
+    pub copy_suspicion: Option<String>,
     /// The directory of the database with the state of all shards.
     pub data_dir: PathBuf,
     /// The directory of the Raft log.
@@ -200,6 +207,9 @@ impl Config {
             awaits_restore: false,
             join: Vec::new(),
             standby: false,
+            fork: None,
+            assume_moved: false,
+            copy_suspicion: None,
             data_dir: dir.join("data"),
             peer_dir: dir.join("peer"),
             task_shards: 0,

@@ -297,6 +297,17 @@ pub enum BootError {
         /// The directory that has no data.
         missing: PathBuf,
     },
+    /// The directories are a copy of another host's, or may be.
+    #[error("refusing to start what looks like a copy of host {host}: {why}. {}", crate::copies::ADVICE)]
+    Copy {
+        /// The name of the host.
+        host: HostId,
+        /// The evidence.
+        why: String,
+    },
+    /// The directories cannot be turned into a cluster of their own.
+    #[error("cannot fork: {0}")]
+    Fork(String),
     /// The directory has been upgraded beyond what this program can run.
     #[error("{} has been upgraded and needs {needed}; this program is too old, and has changed nothing", .dir.display())]
     TooOld {

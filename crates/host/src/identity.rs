@@ -132,7 +132,7 @@ pub(crate) fn check_pair(dir: &Path, found: &HostIdentity, other: &HostIdentity)
     Ok(())
 }
 
-fn check_line(text: &str) -> String {
+pub(crate) fn check_line(text: &str) -> String {
     format!("check = {:016x}\n", xxhash_rust::xxh3::xxh3_64(text.as_bytes()))
 }
 

@@ -25,6 +25,7 @@ mod clocks;
 mod cluster;
 mod config;
 mod controller;
+mod copies;
 mod disks;
 mod error;
 mod failures;

@@ -51,6 +51,9 @@ pub(crate) enum PeerRequest {
     Machine(MachineCall),
     #[prost(message, tag = "11")]
     Service(ServiceCall),
+    /// Asks whether the asker's identity is in use, before the asker starts. Release 0.2.0 answers `Unsupported`.
+    #[prost(message, tag = "12")]
+    ClaimIdentity(()),
 }
 
 /// A call to a state machine with the trait [`z4_machine::RowMachine`].
@@ -184,6 +187,25 @@ pub(crate) enum PeerResponse {
     Machine(MachineAnswer),
     #[prost(bytes = "bytes", tag = "10")]
     Service(Bytes),
+    #[prost(message, tag = "11")]
+    Identity(IdentityReport),
+}
+
+/// What a member knows about the identity of a host that is about to start.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct IdentityReport {
+    /// Whether the member is connected to a process with that identity, or has it itself.
+    #[prost(bool, tag = "1")]
+    pub(crate) is_connected: bool,
+    /// Whether the member itself may be a copy.
+    #[prost(bool, tag = "2")]
+    pub(crate) may_be_copy: bool,
+    /// The last entry that the identity has confirmed, for each shard that the member leads.
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) confirmed: Vec<OfShard>,
+    /// The addresses of the copies that the member has refused lately.
+    #[prost(string, repeated, tag = "4")]
+    pub(crate) copies: Vec<String>,
 }
 
 /// The name of the leader's host, and its address for other hosts. Both are empty if no leader is known.
@@ -345,13 +367,13 @@ pub(crate) struct RemoteFailure {
 
 #[derive(Message)]
 struct Asked {
-    #[prost(oneof = "PeerRequest", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "PeerRequest", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     question: Option<PeerRequest>,
 }
 
 #[derive(Message)]
 struct ResponseEnvelope {
-    #[prost(oneof = "PeerResponse", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "PeerResponse", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     answer: Option<PeerResponse>,
 }
 
@@ -368,6 +390,7 @@ impl PeerRequest {
             Self::Registry(_) => "registry",
             Self::HandOver(_) => "hand-over",
             Self::Leads(_) => "leads",
+            Self::ClaimIdentity(_) => "claim-identity",
             Self::Machine(call) => match call.wanted {
                 Some(MachineOperation::Propose(_)) => "machine.propose",
                 Some(MachineOperation::Query(_)) => "machine.query",

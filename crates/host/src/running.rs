@@ -75,6 +75,7 @@ impl Host {
 
     /// Starts a host that is connected to others. It also starts if it does not belong to a cluster yet. Then it
     /// forms one with its initial peers, joins one, or waits until an operator adds it.
+    /// Call [`Config::check_copy`] first.
     ///
     /// # Errors
     /// See [`BootError`].
@@ -117,6 +118,7 @@ impl Host {
         let absent = if network.is_some() { BootstrapMode::Wait } else { BootstrapMode::Form };
         let boot = boot_as(config, disk.clone(), Arc::clone(&clock), draw, absent)?;
         refuse_lone_cluster(config, &boot.registry.read())?;
+        crate::copies::record_start(config);
         tracing::info!(
             host = %boot.identity.host,
             cluster = %boot.identity.cluster,
@@ -353,7 +355,7 @@ fn announce_address(handle: &HostHandle, runner: &Runner<HostMachine>, config: &
 }
 
 /// Returns the configuration with a smaller log and smaller checkpoints if a disk is small.
-fn fitting(config: &Config, disk: &dyn Disk) -> Config {
+pub(crate) fn fitting(config: &Config, disk: &dyn Disk) -> Config {
     let mut config = config.clone();
     // The directory may not exist yet. Then the size of its parent counts.
     let size = |dir: &Path| {

@@ -127,6 +127,7 @@ impl Host {
             } else {
                 config.check_bootstrap(&listener).await;
             }
+            config.check_copy(&listener).await?;
             let network = Network { runtime: tokio::runtime::Handle::current(), listener };
             let host = run_blocking(move || Self::start_with(&config, network, |_| {}))
                 .await

@@ -8,6 +8,7 @@
 
 mod backup;
 mod export_import;
+pub(crate) mod fork;
 mod jobs;
 mod prepare;
 mod rescue;

@@ -48,12 +48,25 @@ pub(crate) struct Shared {
 impl Service {
     /// Refuses a client while the cluster waits for its restore, or is being restored (ADR-0041).
     pub(crate) fn require_open(&self) -> Result<(), Failure> {
+        if self.handle().is_forking() {
+            return self.require_original();
+        }
         if !self.handle().registry().is_closed() {
             return Ok(());
         }
         let what = "this cluster is closed until it has been restored, so nothing was done; try again later, or see \
                     `z4t status`";
         let failure = Failure::new(z4_types::ErrorKind::Unavailable, z4_types::reason::RESTORING, what);
+        Err(failure.with_retry_after(Duration::from_secs(1)))
+    }
+
+    /// Checks that this host may touch what a copy would share with its original (ADR-0076).
+    ///
+    /// # Errors
+    /// `Unavailable` if it may be a copy.
+    pub fn require_original(&self) -> Result<(), Failure> {
+        let Some(why) = self.handle().copy_hold() else { return Ok(()) };
+        let failure = Failure::new(z4_types::ErrorKind::Unavailable, z4_types::reason::RESTORING, why);
         Err(failure.with_retry_after(Duration::from_secs(1)))
     }
 

@@ -42,6 +42,9 @@ impl Service {
         leader_jobs::start(&service);
         survey::start(&service);
         crate::bugs::start(&service);
+        if service.handle().is_forking() {
+            tokio::spawn(recovery::fork::finish(service.clone()));
+        }
         if service.is_secured() {
             start_account_jobs(&service);
         }

@@ -89,7 +89,8 @@ impl<D> TestHost<D> {
     }
 
     /// Adds the machine for tasks. So a test can replace `config.machines` with its own.
-    fn full_config(&self) -> Config {
+    #[must_use]
+    pub fn full_config(&self) -> Config {
         match self.config.task_shards {
             0 => self.config.clone(),
             shards => with_tasks(self.config.clone(), shards),

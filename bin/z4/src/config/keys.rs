@@ -292,6 +292,20 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Bool)
     },
     Key {
+        name: "fork",
+        help: "Turn copied data directories into a separate cluster of the hosts in Z4_INITIAL_PEERS, with deliveries, \
+               webhooks, the outbox and backups on hold. Give all copies the same name",
+        value_name: "NAME",
+        ..required(Kind::Name)
+    },
+    Key {
+        name: "assume_moved",
+        default: || Some("false".into()),
+        help: "Start although the data directories look like a copy. Set it once, when the original is off for good",
+        value_name: "BOOL",
+        ..required(Kind::Bool)
+    },
+    Key {
         name: "join",
         help: "host:port,…: join the cluster whose hosts have these peer addresses. Has no effect on a host that \
                belongs to a cluster already",
@@ -522,41 +536,6 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Bytes { least: 2 << 20 })
     },
 ];
-
-/// Other variables that begin with `Z4_` and belong to other programs, or to tests.
-pub(crate) const FOREIGN_VARIABLES: &[&str] = &[
-    "Z4_TARGET",
-    "Z4_URL",
-    "Z4_TOKEN",
-    "Z4_TOKEN_FILE",
-    "Z4_CA_FILE",
-    "Z4_SECRET_FILE",
-    "Z4_CERT_FILE",
-    "Z4_KEY_FILE",
-    "Z4_CONTEXT",
-    "Z4_CONTEXTS_FILE",
-    "Z4_BINARY",
-    "Z4_FAILPOINTS",
-    "Z4_HTTP",
-    "Z4_TOOLS",
-    // What `z4t consume --exec` gives its commands. `Z4_TASK_SHARDS` is ours, so the prefix is not enough.
-    "Z4_TASK_ID",
-    "Z4_TASK_QUEUE",
-    "Z4_TASK_TYPE",
-    "Z4_TASK_TOKEN",
-    "Z4_TASK_DELIVERIES",
-    "Z4_TASK_FAILURES",
-    "Z4_TASK_LAST_ATTEMPT",
-    "Z4_TASK_PRIORITY",
-    "Z4_TASK_DELIVER_AT",
-    "Z4_TASK_CREATED_AT",
-    "Z4_TASK_KEY",
-    "Z4_TASK_GROUP",
-    "Z4_TASK_METADATA",
-];
-
-/// How the variables with the labels of a task begin.
-pub(crate) const FOREIGN_PREFIX: &str = "Z4_TASK_META_";
 
 /// Returns the setting with this name.
 pub(crate) fn key(name: &str) -> Option<&'static Key> {

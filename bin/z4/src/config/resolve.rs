@@ -3,12 +3,47 @@
 use std::collections::BTreeMap;
 
 use super::error::Error;
-use super::keys::{FOREIGN_PREFIX, FOREIGN_VARIABLES, KEYS, Key, key};
+use super::keys::{KEYS, Key, key};
 use super::value::{RawValue, Value, parse};
 
 const PREFIX: &str = "Z4_";
 /// For a misspelled setting, a similar name is suggested if at most one in this many letters is wrong.
 const TYPO_PART: usize = 3;
+
+/// Other variables that begin with `Z4_` and belong to other programs, or to tests.
+const FOREIGN_VARIABLES: &[&str] = &[
+    "Z4_TARGET",
+    "Z4_URL",
+    "Z4_TOKEN",
+    "Z4_TOKEN_FILE",
+    "Z4_CA_FILE",
+    "Z4_SECRET_FILE",
+    "Z4_CERT_FILE",
+    "Z4_KEY_FILE",
+    "Z4_CONTEXT",
+    "Z4_CONTEXTS_FILE",
+    "Z4_BINARY",
+    "Z4_FAILPOINTS",
+    "Z4_HTTP",
+    "Z4_TOOLS",
+    // What `z4t consume --exec` gives its commands. `Z4_TASK_SHARDS` is ours, so the prefix is not enough.
+    "Z4_TASK_ID",
+    "Z4_TASK_QUEUE",
+    "Z4_TASK_TYPE",
+    "Z4_TASK_TOKEN",
+    "Z4_TASK_DELIVERIES",
+    "Z4_TASK_FAILURES",
+    "Z4_TASK_LAST_ATTEMPT",
+    "Z4_TASK_PRIORITY",
+    "Z4_TASK_DELIVER_AT",
+    "Z4_TASK_CREATED_AT",
+    "Z4_TASK_KEY",
+    "Z4_TASK_GROUP",
+    "Z4_TASK_METADATA",
+];
+
+/// How the variables with the labels of a task begin.
+const FOREIGN_PREFIX: &str = "Z4_TASK_META_";
 
 /// Where the value of a setting comes from, such as a flag or the file.
 #[derive(Debug, Clone, PartialEq, Eq)]

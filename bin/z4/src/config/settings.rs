@@ -86,6 +86,8 @@ impl Settings {
         host.bootstrap = read.bool("bootstrap_cluster")?;
         host.bootstrap_with_majority = read.bool("bootstrap_with_majority")?;
         host.awaits_restore = read.bool("await_restore")?;
+        host.fork = read.optional("fork");
+        host.assume_moved = read.bool("assume_moved")?;
         host.initial_peers = peers(&read.optional("initial_peers").unwrap_or_default())
             .unwrap_or_default()
             .into_iter()

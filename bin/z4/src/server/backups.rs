@@ -129,7 +129,8 @@ impl Scheduler {
     fn due_at(&self, handle: &HostHandle) -> Option<Millis> {
         let registry = handle.registry();
         // A held cluster may be a rehearsal.
-        if !registry.is_known() || registry.is_closed() || registry.policies.is_held {
+        let is_held = registry.policies.is_held || handle.is_forking();
+        if !registry.is_known() || registry.is_closed() || is_held {
             return None;
         }
         self.schedule.next_after(registry.recovery.backed_up_at)

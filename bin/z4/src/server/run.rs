@@ -101,6 +101,7 @@ async fn live(mut settings: Settings, purpose: ServerMode, print_ports: bool) ->
     if settings.peer_port != 0 {
         settings.host.check_bootstrap(&peers).await;
     }
+    settings.host.check_copy(&peers).await?;
     let (ended, mut fault) = oneshot::channel();
     let config = settings.host.clone();
     let network = Network { runtime: tokio::runtime::Handle::current(), listener: peers };

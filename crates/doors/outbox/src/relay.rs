@@ -103,6 +103,8 @@ impl Relay {
 
     /// Opens the table at the first address where that works.
     async fn open(&self, session: &Session) -> Result<Table, Failure> {
+        // A copy has the life of the original, so the table would take it for its owner.
+        self.service.require_original()?;
         let life = self.service.handle().registry().life();
         let life = life.ok_or_else(|| unavailable("the cluster is starting"))?;
         let life = if self.config.is_dev { "dev".to_owned() } else { life.to_string() };

@@ -75,6 +75,10 @@ impl Membership {
 
     fn name(&self, handle: &HostHandle) -> Option<&HeaderValue> {
         self.0.get().or_else(|| {
+            // The registry still has the name of the original.
+            if handle.is_forking() {
+                return None;
+            }
             let registry = handle.registry();
             let name = format!("{}-{}", registry.cluster, registry.life()?);
             Some(self.0.get_or_init(|| name.try_into().expect("hexadecimal digits")))

@@ -83,6 +83,7 @@ impl Cluster {
                 hosts,
                 registry.replicas_of(ShardId(0)).iter().map(|replica| replica.id).collect::<Vec<_>>(),
                 registry.access.version,
+                registry.cluster,
             )
         };
         if registry.is_known() && kept.as_ref().is_none_or(|kept| facts(kept) != facts(&registry)) {
@@ -194,6 +195,10 @@ impl Cluster {
         let Some(known) = registry.host(host) else {
             return Ok(Reachability::Unknown("it is not known here".into()));
         };
+        // What runs at that address is the original, which can never reach this cluster.
+        if self.is_forking() && !self.connected_hosts().contains(host) {
+            return Ok(Reachability::Stopped);
+        }
         let address = self.router.address(known);
         let greeting = PeerRequest::Greet(()).into_bytes();
         let answer = self.transport()?.ask(&address, Some(host), greeting, QUESTION_TIMEOUT).await;
@@ -219,12 +224,13 @@ impl Cluster {
         })
     }
 
-    /// Returns warnings about DNS, another life, and a rescue that was interrupted before the registry has heard of it.
+    /// Returns warnings about DNS, other lives, copies, and a rescue that was interrupted before the registry knew it.
     pub(crate) fn recovery_warnings(&self) -> Vec<String> {
         let registry = self.registry();
         let mut warnings =
             Vec::from_iter(self.has_begun_rescue(&registry).then(|| RESCUE_UNFINISHED.to_owned()));
         warnings.extend(self.other_life_warning());
+        warnings.extend(self.copy_warnings());
 
         let mut unresolved: Vec<_> = registry.members().map(|host| self.router.address(host)).collect();
         unresolved.retain(|address| self.speaks.resolver.fails(address));

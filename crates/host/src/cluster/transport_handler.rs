@@ -101,6 +101,7 @@ impl Cluster {
             PeerRequest::Greet(()) => self.require_replayed(&from).await.map(|()| self.greet(&from)),
             PeerRequest::Adopt(registry) => self.be_adopted(read_registry(&registry)?).await,
             PeerRequest::Join(address) => Box::pin(self.let_join(&from, address)).await,
+            PeerRequest::ClaimIdentity(()) => self.report_identity(&from).await.map(PeerResponse::Identity),
             PeerRequest::Clock(()) => Ok(PeerResponse::Clock(self.clock.wall().0)),
             PeerRequest::Disk(()) => {
                 let (disk, hanging) = (self.own_disk(), self.all_hanging().remove(&self.config.host));
@@ -300,6 +301,10 @@ impl Cluster {
                 "this cluster has task shards, and the program of host {host} cannot run them; add them to its configuration \
                  with z4_service::with_tasks"
             )));
+        }
+        // The host would get the original's cluster id, and may even be one of the original's hosts.
+        if self.is_forking() {
+            return Err(RegistryRefusal::Invalid(super::duplicates::FORK_UNFINISHED.into()));
         }
         // A rescue removes hosts by their names. So it would also remove an empty one that has just taken such a name.
         let is_being_rescued = registry.recovery.is_settling && self.is_fenced(&registry, host);

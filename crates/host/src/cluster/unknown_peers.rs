@@ -97,10 +97,7 @@ impl Cluster {
         let refusal = match self.vet(peer) {
             Err(refusal) if refusal.reason != RefusalReason::Removed => refusal,
             Err(refusal) => return Err(refusal),
-            Ok(()) => {
-                self.named.lock().insert(peer.host.clone(), peer.address.clone());
-                return Ok(());
-            }
+            Ok(()) => return self.admit_holder(peer),
         };
         if self.registry().is_known() {
             self.ask_for_registry(peer);

@@ -29,6 +29,25 @@ impl HostHandle {
         self.cluster()?.look_for(host).await
     }
 
+    /// Returns whether this host is a copy that has not finished becoming a cluster of its own (ADR-0076).
+    #[must_use]
+    pub fn is_forking(&self) -> bool {
+        self.cluster().is_ok_and(|cluster| cluster.is_forking())
+    }
+
+    /// Returns the hosts that such a cluster consists of.
+    #[must_use]
+    pub fn fork_hosts(&self) -> Vec<HostId> {
+        self.cluster().map(|cluster| cluster.fork_hosts()).unwrap_or_default()
+    }
+
+    /// Returns why this host must not touch what a copy would share with its original: backups, the outbox, and the
+    /// receivers of webhooks. None if it may.
+    #[must_use]
+    pub fn copy_hold(&self) -> Option<String> {
+        self.cluster().ok()?.copy_hold()
+    }
+
     /// Returns the wall time up to which a host of the standby has everything, as far as this host knows.
     #[must_use]
     pub fn watermark(&self, host: &HostId) -> Option<Millis> {

@@ -4,6 +4,7 @@
 mod addresses;
 mod bootstrap;
 
+mod copies;
 mod leaving;
 
 mod placing;

@@ -149,6 +149,8 @@ impl RecoveryApi<'_> {
     /// Freezes the state of all shards. Each needs a leader.
     pub async fn begin_backup(self) -> Result<Backup, Failure> {
         self.require_admin()?;
+        // It would count as a backup of the original, and push the real ones out.
+        self.0.service().require_original()?;
         self.0.audited("backup-begun", "read all data for a backup".into(), self.freeze_with_retries()).await
     }
 

@@ -251,7 +251,7 @@ impl RecoveryApi<'_> {
         hosts.map(|host| (host.id.clone(), host.instance)).collect()
     }
 
-    async fn has_registry_leader(self) -> bool {
+    pub(super) async fn has_registry_leader(self) -> bool {
         self.0.until(self.0.deadline.sooner(LONG_POLL_TIMEOUT)).cluster().catch_up().await.is_ok()
     }
 

@@ -1,0 +1,262 @@
+//! Decides, before a host starts, whether its directories are a copy of another host's.
+//!
+//! A copy has the original's name, instance id and replica ids. If both ran, they would vote and confirm entries as one
+//! replica, and would share backups, the outbox and webhooks. But a host that has moved looks much the same, and must
+//! start. So each start records its address and the origin of its files, and the next start compares them:
+//!
+//! ```text
+//! provably the same files ──────────────────────────────────────────────────────────> start
+//! otherwise, ask the previous address and the members ──> the original is running ──> refuse, also in future
+//!                                                     ├─> it has stopped ───────────> start
+//!                                                     └─> unclear ──────────────────> refuse, or start on hold
+//! ```
+//! # Not here
+//! - The members' side: `cluster/duplicates.rs`. Turning a copy into a cluster: `copies/fork.rs`.
+//! # Caveats
+//! - A block-level snapshot with the original's addresses, in a network of its own, looks like a reboot.
+//!
+//! Sources: ADR-0076.
+
+pub(crate) mod fork;
+mod start_record;
+mod verdict;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use tokio::time::{Instant, sleep};
+use z4_net::Listener;
+use z4_registry::{HostRecord, Registry};
+use z4_transport::RefusalReason;
+use z4_types::{ErrorKind, HostId, ReplicaFault};
+
+use crate::identity::{self, HostIdentity};
+use crate::peer_requests::{IdentityReport, PeerRequest, PeerResponse};
+use crate::{BootError, Config, Reachability, records, run_blocking};
+pub(crate) use start_record::record_start;
+use start_record::{FileHistory, StartRecord};
+use verdict::{Evidence, Verdict};
+
+/// How long another host has to answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Members notice a dead connection after five seconds. One that lasts this long belongs to a running process.
+const DISCONNECT_WAIT: Duration = Duration::from_secs(8);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// What an operator can do about a host that may be a copy.
+pub(crate) const ADVICE: &str = "To turn a copy into a cluster of its own, start it with Z4_FORK set to a new name. If \
+                                 the host has moved, and the original is off for good, start it once with \
+                                 Z4_ASSUME_MOVED=true";
+
+/// What the directories say about a host that needs a closer look.
+struct Candidate {
+    identity: HostIdentity,
+    previous: StartRecord,
+    files: FileHistory,
+    /// The other members. Empty if nothing has changed that they would have to confirm.
+    members: Vec<HostRecord>,
+    /// The last log index of each shard.
+    log_ends: BTreeMap<u32, u64>,
+}
+
+impl Config {
+    /// Checks that the directories are not a copy of another host's, or carries out [`Config::fork`]. May set
+    /// [`Config::copy_suspicion`]. Takes up to ten seconds. [`crate::Host::start`] calls it for you.
+    ///
+    /// # Errors
+    /// `Copy` if starting could harm the original. Otherwise as [`crate::boot`].
+    pub fn check_copy<'a>(&'a mut self, listener: &'a Listener) -> BoxFuture<'a, Result<(), BootError>> {
+        Box::pin(async move {
+            *self = on_disk(self, fork::prepare).await?;
+            let Some(candidate) = on_disk(self, Candidate::read).await? else { return Ok(()) };
+
+            let evidence = tokio::select! {
+                biased;
+                evidence = candidate.investigate(self) => evidence,
+                never = close_connections(listener) => match never {},
+            };
+
+            let mut previous = candidate.previous;
+            let refusal = |why| BootError::Copy { host: candidate.identity.host, why };
+            match evidence.verdict(&previous.address, self.assume_moved) {
+                Verdict::Start => Ok(()),
+                Verdict::Refuse(why) => Err(refusal(why)),
+                Verdict::Copy(why) => {
+                    // Otherwise a supervisor would restart the copy until the original happens to be down.
+                    previous.is_copy = true;
+                    on_disk(self, move |config| previous.write(config)).await?;
+                    Err(refusal(why))
+                }
+                Verdict::Hold(why) => {
+                    tracing::warn!("this host may be a copy: {why}. {ADVICE}");
+                    self.copy_suspicion = Some(why);
+                    // The registry is about to learn the new address, so only the record can keep the old one.
+                    on_disk(self, move |config| match StartRecord::read(config)? {
+                        Some(_) => Ok(()),
+                        None => previous.write(config),
+                    })
+                    .await
+                }
+            }
+        })
+    }
+}
+
+impl Candidate {
+    /// Returns None if the directories cannot be a copy.
+    fn read(config: &Config) -> Result<Option<Self>, BootError> {
+        let Some(identity) = member_identity(config) else { return Ok(None) };
+        let record = StartRecord::read(config)?;
+        let files = record.as_ref().map_or(FileHistory::Unknown, |record| record.file_history(config));
+        if files == FileHistory::Same {
+            return Ok(None);
+        }
+
+        // This is the usual case after a reboot, so it does not open the data.
+        let is_unchanged =
+            |record: &StartRecord| record.address == config.advertise && files != FileHistory::Copied;
+        if let Some(previous) = record.clone().filter(is_unchanged) {
+            return Ok(Some(Self {
+                identity,
+                previous,
+                files,
+                members: Vec::new(),
+                log_ends: BTreeMap::new(),
+            }));
+        }
+
+        // Release 0.2.0 has left no record, but its registry knows the address.
+        let (registry, log_ends) = read_data(config)?;
+        let registered = registry.host(&config.host).map_or(&config.advertise, |host| &host.address);
+        let previous =
+            record.unwrap_or_else(|| StartRecord { address: registered.clone(), ..Default::default() });
+
+        let is_asked = |host: &&HostRecord| host.id != config.host && !is_unchanged(&previous);
+        let members = registry.members().filter(is_asked).cloned().collect();
+        Ok(Some(Self { identity, previous, files, members, log_ends }))
+    }
+
+    /// Collects evidence, and gives the members time to notice that a host that has moved is gone.
+    async fn investigate(&self, config: &Config) -> Evidence {
+        let own = z4_transport::HostIdentity {
+            cluster: self.identity.cluster,
+            cluster_name: config.cluster_name.clone(),
+            host: config.host.clone(),
+            instance: self.identity.instance,
+            address: config.advertise.clone(),
+        };
+        let mut transport = z4_transport::Config::new(own, 0);
+        transport.clock = config.clock.clone();
+        transport.tls = config.tls.clone();
+
+        let deadline = Instant::now() + DISCONNECT_WAIT;
+        loop {
+            let evidence = self.collect(config, &transport).await;
+            let may_change = evidence.is_connected && evidence.original != Reachability::Running;
+            if !may_change || Instant::now() >= deadline {
+                return evidence;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn collect(&self, config: &Config, transport: &z4_transport::Config) -> Evidence {
+        let original = probe(transport, &config.host, self.identity.instance, &self.previous.address);
+        let members = Vec::from_iter(
+            self.members.iter().map(|host| probe(transport, &host.id, host.instance, &host.address)),
+        );
+        let ((original, _), answers) = tokio::join!(original, join_all(members));
+        let reports = Vec::from_iter(answers.into_iter().filter_map(|(_, report)| report));
+
+        let mut confirmed = reports.iter().flat_map(|report| &report.confirmed);
+        let is_outdated =
+            confirmed.any(|index| self.log_ends.get(&index.shard).is_some_and(|end| *end < index.number));
+        let has_copies_as_peers = config.initial_peers.iter().any(|(host, address)| {
+            *host != config.host && reports.iter().any(|report| report.copies.contains(address))
+        });
+
+        Evidence {
+            original,
+            has_new_address: self.previous.address != config.advertise,
+            has_copied_files: self.files == FileHistory::Copied,
+            was_refused: self.previous.is_copy,
+            has_peers: !self.members.is_empty(),
+            has_witness: reports.iter().any(|report| !report.may_be_copy),
+            is_connected: reports.iter().any(|report| report.is_connected),
+            is_outdated,
+            has_copies_as_peers,
+        }
+    }
+}
+
+/// Finds out whether this instance of `host` runs at `address`, and what it knows about our identity.
+async fn probe(
+    transport: &z4_transport::Config,
+    host: &HostId,
+    instance: u64,
+    address: &str,
+) -> (Reachability, Option<IdentityReport>) {
+    let question = PeerRequest::ClaimIdentity(()).into_bytes();
+    match z4_transport::ask(transport, address, Some(host), question, PROBE_TIMEOUT).await {
+        Ok(answer)
+            if (answer.from.cluster, answer.from.instance) != (transport.identity.cluster, instance) =>
+        {
+            (Reachability::Stopped, None)
+        }
+        Ok(answer) => match PeerResponse::read(answer.body) {
+            Ok(PeerResponse::Identity(report)) => (Reachability::Running, Some(report)),
+            Err(error) if error.kind() != ErrorKind::Unsupported => {
+                (Reachability::Unknown(error.to_string()), None)
+            }
+            // Release 0.2.0 does not know the question.
+            _ => (Reachability::Running, None),
+        },
+        Err(error) => {
+            let is_other_host =
+                error.refusal().is_some_and(|refusal| refusal.reason == RefusalReason::NotForYou);
+            let has_stopped = is_other_host || error.is_port_closed();
+            (if has_stopped { Reachability::Stopped } else { Reachability::Unknown(error.to_string()) }, None)
+        }
+    }
+}
+
+/// The previous address usually leads to our own port. Closing that connection saves waiting for its timeout.
+async fn close_connections(listener: &Listener) -> std::convert::Infallible {
+    loop {
+        drop(listener.accept_host().await);
+    }
+}
+
+/// Returns the identity in the directories, if they belong to this host and to a cluster. Whatever is wrong with them
+/// is reported when the host starts.
+fn member_identity(config: &Config) -> Option<HostIdentity> {
+    let read = |dir| identity::read(&*config.disk, dir);
+    let found = read(&config.data_dir).or_else(|_| read(&config.peer_dir)).ok()??;
+    identity::check(&config.data_dir, &found, &config.host, &config.cluster_name).ok()?;
+    found.is_member().then_some(found)
+}
+
+/// Returns the newest registry on disk, and the last log index of each shard.
+fn read_data(config: &Config) -> Result<(Registry, BTreeMap<u32, u64>), BootError> {
+    let config = crate::running::fitting(config, &*config.disk);
+    let opened = crate::boot(&config, config.disk.clone(), config.clock.clone(), 0)?;
+    let log_ends = opened.driver.status().iter().map(|replica| (replica.shard.0, replica.last.0)).collect();
+
+    // The host's own copy has newer addresses than the last checkpoint.
+    let kept = records::read(&opened.opener.store);
+    opened.opener.store.close();
+    let registry = kept?.1.unwrap_or_else(|| Registry::clone(&opened.registry.read()));
+    Ok((registry, log_ends))
+}
+
+async fn on_disk<T: Send + 'static>(
+    config: &Config,
+    work: impl FnOnce(&Config) -> Result<T, BootError> + Send + 'static,
+) -> Result<T, BootError> {
+    let config = config.clone();
+    run_blocking(move || work(&config)).await.map_err(|error| ReplicaFault {
+        kind: ErrorKind::Internal,
+        what: format!("the data directories could not be checked: {error}"),
+    })?
+}

@@ -1,0 +1,112 @@
+//! The file `STARTED`, which says where the directories last ran (`docs/FORMATS.md`, "Data directories").
+//!
+//! The file describes its own origin. Copying it keeps the description, but gives the file another origin.
+
+use std::io;
+
+use serde::{Deserialize, Serialize};
+use z4_env::{FileOrigin, OpenMode};
+
+use crate::identity::check_line;
+use crate::{BootError, Config};
+
+const FILE: &str = "STARTED";
+const STAGED_FILE: &str = "STARTED.new";
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StartRecord {
+    /// The advertised peer address.
+    pub(super) address: String,
+    /// See [`FileOrigin::created_ns`].
+    pub(super) created_ns: Option<u64>,
+    /// See [`FileOrigin::location`].
+    pub(super) location: Option<String>,
+    /// Whether these directories are known to be a copy. The other fields then describe the original.
+    pub(super) is_copy: bool,
+}
+
+/// What has happened to the files since the previous start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FileHistory {
+    /// They are the very same files, so the directory lock rules out a second process.
+    Same,
+    Copied,
+    /// A reboot, a volume on another machine and a block-level snapshot all look alike.
+    Unknown,
+}
+
+impl StartRecord {
+    /// Returns None if the file is missing or damaged.
+    pub(super) fn read(config: &Config) -> Result<Option<Self>, BootError> {
+        let path = config.data_dir.join(FILE);
+        match config.disk.open(&path, OpenMode::Read) {
+            Ok(file) => Ok(file.read_all().ok().and_then(|bytes| Self::decode(&bytes))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(BootError::Io { path, error }),
+        }
+    }
+
+    pub(super) fn write(self, config: &Config) -> Result<(), BootError> {
+        replace_file(config, |_| self)
+    }
+
+    pub(super) fn file_history(&self, config: &Config) -> FileHistory {
+        let now = config.disk.origin(&config.data_dir.join(FILE));
+        if self.created_ns.zip(now.created_ns).is_some_and(|(then, now)| then != now) {
+            FileHistory::Copied
+        } else if self.location.is_some() && self.location == now.location && !self.is_copy {
+            FileHistory::Same
+        } else {
+            FileHistory::Unknown
+        }
+    }
+
+    fn encode(&self) -> String {
+        let json = serde_json::to_string(self).expect("it has only texts and numbers");
+        format!("{json}\n{}", check_line(&json))
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (json, check) = str::from_utf8(bytes).ok()?.split_once('\n')?;
+        serde_json::from_str(json).ok().filter(|_| check == check_line(json))
+    }
+}
+
+/// Records that the directories run at this address and from these files, unless they are under suspicion.
+pub(crate) fn record_start(config: &Config) {
+    // A host must start on a full disk too.
+    if config.copy_suspicion.is_none()
+        && let Err(error) = write_current(config)
+    {
+        tracing::warn!(%error, "cannot record where this host has started");
+    }
+}
+
+pub(super) fn write_current(config: &Config) -> Result<(), BootError> {
+    let describe = |FileOrigin { created_ns, location }| StartRecord {
+        address: config.advertise.clone(),
+        created_ns,
+        location,
+        is_copy: false,
+    };
+    if StartRecord::read(config)? == Some(describe(config.disk.origin(&config.data_dir.join(FILE)))) {
+        return Ok(());
+    }
+    replace_file(config, describe)
+}
+
+/// Replaces the file atomically. `record` gets the origin of the new file.
+fn replace_file(config: &Config, record: impl FnOnce(FileOrigin) -> StartRecord) -> Result<(), BootError> {
+    let disk = &config.disk;
+    let path = config.data_dir.join(FILE);
+    let staged = config.data_dir.join(STAGED_FILE);
+    let replace = || -> io::Result<()> {
+        let file = disk.open(&staged, OpenMode::CreateOrOpen)?;
+        file.set_len(0)?;
+        file.write_all_at(record(disk.origin(&staged)).encode().as_bytes(), 0)?;
+        file.sync_data()?;
+        disk.rename(&staged, &path)?;
+        disk.sync_dir(&config.data_dir)
+    };
+    replace().map_err(|error| BootError::Io { path, error })
+}

@@ -1,0 +1,80 @@
+//! Turns a copy of a cluster's disks into a cluster of its own (ADR-0076).
+//!
+//! The hosts have been separated from the original before they started. One of them now does the rest: a rescue
+//! without the hosts that were not copied, the hold of a restore, and at last a new life. Until then the cluster is
+//! closed. Every step can be repeated, so a restart simply begins again.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use z4_host::Idempotency;
+use z4_registry::RecoveryCommand;
+use z4_types::{ClusterIncarnation, Failure, HostId};
+
+use super::{RecoveryApi, RescueOptions, refusal};
+use crate::rpc::Proposal;
+use crate::{BuiltinCaller, CALL_MAX, Deadline, Service};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const WARNING_TOPIC: &str = "fork";
+
+/// Finishes the fork of this host's cluster.
+pub(crate) async fn finish(service: Service) {
+    let handle = service.handle();
+    let session = service.session(BuiltinCaller::Host);
+    while handle.is_forking() && !handle.is_stopping() {
+        let copied = handle.fork_hosts();
+        let coordinator =
+            handle.registry().members().map(|host| host.id.clone()).find(|host| copied.contains(host));
+        if coordinator.as_ref() == Some(&handle.identity().host) {
+            let call = session.call_until(Deadline::of(Some(CALL_MAX), Duration::ZERO));
+            let failure = Box::pin(call.recovery().fork(&copied)).await.err();
+            let warning = failure.map(|failure| format!("the fork has not finished: {}", failure.message));
+            handle.set_warning(WARNING_TOPIC, warning);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    handle.set_warning(WARNING_TOPIC, None);
+
+    // A restart begins with the registry of the last checkpoint, in which the fork would be unfinished.
+    drop(handle.router().local.look(|driver| driver.want_checkpoint()).await);
+}
+
+impl RecoveryApi<'_> {
+    async fn fork(self, copied: &[HostId]) -> Result<(), Failure> {
+        let handle = self.0.handle();
+        let cluster = handle.identity().cluster;
+
+        // After a restart, the log may show that the fork has finished.
+        self.has_registry_leader().await;
+        if !handle.is_forking() {
+            return Ok(());
+        }
+
+        let lost = {
+            let registry = handle.registry();
+            let hosts = registry.hosts.iter().map(|host| host.id.clone());
+            Vec::from_iter(hosts.filter(|host| registry.holds_replicas(host) && !copied.contains(host)))
+        };
+        self.rescue(&RescueOptions { lost, ..RescueOptions::default() }).await?;
+
+        // The disks may have been copied at different moments, so the shards must settle as after a restore.
+        let floor = self.next_floor();
+        self.record(RecoveryCommand::BeginFork { cluster, floor }).await?;
+        self.settle(floor).await?;
+
+        // Leaders copy the hold in the background, but no consumer may get in before every shard has it.
+        let policies = z4_task_shard::policies::command(&handle.registry()).map_err(|pattern| {
+            refusal(format!("a newer version has set the policy {pattern}; use that version"))
+        })?;
+        for shard in self.task_shards() {
+            self.0.propose(shard, Idempotency::Safe, Proposal::own(&policies), |_| Some(())).await?;
+        }
+
+        let life = ClusterIncarnation(u64::from_le_bytes(crate::tokens::random()).max(1));
+        let text = format!("turned a copy of cluster {} into cluster {cluster}", handle.registry().cluster);
+        self.0
+            .audited("cluster-forked", text, self.record(RecoveryCommand::FinishFork { cluster, life }))
+            .await
+    }
+}
