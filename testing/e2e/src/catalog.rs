@@ -20,6 +20,8 @@ pub(crate) enum Test {
     Monitoring,
     /// Move all hosts, empty the disk of one, and start one from an old disk.
     Disasters,
+    /// Start copies of the data directories next to the original, and fork them.
+    Copies,
     /// Purge, cancel and delete by mistake beside a running application, and undo it.
     Mistakes,
     /// Lose all disks, and restore clusters and shards beside a running application.
@@ -163,7 +165,7 @@ impl Test {
             Conformance | Python | Logins | Disasters | Rescue | Report | Damage | Containment | Backup
             | Shipped | Etcdctl | Gateway | Secured | Upgrade | Outbox | Sqs | Webhooks | Django
             | Coredns | Crash | Costs | Releases | Sql => Some(Suite::Quick),
-            Progress |             Browser | Monitoring | Mistakes | Lives | Standby | Stalls | Salvage | Packages | Neighbours
+Copies |             Progress |             Browser | Monitoring | Mistakes | Lives | Standby | Stalls | Salvage | Packages | Neighbours
             | Clients | Fleet | Resources => Some(Suite::Extended),
             Mixed | RealUpgrade | Json | Million | Accounts | Kubernetes | Migration | Patroni
             | SqlClients | SqlCorpus | EtcdClients | SqsClients | CeleryFaults | CeleryVersions

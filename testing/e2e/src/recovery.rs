@@ -3,6 +3,7 @@
 
 mod backup;
 mod containment;
+mod copies;
 mod damage;
 mod disasters;
 mod drill;
@@ -29,6 +30,7 @@ use super::tools;
 
 pub(super) use backup::backup;
 pub(super) use containment::containment;
+pub(super) use copies::copies;
 pub(super) use damage::damage;
 pub(super) use disasters::disasters;
 pub(super) use lives::lives;

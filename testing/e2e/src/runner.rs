@@ -76,6 +76,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Containment => block_on(recovery::containment(programs, long)),
         Test::Damage => block_on(recovery::damage(programs, long, seed)),
         Test::Mistakes => block_on(recovery::mistakes(programs)),
+        Test::Copies => block_on(recovery::copies(programs)),
         Test::Disasters => block_on(recovery::disasters(programs)),
         Test::Backup => block_on(recovery::backup(programs, long)),
         Test::Lives => block_on(recovery::lives(programs)),

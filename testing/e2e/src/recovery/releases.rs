@@ -72,7 +72,7 @@ pub(crate) async fn record(programs: &Path) -> Result<()> {
     cluster.servers[0].kill()?;
     let file = workspace::root().join(concat!("testing/e2e/releases/", env!("CARGO_PKG_VERSION"), ".tar.gz"));
     let pack = format!(
-        "tar czf '{}' --exclude '*.spare' --exclude '*.tmp' peer1 backup answers.json",
+        "tar czf '{}' --exclude '*.spare' --exclude '*.tmp' --exclude STARTED peer1 backup answers.json",
         file.display()
     );
     shell(cluster.servers.folder(), &pack).await.map(drop)
