@@ -22,8 +22,8 @@ const OVERLAP_NS: u64 = 1_000_000_000;
 /// Further duplicates are refused while the member is connected, but not remembered.
 const DUPLICATES_MAX: usize = 16;
 
-pub(super) const FORK_UNFINISHED: &str = "this copy is becoming a cluster of its own; that needs a copy of each host in \
-                                          Z4_INITIAL_PEERS, started with the same Z4_FORK";
+pub(super) const FORK_UNFINISHED: &str = "this copy is becoming a cluster of its own; that needs a copy of each host \
+                                          in Z4_INITIAL_PEERS, started with the same Z4_FORK";
 
 /// The duplicates that were refused lately, by name and address.
 #[derive(Default)]
@@ -53,7 +53,7 @@ impl Duplicates {
     fn note(&mut self, peer: &HostIdentity, now_ns: u64) -> Option<&mut Sighting> {
         let all = self.recent(now_ns);
         if all.len() < DUPLICATES_MAX && !all.contains_key(&key(peer)) {
-            tracing::warn!(host = %peer.host, address = peer.address, "refused a second process with a member's identity");
+            tracing::warn!(host = %peer.host, address = peer.address, "refused a copy of a member");
             all.insert(key(peer), Sighting { first_ns: now_ns, last_ns: now_ns, has_overlapped: false });
         }
         let seen = all.get_mut(&key(peer))?;

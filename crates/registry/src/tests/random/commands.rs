@@ -106,7 +106,10 @@ pub(super) const RECOVERY: VariantGenerators<RecoveryCommand, Test> = variants!(
     1 BackedUp => RecoveryCommand::BackedUp { at: Millis(number(case)) },
     1 Prepare => RecoveryCommand::Prepare { closes: case.one_in(2), carried: text(case, &["", "saved"]) },
     1 BeginEmpty => RecoveryCommand::BeginEmpty,
-    1 BeginFork => RecoveryCommand::BeginFork { cluster: ClusterId(number(case).into()), floor: floor(case, test, 1_000) },
+    1 BeginFork => RecoveryCommand::BeginFork {
+        cluster: ClusterId(number(case).into()),
+        floor: floor(case, test, 1_000),
+    },
     2 FinishFork => RecoveryCommand::FinishFork {
         cluster: ClusterId(number(case).into()),
         life: ClusterIncarnation(number(case)),
