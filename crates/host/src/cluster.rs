@@ -136,6 +136,8 @@ pub(crate) struct Cluster {
     /// The addresses that members have named when they connected.
     named: Mutex<BTreeMap<HostId, String>>,
     duplicates: Mutex<duplicates::Duplicates>,
+    /// See [`crate::HostHandle::is_muted`].
+    pub(crate) is_muted: AtomicBool,
     fenced: RwLock<crate::FencedHosts>,
     /// For each host of the standby: it has everything that was confirmed before this wall time.
     watermarks: Mutex<BTreeMap<HostId, z4_types::Millis>>,
@@ -180,12 +182,15 @@ impl Cluster {
         let controller = Controller::new(own, config.machines.clone());
         let clocks = Mutex::new(PeerClocks::new(config.host.clone()));
 
+        let is_muted = AtomicBool::new(config.is_new_fork);
+
         Self {
             config,
             identity,
             joined: OnceLock::new(),
             named: Mutex::default(),
             duplicates: Mutex::default(),
+            is_muted,
             watermarks: Mutex::default(),
             fenced: RwLock::new(opener.fenced()),
             runner,

@@ -49,6 +49,8 @@ pub struct Config {
     pub assume_moved: bool,
     /// Why the directories may be a copy. [`Config::check_copy`] sets it; see [`crate::HostHandle::copy_hold`].
     pub copy_suspicion: Option<String>,
+    /// Whether this is the first start of a fork. [`Config::check_copy`] sets it; see [`crate::HostHandle::is_muted`].
+    pub is_new_fork: bool,
     /// The directory of the database with the state of all shards.
     pub data_dir: PathBuf,
     /// The directory of the Raft log.
@@ -210,6 +212,7 @@ impl Config {
             fork: None,
             assume_moved: false,
             copy_suspicion: None,
+            is_new_fork: false,
             data_dir: dir.join("data"),
             peer_dir: dir.join("peer"),
             task_shards: 0,

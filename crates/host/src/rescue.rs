@@ -93,6 +93,10 @@ impl SurvivingReplica {
         self.applied > Index(0) && self.is_working && self.trouble.is_none()
     }
 
+    fn is_usable(&self) -> bool {
+        self.applied > Index(0) && !self.is_stuck
+    }
+
     fn history(&self) -> TermHistory {
         TermHistory::take(&mut ByteReader::new(&self.history)).unwrap_or_default()
     }
@@ -102,8 +106,8 @@ impl RescueAction {
     /// Decides what happens to a shard, given all its surviving replicas.
     #[must_use]
     pub fn of(copies: &[SurvivingReplica]) -> Self {
-        let usable = || copies.iter().filter(|copy| copy.applied > Index(0) && !copy.is_stuck);
-        let Some(newest) = usable().max_by_key(|copy| copy.applied) else { return Self::Lost };
+        let usable = copies.iter().filter(|copy| copy.is_usable());
+        let Some(newest) = usable.max_by_key(|copy| copy.applied) else { return Self::Lost };
         if copies.iter().any(|one| copies.iter().any(|other| one.history().fork(&other.history()).is_some()))
         {
             return Self::Forked;
@@ -116,11 +120,18 @@ impl RescueAction {
         {
             return Self::Intact;
         }
+        Self::from_best(copies)
+    }
+
+    /// Continues from the longest log, even if the shard has a majority.
+    #[must_use]
+    pub fn from_best(copies: &[SurvivingReplica]) -> Self {
+        let usable = || copies.iter().filter(|copy| copy.is_usable());
         let best = match PlantedBug::RescueTakesAnyCopy.is_on() {
             true => usable().next(),
             false => usable().max_by_key(|copy| (copy.end, copy.trouble.is_none())),
         };
-        let best = best.expect("there is a newest one");
+        let Some(best) = best else { return Self::Lost };
         // One that is ahead but stuck would never take the entries of the others.
         let follows = |copy: &&SurvivingReplica| copy.replica != best.replica && copy.end <= best.end;
         Self::Continues([best].into_iter().chain(copies.iter().filter(follows)).cloned().collect())

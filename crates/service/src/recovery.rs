@@ -69,6 +69,7 @@ static SCRUB: Rpc<u64, bool> = Rpc::new("recovery.scrub", |context, id| {
 
 pub(crate) fn offer(service: &Service) {
     SCRUB.offer(service);
+    fork::UNMUTE.offer(service);
     prepare::IS_CLOSED.offer(service);
     survivor_reports::TESTIFY.offer(service);
     export_import::EXPORT.offer(service);

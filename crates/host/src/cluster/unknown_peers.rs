@@ -21,6 +21,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::RwLock;
@@ -152,6 +153,9 @@ impl Cluster {
     /// Returns whether messages from `host` are passed on to the Raft groups. This is checked for each message,
     /// because `host` may have connected before this host knew its cluster.
     pub(super) fn hears(&self, host: &HostId) -> bool {
+        if self.is_muted.load(Relaxed) {
+            return false;
+        }
         let speaks = |registry: &Registry| {
             registry.host(host).is_some_and(|known| known.is_member() || registry.holds_replicas(host))
                 && !self.is_fenced(registry, host)

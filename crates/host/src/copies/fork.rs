@@ -47,7 +47,7 @@ pub(super) fn prepare(config: &Config) -> Result<Config, BootError> {
     start_record::write_current(config)?;
 
     tracing::info!(fork = name, cluster = %forked, "this copy is separated from the original cluster");
-    Ok(config.clone())
+    Ok(Config { is_new_fork: true, ..config.clone() })
 }
 
 /// Lets an empty host join a fork, but not found a cluster: its volume may just not be mounted.

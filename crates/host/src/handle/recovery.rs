@@ -1,5 +1,7 @@
 //! What a host does for scrubs, rescues and restores. None of it needs a majority.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use z4_store::{ShardSalvage, SnapshotLoader, StagedSnapshot};
 use z4_types::{HostId, Index, Millis, ShardId};
 
@@ -39,6 +41,19 @@ impl HostHandle {
     #[must_use]
     pub fn fork_hosts(&self) -> Vec<HostId> {
         self.cluster().map(|cluster| cluster.fork_hosts()).unwrap_or_default()
+    }
+
+    /// Returns whether this host drops Raft messages. A new fork does, until its newest copies have been chosen.
+    #[must_use]
+    pub fn is_muted(&self) -> bool {
+        self.cluster().is_ok_and(|cluster| cluster.is_muted.load(Relaxed))
+    }
+
+    /// Lets Raft messages through.
+    pub fn unmute(&self) {
+        if let Ok(cluster) = self.cluster() {
+            cluster.is_muted.store(false, Relaxed);
+        }
     }
 
     /// Returns why this host must not touch what a copy would share with its original: backups, the outbox, and the

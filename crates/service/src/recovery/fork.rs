@@ -7,16 +7,21 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use z4_host::Idempotency;
+use z4_host::{FencedHosts, Idempotency, RescueAction};
 use z4_registry::RecoveryCommand;
-use z4_types::{ClusterIncarnation, Failure, HostId};
+use z4_types::{ClusterIncarnation, Failure, HostId, ShardId};
 
 use super::{RecoveryApi, RescueOptions, refusal};
-use crate::rpc::Proposal;
+use crate::rpc::{Proposal, Rpc};
 use crate::{BuiltinCaller, CALL_MAX, Deadline, Service};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const WARNING_TOPIC: &str = "fork";
+
+pub(super) static UNMUTE: Rpc<(), ()> = Rpc::new("recovery.unmute", |context, ()| {
+    context.service.handle().unmute();
+    Box::pin(async { Ok(()) })
+});
 
 /// Finishes the fork of this host's cluster.
 pub(crate) async fn finish(service: Service) {
@@ -56,6 +61,7 @@ impl RecoveryApi<'_> {
             let hosts = registry.hosts.iter().map(|host| host.id.clone());
             Vec::from_iter(hosts.filter(|host| registry.holds_replicas(host) && !copied.contains(host)))
         };
+        self.choose_newest_copies(&lost).await?;
         self.rescue(&RescueOptions { lost, ..RescueOptions::default() }).await?;
 
         // The disks may have been copied at different moments, so the shards must settle as after a restore.
@@ -76,5 +82,29 @@ impl RecoveryApi<'_> {
         self.0
             .audited("cluster-forked", text, self.record(RecoveryCommand::FinishFork { cluster, life }))
             .await
+    }
+
+    /// Lets the longest log of each shard take over, and then allows elections. Otherwise, two disks that were copied
+    /// early could elect a leader that lacks entries which the third has committed.
+    async fn choose_newest_copies(self, lost: &[HostId]) -> Result<(), Failure> {
+        let handle = self.0.handle();
+        if handle.is_muted() {
+            for mut shard in self.census(lost, &FencedHosts::new()).await? {
+                let logs_differ = shard.copies.windows(2).any(|pair| pair[0].end != pair[1].end);
+                if logs_differ && matches!(shard.fate, RescueAction::Intact) {
+                    shard.fate = RescueAction::from_best(&shard.copies);
+                    self.carry_out(&shard, self.next_floor()).await?;
+                }
+            }
+            handle.unmute();
+        }
+
+        let hosts = Vec::from_iter(handle.registry().members().map(|host| host.id.clone()));
+        for host in hosts {
+            if !lost.contains(&host) {
+                self.0.on_host(&host, ShardId(0), &UNMUTE, ()).await?;
+            }
+        }
+        Ok(())
     }
 }

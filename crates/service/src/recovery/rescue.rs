@@ -280,7 +280,11 @@ impl RecoveryApi<'_> {
     }
 
     /// Returns the fates of all shards. The first one is the registry's.
-    async fn census(self, lost: &[HostId], fenced: &FencedHosts) -> Result<Vec<ShardRescuePlan>, Failure> {
+    pub(super) async fn census(
+        self,
+        lost: &[HostId],
+        fenced: &FencedHosts,
+    ) -> Result<Vec<ShardRescuePlan>, Failure> {
         let (call, registry) =
             (self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT)), self.0.handle().registry());
         registry.shard(ShardId(0)).ok_or(z4_host::Error::NotJoined)?;
@@ -316,7 +320,7 @@ impl RecoveryApi<'_> {
         })))
     }
 
-    async fn carry_out(
+    pub(super) async fn carry_out(
         self,
         ShardRescuePlan { shard, name, fate, copies }: &ShardRescuePlan,
         floor: u64,

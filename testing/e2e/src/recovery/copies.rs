@@ -29,6 +29,15 @@ async fn whole_cluster(programs: &Path, is_secured: bool) -> Result<()> {
     let copied = push(&original.client()?, 100).await?;
     let mut copy = copy_of(&mut original, 3).await?;
 
+    // Snapshots are rarely simultaneous. The two early ones are a majority, but must not outvote the late one.
+    let copied = [copied, push(&original.client()?, 10).await?].concat();
+    original.settled().await?;
+    original.servers[2].stop()?;
+    let copy_again = format!("rm -r peer3 && cp -a '{}' .", original.folder(2).display());
+    tools::shell(copy.servers.folder(), &copy_again).await?;
+    original.servers[2].start()?;
+    original.servers[2].serving(z4_testkit::TIMEOUT).await?;
+
     for host in 0..3 {
         copy.servers[host].start()?;
     }
