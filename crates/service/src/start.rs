@@ -43,7 +43,9 @@ impl Service {
         survey::start(&service);
         crate::bugs::start(&service);
         if service.handle().is_forking() {
-            tokio::spawn(recovery::fork::finish(service.clone()));
+            service
+                .handle()
+                .spawn_job(JobSpec::new("fork"), &service, |service, _| recovery::fork::finish(service));
         }
         if service.is_secured() {
             start_account_jobs(&service);

@@ -165,8 +165,8 @@ impl Test {
             Conformance | Python | Logins | Disasters | Rescue | Report | Damage | Containment | Backup
             | Shipped | Etcdctl | Gateway | Secured | Upgrade | Outbox | Sqs | Webhooks | Django
             | Coredns | Crash | Costs | Releases | Sql => Some(Suite::Quick),
-Copies |             Progress |             Browser | Monitoring | Mistakes | Lives | Standby | Stalls | Salvage | Packages | Neighbours
-            | Clients | Fleet | Resources => Some(Suite::Extended),
+            Copies | Progress | Browser | Monitoring | Mistakes | Lives | Standby | Stalls | Salvage
+            | Packages | Neighbours | Clients | Fleet | Resources => Some(Suite::Extended),
             Mixed | RealUpgrade | Json | Million | Accounts | Kubernetes | Migration | Patroni
             | SqlClients | SqlCorpus | EtcdClients | SqsClients | CeleryFaults | CeleryVersions
             | CelerySuite | Airflow | Batch | Walk | Starts | Shop => Some(Suite::Slow),

@@ -343,7 +343,11 @@ async fn full_queues(run: &Run) {
                         verdict,
                         report: AttemptReport::default(),
                     };
-                    call.tasks().settle(vec![ack]).await?.remove(0).map_err(|refusal| z4_service::refused(&refusal))
+                    call.tasks()
+                        .settle(vec![ack])
+                        .await?
+                        .remove(0)
+                        .map_err(|refusal| z4_service::refused(&refusal))
                 }),
             )
             .await

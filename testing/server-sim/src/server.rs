@@ -219,6 +219,7 @@ impl Server {
         config.doors.insert(z4_service::API.into(), self.service_address());
         let listener = listen(process, PEER_PORT);
         config.check_bootstrap(&listener).await;
+        config.check_copy(&listener).await.map_err(|error| error.to_string())?;
         let network = z4_host::Network { runtime: tokio::runtime::Handle::current(), listener };
         let host = Host::start_with(&config, network, |_| {}).map_err(|error| error.to_string())?;
 

@@ -107,7 +107,12 @@ async fn carry_out(
 
     // A host can lead before its doors are open.
     let mut webhooks = job.session.service().0.webhooks.subscribe();
-    let ready = async { while job.session.service().handle().copy_hold().is_some() { sleep(RECHECK).await; } webhooks.wait_for(Option::is_some).await.ok()?.clone() };
+    let ready = async {
+        while job.session.service().handle().copy_hold().is_some() {
+            sleep(RECHECK).await;
+        }
+        webhooks.wait_for(Option::is_some).await.ok()?.clone()
+    };
     tokio::select! {
         biased;
         _ = stopped.changed() => {}
