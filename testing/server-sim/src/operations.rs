@@ -352,7 +352,7 @@ async fn full_queues(run: &Run) {
             )
             .await
     };
-    join_all(follow_ups.chunks(100).map(|some| ack_with(some))).await;
+    join_all(follow_ups.chunks(100).map(&ack_with)).await;
 
     sleep(Duration::from_secs(2)).await;
     run.workload.push_doomed_task().await;

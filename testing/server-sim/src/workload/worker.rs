@@ -71,6 +71,7 @@ impl Worker<'_> {
         let service = session.service().clone();
         let mut stream = WorkerSession::open(session, "worker-1".into(), epoch, ConsumerOrigin::default())?;
         stream.set_handler(HandlerId(1), Ok(self.handler.clone()))?;
+        stream.reserve_adoptions(self.runs.len(), self.runs.len())?;
         for (id, run) in &self.runs {
             stream.adopt(*id, &run.ticket, run.stop_reason);
             run.report(*id, &mut stream);

@@ -41,8 +41,8 @@ fn hosts_that_hang_or_are_dead_are_left_out_and_no_majority_is_needed() {
         let mut cluster = Cluster::start().await;
         let client = cluster.client(0);
 
-        // The host stays connected, so it does not count as silent. The step has a name in each cluster version, and a new
-        // cluster changes its version at about this moment.
+        // The host stays connected, so it does not count as silent. The step has a name in each cluster version, and a
+        // new cluster changes its version at about this moment.
         for version in z4_types::ClusterVersion::OLDEST.number()..=z4_types::ClusterVersion::NEWEST.number() {
             let name = format!("cluster.report@{version}");
             cluster.machines[1].handle().router().offer(&name, |_, _, _| std::future::pending());
