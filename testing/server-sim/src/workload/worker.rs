@@ -52,7 +52,7 @@ pub(super) async fn work(workload: Rc<Workload>) {
 fn random_handler() -> HandlerSpec {
     let mut sources = QueueSources { named: BTreeMap::new(), patterns: BTreeMap::new() };
     if one_in(3) {
-        sources.patterns.insert(format!("{}/*", tenant_of(JOBS)), SubscriptionPriority::default());
+        sources.patterns.insert(format!("{}/", tenant_of(JOBS)), SubscriptionPriority::default());
     } else {
         sources.named.extend(
             [JOBS, FOLLOW_UPS, DEAD_LETTERS].map(|name| (queue(name), SubscriptionPriority::default())),
