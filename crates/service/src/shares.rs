@@ -5,9 +5,7 @@ use std::sync::Arc;
 use z4_access::{NameSet, Resource, TargetKind, UserRights, Verb};
 use z4_host::{ClaimPurpose, HostHandle, PoolClaim};
 use z4_tasks::Tenant;
-use z4_types::QueueName;
 
-use crate::service::Service;
 use crate::tokens::digest_of;
 
 /// Returns the claim of the account with this name and these rights.
@@ -32,12 +30,4 @@ pub(crate) fn own_names(rights: &UserRights, realm: TargetKind) -> NameSet {
 pub(crate) fn tenant_of(rights: &UserRights) -> Option<Arc<Tenant>> {
     let names = own_names(rights, TargetKind::Queues);
     (!names.is_all()).then(|| Arc::new(Tenant(names.ranges().to_vec())))
-}
-
-/// Returns the tenant whose shares pay for the host's own work on a queue, and its claim.
-pub(crate) fn owner_of(service: &Service, queue: &QueueName) -> Option<(Arc<Tenant>, PoolClaim)> {
-    service.0.accounts.table().by_name.values().find_map(|account| {
-        let tenant = account.tenant.as_ref().filter(|tenant| tenant.has(queue.as_str()))?;
-        Some((Arc::clone(tenant), account.claim))
-    })
 }

@@ -410,7 +410,7 @@ impl WorkerSession {
             room -= queues.len() - sources.named.len();
             is_cut |= matching.next().is_some();
 
-            self.memory.reserve(queues.len().saturating_sub(already_charged) * SUBSCRIPTION_BYTES)?;
+            self.memory.reserve_for_run(queues.len().saturating_sub(already_charged) * SUBSCRIPTION_BYTES)?;
             already_charged = already_charged.saturating_sub(queues.len());
             self.dispatcher.set_queues(*id, &queues, now);
         }

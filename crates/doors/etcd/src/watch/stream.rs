@@ -274,7 +274,9 @@ impl Stream {
 
             // Unlike live events, a page is this stream's own copy. Without room, it is dropped and read again later.
             let events = history.events.iter().flat_map(|revision| revision.events.iter().flatten());
-            let bytes = events.map(|event| size_of_val(event) + event_bytes(event)).sum();
+            let bytes: usize = events.map(|event| size_of_val(event) + event_bytes(event)).sum();
+            // A page holds whole revisions. One that is larger than a user's share would otherwise wait forever.
+            let bytes = bytes.min(self.store.service().pool(PoolKind::StreamMemory).size() / 4);
             let Ok(_memory) = self.store.session.take(PoolKind::StreamMemory, bytes) else {
                 drop(history);
                 self.wait_for_memory(bytes).await?;
