@@ -282,7 +282,7 @@ fn check_registry(
     let registry = Arc::clone(&published.read());
     // A registry without rows was sent to this host when it was about to join. It may not have finished that.
     let has_rows = metas.get(&ShardId(0)).is_some_and(|meta| meta.applied > Index(0));
-    let is_forking = crate::copies::fork::is_fork_of(identity.cluster, registry.cluster);
+    let is_forking = crate::identity::is_fork_of(identity.cluster, registry.cluster);
     if has_rows && registry.cluster != identity.cluster && !is_forking {
         return Err(BootError::Foreign {
             dir: config.data_dir.clone(),

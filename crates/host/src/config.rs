@@ -1,7 +1,7 @@
 //! The configuration of a host. `bin/z4` reads it from flags, environment variables and a file.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -196,7 +196,7 @@ impl Config {
 
     /// Returns the configuration of a host that forms a cluster alone, and keeps all its data below `dir`.
     #[must_use]
-    pub fn single(host: &str, dir: &std::path::Path) -> Self {
+    pub fn single(host: &str, dir: &Path) -> Self {
         Self {
             host: HostId(host.into()),
             cluster_name: "z4".into(),
@@ -265,6 +265,21 @@ impl Config {
         let is_founder = self.bootstrap || self.initial_peers.iter().any(|(host, _)| *host == self.host);
         is_founder && self.replication == 0
     }
+}
+
+/// Returns the configuration with a smaller log and smaller checkpoints if a disk is small.
+pub(crate) fn fitting(config: &Config, disk: &dyn Disk) -> Config {
+    let mut config = config.clone();
+    // The directory may not exist yet. Then the size of its parent counts.
+    let size = |dir: &Path| {
+        let found = dir.ancestors().find_map(|at| {
+            let at = if at.as_os_str().is_empty() { Path::new(".") } else { at };
+            disk.space(at).ok()
+        });
+        found.map_or(u64::MAX, |space| space.total)
+    };
+    config.sizes.fit(size(&config.data_dir).min(size(&config.peer_dir)));
+    config
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@ use z4_registry::{HostRecord, Registry};
 use z4_transport::RefusalReason;
 use z4_types::{ErrorKind, HostId, ReplicaFault};
 
+use crate::error::COPY_ADVICE;
 use crate::identity::{self, HostIdentity};
 use crate::peer_requests::{IdentityReport, PeerRequest, PeerResponse};
 use crate::{BootError, Config, Reachability, records, run_blocking};
@@ -43,11 +44,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Members notice a dead connection after five seconds. One that lasts this long belongs to a running process.
 const DISCONNECT_WAIT: Duration = Duration::from_secs(8);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-
-/// What an operator can do about a host that may be a copy.
-pub(crate) const ADVICE: &str = "To turn a copy into a cluster of its own, start it with Z4_FORK set to a new name. If \
-                                 the host has moved, and the original is off for good, start it once with \
-                                 Z4_ASSUME_MOVED=true";
 
 /// What the directories say about a host that needs a closer look.
 struct Candidate {
@@ -89,7 +85,7 @@ impl Config {
                     Err(refusal(why))
                 }
                 Verdict::Hold(why) => {
-                    tracing::warn!("this host may be a copy: {why}. {ADVICE}");
+                    tracing::warn!("this host may be a copy: {why}. {COPY_ADVICE}");
                     self.copy_suspicion = Some(why);
                     // The registry is about to learn the new address, so only the record can keep the old one.
                     on_disk(self, move |config| match StartRecord::read(config)? {
@@ -153,7 +149,9 @@ impl Candidate {
         let deadline = Instant::now() + DISCONNECT_WAIT;
         loop {
             let evidence = self.collect(config, &transport).await;
-            let may_change = evidence.is_connected && evidence.original != Reachability::Running;
+            // A peer that has moved at the same time counts as a copy until its old connections have timed out.
+            let may_change = (evidence.is_connected || evidence.has_copies_as_peers)
+                && evidence.original != Reachability::Running;
             if !may_change || Instant::now() >= deadline {
                 return evidence;
             }
@@ -239,7 +237,7 @@ fn member_identity(config: &Config) -> Option<HostIdentity> {
 
 /// Returns the newest registry on disk, and the last log index of each shard.
 fn read_data(config: &Config) -> Result<(Registry, BTreeMap<u32, u64>), BootError> {
-    let config = crate::running::fitting(config, &*config.disk);
+    let config = crate::config::fitting(config, &*config.disk);
     let opened = crate::boot(&config, config.disk.clone(), config.clock.clone(), 0)?;
     let log_ends = opened.driver.status().iter().map(|replica| (replica.shard.0, replica.last.0)).collect();
 

@@ -298,7 +298,7 @@ pub enum BootError {
         missing: PathBuf,
     },
     /// The directories are a copy of another host's, or may be.
-    #[error("refusing to start what looks like a copy of host {host}: {why}. {}", crate::copies::ADVICE)]
+    #[error("refusing to start what looks like a copy of host {host}: {why}. {}", COPY_ADVICE)]
     Copy {
         /// The name of the host.
         host: HostId,
@@ -340,3 +340,8 @@ pub enum BootError {
     #[error("{0}")]
     Corrupt(String),
 }
+
+/// What an operator can do about a host that may be a copy.
+pub(crate) const COPY_ADVICE: &str = "To turn a copy into a cluster of its own, start it with Z4_FORK set to a new name. If \
+                                      the host has moved, and the original is off for good, start it once with \
+                                      Z4_ASSUME_MOVED=true";

@@ -7,6 +7,7 @@
 
 use std::path::Path;
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_env::{Disk, OpenMode};
 use z4_registry::FormatVersions;
 use z4_types::{ClusterId, HostId, ShardKind};
@@ -173,4 +174,17 @@ fn parse(path: &Path, text: &str) -> Result<HostIdentity, BootError> {
         }),
         _ => Err(unreadable("the cluster, the host or the instance is missing")),
     }
+}
+
+/// Returns whether `cluster` is the id of a fork of `original`.
+pub(crate) fn is_fork_of(cluster: ClusterId, original: ClusterId) -> bool {
+    cluster != original && cluster == fork_id(original, fork_tag(cluster))
+}
+
+pub(crate) fn fork_id(original: ClusterId, tag: u64) -> ClusterId {
+    ClusterId(u128::from(xxh3_64_with_seed(&original.0.to_le_bytes(), tag)) << 64 | u128::from(tag))
+}
+
+pub(crate) fn fork_tag(cluster: ClusterId) -> u64 {
+    cluster.0 as u64
 }

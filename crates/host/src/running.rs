@@ -1,13 +1,12 @@
 //! A host with its threads and its connections: starting it, waiting for it, and stopping it.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use z4_env::thread;
-use z4_env::{Clock, Disk, PeerNetwork, entropy};
+use z4_env::{Clock, PeerNetwork, entropy};
 use z4_multiraft::{
     Driver, HostDisks, NoNet, ReplicaFault, ReplicaStatus, Runner, RunnerConfig, ShardRequest,
 };
@@ -19,7 +18,7 @@ use z4_types::ShardKind;
 use crate::boot::{BootstrapMode, boot_as};
 
 use crate::cluster::{Cluster, ClusterParts, TransportHandler};
-use crate::config::Config;
+use crate::config::{Config, fitting};
 use crate::error::{BootError, Error};
 use crate::handle::HostHandle;
 use crate::local::LocalReplicas;
@@ -352,21 +351,6 @@ fn announce_address(handle: &HostHandle, runner: &Runner<HostMachine>, config: &
         });
         runner.send(ShardRequest::Write(SHARD, change_registry(&command, reply)));
     }
-}
-
-/// Returns the configuration with a smaller log and smaller checkpoints if a disk is small.
-pub(crate) fn fitting(config: &Config, disk: &dyn Disk) -> Config {
-    let mut config = config.clone();
-    // The directory may not exist yet. Then the size of its parent counts.
-    let size = |dir: &Path| {
-        let found = dir.ancestors().find_map(|at| {
-            let at = if at.as_os_str().is_empty() { Path::new(".") } else { at };
-            disk.space(at).ok()
-        });
-        found.map_or(u64::MAX, |space| space.total)
-    };
-    config.sizes.fit(size(&config.data_dir).min(size(&config.peer_dir)));
-    config
 }
 
 fn runner_config(config: &Config, net: Box<dyn PeerNetwork>) -> RunnerConfig {

@@ -248,7 +248,9 @@ pub(crate) fn start_log<M: StateMachine + 'static>(
         ThreadIoPriority::default().begin(IoPriority::First);
         let mut held = None;
         while let Some((job, log)) = next_job(&mut queue, &mut held).await {
-if matches!(job, LogJob::Write(_)) { simulation::delay(BlockingWork::LogSync).await; }
+            if matches!(job, LogJob::Write(_)) {
+                simulation::delay(BlockingWork::LogSync).await;
+            }
             let wal = &mut *log.lock();
             match job {
                 LogJob::Write(batch) => {

@@ -30,10 +30,10 @@ use z4_tasks::LeaseOwner;
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEASE_TASKS_MAX};
 use z4_types::{BucketId, Failure, Index, LeaseToken, QueueName, ReplicaFault, reason};
 
+use crate::queue_owners::owner_of;
 use crate::rpc::{Rpc, RpcContext};
 use crate::service::Service;
 use crate::session::Session;
-use crate::shares::owner_of;
 use crate::tasks::TaskApi;
 pub use deliveries::{ConsumerEvent, DeliveryStream};
 use deliveries::{MESSAGE_BYTES_TARGET, UnusedCredit, arrivals};

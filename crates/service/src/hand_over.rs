@@ -17,10 +17,10 @@ use z4_types::{BucketId, ErrorKind, Failure, Millis, QueueName, reason};
 
 use crate::admission::{Admitted, offers};
 use crate::call::CallContext;
+use crate::queue_owners::owner_of;
 use crate::refusals::{refused, rethrow};
 use crate::rpc::outcome;
 use crate::session::Session;
-use crate::shares::owner_of;
 
 /// How long an offer can take. After that its leader may be frozen, and the next offer goes to whoever leads then.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -71,6 +71,7 @@ mod login;
 mod metric;
 mod pacing;
 mod passwords;
+mod queue_owners;
 mod queues;
 mod quotas;
 mod recovery;

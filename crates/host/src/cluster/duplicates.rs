@@ -12,7 +12,7 @@ use z4_types::HostId;
 
 use super::Cluster;
 use crate::Error;
-use crate::copies::ADVICE;
+use crate::error::COPY_ADVICE;
 use crate::peer_requests::{IdentityReport, OfShard};
 
 /// How long a duplicate is remembered. Kubernetes restarts a failing container at least this often.
@@ -148,7 +148,7 @@ impl Cluster {
 
     /// Returns whether the directories have the id of a fork, and the registry does not have it yet.
     pub(crate) fn is_forking(&self) -> bool {
-        crate::copies::fork::is_fork_of(self.identity().cluster, self.opener.published.read().cluster)
+        crate::identity::is_fork_of(self.identity().cluster, self.opener.published.read().cluster)
     }
 
     /// Returns the hosts that belong to a fork: this one and its initial peers.
@@ -163,7 +163,7 @@ impl Cluster {
         }
         let why = self.config.copy_suspicion.as_ref()?;
         Some(format!(
-            "host {} may be a copy, so its backups, outbox and webhooks are on hold: {why}. {ADVICE}",
+            "host {} may be a copy, so its backups, outbox and webhooks are on hold: {why}. {COPY_ADVICE}",
             self.config.host
         ))
     }

@@ -6,12 +6,13 @@
 //! # Not here
 //! - The other steps, which go through the logs: `recovery/fork.rs` in `z4-service`.
 
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64;
 use z4_registry::FormatVersions;
-use z4_types::{ClusterId, ClusterVersion};
+use z4_types::ClusterVersion;
 
 use super::start_record::{self, FileHistory, StartRecord};
 use super::{member_identity, read_data};
+use crate::identity::{fork_id, fork_tag};
 use crate::{BootError, Config, boot};
 
 /// Carries out [`Config::fork`] on the directories, and returns the configuration to start with.
@@ -21,7 +22,7 @@ pub(super) fn prepare(config: &Config) -> Result<Config, BootError> {
 
     // The setting may stay, so a restart must not fork again.
     let tag = xxh3_64(name.as_bytes());
-    if tag_of(identity.cluster) == tag {
+    if fork_tag(identity.cluster) == tag {
         return Ok(config.clone());
     }
     if StartRecord::read(config)?.is_some_and(|record| record.file_history(config) == FileHistory::Same) {
@@ -66,17 +67,4 @@ fn only_joining(config: &Config) -> Result<Config, BootError> {
         )));
     }
     Ok(config)
-}
-
-/// Returns whether `cluster` is the id of a fork of `original`.
-pub(crate) fn is_fork_of(cluster: ClusterId, original: ClusterId) -> bool {
-    cluster != original && cluster == fork_id(original, tag_of(cluster))
-}
-
-fn fork_id(original: ClusterId, tag: u64) -> ClusterId {
-    ClusterId(u128::from(xxh3_64_with_seed(&original.0.to_le_bytes(), tag)) << 64 | u128::from(tag))
-}
-
-fn tag_of(cluster: ClusterId) -> u64 {
-    cluster.0 as u64
 }
