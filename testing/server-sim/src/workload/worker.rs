@@ -150,7 +150,9 @@ impl Worker<'_> {
 impl HandlerRun {
     fn report(&self, id: RunId, stream: &mut WorkerSession) {
         if let Some(verdict) = &self.verdict {
-            stream.finished(id, verdict.clone(), AttemptReport::default(), Arc::new(()));
+            stream
+                .finished(id, verdict.clone(), AttemptReport::default(), Arc::new(()))
+                .expect("a few outcomes fit into the pool");
         }
     }
 }

@@ -1,0 +1,24 @@
+//! A few seeds for each change. `.ci/long simulation` runs many new ones.
+
+use z4_server_sim::run_seed;
+
+#[test]
+fn a_seed_gives_the_same_trace_twice() {
+    let [first, second, other] = [1, 1, 2].map(|seed| run_seed(seed, &[], None));
+    assert_eq!(first, second);
+    assert_ne!(first.digest, other.digest);
+}
+
+#[test]
+fn random_steps_break_no_promise() {
+    for seed in 0..4 {
+        assert_eq!(run_seed(seed, &[], None).failure, None, "--seed {seed}");
+    }
+}
+
+#[test]
+fn faults_that_release_0_2_did_not_survive() {
+    for step in ["cloned_disks", "no_inodes", "slow_disks", "broken_link", "full_queues", "large_snapshot"] {
+        assert_eq!(run_seed(1, &[step], None).failure, None, "--seed 1 --steps {step}");
+    }
+}
