@@ -5,24 +5,19 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use z4_service::{Delivery, LeaseRequest};
-use z4_tasks::command::{AttemptReport, Settlement};
+use z4_tasks::command::{AttemptReport, Settlement, TaskRef};
 
 use super::{POLLED, Workload, queue, tenant_of};
 use crate::cluster::ATTEMPT_TIMEOUT;
 use crate::server::call;
-use crate::world::{elapsed, millis, one_in};
-
-/// A poll that has failed may have leased tasks all the same. They are back after this time at the latest.
-const LOST_LEASE_MAX: Duration = Duration::from_secs(30);
+use crate::world::{millis, one_in};
 
 pub(super) async fn poll(workload: Rc<Workload>) {
-    let mut may_have_lost_leases_until = Duration::ZERO;
     loop {
         sleep(millis(0..1_500)).await;
         let wait = if one_in(2) { Duration::ZERO } else { millis(1..1_500) };
         let request = LeaseRequest { tasks: 10, wait, ..LeaseRequest::new(queue(POLLED)) };
-        let due_task =
-            workload.ledger.first_untouched(POLLED).filter(|_| elapsed() > may_have_lost_leases_until);
+        let due_task = workload.ledger.first_untouched(POLLED);
 
         let server = workload.cluster.any_server();
         let leased = server
@@ -34,12 +29,16 @@ pub(super) async fn poll(workload: Rc<Workload>) {
             )
             .await;
         let Ok(deliveries) = leased else {
-            may_have_lost_leases_until = elapsed() + LOST_LEASE_MAX;
             continue;
         };
-        if let Some(id) = due_task {
+        if let Some(id) = due_task.filter(|_| deliveries.is_empty()) {
+            // The answer is true if the task is leased to an earlier attempt, whose response was lost.
+            let found = workload
+                .cluster
+                .must("get", tenant_of(POLLED), call!(|call| call.tasks().get(TaskRef::Id(id)).await))
+                .await;
             assert!(
-                !deliveries.is_empty(),
+                found.task.deliveries > 0,
                 "P17: after {wait:?}, {} says that the queue is empty, but task {id} is due",
                 server.name()
             );
