@@ -32,13 +32,15 @@ const DEADLINE_SLACK: Duration = Duration::from_secs(1);
 /// The user name that stands for the holder of the cluster secret.
 pub(crate) const ADMIN: &str = "<secret>";
 
+type DoorOpener = fn(Service, Listener);
+
 /// A server that can be started, stopped and killed. It keeps its disk.
 pub struct Server {
     pub(crate) id: HostId,
     /// The configuration for the next start.
     pub config: RefCell<Config>,
     /// Opens the APIs at each start, if clients come through the network.
-    pub open_doors: Cell<Option<fn(Service, Listener)>>,
+    pub open_doors: Cell<Option<DoorOpener>>,
     pub(crate) disk: RefCell<MemoryDisk>,
     pub(crate) disk_failure: Arc<Mutex<Option<DiskFailure>>>,
     /// Whether a fault gives the server a reason to exit. Otherwise, an exit fails the run.
