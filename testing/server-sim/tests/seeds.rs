@@ -17,7 +17,7 @@ fn random_steps_break_no_promise() {
 }
 
 #[test]
-fn faults_that_release_0_2_did_not_survive() {
+fn past_faults_break_no_promise() {
     for step in ["cloned_disks", "no_inodes", "slow_disks", "broken_link", "full_queues", "large_snapshot"] {
         assert_eq!(run_seed(1, &[step], None).failure, None, "--seed 1 --steps {step}");
     }

@@ -18,7 +18,7 @@ use crate::machine::StateMachine;
 
 /// A leader is named after this many ticks. By then, every cause that the health monitor knows has been handled.
 const WARN_TICKS: u32 = 60;
-/// It steps down after this many, when calls with the default timeout have failed anyway.
+/// When a stuck leader steps down. By then, calls with the default timeout have failed anyway.
 const STEP_DOWN_TICKS: u32 = 100;
 /// For this many ticks afterwards it campaigns last. Otherwise it would often win again.
 const YIELD_TICKS: u32 = 30;

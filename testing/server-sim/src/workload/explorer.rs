@@ -1,4 +1,4 @@
-//! Makes all other calls of the service at random, on queues that the ledger does not track.
+//! Makes random service calls that the other clients do not make, on queues that the ledger does not track.
 //!
 //! It has no model, because the tests of the state machines have one. It checks what must hold for every call under any
 //! fault: the call ends within its deadline, nothing panics, and no error is an internal one.

@@ -52,7 +52,7 @@ pub struct Network {
     machine_count: u32,
     links: BTreeMap<(IpAddr, IpAddr), Link>,
     unplugged: BTreeSet<IpAddr>,
-    /// Until when each direction of a link is busy with earlier data.
+    /// When each direction of a link will have sent its queued data.
     busy_until: BTreeMap<(IpAddr, IpAddr), Instant>,
     bytes_received: BTreeMap<IpAddr, u64>,
     ports: BTreeMap<SocketAddr, (Arc<Process>, mpsc::UnboundedSender<Accepted>)>,
@@ -161,7 +161,7 @@ impl Network {
         self.pipes().for_each(|pipe| pipe.wake());
     }
 
-    /// Returns how many bytes were sent to a machine in large writes.
+    /// Returns about how many bytes were sent to a machine. Small writes count with a fixed size.
     #[must_use]
     pub fn bytes_received(&self, ip: IpAddr) -> u64 {
         self.bytes_received.get(&ip).copied().unwrap_or(0)
