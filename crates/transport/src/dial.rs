@@ -148,6 +148,7 @@ async fn wrong_instance(shared: &Shared, lane: TrafficLane, peer: &HostIdentity)
         sleep(shared.config.timing.beat).await;
         if let Err(refusal) = shared.handler.admit(peer, ConnectionPurpose::Lane(lane))
             && refusal.reason == RefusalReason::WrongInstance
+            && !z4_types::PlantedBug::EmptiedPeerStaysConnected.is_on()
         {
             return refusal;
         }

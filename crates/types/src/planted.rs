@@ -123,6 +123,8 @@ planted_bugs! {
     SleepsThroughSilence = "bug-sleeps-through-silence",
     /// A leader keeps its shards although its disk or its network has stalled.
     StalledLeaderKeepsLeading = "bug-stalled-leader-keeps-leading",
+    /// A host that has dialled before it replayed its registry stays connected to a peer that has lost its disk.
+    EmptiedPeerStaysConnected = "bug-emptied-peer-stays-connected",
 }
 
 impl PlantedBug {

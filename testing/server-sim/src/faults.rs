@@ -8,13 +8,14 @@ use z4_env::MemoryDisk;
 
 use crate::cluster::{Cluster, eventually};
 use crate::monitor::STALL_MAX;
-use crate::scenario::{Run, Step, steps};
+use crate::scenario::{Scenario, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
+use crate::workload::check_on_hold;
 use crate::world::{
     DiskFailure, Link, MachineState, below, millis, note, one_in, pick, random, with_network,
 };
 
-pub(crate) const FAULTS: &[Step] = steps![
+pub(crate) const FAULTS: &[ScenarioStep] = steps![
     kill,
     power_loss,
     lost_disk,
@@ -33,7 +34,13 @@ pub(crate) const FAULTS: &[Step] = steps![
     bit_rot,
     wrong_clock,
     cloned_disks,
+    forked_disks,
+    mistaken_fork
 ];
+
+/// The faults that a running task must survive without running again.
+pub(crate) const OUTAGES: &[ScenarioStep] =
+    steps![kill, power_loss, blackout, lost_majority, isolated_host, hanging_host];
 
 /// Waits for the end of a fault. Short faults provoke races, and long ones let the monitor judge progress.
 async fn endure() {
@@ -45,14 +52,14 @@ async fn endure() {
     .await;
 }
 
-async fn kill(run: &Run) {
+async fn kill(run: &Scenario) {
     let victim = run.cluster.any_server();
     victim.kill();
     endure().await;
     victim.start();
 }
 
-async fn power_loss(run: &Run) {
+async fn power_loss(run: &Scenario) {
     let victim = run.cluster.any_server();
     cut_power_during_write(&victim).await;
     endure().await;
@@ -71,14 +78,14 @@ async fn cut_power_during_write(victim: &Server) {
     victim.may_exit.set(false);
 }
 
-async fn lost_disk(run: &Run) {
+async fn lost_disk(run: &Scenario) {
     let victim = run.cluster.any_server();
     victim.wipe();
     endure().await;
     victim.start();
 }
 
-async fn blackout(run: &Run) {
+async fn blackout(run: &Scenario) {
     run.monitor.set_outage(true);
     cut_power_during_write(&run.cluster.any_server()).await;
     run.cluster.servers().iter().for_each(|server| server.cut_power());
@@ -90,7 +97,7 @@ async fn blackout(run: &Run) {
 }
 
 /// All hosts keep running, but they cannot reach each other, or their disks hang.
-async fn lost_majority(run: &Run) {
+async fn lost_majority(run: &Scenario) {
     let is_network = one_in(2);
     let set_broken = |is_broken| {
         run.monitor.set_outage(is_broken);
@@ -107,11 +114,11 @@ async fn lost_majority(run: &Run) {
     set_broken(false);
 }
 
-async fn isolated_host(run: &Run) {
+async fn isolated_host(run: &Scenario) {
     degrade_links(run, Link { is_broken: true, ..Link::default() }).await;
 }
 
-async fn slow_links(run: &Run) {
+async fn slow_links(run: &Scenario) {
     degrade_links(
         run,
         Link {
@@ -123,7 +130,7 @@ async fn slow_links(run: &Run) {
     .await;
 }
 
-async fn degrade_links(run: &Run, link: Link) {
+async fn degrade_links(run: &Scenario, link: Link) {
     let victim = run.cluster.any_server();
     set_links(&run.cluster, &victim, link);
     endure().await;
@@ -138,7 +145,7 @@ pub(crate) fn set_links(cluster: &Cluster, server: &Server, link: Link) {
     }
 }
 
-async fn broken_link(run: &Run) {
+async fn broken_link(run: &Scenario) {
     let one = run.cluster.any_server();
     let other = pick(&run.cluster.others(&one));
     note(format_args!("the link between {} and {} breaks", one.name(), other.name()));
@@ -149,7 +156,7 @@ async fn broken_link(run: &Run) {
     with_network(|network| network.set_link(one.ip(), other.ip(), Link::default()));
 }
 
-async fn connection_resets(run: &Run) {
+async fn connection_resets(run: &Scenario) {
     for _ in 0..1 + below(10) {
         let victim = run.cluster.any_server();
         with_network(|network| network.reset_connections(victim.ip()));
@@ -158,13 +165,13 @@ async fn connection_resets(run: &Run) {
 }
 
 /// Webhooks need DNS, so this is kept shorter than a stall.
-async fn dns_outage(run: &Run) {
+async fn dns_outage(run: &Scenario) {
     with_network(|network| network.is_dns_down = true);
     connection_resets(run).await;
     with_network(|network| network.is_dns_down = false);
 }
 
-async fn slow_disks(run: &Run) {
+async fn slow_disks(run: &Scenario) {
     let (victims, sync_delay) = if one_in(2) {
         (run.cluster.servers(), millis(50..350))
     } else {
@@ -173,7 +180,7 @@ async fn slow_disks(run: &Run) {
     degrade(&victims, MachineState { sync_delay, ..MachineState::default() }).await;
 }
 
-async fn hanging_host(run: &Run) {
+async fn hanging_host(run: &Scenario) {
     let disk_hangs = one_in(2);
     degrade(
         &[run.cluster.any_server()],
@@ -182,7 +189,7 @@ async fn hanging_host(run: &Run) {
     .await;
 }
 
-async fn wrong_clock(run: &Run) {
+async fn wrong_clock(run: &Scenario) {
     let clock_error_ms = pick(&[-3_600_000, -20_000, 20_000, 3_600_000]);
     degrade(&[run.cluster.any_server()], MachineState { clock_error_ms, ..MachineState::default() }).await;
 }
@@ -193,16 +200,16 @@ async fn degrade(victims: &[Rc<Server>], state: MachineState) {
     victims.iter().for_each(|victim| victim.set_state(MachineState::default()));
 }
 
-async fn disk_errors(run: &Run) {
+async fn disk_errors(run: &Scenario) {
     run.monitor.allow_warning("damage");
     fail_disk_calls(run, DiskFailure::random()).await;
 }
 
-async fn no_inodes(run: &Run) {
+async fn no_inodes(run: &Scenario) {
     fail_disk_calls(run, DiskFailure::NoInodes).await;
 }
 
-async fn fail_disk_calls(run: &Run, failure: DiskFailure) {
+async fn fail_disk_calls(run: &Scenario, failure: DiskFailure) {
     let victim = run.cluster.any_server();
     note(format_args!("the disk of {} fails: {failure:?}", victim.name()));
     victim.may_exit.set(true);
@@ -215,7 +222,7 @@ async fn fail_disk_calls(run: &Run, failure: DiskFailure) {
     victim.may_exit.set(false);
 }
 
-async fn full_disk(run: &Run) {
+async fn full_disk(run: &Scenario) {
     let victim = run.cluster.any_server();
     let disk = victim.disk.borrow().clone();
     note(format_args!("the disk of {} fills up", victim.name()));
@@ -224,7 +231,7 @@ async fn full_disk(run: &Run) {
     disk.set_capacity(None);
 }
 
-async fn bit_rot(run: &Run) {
+async fn bit_rot(run: &Scenario) {
     run.monitor.allow_warning("damage");
     let victim = run.cluster.any_server();
     let rot = victim.disk.borrow().rot_random(|path| path.extension().is_some());
@@ -247,18 +254,11 @@ pub(crate) async fn scrub(cluster: &Cluster) {
 }
 
 /// Somebody snapshots the volumes of one or all hosts, and starts the copies on the same network (P19).
-async fn cloned_disks(run: &Run) {
+async fn cloned_disks(run: &Scenario) {
     run.monitor.allow_warning("copy");
     let originals = if one_in(2) { run.cluster.servers() } else { vec![run.cluster.any_server()] };
-    let staging = Cluster::empty(run.cluster.options.clone(), "staging");
-    for original in &originals {
-        let copy = Server::new(original.config.borrow().clone(), "staging");
-        let snapshot = MemoryDisk::copy(&original.disk.borrow(), random());
-        snapshot.crash();
-        copy.disk.replace(snapshot);
-        copy.may_exit.set(true);
-        staging.enlist(&copy);
-    }
+    let staging = snapshot_hosts(&run.cluster, &originals).await;
+    staging.servers().iter().for_each(|copy| copy.may_exit.set(true));
     if originals.len() > 1 {
         staging.set_initial_peers();
     }
@@ -272,4 +272,60 @@ async fn cloned_disks(run: &Run) {
         assert_eq!(address, Some(original.address()), "P19: a copy has taken the place of its original");
     }
     staging.servers().iter().for_each(|copy| copy.kill());
+}
+
+/// The copies become a cluster of their own. It must deliver nothing, and must not disturb the original (P19).
+async fn forked_disks(run: &Scenario) {
+    let mut originals = run.cluster.servers();
+    if originals.len() == 3 {
+        originals.truncate(1 + below(3) as usize);
+    }
+    let staging = snapshot_hosts(&run.cluster, &originals).await;
+    staging.set_initial_peers();
+    for copy in staging.servers() {
+        copy.config.borrow_mut().fork = Some("staging".into());
+        copy.start();
+        sleep(millis(0..1_000)).await;
+    }
+
+    for copy in staging.servers() {
+        eventually("the fork finishes", async || match copy.handle() {
+            Some(host) if !host.is_forking() => Ok(()),
+            host => Err(format!("{:?}", host.map(|host| host.warnings()))),
+        })
+        .await;
+    }
+    staging.wait_until_settled().await;
+    staging.verify_replicas().await;
+    check_on_hold(&staging).await;
+    staging.servers().iter().for_each(|copy| copy.kill());
+}
+
+/// A member restarts with `Z4_FORK`, which was meant for its copy. It must still be a member without the setting.
+async fn mistaken_fork(run: &Scenario) {
+    let victim = run.cluster.any_server();
+    victim.stop().await;
+    victim.config.borrow_mut().fork = Some("staging".into());
+    victim.may_exit.set(true);
+    victim.start();
+    sleep(millis(0..3_000)).await;
+
+    victim.kill();
+    victim.config.borrow_mut().fork = None;
+    victim.may_exit.set(false);
+    victim.start();
+}
+
+/// Returns stopped servers whose disks are snapshots of the `originals`, taken at slightly different times.
+async fn snapshot_hosts(cluster: &Cluster, originals: &[Rc<Server>]) -> Rc<Cluster> {
+    let staging = Cluster::empty(cluster.options.clone(), "staging");
+    for original in originals {
+        let copy = Server::new(original.config.borrow().clone(), "staging");
+        let snapshot = MemoryDisk::copy(&original.disk.borrow(), random());
+        snapshot.crash();
+        copy.disk.replace(snapshot);
+        staging.enlist(&copy);
+        sleep(millis(0..500)).await;
+    }
+    staging
 }

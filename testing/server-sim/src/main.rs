@@ -32,6 +32,16 @@ struct Args {
     /// Print how often each step and each call has succeeded
     #[arg(long)]
     counters: bool,
+    /// Turn on a planted bug, and succeed at the first seed that finds it
+    #[cfg(feature = "planted-bugs")]
+    #[arg(long, value_parser = parse_bug)]
+    bug: Option<z4_types::PlantedBug>,
+}
+
+impl Args {
+    fn seeds(&self) -> impl Iterator<Item = u64> {
+        (0..self.seeds).map(|offset| self.seed.wrapping_add(offset))
+    }
 }
 
 fn main() -> ExitCode {
@@ -39,11 +49,16 @@ fn main() -> ExitCode {
     let steps = Vec::from_iter(args.steps.iter().map(String::as_str));
     let steps_flag = if steps.is_empty() { String::new() } else { format!(" --steps {}", steps.join(",")) };
 
+    #[cfg(feature = "planted-bugs")]
+    if let Some(bug) = args.bug {
+        return find_planted_bug(bug, &args, &steps);
+    }
+
     let mut failed = 0;
     let mut simulated = Duration::ZERO;
     let mut digest = 0;
     let mut counters = BTreeMap::<_, u64>::new();
-    for seed in (0..args.seeds).map(|offset| args.seed.wrapping_add(offset)) {
+    for seed in args.seeds() {
         let mut report = run_seed(seed, &steps, args.log.as_deref());
         if args.twice && run_seed(seed, &steps, args.log.as_deref()) != report {
             report.failure = Some("two runs have different traces".into());
@@ -72,4 +87,22 @@ fn main() -> ExitCode {
         simulated.as_secs()
     );
     if failed == 0 && counters.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+#[cfg(feature = "planted-bugs")]
+fn parse_bug(name: &str) -> Result<z4_types::PlantedBug, &'static str> {
+    z4_types::PlantedBug::ALL.iter().copied().find(|bug| bug.name() == name).ok_or("there is no such bug")
+}
+
+#[cfg(feature = "planted-bugs")]
+fn find_planted_bug(bug: z4_types::PlantedBug, args: &Args, steps: &[&str]) -> ExitCode {
+    bug.plant();
+    for seed in args.seeds() {
+        if let Some(failure) = run_seed(seed, steps, args.log.as_deref()).failure {
+            println!("{}: found by seed {seed}, {failure}", bug.name());
+            return ExitCode::SUCCESS;
+        }
+    }
+    println!("{}: NOT found in {} seeds", bug.name(), args.seeds);
+    ExitCode::FAILURE
 }

@@ -21,7 +21,7 @@ pub(crate) const STALL_MAX: Duration = Duration::from_secs(18);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(crate) struct Monitor {
+pub(crate) struct ProgressMonitor {
     disturbed_at: Cell<Duration>,
     /// The steps so far, for the failure message.
     disturbances: RefCell<Vec<&'static str>>,
@@ -30,7 +30,7 @@ pub(crate) struct Monitor {
     lingering_warnings: RefCell<Vec<&'static str>>,
 }
 
-impl Monitor {
+impl ProgressMonitor {
     pub(crate) fn start(workload: &Rc<Workload>) -> Rc<Self> {
         let monitor = Rc::<Self>::default();
         tokio::task::spawn_local(Rc::clone(&monitor).watch(Rc::clone(workload)));

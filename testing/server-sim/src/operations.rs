@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::time::sleep;
 use z4_host::{CommandRequest, Idempotency, PlacementRules};
 use z4_registry::RegistryCommand;
@@ -15,30 +15,52 @@ use z4_types::{BucketId, ClusterVersion, ErrorKind, QueueName, ShardId};
 use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, eventually};
 use crate::counter::Counter;
 use crate::monitor::STALL_MAX;
-use crate::scenario::{Run, Step, steps};
+use crate::scenario::{Scenario, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
-use crate::workload::{NEIGHBOUR, explore, queue, request_id};
+use crate::workload::{Fleet, NEIGHBOUR, explore, queue, request_id};
 use crate::world::{below, millis, one_in, pick, random};
 
 /// These run at the same time as a fault.
-pub(crate) const ONLINE: &[Step] =
+pub(crate) const ONLINE: &[ScenarioStep] =
     steps![move_buckets, transfer_leader, use_state_machine, random_calls, take_backup];
 
 /// These run alone, mostly because they take a host out themselves.
-pub(crate) const MAINTENANCE: &[Step] =
-    steps![rolling_upgrade, replace_host, drain_host, change_address, full_queues];
+pub(crate) const MAINTENANCE: &[ScenarioStep] =
+    steps![rolling_upgrade, replace_host, drain_host, change_address, full_queues, crashing_workers];
 
-async fn random_calls(run: &Run) {
+async fn random_calls(run: &Scenario) {
     run.monitor.allow_warning("queue dan/");
     explore(&run.cluster).await;
 }
 
-async fn take_backup(run: &Run) {
+async fn take_backup(run: &Scenario) {
     crate::recovery::back_up(&run.cluster).await;
 }
 
-/// Splits a task shard, and sometimes deletes a shard afterwards. Both move queues while they are in use.
-async fn move_buckets(run: &Run) {
+/// Workers crash or lose their hosts in the middle of their tasks (P13).
+async fn crashing_workers(run: &Scenario) {
+    run.monitor.allow_warning("queue dan/");
+    let mut fleet = Fleet::start(&run.cluster);
+    for _ in 0..2 {
+        fleet.push().await;
+        if one_in(2) {
+            run.take(pick(crate::faults::OUTAGES)).await;
+            run.recover().await;
+        } else {
+            sleep(millis(0..3_000)).await;
+            fleet.disturb_a_worker();
+        }
+    }
+    fleet.finish().await;
+}
+
+/// Moves queues while they are busy.
+async fn move_buckets(run: &Scenario) {
+    join(reshard(run), run.workload.push_burst()).await;
+}
+
+/// Splits a task shard, and sometimes deletes a shard afterwards.
+async fn reshard(run: &Scenario) {
     let name = format!("split-{:x}", random() as u32);
     let source = any_task_shard(&run.cluster).await;
     eventually("the split is accepted", async || {
@@ -85,7 +107,7 @@ async fn delete_shard(cluster: &Cluster, shard: ShardId) {
 }
 
 /// The target may be the victim of a fault, so a transfer may fail. It must not stop the shard.
-async fn transfer_leader(run: &Run) {
+async fn transfer_leader(run: &Scenario) {
     for _ in 0..1 + below(3) {
         let shard = if one_in(3) { ShardId(0) } else { any_task_shard(&run.cluster).await };
         let target = run.cluster.any_server().id.clone();
@@ -104,7 +126,7 @@ async fn transfer_leader(run: &Run) {
 }
 
 /// Creates a shard with a user's state machine, and checks that each command is applied exactly once.
-async fn use_state_machine(run: &Run) {
+async fn use_state_machine(run: &Scenario) {
     let cluster = &run.cluster;
     let name = format!("counter-{:x}", random() as u32);
     let shard = cluster
@@ -160,7 +182,7 @@ async fn use_state_machine(run: &Run) {
 }
 
 /// Restarts the hosts one by one with the newest program, and raises the cluster version if it was older.
-async fn rolling_upgrade(run: &Run) {
+async fn rolling_upgrade(run: &Scenario) {
     let cluster = &run.cluster;
     cluster.options.version.set(ClusterVersion::NEWEST);
     for server in cluster.servers() {
@@ -196,7 +218,7 @@ async fn rolling_upgrade(run: &Run) {
 }
 
 /// Adds a host in one of the three ways, and then removes another one.
-async fn replace_host(run: &Run) {
+async fn replace_host(run: &Scenario) {
     let cluster = &run.cluster;
     let old = cluster.any_server();
     add_host(cluster, &cluster.new_server()).await;
@@ -269,7 +291,7 @@ fn point_at_each_other(cluster: &Cluster) {
     }
 }
 
-async fn drain_host(run: &Run) {
+async fn drain_host(run: &Scenario) {
     let cluster = &run.cluster;
     let server = cluster.any_server();
     eventually("the host is drained", async || {
@@ -292,7 +314,7 @@ async fn drain_host(run: &Run) {
 }
 
 /// A host comes back with a new IP address, as a pod does, and sometimes with a new DNS name as well.
-async fn change_address(run: &Run) {
+async fn change_address(run: &Scenario) {
     let server = run.cluster.any_server();
     server.stop().await;
     server.move_to(&if one_in(2) { server.name() } else { format!("new.{}", server.name()) });
@@ -302,7 +324,7 @@ async fn change_address(run: &Run) {
 }
 
 /// A neighbour's follow-ups wait for hundreds of full queues. The other tenants' work must go on (P18).
-async fn full_queues(run: &Run) {
+async fn full_queues(run: &Scenario) {
     run.monitor.allow_warning("dan/");
     let cluster = &run.cluster;
     let prefix = format!("{NEIGHBOUR}/full-{:x}", random() as u32);

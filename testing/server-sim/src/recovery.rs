@@ -15,15 +15,15 @@ use z4_types::{BucketId, DurationMs, Failure, HostId, TaskId};
 
 use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually};
 use crate::faults::{scrub, set_links};
-use crate::scenario::{Run, Step, steps};
+use crate::scenario::{Scenario, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
 use crate::workload::{noise, queue, request_id};
 use crate::world::{Link, millis, note, one_in, random, wall, with_network};
 
-pub(crate) const DISASTERS: &[Step] = steps![restore, rescue, standby_takeover, salvage];
+pub(crate) const DISASTERS: &[ScenarioStep] = steps![restore, rescue, standby_takeover, salvage];
 
 /// These move much data, so they are drawn rarely.
-pub(crate) const COSTLY: &[Step] = steps![large_snapshot];
+pub(crate) const COSTLY: &[ScenarioStep] = steps![large_snapshot];
 
 const ARCHIVE: &str = "archive";
 /// 8 Mbit/s with a round trip of 80 ms.
@@ -76,7 +76,7 @@ async fn try_backup(cluster: &Cluster) -> Result<SavedBackup, Failure> {
 }
 
 /// Restores a backup into a new cluster, or over the data of the old one.
-async fn restore(run: &Run) {
+async fn restore(run: &Scenario) {
     let stored = store_tasks(&run.cluster, 20, 1_000).await;
     let backup = back_up(&run.cluster).await;
 
@@ -131,7 +131,7 @@ async fn restore(run: &Run) {
 }
 
 /// A majority of the hosts lose their disks. They may be running again, empty, before the operator acts.
-async fn rescue(run: &Run) {
+async fn rescue(run: &Scenario) {
     // A young cluster still has its whole registry in the log, which a restart must replay.
     let is_young = one_in(2) || run.cluster.servers().len() > 3 || !run.cluster.options.has_initial_peers;
     let cluster = if is_young {
@@ -190,7 +190,7 @@ async fn rescue_through(survivor: &Server, lost: Vec<HostId>, assume_stopped: bo
 }
 
 /// A standby in another region catches up, and takes over when the main region loses power.
-async fn standby_takeover(run: &Run) {
+async fn standby_takeover(run: &Scenario) {
     let cluster = &run.cluster;
     let stored = store_tasks(cluster, 20, 10_000).await;
     let standby = add_standby(cluster).await;
@@ -229,7 +229,7 @@ async fn add_standby(cluster: &Cluster) -> Rc<Server> {
 }
 
 /// An empty host needs 30 MB over a slow link, and must not be sent much more than that.
-async fn large_snapshot(run: &Run) {
+async fn large_snapshot(run: &Scenario) {
     const TASKS: usize = 300;
     const TASK_BYTES: usize = 100_000;
     run.cluster.servers().iter().for_each(|server| server.kill());
@@ -248,7 +248,7 @@ async fn large_snapshot(run: &Run) {
 }
 
 /// The only copy of a task is damaged. A salvage gives up the damaged rows, and the other tasks survive.
-async fn salvage(run: &Run) {
+async fn salvage(run: &Scenario) {
     run.cluster.servers().iter().for_each(|server| server.kill());
     let options = ClusterOptions {
         hosts: 1,

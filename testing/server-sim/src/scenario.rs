@@ -6,29 +6,29 @@ use futures_util::future::{LocalBoxFuture, join};
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, ClusterOptions, eventually, status_problems};
-use crate::monitor::Monitor;
+use crate::monitor::ProgressMonitor;
 use crate::workload::Workload;
 use crate::world::{RunReport, below, count, millis, note, one_in, pick, simulate};
 use crate::{faults, operations, recovery};
 
 /// What the steps of a run work on.
-pub(crate) struct Run {
+pub(crate) struct Scenario {
     pub(crate) cluster: Rc<Cluster>,
     pub(crate) workload: Rc<Workload>,
-    pub(crate) monitor: Rc<Monitor>,
+    pub(crate) monitor: Rc<ProgressMonitor>,
 }
 
 /// A fault or an operation. It cleans up after itself.
 #[derive(Clone, Copy)]
-pub(crate) struct Step {
+pub(crate) struct ScenarioStep {
     pub(crate) name: &'static str,
-    pub(crate) body: fn(&Run) -> LocalBoxFuture<'_, ()>,
+    pub(crate) body: fn(&Scenario) -> LocalBoxFuture<'_, ()>,
 }
 
-/// Lists async functions as [`Step`]s with the same names.
+/// Lists async functions as [`ScenarioStep`]s with the same names.
 macro_rules! steps {
     ($($body:ident),* $(,)?) => {
-        &[$($crate::scenario::Step { name: stringify!($body), body: |run| Box::pin($body(run)) }),*]
+        &[$($crate::scenario::ScenarioStep { name: stringify!($body), body: |run| Box::pin($body(run)) }),*]
     };
 }
 pub(crate) use steps;
@@ -51,22 +51,23 @@ pub fn run_seed(seed: u64, steps: &[&str], log_filter: Option<&str>) -> RunRepor
     simulate(seed, log_filter, || play(steps))
 }
 
-fn all_steps() -> impl Iterator<Item = Step> {
+fn all_steps() -> impl Iterator<Item = ScenarioStep> {
     [faults::FAULTS, operations::ONLINE, operations::MAINTENANCE, recovery::DISASTERS, recovery::COSTLY]
         .concat()
         .into_iter()
 }
 
-async fn play(chosen: Vec<Step>) {
+async fn play(chosen: Vec<ScenarioStep>) {
     step_names().for_each(|name| count(name, 0));
     let options = ClusterOptions::random();
     note(format_args!("{options:?}"));
     let cluster = Cluster::form(options, "prod").await;
     let workload = Workload::start(&cluster).await;
-    let run = Run { monitor: Monitor::start(&workload), cluster, workload };
+    let run = Scenario { monitor: ProgressMonitor::start(&workload), cluster, workload };
 
-    let is_final =
-        |step: &Step| recovery::DISASTERS.iter().chain(recovery::COSTLY).any(|last| last.name == step.name);
+    let is_final = |step: &ScenarioStep| {
+        recovery::DISASTERS.iter().chain(recovery::COSTLY).any(|last| last.name == step.name)
+    };
     let mut last = chosen.iter().copied().find(is_final);
     for step in chosen.iter().take_while(|step| !is_final(step)) {
         run.take(*step).await;
@@ -86,7 +87,7 @@ async fn play(chosen: Vec<Step>) {
     }
 }
 
-impl Run {
+impl Scenario {
     /// Takes at most one host out at a time, unless the step says otherwise, so that a healthy majority remains.
     async fn random_episode(&self) {
         match below(4) {
@@ -96,7 +97,7 @@ impl Run {
         }
     }
 
-    async fn take(&self, step: Step) {
+    pub(crate) async fn take(&self, step: ScenarioStep) {
         sleep(millis(0..1_500)).await;
         note(format_args!("=== {} begins", step.name));
         self.monitor.disturbed_by(step.name);
@@ -107,7 +108,7 @@ impl Run {
     }
 
     /// Waits until every host is healthy again, so that the next fault does not cost the majority.
-    async fn recover(&self) {
+    pub(crate) async fn recover(&self) {
         self.cluster.wait_until_settled().await;
         self.cluster.verify_replicas().await;
     }

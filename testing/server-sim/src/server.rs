@@ -258,7 +258,7 @@ pub(crate) type Call<'env, T> =
 macro_rules! call {
     (|$call:ident| $body:expr) => {
         &|context, _| {
-            let context = $crate::server::Moved(context);
+            let context = $crate::server::ByValue(context);
             Box::pin(async {
                 let $call = context.into_inner();
                 $body
@@ -269,9 +269,9 @@ macro_rules! call {
 pub(crate) use call;
 
 /// Lets an async block take one `Copy` value by value, while it borrows everything else.
-pub(crate) struct Moved<T>(pub(crate) T);
+pub(crate) struct ByValue<T>(pub(crate) T);
 
-impl<T> Moved<T> {
+impl<T> ByValue<T> {
     pub(crate) fn into_inner(self) -> T {
         self.0
     }

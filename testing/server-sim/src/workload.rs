@@ -10,6 +10,7 @@
 //! that is cut off from its peers.
 
 mod explorer;
+mod fleet;
 mod keys;
 mod ledger;
 mod poller;
@@ -22,15 +23,18 @@ use std::rc::Rc;
 
 use tokio::task::JoinSet;
 use z4_access::{AccessCommand, GrantTarget, Quota, RoleScope, User};
-use z4_tasks::command::{RetryPolicy, SetMode, SetQueue};
+use z4_service::LeaseRequest;
+use z4_tasks::command::{NewTask, RetryPolicy, SetMode, SetQueue};
 use z4_tasks::{QueueSettings, SettingsPatch};
 use z4_types::{DurationMs, QueueName, RequestId};
 
 use crate::cluster::{Cluster, eventually};
 use crate::server::{ADMIN, call};
-use crate::world::{note, random};
+use crate::world::{note, one_in, pick, random};
 pub(crate) use explorer::explore;
+pub(crate) use fleet::Fleet;
 use ledger::Ledger;
+use worker::{Worker, handler};
 
 const JOBS: &str = "ann/jobs";
 const FOLLOW_UPS: &str = "ann/follow-ups";
@@ -44,7 +48,7 @@ pub(crate) const NEIGHBOUR: &str = "dan";
 
 pub(crate) struct Workload {
     pub(crate) cluster: Rc<Cluster>,
-    pub(crate) ledger: Ledger,
+    pub(crate) ledger: Rc<Ledger>,
     is_draining: Cell<bool>,
     producers: RefCell<JoinSet<()>>,
     consumers: RefCell<JoinSet<()>>,
@@ -55,7 +59,7 @@ impl Workload {
     pub(crate) async fn start(cluster: &Rc<Cluster>) -> Rc<Self> {
         let this = Rc::new(Self {
             cluster: Rc::clone(cluster),
-            ledger: Ledger::default(),
+            ledger: Rc::default(),
             is_draining: Cell::new(false),
             producers: RefCell::default(),
             consumers: RefCell::default(),
@@ -64,7 +68,9 @@ impl Workload {
         this.create_tenants().await;
         this.create_queues().await;
 
-        this.consumers.borrow_mut().spawn_local(worker::work(Rc::clone(&this)));
+        let queues: &[_] = if one_in(3) { &["ann/"] } else { &[JOBS, FOLLOW_UPS, DEAD_LETTERS] };
+        let (worker, _) = Worker::new(this.ledger.clone(), tenant_of(JOBS), vec![handler(queues, 8, LEASE)]);
+        this.consumers.borrow_mut().spawn_local(worker.work(Rc::clone(cluster)));
         this.consumers.borrow_mut().spawn_local(poller::poll(Rc::clone(&this)));
         this.producers.borrow_mut().spawn_local(keys::write_and_read(Rc::clone(&this)));
         for queue in [JOBS, POLLED, WEBHOOKS] {
@@ -98,6 +104,14 @@ impl Workload {
     /// Returns the queues between which dead letters move.
     pub(crate) fn dead_letter_path(&self) -> [QueueName; 2] {
         [JOBS, DEAD_LETTERS].map(queue)
+    }
+
+    /// Pushes workflows in quick succession, so that their steps race with whatever else is happening.
+    pub(crate) async fn push_burst(&self) {
+        use producer::Shape::{Batch, Doomed, WithDependent, WithFollowUp};
+        for _ in 0..30 {
+            producer::push_shape(self, JOBS, pick(&[WithFollowUp, Doomed, WithDependent, Batch])).await;
+        }
     }
 
     /// Pushes a task that will become a dead letter.
@@ -150,6 +164,21 @@ impl Workload {
         };
         set_queue(&self.cluster, WEBHOOKS, webhook).await;
     }
+}
+
+/// Checks that `cluster` accepts a task, but does not deliver it.
+pub(crate) async fn check_on_hold(cluster: &Cluster) {
+    let leased = cluster
+        .must(
+            "push and lease",
+            ADMIN,
+            call!(|call| {
+                call.tasks().push(queue(POLLED), None, &[NewTask::default()]).await?;
+                call.tasks().lease(LeaseRequest { tasks: 1, ..LeaseRequest::new(queue(POLLED)) }).await
+            }),
+        )
+        .await;
+    assert!(leased.is_empty(), "P19: a copy delivers tasks before it is released");
 }
 
 pub(crate) fn queue(name: &str) -> QueueName {

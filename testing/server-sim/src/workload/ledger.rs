@@ -11,8 +11,9 @@ use z4_service::Delivery;
 use z4_tasks::command::{DueTime, FollowUp, LeaseVerdict, NewTask};
 use z4_types::{Millis, TaskId};
 
+use super::worker::Application;
 use super::{DEAD_LETTERS, noise, queue};
-use crate::world::{below, count, elapsed, wall};
+use crate::world::{below, count, elapsed, millis, one_in, wall};
 
 /// Hosts estimate the majority's clock over the network, so it is known only to about a round trip.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(250);
@@ -198,5 +199,27 @@ impl Ledger {
             .iter()
             .find(|record| !record.is_completed)
             .map_or(Ok(()), |record| Err(format!("P4: {record:?}")))
+    }
+}
+
+impl Application for Ledger {
+    fn begin(&self, queue: &str, task: &Delivery) -> Duration {
+        self.check_delivery(queue, task);
+        // Some runs outlast their lease, so that the host has to extend it.
+        millis(if one_in(30) {
+            2_000..6_000
+        } else if one_in(2) {
+            0..300
+        } else {
+            0..5
+        })
+    }
+
+    fn finish(&self, queue: &str, task: &Delivery) -> Option<LeaseVerdict> {
+        Some(self.handle(self.check_payload(queue, &task.body.payload)))
+    }
+
+    fn confirmed(&self, queue: &str, task: &Delivery, verdict: &LeaseVerdict) {
+        self.confirm(self.check_payload(queue, &task.body.payload), task.pick.deliveries, verdict);
     }
 }

@@ -1,158 +1,305 @@
-//! A worker process with one `Work` stream. Like the client libraries, it stays with its host until the stream ends,
-//! and then resumes its runs on the next host.
+//! A worker process with one `Work` stream. It has only the duties that `workers.proto` lists.
+//!
+//! Like the client libraries, it stays with its host until the stream ends, and then resumes its runs on the next host.
+//! It keeps its stream while its handlers are blocked, and gives back what it cannot begin.
+//!
+//! # Not here
+//! - The door, which ends the stream of a worker whose machine has fallen silent.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 use z4_service::{ConsumeOptions, Delivery, HandlerSpec, QueueSources, Session, WorkerSession};
 use z4_task_shard::{ConsumerOrigin, DisconnectReason};
 use z4_tasks::command::{AttemptReport, LeaseVerdict};
-use z4_types::Failure;
+use z4_types::{DurationMs, Failure};
 use z4_worker::dispatch::{HandlerId, HandlerOptions, RunId, RunResumeInfo, WorkerInstruction};
-use z4_worker::{PoolLimits, StopReason, SubscriptionPriority};
+use z4_worker::{PoolLimits, READY_WAIT_MAX, StopReason, SubscriptionPriority};
 
-use super::ledger::{Ledger, TaskNumber};
-use super::{DEAD_LETTERS, FOLLOW_UPS, JOBS, LEASE, Workload, queue, tenant_of};
-use crate::world::{millis, note, one_in};
+use super::queue;
+use crate::cluster::Cluster;
+use crate::world::{count, millis, note, one_in, random};
 
-struct Worker<'a> {
-    ledger: &'a Ledger,
-    handler: HandlerSpec,
+/// The handlers that a worker runs. They also check what they are given.
+pub(super) trait Application {
+    /// Calls the handler of a task, and returns how long it takes.
+    fn begin(&self, queue: &str, task: &Delivery) -> Duration;
+
+    /// Returns the handler's verdict, or None if it crashes the process.
+    fn finish(&self, queue: &str, task: &Delivery) -> Option<LeaseVerdict>;
+
+    /// Notes that the server has stored the handler's verdict.
+    fn confirmed(&self, _queue: &str, _task: &Delivery, _verdict: &LeaseVerdict) {}
+
+    /// Notes that the process has died while it held a task, which it may have been running alone.
+    fn dropped(&self, _task: &Delivery, _was_alone: bool) {}
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum WorkerFault {
+    /// Its connection breaks.
+    Disconnect,
+    /// Its handlers stand still, as they do while one of them holds Python's GIL.
+    Block(Duration),
+    /// Its process is killed, and restarts.
+    Kill,
+}
+
+pub(super) struct Worker {
+    application: Rc<dyn Application>,
+    user: &'static str,
+    handlers: Vec<HandlerSpec>,
+    faults: mpsc::UnboundedReceiver<WorkerFault>,
+    process_id: String,
+    blocked_until: Instant,
     runs: BTreeMap<RunId, HandlerRun>,
 }
 
 struct HandlerRun {
     ticket: RunResumeInfo,
-    task: TaskNumber,
-    delivery: u32,
-    ends: Instant,
+    task: Delivery,
     stop_reason: Option<StopReason>,
-    /// Set once the handler has returned.
-    verdict: Option<LeaseVerdict>,
+    state: RunState,
+    /// Whether the current stream has been told of `state`.
+    is_reported: bool,
 }
 
-pub(super) async fn work(workload: Rc<Workload>) {
-    let mut worker = Worker { ledger: &workload.ledger, handler: random_handler(), runs: BTreeMap::new() };
-    let mut server = workload.cluster.any_server();
-    for epoch in 1.. {
-        note(format_args!("the worker connects to {}", server.name()));
-        let worker = &mut worker;
-        if let Err(failure) =
-            server.connect(tenant_of(JOBS), move |session| Box::pin(worker.stream(session, epoch))).await
-        {
-            note(format_args!("the worker's stream has ended: {}", failure.message));
-        }
-        sleep(millis(50..300)).await;
-        server = workload.cluster.server_after(&server);
-    }
+enum RunState {
+    Waiting { expires: Instant },
+    Running { ends: Instant },
+    Finished(LeaseVerdict),
 }
 
-fn random_handler() -> HandlerSpec {
+/// The worker's side has ended the stream, without a goodbye.
+struct StreamBroken;
+
+/// Describes a handler for `queues`. A name that ends with a slash is a pattern.
+pub(super) fn handler(queues: &[&str], concurrency: u32, lease: DurationMs) -> HandlerSpec {
     let mut sources = QueueSources { named: BTreeMap::new(), patterns: BTreeMap::new() };
-    if one_in(3) {
-        sources.patterns.insert(format!("{}/", tenant_of(JOBS)), SubscriptionPriority::default());
-    } else {
-        sources.named.extend(
-            [JOBS, FOLLOW_UPS, DEAD_LETTERS].map(|name| (queue(name), SubscriptionPriority::default())),
-        );
+    for &name in queues {
+        if name.ends_with('/') {
+            sources.patterns.insert(name.into(), SubscriptionPriority::default());
+        } else {
+            sources.named.insert(queue(name), SubscriptionPriority::default());
+        }
     }
-    let size = PoolLimits { concurrency: 8, hold: 16, total: None };
+    let size = PoolLimits { concurrency, hold: 4 * concurrency, total: None };
     HandlerSpec {
         sources,
-        rules: HandlerOptions { size, is_buffered: false, is_forking: false, is_draining: false },
-        consuming: ConsumeOptions { name: "worker".into(), lease: LEASE },
+        rules: HandlerOptions { size, is_buffered: one_in(2), is_forking: one_in(6), is_draining: false },
+        consuming: ConsumeOptions { name: "worker".into(), lease },
     }
 }
 
-impl Worker<'_> {
-    async fn stream(&mut self, session: Session, epoch: u32) -> Result<(), Failure> {
+impl Worker {
+    /// Returns a worker, and the sender for its faults.
+    pub(super) fn new(
+        application: Rc<dyn Application>,
+        user: &'static str,
+        handlers: Vec<HandlerSpec>,
+    ) -> (Self, mpsc::UnboundedSender<WorkerFault>) {
+        let (sender, faults) = mpsc::unbounded_channel();
+        let worker = Self {
+            application,
+            user,
+            handlers,
+            faults,
+            process_id: new_process_id(),
+            blocked_until: Instant::now(),
+            runs: BTreeMap::new(),
+        };
+        (worker, sender)
+    }
+
+    /// Works until the future is dropped.
+    pub(super) async fn work(mut self, cluster: Rc<Cluster>) {
+        let mut server = cluster.any_server();
+        for epoch in 1.. {
+            note(format_args!("{} connects to {}", self.process_id, server.name()));
+            let worker = &mut self;
+            let stream = server.connect(worker.user, move |session| Box::pin(worker.stream(session, epoch)));
+            if let Err(failure) = stream.await {
+                note(format_args!("{} has lost its stream: {}", self.process_id, failure.message));
+            }
+
+            sleep(millis(50..300)).await;
+            _ = self.run_handlers();
+            server = cluster.server_after(&server);
+        }
+    }
+
+    async fn stream(&mut self, session: Session, epoch: u32) -> Result<StreamBroken, Failure> {
         let service = session.service().clone();
-        let mut stream = WorkerSession::open(session, "worker-1".into(), epoch, ConsumerOrigin::default())?;
-        stream.set_handler(HandlerId(1), Ok(self.handler.clone()))?;
+        let mut stream =
+            WorkerSession::open(session, self.process_id.clone(), epoch, ConsumerOrigin::default())?;
+        for (number, handler) in (0..).zip(&self.handlers) {
+            stream.set_handler(HandlerId(number), Ok(handler.clone()))?;
+        }
         stream.reserve_adoptions(self.runs.len(), self.runs.len())?;
-        for (id, run) in &self.runs {
+        for (id, run) in &mut self.runs {
             stream.adopt(*id, &run.ticket, run.stop_reason);
-            run.report(*id, &mut stream);
+            run.is_reported = false;
+            count("worker: lone run resumed", (run.is_running() && run.ticket.was_alone).into());
+            count("worker: outcome repeated", matches!(run.state, RunState::Finished(_)).into());
         }
 
         let ended = tokio::select! {
             ended = self.converse(&mut stream) => ended,
-            () = service.stopping() => Ok(()),
+            () = service.stopping() => Err(z4_host::Error::Stopping.into()),
         };
-        tokio::spawn(stream.leave(DisconnectReason::Displaced));
+        tokio::spawn(stream.leave(if ended.is_ok() {
+            DisconnectReason::Broken
+        } else {
+            DisconnectReason::Displaced
+        }));
         ended
     }
 
-    async fn converse(&mut self, stream: &mut WorkerSession) -> Result<(), Failure> {
+    async fn converse(&mut self, stream: &mut WorkerSession) -> Result<StreamBroken, Failure> {
         loop {
-            let next_to_end =
-                self.runs.iter_mut().filter(|(_, run)| run.verdict.is_none()).min_by_key(|(_, run)| run.ends);
-            let handler_returns = async {
-                let (id, run) = next_to_end?;
-                sleep_until(run.ends).await;
-                Some(*id)
-            };
+            if let Err(broken) = self.run_handlers() {
+                return Ok(broken);
+            }
+            self.runs.iter_mut().for_each(|(id, run)| run.report(*id, stream));
+
+            let wake_at = self.next_event();
             tokio::select! {
                 instructions = stream.next(true) => {
                     instructions?.into_iter().for_each(|instruction| self.obey(instruction, stream));
                 }
-                Some(id) = handler_returns => {
-                    let run = self.runs.get_mut(&id).expect("was just found");
-                    run.verdict = Some(self.ledger.handle(run.task));
-                    run.report(id, stream);
+                Some(fault) = self.faults.recv() => {
+                    note(format_args!("{}: {fault:?}", self.process_id));
+                    match fault {
+                        WorkerFault::Block(duration) => self.blocked_until = Instant::now() + duration,
+                        WorkerFault::Disconnect => return Ok(StreamBroken),
+                        WorkerFault::Kill => return Ok(self.restart(true)),
+                    }
                 }
+                () = sleep_until(wake_at) => {}
             }
         }
     }
 
+    fn next_event(&self) -> Instant {
+        /// The door polls an idle stream at each heartbeat.
+        const HEARTBEAT: Duration = Duration::from_millis(1_500);
+
+        let now = Instant::now();
+        let of_runs = self.runs.values().filter_map(|run| match run.state {
+            RunState::Waiting { expires } => Some(expires),
+            RunState::Running { ends } => Some(ends.max(self.blocked_until)),
+            RunState::Finished(_) => None,
+        });
+        of_runs
+            .chain((self.blocked_until > now).then_some(self.blocked_until))
+            .fold(now + HEARTBEAT, Instant::min)
+    }
+
+    /// Ends the handlers whose time has come, and begins those that have a slot. Fails if one crashes the process.
+    fn run_handlers(&mut self) -> Result<(), StreamBroken> {
+        let now = Instant::now();
+        let is_blocked = now < self.blocked_until;
+        let mut used_slots = vec![0; self.handlers.len()];
+        for run in self.runs.values_mut() {
+            if !is_blocked && matches!(run.state, RunState::Running { ends } if ends <= now) {
+                let Some(verdict) = self.application.finish(run.ticket.queue.as_str(), &run.task) else {
+                    return Err(self.restart(false));
+                };
+                run.enter(RunState::Finished(verdict));
+            }
+            used_slots[run.ticket.handler.0 as usize] += u32::from(run.is_running());
+        }
+
+        for (id, run) in &mut self.runs {
+            let RunState::Waiting { expires } = run.state else { continue };
+            let handler = run.ticket.handler.0 as usize;
+            let rules = self.handlers[handler].rules;
+            let has_slot = used_slots[handler] < rules.size.concurrency;
+            assert!(has_slot || rules.is_buffered, "P13: {id:?} has no slot");
+
+            if run.stop_reason.is_some() || expires <= now {
+                run.enter(RunState::Finished(LeaseVerdict::Unsent));
+            } else if has_slot && !is_blocked {
+                used_slots[handler] += 1;
+                let duration = self.application.begin(run.ticket.queue.as_str(), &run.task);
+                run.enter(RunState::Running { ends: now + duration });
+            }
+        }
+        Ok(())
+    }
+
+    fn restart(&mut self, was_killed: bool) -> StreamBroken {
+        note(format_args!("{} dies", self.process_id));
+        let runs = std::mem::take(&mut self.runs);
+        for (id, run) in &runs {
+            let has_company = runs.iter().any(|(other, run)| other != id && run.is_running());
+            self.application.dropped(&run.task, was_killed && run.ticket.was_alone && !has_company);
+        }
+        self.process_id = new_process_id();
+        StreamBroken
+    }
+
     fn obey(&mut self, instruction: WorkerInstruction<Delivery>, stream: &mut WorkerSession) {
         match instruction {
-            WorkerInstruction::Begin(id, ticket, delivery) => {
-                let task = self.ledger.check_delivery(ticket.queue.as_str(), &delivery);
-                // Some runs outlast their lease, so that the host has to extend it.
-                let duration = if one_in(30) { millis(2_000..6_000) } else { millis(0..300) };
-                self.runs.insert(
-                    id,
-                    HandlerRun {
-                        ticket,
-                        task,
-                        delivery: delivery.pick.deliveries,
-                        ends: Instant::now() + duration,
-                        stop_reason: None,
-                        verdict: None,
-                    },
-                );
-                stream.begun(id);
+            WorkerInstruction::Begin(id, ticket, task) => {
+                tracing::debug!(target: "sim", "{} gets {id:?}: {ticket:?}", self.process_id);
+                let state =
+                    RunState::Waiting { expires: Instant::now() + Duration::from_millis(READY_WAIT_MAX.0) };
+                let run = HandlerRun { ticket, task, stop_reason: None, state, is_reported: true };
+                assert!(self.runs.insert(id, run).is_none(), "P13: two runs have the number {id:?}");
             }
             WorkerInstruction::Stop(id, reason) => {
+                tracing::debug!(target: "sim", "{} must stop {id:?}: {reason:?}", self.process_id);
                 self.runs.entry(id).and_modify(|run| run.stop_reason = Some(reason));
             }
             WorkerInstruction::Confirmed(id) => {
                 let run = self.runs.remove(&id).expect("only our own runs are confirmed");
-                self.ledger.confirm(
-                    run.task,
-                    run.delivery,
-                    &run.verdict.expect("only finished runs are confirmed"),
-                );
+                let RunState::Finished(verdict) = run.state else {
+                    panic!("{id:?} is confirmed before its end")
+                };
+                count("worker: task given back", (verdict == LeaseVerdict::Unsent).into());
+                if verdict != LeaseVerdict::Unsent {
+                    self.application.confirmed(run.ticket.queue.as_str(), &run.task, &verdict);
+                }
             }
             WorkerInstruction::Lost(id) | WorkerInstruction::Abandon(id) => drop(self.runs.remove(&id)),
             WorkerInstruction::Ended(id) => {
                 panic!("the server has ended a healthy handler: {:?}", stream.take_failure(id))
             }
-            WorkerInstruction::Warning(text) => note(format_args!("the worker is warned: {text}")),
+            WorkerInstruction::Warning(text) => note(format_args!("{} is warned: {text}", self.process_id)),
             WorkerInstruction::Ready(_) | WorkerInstruction::Paused(_) => {}
         }
     }
 }
 
 impl HandlerRun {
-    fn report(&self, id: RunId, stream: &mut WorkerSession) {
-        if let Some(verdict) = &self.verdict {
-            stream
+    fn is_running(&self) -> bool {
+        matches!(self.state, RunState::Running { .. })
+    }
+
+    fn enter(&mut self, state: RunState) {
+        self.state = state;
+        self.is_reported = false;
+    }
+
+    fn report(&mut self, id: RunId, stream: &mut WorkerSession) {
+        if std::mem::replace(&mut self.is_reported, true) {
+            return;
+        }
+        match &self.state {
+            RunState::Waiting { .. } => {}
+            RunState::Running { .. } => stream.begun(id),
+            RunState::Finished(verdict) => stream
                 .finished(id, verdict.clone(), AttemptReport::default(), Arc::new(()))
-                .expect("a few outcomes fit into the pool");
+                .expect("a few outcomes fit into the pool"),
         }
     }
+}
+
+fn new_process_id() -> String {
+    format!("worker-{:08x}", random() as u32)
 }

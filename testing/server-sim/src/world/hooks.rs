@@ -178,9 +178,16 @@ async fn pass(duration: Duration) {
 impl Simulator for Hooks {
     fn spawn(&self, task: SimulatedTask) {
         let process = Process::current().expect("only processes start threads");
-        if process.is_alive() {
-            process.add_thread(tokio::spawn(task).abort_handle());
+        if !process.is_alive() {
+            return;
         }
+        // On a busy machine, the rest of the program can get far ahead of a new thread.
+        let startup = if one_in(2) { millis(0..30) } else { Duration::ZERO };
+        let thread = tokio::spawn(async move {
+            pass(startup).await;
+            task.await;
+        });
+        process.add_thread(thread.abort_handle());
     }
 
     fn sleep(&self, duration: Duration) -> SimulatedTask {
