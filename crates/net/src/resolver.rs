@@ -82,6 +82,11 @@ impl Resolver {
         })
     }
 
+    /// Looks `address` up again in the background, so that [`Resolver::fails`] recovers even if nobody dials it.
+    pub fn refresh(&self, address: &str) {
+        self.look_up(address);
+    }
+
     /// Connects to `address` (host:port). Resolving may take as long as `limit`, and so may connecting.
     ///
     /// # Errors

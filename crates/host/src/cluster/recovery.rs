@@ -34,6 +34,10 @@ pub(super) async fn keep_in_touch(this: Weak<Cluster>) {
     while let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) {
         if cluster.identity().is_member() {
             cluster.keep_registry(&mut kept).await;
+            cluster
+                .unresolved_addresses()
+                .iter()
+                .for_each(|address| cluster.speaks.resolver.refresh(address));
             cluster.search().await;
         }
         drop(cluster);
@@ -224,6 +228,12 @@ impl Cluster {
         })
     }
 
+    fn unresolved_addresses(&self) -> Vec<String> {
+        let registry = self.registry();
+        let addresses = registry.members().map(|host| self.router.address(host));
+        addresses.filter(|address| self.speaks.resolver.fails(address)).collect()
+    }
+
     /// Returns warnings about DNS, other lives, copies, and a rescue that was interrupted before the registry knew it.
     pub(crate) fn recovery_warnings(&self) -> Vec<String> {
         let registry = self.registry();
@@ -232,8 +242,7 @@ impl Cluster {
         warnings.extend(self.other_life_warning());
         warnings.extend(self.copy_warnings());
 
-        let mut unresolved: Vec<_> = registry.members().map(|host| self.router.address(host)).collect();
-        unresolved.retain(|address| self.speaks.resolver.fails(address));
+        let unresolved = self.unresolved_addresses();
         if !unresolved.is_empty() {
             warnings.push(format!(
                 "host {} cannot resolve {} in time, and uses the last known IP addresses; if those hosts are running, repair \
