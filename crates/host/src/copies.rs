@@ -64,15 +64,19 @@ impl Config {
     /// `Copy` if starting could harm the original. Otherwise as [`crate::boot`].
     pub fn check_copy<'a>(&'a mut self, listener: &'a Listener) -> BoxFuture<'a, Result<(), BootError>> {
         Box::pin(async move {
+            if let Some(candidate) = on_disk(self, Candidate::read_before_fork).await?
+                && candidate.investigate(self, listener).await.is_missed_by_members()
+            {
+                return Err(BootError::Fork(format!(
+                    "this seems to be host {} itself and not a copy: it has the same address, and the other members are \
+                     running without it. Remove Z4_FORK, or give the copy an address of its own",
+                    self.host
+                )));
+            }
             *self = on_disk(self, fork::prepare).await?;
+
             let Some(candidate) = on_disk(self, Candidate::read).await? else { return Ok(()) };
-
-            let evidence = tokio::select! {
-                biased;
-                evidence = candidate.investigate(self) => evidence,
-                never = close_connections(listener) => match never {},
-            };
-
+            let evidence = candidate.investigate(self, listener).await;
             let mut previous = candidate.previous;
             let refusal = |why| BootError::Copy { host: candidate.identity.host, why };
             match evidence.verdict(&previous.address, self.assume_moved) {
@@ -133,8 +137,32 @@ impl Candidate {
         Ok(Some(Self { identity, previous, files, members, log_ends }))
     }
 
+    /// Returns None unless a fork is about to change directories that could be the original's, after a reboot.
+    fn read_before_fork(config: &Config) -> Result<Option<Self>, BootError> {
+        if !fork::is_due(config) {
+            return Ok(None);
+        }
+        let could_be_original = |candidate: &Self| {
+            let previous = &candidate.previous;
+            candidate.files == FileHistory::Unknown
+                && previous.address == config.advertise
+                && !previous.is_copy
+        };
+        let Some(candidate) = Self::read(config)?.filter(could_be_original) else { return Ok(None) };
+        let members = read_data(config)?.0.members().filter(|host| host.id != config.host).cloned().collect();
+        Ok(Some(Self { members, ..candidate }))
+    }
+
+    async fn investigate(&self, config: &Config, listener: &Listener) -> Evidence {
+        tokio::select! {
+            biased;
+            evidence = self.collect_until_stable(config) => evidence,
+            never = close_connections(listener) => match never {},
+        }
+    }
+
     /// Collects evidence, and gives the members time to notice that a host that has moved is gone.
-    async fn investigate(&self, config: &Config) -> Evidence {
+    async fn collect_until_stable(&self, config: &Config) -> Evidence {
         let own = z4_transport::HostIdentity {
             cluster: self.identity.cluster,
             cluster_name: config.cluster_name.clone(),

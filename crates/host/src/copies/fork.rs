@@ -15,6 +15,14 @@ use super::{member_identity, read_data};
 use crate::identity::{fork_id, fork_tag};
 use crate::{BootError, Config, boot};
 
+/// Returns whether [`Config::fork`] is set, and has not begun to change the directories.
+pub(super) fn is_due(config: &Config) -> bool {
+    let Some(name) = &config.fork else { return false };
+    let identities =
+        [&config.data_dir, &config.peer_dir].map(|dir| crate::identity::read(&*config.disk, dir));
+    identities.iter().flatten().flatten().all(|found| fork_tag(found.cluster) != xxh3_64(name.as_bytes()))
+}
+
 /// Carries out [`Config::fork`] on the directories, and returns the configuration to start with.
 pub(super) fn prepare(config: &Config) -> Result<Config, BootError> {
     let Some(name) = &config.fork else { return Ok(config.clone()) };

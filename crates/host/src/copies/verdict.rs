@@ -62,6 +62,11 @@ impl Evidence {
         }
     }
 
+    /// Returns whether the cluster is running, and no other process holds this identity.
+    pub(super) fn is_missed_by_members(&self) -> bool {
+        self.has_witness && !self.is_connected && self.original != Reachability::Running
+    }
+
     fn verdict_at_new_address(&self, previous_address: &str) -> Verdict {
         if self.is_outdated {
             return Verdict::Copy("its log lacks entries that the original has confirmed".into());
