@@ -11,7 +11,7 @@ use z4_multiraft::{
     Driver, HostDisks, NoNet, ReplicaFault, ReplicaStatus, Runner, RunnerConfig, ShardRequest,
 };
 use z4_net::Listener;
-use z4_registry::RegistryCommand;
+use z4_registry::{Registry, RegistryCommand};
 use z4_transport::Transport;
 use z4_types::ShardKind;
 
@@ -116,7 +116,7 @@ impl Host {
         let started = clock.monotonic_ns();
         let absent = if network.is_some() { BootstrapMode::Wait } else { BootstrapMode::Form };
         let boot = boot_as(config, disk.clone(), Arc::clone(&clock), draw, absent)?;
-        refuse_lone_cluster(config, &boot.registry.read())?;
+        refuse_lone_cluster(config, &boot.registry.read(), &boot.opener.store)?;
         crate::copies::record_start(config);
         tracing::info!(
             host = %boot.identity.host,
@@ -320,10 +320,22 @@ impl Drop for Host {
 
 /// Refuses a host that was tried alone, and is now told of others. It would go on alone, and its clients would not
 /// notice.
-fn refuse_lone_cluster(config: &Config, registry: &z4_registry::Registry) -> Result<(), BootError> {
-    let was_always_alone = matches!(&registry.hosts[..], [only] if only.id == config.host);
+fn refuse_lone_cluster(
+    config: &Config,
+    checkpointed: &Registry,
+    store: &z4_store::Store,
+) -> Result<(), BootError> {
     let names_others = config.initial_peers.len() > 1 || !config.join.is_empty();
-    if !was_always_alone || !names_others || config.bootstrap {
+    if !names_others || config.bootstrap || config.fork.is_some() {
+        return Ok(());
+    }
+
+    // Others may have joined since the last checkpoint. The host's own copy of the registry is newer.
+    let has_others = |registry: &Registry| registry.hosts.iter().any(|host| host.id != config.host);
+    let was_always_alone = checkpointed.host(&config.host).is_some()
+        && !has_others(checkpointed)
+        && !crate::records::read(store)?.1.as_ref().is_some_and(has_others);
+    if !was_always_alone {
         return Ok(());
     }
     Err(BootError::Foreign {
