@@ -372,7 +372,7 @@ impl Cluster {
             let mut controller = this.controller.lock();
             let mut unfit = this.hosts_with_wrong_clocks();
             unfit.extend(this.apply_disk_limits(driver));
-            unfit.extend(this.router.cut_links().into_iter().flatten());
+            crate::controller::avoid_broken_links(&mut unfit, this.router.cut_links(), &registry);
             controller.set_unfit_leaders(unfit);
             controller.set_full_hosts(crate::disks::full(&this.all_disks()));
             controller.set_impaired_hosts(this.router.impaired_hosts());

@@ -328,6 +328,19 @@ fn health_peers(registry: &Registry, own: &HostId) -> BTreeSet<HostId> {
     hosts.into_iter().filter(|host| *host != own).cloned().collect()
 }
 
+/// Adds both ends of the broken `links` to the `unfit` leaders, unless that leaves no fit host. A leader that one host
+/// cannot reach is still better than one with a full disk or a wrong clock.
+pub(crate) fn avoid_broken_links(
+    unfit: &mut BTreeSet<HostId>,
+    links: BTreeSet<[HostId; 2]>,
+    registry: &Registry,
+) {
+    let ends = BTreeSet::from_iter(links.into_iter().flatten());
+    if registry.main_hosts().any(|host| !unfit.contains(&host.id) && !ends.contains(&host.id)) {
+        unfit.extend(ends);
+    }
+}
+
 /// Takes the next step to change the members of a Raft group, if this host leads it. Returns what to tell the registry.
 /// Balancing gives no shards to the hosts that are `passed_over`.
 fn lead(
@@ -372,9 +385,14 @@ fn lead(
     }
 
     let is_at_rest = matches!(step, MembershipStep::Wait | MembershipStep::Nothing);
+    let sends_snapshot = members
+        .progress
+        .iter()
+        .any(|peer| peer.recent_active && peer.state == z4_consensus::ReplicationMode::Snapshot);
+    let is_catching_up = is_at_rest && (sends_snapshot || matches!(step, MembershipStep::Wait));
     let done = match step {
-        // A new leader would restart the snapshot that we wait for. Only an unfit host is worth that.
-        MembershipStep::Wait if !is_on(shard, members.replica, unfit) => Ok(()),
+        // A new leader would restart the snapshot. Only an unfit host is worth that.
+        _ if is_catching_up && !is_on(shard, members.replica, unfit) => Ok(()),
         MembershipStep::Wait | MembershipStep::Nothing => {
             // An unfit host hands over at once. Otherwise we wait a while, so that leadership does not go back and
             // forth.

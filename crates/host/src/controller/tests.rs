@@ -421,3 +421,16 @@ fn if_all_disks_are_full_the_leaders_stay_where_they_are() {
     controller.pass(&mut replicas, &registry, &records_of_a());
     assert_eq!(replicas.transfers, [(ShardId(1), b1)], "the preferred leader has room again");
 }
+
+#[test]
+fn a_broken_link_does_not_drive_the_leaders_to_an_unfit_host() {
+    let mut registry = with_b();
+    let add = RegistryCommand::AddHost { host: host("c"), address: "c:1".into(), instance: Some(7) };
+    assert_eq!(registry.apply(&add), Ok(true));
+    let with_broken_link = |mut unfit| {
+        avoid_broken_links(&mut unfit, [[host("a"), host("b")]].into(), &registry);
+        Vec::from_iter(unfit)
+    };
+    assert_eq!(with_broken_link(BTreeSet::new()), [host("a"), host("b")]);
+    assert_eq!(with_broken_link([host("c")].into()), [host("c")]);
+}
