@@ -183,7 +183,13 @@ impl ResourcePool {
     /// Returns whether [`ResourcePool::take`] would succeed now. It counts no refusal.
     #[must_use]
     pub fn has_room(&self, claim: PoolClaim, amount: usize) -> bool {
-        self.state.lock().part_with_room(claim, amount, 100).is_some()
+        self.has_room_within(claim, amount, 100)
+    }
+
+    /// Returns whether the user would hold at most this `percent` of its share after taking `amount`.
+    #[must_use]
+    pub fn has_room_within(&self, claim: PoolClaim, amount: usize, percent: usize) -> bool {
+        self.state.lock().part_with_room(claim, amount, percent).is_some()
     }
 
     /// Returns the size of the common part.

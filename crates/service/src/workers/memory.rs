@@ -2,7 +2,7 @@
 //!
 //! Whatever the worker brings, such as tickets and queues, is *reserved* before it is allocated, and can be refused.
 //! Delivered tasks cannot be refused. They are counted after each step, and the stream takes no more of them while its
-//! user's share is used up.
+//! user's share is running out.
 //!
 //! # Not here
 //! - Payloads, which count against the memory for deliveries, and outcomes, which count as their requests.
@@ -25,11 +25,15 @@ const VERDICT_BYTES: usize = 256;
 pub(super) const ADOPTED_RUN_BYTES: usize = TASK_BYTES + 2 * VERDICT_BYTES;
 
 /// Reservations leave the rest of a user's share to the tasks of workers that are already connected.
-const RESERVABLE_PERCENT: usize = 75;
+const RESERVABLE_PERCENT: usize = 85;
+/// Above this part of a user's share, each stream takes only a few tasks. That leaves room for workers that reconnect.
+const UNTHROTTLED_PERCENT: usize = 60;
+const THROTTLED_TASKS_MAX: usize = 16;
 
 pub(super) struct WorkerMemory {
     pool: ResourcePool,
     permit: PoolPermit,
+    tasks: usize,
     /// An upper bound for the progress texts that have not been stored.
     progress_bytes: usize,
     /// What the door holds for instructions that it has not sent.
@@ -39,7 +43,8 @@ pub(super) struct WorkerMemory {
 impl WorkerMemory {
     pub(super) fn new(pool: &ResourcePool, claim: PoolClaim) -> Result<Self, Failure> {
         let empty = || pool.nothing(claim.to(ClaimPurpose::Load));
-        let mut memory = Self { pool: pool.clone(), permit: empty(), progress_bytes: 0, unsent: empty() };
+        let mut memory =
+            Self { pool: pool.clone(), permit: empty(), tasks: 0, progress_bytes: 0, unsent: empty() };
         memory.reserve(STREAM_BYTES)?;
         Ok(memory)
     }
@@ -63,6 +68,7 @@ impl WorkerMemory {
     /// Replaces the reservations by what the stream holds now.
     pub(super) fn update(&mut self, footprint: DispatchFootprint, names: usize) {
         let DispatchFootprint { handlers, subscriptions, tasks, verdicts } = footprint;
+        self.tasks = tasks;
         self.progress_bytes = self.progress_bytes.min((tasks + verdicts) * PROGRESS_BYTES_MAX);
 
         let setup = handlers * HANDLER_BYTES + subscriptions * SUBSCRIPTION_BYTES + names * NAME_BYTES;
@@ -75,7 +81,8 @@ impl WorkerMemory {
     }
 
     pub(super) fn has_room_for_tasks(&self) -> bool {
-        self.pool.has_room(self.permit.claim(), TASK_BYTES)
+        let percent = if self.tasks < THROTTLED_TASKS_MAX { 100 } else { UNTHROTTLED_PERCENT };
+        self.pool.has_room_within(self.permit.claim(), TASK_BYTES, percent)
     }
 }
 
@@ -111,5 +118,16 @@ mod tests {
 
         first.update(DispatchFootprint::default(), 0);
         assert_eq!(pool.used(), STREAM_BYTES);
+    }
+
+    #[test]
+    fn busy_workers_leave_room_for_one_that_reconnects() {
+        let pool = ResourcePool::new(PoolKind::StreamMemory, 16 << 20);
+        let open = || WorkerMemory::new(&pool, PoolClaim::NO_USER).expect("has room");
+        let mut busy = open();
+        while busy.has_room_for_tasks() {
+            busy.update(DispatchFootprint { tasks: busy.tasks + 100, ..Default::default() }, 0);
+        }
+        open().reserve(1_000 * ADOPTED_RUN_BYTES).expect("its running tasks fit");
     }
 }
