@@ -30,7 +30,7 @@ pub(crate) struct Shared {
     pub(crate) accounts: Accounts,
     pub(crate) passwords: Passwords,
     pub(crate) keyring: crate::keyring::Keyring,
-    pub(crate) webhooks: watch::Sender<Option<Arc<dyn crate::webhooks::WebhookBackend>>>,
+    pub(crate) webhooks: watch::Sender<Option<std::sync::Weak<dyn crate::webhooks::WebhookBackend>>>,
     pub(crate) denials: Denials,
     pub(crate) task_queues: TaskQueues,
     room: LongPollSlots,

@@ -111,7 +111,7 @@ async fn carry_out(
         while job.session.service().handle().copy_hold().is_some() {
             sleep(RECHECK).await;
         }
-        webhooks.wait_for(Option::is_some).await.ok()?.clone()
+        webhooks.wait_for(Option::is_some).await.ok()?.as_ref()?.upgrade()
     };
     tokio::select! {
         biased;

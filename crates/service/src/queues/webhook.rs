@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use z4_access::{Resource, Verb};
+use z4_host::JobSpec;
 use z4_tasks::command::{SetMode, SetQueue};
 use z4_tasks::{QueueSettings, SettingFields};
 use z4_types::queue_settings::hide_path;
@@ -13,9 +14,12 @@ use crate::service::Service;
 use crate::webhooks::WebhookBackend;
 
 impl Service {
-    /// Lets queues have webhooks.
+    /// Lets queues have webhooks, until the host stops. Must be called in a tokio runtime.
     pub fn set_webhooks(&self, webhooks: Arc<dyn WebhookBackend>) {
-        self.0.webhooks.send_replace(Some(webhooks));
+        // The backend holds this service. If the service owned the backend too, neither would ever be freed.
+        self.0.webhooks.send_replace(Some(Arc::downgrade(&webhooks)));
+        self.handle()
+            .spawn_job(JobSpec::new("webhook-backend"), &webhooks, |_, _| std::future::pending::<()>());
     }
 }
 
@@ -36,6 +40,7 @@ impl QueueApi<'_> {
             let what = "this z4 has no webhooks; build it with the feature `webhooks`";
             Failure::new(ErrorKind::Unsupported, reason::UNSUPPORTED, what)
         })?;
+        let webhooks = webhooks.upgrade().ok_or(z4_host::Error::Stopping)?;
 
         let (etag, before) = match self.config_for_use(&set.queue).await {
             Ok(config) => (config.etag, config.settings),
