@@ -281,8 +281,10 @@ async fn forked_disks(run: &Scenario) {
         originals.truncate(1 + below(3) as usize);
     }
     let staging = snapshot_hosts(&run.cluster, &originals).await;
+    staging.options.version.set(z4_types::ClusterVersion::NEWEST);
     staging.set_initial_peers();
     for copy in staging.servers() {
+        copy.config.replace_with(|config| staging.options.install_program(config.clone()));
         copy.config.borrow_mut().fork = Some("staging".into());
         copy.start();
         sleep(millis(0..1_000)).await;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use tokio::time::sleep;
 use z4_host::{CommandRequest, Idempotency, PlacementRules};
 use z4_registry::RegistryCommand;
@@ -17,12 +17,12 @@ use crate::counter::Counter;
 use crate::monitor::STALL_MAX;
 use crate::scenario::{Scenario, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
-use crate::workload::{Fleet, NEIGHBOUR, explore, queue, request_id};
+use crate::workload::{Fleet, NEIGHBOUR, explore, queue, relay_outbox, request_id};
 use crate::world::{below, millis, one_in, pick, random};
 
 /// These run at the same time as a fault.
 pub(crate) const ONLINE: &[ScenarioStep] =
-    steps![move_buckets, transfer_leader, use_state_machine, random_calls, take_backup];
+    steps![move_buckets, transfer_leader, use_state_machine, random_calls, take_backup, use_outbox];
 
 /// These run alone, mostly because they take a host out themselves.
 pub(crate) const MAINTENANCE: &[ScenarioStep] =
@@ -31,6 +31,10 @@ pub(crate) const MAINTENANCE: &[ScenarioStep] =
 async fn random_calls(run: &Scenario) {
     run.monitor.allow_warning("queue dan/");
     explore(&run.cluster).await;
+}
+
+async fn use_outbox(run: &Scenario) {
+    relay_outbox(&run.workload).await;
 }
 
 async fn take_backup(run: &Scenario) {
@@ -54,15 +58,28 @@ async fn crashing_workers(run: &Scenario) {
     fleet.finish().await;
 }
 
-/// Moves queues while they are busy.
+/// Moves queues while they are busy, and while something gets in the way.
 async fn move_buckets(run: &Scenario) {
-    join(reshard(run), run.workload.push_burst()).await;
+    let source = any_task_shard(&run.cluster).await;
+    let interference = async {
+        match below(4) {
+            0 => take_backup(run).await,
+            1 => use_outbox(run).await,
+            // Each new leader has to resume the move, at whatever step it is.
+            _ => {
+                for _ in 0..8 {
+                    sleep(millis(0..300)).await;
+                    transfer(run, source).await;
+                }
+            }
+        }
+    };
+    tokio::join!(reshard(run, source), run.workload.push_burst(), interference);
 }
 
 /// Splits a task shard, and sometimes deletes a shard afterwards.
-async fn reshard(run: &Scenario) {
+pub(crate) async fn reshard(run: &Scenario, source: ShardId) {
     let name = format!("split-{:x}", random() as u32);
-    let source = any_task_shard(&run.cluster).await;
     eventually("the split is accepted", async || {
         match run
             .cluster
@@ -81,7 +98,7 @@ async fn reshard(run: &Scenario) {
     }
 }
 
-async fn any_task_shard(cluster: &Cluster) -> ShardId {
+pub(crate) async fn any_task_shard(cluster: &Cluster) -> ShardId {
     let registry = cluster
         .must(
             "read the registry",
@@ -106,23 +123,27 @@ async fn delete_shard(cluster: &Cluster, shard: ShardId) {
     .await;
 }
 
-/// The target may be the victim of a fault, so a transfer may fail. It must not stop the shard.
 async fn transfer_leader(run: &Scenario) {
     for _ in 0..1 + below(3) {
         let shard = if one_in(3) { ShardId(0) } else { any_task_shard(&run.cluster).await };
-        let target = run.cluster.any_server().id.clone();
-        run.monitor.disturbed_by("transfer_leader");
-        _ = run
-            .cluster
-            .any_server()
-            .call(
-                "transfer",
-                ADMIN,
-                ATTEMPT_TIMEOUT,
-                call!(|call| call.cluster().transfer_leader(shard, target.clone()).await),
-            )
-            .await;
+        transfer(run, shard).await;
     }
+}
+
+/// The target may be the victim of a fault, so a transfer may fail. It must not stop the shard.
+async fn transfer(run: &Scenario, shard: ShardId) {
+    let target = run.cluster.any_server().id.clone();
+    run.monitor.disturbed_by("transfer_leader");
+    _ = run
+        .cluster
+        .any_server()
+        .call(
+            "transfer",
+            ADMIN,
+            ATTEMPT_TIMEOUT,
+            call!(|call| call.cluster().transfer_leader(shard, target.clone()).await),
+        )
+        .await;
 }
 
 /// Creates a shard with a user's state machine, and checks that each command is applied exactly once.

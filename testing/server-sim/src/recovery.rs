@@ -15,9 +15,10 @@ use z4_types::{BucketId, DurationMs, Failure, HostId, TaskId};
 
 use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually};
 use crate::faults::{scrub, set_links};
+use crate::operations::{any_task_shard, reshard};
 use crate::scenario::{Scenario, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
-use crate::workload::{noise, queue, request_id};
+use crate::workload::{noise, queue, request_id, ring};
 use crate::world::{Link, millis, note, one_in, random, wall, with_network};
 
 pub(crate) const DISASTERS: &[ScenarioStep] = steps![restore, rescue, standby_takeover, salvage];
@@ -75,10 +76,31 @@ async fn try_backup(cluster: &Cluster) -> Result<SavedBackup, Failure> {
     Ok(SavedBackup { registry: backup.registry.encode().to_vec(), shards })
 }
 
+/// Takes a backup while tasks, and sometimes buckets, move between shards.
+async fn back_up_under_load(run: &Scenario) -> SavedBackup {
+    let cluster = &run.cluster;
+    ring::create(cluster).await;
+
+    // A slow link spreads the shards' views over time.
+    let [one, other] = [(); 2].map(|()| cluster.any_server().ip());
+    with_network(|network| network.set_link(one, other, Link { latency: millis(0..200), ..Link::default() }));
+    if one_in(2) {
+        reshard(run, any_task_shard(cluster).await).await;
+    }
+    let backup = async {
+        sleep(millis(0..500)).await;
+        back_up(cluster).await
+    };
+    tokio::select! {
+        backup = backup => backup,
+        () = ring::turn(cluster) => unreachable!("the ring turns forever"),
+    }
+}
+
 /// Restores a backup into a new cluster, or over the data of the old one.
 async fn restore(run: &Scenario) {
     let stored = store_tasks(&run.cluster, 20, 1_000).await;
-    let backup = back_up(&run.cluster).await;
+    let backup = back_up_under_load(run).await;
 
     let (cluster, target) = if one_in(2) {
         run.cluster.servers().iter().for_each(|server| server.wipe());
@@ -127,6 +149,7 @@ async fn restore(run: &Scenario) {
         "P19: a restored cluster delivers before it is released"
     );
     cluster.must("release", ADMIN, call!(|call| call.recovery().release(false).await)).await;
+    ring::check(&cluster).await;
     check_recovered(&cluster, stored).await;
 }
 

@@ -13,9 +13,11 @@ mod explorer;
 mod fleet;
 mod keys;
 mod ledger;
+mod outbox;
 mod poller;
 mod producer;
 mod receiver;
+pub(crate) mod ring;
 mod worker;
 
 use std::cell::{Cell, RefCell};
@@ -34,6 +36,7 @@ use crate::world::{note, one_in, pick, random};
 pub(crate) use explorer::explore;
 pub(crate) use fleet::Fleet;
 use ledger::Ledger;
+pub(crate) use outbox::relay_outbox;
 use worker::{Worker, handler};
 
 const JOBS: &str = "ann/jobs";

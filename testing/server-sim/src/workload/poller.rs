@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use z4_service::{Delivery, LeaseRequest};
+use z4_tasks::TaskInfo;
 use z4_tasks::command::{AttemptReport, Settlement, TaskRef};
 
 use super::{POLLED, Workload, queue, tenant_of};
@@ -17,7 +18,7 @@ pub(super) async fn poll(workload: Rc<Workload>) {
         sleep(millis(0..1_500)).await;
         let wait = if one_in(2) { Duration::ZERO } else { millis(1..1_500) };
         let request = LeaseRequest { tasks: 10, wait, ..LeaseRequest::new(queue(POLLED)) };
-        let due_task = workload.ledger.first_untouched(POLLED);
+        let due_task = first_due_task(&workload).await;
 
         let server = workload.cluster.any_server();
         let leased = server
@@ -31,22 +32,29 @@ pub(super) async fn poll(workload: Rc<Workload>) {
         let Ok(deliveries) = leased else {
             continue;
         };
-        if let Some(id) = due_task.filter(|_| deliveries.is_empty()) {
-            // The answer is true if the task is leased to an earlier attempt, whose response was lost.
-            let found = workload
-                .cluster
-                .must("get", tenant_of(POLLED), call!(|call| call.tasks().get(TaskRef::Id(id)).await))
-                .await;
+        if let Some(before) = due_task.filter(|_| deliveries.is_empty()) {
+            // The answer is true if the task was leased meanwhile, to an earlier poll that had already ended.
+            let has_changed = first_due_task(&workload).await.is_none_or(|after| after.etag != before.etag);
             assert!(
-                found.task.deliveries > 0,
-                "P17: after {wait:?}, {} says that the queue is empty, but task {id} is due",
-                server.name()
+                has_changed,
+                "P17: after {wait:?}, {} says that the queue is empty, but task {} is due",
+                server.name(),
+                before.id
             );
         }
         for delivery in deliveries {
             handle(&workload, delivery);
         }
     }
+}
+
+async fn first_due_task(workload: &Workload) -> Option<TaskInfo> {
+    let id = workload.ledger.first_untouched(POLLED)?;
+    let found = workload
+        .cluster
+        .must("get", tenant_of(POLLED), call!(|call| call.tasks().get(TaskRef::Id(id)).await))
+        .await;
+    (found.task.deliveries == 0).then_some(found.task)
 }
 
 fn handle(workload: &Rc<Workload>, delivery: Delivery) {
