@@ -20,6 +20,7 @@ use z4_types::{ErrorKind, Failure, HostId, Millis, ShardId, ShardKind};
 use super::jobs::Views;
 use super::{JOBS_MAX, RecoveryApi, blocking, refusal, too_slow};
 use crate::Service;
+use crate::refusals::has_moved;
 use crate::rpc::{Proposal, Rpc, RpcContext};
 
 /// The views of a backup are dropped if it has not read anything for so long.
@@ -163,7 +164,10 @@ impl RecoveryApi<'_> {
                 return Ok(backup);
             }
             self.everywhere(&KEEP, (id, false)).await;
-            frozen?;
+            // A shard that was deleted meanwhile is not in the next attempt.
+            if !frozen.as_ref().is_err_and(has_moved) {
+                frozen?;
+            }
             call.pause(&mut pauses, too_slow("the shards keep changing their leaders")).await?;
         }
     }

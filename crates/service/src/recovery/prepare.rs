@@ -10,6 +10,7 @@ use z4_registry::RecoveryCommand;
 use z4_types::{ClusterVersion, Failure, Millis, ShardKind};
 
 use super::{RecoveryApi, refusal, rescue, settle, too_slow};
+use crate::refusals::has_moved;
 use crate::rpc::Rpc;
 use crate::{BuiltinCaller, KEY_STORE};
 
@@ -127,6 +128,17 @@ impl RecoveryApi<'_> {
     }
 
     pub(super) async fn used_shards(self) -> Result<Vec<String>, Failure> {
+        let mut pauses = RetryBackoff::default();
+        loop {
+            match self.read_used_shards().await {
+                // The queues of a deleted shard may be in one that we have already found empty.
+                Err(failure) if has_moved(&failure) => self.0.pause(&mut pauses, failure).await?,
+                used => return used,
+            }
+        }
+    }
+
+    async fn read_used_shards(self) -> Result<Vec<String>, Failure> {
         let registry = self.0.handle().registry();
         let mut used = Vec::new();
         for shard in registry.task_shards() {
