@@ -121,6 +121,15 @@ impl Cluster {
         }
     }
 
+    /// Points each host at all the others, so that one that loses its disk can find them.
+    pub(crate) fn set_join_addresses(&self) {
+        for server in self.servers() {
+            let others = Vec::from_iter(self.others(&server).iter().map(|other| other.address()));
+            server.config.replace_with(|config| config.clone().with_join(others));
+            server.config.borrow_mut().initial_peers.clear();
+        }
+    }
+
     /// Tells clients about a server.
     pub(crate) fn enlist(&self, server: &Rc<Server>) {
         self.servers.borrow_mut().push(Rc::clone(server));

@@ -43,10 +43,10 @@ pub(crate) const OUTAGES: &[ScenarioStep] =
     steps![kill, power_loss, blackout, lost_majority, isolated_host, hanging_host];
 
 /// Waits for the end of a fault. Short faults provoke races, and long ones let the monitor judge progress.
-async fn endure() {
+async fn endure(run: &Scenario) {
     sleep(match below(3) {
-        0 => millis(0..1_500),
-        1 => millis(1_500..8_000),
+        0 if !run.is_scripted => millis(0..1_500),
+        1 if !run.is_scripted => millis(1_500..8_000),
         _ => STALL_MAX + millis(5_000..10_000),
     })
     .await;
@@ -55,14 +55,18 @@ async fn endure() {
 async fn kill(run: &Scenario) {
     let victim = run.cluster.any_server();
     victim.kill();
-    endure().await;
+    if one_in(2) {
+        // Once a cluster has grown, its founder gets the same settings as the others.
+        run.cluster.set_join_addresses();
+    }
+    endure(run).await;
     victim.start();
 }
 
 async fn power_loss(run: &Scenario) {
     let victim = run.cluster.any_server();
     cut_power_during_write(&victim).await;
-    endure().await;
+    endure(run).await;
     victim.start();
 }
 
@@ -81,7 +85,7 @@ async fn cut_power_during_write(victim: &Server) {
 async fn lost_disk(run: &Scenario) {
     let victim = run.cluster.any_server();
     victim.wipe();
-    endure().await;
+    endure(run).await;
     victim.start();
 }
 
@@ -110,7 +114,7 @@ async fn lost_majority(run: &Scenario) {
         }
     };
     set_broken(true);
-    endure().await;
+    endure(run).await;
     set_broken(false);
 }
 
@@ -133,7 +137,7 @@ async fn slow_links(run: &Scenario) {
 async fn degrade_links(run: &Scenario, link: Link) {
     let victim = run.cluster.any_server();
     set_links(&run.cluster, &victim, link);
-    endure().await;
+    endure(run).await;
     set_links(&run.cluster, &victim, Link::default());
 }
 
@@ -152,7 +156,7 @@ async fn broken_link(run: &Scenario) {
     with_network(|network| {
         network.set_link(one.ip(), other.ip(), Link { is_broken: true, ..Link::default() })
     });
-    endure().await;
+    endure(run).await;
     with_network(|network| network.set_link(one.ip(), other.ip(), Link::default()));
 }
 
@@ -177,12 +181,13 @@ async fn slow_disks(run: &Scenario) {
     } else {
         (vec![run.cluster.any_server()], millis(100..3_000))
     };
-    degrade(&victims, MachineState { sync_delay, ..MachineState::default() }).await;
+    degrade(run, &victims, MachineState { sync_delay, ..MachineState::default() }).await;
 }
 
 async fn hanging_host(run: &Scenario) {
     let disk_hangs = one_in(2);
     degrade(
+        run,
         &[run.cluster.any_server()],
         MachineState { disk_hangs, driver_hangs: !disk_hangs, ..MachineState::default() },
     )
@@ -191,12 +196,13 @@ async fn hanging_host(run: &Scenario) {
 
 async fn wrong_clock(run: &Scenario) {
     let clock_error_ms = pick(&[-3_600_000, -20_000, 20_000, 3_600_000]);
-    degrade(&[run.cluster.any_server()], MachineState { clock_error_ms, ..MachineState::default() }).await;
+    degrade(run, &[run.cluster.any_server()], MachineState { clock_error_ms, ..MachineState::default() })
+        .await;
 }
 
-async fn degrade(victims: &[Rc<Server>], state: MachineState) {
+async fn degrade(run: &Scenario, victims: &[Rc<Server>], state: MachineState) {
     victims.iter().for_each(|victim| victim.set_state(state));
-    endure().await;
+    endure(run).await;
     victims.iter().for_each(|victim| victim.set_state(MachineState::default()));
 }
 
@@ -214,7 +220,7 @@ async fn fail_disk_calls(run: &Scenario, failure: DiskFailure) {
     note(format_args!("the disk of {} fails: {failure:?}", victim.name()));
     victim.may_exit.set(true);
     *victim.disk_failure.lock() = Some(failure);
-    endure().await;
+    endure(run).await;
     *victim.disk_failure.lock() = None;
 
     // The last error may still be on its way to the driver.
@@ -227,7 +233,7 @@ async fn full_disk(run: &Scenario) {
     let disk = victim.disk.borrow().clone();
     note(format_args!("the disk of {} fills up", victim.name()));
     disk.set_capacity(Some(disk.used_bytes() + below(100_000)));
-    endure().await;
+    endure(run).await;
     disk.set_capacity(None);
 }
 
@@ -265,7 +271,7 @@ async fn cloned_disks(run: &Scenario) {
 
     sleep(millis(0..3_000)).await;
     staging.servers().iter().for_each(Server::start);
-    endure().await;
+    endure(run).await;
     for original in &originals {
         let registry = original.handle().expect("P19: the original keeps running").registry();
         let address = registry.host(&original.id).map(|host| host.address.clone());

@@ -97,9 +97,9 @@ fn parse_bug(name: &str) -> Result<z4_types::PlantedBug, &'static str> {
 #[cfg(feature = "planted-bugs")]
 fn find_planted_bug(bug: z4_types::PlantedBug, args: &Args, steps: &[&str]) -> ExitCode {
     bug.plant();
-    for seed in args.seeds() {
+    for (tries, seed) in (1..).zip(args.seeds()) {
         if let Some(failure) = run_seed(seed, steps, args.log.as_deref()).failure {
-            println!("{}: found by seed {seed}, {failure}", bug.name());
+            println!("{}: found after {tries} seeds, {failure}", bug.name());
             return ExitCode::SUCCESS;
         }
     }

@@ -266,7 +266,7 @@ async fn replace_host(run: &Scenario) {
     })
     .await;
     old.stop().await;
-    point_at_each_other(cluster);
+    cluster.set_join_addresses();
 }
 
 async fn add_host(cluster: &Cluster, new: &Rc<Server>) {
@@ -301,17 +301,6 @@ async fn add_host(cluster: &Cluster, new: &Rc<Server>) {
     cluster.enlist(new);
 }
 
-/// Updates the configurations after a change of hosts, so that a host that loses its disk can find the others.
-fn point_at_each_other(cluster: &Cluster) {
-    for server in cluster.servers() {
-        let others = cluster.others(&server);
-        server
-            .config
-            .replace_with(|config| config.clone().with_join(others.iter().map(|other| other.address())));
-        server.config.borrow_mut().initial_peers.clear();
-    }
-}
-
 async fn drain_host(run: &Scenario) {
     let cluster = &run.cluster;
     let server = cluster.any_server();
@@ -341,7 +330,7 @@ async fn change_address(run: &Scenario) {
     server.move_to(&if one_in(2) { server.name() } else { format!("new.{}", server.name()) });
     sleep(millis(0..3_000)).await;
     server.start();
-    point_at_each_other(&run.cluster);
+    run.cluster.set_join_addresses();
 }
 
 /// A neighbour's follow-ups wait for hundreds of full queues. The other tenants' work must go on (P18).

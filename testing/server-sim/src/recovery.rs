@@ -45,7 +45,7 @@ pub(crate) async fn back_up(cluster: &Cluster) -> SavedBackup {
 
 async fn try_backup(cluster: &Cluster) -> Result<SavedBackup, Failure> {
     let backup =
-        cluster.retry("begin a backup", ADMIN, call!(|call| call.recovery().begin_backup().await)).await?;
+        cluster.must("begin a backup", ADMIN, call!(|call| call.recovery().begin_backup().await)).await;
     let mut shards = Vec::new();
     for view in &backup.shards {
         let mut parts = Vec::new();

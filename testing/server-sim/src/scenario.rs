@@ -16,6 +16,8 @@ pub(crate) struct Scenario {
     pub(crate) cluster: Rc<Cluster>,
     pub(crate) workload: Rc<Workload>,
     pub(crate) monitor: Rc<ProgressMonitor>,
+    /// Whether the steps were chosen by name. Faults then always last long enough to judge progress.
+    pub(crate) is_scripted: bool,
 }
 
 /// A fault or an operation. It cleans up after itself.
@@ -63,7 +65,12 @@ async fn play(chosen: Vec<ScenarioStep>) {
     note(format_args!("{options:?}"));
     let cluster = Cluster::form(options, "prod").await;
     let workload = Workload::start(&cluster).await;
-    let run = Scenario { monitor: ProgressMonitor::start(&workload), cluster, workload };
+    let run = Scenario {
+        monitor: ProgressMonitor::start(&workload),
+        cluster,
+        workload,
+        is_scripted: !chosen.is_empty(),
+    };
 
     let is_final = |step: &ScenarioStep| {
         recovery::DISASTERS.iter().chain(recovery::COSTLY).any(|last| last.name == step.name)

@@ -32,9 +32,12 @@ pub(super) async fn poll(workload: Rc<Workload>) {
         let Ok(deliveries) = leased else {
             continue;
         };
-        if let Some(before) = due_task.filter(|_| deliveries.is_empty()) {
+        // A host that stops ends its long polls early, without looking at the queue.
+        let has_stopped = server.service().is_none_or(|service| service.is_stopping());
+        if let Some(before) = due_task.filter(|_| deliveries.is_empty() && !has_stopped) {
             // The answer is true if the task was leased meanwhile, to an earlier poll that had already ended.
-            let has_changed = first_due_task(&workload).await.is_none_or(|after| after.etag != before.etag);
+            let has_changed =
+                first_due_task(&workload).await.is_none_or(|after| after.revision != before.revision);
             assert!(
                 has_changed,
                 "P17: after {wait:?}, {} says that the queue is empty, but task {} is due",
