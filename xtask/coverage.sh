@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Prints how many lines of each crate the Rust tests, the guide and short simulations run. Only our own crates are built
 # again.
+#
+# `coverage.sh server-sim [SEEDS]` counts only the lines that the server simulation runs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=${Z4_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/z4-tools}/real/coverage
@@ -14,13 +16,18 @@ printf '#!/bin/sh\nexec "$@" -Cinstrument-coverage -Cllvm-args=-runtime-counter-
 chmod +x "$work/rustc"
 export RUSTC_WORKSPACE_WRAPPER=$work/rustc LLVM_PROFILE_FILE=$work/%m%c.profraw CARGO_INCREMENTAL=0
 
-cargo test --workspace --no-run --message-format json | grep -o '"executable":"[^"]*' | sed 's/.*"/--object=/' >"$work/objects"
 failed=0
-cargo nextest run --workspace --no-fail-fast --status-level fail || failed=1
-cargo xtask guide >/dev/null || failed=1
-for scenario in run cluster moves workers disasters; do
-  "$target/debug/z4-sim" $scenario --seeds 16 >/dev/null || failed=1
-done
+if [[ ${1:-} == server-sim ]]; then
+  echo "--object=$target/sim/z4-server-sim" >"$work/objects"
+  cargo run --quiet --profile sim -p z4-server-sim -- --seeds "${2:-300}" >&2 || failed=1
+else
+  cargo test --workspace --no-run --message-format json | grep -o '"executable":"[^"]*' | sed 's/.*"/--object=/' >"$work/objects"
+  cargo nextest run --workspace --no-fail-fast --status-level fail || failed=1
+  cargo xtask guide >/dev/null || failed=1
+  for scenario in run cluster workers disasters; do
+    "$target/debug/z4-sim" $scenario --seeds 16 >/dev/null || failed=1
+  done
+fi
 
 "$tools/bin/llvm-profdata" merge --sparse "$work"/*.profraw --output "$work/all"
 printf '| crate | lines | run |\n|---|--:|--:|\n'

@@ -28,7 +28,7 @@ shop() {
 
 simulation() {
   printf '| simulation | seeds | simulated hours | violations |\n|---|--:|--:|--:|\n'
-  for scenario in run cluster moves workers disasters; do
+  for scenario in run cluster workers disasters; do
     # The planted bugs stay off. With the feature, `bugs` can use the same build.
     logged $scenario cargo run --quiet --profile sim -p z4-sim --features planted-bugs --bin z4-sim -- $scenario --seeds "${SEEDS:-1000}"
     awk -v name=$scenario '

@@ -16,25 +16,44 @@ const SCRIPTED: &str = "bug-commit-old-term";
 /// activated on purpose.
 const SCRIPT: &str = "a_commit_by_counting_entries_of_an_earlier_term_is_caught";
 
+/// The bugs that `z4-server-sim` must find, and the steps that lead to them.
+const OF_SERVERS: [(&str, &str); 8] = [
+    ("bug-backup-holds-nothing", "restore"),
+    ("bug-early-notice-lost", "move_buckets"),
+    ("bug-emptied-peer-stays-connected", "rescue"),
+    ("bug-move-forgets-deletes", "move_buckets"),
+    ("bug-neighbours-blamed", "crashing_workers"),
+    ("bug-outage-ends-leases", "crashing_workers"),
+    ("bug-released-bucket-thaws", "move_buckets"),
+    ("bug-select-before-delete", "move_buckets"),
+];
+
 /// Activates each of the bugs in `names` (or all known ones, if `names` is empty), and checks that the simulator
 /// finds it. Prints how many random seeds were needed for each bug.
 ///
 /// # Errors
 /// If a name is unknown, a build fails, or a bug is not found.
 pub(crate) fn run(names: &[String]) -> Result<()> {
-    let is_scripted = names.is_empty() || names.iter().any(|name| name == SCRIPTED);
-    let build = ["run", "--profile", "sim", "--package", "z4-sim", "--features", "planted-bugs"];
-    let status = cargo()
-        .args(build)
-        .args(["--bin", "z4-sim", "--", "bugs"])
-        .args(names)
-        .status()
-        .context("cannot run the simulator")?;
-    if !status.success() {
-        bail!("the simulator with planted bugs failed ({status})");
+    let is_wanted = |bug: &str| names.is_empty() || names.iter().any(|name| name == bug);
+    simulate("z4-sim", ["bugs"].into_iter().chain(names.iter().map(String::as_str)))?;
+    for (bug, steps) in OF_SERVERS.into_iter().filter(|(bug, _)| is_wanted(bug)) {
+        simulate("z4-server-sim", ["--bug", bug, "--steps", steps, "--seeds", "500"])?;
     }
-    if is_scripted {
+    if is_wanted(SCRIPTED) {
         found_by_test()?;
+    }
+    Ok(())
+}
+
+fn simulate<'a>(simulator: &str, args: impl IntoIterator<Item = &'a str>) -> Result<()> {
+    let status = cargo()
+        .args(["run", "--quiet", "--profile", "sim", "--features", "planted-bugs"])
+        .args(["--package", simulator, "--bin", simulator, "--"])
+        .args(args)
+        .status()
+        .with_context(|| format!("cannot run {simulator}"))?;
+    if !status.success() {
+        bail!("{simulator} with planted bugs failed ({status})");
     }
     Ok(())
 }

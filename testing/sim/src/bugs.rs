@@ -56,11 +56,13 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
             | PlantedBug::LeaseLivesOn
             | PlantedBug::StaleReadFromFollower
             | PlantedBug::TxnHalfApplied => find::<cluster::Outcome>(bug, &KV, jobs),
+            // These need whole servers, so `z4-server-sim` looks for them.
             PlantedBug::EarlyNoticeLost
             | PlantedBug::SelectBeforeDelete
             | PlantedBug::MoveForgetsDeletes
             | PlantedBug::BackupHoldsNothing
-            | PlantedBug::ReleasedBucketThaws => find::<cluster::moving::Outcome>(bug, &CLUSTER, jobs),
+            | PlantedBug::ReleasedBucketThaws
+            | PlantedBug::EmptiedPeerStaysConnected => continue,
             PlantedBug::NeighboursBlamed | PlantedBug::OutageEndsLeases => {
                 find::<cluster::workers::Outcome>(bug, &CLUSTER, jobs)
             }

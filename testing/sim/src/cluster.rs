@@ -63,7 +63,7 @@ mod joining;
 mod losses;
 pub mod many_shards;
 pub mod messages;
-pub mod moving;
+
 pub mod node;
 mod operator;
 mod placement;

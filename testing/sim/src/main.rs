@@ -25,8 +25,6 @@ use z4_sim::report::{Outcome, SeedResult, SeedTotals};
 const REGRESSIONS: &str = include_str!("../regressions.txt");
 /// Seeds for clusters that have found a bug before.
 const CLUSTER_REGRESSIONS: &str = include_str!("../regressions-cluster.txt");
-/// Seeds for moves that have found a bug before.
-const MOVES_REGRESSIONS: &str = include_str!("../regressions-moves.txt");
 /// How often a seed is run twice, to check that both runs are the same: one in this many seeds.
 const TWICE_EVERY: u64 = 50;
 /// A run with at least this many seeds fails if some of the expected events never happened in it. With fewer seeds
@@ -67,8 +65,6 @@ enum Task {
     },
     /// Simulate clusters, with many seeds or one. Fails if a promise was broken.
     Cluster(Seeds),
-    /// Simulate clusters whose task shards are split, added and deleted. Fails if a promise was broken.
-    Moves(Seeds),
     /// Simulate workers that crash, on clusters that fail. Fails if a task is blamed for what was not its fault.
     Workers(Seeds),
     /// Simulate rot, old copies of disks, and rescues. Fails if a task is lost that had a copy.
@@ -138,7 +134,6 @@ fn main() -> ExitCode {
         Task::Run { seeds, start, jobs, quiet } => run::<Outcome>(REGRESSIONS, seeds, start, jobs, quiet),
         Task::Replay { seed, trace } => replay::<Outcome>(seed, trace),
         Task::Cluster(seeds) => seeds.run::<cluster::Outcome>(CLUSTER_REGRESSIONS),
-        Task::Moves(seeds) => seeds.run::<cluster::moving::Outcome>(MOVES_REGRESSIONS),
         Task::Workers(seeds) => seeds.run::<cluster::workers::Outcome>(""),
         Task::Disasters(seeds) => seeds.run::<cluster::disasters::Outcome>(""),
         Task::Containment(seeds) => seeds.run::<cluster::disasters::containment::Outcome>(""),

@@ -70,9 +70,6 @@ pub const REACHED_BY_WORKERS: &[&str] = &[
     "time limit reached",
     "run outlived an outage",
     "run outlived a busy worker",
-    "run adopted",
-    "lone run adopted",
-    "outcome repeated at another host",
 ];
 
 /// The same for disasters.
@@ -120,7 +117,6 @@ impl CoverageCounts {
         let lists = [
             REACHED,
             crate::cluster::REACHED,
-            crate::cluster::moving::REACHED,
             REACHED_BY_DISASTERS,
             REACHED_BY_CONTAINMENT,
             REACHED_BY_STALLS,

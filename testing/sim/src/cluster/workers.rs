@@ -1,8 +1,7 @@
 //! Simulates crashing workers on a failing cluster, and checks that no task is blamed for a failure that it did not
 //! have (P13).
 //!
-//! Some workers run the rules of `z4-worker` themselves, as the Rust client does (`worker.rs`). For the others, a host
-//! runs them (`hosted.rs`), and they come back at another one if that fails.
+//! The workers run the rules of `z4-worker` themselves, as the Rust client does (`worker.rs`).
 //!
 //! Their tasks are short or long, fail, hang, or crash
 //! their process. One upset follows another: the leader dies or freezes, all hosts lose their power or stand still, a
@@ -11,12 +10,10 @@
 //!
 //! # Not here
 //! - Partitions that keep a worker from all hosts for long. It loses its leases then, as it should.
-//! - The door, which ends the stream of a worker whose machine has fallen silent.
+//! - Workers with a `Work` stream, whose rules a host runs: `z4-server-sim`.
 
-mod hosted;
 mod oracle;
 mod process;
-mod stream;
 mod worker;
 
 use z4_env::Rng;
@@ -33,9 +30,8 @@ use crate::calls::{create_tasks, get_task, made};
 use crate::checks::{CheckResult, Violation, ensure};
 use crate::client::REQUEST_OVERHEAD;
 use crate::full_api::{EntryCollector, FullApiWorkload};
-use hosted::HostedWorker;
 use oracle::{AttemptOracle, HandlerBehavior, Job};
-use process::{Inbox, Process};
+use process::Inbox;
 use worker::Worker;
 
 /// The only shard with tasks.
@@ -87,15 +83,7 @@ impl Scenario for WorkerScenario {
         world.full_api = FullApiWorkload::new(seed, &world.swarm.work, &EntryCollector::default());
         let queues = ["first", "second"].map(|name| QueueName::new(name).expect("a valid name"));
         let last = world.rng.below(3);
-        let new = |number| -> Box<dyn Process> {
-            let rng = &mut world.rng;
-            if rng.chance(1, 2) {
-                Box::new(Worker::new(number, &queues, rng))
-            } else {
-                Box::new(HostedWorker::new(number, &queues, rng))
-            }
-        };
-        let workers = (0..=last).map(new).collect();
+        let workers = (0..=last).map(|number| Worker::new(number, &queues, &mut world.rng)).collect();
         let mut run = Run { world, queues, workers, truth: AttemptOracle::default() };
         let violation = run.live().err();
         run.world.finish(violation)
@@ -105,7 +93,7 @@ impl Scenario for WorkerScenario {
 struct Run {
     world: ClusterSimulation,
     queues: [QueueName; 2],
-    workers: Vec<Box<dyn Process>>,
+    workers: Vec<Worker>,
     truth: AttemptOracle,
 }
 
@@ -113,10 +101,6 @@ impl ClusterSimulation {
     /// Returns the host that leads the shard with tasks and answers.
     fn task_leader(&self) -> Option<usize> {
         self.nodes.iter().position(|node| self.now() >= node.paused_until && node.leads(SHARD))
-    }
-
-    fn answers(&self, host: usize) -> bool {
-        self.nodes[host].is_up() && self.now() >= self.nodes[host].paused_until
     }
 
     fn now_ms(&self) -> Millis {

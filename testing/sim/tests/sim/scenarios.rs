@@ -23,11 +23,6 @@ fn cluster() {
 }
 
 #[test]
-fn moves() {
-    simulate("moves", 5);
-}
-
-#[test]
 fn workers() {
     simulate("workers", 30);
 }

@@ -1,4 +1,4 @@
-//! What both kinds of simulated workers have: handlers that only take time, mail from hosts, and the same upsets.
+//! The parts of a simulated worker: handlers that only take time, and an inbox for the messages from hosts.
 
 use std::sync::Arc;
 
@@ -12,33 +12,11 @@ use z4_worker::SubscriptionId;
 
 use super::ClusterSimulation;
 use super::oracle::{AttemptOracle, HandlerBehavior};
-use crate::checks::CheckResult;
 
 /// How long a client needs to give up a host that does not answer.
 pub(super) const SILENCE: DurationMs = DurationMs(4_000);
 /// How long a worker needs to start again.
 pub(super) const RESTART: DurationMs = DurationMs(500);
-
-/// The process of a worker.
-pub(super) trait Process {
-    /// Does what the worker does in one moment.
-    fn act(&mut self, world: &mut ClusterSimulation, truth: &mut AttemptOracle) -> CheckResult;
-
-    /// Returns the host that it is connected to.
-    fn host(&self) -> Option<usize>;
-
-    /// Breaks its connection.
-    fn disconnect(&mut self, world: &mut ClusterSimulation);
-
-    /// Keeps its handlers from going on, as one does that holds the GIL. Its connection stays.
-    fn keep_busy(&mut self, truth: &mut AttemptOracle, until: Millis);
-
-    /// Notes that the running handlers have seen an outage.
-    fn note_outage(&mut self);
-
-    /// Ends the process, because of a `poison` task or from outside.
-    fn die(&mut self, world: &mut ClusterSimulation, truth: &mut AttemptOracle, poison: Option<TaskId>);
-}
 
 /// A handler that runs.
 pub(super) struct Running {

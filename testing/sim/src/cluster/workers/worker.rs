@@ -21,7 +21,7 @@ use z4_worker::{
 
 use super::ClusterSimulation;
 use super::oracle::{AttemptOracle, HandlerBehavior};
-use super::process::{HostMessage, Inbox, Process, RESTART, Running, SILENCE, Sink};
+use super::process::{HostMessage, Inbox, RESTART, Running, SILENCE, Sink};
 use crate::calls::settled;
 use crate::checks::CheckResult;
 use crate::client::CREDIT_BYTES;
@@ -109,12 +109,12 @@ impl Worker {
             life,
         }
     }
-}
 
-impl Process for Worker {
+    /// Blocks the worker, as a handler does that holds the GIL.
+    ///
     /// It cannot report what it has finished, or begin what it has said to run alone. If such a task has a time limit,
     /// the server cannot tell that from a handler that hangs.
-    fn keep_busy(&mut self, truth: &mut AttemptOracle, until: Millis) {
+    pub(super) fn keep_busy(&mut self, truth: &mut AttemptOracle, until: Millis) {
         self.busy_until = until;
         for lease in self.life.alone.iter().chain(self.life.outbox.iter().map(|(lease, _)| lease)) {
             if truth.job(lease.id).limit.is_some() && !self.life.running.contains_key(lease) {
@@ -124,11 +124,17 @@ impl Process for Worker {
         self.life.running.values_mut().for_each(|run| run.outlived = Some("run outlived a busy worker"));
     }
 
-    fn note_outage(&mut self) {
+    pub(super) fn note_outage(&mut self) {
         self.life.running.values_mut().for_each(|run| run.outlived = Some("run outlived an outage"));
     }
 
-    fn die(&mut self, world: &mut ClusterSimulation, truth: &mut AttemptOracle, poison: Option<TaskId>) {
+    /// Ends the process, because of a `poison` task or from outside.
+    pub(super) fn die(
+        &mut self,
+        world: &mut ClusterSimulation,
+        truth: &mut AttemptOracle,
+        poison: Option<TaskId>,
+    ) {
         world.note(format_args!("worker {} dies of {poison:?}", self.number));
         self.disconnect(world);
         self.counter += 1;
@@ -145,7 +151,7 @@ impl Process for Worker {
         self.busy_until = world.now_ms() + RESTART;
     }
 
-    fn act(&mut self, world: &mut ClusterSimulation, truth: &mut AttemptOracle) -> CheckResult {
+    pub(super) fn act(&mut self, world: &mut ClusterSimulation, truth: &mut AttemptOracle) -> CheckResult {
         let now = world.now_ms();
         self.life.running.iter_mut().for_each(|(lease, run)| run.watch_limit(lease.id, truth, now));
         if now < self.busy_until {
@@ -165,7 +171,7 @@ impl Process for Worker {
         Ok(())
     }
 
-    fn disconnect(&mut self, world: &mut ClusterSimulation) {
+    pub(super) fn disconnect(&mut self, world: &mut ClusterSimulation) {
         let Some(streams) = self.life.link.as_ref().map(|link| link.streams.clone()) else { return };
         for (subscription, consumer) in streams {
             self.write(world, WriteRequest::Leave { consumer, how: z4_task_shard::DisconnectReason::Broken });
@@ -174,7 +180,7 @@ impl Process for Worker {
         self.life.link = None;
     }
 
-    fn host(&self) -> Option<usize> {
+    pub(super) fn host(&self) -> Option<usize> {
         self.life.link.as_ref().map(|link| link.host)
     }
 }
