@@ -70,6 +70,7 @@ impl Bucket {
     }
 
     /// Appends the event that says how a task has ended.
+    #[inline(always)]
     pub(crate) fn emit_end(
         &mut self,
         store: &mut dyn RowStore,

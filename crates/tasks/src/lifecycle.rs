@@ -491,7 +491,7 @@ impl Bucket {
     }
 
     /// Reports a task's final outcome to its dependents and its batch.
-    #[inline]
+    #[inline(always)]
     fn end_relationships(
         &mut self,
         store: &mut dyn RowStore,

@@ -222,7 +222,8 @@ pub fn hydrate(store: &dyn RowReader, picks: &[LeasedTask]) -> Result<Vec<Option
     order.sort_unstable_by_key(|&pick| key::order(&picks[pick].id));
     let keys: Vec<[u8; 17]> = order.iter().map(|&pick| key::body(picks[pick].id)).collect();
     let keys: Vec<&[u8]> = keys.iter().map(<[u8; 17]>::as_slice).collect();
-    let mut bodies = vec![None; picks.len()];
+    let mut bodies = Vec::new();
+    bodies.resize_with(picks.len(), || None);
     store.try_get_many(&keys, |position, value| {
         let pick = order[position];
         let item = read_body(value)?;

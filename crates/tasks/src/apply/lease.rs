@@ -274,6 +274,7 @@ impl Bucket {
 
     /// Sets the deadline of an attempt that begins now, if there is a time limit, and ends the lease no later. If the
     /// task `may_wait` at its consumer, it gets a little longer.
+    #[inline(always)]
     pub(crate) fn start_attempt(&self, state: &mut State, may_wait: bool) -> Result<(), ReplicaFault> {
         if let Some(limit) = self.time_limit_of(state)? {
             let slack = DurationMs(if may_wait { TIME_LIMIT_SLACK_MS } else { 0 });

@@ -170,7 +170,11 @@ impl<'a> RawTask<'a> {
     }
 
     /// Returns the metadata of the task as a copy.
+    #[inline]
     pub(crate) fn metadata(&self) -> Vec<(String, String)> {
+        if self.pairs == 0 {
+            return Vec::new();
+        }
         self.pairs().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 

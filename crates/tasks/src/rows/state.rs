@@ -130,6 +130,15 @@ pub(crate) fn read_defaults(value: &[u8]) -> Result<Defaults, MalformedBytes> {
     Defaults::read(&mut reader)
 }
 
+/// Reads a text that starts with its length as a u16. Most are empty, and need no UTF-8 check.
+#[inline(always)]
+fn read_short_text<'a>(reader: &mut ByteReader<'a>, what: &'static str) -> Result<&'a str, MalformedBytes> {
+    match reader.u16(what)? {
+        0 => Ok(""),
+        len => reader.text(len.into(), what),
+    }
+}
+
 /// Reads the stored body of a task. Returns the task as it was in the log entry, with the defaults of its queue
 /// filled in.
 pub(crate) fn read_body(value: &[u8]) -> Result<RawTask<'_>, MalformedBytes> {
@@ -549,14 +558,10 @@ impl State {
         if version == STATE_WITH_HISTORY {
             state.history = AttemptHistory::read(&mut reader)?;
         }
-        let mut text = |what| {
-            let len = reader.u16(what)?;
-            reader.text(len.into(), what)
-        };
         let texts = Texts {
-            consumer: text("state consumer")?,
-            last_error: text("state last error")?,
-            progress: text("state progress")?,
+            consumer: read_short_text(&mut reader, "state consumer")?,
+            last_error: read_short_text(&mut reader, "state last error")?,
+            progress: read_short_text(&mut reader, "state progress")?,
         };
         reader.end("trailing bytes in a state row")?;
         Ok((state, texts))

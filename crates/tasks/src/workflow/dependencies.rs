@@ -298,7 +298,7 @@ impl Bucket {
     }
 
     /// Notes that a task has ended or is dead, so that the tasks which wait for it will be told.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn notify_dependents(
         &mut self,
         store: &mut dyn RowStore,
@@ -312,6 +312,7 @@ impl Bucket {
         self.add_ending(store, id, ending)
     }
 
+    #[inline(never)]
     fn add_ending(
         &mut self,
         store: &mut dyn RowStore,

@@ -74,7 +74,7 @@ pub(crate) fn clear_readers(rows: &mut dyn DamagedRows, bucket: BucketId) -> Res
 
 impl Bucket {
     /// Adds a new task to the index of readers, if it is one.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn add_result_reader(&self, store: &mut dyn RowStore, id: TaskId, item: &RawTask<'_>) {
         let Some(after) = item.after.filter(|after| after.on_failure == OnDependencyFailure::Wait) else {
             return;
