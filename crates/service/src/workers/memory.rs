@@ -27,7 +27,7 @@ pub(super) const ADOPTED_RUN_BYTES: usize = TASK_BYTES + 2 * VERDICT_BYTES;
 /// Reservations leave the rest of a user's share to the tasks of workers that are already connected.
 const RESERVABLE_PERCENT: usize = 85;
 /// Above this part of a user's share, each stream takes only a few tasks. That leaves room for workers that reconnect.
-const UNTHROTTLED_PERCENT: usize = 60;
+const UNTHROTTLED_PERCENT: usize = 50;
 const THROTTLED_TASKS_MAX: usize = 16;
 
 pub(super) struct WorkerMemory {
@@ -128,6 +128,10 @@ mod tests {
         while busy.has_room_for_tasks() {
             busy.update(DispatchFootprint { tasks: busy.tasks + 100, ..Default::default() }, 0);
         }
-        open().reserve(1_000 * ADOPTED_RUN_BYTES).expect("its running tasks fit");
+        open().reserve(1_000 * ADOPTED_RUN_BYTES).expect("a small worker fits beside it");
+
+        let tasks = busy.tasks;
+        drop(busy);
+        open().reserve(tasks * ADOPTED_RUN_BYTES).expect("it can bring back all its tasks");
     }
 }

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use futures_util::StreamExt as _;
 use futures_util::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures_util::stream::{self, BoxStream, FuturesUnordered, SelectAll};
-use z4_task_shard::{ConsumerOrigin, Delivery, DisconnectReason};
+use z4_task_shard::{ConsumerOrigin, DisconnectReason};
 use z4_tasks::command::{AttemptReport, LeaseVerdict, Settlement};
 use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_types::limits::CONSUMER_OUTBOX_BYTES_MAX;
@@ -23,6 +23,8 @@ use crate::session::Session;
 
 /// A consumer's credit for bytes. It is filled up when half is used, because the outbox is what limits memory here.
 const CREDIT_BYTES: u64 = 2 * CONSUMER_OUTBOX_BYTES_MAX as u64;
+/// Small tasks count as this many bytes, so that the memory pool is checked every few thousand tasks.
+const TASK_WEIGHT_MIN: usize = 8 << 10;
 
 /// How the consumers of a handler are opened.
 #[derive(Debug, Clone, Default)]
@@ -212,7 +214,7 @@ impl Subscriptions {
             && let Some(Subscription { consumer: Some(consumer), used_bytes, .. }) =
                 self.subscriptions.get_mut(&key)
         {
-            *room = room.saturating_sub(tasks.iter().map(Delivery::weight).sum());
+            *room = room.saturating_sub(tasks.iter().map(|task| task.weight().max(TASK_WEIGHT_MIN)).sum());
             *used_bytes += tasks.iter().map(|task| task.body.payload.len() as u64).sum::<u64>();
             if *used_bytes >= CREDIT_BYTES / 2 {
                 consumer.grant(0, std::mem::take(used_bytes));
