@@ -239,7 +239,7 @@ impl Supervisor {
     }
 }
 
-type StartJob = Box<dyn Fn(JobMonitor) -> BoxFuture<'static, Result<(), Failure>> + Send>;
+type StartJob = Box<dyn FnMut(JobMonitor) -> BoxFuture<'static, Result<(), Failure>> + Send>;
 
 impl JobMonitor {
     /// Reports that the job has made progress, or has nothing to do. This ends its back-off and its warning.
@@ -307,11 +307,12 @@ impl JobMonitor {
         poll.await
     }
 
-    async fn restart_loop(self, start: StartJob) {
+    async fn restart_loop(self, mut start: StartJob) {
         let mut panic_pause = PAUSE_MIN;
         loop {
             let began = Instant::now();
-            let run = start(self.clone());
+            // `start` can panic too, before it returns its future.
+            let run = async { start(self.clone()).await };
             match self.catch_panic(run).await {
                 Some(Ok(())) => return self.succeeded(),
                 Some(Err(failure)) => self.failed(&failure).await,
