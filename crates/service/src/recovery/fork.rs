@@ -11,7 +11,7 @@ use z4_host::{FencedHosts, Idempotency, RescueAction};
 use z4_registry::RecoveryCommand;
 use z4_types::{ClusterIncarnation, Failure, HostId, ShardId};
 
-use super::{RecoveryApi, RescueOptions, refusal};
+use super::{RecoveryApi, RescueOptions, ShardRescuePlan, refusal};
 use crate::rpc::{Proposal, Rpc};
 use crate::{BuiltinCaller, CALL_MAX, Deadline, Service};
 
@@ -89,6 +89,7 @@ impl RecoveryApi<'_> {
     async fn choose_newest_copies(self, lost: &[HostId]) -> Result<(), Failure> {
         let handle = self.0.handle();
         if handle.is_muted() {
+            self.choose_for_later_shards(lost).await?;
             for mut shard in self.census(lost, &FencedHosts::new()).await? {
                 let logs_differ = shard.copies.windows(2).any(|pair| pair[0].end != pair[1].end);
                 if logs_differ && matches!(shard.fate, RescueAction::Intact) {
@@ -103,6 +104,20 @@ impl RecoveryApi<'_> {
         for host in hosts {
             if !lost.contains(&host) {
                 self.0.on_host(&host, ShardId(0), &UNMUTE, ()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does the same for the shards that were created after this host's disk was copied.
+    async fn choose_for_later_shards(self, lost: &[HostId]) -> Result<(), Failure> {
+        let registry = self.0.handle().registry();
+        for (shard, copies) in self.collect_copies(lost, &FencedHosts::new()).await? {
+            let is_later = registry.shard(shard).is_none() && !registry.is_deleted(shard);
+            let fate = RescueAction::from_best(&copies);
+            if is_later && matches!(fate, RescueAction::Continues(_)) {
+                let plan = ShardRescuePlan { shard, name: shard.to_string(), fate, copies };
+                self.carry_out(&plan, self.next_floor()).await?;
             }
         }
         Ok(())

@@ -285,6 +285,28 @@ impl RecoveryApi<'_> {
         lost: &[HostId],
         fenced: &FencedHosts,
     ) -> Result<Vec<ShardRescuePlan>, Failure> {
+        let registry = self.0.handle().registry();
+        let mut copies = self.collect_copies(lost, fenced).await?;
+        Ok(Vec::from_iter(registry.shards.iter().map(|shard| {
+            let mut copies = copies.remove(&shard.id).unwrap_or_default();
+            copies.retain(|copy| shard.replicas.iter().any(|replica| replica.id == copy.replica));
+            // Of equal copies the last one is chosen, and that should not be on the standby.
+            copies.sort_by_key(|copy| !registry.is_standby(&copy.host));
+            ShardRescuePlan {
+                shard: shard.id,
+                name: shard.name.clone(),
+                fate: RescueAction::of(&copies),
+                copies,
+            }
+        })))
+    }
+
+    /// Asks the surviving hosts for their replicas, whether or not our registry lists them.
+    pub(super) async fn collect_copies(
+        self,
+        lost: &[HostId],
+        fenced: &FencedHosts,
+    ) -> Result<BTreeMap<ShardId, Vec<SurvivingReplica>>, Failure> {
         let (call, registry) =
             (self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT)), self.0.handle().registry());
         registry.shard(ShardId(0)).ok_or(z4_host::Error::NotJoined)?;
@@ -302,22 +324,10 @@ impl RecoveryApi<'_> {
                 ))
             };
             for copy in answer.map_err(silent)? {
-                if registry.replicas_of(copy.shard).iter().any(|replica| replica.id == copy.replica) {
-                    copies.entry(copy.shard).or_default().push(copy);
-                }
+                copies.entry(copy.shard).or_default().push(copy);
             }
         }
-        Ok(Vec::from_iter(registry.shards.iter().map(|shard| {
-            // Of equal copies the last one is chosen, and that should not be on the standby.
-            let mut copies = copies.remove(&shard.id).unwrap_or_default();
-            copies.sort_by_key(|copy| !registry.is_standby(&copy.host));
-            ShardRescuePlan {
-                shard: shard.id,
-                name: shard.name.clone(),
-                fate: RescueAction::of(&copies),
-                copies,
-            }
-        })))
+        Ok(copies)
     }
 
     pub(super) async fn carry_out(
