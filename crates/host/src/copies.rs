@@ -22,13 +22,15 @@ mod start_record;
 mod verdict;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep};
 use z4_net::Listener;
 use z4_registry::{HostRecord, Registry};
-use z4_transport::RefusalReason;
+use z4_transport::{RefusalReason, turn_callers_away};
 use z4_types::{ErrorKind, HostId, ReplicaFault};
 
 use crate::error::COPY_ADVICE;
@@ -65,11 +67,11 @@ impl Config {
     pub fn check_copy<'a>(&'a mut self, listener: &'a Listener) -> BoxFuture<'a, Result<(), BootError>> {
         Box::pin(async move {
             if let Some(candidate) = on_disk(self, Candidate::read_before_fork).await?
-                && candidate.investigate(self, listener).await.is_missed_by_members()
+                && candidate.is_missing_member(self, listener).await
             {
                 return Err(BootError::Fork(format!(
-                    "this seems to be host {} itself and not a copy: it has the same address, and the other members are \
-                     running without it. Remove Z4_FORK, or give the copy an address of its own",
+                    "this seems to be host {} itself, because the other members are running without it. Remove \
+                     Z4_FORK. If it is a copy, start the original first, or cut the copy off from those members",
                     self.host
                 )));
             }
@@ -142,27 +144,51 @@ impl Candidate {
         if !fork::is_due(config) {
             return Ok(None);
         }
-        let could_be_original = |candidate: &Self| {
-            let previous = &candidate.previous;
-            candidate.files == FileHistory::Unknown
-                && previous.address == config.advertise
-                && !previous.is_copy
-        };
+        let could_be_original =
+            |candidate: &Self| candidate.files == FileHistory::Unknown && !candidate.previous.is_copy;
         let Some(candidate) = Self::read(config)?.filter(could_be_original) else { return Ok(None) };
         let members = read_data(config)?.0.members().filter(|host| host.id != config.host).cloned().collect();
         Ok(Some(Self { members, ..candidate }))
     }
 
-    async fn investigate(&self, config: &Config, listener: &Listener) -> Evidence {
-        tokio::select! {
+    /// Returns whether this is a member that its running cluster is waiting for.
+    async fn is_missing_member(&self, config: &Config, listener: &Listener) -> bool {
+        // Unlike a claim, a greeting does not make a running original warn of a copy.
+        let transport = self.transport_config(config);
+        let greeting = probe(
+            &transport,
+            &config.host,
+            self.identity.instance,
+            &self.previous.address,
+            PeerRequest::Greet(()),
+        );
+        let has_called_itself = Arc::default();
+        let (original, _) = tokio::select! {
             biased;
-            evidence = self.collect_until_stable(config) => evidence,
-            never = close_connections(listener) => match never {},
-        }
+            answer = greeting => answer,
+            never = turn_callers_away(listener, &transport, &has_called_itself) => match never {},
+        };
+        original != Reachability::Running && self.investigate(config, listener).await.is_missed_by_members()
     }
 
-    /// Collects evidence, and gives the members time to notice that a host that has moved is gone.
-    async fn collect_until_stable(&self, config: &Config) -> Evidence {
+    async fn investigate(&self, config: &Config, listener: &Listener) -> Evidence {
+        // The previous address often leads to our own port, and hosts that have swapped addresses probe each other.
+        let transport = self.transport_config(config);
+        let has_called_itself = Arc::default();
+        let mut evidence = tokio::select! {
+            biased;
+            evidence = self.collect_until_stable(config, &transport) => evidence,
+            never = turn_callers_away(listener, &transport, &has_called_itself) => match never {},
+        };
+
+        let is_renamed = evidence.has_new_address && has_called_itself.load(Ordering::SeqCst);
+        if is_renamed && evidence.original != Reachability::Running {
+            evidence.original = Reachability::Stopped;
+        }
+        evidence
+    }
+
+    fn transport_config(&self, config: &Config) -> z4_transport::Config {
         let own = z4_transport::HostIdentity {
             cluster: self.identity.cluster,
             cluster_name: config.cluster_name.clone(),
@@ -173,14 +199,29 @@ impl Candidate {
         let mut transport = z4_transport::Config::new(own, 0);
         transport.clock = config.clock.clone();
         transport.tls = config.tls.clone();
+        transport
+    }
 
-        let deadline = Instant::now() + DISCONNECT_WAIT;
+    /// Collects evidence, and gives the members time to notice that a host that has moved is gone.
+    async fn collect_until_stable(&self, config: &Config, transport: &z4_transport::Config) -> Evidence {
+        let began = Instant::now();
         loop {
-            let evidence = self.collect(config, &transport).await;
+            let evidence = self.collect(config, transport).await;
             // A peer that has moved at the same time counts as a copy until its old connections have timed out.
             let may_change = (evidence.is_connected || evidence.has_copies_as_peers)
                 && evidence.original != Reachability::Running;
-            if !may_change || Instant::now() >= deadline {
+            // Another host at the previous address hangs up if it finishes its own check just then.
+            let is_unclear = evidence.has_new_address
+                && !evidence.has_witness
+                && matches!(evidence.original, Reachability::Unknown(_));
+            let patience = if may_change {
+                DISCONNECT_WAIT
+            } else if is_unclear {
+                PROBE_TIMEOUT
+            } else {
+                Duration::ZERO
+            };
+            if began.elapsed() >= patience {
                 return evidence;
             }
             sleep(RETRY_PAUSE).await;
@@ -188,9 +229,11 @@ impl Candidate {
     }
 
     async fn collect(&self, config: &Config, transport: &z4_transport::Config) -> Evidence {
-        let original = probe(transport, &config.host, self.identity.instance, &self.previous.address);
+        let claim = || PeerRequest::ClaimIdentity(());
+        let original =
+            probe(transport, &config.host, self.identity.instance, &self.previous.address, claim());
         let members = Vec::from_iter(
-            self.members.iter().map(|host| probe(transport, &host.id, host.instance, &host.address)),
+            self.members.iter().map(|host| probe(transport, &host.id, host.instance, &host.address, claim())),
         );
         let ((original, _), answers) = tokio::join!(original, join_all(members));
         let reports = Vec::from_iter(answers.into_iter().filter_map(|(_, report)| report));
@@ -222,9 +265,9 @@ async fn probe(
     host: &HostId,
     instance: u64,
     address: &str,
+    question: PeerRequest,
 ) -> (Reachability, Option<IdentityReport>) {
-    let question = PeerRequest::ClaimIdentity(()).into_bytes();
-    match z4_transport::ask(transport, address, Some(host), question, PROBE_TIMEOUT).await {
+    match z4_transport::ask(transport, address, Some(host), question.into_bytes(), PROBE_TIMEOUT).await {
         Ok(answer)
             if (answer.from.cluster, answer.from.instance) != (transport.identity.cluster, instance) =>
         {
@@ -235,7 +278,7 @@ async fn probe(
             Err(error) if error.kind() != ErrorKind::Unsupported => {
                 (Reachability::Unknown(error.to_string()), None)
             }
-            // Release 0.2.0 does not know the question.
+            // Release 0.2.0 does not know claims, and a greeting has no report.
             _ => (Reachability::Running, None),
         },
         Err(error) => {
@@ -244,13 +287,6 @@ async fn probe(
             let has_stopped = is_other_host || error.is_port_closed();
             (if has_stopped { Reachability::Stopped } else { Reachability::Unknown(error.to_string()) }, None)
         }
-    }
-}
-
-/// The previous address usually leads to our own port. Closing that connection saves waiting for its timeout.
-async fn close_connections(listener: &Listener) -> std::convert::Infallible {
-    loop {
-        drop(listener.accept_host().await);
     }
 }
 

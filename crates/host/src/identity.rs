@@ -181,10 +181,15 @@ pub(crate) fn is_fork_of(cluster: ClusterId, original: ClusterId) -> bool {
     cluster != original && cluster == fork_id(original, fork_tag(cluster))
 }
 
+/// Returns whether `cluster` is the id of a fork with this `name`.
+pub(crate) fn is_fork_named(cluster: ClusterId, name: &str) -> bool {
+    fork_tag(cluster) == xxhash_rust::xxh3::xxh3_64(name.as_bytes())
+}
+
 pub(crate) fn fork_id(original: ClusterId, tag: u64) -> ClusterId {
     ClusterId(u128::from(xxh3_64_with_seed(&original.0.to_le_bytes(), tag)) << 64 | u128::from(tag))
 }
 
-pub(crate) fn fork_tag(cluster: ClusterId) -> u64 {
+fn fork_tag(cluster: ClusterId) -> u64 {
     cluster.0 as u64
 }

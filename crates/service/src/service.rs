@@ -63,9 +63,12 @@ impl Service {
     /// Checks that this host may touch what a copy would share with its original (ADR-0076).
     ///
     /// # Errors
-    /// `Unavailable` if it may be a copy.
+    /// `Unavailable` while its fork is unfinished. `Conflict` if it may be a copy, which only an operator can settle.
     pub fn require_original(&self) -> Result<(), Failure> {
         let Some(why) = self.handle().copy_hold() else { return Ok(()) };
+        if !self.handle().is_forking() {
+            return Err(Failure::new(z4_types::ErrorKind::Conflict, z4_types::reason::RECOVERY_REFUSED, why));
+        }
         let failure = Failure::new(z4_types::ErrorKind::Unavailable, z4_types::reason::RESTORING, why);
         Err(failure.with_retry_after(Duration::from_secs(1)))
     }

@@ -124,12 +124,7 @@ fn no_common_version(hello: &Hello) -> HandshakeRefusal {
 
 /// Checks whether we accept a connection, as far as this is possible without knowing the cluster's members.
 fn judge(own: &HostIdentity, hello: &Hello) -> Result<(), HandshakeRefusal> {
-    if let Some(expected) = hello.expects.as_ref().filter(|expected| **expected != own.host) {
-        return Err(HandshakeRefusal::new(
-            RefusalReason::NotForYou,
-            format!("expected host {expected}, found host {}; check the addresses", own.host),
-        ));
-    }
+    check_addressee(own, hello)?;
     if let ConnectionPurpose::Lane(_) | ConnectionPurpose::Calls = hello.purpose {
         same_cluster(own, &hello.identity)?;
         if hello.identity.host == own.host {
@@ -138,6 +133,17 @@ fn judge(own: &HostIdentity, hello: &Hello) -> Result<(), HandshakeRefusal> {
                 format!("host {} is the name of this host, too; give each host its own Z4_PEER_ID", own.host),
             ));
         }
+    }
+    Ok(())
+}
+
+/// Refuses a caller who wants another host.
+pub(crate) fn check_addressee(own: &HostIdentity, hello: &Hello) -> Result<(), HandshakeRefusal> {
+    if let Some(expected) = hello.expects.as_ref().filter(|expected| **expected != own.host) {
+        return Err(HandshakeRefusal::new(
+            RefusalReason::NotForYou,
+            format!("expected host {expected}, found host {}; check the addresses", own.host),
+        ));
     }
     Ok(())
 }

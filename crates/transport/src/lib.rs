@@ -58,7 +58,7 @@ mod status;
 mod stream;
 mod transport;
 
-pub use bootstrap_probe::expected_by;
+pub use bootstrap_probe::{expected_by, turn_callers_away};
 pub use config::{Config, SizeLimits, TimingConfig};
 pub use error::Error;
 pub use foreign::ForeignProtocol;

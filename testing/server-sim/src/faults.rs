@@ -8,6 +8,7 @@ use z4_env::MemoryDisk;
 
 use crate::cluster::{Cluster, eventually};
 use crate::monitor::STALL_MAX;
+use crate::operations::{any_task_shard, reshard};
 use crate::scenario::{Scenario, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
 use crate::workload::check_on_hold;
@@ -35,7 +36,9 @@ pub(crate) const FAULTS: &[ScenarioStep] = steps![
     wrong_clock,
     cloned_disks,
     forked_disks,
-    mistaken_fork
+    mistaken_fork,
+    empty_fork,
+    shuffled_addresses
 ];
 
 /// The faults that a running task must survive without running again.
@@ -286,7 +289,13 @@ async fn forked_disks(run: &Scenario) {
     if originals.len() == 3 {
         originals.truncate(1 + below(3) as usize);
     }
-    let staging = snapshot_hosts(&run.cluster, &originals).await;
+    let changes = async {
+        if one_in(2) {
+            sleep(millis(0..500)).await;
+            reshard(run, any_task_shard(&run.cluster).await).await;
+        }
+    };
+    let (staging, ()) = tokio::join!(snapshot_hosts(&run.cluster, &originals), changes);
     staging.options.version.set(z4_types::ClusterVersion::NEWEST);
     staging.set_initial_peers();
     for copy in staging.servers() {
@@ -313,6 +322,10 @@ async fn forked_disks(run: &Scenario) {
 async fn mistaken_fork(run: &Scenario) {
     let victim = run.cluster.any_server();
     victim.stop().await;
+    if one_in(2) {
+        victim.move_to(&format!("new.{}", victim.name()));
+        run.cluster.set_join_addresses();
+    }
     victim.config.borrow_mut().fork = Some("staging".into());
     victim.may_exit.set(true);
     victim.start();
@@ -322,6 +335,28 @@ async fn mistaken_fork(run: &Scenario) {
     victim.config.borrow_mut().fork = None;
     victim.may_exit.set(false);
     victim.start();
+}
+
+/// A copy's volume is not mounted. The empty host must not replace its original, which is down for a while.
+async fn empty_fork(run: &Scenario) {
+    run.cluster.set_join_addresses();
+    let original = run.cluster.any_server();
+    let copy = Server::new(original.config.borrow().clone(), "staging");
+    copy.config.borrow_mut().fork = Some("staging".into());
+    original.kill();
+    copy.start();
+    endure(run).await;
+    copy.kill();
+    original.start();
+}
+
+/// All hosts restart at once, and get each other's addresses, as containers do after a reboot.
+async fn shuffled_addresses(run: &Scenario) {
+    let servers = run.cluster.servers();
+    servers.iter().for_each(|server| server.kill());
+    servers.windows(2).for_each(|pair| pair[0].swap_machines(&pair[1]));
+    run.cluster.set_join_addresses();
+    servers.iter().for_each(Server::start);
 }
 
 /// Returns stopped servers whose disks are snapshots of the `originals`, taken at slightly different times.

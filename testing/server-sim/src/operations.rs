@@ -86,7 +86,9 @@ pub(crate) async fn reshard(run: &Scenario, source: ShardId) {
             .retry("split", ADMIN, call!(|call| call.cluster().split_shard(source, &name).await))
             .await
         {
-            Err(failure) if failure.kind != ErrorKind::AlreadyExists => Err(failure.message),
+            Err(failure) if !matches!(failure.kind, ErrorKind::AlreadyExists | ErrorKind::NotFound) => {
+                Err(failure.message)
+            }
             _ => Ok(()),
         }
     })

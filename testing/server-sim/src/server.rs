@@ -109,6 +109,11 @@ impl Server {
         self.machine.replace(with_network(|network| network.add_machine(name)));
     }
 
+    /// Exchanges the machines, and thus the addresses, of two stopped servers.
+    pub(crate) fn swap_machines(&self, other: &Self) {
+        self.machine.swap(&other.machine);
+    }
+
     /// Starts the server, unless it is running.
     pub fn start(self: &Rc<Self>) {
         if self.process.borrow().as_ref().is_some_and(|process| process.is_alive()) {

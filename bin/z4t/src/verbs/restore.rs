@@ -107,7 +107,7 @@ async fn release(z4: &Session, options: &Restore) -> Result<(), Failure> {
     let fate = if options.empty {
         "stay refused, unless it was restored here"
     } else {
-        "go on with this one, for good"
+        "go on with this one for good, unless it is a fork"
     };
     preview.line("clients", format!("those of the earlier cluster {fate}"));
     if !preview.agreed(z4, options.consent, "Let deliveries and schedules go on?")? {

@@ -33,12 +33,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use z4_registry::Registry;
-use z4_types::{ErrorKind, HostId};
+use z4_types::{ClusterId, ErrorKind, HostId};
 
 use super::upgrade::require_supported;
 use super::{CHANGE_TIMEOUT, Cluster, QUESTION_TIMEOUT};
 use crate::bootstrap::NETWORK_WAIT;
 use crate::error::Error;
+use crate::identity::is_fork_named;
 use crate::peer_requests::{HostDescription, PeerRequest, PeerResponse, read_registry};
 
 /// How long a host without a cluster waits before it asks the configured hosts again.
@@ -226,6 +227,19 @@ impl Cluster {
         Err(why)
     }
 
+    /// Keeps an empty host that is meant for a fork out of any other cluster, where it would replace its original.
+    pub(super) fn require_own_fork(&self, cluster: ClusterId) -> Result<(), Error> {
+        let Some(name) = self.config.fork.as_ref().filter(|name| !is_fork_named(cluster, name)) else {
+            return Ok(());
+        };
+        let text = format!(
+            "host {} has Z4_FORK={name}, but cluster {cluster} is not that fork; check its volumes and Z4_JOIN, or \
+             remove Z4_FORK",
+            self.config.host
+        );
+        Err(Error::Peer(ErrorKind::Invalid, text))
+    }
+
     /// Asks the host at `address` to make this host a member. If that host does not lead the registry, asks the
     /// one that does.
     async fn join(self: &Arc<Self>, address: &str) -> Result<(), Error> {
@@ -237,6 +251,7 @@ impl Cluster {
             if let PeerResponse::Greeting(greeting) = answer {
                 require_supported(&from.host, &greeting)?;
             }
+            self.require_own_fork(from.cluster)?;
 
             let question = PeerRequest::Join(self.config.advertise.clone());
             let (from, answer) = self.ask(&address, expects.as_ref(), question, CHANGE_TIMEOUT).await?;

@@ -220,6 +220,7 @@ impl Cluster {
             );
             return Err(Error::Peer(ErrorKind::Invalid, text));
         }
+        self.require_own_fork(registry.cluster)?;
         registry.admit(&self.config.host, self.identity().instance)?;
         Box::pin(self.become_member(registry, false)).await.map(PeerResponse::Done)
     }

@@ -12,7 +12,7 @@ use z4_types::ClusterVersion;
 
 use super::start_record::{self, FileHistory, StartRecord};
 use super::{member_identity, read_data};
-use crate::identity::{fork_id, fork_tag};
+use crate::identity::{fork_id, is_fork_named};
 use crate::{BootError, Config, boot};
 
 /// Returns whether [`Config::fork`] is set, and has not begun to change the directories.
@@ -20,7 +20,7 @@ pub(super) fn is_due(config: &Config) -> bool {
     let Some(name) = &config.fork else { return false };
     let identities =
         [&config.data_dir, &config.peer_dir].map(|dir| crate::identity::read(&*config.disk, dir));
-    identities.iter().flatten().flatten().all(|found| fork_tag(found.cluster) != xxh3_64(name.as_bytes()))
+    identities.iter().flatten().flatten().all(|found| !is_fork_named(found.cluster, name))
 }
 
 /// Carries out [`Config::fork`] on the directories, and returns the configuration to start with.
@@ -29,8 +29,7 @@ pub(super) fn prepare(config: &Config) -> Result<Config, BootError> {
     let Some(mut identity) = member_identity(config) else { return only_joining(config) };
 
     // The setting may stay, so a restart must not fork again.
-    let tag = xxh3_64(name.as_bytes());
-    if fork_tag(identity.cluster) == tag {
+    if is_fork_named(identity.cluster, name) {
         return Ok(config.clone());
     }
     if StartRecord::read(config)?.is_some_and(|record| record.file_history(config) == FileHistory::Same) {
@@ -41,7 +40,7 @@ pub(super) fn prepare(config: &Config) -> Result<Config, BootError> {
     }
 
     // An interrupted attempt may have changed only the log's directory. Otherwise, we check the data first.
-    let forked = fork_id(identity.cluster, tag);
+    let forked = fork_id(identity.cluster, xxh3_64(name.as_bytes()));
     let in_peer_dir = crate::identity::read(&*config.disk, &config.peer_dir).ok().flatten();
     let was_interrupted = in_peer_dir.is_some_and(|found| found.cluster == forked);
     if !was_interrupted && read_data(config)?.0.cluster != identity.cluster {

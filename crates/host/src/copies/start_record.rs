@@ -47,6 +47,8 @@ impl StartRecord {
     }
 
     pub(super) fn write(self, config: &Config) -> Result<(), BootError> {
+        // On a shared volume, this file may belong to a host that is running.
+        let _locks = crate::boot::lock_dirs(config, &*config.disk)?;
         replace_file(config, |_| self)
     }
 

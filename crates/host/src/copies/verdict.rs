@@ -54,6 +54,11 @@ impl Evidence {
 
         if self.has_new_address {
             self.verdict_at_new_address(previous_address)
+        } else if self.has_copied_files && self.has_peers && self.original == Reachability::Stopped {
+            // If the address were ours, we would have reached our own port.
+            Verdict::Refuse(format!(
+                "its files were copied, and its address {previous_address} does not lead to it"
+            ))
         } else if self.has_copied_files && !self.has_witness {
             // This is either a new disk in the same machine, or a copy in a network of its own.
             Verdict::Hold("its files were copied, and no other member has confirmed it".into())
@@ -130,9 +135,13 @@ mod tests {
 
     #[test]
     fn reboots_moves_and_new_disks_need_no_operator() {
-        for facts in
-            ["silent, same address", "", "alone", "silent, witness", "same address, copied files, witness"]
-        {
+        for facts in [
+            "silent, same address",
+            "",
+            "alone",
+            "silent, witness",
+            "silent, same address, copied files, witness",
+        ] {
             assert_eq!(verdicts(facts), ["start"; 2], "{facts}");
         }
     }
@@ -147,7 +156,8 @@ mod tests {
             ("among copies, witness", "copy"),
             ("silent, alone", "hold"),
             ("copied files, alone", "hold"),
-            ("copied files, same address", "hold"),
+            ("silent, copied files, same address", "hold"),
+            ("copied files, same address, witness", "refuse"),
         ] {
             assert_eq!(verdicts(facts), [expected, "start"], "{facts}");
         }
