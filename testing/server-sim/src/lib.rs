@@ -15,7 +15,7 @@
 //! # Not here
 //! - Bugs that need millions of Raft steps. `z4-sim` runs only the drivers, and is much faster.
 //! - CPU time and memory. Computing takes no simulated time, and threads switch only where they wait.
-//! - SQL, SQS, the outbox, scheduled backups, and the deputy thread.
+//! - SQL, SQS, PostgreSQL, scheduled backups, and the deputy thread.
 //!
 //! Sources: ADR-0075; Zhou et al., "FoundationDB" (SIGMOD 2021), §4; TigerBeetle's liveness mode.
 

@@ -1,6 +1,6 @@
 //! A few seeds for each change. `.ci/long simulation` runs many new ones.
 
-use z4_server_sim::run_seed;
+use z4_server_sim::{run_seed, step_names};
 
 #[test]
 fn a_seed_gives_the_same_trace_twice() {
@@ -17,8 +17,8 @@ fn random_steps_break_no_promise() {
 }
 
 #[test]
-fn past_faults_break_no_promise() {
-    for step in ["cloned_disks", "no_inodes", "slow_disks", "broken_link", "full_queues", "large_snapshot"] {
+fn no_single_step_breaks_a_promise() {
+    for step in step_names() {
         assert_eq!(run_seed(1, &[step], None).failure, None, "--seed 1 --steps {step}");
     }
 }
