@@ -92,8 +92,18 @@ impl Cluster {
         };
         if registry.is_known() && kept.as_ref().is_none_or(|kept| facts(kept) != facts(&registry)) {
             let bytes = registry.encode();
+            // Just after a start, the log may not have been replayed yet. The copy on disk is then the newer one.
+            let at_start = kept.is_none().then(|| Arc::clone(&registry));
             let write = move || {
                 this.change_records(|store, _| {
+                    if let Some(current) = at_start
+                        && let Ok((_, Some(stored))) = crate::records::read(store)
+                        && stored.sequence > current.sequence
+                        && stored.continues(&current)
+                    {
+                        return Ok(());
+                    }
+
                     LocalState::change(store, Vec::new(), |local| local.registry = bytes)
                 })
             };
