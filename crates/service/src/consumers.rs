@@ -35,6 +35,7 @@ use crate::rpc::{Rpc, RpcContext};
 use crate::service::Service;
 use crate::session::Session;
 use crate::tasks::TaskApi;
+pub(crate) use deliveries::release;
 pub use deliveries::{ConsumerEvent, DeliveryStream};
 use deliveries::{MESSAGE_BYTES_TARGET, UnusedCredit, arrivals};
 pub use list::ConsumerList;

@@ -286,7 +286,8 @@ impl WorkerSession {
         loop {
             let now = self.now();
             self.find_queues(cx, now)?;
-            let takes_tasks = takes_tasks && self.has_room_for_tasks();
+            // Nothing wakes the stream when there is room again, but the door polls it after each heartbeat.
+            self.subscriptions.set_task_room(self.memory.room_for_tasks());
 
             // All that has arrived is read first, so that a task does not begin if its cancel is here already.
             let mut room = if takes_tasks {
@@ -327,16 +328,6 @@ impl WorkerSession {
         }
     }
 
-    /// Nothing wakes the stream when there is room again, but the door polls it after each heartbeat.
-    fn has_room_for_tasks(&mut self) -> bool {
-        let has_room = self.memory.has_room_for_tasks();
-        if !has_room {
-            let text = "no new tasks for now: the host's pool `stream_bytes` is full; raise its Z4_MEMORY";
-            self.warn(reason::HOST_FULL, text.to_owned());
-        }
-        has_room
-    }
-
     fn update_memory(&mut self) {
         let mut footprint = self.dispatcher.footprint();
         footprint.handlers += self.failures.len();
@@ -356,6 +347,10 @@ impl WorkerSession {
 
     fn happened(&mut self, key: SubscriptionKey, event: Event, now: Millis) -> Result<(), Failure> {
         match event {
+            Event::Throttled => {
+                let text = "taking fewer tasks, because the host's pool `stream_bytes` is running out; raise its Z4_MEMORY";
+                self.warn(reason::HOST_FULL, text.to_owned());
+            }
             Event::Opened(lease) => self.dispatcher.opened(key, lease),
             Event::Arrived(ConsumerEvent::Tasks(tasks)) => {
                 self.dispatcher.delivered(key, tasks.into_iter().map(arrived).collect(), now);

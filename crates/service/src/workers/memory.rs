@@ -1,8 +1,8 @@
 //! Charges the memory of a worker's stream to the pool `stream_bytes`.
 //!
 //! Whatever the worker brings, such as tickets and queues, is *reserved* before it is allocated, and can be refused.
-//! Delivered tasks cannot be refused. They are counted after each step, and the stream takes no more of them while its
-//! user's share is running out.
+//! Delivered tasks are counted after each step. While its user's share is running out, the stream gives back most
+//! new ones.
 //!
 //! # Not here
 //! - Payloads, which count against the memory for deliveries, and outcomes, which count as their requests.
@@ -80,9 +80,16 @@ impl WorkerMemory {
         resize(&mut self.unsent, bytes);
     }
 
-    pub(super) fn has_room_for_tasks(&self) -> bool {
-        let percent = if self.tasks < THROTTLED_TASKS_MAX { 100 } else { UNTHROTTLED_PERCENT };
-        self.pool.has_room_within(self.permit.claim(), TASK_BYTES, percent)
+    /// Returns how many more tasks the stream may take in this step.
+    pub(super) fn room_for_tasks(&self) -> usize {
+        let has_room = |percent| self.pool.has_room_within(self.permit.claim(), TASK_BYTES, percent);
+        if has_room(UNTHROTTLED_PERCENT) {
+            usize::MAX
+        } else if has_room(100) {
+            THROTTLED_TASKS_MAX.saturating_sub(self.tasks)
+        } else {
+            0
+        }
     }
 }
 
@@ -110,11 +117,11 @@ mod tests {
         let mut first = open(1);
         first.reserve(100_000 * ADOPTED_RUN_BYTES).expect("the largest worker fits");
         assert!(open(1).reserve(100_000 * ADOPTED_RUN_BYTES).is_err());
-        assert!(first.has_room_for_tasks());
+        assert!(first.room_for_tasks() > 0);
 
         first.update(DispatchFootprint { tasks: 250_000, ..Default::default() }, 0);
-        assert!(!first.has_room_for_tasks());
-        assert!(open(2).has_room_for_tasks(), "another user has its own share");
+        assert_eq!(first.room_for_tasks(), 0);
+        assert!(open(2).room_for_tasks() > 0, "another user has its own share");
 
         first.update(DispatchFootprint::default(), 0);
         assert_eq!(pool.used(), STREAM_BYTES);
@@ -125,7 +132,7 @@ mod tests {
         let pool = ResourcePool::new(PoolKind::StreamMemory, 16 << 20);
         let open = || WorkerMemory::new(&pool, PoolClaim::NO_USER).expect("has room");
         let mut busy = open();
-        while busy.has_room_for_tasks() {
+        while busy.room_for_tasks() > 0 {
             busy.update(DispatchFootprint { tasks: busy.tasks + 100, ..Default::default() }, 0);
         }
         open().reserve(1_000 * ADOPTED_RUN_BYTES).expect("a small worker fits beside it");

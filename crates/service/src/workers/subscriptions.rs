@@ -18,7 +18,7 @@ use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, QueueName};
 use z4_worker::LeaseKey;
 use z4_worker::dispatch::{self, LeaderRequest, SettleResponse, SubscriptionKey};
 
-use crate::consumers::{Consumer, ConsumerEvent, DeliveryStream, SubscribeRequest};
+use crate::consumers::{Consumer, ConsumerEvent, DeliveryStream, SubscribeRequest, release};
 use crate::session::Session;
 
 /// A consumer's credit for bytes. It is filled up when half is used, because the outbox is what limits memory here.
@@ -48,6 +48,8 @@ pub(super) enum Event {
     /// Its consumer is open, with leases of this duration.
     Opened(DurationMs),
     Arrived(ConsumerEvent),
+    /// Tasks have arrived, but there was no memory for any of them.
+    Throttled,
     Closed(Failure),
     Answered(Result<SettleResponses, Failure>),
 }
@@ -78,6 +80,14 @@ struct Subscription {
     used_bytes: u64,
 }
 
+/// Credit that was used by tasks which we gave back. The dispatcher still counts it as unused.
+#[derive(Default)]
+struct OwedCredit {
+    tasks: u32,
+    /// Whether some of it was granted since the last delivery.
+    has_granted: bool,
+}
+
 type Call<T> = BoxFuture<'static, (SubscriptionKey, Result<T, Failure>)>;
 
 /// The consumers and calls of one worker.
@@ -88,6 +98,9 @@ pub(super) struct Subscriptions {
     /// The epoch of the last consumer. That of the worker is in the upper half, so its next host always wins.
     epoch: u64,
     pub(super) shortest_lease: Option<DurationMs>,
+    /// How many more tasks fit into memory. Others are given back, so that other workers can run them.
+    task_room: usize,
+    owed_credit: BTreeMap<SubscriptionKey, OwedCredit>,
 
     subscriptions: BTreeMap<SubscriptionKey, Subscription>,
     opening: FuturesUnordered<Abortable<Call<(Consumer, DeliveryStream)>>>,
@@ -103,6 +116,8 @@ impl Subscriptions {
             origin,
             epoch: u64::from(epoch) << 32,
             shortest_lease: None,
+            task_room: 0,
+            owed_credit: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             opening: FuturesUnordered::new(),
             settling: FuturesUnordered::new(),
@@ -130,6 +145,25 @@ impl Subscriptions {
             }
             LeaderRequest::Leave => self.close(key, DisconnectReason::Goodbye),
         }
+    }
+
+    /// Limits the number of tasks until the next call, and grants owed credit if there is room for it.
+    pub(super) fn set_task_room(&mut self, tasks: usize) {
+        self.task_room = tasks;
+        if tasks == 0 {
+            return;
+        }
+        self.owed_credit.retain(|key, owed| {
+            let Some(Subscription { consumer: Some(consumer), .. }) = self.subscriptions.get(key) else {
+                return false;
+            };
+            if !std::mem::replace(&mut owed.has_granted, true) {
+                let granted = owed.tasks.min(u32::try_from(tasks).unwrap_or(u32::MAX));
+                consumer.grant(granted, 0);
+                owed.tasks -= granted;
+            }
+            owed.tasks > 0
+        });
     }
 
     /// Closes all consumers. Tasks that were not taken from them are given back.
@@ -210,9 +244,9 @@ impl Subscriptions {
     }
 
     fn arrived(&mut self, key: SubscriptionKey, arrival: ConsumerEvent, room: &mut usize) -> Event {
-        if let ConsumerEvent::Tasks(tasks) = &arrival
-            && let Some(Subscription { consumer: Some(consumer), used_bytes, .. }) =
-                self.subscriptions.get_mut(&key)
+        let ConsumerEvent::Tasks(mut tasks) = arrival else { return Event::Arrived(arrival) };
+        if let Some(Subscription { consumer: Some(consumer), used_bytes, .. }) =
+            self.subscriptions.get_mut(&key)
         {
             *room = room.saturating_sub(tasks.iter().map(|task| task.weight().max(TASK_WEIGHT_MIN)).sum());
             *used_bytes += tasks.iter().map(|task| task.body.payload.len() as u64).sum::<u64>();
@@ -220,7 +254,18 @@ impl Subscriptions {
                 consumer.grant(0, std::mem::take(used_bytes));
             }
         }
-        Event::Arrived(arrival)
+
+        self.owed_credit.entry(key).and_modify(|owed| owed.has_granted = false);
+        if tasks.len() > self.task_room {
+            let excess = tasks.split_off(self.task_room);
+            self.owed_credit.entry(key).or_default().tasks += excess.len() as u32;
+            release(self.session.service(), excess);
+            if tasks.is_empty() {
+                return Event::Throttled;
+            }
+        }
+        self.task_room -= tasks.len();
+        Event::Arrived(ConsumerEvent::Tasks(tasks))
     }
 
     fn failed(&mut self, key: SubscriptionKey, failure: Failure) -> Event {
@@ -231,6 +276,7 @@ impl Subscriptions {
     fn close(&mut self, key: SubscriptionKey, how: DisconnectReason) {
         let Some(Subscription { consumer, abort, .. }) = self.subscriptions.remove(&key) else { return };
         abort.abort();
+        self.owed_credit.remove(&key);
         if let Some(consumer) = consumer {
             consumer.depart(how);
         }

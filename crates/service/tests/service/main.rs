@@ -2,6 +2,7 @@
 
 mod partial_results;
 mod quarantines;
+mod worker_memory;
 
 use std::time::Duration;
 
