@@ -299,6 +299,10 @@ impl WorkerSession {
                 self.happened(key, event, now)?;
             }
             self.check_leaders(now)?;
+            if self.subscriptions.is_throttled() {
+                let text = "taking fewer tasks: the host's pool `stream_bytes` is low; raise its Z4_MEMORY";
+                self.warn(reason::HOST_FULL, text.to_owned());
+            }
 
             let DispatchEffects { requests, mut instructions } = self.dispatcher.step(now);
             self.update_memory();
@@ -347,10 +351,7 @@ impl WorkerSession {
 
     fn happened(&mut self, key: SubscriptionKey, event: Event, now: Millis) -> Result<(), Failure> {
         match event {
-            Event::Throttled => {
-                let text = "taking fewer tasks, because the host's pool `stream_bytes` is running out; raise its Z4_MEMORY";
-                self.warn(reason::HOST_FULL, text.to_owned());
-            }
+            Event::Throttled => {}
             Event::Opened(lease) => self.dispatcher.opened(key, lease),
             Event::Arrived(ConsumerEvent::Tasks(tasks)) => {
                 self.dispatcher.delivered(key, tasks.into_iter().map(arrived).collect(), now);

@@ -26,9 +26,9 @@ pub(super) const ADOPTED_RUN_BYTES: usize = TASK_BYTES + 2 * VERDICT_BYTES;
 
 /// Reservations leave the rest of a user's share to the tasks of workers that are already connected.
 const RESERVABLE_PERCENT: usize = 85;
-/// Above this part of a user's share, each stream takes only a few tasks. That leaves room for workers that reconnect.
-const UNTHROTTLED_PERCENT: usize = 50;
-const THROTTLED_TASKS_MAX: usize = 16;
+/// How many tasks a stream may hold while its user stays within each percentage of its share. Large workers are
+/// throttled first, which leaves room for workers that reconnect.
+const TASK_LIMITS: [(usize, usize); 3] = [(50, usize::MAX), (75, 256), (100, 16)];
 
 pub(super) struct WorkerMemory {
     pool: ResourcePool,
@@ -83,13 +83,8 @@ impl WorkerMemory {
     /// Returns how many more tasks the stream may take in this step.
     pub(super) fn room_for_tasks(&self) -> usize {
         let has_room = |percent| self.pool.has_room_within(self.permit.claim(), TASK_BYTES, percent);
-        if has_room(UNTHROTTLED_PERCENT) {
-            usize::MAX
-        } else if has_room(100) {
-            THROTTLED_TASKS_MAX.saturating_sub(self.tasks)
-        } else {
-            0
-        }
+        let limit = TASK_LIMITS.into_iter().find(|(percent, _)| has_room(*percent));
+        limit.map_or(0, |(_, tasks)| tasks.saturating_sub(self.tasks))
     }
 }
 

@@ -166,6 +166,10 @@ impl Subscriptions {
         });
     }
 
+    pub(super) fn is_throttled(&self) -> bool {
+        !self.owed_credit.is_empty()
+    }
+
     /// Closes all consumers. Tasks that were not taken from them are given back.
     pub(super) fn depart(&mut self, how: DisconnectReason) {
         while let Some(&key) = self.subscriptions.keys().next() {
