@@ -210,6 +210,10 @@ impl<T, P: PartialEq> SlotPool<T, P> {
             run.told = Some(stop);
             self.actions.push(PoolAction::Tell { lease, stop });
 
+            // This run can no longer settle its twin, which would only use up its own time limit while it waits.
+            let twin = run.twin.take_if(|_| stop == StopReason::TimeLimit);
+            self.actions.extend(twin.map(|twin| PoolAction::GiveBack(twin.lease)));
+
             // Without a lease, the server will not say when the time is over. A hung handler would keep its slot.
             let limit_at = run.time_limit.map(|limit| (run.since + limit).max(now));
             let overdue_at = match stop {

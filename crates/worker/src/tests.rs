@@ -362,6 +362,15 @@ fn p13_a_twin_does_not_begin_after_the_old_run_has_used_up_its_time() {
     }
 }
 
+/// Found by `z4-sim workers --seed 12`.
+#[test]
+fn p13_a_twin_does_not_wait_for_a_run_that_is_past_its_time_limit() {
+    let mut worker = Worker { time_limit: Some(DurationMs(2_000)), ..Worker::new(2, None) };
+    worker.deliver(&[(10, Ordinary)]);
+    worker.at(8_000);
+    assert_eq!(worker.deliver(&[(11, Ordinary)]).last(), Some(&GiveBack(lease(11))));
+}
+
 /// Found by `z4-sim workers --seed 143`.
 #[test]
 fn a_hung_handler_loses_its_slot_even_if_its_lease_ends_before_its_time_limit() {
