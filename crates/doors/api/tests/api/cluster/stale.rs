@@ -66,8 +66,12 @@ fn any_host_answers_stale_reads_by_itself_and_the_leader_answers_normal_ones() {
                 cluster.client(0).create("mail", NewTask::new(format!("{number}"))).await.expect("created"),
             );
         }
-        shown_everywhere(&cluster, ids[4]).await;
         for (at, name) in NAMES.iter().enumerate() {
+            // In a new cluster, a host forwards even stale reads until its own replica is ready.
+            until("this host's replica has all tasks", async || {
+                get(&cluster, at, ids[4], true).await.is_ok_and(|found| found.forwarded_to.is_empty())
+            })
+            .await;
             let stale = get(&cluster, at, ids[0], true).await.expect("answers");
             assert_eq!(stale.forwarded_to, "", "by itself");
             let freshness = stale.freshness.expect("says how fresh it is");
