@@ -9,7 +9,7 @@ use z4_env::MemoryDisk;
 use crate::cluster::{Cluster, eventually};
 use crate::monitor::STALL_MAX;
 use crate::operations::{any_task_shard, reshard};
-use crate::scenario::{Scenario, ScenarioStep, steps};
+use crate::scenario::{ScenarioContext, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
 use crate::workload::check_on_hold;
 use crate::world::{
@@ -46,7 +46,7 @@ pub(crate) const OUTAGES: &[ScenarioStep] =
     steps![kill, power_loss, blackout, lost_majority, isolated_host, hanging_host];
 
 /// Waits for the end of a fault. Short faults provoke races, and long ones let the monitor judge progress.
-async fn endure(run: &Scenario) {
+async fn endure(run: &ScenarioContext) {
     sleep(match below(3) {
         0 if !run.is_scripted => millis(0..1_500),
         1 if !run.is_scripted => millis(1_500..8_000),
@@ -55,7 +55,7 @@ async fn endure(run: &Scenario) {
     .await;
 }
 
-async fn kill(run: &Scenario) {
+async fn kill(run: &ScenarioContext) {
     let victim = run.cluster.any_server();
     victim.kill();
     if one_in(2) {
@@ -66,7 +66,7 @@ async fn kill(run: &Scenario) {
     victim.start();
 }
 
-async fn power_loss(run: &Scenario) {
+async fn power_loss(run: &ScenarioContext) {
     let victim = run.cluster.any_server();
     cut_power_during_write(&victim).await;
     endure(run).await;
@@ -85,14 +85,14 @@ async fn cut_power_during_write(victim: &Server) {
     victim.may_exit.set(false);
 }
 
-async fn lost_disk(run: &Scenario) {
+async fn lost_disk(run: &ScenarioContext) {
     let victim = run.cluster.any_server();
     victim.wipe();
     endure(run).await;
     victim.start();
 }
 
-async fn blackout(run: &Scenario) {
+async fn blackout(run: &ScenarioContext) {
     run.monitor.set_outage(true);
     cut_power_during_write(&run.cluster.any_server()).await;
     run.cluster.servers().iter().for_each(|server| server.cut_power());
@@ -104,7 +104,7 @@ async fn blackout(run: &Scenario) {
 }
 
 /// All hosts keep running, but they cannot reach each other, or their disks hang.
-async fn lost_majority(run: &Scenario) {
+async fn lost_majority(run: &ScenarioContext) {
     let is_network = one_in(2);
     let set_broken = |is_broken| {
         run.monitor.set_outage(is_broken);
@@ -121,11 +121,11 @@ async fn lost_majority(run: &Scenario) {
     set_broken(false);
 }
 
-async fn isolated_host(run: &Scenario) {
+async fn isolated_host(run: &ScenarioContext) {
     degrade_links(run, Link { is_broken: true, ..Link::default() }).await;
 }
 
-async fn slow_links(run: &Scenario) {
+async fn slow_links(run: &ScenarioContext) {
     degrade_links(
         run,
         Link {
@@ -137,7 +137,7 @@ async fn slow_links(run: &Scenario) {
     .await;
 }
 
-async fn degrade_links(run: &Scenario, link: Link) {
+async fn degrade_links(run: &ScenarioContext, link: Link) {
     let victim = run.cluster.any_server();
     set_links(&run.cluster, &victim, link);
     endure(run).await;
@@ -152,7 +152,7 @@ pub(crate) fn set_links(cluster: &Cluster, server: &Server, link: Link) {
     }
 }
 
-async fn broken_link(run: &Scenario) {
+async fn broken_link(run: &ScenarioContext) {
     let one = run.cluster.any_server();
     let other = pick(&run.cluster.others(&one));
     note(format_args!("the link between {} and {} breaks", one.name(), other.name()));
@@ -163,7 +163,7 @@ async fn broken_link(run: &Scenario) {
     with_network(|network| network.set_link(one.ip(), other.ip(), Link::default()));
 }
 
-async fn connection_resets(run: &Scenario) {
+async fn connection_resets(run: &ScenarioContext) {
     for _ in 0..1 + below(10) {
         let victim = run.cluster.any_server();
         with_network(|network| network.reset_connections(victim.ip()));
@@ -172,13 +172,13 @@ async fn connection_resets(run: &Scenario) {
 }
 
 /// Webhooks need DNS, so this is kept shorter than a stall.
-async fn dns_outage(run: &Scenario) {
+async fn dns_outage(run: &ScenarioContext) {
     with_network(|network| network.is_dns_down = true);
     connection_resets(run).await;
     with_network(|network| network.is_dns_down = false);
 }
 
-async fn slow_disks(run: &Scenario) {
+async fn slow_disks(run: &ScenarioContext) {
     let (victims, sync_delay) = if one_in(2) {
         (run.cluster.servers(), millis(50..350))
     } else {
@@ -187,7 +187,7 @@ async fn slow_disks(run: &Scenario) {
     degrade(run, &victims, MachineState { sync_delay, ..MachineState::default() }).await;
 }
 
-async fn hanging_host(run: &Scenario) {
+async fn hanging_host(run: &ScenarioContext) {
     let disk_hangs = one_in(2);
     degrade(
         run,
@@ -197,28 +197,28 @@ async fn hanging_host(run: &Scenario) {
     .await;
 }
 
-async fn wrong_clock(run: &Scenario) {
+async fn wrong_clock(run: &ScenarioContext) {
     let clock_error_ms = pick(&[-3_600_000, -20_000, 20_000, 3_600_000]);
     degrade(run, &[run.cluster.any_server()], MachineState { clock_error_ms, ..MachineState::default() })
         .await;
 }
 
-async fn degrade(run: &Scenario, victims: &[Rc<Server>], state: MachineState) {
+async fn degrade(run: &ScenarioContext, victims: &[Rc<Server>], state: MachineState) {
     victims.iter().for_each(|victim| victim.set_state(state));
     endure(run).await;
     victims.iter().for_each(|victim| victim.set_state(MachineState::default()));
 }
 
-async fn disk_errors(run: &Scenario) {
+async fn disk_errors(run: &ScenarioContext) {
     run.monitor.allow_warning("damage");
     fail_disk_calls(run, DiskFailure::random()).await;
 }
 
-async fn no_inodes(run: &Scenario) {
+async fn no_inodes(run: &ScenarioContext) {
     fail_disk_calls(run, DiskFailure::NoInodes).await;
 }
 
-async fn fail_disk_calls(run: &Scenario, failure: DiskFailure) {
+async fn fail_disk_calls(run: &ScenarioContext, failure: DiskFailure) {
     let victim = run.cluster.any_server();
     note(format_args!("the disk of {} fails: {failure:?}", victim.name()));
     victim.may_exit.set(true);
@@ -231,7 +231,7 @@ async fn fail_disk_calls(run: &Scenario, failure: DiskFailure) {
     victim.may_exit.set(false);
 }
 
-async fn full_disk(run: &Scenario) {
+async fn full_disk(run: &ScenarioContext) {
     let victim = run.cluster.any_server();
     let disk = victim.disk.borrow().clone();
     note(format_args!("the disk of {} fills up", victim.name()));
@@ -240,7 +240,7 @@ async fn full_disk(run: &Scenario) {
     disk.set_capacity(None);
 }
 
-async fn bit_rot(run: &Scenario) {
+async fn bit_rot(run: &ScenarioContext) {
     run.monitor.allow_warning("damage");
     let victim = run.cluster.any_server();
     let rot = victim.disk.borrow().rot_random(|path| path.extension().is_some());
@@ -263,7 +263,7 @@ pub(crate) async fn scrub(cluster: &Cluster) {
 }
 
 /// Somebody snapshots the volumes of one or all hosts, and starts the copies on the same network (P19).
-async fn cloned_disks(run: &Scenario) {
+async fn cloned_disks(run: &ScenarioContext) {
     run.monitor.allow_warning("copy");
     let originals = if one_in(2) { run.cluster.servers() } else { vec![run.cluster.any_server()] };
     let staging = snapshot_hosts(&run.cluster, &originals).await;
@@ -284,7 +284,7 @@ async fn cloned_disks(run: &Scenario) {
 }
 
 /// The copies become a cluster of their own. It must deliver nothing, and must not disturb the original (P19).
-async fn forked_disks(run: &Scenario) {
+async fn forked_disks(run: &ScenarioContext) {
     let mut originals = run.cluster.servers();
     if originals.len() == 3 {
         originals.truncate(1 + below(3) as usize);
@@ -319,7 +319,7 @@ async fn forked_disks(run: &Scenario) {
 }
 
 /// A member restarts with `Z4_FORK`, which was meant for its copy. It must still be a member without the setting.
-async fn mistaken_fork(run: &Scenario) {
+async fn mistaken_fork(run: &ScenarioContext) {
     let victim = run.cluster.any_server();
     victim.stop().await;
     if one_in(2) {
@@ -338,7 +338,7 @@ async fn mistaken_fork(run: &Scenario) {
 }
 
 /// A copy's volume is not mounted. The empty host must not replace its original, which is down for a while.
-async fn empty_fork(run: &Scenario) {
+async fn empty_fork(run: &ScenarioContext) {
     run.cluster.set_join_addresses();
     let original = run.cluster.any_server();
     let copy = Server::new(original.config.borrow().clone(), "staging");
@@ -351,7 +351,7 @@ async fn empty_fork(run: &Scenario) {
 }
 
 /// All hosts restart at once, and get each other's addresses, as containers do after a reboot.
-async fn shuffled_addresses(run: &Scenario) {
+async fn shuffled_addresses(run: &ScenarioContext) {
     let servers = run.cluster.servers();
     servers.iter().for_each(|server| server.kill());
     servers.windows(2).for_each(|pair| pair[0].swap_machines(&pair[1]));

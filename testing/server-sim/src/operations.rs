@@ -15,9 +15,9 @@ use z4_types::{BucketId, ClusterVersion, ErrorKind, QueueName, ShardId};
 use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, eventually};
 use crate::counter::Counter;
 use crate::monitor::STALL_MAX;
-use crate::scenario::{Scenario, ScenarioStep, steps};
+use crate::scenario::{ScenarioContext, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
-use crate::workload::{Fleet, NEIGHBOUR, explore, queue, relay_outbox, request_id};
+use crate::workload::{NEIGHBOUR, WorkerFleet, explore, queue, relay_outbox, request_id};
 use crate::world::{below, millis, one_in, pick, random};
 
 /// These run at the same time as a fault.
@@ -28,23 +28,23 @@ pub(crate) const ONLINE: &[ScenarioStep] =
 pub(crate) const MAINTENANCE: &[ScenarioStep] =
     steps![rolling_upgrade, replace_host, drain_host, change_address, full_queues, crashing_workers];
 
-async fn random_calls(run: &Scenario) {
+async fn random_calls(run: &ScenarioContext) {
     run.monitor.allow_warning("queue dan/");
     explore(&run.cluster).await;
 }
 
-async fn use_outbox(run: &Scenario) {
+async fn use_outbox(run: &ScenarioContext) {
     relay_outbox(&run.workload).await;
 }
 
-async fn take_backup(run: &Scenario) {
+async fn take_backup(run: &ScenarioContext) {
     crate::recovery::back_up(&run.cluster).await;
 }
 
 /// Workers crash or lose their hosts in the middle of their tasks (P13).
-async fn crashing_workers(run: &Scenario) {
+async fn crashing_workers(run: &ScenarioContext) {
     run.monitor.allow_warning("queue dan/");
-    let mut fleet = Fleet::start(&run.cluster);
+    let mut fleet = WorkerFleet::start(&run.cluster);
     for _ in 0..2 {
         fleet.push().await;
         if one_in(2) {
@@ -58,8 +58,8 @@ async fn crashing_workers(run: &Scenario) {
     fleet.finish().await;
 }
 
-/// Moves queues while they are busy, and while something gets in the way.
-async fn move_buckets(run: &Scenario) {
+/// Moves busy queues during a backup, an outbox relay or a series of leader changes.
+async fn move_buckets(run: &ScenarioContext) {
     let source = any_task_shard(&run.cluster).await;
     let interference = async {
         match below(4) {
@@ -78,7 +78,7 @@ async fn move_buckets(run: &Scenario) {
 }
 
 /// Splits a task shard, and sometimes deletes a shard afterwards.
-pub(crate) async fn reshard(run: &Scenario, source: ShardId) {
+pub(crate) async fn reshard(run: &ScenarioContext, source: ShardId) {
     let name = format!("split-{:x}", random() as u32);
     eventually("the split is accepted", async || {
         match run
@@ -125,7 +125,7 @@ async fn delete_shard(cluster: &Cluster, shard: ShardId) {
     .await;
 }
 
-async fn transfer_leader(run: &Scenario) {
+async fn transfer_leader(run: &ScenarioContext) {
     for _ in 0..1 + below(3) {
         let shard = if one_in(3) { ShardId(0) } else { any_task_shard(&run.cluster).await };
         transfer(run, shard).await;
@@ -133,7 +133,7 @@ async fn transfer_leader(run: &Scenario) {
 }
 
 /// The target may be the victim of a fault, so a transfer may fail. It must not stop the shard.
-async fn transfer(run: &Scenario, shard: ShardId) {
+async fn transfer(run: &ScenarioContext, shard: ShardId) {
     let target = run.cluster.any_server().id.clone();
     run.monitor.disturbed_by("transfer_leader");
     _ = run
@@ -149,7 +149,7 @@ async fn transfer(run: &Scenario, shard: ShardId) {
 }
 
 /// Creates a shard with a user's state machine, and checks that each command is applied exactly once.
-async fn use_state_machine(run: &Scenario) {
+async fn use_state_machine(run: &ScenarioContext) {
     let cluster = &run.cluster;
     let name = format!("counter-{:x}", random() as u32);
     let shard = cluster
@@ -205,7 +205,7 @@ async fn use_state_machine(run: &Scenario) {
 }
 
 /// Restarts the hosts one by one with the newest program, and raises the cluster version if it was older.
-async fn rolling_upgrade(run: &Scenario) {
+async fn rolling_upgrade(run: &ScenarioContext) {
     let cluster = &run.cluster;
     cluster.options.version.set(ClusterVersion::NEWEST);
     for server in cluster.servers() {
@@ -241,7 +241,7 @@ async fn rolling_upgrade(run: &Scenario) {
 }
 
 /// Adds a host in one of the three ways, and then removes another one.
-async fn replace_host(run: &Scenario) {
+async fn replace_host(run: &ScenarioContext) {
     let cluster = &run.cluster;
     let old = cluster.any_server();
     add_host(cluster, &cluster.new_server()).await;
@@ -303,7 +303,7 @@ async fn add_host(cluster: &Cluster, new: &Rc<Server>) {
     cluster.enlist(new);
 }
 
-async fn drain_host(run: &Scenario) {
+async fn drain_host(run: &ScenarioContext) {
     let cluster = &run.cluster;
     let server = cluster.any_server();
     eventually("the host is drained", async || {
@@ -326,7 +326,7 @@ async fn drain_host(run: &Scenario) {
 }
 
 /// A host comes back with a new IP address, as a pod does, and sometimes with a new DNS name as well.
-async fn change_address(run: &Scenario) {
+async fn change_address(run: &ScenarioContext) {
     let server = run.cluster.any_server();
     server.stop().await;
     server.move_to(&if one_in(2) { server.name() } else { format!("new.{}", server.name()) });
@@ -336,7 +336,7 @@ async fn change_address(run: &Scenario) {
 }
 
 /// A neighbour's follow-ups wait for hundreds of full queues. The other tenants' work must go on (P18).
-async fn full_queues(run: &Scenario) {
+async fn full_queues(run: &ScenarioContext) {
     run.monitor.allow_warning("dan/");
     let cluster = &run.cluster;
     let prefix = format!("{NEIGHBOUR}/full-{:x}", random() as u32);

@@ -16,7 +16,7 @@ use z4_types::{BucketId, DurationMs, Failure, HostId, TaskId};
 use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually};
 use crate::faults::{scrub, set_links};
 use crate::operations::{any_task_shard, reshard};
-use crate::scenario::{Scenario, ScenarioStep, steps};
+use crate::scenario::{ScenarioContext, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
 use crate::workload::{noise, queue, request_id, ring};
 use crate::world::{Link, millis, note, one_in, random, wall, with_network};
@@ -77,7 +77,7 @@ async fn try_backup(cluster: &Cluster) -> Result<SavedBackup, Failure> {
 }
 
 /// Takes a backup while tasks, and sometimes buckets, move between shards.
-async fn back_up_under_load(run: &Scenario) -> SavedBackup {
+async fn back_up_under_load(run: &ScenarioContext) -> SavedBackup {
     let cluster = &run.cluster;
     ring::create(cluster).await;
 
@@ -98,7 +98,7 @@ async fn back_up_under_load(run: &Scenario) -> SavedBackup {
 }
 
 /// Restores a backup into a new cluster, or over the data of the old one.
-async fn restore(run: &Scenario) {
+async fn restore(run: &ScenarioContext) {
     let stored = store_tasks(&run.cluster, 20, 1_000).await;
     let backup = back_up_under_load(run).await;
 
@@ -154,7 +154,7 @@ async fn restore(run: &Scenario) {
 }
 
 /// A majority of the hosts lose their disks. They may be running again, empty, before the operator acts.
-async fn rescue(run: &Scenario) {
+async fn rescue(run: &ScenarioContext) {
     // A young cluster still has its whole registry in the log, which a restart must replay.
     let is_young = one_in(2) || run.cluster.servers().len() > 3 || !run.cluster.options.has_initial_peers;
     let cluster = if is_young {
@@ -213,7 +213,7 @@ async fn rescue_through(survivor: &Server, lost: Vec<HostId>, assume_stopped: bo
 }
 
 /// A standby in another region catches up, and takes over when the main region loses power.
-async fn standby_takeover(run: &Scenario) {
+async fn standby_takeover(run: &ScenarioContext) {
     let cluster = &run.cluster;
     let stored = store_tasks(cluster, 20, 10_000).await;
     let standby = add_standby(cluster).await;
@@ -252,7 +252,7 @@ async fn add_standby(cluster: &Cluster) -> Rc<Server> {
 }
 
 /// An empty host needs 30 MB over a slow link, and must not be sent much more than that.
-async fn large_snapshot(run: &Scenario) {
+async fn large_snapshot(run: &ScenarioContext) {
     const TASKS: usize = 300;
     const TASK_BYTES: usize = 100_000;
     run.cluster.servers().iter().for_each(|server| server.kill());
@@ -271,7 +271,7 @@ async fn large_snapshot(run: &Scenario) {
 }
 
 /// The only copy of a task is damaged. A salvage gives up the damaged rows, and the other tasks survive.
-async fn salvage(run: &Scenario) {
+async fn salvage(run: &ScenarioContext) {
     run.cluster.servers().iter().for_each(|server| server.kill());
     let options = ClusterOptions {
         hosts: 1,

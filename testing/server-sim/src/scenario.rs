@@ -12,7 +12,7 @@ use crate::world::{RunReport, below, count, millis, note, one_in, pick, simulate
 use crate::{faults, operations, recovery};
 
 /// What the steps of a run work on.
-pub(crate) struct Scenario {
+pub(crate) struct ScenarioContext {
     pub(crate) cluster: Rc<Cluster>,
     pub(crate) workload: Rc<Workload>,
     pub(crate) monitor: Rc<ProgressMonitor>,
@@ -24,7 +24,7 @@ pub(crate) struct Scenario {
 #[derive(Clone, Copy)]
 pub(crate) struct ScenarioStep {
     pub(crate) name: &'static str,
-    pub(crate) body: fn(&Scenario) -> LocalBoxFuture<'_, ()>,
+    pub(crate) body: fn(&ScenarioContext) -> LocalBoxFuture<'_, ()>,
 }
 
 /// Lists async functions as [`ScenarioStep`]s with the same names.
@@ -65,7 +65,7 @@ async fn play(chosen: Vec<ScenarioStep>) {
     note(format_args!("{options:?}"));
     let cluster = Cluster::form(options, "prod").await;
     let workload = Workload::start(&cluster).await;
-    let run = Scenario {
+    let run = ScenarioContext {
         monitor: ProgressMonitor::start(&workload),
         cluster,
         workload,
@@ -94,7 +94,7 @@ async fn play(chosen: Vec<ScenarioStep>) {
     }
 }
 
-impl Scenario {
+impl ScenarioContext {
     /// Takes at most one host out at a time, unless the step says otherwise, so that a healthy majority remains.
     async fn random_episode(&self) {
         match below(4) {

@@ -34,7 +34,7 @@ use crate::cluster::{Cluster, eventually};
 use crate::server::{ADMIN, call};
 use crate::world::{note, one_in, pick, random};
 pub(crate) use explorer::explore;
-pub(crate) use fleet::Fleet;
+pub(crate) use fleet::WorkerFleet;
 use ledger::Ledger;
 pub(crate) use outbox::relay_outbox;
 use worker::{Worker, handler};

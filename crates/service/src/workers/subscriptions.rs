@@ -98,7 +98,7 @@ pub(super) struct Subscriptions {
     /// The epoch of the last consumer. That of the worker is in the upper half, so its next host always wins.
     epoch: u64,
     pub(super) shortest_lease: Option<DurationMs>,
-    /// How many more tasks fit into memory. Others are given back, so that other workers can run them.
+    /// How many more tasks fit in memory. Excess tasks are released, so that other workers can run them.
     task_room: usize,
     owed_credit: BTreeMap<SubscriptionKey, OwedCredit>,
 
@@ -147,7 +147,7 @@ impl Subscriptions {
         }
     }
 
-    /// Limits the number of tasks until the next call, and grants owed credit if there is room for it.
+    /// Sets how many more tasks the stream may accept, and restores credit within that limit.
     pub(super) fn set_task_room(&mut self, tasks: usize) {
         self.task_room = tasks;
         if tasks == 0 {

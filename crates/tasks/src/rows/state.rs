@@ -130,7 +130,7 @@ pub(crate) fn read_defaults(value: &[u8]) -> Result<Defaults, MalformedBytes> {
     Defaults::read(&mut reader)
 }
 
-/// Reads a text that starts with its length as a u16. Most are empty, and need no UTF-8 check.
+/// Reads a string with a u16 length prefix. Most are empty, which lets us skip UTF-8 validation.
 #[inline(always)]
 fn read_short_text<'a>(reader: &mut ByteReader<'a>, what: &'static str) -> Result<&'a str, MalformedBytes> {
     match reader.u16(what)? {

@@ -26,7 +26,7 @@ use crate::world::{below, count, millis, one_in, pick, random};
 
 const FOREVER: Duration = Duration::from_secs(3_600);
 
-pub(crate) struct Fleet {
+pub(crate) struct WorkerFleet {
     cluster: Rc<Cluster>,
     queues: [String; 2],
     oracle: Rc<AttemptOracle>,
@@ -60,7 +60,7 @@ struct AttemptHistory {
     deadline: Option<Instant>,
 }
 
-impl Fleet {
+impl WorkerFleet {
     pub(crate) fn start(cluster: &Rc<Cluster>) -> Self {
         let queues = [(); 2].map(|()| format!("{NEIGHBOUR}/fleet-{:x}", random() as u32));
         let names = queues.each_ref().map(String::as_str);

@@ -43,7 +43,7 @@ pub(super) trait Application {
 pub(super) enum WorkerFault {
     /// Its connection breaks.
     Disconnect,
-    /// Its handlers stand still, as they do while one of them holds Python's GIL.
+    /// Its handlers are blocked, as when one of them holds Python's GIL.
     Block(Duration),
     /// Its process is killed, and restarts.
     Kill,

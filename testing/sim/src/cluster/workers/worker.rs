@@ -110,7 +110,7 @@ impl Worker {
         }
     }
 
-    /// Blocks the worker, as a handler does that holds the GIL.
+    /// Blocks the worker, like a handler that holds the GIL.
     ///
     /// It cannot report what it has finished, or begin what it has said to run alone. If such a task has a time limit,
     /// the server cannot tell that from a handler that hangs.
