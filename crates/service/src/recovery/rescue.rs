@@ -286,6 +286,7 @@ impl RecoveryApi<'_> {
         fenced: &FencedHosts,
     ) -> Result<Vec<ShardRescuePlan>, Failure> {
         let registry = self.0.handle().registry();
+        registry.shard(ShardId(0)).ok_or(z4_host::Error::NotJoined)?;
         let mut copies = self.collect_copies(lost, fenced).await?;
         Ok(Vec::from_iter(registry.shards.iter().map(|shard| {
             let mut copies = copies.remove(&shard.id).unwrap_or_default();
@@ -309,7 +310,6 @@ impl RecoveryApi<'_> {
     ) -> Result<BTreeMap<ShardId, Vec<SurvivingReplica>>, Failure> {
         let (call, registry) =
             (self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT)), self.0.handle().registry());
-        registry.shard(ShardId(0)).ok_or(z4_host::Error::NotJoined)?;
         let hosts: Vec<_> =
             registry.members().map(|host| &host.id).filter(|host| !lost.contains(host)).collect();
         let answers = join_all(Vec::from_iter(
