@@ -37,7 +37,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.enable_type_names();
     // `bytes`: payloads share the memory of the frame that they arrived in. `btree_map`: metadata is sorted by
     // key, as in the log.
-    configure().bytes(".").btree_map(".").compile_fds_with_config(descriptors, config)?;
+    configure()
+        .bytes(".")
+        .btree_map(".")
+        .codec_path("crate::codec::StreamCodec")
+        .compile_fds_with_config(descriptors, config)?;
 
     for name in ["z4.v1.rs", "etcdserverpb.rs", "externalscaler.rs"] {
         let path = out.with_file_name(name);
@@ -51,7 +55,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// A method that does not look as expected is left unchanged, so a newer tonic cannot break a user's build. A unit test
 /// reports that case to us.
 fn erase_unary_types(code: &str) -> String {
-    const TYPED_CODEC: &str = "let codec = tonic_prost::ProstCodec::default();";
+    const TYPED_CODEC: &str = "let codec = crate::codec::StreamCodec::default();";
     const CLIENT_CALL: &str = "self.inner.unary(req, path, codec)";
     const SERVER_CALL: &str = "grpc.unary(method, req)";
 

@@ -9,7 +9,7 @@
 
 use std::any::Any;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use prost::{DecodeError, Message};
 use tonic::body::Body;
 use tonic::client::GrpcService;
@@ -18,6 +18,8 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::{Body as HttpBody, BoxFuture, StdError, http};
 use tonic::server::UnaryService;
 use tonic::{Request, Response, Status};
+
+use crate::codec;
 
 /// Encodes messages of any type, and decodes those of the type that it was created for.
 #[derive(Clone, Copy)]
@@ -103,7 +105,7 @@ impl UnaryService<IncomingMessage> for ErasedHandler {
 
 impl<M: Message> EncodeMessage for M {
     fn encode_into(&self, buffer: &mut EncodeBuf<'_>) {
-        self.encode(buffer).expect("the buffer grows as needed");
+        codec::encode(self, buffer);
     }
 }
 
@@ -137,10 +139,7 @@ impl Decoder for ErasedCodec {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<IncomingMessage>, Status> {
-        // Despite its name, this shares the buffer's memory.
-        let bytes = buffer.copy_to_bytes(buffer.remaining());
-        // gRPC prescribes this status code for a message that cannot be parsed.
-        (self.decode)(bytes).map(Some).map_err(|error| Status::internal(error.to_string()))
+        codec::decode(buffer, self.decode)
     }
 }
 
