@@ -273,7 +273,7 @@ For what has happened to tasks, see `z4t queue events`.")]
     /// Print a script that lets a shell complete commands, options, and the names of queues, schedules and hosts
     #[command(after_help = "\
 Examples:
-  source <(z4t completions bash)
+  eval \"$(z4t completions bash)\"
   source <(z4t completions zsh)
   z4t completions fish > ~/.config/fish/completions/z4t.fish
 

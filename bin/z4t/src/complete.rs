@@ -18,7 +18,7 @@ use crate::args::ConnectionFlags;
 /// The hidden command with which a shell asks z4t for completions.
 const COMMAND: &str = "__complete";
 
-/// Unlike the other shells, bash does not quote what it inserts.
+/// Unlike the other shells, bash does not quote what it inserts. The script must work in macOS's bash 3.2.
 const BASH: &str = r#"_z4t() {
     local word _about
     COMPREPLY=()
@@ -26,9 +26,8 @@ const BASH: &str = r#"_z4t() {
         printf -v word %q "$word"
         COMPREPLY+=("$word")
     done < <(z4t __complete "${COMP_WORDS[@]:1:COMP_CWORD}" 2>/dev/null)
-    [[ ${#COMPREPLY[@]} -gt 0 ]] || compopt -o default
 }
-complete -F _z4t z4t"#;
+complete -o default -F _z4t z4t"#;
 
 const ZSH: &str = r#"#compdef z4t
 _z4t() {
