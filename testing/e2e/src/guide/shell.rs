@@ -51,6 +51,8 @@ impl Shell {
             .env("XDG_STATE_HOME", work.join(".local/state"))
             .env("PATH", format!("{}:{path}", programs.display()))
             .env("Z4_TARGET", target)
+            // curl would send even loopback requests to the developer's HTTP proxy.
+            .env("no_proxy", "*")
             .env("NO_COLOR", "1")
             .env("TERM", "xterm")
             .env("USER", "ann")
