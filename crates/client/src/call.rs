@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use z4_proto::reason;
 use z4_types::ErrorKind;
 
@@ -160,10 +160,13 @@ async fn retry<'a>(
         let limit = first.take().unwrap_or(timeout);
         let ends = until - (timeout - limit);
         let time_left = ends.saturating_duration_since(Instant::now()) + TIMER_GRACE;
+        // If this process stalls for longer than the grace period, the timers of tonic and of a batch expire together
+        // with ours. They are polled first, and cancel the attempt.
+        let is_timeout = |status: &Status| status.code() == Code::Cancelled && Instant::now() >= ends;
         let error = match timeout_at(ends, attempt(channel, time_left)).await {
             Ok(Ok(())) => return Ok(()),
-            Ok(Err(status)) => round.failed(endpoints, &address, status.into()),
-            Err(_) => late(deadline(&address, limit, idempotency), told.as_ref()),
+            Ok(Err(status)) if !is_timeout(&status) => round.failed(endpoints, &address, status.into()),
+            Ok(Err(_)) | Err(_) => late(deadline(&address, limit, idempotency), told.as_ref()),
         };
         let led = learn(endpoints, route_key, &address, &error);
         if !idempotency.allows(&error) {
@@ -620,6 +623,25 @@ mod tests {
         let task = NewTask::new("x").request_id("order-7");
         let error = client.create("q", task).await.expect_err("nobody answers");
         assert!(error.message().ends_with("try again with request id order-7"), "{error}");
+    }
+
+    /// The jump of the clock stands for a process that gets no CPU time, so that all of its timers expire at once.
+    #[tokio::test]
+    async fn a_timeout_names_the_host_even_if_the_client_has_stalled() {
+        let mut fake = FakeServer::start().await;
+        let timeout = Duration::from_secs(60);
+        let client = Client::builder([fake.address.as_str()]).timeout(timeout).build().expect("address");
+        let create = tokio::spawn(async move { client.create("q", NewTask::new("x")).await });
+        let _unanswered = fake.creates.recv().await.expect("the server runs");
+
+        tokio::time::pause();
+        tokio::time::advance(2 * timeout).await;
+
+        let error = create.await.expect("no panic").expect_err("nobody answers");
+        assert!(
+            error.message().starts_with(&format!("{} did not answer within 60s", fake.address)),
+            "{error}"
+        );
     }
 
     /// If a port uses another protocol, the address is wrong. If a connection breaks, the address may be wrong.
