@@ -7,14 +7,15 @@ mod worker_memory;
 use std::time::Duration;
 
 use z4_env::{MemoryDisk, MovableClock};
-use z4_host::{Config, Host};
+use z4_host::{Config, Host, applied};
 use z4_service::{
     AttentionReason, BuiltinCaller, Deadline, HistorySpan, LeaseRequest, QueueSelection, Service, Session,
     with_tasks,
 };
+use z4_task_shard::TaskShard;
 use z4_tasks::command::{DueTime, NewTask};
 use z4_testkit::{TIMEOUT, until};
-use z4_types::{ClusterVersion, QueueName, TaskId};
+use z4_types::{ClusterVersion, Index, QueueName, TaskId};
 
 fn queue(name: &str) -> QueueName {
     QueueName::new(name).expect("valid")
@@ -34,6 +35,18 @@ async fn on_a_host(test: impl AsyncFnOnce(&Session)) {
     let is_newest = async || host.handle().registry().upgrade.current.cluster() == ClusterVersion::NEWEST;
     until("the cluster has the newest version", is_newest).await;
     test(&Service::start(host.handle().clone(), stopping).session(BuiltinCaller::Anonymous)).await;
+}
+
+/// Returns whether the host's only task shard has applied its copy of the registry's policies.
+async fn has_policies(host: &Host) -> bool {
+    let Some(shard) = host.handle().registry().task_shards().next().map(|shard| shard.id) else {
+        return false;
+    };
+    let recent_bytes = host.handle().router().local.look_at(shard, move |driver| {
+        let tasks = applied(driver, shard, Index(0)).ok()?.1.machine.native::<TaskShard>()?;
+        Some(tasks.machine().policies().recent_bytes)
+    });
+    recent_bytes.await.expect("the host runs").is_some_and(|bytes| bytes > 0)
 }
 
 fn deadline() -> Deadline {
@@ -81,6 +94,9 @@ async fn the_survey_follows_a_moved_clock_and_writes_nothing() {
     let config = Config { clock: std::sync::Arc::new(clock), ..in_memory() };
     let host = Host::start(config).await.expect("starts");
     let session = Service::start(host.handle().clone(), stopping).session(BuiltinCaller::Anonymous);
+    // A background job writes them soon after the start, and that entry must not be blamed on the survey.
+    until("the shard has its first policies", async || has_policies(&host).await).await;
+
     let after = |minutes: u64| NewTask {
         due: DueTime::After(z4_types::DurationMs::from_secs(60 * minutes)),
         ..NewTask::default()
