@@ -1,9 +1,12 @@
 //! The service `Auth`, over gRPC and over the JSON gateway. `cargo xtask e2e secured` uses it with `etcdctl`.
+//!
+//! Tests with passwords run alone. Hashing a password takes about a second of CPU time, so on a busy machine a call
+//! that competes with other tests' clusters can miss its deadline.
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use serde_json::json;
 use tonic::Code;
-use z4_testkit::until;
+use z4_testkit::{begin_exclusive_test, until};
 
 use super::caller::{Caller, Way, bytes};
 use super::client::Client;
@@ -67,6 +70,7 @@ async fn users_and_roles_are_managed_as_in_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_token_of_a_password_works_on_every_host_until_the_password_changes() {
+    begin_exclusive_test();
     both_ways(3, async |cluster, Users { way, unauthenticated, admin, .. }| {
         admin.ok("Auth/UserChangePassword", json!({"name": "app", "password": "first"})).await;
         let token = unauthenticated.log_in("app", "first").await.expect("is right");
@@ -97,6 +101,7 @@ async fn the_token_of_a_password_works_on_every_host_until_the_password_changes(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_passwords_do_not_delay_another_user() {
     const GUESSES: usize = 100;
+    begin_exclusive_test();
     both_ways(1, async |_, Users { unauthenticated, admin, .. }| {
         for name in ["victim", "other"] {
             admin.ok("Auth/UserAdd", json!({"name": name, "password": "right"})).await;
@@ -115,6 +120,7 @@ async fn wrong_passwords_do_not_delay_another_user() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_can_be_prepared_before_the_cluster_has_a_secret() {
+    begin_exclusive_test();
     let mut cluster = Cluster::start(1).await;
     let client = Client::new(&cluster.members[0].address());
     let root = pb::AuthUserAddRequest { name: "root".into(), password: "right".into(), ..Default::default() };
