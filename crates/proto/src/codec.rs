@@ -25,7 +25,8 @@ pub(crate) fn encode(message: &impl Message, buffer: &mut EncodeBuf<'_>) {
     // SAFETY: The slice is used only as a `BufMut`, which neither reads it nor stores uninitialised bytes in it.
     let mut spare = unsafe { buffer.chunk_mut().as_uninit_slice_mut() };
     let capacity = spare.len();
-    // `Message::encode` would compute the length a second time. A write past the end panics.
+    // prost hides this method from its docs, but `Message::encode` would compute the length a second time. A write past
+    // the end panics.
     message.encode_raw(&mut spare);
     let written = capacity - spare.len();
 
