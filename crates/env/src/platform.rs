@@ -69,6 +69,7 @@ mod tests {
         let resident = resident_bytes().expect("is known");
         assert!((1..machine_memory_bytes().expect("is known")).contains(&resident));
         assert!(!ThreadState::of_this_thread().is_blocked());
+        assert_eq!(boot_id().expect("is known").len(), 36);
 
         let clock = CpuClock::of_this_thread();
         let before_ns = clock.used_ns();

@@ -127,11 +127,9 @@ impl Disk for RealDisk {
     fn origin(&self, path: &Path) -> FileOrigin {
         let Ok(metadata) = fs::metadata(path) else { return FileOrigin::default() };
         let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        // Only Linux has this file.
-        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
         FileOrigin {
             created_ns: created.and_then(|age| age.as_nanos().try_into().ok()),
-            location: boot_id.map(|boot| format!("{}/{}/{}", boot.trim(), metadata.dev(), metadata.ino())),
+            location: platform::boot_id().map(|boot| format!("{boot}/{}/{}", metadata.dev(), metadata.ino())),
         }
     }
 

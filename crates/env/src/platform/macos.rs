@@ -107,6 +107,13 @@ pub fn resident_bytes() -> Option<u64> {
     (written == size).then_some(info.pti_resident_size)
 }
 
+/// Returns a UUID that changes whenever this machine boots.
+pub(crate) fn boot_id() -> Option<String> {
+    // A UUID has 36 characters, and the kernel appends a NUL.
+    let uuid: [u8; 37] = sysctl(c"kern.bootsessionuuid")?;
+    Some(CStr::from_bytes_with_nul(&uuid).ok()?.to_str().ok()?.to_owned())
+}
+
 /// Returns whether everything that was written to a pipe is known to have been read. Once the reader has gone, that
 /// cannot be known.
 #[must_use]
