@@ -19,6 +19,11 @@
 //!
 //! Sources: ADR-0075; Zhou et al., "FoundationDB" (SIGMOD 2021), §4; TigerBeetle's liveness mode.
 
+#[cfg(not(tokio_unstable))]
+compile_error!(
+    "RUSTFLAGS replaces the flags in .cargo/config.toml. Unset it, or add `--cfg tokio_unstable` to it."
+);
+
 mod cluster;
 mod counter;
 mod faults;
