@@ -33,7 +33,7 @@ const SETTINGS: [(&str, &str); 5] = [
   z4 dev --port 0 --print-ports    on free ports, for a test
 
 Nothing is written to disk, so all data is gone when it stops. Only this machine can reach it, and it needs no login.
-Variables such as Z4_SERVICE_PORT have no effect, except for Z4_OUTBOX_URL, Z4_OUTBOX_PASSWORD_FILE and
+Variables such as Z4_SERVICE_PORT have no effect, except for Z4_OUTBOX_URL, Z4_OUTBOX_PASSWORD_FILE and \
 Z4_WEBHOOK_ALLOW. Webhooks may always call this machine.")]
 pub(crate) struct Arguments {
     /// Port for clients; 0 chooses a free one. With this option, SQL and metrics get free ports too [default: 6355]
