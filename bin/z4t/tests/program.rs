@@ -180,6 +180,17 @@ async fn end(child: &mut Child) -> ExitStatus {
 }
 
 #[tokio::test]
+async fn a_timeout_names_the_host_that_has_not_answered() {
+    let fake = Fake::start().await;
+    let mut command = z4t();
+    command.args(["-t", &fake.address, "--timeout", "1s", "consume", "jobs", "--count", "1"]);
+
+    let output = command.output().await.expect("the program was built");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains(&fake.address), "{stderr}");
+}
+
+#[tokio::test]
 async fn a_signal_ends_it_while_the_stream_is_not_open_yet() {
     for name in ["INT", "TERM"] {
         let mut fake = Fake::start().await;

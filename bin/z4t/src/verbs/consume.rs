@@ -235,10 +235,16 @@ async fn watch(
             () = at(idle_until) => return Ok(()),
             () = at(give_up) => return Err(match state {
                 ConnectionState::Broken(error) => error,
-                _ => z4_types::Failure::new(ErrorKind::Unavailable, reason::DEADLINE_EXCEEDED, "no host has answered").into(),
+                _ => no_answer(z4),
             }),
         }
     }
+}
+
+/// Returns the error for hosts that have neither opened a stream nor refused it.
+fn no_answer(z4: &Session) -> Error {
+    let message = format!("no answer from {} in time", z4.connection.url.addresses.join(" or "));
+    z4_types::Failure::new(ErrorKind::Unavailable, reason::DEADLINE_EXCEEDED, message).into()
 }
 
 /// Fails if the server has not answered all settlements.
