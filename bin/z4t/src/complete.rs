@@ -7,6 +7,7 @@
 //! The name of an argument in the help says what it needs: an argument called QUEUE is completed with names of queues.
 //!
 //! # Caveats
+//! - In bash, a word with an open quote is not completed.
 //! - Shells other than bash, zsh and fish get clap's own scripts, which know commands and options only.
 
 use std::ffi::OsString;
@@ -17,6 +18,9 @@ use crate::args::ConnectionFlags;
 
 /// The hidden command with which a shell asks z4t for completions.
 const COMMAND: &str = "__complete";
+/// The same for bash, which passes the line up to the cursor, and the end of it that a completion will replace. Its own
+/// list of words is of no use, because it keeps the quotes, and splits words at `:` and `=`.
+const LINE_COMMAND: &str = "__complete-line";
 
 /// Unlike the other shells, bash does not quote what it inserts. The script must work in macOS's bash 3.2.
 const BASH: &str = r#"_z4t() {
@@ -25,7 +29,7 @@ const BASH: &str = r#"_z4t() {
     while IFS=$'\t' read -r word _about; do
         printf -v word %q "$word"
         COMPREPLY+=("$word")
-    done < <(z4t __complete "${COMP_WORDS[@]:1:COMP_CWORD}" 2>/dev/null)
+    done < <(z4t __complete-line "${COMP_LINE:0:COMP_POINT}" "$2" 2>/dev/null)
 }
 complete -o default -F _z4t z4t"#;
 
@@ -59,7 +63,12 @@ pub(crate) fn script(shell: clap_complete::Shell) -> Option<&'static str> {
 /// A shell's request for completions: the words that the user has typed so far.
 #[derive(Debug)]
 pub(crate) struct Request {
+    /// The words without their quotes. If the last one was `--option=value`, it is split in two.
     words: Vec<String>,
+    /// That `--option=`, or nothing.
+    option_prefix: String,
+    /// The start of the last word that the shell leaves in place when it inserts a completion.
+    kept_by_shell: String,
 }
 
 /// The completions for the next word.
@@ -81,10 +90,41 @@ enum Waiting<'a> {
 impl Request {
     /// Returns the shell's request for completions, or `None` if this is an ordinary command line.
     pub(crate) fn of(args: &[OsString]) -> Option<Self> {
-        let words = args.get(2..).filter(|_| args[1] == COMMAND)?;
-        // bash splits `--state=dead` into three words.
-        let words = words.iter().map(|word| word.to_string_lossy().into_owned()).filter(|word| word != "=");
-        Some(Self { words: words.collect() })
+        let (command, rest) = args.get(1..)?.split_first()?;
+        let rest: Vec<String> = rest.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+        match (command.to_str()?, &rest[..]) {
+            // An installed bash script of 0.2.0 passes `--state=dead` as three words.
+            (COMMAND, words) => Some(Self::new(words.iter().filter(|word| *word != "=").cloned().collect())),
+            (LINE_COMMAND, [line, replaced]) => {
+                let words = split_line(line).unwrap_or_default();
+                let kept_words = line.strip_suffix(replaced).and_then(split_line);
+                let kept_by_shell = kept_words.and_then(|mut words| words.pop()).unwrap_or_default();
+                Some(Self { kept_by_shell, ..Self::new(words) })
+            }
+            _ => None,
+        }
+    }
+
+    fn new(mut words: Vec<String>) -> Self {
+        let mut option_prefix = String::new();
+        if let Some(last) = words.last().cloned()
+            && let Some((option, value)) = last.split_once('=')
+            && option.starts_with("--")
+        {
+            option_prefix = format!("{option}=");
+            words.pop();
+            words.extend([option.to_owned(), value.to_owned()]);
+        }
+        Self { words, option_prefix, kept_by_shell: String::new() }
+    }
+
+    /// Returns what the shell has to insert for `suggestion`, or `None` if that does not fit what has been typed.
+    pub(crate) fn insertion(&self, suggestion: &str) -> Option<String> {
+        if !suggestion.starts_with(self.words.last()?) {
+            return None;
+        }
+        let whole_word = format!("{}{suggestion}", self.option_prefix);
+        whole_word.strip_prefix(&self.kept_by_shell).map(str::to_owned)
     }
 
     /// Returns the beginning of the word that is being typed.
@@ -96,7 +136,11 @@ impl Request {
     /// a `~` in it will fail.
     pub(crate) fn connection(&self) -> ConnectionFlags {
         let typed = self.words.split_last().map_or(&[][..], |(_, typed)| typed);
-        let text = |name: &str| typed.windows(2).find(|pair| pair[0] == name).map(|pair| pair[1].clone());
+        let text = |name: &str| {
+            let separate = typed.windows(2).find(|pair| pair[0] == name).map(|pair| pair[1].as_str());
+            let joined = typed.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
+            separate.or(joined).map(str::to_owned)
+        };
         let file = |name| text(name).map(Into::into);
         ConnectionFlags {
             target: text("-t").or_else(|| text("--target")).into_iter().collect(),
@@ -123,6 +167,10 @@ impl Request {
                 None if ["-q", "--queue"].contains(&word.as_str()) => {
                     // It stands for the first argument.
                     (waiting, positional) = (Some(Waiting::Queue), 1);
+                }
+                None if word.starts_with("--queue=") => {
+                    queue = word.strip_prefix("--queue=").map(str::to_owned);
+                    positional = 1;
                 }
                 None if word.starts_with('-') => waiting = option(command, word).map(Waiting::Value),
                 None => match command.find_subcommand(word) {
@@ -155,6 +203,14 @@ impl Request {
             None => options(command, root),
         }
     }
+}
+
+/// Returns the words after the program's name, or `None` if a quote is open. After a space, the last word is empty.
+fn split_line(line: &str) -> Option<Vec<String>> {
+    // The extra letter keeps an empty last word from being dropped.
+    let mut words = shlex::split(&format!("{line}_"))?;
+    words.last_mut()?.pop();
+    Some(words.split_off(1))
 }
 
 fn takes_many(arg: &Arg) -> bool {
@@ -237,12 +293,20 @@ mod tests {
     }
 
     #[test]
+    fn a_value_after_an_equals_sign_replaces_the_whole_word_in_zsh_and_fish() {
+        let request = Request::new(["task", "list", "mail", "--state=de"].map(String::from).into());
+        assert_eq!(request.insertion("dead").as_deref(), Some("--state=dead"));
+        assert_eq!(request.insertion("waiting"), None);
+    }
+
+    #[test]
     fn names_are_those_of_the_argument() {
         names("queue pause sh", "QUEUE", None);
         names("queue pause --note x ", "QUEUE", None);
         names("-t localhost:1 consume ", "QUEUE", None);
         names("-q ", "QUEUE", None);
         names("-q shop/reports schedule get ", "SCHEDULE", Some("shop/reports"));
+        names("--queue=shop/reports schedule get ", "SCHEDULE", Some("shop/reports"));
         names("host remove ", "HOST", None);
         names("shard show ", "SHARD", None);
         names("replica create --shard kv --host ", "HOST", None);

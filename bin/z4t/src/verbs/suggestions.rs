@@ -28,7 +28,7 @@ pub(crate) async fn complete(request: Request) -> Result<(), Failure> {
             found.ok().and_then(Result::ok).unwrap_or_default()
         }
     };
-    let fitting = offered.iter().filter(|(word, _)| word.starts_with(request.begun()));
+    let fitting = offered.iter().filter_map(|(word, about)| Some((request.insertion(word)?, about)));
     let lines: Vec<String> = fitting.map(|(word, about)| format!("{word}\t{about}")).collect();
     if lines.is_empty() { Ok(()) } else { output::lines(&lines.join("\n")) }
 }

@@ -19,10 +19,22 @@ paste 'queue resume' queue explain -- "$1"
 /// Completes `mail/`, and checks that the shell reads the result as the queue name `$1`.
 const COMPLETE: &str = r#"
 eval "$(z4t completions bash)"
-COMP_WORDS=(z4t queue get mail/) COMP_CWORD=3
-_z4t
+COMP_LINE='z4t queue get mail/' COMP_POINT=19
+_z4t z4t mail/
 eval "word=${COMPREPLY[0]}"
 test "$word" = "$1"
+"#;
+
+/// Completes words that bash splits or quotes. Each case has the line, the end of it that bash replaces, and the reply.
+const COMPLETE_SPLIT_WORDS: &str = r#"
+eval "$(z4t completions bash)"
+check() { COMP_LINE=$1 COMP_POINT=${#1}; _z4t z4t "$2"; test "${COMPREPLY[*]}" = "$3"; }
+target=$Z4_TARGET Z4_TARGET=127.0.0.1:1
+
+check "z4t -t $target queue get sh" sh 'shop:new\ mail'
+check "z4t --target=$target queue get shop:" '' 'new\ mail'
+check "z4t -t '$target' queue get shop:new\\ " 'new\ ' 'new\ mail'
+check 'z4t task list mail --state=de' de dead
 "#;
 
 impl Cluster {
@@ -54,4 +66,11 @@ async fn a_completed_name_is_one_word() {
 
     // A completion gives up soon if the server is slow.
     until("it is completed", async || cluster.bash(COMPLETE, queue).is_ok()).await;
+}
+
+#[tokio::test]
+async fn colons_equals_signs_and_quotes_do_not_break_completion() {
+    let cluster = Cluster::start(1).await;
+    cluster.push_all("shop:new mail", [once("")]).await;
+    until("they are completed", async || cluster.bash(COMPLETE_SPLIT_WORDS, "").is_ok()).await;
 }
