@@ -45,8 +45,9 @@ pub struct FilesystemSpace {
 /// What tells a file from a copy of it. A field is None if the system does not provide it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FileOrigin {
-    /// When the file was created. This survives a rename, a reboot and a block-level snapshot, but not `cp` or `tar`.
-    pub created_ns: Option<u64>,
+    /// A number that a file gets when it is created. It survives a rename, a reboot and a block-level snapshot, but not
+    /// `cp` or `tar`.
+    pub birth_stamp: Option<u64>,
     /// The running kernel, the device and the inode. No two files share these, but a reboot changes them.
     pub location: Option<String>,
 }

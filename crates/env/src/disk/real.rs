@@ -127,8 +127,9 @@ impl Disk for RealDisk {
     fn origin(&self, path: &Path) -> FileOrigin {
         let Ok(metadata) = fs::metadata(path) else { return FileOrigin::default() };
         let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let created_ns = created.and_then(|age| age.as_nanos().try_into().ok());
         FileOrigin {
-            created_ns: created.and_then(|age| age.as_nanos().try_into().ok()),
+            birth_stamp: created_ns.map(|created_ns| platform::birth_stamp(created_ns, metadata.ino())),
             location: platform::boot_id().map(|boot| format!("{boot}/{}/{}", metadata.dev(), metadata.ino())),
         }
     }
@@ -213,6 +214,22 @@ impl Disk for RealDisk {
 mod tests {
     use super::*;
     use crate::IoPriority;
+
+    /// On macOS, `fs::copy` clones the file along with its creation time, as the Finder does.
+    #[test]
+    #[cfg_attr(not(target_os = "macos"), ignore = "needs a copy that keeps the creation time")]
+    fn the_birth_stamp_survives_a_rename_but_not_a_clone() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let [original, clone, renamed] = ["original", "clone", "renamed"].map(|name| dir.path().join(name));
+        fs::write(&original, "data")?;
+        let stamp = RealDisk.origin(&original).birth_stamp;
+
+        fs::copy(&original, &clone)?;
+        fs::rename(&original, &renamed)?;
+        assert_ne!(RealDisk.origin(&clone).birth_stamp, stamp);
+        assert_eq!(RealDisk.origin(&renamed).birth_stamp, stamp);
+        Ok(())
+    }
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's disk priorities")]

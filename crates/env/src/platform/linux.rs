@@ -36,6 +36,11 @@ pub(crate) fn boot_id() -> Option<String> {
     Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
 }
 
+/// No program can set a creation time, so it identifies a file. Some file systems renumber their inodes at each mount.
+pub(crate) fn birth_stamp(created_ns: u64, _inode: u64) -> u64 {
+    created_ns
+}
+
 fn field_bytes(text: &str, name: &str) -> Option<u64> {
     let value = text.lines().find_map(|line| line.strip_prefix(name))?;
     let kib: u64 = value.trim().strip_suffix("kB")?.trim().parse().ok()?;

@@ -114,6 +114,11 @@ pub(crate) fn boot_id() -> Option<String> {
     Some(CStr::from_bytes_with_nul(&uuid).ok()?.to_str().ok()?.to_owned())
 }
 
+/// The Finder and `cp -c` copy a file's creation time. But APFS never changes or reuses an inode number.
+pub(crate) fn birth_stamp(created_ns: u64, inode: u64) -> u64 {
+    created_ns ^ inode
+}
+
 /// Returns whether everything that was written to a pipe is known to have been read. Once the reader has gone, that
 /// cannot be known.
 #[must_use]

@@ -17,8 +17,8 @@ const STAGED_FILE: &str = "STARTED.new";
 pub(super) struct StartRecord {
     /// The advertised peer address.
     pub(super) address: String,
-    /// See [`FileOrigin::created_ns`].
-    pub(super) created_ns: Option<u64>,
+    /// See [`FileOrigin::birth_stamp`].
+    pub(super) birth_stamp: Option<u64>,
     /// See [`FileOrigin::location`].
     pub(super) location: Option<String>,
     /// Whether these directories are known to be a copy. The other fields then describe the original.
@@ -54,7 +54,7 @@ impl StartRecord {
 
     pub(super) fn file_history(&self, config: &Config) -> FileHistory {
         let now = config.disk.origin(&config.data_dir.join(FILE));
-        if self.created_ns.zip(now.created_ns).is_some_and(|(then, now)| then != now) {
+        if self.birth_stamp.zip(now.birth_stamp).is_some_and(|(then, now)| then != now) {
             FileHistory::Copied
         } else if self.location.is_some() && self.location == now.location && !self.is_copy {
             FileHistory::Same
@@ -85,9 +85,9 @@ pub(crate) fn record_start(config: &Config) {
 }
 
 pub(super) fn write_current(config: &Config) -> Result<(), BootError> {
-    let describe = |FileOrigin { created_ns, location }| StartRecord {
+    let describe = |FileOrigin { birth_stamp, location }| StartRecord {
         address: config.advertise.clone(),
-        created_ns,
+        birth_stamp,
         location,
         is_copy: false,
     };
