@@ -1,10 +1,10 @@
 //! A port that accepts connections.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, ToSocketAddrs, lookup_host};
 
 use crate::descriptors::{RESERVE_FROM_CLIENTS, RESERVE_FROM_HOSTS, is_reserved};
 use crate::simulation::SimulatedListener;
@@ -31,7 +31,12 @@ impl Listener {
     /// # Errors
     /// If the address is not valid, is in use, or may not be used.
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
-        TcpListener::bind(address).await.and_then(with_long_backlog).map(Self::from)
+        let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
+        // Linux makes this check itself.
+        if cfg!(target_os = "macos") {
+            addresses.iter().try_for_each(|address| check_overlap(*address))?;
+        }
+        TcpListener::bind(&addresses[..]).await.and_then(with_long_backlog).map(Self::from)
     }
 
     /// Wraps a port of a simulated network.
@@ -91,12 +96,35 @@ impl Listener {
     }
 }
 
+/// Fails with `AddrInUse` if somebody listens on the same port at an address that overlaps with `address`.
+///
+/// macOS lets one server listen on all addresses and another on a specific one, and the latter gets the connections.
+/// `z4 dev` would then silently take over the clients of a real server. Only an exact duplicate is refused, so we try
+/// to bind the likely ones.
+fn check_overlap(address: SocketAddr) -> io::Result<()> {
+    let overlapping: [IpAddr; 2] = if address.ip().is_unspecified() {
+        [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]
+    } else {
+        [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()]
+    };
+    let probe = |ip: IpAddr| {
+        let socket = if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        // Connections that linger after a restart must not count.
+        socket.set_reuseaddr(true)?;
+        socket.bind((ip, address.port()).into())
+    };
+
+    // Other errors prove nothing: the machine may have no IPv6.
+    let mut errors = overlapping.into_iter().filter_map(|ip| probe(ip).err());
+    errors.find(|error| error.kind() == io::ErrorKind::AddrInUse).map_or(Ok(()), Err)
+}
+
 /// The system drops a connection that does not fit into the backlog, and its client tries again only after a second.
 /// The default of 128 is too short for a fleet. With many more, clients would give up before it is their turn.
 #[cfg(unix)]
 fn with_long_backlog(listener: TcpListener) -> io::Result<TcpListener> {
     let socket = std::os::fd::OwnedFd::from(listener.into_std()?);
-    tokio::net::TcpSocket::from_std_stream(socket.into()).listen(1_024)
+    TcpSocket::from_std_stream(socket.into()).listen(1_024)
 }
 
 #[cfg(not(unix))]
@@ -119,5 +147,25 @@ fn descriptor(_: &TcpStream) -> usize {
 impl From<TcpListener> for Listener {
     fn from(socket: TcpListener) -> Self {
         Self(Port::Real(socket))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_cannot_be_taken_over_at_an_overlapping_address() -> io::Result<()> {
+        let (any, loopback) = (Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST);
+        for (first, second) in [(any, loopback), (loopback, any)] {
+            check_overlap((first, 0).into())?;
+            let server = Listener::bind((first, 0)).await?;
+            let address = SocketAddr::from((second, server.local_addr()?.port()));
+
+            let in_use = Err(io::ErrorKind::AddrInUse);
+            assert_eq!(check_overlap(address).map_err(|error| error.kind()), in_use);
+            assert_eq!(Listener::bind(address).await.map(drop).map_err(|error| error.kind()), in_use);
+        }
+        Ok(())
     }
 }
