@@ -14,7 +14,8 @@ use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use rustix::fs::{Access, access, statvfs};
+use rustix::fs::{Access, access};
+use z4_env::{Disk as _, RealDisk};
 use z4_types::shell::quoted;
 use z4_types::values::rough_size;
 
@@ -168,8 +169,7 @@ fn check_room(path: &Path, bytes: u64) -> io::Result<()> {
     }
     access(folder_of(path), Access::WRITE_OK)?;
 
-    let disk = statvfs(folder_of(path))?;
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let free = RealDisk.space(folder_of(path))?.free;
     if bytes > free / 2 {
         let why = format!("about {} is more than half of the free {}", rough_size(bytes), rough_size(free));
         return Err(io::Error::other(why));
