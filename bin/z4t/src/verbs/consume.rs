@@ -18,7 +18,7 @@ use z4_proto::reason;
 use z4_types::limits::RESULT_BYTES_MAX;
 
 use super::consume_print::Printer;
-use super::exec::{Commands, Stdout};
+use super::exec::{Commands, Stdout, reserve_open_files};
 use super::push::task_for_each_line;
 use super::stop_signals::{Signals, at, reader_gone, retry_timeout};
 use crate::args::Consume;
@@ -129,6 +129,7 @@ async fn exec(
     command: &str,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
+    reserve_open_files(consume.parallel)?;
     let stdout = if consume.follow_up.is_some() { Stdout::FollowUps } else { Stdout::Result };
     let commands = Arc::new(Commands::prepare(command, stdout, consume.stop_signal).await?);
     let handler = Arc::clone(&commands);

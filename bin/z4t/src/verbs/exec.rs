@@ -30,6 +30,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use z4_client::{HandlerError, StopReason, Task};
+use z4_env::platform::{open_files_limit, raise_open_files_limit};
 use z4_types::limits::{
     ATTEMPT_LOG_BYTES_MAX, FOLLOW_UP_BYTES_MAX, REASON_BYTES_MAX, RESULT_BYTES_MAX, STACK_TRACE_BYTES_MAX,
 };
@@ -50,6 +51,10 @@ const END_GRACE: Duration = Duration::from_secs(5);
 /// How long we wait for the rest of a command's output after it has ended. Background processes that it has
 /// started may keep the output open for ever.
 const OUTPUT_GRACE: Duration = Duration::from_millis(500);
+/// The open files for each running command: three pipes, and a handle for its process.
+const FILES_PER_COMMAND: u64 = 4;
+/// The open files for everything else, mostly connections.
+const FILES_RESERVED: u64 = 64;
 /// The variables in which OpenTelemetry looks for the trace context of a process.
 const TRACE: [&str; 2] = ["TRACEPARENT", "TRACESTATE"];
 /// Checks the syntax of the command `$1`, and that the program `$2` exists, if that is not empty.
@@ -82,6 +87,24 @@ impl Stdout {
              {}. {advice}",
             self.bytes_max()
         )
+    }
+}
+
+/// Makes sure that this process may open enough files to run `parallel` commands. A Mac allows only 256 by default.
+pub(super) fn reserve_open_files(parallel: usize) -> Result<(), Failure> {
+    let needed = FILES_RESERVED + FILES_PER_COMMAND * parallel as u64;
+    let too_low = || open_files_limit().ok().filter(|limit| *limit < needed);
+
+    // Commands inherit the limit, so we leave it alone if we can. The next check covers a failure.
+    if too_low().is_some() {
+        drop(raise_open_files_limit());
+    }
+    match too_low() {
+        None => Ok(()),
+        Some(limit) => Err(Failure::Failed(format!(
+            "--parallel {parallel} needs {needed} open files, but the limit is {limit}, so no task was taken. Lower \
+             --parallel, or raise the hard limit (ulimit -Hn)"
+        ))),
     }
 }
 

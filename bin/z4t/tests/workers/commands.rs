@@ -50,6 +50,23 @@ async fn p13_only_the_poison_dies_16_at_a_time() {
 }
 
 #[tokio::test]
+async fn a_low_limit_for_open_files_is_raised_or_reported_before_any_task_is_taken() {
+    let cluster = Cluster::start(1).await;
+    let ids = cluster.push_all(QUEUE, (0..40).map(|_| once("fine"))).await;
+    let succeeds_after = |ulimit: &str| {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!(r#"{ulimit}; exec "$0" "$@""#), env!("CARGO_BIN_EXE_z4t")]);
+        let wait_for_all = "echo >> begun; until [ $(wc -l < begun) -ge 40 ]; do sleep 0.2; done";
+        let mut worker = cluster.worker_from(shell, "jobs --parallel 40 --count 40", wait_for_all);
+        worker.wait().expect("ends").success()
+    };
+
+    assert!(!succeeds_after("ulimit -n 80"));
+    assert_eq!(cluster.client.get(ids[0]).await.expect("kept").deliveries, 0);
+    assert!(succeeds_after("ulimit -Sn 80"));
+}
+
+#[tokio::test]
 async fn exit_code_127_is_a_failure_of_its_task_but_a_wrong_command_does_not_use_up_the_queue() {
     let cluster = Cluster::start(1).await;
     let ids =

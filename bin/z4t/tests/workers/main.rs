@@ -44,7 +44,11 @@ impl Cluster {
 
     /// Starts `z4t consume` with these options and this command.
     fn worker(&self, options: &str, exec: &str) -> Process {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_z4t"));
+        self.worker_from(Command::new(env!("CARGO_BIN_EXE_z4t")), options, exec)
+    }
+
+    /// Does the same as [`Cluster::worker`] with a `command` that runs `z4t`.
+    fn worker_from(&self, mut command: Command, options: &str, exec: &str) -> Process {
         isolate(&mut command).current_dir(self.servers.folder());
         command.env("Z4_TARGET", self.servers.addresses().join(","));
         command.arg("consume").args(options.split(' ')).args(["--exec", exec]);
