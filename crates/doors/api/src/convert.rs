@@ -7,12 +7,14 @@
 //! # Not here
 //! - Times, durations, names and ids. Clients need those too, so they are in [`z4_proto::convert`].
 
+mod batch_errors;
 mod events;
 mod groups;
 mod queues;
 mod schedules;
 mod updates;
 
+pub(crate) use batch_errors::BatchErrors;
 pub(crate) use events::{event_filter, events_start, pb_event, resume_token};
 pub(crate) use groups::{group_name, pb_group, set_group};
 pub(crate) use queues::{
@@ -25,6 +27,8 @@ pub(crate) use z4_service::etag_text;
 pub(crate) use z4_proto::convert::{
     consumer_name, duration, lease_wish, millis, pb_duration, queue_name, request_id, task_id, timestamp,
 };
+
+use std::mem::take;
 
 use z4_proto::convert::task_bytes;
 use z4_tasks::InvalidField;
@@ -43,16 +47,17 @@ use z4_types::{DurationMs, Failure, LeaseToken, Priority, QueueName, RequestId, 
 /// A longer run time than a year is a mistake of the consumer, and could not be shown.
 const RUN_MICROS_MAX: u64 = 365 * 24 * 3_600 * 1_000_000;
 
-/// A request to create several tasks, after conversion from its protobuf message. Each task is either valid or has
-/// an error.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A request to create several tasks, after conversion from its protobuf message.
+#[derive(Debug)]
 pub(crate) struct Create {
     /// The queue for all tasks.
     pub(crate) queue: QueueName,
     /// The request id of the whole batch. If the batch is sent again with the same id, nothing is created twice.
     pub(crate) request: Option<RequestId>,
-    /// The tasks in the order of the request.
-    pub(crate) tasks: Vec<Result<NewTask, Failure>>,
+    /// The valid tasks, in the order of the request.
+    pub(crate) tasks: Vec<NewTask>,
+    /// The errors of the other tasks.
+    pub(crate) errors: BatchErrors,
 }
 
 /// Converts the request to create one task in `queue`, and moves its request id to the task.
@@ -84,7 +89,7 @@ pub(crate) fn create_one(queue: &QueueName, request: v1::CreateTaskRequest) -> R
 /// `InvalidField` if the request id is wrong, or the batch is empty or too large.
 pub(crate) fn create_batch(
     queue: QueueName,
-    tasks: Vec<v1::NewTask>,
+    mut tasks: Vec<v1::NewTask>,
     request: &str,
 ) -> Result<Create, Failure> {
     let request = request_id(request, &queue, "request_id")?;
@@ -114,14 +119,20 @@ pub(crate) fn create_batch(
             format_args!("the batch has {bytes} bytes; split it into batches of at most {BATCH_BYTES_MAX}"),
         ));
     }
-    let tasks = tasks
-        .into_iter()
-        .enumerate()
-        .map(|(index, task)| {
-            new_task(task, &queue, "").map_err(|failure| below(&format!("tasks[{index}]"))(failure))
-        })
-        .collect();
-    Ok(Create { queue, request, tasks })
+
+    // A task has several hundred bytes. An iterator chain would copy them at each step, because this crate is optimised
+    // for size (ADR-0071).
+    let (mut valid, mut errors) = (Vec::with_capacity(tasks.len()), BatchErrors::with_capacity(tasks.len()));
+    for (index, task) in tasks.iter_mut().enumerate() {
+        match take_new_task(task, &queue) {
+            Ok(task) => {
+                valid.push(task);
+                errors.positions.push(index);
+            }
+            Err(failure) => errors.add(index, &below(&format!("tasks[{index}]"))(failure)),
+        }
+    }
+    Ok(Create { queue, request, tasks: valid, errors })
 }
 
 /// Converts a task to be created in `queue`. `at` is where the task is within the request, such as `task`, or empty;
@@ -129,8 +140,8 @@ pub(crate) fn create_batch(
 ///
 /// # Errors
 /// `InvalidField`, which names the wrong field.
-pub(crate) fn new_task(task: v1::NewTask, queue: &QueueName, at: &str) -> Result<NewTask, Failure> {
-    convert_new_task(task, queue).map_err(below(at))
+pub(crate) fn new_task(mut task: v1::NewTask, queue: &QueueName, at: &str) -> Result<NewTask, Failure> {
+    take_new_task(&mut task, queue).map_err(below(at))
 }
 
 /// Returns a function that puts `parent` before the name of the field in an error, as in `tasks[3].priority`. An empty
@@ -145,7 +156,8 @@ fn below(parent: &str) -> impl Fn(Failure) -> Failure + Copy {
     }
 }
 
-fn convert_new_task(task: v1::NewTask, queue: &QueueName) -> Result<NewTask, Failure> {
+/// Converts a task, and moves its payload and texts out of the message.
+fn take_new_task(task: &mut v1::NewTask, queue: &QueueName) -> Result<NewTask, Failure> {
     let due = match task.schedule {
         None => DueTime::Now,
         Some(v1::new_task::Schedule::DeliverAt(time)) => DueTime::At(millis(time, "deliver_at")?),
@@ -161,23 +173,23 @@ fn convert_new_task(task: v1::NewTask, queue: &QueueName) -> Result<NewTask, Fai
             )
         })?)),
     };
-    let mut metadata = Vec::from_iter(task.metadata);
-    z4_types::set_task_type(&mut metadata, task.r#type);
+    let mut metadata = Vec::from_iter(take(&mut task.metadata));
+    z4_types::set_task_type(&mut metadata, take(&mut task.r#type));
     let task = NewTask {
-        payload: task.payload,
+        payload: take(&mut task.payload),
         metadata,
         due,
         priority,
         max_attempts: task.max_attempts,
-        retry: task.retry.map(retry).transpose()?,
+        retry: task.retry.take().map(retry).transpose()?,
         ttl: task.ttl.map(|span| duration(span, "ttl")).transpose()?,
         time_limit: task.time_limit.map(|span| duration(span, "time_limit")).transpose()?,
         keep: task.keep.map(|span| duration(span, "keep")).transpose()?,
         request: request_id(&task.request_id, queue, "request_id")?,
-        key: key(task.key, task.key_policy, task.key_window, task.key_max_wait)?,
+        key: key(take(&mut task.key), task.key_policy, task.key_window, task.key_max_wait)?,
         on_failure: on_failure(task.on_failure, task.after.is_empty())?,
         after: after(&task.after)?,
-        group: Some(task.group).filter(|group| !group.is_empty()),
+        group: Some(take(&mut task.group)).filter(|group| !group.is_empty()),
     };
     task.check().map_err(out_of_limits)?;
     Ok(task)

@@ -17,14 +17,13 @@ fn queue() -> QueueName {
 fn an_invalid_task_does_not_affect_the_others_and_its_error_names_the_field() {
     let good = v1::NewTask { payload: Bytes::from_static(b"x"), ..Default::default() };
     let bad = v1::NewTask { priority: Some(256), ..Default::default() };
-    let create = create_batch(queue(), vec![good, bad], "").expect("the batch is fine");
-    assert_eq!(
-        create.tasks[0].as_ref().expect("good").priority,
-        None,
-        "the task has none, so that of the queue is used"
-    );
-    let failure = create.tasks[1].as_ref().expect_err("priority 256");
-    assert_eq!(failure.field.as_deref(), Some("tasks[1].priority"));
+    let create = create_batch(queue(), vec![good.clone(), bad, good], "").expect("the batch is fine");
+    assert_eq!(create.tasks[0].priority, None, "the task has none, so that of the queue is used");
+    assert_eq!(create.errors.positions, [0, 2]);
+
+    let errors = create.errors.errors(&[Ok(()), Ok(())]);
+    let [v1::ItemError { index: 1, failure: Some(failure), .. }] = &errors[..] else { panic!("{errors:?}") };
+    assert_eq!(failure.field, "tasks[1].priority");
     assert!(failure.message.starts_with("tasks[1].priority: "), "{}", failure.message);
 }
 

@@ -1,55 +1,17 @@
 //! The methods that change existing tasks: settle, cancel, run now, redrive, update. In a batch, each item succeeds or
 //! fails alone, and its error has its position in the request.
 
-use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_service::{BulkAction, BulkProgress, CallContext, RedriveRate, TaskSelection, defect, refused};
 use z4_tasks::command::TargetTask;
-use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{BATCH_BYTES_MAX, SETTLE_BATCH_MAX};
 use z4_types::{DurationMs, Failure, reason};
 
 use super::selectors::{self, NamedTasks, TaskSelectors, check_count, selected};
-use crate::convert::{change, duration, etag, etag_text, settlement, timestamp};
+use crate::convert::{BatchErrors, change, duration, etag, etag_text, settlement, timestamp};
 
 /// The rates that a caller can ask for, in tasks per second.
 const RATES: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;
-
-/// The errors of a batch, while its valid items are on their way.
-pub(super) struct BatchErrors {
-    /// The position of each valid item in the request.
-    pub(super) positions: Vec<usize>,
-    errors: Vec<v1::ItemError>,
-}
-
-impl BatchErrors {
-    /// Separates the valid items of a batch from the others.
-    pub(super) fn out<T>(items: impl IntoIterator<Item = Result<T, Failure>>) -> (Vec<T>, Self) {
-        let items = items.into_iter();
-        let (mut valid, mut errors) = (Vec::with_capacity(items.size_hint().0), Vec::new());
-        let mut positions = Vec::with_capacity(valid.capacity());
-        for (at, item) in items.enumerate() {
-            match item {
-                Ok(item) => {
-                    valid.push(item);
-                    positions.push(at);
-                }
-                Err(failure) => errors.push(failure.to_item(at)),
-            }
-        }
-        (valid, Self { positions, errors })
-    }
-
-    /// Returns all errors, given the answers to the valid items.
-    pub(super) fn errors<T>(mut self, answers: &[Result<T, CommandRefusal>]) -> Vec<v1::ItemError> {
-        let error = |(answer, at): (&Result<T, CommandRefusal>, usize)| {
-            Some(refused(answer.as_ref().err()?).to_item(at))
-        };
-        self.errors.extend(answers.iter().zip(self.positions).filter_map(error));
-        self.errors.sort_by_key(|error| error.index);
-        self.errors
-    }
-}
 
 pub(super) async fn settle(
     call: CallContext<'_>,

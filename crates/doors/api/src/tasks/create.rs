@@ -5,7 +5,6 @@ use z4_proto::v1;
 use z4_service::{CallContext, defect, refused};
 use z4_types::Failure;
 
-use super::changes::BatchErrors;
 use crate::convert::{Create, create_batch, create_one, queue_name};
 use crate::messages::id_text;
 
@@ -37,20 +36,21 @@ pub(super) async fn all(
     share: Option<MessagePermit>,
 ) -> Result<v1::BatchCreateTasksResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let Create { queue, request, tasks } = create_batch(queue, request.tasks, &request.request_id)?;
-    let mut created =
-        v1::BatchCreateTasksResponse { ids: vec![String::new(); tasks.len()], ..Default::default() };
-    let (tasks, sorted) = BatchErrors::out(tasks);
+    let count = request.tasks.len();
+    let Create { queue, request, tasks, errors } = create_batch(queue, request.tasks, &request.request_id)?;
     let pushing = (!tasks.is_empty()).then(|| call.tasks().push(queue, request, &tasks));
     // The tasks are encoded now and count in the host's budget. The decoded ones are dropped before we wait for the
     // disk.
     drop((tasks, share));
     let answers = if let Some(pushing) = pushing { pushing.await? } else { Vec::new() };
-    for (made, &at) in answers.iter().zip(&sorted.positions) {
+
+    let mut created = v1::BatchCreateTasksResponse::default();
+    created.ids.resize_with(count, String::new);
+    for (made, &at) in answers.iter().zip(&errors.positions) {
         let Ok(made) = made else { continue };
         created.ids[at] = id_text(made.id);
         created.existed.extend(made.existed.then_some(at as u32));
     }
-    created.errors = sorted.errors(&answers);
+    created.errors = errors.errors(&answers);
     Ok(created)
 }
