@@ -6,6 +6,11 @@ PROGRAMS ?= $(or $(CARGO_TARGET_DIR),target)/dist
 
 .PHONY: programs packages site report coverage image compose_up compose_down
 
+# With huge pages, the allocator of rustc needs less CPU time. That of z4 reads another variable.
+ifeq ($(shell uname),Linux)
+export MALLOC_CONF ?= thp:always,metadata_thp:always
+endif
+
 programs:
 	cargo build --locked --profile dist -p z4 -p z4t -p z4-bench
 
