@@ -60,6 +60,7 @@ impl ReservedPort {
     fn lock(number: u16) -> io::Result<Self> {
         let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, number))?;
         drop(std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, number))?);
+        z4_net::check_overlap((Ipv4Addr::LOCALHOST, number).into())?;
         Ok(Self { number, _socket: lock.into() })
     }
 

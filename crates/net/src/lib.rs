@@ -44,7 +44,7 @@ pub use client::ClientTls;
 pub use descriptors::{ConnectionClass, connections_shed, set_descriptor_limit};
 pub use dial::{connect, machine};
 pub use error::{Error, InvalidCredential};
-pub use listener::Listener;
+pub use listener::{Listener, check_overlap};
 pub use resolver::{Resolver, dial};
 pub use secret::{ClusterSecret, UserCertificate};
 pub use source::{SecretSource, is_secret};

@@ -96,12 +96,15 @@ impl Listener {
     }
 }
 
-/// Fails with `AddrInUse` if somebody listens on the same port at an address that overlaps with `address`.
+/// Checks that nobody listens on the same port at an address that overlaps with `address`.
 ///
 /// macOS lets one server listen on all addresses and another on a specific one, and the latter gets the connections.
 /// `z4 dev` would then silently take over the clients of a real server. Only an exact duplicate is refused, so we try
 /// to bind the likely ones.
-fn check_overlap(address: SocketAddr) -> io::Result<()> {
+///
+/// # Errors
+/// `AddrInUse` if somebody does.
+pub fn check_overlap(address: SocketAddr) -> io::Result<()> {
     let overlapping: [IpAddr; 2] = if address.ip().is_unspecified() {
         [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]
     } else {
