@@ -18,6 +18,7 @@ pub(super) struct StartRecord {
     /// The advertised peer address.
     pub(super) address: String,
     /// See [`FileOrigin::birth_stamp`].
+    #[serde(alias = "created_ns")]
     pub(super) birth_stamp: Option<u64>,
     /// See [`FileOrigin::location`].
     pub(super) location: Option<String>,
