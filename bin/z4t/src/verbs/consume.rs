@@ -129,7 +129,7 @@ async fn exec(
     command: &str,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    reserve_open_files(consume.parallel)?;
+    reserve_open_files(consume.count.unwrap_or(u64::MAX).min(consume.parallel as u64))?;
     let stdout = if consume.follow_up.is_some() { Stdout::FollowUps } else { Stdout::Result };
     let commands = Arc::new(Commands::prepare(command, stdout, consume.stop_signal).await?);
     let handler = Arc::clone(&commands);

@@ -91,8 +91,8 @@ impl Stdout {
 }
 
 /// Makes sure that this process may open enough files to run `parallel` commands. A Mac allows only 256 by default.
-pub(super) fn reserve_open_files(parallel: usize) -> Result<(), Failure> {
-    let needed = FILES_RESERVED + FILES_PER_COMMAND * parallel as u64;
+pub(super) fn reserve_open_files(parallel: u64) -> Result<(), Failure> {
+    let needed = FILES_RESERVED + FILES_PER_COMMAND * parallel;
     let too_low = || open_files_limit().ok().filter(|limit| *limit < needed);
 
     // Commands inherit the limit, so we leave it alone if we can. The next check covers a failure.
@@ -102,7 +102,7 @@ pub(super) fn reserve_open_files(parallel: usize) -> Result<(), Failure> {
     match too_low() {
         None => Ok(()),
         Some(limit) => Err(Failure::Failed(format!(
-            "--parallel {parallel} needs {needed} open files, but the limit is {limit}, so no task was taken. Lower \
+            "{parallel} commands need {needed} open files, but the limit is {limit}, so no task was taken. Lower \
              --parallel, or raise the hard limit (ulimit -Hn)"
         ))),
     }
