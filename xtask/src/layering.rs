@@ -152,7 +152,7 @@ const ARROWS: &[(&str, Allowed)] = &[
         Only(&["z4db-types", "z4-cron", "z4-filter", "z4-kv", "z4-net", "z4-proto", "z4-port", "z4-service"]),
     ),
     // These only start servers, so their users do not have to compile one.
-    ("z4-local-cluster", Only(&["z4-env", "z4-proto", "z4-client"])),
+    ("z4-local-cluster", Only(&["z4-env", "z4-net", "z4-proto", "z4-client"])),
     ("z4-testkit", Only(&["z4-client", "z4-local-cluster"])),
     (
         "z4-testkit-hosts",
