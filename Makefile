@@ -6,9 +6,9 @@ PROGRAMS ?= $(or $(CARGO_TARGET_DIR),target)/dist
 
 .PHONY: programs packages site report coverage image compose_up compose_down
 
-# With huge pages, the allocator of rustc needs less CPU time. That of z4 reads another variable.
+# Huge pages make rustc faster. z4 ignores this variable.
 ifeq ($(shell uname),Linux)
-export MALLOC_CONF ?= thp:always,metadata_thp:always
+programs: export MALLOC_CONF ?= thp:always,metadata_thp:always
 endif
 
 programs:
