@@ -18,7 +18,7 @@ use z4_proto::reason;
 use z4_types::limits::RESULT_BYTES_MAX;
 
 use super::consume_print::Printer;
-use super::exec::{Commands, Stdout, reserve_open_files};
+use super::exec::{Commands, Stdout, ensure_open_files_limit};
 use super::push::task_for_each_line;
 use super::stop_signals::{Signals, at, reader_gone, retry_timeout};
 use crate::args::Consume;
@@ -129,7 +129,9 @@ async fn exec(
     command: &str,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    reserve_open_files(consume.count.unwrap_or(u64::MAX).min(consume.parallel as u64))?;
+    let commands_max = (consume.parallel as u64).min(consume.count.unwrap_or(u64::MAX));
+    ensure_open_files_limit(commands_max)?;
+
     let stdout = if consume.follow_up.is_some() { Stdout::FollowUps } else { Stdout::Result };
     let commands = Arc::new(Commands::prepare(command, stdout, consume.stop_signal).await?);
     let handler = Arc::clone(&commands);

@@ -91,7 +91,7 @@ impl Stdout {
 }
 
 /// Makes sure that this process may open enough files to run `parallel` commands. A Mac allows only 256 by default.
-pub(super) fn reserve_open_files(parallel: u64) -> Result<(), Failure> {
+pub(super) fn ensure_open_files_limit(parallel: u64) -> Result<(), Failure> {
     let needed = FILES_RESERVED + FILES_PER_COMMAND * parallel;
     let too_low = || open_files_limit().ok().filter(|limit| *limit < needed);
 

@@ -42,7 +42,7 @@ impl BatchErrors {
     }
 
     /// Returns all errors, given the answers to the valid items.
-    pub(crate) fn errors<T>(mut self, answers: &[Result<T, CommandRefusal>]) -> Vec<v1::ItemError> {
+    pub(crate) fn with_refusals<T>(mut self, answers: &[Result<T, CommandRefusal>]) -> Vec<v1::ItemError> {
         let error = |(answer, at): (&Result<T, CommandRefusal>, usize)| {
             Some(refused(answer.as_ref().err()?).to_item(at))
         };

@@ -21,7 +21,7 @@ fn an_invalid_task_does_not_affect_the_others_and_its_error_names_the_field() {
     assert_eq!(create.tasks[0].priority, None, "the task has none, so that of the queue is used");
     assert_eq!(create.errors.positions, [0, 2]);
 
-    let errors = create.errors.errors(&[Ok(()), Ok(())]);
+    let errors = create.errors.with_refusals(&[Ok(()), Ok(())]);
     let [v1::ItemError { index: 1, failure: Some(failure), .. }] = &errors[..] else { panic!("{errors:?}") };
     assert_eq!(failure.field, "tasks[1].priority");
     assert!(failure.message.starts_with("tasks[1].priority: "), "{}", failure.message);

@@ -21,7 +21,7 @@ pub(super) async fn settle(
     check_results(&request.settlements)?;
     let (settlements, sorted) = BatchErrors::out(request.settlements.into_iter().map(settlement));
     Ok(v1::SettleResponse {
-        errors: sorted.errors(&call.tasks().settle(settlements).await?),
+        errors: sorted.with_refusals(&call.tasks().settle(settlements).await?),
         ..Default::default()
     })
 }
@@ -35,7 +35,7 @@ pub(super) async fn cancel(
     match (TaskSelectors { ids, etags, queue, keys, selection: selection.as_ref() }).read()? {
         NamedTasks::Each(tasks) => {
             let (tasks, sorted) = BatchErrors::out(tasks);
-            response.errors = sorted.errors(&call.tasks().cancel(tasks).await?);
+            response.errors = sorted.with_refusals(&call.tasks().cancel(tasks).await?);
         }
         NamedTasks::Matching(selection) if selection.filter.trim().is_empty() => {
             let what =
@@ -58,7 +58,7 @@ pub(super) async fn run(
     match (TaskSelectors { ids, etags, queue, keys, selection: selection.as_ref() }).read()? {
         NamedTasks::Each(tasks) => {
             let (tasks, sorted) = BatchErrors::out(tasks);
-            response.errors = sorted.errors(&call.tasks().run_now(tasks).await?);
+            response.errors = sorted.with_refusals(&call.tasks().run_now(tasks).await?);
         }
         NamedTasks::Matching(selection) => response.matched = all(call, selection, BulkAction::Run).await?,
     }
@@ -76,7 +76,7 @@ pub(super) async fn redrive(
             let delays = delays(&request, tasks.len(), spread)?;
             let (tasks, sorted) =
                 BatchErrors::out(tasks.into_iter().zip(delays).map(|(task, delay)| Ok((task?, delay))));
-            response.errors = sorted.errors(&call.tasks().redrive(tasks).await?);
+            response.errors = sorted.with_refusals(&call.tasks().redrive(tasks).await?);
         }
         NamedTasks::Matching(selection) => {
             response.matched = all(call, selection, BulkAction::Redrive(spread)).await?

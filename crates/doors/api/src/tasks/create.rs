@@ -51,6 +51,6 @@ pub(super) async fn all(
         created.ids[at] = id_text(made.id);
         created.existed.extend(made.existed.then_some(at as u32));
     }
-    created.errors = errors.errors(&answers);
+    created.errors = errors.with_refusals(&answers);
     Ok(created)
 }
