@@ -45,8 +45,8 @@ pub struct FilesystemSpace {
 /// What tells a file from a copy of it. A field is None if the system does not provide it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FileOrigin {
-    /// A number that a file gets when it is created. It survives a rename, a reboot and a block-level snapshot, but not
-    /// `cp` or `tar`.
+    /// An opaque value that is fixed when the file is created. Renames, reboots and block-level snapshots preserve it;
+    /// `cp` and `tar` do not.
     pub birth_stamp: Option<u64>,
     /// The running kernel, the device and the inode. No two files share these, but a reboot changes them.
     pub location: Option<String>,

@@ -32,7 +32,7 @@ impl Listener {
     /// If the address is not valid, is in use, or may not be used.
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
         let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
-        // Linux makes this check itself.
+        // The Linux kernel already checks this.
         if cfg!(target_os = "macos") {
             addresses.iter().try_for_each(|address| check_overlap(*address))?;
         }
@@ -96,14 +96,14 @@ impl Listener {
     }
 }
 
-/// Checks that nobody listens on the same port at an address that overlaps with `address`.
+/// Checks that the port isn't already in use on an overlapping address, such as `0.0.0.0` for `127.0.0.1`.
 ///
 /// macOS lets one server listen on all addresses and another on a specific one, and the latter gets the connections.
-/// `z4 dev` would then silently take over the clients of a real server. Only an exact duplicate is refused, so we try
-/// to bind the likely ones.
+/// `z4 dev` would then silently take over the clients of a real server. macOS only rejects an exact match, so we probe
+/// the wildcard or loopback addresses ourselves.
 ///
 /// # Errors
-/// `AddrInUse` if somebody does.
+/// `AddrInUse` if the port is taken.
 pub fn check_overlap(address: SocketAddr) -> io::Result<()> {
     let overlapping: [IpAddr; 2] = if address.ip().is_unspecified() {
         [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]
@@ -117,7 +117,7 @@ pub fn check_overlap(address: SocketAddr) -> io::Result<()> {
         socket.bind((ip, address.port()).into())
     };
 
-    // Other errors prove nothing: the machine may have no IPv6.
+    // Ignore other errors: the machine may not have IPv6.
     let mut errors = overlapping.into_iter().filter_map(|ip| probe(ip).err());
     errors.find(|error| error.kind() == io::ErrorKind::AddrInUse).map_or(Ok(()), Err)
 }

@@ -51,9 +51,9 @@ const END_GRACE: Duration = Duration::from_secs(5);
 /// How long we wait for the rest of a command's output after it has ended. Background processes that it has
 /// started may keep the output open for ever.
 const OUTPUT_GRACE: Duration = Duration::from_millis(500);
-/// The open files for each running command: three pipes, and a handle for its process.
+/// File descriptors per running command: three pipes and a process handle.
 const FILES_PER_COMMAND: u64 = 4;
-/// The open files for everything else, mostly connections.
+/// File descriptors that z4t needs for itself, mostly for connections.
 const FILES_RESERVED: u64 = 64;
 /// The variables in which OpenTelemetry looks for the trace context of a process.
 const TRACE: [&str; 2] = ["TRACEPARENT", "TRACESTATE"];
@@ -90,12 +90,12 @@ impl Stdout {
     }
 }
 
-/// Makes sure that this process may open enough files to run `parallel` commands. A Mac allows only 256 by default.
+/// Raises the open-file limit if it is too low for `parallel` commands, or fails if it can't. macOS defaults to 256.
 pub(super) fn ensure_open_files_limit(parallel: u64) -> Result<(), Failure> {
     let needed = FILES_RESERVED + FILES_PER_COMMAND * parallel;
     let too_low = || open_files_limit().ok().filter(|limit| *limit < needed);
 
-    // Commands inherit the limit, so we leave it alone if we can. The next check covers a failure.
+    // Commands inherit the limit, so only raise it when necessary. If that fails, the check below reports it.
     if too_low().is_some() {
         drop(raise_open_files_limit());
     }

@@ -47,16 +47,16 @@ use z4_types::{DurationMs, Failure, LeaseToken, Priority, QueueName, RequestId, 
 /// A longer run time than a year is a mistake of the consumer, and could not be shown.
 const RUN_MICROS_MAX: u64 = 365 * 24 * 3_600 * 1_000_000;
 
-/// A request to create several tasks, after conversion from its protobuf message.
+/// A validated request to create a batch of tasks.
 #[derive(Debug)]
 pub(crate) struct Create {
     /// The queue for all tasks.
     pub(crate) queue: QueueName,
     /// The request id of the whole batch. If the batch is sent again with the same id, nothing is created twice.
     pub(crate) request: Option<RequestId>,
-    /// The valid tasks, in the order of the request.
+    /// The valid tasks, in request order.
     pub(crate) tasks: Vec<NewTask>,
-    /// The errors of the other tasks.
+    /// Errors for the invalid tasks.
     pub(crate) errors: BatchErrors,
 }
 
@@ -120,8 +120,8 @@ pub(crate) fn create_batch(
         ));
     }
 
-    // A task has several hundred bytes. An iterator chain would copy them at each step, because this crate is optimised
-    // for size (ADR-0071).
+    // Keep this a plain loop. The structs are large, and this crate is optimised for size, so an iterator chain would
+    // copy them at every step (ADR-0071).
     let (mut valid, mut errors) = (Vec::with_capacity(tasks.len()), BatchErrors::with_capacity(tasks.len()));
     for (index, task) in tasks.iter_mut().enumerate() {
         match take_new_task(task, &queue) {
@@ -156,7 +156,7 @@ fn below(parent: &str) -> impl Fn(Failure) -> Failure + Copy {
     }
 }
 
-/// Converts a task, and moves its payload and texts out of the message.
+/// Converts a task. Takes the payload and strings out of `task` to avoid copying them.
 fn take_new_task(task: &mut v1::NewTask, queue: &QueueName) -> Result<NewTask, Failure> {
     let due = match task.schedule {
         None => DueTime::Now,

@@ -215,7 +215,7 @@ mod tests {
     use super::*;
     use crate::IoPriority;
 
-    /// On macOS, `fs::copy` clones the file along with its creation time, as the Finder does.
+    /// On macOS, `fs::copy` preserves the creation time, just like a copy made in the Finder.
     #[test]
     #[cfg_attr(not(target_os = "macos"), ignore = "needs a copy that keeps the creation time")]
     fn the_birth_stamp_survives_a_rename_but_not_a_clone() -> io::Result<()> {

@@ -36,7 +36,7 @@ pub(crate) fn boot_id() -> Option<String> {
     Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
 }
 
-/// No program can set a creation time, so it identifies a file. Some file systems renumber their inodes at each mount.
+/// The creation time is enough, because Linux can't copy it. Inode numbers may change on a remount, so we ignore them.
 pub(crate) fn birth_stamp(created_ns: u64, _inode: u64) -> u64 {
     created_ns
 }

@@ -114,7 +114,7 @@ pub(crate) fn boot_id() -> Option<String> {
     Some(CStr::from_bytes_with_nul(&uuid).ok()?.to_str().ok()?.to_owned())
 }
 
-/// The Finder and `cp -c` copy a file's creation time. But APFS never changes or reuses an inode number.
+/// The Finder and `cp -c` preserve the creation time, so we mix in the inode number, which is stable on APFS.
 pub(crate) fn birth_stamp(created_ns: u64, inode: u64) -> u64 {
     created_ns ^ inode
 }

@@ -1,4 +1,4 @@
-//! In a batch, each item succeeds or fails alone, and its error has its position in the request.
+//! Per-item errors for batch requests. Items fail independently, and each error carries the index of its item.
 
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
@@ -6,10 +6,10 @@ use z4_service::refused;
 use z4_tasks::outcome::CommandRefusal;
 use z4_types::Failure;
 
-/// The errors of a batch, while its valid items are on their way.
+/// Holds the validation errors of a batch until the shard has answered for the valid items.
 #[derive(Debug)]
 pub(crate) struct BatchErrors {
-    /// The position of each valid item in the request.
+    /// For each valid item, its index in the original request.
     pub(crate) positions: Vec<usize>,
     errors: Vec<v1::ItemError>,
 }
@@ -19,7 +19,7 @@ impl BatchErrors {
         Self { positions: Vec::with_capacity(items), errors: Vec::new() }
     }
 
-    /// Records that the item at `position` is invalid.
+    /// Records a validation error for the item at `position`.
     pub(crate) fn add(&mut self, position: usize, failure: &Failure) {
         self.errors.push(failure.to_item(position));
     }
@@ -41,7 +41,7 @@ impl BatchErrors {
         (valid, errors)
     }
 
-    /// Returns all errors, given the answers to the valid items.
+    /// Merges the validation errors with the refusals in `answers`, in request order.
     pub(crate) fn with_refusals<T>(mut self, answers: &[Result<T, CommandRefusal>]) -> Vec<v1::ItemError> {
         let error = |(answer, at): (&Result<T, CommandRefusal>, usize)| {
             Some(refused(answer.as_ref().err()?).to_item(at))
