@@ -48,18 +48,19 @@ def test_a_poison_task_with_one_attempt_crashes_only_once(
 
 def test_a_forked_worker_and_an_idle_client_outlive_a_frozen_leader(cluster: List[Server], tmp_path: Path) -> None:
     with Client(cluster[0].address) as client:
-        id = client.push("q", "gate", max_attempts=1)
+        id = client.push("q", "gate_after_discovery 3", max_attempts=1)
         until(lambda: client.get(id) and client._cluster.endpoints.count() == 3, "all hosts known")
         client.queue_counts("q")
         leader = next(server for server in cluster if server.address == client._cluster.endpoints.address("q"))
     with Workers(tmp_path, "q") as workers, Client(leader.address, timeout=WITHIN) as idle:
         workers.start(leader.address, "forked")
-        until(workers.begun, "the task begun")
-        idle.get(id)
+        until(lambda: workers.log("discovered"), "the task begun, and all hosts known to the worker")
+        until(lambda: idle.get(id) and idle._cluster.endpoints.count() == 3, "all hosts known to the idle client")
         leader.process.send_signal(signal.SIGSTOP)
         frozen_at = time.monotonic()
         assert idle.get(id).state == "leased"
-        until(lambda: [each.held for each in idle.consumers("q")] == [1], "the worker at the new leader")
+        # The new leader lists the holder of a lease even if it is not connected.
+        until(lambda: [each.held for each in idle.consumers("q") if each.connected_at] == [1], "the worker back")
         print(f"both clients have left the frozen host after {time.monotonic() - frozen_at:.1f} s")
         workers.open_gate()
         until(lambda: not states(idle, "q"), "the task done")

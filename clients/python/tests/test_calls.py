@@ -194,6 +194,29 @@ def test_addresses_are_completed_or_refused() -> None:
             parse(bad)
 
 
+def test_a_discovery_that_is_interrupted_is_repeated_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    endpoints = Endpoints(["a:1"])
+    steps = attempts(endpoints, Call(CREATE, None, lambda _: None), HOUR)
+    next(steps)
+    assert steps.send(DONE).method is INFO
+    steps.close()
+
+    monkeypatch.setattr("z4._endpoints.time", SimpleNamespace(monotonic=lambda: 1_003))
+    play([DONE], Effect.READS, endpoints)
+    assert endpoints.knows("c:1")
+
+
+def test_a_forked_child_repeats_a_discovery_only_if_its_parent_had_not_finished_it() -> None:
+    endpoints = Endpoints(["a:1"])
+    assert endpoints.look_around()
+    endpoints.forked()
+    play([DONE], Effect.READS, endpoints)
+    assert endpoints.knows("c:1")
+
+    endpoints.forked()
+    assert not endpoints.look_around()
+
+
 def test_hosts_are_learned_and_take_over() -> None:
     endpoints = Endpoints(["a:1"])
     endpoints.learn(["a:1", "b:1", "not an address", ""])

@@ -47,6 +47,14 @@ def gate(_: z4.Task) -> None:
         time.sleep(0.02)
 
 
+def gate_after_discovery(task: z4.Task, hosts: str) -> None:
+    """Logs when the worker knows all hosts. It asks for them in the background, so a task can begin earlier."""
+    while client._cluster.endpoints.count() < int(hosts):
+        time.sleep(0.02)
+    note("discovered", task)
+    gate(task)
+
+
 def push(task: z4.Task) -> str:
     """Uses the client that the worker has made, perhaps in a child."""
     return client.push(f"{QUEUE}/children", task.id)

@@ -45,7 +45,7 @@ class Workers:
         return self._started[-1]
 
     def log(self, what: str) -> List[Tuple[str, int]]:
-        """Returns the task and the process of each `begin`, `end` or `child` so far."""
+        """Returns the task and the process of each `begin`, `end`, `child` or `discovered` so far."""
         path = self._folder / "log"
         lines = [line.split() for line in path.read_text().split("\n")[:-1]] if path.exists() else []
         return [(id, int(process)) for said, id, process in lines if said == what]

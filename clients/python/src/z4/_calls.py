@@ -241,10 +241,5 @@ def learn(endpoints: Endpoints, queue: str, address: str, error: Error) -> bool:
 def look_around(endpoints: Endpoints, address: str) -> Steps[None]:
     """Asks a host for the addresses of all hosts. If it does not answer, we ask again another time."""
     answer = yield Send(address, INFO, admin_pb2.InfoRequest(addresses_only=True), LOOK_TIMEOUT)
-    if isinstance(answer, Error):
-        endpoints.look_soon()
-        return
-    addresses = [member.service_address for member in answer.members]
-    endpoints.learn(filter(None, addresses))
-    if not all(addresses):
-        endpoints.look_soon()
+    if not isinstance(answer, Error):
+        endpoints.learn([member.service_address for member in answer.members])

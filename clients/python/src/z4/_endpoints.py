@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import Any, Dict, Iterable, List, Optional, Set, Tuple
+from typing import Any, Dict, Iterable, List, Optional, Sequence, Set, Tuple
 
 from z4._target import parse
 from z4.errors import FixRequest
@@ -32,7 +32,7 @@ LEFT_ALONE = 30.0
 LOOK_EVERY = 60.0
 """How often we ask the cluster for its hosts, in seconds."""
 LOOK_AGAIN = 2.0
-"""How soon we ask after a failure, in seconds."""
+"""How soon we ask after a failure, or if the answer was missing or incomplete, in seconds."""
 
 
 class _Address:
@@ -57,15 +57,19 @@ class Endpoints:
         #: The addresses that have answered since the last failure of any. Hosts often fail together.
         self._answering: Set[str] = set()
         self._look_at = 0.0
+        #: Whether we have asked for the hosts and have no answer yet.
+        self._is_looking = False
         #: The metadata for each call. It is empty until we have met a cluster.
         self.metadata: Tuple[Tuple[str, str], ...] = ()
         #: Whether another cluster may answer the next call. Reading the metadata of every answer would take too long.
         self.is_unsure = True
 
     def forked(self) -> None:
-        """Replaces the lock in a child, because another thread of the parent may have held it."""
+        """Forgets what the parent's threads were doing: one may have held the lock, or been asking for the hosts."""
         self._lock = threading.Lock()
         self._answering = set()
+        if self._is_looking:
+            self._look_at = 0.0
 
     def met(self, *metadata: Any) -> None:
         """Remembers the cluster that the metadata of an answer names, if it is the first or its successor."""
@@ -156,18 +160,16 @@ class Endpoints:
             now = time.monotonic()
             due = self._look_at <= now
             if due:
-                self._look_at = now + LOOK_EVERY
+                # Only an answer earns the long pause, because the caller may be cancelled or interrupted.
+                self._look_at, self._is_looking = now + LOOK_AGAIN, True
             return due
 
-    def look_soon(self) -> None:
-        """Asks for the hosts again in a moment, because the last answer was missing or not complete."""
+    def learn(self, addresses: Sequence[str]) -> None:
+        """Replaces the announced addresses, but keeps the one in use. A host that is starting has an empty one."""
         with self._lock:
-            self._look_at = min(self._look_at, time.monotonic() + LOOK_AGAIN)
-
-    def learn(self, addresses: Iterable[str]) -> None:
-        """Replaces the announced addresses by these. The one that is in use stays, because it works."""
-        with self._lock:
-            kept = [self._add(address) for address in addresses]
+            self._look_at = time.monotonic() + (LOOK_EVERY if all(addresses) else LOOK_AGAIN)
+            self._is_looking = False
+            kept = [self._add(address) for address in addresses if address]
             self._list = [each for each in self._list if each.given or each is self._current or each in kept]
 
     def _usable(self, address: _Address) -> bool:

@@ -238,10 +238,8 @@ class Worker:
             with contextlib.suppress(ValueError):  # The worker has ended, and closed the channel.
                 self._cluster.run(look_around(endpoints, stream.address))
 
-        try:
+        with contextlib.suppress(RuntimeError):  # The system has no more threads. We will try again soon.
             threading.Thread(target=ask, name="z4-call", daemon=True).start()
-        except RuntimeError:
-            endpoints.look_soon()
 
     def _post_news(self, stream: Stream, news: News) -> None:
         self.post(self._link.heard, stream, news, time.monotonic())
