@@ -1,10 +1,12 @@
 """The shared dictionary, through a real server."""
 
 import math
+import subprocess
+import sys
 from typing import Any, Iterator, List
 
 import pytest
-from servers import Server
+from servers import WITHIN, Server
 
 from z4 import DistributedDict, FixRequest
 from z4._calls import INFO
@@ -161,3 +163,28 @@ def test_unknown_ways_to_refresh_are_refused() -> None:
 
 def test_it_can_be_imported_from_the_client_module() -> None:
     assert Imported is DistributedDict
+
+
+FORK_DURING_WRITE = """
+import os, signal, sys, threading, z4
+
+d = z4.DistributedDict(sys.argv[1], name="forked", refresh="on_request")
+d["a"] = 1
+assert d["a"] == 1
+
+# The cluster has stored the value, but the thread has not updated the local copy yet.
+stored, call = threading.Event(), d._cluster.call
+d._cluster.call = lambda request: (call(request), stored.set(), threading.Event().wait())
+threading.Thread(target=d.__setitem__, args=("a", 2), daemon=True).start()
+stored.wait()
+d._cluster.call = call
+if child := os.fork():
+    os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+
+signal.alarm(60)
+os._exit(d["a"] != 2)
+"""
+
+
+def test_a_child_can_read_if_it_was_forked_during_a_write(server: Server) -> None:
+    subprocess.run([sys.executable, "-c", FORK_DURING_WRITE, server.address], timeout=WITHIN, check=True)

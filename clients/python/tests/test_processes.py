@@ -187,3 +187,39 @@ def test_a_worker_goes_on_if_threads_cannot_be_started(
     monkeypatch.setattr(threading.Thread, "start", start_some)
     with consuming(server.address, "threads", queue, lambda _: None):
         until(lambda: not left(client, queue), "all tasks done")
+
+
+SLOW_IMPORT = """
+import importlib.util, os, signal, sys, threading, z4
+
+address, module = sys.argv[1:]
+client = z4.Client(address)
+client._cluster._channels.avoids_grpc = module == "z4._http2"
+importing, forked = threading.Event(), threading.Event()
+os.register_at_fork(after_in_parent=forked.set)
+
+class SlowFinder:
+    def find_spec(self, name, *_):
+        if name == module:
+            sys.meta_path.remove(self)
+            spec = importlib.util.find_spec(name)
+            execute = spec.loader.exec_module
+            # The wait times out if the fork is held back until the import has finished.
+            spec.loader.exec_module = lambda module: (importing.set(), forked.wait(0.5), execute(module))
+            return spec
+
+sys.meta_path.insert(0, SlowFinder())
+threading.Thread(target=client.push, args=("first-call", "parent"), daemon=True).start()
+assert importing.wait(60), "the module is no longer imported by the first call"
+if child := os.fork():
+    os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+
+signal.alarm(60)
+client.push("first-call", "child")
+os._exit(0)
+"""
+
+
+@pytest.mark.parametrize("module", ["grpc._channel", "z4._http2"])
+def test_a_child_works_if_it_was_forked_during_the_first_call_of_another_thread(server: Server, module: str) -> None:
+    subprocess.run([sys.executable, "-c", SLOW_IMPORT, server.address, module], timeout=WITHIN, check=True)

@@ -291,6 +291,7 @@ def _has_name(address: str) -> bool:
 
 
 def _without_grpc(address: str, tls: Optional[ssl.SSLContext] = None, name: str = "") -> Any:
-    from z4 import _http2  # noqa: PLC0415 (most programs never need it, and it imports this module)
+    with forking.postponed():
+        from z4 import _http2  # noqa: PLC0415 (most programs never need it, and it imports this module)
 
     return _http2.Channel(address, tls, name)

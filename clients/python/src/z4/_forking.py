@@ -13,11 +13,13 @@ from __future__ import annotations
 
 import _socket
 import contextlib
+import encodings.idna  # noqa: F401 (the first `getaddrinfo` would import it, perhaps during a fork)
 import os
 import socket
 import stat
 import sys
-from typing import Any, Callable, List, NoReturn, Optional, Set, Tuple
+import threading
+from typing import Any, Callable, ContextManager, List, NoReturn, Optional, Set, Tuple
 
 import grpc
 
@@ -33,6 +35,8 @@ _is_grpc_unusable = False
 #: The IP addresses and ports to which consumers have connected.
 _peers: Set[Tuple[str, int]] = set()
 _kept: List[Any] = []
+#: Held during a fork. It is reentrant because a signal handler may make a call, or fork.
+_fork_lock = threading.RLock()
 
 
 def in_child(function: Callable[[], None]) -> Callable[[], None]:
@@ -42,18 +46,28 @@ def in_child(function: Callable[[], None]) -> Callable[[], None]:
     return function
 
 
+def postponed() -> ContextManager[Any]:
+    """Makes forks wait for a `with` block. Use it for lazy imports, because a child would hang on an unfinished one."""
+    return _fork_lock
+
+
 def use_grpc() -> bool:
     """Returns whether gRPC works in this process. If so, notes that it will not work in children."""
     global _has_used_grpc  # noqa: PLW0603
     # gevent runs all its threads in one, and a call of gRPC would block that.
     if _is_grpc_unusable or green.is_active():
         return False
-    if not _has_used_grpc and FORK_SUPPORT not in os.environ:
-        # gRPC reads this once, for its first channel. Programs that we start later should not inherit it.
-        os.environ[FORK_SUPPORT] = "0"
-        grpc.insecure_channel("localhost:1").close()
-        os.environ.pop(FORK_SUPPORT, None)
-    _has_used_grpc = True
+    if _has_used_grpc:
+        return True
+
+    # A child must never inherit a gRPC that is only half started.
+    with postponed():
+        if not _has_used_grpc and FORK_SUPPORT not in os.environ:
+            # gRPC reads this once, for its first channel. Programs that we start later should not inherit it.
+            os.environ[FORK_SUPPORT] = "0"
+            grpc.insecure_channel("localhost:1").close()
+            os.environ.pop(FORK_SUPPORT, None)
+        _has_used_grpc = True
     return True
 
 
@@ -97,10 +111,16 @@ def end_child(error: Optional[BaseException]) -> NoReturn:
         os._exit(code)
 
 
+if hasattr(os, "register_at_fork"):
+    # Each child has a new lock, so the name must be looked up at each fork.
+    os.register_at_fork(before=lambda: _fork_lock.acquire(), after_in_parent=lambda: _fork_lock.release())  # noqa: PLW0108
+
+
 @in_child
 def _forked() -> None:
-    global depth, _is_grpc_unusable  # noqa: PLW0603
+    global depth, _fork_lock, _is_grpc_unusable  # noqa: PLW0603
     depth += 1
+    _fork_lock = threading.RLock()
     _is_grpc_unusable = _has_used_grpc
     if _peers:
         # With a default timeout, a look at a socket would make it non-blocking, also in the parent.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import threading
 import time
+import weakref
 from contextlib import nullcontext
 from typing import (
     Any,
-    ContextManager,
     Dict,
     ItemsView,
     Iterable,
@@ -22,6 +22,7 @@ from typing import (
 )
 from urllib.parse import quote
 
+from z4 import _forking as forking
 from z4 import wire_pb2 as wire
 from z4._calls import Call, Effect, Method
 from z4._cluster import Cluster
@@ -106,12 +107,14 @@ class DistributedDict(MutableMapping[str, Value]):
         self._refresh = refresh
         self._every = every
         # It protects the local copy. Without one, threads need not wait for each other.
-        self._lock: ContextManager[Any] = nullcontext() if refresh == "always" else threading.RLock()
+        self._lock: Any = nullcontext() if refresh == "always" else threading.RLock()
         #: The local copy: values as they are stored, by key. None if there is none.
         self._copied: Optional[Dict[str, bytes]] = None
         self._copied_at = 0.0
         self._clock = time.monotonic
         self._reads = 0
+        if refresh != "always":
+            _with_copies[id(self)] = self
 
     def close(self) -> None:
         """Closes the connections."""
@@ -334,3 +337,16 @@ def _in_brackets(hosts: str) -> str:
         return hosts
     each = map(str.strip, hosts.split(","))
     return ",".join(f"[{host}]" if host.count(":") > 1 and "[" not in host else host for host in each)
+
+
+_with_copies: weakref.WeakValueDictionary[int, DistributedDict] = weakref.WeakValueDictionary()
+"""The dictionaries that have a local copy, by `id`, because a mapping cannot be hashed."""
+
+
+@forking.in_child
+def _forked() -> None:
+    for each in _with_copies.values():
+        # A thread that held the lock is gone, and may have stored a value without updating the copy.
+        if not each._lock.acquire(blocking=False):
+            each._copied = None
+        each._lock = threading.RLock()
