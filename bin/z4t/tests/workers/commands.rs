@@ -54,9 +54,9 @@ async fn a_low_limit_for_open_files_is_raised_or_reported_before_any_task_is_tak
     let cluster = Cluster::start(1).await;
     let ids = cluster.push_all(QUEUE, (0..40).map(|_| once("fine"))).await;
     let succeeds_after = |ulimit: &str| {
-        let mut shell = Command::new("sh");
+        let mut shell = Command::new("bash");
         shell.args(["-c", &format!(r#"{ulimit}; exec "$0" "$@""#), env!("CARGO_BIN_EXE_z4t")]);
-        let wait_for_all = "echo >> begun; until [ $(wc -l < begun) -ge 40 ]; do sleep 0.2; done";
+        let wait_for_all = "echo >> begun; until [ $(($(wc -l < begun) % 40)) = 0 ]; do sleep 0.2; done";
         let mut worker = cluster.worker_from(shell, "jobs --parallel 40 --count 40", wait_for_all);
         worker.wait().expect("ends").success()
     };
@@ -64,6 +64,10 @@ async fn a_low_limit_for_open_files_is_raised_or_reported_before_any_task_is_tak
     assert!(!succeeds_after("ulimit -n 80"));
     assert_eq!(cluster.client.get(ids[0]).await.expect("kept").deliveries, 0);
     assert!(succeeds_after("ulimit -Sn 80"));
+
+    // This limit would be enough, but most of it is taken by inherited descriptors.
+    cluster.push_all(QUEUE, (0..40).map(|_| once("fine"))).await;
+    assert!(succeeds_after(r#"ulimit -Sn 224; for fd in {10..199}; do eval "exec $fd</dev/null"; done"#));
 }
 
 #[tokio::test]
