@@ -302,6 +302,8 @@ impl EventStream {
             Err(_) => return Err(failed(deadline(&address, silence, Idempotency::Always))),
         };
         self.client.endpoints().leads(RouteKey::Queue(&self.wish.queue), &message.forwarded_to);
+        // Hosts can join while the stream is open, and we need them if this one fails.
+        self.client.look_around();
         let batch = EventBatch::new(message.events, message.resume_token, false).map_err(failed)?;
         self.wish.from = EventsFrom::Token(batch.resume_token.clone());
         self.began = true;

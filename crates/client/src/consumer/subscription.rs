@@ -50,6 +50,8 @@ const DENIED_PAUSE: Duration = Duration::from_secs(60);
 const SPREAD_STEP_MS: u64 = 3_000;
 const SPREAD_MS_MAX: u64 = 10_000;
 const WARN_EVERY: Duration = Duration::from_secs(60);
+/// How often we check whether host discovery is due. The check takes a lock, so a busy worker skips it in between.
+const DISCOVERY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type Settling = Pin<Box<dyn Future<Output = Result<Vec<Result<(), Error>>, Error>> + Send>>;
 
@@ -80,6 +82,7 @@ pub(super) struct Subscription {
     warn: fn(&str),
     /// The earliest time at which we warn about refused settlements again.
     warn_at: Instant,
+    discovery_check_at: Instant,
 }
 
 impl Subscription {
@@ -105,6 +108,7 @@ impl Subscription {
             outbox: Outbox::default(),
             warn: rules.warn,
             warn_at: Instant::now(),
+            discovery_check_at: Instant::now(),
         }
     }
 
@@ -161,6 +165,11 @@ impl Subscription {
                 let room = (!self.leaving).then(|| bytes_max - self.leases.bytes());
                 if link.send(&mut self.outbox, room, now).is_err() {
                     self.paused_until = now + QUEUE_FULL_PAUSE;
+                }
+                // Hosts can join while the stream is open. Even an idle worker gets here, for each keep-alive.
+                if self.discovery_check_at <= now {
+                    self.discovery_check_at = now + DISCOVERY_CHECK_INTERVAL;
+                    self.client.look_around_over(Some(link.channel.clone()));
                 }
             }
             Some(_) => {}

@@ -83,7 +83,11 @@ impl KeyWatch {
                 }
                 Err(_) => Err(deadline(&self.address, SILENCE_MAX, Idempotency::Always)),
             };
-            let Err(error) = taken else { return taken };
+            let Err(error) = taken else {
+                // Hosts can join while the stream is open, and we need them if this one fails.
+                self.client.look_around();
+                return taken;
+            };
             self.stream = None;
             if !error.is_retryable() || Instant::now() >= until {
                 return Err(round.most_telling(error));

@@ -1,6 +1,7 @@
 //! Three hosts, mostly in simulated time: each accepts any call, and clients continue when a leader dies.
 
 mod consumers;
+mod discovery;
 mod draining;
 mod embedded;
 mod events;
