@@ -20,6 +20,9 @@ from celery_site import Site
 from hosts import Hosts
 from servers import WITHIN, Server, until
 
+import z4
+from z4.celery._store import Store, Watch, below
+
 OUTAGE_SECONDS = float(os.environ.get("OUTAGE_SECONDS", "0"))
 
 
@@ -162,6 +165,18 @@ def test_a_task_that_ends_its_thread_frees_its_slot(site: Site) -> None:
     site.start("-P", "threads", "-c", "1")
     site.send("leave")
     assert site.send("add", 1).get(WITHIN) == 1
+
+
+def test_an_idle_watch_keeps_discovering_hosts(server: Server) -> None:
+    with z4.Client(server.address) as client:
+        endpoints = client._cluster.endpoints
+        # The empty address makes this answer incomplete, so the next discovery is due in seconds, not in a minute.
+        endpoints.learn(["127.0.0.1:1", ""])
+        watch = Watch(Store(client), [below(b"idle/")], 0, print)
+        try:
+            until(lambda: not endpoints.knows("127.0.0.1:1"), "the removed host forgotten")
+        finally:
+            watch.stop()
 
 
 def test_a_sender_whose_alarm_rings_leaves_a_frozen_host(server: Server, site: Site) -> None:

@@ -18,7 +18,7 @@ import grpc
 from celery.exceptions import SoftTimeLimitExceeded
 
 from z4 import wire_pb2 as wire
-from z4._calls import Backoff, Call, Effect, Method, attempts, learn, reach
+from z4._calls import Backoff, Call, Effect, Method, attempts, learn, look_around, reach
 from z4._outages import outlast
 from z4._target import SCHEME, Target, resolve
 from z4.celery import _process as process
@@ -311,13 +311,19 @@ class Watch:
                 for event in reply.events:
                     self._next[reply.watch_id - 1] = event.kv.mod_revision + 1
                     self._report(event.kv)
+
+                # Hosts can join while the stream is open. Progress reports get us here even if no key changes.
+                if self._cluster.endpoints.look_around():
+                    self._cluster.run(look_around(self._cluster.endpoints, address))
         finally:
             stream.cancel()
 
     def _requests(self) -> List[wire.WatchRequest]:
         only_puts = [wire.WatchCreateRequest.NODELETE]
         creates = (
-            wire.WatchCreateRequest(key=key, range_end=end, start_revision=start, filters=only_puts, watch_id=id)
+            wire.WatchCreateRequest(
+                key=key, range_end=end, start_revision=start, progress_notify=True, filters=only_puts, watch_id=id
+            )
             for id, ((key, end), start) in enumerate(zip(self._spans, self._next), 1)
         )
         return [wire.WatchRequest(create_request=create) for create in creates]
