@@ -18,6 +18,7 @@ import threading
 import time
 from typing import Any, Dict, Iterable, List, Optional, Sequence, Set, Tuple
 
+from z4._shared_addresses import SharedAddresses
 from z4._target import parse
 from z4.errors import FixRequest
 
@@ -54,6 +55,7 @@ class Endpoints:
             raise FixRequest("no address was given; give at least one host:port", "FIELD_MISSING")
         self._current = self._list[0]
         self._leaders: Dict[str, str] = {}
+        self._shared = SharedAddresses()
         #: The addresses that have answered since the last failure of any. Hosts often fail together.
         self._answering: Set[str] = set()
         self._look_at = 0.0
@@ -126,6 +128,9 @@ class Endpoints:
             self._answering.clear()
             self._leaders = {queue: leader for queue, leader in self._leaders.items() if leader != address}
             self._look_at = min(self._look_at, now + LOOK_AGAIN)
+            for discovered in self._shared.read():
+                self._add(discovered)
+
             found = self._find(address)
             # The next host may name a full one as the leader, and we must not come back for that.
             if found and (is_full or not (found.given or may_return)):
@@ -171,6 +176,7 @@ class Endpoints:
             self._is_looking = False
             kept = [self._add(address) for address in addresses if address]
             self._list = [each for each in self._list if each.given or each is self._current or each in kept]
+            self._shared.write(each.text for each in kept if each)
 
     def _usable(self, address: _Address) -> bool:
         return max(address.alone_until, address.silent_until) <= time.monotonic()
