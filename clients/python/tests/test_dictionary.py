@@ -188,3 +188,25 @@ os._exit(d["a"] != 2)
 
 def test_a_child_can_read_if_it_was_forked_during_a_write(server: Server) -> None:
     subprocess.run([sys.executable, "-c", FORK_DURING_WRITE, server.address], timeout=WITHIN, check=True)
+
+
+FORK_UNDER_GEVENT = """
+from gevent import monkey
+
+monkey.patch_all()
+import gevent, os, sys, z4
+
+d, ran = z4.DistributedDict(sys.argv[1], name="gevent", refresh="on_request"), []
+d._cluster.call = lambda _: gevent.sleep(600)
+gevent.spawn(d.__setitem__, "a", 1)
+gevent.sleep(0)
+
+gevent.spawn(ran.append, "another greenlet")
+if child := os.fork():
+    os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+os._exit(len(ran))
+"""
+
+
+def test_a_fork_during_a_write_does_not_run_other_greenlets_in_the_child(server: Server) -> None:
+    subprocess.run([sys.executable, "-c", FORK_UNDER_GEVENT, server.address], timeout=WITHIN, check=True)

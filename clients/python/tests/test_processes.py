@@ -189,28 +189,21 @@ def test_a_worker_goes_on_if_threads_cannot_be_started(
         until(lambda: not left(client, queue), "all tasks done")
 
 
-SLOW_IMPORT = """
-import importlib.util, os, signal, sys, threading, z4
+def run_script(script: str, *arguments: str) -> None:
+    subprocess.run([sys.executable, "-c", script, *arguments], timeout=WITHIN, check=True)
 
-address, module = sys.argv[1:]
-client = z4.Client(address)
-client._cluster._channels.avoids_grpc = module == "z4._http2"
-importing, forked = threading.Event(), threading.Event()
-os.register_at_fork(after_in_parent=forked.set)
 
-class SlowFinder:
-    def find_spec(self, name, *_):
-        if name == module:
-            sys.meta_path.remove(self)
-            spec = importlib.util.find_spec(name)
-            execute = spec.loader.exec_module
-            # The wait times out if the fork is held back until the import has finished.
-            spec.loader.exec_module = lambda module: (importing.set(), forked.wait(0.5), execute(module))
-            return spec
+FORK_WHILE_GRPC_STARTS = """
+import grpc, os, signal, sys, threading, z4
 
-sys.meta_path.insert(0, SlowFinder())
+def start_for_ever(*_):
+    starting.set()
+    threading.Event().wait()
+
+client, starting = z4.Client(sys.argv[1]), threading.Event()
+grpc.insecure_channel = start_for_ever
 threading.Thread(target=client.push, args=("first-call", "parent"), daemon=True).start()
-assert importing.wait(60), "the module is no longer imported by the first call"
+starting.wait()
 if child := os.fork():
     os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 
@@ -220,6 +213,41 @@ os._exit(0)
 """
 
 
-@pytest.mark.parametrize("module", ["grpc._channel", "z4._http2"])
-def test_a_child_works_if_it_was_forked_during_the_first_call_of_another_thread(server: Server, module: str) -> None:
-    subprocess.run([sys.executable, "-c", SLOW_IMPORT, server.address, module], timeout=WITHIN, check=True)
+def test_a_child_works_if_it_was_forked_while_another_thread_started_grpc(server: Server) -> None:
+    run_script(FORK_WHILE_GRPC_STARTS, server.address)
+
+
+LAZY_IMPORTS = """
+import os, sys, z4
+
+client, before = z4.Client(sys.argv[1]), set(sys.modules)
+client._cluster._channels.avoids_grpc = True
+client.push("lazy-imports", "x")
+z4._forking.keep_for_ever(client)
+assert set(sys.modules) == before, set(sys.modules) - before
+"""
+
+
+def test_the_code_that_a_child_runs_imports_nothing(server: Server) -> None:
+    """A child hangs on an import that another thread of its parent had begun."""
+    run_script(LAZY_IMPORTS, server.address)
+
+
+LATE_DISCOVERY = """
+import os
+from z4._endpoints import Endpoints
+
+endpoints, (learned, tell) = Endpoints(["a:1"]), os.pipe()
+if child := os.fork():
+    endpoints.learn(["a:1", "b:1"])
+    os.write(tell, b".")
+    os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+
+os.read(learned, 1)
+endpoints.failed("a:1")
+assert endpoints.address() == "b:1"
+"""
+
+
+def test_an_idle_child_moves_to_a_host_that_its_parent_discovered_after_the_fork() -> None:
+    run_script(LATE_DISCOVERY)

@@ -291,7 +291,6 @@ def _has_name(address: str) -> bool:
 
 
 def _without_grpc(address: str, tls: Optional[ssl.SSLContext] = None, name: str = "") -> Any:
-    with forking.postponed():
-        from z4 import _http2  # noqa: PLC0415 (most programs never need it, and it imports this module)
+    from z4 import _http2  # noqa: PLC0415 (it imports this module; `_cluster` has loaded it)
 
     return _http2.Channel(address, tls, name)

@@ -15,6 +15,7 @@ import grpc
 import grpc.aio
 
 from z4 import _forking as forking
+from z4 import _http2  # noqa: F401 (a forked child needs it, and must not be the one to import it)
 from z4._batching import AsyncBatcher, Batcher, may_share
 from z4._calls import ATTEMPT_MIN, INFO, Call, Method, Pause, Probe, Race, Send, Steps, attempts
 from z4._channels import PING_AFTER, Channel, Channels

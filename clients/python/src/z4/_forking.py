@@ -7,23 +7,28 @@ starts threads in the child which work on the parent's calls, and now and then t
 
 The child also gets copies of the parent's sockets. If the parent is killed, they would keep its connections open, and
 the server would wait for a worker that is gone. So the child closes its copies.
+
+A child hangs if it needs a module that another thread was importing during the fork. So we import everything up front.
 """
 
 from __future__ import annotations
 
 import _socket
 import contextlib
-import encodings.idna  # noqa: F401 (the first `getaddrinfo` would import it, perhaps during a fork)
+import encodings.idna  # noqa: F401 (otherwise the first `getaddrinfo` imports it)
 import os
 import socket
 import stat
 import sys
 import threading
-from typing import Any, Callable, ContextManager, List, NoReturn, Optional, Set, Tuple
+from typing import Any, Callable, List, NoReturn, Optional, Set, Tuple
 
 import grpc
 
 from z4 import _green as green
+
+with contextlib.suppress(ImportError):  # Some builds of Python lack it.
+    import ctypes
 
 FORK_SUPPORT = "GRPC_ENABLE_FORK_SUPPORT"
 
@@ -32,11 +37,11 @@ depth = 0
 
 _has_used_grpc = False
 _is_grpc_unusable = False
+#: Makes other threads wait while the first one starts gRPC. A signal handler may reenter it.
+_starting_grpc = threading.RLock()
 #: The IP addresses and ports to which consumers have connected.
 _peers: Set[Tuple[str, int]] = set()
 _kept: List[Any] = []
-#: Held during a fork. It is reentrant because a signal handler may make a call, or fork.
-_fork_lock = threading.RLock()
 
 
 def in_child(function: Callable[[], None]) -> Callable[[], None]:
@@ -46,28 +51,20 @@ def in_child(function: Callable[[], None]) -> Callable[[], None]:
     return function
 
 
-def postponed() -> ContextManager[Any]:
-    """Makes forks wait for a `with` block. Use it for lazy imports, because a child would hang on an unfinished one."""
-    return _fork_lock
-
-
 def use_grpc() -> bool:
     """Returns whether gRPC works in this process. If so, notes that it will not work in children."""
-    global _has_used_grpc  # noqa: PLW0603
+    global _has_used_grpc
     # gevent runs all its threads in one, and a call of gRPC would block that.
     if _is_grpc_unusable or green.is_active():
         return False
-    if _has_used_grpc:
-        return True
-
-    # A child must never inherit a gRPC that is only half started.
-    with postponed():
-        if not _has_used_grpc and FORK_SUPPORT not in os.environ:
+    with _starting_grpc:
+        # Set first, so that a child that is forked now does not touch a half-started gRPC.
+        is_first, _has_used_grpc = not _has_used_grpc, True
+        if is_first and FORK_SUPPORT not in os.environ:
             # gRPC reads this once, for its first channel. Programs that we start later should not inherit it.
             os.environ[FORK_SUPPORT] = "0"
             grpc.insecure_channel("localhost:1").close()
             os.environ.pop(FORK_SUPPORT, None)
-        _has_used_grpc = True
     return True
 
 
@@ -90,9 +87,7 @@ def note_peer(address: str) -> None:
 def keep_for_ever(thing: Any) -> None:
     """Never frees an object of gRPC that a child has inherited, even at its exit: that would call into gRPC."""
     _kept.append(thing)
-    with contextlib.suppress(ImportError, AttributeError):
-        import ctypes  # noqa: PLC0415 (some builds of Python lack it)
-
+    with contextlib.suppress(NameError, AttributeError):
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(thing))
 
 
@@ -111,16 +106,11 @@ def end_child(error: Optional[BaseException]) -> NoReturn:
         os._exit(code)
 
 
-if hasattr(os, "register_at_fork"):
-    # Each child has a new lock, so the name must be looked up at each fork.
-    os.register_at_fork(before=lambda: _fork_lock.acquire(), after_in_parent=lambda: _fork_lock.release())  # noqa: PLW0108
-
-
 @in_child
 def _forked() -> None:
-    global depth, _fork_lock, _is_grpc_unusable  # noqa: PLW0603
+    global depth, _is_grpc_unusable, _starting_grpc  # noqa: PLW0603
     depth += 1
-    _fork_lock = threading.RLock()
+    _starting_grpc = threading.RLock()
     _is_grpc_unusable = _has_used_grpc
     if _peers:
         # With a default timeout, a look at a socket would make it non-blocking, also in the parent.

@@ -37,8 +37,11 @@ IDLE_TIME_MAX = 30.0
 
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError)
 _CODES = {code.value[0]: code for code in grpc.StatusCode}
-# Unlike epoll, these need no descriptor that a child would share.
-_Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
+
+
+def _new_selector() -> selectors.BaseSelector:
+    # Unlike epoll, these need no descriptor that a child would share. gevent may replace them after our import.
+    return getattr(selectors, "PollSelector", selectors.SelectSelector)()
 
 
 class Failure(grpc.RpcError):  # type: ignore[misc]
@@ -243,7 +246,7 @@ class _Connection:
 
         deadline = min(deadline, time.monotonic() + CONNECT_TIMEOUT)
         self._socket = _connect(channel, peer, max(deadline - time.monotonic(), 0.001))
-        self._selector = _Selector()
+        self._selector = _new_selector()
         self._selector.register(self._socket, selectors.EVENT_READ)
         self._is_writing = False
         self._bell: Optional[socket.socket] = None

@@ -14,8 +14,6 @@ import functools
 import sys
 from typing import TYPE_CHECKING, Any, ContextManager, Dict, Iterator, Mapping, Optional, Sequence
 
-from z4 import _forking as forking
-
 if TYPE_CHECKING:
     from z4.tasks import Task
     from z4.v1 import tasks_pb2 as pb
@@ -63,8 +61,7 @@ def _tracer_of(provider: Any) -> Any:
 
 @functools.lru_cache(maxsize=1)
 def _propagator() -> Any:
-    with forking.postponed():
-        from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator  # noqa: PLC0415
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator  # noqa: PLC0415
 
     return TraceContextTextMapPropagator()
 

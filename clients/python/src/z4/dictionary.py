@@ -49,6 +49,22 @@ _GONE: Any = object()
 """Says that another program was faster."""
 
 
+class _CopyLock:
+    """A reentrant lock that can tell whether it is held. Under gevent, trying a lock would run other greenlets."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self.depth = 0
+
+    def __enter__(self) -> None:
+        self._lock.acquire()
+        self.depth += 1
+
+    def __exit__(self, *_: object) -> None:
+        self.depth -= 1
+        self._lock.release()
+
+
 class DistributedDict(MutableMapping[str, Value]):
     """A dictionary in the key-value store of a z4 cluster. All programs that use the same `name` share it.
 
@@ -107,7 +123,7 @@ class DistributedDict(MutableMapping[str, Value]):
         self._refresh = refresh
         self._every = every
         # It protects the local copy. Without one, threads need not wait for each other.
-        self._lock: Any = nullcontext() if refresh == "always" else threading.RLock()
+        self._lock: Any = nullcontext() if refresh == "always" else _CopyLock()
         #: The local copy: values as they are stored, by key. None if there is none.
         self._copied: Optional[Dict[str, bytes]] = None
         self._copied_at = 0.0
@@ -347,6 +363,6 @@ _with_copies: weakref.WeakValueDictionary[int, DistributedDict] = weakref.WeakVa
 def _forked() -> None:
     for each in _with_copies.values():
         # A thread that held the lock is gone, and may have stored a value without updating the copy.
-        if not each._lock.acquire(blocking=False):
+        if each._lock.depth:
             each._copied = None
-        each._lock = threading.RLock()
+        each._lock = _CopyLock()
