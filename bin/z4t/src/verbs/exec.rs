@@ -92,16 +92,16 @@ impl Stdout {
 
 /// Raises the open-file limit if it is too low for `parallel` commands, or fails if it can't. macOS defaults to 256.
 pub(super) fn ensure_open_files_limit(parallel: u64) -> Result<(), Failure> {
-    let needed = FILES_RESERVED + FILES_PER_COMMAND * parallel;
-    let limit_below = |files| open_files_limit().ok().filter(|limit| *limit < files);
     // Our parent may have left many descriptors open.
     let already_open = std::fs::read_dir("/dev/fd").map_or(0, Iterator::count) as u64;
+    let needed = already_open + FILES_RESERVED + FILES_PER_COMMAND * parallel;
+    let too_low = || open_files_limit().ok().filter(|limit| *limit < needed);
 
     // Commands inherit the limit, so only raise it when necessary. If that fails, the check below reports it.
-    if limit_below(needed + already_open).is_some() {
+    if too_low().is_some() {
         drop(raise_open_files_limit());
     }
-    match limit_below(needed) {
+    match too_low() {
         None => Ok(()),
         Some(limit) => Err(Failure::Failed(format!(
             "{parallel} commands need {needed} open files, but the limit is {limit}, so no task was taken. Lower \

@@ -55,19 +55,22 @@ async fn a_low_limit_for_open_files_is_raised_or_reported_before_any_task_is_tak
     let ids = cluster.push_all(QUEUE, (0..40).map(|_| once("fine"))).await;
     let succeeds_after = |ulimit: &str| {
         let mut shell = Command::new("bash");
-        shell.args(["-c", &format!(r#"{ulimit}; exec "$0" "$@""#), env!("CARGO_BIN_EXE_z4t")]);
-        let wait_for_all = "echo >> begun; until [ $(($(wc -l < begun) % 40)) = 0 ]; do sleep 0.2; done";
+        shell.args(["-c", &format!(r#"rm -f begun; {ulimit}; exec "$0" "$@""#), env!("CARGO_BIN_EXE_z4t")]);
+        let wait_for_all = "echo >> begun; until [ $(wc -l < begun) -ge 40 ]; do sleep 0.2; done";
         let mut worker = cluster.worker_from(shell, "jobs --parallel 40 --count 40", wait_for_all);
         worker.wait().expect("ends").success()
     };
 
-    assert!(!succeeds_after("ulimit -n 80"));
-    assert_eq!(cluster.client.get(ids[0]).await.expect("kept").deliveries, 0);
-    assert!(succeeds_after("ulimit -Sn 80"));
+    // A limit of 256 would be enough, but not with these.
+    let inherit = r#"for fd in {10..229}; do eval "exec $fd</dev/null"; done"#;
 
-    // This limit would be enough, but most of it is taken by inherited descriptors.
+    assert!(!succeeds_after("ulimit -n 80"));
+    assert!(!succeeds_after(&format!("ulimit -n 256; {inherit}")));
+    assert_eq!(cluster.client.get(ids[0]).await.expect("kept").deliveries, 0);
+
+    assert!(succeeds_after("ulimit -Sn 80"));
     cluster.push_all(QUEUE, (0..40).map(|_| once("fine"))).await;
-    assert!(succeeds_after(r#"ulimit -Sn 224; for fd in {10..199}; do eval "exec $fd</dev/null"; done"#));
+    assert!(succeeds_after(&format!("ulimit -Sn 256; {inherit}")));
 }
 
 #[tokio::test]
