@@ -77,6 +77,9 @@ impl Sources {
     /// later one.
     pub(super) async fn search(self, client: Client, pause: Duration) -> Result<MatchedQueues, Error> {
         sleep(pause).await;
+        // While no queue matches, there is no subscription to do this.
+        client.look_around();
+
         let mut found = MatchedQueues::new();
         for (source, share) in &self.0 {
             let Some(prefix) = source.strip_suffix('*') else { continue };

@@ -11,7 +11,10 @@ fn notices_a_removed_host(read_stream: impl AsyncFnOnce(Client) + Send + 'static
     simulated_test(|| async {
         let cluster = Cluster::start().await;
         let leader = cluster.leader("mail").await;
-        let (admin, client) = (cluster.client(leader), cluster.client(leader));
+        // Like that of z4t, this client does not discover hosts during ordinary calls.
+        let client =
+            Client::builder([cluster.machines[leader].address()]).fail_fast(true).build().expect("address");
+        let admin = cluster.client(leader);
         admin.create_queue("mail", QueuePatch::new().events_kept(10)).await.expect("created");
 
         let remove_host = async {
@@ -40,5 +43,13 @@ fn an_idle_event_watch_keeps_discovering_hosts() {
     notices_a_removed_host(async |client| {
         let mut watch = client.watch(WatchEvents::new("mail"));
         while watch.next().await.is_ok() {}
+    });
+}
+
+#[test]
+fn a_worker_discovers_hosts_while_no_queue_matches_its_pattern() {
+    notices_a_removed_host(async |client| {
+        let _consumer = client.consumer("nothing/*").run(|_| async { Ok(()) }).expect("consumer");
+        std::future::pending().await
     });
 }
