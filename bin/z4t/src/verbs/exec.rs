@@ -92,10 +92,12 @@ impl Stdout {
 
 /// Raises the open-file limit if it is too low for `parallel` commands, or fails if it can't. macOS defaults to 256.
 pub(super) fn ensure_open_files_limit(parallel: u64) -> Result<(), Failure> {
-    // Our parent may have left many descriptors open.
-    let already_open = std::fs::read_dir("/dev/fd").map_or(0, Iterator::count) as u64;
-    let needed = already_open + FILES_RESERVED + FILES_PER_COMMAND * parallel;
-    let too_low = || open_files_limit().ok().filter(|limit| *limit < needed);
+    // Our parent may have left many descriptors open. Only those below the limit use it up.
+    let open = open_descriptors();
+    let needed = FILES_RESERVED + FILES_PER_COMMAND * parallel;
+    let free_below =
+        |limit: u64| limit.saturating_sub(open.iter().filter(|number| **number < limit).count() as u64);
+    let too_low = || open_files_limit().ok().filter(|limit| free_below(*limit) < needed);
 
     // Commands inherit the limit, so only raise it when necessary. If that fails, the check below reports it.
     if too_low().is_some() {
@@ -104,10 +106,17 @@ pub(super) fn ensure_open_files_limit(parallel: u64) -> Result<(), Failure> {
     match too_low() {
         None => Ok(()),
         Some(limit) => Err(Failure::Failed(format!(
-            "{parallel} commands need {needed} open files, but the limit is {limit}, so no task was taken. Lower \
-             --parallel, or raise the hard limit (ulimit -Hn)"
+            "{parallel} commands need {needed} open files, but only {} of the limit of {limit} are free, so no task \
+             was taken. Lower --parallel, or raise the hard limit (ulimit -Hn)",
+            free_below(limit)
         ))),
     }
+}
+
+/// Returns the numbers of our open file descriptors, or none if the system does not list them.
+fn open_descriptors() -> Vec<u64> {
+    let entries = std::fs::read_dir("/dev/fd").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
 /// State that the running commands share with `consume`.
