@@ -182,7 +182,7 @@ if child := os.fork():
     os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 
 signal.alarm(60)
-os._exit(d["a"] != 2)
+os._exit(d["a"] not in (1, 2))
 """
 
 

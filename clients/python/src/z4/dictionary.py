@@ -8,6 +8,7 @@ import weakref
 from contextlib import nullcontext
 from typing import (
     Any,
+    ContextManager,
     Dict,
     ItemsView,
     Iterable,
@@ -47,22 +48,6 @@ _NOTHING: Any = object()
 """Says that the caller has given no default."""
 _GONE: Any = object()
 """Says that another program was faster."""
-
-
-class _CopyLock:
-    """A reentrant lock that can tell whether it is held. Under gevent, trying a lock would run other greenlets."""
-
-    def __init__(self) -> None:
-        self._lock = threading.RLock()
-        self.depth = 0
-
-    def __enter__(self) -> None:
-        self._lock.acquire()
-        self.depth += 1
-
-    def __exit__(self, *_: object) -> None:
-        self.depth -= 1
-        self._lock.release()
 
 
 class DistributedDict(MutableMapping[str, Value]):
@@ -123,7 +108,7 @@ class DistributedDict(MutableMapping[str, Value]):
         self._refresh = refresh
         self._every = every
         # It protects the local copy. Without one, threads need not wait for each other.
-        self._lock: Any = nullcontext() if refresh == "always" else _CopyLock()
+        self._lock: ContextManager[Any] = nullcontext() if refresh == "always" else threading.RLock()
         #: The local copy: values as they are stored, by key. None if there is none.
         self._copied: Optional[Dict[str, bytes]] = None
         self._copied_at = 0.0
@@ -298,10 +283,13 @@ class DistributedDict(MutableMapping[str, Value]):
 
     def _note(self, key: str, text: Optional[bytes]) -> None:
         """Makes our own change in the local copy, too."""
-        if self._copied is not None:
-            self._copied.pop(key, None)
+        # If a fork or an exception interrupts this, there must be no copy rather than one without the key.
+        copied, self._copied = self._copied, None
+        if copied is not None:
+            copied.pop(key, None)
             if text is not None:
-                self._copied[key] = text
+                copied[key] = text
+        self._copied = copied
 
     def _all(self) -> Dict[str, bytes]:
         """Returns everything, for one read. Gets a new copy if it is time for that."""
@@ -361,8 +349,6 @@ _with_copies: weakref.WeakValueDictionary[int, DistributedDict] = weakref.WeakVa
 
 @forking.in_child
 def _forked() -> None:
+    # Another thread of the parent may have held the lock. Do not try it: under gevent, that runs other greenlets.
     for each in _with_copies.values():
-        # A thread that held the lock is gone, and may have stored a value without updating the copy.
-        if each._lock.depth:
-            each._copied = None
-        each._lock = _CopyLock()
+        each._lock = threading.RLock()
