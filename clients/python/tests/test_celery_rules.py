@@ -21,7 +21,7 @@ from hosts import Hosts
 from servers import WITHIN, Server, until
 
 import z4
-from z4.celery._store import Store, Watch, below
+from z4.celery._store import Store, Watch, below, connect
 
 OUTAGE_SECONDS = float(os.environ.get("OUTAGE_SECONDS", "0"))
 
@@ -177,6 +177,17 @@ def test_an_idle_watch_keeps_discovering_hosts(server: Server) -> None:
             until(lambda: not endpoints.knows("127.0.0.1:1"), "the removed host forgotten")
         finally:
             watch.stop()
+
+
+def test_a_broker_and_a_backend_share_their_hosts_unless_they_have_met_different_clusters() -> None:
+    broker, backend, stranger = (connect("z4://a:1", None, {"timeout": each}).cluster.endpoints for each in (1, 2, 3))
+    stranger.met([("z4-cluster", "other")])
+    broker.met([("z4-cluster", "ours")])
+    broker.learn(["a:1", "b:1"])
+
+    backend.failed("a:1")
+    stranger.failed("a:1")
+    assert (backend.address(), stranger.address()) == ("b:1", "a:1")
 
 
 def test_a_sender_whose_alarm_rings_leaves_a_frozen_host(server: Server, site: Site) -> None:

@@ -239,15 +239,19 @@ from z4._endpoints import Endpoints
 
 endpoints, (learned, tell) = Endpoints(["a:1"]), os.pipe()
 if child := os.fork():
+    endpoints.met([("z4-cluster", "ours")])
     endpoints.learn(["a:1", "b:1"])
+    # An incomplete answer must not take a host away from the child.
+    endpoints.learn(["a:1", ""])
     os.write(tell, b".")
     os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 
 os.read(learned, 1)
+assert (endpoints.address(), endpoints.metadata) == ("a:1", (("z4-cluster", "ours"),))
 endpoints.failed("a:1")
 assert endpoints.address() == "b:1"
 """
 
 
-def test_an_idle_child_moves_to_a_host_that_its_parent_discovered_after_the_fork() -> None:
+def test_an_idle_child_gets_the_cluster_and_the_hosts_that_its_parent_discovered_after_the_fork() -> None:
     run_script(LATE_DISCOVERY)

@@ -55,7 +55,7 @@ class Endpoints:
             raise FixRequest("no address was given; give at least one host:port", "FIELD_MISSING")
         self._current = self._list[0]
         self._leaders: Dict[str, str] = {}
-        self._shared = SharedAddresses()
+        self.shared = SharedAddresses()
         #: The addresses that have answered since the last failure of any. Hosts often fail together.
         self._answering: Set[str] = set()
         self._look_at = 0.0
@@ -84,6 +84,8 @@ class Endpoints:
     def address(self, queue: str = "") -> str:
         """Returns the address to ask about `queue`, or about anything if it is empty."""
         with self._lock:
+            if not self.metadata:
+                self._adopt_shared()
             leader = self._find(self._leaders.get(queue, ""))
             return (leader if leader and self._usable(leader) else self._current).text
 
@@ -128,8 +130,7 @@ class Endpoints:
             self._answering.clear()
             self._leaders = {queue: leader for queue, leader in self._leaders.items() if leader != address}
             self._look_at = min(self._look_at, now + LOOK_AGAIN)
-            for discovered in self._shared.read():
-                self._add(discovered)
+            self._adopt_shared()
 
             found = self._find(address)
             # The next host may name a full one as the leader, and we must not come back for that.
@@ -176,7 +177,30 @@ class Endpoints:
             self._is_looking = False
             kept = [self._add(address) for address in addresses if address]
             self._list = [each for each in self._list if each.given or each is self._current or each in kept]
-            self._shared.write(each.text for each in kept if each)
+
+            # An incomplete answer must not take addresses away from the other processes.
+            is_complete = addresses and all(addresses)
+            earlier = [] if is_complete else self._read_shared()
+            announced = dict.fromkeys([*(each.text for each in kept if each), *earlier])
+            self.shared.write(self._cluster_name(), list(announced)[:ADDRESSES_MAX])
+
+    def _cluster_name(self) -> str:
+        return dict(self.metadata).get(CLUSTER, "")
+
+    def _adopt_shared(self) -> None:
+        for address in self._read_shared():
+            self._add(address)
+
+    def _read_shared(self) -> List[str]:
+        """Returns the addresses that related processes have discovered, unless they have met another cluster.
+
+        If we have not met a cluster yet, or theirs was restored from ours, theirs becomes ours.
+        """
+        theirs, addresses = self.shared.read()
+        ours = self._cluster_name()
+        if theirs and (not ours or theirs == _SUCCESSOR_OF + ours):
+            self.metadata = ((CLUSTER, theirs),)
+        return addresses if theirs == self._cluster_name() else []
 
     def _usable(self, address: _Address) -> bool:
         return max(address.alone_until, address.silent_until) <= time.monotonic()

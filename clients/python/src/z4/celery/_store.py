@@ -20,6 +20,7 @@ from celery.exceptions import SoftTimeLimitExceeded
 from z4 import wire_pb2 as wire
 from z4._calls import Backoff, Call, Effect, Method, attempts, learn, look_around, reach
 from z4._outages import outlast
+from z4._shared_addresses import SharedAddresses
 from z4._target import SCHEME, Target, resolve
 from z4.celery import _process as process
 from z4.client import Client
@@ -227,6 +228,8 @@ def _itself(reply: T) -> T:
 
 
 _stores: Dict[Tuple[Target, float], Store] = {}
+_discovered: Dict[Target, SharedAddresses] = {}
+"""A worker's main process may never use the backend's store, so its children need the hosts that the broker finds."""
 
 
 def connect(url: str, token: Optional[str], options: Mapping[str, Any]) -> Store:
@@ -235,8 +238,14 @@ def connect(url: str, token: Optional[str], options: Mapping[str, Any]) -> Store
     addresses, timeout = [] if url == SCHEME else [url], options.get("timeout", 10)
     login = {name: options.get(name) for name in ("ca_file", "cert_file", "key_file", "token_file")}
     login["token"] = in_url or token or None
-    key = (resolve(addresses, **login), timeout)  # type: ignore[arg-type]
-    return _stores.get(key) or _stores.setdefault(key, Store(Client(*addresses, timeout=timeout, **login)))
+    target = resolve(addresses, **login)  # type: ignore[arg-type]
+    if store := _stores.get((target, timeout)):
+        return store
+
+    store = Store(Client(*addresses, timeout=timeout, **login))
+    endpoints = store.cluster.endpoints
+    endpoints.shared = _discovered.setdefault(target, endpoints.shared)
+    return _stores.setdefault((target, timeout), store)
 
 
 class Missed:
