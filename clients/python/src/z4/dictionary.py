@@ -278,18 +278,16 @@ class DistributedDict(MutableMapping[str, Value]):
         request = wire.TxnRequest(success=[wire.RequestOp(request_put=put) for put in puts])
         with self._lock:
             self._cluster.call(Call(TXN, request, lambda _: None, Effect.WRITES))
-            for key, text in pairs:
-                self._note(key, text)
+            if self._copied is not None:
+                self._copied.update(pairs)
 
     def _note(self, key: str, text: Optional[bytes]) -> None:
         """Makes our own change in the local copy, too."""
-        # If a fork or an exception interrupts this, there must be no copy rather than one without the key.
-        copied, self._copied = self._copied, None
-        if copied is not None:
-            copied.pop(key, None)
-            if text is not None:
-                copied[key] = text
-        self._copied = copied
+        # Each change is a single operation, so that a fork or a signal handler never finds it half done.
+        if self._copied is not None and text is None:
+            self._copied.pop(key, None)
+        elif self._copied is not None and text is not None:
+            self._copied[key] = text
 
     def _all(self) -> Dict[str, bytes]:
         """Returns everything, for one read. Gets a new copy if it is time for that."""
