@@ -217,6 +217,26 @@ def test_a_forked_child_repeats_a_discovery_only_if_its_parent_had_not_finished_
     assert not endpoints.look_around()
 
 
+def test_a_process_that_has_missed_a_restore_learns_of_it_and_still_shares_its_hosts() -> None:
+    idle, busy = Endpoints(["a:1"]), Endpoints(["a:1"])
+    idle.shared = busy.shared
+    idle.met([("z4-cluster", "x")])
+    busy.met([("z4-cluster", "after-x")])
+    busy.learn(["a:1"])
+
+    idle.learn(["a:1", "b:1"])
+    busy.failed("a:1")
+    assert (idle.metadata, busy.address()) == (busy.metadata, "b:1")
+
+
+def test_incomplete_answers_do_not_pile_up_old_addresses() -> None:
+    endpoints = Endpoints(["a:1"])
+    for port in range(1, 100):
+        endpoints.learn([f"b:{port}", ""])
+        endpoints.failed("a:1")
+        assert endpoints.knows(f"b:{port}")
+
+
 def test_hosts_are_learned_and_take_over() -> None:
     endpoints = Endpoints(["a:1"])
     endpoints.learn(["a:1", "b:1", "not an address", ""])

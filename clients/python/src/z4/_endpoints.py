@@ -178,11 +178,11 @@ class Endpoints:
             kept = [self._add(address) for address in addresses if address]
             self._list = [each for each in self._list if each.given or each is self._current or each in kept]
 
-            # An incomplete answer must not take addresses away from the other processes.
-            is_complete = addresses and all(addresses)
-            earlier = [] if is_complete else self._read_shared()
-            announced = dict.fromkeys([*(each.text for each in kept if each), *earlier])
-            self.shared.write(self._cluster_name(), list(announced)[:ADDRESSES_MAX])
+            # An incomplete answer must not take a host away from the other processes, so fill its gaps.
+            announced = [each.text for each in kept if each]
+            earlier = [address for address in self._read_shared() if address not in announced]
+            gaps = addresses.count("") if addresses else len(earlier)
+            self.shared.write(self._cluster_name(), announced + earlier[:gaps])
 
     def _cluster_name(self) -> str:
         return dict(self.metadata).get(CLUSTER, "")
@@ -200,7 +200,7 @@ class Endpoints:
         ours = self._cluster_name()
         if theirs and (not ours or theirs == _SUCCESSOR_OF + ours):
             self.metadata = ((CLUSTER, theirs),)
-        return addresses if theirs == self._cluster_name() else []
+        return addresses if self._cluster_name() in (theirs, _SUCCESSOR_OF + theirs) else []
 
     def _usable(self, address: _Address) -> bool:
         return max(address.alone_until, address.silent_until) <= time.monotonic()
