@@ -168,6 +168,8 @@ class Endpoints:
             if due:
                 # Only an answer earns the long pause, because the caller may be cancelled or interrupted.
                 self._look_at, self._is_looking = now + LOOK_AGAIN, True
+                # An idle client sees no error during a restore, so only this answer can tell it of the successor.
+                self.is_unsure = True
             return due
 
     def learn(self, addresses: Sequence[str]) -> None:
