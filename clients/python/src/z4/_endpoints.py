@@ -166,14 +166,14 @@ class Endpoints:
             now = time.monotonic()
             due = self._look_at <= now
             if due:
-                # Only an answer earns the long pause, because the caller may be cancelled or interrupted.
+                # The caller may be cancelled or interrupted, so retry soon unless `learn` gets an answer.
                 self._look_at, self._is_looking = now + LOOK_AGAIN, True
                 # An idle client sees no error during a restore, so only this answer can tell it of the successor.
                 self.is_unsure = True
             return due
 
     def learn(self, addresses: Sequence[str]) -> None:
-        """Replaces the announced addresses, but keeps the one in use. A host that is starting has an empty one."""
+        """Replaces the announced addresses, but keeps the one in use. A starting host's address is empty."""
         with self._lock:
             self._look_at = time.monotonic() + (LOOK_EVERY if all(addresses) else LOOK_AGAIN)
             self._is_looking = False

@@ -8,7 +8,7 @@ starts threads in the child which work on the parent's calls, and now and then t
 The child also gets copies of the parent's sockets. If the parent is killed, they would keep its connections open, and
 the server would wait for a worker that is gone. So the child closes its copies.
 
-A child hangs if it needs a module that another thread was importing during the fork. So we import everything up front.
+A child hangs if it needs a module that another thread was importing during the fork. So we import ours up front.
 """
 
 from __future__ import annotations
