@@ -60,7 +60,11 @@ impl Queues {
         loop {
             let page = z4.client.list_queue_stats(PAGE, &token).await?;
             found.list.extend(page.queues);
-            found.shards_without_leader = page.shards_without_leader;
+
+            // A shard that has a leader again is still missing from the earlier pages.
+            found.shards_without_leader.extend(page.shards_without_leader);
+            found.shards_without_leader.sort_unstable();
+            found.shards_without_leader.dedup();
             match page.next {
                 Some(next) => token = next,
                 None => return Ok(found),
@@ -102,7 +106,7 @@ async fn print(z4: &Session, queues: &[QueueStatus]) -> Result<(), Failure> {
             Column::name("QUEUE"),
             Column::number("WAITING").always(),
             Column::number("DUE").only_wide(),
-            Column::number("BLOCKED").only_wide(),
+            Column::number("BLOCKED"),
             Column::number("LEASED"),
             Column::number("DEAD"),
             Column::number("FINISHED").spare(),
