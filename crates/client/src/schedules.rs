@@ -175,6 +175,20 @@ impl SchedulePatch {
     }
 }
 
+impl From<v1::Schedule> for SchedulePatch {
+    /// Returns a change that replaces the whole schedule. Fields that are not set get their defaults.
+    fn from(schedule: v1::Schedule) -> Self {
+        Self { schedule, paths: vec!["*".to_owned()], ..Self::default() }
+    }
+}
+
+impl From<SchedulePatch> for v1::Schedule {
+    /// Returns the fields that the change sets.
+    fn from(patch: SchedulePatch) -> Self {
+        patch.schedule
+    }
+}
+
 /// All schedules of a program, for [`Client::declare_schedules`].
 ///
 /// ```
