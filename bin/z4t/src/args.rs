@@ -9,6 +9,7 @@
 
 mod access;
 mod aliases;
+mod apply;
 mod batch;
 mod confirm_options;
 mod connection;
@@ -37,6 +38,7 @@ use crate::output::Format;
 use crate::time::parse_span;
 
 pub(crate) use access::{Audit, QuotaFlags, RoleVerb, Targets, UserCreate, UserVerb};
+pub(crate) use apply::{Apply, Export, parse_pattern};
 pub(crate) use batch::{BatchOpen, BatchVerb};
 pub(crate) use confirm_options::{ConfirmOptions, UndoOptions};
 pub(crate) use connection::{ConnectionFlags, ContextVerb};
@@ -122,6 +124,24 @@ pub(crate) enum Verb {
 Example:
   z4t schedule create shop/reports daily --cron '0 8 * * MON-FRI'")]
     Schedule(ScheduleVerb),
+
+    /// Write the queues, policies, schedules and roles as a file for `z4t apply`
+    #[command(after_help = "\
+Examples:
+  z4t export > z4.toml
+  z4t export --queues 'shop/*' > shop.toml
+
+The file has no secrets and no tasks. To export tasks, use `z4t task export`.")]
+    Export(Export),
+
+    /// Make the queues, policies, schedules and roles match a file, and show the differences
+    #[command(after_help = "\
+Examples:
+  z4t apply -f z4.toml --dry-run
+  z4t apply -f shop.toml --queues 'shop/*' --prune --yes
+
+The file is TOML, as `z4t export` writes it. A setting that the file leaves out is reset. If the file has a mistake, nothing is changed.")]
+    Apply(Apply),
 
     /// Read, change and watch the keys of the key-value store
     #[command(subcommand, after_help = "Example:\n  z4t kv set config/colour blue")]

@@ -22,6 +22,8 @@ pub(crate) enum Failure {
     NotFound(String),
     /// The condition of a change did not hold.
     Conflict(String),
+    /// The user lacks a right, which we have found out before asking the server.
+    Denied(String),
     /// The host is not ready to serve calls, or has not said what became of one.
     NotServing(String),
     /// Nobody reads the output any more, as in `z4t … | head -1`: end quietly.
@@ -39,6 +41,7 @@ impl Failure {
             Self::Usage(_) => 2,
             Self::NotFound(_) => 3,
             Self::Conflict(_) => 4,
+            Self::Denied(_) => 5,
             Self::NotServing(_) => 6,
             Self::Partly(code) => *code,
             Self::Api(error) => code_of(error),
@@ -80,6 +83,7 @@ impl fmt::Display for Failure {
             | Self::Failed(text)
             | Self::NotFound(text)
             | Self::Conflict(text)
+            | Self::Denied(text)
             | Self::NotServing(text) => f.write_str(text),
             Self::Closed => f.write_str("output closed"),
             Self::Partly(_) => f.write_str("some items failed"),

@@ -1,6 +1,7 @@
 //! The commands, one file each. This module only selects the right one.
 
 mod add_peer;
+mod apply;
 mod attention;
 mod backup;
 mod batch;
@@ -130,6 +131,8 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Sql { statement, stale } => sql::run(&z4, &statement, stale).await,
         Verb::User(verb) => user::run(&z4, verb).await,
         Verb::Role(verb) => role::run(&z4, verb).await,
+        Verb::Apply(args) => apply::run(&z4, &args).await,
+        Verb::Export(args) => apply::export(&z4, &args).await,
         Verb::Backup(verb) => backup::run(&z4, verb).await,
         Verb::Restore(restore) => restore::run(&z4, restore).await,
         Verb::Rescue(verb) => rescue::run(&z4, verb).await,

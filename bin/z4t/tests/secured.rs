@@ -3,6 +3,7 @@
 //! Cargo builds only the programs of the package that is tested. So `z4` is expected beside `z4t`, where the tests of
 //! `z4` and `cargo build -p z4` leave it.
 
+mod apply;
 mod released;
 mod step_rights;
 

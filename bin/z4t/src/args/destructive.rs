@@ -20,7 +20,7 @@ const DESTRUCTIVE: &str = "
     host: drain keep remove
     shard: delete salvage voters
     replica: delete
-    : remove-peer restore";
+    : apply remove-peer restore";
 
 /// These add something, or change just the one thing that the command line names. `consume` is a worker.
 const DIRECT: &str = "
@@ -60,7 +60,7 @@ const READING: &str = "
     host: can-stop list
     shard: list show verify
     replica: list
-    : audit bug-report ca completions diagnostic events get health info ping scan sql status version whoami";
+    : audit bug-report ca completions diagnostic events export get health info ping scan sql status version whoami";
 
 fn paths(list: &str) -> impl Iterator<Item = String> {
     let lines = list.lines().filter_map(|line| line.split_once(": "));

@@ -56,6 +56,10 @@ Schedules
   schedule run | history        create a task now; show what happened before
   schedule delete | declare     delete a schedule; replace a whole set
 
+Queues as code
+  export                        write queues, policies, schedules and roles
+  apply -f FILE                 make the cluster match such a file
+
 Key-value store (get, set, delete and scan also work without kv)
   kv get | set | delete KEY     read a key; set it to a value; delete it
   kv scan [PREFIX]              list keys with their values

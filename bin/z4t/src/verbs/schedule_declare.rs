@@ -103,19 +103,23 @@ impl Entry {
             arguments.push(format!("--{}={text}", key.replace('_', "-")));
         }
 
-        let parser = ScheduleFlags::augment_args(clap::Command::new("").no_binary_name(true));
-        let parsed =
-            parser.try_get_matches_from(arguments).and_then(|found| ScheduleFlags::from_arg_matches(&found));
-        let mut flags = parsed.map_err(|error| {
-            let text = error.to_string();
-            let problem = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-            format!("{problem}; the keys are the options of `z4t schedule create`")
-        })?;
-
+        let mut flags = parse_options(&arguments)?;
         flags.meta = self.meta.clone().into_iter().collect();
         let payload = flags.payload.take().map(String::into_bytes);
         Ok(flags.patch(payload))
     }
+}
+
+/// Parses the keys of a file, each written as `--key=value`, as options of `schedule create`.
+pub(super) fn parse_options(arguments: &[String]) -> Result<ScheduleFlags, String> {
+    let parser = ScheduleFlags::augment_args(clap::Command::new("").no_binary_name(true));
+    let parsed =
+        parser.try_get_matches_from(arguments).and_then(|found| ScheduleFlags::from_arg_matches(&found));
+    parsed.map_err(|error| {
+        let text = error.to_string();
+        let problem = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
+        format!("{problem}; the keys are the options of `z4t schedule create`")
+    })
 }
 
 #[cfg(test)]
