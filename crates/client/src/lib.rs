@@ -129,7 +129,7 @@ pub use z4_proto::v1::{
 };
 pub use z4_proto::v1::{AttemptOutcome, EventType, TaskState};
 pub use z4_proto::v1::{
-    AttemptStats, Concern, FailureCount, ForecastPeriod, GetForecastResponse as Forecast,
+    AttemptStats, Concern, FailureCount, FailureVariant, ForecastPeriod, GetForecastResponse as Forecast,
     GetTypeHistoryResponse as TypeHistory, ListFailuresResponse as Failures, ListTypesResponse as TypeList,
     Percentiles, TypeHistoryStep, TypeOrder, TypeSummary,
 };

@@ -57,6 +57,12 @@ impl TaskFields for Task {
     fn cause(&self) -> String {
         String::new()
     }
+    fn variant(&self) -> String {
+        String::new()
+    }
+    fn ended_at(&self) -> Option<Millis> {
+        None
+    }
     fn payload(&self) -> &[u8] {
         &[]
     }

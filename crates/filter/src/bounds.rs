@@ -45,7 +45,7 @@ pub struct ScanWindow {
 /// A set of fields that a filter uses. State, `deliver_at`, `created_at` and id are known as soon as a task is
 /// found; other fields may have to be loaded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct UsedFields(u16);
+pub struct UsedFields(u32);
 
 impl ScanBounds {
     pub(crate) fn of(node: &Node, now: Millis) -> Self {
@@ -138,6 +138,9 @@ impl ScanBounds {
                 };
                 Self::each(|_| range.map(window))
             }
+            FieldPredicate::Time(TimeField::EndedAt, ..) => Self::each(|state| {
+                (state == TaskState::Dead || state.is_finished()).then_some(ScanWindow::ALL)
+            }),
             FieldPredicate::Number(NumberField::Priority, order, value) => {
                 let range = order.range(u64::from(*value), u64::from(u8::MAX));
                 let priority = |number| Priority(u8::try_from(number).expect("a range ends at u8::MAX"));
@@ -218,9 +221,17 @@ impl UsedFields {
     /// waiting task it is also part of the key; so ask [`UsedFields::has`] for it.
     #[must_use]
     pub fn state(self) -> bool {
-        [Field::Deliveries, Field::Failures, Field::Consumer, Field::LastError, Field::Cause]
-            .into_iter()
-            .any(|field| self.has(field))
+        [
+            Field::Deliveries,
+            Field::Failures,
+            Field::Consumer,
+            Field::LastError,
+            Field::Cause,
+            Field::Variant,
+            Field::EndedAt,
+        ]
+        .into_iter()
+        .any(|field| self.has(field))
     }
 
     /// Returns whether the filter uses a field from the body of a task.

@@ -37,6 +37,10 @@ pub enum Field {
     Payload,
     /// The value of any of its labels.
     Label,
+    /// When it finished or died.
+    EndedAt,
+    /// The variant of its last error.
+    Variant,
 }
 
 /// Gives a filter access to a task. Each method is called only if the filter uses that field, so it may load data when
@@ -70,6 +74,10 @@ pub trait TaskFields {
     fn labels(&self) -> impl Iterator<Item = &str>;
     /// Returns the cause of the last failure in hexadecimal digits. Empty if the task has never failed.
     fn cause(&self) -> String;
+    /// Returns the variant of the last error in hexadecimal digits. Empty if the task has never failed.
+    fn variant(&self) -> String;
+    /// Returns when the task finished or died, or `None` if it has done neither.
+    fn ended_at(&self) -> Option<Millis>;
     /// Returns the payload of the task.
     fn payload(&self) -> &[u8];
 
@@ -81,11 +89,12 @@ pub trait TaskFields {
 
 impl Field {
     /// All fields, in the order in which messages list them.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::State,
         Self::Priority,
         Self::DeliverAt,
         Self::CreatedAt,
+        Self::EndedAt,
         Self::Deliveries,
         Self::Failures,
         Self::Key,
@@ -96,6 +105,7 @@ impl Field {
         Self::Id,
         Self::Type,
         Self::Cause,
+        Self::Variant,
         Self::Payload,
         Self::Label,
     ];
@@ -120,6 +130,8 @@ impl Field {
             Self::Cause => "cause",
             Self::Payload => "payload",
             Self::Label => "label",
+            Self::EndedAt => "ended_at",
+            Self::Variant => "variant",
         }
     }
 }

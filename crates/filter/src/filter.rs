@@ -12,7 +12,7 @@ use crate::ParseError;
 use crate::bounds::ScanBounds;
 use crate::field::TaskFields;
 use crate::parse;
-use crate::term::{FieldPredicate, StateName, Term};
+use crate::term::{FieldPredicate, StateName, Term, TimeField};
 
 /// Selects tasks. Its printed form can be parsed again and gives an equal filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,7 +55,8 @@ impl Filter {
         ScanBounds::of(&self.root, self.now)
     }
 
-    /// Returns whether the filter names this state explicitly, as `state = done` or `NOT state != done` do.
+    /// Returns whether the filter names this state explicitly, as `state = done` or `NOT state != done` do. A
+    /// comparison of `ended_at` names all finished states.
     #[must_use]
     pub fn names(&self, state: TaskState) -> bool {
         self.root.names(state)
@@ -88,7 +89,11 @@ impl Node {
 
     fn names(&self, state: TaskState) -> bool {
         match self {
-            Self::Term(term) => !term.negated && term.test == FieldPredicate::State(StateName::Is(state)),
+            Self::Term(Term { negated: true, .. }) => false,
+            Self::Term(Term { test: FieldPredicate::Time(TimeField::EndedAt, ..), .. }) => {
+                state.is_finished()
+            }
+            Self::Term(term) => term.test == FieldPredicate::State(StateName::Is(state)),
             Self::All(nodes) | Self::Any(nodes) => nodes.iter().any(|node| node.names(state)),
         }
     }

@@ -10,7 +10,7 @@
 //! unit     = "NOT" unit  |  "(" list ")"  |  term
 //! term     = field ( "=" | "!=" | "<" | "<=" | ">" | ">=" | ":" ) value
 //! field    = state priority deliver_at created_at deliveries failures key group consumer last_error id
-//!          | type cause payload label
+//!          | ended_at type cause variant payload label
 //!          | metadata.NAME | metadata["any name"]             NAME: letters, digits and _ - . /
 //! value    = a word without spaces and ( ) " ' = < > ! & | , ; \
 //!          | a text in "double" or 'single' quotes with \" \' \\ \* \n \r \t \u{HEX}
@@ -18,7 +18,8 @@
 //! - `state` works with `=` and `!=`. Its values are waiting (due or scheduled), due (its time has come), scheduled
 //!   (its time has not come yet), leased, dead, blocked, done, cancelled and expired.
 //! - `priority` (0–255), `deliveries` and `failures` are whole numbers.
-//! - `deliver_at` and `created_at` are times: RFC 3339, `now`, `now-5m`, `+90m` or `"4 min ago"`.
+//! - `deliver_at`, `created_at` and `ended_at` are times: RFC 3339, `now`, `now-5m`, `+90m` or `"4 min ago"`. Only
+//!   finished and dead tasks have an `ended_at`.
 //! - Texts are compared byte by byte, so case matters. With `=` and `!=`, an unescaped `*` at the beginning or the end
 //!   stands for any text. `:"x"` matches texts that contain x, and `:*` matches texts that are not empty.
 //!   `metadata:NAME` is short for `metadata.NAME:*`.

@@ -152,6 +152,7 @@ impl<'t> Parser<'t> {
             Field::LastError => Some(TextField::LastError),
             Field::Type => Some(TextField::Type),
             Field::Cause => Some(TextField::Cause),
+            Field::Variant => Some(TextField::Variant),
             Field::Payload => Some(TextField::Payload),
             Field::Label => Some(TextField::Label),
             _ => None,
@@ -167,6 +168,7 @@ impl<'t> Parser<'t> {
             Field::Failures => value::number(lexer, NumberField::Failures, order()?, &value)?,
             Field::DeliverAt => value::time(lexer, TimeField::DeliverAt, order()?, &value, now)?,
             Field::CreatedAt => value::time(lexer, TimeField::CreatedAt, order()?, &value, now)?,
+            Field::EndedAt => value::time(lexer, TimeField::EndedAt, order()?, &value, now)?,
             Field::Id => value::id(lexer, order()?, &value)?,
             _ => {
                 let text_field = text_field.expect("all other fields are texts; metadata was handled above");

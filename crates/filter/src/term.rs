@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! - A term is negated only if no opposite operator does the same. [`Term::new`] turns `NOT priority < 5` into
-//!   `priority >= 5`. This would be wrong for metadata: if a task does not have it, neither `<` nor `>=` matches.
+//!   `priority >= 5`. This would be wrong for metadata and `ended_at`: if a task does not have the value, neither `<`
+//!   nor `>=` matches.
 
 use z4_types::{Millis, TYPE_LABEL, TaskId, TaskState};
 
@@ -86,6 +87,7 @@ pub(crate) enum NumberField {
 pub(crate) enum TimeField {
     DeliverAt,
     CreatedAt,
+    EndedAt,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,6 +99,7 @@ pub(crate) enum TextField {
     Metadata(String),
     Type,
     Cause,
+    Variant,
     Payload,
     Label,
 }
@@ -108,11 +111,12 @@ impl Term {
             return Self { negated, test };
         }
         let order = match &mut test {
+            FieldPredicate::Time(TimeField::EndedAt, ..)
+            | FieldPredicate::Text(TextField::Metadata(_) | TextField::Label, _) => None,
             FieldPredicate::Number(_, order, _)
             | FieldPredicate::Time(_, order, _)
-            | FieldPredicate::Id(order, _) => Some(order),
-            FieldPredicate::Text(TextField::Metadata(_) | TextField::Label, _) => None,
-            FieldPredicate::Text(_, TextTest::Compare(order, _)) => Some(order),
+            | FieldPredicate::Id(order, _)
+            | FieldPredicate::Text(_, TextTest::Compare(order, _)) => Some(order),
             FieldPredicate::State(_) | FieldPredicate::IdStart { .. } | FieldPredicate::Text(..) => None,
         };
         match order.and_then(|order| order.opposite().map(|opposite| *order = opposite)) {
@@ -151,6 +155,9 @@ impl FieldPredicate {
             }
             Self::Time(TimeField::DeliverAt, order, value) => order.holds(&task.deliver_at(), value),
             Self::Time(TimeField::CreatedAt, order, value) => order.holds(&task.created_at(), value),
+            Self::Time(TimeField::EndedAt, order, value) => {
+                task.ended_at().is_some_and(|at| order.holds(&at, value))
+            }
             Self::Id(order, value) => order.holds(&task.id(), value),
             Self::IdStart { low, letters } => {
                 let rest = BITS_PER_LETTER * (ID_LETTERS - letters);
@@ -165,6 +172,7 @@ impl FieldPredicate {
                     TextField::Metadata(name) => task.metadata(name),
                     TextField::Type => Some(task.metadata(TYPE_LABEL).unwrap_or_default()),
                     TextField::Cause => return test.holds(&task.cause(), false),
+                    TextField::Variant => return test.holds(&task.variant(), false),
                     TextField::Payload => return test.holds(&String::from_utf8_lossy(task.payload()), false),
                     TextField::Label => return task.labels().any(|value| test.holds(value, true)),
                 };
@@ -275,6 +283,7 @@ impl TimeField {
         match self {
             Self::DeliverAt => Field::DeliverAt,
             Self::CreatedAt => Field::CreatedAt,
+            Self::EndedAt => Field::EndedAt,
         }
     }
 }
@@ -289,6 +298,7 @@ impl TextField {
             Self::Metadata(_) => Field::Metadata,
             Self::Type => Field::Type,
             Self::Cause => Field::Cause,
+            Self::Variant => Field::Variant,
             Self::Payload => Field::Payload,
             Self::Label => Field::Label,
         }

@@ -70,6 +70,12 @@ impl TaskFields for Task {
     fn cause(&self) -> String {
         String::new()
     }
+    fn variant(&self) -> String {
+        String::new()
+    }
+    fn ended_at(&self) -> Option<Millis> {
+        (self.state == TaskState::Dead || self.state.is_finished()).then_some(self.next_try)
+    }
     fn payload(&self) -> &[u8] {
         &[]
     }

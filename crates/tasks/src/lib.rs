@@ -145,7 +145,7 @@ pub use events::event::{EventKind, TaskEvent};
 pub use health::{CommonError, FailingAttempts, FailureRatio, QueueProblems, RecentOutcomes, SkippedRun};
 pub use lifecycle::attempt_info::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt};
 pub use lifecycle::attempts::attempts;
-pub use lifecycle::cause::{CodeLocation, FailureCause};
+pub use lifecycle::cause::{CodeLocation, ErrorVariant, FailureCause};
 pub use lifecycle::lease_owner::LeaseOwner;
 pub use lifecycle::notifications::{RevocationReason, TaskEnd, TaskNotification};
 pub use machine::{TaskMachine, move_state};
@@ -158,11 +158,11 @@ pub use reads::{
     GroupCursor, GroupInfo, GroupPage, HeldGroupCounts, IsolationMode, LeaseInfo, ListFilter, PageToken,
     ParkedBacklog, PendingPage, PendingTask, QueueHoldReason, QueueInfo, QueueSample, ReadEventsResult,
     ResumeToken, ScanPage, ScanPosition, ScannedTask, SetupItem, StoredLease, TaskBody, TaskDetails,
-    TaskInfo, TaskListPage, TaskScan, WaitReason, bodies_coming_due, buckets_with_dependents, by_key,
-    coming_due, dependents, events, explain, explain_queue, export, export_by_id, failures, footprint, get,
-    holder_of, hydrate, is_exported_row, is_open, leases, leases_in, list, list_newest, open_with_key,
-    pending_tasks, queue, queue_numbers, queues, queues_from, queues_in, recent_bytes, result, schedule,
-    schedule_count, schedule_history, schedules, schedules_in, schedules_of_set,
+    TaskInfo, TaskListPage, TaskScan, VariantCount, WaitReason, bodies_coming_due, buckets_with_dependents,
+    by_key, coming_due, dependents, events, explain, explain_queue, export, export_by_id, failures,
+    footprint, get, holder_of, hydrate, is_exported_row, is_open, leases, leases_in, list, list_newest,
+    open_with_key, pending_tasks, queue, queue_numbers, queues, queues_from, queues_in, recent_bytes, result,
+    schedule, schedule_count, schedule_history, schedules, schedules_in, schedules_of_set,
 };
 pub use salvage::{SalvageContext, lost_tasks, salvage};
 pub use schedule::{

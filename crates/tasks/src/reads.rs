@@ -33,7 +33,7 @@ pub use events::{EventFilter, EventPage, EventPosition, EventStart, ReadEventsRe
 pub use explain::{AHEAD_MAX, WaitReason, explain};
 pub use explain_queue::{GROUPS_COUNTED_MAX, HeldGroupCounts, QueueHoldReason, explain_queue};
 pub use export::{ExportedTask, export, export_by_id, is_exported_row};
-pub use failures::{FailureCount, FailureDetails, FailureSummary, failures};
+pub use failures::{FailureCount, FailureDetails, FailureSummary, VariantCount, failures};
 pub use footprint::{footprint, queue_numbers, recent_bytes};
 pub use forecast::{DueForecast, ForecastPeriods, coming_due};
 pub use groups::{GroupCursor, GroupInfo, GroupPage};

@@ -1,7 +1,8 @@
-//! `queue failures QUEUE`: the dead tasks and those that wait for another try, counted by their cause.
+//! `queue failures QUEUE`: the dead tasks and those that wait for another try, counted by their cause. Below a
+//! cause come the variants of its error, if it has several.
 
 use serde_json::json;
-use z4_client::{FailureCount, Failures};
+use z4_client::{FailureCount, FailureVariant, Failures};
 use z4_types::shell::QuotedCommand;
 
 use crate::failure::Failure;
@@ -39,9 +40,22 @@ pub(super) async fn run(z4: &Session, queue: &str) -> Result<(), Failure> {
                 count.cause.as_str().into(),
                 count.example_id.as_str().into(),
                 count.r#type.as_str().into(),
-                if count.error.is_empty() { "(no reason given)" } else { &count.error }.into(),
+                error(&count.error),
                 count.location.as_str().into(),
             ]);
+            for variant in &count.variants {
+                table.row([
+                    Text::bad_unless_zero(variant.dead),
+                    variant.retrying.into(),
+                    Text::default(),
+                    Text::default(),
+                    format!("  variant {}", variant.variant).as_str().into(),
+                    variant.example_id.as_str().into(),
+                    Text::default(),
+                    error(&variant.error),
+                    Text::default(),
+                ]);
+            }
         }
         table.print()?;
         if let Some(first) = failures.first().filter(|first| !first.filter.is_empty()) {
@@ -65,6 +79,10 @@ pub(super) async fn run(z4: &Session, queue: &str) -> Result<(), Failure> {
     Ok(())
 }
 
+fn error(text: &str) -> Text {
+    if text.is_empty() { "(no reason given)" } else { text }.into()
+}
+
 /// Says how to go on with the commonest cause. A narrow table has neither its example nor its place.
 fn advise(queue: &str, first: &FailureCount) {
     if !first.location.is_empty() {
@@ -74,14 +92,26 @@ fn advise(queue: &str, first: &FailureCount) {
     let retry = QuotedCommand::z4t(verb).value(queue).option("filter", &first.filter);
     output::talk(format_args!("to see an example: z4t task get {}", first.example_id));
     output::talk(format_args!("to retry those now: {}", retry.text()));
+    if let Some(variant) = first.variants.first() {
+        let verb = if variant.dead > 0 { "task redrive" } else { "task run" };
+        let retry = QuotedCommand::z4t(verb).value(queue).option("filter", &variant.filter);
+        output::talk(format_args!("to retry only the first variant: {}", retry.text()));
+    }
 }
 
 fn print_json(count: &FailureCount) -> Result<(), Failure> {
     let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let variant = |it: &FailureVariant| {
+        json!({
+            "error": it.error, "dead": it.dead, "retrying": it.retrying, "example_id": it.example_id,
+            "variant": it.variant, "filter": it.filter,
+        })
+    };
     output::json(&json!({
         "error": count.error, "dead": count.dead, "retrying": count.retrying, "example_id": count.example_id,
         "cause": given(&count.cause), "filter": given(&count.filter), "type": given(&count.r#type),
         "first_seen": millis(count.first_seen).map(format_time), "last_seen": millis(count.last_seen).map(format_time),
         "location": given(&count.location), "code": given(&count.code),
+        "variants": Vec::from_iter(count.variants.iter().map(variant)),
     }))
 }

@@ -105,7 +105,7 @@ fn term() -> impl Strategy<Value = String> {
     let state = (prop::sample::select(vec!["=", "!="]), prop::sample::select(states));
     let priority = prop::sample::select(vec![0, 1, 127, 128, 254, 255]);
     let count = (prop::sample::select(vec!["deliveries", "failures"]), order(), 0..4u32);
-    let when = (prop::sample::select(vec!["deliver_at", "created_at"]), order(), time());
+    let when = (prop::sample::select(vec!["deliver_at", "created_at", "ended_at"]), order(), time());
     let begin = (any::<bool>(), time(), 1..=26usize);
     let field = prop_oneof![
         prop::sample::select(vec!["key", "group", "consumer", "last_error", "metadata.a", "metadata['a b']"])
@@ -298,6 +298,12 @@ impl<A: Fn(Field) -> bool> TaskFields for Guarded<A> {
     }
     fn cause(&self) -> String {
         self.read(Field::Cause).cause()
+    }
+    fn variant(&self) -> String {
+        self.read(Field::Variant).variant()
+    }
+    fn ended_at(&self) -> Option<Millis> {
+        self.read(Field::EndedAt).ended_at()
     }
     fn payload(&self) -> &[u8] {
         self.read(Field::Payload).payload()

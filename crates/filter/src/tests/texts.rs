@@ -49,7 +49,8 @@ fn an_error_gives_the_line_number_and_shows_only_that_line() {
     let error = Filter::parse("state = dead\r\n\tAND prio = 1\nAND x = 1", NOW).expect_err("no such field");
     assert_eq!((error.line(), error.column(), error.token()), (2, 6, "prio"));
     let problem = "line 2, column 6: tasks have no field prio; the fields are state, priority, deliver_at, created_at, \
-                   deliveries, failures, key, group, consumer, last_error, metadata, id, type, cause, payload, label";
+                   ended_at, deliveries, failures, key, group, consumer, last_error, metadata, id, type, cause, \
+                   variant, payload, label";
     let shown = format!("{problem}\n   AND prio = 1\n       ^^^^");
     assert_eq!(error.to_string(), shown);
 }

@@ -6,13 +6,13 @@
 //! # Invariants
 //! - The bounds only exclude tasks that the filter would not match: `Filter::bounds`.
 //! # Caveats
-//! - Tasks that have ended are only listed if the filter names their state. So `state = dead OR state = done`
-//!   shows both, but `metadata.a = b` only open tasks.
+//! - Tasks that have ended are only listed if the filter names their state or compares `ended_at`. So
+//!   `state = dead OR state = done` shows both, but `metadata.a = b` only open tasks.
 //! - Only leased tasks have a `consumer`.
 
 use z4_access::{Resource, Verb};
 use z4_filter::{Field, Filter, ParseError, ScanWindow, TaskFields};
-use z4_tasks::{ListFilter, TaskInfo};
+use z4_tasks::{ErrorVariant, ListFilter, TaskInfo};
 use z4_types::{Failure, Millis, Priority, TaskId, TaskState, TaskStates, reason};
 
 use crate::call::CallContext;
@@ -164,6 +164,14 @@ impl TaskFields for Seen<'_> {
         self.0.cause().map(|cause| cause.to_string()).unwrap_or_default()
     }
 
+    fn variant(&self) -> String {
+        self.0.cause().map(|_| ErrorVariant::of(self.last_error()).to_string()).unwrap_or_default()
+    }
+
+    fn ended_at(&self) -> Option<Millis> {
+        self.0.ended_at
+    }
+
     fn payload(&self) -> &[u8] {
         &self.0.payload
     }
@@ -194,7 +202,7 @@ mod tests {
         let check = |text: &str, states: &[TaskState]| {
             assert_eq!(filter(text).states, TaskStates::of(states), "{text}");
         };
-        use TaskState::{Blocked, Dead, Done, Expired, Leased, Waiting};
+        use TaskState::{Blocked, Cancelled, Dead, Done, Expired, Leased, Waiting};
         assert_eq!(filter(""), ListFilter::OPEN);
         check("state = dead", &[Dead]);
         check("state = dead OR state = leased", &[Dead, Leased]);
@@ -204,6 +212,7 @@ mod tests {
         check("state = dead OR state = done", &[Dead, Done]);
         check("(state = dead OR state = done) AND state != done", &[Dead]);
         check("state != done AND priority = 3", &[Waiting, Leased, Blocked, Dead]);
+        check("ended_at >= now", &[Dead, Done, Cancelled, Expired]);
         let tried = |text: &str| (filter(text).tried_from, filter(text).tried_to);
         assert_eq!(tried("state = due"), (Some(Millis(0)), Some(Millis(101))));
         assert_eq!(tried("state = scheduled"), (Some(Millis(101)), Some(Millis::NEVER)));

@@ -246,6 +246,14 @@ impl TaskFields for PendingFields<'_> {
         String::new()
     }
 
+    fn variant(&self) -> String {
+        String::new()
+    }
+
+    fn ended_at(&self) -> Option<Millis> {
+        None
+    }
+
     fn payload(&self) -> &[u8] {
         &self.task.payload
     }

@@ -6,6 +6,9 @@
 //! 2. Otherwise by the text, without what differs from task to task: quoted values, addresses, paths, and words with
 //!    digits. A status code stays, because "HTTP 404" and "HTTP 503" are different problems.
 //!
+//! One line of code can fail in several ways: HTTP 503 is worth a retry, and HTTP 402 is not. So the failures of a
+//! cause are divided further, into variants. A variant depends only on the text of the error, and is never stored.
+//!
 //! # Invariants
 //! - No row depends on this code. The host that receives a failure computes its cause, and the log entry carries it. So
 //!   a release may improve the grouping (ADR-0052).
@@ -32,6 +35,20 @@ const FRAMES_MAX: usize = 8;
 const WORDS_MAX: usize = 24;
 /// A number of up to three digits is kept if it follows one of these words.
 const BEFORE_CODES: [&str; 7] = ["http", "status", "code", "error", "errno", "signal", "exit"];
+/// For a variant, a number from 400 to 599 is also kept if the word before it ends like one of these.
+const BEFORE_HTTP_STATUS: [&str; 11] = [
+    "error",
+    "exception",
+    "code",
+    "status",
+    "response",
+    "answered",
+    "responded",
+    "returned",
+    "got",
+    "with",
+    VALUE,
+];
 /// Stands for one or several values that were taken out.
 const VALUE: &str = "*";
 
@@ -52,7 +69,7 @@ impl FailureCause {
         let class = class_of(error).or_else(|| stack_trace.lines().rev().find_map(class_of));
         let mut parts = match class {
             Some(class) if has_function => vec![class],
-            _ => constant_words(without_traceback(error)),
+            _ => constant_words(without_traceback(error), is_code),
         };
 
         for frame in frames.iter().take(FRAMES_MAX) {
@@ -76,6 +93,26 @@ impl FromStr for FailureCause {
     }
 }
 
+/// Identifies the text of an error, apart from the values that differ from task to task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ErrorVariant(pub u64);
+
+impl ErrorVariant {
+    /// Returns the variant of an error, which may be empty.
+    #[must_use]
+    pub fn of(error: &str) -> Self {
+        // A number that is mistaken for a code only adds a variant, so we can accept more of them than for a cause.
+        let keeps = |before: &str, word: &str| is_code(before, word) || is_http_status(before, word);
+        Self(xxh3_64(constant_words(without_traceback(error), keeps).join("\n").as_bytes()))
+    }
+}
+
+impl fmt::Display for ErrorVariant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
 /// Returns the class of an exception from a line such as "shop.OutOfStock: item 7". JavaScript's plain `Error` is not
 /// one, because programs use it for everything.
 fn class_of(line: &str) -> Option<&str> {
@@ -88,8 +125,9 @@ fn class_of(line: &str) -> Option<&str> {
     (is_name && is_camel_case && class != "Error").then_some(class)
 }
 
-/// Returns the first words of an error, with [`VALUE`] for those that differ from task to task.
-fn constant_words(error: &str) -> Vec<&str> {
+/// Returns the first words of an error, with [`VALUE`] for those that differ from task to task. `keeps` is given
+/// the previous word and a value, and says whether that value stays.
+fn constant_words(error: &str, keeps: fn(&str, &str) -> bool) -> Vec<&str> {
     // The texts of z4 itself end with the name of a consumer (`rows/stored_texts.rs`).
     let mut rest = error.split_once(" (consumer ").map_or(error, |(text, _)| text);
     let mut words: Vec<&str> = Vec::new();
@@ -106,7 +144,7 @@ fn constant_words(error: &str) -> Vec<&str> {
 
         let before = words.last().copied().unwrap_or_default();
         let is_value = quoted.is_some() || is_assigned || looks_like_value(word);
-        if !is_value || is_code(before, word) {
+        if !is_value || keeps(before, word) {
             words.push(word);
         } else if before != VALUE {
             words.push(VALUE);
@@ -138,4 +176,12 @@ fn looks_like_value(word: &str) -> bool {
 fn is_code(before: &str, word: &str) -> bool {
     let is_short_number = word.len() <= 3 && word.chars().all(|c| c.is_ascii_digit());
     is_short_number && BEFORE_CODES.iter().any(|known| before.eq_ignore_ascii_case(known))
+}
+
+fn is_http_status(before: &str, word: &str) -> bool {
+    if !matches!(word.trim_end_matches('.').as_bytes(), [b'4' | b'5', b'0'..=b'9', b'0'..=b'9']) {
+        return false;
+    }
+    let before = before.to_ascii_lowercase();
+    before.is_empty() || BEFORE_HTTP_STATUS.iter().any(|ending| before.ends_with(ending))
 }

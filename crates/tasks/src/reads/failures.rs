@@ -20,7 +20,10 @@ use z4_types::{Millis, QueueName, TaskId, TaskState};
 use super::queue_number;
 use crate::lifecycle::cause::without_traceback;
 use crate::rows::{State, key, read_body};
-use crate::{AttemptOutcome, CodeLocation, FailureCause, ReplicaFault, RowReader, attempts};
+use crate::{AttemptOutcome, CodeLocation, ErrorVariant, FailureCause, ReplicaFault, RowReader, attempts};
+
+/// How many variants of a cause are listed. More than these usually differ only in a name.
+const VARIANTS_MAX: usize = 8;
 
 /// The failed tasks of a queue, by the cause of their last failure.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,9 +66,27 @@ pub struct FailureDetails {
     pub task_type: Option<String>,
     /// Where the example has failed. It comes from the stack trace, so it needs the right to read payloads.
     pub location: Option<CodeLocation>,
+    /// The most frequent variants of the error. Empty if there is only one, or if there are many and none repeats.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub variants: Vec<VariantCount>,
 }
 
-/// The tasks with one cause, while they are counted.
+/// Tasks that have failed with the same cause and the same variant of the error.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VariantCount {
+    /// Their variant.
+    pub variant: ErrorVariant,
+    /// The last error of the example, without a traceback.
+    pub error: String,
+    /// How many of them are dead.
+    pub dead: u64,
+    /// How many of them wait for another try.
+    pub retrying: u64,
+    /// The one that has failed last. It is dead if any is.
+    pub example: TaskId,
+}
+
+/// The tasks with one cause or one variant, while they are counted.
 struct Group {
     dead: u64,
     retrying: u64,
@@ -88,6 +109,7 @@ pub fn failures(
     let Some(number) = queue_number(store, queue)? else { return Ok(None) };
     let mut found = FailureSummary::default();
     let mut groups = BTreeMap::new();
+    let mut variants = BTreeMap::new();
     for phase in [TaskState::Dead, TaskState::Waiting] {
         let mut ids = first_by_date(store, number, phase, tasks_max.saturating_add(1))?;
         found.is_sample |= ids.len() > tasks_max;
@@ -95,18 +117,48 @@ pub fn failures(
         found.tasks_read += ids.len() as u64;
         each_state(store, ids, |id, state, error| {
             if phase == TaskState::Dead || state.failures > 0 {
-                groups.entry(state.cause(error)).or_insert_with(|| Group::new(id)).add(id, state);
+                let cause = state.cause(error);
+                groups.entry(cause).or_insert_with(|| Group::new(id)).add(id, state);
+                let variant = (cause, ErrorVariant::of(error));
+                variants.entry(variant).or_insert_with(|| Group::new(id)).add(id, state);
                 found.counted += 1;
             }
         })?;
     }
 
     let mut groups = Vec::from_iter(groups);
-    groups.sort_unstable_by_key(|(_, group)| (Reverse(group.dead + group.retrying), group.example));
+    groups.sort_unstable_by_key(|(_, group)| group.rank());
     for (cause, group) in groups.into_iter().take(errors_max) {
-        found.errors.push(group.describe(store, cause)?);
+        let own = variants.range((cause, ErrorVariant(0))..=(cause, ErrorVariant(u64::MAX)));
+        let own = commonest_variants(store, own.map(|((_, variant), group)| (*variant, group)).collect())?;
+        found.errors.push(group.describe(store, cause, own)?);
     }
     Ok(Some(found))
+}
+
+/// Returns those variants of one cause that are worth listing.
+fn commonest_variants(
+    store: &dyn RowReader,
+    mut variants: Vec<(ErrorVariant, &Group)>,
+) -> Result<Vec<VariantCount>, ReplicaFault> {
+    let all_differ = variants.iter().all(|(_, group)| group.dead + group.retrying == 1);
+    if variants.len() == 1 || (variants.len() > VARIANTS_MAX && all_differ) {
+        return Ok(Vec::new());
+    }
+
+    variants.sort_unstable_by_key(|(_, group)| group.rank());
+    let count = |(variant, group): (ErrorVariant, &Group)| {
+        let Group { dead, retrying, example, .. } = *group;
+        Ok(VariantCount { variant, error: last_error(store, example)?, dead, retrying, example })
+    };
+    variants.into_iter().take(VARIANTS_MAX).map(count).collect()
+}
+
+/// Returns the last error of a task, without a traceback.
+fn last_error(store: &dyn RowReader, id: TaskId) -> Result<String, ReplicaFault> {
+    let mut error = String::new();
+    each_state(store, vec![id], |_, _, text| without_traceback(text).clone_into(&mut error))?;
+    Ok(error)
 }
 
 impl Group {
@@ -130,10 +182,19 @@ impl Group {
         }
     }
 
-    fn describe(self, store: &dyn RowReader, cause: FailureCause) -> Result<FailureCount, ReplicaFault> {
+    /// Returns a sort key that puts the largest group first.
+    fn rank(&self) -> (Reverse<u64>, TaskId) {
+        (Reverse(self.dead + self.retrying), self.example)
+    }
+
+    fn describe(
+        self,
+        store: &dyn RowReader,
+        cause: FailureCause,
+        variants: Vec<VariantCount>,
+    ) -> Result<FailureCount, ReplicaFault> {
         let Self { dead, retrying, first_seen, last_seen, example } = self;
-        let mut error = String::new();
-        each_state(store, vec![example], |_, _, text| without_traceback(text).clone_into(&mut error))?;
+        let error = last_error(store, example)?;
 
         let body = store
             .get(&key::body(example))?
@@ -143,7 +204,7 @@ impl Group {
             attempts(store, example)?.into_iter().rfind(|attempt| attempt.outcome == AttemptOutcome::Failed);
         let location = failed.and_then(|attempt| CodeLocation::of(&attempt.stack_trace));
 
-        let details = Some(FailureDetails { cause, first_seen, last_seen, task_type, location });
+        let details = Some(FailureDetails { cause, first_seen, last_seen, task_type, location, variants });
         Ok(FailureCount { error, dead, retrying, example, details })
     }
 }

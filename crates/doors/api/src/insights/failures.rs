@@ -2,7 +2,7 @@
 
 use z4_proto::v1;
 use z4_service::CallContext;
-use z4_tasks::{FailureCount, FailureSummary};
+use z4_tasks::{FailureCause, FailureCount, FailureSummary, VariantCount};
 use z4_types::Failure;
 
 use crate::convert::{queue_name, timestamp};
@@ -33,6 +33,19 @@ fn count(count: FailureCount) -> v1::FailureCount {
         r#type: details.task_type.unwrap_or_default(),
         location,
         code,
+        variants: details.variants.into_iter().map(|count| variant(details.cause, count)).collect(),
         ..counts
+    }
+}
+
+fn variant(cause: FailureCause, count: VariantCount) -> v1::FailureVariant {
+    let VariantCount { variant, error, dead, retrying, example } = count;
+    v1::FailureVariant {
+        error,
+        dead,
+        retrying,
+        example_id: id_text(example),
+        variant: variant.to_string(),
+        filter: format!("cause = \"{cause}\" AND variant = \"{variant}\""),
     }
 }

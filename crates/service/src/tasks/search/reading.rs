@@ -21,8 +21,8 @@ use z4_access::NameSet;
 use z4_filter::{Field, Filter, RequiredValues, TaskFields};
 use z4_host::Error;
 use z4_tasks::{
-    ListFilter, QueueInfo, QueueStats, RowReader, ScanPage, ScanPosition, ScannedTask, TaskDetails, TaskInfo,
-    TaskScan,
+    ErrorVariant, ListFilter, QueueInfo, QueueStats, RowReader, ScanPage, ScanPosition, ScannedTask,
+    TaskDetails, TaskInfo, TaskScan,
 };
 use z4_types::{BucketId, Millis, Priority, QueueName, ReplicaFault, TaskId, TaskState, TaskStates};
 
@@ -287,6 +287,16 @@ impl TaskFields for Scanned<'_> {
     fn cause(&self) -> String {
         let task = self.details();
         task.latest.cause(task.failures, task.last_error).map(|cause| cause.to_string()).unwrap_or_default()
+    }
+
+    fn variant(&self) -> String {
+        let task = self.details();
+        let cause = task.latest.cause(task.failures, task.last_error);
+        cause.map(|_| ErrorVariant::of(self.last_error()).to_string()).unwrap_or_default()
+    }
+
+    fn ended_at(&self) -> Option<Millis> {
+        self.details().ended_at
     }
 
     fn payload(&self) -> &[u8] {

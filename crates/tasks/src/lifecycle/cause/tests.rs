@@ -29,6 +29,17 @@ fn texts_are_grouped_without_their_values() {
     assert_eq!(causes.len(), pairs.len());
 }
 
+#[test]
+fn variants_differ_in_their_status_but_not_in_their_values() {
+    for text in
+        ["HTTP {}", "HTTPError: {} for url", "{} from the bank", "the bank answered {}.", "status_code={}"]
+    {
+        let [busy, unpaid] = ["503", "402"].map(|status| ErrorVariant::of(&text.replace("{}", status)));
+        assert_ne!(busy, unpaid, "{text}");
+    }
+    assert_eq!(ErrorVariant::of("HTTP 503 for order 402"), ErrorVariant::of("HTTP 503 for order 17"));
+}
+
 const PYTHON: &str = r#"Traceback (most recent call last):
   File "/srv/v1/shop/tasks.py", line 9, in handle
     send(order)
