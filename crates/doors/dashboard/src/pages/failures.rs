@@ -1,6 +1,7 @@
-//! The failed tasks of a queue, grouped by their cause.
+//! The failed tasks of a queue, grouped by their cause and by the variants of its error.
 
-use z4_proto::v1::{self, FailureCount, ListFailuresResponse};
+use z4_filter::quote;
+use z4_proto::v1::{self, FailureCount, FailureVariant, ListFailuresResponse};
 use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
@@ -9,7 +10,7 @@ use crate::clock::millis;
 use crate::formatting::{count, shortened, things};
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, EmptyState, Html, Line, Span, Tone, code, entry, paragraph, remark};
+use crate::parts::{Card, EmptyState, Html, Line, Span, Table, Tone, code, entry, paragraph, remark, row};
 use crate::request::{ApiResult as _, PageRequest};
 
 pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
@@ -38,9 +39,14 @@ pub(super) async fn read(visit: &PageRequest, queue: &str) -> Result<ListFailure
 
 /// Returns one cause: an example, its place in the code, how many tasks have it, and the buttons for these.
 pub(super) fn group(visit: &PageRequest, queue: &str, failure: &FailureCount) -> Html {
-    let error = match failure.error.as_str() {
-        "" => Span::from("No text was given").faint(),
-        error => Span::from(shortened(error, 300)).strong(),
+    let has_variants = !failure.variants.is_empty();
+    let commonest = failure.variants.first().map_or(&failure.error, |variant| &variant.error);
+    let error = error_text(commonest).strong();
+    let error = [error].into_iter().chain(has_variants.then(|| Span::from("and other errors").faint()));
+    let [retry, run] = if has_variants {
+        ["Retry all variants", "Try all waiting ones now"]
+    } else {
+        ["Retry these", "Try the waiting ones now"]
     };
     let task_type = (!failure.r#type.is_empty())
         .then(|| Span::badge(Tone::Quiet, &failure.r#type).hint("The type of the example"));
@@ -50,8 +56,8 @@ pub(super) fn group(visit: &PageRequest, queue: &str, failure: &FailureCount) ->
     let mut facts = Vec::new();
     let mut buttons = Vec::new();
     for (tasks, words, state, button, action) in [
-        (failure.dead, "dead", "dead", "Retry these", "retry-tasks"),
-        (failure.retrying, "being retried", "retrying", "Try the waiting ones now", "run-tasks"),
+        (failure.dead, "dead", "dead", retry, "retry-tasks"),
+        (failure.retrying, "being retried", "retrying", run, "run-tasks"),
     ] {
         if tasks > 0 && failure.filter.is_empty() {
             // During an upgrade, a cause may have no filter. A button would then change all tasks.
@@ -76,8 +82,49 @@ pub(super) fn group(visit: &PageRequest, queue: &str, failure: &FailureCount) ->
         facts.extend(buttons.into_iter().rev());
     }
     entry([
-        paragraph([error].into_iter().chain(task_type).collect::<Line>()),
+        paragraph(error.chain(task_type).collect::<Line>()),
         place.into(),
+        has_variants.then(|| variants(visit, queue, failure)).into(),
         paragraph(Line(facts)),
     ])
+}
+
+/// Returns the variants of a cause, each with the links and the button for only its own tasks.
+fn variants(visit: &PageRequest, queue: &str, failure: &FailureCount) -> Table {
+    let may_change = visit.may(Verb::Change, Resource::Queue(queue));
+    let row = |variant: &FailureVariant| {
+        let tasks = |number, state| match number {
+            0 => Span::count(0),
+            _ => Span::count(number).to(&Link::tasks(queue, state).with("filter", &variant.filter)),
+        };
+        let (text, action) =
+            if variant.dead > 0 { ("Retry these", "retry-tasks") } else { ("Try now", "run-tasks") };
+        let button =
+            Span::button(text, &Link::to(action).with("queue", queue).with("filter", &variant.filter));
+        row![
+            error_text(&variant.error).to(&Link::task(&variant.example_id)),
+            tasks(variant.dead, "dead"),
+            tasks(variant.retrying, "retrying"),
+            if may_change { button } else { Span::nothing() },
+        ]
+    };
+
+    let dead = failure.dead.saturating_sub(failure.variants.iter().map(|it| it.dead).sum());
+    let retrying = failure.retrying.saturating_sub(failure.variants.iter().map(|it| it.retrying).sum());
+    let rest = (dead + retrying > 0).then(|| {
+        let others = failure.variants.iter().map(|it| format!(" AND variant != {}", quote(&it.variant)));
+        let filter = others.fold(failure.filter.clone(), |filter, other| filter + &other);
+        let [_, dead, retrying, button] =
+            row(&FailureVariant { dead, retrying, filter, ..Default::default() });
+        [Span::from("Rarer variants").faint().into(), dead, retrying, button]
+    });
+
+    // The label must be unique on the page.
+    let table = Table::new(format!("Variants of cause {}", failure.cause));
+    let table = table.text("Variant").number("Dead").number("Retrying").spare().number("Action");
+    table.rows(failure.variants.iter().map(row).chain(rest))
+}
+
+fn error_text(error: &str) -> Span {
+    if error.is_empty() { Span::from("No text was given").faint() } else { shortened(error, 300).into() }
 }

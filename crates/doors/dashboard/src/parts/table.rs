@@ -10,7 +10,7 @@ use crate::link::Link;
 #[template(path = "table.html")]
 pub(crate) struct Table {
     /// For screen readers. It must be unique on its page.
-    label: &'static str,
+    label: String,
     columns: Vec<Column>,
     rows: Vec<Vec<Line>>,
     ticks: Option<RowSelection>,
@@ -51,8 +51,8 @@ impl Direction {
 }
 
 impl Table {
-    pub(crate) fn new(label: &'static str) -> Self {
-        Self { label, columns: Vec::new(), rows: Vec::new(), ticks: None }
+    pub(crate) fn new(label: impl Into<String>) -> Self {
+        Self { label: label.into(), columns: Vec::new(), rows: Vec::new(), ticks: None }
     }
 
     pub(crate) fn text(self, heading: &str) -> Self {
