@@ -69,12 +69,12 @@ impl Dashboard {
     }
 
     /// Answers a request from `remote`. The caller must have refused it if it comes from a foreign web page.
-    /// `logged_in` is told who the visitor is, before the page is made.
+    /// `logged_in` is told who the visitor is, before the page is made, and can refuse the request.
     pub fn answer<'a>(
         &'a self,
         remote: &'a RemotePeer,
         request: Request<Body>,
-        logged_in: &'a (dyn Fn(&Session) + Sync),
+        logged_in: &'a (dyn Fn(&Session) -> Result<(), Failure> + Sync),
     ) -> BoxFuture<'a, Response> {
         Box::pin(async move {
             let (head, body) = request.into_parts();
@@ -101,7 +101,7 @@ impl Dashboard {
         head: &Parts,
         link: Link,
         body: Body,
-        logged_in: &(dyn Fn(&Session) + Sync),
+        logged_in: &(dyn Fn(&Session) -> Result<(), Failure> + Sync),
     ) -> Response {
         let is_post = head.method == Method::POST;
         if !is_post && head.method != Method::GET && head.method != Method::HEAD {
@@ -125,11 +125,12 @@ impl Dashboard {
             Err(answer) => return respond(Ok(answer), None),
         };
 
-        logged_in(&session);
+        let admitted = logged_in(&session);
         let zone = cookie(head, "z4_zone").and_then(|name| Zone::named(&name).ok()).unwrap_or_else(Zone::utc);
         let clock = Clock { now: self.service.handle().wall(), zone };
         let visit = PageRequest { session, link, clock, from: remote.address.ip(), api: self.api.clone() };
         let answer = async {
+            admitted?;
             let _call = visit.session.take(PoolKind::Calls, 1)?;
             let turn = self.service.pool(PoolKind::Pages).turn(visit.session.claim());
             let _place = timeout(WAIT_MAX, turn).await.map_err(|_| {

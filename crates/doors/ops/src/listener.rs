@@ -6,7 +6,8 @@
 //! nothing, send slowly, or do not read the answer are closed after a while in any case.
 //!
 //! A connection whose user has logged in gets a place in the pool `http_connections`, and is not closed for a new one.
-//! Beyond its user's share it is still served, but has no such protection.
+//! Beyond its user's share it is still served, but has no such protection. It also counts against the user's quota of
+//! connections, and its requests are refused while that is used up.
 //!
 //! # Not here
 //! - The connections of gRPC clients. These are idle for hours between calls, and must not be closed for their age:
@@ -28,7 +29,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
 use z4_net::{AlpnProtocol, ConnectionClass, HostTls, Listener, RemotePeer, Stream};
-use z4_service::{PoolKind, PoolPermit, Session};
+use z4_service::{CountedConnection, PoolKind, PoolPermit, Session};
+use z4_types::Failure;
 
 /// How many connections can be open at the same time: enough for a few scrapers, health checks and browsers.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
@@ -74,6 +76,8 @@ pub(crate) struct Client {
     /// Has a weak reference while an answer is being made.
     answering: Arc<()>,
     place: Arc<OnceLock<PoolPermit>>,
+    /// The quotas that the connection counts against. Behind a proxy, several users can share it.
+    counted: Arc<Mutex<Vec<CountedConnection>>>,
 }
 
 /// The handshake is done on first use, so that the limits of a connection also hold for it.
@@ -88,13 +92,18 @@ impl Client {
         self.remote.get().expect("requests come after the handshake")
     }
 
-    /// Protects the connection from newer ones, if its user has a place left.
-    pub(crate) fn logged_in(&self, session: &Session) {
+    /// Counts the connection against its user's quota, and protects it from newer ones if the user has a place left.
+    ///
+    /// # Errors
+    /// `Overloaded` if the user has too many connections.
+    pub(crate) fn logged_in(&self, session: &Session) -> Result<(), Failure> {
+        session.count_connection(&mut self.counted.lock())?;
         if self.place.get().is_none()
             && let Ok(place) = session.take(PoolKind::HttpConnections, 1)
         {
             self.place.get_or_init(|| place);
         }
+        Ok(())
     }
 
     /// Keeps the connection open as long as the result is kept, for a route that has time limits of its own.

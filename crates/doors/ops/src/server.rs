@@ -21,7 +21,7 @@ use z4_dashboard::Dashboard;
 use z4_net::Listener;
 use z4_port::AllowedHostNames;
 use z4_service::{MetricReading, Service, Session};
-use z4_types::{ErrorKind, Failure};
+use z4_types::{ErrorKind, Failure, reason};
 
 use crate::listener::{CONNECTIONS_MAX, Client, LimitedListener, TIMEOUT};
 use crate::metrics::metrics;
@@ -113,7 +113,7 @@ async fn show_metrics(
     headers: HeaderMap,
 ) -> Response {
     let session = door.service.login(client.remote(), z4_port::token(&headers)).await;
-    page(session.inspect(|session| client.logged_in(session)), &door.more).await
+    page(session.and_then(|session| client.logged_in(&session).map(|()| session)), &door.more).await
 }
 
 async fn page(session: Result<Session, Failure>, more: &ExtraMetricsSource) -> Response {
@@ -126,6 +126,9 @@ async fn page(session: Result<Session, Failure>, more: &ExtraMetricsSource) -> R
                     .into_response()
             }
             ErrorKind::Denied => (StatusCode::FORBIDDEN, failure.message + "\n").into_response(),
+            _ if failure.reason == reason::QUOTA_EXCEEDED => {
+                (StatusCode::TOO_MANY_REQUESTS, failure.message + "\n").into_response()
+            }
             _ => (StatusCode::SERVICE_UNAVAILABLE, "the host does not respond; look at its log\n")
                 .into_response(),
         },

@@ -6,9 +6,12 @@ import json
 import socket
 import ssl
 from collections.abc import Iterator
+from contextlib import closing
 from html import escape
+from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Callable
+from urllib.parse import urlsplit
 
 import pymysql
 import pytest
@@ -217,6 +220,21 @@ def test_the_token_of_a_new_user_works(visitor: Callable[..., Page], cluster: Cl
     submit(page).click()
     log_in(other, page.get_by_role("group", name="New token").inner_text(), cluster.url)
     expect(other.get_by_role("banner")).to_contain_text("nina")
+
+
+def test_connections_count_against_the_quota_of_their_user(cluster: Cluster) -> None:
+    login = {"authorization": "Bearer " + cluster.z4t("user", "create", "thrifty", "--role", "viewer")}
+    cluster.z4t("user", "quota", "thrifty", "--connections", 1)
+    trusting = ssl._create_unverified_context()
+    with closing(HTTPSConnection(urlsplit(cluster.url).netloc, context=trusting)) as kept:
+        for page in ("queues", "metrics"):
+            kept.request("GET", "/" + page, headers=login)
+            response = kept.getresponse()
+            response.read()
+            assert response.status == 200
+            status, text = request(cluster.url + page, **login)
+            assert status == 429 and "1 connections" in text, text
+    until(lambda: request(cluster.url, **login)[0] == 200, "the end of the first connection")
 
 
 def test_a_user_of_some_queues_sees_only_these(page: Page, cluster: Cluster) -> None:
