@@ -96,6 +96,9 @@ pub struct RedriveRate {
 }
 
 impl RedriveRate {
+    /// The rates that a caller can ask for, in tasks per second.
+    pub const ALLOWED: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;
+
     /// Returns how much later than the first task the task with this number becomes due.
     #[must_use]
     pub fn delay(self, number: u64) -> DurationMs {

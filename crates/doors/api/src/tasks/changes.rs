@@ -10,9 +10,6 @@ use z4_types::{DurationMs, Failure, reason};
 use super::selectors::{self, NamedTasks, TaskSelectors, check_count, selected};
 use crate::convert::{BatchErrors, change, duration, etag, etag_text, settlement, timestamp};
 
-/// The rates that a caller can ask for, in tasks per second.
-const RATES: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;
-
 pub(super) async fn settle(
     call: CallContext<'_>,
     request: v1::SettleRequest,
@@ -141,7 +138,7 @@ fn check_results(words: &[v1::Settlement]) -> Result<(), Failure> {
 fn spread(rate: f64) -> Result<RedriveRate, Failure> {
     match rate {
         0.0 => Ok(RedriveRate { per_second: None }),
-        rate if RATES.contains(&rate) => Ok(RedriveRate { per_second: Some(rate) }),
+        rate if RedriveRate::ALLOWED.contains(&rate) => Ok(RedriveRate { per_second: Some(rate) }),
         rate => {
             let what = format_args!(
                 "{rate} is not a valid rate; use 0.001 to 1,000,000 tasks per second, or 0 for all at once"

@@ -8,11 +8,12 @@
 //! is needed to go on, so the host keeps nothing, and the work stops when the visitor leaves the page.
 
 use z4_proto::v1::{self, Matched, PurgeState};
-use z4_service::Verb;
-use z4_types::{Failure, TaskId};
+use z4_service::{RedriveRate, Verb};
+use z4_types::values::{parse_rate, rate_in_words, rate_text};
+use z4_types::{DurationMs, Failure, Millis, TaskId, reason};
 
 use super::{Question, cluster, form, removal};
-use crate::formatting::{QuotedCommand, count, things};
+use crate::formatting::{QuotedCommand, count, roughly, things};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Notice, PropertyList, Span, Tone, paragraph, progress, stack};
@@ -41,9 +42,7 @@ impl BulkAction {
     /// Returns the verb, its past, and what will happen.
     pub(super) fn words(self) -> [&'static str; 3] {
         match self {
-            Self::Retry => {
-                ["Retry", "Retried", "The selected dead tasks get all their attempts again, and are due now."]
-            }
+            Self::Retry => ["Retry", "Retried", "The selected dead tasks get all their attempts again."],
             Self::Run => ["Run", "Made due", "The selected tasks that are not due yet become due now."],
             Self::Cancel => ["Cancel", "Cancelled", "The selected tasks are never delivered again."],
             Self::Purge => ["Purge", "Purged", "The tasks are deleted and are not kept."],
@@ -87,11 +86,17 @@ impl BulkAction {
             section,
             body: stack([paragraph(text), facts.into(), form.or("Back", &back).into()]),
         };
-        if has_failed {
+        // A mistake in the rate is corrected in the first form.
+        if has_failed && self.rate(visit).is_ok() {
             let text = format!("{} changed before this.", things(visit.link.number("changed")?, "task"));
             return Ok(question(format!("{verb} tasks"), &text, Form::post(visit.link.clone(), "Try again")));
         }
-        let counted = self.piece(visit, true).await?;
+        // The preview of a rate comes with each keystroke, so it uses the earlier count.
+        let counted = if self == Self::Retry && !visit.get("total").is_empty() {
+            Matched { changed: visit.link.number("total")?, ..Matched::default() }
+        } else {
+            self.piece(visit, true).await?
+        };
         let total = visit.link.number("counted")?.saturating_add(counted.changed);
         if !counted.next_page_token.is_empty() {
             let form =
@@ -99,10 +104,10 @@ impl BulkAction {
             let text = format!("{} so far. Nothing is changed yet.", things(total, "task"));
             return Ok(question("Counting…".to_owned(), &text, form.continuing().add(progress(0, None))));
         }
-        let fields = if self == Self::Purge {
-            vec![Field::choice("which", "Which tasks?", PURGES)]
-        } else {
-            Vec::new()
+        let fields = match self {
+            Self::Purge => vec![Field::choice("which", "Which tasks?", PURGES)],
+            Self::Retry => vec![self.rate_field(visit, total)],
+            Self::Run | Self::Cancel => Vec::new(),
         };
 
         let offer =
@@ -115,6 +120,26 @@ impl BulkAction {
         let form = form(link, &format!("{verb} {tasks}"), fields, offer.about, &self.command(visit));
         let form = if self.removes() { form.dangerous() } else { form };
         Ok(question(format!("{verb} {tasks}?"), what, form))
+    }
+
+    /// Returns the rate at which retried tasks come due, per second, if the visitor has set one.
+    fn rate(self, visit: &PageRequest) -> Result<Option<f64>, Failure> {
+        let text = Some(visit.get("rate").trim()).filter(|text| self == Self::Retry && !text.is_empty());
+        let Some(text) = text else { return Ok(None) };
+        let rate = parse_rate(text).ok().filter(|rate| RedriveRate::ALLOWED.contains(rate));
+        let what = "this is not a valid rate; use one from 4/h to 1,000,000/s, such as 100/s or 30/m";
+        rate.map(Some).ok_or_else(|| Failure::invalid("rate", reason::FIELD_INVALID, what))
+    }
+
+    fn rate_field(self, visit: &PageRequest, total: u64) -> Field {
+        let help = match self.rate(visit) {
+            Ok(per_second @ Some(rate)) => {
+                let last = RedriveRate { per_second }.delay(total.saturating_sub(1));
+                format!("At {}, the last task comes due in {}.", rate_in_words(rate), roughly(last))
+            }
+            _ => "Set a rate such as 100/s or 30/m, so that the tasks do not overload a service.".to_owned(),
+        };
+        Field::text("rate", "Rate").example("All at once").help(help)
     }
 
     /// Changes the next piece, and returns the progress or the result.
@@ -132,6 +157,9 @@ impl BulkAction {
         if piece.next_page_token.is_empty() {
             let tone = if changed == 0 { Tone::Warn } else { Tone::Good };
             let mut notice = Notice::new(tone, format!("{past} {}.", things(changed, "task")));
+            if let Some(rate) = self.rate(visit)?.filter(|_| changed > 0) {
+                notice = notice.line(format!("They come due at {}.", rate_in_words(rate)));
+            }
             if skipped > 0 {
                 notice = notice.line(format!(
                     "Left out: {}, which had changed meanwhile or which you may not change.",
@@ -143,6 +171,7 @@ impl BulkAction {
         }
         let next =
             visit.here("page", piece.next_page_token).with("changed", changed).with("skipped", skipped);
+        let next = next.or("began", visit.clock.now.0);
         let form = Form::post(next, "Continue")
             .continuing()
             .add(progress(changed, Some(total.max(changed))))
@@ -216,7 +245,12 @@ impl BulkAction {
         let mut tasks = visit.tasks();
         match self {
             Self::Retry => {
-                let request = v1::RedriveTasksRequest { selection, ids, etags, ..Default::default() };
+                let mut request = v1::RedriveTasksRequest { selection, ids, etags, ..Default::default() };
+                match self.rate(visit)? {
+                    Some(rate) if request.selection.is_some() => request.rate = rate,
+                    Some(rate) => request.delays = delays(visit, rate, request.ids.len())?,
+                    None => {}
+                }
                 tasks.redrive_tasks(request).await.answer().map(|done| (done.matched, done.errors))
             }
             Self::Run => {
@@ -244,17 +278,36 @@ impl BulkAction {
     fn command(self, visit: &PageRequest) -> QuotedCommand {
         let (queue, filter) = (visit.get("queue"), visit.get("filter"));
         let words = format!("task {}", self.words()[0].to_lowercase());
+        let rate = self.rate(visit).ok().flatten().map(|rate| format!(" --rate {}", rate_text(rate)));
+        let rate = rate.unwrap_or_default();
         match (self, purged(visit).0) {
             (Self::Purge, "all") => QuotedCommand::z4t("queue purge").value(queue).then("--all"),
             (Self::Purge, which) => QuotedCommand::z4t("queue purge").value(queue).option("state", which),
             _ if queue.is_empty() => QuotedCommand::z4t("task search")
                 .value(&self.narrowed(filter))
-                .then(&format!("-o json | jq -r .id | xargs z4t {words}")),
-            _ => QuotedCommand::z4t(&words)
-                .value(queue)
-                .option("filter", if filter.is_empty() { "state = dead" } else { filter }),
+                .then(&format!("-o json | jq -r .id | xargs z4t {words}{rate}")),
+            _ => {
+                let filter = if filter.is_empty() { "state = dead" } else { filter };
+                let command = QuotedCommand::z4t(&words).value(queue).option("filter", filter);
+                if rate.is_empty() { command } else { command.then(rate.trim_start()) }
+            }
         }
     }
+}
+
+/// Returns the delays for the next `tasks` of a retry in all queues. They continue where the previous piece has ended,
+/// whereas the API's `rate` would start again with each call.
+fn delays(visit: &PageRequest, rate: f64, tasks: usize) -> Result<Vec<z4_proto::Duration>, Failure> {
+    let passed = match visit.link.number("began")? {
+        0 => DurationMs(0),
+        began => visit.clock.now.since(Millis(began)),
+    };
+    let done = visit.link.number("changed")?;
+    let delay = |number| {
+        let from_start = RedriveRate { per_second: Some(rate) }.delay(done.saturating_add(number));
+        z4_proto::convert::pb_duration(DurationMs(from_start.0.saturating_sub(passed.0)))
+    };
+    Ok((0..tasks as u64).map(delay).collect())
 }
 
 /// Returns which tasks to purge, as a word and for the API.
