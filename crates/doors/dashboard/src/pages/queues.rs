@@ -90,6 +90,7 @@ pub(super) fn table(visit: &PageRequest, mut queues: Vec<QueueSummary>) -> Table
             late,
             tasks(queue.leased, "leased"),
             tasks(queue.waiting.saturating_sub(queue.due), "scheduled"),
+            tasks(queue.blocked, "blocked"),
             tasks(queue.dead, "dead"),
             rate(queue.acked_per_second),
             rate(queue.failed_per_second),
@@ -97,8 +98,8 @@ pub(super) fn table(visit: &PageRequest, mut queues: Vec<QueueSummary>) -> Table
         ]
     };
     let table = Table::new("Queues").text("Queue").number("Due").number("Lateness").number("Running").spare();
-    let table =
-        table.number("Scheduled").spare().number("Dead").number("Done/s").spare().number("Failed/s").spare();
+    let table = table.number("Scheduled").spare().number("Blocked").spare().number("Dead");
+    let table = table.number("Done/s").spare().number("Failed/s").spare();
     table.number("Consumers").spare().rows(queues.into_iter().map(row))
 }
 
