@@ -18,6 +18,7 @@ const PAGES: &[(&str, &str)] = &[
     ("batches?name=reports", "the yearly report"),
     ("groups?name=shop/mail", "tenant-7"),
     ("consumers?name=reports", "poller-1"),
+    ("workers", "poller-1"),
     ("settings?name=shop/mail", "for 4 min"),
     ("search?q=mail", "reminder"),
     ("tasks?queue=shop/mail&state=dead", "mailbox is full"),

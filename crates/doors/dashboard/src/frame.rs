@@ -3,7 +3,7 @@
 use askama::Template;
 use axum::http::{HeaderName, StatusCode};
 use z4_service::{Resource, TargetKind, Verb};
-use z4_types::{ErrorKind, Failure};
+use z4_types::{ClusterIncarnation, ErrorKind, Failure};
 
 use crate::link::Link;
 use crate::parts::{Html, Line, Notice, Span, html};
@@ -25,11 +25,12 @@ const CLUSTER: Option<(Verb, Resource<'_>)> = Some((Verb::Monitor, Resource::Clu
 const USERS: Option<(Verb, Resource<'_>)> = Some((Verb::ManageUsers, Resource::Cluster));
 
 #[rustfmt::skip]
-const SECTIONS: [Section; 11] = [
+const SECTIONS: [Section; 12] = [
     Section { page: "", name: "Overview", icon: "M1.5 8.5h3l2-5.5 3 10 2-4.5h3", needs: None },
     Section { page: "queues", name: "Queues", icon: "M2.5 4h11M2.5 8h11M2.5 12h7", needs: QUEUES },
     Section { page: "tasks", name: "Tasks", icon: "M2.5 2.5h11v11h-11zM5.5 8l2 2 3-4", needs: QUEUES },
     Section { page: "types", name: "Types", icon: "M2.5 2.5h5l6 6-5 5-6-6zM5.5 5.5h.1", needs: QUEUES },
+    Section { page: "workers", name: "Workers", icon: "M4.5 4.5h7v7h-7zM6.5 2v2.5M9.5 2v2.5M6.5 11.5V14M9.5 11.5V14M2 6.5h2.5M2 9.5h2.5M11.5 6.5H14M11.5 9.5H14", needs: QUEUES },
     Section { page: "events", name: "Events", icon: "M9 2L3.5 9H8l-1 5 5.5-7H8z", needs: QUEUES },
     Section { page: "schedules", name: "Schedules", icon: "M8 2a6 6 0 100 12A6 6 0 008 2zM8 5v3l2 1.5", needs: QUEUES },
     Section { page: "keys", name: "Keys", icon: "M5 8a3 3 0 100 6 3 3 0 000-6zM7.2 8.8L13.5 2.5M11 5l2 2", needs: KEYS },
@@ -81,8 +82,8 @@ struct Visitor<'a> {
     /// Each with whether it is the current one.
     sections: Vec<(&'static Section, bool)>,
     cluster: String,
-    /// Tells clusters apart that both have the default name.
-    cluster_id: String,
+    /// Tells clusters apart that both have the default name. Confirmations and `z4t status` show the same value.
+    life: Option<ClusterIncarnation>,
     host: String,
     zone: &'static str,
     /// None if no login is needed.
@@ -192,7 +193,7 @@ impl Page {
             Visitor {
                 sections: open.map(|section| (section, section.page == current)).collect(),
                 cluster: identity.cluster_name.to_string(),
-                cluster_id: identity.cluster.to_string(),
+                life: session.service().handle().registry().life(),
                 host: identity.host.to_string(),
                 zone: visit.clock.zone.name(),
                 user: Some(session.name()).filter(|name| *name != "<anonymous>"),

@@ -38,6 +38,7 @@ mod link;
 mod login;
 mod pages;
 mod parts;
+mod pasted;
 mod payload;
 mod request;
 

@@ -110,17 +110,20 @@ impl Link {
         }
     }
 
-    /// Returns the values `state` and `filter` as one filter.
+    /// Returns the values `state`, `ended` and `filter` as one filter. `ended` is how long ago a task may have ended.
     pub(crate) fn filter(&self) -> String {
         let state = match self.get("state") {
-            "" => String::new(),
-            "retrying" => "(state = waiting OR state = leased) AND failures > 0".to_owned(),
-            state => format!("state = {state}"),
+            "" => None,
+            "retrying" => Some("(state = waiting OR state = leased) AND failures > 0".to_owned()),
+            state => Some(format!("state = {state}")),
         };
+        let ended = Some(self.get("ended")).filter(|age| !age.is_empty());
+        let ended = ended.map(|age| format!("ended_at > now-{age}"));
+        let chosen = Vec::from_iter(state.into_iter().chain(ended)).join(" AND ");
         match self.get("filter").trim() {
-            "" => state,
-            filter if state.is_empty() => filter.to_owned(),
-            filter => format!("{state} AND ({filter})"),
+            "" => chosen,
+            filter if chosen.is_empty() => filter.to_owned(),
+            filter => format!("{chosen} AND ({filter})"),
         }
     }
 

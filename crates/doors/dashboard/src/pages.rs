@@ -23,6 +23,7 @@ mod tasks;
 mod timeline;
 mod types;
 mod users;
+mod workers;
 mod workflows;
 
 use z4_types::{ErrorKind, Failure, reason};
@@ -49,6 +50,7 @@ pub(crate) async fn show(visit: &PageRequest) -> Result<PageResponse, Failure> {
         "task" => Box::pin(task::page(visit)).await,
         "types" => Box::pin(types::list(visit)).await,
         "type" => Box::pin(types::one(visit)).await,
+        "workers" => Box::pin(workers::page(visit)).await,
         "events" => Box::pin(events::page(visit)).await,
         "users" => Box::pin(users::list(visit)).await,
         "user" => Box::pin(users::one(visit)).await,

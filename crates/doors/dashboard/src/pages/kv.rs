@@ -167,6 +167,13 @@ async fn changes(visit: &PageRequest, range: KeyRange, revision: Revision) -> Re
 }
 
 /// Returns some megabytes of `range` at most, whether there are more, and the store's revision.
+/// Returns the first key that begins with `prefix`.
+pub(super) async fn first_key(visit: &PageRequest, prefix: &str) -> Result<Option<String>, Failure> {
+    let range = RangeQuery { range: KeyRange::prefix(prefix.as_bytes()), limit: 1, ..RangeQuery::default() };
+    let (pairs, ..) = pairs(visit, range).await?;
+    Ok(pairs.first().map(|pair| String::from_utf8_lossy(&pair.key).into_owned()))
+}
+
 async fn pairs(
     visit: &PageRequest,
     range: RangeQuery,

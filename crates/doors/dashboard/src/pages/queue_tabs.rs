@@ -6,6 +6,7 @@ use z4_types::Failure;
 
 use super::queue::Queue;
 use super::settings::rate;
+use super::workers;
 use crate::clock::millis;
 use crate::formatting::{QuotedCommand, count};
 use crate::frame::Page;
@@ -66,14 +67,13 @@ pub(super) async fn consumers(visit: &PageRequest) -> Result<Page, Failure> {
         let or_nothing = |text: &str| if text.is_empty() { Span::nothing() } else { text.into() };
         let held =
             Link::tasks(name, "leased").with("filter", format!("consumer = {}", quote(&consumer.name)));
-        let stopping = consumer.draining.then(|| Span::badge(Tone::Quiet, "stopping"));
-        let polls = consumer.without_stream.then(|| {
-            Span::badge(Tone::Quiet, "polls").hint("It has no stream. It asks for tasks with single calls")
-        });
         let process =
             (consumer.process > 0).then(|| Span::whole(format!("process {}", consumer.process)).faint());
         row![
-            [or_nothing(&consumer.name).strong()].into_iter().chain(stopping).chain(polls).collect::<Line>(),
+            [or_nothing(&consumer.name).strong()]
+                .into_iter()
+                .chain(workers::badges(&[consumer]))
+                .collect::<Line>(),
             Span::count(consumer.held.into()).to(&held),
             if consumer.without_stream { Span::nothing() } else { Span::count(consumer.credit.into()) },
             [or_nothing(&consumer.machine)].into_iter().chain(process).collect::<Line>(),

@@ -1,114 +1,177 @@
 //! The search box: finds out whether a text is an id, a filter, a queue or a key, and goes there if that is clear.
 //!
-//! Any other text is looked for in the types, groups, labels and payloads of tasks. That is slow, so it comes last.
+//! Any other text is looked for in all fields of tasks, and among the other names that lists print (`search/names.rs`).
+//! That is slow, so it comes last.
+
+mod names;
 
 use z4_filter::{Filter, quote};
 use z4_proto::v1;
+use z4_service::{Resource, Verb};
 use z4_types::{Failure, TaskId};
 
+use super::tasks::FoundTasks;
 use super::{queues, tasks};
 use crate::formatting::{sentence, shortened, things};
 use crate::frame::{Page, PageResponse};
 use crate::link::Link;
-use crate::parts::{Card, EmptyState, Notice, PropertyList, Span, Tone, paragraph};
+use crate::parts::{Card, EmptyState, Notice, PropertyList, Span, Tone, paragraph, remark};
+use crate::pasted::{PastedText, is_meant_as_filter};
 use crate::request::{ApiResult as _, PageRequest};
+use names::NameMatches;
 
 /// How many queues are shown.
 const QUEUES: u32 = 10;
 
+/// All that was found for a text.
+struct Results {
+    queues: v1::GetOverviewResponse,
+    /// The filter that has found `tasks`.
+    filter: String,
+    tasks: FoundTasks,
+    /// Whether the text is the key of these tasks.
+    is_key: bool,
+    names: NameMatches,
+}
+
 pub(super) async fn answer(visit: &PageRequest) -> Result<PageResponse, Failure> {
     let text = visit.get("q").trim();
     // People copy ids out of JSON.
-    let bare = text.trim_matches(['"', '\'', ',']);
+    let bare = text.trim_matches(['"', '\'', ',']).trim();
     if bare.parse::<TaskId>().is_ok() {
         return Ok(PageResponse::See(Link::task(bare)));
     }
     let Err(mistake) = Filter::parse(text, visit.clock.now) else {
         return Ok(PageResponse::See(Link::to("tasks").with("filter", text)));
     };
-    let request =
-        v1::GetOverviewRequest { name_contains: text.to_owned(), page_size: QUEUES, ..Default::default() };
-    let mut insights = visit.insights();
-    let mut filter = format!("key = {}", quote(text));
-    let (overview, found) = tokio::join!(insights.get_overview(request), tasks::search(visit, &filter));
-    let overview = overview.answer()?;
-    let mut found = found?;
-    let has_key = !found.tasks.is_empty();
-    if !has_key
-        && let [queue] = &overview.queues[..]
-        && queue.queue == text
-    {
-        return Ok(PageResponse::See(Link::queue(text)));
-    }
-    if !has_key {
-        filter = tasks::anywhere(visit, bare);
-        found = tasks::search(visit, &filter).await?;
+    // The last quote of an error such as `KeyError: 'price'` is a part of it.
+    let is_quoted = text.starts_with(['"', '\'']) && !bare.is_empty();
+    let pasted = PastedText::new(if is_quoted { bare } else { text });
+
+    let filter = format!("key = {}", quote(text));
+    let (queues, tasks) = tokio::try_join!(queues_with(visit, pasted.text()), tasks::search(visit, &filter))?;
+    let is_key = !tasks.tasks.is_empty();
+    let mut results = Results { queues, filter, tasks, is_key, names: NameMatches::default() };
+    if !is_key {
+        if matches!(&results.queues.queues[..], [queue] if queue.queue == text) {
+            return Ok(PageResponse::See(Link::queue(text)));
+        }
+        Box::pin(results.search_everywhere(visit, pasted)).await?;
     }
 
-    let tasks::FoundTasks { tasks, next, .. } = found;
-    let (small, is_none) = (text.to_lowercase(), overview.queues.is_empty() && tasks.is_empty());
-    if is_none && small != text {
-        let request =
-            v1::GetOverviewRequest { name_contains: small.clone(), page_size: 1, ..Default::default() };
-        if insights.get_overview(request).await.answer()?.selected > 0 {
-            return Ok(PageResponse::See(Link::to("search").with("q", small)));
-        }
+    let small = text.to_lowercase();
+    if results.is_empty() && small != text && queues_with(visit, &small).await?.selected > 0 {
+        return Ok(PageResponse::See(Link::to("search").with("q", small)));
     }
-    match (&overview.queues[..], &tasks[..]) {
-        ([queue], []) if next.is_empty() => return Ok(PageResponse::See(Link::queue(&queue.queue))),
-        ([], [task]) if next.is_empty() => return Ok(PageResponse::See(Link::task(&task.id))),
-        ([], []) if !next.is_empty() && !tasks::is_meant_as_filter(text) => {
-            return Ok(PageResponse::See(Link::to("tasks").with("filter", filter).with("page", next)));
-        }
-        _ => {}
+    if let Some(link) = results.only_match() {
+        return Ok(PageResponse::See(link));
     }
     let mut page = Page::new(format!("Search for “{}”", shortened(text, 80)));
-    if is_none && tasks::is_meant_as_filter(text) {
+    if results.is_empty() && is_meant_as_filter(text) {
         page = page
             .add(Notice::new(Tone::Warn, "This is not a valid filter.").line(sentence(&mistake.to_string())));
+    } else if results.is_empty() && !results.tasks.next.is_empty() {
+        let rest = Link::to("tasks").with("filter", results.filter).with("page", results.tasks.next);
+        return Ok(PageResponse::See(rest));
     }
-    if is_none && next.is_empty() {
-        let searched = if tasks::reads_payloads(visit) {
-            "No queue has this in its name. No task has it as its key, type, group or label, or in its payload."
-        } else {
-            "No queue has this in its name. No task has it as its key, type, group or label. You may not search payloads."
-        };
-        let page = page.add(Card::plain().add(EmptyState::new("Nothing found", searched)));
-        return Ok(page.add(elsewhere(text)).add(tasks::examples(visit)).into());
+    Ok(results.show(visit, page, pasted.text()).into())
+}
+
+async fn queues_with(visit: &PageRequest, text: &str) -> Result<v1::GetOverviewResponse, Failure> {
+    let request =
+        v1::GetOverviewRequest { name_contains: text.to_owned(), page_size: QUEUES, ..Default::default() };
+    visit.insights().get_overview(request).await.answer()
+}
+
+impl Results {
+    async fn search_everywhere(&mut self, visit: &PageRequest, text: PastedText<'_>) -> Result<(), Failure> {
+        let reads_payloads = tasks::reads_payloads(visit);
+        self.filter = text.filter(reads_payloads);
+        let (tasks, names) = tokio::join!(tasks::search(visit, &self.filter), NameMatches::find(visit, text));
+        self.tasks = tasks?;
+        self.names = names;
+        if self.is_empty() {
+            self.names.add_batches(visit, text).await;
+        }
+
+        // The text may have had line breaks where the list has shown spaces.
+        let has_no_task = self.tasks.tasks.is_empty() && self.tasks.next.is_empty();
+        if has_no_task
+            && !is_meant_as_filter(text.text())
+            && let Some(filter) = text.filter_by_words(reads_payloads)
+        {
+            self.tasks = tasks::search(visit, &filter).await?;
+            self.filter = filter;
+        }
+        Ok(())
     }
-    if !overview.queues.is_empty() {
-        let all = Span::link(
-            &format!("All {}", things(overview.selected, "queue")),
-            &Link::to("queues").with("name", text),
-        );
-        page = page.add(
-            Card::new("Queues with this in their name")
-                .tools(paragraph(all))
-                .add(queues::table(visit, overview.queues)),
-        );
+
+    fn is_empty(&self) -> bool {
+        self.queues.queues.is_empty() && self.tasks.tasks.is_empty() && self.names.found.is_empty()
     }
-    if !tasks.is_empty() || !next.is_empty() {
-        let (note, link) = match things(tasks.len() as u64, "task") {
-            found if next.is_empty() => (found, "Open as a filter"),
-            found => (format!("{found} so far. The search is not finished"), "Search on"),
-        };
-        let all = paragraph(Span::link(link, &Link::to("tasks").with("filter", filter)));
-        let card = Card::new(if has_key { "Tasks with this key" } else { "Tasks that mention this" });
-        page = page.add(
-            card.note(note).tools(all).add((!tasks.is_empty()).then(|| tasks::table(visit, &tasks, None))),
-        );
+
+    /// Returns the page of the only match, if the search is finished.
+    fn only_match(&self) -> Option<Link> {
+        match (&self.queues.queues[..], &self.tasks.tasks[..], &self.names.found[..]) {
+            _ if !self.tasks.next.is_empty() => None,
+            ([queue], [], []) => Some(Link::queue(&queue.queue)),
+            ([], [task], []) => Some(Link::task(&task.id)),
+            ([], [], [name]) => Some(name.link.clone()),
+            _ => None,
+        }
     }
-    Ok(page.into())
+
+    fn show(self, visit: &PageRequest, mut page: Page, text: &str) -> Page {
+        let gaps = (!self.names.gaps.is_empty()).then(|| remark(self.names.gaps.join(" ")));
+        if self.is_empty() && self.tasks.next.is_empty() {
+            let searched = if tasks::reads_payloads(visit) {
+                "Nothing has this name, and no task has it in its fields, its error or its payload."
+            } else {
+                "Nothing has this name, and no task has it in its fields or its error. You may not search payloads."
+            };
+            let page = page.add(Card::plain().add(EmptyState::new("Nothing found", searched))).add(gaps);
+            return page.add(elsewhere(visit, text)).add(tasks::examples(visit));
+        }
+
+        if !self.queues.queues.is_empty() {
+            let all = format!("All {}", things(self.queues.selected, "queue"));
+            let all = paragraph(Span::link(&all, &Link::to("queues").with("name", text)));
+            let card = Card::new("Queues with this in their name").tools(all);
+            page = page.add(card.add(queues::table(visit, self.queues.queues)));
+        }
+        if !self.names.found.is_empty() {
+            page = page.add(Card::new("Matches by name").add(self.names.table()));
+        }
+        let FoundTasks { tasks, next, .. } = self.tasks;
+        if !tasks.is_empty() || !next.is_empty() {
+            let (note, link) = match things(tasks.len() as u64, "task") {
+                found if next.is_empty() => (found, "Open as a filter"),
+                found => (format!("{found} so far. The search is not finished"), "Search on"),
+            };
+            let all = paragraph(Span::link(link, &Link::to("tasks").with("filter", self.filter)));
+            let card = Card::new(if self.is_key { "Tasks with this key" } else { "Tasks that mention this" });
+            let table = (!tasks.is_empty()).then(|| tasks::table(visit, &tasks, None));
+            page = page.add(card.note(note).tools(all).add(table));
+        }
+        page.add(gaps)
+    }
 }
 
 /// Returns links to the places where the box does not search.
-fn elsewhere(text: &str) -> Card {
+fn elsewhere(visit: &PageRequest, text: &str) -> Card {
     let text_in_sql = text.replace('\\', r"\\").replace('\'', "''");
     let sql = |statement: String| Link::to("sql").with("statement", statement);
     let schedules =
         format!("SELECT queue, name, cron FROM schedules WHERE INSTR(name, '{text_in_sql}') LIMIT 50");
     let facts = PropertyList::default()
-        .add("Schedules", Span::link("Search their names with SQL", &sql(schedules)))
+        .add("Schedules", Span::link("Search for a part of their names with SQL", &sql(schedules)))
+        .maybe(
+            "Audit trail",
+            visit
+                .session
+                .allows(Verb::Audit, Resource::Cluster)
+                .then(|| Span::link("Search its entries", &Link::to("audit").with("text", text))),
+        )
         .add(
             "Key-value store",
             Span::link("Browse the keys that begin like this", &Link::to("keys").with("prefix", text)),

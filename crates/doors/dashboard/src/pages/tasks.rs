@@ -9,10 +9,10 @@ mod table;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use z4_filter::{Filter, quote};
+use z4_filter::Filter;
 use z4_proto::v1::TaskState;
 use z4_service::{Resource, TargetKind, Verb};
-use z4_types::{Failure, TaskId};
+use z4_types::Failure;
 
 use super::queue::Queue;
 use crate::formatting::{count, things};
@@ -22,6 +22,7 @@ use crate::parts::{
     Card, EmptyState, Field, Form, Html, Line, PropertyList, Span, Tabs, Tone, more, paragraph, progress,
     remark,
 };
+use crate::pasted::{PastedText, is_meant_as_filter};
 use crate::request::{PageRequest, queue_or_any};
 pub(super) use find::{FoundTasks, search};
 pub(super) use table::table;
@@ -29,7 +30,7 @@ pub(super) use table::table;
 /// Explains why a finished task may be missing.
 pub(super) const KEPT: &str = "A queue keeps only its latest finished tasks, for up to a day, unless its retention says something else.";
 /// A list is kept up to date only if it is found this quickly, so that open tabs do not keep a host searching.
-const LIVE_MAX: Duration = Duration::from_millis(50);
+pub(super) const LIVE_MAX: Duration = Duration::from_millis(50);
 
 /// The name of each choice of states, and its value `state`.
 const STATES: [(&str, &str); 10] = [
@@ -45,7 +46,18 @@ const STATES: [(&str, &str); 10] = [
     ("Expired", "expired"),
 ];
 
-const EXAMPLES: [(&str, &str); 8] = [
+/// The values of `state` that include tasks which have ended.
+const ENDED_STATES: [&str; 5] = ["", "dead", "done", "cancelled", "expired"];
+/// The name of each choice of finish times, and its value `ended`.
+const ENDED_WITHIN: [(&str, &str); 5] = [
+    ("Ended at any time", ""),
+    ("Last 5 min", "5m"),
+    ("Last hour", "1h"),
+    ("Last day", "1d"),
+    ("Last week", "7d"),
+];
+
+const EXAMPLES: [(&str, &str); 9] = [
     ("By type", "type = send_receipt"),
     ("By the payload", "payload:\"ann@example.com\""),
     ("By any label", "label = c7"),
@@ -53,6 +65,7 @@ const EXAMPLES: [(&str, &str); 8] = [
     ("By an error", "state = dead AND last_error:timeout"),
     ("By key", "key = \"order-*\""),
     ("By time", "deliver_at > +1d AND deliver_at < +2d"),
+    ("By finish time", "ended_at > now-2h AND ended_at < now-1h"),
     ("By group", "group = acme AND failures > 0"),
 ];
 
@@ -94,23 +107,11 @@ const OFFERS: [Offer; 3] = [
 pub(super) async fn answer(visit: &PageRequest) -> Result<PageResponse, Failure> {
     let typed = visit.get("filter").trim();
     if !is_meant_as_filter(typed) && Filter::parse(typed, visit.clock.now).is_err() {
-        return Ok(PageResponse::See(visit.here("filter", anywhere(visit, typed))));
+        return Ok(PageResponse::See(
+            visit.here("filter", PastedText::new(typed).filter(reads_payloads(visit))),
+        ));
     }
     page(visit).await.map(PageResponse::from)
-}
-
-pub(super) fn is_meant_as_filter(text: &str) -> bool {
-    text.contains(['=', '<', '>', ':'])
-}
-
-/// Returns a filter for the tasks that have `text` as their id, key, type, group or label, or in their payload.
-pub(super) fn anywhere(visit: &PageRequest, text: &str) -> String {
-    if text.parse::<TaskId>().is_ok() {
-        return format!("id = {text}");
-    }
-    let text = quote(text);
-    let payload = if reads_payloads(visit) { format!(" OR payload:{text}") } else { String::new() };
-    format!("key = {text} OR type = {text} OR group = {text} OR label = {text}{payload}")
 }
 
 /// Returns whether the visitor may read the payloads of all tasks that this page can list.
@@ -128,19 +129,24 @@ async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let new =
         visit.may(Verb::Push, queue_or_any("")).then(|| Span::button("New task", &Link::to("new-task")));
     let page = read.as_ref().map_or_else(|| Page::new("Tasks").button(new), |queue| queue.page(visit));
+    let is_unfiltered = typed.is_empty() && visit.get("ended").is_empty();
     // Counting what matches a filter would take a scan.
-    let counted = |state| read.as_ref().filter(|_| typed.is_empty())?.count(state);
+    let counted = |state| read.as_ref().filter(|_| is_unfiltered)?.count(state);
     let first = visit.here("page", "");
     let switch = STATES.into_iter().fold(Tabs::switch("State"), |tabs, (name, it)| {
         let text = counted(it)
             .filter(|all| *all > 0)
             .map_or(name.to_owned(), |all| format!("{name} {}", count(all)));
-        tabs.add(text, first.clone().with("order", "").with("state", it), it == state)
+        let ended = if ENDED_STATES.contains(&it) { visit.get("ended") } else { "" };
+        tabs.add(text, first.clone().with("order", "").with("state", it).with("ended", ended), it == state)
     });
     let field = Field::text("filter", "Filter")
         .example("A word to look for, or a filter such as type = send_receipt AND failures > 0");
-    let card = Card::plain().add(switch).add(Form::get(first, "Filter").inline().field(field));
-    if queue.is_empty() && state.is_empty() && typed.is_empty() {
+    let card = Card::plain()
+        .add(switch)
+        .add(finish_times(visit))
+        .add(Form::get(first, "Filter").inline().field(field));
+    if queue.is_empty() && state.is_empty() && is_unfiltered {
         let empty = EmptyState::new(
             "Find tasks in all queues",
             "Choose a state or type a filter. Then you can act on all tasks that match.",
@@ -180,6 +186,15 @@ async fn page(visit: &PageRequest) -> Result<Page, Failure> {
         [Span::button("Page through all", &pageable), Span::from("This order has only one page.").faint()];
     let page = page.add(card).add(found.is_cut.then(|| paragraph(rest))).add(more(&visit.link, next));
     Ok(page.add(has_finished.then(|| remark(KEPT))))
+}
+
+/// Returns the switch for the finish time, unless no task of the chosen state has one.
+fn finish_times(visit: &PageRequest) -> Option<Tabs> {
+    let add = |tabs: Tabs, (name, age)| {
+        tabs.add(name, visit.here("page", "").with("ended", age), age == visit.get("ended"))
+    };
+    let can_have_ended = ENDED_STATES.contains(&visit.get("state"));
+    can_have_ended.then(|| ENDED_WITHIN.into_iter().fold(Tabs::switch("Finish time"), add))
 }
 
 /// Returns the order of the list. The newest tasks come first, but of those that wait, the earliest do.
@@ -246,6 +261,6 @@ pub(super) fn examples(visit: &PageRequest) -> Card {
     let facts = allowed.fold(PropertyList::default(), |facts, (name, filter)| {
         facts.add(name, Span::code(filter).to(&Link::tasks(queue, "").with("filter", filter)))
     });
-    let fields = "Fields: state, type, key, label, payload, cause, group, consumer, last_error, failures, deliveries, priority, deliver_at, created_at, id and metadata.NAME";
+    let fields = "Fields: state, type, key, label, payload, cause, variant, group, consumer, last_error, failures, deliveries, priority, deliver_at, created_at, ended_at, id and metadata.NAME";
     Card::new("Examples of filters").note(fields).add(facts)
 }
