@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 from typing import Callable
 
+import pytest
 from clusters import Cluster, output
 from playwright.sync_api import Page, expect
 from visitors import cells, command, link, main, name_of, offer, refresh, rows, search, submit, title
@@ -39,6 +40,96 @@ def test_retry_all_dead_tasks_with_one_cause(page: Page, cluster: Cluster, queue
     submit(page).click()
     expect(main(page)).to_contain_text("Retried 7 tasks")
     assert (cluster.states(wanted), cluster.states(others)) == ({"due"}, {"dead"})
+
+
+def test_retry_one_variant_of_a_cause(page: Page, cluster: Cluster, queue: str) -> None:
+    busy = cluster.dead(queue, "HTTP 503 for order 1", 2) + cluster.dead(queue, "HTTP 503 for order 402")
+    unpaid = cluster.dead(queue, "HTTP 402 for order 503", 2)
+    [cause] = cluster.rows("queue", "failures", queue)
+    assert [variant["dead"] for variant in cause["variants"]] == [3, 2]
+    assert {task.id for task in cluster.client.tasks(queue, filter=cause["variants"][1]["filter"])} == set(unpaid)
+
+    page.goto(cluster.url + link("failures", name=queue))
+    offer(main(page).locator("tr").filter(has_text="HTTP 503"), "retry-tasks").click()
+    submit(page).click()
+    expect(main(page)).to_contain_text("Retried 3 tasks")
+    assert (cluster.states(busy), cluster.states(unpaid)) == ({"due"}, {"dead"})
+
+
+@pytest.mark.parametrize("count", [3, 1_002], ids=["in one queue", "in all queues"])
+def test_retry_at_a_rate(page: Page, cluster: Cluster, count: int) -> None:
+    queue = f"rate/{count}"
+    ids = cluster.dead(queue, f"rate of {count}", count)
+    page.goto(cluster.url + link("retry-tasks", queue=queue * (count == 3), filter=f'last_error = "rate of {count}"'))
+    page.get_by_label("Rate").fill("1/d")
+    with page.expect_navigation():
+        submit(page).click()
+    expect(main(page).locator(".notice.bad")).to_contain_text("rate", ignore_case=True)
+    page.get_by_label("Rate").fill("6/h")
+    expect(command(page)).to_contain_text("--rate 6/h")
+    submit(page).click()
+    expect(main(page).locator(".notice.good")).to_contain_text(f"Retried {count:,} tasks")
+
+    first, last = (cluster.client.get(id).next_try for id in (ids[0], ids[-1]))
+    assert round((last - first).total_seconds() / 600) == count - 1
+
+
+def test_filter_by_finish_time(page: Page, cluster: Cluster, queue: str) -> None:
+    done = cluster.client.push(queue, "x")
+    cluster.z4t("consume", queue, "--count", 1)
+    [dead] = cluster.dead(queue, "no luck")
+    cluster.client.push(queue, "still due")
+    page.goto(cluster.url + link("tasks", queue=queue))
+    page.get_by_role("link", name="Last hour").click()
+    expect(rows(page, "Tasks")).to_contain_text([dead, done])
+    expect(rows(page, "Tasks")).to_have_count(2)
+    page.goto(cluster.url + link("tasks", filter="ended_at < now-1d"))
+    expect(main(page)).to_contain_text("No task matches")
+
+
+def test_whatever_a_list_prints_can_be_searched(page: Page, cluster: Cluster) -> None:
+    client = cluster.client
+    [dead] = cluster.dead("pasted", "KeyError: 'price'\nin the cart")
+    options = {"type": "t" * 70, "key": "cart-9", "group": "umbrella", "metadata": {"shop": "s9"}}
+    marked = client.push("pasted", "x", delay=600, **options)
+    client.create_schedule("pasted", "new-year", "@yearly")
+    batch = cluster.z4t("batch", "open", "pasted", "--description", "The autumn catalogue")
+    cluster.z4t("set", "pasted-flag", "on")
+    [cause] = cluster.rows("queue", "failures", "pasted")
+    page.goto(cluster.url)
+    life = page.locator(".brand small").inner_text().split()[-1]
+    assert life == cluster.rows("info")[0]["life"]
+
+    wanted = {
+        link("task", id=dead): ["KeyError: 'price'", "KeyError: 'price' in the c…", cause["cause"], dead[:-1] + "…"],
+        link("task", id=marked): ["t" * 60 + "…", "shop=s9", "cart-9 · umbrella · shop=s9", "group umbrella"],
+        link("schedule", queue="pasted", name="new-year"): ["new-year"],
+        link("batch", id=batch): ["The autumn catalogue"],
+        link("key", key="pasted-flag"): ["pasted-flag"],
+        "cluster": [life, cluster.hosts[0].address],
+    }
+    for url, texts in wanted.items():
+        for text in texts:
+            search(page, text)
+            assert page.url == cluster.url + url or main(page).locator(f'a[href="./{url}"]').count(), text
+
+
+def test_see_all_workers_and_blocked_tasks(page: Page, cluster: Cluster, queue: str) -> None:
+    for name in ("/a", "/b"):
+        first = cluster.client.push(queue + name, "x")
+        cluster.client.push(queue + name, "y", after=[first])
+        form = {"queue": queue + name, "consumer": "night-shift", "leaseDuration": "600s"}
+        assert page.request.post(f"http://{cluster.hosts[0].address}/z4.v1.Tasks/LeaseTasks", data=form).ok
+    page.goto(cluster.url + link("search", q="night-shift"))
+    offer(main(page), "workers").click()
+    expect(cells(page, "Workers", "Queues")).to_have_text([f"{queue}/a · {queue}/b"])
+    cells(page, "Workers", "Holds").get_by_role("link", name="2").click()
+    expect(rows(page, "Tasks")).to_have_count(2)
+
+    page.goto(cluster.url + link("queues", name=queue))
+    expect(rows(page, "Queues")).to_have_count(2)
+    expect(cells(page, "Queues", "Blocked")).to_have_text(["1", "1"])
+    assert "BLOCKED" in cluster.z4t("queue", "list")
 
 
 def test_retry_thousands_in_all_queues_with_progress(page: Page, cluster: Cluster, queue: str) -> None:

@@ -36,6 +36,7 @@ PAGES = [
     ("consumers", "consumers?name=webhooks"),
     ("settings", "settings?name=webhooks"),
     ("search", "search?q=mail"),
+    ("search-names", "search?q=notify_refund"),
     ("tasks-empty", "tasks"),
     ("tasks", "tasks?queue=webhooks&state=dead"),
     ("tasks-mistake", "tasks?filter=stat+%3D+dead"),
@@ -46,6 +47,7 @@ PAGES = [
     ("task-cancelled", "task?id={cancelled}"),
     ("types", "types"),
     ("type", "type?queue=webhooks&type=notify_refund"),
+    ("workers", "workers"),
     ("events", "events"),
     ("users", "users"),
     ("new-user", "new-user"),
@@ -79,6 +81,7 @@ PAGES = [
 STEP_PAGES = [
     *((f"task-{it}", f"task?id={{{it}}}") for it in ("step", "letter")),
     ("send-back-task", "send-back-task?id={letter}"),
+    ("failures-variants", "failures?name=payments"),
     ("batches", "batches?name=catalogue"),
     *((it, it + "?id={batch}") for it in ("batch", "close-batch", "retry-batch", "cancel-batch")),
 ]
@@ -127,7 +130,7 @@ def demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Demo]:
 
 @pytest.fixture(scope="module")
 def steps(cluster: Cluster) -> dict[str, str]:
-    """Adds a batch with a dead step in the middle of three, and a dead letter. Returns their ids."""
+    """Adds a batch with a dead step in the middle of three, a cause with variants, and a dead letter."""
 
     def z4t(words: str, *more: str) -> str:
         return cluster.z4t(*words.split(), *more)
@@ -139,6 +142,9 @@ def steps(cluster: Cluster) -> dict[str, str]:
     z4t(f"push printing book --batch {batch} --type print --on-failure wait --after {step} --repeat 3")
     z4t("consume catalogue --count 1 --dead --nack", "the font Garamond is missing")
     z4t(f"batch close {batch}")
+
+    cluster.dead("payments", "BankError: HTTP 503 Service Unavailable", 12)
+    cluster.dead("payments", "BankError: HTTP 402 Payment Required", 3)
 
     z4t("queue create returns/dead")
     z4t("queue create returns --dead-letter-queue returns/dead")

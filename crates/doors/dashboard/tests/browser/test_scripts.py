@@ -72,6 +72,7 @@ def pages(cluster: Cluster) -> Iterator[dict[str, str]]:
                 link("batches", name=QUEUE): "batch",
                 link("batch", id=batch): "batch queue",
                 link("consumers", name=QUEUE): "consumer",
+                "workers": "consumer queue",
                 link("settings", name=QUEUE): "queue",
                 link("task", id=running): "queue payload key group label value consumer progress",
                 link("task", id=dead): "type error log consumer",
