@@ -170,6 +170,28 @@ async fn pruning_costs_no_task_and_no_access() {
 }
 
 #[tokio::test]
+async fn what_protects_the_tasks_of_another_queue_is_not_dropped_silently() {
+    let z4 = Cluster::start().await;
+    z4.admin("queue policy set c/* --dead-letter-queue letters");
+    z4.admin("queue create c/a --dead-retention 1h");
+    z4.admin("queue create c/letters");
+    z4.admin("queue create other --dead-letter-queue c/letters");
+    z4.admin("queue create c/batches");
+    z4.admin("batch open c/batches");
+    z4.admin("queue create c/pager");
+    z4.admin("alert notify c/pager");
+    let file = "policy = []\nqueue = [{ name = 'c/a', dead-retention = '1h' }]";
+    assert_eq!(
+        json(&z4.apply(file, "--prune --queues c/* -o json", 0))["kept"].as_array().map(Vec::len),
+        Some(4)
+    );
+
+    z4.admin("queue create extended --ttl 30d --retroactive");
+    let diff = z4.apply("queue = [{ name = 'extended', ttl = '30d' }]", "--dry-run", 0);
+    assert!(diff.contains("! may let tasks expire"), "{diff}");
+}
+
+#[tokio::test]
 async fn a_retention_moves_between_a_policy_and_its_queue_without_loss() {
     let z4 = Cluster::start().await;
     let with = |policy: &str, queue: &str| {

@@ -158,7 +158,7 @@ fn check_webhook(change: &Change<'_>) -> Result<(), Problem> {
 
     let old = change.old_settings().filter(|old| old.webhook_headers.is_some());
     if old.is_some_and(|old| old.webhook.as_deref().map(hide_path) != Some(hide_path(&url))) {
-        let text = "its secret headers are for another host; first run `z4t queue set` with --webhook and \
+        let text = "it has secret headers from another or an earlier webhook; first run `z4t queue set` with --webhook and \
                     --webhook-header, or with --unset webhook-header";
         return Err(problem(change, WEBHOOK, text));
     }

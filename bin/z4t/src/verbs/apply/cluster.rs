@@ -69,8 +69,9 @@ impl Cluster {
         let listed = file.objects.keys().filter(|id| id.kind == Kind::Queue);
         let mut names = BTreeSet::from_iter(listed.map(|id| id.name.clone()));
         let pruned_queues = pruned.filter(|_| has(Kind::Queue));
-        if let Some(scope) = pruned_queues {
-            names.extend(queue_names(z4, scope).await?);
+        if pruned_queues.is_some() {
+            // A queue outside the scope may have its dead-letter queue inside.
+            names.extend(queue_names(z4, Scope(None)).await?);
         }
 
         let mut cluster = Self::default();

@@ -105,11 +105,18 @@ impl<'a> Plan<'a> {
         let (before, after) = (cluster.settings_tree(), self.settings_tree(cluster));
         for change in &mut self.changes {
             let warning = match change.id.kind {
-                // A queue that is created or pruned has no tasks.
-                Kind::Queue if change.action() != Action::Update => None,
+                Kind::Queue if change.action() == Action::Create => None,
+                // A queue that is pruned has no tasks.
+                Kind::Queue if change.action() == Action::Delete => {
+                    let has_events = before.effective(change.id).events_kept() > 0;
+                    has_events.then(|| "deletes the events that are kept now".to_owned())
+                }
                 Kind::Queue | Kind::Policy => {
-                    let lost = stored_data_lost(&before.effective(change.id), &after.effective(change.id));
-                    lost.map(|what| format!("may delete {what} that are kept now"))
+                    let (old, new) = (before.effective(change.id), after.effective(change.id));
+                    if may_expire_sooner(change.id.kind, &old, &new) {
+                        change.warnings.push("may let tasks expire that are waiting now".to_owned());
+                    }
+                    stored_data_lost(&old, &new).map(|what| format!("may delete {what} that are kept now"))
                 }
                 Kind::Schedule => None,
                 Kind::Role => lost_access(change, cluster),
@@ -187,6 +194,14 @@ fn stored_data_lost(old: &QueueSettings, new: &QueueSettings) -> Option<&'static
         (false, true) => Some("events"),
         (false, false) => None,
     }
+}
+
+/// Returns whether existing tasks may lose a TTL that `retroactive` has extended.
+fn may_expire_sooner(kind: Kind, old: &QueueSettings, new: &QueueSettings) -> bool {
+    let ttl = |settings: &QueueSettings| span_ms(settings.default_ttl).unwrap_or(u64::MAX);
+    // The queues of a policy can set `retroactive` themselves.
+    let may_be_extended = old.retroactive() || (kind == Kind::Policy && old.default_ttl.is_some());
+    (old.retroactive() && !new.retroactive()) || (may_be_extended && ttl(new) < ttl(old))
 }
 
 /// Returns a warning if a role will allow less than before.

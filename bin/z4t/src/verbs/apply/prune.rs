@@ -45,9 +45,17 @@ pub(super) async fn add_to<'a>(
         (is_queue, is_queue && targets.contains(&id.name), id.kind, specificity(&id.name))
     });
 
+    let notification_queue = match z4.client.notification_queue().await {
+        Err(error) if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Denied) => None,
+        queue => queue?,
+    };
+
     for (id, stored) in unlisted {
         let obstacle = match id.kind {
             Kind::Policy => policy_obstacle(id, &tree),
+            Kind::Queue if notification_queue.as_ref() == Some(&id.name) => {
+                Some("it gets the alert notifications".into())
+            }
             Kind::Queue => match reference_to(&id.name, plan, file, cluster, &tree) {
                 Some(reference) => Some(reference),
                 None => queue_obstacle(z4, &id.name).await?,
@@ -114,6 +122,8 @@ async fn queue_obstacle(z4: &Session, queue: &str) -> Result<Option<String>, Err
         "it has tasks"
     } else if z4.client.queue_config(queue).await?.pause.is_some() {
         "it is paused"
+    } else if !z4.client.list_batches(queue, false, "").await?.items.is_empty() {
+        "it has unfinished batches"
     } else if z4.client.list_groups(queue, 100, "").await?.items.iter().any(has_settings) {
         "its groups have settings"
     } else {
@@ -154,7 +164,9 @@ fn policy_obstacle(id: &ObjectId, tree: &SettingsTree) -> Option<String> {
         span_ms(span(&new)).unwrap_or(u64::MAX) < span_ms(span(&old)).unwrap_or(u64::MAX)
     };
     let ends_extension = old.retroactive() && !new.retroactive();
-    let loses_dead_letter_queue = old.dead_letter_queue.is_some() && new.dead_letter_queue.is_none();
+    // A queue's own `dead-retention` would then apply, or the settings of another dead-letter queue.
+    let loses_dead_letter_queue =
+        old.dead_letter_queue.is_some() && new.dead_letter_queue != old.dead_letter_queue;
     let setting = if keeps_fewer_tasks(&old, &new) {
         "retention"
     } else if is_shorter(|settings| settings.default_ttl) {
@@ -163,7 +175,7 @@ fn policy_obstacle(id: &ObjectId, tree: &SettingsTree) -> Option<String> {
         "dead-retention"
     } else if ends_extension {
         "retroactive"
-    } else if loses_dead_letter_queue && new.dead_retention.is_some() {
+    } else if loses_dead_letter_queue {
         "dead-letter-queue"
     } else {
         return None;
