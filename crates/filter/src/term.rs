@@ -84,6 +84,7 @@ pub(crate) enum NumberField {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::enum_variant_names, reason = "they are the names of the fields")]
 pub(crate) enum TimeField {
     DeliverAt,
     CreatedAt,

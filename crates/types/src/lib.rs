@@ -8,6 +8,7 @@
 //!   share only the [`ByteReader`] and the `put_` functions.
 //! - Protobuf messages: `z4-proto` converts at the doors.
 
+pub mod alerts;
 mod bucket;
 mod bucket_set;
 mod counter_floor;

@@ -145,7 +145,7 @@ pub const CATCH_UP_MS_MAX: u64 = 31 * 24 * 3_600 * 1_000;
 /// The largest random delay that a schedule can add to its tasks, in milliseconds. Larger ones are refused as
 /// `Invalid`.
 pub const JITTER_MS_MAX: u64 = 24 * 3_600 * 1_000;
-/// A queue is late if one of its tasks has been due for longer than this (ADR-0053).
+/// A queue without a latency target is late if a task has been due for longer than this (ADR-0053).
 pub const LATE_AFTER: crate::DurationMs = crate::DurationMs::from_secs(60);
 /// The largest number of follow-ups in an ack, or of tasks and callbacks with which a batch is opened.
 pub const FOLLOW_UPS_MAX: usize = 1_000;
