@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use z4_tasks::{CommonError, EndedAttempt, FailingAttempts, RecentOutcomes};
+use z4_tasks::{CommonError, EndedAttempt, FailingAttempts, FailureTolerance, RecentOutcomes};
 use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
 pub(crate) use running::RunningTasks;
@@ -145,13 +145,14 @@ impl TypeStatsTable {
     pub(crate) fn failing(
         &self,
         queue: &QueueName,
+        tolerance: FailureTolerance,
         now: Millis,
         is_open: &dyn Fn(TaskId) -> bool,
     ) -> Vec<FailingAttempts> {
         let table = self.0.lock();
         let Some(rows) = table.queues.get(queue) else { return Vec::new() };
         let judge = |(name, id): (&Arc<str>, &RowId)| {
-            let failing = table.row(*id)?.outcomes.failing(now, is_open)?;
+            let failing = table.row(*id)?.outcomes.failing(tolerance, now, is_open)?;
             Some(FailingAttempts { task_type: Some(name.to_string()), ..failing })
         };
         rows.types.iter().filter_map(judge).collect()

@@ -266,7 +266,8 @@ pub struct AttemptReport {
 /// The texts of an attempt.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AttemptOutput {
-    /// The cause of the failure. `None`: it follows from the error alone.
+    /// The cause of the failure. `None`: it follows from the error alone. With an ack, a cause means that the handler
+    /// has failed and has pushed its own retry, and `stack_trace` is the error.
     pub cause: Option<crate::FailureCause>,
     /// The stack trace, at most `STACK_TRACE_BYTES_MAX`.
     pub stack_trace: String,

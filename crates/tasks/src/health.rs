@@ -1,7 +1,13 @@
 //! What a replica has noticed about the work of a queue: whether it fails, is interrupted, expires, or is skipped.
 //!
 //! Each replica notes this while it applies entries, so a new leader knows what the old one did. The survey reads it
-//! (`reads/survey.rs`). `health/outcomes.rs` says how many setbacks are too many.
+//! (`reads/survey.rs`).
+//!
+//! | file | answers |
+//! |---|---|
+//! | `outcomes.rs` | Do too many tasks fail, lose their workers, or expire? |
+//! | `dead_tasks.rs` | When did a task last die, and do others wait for a dead one? |
+//! | `schedules.rs` | Does a schedule skip runs? |
 //!
 //! # Invariants
 //! - It is only in memory. No row and no outcome of a command depends on it, so replicas may differ.
@@ -11,12 +17,15 @@
 //!
 //! Sources: ADR-0053.
 
+mod dead_tasks;
 mod errors;
 mod outcomes;
+mod scan;
+mod schedules;
 #[cfg(test)]
 mod tests;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use serde::{Deserialize, Serialize};
 use z4_types::{DurationMs, Millis, TaskId};
@@ -24,20 +33,21 @@ use z4_types::{DurationMs, Millis, TaskId};
 use crate::rows::State;
 use crate::schedule::ScheduleSlotOutcome;
 use crate::{AttemptOutcome, EndedAttempt};
+use dead_tasks::DeadTaskWatch;
+pub use dead_tasks::DeadTasks;
 pub use errors::CommonError;
 pub(crate) use outcomes::FailureKind;
-pub use outcomes::{FailureRatio, RecentOutcomes};
+pub use outcomes::{FailureRatio, FailureTolerance, RecentOutcomes};
+use schedules::ScheduleWatch;
 
+/// After this many successes, or twice as many, one long task no longer excuses a queue that stands still.
+const RECENT_SUCCESSES: u32 = 100;
 /// No task is stuck before it has run for this long.
 const STUCK_AFTER_MIN: DurationMs = DurationMs::from_secs(15 * 60);
 /// When a task is stuck if we have seen none of its queue succeed.
 const STUCK_AFTER_UNKNOWN: DurationMs = DurationMs::from_secs(3_600);
 /// A task is stuck if it has run this many times as long as the longest success.
 const STUCK_FACTOR: u64 = 3;
-/// For how long a skipped run is reported.
-const SKIP_SHOWN_FOR: DurationMs = DurationMs::from_secs(3_600);
-/// A schedule asks for overlapping runs to be skipped. That is a problem only if one run is in the way for this long.
-const OVERLAP_MAX: DurationMs = DurationMs::from_secs(3_600);
 
 /// See the documentation of the module. All times are wall times.
 #[derive(Debug, Default)]
@@ -45,10 +55,22 @@ pub(crate) struct Health {
     pub(crate) outcomes: RecentOutcomes,
     /// The longest time from a delivery to its ack. `None`: we have seen no ack.
     longest_success: Option<DurationMs>,
+    /// The same for the present run of [`RECENT_SUCCESSES`] acks, and for the one before.
+    recent_longest: [DurationMs; 2],
+    successes: u32,
     /// No task that could be stuck has been running since before this time. The survey moves it on, so that it seldom
     /// has to read rows.
     pub(crate) running_since: Cell<Millis>,
-    skip: Option<Box<SkippedRun>>,
+    /// `None` while the queue has no dead tasks.
+    dead: RefCell<Option<Box<DeadTaskWatch>>>,
+    /// When this replica last saw a task die.
+    last_death: Cell<Millis>,
+    /// `None` if the queue had no schedules when they were last read.
+    schedules: RefCell<Option<Box<ScheduleWatch>>>,
+    /// Whether the schedules have been read since they last changed.
+    are_schedules_read: Cell<bool>,
+    /// Whether the queue holds dead letters, and how many tasks had been pushed and were stored when we checked that.
+    has_dead_letters: Cell<(bool, [u64; 2])>,
 }
 
 /// The ways in which the work of a queue does not get done, apart from those that its counters show.
@@ -70,6 +92,15 @@ pub struct QueueProblems {
     pub outgoing: Option<(Millis, z4_types::QueueName)>,
     /// A batch that should have been closed by now.
     pub open_batch: Option<TaskId>,
+    /// What is known about the dead tasks, if there are any.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub dead: Option<DeadTasks>,
+    /// Whether the tasks that wait are dead letters.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub has_dead_letters: bool,
+    /// The name of a paused schedule.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub paused_schedule: Option<String>,
 }
 
 /// Attempts that fail too often.
@@ -95,6 +126,9 @@ pub struct SkippedRun {
     pub at: Millis,
     /// Why it was skipped.
     pub fate: ScheduleSlotOutcome,
+    /// How many of its latest runs it has skipped, if it keeps doing so.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub share: Option<FailureRatio>,
 }
 
 impl Health {
@@ -104,6 +138,11 @@ impl Health {
         self.outcomes.ended(attempt, now);
         if attempt.outcome == AttemptOutcome::Succeeded && started_at.0 > 0 {
             self.longest_success = self.longest_success.max(Some(now.since(started_at)));
+            self.successes = (self.successes + 1) % RECENT_SUCCESSES;
+            if self.successes == 0 {
+                self.recent_longest = [DurationMs(0), self.recent_longest[0]];
+            }
+            self.recent_longest[0] = self.recent_longest[0].max(now.since(started_at));
         }
     }
 
@@ -117,36 +156,29 @@ impl Health {
         }
     }
 
-    /// Notes what a schedule has done at one of its times.
-    pub(crate) fn slot_passed(&mut self, schedule: &str, fate: &ScheduleSlotOutcome, now: Millis) {
-        let is_skip = match fate {
-            ScheduleSlotOutcome::Late { .. } | ScheduleSlotOutcome::Refused { .. } => true,
-            ScheduleSlotOutcome::Overlapped { open } => now.since(open.created_at()) > OVERLAP_MAX,
-            ScheduleSlotOutcome::Fired { .. }
-            | ScheduleSlotOutcome::Buffered { .. }
-            | ScheduleSlotOutcome::Dropped => false,
-        };
-        if is_skip {
-            self.skip =
-                Some(Box::new(SkippedRun { schedule: schedule.to_owned(), at: now, fate: fate.clone() }));
-        } else if let ScheduleSlotOutcome::Fired { .. } = fate {
-            // After an outage, the next run follows the missed ones at once. Nobody would ever hear of them.
-            self.skip.take_if(|skip| {
-                skip.schedule == schedule && !matches!(skip.fate, ScheduleSlotOutcome::Late { .. })
-            });
-        }
+    /// Returns the longest run time among the latest successes.
+    pub(crate) fn longest_recent_success(&self) -> Option<DurationMs> {
+        self.longest_success.and(self.recent_longest.into_iter().max())
     }
 
-    /// Returns the last skipped run, unless that was long ago.
-    pub(crate) fn skip(&self, now: Millis) -> Option<&SkippedRun> {
-        self.skip.as_deref().filter(|skip| now.since(skip.at) < SKIP_SHOWN_FOR)
+    /// Notes that a task has died.
+    pub(crate) fn task_died(&self, now: Millis) {
+        self.last_death.set(now);
+    }
+
+    /// Notes that a schedule was changed, or has passed one of its times.
+    pub(crate) fn schedule_changed(&self) {
+        self.are_schedules_read.set(false);
     }
 
     /// Returns after how long a running task is stuck.
     pub(crate) fn stuck_after(&self) -> DurationMs {
-        match self.longest_success {
-            Some(longest) => DurationMs(longest.0.saturating_mul(STUCK_FACTOR)).max(STUCK_AFTER_MIN),
-            None => STUCK_AFTER_UNKNOWN,
-        }
+        longest_expected_run(self.longest_success).max(STUCK_AFTER_MIN)
     }
+}
+
+/// Returns how long a task may run before that is unusual, given the longest one that has succeeded.
+#[must_use]
+pub fn longest_expected_run(longest_success: Option<DurationMs>) -> DurationMs {
+    longest_success.map_or(STUCK_AFTER_UNKNOWN, |longest| DurationMs(longest.0.saturating_mul(STUCK_FACTOR)))
 }

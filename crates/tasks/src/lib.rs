@@ -142,7 +142,10 @@ pub use counts::shares::{ShardResource, Tenant, TenantUsage};
 pub use counts::stats::{DueCounts, QueueStats};
 pub use counts::tally::ActivityCounts;
 pub use events::event::{EventKind, TaskEvent};
-pub use health::{CommonError, FailingAttempts, FailureRatio, QueueProblems, RecentOutcomes, SkippedRun};
+pub use health::{
+    CommonError, DeadTasks, FailingAttempts, FailureRatio, FailureTolerance, QueueProblems, RecentOutcomes,
+    SkippedRun, longest_expected_run,
+};
 pub use lifecycle::attempt_info::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt};
 pub use lifecycle::attempts::attempts;
 pub use lifecycle::cause::{CodeLocation, ErrorVariant, FailureCause};
@@ -158,11 +161,12 @@ pub use reads::{
     GroupCursor, GroupInfo, GroupPage, HeldGroupCounts, IsolationMode, LeaseInfo, ListFilter, PageToken,
     ParkedBacklog, PendingPage, PendingTask, QueueHoldReason, QueueInfo, QueueSample, ReadEventsResult,
     ResumeToken, ScanPage, ScanPosition, ScannedTask, SetupItem, StoredLease, TaskBody, TaskDetails,
-    TaskInfo, TaskListPage, TaskScan, VariantCount, WaitReason, bodies_coming_due, buckets_with_dependents,
-    by_key, coming_due, dependents, events, explain, explain_queue, export, export_by_id, failures,
-    footprint, get, holder_of, hydrate, is_exported_row, is_open, leases, leases_in, list, list_newest,
-    open_with_key, pending_tasks, queue, queue_numbers, queues, queues_from, queues_in, recent_bytes, result,
-    schedule, schedule_count, schedule_history, schedules, schedules_in, schedules_of_set,
+    TaskInfo, TaskListPage, TaskScan, UNATTENDED_AFTER, VariantCount, WaitReason, bodies_coming_due,
+    buckets_with_dependents, by_key, coming_due, dependents, events, explain, explain_queue, export,
+    export_by_id, failures, footprint, get, holder_of, hydrate, is_exported_row, is_open, leases, leases_in,
+    list, list_newest, open_with_key, pending_tasks, queue, queue_numbers, queues, queues_from, queues_in,
+    recent_bytes, result, schedule, schedule_count, schedule_history, schedules, schedules_in,
+    schedules_of_set,
 };
 pub use salvage::{SalvageContext, lost_tasks, salvage};
 pub use schedule::{

@@ -343,6 +343,7 @@ impl Bucket {
         self.count_in_batch(store, id, state.phase(), TaskState::Dead)?;
         let now = self.time().wall;
         state.status = Status::Dead { since: now };
+        self.queue(state.queue)?.health.task_died(now);
 
         // A task on its way to another queue must neither succeed here after all, nor be deleted before it is there.
         let stays = self.refuse_if_moving(store, id)?.is_none();
@@ -445,7 +446,10 @@ impl Bucket {
         self.end(store, id, &found, TaskState::Expired, None)?;
         let now = self.time().wall;
         let queue = self.queue_mut(found.state.queue)?;
-        queue.health.outcomes.set_back(FailureKind::Expired, id, now);
+        // A dead task that `dead_retention` removes was reported when it died.
+        if found.state.phase() != TaskState::Dead {
+            queue.health.outcomes.set_back(FailureKind::Expired, id, now);
+        }
         Ok(())
     }
 

@@ -45,7 +45,7 @@ pub use pending::{PendingPage, PendingTask, pending_tasks};
 pub use scan::{ScanPage, ScanPosition, ScannedTask, TaskDetails, TaskScan};
 pub use schedules::{schedule, schedule_count, schedule_history, schedules, schedules_in, schedules_of_set};
 pub use setup::{ExportedSetup, SetupItem};
-pub use survey::{QueueSample, is_open};
+pub use survey::{QueueSample, UNATTENDED_AFTER, is_open};
 
 use std::collections::BTreeMap;
 

@@ -199,6 +199,10 @@ settings! {
     26 WEBHOOK_HEADERS webhook_headers: String,
     /// How long after its connection has closed a consumer loses its leases, if they have not expired by then.
     27 TAKEOVER_DELAY takeover_delay: DurationMs => #[serde(with = "z4_types::SinceVersion::<3>")],
+    /// How long a due task may wait before the queue counts as late. Only alerts depend on it.
+    28 LATENCY_TARGET latency_target: DurationMs => #[serde(with = "z4_types::SinceVersion::<3>")],
+    /// The percentage of tasks that may fail or expire without an alert.
+    29 TOLERATED_FAILURE_PERCENT tolerated_failure_percent: u32 => #[serde(with = "z4_types::SinceVersion::<3>")],
 }
 
 impl QueueSettings {
@@ -232,7 +236,8 @@ pub struct SettingFields(u32);
 
 impl SettingFields {
     /// The fields that hosts of cluster version 2 cannot read.
-    pub const SINCE_THIRD_VERSION: Self = Self::TAKEOVER_DELAY;
+    pub const SINCE_THIRD_VERSION: Self =
+        Self(Self::TAKEOVER_DELAY.0 | Self::LATENCY_TARGET.0 | Self::TOLERATED_FAILURE_PERCENT.0);
 
     /// The fields of a webhook.
     pub const OF_WEBHOOK: Self = Self(

@@ -157,7 +157,8 @@ impl TaskShard {
             return;
         }
 
-        let types = self.metrics.work.failing(&queue.name, now, &|id| z4_tasks::is_open(rows, id));
+        let types =
+            self.metrics.work.failing(&queue.name, queue.tolerance, now, &|id| z4_tasks::is_open(rows, id));
         let Some(worst) = types.into_iter().max_by_key(|failing| failing.share.count) else { return };
 
         // If other types fail just as much, naming one would point the wrong way.

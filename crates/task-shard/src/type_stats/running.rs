@@ -96,9 +96,12 @@ impl RunningTasks {
         let mut table = work.0.lock();
         let mut count = |attempt: &EndedAttempt, delivery: Option<(ConsumerId, RowId)>| {
             if let Some((consumer, id)) = delivery {
-                let failed_row = table.row(id).filter(|_| attempt.outcome == AttemptOutcome::Failed);
+                // A retry that was pushed says nothing about its worker: tasks that poll do that all the time.
+                let outcome =
+                    if attempt.has_pushed_retry { AttemptOutcome::Succeeded } else { attempt.outcome };
+                let failed_row = table.row(id).filter(|_| outcome == AttemptOutcome::Failed);
                 let failed_type = failed_row.and_then(|row| row.key.task_type.as_deref());
-                judge(consumer, attempt.outcome, failed_type.map(TypeHash::of));
+                judge(consumer, outcome, failed_type.map(TypeHash::of));
             }
 
             let id = delivery.map(|(_, id)| id).filter(|id| table.row(*id).is_some());

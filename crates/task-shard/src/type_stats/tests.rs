@@ -14,6 +14,8 @@ fn name(queue: &str) -> QueueName {
 
 fn ack(token: u64) -> EndedAttempt {
     EndedAttempt {
+        job: token.into(),
+        has_pushed_retry: false,
         id: TASK,
         token: LeaseToken(token),
         outcome: AttemptOutcome::Succeeded,

@@ -104,6 +104,7 @@ impl Bucket {
         }
         store.delete(&key::progress(number, name));
         store.delete(&key::schedule_of(number, name));
+        self.schedule_changed(number);
         self.meta.schedules -= 1;
         Ok(Ok(()))
     }

@@ -55,6 +55,24 @@ pub(crate) enum Reason {
 pub(crate) const AHEAD_COUNTED_MAX: usize = 1_000;
 
 impl Groups {
+    /// Returns whether some groups have tasks that were due before `late_before`, and limits hold back all of those
+    /// groups. Only the first `groups_max` groups are checked.
+    pub(crate) fn are_late_groups_held(
+        &self,
+        late_before: Millis,
+        time: BucketTime,
+        groups_max: usize,
+    ) -> bool {
+        let groups = self.iter().take(groups_max).map(|(_, group)| group);
+        let mut late =
+            groups.filter(|group| group.first_due().is_some_and(|due| due < late_before)).peekable();
+        late.peek().is_some()
+            && late.all(|group| {
+                group.blocked_until() > time.elapsed
+                    || !matches!(group.limit_status(time.elapsed), LimitStatus::Open)
+            })
+    }
+
     /// Tasks without a group take turns with the groups. Returns how many groups have their turn before the tasks
     /// without a group of this priority.
     pub(crate) fn ahead_of_ungrouped(&self, priority: u8) -> usize {

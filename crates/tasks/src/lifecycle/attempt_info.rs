@@ -58,6 +58,10 @@ pub struct LatestAttempt {
 pub struct EndedAttempt {
     /// The task.
     pub id: TaskId,
+    /// What the attempts of one job share. It is the task's id, unless its framework retries by pushing a new task.
+    pub job: u128,
+    /// Whether it has failed, and its handler has pushed a new task as the retry.
+    pub has_pushed_retry: bool,
     /// The token of its lease.
     pub token: LeaseToken,
     /// How it has ended. Never `Running`.

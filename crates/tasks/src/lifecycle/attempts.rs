@@ -138,6 +138,22 @@ impl Bucket {
         }
     }
 
+    /// Returns whether the report of an ack says that its handler has failed, and has pushed a retry.
+    fn is_retry_report(&self, report: &RawReport<'_>) -> bool {
+        report.cause.is_some() && self.version >= ClusterVersion::THIRD
+    }
+
+    /// Returns [`EndedAttempt::job`].
+    fn job_of(&self, store: &dyn RowStore, id: TaskId) -> Result<u128, ReplicaFault> {
+        // Reads count against the work budget, so this one must not happen beside hosts that skip it.
+        if self.version < ClusterVersion::THIRD {
+            return Ok(id.0);
+        }
+        let Some(body) = store.get(&key::body(id))? else { return Ok(id.0) };
+        let celery_id = crate::rows::read_body(&body)?.label(z4_types::labels::CELERY_ID);
+        Ok(celery_id.map_or(id.0, |name| xxhash_rust::xxh3::xxh3_128(name.as_bytes())))
+    }
+
     /// Notes in `state` that its attempt has ended, and gives that a row if it needs one. The caller stores `state`.
     pub(crate) fn end_attempt(
         &mut self,
@@ -158,16 +174,25 @@ impl Bucket {
         let is_known = history.is_unrecorded || is_late;
         let run_micros = if report.run_micros > 0 { report.run_micros } else { history.micros_until(now) };
         let cause = || report.cause.unwrap_or_else(|| FailureCause::of(error, ""));
+        // The task of such an ack is done, but whoever watches the queue must see a failure.
+        let has_pushed_retry = outcome == AttemptOutcome::Succeeded && self.is_retry_report(report);
+        let counts_as_failure = has_failed || has_pushed_retry;
+        let shown_error = if has_pushed_retry { report.stack_trace } else { error };
         let ended = EndedAttempt {
             id,
+            job: if counts_as_failure { self.job_of(store, id)? } else { id.0 },
+            has_pushed_retry,
             token: state.token,
-            outcome,
+            outcome: if has_pushed_retry { AttemptOutcome::Failed } else { outcome },
             waited: history
                 .is_unrecorded
                 .then(|| history.started_at.since(state.next_try.max(id.created_at()))),
             run_micros: is_known.then_some(run_micros),
-            failure: has_failed.then(|| Box::new((cause(), error.to_owned()))),
+            failure: counts_as_failure.then(|| Box::new((cause(), shown_error.to_owned()))),
         };
+        if has_pushed_retry {
+            self.queue_mut(state.queue)?.stats.failed += 1;
+        }
         // `queue_mut` would change the order in which the rows of queues are written.
         if let Some(queue) = self.queues.get_mut(state.queue) {
             queue.health.ended(&ended, history.started_at, now);

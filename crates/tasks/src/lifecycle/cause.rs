@@ -35,20 +35,8 @@ const FRAMES_MAX: usize = 8;
 const WORDS_MAX: usize = 24;
 /// A number of up to three digits is kept if it follows one of these words.
 const BEFORE_CODES: [&str; 7] = ["http", "status", "code", "error", "errno", "signal", "exit"];
-/// For a variant, a number from 400 to 599 is also kept if the word before it ends like one of these.
-const BEFORE_HTTP_STATUS: [&str; 11] = [
-    "error",
-    "exception",
-    "code",
-    "status",
-    "response",
-    "answered",
-    "responded",
-    "returned",
-    "got",
-    "with",
-    VALUE,
-];
+/// A number that follows one of these words is not an HTTP status, whatever it looks like.
+const BEFORE_IDS: [&str; 9] = ["id", "order", "user", "item", "row", "line", "invoice", "account", "after"];
 /// Stands for one or several values that were taken out.
 const VALUE: &str = "*";
 
@@ -69,7 +57,7 @@ impl FailureCause {
         let class = class_of(error).or_else(|| stack_trace.lines().rev().find_map(class_of));
         let mut parts = match class {
             Some(class) if has_function => vec![class],
-            _ => constant_words(without_traceback(error), is_code),
+            _ => constant_words(without_traceback(error)),
         };
 
         for frame in frames.iter().take(FRAMES_MAX) {
@@ -102,8 +90,10 @@ impl ErrorVariant {
     #[must_use]
     pub fn of(error: &str) -> Self {
         // A number that is mistaken for a code only adds a variant, so we can accept more of them than for a cause.
-        let keeps = |before: &str, word: &str| is_code(before, word) || is_http_status(before, word);
-        Self(xxh3_64(constant_words(without_traceback(error), keeps).join("\n").as_bytes()))
+        let error = without_traceback(error);
+        let mut words = constant_words(error);
+        words.extend(http_status(error));
+        Self(xxh3_64(words.join("\n").as_bytes()))
     }
 }
 
@@ -125,9 +115,8 @@ fn class_of(line: &str) -> Option<&str> {
     (is_name && is_camel_case && class != "Error").then_some(class)
 }
 
-/// Returns the first words of an error, with [`VALUE`] for those that differ from task to task. `keeps` is given
-/// the previous word and a value, and says whether that value stays.
-fn constant_words(error: &str, keeps: fn(&str, &str) -> bool) -> Vec<&str> {
+/// Returns the first words of an error, with [`VALUE`] for those that differ from task to task.
+fn constant_words(error: &str) -> Vec<&str> {
     // The texts of z4 itself end with the name of a consumer (`rows/stored_texts.rs`).
     let mut rest = error.split_once(" (consumer ").map_or(error, |(text, _)| text);
     let mut words: Vec<&str> = Vec::new();
@@ -144,7 +133,7 @@ fn constant_words(error: &str, keeps: fn(&str, &str) -> bool) -> Vec<&str> {
 
         let before = words.last().copied().unwrap_or_default();
         let is_value = quoted.is_some() || is_assigned || looks_like_value(word);
-        if !is_value || keeps(before, word) {
+        if !is_value || is_code(before, word) {
             words.push(word);
         } else if before != VALUE {
             words.push(VALUE);
@@ -178,10 +167,18 @@ fn is_code(before: &str, word: &str) -> bool {
     is_short_number && BEFORE_CODES.iter().any(|known| before.eq_ignore_ascii_case(known))
 }
 
-fn is_http_status(before: &str, word: &str) -> bool {
-    if !matches!(word.trim_end_matches('.').as_bytes(), [b'4' | b'5', b'0'..=b'9', b'0'..=b'9']) {
-        return false;
+/// Returns the first number in an error that could be the status of a failed HTTP request.
+fn http_status(error: &str) -> Option<&str> {
+    // Paths, versions and ids keep their inner punctuation, so their parts do not count.
+    let words = error.split(|c| is_separator(c) || "{}\"'".contains(c)).filter(|word| !word.is_empty());
+    let mut before = "";
+    for word in words.take(2 * WORDS_MAX).map(|word| word.trim_end_matches('.')) {
+        let is_status = word.len() == 3 && matches!(word.parse(), Ok(400..=431 | 451 | 499..=530_u16));
+        let last_part = before.rsplit('_').next().unwrap_or_default();
+        if is_status && !BEFORE_IDS.iter().any(|known| last_part.eq_ignore_ascii_case(known)) {
+            return Some(word);
+        }
+        before = word;
     }
-    let before = before.to_ascii_lowercase();
-    before.is_empty() || BEFORE_HTTP_STATUS.iter().any(|ending| before.ends_with(ending))
+    None
 }

@@ -119,9 +119,17 @@ impl Bucket {
         name: &str,
         progress: &Progress,
     ) {
+        self.schedule_changed(number);
         self.buffer.clear();
         progress.write(&mut self.buffer);
         store.put(&key::progress(number, name), &self.buffer);
+    }
+
+    /// Makes the survey read the schedules of a queue again.
+    pub(crate) fn schedule_changed(&self, number: u32) {
+        if let Some(queue) = self.queues.get(number) {
+            queue.health.schedule_changed();
+        }
     }
 
     /// Stores the definition of a schedule.
@@ -242,10 +250,6 @@ impl Bucket {
         fate: &ScheduleSlotOutcome,
     ) {
         let now = self.time().wall;
-        if let Some(queue) = self.queues.get_mut(number) {
-            queue.health.slot_passed(name, fate, now);
-        }
-
         self.buffer.clear();
         write_fate(slot, now, fate, &mut self.buffer);
         store.put(&key::history(number, name, progress.rows), &self.buffer);

@@ -73,6 +73,9 @@ fn check_breaker(breaker: &BreakerSettings) -> Result<(), InvalidField> {
 
 /// A leader remembers each disconnected consumer for this long at most.
 const TAKEOVER_DELAY_MAX: DurationMs = DurationMs::from_secs(300);
+/// Queues are checked only every few seconds, so a shorter target would mean nothing.
+const LATENCY_TARGETS: std::ops::RangeInclusive<DurationMs> =
+    DurationMs::from_secs(1)..=DurationMs::from_secs(365 * 86_400);
 
 impl QueueSettings {
     /// Checks the values of all fields that are set.
@@ -89,6 +92,14 @@ impl QueueSettings {
             && !(LEASE_MS_MIN..=TAKEOVER_DELAY_MAX.0).contains(&span.0)
         {
             return invalid("takeover_delay", format!("is {span}; give 100 ms to 5 minutes, or clear it"));
+        }
+        if let Some(span) = self.latency_target
+            && !LATENCY_TARGETS.contains(&span)
+        {
+            return invalid("latency_target", format!("is {span}; give 1 second to 365 days, or clear it"));
+        }
+        if let Some(percent @ 101..) = self.tolerated_failure_percent {
+            return invalid("tolerated_failure_percent", format!("is {percent}; give 0 to 100"));
         }
         if let Some(retry) = &self.retry {
             check_retry(retry)?;

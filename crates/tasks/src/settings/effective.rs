@@ -69,6 +69,12 @@ pub struct EffectiveSettings {
     /// How long after its connection has closed a consumer loses its leases. `None`: when they expire.
     #[serde(with = "z4_types::SinceVersion::<3>")]
     pub takeover_delay: Option<DurationMs>,
+    /// How long a due task may wait before the queue counts as late. `None`: z4 judges by the backlog's trend.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub latency_target: Option<DurationMs>,
+    /// The percentage of tasks that may fail or expire without an alert. `None`: the default of `health/outcomes.rs`.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub tolerated_failure_percent: Option<u32>,
 }
 
 impl Retention {
@@ -115,6 +121,8 @@ impl From<QueueSettings> for EffectiveSettings {
             retroactive: settings.retroactive.unwrap_or(false),
             webhook_timeout,
             takeover_delay: settings.takeover_delay,
+            latency_target: settings.latency_target,
+            tolerated_failure_percent: settings.tolerated_failure_percent,
         }
     }
 }

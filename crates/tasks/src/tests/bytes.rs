@@ -199,6 +199,8 @@ fn settings() -> impl Strategy<Value = QueueSettings> {
             events,
             time_limit,
             takeover_delay: time_limit,
+            latency_target: time_limit,
+            tolerated_failure_percent: max_attempts,
             dead_retention,
             retroactive: dead_retention.map(|age| age.0 % 2 == 0),
             labels: dead_retention.map(|age| [(age.to_string(), String::new())].into()),

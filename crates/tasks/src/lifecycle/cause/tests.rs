@@ -31,9 +31,17 @@ fn texts_are_grouped_without_their_values() {
 
 #[test]
 fn variants_differ_in_their_status_but_not_in_their_values() {
-    for text in
-        ["HTTP {}", "HTTPError: {} for url", "{} from the bank", "the bank answered {}.", "status_code={}"]
-    {
+    for text in [
+        "HTTP {}",
+        "HTTPError: {} for url",
+        "{} from the bank",
+        "the bank answered {}.",
+        "status_code={}",
+        "HTTPError: payment failed: {}",
+        "request failed ({})",
+        "upstream said {}",
+        r#"{"order_id": 404, "status": {}}"#,
+    ] {
         let [busy, unpaid] = ["503", "402"].map(|status| ErrorVariant::of(&text.replace("{}", status)));
         assert_ne!(busy, unpaid, "{text}");
     }

@@ -330,6 +330,8 @@ impl Cluster<'_> {
             events: self.maybe(6, Self::count).map(u64::from),
             time_limit: self.maybe(12, Self::duration),
             takeover_delay: self.maybe(40, Self::duration),
+            latency_target: self.maybe(40, Self::duration),
+            tolerated_failure_percent: self.maybe(40, Self::count),
             dead_retention: self.maybe(10, Self::duration),
             dead_letter_queue: self.maybe(4, |this| this.case.pick(&*QUEUES)),
             retroactive: self.maybe(6, Self::flag),
