@@ -140,6 +140,7 @@ impl Registry {
             note: Default::default(),
             recovery: Default::default(),
             upgrade: Default::default(),
+            alerts: Default::default(),
         }
     }
 

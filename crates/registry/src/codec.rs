@@ -24,6 +24,7 @@ use z4_types::{
 pub use protobuf::MalformedRecord;
 use protobuf::{Field, Message, Value, Wire, enums, messages, one_of, values, wrappers};
 
+use crate::alerts::{AlertCommand, AlertMatcher, AlertState, AlertTransition, FiringAlert, Silence};
 use crate::buckets::{Assignment, BucketCommand, BucketMove, BucketTable};
 use crate::changes::ChangeEvent;
 use crate::command::RegistryCommand;
@@ -46,8 +47,13 @@ messages! {
     Registry {
         1 cluster, 2 first_instance, 3 name, 4 replication, 5 hosts, 6 shards, 7 next_shard, 8 grace_ms, 9 backlog,
         10 sequence, 11 buckets, 12 next_replica, 13 policies, 14 invited, 15 access, 16 note, 17 recovery, 18 upgrade,
-        19 is_replication_automatic
+        19 is_replication_automatic, 20 alerts
     }
+    AlertState { 1 silences, 2 last_silence, 3 notification_queue, 4 firing, 5 unsent, 6 last_notification }
+    AlertMatcher { 1 condition, 2 queues, 3 host, 4 user }
+    Silence { 1 matcher, 2 note, 3 author, 4 created_at, 5 expires_at, 6 acknowledged }
+    FiringAlert { 1 is_critical, 2 since, 3 text }
+    AlertTransition { 1 key, 2 firing, 3 payload }
     HostRecord {
         1 id, 2 address, 3 doors, 4 tags, 5 tagged_by_operator, 6 kinds, 7 announced, 8 liveness, 9 instance, 10 status,
         11 former, 12 secured, 13 program
@@ -123,6 +129,14 @@ one_of! {
         36 Upgrade(1 command)
         37 AddStandby { 1 host, 2 address, 3 instance }
         38 AutomateReplication { 1 founded_with }
+        39 Alerts(1 command)
+    }
+    AlertCommand, "this command about alerts is unknown" {
+        1 Silence(1 silence)
+        2 Unsilence(1 id)
+        3 SetQueue(1 queue)
+        4 Record { 1 after, 2 transitions }
+        5 Sent(1 up_to)
     }
     UpgradeCommand, "this command about upgrades is unknown" {
         1 Report { 1 host, 2 program }
@@ -184,6 +198,7 @@ values! {
         |wire| Self::new(&String::from_wire(wire)?).map_err(|_| MalformedRecord("this is not a kind of shard"));
     BucketSet: |set| Wire::Bytes(set.as_bytes().into()),
         |wire| Self::from_bytes(wire.bytes()).ok_or(MalformedRecord("this is not a set of buckets"));
+    Arc<AlertState>: |alerts| AlertState::to_wire(alerts), |wire| AlertState::from_wire(wire).map(Self::new);
     Arc<AccessTable>: |access| AccessTable::to_wire(access), |wire| AccessTable::from_wire(wire).map(Self::new);
 }
 

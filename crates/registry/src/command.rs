@@ -263,6 +263,8 @@ pub enum RegistryCommand {
     Recovery(crate::RecoveryCommand),
     /// A step of an upgrade.
     Upgrade(crate::UpgradeCommand),
+    /// Changes silences or notifications. Needs cluster version 3.
+    Alerts(crate::AlertCommand),
     /// Changes users or roles.
     Access(z4_access::AccessCommand),
     /// Writes a change of another shard to the feed.
@@ -345,6 +347,7 @@ impl RegistryCommand {
             }
 
             Self::Access(command) => Ok(Arc::make_mut(&mut registry.access).apply(command)?),
+            Self::Alerts(command) => Arc::make_mut(&mut registry.alerts).apply(command),
             Self::Note { kind, text } => {
                 registry.note =
                     AuditNote { number: registry.note.number + 1, kind: kind.clone(), text: text.clone() };

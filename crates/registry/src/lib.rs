@@ -45,6 +45,7 @@
 //!
 //! Sources: ADR-0019.
 
+mod alerts;
 mod bootstrap;
 mod buckets;
 mod changes;
@@ -70,6 +71,10 @@ mod succession;
 mod tests;
 mod versions;
 
+pub use alerts::{
+    AlertCommand, AlertMatcher, AlertState, AlertTransition, FIRING_MAX, FiringAlert, SILENCES_MAX, Silence,
+    UNSENT_MAX, Watermark,
+};
 pub use bootstrap::InitialLayout;
 pub use buckets::{BucketCommand, BucketMove, BucketProgress, BucketTable};
 pub use changes::ChangeEvent;

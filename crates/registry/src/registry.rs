@@ -57,6 +57,8 @@ pub struct Registry {
     pub recovery: crate::RecoveryState,
     /// The versions of formats and of state machines.
     pub upgrade: crate::UpgradeState,
+    /// Silences and notifications. Empty before cluster version 3.
+    pub alerts: Arc<crate::AlertState>,
 }
 
 /// A change that happens in another shard. The feed has it too, because it is also the audit trail.

@@ -94,6 +94,7 @@ impl Registry {
         found.extend(self.upgrade_since(old));
         found.extend(self.buckets.change_since(&old.buckets));
         found.extend(self.access.changes_since(&old.access));
+        found.extend(self.alerts.changes_since(&old.alerts));
         found.extend(
             (self.note.number != old.note.number).then(|| (&*self.note.kind, self.note.text.clone())),
         );

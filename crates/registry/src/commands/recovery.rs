@@ -118,6 +118,8 @@ impl Registry {
             RecoveryCommand::BeginFork { floor, .. } if *floor > self.policies.floor => {
                 self.begin_recovery(*floor)?;
                 self.policies.is_held = true;
+                // The copy must not tell the original's pager that its alerts are resolved.
+                Arc::make_mut(&mut self.alerts).set_queue("");
             }
             RecoveryCommand::FinishFork { cluster, life } => self.finish_fork(*cluster, *life)?,
 
@@ -318,6 +320,7 @@ impl Registry {
             access.version + self.access.version
         };
         self.access = Arc::new(access);
+        Arc::make_mut(&mut self.alerts).restore(&backup.alerts);
         self.succeed(backup);
         self.check().map_err(wrong)
     }

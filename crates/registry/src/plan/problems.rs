@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use z4_types::alerts::{Alert, Condition};
 use z4_types::needs_rescue;
 
 use super::host_selection::{PlacementChoice, PlacementObstacle};
@@ -53,38 +54,54 @@ impl Registry {
         Some(format!("buckets cannot move until {other} has a working majority again"))
     }
 
+    /// Returns the texts of [`Registry::alerts`].
+    #[cfg(test)]
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.alerts().into_iter().map(|alert| alert.text).collect()
+    }
+
     /// Returns what an operator should know about hosts and shards, one sentence each.
     #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+    pub fn alerts(&self) -> Vec<Alert> {
+        let mut alerts = Vec::new();
+        let degraded = |text: String| Condition::ShardsDegraded.alert("", text);
         if self.is_majority_missing() {
-            warnings.push("most hosts are missing; no replica moves until they are back or removed".into());
+            alerts.push(degraded(
+                "most hosts are missing; no replica moves until they are back or removed".into(),
+            ));
         }
-        warnings.extend(self.recovery_warning().map(str::to_owned));
-        warnings.extend(self.upgrade_state());
+        alerts.extend(self.recovery_warning().map(|text| Condition::RecoveryNeeded.alert("", text)));
+        alerts.extend(self.upgrade_state().map(|text| Condition::UpgradeUnfinished.alert("", text)));
         if self.members().any(|host| host.secured) {
-            warnings.extend(self.open_hosts().map(|host| {
-                format!("host {} has no cluster secret yet, so the peer ports of all hosts are still open to anybody", host.id)
+            alerts.extend(self.open_hosts().map(|host| {
+                let text = format!("host {} has no cluster secret yet, so the peer ports of all hosts are still open to anybody", host.id);
+                Condition::Security.alert("", text)
             }));
         }
+
         let kinds: BTreeSet<_> = self.shards.iter().map(|shard| shard.kind).collect();
-        warnings.extend(self.standby_warnings());
+        alerts.extend(self.standby_warnings().map(degraded));
         for host in self.main_hosts() {
-            warnings.extend((!host.is_up()).then(|| self.liveness_text(host)));
+            alerts.extend(
+                (!host.is_up()).then(|| Condition::HostDown.alert(&host.id.0, self.liveness_text(host))),
+            );
             for kind in kinds.iter().filter(|kind| host.announced && !host.runs(**kind)) {
                 let lack = PlacementObstacle::LacksKind(*kind);
-                warnings.push(format!("host {} {lack}, so it gets no replicas of such shards", host.id));
+                let text = format!("host {} {lack}, so it gets no replicas of such shards", host.id);
+                alerts.push(Condition::HostMisconfigured.alert(&host.id.0, text));
             }
         }
+
         let all = self.shards.iter().map(|shard| (shard, self.problems(shard)));
         let mut troubled = all.filter(|(_, problems)| !problems.is_empty());
         for (shard, problems) in troubled.by_ref().take(LISTED_MAX) {
-            warnings.extend(problems.iter().map(|problem| format!("{shard}: {problem}")));
+            alerts.extend(problems.iter().map(|problem| degraded(format!("{shard}: {problem}"))));
         }
         let more = troubled.count();
-        warnings
-            .extend((more > 0).then(|| format!("{more} more shards have problems; see `z4t shard list`")));
-        warnings
+        alerts.extend(
+            (more > 0).then(|| degraded(format!("{more} more shards have problems; see `z4t shard list`"))),
+        );
+        alerts
     }
 
     /// Returns the members that have announced that they run without TLS.

@@ -184,6 +184,7 @@ fn registry() -> Registry {
     let last = std::sync::Arc::make_mut(&mut buckets.places).last_mut().expect("there are buckets");
     (last.wanted, last.since) = (SHARD, 2);
     Registry {
+        alerts: Default::default(),
         access: Default::default(),
         note: Default::default(),
         recovery: Default::default(),

@@ -7,8 +7,9 @@ use super::Test;
 use super::access::ACCESS;
 use super::values::*;
 use crate::{
-    BucketCommand, BucketMove, HostLiveness, POLICY_BYTES_MAX, RecoveryCommand, RegistryCommand,
-    ReplicaFailure, ShardToRestore, SurvivingReplicas, UpgradeCommand, VoterMove,
+    AlertCommand, AlertMatcher, AlertTransition, BucketCommand, BucketMove, FiringAlert, HostLiveness,
+    POLICY_BYTES_MAX, RecoveryCommand, RegistryCommand, ReplicaFailure, ShardToRestore, Silence,
+    SurvivingReplicas, UpgradeCommand, VoterMove,
 };
 
 const PATTERNS: &[&str] = &["*", "mail/*", "mail"];
@@ -28,6 +29,7 @@ pub(super) const COMMANDS: VariantGenerators<RegistryCommand, Test> = variants!(
 
     1 SetReplication => RegistryCommand::SetReplication { replication: voters(case) },
     1 AutomateReplication => RegistryCommand::AutomateReplication { founded_with: case.maybe(3, voters) },
+    2 Alerts => RegistryCommand::Alerts(alert_command(case, test)),
     1 SetGrace => RegistryCommand::SetGrace { grace_ms: number(case) },
     1 SetPolicy => RegistryCommand::SetPolicy {
         pattern: text(case, PATTERNS),
@@ -229,4 +231,33 @@ fn loads(case: &mut TestCase, test: &Test) -> Vec<(ShardId, u32)> {
         case.up_to(4, |case| shard(case, test))
     };
     shards.into_iter().map(|shard| (shard, case.pick(&[0, 100, 3_000, 4_000, u32::MAX]))).collect()
+}
+
+fn alert_command(case: &mut TestCase, test: &Test) -> AlertCommand {
+    const CONDITIONS: &[&str] = &["", "late", "dead"];
+    let transition = |case: &mut TestCase| AlertTransition {
+        key: (text(case, CONDITIONS), text(case, PATTERNS)),
+        firing: case.maybe(2, |case| FiringAlert { is_critical: case.one_in(2), ..FiringAlert::default() }),
+        payload: text(case, &["{}"]),
+    };
+    match case.pick(&[0, 1, 2, 3, 4]) {
+        0 => AlertCommand::Silence(Silence {
+            matcher: AlertMatcher {
+                condition: text(case, CONDITIONS),
+                queues: text(case, PATTERNS),
+                ..AlertMatcher::default()
+            },
+            created_at: Millis(number(case)),
+            expires_at: Millis(number(case)),
+            acknowledged: case.maybe(2, number),
+            ..Silence::default()
+        }),
+        1 => AlertCommand::Unsilence(number(case)),
+        2 => AlertCommand::SetQueue(text(case, &["", "alerts"])),
+        3 => AlertCommand::Record {
+            after: case.maybe(4, number).unwrap_or(test.registry.alerts.last_notification),
+            transitions: case.up_to(3, transition),
+        },
+        _ => AlertCommand::Sent(number(case)),
+    }
 }
