@@ -36,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use z4_registry::Registry;
+use z4_types::alerts::{Alert, Condition};
 use z4_types::{HostId, Millis};
 
 /// A wall clock that differs by more than this counts as wrong, in milliseconds. With NTP, clocks differ by a few
@@ -207,8 +208,18 @@ impl PeerClocks {
     }
 
     /// Returns a warning for each clock that is wrong, with what to do.
-    pub(crate) fn warnings(&self, now_ns: u64) -> Vec<String> {
-        self.peers.keys().filter_map(|peer| self.warning(peer, now_ns)).collect()
+    pub(crate) fn alerts(&self, now_ns: u64) -> Vec<Alert> {
+        let is_odd = self.is_odd(now_ns);
+        let alert = |peer: &HostId| {
+            let suspect = if is_odd { &self.own } else { peer };
+            Some(Condition::ClockWrong.alert(&suspect.0, self.warning(peer, now_ns)?))
+        };
+        self.peers.keys().filter_map(alert).collect()
+    }
+
+    #[cfg(test)]
+    fn warnings(&self, now_ns: u64) -> Vec<String> {
+        self.alerts(now_ns).into_iter().map(|alert| alert.text).collect()
     }
 
     fn fresh(&self, now_ns: u64) -> impl Iterator<Item = (&HostId, &Watched)> {

@@ -58,7 +58,7 @@ struct Shared {
     calls: CallCounts,
     watchers: Arc<Semaphore>,
     /// What the program around the host has found wrong. Each has a topic; see [`HostHandle::set_warning`].
-    warnings: RwLock<Vec<(&'static str, String)>>,
+    warnings: RwLock<Vec<(&'static str, z4_types::alerts::Alert)>>,
     /// The part that connects this host to its cluster. None if the host has no port for other hosts.
     cluster: Option<Arc<Cluster>>,
     tls: Option<HostTls>,

@@ -228,6 +228,11 @@ impl ResourcePool {
         self.state.lock().waiting.values().map(BTreeMap::len).sum()
     }
 
+    /// Counts a refusal by a caller that has checked for room itself.
+    pub fn count_refusal(&self) {
+        self.state.lock().refusals += 1;
+    }
+
     /// Returns how often the pool has refused something.
     #[must_use]
     pub fn refusals(&self) -> u64 {

@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use z4_service::{Service, VerifiedJwt};
+use z4_types::alerts::Condition;
 use z4_types::{ErrorKind, Failure, Millis, reason};
 
 use crate::claims::ClaimMapping;
@@ -160,7 +161,7 @@ impl Issuer {
         if let Some(warning) = warning.as_ref().filter(|_| !handle.warns_of(self.prefix)) {
             tracing::warn!("{warning}");
         }
-        handle.set_warning(self.prefix, warning);
+        handle.set_warning(Condition::Security, self.prefix, warning);
     }
 
     /// Saves the keys in the background, so that no login waits for the disk.

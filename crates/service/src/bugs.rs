@@ -12,6 +12,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use z4_host::JobSpec;
 use z4_host::bug_log::{BugRecord, FailedWork, WorkScope};
+use z4_types::alerts::Condition;
 use z4_types::{DurationMs, Millis, ShardId};
 
 use crate::rpc::Rpc;
@@ -69,7 +70,7 @@ pub(crate) fn start(service: &Service) {
             logged = warnings.iter().cloned().collect();
 
             warnings.truncate(WARNINGS_MAX);
-            service.handle().set_warnings("bugs", warnings);
+            service.handle().set_warning(Condition::BugHit, "bugs", warnings);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     });

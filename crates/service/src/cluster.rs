@@ -125,9 +125,10 @@ impl<'a> ClusterApi<'a> {
             | RegistryCommand::DeleteReplica { shard, .. }
             | RegistryCommand::PromoteReplica { shard, .. }
             | RegistryCommand::DemoteReplica { shard, .. } => self.may(Verb::Operate, &shard.to_string()),
-            RegistryCommand::Access(_) | RegistryCommand::Note { .. } | RegistryCommand::By { .. } => {
-                Err(defect("this command has a call of its own"))
-            }
+            RegistryCommand::Access(_)
+            | RegistryCommand::Alerts(_)
+            | RegistryCommand::Note { .. }
+            | RegistryCommand::By { .. } => Err(defect("this command has a call of its own")),
             _ => self.0.authorize(Verb::Operate, Resource::Cluster),
         }?;
         self.begin_change().await?;

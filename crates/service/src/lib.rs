@@ -48,6 +48,7 @@
 
 mod accounts;
 mod admission;
+mod alerts;
 mod audit;
 mod audit_series;
 mod batches;
@@ -99,6 +100,7 @@ mod webhooks;
 mod workers;
 
 pub use admission::Admitted;
+pub use alerts::{ActiveAlert, AlertApi, AlertList, NewSilence};
 pub use batches::{BatchApi, BatchState, BatchStatus};
 pub use bugs::BugSummary;
 pub use call::{CallContext, RespondingHost};
@@ -147,6 +149,7 @@ pub use z4_host::{
     WEBHOOK_CONNECTION_BYTES,
 };
 pub use z4_registry::UpgradeCommand;
+pub use z4_registry::{AlertMatcher, Silence};
 pub use z4_task_shard::{
     AttemptStats, Delivery, DurationHistogram, LeaseRecall, TaskMetrics, TaskTypeKey, with_tasks,
 };

@@ -79,6 +79,7 @@ impl Session {
     }
 
     pub(crate) fn exceeded(&self, what: &str, wait: Duration) -> Failure {
+        *self.usage().last_refusal.lock() = Some((self.service().handle().wall(), what.to_owned()));
         let what = format!(
             "user {} has a quota of {what}; try again later, or ask an admin for more (`z4t user quota`)",
             self.name()

@@ -23,6 +23,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use z4_access::AccessCommand;
 use z4_host::JobMonitor;
+use z4_types::alerts::Condition;
 use z4_types::{ErrorKind, Failure, reason};
 
 use crate::call::CallContext;
@@ -106,12 +107,12 @@ pub(crate) async fn keep(service: &Service, monitor: &JobMonitor) {
                 let failure = service.unseal(ACCESS_KEY, token.sealed.as_ref()?).err()?;
                 Some(format!("token {}: {}", token.id(), failure.message))
             });
-            handle.set_warning("sealing", unreadable);
+            handle.set_warning(Condition::Security, "sealing", unreadable);
             monitor.succeeded();
         } else {
             // An operator takes the next step when nothing warns, so this comes first.
             let early = "the new cluster secret cannot open the sealed secrets yet; keep the old one until this warning is gone";
-            handle.set_warning("sealing", Some(early.to_owned()));
+            handle.set_warning(Condition::Security, "sealing", Some(early.to_owned()));
             if let Err(failure) = session.call().wrap_keys(None).await {
                 monitor.record_failure(&failure);
             }

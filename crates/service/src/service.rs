@@ -41,6 +41,7 @@ pub(crate) struct Shared {
     pub(crate) keys: ObservedKvState,
     pub(crate) jobs: crate::recovery::Jobs,
     pub(crate) surveys: Surveys,
+    pub(crate) signals: parking_lot::Mutex<crate::alerts::HostSignals>,
     pub(crate) forecasts: ResponseCache<ForecastHorizon, Forecast>,
     pub(crate) failures: ResponseCache<(), z4_tasks::FailureSummary>,
 }
@@ -88,6 +89,7 @@ impl Service {
             keys: ObservedKvState::default(),
             jobs: Default::default(),
             surveys: Surveys::default(),
+            signals: Default::default(),
             forecasts: ResponseCache::default(),
             failures: ResponseCache::default(),
             handle,

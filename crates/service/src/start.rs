@@ -41,6 +41,7 @@ impl Service {
         users::CONFIRM.offer(&service);
         leader_jobs::start(&service);
         survey::start(&service);
+        crate::alerts::start(&service);
         crate::bugs::start(&service);
         if service.handle().is_forking() {
             service

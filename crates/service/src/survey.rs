@@ -30,8 +30,10 @@
 //! Sources: ADR-0033.
 
 mod attention;
+mod backlog;
 mod history;
 mod history_exchange;
+mod inherited;
 mod overview;
 mod pace;
 mod queue_metrics;
@@ -87,7 +89,9 @@ impl ClusterApi<'_> {
         let (handle, surveys) = (self.inspect()?, &self.0.service().0.surveys);
         let until = self.0.deadline.within(ANSWER_WAIT);
         let led = holders(handle, &BucketSet::ALL).into_iter().filter(|(shard, _)| handle.leads(*shard));
-        let all = led.map(|(shard, buckets)| timeout_at(until, surveys.of(handle, shard, Some(buckets))));
+        let all = led.map(|(shard, buckets)| {
+            timeout_at(until, surveys.of(handle, shard, Some(buckets), pace::SurveyPace::age_max))
+        });
         Ok(join_all(all.collect::<Vec<_>>()).await.into_iter().flatten().flatten().collect())
     }
 }

@@ -318,6 +318,11 @@ impl Session {
         }
 
         let Some(output) = &mut report.output else { return };
+        // An ack has a trace only if its handler has failed, and has pushed a retry. The log then has the code
+        // location.
+        if output.cause.is_none() && !output.stack_trace.is_empty() {
+            output.cause = Some(FailureCause::of(&output.stack_trace, &output.log));
+        }
         if self.count_results(output.stack_trace.len() + output.log.len()).is_err() {
             output.stack_trace.clear();
             output.log = "[not stored, because the quota is used up]".to_owned();

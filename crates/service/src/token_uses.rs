@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use z4_access::{AccessCommand, AccessTable, StoredToken};
 use z4_host::HostHandle;
 use z4_types::Millis;
+use z4_types::alerts::Condition;
 
 /// How often a host collects the uses. The first use of a token is written then.
 const ROUND: Duration = Duration::from_secs(3);
@@ -51,7 +52,7 @@ pub(crate) async fn record(handle: &HostHandle, uses: &TokenUses) {
         sleep(ROUND).await;
         let now = handle.wall();
         let registry = handle.registry();
-        handle.set_warning("tokens", expiry_warning(&registry.access, now));
+        handle.set_warning(Condition::Security, "tokens", expiry_warning(&registry.access, now));
         unwritten.extend(uses.collect().into_iter().map(|token| (token, now)));
 
         let has_first_use = unwritten.keys().any(|token| !registry.access.last_used.contains_key(token));

@@ -28,6 +28,8 @@ const FOLLOW_UP_BURST: Duration = Duration::from_secs(60);
 pub(crate) struct Usage {
     pushes: Mutex<Pushes>,
     pub(crate) connections: AtomicU64,
+    /// When this host last refused the user because of a quota, and which quota that was.
+    pub(crate) last_refusal: Mutex<Option<(z4_types::Millis, String)>>,
     pub(crate) ledgers: Mutex<crate::storage_ledger::StorageLedgers>,
     pub(crate) series: Mutex<crate::audit_series::AuditSeries>,
     /// When the next password may be tried for this user. It is locked while one is.

@@ -25,6 +25,7 @@ use z4_ops::BACKUPS_TOPIC;
 use z4_proto::v1::BeginBackupRequest;
 use z4_registry::RegistryCommand;
 use z4_service::{BuiltinCaller, CALL_MAX, CallContext, Deadline, Service, Session};
+use z4_types::alerts::Condition;
 use z4_types::{Millis, ShardKind, cut};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -229,7 +230,11 @@ impl Scheduler {
                 None => is_overdue
                     .then(|| "one is more than an hour late; see the log of the leader of shard 0".into()),
             };
-            handle.set_warning(BACKUPS_TOPIC, why.map(|why| format!("scheduled backups {state}: {why}")));
+            handle.set_warning(
+                Condition::BackupOverdue,
+                BACKUPS_TOPIC,
+                why.map(|why| format!("scheduled backups {state}: {why}")),
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -241,7 +246,7 @@ impl Scheduler {
         while !handle.is_stopping() {
             match self.find_predecessor(&session).await {
                 Ok(None) => break,
-                Ok(warning) => handle.set_warning(PREDECESSOR_TOPIC, warning),
+                Ok(warning) => handle.set_warning(Condition::RecoveryNeeded, PREDECESSOR_TOPIC, warning),
                 Err(error) => tracing::debug!(%error, "cannot look for earlier backups"),
             }
 
@@ -253,7 +258,7 @@ impl Scheduler {
                 tokio::time::sleep(pause).await;
             }
         }
-        handle.set_warning(PREDECESSOR_TOPIC, None);
+        handle.set_warning(Condition::RecoveryNeeded, PREDECESSOR_TOPIC, None);
     }
 
     /// Returns a warning if the place has backups of a life that ended before this one began.

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use z4_host::{Host, Network};
 use z4_multiraft::ReplicaFault;
+use z4_types::alerts::Condition;
 
 use z4_local_cluster::say;
 use z4_net::Listener;
@@ -115,7 +116,7 @@ async fn live(mut settings: Settings, purpose: ServerMode, print_ports: bool) ->
     });
     let host = Arc::new(started.await.context("the host panicked while starting")??);
     let mut signals = Signals::new()?;
-    host.handle().set_warning("memory", memory_warning);
+    host.handle().set_warning(Condition::HostMisconfigured, "memory", memory_warning);
     let is_founder = settings.host.bootstrap && host.handle().registry().is_new();
 
     let (stop, stopping) = watch::channel(false);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use z4_service::{Metric, MetricReading, Service};
+use z4_types::alerts::Condition;
 
 use super::logs;
 
@@ -30,16 +31,24 @@ pub(super) async fn warn(service: Service) {
         let is_stuck = before.waiting_bytes > 0 && log.written == before.written;
         let warning =
             format!("host {host} cannot write its log, so lines may be lost; check what reads its stderr");
-        handle.set_warning("log", (dropped.are_recent(log.dropped) || is_stuck).then_some(warning));
+        handle.set_warning(
+            Condition::HostMisconfigured,
+            "log",
+            (dropped.are_recent(log.dropped) || is_stuck).then_some(warning),
+        );
         before = log;
 
         let warning = format!(
             "host {host} closes connections because it may not open enough files; raise its limit to 65536 \
              (`ulimit -n`, or LimitNOFILE)"
         );
-        handle.set_warning("descriptors", shed.are_recent(z4_net::connections_shed()).then_some(warning));
+        handle.set_warning(
+            Condition::HostMisconfigured,
+            "descriptors",
+            shed.are_recent(z4_net::connections_shed()).then_some(warning),
+        );
 
-        handle.set_warning("pools", crowd(&service));
+        handle.set_warning(Condition::PoolFull, "pools", crowd(&service));
     }
 }
 

@@ -8,12 +8,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use z4_service::{GaugeAggregation, Metric, MetricReading, Service};
+use z4_types::alerts::Condition;
 
 /// Bad rows are counted every second, so the count stops here.
 pub(crate) const BAD_ROWS_MAX: u64 = 10_000;
 /// A shorter failure is an election or a restart, and needs nobody.
 const FAILING_AFTER: Duration = Duration::from_secs(5);
-/// The alert `Z4OutboxStuck` has the same limit.
+/// A row that has waited this long raises an alert.
 const LATE_AFTER: z4_types::DurationMs = z4_types::DurationMs::from_secs(60);
 /// After this, what we saw may no longer be true: another host may have done the work.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
@@ -85,17 +86,17 @@ impl RelayHealth {
         loop {
             sleep(WATCH_INTERVAL).await;
             let state = self.0.lock();
-            for (topic, warning) in [
-                ("outbox", state.failure_warning(&handle.identity().host.0)),
-                ("outbox-late", state.late_warning()),
-                ("outbox-bad", state.bad_rows_warning()),
+            for (condition, topic, warning) in [
+                (Condition::OutboxStuck, "outbox", state.failure_warning(&handle.identity().host.0)),
+                (Condition::OutboxStuck, "outbox-late", state.late_warning()),
+                (Condition::OutboxBadRows, "outbox-bad", state.bad_rows_warning()),
             ] {
                 // Parts of it come from whoever can write to the table, and it is shown in terminals.
                 let warning = warning.map(|text| text.replace(char::is_control, " "));
                 if let Some(warning) = warning.as_ref().filter(|_| !handle.warns_of(topic)) {
                     tracing::warn!("{warning}");
                 }
-                handle.set_warning(topic, warning);
+                handle.set_warning(condition, topic, warning);
             }
         }
     }

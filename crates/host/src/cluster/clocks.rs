@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
+use z4_types::alerts::{Alert, Condition};
 use z4_types::{HostId, Millis};
 
 use super::{Cluster, QUESTION_TIMEOUT};
@@ -32,7 +33,7 @@ impl Cluster {
     }
 
     /// Returns a warning for each wrong clock. It tells the operator what to do.
-    pub(crate) fn clock_warnings(&self) -> Vec<String> {
+    pub(crate) fn clock_alerts(&self) -> Vec<Alert> {
         let clocks = self.clocks.lock();
         let wall = self.clock.wall();
         let unset = (wall < BUILT_AFTER).then(|| {
@@ -42,7 +43,9 @@ impl Cluster {
                 wall.rfc3339()
             )
         });
-        unset.into_iter().chain(clocks.warnings(self.clock.monotonic_ns())).collect()
+        let mut alerts = Condition::ClockWrong.alerts(&self.config.host, unset);
+        alerts.extend(clocks.alerts(self.clock.monotonic_ns()));
+        alerts
     }
 
     /// Returns the wall clocks of the other hosts, each minus our monotonic clock, in nanoseconds.

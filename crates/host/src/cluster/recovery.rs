@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use z4_multiraft::IncidentKind;
 use z4_registry::{Registry, RegistryCommand};
 use z4_transport::Error as TransportError;
+use z4_types::alerts::{Alert, Condition};
 use z4_types::{HostId, ShardId};
 
 use super::replicas::blocking;
@@ -245,23 +246,25 @@ impl Cluster {
     }
 
     /// Returns warnings about DNS, other lives, copies, and a rescue that was interrupted before the registry knew it.
-    pub(crate) fn recovery_warnings(&self) -> Vec<String> {
+    pub(crate) fn recovery_alerts(&self) -> Vec<Alert> {
         let registry = self.registry();
         let mut warnings =
             Vec::from_iter(self.has_begun_rescue(&registry).then(|| RESCUE_UNFINISHED.to_owned()));
         warnings.extend(self.other_life_warning());
         warnings.extend(self.copy_warnings());
+        let mut alerts = Condition::RecoveryNeeded.alerts(&self.config.host, warnings);
 
         let unresolved = self.unresolved_addresses();
         if !unresolved.is_empty() {
-            warnings.push(format!(
+            let text = format!(
                 "host {} cannot resolve {} in time, and uses the last known IP addresses; if those hosts are running, repair \
                  DNS before you restart any host",
                 self.config.host,
                 unresolved.join(", ")
-            ));
+            );
+            alerts.push(Condition::NetworkBroken.alert("", text));
         }
-        warnings
+        alerts
     }
 
     /// Returns whether a rescue has given up a host that `registry` still has as a member.

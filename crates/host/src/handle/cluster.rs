@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use z4_multiraft::DiskFullness;
 use z4_registry::{Registry, RegistryCommand, RegistryRefusal};
+use z4_types::alerts::{Alert, Condition};
 use z4_types::{ErrorKind, Failure, HostId, ShardId, reason};
 
 use super::HostHandle;
@@ -178,59 +180,74 @@ impl HostHandle {
         self.shared.cluster.as_ref().map(|cluster| cluster.peer_clocks()).unwrap_or_default()
     }
 
-    /// Returns warnings for operators: full disks, wrong wall clocks, hosts that were stopped too early. Each is one
-    /// sentence. The host works nevertheless.
+    /// Returns the texts of [`HostHandle::alerts`].
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings: Vec<String> = self
-            .disks()
-            .into_iter()
-            .filter_map(|(host, disk)| Some(format!("host {host}: {}", disk.fullness.warning()?)))
-            .collect();
-        if let Some(cluster) = &self.shared.cluster {
-            warnings.extend(cluster.clock_warnings().into_iter().chain(cluster.leaving_warnings()));
-        }
-        warnings.extend(self.health_warnings());
-        warnings.extend(self.progress_warnings());
-        warnings.extend(self.registry().warnings());
+        self.alerts().into_iter().map(|alert| alert.text).collect()
+    }
+
+    /// Returns what this host knows to be wrong: full disks, wrong wall clocks, hosts that were stopped too early. Each
+    /// text is one sentence. The host works nevertheless.
+    #[must_use]
+    pub fn alerts(&self) -> Vec<Alert> {
         let (registry, host) = (self.registry(), &self.identity().host);
+        let mut alerts = Vec::new();
+        for (host, disk) in self.disks() {
+            let is_full = disk.fullness >= DiskFullness::Full;
+            let condition = if is_full { Condition::DiskFull } else { Condition::DiskNearlyFull };
+            alerts.extend(
+                disk.fullness.warning().map(|text| condition.alert(&host.0, format!("host {host}: {text}"))),
+            );
+        }
+        if let Some(cluster) = &self.shared.cluster {
+            alerts.extend(cluster.clock_alerts());
+            alerts.extend(Condition::HostInMaintenance.alerts(host, cluster.leaving_warnings()));
+        }
+        alerts.extend(self.health_alerts());
+        alerts.extend(self.progress_alerts());
+        alerts.extend(registry.alerts());
+
         let slow = self.runner_metrics().slow_machines.lock().clone();
-        warnings.extend(slow.into_iter().filter_map(|(shard, seconds)| {
+        let slow = slow.into_iter().filter_map(|(shard, seconds)| {
             let name = &registry.shard(shard)?.name;
             Some(format!(
                 "shard {shard} ({name}): the state machine on host {host} is slow, and {seconds} s behind"
             ))
-        }));
-        warnings.extend(self.damage_warnings());
-        warnings.extend(self.supervisor().warnings());
+        });
+        alerts.extend(Condition::ShardStuck.alerts(host, slow));
+        alerts.extend(self.damage_alerts());
+        alerts.extend(Condition::JobFailing.alerts(host, self.supervisor().warnings()));
+
         if let Some(tls) = self.tls() {
-            warnings.extend(
-                tls.problem().map(|why| format!("host {host} keeps its previous certificate: {why}")),
-            );
+            let broken =
+                tls.problem().map(|why| format!("host {host} keeps its previous certificate: {why}"));
+            alerts.extend(Condition::CertificateBroken.alerts(host, broken));
             let anonymous = || {
                 format!("host {host} lets clients without a login do everything; remove Z4_ALLOW_ANONYMOUS")
             };
-            warnings.extend(tls.allows_anonymous().then(anonymous));
+            alerts.extend(Condition::Security.alerts(host, tls.allows_anonymous().then(anonymous)));
         }
-        warnings.extend(self.shared.warnings.read().iter().map(|(_, text)| text.clone()));
-        warnings
+        alerts.extend(self.shared.warnings.read().iter().map(|(_, alert)| alert.clone()));
+        alerts
     }
 
     /// Adds a warning that stays until the host stops, for example about a port that could not be opened.
     pub fn add_warning(&self, warning: String) {
-        self.shared.warnings.write().push(("", warning));
+        let alert = Condition::HostMisconfigured.alert(&self.identity().host.0, warning);
+        self.shared.warnings.write().push(("", alert));
     }
 
-    /// Replaces the warning about `topic`, or takes it back.
-    pub fn set_warning(&self, topic: &'static str, warning: Option<String>) {
-        self.set_warnings(topic, Vec::from_iter(warning));
-    }
-
-    /// Replaces all warnings about `topic`.
-    pub fn set_warnings(&self, topic: &'static str, texts: Vec<String>) {
+    /// Replaces the warnings about `topic`. Without texts, it takes them back.
+    pub fn set_warning(
+        &self,
+        condition: Condition,
+        topic: &'static str,
+        texts: impl IntoIterator<Item = String>,
+    ) {
+        let alerts = condition.alerts(&self.identity().host, texts);
         let mut warnings = self.shared.warnings.write();
         warnings.retain(|(other, _)| *other != topic);
-        warnings.extend(texts.into_iter().map(|text| (topic, text)));
+        warnings.extend(alerts.into_iter().map(|alert| (topic, alert)));
     }
 
     /// Returns whether there is a warning about `topic`.

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use z4_multiraft::{HostImpairment, ImpairmentCause};
 use z4_types::HostId;
+use z4_types::alerts::{Alert, Condition};
 
 use super::HostHandle;
 
@@ -99,7 +100,7 @@ impl HostHandle {
     }
 
     /// Returns warnings about leaders and snapshots that make no progress, and about links that are down.
-    pub(super) fn progress_warnings(&self) -> Vec<String> {
+    pub(super) fn progress_alerts(&self) -> Vec<Alert> {
         let stuck = self.router().local.runner.health().stuck_work().into_iter().take(STUCK_SHOWN_MAX);
         let stuck = stuck.map(|(shard, text)| format!("shard {shard}: {text}"));
         let links = self.router().cut_links().into_iter().map(|[one, other]| {
@@ -108,15 +109,17 @@ impl HostHandle {
                  check routes and firewalls"
             )
         });
-        stuck.chain(links).collect()
+        let own = &self.identity().host;
+        [Condition::ShardStuck.alerts(own, stuck), Condition::NetworkBroken.alerts(own, links)].concat()
     }
 
     /// Returns warnings about this host and its links. Other hosts speak for themselves.
-    pub(super) fn health_warnings(&self) -> Vec<String> {
+    pub(super) fn health_alerts(&self) -> Vec<Alert> {
         let own = &self.identity().host;
         let impaired = self.impaired_hosts();
         if let Some(impairment) = impaired.get(own) {
-            return vec![format!("{}: {impairment}", z4_types::host_state_text(&own.0, "impaired"))];
+            let text = format!("{}: {impairment}", z4_types::host_state_text(&own.0, "impaired"));
+            return vec![Condition::HostImpaired.alert(&own.0, text)];
         }
 
         let silent = self.silent_hosts();
@@ -130,7 +133,7 @@ impl HostHandle {
                 own.max(host)
             )
         };
-        unexplained.map(warning).collect()
+        Condition::NetworkBroken.alerts(own, unexplained.map(warning))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use z4_store::{ShardSalvage, SnapshotLoader, StagedSnapshot};
+use z4_types::alerts::{Alert, Condition};
 use z4_types::{HostId, Index, Millis, ShardId};
 
 use super::HostHandle;
@@ -138,17 +139,18 @@ impl HostHandle {
         ))
     }
 
-    pub(super) fn damage_warnings(&self) -> Vec<String> {
+    pub(super) fn damage_alerts(&self) -> Vec<Alert> {
         let (registry, host) = (self.registry(), &self.identity().host);
         let troubles = self.runner_metrics().troubles.lock().clone();
         // The registry has its own warning about a replica that has stopped.
         let is_told =
             |shard| registry.replica_on(shard, host).is_some_and(|replica| replica.stopped.is_some());
         let untold = troubles.iter().filter(|(shard, _)| !is_told(*shard)).take(TROUBLES_MAX);
-        untold
-            .map(|(shard, text)| format!("shard {shard} on host {host}: {text}"))
-            .chain(self.shared.cluster.iter().flat_map(|cluster| cluster.recovery_warnings()))
-            .chain(self.majority_advice())
-            .collect()
+        let untold = untold.map(|(shard, text)| format!("shard {shard} on host {host}: {text}"));
+
+        let mut alerts = Condition::DamageFound.alerts(host, untold);
+        alerts.extend(self.shared.cluster.iter().flat_map(|cluster| cluster.recovery_alerts()));
+        alerts.extend(Condition::ShardsUnavailable.alerts(host, self.majority_advice()));
+        alerts
     }
 }

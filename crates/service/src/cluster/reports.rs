@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use z4_types::alerts::Alert;
 use z4_types::{Failure, HostId, Millis, ShardId};
 
 use super::ClusterApi;
@@ -37,6 +38,9 @@ pub struct HostReport {
     pub data_bytes: u64,
     /// Problems that do not stop it from working. Some are about the cluster, so several hosts have the same.
     pub warnings: Vec<String>,
+    /// The same with their conditions, and what the service has noticed besides. `None` in cluster version 2.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub(crate) alerts: Option<Vec<Alert>>,
 }
 
 pub(super) static REPORT: Rpc<(), HostReport> =
@@ -45,7 +49,7 @@ pub(super) static REPORT: Rpc<(), HostReport> =
 impl ClusterApi<'_> {
     /// Returns the reports of this host and of the members that answer at once, sorted by name.
     pub async fn host_reports(self) -> Result<Vec<HostReport>, Failure> {
-        let mut reports = self.ask_other_hosts(&REPORT).await?;
+        let mut reports = self.ask_other_hosts(&REPORT, ANSWER_MAX).await?;
         reports.push(own(self.0.service()));
         reports.sort_by(|a, b| a.host.cmp(&b.host));
         Ok(reports)
@@ -53,16 +57,25 @@ impl ClusterApi<'_> {
 
     /// Returns the bugs that this host and the members that answer at once know of, the latest first.
     pub async fn bugs(self) -> Result<Vec<BugSummary>, Failure> {
-        let mut all = self.ask_other_hosts(&bugs::LIST).await?.concat();
+        let mut all = self.ask_other_hosts(&bugs::LIST, ANSWER_MAX).await?.concat();
         all.extend(self.0.service().bugs());
         all.sort_by(|a, b| b.cmp(a));
         all.dedup();
         Ok(all)
     }
 
-    async fn ask_other_hosts<R: RpcMessage>(self, rpc: &Rpc<(), R>) -> Result<Vec<R>, Failure> {
+    /// Returns the reports of the other members that answer within `wait`.
+    pub(crate) async fn other_reports(self, wait: Duration) -> Result<Vec<HostReport>, Failure> {
+        self.ask_other_hosts(&REPORT, wait).await
+    }
+
+    async fn ask_other_hosts<R: RpcMessage>(
+        self,
+        rpc: &Rpc<(), R>,
+        wait: Duration,
+    ) -> Result<Vec<R>, Failure> {
         let handle = self.inspect()?;
-        let call = self.0.until(self.0.deadline.sooner(ANSWER_MAX));
+        let call = self.0.until(self.0.deadline.sooner(wait));
         let registry = handle.registry();
         let silent = handle.silent_hosts();
 
@@ -87,5 +100,6 @@ fn own(service: &Service) -> HostReport {
         disk_free_bytes: disk.map_or(0, |disk| disk.free),
         data_bytes: metrics.log_files_bytes.load(Relaxed) + metrics.base_bytes.load(Relaxed),
         warnings: handle.warnings(),
+        alerts: Some(crate::alerts::of_host(service)),
     }
 }

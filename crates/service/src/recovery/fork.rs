@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use z4_host::{FencedHosts, Idempotency, RescueAction};
 use z4_registry::RecoveryCommand;
+use z4_types::alerts::Condition;
 use z4_types::{ClusterIncarnation, Failure, HostId, ShardId};
 
 use super::{RecoveryApi, RescueOptions, ShardRescuePlan, refusal};
@@ -35,11 +36,11 @@ pub(crate) async fn finish(service: Service) {
             let call = session.call_until(Deadline::of(Some(CALL_MAX), Duration::ZERO));
             let failure = Box::pin(call.recovery().fork(&copied)).await.err();
             let warning = failure.map(|failure| format!("the fork has not finished: {}", failure.message));
-            handle.set_warning(WARNING_TOPIC, warning);
+            handle.set_warning(Condition::RecoveryNeeded, WARNING_TOPIC, warning);
         }
         sleep(RETRY_PAUSE).await;
     }
-    handle.set_warning(WARNING_TOPIC, None);
+    handle.set_warning(Condition::RecoveryNeeded, WARNING_TOPIC, None);
 
     // A restart begins with the registry of the last checkpoint, in which the fork would be unfinished.
     drop(handle.router().local.look(|driver| driver.want_checkpoint()).await);

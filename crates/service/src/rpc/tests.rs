@@ -22,6 +22,9 @@ const LATER_VARIANTS: &[(u8, &str)] = &[
     (3, "CommandRefusal::BatchNotRejoinable"),
     (3, "DependencyStatus::Forgotten"),
     (3, "WaitReason::GroupParked"),
+    (3, "AttentionReason::Blocked"),
+    (3, "AttentionReason::SchedulePaused"),
+    (3, "AttentionReason::DeadLetters"),
 ];
 
 const ADVICE: &str = "Hosts send these types by position, so two releases would misread each other. Keep the order and \

@@ -1,23 +1,35 @@
-//! The one rule for what needs attention, and its sentences. `z4t`, the dashboard and the metrics only show the result.
+//! The rules for what needs attention in a queue, how severe that is, and its sentences. `z4t`, the dashboard and the
+//! metrics only show the result.
 //!
-//! Some kinds follow from the counters of a queue. For the others, the replica has watched how attempts end
-//! (`health.rs` in `z4-tasks`). A sentence is made only when somebody asks for that queue.
+//! Some reasons follow from the counters of a queue. For the others, the replica has watched its work (`health.rs` in
+//! `z4-tasks`). A sentence is made only when somebody asks for that queue.
 //!
-//! To add a kind, give it a row in `docs/guide/monitoring.md` and an alert.
+//! A reason is a fact, such as "a task has been due for an hour". Its severity says whether anybody should care: not if
+//! the queue's own rate limit is the cause, and at once if nothing is being delivered.
 //!
-//! Sources: ADR-0053.
+//! Sources: ADR-0053, ADR-0083.
 
 use serde::{Deserialize, Serialize};
-use z4_tasks::{FailingAttempts, FailureRatio, QueueProblems, QueueSample, ScheduleSlotOutcome, SkippedRun};
-use z4_types::limits::LATE_AFTER;
+use z4_registry::Watermark;
+use z4_tasks::{
+    FailingAttempts, FailureRatio, QueueProblems, QueueSample, ScheduleSlotOutcome, SkippedRun,
+    UNATTENDED_AFTER,
+};
+use z4_types::alerts::{Alert, Condition, Severity};
 use z4_types::values::{count, things};
 use z4_types::{DurationMs, Millis};
 
+use super::backlog::BacklogTrend;
 use super::queue_metrics::SurveyedQueue;
 
-/// For how long a task must be due before we miss a consumer. One that takes queues by a pattern needs a few seconds to
-/// find a new queue.
-const UNCLAIMED_FOR: DurationMs = DurationMs::from_secs(10);
+/// A queue without consumers is critical after this long, which is more than a deploy takes.
+const ABANDONED_AFTER: DurationMs = DurationMs::from_secs(5 * 60);
+/// Without a latency target, a backlog that is shrinking or throttled gets a warning when it is this old.
+const BACKLOG_AGE_MAX: DurationMs = DurationMs::from_secs(6 * 3_600);
+/// Dead tasks raise an alert until the latest of them is this old.
+const DEATH_SHOWN_FOR: DurationMs = DurationMs::from_secs(7 * 86_400);
+/// Tasks are meant to expire now and then, so fewer than this are never critical.
+const CRITICAL_EXPIRIES_MIN: u64 = 10;
 /// For how long a queue counts as consumed after the last sign of that. All consumers are away for a moment when the
 /// leader changes.
 const CONSUMED_FOR: DurationMs = DurationMs::from_secs(15);
@@ -29,7 +41,7 @@ const FIRST_KINDS: usize = 4;
 pub enum AttentionReason {
     /// A task has been due for ten seconds, and nobody has consumed the queue lately. A paused queue does not count.
     NoConsumer,
-    /// A task has been due for more than a minute. A paused queue does not count.
+    /// A task has been due for longer than the latency target. A paused queue does not count.
     Late,
     /// A person or the circuit breaker has paused the queue.
     Paused,
@@ -51,6 +63,12 @@ pub enum AttentionReason {
     OutgoingStuck,
     /// A batch has not been closed for an hour.
     BatchOpen,
+    /// Other tasks wait for a dead task of this queue.
+    Blocked,
+    /// A schedule is paused.
+    SchedulePaused,
+    /// Dead letters wait, and nobody consumes them.
+    DeadLetters,
 }
 
 /// A number of queues for each kind of attention.
@@ -59,7 +77,7 @@ pub struct AttentionCounts([u64; AttentionReason::ALL.len()]);
 
 impl AttentionReason {
     /// All kinds, the most urgent first. A cause comes before its effects: a queue that fails is often late too.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 15] = [
         Self::NoConsumer,
         Self::Failing,
         Self::Interrupted,
@@ -70,33 +88,55 @@ impl AttentionReason {
         Self::OutgoingStuck,
         Self::BatchOpen,
         Self::ScheduleSkips,
+        Self::Blocked,
         Self::Paused,
+        Self::SchedulePaused,
         Self::Dead,
+        Self::DeadLetters,
     ];
+
+    /// Returns the condition of its alerts.
+    #[must_use]
+    pub fn condition(self) -> Condition {
+        match self {
+            Self::NoConsumer => Condition::NoConsumer,
+            Self::Late => Condition::Late,
+            Self::Paused => Condition::Paused,
+            Self::Dead => Condition::Dead,
+            Self::Failing => Condition::Failing,
+            Self::Interrupted => Condition::Interrupted,
+            Self::Expiring => Condition::Expiring,
+            Self::Stuck => Condition::Stuck,
+            Self::ScheduleSkips => Condition::ScheduleSkips,
+            Self::Full => Condition::Full,
+            Self::OutgoingStuck => Condition::OutgoingStuck,
+            Self::BatchOpen => Condition::BatchOpen,
+            Self::Blocked => Condition::Blocked,
+            Self::SchedulePaused => Condition::SchedulePaused,
+            Self::DeadLetters => Condition::DeadLetters,
+        }
+    }
 
     /// Returns its name in metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Self::NoConsumer => "no_consumer",
-            Self::Late => "late",
-            Self::Paused => "paused",
-            Self::Dead => "dead",
-            Self::Failing => "failing",
-            Self::Interrupted => "interrupted",
-            Self::Expiring => "expiring",
-            Self::Stuck => "stuck",
-            Self::ScheduleSkips => "schedule_skips",
-            Self::Full => "full",
-            Self::OutgoingStuck => "outgoing_stuck",
-            Self::BatchOpen => "batch_open",
-        }
+        self.condition().spec().name
+    }
+
+    /// Returns after how long its alert ends by itself, unless the cause recurs.
+    pub(crate) fn alert_lifetime(self) -> Option<DurationMs> {
+        (self == Self::Dead).then_some(DEATH_SHOWN_FOR)
+    }
+
+    /// Returns whether hosts of cluster version 2 do not know it.
+    pub(super) fn needs_third_version(self) -> bool {
+        self > Self::BatchOpen
     }
 
     /// Returns whether work is not getting done right now, although nobody has asked for that.
     #[must_use]
     pub fn is_urgent(self) -> bool {
-        !matches!(self, Self::Paused | Self::Dead)
+        !matches!(self, Self::Paused | Self::SchedulePaused | Self::Dead | Self::DeadLetters)
     }
 }
 
@@ -136,13 +176,10 @@ impl AttentionCounts {
 /// Returns a bit for each kind of attention that the counters of a queue show. `consumed_at` is when there was last a
 /// sign of a consumer.
 pub(super) fn from_counters(queue: &QueueSample, consumed_at: Millis, now: Millis) -> u8 {
-    let lateness = match queue.due.oldest_due {
-        Some(oldest) if !queue.is_paused => now.since(oldest),
-        _ => DurationMs(0),
-    };
-    let is_forsaken = lateness >= UNCLAIMED_FOR && now.since(consumed_at) >= CONSUMED_FOR;
+    let tolerated = queue.latency_target.unwrap_or_default().max(UNATTENDED_AFTER);
+    let is_forsaken = queue.lateness(now) >= tolerated && now.since(consumed_at) >= CONSUMED_FOR;
     u8::from(is_forsaken) << AttentionReason::NoConsumer as u8
-        | u8::from(lateness > LATE_AFTER) << AttentionReason::Late as u8
+        | u8::from(queue.is_late(now)) << AttentionReason::Late as u8
         | u8::from(queue.is_paused) << AttentionReason::Paused as u8
         | u8::from(queue.stats.dead > queue.stats.moving) << AttentionReason::Dead as u8
 }
@@ -152,11 +189,20 @@ impl SurveyedQueue {
     #[must_use]
     pub fn needs(&self, attention: AttentionReason) -> bool {
         let has = |is_there: fn(&QueueProblems) -> bool| self.troubles.as_deref().is_some_and(is_there);
+        let counters_show = |attention: AttentionReason| self.needs >> attention as u8 & 1 == 1;
+        // Nobody is expected to consume a dead-letter queue.
+        let has_dead_letters =
+            counters_show(AttentionReason::NoConsumer) && has(|troubles| troubles.has_dead_letters);
         match attention {
-            AttentionReason::NoConsumer
-            | AttentionReason::Late
-            | AttentionReason::Paused
-            | AttentionReason::Dead => self.needs >> attention as u8 & 1 == 1,
+            AttentionReason::NoConsumer | AttentionReason::Late => {
+                counters_show(attention) && !has_dead_letters
+            }
+            AttentionReason::Paused | AttentionReason::Dead => counters_show(attention),
+            AttentionReason::DeadLetters => has_dead_letters,
+            AttentionReason::Blocked => {
+                has(|troubles| troubles.dead.is_some_and(|dead| dead.blocking.is_some()))
+            }
+            AttentionReason::SchedulePaused => has(|troubles| troubles.paused_schedule.is_some()),
             AttentionReason::Failing => has(|troubles| troubles.failing.is_some()),
             AttentionReason::Interrupted => has(|troubles| troubles.interrupted.is_some()),
             AttentionReason::Expiring => has(|troubles| troubles.expiring.is_some()),
@@ -171,6 +217,95 @@ impl SurveyedQueue {
     /// Returns why the queue needs attention, the most urgent first.
     pub fn attention(&self) -> impl Iterator<Item = AttentionReason> {
         AttentionReason::ALL[self.urgency()..].iter().copied().filter(|attention| self.needs(*attention))
+    }
+
+    /// Returns how severe a reason is. `None`: it raises no alert.
+    #[must_use]
+    pub fn severity(&self, attention: AttentionReason) -> Option<Severity> {
+        match &self.severities {
+            Some(all) => all.iter().find(|(reason, _)| *reason == attention).map(|(_, severity)| *severity),
+            // The leader has sent this in cluster version 2, which has no severities.
+            None => (self.needs(attention) && !self.is_implied(attention)).then_some(Severity::Warning),
+        }
+    }
+
+    /// Returns the severity of its worst alert.
+    #[must_use]
+    pub fn worst_severity(&self) -> Option<Severity> {
+        self.attention().filter_map(|attention| self.severity(attention)).max()
+    }
+
+    /// Returns its alerts.
+    pub(crate) fn alerts(&self, now: Millis) -> impl Iterator<Item = (AttentionReason, Alert)> {
+        self.attention().filter_map(move |attention| {
+            let (name, severity) = (self.name.as_str(), self.severity(attention)?);
+            let alert = attention.condition().alert(name, self.sentence(attention, now)?);
+            Some((attention, alert.at_most(severity).at(name, "")))
+        })
+    }
+
+    /// Returns what an acknowledgement is compared with.
+    pub(crate) fn watermark(&self, attention: AttentionReason) -> Watermark {
+        let dead = self.troubles.as_ref().and_then(|troubles| troubles.dead);
+        let level = match attention {
+            AttentionReason::DeadLetters => self.numbers.stats.pushed,
+            _ => dead.map_or(0, |dead| dead.newest.0),
+        };
+        Watermark { level, oldest: self.numbers.due.oldest_due.unwrap_or_default() }
+    }
+
+    /// Without a consumer, it goes without saying that the queue is late.
+    fn is_implied(&self, attention: AttentionReason) -> bool {
+        attention == AttentionReason::Late && self.needs(AttentionReason::NoConsumer)
+    }
+
+    /// Decides how severe one of its reasons is. `target` is its latency target.
+    pub(super) fn judge(
+        &self,
+        attention: AttentionReason,
+        target: Option<DurationMs>,
+        consumed_at: Millis,
+        now: Millis,
+    ) -> Option<Severity> {
+        let troubles = self.troubles.as_deref();
+        let lateness = now.since(self.numbers.due.oldest_due.unwrap_or(now));
+        let critical_if = |is_critical| if is_critical { Severity::Critical } else { Severity::Warning };
+        let are_most = |share: FailureRatio| 2 * share.count > share.of;
+        Some(match attention {
+            AttentionReason::NoConsumer => {
+                // An old backlog does not make a restart of the workers critical.
+                let unattended_for = lateness.min(now.since(consumed_at));
+                let grace = target.map_or(ABANDONED_AFTER, |target| target.min(ABANDONED_AFTER));
+                if unattended_for >= grace { Severity::Critical } else { Severity::Info }
+            }
+            AttentionReason::Late => {
+                let severity = match self.trend? {
+                    BacklogTrend::Growing | BacklogTrend::Stalled => Severity::Critical,
+                    _ if target.is_some() || lateness > BACKLOG_AGE_MAX => Severity::Warning,
+                    _ => Severity::Info,
+                };
+                // A worker that only looks in now and then must not hide a backlog that grows.
+                let is_covered = self.is_implied(attention)
+                    && self.judge(AttentionReason::NoConsumer, target, consumed_at, now) >= Some(severity);
+                (!is_covered).then_some(severity)?
+            }
+            AttentionReason::Failing => {
+                let failing = troubles?.failing.as_ref()?;
+                critical_if(failing.consumer.is_none() && are_most(failing.share))
+            }
+            AttentionReason::Interrupted => critical_if(are_most(troubles?.interrupted?)),
+            AttentionReason::Expiring => {
+                let share = troubles?.expiring?;
+                critical_if(share.count >= CRITICAL_EXPIRIES_MIN && are_most(share))
+            }
+            AttentionReason::Dead => {
+                let dead = troubles.and_then(|troubles| troubles.dead);
+                let are_all_old =
+                    dead.is_some_and(|dead| dead.is_complete && now.since(dead.newest) > DEATH_SHOWN_FOR);
+                (!are_all_old).then_some(Severity::Warning)?
+            }
+            _ => attention.condition().spec().severity,
+        })
     }
 
     /// Returns the position of its most urgent attention in [`AttentionReason::ALL`], or the length of that if it needs
@@ -193,7 +328,23 @@ impl SurveyedQueue {
             AttentionReason::NoConsumer => {
                 format!("no consumer, and a task has been due for {}", lateness()?)
             }
-            AttentionReason::Late => format!("a task has been due for {}", lateness()?),
+            AttentionReason::Late => {
+                let trend = match self.trend {
+                    None | Some(BacklogTrend::New) => "",
+                    Some(BacklogTrend::Throttled) => ", held back by a limit",
+                    Some(BacklogTrend::Shrinking) => ", but the backlog is shrinking",
+                    Some(BacklogTrend::Growing) => ", and consumers are not catching up",
+                    Some(BacklogTrend::Stalled) => ", and nothing is being delivered",
+                };
+                format!("a task has been due for {}{trend}", lateness()?)
+            }
+            AttentionReason::Blocked => {
+                format!("tasks are blocked behind dead task {}", troubles?.dead?.blocking?)
+            }
+            AttentionReason::SchedulePaused => {
+                format!("schedule {} is paused", troubles?.paused_schedule.as_ref()?)
+            }
+            AttentionReason::DeadLetters => things(self.numbers.stats.waiting, "dead letter"),
             AttentionReason::Paused if self.is_paused_by_breaker => {
                 "paused by its circuit breaker".to_owned()
             }
@@ -202,7 +353,7 @@ impl SurveyedQueue {
             AttentionReason::Failing => failures(troubles?.failing.as_ref()?),
             AttentionReason::Interrupted => {
                 format!(
-                    "{} attempts were interrupted: workers crash or give tasks back",
+                    "{} tasks were interrupted: workers crash or give tasks back",
                     last(troubles?.interrupted?)
                 )
             }
@@ -238,15 +389,23 @@ fn failures(failing: &FailingAttempts) -> String {
     if let Some(name) = &failing.consumer {
         return format!("{last} attempts of consumer {name} failed, while other consumers succeed");
     }
+    // Only the retries of the latest few tasks are recognized, so a larger count can include retries.
+    let unit = if failing.share.is_of_distinct_tasks() { "tasks" } else { "attempts" };
     match failing.task_type.as_deref() {
-        None => format!("{last} attempts failed"),
-        Some("") => format!("{last} attempts of tasks without a type failed"),
-        Some(name) => format!("{last} attempts of {name} failed"),
+        None => format!("{last} {unit} failed"),
+        Some("") => format!("{last} {unit} without a type failed"),
+        Some(name) => format!("{last} {unit} of type {name} failed"),
     }
 }
 
 fn skipped(skip: &SkippedRun) -> String {
+    if let Some(share) = skip.share {
+        return format!("schedule {} skipped {} runs: its tasks take too long", skip.schedule, last(share));
+    }
     let what = match skip.fate {
+        ScheduleSlotOutcome::Buffered { .. } => {
+            "is waiting for an old run that has still not ended".to_owned()
+        }
         ScheduleSlotOutcome::Late { slots, .. } => format!("missed {}", things(slots, "run")),
         ScheduleSlotOutcome::Refused { .. } => "skipped a run, because the queue refused its task".to_owned(),
         _ => "skipped a run, because an old one has still not ended".to_owned(),

@@ -21,9 +21,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use z4_tasks::QueueSample;
-use z4_types::limits::LATE_AFTER;
 use z4_types::{BucketId, BucketSet, DurationMs, Index, Millis, QueueName};
 
+use super::backlog::BacklogWatch;
+use super::inherited::FailureVerdict;
 use super::queue_metrics::SurveyedQueue;
 use super::ring::{Counts, HistoryRing, HistorySpan, HistoryStep, ObservedSpan, QueueLevel, clamped};
 
@@ -93,6 +94,10 @@ struct Tracked {
     /// The rings are right for steps that begin at this time or later.
     since: Millis,
     rings: [HistoryRing; 2],
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    backlog: BacklogWatch,
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    failures: Option<Box<FailureVerdict>>,
 }
 
 /// What one shard contributes to the history of several.
@@ -181,10 +186,8 @@ impl ShardHistory {
         let both = self.queues.iter_mut().zip(&reading.queues);
         let mut large: Vec<_> = both.filter(|(tracked, _)| tracked.extra_points() > 0).collect();
         large.sort_by_cached_key(|(tracked, (queue, _))| {
-            let is_late =
-                !queue.is_paused && queue.due.oldest_due.is_some_and(|at| now.since(at) > LATE_AFTER);
             (
-                is_late || queue.troubles.is_some(),
+                queue.is_late(now) || queue.troubles.is_some(),
                 tracked.rings[HistorySpan::Hour as usize].counts_from(0).iter().sum::<u64>(),
             )
         });
@@ -211,11 +214,14 @@ impl ShardHistory {
         };
         let start = HistorySpan::Hour.start_of(first);
         let usual = watched_from(start);
-        let judge = |(queue, tracked): (_, &Tracked)| {
+        let judge = |(mut queue, tracked): ((QueueSample, u64), &Tracked)| {
+            if let Some(verdict) = &tracked.failures {
+                verdict.add_to(&mut queue.0);
+            }
             let seconds = if tracked.since.0 > start.0 { watched_from(tracked.since) } else { usual };
             let [created, acked, failed] = tracked.rings[HistorySpan::Hour as usize].counts_from(first);
             let rates = [created as f64 / seconds, acked as f64 / seconds, failed as f64 / seconds];
-            SurveyedQueue::new(queue, rates, tracked.consumed_at, reading.at)
+            SurveyedQueue::new(queue, rates, tracked.consumed_at, &tracked.backlog, reading.at)
         };
         reading.queues.into_iter().zip(&self.queues).map(judge).collect()
     }
@@ -323,6 +329,8 @@ impl Tracked {
             consumed_at: Millis(0),
             since: Millis(0),
             rings: Default::default(),
+            backlog: BacklogWatch::default(),
+            failures: None,
         }
     }
 
@@ -357,6 +365,8 @@ impl Tracked {
         if consumers > 0 || stats.leased > 0 || stats.deliveries != self.deliveries || queue.is_held {
             self.consumed_at = time.1;
         }
+        self.backlog.observe(queue.into(), time.1);
+        self.failures = FailureVerdict::next(self.failures.take(), queue, time.1);
         (self.counts, self.deliveries) = (now, stats.deliveries);
         let counts = [now[0] - before[0], now[1] - before[1], now[2] - before[2]];
         let level = QueueLevel {

@@ -150,7 +150,7 @@ impl RpcContext<'_> {
     async fn watched(self, is_stale: bool) -> Result<Arc<WatchedShard>, Error> {
         let surveys = &self.service.0.surveys;
         if !is_stale {
-            surveys.of(self.service.handle(), self.shard, None).await?;
+            surveys.of(self.service.handle(), self.shard, None, super::pace::SurveyPace::age_max).await?;
         }
         surveys.watched(self.shard).ok_or(Error::NoReplica(self.shard))
     }

@@ -5,15 +5,17 @@
 //! Shards are surveyed at different times, so a bucket that moves can be in two surveys or in none. We keep the set of
 //! buckets that are still unread, and ask each shard for exactly its part of them, until none is left.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{NameSet, TargetKind, Verb};
 use z4_host::{Error, Idempotency, RetryBackoff, Route};
-use z4_types::{BucketId, BucketSet, Failure, Millis, ShardId};
+use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Millis, ShardId};
 
 use super::attention::{AttentionCounts, AttentionReason};
+use super::pace::SurveyPace;
 use super::queue_metrics::{QueueMetrics, ShardSurvey, SurveyedQueue};
 use super::{holders, is_unanswered};
 use crate::queues::QueueApi;
@@ -34,6 +36,9 @@ pub struct QueueSelection {
     pub skip: usize,
     /// How many to list at most.
     pub limit: usize,
+    /// Only those with an alert, the most severe first. In cluster version 2, the leaders do not filter by this.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub has_alert: bool,
 }
 
 /// The sums of all queues that the caller may read, and some of these queues.
@@ -61,8 +66,10 @@ pub struct QueueOverview {
 pub(super) static PART: Rpc<(BucketSet, NameRanges, QueueSelection), (BucketSet, QueueOverview)> =
     Rpc::new("survey.overview", |context, (buckets, names, selection)| {
         Box::pin(async move {
-            let survey =
-                context.service.0.surveys.of(context.service.handle(), context.shard, Some(buckets)).await?;
+            let age_max =
+                if selection.has_alert { SurveyPace::age_max_for_alerts } else { SurveyPace::age_max };
+            let surveys = &context.service.0.surveys;
+            let survey = surveys.of(context.service.handle(), context.shard, Some(buckets), age_max).await?;
             let found = buckets.intersection(&survey.buckets);
             Ok((found, part(&survey, &found, &NameSet::from_iter(names), &selection)))
         })
@@ -76,6 +83,10 @@ impl QueueApi<'_> {
         let handle = self.0.handle();
         let names = call.session.allowed_names(Verb::Read, TargetKind::Queues)?;
         handle.router().refuse_if_idle()?;
+        if let Some(attention) = selection.attention.filter(|attention| attention.needs_third_version()) {
+            call.require_version(ClusterVersion::THIRD, &format!("selecting queues by {}", attention.name()))
+                .await?;
+        }
 
         // Each shard says which buckets it has counted. So a queue counts once even if its bucket is moving.
         let mut overview = QueueOverview::default();
@@ -121,6 +132,10 @@ impl QueueApi<'_> {
         overview.without_leader.sort_unstable();
         overview.without_leader.dedup();
         overview.queues.sort_by(SurveyedQueue::cmp_urgency);
+        if selection.has_alert {
+            overview.queues.retain(|queue| queue.worst_severity().is_some());
+            overview.queues.sort_by_cached_key(|queue| Reverse(queue.worst_severity()));
+        }
         overview.queues = overview.queues.into_iter().skip(selection.skip).take(selection.limit).collect();
         Ok(overview)
     }
@@ -172,7 +187,17 @@ fn part(
     }
     (part.needing, part.needing_later) = counts.split();
 
-    let QueueSelection { name_contains, attention, skip, limit } = selection;
+    let QueueSelection { name_contains, attention, skip, limit, has_alert } = selection;
+    if *has_alert {
+        let needing = shown().take_while(|queue| queue.attention().next().is_some());
+        let mut alerting = Vec::from_iter(needing.filter(|queue| queue.worst_severity().is_some()));
+        alerting.retain(|queue| queue.name.as_str().contains(name_contains));
+        alerting.sort_by_cached_key(|queue| Reverse(queue.worst_severity()));
+        part.selected = alerting.len() as u64;
+        part.queues = alerting.into_iter().take(skip.saturating_add(*limit)).cloned().collect();
+        return part;
+    }
+
     // We know how many need the attention, so the search can end at the last of them.
     let count = attention.map_or(part.queue_count, |attention| counts.of(attention));
     let needing =

@@ -14,6 +14,8 @@ use z4_types::Millis;
 const REST_FACTOR: u32 = 100;
 /// A call can wait for a round that takes this long, and nobody will notice.
 const CHEAP: Duration = Duration::from_millis(2);
+/// A call for alerts waits even for such a round. Somebody who has just paused a queue expects `z4t status` to say so.
+const AFFORDABLE: Duration = Duration::from_millis(100);
 /// The shortest time between rounds that no call waits for.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 /// The longest time between rounds. The history would have a gap after a minute.
@@ -47,6 +49,11 @@ impl SurveyPace {
     /// Returns how old a survey may be. If it is older, a call waits for a new one.
     pub(super) fn age_max(&self) -> Duration {
         if self.cost() <= CHEAP { self.cost() * REST_FACTOR } else { 2 * self.period() }
+    }
+
+    /// Returns how old a survey may be for a call that lists alerts.
+    pub(super) fn age_max_for_alerts(&self) -> Duration {
+        if self.cost() <= AFFORDABLE { Duration::ZERO } else { self.age_max() }
     }
 
     /// Returns whether it is time for a round, `since` the last one began. The clock showed `then`, and shows `now`.

@@ -5,9 +5,11 @@ use std::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use z4_tasks::{DueCounts, QueueProblems, QueueSample, QueueStats};
+use z4_types::alerts::Severity;
 use z4_types::{BucketSet, Millis, QueueName, ShardId, Term};
 
-use super::attention::{self, AttentionCounts};
+use super::attention::{self, AttentionCounts, AttentionReason};
+use super::backlog::{BacklogTrend, BacklogWatch};
 
 /// The numbers of a queue, or the sums of several.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -41,6 +43,12 @@ pub struct SurveyedQueue {
     pub(super) needs: u8,
     /// The facts behind the other kinds.
     pub troubles: Option<Box<QueueProblems>>,
+    /// What its backlog does, if it is late.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub(super) trend: Option<BacklogTrend>,
+    /// The reasons that raise an alert. See [`SurveyedQueue::severity`].
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub(super) severities: Option<Vec<(AttentionReason, Severity)>>,
 }
 
 /// The numbers of all queues of a shard, as its leader has read them.
@@ -104,14 +112,23 @@ impl SurveyedQueue {
         (reading, consumers): (QueueSample, u64),
         rates: [f64; 3],
         consumed_at: Millis,
+        backlog: &BacklogWatch,
         now: Millis,
     ) -> Self {
         let needs = attention::from_counters(&reading, consumed_at, now);
-        let QueueSample { name, stats, due, is_paused, is_paused_by_breaker, troubles, .. } = reading;
+        let late_since = reading.due.oldest_due.filter(|_| reading.is_late(now));
+        let trend = late_since.map(|oldest| backlog.trend((&reading).into(), oldest, now));
+        let QueueSample {
+            name, stats, due, is_paused, is_paused_by_breaker, troubles, latency_target, ..
+        } = reading;
         let [created_per_second, acked_per_second, failed_per_second] = rates;
         let numbers =
             QueueMetrics { stats, due, consumers, created_per_second, acked_per_second, failed_per_second };
-        Self { name, numbers, is_paused, is_paused_by_breaker, needs, troubles }
+        let queue =
+            Self { name, numbers, is_paused, is_paused_by_breaker, needs, troubles, trend, severities: None };
+
+        let judge = |reason| Some((reason, queue.judge(reason, latency_target, consumed_at, now)?));
+        Self { severities: Some(queue.attention().filter_map(judge).collect()), ..queue }
     }
 
     /// Returns `Less` if this queue comes first: by the most urgent attention, then the later one, then the one with

@@ -48,11 +48,12 @@ impl Surveys {
         handle: &HostHandle,
         shard: ShardId,
         expected: Option<BucketSet>,
+        age_max: fn(&SurveyPace) -> Duration,
     ) -> Result<Arc<ShardSurvey>, Error> {
         let (called, mut rounds) = (Instant::now(), self.pace.subscribe());
         *self.asked_at.lock() = Some(called);
         while handle.leads(shard) {
-            let age_max = rounds.borrow_and_update().age_max();
+            let age_max = age_max(&rounds.borrow_and_update());
             let is_recent = |survey: &ShardSurvey| {
                 // A test can move the clock, and then the survey is old at once.
                 let moved = Duration::from_millis(handle.wall().0.abs_diff(survey.origin.clock.0));

@@ -69,7 +69,10 @@ impl RequestSlots {
 
         let missing = WEBHOOK_CONNECTION_BYTES + task.size() - slot.held.amount();
         while !self.has_room(target, missing, percent) {
-            self.idle.pop_front()?;
+            if self.idle.pop_front().is_none() {
+                self.pool.count_refusal();
+                return None;
+            }
         }
         slot.held.grow(missing).ok()?;
 

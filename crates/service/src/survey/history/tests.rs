@@ -17,6 +17,10 @@ fn queue(name: &str, pushed: u64) -> QueueSample {
         is_paused: false,
         is_paused_by_breaker: false,
         is_held: false,
+        latency_target: None,
+        are_late_groups_held: false,
+        longest_success: None,
+        tolerance: z4_tasks::FailureTolerance::default(),
         troubles: None,
     }
 }
