@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use prost::Message as _;
 use tonic_prost_build::{Config, configure};
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
     "z4/v1/tasks.proto",
     "z4/v1/workers.proto",
     "z4/v1/steps.proto",
@@ -15,6 +15,7 @@ const FILES: [&str; 13] = [
     "z4/v1/schedules.proto",
     "z4/v1/events.proto",
     "z4/v1/insights.proto",
+    "z4/v1/alerts.proto",
     "z4/v1/admin.proto",
     "z4/v1/cluster.proto",
     "z4/v1/sql.proto",

@@ -49,6 +49,7 @@
 //! - Build producers and consumers, and await calls, inside a tokio runtime.
 
 mod access;
+mod alerts;
 mod backoff;
 mod batching;
 mod builder;
@@ -127,6 +128,7 @@ pub use z4_proto::v1::{
     AccessChanged, CreateUserRequest as NewUser, Grant, Quota, Role, Target, TokenInfo, User, UserRole,
     WhoAmIResponse as WhoAmI, target,
 };
+pub use z4_proto::v1::{Alert, AlertMatcher, Severity, Silence};
 pub use z4_proto::v1::{AttemptOutcome, EventType, TaskState};
 pub use z4_proto::v1::{
     AttemptStats, Concern, FailureCount, FailureVariant, ForecastPeriod, GetForecastResponse as Forecast,

@@ -149,6 +149,16 @@ impl QueuePatch {
         self.with("takeover_delay", |settings| settings.takeover_delay = Some(pb_duration(delay)))
     }
 
+    /// Sets how long a due task may wait before the queue counts as late. Only alerts depend on it.
+    pub fn latency_target(self, target: Duration) -> Self {
+        self.with("latency_target", |settings| settings.latency_target = Some(pb_duration(target)))
+    }
+
+    /// Sets the percentage of tasks that may fail or expire without an alert: 0 to 100, by default 25.
+    pub fn tolerated_failure_percent(self, percent: u32) -> Self {
+        self.with("tolerated_failure_percent", |settings| settings.tolerated_failure_percent = Some(percent))
+    }
+
     /// Sets how long one attempt may take, for tasks that have no limit of their own: at least 100 ms.
     pub fn time_limit(self, limit: Duration) -> Self {
         self.with("time_limit", |settings| settings.time_limit = Some(pb_duration(limit)))

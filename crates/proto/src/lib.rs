@@ -7,6 +7,7 @@
 //! - Conversions to the types of `z4-tasks`. They are in `z4-api`, so that clients do not compile the state machine.
 //! - The protocol between hosts and the log. They do not use protobuf; see `docs/FORMATS.md`.
 
+mod alerts;
 mod codec;
 pub mod convert;
 pub mod gather;

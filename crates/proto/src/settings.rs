@@ -67,6 +67,8 @@ impl v1::QueueSettings {
             "lease_duration" => &mut self.lease_duration,
             "time_limit" => &mut self.time_limit,
             "takeover_delay" => &mut self.takeover_delay,
+            "latency_target" => &mut self.latency_target,
+            "tolerated_failure_percent" => &mut self.tolerated_failure_percent,
             "rate" => &mut self.rate,
             "concurrency" => &mut self.concurrency,
             "max_backlog" => &mut self.max_backlog,

@@ -281,7 +281,7 @@ pub(super) fn finished(outcome: Outcome, run_time: Duration, log: String) -> Fin
 
     // Zero would mean that the time is not known.
     let run_micros = u64::try_from(run_time.as_micros().max(1)).unwrap_or(u64::MAX);
-    Finished { run: 0, outcome: Some(outcome), run_micros, log }
+    Finished { run: 0, outcome: Some(outcome), run_micros, log, ..Finished::default() }
 }
 
 /// Returns the outcome of a run whose handler was cut off.

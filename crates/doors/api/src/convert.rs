@@ -394,7 +394,9 @@ pub(crate) fn follow_up(given: v1::FollowUp, at: &str) -> Result<FollowUp, Failu
 /// Converts what a settlement says about the attempt that it ends.
 fn report(word: &v1::Settlement) -> AttemptReport {
     let stack_trace = match &word.verdict {
-        Some(v1::settlement::Verdict::Ack(_) | v1::settlement::Verdict::AckWithFollowUps(_)) => "",
+        Some(v1::settlement::Verdict::Ack(_) | v1::settlement::Verdict::AckWithFollowUps(_)) => {
+            &word.retried_error
+        }
         Some(v1::settlement::Verdict::Nack(nack)) => &nack.stack_trace,
         _ => return AttemptReport::default(),
     };

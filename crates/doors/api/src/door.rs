@@ -5,6 +5,7 @@ use z4_proto::keda::external_scaler_server::ExternalScalerServer;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::access_server::AccessServer;
 use z4_proto::v1::admin_server::AdminServer;
+use z4_proto::v1::alerts_server::AlertsServer;
 use z4_proto::v1::cluster_server::ClusterServer;
 use z4_proto::v1::events_server::EventsServer;
 use z4_proto::v1::insights_server::InsightsServer;
@@ -19,6 +20,7 @@ use z4_proto::{FILE_DESCRIPTOR_SET, MESSAGE_BYTES_MAX};
 
 use crate::access::AccessService;
 use crate::admin::AdminService;
+use crate::alerts::AlertsService;
 use crate::cluster::ClusterService;
 use crate::events::EventsService;
 use crate::insights::InsightsService;
@@ -86,6 +88,10 @@ pub fn open(port: &mut PortBuilder) {
         .max_decoding_message_size(QUESTION_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(insights);
+    let alerts = AlertsServer::new(AlertsService(door.clone()))
+        .max_decoding_message_size(QUESTION_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    port.add(alerts);
     port.add(ClusterServer::new(ClusterService(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX));
     port.add(AccessServer::new(AccessService(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX));
     port.add(

@@ -208,10 +208,11 @@ pub(crate) fn task(explained: TaskExplanation, now: Millis) -> Explanation {
     Explanation { group, consumers: waiting.consumers, waiting_consumers: waiting.hungry, ..said }
 }
 
-/// Explains what keeps a queue from delivering tasks, or from delivering more of them.
-pub(crate) fn queue(queue: &str, held: QueueExplanation) -> v1::ExplainQueueResponse {
+/// Explains what keeps a queue from delivering tasks, or from delivering more of them. `blocked` counts its
+/// tasks that wait for others.
+pub(crate) fn queue(queue: &str, held: QueueExplanation, blocked: u64) -> v1::ExplainQueueResponse {
     let QueueExplanation { holds, waiting, unhandled_types, throttled_consumer } = held;
-    let mut obstacles: Vec<Explanation> = holds.into_iter().map(|hold| one(queue, hold)).collect();
+    let mut obstacles: Vec<Explanation> = holds.into_iter().map(|hold| one(queue, hold, blocked)).collect();
     let first_unhandled = obstacles.len();
     obstacles.extend(unhandled_types.iter().map(|task_type| unhandled(queue, task_type)));
     obstacles.extend(throttled_consumer.map(throttled));
@@ -233,12 +234,22 @@ pub(crate) fn queue(queue: &str, held: QueueExplanation) -> v1::ExplainQueueResp
     }
 }
 
-fn one(queue: &str, hold: QueueHoldReason) -> Explanation {
+fn one(queue: &str, hold: QueueHoldReason, blocked: u64) -> Explanation {
     match hold {
         QueueHoldReason::Paused(paused) => self::paused(queue, paused),
         QueueHoldReason::Probing => probing(queue),
+        QueueHoldReason::Empty if blocked > 0 => {
+            let tasks = z4_types::values::things(blocked, "blocked task");
+            let remedy =
+                "list the blocked tasks, and explain one of them; if it waits for a dead task, redrive that";
+            say(
+                Obstacle::Empty,
+                format!("queue {queue} has only {tasks}, waiting for other tasks"),
+                remedy.to_owned(),
+            )
+        }
         QueueHoldReason::Empty => {
-            let remedy = "push a task; if one is blocked, or is leased but does not begin, explain that task";
+            let remedy = "push a task; if one is leased but does not begin, explain that task";
             say(Obstacle::Empty, format!("queue {queue} has no waiting tasks"), remedy.to_owned())
         }
         QueueHoldReason::NotDue { until } => {
@@ -507,7 +518,9 @@ mod tests {
                 holds,
                 waiting: ConsumerCounts { consumers: 1, hungry: 1 },
             },
+            50,
         );
+        assert!(said.obstacles[1].because.contains("50 blocked tasks"));
         let words: Vec<Obstacle> = said.obstacles.iter().map(|one| one.obstacle()).collect();
         let all = [Obstacle::QueueProbing, Obstacle::Empty, Obstacle::NotDue, Obstacle::GroupsHeld];
         assert_eq!(words, all);
@@ -521,7 +534,8 @@ mod tests {
                     throttled_consumer: None,
                     holds: Vec::new(),
                     waiting
-                }
+                },
+                0
             )
             .obstacles
             .len(),

@@ -10,6 +10,8 @@ mod types;
 use z4_port::ApiContext;
 use z4_proto::v1::{self, insights_server::Insights};
 
+pub(crate) use overview::concern;
+
 pub(crate) struct InsightsService(pub(crate) ApiContext);
 
 z4_port::methods! {

@@ -1,5 +1,5 @@
-//! The task API: the gRPC services `z4.v1.Tasks`, `Workers`, `Queues`, `Schedules`, `Events`, `Insights`, `Admin`,
-//! `Cluster` and `Access`.
+//! The task API: the gRPC services `z4.v1.Tasks`, `Workers`, `Queues`, `Schedules`, `Events`, `Insights`, `Alerts`,
+//! `Admin`, `Cluster` and `Access`.
 //!
 //! Each method converts its request (`convert.rs`), makes a call of `z4-service`, and converts the answer back. The
 //! door decides nothing by itself. The methods without streams can also be called with JSON over HTTP (`http.rs`).
@@ -26,6 +26,7 @@
 
 mod access;
 mod admin;
+mod alerts;
 
 mod cluster;
 

@@ -151,7 +151,11 @@ async fn explain(
     call: CallContext<'_>,
     request: v1::ExplainQueueRequest,
 ) -> Result<v1::ExplainQueueResponse, Failure> {
-    Ok(explain::queue(&request.queue, call.queues().explain(&queue_name(&request.queue, "queue")?).await?))
+    let queue = queue_name(&request.queue, "queue")?;
+    let held = call.queues().explain(&queue).await?;
+    let is_empty = held.holds.contains(&z4_tasks::QueueHoldReason::Empty);
+    let blocked = if is_empty { call.queues().counts(&queue).await?.stats.blocked } else { 0 };
+    Ok(explain::queue(&request.queue, held, blocked))
 }
 
 async fn set_policy(

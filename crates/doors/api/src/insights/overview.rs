@@ -50,7 +50,13 @@ fn selection(request: v1::GetOverviewRequest) -> Result<QueueSelection, Failure>
         return Err(Failure::invalid("skip", reason::FIELD_INVALID, what));
     }
     let limit = if page_size == 0 { PAGE_DEFAULT } else { page_size.min(PAGE_MAX) };
-    Ok(QueueSelection { name_contains, attention, skip: skip as usize, limit: limit as usize })
+    Ok(QueueSelection {
+        name_contains,
+        attention,
+        skip: skip as usize,
+        limit: limit as usize,
+        has_alert: false,
+    })
 }
 
 fn pb_attention(attention: AttentionReason) -> i32 {
@@ -67,6 +73,9 @@ fn pb_attention(attention: AttentionReason) -> i32 {
         AttentionReason::Full => v1::Attention::Full,
         AttentionReason::OutgoingStuck => v1::Attention::OutgoingStuck,
         AttentionReason::BatchOpen => v1::Attention::BatchOpen,
+        AttentionReason::Blocked => v1::Attention::Blocked,
+        AttentionReason::SchedulePaused => v1::Attention::SchedulePaused,
+        AttentionReason::DeadLetters => v1::Attention::DeadLetters,
     })
 }
 
@@ -79,21 +88,30 @@ fn queue(queue: &SurveyedQueue, now: Millis) -> v1::QueueSummary {
     }
 }
 
-fn concern(queue: &SurveyedQueue, attention: AttentionReason, now: Millis) -> v1::Concern {
+pub(crate) fn concern(queue: &SurveyedQueue, attention: AttentionReason, now: Millis) -> v1::Concern {
     let troubles = |kind| queue.troubles.as_deref().filter(|_| attention == kind);
     let failing = troubles(AttentionReason::Failing).and_then(|troubles| troubles.failing.as_ref());
     let error = failing.and_then(|failing| failing.error.as_ref());
     let stuck = troubles(AttentionReason::Stuck).and_then(|troubles| troubles.stuck);
     let skip = troubles(AttentionReason::ScheduleSkips).and_then(|troubles| troubles.skip.as_ref());
     let outgoing = troubles(AttentionReason::OutgoingStuck).and_then(|troubles| troubles.outgoing.as_ref());
+    let blocking = troubles(AttentionReason::Blocked).and_then(|troubles| troubles.dead?.blocking);
+    let paused =
+        troubles(AttentionReason::SchedulePaused).and_then(|troubles| troubles.paused_schedule.as_ref());
     v1::Concern {
         attention: pb_attention(attention),
         text: queue.sentence(attention, now).unwrap_or_default(),
         error: error.map(|error| error.text.clone()).unwrap_or_default(),
         cause: error.map(|error| error.cause.to_string()).unwrap_or_default(),
         r#type: failing.and_then(|failing| failing.task_type.clone()).unwrap_or_default(),
-        task_id: stuck.map(|(task, _)| id_text(task)).unwrap_or_default(),
-        schedule: skip.map(|skip| skip.schedule.clone()).unwrap_or_default(),
+        task_id: stuck
+            .map(|(task, _)| task)
+            .or(blocking)
+            .or(error.map(|error| error.task))
+            .map(id_text)
+            .unwrap_or_default(),
+        schedule: skip.map(|skip| &skip.schedule).or(paused).cloned().unwrap_or_default(),
+        severity: queue.severity(attention).map_or(0, crate::alerts::pb_severity),
         is_urgent: attention.is_urgent(),
         target_queue: outgoing.map(|(_, to)| to.to_string()).unwrap_or_default(),
     }

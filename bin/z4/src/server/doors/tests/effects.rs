@@ -66,6 +66,13 @@ impl Walk {
             },
         }
 
+        if method.name() == "DeleteSilence" {
+            let matcher = z4_client::AlertMatcher { queues: name, ..Default::default() };
+            let silence =
+                self.admin.create_silence(matcher, std::time::Duration::from_secs(600), "why", "").await?;
+            words.push(("SILENCE", silence.id.to_string()));
+        }
+
         words.push(("LARGE", "A".repeat(1_000)));
         let text = words
             .iter()

@@ -176,10 +176,15 @@ pub(super) fn told(reason: v1::StopReason) -> Option<StopReason> {
 pub(super) fn outcome(finished: work_request::Finished) -> Result<(LeaseVerdict, AttemptReport), Failure> {
     use v1::settlement::Verdict as Pb;
 
-    let work_request::Finished { outcome, run_micros, log, .. } = finished;
+    let work_request::Finished { outcome, run_micros, log, retried_error, .. } = finished;
     let convert = |verdict| {
-        let given =
-            v1::Settlement { verdict: Some(verdict), run_micros, log: log.clone(), ..Default::default() };
+        let given = v1::Settlement {
+            verdict: Some(verdict),
+            run_micros,
+            log: log.clone(),
+            retried_error: retried_error.clone(),
+            ..Default::default()
+        };
         settlement_of(TaskId(0), given).map(|settlement| (settlement.verdict, settlement.report))
     };
     match outcome {
