@@ -142,6 +142,11 @@ def complain(request: Any, error: BaseException, _traceback: Any) -> None:
     note("complain", type(error).__name__, request.id)
 
 
+@shared_task(name="unreachable", autoretry_for=(ConnectionError,), max_retries=2, default_retry_delay=0)
+def unreachable() -> None:
+    raise ConnectionError("no route")
+
+
 @shared_task(name="flaky", bind=True)
 def flaky(self: Any) -> int:
     if self.request.retries < 2:

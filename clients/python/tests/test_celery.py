@@ -507,6 +507,15 @@ def test_an_exception_makes_a_task_dead_and_a_retry_does_not(site: Site, pool: s
     assert "self.retry" in site.client.get(site.tasks("done")[0].id).attempts[0].log
 
 
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_a_retry_counts_as_a_failure_if_an_exception_has_caused_it(site: Site, pool: str) -> None:
+    site.start("-c", "1", "-P", pool)
+    assert site.send("flaky").get(timeout=WITHIN) == 2
+    site.send("unreachable")
+    until(lambda: len(site.tasks("done")) == 5 and site.tasks("dead"), "the last try")
+    assert site.client.queue_stats(site.queue).failed_total == 3
+
+
 def test_failures_need_not_be_dead(site: Site) -> None:
     site.start("-P", "solo", broker_transport_options={"namespace": site.namespace, "failures_are_dead": False})
     site.send("fail")

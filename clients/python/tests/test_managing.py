@@ -165,6 +165,8 @@ def test_settings_are_read_as_they_are_written(client: Client, queue: str) -> No
         "lease": HOUR,
         "time_limit": 2 * HOUR,
         "takeover_delay": timedelta(seconds=2),
+        "latency_target": timedelta(hours=2),
+        "tolerated_failure_percent": 40,
         "retry": z4.RetryPolicy(HOUR, 2 * HOUR, 1.5, 0),
         "max_attempts": 3,
         "non_retryable_reasons": ["no such user"],

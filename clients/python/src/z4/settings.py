@@ -79,6 +79,8 @@ class QueueSettings(TypedDict, total=False):
     * `lease`: the lease duration for consumers that do not ask for one. By default 30 seconds.
     * `time_limit`: how long one attempt may take.
     * `takeover_delay`: how soon after a disconnect a worker loses its tasks. By default, when their leases expire.
+    * `latency_target`: how long a due task may wait before z4 raises an alert.
+    * `tolerated_failure_percent`: the percentage of tasks that may fail or expire without an alert. By default 25.
     * `retry`: a `RetryPolicy`, which says how long to wait after a failure.
     * `max_attempts`: how many failures make a task dead. By default 20.
     * `non_retryable_reasons`: a failure for exactly one of these reasons makes a task dead at once.
@@ -107,6 +109,8 @@ class QueueSettings(TypedDict, total=False):
     lease: Optional[Seconds]
     time_limit: Optional[Seconds]
     takeover_delay: Optional[Seconds]
+    latency_target: Optional[Seconds]
+    tolerated_failure_percent: Optional[int]
     retry: Optional[RetryPolicy]
     max_attempts: Optional[int]
     non_retryable_reasons: Optional[Sequence[str]]
@@ -212,6 +216,8 @@ QUEUE: _Table[QueueSettings] = _Table(
         "lease": _SPAN,
         "time_limit": _SPAN,
         "takeover_delay": _SPAN,
+        "latency_target": _SPAN,
+        "tolerated_failure_percent": _WHOLE,
         "retry": (retry_policy, RetryPolicy.from_pb),
         "max_attempts": _WHOLE,
         "non_retryable_reasons": (

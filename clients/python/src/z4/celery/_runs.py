@@ -5,7 +5,8 @@ the pool's processes, where we have no lease. But the pool reports to the task's
 So we give each request of ours a subclass that notes these reports, and then passes them on.
 
 Celery does not run a failed task again, and neither does z4 a dead one. So an ack after an exception makes the task
-dead. A `retry` is a new task, so the old one is done, with the traceback in its log.
+dead. A `retry` is a new task, so the old one is done, with the traceback in its log. If an exception has caused
+the retry, z4 counts a failure.
 
 Caveat: without `task_acks_late`, the ack comes before the task runs, so z4 learns nothing.
 """
@@ -74,7 +75,12 @@ class Run:
             if not self.is_expected and failures_are_dead:
                 return self.rejected(requeue=False)
             self.task.log(self.trace or describe(self.error))
-        return self._detailed(ack(cut(self.result).encode()))
+        verdict = self._detailed(ack(cut(self.result).encode()))
+        # A retry without an exception is how a task polls, which is not a failure.
+        if isinstance(self.error, Retry) and self.error.exc is not None:
+            cause = self.error.exc
+            verdict.retried_error = describe(cause.exc if isinstance(cause, ExceptionWithTraceback) else cause)
+        return verdict
 
     def rejected(self, requeue: bool) -> Verdict:
         """Returns the verdict for a reject."""

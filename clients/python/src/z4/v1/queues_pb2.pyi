@@ -24,7 +24,7 @@ PURGE_STATE_DEAD: PurgeState
 PURGE_STATE_FINISHED: PurgeState
 
 class QueueSettings(_message.Message):
-    __slots__ = ("lease_duration", "retry", "max_attempts", "non_retryable_reasons", "retention", "default_ttl", "default_priority", "max_backlog", "rate", "concurrency", "groups", "ageing", "breaker", "events_kept", "time_limit", "dead_retention", "dead_letter_queue", "retroactive", "labels", "webhook", "webhook_hosts", "webhook_timeout", "webhook_secret", "webhook_headers", "takeover_delay")
+    __slots__ = ("lease_duration", "retry", "max_attempts", "non_retryable_reasons", "retention", "default_ttl", "default_priority", "max_backlog", "rate", "concurrency", "groups", "ageing", "breaker", "events_kept", "time_limit", "dead_retention", "dead_letter_queue", "retroactive", "labels", "webhook", "webhook_hosts", "webhook_timeout", "webhook_secret", "webhook_headers", "takeover_delay", "latency_target", "tolerated_failure_percent")
     LEASE_DURATION_FIELD_NUMBER: _ClassVar[int]
     RETRY_FIELD_NUMBER: _ClassVar[int]
     MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
@@ -50,6 +50,8 @@ class QueueSettings(_message.Message):
     WEBHOOK_SECRET_FIELD_NUMBER: _ClassVar[int]
     WEBHOOK_HEADERS_FIELD_NUMBER: _ClassVar[int]
     TAKEOVER_DELAY_FIELD_NUMBER: _ClassVar[int]
+    LATENCY_TARGET_FIELD_NUMBER: _ClassVar[int]
+    TOLERATED_FAILURE_PERCENT_FIELD_NUMBER: _ClassVar[int]
     lease_duration: _duration_pb2.Duration
     retry: _tasks_pb2.RetryPolicy
     max_attempts: int
@@ -75,7 +77,9 @@ class QueueSettings(_message.Message):
     webhook_secret: str
     webhook_headers: str
     takeover_delay: _duration_pb2.Duration
-    def __init__(self, lease_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., retry: _Optional[_Union[_tasks_pb2.RetryPolicy, _Mapping]] = ..., max_attempts: _Optional[int] = ..., non_retryable_reasons: _Optional[_Union[ReasonList, _Mapping]] = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., default_ttl: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., default_priority: _Optional[int] = ..., max_backlog: _Optional[int] = ..., rate: _Optional[_Union[Rate, _Mapping]] = ..., concurrency: _Optional[int] = ..., groups: _Optional[_Union[GroupSettings, _Mapping]] = ..., ageing: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., breaker: _Optional[_Union[Breaker, _Mapping]] = ..., events_kept: _Optional[int] = ..., time_limit: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., dead_retention: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., dead_letter_queue: _Optional[str] = ..., retroactive: bool = ..., labels: _Optional[_Union[Labels, _Mapping]] = ..., webhook: _Optional[str] = ..., webhook_hosts: _Optional[str] = ..., webhook_timeout: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., webhook_secret: _Optional[str] = ..., webhook_headers: _Optional[str] = ..., takeover_delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    latency_target: _duration_pb2.Duration
+    tolerated_failure_percent: int
+    def __init__(self, lease_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., retry: _Optional[_Union[_tasks_pb2.RetryPolicy, _Mapping]] = ..., max_attempts: _Optional[int] = ..., non_retryable_reasons: _Optional[_Union[ReasonList, _Mapping]] = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., default_ttl: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., default_priority: _Optional[int] = ..., max_backlog: _Optional[int] = ..., rate: _Optional[_Union[Rate, _Mapping]] = ..., concurrency: _Optional[int] = ..., groups: _Optional[_Union[GroupSettings, _Mapping]] = ..., ageing: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., breaker: _Optional[_Union[Breaker, _Mapping]] = ..., events_kept: _Optional[int] = ..., time_limit: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., dead_retention: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., dead_letter_queue: _Optional[str] = ..., retroactive: bool = ..., labels: _Optional[_Union[Labels, _Mapping]] = ..., webhook: _Optional[str] = ..., webhook_hosts: _Optional[str] = ..., webhook_timeout: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., webhook_secret: _Optional[str] = ..., webhook_headers: _Optional[str] = ..., takeover_delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., latency_target: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., tolerated_failure_percent: _Optional[int] = ...) -> None: ...
 
 class Labels(_message.Message):
     __slots__ = ("pairs",)

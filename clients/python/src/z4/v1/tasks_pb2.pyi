@@ -499,7 +499,7 @@ class LeaseTasksResponse(_message.Message):
     def __init__(self, tasks: _Optional[_Iterable[_Union[LeasedTask, _Mapping]]] = ..., forwarded_to: _Optional[str] = ...) -> None: ...
 
 class Settlement(_message.Message):
-    __slots__ = ("id", "token", "ack", "nack", "release", "extend", "ack_with_follow_ups", "run_micros", "log")
+    __slots__ = ("id", "token", "ack", "nack", "release", "extend", "ack_with_follow_ups", "run_micros", "log", "retried_error")
     ID_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     ACK_FIELD_NUMBER: _ClassVar[int]
@@ -509,6 +509,7 @@ class Settlement(_message.Message):
     ACK_WITH_FOLLOW_UPS_FIELD_NUMBER: _ClassVar[int]
     RUN_MICROS_FIELD_NUMBER: _ClassVar[int]
     LOG_FIELD_NUMBER: _ClassVar[int]
+    RETRIED_ERROR_FIELD_NUMBER: _ClassVar[int]
     id: str
     token: int
     ack: Ack
@@ -518,7 +519,8 @@ class Settlement(_message.Message):
     ack_with_follow_ups: Ack
     run_micros: int
     log: str
-    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., nack: _Optional[_Union[Nack, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., ack_with_follow_ups: _Optional[_Union[Ack, _Mapping]] = ..., run_micros: _Optional[int] = ..., log: _Optional[str] = ...) -> None: ...
+    retried_error: str
+    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., nack: _Optional[_Union[Nack, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., ack_with_follow_ups: _Optional[_Union[Ack, _Mapping]] = ..., run_micros: _Optional[int] = ..., log: _Optional[str] = ..., retried_error: _Optional[str] = ...) -> None: ...
 
 class Ack(_message.Message):
     __slots__ = ("result", "follow_ups")

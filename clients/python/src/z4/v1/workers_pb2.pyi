@@ -91,20 +91,22 @@ class WorkRequest(_message.Message):
         text: str
         def __init__(self, run: _Optional[int] = ..., text: _Optional[str] = ...) -> None: ...
     class Finished(_message.Message):
-        __slots__ = ("run", "ack", "nack", "release", "run_micros", "log")
+        __slots__ = ("run", "ack", "nack", "release", "run_micros", "log", "retried_error")
         RUN_FIELD_NUMBER: _ClassVar[int]
         ACK_FIELD_NUMBER: _ClassVar[int]
         NACK_FIELD_NUMBER: _ClassVar[int]
         RELEASE_FIELD_NUMBER: _ClassVar[int]
         RUN_MICROS_FIELD_NUMBER: _ClassVar[int]
         LOG_FIELD_NUMBER: _ClassVar[int]
+        RETRIED_ERROR_FIELD_NUMBER: _ClassVar[int]
         run: int
         ack: _tasks_pb2.Ack
         nack: _tasks_pb2.Nack
         release: _tasks_pb2.Release
         run_micros: int
         log: str
-        def __init__(self, run: _Optional[int] = ..., ack: _Optional[_Union[_tasks_pb2.Ack, _Mapping]] = ..., nack: _Optional[_Union[_tasks_pb2.Nack, _Mapping]] = ..., release: _Optional[_Union[_tasks_pb2.Release, _Mapping]] = ..., run_micros: _Optional[int] = ..., log: _Optional[str] = ...) -> None: ...
+        retried_error: str
+        def __init__(self, run: _Optional[int] = ..., ack: _Optional[_Union[_tasks_pb2.Ack, _Mapping]] = ..., nack: _Optional[_Union[_tasks_pb2.Nack, _Mapping]] = ..., release: _Optional[_Union[_tasks_pb2.Release, _Mapping]] = ..., run_micros: _Optional[int] = ..., log: _Optional[str] = ..., retried_error: _Optional[str] = ...) -> None: ...
     OPEN_FIELD_NUMBER: _ClassVar[int]
     HANDLERS_FIELD_NUMBER: _ClassVar[int]
     BEGUN_FIELD_NUMBER: _ClassVar[int]
