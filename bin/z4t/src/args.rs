@@ -8,6 +8,7 @@
 //! in its last line, and `z4t --help` explains them.
 
 mod access;
+mod alerts;
 mod aliases;
 mod apply;
 mod batch;
@@ -38,6 +39,7 @@ use crate::output::Format;
 use crate::time::parse_span;
 
 pub(crate) use access::{Audit, QuotaFlags, RoleVerb, Targets, UserCreate, UserVerb};
+pub(crate) use alerts::{AlertVerb, SilenceCreate, SilenceVerb};
 pub(crate) use apply::{Apply, Export, parse_pattern};
 pub(crate) use batch::{BatchOpen, BatchVerb};
 pub(crate) use confirm_options::{ConfirmOptions, UndoOptions};
@@ -94,7 +96,19 @@ pub(crate) struct GlobalOptions {
 pub(crate) enum Verb {
     /// Show problems, such as paused or late queues, dead tasks, and shards without a leader
     #[command(after_help = "Example:\n  z4t status")]
-    Status,
+    Status {
+        /// Exit with 1 for a warning, 2 for a critical alert, and 3 if the state is unknown, as Nagios plugins do
+        #[arg(long)]
+        check: bool,
+    },
+
+    /// List alerts, acknowledge dead tasks, and set up notifications
+    #[command(subcommand, visible_alias = "alerts", after_help = "Example:\n  z4t alert list")]
+    Alert(AlertVerb),
+
+    /// Mute alerts for a while
+    #[command(subcommand, visible_alias = "silences", after_help = "Example:\n  z4t silence list")]
+    Silence(SilenceVerb),
 
     /// Push tasks, look at them, change and cancel them
     #[command(subcommand, visible_alias = "tasks")]

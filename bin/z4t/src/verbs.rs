@@ -1,6 +1,7 @@
 //! The commands, one file each. This module only selects the right one.
 
 mod add_peer;
+mod alerts;
 mod apply;
 mod attention;
 mod backup;
@@ -112,7 +113,7 @@ pub(crate) use suggestions::complete;
 
 /// Runs the command that the user has typed.
 pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
-    let verb = cli.verb.unwrap_or(Verb::Status);
+    let verb = cli.verb.unwrap_or(Verb::Status { check: false });
     if let Verb::Completions { shell } = verb {
         return completions::run(shell);
     }
@@ -125,9 +126,14 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     if let Verb::Context(verb) = verb {
         return context::run(&cli.all, verb);
     }
+    if let Verb::Status { check: true } = verb {
+        return status::check(&cli.all).await;
+    }
     let mut z4 = Session::new(&cli.all)?;
     let done = match verb {
-        Verb::Status => status::run(&mut z4).await,
+        Verb::Status { .. } => status::run(&mut z4).await.map(drop),
+        Verb::Alert(verb) => alerts::alert(&z4, verb).await,
+        Verb::Silence(verb) => alerts::silence(&z4, verb).await,
         Verb::Sql { statement, stale } => sql::run(&z4, &statement, stale).await,
         Verb::User(verb) => user::run(&z4, verb).await,
         Verb::Role(verb) => role::run(&z4, verb).await,

@@ -70,12 +70,8 @@ async fn a_failing_queue_is_named_with_its_commonest_error_until_it_is_cured() {
     let (_, metrics) = http(server.address(), "GET /metrics", &[], "").await.expect("answers");
     assert!(metrics.contains("z4_queue_needs_attention{queue=\"mail\",reason=\"failing\"} 1\n"));
     assert!(metrics.contains("z4_attempts_total{queue=\"mail\",type=\"\",outcome=\"failed\"} 75\n"));
-    let alerts = include_str!("../../../../deploy/prometheus/alerts.yml");
-    let watched = Vec::from_iter(alerts.split(['"', '|']));
-    assert!(
-        z4_service::AttentionReason::ALL.iter().all(|kind| watched.contains(&kind.name())),
-        "each has an alert"
-    );
+    let alert = r#"z4_alerts{condition="failing",severity="critical",silenced="false",queue="mail"} 1"#;
+    assert!(metrics.contains(alert));
 
     let groups = client.failures("mail").await.expect("answers").failures;
     assert_eq!(Vec::from_iter(groups.iter().map(|group| (group.retrying, group.dead))), [(74, 0), (0, 1)]);
@@ -101,7 +97,7 @@ async fn one_failure_in_a_hundred_is_quiet_unless_they_are_all_of_a_type() {
     push(&client, "mail", 11, NewTask::new("").task_type("receipt")).await;
     work(&client, "mail", 11, failure).await;
     let failing = concern(&client, "mail", Attention::Failing).await.expect("is named");
-    assert_eq!(failing.text, "the last 11 attempts of receipt failed");
+    assert_eq!(failing.text, "the last 11 tasks of type receipt failed");
 
     let list = client.types(None, Span::Hour, TypeOrder::Failures, 1).await.expect("answers");
     assert_eq!((list.type_count, list.types.len(), list.types[0].r#type.as_str()), (2, 1, "receipt"));

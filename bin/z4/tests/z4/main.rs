@@ -1,5 +1,6 @@
 //! Runs the program `z4` as a process.
 
+mod alerts;
 mod attention;
 mod cluster_growth;
 mod dashboard;

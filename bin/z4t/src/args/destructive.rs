@@ -26,6 +26,8 @@ const DESTRUCTIVE: &str = "
 const DIRECT: &str = "
     task: copy free-key push send-back
     batch: close open retry
+    alert: ack notify
+    silence: create delete
     queue: create
     queue group: set
     schedule: create pause resume run set
@@ -44,6 +46,8 @@ const DIRECT: &str = "
 const READING: &str = "
     task: explain export get list predecessors search tail wait
     batch: get list
+    alert: list
+    silence: list
     outbox: schema
     consumer: list
     queue: events explain failures forecast get list pending stats top types

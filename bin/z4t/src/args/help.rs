@@ -56,6 +56,13 @@ Schedules
   schedule run | history        create a task now; show what happened before
   schedule delete | declare     delete a schedule; replace a whole set
 
+Alerts
+  status --check                set the exit code by the worst alert
+  alert list | ack QUEUE        show all alerts; acknowledge dead tasks
+  alert notify QUEUE            get a task when an alert starts or ends
+  silence create | list         mute alerts for a while; show what is muted
+  silence delete SILENCE        end a silence now
+
 Queues as code
   export                        write queues, policies, schedules and roles
   apply -f FILE                 make the cluster match such a file

@@ -1,12 +1,12 @@
-//! Which queues need attention, for `status` and `queue list`. The server decides that, and has the words (ADR-0053).
+//! Why queues need attention, for `queue list` and `queue explain`. The server decides that, and has the words
+//! (ADR-0053).
 //!
-//! Pauses and dead tasks are left out here. Both commands have them from their list of queues, which also says who has
-//! paused one.
+//! Pauses and dead tasks are left out here, because the list of queues has them.
 
 use std::collections::BTreeMap;
 
 use tokio::task::JoinSet;
-use z4_client::{Attention, Client, Concern, Obstacle, OverviewRequest, QueueSummary};
+use z4_client::{Attention, Client, Concern, Obstacle, OverviewRequest, QueueSummary, Severity};
 use z4_types::shell::QuotedCommand;
 
 use crate::output::Text;
@@ -16,7 +16,7 @@ use crate::session::Session;
 const PAGE: u32 = 1_000;
 const QUEUES_MAX: u32 = 11_000;
 /// For at most this many late queues, we ask the server for the reason. Where more are late, it is the same.
-const REASONS_MAX: usize = 50;
+pub(super) const REASONS_MAX: usize = 50;
 
 /// The urgent concerns of all queues.
 #[derive(Debug, Default)]
@@ -38,6 +38,13 @@ impl Concerns {
     /// Returns the concerns of a queue, the most urgent first.
     pub(super) fn of(&self, queue: &str) -> &[Concern] {
         self.queues.get(queue).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the concerns of all queues.
+    pub(super) fn into_all(self) -> impl Iterator<Item = (String, Concern)> {
+        self.queues
+            .into_iter()
+            .flat_map(|(queue, all)| all.into_iter().map(move |concern| (queue.clone(), concern)))
     }
 
     /// Adds why queues are late.
@@ -89,16 +96,21 @@ pub(super) async fn of_work(z4: &Session, queue: &str) -> Vec<Concern> {
         Attention::ScheduleSkips,
         Attention::OutgoingStuck,
         Attention::BatchOpen,
+        Attention::Blocked,
     ];
     concerns.filter(|concern| kinds.contains(&concern.attention())).collect()
 }
 
 /// Returns what is wrong, in one line.
 pub(super) fn trouble(concern: &Concern) -> Text {
-    match concern.error.as_str() {
-        "" => Text::bad(&concern.text),
-        error => Text::bad(format!("{}: {error}", concern.text)),
-    }
+    let text = match concern.error.as_str() {
+        "" => concern.text.clone(),
+        error => format!("{}: {error}", concern.text),
+    };
+    // A host of 0.2.0 sends no severity.
+    let severity =
+        Some(concern.severity()).filter(|it| *it != Severity::Unspecified).unwrap_or(Severity::Warning);
+    super::alerts::toned(severity, text)
 }
 
 /// Returns the command that shows more.
@@ -107,6 +119,11 @@ pub(super) fn next_command(queue: &str, concern: &Concern) -> String {
     let command = match concern.attention() {
         Attention::Failing => on_queue("queue failures"),
         Attention::Interrupted => on_queue("consumer list"),
+        Attention::Blocked => QuotedCommand::z4t("task redrive").value(&concern.task_id),
+        Attention::Dead => on_queue("task list").option("state", "dead"),
+        Attention::DeadLetters => on_queue("task list"),
+        Attention::Paused => on_queue("queue resume"),
+        Attention::SchedulePaused => on_queue("schedule resume").value(&concern.schedule),
         Attention::Stuck => QuotedCommand::z4t("task get").value(&concern.task_id),
         Attention::ScheduleSkips => on_queue("schedule history").value(&concern.schedule),
         Attention::Expiring => on_queue("task list").option("state", "expired"),
@@ -122,15 +139,6 @@ pub(super) fn next_command(queue: &str, concern: &Concern) -> String {
 
 /// Returns the name of a queue and its urgent concerns, if it has any.
 fn urgent(mut queue: QueueSummary) -> Option<(String, Vec<Concern>)> {
-    // A host of 0.1.0 names only the kinds.
-    if queue.concerns.is_empty() {
-        for (kind, text) in [(Attention::NoConsumer, "no consumer"), (Attention::Late, "late")] {
-            let concern =
-                Concern { attention: kind.into(), text: text.into(), is_urgent: true, ..Default::default() };
-            queue.concerns.extend(queue.attention.contains(&concern.attention).then_some(concern));
-        }
-    }
-
     // Without a consumer, it goes without saying that the queue is late.
     let has_consumer = !queue.attention.contains(&Attention::NoConsumer.into());
     queue
@@ -139,7 +147,7 @@ fn urgent(mut queue: QueueSummary) -> Option<(String, Vec<Concern>)> {
     (!queue.concerns.is_empty()).then_some((queue.queue, queue.concerns))
 }
 
-async fn why_late(client: Client, queue: String) -> Option<(String, &'static str)> {
+pub(super) async fn why_late(client: Client, queue: String) -> Option<(String, &'static str)> {
     let explained = client.explain_queue(&queue).await.ok()?;
     let first = explained.obstacles.first()?;
     let why = match first.obstacle() {

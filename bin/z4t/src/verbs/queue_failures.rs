@@ -13,6 +13,14 @@ use crate::time::format_time;
 
 pub(super) async fn run(z4: &Session, queue: &str) -> Result<(), Failure> {
     let Failures { failures, counted, is_sample } = z4.client.failures(queue).await?;
+    if failures.is_empty() {
+        // Celery retries with a new task, so a queue can be failing without a single failed task.
+        let concerns = super::attention::of_work(z4, queue).await;
+        for concern in concerns.iter().filter(|concern| !concern.error.is_empty()) {
+            let (trouble, task) = (super::attention::trouble(concern).text, &concern.task_id);
+            output::note(format_args!("{trouble}; those tasks have ended, see `z4t task get {task}`"));
+        }
+    }
     let listed: u64 = failures.iter().map(|count| count.dead + count.retrying).sum();
     let columns = [
         Column::number("DEAD").always(),

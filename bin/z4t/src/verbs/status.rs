@@ -1,23 +1,25 @@
 //! `z4t` alone, or `z4t status`: is everything all right?
 //!
-//! First come the numbers of hosts, queues and tasks, then what is wrong, the worst first, each with the command that
-//! shows more or solves it. If nothing is wrong, it says so.
+//! First come the numbers of hosts, queues and tasks. Then come the alerts, the worst first, each with the command that
+//! shows more or solves it. The server decides what is wrong and how severe it is (ADR-0083).
 //!
 //! A user who may see only the hosts, or only some queues, gets that part.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::cmp::Reverse;
+use std::time::Duration;
 
 use serde_json::json;
-use z4_client::{Client, Error, ErrorKind, Info, Member, ScheduleStatus, ShardPlacement};
-use z4_proto::{failures_tolerated, impairment};
-use z4_types::shell::QuotedCommand;
+use tokio::task::JoinSet;
+use z4_client::{Alert, Client, Error, ErrorKind, Info, Member, Severity, ShardPlacement};
+use z4_proto::failures_tolerated;
+use z4_types::alerts::Condition;
 
+use super::alerts::{alert_json, next_command, severity, toned};
 use super::attention::{self, Concerns};
 use super::queue_list::Queues;
-use super::schedule_list;
+use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::output::{self, Column, Table, Text, TextTone, things};
+use crate::output::{self, Column, Table, Text, things};
 use crate::session::Session;
 use crate::settings::paused;
 use crate::time::{Clock, format_time};
@@ -25,53 +27,55 @@ use crate::time::{Clock, format_time};
 /// At most this many problems are shown, so that the output of `status` stays short.
 const PROBLEMS_MAX: usize = 20;
 
-/// From this lag on, a host of the standby is a problem. The alert `Z4StandbyBehind` has the same limit.
-const STANDBY_LAG_MS_MAX: u64 = 15_000;
-
 /// A shard can have this many voters.
 const VOTERS_MAX: usize = 7;
 
 /// How long to wait for the queues if a host is impaired. They may not come at all, and the cause is known already.
 const IMPAIRED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A host is named if it has missed so many requests for its report, which have taken at least this long together.
-const REPORT_ATTEMPTS: usize = 5;
-const UNHEARD_MIN: Duration = Duration::from_secs(1);
-
-/// A problem that `z4t status` reports.
-#[derive(Debug)]
-struct Problem {
-    /// Where the problem is: a host, a shard or a queue.
-    place: String,
-    trouble: Text,
-    /// The commonest error, if attempts fail.
-    error: Option<String>,
-    /// The command to run next, to find out more or to solve the problem.
-    next: String,
-}
-
-impl Problem {
-    fn new(place: impl Into<String>, trouble: Text, next: impl Into<String>) -> Self {
-        Self { place: place.into(), trouble, error: None, next: next.into() }
-    }
-}
-
 /// What one host knows about the cluster.
 struct View {
     /// None if the user may not see it.
     cluster: Option<(Info, Vec<ShardPlacement>)>,
-    /// The hosts that are listed as up, but did not answer.
-    unheard: Vec<String>,
-    warnings: Vec<String>,
+    alerts: Vec<Alert>,
 }
 
-pub(super) async fn run(z4: &mut Session) -> Result<(), Failure> {
-    let mut view = ask_hosts(z4).await?;
+impl View {
+    /// Returns the hosts that do not answer.
+    fn unheard(&self) -> Vec<&String> {
+        let down = self.alerts.iter().filter(|alert| is(alert, Condition::HostDown));
+        let mut hosts = Vec::from_iter(down.map(|alert| &alert.subject));
+        hosts.sort();
+        hosts.dedup();
+        hosts
+    }
+}
+
+/// Prints the status, and returns the severity of the worst alert that is not silenced.
+pub(super) async fn run(z4: &mut Session) -> Result<Severity, Failure> {
+    let mut view = ask_host(z4).await?;
     if let Some(client) = better_informed(z4, &view).await {
         z4.client = client;
-        view = ask_hosts(z4).await?;
+        view = ask_host(z4).await?;
     }
     report(z4, view).await
+}
+
+/// Runs `status --check`, whose exit codes are those of Nagios plugins.
+pub(super) async fn check(options: &GlobalOptions) -> Result<(), Failure> {
+    match async { run(&mut Session::new(options)?).await }.await {
+        Ok(Severity::Critical) => Err(Failure::Partly(2)),
+        Ok(Severity::Warning) => Err(Failure::Partly(1)),
+        Ok(Severity::Info | Severity::Unspecified) => Ok(()),
+        Err(failure) => {
+            failure.report();
+            Err(Failure::Partly(3))
+        }
+    }
+}
+
+fn is(alert: &Alert, condition: Condition) -> bool {
+    alert.condition == condition.spec().name
 }
 
 /// A host that is cut off takes all others for lost. So this looks for a given address that hears more of the cluster.
@@ -80,7 +84,8 @@ async fn better_informed(z4: &Session, view: &View) -> Option<Client> {
         |shards: &[ShardPlacement]| shards.iter().filter(|shard| shard.state == "leaderless").count();
     let leaderless_at_first = leaderless(&view.cluster.as_ref()?.1);
     // For its first two seconds, such a host still believes in its leaders.
-    let misses_several = view.unheard.len() > 1;
+    let unheard = view.unheard();
+    let misses_several = unheard.len() > 1;
     if leaderless_at_first == 0 && !misses_several {
         return None;
     }
@@ -91,7 +96,7 @@ async fn better_informed(z4: &Session, view: &View) -> Option<Client> {
             return Ok(true);
         }
         let reports = client.host_reports().await?;
-        Ok(reports.iter().filter(|report| view.unheard.contains(&report.host)).count() > 1)
+        Ok(reports.iter().filter(|report| unheard.contains(&&report.host)).count() > 1)
     };
     for address in z4.connection.url.addresses.iter().skip(1) {
         let mut connection = z4.connection.clone();
@@ -104,53 +109,67 @@ async fn better_informed(z4: &Session, view: &View) -> Option<Client> {
     None
 }
 
-async fn ask_hosts(z4: &Session) -> Result<View, Error> {
+async fn ask_host(z4: &Session) -> Result<View, Error> {
     let client = &z4.client;
-    let (ping, cluster) =
-        tokio::join!(client.ping(), async { tokio::try_join!(client.cluster_info(), client.list_shards()) });
-    let mut warnings = ping?.warnings;
+    let (alerts, cluster) = tokio::join!(client.alerts(), async {
+        tokio::try_join!(client.cluster_info(), client.list_shards())
+    });
     let cluster = cluster.map(Some).or_else(|error| if is_denied(&error) { Ok(None) } else { Err(error) })?;
-
-    // Some problems, such as a failed backup, are known only to the host that has them.
-    let (unheard, reported) = match &cluster {
-        Some((info, _)) => host_warnings(z4, &info.members).await,
-        None => Default::default(),
-    };
-    warnings
-        .extend(unheard.iter().map(|host| format!("host {host} does not answer: it hangs, or is cut off")));
-    for warning in reported {
-        if !warnings.contains(&warning) {
-            warnings.push(warning);
+    let alerts = match alerts {
+        Err(error) if error.kind() == ErrorKind::Unsupported => {
+            let shards = cluster.as_ref().map_or(&[][..], |(_, shards)| shards);
+            alerts_of_old_host(z4, shards).await?
         }
+        alerts => alerts?,
+    };
+    Ok(View { cluster, alerts })
+}
+
+/// A host of 0.2.0 has no list of alerts. During an upgrade, we show what it does tell us.
+async fn alerts_of_old_host(z4: &Session, shards: &[ShardPlacement]) -> Result<Vec<Alert>, Error> {
+    let alert =
+        |severity: Severity, text: String| Alert { severity: severity.into(), text, ..Alert::default() };
+    let mut warnings = z4.client.ping().await?.warnings;
+    warnings.extend(z4.client.host_reports().await.into_iter().flatten().flat_map(|report| report.warnings));
+    let concerns = Concerns::ask(z4).await;
+    warnings.extend(concerns.warning.clone());
+    warnings.sort();
+    warnings.dedup();
+    let mut alerts = Vec::from_iter(warnings.into_iter().map(|text| alert(Severity::Warning, text)));
+
+    for (state, severity) in
+        [("failed", Severity::Critical), ("leaderless", Severity::Critical), ("degraded", Severity::Warning)]
+    {
+        let count = shards.iter().filter(|shard| shard.state == state).count() as u64;
+        let text = format!("{}: {state}; see `z4t shard list --problems`", things(count, "shard"));
+        alerts.extend((count > 0).then(|| alert(severity, text)));
     }
-    Ok(View { cluster, unheard, warnings })
+    alerts.extend(concerns.into_all().map(|(queue, concern)| Alert {
+        subject: queue.clone(),
+        place: queue,
+        concern: Some(concern.clone()),
+        ..alert(Severity::Warning, concern.text)
+    }));
+    let text = "this host runs z4 0.2, so pauses, dead tasks and severities are missing here";
+    alerts.push(alert(Severity::Info, text.to_owned()));
+    Ok(alerts)
 }
 
 fn is_denied(error: &Error) -> bool {
     error.kind() == ErrorKind::Denied
 }
 
-async fn report(z4: &Session, View { cluster, mut warnings, .. }: View) -> Result<(), Failure> {
+async fn report(z4: &Session, View { cluster, mut alerts }: View) -> Result<Severity, Failure> {
     let client = &z4.client;
     let sees_hosts = cluster.is_some();
     let (info, shards) = cluster.unwrap_or_default();
+    let has_impaired = alerts.iter().any(|alert| is(alert, Condition::HostImpaired));
 
-    // An impaired host may have warned about itself, with another delay in each answer.
-    let mut has_impaired = false;
-    for host in &info.members {
-        let start = z4_types::host_state_text(&host.id, "impaired") + ": ";
-        let own = warnings.extract_if(.., |warning| warning.starts_with(&start)).last();
-        if let Some(warning) = own.or_else(|| impairment(&shards, &host.id).map(|cause| start + cause)) {
-            warnings.insert(0, warning);
-            has_impaired = true;
-        }
-    }
-
-    let backed_up_at = crate::settings::millis(info.backed_up_at);
+    let mut gap = None;
     let listed = tokio::select! {
         listed = Queues::all(z4) => listed,
         () = tokio::time::sleep(IMPAIRED_TIMEOUT), if has_impaired => {
-            warnings.push("these numbers leave out all queues, because their shards do not answer".into());
+            gap = Some("these numbers leave out all queues, because their shards do not answer".into());
             Ok(Queues::default())
         }
     };
@@ -161,50 +180,46 @@ async fn report(z4: &Session, View { cluster, mut warnings, .. }: View) -> Resul
         Err(error) if is_denied(&error) => (Queues::default(), false),
         Err(error) => {
             // The hosts and shards are still worth showing.
-            warnings.push(format!("cannot list the queues: {error}"));
+            gap = Some(format!("cannot list the queues: {error}"));
             (Queues::default(), true)
         }
     };
-    warnings.extend(incomplete(&queues));
+    if let Some(text) = gap.or_else(|| incomplete(&queues)) {
+        note_gap(&mut alerts, text);
+    }
     let clock = z4.clock().await;
-    let mut problems: Vec<_> =
-        info.members.iter().filter_map(|host| of_host(host, &shards)).chain(of_shards(&shards)).collect();
-    if !queues.list.is_empty() {
-        let concerns = Concerns::ask(z4).await;
-        problems.extend(of_queues(&queues, &concerns, clock));
-        warnings.extend(concerns.warning.filter(|_| queues.shards_without_leader.is_empty()));
-    }
-    if !queues.list.is_empty() && queues.shards_without_leader.is_empty() {
-        match schedule_list::all(client, None).await {
-            Ok(schedules) => problems.extend(schedules.iter().filter_map(of_schedule)),
-            Err(error) => warnings.push(format!("cannot list the schedules: {error}")),
-        }
-    }
-    // Keeps the order otherwise.
-    problems.sort_by_key(|problem| problem.trouble.mark != TextTone::Bad);
+    add_details(z4, &mut alerts, &queues, clock).await;
+    alerts.sort_by_key(|alert| Reverse(alert.severity));
 
+    let (silenced, shown): (Vec<_>, Vec<_>) = alerts.iter().partition(|alert| alert.is_silenced());
+    let worst = shown.first().map_or(Severity::Unspecified, |alert| alert.severity());
+    // Whole sentences, which no column could hold, and rows of the table.
+    let (sentences, rows): (Vec<_>, Vec<_>) = shown.into_iter().partition(|alert| alert.place.is_empty());
+
+    let backed_up_at = crate::settings::millis(info.backed_up_at);
     let sum = |count: fn(&z4_client::QueueStats) -> u64| {
         queues.list.iter().filter_map(|queue| queue.stats.as_ref()).map(count).sum::<u64>()
     };
-    let [waiting, leased, dead] = [sum(|all| all.waiting), sum(|all| all.leased), sum(|all| all.dead)];
+    let [waiting, blocked, leased, dead] =
+        [sum(|all| all.waiting), sum(|all| all.blocked), sum(|all| all.leased), sum(|all| all.dead)];
     if z4.is_json() {
-        let problems: Vec<_> = problems
-            .iter()
-            .map(|each| {
-                let Problem { place, trouble, error, next } = each;
-                json!({ "place": place, "trouble": trouble.text, "error": error, "next": next })
-            })
-            .collect();
+        let problem = |alert: &&Alert| json!({ "place": alert.place, "trouble": alert.text, "error": error_of(alert), "next": next_command(alert) });
+        let problems = Vec::from_iter(rows.iter().map(problem));
+        let warnings = Vec::from_iter(sentences.iter().map(|alert| &alert.text));
         let [hosts, tolerated, shards] = [info.members.len(), failures_tolerated(&shards), shards.len()]
             .map(|count| sees_hosts.then_some(count));
-        let [queues, waiting, leased, dead] =
-            [queues.list.len() as u64, waiting, leased, dead].map(|count| sees_queues.then_some(count));
-        return output::json(&json!({
+        let [queues, waiting, blocked, leased, dead] =
+            [queues.list.len() as u64, waiting, blocked, leased, dead]
+                .map(|count| sees_queues.then_some(count));
+        output::json(&json!({
             "cluster_name": sees_hosts.then_some(info.cluster_name), "hosts": hosts, "failures_tolerated": tolerated, "shards": shards,
             "queues": queues, "waiting": waiting, "leased": leased, "dead": dead, "problems": problems, "warnings": warnings,
             "life": client.life().map(|life| life.to_string()), "last_backup_at": backed_up_at.map(format_time),
-            "standby_lag_ms": standby_lag_ms(&info.members),
-        }));
+            "standby_lag_ms": standby_lag_ms(&info.members), "blocked": blocked,
+            "severity": (worst != Severity::Unspecified).then(|| severity(worst).text),
+            "alerts": Vec::from_iter(alerts.iter().map(alert_json)),
+        }))?;
+        return Ok(worst);
     }
     let (hosts, count) =
         (things(info.members.len() as u64, "host"), things(queues.list.len() as u64, "queue"));
@@ -215,8 +230,10 @@ async fn report(z4: &Session, View { cluster, mut warnings, .. }: View) -> Resul
         (false, _) => format!("{count}; to see hosts and shards, you need the verb monitor"),
     })?;
     if sees_queues {
+        let blocked =
+            if blocked > 0 { format!("{} blocked, ", output::count(blocked)) } else { String::new() };
         output::line(format_args!(
-            "{} waiting, {} running, {} dead",
+            "{} waiting, {blocked}{} running, {} dead",
             things(waiting, "task"),
             output::count(leased),
             output::count(dead)
@@ -232,63 +249,104 @@ async fn report(z4: &Session, View { cluster, mut warnings, .. }: View) -> Resul
         output::line(format_args!("last good backup: {when}"))?;
     }
     output::line("")?;
-    if problems.is_empty() && warnings.is_empty() {
-        let which = if sees_hosts && sees_queues { "" } else { " that you may see" };
-        return output::text(&Text::good(format!("everything{which} is all right")));
+    let which = if sees_hosts && sees_queues { "" } else { " that you may see" };
+    match worst {
+        Severity::Unspecified if silenced.is_empty() => {
+            output::text(&Text::good(format!("everything{which} is all right")))?
+        }
+        Severity::Unspecified | Severity::Info => {
+            output::text(&Text::good(format!("nothing{which} needs attention now")))?
+        }
+        Severity::Warning | Severity::Critical => {}
     }
-    // Whole sentences, which no column could hold.
-    warnings.into_iter().try_for_each(|warning| output::text(&Text::warn(warning)))?;
-    print(z4, problems)
+    for alert in sentences {
+        let text = format!("{}: {}", severity(alert.severity()).text, alert.text);
+        output::text(&toned(alert.severity(), text))?;
+    }
+    print(z4, &rows)?;
+    if !silenced.is_empty() {
+        output::line(format_args!(
+            "{} silenced: see `z4t alert list`",
+            things(silenced.len() as u64, "alert")
+        ))?;
+    }
+    Ok(worst)
 }
 
-/// Returns the hosts that do not answer although they count as up, and the warnings of the others. A process that
-/// stands still keeps its connections, so the cluster needs ten seconds to miss it.
-async fn host_warnings(z4: &Session, hosts: &[Member]) -> (Vec<String>, Vec<String>) {
-    let is_expected = |host: &&Member| host.liveness == "up" && !host.silent && !host.standby;
-    let mut unheard = Vec::from_iter(hosts.iter().filter(is_expected).map(|host| host.id.clone()));
-    let mut reports = BTreeMap::new();
-    let began = Instant::now();
-    for _ in 0..REPORT_ATTEMPTS {
-        let answered = match z4.client.host_reports().await {
-            Ok(answered) => answered,
-            Err(error) if is_denied(&error) || error.kind() == ErrorKind::Unsupported => {
-                return Default::default();
+/// Says that the numbers are incomplete. If the server has the same problem, one alert is enough.
+fn note_gap(alerts: &mut Vec<Alert>, text: String) {
+    if let Some(known) = alerts.iter_mut().find(|alert| is(alert, Condition::AlertsIncomplete)) {
+        known.text = text;
+        return;
+    }
+    let spec = Condition::AlertsIncomplete.spec();
+    let (condition, scope) = (spec.name.to_owned(), spec.scope.name().to_owned());
+    alerts.push(Alert { condition, scope, text, severity: Severity::Warning.into(), ..Alert::default() });
+}
+
+/// Adds who has paused a queue, and why one is late.
+async fn add_details(z4: &Session, alerts: &mut [Alert], queues: &Queues, clock: Clock) {
+    let mut asked = JoinSet::new();
+    for alert in alerts.iter().filter(|alert| is(alert, Condition::Late)).take(attention::REASONS_MAX) {
+        asked.spawn(attention::why_late(z4.client.clone(), alert.subject.clone()));
+    }
+    let reasons = Vec::from_iter(asked.join_all().await.into_iter().flatten());
+
+    for alert in alerts {
+        if is(alert, Condition::Paused) {
+            let pause = queues
+                .list
+                .iter()
+                .find(|queue| queue.queue == alert.subject)
+                .and_then(|it| it.pause.as_ref());
+            if let Some(pause) = pause {
+                alert.text = paused(pause, clock);
             }
-            Err(error) => {
-                return (Vec::new(), vec![format!("cannot ask the hosts for their warnings: {error}")]);
-            }
-        };
-        reports.extend(answered.into_iter().map(|report| (report.host, report.warnings)));
-        unheard.retain(|host| !reports.contains_key(host));
-        if unheard.is_empty() {
-            break;
+        } else if is(alert, Condition::Late)
+            && let Some((_, why)) = reasons.iter().find(|(queue, _)| *queue == alert.subject)
+        {
+            alert.text = format!("{}: {why}", alert.text);
         }
     }
-
-    // A host that refuses at once does not hang. It may run a program that has no reports.
-    if began.elapsed() < UNHEARD_MIN {
-        unheard.clear();
-    }
-    (unheard, reports.into_values().flatten().collect())
 }
 
-fn print(z4: &Session, problems: Vec<Problem>) -> Result<(), Failure> {
-    let columns = [Column::name("WHERE"), Column::text("PROBLEM", 24), Column::word("WHAT TO DO").spare()];
-    let (mut table, all) = (Table::new(z4.format, columns), problems.len());
+/// Returns the commonest error, if tasks fail.
+fn error_of(alert: &Alert) -> Option<&str> {
+    alert.concern.as_ref().map(|concern| concern.error.as_str()).filter(|error| !error.is_empty())
+}
+
+fn print(z4: &Session, alerts: &[&Alert]) -> Result<(), Failure> {
+    let columns = [
+        Column::word("SEVERITY"),
+        Column::name("WHERE"),
+        Column::text("PROBLEM", 24),
+        Column::word("WHAT TO DO").spare(),
+    ];
+    let mut table = Table::new(z4.format, columns);
     let mut errors = Vec::new();
-    for Problem { place, trouble, error, next } in problems.into_iter().take(PROBLEMS_MAX) {
-        errors.extend(error.map(|error| format!("commonest error in {place}: {}", output::harmless(&error))));
-        table.row([place.into(), trouble, next.into()]);
+    for alert in alerts.iter().take(PROBLEMS_MAX) {
+        let place = alert.place.as_str();
+        errors.extend(
+            error_of(alert).map(|error| format!("commonest error in {place}: {}", output::harmless(error))),
+        );
+        table.row([
+            severity(alert.severity()),
+            place.into(),
+            alert.text.as_str().into(),
+            next_command(alert).into(),
+        ]);
     }
-    table.print()?;
+    if !alerts.is_empty() {
+        table.print()?;
+    }
 
     // In a column, a terminal would cut them off.
     if !errors.is_empty() {
         output::line("")?;
         errors.into_iter().try_for_each(output::line)?;
     }
-    if all > PROBLEMS_MAX {
-        output::talk(format_args!("and {} more: see `z4t queue list`", all - PROBLEMS_MAX));
+    if alerts.len() > PROBLEMS_MAX {
+        output::talk(format_args!("and {} more: see `z4t alert list`", alerts.len() - PROBLEMS_MAX));
     }
     Ok(())
 }
@@ -340,107 +398,9 @@ fn incomplete(queues: &Queues) -> Option<String> {
     })
 }
 
-fn of_schedule(schedule: &ScheduleStatus) -> Option<Problem> {
-    let ScheduleStatus { queue, name, pause, .. } = schedule;
-    let trouble = Text::warn(format!("schedule {name} is paused"));
-    let resume = QuotedCommand::z4t("schedule resume").value(queue).value(name);
-    pause.as_ref().map(|_| Problem::new(queue, trouble, resume.text()))
-}
-
-fn of_host(host: &Member, shards: &[ShardPlacement]) -> Option<Problem> {
-    let id = &host.id;
-    let (trouble, next) = match host.liveness.as_str() {
-        "missing" | "lost" if impairment(shards, id).is_some() => {
-            (Text::bad("impaired: mend or remove it"), format!("z4t host remove {id}"))
-        }
-        "lost" if !host.draining => {
-            (Text::bad("lost: start it, or remove it"), format!("z4t host remove {id}"))
-        }
-        "missing" => (Text::bad("missing: it is down or cut off"), "z4t host list".to_owned()),
-        _ if host.silent => (Text::bad("silent: it is down or cut off"), "z4t host list".to_owned()),
-        _ if host.standby && host.standby_lag_ms.is_none_or(|lag| lag > STANDBY_LAG_MS_MAX) => {
-            (Text::warn(format!("standby: {}", lag_text(host.standby_lag_ms))), "z4t shard list".to_owned())
-        }
-        _ if host.draining => (Text::warn("drained: it gets no data"), format!("z4t host undrain {id}")),
-        _ if host.learner => (Text::warn("learner: it has no vote yet"), format!("z4t host promote {id}")),
-        _ => return None,
-    };
-    Some(Problem::new(id, trouble, next))
-}
-
-/// Returns the problems of the shards. Shards with the same problem share a line, because there may be thousands.
-fn of_shards(shards: &[ShardPlacement]) -> Vec<Problem> {
-    let mut alike: BTreeMap<(bool, String), Vec<&str>> = BTreeMap::new();
-    for shard in shards.iter().filter(|shard| shard.state != "ok") {
-        let Text { text, mark } = trouble_of(shard);
-        alike.entry((mark == TextTone::Bad, text)).or_default().push(&shard.name);
-    }
-    let problem = |((is_bad, text), names): ((bool, String), Vec<&str>)| {
-        let trouble = if is_bad { Text::bad(text) } else { Text::warn(text) };
-        match names[..] {
-            [name] => Problem::new(format!("shard {name}"), trouble, format!("z4t shard show {name}")),
-            _ => Problem::new(things(names.len() as u64, "shard"), trouble, "z4t shard list --problems"),
-        }
-    };
-    alike.into_iter().map(problem).collect()
-}
-
-fn trouble_of(shard: &ShardPlacement) -> Text {
-    let any = |state| shard.replicas.iter().any(|replica| replica.state == state);
-    match shard.state.as_str() {
-        "failed" => Text::bad("all replicas have stopped"),
-        _ if any("stopped") => Text::bad("a replica has stopped"),
-        _ if any("hanging") => Text::bad("the state machine hangs"),
-        "leaderless" if any("impaired") && !any("missing") => Text::bad("no leader: a host is impaired"),
-        "leaderless" => Text::bad("no leader: start the hosts that are down"),
-        _ if any("full") => Text::bad("a replica is on a full disk: free some space, or purge tasks"),
-        _ if any("impaired") => Text::warn("a replica is on an impaired host"),
-        "degraded" => Text::warn("a replica is on a missing host"),
-        "misplaced" => Text::warn("the placement cannot be met"),
-        other => Text::warn(other),
-    }
-}
-
-fn of_queues(queues: &Queues, concerns: &Concerns, clock: Clock) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    for queue in &queues.list {
-        let (name, stats) = (&queue.queue, queue.stats.unwrap_or_default());
-        for concern in concerns.of(name) {
-            let problem =
-                Problem::new(name, Text::bad(&concern.text), attention::next_command(name, concern));
-            problems.push(Problem {
-                error: Some(concern.error.clone()).filter(|error| !error.is_empty()),
-                ..problem
-            });
-        }
-        if stats.dead > stats.moving {
-            let trouble = Text::warn(format!("{} dead", things(stats.dead, "task")));
-            let list = QuotedCommand::z4t("task list").value(name).option("state", "dead");
-            problems.push(Problem::new(name, trouble, list.text()));
-        }
-        if let Some(pause) = &queue.pause {
-            problems.push(Problem::new(
-                name,
-                Text::warn(paused(pause, clock)),
-                QuotedCommand::z4t("queue resume").value(name).text(),
-            ));
-        }
-    }
-    problems
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_thousand_shards_with_the_same_problem_do_not_hide_another_one() {
-        let shard =
-            |state: &str| ShardPlacement { name: "locks".into(), state: state.into(), ..Default::default() };
-        let shards = [vec![shard("degraded"); 1_000], vec![shard("ok"), shard("failed")]].concat();
-        let places: Vec<_> = of_shards(&shards).into_iter().map(|problem| problem.place).collect();
-        assert_eq!(places, ["1,000 shards", "shard locks"]);
-    }
 
     #[test]
     fn numbers_that_leave_out_shards_say_so() {

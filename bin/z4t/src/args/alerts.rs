@@ -1,0 +1,107 @@
+//! The arguments of `alert …` and `silence …`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::time::parse_span;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AlertVerb {
+    /// List all alerts with their conditions, including silenced ones
+    #[command(visible_alias = "ls", after_help = "Example:\n  z4t alert list")]
+    List,
+
+    /// Acknowledge a queue's dead tasks, so that they stay quiet until there are new ones
+    #[command(
+        alias = "acknowledge",
+        after_help = "Example:\n  z4t alert ack shop/mail --note 'bad addresses'"
+    )]
+    Ack {
+        /// Name of the queue
+        #[arg(value_name = "QUEUE")]
+        queue: String,
+        /// A note for your colleagues
+        #[arg(long, value_name = "TEXT")]
+        note: Option<String>,
+        /// Who acknowledges them, if you are not logged in [default: $USER]
+        #[arg(long, value_name = "NAME")]
+        author: Option<String>,
+    },
+
+    /// Push a task to a queue whenever an alert starts or ends; without a queue, show the present one
+    #[command(after_help = "\
+Examples:
+  z4t alert notify ops/alerts
+  z4t alert notify --off
+Give that queue a worker, or a webhook that posts to your chat or pager.")]
+    Notify {
+        /// Name of the queue
+        #[arg(value_name = "QUEUE")]
+        queue: Option<String>,
+        /// Turn notifications off
+        #[arg(long, conflicts_with = "queue")]
+        off: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SilenceVerb {
+    /// Mute alerts for a while; a silence for the same alerts is replaced
+    #[command(
+        alias = "add",
+        after_help = "\
+Examples:
+  z4t silence create --queue 'shop/*' --for 2h --note 'database migration'
+  z4t silence create --condition host_down --for 30m --note 'kernel update'"
+    )]
+    Create(SilenceCreate),
+
+    /// List the silences and acknowledgements that have not expired
+    #[command(visible_alias = "ls", after_help = "Example:\n  z4t silence list")]
+    List,
+
+    /// End a silence now
+    #[command(aliases = ["rm", "remove", "expire"], after_help = "Example:\n  z4t silence delete 1")]
+    Delete {
+        /// ID of the silence
+        #[arg(value_name = "SILENCE")]
+        silence: u64,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("matcher").required(true).multiple(true))]
+pub(crate) struct SilenceCreate {
+    /// Only this condition, as `z4t alert list` shows it
+    #[arg(long, group = "matcher", value_name = "CONDITION")]
+    pub(crate) condition: Option<String>,
+
+    /// Only this queue, or those that match a pattern such as 'acme/*'
+    #[arg(long, group = "matcher", conflicts_with_all = ["about_host", "about_user"], value_name = "PATTERN")]
+    pub(crate) queue: Option<String>,
+
+    /// Only this host
+    #[arg(long = "host-id", group = "matcher", conflicts_with = "about_user", value_name = "HOST")]
+    pub(crate) about_host: Option<String>,
+
+    /// Only the quota of this user
+    #[arg(long = "user", group = "matcher", value_name = "USER")]
+    pub(crate) about_user: Option<String>,
+
+    /// All alerts of the cluster
+    #[arg(long = "all", group = "matcher", conflicts_with_all = ["condition", "queue", "about_host", "about_user"])]
+    pub(crate) everything: bool,
+
+    /// For how long, at most 366d
+    #[arg(long = "for", value_parser = parse_span, value_name = "DURATION")]
+    pub(crate) duration: Duration,
+
+    /// Why; your colleagues see this note
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) note: String,
+
+    /// Who creates it, if you are not logged in [default: $USER]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) author: Option<String>,
+}
