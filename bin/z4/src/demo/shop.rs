@@ -148,6 +148,12 @@ async fn operate(client: &Client, dice: &mut DemoRng) -> Result<()> {
     client.update_queue(plan::SEARCH, QueuePatch::new().rate(9.0, Some(10))).await?;
     let note = "Nobody reads it until the new warehouse opens";
     client.pause_schedule(plan::REPORTS, plan::PAUSED_SCHEDULE, note, "jonas").await?;
+    let paused = z4_client::AlertMatcher {
+        condition: "schedule_paused".into(),
+        queues: plan::REPORTS.into(),
+        ..Default::default()
+    };
+    client.create_silence(paused, Duration::from_secs(30 * 86_400), note, "jonas").await?;
     let note = "The CRM is moving to its new API. Resume when OPS-482 is closed";
     client.pause_queue(plan::CRM, note, "maria").await?;
     let outdated = (0..8).map(|_| tasks::contact(dice)).collect();

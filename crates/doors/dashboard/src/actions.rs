@@ -3,6 +3,7 @@
 //! Each has a page of its own. A GET shows its form, which says what will happen and has the same as a `z4t` command. A
 //! POST to the same URL does it. If that fails, the form is shown again with the reason and with all that was typed.
 
+mod alerts;
 mod bulk;
 mod pattern;
 mod removal;
@@ -20,6 +21,7 @@ use crate::frame::{Page, PageResponse};
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Html, Line, PropertyList, Span, command, paragraph, stack};
 use crate::request::PageRequest;
+use alerts::AlertAction;
 use bulk::BulkAction;
 use pattern::ByPattern;
 pub(crate) use schedule::next_times;
@@ -37,6 +39,7 @@ pub(crate) enum Action {
     /// All queues that match a pattern.
     ByPattern(ByPattern),
     User(UserChange),
+    Alert(AlertAction),
     /// A new task, which may be a copy of another.
     NewTask,
     EditTask,
@@ -73,6 +76,10 @@ pub(crate) fn find(page: &str) -> Option<Action> {
         "cancel-ticked" => Action::Ticked(BulkAction::Cancel),
         "pause-queues" => Action::ByPattern(ByPattern::Pause),
         "resume-queues" => Action::ByPattern(ByPattern::Resume),
+        "new-silence" => Action::Alert(AlertAction::Silence),
+        "end-silence" => Action::Alert(AlertAction::EndSilence),
+        "acknowledge" => Action::Alert(AlertAction::Acknowledge),
+        "notifications" => Action::Alert(AlertAction::SetNotifications),
         "new-user" => Action::User(UserChange::Create),
         "remove-user" => Action::User(UserChange::Remove),
         "grant-role" => Action::User(UserChange::GrantRole),
@@ -125,6 +132,7 @@ impl Action {
             Self::Ticked(action) => selected::question(visit, action).await,
             Self::ByPattern(action) => action.question(visit).await,
             Self::User(action) => action.question(visit).await,
+            Self::Alert(action) => action.question(visit).await,
             Self::NewTask => task::ask_to_create(visit).await,
             Self::EditTask => task::ask_to_edit(visit).await,
             Self::EditQueue => settings::question(visit).await,
@@ -140,6 +148,7 @@ impl Action {
             Self::Ticked(action) => selected::run(visit, action).await?.into(),
             Self::ByPattern(action) => action.run(visit).await?.into(),
             Self::User(action) => action.run(visit).await?,
+            Self::Alert(action) => action.run(visit).await.map(|()| see(visit, Link::to("alerts")))?,
             Self::NewTask => see(visit, task::create(visit).await?),
             Self::EditTask => see(visit, task::edit(visit).await?),
             Self::EditQueue => settings::run(visit).await?,

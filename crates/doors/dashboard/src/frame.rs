@@ -25,8 +25,9 @@ const CLUSTER: Option<(Verb, Resource<'_>)> = Some((Verb::Monitor, Resource::Clu
 const USERS: Option<(Verb, Resource<'_>)> = Some((Verb::ManageUsers, Resource::Cluster));
 
 #[rustfmt::skip]
-const SECTIONS: [Section; 12] = [
+const SECTIONS: [Section; 13] = [
     Section { page: "", name: "Overview", icon: "M1.5 8.5h3l2-5.5 3 10 2-4.5h3", needs: None },
+    Section { page: "alerts", name: "Alerts", icon: "M4 11V7a4 4 0 018 0v4l1.5 1.5h-11zM6.5 14.5h3", needs: None },
     Section { page: "queues", name: "Queues", icon: "M2.5 4h11M2.5 8h11M2.5 12h7", needs: QUEUES },
     Section { page: "tasks", name: "Tasks", icon: "M2.5 2.5h11v11h-11zM5.5 8l2 2 3-4", needs: QUEUES },
     Section { page: "types", name: "Types", icon: "M2.5 2.5h5l6 6-5 5-6-6zM5.5 5.5h.1", needs: QUEUES },
@@ -224,6 +225,10 @@ fn news(action: &str) -> Option<&'static str> {
     Some(match action {
         "pause-queue" => "The queue is paused.",
         "resume-queue" => "The queue delivers tasks again.",
+        "new-silence" => "The silence is created.",
+        "end-silence" => "The silence has ended.",
+        "acknowledge" => "The dead tasks stay quiet until there are new ones.",
+        "notifications" => "The notification queue is saved.",
         "run-task" => "The task is due now.",
         "reschedule-task" => "The task has its new time.",
         "retry-task" => "The task has all its attempts again.",

@@ -1,5 +1,6 @@
 //! The pages, by name. They only read.
 
+mod alerts;
 mod attempts;
 mod attention;
 mod audit;
@@ -37,6 +38,7 @@ pub(crate) async fn show(visit: &PageRequest) -> Result<PageResponse, Failure> {
     // Without the boxes, each request would have room for the largest of these futures on its stack.
     let page = match visit.link.page.as_str() {
         "" | "login" | "logout" => Box::pin(overview::page(visit)).await,
+        "alerts" => Box::pin(alerts::page(visit)).await,
         "queues" => Box::pin(queues::page(visit)).await,
         "queue" => Box::pin(queue::page(visit)).await,
         "failures" => Box::pin(failures::page(visit)).await,

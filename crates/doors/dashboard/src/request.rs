@@ -8,6 +8,7 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::access_client::AccessClient;
 use z4_proto::v1::admin_client::AdminClient;
+use z4_proto::v1::alerts_client::AlertsClient;
 use z4_proto::v1::cluster_client::ClusterClient;
 use z4_proto::v1::events_client::EventsClient;
 use z4_proto::v1::insights_client::InsightsClient;
@@ -53,6 +54,7 @@ impl PageRequest {
     clients! {
         access: AccessClient, CALL_MS;
         admin: AdminClient, CALL_MS;
+        alerts: AlertsClient, CALL_MS;
         cluster: ClusterClient, CALL_MS;
         events: EventsClient, CALL_MS;
         insights: InsightsClient, CALL_MS;

@@ -1,10 +1,10 @@
 //! Shows why queues need attention. The server has the rule and its sentences, so there is no threshold here.
 
-use z4_proto::v1::{Attention, Concern, QueueSummary};
+use z4_proto::v1::{Attention, Concern, QueueSummary, Severity};
 
 use crate::formatting::shortened;
 use crate::link::Link;
-use crate::parts::{Line, Span, Tone};
+use crate::parts::{Span, Tone};
 
 /// Returns the name of a kind of attention.
 pub(super) fn name(attention: Attention) -> &'static str {
@@ -21,6 +21,9 @@ pub(super) fn name(attention: Attention) -> &'static str {
         Attention::Full => "full",
         Attention::OutgoingStuck => "outgoing stuck",
         Attention::BatchOpen => "batch open",
+        Attention::Blocked => "blocking",
+        Attention::SchedulePaused => "schedule paused",
+        Attention::DeadLetters => "dead letters",
         Attention::Unspecified => "needs attention",
     }
 }
@@ -37,9 +40,17 @@ pub(super) fn is_late(queue: &QueueSummary) -> bool {
     queue.attention().any(|it| it == Attention::Late)
 }
 
+pub(super) fn tone(severity: Severity) -> Tone {
+    match severity {
+        Severity::Critical => Tone::Bad,
+        Severity::Warning => Tone::Warn,
+        Severity::Info => Tone::Info,
+        Severity::Unspecified => Tone::Quiet,
+    }
+}
+
 pub(super) fn badge(concern: &Concern) -> Span {
-    let tone = if concern.is_urgent { Tone::Bad } else { Tone::Warn };
-    Span::badge(tone, name(concern.attention())).hint(&concern.text)
+    Span::badge(tone(concern.severity()), name(concern.attention())).hint(&concern.text)
 }
 
 /// Returns the page that tells more about a concern.
@@ -50,8 +61,11 @@ pub(super) fn link(queue: &str, concern: &Concern) -> Link {
         Attention::NoConsumer | Attention::Interrupted => Link::to("consumers").with("name", queue),
         Attention::Late => Link::tasks(queue, "due"),
         Attention::Expiring => Link::tasks(queue, "expired"),
-        Attention::Stuck if !concern.task_id.is_empty() => Link::task(&concern.task_id),
-        Attention::ScheduleSkips if !concern.schedule.is_empty() => Link::schedule(queue, &concern.schedule),
+        Attention::DeadLetters => Link::tasks(queue, "due"),
+        Attention::Stuck | Attention::Blocked if !concern.task_id.is_empty() => Link::task(&concern.task_id),
+        Attention::ScheduleSkips | Attention::SchedulePaused if !concern.schedule.is_empty() => {
+            Link::schedule(queue, &concern.schedule)
+        }
         Attention::Full => Link::to("settings").with("name", queue),
         Attention::BatchOpen => Link::batches(queue),
         Attention::OutgoingStuck if !concern.target_queue.is_empty() => Link::queue(&concern.target_queue),
@@ -63,15 +77,4 @@ pub(super) fn link(queue: &str, concern: &Concern) -> Link {
 pub(super) fn error(concern: &Concern) -> Option<Span> {
     let text = shortened(&concern.error, 300);
     (!text.is_empty()).then(|| Span::code(&text).clipped().hint(format!("The commonest error: {text}")))
-}
-
-/// Returns the name of a queue, and all that is wrong with it.
-pub(super) fn line(queue: &QueueSummary) -> Line {
-    let mut line = vec![Span::queue(&queue.queue).strong()];
-    for concern in &queue.concerns {
-        line.push(Span::from("·").faint());
-        line.push(Span::link(&concern.text, &link(&queue.queue, concern)));
-    }
-    line.extend(queue.concerns.iter().filter_map(error));
-    Line(line)
 }

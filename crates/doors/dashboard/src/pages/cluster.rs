@@ -1,12 +1,13 @@
 //! The cluster: its hosts and zones, its shards, and what is wrong with them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use z4_proto::v1::{self, HostReport, Member, ReplicaPlacement, ReplicaRole, ShardPlacement};
+use z4_proto::v1::{self, HostReport, Member, ReplicaPlacement, ReplicaRole, Severity, ShardPlacement};
 use z4_proto::{failures_tolerated, impairment};
 use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
+use super::{alerts, attention};
 use crate::formatting::{bytes, count, roughly, sentence, things};
 use crate::frame::Page;
 use crate::link::Link;
@@ -58,72 +59,23 @@ impl State {
         !self.shards.is_empty()
             && self.shards.iter().all(|shard| shard.kind != "tasks" || shard.state == "leaderless")
     }
-
-    /// Returns what is wrong. Shards with the same problem share a line, because there may be thousands.
-    pub(super) fn problems(&self) -> Vec<(Tone, Line)> {
-        let mut problems = Vec::new();
-        if self.hosts.is_empty() {
-            problems.push((
-                Tone::Bad,
-                "This host belongs to no cluster yet. Add it with z4t host add.".to_owned(),
-            ));
-        }
-        let mut warnings: BTreeSet<_> = self.reports.iter().flat_map(|report| &report.warnings).collect();
-        for host in &self.hosts {
-            let (id, (tone, word)) = (&host.id, state(host, &self.shards));
-            problems.extend(match word {
-                "up" => None,
-                "drained" => Some((tone, format!("Host {id} is drained: it gets no data."))),
-                "learner" => Some((tone, format!("Host {id} is a learner: it has no vote yet."))),
-                _ => {
-                    // The hosts' own warning also says when its replicas are replaced.
-                    let start = z4_types::host_state_text(id, word);
-                    let warning = warnings.iter().copied().find(|warning| warning.starts_with(&start));
-                    warnings.retain(|warning| !warning.starts_with(&start));
-                    let cause = impairment(&self.shards, id).unwrap_or("it is down or cut off");
-                    Some((tone, sentence(warning.unwrap_or(&format!("{start}: {cause}")))))
-                }
-            });
-        }
-        problems.extend(warnings.into_iter().map(|warning| (Tone::Warn, sentence(warning))));
-        let mut alike = BTreeMap::<_, u64>::new();
-        for shard in self.shards.iter().filter(|shard| shard.state != "ok") {
-            *alike.entry((shard_tone(shard), shard.state.as_str())).or_default() += 1;
-        }
-        problems.extend(alike.into_iter().map(|((tone, state), shards)| {
-            let advice = match state {
-                "leaderless" => ", so nothing in there can be read or changed. Start the hosts that are down",
-                "degraded" => ": a replica is missing or does not work",
-                _ => "",
-            };
-            (
-                tone,
-                format!(
-                    "{} {} {state}{advice}.",
-                    things(shards, "shard"),
-                    if shards == 1 { "is" } else { "are" }
-                ),
-            )
-        }));
-        problems
-            .into_iter()
-            .map(|(tone, text)| (tone.min(Tone::Warn), Span::link(&text, &Link::to("cluster")).into()))
-            .collect()
-    }
 }
 
 pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
-    let mut cluster = State::read(visit).await?;
+    let (cluster, alerts) = tokio::join!(State::read(visit), alerts::read(visit));
+    let (mut cluster, mut alerts) = (cluster?, alerts?);
+    alerts.retain(|alert| matches!(alert.scope.as_str(), "host" | "cluster"));
     cluster.hosts.sort_by_key(|host| (host.tags.get("zone").cloned(), host.id.clone()));
     cluster.shards.sort_by_key(|shard| (shard_tone(shard), shard.id));
-    let mut problems = cluster.problems();
-    problems.sort_by_key(|(tone, _)| *tone);
-    let notice = match problems.first() {
-        None => Notice::new(Tone::Good, "All hosts are up, and all data is where it belongs.")
-            .line(cluster.summary()),
-        Some((tone, _)) => Notice::new(*tone, "The cluster needs attention"),
+    let notice = match alerts::worst(&alerts) {
+        _ if alerts.is_empty() => {
+            Notice::new(Tone::Good, "All hosts are up, and all data is where it belongs.")
+                .line(cluster.summary())
+        }
+        Severity::Unspecified | Severity::Info => Notice::new(Tone::Good, "Nothing needs attention now"),
+        severity => Notice::new(attention::tone(severity), "The cluster needs attention"),
     };
-    let notice = problems.into_iter().fold(notice, |notice, (_, line)| notice.line(line));
+    let notice = alerts::summarize(notice, &alerts);
     let skip = visit.link.number("page")?.min(cluster.shards.len() as u64) as usize;
     let next =
         Some(skip + ROWS as usize).filter(|next| *next < cluster.shards.len()).map(|next| next.to_string());

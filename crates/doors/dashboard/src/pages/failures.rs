@@ -18,7 +18,10 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let (queue, listed) = tokio::try_join!(Queue::read(visit, name), read(visit, name))?;
     let page = queue.page(visit).live();
     if listed.failures.is_empty() && !listed.is_sample {
-        let empty = EmptyState::new("No failures", "No task of this queue is dead or waits for another try.");
+        let empty = EmptyState::new(
+            "No failures",
+            "No task of this queue is dead or waits for another try. Celery retries with a new task, so its errors are in the logs of done tasks.",
+        );
         return Ok(page.add(Card::plain().add(empty)));
     }
 

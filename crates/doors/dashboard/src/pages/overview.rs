@@ -2,22 +2,21 @@
 //!
 //! People come here when something is wrong. So each part is shown if it can be read, whatever happens to the others.
 
-use z4_proto::v1::{self, Attention, GetOverviewResponse};
+use z4_proto::v1::{self, Alert, GetOverviewResponse, Severity};
 use z4_service::{Resource, Verb};
 use z4_types::Failure;
+use z4_types::alerts::Condition;
 
 use super::cluster::State;
-use super::{attention, history, queues};
-use crate::formatting::{about, count, roughly, sentence, things};
+use super::{alerts, attention, history, queues};
+use crate::formatting::{about, count, roughly, things};
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, EmptyState, Line, Notice, Span, Tile, Tiles, Tone, paragraph};
+use crate::parts::{Card, EmptyState, Notice, Span, Tile, Tiles, Tone, paragraph};
 use crate::request::{ApiResult as _, PageRequest, queue_or_any};
 
 /// How many queues the page lists.
 const QUEUES: u32 = 12;
-/// How many queues the verdict names. If more need attention, it counts them.
-const NAMED: usize = 5;
 
 pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let sees_queues = visit.session.allows(Verb::Read, queue_or_any(""));
@@ -28,7 +27,8 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
             "Your roles let you see neither queues nor the cluster. An admin can grant you the role viewer.";
         return Ok(page.add(Card::plain().add(EmptyState::new("Nothing to show", text))));
     }
-    let (overview, charts, cluster) = tokio::join!(
+    let (alerts, overview, charts, cluster) = tokio::join!(
+        alerts::read(visit),
         when(sees_queues, async {
             let request = v1::GetOverviewRequest { page_size: QUEUES, ..Default::default() };
             visit.insights().get_overview(request).await.answer()
@@ -36,7 +36,9 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
         when(sees_queues, history::charts(visit, "")),
         when(sees_cluster, State::read(visit)),
     );
-    let page = page.add(verdict(overview.as_ref(), cluster.as_ref()));
+    let (alerts, cluster) = (alerts?, cluster.transpose()?);
+    let page = page.add(verdict(&alerts, cluster.as_ref(), sees_queues));
+    // If the queues cannot be read, an alert says why.
     let Some(Ok(overview)) = overview else { return Ok(page) };
     if overview.queue_count == 0 {
         return Ok(
@@ -48,7 +50,10 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
         if overview.queue_count > QUEUES.into() { format!("The first {QUEUES}. ") } else { String::new() };
     let list =
         Card::new("Queues").note(format!("{cut}Those that need attention come first")).tools(paragraph(all));
-    Ok(page.add(tiles(visit, &overview)).add(charts).add(list.add(queues::table(visit, overview.queues))))
+    Ok(page
+        .add(tiles(visit, &overview, &alerts))
+        .add(charts)
+        .add(list.add(queues::table(visit, overview.queues))))
 }
 
 async fn when<T>(is_wanted: bool, future: impl Future<Output = T>) -> Option<T> {
@@ -56,84 +61,42 @@ async fn when<T>(is_wanted: bool, future: impl Future<Output = T>) -> Option<T> 
 }
 
 /// Returns what is wrong, the worst first, or that nothing is.
-fn verdict(
-    overview: Option<&Result<GetOverviewResponse, Failure>>,
-    cluster: Option<&Result<State, Failure>>,
-) -> Notice {
-    let unknown = |what, failure: &Failure| {
-        vec![(Tone::Bad, format!("Cannot read {what}. {}", sentence(&failure.message)).into())]
+fn verdict(alerts: &[Alert], cluster: Option<&State>, sees_queues: bool) -> Notice {
+    let worst = alerts::worst(alerts);
+    let groups = alerts::by_subject(alerts);
+    let title = match groups.iter().filter(|group| group[0].severity() >= Severity::Warning).count() {
+        _ if cluster.is_some_and(State::has_stopped) => {
+            "The cluster has stopped: it accepts and delivers no tasks".into()
+        }
+        0 if !alerts.is_empty() => "Nothing needs attention now".into(),
+        0 if sees_queues && cluster.is_some() => "Everything is all right".into(),
+        0 => "Everything that you may see is all right".into(),
+        1 => "One thing needs attention".into(),
+        many => format!("{} things need attention", count(many as u64)),
     };
-    let (mut problems, mut facts) = (Vec::new(), Vec::new());
-    match cluster {
-        Some(Ok(cluster)) => {
-            problems.extend(cluster.problems());
-            facts.push(cluster.summary());
-        }
-        Some(Err(failure)) => problems.extend(unknown("the cluster's state", failure)),
-        None => {}
-    }
-    match overview {
-        Some(Ok(overview)) => {
-            problems.extend(of_queues(overview));
-            facts.push("No queue needs attention.".to_owned());
-        }
-        Some(Err(failure)) => problems.extend(unknown("the queues", failure)),
-        None => {}
-    }
-    problems.sort_by_key(|(tone, _)| *tone);
-    let Some((tone, _)) = problems.first() else {
-        let is_all = overview.is_some() && cluster.is_some();
-        let title =
-            if is_all { "Everything is all right" } else { "Everything that you may see is all right" };
-        return Notice::new(Tone::Good, title).line(facts.join(" "));
-    };
-    let title = match problems.len() {
-        _ if matches!(cluster, Some(Ok(cluster)) if cluster.has_stopped()) => {
-            "The cluster has stopped: it accepts and delivers no tasks".to_owned()
-        }
-        _ if matches!(overview, Some(Ok(overview)) if has_unnamed(overview)) => {
-            "Many things need attention".to_owned()
-        }
-        1 => "One thing needs attention".to_owned(),
-        many => format!("{many} things need attention"),
-    };
-    let notice = Notice::new(*tone, title);
-    let notice = problems.into_iter().fold(notice, |notice, (_, line)| notice.line(line));
+    let tone = if worst >= Severity::Warning { attention::tone(worst) } else { Tone::Good };
+    let notice = alerts::summarize(Notice::new(tone, title), alerts);
+
     // Whoever sees trouble in a queue wants to know whether the cluster is to blame.
-    let healthy =
-        cluster.and_then(|cluster| cluster.as_ref().ok()).filter(|cluster| cluster.problems().is_empty());
-    healthy.into_iter().fold(notice, |notice, cluster| notice.line(Span::from(cluster.summary()).faint()))
-}
-
-fn of_queues(overview: &GetOverviewResponse) -> Vec<(Tone, Line)> {
-    let troubled = overview.queues.iter().filter(|queue| !queue.attention.is_empty());
-    let mut lines = Vec::from_iter(troubled.take(NAMED).map(attention::line));
-    if has_unnamed(overview) {
-        let mut line = vec![Span::from("And more. In all")];
-        for counted in &overview.attention {
-            let name = attention::name(counted.attention());
-            let text = format!("{name}: {}", things(counted.queues, "queue"));
-            line.extend([
-                Span::from("·").faint(),
-                Span::link(&text, &Link::to("queues").with("attention", name)),
-            ]);
-        }
-        lines.push(Line(line));
+    let is_healthy = alerts.iter().all(|alert| matches!(alert.scope.as_str(), "queue" | "user"));
+    match cluster.filter(|_| is_healthy) {
+        Some(cluster) => notice.line(Span::from(cluster.summary()).faint()),
+        None => notice,
     }
-
-    let missing = queues::missing(&overview.shards_without_leader).map(|text| (Tone::Bad, text.into()));
-    // Red is kept for the cluster, so that it is not there every day.
-    missing.into_iter().chain(lines.into_iter().map(|line| (Tone::Warn, line))).collect()
 }
 
-fn has_unnamed(overview: &GetOverviewResponse) -> bool {
-    overview.queues.get(NAMED).is_some_and(|queue| !queue.attention.is_empty())
-}
-
-fn tiles(visit: &PageRequest, overview: &GetOverviewResponse) -> Tiles {
+fn tiles(visit: &PageRequest, overview: &GetOverviewResponse, alerts: &[Alert]) -> Tiles {
+    // A tile is coloured only while an alert asks somebody to look at it.
+    let warns_of = |conditions: &[Condition]| {
+        let is_meant =
+            |alert: &Alert| Condition::named(&alert.condition).is_some_and(|it| conditions.contains(&it));
+        alerts
+            .iter()
+            .any(|alert| is_meant(alert) && !alert.is_silenced() && alert.severity() >= Severity::Warning)
+    };
     let total = overview.total.clone().unwrap_or_default();
     let late = visit.clock.age(total.oldest_due_at);
-    let is_late = overview.attention.iter().any(|it| it.attention() == Attention::Late);
+    let is_late = warns_of(&[Condition::Late, Condition::NoConsumer]);
     let (scheduled, soon) = (total.waiting.saturating_sub(total.due), count(total.due_in_60m));
     Tiles(vec![
         Tile::new(
@@ -150,6 +113,6 @@ fn tiles(visit: &PageRequest, overview: &GetOverviewResponse) -> Tiles {
             .link(Link::tasks("", "scheduled")),
         Tile::new("Dead", count(total.dead), "are not tried again")
             .link(Link::tasks("", "dead"))
-            .tone_if(total.dead > 0, Tone::Bad),
+            .tone_if(warns_of(&[Condition::Dead]), Tone::Warn),
     ])
 }

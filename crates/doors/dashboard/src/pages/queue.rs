@@ -125,9 +125,11 @@ fn concerns(
     summary: &QueueSummary,
     explained: &v1::ExplainQueueResponse,
 ) -> Option<Notice> {
-    let mut urgent = summary.concerns.iter().filter(|concern| concern.is_urgent).peekable();
-    urgent.peek()?;
-    let mut notice = Notice::new(Tone::Warn, "This queue needs attention.");
+    let urgent = summary.concerns.iter().filter(|concern| concern.is_urgent);
+    let mut notice = match urgent.clone().map(v1::Concern::severity).max()? {
+        v1::Severity::Info => Notice::new(Tone::Info, "Tasks are waiting."),
+        severity => Notice::new(attention::tone(severity), "This queue needs attention."),
+    };
     for concern in urgent {
         let text = Span::link(&sentence(&concern.text), &attention::link(&summary.queue, concern));
         notice = notice.line([text].into_iter().chain(attention::error(concern)).collect::<Line>());

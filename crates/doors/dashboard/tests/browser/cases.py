@@ -34,6 +34,7 @@ def prepare(cluster: Cluster, action: str) -> Case:
     makers = {"queue": _queue, "queues": _queues, "schedule": _schedule, "host": _host}
     makers |= {"task": _task, "tasks": _tasks, "ticked": _ticked, "batch": _batch}
     makers |= dict.fromkeys(("user", "role", "token", "quota"), _user)
+    makers |= dict.fromkeys(("silence", "acknowledge", "notifications"), _alert)
     case = makers[subject](cluster, action, queue)
     assert not case.is_done()
     return case
@@ -74,6 +75,35 @@ def _queues(cluster: Cluster, action: str, queue: str) -> Case:
         return [bool(client.get_queue(name).pause) for name in names] == [pauses, pauses, not pauses]
 
     return Case("queues", {}, is_done, {"pattern": queue + "/*"})
+
+
+def _alert(cluster: Cluster, action: str, queue: str) -> Case:
+    """The tests click the last button on the page. So this one's silence is the newest, and its alert the only one."""
+    note = 'it\'s "known"'
+
+    def silences() -> list[dict[str, Any]]:
+        return [it for it in cluster.rows("silence", "list") if it["queues"] == queue]
+
+    def has_note() -> bool:
+        return [it["note"] for it in silences()] == [note]
+
+    if action == "notifications":
+        return Case(
+            "alerts", {"queue": queue}, lambda: cluster.rows("alert", "notify") == [{"queue": queue}], {"queue": queue}
+        )
+    if action == "end-silence":
+        [silence] = cluster.rows("silence", "create", "--queue", queue, "--for", "1h", "--note", "why")
+        return Case("alerts", {"id": str(silence["id"])}, lambda: not silences())
+
+    for alert in cluster.rows("alert", "list"):
+        if alert["scope"] == "queue" and not alert["silence_id"]:
+            cluster.z4t("silence", "create", "--queue", alert["subject"], "--for", "1h", "--note", "of another test")
+    if action == "acknowledge":
+        cluster.dead(queue, "no", 1)
+        return Case("alerts", {"queue": queue, "note": note}, has_note, {"note": note})
+    cluster.client.create_queue(queue)
+    cluster.client.pause_queue(queue)
+    return Case("alerts", {"queue": queue, "duration": "1h", "note": note}, has_note, {"note": note})
 
 
 def _ticked(cluster: Cluster, action: str, queue: str) -> Case:

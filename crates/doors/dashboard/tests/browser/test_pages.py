@@ -29,6 +29,10 @@ from z4 import Client
 PAGES = [
     ("overview", ""),
     ("queues", "queues"),
+    ("alerts", "alerts"),
+    ("notifications", "notifications"),
+    ("new-silence", "new-silence?condition=failing&queue=webhooks"),
+    ("acknowledge", "acknowledge?queue=webhooks"),
     ("queue", "queue?name=webhooks"),
     ("queue-future", "queue?name=reminders&future=day&past=day"),
     ("failures", "failures?name=webhooks"),
@@ -83,6 +87,8 @@ STEP_PAGES = [
     ("send-back-task", "send-back-task?id={letter}"),
     ("failures-variants", "failures?name=payments"),
     ("batches", "batches?name=catalogue"),
+    ("alerts-silenced", "alerts"),
+    ("end-silence", "end-silence?id={silence}"),
     *((it, it + "?id={batch}") for it in ("batch", "close-batch", "retry-batch", "cancel-batch")),
 ]
 STATUS = {"tasks-mistake": 400, "not-found": 404}
@@ -151,7 +157,9 @@ def steps(cluster: Cluster) -> dict[str, str]:
     z4t("push returns parcel --type refund --key return-17")
     z4t("consume returns --count 1 --dead --nack", "no such customer")
     until(lambda: cluster.client.queue_stats("returns/dead").waiting, "the move")
-    return {"batch": batch, "step": step, "letter": next(cluster.client.tasks("returns/dead")).id}
+    [silence] = cluster.rows("silence", "create", "--queue", "payments", "--for", "2h", "--note", "the bank is down")
+    letter = next(cluster.client.tasks("returns/dead")).id
+    return {"batch": batch, "step": step, "letter": letter, "silence": silence["id"]}
 
 
 def check(page: Page, name: str) -> None:
