@@ -1,4 +1,4 @@
-//! Lets a real Prometheus watch three hosts under load, with the files in `deploy/`, and makes the fault of each alert.
+//! Lets a real Prometheus watch three hosts under load, with the files in `deploy/`, and makes faults for its alerts.
 //!
 //! Each step makes or ends faults, and names the alerts that must then fire. It waits until exactly those do.
 //! Meanwhile, no alert may fire that belongs neither to this step nor to the one before. So the test also finds false
@@ -19,7 +19,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
-use z4_client::{Client, HandlerError, Millis, NewTask, PurgeState, QueuePatch, SchedulePatch, Task};
+use z4_client::{
+    AlertMatcher, Client, HandlerError, Millis, NewTask, PurgeState, QueuePatch, SchedulePatch, Task,
+};
 use z4_env::{Clock as _, RealClock};
 use z4_testkit::{checks_latency, say};
 
@@ -29,6 +31,9 @@ use crate::workspace;
 use hosts::{Disk, Hosts};
 use prometheus::{HOST_BUSY, Prometheus};
 
+/// These rules pass on warnings of hosts. Other suites make those faults, and look for them in `z4t status`.
+const OF_WARNINGS: [&str; 4] =
+    ["Z4ClusterWorkStuck", "Z4RecoveryNeeded", "Z4MaintenanceUnfinished", "Z4ConfigurationNeedsAttention"];
 const DAY: Duration = Duration::from_secs(86_400);
 /// For how long the healthy cluster is watched: longer than any alert needs to fire.
 const HEALTHY_FOR: Duration = Duration::from_secs(10);
@@ -54,6 +59,9 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
         }
     })?;
     let _reports = client.consumer("reports").run(async |_: Task| Ok::<_, HandlerError>(()))?;
+    let _throttled = client.consumer("throttled").run(async |_: Task| Ok::<_, HandlerError>(()))?;
+    let _one_bad =
+        client.consumer("one-bad").run(async |_: Task| Err::<(), _>(HandlerError::new("bad input")))?;
     let _invoices = client
         .consumer("invoices")
         .run(async |_: Task| Err::<(), _>(HandlerError::new("no such customer").for_good()))?;
@@ -73,7 +81,8 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
         () = push(&client, "uploads", DAY) => {}
     }
     // Those of the outbox need PostgreSQL, so `outbox --long` makes their faults.
-    let has_own_test = |alert: &str| alert.starts_with("Z4Outbox") || alert == HOST_BUSY;
+    let has_own_test =
+        |alert: &str| alert.starts_with("Z4Outbox") || alert == HOST_BUSY || OF_WARNINGS.contains(&alert);
     let is_tried = |alert: &str| prometheus.has_fired(alert) || has_own_test(alert);
     let untried = Vec::from_iter(alerts()?.into_iter().filter(|alert| !is_tried(alert)));
     ensure!(untried.is_empty(), "no step makes the fault of {untried:?}; add one");
@@ -110,6 +119,15 @@ async fn faults_in_operation(hosts: &mut Hosts, prometheus: &mut Prometheus) -> 
     let client = hosts.admin.clone();
     let limit = |tasks| QueuePatch::new().max_backlog(tasks);
 
+    // These are untidy, but healthy. They stay so during all steps, and must raise no alert.
+    let long_ago = Millis(RealClock::new().wall().0 - 600_000);
+    let old_task = NewTask::new("waits").deliver_at(long_ago);
+    client.create_queue("hourly", QueuePatch::new().latency_target(DAY)).await?;
+    client.create("hourly", old_task.clone()).await?;
+    client.create_queue("throttled", QueuePatch::new().rate(0.1, Some(1))).await?;
+    client.create_batch("throttled", vec![old_task.clone(); 1_000]).await?;
+    client.create("one-bad", NewTask::new("fails").max_attempts(1_000)).await?;
+
     let broken =
         client.consumer("receipts").run(async |_: Task| Err::<(), _>(HandlerError::new("no template")))?;
     client.create_batch("receipts", vec![NewTask::new("fails"); 100]).await?;
@@ -124,14 +142,18 @@ async fn faults_in_operation(hosts: &mut Hosts, prometheus: &mut Prometheus) -> 
         client.delete_queue(queue, None).await?;
     }
 
-    let long_ago = Millis(RealClock::new().wall().0 - 600_000);
-    client.create("stuck", NewTask::new("waits").deliver_at(long_ago)).await?;
+    client.create("stuck", old_task).await?;
     hosts.issue_certificate(0, 3).await?;
     hosts.fill_disk(Disk::NearlyFull)?;
     let alerts = ["Z4QueueLate stuck", "Z4CertificateExpires peer1", "Z4DiskNearlyFull peer3"];
     prometheus
         .expect("one task without a consumer; a certificate for three days; little disk space", &alerts)
         .await?;
+
+    let of_queue = AlertMatcher { queues: "stuck".into(), ..AlertMatcher::default() };
+    let silence = client.create_silence(of_queue, DAY, "we know", "").await?;
+    prometheus.expect("the queue is silenced", &alerts[1..]).await?;
+    client.delete_silence(silence.id).await?;
 
     client.pause_queue("stuck", "", "").await?;
     hosts.issue_certificate(0, hosts::CERTIFICATE_DAYS).await?;
@@ -204,7 +226,7 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
     prometheus
         .expect(
             "the last backup is two days old; the standby is down; a push hits a bug",
-            &["Z4BackupOverdue", "Z4BugHit mail", "Z4StandbyBehind"],
+            &["Z4BackupOverdue", "Z4BugHit", "Z4HostDown far", "Z4StandbyBehind far"],
         )
         .await?;
 
@@ -217,7 +239,7 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
     prometheus
         .expect(
             "a bit has flipped too",
-            &["Z4BackupOverdue", "Z4BugHit mail", "Z4DamageFound peer1", "Z4StandbyBehind"],
+            &["Z4BackupOverdue", "Z4BugHit", "Z4DamageFound peer1", "Z4HostDown far", "Z4StandbyBehind far"],
         )
         .await
 }
@@ -283,22 +305,49 @@ fn expressions() -> Result<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
+    use z4_types::alerts::Condition;
+
     use super::*;
 
+    /// `z4t`, the dashboard and the metrics show whatever the table has, so only these two files can fall behind.
     #[test]
-    fn the_guide_says_what_to_do_about_each_alert_and_about_no_other() {
-        let guide =
-            std::fs::read_to_string(workspace::root().join("docs/guide/monitoring.md")).expect("exists");
+    fn the_rules_and_the_guide_have_every_condition_and_no_other() {
+        let guide = std::fs::read_to_string(workspace::root().join("docs/guide/alerts.md")).expect("exists");
         let rules = deployed("prometheus/alerts.yml").expect("exists");
+
+        let mut in_rules = BTreeSet::new();
+        for rule in rules.split("- alert: ").skip(1) {
+            let name = rule.lines().next().expect("has a name");
+            let value = |key: &str| rule.lines().find_map(|line| line.trim().strip_prefix(key));
+            let selector = value("z4_alerts{condition=");
+            assert!(
+                selector.is_none_or(|it| it.contains(r#"severity!="info", silenced="false"}"#)),
+                "{name}"
+            );
+            let conditions =
+                selector.and_then(|it| it.split('"').nth(1)).or(value("condition: ")).expect(name);
+            let delay = value("for: ").unwrap_or("0s");
+            in_rules.extend(conditions.split('|').map(|condition| format!("{condition} {name} {delay}")));
+            assert_eq!(value("guide: "), Some(&*format!("docs/guide/alerts.md#{}", name.to_lowercase())));
+        }
+
+        let specs = Vec::from_iter(Condition::ALL.iter().map(|condition| condition.spec()));
+        let expected = specs.iter().map(|spec| format!("{} {} {}", spec.name, spec.rule, spec.delay.text()));
+        assert_eq!(in_rules, expected.collect());
+
+        for spec in &specs {
+            let (name, anchor, severity) = (spec.name, spec.rule.to_lowercase(), spec.severity.name());
+            let row = format!("| [`{name}`](#{anchor}) | {severity} | {} |", spec.delay.text());
+            assert!(guide.contains(&row), "the guide lacks {row}");
+        }
+        assert_eq!(guide.matches("`](#z4").count(), specs.len(), "the guide has a condition that z4 lacks");
+
         let mut described = BTreeSet::new();
         for section in guide.split("\n#").filter(|section| section.starts_with("## Z4")) {
             let (alert, text) = section["## ".len()..].split_once('\n').expect("a heading and a text");
             assert!(text.split_whitespace().count() >= 20, "{alert} needs a paragraph");
-            let link = format!("guide: docs/guide/monitoring.md#{}\n", alert.to_lowercase());
-            assert!(rules.contains(&link), "the rule of {alert} lacks `{link}`");
             described.insert(alert.to_owned());
         }
-        assert!(!described.is_empty());
         assert_eq!(described, alerts().expect("are there"));
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! | file | has | reported by |
 //! |---|---|---|
+//! | `alerts.rs` | what is wrong | the leader for a queue, and otherwise every host that knows |
 //! | `queues.rs` | what is in each queue now | the leader of its shard |
 //! | `tasks.rs` | what has happened to tasks and schedules | the host that was the leader then |
 //! | `types.rs` | how attempts have ended, by queue and type | the same |
@@ -15,6 +16,7 @@
 //! - The alerts and the Grafana dashboard that use these names: `deploy/`. `cargo xtask e2e monitoring` checks that
 //!   they fit.
 
+mod alerts;
 mod cluster;
 mod host;
 mod queues;
@@ -59,6 +61,7 @@ pub(crate) async fn metrics(
     tasks::of_all_queues(&mut page, service);
     types::attempts(&mut page, service.task_metrics(), &may_name);
     queues::gauges(&mut page, handle, &surveys, &counted, &may_name);
+    alerts::gauge(&mut page, session.call().alerts().local(&surveys)?, &may_name);
     cluster::health(&mut page, handle);
     cluster::raft(&mut page, &replicas);
     host::process(&mut page, service);

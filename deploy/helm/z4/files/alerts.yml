@@ -1,149 +1,159 @@
-# Alerts for z4. docs/guide/monitoring.md says what to do about each.
+# Alert rules for z4. docs/guide/alerts.md says what to do about each.
 #
-# `cargo xtask e2e monitoring` makes each fault on real hosts, and checks that its alert fires and no other.
+# z4 decides what is wrong, how severe it is, and whether it is silenced. These rules add only for how long it must have
+# been so. Their ranges bridge the gap when a shard changes its leader. The label `severity` comes from z4.
+#
+# A test compares this file with the table of conditions. `cargo xtask e2e monitoring` makes faults on real hosts, and
+# checks that their alerts fire and no others.
 groups:
   - name: z4-queues
     rules:
-      # z4 decides what needs attention, so these rules say only for how long it must have been so. Their ranges bridge
-      # the gap when a shard changes its leader.
-      - alert: Z4QueueFailing
-        expr: |
-          max by (job, queue, reason) (
-            max_over_time(z4_queue_needs_attention{reason=~"failing|interrupted|expiring"}[1m])
-          ) > 0
-        for: 3m
-        labels:
-          severity: critical
-        annotations:
-          summary: "Many tasks of queue {{ $labels.queue }} are {{ $labels.reason }}."
-          guide: docs/guide/monitoring.md#z4queuefailing
-
       - alert: Z4QueueLate
-        expr: max by (job, queue) (max_over_time(z4_queue_needs_attention{reason=~"late|no_consumer"}[1m])) > 0
-        for: 5m
-        labels:
-          severity: critical
+        expr: |
+          max by (job, condition, severity, queue) (max_over_time(
+            z4_alerts{condition=~"no_consumer|late", severity!="info", silenced="false"}[1m]
+          ))
+        for: 2m
         annotations:
           summary: "Queue {{ $labels.queue }} is late, or has no consumer."
-          guide: docs/guide/monitoring.md#z4queuelate
+          guide: docs/guide/alerts.md#z4queuelate
+
+      - alert: Z4QueueFailing
+        expr: |
+          max by (job, condition, severity, queue) (max_over_time(
+            z4_alerts{condition=~"failing|interrupted|expiring", severity!="info", silenced="false"}[1m]
+          ))
+        for: 3m
+        annotations:
+          summary: "Many tasks of queue {{ $labels.queue }} are {{ $labels.condition }}."
+          guide: docs/guide/alerts.md#z4queuefailing
 
       - alert: Z4QueueStuckOrFull
         expr: |
-          max by (job, queue, reason) (
-            max_over_time(z4_queue_needs_attention{reason=~"stuck|full|outgoing_stuck|batch_open"}[1m])
-          ) > 0
+          max by (job, condition, severity, queue) (max_over_time(
+            z4_alerts{condition=~"stuck|full|outgoing_stuck|batch_open|blocked", severity!="info", silenced="false"}[1m]
+          ))
         for: 5m
-        labels:
-          severity: warning
         annotations:
-          summary: "Queue {{ $labels.queue }} needs attention: {{ $labels.reason }}."
-          guide: docs/guide/monitoring.md#z4queuestuckorfull
+          summary: "Queue {{ $labels.queue }} needs attention: {{ $labels.condition }}."
+          guide: docs/guide/alerts.md#z4queuestuckorfull
 
       - alert: Z4QueueHasDeadTasks
-        expr: max by (job, queue) (max_over_time(z4_queue_needs_attention{reason="dead"}[1m])) > 0
+        expr: |
+          max by (job, condition, severity, queue) (max_over_time(
+            z4_alerts{condition=~"dead|dead_letters", severity!="info", silenced="false"}[1m]
+          ))
         for: 5m
-        labels:
-          severity: warning
         annotations:
-          summary: "Queue {{ $labels.queue }} has dead tasks."
-          guide: docs/guide/monitoring.md#z4queuehasdeadtasks
+          summary: "Queue {{ $labels.queue }} has new dead tasks or dead letters."
+          guide: docs/guide/alerts.md#z4queuehasdeadtasks
 
       - alert: Z4QueuePaused
-        expr: max by (job, queue) (max_over_time(z4_queue_needs_attention{reason="paused"}[1m])) > 0
+        expr: |
+          max by (job, condition, severity, queue) (max_over_time(
+            z4_alerts{condition=~"paused|schedule_paused", severity!="info", silenced="false"}[1m]
+          ))
         for: 1h
-        labels:
-          severity: warning
         annotations:
-          summary: "Queue {{ $labels.queue }} has been paused for a long time."
-          guide: docs/guide/monitoring.md#z4queuepaused
+          summary: "Queue {{ $labels.queue }} or one of its schedules has been paused for an hour."
+          guide: docs/guide/alerts.md#z4queuepaused
 
       - alert: Z4ScheduleSkipped
-        expr: max by (job, queue) (max_over_time(z4_queue_needs_attention{reason="schedule_skips"}[1m])) > 0
-        labels:
-          severity: warning
+        expr: |
+          max by (job, condition, severity, queue) (max_over_time(
+            z4_alerts{condition="schedule_skips", severity!="info", silenced="false"}[1m]
+          ))
         annotations:
-          summary: "A schedule of queue {{ $labels.queue }} has not created a task that it should have."
-          guide: docs/guide/monitoring.md#z4scheduleskipped
+          summary: "A schedule of queue {{ $labels.queue }} is skipping runs."
+          guide: docs/guide/alerts.md#z4scheduleskipped
 
       - alert: Z4CallsRefused
         expr: |
-          sum by (job) (rate(z4_tasks_refused_total[2m])) > 0
-          or sum by (job) (rate(z4_calls_total{code="RESOURCE_EXHAUSTED"}[2m])) > 0
+          max by (job, condition, severity, host, user) (max_over_time(
+            z4_alerts{condition=~"pool_full|tasks_refused|quota_reached", severity!="info", silenced="false"}[1m]
+          ))
         for: 5m
-        labels:
-          severity: warning
         annotations:
-          summary: "Tasks or calls are refused because a limit was reached."
-          guide: docs/guide/monitoring.md#z4callsrefused
+          summary: "Work is being refused because of a limit: {{ $labels.condition }} {{ $labels.host }}{{ $labels.user }}"
+          guide: docs/guide/alerts.md#z4callsrefused
 
   - name: z4-cluster
     rules:
+      # A host that is cut off knows no leader at all, so all hosts must agree.
       - alert: Z4ShardsUnavailable
-        expr: min by (job) (z4_cluster_unavailable_shards) > 0
+        expr: |
+          max by (job, condition, severity) (max_over_time(
+            z4_alerts{condition="shards_unavailable", severity!="info", silenced="false"}[1m]
+          ))
+          and on (job) min by (job) (z4_cluster_unavailable_shards) > 0
         for: 30s
-        labels:
-          severity: critical
         annotations:
-          summary: "{{ $value }} shards have no leader, or have failed. Their queues and keys cannot be used."
-          guide: docs/guide/monitoring.md#z4shardsunavailable
+          summary: "Shards have no leader, or have failed. Their queues and keys cannot be used."
+          guide: docs/guide/alerts.md#z4shardsunavailable
 
       - alert: Z4ShardsDegraded
-        expr: max by (job) (z4_cluster_shards{state=~"degraded|misplaced"}) > 0
+        expr: |
+          max by (job, condition, severity) (max_over_time(
+            z4_alerts{condition="shards_degraded", severity!="info", silenced="false"}[1m]
+          ))
         for: 5m
-        labels:
-          severity: warning
         annotations:
           summary: "Shards have fewer working replicas than they should, or have them in the wrong place."
-          guide: docs/guide/monitoring.md#z4shardsdegraded
+          guide: docs/guide/alerts.md#z4shardsdegraded
+
+      - alert: Z4ClusterWorkStuck
+        expr: |
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition=~"shard_stuck|network_broken|job_failing", severity!="info", silenced="false"}[1m]
+          ))
+        for: 5m
+        annotations:
+          summary: "Replication or background work is stuck: {{ $labels.condition }} {{ $labels.host }}"
+          guide: docs/guide/alerts.md#z4clusterworkstuck
 
       - alert: Z4BackupOverdue
-        expr: time() - max by (job) (z4_last_backup_timestamp_seconds > 0) > 26 * 3600 or max by (job) (z4_backups_failing) > 0
+        expr: |
+          max by (job, condition, severity) (max_over_time(
+            z4_alerts{condition="backup_overdue", severity!="info", silenced="false"}[1m]
+          ))
         for: 5m
-        labels:
-          severity: warning
         annotations:
           summary: "Scheduled backups fail, or the last backup is too old."
-          guide: docs/guide/monitoring.md#z4backupoverdue
+          guide: docs/guide/alerts.md#z4backupoverdue
 
+      # A takeover uses the best copy, so the smallest lag that any host sees counts.
       - alert: Z4StandbyBehind
-        expr: min by (job, standby) (z4_standby_lag_seconds) > 15
+        expr: |
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition="standby_behind", severity!="info", silenced="false"}[1m]
+          ))
+          and on (job) min by (job, standby) (z4_standby_lag_seconds) > 15
         for: 2m
-        labels:
-          severity: warning
         annotations:
-          summary: "Standby host {{ $labels.standby }} is {{ $value | humanizeDuration }} behind."
-          guide: docs/guide/monitoring.md#z4standbybehind
+          summary: "Standby host {{ $labels.host }} is more than 15 seconds behind."
+          guide: docs/guide/alerts.md#z4standbybehind
 
-      # The ranges bridge the gap when another host takes over. `cargo xtask e2e outbox --long` makes these faults.
       - alert: Z4OutboxStuck
         expr: |
-          max by (job) (max_over_time(z4_outbox_oldest_row_age_seconds[1m])) > 60
-          or max by (job) (max_over_time(z4_outbox_failing[1m])) > 0
+          max by (job, condition, severity) (max_over_time(
+            z4_alerts{condition="outbox_stuck", severity!="info", silenced="false"}[1m]
+          ))
         for: 3m
-        labels:
-          severity: critical
         annotations:
           summary: "Rows wait in the outbox, or a host cannot use it."
-          guide: docs/guide/monitoring.md#z4outboxstuck
+          guide: docs/guide/alerts.md#z4outboxstuck
 
       - alert: Z4OutboxHasBadRows
-        expr: max by (job) (max_over_time(z4_outbox_bad_rows[1m])) > 0
+        expr: |
+          max by (job, condition, severity) (max_over_time(
+            z4_alerts{condition="outbox_bad_rows", severity!="info", silenced="false"}[1m]
+          ))
         for: 5m
-        labels:
-          severity: warning
         annotations:
-          summary: "{{ $value }} rows of the outbox were refused, and have no task."
-          guide: docs/guide/monitoring.md#z4outboxhasbadrows
+          summary: "Rows of the outbox were refused, and have no task."
+          guide: docs/guide/alerts.md#z4outboxhasbadrows
 
-      - alert: Z4HostDown
-        expr: up{job=~"z4.*"} == 0
-        for: 2m
-        labels:
-          severity: warning
-        annotations:
-          summary: "Host {{ $labels.instance }} does not answer Prometheus."
-          guide: docs/guide/monitoring.md#z4hostdown
-
+      # No host can know that Prometheus misses another one, so this rule counts the shards.
       - alert: Z4MetricsIncomplete
         expr: |
           (
@@ -153,100 +163,142 @@ groups:
           or absent(z4_surveyed_shards)
         for: 5m
         labels:
+          condition: alerts_incomplete
           severity: warning
         annotations:
           summary: "Prometheus does not see all queues, so a late one could go unnoticed."
-          guide: docs/guide/monitoring.md#z4metricsincomplete
+          guide: docs/guide/alerts.md#z4metricsincomplete
+
+      - alert: Z4RecoveryNeeded
+        expr: |
+          max by (job, condition, severity) (max_over_time(
+            z4_alerts{condition="recovery_needed", severity!="info", silenced="false"}[1m]
+          ))
+        for: 5m
+        annotations:
+          summary: "A restore, rescue or fork is unfinished, or a host may be a copy."
+          guide: docs/guide/alerts.md#z4recoveryneeded
+
+      - alert: Z4MaintenanceUnfinished
+        expr: |
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition=~"host_in_maintenance|upgrade_unfinished", severity!="info", silenced="false"}[1m]
+          ))
+        for: 1h
+        annotations:
+          summary: "Maintenance has been going on for an hour: {{ $labels.condition }} {{ $labels.host }}"
+          guide: docs/guide/alerts.md#z4maintenanceunfinished
+
+      - alert: Z4ConfigurationNeedsAttention
+        expr: |
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition=~"host_misconfigured|security", severity!="info", silenced="false"}[1m]
+          ))
+        for: 10m
+        annotations:
+          summary: "The configuration needs attention: {{ $labels.condition }} {{ $labels.host }}"
+          guide: docs/guide/alerts.md#z4configurationneedsattention
 
   - name: z4-hosts
     rules:
-      # The range bridges the moments in which a host that is slow again and again looks well.
-      - alert: Z4HostImpaired
-        expr: max_over_time(z4_host_impaired[1m]) == 1
+      # The second line covers a host that only Prometheus cannot reach, and a cluster that is down as a whole.
+      - alert: Z4HostDown
+        expr: |
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition="host_down", severity!="info", silenced="false"}[1m]
+          ))
+          or up{job=~"z4.*"} == 0 unless on (job) z4_alerts{condition="host_down"}
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} hangs or is very slow. The cause is its {{ $labels.cause }}."
-          guide: docs/guide/monitoring.md#z4hostimpaired
+          summary: "Host {{ $labels.host }}{{ $labels.instance }} does not answer."
+          guide: docs/guide/alerts.md#z4hostdown
+
+      - alert: Z4HostImpaired
+        expr: |
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition="host_impaired", severity!="info", silenced="false"}[1m]
+          ))
+        for: 2m
+        annotations:
+          summary: "Host {{ $labels.host }} hangs or is very slow."
+          guide: docs/guide/alerts.md#z4hostimpaired
 
       - alert: Z4DiskNearlyFull
-        expr: z4_disk_nearly_full == 1 unless z4_disk_full == 1
+        expr: |
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition="disk_nearly_full", severity!="info", silenced="false"}[1m]
+          ))
         for: 5m
-        labels:
-          severity: warning
         annotations:
-          summary: "The disk of {{ $labels.instance }} is nearly full."
-          guide: docs/guide/monitoring.md#z4disknearlyfull
+          summary: "The disk of host {{ $labels.host }} is nearly full."
+          guide: docs/guide/alerts.md#z4disknearlyfull
 
       - alert: Z4DiskFull
-        expr: z4_disk_full == 1
+        expr: |
+          max by (job, condition, severity, host) (
+            z4_alerts{condition="disk_full", severity!="info", silenced="false"}
+          )
         for: 1m
-        labels:
-          severity: critical
         annotations:
-          summary: "The disk of {{ $labels.instance }} is too full for new tasks."
-          guide: docs/guide/monitoring.md#z4diskfull
+          summary: "The disk of host {{ $labels.host }} is too full for new tasks."
+          guide: docs/guide/alerts.md#z4diskfull
 
       - alert: Z4DamageFound
-        expr: increase(z4_damage_found_total[1h]) > 0 or z4_replicas_damaged > 0
-        labels:
-          severity: warning
+        expr: |
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition="damage_found", severity!="info", silenced="false"}[1m]
+          ))
         annotations:
-          summary: "{{ $labels.instance }} has found damaged data."
-          guide: docs/guide/monitoring.md#z4damagefound
+          summary: "Host {{ $labels.host }} has found damaged data."
+          guide: docs/guide/alerts.md#z4damagefound
 
       - alert: Z4BugHit
-        expr: max by (job, shard, queue, user) (z4_recent_bugs) > 0
-        labels:
-          severity: warning
+        expr: |
+          max by (job, condition, severity) (max_over_time(
+            z4_alerts{condition="bug_hit", severity!="info", silenced="false"}[1m]
+          ))
         annotations:
-          summary: >-
-            Shard {{ $labels.shard }} has hit a bug in z4
-            {{- with $labels.queue }} in queue {{ . }}{{ end }}
-            {{- with $labels.user }}, with a command of user {{ . }}{{ end }}.
-            See `z4t status`, and report it with `z4t bug-report`.
-          guide: docs/guide/monitoring.md#z4bughit
+          summary: "z4 has hit a bug. See `z4t status`, and report it with `z4t bug-report`."
+          guide: docs/guide/alerts.md#z4bughit
 
-      # The log is always at work under steady load, and the compaction takes its time while it can. So these two count
-      # only when writes wait for them.
       - alert: Z4HostBusy
         expr: |
-          rate(z4_thread_busy_seconds_total{thread="driver"}[5m]) > 0.9
-          or rate(z4_thread_busy_seconds_total{thread="log"}[5m]) > 0.9
-            and ignoring (thread) rate(z4_log_fsync_seconds_count[5m]) < 100
-          or rate(z4_thread_busy_seconds_total{thread="compaction"}[5m]) > 0.9
-            and ignoring (thread) rate(z4_stalled_seconds_total[5m]) > 0.05
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition="host_busy", severity!="info", silenced="false"}[1m]
+          ))
         for: 15m
-        labels:
-          severity: warning
         annotations:
-          summary: "The {{ $labels.thread }} of {{ $labels.instance }} is at its limit, and all its shards wait for it."
-          guide: docs/guide/monitoring.md#z4hostbusy
+          summary: "A thread of host {{ $labels.host }} is saturated, and all its shards wait for it."
+          guide: docs/guide/alerts.md#z4hostbusy
 
       - alert: Z4ClockWrong
-        expr: abs(z4_wall_clock_offset_seconds) > 1
+        expr: |
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition="clock_wrong", severity!="info", silenced="false"}[1m]
+          ))
         for: 5m
-        labels:
-          severity: warning
         annotations:
-          summary: "The clock of {{ $labels.instance }} differs from the others by {{ $value | humanizeDuration }}."
-          guide: docs/guide/monitoring.md#z4clockwrong
+          summary: "The clock of host {{ $labels.host }} differs from the others."
+          guide: docs/guide/alerts.md#z4clockwrong
 
       - alert: Z4CertificateExpires
-        expr: z4_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: |
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition="certificate_expires", severity!="info", silenced="false"}[1m]
+          ))
         for: 10m
-        labels:
-          severity: warning
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
-          guide: docs/guide/monitoring.md#z4certificateexpires
+          summary: "The certificate of host {{ $labels.host }} expires within two weeks."
+          guide: docs/guide/alerts.md#z4certificateexpires
 
       - alert: Z4CertificateFilesBroken
-        expr: z4_tls_files_broken == 1
+        expr: |
+          max by (job, condition, severity, host) (max_over_time(
+            z4_alerts{condition="certificate_broken", severity!="info", silenced="false"}[1m]
+          ))
         for: 10m
-        labels:
-          severity: warning
         annotations:
-          summary: "{{ $labels.instance }} cannot use its files with secrets or certificates, and would not start again."
-          guide: docs/guide/monitoring.md#z4certificatefilesbroken
+          summary: "Host {{ $labels.host }} cannot use its secret or certificate files, and would not start again."
+          guide: docs/guide/alerts.md#z4certificatefilesbroken

@@ -1,6 +1,6 @@
 //! A Prometheus with the settings and rules from `deploy/`, changed only so that a test need not wait for hours.
 //!
-//! Every `for:` becomes eight seconds, and every range below an hour six. The rules keep their thresholds.
+//! Every `for:` becomes eight seconds, and every range six. The rules keep their thresholds.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ const FOR: &str = "8s";
 /// The range of every rule: three scrapes.
 const RANGE: &str = "6s";
 /// Whether this alert fires depends on how much CPU time the hosts get. A starved driver looks busy, and a starved log
-/// thread looks idle. So it is watched only when latencies are checked; `busy_hosts.yml` always tests its rule.
+/// thread looks idle. So it is watched only when latencies are checked. A unit test has its thresholds.
 pub(super) const HOST_BUSY: &str = "Z4HostBusy";
 /// The targets in `prometheus.yml`.
 const EXAMPLE_TARGETS: &str = "[peer1:2112, peer2:2112, peer3:2112]";
@@ -110,8 +110,6 @@ impl Prometheus {
         };
         promtool("check config prometheus.yml").await?;
         promtool("check rules --lint-fatal alerts.yml").await?;
-        std::fs::write(originals.join("busy_hosts.yml"), include_str!("busy_hosts.yml"))?;
-        promtool("test rules busy_hosts.yml").await?;
 
         let rules = deployed("prometheus/alerts.yml")?;
         for (host, address) in &self.targets {
@@ -203,8 +201,12 @@ async fn query(port: &ReservedPort, expression: &str) -> Result<Vec<Value>> {
 fn describe(labels: &Value, targets: &[(String, String)]) -> String {
     let host =
         targets.iter().find(|(_, address)| labels["instance"] == **address).map(|(host, _)| host.as_str());
-    Vec::from_iter([labels["alertname"].as_str(), labels["queue"].as_str(), host].into_iter().flatten())
-        .join(" ")
+    Vec::from_iter(
+        [labels["alertname"].as_str(), labels["queue"].as_str(), labels["host"].as_str().or(host)]
+            .into_iter()
+            .flatten(),
+    )
+    .join(" ")
 }
 
 /// Returns the rules with [`FOR`] and [`RANGE`] in place of their own durations.
@@ -214,8 +216,6 @@ fn shortened(rules: &str) -> String {
             return format!("{indent}for: {FOR}\n");
         }
         let parts = line.split('[').map(|part| match part.split_once(']') {
-            // Damage is counted once. With a short range, its alert could come and go during a stall.
-            Some(("1h", _)) => format!("[{part}"),
             Some((_, rest)) => format!("[{RANGE}]{rest}"),
             None => part.to_owned(),
         });
