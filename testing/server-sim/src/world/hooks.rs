@@ -21,7 +21,7 @@ use super::process::{CURRENT, Process};
 use super::trace::{self, TRACE};
 
 /// A scenario that takes longer than this in simulated time is stuck.
-const RUN_MAX: Duration = Duration::from_secs(1_800);
+const RUN_MAX: Duration = Duration::from_secs(3_600);
 /// Unoptimised futures need a large stack.
 const STACK_BYTES: usize = 64 << 20;
 

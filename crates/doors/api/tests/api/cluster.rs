@@ -1,5 +1,6 @@
 //! Three hosts, mostly in simulated time: each accepts any call, and clients continue when a leader dies.
 
+mod alerts;
 mod consumers;
 mod discovery;
 mod draining;

@@ -127,6 +127,12 @@ impl Machine {
             .await;
     }
 
+    /// Puts the wall clock ahead of simulated time.
+    pub(crate) fn set_clock_ahead(&self, ahead: Duration) {
+        let clock_error_ms = i64::try_from(ahead.as_millis()).expect("fits");
+        self.0.set_state(MachineState { clock_error_ms, ..MachineState::default() });
+    }
+
     pub(crate) fn resume(&self) {
         self.0.set_state(MachineState::default());
     }

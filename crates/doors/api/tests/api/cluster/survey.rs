@@ -236,9 +236,8 @@ fn a_new_leader_knows_that_a_queue_fails_and_types_are_added_up_over_hosts() {
         }
         let is_named = |all: &Overview| {
             let mut concerns = all.queues.iter().flat_map(|queue| &queue.concerns);
-            concerns.any(|concern| {
-                concern.text == "the last 12 attempts failed" && concern.error == "no template"
-            })
+            concerns
+                .any(|concern| concern.text == "the last 12 tasks failed" && concern.error == "no template")
         };
         overview_when(&client, "the failures under both leaders count", is_named).await;
         until("all hosts answer", async || {

@@ -625,3 +625,50 @@ async fn p13_the_task_of_a_removed_user_has_not_failed() {
     let interrupted = || async { cluster.admin.get(id).await.ok().filter(|task| task.interruptions > 0) };
     assert_eq!(until("its lease has ended", interrupted).await.failures, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_sees_and_silences_only_its_own_alerts() {
+    let cluster = Secured::start(3).await;
+    let (admin, ann) = (&cluster.admin, cluster.ann(&["admin"]).await);
+    let matcher = |queues: &str| v1::AlertMatcher { queues: queues.into(), ..Default::default() };
+    let silence = async |client: &Client, matcher| {
+        client.create_silence(matcher, TIMEOUT, "why", "somebody else").await
+    };
+    let foreign = until("silences work", async || silence(admin, matcher("pay/*")).await.ok()).await;
+
+    for queue in ["mail/a", "pay/a"] {
+        admin.create_queue(queue, QueuePatch::new()).await.expect("creates");
+        admin.pause_queue(queue, "", "").await.expect("pauses");
+    }
+    let quota = Quota { tasks: 1, ..Quota::default() };
+    cluster.change(AccessCommand::SetQuota { user: "ann".into(), quota }).await;
+    cluster.push("mail/a").await;
+    let shows = async |client: &Client, expected: &[&str]| {
+        let alerts = client.alerts().await.expect("answers").into_iter();
+        let mut shown = Vec::from_iter(
+            alerts.filter(|it| it.scope == "queue" || it.scope == "user").map(|it| it.subject),
+        );
+        shown.sort();
+        shown == expected
+    };
+    until("she sees hers", async || shows(&ann, &["ann", "mail/a"]).await).await;
+    until("the admin sees all", async || shows(admin, &["ann", "mail/a", "pay/a"]).await).await;
+    assert!(ann.alerts().await.expect("answers").iter().all(|alert| alert.scope != "host"));
+
+    let own_quota = v1::AlertMatcher { user: "ann".into(), ..Default::default() };
+    let any_queue = v1::AlertMatcher { condition: "late".into(), ..Default::default() };
+    for too_wide in [matcher(""), matcher("*"), matcher("pay/a"), own_quota, any_queue] {
+        denied(silence(&ann, too_wide).await);
+    }
+    denied(ann.acknowledge_dead_tasks("pay/a", "", "").await);
+    denied(ann.set_notification_queue(Some("mail/a")).await);
+    assert_eq!(ann.delete_silence(foreign.id).await.map_err(|error| error.kind()), Err(ErrorKind::NotFound));
+
+    let own = silence(&ann, matcher("mail/*")).await.expect("is hers");
+    assert_eq!(own.author, "ann");
+    assert_eq!(ann.silences().await.expect("answers"), [own]);
+    for number in 1..=25 {
+        let created = silence(&ann, matcher(&format!("mail/{number}"))).await;
+        assert_eq!(created.is_ok(), number < 25, "she has a share of the silences");
+    }
+}
