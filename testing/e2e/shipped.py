@@ -99,9 +99,16 @@ def yaml_documents(text):
 
 
 def toml_example(text):
-    if "schedule" in tomllib.loads(text):
-        result = attempt("z4t", "schedule", "declare", "example", "-", stdin=text)
-        assert "UNREACHABLE" in result.stderr, result.stderr
+    tables = tomllib.loads(text).keys()
+    if tables & {"queue", "policy", "role"}:
+        command = ("apply", "--file", "-")
+    elif "schedule" in tables:
+        command = ("schedule", "declare", "example", "-")
+    else:
+        return
+    # Both commands check the file before they connect.
+    result = attempt("z4t", *command, stdin=text, variables={"SLACK_URL": "https://example.com/hook"})
+    assert "UNREACHABLE" in result.stderr, result.stderr
 
 
 def env_file(text):

@@ -159,6 +159,7 @@ def test_a_viewer_sees_no_buttons_and_no_payloads(
     offering = ["cluster", "schedules", link("queue", name=queue), link("failures", name=queue)]
     offering += ["queues", "users", link("user", user="vera")]
     offering += [prepare(cluster, action).start for action in ("retry-batch", "send-back-task")]
+    offering += [prepare(cluster, action).start for action in ("end-silence", "acknowledge")]
 
     for token in (admin, viewer):
         page, offered = visitor(), set()
