@@ -41,13 +41,15 @@ struct View {
 }
 
 impl View {
-    /// Returns the hosts that do not answer.
+    /// Returns the hosts that do not answer although they count as up. If the cluster has agreed that a host is
+    /// missing, then the host that we asked is on the side of the majority.
     fn unheard(&self) -> Vec<&String> {
-        let down = self.alerts.iter().filter(|alert| is(alert, Condition::HostDown));
-        let mut hosts = Vec::from_iter(down.map(|alert| &alert.subject));
-        hosts.sort();
-        hosts.dedup();
-        hosts
+        let is_down = |host: &&String| {
+            self.alerts.iter().any(|alert| is(alert, Condition::HostDown) && alert.subject == **host)
+        };
+        let members = self.cluster.iter().flat_map(|(info, _)| &info.members);
+        let expected = members.filter(|host| host.liveness == "up" && !host.silent && !host.standby);
+        expected.map(|host| &host.id).filter(is_down).collect()
     }
 }
 
