@@ -157,7 +157,7 @@ async fn unreachable_original(programs: &Path) -> Result<()> {
     restored.has(&confirmed).await?;
 
     // A released fork prunes only its own backups.
-    copy.z4t("restore --release").await?;
+    copy.z4t("restore --release --yes").await?;
     WAIT.until("the fork calls the webhook", async || receiver.accept().is_ok()).await?;
     let first = WAIT.until("it makes a backup", async || (&backups(&place) - &saved).pop_first()).await?;
     WAIT.until("it prunes that backup", async || !backups(&place).contains(&first)).await?;
@@ -182,7 +182,7 @@ async fn fork(copy: &mut Cluster, original: &Cluster, tasks: &[String]) -> Resul
     worker.start()?;
     tokio::time::sleep(QUIET).await;
     ensure!(!worker.log().contains("<<alpha>>"), "a held fork has delivered a task");
-    copy.z4t("restore --release").await?;
+    copy.z4t("restore --release --yes").await?;
     WAIT.until("the fork delivers", async || worker.log().contains("<<alpha>>")).await?;
     drop(worker);
 
