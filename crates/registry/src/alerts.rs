@@ -15,7 +15,7 @@ use z4_types::alerts::{Alert, AlertScope, Condition};
 
 use crate::refusal::RegistryRefusal;
 
-/// How many silences can exist. They are part of a row that each change of the registry writes.
+/// The maximum number of silences. They are stored in a row that every registry change rewrites.
 pub const SILENCES_MAX: usize = 500;
 /// How many alerts can have notifications at the same time.
 pub const FIRING_MAX: usize = 500;

@@ -40,7 +40,7 @@ pub const MOVED_TO: &str = "z4.dead.moved_to";
 pub const DATA_PREFIX: &str = "z4.data.";
 /// The URL that a task is posted to, in place of its queue's webhook.
 pub const WEBHOOK_URL: &str = "z4.webhook.url";
-/// Celery's id of a task. Celery retries a task by pushing a new one, which has the same id.
+/// The Celery task id. Celery retries a task by pushing a new one with the same id.
 pub const CELERY_ID: &str = "celery_id";
 
 /// Returns whether z4 may add a label with this name to a task.

@@ -29,7 +29,7 @@ pub(crate) enum AlertVerb {
         author: Option<String>,
     },
 
-    /// Push a task to a queue whenever an alert starts or ends; without a queue, show the present one
+    /// Push a task to a queue whenever an alert starts or ends; without a queue, show the current one
     #[command(after_help = "\
 Examples:
   z4t alert notify ops/alerts

@@ -138,7 +138,7 @@ impl Bucket {
         }
     }
 
-    /// Returns whether the report of an ack says that its handler has failed, and has pushed a retry.
+    /// Returns whether an ack reports that the handler failed and pushed a retry.
     fn is_retry_report(&self, report: &RawReport<'_>) -> bool {
         report.cause.is_some() && self.version >= ClusterVersion::THIRD
     }

@@ -45,7 +45,7 @@ pub(super) fn dry_run(z4: &Session, plan: &Plan<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Says what was done. After a failure, also says what was not.
+/// Prints the changes that were applied and, after a failure, those that were not.
 pub(super) fn outcome(z4: &Session, plan: &Plan<'_>, result: Result<(), Failure>) -> Result<(), Failure> {
     let printed = if z4.is_json() {
         output::json(&plan_json(plan, false))

@@ -1,4 +1,4 @@
-//! The actions on alerts: silences, acknowledgements, and the notification queue.
+//! Forms to silence alerts, acknowledge dead tasks, and set the notification queue.
 
 use z4_proto::v1;
 use z4_service::{Resource, Verb};
@@ -34,6 +34,7 @@ impl AlertAction {
                 let link = link.or("duration", "2h");
                 let same = silence_command(&link);
                 let what = "Silenced alerts notify nobody, and do not colour the overview. A blank field matches everything.";
+
                 let mut fields = matcher_fields();
                 fields.extend([
                     Field::text("duration", "For how long?").required().help("Such as 30m, 2h or 7d."),
@@ -47,6 +48,7 @@ impl AlertAction {
                     .add("Mutes", silence.matcher.unwrap_or_default().describe())
                     .add("By", silence.author)
                     .add("Note", silence.note);
+
                 let same = QuotedCommand::z4t("silence delete").value(visit.get("id"));
                 let what = "The alerts that it mutes are shown and notified again.";
                 (
@@ -72,6 +74,7 @@ impl AlertAction {
                 ("Notifications".to_owned(), what, form(link, "Save", vec![field], None, &same))
             }
         };
+
         let body = stack([paragraph(what), form.or("Back", &Link::to("alerts")).into()]);
         Ok(Question { title, section: "alerts", body })
     }

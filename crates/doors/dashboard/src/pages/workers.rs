@@ -70,7 +70,7 @@ fn matching<'a>(consumers: &'a [ConsumerInfo], text: &str) -> Vec<Vec<&'a Consum
     workers
 }
 
-/// Returns the row of a worker, which has at least one consumer.
+/// Returns a worker's table row. `worker` must contain at least one consumer.
 fn row(visit: &PageRequest, worker: &[&ConsumerInfo]) -> [Line; 6] {
     let first = worker[0];
     let or_nothing = |text: &str| if text.is_empty() { Span::nothing() } else { text.into() };
@@ -105,7 +105,7 @@ fn row(visit: &PageRequest, worker: &[&ConsumerInfo]) -> [Line; 6] {
     ]
 }
 
-/// Returns what is special about the consumers of one worker.
+/// Returns a worker's status badges: failing, stopping or polling.
 pub(super) fn badges(worker: &[&ConsumerInfo]) -> impl Iterator<Item = Span> + use<> {
     let failing = worker.iter().any(|it| it.failing).then(|| {
         Span::badge(Tone::Bad, "failing").hint("It fails tasks that other workers complete, so it gets fewer")
