@@ -8,7 +8,8 @@ import process from "node:process";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect, promisify } from "node:util";
-import { bytes, Client, type Duration, type NewTask, Reject, Release, type Task } from "../src/index.ts";
+import { bytes, Client, type Duration, type NewTask, Reject, Release, type Task, text } from "../src/index.ts";
+import { buildValue, type DescribedValue, describeValue } from "./values.ts";
 
 interface OrderedTask {
   payload: string;
@@ -29,15 +30,23 @@ interface Order {
   tasks: OrderedTask[];
   set: string;
   schedules: { queue: string; name: string; cron: string; payload: string }[];
-  handlers: { queues: string[]; concurrency: number; lease_ms?: number; types?: string[] }[];
+  handlers: { queues: string[]; concurrency: number; lease_ms?: number; types?: string[]; as?: Reader }[];
   drain_ms: number;
   quiet?: boolean;
   broken?: boolean;
+  value: DescribedValue;
+  metadata?: Record<string, string>;
+  max_attempts?: number;
+  as: Reader;
 }
+
+type Reader = keyof typeof CODECS;
+
+const CODECS = { string: text, bytes, any: undefined };
 
 const client = new Client({ timeout: millis(Number(process.env.Z4_CONFORMANCE_TIMEOUT_MS)) });
 const queue = (name: string) => client.queue(name, { codec: bytes });
-const decode = (text: string) => Buffer.from(text, "base64");
+const decode = (base64: string) => Buffer.from(base64, "base64");
 const encode = (data: Uint8Array) => Buffer.from(data).toString("base64");
 
 let openGate: () => void;
@@ -62,6 +71,16 @@ async function obey(order: Order): Promise<object | void> {
     }
     case "wait":
       return { result: encode((await client.wait(order.id, { timeout: "1m" })).bytes()) };
+    case "push_value": {
+      const codec = order.value.t === "bytes" ? bytes : undefined;
+      const options = { metadata: order.metadata ?? undefined, maxAttempts: order.max_attempts ?? undefined };
+      return { id: await client.queue<unknown>(order.queue, { codec }).push(buildValue(order.value), options) };
+    }
+    case "wait_value": {
+      const result = await client.wait(order.id, { timeout: "1m" });
+      const read = { string: result.text, bytes: result.bytes, any: result.json }[order.as];
+      return { value: describeValue(read()) };
+    }
     case "cancel":
       return client.cancel(order.id);
     case "explain": {
@@ -93,13 +112,16 @@ function work({ handlers, drain_ms, quiet, broken }: Order): void {
     return handle(task);
   };
 
-  for (const { queues, concurrency, lease_ms, types } of handlers) {
+  for (const { queues, concurrency, lease_ms, types, as } of handlers) {
     const options = { concurrency, leaseDuration: millis(lease_ms), drainTimeout: millis(drain_ms) };
-    if (types) {
+    const weights = Object.fromEntries(queues.map((name) => [name, 1]));
+    if (as) {
+      client.consume<unknown>(weights, echoValue, { codec: CODECS[as], ...options });
+    } else if (types) {
       const mixed = client.mixedQueue<Record<string, Uint8Array>>(queues[0]!, { codec: bytes });
       mixed.consume(Object.fromEntries(types.map((type) => [type, handler])), options);
     } else {
-      client.consume(Object.fromEntries(queues.map((name) => [name, 1])), handler, { codec: bytes, ...options });
+      client.consume(weights, handler, { codec: bytes, ...options });
     }
   }
 
@@ -109,6 +131,11 @@ function work({ handlers, drain_ms, quiet, broken }: Order): void {
     orders.removeAllListeners("close").close();
     process.stdin.destroy();
   });
+}
+
+function echoValue({ id, data }: Task): unknown {
+  say({ event: "value", id, value: describeValue(data) });
+  return data;
 }
 
 async function handle(task: Task<Uint8Array>): Promise<Uint8Array | void> {

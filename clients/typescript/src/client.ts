@@ -2,7 +2,7 @@
 
 import process from "node:process";
 import { BaseClient, type ProducerOptions } from "./base.ts";
-import { type Codec, json } from "./codec.ts";
+import { anyValue, type Codec } from "./codec.ts";
 import { invalid, refuseUnknown } from "./failures.ts";
 import { Caller } from "./net/caller.ts";
 import { checkFiles } from "./net/files.ts";
@@ -84,7 +84,7 @@ export class Client extends BaseClient implements AsyncDisposable {
     handler: Handler<T>,
     options: WorkerOptions & { codec?: Codec<T> } = {},
   ): Worker {
-    const { codec = json(), ...rest } = options;
+    const { codec = anyValue, ...rest } = options;
     return this.#workers.start(queues, handler as Handler, codec, rest);
   }
 

@@ -1,4 +1,10 @@
 // How values become payloads. There is no envelope, so programs in other languages can share a queue.
+//
+// Bytes alone don't say whether `123` is a number or a string, so a label marks the strings that could mislead
+// (ADR-0084). Only the built-in codecs use it.
+
+import { readJson, writeJson } from "./json.ts";
+import type { StringFormat } from "./labels.ts";
 
 /** Turns the data of tasks into bytes and back. If `decode` throws, the attempt fails, so it can also validate. */
 export interface Codec<T> {
@@ -12,6 +18,10 @@ const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 // A function takes only so many arguments.
 const CHUNK_BYTES = 8192;
+const QUOTE = 0x22;
+// Text that begins like this is JSON, or damaged JSON.
+const OPENS_JSON = /^[ \t\r\n]*[{["]/;
+const JSON_SCALAR = /^[ \t\r\n]*(true|false|null|-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?)[ \t\r\n]*$/;
 
 /** Payloads as they are. */
 export const bytes: Codec<Uint8Array> = {
@@ -22,33 +32,83 @@ export const bytes: Codec<Uint8Array> = {
   decode: (payload) => payload,
 };
 
-/** Payloads as text in UTF-8, without quotes. */
+/** Payloads as strings. They are written in UTF-8, without quotes. */
 export const text: Codec<string> = {
   encode(data) {
     if (typeof data !== "string") throw new TypeError("it is not a string");
+    if (!data.isWellFormed()) throw new TypeError("it is not valid Unicode; call toWellFormed()");
     return encoder.encode(data);
   },
   decode: (payload) => decoder.decode(payload),
 };
 
 /**
- * Payloads as JSON, which is the default. An empty payload is `undefined`.
+ * Payloads as JSON. Unlike the default codec, it refuses plain text. An empty payload is `undefined`.
  * @param parse Checks what a worker has read, for example the `parse` of a schema.
  */
 export function json<T>(parse: (value: unknown) => T = (value) => value as T): Codec<T> {
   return {
-    encode(data) {
-      if (data === undefined) return new Uint8Array();
-
-      // JSON.stringify would silently turn these into something else.
-      const kind = Object.prototype.toString.call(data).slice("[object ".length, -1);
-      if (ArrayBuffer.isView(data) || /^(Promise|Map|Set|ArrayBuffer|Symbol|\w*Function|\w*Generator)$/.test(kind)) {
-        throw new TypeError(`JSON cannot express a ${kind}; give plain data, or use another codec`);
-      }
-      return encoder.encode(JSON.stringify(data));
-    },
-    decode: (payload) => parse(payload.length ? JSON.parse(decoder.decode(payload)) : undefined),
+    encode: encodeJson,
+    decode: (payload) => parse(payload.length ? readJson(decoder.decode(payload)) : undefined),
   };
+}
+
+/** The default codec. It writes JSON, and reads JSON or the plain strings of other languages. */
+export const anyValue: Codec<unknown> = {
+  encode: encodeJson,
+  decode(payload) {
+    if (!payload.length) return undefined;
+    const content = decoder.decode(payload);
+    try {
+      return readJson(content);
+    } catch (error) {
+      if (error instanceof SyntaxError && !OPENS_JSON.test(content)) return content;
+      throw error;
+    }
+  },
+};
+
+function encodeJson(data: unknown): Uint8Array {
+  return data === undefined ? new Uint8Array() : encoder.encode(writeJson(data, "data"));
+}
+
+/** Returns the string label for a payload that `codec` has written. A user's own codec gets none. */
+export function stringFormatOf<T>(codec: Codec<T>, data: T, payload: Uint8Array): StringFormat | undefined {
+  if (codec.encode === encodeJson) return payload[0] === QUOTE ? "json" : undefined;
+  if (codec.encode !== text.encode) return undefined;
+
+  const content = data as string;
+  return !content || OPENS_JSON.test(content) || JSON_SCALAR.test(content) ? "text" : undefined;
+}
+
+/** Decodes a payload, and follows its string label if the codec is one that should. */
+export function decodePayload<T>(codec: Codec<T>, payload: Uint8Array, format?: StringFormat): T {
+  if (format === "json" && codec.decode === text.decode) return decodeUnquoted(payload) as T;
+  if (format !== "text" || codec.decode !== anyValue.decode) return codec.decode(payload);
+
+  const content = decoder.decode(payload);
+  if (typeof parseIfValid(content) === "object" && OPENS_JSON.test(content)) {
+    throw new TypeError(
+      "the payload was pushed as a string, but contains JSON; " +
+        "give the queue `codec: json()` to parse it, or `codec: text` to get the string",
+    );
+  }
+  return content as T;
+}
+
+/** Returns bytes as text, without the quotes if they are a JSON string. */
+export function decodeUnquoted(data: Uint8Array): string {
+  const content = decoder.decode(data);
+  const parsed = parseIfValid(content);
+  return typeof parsed === "string" ? parsed : content;
+}
+
+function parseIfValid(content: string): unknown {
+  try {
+    return JSON.parse(content);
+  } catch {
+    return undefined;
+  }
 }
 
 export function toBase64(data: Uint8Array): string {

@@ -9,6 +9,6 @@ export { BaseClient, type ProducerOptions } from "./base.ts";
 export { ProducerQueue, type QueueOptions } from "./queue.ts";
 export type { Declared, Schedule, ScheduleName, ScheduleOptions } from "./schedules.ts";
 export type { Attempt, Explanation, Result, State, StoredTask, TaskInfo, TaskRef } from "./stored.ts";
-export type { BatchCounts, DeadLetter } from "./labels.ts";
+export type { BatchCounts, DeadLetter, StringFormat } from "./labels.ts";
 export type { Transaction } from "./outbox.ts";
 export type { Batch, BatchOptions, Predecessor, PreparedTask } from "./steps.ts";

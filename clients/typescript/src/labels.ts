@@ -1,7 +1,13 @@
-// What z4 itself says in the labels of a task: its batch, the counts for a callback, and where it has died.
+// What z4 itself says in the labels of a task: its batch, the counts for a callback, where it has died, and
+// whether its payload is a string.
 
 /** @internal */
 export const BATCH_LABEL = "z4.batch";
+/** @internal */
+export const STRING_LABEL = "z4-string";
+
+/** How a payload holds a string: as plain `text`, or in the quotes of `json`. */
+export type StringFormat = "text" | "json";
 
 /** How the tasks of a batch have ended. */
 export interface BatchCounts {
@@ -25,6 +31,15 @@ export interface DeadLetter {
   readonly id: string;
   /** Its last error. */
   readonly error: string;
+}
+
+/** @internal Separates the string label from the labels that the user sees. */
+export function splitLabels(
+  labels: Record<string, string> = {},
+): { metadata: Record<string, string>; stringFormat?: StringFormat } {
+  if (!(STRING_LABEL in labels)) return { metadata: labels };
+  const { [STRING_LABEL]: format, ...metadata } = labels;
+  return { metadata, stringFormat: format === "text" || format === "json" ? format : undefined };
 }
 
 /** @internal */

@@ -3,7 +3,7 @@
 
 import { text } from "./codec.ts";
 import { invalid } from "./failures.ts";
-import { LABEL_BYTES_MAX, LABELS_MAX } from "./options.ts";
+import { labelsFit } from "./options.ts";
 
 type Fields = Record<string, unknown>;
 
@@ -27,7 +27,7 @@ export function checkRow(queue: string, options: Fields): void {
 function checkNames(names: Fields): void {
   for (const [field, most] of Object.entries(BYTES_MAX)) {
     const name = names[field] ?? "";
-    const fits = typeof name === "string" && text.encode(name).length <= most;
+    const fits = typeof name === "string" && name.isWellFormed() && text.encode(name).length <= most;
     ensure(fits, field, `must be a string of at most ${most} bytes`);
   }
   for (const field of ["queue", "type"]) {
@@ -68,11 +68,7 @@ function checkLabels(labels: unknown): void {
   const pairs = Object.entries(Object(labels)).filter(([, value]) => value !== undefined);
   const areStrings = pairs.every(([name, value]) => name && typeof value === "string");
   ensure(areStrings, "metadata", "must have non-empty keys and string values");
-
-  // z4's own labels have separate limits, which only the server checks.
-  const own = pairs.filter(([name]) => !name.startsWith("z4."));
-  const fits = own.length <= LABELS_MAX && text.encode(own.flat().join("")).length <= LABEL_BYTES_MAX;
-  ensure(fits, "metadata", "must have at most 64 keys, and 16 KiB of keys and values");
+  ensure(labelsFit(Object(labels)), "metadata", "must have at most 64 keys, and 16 KiB of keys and values");
 }
 
 function ensure(holds: boolean, field: string, rule: string): void {

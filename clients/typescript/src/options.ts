@@ -1,9 +1,9 @@
 // The options of a new task, and their JSON. A server refuses fields that it does not know, so we send only what the
 // user has set. The server also checks the values. Only outbox rows are checked in advance, in limits.ts.
 
-import { text } from "./codec.ts";
 import { type Duration, toSeconds } from "./duration.ts";
 import { invalid, refuseUnknown } from "./failures.ts";
+import { STRING_LABEL, type StringFormat } from "./labels.ts";
 
 /** The options of any call. */
 export interface CallOptions {
@@ -83,9 +83,10 @@ export interface NewTask<T> extends TaskOptions {
 type Labels = Record<string, string>;
 
 // The server's limits for metadata.
-export const LABELS_MAX = 64;
-export const LABEL_BYTES_MAX = 16 << 10;
+const LABELS_MAX = 64;
+const LABEL_BYTES_MAX = 16 << 10;
 
+const encoder = new TextEncoder();
 const asItIs = (_: string, value: unknown) => value;
 
 const WRITERS: {
@@ -125,9 +126,23 @@ export function toFields(options: TaskOptions): Record<string, unknown> {
 /** Adds a trace context to some labels, unless they have one, or it would make the server refuse the task. */
 export function withTrace(own: Labels | undefined, trace: Labels): Labels | undefined {
   const all = { ...trace, ...own };
-  const pairs = Object.entries(all);
-  const fits = pairs.length <= LABELS_MAX && text.encode(pairs.flat().join("")).length <= LABEL_BYTES_MAX;
-  return fits && !own?.traceparent ? all : own;
+  return labelsFit(all) && !own?.traceparent ? all : own;
+}
+
+/** Adds the label that marks a payload as a string. */
+export function withStringLabel(own: Labels | undefined, format: StringFormat): Labels {
+  const all = { ...own, [STRING_LABEL]: format };
+  if (own && !labelsFit(all)) {
+    const message = `this string needs the label ${STRING_LABEL}, but the metadata is full (64 keys or 16 KiB)`;
+    throw invalid(`${message}; remove a key, or put the string into an object`, "metadata");
+  }
+  return all;
+}
+
+/** Returns whether the server accepts this much metadata. z4's own labels have separate limits. */
+export function labelsFit(labels: Labels): boolean {
+  const pairs = Object.entries(labels).filter(([name, value]) => value !== undefined && !name.startsWith("z4."));
+  return pairs.length <= LABELS_MAX && encoder.encode(pairs.flat().join("")).length <= LABEL_BYTES_MAX;
 }
 
 /** JSON would turn an invalid date into `null`, which means now. */

@@ -1,17 +1,18 @@
 // Typed queues, and how tasks are pushed. Each request has an id, so that repeating it creates no second task.
 
 import type { BaseClient, ProducerOptions } from "./base.ts";
-import { type Codec, json, toBase64 } from "./codec.ts";
+import { anyValue, type Codec, decodePayload, stringFormatOf, toBase64 } from "./codec.ts";
 import { toMillis } from "./duration.ts";
-import { FixRequest, SomeFailed, TryAgain, type Z4Error } from "./errors.ts";
+import { Denied, FixRequest, SomeFailed, TryAgain, type Z4Error } from "./errors.ts";
 import { brief, fromItem, invalid, type ItemError, ours, refuseUnknown } from "./failures.ts";
 import { BATCH_LABEL } from "./labels.ts";
 import { type Caller, CREATE_TASK } from "./net/caller.ts";
-import { toFields, withTrace } from "./options.ts";
+import { toFields, withStringLabel, withTrace } from "./options.ts";
 import type { CallOptions, NewTask, PushOptions, TaskOptions, WaitOptions } from "./options.ts";
 import { insert, type Transaction } from "./outbox.ts";
 import { type Schedule, type ScheduleOptions, toSchedule } from "./schedules.ts";
 import type { PreparedTask } from "./steps.ts";
+import type { StoredTask } from "./stored.ts";
 
 const PAYLOAD_BYTES_MAX = 1 << 20;
 // A batch is sent when it has reached one of these. The server takes more, but then the first attempt may time out.
@@ -22,7 +23,7 @@ const KEEP_FOR_WAITING = "10m";
 
 /** The settings of a queue in this program. */
 export interface QueueOptions<T> {
-  /** How data becomes a payload. The default is JSON. */
+  /** How data becomes a payload. By default, it is written as JSON, and read as JSON or as a plain string. */
   codec?: Codec<T>;
   /** Options for all its pushes and schedules. */
   defaults?: Omit<TaskOptions, "requestId">;
@@ -47,7 +48,8 @@ export class ProducerQueue<T = unknown, R = unknown> {
   readonly #defaults: Record<string, unknown>;
 
   /** @internal */
-  constructor(owner: Owner, name: string, { codec = json(), defaults = {}, ...rest }: QueueOptions<T> = {}) {
+  constructor(owner: Owner, name: string, options: QueueOptions<T> = {}) {
+    const { codec = anyValue as Codec<T>, defaults = {}, ...rest } = options;
     refuseUnknown(rest);
     this.name = name;
     this.codec = codec;
@@ -117,6 +119,12 @@ export class ProducerQueue<T = unknown, R = unknown> {
     return { queue: this.name, task };
   }
 
+  /** Returns the data of a task from `client.get` or `client.tasks`, as a handler would get it. */
+  dataOf(task: StoredTask): T {
+    if (task.payloadHidden) throw new Denied("reading a payload needs the right read-payloads", "PERMISSION_DENIED");
+    return decodePayload(this.codec, task.payload, task.stringFormat);
+  }
+
   /** Waits as `client.wait` does, and reads the result as JSON. */
   async wait(id: string, options?: WaitOptions): Promise<R> {
     return (await this.#owner.client.wait(id, options)).json<R>();
@@ -152,6 +160,9 @@ export class ProducerQueue<T = unknown, R = unknown> {
 
     const { batch, ...fields } = { ...this.#defaults, ...toFields(options) };
     fields.payload = toBase64(payload);
+
+    const stringFormat = stringFormatOf(this.codec, data, payload);
+    if (stringFormat) fields.metadata = withStringLabel(fields.metadata as TaskOptions["metadata"], stringFormat);
     if (trace) fields.metadata = withTrace(fields.metadata as TaskOptions["metadata"], trace);
     if (batch !== undefined) fields.metadata = { ...fields.metadata as object, [BATCH_LABEL]: batch };
     return fields;

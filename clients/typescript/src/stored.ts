@@ -1,9 +1,10 @@
 // What z4 says about a task that exists. Its JSON leaves out all that is empty, and we fill that in.
 
-import { fromBase64, json, text } from "./codec.ts";
+import { decodeUnquoted, fromBase64, json } from "./codec.ts";
 import { millisOf } from "./duration.ts";
 import { Denied, NotFound } from "./errors.ts";
-import { BATCH_LABEL, type BatchCounts, batchCountsOf, type DeadLetter, deadLetterOf } from "./labels.ts";
+import { BATCH_LABEL, batchCountsOf, deadLetterOf, splitLabels } from "./labels.ts";
+import type { BatchCounts, DeadLetter, StringFormat } from "./labels.ts";
 
 /** The state of a task. A `blocked` one waits for other tasks, and a `dead` one can be redriven. */
 export type State = "scheduled" | "blocked" | "due" | "leased" | "done" | "dead" | "cancelled" | "expired";
@@ -47,8 +48,10 @@ export interface TaskInfo {
 export interface StoredTask extends TaskInfo {
   /** Its state. */
   readonly state: State;
-  /** Its payload. */
+  /** Its payload. `queue.dataOf(task)` decodes it. */
   readonly payload: Uint8Array;
+  /** Set if the producer has marked the payload as a string. */
+  readonly stringFormat?: StringFormat;
   /** Its result, if it is done. */
   readonly result: Uint8Array;
   /** Whether the user may not read payloads, results, stack traces and logs. */
@@ -106,7 +109,7 @@ export interface Explanation {
 export interface Result {
   /** Returns it as it is. */
   bytes(): Uint8Array;
-  /** Returns it as text. */
+  /** Returns it as text. If it is a JSON string, the quotes are removed. */
   text(): string;
   /** Returns it as JSON, or `undefined` if it is empty. */
   json<R = unknown>(): R;
@@ -130,7 +133,7 @@ export function readTask(task: Json<StoredTask>): StoredTask {
     type: task.type ?? "",
     key: task.key ?? "",
     group: task.group ?? "",
-    metadata: task.metadata ?? {},
+    ...splitLabels(task.metadata),
     batch: task.metadata?.[BATCH_LABEL],
     batchCounts: batchCountsOf(task.metadata),
     deadLetter: deadLetterOf(task.metadata),
@@ -174,7 +177,16 @@ export function readResult(id: string, reply: Waited): Result {
     }
     return fromBase64(reply.result);
   }
-  return { bytes, text: () => text.decode(bytes()), json: <R>() => json<R>().decode(bytes()) };
+
+  function parse<R>(): R {
+    try {
+      return json<R>().decode(bytes());
+    } catch (cause) {
+      if (!(cause instanceof SyntaxError)) throw cause;
+      throw new SyntaxError(`the result of task ${id} is not JSON; use client.wait, and text() or bytes()`, { cause });
+    }
+  }
+  return { bytes, text: () => decodeUnquoted(bytes()), json: parse };
 }
 
 /** Turns the name of an enum's value, such as `TASK_STATE_DUE`, into ours. */

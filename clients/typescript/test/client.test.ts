@@ -61,7 +61,7 @@ withServer("mistakes are refused", async (client) => {
   for (const options of [{ dealy: "1h" }, { delay: 5 }, { deliverAt: new Date("") }, { priority: NaN }, { retry: 3 }]) {
     await assert.rejects(queue.push(1, options as never), z4.FixRequest);
   }
-  for (const data of [1n, Promise.resolve(), new Map(), new Uint8Array(), "a".repeat(1 << 20)]) {
+  for (const data of [NaN, Promise.resolve(), new Map(), new Uint8Array(), "a".repeat(1 << 20)]) {
     await assert.rejects(queue.push(data), z4.FixRequest);
   }
 
@@ -71,7 +71,7 @@ withServer("mistakes are refused", async (client) => {
 });
 
 withServer("pushMany says which tasks have failed, across batches", async (client) => {
-  const tasks = Array.from({ length: 2100 }, (_, at) => ({ data: at || 1n, priority: at % 2000 === 1 ? 999 : 1 }));
+  const tasks = Array.from({ length: 2100 }, (_, at) => ({ data: at || NaN, priority: at % 2000 === 1 ? 999 : 1 }));
   const error = await client.queue("many").pushMany(tasks).catch((error) => error);
 
   assert.deepEqual([...error.errors.keys()], [0, 1, 2001]);
@@ -88,7 +88,7 @@ withServer("a wait ends with its timeout or its signal", async (client) => {
 });
 
 withServer("whatever a handler returns, it runs once", async (client) => {
-  const results = [{ messageId: 1 }, 1n, "a".repeat(9 << 20), () => {}];
+  const results = [{ messageId: 1 }, { tags: new Set() }, "a".repeat(9 << 20), () => {}];
   const queue = client.queue<number>("results");
   let runs = 0;
   queue.consume(() => results[runs++]);

@@ -6,7 +6,7 @@
 
 import { setMaxListeners } from "node:events";
 import { setImmediate } from "node:timers";
-import type { Codec } from "../codec.ts";
+import { type Codec, decodePayload } from "../codec.ts";
 import { sleep, startTimer, type Timer } from "../net/time.ts";
 import type { Claims, Offer, ToThread } from "./messages.ts";
 import type { Settings, Worker } from "./options.ts";
@@ -133,7 +133,8 @@ export class Consumer implements Worker {
     const began = performance.now();
     let verdict: Verdict;
     try {
-      verdict = returned(await handle(attempt.task(task, codec.decode(task.payload), this.#stopping.signal)));
+      const data = decodePayload(codec, task.payload, task.stringFormat);
+      verdict = returned(await handle(attempt.task(task, data, this.#stopping.signal)));
     } catch (error) {
       verdict = isFromTerminatedChild(error) && await this.#stopsSoon() ? { verdict: "release" } : threw(error);
     }

@@ -3,8 +3,9 @@
 // The exported functions never throw. They call code that we do not know, such as getters and `toJSON`.
 
 import { inspect } from "node:util";
-import { bytes, json } from "../codec.ts";
+import { bytes, text } from "../codec.ts";
 import { type Duration, toMillis } from "../duration.ts";
+import { writeJson } from "../json.ts";
 import { Stopped } from "./task.ts";
 import { cutMiddle, TEXT_LENGTH, TRACE_LENGTH } from "./texts.ts";
 import type { Verdict } from "./wire.ts";
@@ -69,7 +70,9 @@ export class Release extends Error {
 export function returned(value: unknown): Verdict {
   if (value === undefined) return { verdict: "ack" };
   try {
-    const result = ArrayBuffer.isView(value) ? bytes.encode(value as Uint8Array) : json().encode(value);
+    const result = ArrayBuffer.isView(value)
+      ? bytes.encode(value as Uint8Array)
+      : text.encode(writeJson(value, "result"));
     if (result.length > RESULT_BYTES_MAX) throw `it has ${result.length} bytes, and the limit is ${RESULT_BYTES_MAX}`;
 
     // A view would take all of its buffer to the other thread.

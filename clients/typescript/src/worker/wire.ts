@@ -2,6 +2,7 @@
 
 import { Buffer } from "node:buffer";
 import type { Failure } from "../failures.ts";
+import { splitLabels } from "../labels.ts";
 import { Message, Writer } from "../net/protobuf.ts";
 
 // gRPC puts a flag for compression and a size in front of each message.
@@ -173,13 +174,16 @@ function readBegin(begin: Message) {
 
 function readDelivery(begin: Message) {
   const task = begin.message(4);
+  const labels = Object.fromEntries(task.messages(4).map((entry) => [entry.string(1), entry.string(2)]));
+  const { metadata, stringFormat } = splitLabels(labels);
   return {
     handler: begin.uint(2),
     queue: begin.string(3),
     id: task.string(1),
     token: task.bigint(2),
     payload: task.bytes(3).slice(),
-    metadata: Object.fromEntries(task.messages(4).map((entry) => [entry.string(1), entry.string(2)])),
+    metadata,
+    stringFormat,
     priority: task.uint(5),
     deliverAt: new Date(task.millis(6)),
     createdAt: new Date(task.millis(7)),

@@ -1,0 +1,167 @@
+// Writes and reads JSON without changing a value (ADR-0084).
+//
+// `JSON.stringify` turns a Set into `{}` and NaN into `null`, and `JSON.parse` rounds large integers. Both are much
+// faster than anything that we could write, so we still use them whenever a quick check shows that they are exact.
+
+// A deeper value may be a cycle, which only the careful writer can tell.
+const PLAIN_DEPTH_MAX = 32;
+// Their content is not in their enumerable fields, even if they have some.
+const OPAQUE_KINDS = new Set(["Map", "Set", "Error", "RegExp"]);
+// Matches every number that may be beyond 2^53 without a fraction, or beyond the range of a double.
+const MAYBE_TOO_LARGE = /(?<![\d.])\d{16}|\d[eE]\+?\d{3}/;
+// An escape, a quote or a number. A pattern for whole strings would exceed the engines' limits on long ones.
+const TOKEN = /\\.|"|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?/g;
+
+/**
+ * Returns the JSON for a value. As with `JSON.stringify`, `toJSON` is used, and fields that are `undefined` are left out.
+ * @param name What an error calls the value, as in `data.tags[0]`.
+ */
+export function writeJson(value: unknown, name: string): string {
+  const json = isPlain(value, PLAIN_DEPTH_MAX) ? JSON.stringify(value) : new CarefulWriter(name).write(value, "");
+  return json ?? "null";
+}
+
+/** Parses JSON. An integer outside of the safe range of `number` becomes a `bigint`. */
+export function readJson(json: string): unknown {
+  const value = JSON.parse(json);
+  if (!MAYBE_TOO_LARGE.test(json)) return value;
+
+  // Node 20 doesn't show a reviver the digits of a number. So large integers pass through the parser as marked strings.
+  let marker = "";
+  let isInString = false;
+  const marked = json.replace(TOKEN, (token) => {
+    if (token === '"') isInString = !isInString;
+    if (isInString || token === '"' || isSafe(Number(token))) return token;
+    if (/^-?\d+$/.test(token)) return `"${marker ||= crypto.randomUUID()}${token}"`;
+    if (!Number.isFinite(Number(token))) throw new RangeError(`the number ${token.slice(0, 40)} is out of range`);
+    return token;
+  });
+  if (!marker) return value;
+
+  return JSON.parse(marked, (_, each) => {
+    return typeof each === "string" && each.startsWith(marker) ? BigInt(each.slice(marker.length)) : each;
+  });
+}
+
+/** Returns whether `JSON.stringify` is certain to write a value exactly. */
+function isPlain(value: unknown, depthLeft: number): boolean {
+  if (typeof value === "string") return value.isWellFormed();
+  if (typeof value === "number") return isSafe(value);
+  if (typeof value === "boolean" || value === null || value === undefined) return true;
+  if (typeof value !== "object" || !depthLeft) return false;
+
+  const prototype = Object.getPrototypeOf(value);
+  if (prototype === Date.prototype) return !Number.isNaN(Number(value));
+  if (prototype === Array.prototype) return (value as unknown[]).every((item) => isPlain(item, depthLeft - 1));
+  if (prototype !== Object.prototype) return false;
+
+  for (const key in value) {
+    if (!key.isWellFormed() || !isPlain(value[key as keyof object], depthLeft - 1)) return false;
+  }
+  return true;
+}
+
+function isSafe(number: number): boolean {
+  return Math.abs(number) <= Number.MAX_SAFE_INTEGER;
+}
+
+/** Writes one value, and knows where in it it is. */
+class CarefulWriter {
+  readonly #name: string;
+  readonly #path: (string | number)[] = [];
+  readonly #ancestors = new Set<object>();
+
+  constructor(name: string) {
+    this.#name = name;
+  }
+
+  /** Returns `undefined` for a value that is left out. */
+  write(given: unknown, key: string | number): string | undefined {
+    const value = this.#unwrap(given, key);
+    switch (typeof value) {
+      case "function":
+      case "symbol":
+        return this.#refuse(`is a ${typeof value}`);
+      case "bigint":
+        return String(value);
+      case "number":
+        if (!Number.isFinite(value)) this.#refuse(`is ${value}`);
+        // Plain digits would claim to be an exact integer, and come back as a bigint with another value.
+        return isSafe(value) ? String(value) : value.toExponential();
+      case "string":
+        if (!value.isWellFormed()) this.#refuse("is not valid Unicode", "call toWellFormed()");
+        return JSON.stringify(value);
+      case "object":
+        return value ? this.#writeContainer(value) : "null";
+      default:
+        return JSON.stringify(value);
+    }
+  }
+
+  /** Returns what stands for an object in JSON: the result of its `toJSON`, or the primitive that it wraps. */
+  #unwrap(value: unknown, key: string | number): unknown {
+    if (typeof value !== "object" || !value) return value;
+
+    // Both have a `toJSON` that hides the mistake.
+    const kind = kindOf(value);
+    if (kind === "Date" && Number.isNaN(Number(value))) this.#refuse("is an invalid Date");
+    if (ArrayBuffer.isView(value)) this.#refuse("is binary", "convert it to base64, or use the codec bytes");
+
+    if ("toJSON" in value && typeof value.toJSON === "function") return value.toJSON(String(key));
+    return ["String", "Number", "Boolean", "BigInt"].includes(kind) ? value.valueOf() : value;
+  }
+
+  #writeContainer(value: object): string {
+    if (this.#ancestors.has(value)) this.#refuse("is a circular reference");
+    this.#ancestors.add(value);
+    const json = Array.isArray(value) ? this.#writeArray(value) : this.#writeObject(value);
+    this.#ancestors.delete(value);
+    return json;
+  }
+
+  #writeArray(items: unknown[]): string {
+    return `[${Array.from(items, (item, index) => this.#writeMember(item, index) ?? "null")}]`;
+  }
+
+  #writeObject(value: object): string {
+    if ("then" in value && typeof value.then === "function") this.#refuse("is a promise", "await it first");
+    const fields = Object.entries(value);
+    const kind = kindOf(value);
+    const hidesContent = OPAQUE_KINDS.has(kind) || !fields.length && (kind !== "Object" || inheritsGetters(value));
+    if (hidesContent) {
+      this.#refuse(`is an instance of ${value.constructor?.name || kind}`, "convert it to an array or a plain object");
+    }
+
+    const written = [];
+    for (const [key, field] of fields) {
+      if (!key.isWellFormed()) this.#refuse("has a key that is not valid Unicode");
+      const json = this.#writeMember(field, key);
+      if (json !== undefined) written.push(`${JSON.stringify(key)}:${json}`);
+    }
+    return `{${written}}`;
+  }
+
+  #writeMember(value: unknown, key: string | number): string | undefined {
+    this.#path.push(key);
+    const json = this.write(value, key);
+    this.#path.pop();
+    return json;
+  }
+
+  #refuse(problem: string, advice?: string): never {
+    const steps = this.#path.map((key) => /^[a-z_$][\w$]*$/i.test(`${key}`) ? `.${key}` : `[${JSON.stringify(key)}]`);
+    const message = `${this.#name}${steps.join("")} ${problem}, which JSON cannot express`;
+    throw new TypeError(advice ? `${message}; ${advice}` : message);
+  }
+}
+
+/** Unlike `instanceof`, this also works for the objects of another realm, as in Jest. */
+export function kindOf(value: unknown): string {
+  return Object.prototype.toString.call(value).slice("[object ".length, -1);
+}
+
+/** Returns whether an object's class has getters, which is the only visible sign of private fields. */
+function inheritsGetters(value: object): boolean {
+  const members = Object.getOwnPropertyDescriptors(Object.getPrototypeOf(value) ?? {});
+  return Object.entries(members).some(([name, member]) => member.get && name !== "__proto__");
+}
