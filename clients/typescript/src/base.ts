@@ -3,7 +3,7 @@
 import type { Methods } from "./api.ts";
 import { type Duration, toMillis, toSeconds } from "./duration.ts";
 import { TaskFailed, WaitTimeout } from "./errors.ts";
-import { fromItem, invalid, type ItemError, refuseUnknown } from "./failures.ts";
+import { checkOptions, fromItem, invalid, type ItemError, refuseUnknown } from "./failures.ts";
 import { type Caller, OPEN_BATCH } from "./net/caller.ts";
 import type { CallOptions, WaitOptions } from "./options.ts";
 import type { Declared, Schedule } from "./schedules.ts";
@@ -58,7 +58,8 @@ export abstract class BaseClient {
   }
 
   /** Waits until a task is done. Rejects with `TaskFailed` if it is dead, was cancelled or has expired. */
-  async wait(id: string, { timeout, signal, ...rest }: WaitOptions = {}): Promise<Result> {
+  async wait(id: string, options: WaitOptions = {}): Promise<Result> {
+    const { timeout, signal, ...rest } = checkOptions(options);
     refuseUnknown(rest);
     const until = performance.now() + (toMillis("timeout", timeout) ?? Infinity);
 

@@ -3,7 +3,7 @@
 import process from "node:process";
 import { BaseClient, type ProducerOptions } from "./base.ts";
 import { anyValue, type Codec } from "./codec.ts";
-import { invalid, refuseUnknown } from "./failures.ts";
+import { checkOptions, invalid, refuseUnknown } from "./failures.ts";
 import { Caller } from "./net/caller.ts";
 import { checkFiles } from "./net/files.ts";
 import type { Hosts } from "./net/hosts.ts";
@@ -11,7 +11,14 @@ import { http2Hosts } from "./net/http2.ts";
 import { resolveTarget } from "./net/target.ts";
 import type { PushOptions } from "./options.ts";
 import { type Owner, ProducerQueue, type QueueOptions } from "./queue.ts";
-import { checkHandler, type Logger, type Queues, type Worker, type WorkerOptions } from "./worker/options.ts";
+import {
+  checkHandler,
+  checkMiddleware,
+  type Logger,
+  type Queues,
+  type Worker,
+  type WorkerOptions,
+} from "./worker/options.ts";
 import type { Handler, Middleware } from "./worker/task.ts";
 import { Workers } from "./worker/workers.ts";
 
@@ -50,7 +57,7 @@ export interface ClientOptions extends ProducerOptions {
  * Use one client for the whole process. Its workers share a stream, so z4 can tell which task has caused a crash.
  */
 export class Client extends BaseClient implements AsyncDisposable {
-  readonly #owner: Owner<Client>;
+  readonly #owner: Owner;
   readonly #hosts: Hosts;
   readonly #workers: Workers;
 
@@ -58,6 +65,7 @@ export class Client extends BaseClient implements AsyncDisposable {
   constructor(options: string | ClientOptions = {}) {
     const settings: ClientOptions = typeof options === "string" ? { url: options } : options;
     const { timeout, inject, logger = console, middleware, ...login } = settings;
+    checkMiddleware(middleware);
     const target = checkFiles(resolveTarget(login));
     const hosts = http2Hosts(target);
     const caller = new Caller(hosts, timeout);
@@ -70,7 +78,7 @@ export class Client extends BaseClient implements AsyncDisposable {
 
   /** Returns a queue whose tasks have data of the type `T` and results of the type `R`. */
   queue<T = unknown, R = unknown>(name: string, options?: QueueOptions<T>): Queue<T, R> {
-    return new Queue(this.#owner, name, options);
+    return new Queue(this.#owner, this.#workers, name, options);
   }
 
   /** Returns a queue with several types of tasks. `Types` has the data of each: `{ charge: Charge; ship: Ship }`. */
@@ -84,7 +92,7 @@ export class Client extends BaseClient implements AsyncDisposable {
     handler: Handler<T>,
     options: WorkerOptions & { codec?: Codec<T> } = {},
   ): Worker {
-    const { codec = anyValue, ...rest } = options;
+    const { codec = anyValue, ...rest } = checkOptions(options);
     return this.#workers.start(queues, handler as Handler, codec, rest);
   }
 
@@ -143,17 +151,44 @@ export class Client extends BaseClient implements AsyncDisposable {
 
 /** A queue for both sides: it pushes tasks, and runs workers for them. Get it from {@link Client.queue}. */
 export class Queue<T = unknown, R = unknown> extends ProducerQueue<T, R> {
-  readonly #client: Client;
+  readonly #workers: Workers;
+  readonly #type?: string;
 
   /** @internal */
-  constructor(owner: Owner<Client>, name: string, options?: QueueOptions<T>) {
+  constructor(owner: Owner, workers: Workers, name: string, options?: QueueOptions<T>) {
     super(owner, name, options);
-    this.#client = owner.client;
+    this.#workers = workers;
+    this.#type = options?.defaults?.type;
   }
 
-  /** Starts a worker, which calls `handler` for each task. It outlasts changes of leader and outages of any length. */
-  consume(handler: Handler<T, R>, options?: WorkerOptions): Worker {
-    return this.#client.consume(this.name, handler, { ...options, codec: this.codec });
+  /**
+   * Starts a worker, which calls `handler` for each task. It outlasts changes of leader and outages of any length.
+   *
+   * If the queue's `defaults` have a `type`, the worker takes only tasks of that type, and tasks without a type.
+   */
+  consume(handler: Handler<T, R>, options: WorkerOptions = {}): Worker {
+    checkHandler(handler);
+    if (!this.#type) {
+      return this.#workers.start(this.name, this.#warnAboutTypes(handler as Handler), this.codec, options);
+    }
+
+    const byType = new Map([this.#type, ""].map((type) => [type, handler as Handler]));
+    return this.#workers.start(this.name, dispatchByType(byType), this.codec, options, [...byType.keys()]);
+  }
+
+  /** Many programs use types only for statistics, so we can't refuse these tasks, although their data may not be a `T`. */
+  #warnAboutTypes(handler: Handler): Handler {
+    let hasWarned = false;
+    return (task) => {
+      if (task.type && !hasWarned) {
+        hasWarned = true;
+        this.#workers.warn(
+          `the handler of queue ${this.name} runs tasks of every type, and has got one of the type "${task.type}". ` +
+            "Name its types with defaults.type or mixedQueue, or use client.consume if it can handle them all",
+        );
+      }
+      return handler(task);
+    };
   }
 }
 
@@ -193,13 +228,17 @@ export class MixedQueue<Types extends object> {
     if (!byType.size) throw invalid("give a plain object with a handler for each type");
     for (const handler of byType.values()) checkHandler(handler);
 
-    const handle: Handler = (task) => {
-      // Hosts of z4 0.2.0 send every type.
-      const handler = byType.get(task.type);
-      if (!handler) throw new Error(`this worker has no handler for the type "${task.type}"`);
-      return handler.call(handlers, task);
-    };
     const { codec } = this.#client.queue(this.name, this.#options);
-    return this.#workers.start(this.name, handle, codec, options, [...byType.keys()]);
+    return this.#workers.start(this.name, dispatchByType(byType, handlers), codec, options, [...byType.keys()]);
   }
+}
+
+/** Returns a handler that calls the one for each task's type, as a method of `receiver`. */
+function dispatchByType(byType: Map<string, Handler>, receiver?: object): Handler {
+  return (task) => {
+    // Hosts of z4 0.2.0 send every type.
+    const handler = byType.get(task.type);
+    if (!handler) throw new Error(`this worker has no handler for the type "${task.type}"`);
+    return handler.call(receiver, task);
+  };
 }

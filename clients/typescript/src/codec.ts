@@ -3,6 +3,7 @@
 // Bytes alone don't say whether `123` is a number or a string, so a label marks the strings that could mislead
 // (ADR-0084). Only the built-in codecs use it.
 
+import { invalid } from "./failures.ts";
 import { readJson, writeJson } from "./json.ts";
 import type { StringFormat } from "./labels.ts";
 
@@ -26,7 +27,7 @@ const JSON_SCALAR = /^[ \t\r\n]*(true|false|null|-?(0|[1-9]\d*)(\.\d+)?([eE][+-]
 /** Payloads as they are. */
 export const bytes: Codec<Uint8Array> = {
   encode(data) {
-    if (!ArrayBuffer.isView(data)) throw new TypeError("it is not a Uint8Array");
+    if (!ArrayBuffer.isView(data)) throw new TypeError("the payload must be a Uint8Array");
     return new Uint8Array(data.buffer, data.byteOffset, data.byteLength);
   },
   decode: (payload) => payload,
@@ -47,6 +48,7 @@ export const text: Codec<string> = {
  * @param parse Checks what a worker has read, for example the `parse` of a schema.
  */
 export function json<T>(parse: (value: unknown) => T = (value) => value as T): Codec<T> {
+  if (typeof parse !== "function") throw invalid("json takes a function, as in json(schema.parse)", "codec");
   return {
     encode: encodeJson,
     decode: (payload) => parse(payload.length ? readJson(decoder.decode(payload)) : undefined),
@@ -70,6 +72,13 @@ export const anyValue: Codec<unknown> = {
 
 function encodeJson(data: unknown): Uint8Array {
   return data === undefined ? new Uint8Array() : encoder.encode(writeJson(data, "data"));
+}
+
+/** Refuses what is not a codec, so that a worker doesn't fail every task with it. */
+export function checkCodec<T>(codec: Codec<T>): Codec<T> {
+  // A program that only pushes, or only consumes, needs only one of them.
+  if (typeof codec?.encode === "function" || typeof codec?.decode === "function") return codec;
+  throw invalid("codec must be text, bytes, json() or an object with encode and decode", "codec");
 }
 
 /** Returns the string label for a payload that `codec` has written. A user's own codec gets none. */

@@ -1,5 +1,6 @@
 // The errors of calls. Their names say what to do next, and are the same in all clients.
 
+import { registerClasses } from "./classes.ts";
 import type { State } from "./stored.ts";
 
 /** What an error can say besides its message and its reason. */
@@ -91,3 +92,6 @@ export class SomeFailed extends Z4Error {
     this.errors = errors;
   }
 }
+
+registerClasses({ Z4Error, FixRequest, Unauthenticated, Denied, Untrusted, Unsupported, NotFound, AlreadyExists });
+registerClasses({ ReadAgain, TryAgain, SlowDown, CheckFirst, ReportBug, WaitTimeout, TaskFailed, SomeFailed });

@@ -101,6 +101,14 @@ export function refuseUnknown(rest: object): void {
   if (name) throw invalid(`there is no option ${name} here; check its spelling`, name);
 }
 
+/** Returns options if they are an object. Destructuring would take `push(data, 5000)` for a call without any. */
+export function checkOptions<Options extends object>(options: Options): Options {
+  if (typeof options === "object" && options) return options;
+  throw invalid(
+    `the options must be an object such as { name: value }, not ${options === null ? null : `a ${typeof options}`}`,
+  );
+}
+
 /** Returns the message of an error. That of a connection to several IP addresses has only a code. */
 export function brief(error: unknown): string {
   const { message, code } = Object(error);

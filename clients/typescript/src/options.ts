@@ -2,7 +2,7 @@
 // user has set. The server also checks the values. Only outbox rows are checked in advance, in limits.ts.
 
 import { type Duration, toSeconds } from "./duration.ts";
-import { invalid, refuseUnknown } from "./failures.ts";
+import { checkOptions, invalid, refuseUnknown } from "./failures.ts";
 import { STRING_LABEL, type StringFormat } from "./labels.ts";
 
 /** The options of any call. */
@@ -116,7 +116,7 @@ const WRITERS: {
 /** Returns the fields of a `z4.v1.NewTask` for the options that are set. `batch` must still become a label. */
 export function toFields(options: TaskOptions): Record<string, unknown> {
   const fields: Record<string, unknown> = {};
-  for (const [name, value] of Object.entries(options)) {
+  for (const [name, value] of Object.entries(checkOptions(options))) {
     if (!Object.hasOwn(WRITERS, name)) refuseUnknown({ [name]: value });
     if (value !== undefined) fields[name] = WRITERS[name as keyof TaskOptions](name, value as never);
   }

@@ -1,10 +1,10 @@
 // Typed queues, and how tasks are pushed. Each request has an id, so that repeating it creates no second task.
 
 import type { BaseClient, ProducerOptions } from "./base.ts";
-import { anyValue, type Codec, decodePayload, stringFormatOf, toBase64 } from "./codec.ts";
+import { anyValue, bytes, checkCodec, type Codec, decodePayload, stringFormatOf, toBase64 } from "./codec.ts";
 import { toMillis } from "./duration.ts";
 import { Denied, FixRequest, SomeFailed, TryAgain, type Z4Error } from "./errors.ts";
-import { brief, fromItem, invalid, type ItemError, ours, refuseUnknown } from "./failures.ts";
+import { brief, checkOptions, fromItem, invalid, type ItemError, ours, refuseUnknown } from "./failures.ts";
 import { BATCH_LABEL } from "./labels.ts";
 import { type Caller, CREATE_TASK } from "./net/caller.ts";
 import { toFields, withStringLabel, withTrace } from "./options.ts";
@@ -25,13 +25,13 @@ const KEEP_FOR_WAITING = "10m";
 export interface QueueOptions<T> {
   /** How data becomes a payload. By default, it is written as JSON, and read as JSON or as a plain string. */
   codec?: Codec<T>;
-  /** Options for all its pushes and schedules. */
+  /** Options for all its pushes and schedules. With a `type`, its workers leave tasks of other types to others. */
   defaults?: Omit<TaskOptions, "requestId">;
 }
 
 /** @internal */
-export interface Owner<Client = BaseClient> extends Pick<ProducerOptions, "inject"> {
-  client: Client;
+export interface Owner extends Pick<ProducerOptions, "inject"> {
+  client: BaseClient;
   caller: Caller;
 }
 
@@ -49,18 +49,19 @@ export class ProducerQueue<T = unknown, R = unknown> {
 
   /** @internal */
   constructor(owner: Owner, name: string, options: QueueOptions<T> = {}) {
-    const { codec = anyValue as Codec<T>, defaults = {}, ...rest } = options;
+    const { codec = anyValue as Codec<T>, defaults = {}, ...rest } = checkOptions(options);
     refuseUnknown(rest);
     this.name = name;
-    this.codec = codec;
+    this.codec = checkCodec(codec);
     this.#owner = owner;
     this.#defaults = toFields(defaults);
   }
 
   /** Creates a task and returns its id. Then the task is on the disks of a majority of the hosts. */
-  async push(data: T, { signal, ...options }: PushOptions = {}): Promise<string> {
+  async push(data: T, options: PushOptions = {}): Promise<string> {
+    const { signal, ...ofTask } = checkOptions(options);
     const requestId = options.requestId || crypto.randomUUID();
-    const task = this.#task(data, { ...options, requestId }, this.#trace());
+    const task = this.#task(data, { ...ofTask, requestId }, this.#trace());
 
     const body = JSON.stringify({ queue: this.name, task });
     const create = { method: CREATE_TASK, body, effect: "writes", requestId, signal } as const;
@@ -72,7 +73,7 @@ export class ProducerQueue<T = unknown, R = unknown> {
    * `SomeFailed` says which tasks were created. With the option `batch`, they all join the batch with this id.
    */
   async pushMany(tasks: Iterable<NewTask<T>>, options: CallOptions & { batch?: string } = {}): Promise<string[]> {
-    const { signal, batch: batchId, ...rest } = options;
+    const { signal, batch: batchId, ...rest } = checkOptions(options);
     refuseUnknown(rest);
     const all = [...tasks].map((task) => batchId === undefined ? task : { ...task, batch: batchId });
     const ids = all.map((): string | undefined => undefined);
@@ -131,11 +132,12 @@ export class ProducerQueue<T = unknown, R = unknown> {
   }
 
   /** Creates a task and waits for its result. So that this cannot be missed, `keep` is ten minutes by default. */
-  async pushAndWait(data: T, { timeout, ...options }: PushOptions & WaitOptions = {}): Promise<R> {
+  async pushAndWait(data: T, options: PushOptions & WaitOptions = {}): Promise<R> {
+    const { timeout, ...ofPush } = checkOptions(options);
     // A wrong timeout must be refused before there is a task.
     toMillis("timeout", timeout);
-    if (!this.#defaults.keep) options.keep ??= KEEP_FOR_WAITING;
-    return this.wait(await this.push(data, options), { timeout, signal: options.signal });
+    if (!this.#defaults.keep) ofPush.keep ??= KEEP_FOR_WAITING;
+    return this.wait(await this.push(data, ofPush), { timeout, signal: options.signal });
   }
 
   /**
@@ -149,7 +151,8 @@ export class ProducerQueue<T = unknown, R = unknown> {
   #task(data: T, options: TaskOptions, trace?: Record<string, string>): Record<string, unknown> {
     let payload;
     try {
-      payload = this.codec.encode(data);
+      // A custom codec may return a promise or an ArrayBuffer, which would be stored as an empty payload.
+      payload = bytes.encode(this.codec.encode(data));
     } catch (error) {
       throw invalid(`the data cannot be encoded: ${brief(error)}`, "data");
     }

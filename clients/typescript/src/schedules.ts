@@ -1,6 +1,7 @@
 // Periodic tasks. A program declares all of its schedules at once, so that one which has left the code stops.
 
 import { type Duration, toSeconds } from "./duration.ts";
+import { checkOptions } from "./failures.ts";
 import { type TaskOptions, toEnum, toTime } from "./options.ts";
 
 /** The options of a schedule, and of its tasks. */
@@ -38,7 +39,7 @@ export type Declared = Record<"created" | "updated" | "deleted", ScheduleName[]>
 
 /** Returns a `z4.v1.Schedule`. */
 export function toSchedule(cron: string, options: ScheduleOptions, toTask: (options: TaskOptions) => object): object {
-  const { timeZone, startAt, endAt, overlap, catchUpWindow, jitter, ...ofTask } = options;
+  const { timeZone, startAt, endAt, overlap, catchUpWindow, jitter, ...ofTask } = checkOptions(options);
   return {
     cron,
     timeZone,

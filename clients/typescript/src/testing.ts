@@ -1,5 +1,6 @@
 /**
- * A real server for tests: `z4 dev` has its data in memory, and a clock that can be moved.
+ * Helpers for tests. `runHandler` needs no server. `DevServer` starts a real one, which has its data in memory, and a
+ * clock that can be moved.
  *
  * ```ts
  * await using server = await DevServer.start();
@@ -14,7 +15,8 @@ import process from "node:process";
 import { createInterface } from "node:readline";
 import { Client } from "./client.ts";
 import { type Duration, toSeconds } from "./duration.ts";
-import type { Task } from "./worker/task.ts";
+
+export { type FollowUp, type HandlerRun, makeTask, runHandler, type RunOptions } from "./worker/test-runs.ts";
 
 // Far more than the server needs, but test machines can be very busy.
 const START_TIMEOUT_MS = 60_000;
@@ -89,14 +91,4 @@ export class DevServer implements AsyncDisposable {
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
-}
-
-/** Returns a first delivery that no server knows, to call a handler with: `makeTask(mail, { isLastAttempt: true })`. */
-export function makeTask<T>(data: T, fields: Partial<Task<T>> = {}): Task<T> {
-  const now = new Date();
-  const never = new AbortController().signal;
-  const names = { id: "0".repeat(26), queue: "test", type: "", key: "", group: "", metadata: {} };
-  const delivery = { priority: 128, createdAt: now, deliverAt: now, deliveries: 1, failures: 0, token: 1n };
-  const attempt = { isLastAttempt: false, signal: never, stopping: never, progress() {}, log() {}, followUp() {} };
-  return { data, ...names, ...delivery, ...attempt, ...fields };
 }

@@ -136,10 +136,10 @@ withServer("an unknown type and an unreadable payload fail their attempts", asyn
   // With more types than it can declare, a worker gets them all, as it does from a host of 0.2.0.
   const many = Object.fromEntries(Array.from({ length: 1000 }, (_, number) => [number, () => {}]));
   client.mixedQueue<Record<string, number>>("mixed").consume({ ...many, known() {} });
-  const raw = client.queue("mixed", { codec: z4.text, defaults: { maxAttempts: 1 } });
+  const raw = client.queue("mixed", { codec: z4.bytes, defaults: { maxAttempts: 1 } });
 
-  await assert.rejects(raw.pushAndWait("1", { type: "constructor" }), /no handler for the type/);
-  await assert.rejects(raw.pushAndWait("{", { type: "known" }), /SyntaxError/);
+  await assert.rejects(raw.pushAndWait(z4.text.encode("1"), { type: "constructor" }), /no handler for the type/);
+  await assert.rejects(raw.pushAndWait(z4.text.encode("{"), { type: "known" }), /SyntaxError/);
 });
 
 withServer("a worker that cannot work ends alone, and run reports it", async (client) => {

@@ -4,14 +4,15 @@
 // network. Each run begins in a callback of its own, and each outcome goes to the stream's thread at once. So a handler
 // that blocks the event loop cannot hold back the outcome of the one before it.
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { setMaxListeners } from "node:events";
 import { setImmediate } from "node:timers";
-import { type Codec, decodePayload } from "../codec.ts";
 import { sleep, startTimer, type Timer } from "../net/time.ts";
+import { execute, type Processor } from "./execute.ts";
 import type { Claims, Offer, ToThread } from "./messages.ts";
 import type { Settings, Worker } from "./options.ts";
-import { isFromTerminatedChild, returned, threw } from "./outcome.ts";
-import { Attempt, type Handler, Stopped, type StopReason } from "./task.ts";
+import { isFromTerminatedChild } from "./outcome.ts";
+import { Attempt, Stopped, type StopReason } from "./task.ts";
 import { type HandlerSpec, type Outcome, STOP, type Verdict } from "./wire.ts";
 
 // How long a busy program may need to notice a signal and close its workers.
@@ -35,7 +36,7 @@ export interface Port {
   remove(consumer: Consumer): Promise<void>;
 }
 
-type Job = Settings & { handle: Handler; codec: Codec<unknown> };
+type Job = Settings & Processor;
 
 export class Consumer implements Worker {
   readonly #port: Port;
@@ -44,6 +45,8 @@ export class Consumer implements Worker {
   readonly #ready = deferred();
   readonly #closed = deferred();
   readonly #stopping = new AbortController();
+  /** Calls a function in the async context of the call to `consume`. */
+  readonly #inOwnContext = AsyncLocalStorage.snapshot();
 
   /** Runs without a slot, oldest first. Some may have been given back. */
   readonly #waiting: Offer[] = [];
@@ -115,33 +118,28 @@ export class Consumer implements Worker {
       const offer = this.#waiting.shift()!;
       this.#beginning++;
 
-      setImmediate(() => {
-        this.#beginning--;
-        const mayBegin = !this.#stopping.signal.aborted && this.#port.claims.take(offer.serial);
-        if (mayBegin) void this.#run(offer);
-        else this.#fillSlots();
-      });
+      // We are often called as the previous run ends, and the callback would inherit what that has set with `enterWith`.
+      this.#inOwnContext(() => setImmediate(() => this.#begin(offer)));
     }
   }
 
+  #begin(offer: Offer): void {
+    this.#beginning--;
+    const mayBegin = !this.#stopping.signal.aborted && this.#port.claims.take(offer.serial);
+    if (mayBegin) void this.#run(offer);
+    else this.#fillSlots();
+  }
+
   async #run({ serial, task }: Offer): Promise<void> {
-    const { handle, codec } = this.#job;
     const attempt = new Attempt((text) => this.#port.post({ kind: "progress", serial, text }));
     this.#running.set(serial, attempt);
     if (task.hasTimeLimit) this.#port.post({ kind: "begun", serial });
 
     const began = performance.now();
-    let verdict: Verdict;
-    try {
-      const data = decodePayload(codec, task.payload, task.stringFormat);
-      verdict = returned(await handle(attempt.task(task, data, this.#stopping.signal)));
-    } catch (error) {
-      verdict = isFromTerminatedChild(error) && await this.#stopsSoon() ? { verdict: "release" } : threw(error);
-    }
-
-    attempt.hasReturned = true;
+    const execution = await execute(this.#job, attempt, task, this.#stopping.signal);
+    const wasTerminated = isFromTerminatedChild(execution.error) && await this.#stopsSoon();
+    const verdict: Verdict = wasTerminated ? { verdict: "release" } : execution.verdict;
     this.#port.abandoned.delete(attempt);
-    if (verdict.verdict === "ack" && attempt.followUps.length) verdict.followUps = attempt.followUps;
 
     const runMicros = Math.max(Math.round((performance.now() - began) * 1000), 1);
     this.#finish(serial, { runMicros, log: attempt.logged, ...verdict });

@@ -21,6 +21,7 @@ const time: Write = (out, field, value) => out.duration(field, Math.max(Date.par
 
 const string: Write = (out, field, value, name) => {
   if (typeof value !== "string") throw invalid(`${name} cannot be ${value}; give a string`, name);
+  if (!value.isWellFormed()) throw invalid(`${name} is not valid Unicode`, name);
   out.string(field, value);
 };
 

@@ -1,7 +1,7 @@
 // What a worker is for its user, and its options. We check them here, so that a mistake throws where it was made.
 
 import { type Duration, toMillis } from "../duration.ts";
-import { invalid, refuseUnknown } from "../failures.ts";
+import { checkOptions, invalid, refuseUnknown } from "../failures.ts";
 import type { HandlerSpec } from "./wire.ts";
 
 // The server's limits.
@@ -59,7 +59,7 @@ export interface Settings {
 
 /** @internal */
 export function toSettings(number: number, queues: Queues, options: WorkerOptions, types: string[] = []): Settings {
-  const { concurrency = 16, drainTimeout = "30s", leaseDuration, hold, name = "", ...rest } = options;
+  const { concurrency = 16, drainTimeout = "30s", leaseDuration, hold, name = "", ...rest } = checkOptions(options);
   refuseUnknown(rest);
   checkCount("concurrency", concurrency, SLOTS_MAX);
   checkCount("hold", hold, SLOTS_MAX);
@@ -86,6 +86,12 @@ export function checkHandler(handler: unknown): void {
   if (Object.prototype.toString.call(handler).includes("Generator")) {
     throw invalid("the handler is a generator, so calling it would not run it; remove the *");
   }
+}
+
+/** @internal Refuses middleware that would fail every task. */
+export function checkMiddleware(middleware: unknown): void {
+  if (middleware === undefined || typeof middleware === "function") return;
+  throw invalid("middleware must be one function; nest several: (task, next) => a(task, () => b(task, next))");
 }
 
 function toSources(queues: Queues): HandlerSpec["sources"] {

@@ -3,8 +3,10 @@
 // The exported functions never throw. They call code that we do not know, such as getters and `toJSON`.
 
 import { inspect } from "node:util";
+import { registerClasses } from "../classes.ts";
 import { bytes, text } from "../codec.ts";
 import { type Duration, toMillis } from "../duration.ts";
+import { checkOptions, invalid, refuseUnknown } from "../failures.ts";
 import { writeJson } from "../json.ts";
 import { Stopped } from "./task.ts";
 import { cutMiddle, TEXT_LENGTH, TRACE_LENGTH } from "./texts.ts";
@@ -41,8 +43,13 @@ export class Retry extends Error {
   /** Creates it: `new Retry("too many requests", { after: "1m" })`. */
   constructor(message: string, options: RetryOptions = {}) {
     super(message, options);
-    this.afterMs = atMost(toMillis("after", options.after), DELAY_MAX_MS);
-    this.slowGroupMs = atMost(toMillis("slowGroup", options.slowGroup), SLOW_GROUP_MAX_MS);
+    const isOptions = typeof message === "object" && "after" in Object(message);
+    if (isOptions) throw invalid(`the message comes first, as in new Retry("busy", { after: "1m" })`);
+    const { after, slowGroup, cause: _, ...rest } = checkOptions(options);
+    refuseUnknown(rest);
+
+    this.afterMs = atMost(toMillis("after", after), DELAY_MAX_MS);
+    this.slowGroupMs = atMost(toMillis("slowGroup", slowGroup), SLOW_GROUP_MAX_MS);
   }
 }
 
@@ -60,11 +67,15 @@ export class Release extends Error {
   readonly afterMs?: number;
 
   /** Creates it: `new Release()`, or `new Release({ after: "1m" })`. */
-  constructor({ after }: { after?: Duration } = {}) {
+  constructor(options: { after?: Duration } = {}) {
     super("the task was given back");
+    const { after, ...rest } = checkOptions(options);
+    refuseUnknown(rest);
     this.afterMs = atMost(toMillis("after", after), DELAY_MAX_MS);
   }
 }
+
+registerClasses({ Retry, Reject, Release });
 
 /** @internal */
 export function returned(value: unknown): Verdict {

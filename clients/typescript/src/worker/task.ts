@@ -1,6 +1,7 @@
 // What a handler gets, and what it can say while it runs.
 
 import { format } from "node:util";
+import { registerClasses } from "../classes.ts";
 import { invalid } from "../failures.ts";
 import { BATCH_LABEL, batchCountsOf, deadLetterOf } from "../labels.ts";
 import type { Timer } from "../net/time.ts";
@@ -18,11 +19,15 @@ const FOLLOW_UP_BYTES_MAX = 1 << 20;
 
 /**
  * Does the work of a task. If it returns, the task is done, and the value is its result: up to 64 KiB of JSON or bytes.
- * If it throws, the task is tried again later; see also `Retry`, `Reject` and `Release`.
+ * If it throws, or returns an error, the task is tried again later; see also `Retry`, `Reject` and `Release`.
  */
 export type Handler<T = unknown, R = unknown> = (task: Task<T>) => R | Promise<R>;
 
-/** Runs around a handler. It must return what `next` returns. */
+/**
+ * Runs around a handler, which `next` calls. The task is not done before the handler has succeeded, and keeps the
+ * handler's result unless you return another value. You can throw another error, or call `next` again after a failure,
+ * but catching an error doesn't make the task succeed. To skip the handler, return a result without calling `next`.
+ */
 export type Middleware = (task: Task, next: () => Promise<unknown>) => Promise<unknown>;
 
 /** A task that is running. You can destructure it. */
@@ -68,12 +73,14 @@ export class Stopped extends Error {
   }
 }
 
+registerClasses({ Stopped });
+
 /** @internal One run of a handler. */
 export class Attempt {
   stopReason?: StopReason;
   logged = "";
-  /** The encoded tasks that go with the ack. */
-  readonly followUps: Uint8Array[] = [];
+  /** The tasks that go with the ack. */
+  readonly followUps: { prepared: PreparedTask; encoded: Uint8Array }[] = [];
   /** Whether it is too late for more of them. */
   hasReturned = false;
 
@@ -125,6 +132,11 @@ export class Attempt {
     (this.#controller ??= new AbortController()).abort(new Stopped(reason));
   }
 
+  /** Drops all but the first `count` follow-ups. */
+  keepFollowUps(count: number): void {
+    for (const { encoded } of this.followUps.splice(count)) this.#followUpBytes -= encoded.length;
+  }
+
   /** Reports the latest progress now. */
   flush(): void {
     if (this.#unsent === undefined) return;
@@ -154,7 +166,7 @@ export class Attempt {
     }
 
     this.#followUpBytes += written.length;
-    this.followUps.push(written);
+    this.followUps.push({ prepared, encoded: written });
   }
 
   #log(line: string): void {

@@ -3,7 +3,7 @@
 import { hostname } from "node:os";
 import process from "node:process";
 import { Worker as NodeThread } from "node:worker_threads";
-import type { Codec } from "../codec.ts";
+import { checkCodec, type Codec } from "../codec.ts";
 import { ReportBug } from "../errors.ts";
 import { brief, clientClosed, fromFailure } from "../failures.ts";
 import type { Hosts } from "../net/hosts.ts";
@@ -53,17 +53,21 @@ export class Workers {
   start(queues: Queues, handler: Handler, codec: Codec<unknown>, options: WorkerOptions, types?: string[]): Worker {
     if (this.isClosed) throw clientClosed();
     checkHandler(handler);
+    checkCodec(codec);
     const settings = toSettings(++this.#lastNumber, queues, options, types);
     const { middleware } = this.#context;
-    const handle: Handler = middleware ? (task) => middleware(task, async () => await handler(task)) : handler;
 
     if (!this.#thread?.isOpen) this.#thread = new Thread(this.#context, this.#abandoned);
-    const consumer = new Consumer(this.#thread, { ...settings, handle, codec }, (error) => {
+    const consumer = new Consumer(this.#thread, { ...settings, handler, codec, middleware }, (error) => {
       this.#remove(consumer, error);
     });
     this.#thread.add(consumer);
     this.#open.add(consumer);
     return consumer;
+  }
+
+  warn(text: string): void {
+    this.#context.logger.warn(`z4: ${text}`);
   }
 
   /** Waits until all workers have ended, or one has failed. */

@@ -1,0 +1,106 @@
+// Runs a handler inside its middleware, and turns what happens into a verdict. Workers and `runHandler` share this.
+//
+// The compiler can't tell whether middleware awaits `next`, returns its result or throws its error again. So we keep
+// track of the handler ourselves: a task is acknowledged only after its handler has succeeded, or was skipped on purpose.
+
+import { type Codec, decodePayload } from "../codec.ts";
+import { invalid } from "../failures.ts";
+import { kindOf } from "../json.ts";
+import { returned, threw } from "./outcome.ts";
+import type { Attempt, Handler, Middleware, Task } from "./task.ts";
+import type { Delivery, Verdict } from "./wire.ts";
+
+/** The user's code for the tasks of one worker. */
+export interface Processor {
+  handler: Handler;
+  codec: Codec<unknown>;
+  middleware?: Middleware;
+}
+
+/** How an attempt has ended, with the value that was returned or thrown. */
+export interface Execution {
+  verdict: Verdict;
+  value?: unknown;
+  error?: unknown;
+}
+
+/** Runs one attempt. It never rejects. */
+export async function execute(
+  { handler, codec, middleware }: Processor,
+  attempt: Attempt,
+  delivery: Delivery,
+  stopping: AbortSignal,
+): Promise<Execution> {
+  try {
+    const task = attempt.task(delivery, decodePayload(codec, delivery.payload, delivery.stringFormat), stopping);
+    const value = throwIfError(await (middleware ? runMiddleware(middleware, handler, task, attempt) : handler(task)));
+
+    const verdict = returned(value);
+    if (verdict.verdict === "ack" && attempt.followUps.length) {
+      verdict.followUps = attempt.followUps.map(({ encoded }) => encoded);
+    }
+    return { verdict, value };
+  } catch (error) {
+    return { verdict: threw(error), error };
+  } finally {
+    attempt.hasReturned = true;
+  }
+}
+
+async function runMiddleware(middleware: Middleware, handler: Handler, task: Task, attempt: Attempt): Promise<unknown> {
+  let call: Promise<unknown> | undefined;
+  let state = "not called" as "not called" | "running" | "succeeded" | "failed";
+  let isTooLate = false;
+
+  async function callHandler(): Promise<unknown> {
+    const followUpsBefore = attempt.followUps.length;
+    state = "running";
+    try {
+      const result = throwIfError(await handler(task));
+      state = "succeeded";
+      return result;
+    } catch (error) {
+      state = "failed";
+      attempt.keepFollowUps(followUpsBefore);
+      throw error;
+    }
+  }
+
+  function next(): Promise<unknown> {
+    if (isTooLate) {
+      return markHandled(Promise.reject(invalid("next() was called, but the middleware has already returned")));
+    }
+
+    // Middleware may try again after a failure. Any other second call would only do the work twice.
+    if (!call || state === "failed") call = markHandled(callHandler());
+    return call;
+  }
+
+  let value;
+  try {
+    value = throwIfError(await middleware(task, next));
+  } finally {
+    isTooLate = true;
+  }
+
+  if (!call) {
+    const isSkippedOnPurpose = value !== undefined && typeof value !== "function";
+    if (isSkippedOnPurpose) return value;
+    throw invalid("the middleware returned without calling next(); to skip the handler, return a result such as null");
+  }
+
+  // Only middleware that has seen the handler succeed can replace its result.
+  return state === "succeeded" && value !== undefined ? value : await call;
+}
+
+/** `return new Retry(…)` can only have meant `throw`. */
+function throwIfError(value: unknown): unknown {
+  if (value instanceof Error || kindOf(value) === "Error") throw value;
+  return value;
+}
+
+/** Keeps a rejection that the middleware ignores from ending the process. The attempt reports it instead. */
+function markHandled<T>(promise: Promise<T>): Promise<T> {
+  promise.catch(() => {});
+  return promise;
+}
