@@ -61,7 +61,7 @@ type Batch struct {
 	CreatedAt, FinishedAt time.Time
 }
 
-// OpenBatch opens a batch that is listed in a queue, and returns its id. Tasks of any queue join it with [InBatch].
+// OpenBatch opens a batch that is listed in a queue, and returns its id. Tasks of any queue join it with [WithBatch].
 func (c *Client) OpenBatch(ctx context.Context, queue string, options BatchOptions) (string, error) {
 	id := cmp.Or(options.RequestID, rand.Text())
 	request := object{"queue": queue, "description": options.Description, "close": options.Close, "requestId": id}
@@ -130,7 +130,7 @@ func (t TaskInfo) BatchCounts() (BatchCounts, bool) {
 	return BatchCounts{id, count("total"), count("succeeded"), count("dead"), count("cancelled")}, id != ""
 }
 
-// moveBatchToLabels applies [InBatch] last, because [Metadata] replaces all labels. Other tasks may share their map.
+// moveBatchToLabels applies [WithBatch] last, because [Metadata] replaces all labels. Other tasks may share their map.
 func moveBatchToLabels(task object) {
 	id, _ := task[batchLabel].(string)
 	delete(task, batchLabel)

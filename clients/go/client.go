@@ -35,7 +35,7 @@ type Config struct {
 
 	// Timeout limits a call with all its retries, unless its context ends first. The default is ten seconds.
 	Timeout time.Duration
-	// Logger gets the warnings of consumers. The default is [slog.Default].
+	// Logger gets warnings, and the errors that end consumers. The default is [slog.Default].
 	Logger *slog.Logger
 
 	// Inject is called for each push, and writes the trace context into an empty map. That is added to the metadata of
@@ -56,14 +56,16 @@ type Client struct {
 	beginClose context.CancelFunc
 	consumers  sync.WaitGroup
 
+	warnedUnits sync.Map // the names of the durations that were logged for lacking a unit
+
 	mu     sync.Mutex
 	worker *worker
 }
 
 // NewClient checks the settings and returns a client. It connects when it is first used.
 func NewClient(config Config) (*Client, error) {
-	if config.Timeout < 0 {
-		return nil, invalid("Timeout cannot be %v; give a positive duration", config.Timeout)
+	if config.Timeout < 0 || lacksUnit(config.Timeout) {
+		return nil, invalid("Timeout cannot be %v; give a duration such as 30*time.Second", config.Timeout)
 	}
 	config.Timeout = cmp.Or(config.Timeout, defaultTimeout)
 	config.Logger = cmp.Or(config.Logger, slog.Default())
@@ -96,7 +98,7 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// Call makes any call of the JSON API, such as "Queues/PauseQueue". Each host describes them at /v1/openapi.json.
+// Call makes any call of the JSON API, such as "Queues/SetPolicy". Each host describes them at /v1/openapi.json.
 //
 // The request and the reply pass through [encoding/json], and both may be nil. A call that changes something is
 // repeated only if it is certain that nothing was done.
@@ -109,4 +111,30 @@ func (c *Client) Call(ctx context.Context, method string, request, reply any) er
 		call.effect = reads
 	}
 	return c.do(ctx, call, reply)
+}
+
+// lacksUnit reports whether a duration was probably meant as seconds, as in Delay(5). z4 counts in milliseconds.
+func lacksUnit(duration time.Duration) bool { return 0 < duration && duration < time.Millisecond }
+
+// warnOfMissingUnit logs once for each name. It can't refuse the duration, because [time.Until] may return any value.
+func (c *Client) warnOfMissingUnit(name string, duration time.Duration) {
+	if !lacksUnit(duration) {
+		return
+	}
+	if _, wasLogged := c.warnedUnits.LoadOrStore(name, true); !wasLogged {
+		c.config.Logger.Warn("z4: a duration is less than a millisecond; multiply it by a unit such as time.Second",
+			"option", name, "duration", duration)
+	}
+}
+
+// warnOfMissingUnits checks all durations in a request.
+func (c *Client) warnOfMissingUnits(fields object) {
+	for name, value := range fields {
+		switch value := value.(type) {
+		case seconds:
+			c.warnOfMissingUnit(name, value.Duration())
+		case object:
+			c.warnOfMissingUnits(value)
+		}
+	}
 }

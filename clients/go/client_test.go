@@ -3,6 +3,7 @@
 package z4_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -72,13 +73,13 @@ func TestAWaitEndsWithItsContext(t *testing.T) {
 func TestWhateverAHandlerDoesIsStored(t *testing.T) {
 	ctx, client, queue := start(t, z4.Config{})
 	handlers := map[string]func(*task) error{
-		"panic: boom":      func(*task) error { panic("boom") },
-		"runtime.Goexit":   func(*task) error { runtime.Goexit(); return nil },
-		"nil pointer":      func(*task) error { return (*z4.Error)(nil) },
-		"not UTF-8":        func(*task) error { return errors.New("\xff not UTF-8") },
-		"huge":             func(*task) error { return errors.New(strings.Repeat("huge", 3<<20)) },
-		"the limit is":     func(task *task) error { task.SetResult(make([]byte, 9<<20)); return nil },
-		"unsupported type": func(task *task) error { task.SetResult(func() {}); return nil },
+		"panic: boom":        func(*task) error { panic("boom") },
+		"runtime.Goexit":     func(*task) error { runtime.Goexit(); return nil },
+		"return a plain nil": func(*task) error { return (*z4.Error)(nil) },
+		"not UTF-8":          func(*task) error { return errors.New("\xff not UTF-8") },
+		"huge":               func(*task) error { return errors.New(strings.Repeat("huge", 3<<20)) },
+		"the limit is":       func(task *task) error { task.SetResult(make([]byte, 9<<20)); return nil },
+		"unsupported type":   func(task *task) error { task.SetResult(func() {}); return nil },
 	}
 	go queue.Consume(ctx, func(_ context.Context, task *task) error {
 		task.Logf("last: %t", task.IsLastAttempt)
@@ -131,8 +132,9 @@ func TestAConsumerThatCannotWorkEndsAlone(t *testing.T) {
 	go queue.Consume(ctx, func(context.Context, *task) error { return nil }, z4.OnReady(func() { close(ready) }))
 	<-ready
 
-	is(t, client.Consume(ctx, z4.Queues("a\nb"), new(z4.Mux)), z4.ErrFixRequest)
-	is(t, client.Consume(ctx, z4.Queues("a"), new(z4.Mux), z4.Concurrency(0)), z4.ErrFixRequest)
+	handler := z4.HandlerFunc[string](succeed[string])
+	is(t, client.Consume(ctx, z4.Queues("a\nb"), handler), z4.ErrFixRequest)
+	is(t, client.Consume(ctx, z4.Queues("a"), handler, z4.Concurrency(0)), z4.ErrFixRequest)
 	must(queue.PushAndWait(ctx, ""))
 }
 
@@ -181,7 +183,7 @@ func TestTheTraceContextReachesTheHandler(t *testing.T) {
 	full := map[string]string{"a": strings.Repeat("a", 16<<10-10)}
 	for want, labels := range map[string]map[string]string{"injected": nil, "own": {"traceparent": "own"}, "": full} {
 		var got string
-		is(t, must(queue.PushAndWait(ctx, "", z4.Metadata(labels))).Decode(&got), nil)
+		is(t, must(queue.PushAndWait(ctx, "a", z4.Metadata(labels))).Decode(&got), nil)
 		equal(t, got, want)
 	}
 }
@@ -189,7 +191,7 @@ func TestTheTraceContextReachesTheHandler(t *testing.T) {
 func start(t *testing.T, config z4.Config) (context.Context, *z4.Client, *z4.Queue[string]) {
 	config.URL = z4test.NewServer(t).Address
 	config.Timeout = time.Minute
-	config.Logger = slog.New(slog.DiscardHandler)
+	config.Logger = cmp.Or(config.Logger, slog.New(slog.DiscardHandler))
 
 	client := must(z4.NewClient(config))
 	t.Cleanup(func() { client.Close() })

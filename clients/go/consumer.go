@@ -4,7 +4,9 @@ package z4
 
 import (
 	"context"
+	"reflect"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"z4/internal/wire"
@@ -82,14 +84,24 @@ func OnReady(ready func()) ConsumeOption {
 // the context of a handler has the values of ctx, but does not end with it. After the [DrainTimeout], the tasks that
 // still run are given back, their contexts end, and Consume does not wait for their goroutines.
 //
-// It returns an error only if trying again cannot help, as with a wrong token.
+// It returns an error only if trying again cannot help, as with a wrong token. It also logs that error, because
+// `go client.Consume(…)` would drop it.
 func (c *Client) Consume(ctx context.Context, sources []Source, handler Handler, options ...ConsumeOption) error {
-	consumer, err := newConsumer(ctx, sources, handler, options)
+	err := c.consume(ctx, sources, handler, options)
+	if err != nil {
+		c.config.Logger.ErrorContext(ctx, "z4: the consumer has failed", "queues", sources, "error", err)
+	}
+	return err
+}
+
+func (c *Client) consume(ctx context.Context, sources []Source, handler Handler, options []ConsumeOption) error {
+	consumer, err := newConsumer(ctx, c, sources, handler, options)
 	if err != nil {
 		return err
 	}
 	if mux, isMux := handler.(*Mux); isMux {
-		consumer.TaskTypes = mux.taskTypes()
+		atomic.AddInt32(&mux.consumers, 1)
+		defer atomic.AddInt32(&mux.consumers, -1)
 	}
 	if c.config.Middleware != nil {
 		consumer.handler = c.config.Middleware(handler)
@@ -137,6 +149,7 @@ func (c *Client) join(consumer *consumer) *worker {
 // consumer is guarded by the mutex of its worker.
 type consumer struct {
 	wire.Handler
+	client       *Client
 	handler      Handler
 	values       context.Context // the parent of its handlers' contexts
 	drainTimeout time.Duration
@@ -150,8 +163,11 @@ type consumer struct {
 	changed  wakeup        // for running, kept and err
 }
 
-func newConsumer(ctx context.Context, sources []Source, handler Handler, options []ConsumeOption) (*consumer, error) {
+func newConsumer(
+	ctx context.Context, client *Client, sources []Source, handler Handler, options []ConsumeOption,
+) (*consumer, error) {
 	c := &consumer{
+		client:       client,
 		Handler:      wire.Handler{Concurrency: defaultConcurrency},
 		handler:      handler,
 		values:       context.WithoutCancel(ctx),
@@ -178,7 +194,15 @@ func newConsumer(ctx context.Context, sources []Source, handler Handler, options
 	case lease != nil && (*lease < leaseMin || *lease > leaseMax):
 		return nil, invalid("LeaseDuration cannot be %v; give %v to %v", *lease, leaseMin, leaseMax)
 	}
-	return c, nil
+	client.warnOfMissingUnit("DrainTimeout", c.drainTimeout)
+
+	// An application's handler that embeds a Mux inherits its method, but may run more types than the Mux knows.
+	isOurs := withoutPointers(reflect.TypeOf(handler)).PkgPath() == reflect.TypeFor[Mux]().PkgPath()
+	var err error
+	if selective, isSelective := handler.(selectiveHandler); isSelective && isOurs {
+		c.TaskTypes, err = selective.taskTypes()
+	}
+	return c, err
 }
 
 // stopsWithin reports whether the consumer is stopping, or begins to within this time. It needs no lock.

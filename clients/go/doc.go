@@ -17,7 +17,9 @@
 // # Payloads and results
 //
 // A []byte or a string is stored as it is, and anything else as JSON. There is no envelope, so programs in other
-// languages can share a queue.
+// languages can share a queue. A value arrives intact, or is refused: [Queue.Push] fails for what JSON would change,
+// and a payload that doesn't fit its handler fails the attempt. In an `any`, an integer that a float64 would round is
+// an [encoding/json.Number].
 //
 // # Errors
 //
@@ -26,5 +28,5 @@
 //
 // # Tests
 //
-// Package [z4/z4test] starts a real server whose clock can be moved.
+// Package [z4/z4test] runs a handler without a server, or starts a real server whose clock can be moved.
 package z4

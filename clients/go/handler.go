@@ -7,13 +7,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"reflect"
-	"slices"
 )
-
-// taskTypesMax is how many types a consumer can declare (workers.proto).
-const taskTypesMax = 1000
 
 // Why the context of a handler has ended, as [context.Cause] returns it.
 var (
@@ -21,7 +16,7 @@ var (
 	ErrCancelled = errors.New("z4: the task was cancelled")
 	// ErrExpired says that the task's TTL is over. Its outcome is not stored.
 	ErrExpired = errors.New("z4: the task has expired")
-	// ErrTimeLimit says that the attempt has taken too long, and has failed.
+	// ErrTimeLimit says that the attempt has taken too long, and has failed. The limit is the context's deadline.
 	ErrTimeLimit = errors.New("z4: the attempt has reached its time limit")
 	// ErrLeaseLost says that another worker may get the task. Until then, a success still counts.
 	ErrLeaseLost = errors.New("z4: the lease was lost")
@@ -31,7 +26,7 @@ var (
 
 // Task is a task that is running. Its methods are safe for concurrent use.
 //
-// To test a handler without a server, pass it a literal. Its methods then do nothing.
+// To test a handler without a server, use RunHandler of the package z4test. The methods of a literal do nothing.
 type Task[T any] struct {
 	TaskInfo
 	// Data is the decoded payload.
@@ -40,8 +35,6 @@ type Task[T any] struct {
 	IsLastAttempt bool
 	// Token grows with each delivery of the queue, so other systems can use it as a fencing token.
 	Token uint64
-
-	run *run
 }
 
 // Progress says how far the work has got. It does not wait, so call it as often as you like.
@@ -61,11 +54,14 @@ func (t *Task[T]) Logf(format string, args ...any) {
 // SetResult sets what [Client.Wait] returns if the handler succeeds: up to 64 KiB of bytes, text or JSON. Any other
 // result makes the task dead, with an error that says so, because the work must not run again.
 func (t *Task[T]) SetResult(result any) {
-	data, err := encode(result)
+	data, err := encodeResult(result)
 	if len(data) > resultBytesMax {
 		data, err = nil, fmt.Errorf("it has %d bytes, and the limit is %d", len(data), resultBytesMax)
 	}
-	t.update(func(run *run) { run.result, run.resultErr = bytes.Clone(data), err })
+	if isLate := t.update(func(run *run) { run.result, run.resultErr = bytes.Clone(data), err }); isLate {
+		t.run.worker.logger.Warn("z4: SetResult was called after the handler returned, so the result is lost",
+			"task", t.ID, "queue", t.Queue)
+	}
 }
 
 // Stopping returns a channel that is closed when the consumer begins to stop. The handler's context lives on until the
@@ -77,9 +73,10 @@ func (t *Task[T]) Stopping() <-chan struct{} {
 	return t.run.consumer.stopping
 }
 
-func (t *Task[T]) update(change func(*run)) {
+// update changes the run unless it is over, and reports whether the handler has already returned.
+func (t *Task[T]) update(change func(*run)) (isLate bool) {
 	if t.run == nil {
-		return
+		return false
 	}
 
 	t.run.worker.mu.Lock()
@@ -87,6 +84,7 @@ func (t *Task[T]) update(change func(*run)) {
 	if t.run.outcome == nil {
 		change(t.run)
 	}
+	return t.run.hasReturned
 }
 
 // A Handler does the work of tasks. If it returns nil, the task is done. After an error or a panic, the task is tried
@@ -95,70 +93,75 @@ type Handler interface {
 	Handle(ctx context.Context, task *Task[[]byte]) error
 }
 
-// HandlerFunc is a [Handler] for payloads of the type T.
+// HandlerFunc is a [Handler] for payloads of the type T. If T is [Typed], a consumer with this handler gets only tasks
+// of that type and tasks without a type.
 type HandlerFunc[T any] func(ctx context.Context, task *Task[T]) error
 
-// Handle decodes the payload and calls f. If decoding fails, the task is tried again, since the next deployment may be
-// able to read it.
+// Handle decodes the payload and calls f. It fails without calling f if T is [Typed] and the task has another type, if
+// the payload is null and T can't be nil, or if T is a struct and the payload has none of its fields. Unknown fields
+// are ignored. After such a failure the task is tried again, since the next deployment may be able to read it.
 func (f HandlerFunc[T]) Handle(ctx context.Context, raw *Task[[]byte]) error {
-	task := &Task[T]{TaskInfo: raw.TaskInfo, IsLastAttempt: raw.IsLastAttempt, Token: raw.Token, run: raw.run}
-	if err := decode(raw.Data, &task.Data); err != nil {
-		return fmt.Errorf("cannot decode the payload as %T: %w", task.Data, err)
-	}
-	return f(ctx, task)
+	return typedHandler[T]{f, taskTypeOf[T]()}.Handle(ctx, raw)
 }
 
-// Typed is a payload that knows the type of its task. A Queue[Typed] takes all of them.
+func (f HandlerFunc[T]) taskTypes() ([]string, error) {
+	return typedHandler[T]{f, taskTypeOf[T]()}.taskTypes()
+}
+
+// Typed is a payload that knows the type of its task. A Queue[Typed] can push all of them, and a [Mux] handles them.
 type Typed interface {
 	// TaskType returns a name such as "send_receipt". It must be the same for all values of a Go type.
 	TaskType() string
 }
 
-// Mux is a [Handler] that chooses another one by the type of the task. The zero value is ready for [Register]. Do not
-// change it while a consumer uses it.
-//
-// A consumer whose handler is a Mux gets only the registered types. Other tasks wait for a worker that handles them.
-type Mux struct {
-	// Fallback gets the tasks of all other types. With it, the consumer gets every type.
-	Fallback Handler
-
-	handlers map[string]Handler
+// selectiveHandler is a handler that knows which tasks it can run.
+type selectiveHandler interface {
+	// taskTypes returns the types to ask the host for, or nil for all types. It fails if no task could ever succeed.
+	taskTypes() ([]string, error)
 }
 
-// Register adds the handler for the tasks whose type T names. It panics if that type has one already.
-func Register[T Typed](mux *Mux, handle func(context.Context, *Task[T]) error) {
+// typedHandler runs the tasks of one type and those without a type. If its own type is empty, it runs all tasks.
+type typedHandler[T any] struct {
+	handle   HandlerFunc[T]
+	taskType string
+}
+
+func (h typedHandler[T]) Handle(ctx context.Context, raw *Task[[]byte]) error {
+	// Hosts of z4 0.2.0 send every type.
+	isOtherType := h.taskType != "" && raw.Type != "" && raw.Type != h.taskType
+	if isOtherType {
+		return fmt.Errorf("this handler runs tasks of the type %q, and this task has the type %q", h.taskType, raw.Type)
+	}
+
+	task := &Task[T]{TaskInfo: raw.TaskInfo, IsLastAttempt: raw.IsLastAttempt, Token: raw.Token}
+	if err := decodePayload(raw.Data, raw.stringForm, &task.Data); err != nil {
+		return fmt.Errorf("cannot decode the payload as %v: %w", reflect.TypeFor[T](), err)
+	}
+	return h.handle(ctx, task)
+}
+
+func (h typedHandler[T]) taskTypes() ([]string, error) {
+	switch goType := reflect.TypeFor[T](); {
+	case h.handle == nil:
+		return nil, invalid("the handler is nil; give a function")
+	case goType.Kind() == reflect.Interface && goType.NumMethod() > 0:
+		return nil, invalid("a payload cannot be decoded as the interface %v; register each type with a z4.Mux", goType)
+	case h.taskType == "":
+		return nil, nil
+	}
+	return []string{"", h.taskType}, nil
+}
+
+// taskTypeOf returns the task type that T names, or an empty string.
+func taskTypeOf[T any]() string {
 	// A nil pointer cannot be asked if the method has a value receiver.
 	var sample T
 	if goType := reflect.TypeFor[T](); goType.Kind() == reflect.Pointer {
-		sample = reflect.New(goType.Elem()).Interface().(T)
+		sample, _ = reflect.New(goType.Elem()).Interface().(T)
 	}
 
-	name := sample.TaskType()
-	if mux.handlers[name] != nil {
-		panic(fmt.Sprintf("z4: the type %q has a handler already", name))
+	if typed, isTyped := any(sample).(Typed); isTyped {
+		return typed.TaskType()
 	}
-	if mux.handlers == nil {
-		mux.handlers = map[string]Handler{}
-	}
-	mux.handlers[name] = HandlerFunc[T](handle)
-}
-
-// taskTypes returns the types to ask the host for, or nil for all types.
-func (m *Mux) taskTypes() []string {
-	if m.Fallback != nil || len(m.handlers) > taskTypesMax {
-		return nil
-	}
-	return slices.Sorted(maps.Keys(m.handlers))
-}
-
-// Handle calls the handler for the type of the task.
-func (m *Mux) Handle(ctx context.Context, task *Task[[]byte]) error {
-	if handler := m.handlers[task.Type]; handler != nil {
-		return handler.Handle(ctx, task)
-	}
-	if m.Fallback != nil {
-		return m.Fallback.Handle(ctx, task)
-	}
-	// Hosts of z4 0.2.0 send every type.
-	return fmt.Errorf("this worker has no handler for the type %q", task.Type)
+	return ""
 }

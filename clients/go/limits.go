@@ -38,7 +38,7 @@ func checkRow(queue string, options object) error {
 		{"metadata", areValidLabels(options), "must have at most 64 non-empty keys, and 16 KiB of keys and values"},
 
 		{"key", len(text("key")) <= 255, "must have at most 255 bytes"},
-		{"key", text("key") != "" || !needsKey, "is required with IfKeyTaken or KeyWindow"},
+		{"key", text("key") != "" || !needsKey, "is required with WithKeyPolicy or KeyWindow"},
 		{"keyPolicy", keyPolicies.MatchString(text("keyPolicy")), "must be one of the KeyPolicy constants"},
 		{"keyPolicy", isDebounced || options["keyMaxWait"] == nil, "must be KeyDebounce with KeyMaxWait"},
 		{"keyWindow", span("keyWindow") >= 0, "must not be negative"},

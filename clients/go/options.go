@@ -1,4 +1,6 @@
 // The options of a new task. The server checks their values, so that its limits are written down only once.
+//
+// They have the same names as in the other clients. Where a type or function has that name, they begin with With.
 
 package z4
 
@@ -13,6 +15,8 @@ type PushOption struct {
 	field string
 	value any
 }
+
+func (option PushOption) isRequestID() bool { return option.field == "requestId" && option.value != "" }
 
 // Type says what kind of work the task is, for statistics and for a [Mux]. A [Typed] payload needs no such option.
 func Type(name string) PushOption { return PushOption{"type", name} }
@@ -45,22 +49,31 @@ func Group(name string) PushOption { return PushOption{"group", name} }
 func Metadata(labels map[string]string) PushOption { return PushOption{"metadata", maps.Clone(labels)} }
 
 // After holds the task back until these tasks have ended. If one of them fails, it is cancelled, unless you
-// also give [WaitOnFailure] or [RunOnFailure].
+// also give [OnFailure].
 func After(ids ...string) PushOption { return PushOption{"after", append([]string{}, ids...)} }
 
-// WaitOnFailure lets the task wait while one of the tasks in [After] is dead, so that redriving that one repairs both.
-func WaitOnFailure() PushOption { return PushOption{"onFailure", "ON_FAILURE_WAIT"} }
+// OnFailure says what happens to the task if one of the tasks in [After] fails. The default is [FailureCancel].
+func OnFailure(policy FailurePolicy) PushOption {
+	return PushOption{"onFailure", longName("ON_FAILURE_", policy)}
+}
 
-// RunOnFailure delivers the task even if one of the tasks in [After] has failed.
-func RunOnFailure() PushOption { return PushOption{"onFailure", "ON_FAILURE_RUN"} }
+// FailurePolicy says what happens to a task if one that it waits for fails.
+type FailurePolicy string
 
-// InBatch adds the task to the batch with this id. An empty id means none.
-func InBatch(id string) PushOption { return PushOption{batchLabel, id} }
+// The failure policies.
+const (
+	FailureCancel FailurePolicy = "cancel" // cancel it
+	FailureWait   FailurePolicy = "wait"   // let it wait while the other task is dead, so that a redrive repairs both
+	FailureRun    FailurePolicy = "run"    // deliver it anyway
+)
+
+// WithBatch adds the task to the batch with this id. An empty id means none.
+func WithBatch(id string) PushOption { return PushOption{batchLabel, id} }
 
 // RequestID makes it safe to repeat a push for ten minutes. The client's own retries are always safe.
 func RequestID(id string) PushOption { return PushOption{"requestId", id} }
 
-// Key names the task within its queue. Only one open task can have a key; see [IfKeyTaken].
+// Key names the task within its queue. Only one open task can have a key; see [WithKeyPolicy].
 func Key(key string) PushOption { return PushOption{"key", key} }
 
 // KeyWindow says how long the key stays taken after the task has ended.
@@ -69,8 +82,8 @@ func KeyWindow(window time.Duration) PushOption { return PushOption{"keyWindow",
 // KeyMaxWait limits how long [KeyDebounce] postpones a task.
 func KeyMaxWait(wait time.Duration) PushOption { return PushOption{"keyMaxWait", seconds(wait)} }
 
-// IfKeyTaken sets the key policy. The default is [KeyFail].
-func IfKeyTaken(policy KeyPolicy) PushOption {
+// WithKeyPolicy sets the key policy. The default is [KeyFail].
+func WithKeyPolicy(policy KeyPolicy) PushOption {
 	return PushOption{"keyPolicy", longName("KEY_POLICY_", policy)}
 }
 
@@ -94,8 +107,10 @@ type RetryPolicy struct {
 	Jitter       float64       // the random part, up to 1; 0.2 by default, and none if negative
 }
 
-// Backoff sets the retry policy.
-func Backoff(policy RetryPolicy) PushOption {
+// WithRetry sets the retry policy.
+func WithRetry(policy RetryPolicy) PushOption { return PushOption{"retry", policy.toAPI()} }
+
+func (policy RetryPolicy) toAPI() object {
 	fields := object{}
 	setNonZero(fields, "initialDelay", seconds(policy.InitialDelay))
 	setNonZero(fields, "maxDelay", seconds(policy.MaxDelay))
@@ -103,5 +118,5 @@ func Backoff(policy RetryPolicy) PushOption {
 	if policy.Jitter != 0 {
 		fields["jitterPercent"] = math.Round(max(policy.Jitter, 0) * 100)
 	}
-	return PushOption{"retry", fields}
+	return fields
 }

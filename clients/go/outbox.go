@@ -28,7 +28,7 @@ type PgxTx[Tag any] interface {
 func Pgx[Tag any](tx PgxTx[Tag]) Tx { return pgxTx[Tag]{tx} }
 
 // PushTx pushes in your own transaction: the task exists if, and only if, you commit. It cannot have [After] or
-// [InBatch].
+// [WithBatch].
 //
 // This only inserts a row into the table z4_outbox, and returns the id of the row. The task gets that as its label
 // z4.outbox.id.

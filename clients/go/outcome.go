@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+	"reflect"
 	"regexp"
 	"runtime/debug"
 	"strings"
@@ -82,6 +83,14 @@ func returned(err error) wire.Outcome {
 		outcome.StackTrace = cutMiddle(fmt.Sprintf("%+v", detailed), traceBytesMax)
 	}
 	return outcome
+}
+
+// explainTypedNil replaces a nil pointer inside an error. It stays a failure, as it is everywhere else in Go.
+func explainTypedNil(err error) error {
+	if value := reflect.ValueOf(err); value.Kind() == reflect.Pointer && value.IsNil() {
+		return fmt.Errorf("the handler returned a nil pointer of the type %T as its error; return a plain nil", err)
+	}
+	return err
 }
 
 // terminated matches the text of an [exec.ExitError] after SIGTERM or SIGINT. A shell reports them as 143 and 130.

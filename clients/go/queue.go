@@ -3,10 +3,12 @@
 package z4
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
 	"maps"
+	"reflect"
 	"slices"
 	"time"
 )
@@ -85,6 +87,9 @@ func (q *Queue[T]) PushMany(ctx context.Context, tasks []NewTask[T], options ...
 
 	var next batch
 	var notSent error
+	if len(tasks) > 1 && slices.ContainsFunc(options, PushOption.isRequestID) {
+		notSent = invalid("the tasks cannot share a RequestID; give each task its own")
+	}
 	for index, task := range tasks {
 		if notSent != nil {
 			failed[index] = notSent
@@ -124,17 +129,18 @@ func (q *Queue[T]) CancelByKey(ctx context.Context, key string) error {
 }
 
 // Consume calls handle for each task of the queue, until ctx ends. [Client.Consume] has the details.
+//
+// If T is [Typed], or the queue has a default [Type], the consumer gets only tasks of that type and tasks without a
+// type. The others wait for a worker that handles them. [HandlerFunc.Handle] says which payloads are refused.
 func (q *Queue[T]) Consume(ctx context.Context, handle HandlerFunc[T], options ...ConsumeOption) error {
-	if handle == nil {
-		return invalid("the handler is nil; give a function")
-	}
-	return q.client.Consume(ctx, Queues(q.name), handle, options...)
+	handler := typedHandler[T]{handle, cmp.Or(q.defaultOption("type"), taskTypeOf[T]())}
+	return q.client.Consume(ctx, Queues(q.name), handler, options...)
 }
 
 func (q *Queue[T]) newTask(data T, options []PushOption, trace map[string]string) (object, error) {
-	payload, err := encode(data)
+	payload, form, err := encodePayload(data)
 	if err != nil {
-		return nil, invalid("the payload cannot be written as JSON: %v", err)
+		return nil, invalid("%v", err)
 	}
 	if len(payload) > payloadBytesMax {
 		err := invalid("the payload has %d bytes, and the limit is 1 MiB; push a reference to it", len(payload))
@@ -151,12 +157,58 @@ func (q *Queue[T]) newTask(data T, options []PushOption, trace map[string]string
 			task[option.field] = option.value
 		}
 	}
+	if err := q.checkOptions(task); err != nil {
+		return nil, err
+	}
 
+	// The trace context only gets the room that is left.
+	if err := addStringLabel(task, form); err != nil {
+		return nil, err
+	}
 	if own, _ := task["metadata"].(map[string]string); len(trace) > 0 && own["traceparent"] == "" {
 		task["metadata"] = withTrace(own, trace)
 	}
 	moveBatchToLabels(task)
 	return task, nil
+}
+
+// checkOptions finds the mistakes that the server can't see.
+func (q *Queue[T]) checkOptions(task object) error {
+	if q.defaultOption("requestId") != "" {
+		return invalid("RequestID cannot be a default of a queue, because it names a single push")
+	}
+	// Replacing the invalid bytes could give two tasks the same key.
+	if problem := findLoss(reflect.ValueOf(task), 0); problem != nil {
+		return invalid("options%v", problem)
+	}
+	q.client.warnOfMissingUnits(task)
+	return nil
+}
+
+// defaultOption returns the text that the queue's defaults give to a field.
+func (q *Queue[T]) defaultOption(field string) (text string) {
+	for _, option := range q.defaults {
+		if option.field == field {
+			text, _ = option.value.(string)
+		}
+	}
+	return text
+}
+
+// addStringLabel marks a payload that is a string. Other tasks may share the map of labels.
+func addStringLabel(task object, form stringForm) error {
+	if form == "" {
+		return nil
+	}
+
+	labels := maps.Collect(maps.All(valueOr(task, "metadata", map[string]string{})))
+	labels[stringLabel] = string(form)
+	task["metadata"] = labels
+	if !areValidLabels(task) {
+		return invalid("this string needs the label %s, and with it the metadata must have at most 64 non-empty keys "+
+			"and 16 KiB; remove a label", stringLabel)
+	}
+	return nil
 }
 
 func (c *Client) traceContext(ctx context.Context) map[string]string {

@@ -18,6 +18,8 @@ const (
 	placeWaitMax = 200 * time.Millisecond
 	// signalNoticeMax is how long a busy program may need to notice a signal and stop its consumers.
 	signalNoticeMax = time.Second
+	// deadlineSkewMax is how much earlier than our deadline the host may report the same time limit.
+	deadlineSkewMax = 500 * time.Millisecond
 )
 
 var unstarted = wire.Outcome{Verdict: wire.Release, Unstarted: true}
@@ -27,10 +29,11 @@ type run struct {
 	worker   *worker
 	consumer *consumer // nil if that was gone when the run came
 
-	timer   *time.Timer             // set if it had to wait
-	cancel  context.CancelCauseFunc // set when it begins
-	stopped wire.StopReason
-	outcome *wire.Outcome // set once; what the handler does afterwards is ignored
+	timer    *time.Timer             // set if it had to wait
+	cancel   context.CancelCauseFunc // set when it begins
+	deadline time.Time               // set when it begins, if it has a time limit
+	stopped  wire.StopReason
+	outcome  *wire.Outcome // set once; what the handler does afterwards is ignored
 
 	// What the handler has said.
 	progress, log string
@@ -38,6 +41,9 @@ type run struct {
 	resultErr     error
 	followUps     [][]byte
 	followUpBytes int
+	prepared      []*PreparedTask // the follow-ups before they were encoded
+	hasReturned   bool
+	err           error
 
 	// What the present host knows.
 	isUnsent, isBegunSent bool
@@ -96,6 +102,9 @@ func (w *worker) begin(run *run) {
 	ctx, cancel := context.WithCancelCause(run.consumer.values)
 	run.cancel = cancel
 	run.consumer.running++
+	if run.TimeLimit > 0 {
+		run.deadline = time.Now().Add(run.TimeLimit)
+	}
 	if run.HasTimeLimit {
 		w.report(run)
 	}
@@ -105,16 +114,32 @@ func (w *worker) begin(run *run) {
 // execute calls the handler.
 func (w *worker) execute(ctx context.Context, run *run) {
 	began := time.Now()
-	var outcome wire.Outcome
+	if !run.deadline.IsZero() {
+		var stopTimer context.CancelFunc
+		ctx, stopTimer = context.WithDeadlineCause(ctx, run.deadline, ErrTimeLimit)
+		defer stopTimer()
+	}
 
+	var outcome wire.Outcome
+	var err error
 	defer func() {
 		if value := recover(); outcome.Verdict == 0 {
 			outcome = panicked(value)
 		}
+		isOverdue := context.Cause(ctx) == ErrTimeLimit
 		run.cancel(nil)
+		if outcome.Delay != nil {
+			run.consumer.client.warnOfMissingUnit("Retry or Release", *outcome.Delay)
+		}
 
 		var isFailure bool
 		w.locked(func() {
+			// The host may not have noticed the limit yet. A handler that gave up at its deadline has not succeeded.
+			if isOverdue && run.stopped == 0 {
+				run.stopped = wire.TimeLimit
+				outcome = returned(ErrTimeLimit)
+			}
+			run.hasReturned, run.err = true, err
 			outcome = run.complete(outcome, time.Since(began))
 			wasStopped := run.stopped != 0 || run.outcome != nil
 			isFailure = outcome.Verdict == wire.Nack && !wasStopped
@@ -128,12 +153,11 @@ func (w *worker) execute(ctx context.Context, run *run) {
 	info := TaskInfo{
 		ID: run.ID, Queue: run.Queue, Type: run.Type, Key: run.Key, Group: run.Group, Metadata: run.Metadata,
 		Priority: run.Priority, CreatedAt: run.CreatedAt, DeliverAt: run.DeliverAt,
-		Deliveries: run.Deliveries, Failures: run.Failures,
+		Deliveries: run.Deliveries, Failures: run.Failures, run: run,
 	}
-	task := Task[[]byte]{
-		TaskInfo: info, Data: run.Payload, IsLastAttempt: run.IsLastAttempt, Token: run.Token, run: run,
-	}
-	err := run.consumer.handler.Handle(ctx, &task)
+	info.hideStringLabel()
+	task := Task[[]byte]{TaskInfo: info, Data: run.Payload, IsLastAttempt: run.IsLastAttempt, Token: run.Token}
+	err = explainTypedNil(run.consumer.handler.Handle(ctx, &task))
 	if isFromTerminatedChild(err) && run.consumer.stopsWithin(signalNoticeMax) {
 		err = Release(0)
 	}
@@ -162,7 +186,11 @@ func (w *worker) stop(run *run, reason wire.StopReason) {
 		w.finish(run, unstarted)
 	case run.outcome == nil && reason != wire.Paused:
 		run.stopped = reason
-		run.cancel(causeOf(reason))
+		// If our deadline is about to pass, it ends the context, so that its error is context.DeadlineExceeded.
+		isDeadlineNear := !run.deadline.IsZero() && time.Until(run.deadline) < deadlineSkewMax
+		if reason != wire.TimeLimit || !isDeadlineNear {
+			run.cancel(causeOf(reason))
+		}
 	}
 
 	// We cannot end a goroutine, but we can give its slot away.

@@ -63,6 +63,7 @@ func (q *Queue[T]) Schedule(name string, times Times, data T, options ...PushOpt
 	if times.Overlap != "" {
 		fields["overlap"] = longName("OVERLAP_POLICY_", times.Overlap)
 	}
+	q.client.warnOfMissingUnits(fields)
 	return Schedule{request: object{"queue": q.name, "name": name, "schedule": fields}}
 }
 

@@ -58,8 +58,17 @@ func (q *Queue[T]) Prepare(ctx context.Context, data T, options ...PushOption) *
 }
 
 // FollowUp adds a task that is created if, and only if, this attempt succeeds. It does not wait. An attempt can have
-// 1,000 follow-ups, with 1 MiB together. After an error, this one was not added.
+// 1,000 follow-ups, with 1 MiB together. After an error, this one was not added, so return that error. It is also
+// logged, because a handler that ignores it would lose the follow-up.
 func (t *Task[T]) FollowUp(next *PreparedTask) error {
+	err := t.followUp(next)
+	if err != nil && t.run != nil {
+		t.run.worker.logger.Warn("z4: a follow-up was not added", "task", t.ID, "queue", t.Queue, "error", err)
+	}
+	return err
+}
+
+func (t *Task[T]) followUp(next *PreparedTask) error {
 	if err := next.check(); err != nil {
 		return err
 	}
@@ -76,30 +85,26 @@ func (t *Task[T]) FollowUp(next *PreparedTask) error {
 
 	t.run.worker.mu.Lock()
 	defer t.run.worker.mu.Unlock()
-	return t.run.addFollowUp(encoded)
+	return t.run.addFollowUp(next, encoded)
 }
 
 // Predecessors returns the tasks in the [After] of a task, in that order, with their outcomes and results.
 func (c *Client) Predecessors(ctx context.Context, id string) ([]Predecessor, error) {
+	type page struct {
+		pageToken
+		Predecessors []listedPredecessor
+	}
+
 	var all []Predecessor
-	request := object{"id": id}
-	for {
-		var reply struct {
-			Predecessors  []listedPredecessor
-			NextPageToken string
-		}
-		if err := c.Call(ctx, "Steps/ListPredecessors", request, &reply); err != nil {
+	for reply, err := range pages[page](ctx, c, "Steps/ListPredecessors", object{"id": id}) {
+		if err != nil {
 			return nil, err
 		}
-
 		for _, listed := range reply.Predecessors {
 			all = append(all, listed.read())
 		}
-		if reply.NextPageToken == "" {
-			return all, nil
-		}
-		request["pageToken"] = reply.NextPageToken
 	}
+	return all, nil
 }
 
 // DeadLetter returns the origin and the error of a task, and whether it has moved to a dead-letter queue.
@@ -141,7 +146,7 @@ func (p *PreparedTask) batch() string {
 }
 
 // addFollowUp needs the worker's lock.
-func (r *run) addFollowUp(encoded []byte) error {
+func (r *run) addFollowUp(next *PreparedTask, encoded []byte) error {
 	if r.outcome != nil {
 		return invalid("this follow-up would be lost, because the attempt is over")
 	}
@@ -150,6 +155,7 @@ func (r *run) addFollowUp(encoded []byte) error {
 	}
 
 	r.followUps = append(r.followUps, encoded)
+	r.prepared = append(r.prepared, next)
 	r.followUpBytes += len(encoded)
 	return nil
 }

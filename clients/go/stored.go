@@ -36,6 +36,16 @@ type TaskInfo struct {
 	CreatedAt, DeliverAt time.Time         // failures do not change these
 	Deliveries           int               // how often it was delivered, including a running attempt
 	Failures             int               // how many attempts have failed
+
+	stringForm stringForm // the label z4-string
+	// run is nil unless the task is running. It is here so that middleware can build a new Task from a TaskInfo.
+	run *run
+}
+
+// hideStringLabel moves the label z4-string out of the metadata, so that nobody copies it to another task.
+func (t *TaskInfo) hideStringLabel() {
+	t.stringForm = stringForm(t.Metadata[stringLabel])
+	delete(t.Metadata, stringLabel)
 }
 
 // StoredTask is a task as z4 has stored it. Times that do not apply are zero.
@@ -49,6 +59,15 @@ type StoredTask struct {
 	MaxAttempts      int
 	NextTry, EndedAt time.Time
 	Attempts         []Attempt // the first and the last few, oldest first
+}
+
+// Decode reads the payload as a handler would. It fails with [ErrDenied] if the user may not read payloads.
+func (t *StoredTask) Decode(into any) error {
+	if t.PayloadHidden {
+		const message = "reading a payload needs the right read-payloads"
+		return &Error{Kind: ErrDenied, Reason: "PERMISSION_DENIED", Message: message}
+	}
+	return decodePayload(t.Payload, t.stringForm, into)
 }
 
 // Attempt is one run of a task.
@@ -80,7 +99,7 @@ type Result struct {
 	missing error
 }
 
-// Decode reads the result into a *[]byte or a *string as it is, and into anything else as JSON.
+// Decode reads the result into a *[]byte as it is, into a *string as text, and into anything else as JSON.
 //
 // It fails with [ErrNotFound] if the task was done before the wait and was not kept, and with [ErrDenied] if the user
 // may not read payloads.
@@ -88,7 +107,7 @@ func (r *Result) Decode(into any) error {
 	if r.missing != nil {
 		return r.missing
 	}
-	return decode(r.data, into)
+	return decodeResult(r.data, into)
 }
 
 // Get returns a task. It fails with [ErrNotFound] if the task has ended and was not kept.
@@ -151,27 +170,32 @@ func (c *Client) Redrive(ctx context.Context, id string) error {
 }
 
 func (c *Client) get(ctx context.Context, request object) (*StoredTask, error) {
-	var reply struct {
-		Task struct {
-			StoredTask
-			Attempts []struct {
-				Attempt
-				Duration seconds
-			}
-		}
-	}
+	var reply struct{ Task listedTask }
 	if err := c.Call(ctx, "Tasks/GetTask", request, &reply); err != nil {
 		return nil, err
 	}
+	return reply.Task.read(), nil
+}
 
-	task := reply.Task.StoredTask
+// listedTask is a task as the JSON API has it.
+type listedTask struct {
+	StoredTask
+	Attempts []struct {
+		Attempt
+		Duration seconds
+	}
+}
+
+func (l listedTask) read() *StoredTask {
+	task := l.StoredTask
 	task.State = shortName("TASK_STATE_", task.State)
-	for _, each := range reply.Task.Attempts {
+	task.hideStringLabel()
+	for _, each := range l.Attempts {
 		each.Attempt.Duration = time.Duration(each.Duration)
 		each.Outcome = shortName("ATTEMPT_OUTCOME_", each.Outcome)
 		task.Attempts = append(task.Attempts, each.Attempt)
 	}
-	return &task, nil
+	return &task
 }
 
 // change makes a call for a list of one task.

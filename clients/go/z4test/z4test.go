@@ -1,4 +1,5 @@
-// Package z4test starts a real server for a test. It has its data in memory, and a clock that can be moved.
+// Package z4test helps to test handlers and producers. [RunHandler] runs a handler without a server. [NewServer] starts
+// a real server, with its data in memory and a clock that can be moved:
 //
 //	server := z4test.NewServer(t)
 //	id, err := z4.NewQueue[string](server.Client, "reminders").Push(ctx, "call Ann", z4.Delay(72*time.Hour))

@@ -39,7 +39,7 @@ func (c testCase) option(name string) z4.PushOption {
 		"type":        z4.Type(c.Type),
 		"group":       z4.Group(c.Group),
 		"key":         z4.Key(c.Key),
-		"keyPolicy":   z4.IfKeyTaken(z4.KeyPolicy(strings.TrimPrefix(c.KeyPolicy, "KEY_POLICY_"))),
+		"keyPolicy":   z4.WithKeyPolicy(z4.KeyPolicy(strings.TrimPrefix(c.KeyPolicy, "KEY_POLICY_"))),
 		"requestId":   z4.RequestID(c.RequestID),
 		"delay":       z4.Delay(c.Delay.Duration),
 		"ttl":         z4.TTL(c.TTL.Duration),
@@ -50,7 +50,7 @@ func (c testCase) option(name string) z4.PushOption {
 		"priority":    z4.Priority(c.Priority),
 		"maxAttempts": z4.MaxAttempts(c.MaxAttempts),
 		"metadata":    z4.Metadata(c.Metadata),
-		"retry": z4.Backoff(z4.RetryPolicy{
+		"retry": z4.WithRetry(z4.RetryPolicy{
 			InitialDelay: c.Retry.InitialDelay.Duration,
 			MaxDelay:     c.Retry.MaxDelay.Duration,
 			Multiplier:   c.Retry.MultiplierPercent / 100,

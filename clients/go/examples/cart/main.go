@@ -61,7 +61,7 @@ func run(args []string) error {
 // add sets the customer's one reminder. Each further item postpones it.
 func add(ctx context.Context, mail *z4.Queue[Mail], customer string) error {
 	reminder := Mail{To: customer, Text: "your cart is waiting"}
-	_, err := mail.Push(ctx, reminder, z4.Delay(72*time.Hour), z4.Key(customer), z4.IfKeyTaken(z4.KeyDebounce))
+	_, err := mail.Push(ctx, reminder, z4.Delay(72*time.Hour), z4.Key(customer), z4.WithKeyPolicy(z4.KeyDebounce))
 	return err
 }
 

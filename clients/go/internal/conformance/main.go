@@ -23,16 +23,20 @@ import (
 type object = map[string]any
 
 type order struct {
-	Order, Queue, ID, Set string
-	Task                  newTask
-	Tasks                 []newTask
-	Schedules             []struct {
+	Order, Queue, ID, Set, As string
+	Value                     describedValue
+	Metadata                  map[string]string
+	MaxAttempts               int `json:"max_attempts"`
+	Task                      newTask
+	Tasks                     []newTask
+	Schedules                 []struct {
 		Queue, Name, Cron string
 		Payload           []byte
 	}
 	Handlers []struct {
 		Queues      []string
 		Types       []string
+		As          string
 		Concurrency int
 		LeaseMs     int `json:"lease_ms"`
 	}
@@ -115,6 +119,10 @@ func obey(client *z4.Client, order order) (object, error) {
 			err = result.Decode(&data)
 		}
 		return object{"result": data}, err
+	case "push_value":
+		return pushValue(ctx, client, order)
+	case "wait_value":
+		return waitValue(ctx, client, order)
 	case "cancel":
 		return object{}, client.Cancel(ctx, order.ID)
 	case "explain":
@@ -179,9 +187,11 @@ func work(client *z4.Client, order order) {
 		if each.LeaseMs > 0 {
 			options = append(options, z4.LeaseDuration(millis(each.LeaseMs)))
 		}
-		go func() {
-			ended <- client.Consume(ctx, z4.Queues(each.Queues...), byType(each.Types, handler), options...)
-		}()
+		chosen := byType(each.Types, handler)
+		if each.As != "" {
+			chosen = valueHandlers[each.As]
+		}
+		go func() { ended <- client.Consume(ctx, z4.Queues(each.Queues...), chosen, options...) }()
 	}
 
 	go func() {

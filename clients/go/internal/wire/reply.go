@@ -45,6 +45,7 @@ type Begin struct {
 	Priority, Deliveries, Failures int
 	DeliverAt, CreatedAt           time.Time
 	HasTimeLimit, IsLastAttempt    bool
+	TimeLimit                      time.Duration // 0 if there is none, or the host is too old to say
 }
 
 // Stop is WorkReply.Stop.
@@ -188,6 +189,8 @@ func (d *decoder) task(task *Begin, data []byte) {
 			task.Type = string(field.bytes)
 		case 17:
 			task.IsLastAttempt = field.uint != 0
+		case 20:
+			task.TimeLimit = d.duration(field.bytes)
 		}
 	}
 }

@@ -27,6 +27,6 @@ func main() {
 		// The work takes a while, so that a kill can interrupt it.
 		time.Sleep(100 * time.Millisecond)
 		fmt.Println("shop/picks", task.Data, task.ID, time.Now().UnixMilli())
-		return task.FollowUp(packs.Prepare(ctx, task.Data, z4.InBatch(task.Batch())))
+		return task.FollowUp(packs.Prepare(ctx, task.Data, z4.WithBatch(task.Batch())))
 	}))
 }

@@ -1,41 +1,14 @@
-// How Go's values are written as payloads, and in the JSON of the API.
+// How durations, enums, errors and long texts are written in the JSON of the API.
 
 package z4
 
 import (
-	"encoding/json"
 	"fmt"
 	"strings"
 	"time"
 
 	"z4/internal/wire"
 )
-
-func encode(value any) ([]byte, error) {
-	switch value := value.(type) {
-	case nil:
-		return nil, nil
-	case []byte:
-		return value, nil
-	case string:
-		return []byte(value), nil
-	}
-	return json.Marshal(value)
-}
-
-func decode(data []byte, into any) error {
-	switch into := into.(type) {
-	case *[]byte:
-		*into = data
-	case *string:
-		*into = string(data)
-	case *struct{}:
-		// The handler needs no payload, so an empty one will do, although that is not JSON.
-	default:
-		return json.Unmarshal(data, into)
-	}
-	return nil
-}
 
 // seconds is a duration in the form "1.5s".
 type seconds time.Duration

@@ -1,0 +1,197 @@
+// A value arrives intact, or is refused (ADR-0084). testing/conformance has the cases between languages.
+
+package z4_test
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"math/big"
+	"strconv"
+	"testing"
+	"time"
+
+	"z4"
+)
+
+type mail struct {
+	To string `json:"to"`
+}
+
+type address string
+
+// received returns what a handler for T gets for a payload.
+func received[T any](payload string) (data T, err error) {
+	handler := z4.HandlerFunc[T](func(_ context.Context, task *z4.Task[T]) error {
+		data = task.Data
+		return nil
+	})
+	err = handler.Handle(context.Background(), &z4.Task[[]byte]{Data: []byte(payload)})
+	return data, err
+}
+
+func failureOf[T any](_ T, err error) error { return err }
+
+func TestAForeignPayloadIsNotAZeroValue(t *testing.T) {
+	for _, payload := range []string{``, `null`, ` null `, `{}`, `{"cents": 5}`, `[]`, `ann`} {
+		t.Run(payload, func(t *testing.T) { says(t, failureOf(received[mail](payload)), "cannot decode") })
+	}
+	says(t, failureOf(received[*mail](`{"cents": 5}`)), "cannot decode")
+	says(t, failureOf(received[int](`null`)), "cannot decode")
+	says(t, failureOf(received[time.Time](`null`)), "cannot decode")
+}
+
+func TestZeroValuesAndNewFieldsAreAccepted(t *testing.T) {
+	type optional struct {
+		Limit int `json:"limit,omitempty"`
+	}
+	type noArguments struct{}
+
+	equal(t, must(received[mail](`{"to": "ann", "cc": "ben"}`)), mail{"ann"})
+	equal(t, must(received[mail](`{"To": "", "cc": "ben"}`)), mail{})
+	equal(t, must(received[struct{ mail }](`{"to": ""}`)).To, "")
+	equal(t, must(received[optional](`{}`)), optional{})
+	for _, payload := range []string{``, `null`, `{}`, `{"new": 1}`} {
+		must(received[noArguments](payload))
+	}
+	for _, payload := range []string{``, `null`} {
+		equal(t, must(received[*mail](payload)), nil)
+		equal(t, must(received[any](payload)), nil)
+	}
+}
+
+func TestLargeIntegersAreNotRounded(t *testing.T) {
+	type event struct {
+		Details map[string]any
+		First   any
+	}
+	const payload = `{"Details":{"ids":[9007199254740993,-123456789012345678901234567890,2]},"First":1.5}`
+	got := must(received[event](payload))
+	equal(t, string(must(json.Marshal(got))), payload)
+
+	// Other numbers keep the type that encoding/json gives them.
+	equal(t, got.First, any(1.5))
+	equal(t, got.Details["ids"].([]any)[2], any(2.0))
+	says(t, failureOf(received[int64](`9223372036854775808`)), "cannot decode")
+	says(t, failureOf(received[any](`9007199254740993 x`+"\xff")), "cannot decode")
+}
+
+func TestInvalidUnicodeIsNotReplaced(t *testing.T) {
+	for _, payload := range []string{`{"to": "\ud800"}`, `{"to": "\udc00\ud800"}`, "{\"to\": \"\xff\"}"} {
+		says(t, failureOf(received[mail](payload)), "Unicode")
+	}
+	equal(t, must(received[mail](`{"to": "\ud83d\ude00 \\ud800"}`)).To, `😀 \ud800`)
+}
+
+func TestANamedStringReadsTextAndJSON(t *testing.T) {
+	equal(t, must(received[address](`"ann"`)), "ann")
+	equal(t, must(received[address](`ann`)), "ann")
+	says(t, failureOf(received[address](`{"to": "ann"}`)), "cannot decode")
+}
+
+func TestWhatJSONWouldChangeIsRefusedWithItsPath(t *testing.T) {
+	type private struct{ to string }
+	type node struct{ Next *node }
+	cycle := &node{}
+	cycle.Next = cycle
+
+	ctx, client, _ := start(t, z4.Config{})
+	queue := z4.NewQueue[any](client, "test")
+	for want, value := range map[string]any{
+		"payload is not valid UTF-8":       "\xff",
+		"payload[1].To is not valid UTF-8": []mail{{"ann"}, {"\xff"}},
+		"has a key that is not valid":      map[string]int{"\xff": 1},
+		`payload["a"] is NaN`:              object{"a": math.NaN()},
+		"no exported fields":               private{"ann"},
+		`payload["error"]`:                 object{"error": errors.New("lost")},
+		"big.Int":                          *big.NewInt(7),
+		"payload[0] has the unsupported":   []any{func() {}},
+		"cycle":                            cycle,
+	} {
+		t.Run(want, func(t *testing.T) { says(t, failureOf(queue.Push(ctx, value)), want) })
+	}
+	says(t, failureOf(queue.Push(ctx, 1, z4.Key("\xff"))), "UTF-8")
+	must(queue.Push(ctx, object{"bytes": []byte{0xff}, "time": time.Now(), "big": big.NewInt(7), "none": struct{}{}}))
+}
+
+func TestAStringStaysAStringOnEveryPath(t *testing.T) {
+	ctx, client, _ := start(t, z4.Config{})
+	queue := z4.NewQueue[any](client, "test")
+	got := make(chan *z4.Task[any], 1000)
+	go queue.Consume(ctx, func(ctx context.Context, task *z4.Task[any]) error {
+		got <- task
+		if task.Type == "parent" {
+			return task.FollowUp(queue.Prepare(ctx, task.Data))
+		}
+		return nil
+	})
+
+	for _, text := range []string{"123", "", "null", `"ann"`, "{", "ann"} {
+		must(queue.Push(ctx, text, z4.Type("parent"), z4.Metadata(nil)))
+		must(queue.PushMany(ctx, []z4.NewTask[any]{{Data: text}, {Data: address(text)}}))
+		must(client.OpenBatch(ctx, "test", z4.BatchOptions{Tasks: []*z4.PreparedTask{queue.Prepare(ctx, text)}}))
+		for range 5 {
+			task := <-got
+			equal(t, task.Data, any(text))
+			equal(t, task.Metadata["z4-string"], "")
+		}
+	}
+
+	must(client.DeclareSchedules(ctx, "set", queue.Schedule("s", z4.Times{Cron: "@every 1s"}, "7")))
+	equal(t, (<-got).Data, any("7"))
+}
+
+func TestAStringWithoutRoomForItsLabelIsRefused(t *testing.T) {
+	ctx, _, queue := start(t, z4.Config{})
+	labels := map[string]string{}
+	for number := range 64 {
+		labels[strconv.Itoa(number)] = "x"
+	}
+	must(queue.Push(ctx, "ann", z4.Metadata(labels)))
+	says(t, failureOf(queue.Push(ctx, "123", z4.Metadata(labels))), "z4-string")
+}
+
+func TestResultsKeepTheirValue(t *testing.T) {
+	ctx, _, queue := start(t, z4.Config{})
+	results := map[string]any{"ann": address("ann"), `"ann"`: `"ann"`, "123": "123", "null": (*mail)(nil)}
+	go queue.Consume(ctx, func(_ context.Context, task *task) error {
+		task.SetResult(results[task.Data])
+		return nil
+	})
+
+	for want := range results {
+		var got string
+		is(t, must(queue.PushAndWait(ctx, want)).Decode(&got), nil)
+		equal(t, got, want)
+	}
+	says(t, must(queue.PushAndWait(ctx, "null")).Decode(new(mail)), "null")
+	equal(t, fmt.Sprint(must(queue.PushAndWait(ctx, "none")).Decode(new(any))), "<nil>")
+}
+
+// outboxRow stands in for a transaction, and keeps the values of the row.
+type outboxRow []any
+
+func (row *outboxRow) ExecContext(_ context.Context, _ string, values ...any) (sql.Result, error) {
+	*row = values
+	return nil, nil
+}
+
+func TestAnOutboxRowHasTheLabelOfItsString(t *testing.T) {
+	queue := z4.NewQueue[string](must(z4.NewClient(z4.Config{URL: "127.0.0.1:1"})), "test")
+	var row outboxRow
+	must(queue.PushTx(t.Context(), &row, "123"))
+	equal(t, fmt.Sprintf("%s %s", row[2], row[3]), `123 {"metadata":{"z4-string":"text"}}`)
+}
+
+func TestADebouncedPayloadGetsItsOwnLabel(t *testing.T) {
+	ctx, client, _ := start(t, z4.Config{})
+	queue := z4.NewQueue[any](client, "test", z4.Key("k"), z4.WithKeyPolicy(z4.KeyDebounce), z4.Delay(time.Hour))
+	for _, value := range []any{1.0, "2", 3.0} {
+		var got any
+		is(t, must(client.Get(ctx, must(queue.Push(ctx, value)))).Decode(&got), nil)
+		equal(t, got, value)
+	}
+}
