@@ -138,11 +138,13 @@ clients() (
 )
 
 image() {
+  local image
+  image=$(sed -n 's/^  repository: //p' deploy/helm/z4/values.yaml):$version
   docker/rootfs.sh "$programs"
   cp "$tree"/share/doc/z4/{copyright,z4.cdx.json} docker/rootfs/fixed
-  docker build --quiet --file docker/Dockerfile --target prebuilt --tag "z4:$version" .
-  docker run --rm "z4:$version" demo --tasks 10000 >/dev/null
-  docker save "z4:$version" | gzip >"$out/$name.image.tar.gz"
+  docker build --quiet --file docker/Dockerfile --target prebuilt --tag "$image" .
+  docker run --rm "$image" demo --tasks 10000 >/dev/null
+  docker save "$image" | gzip >"$out/$name.image.tar.gz"
 }
 
 chart() {

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"runtime"
 	"strings"
 	"testing"
@@ -93,7 +94,7 @@ func TestWhateverAHandlerDoesIsStored(t *testing.T) {
 
 		attempt := must(client.Get(ctx, id)).Attempts[0]
 		equal(t, attempt.Log, "last: true")
-		equal(t, strings.Contains(attempt.StackTrace, "z4.panicked"), false)
+		equal(t, strings.Contains(attempt.StackTrace, ".panicked"), false)
 	}
 }
 
@@ -161,7 +162,8 @@ func TestStoppingBlamesNoTaskAndLeavesNoGoroutine(t *testing.T) {
 	until(t, func() bool {
 		buffer := make([]byte, 1<<20)
 		stacks := string(buffer[:runtime.Stack(buffer, true)])
-		return !strings.Contains(stacks, "\nz4.") && !strings.Contains(stacks, "net/http")
+		ourFrame := "\n" + reflect.TypeFor[z4.Client]().PkgPath() + "."
+		return !strings.Contains(stacks, ourFrame) && !strings.Contains(stacks, "net/http")
 	})
 }
 

@@ -28,5 +28,5 @@
 //
 // # Tests
 //
-// Package [z4/z4test] runs a handler without a server, or starts a real server whose clock can be moved.
+// The package z4test runs a handler without a server, or starts a real server whose clock can be moved.
 package z4

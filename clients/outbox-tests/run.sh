@@ -11,9 +11,10 @@ libraries=$Z4_TOOLS/outbox-tests
 z4_pip "$libraries/bin/python" django,celery pytest 'psycopg[binary]' psycopg2-binary asyncpg 'sqlalchemy[asyncio]'
 
 # Debian's libraries for Go are no modules. So our client joins them in a GOPATH.
-mkdir -p "$libraries/src"
-ln -sfn "$PWD/clients/go" "$libraries/src/z4"
-export GO111MODULE=off GOPATH=$libraries:/usr/share/gocode GOFLAGS=-gcflags=z4/...=-lang=go1.24
+module=$(go -C clients/go list -m)
+mkdir -p "$(dirname "$libraries/src/$module")"
+ln -sfn "$PWD/clients/go" "$libraries/src/$module"
+export GO111MODULE=off GOPATH=$libraries:/usr/share/gocode GOFLAGS=-gcflags=$module/...=-lang=go1.24
 
 for package in node-pg node-split2 node-xtend; do
   with $package true

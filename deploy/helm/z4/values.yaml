@@ -5,7 +5,7 @@
 replicas: 3
 
 image:
-  # Push the image of `make packages` to your registry, and name it here.
+  # To use your own registry, push the image of `make packages` there, and name it here.
   repository: z4
   # Default: the version of the chart.
   tag: ""

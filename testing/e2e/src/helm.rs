@@ -42,7 +42,7 @@ const INSTALL: &str = "
     z4 secret new > z4.secret
     kubectl create secret generic z4 --from-file z4.secret
     kubectl create service clusterip z4-peer --tcp 6356
-    helm install z4 previous/deploy/helm/z4 --set image.pullPolicy=Never,resources.requests.cpu=100m,backup.claim=backups --set 'backup.schedule=@every 30s'";
+    helm install z4 previous/deploy/helm/z4 --set image.repository=z4,image.pullPolicy=Never,resources.requests.cpu=100m,backup.claim=backups --set 'backup.schedule=@every 30s'";
 /// The pods are ended by force, because the last ones would wait five minutes for a moment at which they can stop.
 const REINSTALL: &str = "
     helm get values z4 --output yaml > values.yaml
