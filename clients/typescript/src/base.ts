@@ -2,17 +2,23 @@
 
 import type { Methods } from "./api.ts";
 import { type Duration, toMillis, toSeconds } from "./duration.ts";
-import { TaskFailed, WaitTimeout } from "./errors.ts";
+import { FixRequest, TaskFailed, TryAgain, WaitTimeout } from "./errors.ts";
 import { checkOptions, fromItem, invalid, type ItemError, refuseUnknown } from "./failures.ts";
+import { readConfig, readCounts, readStats, toTaskListRequest } from "./management.ts";
+import type { ConfigJson, CountsJson, QueueConfig, QueueCounts, QueueStats } from "./management.ts";
+import type { PurgeOptions, SetQueueOptions, TaskListOptions } from "./management.ts";
 import { type Caller, OPEN_BATCH } from "./net/caller.ts";
-import type { CallOptions, WaitOptions } from "./options.ts";
+import { type CallOptions, toEnum, type WaitOptions } from "./options.ts";
 import type { Declared, Schedule } from "./schedules.ts";
+import { maskOf, type QueueChanges, type QueueSettings, writeSettings } from "./settings.ts";
 import { type Batch, type BatchOptions, type Predecessor, readBatch, readPredecessor } from "./steps.ts";
 import { readExplanation, readResult, readTask, shortName } from "./stored.ts";
 import type { Explanation, Json, Result, State, StoredTask, TaskRef, Waited } from "./stored.ts";
 
 // How long the server waits for us in one call. Proxies often end calls that are silent for a minute.
 const POLL_MS = 30_000;
+// The most that the server puts on a page.
+const PAGE_SIZE = 1000;
 // These change nothing the second time, and give the same answer.
 const REPEATABLE = ["Steps/CloseBatch", "Steps/CancelBatch"];
 
@@ -106,13 +112,10 @@ export abstract class BaseClient {
 
   /** Returns the tasks in the `after` of a task, in that order, with their outcomes and results. */
   async predecessors(id: string, options?: CallOptions): Promise<Predecessor[]> {
-    type Page = { predecessors?: Waited[]; nextPageToken?: string };
     const all: Predecessor[] = [];
-    let page: Page = {};
-    do {
-      page = await this.#call<Page>("Steps/ListPredecessors", { id, pageToken: page.nextPageToken }, options);
+    for await (const page of this.#pages<{ predecessors?: Waited[] }>("Steps/ListPredecessors", { id }, options)) {
       all.push(...(page.predecessors ?? []).map(readPredecessor));
-    } while (page.nextPageToken);
+    }
     return all;
   }
 
@@ -175,8 +178,106 @@ export abstract class BaseClient {
     return { created, updated, deleted };
   }
 
+  /** Lists the tasks of a queue, ordered by when they are due: `for await (const task of client.tasks("mail"))`. */
+  async *tasks(queue: string, options: TaskListOptions = {}): AsyncIterableIterator<StoredTask> {
+    type Page = { tasks?: Json<StoredTask>[]; sortedAmong?: number; isSample?: boolean };
+    const request = { ...toTaskListRequest(queue, options), pageSize: PAGE_SIZE };
+
+    for await (const page of this.#pages<Page>("Tasks/ListTasks", request, { signal: options.signal })) {
+      const { tasks = [], sortedAmong = 0, isSample } = page;
+      yield* tasks.map(readTask);
+
+      if (isSample || sortedAmong > tasks.length) {
+        const among = isSample ? `the newest ${sortedAmong}` : sortedAmong;
+        const message = `this order gives only ${tasks.length} of ${among} tasks; use a narrower filter`;
+        throw new FixRequest(message, "LIST_INCOMPLETE", { field: "orderBy" });
+      }
+    }
+  }
+
+  /** Creates a queue with settings, or rejects with `AlreadyExists`. Without settings, its first task creates it. */
+  async createQueue(queue: string, settings: QueueSettings = {}, options?: CallOptions): Promise<QueueConfig> {
+    const request = { queue, settings: writeSettings(settings) };
+    return readConfig((await this.#call<{ config: ConfigJson }>("Queues/CreateQueue", request, options)).config);
+  }
+
+  /** Changes some settings of a queue, and leaves the others as they are. */
+  async setQueue(queue: string, changes: QueueChanges, options: SetQueueOptions = {}): Promise<QueueConfig> {
+    const { create, etag, signal, ...rest } = checkOptions(options);
+    refuseUnknown(rest);
+    const settings = writeSettings(changes);
+    const body = JSON.stringify({ queue, settings, updateMask: maskOf(changes), allowMissing: create, etag });
+
+    // A second attempt would find the etag changed by the first.
+    const update = { method: "Queues/UpdateQueue", body, effect: etag ? "writes once" : "writes", signal } as const;
+    return readConfig((await this.#caller.call<{ config: ConfigJson }>(update)).config);
+  }
+
+  /** Returns the settings of a queue, and whether it is paused. */
+  async getQueue(queue: string, options?: CallOptions): Promise<QueueConfig> {
+    return readConfig((await this.#call<{ config: ConfigJson }>("Queues/GetQueueSettings", { queue }, options)).config);
+  }
+
+  /** Deletes a queue with its settings. Rejects with `ReadAgain` if it has tasks; purge it first. */
+  async deleteQueue(queue: string, options: CallOptions & { etag?: string } = {}): Promise<void> {
+    const { etag, ...rest } = checkOptions(options);
+    await this.#call("Queues/DeleteQueue", { queue, etag }, rest);
+  }
+
+  /** Stops the deliveries of a queue. Tasks can still be pushed, and running tasks go on. */
+  async pauseQueue(queue: string, options: CallOptions & { note?: string; author?: string } = {}): Promise<void> {
+    const { note, author, ...rest } = checkOptions(options);
+    await this.#call("Queues/PauseQueue", { queue, note, author }, rest);
+  }
+
+  /** Starts the deliveries of a paused queue again. */
+  async resumeQueue(queue: string, options?: CallOptions): Promise<void> {
+    await this.#call("Queues/ResumeQueue", { queue }, options);
+  }
+
+  /** Deletes the waiting tasks of a queue, or those in other `states`, and returns how many. */
+  async purgeQueue(queue: string, options: PurgeOptions = {}): Promise<number> {
+    const { states = ["waiting"], ...rest } = checkOptions(options);
+    // The server would take an empty list for "waiting".
+    if (!Array.isArray(states) || !states.length) throw invalid("states must list at least one state", "states");
+    const request = { queue, states: states.map((state) => toEnum("PURGE_STATE_", state)) };
+
+    let purged = 0;
+    for await (const page of this.#pages<{ purged?: string }>("Queues/PurgeQueue", request, rest)) {
+      purged += Number(page.purged ?? 0);
+    }
+    return purged;
+  }
+
+  /** Lists the queues by name, with their counts. `allQueueStats` says more about them. */
+  async *queues(options: CallOptions & { prefix?: string } = {}): AsyncIterableIterator<QueueCounts> {
+    const { prefix, ...rest } = checkOptions(options);
+    const request = { prefix, pageSize: PAGE_SIZE };
+    for await (const { queues = [] } of this.#pages<{ queues?: CountsJson[] }>("Tasks/ListQueues", request, rest)) {
+      yield* queues.map((queue) => readCounts(queue.name!, queue));
+    }
+  }
+
+  /** Returns the counts, totals and rates of a queue. This is cheap, however many tasks it has. */
+  async queueStats(queue: string, options?: CallOptions): Promise<QueueStats> {
+    const { stats } = await this.#call<{ stats?: CountsJson }>("Queues/GetQueueStats", { queue }, options);
+    return readStats(queue, stats);
+  }
+
+  /** Lists the statistics of all queues by name. Throws `TryAgain` rather than leave some out. */
+  async *allQueueStats(options?: CallOptions): AsyncIterableIterator<QueueStats> {
+    type Page = { queues?: { queue: string; stats?: CountsJson }[]; shardsWithoutLeader?: number[] };
+    for await (const page of this.#pages<Page>("Queues/ListQueueStats", { pageSize: PAGE_SIZE }, options)) {
+      const [shard] = page.shardsWithoutLeader ?? [];
+      if (shard !== undefined) {
+        throw new TryAgain(`shard ${shard} has no leader now, so its queues are not known`, "NO_LEADER");
+      }
+      yield* (page.queues ?? []).map(({ queue, stats }) => readStats(queue, stats));
+    }
+  }
+
   /**
-   * Makes any call of the JSON API, such as `Queues/PauseQueue`. One that changes something is repeated only if it is
+   * Makes any call of the JSON API, such as `Queues/SetGroup`. One that changes something is repeated only if it is
    * certain that nothing was done.
    */
   call<Method extends keyof Methods>(
@@ -192,6 +293,15 @@ export abstract class BaseClient {
     const writes = REPEATABLE.includes(method) ? "writes" : "writes once";
     const effect = /\/(Get|List|Explain|Search|Wait)/.test(method) ? "reads" : writes;
     return await this.#caller.call<Reply>({ method, body: JSON.stringify(request), effect, signal });
+  }
+
+  async *#pages<Page>(method: string, request: object, options?: CallOptions): AsyncGenerator<Page> {
+    let pageToken: string | undefined;
+    do {
+      const page = await this.#call<{ nextPageToken?: string }>(method, { ...request, pageToken }, options);
+      yield page as Page;
+      pageToken = page.nextPageToken;
+    } while (pageToken);
   }
 
   async #change(method: string, task: TaskRef, options?: CallOptions): Promise<void> {

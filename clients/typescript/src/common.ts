@@ -10,5 +10,8 @@ export { ProducerQueue, type QueueOptions } from "./queue.ts";
 export type { Declared, Schedule, ScheduleName, ScheduleOptions } from "./schedules.ts";
 export type { Attempt, Explanation, Result, State, StoredTask, TaskInfo, TaskRef } from "./stored.ts";
 export type { BatchCounts, DeadLetter, StringFormat } from "./labels.ts";
+export type { PurgeOptions, QueueConfig, QueueCounts, QueuePause, QueueStats } from "./management.ts";
+export type { SetQueueOptions, TaskListOptions } from "./management.ts";
+export type { GroupSettings, QueueChanges, QueueSettings, Rate } from "./settings.ts";
 export type { Transaction } from "./outbox.ts";
 export type { Batch, BatchOptions, Predecessor, PreparedTask } from "./steps.ts";

@@ -2,6 +2,7 @@
 
 import { millisOf } from "./duration.ts";
 import * as errors from "./errors.ts";
+import { kindOf } from "./json.ts";
 import { Message } from "./net/protobuf.ts";
 
 /** An error as plain data. The code is that of gRPC, as a number or as a name. */
@@ -101,12 +102,11 @@ export function refuseUnknown(rest: object): void {
   if (name) throw invalid(`there is no option ${name} here; check its spelling`, name);
 }
 
-/** Returns options if they are an object. Destructuring would take `push(data, 5000)` for a call without any. */
-export function checkOptions<Options extends object>(options: Options): Options {
-  if (typeof options === "object" && options) return options;
-  throw invalid(
-    `the options must be an object such as { name: value }, not ${options === null ? null : `a ${typeof options}`}`,
-  );
+/** Returns options if they are an ordinary object. A number, a Date or a Map would look like an empty one. */
+export function checkOptions<Options extends object>(options: Options, name = "the options"): Options {
+  const kind = kindOf(options);
+  if (kind === "Object" || kind === "Module") return options;
+  throw invalid(`${name} must be an object such as { name: value }, and not of the type ${kind}`);
 }
 
 /** Returns the message of an error. That of a connection to several IP addresses has only a code. */

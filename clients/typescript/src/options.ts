@@ -102,7 +102,7 @@ const WRITERS: {
   timeLimit: toSeconds,
   keep: toSeconds,
   group: asItIs,
-  metadata: asItIs,
+  metadata: (name, labels) => labels && checkOptions(labels, name),
   key: asItIs,
   keyPolicy: (_, policy) => toEnum("KEY_POLICY_", policy),
   keyWindow: toSeconds,
@@ -156,12 +156,12 @@ export function toEnum(prefix: string, value?: string): string | undefined {
   return value === undefined ? undefined : prefix + String(value).toUpperCase();
 }
 
-function toNumber(name: string, value: number): number {
+export function toNumber(name: string, value: number): number {
   if (!Number.isFinite(value)) throw invalid(`${name} cannot be ${value}; give a number`, name);
   return value;
 }
 
-function toRetry(name: string, policy: RetryPolicy): object {
+export function toRetry(name: string, policy: RetryPolicy): object {
   if (typeof policy !== "object") {
     throw invalid(`retry must be like { initialDelay: "5s" }; see also maxAttempts`, name);
   }

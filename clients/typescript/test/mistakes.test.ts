@@ -59,7 +59,7 @@ test("middleware can try again after a failure, which leaves no follow-ups", asy
     return runs === 1 ? failLater() : runs;
   };
   assert.equal(await attempt(handler, (_, next) => next().catch(next)), 2);
-  assert.equal(Object((await client.call("Tasks/GetQueue", { queue: "tried-again" })).queue).waiting, "1");
+  assert.equal((await client.queueStats("tried-again")).waiting, 1);
 });
 
 test("middleware that calls next too late, or never, fails the attempt", async () => {
@@ -115,11 +115,13 @@ test("a queue without a type warns once when it gets a task that has one", async
   assert.equal(warnings.filter((warning) => /untyped.*"refund"/.test(warning)).length, 1);
 });
 
-test("a number or a string in place of the options is refused", async () => {
+test("another value in place of the options is refused", async () => {
   const queue = client.queue("options");
   const wrong = 5000 as never;
   const calls = [
     () => queue.push(0, wrong),
+    () => queue.push(0, new Date() as never),
+    () => client.purgeQueue("options", [] as never),
     () => queue.pushMany([], wrong),
     () => queue.prepare(0, wrong),
     () => queue.schedule("s", "@daily", 0, wrong),
@@ -132,6 +134,13 @@ test("a number or a string in place of the options is refused", async () => {
     () => new z4.Retry("busy", "1m" as never),
   ];
   for (const call of calls) await assert.rejects(async () => await call(), /options must be an object/, String(call));
+});
+
+test("a Map or a Set in the options is not taken for an empty one", async () => {
+  const map = new Map([["user", "u1"]]) as never;
+  await assert.rejects(client.queue("maps").push(0, { metadata: map }), z4.FixRequest);
+  await assert.rejects(client.queue("maps").push(0, { after: new Set(["a"]) as never }), z4.FixRequest);
+  await assert.rejects(client.createQueue("maps/labels", { labels: map }), z4.FixRequest);
 });
 
 test("Retry and Release refuse a delay that they would ignore", () => {
