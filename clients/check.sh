@@ -27,6 +27,7 @@ guides() {
   out=$(mktemp -d)
   trap 'rm -rf "$out"' EXIT
   node typescript/build.ts "$out"
+  node --test-reporter=dot typescript/test/package.ts "$out"
   go/package.sh "$out" "$("$Z4_BINARY" --version | cut -d' ' -f2)"
   node guides.ts "$out"
 }

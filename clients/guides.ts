@@ -17,16 +17,8 @@ import { DevServer } from "./typescript/src/testing.ts";
 // With an empty cache, Go first compiles its own library.
 const BLOCK_TIMEOUT_MS = 300_000;
 
-// What the page claims without showing it: the types fit, and the package survives bundlers and `require`.
-const MORE_FOR_NODE = `
-  tsc --noEmit --strict --module nodenext --allowImportingTsExtensions $(grep -L '"node:' *.ts)
-  bun build sums.ts --minify --target=node --outfile=bundle/sums.mjs
-  node bundle/sums.mjs
-  bun build edge.ts --target=browser --external 'node:*' --outfile=bundle/edge.mjs
-  if grep '"node:' bundle/edge.mjs; then exit 1; fi
-  node --no-experimental-require-module -e '
-    const worker = new (require("z4db").Client)().consume("none", () => {});
-    worker.ready.then(() => worker.close())'`;
+// The examples must pass the type check. Those that import modules of Node would need its types, which we don't have.
+const CHECK_TYPES = `tsc --noEmit --strict --module nodenext --allowImportingTsExtensions $(grep -L '"node:' *.ts)`;
 
 interface Guide {
   page: string;
@@ -44,9 +36,9 @@ const TYPESCRIPT = {
   installCart: `cp "${import.meta.dirname}/typescript/examples/cart.ts" .`,
   cart: "node cart.ts",
 };
-const GO = { page: "go", archive: /^z4-go-/, installCart: "go build z4/examples/cart", cart: "./cart" };
+const GO = { page: "go", archive: /^z4-go-/, installCart: "go build -C z4-go -o .. ./examples/cart", cart: "./cart" };
 
-await follow("Node", TYPESCRIPT, (script) => script, MORE_FOR_NODE);
+await follow("Node", TYPESCRIPT, (script) => script, CHECK_TYPES);
 await follow("Deno", TYPESCRIPT, withRuntime("deno run -A", "deno test -A --no-check"));
 await follow("Bun", TYPESCRIPT, withRuntime("bun", "bun test --timeout 60000"));
 await follow("Go", GO, (script) => script, "go vet ./... && gofmt -d .");

@@ -101,8 +101,8 @@ export class Client extends BaseClient implements AsyncDisposable {
    * If you give a `signal`, it waits for that instead.
    *
    * A handler that outlasts its `drainTimeout` and ignores its signal would run beside the task's next attempt. So if
-   * SIGTERM or Ctrl-C has stopped the workers, and such a handler still runs a second after the last `run` of the process,
-   * the process exits.
+   * SIGTERM or Ctrl-C has stopped the workers, and such a handler still runs a second after the last `run` of the
+   * process, the process exits.
    *
    * It also returns when all workers were closed. If one of them cannot work, it closes the others and rejects.
    */
@@ -176,7 +176,7 @@ export class Queue<T = unknown, R = unknown> extends ProducerQueue<T, R> {
     return this.#workers.start(this.name, dispatchByType(byType), this.codec, options, [...byType.keys()]);
   }
 
-  /** Many programs use types only for statistics, so we can't refuse these tasks, although their data may not be a `T`. */
+  /** A task with a type may not have a `T`. But many programs use types only for statistics, so we can't refuse it. */
   #warnAboutTypes(handler: Handler): Handler {
     let hasWarned = false;
     return (task) => {

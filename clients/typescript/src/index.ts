@@ -11,7 +11,7 @@
  * await client.run();
  * ```
  *
- * `z4db/fetch` has a producer for platforms that have only `fetch`, and `z4db/testing` a server for tests.
+ * `z4db/fetch` has a producer for platforms that have only `fetch`, and `z4db/testing` has helpers for tests.
  * @module
  */
 

@@ -7,13 +7,11 @@
 const PLAIN_DEPTH_MAX = 32;
 // Their content is not in their enumerable fields, even if they have some.
 const OPAQUE_KINDS = new Set(["Map", "Set", "Error", "RegExp"]);
-// Matches every number that may be beyond 2^53 without a fraction, or beyond the range of a double.
-const MAYBE_TOO_LARGE = /(?<![\d.])\d{16}|\d[eE]\+?\d{3}/;
 // An escape, a quote or a number. A pattern for whole strings would exceed the engines' limits on long ones.
 const TOKEN = /\\.|"|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?/g;
 
 /**
- * Returns the JSON for a value. As with `JSON.stringify`, `toJSON` is used, and fields that are `undefined` are left out.
+ * Returns the JSON for a value. As with `JSON.stringify`, `toJSON` is used, and `undefined` fields are left out.
  * @param name What an error calls the value, as in `data.tags[0]`.
  */
 export function writeJson(value: unknown, name: string): string {
@@ -24,7 +22,7 @@ export function writeJson(value: unknown, name: string): string {
 /** Parses JSON. An integer outside of the safe range of `number` becomes a `bigint`. */
 export function readJson(json: string): unknown {
   const value = JSON.parse(json);
-  if (!MAYBE_TOO_LARGE.test(json)) return value;
+  if (hasOnlySafeNumbers(value)) return value;
 
   // Node 20 doesn't show a reviver the digits of a number. So large integers pass through the parser as marked strings.
   let marker = "";
@@ -57,6 +55,17 @@ function isPlain(value: unknown, depthLeft: number): boolean {
 
   for (const key in value) {
     if (!key.isWellFormed() || !isPlain(value[key as keyof object], depthLeft - 1)) return false;
+  }
+  return true;
+}
+
+function hasOnlySafeNumbers(parsed: unknown): boolean {
+  if (typeof parsed === "number") return isSafe(parsed);
+  if (typeof parsed !== "object" || !parsed) return true;
+  if (Array.isArray(parsed)) return parsed.every(hasOnlySafeNumbers);
+
+  for (const key in parsed) {
+    if (!hasOnlySafeNumbers(parsed[key as keyof object])) return false;
   }
   return true;
 }

@@ -118,7 +118,7 @@ export class Consumer implements Worker {
       const offer = this.#waiting.shift()!;
       this.#beginning++;
 
-      // We are often called as the previous run ends, and the callback would inherit what that has set with `enterWith`.
+      // The end of the previous run often calls us, and the callback would inherit its `enterWith` values.
       this.#inOwnContext(() => setImmediate(() => this.#begin(offer)));
     }
   }

@@ -1,7 +1,7 @@
 // Runs a handler inside its middleware, and turns what happens into a verdict. Workers and `runHandler` share this.
 //
 // The compiler can't tell whether middleware awaits `next`, returns its result or throws its error again. So we keep
-// track of the handler ourselves: a task is acknowledged only after its handler has succeeded, or was skipped on purpose.
+// track of the handler ourselves: a task is acknowledged only if its handler has succeeded or was skipped.
 
 import { type Codec, decodePayload } from "../codec.ts";
 import { invalid } from "../failures.ts";

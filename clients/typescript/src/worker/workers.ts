@@ -2,7 +2,7 @@
 
 import { hostname } from "node:os";
 import process from "node:process";
-import { Worker as NodeThread } from "node:worker_threads";
+import type { Worker as NodeThread } from "node:worker_threads";
 import { checkCodec, type Codec } from "../codec.ts";
 import { ReportBug } from "../errors.ts";
 import { brief, clientClosed, fromFailure } from "../failures.ts";
@@ -11,7 +11,7 @@ import type { Target } from "../net/target.ts";
 import { Consumer, deferred, type Port } from "./consumer.ts";
 import { Claims, type Setup, type ToMain, type ToThread } from "./messages.ts";
 import { checkHandler, type Logger, type Queues, toSettings, type Worker, type WorkerOptions } from "./options.ts";
-import { THREAD } from "./source.ts";
+import { spawnThread } from "./spawn.ts";
 import type { Attempt, Handler, Middleware } from "./task.ts";
 import { readDeliveries } from "./wire.ts";
 
@@ -112,8 +112,7 @@ class Thread implements Port {
     const claims = this.claims.memory;
     const setup: Setup = { target, addresses, cluster, claims, machine: machineName(), pid: process.pid };
 
-    // The application's loaders and instrumentation have no business there.
-    this.#thread = spareThreads.pop() ?? new NodeThread(THREAD, { eval: typeof THREAD === "string", execArgv: [] });
+    this.#thread = spareThreads.pop() ?? spawnThread();
     this.#thread.ref();
     this.#thread.on("message", (message) => this.#hear(message));
     this.#thread.on("error", (error) => this.#died(error)).on("exit", (code) => this.#died(`exit code ${code}`));
