@@ -12,7 +12,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 class Copy:
-    """A Git repository with the tracked files of this checkout."""
+    """A Git repository with the files of this checkout, except those that are ignored."""
 
     # Go can find a repository on GitHub without asking the host. Ordinary accounts can't have this name.
     repository = "https://github.com/example_owner/z4"
@@ -23,7 +23,8 @@ class Copy:
     def __init__(self, folder):
         self.folder = folder
         self.version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.M)[1]
-        for name in self.run("git", "ls-files", "-z", cwd=ROOT).split("\0"):
+        names = self.run("git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", cwd=ROOT)
+        for name in set(names.split("\0")):
             if (ROOT / name).is_file():
                 (folder / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(ROOT / name, folder / name, follow_symlinks=False)
