@@ -3,9 +3,11 @@
 import random
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from threading import Event
 
 import pytest
+from botocore.retries import quota
 from hosts import Hosts
 from sdk import Z4, Fields, Queue, connect, entries
 from servers import until
@@ -23,7 +25,7 @@ def hosts(tmp_path_factory):
 
 
 @pytest.fixture
-def sqs(hosts, pytestconfig):
+def sqs(hosts, pytestconfig, monkeypatch):
     """A client whose tries go to random hosts, as behind a load balancer."""
     rng = random.Random(None if pytestconfig.option.long else 1)
 
@@ -31,6 +33,8 @@ def sqs(hosts, pytestconfig):
         request.headers["Host"] = hosts.servers[0].address
         request.url = f"http://{rng.choice(hosts.servers).address}/"
 
+    # All threads share a budget of 35 retries. This balancer also picks dead hosts, so a slow restart would use it up.
+    monkeypatch.setattr(quota, "RetryQuota", partial(quota.RetryQuota, 10**9))
     client = connect(f"http://{hosts.servers[0].address}", tries=30)
     client.meta.events.register("before-send", balance)
     return client
