@@ -6,7 +6,6 @@ cannot see is checked here, mostly types. Limits such as the length of a name ar
 
 from __future__ import annotations
 
-import json
 import math
 import numbers
 import reprlib
@@ -41,6 +40,14 @@ def wrong(name: str, value: Any, remedy: str, kind: Type[FixRequest] = WrongType
     return kind(f"{name} cannot be {_short.repr(value)}; {remedy}", "FIELD_INVALID", field=name)
 
 
+def wrong_part(path: str, value: Any, remedy: str, kind: Type[FixRequest] = WrongType) -> FixRequest:
+    """Returns the error for a part of a payload or result. It names only the part's type.
+
+    The message may become a task's error, which more users may read than its payload.
+    """
+    return kind(f"{path} cannot be this {type(value).__name__}; {remedy}", "FIELD_INVALID", field=path)
+
+
 def refuse(message: str) -> FixRequest:
     """Returns the error for arguments that do not fit together."""
     return WrongValue(message, "FIELD_INVALID")
@@ -62,7 +69,7 @@ def text(name: str, value: Any) -> str:
         try:
             value.encode()
         except UnicodeEncodeError:
-            raise wrong(name, value, "give a string that UTF-8 can express", WrongValue) from None
+            raise wrong(name, value, "give a string that is valid Unicode", WrongValue) from None
     return value
 
 
@@ -183,21 +190,6 @@ def instance(name: str, value: Any, kind: Type[T], example: str) -> T:
     if not isinstance(value, kind):
         raise wrong(name, value, f"give a z4.{kind.__name__}, such as {kind.__name__}({example})")
     return value
-
-
-def payload(name: str, value: Any) -> bytes:
-    """Returns bytes as they are, text in UTF-8, and everything else as JSON."""
-    if isinstance(value, (bytes, bytearray, memoryview)):
-        return bytes(value)
-    try:
-        return (value if isinstance(value, str) else _JSON.encode(value)).encode()
-    except (TypeError, ValueError, RecursionError) as error:
-        remedy = f"give bytes, text, or a value that JSON can express ({error})"
-        raise wrong(name, value, remedy, WrongType if isinstance(error, TypeError) else WrongValue) from None
-
-
-# JSON has no NaN, so consumers in other languages could not read it.
-_JSON = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 
 
 def optional(check: Any, name: str, value: Optional[Any], *more: Any) -> Any:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import json
 import re
 from datetime import datetime, timedelta, timezone
 from typing import Any, Mapping, Optional, Type, TypeVar, Union
@@ -85,12 +84,3 @@ def record(kind: Type[T], message: Message, **given: Any) -> T:
     """Returns a dataclass. The fields that are not given are those of the message with the same names."""
     names = (each.name for each in dataclasses.fields(kind) if each.name not in given)  # type: ignore[arg-type]
     return kind(**given, **{name: field(message, name) for name in names})
-
-
-def payload(value: Any) -> bytes:
-    """Returns the bytes to send: bytes as they are, text in UTF-8, and everything else as JSON."""
-    if isinstance(value, (bytes, bytearray, memoryview)):
-        return bytes(value)
-    if isinstance(value, str):
-        return value.encode()
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()

@@ -24,7 +24,7 @@ from z4.labels import BATCH
 from z4.queues import ConsumerInfo, Event, QueueStats
 from z4.results import Matched, Result
 from z4.schedules import Schedule
-from z4.tasks import NewTask, StoredTask, TaskOptions, new_task, request_id
+from z4.tasks import StoredTask, TaskOptions, listed_task, new_task, request_id
 from z4.v1 import admin_pb2, events_pb2, queues_pb2, schedules_pb2, steps_pb2
 from z4.v1 import tasks_pb2 as pb
 
@@ -97,7 +97,7 @@ def push_many(hosts: Hosts, queue: str, tasks: Iterable[Any], batch_id: Optional
     check.optional(check.filled, "batch", batch_id)
     ids: Dict[int, str] = {}
     errors: Dict[int, Error] = {}
-    for batch in _batches(check.items("tasks", tasks), errors):
+    for batch in _batches(queue, check.items("tasks", tasks), errors):
         request = pb.BatchCreateTasksRequest(queue=queue, tasks=batch.values(), request_id=request_id())
         if batch_id:
             # These are copies, so a `NewTask` can be used for another batch. `BATCH_BYTES_MAX` leaves room for this.
@@ -113,14 +113,13 @@ def push_many(hosts: Hosts, queue: str, tasks: Iterable[Any], batch_id: Optional
     return list(ids.values())
 
 
-def _batches(tasks: Iterable[Any], errors: Dict[int, Error]) -> Iterator[Dict[int, pb.NewTask]]:
+def _batches(queue: str, tasks: Iterable[Any], errors: Dict[int, Error]) -> Iterator[Dict[int, pb.NewTask]]:
     """Returns tasks by their indexes, in batches of a size that the server takes. Wrong ones go to `errors`."""
     batch: Dict[int, pb.NewTask] = {}
     size = 0
     for index, task in enumerate(tasks):
         try:
-            is_whole = isinstance(task, NewTask)
-            new = task.to_pb() if is_whole else pb.NewTask(payload=check.payload(f"tasks[{index}]", task))
+            new = listed_task(f"tasks[{index}]", queue, task)
         except FixRequest as error:
             # Earlier batches may have been sent, and the caller needs their ids.
             errors[index] = error

@@ -25,6 +25,7 @@ from typing import Any, Iterator, List, Optional, Tuple
 from google.protobuf.duration_pb2 import Duration
 
 from z4 import _convert as convert
+from z4 import _payloads as payloads
 from z4._convert import Seconds
 from z4._texts import TRACE_MAX, cut_middle
 from z4.errors import Error, FixRequest
@@ -103,7 +104,7 @@ def returned(task: Task, result: Any) -> Outcome:
     if result is None:
         return ack(), None
     try:
-        data = convert.payload(result)
+        data = payloads.encode_result(result)
         if len(data) <= RESULT_MAX:
             return ack(data), None
         why = f"it has {len(data)} bytes, and the limit is {RESULT_MAX}"
@@ -156,19 +157,32 @@ def add_details(verdict: Verdict, task: Task, seconds: float) -> None:
 
 def refuse_lazy(function: Any, *, awaited: bool) -> None:
     """Refuses a function whose body would not run. Others can only be found out by what they return."""
+    refuse_generator(function)
+    if is_async(function) and not awaited:
+        raise TypeError(f"{function!r} is an async function, so calling it would not run it; use z4.AsyncClient")
+    if not is_async(function) and awaited:
+        raise TypeError(f"{function!r} is not an async function; use z4.Client for others")
+
+
+def refuse_generator(function: Any) -> None:
+    """Refuses a generator, and anything that cannot be called."""
+    body = _body(function)
+    if inspect.isgeneratorfunction(body) or inspect.isasyncgenfunction(body):
+        raise TypeError(f"{function!r} is a generator, so calling it would not run it; remove the `yield`")
+
+
+def is_async(function: Any) -> bool:
+    """Returns whether a function, or an object that can be called, has to be awaited."""
+    return inspect.iscoroutinefunction(_body(function))
+
+
+def _body(function: Any) -> Any:
     inner = function
     while isinstance(inner, partial):
         inner = inner.func
     if not callable(inner):
         raise TypeError(f"{function!r} is not a function")
-    if not inspect.isroutine(inner):
-        inner = type(inner).__call__
-    if inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
-        raise TypeError(f"{function!r} is a generator, so calling it would not run it; remove the `yield`")
-    if inspect.iscoroutinefunction(inner) and not awaited:
-        raise TypeError(f"{function!r} is an async function, so calling it would not run it; use z4.AsyncClient")
-    if not inspect.iscoroutinefunction(inner) and awaited:
-        raise TypeError(f"{function!r} is not an async function; use z4.Client for others")
+    return inner if inspect.isroutine(inner) else type(inner).__call__
 
 
 def _retry(retry: Retry) -> Verdict:

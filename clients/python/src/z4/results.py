@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
+from z4 import _payloads as payloads
 from z4.errors import Denied, NotFound
 from z4.v1 import tasks_pb2 as pb
 
@@ -42,12 +42,12 @@ class Result:
 
     @property
     def text(self) -> str:
-        """The result as text."""
-        return self.data.decode()
+        """The result as a string. Use this if the handler has returned one, whatever its language."""
+        return payloads.decode_text(self.data, may_be_quoted=True)
 
     def json(self) -> Any:
         """Returns what the handler has returned, if that was None, a list, a dictionary or another value for JSON."""
-        return json.loads(self.data) if self.data else None
+        return payloads.decode_json(self.data)
 
     @classmethod
     def from_pb(cls, id: str, reply: pb.WaitTaskResponse) -> Result:

@@ -11,6 +11,7 @@ from google.protobuf.field_mask_pb2 import FieldMask
 
 from z4 import _check as check
 from z4 import _convert as convert
+from z4 import _payloads as payloads
 from z4._convert import Seconds
 from z4.queues import Pause
 from z4.tasks import RetryPolicy, new_task
@@ -157,7 +158,7 @@ class Schedule:
             counts=convert.record(ScheduleCounts, status.counts),
             type=status.schedule.task.type,
             payload=status.schedule.task.payload,
-            metadata=dict(status.schedule.task.metadata),
+            metadata=payloads.split_labels(status.schedule.task.metadata)[0],
             **{name: convert.field(status.schedule, field) for name, (field, _) in _OWN.items()},
         )
 

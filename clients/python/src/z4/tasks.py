@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import uuid
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -10,9 +9,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, ClassVar, Dict, List, Mapping, Optional, Sequence, TypedDict
 
 from google.protobuf.field_mask_pb2 import FieldMask
+from google.protobuf.text_format import MessageToString
 
 from z4 import _check as check
 from z4 import _convert as convert
+from z4 import _payloads as payloads
 from z4 import _tracing as tracing
 from z4._attempt import Attempt
 from z4._convert import Seconds
@@ -23,22 +24,52 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, init=False)
 class RetryPolicy:
-    """How long to wait after a failure: `initial`, then `multiplier` times as long after each further one."""
+    """How long to wait after a failure: `initial_delay`, then `multiplier` times as long after each further one.
 
-    initial: Seconds = 1
-    longest: Seconds = 3600
+    `initial` and `longest` are the names that `initial_delay` and `max_delay` had in 0.2.0.
+    """
+
+    initial_delay: Seconds = 1
+    max_delay: Seconds = 3600
     multiplier: float = 2
     #: Which part of each wait is random.
     jitter: float = 0.2
+
+    def __init__(
+        self,
+        initial_delay: Seconds = initial_delay,
+        max_delay: Seconds = max_delay,
+        multiplier: float = multiplier,
+        jitter: float = jitter,
+        *,
+        initial: Optional[Seconds] = None,
+        longest: Optional[Seconds] = None,
+    ) -> None:
+        self.__dict__.update(
+            initial_delay=initial_delay if initial is None else initial,
+            max_delay=max_delay if longest is None else longest,
+            multiplier=multiplier,
+            jitter=jitter,
+        )
+
+    @property
+    def initial(self) -> Seconds:
+        """The same as `initial_delay`."""
+        return self.initial_delay
+
+    @property
+    def longest(self) -> Seconds:
+        """The same as `max_delay`."""
+        return self.max_delay
 
     @classmethod
     def from_pb(cls, policy: pb.RetryPolicy) -> RetryPolicy:
         """Reads a policy."""
         return cls(
-            convert.field(policy, "initial_delay") if policy.HasField("initial_delay") else cls.initial,
-            convert.field(policy, "max_delay") if policy.HasField("max_delay") else cls.longest,
+            convert.field(policy, "initial_delay") if policy.HasField("initial_delay") else cls.initial_delay,
+            convert.field(policy, "max_delay") if policy.HasField("max_delay") else cls.max_delay,
             policy.multiplier_percent / 100 if policy.HasField("multiplier_percent") else cls.multiplier,
             policy.jitter_percent / 100 if policy.HasField("jitter_percent") else cls.jitter,
         )
@@ -46,12 +77,12 @@ class RetryPolicy:
 
 def retry_policy(name: str, value: Any) -> pb.RetryPolicy:
     """Checks a `RetryPolicy`, and returns it as it is sent."""
-    policy = check.instance(name, value, RetryPolicy, "initial=5, longest=600")
+    policy = check.instance(name, value, RetryPolicy, "initial_delay=5, max_delay=600")
     multiplier = check.number(f"{name}.multiplier", policy.multiplier, "give a number from 1 to 100", 1, 100)
     jitter = check.number(f"{name}.jitter", policy.jitter, "give a number from 0 to 1", 0, 1)
     return pb.RetryPolicy(
-        initial_delay=check.span(f"{name}.initial", policy.initial),
-        max_delay=check.span(f"{name}.longest", policy.longest),
+        initial_delay=check.span(f"{name}.initial_delay", policy.initial_delay),
+        max_delay=check.span(f"{name}.max_delay", policy.max_delay),
         multiplier_percent=round(multiplier * 100),
         jitter_percent=round(jitter * 100),
     )
@@ -137,6 +168,22 @@ class FollowUp:
         """Returns the follow-up as it is sent."""
         return self._pb
 
+    @staticmethod
+    def from_pb(follow_up: pb.FollowUp) -> FollowUp:
+        """Reads a follow-up."""
+        made = object.__new__(FollowUp)
+        made._pb = follow_up
+        return made
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, FollowUp) and self._pb == other._pb
+
+    def __hash__(self) -> int:
+        return hash((self._pb.queue, self._pb.task.payload))
+
+    def __repr__(self) -> str:
+        return f"FollowUp({MessageToString(self._pb, as_one_line=True, as_utf8=True)})"
+
 
 _CHECKS: Dict[str, Callable[[str, Any], Any]] = {
     "type": check.text,
@@ -164,13 +211,27 @@ _CHECKS: Dict[str, Callable[[str, Any], Any]] = {
 
 def new_task(payload: Any, options: Mapping[str, Any]) -> pb.NewTask:
     """Returns a new task as it is sent."""
-    if isinstance(payload, NewTask):
-        raise check.WrongType("payload cannot be a NewTask; that is for push_many", "FIELD_INVALID", field="payload")
+    if isinstance(payload, (NewTask, FollowUp)):
+        what = f"payload cannot be a {type(payload).__name__}; that is for push_many"
+        raise check.WrongType(what, "FIELD_INVALID", field="payload")
     check.known("a task", options, _CHECKS)
     fields = _fields(options)
     if "batch" in fields:
         fields.setdefault("metadata", {})[BATCH] = fields.pop("batch")
-    return pb.NewTask(payload=check.payload("payload", payload), **fields)
+    if labels := payloads.labels_for(payload):
+        fields.setdefault("metadata", {}).update(labels)
+    return pb.NewTask(payload=payloads.encode("payload", payload), **fields)
+
+
+def listed_task(name: str, queue: str, task: Any) -> pb.NewTask:
+    """Returns an item of `push_many` as it is sent."""
+    if isinstance(task, NewTask):
+        return task.to_pb()
+    if isinstance(task, FollowUp):
+        if task.to_pb().queue != queue:
+            raise check.refuse(f"{name} belongs to queue {task.to_pb().queue}; push it there")
+        return task.to_pb().task
+    return pb.NewTask(payload=payloads.encode(name, task), metadata=payloads.labels_for(task) or None)
 
 
 def task_update(changes: Mapping[str, Any]) -> Dict[str, Any]:
@@ -178,7 +239,9 @@ def task_update(changes: Mapping[str, Any]) -> Dict[str, Any]:
     check.known("an update", changes, TaskChanges.__annotations__)
     fields = _fields({name: value for name, value in changes.items() if name != "payload"})
     if "payload" in changes:
-        fields["payload"] = check.payload("payload", changes["payload"])
+        fields["payload"] = payloads.encode("payload", changes["payload"])
+        if "metadata" in fields:
+            fields["metadata"].update(payloads.labels_for(changes["payload"]))
     if not fields:
         raise check.refuse(f"say what to change: {', '.join(TaskChanges.__annotations__)}")
     return {"update": pb.TaskUpdate(**fields), "update_mask": FieldMask(paths=fields)}
@@ -201,14 +264,20 @@ class _Payload:
     #: What was pushed, as bytes.
     payload: bytes
 
+    # TypeScript stores a string in quotes, and says so in a label that we hide.
+    _is_quoted: ClassVar[bool] = False
+
     @property
     def text(self) -> str:
-        """The payload as text."""
-        return self.payload.decode()
+        """The payload as a string. Use this if a string was pushed, whatever the producer's language."""
+        return payloads.decode_text(self.payload, self._is_quoted)
 
     def json(self) -> Any:
         """Returns what was pushed, if that was a list, a dictionary or another value for JSON."""
-        return json.loads(self.payload)
+        return payloads.decode_json(self.payload)
+
+    def _take_labels(self, labels: Mapping[str, str]) -> None:
+        self.__dict__["metadata"], self.__dict__["_is_quoted"] = payloads.split_labels(labels)
 
 
 @dataclass(frozen=True)
@@ -307,7 +376,7 @@ class Task(_Payload, Labelled):
             id=task.id,
             queue=queue,
             token=task.token,
-            metadata=dict(task.metadata) if task.metadata else {},
+            metadata={},
             priority=task.priority,
             deliveries=task.deliveries,
             failures=task.failures,
@@ -318,6 +387,8 @@ class Task(_Payload, Labelled):
             _leased=task,
             _attempt=attempt,
         )
+        if task.metadata:
+            made._take_labels(task.metadata)
         return made
 
 
@@ -403,12 +474,12 @@ class StoredTask(_Payload, Labelled):
     @classmethod
     def from_pb(cls, task: pb.Task, has_attempts: bool = False) -> StoredTask:
         """Reads a stored task."""
-        return cls(
+        stored = cls(
             payload=task.payload,
             id=task.id,
             queue=task.queue,
             state=_STATES.get(task.state, "unknown"),
-            metadata=dict(task.metadata),
+            metadata={},
             priority=task.priority,
             deliver_at=convert.date(task, "deliver_at"),
             created_at=convert.date(task, "created_at"),
@@ -440,6 +511,8 @@ class StoredTask(_Payload, Labelled):
             cause=task.cause,
             attempts=[convert.record(StoredAttempt, each) for each in task.attempts] if has_attempts else None,
         )
+        stored._take_labels(task.metadata)
+        return stored
 
 
 _STATES = {number: convert.short_name(pb.TaskState.DESCRIPTOR, number) for number in pb.TaskState.values()}

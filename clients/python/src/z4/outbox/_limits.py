@@ -63,7 +63,7 @@ def _check_durations(task: pb.NewTask) -> None:
         _require(_millis(task.ttl) > _millis(task.delay), "ttl", "must be longer than the delay")
     if task.retry.HasField("max_delay"):
         is_ordered = _millis(task.retry.initial_delay) <= _millis(task.retry.max_delay) <= MILLIS_MAX
-        _require(is_ordered, "retry.longest", "must be from retry.initial to 8,000 years")
+        _require(is_ordered, "retry.max_delay", "must be from retry.initial_delay to 8,000 years")
 
 
 def _check_labels(labels: Dict[str, str]) -> None:
