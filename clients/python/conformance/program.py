@@ -18,6 +18,7 @@ import time
 import traceback
 from base64 import b64decode, b64encode
 from concurrent.futures import Future
+from datetime import datetime
 from functools import partial
 from typing import Any, Callable, Dict, Optional
 
@@ -45,6 +46,52 @@ def described(error: Exception) -> Json:
 
 def seconds(fields: Json, name: str) -> Optional[float]:
     return int(fields[name]) / 1000 if fields.get(name) is not None else None
+
+
+# Values
+
+
+def build(value: Json) -> Any:
+    builders: Dict[str, Callable[[Any], Any]] = {
+        "int": int,
+        "float": float,
+        "list": lambda items: [build(item) for item in items],
+        "set": lambda items: {build(item) for item in items},
+        "object": lambda pairs: {key: build(item) for key, item in pairs},
+        "bytes": b64decode,
+        "time": lambda text: datetime.fromisoformat(text.replace("Z", "+00:00")),
+        "invalid_string": lambda _: "a\ud800",
+    }
+    return builders.get(value["t"], lambda same: same)(value.get("v"))
+
+
+def describe(value: Any) -> Json:
+    kinds: Dict[type, Any] = {
+        type(None): ("null", lambda _: None),
+        bool: ("bool", bool),
+        str: ("string", str),
+        int: ("int", str),
+        float: ("float", repr),
+        list: ("list", lambda items: [describe(item) for item in items]),
+        dict: ("object", lambda pairs: [[key, describe(item)] for key, item in pairs.items()]),
+        bytes: ("bytes", lambda data: b64encode(data).decode()),
+    }
+    name, write = kinds[type(value)]
+    return {"t": name, "v": write(value)}
+
+
+def read(holder: Any, kind: str) -> Any:
+    return holder.text if kind == "string" else holder.json()
+
+
+def echo_value(kind: str, task: z4.Task) -> Any:
+    value = task.payload if kind == "bytes" else read(task, kind)
+    say(event="value", id=task.id, value=describe(value))
+    return value
+
+
+async def echo_value_async(kind: str, task: z4.Task) -> Any:
+    return echo_value(kind, task)
 
 
 # Orders
@@ -78,6 +125,12 @@ def obey(client: Any, result_of: Callable[[Any], Any], order: Json) -> Json:
         schedules = [z4.NewSchedule(**{**each, "payload": b64decode(each["payload"])}) for each in order["schedules"]]
         declared = result_of(client.declare_schedules(order["set"], schedules))
         answer = {what: len(names) for what, names in vars(declared).items()}
+    elif name == "push_value":
+        options = {option: order.get(option) for option in ("metadata", "max_attempts")}
+        answer["id"] = result_of(client.push(order["queue"], build(order["value"]), **options))
+    elif name == "wait_value":
+        result = result_of(client.wait(order["id"], timeout=60))
+        answer["value"] = describe(result.data if order["as"] == "bytes" else read(result, order["as"]))
     elif name not in ("work", "open_gate"):
         raise ValueError(f"there is no order {name}")
     return answer
@@ -179,22 +232,22 @@ async def in_spite_of_cancels(work: Any) -> None:
 # The worker
 
 
-def register(client: Any, order: Json, function: Any) -> None:
+def register(client: Any, order: Json, function: Any, echo: Any) -> None:
     for handler in order["handlers"]:
         for task_type in handler.get("types") or [None]:
             client.consumer(
                 dict.fromkeys(handler["queues"], 1),
                 type=task_type,
                 concurrency=handler["concurrency"],
-                lease=seconds(handler, "lease_ms"),
+                lease_duration=seconds(handler, "lease_ms"),
                 drain_timeout=seconds(order, "drain_ms"),
-            )(partial(function, order))
+            )(partial(echo, handler["as"]) if handler.get("as") else partial(function, order))
 
 
 def with_threads() -> None:
     client = z4.Client(timeout=TIMEOUT)
     threading.Thread(target=read_orders, args=(client, lambda result: result), daemon=True).start()
-    register(client, work_order.result(), handle)
+    register(client, work_order.result(), handle, echo_value)
     client.run()
 
 
@@ -206,7 +259,7 @@ async def with_asyncio() -> None:
         return asyncio.run_coroutine_threadsafe(call, loop).result()
 
     threading.Thread(target=read_orders, args=(client, result_of), daemon=True).start()
-    register(client, await asyncio.wrap_future(work_order), handle_async)
+    register(client, await asyncio.wrap_future(work_order), handle_async, echo_value_async)
     await client.run()
 
 

@@ -36,9 +36,10 @@ _LOGIN = (
 def z4_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[DevServer]:
     """An empty `z4 dev` for this test alone, with `client`, `address` and `advance(...)`.
 
-    `Z4_TARGET` names it during the test, so `z4.Client()` without an address and `z4t` talk to it.
+    `Z4_TARGET` names it during the test, so `z4.Client()` without an address and `z4t` talk to it. So does
+    every `z4.App`, even one that was given an address.
     """
-    from z4.testing import DevServer, StartFailed  # noqa: PLC0415
+    from z4.testing import DevServer, StartFailed, redirect_apps  # noqa: PLC0415
 
     for name in _LOGIN:
         monkeypatch.delenv(name, raising=False)
@@ -46,7 +47,7 @@ def z4_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[DevServer]:
         server = DevServer()
     except StartFailed as error:
         raise pytest.fail.Exception(str(error), pytrace=False) from None
-    with server:
+    with server, redirect_apps(server.address):
         monkeypatch.setenv("Z4_TARGET", server.address)
         yield server
     if "z4.django.options" in sys.modules:

@@ -1,22 +1,24 @@
 """The Python client of z4, the distributed database for tasks.
 
-    from z4 import Client
+    import z4
 
-    client = Client("localhost:6355")
-    client.push("mail", {"to": "ann@example.com"}, delay=60)
+    app = z4.App("shop")
 
-    @client.consumer("mail")
-    def send(task):
-        print("to", task.json()["to"])
+    @app.task(max_attempts=5)
+    def welcome(address: str) -> None:
+        print("to", address)
 
-    client.run()
+    welcome.options(delay=60).push("ann@example.com")
 
+`z4-worker MODULE` runs these tasks. Below `App` are the clients, which push any payload and manage queues.
 `Client` is for threads and `AsyncClient` for asyncio. `z4.errors` explains the exceptions. `DistributedDict` is a
 dictionary that many programs share. `z4.outbox` pushes in a transaction of your database.
 """
 
 from z4 import outbox
+from z4._calling import current_task
 from z4.aio import AsyncClient
+from z4.app import App
 from z4.client import Client
 from z4.consumers import AsyncRunning, Counts, Reject, Release, Retry, Running
 from z4.dictionary import DistributedDict
@@ -37,6 +39,7 @@ from z4.errors import (
     Untrusted,
     WaitTimeout,
 )
+from z4.functions import PreparedTask, TaskFunction
 from z4.labels import BatchCounts, DeadLetter
 from z4.queues import ConsumerInfo, Event, Group, Pause, Queue, QueueCounts, QueueStats
 from z4.results import Matched, Result
@@ -57,6 +60,7 @@ from z4.tasks import (
 
 __all__ = [
     "AlreadyExists",
+    "App",
     "AsyncClient",
     "AsyncRunning",
     "Batch",
@@ -84,6 +88,7 @@ __all__ = [
     "NotFound",
     "Pause",
     "Predecessor",
+    "PreparedTask",
     "Queue",
     "QueueCounts",
     "QueueSettings",
@@ -110,10 +115,12 @@ __all__ = [
     "Task",
     "TaskChanges",
     "TaskFailed",
+    "TaskFunction",
     "TaskOptions",
     "TryAgain",
     "Unauthenticated",
     "Untrusted",
     "WaitTimeout",
+    "current_task",
     "outbox",
 ]

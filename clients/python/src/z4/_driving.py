@@ -18,10 +18,10 @@ from typing import Any, Awaitable, Callable, Dict, Optional, Set, cast
 from z4 import _forking as forking
 from z4 import _signals as signals
 from z4._attempt import CANCELLED, EXPIRED, STOPPING, TIME_LIMIT, Attempt
+from z4._calling import call, call_async
 from z4._consumer import Consumer
 from z4._rules import Rules
 from z4._slots import Run, Slots
-from z4._tracing import processing
 from z4._verdicts import Outcome, Verdict, add_details, raised, release, returned
 from z4._worker import Worker
 from z4.errors import Error
@@ -178,8 +178,7 @@ class ThreadDriver(Driver):
         depth = forking.depth
         began = time.perf_counter()
         try:
-            with processing(task):
-                result = self._function(task)
+            result = call(self._function, task)
         except BaseException as error:  # Also SystemExit: it is the task that has failed, not this thread.
             seconds = time.perf_counter() - began
             if depth == forking.depth and signals.is_from_terminated_child(error):
@@ -269,8 +268,7 @@ class AsyncDriver(Driver):
         depth = forking.depth
         began = time.perf_counter()
         try:
-            with processing(task):
-                result = await self._function(task)
+            result = await call_async(self._function, task)
         except BaseException as error:  # Also SystemExit, which would end the event loop.
             if depth == forking.depth and (self._loop.is_closed() or signals.may_be_ctrl_c(error)):
                 raise

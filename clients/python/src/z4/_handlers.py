@@ -9,16 +9,15 @@ from __future__ import annotations
 
 import logging
 from dataclasses import replace
-from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
+from typing import Dict, List, NamedTuple, Optional, Sequence, Tuple
 
 from z4 import _check as check
+from z4._calling import Function, Middleware, with_middleware
 from z4._rules import Rules, rules
 from z4._verdicts import Retry
 from z4.tasks import Task
 
 log = logging.getLogger("z4")
-
-Function = Callable[[Task], Any]
 
 
 class Handler(NamedTuple):
@@ -29,7 +28,9 @@ class Handler(NamedTuple):
     function: Function
 
 
-def combine(handlers: List[Handler]) -> List[Tuple[Rules, Function]]:
+def combine(
+    handlers: List[Handler], middleware: Sequence[Middleware], *, is_async: bool
+) -> List[Tuple[Rules, Function]]:
     """Returns the consumers. If a function has a type, it shares one with all functions for the same queues."""
     consumers: List[Tuple[Rules, Function]] = []
     for handler in handlers:
@@ -39,7 +40,7 @@ def combine(handlers: List[Handler]) -> List[Tuple[Rules, Function]]:
         elif handler is same[0]:
             _refuse_overlap(handler, handlers)
             consumers.append((_shared_rules(same), _by_type(same)))
-    return consumers
+    return [(shared, with_middleware(function, middleware, is_async=is_async)) for shared, function in consumers]
 
 
 def _refuse_overlap(handler: Handler, handlers: List[Handler]) -> None:

@@ -10,6 +10,7 @@ from z4._api.aio.queues import QueueCalls
 from z4._api.aio.schedules import ScheduleCalls
 from z4._api.aio.steps import StepCalls
 from z4._api.aio.tasks import TaskCalls
+from z4._calling import AnyMiddleware, Middleware, check_middleware
 from z4._cluster import AsyncCluster
 from z4._convert import Seconds
 from z4._handlers import Handler, combine
@@ -26,7 +27,7 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
     enough, such as `AsyncClient("localhost:6355")`: the client learns the other hosts from the first one that
     answers. Each call is repeated, also at other hosts, as long as that is safe and `timeout` seconds have not
     passed. You can also give several addresses, or a list. The client talks only to the cluster that it meets
-    first. All calls must come from one event loop.
+    first. It belongs to no event loop, so it can be a global of your program.
 
     For a secured cluster, give a connection string or the other arguments, as for `z4.Client`.
     """
@@ -44,6 +45,7 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
         target = resolve(addresses, token, ca_file, cert_file, key_file, token_file)
         self._cluster = AsyncCluster(target, check.seconds("timeout", timeout))
         self._consumers: List[Handler] = []
+        self._middleware: List[Middleware] = []
 
     async def close(self) -> None:
         """Closes the connections."""
@@ -65,6 +67,7 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
         concurrency: int = 16,
         name: str = "",
         hold: Optional[int] = None,
+        lease_duration: Optional[Seconds] = None,
         lease: Optional[Seconds] = None,
         total: Optional[int] = None,
         drain_timeout: Seconds = 30,
@@ -83,7 +86,8 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
         * `concurrency`: how many tasks it works on at the same time.
         * `hold`: the most tasks to have here at a time, running or waiting. By default 256, or twice the concurrency.
           Only tasks that will begin soon are fetched ahead.
-        * `lease`: how long the server waits for this consumer if its machine vanishes. By default, 30 seconds.
+        * `lease_duration`: how long the server waits for this consumer if its machine vanishes. By default, 30
+          seconds. `lease` is its older name.
         * `total`: end after so many tasks have run.
         * `drain_timeout`: how long functions may go on after a stop. Then their tasks are given back.
         """
@@ -93,7 +97,7 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
             name=name,
             concurrency=concurrency,
             hold=hold,
-            lease=lease,
+            lease=lease if lease_duration is None else lease_duration,
             total=total,
             drain_timeout=drain_timeout,
         )
@@ -104,6 +108,12 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
             return function
 
         return register
+
+    def middleware(self, middleware: AnyMiddleware) -> AnyMiddleware:
+        """Runs the decorated generator around each task, as in `Client.middleware`. It may be `async`."""
+        check_middleware(middleware)
+        self._middleware.append(middleware)
+        return middleware
 
     async def run(self) -> List[Counts]:
         """Runs all consumers until they have ended. SIGTERM and Ctrl-C stop them in good order.
@@ -116,4 +126,4 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
         """Starts all consumers in the background. Use it in an `async with` block, or call `stop` and `wait`."""
         if not self._consumers:
             raise FixRequest("there is no consumer; decorate a function with @client.consumer(queue)")
-        return AsyncRunning(self._cluster, combine(self._consumers))
+        return AsyncRunning(self._cluster, combine(self._consumers, self._middleware, is_async=True))

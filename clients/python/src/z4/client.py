@@ -10,6 +10,7 @@ from z4._api.queues import QueueCalls
 from z4._api.schedules import ScheduleCalls
 from z4._api.steps import StepCalls
 from z4._api.tasks import TaskCalls
+from z4._calling import AnyMiddleware, Middleware, check_middleware
 from z4._cluster import Cluster
 from z4._convert import Seconds
 from z4._handlers import Handler, combine
@@ -56,6 +57,7 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
         target = resolve(addresses, token, ca_file, cert_file, key_file, token_file)
         self._cluster = Cluster(target, check.seconds("timeout", timeout))
         self._consumers: List[Handler] = []
+        self._middleware: List[Middleware] = []
 
     def close(self) -> None:
         """Closes the connections."""
@@ -77,6 +79,7 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
         concurrency: int = 16,
         name: str = "",
         hold: Optional[int] = None,
+        lease_duration: Optional[Seconds] = None,
         lease: Optional[Seconds] = None,
         total: Optional[int] = None,
         drain_timeout: Seconds = 30,
@@ -95,7 +98,8 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
         * `concurrency`: how many threads run the function at the same time.
         * `hold`: the most tasks to have here at a time, running or waiting. By default 256, or twice the concurrency.
           Only tasks that will begin soon are fetched ahead.
-        * `lease`: how long the server waits for this consumer if its machine vanishes. By default, 30 seconds.
+        * `lease_duration`: how long the server waits for this consumer if its machine vanishes. By default, 30
+          seconds. `lease` is its older name.
         * `total`: end after so many tasks have run.
         * `drain_timeout`: how long functions may go on after a stop. Then their tasks are given back.
         """
@@ -105,7 +109,7 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
             name=name,
             concurrency=concurrency,
             hold=hold,
-            lease=lease,
+            lease=lease if lease_duration is None else lease_duration,
             total=total,
             drain_timeout=drain_timeout,
         )
@@ -116,6 +120,17 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
             return function
 
         return register
+
+    def middleware(self, middleware: AnyMiddleware) -> AnyMiddleware:
+        """Runs the decorated generator around each task of all consumers. The first one is the outermost.
+
+        It gets the task, and yields once, where the handler runs. The handler's exception is raised at the `yield`.
+        The middleware can raise another one in its place, but the attempt fails even if it swallows the exception. A
+        function that returns a context manager works too.
+        """
+        check_middleware(middleware)
+        self._middleware.append(middleware)
+        return middleware
 
     def run(self) -> List[Counts]:
         """Runs all consumers until they have ended. SIGTERM and Ctrl-C stop them in good order.
@@ -128,4 +143,4 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
         """Starts all consumers in the background. Use it in a `with` block, or call `stop` and `wait`."""
         if not self._consumers:
             raise FixRequest("there is no consumer; decorate a function with @client.consumer(queue)")
-        return Running(self._cluster, combine(self._consumers))
+        return Running(self._cluster, combine(self._consumers, self._middleware, is_async=False))

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Any, Awaitable, Callable, Iterable, List, Sequence, Set, Tuple, TypeVar
+import threading
+from concurrent.futures import Future
+from typing import Any, Callable, List, Sequence, Set, Tuple, TypeVar
 
 from z4 import _signals as signals
 from z4._cluster import AsyncCluster, Cluster
@@ -12,12 +14,13 @@ from z4._consumer import Counts
 from z4._driving import AsyncDriver, Driver, ThreadDriver, Threads
 from z4._rules import Queues, Rules, rules
 from z4._verdicts import Reject, Release, Retry, refuse_lazy
-from z4._worker import EXIT_WAIT, joining
+from z4._worker import EXIT_WAIT, Worker, joining
 from z4.tasks import Task
 
 __all__ = ["AsyncRunning", "Counts", "Queues", "Reject", "Release", "Retry", "Running", "refuse_lazy", "rules"]
 
 Function = TypeVar("Function", bound=Callable[[Task], Any])
+Consumers = Sequence[Tuple[Rules, Callable[[Task], Any]]]
 
 SIGNAL_CHECK = 0.1
 """How often a waiting thread wakes up, in seconds. A signal that another thread has caught does not wake it."""
@@ -26,13 +29,15 @@ SIGNAL_CHECK = 0.1
 class Running:
     """Consumers that run in the background. At the end of a `with` block, they are stopped."""
 
-    def __init__(self, cluster: Cluster, consumers: Iterable[Tuple[Rules, Callable[[Task], Any]]]) -> None:
+    def __init__(self, cluster: Cluster, consumers: Consumers, async_consumers: Consumers = ()) -> None:
         self._threads = Threads()
         with joining(cluster) as worker:
-            self._drivers = [
+            self._drivers: List[Driver] = [
                 ThreadDriver(worker, checked, function, self._threads, self._one_has_ended)
                 for checked, function in consumers
             ]
+            if async_consumers:
+                self._drivers += _in_new_event_loop(worker, async_consumers, self._one_has_ended)
             self._working: Set[Driver] = set(self._drivers)
             worker.add(self._drivers)
 
@@ -69,9 +74,7 @@ class Running:
 class AsyncRunning:
     """Consumers that run in the background. At the end of an `async with` block, they are stopped."""
 
-    def __init__(
-        self, cluster: AsyncCluster, consumers: Iterable[Tuple[Rules, Callable[[Task], Awaitable[Any]]]]
-    ) -> None:
+    def __init__(self, cluster: AsyncCluster, consumers: Consumers) -> None:
         with joining(cluster) as worker:
             self._drivers = [AsyncDriver(worker, checked, function) for checked, function in consumers]
             worker.add(self._drivers)
@@ -137,6 +140,31 @@ async def run_async(running: AsyncRunning) -> List[Counts]:
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.wait([driver.task for driver in running._drivers], timeout=EXIT_WAIT)
             raise
+
+
+def _in_new_event_loop(worker: Worker, consumers: Consumers, ended: Callable[[Driver], None]) -> List[AsyncDriver]:
+    """Returns drivers whose event loop runs in a new thread, until they have all ended."""
+    started: Future[List[AsyncDriver]] = Future()
+
+    async def watch(driver: AsyncDriver) -> None:
+        await asyncio.wait([driver.task])
+        ended(driver)
+
+    async def serve() -> None:
+        drivers = [AsyncDriver(worker, checked, function) for checked, function in consumers]
+        started.set_result(drivers)
+        await asyncio.gather(*map(watch, drivers))
+
+    def run_loop() -> None:
+        try:
+            asyncio.run(serve())
+        except BaseException as error:
+            if started.done():
+                raise
+            started.set_exception(error)
+
+    threading.Thread(target=run_loop, name="z4-asyncio", daemon=True).start()
+    return started.result()
 
 
 def _result(drivers: Sequence[Driver]) -> List[Counts]:

@@ -1,11 +1,12 @@
 """A real server for tests: `z4 dev` has its data in memory, and a clock that can be moved.
 
 With pytest, use the fixture `z4_server`. With other tools, use `with DevServer() as server:`.
-To call a handler without a server, use `make_task`.
+To run a handler or a typed task without a server, use `run_handler`.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import shutil
@@ -13,19 +14,35 @@ import subprocess
 import sysconfig
 import tempfile
 import threading
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from typing import Any, List, Optional
+from typing import Any, Callable, List, Optional, Tuple, Union
 
 from z4 import _check as check
+from z4 import _payloads as payloads
 from z4._attempt import Attempt
+from z4._calling import Function, call, call_async, with_middleware
 from z4._convert import Seconds
 from z4._target import File
+from z4._verdicts import Outcome, add_details, is_async, raised, returned
+from z4.app import redirect_apps
 from z4.client import Client
-from z4.tasks import Task
+from z4.functions import PreparedTask, TaskFunction
+from z4.results import Result
+from z4.tasks import FollowUp, Task
 from z4.v1 import tasks_pb2 as pb
 
-__all__ = ["DevServer", "StartFailed", "follow_ups", "logged", "make_task"]
+__all__ = [
+    "DevServer",
+    "HandlerRun",
+    "StartFailed",
+    "follow_ups",
+    "logged",
+    "make_task",
+    "redirect_apps",
+    "run_handler",
+    "run_handler_async",
+]
 
 START_TIMEOUT = 60.0
 """How many seconds the server may take to start. It needs far less, but test machines can be very busy."""
@@ -33,7 +50,9 @@ START_TIMEOUT = 60.0
 
 def make_task(payload: Any = b"", **fields: Any) -> Task:
     """Returns a first delivery that no server knows: `make_task({"order": 7}, type="bill", is_last_attempt=True)`."""
-    leased = pb.LeasedTask(id="0" * 26, token=1, payload=check.payload("payload", payload), priority=128, deliveries=1)
+    leased = pb.LeasedTask(
+        id="0" * 26, token=1, payload=payloads.encode("payload", payload), priority=128, deliveries=1
+    )
     leased.created_at.GetCurrentTime()
     leased.deliver_at.CopyFrom(leased.created_at)
     attempt = Attempt(lambda _: None)
@@ -54,6 +73,92 @@ def follow_ups(task: Task) -> List[Task]:
         make_task(new.payload, queue=queue, type=new.type, key=new.key, group=new.group, metadata=dict(new.metadata))
         for queue, new in added
     ]
+
+
+@dataclass(frozen=True)
+class HandlerRun:
+    """How one attempt has ended, as a worker would have reported it."""
+
+    #: `done`, `retry` (it has failed, and is tried again), `dead` or `released`.
+    outcome: str
+    #: What the handler has raised, if anything.
+    error: Optional[BaseException]
+    #: The tasks that would be created, so none unless it is done. Compare them with `function.prepare(…)`.
+    follow_ups: List[FollowUp]
+    #: What it has reported last.
+    progress: str
+    log: str
+    _read_result: Callable[[], Any] = field(repr=False)
+
+    @property
+    def result(self) -> Any:
+        """What `wait` would return: a typed task's return value, or else a `Result`. Raises unless it is done."""
+        return self._read_result()
+
+
+def run_handler(handler: Union[PreparedTask, Function], payload: Any = b"", **fields: Any) -> HandlerRun:
+    """Runs one attempt without a server: `run_handler(send_receipt.prepare(order))`, or `run_handler(send, payload)`.
+
+    Arguments and results pass through JSON, and a typed task runs inside its app's middleware. `fields` are those of
+    `make_task`, such as `is_last_attempt=True`. An `async` handler runs in a new event loop.
+    """
+    function, task = _attempt_of(handler, payload, fields)
+    if is_async(function):
+        return asyncio.run(run_handler_async(handler, payload, **fields))
+
+    try:
+        result = call(function, task)
+    except Exception as error:
+        return _judge(handler, task, (raised(task, error), None), error)
+    return _judge(handler, task, returned(task, result), None)
+
+
+async def run_handler_async(handler: Union[PreparedTask, Function], payload: Any = b"", **fields: Any) -> HandlerRun:
+    """Does the same as `run_handler` in the running event loop."""
+    function, task = _attempt_of(handler, payload, fields)
+    if not is_async(function):
+        return await asyncio.to_thread(run_handler, handler, payload, **fields)
+
+    try:
+        result = await asyncio.create_task(call_async(function, task))
+    except Exception as error:
+        return _judge(handler, task, (raised(task, error), None), error)
+    return _judge(handler, task, returned(task, result), None)
+
+
+def _attempt_of(handler: Union[PreparedTask, Function], payload: Any, fields: Any) -> Tuple[Function, Task]:
+    if isinstance(handler, TaskFunction) or (isinstance(handler, PreparedTask) and payload != b""):
+        raise check.refuse("give a typed task its arguments with prepare, as in run_handler(send.prepare(order))")
+    if not isinstance(handler, PreparedTask):
+        return handler, make_task(payload, **fields)
+
+    typed, new = handler._function, handler.to_pb().task
+    function = with_middleware(typed._handler(), typed._app._middleware, is_async=typed.is_async)
+    own = {"queue": typed.queue, "type": new.type, "key": new.key, "group": new.group, "metadata": dict(new.metadata)}
+    return function, make_task(new.payload, **{**own, "is_last_attempt": new.max_attempts == 1, **fields})
+
+
+def _judge(handler: object, task: Task, ended: Outcome, error: Optional[BaseException]) -> HandlerRun:
+    verdict, misuse = ended
+    if misuse:
+        raise misuse
+    add_details(verdict, task, 0)
+
+    is_dead = verdict.nack.dead or task.is_last_attempt
+    outcomes = {"ack": "done", "nack": "dead" if is_dead else "retry", "release": "released"}
+    outcome = outcomes[verdict.WhichOneof("outcome") or ""]
+
+    def read_result() -> Any:
+        if outcome != "done":
+            raise AssertionError(
+                f"there is no result, because the outcome is {outcome}: {verdict.nack.reason}"
+            ) from error
+        if isinstance(handler, PreparedTask):
+            return handler._function._signature.load_result(verdict.ack.result)
+        return Result(task.id, verdict.ack.result)
+
+    added = [FollowUp.from_pb(each) for each in verdict.ack.follow_ups]
+    return HandlerRun(outcome, error, added, task._attempt.progress, logged(task), read_result)
 
 
 class StartFailed(RuntimeError):
