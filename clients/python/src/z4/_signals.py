@@ -29,15 +29,19 @@ _before: Dict[int, Any] = {}
 _stops: List[Callable[[], None]] = []
 #: The signals that were blocked in a thread before it began to fork.
 _masks: Dict[int, Any] = {}
+#: Whether `run` has ever been called, so that this process may have tasks.
+_has_started = False
 
 
 @contextlib.contextmanager
 def calling(stop: Callable[[], None]) -> Iterator[None]:
     """Calls `stop` at the first signal. Only the main thread can do that; in others, the program has to call it."""
+    global _has_started  # noqa: PLW0603
     if not _is_main_thread():
         yield
         return
     _stops.append(stop)
+    _has_started = True
     for number in SIGNALS:
         if number not in _before:
             _before[number] = signal.getsignal(number)
@@ -50,6 +54,14 @@ def calling(stop: Callable[[], None]) -> Iterator[None]:
             _stops.remove(stop)
             if not _stops:
                 _restore()
+
+
+def stop_or_exit() -> None:
+    """Stops the consumers of `run` as the first signal does, from any thread. If none has started yet, it exits."""
+    if not _has_started:
+        os._exit(0)
+    for stop in _stops.copy():
+        stop()
 
 
 def is_from_terminated_child(error: BaseException) -> bool:
