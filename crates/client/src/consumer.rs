@@ -142,9 +142,14 @@ impl ConsumerBuilder {
     /// Sets how many tasks to lease at most, including those that wait for a handler. The default is 256 or twice the
     /// concurrency, whichever is more, and the minimum is the concurrency. Only a consumer with short tasks leases this
     /// many: it takes no more in advance than it begins in 50 ms.
-    pub fn credit(mut self, tasks: u32) -> Self {
+    pub fn hold(mut self, tasks: u32) -> Self {
         self.credit = Some(tasks.clamp(1, CONSUMER_CREDIT_TASKS_MAX));
         self
+    }
+
+    /// The older name of [`ConsumerBuilder::hold`].
+    pub fn credit(self, tasks: u32) -> Self {
+        self.hold(tasks)
     }
 
     /// Sets about how many bytes of payload to hold. The consumer then runs fewer handlers while payloads are large,
@@ -163,9 +168,14 @@ impl ConsumerBuilder {
 
     /// Sets the duration of the leases, 100 ms to 12 h. By default the queue decides. The consumer extends its leases
     /// by itself, so this only matters if it crashes or is cut off: then its tasks are delivered again after this time.
-    pub fn lease(mut self, lease: Duration) -> Self {
+    pub fn lease_duration(mut self, lease: Duration) -> Self {
         self.lease = Some(lease);
         self
+    }
+
+    /// The older name of [`ConsumerBuilder::lease_duration`].
+    pub fn lease(self, lease: Duration) -> Self {
+        self.lease_duration(lease)
     }
 
     /// Sets how long handlers can continue after `drain`. The default is 30 s, and the limit is 24 h. After that
@@ -206,8 +216,14 @@ impl ConsumerBuilder {
     /// Starts the consumer with a handler for each type of task. Tasks of other types wait for another consumer.
     ///
     /// # Errors
-    /// As [`ConsumerBuilder::run`].
+    /// As [`ConsumerBuilder::run`], and `Invalid` if there is no handler at all.
     pub fn run_by_type(mut self, handlers: Handlers) -> Result<Consumer, Error> {
+        // It would declare no types, so it would get all tasks, and fail each of them.
+        if handlers.is_empty() {
+            let message = "there is no handler; add one with `Handlers::on`";
+            return Err(Error::new(ErrorKind::Invalid, reason::FIELD_MISSING, message));
+        }
+
         self.task_types = handlers.declared_types();
         self.run(move |task| handlers.handle(task))
     }
@@ -245,8 +261,19 @@ impl ConsumerBuilder {
     }
 }
 
-/// A running consumer. If you drop it, it finishes its tasks in the background, as long as the runtime lives.
+/// A running consumer. If you drop it, it warns, takes no more tasks, and finishes the running ones in the background,
+/// as long as the runtime lives. The compiler notices the most likely way to do that by mistake:
+///
+/// ```compile_fail
+/// #![deny(unused_must_use)]
+/// # use z4_client::{Client, Error, Task};
+/// fn start(client: &Client) -> Result<(), Error> {
+///     client.consumer("mail").run(|_: Task| async { Ok(()) })?;
+///     Ok(())
+/// }
+/// ```
 #[derive(Debug)]
+#[must_use = "a consumer stops when it is dropped; keep it, and await `wait` or `drain`"]
 pub struct Consumer {
     stop: watch::Sender<bool>,
     connection: watch::Receiver<ConnectionState>,

@@ -3,8 +3,9 @@
 use z4_proto::convert::task_bytes;
 use z4_proto::v1;
 
-use crate::NewTask;
 use crate::trace::Sending;
+use crate::values::STRING_LABEL;
+use crate::{NewTask, Task};
 
 /// How many bytes a label or an id in `after` takes at most in a request, besides the text of the label.
 const ENTRY_BYTES: usize = 32;
@@ -24,6 +25,28 @@ impl FollowUp {
         let queue = queue.into();
         let _span = Sending::begin(&queue, std::slice::from_mut(&mut task));
         Self(v1::FollowUp { queue, task: Some(task.0) })
+    }
+
+    /// Returns the queue in which the task is created.
+    #[must_use]
+    pub fn queue(&self) -> &str {
+        &self.0.queue
+    }
+
+    /// Returns the task as its handler would get it, with its payload, type, labels, key and group. A test can inspect
+    /// it, or pass it to the next handler. The other fields are those of [`Task::for_test`].
+    #[must_use]
+    pub fn to_test_task(&self) -> Task {
+        let mut task = self.0.task.clone().unwrap_or_default();
+        let filled = |text: String| Some(text).filter(|text| !text.is_empty());
+        Task {
+            string_label: task.metadata.remove(STRING_LABEL),
+            metadata: task.metadata,
+            task_type: filled(task.r#type),
+            key: filled(task.key),
+            group: filled(task.group),
+            ..Task::for_test(self.queue(), task.payload)
+        }
     }
 
     /// Estimates its size in a request, in bytes.

@@ -34,6 +34,10 @@
 //! # }
 //! ```
 //!
+//! A payload is bytes. [`NewTask::json`] and [`NewTask::text`] store a value so that the clients of other languages can
+//! read it, and [`Task::json`] and [`Task::text`] read theirs. For results, see [`HandlerSuccess::json`] and
+//! [`WaitResult::json`].
+//!
 //! A secured cluster needs TLS and a login. One [`Url`] has all that a client needs for that: [`Client::from_env`]
 //! reads it from `Z4_URL`. If the client is refused, the error is `Unauthenticated` or `Denied`. It is not retried, and
 //! it ends consumers and streams.
@@ -90,6 +94,7 @@ mod token;
 mod trace;
 mod unique_keys;
 mod url;
+mod values;
 mod wait;
 mod workflows;
 
@@ -119,6 +124,7 @@ pub use task::{
 pub use task_changes::{BulkResult, TaskPatch, TaskSelection, UpdatedTask};
 pub use tls::TLS_FAILED;
 pub use url::Url;
+pub use values::VALUE_INVALID;
 pub use wait::WaitResult;
 pub use workflows::NewBatch;
 

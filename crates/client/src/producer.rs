@@ -179,6 +179,7 @@ impl Producer {
 
     /// Pushes many tasks and waits for all answers. Returns one answer for each task, in the same order. The tasks
     /// are not sent in one request with other pushes.
+    #[must_use = "each of the tasks can fail"]
     pub async fn push_batch(&self, mut batch: Vec<NewTask>) -> Vec<Result<TaskId, Error>> {
         let span = Sending::begin(&self.queue, &mut batch);
         let mut results = Vec::with_capacity(batch.len());

@@ -13,6 +13,7 @@ use crate::channel::Channel;
 use crate::client::incomplete;
 use crate::endpoints::RouteKey;
 use crate::task::{NewTask, RetryPolicy, pb_duration};
+use crate::values::STRING_LABEL;
 use crate::{Client, Error, random};
 
 /// A new schedule, or a change to one. Fields that are not set here stay as they are. The server checks the
@@ -119,13 +120,19 @@ impl SchedulePatch {
     /// Sets the payload of the tasks.
     pub fn payload(self, payload: impl Into<Bytes>) -> Self {
         let payload = payload.into();
-        self.with_task("task.payload", |task| task.payload = payload)
+        self.with_task("task.payload", |task| {
+            task.payload = payload;
+            task.metadata.remove(STRING_LABEL);
+        })
     }
 
     /// Sets the labels of the schedule's tasks. These labels replace all earlier ones.
     pub fn metadata(self, pairs: impl IntoIterator<Item = (String, String)>) -> Self {
-        let pairs = pairs.into_iter().collect();
-        self.with_task("task.metadata", |task| task.metadata = pairs)
+        self.with_task("task.metadata", |task| {
+            // That label belongs to the payload.
+            task.metadata.retain(|name, _| name == STRING_LABEL);
+            task.metadata.extend(pairs);
+        })
     }
 
     /// Sets the priority of the tasks.

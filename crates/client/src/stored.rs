@@ -27,7 +27,7 @@ pub struct StoredTask {
     pub payload: Bytes,
     /// Whether `payload` and `result` were left out, because the caller lacks the verb `read-payloads`.
     pub payload_hidden: bool,
-    /// The labels of the task.
+    /// The labels of the task as they are stored, including `z4-string`.
     pub metadata: BTreeMap<String, String>,
     /// The priority. Tasks with lower numbers go first.
     pub priority: u8,

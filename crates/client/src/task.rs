@@ -11,6 +11,7 @@ use z4_types::limits::{ATTEMPT_LOG_BYTES_MAX, REASON_BYTES_MAX, STACK_TRACE_BYTE
 use z4_types::{LeaseToken, Millis, TaskId, cut_middle, labels};
 
 use crate::stored::{span, time};
+use crate::values::STRING_LABEL;
 use crate::{Attempt, Error, FollowUp, IsolationMode};
 
 /// A task to create. The server checks the values, and its error names the field.
@@ -24,7 +25,8 @@ use crate::{Attempt, Error, FollowUp, IsolationMode};
 pub struct NewTask(pub(crate) v1::NewTask);
 
 impl NewTask {
-    /// Returns a task with this payload that is due now.
+    /// Returns a task that is due now, with these bytes as its payload. See also [`NewTask::json`] and
+    /// [`NewTask::text`].
     #[must_use]
     pub fn new(payload: impl Into<Bytes>) -> Self {
         Self(v1::NewTask { payload: payload.into(), ..Default::default() })
@@ -34,6 +36,7 @@ impl NewTask {
     #[must_use]
     pub fn payload(mut self, payload: impl Into<Bytes>) -> Self {
         self.0.payload = payload.into();
+        self.0.metadata.remove(STRING_LABEL);
         self
     }
 
@@ -246,6 +249,12 @@ impl KeyPolicy {
 }
 
 /// How failed tasks are retried: after `initial * multiplier^(failures - 1)`, but at most `max`, with jitter.
+///
+/// ```
+/// # use std::time::Duration;
+/// let policy = z4_client::RetryPolicy::default().initial_delay(Duration::from_secs(5)).multiplier(1.5);
+/// assert_eq!(policy.multiplier_percent, 150);
+/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
     /// How long to wait after the first failure.
@@ -258,7 +267,39 @@ pub struct RetryPolicy {
     pub jitter_percent: u32,
 }
 
+impl Default for RetryPolicy {
+    /// Returns the server's default: from a second up to an hour, doubling each time, with a jitter of 20%.
+    fn default() -> Self {
+        let (initial, max) = (Duration::from_secs(1), Duration::from_secs(3_600));
+        Self { initial, max, multiplier_percent: 200, jitter_percent: 20 }
+    }
+}
+
 impl RetryPolicy {
+    /// Sets the delay after the first failure.
+    #[must_use]
+    pub fn initial_delay(self, initial: Duration) -> Self {
+        Self { initial, ..self }
+    }
+
+    /// Sets the longest delay.
+    #[must_use]
+    pub fn max_delay(self, max: Duration) -> Self {
+        Self { max, ..self }
+    }
+
+    /// Sets by how much each delay grows: 1 to 100.
+    #[must_use]
+    pub fn multiplier(self, factor: f64) -> Self {
+        Self { multiplier_percent: percent(factor), ..self }
+    }
+
+    /// Sets the random part of a delay: 0 to 1.
+    #[must_use]
+    pub fn jitter(self, fraction: f64) -> Self {
+        Self { jitter_percent: percent(fraction), ..self }
+    }
+
     /// Returns the policy as a message of the API.
     #[must_use]
     pub fn to_pb(self) -> v1::RetryPolicy {
@@ -271,20 +312,22 @@ impl RetryPolicy {
     }
 }
 
+/// Converts a factor to percent. A negative one or NaN becomes a number that the server refuses, and not zero.
+fn percent(factor: f64) -> u32 {
+    if factor >= 0.0 { (factor * 100.0).round() as u32 } else { u32::MAX }
+}
+
 impl TryFrom<v1::RetryPolicy> for RetryPolicy {
     type Error = Error;
 
     /// Converts a retry policy of the API. Unset fields get their defaults.
     fn try_from(policy: v1::RetryPolicy) -> Result<Self, Error> {
-        let span = |span: Option<z4_proto::Duration>, usual, field| match span {
-            Some(span) => convert::duration(span, field).map(|span| Duration::from_millis(span.0)),
-            None => Ok(Duration::from_secs(usual)),
-        };
+        let usual = Self::default();
         Ok(Self {
-            initial: span(policy.initial_delay, 1, "retry.initial_delay")?,
-            max: span(policy.max_delay, 3_600, "retry.max_delay")?,
-            multiplier_percent: policy.multiplier_percent.unwrap_or(200),
-            jitter_percent: policy.jitter_percent.unwrap_or(20),
+            initial: span(policy.initial_delay, "retry.initial_delay")?.unwrap_or(usual.initial),
+            max: span(policy.max_delay, "retry.max_delay")?.unwrap_or(usual.max),
+            multiplier_percent: policy.multiplier_percent.unwrap_or(usual.multiplier_percent),
+            jitter_percent: policy.jitter_percent.unwrap_or(usual.jitter_percent),
         })
     }
 }
@@ -305,7 +348,7 @@ pub struct Task {
     /// The payload: the data for the consumer. It shares its memory with the whole batch, so copy what you keep
     /// for long.
     pub payload: Bytes,
-    /// The labels of the task.
+    /// The labels of the task, without `z4-string`. See [`Task::stored_metadata`].
     pub metadata: BTreeMap<String, String>,
     /// The priority. Tasks with lower numbers go first.
     pub priority: u8,
@@ -338,6 +381,8 @@ pub struct Task {
     pub time_limit: Option<Duration>,
     /// In a handler: says when to stop, and takes reports of progress and lines for the log.
     pub attempt: Attempt,
+    /// The value of the label `z4-string`, which says how the payload holds a string.
+    pub(crate) string_label: Option<String>,
 }
 
 impl Task {
@@ -371,11 +416,13 @@ impl Task {
             has_time_limit: false,
             time_limit: None,
             attempt: Attempt::default(),
+            string_label: None,
         }
     }
 
-    pub(crate) fn from_pb(task: v1::LeasedTask, queue: &Arc<str>) -> Result<Self, Error> {
+    pub(crate) fn from_pb(mut task: v1::LeasedTask, queue: &Arc<str>) -> Result<Self, Error> {
         Ok(Self {
+            string_label: task.metadata.remove(STRING_LABEL),
             interruptions: task.interruptions,
             care: match task.care() {
                 v1::Care::Unspecified => IsolationMode::Ordinary,

@@ -69,7 +69,7 @@ pub(crate) struct DeliveryJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
     group: Option<&'a str>,
-    metadata: &'a BTreeMap<String, String>,
+    metadata: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     r#type: Option<&'a str>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -91,7 +91,7 @@ impl<'a> DeliveryJson<'a> {
             lease_until: format_time(task.lease_until),
             key: task.key.as_deref(),
             group: task.group.as_deref(),
-            metadata: &task.metadata,
+            metadata: task.stored_metadata(),
             r#type: task.task_type.as_deref(),
             is_last_attempt: task.is_last_attempt,
         }

@@ -319,12 +319,12 @@ fn fields(task: &Task) -> Vec<(String, String)> {
         ("CREATED_AT".to_owned(), format_time(task.created_at)),
         ("KEY".to_owned(), task.key.clone().unwrap_or_default()),
         ("GROUP".to_owned(), task.group.clone().unwrap_or_default()),
-        ("METADATA".to_owned(), serde_json::to_string(&task.metadata).unwrap_or_default()),
+        ("METADATA".to_owned(), serde_json::to_string(&task.stored_metadata()).unwrap_or_default()),
     ];
     let label = |(key, value): (&String, &String)| {
         (format!("META_{}", key.replace(|c: char| !c.is_ascii_alphanumeric(), "_")), value.clone())
     };
-    fields.extend(task.metadata.iter().map(label));
+    fields.extend(task.stored_metadata().iter().map(label));
     let named = fields.into_iter().map(|(name, value)| (format!("Z4_TASK_{name}"), value));
     let trace = TRACE.into_iter().zip([task.traceparent(), task.tracestate()]);
     let trace = trace.filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned())));

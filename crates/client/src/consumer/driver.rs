@@ -36,6 +36,9 @@ const GOODBYE_MIN: Duration = Duration::from_millis(100);
 /// How long a busy program may need to notice a signal and drain its consumer. A child process can die of it sooner.
 const SIGNAL_NOTICE_MAX: Duration = Duration::from_secs(1);
 
+const DROPPED: &str =
+    "a consumer was dropped, so it takes no more tasks; keep the `Consumer`, and stop it with `drain`";
+
 pub(super) struct Driver<H> {
     options: ConsumerBuilder,
     handler: Arc<H>,
@@ -107,6 +110,10 @@ where
         let result = loop {
             // The stop also counts if the `Consumer` was dropped.
             let is_stopped = self.stop.has_changed().is_err() || *self.stop.borrow();
+            let was_dropped = is_stopped && !*self.stop.borrow();
+            if was_dropped && self.cut_off_at.is_none() {
+                (self.options.warn)(DROPPED);
+            }
             if let Some(result) = self.step(is_stopped, Instant::now()) {
                 break result;
             }

@@ -81,6 +81,10 @@ impl Handlers {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_type.is_empty() && self.otherwise.is_none()
+    }
+
     /// Returns the types to ask for. There are none if any type will do, or if they are too many to declare.
     pub(super) fn declared_types(&self) -> Vec<String> {
         let is_selective = self.otherwise.is_none() && self.by_type.len() <= CONSUMER_TYPES_MAX;

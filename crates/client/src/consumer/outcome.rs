@@ -105,6 +105,24 @@ impl HandlerError {
         self
     }
 
+    /// Returns whether the task is dead at once. See [`HandlerError::for_good`].
+    #[must_use]
+    pub fn is_for_good(&self) -> bool {
+        self.manner == FailureKind::ForGood
+    }
+
+    /// Returns whether the task is given back, and has not failed. See [`HandlerError::give_back`].
+    #[must_use]
+    pub fn is_given_back(&self) -> bool {
+        self.manner == FailureKind::GivenBack
+    }
+
+    /// Returns the delay that was set with [`HandlerError::retry_in`].
+    #[must_use]
+    pub fn retry_delay(&self) -> Option<Duration> {
+        self.delay
+    }
+
     /// Returns whether the error or one of its sources says that SIGTERM or SIGINT has ended a child process. A
     /// terminal or a service manager sends these to a worker and all its children at once. So if the worker is stopping
     /// too, the task is not at fault.
@@ -117,11 +135,7 @@ impl HandlerError {
 
 impl fmt::Display for HandlerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.manner == FailureKind::GivenBack {
-            "the task is given back"
-        } else {
-            &self.reason
-        })
+        f.write_str(if self.is_given_back() { "the task is given back" } else { &self.reason })
     }
 }
 
@@ -138,7 +152,7 @@ impl<E: std::error::Error> From<E> for HandlerError {
 
 /// What a handler returns for a task that is done: nothing, or a result of at most 64 KiB. The result goes to those
 /// who wait for the task, and is stored if the task is kept. A larger result makes the task dead, with an error that
-/// says so. For follow-ups, return a [`HandlerSuccess`].
+/// says so. For JSON or follow-ups, return a [`HandlerSuccess`].
 pub trait HandlerOutput: Send + 'static {
     /// Returns the result, if there is one.
     fn into_result(self) -> Option<Bytes>;
@@ -178,7 +192,7 @@ impl HandlerSuccess {
         Self::default()
     }
 
-    /// Sets the result.
+    /// Sets the result to these bytes. See also [`HandlerSuccess::json`] and [`HandlerSuccess::text`].
     #[must_use]
     pub fn result(mut self, result: impl Into<Bytes>) -> Self {
         self.result = Some(result.into());
@@ -235,7 +249,7 @@ impl HandlerOutput for Vec<u8> {
 
 impl HandlerOutput for String {
     fn into_result(self) -> Option<Bytes> {
-        Some(self.into())
+        HandlerSuccess::text(self).result
     }
 }
 

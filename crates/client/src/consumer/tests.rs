@@ -154,6 +154,27 @@ async fn every_task_is_settled_and_counted_as_its_handler_returned() {
 }
 
 #[tokio::test]
+async fn a_dropped_consumer_warns() {
+    static WARNINGS: parking_lot::Mutex<Vec<String>> = parking_lot::Mutex::new(Vec::new());
+
+    let mut fake = FakeServer::start().await;
+    let builder = client(&fake).consumer("q").on_warning(|text| WARNINGS.lock().push(text.to_owned()));
+    let (consumer, _calls) = by_hand(builder);
+    let (host, _) = Host::accept(&mut fake).await;
+    drop(consumer);
+
+    host.see_off().await;
+    assert_eq!(WARNINGS.lock().iter().filter(|text| text.contains("was dropped")).count(), 1);
+}
+
+#[tokio::test]
+async fn a_consumer_without_handlers_is_refused() {
+    let fake = FakeServer::start().await;
+    let error = client(&fake).consumer("q").run_by_type(Handlers::new()).expect_err("is refused");
+    assert_eq!(error.kind(), ErrorKind::Invalid);
+}
+
+#[tokio::test]
 async fn the_next_host_hears_all_that_the_last_one_may_have_missed() {
     let mut fake = FakeServer::start().await;
     let (_consumer, mut calls) = by_hand(client(&fake).consumer("q"));

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use z4_proto::{reason, v1};
 use z4_types::ErrorKind;
 
-use super::frame::{Frame, Job, Waiters};
+use super::frame::{Frame, Job, Waiters, answer_one};
 use super::task_size::weight;
 use super::{FRAME_BYTES, ProducerBuilder};
 use crate::backoff::Backoff;
@@ -152,7 +152,7 @@ impl Driver {
                 Job::One { task, waiter, .. } => {
                     self.buffered -= 1;
                     self.buffered_bytes -= weight(&task);
-                    drop(waiter.send(Err(error)));
+                    answer_one(waiter, Err(error));
                 }
                 Job::Many { tasks, waiter, .. } => drop(waiter.send(vec![Err(error); tasks.len()])),
             }

@@ -38,16 +38,22 @@ pub(super) enum Waiters {
 }
 
 impl Waiters {
-    // If the receipt was dropped, nobody needs the answer.
     pub(super) fn answer(self, answers: Vec<PushResult>) {
         match self {
             Self::Each(waiters) => {
                 for (waiter, answer) in waiters.into_iter().zip(answers) {
-                    drop(waiter.send(answer));
+                    answer_one(waiter, answer);
                 }
             }
             Self::Whole(waiter) => drop(waiter.send(answers)),
         }
+    }
+}
+
+/// Answers a single push. If its receipt was dropped, only the log can tell that the task may be missing.
+pub(super) fn answer_one(waiter: oneshot::Sender<PushResult>, answer: PushResult) {
+    if let Err(Err(error)) = waiter.send(answer) {
+        tracing::warn!("a push has failed, and nobody awaits its receipt: {error}");
     }
 }
 

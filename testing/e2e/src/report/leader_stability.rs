@@ -71,7 +71,7 @@ async fn phase(programs: &Path, name: &str, minutes: u64) -> Result<u64> {
         producers.spawn(async move {
             loop {
                 // At full load, some pushes are refused.
-                producer.push_batch(vec![NewTask::new(vec![b'x'; 200]); BATCH]).await;
+                _ = producer.push_batch(vec![NewTask::new(vec![b'x'; 200]); BATCH]).await;
             }
         });
     }
