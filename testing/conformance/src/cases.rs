@@ -11,6 +11,7 @@ mod real_proxies;
 mod security;
 mod shutdown;
 mod soak;
+mod values;
 
 use anyhow::{Result, bail, ensure};
 use futures_util::future::LocalBoxFuture;
@@ -56,6 +57,7 @@ pub(crate) fn all(is_long: bool) -> Vec<CaseDefinition> {
         case!(One, real_proxies::tasks_outlive_a_reload_and_a_restart).behind(ProxyKind::HaproxyHttp),
         case!(One, deploys::no_error_page_ends_a_worker),
         case!(One, connections::large_outcomes_are_repeated_over_a_narrow_link),
+        case!(One, values::awkward_values_cross_between_all_languages),
         case!(One, outages::a_bucket_moves),
         case!(Three, outages::tokens_are_large_after_a_rescue),
         case!(One, failure_attribution::a_poison_task_dies_alone),
@@ -90,6 +92,7 @@ pub(crate) fn all(is_long: bool) -> Vec<CaseDefinition> {
         case!(One, handlers::each_handler_has_its_own_slots_and_patterns),
         case!(One, calls::a_task_is_pushed_explained_and_cancelled),
         case!(One, calls::payloads_arrive_unchanged),
+        case!(One, values::old_payloads_are_read_and_damaged_ones_are_never_acked),
         case!(One, calls::answers_come_in_pieces_and_with_unknown_fields),
         case!(One, calls::a_schedule_that_leaves_its_set_stops),
         case!(One, handlers::failures_are_recorded).finds(Bug::AcksEarly, "should be Dead"),
@@ -133,7 +136,7 @@ impl CaseDefinition {
     pub(crate) async fn judge(&self, test: &mut TestCase<'_>) -> Result<()> {
         test.bug = self.planted.map(|(bug, _)| bug);
         test.proxy_kind = self.proxy_kind;
-        test.create_queue().await?;
+        test.create_queue(&test.queue).await?;
         let result = (self.run)(test).await;
 
         let log = test.log();

@@ -29,6 +29,10 @@ pub(crate) enum Language {
 impl Language {
     /// One runtime for each client.
     pub(crate) const MAIN: [Self; 4] = [Self::Rust, Self::Python, Self::Node, Self::Go];
+
+    pub(crate) fn is_typescript(self) -> bool {
+        matches!(self, Self::Node | Self::Deno | Self::Bun)
+    }
 }
 
 impl fmt::Display for Language {
@@ -42,6 +46,8 @@ pub(crate) struct Tools {
     pub(crate) z4: PathBuf,
     /// The folder with the sources of the clients.
     pub(crate) sources: PathBuf,
+    /// The clients that take part in this run.
+    pub(crate) clients: Vec<Language>,
     pub(crate) soak_duration: Duration,
     own: PathBuf,
     built: TempDir,
@@ -62,6 +68,7 @@ impl Tools {
                 .canonicalize()
                 .with_context(|| format!("cannot find {}; build it, or use --z4", z4.display()))?,
             own,
+            clients: clients.to_vec(),
             soak_duration: Duration::ZERO,
             sources: sources.canonicalize().context("cannot find the clients; use --sources")?,
             built: tempfile::tempdir()?,

@@ -24,6 +24,7 @@ mod real_proxy;
 mod remote_program;
 mod speed;
 mod test_case;
+mod value;
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;

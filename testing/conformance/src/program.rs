@@ -13,15 +13,19 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use z4_client::{
-    Client, ClientBuilder, Consumer, HandlerError, Handlers, KeyPolicy, NewTask, SchedulePatch, ScheduleSet,
-    StopReason, Task, WaitResult,
+    Client, ClientBuilder, Consumer, HandlerError, HandlerSuccess, Handlers, KeyPolicy, NewTask,
+    SchedulePatch, ScheduleSet, StopReason, Task, WaitResult,
 };
 use z4_testkit::say;
 
 use crate::remote_program::{base64, bytes_of, id_of, text_of};
+use crate::value::{Described, Native, ReadAs};
 
 /// The variable with the timeout of a program's calls.
 pub(crate) const TIMEOUT_VARIABLE: &str = "Z4_CONFORMANCE_TIMEOUT_MS";
+
+/// The reason of the error for a value that a language does not have.
+pub(crate) const NO_SUCH_VALUE: &str = "NO_SUCH_VALUE";
 
 static GATE: LazyLock<watch::Sender<bool>> = LazyLock::new(watch::Sender::default);
 
@@ -58,6 +62,8 @@ struct Handler {
     concurrency: usize,
     lease_ms: Option<u64>,
     types: Option<Vec<String>>,
+    #[serde(rename = "as")]
+    read_as: Option<ReadAs>,
 }
 
 pub(crate) fn run(bug: Option<Bug>) -> Result<()> {
@@ -97,6 +103,19 @@ async fn obey(client: &Client, order: &Value, bug: Option<Bug>) -> Result<Value>
             WaitResult::Done(result) => json!({ "result": base64(result) }),
             other => bail!("{other:?}"),
         },
+        "push_value" => {
+            let task = with_options(task_with_value(&order["value"])?, order)?;
+            json!({ "id": client.create(queue, task).await?.to_string() })
+        }
+        "wait_value" => {
+            let waited = client.wait(id?, Some(Duration::from_secs(60))).await?;
+            let value = match (ReadAs::deserialize(&order["as"])?, &waited) {
+                (ReadAs::Bytes, WaitResult::Done(result)) => Described::Bytes(base64(result)),
+                (ReadAs::String, _) => Described::String(waited.text()?),
+                _ => Described::from_json(&waited.json()?),
+            };
+            json!({ "value": value })
+        }
         "cancel" => client.cancel(&[id?]).await?.remove(0).map(|()| json!({}))?,
         "explain" => json!({ "text": client.explain(id?).await?.because }),
         "declare" => {
@@ -119,7 +138,23 @@ async fn obey(client: &Client, order: &Value, bug: Option<Bug>) -> Result<Value>
 }
 
 fn new_task(fields: &Value) -> Result<NewTask> {
-    let mut task = NewTask::new(bytes_of(&fields["payload"])?).task_type(text_of(&fields["type"]));
+    with_options(NewTask::new(bytes_of(&fields["payload"])?).task_type(text_of(&fields["type"])), fields)
+}
+
+fn task_with_value(value: &Value) -> Result<NewTask> {
+    let described = Described::deserialize(value)?;
+    // The standard library has no type for RFC 3339, and a `String` is always valid.
+    if described.contains(|part| matches!(part, Described::Time(_) | Described::InvalidString)) {
+        bail!(NO_SUCH_VALUE);
+    }
+    Ok(match described {
+        Described::String(text) => NewTask::text(text),
+        Described::Bytes(_) => NewTask::new(bytes_of(&value["v"])?),
+        other => NewTask::json(&Native(&other))?,
+    })
+}
+
+fn with_options(mut task: NewTask, fields: &Value) -> Result<NewTask> {
     if let Some(key) = fields["key"].as_str() {
         task = task.key(key, KeyPolicy::default());
     }
@@ -140,23 +175,24 @@ fn new_task(fields: &Value) -> Result<NewTask> {
 fn work(client: &Client, Work { handlers, drain_ms, manner }: Work, bug: Option<Bug>) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut consumers = Vec::new();
-    for Handler { queues, concurrency, lease_ms, types } in handlers {
+    for Handler { queues, concurrency, lease_ms, types, read_as } in handlers {
         let mut builder = client.consumer(&queues[0]).concurrency(concurrency);
         for queue in &queues[1..] {
             builder = builder.and(queue);
         }
         if let Some(lease) = lease_ms {
-            builder = builder.lease(Duration::from_millis(lease));
+            builder = builder.lease_duration(Duration::from_millis(lease));
         }
         let builder = builder.drain_timeout(Duration::from_millis(drain_ms));
         let builder = builder.on_warning(|text| eprintln!("{text}"));
 
         let handler = move |task| handle_with_bug(task, manner, bug);
-        consumers.push(match types {
-            Some(types) => {
+        consumers.push(match (read_as, types) {
+            (Some(read_as), _) => builder.run(move |task| echo_value(task, read_as))?,
+            (None, Some(types)) => {
                 builder.run_by_type(types.iter().fold(Handlers::new(), |all, name| all.on(name, handler)))?
             }
-            None => builder.run(handler)?,
+            (None, None) => builder.run(handler)?,
         });
     }
 
@@ -171,6 +207,21 @@ fn work(client: &Client, Work { handlers, drain_ms, manner }: Work, bug: Option<
         std::process::exit(0);
     });
     Ok(())
+}
+
+async fn echo_value(task: Task, read_as: ReadAs) -> Result<HandlerSuccess, HandlerError> {
+    let (value, success) = match read_as {
+        ReadAs::String => (Described::String(task.text()?), HandlerSuccess::text(task.text()?)),
+        ReadAs::Bytes => {
+            (Described::Bytes(base64(&task.payload)), HandlerSuccess::new().result(task.payload))
+        }
+        ReadAs::Any => {
+            let value: Value = task.json()?;
+            (Described::from_json(&value), HandlerSuccess::json(&value)?)
+        }
+    };
+    say!("{}", json!({ "event": "value", "id": task.id.to_string(), "value": value }));
+    Ok(success)
 }
 
 async fn handle_with_bug(
@@ -239,5 +290,6 @@ async fn handle(task: Task, manner: Manner) -> Result<Option<Bytes>, HandlerErro
 }
 
 fn described(error: &anyhow::Error) -> Value {
-    json!({ "reason": error.downcast_ref().map(z4_client::Error::reason), "message": format!("{error:#}") })
+    let reason = error.downcast_ref().map(z4_client::Error::reason).or(error.downcast_ref::<&str>().copied());
+    json!({ "reason": reason, "message": format!("{error:#}") })
 }

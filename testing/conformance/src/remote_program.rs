@@ -19,6 +19,9 @@ use z4_testkit::{Poller, Process, Signal, TIMEOUT};
 /// How long a case waits for anything. That is longer than the timeout of the programs' calls.
 pub(crate) const WAIT: Poller = Poller::at_most(TIMEOUT).every(Duration::from_millis(50));
 
+/// The same for the answer to an order. A case may give hundreds of them, one after the other.
+const WAIT_FOR_ANSWER: Poller = Poller::at_most(TIMEOUT).every(Duration::from_millis(2));
+
 /// An interpreter needs a whole core to start. Many at once would make the running cases miss their timeouts.
 static STARTING: Semaphore = Semaphore::const_new(2);
 
@@ -31,6 +34,12 @@ pub(crate) struct ProgramOutput {
     answers: VecDeque<Value>,
     /// Set when there will be no more lines: why not.
     pub(crate) end: Option<String>,
+}
+
+impl ProgramOutput {
+    pub(crate) fn event(&self, name: &str, id: Option<TaskId>) -> Option<Value> {
+        self.events.iter().find(|event| event["event"] == name && id_of(&event["id"]).ok() == id).cloned()
+    }
 }
 
 /// A call of the handler.
@@ -68,9 +77,11 @@ impl RemoteProgram {
 
     /// Gives an order, and returns the `ok` or the `error` of its answer.
     pub(crate) async fn answer(&mut self, order: Value) -> Result<Result<Value, Value>> {
-        self.input.write_all(format!("{order}\n").as_bytes()).await.context("the program takes no orders")?;
+        // Node's `readline` ends a line at this character.
+        let line = format!("{order}\n").replace('\u{2028}', "\\u2028");
+        self.input.write_all(line.as_bytes()).await.context("the program takes no orders")?;
         let what = format!("it answers {}", order["order"]);
-        let mut answer = self.until(&what, |printed| printed.answers.pop_front()).await?;
+        let mut answer = self.poll(WAIT_FOR_ANSWER, &what, |printed| printed.answers.pop_front()).await?;
         Ok(if answer["error"].is_null() { Ok(answer["ok"].take()) } else { Err(answer["error"].take()) })
     }
 
@@ -157,20 +168,27 @@ impl RemoteProgram {
         what: &str,
         find: impl Fn(&mut ProgramOutput) -> Option<T>,
     ) -> Result<T> {
+        self.poll(WAIT, what, find).await
+    }
+
+    async fn poll<T>(
+        &self,
+        poller: Poller,
+        what: &str,
+        find: impl Fn(&mut ProgramOutput) -> Option<T>,
+    ) -> Result<T> {
         let look = async || {
             let mut printed = self.printed();
             find(&mut printed).map(Ok).or_else(|| printed.end.clone().map(Err))
         };
-        match WAIT.until(what, look).await? {
+        match poller.until(what, look).await? {
             Ok(found) => Ok(found),
             Err(end) => bail!("waited until {what}, but {end} after {}", json!(self.printed().events.last())),
         }
     }
 
-    async fn event(&self, name: &str, id: Option<TaskId>) -> Result<Value> {
-        let is_wanted = |event: &&Value| event["event"] == name && id_of(&event["id"]).ok() == id;
-        self.until(&format!("it prints `{name}`"), |printed| printed.events.iter().find(is_wanted).cloned())
-            .await
+    pub(crate) async fn event(&self, name: &str, id: Option<TaskId>) -> Result<Value> {
+        self.until(&format!("it prints `{name}`"), |printed| printed.event(name, id)).await
     }
 }
 

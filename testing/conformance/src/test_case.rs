@@ -43,12 +43,12 @@ impl<'a> TestCase<'a> {
         Self { cluster, admin, tools, language, queue, bug: None, proxy_kind, number: cluster.enter() }
     }
 
-    /// Creates the queue. It retries at once, and keeps all finished tasks.
-    pub(crate) async fn create_queue(&self) -> Result<()> {
+    /// Creates a queue. It retries at once, and keeps all finished tasks.
+    pub(crate) async fn create_queue(&self, name: &str) -> Result<()> {
         let pause = Duration::from_millis(10);
         let retry = RetryPolicy { initial: pause, max: pause, multiplier_percent: 100, jitter_percent: 0 };
         let settings = QueuePatch::new().retry(retry).retention(Duration::from_secs(3_600), None);
-        self.admin.create_queue(&self.queue, settings).await?;
+        self.admin.create_queue(name, settings).await?;
         Ok(())
     }
 
@@ -108,6 +108,11 @@ impl<'a> TestCase<'a> {
     /// Makes a fault once for all clients, when all are ready for it.
     pub(crate) async fn fault(&self, make: impl AsyncFnOnce(&mut Servers) -> Result<()>) -> Result<()> {
         self.cluster.fault(self.number, make).await
+    }
+
+    /// Waits until the tests of all other clients have come this far, or have ended.
+    pub(crate) async fn meet_others(&self) -> Result<()> {
+        self.fault(async |_| Ok(())).await
     }
 
     /// Pushes a task with the runner's own client.
