@@ -15,7 +15,7 @@ import asyncio
 import threading
 import time
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Awaitable, Callable, Dict, List, Optional, Set, Tuple
+from typing import TYPE_CHECKING, Any, Awaitable, Callable, Dict, Hashable, List, Optional, Set, Tuple
 
 from z4.errors import CheckFirst, Error, FixRequest, from_failure
 from z4.labels import BATCH
@@ -45,6 +45,8 @@ class _Member:
 
     step: Send
     until: float
+    lane: Hashable
+    """Only pushes with the same value share a request."""
     has_left: bool = False
     answer: Any = None
     """None if the task was not created, and has to be sent alone."""
@@ -109,7 +111,7 @@ def _unanswered(step: Send) -> Error:
 
 @dataclass
 class _Lane:
-    """The pushes to one queue at one host."""
+    """The pushes to one queue at one host, and with asyncio from one event loop."""
 
     turns: int = 1
     """How many requests are under way, counting the batches that are not sent yet."""
@@ -126,15 +128,14 @@ class _Lanes:
     def reset(self) -> None:
         """Forgets all pushes. A forked child does that, because they belong to its parent."""
         self._lock = threading.Lock()
-        self._lanes: Dict[Tuple[str, str], _Lane] = {}
+        self._lanes: Dict[Hashable, _Lane] = {}
 
     def _enter(self, member: _Member) -> Tuple[Optional[_Batch], bool]:
         """Returns the batch of a push, if it has one, and whether this begins a turn. End that with `_leave`."""
-        key = member.step.address, member.step.request.queue
         with self._lock:
-            lane = self._lanes.get(key)
+            lane = self._lanes.get(member.lane)
             if lane is None:
-                self._lanes[key] = _Lane()
+                self._lanes[member.lane] = _Lane()
                 return None, True
             batch = lane.open
             if batch and len(batch.members) < TASKS_MAX:
@@ -146,18 +147,17 @@ class _Lanes:
             batch.released.set()
         return new, True
 
-    def _close(self, step: Send, batch: _Batch) -> None:
+    def _close(self, key: Hashable, batch: _Batch) -> None:
         with self._lock:
-            lane = self._lanes.get((step.address, step.request.queue))
+            lane = self._lanes.get(key)
             if lane and lane.open is batch:
                 lane.open = None
 
-    def _leave(self, step: Send, batch: Optional[_Batch]) -> None:
+    def _leave(self, key: Hashable, batch: Optional[_Batch]) -> None:
         """Ends a turn, and lets the next batch leave."""
         if batch:
-            self._close(step, batch)
+            self._close(key, batch)
             batch.done.set()
-        key = step.address, step.request.queue
         with self._lock:
             lane = self._lanes.get(key) or _Lane()
             lane.turns -= 1
@@ -176,14 +176,14 @@ class Batcher(_Lanes):
 
     def send(self, step: Send, send: Callable[[Send], Any]) -> Any:
         """Makes one attempt, with the function `send`. Returns the answer or the error."""
-        member = _Member(step, time.monotonic() + step.timeout)
+        member = _Member(step, time.monotonic() + step.timeout, (step.address, step.request.queue))
         batch, has_turn = self._enter(member)
         try:
             if batch is None:
                 return send(step)
             if has_turn:
                 batch.released.wait(WAIT_MAX)
-                self._close(step, batch)
+                self._close(member.lane, batch)
                 request = batch.request()
                 if request is None:
                     batch.done.set()
@@ -195,7 +195,7 @@ class Batcher(_Lanes):
         finally:
             member.has_left = True
             if has_turn:
-                self._leave(step, batch)
+                self._leave(member.lane, batch)
         if member.answer is _UNANSWERED:
             return _unanswered(step)
         return send(member.alone()) if member.answer is None else member.answer
@@ -210,17 +210,19 @@ class AsyncBatcher(_Lanes):
 
     async def send(self, step: Send, send: Callable[[Send], Awaitable[Any]]) -> Any:
         """Makes one attempt, with the function `send`. Returns the answer or the error."""
-        member = _Member(step, time.monotonic() + step.timeout)
+        # The events of a batch work in only one loop, and a loop that stands still must not hold up the others.
+        lane = step.address, step.request.queue, asyncio.get_running_loop()
+        member = _Member(step, time.monotonic() + step.timeout, lane)
         batch, has_turn = self._enter(member)
         if batch is None:
             try:
                 return await send(step)
             finally:
-                self._leave(step, None)
+                self._leave(lane, None)
         if has_turn:
-            task = asyncio.ensure_future(self._send_batch(step, batch, send))
+            task = asyncio.ensure_future(self._send_batch(lane, batch, send))
             self._sending.add(task)
-            task.add_done_callback(lambda _: self._ended(task, step, batch))
+            task.add_done_callback(lambda _: self._ended(task, lane, batch))
         try:
             # The batch ends by the earliest deadline of its members.
             await batch.done.wait()
@@ -230,15 +232,15 @@ class AsyncBatcher(_Lanes):
             return _unanswered(step)
         return await send(member.alone()) if member.answer is None else member.answer
 
-    async def _send_batch(self, step: Send, batch: _Batch, send: Callable[[Send], Awaitable[Any]]) -> None:
+    async def _send_batch(self, lane: Hashable, batch: _Batch, send: Callable[[Send], Awaitable[Any]]) -> None:
         timer = asyncio.get_running_loop().call_later(WAIT_MAX, batch.released.set)
         await batch.released.wait()
         timer.cancel()
-        self._close(step, batch)
+        self._close(lane, batch)
         request = batch.request()
         if request:
             batch.answer(await send(request))
 
-    def _ended(self, task: asyncio.Task[None], step: Send, batch: _Batch) -> None:
+    def _ended(self, task: asyncio.Task[None], lane: Hashable, batch: _Batch) -> None:
         self._sending.discard(task)
-        self._leave(step, batch)
+        self._leave(lane, batch)

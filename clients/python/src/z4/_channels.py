@@ -28,7 +28,6 @@ from dataclasses import dataclass, field
 from typing import Any, Callable, Dict, List, Optional, Tuple
 
 import grpc
-import grpc.aio
 
 from z4 import _forking as forking
 from z4._target import Target
@@ -127,16 +126,15 @@ class Channel:
     @property
     def is_of_grpc(self) -> bool:
         """Whether this is a channel of the library, and not of `_http2`."""
-        return isinstance(self.grpc, (grpc.Channel, grpc.aio.Channel))
+        return isinstance(self.grpc, grpc.Channel)
 
 
 class Channels:
-    """The channels to all hosts. `library` is `grpc` or `grpc.aio`. Several threads may use it."""
+    """The channels to all hosts. Several threads may use it."""
 
-    def __init__(self, target: Target, library: Any, ping_after: float, is_known: Callable[[str], bool]) -> None:
+    def __init__(self, target: Target, ping_after: float, is_known: Callable[[str], bool]) -> None:
         self._options = [*OPTIONS, ("grpc.keepalive_time_ms", int(ping_after * 1000))]
         self._target = target
-        self._library = library
         self._is_known = is_known
         #: Whether to use `_http2` even where gRPC would work.
         self.avoids_grpc = False
@@ -260,14 +258,14 @@ class Channels:
         return not self.avoids_grpc and forking.use_grpc()
 
     def _insecure(self, address: str) -> Any:
-        return self._library.insecure_channel(address, self._options) if self._uses_grpc() else _without_grpc(address)
+        return grpc.insecure_channel(address, self._options) if self._uses_grpc() else _without_grpc(address)
 
     def _secure(self, address: str, roots: Roots, files: Files) -> Any:
         if not self._uses_grpc():
             return _without_grpc(address, self._context(roots), roots.name)
         name = [("grpc.ssl_target_name_override", roots.name)] if roots.name else []
         credentials = grpc.ssl_channel_credentials(roots.pem, files.key, files.certificate)
-        return self._library.secure_channel(address, credentials, [*self._options, *name])
+        return grpc.secure_channel(address, credentials, [*self._options, *name])
 
     def _context(self, roots: Roots) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

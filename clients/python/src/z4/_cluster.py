@@ -9,10 +9,10 @@ import asyncio
 import concurrent.futures
 import time
 import weakref
-from typing import Any, Callable, Dict, Optional, Tuple, TypeVar, Union
+from contextlib import suppress
+from typing import Any, Dict, Iterable, Optional, Tuple, TypeVar, Union
 
 import grpc
-import grpc.aio
 
 from z4 import _forking as forking
 from z4 import _http2  # noqa: F401 (a forked child needs it, and must not be the one to import it)
@@ -36,13 +36,13 @@ class Hosts:
 
     _batching: Union[Batcher, AsyncBatcher]
 
-    def __init__(self, target: Target, timeout: float, library: Any, ping_after: float = PING_AFTER) -> None:
+    def __init__(self, target: Target, timeout: float, ping_after: float = PING_AFTER) -> None:
         self.target = target
         self.endpoints = Endpoints(target.addresses)
         self.timeout = timeout
-        self._channels = Channels(target, library, ping_after, self.endpoints.knows)
-        #: The last probe of each address, as a future. Calls at the same time share it.
-        self._probes: Dict[str, Any] = {}
+        self._channels = Channels(target, ping_after, self.endpoints.knows)
+        #: The last probe of each address. Calls at the same time share it.
+        self._probes: Dict[str, concurrent.futures.Future[Optional[Error]]] = {}
         _all.add(self)
 
     @property
@@ -85,11 +85,16 @@ class Hosts:
         except concurrent.futures.TimeoutError:
             raise unreachable(address, "timed out") from None
 
-    def _probe(self, address: str, start: Callable[[Send], Any]) -> Any:
+    def close_channels(self) -> None:
+        """Closes all connections."""
+        for channel in self._channels.take_all():
+            channel.grpc.close()
+
+    def _probe(self, address: str) -> concurrent.futures.Future[Optional[Error]]:
         probe = self._probes.get(address)
         if not probe or probe.done():
             question = Send(address, INFO, admin_pb2.InfoRequest(addresses_only=True), self.timeout)
-            probe = self._probes[address] = start(question)
+            probe = self._probes[address] = in_thread(lambda: self._probed(address, self.send_and_block(question)))
         return probe
 
     def _probed(self, address: str, answer: Any) -> Optional[Error]:
@@ -122,7 +127,7 @@ class Cluster(Hosts):
 
     def __init__(self, target: Target, timeout: float, ping_after: float = PING_AFTER) -> None:
         self._batching = Batcher()
-        super().__init__(target, timeout, grpc, ping_after)
+        super().__init__(target, timeout, ping_after)
 
     def call(self, call: Call[T]) -> T:
         """Makes a call."""
@@ -140,7 +145,7 @@ class Cluster(Hosts):
             if isinstance(step, Pause):
                 time.sleep(step.seconds)
             elif isinstance(step, Probe):
-                answer = self._probe(step.address, self._start_probe)
+                answer = self._probe(step.address)
             elif isinstance(step, Race):
                 concurrent.futures.wait(step.futures, step.seconds, concurrent.futures.FIRST_COMPLETED)
             elif may_share(step):
@@ -149,24 +154,21 @@ class Cluster(Hosts):
                 answer = self.send(step)
 
     send = Hosts.send_and_block
-
-    def _start_probe(self, step: Send) -> Any:
-        return in_thread(lambda: self._probed(step.address, self.send(step)))
-
-    def close(self) -> None:
-        """Closes all connections."""
-        for channel in self._channels.take_all():
-            channel.grpc.close()
+    close = Hosts.close_channels
 
 
 class AsyncCluster(Hosts):
-    """The same for asyncio. All calls must come from one event loop."""
+    """The same for asyncio. Any number of event loops may use it, one after the other or at the same time.
+
+    So nothing that outlives a call may belong to a loop. That rules out `grpc.aio`, whose channels do, and whose poller
+    logs errors as soon as there are two loops. We start calls on ordinary channels, and gRPC's thread wakes the loop.
+    """
 
     _batching: AsyncBatcher
 
     def __init__(self, target: Target, timeout: float) -> None:
         self._batching = AsyncBatcher()
-        super().__init__(target, timeout, grpc.aio)
+        super().__init__(target, timeout)
 
     async def call(self, call: Call[T]) -> T:
         """Makes a call."""
@@ -184,9 +186,9 @@ class AsyncCluster(Hosts):
             if isinstance(step, Pause):
                 await asyncio.sleep(step.seconds)
             elif isinstance(step, Probe):
-                answer = self._probe(step.address, self._start_probe)
+                answer = self._probe(step.address)
             elif isinstance(step, Race):
-                await asyncio.wait(step.futures, timeout=step.seconds, return_when=asyncio.FIRST_COMPLETED)
+                await _first_done(step.futures, step.seconds)
             elif may_share(step):
                 answer = await self._batching.send(step, self.send)
             else:
@@ -200,21 +202,21 @@ class AsyncCluster(Hosts):
         began = time.monotonic()
         try:
             method = _unary(await self.await_channel(step.address, step.timeout), step.method)
-            call = method(step.request, timeout=_left(step, began), metadata=self.metadata)
-            answer = await call
+            call = method.future(step.request, timeout=_left(step, began), metadata=self.metadata)
+            try:
+                await _first_done([call])
+            except BaseException:
+                call.cancel()
+                raise
+
+            answer = call.result()
             if self.endpoints.is_unsure:
-                self.endpoints.met(await call.initial_metadata())
+                self.endpoints.met(call.initial_metadata())
             return answer
         except grpc.RpcError as error:
             return self.failure(step.address, error, began)
         except Error as error:
             return error
-
-    def _start_probe(self, step: Send) -> Any:
-        async def probe() -> Optional[Error]:
-            return self._probed(step.address, await self.send(step))
-
-        return asyncio.ensure_future(probe())
 
     async def await_channel(self, address: str, timeout: float) -> Channel:
         """Returns the channel to a host. With TLS, this can wait, and raise `TryAgain` or `Untrusted`."""
@@ -228,14 +230,31 @@ class AsyncCluster(Hosts):
             raise unreachable(address, "timed out") from None
 
     async def close(self) -> None:
-        """Closes all connections."""
-        for probe in self._probes.values():
-            probe.cancel()
-        for channel in self._channels.take_all():
-            if channel.is_of_grpc:
-                await channel.grpc.close()
-            else:
-                channel.grpc.close()
+        """Closes all connections. A later call opens them again."""
+        self.close_channels()
+
+
+async def _first_done(futures: Iterable[Any], seconds: Optional[float] = None) -> None:
+    """Waits until one of some futures of gRPC or of threads is done, but at most for `seconds`."""
+    loop, is_done = asyncio.get_running_loop(), asyncio.Event()
+    # A probe outlives this call and keeps its callbacks. Emptying this list keeps them from holding on to the loop.
+    waiters = [(loop, is_done)]
+
+    def wake(_: object) -> None:
+        for waiting_loop, event in waiters.copy():
+            # The loop may have been closed in the meantime.
+            with suppress(RuntimeError):
+                waiting_loop.call_soon_threadsafe(event.set)
+
+    for future in futures:
+        future.add_done_callback(wake)
+    timer = None if seconds is None else loop.call_later(seconds, is_done.set)
+    try:
+        await is_done.wait()
+    finally:
+        waiters.clear()
+        if timer:
+            timer.cancel()
 
 
 def _left(step: Send, began: float) -> float:
