@@ -154,6 +154,14 @@ def flaky(self: Any) -> int:
     return self.request.retries
 
 
+@shared_task(name="log_in", bind=True)
+def log_in(self: Any, password: str) -> str:
+    """Retries twice, and returns the arguments as Celery would log them."""
+    if self.request.retries < 2:
+        raise self.retry(exc=PermissionError(password), countdown=0)
+    return self.request.argsrepr
+
+
 @shared_task(name="reject", bind=True)
 def reject(self: Any, requeue: bool) -> str:
     if not self.request.delivery_info["redelivered"]:

@@ -16,6 +16,7 @@ import socket
 import time
 from collections import defaultdict
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, Callable, Dict, List, Optional, Set
 
 from amqp.protocol import queue_declare_ok_t
@@ -36,6 +37,7 @@ from z4.celery._broadcasts import Broadcasts
 from z4.celery._inbox import Inbox
 from z4.celery._intake import Intake
 from z4.celery._queues import Queues
+from z4.celery._secrets import preserve_reprs
 from z4.celery._store import connect, namespace, split_token
 from z4.errors import CheckFirst, Denied, Error, FixRequest, TryAgain
 from z4.outbox._rows import django_transaction, insert, new_id
@@ -123,6 +125,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         messages.address(message, exchange, routing_key)
         queues = [] if self._is_broadcast(exchange) else self._destinations(exchange, routing_key)
         if queues:
+            preserve_reprs(self._app, message["headers"])
             task = messages.new_task(message, self._is_zero_first)
             if self.connection.transaction() and not _is_of_running_task(message):
                 push = self._insert
@@ -133,6 +136,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         else:
             what = f"no queue is bound to exchange {exchange!r} with routing key {routing_key!r}; add it to task_queues"
             raise ValueError(what)
+
+    @cached_property
+    def _app(self) -> Any:
+        """The connection's application. Finding it for each task would take too long."""
+        return self.connection.app
 
     def _insert(self, queue: str, task: pb.NewTask) -> None:
         task.ClearField("request_id")
