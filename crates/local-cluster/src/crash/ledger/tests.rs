@@ -143,7 +143,7 @@ fn p2_a_delivery_before_its_time_is_early() {
 
 #[test]
 fn tasks_due_while_the_server_was_down_have_no_lateness() {
-    assert_eq!(play("push 7; at 90; kill; at 110; back; deliver 7 1").report().lateness_ms, []);
+    assert_eq!(play("push 7; at 90; kill; at 110; back; deliver 7 1").report().lateness_ms, [0; 0]);
 }
 
 #[test]
