@@ -46,6 +46,10 @@ pub(crate) enum Test {
     Backup,
     /// Make the archive, the .deb, the wheels, the chart and the site, and try them. With --long: fully compressed.
     Packages,
+    /// Set an example address in a copy of the repository, and `go get` the client from there.
+    Address,
+    /// Set an example address in a copy of the repository, and run the offline checks of each publishing tool.
+    Publishing,
     /// Parse the deployment files and the documentation's examples.
     Shipped,
     /// Run every command of etcdctl.
@@ -66,6 +70,8 @@ pub(crate) enum Test {
     Webhooks,
     /// Test the backend for Django's tasks.
     Django,
+    /// Use the Python client in FastAPI under uvicorn and its test client, and in Flask under gunicorn.
+    WebApps,
     /// Test the clients for TypeScript and Go, and run their guides from their packages.
     Clients,
     /// Use old Go clients: CoreDNS 1.8.4 and Debian's etcdctl.
@@ -164,9 +170,11 @@ impl Test {
         match self {
             Conformance | Python | Logins | Disasters | Rescue | Report | Damage | Containment | Backup
             | Shipped | Etcdctl | Gateway | Secured | Upgrade | Outbox | Sqs | Webhooks | Django
-            | Coredns | Crash | Costs | Releases | Sql => Some(Suite::Quick),
+            | Coredns | Crash | Costs | Releases | Sql | Address => Some(Suite::Quick),
             Copies | Progress | Browser | Monitoring | Mistakes | Lives | Standby | Stalls | Salvage
-            | Packages | Neighbours | Clients | Fleet | Resources => Some(Suite::Extended),
+            | Packages | Neighbours | Clients | Fleet | Resources | WebApps | Publishing => {
+                Some(Suite::Extended)
+            }
             Mixed | RealUpgrade | Json | Million | Accounts | Kubernetes | Migration | Patroni
             | SqlClients | SqlCorpus | EtcdClients | SqsClients | CeleryFaults | CeleryVersions
             | CelerySuite | Airflow | Batch | Walk | Starts | Shop => Some(Suite::Slow),

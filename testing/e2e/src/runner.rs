@@ -131,6 +131,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Python => scripts::run(scripts::PYTHON, programs, more),
         Test::Clients => scripts::run(scripts::CLIENTS, programs, more),
         Test::Django => scripts::run(scripts::DJANGO, programs, more),
+        Test::WebApps => scripts::run(scripts::WEB_APPS, programs, more),
         Test::CeleryVersions => scripts::run(scripts::CELERY_VERSIONS, programs, more),
         Test::CelerySuite => scripts::run(scripts::CELERY_SUITE, programs, more),
         Test::Airflow => scripts::run(scripts::AIRFLOW, programs, more),
@@ -144,6 +145,8 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Packages => {
             scripts::run(&format!("export FAST_COMPRESSION=1; {}", scripts::PACKAGES), programs, more)
         }
+        Test::Address => scripts::run(scripts::ADDRESS, programs, more),
+        Test::Publishing => scripts::run(scripts::PUBLISHING, programs, more),
         Test::Sql => scripts::run(scripts::SQL, programs, more),
         Test::SqlClients => scripts::run(scripts::SQL_CLIENTS, programs, more),
         Test::SqlCorpus => scripts::run(scripts::SQL_CORPUS, programs, more),

@@ -15,6 +15,7 @@ pub(crate) const CONFORMANCE: &str = r#"runner=("$PROGRAMS/z4-conformance")
     [ -x "$runner" ] || runner=(cargo run --bin z4-conformance --)
     with nginx with nginx-stream with haproxy "${runner[@]}" --z4 "$Z4_BINARY" "$@""#;
 pub(crate) const DJANGO: &str = r#""$DJANGO_PYTHON" -m pytest --quiet clients/python/django_tests "$@""#;
+pub(crate) const WEB_APPS: &str = r#"with web-apps pytest --quiet testing/e2e/web-apps "$@""#;
 pub(crate) const OUTBOX: &str = r#"with pgbouncer pytest --quiet testing/e2e/outbox/test_quick.py "$@""#;
 pub(crate) const OUTBOX_LONG: &str =
     r#"with pgbouncer with promtool pytest --quiet -s testing/e2e/outbox "$@""#;
@@ -45,6 +46,9 @@ pub(crate) const SHIPPED: &str =
     r#"with systemd with release with parsers python testing/e2e/shipped.py "$PROGRAMS""#;
 pub(crate) const PACKAGES: &str =
     r#"deploy/package.sh "$PROGRAMS" "$SCRATCH" sbom archive deb wheel chart site workflows"#;
+pub(crate) const ADDRESS: &str = r#"pytest --quiet testing/e2e/publishing/test_address.py "$@""#;
+pub(crate) const PUBLISHING: &str =
+    r#"with release with twine pytest --quiet testing/e2e/publishing/test_packages.py "$@""#;
 pub(crate) const SQL: &str = r#"python testing/e2e/sql-clients/check.py "$PROGRAMS" prompt pymysql"#;
 pub(crate) const SQL_CLIENTS: &str = r#"testing/e2e/sql-clients/run.sh clients "$@""#;
 pub(crate) const SQL_CORPUS: &str = "testing/e2e/sql-clients/run.sh corpus";
