@@ -153,6 +153,9 @@ export class Client extends BaseClient implements AsyncDisposable {
 export class Queue<T = unknown, R = unknown> extends ProducerQueue<T, R> {
   readonly #workers: Workers;
   readonly #type?: string;
+  #hasTypedWorker = false;
+  /** The first type other than `#type` that was pushed through this object. */
+  #otherType?: string;
 
   /** @internal */
   constructor(owner: Owner, workers: Workers, name: string, options?: QueueOptions<T>) {
@@ -173,7 +176,24 @@ export class Queue<T = unknown, R = unknown> extends ProducerQueue<T, R> {
     }
 
     const byType = new Map([this.#type, ""].map((type) => [type, handler as Handler]));
-    return this.#workers.start(this.name, dispatchByType(byType), this.codec, options, [...byType.keys()]);
+    const worker = this.#workers.start(this.name, dispatchByType(byType), this.codec, options, [...byType.keys()]);
+    if (this.#otherType && !this.#hasTypedWorker) this.#warnAboutOtherType();
+    this.#hasTypedWorker = true;
+    return worker;
+  }
+
+  /** @internal */
+  protected override noteType(type: string): void {
+    if (type === this.#type || this.#otherType) return;
+    this.#otherType = type;
+    if (this.#hasTypedWorker) this.#warnAboutOtherType();
+  }
+
+  #warnAboutOtherType(): void {
+    this.#workers.warn(
+      `queue ${this.name} pushes tasks of the type "${this.#otherType}", but its worker takes only the default type ` +
+        `"${this.#type}", so they wait for another worker. To run them here, use mixedQueue or client.consume`,
+    );
   }
 
   /** A task with a type may not have a `T`. But many programs use types only for statistics, so we can't refuse it. */

@@ -11,7 +11,7 @@ import type { StringFormat } from "./labels.ts";
 export interface Codec<T> {
   /** Returns the payload for some data. */
   encode(data: T): Uint8Array;
-  /** Returns the data in a payload. */
+  /** Returns the data in a payload. If it returns a promise, a worker awaits that. */
   decode(payload: Uint8Array): T;
 }
 
@@ -20,8 +20,11 @@ const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 // A function takes only so many arguments.
 const CHUNK_BYTES = 8192;
 const QUOTE = 0x22;
-// Text that begins like this is JSON, or damaged JSON.
-const OPENS_JSON = /^[ \t\r\n]*[{["]/;
+// No UTF-8 has this byte, so no client can take a result that begins with it for text or JSON.
+const NOT_TEXT = 0xff;
+const NOT_STORED = "the handler succeeded, but its result was not stored: ";
+// Text that begins like this is JSON, or damaged JSON. A byte order mark counts as damage.
+const OPENS_JSON = /^\ufeff?[ \t\r\n]*[{["]/;
 const JSON_SCALAR = /^[ \t\r\n]*(true|false|null|-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?)[ \t\r\n]*$/;
 
 /** Payloads as they are. */
@@ -45,13 +48,14 @@ export const text: Codec<string> = {
 
 /**
  * Payloads as JSON. Unlike the default codec, it refuses plain text. An empty payload is `undefined`.
- * @param parse Checks what a worker has read, for example the `parse` of a schema.
+ * @param parse Checks what a worker has read, for example the `parse` of a schema. If it is async, workers await it,
+ * but `queue.dataOf` refuses it.
  */
-export function json<T>(parse: (value: unknown) => T = (value) => value as T): Codec<T> {
+export function json<T>(parse: (value: unknown) => T | PromiseLike<T> = (value) => value as T): Codec<T> {
   if (typeof parse !== "function") throw invalid("json takes a function, as in json(schema.parse)", "codec");
   return {
     encode: encodeJson,
-    decode: (payload) => parse(payload.length ? readJson(decoder.decode(payload)) : undefined),
+    decode: (payload) => parse(payload.length ? readJson(decoder.decode(payload)) : undefined) as T,
   };
 }
 
@@ -96,7 +100,7 @@ export function decodePayload<T>(codec: Codec<T>, payload: Uint8Array, format?: 
   if (format !== "text" || codec.decode !== anyValue.decode) return codec.decode(payload);
 
   const content = decoder.decode(payload);
-  if (typeof parseIfValid(content) === "object" && OPENS_JSON.test(content)) {
+  if (typeof parseIfValid(content.replace(/^\ufeff/, "")) === "object" && OPENS_JSON.test(content)) {
     throw new TypeError(
       "the payload was pushed as a string, but contains JSON; " +
         "give the queue `codec: json()` to parse it, or `codec: text` to get the string",
@@ -110,6 +114,20 @@ export function decodeUnquoted(data: Uint8Array): string {
   const content = decoder.decode(data);
   const parsed = parseIfValid(content);
   return typeof parsed === "string" ? parsed : content;
+}
+
+/** Returns the notice that is stored in place of a result that JSON cannot express. */
+export function encodeNotStored(why: string): Uint8Array {
+  return Uint8Array.of(NOT_TEXT, ...encoder.encode(NOT_STORED + why));
+}
+
+/** Returns the sentence in such a notice, or `undefined` for a real result. */
+export function decodeNotStored(result?: Uint8Array): string | undefined {
+  if (result?.[0] !== NOT_TEXT) return undefined;
+
+  // Binary results can begin with the same byte, as every JPEG does.
+  const sentence = new TextDecoder().decode(result.subarray(1));
+  return sentence.startsWith(NOT_STORED) ? sentence : undefined;
 }
 
 function parseIfValid(content: string): unknown {

@@ -21,6 +21,8 @@ export function writeJson(value: unknown, name: string): string {
 
 /** Parses JSON. An integer outside of the safe range of `number` becomes a `bigint`. */
 export function readJson(json: string): unknown {
+  // The parser's own error would quote an invisible character.
+  if (json.startsWith("\ufeff")) throw new SyntaxError("JSON cannot begin with a byte order mark; write plain UTF-8");
   const value = JSON.parse(json);
   if (hasOnlySafeNumbers(value)) return value;
 
@@ -109,6 +111,8 @@ class CarefulWriter {
 
   /** Returns what stands for an object in JSON: the result of its `toJSON`, or the primitive that it wraps. */
   #unwrap(value: unknown, key: string | number): unknown {
+    // Many programs give `BigInt.prototype` a `toJSON`, and their readers expect its strings.
+    if (typeof value === "bigint") return this.#unwrap(Object(value), key);
     if (typeof value !== "object" || !value) return value;
 
     // Both have a `toJSON` that hides the mistake.
@@ -133,10 +137,12 @@ class CarefulWriter {
   }
 
   #writeObject(value: object): string {
-    if ("then" in value && typeof value.then === "function") this.#refuse("is a promise", "await it first");
+    if (isThenable(value)) this.#refuse("is a promise", "await it first");
+    if (Reflect.get(JSON, "isRawJSON")?.(value)) return JSON.stringify(value);
+
     const fields = Object.entries(value);
     const kind = kindOf(value);
-    const hidesContent = OPAQUE_KINDS.has(kind) || !fields.length && (kind !== "Object" || inheritsGetters(value));
+    const hidesContent = OPAQUE_KINDS.has(kind) || !fields.length && (kind !== "Object" || mayHideData(value));
     if (hidesContent) {
       this.#refuse(`is an instance of ${value.constructor?.name || kind}`, "convert it to an array or a plain object");
     }
@@ -169,8 +175,18 @@ export function kindOf(value: unknown): string {
   return Object.prototype.toString.call(value).slice("[object ".length, -1);
 }
 
-/** Returns whether an object's class has getters, which is the only visible sign of private fields. */
-function inheritsGetters(value: object): boolean {
-  const members = Object.getOwnPropertyDescriptors(Object.getPrototypeOf(value) ?? {});
-  return Object.entries(members).some(([name, member]) => member.get && name !== "__proto__");
+/** Returns whether `await` would wait for a value. */
+export function isThenable(value: unknown): value is PromiseLike<unknown> {
+  return typeof (value as PromiseLike<unknown> | undefined)?.then === "function";
+}
+
+/** Returns whether an object inherits members or private fields. A class without either is just empty. */
+function mayHideData(value: object): boolean {
+  const prototype = Object.getPrototypeOf(value);
+  const isPlainObject = !prototype || !Object.getPrototypeOf(prototype);
+  if (isPlainObject) return false;
+
+  // Private fields show only in a class's source. If a compiler has replaced them, the methods that use them remain.
+  const hasMembers = Reflect.ownKeys(prototype).some((name) => name !== "constructor");
+  return hasMembers || String(prototype.constructor).includes("#") || mayHideData(prototype);
 }

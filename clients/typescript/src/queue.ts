@@ -5,6 +5,7 @@ import { anyValue, bytes, checkCodec, type Codec, decodePayload, stringFormatOf,
 import { toMillis } from "./duration.ts";
 import { Denied, FixRequest, SomeFailed, TryAgain, type Z4Error } from "./errors.ts";
 import { brief, checkOptions, fromItem, invalid, type ItemError, ours, refuseUnknown } from "./failures.ts";
+import { isThenable } from "./json.ts";
 import { BATCH_LABEL } from "./labels.ts";
 import { type Caller, CREATE_TASK } from "./net/caller.ts";
 import { toFields, withStringLabel, withTrace } from "./options.ts";
@@ -55,6 +56,9 @@ export class ProducerQueue<T = unknown, R = unknown> {
     this.codec = checkCodec(codec);
     this.#owner = owner;
     this.#defaults = toFields(defaults);
+    if (this.#defaults.requestId) {
+      throw invalid("requestId cannot be a default, because different tasks would count as one", "requestId");
+    }
   }
 
   /** Creates a task and returns its id. Then the task is on the disks of a majority of the hosts. */
@@ -123,7 +127,12 @@ export class ProducerQueue<T = unknown, R = unknown> {
   /** Returns the data of a task from `client.get` or `client.tasks`, as a handler would get it. */
   dataOf(task: StoredTask): T {
     if (task.payloadHidden) throw new Denied("reading a payload needs the right read-payloads", "PERMISSION_DENIED");
-    return decodePayload(this.codec, task.payload, task.stringFormat);
+    const data = decodePayload(this.codec, task.payload, task.stringFormat);
+    if (!isThenable(data)) return data;
+
+    // Nobody will await it, and its rejection would end the process.
+    data.then(undefined, () => {});
+    throw invalid("the codec has returned a promise, which dataOf cannot await; use a synchronous codec", "codec");
   }
 
   /** Waits as `client.wait` does, and reads the result as JSON. */
@@ -148,6 +157,9 @@ export class ProducerQueue<T = unknown, R = unknown> {
     return { queue: this.name, name, schedule: toSchedule(cron, options, (ofTask) => this.#task(data, ofTask)) };
   }
 
+  /** @internal Is called for each new task that has a type. */
+  protected noteType(_type: string): void {}
+
   #task(data: T, options: TaskOptions, trace?: Record<string, string>): Record<string, unknown> {
     let payload;
     try {
@@ -163,6 +175,7 @@ export class ProducerQueue<T = unknown, R = unknown> {
 
     const { batch, ...fields } = { ...this.#defaults, ...toFields(options) };
     fields.payload = toBase64(payload);
+    if (fields.type) this.noteType(fields.type as string);
 
     const stringFormat = stringFormatOf(this.codec, data, payload);
     if (stringFormat) fields.metadata = withStringLabel(fields.metadata as TaskOptions["metadata"], stringFormat);

@@ -1,6 +1,6 @@
 // What z4 says about a task that exists. Its JSON leaves out all that is empty, and we fill that in.
 
-import { decodeUnquoted, fromBase64, json } from "./codec.ts";
+import { decodeNotStored, decodeUnquoted, fromBase64, json } from "./codec.ts";
 import { millisOf } from "./duration.ts";
 import { Denied, NotFound } from "./errors.ts";
 import { BATCH_LABEL, batchCountsOf, deadLetterOf, splitLabels } from "./labels.ts";
@@ -104,7 +104,8 @@ export interface Explanation {
 
 /**
  * What a handler has returned. Reading it throws `NotFound` if the task was done before the wait and was not kept, and
- * `Denied` if the user may not read payloads.
+ * `Denied` if the user may not read payloads. `text` and `json` also throw `NotFound` if the worker has not stored the
+ * result, because JSON cannot express it.
  */
 export interface Result {
   /** Returns it as it is. */
@@ -178,15 +179,22 @@ export function readResult(id: string, reply: Waited): Result {
     return fromBase64(reply.result);
   }
 
+  function storedValue() {
+    const result = bytes();
+    const notice = decodeNotStored(result);
+    if (notice) throw new NotFound(`task ${id}: ${notice}`, "RESULT_NOT_STORED");
+    return result;
+  }
+
   function parse<R>(): R {
     try {
-      return json<R>().decode(bytes());
+      return json<R>().decode(storedValue());
     } catch (cause) {
       if (!(cause instanceof SyntaxError)) throw cause;
       throw new SyntaxError(`the result of task ${id} is not JSON; use client.wait, and text() or bytes()`, { cause });
     }
   }
-  return { bytes, text: () => decodeUnquoted(bytes()), json: parse };
+  return { bytes, text: () => decodeUnquoted(storedValue()), json: parse };
 }
 
 /** Turns the name of an enum's value, such as `TASK_STATE_DUE`, into ours. */

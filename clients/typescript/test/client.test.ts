@@ -88,7 +88,7 @@ withServer("a wait ends with its timeout or its signal", async (client) => {
 });
 
 withServer("whatever a handler returns, it runs once", async (client) => {
-  const results = [{ messageId: 1 }, { tags: new Set() }, "a".repeat(9 << 20), () => {}];
+  const results = [{ messageId: 1 }, new Set(), "a".repeat(9 << 20), () => {}];
   const queue = client.queue<number>("results");
   let runs = 0;
   queue.consume(() => results[runs++]);

@@ -46,9 +46,9 @@ for (const [name, middleware] of Object.entries(CARELESS)) {
   });
 }
 
-test("calling next twice runs the handler once", async () => {
+test("calling next while the handler runs doesn't start it again", async () => {
   let runs = 0;
-  assert.equal(await attempt(() => nextTurn(++runs), (_, next) => (next(), next().then(next))), 1);
+  assert.equal(await attempt(() => nextTurn(++runs), (_, next) => (next(), next())), 1);
   assert.equal(runs, 1);
 });
 
@@ -60,6 +60,35 @@ test("middleware can try again after a failure, which leaves no follow-ups", asy
   };
   assert.equal(await attempt(handler, (_, next) => next().catch(next)), 2);
   assert.equal((await client.queueStats("tried-again")).waiting, 1);
+});
+
+test("middleware can try again after a success, as when a commit has failed", async () => {
+  const committed = client.queue("committed");
+  let runs = 0;
+  const handler: z4.Handler = (task) => (task.followUp(committed.prepare(++runs)), runs);
+  const middleware: z4.Middleware = async (task, next) => {
+    task.followUp(committed.prepare("before"));
+    await next();
+    task.followUp(committed.prepare("between"));
+    await next();
+    await next();
+  };
+  assert.equal(await attempt(handler, middleware), 3);
+
+  const followUps = [];
+  for await (const task of client.tasks("committed")) followUps.push(committed.dataOf(task));
+  assert.deepEqual(followUps.sort(), [3, "before", "between"]);
+});
+
+test("`condition && next()` doesn't skip the handler silently", async () => {
+  for (const condition of [false, 0, "", NaN, 0n]) {
+    await assert.rejects(attempt(succeedLater, (_, next) => Promise.resolve(condition && next())), /without calling/);
+  }
+  assert.equal(await attempt(failLater, () => Promise.resolve(null)), null);
+});
+
+test("null or false means no middleware", async () => {
+  for (const none of [null, false]) assert.equal(await attempt(succeedLater, none as never), "result");
 });
 
 test("middleware that calls next too late, or never, fails the attempt", async () => {
@@ -106,6 +135,42 @@ test("a queue with a type leaves other types to their own workers", async () => 
 
   refunds.consume(() => "refunded");
   assert.equal(await refunds.wait(refund), "refunded");
+});
+
+test("a queue warns once if it pushes a type that its own worker leaves waiting", async () => {
+  const warningsAbout = (name: string) => warnings.filter((text) => text.includes(name) && /"sms".*mixedQ/.test(text));
+  const [early, late] = ["consumes-early", "consumes-late"].map((name) => {
+    return client.queue(name, { defaults: { type: "mail" } });
+  });
+
+  early!.consume(() => {});
+  for (const type of [undefined, "", "mail", "sms", "sms"]) await early!.push(0, { type });
+  assert.equal(warningsAbout("consumes-early").length, 1);
+
+  await late!.pushMany([{ data: 0, type: "sms" }]);
+  assert.equal(warningsAbout("consumes-late").length, 0);
+  late!.consume(() => {});
+  assert.equal(warningsAbout("consumes-late").length, 1);
+});
+
+test("a request id in the defaults is refused, because it would merge different tasks", () => {
+  assert.throws(() => client.queue("merged", { defaults: { requestId: "r" } as never }), /requestId/);
+});
+
+test("a result that JSON would change is not stored, but its task is done", async () => {
+  const settled = await Promise.allSettled([failLater()]);
+  const results = [new Response("a"), { avg: NaN }, settled, { etag: Uint8Array.of(1) }, { tags: new Set() }, "\ud800"];
+  const queue = client.queue<number>("lossy", { defaults: { keep: "1h" } });
+  queue.consume(({ data }) => results[data]);
+
+  for (const at of results.keys()) {
+    const result = await client.wait(await queue.push(at));
+    assert.equal(result.bytes()[0], 0xff);
+    const sentence = new TextDecoder().decode(result.bytes().subarray(1));
+    assert.match(sentence, /result was not stored: result.* which JSON cannot express/);
+    for (const read of [result.text, result.json]) assert.throws(read, (error) => String(error).includes(sentence));
+  }
+  assert.equal(warnings.filter((warning) => /lossy.*not stored/.test(warning)).length, 1);
 });
 
 test("a queue without a type warns once when it gets a task that has one", async () => {

@@ -47,7 +47,19 @@ test("other outcomes have their error, and no follow-ups", async () => {
   }
 });
 
-test("the codec, the middleware and the signal apply, and a result is checked", async () => {
+test("a result that cannot be stored has the same outcome as in a worker", async () => {
+  const run = await runHandler((task) => (task.followUp(receipts.prepare("")), { tags: new Set() }), 0);
+  assert.deepEqual([run.outcome, run.result, run.followUps.length], ["done", undefined, 1]);
+  assert.match(String(run.error), /not stored: result\.tags/);
+
+  const cycle: unknown[] = [NaN];
+  cycle.push(cycle);
+  for (const result of [new Map(), () => {}, cycle, [NaN, "a".repeat(64 << 10)]]) {
+    assert.equal((await runHandler(() => result, 0)).outcome, "dead");
+  }
+});
+
+test("the codec, the middleware and the signal apply", async () => {
   const codec = z4.json(() => assert.fail("invalid"));
   assert.match(String((await runHandler(() => {}, 0, { codec: codec as z4.Codec<unknown> })).error), /invalid/);
   assert.equal((await runHandler(() => 1, 0, { middleware: () => Promise.resolve(2) })).result, 2);
@@ -55,8 +67,5 @@ test("the codec, the middleware and the signal apply, and a result is checked", 
   const signal = AbortSignal.abort(new z4.Stopped("cancelled"));
   assert.equal((await runHandler((task) => task.signal.throwIfAborted(), 0, { signal })).outcome, "released");
 
-  const { outcome, error } = await runHandler(() => ({ tags: new Set() }), 0);
-  assert.equal(outcome, "dead");
-  assert.match(String(error), /result\.tags/);
   await assert.rejects(runHandler(() => {}, 0, { lastAttempt: true } as never), z4.FixRequest);
 });

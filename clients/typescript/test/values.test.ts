@@ -42,6 +42,29 @@ test("the default codec reads the strings of other languages", async () => {
   await assert.rejects(receive('{"to":1}', "text"), /codec: json\(\)/);
 });
 
+test("JSON behind a byte order mark is refused", async () => {
+  for (const payload of ['\ufeff{"to":1}', "\ufeff\n[1]", '\ufeff"ann"']) {
+    for (const codec of [undefined, z4.json()]) await assert.rejects(receive(payload, "", codec), /byte order mark/);
+  }
+  await assert.rejects(receive('\ufeff{"to":1}', "text"), /contains JSON/);
+  assert.equal(await receive("\ufeffann"), "\ufeffann");
+
+  const stored = await client.get(await client.queue("marked", { codec: z4.text }).push("\ufeff[oops"));
+  assert.equal(client.queue("marked").dataOf(stored), "\ufeff[oops");
+});
+
+test("a worker awaits an async validator", async () => {
+  assert.deepEqual(await receive("1", "", z4.json((value) => Promise.resolve([value]))), [1]);
+  const codec = z4.json<unknown>(() => Promise.reject(new Error("invalid")));
+  await assert.rejects(receive("1", "", codec), { lastError: "Error: invalid" });
+});
+
+test("dataOf refuses an async validator", async () => {
+  const queue = client.queue("async", { codec: z4.json<unknown>(() => Promise.reject(new Error("invalid"))) });
+  const stored = await client.get(await queue.push(1));
+  assert.throws(() => queue.dataOf(stored), /promise/);
+});
+
 test("json() always parses, and text always gives a string", async () => {
   assert.deepEqual(await receive('{"to":1}', "text", z4.json()), { to: 1 });
   await assert.rejects(receive("ann", undefined, z4.json()), z4.TaskFailed);
@@ -75,6 +98,33 @@ test("what 0.2.0 stored without loss has the same bytes", () => {
   const keyed = { toJSON: (key: string) => key };
   const data = [new Mail(), new Date(0), new URL("http://a"), [undefined], shared, shared, { keyed }, Object("s"), -0];
   assert.deepEqual(z4.json().encode(data), utf8(JSON.stringify(data)));
+});
+
+test("an instance is refused if its class may hide all of its data", () => {
+  class Money {
+    #cents = 1;
+    cents() {
+      return this.#cents;
+    }
+  }
+  class Token {
+    #secret = 1;
+    static read = (token: Token) => token.#secret;
+  }
+  for (const hidden of [new Money(), new class extends Money {}(), new Token(), Object.create({ a: 1 })]) {
+    assert.throws(() => z4.json().encode({ hidden }), /data\.hidden is an instance/);
+  }
+  assert.deepEqual(z4.json().encode([new class Ping {}(), Object.create(null)]), utf8("[{},{}]"));
+});
+
+test("a program's own BigInt.prototype.toJSON is used", (context) => {
+  context.after(() => Reflect.deleteProperty(BigInt.prototype, "toJSON"));
+  for (const convert of [String, Reflect.get(JSON, "rawJSON")]) {
+    Reflect.set(BigInt.prototype, "toJSON", function (this: bigint) {
+      return convert(this);
+    });
+    for (const data of [5n, { id: 2n ** 60n }]) assert.deepEqual(z4.json().encode(data), utf8(JSON.stringify(data)));
+  }
 });
 
 test("what JSON cannot express is refused with its path", async () => {
@@ -142,4 +192,10 @@ test("a result that is read as text has no quotes", async () => {
   for (const at of results.keys()) texts.push((await client.wait(await queue.push(at))).text());
   assert.deepEqual(texts, ["ann", "ann", '"ann"', '"a" or "b"', "7"]);
   await assert.rejects(queue.pushAndWait(1), /text\(\)/);
+});
+
+test("binary that begins with 0xFF is not taken for a result that was not stored", async () => {
+  const queue = client.queue("jpeg");
+  queue.consume(() => Uint8Array.of(0xff, 0xd8));
+  await assert.rejects(queue.pushAndWait(0), TypeError);
 });

@@ -7,16 +7,19 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { setMaxListeners } from "node:events";
 import { setImmediate } from "node:timers";
+import { decodeNotStored } from "../codec.ts";
 import { sleep, startTimer, type Timer } from "../net/time.ts";
 import { execute, type Processor } from "./execute.ts";
 import type { Claims, Offer, ToThread } from "./messages.ts";
 import type { Settings, Worker } from "./options.ts";
 import { isFromTerminatedChild } from "./outcome.ts";
 import { Attempt, Stopped, type StopReason } from "./task.ts";
-import { type HandlerSpec, type Outcome, STOP, type Verdict } from "./wire.ts";
+import { type Delivery, type HandlerSpec, type Outcome, STOP, type Verdict } from "./wire.ts";
 
 // How long a busy program may need to notice a signal and close its workers.
 const SIGNAL_NOTICE_MS = 1000;
+// A pattern such as `mail/*` can match any number of queues, and we must not remember them all.
+const WARNED_MAX = 1000;
 
 const REASONS: Record<number, StopReason> = {
   [STOP.cancelled]: "cancelled",
@@ -53,6 +56,8 @@ export class Consumer implements Worker {
   /** How many slots are reserved for runs that are about to begin. */
   #beginning = 0;
   readonly #running = new Map<number, Attempt>();
+  /** The queues and task types that have had a warning about a result. */
+  readonly #warned = new Set<string>();
 
   #drainTimer?: Timer;
   /** Set when the stream's thread has finished with this consumer. */
@@ -146,6 +151,18 @@ export class Consumer implements Worker {
     if (verdict.verdict === "nack" && !attempt.stopReason) {
       this.#port.warn(`task ${task.id} of queue ${task.queue} failed: ${verdict.stackTrace || verdict.reason}`);
     }
+    if (verdict.verdict === "ack") this.#warnIfNotStored(task, verdict.result);
+  }
+
+  #warnIfNotStored({ id, queue, type }: Delivery, result?: Uint8Array): void {
+    const notice = decodeNotStored(result);
+    if (!notice) return;
+
+    const key = `${queue} ${type}`;
+    if (this.#warned.has(key)) return;
+    if (this.#warned.size >= WARNED_MAX) this.#warned.clear();
+    this.#warned.add(key);
+    this.#port.warn(`task ${id} of queue ${queue}: ${notice}. If nobody needs the result, return nothing`);
   }
 
   /** Returns whether the consumer is stopping. A child process can die of a signal before we have noticed ours. */

@@ -5,7 +5,7 @@
 
 import { type Codec, decodePayload } from "../codec.ts";
 import { invalid } from "../failures.ts";
-import { kindOf } from "../json.ts";
+import { isThenable, kindOf } from "../json.ts";
 import { returned, threw } from "./outcome.ts";
 import type { Attempt, Handler, Middleware, Task } from "./task.ts";
 import type { Delivery, Verdict } from "./wire.ts";
@@ -32,7 +32,8 @@ export async function execute(
   stopping: AbortSignal,
 ): Promise<Execution> {
   try {
-    const task = attempt.task(delivery, decodePayload(codec, delivery.payload, delivery.stringFormat), stopping);
+    const decoded = decodePayload(codec, delivery.payload, delivery.stringFormat);
+    const task = attempt.task(delivery, isThenable(decoded) ? await decoded : decoded, stopping);
     const value = throwIfError(await (middleware ? runMiddleware(middleware, handler, task, attempt) : handler(task)));
 
     const verdict = returned(value);
@@ -51,9 +52,13 @@ async function runMiddleware(middleware: Middleware, handler: Handler, task: Tas
   let call: Promise<unknown> | undefined;
   let state = "not called" as "not called" | "running" | "succeeded" | "failed";
   let isTooLate = false;
+  // The positions of the follow-ups that the last call has added. The others are the middleware's own.
+  let followUpsStart = 0;
+  let followUpsEnd = 0;
 
   async function callHandler(): Promise<unknown> {
-    const followUpsBefore = attempt.followUps.length;
+    attempt.dropFollowUps(followUpsStart, followUpsEnd);
+    followUpsStart = attempt.followUps.length;
     state = "running";
     try {
       const result = throwIfError(await handler(task));
@@ -61,8 +66,9 @@ async function runMiddleware(middleware: Middleware, handler: Handler, task: Tas
       return result;
     } catch (error) {
       state = "failed";
-      attempt.keepFollowUps(followUpsBefore);
       throw error;
+    } finally {
+      followUpsEnd = attempt.followUps.length;
     }
   }
 
@@ -71,8 +77,8 @@ async function runMiddleware(middleware: Middleware, handler: Handler, task: Tas
       return markHandled(Promise.reject(invalid("next() was called, but the middleware has already returned")));
     }
 
-    // Middleware may try again after a failure. Any other second call would only do the work twice.
-    if (!call || state === "failed") call = markHandled(callHandler());
+    // Even a success may have to be repeated, as when the middleware's transaction has failed to commit.
+    if (!call || state !== "running") call = markHandled(callHandler());
     return call;
   }
 
@@ -84,7 +90,8 @@ async function runMiddleware(middleware: Middleware, handler: Handler, task: Tas
   }
 
   if (!call) {
-    const isSkippedOnPurpose = value !== undefined && typeof value !== "function";
+    // `condition && next()` gives a falsy value, and `return next` a function.
+    const isSkippedOnPurpose = value === null || Boolean(value) && typeof value !== "function";
     if (isSkippedOnPurpose) return value;
     throw invalid("the middleware returned without calling next(); to skip the handler, return a result such as null");
   }

@@ -90,7 +90,7 @@ export function checkHandler(handler: unknown): void {
 
 /** @internal Refuses middleware that would fail every task. */
 export function checkMiddleware(middleware: unknown): void {
-  if (middleware === undefined || typeof middleware === "function") return;
+  if (!middleware || typeof middleware === "function") return;
   throw invalid("middleware must be one function; nest several: (task, next) => a(task, () => b(task, next))");
 }
 

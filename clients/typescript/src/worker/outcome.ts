@@ -4,10 +4,10 @@
 
 import { inspect } from "node:util";
 import { registerClasses } from "../classes.ts";
-import { bytes, text } from "../codec.ts";
+import { bytes, encodeNotStored, text } from "../codec.ts";
 import { type Duration, toMillis } from "../duration.ts";
 import { checkOptions, invalid, refuseUnknown } from "../failures.ts";
-import { writeJson } from "../json.ts";
+import { isThenable, kindOf, writeJson } from "../json.ts";
 import { Stopped } from "./task.ts";
 import { cutMiddle, TEXT_LENGTH, TRACE_LENGTH } from "./texts.ts";
 import type { Verdict } from "./wire.ts";
@@ -20,6 +20,8 @@ const DELAY_MAX_MS = 3650 * 86_400_000;
 const CAUSES_MAX = 8;
 // The signals that stop a worker, and the exit codes with which a shell reports them.
 const TERMINATIONS = ["SIGTERM", "SIGINT", 143, 130];
+// A handler that returns one of these has meant it as its result, or has not run at all.
+const UNSTORABLE_KIND = /^(Map|Set|ArrayBuffer|Symbol|\w*Function|\w*Generator)$/;
 
 /** The options of {@link Retry}. */
 export interface RetryOptions {
@@ -81,10 +83,8 @@ registerClasses({ Retry, Reject, Release });
 export function returned(value: unknown): Verdict {
   if (value === undefined) return { verdict: "ack" };
   try {
-    const result = ArrayBuffer.isView(value)
-      ? bytes.encode(value as Uint8Array)
-      : text.encode(writeJson(value, "result"));
-    if (result.length > RESULT_BYTES_MAX) throw `it has ${result.length} bytes, and the limit is ${RESULT_BYTES_MAX}`;
+    const result = ArrayBuffer.isView(value) ? bytes.encode(value as Uint8Array) : encodeResult(value);
+    checkResultSize(result);
 
     // A view would take all of its buffer to the other thread.
     return { verdict: "ack", result: result.slice() };
@@ -94,6 +94,28 @@ export function returned(value: unknown): Verdict {
       "Return nothing, or up to 64 KiB of JSON or bytes. Do not redrive this task unless it may run twice";
     return { verdict: "nack", reason, dead: true };
   }
+}
+
+/**
+ * Returns a result's JSON, or a notice if JSON would lose a part of it. Short arrow functions often return such values
+ * by accident, as `(task) => fetch(url)` does. Version 0.2.0 acknowledged their tasks, so we must too.
+ */
+function encodeResult(value: unknown): Uint8Array {
+  try {
+    return text.encode(writeJson(value, "result"));
+  } catch (error) {
+    // After `items.map(async …)`, the work is still running.
+    const hasUnawaitedWork = Array.isArray(value) && value.some(isThenable);
+    if (hasUnawaitedWork || UNSTORABLE_KIND.test(kindOf(value))) throw error;
+
+    // A cycle or an oversized result makes the task dead, whatever else is wrong with it.
+    checkResultSize(text.encode(JSON.stringify(value) ?? ""));
+    return encodeNotStored(describe(error).replace(/^TypeError: /, ""));
+  }
+}
+
+function checkResultSize({ length }: Uint8Array): void {
+  if (length > RESULT_BYTES_MAX) throw `it has ${length} bytes, and the limit is ${RESULT_BYTES_MAX}`;
 }
 
 /** @internal */

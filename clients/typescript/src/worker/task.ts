@@ -25,8 +25,8 @@ export type Handler<T = unknown, R = unknown> = (task: Task<T>) => R | Promise<R
 
 /**
  * Runs around a handler, which `next` calls. The task is not done before the handler has succeeded, and keeps the
- * handler's result unless you return another value. You can throw another error, or call `next` again after a failure,
- * but catching an error doesn't make the task succeed. To skip the handler, return a result without calling `next`.
+ * handler's result unless you return another value. You can throw another error, or call `next` again, but catching
+ * an error doesn't make the task succeed. To skip the handler, return `null` or a truthy result without calling `next`.
  */
 export type Middleware = (task: Task, next: () => Promise<unknown>) => Promise<unknown>;
 
@@ -132,9 +132,9 @@ export class Attempt {
     (this.#controller ??= new AbortController()).abort(new Stopped(reason));
   }
 
-  /** Drops all but the first `count` follow-ups. */
-  keepFollowUps(count: number): void {
-    for (const { encoded } of this.followUps.splice(count)) this.#followUpBytes -= encoded.length;
+  /** Drops the follow-ups from the position `start` up to, but not including, `end`. */
+  dropFollowUps(start: number, end: number): void {
+    for (const { encoded } of this.followUps.splice(start, end - start)) this.#followUpBytes -= encoded.length;
   }
 
   /** Reports the latest progress now. */

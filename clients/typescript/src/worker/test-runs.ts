@@ -1,6 +1,7 @@
 // Runs handlers in unit tests. It makes up a delivery, and passes it through the same code as a worker does.
 
-import { anyValue, bytes, checkCodec, type Codec, decodePayload, fromBase64, json, stringFormatOf } from "../codec.ts";
+import { anyValue, bytes, checkCodec, type Codec, fromBase64, json } from "../codec.ts";
+import { decodeNotStored, decodePayload, stringFormatOf } from "../codec.ts";
 import { checkOptions, refuseUnknown } from "../failures.ts";
 import { BATCH_LABEL, splitLabels } from "../labels.ts";
 import type { PreparedTask } from "../steps.ts";
@@ -22,7 +23,7 @@ export interface HandlerRun<R> {
   readonly outcome: "done" | "retry" | "dead" | "released";
   /** If the task is done: its result, as a producer would read it. */
   readonly result?: R;
-  /** What the handler has thrown, or why its payload or its result was refused. */
+  /** What the handler has thrown, or why its payload was refused or its result was not stored. */
   readonly error?: unknown;
   /** The tasks that z4 would create. There are none unless the task is done. */
   readonly followUps: FollowUp[];
@@ -77,9 +78,12 @@ export async function runHandler<T, R>(
   const run = { result: undefined, error, followUps: [], progress, log: attempt.logged };
   switch (verdict.verdict) {
     case "ack": {
+      const followUps = attempt.followUps.map(({ prepared }) => readFollowUp(prepared));
+      const notice = decodeNotStored(verdict.result);
+      if (notice) return { ...run, outcome: "done", error: new Error(notice), followUps };
+
       const stored = verdict.result ?? new Uint8Array();
       const result = (ArrayBuffer.isView(value) ? new Uint8Array(stored) : json().decode(stored)) as R;
-      const followUps = attempt.followUps.map(({ prepared }) => readFollowUp(prepared));
       return { ...run, outcome: "done", result, followUps };
     }
     case "nack": {
