@@ -21,7 +21,7 @@
 //! [`MemoryPermit`]. When it is used up, we stop reading. TCP then slows the sender, its queue fills up, and `send`
 //! returns false there.
 //!
-//! **Questions.** Besides messages there are questions with answers: [`request()`] for a single one, and
+//! **Questions.** Besides messages there are questions with answers: [`ask`] for a single one, and
 //! [`Transport::call`] for many over a connection that stays open.
 //!
 //! # Invariants

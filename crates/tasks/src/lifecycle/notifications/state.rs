@@ -17,7 +17,7 @@ pub enum TaskNotification {
     Revoked(LeaseOwner, LeaseToken, RevocationReason),
     /// This queue was paused.
     Paused(QueueName),
-    /// A task has ended or is dead. Reported only after [`TaskMachine::watch`].
+    /// A task has ended or is dead. Reported only after [`TaskMachine::watch`](crate::TaskMachine::watch).
     Ended(TaskId, TaskEnd),
 }
 
