@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 import enum
+import functools
 import itertools
 import json
 import math
@@ -92,6 +93,7 @@ SAMPLES: List[Tuple[Any, Any]] = [
     (date, NOON.date()),
     (time, NOON.timetz()),
     (timedelta, timedelta(days=3, microseconds=1)),
+    (timedelta, timedelta(microseconds=-1)),
     (UUID, UUID(int=1)),
     (Decimal, Decimal("1.10")),
     (PurePosixPath, PurePosixPath("/a/b")),
@@ -325,7 +327,7 @@ def test_schedules_follow_the_code(program: Path) -> None:
         next_deploy = z4.App("shop/eu")
         next_deploy.task(clean_up.__wrapped__)
         with next_deploy.start():
-            assert list(server.client.schedules()) == []
+            assert list(server.client.schedules("shop/eu")) == []
 
 
 def test_run_handler_shows_the_outcome_without_a_server() -> None:
@@ -368,3 +370,105 @@ def test_type_checkers_find_exactly_the_wrong_calls(checker: List[str]) -> None:
     report = subprocess.run(command, capture_output=True, text=True, check=False, cwd=sample.parents[1]).stdout
     found = {int(line.split(":")[1]) for line in report.splitlines() if "typed_sample.py:" in line and "error" in line}
     assert found == wrong, report
+
+
+class Cat(pydantic.BaseModel):
+    name: str
+
+
+class Dog(Cat):
+    pass
+
+
+class Pet(pydantic.BaseModel):
+    animal: Union[Cat, Dog]
+    owner: Optional[str] = None
+    cache: str = pydantic.Field("", exclude=True)
+
+
+@dataclass
+class Price:
+    cents: int
+
+    def __post_init__(self) -> None:
+        self.cents *= 100
+
+
+@dataclass
+class Salted:
+    salt: dataclasses.InitVar[str]
+
+
+class Corner(enum.Enum):
+    ORIGIN = (0, 0)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [Pet(animal=Dog(name="a")), Pet(animal=Cat(name="a"), cache="b"), Price(5), Salted("a"), Corner.ORIGIN],
+    ids=repr,
+)
+def test_an_object_that_cannot_be_restored_is_refused_at_the_push(value: Any) -> None:
+    with pytest.raises(z4.FixRequest, match="would not arrive"):
+        identity(type(value)).prepare(value)
+
+
+def test_values_from_go_are_not_misread() -> None:
+    five_seconds = b'{"value":5000000000}'
+    assert run_handler(identity(timedelta)._handler(), five_seconds).outcome == "retry"
+
+    results = [b"ann", b"123", b'"ann"', b"", b"null"]
+    read = identity(Optional[str])._signature.load_result
+    assert [read(result) for result in results] == ["ann", "123", "ann", None, None]
+
+
+def test_a_models_missing_fields_stay_unset() -> None:
+    for pet in (Pet(animal=Cat(name="a")), Pet(animal=Cat(name="a"), owner=None)):
+        assert ("owner" in round_trip(Pet, pet).model_fields_set) == ("owner" in pet.model_fields_set)
+
+
+def test_decorated_functions_run_as_when_they_are_called() -> None:
+    app = z4.App("shop")
+
+    def with_database(function: Any) -> Any:
+        return functools.wraps(function)(lambda *args, **kwargs: function(*args, **{"db": "real", **kwargs}))
+
+    @app.task
+    @with_database
+    async def load(first: int = 1, /, db: str = "none") -> str:
+        return f"{first} {db}"
+
+    alias = app.task(type="old_name")(load)
+    assert [run_handler(each.prepare()).result for each in (load, alias)] == ["1 real"] * 2
+
+
+def test_keys_of_different_functions_do_not_collide(app: z4.App) -> None:
+    @app.task(key_policy="debounce", delay=3600)
+    def index() -> None: ...
+
+    @app.task(key_policy="debounce", delay=3600)
+    def notify() -> None: ...
+
+    for function in (index, notify, index):
+        function.options(key="7").push()
+    for function in (index, notify):
+        function.options(key_policy=None, request_id="request-1").push()
+    assert sorted(task.key for task in app.client.tasks(app.name)) == ["", "", "index:7", "notify:7"]
+
+
+def test_a_worker_leaves_the_schedules_of_other_queues_alone(app: z4.App, server: Server) -> None:
+    billing = z4.App(app.name, server.address)
+    billing.task(queue=f"{app.name}/bills", type="bill", cron="@yearly", key="once", delay=5)(lambda: None)
+    app.task(type="mail")(lambda: None)
+
+    for worker in (billing, app):
+        with worker.start():
+            assert [schedule.name for schedule in app.client.schedules(f"{app.name}/bills")] == ["bill"]
+
+
+def test_run_handler_does_not_push_to_a_real_cluster(app: z4.App) -> None:
+    @app.task
+    def again() -> None:
+        again.push()
+
+    assert "z4_server" in str(run_handler(again.prepare()).error)

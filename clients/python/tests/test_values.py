@@ -94,6 +94,11 @@ def test_the_label_is_hidden_and_removes_typescripts_quotes(client: Client, serv
     assert seen == {quoted: ("ann", {}), literal: ('"ann"', {})}
 
 
+def test_a_value_that_json_stores_as_a_string_can_be_read_as_one() -> None:
+    assert NewTask(ID).to_pb().metadata == {"z4-string": "json"}
+    assert make_task(ID).text == make_task(ID).json() == str(ID)
+
+
 def test_an_empty_payload_is_none() -> None:
     assert make_task(b"").json() is None
 

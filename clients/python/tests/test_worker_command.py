@@ -56,6 +56,10 @@ def queue(request: pytest.FixtureRequest) -> str:
     return str(request.node.name).replace("[", "-").rstrip("]")
 
 
+def log_of(folder: Path) -> str:
+    return (folder / "log").read_text()
+
+
 def held_by(client: Client, queue: str) -> List[int]:
     return [int(task.progress) for task in client.tasks(queue, "leased") if task.progress]
 
@@ -83,7 +87,7 @@ def test_a_process_that_crashes_is_replaced(start: Start, client: Client, queue:
     until(lambda: held_by(client, queue), "the task")
 
     os.kill(held_by(client, queue)[0], signal.SIGKILL)
-    until(lambda: (tmp_path / "log").read_text().count(f"starting {queue}") == 2, "another process")
+    until(lambda: log_of(tmp_path).count(f"starting {queue}") == 2, "another process")
     assert client.push_and_wait(queue, {}, type="version", timeout=WITHIN).json() == 1
 
 
@@ -95,7 +99,7 @@ def test_reload_survives_broken_code(start: Start, client: Client, queue: str, t
     assert version() == 1
 
     (tmp_path / "shop.py").write_text("def broken(")
-    until(lambda: "SyntaxError" in (tmp_path / "log").read_text(), "the traceback")
+    until(lambda: "SyntaxError" in log_of(tmp_path), "the traceback")
     (tmp_path / "shop.py").write_text(MODULE.replace("return 1", "return 2"))
     assert version() == 2
 
@@ -117,9 +121,34 @@ def test_it_runs_the_consumers_of_a_client(start: Start, client: Client, queue: 
         (["json"], "json has no z4.App"),
         (["shop:os"], "shop:os is not a z4.App"),
         (["shop", "-q", "other"], "has tasks in"),
+        (["green", "-p", "2"], "patches the standard library"),
     ],
-    ids=["module", "app", "name", "queue"],
+    ids=["module", "app", "name", "queue", "gevent"],
 )
 def test_a_worker_that_cannot_work_ends(start: Start, tmp_path: Path, arguments: List[str], message: str) -> None:
+    (tmp_path / "green.py").write_text("from gevent import monkey\nmonkey.patch_all()\nfrom shop import app")
     assert start(*arguments).wait(WITHIN) == 78
-    assert message in (tmp_path / "log").read_text()
+    assert message in log_of(tmp_path)
+
+
+def test_a_replacement_that_fails_to_start_is_retried(start: Start, client: Client, queue: str, tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(MODULE + "if os.path.exists('down'):\n    raise ConnectionError")
+    client.push(queue, {}, type="hold")
+    supervisor = start("shop", "-p", "2")
+    until(lambda: held_by(client, queue) and log_of(tmp_path).count("starting test") == 2, "both processes")
+
+    (tmp_path / "down").touch()
+    os.kill(held_by(client, queue)[0], signal.SIGKILL)
+    until(lambda: supervisor.poll() or log_of(tmp_path).count("\nConnectionError") >= 2, "a second try")
+    assert supervisor.poll() is None
+
+
+def test_a_thread_that_hangs_does_not_outlive_it(start: Start, client: Client, queue: str, tmp_path: Path) -> None:
+    hang = "import asyncio, time\n@app.task\nasync def hang():\n    z4.current_task().progress('1')\n"
+    (tmp_path / "shop.py").write_text(MODULE + hang + "    await asyncio.to_thread(time.sleep, 3600)")
+    client.push(queue, {}, type="hang")
+    worker = start("shop", "--drain-timeout", "0")
+    until(lambda: held_by(client, queue), "the task")
+
+    worker.terminate()
+    assert worker.wait(WITHIN) == 0

@@ -17,10 +17,10 @@ import types
 import typing
 from collections import abc
 from datetime import date, datetime, time, timedelta
-from decimal import Decimal
+from decimal import Context, Decimal
 from enum import Enum
 from pathlib import PurePath
-from typing import Any, Callable, Collection, Dict, Mapping, NamedTuple, Sequence, Tuple
+from typing import Any, Callable, Collection, Dict, List, Mapping, NamedTuple, Sequence, Tuple
 from uuid import UUID
 
 from z4 import _check as check
@@ -70,11 +70,11 @@ class Converters:
 
     def _of_class(self, kind: Any, path: str) -> Converter:
         if issubclass(kind, Enum):
-            return _scalar(kind, (str, int, float), lambda member: member.value, kind)
+            return _verified(_scalar(kind, (str, int, float), lambda member: member.value, kind))
         if issubclass(kind, PurePath):
             return _scalar(kind, str, str, kind)
         if payloads.is_model_class(kind):
-            return _model(kind)
+            return _verified(_model(kind))
 
         # The converter is remembered before its fields are filled in, because they may refer to it.
         fields: Dict[str, Converter] = {}
@@ -150,6 +150,17 @@ def _iso(text: str) -> str:
     return re.sub(r"\.(\d+)", lambda found: f".{found[1][:6]:0<6}", re.sub(r"Z\Z", "+00:00", text))
 
 
+def _write_duration(span: timedelta) -> str:
+    """Uses protobuf's form, such as `1.5s`. A plain number would be seconds to us, and nanoseconds to Go."""
+    return f"{Decimal(span // timedelta(microseconds=1)).scaleb(-6, Context()).normalize(Context()):f}s"
+
+
+def _read_duration(text: str) -> timedelta:
+    if not re.fullmatch(r"-?[0-9]+(\.[0-9]+)?s", text):
+        raise ValueError("it is not a number of seconds")
+    return timedelta(microseconds=int(Decimal(text[:-1]).scaleb(6, Context())))
+
+
 _SCALARS: Dict[Any, Converter] = {
     **{kind: _scalar(kind, kind, _same, _same) for kind in (bool, int, str, type(None))},
     None: _scalar(type(None), type(None), _same, _same),
@@ -160,7 +171,7 @@ _SCALARS: Dict[Any, Converter] = {
     datetime: _scalar(datetime, str, datetime.isoformat, lambda text: datetime.fromisoformat(_iso(text))),
     date: _scalar(date, str, date.isoformat, date.fromisoformat),
     time: _scalar(time, str, time.isoformat, lambda text: time.fromisoformat(_iso(text))),
-    timedelta: _scalar(timedelta, (float, int), timedelta.total_seconds, lambda seconds: timedelta(seconds=seconds)),
+    timedelta: _scalar(timedelta, str, _write_duration, _read_duration),
     UUID: _scalar(UUID, str, str, UUID),
     Decimal: _scalar(Decimal, (str, int), str, Decimal),
 }
@@ -288,9 +299,17 @@ def _model(kind: Any) -> Converter:
     def dump(value: Any, path: str) -> Any:
         _expect_exactly(value, kind, path)
         try:
-            return payloads.simplify(value)
+            data = payloads.simplify(value)
         except ValueError as error:
             raise check.wrong_part(path, value, str(error)) from None
+
+        # A model for a partial update tells a missing field from None.
+        for name, field in kind.model_fields.items():
+            is_missing = name not in value.model_fields_set and field.default is None
+            for key in (name, field.serialization_alias) if is_missing and isinstance(data, dict) else ():
+                if data.get(key) is None:
+                    data.pop(key, None)
+        return data
 
     def load(data: Any, path: str) -> Any:
         try:
@@ -313,7 +332,7 @@ def _record(kind: Any, fields: Mapping[str, Converter], path: str) -> Tuple[Sequ
         required = [it.name for it in own if it.init and it.default is it.default_factory is dataclasses.MISSING]
         set_later = [field.name for field in own if not field.init]
     elif is_typed_dict:
-        names, required, set_later = list(kind.__annotations__), sorted(kind.__required_keys__), []
+        names, required, set_later = list(kind.__annotations__), _required_keys(kind), []
     elif issubclass(kind, tuple) and hasattr(kind, "_fields"):
         names, set_later = list(getattr(kind, "_fields")), []  # noqa: B009 (mypy knows only `tuple`)
         required = [name for name in names if name not in getattr(kind, "_field_defaults", ())]
@@ -333,7 +352,41 @@ def _record(kind: Any, fields: Mapping[str, Converter], path: str) -> Tuple[Sequ
             object.__setattr__(made, name, values[name])
         return made
 
-    return names, Converter(dump, load)
+    return names, _verified(Converter(dump, load))
+
+
+def _required_keys(kind: Any) -> List[str]:
+    """`__required_keys__` is wrong under `from __future__ import annotations`, where `NotRequired` is only text."""
+    hints = typing.get_type_hints(kind, include_extras=True)
+    return [name for name in sorted(kind.__required_keys__) if "NotRequired" not in str(typing.get_origin(hints[name]))]
+
+
+def _verified(converter: Converter) -> Converter:
+    """A class runs its own code when it is restored, such as `__post_init__`. So each push tries that first."""
+
+    def dump(value: Any, path: str) -> Any:
+        data = converter.dump(value, path)
+        with contextlib.suppress(Exception):
+            if _is_equal(converter.load(data, path), value):
+                return data
+        raise check.wrong_part(path, value, "it would not arrive intact; check its constructor and field types")
+
+    return Converter(dump, converter.load)
+
+
+def _is_equal(first: Any, second: Any) -> bool:
+    """Compares field by field, because a class may define `==` differently, or not at all."""
+    if payloads.is_model_class(type(first)):
+        return type(first) is type(second) and _is_equal(dict(first), dict(second))
+    if dataclasses.is_dataclass(first):
+        names = (field.name for field in dataclasses.fields(first))
+        return type(first) is type(second) and all(_is_equal(getattr(first, it), getattr(second, it)) for it in names)
+    if isinstance(first, dict) and isinstance(second, abc.Mapping):
+        return first.keys() == second.keys() and all(_is_equal(item, second[key]) for key, item in first.items())
+    # A `Sequence` arrives as a list, whatever it was.
+    if isinstance(first, (list, tuple)) and isinstance(second, abc.Collection):
+        return len(first) == len(second) and all(map(_is_equal, first, second))
+    return bool(first == second)
 
 
 def _expect_exactly(value: Any, kind: type, path: str) -> None:

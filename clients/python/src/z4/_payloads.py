@@ -47,13 +47,12 @@ def encode_json(name: str, value: Any) -> bytes:
     return _to_json(name, value, _JSON)
 
 
-def labels_for(value: Any) -> Dict[str, str]:
+def labels_for(value: Any, payload: bytes) -> Dict[str, str]:
     """Returns the labels that must go with a value's payload."""
     if isinstance(value, str):
         return {STRING_LABEL: "text"} if _LOOKS_LIKE_JSON.match(value) else {}
-
-    # JSON has these as strings, so they are stored in quotes.
-    is_quoted = isinstance(value, (date, time, UUID, Decimal, Enum)) and encode_json("payload", value).startswith(b'"')
+    # Such as a UUID or a date.
+    is_quoted = payload.startswith(b'"') and not isinstance(value, _BYTES)
     return {STRING_LABEL: "json"} if is_quoted else {}
 
 

@@ -83,6 +83,7 @@ class _Worker:
     def __init__(self, command: Sequence[str]) -> None:
         self._command = command
         self._start_at = 0.0
+        self._is_replacement = False
         self.process: Optional[subprocess.Popen[bytes]] = None
         self.cannot_work = False
 
@@ -91,7 +92,9 @@ class _Worker:
         if self.process and (code := self.process.poll()) is not None:
             assert self.process.stdin, "it is a pipe"
             self.process.stdin.close()
-            self.cannot_work = code == CANNOT_WORK
+            # The code has worked before, so a replacement's failure is probably temporary, such as a database outage.
+            self.cannot_work = code == CANNOT_WORK and not self._is_replacement
+            self._is_replacement = True
             if not self.cannot_work:
                 log.warning("worker %d has ended with the code %d; starting another one", self.process.pid, code)
             self.process = None

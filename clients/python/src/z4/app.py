@@ -16,6 +16,7 @@ import contextlib
 import functools
 import logging
 import time
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Callable, Dict, Iterator, List, Optional, Sequence, Tuple, TypeVar, overload
 
 from z4 import _check as check
@@ -49,7 +50,7 @@ _FOR_ONE_TASK = ("request_id", "deliver_at", "after", "batch")
 class App:
     """The typed tasks of a program.
 
-    `name` is their default queue, and names the set of their schedules. The other arguments are those of `Client`.
+    `name` is their default queue, and marks their schedules. The other arguments are those of `Client`.
     """
 
     def __init__(
@@ -78,12 +79,17 @@ class App:
     @property
     def client(self) -> Client:
         """The client for everything else, such as batches or `cancel`."""
-        return (_test_clients or self._clients).client
+        return self._current_clients().client
 
     @property
     def async_client(self) -> AsyncClient:
         """The same for asyncio."""
-        return (_test_clients or self._clients).async_client
+        return self._current_clients().async_client
+
+    def _current_clients(self) -> _Clients:
+        if is_unit_test.get() and not _test_clients:
+            raise check.refuse("run_handler has no server; use follow_up in place of push, or the fixture z4_server")
+        return _test_clients or self._clients
 
     # Definitions
 
@@ -127,11 +133,11 @@ class App:
     def schedule(self, cron: str, task: PreparedTask, *, name: str = "", **options: Unpack[ScheduleOptions]) -> None:
         """Runs a task on a schedule: `app.schedule("0 9 * * mon", report.prepare("sales"), time_zone="Asia/Tokyo")`.
 
-        `name` is by default the type of the task. A worker declares the app's schedules when it starts, and deletes
-        those that have left the code.
+        `name` is by default the type of the task. A worker declares the schedules of its queues when it starts,
+        and deletes those that have left the code.
         """
-        if not isinstance(task, PreparedTask):
-            raise check.wrong("task", task, "give a typed task with its arguments, such as report.prepare()")
+        if not isinstance(task, PreparedTask) or task._function._app is not self:
+            raise check.wrong("task", task, "give a task of this app with its arguments, such as report.prepare()")
         if "type" in options:
             raise check.refuse("no worker would run this task under another type; set the type in the decorator")
 
@@ -160,10 +166,11 @@ class App:
         schedules: bool = True,
     ) -> List[Counts]:
         """Runs tasks until SIGTERM or Ctrl-C. It waits for a cluster that is down. The arguments are as in `start`."""
+        queues = self._chosen(queues)
         start = self._prepare(queues, concurrency, drain_timeout)
         while schedules:
             try:
-                self._declare_schedules()
+                self._declare_schedules(queues)
                 break
             except (TryAgain, SlowDown, CheckFirst) as error:
                 log.warning("cannot declare the schedules yet: %s", error)
@@ -184,26 +191,27 @@ class App:
         * `concurrency`: how many tasks of each queue run at a time, in threads. As many `async` ones run beside them,
           in an event loop that has a thread of its own.
         * `drain_timeout`: how long tasks may go on after a stop. Then they are given back.
-        * `schedules`: whether to declare the app's schedules first.
+        * `schedules`: whether to declare the schedules of these queues first.
         """
+        queues = self._chosen(queues)
         start = self._prepare(queues, concurrency, drain_timeout)
         if schedules:
-            self._declare_schedules()
+            self._declare_schedules(queues)
         return start()
 
-    def _prepare(
-        self, queues: Optional[Sequence[str]], concurrency: int, drain_timeout: Seconds
-    ) -> Callable[[], Running]:
-        """Checks everything before the schedules are changed, and returns a function that starts the worker."""
+    def _chosen(self, queues: Optional[Sequence[str]]) -> List[str]:
         known = sorted({queue for queue, _ in self._functions})
         chosen = known if queues is None else check.texts("queues", queues)
         if not chosen:
             raise FixRequest(f"{self.name} has no tasks to run; import the modules that use @app.task")
         for queue in set(chosen) - set(known):
             raise check.wrong("queues", queue, f"{self.name} has tasks in {', '.join(known)}", check.WrongValue)
+        return chosen
 
+    def _prepare(self, queues: Sequence[str], concurrency: int, drain_timeout: Seconds) -> Callable[[], Running]:
+        """Checks the functions before the schedules are changed, and returns a function that starts the worker."""
         handlers: Dict[bool, List[Handler]] = {False: [], True: []}
-        for function in (each for each in self._functions.values() if each.queue in chosen):
+        for function in (each for each in self._functions.values() if each.queue in queues):
             rules = consumers.rules(function.queue, concurrency=concurrency, drain_timeout=drain_timeout)
             handlers[function.is_async].append(Handler(rules, function.type, function._handler()))
 
@@ -211,17 +219,26 @@ class App:
         in_loop = combine(handlers[True], self._middleware, is_async=True)
         return lambda: Running(self.client._cluster, in_threads, in_loop)
 
-    def _declare_schedules(self) -> None:
-        try:
-            self.client.declare_schedules(f"app-{self.name}", [make() for make in self._schedules.values()])
-        except Denied as error:
-            # An empty set is only declared to delete old schedules, and most workers lack the right to do that.
-            if self._schedules:
+    def _declare_schedules(self, queues: Sequence[str]) -> None:
+        """Each queue has a set of its own, because the workers of other queues may not have imported its schedules."""
+        for queue in queues:
+            schedules = [make() for (owner, _), make in self._schedules.items() if owner == queue]
+            try:
+                declared = self.client.declare_schedules(f"{self.name}:{queue}", schedules)
+            except Denied as error:
+                # An empty set is only declared to delete old schedules, and most workers lack the right to do that.
+                if not schedules:
+                    continue
                 raise Denied(f"{error.message}. Or run this worker with --no-schedules", error.reason) from None
+
+            for _, name in declared.deleted:
+                log.warning("deleted the schedule %s of queue %s, because this worker's code lacks it", name, queue)
 
 
 def _new_schedule(name: str, cron: str, task: PreparedTask, options: ScheduleOptions) -> NewSchedule:
-    merged: Any = {**task._function._options, **options}
+    # A schedule decides by itself when its tasks are due and whether they overlap, so it ignores a delay or a key.
+    inherited = {key: value for key, value in task._function._options.items() if key in ScheduleOptions.__annotations__}
+    merged: Any = {**inherited, **options}
     return NewSchedule(task._function.queue, name, cron, task.to_pb().task.payload, **merged)
 
 
@@ -242,6 +259,9 @@ class _Clients:
 
 
 _test_clients: Optional[_Clients] = None
+
+is_unit_test: ContextVar[bool] = ContextVar("z4.is_unit_test", default=False)
+"""Whether `run_handler` runs this task. It must not reach the cluster that the developer's environment names."""
 
 
 @contextlib.contextmanager

@@ -6,13 +6,28 @@ with the arguments by name. So a program in any language can push it or run it.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import copy
 import functools
 import inspect
 import sys
 import typing
-from typing import TYPE_CHECKING, Any, Callable, Coroutine, Dict, Generic, Mapping, Optional, TypeVar, cast, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Callable,
+    Coroutine,
+    Dict,
+    Generic,
+    List,
+    Mapping,
+    Optional,
+    Tuple,
+    TypeVar,
+    cast,
+    overload,
+)
 
 from z4 import _check as check
 from z4 import _payloads as payloads
@@ -43,18 +58,20 @@ class TaskFunction(Generic[P, R]):
     """A function that can run as a task. Calling it runs it here and now; `push` has a worker run it."""
 
     def __init__(self, app: App, function: Callable[P, R], queue: str, options: Mapping[str, Any]) -> None:
+        # A second decorator gives a task another type, such as its old name.
+        function = getattr(function, "_function", function) if isinstance(function, TaskFunction) else function
         refuse_generator(function)
         functools.update_wrapper(self, function)
         self._app = app
         self._function = function
         self._signature = _Signature(function)
-        self._options = _checked({"type": self._signature.name, **options})
         #: The queue of its tasks.
         self.queue = check.filled("queue", queue)
         #: The type of its tasks.
-        self.type = check.filled("type", self._options["type"])
+        self.type = check.filled("type", options.get("type") or self._signature.name)
         #: Whether it is an `async def`.
         self.is_async = is_async(function)
+        self._options = _checked({**self._scoped(options), "type": self.type})
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         return self._function(*args, **kwargs)
@@ -65,12 +82,13 @@ class TaskFunction(Generic[P, R]):
     def options(self, **options: Unpack[TaskOptions]) -> TaskFunction[P, R]:
         """Returns a copy with further options: `send_receipt.options(delay=60, key="order-7").push(order)`.
 
-        They replace those of the decorator, except that `metadata` adds to its labels.
+        They replace those of the decorator, except that `metadata` adds to its labels. A `key` or a `request_id` is
+        stored with the type in front, as in `send_receipt:order-7`.
         """
         if "type" in options:
             raise check.refuse("no worker would run this task under another type; set the type in the decorator")
 
-        merged = {**self._options, **options}
+        merged = {**self._options, **self._scoped(options)}
         if "deliver_at" in options and "delay" not in options:
             merged.pop("delay", None)
         if labels := options.get("metadata"):
@@ -122,18 +140,25 @@ class TaskFunction(Generic[P, R]):
         """Does the same as `wait`, without blocking the event loop."""
         return self._signature.load_result((await self._app.async_client.wait(id, timeout)).data)
 
+    def _scoped(self, options: Mapping[str, Any]) -> Dict[str, Any]:
+        """Functions share a queue. If two of them used the key `order-7`, one's task would replace the other's."""
+        names = (name for name in ("key", "request_id") if options.get(name))
+        return {**options, **{name: f"{self.type}:{check.text(name, options[name])}" for name in names}}
+
     def _handler(self) -> Callable[[Task], Any]:
         """Returns the handler that runs the function for a task."""
         signature, function = self._signature, cast("Callable[..., Any]", self._function)
         signature.resolve()
 
         def handle(task: Task) -> Any:
-            arguments = signature.load(task.payload)
-            return signature.dump_result(function(*arguments.args, **arguments.kwargs))
+            args, kwargs = signature.load(task.payload)
+            result = function(*args, **kwargs)
+            # An ordinary decorator around an `async def` makes it look like any other function.
+            return signature.dump_result(asyncio.run(result) if inspect.iscoroutine(result) else result)
 
         async def handle_async(task: Task) -> Any:
-            arguments = signature.load(task.payload)
-            return signature.dump_result(await function(*arguments.args, **arguments.kwargs))
+            args, kwargs = signature.load(task.payload)
+            return signature.dump_result(await function(*args, **kwargs))
 
         return handle_async if self.is_async else handle
 
@@ -181,7 +206,6 @@ class _Signature:
 
         self._dumpers = {name: converter.dump for name, converter in arguments.items()}
         self._loaders = {name: converter.load for name, converter in arguments.items()}
-        self._returns_string = hints.get("return") is str
         self._is_resolved = True
 
     def dump(self, args: Any, kwargs: Any) -> bytes:
@@ -198,7 +222,7 @@ class _Signature:
         except RecursionError:
             raise check.refuse(f"an argument of {self.name} contains itself, or is nested too deeply") from None
 
-    def load(self, payload: bytes) -> inspect.BoundArguments:
+    def load(self, payload: bytes) -> Tuple[List[Any], Dict[str, Any]]:
         """Returns the arguments in a payload. An error fails the attempt, since the next deploy may understand it."""
         try:
             data = payloads.decode_json(payload)
@@ -210,10 +234,10 @@ class _Signature:
         if data is None and not self._loaders:
             data = {}
 
-        arguments = self._signature.bind_partial()
-        arguments.arguments.update(convert_fields(self._loaders, self._required, data, self.name))
-        arguments.apply_defaults()
-        return arguments
+        # Omitted arguments stay omitted, because a decorator may supply them.
+        kwargs = convert_fields(self._loaders, self._required, data, self.name)
+        positional = (each for each in self._signature.parameters.values() if each.kind is each.POSITIONAL_ONLY)
+        return [kwargs.pop(each.name, each.default) for each in positional], kwargs
 
     def dump_result(self, value: Any) -> Any:
         """Returns a result as JSON. The work is done, so a value that does not fit its annotation is passed on."""
@@ -224,9 +248,14 @@ class _Signature:
     def load_result(self, data: bytes) -> Any:
         """Returns the value of a result."""
         self.resolve()
-        # Workers in Go and Rust store a string without quotes, even if it looks like a number.
-        value = payloads.decode_text(data, may_be_quoted=True) if self._returns_string else payloads.decode_json(data)
-        return self._result.load(value, f"the result of {self.name}")
+        path = f"the result of {self.name}"
+        try:
+            return self._result.load(payloads.decode_json(data), path)
+        except (ValueError, FixRequest) as error:
+            # Workers in Go and Rust store a string without quotes, even if it looks like a number.
+            with contextlib.suppress(ValueError, FixRequest):
+                return self._result.load(data.decode(), path)
+            raise check.refuse(f"cannot decode {path}; read it with Client.wait. {error}") from None
 
 
 class _Unresolved(FixRequest):

@@ -218,9 +218,7 @@ def new_task(payload: Any, options: Mapping[str, Any]) -> pb.NewTask:
     fields = _fields(options)
     if "batch" in fields:
         fields.setdefault("metadata", {})[BATCH] = fields.pop("batch")
-    if labels := payloads.labels_for(payload):
-        fields.setdefault("metadata", {}).update(labels)
-    return pb.NewTask(payload=payloads.encode("payload", payload), **fields)
+    return _with_payload("payload", payload, pb.NewTask(**fields))
 
 
 def listed_task(name: str, queue: str, task: Any) -> pb.NewTask:
@@ -231,7 +229,14 @@ def listed_task(name: str, queue: str, task: Any) -> pb.NewTask:
         if task.to_pb().queue != queue:
             raise check.refuse(f"{name} belongs to queue {task.to_pb().queue}; push it there")
         return task.to_pb().task
-    return pb.NewTask(payload=payloads.encode(name, task), metadata=payloads.labels_for(task) or None)
+    return _with_payload(name, task, pb.NewTask())
+
+
+def _with_payload(name: str, value: Any, task: pb.NewTask) -> pb.NewTask:
+    task.payload = data = payloads.encode(name, value)
+    if labels := payloads.labels_for(value, data):
+        task.metadata.update(labels)
+    return task
 
 
 def task_update(changes: Mapping[str, Any]) -> Dict[str, Any]:
@@ -241,7 +246,7 @@ def task_update(changes: Mapping[str, Any]) -> Dict[str, Any]:
     if "payload" in changes:
         fields["payload"] = payloads.encode("payload", changes["payload"])
         if "metadata" in fields:
-            fields["metadata"].update(payloads.labels_for(changes["payload"]))
+            fields["metadata"].update(payloads.labels_for(changes["payload"], fields["payload"]))
     if not fields:
         raise check.refuse(f"say what to change: {', '.join(TaskChanges.__annotations__)}")
     return {"update": pb.TaskUpdate(**fields), "update_mask": FieldMask(paths=fields)}

@@ -19,17 +19,16 @@ from datetime import datetime, timedelta
 from typing import Any, Callable, List, Optional, Tuple, Union
 
 from z4 import _check as check
-from z4 import _payloads as payloads
 from z4._attempt import Attempt
 from z4._calling import Function, call, call_async, with_middleware
 from z4._convert import Seconds
 from z4._target import File
 from z4._verdicts import Outcome, add_details, is_async, raised, returned
-from z4.app import redirect_apps
+from z4.app import is_unit_test, redirect_apps
 from z4.client import Client
 from z4.functions import PreparedTask, TaskFunction
 from z4.results import Result
-from z4.tasks import FollowUp, Task
+from z4.tasks import FollowUp, Task, new_task
 from z4.v1 import tasks_pb2 as pb
 
 __all__ = [
@@ -50,14 +49,14 @@ START_TIMEOUT = 60.0
 
 def make_task(payload: Any = b"", **fields: Any) -> Task:
     """Returns a first delivery that no server knows: `make_task({"order": 7}, type="bill", is_last_attempt=True)`."""
-    leased = pb.LeasedTask(
-        id="0" * 26, token=1, payload=payloads.encode("payload", payload), priority=128, deliveries=1
-    )
+    new = new_task(payload, {})
+    leased = pb.LeasedTask(id="0" * 26, token=1, payload=new.payload, priority=128, deliveries=1)
     leased.created_at.GetCurrentTime()
     leased.deliver_at.CopyFrom(leased.created_at)
     attempt = Attempt(lambda _: None)
     task = replace(Task.from_pb(leased, "test", attempt), **fields)
     object.__setattr__(task, "_attempt", attempt)
+    task._take_labels({**new.metadata, **task.metadata})
     return task
 
 
@@ -107,7 +106,7 @@ def run_handler(handler: Union[PreparedTask, Function], payload: Any = b"", **fi
         return asyncio.run(run_handler_async(handler, payload, **fields))
 
     try:
-        result = call(function, task)
+        result = call(lambda task: _in_unit_test(function, task), task)
     except Exception as error:
         return _judge(handler, task, (raised(task, error), None), error)
     return _judge(handler, task, returned(task, result), None)
@@ -120,10 +119,15 @@ async def run_handler_async(handler: Union[PreparedTask, Function], payload: Any
         return await asyncio.to_thread(run_handler, handler, payload, **fields)
 
     try:
-        result = await asyncio.create_task(call_async(function, task))
+        result = await asyncio.create_task(call_async(lambda task: _in_unit_test(function, task), task))
     except Exception as error:
         return _judge(handler, task, (raised(task, error), None), error)
     return _judge(handler, task, returned(task, result), None)
+
+
+def _in_unit_test(function: Function, task: Task) -> Any:
+    is_unit_test.set(True)
+    return function(task)
 
 
 def _attempt_of(handler: Union[PreparedTask, Function], payload: Any, fields: Any) -> Tuple[Function, Task]:

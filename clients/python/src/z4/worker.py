@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import atexit
 import importlib
 import logging
 import os
 import sys
+import threading
 import traceback
 from typing import Any, Dict, List, Optional, Sequence, Union
 
+from z4 import _green as green
 from z4 import _supervisor as supervisor
 from z4.aio import AsyncClient
 from z4.app import App
@@ -25,6 +28,8 @@ log = logging.getLogger("z4")
 
 Runnable = Union[App, Client, AsyncClient]
 
+EXIT_GRACE = 3.0
+"""How many seconds the program's own threads get to end after the last task."""
 LOG_FORMAT = "%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"
 
 
@@ -33,17 +38,24 @@ def main(arguments: Optional[Sequence[str]] = None) -> int:
     arguments = sys.argv[1:] if arguments is None else arguments
     given = _parser().parse_args(arguments)
 
-    if given.supervised:
-        supervisor.stop_with_parent()
-    elif given.processes > 1 or given.reload:
+    needs_supervisor = given.processes > 1 or given.reload
+    if needs_supervisor and not given.supervised:
         logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
         command = [sys.executable, "-m", "z4.worker", "--supervised", *arguments]
         return supervisor.supervise(command, given.processes, reload=given.reload)
 
+    code = _work(given)
+    _limit_exit(code)
+    return code
+
+
+def _work(given: argparse.Namespace) -> int:
     try:
         runnable = _load(given.modules)
         # This does nothing if the module has set up its own logging.
         logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
+        if given.supervised:
+            supervisor.stop_with_parent()
         _run(runnable, given)
     except FixRequest as error:
         print(f"z4-worker: {error.message}", file=sys.stderr)
@@ -56,6 +68,21 @@ def main(arguments: Optional[Sequence[str]] = None) -> int:
     except KeyboardInterrupt:
         return 130
     return 0
+
+
+def _limit_exit(code: int) -> None:
+    """Python waits for all threads at its exit. But a task that was given back must not go on running here."""
+
+    def exit_anyway() -> None:
+        log.warning("exiting although some threads are still running")
+        sys.stdout.flush()
+        os._exit(code)
+
+    timer = threading.Timer(EXIT_GRACE, exit_anyway)
+    timer.daemon = True
+    timer.start()
+    # Exit handlers run after the wait for threads, and may take as long as they need.
+    atexit.register(timer.cancel)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -96,7 +123,12 @@ def _load(targets: Sequence[str]) -> Runnable:
     members: Dict[str, Any] = {}
     for target in targets:
         path, _, name = target.partition(":")
+        was_patched = green.is_active()
         module = _import(path)
+        if green.is_active() and not was_patched:
+            remedy = "start the worker from a script that patches first, and then calls `app.run()`"
+            raise FixRequest(f"{path} patches the standard library, which is too late for this command; {remedy}")
+
         members.update((f"{path}:{each}", value) for each, value in vars(module).items())
         if name:
             named.append(getattr(module, name, None))
