@@ -56,7 +56,7 @@ type Client struct {
 	beginClose context.CancelFunc
 	consumers  sync.WaitGroup
 
-	warnedUnits sync.Map // the names of the durations that were logged for lacking a unit
+	warned sync.Map // the names of durations and the payload types whose misuse was logged
 
 	mu     sync.Mutex
 	worker *worker
@@ -121,7 +121,7 @@ func (c *Client) warnOfMissingUnit(name string, duration time.Duration) {
 	if !lacksUnit(duration) {
 		return
 	}
-	if _, wasLogged := c.warnedUnits.LoadOrStore(name, true); !wasLogged {
+	if _, wasLogged := c.warned.LoadOrStore(name, true); !wasLogged {
 		c.config.Logger.Warn("z4: a duration is less than a millisecond; multiply it by a unit such as time.Second",
 			"option", name, "duration", duration)
 	}

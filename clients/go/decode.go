@@ -5,13 +5,12 @@ package z4
 
 import (
 	"bytes"
+	"encoding"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math/big"
 	"reflect"
 	"regexp"
-	"strconv"
 	"strings"
 	"unicode/utf8"
 )
@@ -21,6 +20,20 @@ const exactDigits = 15
 
 // escapes matches an escaped backslash, a surrogate pair, or in its group a surrogate that is left over.
 var escapes = regexp.MustCompile(`(?i)\\\\|\\ud[89ab]..\\ud[c-f]..|(\\ud[89a-f]..)`)
+
+var errUnrelated = errors.New("it is probably meant for another handler")
+
+// decodeTask reads the payload of a task for a reader that expects a task type, which may be empty.
+func decodeTask(task TaskInfo, data []byte, expectedType string, into any) error {
+	err := decodePayload(data, task.stringForm, into)
+
+	// Python stores {} for a call with only default arguments. Its type shows that it is meant for this reader.
+	isExpected := expectedType != "" && task.Type == expectedType
+	if isExpected && errors.Is(err, errUnrelated) && string(bytes.Join(bytes.Fields(data), nil)) == "{}" {
+		return nil
+	}
+	return err
+}
 
 func decodePayload(data []byte, form stringForm, into any) error {
 	switch into := into.(type) {
@@ -139,7 +152,7 @@ func checkRelated(data []byte, target reflect.Value) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("it has none of the fields of %v, so it is probably meant for another handler", goType)
+	return fmt.Errorf("it has none of the fields of %v, so %w", goType, errUnrelated)
 }
 
 // hasField asks encoding/json, which knows the rules for tags, case and embedded structs.
@@ -177,7 +190,7 @@ func unmarshalExactly(data []byte, pointer reflect.Value) error {
 	if err := decoder.Decode(pointer.Interface()); err != nil {
 		return err
 	}
-	restoreFloats(pointer, 0)
+	floatRestorer{}.restore(pointer)
 	return nil
 }
 
@@ -193,61 +206,102 @@ func hasLongNumber(data []byte) bool {
 	return false
 }
 
-// restoreFloats turns each json.Number in an `any` into the usual float64, unless that would change it.
-func restoreFloats(value reflect.Value, depth int) {
-	if depth > depthMax {
-		return
+// floatRestorer turns each json.Number in an `any` into the usual float64, unless that would change it. It holds what
+// it has visited, because the caller may have decoded into a value that has cycles.
+type floatRestorer map[reference]bool
+
+// restore reports whether it has changed the value itself, as opposed to something that the value refers to.
+func (visited floatRestorer) restore(value reflect.Value) (changed bool) {
+	if !value.IsValid() || !mayHoldNumber(value.Type()) {
+		return false
+	}
+	if target, isReference := referenceOf(value); isReference {
+		if visited[target] {
+			return false
+		}
+		visited[target] = true
 	}
 
 	switch value.Kind() {
 	case reflect.Interface:
-		if !value.CanSet() {
-			return
-		}
-		if number, isNumber := value.Interface().(json.Number); isNumber && value.NumMethod() == 0 {
-			value.Set(reflect.ValueOf(floatIfExact(number)))
-		} else {
-			restoreFloats(value.Elem(), depth+1)
-		}
+		return visited.restoreInterface(value)
 	case reflect.Pointer:
-		restoreFloats(value.Elem(), depth+1)
+		visited.restore(value.Elem())
 	case reflect.Struct:
 		for index := range value.NumField() {
-			if field := value.Type().Field(index); field.IsExported() || field.Anonymous {
-				restoreFloats(value.Field(index), depth+1)
+			field := value.Type().Field(index)
+			if (field.IsExported() || isEmbeddedStruct(field)) && field.Tag.Get("json") != "-" {
+				changed = visited.restore(value.Field(index)) || changed
 			}
 		}
 	case reflect.Slice, reflect.Array:
 		for index := range value.Len() {
-			restoreFloats(value.Index(index), depth+1)
+			changed = visited.restore(value.Index(index)) || changed
 		}
+		return changed && value.Kind() == reflect.Array
 	case reflect.Map:
-		if !value.CanInterface() {
-			return
-		}
 		// The items of a map can't be changed in place.
 		for key, item := range value.Seq2() {
 			copied := reflect.New(item.Type()).Elem()
 			copied.Set(item)
-			restoreFloats(copied, depth+1)
-			value.SetMapIndex(key, copied)
+			if visited.restore(copied) {
+				value.SetMapIndex(key, copied)
+			}
 		}
 	}
+	return changed
 }
 
-func floatIfExact(number json.Number) any {
-	float, err := number.Float64()
-	if err != nil {
-		return number
-	}
-	if isInteger := !strings.ContainsAny(number.String(), ".eE"); !isInteger {
-		return float
+func (visited floatRestorer) restoreInterface(value reflect.Value) (changed bool) {
+	number, isNumber := value.Interface().(json.Number)
+	if !isNumber {
+		visited.restore(value.Elem())
+		return false
 	}
 
-	// Go prints a large float with as few digits as identify it, so the digits must also survive being written again.
-	isExact := big.NewFloat(float).Text('f', 0) == number.String()
-	if isExact && strconv.FormatFloat(float, 'f', -1, 64) == number.String() {
-		return float
+	float, isSame := sameFloat(number)
+	if !isSame || !value.CanSet() || value.NumMethod() > 0 {
+		return false
 	}
-	return number
+	value.Set(reflect.ValueOf(float))
+	return true
+}
+
+// mayHoldNumber reports whether our decoder may have put a json.Number into an `any` inside this type. A type that
+// decodes itself is not ours to touch: it may want a json.Number, or share its data with other goroutines.
+func mayHoldNumber(goType reflect.Type) bool {
+	switch goType.Kind() {
+	case reflect.Interface:
+		return true
+	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+		return !isScalar(goType.Elem()) && !unmarshalsItself(goType)
+	case reflect.Struct:
+		return !unmarshalsItself(goType)
+	}
+	return false
+}
+
+func isScalar(goType reflect.Type) bool {
+	return goType.Kind() <= reflect.Complex128 || goType.Kind() == reflect.String
+}
+
+func unmarshalsItself(goType reflect.Type) bool {
+	pointer := reflect.PointerTo(goType)
+	return pointer.Implements(reflect.TypeFor[json.Unmarshaler]()) ||
+		pointer.Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
+}
+
+// sameFloat converts a number, and reports whether the float64 can replace it. Go writes floats below 1e21 as plain
+// digits, so an integer qualifies if the float64 would be written with the same digits.
+func sameFloat(number json.Number) (float float64, isSame bool) {
+	float, err := number.Float64()
+	if err != nil {
+		return 0, false
+	}
+	if isInteger := !strings.ContainsAny(number.String(), ".eE"); !isInteger {
+		return float, true
+	}
+
+	written, _ := json.Marshal(float)
+	return float, string(written) == number.String()
 }

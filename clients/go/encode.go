@@ -16,8 +16,10 @@ import (
 
 const (
 	stringLabel = "z4-string"
-	// depthMax ends the search in a cycle. It is as deep as encoding/json can read.
+	// depthMax is as deep as encoding/json can read.
 	depthMax = 10_000
+	// cycleCheckDepth is where the search for cycles begins, so that ordinary values don't pay for it.
+	cycleCheckDepth = 32
 	// pathBytesMax keeps the path into a cycle readable.
 	pathBytesMax = 200
 )
@@ -65,7 +67,7 @@ func encode(name string, value any) ([]byte, error) {
 		return value, nil
 	}
 
-	if problem := findLoss(reflect.ValueOf(value), 0); problem != nil {
+	if problem := findLoss(reflect.ValueOf(value), nesting{}); problem != nil {
 		return nil, fmt.Errorf("%s%v", name, problem)
 	}
 	if text, isString := value.(string); isString {
@@ -93,13 +95,48 @@ func (l *loss) under(format string, step any) *loss {
 	return &loss{cut(fmt.Sprintf(format, step)+l.path, pathBytesMax), l.reason}
 }
 
+// reference identifies what a pointer, map or slice refers to.
+type reference struct {
+	goType  reflect.Type
+	address uintptr
+	length  int
+}
+
+func referenceOf(value reflect.Value) (target reference, isReference bool) {
+	switch value.Kind() {
+	case reflect.Pointer, reflect.Map:
+		return reference{value.Type(), value.Pointer(), 0}, true
+	case reflect.Slice:
+		return reference{value.Type(), value.Pointer(), value.Len()}, true
+	}
+	return reference{}, false
+}
+
+// nesting describes the values that contain the current one.
+type nesting struct {
+	depth      int
+	references map[reference]bool // nil until cycleCheckDepth
+}
+
 // findLoss returns the first part of a value that encoding/json would change, drop or refuse, or nil.
-func findLoss(value reflect.Value, depth int) *loss {
-	if depth > depthMax {
-		return &loss{reason: "is nested too deeply, or contains a cycle"}
+func findLoss(value reflect.Value, outer nesting) *loss {
+	if outer.depth > depthMax {
+		return &loss{reason: "is nested too deeply"}
 	}
 	if !value.IsValid() || marshalsItself(value) {
 		return nil
+	}
+
+	outer.depth++
+	if outer.depth == cycleCheckDepth {
+		outer.references = map[reference]bool{}
+	}
+	if target, isReference := referenceOf(value); isReference && outer.references != nil {
+		if outer.references[target] {
+			return &loss{reason: "contains a cycle"}
+		}
+		outer.references[target] = true
+		defer delete(outer.references, target)
 	}
 
 	switch value.Kind() {
@@ -114,47 +151,46 @@ func findLoss(value reflect.Value, depth int) *loss {
 	case reflect.Func, reflect.Chan, reflect.Complex64, reflect.Complex128:
 		return &loss{reason: fmt.Sprintf("has the unsupported type %v", value.Type())}
 	case reflect.Pointer, reflect.Interface:
-		return findLoss(value.Elem(), depth+1)
+		return findLoss(value.Elem(), outer)
 	case reflect.Slice, reflect.Array:
-		return findLossInList(value, depth)
+		return findLossInList(value, outer)
 	case reflect.Map:
-		return findLossInMap(value, depth)
+		return findLossInMap(value, outer)
 	case reflect.Struct:
-		return findLossInStruct(value, depth)
+		return findLossInStruct(value, outer)
 	}
 	return nil
 }
 
-func findLossInList(list reflect.Value, depth int) *loss {
+func findLossInList(list reflect.Value, outer nesting) *loss {
 	if list.Type().Elem().Kind() == reflect.Uint8 {
 		return nil
 	}
 	for index := range list.Len() {
-		if problem := findLoss(list.Index(index), depth+1); problem != nil {
+		if problem := findLoss(list.Index(index), outer); problem != nil {
 			return problem.under("[%d]", index)
 		}
 	}
 	return nil
 }
 
-func findLossInMap(entries reflect.Value, depth int) *loss {
+func findLossInMap(entries reflect.Value, outer nesting) *loss {
 	for key, item := range entries.Seq2() {
 		if key.Kind() == reflect.String && !utf8.ValidString(key.String()) {
 			return &loss{reason: "has a key that is not valid UTF-8"}
 		}
-		if problem := findLoss(item, depth+1); problem != nil {
+		if problem := findLoss(item, outer); problem != nil {
 			return problem.under("[%#v]", key)
 		}
 	}
 	return nil
 }
 
-func findLossInStruct(value reflect.Value, depth int) *loss {
+func findLossInStruct(value reflect.Value, outer nesting) *loss {
 	hasExportedField := false
 	for index := range value.NumField() {
 		field := value.Type().Field(index)
-		isEmbeddedStruct := field.Anonymous && withoutPointers(field.Type).Kind() == reflect.Struct
-		if !field.IsExported() && !isEmbeddedStruct {
+		if !field.IsExported() && !isEmbeddedStruct(field) {
 			continue
 		}
 
@@ -162,11 +198,11 @@ func findLossInStruct(value reflect.Value, depth int) *loss {
 		tag := field.Tag.Get("json")
 		isOmitted := tag == "-" || strings.Contains(tag, ",omitzero") && value.Field(index).IsZero()
 		// An embedded mutex or the like is private state, as an unexported field is.
-		isPrivateState := isEmbeddedStruct && value.NumField() > 1 && isOpaque(withoutPointers(field.Type))
+		isPrivateState := isEmbeddedStruct(field) && value.NumField() > 1 && isOpaque(withoutPointers(field.Type))
 		if isOmitted || isPrivateState {
 			continue
 		}
-		if problem := findLoss(value.Field(index), depth+1); problem != nil {
+		if problem := findLoss(value.Field(index), outer); problem != nil {
 			return problem.under(".%s", field.Name)
 		}
 	}
@@ -175,6 +211,10 @@ func findLossInStruct(value reflect.Value, depth int) *loss {
 		return &loss{reason: fmt.Sprintf("would be stored as {}, because %v has no exported fields", value.Type())}
 	}
 	return nil
+}
+
+func isEmbeddedStruct(field reflect.StructField) bool {
+	return field.Anonymous && withoutPointers(field.Type).Kind() == reflect.Struct
 }
 
 // isOpaque reports whether JSON sees no field of a struct.

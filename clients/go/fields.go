@@ -4,6 +4,8 @@ package z4
 
 import (
 	"fmt"
+	"math"
+	"strconv"
 	"strings"
 	"time"
 
@@ -24,7 +26,14 @@ func (s seconds) MarshalText() ([]byte, error) {
 	return fmt.Appendf(nil, "%s%d.%09ds", sign, span/time.Second, span%time.Second), nil
 }
 
+// UnmarshalText saturates at the 292 years that a time.Duration can hold.
 func (s *seconds) UnmarshalText(text []byte) error {
+	count, _ := strconv.ParseFloat(strings.TrimSuffix(string(text), "s"), 64)
+	if math.Abs(count) >= time.Duration(math.MaxInt64).Seconds() {
+		*s = math.MaxInt64 * seconds(math.Copysign(1, count))
+		return nil
+	}
+
 	span, err := time.ParseDuration(string(text))
 	*s = seconds(span)
 	return err
@@ -37,6 +46,17 @@ func shortName[S ~string](prefix string, name S) S {
 
 func longName[S ~string](prefix string, name S) string {
 	return prefix + strings.ToUpper(string(name))
+}
+
+// camelCase turns a name such as max_attempts into maxAttempts.
+func camelCase(name string) string {
+	words := strings.Split(name, "_")
+	for index, word := range words {
+		if index > 0 && word != "" {
+			words[index] = strings.ToUpper(word[:1]) + word[1:]
+		}
+	}
+	return strings.Join(words, "")
 }
 
 // setNonZero sets a field, unless the value asks for the server's default.

@@ -98,20 +98,15 @@ type Handler interface {
 type HandlerFunc[T any] func(ctx context.Context, task *Task[T]) error
 
 // Handle decodes the payload and calls f. It fails without calling f if T is [Typed] and the task has another type, if
-// the payload is null and T can't be nil, or if T is a struct and the payload has none of its fields. Unknown fields
-// are ignored. After such a failure the task is tried again, since the next deployment may be able to read it.
+// the payload is null and T can't be nil, or if T is a struct and the payload has none of its fields. An empty object
+// is accepted if the task has the type that T names, and unknown fields are ignored. After such a failure the task is
+// tried again, since the next deployment may be able to read it.
 func (f HandlerFunc[T]) Handle(ctx context.Context, raw *Task[[]byte]) error {
 	return typedHandler[T]{f, taskTypeOf[T]()}.Handle(ctx, raw)
 }
 
 func (f HandlerFunc[T]) taskTypes() ([]string, error) {
 	return typedHandler[T]{f, taskTypeOf[T]()}.taskTypes()
-}
-
-// Typed is a payload that knows the type of its task. A Queue[Typed] can push all of them, and a [Mux] handles them.
-type Typed interface {
-	// TaskType returns a name such as "send_receipt". It must be the same for all values of a Go type.
-	TaskType() string
 }
 
 // selectiveHandler is a handler that knows which tasks it can run.
@@ -134,7 +129,7 @@ func (h typedHandler[T]) Handle(ctx context.Context, raw *Task[[]byte]) error {
 	}
 
 	task := &Task[T]{TaskInfo: raw.TaskInfo, IsLastAttempt: raw.IsLastAttempt, Token: raw.Token}
-	if err := decodePayload(raw.Data, raw.stringForm, &task.Data); err != nil {
+	if err := decodeTask(raw.TaskInfo, raw.Data, h.taskType, &task.Data); err != nil {
 		return fmt.Errorf("cannot decode the payload as %v: %w", reflect.TypeFor[T](), err)
 	}
 	return h.handle(ctx, task)
@@ -150,18 +145,4 @@ func (h typedHandler[T]) taskTypes() ([]string, error) {
 		return nil, nil
 	}
 	return []string{"", h.taskType}, nil
-}
-
-// taskTypeOf returns the task type that T names, or an empty string.
-func taskTypeOf[T any]() string {
-	// A nil pointer cannot be asked if the method has a value receiver.
-	var sample T
-	if goType := reflect.TypeFor[T](); goType.Kind() == reflect.Pointer {
-		sample, _ = reflect.New(goType.Elem()).Interface().(T)
-	}
-
-	if typed, isTyped := any(sample).(Typed); isTyped {
-		return typed.TaskType()
-	}
-	return ""
 }

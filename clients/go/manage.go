@@ -39,7 +39,8 @@ type SetQueueOptions struct {
 	Create bool
 	// ETag makes the call fail with [ErrReadAgain] if the settings have changed since [Client.GetQueue] returned it.
 	ETag string
-	// Reset removes settings, so that their defaults apply again. The names are like "maxAttempts" or "groups.rate".
+	// Reset removes settings, so that their defaults apply again. The names are like "maxAttempts",
+	// "max_attempts" or "groups.rate".
 	Reset []string
 }
 
@@ -61,7 +62,11 @@ func (c *Client) CreateQueue(ctx context.Context, queue string, settings QueueSe
 	return c.configure(ctx, call{method: "Queues/CreateQueue", request: request})
 }
 
-// SetQueue changes the settings that are not zero, and leaves the others as they are.
+// SetQueue changes the settings that are not zero, and leaves the others as they are. Retry, Rate, Breaker and
+// Retention are each replaced as a whole, so their zero fields go back to the defaults.
+//
+// A call that changes Webhook, WebhookHosts or WebhookSecret may make a secret, so it is not repeated if its response
+// is lost. It then fails with [ErrCheckFirst].
 func (c *Client) SetQueue(
 	ctx context.Context, queue string, settings QueueSettings, options SetQueueOptions,
 ) (*QueueConfig, error) {
@@ -72,14 +77,23 @@ func (c *Client) SetQueue(
 	for name := range valueOr(fields, "groups", object{}) {
 		paths = append(paths, "groups."+name)
 	}
+	for _, name := range options.Reset {
+		paths = append(paths, camelCase(name))
+	}
 
 	request := object{"queue": queue, "settings": fields, "allowMissing": options.Create, "etag": options.ETag}
-	setNonZero(request, "updateMask", strings.Join(append(paths, options.Reset...), ","))
+	setNonZero(request, "updateMask", strings.Join(paths, ","))
 	update := call{method: "Queues/UpdateQueue", request: request}
-	if options.ETag == "" {
+
+	// A second attempt would find the ETag changed by the first, or replace a secret that nobody has seen.
+	if options.ETag == "" && !slices.ContainsFunc(paths, mayMakeSecret) {
 		update.effect = writes
 	}
 	return c.configure(ctx, update)
+}
+
+func mayMakeSecret(path string) bool {
+	return slices.Contains([]string{"webhook", "webhookHosts", "webhookSecret", "*"}, path)
 }
 
 // GetQueue returns the settings of a queue, and whether it is paused.

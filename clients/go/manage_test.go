@@ -5,8 +5,13 @@ package z4_test
 import (
 	"fmt"
 	"iter"
+	"maps"
+	"math"
 	"net/http"
 	"reflect"
+	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -122,4 +127,61 @@ func TestStatisticsWithMissingShardsAreAnError(t *testing.T) {
 	}
 	equal(t, len(errs), 1)
 	is(t, errs[0], z4.ErrTryAgain)
+}
+
+func TestAChangeThatMayMakeASecretIsNotRepeated(t *testing.T) {
+	for _, test := range []struct {
+		settings z4.QueueSettings
+		reset    []string
+		want     error
+	}{
+		{z4.QueueSettings{MaxAttempts: 3}, nil, nil},
+		{z4.QueueSettings{Webhook: "https://shop.example"}, nil, z4.ErrCheckFirst},
+		{z4.QueueSettings{WebhookHosts: "shop.example"}, nil, z4.ErrCheckFirst},
+		{z4.QueueSettings{WebhookSecret: "new"}, nil, z4.ErrCheckFirst},
+		{z4.QueueSettings{}, []string{"webhook_secret"}, z4.ErrCheckFirst},
+	} {
+		var calls atomic.Int32
+		address := fakeHost(t, func(w http.ResponseWriter, r *http.Request) {
+			if strings.HasSuffix(r.URL.Path, "UpdateQueue") && calls.Add(1) == 1 {
+				panic(http.ErrAbortHandler)
+			}
+			fmt.Fprint(w, "{}")
+		})
+		client := must(z4.NewClient(z4.Config{URL: address, Getenv: func(string) string { return "" }}))
+		defer client.Close()
+
+		_, err := client.SetQueue(t.Context(), "test", test.settings, z4.SetQueueOptions{Reset: test.reset})
+		is(t, err, test.want)
+	}
+}
+
+func TestSettingsThatWereReadCanBeWrittenBack(t *testing.T) {
+	ctx, client, _ := start(t, z4.Config{})
+	settings := object{"retry": object{"initialDelay": "0s", "maxDelay": "0s"}}
+	is(t, client.Call(ctx, "Queues/CreateQueue", object{"queue": "test", "settings": settings}, nil), nil)
+	must(client.SetQueue(ctx, "test", must(client.GetQueue(ctx, "test")).Settings, z4.SetQueueOptions{}))
+
+	var reply struct {
+		Config struct{ Settings struct{ Retry object } }
+	}
+	is(t, client.Call(ctx, "Queues/GetQueueSettings", object{"queue": "test"}, &reply), nil)
+	equal(t, reply.Config.Settings.Retry["initialDelay"], "0s")
+	equal(t, reply.Config.Settings.Retry["maxDelay"], "0s")
+}
+
+func TestResetTakesTheNamesInSources(t *testing.T) {
+	ctx, client, _ := start(t, z4.Config{})
+	settings := z4.QueueSettings{MaxAttempts: 3, DefaultTTL: time.Hour, Groups: &z4.GroupSettings{Weight: 2}}
+	names := slices.Collect(maps.Keys(must(client.CreateQueue(ctx, "test", settings)).Sources))
+	equal(t, len(must(client.SetQueue(ctx, "test", z4.QueueSettings{}, z4.SetQueueOptions{Reset: names})).Sources), 0)
+}
+
+func TestASettingOfAThousandYearsIsTheLongestDuration(t *testing.T) {
+	ctx, client, _ := start(t, z4.Config{})
+	settings := object{"deadRetention": "31536000000s"}
+	is(t, client.Call(ctx, "Queues/CreateQueue", object{"queue": "test", "settings": settings}, nil), nil)
+	config, err := client.GetQueue(ctx, "test")
+	is(t, err, nil)
+	equal(t, config.Settings.DeadRetention, math.MaxInt64)
 }

@@ -183,3 +183,67 @@ func TestTasksCannotShareARequestID(t *testing.T) {
 	shared := z4.NewQueue[string](client, "test", z4.RequestID("s"))
 	says(t, failureOf(shared.Push(ctx, "c")), "RequestID")
 }
+
+func handled[T any](t *testing.T, taskType, payload string) error {
+	task := &z4.Task[[]byte]{TaskInfo: z4.TaskInfo{Type: taskType}, Data: []byte(payload)}
+	return z4.HandlerFunc[T](succeed[T]).Handle(t.Context(), task)
+}
+
+func TestAnEmbeddedPointerNamesTheType(t *testing.T) {
+	type inner struct{ *charge }
+	type outer struct {
+		*inner
+		X int
+	}
+	is(t, handled[outer](t, "charge", `{"X": 1}`), nil)
+	says(t, handled[*outer](t, "refund", `{"X": 1}`), `"refund"`)
+
+	// Only a value could say what an embedded interface names, so the handler gets all types.
+	type envelope struct {
+		z4.Typed
+		X int
+	}
+	is(t, handled[envelope](t, "refund", `{"X": 1}`), nil)
+}
+
+type invoice struct{ Cents int }
+
+func (*invoice) TaskType() string { return "invoice" }
+
+func TestAPointerReceiverNamesTheType(t *testing.T) {
+	says(t, handled[invoice](t, "refund", `{"Cents": 5}`), `"refund"`)
+
+	ctx, client, _ := start(t, z4.Config{})
+	equal(t, must(client.Get(ctx, must(z4.NewQueue[invoice](client, "test").Push(ctx, invoice{5})))).Type, "invoice")
+	equal(t, must(client.Get(ctx, must(z4.NewQueue[any](client, "test").Push(ctx, invoice{5})))).Type, "invoice")
+}
+
+// Python stores {} for a typed task that was called with only its defaults.
+func TestAnEmptyObjectIsAcceptedIfTheTypeMatches(t *testing.T) {
+	is(t, handled[charge](t, "charge", `{}`), nil)
+	is(t, handled[*charge](t, "charge", ` { } `), nil)
+	says(t, handled[charge](t, "", `{}`), "none of the fields")
+	says(t, handled[charge](t, "charge", `{"to": "ann"}`), "none of the fields")
+
+	stored := z4.StoredTask{TaskInfo: z4.TaskInfo{Type: "charge"}, Payload: []byte(`{}`)}
+	is(t, stored.Decode(new(charge)), nil)
+	says(t, stored.Decode(new(refund)), "none of the fields")
+}
+
+type event struct{ Kind string }
+
+func (e event) TaskType() string { return "event." + e.Kind }
+
+func TestATypeThatDependsOnTheValueIsLoggedOnce(t *testing.T) {
+	log := make(logLines, 10)
+	client := must(z4.NewClient(z4.Config{URL: "127.0.0.1:1", Logger: log.logger()}))
+	z4.NewQueue[z4.Typed](client, "test").Prepare(t.Context(), event{"a"})
+	z4.NewQueue[charge](client, "test").Prepare(t.Context(), charge{5})
+	equal(t, len(log), 0)
+
+	for _, kind := range []string{"a", "b"} {
+		z4.NewQueue[event](client, "test").Prepare(t.Context(), event{kind})
+	}
+	log.has(t, "event.a")
+	equal(t, len(log), 0)
+}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"sync/atomic"
 )
@@ -29,7 +30,7 @@ type Mux struct {
 // Register adds the handler for the tasks whose type T names. It panics if that type has one already, or if a consumer
 // is using the Mux.
 func Register[T Typed](mux *Mux, handle func(context.Context, *Task[T]) error) {
-	name := taskTypeOf[T]()
+	name := declaredTaskType(reflect.TypeFor[T]())
 	handler := typedHandler[T]{handle, name}
 	if _, err := handler.taskTypes(); err != nil {
 		panic(err)

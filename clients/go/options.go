@@ -101,19 +101,30 @@ const (
 
 // RetryPolicy says how long to wait after each failure. A zero field means its default.
 type RetryPolicy struct {
-	InitialDelay time.Duration // after the first failure; a second by default
-	MaxDelay     time.Duration // an hour by default
+	InitialDelay time.Duration // after the first failure; a second by default, and none if -1
+	MaxDelay     time.Duration // an hour by default, and none if -1
 	Multiplier   float64       // 1 to 100; 2 by default
 	Jitter       float64       // the random part, up to 1; 0.2 by default, and none if negative
 }
+
+// noDelay stands for a delay of zero in a RetryPolicy, where zero means the default.
+const noDelay time.Duration = -1
 
 // WithRetry sets the retry policy.
 func WithRetry(policy RetryPolicy) PushOption { return PushOption{"retry", policy.toAPI()} }
 
 func (policy RetryPolicy) toAPI() object {
 	fields := object{}
-	setNonZero(fields, "initialDelay", seconds(policy.InitialDelay))
-	setNonZero(fields, "maxDelay", seconds(policy.MaxDelay))
+	setDelay := func(name string, delay time.Duration) {
+		if delay == noDelay {
+			fields[name] = seconds(0)
+		} else {
+			setNonZero(fields, name, seconds(delay))
+		}
+	}
+
+	setDelay("initialDelay", policy.InitialDelay)
+	setDelay("maxDelay", policy.MaxDelay)
 	setNonZero(fields, "multiplierPercent", math.Round(policy.Multiplier*100))
 	if policy.Jitter != 0 {
 		fields["jitterPercent"] = math.Round(max(policy.Jitter, 0) * 100)

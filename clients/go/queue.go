@@ -149,8 +149,9 @@ func (q *Queue[T]) newTask(data T, options []PushOption, trace map[string]string
 	}
 
 	task := object{"payload": payload}
-	if typed, ok := any(data).(Typed); ok {
+	if typed := asTyped(data); typed != nil {
 		task["type"] = typed.TaskType()
+		q.warnOfVaryingType(typed.TaskType())
 	}
 	for _, option := range slices.Concat(q.defaults, options) {
 		if option.field != "" {
@@ -172,13 +173,26 @@ func (q *Queue[T]) newTask(data T, options []PushOption, trace map[string]string
 	return task, nil
 }
 
+// warnOfVaryingType logs once if a value names another type than the one that consumers of T ask for.
+func (q *Queue[T]) warnOfVaryingType(pushed string) {
+	consumed := taskTypeOf[T]()
+	if consumed == "" || pushed == "" || pushed == consumed {
+		return
+	}
+	if _, wasLogged := q.client.warned.LoadOrStore(reflect.TypeFor[T](), true); !wasLogged {
+		q.client.config.Logger.Warn("z4: TaskType depends on the value, so a consumer of this Go type won't get the "+
+			"task; return a constant, or remove the method and use the option z4.Type",
+			"payload", reflect.TypeFor[T]().String(), "pushed", pushed, "consumed", consumed)
+	}
+}
+
 // checkOptions finds the mistakes that the server can't see.
 func (q *Queue[T]) checkOptions(task object) error {
 	if q.defaultOption("requestId") != "" {
 		return invalid("RequestID cannot be a default of a queue, because it names a single push")
 	}
 	// Replacing the invalid bytes could give two tasks the same key.
-	if problem := findLoss(reflect.ValueOf(task), 0); problem != nil {
+	if problem := findLoss(reflect.ValueOf(task), nesting{}); problem != nil {
 		return invalid("options%v", problem)
 	}
 	q.client.warnOfMissingUnits(task)

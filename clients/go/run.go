@@ -18,8 +18,8 @@ const (
 	placeWaitMax = 200 * time.Millisecond
 	// signalNoticeMax is how long a busy program may need to notice a signal and stop its consumers.
 	signalNoticeMax = time.Second
-	// deadlineSkewMax is how much earlier than our deadline the host may report the same time limit.
-	deadlineSkewMax = 500 * time.Millisecond
+	// timeLimitNoticeMax is how long after a run's deadline we wait for the host to stop the run.
+	timeLimitNoticeMax = 3 * time.Second
 )
 
 var unstarted = wire.Outcome{Verdict: wire.Release, Unstarted: true}
@@ -111,13 +111,23 @@ func (w *worker) begin(run *run) {
 	go w.execute(ctx, run)
 }
 
+// limitedContext shows a time limit as its deadline, but ends a moment later, when the host has failed the attempt.
+// If it ended first, a handler that gives up by returning nil would be acked with its work unfinished.
+type limitedContext struct {
+	context.Context
+	deadline time.Time
+}
+
+func (c limitedContext) Deadline() (time.Time, bool) { return c.deadline, true }
+
 // execute calls the handler.
 func (w *worker) execute(ctx context.Context, run *run) {
 	began := time.Now()
 	if !run.deadline.IsZero() {
 		var stopTimer context.CancelFunc
-		ctx, stopTimer = context.WithDeadlineCause(ctx, run.deadline, ErrTimeLimit)
+		ctx, stopTimer = context.WithDeadlineCause(ctx, run.deadline.Add(timeLimitNoticeMax), ErrTimeLimit)
 		defer stopTimer()
+		ctx = limitedContext{ctx, run.deadline}
 	}
 
 	var outcome wire.Outcome
@@ -126,7 +136,11 @@ func (w *worker) execute(ctx context.Context, run *run) {
 		if value := recover(); outcome.Verdict == 0 {
 			outcome = panicked(value)
 		}
-		isOverdue := context.Cause(ctx) == ErrTimeLimit
+		// A call that has read the deadline may fail before the host notices the limit. Use the host's words for it.
+		isOverdue := !run.deadline.IsZero() && !time.Now().Before(run.deadline)
+		if isOverdue && outcome.Verdict == wire.Nack {
+			outcome.Reason = cut("time limit reached: "+outcome.Reason, textBytesMax)
+		}
 		run.cancel(nil)
 		if outcome.Delay != nil {
 			run.consumer.client.warnOfMissingUnit("Retry or Release", *outcome.Delay)
@@ -134,11 +148,6 @@ func (w *worker) execute(ctx context.Context, run *run) {
 
 		var isFailure bool
 		w.locked(func() {
-			// The host may not have noticed the limit yet. A handler that gave up at its deadline has not succeeded.
-			if isOverdue && run.stopped == 0 {
-				run.stopped = wire.TimeLimit
-				outcome = returned(ErrTimeLimit)
-			}
 			run.hasReturned, run.err = true, err
 			outcome = run.complete(outcome, time.Since(began))
 			wasStopped := run.stopped != 0 || run.outcome != nil
@@ -186,11 +195,7 @@ func (w *worker) stop(run *run, reason wire.StopReason) {
 		w.finish(run, unstarted)
 	case run.outcome == nil && reason != wire.Paused:
 		run.stopped = reason
-		// If our deadline is about to pass, it ends the context, so that its error is context.DeadlineExceeded.
-		isDeadlineNear := !run.deadline.IsZero() && time.Until(run.deadline) < deadlineSkewMax
-		if reason != wire.TimeLimit || !isDeadlineNear {
-			run.cancel(causeOf(reason))
-		}
+		run.cancel(causeOf(reason))
 	}
 
 	// We cannot end a goroutine, but we can give its slot away.

@@ -186,7 +186,7 @@ func readSetting(data []byte, field reflect.Value) error {
 
 func readRetryPolicy(data []byte, into *RetryPolicy) error {
 	var policy struct {
-		InitialDelay, MaxDelay seconds
+		InitialDelay, MaxDelay *seconds
 		MultiplierPercent      float64
 		JitterPercent          *float64
 	}
@@ -194,8 +194,12 @@ func readRetryPolicy(data []byte, into *RetryPolicy) error {
 		return err
 	}
 
-	into.InitialDelay = policy.InitialDelay.Duration()
-	into.MaxDelay = policy.MaxDelay.Duration()
+	if delay := policy.InitialDelay; delay != nil {
+		into.InitialDelay = cmp.Or(delay.Duration(), noDelay)
+	}
+	if delay := policy.MaxDelay; delay != nil {
+		into.MaxDelay = cmp.Or(delay.Duration(), noDelay)
+	}
 	into.Multiplier = policy.MultiplierPercent / 100
 	if percent := policy.JitterPercent; percent != nil {
 		// In a RetryPolicy, zero means the default, and a negative number means none.

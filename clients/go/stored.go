@@ -4,6 +4,7 @@ package z4
 
 import (
 	"context"
+	"reflect"
 	"strings"
 	"time"
 )
@@ -67,7 +68,7 @@ func (t *StoredTask) Decode(into any) error {
 		const message = "reading a payload needs the right read-payloads"
 		return &Error{Kind: ErrDenied, Reason: "PERMISSION_DENIED", Message: message}
 	}
-	return decodePayload(t.Payload, t.stringForm, into)
+	return decodeTask(t.TaskInfo, t.Payload, optionalTaskType(reflect.TypeOf(into)), into)
 }
 
 // Attempt is one run of a task.

@@ -3,6 +3,7 @@
 package z4_test
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -194,4 +195,71 @@ func TestADebouncedPayloadGetsItsOwnLabel(t *testing.T) {
 		is(t, must(client.Get(ctx, must(queue.Push(ctx, value)))).Decode(&got), nil)
 		equal(t, got, value)
 	}
+}
+
+// exactDocument asks for a json.Number everywhere.
+type exactDocument map[string]any
+
+func (d *exactDocument) UnmarshalJSON(data []byte) error {
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.UseNumber()
+	return decoder.Decode((*map[string]any)(d))
+}
+
+// plan is looked up by its name, so all tasks share its map.
+type plan struct{ Limits object }
+
+var sharedLimits = object{"seats": json.Number("5")}
+
+func (p *plan) UnmarshalText([]byte) error {
+	p.Limits = sharedLimits
+	return nil
+}
+
+func TestWhatATypeDecodesItselfIsLeftAlone(t *testing.T) {
+	type order struct {
+		Document exactDocument
+		Plans    map[string]plan
+		Count    any
+	}
+	got := must(received[order](`{"Document":{"a":19.90},"Plans":{"a":"pro"},"Count":2,"At":1799000000000000001}`))
+	equal(t, got.Document["a"], any(json.Number("19.90")))
+	equal(t, sharedLimits["seats"], any(json.Number("5")))
+	equal(t, got.Count, any(2.0))
+}
+
+func TestDecodingSkipsIgnoredFieldsAndEndsInACycle(t *testing.T) {
+	type node struct {
+		Left, Right *node
+		Value       any
+		Ignored     any `json:"-"`
+	}
+	root := &node{Ignored: json.Number("1")}
+	stored := z4.StoredTask{Payload: []byte(`{"Value":2,"At":1799000000000000001}`)}
+	is(t, stored.Decode(root), nil)
+	equal(t, root.Ignored, any(json.Number("1")))
+
+	root.Left, root.Right = root, root
+	is(t, stored.Decode(root), nil)
+	equal(t, root.Value, any(2.0))
+}
+
+func TestALargeFloatStaysAFloat(t *testing.T) {
+	sent := object{"a": 1.7990000001234568e18}
+	equal(t, must(received[object](string(must(json.Marshal(sent)))))["a"], sent["a"])
+}
+
+func TestACycleIsFoundLongBeforeTheDepthLimit(t *testing.T) {
+	queue := z4.NewQueue[any](must(z4.NewClient(z4.Config{URL: "127.0.0.1:1"})), "test")
+	list := []any{make([]int, 20_000), nil}
+	list[1] = list
+	says(t, failureOf(queue.PushTx(t.Context(), new(outboxRow), list)), "[1] contains a cycle")
+
+	// A value that appears twice is no cycle, however deep it is.
+	shared := object{"a": 1}
+	var nested any = []any{shared, shared}
+	for range 100 {
+		nested = []any{nested}
+	}
+	must(queue.PushTx(t.Context(), new(outboxRow), nested))
 }

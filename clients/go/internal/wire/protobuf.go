@@ -8,6 +8,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"iter"
+	"math"
 	"strings"
 	"time"
 )
@@ -151,8 +152,13 @@ func (d *decoder) entry(entries map[string]string, data []byte) map[string]strin
 	return entries
 }
 
+// duration saturates at the 292 years that a time.Duration can hold.
 func (d *decoder) duration(data []byte) time.Duration {
-	return time.Duration(d.field(data, 1).uint)*time.Second + time.Duration(d.field(data, 2).uint)
+	seconds := time.Duration(d.field(data, 1).uint)
+	if seconds >= math.MaxInt64/time.Second {
+		return math.MaxInt64
+	}
+	return seconds*time.Second + time.Duration(d.field(data, 2).uint)
 }
 
 func (d *decoder) time(data []byte) time.Time {

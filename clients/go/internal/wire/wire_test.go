@@ -4,6 +4,7 @@ package wire
 
 import (
 	"bytes"
+	"math"
 	"slices"
 	"testing"
 	"testing/iotest"
@@ -34,4 +35,12 @@ func FuzzNoReplyPanics(f *testing.F) {
 		ReadReply(bytes.NewReader((&Request{data}).Frame()))
 		new(Failure).AddStatus(data)
 	})
+}
+
+func TestALongDurationDoesNotWrap(t *testing.T) {
+	for _, seconds := range []uint64{9_223_372_036, 31_536_000_000} {
+		if got := new(decoder).duration(message{}.uint(1, seconds).uint(2, 999_999_999)); got != math.MaxInt64 {
+			t.Errorf("got %v for %d seconds", got, seconds)
+		}
+	}
 }
