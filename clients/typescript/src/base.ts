@@ -208,8 +208,10 @@ export abstract class BaseClient {
     const settings = writeSettings(changes);
     const body = JSON.stringify({ queue, settings, updateMask: maskOf(changes), allowMissing: create, etag });
 
-    // A second attempt would find the etag changed by the first.
-    const update = { method: "Queues/UpdateQueue", body, effect: etag ? "writes once" : "writes", signal } as const;
+    // A second attempt would find the etag changed by the first, or replace a secret that nobody has seen.
+    const mayMakeSecret = [changes.webhook, changes.webhookHosts, changes.webhookSecret].some((it) => it !== undefined);
+    const effect = etag || mayMakeSecret ? "writes once" : "writes";
+    const update = { method: "Queues/UpdateQueue", body, effect, signal } as const;
     return readConfig((await this.#caller.call<{ config: ConfigJson }>(update)).config);
   }
 

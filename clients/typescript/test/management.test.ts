@@ -99,3 +99,19 @@ test("statistics are never silently incomplete, and a purge goes on until it is 
   await assert.rejects(Array.fromAsync(producer.allQueueStats()), z4.TryAgain);
   assert.equal(await producer.purgeQueue("large"), 7);
 });
+
+test("a change that may make a webhook secret is not repeated", async (t) => {
+  let calls = 0;
+  t.mock.method(globalThis, "fetch", () => {
+    if (++calls === 1) return Promise.reject(new TypeError("the response was lost"));
+    return Promise.resolve(Response.json({ config: { queue: "hooks", settings: {}, effective: {} } }));
+  });
+  const producer = new Producer({ url: server.address, env: {} });
+  await producer.setQueue("hooks", { maxAttempts: 3 });
+
+  const webhook = "https://shop.example";
+  for (const changes of [{ webhook }, { webhookHosts: "a" }, { webhookSecret: "new" }, { webhookSecret: null }]) {
+    calls = 0;
+    await assert.rejects(producer.setQueue("hooks", changes), z4.CheckFirst);
+  }
+});
