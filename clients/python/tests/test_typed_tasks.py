@@ -29,7 +29,8 @@ from typing import (
     TypedDict,
     Union,
 )
-from uuid import UUID
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
@@ -472,3 +473,81 @@ def test_run_handler_does_not_push_to_a_real_cluster(app: z4.App) -> None:
         again.push()
 
     assert "z4_server" in str(run_handler(again.prepare()).error)
+
+
+@dataclass
+class Meeting:
+    at: datetime
+
+
+class Settings(pydantic.BaseModel):
+    volume: int = 0
+    changed: Optional[datetime] = None
+    kind: Literal["settings"] = "settings"
+    id: UUID = pydantic.Field(default_factory=uuid4)
+
+
+class Profile(pydantic.BaseModel):
+    settings: List[Settings]
+
+
+def test_the_hour_that_occurs_twice_in_autumn_can_be_pushed() -> None:
+    twice = datetime(2027, 10, 31, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+
+    assert round_trip(Meeting, Meeting(twice)).at.timestamp() == twice.timestamp()
+    assert round_trip(Settings, Settings(changed=twice)).changed.timestamp() == twice.timestamp()
+    assert b"+01:00" in z4.NewTask(Settings(changed=twice)).to_pb().payload
+
+
+def test_a_partial_update_stays_partial() -> None:
+    profile = Profile(settings=[Settings(changed=None)])
+    [arrived] = round_trip(Profile, profile).settings
+
+    assert arrived.id == profile.settings[0].id
+    assert arrived.model_fields_set == {"changed", "kind", "id"}
+
+
+@dataclass
+class Sum:
+    part: Union["Sum", "Product", int]
+    kind: Literal["sum"] = "sum"
+
+
+@dataclass
+class Product:
+    part: Union["Sum", "Product", int]
+    kind: Literal["product"] = "product"
+
+    def __post_init__(self) -> None:
+        made_products.append(self)
+
+
+made_products: List[Product] = []
+
+
+def test_nested_unions_are_restored_once_at_the_push_and_once_in_the_worker() -> None:
+    value: Any = 1
+    for _ in range(12):
+        value = Product(value)
+
+    made_products.clear()
+    assert run_handler(identity(Product).prepare(value)).outcome == "done"
+    assert len(made_products) == 2 * 12
+
+
+@dataclass
+class Even:
+    number: int
+
+    def __post_init__(self) -> None:
+        if self.number % 2:
+            raise ValueError("odd")
+
+
+@dataclass
+class Odd:
+    number: int
+
+
+def test_a_constructor_can_refuse_a_member_of_a_union() -> None:
+    assert round_trip(Union[Even, Odd], Odd(3)) == Odd(3)

@@ -70,16 +70,19 @@ class Converters:
 
     def _of_class(self, kind: Any, path: str) -> Converter:
         if issubclass(kind, Enum):
-            return _verified(_scalar(kind, (str, int, float), lambda member: member.value, kind))
+            return _scalar(kind, (str, int, float), lambda member: member.value, kind)
         if issubclass(kind, PurePath):
             return _scalar(kind, str, str, kind)
         if payloads.is_model_class(kind):
-            return _verified(_model(kind))
+            return _model(kind)
 
         # The converter is remembered before its fields are filled in, because they may refer to it.
         fields: Dict[str, Converter] = {}
         names, self._classes[kind] = _record(kind, fields, path)
         hints = typing.get_type_hints(kind)
+
+        # Tags come first, so that a union rejects a wrong member before it has converted all that is nested in it.
+        names = sorted(names, key=lambda name: typing.get_origin(hints.get(name)) is not typing.Literal)
         fields.update((name, self.of(hints.get(name, Any), f"{path}.{name}")) for name in names)
         return self._classes[kind]
 
@@ -93,7 +96,7 @@ def convert_fields(
     problems += [f"{name!r} is unknown" for name in values if name not in converters]
     if problems:
         raise check.refuse(f"{path} does not fit: {', '.join(problems[:10])}. Expected: {', '.join(converters)}")
-    return {name: converters[name](value, f"{path}.{name}") for name, value in values.items()}
+    return {name: convert(values[name], f"{path}.{name}") for name, convert in converters.items() if name in values}
 
 
 def _unsupported(hint: Any, path: str) -> FixRequest:
@@ -285,11 +288,12 @@ def _union(members: Sequence[Converter]) -> Converter:
             return None
         index, data = first([member.dump for member in others], value, path)
 
-        is_shadowed = index > 0 and first([member.load for member in others], data, path)[0] != index
-        if is_shadowed:
-            raise check.wrong_part(
-                path, value, "it would arrive as an earlier member of its union; add a Literal field as a tag"
-            )
+        for earlier in others[:index]:
+            try:
+                earlier.load(data, path)
+            except FixRequest:
+                continue
+            raise check.wrong_part(path, value, "it would arrive as an earlier member of its union; add a Literal tag")
         return data
 
     return Converter(dump, load)
@@ -303,12 +307,7 @@ def _model(kind: Any) -> Converter:
         except ValueError as error:
             raise check.wrong_part(path, value, str(error)) from None
 
-        # A model for a partial update tells a missing field from None.
-        for name, field in kind.model_fields.items():
-            is_missing = name not in value.model_fields_set and field.default is None
-            for key in (name, field.serialization_alias) if is_missing and isinstance(data, dict) else ():
-                if data.get(key) is None:
-                    data.pop(key, None)
+        _remove_defaults(value, data)
         return data
 
     def load(data: Any, path: str) -> Any:
@@ -321,6 +320,25 @@ def _model(kind: Any) -> Converter:
             raise check.wrong_part(path, data, f"it is not a valid {kind.__name__} ({'; '.join(problems)})") from None
 
     return Converter(dump, load)
+
+
+def _remove_defaults(value: Any, data: Any) -> None:
+    """Removes the fields that nobody has set from a model's JSON, so that `exclude_unset` works in the worker too."""
+    if isinstance(value, (list, tuple, dict)) and isinstance(data, (list, dict)):
+        items, stored = (each.values() if isinstance(each, dict) else each for each in (value, data))
+        for item, item_data in zip(items, stored):
+            _remove_defaults(item, item_data)
+    elif payloads.is_model_class(type(value)) and isinstance(data, dict):
+        for name, field in type(value).model_fields.items():
+            key = field.serialization_alias if field.serialization_alias in data else name
+            # A factory would make another value, a union needs its tag, and a default can be changed in place.
+            is_plain_default = (
+                field.default_factory is None and typing.get_origin(field.annotation) is not typing.Literal
+            )
+            if name not in value.model_fields_set and is_plain_default and getattr(value, name) == field.default:
+                data.pop(key, None)
+            else:
+                _remove_defaults(getattr(value, name), data.get(key))
 
 
 def _record(kind: Any, fields: Mapping[str, Converter], path: str) -> Tuple[Sequence[str], Converter]:
@@ -347,12 +365,16 @@ def _record(kind: Any, fields: Mapping[str, Converter], path: str) -> Tuple[Sequ
 
     def load(data: Any, path: str) -> Any:
         values = convert_fields({name: field.load for name, field in fields.items()}, required, data, path)
-        made = kind(**{name: value for name, value in values.items() if name not in set_later})
+        try:
+            made = kind(**{name: value for name, value in values.items() if name not in set_later})
+        except Exception as error:
+            raise check.wrong_part(path, data, f"{kind.__name__} has raised {type(error).__name__}") from error
+
         for name in values.keys() & set_later:
             object.__setattr__(made, name, values[name])
         return made
 
-    return names, _verified(Converter(dump, load))
+    return names, Converter(dump, load)
 
 
 def _required_keys(kind: Any) -> List[str]:
@@ -361,32 +383,17 @@ def _required_keys(kind: Any) -> List[str]:
     return [name for name in sorted(kind.__required_keys__) if "NotRequired" not in str(typing.get_origin(hints[name]))]
 
 
-def _verified(converter: Converter) -> Converter:
-    """A class runs its own code when it is restored, such as `__post_init__`. So each push tries that first."""
+def verified(converter: Converter) -> Convert:
+    """Returns a `dump` that also tries to restore the value, since that runs code such as `__post_init__`."""
 
     def dump(value: Any, path: str) -> Any:
         data = converter.dump(value, path)
-        with contextlib.suppress(Exception):
-            if _is_equal(converter.load(data, path), value):
+        with contextlib.suppress(FixRequest):
+            if payloads.is_restored(converter.load(data, path), value):
                 return data
         raise check.wrong_part(path, value, "it would not arrive intact; check its constructor and field types")
 
-    return Converter(dump, converter.load)
-
-
-def _is_equal(first: Any, second: Any) -> bool:
-    """Compares field by field, because a class may define `==` differently, or not at all."""
-    if payloads.is_model_class(type(first)):
-        return type(first) is type(second) and _is_equal(dict(first), dict(second))
-    if dataclasses.is_dataclass(first):
-        names = (field.name for field in dataclasses.fields(first))
-        return type(first) is type(second) and all(_is_equal(getattr(first, it), getattr(second, it)) for it in names)
-    if isinstance(first, dict) and isinstance(second, abc.Mapping):
-        return first.keys() == second.keys() and all(_is_equal(item, second[key]) for key, item in first.items())
-    # A `Sequence` arrives as a list, whatever it was.
-    if isinstance(first, (list, tuple)) and isinstance(second, abc.Collection):
-        return len(first) == len(second) and all(map(_is_equal, first, second))
-    return bool(first == second)
+    return dump
 
 
 def _expect_exactly(value: Any, kind: type, path: str) -> None:

@@ -14,10 +14,10 @@ import json
 import math
 import re
 import sys
-from datetime import date, time
+from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
-from typing import Any, Dict, Mapping, Optional, Tuple
+from typing import Any, Collection, Dict, Mapping, Optional, Tuple
 from uuid import UUID
 
 from z4 import _check as check
@@ -102,6 +102,24 @@ def simplify(value: Any) -> Any:
     raise TypeError(f"JSON cannot express a value of type {type(value).__name__}")
 
 
+def is_restored(restored: Any, original: Any) -> bool:
+    """Returns whether a value has survived JSON. It compares field by field, since a class may define `==` freely."""
+    if is_model_class(type(restored)):
+        return type(restored) is type(original) and is_restored(dict(restored), dict(original))
+    if dataclasses.is_dataclass(restored):
+        return type(restored) is type(original) and is_restored(simplify(restored), simplify(original))
+    if isinstance(restored, dict) and isinstance(original, Mapping):
+        return restored.keys() == original.keys() and all(is_restored(restored[key], original[key]) for key in restored)
+
+    # A `Sequence` arrives as a list, whatever it was.
+    if isinstance(restored, (list, tuple)) and isinstance(original, Collection):
+        return len(restored) == len(original) and all(map(is_restored, restored, original))
+    # In the hour that occurs twice when clocks go back, `==` is false for the same moment in another zone.
+    if isinstance(restored, datetime) and isinstance(original, datetime):
+        return restored.isoformat() == original.isoformat() or restored == original
+    return bool(restored == original)
+
+
 # JSON has no NaN, so consumers in other languages could not read it.
 _JSON = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False, default=simplify)
 # A result may have NaN, because refusing it would kill a task that is done. Python reads it, and others refuse to.
@@ -173,7 +191,7 @@ def _dump_model(model: Any) -> Any:
     for by_alias in (True, False):
         text = model.model_dump_json(by_alias=by_alias, round_trip=True)
         with contextlib.suppress(ValueError):
-            if type(model).model_validate_json(text).model_dump(round_trip=True) == expected:
+            if is_restored(type(model).model_validate_json(text).model_dump(round_trip=True), expected):
                 return json.loads(text)
     raise ValueError("writing it as JSON and reading it back would change it, as happens to a SecretStr or NaN")
 

@@ -32,7 +32,7 @@ from typing import (
 from z4 import _check as check
 from z4 import _payloads as payloads
 from z4 import outbox
-from z4._annotations import Converters, convert_fields
+from z4._annotations import Converters, convert_fields, verified
 from z4._calling import current_task
 from z4._convert import Seconds
 from z4._verdicts import is_async, refuse_generator
@@ -204,7 +204,7 @@ class _Signature:
             remedy = "define or import it at the top level of the module, and not under TYPE_CHECKING"
             raise _Unresolved(f"cannot read the annotations of {self.name}: {error}; {remedy}") from None
 
-        self._dumpers = {name: converter.dump for name, converter in arguments.items()}
+        self._dumpers = {name: verified(converter) for name, converter in arguments.items()}
         self._loaders = {name: converter.load for name, converter in arguments.items()}
         self._is_resolved = True
 

@@ -174,7 +174,13 @@ def _run(runnable: Runnable, given: argparse.Namespace) -> None:
     elif isinstance(runnable, Client):
         runnable.run()
     else:
-        asyncio.run(runnable.run())
+        asyncio.run(_run_async(runnable))
+
+
+async def _run_async(client: AsyncClient) -> None:
+    await client.run()
+    # `asyncio.run` is about to wait for the threads of `asyncio.to_thread`.
+    _limit_exit(0)
 
 
 if __name__ == "__main__":
