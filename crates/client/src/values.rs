@@ -185,10 +185,36 @@ fn from_json<T: DeserializeOwned>(what: &str, json: &[u8]) -> Result<T, Error> {
         invalid(format!("cannot read the {what} as the JSON of {}: {why}", std::any::type_name::<T>()))
     };
     let json = if json.is_empty() { "null" } else { utf8(what, json)? };
-    if let Some(digits) = oversized_integer(json) {
-        return Err(refuse(&format!("the integer {digits:.50} has more than 64 bits; send it as a string")));
+    if oversized_integer(json).is_some() {
+        return Err(refuse(&"an integer has more than 64 bits; send it as a string"));
     }
-    serde_json::from_str(json).map_err(|why| refuse(&why))
+    serde_json::from_str(json).map_err(|why| refuse(&without_values(&why)))
+}
+
+/// Describes a parse error without quoting the input. In a handler, the error becomes the failure reason, which users
+/// without the verb `read-payloads` can see.
+fn without_values(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    let names_only_the_type =
+        ["missing field `", "duplicate field `", "invalid length ", "data did not match any "]
+            .into_iter()
+            .any(|start| message.starts_with(start));
+    if !error.is_data() || names_only_the_type {
+        return message;
+    }
+
+    // These have the form `unknown field VALUE, expected …`, or end with `, there are no fields`. The value may contain
+    // the same words, so only the last match counts.
+    let problem = ["invalid type", "invalid value", "unknown variant", "unknown field"]
+        .into_iter()
+        .find(|start| message.starts_with(*start));
+    let value_end = message.rfind(", expected ").max(message.rfind(", there are no "));
+    if let Some((problem, value_end)) = problem.zip(value_end) {
+        return format!("{problem}{}", message.split_at(value_end).1);
+    }
+
+    // A custom `Deserialize` can put anything into its message.
+    format!("invalid value at line {} column {}", error.line(), error.column())
 }
 
 fn payload_text(payload: &[u8], label: Option<&str>) -> Result<String, Error> {

@@ -85,6 +85,36 @@ fn null_and_a_missing_result_are_not_turned_into_values() {
     assert!(WaitResult::DoneResultGone.text().is_err());
 }
 
+#[test]
+fn a_parse_error_does_not_quote_the_payload() {
+    #[derive(Debug, Deserialize)]
+    #[serde(try_from = "String")]
+    struct Password;
+
+    impl TryFrom<String> for Password {
+        type Error = String;
+
+        fn try_from(text: String) -> Result<Self, String> {
+            Err(format!("{text} is too weak, expected more than {text}"))
+        }
+    }
+
+    fn check<T: DeserializeOwned + std::fmt::Debug>(payload: &'static str, useful_part: &str) {
+        let error = Task::for_test("q", payload).json::<T>().expect_err(payload).to_string();
+        assert!(error.contains(useful_part), "{error}");
+        assert!(!error.contains("4711"), "{error}");
+    }
+
+    check::<Order>(r#"{"prices":["4711"]}"#, "invalid type, expected f64 at line 1 column ");
+    check::<Order>(r#"{"prices":["a, expected 4711"]}"#, "invalid type, expected f64");
+    check::<Order>(r#"{"pin":4711}"#, "missing field `prices` at line 1");
+    check::<u8>("4711", "invalid value, expected u8");
+    check::<Result<u8, u8>>(r#"{"4711":1}"#, "unknown variant, expected `Ok` or `Err`");
+    check::<Password>(r#""4711""#, "invalid value at line ");
+    check::<Value>("[4711", "EOF while parsing a list");
+    check::<Value>("471100000000000000000000001", "more than 64 bits");
+}
+
 #[tokio::test]
 async fn a_handler_is_tested_without_a_server() {
     async fn charge(task: Task) -> Result<HandlerSuccess, HandlerError> {
