@@ -29,6 +29,7 @@ const AS_TEXT: &str = "text";
 /// The label's value if the payload is the string in JSON's quotes.
 const AS_JSON: &str = "json";
 
+const BYTE_ORDER_MARK: char = '\u{feff}';
 const JSON_WHITE_SPACE: [char; 4] = [' ', '\t', '\n', '\r'];
 /// JavaScript and Go write a float without an exponent if it has at most this many digits.
 const PLAIN_FLOAT_DIGITS_MAX: usize = 21;
@@ -39,7 +40,8 @@ impl NewTask {
     #[must_use]
     pub fn text(text: impl Into<String>) -> Self {
         let text = text.into();
-        let looks_like_json = text.trim_start_matches(JSON_WHITE_SPACE).starts_with(['{', '[', '"']);
+        let start = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&text).trim_start_matches(JSON_WHITE_SPACE);
+        let looks_like_json = start.starts_with(['{', '[', '"']);
         let needs_label = text.is_empty() || looks_like_json || is_json(&text);
 
         let task = Self::new(text);

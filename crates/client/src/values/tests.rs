@@ -62,7 +62,7 @@ fn the_string_label_is_set_only_where_needed_and_is_hidden_from_handlers() {
     };
 
     check(NewTask::text("ann"), "ann", None);
-    for text in ["", "123", "null", " {broken", "\"quoted\""] {
+    for text in ["", "123", "null", " {broken", "\u{feff}{}", "\"quoted\""] {
         check(NewTask::text(text), text, Some("text"));
     }
     check(NewTask::json("ann").expect("is JSON"), "ann", Some("json"));
