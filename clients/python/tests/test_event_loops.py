@@ -8,13 +8,14 @@ import os
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from typing import Iterator, List
+from typing import Any, Iterator, List
 
+import grpc
 import pytest
 from servers import WITHIN, Server, until
 from test_processes import run_script
 
-from z4 import AsyncClient, Client
+from z4 import AsyncClient, CheckFirst, Client, _cluster
 
 
 @pytest.fixture
@@ -93,6 +94,119 @@ def test_consumers_run_in_one_loop_after_another(shared: AsyncClient, queue: str
             return (await shared.wait(await shared.push(queue, number, keep=60), timeout=WITHIN)).json()
 
     assert [asyncio.run(main(number)) for number in (1, 2)] == [2, 4]
+
+
+class Interceptor(grpc.UnaryUnaryClientInterceptor):
+    """Waits for each answer, as those of Sentry and OpenTelemetry do. It notes the threads that it has blocked."""
+
+    def __init__(self) -> None:
+        self.threads: List[threading.Thread] = []
+
+    def intercept_unary_unary(self, continuation: Any, details: Any, request: Any) -> Any:
+        self.threads.append(threading.current_thread())
+        call = continuation(details, request)
+        call.code()
+        return call
+
+
+def test_an_interceptor_does_not_block_the_loop(server: Server, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    interceptor, plain = Interceptor(), grpc.insecure_channel
+    monkeypatch.setattr(grpc, "insecure_channel", lambda *given: grpc.intercept_channel(plain(*given), interceptor))
+
+    async def main() -> None:
+        async with AsyncClient(server.address) as client:
+            await push_together(client, queue)
+
+    asyncio.run(main())
+    assert interceptor.threads
+    assert threading.current_thread() not in interceptor.threads
+
+
+ABANDON = """
+import asyncio, faulthandler, gc, logging, os, sys, threading, time, weakref, z4
+from z4 import _batching
+
+faulthandler.dump_traceback_later(float(sys.argv[2]), exit=True)
+# asyncio itself complains about the abandoned tasks.
+logging.disable()
+client, errors, loops = z4.AsyncClient(sys.argv[1]), [], weakref.WeakSet()
+sys.unraisablehook = lambda unraisable: errors.append(repr(unraisable.exc_value))
+
+async def begin():
+    loops.add(asyncio.get_running_loop())
+    for _ in range(3):
+        asyncio.ensure_future(client.push("abandoned", "x"))
+    await asyncio.sleep(0)
+
+def lane_after_collection(lane=_batching._Lane):
+    while len(loops) > 0:
+        gc.collect()
+    return lane()
+
+gc.disable()
+loop = asyncio.new_event_loop()
+loop.run_until_complete(begin())
+loop.close()
+del loop
+
+# The collector can run at any allocation, also in the middle of the batcher.
+_batching._Lane = lane_after_collection
+asyncio.run(client.push("abandoned", "x"))
+assert not errors, errors
+"""
+
+
+def test_a_loop_that_is_closed_during_its_pushes_is_freed_quietly(server: Server) -> None:
+    run_script(ABANDON, server.address, str(WITHIN / 2))
+
+
+@pytest.mark.parametrize("uses_grpc", [True, False])
+def test_close_ends_the_calls_in_flight(
+    server: Server, queue: str, monkeypatch: pytest.MonkeyPatch, uses_grpc: bool
+) -> None:
+    monkeypatch.setattr(_cluster.forking, "use_grpc", lambda: uses_grpc)
+
+    async def main() -> None:
+        client = AsyncClient(server.address)
+        id = await client.push(queue, "x")
+        waiting = asyncio.ensure_future(client.wait(id))
+        await client.get(id)
+        await client.close()
+
+        await client.cancel(id)
+        with pytest.raises(CheckFirst, match="closed"):
+            await waiting
+        await client.close()
+
+    asyncio.run(main())
+
+
+def test_close_ends_a_call_that_waits_for_its_next_attempt() -> None:
+    async def main() -> None:
+        client = AsyncClient("127.0.0.1:1")
+        pausing = asyncio.ensure_future(client._cluster.run(step for step in [_cluster.Pause(3600)]))
+        await asyncio.sleep(0)
+        await client.close()
+        with pytest.raises(CheckFirst, match="closed"):
+            await asyncio.wait_for(pausing, WITHIN)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_async", [True, False])
+def test_a_call_survives_a_channel_that_another_thread_has_just_closed(
+    server: Server, queue: str, monkeypatch: pytest.MonkeyPatch, is_async: bool
+) -> None:
+    client: Any = (AsyncClient if is_async else Client)(server.address)
+
+    def close_first(channel: Any, method: Any) -> Any:
+        monkeypatch.undo()
+        client._cluster.close_channels()
+        return _cluster._unary(channel, method)
+
+    monkeypatch.setattr(_cluster, "_unary", close_first)
+    pushed = client.push(queue, "x")
+    assert asyncio.run(pushed) if is_async else pushed
 
 
 FORK = """

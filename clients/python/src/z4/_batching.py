@@ -14,8 +14,9 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Awaitable, Callable, Dict, Hashable, List, Optional, Set, Tuple
+from typing import TYPE_CHECKING, Any, Awaitable, Callable, ContextManager, Dict, Hashable, List, Optional, Set, Tuple
 
 from z4.errors import CheckFirst, Error, FixRequest, from_failure
 from z4.labels import BATCH
@@ -111,7 +112,7 @@ def _unanswered(step: Send) -> Error:
 
 @dataclass
 class _Lane:
-    """The pushes to one queue at one host, and with asyncio from one event loop."""
+    """The pushes to one queue at one host."""
 
     turns: int = 1
     """How many requests are under way, counting the batches that are not sent yet."""
@@ -121,13 +122,9 @@ class _Lane:
 class _Lanes:
     """What `Batcher` and `AsyncBatcher` have in common."""
 
-    def __init__(self, event: Callable[[], Any]) -> None:
+    def __init__(self, event: Callable[[], Any], lock: ContextManager[Any]) -> None:
         self._event = event
-        self.reset()
-
-    def reset(self) -> None:
-        """Forgets all pushes. A forked child does that, because they belong to its parent."""
-        self._lock = threading.Lock()
+        self._lock = lock
         self._lanes: Dict[Hashable, _Lane] = {}
 
     def _enter(self, member: _Member) -> Tuple[Optional[_Batch], bool]:
@@ -172,7 +169,7 @@ class Batcher(_Lanes):
     """For threads. The first thread in a batch sends it."""
 
     def __init__(self) -> None:
-        super().__init__(lambda: threading.Event())  # noqa: PLW0108 (gevent replaces it)
+        super().__init__(lambda: threading.Event(), threading.Lock())  # noqa: PLW0108 (gevent replaces it)
 
     def send(self, step: Send, send: Callable[[Send], Any]) -> Any:
         """Makes one attempt, with the function `send`. Returns the answer or the error."""
@@ -202,23 +199,25 @@ class Batcher(_Lanes):
 
 
 class AsyncBatcher(_Lanes):
-    """For asyncio. A batch has an asyncio task of its own, so that no caller's cancellation affects the others."""
+    """For one event loop. A batch has its own asyncio task, so that no caller's cancellation affects the others."""
 
     def __init__(self) -> None:
-        super().__init__(asyncio.Event)
+        # A lock could deadlock: the garbage collector ends abandoned pushes at any point, in any thread.
+        super().__init__(asyncio.Event, nullcontext())
         self._sending: Set[asyncio.Task[None]] = set()
 
     async def send(self, step: Send, send: Callable[[Send], Awaitable[Any]]) -> Any:
         """Makes one attempt, with the function `send`. Returns the answer or the error."""
-        # The events of a batch work in only one loop, and a loop that stands still must not hold up the others.
-        lane = step.address, step.request.queue, asyncio.get_running_loop()
+        loop, lane = asyncio.get_running_loop(), (step.address, step.request.queue)
         member = _Member(step, time.monotonic() + step.timeout, lane)
         batch, has_turn = self._enter(member)
         if batch is None:
             try:
                 return await send(step)
             finally:
-                self._leave(lane, None)
+                # A closed loop cannot wake the next batch, and raises if we try.
+                if not loop.is_closed():
+                    self._leave(lane, None)
         if has_turn:
             task = asyncio.ensure_future(self._send_batch(lane, batch, send))
             self._sending.add(task)

@@ -119,6 +119,8 @@ class Channel:
     #: Whether its name has led to no host of ours. Then we replace the channel. gRPC looks up a name that is missing
     #: ever more rarely, up to two minutes apart, and it would stay connected to another cluster.
     is_astray: bool = False
+    #: Whether the client has closed it. Another thread may be about to start a call on it.
+    is_closed: bool = False
     made_at: float = field(default_factory=time.monotonic)
     #: The callables for the methods of the API, by path.
     methods: Dict[str, Any] = field(default_factory=dict)
@@ -127,6 +129,11 @@ class Channel:
     def is_of_grpc(self) -> bool:
         """Whether this is a channel of the library, and not of `_http2`."""
         return isinstance(self.grpc, grpc.Channel)
+
+    @property
+    def has_futures(self) -> bool:
+        """Whether a call can start without blocking. The interceptors of Sentry and OpenTelemetry wait for its end."""
+        return type(self.grpc).__module__ == "grpc._channel"
 
 
 class Channels:

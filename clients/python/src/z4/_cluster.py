@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import contextvars
 import time
 import weakref
-from contextlib import suppress
-from typing import Any, Dict, Iterable, Optional, Tuple, TypeVar, Union
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, Collection, Dict, Iterable, Iterator, Optional, Set, Tuple, TypeVar
 
 import grpc
 
@@ -34,8 +36,6 @@ LOAD_TIMEOUT = 3.0
 class Hosts:
     """What `Cluster` and `AsyncCluster` have in common."""
 
-    _batching: Union[Batcher, AsyncBatcher]
-
     def __init__(self, target: Target, timeout: float, ping_after: float = PING_AFTER) -> None:
         self.target = target
         self.endpoints = Endpoints(target.addresses)
@@ -43,7 +43,12 @@ class Hosts:
         self._channels = Channels(target, ping_after, self.endpoints.knows)
         #: The last probe of each address. Calls at the same time share it.
         self._probes: Dict[str, concurrent.futures.Future[Optional[Error]]] = {}
+        self.forget_calls()
         _all.add(self)
+
+    def forget_calls(self) -> None:
+        """Makes later calls independent of those in flight. In a forked child, these belong to the parent."""
+        self._probes = {}
 
     @property
     def metadata(self) -> Tuple[Tuple[str, str], ...]:
@@ -59,10 +64,12 @@ class Hosts:
         """Makes one attempt. Returns the answer or the error."""
         began = time.monotonic()
         try:
-            method = _unary(self.channel(step.address, step.timeout), step.method)
-            if not self.endpoints.is_unsure:
-                return method(step.request, timeout=_left(step, began), metadata=self.metadata)
-            answer, call = method.with_call(step.request, timeout=_left(step, began), metadata=self.metadata)
+            channel = self.channel(step.address, step.timeout)
+            with _unless_closed(channel, step.address):
+                method = _unary(channel, step.method)
+                if not self.endpoints.is_unsure:
+                    return method(step.request, timeout=_left(step, began), metadata=self.metadata)
+                answer, call = method.with_call(step.request, timeout=_left(step, began), metadata=self.metadata)
             self.endpoints.met(call.initial_metadata())
             return answer
         except grpc.RpcError as error:
@@ -88,6 +95,7 @@ class Hosts:
     def close_channels(self) -> None:
         """Closes all connections."""
         for channel in self._channels.take_all():
+            channel.is_closed = True
             channel.grpc.close()
 
     def _probe(self, address: str) -> concurrent.futures.Future[Optional[Error]]:
@@ -116,18 +124,16 @@ def _forked() -> None:
     for hosts in _all:
         hosts.endpoints.forked()
         hosts._channels.forked()
-        hosts._batching.reset()
-        hosts._probes = {}
+        hosts.forget_calls()
 
 
 class Cluster(Hosts):
     """Makes calls and waits for their answers. Several threads may use it."""
 
-    _batching: Batcher
-
-    def __init__(self, target: Target, timeout: float, ping_after: float = PING_AFTER) -> None:
+    def forget_calls(self) -> None:
+        """Makes later calls independent of those in flight."""
+        super().forget_calls()
         self._batching = Batcher()
-        super().__init__(target, timeout, ping_after)
 
     def call(self, call: Call[T]) -> T:
         """Makes a call."""
@@ -157,6 +163,75 @@ class Cluster(Hosts):
     close = Hosts.close_channels
 
 
+class _AsyncCalls:
+    """The calls of an `AsyncCluster` up to its next `close`.
+
+    It refers to event loops only weakly. So a loop that is closed in the middle of its calls leaves nothing behind.
+    """
+
+    def __init__(self) -> None:
+        self.is_closed = False
+        self._waiters: Set[weakref.ref[_Waiter]] = set()
+        #: Each batcher lives as long as its pushes. A loop that stands still must not hold up the others.
+        self._batchers: weakref.WeakValueDictionary[object, AsyncBatcher] = weakref.WeakValueDictionary()
+
+    def batcher(self) -> AsyncBatcher:
+        """Returns the batcher of the running loop."""
+        loop = weakref.ref(asyncio.get_running_loop())
+        return self._batchers.get(loop) or self._batchers.setdefault(loop, AsyncBatcher())
+
+    async def wait(self, futures: Collection[Any], seconds: Optional[float] = None) -> None:
+        """Waits until a future of gRPC or of a thread is done, but at most for `seconds`. Raises after `close`."""
+        waiter = _Waiter()
+        self._waiters.add(weakref.ref(waiter, self._waiters.discard))
+        self.check_open()
+        await waiter.wait(futures, seconds)
+        if not any(future.done() for future in futures):
+            self.check_open()
+
+    def check_open(self) -> None:
+        """Raises `CheckFirst` after `close`."""
+        if self.is_closed:
+            raise CheckFirst("the client was closed during the call", "CLIENT_CLOSED")
+
+    def close(self) -> None:
+        """Ends the calls, in all loops."""
+        self.is_closed = True
+        for reference in self._waiters.copy():
+            if waiter := reference():
+                waiter.wake()
+
+
+class _Waiter:
+    """A single wait in the running loop, which any thread can end."""
+
+    def __init__(self) -> None:
+        self._loop, self._is_done = asyncio.get_running_loop(), asyncio.Event()
+
+    def wake(self) -> None:
+        # The loop may have been closed in the meantime.
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._is_done.set)
+
+    async def wait(self, futures: Iterable[Any], seconds: Optional[float]) -> None:
+        # A probe outlives this call and keeps its callbacks. Emptying this list keeps them from holding on to the loop.
+        waiters = [self]
+
+        def wake(_: object) -> None:
+            for waiter in waiters.copy():
+                waiter.wake()
+
+        for future in futures:
+            future.add_done_callback(wake)
+        timer = None if seconds is None else self._loop.call_later(seconds, self._is_done.set)
+        try:
+            await self._is_done.wait()
+        finally:
+            waiters.clear()
+            if timer:
+                timer.cancel()
+
+
 class AsyncCluster(Hosts):
     """The same for asyncio. Any number of event loops may use it, one after the other or at the same time.
 
@@ -164,11 +239,10 @@ class AsyncCluster(Hosts):
     logs errors as soon as there are two loops. We start calls on ordinary channels, and gRPC's thread wakes the loop.
     """
 
-    _batching: AsyncBatcher
-
-    def __init__(self, target: Target, timeout: float) -> None:
-        self._batching = AsyncBatcher()
-        super().__init__(target, timeout)
+    def forget_calls(self) -> None:
+        """Makes later calls independent of those in flight."""
+        super().forget_calls()
+        self._calls = _AsyncCalls()
 
     async def call(self, call: Call[T]) -> T:
         """Makes a call."""
@@ -176,6 +250,7 @@ class AsyncCluster(Hosts):
 
     async def run(self, steps: Steps[T]) -> T:
         """Does what the generator asks for, and returns its result."""
+        calls = self._calls
         answer: Any = None
         while True:
             try:
@@ -184,27 +259,35 @@ class AsyncCluster(Hosts):
                 return done.value  # type: ignore[no-any-return]
             answer = None
             if isinstance(step, Pause):
-                await asyncio.sleep(step.seconds)
+                await calls.wait((), step.seconds)
             elif isinstance(step, Probe):
                 answer = self._probe(step.address)
             elif isinstance(step, Race):
-                await _first_done(step.futures, step.seconds)
+                await calls.wait(step.futures, step.seconds)
             elif may_share(step):
-                answer = await self._batching.send(step, self.send)
+                answer = await calls.batcher().send(step, partial(self._send, calls))
             else:
-                answer = await self.send(step)
+                answer = await self._send(calls, step)
 
-    async def send(self, step: Send) -> Any:
+            # After `close`, an answer still counts, but there is no further attempt.
+            if answer is None or isinstance(answer, Error):
+                calls.check_open()
+
+    async def _send(self, calls: _AsyncCalls, step: Send) -> Any:
         """Makes one attempt. Returns the answer or the error."""
-        if not forking.use_grpc():
-            # The channels of `_http2` block. The loop's executor has too few threads for calls that wait long.
-            return await asyncio.wrap_future(in_thread(lambda: self.send_and_block(step)))
         began = time.monotonic()
         try:
-            method = _unary(await self.await_channel(step.address, step.timeout), step.method)
-            call = method.future(step.request, timeout=_left(step, began), metadata=self.metadata)
+            calls.check_open()
+            channel = await self.await_channel(step.address, step.timeout) if forking.use_grpc() else None
+            calls.check_open()
+            if not channel or not channel.has_futures:
+                return await self._send_in_thread(calls, step)
+
+            with _unless_closed(channel, step.address):
+                method = _unary(channel, step.method)
+                call = method.future(step.request, timeout=_left(step, began), metadata=self.metadata)
             try:
-                await _first_done([call])
+                await calls.wait([call])
             except BaseException:
                 call.cancel()
                 raise
@@ -218,6 +301,13 @@ class AsyncCluster(Hosts):
         except Error as error:
             return error
 
+    async def _send_in_thread(self, calls: _AsyncCalls, step: Send) -> Any:
+        """Makes an attempt on a channel that blocks. The loop's executor has too few threads for long polls."""
+        # An interceptor finds the caller's span in the context.
+        sending = in_thread(partial(contextvars.copy_context().run, self.send_and_block, step))
+        await calls.wait([sending])
+        return sending.result()
+
     async def await_channel(self, address: str, timeout: float) -> Channel:
         """Returns the channel to a host. With TLS, this can wait, and raise `TryAgain` or `Untrusted`."""
         channel = self._channels.ready(address)
@@ -230,31 +320,22 @@ class AsyncCluster(Hosts):
             raise unreachable(address, "timed out") from None
 
     async def close(self) -> None:
-        """Closes all connections. A later call opens them again."""
+        """Ends the calls in flight, and closes all connections. A later call opens them again."""
+        calls = self._calls
+        self.forget_calls()
+        calls.close()
         self.close_channels()
 
 
-async def _first_done(futures: Iterable[Any], seconds: Optional[float] = None) -> None:
-    """Waits until one of some futures of gRPC or of threads is done, but at most for `seconds`."""
-    loop, is_done = asyncio.get_running_loop(), asyncio.Event()
-    # A probe outlives this call and keeps its callbacks. Emptying this list keeps them from holding on to the loop.
-    waiters = [(loop, is_done)]
-
-    def wake(_: object) -> None:
-        for waiting_loop, event in waiters.copy():
-            # The loop may have been closed in the meantime.
-            with suppress(RuntimeError):
-                waiting_loop.call_soon_threadsafe(event.set)
-
-    for future in futures:
-        future.add_done_callback(wake)
-    timer = None if seconds is None else loop.call_later(seconds, is_done.set)
+@contextmanager
+def _unless_closed(channel: Channel, address: str) -> Iterator[None]:
+    """Translates gRPC's `ValueError` for a call on a channel that another thread has just closed."""
     try:
-        await is_done.wait()
-    finally:
-        waiters.clear()
-        if timer:
-            timer.cancel()
+        yield
+    except ValueError:
+        if not channel.is_closed:
+            raise
+        raise unreachable(address, "the client has closed the connection") from None
 
 
 def _left(step: Send, began: float) -> float:
