@@ -18,7 +18,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Dict, List
 
-from celery import Celery, shared_task, signals
+from celery import Celery, group, shared_task, signals
 from celery.exceptions import Reject
 from celery.worker.control import control_command
 
@@ -160,6 +160,12 @@ def log_in(self: Any, password: str) -> str:
     if self.request.retries < 2:
         raise self.retry(exc=PermissionError(password), countdown=0)
     return self.request.argsrepr
+
+
+@shared_task(name="hand_over", bind=True)
+def hand_over(self: Any, password: str, way: str) -> Any:
+    step = self.app.signature("echo", [password], immutable=True)
+    return self.replace({"task": step, "chain": step.clone() | step.clone(), "group": group(step, step.clone())}[way])
 
 
 @shared_task(name="reject", bind=True)

@@ -13,7 +13,7 @@ from kombu.utils.json import dumps, loads
 
 from z4._texts import as_type
 from z4._verdicts import cut
-from z4.celery._secrets import has_secret
+from z4.celery._secrets import KEEP_SECONDS, has_secret
 from z4.tasks import Task, request_id
 from z4.v1 import tasks_pb2 as pb
 
@@ -114,8 +114,8 @@ def new_task(message: Outgoing, is_zero_first: bool) -> pb.NewTask:
     if due and due.timestamp() > 0:
         task.deliver_at.FromDatetime(due)
     if has_secret(headers, message["body"]):
-        # The shortest time that z4 accepts. It overrides the queue's retention.
-        task.keep.FromMilliseconds(1)
+        # This overrides the queue's retention.
+        task.keep.FromSeconds(KEEP_SECONDS)
 
     is_reply = not headers and "correlation_id" in properties
     if is_reply and _REPLY_QUEUE.fullmatch(properties["delivery_info"]["routing_key"] or ""):

@@ -27,6 +27,7 @@ from z4._attempt import CANCELLED, EXPIRED
 from z4._verdicts import Verdict, ack, add_details, cut, describe, nack
 from z4.celery import _messages as messages
 from z4.celery import _process as process
+from z4.celery import _secrets as secrets
 from z4.tasks import Task
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ class Run:
 
     def __init__(self, intake: Intake, tag: int, task: Task, message: Any) -> None:
         self.intake, self.tag, self.task, self.message = intake, tag, task, message
+        self._hides_arguments = secrets.HEADER in message.headers
         #: When Celery has got it, and later when the pool has.
         self.since = time.monotonic()
 
@@ -79,13 +81,17 @@ class Run:
         # A retry without an exception is how a task polls, which is not a failure.
         if isinstance(self.error, Retry) and self.error.exc is not None:
             cause = self.error.exc
-            verdict.retried_error = describe(cause.exc if isinstance(cause, ExceptionWithTraceback) else cause)
+            verdict.retried_error = self._reason(cause.exc if isinstance(cause, ExceptionWithTraceback) else cause)
         return verdict
 
     def rejected(self, requeue: bool) -> Verdict:
         """Returns the verdict for a reject."""
-        why = "its consumer has rejected it; see that one's log" if self.error is None else describe(self.error)
+        why = "its consumer has rejected it; see that one's log" if self.error is None else self._reason(self.error)
         return self._detailed(nack(why, self.trace, dead=not requeue))
+
+    def _reason(self, error: BaseException) -> str:
+        """Returns a failure reason. It outlives the task in statistics, and needs no `read-payloads`."""
+        return type(error).__name__ if self._hides_arguments else describe(error)
 
     def _detailed(self, verdict: Verdict) -> Verdict:
         add_details(verdict, self.task, self.seconds or time.monotonic() - self.since)
