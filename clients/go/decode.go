@@ -5,18 +5,24 @@ package z4
 
 import (
 	"bytes"
+	"cmp"
 	"encoding"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
 
 // exactDigits is how many digits of an integer always fit into a float64.
 const exactDigits = 15
+
+// notStoredPrefix begins the notice that a TypeScript worker stores in place of a result that JSON can't express.
+const notStoredPrefix = "\xffthe handler succeeded, but its result was not stored: "
 
 // escapes matches an escaped backslash, a surrogate pair, or in its group a surrogate that is left over.
 var escapes = regexp.MustCompile(`(?i)\\\\|\\ud[89ab]..\\ud[c-f]..|(\\ud[89a-f]..)`)
@@ -47,7 +53,7 @@ func decodePayload(data []byte, form stringForm, into any) error {
 		*into = string(data)
 		return nil
 	case *any:
-		if form == plainString && beginsWithAny(data, "{[") && json.Valid(data) {
+		if form == plainString && beginsWithAny(data, "{[") && json.Valid(trimByteOrderMark(data)) {
 			return errors.New("it is a string that contains JSON; read it as a string, a struct, a map or a slice")
 		}
 	default:
@@ -65,6 +71,10 @@ func decodePayload(data []byte, form stringForm, into any) error {
 }
 
 func decodeResult(data []byte, into any) error {
+	if _, wantsBytes := into.(*[]byte); !wantsBytes && bytes.HasPrefix(data, []byte(notStoredPrefix)) {
+		return &Error{Kind: ErrNotFound, Reason: "RESULT_NOT_STORED", Message: string(data[1:])}
+	}
+
 	switch into.(type) {
 	case *[]byte, *string:
 		return decodePayload(data, quotedString, into)
@@ -136,15 +146,13 @@ func checkRelated(data []byte, target reflect.Value) error {
 		return nil
 	}
 	goType := target.Type()
-	if reflect.PointerTo(goType).Implements(reflect.TypeFor[json.Unmarshaler]()) {
-		return nil
-	}
 
 	var fields map[string]json.RawMessage
 	if isObject := json.Unmarshal(data, &fields) == nil; !isObject {
 		return nil
 	}
-	if allAreOptional := zeroJSON(goType) == "{}"; len(fields) == 0 && allAreOptional {
+	// Only its own method knows whether a struct that decodes itself needs any field.
+	if len(fields) == 0 && (unmarshalsItself(goType) || zeroJSON(goType) == "{}") {
 		return nil
 	}
 	for name := range fields {
@@ -157,11 +165,30 @@ func checkRelated(data []byte, target reflect.Value) error {
 
 // hasField asks encoding/json, which knows the rules for tags, case and embedded structs.
 func hasField(goType reflect.Type, name string) bool {
+	if unmarshalsItself(goType) {
+		return slices.ContainsFunc(likelyFieldNames(goType), func(field string) bool {
+			return strings.EqualFold(field, name)
+		})
+	}
+
 	probe, _ := json.Marshal(object{name: nil})
 	decoder := json.NewDecoder(bytes.NewReader(probe))
 	decoder.DisallowUnknownFields()
 	err := decoder.Decode(reflect.New(goType).Interface())
 	return err == nil || !strings.Contains(err.Error(), "unknown field")
+}
+
+// likelyFieldNames guesses which names an UnmarshalJSON method reads: those that the struct declares or writes.
+func likelyFieldNames(goType reflect.Type) []string {
+	var written map[string]json.RawMessage
+	_ = json.Unmarshal([]byte(zeroJSON(goType)), &written)
+
+	names := slices.Collect(maps.Keys(written))
+	for _, field := range reflect.VisibleFields(goType) {
+		tagged, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		names = append(names, cmp.Or(tagged, field.Name))
+	}
+	return names
 }
 
 // checkUnicode refuses JSON with invalid UTF-8, or with half of a surrogate pair.

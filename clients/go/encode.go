@@ -241,9 +241,11 @@ func withoutPointers(goType reflect.Type) reflect.Type {
 
 func trimJSONSpace(data []byte) []byte { return bytes.Trim(data, " \t\r\n") }
 
-// beginsWithAny reports whether one of the characters comes first, after white space.
+func trimByteOrderMark(data []byte) []byte { return bytes.TrimPrefix(data, []byte("\ufeff")) }
+
+// beginsWithAny reports whether one of the characters comes first, after a byte order mark and white space.
 func beginsWithAny(data []byte, characters string) bool {
-	data = trimJSONSpace(data)
+	data = trimJSONSpace(trimByteOrderMark(data))
 	return len(data) > 0 && strings.IndexByte(characters, data[0]) >= 0
 }
 

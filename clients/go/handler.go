@@ -5,6 +5,7 @@ package z4
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"reflect"
@@ -127,6 +128,9 @@ func (h typedHandler[T]) Handle(ctx context.Context, raw *Task[[]byte]) error {
 	if isOtherType {
 		return fmt.Errorf("this handler runs tasks of the type %q, and this task has the type %q", h.taskType, raw.Type)
 	}
+	if h.taskType == "" && raw.Type != "" && raw.run != nil {
+		warnOfUncheckedType[T](raw.run.consumer.client, raw.TaskInfo)
+	}
 
 	task := &Task[T]{TaskInfo: raw.TaskInfo, IsLastAttempt: raw.IsLastAttempt, Token: raw.Token}
 	if err := decodeTask(raw.TaskInfo, raw.Data, h.taskType, &task.Data); err != nil {
@@ -145,4 +149,24 @@ func (h typedHandler[T]) taskTypes() ([]string, error) {
 		return nil, nil
 	}
 	return []string{"", h.taskType}, nil
+}
+
+// uncheckedTypeWarning is a key in Client.warned.
+type uncheckedTypeWarning struct{ payload reflect.Type }
+
+// warnOfUncheckedType logs once that a handler without a type has got a task with one. Decoding can't always tell that
+// such a task is meant for another handler: its payload may be empty, or share a field with T.
+func warnOfUncheckedType[T any](client *Client, task TaskInfo) {
+	// Middleware and fallbacks use these to take every task.
+	switch any((*T)(nil)).(type) {
+	case *[]byte, *json.RawMessage, *any:
+		return
+	}
+
+	goType := reflect.TypeFor[T]()
+	if _, wasLogged := client.warned.LoadOrStore(uncheckedTypeWarning{goType}, true); !wasLogged {
+		client.config.Logger.Warn("z4: a handler without a type gets tasks of every type; add a TaskType method to "+
+			"its payload, or give the queue the option z4.Type",
+			"payload", goType.String(), "queue", task.Queue, "type", task.Type)
+	}
 }

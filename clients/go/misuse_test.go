@@ -247,3 +247,26 @@ func TestATypeThatDependsOnTheValueIsLoggedOnce(t *testing.T) {
 	log.has(t, "event.a")
 	equal(t, len(log), 0)
 }
+
+func TestAHandlerWithoutATypeLogsATypedTaskOnce(t *testing.T) {
+	log := make(logLines, 10)
+	ctx, client, _ := start(t, z4.Config{Logger: log.logger()})
+	go z4.NewQueue[*mail](client, "untyped").Consume(ctx, succeed)
+	go z4.NewQueue[*mail](client, "typed", z4.Type("refund")).Consume(ctx, succeed)
+	go z4.NewQueue[[]byte](client, "bytes").Consume(ctx, succeed)
+	go z4.NewQueue[any](client, "any").Consume(ctx, succeed)
+	run := func(queue string, options ...z4.PushOption) {
+		must(z4.NewQueue[any](client, queue).PushAndWait(ctx, nil, options...))
+	}
+
+	run("untyped")
+	for _, queue := range []string{"typed", "bytes", "any"} {
+		run(queue, z4.Type("refund"))
+	}
+	equal(t, len(log), 0)
+
+	run("untyped", z4.Type("refund"))
+	run("untyped", z4.Type("refund"))
+	log.has(t, "type=refund")
+	equal(t, len(log), 0)
+}

@@ -122,6 +122,15 @@ func panicked(value any) wire.Outcome {
 	return wire.Outcome{Verdict: wire.Nack, Reason: reason, StackTrace: trace}
 }
 
+// overdue replaces an outcome that came after the time limit. The reason begins like the host's own.
+func overdue(late wire.Outcome) wire.Outcome {
+	reason := "time limit reached"
+	if late.Reason != "" {
+		reason = cut(reason+": "+late.Reason, textBytesMax)
+	}
+	return wire.Outcome{Verdict: wire.Nack, Reason: reason, StackTrace: late.StackTrace}
+}
+
 // badResult makes a task dead. Its work is done and must not run again, but somebody may be waiting for the result.
 func badResult(err error) wire.Outcome {
 	reason := fmt.Sprintf("the handler succeeded, but its result cannot be stored: %.300v. "+

@@ -18,8 +18,6 @@ const (
 	placeWaitMax = 200 * time.Millisecond
 	// signalNoticeMax is how long a busy program may need to notice a signal and stop its consumers.
 	signalNoticeMax = time.Second
-	// timeLimitNoticeMax is how long after a run's deadline we wait for the host to stop the run.
-	timeLimitNoticeMax = 3 * time.Second
 )
 
 var unstarted = wire.Outcome{Verdict: wire.Release, Unstarted: true}
@@ -111,23 +109,13 @@ func (w *worker) begin(run *run) {
 	go w.execute(ctx, run)
 }
 
-// limitedContext shows a time limit as its deadline, but ends a moment later, when the host has failed the attempt.
-// If it ended first, a handler that gives up by returning nil would be acked with its work unfinished.
-type limitedContext struct {
-	context.Context
-	deadline time.Time
-}
-
-func (c limitedContext) Deadline() (time.Time, bool) { return c.deadline, true }
-
 // execute calls the handler.
 func (w *worker) execute(ctx context.Context, run *run) {
 	began := time.Now()
 	if !run.deadline.IsZero() {
 		var stopTimer context.CancelFunc
-		ctx, stopTimer = context.WithDeadlineCause(ctx, run.deadline.Add(timeLimitNoticeMax), ErrTimeLimit)
+		ctx, stopTimer = context.WithDeadlineCause(ctx, run.deadline, ErrTimeLimit)
 		defer stopTimer()
-		ctx = limitedContext{ctx, run.deadline}
 	}
 
 	var outcome wire.Outcome
@@ -136,10 +124,10 @@ func (w *worker) execute(ctx context.Context, run *run) {
 		if value := recover(); outcome.Verdict == 0 {
 			outcome = panicked(value)
 		}
-		// A call that has read the deadline may fail before the host notices the limit. Use the host's words for it.
-		isOverdue := !run.deadline.IsZero() && !time.Now().Before(run.deadline)
-		if isOverdue && outcome.Verdict == wire.Nack {
-			outcome.Reason = cut("time limit reached: "+outcome.Reason, textBytesMax)
+		// The host may not have noticed the limit yet. A handler that gives up at its deadline may return anything,
+		// even nil, so we can't trust its outcome.
+		if isOverdue := !run.deadline.IsZero() && !time.Now().Before(run.deadline); isOverdue {
+			outcome = overdue(outcome)
 		}
 		run.cancel(nil)
 		if outcome.Delay != nil {

@@ -29,16 +29,29 @@ func overdueOutcome(t *testing.T, handle HandlerFunc[[]byte]) *wire.Outcome {
 	return worker.runs[0].outcome
 }
 
-func TestASuccessAfterTheDeadlineIsAnAck(t *testing.T) {
-	outcome := overdueOutcome(t, func(context.Context, *Task[[]byte]) error { return nil })
-	if outcome.Verdict != wire.Ack {
-		t.Errorf("got %+v", outcome)
+func TestEveryOutcomeAfterTheDeadlineIsATimeLimitFailure(t *testing.T) {
+	for want, err := range map[string]error{
+		"time limit reached":           nil,
+		"time limit reached: released": Release(time.Hour),
+		"time limit reached: busy":     Retry(time.Hour, errors.New("busy")),
+		"time limit reached: slow":     Reject(errors.New("slow")),
+	} {
+		outcome := overdueOutcome(t, func(context.Context, *Task[[]byte]) error { return err })
+		if outcome.Verdict != wire.Nack || outcome.Reason != want || outcome.Dead || outcome.Delay != nil {
+			t.Errorf("got %+v, want the failure %q", outcome, want)
+		}
 	}
 }
 
-func TestAFailureAfterTheDeadlineNamesTheTimeLimit(t *testing.T) {
-	outcome := overdueOutcome(t, func(context.Context, *Task[[]byte]) error { return Reject(errors.New("slow")) })
-	if outcome.Reason != "time limit reached: slow" || !outcome.Dead {
+func TestGivingUpWhenTheContextEndsIsNotASuccess(t *testing.T) {
+	outcome := overdueOutcome(t, func(ctx context.Context, _ *Task[[]byte]) error {
+		<-ctx.Done()
+		if cause := context.Cause(ctx); cause != ErrTimeLimit {
+			t.Errorf("got the cause %v", cause)
+		}
+		return nil
+	})
+	if outcome.Verdict != wire.Nack {
 		t.Errorf("got %+v", outcome)
 	}
 }

@@ -102,8 +102,9 @@ type Result struct {
 
 // Decode reads the result into a *[]byte as it is, into a *string as text, and into anything else as JSON.
 //
-// It fails with [ErrNotFound] if the task was done before the wait and was not kept, and with [ErrDenied] if the user
-// may not read payloads.
+// It fails with [ErrNotFound] if the task was done before the wait and was not kept, or if a TypeScript worker could
+// not store the result; a *[]byte then gets the worker's notice. It fails with [ErrDenied] if the user may not read
+// payloads.
 func (r *Result) Decode(into any) error {
 	if r.missing != nil {
 		return r.missing

@@ -263,3 +263,61 @@ func TestACycleIsFoundLongBeforeTheDepthLimit(t *testing.T) {
 	}
 	must(queue.PushTx(t.Context(), new(outboxRow), nested))
 }
+
+type customMail struct {
+	Recipient string `json:"to,omitempty"`
+}
+
+func (m *customMail) UnmarshalJSON(data []byte) error {
+	type plain customMail
+	return json.Unmarshal(data, (*plain)(m))
+}
+
+// money names its JSON field only in its methods.
+type money struct{ cents int }
+
+func (m money) MarshalJSON() ([]byte, error) { return json.Marshal(object{"amount": m.cents}) }
+
+func (m *money) UnmarshalJSON(data []byte) error {
+	return json.Unmarshal(data, &struct{ Amount *int }{&m.cents})
+}
+
+func TestAForeignPayloadIsRefusedIfAStructDecodesItself(t *testing.T) {
+	says(t, failureOf(received[customMail](`{"amount": 5}`)), "none of the fields")
+	says(t, failureOf(received[*money](`{"to": "ann"}`)), "none of the fields")
+
+	for _, payload := range []string{`{}`, `{"To": "", "cc": "ben"}`} {
+		must(received[customMail](payload))
+	}
+	for _, payload := range []string{`{}`, `{"amount": 0}`} {
+		must(received[money](payload))
+	}
+}
+
+func TestAResultThatWasNotStoredIsNotAString(t *testing.T) {
+	ctx, _, queue := start(t, z4.Config{})
+	go queue.Consume(ctx, func(_ context.Context, task *task) error {
+		task.SetResult([]byte("\xff" + task.Data))
+		return nil
+	})
+
+	notice := must(queue.PushAndWait(ctx, "the handler succeeded, but its result was not stored: result is NaN"))
+	for _, into := range []any{new(string), new(address), new(any), new(struct{})} {
+		is(t, notice.Decode(into), z4.ErrNotFound)
+		says(t, notice.Decode(into), "result is NaN")
+	}
+	is(t, notice.Decode(new([]byte)), nil)
+	is(t, must(queue.PushAndWait(ctx, "other binary data")).Decode(new(string)), nil)
+}
+
+func TestAByteOrderMarkDoesNotHideJSON(t *testing.T) {
+	says(t, failureOf(received[any]("\ufeff{\"to\": \"ann\"}")), "cannot decode")
+	equal(t, must(received[any]("\ufeffann")), any("\ufeffann"))
+
+	ctx, client, queue := start(t, z4.Config{})
+	const csv = "\ufeff\"id\",\"name\""
+	var got any
+	is(t, must(client.Get(ctx, must(queue.Push(ctx, csv)))).Decode(&got), nil)
+	equal(t, got, any(csv))
+	says(t, must(client.Get(ctx, must(queue.Push(ctx, "\ufeff[1]")))).Decode(&got), "contains JSON")
+}
