@@ -47,8 +47,8 @@ export interface ClientOptions extends ProducerOptions {
   keyFile?: string;
   /** Gets the warnings of workers. The default is `console`. */
   logger?: Logger;
-  /** Runs around each handler, for example to continue the trace in a task's metadata. */
-  middleware?: Middleware;
+  /** Runs around each handler, for example to continue a trace. In an array, the first is the outermost. */
+  middleware?: Middleware | readonly Middleware[];
 }
 
 /**

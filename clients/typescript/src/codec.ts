@@ -78,6 +78,16 @@ function encodeJson(data: unknown): Uint8Array {
   return data === undefined ? new Uint8Array() : encoder.encode(writeJson(data, "data"));
 }
 
+// A codec may come from a second copy of the package, so we can't compare its functions with ours. The functions carry
+// the brand, and not the codecs, because a user's codec may borrow only one of them.
+const BRAND = Symbol.for("z4db.codec");
+const BUILT_IN = { encodeJson, encodeText: text.encode, decodeText: text.decode, decodeAny: anyValue.decode };
+for (const [name, method] of Object.entries(BUILT_IN)) Object.defineProperty(method, BRAND, { value: name });
+
+function isBuiltIn(method: unknown, name: keyof typeof BUILT_IN): boolean {
+  return Object(method)[BRAND] === name;
+}
+
 /** Refuses what is not a codec, so that a worker doesn't fail every task with it. */
 export function checkCodec<T>(codec: Codec<T>): Codec<T> {
   // A program that only pushes, or only consumes, needs only one of them.
@@ -87,8 +97,8 @@ export function checkCodec<T>(codec: Codec<T>): Codec<T> {
 
 /** Returns the string label for a payload that `codec` has written. A user's own codec gets none. */
 export function stringFormatOf<T>(codec: Codec<T>, data: T, payload: Uint8Array): StringFormat | undefined {
-  if (codec.encode === encodeJson) return payload[0] === QUOTE ? "json" : undefined;
-  if (codec.encode !== text.encode) return undefined;
+  if (isBuiltIn(codec.encode, "encodeJson")) return payload[0] === QUOTE ? "json" : undefined;
+  if (!isBuiltIn(codec.encode, "encodeText")) return undefined;
 
   const content = data as string;
   return !content || OPENS_JSON.test(content) || JSON_SCALAR.test(content) ? "text" : undefined;
@@ -96,8 +106,8 @@ export function stringFormatOf<T>(codec: Codec<T>, data: T, payload: Uint8Array)
 
 /** Decodes a payload, and follows its string label if the codec is one that should. */
 export function decodePayload<T>(codec: Codec<T>, payload: Uint8Array, format?: StringFormat): T {
-  if (format === "json" && codec.decode === text.decode) return decodeUnquoted(payload) as T;
-  if (format !== "text" || codec.decode !== anyValue.decode) return codec.decode(payload);
+  if (format === "json" && isBuiltIn(codec.decode, "decodeText")) return decodeUnquoted(payload) as T;
+  if (format !== "text" || !isBuiltIn(codec.decode, "decodeAny")) return codec.decode(payload);
 
   const content = decoder.decode(payload);
   if (typeof parseIfValid(content.replace(/^\ufeff/, "")) === "object" && OPENS_JSON.test(content)) {

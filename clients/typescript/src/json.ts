@@ -6,7 +6,7 @@
 // A deeper value may be a cycle, which only the careful writer can tell.
 const PLAIN_DEPTH_MAX = 32;
 // Their content is not in their enumerable fields, even if they have some.
-const OPAQUE_KINDS = new Set(["Map", "Set", "Error", "RegExp"]);
+const OPAQUE_CLASSES = [Map, Set, Error, RegExp];
 // An escape, a quote or a number. A pattern for whole strings would exceed the engines' limits on long ones.
 const TOKEN = /\\.|"|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?/g;
 
@@ -118,7 +118,7 @@ class CarefulWriter {
     // Both have a `toJSON` that hides the mistake.
     const kind = kindOf(value);
     if (kind === "Date" && Number.isNaN(Number(value))) this.#refuse("is an invalid Date");
-    if (ArrayBuffer.isView(value)) this.#refuse("is binary", "convert it to base64, or use the codec bytes");
+    this.#refuseBinary(value);
 
     if ("toJSON" in value && typeof value.toJSON === "function") return value.toJSON(String(key));
     return ["String", "Number", "Boolean", "BigInt"].includes(kind) ? value.valueOf() : value;
@@ -137,12 +137,16 @@ class CarefulWriter {
   }
 
   #writeObject(value: object): string {
+    // A `toJSON` may have returned it.
+    this.#refuseBinary(value);
     if (isThenable(value)) this.#refuse("is a promise", "await it first");
     if (Reflect.get(JSON, "isRawJSON")?.(value)) return JSON.stringify(value);
 
     const fields = Object.entries(value);
     const kind = kindOf(value);
-    const hidesContent = OPAQUE_KINDS.has(kind) || !fields.length && (kind !== "Object" || mayHideData(value));
+    // A subclass may have its own tag, and an object of another realm has only the tag.
+    const isOpaque = OPAQUE_CLASSES.some((Class) => value instanceof Class || kind === Class.name);
+    const hidesContent = isOpaque || !fields.length && (kind !== "Object" || mayHideData(value));
     if (hidesContent) {
       this.#refuse(`is an instance of ${value.constructor?.name || kind}`, "convert it to an array or a plain object");
     }
@@ -163,16 +167,36 @@ class CarefulWriter {
     return json;
   }
 
+  #refuseBinary(value: object): void {
+    if (ArrayBuffer.isView(value)) this.#refuse("is binary", "convert it to base64, or use the codec bytes");
+  }
+
   #refuse(problem: string, advice?: string): never {
-    const steps = this.#path.map((key) => /^[a-z_$][\w$]*$/i.test(`${key}`) ? `.${key}` : `[${JSON.stringify(key)}]`);
-    const message = `${this.#name}${steps.join("")} ${problem}, which JSON cannot express`;
+    const message = `${this.#name}${this.#path.map(pathStep).join("")} ${problem}, which JSON cannot express`;
     throw new TypeError(advice ? `${message}; ${advice}` : message);
   }
+}
+
+/** Returns a key as it is written in a path such as `data.tags[0]`. */
+export function pathStep(key: string | number): string {
+  return /^[a-z_$][\w$]*$/i.test(`${key}`) ? `.${key}` : `[${JSON.stringify(key)}]`;
 }
 
 /** Unlike `instanceof`, this also works for the objects of another realm, as in Jest. */
 export function kindOf(value: unknown): string {
   return Object.prototype.toString.call(value).slice("[object ".length, -1);
+}
+
+/** Returns whether a value is an error, of this realm or another. */
+export function isError(value: unknown): value is Error {
+  return value instanceof Error || kindOf(value) === "Error";
+}
+
+/** Returns whether a value is an object without a class, of this realm or another. */
+export function isPlainObject(value: unknown): boolean {
+  if (typeof value !== "object" || !value) return false;
+  const prototype = Object.getPrototypeOf(value);
+  return !prototype || !Object.getPrototypeOf(prototype);
 }
 
 /** Returns whether `await` would wait for a value. */
@@ -182,9 +206,8 @@ export function isThenable(value: unknown): value is PromiseLike<unknown> {
 
 /** Returns whether an object inherits members or private fields. A class without either is just empty. */
 function mayHideData(value: object): boolean {
+  if (isPlainObject(value)) return false;
   const prototype = Object.getPrototypeOf(value);
-  const isPlainObject = !prototype || !Object.getPrototypeOf(prototype);
-  if (isPlainObject) return false;
 
   // Private fields show only in a class's source. If a compiler has replaced them, the methods that use them remain.
   const hasMembers = Reflect.ownKeys(prototype).some((name) => name !== "constructor");

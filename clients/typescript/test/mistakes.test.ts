@@ -23,7 +23,7 @@ after(() => client.close().then(() => server.close()));
 let queues = 0;
 
 /** Runs one attempt, and returns its result. Rejects with `TaskFailed` if the attempt fails. */
-async function attempt(handler: z4.Handler, middleware?: z4.Middleware): Promise<unknown> {
+async function attempt(handler: z4.Handler, middleware?: z4.Middleware | z4.Middleware[]): Promise<unknown> {
   await using own = new z4.Client({ ...settings, middleware });
   const queue = own.queue(`attempt/${queues++}`);
   queue.consume(handler);
@@ -44,7 +44,23 @@ for (const [name, middleware] of Object.entries(CARELESS)) {
     assert.equal(await attempt(succeedLater, middleware), "result");
     await assert.rejects(attempt(failLater, middleware), /planned/);
   });
+
+  test(`middleware that ${name} changes no outcome of another layer`, async () => {
+    const passOn: z4.Middleware = (_, next) => nextTurn().then(next);
+    for (const layers of [[middleware, passOn], [passOn, middleware]]) {
+      assert.equal(await attempt(succeedLater, layers), "result");
+      await assert.rejects(attempt(failLater, layers), /planned/);
+    }
+    await assert.rejects(attempt(succeedLater, [middleware, (_, next) => next().then(failLater)]), /planned/);
+    await assert.rejects(attempt(succeedLater, [middleware, () => Promise.resolve()]), /without calling next/);
+  });
 }
+
+test("the first middleware in an array is the outermost", async () => {
+  const wrap = (name: string): z4.Middleware => async (_, next) => `${name}(${await next()})`;
+  assert.equal(await attempt(succeedLater, [wrap("a"), wrap("b")]), "a(b(result))");
+  assert.equal(await attempt(succeedLater, []), "result");
+});
 
 test("calling next while the handler runs doesn't start it again", async () => {
   let runs = 0;
@@ -123,6 +139,18 @@ test("an error that is returned counts as thrown", async () => {
 
 test("promises that nobody has awaited are not a result", async () => {
   await assert.rejects(attempt(() => [1, 2].map(succeedLater)), /result\[0\] is a promise/);
+  await assert.rejects(attempt(() => ({ avg: NaN, sent: [1, 2].map(failLater) })), /result\.sent\[0\] is a promise/);
+});
+
+test("a lazy iterator is not a result", async () => {
+  const lazy = () => Reflect.apply(Reflect.get([].values(), "map"), [1].values(), [failLater]);
+  await assert.rejects(attempt(lazy), /result is a lazy iterator/);
+  await assert.rejects(attempt(() => ({ rows: (async function* () {})() })), /result\.rows is a lazy iterator/);
+});
+
+test("Retry takes an error as its cause", () => {
+  const cause = new Error("refused");
+  assert.equal(new z4.Retry("busy", cause).cause, cause);
 });
 
 test("a queue with a type leaves other types to their own workers", async () => {
@@ -160,6 +188,10 @@ test("a request id in the defaults is refused, because it would merge different 
 test("a result that JSON would change is not stored, but its task is done", async () => {
   const settled = await Promise.allSettled([failLater()]);
   const results = [new Response("a"), { avg: NaN }, settled, { etag: Uint8Array.of(1) }, { tags: new Set() }, "\ud800"];
+  const upload = new class Upload {
+    ready = Promise.resolve();
+  }();
+  results.push({ id: 1n, avg: NaN } as never, { upload } as never);
   const queue = client.queue<number>("lossy", { defaults: { keep: "1h" } });
   queue.consume(({ data }) => results[data]);
 
@@ -218,7 +250,7 @@ test("a wrong codec or middleware is refused where it is given", async () => {
   assert.throws(() => client.queue("codec", { codec: z4.json as never }), /json\(\)/);
   assert.throws(() => client.consume("codec", () => {}, { codec: z4.json as never }), /json\(\)/);
   assert.throws(() => z4.json({ parse() {} } as never), /schema.parse/);
-  assert.throws(() => new z4.Client({ middleware: [] as never }), /one function/);
+  assert.throws(() => new z4.Client({ middleware: [{}] as never }), /array of functions/);
 
   // These have no `length`, and would be stored as an empty payload.
   for (const payload of [Promise.resolve(Uint8Array.of(1)), new ArrayBuffer(1)]) {

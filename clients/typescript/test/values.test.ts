@@ -199,3 +199,26 @@ test("binary that begins with 0xFF is not taken for a result that was not stored
   queue.consume(() => Uint8Array.of(0xff, 0xd8));
   await assert.rejects(queue.pushAndWait(0), TypeError);
 });
+
+test("a tag doesn't hide the entries of a Map or a Set", () => {
+  for (const collection of [new Map([[1, 2]]), new Set([1])]) {
+    const cache = Object.defineProperty(Object.assign(collection, { max: 5 }), Symbol.toStringTag, { value: "LRU" });
+    assert.throws(() => z4.json().encode({ cache }), /data\.cache is an instance/);
+  }
+});
+
+test("binary data from toJSON is refused", () => {
+  assert.throws(() => z4.json().encode({ id: { toJSON: () => Uint8Array.of(1) } }), /data\.id is binary/);
+});
+
+test("the codecs of a second copy of the package use the label", async () => {
+  const copy = await import(`../src/${"codec"}.ts?copy`);
+  assert.equal(await receive('"ann"', "json", copy.text), "ann");
+  assert.equal(await receive("123", "text", copy.anyValue), "123");
+
+  for (const codec of [copy.text, copy.json()]) {
+    const stored = await client.get(await client.queue("copy", { codec }).push("123"));
+    assert.equal(client.queue("copy").dataOf(stored), "123");
+    assert.equal(client.queue("copy", { codec: z4.text }).dataOf(stored), "123");
+  }
+});

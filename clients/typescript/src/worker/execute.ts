@@ -5,7 +5,7 @@
 
 import { type Codec, decodePayload } from "../codec.ts";
 import { invalid } from "../failures.ts";
-import { isThenable, kindOf } from "../json.ts";
+import { isError, isThenable } from "../json.ts";
 import { returned, threw } from "./outcome.ts";
 import type { Attempt, Handler, Middleware, Task } from "./task.ts";
 import type { Delivery, Verdict } from "./wire.ts";
@@ -14,7 +14,7 @@ import type { Delivery, Verdict } from "./wire.ts";
 export interface Processor {
   handler: Handler;
   codec: Codec<unknown>;
-  middleware?: Middleware;
+  middleware?: Middleware | readonly Middleware[];
 }
 
 /** How an attempt has ended, with the value that was returned or thrown. */
@@ -34,7 +34,7 @@ export async function execute(
   try {
     const decoded = decodePayload(codec, delivery.payload, delivery.stringFormat);
     const task = attempt.task(delivery, isThenable(decoded) ? await decoded : decoded, stopping);
-    const value = throwIfError(await (middleware ? runMiddleware(middleware, handler, task, attempt) : handler(task)));
+    const value = throwIfError(await (middleware ? wrapHandler(handler, [middleware].flat(), attempt) : handler)(task));
 
     const verdict = returned(value);
     if (verdict.verdict === "ack" && attempt.followUps.length) {
@@ -46,6 +46,11 @@ export async function execute(
   } finally {
     attempt.hasReturned = true;
   }
+}
+
+/** Each layer treats the layers inside it as its handler, so none can hide the failure of another. */
+function wrapHandler(handler: Handler, layers: Middleware[], attempt: Attempt): Handler {
+  return layers.reduceRight<Handler>((inner, layer) => (task) => runMiddleware(layer, inner, task, attempt), handler);
 }
 
 async function runMiddleware(middleware: Middleware, handler: Handler, task: Task, attempt: Attempt): Promise<unknown> {
@@ -102,7 +107,7 @@ async function runMiddleware(middleware: Middleware, handler: Handler, task: Tas
 
 /** `return new Retry(…)` can only have meant `throw`. */
 function throwIfError(value: unknown): unknown {
-  if (value instanceof Error || kindOf(value) === "Error") throw value;
+  if (isError(value)) throw value;
   return value;
 }
 

@@ -90,8 +90,8 @@ export function checkHandler(handler: unknown): void {
 
 /** @internal Refuses middleware that would fail every task. */
 export function checkMiddleware(middleware: unknown): void {
-  if (!middleware || typeof middleware === "function") return;
-  throw invalid("middleware must be one function; nest several: (task, next) => a(task, () => b(task, next))");
+  if (!middleware || [middleware].flat().every((layer) => typeof layer === "function")) return;
+  throw invalid("middleware must be a function or an array of functions");
 }
 
 function toSources(queues: Queues): HandlerSpec["sources"] {

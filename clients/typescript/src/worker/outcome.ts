@@ -7,7 +7,7 @@ import { registerClasses } from "../classes.ts";
 import { bytes, encodeNotStored, text } from "../codec.ts";
 import { type Duration, toMillis } from "../duration.ts";
 import { checkOptions, invalid, refuseUnknown } from "../failures.ts";
-import { isThenable, kindOf, writeJson } from "../json.ts";
+import { isError, isPlainObject, isThenable, kindOf, pathStep, writeJson } from "../json.ts";
 import { Stopped } from "./task.ts";
 import { cutMiddle, TEXT_LENGTH, TRACE_LENGTH } from "./texts.ts";
 import type { Verdict } from "./wire.ts";
@@ -21,7 +21,9 @@ const CAUSES_MAX = 8;
 // The signals that stop a worker, and the exit codes with which a shell reports them.
 const TERMINATIONS = ["SIGTERM", "SIGINT", 143, 130];
 // A handler that returns one of these has meant it as its result, or has not run at all.
-const UNSTORABLE_KIND = /^(Map|Set|ArrayBuffer|Symbol|\w*Function|\w*Generator)$/;
+const UNSTORABLE_KIND = /^(Map|Set|ArrayBuffer|Symbol|\w*Function)$/;
+// These do their work only when somebody iterates over them.
+const LAZY_KIND = /(Generator|Iterator Helper)$/;
 
 /** The options of {@link Retry}. */
 export interface RetryOptions {
@@ -42,8 +44,9 @@ export class Retry extends Error {
   /** How long to hold back the group. */
   readonly slowGroupMs?: number;
 
-  /** Creates it: `new Retry("too many requests", { after: "1m" })`. */
-  constructor(message: string, options: RetryOptions = {}) {
+  /** Creates it: `new Retry("too many requests", { after: "1m" })`. An error stands for `{ cause: error }`. */
+  constructor(message: string, optionsOrCause: RetryOptions | Error = {}) {
+    const options: RetryOptions = isError(optionsOrCause) ? { cause: optionsOrCause } : optionsOrCause;
     super(message, options);
     const isOptions = typeof message === "object" && "after" in Object(message);
     if (isOptions) throw invalid(`the message comes first, as in new Retry("busy", { after: "1m" })`);
@@ -104,13 +107,33 @@ function encodeResult(value: unknown): Uint8Array {
   try {
     return text.encode(writeJson(value, "result"));
   } catch (error) {
-    // After `items.map(async …)`, the work is still running.
-    const hasUnawaitedWork = Array.isArray(value) && value.some(isThenable);
-    if (hasUnawaitedWork || UNSTORABLE_KIND.test(kindOf(value))) throw error;
+    // We must visit all promises, and not only the first.
+    const [unfinished] = [...findUnfinishedWork(value, "result", new Set())];
+    if (unfinished) throw unfinished;
+    if (UNSTORABLE_KIND.test(kindOf(value))) throw error;
 
     // A cycle or an oversized result makes the task dead, whatever else is wrong with it.
-    checkResultSize(text.encode(JSON.stringify(value) ?? ""));
+    const lossyJson = JSON.stringify(value, (_, each) => typeof each === "bigint" ? String(each) : each);
+    checkResultSize(text.encode(lossyJson ?? ""));
     return encodeNotStored(describe(error).replace(/^TypeError: /, ""));
+  }
+}
+
+/**
+ * Describes the promises and lazy iterators in a result, and keeps the promises' rejections from ending the process.
+ * It looks only inside arrays and plain objects, because a library's object may hold a promise for its own purposes.
+ */
+function* findUnfinishedWork(value: unknown, path: string, visited: Set<unknown>): Generator<string> {
+  if (isThenable(value)) {
+    // Other thenables, such as query builders, would start their work if we subscribed to them.
+    if (kindOf(value) === "Promise") value.then(undefined, () => {});
+    yield `${path} is a promise, so its work may be unfinished; await it first`;
+  } else if (LAZY_KIND.test(kindOf(value))) {
+    yield `${path} is a lazy iterator, so its work may not have run; iterate over it first`;
+  } else if ((Array.isArray(value) || isPlainObject(value)) && !visited.has(value)) {
+    visited.add(value);
+    const members = Array.isArray(value) ? value.entries() : Object.entries(value as object);
+    for (const [key, member] of members) yield* findUnfinishedWork(member, path + pathStep(key), visited);
   }
 }
 

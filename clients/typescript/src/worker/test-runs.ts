@@ -14,7 +14,7 @@ export interface RunOptions<T> extends Partial<Omit<Task, "data" | "progress" | 
   /** The codec of the queue. */
   codec?: Codec<T>;
   /** The middleware of the client. */
-  middleware?: Middleware;
+  middleware?: Middleware | readonly Middleware[];
 }
 
 /** What a worker would have reported about an attempt. */

@@ -22,7 +22,7 @@ interface Context {
   target: Target;
   hosts: Hosts;
   logger: Logger;
-  middleware?: Middleware;
+  middleware?: Middleware | readonly Middleware[];
 }
 
 export class Workers {
