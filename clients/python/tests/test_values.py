@@ -75,7 +75,10 @@ def test_a_value_that_would_change_is_refused_with_its_path(value: Any, message:
 
 @pytest.mark.parametrize(
     ("text", "is_labelled"),
-    [("ann", False), ("12 eggs", False), ("NaN", False), ("", True), (" 12\n", True), ("null", True), ("{no", True)],
+    [
+        *[(text, False) for text in ("ann", "12 eggs", "NaN", "\ufeffann", "\ufeff12")],
+        *[(text, True) for text in ("", " 12\n", "null", "{no", '\ufeff"id","name"', "\ufeff\n[")],
+    ],
 )
 def test_only_a_string_that_could_be_misread_is_labelled(text: str, is_labelled: bool) -> None:
     task = NewTask(text).to_pb()

@@ -27,7 +27,8 @@ STRING_LABEL = "z4-string"
 
 _BYTES = (bytes, bytearray, memoryview)
 _LOOKS_LIKE_JSON = re.compile(
-    r'\Z|[ \t\r\n]*(?:[{\["]|(?:null|true|false|-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][-+]?[0-9]+)?)[ \t\r\n]*\Z)'
+    r'\Z|\ufeff?[ \t\r\n]*[{\["]'
+    r"|[ \t\r\n]*(?:null|true|false|-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][-+]?[0-9]+)?)[ \t\r\n]*\Z"
 )
 _CONVERTED_KEY = re.compile(r'[{,]"(?:-?[0-9][-+.e0-9]*|true|false|null)":')
 """Matches the keys that JSON makes of numbers, booleans and None. Only these can collide with other keys."""
