@@ -181,6 +181,25 @@ def test_close_ends_the_calls_in_flight(
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_a_push_that_meets_a_close_returns_its_id_or_names_its_request_id(
+    server: Server, queue: str, monkeypatch: pytest.MonkeyPatch, is_answered: bool
+) -> None:
+    client, send = AsyncClient(server.address), _cluster.AsyncCluster._send
+
+    async def send_and_close(*arguments: Any) -> Any:
+        answer = await send(*arguments)
+        await client.close()
+        return answer if is_answered else CheckFirst("the answer was lost")
+
+    monkeypatch.setattr(_cluster.AsyncCluster, "_send", send_and_close)
+    if is_answered:
+        assert asyncio.run(client.push(queue, "x"))
+    else:
+        with pytest.raises(CheckFirst, match="request_id="):
+            asyncio.run(client.push(queue, "x"))
+
+
 def test_close_ends_a_call_that_waits_for_its_next_attempt() -> None:
     async def main() -> None:
         client = AsyncClient("127.0.0.1:1")

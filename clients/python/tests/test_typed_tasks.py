@@ -500,11 +500,43 @@ def test_the_hour_that_occurs_twice_in_autumn_can_be_pushed() -> None:
 
 
 def test_a_partial_update_stays_partial() -> None:
-    profile = Profile(settings=[Settings(changed=None)])
-    [arrived] = round_trip(Profile, profile).settings
+    profile = Profile(settings=[Settings(changed=None), Settings()])
+    task = identity(Profile).prepare(profile)
+    arrived = run_handler(task).result
 
-    assert arrived.id == profile.settings[0].id
-    assert arrived.model_fields_set == {"changed", "kind", "id"}
+    assert arrived.settings[0].id == profile.settings[0].id
+    assert ["changed" in each.model_fields_set for each in arrived.settings] == [True, False]
+    # Another process may have another default.
+    assert b'"volume":0' in task.to_pb().task.payload
+
+
+class Paid(pydantic.BaseModel):
+    receipt: Optional[str] = None
+
+
+class Declined(pydantic.BaseModel):
+    reason: Optional[str] = None
+
+
+class Payment(pydantic.BaseModel):
+    outcome: Union[Paid, Declined]
+    keys: List[str] = []
+    retries: int = None  # type: ignore[assignment]
+    extra: Dict[str, Any] = {}
+
+    @functools.cached_property
+    def summary(self) -> str:
+        return "cached"
+
+
+def test_unusual_models_arrive_intact_or_are_refused() -> None:
+    payment = Payment(outcome=Declined(), retries=1)
+    assert payment.summary
+    assert type(round_trip(Payment, payment).outcome) is Declined
+    assert round_trip(Payment, Payment(outcome=Paid())).retries is None
+
+    with pytest.raises(z4.FixRequest, match="would change"):
+        identity(Payment).prepare(Payment(outcome=Paid(), extra={"a": {1}}))
 
 
 @dataclass

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import copy
 import dataclasses
 import math
 import re
@@ -307,7 +308,12 @@ def _model(kind: Any) -> Converter:
         except ValueError as error:
             raise check.wrong_part(path, value, str(error)) from None
 
-        _remove_defaults(value, data)
+        # Without its missing fields, a model may look like another member of a union.
+        shorter = copy.deepcopy(data)
+        _remove_missing(value, shorter)
+        with contextlib.suppress(FixRequest):
+            if shorter != data and payloads.is_restored(load(shorter, path), value):
+                return shorter
         return data
 
     def load(data: Any, path: str) -> Any:
@@ -322,23 +328,24 @@ def _model(kind: Any) -> Converter:
     return Converter(dump, load)
 
 
-def _remove_defaults(value: Any, data: Any) -> None:
-    """Removes the fields that nobody has set from a model's JSON, so that `exclude_unset` works in the worker too."""
+def _remove_missing(value: Any, data: Any) -> None:
+    """Removes the unset fields that default to None from a model's JSON. A partial update tells them from None.
+
+    Other defaults stay, because the worker may compute another one, or be written in another language.
+    """
     if isinstance(value, (list, tuple, dict)) and isinstance(data, (list, dict)):
         items, stored = (each.values() if isinstance(each, dict) else each for each in (value, data))
         for item, item_data in zip(items, stored):
-            _remove_defaults(item, item_data)
+            _remove_missing(item, item_data)
+    elif payloads.is_model_class(type(value)) and value.__pydantic_root_model__:
+        _remove_missing(value.root, data)
     elif payloads.is_model_class(type(value)) and isinstance(data, dict):
         for name, field in type(value).model_fields.items():
             key = field.serialization_alias if field.serialization_alias in data else name
-            # A factory would make another value, a union needs its tag, and a default can be changed in place.
-            is_plain_default = (
-                field.default_factory is None and typing.get_origin(field.annotation) is not typing.Literal
-            )
-            if name not in value.model_fields_set and is_plain_default and getattr(value, name) == field.default:
+            if name not in value.model_fields_set and field.default is None:
                 data.pop(key, None)
             else:
-                _remove_defaults(getattr(value, name), data.get(key))
+                _remove_missing(getattr(value, name), data.get(key))
 
 
 def _record(kind: Any, fields: Mapping[str, Converter], path: str) -> Tuple[Sequence[str], Converter]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import random
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Callable, Dict, Generator, Generic, List, Optional, Tuple, TypeVar, Union
@@ -22,6 +23,8 @@ T = TypeVar("T")
 
 FIRST_WAIT = 0.02
 LONGEST_WAIT = 2.0
+CLIENT_CLOSED = "CLIENT_CLOSED"
+"""The reason of the error that ends the calls in flight when an `AsyncClient` is closed."""
 ATTEMPT_MIN = 0.01
 """No attempt begins with less time than this, in seconds: it could not be answered before the deadline."""
 FIRST_ATTEMPT_MAX = 2.5
@@ -140,6 +143,16 @@ class Distrust:
 
 def attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
     """Makes a call until it is answered, or cannot be answered, or its time is up."""
+    try:
+        return (yield from _attempts(endpoints, call, timeout))
+    except CheckFirst as error:
+        # Whoever does the steps throws this in, and does not know the request id.
+        if error.reason == CLIENT_CLOSED and call.request_id:
+            raise _last(call, error, error) from None
+        raise
+
+
+def _attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
     until = time.monotonic() + timeout
     backoff, hops, is_first = Backoff(), 0, True
     doubt: Optional[CheckFirst] = None
@@ -156,7 +169,9 @@ def attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
             endpoints.answered(address)
             endpoints.leads(call.queue, getattr(answer, "forwarded_to", ""))
             if endpoints.look_around():
-                yield from look_around(endpoints, address)
+                # The call has succeeded, even if the client is closed now.
+                with suppress(CheckFirst):
+                    yield from look_around(endpoints, address)
             return call.read(answer)
         error = answer
         led = learn(endpoints, call.queue, address, error)

@@ -12,14 +12,14 @@ import time
 import weakref
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Collection, Dict, Iterable, Iterator, Optional, Set, Tuple, TypeVar
+from typing import Any, Callable, Collection, Dict, Iterable, Iterator, Optional, Set, Tuple, TypeVar
 
 import grpc
 
 from z4 import _forking as forking
 from z4 import _http2  # noqa: F401 (a forked child needs it, and must not be the one to import it)
 from z4._batching import AsyncBatcher, Batcher, may_share
-from z4._calls import ATTEMPT_MIN, INFO, Call, Method, Pause, Probe, Race, Send, Steps, attempts
+from z4._calls import ATTEMPT_MIN, CLIENT_CLOSED, INFO, Call, Method, Pause, Probe, Race, Send, Steps, attempts
 from z4._channels import PING_AFTER, Channel, Channels
 from z4._dialing import HEAD_START, in_thread
 from z4._endpoints import Endpoints
@@ -192,7 +192,7 @@ class _AsyncCalls:
     def check_open(self) -> None:
         """Raises `CheckFirst` after `close`."""
         if self.is_closed:
-            raise CheckFirst("the client was closed during the call", "CLIENT_CLOSED")
+            raise CheckFirst("the client was closed during the call", CLIENT_CLOSED)
 
     def close(self) -> None:
         """Ends the calls, in all loops."""
@@ -251,27 +251,38 @@ class AsyncCluster(Hosts):
     async def run(self, steps: Steps[T]) -> T:
         """Does what the generator asks for, and returns its result."""
         calls = self._calls
+        resume: Callable[[Any], Any] = steps.send
         answer: Any = None
         while True:
             try:
-                step = steps.send(answer)
+                step = resume(answer)
             except StopIteration as done:
                 return done.value  # type: ignore[no-any-return]
-            answer = None
-            if isinstance(step, Pause):
-                await calls.wait((), step.seconds)
-            elif isinstance(step, Probe):
-                answer = self._probe(step.address)
-            elif isinstance(step, Race):
-                await calls.wait(step.futures, step.seconds)
-            elif may_share(step):
-                answer = await calls.batcher().send(step, partial(self._send, calls))
-            else:
-                answer = await self._send(calls, step)
 
-            # After `close`, an answer still counts, but there is no further attempt.
-            if answer is None or isinstance(answer, Error):
-                calls.check_open()
+            try:
+                resume, answer = steps.send, await self._do(calls, step)
+            except CheckFirst as closed:
+                # Only the generator knows whether it has its result already.
+                resume, answer = steps.throw, closed
+
+    async def _do(self, calls: _AsyncCalls, step: Any) -> Any:
+        """Does one step, and returns its answer. Raises `CheckFirst` if the client is closed."""
+        answer: Any = None
+        if isinstance(step, Pause):
+            await calls.wait((), step.seconds)
+        elif isinstance(step, Probe):
+            answer = self._probe(step.address)
+        elif isinstance(step, Race):
+            await calls.wait(step.futures, step.seconds)
+        elif may_share(step):
+            answer = await calls.batcher().send(step, partial(self._send, calls))
+        else:
+            answer = await self._send(calls, step)
+
+        # After `close`, an answer still counts, but there is no further attempt.
+        if answer is None or isinstance(answer, Error):
+            calls.check_open()
+        return answer
 
     async def _send(self, calls: _AsyncCalls, step: Send) -> Any:
         """Makes one attempt. Returns the answer or the error."""

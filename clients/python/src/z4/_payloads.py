@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import itertools
 import json
 import math
 import re
@@ -17,6 +18,7 @@ import sys
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
+from functools import partial
 from typing import Any, Collection, Dict, Mapping, Optional, Tuple
 from uuid import UUID
 
@@ -99,26 +101,33 @@ def simplify(value: Any) -> Any:
     if is_model_class(type(value)):
         return _dump_model(value)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        return _fields_of(value)
     raise TypeError(f"JSON cannot express a value of type {type(value).__name__}")
 
 
-def is_restored(restored: Any, original: Any) -> bool:
-    """Returns whether a value has survived JSON. It compares field by field, since a class may define `==` freely."""
-    if is_model_class(type(restored)):
-        return type(restored) is type(original) and is_restored(dict(restored), dict(original))
-    if dataclasses.is_dataclass(restored):
-        return type(restored) is type(original) and is_restored(simplify(restored), simplify(original))
-    if isinstance(restored, dict) and isinstance(original, Mapping):
-        return restored.keys() == original.keys() and all(is_restored(restored[key], original[key]) for key in restored)
+def is_restored(restored: Any, original: Any, *, is_exact: bool = False) -> bool:
+    """Returns whether a value has survived JSON. It compares field by field, since a class may define `==` freely.
 
-    # A `Sequence` arrives as a list, whatever it was.
-    if isinstance(restored, (list, tuple)) and isinstance(original, Collection):
-        return len(restored) == len(original) and all(map(is_restored, restored, original))
+    Unless it `is_exact`, a list may stand for any collection, as it does for the annotation `Sequence`.
+    """
+    is_same = partial(is_restored, is_exact=is_exact)
+    if is_model_class(type(restored)) or dataclasses.is_dataclass(restored):
+        return type(restored) is type(original) and is_same(_fields_of(restored), _fields_of(original))
+    if isinstance(restored, dict) and isinstance(original, Mapping):
+        return restored.keys() == original.keys() and all(is_same(restored[key], original[key]) for key in restored)
+    if isinstance(restored, (list, tuple)) and isinstance(original, type(restored) if is_exact else Collection):
+        return len(restored) == len(original) and all(map(is_same, restored, original))
+
     # In the hour that occurs twice when clocks go back, `==` is false for the same moment in another zone.
     if isinstance(restored, datetime) and isinstance(original, datetime):
         return restored.isoformat() == original.isoformat() or restored == original
     return bool(restored == original)
+
+
+def _fields_of(record: Any) -> Dict[str, Any]:
+    if is_model_class(type(record)):
+        return {**{name: getattr(record, name) for name in type(record).model_fields}, **(record.model_extra or {})}
+    return {field.name: getattr(record, field.name) for field in dataclasses.fields(record)}
 
 
 # JSON has no NaN, so consumers in other languages could not read it.
@@ -188,11 +197,13 @@ def _error_class(error: BaseException) -> Any:
 def _dump_model(model: Any) -> Any:
     """Pydantic writes `**********` for a secret and `null` for NaN, so we check that the model can be read back."""
     expected = model.model_dump(round_trip=True)
-    # Depending on its configuration, a model reads its fields by their aliases or by their names.
-    for by_alias in (True, False):
-        text = model.model_dump_json(by_alias=by_alias, round_trip=True)
+    # Depending on its configuration, a model reads its fields by their aliases or by their names. A default is not
+    # validated, so a field such as `count: int = None` can only be left out.
+    for exclude_unset, by_alias in itertools.product((False, True), (True, False)):
+        text = model.model_dump_json(by_alias=by_alias, exclude_unset=exclude_unset, round_trip=True)
         with contextlib.suppress(ValueError):
-            if is_restored(type(model).model_validate_json(text).model_dump(round_trip=True), expected):
+            restored = type(model).model_validate_json(text).model_dump(round_trip=True)
+            if is_restored(restored, expected, is_exact=True):
                 return json.loads(text)
     raise ValueError("writing it as JSON and reading it back would change it, as happens to a SecretStr or NaN")
 

@@ -11,6 +11,7 @@ import contextlib
 import copy
 import functools
 import inspect
+import logging
 import sys
 import typing
 from typing import (
@@ -48,6 +49,8 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from z4.app import App
+
+log = logging.getLogger("z4")
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)  # noqa: PLC0105 (users see this name)
@@ -206,6 +209,7 @@ class _Signature:
 
         self._dumpers = {name: verified(converter) for name, converter in arguments.items()}
         self._loaders = {name: converter.load for name, converter in arguments.items()}
+        self._has_return_type = "return" in hints
         self._is_resolved = True
 
     def dump(self, args: Any, kwargs: Any) -> bytes:
@@ -241,9 +245,14 @@ class _Signature:
 
     def dump_result(self, value: Any) -> Any:
         """Returns a result as JSON. The work is done, so a value that does not fit its annotation is passed on."""
-        with contextlib.suppress(FixRequest, RecursionError):
-            return None if value is None else payloads.encode_json("the result", self._result.dump(value, ""))
-        return value
+        if value is None:
+            return None
+        try:
+            return payloads.encode_json("the result", self._result.dump(value, "the result"))
+        except (FixRequest, RecursionError) as error:
+            if self._has_return_type:
+                log.warning("%s has returned a value that `wait` cannot restore: %s", self.name, error)
+            return value
 
     def load_result(self, data: bytes) -> Any:
         """Returns the value of a result."""
