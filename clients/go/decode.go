@@ -132,7 +132,11 @@ func acceptsNull(goType reflect.Type) bool {
 	return isEmptyStruct || zeroJSON(goType) == "null"
 }
 
+// zeroJSON returns what a type's zero value is written as, or "" if it cannot be written.
 func zeroJSON(goType reflect.Type) string {
+	// We made this value up, so its MarshalJSON method may not expect it.
+	defer func() { _ = recover() }()
+
 	data, _ := json.Marshal(reflect.New(goType).Interface())
 	return string(data)
 }
@@ -142,10 +146,13 @@ func checkRelated(data []byte, target reflect.Value) error {
 	for target.Kind() == reflect.Pointer {
 		target = target.Elem()
 	}
-	if target.Kind() != reflect.Struct || target.NumField() == 0 || !target.IsZero() {
+	if target.Kind() != reflect.Struct || target.NumField() == 0 {
 		return nil
 	}
 	goType := target.Type()
+	if !target.IsZero() && !unmarshalsItself(goType) {
+		return nil
+	}
 
 	var fields map[string]json.RawMessage
 	if isObject := json.Unmarshal(data, &fields) == nil; !isObject {
@@ -160,7 +167,20 @@ func checkRelated(data []byte, target reflect.Value) error {
 			return nil
 		}
 	}
+	if !target.IsZero() && !hasOnlyDefaults(target) {
+		return nil
+	}
 	return fmt.Errorf("it has none of the fields of %v, so %w", goType, errUnrelated)
+}
+
+// hasOnlyDefaults reports whether a struct equals what its UnmarshalJSON method makes of {}.
+func hasOnlyDefaults(target reflect.Value) bool {
+	// We made this payload up, so the method may not expect it.
+	defer func() { _ = recover() }()
+
+	defaults := reflect.New(target.Type())
+	err := json.Unmarshal([]byte("{}"), defaults.Interface())
+	return err == nil && reflect.DeepEqual(target.Interface(), defaults.Elem().Interface())
 }
 
 // hasField asks encoding/json, which knows the rules for tags, case and embedded structs.

@@ -4,6 +4,7 @@ package z4_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -291,6 +292,47 @@ func TestAForeignPayloadIsRefusedIfAStructDecodesItself(t *testing.T) {
 	}
 	for _, payload := range []string{`{}`, `{"amount": 0}`} {
 		must(received[money](payload))
+	}
+}
+
+// mailWithDefaults is never zero after decoding.
+type mailWithDefaults struct {
+	To    string
+	Tries int
+}
+
+func (m *mailWithDefaults) UnmarshalJSON(data []byte) error {
+	type plain mailWithDefaults
+	m.Tries = 3
+	return json.Unmarshal(data, (*plain)(m))
+}
+
+func TestDefaultsDoNotHideAForeignPayload(t *testing.T) {
+	says(t, failureOf(received[mailWithDefaults](`{"refund": 7}`)), "none of the fields")
+	for _, payload := range []string{`{}`, `{"tries": 3}`, `{"to": "ann"}`} {
+		equal(t, must(received[mailWithDefaults](payload)).Tries, 3)
+	}
+}
+
+// fragile has methods that panic on its zero value and on {}.
+type fragile struct{ Name *string }
+
+func (f fragile) MarshalJSON() ([]byte, error) { return json.Marshal(object{"name": *f.Name}) }
+
+func (f *fragile) UnmarshalJSON(data []byte) error {
+	var fields map[string]*string
+	err := json.Unmarshal(data, &fields)
+	if len(fields) == 0 {
+		panic("no fields")
+	}
+	f.Name = cmp.Or(fields["name"], fields["alias"])
+	return err
+}
+
+func TestAMethodMayPanicOnAValueThatTheClientMadeUp(t *testing.T) {
+	for _, payload := range []string{`{"name": null}`, `{"alias": "ann"}`} {
+		stored := z4.StoredTask{Payload: []byte(payload)}
+		is(t, stored.Decode(new(fragile)), nil)
 	}
 }
 
