@@ -115,10 +115,10 @@ class CarefulWriter {
     if (typeof value === "bigint") return this.#unwrap(Object(value), key);
     if (typeof value !== "object" || !value) return value;
 
-    // Both have a `toJSON` that hides the mistake.
+    // These have a `toJSON` that hides the mistake. For promises, that is true of Bluebird's.
     const kind = kindOf(value);
     if (kind === "Date" && Number.isNaN(Number(value))) this.#refuse("is an invalid Date");
-    this.#refuseBinary(value);
+    this.#refuseBinaryOrPromise(value);
 
     if ("toJSON" in value && typeof value.toJSON === "function") return value.toJSON(String(key));
     return ["String", "Number", "Boolean", "BigInt"].includes(kind) ? value.valueOf() : value;
@@ -138,8 +138,7 @@ class CarefulWriter {
 
   #writeObject(value: object): string {
     // A `toJSON` may have returned it.
-    this.#refuseBinary(value);
-    if (isThenable(value)) this.#refuse("is a promise", "await it first");
+    this.#refuseBinaryOrPromise(value);
     if (Reflect.get(JSON, "isRawJSON")?.(value)) return JSON.stringify(value);
 
     const fields = Object.entries(value);
@@ -167,7 +166,8 @@ class CarefulWriter {
     return json;
   }
 
-  #refuseBinary(value: object): void {
+  #refuseBinaryOrPromise(value: object): void {
+    if (isThenable(value)) this.#refuse("is a promise", "await it first");
     if (ArrayBuffer.isView(value)) this.#refuse("is binary", "convert it to base64, or use the codec bytes");
   }
 

@@ -142,6 +142,19 @@ test("promises that nobody has awaited are not a result", async () => {
   await assert.rejects(attempt(() => ({ avg: NaN, sent: [1, 2].map(failLater) })), /result\.sent\[0\] is a promise/);
 });
 
+test("a promise is noticed if it has a toJSON, as Bluebird's do", async () => {
+  class Thenable {
+    then() {}
+    toJSON = () => ({ isFulfilled: false });
+  }
+  await assert.rejects(attempt(() => [new Thenable()]), /result\[0\] is a promise/);
+});
+
+test("promises are noticed in a Map or a Set", async () => {
+  await assert.rejects(attempt(() => new Map([["ann", failLater()]])), /is a promise/);
+  await assert.rejects(attempt(() => ({ sent: new Set([failLater()]) })), /result\.sent\[0\] is a promise/);
+});
+
 test("a lazy iterator is not a result", async () => {
   const lazy = () => Reflect.apply(Reflect.get([].values(), "map"), [1].values(), [failLater]);
   await assert.rejects(attempt(lazy), /result is a lazy iterator/);
@@ -151,6 +164,11 @@ test("a lazy iterator is not a result", async () => {
 test("Retry takes an error as its cause", () => {
   const cause = new Error("refused");
   assert.equal(new z4.Retry("busy", cause).cause, cause);
+});
+
+test("Retry takes its delays from an error that has them", () => {
+  const retry = new z4.Retry("busy", Object.assign(new Error("429"), { after: "1m", slowGroup: "1s", status: 429 }));
+  assert.deepEqual([retry.afterMs, retry.slowGroupMs], [60_000, 1000]);
 });
 
 test("a queue with a type leaves other types to their own workers", async () => {

@@ -1,12 +1,19 @@
 // Runs a handler inside its middleware, and turns what happens into a verdict. Workers and `runHandler` share this.
 //
-// The compiler can't tell whether middleware awaits `next`, returns its result or throws its error again. So we keep
-// track of the handler ourselves: a task is acknowledged only if its handler has succeeded or was skipped.
+// The compiler can't tell whether middleware awaits `next`, returns its result or throws its error again. So these
+// invariants hold for each attempt, whatever the layers do:
+//
+// 1. The handler and each layer run at most once at a time. A `next()` that reaches a running call joins it.
+// 2. The outcome waits for all calls, unless a layer throws: a timeout must be able to give up on a handler that hangs.
+//    No call begins after the outcome.
+// 3. A task is acknowledged only if the last call at each depth has succeeded, and has returned no unfinished work.
+// 4. Only the follow-ups of these last calls are created.
+// 5. No promise that we make, or find in a result, becomes an unhandled rejection.
 
 import { type Codec, decodePayload } from "../codec.ts";
 import { invalid } from "../failures.ts";
 import { isError, isThenable } from "../json.ts";
-import { returned, threw } from "./outcome.ts";
+import { hasUnfinishedWork, returned, threw } from "./outcome.ts";
 import type { Attempt, Handler, Middleware, Task } from "./task.ts";
 import type { Delivery, Verdict } from "./wire.ts";
 
@@ -34,7 +41,8 @@ export async function execute(
   try {
     const decoded = decodePayload(codec, delivery.payload, delivery.stringFormat);
     const task = attempt.task(delivery, isThenable(decoded) ? await decoded : decoded, stopping);
-    const value = throwIfError(await (middleware ? wrapHandler(handler, [middleware].flat(), attempt) : handler)(task));
+    const chain = middleware && new Chain([middleware].flat(), handler, task, attempt);
+    const value = throwIfError(await (chain ? chain.run() : handler(task)));
 
     const verdict = returned(value);
     if (verdict.verdict === "ack" && attempt.followUps.length) {
@@ -48,61 +56,103 @@ export async function execute(
   }
 }
 
-/** Each layer treats the layers inside it as its handler, so none can hide the failure of another. */
-function wrapHandler(handler: Handler, layers: Middleware[], attempt: Attempt): Handler {
-  return layers.reduceRight<Handler>((inner, layer) => (task) => runMiddleware(layer, inner, task, attempt), handler);
+/** One call of a layer or of the handler. */
+interface Call {
+  promise: Promise<unknown>;
+  state: "running" | "succeeded" | "failed";
+  hasUnfinishedWork: boolean;
 }
 
-async function runMiddleware(middleware: Middleware, handler: Handler, task: Task, attempt: Attempt): Promise<unknown> {
-  let call: Promise<unknown> | undefined;
-  let state = "not called" as "not called" | "running" | "succeeded" | "failed";
-  let isTooLate = false;
-  // The positions of the follow-ups that the last call has added. The others are the middleware's own.
-  let followUpsStart = 0;
-  let followUpsEnd = 0;
+/** The layers and the handler of one attempt. The outermost layer has depth 0, and the handler is the deepest. */
+class Chain {
+  readonly #layers: Middleware[];
+  readonly #handler: Handler;
+  readonly #task: Task;
+  readonly #attempt: Attempt;
+  /** The last call at each depth that has been reached. */
+  readonly #calls: Call[] = [];
 
-  async function callHandler(): Promise<unknown> {
-    attempt.dropFollowUps(followUpsStart, followUpsEnd);
-    followUpsStart = attempt.followUps.length;
-    state = "running";
-    try {
-      const result = throwIfError(await handler(task));
-      state = "succeeded";
-      return result;
-    } catch (error) {
-      state = "failed";
-      throw error;
-    } finally {
-      followUpsEnd = attempt.followUps.length;
-    }
+  constructor(layers: Middleware[], handler: Handler, task: Task, attempt: Attempt) {
+    this.#layers = layers;
+    this.#handler = handler;
+    this.#task = task;
+    this.#attempt = attempt;
   }
 
-  function next(): Promise<unknown> {
-    if (isTooLate) {
-      return markHandled(Promise.reject(invalid("next() was called, but the middleware has already returned")));
+  /** Returns the result of the attempt, or throws its error. */
+  async run(): Promise<unknown> {
+    let result = await this.#callOrJoin(0).promise;
+
+    // A layer that skips the second time has not looked at the calls inside it. Only a running layer can start the
+    // next depth, so each call is final by the time that we reach it.
+    for (const call of this.#calls) {
+      const value = await call.promise;
+      // Such a value makes the task dead, as it would without middleware.
+      if (call.hasUnfinishedWork) result = value;
     }
+    return result;
+  }
+
+  #callOrJoin(depth: number): Call {
+    const last = this.#calls[depth];
+    if (last?.state === "running") return last;
 
     // Even a success may have to be repeated, as when the middleware's transaction has failed to commit.
-    if (!call || state !== "running") call = markHandled(callHandler());
+    if (last) this.#attempt.dropFollowUps(depth);
+    const call = this.#calls[depth] = { state: "running", hasUnfinishedWork: false } as Call;
+    call.promise = markHandled(this.#track(call, depth));
     return call;
   }
 
-  let value;
-  try {
-    value = throwIfError(await middleware(task, next));
-  } finally {
-    isTooLate = true;
+  async #track(call: Call, depth: number): Promise<unknown> {
+    const layer = this.#layers[depth];
+    const handler = this.#handler;
+    this.#updateDepth();
+    try {
+      const value = throwIfError(await (layer ? this.#runLayer(layer, depth) : handler(this.#task)));
+      call.hasUnfinishedWork = hasUnfinishedWork(value);
+      call.state = "succeeded";
+      return value;
+    } catch (error) {
+      call.state = "failed";
+      throw error;
+    } finally {
+      this.#updateDepth();
+    }
   }
 
-  if (!call) {
+  async #runLayer(layer: Middleware, depth: number): Promise<unknown> {
+    let inner = undefined as Call | undefined;
+    let hasReturned = false;
+
+    const next = () => {
+      if (hasReturned || this.#attempt.hasReturned) {
+        return markHandled(Promise.reject(invalid("next() was called, but the middleware has already returned")));
+      }
+      inner = this.#callOrJoin(depth + 1);
+      return inner.promise;
+    };
+
+    let value;
+    try {
+      value = throwIfError(await layer(this.#task, next));
+    } finally {
+      hasReturned = true;
+    }
+
+    // Only middleware that has seen the handler succeed can replace its result.
+    if (inner) return inner.state === "succeeded" && value !== undefined ? value : await inner.promise;
+
     // `condition && next()` gives a falsy value, and `return next` a function.
     const isSkippedOnPurpose = value === null || Boolean(value) && typeof value !== "function";
     if (isSkippedOnPurpose) return value;
     throw invalid("the middleware returned without calling next(); to skip the handler, return a result such as null");
   }
 
-  // Only middleware that has seen the handler succeed can replace its result.
-  return state === "succeeded" && value !== undefined ? value : await call;
+  /** All calls share one task object, so a follow-up counts for the deepest call that is running. */
+  #updateDepth(): void {
+    this.#attempt.depth = this.#calls.findLastIndex(({ state }) => state === "running");
+  }
 }
 
 /** `return new Retry(…)` can only have meant `throw`. */

@@ -44,9 +44,12 @@ export class Retry extends Error {
   /** How long to hold back the group. */
   readonly slowGroupMs?: number;
 
-  /** Creates it: `new Retry("too many requests", { after: "1m" })`. An error stands for `{ cause: error }`. */
+  /**
+   * Creates it: `new Retry("too many requests", { after: "1m" })`. An error in place of the options becomes the cause,
+   * and its own `after` and `slowGroup` apply.
+   */
   constructor(message: string, optionsOrCause: RetryOptions | Error = {}) {
-    const options: RetryOptions = isError(optionsOrCause) ? { cause: optionsOrCause } : optionsOrCause;
+    const options: RetryOptions = isError(optionsOrCause) ? retryOptionsOf(optionsOrCause) : optionsOrCause;
     super(message, options);
     const isOptions = typeof message === "object" && "after" in Object(message);
     if (isOptions) throw invalid(`the message comes first, as in new Retry("busy", { after: "1m" })`);
@@ -56,6 +59,10 @@ export class Retry extends Error {
     this.afterMs = atMost(toMillis("after", after), DELAY_MAX_MS);
     this.slowGroupMs = atMost(toMillis("slowGroup", slowGroup), SLOW_GROUP_MAX_MS);
   }
+}
+
+function retryOptionsOf(error: Error & RetryOptions): RetryOptions {
+  return { after: error.after, slowGroup: error.slowGroup, cause: error };
 }
 
 /** Throw this in a handler: the task would fail every time, so it is dead at once. */
@@ -120,8 +127,22 @@ function encodeResult(value: unknown): Uint8Array {
 }
 
 /**
+ * Returns whether `returned` would refuse a value for its unfinished work, and marks its promises as handled.
+ * @internal
+ */
+export function hasUnfinishedWork(value: unknown): boolean {
+  try {
+    // A `toJSON` may leave out what we have found.
+    return [...findUnfinishedWork(value, "result", new Set())].length > 0 && returned(value).verdict !== "ack";
+  } catch {
+    // A getter has thrown, which matters only if this value is stored.
+    return false;
+  }
+}
+
+/**
  * Describes the promises and lazy iterators in a result, and keeps the promises' rejections from ending the process.
- * It looks only inside arrays and plain objects, because a library's object may hold a promise for its own purposes.
+ * It looks only inside collections and plain objects, because a library's object may hold a promise for its own use.
  */
 function* findUnfinishedWork(value: unknown, path: string, visited: Set<unknown>): Generator<string> {
   if (isThenable(value)) {
@@ -130,11 +151,17 @@ function* findUnfinishedWork(value: unknown, path: string, visited: Set<unknown>
     yield `${path} is a promise, so its work may be unfinished; await it first`;
   } else if (LAZY_KIND.test(kindOf(value))) {
     yield `${path} is a lazy iterator, so its work may not have run; iterate over it first`;
-  } else if ((Array.isArray(value) || isPlainObject(value)) && !visited.has(value)) {
+  } else if (typeof value === "object" && !visited.has(value)) {
     visited.add(value);
-    const members = Array.isArray(value) ? value.entries() : Object.entries(value as object);
-    for (const [key, member] of members) yield* findUnfinishedWork(member, path + pathStep(key), visited);
+    for (const [key, member] of membersOf(value)) yield* findUnfinishedWork(member, path + pathStep(key), visited);
   }
+}
+
+/** A Map counts as a list of pairs. */
+function membersOf(value: unknown): Iterable<[string | number, unknown]> {
+  if (Array.isArray(value)) return value.entries();
+  if (["Map", "Set"].includes(kindOf(value))) return Array.from(value as Iterable<unknown>).entries();
+  return isPlainObject(value) ? Object.entries(value as object) : [];
 }
 
 function checkResultSize({ length }: Uint8Array): void {

@@ -80,9 +80,11 @@ export class Attempt {
   stopReason?: StopReason;
   logged = "";
   /** The tasks that go with the ack. */
-  readonly followUps: { prepared: PreparedTask; encoded: Uint8Array }[] = [];
+  followUps: { prepared: PreparedTask; encoded: Uint8Array; depth: number }[] = [];
   /** Whether it is too late for more of them. */
   hasReturned = false;
+  /** The position in the chain of middleware to which new follow-ups belong. */
+  depth = 0;
 
   readonly #report: (progress: string) => void;
   /** It is made on demand, because that takes longer than all else that we do for a task. */
@@ -132,9 +134,10 @@ export class Attempt {
     (this.#controller ??= new AbortController()).abort(new Stopped(reason));
   }
 
-  /** Drops the follow-ups from the position `start` up to, but not including, `end`. */
-  dropFollowUps(start: number, end: number): void {
-    for (const { encoded } of this.followUps.splice(start, end - start)) this.#followUpBytes -= encoded.length;
+  /** Drops the follow-ups of the layer or handler at this depth. */
+  dropFollowUps(depth: number): void {
+    this.followUps = this.followUps.filter((followUp) => followUp.depth !== depth);
+    this.#followUpBytes = this.followUps.reduce((bytes, { encoded }) => bytes + encoded.length, 0);
   }
 
   /** Reports the latest progress now. */
@@ -166,7 +169,7 @@ export class Attempt {
     }
 
     this.#followUpBytes += written.length;
-    this.followUps.push({ prepared, encoded: written });
+    this.followUps.push({ prepared, encoded: written, depth: this.depth });
   }
 
   #log(line: string): void {
