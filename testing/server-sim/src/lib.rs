@@ -19,7 +19,7 @@
 //!
 //! Sources: ADR-0075; Zhou et al., "FoundationDB" (SIGMOD 2021), §4; TigerBeetle's liveness mode.
 
-#[cfg(not(tokio_unstable))]
+#[cfg(not(any(tokio_unstable, doc)))]
 compile_error!(
     "RUSTFLAGS replaces the flags in .cargo/config.toml. Unset it, or add `--cfg tokio_unstable` to it."
 );
