@@ -67,13 +67,13 @@ pub struct Silence {
     pub created_at: Millis,
     /// When it ends.
     pub expires_at: Millis,
-    /// For an acknowledgement: the level of the alert's [`Watermark`] at the time.
+    /// For an acknowledgement: the level of the alert's [`DeadTaskMarker`] at the time.
     pub acknowledged: Option<u64>,
 }
 
 /// Tells whether more tasks have died since an alert was acknowledged.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Watermark {
+pub struct DeadTaskMarker {
     /// The time of the latest death, or how many dead letters have arrived.
     pub level: u64,
     /// For dead letters: when the oldest of them arrived.
@@ -125,9 +125,9 @@ pub enum AlertCommand {
 impl AlertState {
     /// Returns the id of a silence that mutes an alert at `now`.
     #[must_use]
-    pub fn silence_of(&self, alert: &Alert, watermark: Watermark, now: Millis) -> Option<u64> {
+    pub fn silence_of(&self, alert: &Alert, marker: DeadTaskMarker, now: Millis) -> Option<u64> {
         let mutes = |silence: &Silence| {
-            silence.is_active(now) && silence.matcher.matches(alert) && silence.has_seen(alert, watermark)
+            silence.is_active(now) && silence.matcher.matches(alert) && silence.has_seen(alert, marker)
         };
         self.silences.iter().find(|(_, silence)| mutes(silence)).map(|(id, _)| *id)
     }
@@ -243,11 +243,11 @@ impl Silence {
     }
 
     /// Returns `false` if this is an acknowledgement, and more tasks have died since.
-    fn has_seen(&self, alert: &Alert, watermark: Watermark) -> bool {
+    fn has_seen(&self, alert: &Alert, marker: DeadTaskMarker) -> bool {
         self.acknowledged.is_none_or(|seen| match alert.condition {
             // The count starts over if the queue is deleted and created again.
-            Condition::DeadLetters => watermark.level == seen && watermark.oldest <= self.created_at,
-            _ => watermark.level <= seen,
+            Condition::DeadLetters => marker.level == seen && marker.oldest <= self.created_at,
+            _ => marker.level <= seen,
         })
     }
 }

@@ -72,8 +72,8 @@ mod tests;
 mod versions;
 
 pub use alerts::{
-    AlertCommand, AlertMatcher, AlertState, AlertTransition, FIRING_MAX, FiringAlert, SILENCES_MAX, Silence,
-    UNSENT_MAX, Watermark,
+    AlertCommand, AlertMatcher, AlertState, AlertTransition, DeadTaskMarker, FIRING_MAX, FiringAlert,
+    SILENCES_MAX, Silence, UNSENT_MAX,
 };
 pub use bootstrap::InitialLayout;
 pub use buckets::{BucketCommand, BucketMove, BucketProgress, BucketTable};

@@ -233,7 +233,7 @@ impl ActiveAlert {
 fn of_queue(queue: SurveyedQueue, registry: &Registry, now: Millis) -> Vec<ActiveAlert> {
     let queue = Arc::new(queue);
     let active = |(attention, alert)| ActiveAlert {
-        silence: registry.alerts.silence_of(&alert, queue.watermark(attention), now),
+        silence: registry.alerts.silence_of(&alert, queue.dead_task_marker(attention), now),
         alert,
         source: Some((Arc::clone(&queue), attention)),
     };

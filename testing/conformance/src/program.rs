@@ -19,7 +19,7 @@ use z4_client::{
 use z4_testkit::say;
 
 use crate::remote_program::{base64, bytes_of, id_of, text_of};
-use crate::value::{Described, Native, ReadAs};
+use crate::value::{AsRustValue, ReadAs, TaggedValue};
 
 /// The variable with the timeout of a program's calls.
 pub(crate) const TIMEOUT_VARIABLE: &str = "Z4_CONFORMANCE_TIMEOUT_MS";
@@ -110,9 +110,9 @@ async fn obey(client: &Client, order: &Value, bug: Option<Bug>) -> Result<Value>
         "wait_value" => {
             let waited = client.wait(id?, Some(Duration::from_secs(60))).await?;
             let value = match (ReadAs::deserialize(&order["as"])?, &waited) {
-                (ReadAs::Bytes, WaitResult::Done(result)) => Described::Bytes(base64(result)),
-                (ReadAs::String, _) => Described::String(waited.text()?),
-                _ => Described::from_json(&waited.json()?),
+                (ReadAs::Bytes, WaitResult::Done(result)) => TaggedValue::Bytes(base64(result)),
+                (ReadAs::String, _) => TaggedValue::String(waited.text()?),
+                _ => TaggedValue::from_json(&waited.json()?),
             };
             json!({ "value": value })
         }
@@ -142,15 +142,15 @@ fn new_task(fields: &Value) -> Result<NewTask> {
 }
 
 fn task_with_value(value: &Value) -> Result<NewTask> {
-    let described = Described::deserialize(value)?;
+    let described = TaggedValue::deserialize(value)?;
     // The standard library has no type for RFC 3339, and a `String` is always valid.
-    if described.contains(|part| matches!(part, Described::Time(_) | Described::InvalidString)) {
+    if described.contains(|part| matches!(part, TaggedValue::Time(_) | TaggedValue::InvalidString)) {
         bail!(NO_SUCH_VALUE);
     }
     Ok(match described {
-        Described::String(text) => NewTask::text(text),
-        Described::Bytes(_) => NewTask::new(bytes_of(&value["v"])?),
-        other => NewTask::json(&Native(&other))?,
+        TaggedValue::String(text) => NewTask::text(text),
+        TaggedValue::Bytes(_) => NewTask::new(bytes_of(&value["v"])?),
+        other => NewTask::json(&AsRustValue(&other))?,
     })
 }
 
@@ -211,13 +211,13 @@ fn work(client: &Client, Work { handlers, drain_ms, manner }: Work, bug: Option<
 
 async fn echo_value(task: Task, read_as: ReadAs) -> Result<HandlerSuccess, HandlerError> {
     let (value, success) = match read_as {
-        ReadAs::String => (Described::String(task.text()?), HandlerSuccess::text(task.text()?)),
+        ReadAs::String => (TaggedValue::String(task.text()?), HandlerSuccess::text(task.text()?)),
         ReadAs::Bytes => {
-            (Described::Bytes(base64(&task.payload)), HandlerSuccess::new().result(task.payload))
+            (TaggedValue::Bytes(base64(&task.payload)), HandlerSuccess::new().result(task.payload))
         }
         ReadAs::Any => {
             let value: Value = task.json()?;
-            (Described::from_json(&value), HandlerSuccess::json(&value)?)
+            (TaggedValue::from_json(&value), HandlerSuccess::json(&value)?)
         }
     };
     say!("{}", json!({ "event": "value", "id": task.id.to_string(), "value": value }));

@@ -22,7 +22,7 @@ impl ReadAs {
 /// The description of a value, which survives any language's JSON library.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "t", content = "v", rename_all = "snake_case")]
-pub(crate) enum Described {
+pub(crate) enum TaggedValue {
     Null,
     Absent,
     Bool(bool),
@@ -37,7 +37,7 @@ pub(crate) enum Described {
     InvalidString,
 }
 
-impl Described {
+impl TaggedValue {
     /// Describes what the Rust client has read.
     pub(crate) fn from_json(value: &Value) -> Self {
         match value {
@@ -119,26 +119,28 @@ impl Described {
 }
 
 /// Serializes the value that is described, as the corresponding Rust type would.
-pub(crate) struct Native<'a>(pub(crate) &'a Described);
+pub(crate) struct AsRustValue<'a>(pub(crate) &'a TaggedValue);
 
-impl Serialize for Native<'_> {
+impl Serialize for AsRustValue<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         use serde::ser::Error;
 
         match self.0 {
-            Described::Null | Described::Absent => out.serialize_none(),
-            Described::Bool(value) => out.serialize_bool(*value),
-            Described::String(text) => out.serialize_str(text),
-            Described::Int(digits) => out.serialize_i128(digits.parse().map_err(Error::custom)?),
-            Described::Float(text) => out.serialize_f64(text.parse().map_err(Error::custom)?),
-            Described::List(items) | Described::Set(items) => out.collect_seq(items.iter().map(Native)),
-            Described::Object(fields) => {
-                out.collect_map(fields.iter().map(|(key, value)| (key, Native(value))))
+            TaggedValue::Null | TaggedValue::Absent => out.serialize_none(),
+            TaggedValue::Bool(value) => out.serialize_bool(*value),
+            TaggedValue::String(text) => out.serialize_str(text),
+            TaggedValue::Int(digits) => out.serialize_i128(digits.parse().map_err(Error::custom)?),
+            TaggedValue::Float(text) => out.serialize_f64(text.parse().map_err(Error::custom)?),
+            TaggedValue::List(items) | TaggedValue::Set(items) => {
+                out.collect_seq(items.iter().map(AsRustValue))
             }
-            Described::Bytes(text) => {
+            TaggedValue::Object(fields) => {
+                out.collect_map(fields.iter().map(|(key, value)| (key, AsRustValue(value))))
+            }
+            TaggedValue::Bytes(text) => {
                 out.serialize_bytes(&bytes_of(&text.as_str().into()).map_err(Error::custom)?)
             }
-            Described::Time(_) | Described::InvalidString => Err(Error::custom("Rust has no such value")),
+            TaggedValue::Time(_) | TaggedValue::InvalidString => Err(Error::custom("Rust has no such value")),
         }
     }
 }

@@ -115,11 +115,11 @@ impl AlertApi<'_> {
             };
             let dead = surveyed.troubles.as_ref().and_then(|troubles| troubles.dead);
             let now = self.0.handle().wall();
-            // While the dead tasks are still being read, the watermark may rise although no more of them die.
+            // While the dead tasks are still being read, the marker may rise although no more of them die.
             let is_being_read =
                 attention == AttentionReason::Dead && dead.is_none_or(|dead| !dead.is_complete);
             let read_at = overview.read_at.unwrap_or(now);
-            let watermark = if is_being_read { read_at.0 } else { surveyed.watermark(attention).level };
+            let marker = if is_being_read { read_at.0 } else { surveyed.dead_task_marker(attention).level };
             let silence = Silence {
                 matcher: AlertMatcher {
                     condition: attention.name().to_owned(),
@@ -130,7 +130,7 @@ impl AlertApi<'_> {
                 author: author.to_owned(),
                 created_at: now,
                 expires_at: now + attention.alert_lifetime().unwrap_or(DURATION_MAX),
-                acknowledged: Some(watermark),
+                acknowledged: Some(marker),
             };
             silences.push(self.store(silence).await?);
         }

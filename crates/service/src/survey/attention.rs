@@ -10,7 +10,7 @@
 //! Sources: ADR-0053, ADR-0083.
 
 use serde::{Deserialize, Serialize};
-use z4_registry::Watermark;
+use z4_registry::DeadTaskMarker;
 use z4_tasks::{
     FailingAttempts, FailureRatio, QueueProblems, QueueSample, ScheduleSlotOutcome, SkippedRun,
     UNATTENDED_AFTER,
@@ -245,13 +245,13 @@ impl SurveyedQueue {
     }
 
     /// Returns what an acknowledgement is compared with.
-    pub(crate) fn watermark(&self, attention: AttentionReason) -> Watermark {
+    pub(crate) fn dead_task_marker(&self, attention: AttentionReason) -> DeadTaskMarker {
         let dead = self.troubles.as_ref().and_then(|troubles| troubles.dead);
         let level = match attention {
             AttentionReason::DeadLetters => self.numbers.stats.pushed,
             _ => dead.map_or(0, |dead| dead.newest.0),
         };
-        Watermark { level, oldest: self.numbers.due.oldest_due.unwrap_or_default() }
+        DeadTaskMarker { level, oldest: self.numbers.due.oldest_due.unwrap_or_default() }
     }
 
     /// Without a consumer, it goes without saying that the queue is late.

@@ -15,7 +15,7 @@ use crate::languages::Language;
 use crate::program::NO_SUCH_VALUE;
 use crate::remote_program::{RemoteProgram, id_of, text_of};
 use crate::test_case::{TestCase, summary};
-use crate::value::{Described, ReadAs};
+use crate::value::{ReadAs, TaggedValue};
 use samples::{CULPRIT, Expectation, Sample};
 
 /// One sample on its way from the test's program to a worker.
@@ -121,7 +121,7 @@ fn crossings<'a>(test: &TestCase<'_>, samples: &'a [Sample]) -> Vec<Crossing<'a>
             all.push(Crossing { sample, worker, read_as: sample.read_as(), expectation });
 
             // A string also goes to the readers that are not told to expect one.
-            let Described::String(text) = &sample.value else { continue };
+            let TaggedValue::String(text) = &sample.value else { continue };
             let is_quoted = test.language.is_typescript();
             let is_container = matches!(serde_json::from_str(text), Ok(Value::Object(_) | Value::Array(_)));
             if is_quoted || reads_any_value(worker) {
@@ -175,7 +175,7 @@ async fn read_result(
         .answer(json!({ "order": "wait_value", "id": id.to_string(), "as": sample.read_as() }))
         .await?;
     let task = test.admin.get(id).await?;
-    if let Described::String(text) = &sample.value {
+    if let TaggedValue::String(text) = &sample.value {
         let stored = if test.language.is_typescript() { json!(text).to_string() } else { text.clone() };
         ensure!(task.payload == stored, "0.2.0 stored other bytes than {:?}", task.payload);
     }
@@ -223,8 +223,8 @@ async fn done_tasks(test: &TestCase<'_>, queue: &str) -> Result<Vec<StoredTask>>
     Ok(page.items)
 }
 
-fn ensure_same(sent: &Described, printed: &Value) -> Result<()> {
-    let is_same = sent.is_same_as(&Described::from_program(printed)?);
+fn ensure_same(sent: &TaggedValue, printed: &Value) -> Result<()> {
+    let is_same = sent.is_same_as(&TaggedValue::from_program(printed)?);
     ensure!(is_same, "{:.200} has arrived as {:.200}", json!(sent).to_string(), printed.to_string());
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use crate::languages::Language;
 use crate::remote_program::base64;
-use crate::value::Described::{self, Absent, Bool, InvalidString, List, Null, Set};
 use crate::value::ReadAs;
+use crate::value::TaggedValue::{self, Absent, Bool, InvalidString, List, Null, Set};
 
 /// The key under which a sample hides a bad value. The writer's error must name it.
 pub(super) const CULPRIT: &str = "culprit";
@@ -47,15 +47,15 @@ pub(super) enum Expectation {
 pub(super) struct Sample {
     /// Its place in [`all`].
     pub(super) number: usize,
-    pub(super) value: Described,
+    pub(super) value: TaggedValue,
     expectation: Expectation,
 }
 
 impl Sample {
     pub(super) fn read_as(&self) -> ReadAs {
         match self.value {
-            Described::String(_) | Described::Time(_) => ReadAs::String,
-            Described::Bytes(_) => ReadAs::Bytes,
+            TaggedValue::String(_) | TaggedValue::Time(_) => ReadAs::String,
+            TaggedValue::Bytes(_) => ReadAs::Bytes,
             _ => ReadAs::Any,
         }
     }
@@ -64,7 +64,7 @@ impl Sample {
         // Typed readers restore these, so they are no mistake: Rust writes a set as a list, and Go bytes as base64.
         let has_convention = match producer {
             Language::Rust => self.value.contains(|part| matches!(part, Set(_))),
-            Language::Go => self.value.contains(|part| matches!(part, Described::Bytes(_))),
+            Language::Go => self.value.contains(|part| matches!(part, TaggedValue::Bytes(_))),
             _ => false,
         };
         if has_convention { Expectation::Intact } else { self.expectation }
@@ -74,14 +74,16 @@ impl Sample {
     pub(super) fn is_missing_in(&self, language: Language) -> bool {
         match language {
             Language::Go => self.value.contains(|part| matches!(part, Set(_))),
-            Language::Rust => self.value.contains(|part| matches!(part, Described::Time(_) | InvalidString)),
+            Language::Rust => {
+                self.value.contains(|part| matches!(part, TaggedValue::Time(_) | InvalidString))
+            }
             _ => false,
         }
     }
 }
 
 pub(super) fn all() -> Vec<Sample> {
-    let time = || Described::Time("2027-01-04T16:30:05.120Z".to_owned());
+    let time = || TaggedValue::Time("2027-01-04T16:30:05.120Z".to_owned());
     let intact = [
         Null,
         Absent,
@@ -130,7 +132,7 @@ pub(super) fn all() -> Vec<Sample> {
 }
 
 /// Returns payloads without a label, and the values that their readers must get.
-pub(super) fn stored_by_0_2_0(reads_any_value: bool) -> Vec<(&'static str, ReadAs, Described)> {
+pub(super) fn stored_by_0_2_0(reads_any_value: bool) -> Vec<(&'static str, ReadAs, TaggedValue)> {
     let mut all = vec![
         // Strings of Python, Go and Rust, some of which their producers had serialized themselves.
         ("ann", ReadAs::String, string("ann")),
@@ -173,26 +175,26 @@ pub(super) fn undecodable(language: Language) -> Vec<(&'static [u8], ReadAs)> {
     all
 }
 
-fn hidden(value: Described) -> Described {
+fn hidden(value: TaggedValue) -> TaggedValue {
     List(vec![object([("fine", int("1")), (CULPRIT, value)])])
 }
 
-fn object<const N: usize>(fields: [(&str, Described); N]) -> Described {
-    Described::Object(fields.map(|(key, value)| (key.to_owned(), value)).into())
+fn object<const N: usize>(fields: [(&str, TaggedValue); N]) -> TaggedValue {
+    TaggedValue::Object(fields.map(|(key, value)| (key.to_owned(), value)).into())
 }
 
-fn string(text: &str) -> Described {
-    Described::String(text.to_owned())
+fn string(text: &str) -> TaggedValue {
+    TaggedValue::String(text.to_owned())
 }
 
-fn int(digits: &str) -> Described {
-    Described::Int(digits.to_owned())
+fn int(digits: &str) -> TaggedValue {
+    TaggedValue::Int(digits.to_owned())
 }
 
-fn float(text: &str) -> Described {
-    Described::Float(text.to_owned())
+fn float(text: &str) -> TaggedValue {
+    TaggedValue::Float(text.to_owned())
 }
 
-fn bytes(bytes: &[u8]) -> Described {
-    Described::Bytes(base64(bytes))
+fn bytes(bytes: &[u8]) -> TaggedValue {
+    TaggedValue::Bytes(base64(bytes))
 }
