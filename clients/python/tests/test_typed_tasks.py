@@ -230,7 +230,6 @@ def test_sync_and_async_tasks_share_a_queue_and_middleware(app: z4.App) -> None:
 
     @app.task(keep=60)
     async def first_part(order: Order) -> Order:
-        await asyncio.sleep(0)
         return order.parts[0]
 
     async def from_asyncio() -> Order:

@@ -1,4 +1,4 @@
-//! Text and JSON as payloads and results, by the rule that all clients share (ADR-0084).
+//! Encodes and decodes text and JSON in payloads and results, following the same rules as the other clients (ADR-0084).
 //!
 //! A value arrives intact, or is refused. `serde_json` alone does not ensure that: it writes `null` for NaN, and reads
 //! an integer of more than 64 bits as a rounded float. So [`check`] looks at a value before it is written, and we look

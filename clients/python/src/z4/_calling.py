@@ -49,7 +49,7 @@ def _call(function: Function, task: Task) -> Any:
 
 
 async def call_async(function: Function, task: Task) -> Any:
-    """The same for an async handler. Run it as an asyncio task of its own, which has its own context."""
+    """Does the same as `call` for an async handler. Run it as an asyncio task of its own, which has its own context."""
     _current.set(task)
     # The context is a shallow copy, and `decimal` keeps a mutable object there that all tasks would share.
     decimal.setcontext(decimal.getcontext().copy())

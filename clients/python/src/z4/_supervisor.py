@@ -28,7 +28,7 @@ POLL = 0.1
 SCAN = 0.5
 """How often we look for changed files, in seconds."""
 RESTART_AFTER = 1.0
-"""A worker is started at most once in so many seconds, so that one that crashes at once does not use up a core."""
+"""The minimum number of seconds between two starts of a worker, so that a crash loop does not use up a core."""
 
 _NOT_SOURCES = ("__pycache__", "node_modules", "site-packages")
 

@@ -83,7 +83,7 @@ class App:
 
     @property
     def async_client(self) -> AsyncClient:
-        """The same for asyncio."""
+        """The asyncio version of `client`."""
         return self._current_clients().async_client
 
     def _current_clients(self) -> _Clients:

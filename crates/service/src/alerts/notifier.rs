@@ -28,7 +28,8 @@ use crate::session::{BuiltinCaller, Session};
 const TASK_TYPE: &str = "z4.alert";
 /// A warning about a queue or user is notified only while fewer alerts than this are firing.
 const WARNINGS_MAX: usize = 300;
-/// The same for a critical one. The rest of [`FIRING_MAX`] is for hosts and the cluster.
+/// The limit for critical alerts about a queue or user. The rest of [`FIRING_MAX`] is reserved for host and cluster
+/// alerts.
 const CRITICAL_ALERTS_MAX: usize = 450;
 /// How often the alerts are checked.
 const ROUND_MS: u64 = 5_000;

@@ -117,7 +117,7 @@ impl BacklogWatch {
         }
     }
 
-    /// Judges a backlog whose oldest task became due at `oldest_due`.
+    /// Returns the trend of a backlog. `oldest_due` is when its oldest task became due.
     pub(super) fn trend(&self, sample: BacklogSample, oldest_due: Millis, now: Millis) -> BacklogTrend {
         // Workers that are busy with long tasks show no progress until these end.
         let is_working = sample.leased > 0;

@@ -108,7 +108,7 @@ impl Health {
 }
 
 impl DeadTasks {
-    /// Adds one dead task, and returns how many rows that has taken.
+    /// Adds one dead task, and returns the number of rows read.
     fn add(&mut self, store: &dyn RowReader, id: TaskId, stats: &QueueStats) -> Result<usize, ReplicaFault> {
         if let Some(value) = store.get(&key::state(id))? {
             let (state, _) = State::read(id, &value)?;

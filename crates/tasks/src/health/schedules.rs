@@ -66,7 +66,7 @@ impl Health {
 }
 
 impl ScheduleProblems {
-    /// Checks one schedule, and returns how many rows that has taken.
+    /// Checks one schedule, and returns the number of rows read.
     fn add(
         &mut self,
         store: &dyn RowReader,

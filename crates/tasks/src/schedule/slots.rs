@@ -125,7 +125,7 @@ impl Bucket {
         store.put(&key::progress(number, name), &self.buffer);
     }
 
-    /// Makes the survey read the schedules of a queue again.
+    /// Invalidates the cached health of a queue's schedules.
     pub(crate) fn schedule_changed(&self, number: u32) {
         if let Some(queue) = self.queues.get(number) {
             queue.health.schedule_changed();
