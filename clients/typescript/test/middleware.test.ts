@@ -17,6 +17,7 @@ class Scenario {
   hasOverlapped = false;
   hasSkipped = false;
   hasTimedOut = false;
+  hasCommittedNothing = false;
 
   gate(): Promise<void> {
     return new Promise((open) => this.gates.push(open));
@@ -50,6 +51,12 @@ const LAYERS: Record<string, Layer> = {
   "skip the second time": (next, scenario, call) => call === 1 ? next() : scenario.skip(),
   "throw after": (next) => next().then(fail),
   "replace": (next) => next().then(() => "replaced"),
+  // The writes of a run that began earlier were rolled back with an earlier transaction.
+  "transaction": async (next, scenario) => {
+    const earlierRuns = scenario.runs.length;
+    await next();
+    scenario.hasCommittedNothing = scenario.runs.length === earlierRuns && !scenario.hasSkipped;
+  },
 };
 
 const HANDLERS: Record<string, Work> = {
@@ -117,6 +124,7 @@ async function checkInvariants(stack: string[], work: Work): Promise<void> {
   const mayAck = runs.length ? runs.at(-1) === "succeeded" : scenario.hasSkipped;
   if (outcome === "done") {
     assert.ok(mayAck, "the task was acknowledged without its work");
+    assert.ok(!scenario.hasCommittedNothing, "the task was acknowledged although its transaction was empty");
     assert.deepEqual(followUps.map(({ data }) => data), runs.length ? ["own", `run ${runs.length}`] : ["own"]);
   } else {
     assert.ok(!mayAck || scenario.hasTimedOut || stack.includes("throw after"), "the attempt failed without a reason");

@@ -62,10 +62,15 @@ test("the first middleware in an array is the outermost", async () => {
   assert.equal(await attempt(succeedLater, []), "result");
 });
 
-test("calling next while the handler runs doesn't start it again", async () => {
-  let runs = 0;
-  assert.equal(await attempt(() => nextTurn(++runs), (_, next) => (next(), next())), 1);
-  assert.equal(runs, 1);
+test("calling next while the handler runs starts it again only after that run", async () => {
+  const events: string[] = [];
+  const handler = async () => {
+    events.push("begin");
+    await nextTurn();
+    events.push("end");
+  };
+  await attempt(handler, (_, next) => (next(), next()));
+  assert.deepEqual(events, ["begin", "end", "begin", "end"]);
 });
 
 test("middleware can try again after a failure, which leaves no follow-ups", async () => {

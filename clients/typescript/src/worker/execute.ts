@@ -3,7 +3,8 @@
 // The compiler can't tell whether middleware awaits `next`, returns its result or throws its error again. So these
 // invariants hold for each attempt, whatever the layers do:
 //
-// 1. The handler and each layer run at most once at a time. A `next()` that reaches a running call joins it.
+// 1. The handler and each layer run at most once at a time. A `next()` that reaches a running call waits for it, and
+//    then makes a new call: the earlier one may belong to a transaction that was rolled back.
 // 2. The outcome waits for all calls, unless a layer throws: a timeout must be able to give up on a handler that hangs.
 //    No call begins after the outcome.
 // 3. A task is acknowledged only if the last call at each depth has succeeded, and has returned no unfinished work.
@@ -81,7 +82,7 @@ class Chain {
 
   /** Returns the result of the attempt, or throws its error. */
   async run(): Promise<unknown> {
-    let result = await this.#callOrJoin(0).promise;
+    let result = await this.#call(0).promise;
 
     // A layer that skips the second time has not looked at the calls inside it. Only a running layer can start the
     // next depth, so each call is final by the time that we reach it.
@@ -93,22 +94,26 @@ class Chain {
     return result;
   }
 
-  #callOrJoin(depth: number): Call {
-    const last = this.#calls[depth];
-    if (last?.state === "running") return last;
-
-    // Even a success may have to be repeated, as when the middleware's transaction has failed to commit.
-    if (last) this.#attempt.dropFollowUps(depth);
+  #call(depth: number): Call {
+    const previous = this.#calls[depth];
     const call = this.#calls[depth] = { state: "running", hasUnfinishedWork: false } as Call;
-    call.promise = markHandled(this.#track(call, depth));
+    call.promise = markHandled(this.#track(call, depth, previous));
     return call;
   }
 
-  async #track(call: Call, depth: number): Promise<unknown> {
+  async #track(call: Call, depth: number, previous: Call | undefined): Promise<unknown> {
     const layer = this.#layers[depth];
     const handler = this.#handler;
     this.#updateDepth();
     try {
+      if (previous?.state === "running") {
+        await previous.promise.catch(() => {});
+        const isStillWanted = this.#calls[depth] === call && !this.#attempt.hasReturned;
+        if (!isStillWanted) throw invalid("next() was given up while it waited for an earlier run of the handler");
+      }
+
+      // Even a success may have to be repeated, as when the middleware's transaction has failed to commit.
+      if (previous) this.#attempt.dropFollowUps(depth);
       const value = throwIfError(await (layer ? this.#runLayer(layer, depth) : handler(this.#task)));
       call.hasUnfinishedWork = hasUnfinishedWork(value);
       call.state = "succeeded";
@@ -129,7 +134,7 @@ class Chain {
       if (hasReturned || this.#attempt.hasReturned) {
         return markHandled(Promise.reject(invalid("next() was called, but the middleware has already returned")));
       }
-      inner = this.#callOrJoin(depth + 1);
+      inner = this.#call(depth + 1);
       return inner.promise;
     };
 
