@@ -528,6 +528,26 @@ class Payment(pydantic.BaseModel):
         return "cached"
 
 
+class Stamped(pydantic.BaseModel):
+    id: UUID = pydantic.Field(default_factory=uuid4)
+    attempts: int = 3
+    limit: int = None  # type: ignore[assignment]
+    source: Optional[str] = pydantic.Field(None, validate_default=True)
+
+    @pydantic.field_validator("source")
+    @classmethod
+    def fill_in(cls, source: Optional[str]) -> str:
+        return source or "this host"
+
+
+def test_only_fields_that_are_none_are_left_out() -> None:
+    stamped = Stamped()
+    expected = {"id": str(stamped.id), "attempts": 3, "source": "this host"}
+
+    assert json.loads(z4.NewTask(stamped).to_pb().payload) == expected
+    assert json.loads(identity(Stamped).prepare(stamped).to_pb().task.payload) == {"value": expected}
+
+
 def test_unusual_models_arrive_intact_or_are_refused() -> None:
     payment = Payment(outcome=Declined(), retries=1)
     assert payment.summary

@@ -342,7 +342,7 @@ def _remove_missing(value: Any, data: Any) -> None:
     elif payloads.is_model_class(type(value)) and isinstance(data, dict):
         for name, field in type(value).model_fields.items():
             key = field.serialization_alias if field.serialization_alias in data else name
-            if name not in value.model_fields_set and field.default is None:
+            if name not in value.model_fields_set and field.default is None and getattr(value, name) is None:
                 data.pop(key, None)
             else:
                 _remove_missing(getattr(value, name), data.get(key))

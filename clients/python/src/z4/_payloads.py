@@ -199,13 +199,14 @@ def _dump_model(model: Any) -> Any:
     expected = model.model_dump(round_trip=True)
     # Depending on its configuration, a model reads its fields by their aliases or by their names. A default is not
     # validated, so a field such as `count: int = None` can only be left out.
-    for exclude_unset, by_alias in itertools.product((False, True), (True, False)):
-        text = model.model_dump_json(by_alias=by_alias, exclude_unset=exclude_unset, round_trip=True)
+    missing = {name for name, value in _fields_of(model).items() if value is None} - model.model_fields_set
+    for exclude, by_alias in itertools.product((None, missing), (True, False)):
+        text = model.model_dump_json(by_alias=by_alias, exclude=exclude, round_trip=True)
         with contextlib.suppress(ValueError):
             restored = type(model).model_validate_json(text).model_dump(round_trip=True)
             if is_restored(restored, expected, is_exact=True):
                 return json.loads(text)
-    raise ValueError("writing it as JSON and reading it back would change it, as happens to a SecretStr or NaN")
+    raise ValueError("JSON would change it, as it does a SecretStr, NaN, or a default of another type than its field")
 
 
 def _unquote(text: str) -> Optional[str]:
