@@ -5,7 +5,6 @@ package z4
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"fmt"
 	"maps"
 	"strconv"
@@ -63,7 +62,7 @@ type Batch struct {
 
 // OpenBatch opens a batch that is listed in a queue, and returns its id. Tasks of any queue join it with [WithBatch].
 func (c *Client) OpenBatch(ctx context.Context, queue string, options BatchOptions) (string, error) {
-	id := cmp.Or(options.RequestID, rand.Text())
+	id := cmp.Or(options.RequestID, nextRequestID())
 	request := object{"queue": queue, "description": options.Description, "close": options.Close, "requestId": id}
 
 	tasks := []object{}

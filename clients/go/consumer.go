@@ -138,7 +138,7 @@ func (c *Client) join(consumer *consumer) *worker {
 	}
 
 	if c.worker == nil || !c.worker.add(consumer) {
-		c.worker = newWorker(c.hosts, c.config.Logger)
+		c.worker = newWorker(c.hosts.forWorker(), c.config.Logger)
 		c.worker.add(consumer)
 		go c.worker.stayConnected()
 	}

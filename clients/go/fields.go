@@ -76,7 +76,7 @@ type itemError struct {
 	}
 }
 
-func (item itemError) err() error {
+func (item itemError) err() *Error {
 	failure := item.Failure.Failure
 	failure.RetryDelay = time.Duration(item.Failure.RetryDelay)
 	return fromFailure(failure)

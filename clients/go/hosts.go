@@ -31,6 +31,9 @@ const (
 )
 
 type hosts struct {
+	// pingAfter is when a silent host is asked for a sign of life. 0: never.
+	pingAfter time.Duration
+
 	target *target
 	ctx    context.Context // ends when the client is closed
 	cancel context.CancelFunc
@@ -52,7 +55,19 @@ type search struct {
 
 func newHosts(target *target) *hosts {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &hosts{target: target, ctx: ctx, cancel: cancel, addresses: target.addresses}
+	return &hosts{target: target, ctx: ctx, cancel: cancel, addresses: target.addresses, pingAfter: pingAfter}
+}
+
+// forWorker returns a copy with connections of its own, which do not ping. A worker's stream has its own signs of life,
+// and is quiet on purpose while it is idle.
+func (h *hosts) forWorker() *hosts {
+	own := newHosts(h.target)
+	own.pingAfter = 0
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	own.addresses, own.left, own.cluster = slices.Clone(h.addresses), h.left, h.cluster
+	return own
 }
 
 // link returns the link to a host that has answered. The caller must close it.

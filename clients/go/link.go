@@ -39,6 +39,7 @@ type link struct {
 	conn      net.Conn
 	transport *http.Transport
 	users     atomic.Int64 // the calls that use it, and one more while it is the current link
+	pushes    pushBatcher
 }
 
 func newLink(hosts *hosts, address string, conn net.Conn) *link {
@@ -59,9 +60,10 @@ func newLink(hosts *hosts, address string, conn net.Conn) *link {
 		DialTLSContext:     take,
 		Protocols:          &protocols,
 		DisableCompression: true,
-		HTTP2:              &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: silenceMax - pingAfter},
+		HTTP2:              &http.HTTP2Config{SendPingTimeout: hosts.pingAfter, PingTimeout: silenceMax - pingAfter},
 	}}
 	l.users.Store(1)
+	l.pushes.queues = map[string]*queuePushes{}
 	return l
 }
 

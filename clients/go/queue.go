@@ -5,7 +5,6 @@ package z4
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"maps"
 	"reflect"
@@ -14,7 +13,8 @@ import (
 )
 
 const (
-	createTask = "Tasks/CreateTask"
+	createTask       = "Tasks/CreateTask"
+	batchCreateTasks = "Tasks/BatchCreateTasks"
 	// The server's limits for one task.
 	payloadBytesMax  = 1 << 20
 	metadataPairsMax = 64
@@ -30,6 +30,7 @@ const (
 type Queue[T any] struct {
 	client   *Client
 	name     string
+	nameJSON []byte
 	defaults []PushOption
 }
 
@@ -41,13 +42,16 @@ type NewTask[T any] struct {
 
 // NewQueue returns the queue with this name, and sets options for all its pushes. The first task creates it in z4.
 func NewQueue[T any](client *Client, name string, defaults ...PushOption) *Queue[T] {
-	return &Queue[T]{client: client, name: name, defaults: slices.Clone(defaults)}
+	nameJSON, _ := json.Marshal(name) // A string cannot fail.
+	return &Queue[T]{client: client, name: name, nameJSON: nameJSON, defaults: slices.Clone(defaults)}
 }
 
 // Name returns the name of the queue.
 func (q *Queue[T]) Name() string { return q.name }
 
 // Push creates a task and returns its id. Then the task is on the disks of a majority of the hosts.
+//
+// Concurrent pushes to one queue share requests, so use one client for all of them. A lone push is sent at once.
 func (q *Queue[T]) Push(ctx context.Context, data T, options ...PushOption) (string, error) {
 	task, err := q.newTask(data, options, q.client.traceContext(ctx))
 	if err != nil {
@@ -56,14 +60,20 @@ func (q *Queue[T]) Push(ctx context.Context, data T, options ...PushOption) (str
 
 	id, _ := task["requestId"].(string)
 	if id == "" {
-		id = rand.Text()
+		id = nextRequestID()
 		task["requestId"] = id
 	}
 
-	var reply struct{ ID string }
-	request := object{"queue": q.name, "task": task}
-	err = q.client.do(ctx, call{method: createTask, request: request, effect: writes, requestID: id}, &reply)
-	return reply.ID, err
+	push := &pushRequest{queue: q.nameJSON}
+	if push.task, err = json.Marshal(task); err != nil {
+		return "", invalid("the request cannot be written as JSON: %v", err)
+	}
+	create := call{method: createTask, request: push.body(), effect: writes, requestID: id}
+	if mayBatch(task, len(push.task)) {
+		create.push = push
+	}
+	err = q.client.do(ctx, create, &push.reply)
+	return push.reply.ID, err
 }
 
 // PushAndWait creates a task, and waits for it as [Client.Wait] does. So that its result cannot be missed, it is kept
@@ -256,6 +266,12 @@ type batch struct {
 	size    int
 }
 
+// batchReply has an id for each task of a request. The id is empty if the task has an error.
+type batchReply struct {
+	IDs    []string
+	Errors []itemError
+}
+
 func (b *batch) add(index int, task object) error {
 	text, err := json.Marshal(task)
 	if err != nil {
@@ -278,11 +294,8 @@ func (b *batch) send(ctx context.Context, client *Client, queue string, ids []st
 		return true
 	}
 
-	var reply struct {
-		IDs    []string
-		Errors []itemError
-	}
-	create := call{method: "Tasks/BatchCreateTasks", effect: writes, requestID: rand.Text()}
+	var reply batchReply
+	create := call{method: batchCreateTasks, effect: writes, requestID: nextRequestID()}
 	create.request = object{"queue": queue, "tasks": b.tasks, "requestId": create.requestID}
 	if err := client.do(ctx, create, &reply); err != nil {
 		for _, index := range b.indexes {

@@ -38,6 +38,7 @@ var errSilent = errors.New("it has been silent for four seconds")
 // stayConnected opens one stream after the other, until the worker is over.
 func (w *worker) stayConnected() {
 	defer w.cancel()
+	defer w.hosts.close()
 	tooOld := map[string]bool{}
 	var warnedAt time.Time
 
@@ -122,7 +123,7 @@ func (w *worker) stream(link *link) *Error {
 	senderDone := make(chan struct{})
 	go func() {
 		defer close(senderDone)
-		w.send(ctx, link, requests)
+		w.send(ctx, link, requests, &replies)
 	}()
 	defer func() { <-senderDone }()
 	defer cancel(nil)
@@ -147,13 +148,14 @@ func (w *worker) stream(link *link) *Error {
 			return unreachable(link.address, cmp.Or(context.Cause(ctx), err))
 		}
 
+		replies.quietTicks.Store(int64(reply.Quiet / watchEvery))
 		for _, warning := range w.obey(reply) {
 			w.logger.Warn("z4: " + warning)
 		}
 	}
 }
 
-func (w *worker) send(ctx context.Context, link *link, requests io.Writer) {
+func (w *worker) send(ctx context.Context, link *link, requests io.Writer, replies *watchedReader) {
 	beat := time.NewTicker(heartbeat)
 	defer beat.Stop()
 
@@ -164,14 +166,18 @@ func (w *worker) send(ctx context.Context, link *link, requests io.Writer) {
 			return
 		}
 
-		select {
-		case <-ctx.Done():
-			return
-		case <-beat.C:
-			w.hosts.refresh(link)
-		case <-w.hasNews:
-			// Handlers that are ready to run go first, so that their outcomes share this message.
-			runtime.Gosched()
+		for mustSend := false; !mustSend; {
+			select {
+			case <-ctx.Done():
+				return
+			case <-beat.C:
+				w.hosts.refresh(link)
+				mustSend = replies.quietTicks.Load() <= 0
+			case <-w.hasNews:
+				// Handlers that are ready to run go first, so that their outcomes share this message.
+				runtime.Gosched()
+				mustSend = true
+			}
 		}
 		request, isGoodbye = w.news()
 	}
@@ -199,6 +205,7 @@ func statusOf(address string, response *http.Response) *Error {
 type watchedReader struct {
 	source      io.Reader
 	silentTicks atomic.Int64
+	quietTicks  atomic.Int64 // what is left of WorkReply.quiet_seconds, if positive
 }
 
 func (r *watchedReader) Read(into []byte) (int, error) {
@@ -209,7 +216,8 @@ func (r *watchedReader) Read(into []byte) (int, error) {
 // watch counts ticks and not time, so that a pause of our own process is not held against the host.
 func (r *watchedReader) watch(ctx context.Context, cancel context.CancelCauseFunc) {
 	for sleep(ctx, watchEvery) {
-		if r.silentTicks.Add(1) >= int64(silenceMax/watchEvery) {
+		isQuiet := r.quietTicks.Add(-1) >= 0
+		if !isQuiet && r.silentTicks.Add(1) >= int64(silenceMax/watchEvery) {
 			cancel(errSilent)
 		}
 	}

@@ -17,10 +17,10 @@ import threading
 import time
 import traceback
 from base64 import b64decode, b64encode
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime
 from functools import partial
-from typing import Any, Callable, Dict, Optional
+from typing import Any, Callable, Dict, List, Optional
 
 import z4
 
@@ -109,6 +109,8 @@ def obey(client: Any, result_of: Callable[[Any], Any], order: Json) -> Json:
     answer: Json = {}
     if name == "push":
         answer["id"] = result_of(client.push(order["queue"], **new_task(order["task"])))
+    elif name == "push_concurrently":
+        answer["answers"] = push_concurrently(client, result_of, order)
     elif name == "push_many":
         tasks = [z4.NewTask(**new_task(task)) for task in order["tasks"]]
         answer["ids"] = result_of(client.push_many(order["queue"], tasks))
@@ -134,6 +136,20 @@ def obey(client: Any, result_of: Callable[[Any], Any], order: Json) -> Json:
     elif name not in ("work", "open_gate"):
         raise ValueError(f"there is no order {name}")
     return answer
+
+
+def push_concurrently(client: Any, result_of: Callable[[Any], Any], order: Json) -> List[Json]:
+    start = threading.Barrier(len(order["tasks"]))
+
+    def push(task: Json) -> Json:
+        start.wait()
+        try:
+            return obey(client, result_of, {**order, "order": "push", "task": task})
+        except z4.Error as error:
+            return {"error": described(error)}
+
+    with ThreadPoolExecutor(start.parties) as pool:
+        return list(pool.map(push, order["tasks"]))
 
 
 def read_orders(client: Any, result_of: Callable[[Any], Any]) -> None:

@@ -1,6 +1,8 @@
 """Concurrent pushes share requests, and each still gets its own answer."""
 
 import asyncio
+import os
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, List
@@ -9,6 +11,7 @@ import pytest
 from servers import Server, until
 
 from z4 import AlreadyExists, AsyncClient, CheckFirst, Client, FixRequest, SlowDown, TryAgain, _batching
+from z4 import _request_ids as request_ids
 from z4._batching import AsyncBatcher, Batcher, may_share
 from z4._calls import Method, Send
 from z4.v1 import tasks_pb2 as pb
@@ -150,3 +153,26 @@ def test_many_threads_get_the_ids_of_their_own_tasks(client: Client, queue: str)
         pushed = {id: payload for each in pool.map(work, range(16)) for id, payload in each.items()}
     assert len(pushed) == 320
     assert {task.id: task.payload for task in client.tasks(queue)} == pushed
+
+
+def test_request_ids_ascend_and_copies_of_a_process_do_not_share_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    def next_id(second: int, pid: int) -> str:
+        with monkeypatch.context() as patch:
+            patch.setattr(request_ids.time, "time", lambda: second)
+            patch.setattr(os, "getpid", lambda: pid)
+            return request_ids.request_id()
+
+    first, second = next_id(7, 1), next_id(7, 1)
+    assert re.fullmatch("[0-9a-f]{32}", first)
+    assert int(second, 16) == int(first, 16) + 1
+
+    snapshot = request_ids._current
+    forked = next_id(7, 2)
+    assert int(forked, 16) != int(second, 16) + 1
+
+    restored = set()
+    for _ in range(2):
+        request_ids._current = snapshot
+        restored.add(next_id(8, 1))
+    assert len(restored) == 2
+    assert min(restored) > second

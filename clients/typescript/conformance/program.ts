@@ -63,6 +63,11 @@ async function obey(order: Order): Promise<object | void> {
       const { data, ...options } = newTask(order.task);
       return { id: await queue(order.queue).push(data, options) };
     }
+    case "push_concurrently": {
+      const push = (task: OrderedTask) =>
+        obey({ ...order, order: "push", task }).catch((e) => ({ error: describe(e) }));
+      return { answers: await Promise.all(order.tasks.map(push)) };
+    }
     case "push_many":
       return { ids: await queue(order.queue).pushMany(order.tasks.map(newTask)) };
     case "get": {

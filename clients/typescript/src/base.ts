@@ -9,6 +9,7 @@ import type { ConfigJson, CountsJson, QueueConfig, QueueCounts, QueueStats } fro
 import type { PurgeOptions, SetQueueOptions, TaskListOptions } from "./management.ts";
 import { type Caller, OPEN_BATCH } from "./net/caller.ts";
 import { type CallOptions, toEnum, type WaitOptions } from "./options.ts";
+import { nextRequestId } from "./request-id.ts";
 import type { Declared, Schedule } from "./schedules.ts";
 import { maskOf, type QueueChanges, type QueueSettings, writeSettings } from "./settings.ts";
 import { type Batch, type BatchOptions, type Predecessor, readBatch, readPredecessor } from "./steps.ts";
@@ -138,7 +139,7 @@ export abstract class BaseClient {
    * With `tasks` and `close`, this one call makes a whole fan-out, or nothing.
    */
   async openBatch(queue: string, { signal, ...options }: BatchOptions & { close?: boolean } = {}): Promise<string> {
-    const requestId = options.requestId || crypto.randomUUID();
+    const requestId = options.requestId || nextRequestId();
     const body = JSON.stringify({ ...options, queue, requestId });
     const open = { method: OPEN_BATCH, body, effect: "writes", requestId, signal } as const;
     return (await this.#caller.call<{ id: string }>(open)).id;

@@ -4,6 +4,7 @@ import process from "node:process";
 import { BaseClient, type ProducerOptions } from "./base.ts";
 import { anyValue, type Codec } from "./codec.ts";
 import { checkOptions, invalid, refuseUnknown } from "./failures.ts";
+import { PushBatcher } from "./net/batching.ts";
 import { Caller } from "./net/caller.ts";
 import { checkFiles } from "./net/files.ts";
 import type { Hosts } from "./net/hosts.ts";
@@ -71,7 +72,7 @@ export class Client extends BaseClient implements AsyncDisposable {
     const caller = new Caller(hosts, timeout);
 
     super(caller);
-    this.#owner = { client: this, caller, inject };
+    this.#owner = { client: this, caller, batcher: new PushBatcher(caller), inject };
     this.#hosts = hosts;
     this.#workers = new Workers({ target, hosts, logger, middleware });
   }
@@ -140,6 +141,7 @@ export class Client extends BaseClient implements AsyncDisposable {
   async close(): Promise<void> {
     this.#workers.isClosed = true;
     await this.#workers.closeAll();
+    await this.#owner.batcher?.flush();
     this.#hosts.close();
   }
 

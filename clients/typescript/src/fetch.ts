@@ -7,7 +7,8 @@
  * ```
  *
  * The platform makes the connections. So it must trust the certificates of the hosts, and its own rules for proxies
- * apply. Only the addresses that you give are used.
+ * apply. Only the addresses that you give are used. Each push is a request of its own, because such platforms don't
+ * let the requests that they serve share I/O.
  * @module
  */
 

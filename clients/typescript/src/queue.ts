@@ -7,10 +7,12 @@ import { Denied, FixRequest, SomeFailed, TryAgain, type Z4Error } from "./errors
 import { brief, checkOptions, fromItem, invalid, type ItemError, ours, refuseUnknown } from "./failures.ts";
 import { isThenable } from "./json.ts";
 import { BATCH_LABEL } from "./labels.ts";
-import { type Caller, CREATE_TASK } from "./net/caller.ts";
+import type { PushBatcher } from "./net/batching.ts";
+import { BATCH_CREATE_TASKS, type Caller, createCall } from "./net/caller.ts";
 import { toFields, withStringLabel, withTrace } from "./options.ts";
 import type { CallOptions, NewTask, PushOptions, TaskOptions, WaitOptions } from "./options.ts";
 import { insert, type Transaction } from "./outbox.ts";
+import { nextRequestId } from "./request-id.ts";
 import { type Schedule, type ScheduleOptions, toSchedule } from "./schedules.ts";
 import type { PreparedTask } from "./steps.ts";
 import type { StoredTask } from "./stored.ts";
@@ -19,6 +21,8 @@ const PAYLOAD_BYTES_MAX = 1 << 20;
 // A batch is sent when it has reached one of these. The server takes more, but then the first attempt may time out.
 const BATCH_TASKS = 2000;
 const BATCH_LENGTH = 2 << 20;
+// Larger tasks gain little from sharing a request with concurrent pushes, and would hold up the others.
+const BATCHED_TASK_LENGTH_MAX = 16 << 10;
 // As long as a repeated push finds the same task.
 const KEEP_FOR_WAITING = "10m";
 
@@ -34,6 +38,8 @@ export interface QueueOptions<T> {
 export interface Owner extends Pick<ProducerOptions, "inject"> {
   client: BaseClient;
   caller: Caller;
+  /** Without it, each push has a request of its own. */
+  batcher?: PushBatcher;
 }
 
 /** The JSON of some tasks, by their indexes in the caller's list. */
@@ -61,15 +67,20 @@ export class ProducerQueue<T = unknown, R = unknown> {
     }
   }
 
-  /** Creates a task and returns its id. Then the task is on the disks of a majority of the hosts. */
+  /**
+   * Creates a task and returns its id. Then the task is on the disks of a majority of the hosts.
+   *
+   * Concurrent pushes of a `Client` to one queue share requests. A lone push is sent at once.
+   */
   async push(data: T, options: PushOptions = {}): Promise<string> {
     const { signal, ...ofTask } = checkOptions(options);
-    const requestId = options.requestId || crypto.randomUUID();
-    const task = this.#task(data, { ...ofTask, requestId }, this.#trace());
+    const fields = this.#task(data, ofTask, this.#trace());
+    const requestId = fields.requestId = options.requestId || nextRequestId();
+    const push = { queue: this.name, task: JSON.stringify(fields), requestId, signal };
 
-    const body = JSON.stringify({ queue: this.name, task });
-    const create = { method: CREATE_TASK, body, effect: "writes", requestId, signal } as const;
-    return (await this.#owner.caller.call<{ id: string }>(create)).id;
+    const { batcher, caller } = this.#owner;
+    if (batcher && mayBatch(fields, push.task)) return await batcher.push(push);
+    return (await caller.call<{ id: string }>(createCall(push))).id;
   }
 
   /**
@@ -218,8 +229,14 @@ export class ProducerQueue<T = unknown, R = unknown> {
   }
 
   #send(batch: Batch, signal?: AbortSignal): Promise<{ ids: string[]; errors?: ItemError[] }> {
-    const requestId = crypto.randomUUID();
+    const requestId = nextRequestId();
     const body = `{"queue":${JSON.stringify(this.name)},"requestId":"${requestId}","tasks":[${[...batch.values()]}]}`;
-    return this.#owner.caller.call({ method: "Tasks/BatchCreateTasks", body, effect: "writes", requestId, signal });
+    return this.#owner.caller.call({ method: BATCH_CREATE_TASKS, body, effect: "writes", requestId, signal });
   }
+}
+
+/** A host checks predecessors and workflow batches for the whole request, so they could fail or delay other tasks. */
+function mayBatch({ after, metadata }: TaskOptions, json: string): boolean {
+  const joinsBatch = metadata?.[BATCH_LABEL] !== undefined;
+  return !joinsBatch && !after?.length && json.length <= BATCHED_TASK_LENGTH_MAX;
 }

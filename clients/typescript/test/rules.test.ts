@@ -9,7 +9,7 @@ import { Client, FixRequest } from "../src/index.ts";
 import { Message, Writer } from "../src/net/protobuf.ts";
 import { race } from "../src/net/race.ts";
 import { resolveTarget } from "../src/net/target.ts";
-import { Claims } from "../src/worker/messages.ts";
+import { AckRing, Claims } from "../src/worker/messages.ts";
 import { Runs } from "../src/worker/runs.ts";
 import { Replies, type Request, STOP } from "../src/worker/wire.ts";
 import { block } from "./helpers.ts";
@@ -119,6 +119,22 @@ test("outcomes are repeated until they are confirmed, in messages of a limited s
   while (runs.hasNews) requests.push(runs.news());
   assert.equal(requests.flatMap(finished).length, 199);
   assert.ok(requests.every(({ length }) => length < 2 << 20));
+});
+
+test("acks pass through a full ring in order, with one wake-up for each drain", () => {
+  const writer = new AckRing();
+  const reader = new AckRing(writer.memory);
+  // Both counters are about to wrap around.
+  new Int32Array(writer.memory).fill(2 ** 31 - 5, 0, 2);
+
+  let added = 2 ** 40;
+  let taken = added;
+  for (let round = 0; round < 2; round++) {
+    let wakeUps = 0;
+    for (; writer.add(added, added + 1); added++) wakeUps += Number(writer.claimWakeUp());
+    reader.drain((serial, runMicros) => assert.deepEqual([serial, runMicros], [taken, ++taken]));
+    assert.deepEqual([wakeUps, taken], [1, added]);
+  }
 });
 
 /** Returns a worker that was told to begin some runs at the time 0. Their numbers are also their serials. */

@@ -99,6 +99,22 @@ func obey(client *z4.Client, order order) (object, error) {
 	case "push":
 		id, err := queue.Push(ctx, order.Task.Payload, order.Task.options()...)
 		return object{"id": id}, err
+	case "push_concurrently":
+		answers := make([]object, len(order.Tasks))
+		var pushes sync.WaitGroup
+		for index, task := range order.Tasks {
+			pushes.Add(1)
+			go func() {
+				defer pushes.Done()
+				id, err := queue.Push(ctx, task.Payload, task.options()...)
+				answers[index] = object{"id": id}
+				if err != nil {
+					answers[index] = object{"error": describe(err)}
+				}
+			}()
+		}
+		pushes.Wait()
+		return object{"answers": answers}, nil
 	case "push_many":
 		var tasks []z4.NewTask[[]byte]
 		for _, task := range order.Tasks {

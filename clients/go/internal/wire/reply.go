@@ -34,6 +34,7 @@ type Reply struct {
 	Ended                  []Ended
 	Warnings               []string
 	Spread                 *time.Duration
+	Quiet                  time.Duration
 }
 
 // Begin is WorkReply.Begin, with the fields of its LeasedTask.
@@ -133,6 +134,8 @@ func (d *decoder) reply(data []byte) *Reply {
 		case 8:
 			spread := d.duration(field.bytes)
 			reply.Spread = &spread
+		case 11:
+			reply.Quiet = time.Duration(field.uint) * time.Second
 		}
 	}
 	return &reply

@@ -63,13 +63,13 @@ type Outcome struct {
 	RunTime                 time.Duration
 }
 
-// Open says who the worker is.
+// Open says who the worker is. All our workers allow quiet times.
 func (r *Request) Open(open Open) {
 	fields := message{}.string(1, open.ID).uint(2, open.Epoch).string(3, open.Machine).uint(4, open.Process)
 	for _, run := range open.Runs {
 		fields = fields.bytes(5, message{}.uint(1, run.Number).bytes(2, run.Ticket).uint(3, uint64(run.Stopped)))
 	}
-	r.fields = r.fields.bytes(1, fields)
+	r.fields = r.fields.bytes(1, fields.uint(6, 1))
 }
 
 // Handler adds or changes a handler.

@@ -6,7 +6,7 @@ once, as it is.
 
 Only the first attempt of a push is shared. Each keeps its request id, its deadline and its retries (`z4._calls`). It
 gets the answer that it would have got alone; if the batch cannot tell what that is, the task is sent alone. A task
-whose caller has left before the batch is sent is not sent. The Rust client has the same rules (ADR-0035).
+whose caller has left before the batch is sent is not sent. All our clients have the same rules (ADR-0086).
 """
 
 from __future__ import annotations

@@ -19,12 +19,13 @@ from z4 import _tracing as tracing
 from z4._calls import Call, Effect, Method, Steps, attempts
 from z4._cluster import AsyncCluster, Cluster
 from z4._convert import Seconds
+from z4._request_ids import request_id
 from z4.errors import Error, FixRequest, NotFound, SomeFailed, TaskFailed, TryAgain, WaitTimeout, from_failure
 from z4.labels import BATCH
 from z4.queues import ConsumerInfo, Event, QueueStats
 from z4.results import Matched, Result
 from z4.schedules import Schedule
-from z4.tasks import StoredTask, TaskOptions, listed_task, new_task, request_id
+from z4.tasks import StoredTask, TaskOptions, listed_task, new_task
 from z4.v1 import admin_pb2, events_pb2, queues_pb2, schedules_pb2, steps_pb2
 from z4.v1 import tasks_pb2 as pb
 

@@ -8,9 +8,10 @@ from typing import Iterable, List, Optional, TypedDict
 
 from z4 import _check as check
 from z4 import _convert as convert
+from z4._request_ids import request_id
 from z4.errors import NotFound, ReadAgain, TaskFailed
 from z4.results import Result
-from z4.tasks import FollowUp, request_id
+from z4.tasks import FollowUp
 from z4.v1 import steps_pb2 as pb
 from z4.v1 import tasks_pb2
 

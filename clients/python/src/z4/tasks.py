@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
@@ -17,6 +16,7 @@ from z4 import _payloads as payloads
 from z4 import _tracing as tracing
 from z4._attempt import Attempt
 from z4._convert import Seconds
+from z4._request_ids import request_id  # noqa: F401 (it was defined here in 0.2.0)
 from z4.labels import BATCH, Labelled
 from z4.v1 import tasks_pb2 as pb
 
@@ -257,11 +257,6 @@ def _fields(options: Mapping[str, Any]) -> Dict[str, Any]:
     if "delay" in fields and "deliver_at" in fields:
         raise check.refuse("give either delay or deliver_at, not both")
     return fields
-
-
-def request_id() -> str:
-    """Returns a random request id."""
-    return uuid.uuid4().hex
 
 
 @dataclass(frozen=True)

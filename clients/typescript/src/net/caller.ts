@@ -6,7 +6,8 @@ import { blamesHost, invalid, ours } from "../failures.ts";
 import type { Hosts } from "./hosts.ts";
 import { backoff, GRACE_MS, sleep, withTimeout } from "./time.ts";
 
-export const CREATE_TASK = "Tasks/CreateTask";
+const CREATE_TASK = "Tasks/CreateTask";
+export const BATCH_CREATE_TASKS = "Tasks/BatchCreateTasks";
 export const OPEN_BATCH = "Steps/OpenBatch";
 // Long enough for a change of host and an election.
 const DEFAULT_TIMEOUT = "10s";
@@ -29,6 +30,29 @@ export interface Call {
   signal?: AbortSignal;
 }
 
+/** When a call began. */
+export interface CallStart {
+  /** Its deadline, by `performance.now`. */
+  until: number;
+  /** The wall clock at its start. The other clock stands still while a machine is suspended. */
+  began: number;
+}
+
+/** One task on its way to a queue. */
+export interface Push {
+  queue: string;
+  /** Its JSON, which includes the request id. */
+  task: string;
+  requestId: string;
+  signal: AbortSignal | undefined;
+}
+
+/** Returns the call that creates one task. */
+export function createCall({ queue, task, requestId, signal }: Push): Call {
+  const body = `{"queue":${JSON.stringify(queue)},"task":${task}}`;
+  return { method: CREATE_TASK, body, effect: "writes", requestId, signal };
+}
+
 export class Caller {
   readonly #hosts: Hosts;
   readonly #timeoutMs: number;
@@ -39,23 +63,35 @@ export class Caller {
     if (!this.#timeoutMs) throw invalid(`timeout cannot be ${timeout}; give a positive time`, "timeout");
   }
 
-  /** Makes a call until it is answered, or cannot be answered, or its time is up. */
-  call<Reply>(call: Call): Promise<Reply> {
-    call.signal?.throwIfAborted();
-    const timeoutMs = this.#timeoutMs + (call.waitMs ?? 0);
-    const until = performance.now() + timeoutMs;
-    return withTimeout(timeoutMs, call.signal, (signal) => this.#repeat(call, until, signal));
+  /** Starts the clock for a call. */
+  start(waitMs = 0): CallStart {
+    return { until: performance.now() + this.#timeoutMs + waitMs, began: Date.now() };
   }
 
-  async #repeat<Reply>(call: Call, until: number, signal: AbortSignal): Promise<Reply> {
-    const began = Date.now();
+  /**
+   * Makes a call until it is answered, or cannot be answered, or its time is up.
+   * @param firstError How its first attempt has failed, if that was made with `firstAttempt`.
+   */
+  call<Reply>(call: Call, start = this.start(call.waitMs), firstError?: Z4Error): Promise<Reply> {
+    call.signal?.throwIfAborted();
+    const leftMs = start.until - performance.now();
+    return withTimeout(leftMs, call.signal, (signal) => this.#repeat(call, start, signal, firstError));
+  }
+
+  /** Makes only the first attempt of a call. */
+  firstAttempt<Reply>(call: Call, { until }: CallStart): Promise<Reply> {
+    return withTimeout(until - performance.now(), call.signal, (signal) => this.#attempt(call, true, until, signal));
+  }
+
+  async #repeat<Reply>(call: Call, start: CallStart, signal: AbortSignal, firstError?: Z4Error): Promise<Reply> {
     let last: Z4Error | undefined;
     let doubt: Z4Error | undefined;
 
     for (let failures = 0;; failures++) {
       let error: Z4Error;
       try {
-        return await this.#attempt(call, failures === 0, until, signal);
+        if (failures === 0 && firstError) throw firstError;
+        return await this.#attempt(call, failures === 0, start.until, signal);
       } catch (thrown) {
         error = ours(thrown);
       }
@@ -70,8 +106,7 @@ export class Caller {
       if (mayRepeat) await sleep(backoff(failures, movesOn ? 0 : error.retryAfterMs), signal);
 
       call.signal?.throwIfAborted();
-      // This uses the wall clock, because the other one stands still while a machine is suspended.
-      const isForgotten = call.requestId && Date.now() - began > REPEAT_MAX_MS;
+      const isForgotten = call.requestId && Date.now() - start.began > REPEAT_MAX_MS;
       if (!mayRepeat || signal.aborted || isForgotten) throw givenUp(call, last, doubt);
     }
   }

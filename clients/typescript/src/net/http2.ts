@@ -112,6 +112,11 @@ export class Http2Link implements Link {
     return stream.on("error", end).on("end", () => end()).on("close", () => end());
   }
 
+  /** Neither pings nor gives up for this long, because the host has announced that it will be silent. */
+  expectSilence(ms: number): void {
+    this.#watchdog?.pause(ms);
+  }
+
   close(): void {
     this.isBroken = true;
     if (!this.#open.size) this.#becomeIdle();

@@ -63,7 +63,7 @@ export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
 export type Timer = ReturnType<typeof setTimeout>;
 
 export function startTimer(ms: number, fire: () => void): Timer {
-  return setTimeout(fire, Math.min(ms, TIMER_MAX_MS));
+  return setTimeout(fire, Math.min(Math.max(ms, 0), TIMER_MAX_MS));
 }
 
 /** Returns how long to wait: twice as long each time, half of it random, and at least what the server has asked. */
@@ -74,10 +74,23 @@ export function backoff(failures: number, askedMs = 0, longestMs = BACKOFF_MAX_M
 /** Measures silence. It counts ticks and not time, so that a pause of our own thread is not held against the host. */
 export class Watchdog {
   #silentMs = 0;
+  #pausedMs = 0;
   readonly #timer;
 
   constructor(onTick: (silentMs: number) => void) {
-    this.#timer = setInterval(() => onTick(this.#silentMs += TICK_MS), TICK_MS);
+    this.#timer = setInterval(() => {
+      if (this.#pausedMs > 0) this.#pausedMs -= TICK_MS;
+      else onTick(this.#silentMs += TICK_MS);
+    }, TICK_MS);
+  }
+
+  get isPaused(): boolean {
+    return this.#pausedMs > 0;
+  }
+
+  /** Counts no silence for this long. It replaces an earlier pause. */
+  pause(ms: number): void {
+    this.#pausedMs = ms;
   }
 
   heard(): void {

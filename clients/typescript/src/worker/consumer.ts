@@ -34,6 +34,8 @@ export interface Port {
   /** The handlers that still run although their tasks were given back at a drain timeout. */
   readonly abandoned: Set<Attempt>;
   post(message: ToThread): void;
+  /** Is much cheaper than a message with the same outcome, but can overtake earlier messages. */
+  postAck(serial: number, runMicros: number): void;
   warn(text: string): void;
   /** After the last consumer, this waits for the goodbye. */
   remove(consumer: Consumer): Promise<void>;
@@ -147,7 +149,8 @@ export class Consumer implements Worker {
     this.#port.abandoned.delete(attempt);
 
     const runMicros = Math.max(Math.round((performance.now() - began) * 1000), 1);
-    this.#finish(serial, { runMicros, log: attempt.logged, ...verdict });
+    const hasPosted = task.hasTimeLimit || attempt.hasReported;
+    this.#finish(serial, { runMicros, log: attempt.logged, ...verdict }, hasPosted);
     if (verdict.verdict === "nack" && !attempt.stopReason) {
       this.#port.warn(`task ${task.id} of queue ${task.queue} failed: ${verdict.stackTrace || verdict.reason}`);
     }
@@ -171,13 +174,16 @@ export class Consumer implements Worker {
     return this.#stopping.signal.aborted;
   }
 
-  /** Sets the outcome of a run unless it has one, and passes its slot on. */
-  #finish(serial: number, outcome: Outcome): void {
+  /** Sets the outcome of a run unless it has one, and passes its slot on. `hasPosted` keeps its messages in order. */
+  #finish(serial: number, outcome: Outcome, hasPosted = true): void {
     const attempt = this.#running.get(serial);
     if (!attempt) return;
     this.#running.delete(serial);
     attempt.flush();
-    this.#port.post({ kind: "finished", serial, outcome });
+
+    const isPlainAck = outcome.verdict === "ack" && !outcome.result && !outcome.followUps && !outcome.log;
+    if (isPlainAck && !hasPosted) this.#port.postAck(serial, outcome.runMicros ?? 0);
+    else this.#port.post({ kind: "finished", serial, outcome });
 
     this.#fillSlots();
     if (this.#end) void this.#closeIfIdle();

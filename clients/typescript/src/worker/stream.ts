@@ -128,6 +128,7 @@ export class Stream {
         if (silentMs >= SILENCE_MS) abort.abort("it has been silent for four seconds");
       });
       const heartbeat = setInterval(() => {
+        if (watchdog.isPaused) return;
         hosts.refresh(link);
         this.#sendNews();
       }, HEARTBEAT_MS);
@@ -139,7 +140,12 @@ export class Stream {
       stream.on("data", (piece: Uint8Array) => {
         watchdog.heard();
         try {
-          if (!abort.signal.aborted) replies.add(piece).forEach(onReply);
+          if (abort.signal.aborted) return;
+          for (const reply of replies.add(piece)) {
+            watchdog.pause(reply.quietMs);
+            link.expectSilence(reply.quietMs);
+            onReply(reply);
+          }
         } catch (error) {
           abort.abort(error);
         }

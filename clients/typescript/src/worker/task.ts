@@ -75,6 +75,17 @@ export class Stopped extends Error {
 
 registerClasses({ Stopped });
 
+const ATTEMPT = Symbol("attempt");
+// All tasks share this getter. V8 allocates a getter in an object literal among its old objects, where it would keep the
+// whole task alive until a full garbage collection.
+const SIGNAL_PROPERTY = {
+  get(this: { [ATTEMPT]: Attempt }) {
+    return this[ATTEMPT].signal;
+  },
+  enumerable: true,
+  configurable: true,
+};
+
 /** @internal One run of a handler. */
 export class Attempt {
   stopReason?: StopReason;
@@ -98,10 +109,18 @@ export class Attempt {
     this.#report = report;
   }
 
+  get signal(): AbortSignal {
+    return (this.#controller ??= new AbortController()).signal;
+  }
+
+  /** Whether it has reported any progress. */
+  get hasReported(): boolean {
+    return this.#sentAt > -Infinity;
+  }
+
   /** Returns the task for the handler. */
   task(delivery: Delivery, data: unknown, stopping: AbortSignal): Task {
-    const signal = () => (this.#controller ??= new AbortController()).signal;
-    return {
+    const task: Omit<Task, "signal"> = {
       id: delivery.id,
       queue: delivery.queue,
       type: delivery.type,
@@ -123,10 +142,9 @@ export class Attempt {
       progress: (text) => this.#progress(String(text)),
       log: (...values) => this.#log(format(...values)),
       followUp: (task) => this.#followUp(task, delivery.metadata[BATCH_LABEL]),
-      get signal() {
-        return signal();
-      },
     };
+    Object.defineProperty(task, ATTEMPT, { value: this });
+    return Object.defineProperty(task, "signal", SIGNAL_PROPERTY) as Task;
   }
 
   stop(reason: StopReason): void {

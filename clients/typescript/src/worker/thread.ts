@@ -6,7 +6,7 @@ import { ours, toFailure } from "../failures.ts";
 import type { Hosts } from "../net/hosts.ts";
 import { http2Hosts } from "../net/http2.ts";
 import type { Timer } from "../net/time.ts";
-import { Claims, type Setup, type ToMain, type ToThread } from "./messages.ts";
+import { AckRing, Claims, type Setup, type ToMain, type ToThread } from "./messages.ts";
 import { Runs } from "./runs.ts";
 import { Stream } from "./stream.ts";
 
@@ -20,11 +20,13 @@ class Session {
   readonly #hosts: Hosts;
   readonly #runs: Runs;
   readonly #stream: Stream;
+  readonly #acks: AckRing;
   #nextTick?: Timer;
   /** Set while the main thread has not answered a ping. */
   #silentSeconds?: number;
 
-  constructor({ target, addresses, cluster, claims, machine, pid }: Setup) {
+  constructor({ target, addresses, cluster, claims, acks, machine, pid }: Setup) {
+    this.#acks = new AckRing(acks);
     const hosts = this.#hosts = http2Hosts(target);
     hosts.addresses = addresses;
     hosts.cluster = cluster;
@@ -56,6 +58,9 @@ class Session {
   }
 
   hear(message: ToThread): void {
+    // No message may overtake an ack that came before it.
+    this.#acks.drain((serial, runMicros) => this.#runs.update(serial, { outcome: { verdict: "ack", runMicros } }));
+
     switch (message.kind) {
       case "handler":
         return this.#runs.setHandler(message.spec);

@@ -53,7 +53,7 @@ export class Request {
   open({ id, epoch, machine, pid, runs }: Open): void {
     const out = this.#out;
     out.message(1, () => {
-      out.string(1, id).uint(2, epoch).string(3, machine).uint(4, pid);
+      out.string(1, id).uint(2, epoch).string(3, machine).uint(4, pid).uint(6, 1); // allows_quiet
       for (const run of runs) out.message(5, () => out.uint(1, run.number).bytes(2, run.ticket).uint(3, run.stopped));
     });
   }
@@ -163,6 +163,7 @@ function readReply(data: Uint8Array) {
     })),
     warnings: reply.strings(7),
     spreadMs: reply.has(8) ? reply.millis(8) : undefined,
+    quietMs: reply.uint(11) * 1000,
   };
 }
 

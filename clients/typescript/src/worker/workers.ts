@@ -9,7 +9,7 @@ import { brief, clientClosed, fromFailure } from "../failures.ts";
 import type { Hosts } from "../net/hosts.ts";
 import type { Target } from "../net/target.ts";
 import { Consumer, deferred, type Port } from "./consumer.ts";
-import { Claims, type Setup, type ToMain, type ToThread } from "./messages.ts";
+import { AckRing, Claims, type Setup, type ToMain, type ToThread } from "./messages.ts";
 import { checkHandler, type Logger, type Queues, toSettings, type Worker, type WorkerOptions } from "./options.ts";
 import { spawnThread } from "./spawn.ts";
 import type { Attempt, Handler, Middleware } from "./task.ts";
@@ -104,13 +104,15 @@ class Thread implements Port {
   readonly #thread: NodeThread;
   readonly #consumers = new Map<number, Consumer>();
   readonly #gone = deferred();
+  readonly #acks = new AckRing();
 
   constructor(context: Context, abandoned: Set<Attempt>) {
     this.abandoned = abandoned;
     const { target, hosts } = this.#context = context;
     const { addresses, cluster } = hosts;
     const claims = this.claims.memory;
-    const setup: Setup = { target, addresses, cluster, claims, machine: machineName(), pid: process.pid };
+    const acks = this.#acks.memory;
+    const setup: Setup = { target, addresses, cluster, claims, acks, machine: machineName(), pid: process.pid };
 
     this.#thread = spareThreads.pop() ?? spawnThread();
     this.#thread.ref();
@@ -128,6 +130,12 @@ class Thread implements Port {
 
   post(message: ToThread): void {
     if (this.isOpen) this.#thread.postMessage(message);
+  }
+
+  postAck(serial: number, runMicros: number): void {
+    const wasAdded = this.#acks.add(serial, runMicros);
+    if (!wasAdded) this.post({ kind: "finished", serial, outcome: { verdict: "ack", runMicros } });
+    else if (this.#acks.claimWakeUp()) this.post({ kind: "acks" });
   }
 
   warn(text: string): void {

@@ -11,10 +11,11 @@ from typing import Any, Dict, Optional, Union, cast
 import kombu
 from kombu.utils.json import dumps, loads
 
+from z4._request_ids import request_id
 from z4._texts import as_type
 from z4._verdicts import cut
 from z4.celery._secrets import KEEP_SECONDS, has_secret
-from z4.tasks import Task, request_id
+from z4.tasks import Task
 from z4.v1 import tasks_pb2 as pb
 
 NAME = "celery_task"

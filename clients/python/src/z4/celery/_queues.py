@@ -11,11 +11,12 @@ from typing import Any, Iterator, List, Optional, Sequence
 
 from z4._calls import Call, Effect
 from z4._outages import NO_ROOM
+from z4._request_ids import request_id
 from z4._requests import call
 from z4.celery._messages import ID, REVOKED
 from z4.celery._store import Store, below
 from z4.errors import Denied, FixRequest, NotFound, ReadAgain, from_failure
-from z4.tasks import StoredTask, request_id
+from z4.tasks import StoredTask
 from z4.v1 import tasks_pb2 as pb
 from z4.v1.queues_pb2 import GetQueueStatsRequest
 

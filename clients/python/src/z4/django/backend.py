@@ -22,11 +22,11 @@ from django.utils.json import normalize_json
 
 import z4
 from z4._outages import NO_ROOM, outlast
+from z4._request_ids import request_id
 from z4._texts import as_type
 from z4.django import options, outbox
 from z4.django.history import UNKNOWN, History, errors_of, value_of
 from z4.outbox._rows import django_transaction
-from z4.tasks import request_id
 
 MIDDLE_PRIORITY = 128
 """Django's priorities go from 100 down to -100, and those of z4 from 0 up to 255."""

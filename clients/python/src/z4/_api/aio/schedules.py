@@ -10,6 +10,7 @@ from z4 import _check as check
 from z4 import _convert as convert
 from z4 import _requests as requests
 from z4._api.aio.base import Calls
+from z4._request_ids import request_id
 from z4._requests import call
 from z4.schedules import (
     Declared,
@@ -22,7 +23,6 @@ from z4.schedules import (
     named,
     plan,
 )
-from z4.tasks import request_id
 from z4.v1 import schedules_pb2 as pb
 
 if TYPE_CHECKING:
