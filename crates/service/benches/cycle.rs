@@ -68,6 +68,7 @@ fn main() {
         let mut consumers = Vec::new();
         for n in 0..4 {
             let subscription = SubscribeRequest {
+                credit_group: None,
                 queue: queue.clone(),
                 name: format!("c{n}"),
                 id: String::new(),

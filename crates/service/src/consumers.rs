@@ -28,7 +28,7 @@ use z4_host::{ClaimPurpose, Error, Idempotency, RouteAttempt};
 use z4_task_shard::{ConsumerOptions, ConsumerOrigin, Delivery, DisconnectReason, ShardReadContext};
 use z4_tasks::{LeaseOwner, TaskTypes};
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEASE_TASKS_MAX};
-use z4_types::{BucketId, Failure, Index, LeaseToken, QueueName, ReplicaFault, reason};
+use z4_types::{BucketId, Failure, Index, LeaseToken, QueueName, ReplicaFault, ShardId, reason};
 
 use crate::queue_owners::owner_of;
 use crate::rpc::{Rpc, RpcContext};
@@ -110,6 +110,8 @@ pub struct SubscribeRequest {
     pub is_managed: bool,
     /// The task types that the consumer handles.
     pub types: TaskTypes,
+    /// See [`ConsumerOptions::credit_group`]. It needs cluster version 3.
+    pub credit_group: Option<u64>,
     /// Where the consumer runs. The service fills in the user and the time.
     pub origin: ConsumerOrigin,
 }
@@ -122,6 +124,8 @@ pub struct Consumer {
     pub id: String,
     /// The duration of its leases. It stays the same, because clients extend their leases by it.
     pub lease: z4_types::DurationMs,
+    /// The shard that serves it.
+    pub(crate) shard: ShardId,
     unused: Arc<UnusedCredit>,
     seat: ConsumerLocation,
     session: Session,
@@ -219,8 +223,19 @@ impl TaskApi<'_> {
     ) -> Result<(Consumer, DeliveryStream), Failure> {
         let call = self.0;
         let service = self.0.service();
-        let SubscribeRequest { queue, name, id, lease, epoch, keep_leases, held, is_managed, types, origin } =
-            subscription;
+        let SubscribeRequest {
+            queue,
+            name,
+            id,
+            lease,
+            epoch,
+            keep_leases,
+            held,
+            is_managed,
+            types,
+            credit_group,
+            origin,
+        } = subscription;
         call.authorize(Verb::Consume, Resource::Queue(queue.as_str()))?;
         call.queues().refuse_pattern(&queue).await?;
         if service.is_stopping() {
@@ -256,6 +271,7 @@ impl TaskApi<'_> {
                 origin,
                 in_runs: false,
                 types,
+                credit_group,
             },
         };
 
@@ -287,8 +303,9 @@ impl TaskApi<'_> {
         // A consumer without credit changes nothing, so it can be opened again like a read.
         let opened = call.handle().router().route(call.route(bucket, Idempotency::Reads), open).await;
         let ((seat, unused, mut arrivals), at) = opened.map_err(|error| service.failure(error))?;
+        let shard = at.shard;
         let lost = call.handle().router().leader_lost(at.clone());
-        arrivals.leader_lost = Some(lost.map(move |()| Error::NotLeader(at.shard)).boxed());
+        arrivals.leader_lost = Some(lost.map(move |()| Error::NotLeader(shard)).boxed());
         call.note(at.host);
         arrivals.checked = call.checked_queue(&opening.queue);
         Ok((
@@ -296,6 +313,7 @@ impl TaskApi<'_> {
                 name,
                 id,
                 lease,
+                shard,
                 unused,
                 seat,
                 session: call.session.clone(),

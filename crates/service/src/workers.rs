@@ -8,6 +8,7 @@
 //! - The stream, and noticing that it has fallen silent: the door.
 
 mod memory;
+mod search;
 mod sources;
 mod subscriptions;
 
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::StreamExt as _;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use z4_access::{Resource, TargetKind, Verb};
 use z4_host::PoolKind;
@@ -34,15 +35,15 @@ use z4_worker::dispatch::{
 use crate::consumers::ConsumerEvent;
 use crate::session::Session;
 use memory::{ADOPTED_RUN_BYTES, HANDLER_BYTES, NAME_BYTES, SUBSCRIPTION_BYTES, WorkerMemory};
+pub(crate) use search::QueueSearches;
+use search::{MatchedQueues, SearchResult, SearchResults};
 pub use sources::QueueSources;
-use sources::{MatchedQueues, search, share_queues};
+use sources::share_queues;
 pub use subscriptions::ConsumeOptions;
 use subscriptions::{Event, Outcome, SettleResponses, Subscriptions};
 
 /// While tasks of this size wait here, further ones stay with their leaders.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// How often we look for queues that match a pattern.
-const SEARCH_EVERY: Duration = Duration::from_secs(2);
 /// How often we check that the leaders can be reached. The door asks at least for each of its signs of life.
 const CHECK_EVERY: z4_types::DurationMs = z4_types::DurationMs(500);
 /// A trouble that lasts is mentioned again after this time.
@@ -71,6 +72,8 @@ pub struct WorkerSession {
     handlers: BTreeMap<HandlerId, HandlerSpec>,
     /// Whether the dispatcher has yet to hear of a change in `handlers` or `found`.
     has_new_queues: bool,
+    /// Whether `search` may be for other patterns than those of `handlers`.
+    has_new_patterns: bool,
     /// Whether there was no room for some queues that match.
     has_left_out_queues: bool,
     /// Why handlers cannot work, until the door has asked.
@@ -78,12 +81,12 @@ pub struct WorkerSession {
 
     /// The queues that match the patterns. `None` before the first search has ended.
     found: Option<BTreeSet<QueueName>>,
-    search: Option<BoxFuture<'static, Result<MatchedQueues, Failure>>>,
+    search: Option<SearchResults>,
 
     memory: WorkerMemory,
     /// How many queue names and patterns the handlers have. Their task types count as names of the same total size.
     source_count: usize,
-    /// The cluster version with which the consumers were opened. Version 2 does not pass their types on.
+    /// The cluster version with which the consumers were opened. Version 2 has no types and no shared credit.
     version: ClusterVersion,
 
     warnings: Vec<String>,
@@ -118,6 +121,7 @@ impl WorkerSession {
             dispatcher: Dispatcher::new(epoch),
             handlers: BTreeMap::new(),
             has_new_queues: false,
+            has_new_patterns: false,
             has_left_out_queues: false,
             failures: BTreeMap::new(),
             found: None,
@@ -149,7 +153,9 @@ impl WorkerSession {
                 self.dispatcher.set_handler(id, handler.rules);
                 if self.handlers.get(&id).is_none_or(|before| before.sources != handler.sources) {
                     self.has_new_queues = true;
-                    self.search.take_if(|_| handler.sources.has_patterns());
+                    let had_patterns =
+                        self.handlers.get(&id).is_some_and(|before| before.sources.has_patterns());
+                    self.has_new_patterns |= had_patterns || handler.sources.has_patterns();
                 }
                 if self
                     .handlers
@@ -293,6 +299,12 @@ impl WorkerSession {
         self.failures.remove(&id)
     }
 
+    /// Returns whether the worker only waits for tasks: it holds none, and all its outcomes are stored.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.dispatcher.is_idle() && !self.subscriptions.is_throttled()
+    }
+
     /// Returns the shortest duration that any of the worker's leases has had.
     #[must_use]
     pub fn shortest_lease(&self) -> Option<z4_types::DurationMs> {
@@ -330,14 +342,23 @@ impl WorkerSession {
 
             let has_requests = !requests.is_empty();
             for (key, request) in requests {
-                let consuming = self.handlers.get(&key.handler).map(|handler| &handler.consuming);
-                self.subscriptions.carry_out(key, request, consuming);
+                let handler = self.handlers.get(&key.handler);
+                let shares_credit = self.version >= ClusterVersion::THIRD
+                    && handler.is_some_and(|handler| handler.sources.may_have_several_queues());
+                self.subscriptions.carry_out(
+                    key,
+                    request,
+                    handler.map(|handler| &handler.consuming),
+                    shares_credit,
+                );
             }
 
             instructions.extend(self.warnings.drain(..).map(WorkerInstruction::Warning));
             for instruction in &instructions {
                 if let WorkerInstruction::Ended(id) = instruction {
-                    self.handlers.remove(id);
+                    if self.handlers.remove(id).is_some_and(|handler| handler.sources.has_patterns()) {
+                        self.has_new_patterns = true;
+                    }
                     self.has_new_queues |= self.has_left_out_queues;
                 }
             }
@@ -374,11 +395,14 @@ impl WorkerSession {
     fn happened(&mut self, key: SubscriptionKey, event: Event, now: Millis) -> Result<(), Failure> {
         match event {
             Event::Throttled => {}
-            Event::Opened(lease) => self.dispatcher.opened(key, lease),
+            Event::Opened(lease, group) => self.dispatcher.opened(key, lease, group, now),
             Event::Arrived(ConsumerEvent::Tasks(tasks)) => {
                 self.dispatcher.delivered(key, tasks.into_iter().map(arrived).collect(), now);
             }
             Event::Arrived(ConsumerEvent::Recall(LeaseRecall::Paused)) => self.dispatcher.paused(key),
+            Event::Arrived(ConsumerEvent::Recall(LeaseRecall::CreditReset)) => {
+                self.dispatcher.credit_reset(key)
+            }
             Event::Arrived(ConsumerEvent::Recall(LeaseRecall::Revoked(leases))) => {
                 for (token, why) in leases {
                     self.dispatcher.revoked(key, token, stop_of(why), now);
@@ -403,12 +427,15 @@ impl WorkerSession {
 
     /// Keeps a search going while there are patterns, and tells the dispatcher of new queues.
     fn find_queues(&mut self, cx: &mut Context<'_>, now: Millis) -> Result<(), Failure> {
-        if self.has_new_queues && self.search.is_none() {
-            self.search_after(Duration::ZERO);
+        if std::mem::take(&mut self.has_new_patterns) {
+            let prefixes: BTreeSet<String> =
+                self.handlers.values().flat_map(|handler| handler.sources.patterns.keys().cloned()).collect();
+            self.search = (!prefixes.is_empty()).then(|| search::follow(self.session.clone(), prefixes));
         }
-        while let Some(Poll::Ready(found)) = self.search.as_mut().map(|search| search.as_mut().poll(cx)) {
+        while let Some(Poll::Ready(Some(found))) =
+            self.search.as_mut().map(|search| search.poll_next_unpin(cx))
+        {
             self.searched(found, now);
-            self.search_after(SEARCH_EVERY);
         }
         if !std::mem::take(&mut self.has_new_queues) {
             return Ok(());
@@ -444,14 +471,8 @@ impl WorkerSession {
         Ok(())
     }
 
-    fn search_after(&mut self, pause: Duration) {
-        let prefixes: BTreeSet<String> =
-            self.handlers.values().flat_map(|handler| handler.sources.patterns.keys().cloned()).collect();
-        self.search =
-            (!prefixes.is_empty()).then(|| Box::pin(search(self.session.clone(), prefixes, pause)) as _);
-    }
-
-    fn searched(&mut self, found: Result<MatchedQueues, Failure>, now: Millis) {
+    fn searched(&mut self, found: SearchResult, now: Millis) {
+        let found = Arc::unwrap_or_clone(found);
         let lacks_leader = found.as_ref().map_or_else(is_outage, |found| !found.without_leader.is_empty());
         for (id, handler) in &self.handlers {
             self.dispatcher.searched(*id, handler.sources.any_pattern().filter(|_| lacks_leader), now);
@@ -482,7 +503,7 @@ impl WorkerSession {
             return Ok(());
         }
         self.checked_at = now;
-        self.declare_types_after_upgrade(now);
+        self.reopen_after_upgrade(now);
 
         // The registry stands for the whole cluster, because a worker has queues in many shards.
         let is_isolated = || self.session.service().handle().router().is_isolated(z4_types::ShardId(0));
@@ -492,13 +513,15 @@ impl WorkerSession {
         Err(Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, what))
     }
 
-    fn declare_types_after_upgrade(&mut self, now: Millis) {
+    fn reopen_after_upgrade(&mut self, now: Millis) {
         let version = self.session.service().handle().registry().version_in_use();
         if std::mem::replace(&mut self.version, version) == version {
             return;
         }
-        for (id, _) in self.handlers.iter().filter(|(_, handler)| !handler.consuming.types.is_all()) {
-            self.dispatcher.reopen(*id, now);
+        for (id, handler) in &self.handlers {
+            if !handler.consuming.types.is_all() || handler.sources.may_have_several_queues() {
+                self.dispatcher.reopen(*id, now);
+            }
         }
     }
 

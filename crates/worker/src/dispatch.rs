@@ -24,6 +24,7 @@
 
 mod handler;
 mod subscription;
+mod table;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -32,7 +33,7 @@ use std::collections::BTreeMap;
 
 use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
-use crate::{IsolationCoordinator, StopReason, SubscriptionPriority};
+use crate::{CreditGroup, IsolationCoordinator, StopReason, SubscriptionPriority};
 use handler::{Handler, Runs};
 pub use types::{
     ArrivedTask, DispatchEffects, DispatchFootprint, FinishedRun, HandlerId, HandlerOptions, LeaderRequest,
@@ -136,9 +137,20 @@ impl<T, O: Clone> Dispatcher<T, O> {
 
 /// What the leaders say. A subscription that has left is ignored.
 impl<T, O: Clone> Dispatcher<T, O> {
-    /// Notes that a [`LeaderRequest::Open`] has succeeded, and how long its leases last.
-    pub fn opened(&mut self, key: SubscriptionKey, lease: DurationMs) {
-        self.with(key.handler, |handler, _| handler.opened(key.subscription, lease));
+    /// Notes that a [`LeaderRequest::Open`] has succeeded, how long its leases last, and whether it shares credit.
+    pub fn opened(
+        &mut self,
+        key: SubscriptionKey,
+        lease: DurationMs,
+        group: Option<CreditGroup>,
+        now: Millis,
+    ) {
+        self.with(key.handler, |handler, _| handler.opened(key.subscription, lease, group, now));
+    }
+
+    /// Notes that a leader has dropped the credit of a subscription's group.
+    pub fn credit_reset(&mut self, key: SubscriptionKey) {
+        self.with(key.handler, |handler, _| handler.credit_reset(key.subscription));
     }
 
     /// Notes that a [`LeaderRequest::Open`] has failed, or that its consumer has ended.
@@ -229,6 +241,13 @@ impl<T, O: Clone> Dispatcher<T, O> {
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.handlers.values().flat_map(Handler::subscriptions).all(subscription::Subscription::is_settled)
+    }
+
+    /// Returns whether every handler is ready and reaches its leaders, and none has a task or an unanswered verdict, as
+    /// of the last step.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.handlers.values().all(Handler::is_idle)
     }
 
     /// Returns the size of the tasks that wait here, as of the last step.

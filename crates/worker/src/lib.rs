@@ -14,7 +14,7 @@
 //! A worker that asks for a task only when a slot is free waits for the network after every task. A worker that asks
 //! for many in advance keeps long tasks from idle workers. So a pool measures its handler, and holds beyond its slots
 //! only as many tasks as it begins in 50 ms. If that guess was wrong, a task waits. After 200 ms it is given back, and
-//! the pool forgets its measurement. `subscriptions.rs` explains how several queues share the slots.
+//! the pool forgets its measurement. `credit.rs` explains how several queues share the slots.
 //!
 //! # Who has crashed the process
 //! When a worker dies, the server cannot see which of its tasks is to blame. It blames only a task of which the worker
@@ -70,10 +70,12 @@
 //!
 //! Sources: ADR-0032.
 
+mod credit;
 pub mod dispatch;
 mod isolation;
 mod pool;
 mod process;
+mod round_robin;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -83,6 +85,6 @@ pub use isolation::isolation_wait;
 pub use pool::{ANSWER_WAIT_MAX, BEGUN_AFTER, READY_WAIT_MAX, START_DELAY_MAX, SlotPool, TIME_LIMIT_GRACE};
 pub use process::IsolationCoordinator;
 pub use types::{
-    BESIDE_WARNING, Delivery, IsolationMode, LeaseKey, PoolAction, PoolLimits, SUSPECT_WARNING, StopReason,
-    SubscriptionId, SubscriptionPriority,
+    BESIDE_WARNING, CreditGroup, Delivery, IsolationMode, LeaseKey, PoolAction, PoolLimits, SUSPECT_WARNING,
+    StopReason, SubscriptionId, SubscriptionPriority,
 };

@@ -8,7 +8,7 @@ use crate::isolation::{Isolation, LONG_RUN, SUSPECT_HOLD_MAX, SuspectAge, grown}
 use crate::process::PoolId;
 use crate::subscriptions::{ReadyTask, Subscriptions};
 use crate::{
-    Delivery, IsolationCoordinator, IsolationMode, LeaseKey, PoolAction, PoolLimits, StopReason,
+    CreditGroup, Delivery, IsolationCoordinator, IsolationMode, LeaseKey, PoolAction, PoolLimits, StopReason,
     SubscriptionId, SubscriptionPriority,
 };
 
@@ -131,12 +131,12 @@ impl<T, P: PartialEq> SlotPool<T, P> {
 
     /// Notes that the subscription has a new stream, which can be given credit.
     pub fn connected(&mut self, subscription: SubscriptionId) {
-        self.subscriptions.set_connected(subscription, true);
+        self.subscriptions.connect(subscription, None);
     }
 
     /// Notes that the subscription's stream delivers no more. Its credit is gone, and its leases stay.
     pub fn disconnected(&mut self, subscription: SubscriptionId) {
-        self.subscriptions.set_connected(subscription, false);
+        self.subscriptions.credit.disconnect(subscription);
     }
 
     /// Takes the tasks of one message.
@@ -162,7 +162,7 @@ impl<T, P: PartialEq> SlotPool<T, P> {
                 None => self.admit(ready),
             }
         }
-        self.subscriptions.used(subscription, count);
+        self.subscriptions.credit.used(subscription, count);
     }
 
     /// Notes that a handler has ended. Returns the lease to settle with its verdict, which is that of a twin if there
@@ -253,7 +253,7 @@ impl<T, P: PartialEq> SlotPool<T, P> {
     /// Notes how long the server has taken to answer some settlements. Without this, the queues of a slow or distant
     /// server look empty, and their order and weights are lost.
     pub fn round_trip(&mut self, subscription: SubscriptionId, took: DurationMs) {
-        self.subscriptions.round_trip(subscription, took);
+        self.subscriptions.credit.round_trip(subscription, took);
     }
 
     /// Begins no more tasks, and tells the running handlers that the worker is stopping.
@@ -283,7 +283,7 @@ impl<T, P: PartialEq> SlotPool<T, P> {
             since.get_or_insert(now);
         }
         let free = if process.isolator.is_some() { 0 } else { self.free() };
-        self.subscriptions.deal(free, now, &mut self.actions);
+        self.subscriptions.credit.deal(free, now, &mut self.actions);
         std::mem::take(&mut self.actions)
     }
 
@@ -322,6 +322,16 @@ impl<T, P: PartialEq> SlotPool<T, P> {
         process.set_waiting(self.id, false);
         process.set_suspecting(self.id, false);
         process.set_objecting(self.id, false);
+    }
+
+    /// Like [`SlotPool::connected`], for a stream that may share its credit.
+    pub(crate) fn connected_in(&mut self, subscription: SubscriptionId, group: Option<CreditGroup>) {
+        self.subscriptions.connect(subscription, group);
+    }
+
+    /// Notes that the leader has dropped the credit of a subscription's group.
+    pub(crate) fn credit_reset(&mut self, subscription: SubscriptionId) {
+        self.subscriptions.credit.reset(subscription);
     }
 
     /// Changes the number of slots, which may be 0. Runs beyond it go on.

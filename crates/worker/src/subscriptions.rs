@@ -1,33 +1,20 @@
-//! How the queues of a pool share its slots: which subscription gets credit, and whose task begins next.
+//! The queues of a pool, and whose task begins next.
 //!
-//! Credit cannot be taken back, and we do not know which queues have tasks. If we split the free slots among all
-//! subscriptions, empty queues would keep slots idle. If we offered every slot to every subscription, order and weights
-//! would mean nothing. So we guess from the last delivery:
+//! A pool can have two thousand queues, of which few have tasks. So nothing here visits the idle ones.
 //!
-//! - A *wet* subscription has used up what it was given, so it probably has more. Credit for it reserves a slot. The
-//!   free slots are dealt to the wet subscriptions by rank and weight.
-//! - A *dry* subscription has left credit unused. It may fill all free slots, and reserves none. If several dry
-//!   subscriptions deliver at once, the pool holds too much for a moment, and gives back what it does not begin soon.
-//!
-//! A dry subscription gets no credit while a subscription of a better rank is wet, or is new and has not shown yet
-//! whether it has tasks.
-//!
-//! With one subscription, both cases are the same: its credit is the number of free slots.
+//! # Not here
+//! - Which subscription gets credit: `credit.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{DurationMs, Millis};
 
-use crate::{Delivery, IsolationMode, LeaseKey, PoolAction, SubscriptionId, SubscriptionPriority};
-
-/// A queue with tasks answers within one commit. So a subscription is dry if its credit has been unused for two round
-/// trips, but at least and at most for this many milliseconds.
-const DRY_AFTER_MS: (u64, u64) = (50, 1_000);
-
-/// How long a new subscription may take to connect and deliver, before subscriptions of worse ranks stop waiting for
-/// it.
-const TRIAL: DurationMs = DurationMs(300);
+use crate::credit::CreditLanes;
+use crate::round_robin::{next_turn, take_turn};
+use crate::{
+    CreditGroup, Delivery, IsolationMode, LeaseKey, PoolAction, SubscriptionId, SubscriptionPriority,
+};
 
 /// A task that has not begun.
 #[derive(Debug)]
@@ -64,213 +51,114 @@ impl<T, P> ReadyTask<T, P> {
     }
 }
 
-/// The two things for which subscriptions take turns. Each has its own round.
-#[derive(Debug, Clone, Copy)]
-enum Turn {
-    Credit,
-    Begin,
-}
-
 #[derive(Debug)]
-struct Subscription<T, P> {
+struct Subscription {
     share: SubscriptionPriority,
-    connected: bool,
-    wet: bool,
-    /// Until when the subscription is new, unless it delivers. `None`: it has not been dealt with yet.
-    new_until: Option<Millis>,
-    dry_after: DurationMs,
-    /// The unused credit, as it was given: when and how much, the oldest first.
-    grants: VecDeque<(Millis, u32)>,
-    /// Invariant: the sum of `grants`.
-    credit: u32,
-    /// The oldest first.
-    ready: VecDeque<ReadyTask<T, P>>,
-    /// For each kind of turn, how far the subscription is behind its share.
-    owed: [i64; 2],
+    /// How far the subscription is behind its share of the tasks that begin. Not used while it has a [`Backlog`].
+    owed: i64,
 }
 
-impl<T, P> Subscription<T, P> {
-    fn wants(&self, turn: Turn) -> bool {
-        match turn {
-            Turn::Credit => self.wet,
-            Turn::Begin => !self.ready.is_empty(),
-        }
-    }
-
-    fn dries_at(&self) -> Option<Millis> {
-        self.grants.front().filter(|_| self.wet).map(|(since, _)| *since + self.dry_after)
-    }
+/// The tasks of one subscription that have not begun.
+#[derive(Debug)]
+struct Backlog<T, P> {
+    share: SubscriptionPriority,
+    owed: i64,
+    /// The oldest first. Invariant: not empty.
+    tasks: VecDeque<ReadyTask<T, P>>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Subscriptions<T, P> {
-    subscriptions: BTreeMap<SubscriptionId, Subscription<T, P>>,
+    pub(crate) credit: CreditLanes,
+    subscriptions: BTreeMap<SubscriptionId, Subscription>,
+    backlogs: BTreeMap<SubscriptionId, Backlog<T, P>>,
     next: u64,
 }
 
 impl<T, P> Subscriptions<T, P> {
     pub(crate) fn new() -> Self {
-        Self { subscriptions: BTreeMap::new(), next: 0 }
+        Self {
+            credit: CreditLanes::default(),
+            subscriptions: BTreeMap::new(),
+            backlogs: BTreeMap::new(),
+            next: 0,
+        }
     }
 
     pub(crate) fn add(&mut self, share: SubscriptionPriority) -> SubscriptionId {
         let id = SubscriptionId(self.next);
         self.next += 1;
-        let subscription = Subscription {
-            share: SubscriptionPriority { weight: share.weight.max(1), ..share },
-            connected: false,
-            wet: false,
-            new_until: None,
-            dry_after: DurationMs(DRY_AFTER_MS.0),
-            grants: VecDeque::new(),
-            credit: 0,
-            ready: VecDeque::new(),
-            owed: [0; 2],
-        };
-        self.subscriptions.insert(id, subscription);
+        self.subscriptions.insert(id, Subscription { share, owed: 0 });
+        self.credit.begin_trial(id);
+        self.set_share(id, share);
         id
     }
 
-    pub(crate) fn set_share(&mut self, subscription: SubscriptionId, share: SubscriptionPriority) {
-        self.subscriptions.entry(subscription).and_modify(|subscription| {
-            subscription.share = SubscriptionPriority { weight: share.weight.max(1), ..share }
-        });
+    pub(crate) fn set_share(&mut self, id: SubscriptionId, share: SubscriptionPriority) {
+        let share = SubscriptionPriority { weight: share.weight.max(1), ..share };
+        self.subscriptions.entry(id).and_modify(|subscription| subscription.share = share);
+        self.backlogs.entry(id).and_modify(|backlog| backlog.share = share);
+        self.credit.set_share(id, share);
     }
 
-    pub(crate) fn remove(&mut self, subscription: SubscriptionId) {
-        self.subscriptions.remove(&subscription);
+    pub(crate) fn remove(&mut self, id: SubscriptionId) {
+        self.subscriptions.remove(&id);
+        self.backlogs.remove(&id);
+        self.credit.remove(id);
     }
 
-    pub(crate) fn has(&self, subscription: SubscriptionId) -> bool {
-        self.subscriptions.contains_key(&subscription)
+    pub(crate) fn has(&self, id: SubscriptionId) -> bool {
+        self.subscriptions.contains_key(&id)
     }
 
-    /// Notes that a stream has begun or ended. Credit belongs to one stream.
-    pub(crate) fn set_connected(&mut self, subscription: SubscriptionId, connected: bool) {
-        if let Some(subscription) = self.subscriptions.get_mut(&subscription) {
-            (subscription.connected, subscription.wet, subscription.credit) = (connected, false, 0);
-            subscription.grants.clear();
-        }
-    }
-
-    pub(crate) fn round_trip(&mut self, subscription: SubscriptionId, took: DurationMs) {
-        if let Some(subscription) = self.subscriptions.get_mut(&subscription) {
-            // It rises at once and falls slowly, because round trips vary.
-            let wanted = took.0.saturating_mul(2).max(subscription.dry_after.0 * 7 / 8);
-            subscription.dry_after = DurationMs(wanted.clamp(DRY_AFTER_MS.0, DRY_AFTER_MS.1));
-        }
-    }
-
-    /// Notes that one delivery has used the credit for `tasks`.
-    pub(crate) fn used(&mut self, subscription: SubscriptionId, mut tasks: u32) {
-        let Some(subscription) = self.subscriptions.get_mut(&subscription) else { return };
-        subscription.new_until = Some(Millis(0));
-        // Later grants may not have reached the server yet. So only a grant that is used in part shows an empty queue.
-        while tasks > 0
-            && let Some((_, left)) = subscription.grants.front_mut()
-        {
-            let used = tasks.min(*left);
-            (tasks, *left, subscription.credit) = (tasks - used, *left - used, subscription.credit - used);
-            subscription.wet = *left == 0;
-            if subscription.wet {
-                subscription.grants.pop_front();
-            }
-        }
-    }
-
-    /// Gives credit for `free` slots.
-    pub(crate) fn deal(&mut self, free: u32, now: Millis, actions: &mut Vec<PoolAction<T>>) {
-        let mut given = BTreeMap::new();
-        let (mut room, mut wet) = (free, 0);
-        let mut best = None;
-        for subscription in self.subscriptions.values_mut() {
-            subscription.wet &= subscription.dries_at().is_none_or(|at| now < at);
-            let new_until = subscription.new_until.get_or_insert(now + TRIAL);
-            if *new_until <= now {
-                *new_until = Millis(0);
-            }
-            if subscription.wet || *new_until > now {
-                best = Some(best.map_or(subscription.share.rank, |best| subscription.share.rank.min(best)));
-            }
-        }
-        for (id, subscription) in &self.subscriptions {
-            if subscription.wet {
-                room = room.saturating_sub(subscription.credit);
-                wet += 1;
-            } else if subscription.connected
-                && subscription.credit < free
-                && best.is_none_or(|best| subscription.share.rank <= best)
-            {
-                given.insert(*id, free - subscription.credit);
-            }
-        }
-        while room > 0
-            && let Some(id) = self.take_turn(Turn::Credit)
-        {
-            let tasks = if wet == 1 { room } else { 1 };
-            *given.entry(id).or_default() += tasks;
-            room -= tasks;
-        }
-        for (id, tasks) in given {
-            let subscription = self.subscriptions.get_mut(&id).expect("it was just seen");
-            subscription.credit += tasks;
-            subscription.grants.push_back((now, tasks));
-            actions.push(PoolAction::Credit { subscription: id, tasks });
+    pub(crate) fn connect(&mut self, id: SubscriptionId, group: Option<CreditGroup>) {
+        if let Some(subscription) = self.subscriptions.get(&id) {
+            self.credit.connect(id, subscription.share, group);
         }
     }
 
     /// Returns when a wet or new subscription becomes dry, so that its slots can go to another subscription.
     pub(crate) fn dries_at(&self) -> Option<Millis> {
-        let new = self
-            .subscriptions
-            .values()
-            .filter_map(|subscription| subscription.new_until)
-            .filter(|until| until.0 > 0);
-        self.subscriptions
-            .values()
-            .filter_map(Subscription::dries_at)
-            .chain(new)
-            .min()
-            .filter(|_| self.subscriptions.len() > 1)
+        self.credit.dries_at().filter(|_| self.subscriptions.len() > 1)
     }
 
     pub(crate) fn ready(&self) -> usize {
-        self.subscriptions.values().map(|subscription| subscription.ready.len()).sum()
+        self.backlogs.values().map(|backlog| backlog.tasks.len()).sum()
     }
 
     /// Returns since when the oldest ready task has been waiting.
     pub(crate) fn oldest(&self) -> Option<Millis> {
-        self.subscriptions
-            .values()
-            .filter_map(|subscription| subscription.ready.front())
-            .map(|ready| ready.since)
-            .min()
+        self.backlogs.values().filter_map(|backlog| backlog.tasks.front()).map(|ready| ready.since).min()
     }
 
     pub(crate) fn push(&mut self, ready: ReadyTask<T, P>) {
-        self.subscriptions
-            .get_mut(&ready.lease.subscription)
-            .expect("the pool has checked the subscription")
-            .ready
-            .push_back(ready);
+        let backlog = self.backlogs.entry(ready.lease.subscription).or_insert_with_key(|id| {
+            let Subscription { share, owed } = self.subscriptions[id];
+            Backlog { share, owed, tasks: VecDeque::new() }
+        });
+        backlog.tasks.push_back(ready);
     }
 
     /// Returns the task that `pop` would return.
     pub(crate) fn peek(&self) -> Option<&ReadyTask<T, P>> {
-        self.subscriptions[&self.whose_turn(Turn::Begin)?].ready.front()
+        let id = next_turn(self.backlogs.iter().map(|(id, backlog)| (*id, backlog.share, backlog.owed)))?;
+        self.backlogs[&id].tasks.front()
     }
 
     pub(crate) fn pop(&mut self) -> Option<ReadyTask<T, P>> {
-        let id = self.take_turn(Turn::Begin)?;
-        self.subscriptions.get_mut(&id)?.ready.pop_front()
+        let id = take_turn(&mut self.backlogs, |backlog| Some((backlog.share, &mut backlog.owed)))?;
+        let ready = self.backlogs.get_mut(&id)?.tasks.pop_front();
+        self.drop_if_empty(id);
+        ready
     }
 
     /// Forgets a ready task.
     pub(crate) fn forget(&mut self, lease: LeaseKey) {
-        if let Some(subscription) = self.subscriptions.get_mut(&lease.subscription)
-            && let Some(index) = subscription.ready.iter().position(|ready| ready.lease == lease)
+        if let Some(backlog) = self.backlogs.get_mut(&lease.subscription)
+            && let Some(index) = backlog.tasks.iter().position(|ready| ready.lease == lease)
         {
-            subscription.ready.remove(index);
+            backlog.tasks.remove(index);
+            self.drop_if_empty(lease.subscription);
         }
     }
 
@@ -282,41 +170,26 @@ impl<T, P> Subscriptions<T, P> {
         actions: &mut Vec<PoolAction<T>>,
     ) -> bool {
         let before = actions.len();
-        for subscription in self.subscriptions.values_mut() {
-            while let Some(ready) = subscription.ready.front().filter(|ready| unwanted(ready)) {
+        let mut emptied = Vec::new();
+        for (id, backlog) in &mut self.backlogs {
+            while let Some(ready) = backlog.tasks.front().filter(|ready| unwanted(ready)) {
                 actions.push(PoolAction::GiveBack(ready.lease));
-                subscription.ready.pop_front();
+                backlog.tasks.pop_front();
             }
+            emptied.extend(backlog.tasks.is_empty().then_some(*id));
+        }
+        for id in emptied {
+            self.drop_if_empty(id);
         }
         actions.len() > before
     }
 
-    /// Returns the subscription of the best rank that is furthest behind its share.
-    fn whose_turn(&self, turn: Turn) -> Option<SubscriptionId> {
-        let wanting = self.subscriptions.iter().filter(|(_, subscription)| subscription.wants(turn));
-        let order = |subscription: &Subscription<T, P>| {
-            (
-                subscription.share.rank,
-                -subscription.owed[turn as usize] - i64::from(subscription.share.weight),
-            )
-        };
-        wanting.min_by_key(|(_, subscription)| order(subscription)).map(|(id, _)| *id)
-    }
-
-    /// Smooth weighted round robin, as in nginx: every rival gains its weight, and the chosen one pays for all.
-    fn take_turn(&mut self, turn: Turn) -> Option<SubscriptionId> {
-        let chosen = self.whose_turn(turn)?;
-        let rank = self.subscriptions[&chosen].share.rank;
-        let mut total = 0;
-        for subscription in self
-            .subscriptions
-            .values_mut()
-            .filter(|subscription| subscription.wants(turn) && subscription.share.rank == rank)
+    fn drop_if_empty(&mut self, id: SubscriptionId) {
+        if let Some(owed) =
+            self.backlogs.get(&id).filter(|backlog| backlog.tasks.is_empty()).map(|backlog| backlog.owed)
         {
-            subscription.owed[turn as usize] += i64::from(subscription.share.weight);
-            total += i64::from(subscription.share.weight);
+            self.backlogs.remove(&id);
+            self.subscriptions.entry(id).and_modify(|subscription| subscription.owed = owed);
         }
-        self.subscriptions.get_mut(&chosen)?.owed[turn as usize] -= total;
-        Some(chosen)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use z4_types::{DurationMs, LeaseToken, TaskId};
+use z4_types::{DurationMs, LeaseToken, ShardId, TaskId};
 
 /// The size of a pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub struct PoolLimits {
 pub struct SubscriptionId(pub u64);
 
 /// How a subscription shares the slots with the other subscriptions that have tasks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubscriptionPriority {
     /// Subscriptions with a lower rank go first.
     pub rank: u32,
@@ -32,6 +32,15 @@ impl Default for SubscriptionPriority {
     fn default() -> Self {
         Self { rank: 0, weight: 1 }
     }
+}
+
+/// Names the subscriptions of a pool whose leader lets them use each other's credit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CreditGroup {
+    /// The shard of their queues.
+    pub shard: ShardId,
+    /// The priority of each of them. The leader lets them take turns.
+    pub priority: SubscriptionPriority,
 }
 
 /// Names one delivery of a task. Leases are ordered by task first, so that those of one task are neighbours.

@@ -64,6 +64,7 @@ pub(crate) struct Worker {
 impl Worker {
     pub(crate) fn new(session: Session, dialer: Arc<Dialer>, queue: QueueName, monitor: JobMonitor) -> Self {
         let subscription = SubscribeRequest {
+            credit_group: None,
             queue: queue.clone(),
             name: format!("webhook@{}", session.service().handle().identity().host),
             id: String::new(),
@@ -153,7 +154,7 @@ impl Worker {
         match arrival {
             Some(ConsumerEvent::Tasks(tasks)) => self.accept(tasks).await,
             // A pause lets open requests finish.
-            Some(ConsumerEvent::Recall(LeaseRecall::Paused)) => {}
+            Some(ConsumerEvent::Recall(LeaseRecall::Paused | LeaseRecall::CreditReset)) => {}
             Some(ConsumerEvent::Recall(LeaseRecall::Revoked(leases))) => {
                 for (token, _) in leases {
                     self.leases.remove(&token);

@@ -121,15 +121,15 @@ impl QueueApi<'_> {
         self.gather(&NAMES, names, (self.buckets_of(shards)?, prefix), (page_token, limit), false).await
     }
 
-    /// Returns a page of the queues with this prefix that the caller may consume, from the shards that have a leader
-    /// and are not `skipped`.
-    pub(crate) async fn consumable(
+    /// Returns a page of the queues with this prefix that are among `names`, from the shards that have a leader
+    /// and are not `skipped`. The caller has taken the names from a user's rights.
+    pub(crate) async fn matching(
         self,
+        names: NameSet,
         prefix: &str,
         page_token: &str,
         skipped: &[ShardId],
     ) -> Result<QueuePage<QueueStats>, Failure> {
-        let names = self.0.session.allowed_names(Verb::Consume, TargetKind::Queues)?;
         let registry = self.0.handle().registry();
         let skipped = skipped.iter().flat_map(|shard| registry.buckets.of(*shard)).collect();
         let buckets = self.buckets_of(&[])?.without(&skipped);

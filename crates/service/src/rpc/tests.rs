@@ -25,6 +25,7 @@ const LATER_VARIANTS: &[(u8, &str)] = &[
     (3, "AttentionReason::Blocked"),
     (3, "AttentionReason::SchedulePaused"),
     (3, "AttentionReason::DeadLetters"),
+    (3, "LeaseRecall::CreditReset"),
 ];
 
 const ADVICE: &str = "Hosts send these types by position, so two releases would misread each other. Keep the order and \

@@ -1,13 +1,11 @@
-//! The queues of a handler, as names and patterns, and the search for the queues that match.
+//! The queues of a handler, as names and patterns, and how the queues that match are shared among handlers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::time::Duration;
 
 use z4_access::{GrantTarget, Resource, TargetKind, Verb};
-use z4_types::{Failure, QueueName, ShardId};
+use z4_types::{Failure, QueueName};
 use z4_worker::SubscriptionPriority;
-use z4_worker::dispatch::WORKER_QUEUES_MAX;
 
 use crate::session::Session;
 
@@ -20,14 +18,6 @@ pub struct QueueSources {
     pub patterns: BTreeMap<String, SubscriptionPriority>,
 }
 
-/// The result of a search.
-#[derive(Default)]
-pub(super) struct MatchedQueues {
-    pub(super) queues: BTreeSet<QueueName>,
-    /// The shards that have not answered.
-    pub(super) without_leader: Vec<ShardId>,
-}
-
 impl QueueSources {
     pub(super) fn count(&self) -> usize {
         self.named.len() + self.patterns.len()
@@ -35,6 +25,10 @@ impl QueueSources {
 
     pub(super) fn has_patterns(&self) -> bool {
         !self.patterns.is_empty()
+    }
+
+    pub(super) fn may_have_several_queues(&self) -> bool {
+        self.has_patterns() || self.named.len() > 1
     }
 
     /// Returns one of the patterns, as the worker has written it.
@@ -113,37 +107,6 @@ pub(super) fn share_queues(
         }
     }
     (shares, false)
-}
-
-/// Waits for `pause`, and returns the queues with these prefixes that the caller may consume. Once there are more than
-/// a worker can have, each prefix adds only its equal share of that number.
-pub(super) async fn search(
-    session: Session,
-    prefixes: BTreeSet<String>,
-    pause: Duration,
-) -> Result<MatchedQueues, Failure> {
-    tokio::time::sleep(pause).await;
-
-    let share = WORKER_QUEUES_MAX.div_ceil(prefixes.len());
-    let mut found = MatchedQueues::default();
-    for prefix in &prefixes {
-        let mut room = share.max((WORKER_QUEUES_MAX + 1).saturating_sub(found.queues.len()));
-        let mut page_token = String::new();
-        while room > 0 {
-            // A shard without a leader would otherwise hold up each page for the length of an election.
-            let page = session.call().queues().consumable(prefix, &page_token, &found.without_leader).await?;
-            found.without_leader.extend(page.without_leader);
-            for (queue, ..) in page.queues {
-                room -= usize::from(room > 0 && found.queues.insert(queue));
-            }
-
-            page_token = page.next_page_token;
-            if page_token.is_empty() {
-                break;
-            }
-        }
-    }
-    Ok(found)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! - After a subscription has left or was opened again, nothing more is heard from its old consumer.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -16,8 +17,8 @@ use z4_tasks::command::{AttemptReport, LeaseVerdict, Settlement};
 use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_types::limits::{CONSUMER_OUTBOX_BYTES_MAX, CONSUMER_SILENCE_MS_MIN};
 use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, QueueName};
-use z4_worker::LeaseKey;
-use z4_worker::dispatch::{self, LeaderRequest, SettleResponse, SubscriptionKey};
+use z4_worker::dispatch::{self, HandlerId, LeaderRequest, SettleResponse, SubscriptionKey};
+use z4_worker::{CreditGroup, LeaseKey, SubscriptionPriority};
 
 use crate::consumers::{Consumer, ConsumerEvent, DeliveryStream, SubscribeRequest, release};
 use crate::session::Session;
@@ -48,8 +49,8 @@ pub(super) struct Outcome {
 
 /// What has happened to a subscription.
 pub(super) enum Event {
-    /// Its consumer is open, with leases of this duration.
-    Opened(DurationMs),
+    /// Its consumer is open, with leases of this duration, and perhaps with shared credit.
+    Opened(DurationMs, Option<CreditGroup>),
     Arrived(ConsumerEvent),
     /// Tasks have arrived, but there was no memory for any of them.
     Throttled,
@@ -81,6 +82,8 @@ struct Subscription {
     abort: AbortHandle,
     /// How much of its credit for bytes it has used.
     used_bytes: u64,
+    /// The priority of its credit group, if it has one.
+    shared_at: Option<SubscriptionPriority>,
 }
 
 /// Credit that was used by tasks which we gave back. The dispatcher still counts it as unused.
@@ -133,12 +136,17 @@ impl Subscriptions {
         key: SubscriptionKey,
         request: LeaderRequest<Outcome>,
         consuming: Option<&ConsumeOptions>,
+        shares_credit: bool,
     ) {
         let consumer = self.subscriptions.get(&key).and_then(|subscription| subscription.consumer.as_ref());
         match request {
-            LeaderRequest::Open { queue, held } => {
-                self.open(key, queue, held, consuming.cloned().unwrap_or_default())
-            }
+            LeaderRequest::Open { queue, held, priority } => self.open(
+                key,
+                queue,
+                held,
+                shares_credit.then_some(priority),
+                consuming.cloned().unwrap_or_default(),
+            ),
             LeaderRequest::Credit(tasks) => {
                 consumer.into_iter().for_each(|consumer| consumer.grant(tasks, 0))
             }
@@ -220,6 +228,7 @@ impl Subscriptions {
         key: SubscriptionKey,
         queue: QueueName,
         held: Option<Vec<LeaseToken>>,
+        shared_at: Option<SubscriptionPriority>,
         consuming: ConsumeOptions,
     ) {
         self.close(key, DisconnectReason::Displaced);
@@ -234,6 +243,7 @@ impl Subscriptions {
             held,
             is_managed: true,
             types: consuming.types,
+            credit_group: shared_at.map(|priority| self.credit_group(key.handler, priority)),
             origin: self.origin.clone(),
         };
 
@@ -241,7 +251,14 @@ impl Subscriptions {
         let call: Call<_> = Box::pin(async move { (key, session.call().tasks().consume(request).await) });
         let (call, abort) = abortable(call);
         self.opening.push(call);
-        self.subscriptions.insert(key, Subscription { consumer: None, abort, used_bytes: 0 });
+        self.subscriptions.insert(key, Subscription { consumer: None, abort, used_bytes: 0, shared_at });
+    }
+
+    /// Returns a number that no other stream, handler or priority has. Nobody can guess it without the worker's id.
+    fn credit_group(&self, handler: HandlerId, priority: SubscriptionPriority) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (self.session.claim().user, &self.id, self.epoch >> 32, handler.0, priority).hash(&mut hasher);
+        hasher.finish()
     }
 
     fn opened(&mut self, key: SubscriptionKey, consumer: Consumer, mut arrivals: DeliveryStream) -> Event {
@@ -251,8 +268,12 @@ impl Subscriptions {
 
         let (arrivals, abort) = stream::abortable(stream::poll_fn(move |cx| arrivals.poll_next(cx)));
         self.arrivals.push(arrivals.map(move |arrival| (key, arrival)).boxed());
-        self.subscriptions.insert(key, Subscription { consumer: Some(consumer), abort, used_bytes: 0 });
-        Event::Opened(lease)
+
+        let shared_at = self.subscriptions.get(&key).and_then(|opening| opening.shared_at);
+        let group = shared_at.map(|priority| CreditGroup { shard: consumer.shard, priority });
+        self.subscriptions
+            .insert(key, Subscription { consumer: Some(consumer), abort, used_bytes: 0, shared_at });
+        Event::Opened(lease, group)
     }
 
     fn arrived(&mut self, key: SubscriptionKey, arrival: ConsumerEvent, room: &mut usize) -> Event {

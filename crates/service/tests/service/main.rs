@@ -1,5 +1,6 @@
 //! The service on real hosts. The tests of the doors check its calls one by one; these check what no door can show.
 
+mod many_queues;
 mod partial_results;
 mod quarantines;
 mod worker_memory;
@@ -125,6 +126,32 @@ async fn the_survey_follows_a_moved_clock_and_writes_nothing() {
     assert!(known.len() >= 5 && known.is_sorted_by(|a, b| a.lateness < b.lateness), "{steps:?}");
     assert!(steps.len() < 20, "the half hour that was skipped is a gap: {steps:?}");
     assert_eq!(last().await, written);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_poll_without_a_wait_finds_nothing_while_tasks_are_due() {
+    on_a_host(async |session| {
+        let tasks = vec![NewTask::default(); 100];
+        session.call().tasks().push(queue("mail"), None, &tasks).await.expect("is pushed");
+        let poll = async |deadline| {
+            let leased = session.call_until(deadline).tasks().lease(LeaseRequest::new(queue("mail"))).await;
+            leased.map(|tasks| tasks.len())
+        };
+        let answers = futures_util::future::join_all((0..24).map(|_| poll(deadline()))).await;
+        assert_eq!(answers, vec![Ok(1); 24]);
+
+        // The driver stands still for longer than a poll's pause between two checks.
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let hang = session.service().handle().router().local.look(move |_| released.recv());
+        let answer = tokio::select! {
+            biased;
+            _ = hang => unreachable!("the driver has not been released"),
+            answer = poll(deadline().sooner(Duration::from_millis(400))) => answer,
+        };
+        assert!(answer.is_err(), "{answer:?}");
+        drop(release);
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

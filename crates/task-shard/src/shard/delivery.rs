@@ -15,8 +15,10 @@
 //! # Not here
 //! - Which task is next: the state machine decides, in the same way on every replica.
 //! - Task types, retries and failing consumers: `delivery/routing.rs`.
+//! - Credit that the consumers of one worker share: `delivery/credit_groups.rs`.
 //! - How much memory deliveries can use: `memory_budget.rs`.
 
+mod credit_groups;
 mod health;
 mod routing;
 #[cfg(test)]
@@ -35,6 +37,7 @@ use z4_types::{BucketId, BucketSet, DurationMs, Millis, QueueName};
 use super::agenda::{DeliveryAgenda, LineId};
 use super::memory_budget::{DeliveryBudget, TaskSizeEstimate, room};
 use super::requests::{ConsumerCounts, ConsumerInfo, ConsumerOptions, Delivery, LeaseRecall};
+use credit_groups::CreditGroups;
 use routing::Turn;
 use timers::{ROUND_TASKS, Timers};
 use waiting::WaitingConsumer;
@@ -51,6 +54,8 @@ const OUTBOX_RETRY: DurationMs = DurationMs(10);
 /// Up to this many consumers that have not read their tasks are checked again at every opportunity. For each
 /// further group of this size, the pause between two checks is one millisecond longer.
 const SATED_CHEAP: usize = 64;
+/// One log entry checks the queues of at most this many starved consumers. Others may have emptied them all.
+const WOKEN_PER_ENTRY_MAX: usize = 1_024;
 
 /// The id of a consumer. It is unique on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -77,6 +82,10 @@ struct Line {
     next_turn: u64,
     /// How many of the members are failing (`health.rs`).
     failing: usize,
+    /// How many of the members are in a credit group.
+    sharing: usize,
+    /// How many of the members are polls.
+    polls: usize,
     /// Until this elapsed time, leases name the types of their consumers.
     filters_until: Millis,
     asked: u64,
@@ -147,6 +156,7 @@ pub(crate) struct Consumers {
     lines: BTreeMap<LineId, Line>,
     names: BTreeMap<QueueName, LineId>,
     agenda: DeliveryAgenda,
+    credit_groups: CreditGroups,
     next_line: u64,
     /// Consumers that have credit but have not read their tasks.
     sated: BTreeSet<ConsumerId>,
@@ -154,6 +164,8 @@ pub(crate) struct Consumers {
     sated_until: Millis,
     /// If deliveries used too much memory: when that is checked again.
     full_until: Option<Millis>,
+    /// Whether the first line of the agenda has found no memory, and must go before the starved consumers.
+    awaits_memory: bool,
     /// Limits the memory of all deliveries of the host.
     outbox: Arc<MemoryBudget>,
 }
@@ -172,10 +184,12 @@ impl Consumers {
             lines: BTreeMap::new(),
             names: BTreeMap::new(),
             agenda: DeliveryAgenda::default(),
+            credit_groups: CreditGroups::default(),
             next_line: 0,
             sated: BTreeSet::new(),
             sated_until: Millis(0),
             full_until: None,
+            awaits_memory: false,
             outbox,
         }
     }
@@ -201,6 +215,9 @@ impl Consumers {
         let outbox = self.outbox.part_for(&terms.origin.user);
         let mut consumer = WaitingConsumer::new(line, name, lease, terms, outbox, sink);
         consumer.earned_turn = joined.last_turn();
+        consumer.membership = consumer.terms.credit_group.map(|group| self.credit_groups.join(id, group));
+        joined.sharing += usize::from(consumer.membership.is_some());
+        joined.polls += usize::from(consumer.terms.once);
         self.by_id.insert(id, consumer);
     }
 
@@ -223,13 +240,15 @@ impl Consumers {
     }
 
     pub(crate) fn close(&mut self, id: ConsumerId) -> Option<WaitingConsumer> {
-        let Some(consumer) = self.by_id.remove(&id) else {
+        let Some(mut consumer) = self.by_id.remove(&id) else {
             return self.draining.remove(&id).map(|(_, consumer)| consumer);
         };
         self.sated.remove(&id);
         let line = self.lines.get_mut(&consumer.line).expect("every consumer is in a line");
         line.members.remove(&id);
         line.failing -= usize::from(consumer.health.is_failing());
+        line.sharing -= usize::from(consumer.membership.is_some());
+        line.polls -= usize::from(consumer.terms.once);
         if let Some(turn) = consumer.turn {
             line.turns.remove(&turn);
         }
@@ -237,6 +256,9 @@ impl Consumers {
             self.names.remove(&line.queue);
             self.lines.remove(&consumer.line);
             self.agenda.forget(consumer.line);
+        }
+        if let Some(membership) = consumer.membership.take() {
+            self.leave_credit_group(id, membership);
         }
         Some(consumer)
     }
@@ -276,6 +298,11 @@ impl Consumers {
         self.names.get(queue).map(|line| &self.lines[line])
     }
 
+    /// Returns whether a poll is waiting at a queue.
+    pub(crate) fn has_polls(&self, queue: &QueueName) -> bool {
+        self.line_of(queue).is_some_and(|line| line.polls > 0)
+    }
+
     /// Returns the name of each consumer that takes tasks of a queue, and whether it is only a poll.
     pub(crate) fn names(&self, queue: &QueueName) -> impl Iterator<Item = (&str, bool)> {
         let members = self.names.get(queue).into_iter().flat_map(|line| &self.lines[line].members);
@@ -289,6 +316,11 @@ impl Consumers {
         let all = taking.chain(draining).filter(|(queue, ..)| of.is_none_or(|of| of == *queue));
         let describe = |(queue, consumer, is_draining): (_, &WaitingConsumer, bool)| ConsumerInfo {
             is_failing: !is_draining && self.is_outlier(consumer, now),
+            credit: if is_draining {
+                0
+            } else {
+                self.credit_groups.credit_of(consumer).unwrap_or(consumer.tasks)
+            },
             ..consumer.info(queue, is_draining)
         };
         all.map(describe).collect()
@@ -345,13 +377,14 @@ impl Consumers {
 
     /// Returns the elapsed time at which [`Consumers::ask_all`] should be called next.
     pub(crate) fn next_look(&self) -> Option<Millis> {
-        let next = self.full_until.or_else(|| self.agenda.first());
+        let starved = self.credit_groups.has_ready().then_some(Millis(0));
+        let next = self.full_until.or(starved).or_else(|| self.agenda.first());
         let sated = (!self.sated.is_empty()).then_some(self.sated_until);
         next.into_iter().chain(sated).min()
     }
 
     /// Returns the leases that a log entry at the elapsed time `now` should contain. `backlog` returns the tasks
-    /// of a queue, and is told whether several consumers will share them.
+    /// of a queue, and is told whether it matters how many of them are due.
     ///
     /// # Errors
     /// Those of `backlog`.
@@ -366,13 +399,28 @@ impl Consumers {
         self.full_until = None;
         self.agenda.advance(now);
         let mut entry = EntryRoom { tasks: LEASED_PER_ENTRY_MAX, filter_bytes: ENTRY_BYTES_TARGET };
-        for _ in 0..self.agenda.marks() {
-            let Some(id) = self.agenda.next() else { break };
+        let (mut marks_left, mut wakes_left) = (self.agenda.marks(), WOKEN_PER_ENTRY_MAX);
+        loop {
+            // Starved consumers go first, or a busy queue would take all new credit of their group.
+            let may_wake = !std::mem::take(&mut self.awaits_memory) && wakes_left > 0;
+            let id = if may_wake && let Some(id) = self.wake_starved() {
+                wakes_left -= 1;
+                id
+            } else if marks_left > 0
+                && let Some(id) = self.agenda.next()
+            {
+                marks_left -= 1;
+                id
+            } else {
+                break;
+            };
             let Some(line) = self.lines.get(&id) else { continue };
             if line.hungry() == 0 || self.paused.contains(line.bucket) {
                 continue;
             }
-            let found = backlog(&line.queue, line.hungry() > 1)?;
+
+            // A lease that asks for too many tasks holds up the other consumers, or the other queues of a group.
+            let found = backlog(&line.queue, line.hungry() > 1 || line.sharing > 0)?;
             self.ask(id, &found, now, &mut entry, &mut out);
             if entry.is_full() || self.full_until.is_some() {
                 break;
@@ -417,6 +465,11 @@ impl Consumers {
             && let Some((&turn, &name)) = line.turns.range(turns.clone()).next()
         {
             turns.start = turn + 1;
+            if line.sharing > 0 && self.starve_without_credit(name) {
+                continue;
+            }
+
+            let line = &self.lines[&id];
             let (filter, is_probe) = match self.turn_of(name, line, found, now) {
                 Turn::Lease { filter, is_probe } => (filter, is_probe),
                 Turn::Wait(until) => {
@@ -447,13 +500,16 @@ impl Consumers {
                     // could keep a large one waiting for ever.
                     self.full_until = Some(now + OUTBOX_RETRY);
                     self.agenda.mark_first(id);
+                    self.awaits_memory = true;
                     return;
                 }
             };
 
             entry.filter_bytes = entry.filter_bytes.saturating_sub(size_of_val(filter.types.listed()));
+            self.credit_groups.lend(consumer);
             let (command, asked) =
                 consumer.lease(name, line, filter, if is_probe { 1 } else { share }, bytes);
+            self.credit_groups.collect(consumer);
             if is_probe {
                 consumer.start_probe(now);
             }
@@ -523,6 +579,7 @@ impl Consumers {
     fn change(&mut self, id: ConsumerId, change: impl FnOnce(&mut WaitingConsumer)) {
         let Some(consumer) = self.by_id.get_mut(&id) else { return };
         change(consumer);
+        self.credit_groups.collect(consumer);
         if consumer.can_take() == consumer.turn.is_some() {
             return;
         }
@@ -543,6 +600,8 @@ impl Line {
             turns: BTreeMap::new(),
             next_turn: 0,
             failing: 0,
+            sharing: 0,
+            polls: 0,
             filters_until: Millis(0),
             asked: 0,
             coming: 0,

@@ -128,12 +128,17 @@ impl TaskShard {
         let holders = self.machine.holders(rows, queue).unwrap_or_default();
         let mut others: BTreeSet<&str> = holders.iter().map(String::as_str).collect();
 
-        let mut streams = 0;
-        for (name, _) in self.consumers.names(queue).filter(|(_, is_poll)| !is_poll) {
-            others.remove(name);
-            streams += 1;
+        // The survey asks every few seconds, and an idle fleet must not cost it a visit to each worker.
+        let mut streams = self.consumers.waiting(queue).consumers;
+        if !others.is_empty() || self.consumers.has_polls(queue) {
+            for (name, _) in self.consumers.names(queue).filter(|(_, is_poll)| !is_poll) {
+                others.remove(name);
+            }
+            for (name, _) in self.consumers.names(queue).filter(|(_, is_poll)| *is_poll) {
+                others.insert(name);
+                streams -= 1;
+            }
         }
-        others.extend(self.consumers.names(queue).filter(|(_, is_poll)| *is_poll).map(|(name, _)| name));
         others.extend(self.pollers.of(queue, now).map(|(name, _)| name.as_str()));
 
         let consumers = streams + others.len() as u64;

@@ -170,6 +170,9 @@ pub struct ConsumerOptions {
     /// The task types that the consumer handles.
     #[serde(with = "z4_types::SinceVersion::<3>")]
     pub types: TaskTypes,
+    /// The managed consumers of a shard that have the same number here share their credit for tasks (ADR-0087).
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub credit_group: Option<u64>,
 }
 
 /// Who a consumer is, for people who look at the list of them. Texts are empty if they are not known.
@@ -258,6 +261,8 @@ pub enum LeaseRecall {
     Revoked(Vec<(LeaseToken, RevocationReason)>),
     /// The queue was paused, so tasks that have not begun should be given back.
     Paused,
+    /// The consumer's credit group has lost a member, and with it all unused credit.
+    CreditReset,
 }
 
 /// A request for events.

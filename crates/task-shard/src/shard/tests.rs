@@ -20,6 +20,7 @@ mod timers;
 use super::memory_budget::TaskSizeEstimate;
 use super::*;
 
+mod credit_groups;
 mod disk_full;
 
 const SHARD: ShardId = ShardId(1);

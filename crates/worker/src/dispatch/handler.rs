@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
 use super::subscription::{ActiveRun, PendingVerdict, Subscription};
+use super::table::SubscriptionTable;
 use super::types::{
     ArrivedTask, DispatchEffects, DispatchFootprint, FinishedRun, HandlerId, HandlerOptions, LeaderRequest,
     LeaseVerdict, RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse, SubscriptionKey,
@@ -13,7 +14,7 @@ use super::types::{
 };
 use crate::pool::estimate_after;
 use crate::{
-    BESIDE_WARNING, IsolationCoordinator, IsolationMode, LeaseKey, PoolAction, READY_WAIT_MAX,
+    BESIDE_WARNING, CreditGroup, IsolationCoordinator, IsolationMode, LeaseKey, PoolAction, READY_WAIT_MAX,
     SUSPECT_WARNING, SlotPool, StopReason, SubscriptionId, SubscriptionPriority,
 };
 
@@ -54,7 +55,9 @@ pub(super) struct Handler<T, O> {
     phase: Phase,
     pool: SlotPool<T, u64>,
     /// Invariant: a subscription stays while the pool has a task of it.
-    subscriptions: BTreeMap<SubscriptionId, Subscription<O>>,
+    pub(super) subscriptions: SubscriptionTable<O>,
+    /// Whether some subscription may be wanted.
+    wants_any: bool,
     /// Invariant: names exactly the `subscriptions`.
     by_queue: BTreeMap<QueueName, SubscriptionId>,
     /// Set while the queue search cannot reach some leader: a pattern to name in messages, and when the outage began.
@@ -65,9 +68,7 @@ pub(super) struct Handler<T, O> {
     careful_until: Millis,
     /// Each step leaves these behind, so that a thousand idle handlers cost next to nothing.
     due_at: Option<Millis>,
-    waiting_bytes: usize,
     held_tasks: usize,
-    outbox_capacity: usize,
 }
 
 impl Runs {
@@ -103,15 +104,14 @@ impl<T, O: Clone> Handler<T, O> {
             rules,
             phase: Phase::New,
             pool: SlotPool::new(rules.size, process),
-            subscriptions: BTreeMap::new(),
+            subscriptions: SubscriptionTable::new(),
+            wants_any: false,
             by_queue: BTreeMap::new(),
             search_outage: None,
             estimate_us: None,
             careful_until: Millis(0),
             due_at: None,
-            waiting_bytes: 0,
             held_tasks: 0,
-            outbox_capacity: 0,
         }
     }
 
@@ -128,9 +128,12 @@ impl<T, O: Clone> Handler<T, O> {
             self.phase = Phase::Opening;
         }
         for (queue, share) in queues {
-            let subscription = self.subscription_of(queue, now);
-            self.pool.set_share(subscription, *share);
+            let id = self.subscription_of(queue, now);
+            if self.subscriptions.get(id).is_some_and(|subscription| subscription.priority != *share) {
+                self.set_priority(id, *share, now);
+            }
         }
+        self.wants_any = true;
         self.want(|queue| queues.contains_key(queue));
     }
 
@@ -149,13 +152,13 @@ impl<T, O: Clone> Handler<T, O> {
 
     /// Returns a queue whose leader was lost, or a pattern for which queues may be missing.
     fn leaderless_source(&self) -> Option<&QueueName> {
-        let lost = self.subscriptions().find(|subscription| subscription.has_lost_its_leader());
+        let lost = self.subscriptions.first_leaderless();
         lost.map(|subscription| &subscription.queue).or(self.search_outage().map(|(pattern, _)| pattern))
     }
 
     pub(super) fn reopen(&mut self, now: Millis) {
-        for (id, subscription) in &mut self.subscriptions {
-            subscription.reopen(now);
+        for id in self.by_queue.values() {
+            self.subscriptions.get_mut(*id).expect("each name has a subscription").reopen(now);
             self.pool.disconnected(*id);
         }
     }
@@ -228,6 +231,16 @@ impl<T, O: Clone> Handler<T, O> {
         self.set_rules(HandlerOptions::DRAINING);
     }
 
+    fn set_priority(&mut self, id: SubscriptionId, priority: SubscriptionPriority, now: Millis) {
+        let Some(subscription) = self.subscriptions.get_mut(id) else { return };
+        subscription.priority = priority;
+        self.pool.set_share(id, priority);
+        if subscription.is_in_wrong_group() {
+            subscription.reopen(now);
+            self.pool.disconnected(id);
+        }
+    }
+
     /// Returns the subscription of a queue, which is added if there is none.
     fn subscription_of(&mut self, queue: &QueueName, now: Millis) -> SubscriptionId {
         *self.by_queue.entry(queue.clone()).or_insert_with(|| {
@@ -242,17 +255,15 @@ impl<T, O: Clone> Handler<T, O> {
 
     /// Takes tasks only from the queues that are wanted, and gives back those of the others.
     fn want(&mut self, is_wanted: impl Fn(&QueueName) -> bool) {
-        for (id, subscription) in self
-            .subscriptions
-            .iter_mut()
-            .filter(|(_, subscription)| subscription.is_wanted != is_wanted(&subscription.queue))
-        {
+        let changed = self.subscriptions.iter().filter(|(_, each)| each.is_wanted != is_wanted(&each.queue));
+        for id in Vec::from_iter(changed.map(|(id, _)| id)) {
+            let subscription = self.subscriptions.get_mut(id).expect("it was just seen");
             subscription.is_wanted = !subscription.is_wanted;
             if subscription.takes_credit() {
-                self.pool.connected(*id);
+                self.pool.connected_in(id, subscription.group);
             } else if !subscription.is_wanted {
-                self.pool.disconnected(*id);
-                self.pool.paused(*id);
+                self.pool.disconnected(id);
+                self.pool.paused(id);
             }
         }
     }
@@ -260,21 +271,35 @@ impl<T, O: Clone> Handler<T, O> {
 
 /// What the leaders say.
 impl<T, O: Clone> Handler<T, O> {
-    pub(super) fn opened(&mut self, id: SubscriptionId, lease_duration: DurationMs) {
-        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
-        subscription.opened(lease_duration);
-        if subscription.takes_credit() {
-            self.pool.connected(id);
+    pub(super) fn opened(
+        &mut self,
+        id: SubscriptionId,
+        lease_duration: DurationMs,
+        group: Option<CreditGroup>,
+        now: Millis,
+    ) {
+        let Some(subscription) = self.subscriptions.get_mut(id) else { return };
+        subscription.opened(lease_duration, group);
+        if subscription.is_in_wrong_group() {
+            subscription.reopen(now);
+        } else if subscription.takes_credit() {
+            self.pool.connected_in(id, group);
         }
     }
 
+    pub(super) fn credit_reset(&mut self, id: SubscriptionId) {
+        self.pool.credit_reset(id);
+    }
+
     pub(super) fn disconnected(&mut self, id: SubscriptionId, setback: RetryCause, now: Millis) {
-        self.subscriptions.entry(id).and_modify(|subscription| subscription.disconnected(setback, now));
+        if let Some(subscription) = self.subscriptions.get_mut(id) {
+            subscription.disconnected(setback, now);
+        }
         self.pool.disconnected(id);
     }
 
     pub(super) fn delivered(&mut self, id: SubscriptionId, mut tasks: Vec<ArrivedTask<T>>, now: Millis) {
-        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+        let Some(subscription) = self.subscriptions.get_mut(id) else { return };
         // Only a forged ticket can have named a lease before it was given.
         tasks.retain(|ArrivedTask { delivery, .. }| {
             !subscription.running.contains_key(&LeaseKey {
@@ -301,14 +326,14 @@ impl<T, O: Clone> Handler<T, O> {
     pub(super) fn revoked(&mut self, id: SubscriptionId, token: LeaseToken, stop: StopReason, now: Millis) {
         // If we no longer hold it, its last verdict gets an answer of its own.
         if let Some(lease) =
-            self.subscriptions.get_mut(&id).and_then(|subscription| subscription.forget(token))
+            self.subscriptions.get_mut(id).and_then(|subscription| subscription.forget(token))
         {
             self.pool.revoked(lease, stop, now);
         }
     }
 
     pub(super) fn paused(&mut self, id: SubscriptionId, effects: &mut DispatchEffects<T, O>) {
-        let Some(subscription) = self.subscriptions.get(&id) else { return };
+        let Some(subscription) = self.subscriptions.get(id) else { return };
         self.pool.paused(id);
         effects
             .instructions
@@ -322,7 +347,7 @@ impl<T, O: Clone> Handler<T, O> {
         now: Millis,
         effects: &mut DispatchEffects<T, O>,
     ) {
-        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+        let Some(subscription) = self.subscriptions.get_mut(id) else { return };
         let answers = match answers {
             Ok(answers) => answers,
             Err(setback) => return subscription.not_answered(setback, now),
@@ -357,7 +382,7 @@ impl<T, O: Clone> Handler<T, O> {
     ) {
         // A run can come back unstarted, so the total is reached only when all have finished.
         self.rules.is_draining |= self.pool.is_closing() && self.pool.held() == 0;
-        if self.rules.is_draining {
+        if self.rules.is_draining && std::mem::take(&mut self.wants_any) {
             self.want(|_| false);
         }
 
@@ -367,7 +392,7 @@ impl<T, O: Clone> Handler<T, O> {
         }
         self.step_subscriptions(runs.is_back, now, &mut effects.requests);
 
-        if self.rules.is_draining && self.subscriptions.is_empty() {
+        if self.rules.is_draining && self.by_queue.is_empty() {
             self.phase = Phase::Ended;
             self.pool.leave(process);
             effects.instructions.push(WorkerInstruction::Ended(self.id));
@@ -375,20 +400,14 @@ impl<T, O: Clone> Handler<T, O> {
             effects.instructions.extend(std::iter::from_fn(|| self.update_readiness()));
         }
 
-        self.due_at = self
-            .subscriptions()
-            .filter_map(|subscription| subscription.timer(now))
-            .chain(self.pool.timer())
-            .min();
-        self.waiting_bytes = self.subscriptions().map(|subscription| subscription.waiting_bytes).sum();
+        self.due_at = self.subscriptions.timer().into_iter().chain(self.pool.timer()).min();
         self.held_tasks = self.pool.held();
-        self.outbox_capacity = self.subscriptions().map(Subscription::outbox_capacity).sum();
     }
 
     /// Returns what to tell the worker if the handler has become ready, or has lost or found a leader.
     fn update_readiness(&mut self) -> Option<WorkerInstruction<T>> {
         let (phase, instruction) = match (self.phase, self.leaderless_source()) {
-            (Phase::Opening, _) if self.subscriptions().all(Subscription::is_open) => {
+            (Phase::Opening, _) if self.subscriptions.are_all_open() => {
                 (Phase::Ready, WorkerInstruction::Ready(self.id))
             }
             (Phase::Ready, Some(queue)) => {
@@ -442,9 +461,9 @@ impl<T, O: Clone> Handler<T, O> {
                 self.subscription(lease).say_alone(lease, false);
             }
             PoolAction::Credit { subscription, tasks } => {
-                self.subscriptions
-                    .entry(subscription)
-                    .and_modify(|subscription| subscription.credit += tasks);
+                if let Some(subscription) = self.subscriptions.get_mut(subscription) {
+                    subscription.credit += tasks;
+                }
             }
             // The worker knows best that it is stopping.
             PoolAction::Tell { stop: StopReason::Stopping, .. } => {}
@@ -468,7 +487,7 @@ impl<T, O: Clone> Handler<T, O> {
         }
     }
 
-    /// Lets each subscription make its requests, and removes those that are not needed any more.
+    /// Lets the subscriptions make their requests, and removes those that are not needed any more.
     fn step_subscriptions(
         &mut self,
         is_back: bool,
@@ -476,10 +495,10 @@ impl<T, O: Clone> Handler<T, O> {
         requests: &mut Vec<(SubscriptionKey, LeaderRequest<O>)>,
     ) {
         let is_closed = self.phase == Phase::Closed;
-        self.subscriptions.retain(|id, subscription| {
-            let key = SubscriptionKey { handler: self.id, subscription: *id };
+        self.subscriptions.step(now, |subscription| {
+            let key = subscription.key;
             if !subscription.is_wanted && subscription.is_idle() {
-                self.pool.remove_subscription(*id);
+                self.pool.remove_subscription(key.subscription);
                 self.by_queue.remove(&subscription.queue);
                 requests.push((key, LeaderRequest::Leave));
                 return false;
@@ -492,16 +511,19 @@ impl<T, O: Clone> Handler<T, O> {
             }
             true
         });
+        if !is_closed {
+            self.subscriptions.send_credit(requests);
+        }
     }
 
     pub(super) fn subscription(&mut self, lease: LeaseKey) -> &mut Subscription<O> {
         self.subscriptions
-            .get_mut(&lease.subscription)
+            .get_mut(lease.subscription)
             .expect("a subscription stays until its tasks have ended")
     }
 
     pub(super) fn subscriptions(&self) -> impl Iterator<Item = &Subscription<O>> {
-        self.subscriptions.values()
+        self.subscriptions.iter().map(|(_, subscription)| subscription)
     }
 
     pub(super) fn wake(&mut self) {
@@ -517,14 +539,18 @@ impl<T, O: Clone> Handler<T, O> {
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.waiting_bytes
+        self.subscriptions.waiting_bytes
     }
 
     pub(super) fn add_footprint(&self, total: &mut DispatchFootprint) {
         total.handlers += 1;
         total.subscriptions += self.subscriptions.len();
         total.tasks += self.held_tasks;
-        total.verdicts += self.outbox_capacity;
+        total.verdicts += self.subscriptions.outbox_capacity;
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.phase == Phase::Ready && self.held_tasks == 0 && self.subscriptions.are_all_settled()
     }
 
     pub(super) fn has_ended(&self) -> bool {

@@ -15,7 +15,7 @@ use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 use super::types::{
     ArrivedTask, LeaderRequest, LeaseVerdict, RetryCause, RunId, RunOutcome, RunResumeInfo, SubscriptionKey,
 };
-use crate::{BEGUN_AFTER, IsolationMode, LeaseKey};
+use crate::{BEGUN_AFTER, CreditGroup, IsolationMode, LeaseKey, SubscriptionPriority};
 
 /// The largest batch. It is a tenth of what a leader takes, so that it is answered soon.
 const BATCH_MAX: usize = SETTLE_BATCH_MAX / 10;
@@ -84,10 +84,13 @@ pub(super) struct ActiveRun {
 
 #[derive(Debug)]
 pub(super) struct Subscription<O> {
-    key: SubscriptionKey,
+    pub(super) key: SubscriptionKey,
     pub(super) queue: QueueName,
     /// Whether the handler wants tasks from this queue. If not, the subscription leaves when it is idle.
     pub(super) is_wanted: bool,
+    pub(super) priority: SubscriptionPriority,
+    /// The group with which its consumer shares credit.
+    pub(super) group: Option<CreditGroup>,
     /// Credit that the pool has given, and the leader has not got yet.
     pub(super) credit: u32,
     /// These may have lost their leases.
@@ -133,6 +136,8 @@ impl<O: Clone> Subscription<O> {
             key,
             queue,
             is_wanted: false,
+            priority: SubscriptionPriority::default(),
+            group: None,
             credit: 0,
             running: BTreeMap::new(),
             waiting_bytes: 0,
@@ -151,8 +156,9 @@ impl<O: Clone> Subscription<O> {
         }
     }
 
-    pub(super) fn opened(&mut self, lease_duration: DurationMs) {
+    pub(super) fn opened(&mut self, lease_duration: DurationMs, group: Option<CreditGroup>) {
         self.link = Link::Open;
+        self.group = group;
         self.was_open = true;
         self.down_since = None;
         self.lease_duration = lease_duration;
@@ -175,7 +181,7 @@ impl<O: Clone> Subscription<O> {
         self.credit = 0;
     }
 
-    /// Opens or drains the consumer, and passes on credit. `is_back` says whether the worker had a stream before.
+    /// Opens or drains the consumer. `is_back` says whether the worker had a stream before.
     pub(super) fn connect(&mut self, is_back: bool, now: Millis) -> Option<LeaderRequest<O>> {
         let must_open = match self.link {
             Link::ClosedUntil(at) => at <= now,
@@ -187,7 +193,7 @@ impl<O: Clone> Subscription<O> {
             let unanswered = self.outbox.iter().map(|pending| pending.lease.token);
             let held =
                 (is_back || self.was_open).then(|| self.held.keys().copied().chain(unanswered).collect());
-            return Some(LeaderRequest::Open { queue: self.queue.clone(), held });
+            return Some(LeaderRequest::Open { queue: self.queue.clone(), held, priority: self.priority });
         }
 
         if self.link == Link::Open && !self.is_wanted {
@@ -195,12 +201,27 @@ impl<O: Clone> Subscription<O> {
             self.credit = 0;
             return Some(LeaderRequest::Drain);
         }
+        None
+    }
 
+    /// Returns whether more credit would do harm now.
+    pub(super) fn refuses_credit(&self, now: Millis) -> bool {
         // A leader that does not take our verdicts gets no more credit. That bounds the outbox.
-        let keeps_up = self.outbox.len() < 2 * BATCH_MAX && self.send_at <= now;
+        let is_congested = self.outbox.len() >= 2 * BATCH_MAX;
+        let is_backing_off = now < self.send_at;
         // Credit could overtake a late ack, and fetch its task again.
-        (self.credit > 0 && keeps_up && self.late_acks == 0)
-            .then(|| LeaderRequest::Credit(std::mem::take(&mut self.credit)))
+        let has_late_acks = self.late_acks > 0;
+
+        // One queue whose verdicts are refused must not stop its whole group.
+        match self.group {
+            Some(_) => is_congested || (has_late_acks && !is_backing_off),
+            None => is_congested || has_late_acks || is_backing_off,
+        }
+    }
+
+    /// Returns whether the consumer is in the credit group of another priority than its own.
+    pub(super) fn is_in_wrong_group(&self) -> bool {
+        self.is_open() && self.group.is_some_and(|group| group.priority != self.priority)
     }
 
     pub(super) fn is_open(&self) -> bool {

@@ -1,5 +1,7 @@
 //! Tests of what a dispatcher adds to its pools. `z4-sim workers` runs it against a failing cluster.
 
+mod many_queues;
+
 use proptest::prelude::*;
 use z4_types::TaskId;
 
@@ -94,7 +96,7 @@ impl Host {
     }
 
     fn opened(&mut self) -> &mut Self {
-        self.dispatcher.opened(KEY, DurationMs(1_000));
+        self.dispatcher.opened(KEY, DurationMs(1_000), None, self.now);
         self.step()
     }
 

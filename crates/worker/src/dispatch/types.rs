@@ -2,7 +2,7 @@
 
 use z4_types::{DurationMs, LeaseToken, QueueName, TaskId};
 
-use crate::{Delivery, LeaseKey, PoolLimits, StopReason, SubscriptionId};
+use crate::{Delivery, LeaseKey, PoolLimits, StopReason, SubscriptionId, SubscriptionPriority};
 
 /// How many handlers a worker can have, and how many queues in all of them.
 pub const WORKER_QUEUES_MAX: usize = 2_000;
@@ -146,8 +146,10 @@ pub enum LeaderRequest<O> {
         queue: QueueName,
         /// The leases that we know, if the leader may have others for this consumer.
         held: Option<Vec<LeaseToken>>,
+        /// Only consumers of the same handler and priority may share their credit.
+        priority: SubscriptionPriority,
     },
-    /// Ask for so many more tasks.
+    /// Ask for so many more tasks, for the subscription or its credit group.
     Credit(u32),
     /// Ask for no more tasks.
     Drain,

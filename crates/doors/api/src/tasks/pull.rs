@@ -313,6 +313,7 @@ impl Reader {
         let address = self.link.as_ref().map(ClientConnection::address).unwrap_or_default();
         let held = open.held.map(|held| held.tokens.into_iter().map(LeaseToken).collect());
         let subscription = SubscribeRequest {
+            credit_group: None,
             queue,
             name: open.consumer,
             id: open.id,

@@ -7,6 +7,7 @@ use z4_tasks::{LeaseFilter, TaskTypes};
 use z4_types::limits::LEASE_TASKS_MAX;
 use z4_types::{DurationMs, Millis, QueueName};
 
+use super::credit_groups::GroupMembership;
 use super::health::ConsumerHealth;
 use super::{ConsumerId, ConsumerInfo, ConsumerOptions, DeliverySink, Line, LineId, ProposedLease};
 use z4_host::MemoryBudget;
@@ -18,7 +19,9 @@ pub(crate) struct WaitingConsumer {
     pub(super) terms: ConsumerOptions,
     /// For a consumer that wants a single delivery: whether its lease is proposed, or has found tasks.
     asked: bool,
-    tasks: u32,
+    pub(super) tasks: u32,
+    /// Set if the consumer uses the credit of a group instead of `tasks`.
+    pub(super) membership: Option<GroupMembership>,
     /// How many more payload bytes the consumer can take. This is negative if the last lease found a task that was
     /// larger than the credit. The difference counts against later credit.
     bytes: i64,
@@ -55,6 +58,7 @@ impl WaitingConsumer {
             terms,
             asked: false,
             tasks: 0,
+            membership: None,
             bytes: 0,
             sated: false,
             turn: None,
@@ -90,7 +94,7 @@ impl WaitingConsumer {
             name: self.name.clone(),
             owner: self.terms.owner,
             origin: self.terms.origin.clone(),
-            credit: if is_draining { 0 } else { self.tasks },
+            credit: 0,
             is_draining,
             held: 0,
             tasks: Vec::new(),
@@ -101,7 +105,8 @@ impl WaitingConsumer {
     }
 
     pub(super) fn can_take(&self) -> bool {
-        self.tasks > 0 && self.bytes > 0 && !self.sated && !self.asked
+        let may_have_credit = self.membership.map_or(self.tasks > 0, |membership| !membership.is_starved());
+        may_have_credit && self.bytes > 0 && !self.sated && !self.asked
     }
 
     /// Creates the command that leases at most `share` tasks to a consumer. They can use `room` bytes of memory.

@@ -248,6 +248,7 @@ impl Worker {
                     self.delivered(subscription, &tasks, world, truth)?
                 }
                 HostMessage::Recall(subscription, LeaseRecall::Paused) => self.life.pool.paused(subscription),
+                HostMessage::Recall(_, LeaseRecall::CreditReset) => unreachable!("it shares no credit"),
                 HostMessage::Recall(subscription, LeaseRecall::Revoked(leases)) => {
                     for (token, why) in leases {
                         let stop = if why == RevocationReason::TimeLimit {

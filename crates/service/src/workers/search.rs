@@ -1,0 +1,248 @@
+//! The search for the queues that match a worker's patterns.
+//!
+//! The workers of a fleet have the same patterns and the same rights, so they share one search on each host. It runs in
+//! a task of its own, and wakes them only when its result changes.
+//!
+//! # Invariants
+//! - A worker's first result comes from a round that began after it joined, so it has every queue that existed then.
+//! - A search ends with its last worker.
+//!
+//! Sources: ADR-0087.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::sleep;
+use z4_access::{NameSet, TargetKind, Verb};
+use z4_types::{Failure, QueueName, ShardId};
+use z4_worker::dispatch::WORKER_QUEUES_MAX;
+
+use crate::rpc::NameRanges;
+use crate::session::Session;
+
+/// The pause between two rounds.
+const SEARCH_EVERY: Duration = Duration::from_secs(2);
+
+/// What one round has found.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct MatchedQueues {
+    pub(super) queues: BTreeSet<QueueName>,
+    /// The shards that have not answered.
+    pub(super) without_leader: Vec<ShardId>,
+}
+
+pub(super) type SearchResult = Arc<Result<MatchedQueues, Failure>>;
+pub(super) type SearchResults = BoxStream<'static, SearchResult>;
+
+/// The searches that run on a host.
+#[derive(Default)]
+pub(crate) struct QueueSearches(Mutex<BTreeMap<SearchKey, Arc<SharedSearch>>>);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct SearchKey {
+    /// The user whose shares pay for the search.
+    user: u64,
+    allowed: NameRanges,
+    prefixes: BTreeSet<String>,
+}
+
+struct SharedSearch {
+    /// Each worker has a receiver.
+    latest: watch::Sender<SearchResult>,
+    /// The workers that wait for their first result.
+    newcomers: Mutex<Vec<oneshot::Sender<()>>>,
+    has_newcomers: Notify,
+}
+
+/// Returns the queues with these prefixes that the caller may consume: once at first, whenever they change, and after
+/// each round that was incomplete.
+pub(super) fn follow(session: Session, prefixes: BTreeSet<String>) -> SearchResults {
+    let follower = SearchFollower { session, prefixes, joined: None };
+    stream::unfold(follower, async |mut follower| Some((follower.next().await, follower))).boxed()
+}
+
+/// One worker's view of a search.
+struct SearchFollower {
+    session: Session,
+    prefixes: BTreeSet<String>,
+    /// The rights with which it has joined, and the results of that search.
+    joined: Option<(NameSet, watch::Receiver<SearchResult>)>,
+}
+
+impl SearchFollower {
+    async fn next(&mut self) -> SearchResult {
+        if let Some((_, results)) = &mut self.joined
+            && results.changed().await.is_err()
+        {
+            self.joined = None;
+        }
+
+        let allowed = match self.session.allowed_names(Verb::Consume, TargetKind::Queues) {
+            Ok(allowed) => allowed,
+            Err(failure) => {
+                self.joined = None;
+                sleep(SEARCH_EVERY).await;
+                return Arc::new(Err(failure));
+            }
+        };
+        let (_, results) = match self.joined.take().filter(|(before, _)| *before == allowed) {
+            Some(joined) => self.joined.insert(joined),
+            None => {
+                let results = join(&self.session, &allowed, &self.prefixes).await;
+                self.joined.insert((allowed, results))
+            }
+        };
+        Arc::clone(&results.borrow_and_update())
+    }
+}
+
+/// Joins or starts a search, and waits for a new round.
+async fn join(
+    session: &Session,
+    allowed: &NameSet,
+    prefixes: &BTreeSet<String>,
+) -> watch::Receiver<SearchResult> {
+    let key = SearchKey {
+        user: session.claim().user,
+        allowed: allowed.ranges().to_vec(),
+        prefixes: prefixes.clone(),
+    };
+    let (newcomer, first_round) = oneshot::channel();
+    let results = {
+        let mut searches = session.service().0.searches.0.lock();
+        let search = searches.entry(key).or_insert_with_key(|key| {
+            let latest = watch::Sender::new(Arc::new(Ok(MatchedQueues::default())));
+            let search =
+                Arc::new(SharedSearch { latest, newcomers: Mutex::default(), has_newcomers: Notify::new() });
+            tokio::spawn(Arc::clone(&search).run(session.clone(), key.clone()));
+            search
+        });
+        search.newcomers.lock().push(newcomer);
+        search.has_newcomers.notify_one();
+        search.latest.subscribe()
+    };
+    drop(first_round.await);
+    results
+}
+
+impl SharedSearch {
+    async fn run(self: Arc<Self>, session: Session, key: SearchKey) {
+        let service = session.service();
+        let mut access_version = service.handle().registry().access.version;
+        loop {
+            tokio::select! {
+                biased;
+                () = self.has_newcomers.notified() => {}
+                () = self.latest.closed() => {}
+                () = sleep(SEARCH_EVERY) => {}
+            }
+            {
+                // Workers join under this lock, so none can join a search that has ended.
+                let mut searches = service.0.searches.0.lock();
+                if self.latest.is_closed() {
+                    searches.remove(&key);
+                    return;
+                }
+            }
+
+            let newcomers = std::mem::take(&mut *self.newcomers.lock());
+            let found = tokio::select! {
+                biased;
+                found = search(&session, &key) => found,
+                () = self.latest.closed() => continue,
+            };
+
+            // A worker whose rights have changed must move to another search.
+            let version = service.handle().registry().access.version;
+            let has_new_rights = std::mem::replace(&mut access_version, version) != version;
+            let is_complete = found.as_ref().is_ok_and(|found| found.without_leader.is_empty());
+            let is_same = (**self.latest.borrow()).as_ref().ok() == found.as_ref().ok();
+            if has_new_rights || !is_complete || !is_same {
+                self.latest.send_replace(Arc::new(found));
+            }
+            for newcomer in newcomers {
+                _ = newcomer.send(());
+            }
+        }
+    }
+}
+
+/// Returns the allowed queues with these prefixes. Once there are more than a worker can have, each prefix adds only
+/// its equal share of that number.
+async fn search(session: &Session, key: &SearchKey) -> Result<MatchedQueues, Failure> {
+    let share = WORKER_QUEUES_MAX.div_ceil(key.prefixes.len());
+    let mut found = MatchedQueues::default();
+    for prefix in &key.prefixes {
+        let mut room = share.max((WORKER_QUEUES_MAX + 1).saturating_sub(found.queues.len()));
+        let mut page_token = String::new();
+        while room > 0 {
+            // A shard without a leader would otherwise hold up each page for the length of an election.
+            let allowed = NameSet::from_iter(key.allowed.clone());
+            let page =
+                session.call().queues().matching(allowed, prefix, &page_token, &found.without_leader).await?;
+            found.without_leader.extend(page.without_leader);
+            for (queue, ..) in page.queues {
+                room -= usize::from(room > 0 && found.queues.insert(queue));
+            }
+
+            page_token = page.next_page_token;
+            if page_token.is_empty() {
+                break;
+            }
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use z4_host::{Config, Host};
+    use z4_tasks::command::NewTask;
+
+    use super::*;
+    use crate::{BuiltinCaller, Service};
+
+    async fn count(results: &mut SearchResults) -> usize {
+        let found = results.next().await.expect("a search does not end");
+        (*found).as_ref().expect("it succeeds").queues.len()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_fleet_shares_one_search_which_wakes_it_only_for_new_queues() {
+        let mut config = crate::with_tasks(Config::new("a", "/nowhere/z4", "127.0.0.1:0"), 1);
+        config.disk = Arc::new(z4_env::MemoryDisk::default());
+        config.sizes.segment_bytes = 1 << 20;
+        let host = Host::start(config).await.expect("starts");
+        let (_stop, stopping) = watch::channel(false);
+        let session = Service::start(host.handle().clone(), stopping).session(BuiltinCaller::Anonymous);
+        let searches = || session.service().0.searches.0.lock().len();
+        let create = async |name| {
+            let queue = QueueName::new(name).expect("is valid");
+            session.call().tasks().push(queue, None, &[NewTask::default()]).await.expect("is pushed");
+        };
+        let join = || follow(session.clone(), ["t/".to_owned()].into());
+
+        create("t/1").await;
+        let mut fleet = Vec::from_iter((0..40).map(|_| join()));
+        for worker in &mut fleet {
+            assert_eq!(count(worker).await, 1);
+        }
+        assert_eq!(searches(), 1);
+        assert!(fleet.iter_mut().all(|worker| worker.next().now_or_never().is_none()), "nothing is new");
+
+        create("t/2").await;
+        assert_eq!(count(&mut join()).await, 2, "a newcomer does not get an old result");
+        for worker in &mut fleet {
+            assert_eq!(count(worker).await, 2);
+        }
+
+        drop(fleet);
+        z4_testkit::until("the search has ended", async || searches() == 0).await;
+    }
+}

@@ -1,0 +1,69 @@
+//! A worker with hundreds of queues.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use z4_service::{ConsumeOptions, HandlerSpec, QueueSources, WorkerSession};
+use z4_tasks::command::{LeaseVerdict, NewTask};
+use z4_testkit::TIMEOUT;
+use z4_worker::dispatch::{HandlerId, HandlerOptions, WorkerInstruction};
+use z4_worker::{PoolLimits, SubscriptionPriority};
+
+use crate::{on_a_host, push, queue};
+
+const QUEUES: usize = 200;
+const SLOTS: u32 = 16;
+
+/// Fills each queue with a task, and returns how many are leased when all slots of a worker are taken.
+async fn leases_for_busy_slots(sources: QueueSources) -> u64 {
+    let mut leases = 0;
+    on_a_host(async |session| {
+        let names = Vec::from_iter((0..QUEUES).map(|at| format!("t/{at}")));
+        join_all(names.iter().map(|name| push(session, name, NewTask::default()))).await;
+
+        let size = PoolLimits { concurrency: SLOTS, hold: 256, total: None };
+        let rules = HandlerOptions { size, is_buffered: false, is_forking: false, is_draining: false };
+        let handler = HandlerSpec { sources, rules, consuming: ConsumeOptions::default() };
+        let mut worker =
+            WorkerSession::open(session.clone(), "worker".into(), 1, Default::default()).expect("opens");
+        worker.set_handler(HandlerId(1), Ok(handler)).expect("is valid");
+
+        let (mut runs, mut confirmed) = (Vec::new(), 0);
+        while confirmed < QUEUES {
+            let told = tokio::time::timeout(TIMEOUT, worker.next(true)).await.expect("no queue is forgotten");
+            for instruction in told.expect("the stream stays open") {
+                match instruction {
+                    WorkerInstruction::Begin(run, ..) => runs.push(run),
+                    WorkerInstruction::Confirmed(_) => confirmed += 1,
+                    _ => {}
+                }
+            }
+
+            if leases == 0 && runs.len() == SLOTS as usize {
+                // This entry comes after all leases that the credit so far has caused.
+                push(session, "other", NewTask::default()).await;
+                let page = session.call().queues().list(&[], "t/", "", QUEUES).await.expect("lists");
+                leases = page.queues.iter().map(|(.., stats)| stats.leased).sum();
+            }
+            if leases > 0 {
+                for run in runs.drain(..) {
+                    worker
+                        .finished(run, LeaseVerdict::Ack, Default::default(), Arc::new(()))
+                        .expect("has room");
+                }
+            }
+        }
+    })
+    .await;
+    leases
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_leases_for_its_slots_and_not_for_each_of_its_queues() {
+    let priority = SubscriptionPriority::default();
+    let pattern = QueueSources { named: [].into(), patterns: [("t/".to_owned(), priority)].into() };
+    let named = (0..QUEUES).map(|at| (queue(&format!("t/{at}")), priority)).collect();
+    for sources in [pattern, QueueSources { named, patterns: [].into() }] {
+        assert_eq!(leases_for_busy_slots(sources).await, u64::from(SLOTS));
+    }
+}
