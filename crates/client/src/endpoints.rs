@@ -45,6 +45,8 @@ const PING_AFTER: Duration = Duration::from_millis(1_500);
 /// If a ping is not answered within this time, we close the connection. A new leader waits for us much longer
 /// (ADR-0032).
 const PING_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// A worker's stream has its own signs of life, and is quiet on purpose for up to a quarter of a minute.
+const WORKER_PING_AFTER: Duration = Duration::from_secs(60);
 /// How many bytes a server can send ahead on a stream. There is room for several full frames, so that it rarely
 /// has to wait.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
@@ -110,6 +112,15 @@ impl RouteKey<'_> {
     }
 }
 
+/// Which of its connections to a host a client uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ConnectionKind {
+    Calls,
+    /// For managed `Pull` streams, which need its pings.
+    Steady,
+    Worker,
+}
+
 #[derive(Debug)]
 struct State {
     list: Vec<Address>,
@@ -129,6 +140,8 @@ struct Address {
     channel: Option<Channel>,
     /// A second connection, for managed consumers; see [`Endpoints::steady_to`].
     steady: Option<Channel>,
+    /// The connection for `Work` streams.
+    worker: Option<Channel>,
     /// Whether the user of the library has given us this address. Such addresses are never removed.
     given: bool,
     /// If the address has failed, the time from which we use it again.
@@ -167,12 +180,11 @@ impl Address {
         let text = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
-            .http2_keep_alive_interval(PING_AFTER)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        Ok(Self { text, endpoint, channel: None, steady: None, given: true, alone_until: None })
+        Ok(Self { text, endpoint, channel: None, steady: None, worker: None, given: true, alone_until: None })
     }
 }
 
@@ -256,18 +268,24 @@ impl Endpoints {
 
     /// Returns the address of the host to which a call should go, and a gRPC channel to it.
     pub(crate) fn to(&self, route_key: RouteKey<'_>) -> (String, Channel) {
-        self.channel_to(route_key, false)
+        self.channel_to(route_key, ConnectionKind::Calls)
     }
 
     /// Does the same as [`Endpoints::to`], but the connection is served by a thread of its own. So it sends and answers
     /// pings even while the program blocks its runtime.
     pub(crate) fn steady_to(&self, route_key: RouteKey<'_>) -> (String, Channel) {
-        self.channel_to(route_key, true)
+        self.channel_to(route_key, ConnectionKind::Steady)
+    }
+
+    /// Does the same as [`Endpoints::steady_to`] for a worker, whose connection hardly ever pings.
+    pub(crate) fn worker_channel(&self) -> (String, Channel) {
+        self.channel_to(RouteKey::Nothing, ConnectionKind::Worker)
     }
 
     /// Returns the address at a position in the list, and a channel to it.
-    pub(crate) fn nth(&self, at: usize, steady: bool) -> Option<(String, Channel)> {
-        Some(self.channel_of(self.state.lock().list.get_mut(at)?, steady))
+    pub(crate) fn nth(&self, at: usize, is_worker: bool) -> Option<(String, Channel)> {
+        let kind = if is_worker { ConnectionKind::Worker } else { ConnectionKind::Calls };
+        Some(self.channel_of(self.state.lock().list.get_mut(at)?, kind))
     }
 
     /// Makes calls go to `address`, if there is one, and closes the connections that were tried beside it.
@@ -278,14 +296,15 @@ impl Endpoints {
         for (_, other) in state.list.iter_mut().enumerate().filter(|(at, _)| *at != current) {
             other.channel = None;
             other.steady = None;
+            other.worker = None;
         }
     }
 
-    /// Lets the consumers' connection to `address` close when its last stream ends.
-    pub(crate) fn release_steady(&self, address: &str) {
+    /// Lets the workers' connection to `address` close when its last stream ends.
+    pub(crate) fn release_worker_channel(&self, address: &str) {
         let mut state = self.state.lock();
         if let Some(at) = state.find(address) {
-            state.list[at].steady = None;
+            state.list[at].worker = None;
         }
     }
 
@@ -293,18 +312,25 @@ impl Endpoints {
         ClusterIncarnation::at_end_of(self.cluster.get()?.to_str().ok()?)
     }
 
-    fn channel_to(&self, route_key: RouteKey<'_>, steady: bool) -> (String, Channel) {
+    fn channel_to(&self, route_key: RouteKey<'_>, kind: ConnectionKind) -> (String, Channel) {
         let mut state = self.state.lock();
         let at = state.leader(route_key, Instant::now()).unwrap_or(state.current);
-        self.channel_of(&mut state.list[at], steady)
+        self.channel_of(&mut state.list[at], kind)
     }
 
-    fn channel_of(&self, address: &mut Address, steady: bool) -> (String, Channel) {
+    fn channel_of(&self, address: &mut Address, kind: ConnectionKind) -> (String, Channel) {
         // A channel and all its connections stay in the runtime in which it was created.
-        let runtime = steady.then(steady_runtime);
+        let runtime = (kind != ConnectionKind::Calls).then(steady_runtime);
         let _inside = runtime.as_ref().map(Handle::enter);
-        let connect = || Channel::new(&address.endpoint, self.cluster.clone(), self.login.as_ref());
-        let channel = if steady { &mut address.steady } else { &mut address.channel };
+        let (channel, ping_after) = match kind {
+            ConnectionKind::Calls => (&mut address.channel, PING_AFTER),
+            ConnectionKind::Steady => (&mut address.steady, PING_AFTER),
+            ConnectionKind::Worker => (&mut address.worker, WORKER_PING_AFTER),
+        };
+        let connect = || {
+            let endpoint = address.endpoint.clone().http2_keep_alive_interval(ping_after);
+            Channel::new(&endpoint, self.cluster.clone(), self.login.as_ref())
+        };
         let channel = channel.get_or_insert_with(connect).clone();
         (address.text.clone(), channel)
     }

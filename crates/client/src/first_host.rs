@@ -21,20 +21,20 @@ use crate::endpoints::{CONNECT_TIMEOUT, Endpoints};
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Makes a host that answers the current one. Only the first caller searches, and the others wait for it. If none
-/// answers, nothing changes, and the call finds out why. `steady` chooses the connections of managed consumers.
-pub(crate) async fn find(endpoints: &Endpoints, call_timeout: Duration, steady: bool) {
+/// answers, nothing changes, and the call finds out why. `is_worker` chooses the connections of workers.
+pub(crate) async fn find(endpoints: &Endpoints, call_timeout: Duration, is_worker: bool) {
     let search = async {
         if endpoints.len() > 1 {
             let limit = CONNECT_TIMEOUT.min(call_timeout / 2);
-            let winner = timeout(limit, Box::pin(race(endpoints, steady))).await.ok().flatten();
+            let winner = timeout(limit, Box::pin(race(endpoints, is_worker))).await.ok().flatten();
             endpoints.begin_with(winner.as_deref());
         }
     };
     endpoints.searched.get_or_init(|| search).await;
 }
 
-async fn race(endpoints: &Endpoints, steady: bool) -> Option<String> {
-    let mut untried = (0..).map_while(|at| endpoints.nth(at, steady)).fuse();
+async fn race(endpoints: &Endpoints, is_worker: bool) -> Option<String> {
+    let mut untried = (0..).map_while(|at| endpoints.nth(at, is_worker)).fuse();
     let mut pings = JoinSet::new();
     loop {
         if let Some((address, channel)) = untried.next() {

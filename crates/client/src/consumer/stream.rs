@@ -24,7 +24,7 @@ use crate::{Client, Error, random};
 
 /// How long a worker without consumers waits for its host to end the stream. The host may be frozen.
 pub(super) const GOODBYE_MAX: Duration = Duration::from_secs(1);
-/// Half of the time for which a worker may be silent.
+/// Half of the time for which a worker may be silent, and the unit of `WorkReply.quiet_seconds`.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// We leave a host that has sent nothing during this many heartbeats. We count these instead of reading a clock, so
 /// that a pause of our own process is not blamed on the host.
@@ -81,7 +81,7 @@ impl Connector {
     async fn stay_connected(&mut self) {
         self.client.find_host(true).await;
         loop {
-            let (address, channel) = self.client.endpoints().steady_to(RouteKey::Nothing);
+            let (address, channel) = self.client.endpoints().worker_channel();
             let opened_at = Instant::now();
             let error = self.converse(&address, channel).await;
             if self.worker.state().is_leaving() {
@@ -111,6 +111,8 @@ impl Connector {
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut alarm = pin!(sleep_until(Instant::now()));
         let (mut must_send, mut has_said_goodbye, mut silent_heartbeats) = (false, false, 0);
+        // How many heartbeats are left out, because the host has announced a quiet time.
+        let mut quiet_heartbeats = 0;
         self.was_accepted = false;
 
         loop {
@@ -123,6 +125,10 @@ impl Connector {
             tokio::select! {
                 biased;
                 _ = heartbeat.tick() => {
+                    if quiet_heartbeats > 0 {
+                        quiet_heartbeats -= 1;
+                        continue;
+                    }
                     silent_heartbeats = if activity.take() { 0 } else { silent_heartbeats + 1 };
                     if silent_heartbeats == SILENT_HEARTBEATS_MAX {
                         return deadline(address, HEARTBEAT * SILENT_HEARTBEATS_MAX, Idempotency::Always);
@@ -132,6 +138,7 @@ impl Connector {
                 }
                 reply = stream.recv() => match reply {
                     Ok(Some(reply)) => {
+                        quiet_heartbeats = reply.quiet_seconds;
                         if let Err(error) = worker.state().apply(reply, Instant::now()) {
                             return error;
                         }
@@ -169,7 +176,7 @@ impl Connector {
 
         // Behind a load balancer, only a new connection can lead to another host.
         let endpoints = self.client.endpoints();
-        endpoints.release_steady(address);
+        endpoints.release_worker_channel(address);
         let error = self.failed_addresses.failed(endpoints, address, error);
         if error.is_refusal() || error.kind() == ErrorKind::Invalid {
             return (error, true);

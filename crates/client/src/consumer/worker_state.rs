@@ -251,6 +251,7 @@ impl WorkerState {
             machine: self.machine.clone(),
             process: std::process::id(),
             runs,
+            allows_quiet: true,
         };
         WorkRequest { open: Some(open), ..self.request_within(FIRST_REQUEST_BYTES_MAX) }
     }

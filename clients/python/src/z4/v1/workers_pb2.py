@@ -16,39 +16,39 @@ from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb
 from z4.v1 import tasks_pb2 as z4_dot_v1_dot_tasks__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13z4/v1/workers.proto\x12\x05z4.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x11z4/v1/tasks.proto\"\xbc\x07\n\x0bWorkRequest\x12%\n\x04open\x18\x01 \x01(\x0b\x32\x17.z4.v1.WorkRequest.Open\x12,\n\x08handlers\x18\x02 \x03(\x0b\x32\x1a.z4.v1.WorkRequest.Handler\x12\r\n\x05\x62\x65gun\x18\x03 \x03(\x04\x12-\n\x08progress\x18\x04 \x03(\x0b\x32\x1b.z4.v1.WorkRequest.Progress\x12-\n\x08\x66inished\x18\x05 \x03(\x0b\x32\x1b.z4.v1.WorkRequest.Finished\x12\x0f\n\x07goodbye\x18\x06 \x01(\x08\x1ai\n\x04Open\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\r\x12\x0f\n\x07machine\x18\x03 \x01(\t\x12\x0f\n\x07process\x18\x04 \x01(\r\x12$\n\x04runs\x18\x05 \x03(\x0b\x32\x16.z4.v1.WorkRequest.Run\x1a\x46\n\x03Run\x12\x0b\n\x03run\x18\x01 \x01(\x04\x12\x0e\n\x06ticket\x18\x02 \x01(\x0c\x12\"\n\x07stopped\x18\x03 \x01(\x0e\x32\x11.z4.v1.StopReason\x1a\x90\x02\n\x07Handler\x12\x0e\n\x06number\x18\x01 \x01(\r\x12*\n\x07sources\x18\x02 \x03(\x0b\x32\x19.z4.v1.WorkRequest.Source\x12\x13\n\x0b\x63oncurrency\x18\x03 \x01(\r\x12\x0c\n\x04hold\x18\x04 \x01(\r\x12\x0c\n\x04name\x18\x05 \x01(\t\x12\x31\n\x0elease_duration\x18\x06 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x12\n\x05total\x18\x07 \x01(\x04H\x00\x88\x01\x01\x12\x10\n\x08\x64raining\x18\x08 \x01(\x08\x12\x10\n\x08\x62uffered\x18\t \x01(\x08\x12\x0f\n\x07\x66orking\x18\n \x01(\x08\x12\x12\n\ntask_types\x18\x0b \x03(\tB\x08\n\x06_total\x1a\x35\n\x06Source\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0c\n\x04rank\x18\x02 \x01(\r\x12\x0e\n\x06weight\x18\x03 \x01(\r\x1a%\n\x08Progress\x12\x0b\n\x03run\x18\x01 \x01(\x04\x12\x0c\n\x04text\x18\x02 \x01(\t\x1a\xb5\x01\n\x08\x46inished\x12\x0b\n\x03run\x18\x01 \x01(\x04\x12\x19\n\x03\x61\x63k\x18\x03 \x01(\x0b\x32\n.z4.v1.AckH\x00\x12\x1b\n\x04nack\x18\x04 \x01(\x0b\x32\x0b.z4.v1.NackH\x00\x12!\n\x07release\x18\x05 \x01(\x0b\x32\x0e.z4.v1.ReleaseH\x00\x12\x12\n\nrun_micros\x18\x07 \x01(\x04\x12\x0b\n\x03log\x18\x08 \x01(\t\x12\x15\n\rretried_error\x18\n \x01(\tB\t\n\x07outcome\"\xce\x04\n\tWorkReply\x12\r\n\x05ready\x18\x01 \x03(\r\x12%\n\x05\x62\x65gin\x18\x02 \x03(\x0b\x32\x16.z4.v1.WorkReply.Begin\x12#\n\x04stop\x18\x03 \x03(\x0b\x32\x15.z4.v1.WorkReply.Stop\x12\x11\n\tconfirmed\x18\x04 \x03(\x04\x12\x0c\n\x04lost\x18\x05 \x03(\x04\x12%\n\x05\x65nded\x18\x06 \x03(\x0b\x32\x16.z4.v1.WorkReply.Ended\x12\x10\n\x08warnings\x18\x07 \x03(\t\x12)\n\x06spread\x18\x08 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x36\n\x0fleader_statuses\x18\t \x03(\x0b\x32\x1d.z4.v1.WorkReply.LeaderStatus\x12\x14\n\x0crefused_acks\x18\n \x03(\x04\x1a\x65\n\x05\x42\x65gin\x12\x0b\n\x03run\x18\x01 \x01(\x04\x12\x0f\n\x07handler\x18\x02 \x01(\r\x12\r\n\x05queue\x18\x03 \x01(\t\x12\x1f\n\x04task\x18\x04 \x01(\x0b\x32\x11.z4.v1.LeasedTask\x12\x0e\n\x06ticket\x18\x05 \x01(\x0c\x1a\x36\n\x04Stop\x12\x0b\n\x03run\x18\x01 \x01(\x04\x12!\n\x06reason\x18\x02 \x01(\x0e\x32\x11.z4.v1.StopReason\x1a\x39\n\x0cLeaderStatus\x12\x0f\n\x07handler\x18\x01 \x01(\r\x12\x18\n\x10leaderless_queue\x18\x02 \x01(\t\x1a\x39\n\x05\x45nded\x12\x0f\n\x07handler\x18\x01 \x01(\r\x12\x1f\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x0e.z4.v1.Failure*\xc8\x01\n\nStopReason\x12\x1b\n\x17STOP_REASON_UNSPECIFIED\x10\x00\x12\x19\n\x15STOP_REASON_CANCELLED\x10\x01\x12\x17\n\x13STOP_REASON_EXPIRED\x10\x02\x12\x1a\n\x16STOP_REASON_TIME_LIMIT\x10\x03\x12\x1a\n\x16STOP_REASON_LEASE_LOST\x10\x04\x12\x16\n\x12STOP_REASON_PAUSED\x10\x05\x12\x19\n\x15STOP_REASON_ABANDONED\x10\x06\x32;\n\x07Workers\x12\x30\n\x04Work\x12\x12.z4.v1.WorkRequest\x1a\x10.z4.v1.WorkReply(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13z4/v1/workers.proto\x12\x05z4.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x11z4/v1/tasks.proto\"\xd2\x07\n\x0bWorkRequest\x12%\n\x04open\x18\x01 \x01(\x0b\x32\x17.z4.v1.WorkRequest.Open\x12,\n\x08handlers\x18\x02 \x03(\x0b\x32\x1a.z4.v1.WorkRequest.Handler\x12\r\n\x05\x62\x65gun\x18\x03 \x03(\x04\x12-\n\x08progress\x18\x04 \x03(\x0b\x32\x1b.z4.v1.WorkRequest.Progress\x12-\n\x08\x66inished\x18\x05 \x03(\x0b\x32\x1b.z4.v1.WorkRequest.Finished\x12\x0f\n\x07goodbye\x18\x06 \x01(\x08\x1a\x7f\n\x04Open\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\r\x12\x0f\n\x07machine\x18\x03 \x01(\t\x12\x0f\n\x07process\x18\x04 \x01(\r\x12$\n\x04runs\x18\x05 \x03(\x0b\x32\x16.z4.v1.WorkRequest.Run\x12\x14\n\x0c\x61llows_quiet\x18\x06 \x01(\x08\x1a\x46\n\x03Run\x12\x0b\n\x03run\x18\x01 \x01(\x04\x12\x0e\n\x06ticket\x18\x02 \x01(\x0c\x12\"\n\x07stopped\x18\x03 \x01(\x0e\x32\x11.z4.v1.StopReason\x1a\x90\x02\n\x07Handler\x12\x0e\n\x06number\x18\x01 \x01(\r\x12*\n\x07sources\x18\x02 \x03(\x0b\x32\x19.z4.v1.WorkRequest.Source\x12\x13\n\x0b\x63oncurrency\x18\x03 \x01(\r\x12\x0c\n\x04hold\x18\x04 \x01(\r\x12\x0c\n\x04name\x18\x05 \x01(\t\x12\x31\n\x0elease_duration\x18\x06 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x12\n\x05total\x18\x07 \x01(\x04H\x00\x88\x01\x01\x12\x10\n\x08\x64raining\x18\x08 \x01(\x08\x12\x10\n\x08\x62uffered\x18\t \x01(\x08\x12\x0f\n\x07\x66orking\x18\n \x01(\x08\x12\x12\n\ntask_types\x18\x0b \x03(\tB\x08\n\x06_total\x1a\x35\n\x06Source\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0c\n\x04rank\x18\x02 \x01(\r\x12\x0e\n\x06weight\x18\x03 \x01(\r\x1a%\n\x08Progress\x12\x0b\n\x03run\x18\x01 \x01(\x04\x12\x0c\n\x04text\x18\x02 \x01(\t\x1a\xb5\x01\n\x08\x46inished\x12\x0b\n\x03run\x18\x01 \x01(\x04\x12\x19\n\x03\x61\x63k\x18\x03 \x01(\x0b\x32\n.z4.v1.AckH\x00\x12\x1b\n\x04nack\x18\x04 \x01(\x0b\x32\x0b.z4.v1.NackH\x00\x12!\n\x07release\x18\x05 \x01(\x0b\x32\x0e.z4.v1.ReleaseH\x00\x12\x12\n\nrun_micros\x18\x07 \x01(\x04\x12\x0b\n\x03log\x18\x08 \x01(\t\x12\x15\n\rretried_error\x18\n \x01(\tB\t\n\x07outcome\"\xe5\x04\n\tWorkReply\x12\r\n\x05ready\x18\x01 \x03(\r\x12%\n\x05\x62\x65gin\x18\x02 \x03(\x0b\x32\x16.z4.v1.WorkReply.Begin\x12#\n\x04stop\x18\x03 \x03(\x0b\x32\x15.z4.v1.WorkReply.Stop\x12\x11\n\tconfirmed\x18\x04 \x03(\x04\x12\x0c\n\x04lost\x18\x05 \x03(\x04\x12%\n\x05\x65nded\x18\x06 \x03(\x0b\x32\x16.z4.v1.WorkReply.Ended\x12\x10\n\x08warnings\x18\x07 \x03(\t\x12)\n\x06spread\x18\x08 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x36\n\x0fleader_statuses\x18\t \x03(\x0b\x32\x1d.z4.v1.WorkReply.LeaderStatus\x12\x14\n\x0crefused_acks\x18\n \x03(\x04\x12\x15\n\rquiet_seconds\x18\x0b \x01(\r\x1a\x65\n\x05\x42\x65gin\x12\x0b\n\x03run\x18\x01 \x01(\x04\x12\x0f\n\x07handler\x18\x02 \x01(\r\x12\r\n\x05queue\x18\x03 \x01(\t\x12\x1f\n\x04task\x18\x04 \x01(\x0b\x32\x11.z4.v1.LeasedTask\x12\x0e\n\x06ticket\x18\x05 \x01(\x0c\x1a\x36\n\x04Stop\x12\x0b\n\x03run\x18\x01 \x01(\x04\x12!\n\x06reason\x18\x02 \x01(\x0e\x32\x11.z4.v1.StopReason\x1a\x39\n\x0cLeaderStatus\x12\x0f\n\x07handler\x18\x01 \x01(\r\x12\x18\n\x10leaderless_queue\x18\x02 \x01(\t\x1a\x39\n\x05\x45nded\x12\x0f\n\x07handler\x18\x01 \x01(\r\x12\x1f\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x0e.z4.v1.Failure*\xc8\x01\n\nStopReason\x12\x1b\n\x17STOP_REASON_UNSPECIFIED\x10\x00\x12\x19\n\x15STOP_REASON_CANCELLED\x10\x01\x12\x17\n\x13STOP_REASON_EXPIRED\x10\x02\x12\x1a\n\x16STOP_REASON_TIME_LIMIT\x10\x03\x12\x1a\n\x16STOP_REASON_LEASE_LOST\x10\x04\x12\x16\n\x12STOP_REASON_PAUSED\x10\x05\x12\x19\n\x15STOP_REASON_ABANDONED\x10\x06\x32;\n\x07Workers\x12\x30\n\x04Work\x12\x12.z4.v1.WorkRequest\x1a\x10.z4.v1.WorkReply(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'z4.v1.workers_pb2', _globals)
 if _descriptor._USE_C_DESCRIPTORS == False:
   DESCRIPTOR._options = None
-  _globals['_STOPREASON']._serialized_start=1634
-  _globals['_STOPREASON']._serialized_end=1834
+  _globals['_STOPREASON']._serialized_start=1679
+  _globals['_STOPREASON']._serialized_end=1879
   _globals['_WORKREQUEST']._serialized_start=82
-  _globals['_WORKREQUEST']._serialized_end=1038
+  _globals['_WORKREQUEST']._serialized_end=1060
   _globals['_WORKREQUEST_OPEN']._serialized_start=308
-  _globals['_WORKREQUEST_OPEN']._serialized_end=413
-  _globals['_WORKREQUEST_RUN']._serialized_start=415
-  _globals['_WORKREQUEST_RUN']._serialized_end=485
-  _globals['_WORKREQUEST_HANDLER']._serialized_start=488
-  _globals['_WORKREQUEST_HANDLER']._serialized_end=760
-  _globals['_WORKREQUEST_SOURCE']._serialized_start=762
-  _globals['_WORKREQUEST_SOURCE']._serialized_end=815
-  _globals['_WORKREQUEST_PROGRESS']._serialized_start=817
-  _globals['_WORKREQUEST_PROGRESS']._serialized_end=854
-  _globals['_WORKREQUEST_FINISHED']._serialized_start=857
-  _globals['_WORKREQUEST_FINISHED']._serialized_end=1038
-  _globals['_WORKREPLY']._serialized_start=1041
-  _globals['_WORKREPLY']._serialized_end=1631
-  _globals['_WORKREPLY_BEGIN']._serialized_start=1356
-  _globals['_WORKREPLY_BEGIN']._serialized_end=1457
-  _globals['_WORKREPLY_STOP']._serialized_start=1459
-  _globals['_WORKREPLY_STOP']._serialized_end=1513
-  _globals['_WORKREPLY_LEADERSTATUS']._serialized_start=1515
-  _globals['_WORKREPLY_LEADERSTATUS']._serialized_end=1572
-  _globals['_WORKREPLY_ENDED']._serialized_start=1574
-  _globals['_WORKREPLY_ENDED']._serialized_end=1631
-  _globals['_WORKERS']._serialized_start=1836
-  _globals['_WORKERS']._serialized_end=1895
+  _globals['_WORKREQUEST_OPEN']._serialized_end=435
+  _globals['_WORKREQUEST_RUN']._serialized_start=437
+  _globals['_WORKREQUEST_RUN']._serialized_end=507
+  _globals['_WORKREQUEST_HANDLER']._serialized_start=510
+  _globals['_WORKREQUEST_HANDLER']._serialized_end=782
+  _globals['_WORKREQUEST_SOURCE']._serialized_start=784
+  _globals['_WORKREQUEST_SOURCE']._serialized_end=837
+  _globals['_WORKREQUEST_PROGRESS']._serialized_start=839
+  _globals['_WORKREQUEST_PROGRESS']._serialized_end=876
+  _globals['_WORKREQUEST_FINISHED']._serialized_start=879
+  _globals['_WORKREQUEST_FINISHED']._serialized_end=1060
+  _globals['_WORKREPLY']._serialized_start=1063
+  _globals['_WORKREPLY']._serialized_end=1676
+  _globals['_WORKREPLY_BEGIN']._serialized_start=1401
+  _globals['_WORKREPLY_BEGIN']._serialized_end=1502
+  _globals['_WORKREPLY_STOP']._serialized_start=1504
+  _globals['_WORKREPLY_STOP']._serialized_end=1558
+  _globals['_WORKREPLY_LEADERSTATUS']._serialized_start=1560
+  _globals['_WORKREPLY_LEADERSTATUS']._serialized_end=1617
+  _globals['_WORKREPLY_ENDED']._serialized_start=1619
+  _globals['_WORKREPLY_ENDED']._serialized_end=1676
+  _globals['_WORKERS']._serialized_start=1881
+  _globals['_WORKERS']._serialized_end=1940
 # @@protoc_insertion_point(module_scope)

@@ -28,18 +28,20 @@ STOP_REASON_ABANDONED: StopReason
 class WorkRequest(_message.Message):
     __slots__ = ("open", "handlers", "begun", "progress", "finished", "goodbye")
     class Open(_message.Message):
-        __slots__ = ("id", "epoch", "machine", "process", "runs")
+        __slots__ = ("id", "epoch", "machine", "process", "runs", "allows_quiet")
         ID_FIELD_NUMBER: _ClassVar[int]
         EPOCH_FIELD_NUMBER: _ClassVar[int]
         MACHINE_FIELD_NUMBER: _ClassVar[int]
         PROCESS_FIELD_NUMBER: _ClassVar[int]
         RUNS_FIELD_NUMBER: _ClassVar[int]
+        ALLOWS_QUIET_FIELD_NUMBER: _ClassVar[int]
         id: str
         epoch: int
         machine: str
         process: int
         runs: _containers.RepeatedCompositeFieldContainer[WorkRequest.Run]
-        def __init__(self, id: _Optional[str] = ..., epoch: _Optional[int] = ..., machine: _Optional[str] = ..., process: _Optional[int] = ..., runs: _Optional[_Iterable[_Union[WorkRequest.Run, _Mapping]]] = ...) -> None: ...
+        allows_quiet: bool
+        def __init__(self, id: _Optional[str] = ..., epoch: _Optional[int] = ..., machine: _Optional[str] = ..., process: _Optional[int] = ..., runs: _Optional[_Iterable[_Union[WorkRequest.Run, _Mapping]]] = ..., allows_quiet: bool = ...) -> None: ...
     class Run(_message.Message):
         __slots__ = ("run", "ticket", "stopped")
         RUN_FIELD_NUMBER: _ClassVar[int]
@@ -122,7 +124,7 @@ class WorkRequest(_message.Message):
     def __init__(self, open: _Optional[_Union[WorkRequest.Open, _Mapping]] = ..., handlers: _Optional[_Iterable[_Union[WorkRequest.Handler, _Mapping]]] = ..., begun: _Optional[_Iterable[int]] = ..., progress: _Optional[_Iterable[_Union[WorkRequest.Progress, _Mapping]]] = ..., finished: _Optional[_Iterable[_Union[WorkRequest.Finished, _Mapping]]] = ..., goodbye: bool = ...) -> None: ...
 
 class WorkReply(_message.Message):
-    __slots__ = ("ready", "begin", "stop", "confirmed", "lost", "ended", "warnings", "spread", "leader_statuses", "refused_acks")
+    __slots__ = ("ready", "begin", "stop", "confirmed", "lost", "ended", "warnings", "spread", "leader_statuses", "refused_acks", "quiet_seconds")
     class Begin(_message.Message):
         __slots__ = ("run", "handler", "queue", "task", "ticket")
         RUN_FIELD_NUMBER: _ClassVar[int]
@@ -167,6 +169,7 @@ class WorkReply(_message.Message):
     SPREAD_FIELD_NUMBER: _ClassVar[int]
     LEADER_STATUSES_FIELD_NUMBER: _ClassVar[int]
     REFUSED_ACKS_FIELD_NUMBER: _ClassVar[int]
+    QUIET_SECONDS_FIELD_NUMBER: _ClassVar[int]
     ready: _containers.RepeatedScalarFieldContainer[int]
     begin: _containers.RepeatedCompositeFieldContainer[WorkReply.Begin]
     stop: _containers.RepeatedCompositeFieldContainer[WorkReply.Stop]
@@ -177,4 +180,5 @@ class WorkReply(_message.Message):
     spread: _duration_pb2.Duration
     leader_statuses: _containers.RepeatedCompositeFieldContainer[WorkReply.LeaderStatus]
     refused_acks: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, ready: _Optional[_Iterable[int]] = ..., begin: _Optional[_Iterable[_Union[WorkReply.Begin, _Mapping]]] = ..., stop: _Optional[_Iterable[_Union[WorkReply.Stop, _Mapping]]] = ..., confirmed: _Optional[_Iterable[int]] = ..., lost: _Optional[_Iterable[int]] = ..., ended: _Optional[_Iterable[_Union[WorkReply.Ended, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., spread: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., leader_statuses: _Optional[_Iterable[_Union[WorkReply.LeaderStatus, _Mapping]]] = ..., refused_acks: _Optional[_Iterable[int]] = ...) -> None: ...
+    quiet_seconds: int
+    def __init__(self, ready: _Optional[_Iterable[int]] = ..., begin: _Optional[_Iterable[_Union[WorkReply.Begin, _Mapping]]] = ..., stop: _Optional[_Iterable[_Union[WorkReply.Stop, _Mapping]]] = ..., confirmed: _Optional[_Iterable[int]] = ..., lost: _Optional[_Iterable[int]] = ..., ended: _Optional[_Iterable[_Union[WorkReply.Ended, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., spread: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., leader_statuses: _Optional[_Iterable[_Union[WorkReply.LeaderStatus, _Mapping]]] = ..., refused_acks: _Optional[_Iterable[int]] = ..., quiet_seconds: _Optional[int] = ...) -> None: ...

@@ -4,6 +4,8 @@
 //! instructions into replies. It goes on while the client does not read, so that leases are kept, but it takes no new
 //! tasks then.
 //!
+//! In a large fleet, an idle stream is *quiet*: both sides send signs of life only every few seconds (ADR-0087).
+//!
 //! How the stream ends decides what becomes of the running tasks:
 //!
 //! | the stream ends because | unless the worker comes back, its tasks |
@@ -34,11 +36,11 @@ use z4_proto::v1::workers_server::Workers;
 use z4_service::{CALL_DEFAULT, ClaimPurpose, Delivery, PoolKind, PoolPermit, Session, WorkerSession};
 use z4_task_shard::DisconnectReason;
 use z4_tasks::command::LeaseVerdict;
-use z4_types::limits::{LEASE_MS_DEFAULT, PROGRESS_BYTES_MAX};
-use z4_types::{Failure, cut};
+use z4_types::limits::{CONSUMER_SILENCE_MS_MIN, LEASE_MS_DEFAULT, PROGRESS_BYTES_MAX};
+use z4_types::{DurationMs, Failure, cut};
 use z4_worker::dispatch::{HandlerId, RunId, WORKER_QUEUES_MAX, WorkerInstruction};
 
-use super::consumer_counts::{ConsumerCounts, CountedConsumer};
+use super::consumer_counts::{ConsumerCounts, CountedConsumer, QUIET_SECONDS_MAX};
 use super::pull::silence;
 use crate::convert::pb_duration;
 
@@ -63,6 +65,7 @@ struct Stream {
     worker: WorkerSession,
     unsent: VecDeque<WorkerInstruction<Delivery>>,
     member: CountedConsumer,
+    allows_quiet: bool,
 }
 
 /// Why a stream ends: what the leaders are told, and the error for the client.
@@ -141,7 +144,8 @@ impl Stream {
 
         let member = crowds.join(convert::crowd(&first.handlers));
         let worker = WorkerSession::open(session.clone(), open.id, open.epoch, origin)?;
-        let mut stream = Self { session, link, worker, unsent: VecDeque::new(), member };
+        let mut stream =
+            Self { session, link, worker, unsent: VecDeque::new(), member, allows_quiet: open.allows_quiet };
         stream.set_handlers(std::mem::take(&mut first.handlers))?;
 
         let now = stream.session.service().handle().wall();
@@ -164,25 +168,34 @@ impl Stream {
         let service = self.session.service().clone();
         let mut stopping = pin!(service.stopping());
         let mut gone = pin!(replies.closed());
-        let mut lease = z4_types::DurationMs(LEASE_MS_DEFAULT);
-        let mut silent = pin!(silence(self.link.clone(), lease));
+        let mut silence_max = DurationMs(LEASE_MS_DEFAULT);
+        let mut silent = pin!(silence(self.link.clone(), silence_max));
         let mut heartbeat = pin!(sleep(HEARTBEAT));
         let mut owes_reply = true;
+        let mut is_quiet = false;
 
         loop {
             self.worker.set_unsent_capacity(self.unsent.capacity());
-            if let Some(shortest) = self.worker.shortest_lease().filter(|shortest| *shortest != lease) {
-                lease = shortest;
-                silent.set(silence(self.link.clone(), lease));
+
+            // The reply with a task ends the quiet time. From then on, the worker has only its lease duration.
+            let lease = self.worker.shortest_lease().unwrap_or(DurationMs(LEASE_MS_DEFAULT));
+            let allowed = match is_quiet {
+                true => DurationMs(lease.0.max(CONSUMER_SILENCE_MS_MIN) + QUIET_SECONDS_MAX * 1_000),
+                false => lease,
+            };
+            if std::mem::replace(&mut silence_max, allowed) != allowed {
+                silent.set(silence(self.link.clone(), allowed));
             }
 
             tokio::select! {
                 () = &mut stopping => return End(DisconnectReason::Displaced, Some(z4_host::Error::Stopping.into())),
                 Ok(place) = replies.reserve(), if owes_reply || !self.unsent.is_empty() => {
                     let (reply, memory) = self.reply();
+                    let quiet = Duration::from_secs(reply.quiet_seconds.into());
+                    is_quiet = !quiet.is_zero();
                     place.send((Ok(reply), memory));
                     owes_reply = false;
-                    heartbeat.as_mut().reset(Instant::now() + HEARTBEAT);
+                    heartbeat.as_mut().reset(Instant::now() + quiet + HEARTBEAT);
                 }
                 request = requests.next(), if self.unsent.len() < UNSENT_MAX => {
                     let taken = match request {
@@ -245,6 +258,10 @@ impl Stream {
     fn reply(&mut self) -> (v1::WorkReply, Option<PoolPermit>) {
         let mut reply =
             v1::WorkReply { spread: self.member.new_spread().map(pb_duration), ..Default::default() };
+        if self.allows_quiet && self.unsent.is_empty() && self.worker.is_idle() {
+            reply.quiet_seconds = self.member.next_quiet_seconds() as u32;
+        }
+
         let now = self.session.service().handle().wall();
         let mut bytes = 0;
         while bytes < REPLY_BYTES_TARGET

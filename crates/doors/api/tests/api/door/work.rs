@@ -27,7 +27,12 @@ impl Work {
             .iter()
             .map(|begin| Run { run: begin.run, ticket: begin.ticket.clone(), stopped: 0 })
             .collect();
-        let open = Some(Open { id: "worker".into(), epoch, runs, ..Open::default() });
+        Self::open_as(channel, token, handlers, Open { id: "worker".into(), epoch, runs, ..Open::default() })
+            .await
+    }
+
+    async fn open_as(channel: Channel, token: Option<&str>, handlers: Vec<Handler>, open: Open) -> Self {
+        let open = Some(open);
         let (requests, sent) = mpsc::channel(8);
         requests.try_send(v1::WorkRequest { open, handlers, ..Default::default() }).expect("has room");
 
@@ -174,4 +179,30 @@ async fn a_pattern_with_too_many_queues_does_not_starve_another_handler() {
     let mut work =
         Work::open(z4.channel.clone(), None, vec![handler(1, "a/*"), handler(2, "b/*")], &[]).await;
     assert_eq!(work.until(|reply| reply.begin.pop()).await.queue, "b/only");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_idle_workers_of_a_large_fleet_that_allow_it_are_told_to_be_quiet() {
+    let z4 = Served::start().await;
+    let open = async |id: u32, concurrency, allows_quiet| {
+        let open = Open { id: id.to_string(), epoch: 1, allows_quiet, ..Open::default() };
+        let handlers = vec![Handler { concurrency, ..handler(1, "mail") }];
+        let mut work = Work::open_as(z4.channel.clone(), None, handlers, open).await;
+        work.until(|reply| reply.ready.pop()).await;
+        work
+    };
+    let next_reply =
+        async |work: &mut Work| work.replies.message().await.expect("no error").expect("a reply");
+
+    let mut fleet = Vec::new();
+    for id in 0..300 {
+        fleet.push(open(id, 0, false).await);
+    }
+    let mut modern = open(300, 1, true).await;
+    assert!(next_reply(&mut modern).await.quiet_seconds > 0);
+    assert_eq!(next_reply(&mut fleet[299]).await.quiet_seconds, 0, "workers of 0.2.0 would leave");
+
+    z4.create("mail", task("a")).await.expect("is created");
+    while next_reply(&mut modern).await.begin.is_empty() {}
+    assert_eq!(next_reply(&mut modern).await.quiet_seconds, 0, "it holds a task");
 }
