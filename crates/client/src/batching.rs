@@ -16,19 +16,19 @@
 //! - A task whose caller has left before the batch is sent is not sent.
 //! - A caller gets what it would have got alone. If the batch cannot tell what that is, the task is sent alone.
 //!
-//! Sources: ADR-0035.
+//! Sources: ADR-0035, ADR-0086.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Request, Response, Status};
-use z4_proto::convert::task_bytes;
 use z4_proto::status::FailureExt as _;
 use z4_proto::{reason, v1};
-use z4_types::{ErrorKind, Failure};
+use z4_types::{ErrorKind, Failure, labels};
 
 use crate::channel::{Channel, TIMER_GRACE, tasks};
 use crate::pending_creates::{Batch, BatchedCreate, CreateBatcher, CreateResult, QueueCreates};
@@ -65,8 +65,7 @@ pub(crate) async fn create(
     until: Option<Instant>,
 ) -> Result<Response<v1::CreateTaskResponse>, Status> {
     let v1::CreateTaskRequest { queue, task, .. } = request.get_ref();
-    // The tasks in `after` can belong to other shards. Those could refuse or delay the whole batch.
-    let task = task.as_ref().filter(|task| task.after.is_empty() && task_bytes(task) <= TASK_BYTES_MAX);
+    let task = task.as_ref().filter(|task| may_share(task));
     let _turn =
         match task.zip(until).map(|(task, until)| channel.together.enter(&channel, queue, task, until)) {
             Some(Route::Alone(turn)) => Some(turn),
@@ -79,6 +78,13 @@ pub(crate) async fn create(
         };
     // In a box, so that the calls in a batch do not need its memory.
     Box::pin(tasks(channel).create_task(request)).await
+}
+
+/// Returns whether a task may share a request. A host checks predecessors and workflow batches for the whole request,
+/// so they could fail or delay the other tasks.
+fn may_share(task: &v1::NewTask) -> bool {
+    let joins_batch = task.metadata.contains_key(labels::BATCH);
+    !joins_batch && task.after.is_empty() && task.encoded_len() <= TASK_BYTES_MAX
 }
 
 impl CreateBatcher {

@@ -247,8 +247,8 @@ impl Client {
     }
 
     /// Waits until a new client has chosen a host, for a stream. Calls do that by themselves.
-    pub(crate) async fn find_host(&self, steady: bool) {
-        crate::first_host::find(self.endpoints(), self.timeout(), steady).await;
+    pub(crate) async fn find_host(&self, is_worker: bool) {
+        crate::first_host::find(self.endpoints(), self.timeout(), is_worker).await;
     }
 
     pub(crate) async fn call<Req, Rep, Answer>(
@@ -364,7 +364,7 @@ impl Client {
         queue: &str,
         new: Vec<NewTask>,
     ) -> Result<Vec<Result<TaskId, Error>>, Error> {
-        self.create_batch_once(queue, new, random::request_id()).await
+        self.create_batch_once(queue, new, random::next_request_id()).await
     }
 
     /// Creates a batch of tasks like [`Client::create_batch`], with a request id of your own. A second call with the

@@ -1,5 +1,6 @@
 //! The list of all cases. The slowest ones come first, so that the others run beside them.
 
+mod batching;
 mod calls;
 mod connections;
 mod deploys;
@@ -76,6 +77,9 @@ pub(crate) fn all(is_long: bool) -> Vec<CaseDefinition> {
         case!(One, connections::a_name_gets_a_new_ip_address),
         case!(One, connections::a_thousand_queues_need_no_more_threads_or_connections),
         case!(One, connections::silent_addresses_are_passed_over),
+        case!(One, batching::pushes_leave_a_batch_that_hangs),
+        case!(Secured, batching::a_batch_may_be_larger_than_a_quota),
+        case!(One, batching::each_push_gets_its_own_answer),
         case!(One, connections::the_answer_to_a_push_is_lost),
         case!(One, connections::an_ack_or_its_answer_is_lost),
         case!(One, security::another_cluster_at_the_same_address_gets_no_call),

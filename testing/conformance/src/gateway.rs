@@ -3,6 +3,8 @@
 //! It also sends each answer in small frames, which do not end where the messages do.
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use anyhow::Result;
@@ -29,6 +31,7 @@ const FRAME_BYTES: [usize; 3] = [2, 4, 9];
 /// See the documentation of the module. It ends when it is dropped.
 pub(crate) struct Gateway {
     pub(crate) address: String,
+    single_pushes: Arc<AtomicUsize>,
     _accepting: JoinSet<()>,
 }
 
@@ -38,18 +41,25 @@ impl Gateway {
         let address = listener.local_addr()?.to_string();
 
         let target = target.to_owned();
+        let single_pushes = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&single_pushes);
         let mut accepting = JoinSet::new();
         accepting.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
-                connections.spawn(serve(client, target.clone()));
+                connections.spawn(serve(client, target.clone(), Arc::clone(&counter)));
             }
         });
-        Ok(Self { address, _accepting: accepting })
+        Ok(Self { address, single_pushes, _accepting: accepting })
+    }
+
+    /// Returns how many calls of `CreateTask` have passed.
+    pub(crate) fn single_pushes(&self) -> usize {
+        self.single_pushes.load(Relaxed)
     }
 }
 
-async fn serve(client: TcpStream, target: String) -> Result<()> {
+async fn serve(client: TcpStream, target: String, single_pushes: Arc<AtomicUsize>) -> Result<()> {
     let host = TcpStream::connect(target).await?;
     host.set_nodelay(true).and(client.set_nodelay(true))?;
     let (sender, connection) =
@@ -58,7 +68,10 @@ async fn serve(client: TcpStream, target: String) -> Result<()> {
 
     let mut first = [0; 3];
     client.peek(&mut first).await?;
-    let service = hyper::service::service_fn(move |request| forward(sender.clone(), request));
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        single_pushes.fetch_add(request.uri().path().ends_with("/CreateTask").into(), Relaxed);
+        forward(sender.clone(), request)
+    });
     if first == *b"PRI" {
         http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(client), service).await?;
     } else {
@@ -74,15 +87,15 @@ async fn forward(mut host: SendRequest<Incoming>, mut request: Request<Incoming>
 
     let mut response = host.send_request(request).await?;
     response.headers_mut().remove(CONTENT_LENGTH);
-    let is_grpc = response
-        .headers()
-        .get(CONTENT_TYPE)
-        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    let content_type = response.headers().get(CONTENT_TYPE).map_or(&[][..], |kind| kind.as_bytes());
+    let is_grpc = content_type.starts_with(b"application/grpc");
+    let is_protobuf = content_type == b"application/proto";
     Ok(response.map(|body| Newer {
         body,
         is_grpc,
+        is_protobuf,
         received: BytesMut::new(),
-        changed: Bytes::new(),
+        changed: if is_protobuf { UNKNOWN_FIELDS.into() } else { Bytes::new() },
         frames: 0,
     }))
 }
@@ -91,6 +104,8 @@ async fn forward(mut host: SendRequest<Incoming>, mut request: Request<Incoming>
 struct Newer {
     body: Incoming,
     is_grpc: bool,
+    /// Whether it is a single message without a prefix, which only needs the unknown fields in front.
+    is_protobuf: bool,
     /// What has come from the host, and was not changed yet.
     received: BytesMut,
     /// The rest of the message that is being sent, and in how many frames its beginning has gone.
@@ -101,6 +116,9 @@ struct Newer {
 impl Newer {
     /// Takes the next message if it is complete, and returns it with more fields.
     fn next_message(&mut self) -> Option<Bytes> {
+        if self.is_protobuf {
+            return (!self.received.is_empty()).then(|| self.received.split().freeze());
+        }
         if !self.is_grpc {
             let mut answer: Value = serde_json::from_slice(&self.received).ok()?;
             self.received.clear();

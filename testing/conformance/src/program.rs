@@ -95,6 +95,14 @@ async fn obey(client: &Client, order: &Value, bug: Option<Bug>) -> Result<Value>
                 client.create_batch(queue, list("tasks").map(new_task).collect::<Result<_>>()?).await?;
             json!({ "ids": created.into_iter().map(|id| Ok(id?.to_string())).collect::<Result<Value>>()? })
         }
+        "push_concurrently" => {
+            let push = async |task| match client.create(queue, task).await {
+                Ok(id) => json!({ "id": id.to_string() }),
+                Err(error) => json!({ "error": described(&error.into()) }),
+            };
+            let tasks = list("tasks").map(new_task).collect::<Result<Vec<_>>>()?;
+            json!({ "answers": join_all(tasks.into_iter().map(push)).await })
+        }
         "get" => {
             let task = client.get(id?).await?;
             json!({ "state": format!("{:?}", task.state).to_lowercase(), "payload": base64(task.payload) })

@@ -125,3 +125,12 @@ async fn a_full_batch_is_followed_by_another_one() {
     let sizes = [size().await, size().await];
     assert!(sizes.contains(&TASKS_MAX) && sizes.contains(&1), "{sizes:?}");
 }
+
+#[test]
+fn tasks_that_could_harm_a_batch_are_sent_alone() {
+    let task = || NewTask::new("x");
+    assert!(may_share(&task().0));
+    assert!(!may_share(&task().after([TaskId(1)]).0));
+    assert!(!may_share(&task().metadata(labels::BATCH, TaskId(1).to_string()).0));
+    assert!(!may_share(&task().request_id("x".repeat(TASK_BYTES_MAX)).0));
+}

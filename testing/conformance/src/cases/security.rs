@@ -114,12 +114,12 @@ pub(super) async fn create_user(test: &TestCase<'_>, quota: Option<Quota>) -> Re
     Ok(test.admin.create_user(user).await?.token)
 }
 
-fn own_secret<'a>(test: &TestCase<'a>) -> Result<&'a ClusterSecret> {
+pub(super) fn own_secret<'a>(test: &TestCase<'a>) -> Result<&'a ClusterSecret> {
     test.cluster.secret.as_ref().context("the cluster is not secured")
 }
 
 /// Starts a program that trusts the CA of `secret`.
-async fn log_in(
+pub(super) async fn log_in(
     test: &TestCase<'_>,
     address: &str,
     token: &str,
