@@ -11,7 +11,6 @@
 package z4
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"maps"
@@ -19,6 +18,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"z4/internal/wire"
 )
 
 const (
@@ -34,13 +35,6 @@ const (
 // pushBatchWaitMax limits the wait for an earlier request, so that a slow host doesn't double the time of a push. It is
 // a variable for the tests.
 var pushBatchWaitMax = 2 * time.Millisecond
-
-// pushRequest is one task on its way to a queue.
-type pushRequest struct {
-	queue []byte // in JSON, like the task
-	task  []byte
-	reply struct{ ID string }
-}
 
 // pushBatcher has the pushes on one link.
 type pushBatcher struct {
@@ -62,37 +56,50 @@ type pushBatch struct {
 	cancel   context.CancelFunc // set when the batch is sent
 }
 
-// batchedPush is a task in a batch. If it gets neither an id nor an error, it has to be sent alone.
+// batchedPush is a push that may join a batch.
 type batchedPush struct {
+	queue    string
 	task     []byte
+	id       *string // where the caller wants it
 	deadline time.Time
-	id       string
-	err      *Error
+
+	// The batch's answer. If it has neither, the task has to be sent alone.
+	createdID string
+	err       *Error
 }
 
-func (push *pushRequest) body() encodedRequest {
-	return slices.Concat([]byte(`{"queue":`), push.queue, []byte(`,"task":`), push.task, []byte(`}`))
-}
-
-// mayBatch reports whether a task may share a request. A host checks predecessors and workflow batches for the whole
-// request, so they could fail or delay the other tasks.
-func mayBatch(task object, size int) bool {
+// encodeForBatch returns a task in protobuf, or nil if it must not share a request.
+func encodeForBatch(task object) []byte {
+	// A host checks predecessors and workflow batches for the whole request, so they could fail or delay the others.
 	_, joinsBatch := valueOr(task, "metadata", map[string]string(nil))[batchLabel]
-	hasPredecessors := len(valueOr(task, "after", []string(nil))) > 0
-	return !joinsBatch && !hasPredecessors && size <= batchedTaskBytesMax
+	hasPredecessors := task["after"] != nil
+	// Only in JSON can a host see this mistake.
+	hasTwoDueTimes := task["delay"] != nil && task["deliverAt"] != nil
+	isLarge := len(valueOr(task, "payload", []byte(nil))) > batchedTaskBytesMax
+	if joinsBatch || hasPredecessors || hasTwoDueTimes || isLarge {
+		return nil
+	}
+
+	encoded, err := wire.BatchTask(task)
+	if err != nil || len(encoded) > batchedTaskBytesMax {
+		return nil
+	}
+	return encoded
 }
 
 // push makes the first attempt of a push, in a batch if others are in flight. The context must have a deadline.
-func (l *link) push(ctx context.Context, timeout time.Duration, push *pushRequest) *Error {
-	member := &batchedPush{task: push.task, deadline: time.Now().Add(timeout)}
+func (l *link) push(
+	ctx context.Context, timeout time.Duration, member *batchedPush, sendAlone func(timeout time.Duration) *Error,
+) *Error {
+	member.deadline = time.Now().Add(timeout)
 	if deadline, _ := ctx.Deadline(); deadline.Before(member.deadline) {
 		member.deadline = deadline
 	}
 
-	batch := l.joinBatch(push.queue, member)
+	batch := l.joinBatch(member)
 	if batch == nil {
-		defer l.pushes.finish(push.queue)
-		return l.call(ctx, timeout, createTask, push.body(), &push.reply)
+		defer l.pushes.finish(member.queue)
+		return sendAlone(timeout)
 	}
 
 	select {
@@ -104,21 +111,21 @@ func (l *link) push(ctx context.Context, timeout time.Duration, push *pushReques
 		return &Error{Kind: ErrTryAgain, Reason: "NOT_SENT", Message: "the push has ended before it was sent"}
 	}
 
-	if member.id == "" && member.err == nil {
-		return l.call(ctx, time.Until(member.deadline), createTask, push.body(), &push.reply)
+	if member.createdID == "" && member.err == nil {
+		return sendAlone(time.Until(member.deadline))
 	}
-	push.reply.ID = member.id
+	*member.id = member.createdID
 	return member.err
 }
 
 // joinBatch returns the batch of a task. If it returns nil, the caller must send the task and then call finish.
-func (l *link) joinBatch(queue []byte, member *batchedPush) *pushBatch {
+func (l *link) joinBatch(member *batchedPush) *pushBatch {
 	l.pushes.mu.Lock()
 	defer l.pushes.mu.Unlock()
 
-	pushes := l.pushes.queues[string(queue)]
+	pushes := l.pushes.queues[member.queue]
 	if pushes == nil {
-		l.pushes.queues[string(queue)] = &queuePushes{requests: 1}
+		l.pushes.queues[member.queue] = &queuePushes{requests: 1}
 		return nil
 	}
 
@@ -127,7 +134,7 @@ func (l *link) joinBatch(queue []byte, member *batchedPush) *pushBatch {
 		pushes.requests++
 		// The batch has its own goroutine and its own use of the link, so that it doesn't depend on any one caller.
 		l.users.Add(1)
-		go l.sendBatch(queue, pushes.open)
+		go l.sendBatch(member.queue, pushes.open)
 	}
 	batch := pushes.open
 	batch.members = append(batch.members, member)
@@ -143,7 +150,7 @@ func (l *link) joinBatch(queue []byte, member *batchedPush) *pushBatch {
 }
 
 // sendBatch sends a batch when it is released, and gives each member its answer.
-func (l *link) sendBatch(queue []byte, batch *pushBatch) {
+func (l *link) sendBatch(queue string, batch *pushBatch) {
 	defer l.Close()
 	defer close(batch.answered)
 	// This comes before the answers, so that a caller's next push isn't held up by its previous one.
@@ -173,29 +180,21 @@ func (l *link) sendBatch(queue []byte, batch *pushBatch) {
 		}
 	}
 
-	var reply batchReply
-	body := slices.Concat([]byte(`{"queue":`), queue, []byte(`,"tasks":[`), bytes.Join(tasks, []byte(",")), []byte(`]}`))
-	err := l.call(ctx, time.Until(deadline), batchCreateTasks, body, &reply)
-	answerMembers(members, reply, err)
-}
+	request := wire.BatchRequest(queue, tasks)
+	answer, err := l.exchange(ctx, time.Until(deadline), batchCreateTasks, "application/proto", request)
+	results, malformed := wire.ReadBatchResponse(answer, len(members))
+	if err == nil && malformed != nil {
+		err = unanswered(l.address, malformed)
+	}
 
-func answerMembers(members []*batchedPush, reply batchReply, err *Error) {
-	if err != nil {
-		for _, member := range members {
+	for index, member := range members {
+		switch {
+		case err != nil:
 			member.fail(*err)
-		}
-		return
-	}
-
-	if len(reply.IDs) != len(members) {
-		return
-	}
-	for index, id := range reply.IDs {
-		members[index].id = id
-	}
-	for _, item := range reply.Errors {
-		if 0 <= item.Index && item.Index < len(members) {
-			members[item.Index].fail(*item.err())
+		case results[index].Failure != nil:
+			member.fail(*fromFailure(*results[index].Failure))
+		default:
+			member.createdID = results[index].ID
 		}
 	}
 }
@@ -217,11 +216,11 @@ func (batch *pushBatch) release() {
 }
 
 // seal closes a batch, and returns the members to send. It keeps cancel for when all their callers have left.
-func (b *pushBatcher) seal(queue []byte, batch *pushBatch, cancel context.CancelFunc) []*batchedPush {
+func (b *pushBatcher) seal(queue string, batch *pushBatch, cancel context.CancelFunc) []*batchedPush {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if pushes := b.queues[string(queue)]; pushes.open == batch {
+	if pushes := b.queues[queue]; pushes.open == batch {
 		pushes.open = nil
 	}
 	batch.cancel = cancel
@@ -245,14 +244,14 @@ func (b *pushBatcher) leave(batch *pushBatch, member *batchedPush) (wasSent bool
 }
 
 // finish notes the end of a request, and releases the next batch.
-func (b *pushBatcher) finish(queue []byte) {
+func (b *pushBatcher) finish(queue string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	pushes := b.queues[string(queue)]
+	pushes := b.queues[queue]
 	pushes.requests--
 	if pushes.requests == 0 {
-		delete(b.queues, string(queue))
+		delete(b.queues, queue)
 	} else if pushes.open != nil {
 		pushes.open.release()
 	}

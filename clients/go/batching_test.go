@@ -4,8 +4,10 @@ package z4_test
 
 import (
 	"context"
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"regexp"
 	"strconv"
@@ -50,9 +52,16 @@ func startBusy(t *testing.T) *busyClient {
 		answer := "{}"
 		if strings.Contains(r.URL.Path, "CreateTask") {
 			held := heldRequest{answer: make(chan string, 1)}
-			json.NewDecoder(r.Body).Decode(&held)
+			if strings.HasSuffix(r.URL.Path, "/CreateTask") {
+				json.NewDecoder(r.Body).Decode(&held)
+			} else {
+				held.Tasks = readBatch(must(io.ReadAll(r.Body)))
+			}
 			held.Request = r
-			requests <- held
+			select {
+			case requests <- held:
+			case <-t.Context().Done():
+			}
 			select {
 			case answer = <-held.answer:
 			case <-r.Context().Done():
@@ -72,10 +81,39 @@ func startBusy(t *testing.T) *busyClient {
 	client := &busyClient{Client: must(z4.NewClient(config)), t: t, requests: requests}
 	t.Cleanup(func() { client.Close() })
 
+	// The first call on a new connection is sometimes repeated, and the batcher sees only first attempts.
+	is(t, client.Call(t.Context(), "Admin/Ping", nil, nil), nil)
 	client.begin(t.Context(), "first")
 	client.first = <-requests
 	equal(t, client.first.Task.RequestID, "first")
 	return client
+}
+
+func readBatch(request []byte) (tasks []sentTask) {
+	for _, encoded := range readFields(request)[2] {
+		task := readFields(encoded)
+		label := readFields(task[2][0])
+		tasks = append(tasks, sentTask{string(task[9][0]), map[string]string{string(label[1][0]): string(label[2][0])}})
+	}
+	return tasks
+}
+
+// readFields reads a protobuf message whose fields all have a length, and numbers below 16.
+func readFields(data []byte) map[byte][][]byte {
+	fields := map[byte][][]byte{}
+	for len(data) > 0 {
+		number := data[0] >> 3
+		size, sizeBytes := binary.Uvarint(data[1:])
+		data = data[1+sizeBytes:]
+		fields[number] = append(fields[number], data[:size])
+		data = data[size:]
+	}
+	return fields
+}
+
+// field returns a short protobuf field that has a length.
+func field(number byte, content string) string {
+	return string([]byte{number<<3 | 2, byte(len(content))}) + content
 }
 
 // begin starts a push whose request id and trace context are its name.
@@ -110,11 +148,14 @@ func TestABatchedPushKeepsItsTraceAndItsAnswer(t *testing.T) {
 
 	batch := client.release()
 	equal(t, fmt.Sprint(batch.Tasks), "[{a map[traceparent:a]} {b map[traceparent:b]}]")
-	batch.answer <- `{"ids":["1",""],"errors":[{"index":1,"failure":{"code":6,"metadata":{"taskId":"9"}}}]}`
+	const secondIndex, alreadyExists, oneSecond = "\x08\x01", "\x08\x06", "\x08\x01"
+	failure := alreadyExists + field(4, oneSecond) + field(6, field(1, "taskId")+field(2, "9"))
+	batch.answer <- field(1, "1") + field(1, "") + field(2, secondIndex+field(2, failure))
 	equal(t, <-created, pushResult{id: "1"})
 	err := (<-taken).err
 	is(t, err, z4.ErrAlreadyExists)
 	equal(t, err.(*z4.Error).Metadata["taskId"], "9")
+	equal(t, err.(*z4.Error).RetryAfter, time.Second)
 }
 
 func TestACallerThatLeavesABatchDoesNotHarmTheOthers(t *testing.T) {
@@ -137,7 +178,7 @@ func TestACallerThatLeavesABatchDoesNotHarmTheOthers(t *testing.T) {
 	is(t, err, context.Canceled)
 	is(t, err, z4.ErrCheckFirst)
 
-	batch.answer <- `{"ids":["2","3"]}`
+	batch.answer <- field(1, "2") + field(1, "3")
 	equal(t, <-patient, pushResult{id: "3"})
 }
 
@@ -158,7 +199,7 @@ func TestTheTasksOfAFailedBatchAreRepeatedWithTheirRequestIDs(t *testing.T) {
 		`{"code":"invalid_argument","reason":"FIELD_INVALID"}`,
 		`{"code":"resource_exhausted","reason":"QUOTA_EXCEEDED"}`,
 		`{"code":"deadline_exceeded","reason":"OUTCOME_UNKNOWN"}`,
-		`{"ids":["too few"]}`,
+		field(1, "too few"),
 	} {
 		t.Run(answer, func(t *testing.T) {
 			z4.HoldBatches(t)
@@ -190,8 +231,10 @@ func TestTasksThatCouldHarmABatchAreSentAlone(t *testing.T) {
 	z4.HoldBatches(t)
 	client := startBusy(t)
 	large := z4.Metadata(map[string]string{"large": strings.Repeat("x", 16<<10)})
-	for _, option := range []z4.PushOption{z4.After("1"), z4.WithBatch("1"), large} {
-		client.begin(t.Context(), "a", option)
+	for _, options := range [][]z4.PushOption{
+		{z4.After("1")}, {z4.WithBatch("1")}, {large}, {z4.MaxAttempts(-1)}, {z4.Delay(0), z4.DeliverAt(time.Now())},
+	} {
+		client.begin(t.Context(), "a", options...)
 		equal(t, (<-client.requests).Task.RequestID, "a")
 	}
 }
@@ -206,6 +249,26 @@ func TestBatchesAreLimitedAndDoNotWaitForARequestThatHangs(t *testing.T) {
 		size := len((<-client.requests).Tasks)
 		equal(t, 0 < size && size <= 256, true)
 		sent += size
+	}
+}
+
+func TestABatchCarriesAllOptions(t *testing.T) {
+	ctx, client, queue := start(t, z4.Config{})
+	options := []z4.PushOption{
+		z4.Type("mail"), z4.DeliverAt(time.Now().Add(time.Hour)), z4.Priority(0), z4.MaxAttempts(7), z4.Group("g"),
+		z4.TimeLimit(time.Minute), z4.Metadata(map[string]string{"to": "Zoë"}),
+	}
+	stored := func() *z4.StoredTask { return must(client.Get(ctx, must(queue.Push(ctx, "1", options...)))) }
+	alone := stored()
+
+	results := make(chan *z4.StoredTask, 32)
+	for range cap(results) {
+		go func() { results <- stored() }()
+	}
+	for range cap(results) {
+		task := <-results
+		task.ID, task.CreatedAt = alone.ID, alone.CreatedAt
+		equal(t, fmt.Sprintf("%+v", task), fmt.Sprintf("%+v", alone))
 	}
 }
 

@@ -34,16 +34,13 @@ const (
 // object is a JSON object. A server refuses fields that it does not know, so we send only what the user has set.
 type object = map[string]any
 
-// encodedRequest is a request that is JSON already.
-type encodedRequest []byte
-
 type call struct {
 	method    string
 	request   any
 	effect    effect
 	requestID string
 	wait      time.Duration // how long the server may hold its answer back
-	push      *pushRequest  // set if the first attempt may share a request
+	push      *batchedPush  // set if the first attempt may share a request
 }
 
 // do makes a call until it is answered, or cannot be answered, or its time is up.
@@ -51,7 +48,7 @@ func (c *Client) do(caller context.Context, call call, reply any) error {
 	if err := caller.Err(); err != nil {
 		return err
 	}
-	body, err := call.body()
+	body, err := json.Marshal(call.request)
 	if err != nil {
 		return invalid("the request cannot be written as JSON: %v", err)
 	}
@@ -72,10 +69,11 @@ func (c *Client) do(caller context.Context, call call, reply any) error {
 			if failures == 0 && call.mayCutShort() && hasOthers {
 				limit = firstAttemptMax
 			}
+			send := func(timeout time.Duration) *Error { return link.call(ctx, timeout, call.method, body, reply) }
 			if failures == 0 && call.push != nil {
-				err = link.push(ctx, limit, call.push)
+				err = link.push(ctx, limit, call.push, send)
 			} else {
-				err = link.call(ctx, limit, call.method, body, reply)
+				err = send(limit)
 			}
 			c.judge(caller, link, err)
 		}
@@ -112,13 +110,6 @@ func (c *Client) judge(caller context.Context, link *link, err *Error) {
 	} else if err.blamesHost() && caller.Err() == nil {
 		c.hosts.leave(link)
 	}
-}
-
-func (call call) body() ([]byte, error) {
-	if encoded, isEncoded := call.request.(encodedRequest); isEncoded {
-		return encoded, nil
-	}
-	return json.Marshal(call.request)
 }
 
 // mayCutShort reports whether a slow attempt may give way to another one.

@@ -76,7 +76,7 @@ type itemError struct {
 	}
 }
 
-func (item itemError) err() *Error {
+func (item itemError) err() error {
 	failure := item.Failure.Failure
 	failure.RetryDelay = time.Duration(item.Failure.RetryDelay)
 	return fromFailure(failure)

@@ -104,30 +104,12 @@ func (l *link) post(ctx context.Context, method string, header http.Header, body
 
 // call makes one attempt of a call in JSON. The reply may be nil.
 func (l *link) call(ctx context.Context, timeout time.Duration, method string, body []byte, reply any) *Error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-
-	// The host gives up a little before us, so that we learn why.
-	deadline, _ := ctx.Deadline()
-	left := time.Until(deadline)
-	left -= min(left/10, 100*time.Millisecond)
-	header := http.Header{
-		"Content-Type":       {"application/json"},
-		"Connect-Timeout-Ms": {strconv.FormatInt(max(left.Milliseconds(), 1), 10)},
-	}
-
-	response, failure := l.post(ctx, method, header, bytes.NewReader(body))
-	if failure != nil {
-		return failure
-	}
-	defer response.Body.Close()
-
-	answer, err := io.ReadAll(response.Body)
+	answer, failure := l.exchange(ctx, timeout, method, "application/json", body)
 	switch {
-	case err != nil:
-		return unanswered(l.address, err)
-	case response.StatusCode != http.StatusOK || !json.Valid(answer):
-		return l.refusal(response, answer)
+	case failure != nil:
+		return failure
+	case !json.Valid(answer):
+		return unanswered(l.address, "the answer 200 OK is not from z4")
 	case reply == nil:
 		return nil
 	}
@@ -136,6 +118,37 @@ func (l *link) call(ctx context.Context, timeout time.Duration, method string, b
 		return invalid("%s has succeeded, but its answer does not fit a %T: %v", method, reply, err)
 	}
 	return nil
+}
+
+// exchange sends a request, and returns the body of a successful answer.
+func (l *link) exchange(
+	ctx context.Context, timeout time.Duration, method, contentType string, body []byte,
+) ([]byte, *Error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	// The host gives up a little before us, so that we learn why.
+	deadline, _ := ctx.Deadline()
+	left := time.Until(deadline)
+	left -= min(left/10, 100*time.Millisecond)
+	header := http.Header{
+		"Content-Type":       {contentType},
+		"Connect-Timeout-Ms": {strconv.FormatInt(max(left.Milliseconds(), 1), 10)},
+	}
+
+	response, failure := l.post(ctx, method, header, bytes.NewReader(body))
+	if failure != nil {
+		return nil, failure
+	}
+	defer response.Body.Close()
+
+	answer, err := io.ReadAll(response.Body)
+	if err != nil {
+		return nil, unanswered(l.address, err)
+	} else if response.StatusCode != http.StatusOK {
+		return nil, l.refusal(response, answer)
+	}
+	return answer, nil
 }
 
 // refusal reads the error in an answer.

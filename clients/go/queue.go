@@ -30,7 +30,6 @@ const (
 type Queue[T any] struct {
 	client   *Client
 	name     string
-	nameJSON []byte
 	defaults []PushOption
 }
 
@@ -40,10 +39,14 @@ type NewTask[T any] struct {
 	Options []PushOption
 }
 
+type pushRequest struct {
+	Queue string `json:"queue"`
+	Task  object `json:"task"`
+}
+
 // NewQueue returns the queue with this name, and sets options for all its pushes. The first task creates it in z4.
 func NewQueue[T any](client *Client, name string, defaults ...PushOption) *Queue[T] {
-	nameJSON, _ := json.Marshal(name) // A string cannot fail.
-	return &Queue[T]{client: client, name: name, nameJSON: nameJSON, defaults: slices.Clone(defaults)}
+	return &Queue[T]{client: client, name: name, defaults: slices.Clone(defaults)}
 }
 
 // Name returns the name of the queue.
@@ -64,16 +67,13 @@ func (q *Queue[T]) Push(ctx context.Context, data T, options ...PushOption) (str
 		task["requestId"] = id
 	}
 
-	push := &pushRequest{queue: q.nameJSON}
-	if push.task, err = json.Marshal(task); err != nil {
-		return "", invalid("the request cannot be written as JSON: %v", err)
+	var reply struct{ ID string }
+	create := call{method: createTask, request: pushRequest{q.name, task}, effect: writes, requestID: id}
+	if encoded := encodeForBatch(task); encoded != nil {
+		create.push = &batchedPush{queue: q.name, task: encoded, id: &reply.ID}
 	}
-	create := call{method: createTask, request: push.body(), effect: writes, requestID: id}
-	if mayBatch(task, len(push.task)) {
-		create.push = push
-	}
-	err = q.client.do(ctx, create, &push.reply)
-	return push.reply.ID, err
+	err = q.client.do(ctx, create, &reply)
+	return reply.ID, err
 }
 
 // PushAndWait creates a task, and waits for it as [Client.Wait] does. So that its result cannot be missed, it is kept
@@ -266,12 +266,6 @@ type batch struct {
 	size    int
 }
 
-// batchReply has an id for each task of a request. The id is empty if the task has an error.
-type batchReply struct {
-	IDs    []string
-	Errors []itemError
-}
-
 func (b *batch) add(index int, task object) error {
 	text, err := json.Marshal(task)
 	if err != nil {
@@ -294,7 +288,10 @@ func (b *batch) send(ctx context.Context, client *Client, queue string, ids []st
 		return true
 	}
 
-	var reply batchReply
+	var reply struct {
+		IDs    []string
+		Errors []itemError
+	}
 	create := call{method: batchCreateTasks, effect: writes, requestID: nextRequestID()}
 	create.request = object{"queue": queue, "tasks": b.tasks, "requestId": create.requestID}
 	if err := client.do(ctx, create, &reply); err != nil {

@@ -149,6 +149,10 @@ function parseIfValid(content: string): unknown {
 }
 
 export function toBase64(data: Uint8Array): string {
+  // Newer runtimes have a method that is several times as fast.
+  const native = Reflect.get(data, "toBase64");
+  if (typeof native === "function") return native.call(data);
+
   let binary = "";
   for (let at = 0; at < data.length; at += CHUNK_BYTES) {
     binary += Reflect.apply(String.fromCharCode, null, data.subarray(at, at + CHUNK_BYTES));

@@ -1,4 +1,4 @@
-// Package wire reads and writes the messages of workers.proto.
+// Package wire reads and writes the messages of workers.proto, and those for a batch of pushes.
 //
 // They are few and small, so we do it by hand. A dependency on gRPC and protobuf would tie the client to the versions
 // that the application uses. The numbers of the fields are those of the .proto files, and never change.

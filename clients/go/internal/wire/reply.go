@@ -202,10 +202,17 @@ func (d *decoder) failure(data []byte) *Failure {
 	if data == nil {
 		return nil
 	}
-	return &Failure{
-		Code:    int(d.field(data, 1).uint),
-		Reason:  string(d.field(data, 2).bytes),
-		Message: string(d.field(data, 3).bytes),
-		Field:   string(d.field(data, 5).bytes),
+	failure := &Failure{
+		Code:       int(d.field(data, 1).uint),
+		Reason:     string(d.field(data, 2).bytes),
+		Message:    string(d.field(data, 3).bytes),
+		RetryDelay: d.duration(d.field(data, 4).bytes),
+		Field:      string(d.field(data, 5).bytes),
 	}
+	for number, field := range d.fields(data) {
+		if number == 6 {
+			failure.Metadata = d.entry(failure.Metadata, field.bytes)
+		}
+	}
+	return failure
 }

@@ -1,4 +1,4 @@
-// The follow-ups in an ack. They come with the names of the JSON API, as all new tasks do.
+// New tasks, as follow-ups or in a batch. They come with the names of the JSON API, as all new tasks do.
 
 package wire
 

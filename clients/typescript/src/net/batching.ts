@@ -122,7 +122,7 @@ export class PushBatcher {
       for (const member of members) this.#continueAlone(member, isShared ? forOneTask(ours(error)) : ours(error));
       return;
     } finally {
-      this.#finish(queue);
+      this.#finish(queue, isShared);
     }
 
     const ids = reply.ids ?? [reply.id];
@@ -140,8 +140,11 @@ export class PushBatcher {
     resolve(this.#caller.call<{ id: string }>(createCall(push), start, error).then(({ id }) => id));
   }
 
-  #finish(queue: QueuePushes): void {
+  #finish(queue: QueuePushes, isShared: boolean): void {
     queue.requests--;
+
+    // Its callers often push again at once. Without an open batch, the first of them would take a request for itself.
+    if (isShared) queue.open ??= { members: [], isReleased: false };
     if (queue.open) this.#release(queue);
     else if (!queue.requests) this.#queues.delete(queue.name);
   }

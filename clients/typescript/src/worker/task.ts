@@ -76,8 +76,8 @@ export class Stopped extends Error {
 registerClasses({ Stopped });
 
 const ATTEMPT = Symbol("attempt");
-// All tasks share this getter. V8 allocates a getter in an object literal among its old objects, where it would keep the
-// whole task alive until a full garbage collection.
+// All tasks share this getter. V8 allocates a getter in an object literal among its old objects, where it would keep
+// the whole task alive until a full garbage collection.
 const SIGNAL_PROPERTY = {
   get(this: { [ATTEMPT]: Attempt }) {
     return this[ATTEMPT].signal;
