@@ -84,7 +84,9 @@ mod store;
 mod view;
 mod working_set;
 
-pub use base::{KeyRange, PinnedRows, RepairPatch, Row, ShardSalvage, with_urgent_reads};
+pub use base::{
+    KeyRange, MergeStep, PinnedRows, PreparedMerge, RepairPatch, Row, ShardSalvage, with_urgent_reads,
+};
 pub use error::Error;
 pub use frozen::{CompletedCheckpoint, FrozenChanges};
 pub use history::TermHistory;

@@ -14,7 +14,9 @@ use z4_env::Disk;
 use z4_types::ShardId;
 
 use crate::base::{self, Base};
-use crate::{CompletedCheckpoint, Error, FrozenChanges, ReadView, ShardMeta, ShardStore};
+use crate::{
+    CompletedCheckpoint, Error, FrozenChanges, MergeStep, PreparedMerge, ReadView, ShardMeta, ShardStore,
+};
 
 /// Settings of a store.
 #[derive(Debug, Clone)]
@@ -155,6 +157,32 @@ impl Store {
     #[doc(alias("compaction", "compact"))]
     pub fn maintain(&self) -> Result<bool, Error> {
         self.base().maintain()
+    }
+
+    /// Like [`Store::maintain`], but checkpoints go on during the step, unless the disk is nearly full. Pass a prepared
+    /// merge to [`Store::commit_merge`]. Until then, no other merge begins.
+    ///
+    /// # Errors
+    /// As [`Store::maintain`].
+    pub fn prepare_merge(&self) -> Result<MergeStep, Error> {
+        self.base().prepare_merge()
+    }
+
+    /// Makes a merge durable, together with what checkpoints have added since it began. If its rows were replaced
+    /// meanwhile, it is discarded. Returns false if the disk had no room for it.
+    ///
+    /// # Errors
+    /// As [`Store::maintain`].
+    pub fn commit_merge(&self, merge: PreparedMerge) -> Result<bool, Error> {
+        self.base().commit_merge(merge)
+    }
+
+    /// Returns whether so much work has piled up that the next checkpoint should wait for the merge that is under way.
+    ///
+    /// # Errors
+    /// If the free space of the disk cannot be read.
+    pub fn must_await_merge(&self) -> Result<bool, Error> {
+        self.base().must_await_merge()
     }
 
     /// Begins to remove from the files all rows that checkpoints have deleted or overwritten so far.

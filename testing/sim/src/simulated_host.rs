@@ -457,7 +457,7 @@ impl SimulatedHost {
     pub fn checkpoint_step(&mut self) -> Result<WriteStepResult, ReplicaFault> {
         match std::mem::replace(&mut self.checkpoint, Checkpoint::Nothing) {
             // Nobody waits for merges, so they do not count as a step.
-            Checkpoint::Nothing => Ok(self.driver.store().maintain().map(|_| WriteStepResult::Nothing)?),
+            Checkpoint::Nothing => self.merge_step().map(|()| WriteStepResult::Nothing),
             Checkpoint::Frozen(frozen) => match self.driver.store().clone().checkpoint(&frozen) {
                 Ok(done) => {
                     self.checkpoint = Checkpoint::Done(frozen, done);
@@ -479,7 +479,7 @@ impl SimulatedHost {
                 if self.stage != LogWriteStage::Written {
                     self.release()?;
                 }
-                self.driver.store().maintain()?;
+                self.merge_step()?;
                 Ok(WriteStepResult::Done)
             }
         }

@@ -167,11 +167,24 @@ pub(super) struct RunFileWriter<'d> {
     files: Vec<Arc<RunFile>>,
     /// What is not written yet to the end of the last file.
     pub(super) buffer: Vec<u8>,
+    /// The number for the next run, if it must be lower than those that other writers take meanwhile.
+    pub(super) reserved_number: Option<u64>,
 }
 
 impl<'d> RunFileWriter<'d> {
     pub(super) fn new(directory: &'d Directory) -> Self {
-        Self { directory, files: Vec::new(), buffer: Vec::new() }
+        Self::resume(directory, Vec::new())
+    }
+
+    /// Continues after [`RunFileWriter::suspend`].
+    pub(super) fn resume(directory: &'d Directory, files: Vec<Arc<RunFile>>) -> Self {
+        Self { directory, files, buffer: Vec::new(), reserved_number: None }
+    }
+
+    /// Returns the files, and leaves them on the disk. They must be synced.
+    pub(super) fn suspend(&mut self) -> Vec<Arc<RunFile>> {
+        assert!(self.buffer.is_empty(), "a writer is synced before it is suspended");
+        std::mem::take(&mut self.files)
     }
 
     /// Returns the file and the offset at which a new run begins.

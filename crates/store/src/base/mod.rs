@@ -32,11 +32,13 @@
 //! - A merge does not change what a reader sees.
 //!
 //! # Not here
-//! - What to merge: `plan`. Writing: `write`. Reading: `section` and `cursor`. Bytes: `block`, `run` and `manifest`.
+//! - What to merge: `plan`. Merging while checkpoints go on: `compaction`. Writing: `write`. Reading: `section` and
+//!   `cursor`. Bytes: `block`, `run` and `manifest`.
 //!
 //! Sources: O'Neil et al., "The Log-Structured Merge-Tree" (1996); ADR-0034.
 
 mod block;
+mod compaction;
 mod cursor;
 mod damage;
 mod files;
@@ -54,7 +56,7 @@ mod tests;
 mod vacuum;
 mod write;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use std::sync::Arc;
@@ -66,6 +68,8 @@ use z4_types::{ErrorKind, PlantedBug, ShardId};
 use crate::background::sharing_cpu;
 use crate::merge::merged_changes;
 use crate::{Config, DiskUsage, Error, FrozenChanges, ShardMeta};
+use compaction::PendingMerge;
+pub use compaction::{MergeStep, PreparedMerge};
 pub(crate) use cursor::Cursor;
 pub use damage::{KeyRange, RepairPatch, Row};
 use files::{Directory, RunFile};
@@ -73,7 +77,7 @@ use manifest::Manifest;
 pub(crate) use manifest::NAME_COPY;
 pub use pending_reads::with_urgent_reads;
 pub use pinned::PinnedRows;
-use plan::{Job, Merge, Planner};
+use plan::Planner;
 pub use salvage::ShardSalvage;
 use section::Section;
 pub(crate) use section::{Lookup, StoredShard};
@@ -89,7 +93,7 @@ type Changes = BTreeMap<ShardId, Option<Arc<StoredShard>>>;
 /// An open base.
 pub(crate) struct Base {
     directory: Directory,
-    /// Locked during a commit, and while a checkpoint or a merge prepares one.
+    /// Locked during a commit, and while a checkpoint prepares one. Most merges prepare theirs without it.
     writing: Mutex<Writing>,
     /// Locked only briefly, so that readers never wait for the disk.
     published: Mutex<Published>,
@@ -105,6 +109,19 @@ struct Writing {
     /// Set if there was nothing to merge or move since the last commit, while the disk had plenty of room.
     is_tidy: bool,
     vacuum: VacuumPhase,
+    /// Set while a merge is being prepared without the lock. No other merge begins meanwhile.
+    pending_merge: Option<PendingMerge>,
+}
+
+impl Writing {
+    /// Takes the removed files that have no readers left.
+    fn take_unread(&mut self) -> Vec<Arc<RunFile>> {
+        self.removed.extract_if(.., |file| Arc::strong_count(file) == 1).collect()
+    }
+}
+
+fn free(unread: Vec<Arc<RunFile>>) {
+    sharing_cpu(unread.into_iter()).for_each(|removed| removed.file.free_slowly());
 }
 
 struct Published {
@@ -214,7 +231,7 @@ impl Base {
     pub(crate) fn checkpoint(&self, frozen: &[FrozenChanges]) -> Result<(Vec<FrozenChanges>, u64), Error> {
         let mut writing = self.writing()?;
         // This slows down a flood of changes to the speed of merging.
-        while self.planner()?.is_behind(&self.manifest()) && self.maintain_with(&mut writing)? {}
+        while self.is_behind()? && self.catch_up(&mut writing)? {}
 
         let mut writer = Writer::new(&self.directory);
         let mut changes = Changes::new();
@@ -268,53 +285,6 @@ impl Base {
         self.commit(&mut *self.writing()?, Writer::new(&self.directory), Changes::from([(shard, None)]), true)
     }
 
-    /// Does the most urgent merges or moves in one commit. Returns false if there is nothing to do.
-    pub(crate) fn maintain(&self) -> Result<bool, Error> {
-        let mut writing = self.writing()?;
-        if self.maintain_with(&mut writing)? {
-            return Ok(true);
-        }
-        if !writing.vacuum.is_running() {
-            return Ok(false);
-        }
-
-        // A vacuum comes last, so that the space of its old runs is given back as it goes.
-        let manifest = self.manifest();
-        let job = writing.vacuum.next_job(self.planner()?, &manifest);
-        job.map_or(Ok(false), |job| self.run_job(&mut writing, &manifest, &job))
-    }
-
-    fn maintain_with(&self, writing: &mut Writing) -> Result<bool, Error> {
-        let planner = self.planner()?;
-        let manifest = self.manifest();
-        if writing.is_tidy && !planner.is_tight() {
-            return Ok(false);
-        }
-
-        let Some(job) = planner.next(&manifest) else {
-            writing.is_tidy = !planner.is_tight();
-            return Ok(false);
-        };
-        self.run_job(writing, &manifest, &job)
-    }
-
-    /// Carries out a job in one commit. Returns false if the disk had no room for it.
-    fn run_job(&self, writing: &mut Writing, manifest: &Manifest, job: &Job) -> Result<bool, Error> {
-        let mut writer = Writer::new(&self.directory);
-        let changes = match job {
-            Job::Merge(merges) => merge(&mut writer, manifest, merges, &writing.vacuum),
-            Job::Move(files) => relocate(&mut writer, manifest, files),
-        };
-
-        match changes.and_then(|changes| self.commit(writing, writer, changes, false)) {
-            // Somebody else has taken the space. Nothing has changed, and the next call plans anew.
-            Err(error) if error.kind() == ErrorKind::Overloaded => Ok(false),
-            // The run is marked now, so the next call leaves it alone.
-            Err(error) if error.kind() == ErrorKind::Corrupt => Ok(true),
-            result => result.map(|()| true),
-        }
-    }
-
     fn planner(&self) -> Result<Planner, Error> {
         let Directory { disk, path, section_bytes, .. } = &self.directory;
         let free_bytes = disk.space(path).map_err(|error| Error::io(path, &error))?.free;
@@ -327,8 +297,7 @@ impl Base {
 
     fn writing(&self) -> Result<MutexGuard<'_, Writing>, Error> {
         let mut writing = self.writing.lock();
-        sharing_cpu(writing.removed.extract_if(.., |file| Arc::strong_count(file) == 1))
-            .for_each(|removed| removed.file.free_slowly());
+        free(writing.take_unread());
         writing.ended.clone().map_or(Ok(writing), Err)
     }
 
@@ -417,55 +386,4 @@ impl Base {
             .map_err(|error| Error::sync(&copy, &error))?;
         if PlantedBug::ManifestNotSynced.is_on() { Ok(()) } else { directory.sync() }
     }
-}
-
-/// Carries out `merges`, which are sorted by shard and section.
-fn merge(
-    writer: &mut Writer<'_>,
-    manifest: &Manifest,
-    merges: &[Merge],
-    vacuum: &VacuumPhase,
-) -> Result<Changes, Error> {
-    let mut changes = Changes::new();
-    for merges in merges.chunk_by(|one, other| one.shard == other.shard) {
-        let old = &manifest.shards[&merges[0].shard];
-        let mut sections = Vec::new();
-        let mut at = 0;
-        for merge in merges {
-            sections.extend_from_slice(&old.sections[at..merge.sections.start]);
-            at = merge.sections.end;
-            let merged = &old.sections[merge.sections.clone()];
-            if merge.first_run > 0 {
-                sections.push(writer.merge_newest(&merged[0], merge.first_run)?);
-                continue;
-            }
-            let mut new = writer.merge_all(merged)?;
-            // The old start may be a deleted key, which must not outlive a vacuum.
-            if let Some(first) = new.first_mut().filter(|_| !vacuum.is_running()) {
-                first.start.clone_from(&merged[0].start);
-            }
-            sections.append(&mut new);
-        }
-        sections.extend_from_slice(&old.sections[at..]);
-        let stored = StoredShard { meta: old.meta.clone(), sections: without_first_start(sections) };
-        changes.insert(merges[0].shard, Some(Arc::new(stored)));
-    }
-    Ok(changes)
-}
-
-/// Copies all runs out of `files`.
-fn relocate(writer: &mut Writer<'_>, manifest: &Manifest, files: &BTreeSet<u64>) -> Result<Changes, Error> {
-    let mut changes = Changes::new();
-    for (shard, old) in &manifest.shards {
-        if old.runs().any(|run| files.contains(&run.file.number)) {
-            let mut sections = old.sections.clone();
-            for run in sections.iter_mut().flat_map(|section| &mut section.runs) {
-                if files.contains(&run.file.number) {
-                    *run = run.copy_to(&mut writer.lasting)?;
-                }
-            }
-            changes.insert(*shard, Some(Arc::new(StoredShard { meta: old.meta.clone(), sections })));
-        }
-    }
-    Ok(changes)
 }

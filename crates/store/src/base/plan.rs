@@ -114,7 +114,7 @@ impl Planner {
         let mut read = 0;
         let mut taken = Vec::new();
         for Candidate { work, reads, writes } in candidates {
-            // Checkpoints wait for the job, so it must be short.
+            // A job must be short: checkpoints wait for it if the disk is nearly full, or if merging is behind.
             if writes <= room && read < 2 * self.section_bytes {
                 taken.push(work);
                 read += reads;

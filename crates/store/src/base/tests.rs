@@ -1,6 +1,7 @@
 //! Tests of how rows are cut into sections, and of the order that each commit checks.
 
 mod compaction;
+mod concurrent_merges;
 mod vacuum;
 
 use z4_env::MemoryDisk;

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use z4_types::ShardId;
 
 use super::Base;
+use super::compaction::PendingMerge;
 use super::manifest::Manifest;
 use super::plan::{Candidate, Job, Merge, Planner, intact_files};
 use super::section::Section;
@@ -31,8 +32,9 @@ pub(super) enum VacuumPhase {
 
 impl Base {
     pub(crate) fn begin_vacuum(&self) {
-        // With the lock, no merge is under way that has read older rows.
+        // A merge that is under way has read older rows, but its runs could get numbers that count as clean.
         let mut writing = self.writing.lock();
+        writing.pending_merge = writing.pending_merge.map(|_| PendingMerge::Outdated);
         writing.vacuum = VacuumPhase::Merging(self.directory.next_number());
     }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use crate::support::{lose_power, rows};
 use z4_env::disk::DiskOp;
 use z4_env::{Disk, MemoryDisk, Rng, SeededRng};
-use z4_store::{Config, Error, ShardMeta, ShardStore, Store};
+use z4_store::{Config, Error, MergeStep, PreparedMerge, ShardMeta, ShardStore, Store};
 use z4_types::{ErrorKind, Index, ShardId, Term};
 
 const BASE: &str = "/data/base";
@@ -54,10 +54,19 @@ fn change(shard: &mut ShardStore, model: &mut BTreeMap<Vec<u8>, Vec<u8>>, rng: &
     shard.set_conf(vec![1, 2, 3]);
 }
 
+/// Commits the merge that is under way, and prepares another one.
+fn overlap_next_checkpoint(store: &Store, merge: Option<PreparedMerge>) -> Option<PreparedMerge> {
+    if let Some(merge) = merge {
+        store.commit_merge(merge).ok()?;
+    }
+    let Ok(MergeStep::Prepared(next)) = store.prepare_merge() else { return None };
+    Some(next)
+}
+
 #[test]
 fn after_a_crash_the_base_is_exactly_the_last_acknowledged_checkpoint_or_the_one_under_way() {
     let (mut older, mut newer) = (0, 0);
-    for seed in 0..150 {
+    for seed in 0..300 {
         let mut rng = SeededRng::new(seed);
         let disk = MemoryDisk::new(seed);
         let mut expected = State::new();
@@ -72,6 +81,7 @@ fn after_a_crash_the_base_is_exactly_the_last_acknowledged_checkpoint_or_the_one
                 let mut models: Vec<_> = (0..2u32)
                     .map(|id| expected.get(&ShardId(id)).map(|(_, rows)| rows.clone()).unwrap_or_default())
                     .collect();
+                let mut merge = None;
                 for _ in 0..6 {
                     for (shard, model) in shards.iter_mut().zip(&mut models) {
                         change(shard, model, &mut rng);
@@ -87,7 +97,11 @@ fn after_a_crash_the_base_is_exactly_the_last_acknowledged_checkpoint_or_the_one
                             expected = next;
                             shards.iter_mut().for_each(|shard| shard.installed(&done));
                             // If the power fails in a merge, the next checkpoint fails too.
-                            while store.maintain() == Ok(true) {}
+                            if seed < 150 {
+                                while store.maintain() == Ok(true) {}
+                            } else {
+                                merge = overlap_next_checkpoint(&store, merge);
+                            }
                         }
                         Err(_) => {
                             underway = Some(next);

@@ -1,11 +1,14 @@
 //! The turns of shards (ADR-0048). Most end at once, and some come back only after many steps, as long ones do on a
 //! real host. Anything can happen in between: elections, checkpoints, snapshots, the removal of the replica.
+//!
+//! The same hosts also leave their merges under way until a later step (ADR-0089).
 
 use std::collections::BTreeMap;
 
 use z4_env::{Rng as _, SeededRng};
 use z4_host::HostMachine;
 use z4_multiraft::{ReplicaFault, ShardWork};
+use z4_store::{MergeStep, PreparedMerge};
 use z4_types::{ShardId, Term};
 
 use super::SimulatedHost;
@@ -21,6 +24,7 @@ pub(super) struct Turns {
     rng: SeededRng,
     /// The term of the last entry that each shard had applied before its turn.
     terms: BTreeMap<ShardId, Term>,
+    merge: Option<PreparedMerge>,
 }
 
 impl SimulatedHost {
@@ -29,7 +33,7 @@ impl SimulatedHost {
         self.driver.use_turns();
         // Hosts differ in the speed of their logs, and our entries are small.
         self.driver.compress_entries(rng.fork(0).chance(1, 2).then_some(1_024));
-        self.turns = Some(Turns { rng, terms: BTreeMap::new() });
+        self.turns = Some(Turns { rng, terms: BTreeMap::new(), merge: None });
     }
 
     /// Returns the term of the last entry that each replica has applied, also during its turn.
@@ -52,7 +56,7 @@ impl SimulatedHost {
     }
 
     pub(super) fn take_turns(&mut self) -> Result<(), ReplicaFault> {
-        while let Some(Turns { rng, terms }) = &mut self.turns {
+        while let Some(Turns { rng, terms, .. }) = &mut self.turns {
             self.driver.for_each(|shard, _, store| _ = terms.insert(shard, store.meta().term));
             let Some(mut turn) = self.driver.next_turn(false) else { break };
 
@@ -62,6 +66,19 @@ impl SimulatedHost {
             } else {
                 self.end_turn(turn)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Takes the next step of the merge thread.
+    pub(super) fn merge_step(&mut self) -> Result<(), ReplicaFault> {
+        let store = self.driver.store();
+        let Some(turns) = &mut self.turns else { return Ok(store.maintain().map(drop)?) };
+        if let Some(merge) = turns.merge.take() {
+            store.commit_merge(merge)?;
+        }
+        if let MergeStep::Prepared(merge) = store.prepare_merge()? {
+            turns.merge = Some(merge);
         }
         Ok(())
     }

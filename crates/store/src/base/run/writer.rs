@@ -47,7 +47,8 @@ impl RunWriter {
         let size = size(key, value);
         if self.start.is_none() {
             self.start = Some(output.begin_run()?);
-            self.summary.number = output.directory.next_number();
+            self.summary.number =
+                output.reserved_number.take().unwrap_or_else(|| output.directory.next_number());
             self.summary.first = bound(key).to_vec();
             self.compressor = output.directory.compresses().then(Compressor::default);
             self.block_bytes =

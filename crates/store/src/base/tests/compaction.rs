@@ -1,6 +1,9 @@
 //! Each rule of the compaction planner, just below and at its threshold. The runs have sizes, but no rows.
 
+use std::collections::BTreeSet;
+
 use super::*;
+use crate::base::plan::{Job, Merge};
 use crate::base::run::{Run, RunSummary};
 
 /// The least free space with which the disk is not nearly full, and one byte less.

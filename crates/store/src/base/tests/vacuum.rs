@@ -6,15 +6,15 @@ use super::*;
 use crate::{ShardStore, Store};
 
 /// Keys differ early, so that prefix compression leaves their ends readable.
-fn key(number: u32) -> Vec<u8> {
+pub(super) fn key(number: u32) -> Vec<u8> {
     format!("k{number:03}<key {number}>").into_bytes()
 }
 
-fn value(number: u32) -> Vec<u8> {
+pub(super) fn value(number: u32) -> Vec<u8> {
     format!("<value {number}>{:200}", "").into_bytes()
 }
 
-fn is_on_disk(store: &Store, bytes: &[u8]) -> bool {
+pub(super) fn is_on_disk(store: &Store, bytes: &[u8]) -> bool {
     let Directory { disk, path, .. } = &store.base().directory;
     disk.list(path).expect("lists").iter().any(|name| {
         let file = disk.open(&path.join(name), OpenMode::Read).expect("opens");
@@ -28,7 +28,7 @@ fn checkpoint_and_merge(store: &Store, rows: &mut ShardStore) {
     while store.maintain().expect("has room") {}
 }
 
-fn vacuum(store: &Store) {
+pub(super) fn vacuum(store: &Store) {
     store.begin_vacuum();
     while store.maintain().expect("has room") {}
     assert!(!store.is_vacuuming());
