@@ -103,8 +103,8 @@ pub use recovery::loaded_meta;
 /// How often to check for free memory while changes wait for it, nanoseconds.
 const ROOM_NS: u64 = 5_000_000;
 /// If a state machine expects its next entry within this time, that entry tells the followers what is committed
-/// (ADR-0036).
-const ANNOUNCE_WAIT: DurationMs = DurationMs(2);
+/// (ADR-0036). It is the longest round of timers (ADR-0088).
+const ANNOUNCE_WAIT: DurationMs = DurationMs(6);
 
 /// When the driver ticks and starts checkpoints. All sizes count changes that are only in memory, for all shards
 /// together.
@@ -422,6 +422,7 @@ impl<M: StateMachine> Driver<M> {
         }
         self.monitor.write_began();
         self.peers.began_write();
+        self.turns.batch_began();
         self.writing = Some(std::mem::take(&mut self.collected_promises));
         Ok(Some(std::mem::take(&mut self.collected)))
     }

@@ -72,7 +72,8 @@ pub struct Metrics {
     pub driver_busy_ns: AtomicU64,
     /// Nanoseconds in which the log was written or synced.
     pub log_busy_ns: AtomicU64,
-    /// Nanoseconds of checkpoints and merges, with the pauses in which they let others go first.
+    /// Nanoseconds of the threads for checkpoints and merges together, with the pauses in which they let others go
+    /// first.
     pub compaction_busy_ns: AtomicU64,
     pub(crate) log_speed: parking_lot::Mutex<crate::log_speed::LogSpeed>,
     /// Bytes written to the log.

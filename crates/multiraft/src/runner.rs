@@ -1,9 +1,10 @@
 //! The threads around a [`Driver`].
 //!
 //! One thread runs the driver. The log is written by the same thread, or by its own, so that entries can be applied
-//! while the next batch is synced ([`LogMode`], ADR-0009). Checkpoints, snapshots and new log files take long and
-//! wait for the disk, so they have threads of their own (`threads.rs`). Users' state machines get threads from a pool
-//! (`worker/pool.rs`). The loop itself is in `runner/deputy.rs`, with the thread that takes it over if a shard is slow.
+//! while the next batch is synced ([`LogMode`], ADR-0009). Checkpoints, merges, snapshots and new log files take
+//! long and wait for the disk, so they have threads of their own (`threads.rs`). Users' state machines get threads from
+//! a pool (`worker/pool.rs`), and so do the other shards while the driver is busy (`runner/load.rs`). The loop itself
+//! is in `runner/deputy.rs`, with the thread that takes it over if a shard is slow.
 //!
 //! # Caveats
 //! - Any error of the log, and any fault but damage of a shard that runs on its thread, ends the driver. The host stops
@@ -14,6 +15,7 @@
 mod deputy;
 mod disks;
 mod housekeeping;
+mod load;
 mod watchdog;
 
 use std::sync::Arc;
@@ -41,6 +43,7 @@ use crate::snapshot::{SnapshotJob, SnapshotJobResult};
 use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, LogThread, Shared, ThreadIoPriority};
 use crate::vacuum::VacuumScheduler;
 use crate::worker::{MachineJob, MachineJobResult, Pool};
+use load::DriverLoad;
 use watchdog::{Progress, Watchdog};
 
 /// If nothing was written for this long, the log marks its last batch as complete.
@@ -107,7 +110,8 @@ pub(crate) enum DriverMessage<M: StateMachine> {
     Frame(HostId, Bytes, Box<dyn Send>),
     Snapshot(Box<SnapshotJobResult>),
     Machine(MachineJobResult),
-    TurnDone(Box<crate::ShardWork<M>>),
+    /// A turn is back from the pool, with the CPU time that it took, nanoseconds.
+    TurnDone(Box<crate::ShardWork<M>>, u64),
     /// Another thread has failed.
     Failed(ReplicaFault),
     Look(Look<M>),
@@ -155,8 +159,10 @@ impl<M: StateMachine + 'static> Runner<M> {
             nanoseconds(config.vacuum_interval),
             shared.clock.unmoved_ns(),
         );
+        let (merges, merge_turn, merges_thread) =
+            threads::start_merges(driver.store().clone(), vacuum, shared.clone())?;
         let (checkpoints, checkpoint_turn, checkpoints_thread) =
-            threads::start_checkpoints(driver.store().clone(), vacuum, shared.clone())?;
+            threads::start_checkpoints(driver.store().clone(), merges, shared.clone())?;
         let (snapshots, snapshot_turn, snapshots_thread) =
             threads::start_snapshots(driver.store().clone(), shared.clone())?;
         let (scrub, scrub_thread) = crate::scrub::start(
@@ -165,7 +171,8 @@ impl<M: StateMachine + 'static> Runner<M> {
             config.scrub_bytes_per_second,
             shared.clone(),
         )?;
-        let mut others = vec![spares_thread, scrub_thread, checkpoints_thread, snapshots_thread];
+        let mut others =
+            vec![spares_thread, scrub_thread, checkpoints_thread, merges_thread, snapshots_thread];
         let leaders = driver.leaders();
         let log = match config.log_mode {
             LogMode::Inline => Log::Inline(Box::new(wal)),
@@ -193,7 +200,11 @@ impl<M: StateMachine + 'static> Runner<M> {
 
         let room = DiskSpace::new(config.reserve);
         let results = Arc::clone(&inbox);
-        let pool = Pool::new(move |done| drop(results.push(DriverMessage::Machine(done))));
+        let pool = Pool::new(move |done| {
+            if !done.is_empty() {
+                drop(results.push(DriverMessage::Machine(done)));
+            }
+        });
         let driver = thread::spawn("z4-driver", async move {
             watched.send(ThreadState::of_this_thread());
             driver.use_turns();
@@ -204,6 +215,7 @@ impl<M: StateMachine + 'static> Runner<M> {
                 counted_ns: shared.clock.unmoved_ns(),
                 read_ns: 0,
                 applied_in_ns: 0,
+                load: DriverLoad::default(),
                 progress,
                 driver: &mut driver,
                 shared: &shared,
@@ -211,7 +223,7 @@ impl<M: StateMachine + 'static> Runner<M> {
                 spares,
                 scrub,
                 checkpoints,
-                turns: [checkpoint_turn, snapshot_turn],
+                turns: [checkpoint_turn, merge_turn, snapshot_turn],
                 snapshots,
                 pool: &pool,
                 machines_until_ns: 0,
@@ -358,12 +370,13 @@ struct Shell<'a, M: StateMachine> {
     read_ns: u64,
     /// How long passes have lately taken to apply their entries.
     applied_in_ns: u64,
+    load: DriverLoad,
     log: Log,
     spares: Sender<()>,
     scrub: Sender<ScrubRequest>,
     checkpoints: Sender<CheckpointJob>,
-    /// The disk priorities of the threads for checkpoints and for snapshots.
-    turns: [ThreadIoPriority; 2],
+    /// The disk priorities of the threads for checkpoints, merges and snapshots.
+    turns: [ThreadIoPriority; 3],
     snapshots: Sender<SnapshotJob>,
     pool: &'a Arc<Pool>,
     /// While the host is stopping: until when it waits for users' state machines.
@@ -425,7 +438,10 @@ impl<M: StateMachine> Shell<'_, M> {
             DriverMessage::Frame(from, body, _hold) => self.driver.receive(&from, body)?,
             DriverMessage::Snapshot(done) => self.driver.snapshot_done(*done)?,
             DriverMessage::Machine(done) => self.driver.machine_done(done)?,
-            DriverMessage::TurnDone(turn) => self.driver.turn_done(*turn)?,
+            DriverMessage::TurnDone(turn, used_ns) => {
+                self.load.note_pool_turn(turn.shard(), used_ns);
+                self.driver.turn_done(*turn)?;
+            }
             DriverMessage::LogFull => self.log_full(),
             DriverMessage::Scrub(done) => self.scrub.send(done),
             DriverMessage::Look(look) => look(self.driver),
@@ -556,7 +572,8 @@ impl<M: StateMachine> Shell<'_, M> {
         let urgency = if awaited { IoPriority::Usual } else { IoPriority::Last };
         if urgency != self.checkpoint_urgency {
             self.checkpoint_urgency = urgency;
-            // A snapshot that is being installed competes with the checkpoint, and holds up the log.
+            // The checkpoint may wait for a merge. A snapshot that is being installed competes with it, and holds up
+            // the log.
             self.turns.iter().for_each(|turn| turn.ask(urgency));
         }
     }
@@ -634,6 +651,7 @@ impl<M: StateMachine> Shell<'_, M> {
         let busy_ns = self.shared.clock.unmoved_ns() - self.counted_ns;
         self.shared.metrics.driver_busy_ns.fetch_add(busy_ns, Relaxed);
         self.counted_ns += busy_ns;
+        self.load.note_busy(busy_ns, self.counted_ns);
         if ns == 0 {
             return Ok(None);
         }

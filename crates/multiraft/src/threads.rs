@@ -1,4 +1,4 @@
-//! The threads that wait for the disk, so that the driver does not have to: for the log, checkpoints and merges,
+//! The threads that wait for the disk, so that the driver does not have to: for the log, checkpoints, merges,
 //! snapshots, and new log files.
 //!
 //! Each thread ends when its queue is closed. If one fails or panics, it tells the driver, so that no host continues
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use z4_env::simulation::{self, BlockingWork};
 use z4_env::thread::{self, JoinHandle, Receiver, Sender, channel};
 use z4_env::{Clock, IoPriority, IoPriorityHandle};
-use z4_store::{CompletedCheckpoint, FrozenChanges, Store};
+use z4_store::{CompletedCheckpoint, FrozenChanges, MergeStep, Store};
 use z4_types::{ErrorKind, Index, ReplicaFault, ShardId};
 use z4_wal::{SegmentPreallocator, Wal, WriteBatch};
 
@@ -31,10 +31,12 @@ use crate::vacuum::VacuumScheduler;
 /// The pause before a batch that found the disk full is tried again.
 pub(crate) const FULL_RETRY: Duration = Duration::from_millis(100);
 
-/// How often the checkpoint thread looks for something to merge while it has nothing else to do.
+/// How often the merge thread looks for something to merge while it has nothing else to do.
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
 /// The pause between two merges, in which other threads can get their turn to write the base.
 const MAINTAIN_PAUSE: Duration = Duration::from_millis(1);
+/// How often a checkpoint that waits for merges checks whether they have caught up.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(5);
 
 /// A job for the log thread.
 pub(crate) enum LogJob {
@@ -288,9 +290,10 @@ async fn next_job(queue: &mut Receiver<LogWork>, held: &mut Option<LogWork>) -> 
     }
 }
 
+/// Starts the checkpoint thread. It wakes the merge thread through `merges` after each checkpoint.
 pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
     store: Store,
-    mut vacuum: VacuumScheduler,
+    merges: Sender<()>,
     shared: Shared<M>,
 ) -> std::io::Result<(Sender<CheckpointJob>, ThreadIoPriority, JoinHandle<()>)> {
     let (jobs, mut queue) = channel();
@@ -299,34 +302,71 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
     measure_base(&store, &shared.metrics);
     let thread = shared.spawn("z4-checkpoint", move |shared| async move {
         turn_here.begin(IoPriority::Last);
-        let mut pause = MAINTAIN_EVERY;
-        loop {
-            let job = queue.recv_timeout(pause).await;
-            pause = MAINTAIN_PAUSE;
+        while let Some(job) = queue.recv().await {
+            // This slows down a flood of changes to the speed of merging.
+            while matches!(job, CheckpointJob::Run(_)) && store.must_await_merge()? {
+                thread::pause(CATCH_UP_PAUSE).await;
+            }
+
             let began_ns = shared.clock.unmoved_ns();
             match job {
-                Err(RecvTimeoutError::Disconnected) => return Ok(()),
-                Err(RecvTimeoutError::Timeout) => {
-                    vacuum.poll(&store, &shared);
-                    if !store.maintain()? {
-                        pause = MAINTAIN_EVERY;
-                    }
-                    measure_base(&store, &shared.metrics);
-                }
-                Ok(CheckpointJob::Free(frozen, done)) => drop((frozen, done)),
-                Ok(CheckpointJob::Run(frozen)) => {
+                CheckpointJob::Free(frozen, done) => drop((frozen, done)),
+                CheckpointJob::Run(frozen) => {
                     let started = shared.clock.monotonic_ns();
                     simulation::delay(BlockingWork::Background).await;
                     let result = store.checkpoint(&frozen);
                     shared.metrics.checkpoint.record_ns(shared.clock.monotonic_ns() - started);
                     measure_base(&store, &shared.metrics);
                     shared.tell(DriverMessage::Checkpointed(frozen, result));
+                    merges.send(());
                 }
             }
             shared.metrics.compaction_busy_ns.fetch_add(shared.clock.unmoved_ns() - began_ns, Relaxed);
         }
+        Ok(())
     })?;
     Ok((jobs, turn, thread))
+}
+
+/// Starts the thread that merges runs and vacuums. It looks for work after each signal, and every second.
+pub(crate) fn start_merges<M: StateMachine + 'static>(
+    store: Store,
+    mut vacuum: VacuumScheduler,
+    shared: Shared<M>,
+) -> std::io::Result<(Sender<()>, ThreadIoPriority, JoinHandle<()>)> {
+    let (signals, mut queue) = channel();
+    let turn = ThreadIoPriority::default();
+    let turn_here = turn.clone();
+    let thread = shared.spawn("z4-merge", move |shared| async move {
+        turn_here.begin(IoPriority::Last);
+        let mut pause = MAINTAIN_EVERY;
+        loop {
+            match queue.recv_timeout(pause).await {
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                Err(RecvTimeoutError::Timeout) => {}
+                // A host that stops after its last checkpoint should not begin another merge.
+                Ok(()) => {
+                    pause = MAINTAIN_PAUSE;
+                    continue;
+                }
+            }
+
+            let began_ns = shared.clock.unmoved_ns();
+            vacuum.poll(&store, &shared);
+            let has_progressed = match store.prepare_merge()? {
+                MergeStep::Idle => false,
+                MergeStep::Done => true,
+                MergeStep::Prepared(merge) => {
+                    simulation::delay(BlockingWork::Background).await;
+                    store.commit_merge(merge)?
+                }
+            };
+            pause = if has_progressed { MAINTAIN_PAUSE } else { MAINTAIN_EVERY };
+            measure_base(&store, &shared.metrics);
+            shared.metrics.compaction_busy_ns.fetch_add(shared.clock.unmoved_ns() - began_ns, Relaxed);
+        }
+    })?;
+    Ok((signals, turn, thread))
 }
 
 pub(crate) fn start_snapshots<M: StateMachine + 'static>(

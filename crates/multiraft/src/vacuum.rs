@@ -31,7 +31,7 @@ const FIRST_AFTER_NS: u64 = 3_600 * 1_000_000_000;
 /// How long a vacuum lets a leader keep its log for a replica that gets a snapshot. It also warns at this interval.
 const OVERDUE_AFTER_NS: u64 = 3 * 3_600 * 1_000_000_000;
 
-/// Begins vacuums when they are due, and takes them through their stages. It runs on the checkpoint thread.
+/// Begins vacuums when they are due, and takes them through their stages. It runs on the merge thread.
 pub(crate) struct VacuumScheduler {
     log: z4_wal::Reader,
     interval_ns: u64,

@@ -2,11 +2,12 @@
 //!
 //! The shards take their turns in a circle. A shard whose turn has taken long is *slow* for a second, and its next
 //! turns are expected to take long too. Such a shard could be lent nearly all the time. So it is kept back while a
-//! proposal or a checkpoint needs it.
+//! proposal or a checkpoint needs it. The turns of other shards are only marked then, so that a busy runner does not
+//! give them to the pool.
 //!
-//! Sources: ADR-0048.
+//! Sources: ADR-0048, ADR-0089.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use z4_types::{ReplicaFault, ShardId, ShardTime};
@@ -33,6 +34,8 @@ pub(super) struct Turns<M: StateMachine> {
     pub(super) is_interrupted: bool,
     pub(super) lent: BTreeMap<ShardId, LentWork<M>>,
     slow: BTreeMap<ShardId, Slow>,
+    /// The shards that were lent when the last batch began, and could not propose anything for it.
+    passed_over: BTreeSet<ShardId>,
     /// Since when a checkpoint is due, but waits for shards that are lent.
     pub(super) checkpoint_waits_since_ns: Option<u64>,
 }
@@ -61,8 +64,16 @@ impl<M: StateMachine> Default for Turns<M> {
             is_interrupted: false,
             lent: BTreeMap::new(),
             slow: BTreeMap::new(),
+            passed_over: BTreeSet::new(),
             checkpoint_waits_since_ns: None,
         }
+    }
+}
+
+impl<M: StateMachine> Turns<M> {
+    /// Notes that a batch for the log has begun.
+    pub(super) fn batch_began(&mut self) {
+        self.passed_over = self.lent.keys().copied().collect();
     }
 }
 
@@ -107,6 +118,8 @@ impl<M: StateMachine> Driver<M> {
             let now = local.time(self.now, self.mono_ns);
             let Some(mut turn) = local.begin_turn(now, has_memory) else { continue };
             turn.is_long = is_slow;
+            let misses_another_batch = waits_to_propose && self.turns.passed_over.contains(&shard);
+            turn.is_needed_soon = misses_another_batch || self.turns.checkpoint_waits_since_ns.is_some();
             let lent = LentWork {
                 since_ns: self.unmoved_ns,
                 waiting: Vec::new(),

@@ -40,6 +40,8 @@ pub struct ShardWork<M> {
     error: Option<ApplyError>,
     /// Before the turn: whether it is expected to take long. Whoever runs it sets whether it did.
     pub is_long: bool,
+    /// Whether a proposal or a checkpoint waits for the shard, so that a short turn should not go to another thread.
+    pub is_needed_soon: bool,
 }
 
 impl<M: StateMachine> ShardWork<M> {
@@ -135,6 +137,7 @@ impl<M: StateMachine> Replica<M> {
             read_faults: Vec::new(),
             error: None,
             is_long: false,
+            is_needed_soon: false,
         })
     }
 

@@ -15,7 +15,8 @@
 //! z4-deputy              5 ms · pass · pass · pass · pass · pass · pass
 //! z4-machine                      turn of B       turn of C                  next turn of A ────────
 //! ```
-//! The deputy has no deputy, so it gives all turns to the pool. The next turns of a slow shard go there too.
+//! The deputy has no deputy, so it gives all turns to the pool. The next turns of a slow shard go there too, and so
+//! do ordinary turns while the driver is busy (`load.rs`).
 //!
 //! Waiting for reads counts like computing. So a shard whose rows are on a slow disk soon waits for it alone.
 //!
@@ -38,10 +39,10 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use z4_env::simulation::{self, BlockingWork};
 use z4_env::{CpuClock, DiskWaitTime};
-use z4_types::{ErrorKind, ReplicaFault};
+use z4_types::{ErrorKind, ReplicaFault, ShardId};
 use z4_wal::WriteBatch;
 
-use super::{DriverMessage, Shell};
+use super::{DriverMessage, LogMode, Shell};
 use crate::machine::StateMachine;
 use crate::replica::ShardWork;
 use crate::threads::{log_fault, write_and_sync};
@@ -59,6 +60,9 @@ const LONG_WAIT_NS: u64 = 200_000;
 const TURNS_NS: u64 = 10_000_000;
 /// Often enough that every simulated run lends shards to the pool.
 const SIMULATED_TURNS_PER_LONG_TURN: u64 = 16;
+/// A simulated driver counts as busy in one of so many phases of this length.
+const SIMULATED_PHASES_PER_BUSY_PHASE: u64 = 4;
+const SIMULATED_PHASE_NS: u64 = 300_000_000;
 
 /// What the driver's thread and its deputy tell each other.
 #[derive(Default)]
@@ -294,17 +298,7 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
 
             let started_ns = shared.clock.unmoved_ns();
             let is_late = || shared.clock.unmoved_ns() >= started_ns + TURNS_NS;
-            while let Some(mut turn) = self.shell.driver.next_turn(is_late()) {
-                match self.deputy.filter(|_| !turn.is_long) {
-                    Some(deputy) => self.run_here(turn, deputy, &is_late)?,
-                    None if simulation::is_active() && !turn.is_long => {
-                        turn.run(&is_late);
-                        turn.is_long = is_long(0, 0);
-                        self.shell.driver.turn_done(turn)?;
-                    }
-                    None => self.run_in_pool(turn),
-                }
-            }
+            self.take_turns(&is_late)?;
             let progress = self.shell.driver.apply()?;
             if progress {
                 let took_ns = shared.clock.unmoved_ns() - started_ns;
@@ -323,6 +317,39 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
                 return Ok(!has_written && !self.shell.driver.is_writing());
             }
         }
+    }
+
+    /// Runs the turns that are due, or gives them to the pool.
+    fn take_turns(&mut self, is_late: &dyn Fn() -> bool) -> Result<(), ReplicaFault> {
+        let mut jobs = Vec::new();
+        while let Some(mut turn) = self.shell.driver.next_turn(is_late()) {
+            let is_pooled = turn.is_long || !turn.is_needed_soon && self.wants_pool(turn.shard());
+            match self.deputy.filter(|_| !is_pooled) {
+                Some(deputy) => {
+                    // This turn may take long after all, and the others must not wait for it.
+                    self.shell.pool.run(std::mem::take(&mut jobs));
+                    self.run_here(turn, deputy, is_late)?;
+                }
+                None if simulation::is_active() && !is_pooled => {
+                    turn.run(is_late);
+                    turn.is_long = is_long(0, 0);
+                    self.shell.driver.turn_done(turn)?;
+                }
+                None => jobs.push(self.pool_job(turn)),
+            }
+        }
+        self.shell.pool.run(jobs);
+        Ok(())
+    }
+
+    /// Returns whether an ordinary turn of `shard` should run in the pool.
+    fn wants_pool(&self, shard: ShardId) -> bool {
+        if simulation::is_active() {
+            // Simulated work takes no time, so the driver is never busy.
+            return (self.shell.counted_ns / SIMULATED_PHASE_NS)
+                .is_multiple_of(SIMULATED_PHASES_PER_BUSY_PHASE);
+        }
+        self.shell.config.log_mode == LogMode::Thread && self.shell.load.wants_pool(shard)
     }
 
     fn write_here(&mut self, batch: WriteBatch) -> Result<(), ReplicaFault> {
@@ -356,7 +383,10 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
         deputy: &Thread,
         is_late: &dyn Fn() -> bool,
     ) -> Result<(), ReplicaFault> {
+        let clock = &self.shell.shared.clock;
+        let began_ns = clock.unmoved_ns();
         let (waited_ns, relieved_ns) = self.unlocked(deputy, || waited_ns(|| turn.run(is_late)))?;
+        self.shell.load.note_turn(turn.shard(), clock.unmoved_ns() - began_ns);
         turn.is_long = relieved_ns.is_some() || is_long(0, waited_ns);
         if let Some(used_ns) = relieved_ns {
             self.shell.shared.metrics.long_turns.record_ns(used_ns);
@@ -394,9 +424,9 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
         Ok((done, Some(self.shell.held_since_ns.saturating_sub(began_ns))))
     }
 
-    fn run_in_pool(&self, mut turn: ShardWork<M>) {
+    fn pool_job(&self, mut turn: ShardWork<M>) -> MachineJob {
         let shared = self.shell.shared.clone();
-        let job = MachineJob::new(turn.shard(), &Arc::default(), move |_| {
+        MachineJob::new(turn.shard(), &Arc::default(), move |_| {
             let cpu = CpuClock::of_this_thread();
             let began_ns = cpu.used_ns();
             let until_ns = shared.clock.unmoved_ns() + TURNS_NS;
@@ -407,9 +437,8 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
             if turn.is_long {
                 shared.metrics.long_turns.record_ns(used_ns);
             }
-            drop(shared.inbox.push(DriverMessage::TurnDone(Box::new(turn))));
+            drop(shared.inbox.push(DriverMessage::TurnDone(Box::new(turn), used_ns)));
             JobOutput::Nothing
-        });
-        self.shell.pool.run(vec![job]);
+        })
     }
 }

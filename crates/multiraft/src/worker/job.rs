@@ -58,6 +58,13 @@ pub struct MachineJobResult {
     pub(crate) done: JobOutput,
 }
 
+impl MachineJobResult {
+    /// Returns whether the driver has nothing to learn from this result.
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(self.done, JobOutput::Nothing)
+    }
+}
+
 pub(crate) enum JobOutput {
     Round(Box<RoundDone>),
     /// The answers to questions that take long.

@@ -184,7 +184,7 @@ pub(super) fn storage(page: &mut Page, handle: &HostHandle) {
         Metric::counter("z4_stalled_seconds_total", meaning),
         threads.stalled_ns.load(Relaxed) as f64 / 1e9,
     );
-    let meaning = "Time in which the driver, the log and the compaction were at work. All shards of the host share these three threads.";
+    let meaning = "Time in which the driver, the log and the compaction were at work. All shards share them. Compaction has two threads.";
     let busy = [
         ("driver", &threads.driver_busy_ns),
         ("log", &threads.log_busy_ns),
