@@ -544,8 +544,20 @@ impl StateMachine for TaskShard {
         if quarantine_end != self.machine.quarantine().next_end() {
             self.consumers.touch_all();
         }
+        let ours = leading
+            && self
+                .inflight
+                .front()
+                .is_some_and(|(index, term, _)| (*index, *term) == (entry.index, entry.term));
+        let own_waiters =
+            self.inflight.front().filter(|_| ours).into_iter().flat_map(|(.., waiters)| waiters);
+        let with_new_timers: BTreeSet<_> = own_waiters.filter_map(Waiter::queue_of_timers).collect();
         for queue in self.machine.take_touched() {
-            self.consumers.touched(queue);
+            if with_new_timers.contains(queue) {
+                self.consumers.scheduled(queue);
+            } else {
+                self.consumers.touched(queue);
+            }
         }
         for queue in self.machine.take_eventful() {
             self.watchers.happened(queue);
@@ -560,11 +572,6 @@ impl StateMachine for TaskShard {
             self.jobs.wake(self.machine.buckets_with_jobs().iter());
         }
 
-        let ours = leading
-            && self
-                .inflight
-                .front()
-                .is_some_and(|(index, term, _)| (*index, *term) == (entry.index, entry.term));
         if !ours {
             // The entry comes from another leader, or is applied again. Nobody here waits for it.
             self.forget_erased_errors(&outcomes);
@@ -661,6 +668,7 @@ impl StateMachine for TaskShard {
     }
 
     fn deadline(&mut self, store: &ShardStore, now: ShardTime) -> Result<Option<Millis>, ReplicaFault> {
+        self.consumers.rounds.observe(now, self.machine.time().elapsed);
         let held = self.wait_for_copy(now.elapsed).or(self.acks_held_until.filter(|_| self.has_only_acks()));
         if (!self.pending.is_empty() && held.is_none())
             || self.courier.must_look()

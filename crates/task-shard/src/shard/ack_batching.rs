@@ -1,23 +1,26 @@
 //! Lets a few acks wait for the entry of the next timer or push, so that they need no commit of their own.
 //!
-//! If tasks come due every millisecond, there is an entry with leases every millisecond. The acks arrive in between,
-//! and would double the number of commits.
+//! Dense timers are leased in rounds (`delivery/timers.rs`). Their acks arrive in between, and would at least double
+//! the number of commits.
 //!
 //! The same holds for a steady flow of pushes that go straight to their consumers. There a commit for acks alone also
 //! delays the next push, which finds the log busy. In any other shard, acks never wait.
 //!
 //! # Invariants
-//! - An ack waits at most [`WAIT_MAX`], and nothing else waits behind it.
+//! - An ack waits at most [`WAIT_MAX`], or one round if the shard delivers nothing but timers. A consumer with a
+//!   backlog may take its next task only after the answer, so a longer wait would slow it down.
+//! - Nothing else waits behind an ack.
 //!
-//! Sources: ADR-0036, ADR-0063.
+//! Sources: ADR-0036, ADR-0063, ADR-0088.
 
 use z4_types::{DurationMs, Millis};
 
+use super::delivery::ROUND_MAX;
 use super::{TaskShard, Waiter};
 
 const WAIT_MAX: DurationMs = DurationMs(2);
 /// More commands than this are worth a commit, and so is one with more bytes.
-const COMMANDS_MAX: usize = 32;
+const COMMANDS_MAX: usize = 64;
 const COMMAND_BYTES_MAX: usize = 4 << 10;
 
 /// Acks begin to wait after this many entries with pushes in a row. The number is high because a caller may push only
@@ -61,10 +64,23 @@ impl TaskShard {
 
     /// Returns whether those acks should wait at the elapsed time `now`.
     pub(super) fn hold_acks(&mut self, now: Millis) -> bool {
-        let is_soon = |until: &Millis| now < *until && *until <= now + WAIT_MAX;
+        let next_lease = self.consumers.next_look().filter(|at| now < *at);
+        let next_lease = next_lease.and_then(|at| self.wait_for_lease(at, now));
         let next_push = (self.flow.entries >= STEADY_ENTRIES).then_some(self.flow.ends_at);
-        let until = self.acks_held_until.or_else(|| self.consumers.next_look().filter(is_soon).or(next_push));
-        self.acks_held_until = until.filter(is_soon);
+
+        let until = self.acks_held_until.or(next_lease).or(next_push);
+        self.acks_held_until = until.filter(|until| now < *until);
         self.acks_held_until.is_some()
+    }
+
+    /// Returns until when acks should wait if the next lease is proposed at `lease_at`.
+    fn wait_for_lease(&self, lease_at: Millis, now: Millis) -> Option<Millis> {
+        let rounds = &self.consumers.rounds;
+        let is_next_round = rounds.is_running(now) && lease_at <= now + ROUND_MAX;
+        if lease_at <= now + WAIT_MAX || is_next_round && !rounds.is_busy(now) {
+            return Some(lease_at);
+        }
+        // The round is too far away, but the acks of its predecessor can still share a commit with each other.
+        is_next_round.then_some(now + WAIT_MAX)
     }
 }

@@ -70,6 +70,11 @@ impl DeliveryAgenda {
         }
     }
 
+    /// Returns the lines of consumers that are not marked, but have to be checked before `end`.
+    pub(crate) fn before(&self, end: Millis) -> impl Iterator<Item = LineId> {
+        self.calendar.range(..(end, LineId(0))).map(|(_, line)| *line)
+    }
+
     /// Returns how many lines of consumers are marked to be checked.
     pub(crate) fn marks(&self) -> usize {
         self.marked.len()

@@ -39,7 +39,8 @@ use super::memory_budget::{DeliveryBudget, TaskSizeEstimate, room};
 use super::requests::{ConsumerCounts, ConsumerInfo, ConsumerOptions, Delivery, LeaseRecall};
 use credit_groups::CreditGroups;
 use routing::Turn;
-use timers::{ROUND_TASKS, Timers};
+pub(super) use timers::ROUND_MAX;
+use timers::{TimerRounds, Timers};
 use waiting::WaitingConsumer;
 use z4_host::{Error, MemoryBudget, MemoryPermit};
 
@@ -157,6 +158,7 @@ pub(crate) struct Consumers {
     names: BTreeMap<QueueName, LineId>,
     agenda: DeliveryAgenda,
     credit_groups: CreditGroups,
+    pub(crate) rounds: TimerRounds,
     next_line: u64,
     /// Consumers that have credit but have not read their tasks.
     sated: BTreeSet<ConsumerId>,
@@ -185,6 +187,7 @@ impl Consumers {
             names: BTreeMap::new(),
             agenda: DeliveryAgenda::default(),
             credit_groups: CreditGroups::default(),
+            rounds: TimerRounds::default(),
             next_line: 0,
             sated: BTreeSet::new(),
             sated_until: Millis(0),
@@ -358,7 +361,14 @@ impl Consumers {
     /// Notes that a task was added to the queue. It may be due before all others.
     pub(crate) fn touched(&mut self, queue: &QueueName) {
         if let Some(line) = self.names.get(queue) {
-            self.lines.get_mut(line).expect("every name in the map has a line").timers.is_disturbed = true;
+            self.lines.get_mut(line).expect("every name in the map has a line").timers.is_touched = true;
+            self.agenda.mark(*line);
+        }
+    }
+
+    /// Notes that tasks were added to the queue, none of which is due yet.
+    pub(crate) fn scheduled(&mut self, queue: &QueueName) {
+        if let Some(line) = self.names.get(queue) {
             self.agenda.mark(*line);
         }
     }
@@ -426,7 +436,21 @@ impl Consumers {
                 break;
             }
         }
+
+        if out.iter().any(|(_, lease)| self.lines[&lease.line].timers.has_only_timers(now)) {
+            self.postpone_to_next_round(now);
+        }
         Ok(out)
+    }
+
+    /// Notes a lease for timers, and moves the lines whose timers come due during its round to the next one. Otherwise
+    /// each of them would wake the driver, and end the wait of acks.
+    fn postpone_to_next_round(&mut self, now: Millis) {
+        let Some(next_round) = self.rounds.begin(now) else { return };
+        let waiting = self.agenda.before(next_round).filter(|id| self.lines[id].timers.is_dense(now));
+        for id in waiting.collect::<Vec<_>>() {
+            self.agenda.at(id, next_round);
+        }
     }
 
     /// Adds the leases for the consumers of one queue. Tasks that earlier leases ask for are not counted again, and
@@ -441,7 +465,17 @@ impl Consumers {
     ) {
         let line = self.lines.get_mut(&id).expect("the caller looked");
         line.timers.is_disturbed |= line.coming > 0 || found.has_rate;
-        if let Some((round, due)) = line.timers.next_round(now).zip(found.next_due) {
+        line.timers.settle(now);
+        // A lease can also end early because of its work budget, or because it leaves tasks to other consumers.
+        let has_left_tasks = line.asked == 0 && found.next_due.is_some_and(|at| at <= line.timers.asked_at);
+        line.timers.is_caught_up &= !has_left_tasks;
+        // A queue can miss a round for lack of credit, or of room in the entry. It must not wait for the next one.
+        let has_missed_round = line.asked == 0 && found.next_due.is_some_and(|at| at <= self.rounds.began_at);
+        let next_round = line.timers.next_round(&self.rounds, now).filter(|_| !has_missed_round);
+        if let Some((round, due)) = next_round.zip(found.next_due) {
+            if due <= round {
+                line.timers.held_until = round;
+            }
             return self.agenda.at(id, round.max(due));
         }
         let due = found.next_due.is_some_and(|at| at <= now);
@@ -451,6 +485,9 @@ impl Consumers {
         // Equal shares, because we cannot know whether the tasks take long.
         let shared = (expected.min(found.due) + line.coming).saturating_sub(line.asked);
         let share = shared.min(rest).div_ceil(line.hungry()).max(1);
+        if rest > 0 && line.timers.is_dense(now) {
+            rest = rest.min(line.timers.begin_round());
+        }
         if found.parked.is_some() {
             line.filter_for_a_while(now);
         }
@@ -479,9 +516,6 @@ impl Consumers {
             };
 
             let line = self.lines.get_mut(&id).expect("the caller looked");
-            if wanted - left >= ROUND_TASKS && line.timers.next_round(now).is_some() {
-                break;
-            }
             let consumer = self.by_id.get_mut(&name).expect("only open consumers have turns");
             let most = if consumer.terms.once { ONCE_BYTES_MAX } else { CONSUMER_OUTBOX_BYTES_MAX };
             let bytes = match room(&self.outbox, &consumer.outbox, line.weights.one(), most) {
@@ -506,9 +540,9 @@ impl Consumers {
             };
 
             entry.filter_bytes = entry.filter_bytes.saturating_sub(size_of_val(filter.types.listed()));
+            let most = if line.timers.is_dense(now) { share.min(rest) } else { share };
             self.credit_groups.lend(consumer);
-            let (command, asked) =
-                consumer.lease(name, line, filter, if is_probe { 1 } else { share }, bytes);
+            let (command, asked) = consumer.lease(name, line, filter, if is_probe { 1 } else { most }, bytes);
             self.credit_groups.collect(consumer);
             if is_probe {
                 consumer.start_probe(now);
@@ -525,7 +559,10 @@ impl Consumers {
 
         let line = self.lines.get_mut(&id).expect("the caller looked");
         let has_asked = left < wanted;
-        if let Some(round) = line.timers.next_round(now).filter(|_| left > 0) {
+        if has_asked && !line.timers.has_only_timers(now) {
+            self.rounds.note_busy(now);
+        }
+        if let Some(round) = line.timers.next_round(&self.rounds, now).filter(|_| left > 0) {
             self.agenda.at(id, round);
         } else if left > 0 && has_asked && line.hungry() > 0 {
             self.agenda.mark(id);
@@ -539,7 +576,7 @@ impl Consumers {
     pub(crate) fn answered(&mut self, asked: &ProposedLease, tasks: u32, bytes: u64) {
         if let Some(line) = self.lines.get_mut(&asked.line) {
             line.asked = line.asked.saturating_sub(u64::from(asked.tasks));
-            line.timers.is_caught_up = tasks < asked.tasks && bytes < asked.bytes / 2;
+            line.timers.answered(tasks, tasks < asked.tasks && bytes < asked.bytes / 2);
             self.agenda.mark(asked.line);
         }
         // The memory that was reserved may be free again.

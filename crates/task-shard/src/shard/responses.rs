@@ -284,6 +284,14 @@ fn type_of(task: &Delivery) -> &str {
 }
 
 impl Waiter {
+    /// Returns the queue in which the command creates tasks, if none of them is due at once.
+    pub(super) fn queue_of_timers(&self) -> Option<&QueueName> {
+        match self {
+            Self::Caller { due_now: Some((queue, 0)), .. } => Some(queue),
+            _ => None,
+        }
+    }
+
     pub(super) fn fail(self, error: &Error) {
         match self {
             Self::Caller { reply, .. } => reply(Err(error.clone())),

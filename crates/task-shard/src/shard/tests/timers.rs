@@ -28,14 +28,185 @@ fn work(rig: &mut Rig, reader: &Receiver<Vec<Delivery>>, ms: u64) -> (usize, u64
     (count, rig.next_index - first)
 }
 
+/// What a run of [`simulate`] has shown.
+#[derive(Debug, Default)]
+struct TimerRun {
+    /// The wall times of all entries.
+    entries: Vec<u64>,
+    /// For each task, how long after its time it was delivered, milliseconds.
+    lateness: Vec<u64>,
+}
+
+impl TimerRun {
+    fn latest(&self) -> u64 {
+        self.lateness.iter().copied().max().expect("has tasks")
+    }
+}
+
+/// Returns a timer that is due at the wall time `at`, and has that time as its payload.
+fn timer(at: u64) -> NewTask {
+    NewTask { due: DueTime::At(Millis(at)), payload: at.to_le_bytes().to_vec().into(), ..NewTask::default() }
+}
+
+/// Returns a shard with five timers for each millisecond from 1,100 to 1,699. The queues take turns, and each has a
+/// consumer.
+fn dense(queues: u64, change: impl Fn(&mut NewTask)) -> (Rig, Vec<Receiver<Vec<Delivery>>>) {
+    let mut rig = Rig::new(48 << 20);
+    for number in 0..3_000 {
+        let mut task = timer(1_100 + number / 5);
+        change(&mut task);
+        rig.create(&format!("mail-{}", number % queues), 1, &task);
+    }
+    // Each queue keeps a later timer, as it would in a steady flow.
+    (0..queues).for_each(|queue| rig.create(&format!("mail-{queue}"), 20, &timer(9_000)));
+    let readers =
+        (0..queues).map(|queue| rig.consume(&format!("mail-{queue}"), 10_000, 16 << 20).1).collect();
+    rig.rest();
+    (rig, readers)
+}
+
+/// Runs until the wall time `until`, with commits that take `commit_ms`. Consumers ack at once. `each_ms` can add work.
+fn simulate(
+    rig: &mut Rig,
+    readers: &[Receiver<Vec<Delivery>>],
+    (until, commit_ms): (u64, u64),
+    mut each_ms: impl FnMut(&mut Rig),
+) -> TimerRun {
+    let mut run = TimerRun::default();
+    let mut commits = VecDeque::new();
+    while rig.now.0 < until || !commits.is_empty() {
+        rig.now = rig.now + DurationMs(1);
+        each_ms(rig);
+        loop {
+            while commits.front().is_some_and(|at| *at <= rig.now.0) {
+                commits.pop_front();
+                let entry = rig.packed.pop_front().expect("was proposed");
+                rig.shard.apply(&mut rig.store, &entry, true).expect("applies");
+            }
+            for tasks in readers.iter().flat_map(Receiver::try_iter) {
+                let due =
+                    |task: &Delivery| u64::from_le_bytes(task.body.payload[..].try_into().expect("a time"));
+                run.lateness
+                    .extend(tasks.iter().map(|task| rig.now.0.checked_sub(due(task)).expect("not early")));
+                rig.settle(&tasks, &LeaseVerdict::Ack);
+            }
+
+            // Like the driver, this asks for an entry only if the shard wants that.
+            let deadline = rig.shard.deadline(&rig.store, rig.now.into()).expect("tells");
+            if deadline.is_none_or(|at| at > rig.now) || rig.now.0 > until || !rig.pack() {
+                break;
+            }
+            run.entries.push(rig.now.0);
+            commits.push_back(rig.now.0 + commit_ms);
+        }
+    }
+    run
+}
+
 #[test]
-fn the_leases_and_acks_of_two_milliseconds_share_an_entry_and_the_last_ack_does_not_wait() {
-    let (mut rig, reader) = ticking();
-    let (before, _) = work(&mut rig, &reader, 20);
-    assert!(before >= 95, "a task is at most a millisecond late");
-    assert_eq!(work(&mut rig, &reader, 100), (500, 50));
-    assert_eq!(before + 500 + work(&mut rig, &reader, 81).0, 1_000);
-    assert!(rig.shard.pending.is_empty());
+fn the_leases_and_acks_of_six_milliseconds_share_an_entry_at_the_same_times_in_every_shard() {
+    for (queues, commit_ms) in [(1, 0), (1, 2), (16, 1), (100, 1)] {
+        let (mut rig, readers) = dense(queues, |_| {});
+        let start = simulate(&mut rig, &readers, (1_201, commit_ms), |_| {});
+        let steady = simulate(&mut rig, &readers, (1_681, commit_ms), |_| {});
+        let end = simulate(&mut rig, &readers, (1_720, commit_ms), |_| {});
+
+        let rounds: Vec<u64> = (1_206..=1_680).step_by(6).collect();
+        assert_eq!(steady.entries, rounds, "{queues} queues: one commit for 30 timers and their acks");
+        for run in [&start, &steady, &end] {
+            assert!(run.latest() <= 5 + commit_ms, "{queues} queues: {run:?}");
+        }
+        assert_eq!(start.lateness.len() + steady.lateness.len() + end.lateness.len(), 3_000);
+        assert!(rig.shard.pending.is_empty(), "the last ack does not wait");
+    }
+}
+
+#[test]
+fn rounds_are_shorter_where_commits_are_slow() {
+    for commit_ms in 3..=8 {
+        let (mut rig, readers) = dense(1, |_| {});
+        simulate(&mut rig, &readers, (1_400, commit_ms), |_| {});
+        let run = simulate(&mut rig, &readers, (1_690, commit_ms), |_| {});
+        // The first tasks have waited for the start of this run.
+        assert!(run.lateness[100..].iter().all(|late| *late <= 9), "commits of {commit_ms} ms: {run:?}");
+    }
+}
+
+#[test]
+fn neither_groups_nor_new_timers_suspend_the_rounds() {
+    let (mut rig, readers) = dense(1, |task| task.group = Some("tenant".into()));
+    simulate(&mut rig, &readers, (1_201, 1), |_| {});
+    let run = simulate(&mut rig, &readers, (1_681, 1), |rig| {
+        if rig.now.0 % 12 == 3 {
+            rig.create("mail-0", 60, &timer(9_000));
+        }
+    });
+    assert_eq!(run.entries.len(), 80 + 40, "rounds and pushes");
+}
+
+#[test]
+fn a_lone_timer_never_waits_even_beside_dense_ones() {
+    for at in 1_400..1_406 {
+        let (mut rig, mut readers) = dense(1, |_| {});
+        rig.create("lone", 1, &timer(at));
+        let (_, lone) = rig.consume("lone", 10, 1 << 20);
+        simulate(&mut rig, &readers, (at - 1, 0), |_| {});
+        readers = vec![lone];
+        assert_eq!(simulate(&mut rig, &readers, (at, 0), |_| {}).lateness, [0]);
+    }
+
+    let mut rig = Rig::new(48 << 20);
+    (0..100).for_each(|number| rig.create("mail", 1, &timer(1_100 + 7 * number)));
+    let readers = [rig.consume("mail", 1_000, 1 << 20).1];
+    assert_eq!(simulate(&mut rig, &readers, (1_800, 0), |_| {}).lateness, [0; 100]);
+}
+
+#[test]
+fn a_burst_among_dense_timers_does_not_wait_for_further_rounds() {
+    let (mut rig, readers) = dense(1, |_| {});
+    rig.create("mail-0", 2_000, &timer(1_303));
+    let run = simulate(&mut rig, &readers, (1_400, 1), |_| {});
+    assert!(run.latest() <= 7, "{}", run.latest());
+}
+
+#[test]
+fn a_queue_that_has_missed_a_round_does_not_wait_for_the_next_one() {
+    // Each queue asks for several times its share of the tasks, so they do not all fit into one entry.
+    let mut rig = Rig::new(48 << 20);
+    let queues: Vec<_> = (0..300).map(|queue| format!("mail-{queue}")).collect();
+    for queue in &queues {
+        (0..20).for_each(|round| rig.create(queue, 1, &timer(1_101 + 6 * round)));
+        rig.create(queue, 20, &timer(9_000));
+    }
+    let readers: Vec<_> = queues.iter().map(|queue| rig.consume(queue, 100, 1 << 20).1).collect();
+    let run = simulate(&mut rig, &readers, (1_230, 0), |_| {});
+    assert_eq!(run.lateness.len(), 6_000);
+    assert!(run.latest() <= 5, "{}", run.latest());
+}
+
+#[test]
+fn beside_a_backlog_an_ack_waits_two_milliseconds_at_most() {
+    let (mut rig, readers) = dense(1, |_| {});
+    rig.create("serial", 1_000, &task(10));
+    simulate(&mut rig, &readers, (1_200, 0), |_| {});
+
+    // This consumer asks for its next task when its ack is answered.
+    let (consumer, serial) = rig.consume("serial", 1, 1 << 20);
+    let mut handled = 0;
+    simulate(&mut rig, &readers, (1_500, 0), |rig| {
+        if let Ok(tasks) = serial.try_recv() {
+            handled += 1;
+            rig.settle(&tasks, &LeaseVerdict::Ack);
+        } else if rig
+            .shard
+            .machine
+            .stats(&QueueName::new("serial").expect("valid"))
+            .is_some_and(|of| of.leased == 0)
+        {
+            rig.write(WriteRequest::Credit { consumer, tasks: 1, bytes: 1 << 20 });
+        }
+    });
+    assert!(handled >= 300 / 4, "{handled}");
 }
 
 #[test]
