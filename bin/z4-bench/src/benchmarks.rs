@@ -66,6 +66,13 @@ pub(crate) enum Benchmark {
     Split,
     /// What tasks of real shapes cost, for each thread of the server: a backlog is pushed, and then leased and acked
     Shapes,
+    /// Tasks per second with ordinary workers and a queue in each of --shards shards, and each thread's share of the
+    /// server's CPU time
+    Workers,
+    /// Workers with 500 or 1,000 queues: leases for each ack after a burst, and their CPU time when idle and for a task
+    ManyQueues,
+    /// How much CPU the server uses for --workers idle workers. Not a part of `all`
+    IdleWorkers,
     /// Full tasks in a backlog of five times --memory: how fast they are cancelled and drained, and how long pushes to
     /// another shard take meanwhile. Meant for --cloud-disk, and not a part of `all`
     Cold,
@@ -100,6 +107,9 @@ impl Benchmark {
                 | Self::Shards
                 | Self::Zones
                 | Self::Shapes
+                | Self::ManyQueues
+                | Self::IdleWorkers
+                | Self::Workers
                 | Self::Cold
                 | Self::Peers
                 | Self::Split
@@ -146,6 +156,8 @@ pub(crate) fn wanted(named: &[Benchmark]) -> Vec<Benchmark> {
         Benchmark::Space,
         Benchmark::Overload,
         Benchmark::Shapes,
+        Benchmark::ManyQueues,
+        Benchmark::Workers,
     ];
     let all = [
         &Benchmark::STANDARD[..],

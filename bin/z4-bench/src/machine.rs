@@ -22,6 +22,7 @@ use crate::target::Source;
 use crate::usage::{cpu_seconds, memory};
 use host::{HostCommand, Load, Report};
 
+const SHARDS_DEFAULT: u32 = 1_000;
 const HOSTS: usize = 3;
 /// How long a host has for an order, besides the time that it was told to run.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -73,7 +74,7 @@ pub(crate) async fn counter(plan: &BenchOptions, source: &Source, program: &Path
 /// Measures how long it takes to create many shards, what they cost when idle, and how they recover from a crash.
 pub(crate) async fn shards(plan: &BenchOptions, source: &Source, program: &Path) -> Result<Vec<Sample>> {
     let mut hosts = Hosts::start(plan, source, program).await?;
-    let (shards, callers) = (plan.shards, plan.callers);
+    let (shards, callers) = (plan.shards.unwrap_or(SHARDS_DEFAULT), plan.callers);
     let since = |name, began: Instant| Sample::new(name, began.elapsed().as_secs_f64() * 1e3, "ms");
 
     let began = Instant::now();

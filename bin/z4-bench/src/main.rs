@@ -17,6 +17,7 @@ mod cgroup;
 mod cloud_disk;
 mod comparison;
 mod echo;
+mod fleets;
 mod hardware;
 mod hardware_limits;
 mod kv;
@@ -43,6 +44,7 @@ mod task_shape;
 mod throughput;
 mod usage;
 mod wire;
+mod workers;
 mod workload;
 mod zones;
 
@@ -107,6 +109,8 @@ pub(crate) enum Output {
   z4-bench sql --mariadb /usr/sbin/mariadbd  SQL, and MariaDB with the same tasks
   z4-bench machine --batch 100               a state machine of the library, on three hosts
   z4-bench shapes --shape full,json-2k       what tasks with all options cost, and JSON
+  z4-bench workers --shards 16               which threads do the work with many shards
+  z4-bench delayed --queues 16               timers in several queues and shards
   z4-bench cold --cloud-disk --memory 512M   a backlog far larger than memory, on a slow disk (needs root)
   z4-bench peers --chart peers.svg           z4 beside Redis, PostgreSQL and RabbitMQ
   z4-bench overload --memory 512M            limit the server's memory (needs root)
@@ -171,7 +175,7 @@ struct Arguments {
     seconds: Option<u64>,
     /// Number of tasks. Default: push, consume, neighbour, split and sql 1,000,000, delayed 100,000, sustained
     /// 5,000,000, large 10,000,000, bulk 50,000, space 2,000,000, shapes 400,000,
-    /// peers 200,000. Example: --tasks 200000
+    /// peers and workers 200,000. Example: --tasks 200000
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     tasks: Option<u64>,
     /// Number of keys, watchers or leases. Default: kv and kv-compaction 100,000, kv-pages 1,000,000, kv-large
@@ -191,9 +195,15 @@ struct Arguments {
     /// For sustained, large and space: give each task a random unique key
     #[arg(long)]
     unique: bool,
-    /// For shards: how many to create. Example: --shards 5000
-    #[arg(long, value_name = "COUNT", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=16_000))]
-    shards: u32,
+    /// For shards and workers: how many shards to create. Default: shards 1,000, workers 16. Example: --shards 5000
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=16_000))]
+    shards: Option<u32>,
+    /// For delayed: how many queues share the tasks. Each has --consumers consumers. Example: --queues 16
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
+    queues: u64,
+    /// For idle-workers: how many to start. Example: --workers 500
+    #[arg(long, value_name = "COUNT", default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    workers: u64,
     /// For e2e, zones, split and peers: how many tasks to push per second. Example: --rate 10000
     #[arg(long, value_name = "COUNT", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     rate: u64,
@@ -218,7 +228,7 @@ struct Arguments {
     /// For sync, shards and peers: number of callers at the same time. Example: --callers 256
     #[arg(long, value_name = "COUNT", default_value_t = 32, value_parser = clap::value_parser!(u64).range(2..=10_000))]
     callers: u64,
-    /// For cycle: how many tasks may be pushed but not acked yet. Example: --outstanding 5000
+    /// For cycle and workers: how many tasks may be pushed but not acked yet. Example: --outstanding 5000
     #[arg(long, value_name = "COUNT", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     outstanding: u32,
     /// Memory limit for the started server; needs Linux and root. Below 512M, its cache and its working sets
@@ -255,8 +265,14 @@ impl Arguments {
         );
         ensure!(
             self.target.is_none()
-                || !has_any(&[Benchmark::Space, Benchmark::Split, Benchmark::Zones, Benchmark::Peers]),
-            "space, split, zones and peers start their own hosts; leave out --target"
+                || !has_any(&[
+                    Benchmark::Space,
+                    Benchmark::Split,
+                    Benchmark::Zones,
+                    Benchmark::Peers,
+                    Benchmark::Workers
+                ]),
+            "space, split, zones, peers and workers start their own hosts; leave out --target"
         );
         ensure!(self.chart.is_none() || wanted == [Benchmark::Peers], "--chart is only for peers alone");
         let folder =
@@ -313,7 +329,9 @@ pub(crate) struct BenchOptions {
     mariadb: Option<PathBuf>,
     unique: bool,
     shapes: Vec<TaskShape>,
-    shards: u32,
+    shards: Option<u32>,
+    queues: u64,
+    workers: usize,
     rate: u64,
     payload: usize,
     batch: u32,
@@ -339,6 +357,8 @@ impl BenchOptions {
             unique: arguments.unique,
             shapes: arguments.shape.clone(),
             shards: arguments.shards,
+            workers: count(arguments.workers),
+            queues: arguments.queues,
             rate: arguments.rate,
             payload: count(arguments.payload),
             batch: arguments.batch,
@@ -440,12 +460,15 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
         Target::open(&source, None, &program, false).await?;
     }
     let mut ceilings = Vec::new();
-    // The key-value store is compared with etcd instead, and SQL with MariaDB.
+    // The key-value store is compared with etcd instead, and SQL with MariaDB. Others are not about a top speed.
     if arguments.what.is_empty()
         || !arguments.what.iter().all(|what| {
             Benchmark::KV.contains(what)
-                || [Benchmark::Shapes, Benchmark::Cold, Benchmark::Peers].contains(what)
+                || [Benchmark::Shapes, Benchmark::Cold, Benchmark::Peers, Benchmark::Workers].contains(what)
                 || [
+                    Benchmark::ManyQueues,
+                    Benchmark::IdleWorkers,
+                    Benchmark::Delayed,
                     Benchmark::Sql,
                     Benchmark::Machine,
                     Benchmark::Shards,
@@ -537,6 +560,8 @@ async fn one(
         Benchmark::Sync => sync::run(plan, &target.await?).await,
         Benchmark::Groups => throughput::groups(plan, &target.await?).await,
         Benchmark::Neighbour => noisy_neighbour::run(plan, &target.await?).await,
+        Benchmark::ManyQueues => fleets::many_queues(plan, &target.await?).await,
+        Benchmark::IdleWorkers => fleets::idle_fleet(plan, &target.await?).await,
         Benchmark::Large => large_queue::run(plan, &mut target.await?).await,
         Benchmark::Bulk => bulk::run(plan, &mut target.await?).await,
         Benchmark::Sustained => sustained::run(plan, &mut target.await?).await,
@@ -560,6 +585,12 @@ async fn one(
                 samples.extend(shapes::run(plan, shape, &open().await?).await?);
             }
             Ok(samples)
+        }
+        Benchmark::Workers => {
+            let shards = plan.shards.unwrap_or(workers::SHARDS_DEFAULT);
+            let settings = [("Z4_TASK_SHARDS", shards.to_string())];
+            let target = Target::open_with(source, memory, program, is_secured, &settings).await?;
+            workers::run(plan, shards, &target).await
         }
         Benchmark::Peers => {
             let Source::Child(dir, _) = source else { unreachable!("the options were checked") };
@@ -607,8 +638,9 @@ fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> 
     ]);
 
     // These benchmarks have their own tasks and batches, whatever the options say.
-    let has_shapes =
-        |what: &Benchmark| matches!(what, Benchmark::Shapes | Benchmark::Cold | Benchmark::Peers);
+    let has_shapes = |what: &Benchmark| {
+        matches!(what, Benchmark::Shapes | Benchmark::Cold | Benchmark::Peers | Benchmark::Workers)
+    };
     if !arguments.what.is_empty() && arguments.what.iter().all(has_shapes) {
         for unused in ["payload_bytes", "batch_tasks", "window_frames", "credit_tasks", "outstanding_tasks"] {
             settings.remove(unused);
@@ -619,6 +651,7 @@ fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> 
         ("seconds", arguments.seconds),
         ("tasks", arguments.tasks),
         ("keys", arguments.keys),
+        ("queues", Some(arguments.queues).filter(|queues| *queues > 1)),
         ("memory_bytes", arguments.memory),
     ];
     settings.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value?.into()))));

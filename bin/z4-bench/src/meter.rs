@@ -8,15 +8,40 @@ use crate::report::{SERVER_CPU, Sample};
 use crate::target::Target;
 
 /// How the names of threads begin, and the name of their CPU time in the results.
-const THREADS: [(&str, &str); 7] = [
+const THREADS: [(&str, &str); 8] = [
     ("z4-driver", "driver_us"),
     ("z4-deputy", "driver_us"),
-    ("z4-machine", "slow_shards_us"),
+    ("z4-machine", "pool_us"),
     ("z4-log", "log_us"),
-    ("z4-checkpoint", "compaction_us"),
+    ("z4-checkpoint", "checkpoint_us"),
+    ("z4-merge", "merge_us"),
     ("tokio", "network_us"),
     ("", "other_threads_us"),
 ];
+
+/// The work that only one thread of a host can do at a time, and the name of its share.
+const SERIAL_WORK: [(&str, &str); 4] = [
+    ("driver_us", "driver_percent"),
+    ("log_us", "log_percent"),
+    ("checkpoint_us", "checkpoint_percent"),
+    ("merge_us", "merge_percent"),
+];
+/// The same for work that is spread over several threads.
+const PARALLEL_WORK: [(&str, &str); 2] = [("pool_us", "pool_percent"), ("network_us", "network_percent")];
+
+/// Returns the largest share of the servers' CPU time that a single thread had to do in `measured`, with all shares as
+/// details. Returns `None` for a running host, whose threads are unknown.
+pub(crate) fn thread_shares(name: &str, measured: &Sample) -> Option<Sample> {
+    let total_us = measured.details.get(SERVER_CPU)?;
+    let percent = |kind: &str| measured.details.get(kind).map_or(0.0, |used_us| 100.0 * used_us / total_us);
+    let largest = SERIAL_WORK.iter().map(|(kind, _)| percent(kind)).fold(0.0, f64::max);
+
+    let mut sample = Sample::new(name, largest, "%");
+    for (kind, share) in SERIAL_WORK.into_iter().chain(PARALLEL_WORK) {
+        sample = sample.detail(share, percent(kind));
+    }
+    Some(sample)
+}
 
 /// The counters of the servers at the start of some work.
 pub(crate) struct UsageMeter {

@@ -16,8 +16,9 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::task::JoinHandle;
 
 use crate::load_streams::{
-    Batch, ConsumeTarget, Consumer, Link, PUSH, Producer, TIMEOUT, now_ns, stamp_of, stamped,
+    Batch, ConsumeTarget, Consumer, Link, PUSH, Producer, PushedStats, TIMEOUT, now_ns, stamp_of, stamped,
 };
+use crate::meter::UsageMeter;
 use crate::report::{Micros, Sample, micros, record};
 use crate::schedule::Schedule;
 use crate::target::Target;
@@ -160,31 +161,30 @@ pub(super) async fn timed_consumers(
 /// # Errors
 /// If a call is refused, a stream breaks, or tasks are missing.
 pub(crate) async fn delayed(plan: &BenchOptions, target: &Target) -> Result<Vec<Sample>> {
-    let queue = target.queue("delayed").await?;
-    let total = plan.tasks.unwrap_or(DELAYED_TASKS_DEFAULT);
+    let mut queues = Vec::new();
+    for _ in 0..plan.queues {
+        queues.push(target.queue("delayed").await?);
+    }
+    let per_queue = plan.tasks.unwrap_or(DELAYED_TASKS_DEFAULT) / plan.queues;
+    let total = per_queue * plan.queues;
     let span_ms = plan.seconds.unwrap_or(DELAYED_SECONDS_DEFAULT) * 1_000;
     let first_ms = wall_ns() / 1_000_000 + u64::try_from(LEAD.as_millis()).expect("seconds");
-    let (running, early) = timed_consumers(plan, target, &queue, total).await?;
+    let mut running = Vec::new();
+    let mut early_counts = Vec::new();
+    for queue in &queues {
+        let (consumers, early) = timed_consumers(plan, target, queue, per_queue).await?;
+        running.extend(consumers);
+        early_counts.push(early);
+    }
 
-    let (begin, cpu) = (Instant::now(), target.cpu_seconds());
-    let next = Arc::new(AtomicU64::new(0));
+    let syncs = target.log_syncs().await;
+    let (begin, meter) = (Instant::now(), UsageMeter::start(target));
     let mut producers = Vec::new();
-    for channel in target.channels(plan.producers).await? {
-        let (next, body, payload, batch) =
-            (Arc::clone(&next), wire::push_body(&queue, &[]), vec![b'x'; plan.payload], plan.batch);
-        let frame = move || {
-            let from = next.fetch_add(u64::from(batch), Ordering::Relaxed);
-            let to = (from + u64::from(batch)).min(total);
-            let (mut fresh, mut scratch) = (Vec::new(), Vec::new());
-            for n in from..to {
-                wire::put_task(&mut fresh, &mut scratch, &payload, Some(first_ms + span_ms * n / total));
-            }
-            let count = u32::try_from(to.checked_sub(from)?).expect("a batch");
-            (count > 0).then(|| Batch { count, fresh, body: body.clone() })
-        };
-        let progress = Arc::new(AtomicU64::new(0));
-        let producer = Producer { channel, window: plan.window, gate: None, progress, sample: false };
-        producers.push(tokio::spawn(producer.run(batch, frame)));
+    for (offset, queue) in (0..).zip(&queues) {
+        // The queues take turns, so the times are evenly spaced in all of them together.
+        let queue_count = plan.queues;
+        let due_ms = move |n: u64| first_ms + span_ms * (n * queue_count + offset) / total;
+        producers.extend(timer_producers(plan, target, queue, per_queue, due_ms).await?);
     }
     let pushed = throughput::join(producers).await.context("delayed")?;
     let push_time = begin.elapsed();
@@ -193,13 +193,49 @@ pub(crate) async fn delayed(plan: &BenchOptions, target: &Target) -> Result<Vec<
         "pushing took {push_time:?}, so the first were late when they came; use fewer --tasks"
     );
     let times = join(running, Duration::from_millis(span_ms) + LEAD + TIMEOUT).await?;
-    let cpu = target.cpu_seconds() - cpu;
-    throughput::must_be_empty(target, &queue).await?;
-    let sample = Sample::new("delayed", total as f64 * 1_000.0 / span_ms as f64, "tasks/s")
+    let sample = Sample::new("delayed", total as f64 * 1_000.0 / span_ms as f64, "tasks/s");
+    let sample = meter.add_to(sample, target, total);
+    let syncs = target.log_syncs().await - syncs;
+    for queue in &queues {
+        throughput::must_be_empty(target, queue).await?;
+    }
+
+    let early: u64 = early_counts.iter().map(|early| early.load(Ordering::Relaxed)).sum();
+    let sample = sample
         .latency("deliver_at to delivery", &times)
-        .detail("early", early.load(Ordering::Relaxed) as f64)
+        .detail("early", early as f64)
         .detail("push_s", push_time.as_secs_f64())
         .detail("refused_frames", pushed.refusals as f64)
-        .detail("server_cpu_s_per_million", cpu * 1e6 / total as f64);
+        .detail("syncs_per_1000", syncs * 1_000.0 / total as f64);
     Ok(vec![sample])
+}
+
+/// Starts producers that push `total` tasks to `queue`. `due_ms` returns the wall time for the number of a task.
+async fn timer_producers(
+    plan: &BenchOptions,
+    target: &Target,
+    queue: &str,
+    total: u64,
+    due_ms: impl Fn(u64) -> u64 + Copy + Send + Sync + 'static,
+) -> Result<Vec<JoinHandle<Result<PushedStats>>>> {
+    let next = Arc::new(AtomicU64::new(0));
+    let mut producers = Vec::new();
+    for channel in target.channels(plan.producers).await? {
+        let (next, body, payload, batch) =
+            (Arc::clone(&next), wire::push_body(queue, &[]), vec![b'x'; plan.payload], plan.batch);
+        let frame = move || {
+            let from = next.fetch_add(u64::from(batch), Ordering::Relaxed);
+            let to = (from + u64::from(batch)).min(total);
+            let (mut fresh, mut scratch) = (Vec::new(), Vec::new());
+            for n in from..to {
+                wire::put_task(&mut fresh, &mut scratch, &payload, Some(due_ms(n)));
+            }
+            let count = u32::try_from(to.checked_sub(from)?).expect("a batch");
+            (count > 0).then(|| Batch { count, fresh, body: body.clone() })
+        };
+        let progress = Arc::new(AtomicU64::new(0));
+        let producer = Producer { channel, window: plan.window, gate: None, progress, sample: false };
+        producers.push(tokio::spawn(producer.run(batch, frame)));
+    }
+    Ok(producers)
 }

@@ -11,6 +11,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use z4_client::Client;
 use z4_local_cluster::{Server, Servers, TIMEOUT, leads};
 
@@ -67,6 +69,17 @@ impl Target {
         program: &Path,
         is_secured: bool,
     ) -> Result<Self> {
+        Self::open_with(source, memory, program, is_secured, &[]).await
+    }
+
+    /// Like [`Target::open`], but new servers also get these environment variables.
+    pub(crate) async fn open_with(
+        source: &Source,
+        memory: Option<u64>,
+        program: &Path,
+        is_secured: bool,
+        settings: &[(&str, String)],
+    ) -> Result<Self> {
         match source {
             Source::Running(address) => {
                 ensure!(memory.is_none(), "--memory limits a child server; leave out --target");
@@ -86,6 +99,9 @@ impl Target {
                 let mut cluster = Servers::new(dir, *hosts, || command(program, cgroup.as_ref()))?;
                 if let Some(memory) = memory.filter(|memory| *memory < MEMORY_FOR_DEFAULTS) {
                     cluster.iter_mut().for_each(|server| shrink(server, memory));
+                }
+                for (variable, value) in settings {
+                    cluster.iter_mut().for_each(|server| server.set(variable, value));
                 }
                 let secret = is_secured.then(|| cluster.secure()).transpose()?;
                 cluster.start().await?;
@@ -196,6 +212,17 @@ impl Target {
         self.cluster.as_ref().map_or(f64::NAN, |cluster| cluster.pids().map(usage::cpu_seconds).sum())
     }
 
+    /// Returns how often the servers have synced their logs. For a running host this is unknown, so it is NaN.
+    pub(crate) async fn log_syncs(&self) -> f64 {
+        let Some(cluster) = &self.cluster else { return f64::NAN };
+        let mut syncs = 0.0;
+        for server in cluster.iter() {
+            syncs +=
+                metric(&server.metrics.address(), "z4_log_fsync_seconds_count").await.unwrap_or(f64::NAN);
+        }
+        syncs
+    }
+
     /// Waits until the servers have finished earlier work, such as checkpoints: until they do almost nothing for three
     /// seconds, but at most a minute. For a running host, this simply waits ten seconds.
     pub(crate) async fn until_quiet(&self) {
@@ -250,6 +277,15 @@ impl Target {
         }
         Ok(channels)
     }
+}
+
+/// Reads a metric without labels. Returns `None` if that fails, as it does with a secured server.
+async fn metric(address: &str, name: &str) -> Option<f64> {
+    let mut socket = TcpStream::connect(address).await.ok()?;
+    socket.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").await.ok()?;
+    let mut page = String::new();
+    tokio::time::timeout(TIMEOUT, socket.read_to_string(&mut page)).await.ok()?.ok()?;
+    page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
 
 /// Fits the buffers of a server into `memory`, with settings that every release has.
