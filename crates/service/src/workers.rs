@@ -454,7 +454,7 @@ impl WorkerSession {
         let (shares, is_cut) =
             share_queues(&sources, self.found.as_ref(), WORKER_QUEUES_MAX.saturating_sub(named));
 
-        let mut already_charged = self.dispatcher.footprint().subscriptions;
+        let mut already_charged = self.dispatcher.subscription_count();
         for (id, queues) in ids.into_iter().zip(shares) {
             self.memory.reserve_for_run(queues.len().saturating_sub(already_charged) * SUBSCRIPTION_BYTES)?;
             already_charged = already_charged.saturating_sub(queues.len());

@@ -29,12 +29,12 @@ mod table;
 mod tests;
 mod types;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
 use crate::{CreditGroup, IsolationCoordinator, StopReason, SubscriptionPriority};
-use handler::{Handler, Runs};
+use handler::{Handler, HandlerSummary, Runs};
 pub use types::{
     ArrivedTask, DispatchEffects, DispatchFootprint, FinishedRun, HandlerId, HandlerOptions, LeaderRequest,
     LeaseVerdict, RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse, SubscriptionKey,
@@ -46,6 +46,12 @@ pub use types::{
 pub struct Dispatcher<T, O> {
     process: IsolationCoordinator,
     handlers: BTreeMap<HandlerId, Handler<T, O>>,
+    /// The handlers that need a step. A worker can have a thousand idle ones, which a step does not visit.
+    changed: BTreeSet<HandlerId>,
+    timers: BTreeSet<(Millis, HandlerId)>,
+    /// The sums of the handlers' summaries.
+    footprint: DispatchFootprint,
+    waiting_bytes: usize,
     runs: Runs,
     /// Set while we take back that adopted runs are alone. Nothing begins until then.
     held_until: Option<Millis>,
@@ -60,6 +66,10 @@ impl<T, O: Clone> Dispatcher<T, O> {
         Self {
             process: IsolationCoordinator::default(),
             handlers: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            timers: BTreeSet::new(),
+            footprint: DispatchFootprint::default(),
+            waiting_bytes: 0,
             runs: Runs::new(epoch),
             held_until: None,
             effects: DispatchEffects::default(),
@@ -70,6 +80,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
     pub fn set_handler(&mut self, id: HandlerId, rules: HandlerOptions) {
         let handler = self.handlers.entry(id).or_insert_with(|| Handler::new(id, rules, &mut self.process));
         handler.set_rules(rules);
+        self.changed.insert(id);
     }
 
     /// Sets the queues of a handler. Runs from other queues go on.
@@ -100,6 +111,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
         }
         let handler = self.handlers.get_mut(&ticket.handler).expect("it was just added");
         handler.adopt(&mut self.runs, run, ticket, told, now);
+        self.changed.insert(ticket.handler);
 
         if ticket.was_alone {
             self.held_until = Some(now + subscription::OUTAGE_MAX);
@@ -132,6 +144,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
     /// have not begun. All else is left to the next one, which may be at work already.
     pub fn close(&mut self) {
         self.handlers.values_mut().for_each(Handler::close);
+        self.changed.extend(self.handlers.keys());
     }
 }
 
@@ -193,12 +206,14 @@ impl<T, O: Clone> Dispatcher<T, O> {
         let may_begin = self.held_until.is_none();
 
         loop {
-            self.handlers.retain(|_, handler| {
-                if concerns_all || handler.is_due(now) {
-                    handler.step(&mut self.process, &mut self.runs, may_begin, now, &mut self.effects);
-                }
-                !handler.has_ended()
-            });
+            self.changed.extend(self.timers.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| *id));
+            if concerns_all {
+                self.changed.extend(self.handlers.keys());
+            }
+            while let Some(id) = self.changed.pop_first() {
+                self.step_handler(id, may_begin, now);
+            }
+
             concerns_all = self.process.take_changed();
             if !concerns_all {
                 return std::mem::take(&mut self.effects);
@@ -209,7 +224,9 @@ impl<T, O: Clone> Dispatcher<T, O> {
     /// Returns when the next step is needed, if nothing happens before.
     #[must_use]
     pub fn timer(&self) -> Option<Millis> {
-        self.handlers.values().filter_map(Handler::timer).chain(self.held_until).min()
+        let first =
+            if self.changed.is_empty() { self.timers.first().map(|(at, _)| *at) } else { Some(Millis(0)) };
+        first.into_iter().chain(self.held_until).min()
     }
 
     /// Returns a queue whose leader has been out of reach for so long that the worker should try another host. This
@@ -253,17 +270,19 @@ impl<T, O: Clone> Dispatcher<T, O> {
     /// Returns the size of the tasks that wait here, as of the last step.
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
-        self.handlers.values().map(Handler::waiting_bytes).sum()
+        self.waiting_bytes
     }
 
     /// Returns what the dispatcher holds besides payloads, as of the last step.
     #[must_use]
     pub fn footprint(&self) -> DispatchFootprint {
-        let mut total = DispatchFootprint::default();
-        for handler in self.handlers.values() {
-            handler.add_footprint(&mut total);
-        }
-        total
+        self.footprint
+    }
+
+    /// Returns how many queues the handlers have right now.
+    #[must_use]
+    pub fn subscription_count(&self) -> usize {
+        self.handlers.values().map(|handler| handler.subscriptions.len()).sum()
     }
 
     /// Returns whether a run has begun or was adopted, and has not ended.
@@ -272,10 +291,36 @@ impl<T, O: Clone> Dispatcher<T, O> {
         self.runs.get(run).is_some()
     }
 
+    /// Steps a handler, and replaces its part of the timers and sums.
+    fn step_handler(&mut self, id: HandlerId, may_begin: bool, now: Millis) {
+        let handler = self.handlers.get_mut(&id).expect("only known handlers change");
+        let old = handler.summary;
+        handler.step(&mut self.process, &mut self.runs, may_begin, now, &mut self.effects);
+        let mut new = handler.summary;
+        if handler.has_ended() {
+            self.handlers.remove(&id);
+            new = HandlerSummary::default();
+        }
+
+        if old.timer != new.timer {
+            if let Some(at) = old.timer {
+                self.timers.remove(&(at, id));
+            }
+            self.timers.extend(new.timer.map(|at| (at, id)));
+        }
+        self.waiting_bytes = self.waiting_bytes + new.waiting_bytes - old.waiting_bytes;
+        self.footprint = DispatchFootprint {
+            handlers: self.handlers.len(),
+            subscriptions: self.footprint.subscriptions + new.subscriptions - old.subscriptions,
+            tasks: self.footprint.tasks + new.tasks - old.tasks,
+            verdicts: self.footprint.verdicts + new.verdicts - old.verdicts,
+        };
+    }
+
     /// Changes a handler, if it exists, and makes it due for a step.
     fn with(&mut self, id: HandlerId, change: impl FnOnce(&mut Handler<T, O>, &mut DispatchEffects<T, O>)) {
         if let Some(handler) = self.handlers.get_mut(&id) {
-            handler.wake();
+            self.changed.insert(id);
             change(handler, &mut self.effects);
         }
     }

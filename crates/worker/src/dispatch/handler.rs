@@ -8,9 +8,8 @@ use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 use super::subscription::{ActiveRun, PendingVerdict, Subscription};
 use super::table::SubscriptionTable;
 use super::types::{
-    ArrivedTask, DispatchEffects, DispatchFootprint, FinishedRun, HandlerId, HandlerOptions, LeaderRequest,
-    LeaseVerdict, RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse, SubscriptionKey,
-    WorkerInstruction,
+    ArrivedTask, DispatchEffects, FinishedRun, HandlerId, HandlerOptions, LeaderRequest, LeaseVerdict,
+    RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse, SubscriptionKey, WorkerInstruction,
 };
 use crate::pool::estimate_after;
 use crate::{
@@ -66,9 +65,17 @@ pub(super) struct Handler<T, O> {
     estimate_us: Option<u64>,
     /// Until then, a task that needs care may wait in the pool.
     careful_until: Millis,
-    /// Each step leaves these behind, so that a thousand idle handlers cost next to nothing.
-    due_at: Option<Millis>,
-    held_tasks: usize,
+    pub(super) summary: HandlerSummary,
+}
+
+/// What a handler holds, and when it needs its next step, as of its last one.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct HandlerSummary {
+    pub(super) timer: Option<Millis>,
+    pub(super) waiting_bytes: usize,
+    pub(super) subscriptions: usize,
+    pub(super) tasks: usize,
+    pub(super) verdicts: usize,
 }
 
 impl Runs {
@@ -110,8 +117,7 @@ impl<T, O: Clone> Handler<T, O> {
             search_outage: None,
             estimate_us: None,
             careful_until: Millis(0),
-            due_at: None,
-            held_tasks: 0,
+            summary: HandlerSummary::default(),
         }
     }
 
@@ -120,7 +126,6 @@ impl<T, O: Clone> Handler<T, O> {
         if self.rules.is_draining {
             self.pool.drain();
         }
-        self.wake();
     }
 
     pub(super) fn set_queues(&mut self, queues: &BTreeMap<QueueName, SubscriptionPriority>, now: Millis) {
@@ -400,8 +405,13 @@ impl<T, O: Clone> Handler<T, O> {
             effects.instructions.extend(std::iter::from_fn(|| self.update_readiness()));
         }
 
-        self.due_at = self.subscriptions.timer().into_iter().chain(self.pool.timer()).min();
-        self.held_tasks = self.pool.held();
+        self.summary = HandlerSummary {
+            timer: self.subscriptions.timer().into_iter().chain(self.pool.timer()).min(),
+            waiting_bytes: self.subscriptions.waiting_bytes,
+            subscriptions: self.subscriptions.len(),
+            tasks: self.pool.held(),
+            verdicts: self.subscriptions.outbox_capacity,
+        };
     }
 
     /// Returns what to tell the worker if the handler has become ready, or has lost or found a leader.
@@ -526,31 +536,8 @@ impl<T, O: Clone> Handler<T, O> {
         self.subscriptions.iter().map(|(_, subscription)| subscription)
     }
 
-    pub(super) fn wake(&mut self) {
-        self.due_at = Some(Millis(0));
-    }
-
-    pub(super) fn is_due(&self, now: Millis) -> bool {
-        self.due_at.is_some_and(|at| at <= now)
-    }
-
-    pub(super) fn timer(&self) -> Option<Millis> {
-        self.due_at
-    }
-
-    pub(super) fn waiting_bytes(&self) -> usize {
-        self.subscriptions.waiting_bytes
-    }
-
-    pub(super) fn add_footprint(&self, total: &mut DispatchFootprint) {
-        total.handlers += 1;
-        total.subscriptions += self.subscriptions.len();
-        total.tasks += self.held_tasks;
-        total.verdicts += self.subscriptions.outbox_capacity;
-    }
-
     pub(super) fn is_idle(&self) -> bool {
-        self.phase == Phase::Ready && self.held_tasks == 0 && self.subscriptions.are_all_settled()
+        self.phase == Phase::Ready && self.summary.tasks == 0 && self.subscriptions.are_all_settled()
     }
 
     pub(super) fn has_ended(&self) -> bool {
