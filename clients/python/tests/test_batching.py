@@ -118,6 +118,25 @@ def test_a_cancelled_push_is_not_sent_and_does_not_harm_the_others() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("patient")
+def test_asyncio_callers_that_push_again_stay_in_one_batch() -> None:
+    async def main() -> None:
+        together, host = AsyncBatcher(), Host()
+
+        async def send(step: Send) -> Any:
+            await asyncio.sleep(0)
+            return host.send(step)
+
+        async def push_each(names: str) -> None:
+            for name in names:
+                await together.send(push(name), send)
+
+        await asyncio.gather(push_each("a"), push_each("bd"), push_each("ce"))
+        assert host.requests == [["a"], ["b", "c"], ["d", "e"]]
+
+    asyncio.run(main())
+
+
 def test_retries_large_tasks_and_tasks_that_wait_for_others_go_alone() -> None:
     assert may_share(push("a"))
     assert not may_share(Send("a:1", CREATE, push("a").request, 1))

@@ -242,4 +242,7 @@ class AsyncBatcher(_Lanes):
 
     def _ended(self, task: asyncio.Task[None], lane: Hashable, batch: _Batch) -> None:
         self._sending.discard(task)
-        self._leave(lane, batch)
+        self._close(lane, batch)
+        batch.done.set()
+        # The callers run first, and often push again. Otherwise the first of them would take a request for itself.
+        task.get_loop().call_soon(self._leave, lane, None)
