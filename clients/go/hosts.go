@@ -38,13 +38,18 @@ type hosts struct {
 	ctx    context.Context // ends when the client is closed
 	cancel context.CancelFunc
 
+	*knownHosts
+	current *link
+	search  *search // the race that is under way
+	lookAt  time.Time
+}
+
+// knownHosts is what a client and its worker have learned. Its mutex also guards their links.
+type knownHosts struct {
 	mu        sync.Mutex
 	addresses []string // those of the target, and then those that the hosts have announced
 	left      string   // the address that has failed last
 	cluster   string
-	current   *link
-	search    *search // the race that is under way
-	lookAt    time.Time
 }
 
 // search is a race that several calls can wait for.
@@ -55,18 +60,15 @@ type search struct {
 
 func newHosts(target *target) *hosts {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &hosts{target: target, ctx: ctx, cancel: cancel, addresses: target.addresses, pingAfter: pingAfter}
+	known := &knownHosts{addresses: target.addresses}
+	return &hosts{target: target, ctx: ctx, cancel: cancel, knownHosts: known, pingAfter: pingAfter}
 }
 
-// forWorker returns a copy with connections of its own, which do not ping. A worker's stream has its own signs of life,
+// forWorker returns the same hosts with connections of its own, which do not ping. A worker's stream has its own signs of life,
 // and is quiet on purpose while it is idle.
 func (h *hosts) forWorker() *hosts {
 	own := newHosts(h.target)
-	own.pingAfter = 0
-
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	own.addresses, own.left, own.cluster = slices.Clone(h.addresses), h.left, h.cluster
+	own.knownHosts, own.pingAfter = h.knownHosts, 0
 	return own
 }
 
