@@ -1,8 +1,8 @@
 //! What workers cost a server if they have many queues, or if there are many of them. They use our client library.
 //!
 //! # Caveats
-//! - Each idle worker has its own connection. If the limit for open files is too low for all of them, fewer are started,
-//!   and `cores_for_all` extrapolates from those.
+//! - Each idle worker has its own connection. If the limit for open files is too low for all of them, fewer are
+//!   started, and `cores_for_all` extrapolates from those.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

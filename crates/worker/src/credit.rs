@@ -1,7 +1,7 @@
 //! How the queues of a pool share its slots: which of them get credit.
 //!
-//! Credit goes to *lanes*. A lane is one subscription, or all subscriptions of a [`CreditGroup`], whose leader lets them
-//! take turns. So a pattern of 500 queues has only as many lanes as there are shards.
+//! Credit goes to *lanes*. A lane is one subscription, or all subscriptions of a [`CreditGroup`], whose leader lets
+//! them take turns. So a pattern of 500 queues has only as many lanes as there are shards.
 //!
 //! Credit cannot be taken back, and we do not know which lanes have tasks. If we split the free slots among all lanes,
 //! empty queues would keep slots idle. If we offered every slot to every lane, order and weights would mean nothing. So
@@ -9,8 +9,8 @@
 //!
 //! - A *wet* lane has used up what it was given, so it probably has more. Credit for it reserves a slot. The free slots
 //!   are dealt to the wet lanes by rank and weight. A group has the weight of all its queues that deliver.
-//! - A *dry* lane has left credit unused. It may fill all free slots, and reserves none. If several dry lanes deliver at
-//!   once, the pool holds too much for a moment, and gives back what it does not begin soon.
+//! - A *dry* lane has left credit unused. It may fill all free slots, and reserves none. If several dry lanes deliver
+//!   at once, the pool holds too much for a moment, and gives back what it does not begin soon.
 //!
 //! A dry lane gets no credit while a lane of a better rank is wet, or while a subscription of a better rank is new and
 //! has not shown yet whether it has tasks.

@@ -1,18 +1,18 @@
 //! Credit that several consumers share.
 //!
 //! A worker with 16 slots and 500 queues does not know which of them will get tasks. If it gave each queue credit for
-//! 16, a burst would lease thousands of tasks, and nearly all would be given back. So its consumers in this shard form a
-//! *credit group*: credit for any member can be used by all of them.
+//! 16, a burst would lease thousands of tasks, and nearly all would be given back. So its consumers in this shard form
+//! a *credit group*: credit for any member can be used by all of them.
 //!
 //! Credit often runs out, and must not cost a visit to each member then. So members keep their turns in their lines. A
-//! member whose turn comes while there is no credit is *starved*: it leaves its line, and waits in the group. New credit
-//! goes to the starved members first, in their order, which makes busy queues take turns.
+//! member whose turn comes while there is no credit is *starved*: it leaves its line, and waits in the group. New
+//! credit goes to the starved members first, in their order, which makes busy queues take turns.
 //!
 //! # Invariants
 //! - A member has no credit of its own, except while its lease is being built.
 //! - A group is in `ready` if it has both credit and starved members.
-//! - When a member leaves, its worker cannot know how much credit was used for it. So the group's credit is dropped, and
-//!   another member gets [`LeaseRecall::CreditReset`].
+//! - When a member leaves, its worker cannot know how much credit was used for it. So the group's credit is dropped,
+//!   and another member gets [`LeaseRecall::CreditReset`].
 //!
 //! Sources: ADR-0087.
 
