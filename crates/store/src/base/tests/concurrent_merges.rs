@@ -185,3 +185,45 @@ fn checkpoints_wait_for_a_merge_only_if_merging_is_behind() {
     fixture.commit(merge);
     assert_eq!(fixture.store.must_await_merge(), Ok(false));
 }
+
+#[test]
+fn a_late_run_lies_on_top_even_if_it_is_written_before_the_merged_one() {
+    let fixture = Fixture::with_garbage();
+    let mut other = fixture.store.shard(ShardId(2)).expect("opens");
+    for round in 0..2 {
+        (0..15).for_each(|number| other.put(&key(number), &value(round)));
+        let done = fixture.store.checkpoint(other.freeze().as_slice()).expect("has room");
+        other.installed(&done);
+    }
+
+    // This hook is called when the job begins its first run, which belongs to the first shard.
+    other.put(&key(3), b"late");
+    let late = Mutex::new(other.freeze().map(|frozen| (fixture.store.clone(), frozen)));
+    fixture.store.compress_if(move || {
+        let taken = late.lock().take();
+        if let Some((store, frozen)) = taken {
+            store.checkpoint(&[frozen]).expect("has room");
+        }
+        false
+    });
+
+    fixture.commit(fixture.prepare().expect("is due"));
+    let stored = &fixture.store.base().manifest().shards[&ShardId(2)];
+    assert_eq!(stored.runs().count(), 2, "the merged run and the late one");
+    stored.assert_order();
+}
+
+#[test]
+fn a_move_does_not_keep_a_copy_of_a_shard_that_was_deleted() {
+    let fixture = Fixture::new();
+    let base = fixture.store.base();
+    for shard in 2..40 {
+        base.replace(ShardId(shard), ShardMeta::default(), |push| push(&key(0), &value(shard)))
+            .expect("has room");
+    }
+
+    let moving = fixture.prepare().expect("there are many small files");
+    base.delete(ShardId(2)).expect("has room");
+    fixture.commit(moving);
+    assert!(!is_on_disk(&fixture.store, &value(2)) && is_on_disk(&fixture.store, &value(3)));
+}
