@@ -1,5 +1,5 @@
-//! Remembers key ranges that are empty, so that a scan from the head of a queue can skip the tombstones of all tasks
-//! that were there before.
+//! Remembers key ranges that are empty, so that a scan can skip their tombstones: those of the finished tasks at the
+//! head of a queue, or those of cancelled timers further back.
 //!
 //! There are two uses. For merged rows, a gap says that a reader sees no row in the range; it holds until somebody
 //! writes a row there, whatever happens to layers and checkpoints. For the base, a gap says that it has no row in the
@@ -7,9 +7,12 @@
 
 use crate::delta::Key;
 
-/// How many empty key ranges are remembered. When there are more, all are forgotten, which is safe, because they
-/// only save time.
+/// How many empty key ranges are remembered. When there are more, the half that saves the least work is forgotten.
 const GAPS_MAX: usize = 256;
+
+/// How often a gap can be split before a scan uses it again. After that, a new row removes the part before it.
+/// Otherwise a batch of ascending keys would leave a tiny gap after each of them.
+const SPLITS_MAX: u8 = 4;
 
 /// A set of empty key ranges that do not overlap.
 #[derive(Clone, Default)]
@@ -27,6 +30,10 @@ struct Gap {
     start: Key,
     /// `None` if the range has no end.
     end: Option<Key>,
+    /// Roughly how many tombstones the range has.
+    tombstones: u64,
+    /// How often it was split since a scan last used it.
+    splits: u8,
 }
 
 impl EmptyRanges {
@@ -36,14 +43,20 @@ impl EmptyRanges {
         Some(self.ranges[self.position(key)?].end.as_ref().map(Key::as_slice))
     }
 
-    /// Remembers that there is no row with `from <= key < to`.
-    pub(crate) fn add(&mut self, from: &[u8], to: Option<&[u8]>) {
+    /// Like [`EmptyRanges::end`], for a scan that is going to skip the range.
+    #[inline]
+    pub(crate) fn skip(&mut self, key: &[u8]) -> Option<Option<Key>> {
+        let at = self.position(key)?;
+        self.ranges[at].splits = 0;
+        Some(self.ranges[at].end.clone())
+    }
+
+    /// Remembers that there is no row with `from <= key < to`, which a scan has learned by passing `tombstones`.
+    pub(crate) fn add(&mut self, from: &[u8], to: Option<&[u8]>, tombstones: u64) {
         if to.is_some_and(|to| to <= from) {
             return;
         }
-        if self.ranges.len() > GAPS_MAX {
-            *self = Self::default();
-        }
+        self.make_room();
         for byte in first_byte(from)..=to.map_or(u8::MAX, first_byte) {
             self.first_bytes[usize::from(byte / 64)] |= 1 << (byte % 64);
         }
@@ -52,21 +65,45 @@ impl EmptyRanges {
         let (mut start, mut end) = (Key::new(from), to.map(Key::new));
         let first = self.ranges.partition_point(|old| old.end.as_ref().is_some_and(|end| *end < start));
         let after = self.ranges.partition_point(|old| end.as_ref().is_none_or(|end| old.start <= *end));
+        let mut largest = 0;
         for old in &self.ranges[first..after] {
+            largest = largest.max(old.tombstones);
             start = start.min(old.start.clone());
             end = end.zip(old.end.clone()).map(|(new, old)| new.max(old));
         }
-        self.ranges.splice(first..after, [Gap { start, end }]);
+        self.ranges.splice(first..after, [Gap { start, end, tombstones: largest + tombstones, splits: 0 }]);
     }
 
-    /// Notes that a row was added at `key`. The empty range that contained this key now ends there.
+    /// Notes that a row was added at `key`, which splits the empty range that contained it.
     #[inline]
     pub(crate) fn row_added(&mut self, key: &[u8]) {
-        let Some(at) = self.position(key) else { return };
-        if self.ranges[at].start.as_slice() == key {
+        if let Some(at) = self.position(key) {
+            self.split(at, key);
+        }
+    }
+
+    fn split(&mut self, at: usize, key: &[u8]) {
+        let gap = &mut self.ranges[at];
+        let start = std::mem::replace(&mut gap.start, Key::after(key));
+        gap.splits = gap.splits.saturating_add(1);
+        let keeps_lower_part = start.as_slice() != key && gap.splits <= SPLITS_MAX;
+        let lower =
+            Gap { start, end: Some(Key::new(key)), tombstones: gap.tombstones / 2, splits: gap.splits };
+
+        if gap.end.as_ref() == Some(&gap.start) {
             self.ranges.remove(at);
-        } else {
-            self.ranges[at].end = Some(Key::new(key));
+        }
+        if keeps_lower_part {
+            self.ranges.insert(at, lower);
+            self.make_room();
+        }
+    }
+
+    fn make_room(&mut self) {
+        if self.ranges.len() > GAPS_MAX {
+            let mut sizes = Vec::from_iter(self.ranges.iter().map(|gap| gap.tombstones));
+            let median = *sizes.select_nth_unstable(GAPS_MAX / 2).1;
+            self.ranges.retain(|gap| gap.tombstones > median);
         }
     }
 
@@ -96,44 +133,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gaps_equal_a_naive_set_of_empty_keys() {
+    fn a_gap_never_has_a_row_and_stays_until_a_row_is_added_there() {
         let mut rng = SeededRng::new(7);
         for _ in 0..200 {
             let mut gaps = EmptyRanges::default();
             let mut empty = [false; 256];
             for _ in 0..100 {
                 let (a, b) = (rng.below(256) as u8, rng.below(256) as u8);
+                let known = |gaps: &EmptyRanges, key: u8| gaps.end(&[key]).is_some();
                 match rng.below(4) {
                     0 => {
+                        // A gap that is in use keeps both of its parts.
+                        gaps.skip(&[a]);
                         gaps.row_added(&[a]);
-                        // What lies behind the new row is no longer known to be empty.
-                        let mut at = usize::from(a);
-                        while at < 256 && empty[at] {
-                            empty[at] = false;
-                            at += 1;
-                        }
+                        empty[usize::from(a)] = false;
                     }
                     1 if rng.below(8) == 0 => {
-                        gaps.add(&[a], None);
+                        gaps.add(&[a], None, 1);
                         empty[usize::from(a)..].fill(true);
                     }
                     _ if a < b => {
-                        gaps.add(&[a], Some(&[b]));
+                        gaps.add(&[a], Some(&[b]), 1);
                         empty[usize::from(a)..usize::from(b)].fill(true);
                     }
                     _ => {}
                 }
                 for key in 0..=255u8 {
-                    let expected = empty[usize::from(key)]
-                        .then(|| (usize::from(key)..256).find(|at| !empty[*at]).map(|at| vec![at as u8]));
-                    let found = gaps.end(&[key]).map(|end| end.map(<[u8]>::to_vec));
-                    // The naive set cannot tell a gap that ends at the last key from one without an end.
-                    assert_eq!(found.is_some(), expected.is_some(), "key {key}");
-                    if let (Some(Some(found)), Some(Some(expected))) = (&found, &expected) {
-                        assert_eq!(found, expected);
-                    }
+                    assert_eq!(known(&gaps, key), empty[usize::from(key)], "key {key}");
                 }
             }
         }
+    }
+
+    #[test]
+    fn many_small_gaps_and_splits_do_not_push_out_a_large_gap() {
+        let mut gaps = EmptyRanges::default();
+        gaps.add(b"a", Some(b"b"), 100_000);
+        for number in 0..10_000_u32 {
+            let [small, inside] = [b"c", b"a"].map(|letter| [&letter[..], &number.to_be_bytes()].concat());
+            gaps.add(&small, Some(Key::after(&small).as_slice()), 4);
+            gaps.row_added(&inside);
+            assert!(gaps.ranges.len() <= GAPS_MAX + 1);
+        }
+        assert_eq!(gaps.end(b"az"), Some(Some(&b"b"[..])));
     }
 }

@@ -1,4 +1,8 @@
 //! Reads several layers and the base as if they were one sorted map: the newest change of a key wins.
+//!
+//! A deleted row leaves a tombstone, which a scan has to step over. Queues delete long runs of rows, and scan the same
+//! places again and again. So a scan remembers each long run of tombstones as an empty range, and later scans jump
+//! over it (`empty_ranges.rs`).
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -8,9 +12,10 @@ use crate::base::{Cursor, Lookup, StoredShard};
 use crate::delta::{Key, Layer, Range, Slot};
 use crate::{Error, RowVisitor};
 
-/// A scan that begins with at least this many deleted rows remembers that their key range is empty, so that the next
-/// scan can skip it.
-const HIDDEN_MIN: usize = 4;
+/// A scan that begins with at least this many tombstones remembers that their key range is empty.
+const LEADING_RUN_MIN: u64 = 4;
+/// The same for tombstones that follow a row. Jumping over those takes another seek, which costs about this many steps.
+const INNER_RUN_MIN: u64 = 16;
 
 /// How the functions of this module read the base below the layers in memory, and what they may skip.
 pub(crate) trait BaseAccess {
@@ -20,8 +25,12 @@ pub(crate) trait BaseAccess {
     fn known_absent(&self, key: &[u8]) -> bool;
     /// Returns a cursor over the rows of the base with `from <= key < to`. May return `None` if there are none.
     fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Option<Cursor>, Error>;
-    /// Notes that there is no row with `from <= key < to`, so that later scans can skip this range.
-    fn note_hidden(&self, from: &[u8], to: Option<&[u8]>);
+    /// Returns the end of a known range without rows that contains `key`. The inner `None` means that it has no end.
+    fn hidden_until(&self, key: &[u8]) -> Option<Option<Key>>;
+    /// Notes that there is no row with `from <= key < to`, but this many tombstones, so that later scans can skip them.
+    fn note_hidden(&self, from: &[u8], to: Option<&[u8]>, tombstones: u64);
+    /// Counts tombstones that a scan has stepped over.
+    fn count_tombstones(&self, tombstones: u64);
 }
 
 /// Reads one row from the layers and the base. `layers` are sorted newest first.
@@ -73,77 +82,123 @@ pub(crate) fn get_many<'l, L: Iterator<Item = &'l Layer>>(
 
 /// Visits the rows with `from <= key < to` in order, or with `from <= key` if `to` is `None`. `layers` are sorted
 /// newest first.
-pub(crate) fn scan<'l>(
-    layers: impl Iterator<Item = &'l Layer>,
+pub(crate) fn scan<'l, L: Iterator<Item = &'l Layer>>(
+    layers: impl Fn() -> L,
     access: &impl BaseAccess,
     from: &[u8],
     to: Option<&[u8]>,
     visit: &mut RowVisitor<'_>,
 ) -> Result<(), Error> {
-    if to.is_some_and(|to| from >= to) {
-        return Ok(());
-    }
+    let mut run = TombstoneRun { start: Some(from), is_leading: true, ..TombstoneRun::default() };
+    let mut start = access.hidden_until(from).unwrap_or_else(|| Some(Key::new(from)));
 
-    let mut sources: Vec<Source<'l>> = layers.map(|layer| Source::new(layer.range(from, to))).collect();
-    sources.retain(|source| source.head.is_some());
-    let mut base = access.cursor(from, to)?;
+    // Each round continues behind a range that is known to be empty.
+    'seek: while let Some(from) = start.take().filter(|from| to.is_none_or(|to| from.as_slice() < to)) {
+        let from = from.as_slice();
+        let mut sources: Vec<Source<'l>> = layers()
+            .map(|layer| Source::new(layer.range(from, to)))
+            .filter(|source| source.head.is_some())
+            .collect();
+        let mut base = access.cursor(from, to)?;
 
-    // The head of a queue has many tombstones before its first row. We count them, so that the next scan can skip them.
-    let mut hidden = 0;
-    let mut visited = false;
-    loop {
-        // There are few layers, so a search for the least key needs no heap.
-        let layered = sources.iter().filter_map(|source| source.head.map(|(key, _)| key.as_slice())).min();
-        let in_base = base.as_ref().and_then(Cursor::row);
-        let order = match (layered, in_base) {
-            (None, None) => break,
-            (Some(_), None) => Ordering::Less,
-            (None, Some(_)) => Ordering::Greater,
-            (Some(layered), Some((key, _))) => layered.cmp(key),
-        };
+        loop {
+            // There are few layers, so a search for the least key needs no heap.
+            let layered =
+                sources.iter().filter_map(|source| source.head.map(|(key, _)| key.as_slice())).min();
+            let in_base = base.as_ref().and_then(Cursor::row);
+            let order = match (layered, in_base) {
+                (None, None) => break 'seek,
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(layered), Some((key, _))) => layered.cmp(key),
+            };
 
-        // No layer has changed this row of the base.
-        if order == Ordering::Greater {
-            let (key, value) = in_base.expect("the base has the least key");
-            if !std::mem::replace(&mut visited, true) && hidden >= HIDDEN_MIN {
-                access.note_hidden(from, Some(key));
-            }
+            let (key, value) = if order == Ordering::Greater {
+                in_base.expect("the base has the least key")
+            } else {
+                // The newest change wins. All sources move past the key, or an older value would show up next.
+                let key = layered.expect("a layer has the least key");
+                let slots = sources.iter_mut().filter_map(|source| source.take(key));
+                let newest = slots.reduce(|newer, _| newer).expect("some layer has the key");
+                let Some(value) = newest.value() else {
+                    if run.add(key)
+                        && let Some(end) = access.hidden_until(key)
+                    {
+                        (start, run.has_jumped) = (end, true);
+                        continue 'seek;
+                    }
+                    if order == Ordering::Equal {
+                        run.in_base += advance(&mut base, access)?;
+                    }
+                    continue;
+                };
+                (key, value)
+            };
+
+            run.end(access, Some(key));
             if !visit(key, value) {
                 return Ok(());
             }
-            base.iter_mut().try_for_each(Cursor::advance)?;
-            continue;
-        }
-
-        // The newest change wins. All sources move past the key, or an older value would show up next.
-        if order == Ordering::Equal {
-            base.iter_mut().try_for_each(Cursor::advance)?;
-        }
-        let key = layered.expect("a layer has the least key");
-        let mut newest: Option<&Slot> = None;
-        for source in &mut sources {
-            if let Some(slot) = source.take(key) {
-                newest = newest.or(Some(slot));
-            }
-        }
-
-        match newest.expect("some layer had the key").value() {
-            None => hidden += 1,
-            Some(value) => {
-                if !std::mem::replace(&mut visited, true) && hidden >= HIDDEN_MIN {
-                    access.note_hidden(from, Some(key));
-                }
-                if !visit(key, value) {
-                    return Ok(());
-                }
+            if order != Ordering::Less {
+                advance(&mut base, access)?;
             }
         }
     }
-
-    if !visited && hidden >= HIDDEN_MIN {
-        access.note_hidden(from, to);
-    }
+    run.end(access, to);
     Ok(())
+}
+
+/// Moves the base's cursor to its next row, and returns how many tombstones it has passed.
+#[inline]
+fn advance(base: &mut Option<Cursor>, access: &impl BaseAccess) -> Result<u64, Error> {
+    let cursor = base.as_mut().expect("the base has a row");
+    cursor.advance()?;
+    access.count_tombstones(cursor.skipped());
+    Ok(cursor.skipped())
+}
+
+/// The tombstones that a scan has met since its last row.
+#[derive(Default)]
+struct TombstoneRun<'k> {
+    /// The key of the first one, or the start of the scan.
+    start: Option<&'k [u8]>,
+    /// The key of the last one in the layers.
+    last: &'k [u8],
+    in_layers: u64,
+    /// The base's cursor passes its own tombstones without showing them.
+    in_base: u64,
+    /// Whether the scan has not found any row yet.
+    is_leading: bool,
+    /// Whether the run includes a range that was known to be empty.
+    has_jumped: bool,
+}
+
+impl<'k> TombstoneRun<'k> {
+    /// Adds a tombstone of the layers. Returns whether it is time to look for a known empty range again.
+    #[inline]
+    fn add(&mut self, key: &'k [u8]) -> bool {
+        self.start.get_or_insert(key);
+        self.last = key;
+        self.in_layers += 1;
+        self.in_layers % INNER_RUN_MIN == 1
+    }
+
+    /// Ends the run at the row `next`, or at the end of the scan. Remembers the run if it is long.
+    #[inline]
+    fn end(&mut self, access: &impl BaseAccess, next: Option<&[u8]>) {
+        let Some(start) = self.start else { return };
+        let run = std::mem::take(self);
+        access.count_tombstones(run.in_layers);
+
+        let tombstones = run.in_layers + run.in_base;
+        let is_long = tombstones >= if run.is_leading { LEADING_RUN_MIN } else { INNER_RUN_MIN };
+        if run.in_base >= INNER_RUN_MIN {
+            access.note_hidden(start, next, tombstones);
+        } else if is_long || (run.has_jumped && tombstones > 1) {
+            // New rows mostly come after the last tombstone, so the range ends there and they need not split it.
+            access.note_hidden(start, Some(Key::after(run.last).as_slice()), tombstones);
+        }
+    }
 }
 
 struct Source<'l> {

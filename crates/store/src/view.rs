@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use z4_types::ShardId;
 
 use crate::base::{Cursor, PinnedRows, StoredShard};
-use crate::delta::Layer;
+use crate::delta::{Key, Layer};
 use crate::stack::{self, BaseAccess};
 use crate::{Error, RowVisitor, ShardMeta};
 
@@ -87,7 +87,9 @@ impl ReadView {
         to: Option<&[u8]>,
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), Error> {
-        stack::scan(self.layers(), self, from, to, &mut |key, value| self.is_awaited() && visit(key, value))?;
+        stack::scan(|| self.layers(), self, from, to, &mut |key, value| {
+            self.is_awaited() && visit(key, value)
+        })?;
         self.check_caller()
     }
 
@@ -169,5 +171,11 @@ impl BaseAccess for ReadView {
         Cursor::seek(self.stored(), from, to).map(Some)
     }
 
-    fn note_hidden(&self, _from: &[u8], _to: Option<&[u8]>) {}
+    fn hidden_until(&self, _key: &[u8]) -> Option<Option<Key>> {
+        None
+    }
+
+    fn note_hidden(&self, _from: &[u8], _to: Option<&[u8]>, _tombstones: u64) {}
+
+    fn count_tombstones(&self, _tombstones: u64) {}
 }

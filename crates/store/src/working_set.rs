@@ -22,7 +22,7 @@ mod draft;
 mod savepoint;
 
 use std::borrow::Cow;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use z4_types::{Index, ShardId, Term};
@@ -64,6 +64,7 @@ pub struct ShardStore {
     empty: RefCell<EmptyRanges>,
     /// Key ranges that are known to have no rows, so that scans can skip them.
     hidden: RefCell<EmptyRanges>,
+    tombstones_scanned: Cell<u64>,
     /// How many changes the last savepoint has seen. The next one reserves room for as many.
     undo_capacity: UndoLogSize,
 }
@@ -83,6 +84,7 @@ impl ShardStore {
             is_lent: false,
             empty: RefCell::default(),
             hidden: RefCell::default(),
+            tombstones_scanned: Cell::new(0),
             undo_capacity: Default::default(),
         };
         this.forget_empty_ranges();
@@ -187,6 +189,7 @@ impl ShardStore {
             is_lent: true,
             empty: RefCell::default(),
             hidden: RefCell::default(),
+            tombstones_scanned: Cell::new(0),
             undo_capacity: Default::default(),
         };
         std::mem::replace(self, left)
@@ -217,12 +220,14 @@ impl ShardStore {
     /// # Errors
     /// As [`ShardStore::get`].
     pub fn scan(&self, from: &[u8], to: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), Error> {
-        let skipped = match self.hidden.borrow().end(from) {
-            Some(Some(end)) => Some(Key::new(end)),
-            Some(None) => return Ok(()),
-            None => None,
-        };
-        stack::scan(self.layers(), self, skipped.as_ref().map_or(from, Key::as_slice), Some(to), visit)
+        stack::scan(|| self.layers(), self, from, Some(to), visit)
+    }
+
+    /// Returns how many tombstones the scans of this store have stepped over. Cost tests use it, because a visitor
+    /// doesn't see that work.
+    #[must_use]
+    pub fn tombstones_scanned(&self) -> u64 {
+        self.tombstones_scanned.get()
     }
 
     /// Calls `found(position, value)` for each of the `keys` that exists, where `position` is the index in `keys`.
@@ -263,7 +268,7 @@ impl ShardStore {
         self.mutated(digest::DELETE, key, None);
         let (rotated, frozen, empty) = (&self.rotated, &self.frozen, self.empty.get_mut());
         self.active.delete(key, || {
-            stack::find(older_layers(rotated, frozen), key).is_none() && empty.end(key).is_some()
+            empty.end(key).is_some() && stack::find(older_layers(rotated, frozen), key).is_none()
         });
     }
 
@@ -331,7 +336,7 @@ impl ShardStore {
         let empty = self.empty.get_mut();
         *empty = EmptyRanges::default();
         if self.generation.stored().is_empty() {
-            empty.add(&[], None);
+            empty.add(&[], None, 0);
         }
     }
 
@@ -435,11 +440,20 @@ impl BaseAccess for ShardStore {
         };
         let start = start.as_ref().map_or(from, Key::as_slice);
         let cursor = Cursor::seek(self.stored(), start, to)?;
-        self.empty.borrow_mut().add(start, cursor.empty_until());
+        self.empty.borrow_mut().add(start, cursor.empty_until(), cursor.skipped());
+        self.count_tombstones(cursor.skipped());
         Ok(Some(cursor))
     }
 
-    fn note_hidden(&self, from: &[u8], to: Option<&[u8]>) {
-        self.hidden.borrow_mut().add(from, to);
+    fn hidden_until(&self, key: &[u8]) -> Option<Option<Key>> {
+        self.hidden.borrow_mut().skip(key)
+    }
+
+    fn note_hidden(&self, from: &[u8], to: Option<&[u8]>, tombstones: u64) {
+        self.hidden.borrow_mut().add(from, to, tombstones);
+    }
+
+    fn count_tombstones(&self, tombstones: u64) {
+        self.tombstones_scanned.set(self.tombstones_scanned.get() + tombstones);
     }
 }

@@ -72,13 +72,16 @@ pub(crate) struct Cursor {
     to: Option<Key>,
     /// Whether `merged` is at a row within the range.
     has_row: bool,
+    /// How many tombstones the last seek or advance has passed.
+    skipped: u64,
 }
 
 impl Cursor {
     /// Returns a cursor at the first row with `from <= key < to`.
     pub(crate) fn seek(stored: Arc<StoredShard>, from: &[u8], to: Option<&[u8]>) -> Result<Self, Error> {
         let (section, to) = (stored.position(from), to.map(Key::new));
-        let mut this = Self { stored, section, merged: MergedCursor::default(), to, has_row: false };
+        let mut this =
+            Self { stored, section, merged: MergedCursor::default(), to, has_row: false, skipped: 0 };
         this.enter(from)?;
         this.find_row()?;
         Ok(this)
@@ -89,6 +92,12 @@ impl Cursor {
     pub(crate) fn row(&self) -> Option<(&[u8], &[u8])> {
         let (key, value) = self.merged.entry().filter(|_| self.has_row)?;
         Some((key, value?))
+    }
+
+    /// Returns how many tombstones the cursor has passed on its way to the current row.
+    #[inline]
+    pub(crate) fn skipped(&self) -> u64 {
+        self.skipped
     }
 
     /// Returns a key before which the cursor has no more rows, or would have none if its range were longer. `None` if
@@ -125,11 +134,15 @@ impl Cursor {
     /// Passes tombstones and the ends of sections, but not the end of the range.
     #[inline]
     fn find_row(&mut self) -> Result<(), Error> {
+        self.skipped = 0;
         self.has_row = loop {
             match self.merged.entry() {
                 Some((key, _)) if self.is_beyond(key) => break false,
                 Some((_, Some(_))) => break true,
-                Some((_, None)) => self.merged.advance()?,
+                Some((_, None)) => {
+                    self.skipped += 1;
+                    self.merged.advance()?;
+                }
                 None => match self.stored.sections.get(self.section + 1) {
                     Some(next) if !self.is_beyond(&next.start) => {
                         self.section += 1;

@@ -178,7 +178,7 @@ impl ShardSalvage {
     /// As [`ShardSalvage::get`].
     pub fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), Error> {
         self.check_memory()?;
-        stack::scan(self.layers(), &self.intact, from, to, visit)
+        stack::scan(|| self.layers(), &self.intact, from, to, visit)
     }
 
     /// Adds or replaces a row.

@@ -33,6 +33,14 @@ impl Key {
         }
     }
 
+    /// Returns the smallest key that is greater than `key`.
+    pub(crate) fn after(key: &[u8]) -> Self {
+        match Self::new(key) {
+            Self::Inline { len, bytes } if key.len() < INLINE_MAX => Self::Inline { len: len + 1, bytes },
+            _ => Self::Heap([key, &[0]].concat().into()),
+        }
+    }
+
     #[inline]
     pub(crate) fn as_slice(&self) -> &[u8] {
         match self {

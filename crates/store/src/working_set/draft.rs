@@ -48,6 +48,7 @@ impl ShardStore {
             is_lent: false,
             empty: self.empty.clone(),
             hidden: std::mem::take(&mut self.hidden),
+            tombstones_scanned: Default::default(),
             undo_capacity: Default::default(),
         };
         DraftRows { rows, origin: self.meta.digest, kept: self.meta.clone() }
