@@ -10,7 +10,8 @@
 //! # Invariants
 //! - Between entries, the data in memory is equal to the rows. [`Bucket::check`] verifies this; the simulator calls
 //!   it regularly.
-//! - Opening a bucket takes one read for each queue, not for each task.
+//! - Opening a bucket takes one read for each queue, each group and each leased task of a queue with groups. It reads
+//!   no waiting or finished task.
 //! # Caveats
 //! - After a [`ReplicaFault`], memory and rows may differ. The replica must roll back, and open its rows again.
 
@@ -33,6 +34,7 @@ use crate::groups::chunks::Chunks;
 use crate::lifecycle::lease_absence::LeaseAbsences;
 use crate::lifecycle::notifications::Notifications;
 use crate::lifecycle::retention::EvictionOrder;
+use crate::lifecycle::shared_leases::SharedLeases;
 use crate::queue::Queue;
 use crate::queue::paused::PauseInfo;
 use crate::queue::table::{QUEUES_PER_BUCKET_MAX, Queues};
@@ -152,6 +154,8 @@ pub(crate) struct Bucket {
     /// A buffer for building rows. The shard lends it to the bucket for each log entry, so that it is allocated only
     /// once.
     pub(crate) buffer: Vec<u8>,
+    /// A buffer for the state row of the task that is being settled.
+    pub(crate) settled_row: Vec<u8>,
     /// The quarantine of the shard.
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) entry: EntryState,
@@ -164,6 +168,7 @@ pub(crate) struct Bucket {
     pub(crate) evictions: EvictionOrder,
     pub(crate) group_index: GroupIndex,
     pub(crate) absences: LeaseAbsences,
+    pub(crate) shared_leases: SharedLeases,
     pub(crate) result_readers: ResultReaders,
 }
 
@@ -231,6 +236,7 @@ impl Bucket {
             chunks: Chunks::new(),
             budget: WorkBudget::default(),
             buffer: Vec::new(),
+            settled_row: Vec::new(),
             quarantine: Arc::default(),
             request_ids: RequestIds::new(now.elapsed),
             key_windows: KeyWindows::default(),
@@ -239,6 +245,7 @@ impl Bucket {
             evictions: EvictionOrder::default(),
             group_index: GroupIndex::default(),
             absences: LeaseAbsences::default(),
+            shared_leases: SharedLeases::default(),
             result_readers: ResultReaders::default(),
             entry: EntryState::default(),
         };
@@ -471,7 +478,7 @@ impl Bucket {
     pub(crate) fn first_lease(&self, store: &dyn RowReader) -> Result<Option<Elapsed>, ReplicaFault> {
         let from = |(until, token): IndexPoint| key::lease(self.id, Elapsed(until), LeaseToken(token as u64));
         locate(
-            &self.runnable(store, Some(&self.leases)),
+            &self.runnable(&self.lease_index(store), Some(&self.leases)),
             &self.leases,
             from,
             &key::span(b'L', self.id)[1],
@@ -583,6 +590,9 @@ impl Bucket {
     /// # Errors
     /// If storage fails, or if the counts by due time contradict each other.
     pub(crate) fn write_records(&mut self, store: &mut dyn RowStore) -> Result<(), ReplicaFault> {
+        self.write_shared_leases(store);
+        self.index_answers(store);
+
         let now = self.time().wall;
         for number in std::mem::take(&mut self.dirty) {
             let Some(queue) = &mut self.queues[number] else { continue };
@@ -594,7 +604,7 @@ impl Bucket {
                 self.entry.tallies.push((number, new));
             }
             queue.steps.write(store, number, now)?;
-            queue.prompt.write(store, number)?;
+            queue.prompt.write(store, number, queue.groups_counted)?;
             queue.write_recent(store, number);
             self.write_groups(store, number)?;
             self.write_stream(store, number);

@@ -30,12 +30,13 @@ use crate::counts::due_counts::step_of;
 use crate::counts::stats::QueueStats;
 use crate::lifecycle::Status;
 use crate::lifecycle::retention::FinishedRow;
+use crate::lifecycle::shared_leases::LeaseIndex;
 use crate::machine::TaskMachine;
 use crate::queue::Queue;
 use crate::rows::head::{FirstRow, IndexHead, IndexPoint, sooner};
 use crate::rows::{
-    Config, GroupMember, LeaseRow, Meta, QueueRecord, RememberedResponse, ScheduledRow, State, key,
-    read_body, read_policies, read_time,
+    Config, GroupMember, LeaseRow, Meta, QueueRecord, RememberedResponse, RequestsByAge, ScheduledRow, State,
+    key, read_body, read_policies, read_time,
 };
 use crate::settings::Policies;
 use crate::workflow::unique_keys::{KeyHolder, read_end};
@@ -120,7 +121,9 @@ impl Bucket {
         let text = |malformed: crate::codec::MalformedBytes| ReplicaFault::from(malformed).what;
 
         let bodies = read(b'B')?;
-        let (scheduled, leased) = (read(b'S')?, read(b'L')?);
+        let scheduled = read(b'S')?;
+        let leased = rows(&LeaseIndex::of(store), b'L', self.id).map_err(|fault| fault.what)?;
+        ensure!(leased.is_sorted_by(|one, next| one.0 < next.0), "the leases are not in order");
         let mut dates: BTreeMap<_, _> =
             read(b'd')?.into_iter().filter(|(key, _)| key.get(5) != Some(&key::PARKED)).collect();
         let mut ttls: BTreeSet<Vec<u8>> = read(b'X')?.into_iter().map(|(key, _)| key).collect();
@@ -246,7 +249,7 @@ impl Bucket {
                     let value =
                         scheduled.get(key::schedule(queue, state.priority, state.next_try, id).as_slice());
                     let value = value.ok_or_else(|| format!("waiting task {id} is not in the schedule"))?;
-                    let expected = ScheduledRow { has_state: row.is_some(), ..state.scheduled() };
+                    let expected = state.scheduled(row.is_some());
                     let found = ScheduledRow::read(value).map_err(text)?;
                     ensure!(
                         ScheduledRow::signature(value).may_have(item.signature()),
@@ -281,11 +284,9 @@ impl Bucket {
                 TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
                     stats.finished += 1;
                     let row = finished.remove(key::finished(queue, state.retained_from(), id).as_slice());
-                    let row =
-                        row.ok_or_else(|| format!("{:?} task {id} has no finished row", state.phase()))?;
-                    let row = FinishedRow::read(&row).map_err(text)?;
+                    let row = row.map(|row| FinishedRow::read(&row)).transpose().map_err(text)?;
                     ensure!(
-                        row == FinishedRow::of(&state),
+                        row.map_or(state.keep.0 > 0, |row| row == FinishedRow::of(&state)),
                         "the row of finished task {id} is wrong: {row:?}"
                     );
                     ensure!(
@@ -512,6 +513,8 @@ impl Bucket {
                 let over = queue.effective.retention.count.is_some_and(|count| queue.stats.finished > count);
                 let exact = first.map(|key| key::read_finished(&key).map(|(at, _)| at));
                 let exact = exact.transpose().map_err(|malformed| ReplicaFault::from(malformed).what)?;
+                let has_retained = queue.stats.finished > queue.stats.recent;
+                let exact = exact.or(has_retained.then_some(Millis::MAX_NAMEABLE));
                 let exact = exact.map(|first| first + queue.effective.retention.age);
                 let exact = sooner(exact, queue.evicts_recent_at()).unwrap_or(Millis(0));
                 ensure!(
@@ -572,17 +575,27 @@ impl Bucket {
     }
 
     fn check_requests(&self, requests: &Rows, evictions: &Rows) -> Result<(), String> {
+        let mut by_age = BTreeSet::new();
+        for (key, value) in evictions {
+            let row =
+                RequestsByAge::read(key, value).map_err(|malformed| ReplicaFault::from(malformed).what)?;
+            for request in row.requests() {
+                ensure!(
+                    by_age.insert((row.at, request, row.scope)),
+                    "request {} is twice in the index",
+                    request.0
+                );
+            }
+        }
         ensure!(
-            requests.len() == evictions.len(),
-            "{} remembered requests, but {} rows by age",
+            requests.len() == by_age.len(),
+            "{} remembered requests, but {} in the index by age",
             requests.len(),
-            evictions.len()
+            by_age.len()
         );
         let requests: BTreeMap<&[u8], &[u8]> =
             requests.iter().map(|(key, value)| (&key[..], &value[..])).collect();
-        for (key, _) in evictions {
-            let (at, request, scope) =
-                key::read_eviction(key).map_err(|malformed| ReplicaFault::from(malformed).what)?;
+        for (at, request, scope) in by_age {
             let value = requests.get(key::request(self.id, scope, request).as_slice());
             let value = value
                 .ok_or_else(|| format!("request {} from {at} has a row by age, but no answer", request.0))?;

@@ -244,6 +244,8 @@ pub(crate) struct Groups {
     /// How far the wall clock is ahead of the time that has elapsed, in milliseconds. Due times are wall-clock
     /// time.
     ahead_ms: i64,
+    /// Whether the rows that are written from now on leave out the number of leased tasks. Needs cluster version 3.
+    pub(crate) omits_lease_counts: bool,
 }
 
 impl Groups {
@@ -264,6 +266,7 @@ impl Groups {
             needless_holds: BTreeSet::new(),
             ageing,
             ahead_ms,
+            omits_lease_counts: false,
         }
     }
 
@@ -368,12 +371,13 @@ impl Groups {
         group.leased = group.leased.checked_sub(1).ok_or_else(|| {
             ReplicaFault::corrupt(format!("group {} has fewer leased tasks than leases that end", group.name))
         })?;
+        let changes_row = !group.omits_lease_count || group.run.is_some();
         if group.leased == 0 {
             group.run = None;
         }
         if was_full || !group.is_open() {
             self.changed(number, now);
-        } else {
+        } else if changes_row {
             self.mark_dirty(number.0);
         }
         Ok(())

@@ -18,7 +18,9 @@ mod release_holds;
 mod state;
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
+use z4_machine::ReadExt as _;
 use z4_types::limits::GROUPS_PER_SHARD_MAX;
 use z4_types::{ClusterVersion, DurationMs, Millis, PlantedBug, TaskId};
 
@@ -68,7 +70,7 @@ impl Bucket {
         store.scan(&from, Some(&to), &mut |key, value| {
             let read = key::read_group(key).map_err(ReplicaFault::from).and_then(|(queue, number)| {
                 if queue != of {
-                    self.rebuild_groups(of, &std::mem::take(&mut rows))?;
+                    self.rebuild_groups(store, of, &std::mem::take(&mut rows))?;
                     of = queue;
                 }
                 rows.push((GroupNumber(number), value.to_vec()));
@@ -78,11 +80,16 @@ impl Bucket {
             fault.is_none()
         })?;
         fault.map_or(Ok(()), Err)?;
-        self.rebuild_groups(of, &rows)
+        self.rebuild_groups(store, of, &rows)
     }
 
     /// Creates the groups of a queue from their rows.
-    fn rebuild_groups(&mut self, number: u32, rows: &[(GroupNumber, Vec<u8>)]) -> Result<(), ReplicaFault> {
+    fn rebuild_groups(
+        &mut self,
+        store: &dyn RowReader,
+        number: u32,
+        rows: &[(GroupNumber, Vec<u8>)],
+    ) -> Result<(), ReplicaFault> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -90,6 +97,8 @@ impl Bucket {
         let queue = self.queues.get_mut(number);
         let queue = queue
             .ok_or_else(|| ReplicaFault::corrupt(format!("queue {number} has groups, but does not exist")))?;
+        let leased = count_leases(store, number, queue.stats.leased)?;
+        let leased = |group| leased.get(&group).copied().unwrap_or(0);
         let rows = rows.iter().map(|(number, row)| (*number, &row[..]));
         let limits = |name: &str| {
             if PlantedBug::GroupLimitsForgotten.is_on() {
@@ -97,7 +106,7 @@ impl Bucket {
             }
             queue.limits_of(name)
         };
-        let mut groups = Groups::rebuild(queue.effective.ageing, ahead_ms, rows, limits, now)?;
+        let mut groups = Groups::rebuild(queue.effective.ageing, ahead_ms, rows, limits, leased, now)?;
         if groups.first_needless_hold().is_some() {
             self.group_index.needless_holds.insert(number);
         }
@@ -116,6 +125,7 @@ impl Bucket {
         };
         let groups = all.as_deref_mut().expect("matched above");
         groups.forget(now, FORGOTTEN_PER_ENTRY);
+        groups.omits_lease_counts = self.version >= ClusterVersion::THIRD;
         let mut written = Ok(());
         groups.write(|group, row| {
             let key = key::group(number, group.0);
@@ -436,6 +446,27 @@ impl Bucket {
         self.group_index.needless_holds.remove(&number);
         Ok(())
     }
+}
+
+/// Counts the leased tasks of each group in a queue that has `leased` leases in all.
+fn count_leases(
+    store: &dyn RowReader,
+    queue: u32,
+    leased: u64,
+) -> Result<BTreeMap<GroupNumber, u32>, ReplicaFault> {
+    let mut counts = BTreeMap::new();
+    if leased == 0 {
+        return Ok(counts);
+    }
+
+    let [from, to] = key::of_queue(b'T', queue);
+    store.try_scan(&from, &to, |key, value| {
+        if let GroupMember::Leased(group) = State::read(key::read_id(key)?, value)?.0.member {
+            *counts.entry(group).or_default() += 1;
+        }
+        Ok(true)
+    })?;
+    Ok(counts)
 }
 
 /// Adds the groups that the current log entry has created to the number of groups in the shard.

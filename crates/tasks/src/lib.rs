@@ -156,17 +156,17 @@ pub use outcome::OfferResult;
 pub use queue::config::QueueConfig;
 pub use queue::paused::PauseInfo;
 pub use reads::{
-    AHEAD_MAX, DependentTask, DueForecast, EventFilter, EventPage, EventPosition, EventStart, ExportedSetup,
-    ExportedTask, FailureCount, FailureDetails, FailureSummary, ForecastPeriods, GROUPS_COUNTED_MAX,
-    GroupCursor, GroupInfo, GroupPage, HeldGroupCounts, IsolationMode, LeaseInfo, ListFilter, PageToken,
-    ParkedBacklog, PendingPage, PendingTask, QueueHoldReason, QueueInfo, QueueSample, ReadEventsResult,
-    ResumeToken, ScanPage, ScanPosition, ScannedTask, SetupItem, StoredLease, TaskBody, TaskDetails,
-    TaskInfo, TaskListPage, TaskScan, UNATTENDED_AFTER, VariantCount, WaitReason, bodies_coming_due,
-    buckets_with_dependents, by_key, coming_due, dependents, events, explain, explain_queue, export,
-    export_by_id, failures, footprint, get, holder_of, hydrate, is_exported_row, is_open, leases, leases_in,
-    list, list_newest, open_with_key, pending_tasks, queue, queue_numbers, queues, queues_from, queues_in,
-    recent_bytes, result, schedule, schedule_count, schedule_history, schedules, schedules_in,
-    schedules_of_set,
+    AHEAD_MAX, DependentTask, DueForecast, EncodedLabels, EventFilter, EventPage, EventPosition, EventStart,
+    ExportedSetup, ExportedTask, FailureCount, FailureDetails, FailureSummary, ForecastPeriods,
+    GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroupCounts, IsolationMode, LeaseInfo,
+    ListFilter, PageToken, ParkedBacklog, PendingPage, PendingTask, QueueHoldReason, QueueInfo, QueueSample,
+    ReadEventsResult, ResumeToken, ScanPage, ScanPosition, ScannedTask, SetupItem, StoredLease, TaskBody,
+    TaskDetails, TaskInfo, TaskListPage, TaskScan, UNATTENDED_AFTER, VariantCount, WaitReason,
+    bodies_coming_due, buckets_with_dependents, by_key, coming_due, dependents, events, explain,
+    explain_queue, export, export_by_id, failures, footprint, get, holder_of, hydrate, is_exported_row,
+    is_open, leases, leases_in, list, list_newest, open_with_key, pending_tasks, queue, queue_numbers,
+    queues, queues_from, queues_in, recent_bytes, result, schedule, schedule_count, schedule_history,
+    schedules, schedules_in, schedules_of_set,
 };
 pub use salvage::{SalvageContext, lost_tasks, salvage};
 pub use schedule::{

@@ -49,6 +49,7 @@ pub(crate) mod lease_owner;
 pub(crate) mod notifications;
 pub(crate) mod recent;
 pub(crate) mod retention;
+pub(crate) mod shared_leases;
 mod status;
 pub(crate) mod tombstones;
 
@@ -88,6 +89,24 @@ pub(crate) struct Candidate {
     pub(crate) row: ScheduledRow,
     /// The type of the task, if it comes from a parked line.
     pub(crate) parked: Option<TypeHash>,
+}
+
+/// How a task finishes.
+#[derive(Clone, Copy)]
+pub(crate) struct TaskEnding<'a> {
+    /// Done, cancelled or expired.
+    pub(crate) outcome: TaskState,
+    pub(crate) result: Option<&'a [u8]>,
+    /// Replaces the task's last error.
+    pub(crate) reason: Option<&'a dyn Display>,
+    /// The texts in the task's state row, if the caller has read them already.
+    pub(crate) texts: Option<Texts<'a>>,
+}
+
+impl TaskEnding<'_> {
+    pub(crate) fn of(outcome: TaskState) -> Self {
+        Self { outcome, result: None, reason: None, texts: None }
+    }
 }
 
 /// Transitions between the open states.
@@ -171,7 +190,7 @@ impl Bucket {
             deliveries: 0,
             failures: 0,
             payload_bytes: row.payload_bytes,
-            token: self.next_token(),
+            token: self.next_lease_token(),
             ttl_at: row.ttl_at,
             revision: 0,
             result_bytes: None,
@@ -180,8 +199,8 @@ impl Bucket {
             interruptions: 0,
             run: if is_managed { RunFlags::Held } else { RunFlags::Unmanaged },
             takes_late_ack: false,
-            time_limit: DurationMs(0),
-            keep: DurationMs(0),
+            time_limit: row.durations.time_limit,
+            keep: row.durations.keep,
             history: self.begin_attempt(AttemptHistory::default(), is_in_run),
         };
         let has_visibility_timeout = command.in_runs && !takes_runs;
@@ -415,7 +434,23 @@ impl Bucket {
         id: TaskId,
         found: &FoundTask,
     ) -> Result<(), ReplicaFault> {
-        self.end(store, id, found, TaskState::Cancelled, None)
+        self.end(store, id, found, TaskEnding::of(TaskState::Cancelled))
+    }
+
+    /// Cancels a task, and stores `reason` as its last error.
+    pub(crate) fn cancel_because(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+        found: &FoundTask,
+        reason: &dyn Display,
+    ) -> Result<(), ReplicaFault> {
+        self.end(
+            store,
+            id,
+            found,
+            TaskEnding { reason: Some(reason), ..TaskEnding::of(TaskState::Cancelled) },
+        )
     }
 
     /// Ends a task whose TTL is over, or deletes a dead or finished one that has been kept long enough. `group` is set
@@ -443,7 +478,7 @@ impl Bucket {
         if let Some(number) = group {
             found.state.member = GroupMember::Leased(number);
         }
-        self.end(store, id, &found, TaskState::Expired, None)?;
+        self.end(store, id, &found, TaskEnding::of(TaskState::Expired))?;
         let now = self.time().wall;
         let queue = self.queue_mut(found.state.queue)?;
         // A dead task that `dead_retention` removes was reported when it died.
@@ -459,22 +494,9 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
-        outcome: TaskState,
-        result: Option<&[u8]>,
+        ending: TaskEnding<'_>,
     ) -> Result<(), ReplicaFault> {
-        self.end_because(store, id, found, outcome, result, None)
-    }
-
-    /// Like [`Bucket::end`], but stores `reason` as the task's last error.
-    pub(crate) fn end_because(
-        &mut self,
-        store: &mut dyn RowStore,
-        id: TaskId,
-        found: &FoundTask,
-        outcome: TaskState,
-        result: Option<&[u8]>,
-        reason: Option<&dyn Display>,
-    ) -> Result<(), ReplicaFault> {
+        let TaskEnding { outcome, result, reason, .. } = ending;
         let state = &found.state;
         debug_assert!(!state.phase().is_finished(), "a task finishes only once");
         self.emit_end(store, id, state, outcome)?;
@@ -490,15 +512,14 @@ impl Bucket {
                 if has_expired { RevocationReason::Expired } else { RevocationReason::Cancelled },
             )?;
             let has_died = has_expired && state.phase() == TaskState::Dead;
-            self.write_tombstone(store, id, if has_died { TaskState::Dead } else { outcome });
+            self.write_tombstone(store, id, if has_died { TaskState::Dead } else { outcome })?;
         }
 
         // The key is in the task's body, so it must be freed before that may be deleted.
         self.end_relationships(store, id, state.phase(), outcome)?;
         self.free_key(store, id, state, true)?;
 
-        let ended = state.ended(outcome, self.time().wall, result);
-        self.retain_or_remove(store, id, found, ended, result, reason)?;
+        self.retain_or_remove(store, id, found, ending)?;
         self.count_outcome(id, outcome)
     }
 

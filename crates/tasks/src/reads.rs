@@ -17,6 +17,7 @@ mod failures;
 mod footprint;
 mod forecast;
 mod groups;
+pub(crate) mod labels;
 mod leases;
 mod list;
 mod parked;
@@ -37,6 +38,7 @@ pub use failures::{FailureCount, FailureDetails, FailureSummary, VariantCount, f
 pub use footprint::{footprint, queue_numbers, recent_bytes};
 pub use forecast::{DueForecast, ForecastPeriods, coming_due};
 pub use groups::{GroupCursor, GroupInfo, GroupPage};
+pub use labels::EncodedLabels;
 pub use leases::{StoredLease, holder_of, leases, leases_in};
 pub(crate) use list::in_line;
 pub use list::{ListFilter, PageToken, TaskListPage, list, list_newest};
@@ -72,7 +74,7 @@ pub struct TaskBody {
     /// The data that the creator of the task has attached.
     pub payload: Bytes,
     /// Pairs of names and values, sorted by name.
-    pub metadata: Vec<(String, String)>,
+    pub metadata: EncodedLabels,
     /// The priority of the task. A smaller number is more urgent.
     pub priority: Priority,
     /// When the task was created.
@@ -234,7 +236,7 @@ pub fn hydrate(store: &dyn RowReader, picks: &[LeasedTask]) -> Result<Vec<Option
         let is_last_attempt = picks[pick].failures.saturating_add(1) >= attempts;
         bodies[pick] = Some(TaskBody {
             payload: Bytes::copy_from_slice(item.payload),
-            metadata: item.metadata(),
+            metadata: item.encoded_labels(),
             priority: item.priority.unwrap_or_default(),
             created_at,
             group: item.group.map(SmolStr::new),

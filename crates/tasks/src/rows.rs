@@ -26,14 +26,14 @@ pub(crate) use config::{Config, read_policies, write_policies};
 pub(crate) use event::{ClosedStream, StreamRow, read_event, read_event_head, write_event};
 pub(crate) use group::{read_group_settings, write_group_settings};
 pub(crate) use history::{AttemptHistory, LastFailure};
-pub(crate) use lease::LeaseRow;
+pub(crate) use lease::{LeaseRow, SharedLeaseRow};
 pub(crate) use moves::StepBack;
 pub(crate) use queue::{CountedDue, DeliveryState, Meta, QueueRecord, read_queue_id, read_time, write_time};
 pub(crate) use recent::{RecentIndex, RecentRow, RecentTask};
-pub(crate) use request::{RememberedResponse, write_list, write_run};
+pub(crate) use request::{RememberedResponse, RequestsByAge, single_answer, write_list, write_run};
 pub(crate) use run::RunFlags;
 pub(crate) use schedule::{Definition, Progress, read_fate, write_definition, write_fate};
 pub(crate) use state::{
-    DatedRow, Defaults, GroupMember, OwnedTexts, ScheduledRow, State, Texts, read_body, read_defaults,
-    read_unlabelled_body, write_body,
+    DatedRow, Defaults, GroupMember, OwnDurations, OwnedTexts, ScheduledRow, State, Texts, read_body,
+    read_defaults, read_unlabelled_body, write_body,
 };

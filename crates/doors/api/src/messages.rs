@@ -1,5 +1,6 @@
 //! Converts z4's own values to messages of the API.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
@@ -8,7 +9,7 @@ use z4_service::CallContext;
 use z4_task_shard::{ConsumerInfo, Delivery, LeaseRecall, QueueCounts, ResolvedQueueConfig};
 use z4_tasks::command::OnDependencyFailure;
 use z4_tasks::{AttemptInfo, AttemptOutcome, IsolationMode, QueueStats, RevocationReason, TaskInfo};
-use z4_types::{Millis, ShardId, TaskId, TaskState, take_task_type};
+use z4_types::{Millis, ShardId, TYPE_LABEL, TaskId, TaskState, take_task_type};
 
 use crate::convert::{etag_text, field_path, pb_duration, pb_effective, pb_retry, pb_settings, timestamp};
 
@@ -24,14 +25,23 @@ pub(crate) fn id_text(id: TaskId) -> String {
 
 pub(crate) fn leased_task(delivery: Delivery) -> v1::LeasedTask {
     // Dropping the rest of the delivery gives back its part of the host's memory. HTTP/2 has its own limits.
-    let Delivery { pick, until, mut body, .. } = delivery;
+    let Delivery { pick, until, body, .. } = delivery;
+    let (mut task_type, mut metadata) = (String::new(), BTreeMap::new());
+    for (name, value) in body.metadata.iter() {
+        if name == TYPE_LABEL {
+            value.clone_into(&mut task_type);
+        } else {
+            metadata.insert(name.to_owned(), value.to_owned());
+        }
+    }
+
     v1::LeasedTask {
         id: id_text(pick.id),
         token: pick.token.0,
         payload: body.payload,
-        r#type: take_task_type(&mut body.metadata),
+        r#type: task_type,
         is_last_attempt: body.is_last_attempt,
-        metadata: body.metadata.into_iter().collect(),
+        metadata,
         priority: body.priority.0.into(),
         deliver_at: Some(timestamp(pick.deliver_at)),
         created_at: Some(timestamp(body.created_at)),

@@ -114,18 +114,18 @@ pub(crate) fn claim_of(payer: Option<&str>, queue: &QueueName) -> PoolClaim {
 
 /// Returns the id under which a task was first posted. A task gets a new id when it moves to another queue.
 fn webhook_id(task: &Delivery) -> TaskId {
-    let earlier = labels::get(&task.body.metadata, labels::DEAD_WEBHOOK_ID);
+    let earlier = task.body.metadata.get(labels::DEAD_WEBHOOK_ID);
     earlier.and_then(|id| id.parse().ok()).unwrap_or(task.pick.id)
 }
 
 pub(crate) fn own_url(task: &Delivery) -> Option<&str> {
     // A dead letter is for the receiver of its new queue.
-    let label = |name| labels::get(&task.body.metadata, name);
+    let label = |name| task.body.metadata.get(name);
     label(labels::WEBHOOK_URL).filter(|_| label(labels::DEAD_QUEUE).is_none())
 }
 
 fn content_type(task: &Delivery) -> HeaderValue {
-    let given = labels::get(&task.body.metadata, CONTENT_TYPE.as_str()).and_then(|text| text.parse().ok());
+    let given = task.body.metadata.get(CONTENT_TYPE.as_str()).and_then(|text| text.parse().ok());
     given.unwrap_or_else(|| {
         let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&task.body.payload).is_ok();
         HeaderValue::from_static(if is_json { "application/json" } else { "application/octet-stream" })

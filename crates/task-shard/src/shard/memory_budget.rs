@@ -87,7 +87,7 @@ impl TaskSizeEstimate {
 
 /// Returns how much memory the metadata of a task takes.
 pub(crate) fn metadata_weight(body: &TaskBody) -> usize {
-    body.metadata.iter().map(|(key, value)| key.len() + value.len() + PAIR_OVERHEAD).sum()
+    body.metadata.text_bytes() + body.metadata.count() * PAIR_OVERHEAD
 }
 
 /// Returns how much memory a consumer can use. `own` is what it uses already, `one` the size of a task, and `most`

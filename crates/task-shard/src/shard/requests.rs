@@ -359,14 +359,13 @@ impl Delivery {
     /// Returns the bytes of the task's payload and metadata.
     #[must_use]
     pub fn size(&self) -> usize {
-        let texts = self.body.metadata.iter().map(|(key, value)| key.len() + value.len());
-        self.body.payload.len() + texts.sum::<usize>()
+        self.body.payload.len() + self.body.metadata.text_bytes()
     }
 
     /// Returns the bytes of the task in a message.
     #[must_use]
     pub fn weight(&self) -> usize {
-        self.size() + TASK_OVERHEAD + self.body.metadata.len() * PAIR_OVERHEAD
+        self.size() + TASK_OVERHEAD + self.body.metadata.count() * PAIR_OVERHEAD
     }
 }
 

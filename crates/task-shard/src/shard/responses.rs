@@ -280,7 +280,7 @@ impl TaskShard {
 }
 
 fn type_of(task: &Delivery) -> &str {
-    z4_types::task_type(&task.body.metadata).unwrap_or_default()
+    task.body.metadata.task_type().unwrap_or_default()
 }
 
 impl Waiter {

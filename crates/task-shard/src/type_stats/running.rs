@@ -1,7 +1,7 @@
 //! Remembers the type and the consumer of each task that a leader has delivered, until its attempt ends.
 //!
 //! A map with an entry for each task would cost more than all the counting. But the tasks of one delivery have
-//! consecutive tokens, and usually end together. So there is one entry for each such batch, and it is looked up once
+//! nearly consecutive tokens, and usually end together. So there is one entry for each such batch, and it is looked up once
 //! for a run of acks.
 //!
 //! # Caveats
@@ -34,7 +34,7 @@ pub(crate) struct RunningTasks {
 struct Batch {
     consumer: ConsumerId,
     delivered_at: Millis,
-    /// The row for each token. `None`: that attempt has ended.
+    /// The row for each token. `None`: that attempt has ended, or the token was skipped.
     rows: Vec<Option<RowId>>,
     /// How many of them have not ended.
     open: usize,
@@ -55,9 +55,15 @@ impl RunningTasks {
 
         let mut tasks = tasks.peekable();
         while let Some(&(first, _)) = tasks.peek() {
-            let mut rows = Vec::with_capacity(tasks.len());
+            let mut rows = Vec::with_capacity(tasks.len() + tasks.len() / 16);
             let mut known = table.queues.get(queue);
-            while let Some((_, name)) = tasks.next_if(|(token, _)| token.0 == first.0 + rows.len() as u64) {
+            let mut open = 0;
+            // A large lease skips a token now and then, which names a row of its own.
+            while let Some((token, name)) =
+                tasks.next_if(|(token, _)| token.0 <= first.0 + rows.len() as u64 + 1)
+            {
+                rows.resize((token.0 - first.0) as usize, None);
+                open += 1;
                 match known.and_then(|known| known.types.get(name)) {
                     Some(id) => rows.push(Some(*id)),
                     None => {
@@ -67,7 +73,7 @@ impl RunningTasks {
                 }
             }
             rows.shrink_to_fit();
-            let batch = Batch { consumer, delivered_at: now, open: rows.len(), rows };
+            let batch = Batch { consumer, delivered_at: now, open, rows };
             self.bytes += batch.bytes();
             self.bytes -= self.batches.insert((number, first), batch).map_or(0, |old| old.bytes());
         }

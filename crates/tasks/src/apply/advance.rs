@@ -73,7 +73,8 @@ impl Bucket {
 
         let from = |(until, token): IndexPoint| key::lease(self.id, Elapsed(until), LeaseToken(token as u64));
         let first_lease = self.leases.get().low();
-        let rows = self.runnable(store, Some(&self.leases));
+        let index = self.lease_index(store);
+        let rows = self.runnable(&index, Some(&self.leases));
         let expired_leases = collect_due(
             &rows,
             &self.leases,
@@ -119,7 +120,7 @@ impl Bucket {
 
     fn evict_all_kinds(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<u32, ReplicaFault> {
         let mut left = limit;
-        left -= self.evict(store, left)?;
+        left = left.saturating_sub(self.evict(store, left)?);
         left -= self.evict_keys(store, left)?;
         left -= self.evict_finished(store, left)?;
         left -= self.remove_events(store, left)?;

@@ -24,7 +24,7 @@ use crate::rows::{Defaults, State, Texts, write_body};
 use crate::settings::EffectiveSettings;
 use crate::workflow::dependencies::{OpenDependency, final_end};
 use crate::workflow::link::DependencyStatuses;
-use crate::workflow::unique_keys::{KeyClaim, take_unused_key};
+use crate::workflow::unique_keys::KeyClaim;
 use crate::{ReplicaFault, RowStore};
 
 /// In the stored answer to a batch, this stands in place of a task id if the task was refused.
@@ -152,7 +152,7 @@ impl Bucket {
             failpoint::reach("push", || item.payload)?;
             if let Some(request) = item.request {
                 let id = made.id;
-                self.remember(store, RequestScope::Task, request, item_stale, std::iter::once(id), Some(id));
+                self.remember(store, RequestScope::Task, request, item_stale, std::iter::once(id), Some(id))?;
             }
             in_a_row &= !made.existed;
             created.push(Ok(made));
@@ -164,7 +164,7 @@ impl Bucket {
         {
             let first = created.first().and_then(|result| result.as_ref().ok()).map(|made| made.id);
             let ids = created.iter().map(|result| result.as_ref().map_or(REFUSED, |made| made.id));
-            self.remember(store, RequestScope::Batch, request, stale, ids, first.filter(|_| in_a_row));
+            self.remember(store, RequestScope::Batch, request, stale, ids, first.filter(|_| in_a_row))?;
         }
         Ok(CommandOutcome::Created(created))
     }
@@ -253,7 +253,7 @@ impl Bucket {
         if let Some(key) = &item.key {
             let id = self.next_id(number);
             if is_unused {
-                take_unused_key(store, number, key.name, id);
+                self.take_unused_key(store, number, key.name, id);
             } else {
                 self.take_key(store, number, key.name, id)?;
             }
@@ -378,8 +378,10 @@ impl Bucket {
                 self.block(store, id, &mut state, blockers, after.on_failure)?;
             }
             None => {
-                // Leases and acks do not read the body, so they must find these two in the state.
-                let has_state = item.time_limit.is_some() || item.keep.is_some();
+                // Leases and acks don't read the body, so they must find these two in another row.
+                let has_durations = item.time_limit.is_some() || item.keep.is_some();
+                let waits_with_them = self.version >= ClusterVersion::THIRD && state.own_durations().fits();
+                let has_state = has_durations && !waits_with_them;
                 if has_state {
                     self.write_state(store, id, None, &state, Texts::default());
                 }

@@ -50,7 +50,7 @@ impl Bucket {
         let now = self.time().wall;
         let queue = self.queue_mut(number)?;
         queue.steps.write(store, number, now)?;
-        queue.prompt.write(store, number)?;
+        queue.prompt.write(store, number, 0)?;
         self.write_groups(store, number)?;
         self.forget_queue(store, number)?;
         self.spend_etag(revision);

@@ -137,7 +137,7 @@ impl Bucket {
         Ok(match result {
             RunResult::Created(id) => {
                 if let Some(request) = run.request {
-                    self.remember(store, RequestScope::Task, request, stale, std::iter::once(id), Some(id));
+                    self.remember(store, RequestScope::Task, request, stale, std::iter::once(id), Some(id))?;
                 }
                 Ok(RunScheduleResult::Created(id))
             }

@@ -14,6 +14,7 @@ use crate::bucket::Bucket;
 use crate::codec::{RawTask, put_item};
 use crate::command::{ExportedState, ImportTasks, NewTask, OnDependencyFailure};
 use crate::events::event::EventDetails;
+use crate::lifecycle::TaskEnding;
 use crate::lifecycle::index::FoundTask;
 use crate::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
 use crate::rows::{AttemptHistory, Defaults, State, Texts, key, write_body};
@@ -305,7 +306,8 @@ impl Bucket {
         if !past.state.is_finished() {
             return Ok(());
         }
-        self.end(store, id, &FoundTask { state, has_state: true }, past.state, past.result.as_deref())
+        let ending = TaskEnding { result: past.result.as_deref(), ..TaskEnding::of(past.state) };
+        self.end(store, id, &FoundTask { state, has_state: true }, ending)
     }
 
     /// Returns the open dependencies of an imported task. Those that were done before its export stay done.

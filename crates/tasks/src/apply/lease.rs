@@ -166,6 +166,7 @@ impl Bucket {
             self.prefetch_chosen(store, &candidates);
         }
 
+        self.expect_leases(candidates.len() - to_park.len());
         let mut picks = Vec::with_capacity(candidates.len());
         for (position, candidate) in candidates.into_iter().enumerate() {
             if let Some(task_type) = to_park.get(&position) {
@@ -177,6 +178,8 @@ impl Bucket {
             }
             self.budget.end_step(store);
         }
+        self.expect_leases(0);
+
         if let Some(id) = expired_parked {
             self.expire(store, id, None)?;
         }

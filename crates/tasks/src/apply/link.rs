@@ -197,7 +197,7 @@ impl Bucket {
                 earlier.map(|(at, _)| at),
                 once(bound),
                 Some(bound),
-            );
+            )?;
             // The bucket may have no queue yet. It has rows now, so its counters must be stored.
             self.meta.next_counter = self.meta.next_counter.max(Meta::NEW.next_counter + 1);
         }

@@ -160,7 +160,7 @@ impl Bucket {
         // A range of purged ids would leave in doubt the tasks in it that workers finish. An undo could then not bring
         // back the tasks that wait for those.
         if !found.state.phase().is_finished() {
-            self.write_tombstone(store, id, TaskState::Cancelled);
+            self.write_tombstone(store, id, TaskState::Cancelled)?;
         }
         self.purge_one(store, id, &found).map(Ok)
     }

@@ -14,7 +14,7 @@ use crate::bucket::Bucket;
 use crate::codec::{RawReport, RawSettlement, RawVerdict};
 use crate::lifecycle::index::state_row;
 use crate::outcome::{CommandRefusal, SettleResult};
-use crate::rows::{State, key};
+use crate::rows::{State, Texts, key};
 use crate::{AttemptOutcome, ReplicaFault, RowStore, TaskNotification};
 
 impl Bucket {
@@ -24,7 +24,11 @@ impl Bucket {
         settlement: RawSettlement<'_>,
     ) -> Result<Result<SettleResult, CommandRefusal>, ReplicaFault> {
         let RawSettlement { id, token, verdict, .. } = settlement;
-        let settled = self.isolated(WorkScope::Task(id), |bucket| bucket.settle_task(store, settlement))?;
+        let mut row = std::mem::take(&mut self.settled_row);
+        let settled =
+            self.isolated(WorkScope::Task(id), |bucket| bucket.settle_task(store, settlement, &mut row))?;
+        self.settled_row = row;
+
         Ok(settled.unwrap_or_else(|| {
             let keeps_lease = matches!(
                 verdict,
@@ -51,11 +55,12 @@ impl Bucket {
         &mut self,
         store: &mut dyn RowStore,
         settlement: RawSettlement<'_>,
+        row: &mut Vec<u8>,
     ) -> Result<Result<SettleResult, CommandRefusal>, ReplicaFault> {
         let RawSettlement { id, verdict, report, .. } = settlement;
-        let state = match self.held(store, &settlement)? {
+        let (state, texts) = match self.held(store, &settlement, row)? {
             Err(refusal) => return Ok(Err(refusal)),
-            Ok(state) => state,
+            Ok(held) => held,
         };
 
         let follow_ups = settlement.follow_ups()?;
@@ -66,14 +71,14 @@ impl Bucket {
             let reason = why.to_string();
             if state.phase() == TaskState::Leased {
                 let nack = RawVerdict::Nack { delay: None, slow_group: None, reason: &reason };
-                self.carry_out(store, id, state, nack, &report)?;
+                self.carry_out(store, id, state, texts, nack, &report)?;
             }
             return Ok(Err(CommandRefusal::FollowUpsRefused(reason)));
         }
         for follow_up in follow_ups {
             self.send(store, state.queue, follow_up)?;
         }
-        self.carry_out(store, id, state, verdict, &report).map(Ok)
+        self.carry_out(store, id, state, texts, verdict, &report).map(Ok)
     }
 
     fn carry_out(
@@ -81,6 +86,7 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
         mut state: State,
+        texts: Texts<'_>,
         verdict: RawVerdict<'_>,
         report: &RawReport<'_>,
     ) -> Result<SettleResult, ReplicaFault> {
@@ -96,8 +102,8 @@ impl Bucket {
         }
 
         match verdict {
-            RawVerdict::Ack { result } => self.ack(store, id, &state, result),
-            RawVerdict::AckIfLeased => self.ack(store, id, &state, None),
+            RawVerdict::Ack { result } => self.ack(store, id, &state, texts, result),
+            RawVerdict::AckIfLeased => self.ack(store, id, &state, texts, None),
             RawVerdict::Withhold { span } => self.withhold(store, id, &state, span),
             RawVerdict::Nack { delay, slow_group, reason } => {
                 let next_try = delay.map_or(NextTry::ByPolicy, NextTry::After);
@@ -118,15 +124,18 @@ impl Bucket {
     }
 
     /// Returns the state of a task if the settlement is valid: it must have the token of the task's last lease,
-    /// and this lease must not have ended.
-    fn held(
+    /// and this lease must not have ended. The state's row is copied to `row`, so that its texts outlive the next write.
+    fn held<'r>(
         &self,
         store: &dyn RowStore,
         settlement: &RawSettlement<'_>,
-    ) -> Result<Result<State, CommandRefusal>, ReplicaFault> {
+        row: &'r mut Vec<u8>,
+    ) -> Result<Result<(State, Texts<'r>), CommandRefusal>, ReplicaFault> {
         let RawSettlement { id, token, verdict, .. } = *settlement;
         if let Some(value) = state_row(store, id)? {
-            let (state, _) = State::read(id, &value)?;
+            row.clear();
+            row.extend_from_slice(&value);
+            let (state, texts) = State::read(id, row)?;
             let is_valid = match (state.phase(), verdict) {
                 (TaskState::Leased, RawVerdict::Overdue) => state.lease().until <= self.time().elapsed,
                 (TaskState::Leased, _) => true,
@@ -138,7 +147,7 @@ impl Bucket {
                 _ => false,
             };
             if is_valid && state.is_meant_by(settlement) {
-                return Ok(Ok(state));
+                return Ok(Ok((state, texts)));
             }
             if state.phase().is_finished() {
                 // A finished task may still be stored. The answer must be the same as if it had been deleted.

@@ -105,7 +105,7 @@ impl Seen {
                 let place = GroupLine { queue: state.queue, group: number, priority: state.priority };
                 let found = self.in_group.remove(&(place, point));
                 let found = found.ok_or_else(|| format!("task {id} is not in the line of group {name}"))?;
-                let expected = ScheduledRow { has_state, ..state.scheduled() };
+                let expected = state.scheduled(has_state);
                 ensure!(found == expected, "the line has {found:?} for task {id} instead of {expected:?}");
                 self.by_time(id, item, state, expected)?;
             }
@@ -155,8 +155,8 @@ impl Seen {
 
         let row = self.parked.remove(&key::parked(state.queue, number, line_id, point));
         let row = row.map(|value| ScheduledRow::read(&value));
-        ensure!(row == Some(Ok(state.scheduled())), "the parked line has {row:?} for task {id}");
-        self.by_time(id, item, state, state.scheduled())
+        ensure!(row == Some(Ok(state.scheduled(true))), "the parked line has {row:?} for task {id}");
+        self.by_time(id, item, state, state.scheduled(true))
     }
 
     /// Checks that lists can find a waiting task by its due time.

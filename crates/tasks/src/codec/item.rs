@@ -7,6 +7,7 @@ use z4_types::{
     put_u32, put_u64, put_u128,
 };
 
+use crate::reads::labels::{EncodedLabels, raw_pairs};
 use crate::rows::signature::MetadataBloom;
 use crate::task::{DueTime, NewTask, OnDependencyFailure, OnKeyConflict, RetryPolicy, UniqueKey};
 
@@ -178,6 +179,16 @@ impl<'a> RawTask<'a> {
         self.pairs().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
+    /// Returns a copy of the metadata that is still encoded.
+    #[inline]
+    pub(crate) fn encoded_labels(&self) -> EncodedLabels {
+        if self.pairs == 0 {
+            EncodedLabels::default()
+        } else {
+            EncodedLabels::copy(self.metadata, self.pairs)
+        }
+    }
+
     /// Returns the metadata without copying it.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         let mut reader = ByteReader::new(self.metadata);
@@ -215,10 +226,7 @@ impl<'a> RawTask<'a> {
     }
 
     fn raw_pairs(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        let mut reader = ByteReader::new(self.metadata);
-        let mut next =
-            move || reader.u32("").and_then(|len| reader.bytes(len as usize, "")).expect("checked by read");
-        (0..self.pairs).map(move |_| (next(), next()))
+        raw_pairs(self.metadata, self.pairs)
     }
 
     /// Returns when the task is first due, if it is created at `now`. A date after the year 9999 becomes the last

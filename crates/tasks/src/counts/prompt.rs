@@ -22,6 +22,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use z4_types::{DurationMs, Millis, TaskId};
 
@@ -34,12 +35,18 @@ use crate::{ReplicaFault, RowReader, RowStore};
 /// were created (prompt tasks). To find one of them, a list reads at most this many tasks.
 pub(crate) const BLOCK: u128 = 32;
 
+/// How many counts are cached for each group of the queue. So the shard's limit on groups also bounds this memory.
+const CACHED_PER_GROUP: usize = 2;
+
 /// Counts the prompt tasks of one queue: the waiting tasks with a group that were due as soon as they were created.
 #[derive(Debug)]
 pub(crate) struct PromptCounts {
     /// Tasks are counted per block of ids. These are the changes of the counts that are not stored yet, by the
     /// first task id of the block. Invariant: empty between log entries.
     changes: BTreeMap<TaskId, i64>,
+    /// Some stored counts, by the first task id of the block. With many groups, consecutive deliveries come from
+    /// different blocks, and would each have to read a count. This is only a cache.
+    cached: BTreeMap<TaskId, u64>,
     /// No block of task ids after this one has a stored count. So new blocks need not be looked up.
     last: TaskId,
     /// What is known about the first block of task ids that has a stored count.
@@ -74,7 +81,12 @@ pub(crate) fn read_count(value: &[u8]) -> Result<u64, MalformedBytes> {
 impl PromptCounts {
     /// Creates the counts of prompt tasks for a queue that has no tasks with a group.
     pub(crate) fn empty() -> Self {
-        Self { changes: BTreeMap::new(), last: TaskId(0), head: Cell::new(IndexHead::EMPTY) }
+        Self {
+            changes: BTreeMap::new(),
+            cached: BTreeMap::new(),
+            last: TaskId(0),
+            head: Cell::new(IndexHead::EMPTY),
+        }
     }
 
     /// Creates the counts of prompt tasks for a queue after a restart, when they have not been read from storage
@@ -91,20 +103,42 @@ impl PromptCounts {
         *self.changes.entry(block_of(id)).or_default() += change;
     }
 
-    /// Writes the counts that have changed to storage.
-    pub(crate) fn write(&mut self, store: &mut dyn RowStore, queue: u32) -> Result<(), ReplicaFault> {
+    /// Writes the counts that have changed to storage. `groups` is the number of groups in the queue.
+    pub(crate) fn write(
+        &mut self,
+        store: &mut dyn RowStore,
+        queue: u32,
+        groups: usize,
+    ) -> Result<(), ReplicaFault> {
+        let cached_max = groups * CACHED_PER_GROUP;
+        if self.cached.len() > 2 * cached_max {
+            self.cached.clear();
+        }
+
         for (block, change) in std::mem::take(&mut self.changes) {
             if change == 0 {
                 continue;
             }
             let key = key::prompt(queue, block);
-            let before = if block > self.last { None } else { store.get(&key)? };
-            let count = before.map_or(Ok(0), |value| read_count(&value))?;
+            let has_room = self.cached.len() < cached_max;
+            let cached = self.cached.entry(block);
+            let count = match &cached {
+                Entry::Occupied(cached) => *cached.get(),
+                Entry::Vacant(_) if block > self.last => 0,
+                Entry::Vacant(_) => store.get(&key)?.map_or(Ok(0), |value| read_count(&value))?,
+            };
             let count = count.checked_add_signed(change).ok_or_else(|| {
                 ReplicaFault::corrupt(format!(
                     "there are more waiting tasks with a group near {block} than were counted"
                 ))
             })?;
+            match cached {
+                Entry::Occupied(cached) if count == 0 => _ = cached.remove(),
+                Entry::Occupied(mut cached) => _ = cached.insert(count),
+                Entry::Vacant(cached) if has_room && count > 0 => _ = cached.insert(count),
+                Entry::Vacant(_) => {}
+            }
+
             let point = point_of(block);
             if count == 0 {
                 store.delete(&key);

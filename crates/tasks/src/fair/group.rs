@@ -192,6 +192,8 @@ pub(crate) struct Group {
     pub(super) recheck_at: Elapsed,
     /// Whether the row of this group has to be written.
     pub(super) is_dirty: bool,
+    /// Whether its stored row leaves out `leased`, so that the end of a lease need not write it.
+    pub(super) omits_lease_count: bool,
 }
 
 impl Group {
@@ -212,6 +214,7 @@ impl Group {
             ready: None,
             recheck_at: Elapsed::NEVER,
             is_dirty: false,
+            omits_lease_count: false,
         }
     }
 

@@ -1,6 +1,7 @@
 //! The rows that store groups: see "Groups" in `docs/FORMATS.md`.
 //!
-//! The rows have everything that the order of turns depends on, except for the limits, which are settings. The row
+//! The rows have everything that the order of turns depends on, except for the limits, which are settings, and
+//! the number of a group's leases. That is counted from the leased tasks, so that an ack need not write the row. The row
 //! with number 0 has the virtual times of the queue, and the tags of the tasks without a group.
 
 use std::num::NonZeroU32;
@@ -28,6 +29,8 @@ const HAS_RUN: u8 = 2;
 const HAS_PARKED: u8 = 4;
 /// Flag: the group has a throttle. Needs cluster version 3.
 const IS_THROTTLED: u8 = 8;
+/// Flag: the number of leased tasks is stored as 0, and has to be counted. Needs cluster version 3.
+const OMITS_LEASE_COUNT: u8 = 16;
 
 impl Groups {
     /// Calls `put` for each group whose row has changed since the last call of this function, sorted by number.
@@ -43,6 +46,7 @@ impl Groups {
                 continue;
             };
             group.is_dirty = false;
+            group.omits_lease_count = self.omits_lease_counts && number > 0;
             row.clear();
             write_group(group, number == 0, &mut row);
             if number == 0 {
@@ -75,7 +79,7 @@ impl Groups {
     }
 
     /// Creates the groups from their rows, which must be sorted by number. `limits` returns the limits of the group
-    /// with this name. Afterwards, the caller has to add the tasks without a group ([`Groups::set_ungrouped`]).
+    /// with this name, and `leased` the number of its leased tasks. Afterwards, the caller has to add the tasks without a group ([`Groups::set_ungrouped`]).
     ///
     /// # Errors
     /// If a row is damaged.
@@ -84,6 +88,7 @@ impl Groups {
         ahead_ms: i64,
         rows: impl Iterator<Item = (GroupNumber, &'r [u8])>,
         limits: impl Fn(&str) -> Arc<GroupLimits>,
+        leased: impl Fn(GroupNumber) -> u32,
         now: Elapsed,
     ) -> Result<Self, MalformedBytes> {
         let mut groups = Self::new(ageing, ahead_ms);
@@ -91,7 +96,7 @@ impl Groups {
         let (mut ready, mut timers, mut idle) = (Vec::new(), Vec::new(), Vec::new());
         let mut with_parked = Vec::new();
         for (number, row) in rows {
-            let mut group = groups.load(number, row, &limits)?;
+            let mut group = groups.load(number, row, &limits, leased(number))?;
             groups.parked.lines += group.parked.len();
             with_parked.extend((!group.parked.is_empty()).then_some(number.0));
             if number != GroupNumber::UNGROUPED {
@@ -126,9 +131,15 @@ impl Groups {
         number: GroupNumber,
         row: &[u8],
         limits: impl Fn(&str) -> Arc<GroupLimits>,
+        leased: u32,
     ) -> Result<Group, MalformedBytes> {
         let mut reader = ByteReader::new(row);
-        let group = read_group(&mut reader, limits)?;
+        let mut group = read_group(&mut reader, limits)?;
+        if group.omits_lease_count {
+            // A salvage reads rows that may have lost leased tasks, but still needs the lines of all groups.
+            let has_lease = group.run.is_some() || (!group.is_open() && group.keep_until == Elapsed(0));
+            group.leased = leased.max(has_lease.into());
+        }
         if number == GroupNumber::UNGROUPED {
             self.virtual_times = read_tags(&mut reader)?;
             reader.end("trailing bytes in a group row")?;
@@ -157,11 +168,12 @@ fn write_group(group: &Group, ungrouped: bool, out: &mut Vec<u8>) {
     let flags = bit(group.hold.is_some(), IS_HELD)
         | bit(group.run.is_some(), HAS_RUN)
         | bit(!group.parked.is_empty(), HAS_PARKED)
-        | bit(group.throttle.is_some(), IS_THROTTLED);
+        | bit(group.throttle.is_some(), IS_THROTTLED)
+        | bit(group.omits_lease_count, OMITS_LEASE_COUNT);
     out.extend_from_slice(&[VERSION, flags]);
     out.push(u8::try_from(group.name.len()).expect("a group's name has at most 255 bytes"));
     out.extend_from_slice(group.name.as_bytes());
-    put_u32(out, group.leased);
+    put_u32(out, if group.omits_lease_count { 0 } else { group.leased });
     put_u64(out, group.bucket.full_at);
     put_u64(out, group.slowed_until.0);
     put_u64(out, group.keep_until.0);
@@ -229,13 +241,14 @@ fn read_group(
         return Err(MalformedBytes("unknown group version"));
     }
     let flags = reader.u8("group flags")?;
-    if flags & !(IS_HELD | HAS_RUN | HAS_PARKED | IS_THROTTLED) != 0 {
+    if flags & !(IS_HELD | HAS_RUN | HAS_PARKED | IS_THROTTLED | OMITS_LEASE_COUNT) != 0 {
         return Err(MalformedBytes("unknown group flags"));
     }
     let len = reader.u8("group name length")?;
     let name = reader.text(len.into(), "group name")?;
     let limits = if name.is_empty() { Arc::new(GroupLimits::default()) } else { limits(name) };
     let mut group = Group::new(name, limits);
+    group.omits_lease_count = flags & OMITS_LEASE_COUNT != 0;
     group.leased = reader.u32("group leased")?;
     group.bucket = TokenBucket { full_at: reader.u64("group bucket")? };
     group.slowed_until = Elapsed(reader.u64("group blocked until")?);
@@ -260,7 +273,7 @@ fn read_group(
             Some(Box::new(SerialHold { priority, point, until: Elapsed(reader.u64("group hold end")?) }));
     }
     if flags & HAS_RUN != 0 {
-        if group.leased == 0 {
+        if group.leased == 0 && !group.omits_lease_count {
             return Err(MalformedBytes("a group has a run, but no leased task"));
         }
         group.run = Some(Box::new(SerialRun::read(reader)?));

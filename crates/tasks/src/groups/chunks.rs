@@ -23,7 +23,7 @@
 //!   Whoever scans a line starts at its first task.
 //! - Between entries, no row is open. Within an entry, the open rows are written before anybody scans them.
 //! # Caveats
-//! - To remove a task from the middle of a line, its whole row is written again. This can be 14 KB if many tasks
+//! - To remove a task from the middle of a line, its whole row is written again. This can be 28 KB if many tasks
 //!   were pushed to the same group at once.
 //! # Not here
 //! - Which task is the first of its line: the groups know that (`fair`).
@@ -37,7 +37,7 @@ use crate::codec::MalformedBytes;
 use crate::fair::GroupNumber;
 use crate::rows::cached_map::CachedMap;
 use crate::rows::head::IndexPoint;
-use crate::rows::{ScheduledRow, key};
+use crate::rows::{OwnDurations, ScheduledRow, key};
 use crate::{ReplicaFault, RowReader, RowStore};
 use fronts::ChunkFronts;
 
@@ -48,6 +48,8 @@ const LENGTH: u128 = 1 << 10;
 const MEMBER: usize = 14;
 /// Flags of a task. They are the upper bits of a 16-bit number. The lower bits are the position of the task's id in
 /// its chunk.
+/// This element is not a task. It follows one with the same position, and holds that task's [`OwnDurations`].
+const IS_EXTENSION: u16 = 1 << 12;
 const IS_DATED: u16 = 1 << 13;
 const HAS_STATE: u16 = 1 << 14;
 const HAS_KEY: u16 = 1 << 15;
@@ -56,7 +58,7 @@ const HAS_KEY: u16 = 1 << 15;
 const SPARE_MAX: usize = 1024;
 const SPARE_BYTES_MAX: usize = 512;
 
-/// One task within a row, as bytes.
+/// One task within a row, or its extension, as bytes.
 type Member = [u8; MEMBER];
 
 /// Names a group and a priority. The waiting tasks of the group that have this priority are called a line.
@@ -132,7 +134,18 @@ fn write_member(last_bits: u16, row: &ScheduledRow) -> Member {
     member
 }
 
-fn read_member(member: &Member) -> ScheduledRow {
+fn write_extension(last_bits: u16, durations: OwnDurations) -> Member {
+    let mut member = [0; MEMBER];
+    member[..2].copy_from_slice(&(last_bits | IS_EXTENSION).to_le_bytes());
+    member[2..].copy_from_slice(&durations.write());
+    member
+}
+
+fn is_extension(member: &Member) -> bool {
+    u16::from_le_bytes([member[0], member[1]]) & IS_EXTENSION != 0
+}
+
+fn read_member(member: &Member, extension: Option<&Member>) -> ScheduledRow {
     let [a, b, payload @ .., _, _, _, _, _, _, _, _] = *member;
     let [.., c, d, e, f, g, h, i, j] = *member;
     let place = u16::from_le_bytes([a, b]);
@@ -142,6 +155,7 @@ fn read_member(member: &Member) -> ScheduledRow {
         ttl_at: Millis(u64::from_le_bytes([c, d, e, f, g, h, i, j])),
         has_key: place & HAS_KEY != 0,
         is_dated: place & IS_DATED != 0,
+        durations: extension.map(|[_, _, bytes @ ..]| OwnDurations::read(bytes)).unwrap_or_default(),
     }
 }
 
@@ -166,8 +180,14 @@ pub(crate) fn read_row(
 ) -> Result<bool, MalformedBytes> {
     let (queue, group, priority, at, TaskId(first)) = key::read_in_group(key)?;
     let line = GroupLine { queue, group: GroupNumber(group), priority };
-    let mut members = read_members(value)?.iter();
-    Ok(members.all(|member| visit(line, (at.0, first | u128::from(last_bits(member))), read_member(member))))
+    let mut members = read_members(value)?.iter().peekable();
+    while let Some(member) = members.next() {
+        let row = read_member(member, members.next_if(|next| is_extension(next)));
+        if !visit(line, (at.0, first | u128::from(last_bits(member))), row) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Returns the key of the row that contains a task. `place` is the same key, but ends with the whole id of the task
@@ -236,7 +256,14 @@ impl Chunk {
             // Most tasks are added at the end and removed from the start.
             (Some(first), _) if last_bits(first) == place => Ok(0),
             (_, Some(last)) if last_bits(last) < place => Err(members.len()),
-            _ => members.binary_search_by_key(&place, last_bits),
+            _ => {
+                let at = members.partition_point(|member| last_bits(member) < place);
+                if members.get(at).is_some_and(|member| last_bits(member) == place) {
+                    Ok(at)
+                } else {
+                    Err(at)
+                }
+            }
         }
     }
 }
@@ -294,7 +321,10 @@ impl Chunks {
             return Err(ReplicaFault::corrupt(format!("task {:032x} is already waiting", point.1)));
         };
         let at = chunk.gone + at * MEMBER;
-        chunk.bytes.splice(at..at, write_member(place, row));
+        let both = [write_member(place, row), write_extension(place, row.durations)];
+        let added = &both[..if row.durations.is_set() { 2 } else { 1 }];
+        chunk.bytes.extend_from_slice(added.as_flattened());
+        chunk.bytes[at..].rotate_right(added.len() * MEMBER);
         Ok(())
     }
 
@@ -337,18 +367,17 @@ impl Chunks {
     ) -> Result<(), ReplicaFault> {
         self.fronts.changed(line, point);
         let chunk = self.open(store, ChunkKey::of(line, point))?;
-        match chunk.find(split(point.1).1) {
-            Ok(0) => chunk.gone += MEMBER,
-            Ok(at) => {
-                let at = chunk.gone + at * MEMBER;
-                chunk.bytes.drain(at..at + MEMBER);
-            }
-            Err(_) => {
-                return Err(ReplicaFault::corrupt(format!(
-                    "task {:032x} is not waiting in its line",
-                    point.1
-                )));
-            }
+        let Ok(at) = chunk.find(split(point.1).1) else {
+            return Err(ReplicaFault::corrupt(format!("task {:032x} is not waiting in its line", point.1)));
+        };
+
+        let has_extension = chunk.members().get(at + 1).is_some_and(is_extension);
+        let length = if has_extension { 2 * MEMBER } else { MEMBER };
+        if at == 0 {
+            chunk.gone += length;
+        } else {
+            let start = chunk.gone + at * MEMBER;
+            chunk.bytes.drain(start..start + length);
         }
         Ok(())
     }
@@ -404,6 +433,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
+    use z4_types::DurationMs;
 
     use super::*;
     use crate::MemoryStore;
@@ -426,6 +456,10 @@ mod tests {
             ttl_at,
             has_key: counter % 7 == 1,
             is_dated: counter % 7 == 2,
+            durations: OwnDurations {
+                time_limit: DurationMs(counter % 2),
+                keep: DurationMs((counter % 3) << 46),
+            },
         }
     }
 

@@ -28,8 +28,8 @@ impl Bucket {
         group: GroupNumber,
         task_type: TypeHash,
     ) -> Result<(), ReplicaFault> {
-        let mut value = [0; 21];
-        let value = state.scheduled().write(MetadataBloom::UNKNOWN, &mut value);
+        let mut value = [0; ScheduledRow::BYTES_MAX];
+        let value = state.scheduled(true).write(MetadataBloom::UNKNOWN, &mut value);
         store.put(&key_of(id, state, group, task_type), value);
         self.index_by_time(store, id, &FoundTask { state: *state, has_state: true }, MetadataBloom::UNKNOWN)
     }

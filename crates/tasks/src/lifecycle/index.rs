@@ -246,10 +246,8 @@ impl Bucket {
         }
         let FoundTask { state, has_state } = found;
         let key = key::schedule(state.queue, state.priority, state.next_try, id);
-        let mut value = [0; 21];
-        let mut scheduled = state.scheduled();
-        scheduled.has_state = *has_state;
-        let value = scheduled.write(signature, &mut value);
+        let mut value = [0; ScheduledRow::BYTES_MAX];
+        let value = state.scheduled(*has_state).write(signature, &mut value);
         if *has_state {
             store.put(&key, value);
         } else {
@@ -280,7 +278,7 @@ impl Bucket {
         if let Some(head) = passed {
             self.chunks.trim(store, line, head)?;
         }
-        let row = ScheduledRow { has_state: *has_state, ..state.scheduled() };
+        let row = state.scheduled(*has_state);
         self.chunks.add(store, line, (state.next_try.0, id.0), &row)?;
         self.index_by_time(store, id, found, signature)
     }
@@ -299,8 +297,9 @@ impl Bucket {
         if state.is_counted_as_prompt(id) {
             queue.prompt.count(id, 1);
         } else {
-            let row = ScheduledRow { has_state: *has_state, ..state.scheduled() };
-            let (key, mut value) = (key::timed(state.queue, state.next_try, id), [0; 21]);
+            let row = state.scheduled(*has_state);
+            let (key, mut value) =
+                (key::timed(state.queue, state.next_try, id), [0; ScheduledRow::BYTES_MAX]);
             let value = row.write(signature, &mut value);
             if *has_state {
                 store.put(&key, value);
@@ -434,13 +433,17 @@ impl Bucket {
         owner: LeaseOwner,
         fresh: bool,
     ) -> Result<(), ReplicaFault> {
-        let key = key::lease(self.id, state.lease().until, state.token);
-        let mut value = [0; LeaseRow::BYTES];
-        let value = LeaseRow { id, owner }.write(&mut value);
-        if fresh {
-            store.insert(&key, value);
-        } else {
-            store.put(&key, value);
+        let (until, lease) = (state.lease().until, LeaseRow { id, owner });
+        let is_shared = fresh && self.share_lease(store, until, state.token, lease);
+        if !is_shared {
+            let key = key::lease(self.id, until, state.token);
+            let mut value = [0; LeaseRow::BYTES];
+            let value = lease.write(&mut value);
+            if fresh {
+                store.insert(&key, value);
+            } else {
+                store.put(&key, value);
+            }
         }
         self.leases.get_mut().inserted((state.lease().until.0, state.token.0.into()));
         self.queue_mut(state.queue)?.stats.leased += 1;
@@ -454,6 +457,9 @@ impl Bucket {
         id: TaskId,
         state: &State,
     ) -> Result<LeaseOwner, ReplicaFault> {
+        if let Some(owner) = self.shared_lease_owner(store, state.lease().until, state.token)? {
+            return Ok(owner);
+        }
         let key = key::lease(self.id, state.lease().until, state.token);
         let row =
             store.get(&key)?.ok_or_else(|| ReplicaFault::corrupt(format!("task {id} lost its lease row")))?;
@@ -478,7 +484,9 @@ impl Bucket {
         store: &mut dyn RowStore,
         state: &State,
     ) -> Result<(), ReplicaFault> {
-        store.delete(&key::lease(self.id, state.lease().until, state.token));
+        if !self.unshare_lease(store, state.lease().until, state.token)? {
+            store.delete(&key::lease(self.id, state.lease().until, state.token));
+        }
         self.absences.clear(state.token);
         self.leases.get_mut().deleted((state.lease().until.0, state.token.0.into()));
         let queue = self.queue_mut(state.queue)?;

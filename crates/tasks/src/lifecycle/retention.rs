@@ -9,7 +9,9 @@
 //! the time, and looks again, until the first time is right. So after a restart it takes one read per queue, and
 //! not one per task.
 //!
-//! A task can also ask to be kept for a time of its own. Then it is deleted as if its TTL were over.
+//! A task can also ask to be kept for a time of its own. Then it is deleted as if its TTL were over. It needs no
+//! row in the index of finished tasks, although cluster version 2 and a salvage write one. If its queue has too many
+//! tasks and no others are left, the index by date finds it.
 //!
 //! # Invariants
 //! - All replicas delete the same tasks in the same entry, because the time in the index is always corrected
@@ -19,18 +21,17 @@
 
 mod state;
 
-use std::fmt::Display;
-
 use z4_machine::ReadExt as _;
 use z4_types::limits::AWAITED_RESULT_MS;
-use z4_types::{ClusterVersion, DurationMs, Millis, TaskId, TaskState};
+use z4_types::{ClusterVersion, DurationMs, Millis, TaskId, TaskState, TaskStates};
 
 use crate::bucket::Bucket;
 use crate::codec::{ByteReader, MalformedBytes};
+use crate::lifecycle::TaskEnding;
 use crate::lifecycle::index::{FoundTask, delete_attempts};
 use crate::queue::decrease;
 use crate::rows::head::{FirstRow, IndexHead, locate};
-use crate::rows::{State, key, read_unlabelled_body};
+use crate::rows::{State, Texts, key, read_unlabelled_body};
 use crate::settings::EffectiveSettings;
 use crate::workflow::dependencies::{final_end, is_awaited};
 use crate::workflow::results::RECHECK_MIN;
@@ -86,18 +87,18 @@ impl FinishedRow {
 }
 
 impl Bucket {
-    /// Stores a task that has just reached the state `ended`, or deletes it if its queue keeps no finished tasks.
+    /// Stores a task that has just finished, or deletes it if its queue keeps no finished tasks.
     #[inline]
     pub(super) fn retain_or_remove(
         &mut self,
         store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
-        mut ended: State,
-        result: Option<&[u8]>,
-        reason: Option<&dyn Display>,
+        ending: TaskEnding<'_>,
     ) -> Result<(), ReplicaFault> {
+        let TaskEnding { outcome, result, reason, texts } = ending;
         let FoundTask { state, has_state } = found;
+        let mut ended = state.ended(outcome, self.time().wall, result);
         let queue = self.queue(state.queue)?;
         let effective = &queue.effective;
 
@@ -113,10 +114,18 @@ impl Bucket {
             return self.remove(store, id, found);
         }
 
-        let mut texts = if *has_state { self.texts(store, id)? } else { Default::default() };
-        if let Some(reason) = reason {
-            texts.last_error = reason.to_string();
-        }
+        let stored_texts;
+        let mut texts = match texts {
+            Some(texts) => texts,
+            None if *has_state => {
+                stored_texts = self.texts(store, id)?;
+                stored_texts.as_texts()
+            }
+            None => Texts::default(),
+        };
+        let reason = reason.map(ToString::to_string);
+        texts.last_error = reason.as_deref().unwrap_or(texts.last_error);
+
         self.remove_from_indexes(store, id, state)?;
         self.queue_mut(state.queue)?.stats.forget_payload(state.payload_bytes);
         self.evictions.kept_in_entry += 1;
@@ -128,7 +137,7 @@ impl Bucket {
             let until = (self.time().wall + ended.keep).min(Millis::MAX_NAMEABLE);
             self.set_ttl(store, id, &mut ended, until);
         }
-        self.write_state(store, id, has_state.then_some(state), &ended, texts.as_texts());
+        self.write_state(store, id, has_state.then_some(state), &ended, texts);
         if is_retained {
             self.add_retained(store, id, &ended)?;
         }
@@ -217,11 +226,13 @@ impl Bucket {
         ended: &State,
     ) -> Result<(), ReplicaFault> {
         let at = ended.retained_from();
-        store.insert(&key::finished(ended.queue, at, id), &FinishedRow::of(ended).write());
-
+        let needs_row = ended.keep.0 == 0 || self.version < ClusterVersion::THIRD;
         let queue = self.queue_mut(ended.queue)?;
         queue.stats.finished += 1;
-        queue.finished.get_mut().inserted((at.0, id.0));
+        if needs_row {
+            store.insert(&key::finished(ended.queue, at, id), &FinishedRow::of(ended).write());
+            queue.finished.get_mut().inserted((at.0, id.0));
+        }
 
         let retention = queue.effective.retention;
         let has_too_many = retention.count.is_some_and(|count| queue.stats.finished > count);
@@ -244,7 +255,12 @@ impl Bucket {
         ended_at: Millis,
         id: TaskId,
     ) -> Result<(), ReplicaFault> {
-        store.delete(&key::finished(queue, ended_at, id));
+        let row = key::finished(queue, ended_at, id);
+        let has_own_keep = ended_at == Millis::MAX_NAMEABLE;
+        if !has_own_keep || store.get(&row)?.is_some() {
+            store.delete(&row);
+        }
+
         let record = self.queue_mut(queue)?;
         decrease(&mut record.stats.finished, "finished")?;
         if record.stats.finished == 0 {
@@ -307,10 +323,8 @@ impl Bucket {
             &key::finished_end(number),
             |key| key::read_finished(key).map(|(at, id)| (at.0, id.0)),
         )?;
-        let first = first.ok_or_else(|| {
-            ReplicaFault::corrupt(format!("queue {} counts finished tasks, but has none", queue.name))
-        })?;
-        Ok(of_recent.min(first + retention.age))
+        // Without a row, all other tasks have a `keep` of their own.
+        Ok(of_recent.min(first.unwrap_or(Millis::MAX_NAMEABLE) + retention.age))
     }
 
     /// Deletes some old finished tasks, at the end of a log entry.
@@ -340,10 +354,17 @@ impl Bucket {
 
             let evicted = self.collect_finished(store, number, left)?;
             if evicted.is_empty() {
-                return Err(ReplicaFault::corrupt(format!(
-                    "queue {number} must delete a finished task at {at}, but has none"
-                )));
+                let kept = self.collect_own_keep(store, number, left)?;
+                if kept.is_empty() {
+                    return Err(ReplicaFault::corrupt(format!(
+                        "queue {number} must delete a finished task at {at}, but has none"
+                    )));
+                }
+                left -= kept.len() as u32;
+                kept.into_iter().try_for_each(|id| self.expire(store, id, None))?;
+                continue;
             }
+
             left -= evicted.len() as u32;
             for (ended_at, id, row) in evicted {
                 if ended_at == Millis::MAX_NAMEABLE {
@@ -390,6 +411,31 @@ impl Bucket {
             Ok(must_go && found.len() < limit as usize)
         })?;
         Ok(found)
+    }
+
+    /// Returns the tasks that a queue has too many, the oldest first. Its index of finished tasks must be empty, so all
+    /// of them have a `keep` of their own.
+    fn collect_own_keep(
+        &self,
+        store: &dyn RowReader,
+        number: u32,
+        limit: u32,
+    ) -> Result<Vec<TaskId>, ReplicaFault> {
+        let queue = self.queue(number)?;
+        let count = queue.effective.retention.count.unwrap_or(u64::MAX);
+        let wanted = queue.stats.finished.saturating_sub(count).min(limit.into()) as usize;
+
+        let mut found = Vec::new();
+        for state in TaskStates::FINISHED.iter() {
+            let [from, to] = key::span_by_date(number, state);
+            let end = found.len() + wanted;
+            store.try_scan(&from, &to, |key, _| {
+                found.push(key::read_by_date(key)?);
+                Ok(found.len() < end)
+            })?;
+        }
+        found.sort_unstable();
+        Ok(found.into_iter().take(wanted).map(|(_, id)| id).collect())
     }
 }
 

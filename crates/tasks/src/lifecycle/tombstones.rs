@@ -87,9 +87,14 @@ impl Bucket {
     }
 
     /// Notes that a task was cancelled, has expired, or was dead when its retention ended.
-    pub(crate) fn write_tombstone(&mut self, store: &mut dyn RowStore, id: TaskId, phase: TaskState) {
+    pub(crate) fn write_tombstone(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+        phase: TaskState,
+    ) -> Result<(), ReplicaFault> {
         let (scope, _) = FAILED.into_iter().find(|(_, of)| *of == phase).expect("the task has failed");
-        self.remember(store, scope, RequestId(id.0), None, std::iter::empty(), None);
+        self.remember(store, scope, RequestId(id.0), None, std::iter::empty(), None)
     }
 
     /// Makes sure that a finished task has a tombstone, unless it was done.
@@ -105,8 +110,7 @@ impl Bucket {
             EarlierRequest::TooOld(at) => Some(at),
             EarlierRequest::Unknown => None,
         };
-        self.remember(store, scope, RequestId(id.0), stale, std::iter::empty(), None);
-        Ok(())
+        self.remember(store, scope, RequestId(id.0), stale, std::iter::empty(), None)
     }
 
     /// Forgets how a task has ended, because it is imported.
@@ -122,7 +126,7 @@ impl Bucket {
                 EarlierRequest::Unknown => continue,
             };
             store.delete(&key::request(self.id, scope, RequestId(id.0)));
-            self.forget_eviction(store, at, RequestId(id.0), scope);
+            self.forget_eviction(store, at, RequestId(id.0), scope)?;
         }
         Ok(())
     }
@@ -157,8 +161,7 @@ impl Bucket {
             stale,
             [ids[0], ids[ids.len() - 1]].into_iter(),
             None,
-        );
-        Ok(())
+        )
     }
 
     /// For a task that seems to be done: returns whether that is only because we no longer know better.

@@ -10,6 +10,7 @@ use z4_types::{BucketId, DurationMs, LeaseToken, Millis, QueueName, ShardTime, T
 use super::queue_record;
 use crate::clock::Elapsed;
 use crate::codec::MalformedBytes;
+use crate::lifecycle::shared_leases::LeaseIndex;
 use crate::rows::{LeaseRow, State, key};
 use crate::{LeaseOwner, ReplicaFault, RowReader, TaskMachine};
 
@@ -47,7 +48,7 @@ pub fn leases(
     let from = after.map(next);
     let from = from.as_ref().map_or(&b"L"[..], |key| &key[..]);
     let (mut last, mut count) = (None, 0);
-    store.try_scan(from, b"M", |key, value| {
+    LeaseIndex::of(store).try_scan(from, b"M", |key, value| {
         let lease = read(key, value)?;
         visit(lease);
         last = Some(lease);
@@ -66,17 +67,17 @@ pub fn leases_in(
     bucket: BucketId,
     visit: impl FnMut(StoredLease) -> bool,
 ) -> Result<(), ReplicaFault> {
-    leases_from(store, bucket, Elapsed(0), visit)
+    leases_from(&LeaseIndex::of(store), bucket, Elapsed(0), visit)
 }
 
 fn leases_from(
-    store: &dyn RowReader,
+    index: &dyn RowReader,
     bucket: BucketId,
     from: Elapsed,
     mut visit: impl FnMut(StoredLease) -> bool,
 ) -> Result<(), ReplicaFault> {
     let from = key::lease(bucket, from, LeaseToken(0));
-    store.try_scan(&from, &key::span(b'L', bucket)[1], |key, value| Ok(visit(read(key, value)?)))
+    index.try_scan(&from, &key::span(b'L', bucket)[1], |key, value| Ok(visit(read(key, value)?)))
 }
 
 /// Returns the queue of a leased task and the name of its consumer, or `None` if it is not leased.
@@ -150,7 +151,7 @@ impl TaskMachine {
             }
             let elapsed = bucket.meta.time_at(now).elapsed;
             let Some(first) = bucket.first_lease(store)?.filter(|at| *at <= elapsed) else { continue };
-            leases_from(&bucket.runnable(store, None), bucket.id, first, |lease| {
+            leases_from(&bucket.runnable(&bucket.lease_index(store), None), bucket.id, first, |lease| {
                 let is_wanted = lease.until <= elapsed && overdue.len() < limit;
                 overdue.extend(is_wanted.then_some(lease));
                 is_wanted

@@ -2,6 +2,8 @@
 
 use std::cell::Cell;
 
+use z4_types::RequestId;
+
 use crate::clock::Elapsed;
 use crate::rows::head::IndexHead;
 
@@ -12,6 +14,8 @@ pub(crate) struct RequestIds {
     pub(super) head: Cell<IndexHead>,
     /// How many request ids the current log entry has remembered. For each of them, the entry deletes a few old ones.
     pub(super) stored_in_entry: u32,
+    /// The request ids of tasks that the current log entry has remembered, but not yet added to the index by age.
+    pub(super) unindexed: Vec<RequestId>,
     /// When this bucket was opened, in elapsed time. Used by a planted bug, which forgets older request ids.
     pub(super) opened_at: Elapsed,
 }

@@ -33,6 +33,7 @@ const HAS_TTL: u8 = 2;
 const HAS_KEY: u8 = 4;
 const IS_DATED: u8 = 8;
 const HAS_SIGNATURE: u8 = 16;
+const HAS_DURATIONS: u8 = 32;
 
 // The flags of a state row. Most of them say that a field is present.
 const STATE_HAS_NEXT_TRY: u16 = 1;
@@ -185,11 +186,51 @@ pub(crate) struct ScheduledRow {
     pub(crate) has_key: bool,
     /// Whether the task is due at a date that the user has set. See [`State::is_dated`].
     pub(crate) is_dated: bool,
+    /// Zero if the task has a state row, which has them instead.
+    pub(crate) durations: OwnDurations,
+}
+
+/// A task's own time limit and `keep`. Leases and acks don't read the body, so a new task carries these in the row by
+/// which it waits. That needs cluster version 3. Zero: the task has no such value.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct OwnDurations {
+    pub(crate) time_limit: DurationMs,
+    pub(crate) keep: DurationMs,
+}
+
+impl OwnDurations {
+    /// Each duration takes 48 bits, which is enough for 8,900 years.
+    pub(crate) const BYTES: usize = 12;
+
+    pub(crate) fn is_set(self) -> bool {
+        self != Self::default()
+    }
+
+    /// Returns whether [`OwnDurations::write`] can store both durations.
+    pub(crate) fn fits(self) -> bool {
+        (self.time_limit.0 | self.keep.0) >> 48 == 0
+    }
+
+    pub(crate) fn write(self) -> [u8; Self::BYTES] {
+        debug_assert!(self.fits(), "a task with longer durations has a state row");
+        let both = u128::from(self.keep.0) << 48 | u128::from(self.time_limit.0);
+        *both.to_le_bytes().first_chunk().expect("has 16 bytes")
+    }
+
+    pub(crate) fn read(bytes: &[u8; Self::BYTES]) -> Self {
+        let mut both = [0; 16];
+        both[..Self::BYTES].copy_from_slice(bytes);
+        let both = u128::from_le_bytes(both);
+        Self { time_limit: DurationMs(both as u64 & ((1 << 48) - 1)), keep: DurationMs((both >> 48) as u64) }
+    }
 }
 
 impl ScheduledRow {
+    /// The largest size of the stored value.
+    pub(crate) const BYTES_MAX: usize = 21 + OwnDurations::BYTES;
+
     /// Writes the stored value for a waiting task into `out`, and returns the part of `out` that is used.
-    pub(crate) fn write<'o>(&self, signature: MetadataBloom, out: &'o mut [u8; 21]) -> &'o [u8] {
+    pub(crate) fn write<'o>(&self, signature: MetadataBloom, out: &'o mut [u8; Self::BYTES_MAX]) -> &'o [u8] {
         let has_ttl = self.ttl_at != Millis::NEVER;
         out[0] = if self.has_state { HAS_STATE } else { 0 }
             | if has_ttl { HAS_TTL } else { 0 }
@@ -199,7 +240,12 @@ impl ScheduledRow {
         if has_ttl {
             out[5..13].copy_from_slice(&self.ttl_at.0.to_le_bytes());
         }
-        let end = if has_ttl { 13 } else { 5 };
+        let mut end = if has_ttl { 13 } else { 5 };
+        if self.durations.is_set() {
+            out[0] |= HAS_DURATIONS;
+            out[end..end + OwnDurations::BYTES].copy_from_slice(&self.durations.write());
+            end += OwnDurations::BYTES;
+        }
         if self.has_state || signature == MetadataBloom::UNKNOWN {
             return &out[..end];
         }
@@ -224,7 +270,13 @@ impl ScheduledRow {
         let flags = reader.u8("schedule flags")?;
         let payload_bytes = reader.u32("schedule payload length")?;
         let ttl_at = if flags & HAS_TTL != 0 { Millis(reader.u64("schedule ttl")?) } else { Millis::NEVER };
+        let mut durations = OwnDurations::default();
+        if flags & HAS_DURATIONS != 0 {
+            let bytes = reader.rest().first_chunk().ok_or(MalformedBytes("schedule durations"))?;
+            durations = OwnDurations::read(bytes);
+        }
         Ok(Self {
+            durations,
             has_state: flags & HAS_STATE != 0,
             payload_bytes,
             ttl_at,
@@ -322,10 +374,9 @@ pub(crate) struct State {
     pub(crate) run: RunFlags,
     /// Whether the last lease has ended without a report, and nothing has happened to the task since.
     pub(crate) takes_late_ack: bool,
-    /// The task's own limit for an attempt, as in its body. Zero: none. Invariant: a task with a limit has a state row.
+    /// The task's own limit for an attempt, as in its body. Zero: none.
     pub(crate) time_limit: DurationMs,
-    /// How long the task itself asks to be kept, as in its body. Zero: it does not. Invariant: if it does, it has a
-    /// state row.
+    /// How long the task itself asks to be kept, as in its body. Zero: it does not.
     pub(crate) keep: DurationMs,
     /// What is known about the attempts of the task.
     pub(crate) history: AttemptHistory,
@@ -350,11 +401,13 @@ pub(crate) struct OwnedTexts {
     pub(crate) progress: String,
 }
 
-impl OwnedTexts {
+impl Texts<'_> {
     pub(crate) fn bytes(&self) -> usize {
         self.consumer.len() + self.last_error.len() + self.progress.len()
     }
+}
 
+impl OwnedTexts {
     pub(crate) fn as_texts(&self) -> Texts<'_> {
         Texts { consumer: &self.consumer, last_error: &self.last_error, progress: &self.progress }
     }
@@ -574,14 +627,19 @@ impl State {
     }
 
     /// Returns the value that is stored for this task while it is waiting.
-    pub(crate) fn scheduled(&self) -> ScheduledRow {
+    pub(crate) fn scheduled(&self, has_state: bool) -> ScheduledRow {
         ScheduledRow {
-            has_state: true,
+            has_state,
+            durations: if has_state { OwnDurations::default() } else { self.own_durations() },
             payload_bytes: self.payload_bytes,
             ttl_at: self.ttl_at,
             has_key: self.has_key,
             is_dated: self.is_dated,
         }
+    }
+
+    pub(crate) fn own_durations(&self) -> OwnDurations {
+        OwnDurations { time_limit: self.time_limit, keep: self.keep }
     }
 
     /// Returns the state of a new task. It is not stored, because all of it can be computed from the task's body

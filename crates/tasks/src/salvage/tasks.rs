@@ -348,7 +348,9 @@ impl Indexer<'_> {
             }
             TaskState::Blocked => queue.stats.blocked += 1,
             TaskState::Dead => queue.stats.dead += 1,
-            _ if state.history.recent_row.is_some() => bucket.add_recent(rows, id, state, texts.bytes())?,
+            _ if state.history.recent_row.is_some() => {
+                bucket.add_recent(rows, id, state, texts.as_texts().bytes())?
+            }
             TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
                 queue.stats.finished += 1;
                 rows.put(
@@ -417,7 +419,7 @@ impl Indexer<'_> {
         // Whoever waits for its result must not think that it is done.
         if !phase.is_some_and(TaskState::is_finished) {
             self.bucket.delete_tombstone(rows, id)?;
-            self.bucket.write_tombstone(rows, id, TaskState::Cancelled);
+            self.bucket.write_tombstone(rows, id, TaskState::Cancelled)?;
         }
         *self.losses.tasks.entry(queue_name(self.bucket, id.queue()).to_owned()).or_default() += 1;
         self.note("task-lost", id, text);

@@ -8,6 +8,7 @@ use z4_types::{BucketId, BucketSet, Millis, QueueName, TaskId, TaskState};
 use super::prefix;
 use crate::groups::chunks;
 use crate::lifecycle::retention::FinishedRow;
+use crate::lifecycle::shared_leases::leases_in_row;
 use crate::rows::{LeaseRow, RecentRow, ScheduledRow, State, key, read_queue_id};
 use crate::workflow::unique_keys::KeyHolder;
 use crate::{LeaseOwner, ReplicaFault, TaskMachine};
@@ -59,9 +60,10 @@ impl Traces {
         this.read_lines(rows, bucket)?;
 
         rows.each(&prefix(b'L', bucket), &mut |rows, row, value| {
-            let LeaseRow { id, owner } = LeaseRow::read(row, value)?;
-            this.owners.insert(id, owner);
-            this.note(rows, row, id, |trace| trace.enter(TaskState::Leased, None));
+            for LeaseRow { id, owner } in leases_in_row(row, value)? {
+                this.owners.insert(id, owner);
+                this.note(rows, row, id, |trace| trace.enter(TaskState::Leased, None));
+            }
             Ok(())
         })?;
         rows.each(&prefix(b'H', bucket), &mut |rows, row, value| {

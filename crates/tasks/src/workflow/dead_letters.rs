@@ -107,14 +107,7 @@ impl Bucket {
 
         let key = if found.state.has_key { content(store, id)?.key } else { None };
         let reason = StoredText::Moved { to, error: &self.texts(store, id)?.last_error }.to_string();
-        self.end_because(
-            store,
-            id,
-            &found,
-            TaskState::Cancelled,
-            None,
-            Some(&cut(&reason, REASON_BYTES_MAX)),
-        )?;
+        self.cancel_because(store, id, &found, &cut(&reason, REASON_BYTES_MAX))?;
 
         // A window would refuse the task itself when it comes back. Cluster version 2 could also move a task that
         // shared its key, which then belongs to the other task.

@@ -453,7 +453,7 @@ impl Bucket {
         })?;
         if ending == DependencyOutcome::Failed && on_failure != OnDependencyFailure::Run {
             let reason = StoredText::PredecessorFailed(task_of(predecessor));
-            self.end_because(store, id, &found, TaskState::Cancelled, None, Some(&reason))?;
+            self.cancel_because(store, id, &found, &reason)?;
             return Ok(());
         }
         self.remove_blocker(store, id, &found)

@@ -83,7 +83,12 @@ impl KeyHolder {
 
     pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
         let mut reader = ByteReader::new(value);
-        let (id, until) = (TaskId(reader.u128("key id")?), Elapsed(reader.u64("key until")?));
+        let id = TaskId(reader.u128("key id")?);
+        if reader.rest().is_empty() {
+            return Ok(Self::open(id));
+        }
+
+        let until = Elapsed(reader.u64("key until")?);
         let next =
             if reader.rest().is_empty() { None } else { Some(TaskId(reader.u128("next with the key")?)) };
         Ok(Self { id, until, next })
@@ -123,12 +128,6 @@ pub(crate) fn holder(
 ) -> Result<Option<KeyHolder>, ReplicaFault> {
     let value = store.get(&key::task_key(queue, name))?;
     Ok(value.map(|value| KeyHolder::read(&value)).transpose()?)
-}
-
-/// Gives a key that has no row to a new task.
-pub(crate) fn take_unused_key(store: &mut dyn RowStore, queue: u32, name: &str, id: TaskId) {
-    // Put, because keys can be used again.
-    store.put(&key::task_key(queue, name), &KeyHolder::open(id).write());
 }
 
 /// Reads a row of the index of reserved keys. The value of the row is the key.
@@ -204,6 +203,17 @@ impl Bucket {
         }
     }
 
+    /// Gives a key that has no row to a new task.
+    pub(crate) fn take_unused_key(&self, store: &mut dyn RowStore, queue: u32, name: &str, id: TaskId) {
+        // Put, because keys can be used again. Storage needs no allocation for the short form of the value.
+        let row = key::task_key(queue, name);
+        if self.version >= ClusterVersion::THIRD {
+            store.put(&row, &id.0.to_le_bytes());
+        } else {
+            store.put(&row, &KeyHolder::open(id).write());
+        }
+    }
+
     /// Gives a key that is free to a new task.
     pub(crate) fn take_key(
         &mut self,
@@ -219,7 +229,7 @@ impl Bucket {
             // replaced, and has no such row.
             self.forget_key_end(store, before);
         }
-        take_unused_key(store, queue, name, id);
+        self.take_unused_key(store, queue, name, id);
         Ok(())
     }
 
@@ -346,7 +356,7 @@ impl Bucket {
         let superseded = StoredText::Superseded { by: next, error: reason }.to_string();
         let reason =
             if self.version >= ClusterVersion::THIRD { cut(&superseded, REASON_BYTES_MAX) } else { reason };
-        self.end_because(store, id, &found, TaskState::Cancelled, None, Some(&reason))?;
+        self.cancel_because(store, id, &found, &reason)?;
         Ok(Some(due))
     }
 

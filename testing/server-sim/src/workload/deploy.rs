@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use z4_service::Delivery;
 use z4_tasks::command::{LeaseVerdict, NewTask, RetryPolicy, TaskRef};
 use z4_tasks::{QueueSettings, TaskInfo, TaskTypes};
-use z4_types::{DurationMs, TaskId, TaskState, set_task_type, task_type};
+use z4_types::{DurationMs, TaskId, TaskState, set_task_type};
 
 use super::worker::{Application, Worker, WorkerFault, handler};
 use super::{NEIGHBOUR, queue, request_id, set_queue};
@@ -194,7 +194,7 @@ impl Deployment {
 
 impl Application for Release {
     fn begin(&self, _: &str, task: &Delivery) -> Duration {
-        let name = task_type(&task.body.metadata).unwrap_or_default();
+        let name = task.body.metadata.task_type().unwrap_or_default();
         assert!(self.types.contains(&name), "P13: a worker for {:?} has got a {name}", self.types);
         self.attempts.set(self.attempts.get() + 1);
         if self.is_broken {

@@ -36,7 +36,7 @@ impl ClientModel {
             "task {id} has a different payload than the one that was pushed"
         );
         ensure!(
-            wanted.task.metadata == body.metadata
+            wanted.task.metadata == body.metadata.to_vec()
                 && wanted.task.priority.unwrap_or_default() == body.priority,
             "T1",
             "task {id} has different metadata or another priority than the ones that were pushed"

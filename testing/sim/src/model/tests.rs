@@ -61,7 +61,7 @@ fn deliver(
     let body = TaskBody {
         is_last_attempt: false,
         payload: task.payload,
-        metadata: task.metadata,
+        metadata: task.metadata.as_slice().into(),
         group: None,
         key: None,
         priority: task.priority.unwrap_or_default(),

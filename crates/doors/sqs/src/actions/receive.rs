@@ -126,7 +126,7 @@ impl Receive<'_> {
     }
 
     fn message(&self, task: &Delivery, first_receive: Millis) -> Value {
-        let mut attributes = Attributes::from_labels(&task.body.metadata);
+        let mut attributes = Attributes::from_labels(&task.body.metadata.to_vec());
         attributes.select(&self.attribute_names);
 
         // A task from another door can be empty or binary, and must not block its queue.
@@ -156,8 +156,8 @@ impl Receive<'_> {
     }
 
     fn system_attributes(&self, task: &Delivery, first_receive: Millis) -> Value {
-        let label = |name| labels::get(&task.body.metadata, name);
-        let source = labels::origin(&task.body.metadata);
+        let label = |name| task.body.metadata.get(name);
+        let source = labels::origin(&task.body.metadata.to_vec());
         let earlier = label(labels::DEAD_DELIVERIES).and_then(|count| count.parse().ok()).unwrap_or(0);
         let all = [
             (FIRST_RECEIVE, Some(first_receive.0.to_string())),
@@ -179,5 +179,5 @@ impl Receive<'_> {
 
 /// A dead letter is a new task, but the same message.
 fn first_id(task: &Delivery) -> TaskId {
-    labels::get(&task.body.metadata, labels::DEAD_TASK).and_then(|id| id.parse().ok()).unwrap_or(task.pick.id)
+    task.body.metadata.get(labels::DEAD_TASK).and_then(|id| id.parse().ok()).unwrap_or(task.pick.id)
 }

@@ -352,6 +352,6 @@ fn damaged_rows_are_refused() {
 fn rebuilds(world: &World) -> Result<(), crate::ReplicaFault> {
     let rows = world.rows.iter().map(|(number, row)| (GroupNumber(*number), &**row));
     let limits = |_: &str| std::sync::Arc::new(GroupLimits::default());
-    crate::fair::Groups::rebuild(None, 0, rows, limits, world.now)?;
+    crate::fair::Groups::rebuild(None, 0, rows, limits, |_| 0, world.now)?;
     Ok(())
 }

@@ -83,7 +83,7 @@ fn measure(count: u64, limits: GroupLimits) {
     drop(groups);
     let groups = timed("rebuild", count, || {
         let rows = rows.iter().map(|(number, row)| (*number, &**row));
-        Groups::rebuild(None, 0, rows, |_| Arc::clone(&limits), now).expect("own rows")
+        Groups::rebuild(None, 0, rows, |_| Arc::clone(&limits), |_| 0, now).expect("own rows")
     });
     drop(groups);
     let mut groups = Groups::new(None, 0);

@@ -173,7 +173,7 @@ impl World {
     pub(super) fn rebuild(&mut self) {
         let rows = self.rows.iter().map(|(number, row)| (GroupNumber(*number), &**row));
         let limits = &self.limits;
-        self.groups = Groups::rebuild(self.ageing, 0, rows, |name| limits_of(limits, name), self.now)
+        self.groups = Groups::rebuild(self.ageing, 0, rows, |name| limits_of(limits, name), |_| 0, self.now)
             .expect("own rows");
     }
 

@@ -15,7 +15,7 @@ use crate::rows::ScheduledRow;
 use crate::rows::head::IndexPoint;
 use crate::{ReplicaFault, RowReader};
 
-/// How many tasks are read in advance for one line, and for the groups of a whole shard. Each takes 48 bytes.
+/// How many tasks are read in advance for one line, and for the groups of a whole shard. Each takes 64 bytes.
 const LINE_TASKS_MAX: usize = 12;
 const SHARD_TASKS_MAX: usize = 1 << 17;
 

@@ -120,7 +120,7 @@ impl Bucket {
         let id = self.next_id(number);
         self.meta.next_counter += 1;
         if let Some(request) = open.request {
-            self.remember(store, RequestScope::Opened, request, stale, std::iter::once(id), Some(id));
+            self.remember(store, RequestScope::Opened, request, stale, std::iter::once(id), Some(id))?;
         }
 
         let batch = Batch {
