@@ -3,6 +3,8 @@
 mod budget;
 mod bytes;
 mod cold;
+mod costs;
+mod counting;
 mod limits;
 mod links;
 mod model;

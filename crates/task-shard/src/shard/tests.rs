@@ -11,6 +11,7 @@ use z4_types::{DurationMs, EntryKind};
 
 mod budget;
 mod cold_disk;
+mod commits;
 mod disconnects;
 mod expiry;
 mod moves;

@@ -6,7 +6,8 @@
 //!
 //! There is no model. Instead, every entry must apply without a fault, pass `TaskMachine::check`, cause the same writes
 //! on two replicas, and keep the promises in `random/promises.rs` and `random/relationships.rs`. At the end, all
-//! remaining work must drain. Some entries are also tried with an injected panic (`random/bugs.rs`).
+//! remaining work must drain. Some entries are also tried with an injected panic (`random/bugs.rs`). Some cases
+//! also run on a shard that is full of other tasks, where no command may become expensive (`random/ballast.rs`).
 //!
 //! Some cases begin on the previous cluster version, whose bugs we must keep. There, a failing entry is dropped. If
 //! that version leaves inconsistent rows, the newest one must still apply every entry and drain.
@@ -19,6 +20,7 @@
 //! - Long runs, replaying a seed, and fuzzing: the crate `z4-random`.
 //! - Whether each answer is right: `model.rs` and the golden scripts. Other gaps: `docs/RELIABILITY.md`.
 
+mod ballast;
 mod bugs;
 mod cluster;
 mod commands;

@@ -12,6 +12,7 @@ use z4_types::{
 };
 
 use super::super::strict::StrictStore;
+use super::ballast::BallastReplica;
 use super::leader::BucketMove;
 use super::promises::StoredTask;
 use super::relationships::TaskHistory;
@@ -20,6 +21,7 @@ use super::{bugs, kinds, print};
 use crate::command::{Command, PurgeCursor};
 use crate::containment::budget::WORK_SCALE;
 use crate::containment::meter::MeteredStore;
+use crate::lifecycle::shared_leases::TEST_BATCH_MIN;
 use crate::outcome::{CommandOutcome, SettleResult};
 use crate::{
     DependencyLinkCommand, DependencyLinkResult, DependencyNotice, EntryBuilder, EntryCompressor,
@@ -46,6 +48,8 @@ pub(super) struct Cluster<'c> {
     /// The shard that has served each bucket last.
     owners: BTreeMap<BucketId, usize>,
     last_number: u64,
+    /// Gets the entries of the first shard, until a bucket moves.
+    ballast: Option<BallastReplica>,
     /// Proposals that are still on their way.
     delayed: Vec<Proposal>,
     /// Proposals that may be repeated.
@@ -149,6 +153,9 @@ impl<'c> Cluster<'c> {
     pub(super) fn new(case: &'c mut TestCase, version: ClusterVersion) -> Self {
         case.log(|| format!("start with cluster version {}", version.number()));
         WORK_SCALE.set(1);
+        TEST_BATCH_MIN.set(case.pick(&[16, 2]));
+        let has_ballast = version == ClusterVersion::NEWEST && case.one_in(2);
+        let ballast = has_ballast.then(|| BallastReplica::new(case.one_in(2)));
         let mut cluster = Self {
             case,
             shards: vec![Shard::new(START, START)],
@@ -157,6 +164,7 @@ impl<'c> Cluster<'c> {
             version,
             owners: BTreeMap::new(),
             last_number: 0,
+            ballast,
             delayed: Vec::new(),
             applied: Vec::new(),
             has_old_damage: false,
@@ -360,6 +368,11 @@ impl<'c> Cluster<'c> {
             entry.push(command);
         }
         let entry = EntryCompressor::default().compress(entry.finish());
+
+        self.ballast.take_if(|_| commands.iter().any(|command| matches!(command, Command::Move(_))));
+        if let Some(ballast) = self.ballast.as_mut().filter(|_| number == 0) {
+            ballast.apply(&entry, commands);
+        }
 
         shard.relax_checks(commands);
         if is_newest && !self.has_old_damage && self.case.one_in(12) {

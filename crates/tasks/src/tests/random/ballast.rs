@@ -1,0 +1,133 @@
+//! Finds commands whose work grows with data that they don't touch.
+//!
+//! The shards of the randomized test hold a few dozen tasks, so a scan that forgets its bound costs nothing there. This
+//! replica gets the same entries, but each of its queues also has thousands of tasks that no command names: timers in
+//! the far future, blocked tasks, finished ones, and the tombstones of cancelled timers. An entry that walks over any
+//! of them reads far more than it writes.
+//!
+//! The ballast can change the answers, for example through a backlog limit. So they are not compared.
+
+use std::collections::BTreeSet;
+
+use z4_types::{BucketId, ClusterVersion, DurationMs, QueueName, RequestId, TaskId};
+
+use super::super::counting::{CountingReplica, RowCounts};
+use super::values::QUEUES;
+use crate::command::{Command, DueTime, NewTask, UniqueKey};
+use crate::containment::budget::WORK_SCALE;
+use crate::outcome::CommandOutcome;
+
+/// How many tasks of each kind a queue gets.
+const TASKS_PER_KIND: u64 = 400;
+/// What an entry may read and scan without writing anything. It is well below [`TASKS_PER_KIND`].
+const FREE_ACCESSES: u64 = 200;
+/// What it may read and scan for each row that it writes.
+const ACCESSES_PER_WRITE: u64 = 3;
+
+/// How many entries may step over the tombstones of a queue's ballast, which are in several indexes.
+const LONG_WALKS_PER_QUEUE: usize = 3;
+
+/// No case runs for this long.
+const FAR_FUTURE: DurationMs = DurationMs::from_secs(20 * 365 * 86_400);
+
+/// See the documentation of the module.
+pub(super) struct BallastReplica {
+    replica: CountingReplica,
+    loaded: BTreeSet<QueueName>,
+    /// Whether some of the ballast has a group. A queue with groups chooses its tasks in another way.
+    has_groups: bool,
+    /// How many entries have stepped over many tombstones.
+    long_walks: usize,
+}
+
+impl BallastReplica {
+    pub(super) fn new(has_groups: bool) -> Self {
+        Self {
+            replica: CountingReplica::new(ClusterVersion::NEWEST),
+            loaded: BTreeSet::new(),
+            has_groups,
+            long_walks: 0,
+        }
+    }
+
+    pub(super) fn apply(&mut self, entry: &[u8], commands: &[Command]) {
+        let before = self.replica.counts();
+        let (clock, was_moving) = (self.replica.machine.time().ahead_ms(), self.replica.machine.is_moving());
+        self.replica.apply(entry, &*QUEUES);
+        let RowCounts { writes, reads, scanned, tombstones } = self.replica.counts() - before;
+
+        // These have to look at every task, and do so in portions of a fixed size.
+        let follows_clock = was_moving || clock != self.replica.machine.time().ahead_ms();
+        let sweeps_queue = commands.iter().any(|command| matches!(command, Command::Purge(_)));
+        assert!(
+            follows_clock || sweeps_queue || reads + scanned <= FREE_ACCESSES + ACCESSES_PER_WRITE * writes,
+            "the work of an entry grows with other tasks: {reads} reads and {scanned} scanned rows for {writes} writes"
+        );
+
+        // The first scan has to step over a tombstone, but later ones must remember it.
+        self.long_walks += usize::from(tombstones > FREE_ACCESSES + ACCESSES_PER_WRITE * writes);
+        assert!(
+            self.long_walks <= LONG_WALKS_PER_QUEUE * self.loaded.len(),
+            "scans step over the same tombstones again and again"
+        );
+
+        for queue in &*QUEUES {
+            if self.replica.machine.stats(queue).is_some() && self.loaded.insert(queue.clone()) {
+                self.load(queue);
+            }
+        }
+    }
+
+    /// Adds the ballast of a queue. Its ids come from a distant range, so that later tasks get the ids that the
+    /// commands of the test expect.
+    fn load(&mut self, queue: &QueueName) {
+        let scale = WORK_SCALE.replace(1);
+        let next_counter = self.swap_next_counter(queue, (self.loaded.len() as u64) << 32);
+
+        let group = self.has_groups.then(|| "a".to_owned());
+        let timer = |number: u64| NewTask {
+            due: DueTime::After(DurationMs(FAR_FUTURE.0 + number)),
+            ..NewTask::default()
+        };
+        let waiting = self.push(queue, |number| NewTask {
+            key: Some(Box::new(UniqueKey { name: format!("ballast {number}"), ..UniqueKey::default() })),
+            request: Some(RequestId(u128::from(next_counter) << 64 | u128::from(number))),
+            ttl: Some(DurationMs(2 * FAR_FUTURE.0)),
+            ..timer(number)
+        });
+        self.push(queue, |number| NewTask { group: group.clone(), ..timer(number) });
+        self.push(queue, |_| NewTask {
+            after: waiting.iter().take(1).copied().collect(),
+            ..NewTask::default()
+        });
+
+        let soon =
+            |number: u64| NewTask { due: DueTime::After(DurationMs(number * 1_000)), ..NewTask::default() };
+        let mut cancelled = self.push(queue, |number| NewTask { keep: Some(FAR_FUTURE), ..soon(number) });
+        cancelled.extend(self.push(queue, |number| NewTask { group: group.clone(), ..soon(number) }));
+        self.replica.checkpoint();
+        self.run(&Command::Cancel(cancelled));
+
+        self.swap_next_counter(queue, next_counter);
+        WORK_SCALE.set(scale);
+    }
+
+    fn swap_next_counter(&mut self, queue: &QueueName, next: u64) -> u64 {
+        let bucket = self.replica.machine.buckets[usize::from(BucketId::of(queue).number())].as_mut();
+        std::mem::replace(&mut bucket.expect("has the queue").meta.next_counter, next)
+    }
+
+    /// Returns the ids of the tasks that the queue has accepted.
+    fn push(&mut self, queue: &QueueName, task: impl Fn(u64) -> NewTask) -> Vec<TaskId> {
+        let tasks = (0..TASKS_PER_KIND).map(task).collect();
+        match self.run(&Command::Create { queue: queue.clone(), request: None, tasks }) {
+            CommandOutcome::Created(made) => made.into_iter().flatten().map(|task| task.id).collect(),
+            other => panic!("{other:?} is not the answer to a create"),
+        }
+    }
+
+    fn run(&mut self, command: &Command) -> CommandOutcome {
+        let entry = self.replica.entry(self.replica.machine.time(), command);
+        self.replica.apply(&entry, &[]).remove(0)
+    }
+}
