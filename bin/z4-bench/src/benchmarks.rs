@@ -8,7 +8,7 @@ pub(crate) enum Benchmark {
     /// All benchmarks. They take about twenty minutes and several GB of disk space
     All,
     /// The limits of this machine: how fast it writes to the disk, and answers gRPC calls that do nothing. Measured
-    /// before the benchmarks of tasks
+    /// before the benchmarks of tasks, unless builds are compared
     Ceilings,
     /// Tasks pushed per second, in batches through gRPC streams
     Push,

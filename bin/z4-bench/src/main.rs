@@ -485,8 +485,11 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
             "a batch of these payloads is too large; add --batch {}",
             batch_max / 2
         );
-        eprintln!("ceilings …");
-        ceilings = figures(&hardware_limits::run(&plan, &dir).await.context("ceilings")?, &[]);
+        // A comparison has the other build as its reference.
+        if arguments.against.is_empty() || arguments.what.contains(&Benchmark::Ceilings) {
+            eprintln!("ceilings …");
+            ceilings = figures(&hardware_limits::run(&plan, &dir).await.context("ceilings")?, &[]);
+        }
     }
     let contenders = arguments.contenders(&program);
     let (rounds, failures) = take_turns(arguments, &wanted, &plan, &source, &contenders).await;
