@@ -22,7 +22,7 @@ const CALM_PERCENT: u64 = 20;
 /// run beside that shard's turns.
 const SINGLE_SHARD_PERCENT: u64 = 80;
 /// A shard whose average turn is shorter than this stays on the driver's thread.
-const POOL_TURN_NS_MIN: u64 = 50_000;
+const POOL_TURN_NS_MIN: u64 = 25_000;
 
 /// How busy the driver is, and with which shards. Times are nanoseconds of [`z4_env::Clock::unmoved_ns`].
 #[derive(Default)]
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn short_turns_and_those_of_a_single_busy_shard_stay() {
-        assert_eq!(window(&mut DriverLoad::default(), &[300, 49, 300]), [1, 3]);
+        assert_eq!(window(&mut DriverLoad::default(), &[300, 24, 300]), [1, 3]);
         assert_eq!(window(&mut DriverLoad::default(), &[800, 100]), []);
     }
 }
