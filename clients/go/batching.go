@@ -18,6 +18,7 @@ import (
 	"slices"
 	"sync"
 	"time"
+	"unicode/utf8"
 
 	"z4/internal/wire"
 )
@@ -36,7 +37,7 @@ const (
 // a variable for the tests.
 var pushBatchWaitMax = 2 * time.Millisecond
 
-// pushBatcher has the pushes on one link.
+// pushBatcher tracks the pushes on one link.
 type pushBatcher struct {
 	mu     sync.Mutex
 	queues map[string]*queuePushes // Invariant: has only queues with a request in flight.
@@ -60,23 +61,25 @@ type pushBatch struct {
 type batchedPush struct {
 	queue    string
 	task     []byte
-	id       *string // where the caller wants it
+	id       *string // receives the id of the created task
 	deadline time.Time
 
-	// The batch's answer. If it has neither, the task has to be sent alone.
+	// The batch's answer. If neither is set, the task has to be sent alone.
 	createdID string
 	err       *Error
 }
 
 // encodeForBatch returns a task in protobuf, or nil if it must not share a request.
-func encodeForBatch(task object) []byte {
+func encodeForBatch(queue string, task object) []byte {
 	// A host checks predecessors and workflow batches for the whole request, so they could fail or delay the others.
 	_, joinsBatch := valueOr(task, "metadata", map[string]string(nil))[batchLabel]
 	hasPredecessors := task["after"] != nil
-	// Only in JSON can a host see this mistake.
+	// A host can detect this mistake only in JSON, because protobuf keeps just one of the two.
 	hasTwoDueTimes := task["delay"] != nil && task["deliverAt"] != nil
 	isLarge := len(valueOr(task, "payload", []byte(nil))) > batchedTaskBytesMax
-	if joinsBatch || hasPredecessors || hasTwoDueTimes || isLarge {
+	// JSON and protobuf replace invalid bytes differently, so the tasks would end up in two queues.
+	hasInvalidName := !utf8.ValidString(queue)
+	if joinsBatch || hasPredecessors || hasTwoDueTimes || isLarge || hasInvalidName {
 		return nil
 	}
 
@@ -108,7 +111,7 @@ func (l *link) push(
 		if wasSent := l.pushes.leave(batch, member); wasSent {
 			return unanswered(l.address, ctx.Err())
 		}
-		return &Error{Kind: ErrTryAgain, Reason: "NOT_SENT", Message: "the push has ended before it was sent"}
+		return &Error{Kind: ErrTryAgain, Reason: "NOT_SENT", Message: "the push was cancelled or timed out before it was sent"}
 	}
 
 	if member.createdID == "" && member.err == nil {

@@ -239,6 +239,16 @@ func TestTasksThatCouldHarmABatchAreSentAlone(t *testing.T) {
 	}
 }
 
+// JSON and protobuf replace invalid bytes differently, so a batch would go to another queue.
+func TestPushesToAQueueWithInvalidUTF8AreSentAlone(t *testing.T) {
+	client := startBusy(t)
+	queue := z4.NewQueue[string](client.Client, "q\xff")
+	for range 2 {
+		go queue.Push(context.WithValue(t.Context(), traceKey{}, "a"), "x")
+		equal(t, (<-client.requests).Task != nil, true)
+	}
+}
+
 func TestBatchesAreLimitedAndDoNotWaitForARequestThatHangs(t *testing.T) {
 	const pushes = 1000
 	client := startBusy(t)

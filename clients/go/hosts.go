@@ -64,8 +64,8 @@ func newHosts(target *target) *hosts {
 	return &hosts{target: target, ctx: ctx, cancel: cancel, knownHosts: known, pingAfter: pingAfter}
 }
 
-// forWorker returns the same hosts with connections of its own, which do not ping. A worker's stream has its own signs of life,
-// and is quiet on purpose while it is idle.
+// forWorker returns the same hosts with connections of its own, which do not ping. A worker's stream has its own
+// heartbeats, and is deliberately quiet while it is idle.
 func (h *hosts) forWorker() *hosts {
 	own := newHosts(h.target)
 	own.knownHosts, own.pingAfter = h.knownHosts, 0

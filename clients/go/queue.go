@@ -69,7 +69,7 @@ func (q *Queue[T]) Push(ctx context.Context, data T, options ...PushOption) (str
 
 	var reply struct{ ID string }
 	create := call{method: createTask, request: pushRequest{q.name, task}, effect: writes, requestID: id}
-	if encoded := encodeForBatch(task); encoded != nil {
+	if encoded := encodeForBatch(q.name, task); encoded != nil {
 		create.push = &batchedPush{queue: q.name, task: encoded, id: &reply.ID}
 	}
 	err = q.client.do(ctx, create, &reply)

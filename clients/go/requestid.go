@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// lastRequestID has the time in seconds (4 bytes), a random prefix (4), and a counter with a random start (8).
+// lastRequestID consists of the time in seconds (4 bytes), a random prefix (4), and a counter with a random start (8).
 var lastRequestID struct {
 	sync.Mutex
 	bytes [16]byte
