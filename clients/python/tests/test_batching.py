@@ -118,6 +118,28 @@ def test_a_cancelled_push_is_not_sent_and_does_not_harm_the_others() -> None:
     asyncio.run(main())
 
 
+def test_an_asyncio_batch_is_cancelled_with_its_last_caller() -> None:
+    async def main() -> None:
+        together = AsyncBatcher()
+        batch: asyncio.Future[Any] = asyncio.Future()
+
+        async def send(step: Send) -> Any:
+            answer: asyncio.Future[Any] = asyncio.Future()
+            if step.method != CREATE:
+                batch.set_result(answer)
+            return await answer
+
+        _first, b, c = [asyncio.ensure_future(together.send(push(name), send)) for name in "abc"]
+        answer = await batch
+        for caller in (b, c):
+            assert not answer.cancelled()
+            caller.cancel()
+            await asyncio.wait([caller])
+        assert answer.cancelled()
+
+    asyncio.run(main())
+
+
 @pytest.mark.usefixtures("patient")
 def test_asyncio_callers_that_push_again_stay_in_one_batch() -> None:
     async def main() -> None:

@@ -13,8 +13,8 @@ import { nextRequestId } from "../src/request-id.ts";
 type SentTask = { requestId: string; metadata: Record<string, string> };
 type HeldRequest = { task?: SentTask; tasks?: SentTask[]; answer(reply: object): void };
 
-/** Returns a client with one push in flight. A push has its name as its request id and as its trace context. */
-async function startBusy(t: TestContext, timeout: z4.Duration = "1m") {
+/** Returns a client that has not connected yet. A push has its name as its request id and as its trace context. */
+async function startIdle(t: TestContext, timeout: z4.Duration = "1m") {
   const server = http2.createServer(async (request, response) => {
     const answer = (reply: object) => response.writeHead("code" in reply ? 400 : 200).end(JSON.stringify(reply));
     if (request.url.includes("CreateTask")) server.emit("held", { ...JSON.parse(await text(request)), answer });
@@ -34,9 +34,16 @@ async function startBusy(t: TestContext, timeout: z4.Duration = "1m") {
   // The result is the id or the error.
   const push = (name: string, options?: z4.PushOptions) =>
     trace.run(name, () => client.queue("q").push(1, { requestId: name, ...options })).catch((error) => error);
-  push("first");
-  assert.equal((await next()).task?.requestId, "first");
   return { client, push, next };
+}
+
+/** Returns a client with one push in flight. */
+async function startBusy(t: TestContext, timeout?: z4.Duration) {
+  const started = await startIdle(t, timeout);
+  started.push("first");
+  const first = await started.next();
+  assert.equal(first.task?.requestId, "first");
+  return { ...started, first };
 }
 
 test("a batched push keeps its trace and its answer, and does not wait for a request that hangs", async (t) => {
@@ -64,6 +71,35 @@ test("an aborted push does not harm the others", async (t) => {
 
   answer({ ids: ["2", "3"] });
   assert.deepEqual(await Promise.all(pushes), ["early", "late", "3"]);
+});
+
+test("a push that is aborted while its batch waits for a connection is not sent", async (t) => {
+  const { push, next } = await startIdle(t);
+  const controller = new AbortController();
+  push("first");
+  const aborted = push("aborted", { signal: controller.signal });
+  // These fill the batch, so it is closed at once.
+  const pushes = Array.from({ length: 255 }, (_, index) => push(String(index)));
+  controller.abort("aborted");
+
+  const requests = [await next(), await next()];
+  for (const { task, tasks, answer } of requests) {
+    answer(tasks ? { ids: tasks.map((task) => task.requestId) } : { id: task?.requestId });
+  }
+  assert.equal(requests.find(({ tasks }) => tasks)?.tasks?.length, 255);
+  assert.equal(await aborted, "aborted");
+  assert.deepEqual(await Promise.all(pushes), pushes.map((_, index) => String(index)));
+});
+
+test("a batch is cancelled with its last push, so that close does not wait for it", async (t) => {
+  const { client, push, next, first } = await startBusy(t, "1h");
+  const controllers = [new AbortController(), new AbortController()];
+  for (const { signal } of controllers) push("a", { signal });
+
+  await next();
+  first.answer({ id: "first" });
+  for (const controller of controllers) controller.abort();
+  await client.close();
 });
 
 const FAILURES = [

@@ -147,15 +147,27 @@ async fn send(channel: Channel, mut turn: Turn, released: oneshot::Receiver<()>)
     let mut members = turn.close();
     members.retain(|member| !member.caller.is_closed());
     let Some(until) = members.iter().map(|member| member.until).min() else { return };
-    let (new, callers): (Vec<_>, Vec<_>) =
+    let (new, mut callers): (Vec<_>, Vec<_>) =
         members.into_iter().map(|member| (member.task, member.caller)).unzip();
     let queue = turn.queue.clone();
     let mut request =
         Request::new(v1::BatchCreateTasksRequest { queue, tasks: new, request_id: String::new() });
     request.set_timeout(until.saturating_duration_since(Instant::now()) + TIMER_GRACE);
-    let Ok(reply) = timeout_at(until + TIMER_GRACE, tasks(channel).batch_create_tasks(request)).await else {
-        return;
+
+    // The request may still be waiting for a connection when its last caller leaves. Then it must not be sent.
+    let mut stub = tasks(channel);
+    let all_have_left = async {
+        for caller in &mut callers {
+            caller.closed().await;
+        }
     };
+    let reply = tokio::select! {
+        biased;
+        () = all_have_left => return,
+        reply = timeout_at(until + TIMER_GRACE, stub.batch_create_tasks(request)) => reply,
+    };
+    let Ok(reply) = reply else { return };
+
     let answers = answers(callers.len(), reply.map(Response::into_inner));
     for (caller, answer) in callers.into_iter().zip(answers) {
         drop(caller.send(answer));

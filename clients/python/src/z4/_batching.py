@@ -64,6 +64,13 @@ class _Batch:
     """An event: the members have their answers."""
     members: List[_Member] = field(default_factory=list)
     sender: int = field(default_factory=lambda: threading.get_ident())  # noqa: PLW0108 (gevent replaces it)
+    task: Optional[asyncio.Task[None]] = None
+    """The asyncio task that sends it."""
+
+    def cancel_if_abandoned(self) -> None:
+        """Cancels the request if all callers have left. It may still be waiting for a connection."""
+        if self.task and all(member.has_left and member.answer is _UNANSWERED for member in self.members):
+            self.task.cancel()
 
     def request(self) -> Optional[Send]:
         """Returns the request for the members that still wait. From now on, their tasks may have been created."""
@@ -219,12 +226,16 @@ class AsyncBatcher(_Lanes):
                 if not loop.is_closed():
                     self._leave(lane, None)
         if has_turn:
-            task = asyncio.ensure_future(self._send_batch(lane, batch, send))
+            task = batch.task = asyncio.ensure_future(self._send_batch(lane, batch, send))
             self._sending.add(task)
             task.add_done_callback(lambda _: self._ended(task, lane, batch))
         try:
             # The batch ends by the earliest deadline of its members.
             await batch.done.wait()
+        except asyncio.CancelledError:
+            member.has_left = True
+            batch.cancel_if_abandoned()
+            raise
         finally:
             member.has_left = True
         if member.answer is _UNANSWERED:
@@ -242,6 +253,7 @@ class AsyncBatcher(_Lanes):
 
     def _ended(self, task: asyncio.Task[None], lane: Hashable, batch: _Batch) -> None:
         self._sending.discard(task)
+        batch.task = None
         self._close(lane, batch)
         batch.done.set()
         # The callers run first, and often push again. Otherwise the first of them would take a request for itself.

@@ -6,12 +6,13 @@
 //
 // Invariants:
 // - A task whose signal is aborted before the batch is sent is not sent.
+// - A batch is cancelled when all its pushes have been aborted.
 // - A caller gets the answer of a separate push. If the batch cannot tell what that is, the task is sent alone.
 
 import { setImmediate } from "node:timers";
 import { FixRequest, type Z4Error } from "../errors.ts";
 import { fromFailure, fromItem, type ItemError, ours, toFailure } from "../failures.ts";
-import { BATCH_CREATE_TASKS, type Call, type Caller, type CallStart, createCall, type Push } from "./caller.ts";
+import { BATCH_CREATE_TASKS, type Call, type Caller, type CallStart, createCall, type EncodedPush } from "./caller.ts";
 import { onAbort, type Timer } from "./time.ts";
 
 // Limits the wait for an earlier request, so that a slow host doesn't double the time of a push.
@@ -21,15 +22,15 @@ const WAIT_MAX_MS = 2;
 const TASKS_ENOUGH = 8;
 const TASKS_MAX = 256;
 
-interface Member {
-  push: Push;
+interface BatchMember {
+  push: EncodedPush;
   start: CallStart;
   resolve(id: string | Promise<string>): void;
   reject(error: unknown): void;
 }
 
-interface Batch {
-  members: Member[];
+interface PushBatch {
+  members: BatchMember[];
   timer?: Timer;
   isReleased: boolean;
 }
@@ -39,7 +40,7 @@ interface QueuePushes {
   /** How many requests are in flight. */
   requests: number;
   /** The batch that takes more tasks. */
-  open?: Batch;
+  open?: PushBatch;
 }
 
 export class PushBatcher {
@@ -53,7 +54,7 @@ export class PushBatcher {
   }
 
   /** Creates a task, and returns its id. */
-  push(push: Push): Promise<string> {
+  push(push: EncodedPush): Promise<string> {
     push.signal?.throwIfAborted();
     const start = this.#caller.start();
     const answer = new Promise<string>((resolve, reject) => this.#add({ push, start, resolve, reject }));
@@ -66,7 +67,7 @@ export class PushBatcher {
     await Promise.all(this.#sharedRequests);
   }
 
-  #add(member: Member): void {
+  #add(member: BatchMember): void {
     const name = member.push.queue;
     let queue = this.#queues.get(name);
     if (!queue) {
@@ -95,12 +96,12 @@ export class PushBatcher {
     queue.open = undefined;
     clearTimeout(batch.timer);
 
-    const members = batch.members.filter(({ push }) => !push.signal?.aborted);
+    const members = batch.members.filter(isWaiting);
     if (members.length) this.#send(queue, members);
     else if (!queue.requests) this.#queues.delete(queue.name);
   }
 
-  #send(queue: QueuePushes, members: Member[]): void {
+  #send(queue: QueuePushes, members: BatchMember[]): void {
     queue.requests++;
     const request = this.#attempt(queue, members)
       .catch((error) => members.forEach(({ reject }) => reject(error)))
@@ -109,11 +110,18 @@ export class PushBatcher {
   }
 
   /** Makes the first attempt for some pushes, and leaves the rest of their calls to the caller. */
-  async #attempt(queue: QueuePushes, members: Member[]): Promise<void> {
+  async #attempt(queue: QueuePushes, members: BatchMember[]): Promise<void> {
     // All pushes have the same timeout, so the first one has the earliest deadline.
     const { push, start } = members[0]!;
     const isShared = members.length > 1;
-    const call = isShared ? batchCall(queue.name, members) : createCall(push);
+    const abandoned = new AbortController();
+    const unlisten = isShared ? onAllAborted(members, () => abandoned.abort()) : undefined;
+
+    // The body is written when there is a connection. More pushes may have been aborted by then.
+    const body = () => batchBody(queue.name, members = members.filter(isWaiting));
+    const call: Call = isShared
+      ? { method: BATCH_CREATE_TASKS, body, effect: "writes", signal: abandoned.signal }
+      : createCall(push);
 
     let reply: { id?: string; ids?: string[]; errors?: ItemError[] };
     try {
@@ -122,6 +130,7 @@ export class PushBatcher {
       for (const member of members) this.#continueAlone(member, isShared ? forOneTask(ours(error)) : ours(error));
       return;
     } finally {
+      unlisten?.();
       this.#finish(queue, isShared);
     }
 
@@ -135,7 +144,7 @@ export class PushBatcher {
   }
 
   /** Without an error, the task gets a first attempt of its own. */
-  #continueAlone({ push, start, resolve }: Member, error: Z4Error | undefined): void {
+  #continueAlone({ push, start, resolve }: BatchMember, error: Z4Error | undefined): void {
     if (push.signal?.aborted) return;
     resolve(this.#caller.call<{ id: string }>(createCall(push), start, error).then(({ id }) => id));
   }
@@ -150,9 +159,22 @@ export class PushBatcher {
   }
 }
 
-function batchCall(queue: string, members: Member[]): Call {
-  const body = `{"queue":${JSON.stringify(queue)},"tasks":[${members.map(({ push }) => push.task)}]}`;
-  return { method: BATCH_CREATE_TASKS, body, effect: "writes" };
+function isWaiting({ push }: BatchMember): boolean {
+  return !push.signal?.aborted;
+}
+
+function batchBody(queue: string, members: BatchMember[]): string {
+  return `{"queue":${JSON.stringify(queue)},"tasks":[${members.map(({ push }) => push.task)}]}`;
+}
+
+/** Calls `listener` when the last of some pushes is aborted. Returns the function that undoes this. */
+function onAllAborted(members: BatchMember[], listener: () => void): (() => void) | undefined {
+  if (members.some(({ push }) => !push.signal)) return undefined;
+
+  const signals = [...new Set(members.map(({ push }) => push.signal))];
+  let remaining = signals.length;
+  const unlisteners = signals.map((signal) => onAbort(signal, () => --remaining === 0 && listener()));
+  return () => unlisteners.forEach((unlisten) => unlisten());
 }
 
 /**

@@ -39,7 +39,7 @@ export interface CallStart {
 }
 
 /** One task on its way to a queue. */
-export interface Push {
+export interface EncodedPush {
   queue: string;
   /** Its JSON, which includes the request id. */
   task: string;
@@ -48,7 +48,7 @@ export interface Push {
 }
 
 /** Returns the call that creates one task. */
-export function createCall({ queue, task, requestId, signal }: Push): Call {
+export function createCall({ queue, task, requestId, signal }: EncodedPush): Call {
   const body = `{"queue":${JSON.stringify(queue)},"task":${task}}`;
   return { method: CREATE_TASK, body, effect: "writes", requestId, signal };
 }
@@ -70,7 +70,7 @@ export class Caller {
 
   /**
    * Makes a call until it is answered, or cannot be answered, or its time is up.
-   * @param firstError How its first attempt has failed, if that was made with `firstAttempt`.
+   * @param firstError The error of its first attempt, if that was made with `firstAttempt`.
    */
   call<Reply>(call: Call, start = this.start(call.waitMs), firstError?: Z4Error): Promise<Reply> {
     call.signal?.throwIfAborted();

@@ -34,7 +34,7 @@ export interface Port {
   /** The handlers that still run although their tasks were given back at a drain timeout. */
   readonly abandoned: Set<Attempt>;
   post(message: ToThread): void;
-  /** Is much cheaper than a message with the same outcome, but can overtake earlier messages. */
+  /** Reports a plain ack. This is much cheaper than `post`, but can overtake earlier messages. */
   postAck(serial: number, runMicros: number): void;
   warn(text: string): void;
   /** After the last consumer, this waits for the goodbye. */

@@ -73,6 +73,20 @@ async fn a_create_that_is_cancelled_is_not_sent_and_does_not_harm_the_others() {
 }
 
 #[tokio::test]
+async fn a_batch_is_cancelled_with_its_last_caller() {
+    let (mut fake, client, _first) = busy().await;
+    let (_, channel) = client.endpoints().to(crate::endpoints::RouteKey::Nothing);
+    let requests = || channel.together.lanes.lock()["q"].turns;
+    let calls = ["a", "b"].map(|name| begin(&client, "q", name));
+    let _batch = fake.batches.recv().await.expect("the server runs");
+    assert_eq!(requests(), 2);
+
+    drop(calls);
+    tokio::task::yield_now().await;
+    assert_eq!(requests(), 1);
+}
+
+#[tokio::test]
 async fn p6_if_a_batch_fails_each_task_is_repeated_with_its_request_id() {
     let quota = Failure::new(ErrorKind::Overloaded, reason::QUOTA_EXCEEDED, "only room for one");
     let lost = Failure::new(ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, "the leader is gone");
