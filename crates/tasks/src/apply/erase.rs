@@ -22,6 +22,7 @@ use crate::codec::StoredValue as _;
 use crate::command::{EraseTasks, ErasureProgress, ErasureTarget, FollowUp, TargetTask};
 use crate::outcome::CommandRefusal;
 use crate::rows::key::{self, Callback};
+use crate::rows::read_unlabelled_body;
 use crate::workflow::unique_keys::holder;
 use crate::{ReplicaFault, RowStore};
 
@@ -78,11 +79,17 @@ impl Bucket {
     }
 
     fn erase_task(&mut self, store: &mut dyn RowStore, id: TaskId) -> Result<bool, ReplicaFault> {
-        let Some(task) = crate::get(store, id)? else { return Ok(false) };
+        // Not `reads::get`, which needs the queue's record. A queue that this entry has created has none yet.
+        let Some(found) = self.find(store, id)? else { return Ok(false) };
+        let body = store
+            .get(&key::body(id))?
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no body row")))?;
+        let task_key = read_unlabelled_body(&body)?.key.map(|key| key.name.to_owned());
+        drop(body);
 
         // The kept task may be the last evidence of its failure, and a task that is gone without any counts as done.
-        if task.state.is_finished() {
-            self.ensure_tombstone(store, id, task.state)?;
+        if found.state.phase().is_finished() {
+            self.ensure_tombstone(store, id, found.state.phase())?;
         }
 
         // The cancel refuses a finished task, and the purge one that its queue has not kept.
@@ -90,7 +97,7 @@ impl Bucket {
         let purged = self.purge_if(store, &TargetTask::id(id, None))?;
 
         // A key window would keep the key's text. But the key may belong to a newer task by now.
-        if let Some(name) = task.key
+        if let Some(name) = task_key
             && holder(store, id.queue(), &name)?.is_some_and(|holder| holder.id == id && !holder.is_open())
         {
             self.forget_key(store, id.queue(), &name)?;
