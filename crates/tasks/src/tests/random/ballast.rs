@@ -59,13 +59,18 @@ impl BallastReplica {
         // These have to look at every task, and do so in portions of a fixed size.
         let follows_clock = was_moving || clock != self.replica.machine.time().ahead_ms();
         let sweeps_queue = commands.iter().any(|command| matches!(command, Command::Purge(_)));
+        let is_exempt = follows_clock || sweeps_queue;
+
+        // A command can name many tasks, and may look up each in several rows. An id has 16 bytes.
+        let command_bytes: usize = commands.iter().map(|command| crate::encode(command).len()).sum();
+        let allowed = FREE_ACCESSES + ACCESSES_PER_WRITE * writes + command_bytes as u64 / 2;
         assert!(
-            follows_clock || sweeps_queue || reads + scanned <= FREE_ACCESSES + ACCESSES_PER_WRITE * writes,
+            is_exempt || reads + scanned <= allowed,
             "the work of an entry grows with other tasks: {reads} reads and {scanned} scanned rows for {writes} writes"
         );
 
         // The first scan has to step over a tombstone, but later ones must remember it.
-        self.long_walks += usize::from(tombstones > FREE_ACCESSES + ACCESSES_PER_WRITE * writes);
+        self.long_walks += usize::from(!is_exempt && tombstones > allowed);
         assert!(
             self.long_walks <= LONG_WALKS_PER_QUEUE * self.loaded.len(),
             "scans step over the same tombstones again and again"
