@@ -83,6 +83,11 @@ impl Session {
         Self { service: service.clone(), account, login }
     }
 
+    /// Returns a copy for work that outlives the caller's connection, and so does not count as a use of its token.
+    pub(crate) fn without_token(&self) -> Self {
+        Self { login: Login { _token: None, ..self.login.clone() }, ..self.clone() }
+    }
+
     /// Returns the service.
     #[must_use]
     pub fn service(&self) -> &Service {

@@ -36,7 +36,7 @@ impl TokenUses {
         self.0.lock().entry(token.number()).or_default().clone()
     }
 
-    fn collect(&self) -> Vec<u64> {
+    pub(crate) fn collect(&self) -> Vec<u64> {
         let mut uses = self.0.lock();
         let used = uses.keys().copied().collect();
         uses.retain(|_, in_use| Arc::strong_count(&in_use.0) > 1);

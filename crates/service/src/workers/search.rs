@@ -75,29 +75,42 @@ struct SearchFollower {
 }
 
 impl SearchFollower {
+    /// Waits for a new result, and moves to another search whenever the caller's rights change.
     async fn next(&mut self) -> SearchResult {
-        if let Some((_, results)) = &mut self.joined
-            && results.changed().await.is_err()
-        {
-            self.joined = None;
-        }
+        let mut has_news = false;
+        loop {
+            // The account is read first, so that no change after the rights were read can be missed.
+            let rights = self.session.account().and_then(|account| {
+                Ok((account.into_owned(), self.session.allowed_names(Verb::Consume, TargetKind::Queues)?))
+            });
+            let (account, allowed) = match rights {
+                Ok(rights) => rights,
+                Err(failure) => {
+                    self.joined = None;
+                    sleep(SEARCH_EVERY).await;
+                    return Arc::new(Err(failure));
+                }
+            };
 
-        let allowed = match self.session.allowed_names(Verb::Consume, TargetKind::Queues) {
-            Ok(allowed) => allowed,
-            Err(failure) => {
+            let Some((_, results)) = self.joined.as_mut().filter(|(before, _)| *before == allowed) else {
                 self.joined = None;
-                sleep(SEARCH_EVERY).await;
-                return Arc::new(Err(failure));
-            }
-        };
-        let (_, results) = match self.joined.take().filter(|(before, _)| *before == allowed) {
-            Some(joined) => self.joined.insert(joined),
-            None => {
                 let results = join(&self.session, &allowed, &self.prefixes).await;
-                self.joined.insert((allowed, results))
+                (self.joined, has_news) = (Some((allowed, results)), true);
+                continue;
+            };
+            if has_news {
+                return Arc::clone(&results.borrow_and_update());
             }
-        };
-        Arc::clone(&results.borrow_and_update())
+
+            tokio::select! {
+                biased;
+                () = account.replaced() => {}
+                changed = results.changed() => match changed {
+                    Ok(()) => has_news = true,
+                    Err(_) => self.joined = None,
+                },
+            }
+        }
     }
 }
 
@@ -119,7 +132,7 @@ async fn join(
             let latest = watch::Sender::new(Arc::new(Ok(MatchedQueues::default())));
             let search =
                 Arc::new(SharedSearch { latest, newcomers: Mutex::default(), has_newcomers: Notify::new() });
-            tokio::spawn(Arc::clone(&search).run(session.clone(), key.clone()));
+            tokio::spawn(Arc::clone(&search).run(session.without_token(), key.clone()));
             search
         });
         search.newcomers.lock().push(newcomer);
@@ -133,7 +146,6 @@ async fn join(
 impl SharedSearch {
     async fn run(self: Arc<Self>, session: Session, key: SearchKey) {
         let service = session.service();
-        let mut access_version = service.handle().registry().access.version;
         loop {
             tokio::select! {
                 biased;
@@ -157,12 +169,9 @@ impl SharedSearch {
                 () = self.latest.closed() => continue,
             };
 
-            // A worker whose rights have changed must move to another search.
-            let version = service.handle().registry().access.version;
-            let has_new_rights = std::mem::replace(&mut access_version, version) != version;
             let is_complete = found.as_ref().is_ok_and(|found| found.without_leader.is_empty());
             let is_same = (**self.latest.borrow()).as_ref().ok() == found.as_ref().ok();
-            if has_new_rights || !is_complete || !is_same {
+            if !is_complete || !is_same {
                 self.latest.send_replace(Arc::new(found));
             }
             for newcomer in newcomers {
@@ -202,11 +211,28 @@ async fn search(session: &Session, key: &SearchKey) -> Result<MatchedQueues, Fai
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use z4_access::{AccessCommand, GrantTarget, RoleScope, User};
     use z4_host::{Config, Host};
     use z4_tasks::command::NewTask;
 
     use super::*;
     use crate::{BuiltinCaller, Service};
+
+    /// Returns a host in memory, the sender that would stop its service, and a session with all rights.
+    async fn start() -> (Host, watch::Sender<bool>, Session) {
+        let mut config = crate::with_tasks(Config::new("a", "/nowhere/z4", "127.0.0.1:0"), 1);
+        config.disk = Arc::new(z4_env::MemoryDisk::default());
+        config.sizes.segment_bytes = 1 << 20;
+        let host = Host::start(config).await.expect("starts");
+        let (stop, stopping) = watch::channel(false);
+        let session = Service::start(host.handle().clone(), stopping).session(BuiltinCaller::Host);
+        (host, stop, session)
+    }
+
+    async fn create(session: &Session, name: &str) {
+        let queue = QueueName::new(name).expect("is valid");
+        session.call().tasks().push(queue, None, &[NewTask::default()]).await.expect("is pushed");
+    }
 
     async fn count(results: &mut SearchResults) -> usize {
         let found = results.next().await.expect("a search does not end");
@@ -214,21 +240,54 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_fleet_shares_one_search_which_wakes_it_only_for_new_queues() {
-        let mut config = crate::with_tasks(Config::new("a", "/nowhere/z4", "127.0.0.1:0"), 1);
-        config.disk = Arc::new(z4_env::MemoryDisk::default());
-        config.sizes.segment_bytes = 1 << 20;
-        let host = Host::start(config).await.expect("starts");
-        let (_stop, stopping) = watch::channel(false);
-        let session = Service::start(host.handle().clone(), stopping).session(BuiltinCaller::Anonymous);
-        let searches = || session.service().0.searches.0.lock().len();
-        let create = async |name| {
-            let queue = QueueName::new(name).expect("is valid");
-            session.call().tasks().push(queue, None, &[NewTask::default()]).await.expect("is pushed");
+    async fn a_right_that_is_granted_while_a_worker_joins_is_not_missed() {
+        let (_host, _stop, admin) = start().await;
+        let change = async |command| admin.call().users().change(command).await.expect("is changed");
+        let allow = |pattern: &str| AccessCommand::GrantRole {
+            user: "ann".into(),
+            role: "consumer".into(),
+            scope: RoleScope { targets: [GrantTarget::Queues(pattern.into())].into() },
         };
+        for name in ["t/a/1", "t/b/1", "t/c/1"] {
+            create(&admin, name).await;
+        }
+        change(AccessCommand::CreateUser { name: "ann".into(), user: User::default() }).await;
+        change(allow("t/a/*")).await;
+
+        let mut worker = follow(admin.service().session_of("ann").expect("exists"), ["t/".to_owned()].into());
+        assert!(worker.next().now_or_never().is_none(), "it waits for its first round");
+        change(allow("t/*")).await;
+        assert_eq!(count(&mut worker).await, 3);
+
+        change(allow("t/b/*")).await;
+        assert_eq!(count(&mut worker).await, 1);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_search_does_not_keep_the_token_of_its_first_worker_in_use() {
+        let (_host, _stop, session) = start().await;
+        let uses = &session.service().0.accounts.uses;
+        let (_, token) = session.call().users().new_token();
+        let mut with_token = session.clone();
+        with_token.login._token = Some(uses.begin(&token));
+
+        let mut first = follow(with_token, ["t/".to_owned()].into());
+        let mut second = follow(session.clone(), ["t/".to_owned()].into());
+        assert_eq!((count(&mut first).await, count(&mut second).await), (0, 0));
+
+        // A token is reported once more after its last use.
+        drop(first);
+        uses.collect();
+        assert_eq!(uses.collect(), [0; 0]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_fleet_shares_one_search_which_wakes_it_only_for_new_queues() {
+        let (_host, _stop, session) = start().await;
+        let searches = || session.service().0.searches.0.lock().len();
         let join = || follow(session.clone(), ["t/".to_owned()].into());
 
-        create("t/1").await;
+        create(&session, "t/1").await;
         let mut fleet = Vec::from_iter((0..40).map(|_| join()));
         for worker in &mut fleet {
             assert_eq!(count(worker).await, 1);
@@ -236,7 +295,7 @@ mod tests {
         assert_eq!(searches(), 1);
         assert!(fleet.iter_mut().all(|worker| worker.next().now_or_never().is_none()), "nothing is new");
 
-        create("t/2").await;
+        create(&session, "t/2").await;
         assert_eq!(count(&mut join()).await, 2, "a newcomer does not get an old result");
         for worker in &mut fleet {
             assert_eq!(count(worker).await, 2);
