@@ -58,6 +58,15 @@ impl ConsumerCounts {
 }
 
 impl CountedConsumer {
+    /// Counts the consumer for another queue from now on.
+    pub(super) fn move_to(&mut self, queue: String) {
+        if queue != self.queue {
+            let mut moved = self.crowds.join(queue);
+            (moved.told, moved.was_quiet) = (self.told, self.was_quiet);
+            *self = moved;
+        }
+    }
+
     /// Returns the longest wait, if the consumer has not been told it yet.
     pub(super) fn new_spread(&mut self) -> Option<DurationMs> {
         let seconds = (self.members.load(Relaxed) / RETURNS_PER_SECOND).min(SPREAD_SECONDS_MAX);

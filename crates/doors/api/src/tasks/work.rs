@@ -17,7 +17,7 @@
 
 mod convert;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +65,8 @@ struct Stream {
     worker: WorkerSession,
     unsent: VecDeque<WorkerInstruction<Delivery>>,
     member: CountedConsumer,
+    /// The fingerprint of each handler that takes tasks.
+    fingerprints: BTreeMap<u32, u64>,
     allows_quiet: bool,
 }
 
@@ -142,10 +144,16 @@ impl Stream {
             first.open.take().ok_or_else(|| protocol("the first message of the stream must have `open`"))?;
         let origin = convert::origin(&open, link.as_ref())?;
 
-        let member = crowds.join(convert::crowd(&first.handlers));
         let worker = WorkerSession::open(session.clone(), open.id, open.epoch, origin)?;
-        let mut stream =
-            Self { session, link, worker, unsent: VecDeque::new(), member, allows_quiet: open.allows_quiet };
+        let mut stream = Self {
+            session,
+            link,
+            worker,
+            unsent: VecDeque::new(),
+            member: crowds.join(String::new()),
+            fingerprints: BTreeMap::new(),
+            allows_quiet: open.allows_quiet,
+        };
         stream.set_handlers(std::mem::take(&mut first.handlers))?;
 
         let now = stream.session.service().handle().wall();
@@ -249,9 +257,27 @@ impl Stream {
         if handlers.len() > WORKER_QUEUES_MAX {
             return Err(protocol(&format!("a worker can have {WORKER_QUEUES_MAX} handlers at most")));
         }
-        handlers.into_iter().try_for_each(|handler| {
-            self.worker.set_handler(HandlerId(handler.number), convert::handler(handler))
-        })
+        if handlers.is_empty() {
+            return Ok(());
+        }
+
+        for handler in handlers {
+            if handler.draining {
+                self.fingerprints.remove(&handler.number);
+            } else {
+                self.fingerprints.insert(handler.number, convert::fingerprint(&handler));
+            }
+            self.worker.set_handler(HandlerId(handler.number), convert::handler(handler))?;
+        }
+        self.update_crowd();
+        Ok(())
+    }
+
+    /// Counts the worker among those that can stand in for it: they have the same queues and task types. They also have
+    /// the same user, because rights decide which queues a pattern finds.
+    fn update_crowd(&mut self) {
+        let handlers = self.fingerprints.values().copied().fold(0, u64::wrapping_add);
+        self.member.move_to(format!("{}/{handlers}", self.session.claim().user));
     }
 
     /// Packs the oldest instructions into a reply.
@@ -271,6 +297,10 @@ impl Stream {
         }
         if self.unsent.is_empty() {
             self.unsent.shrink_to_fit();
+        }
+        if !reply.ended.is_empty() {
+            reply.ended.iter().for_each(|ended| _ = self.fingerprints.remove(&ended.handler));
+            self.update_crowd();
         }
 
         let memory = (bytes >= CHARGED_REPLY_BYTES_MIN).then(|| {

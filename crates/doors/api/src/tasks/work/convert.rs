@@ -82,11 +82,12 @@ pub(super) fn origin(
     })
 }
 
-/// Names the crowd of a worker: all that have the same queues, and so can stand in for each other.
-pub(super) fn crowd(handlers: &[work_request::Handler]) -> String {
+/// Returns a hash of a handler's queues and task types.
+pub(super) fn fingerprint(handler: &work_request::Handler) -> u64 {
     let mut hasher = DefaultHasher::new();
-    handlers.iter().flat_map(|handler| &handler.sources).for_each(|source| source.queue.hash(&mut hasher));
-    hasher.finish().to_string()
+    handler.sources.iter().for_each(|source| source.queue.hash(&mut hasher));
+    handler.task_types.hash(&mut hasher);
+    hasher.finish()
 }
 
 pub(super) fn handler(handler: work_request::Handler) -> Result<HandlerSpec, Failure> {

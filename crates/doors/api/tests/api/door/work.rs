@@ -206,3 +206,30 @@ async fn only_idle_workers_of_a_large_fleet_that_allow_it_are_told_to_be_quiet()
     while next_reply(&mut modern).await.begin.is_empty() {}
     assert_eq!(next_reply(&mut modern).await.quiet_seconds, 0, "it holds a task");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_worker_of_a_queue_or_a_task_type_is_never_quiet() {
+    let z4 = Served::start().await;
+    let open = async |id: u32, handler| {
+        let open = Open { id: id.to_string(), epoch: 1, allows_quiet: true, ..Open::default() };
+        let mut work = Work::open_as(z4.channel.clone(), None, vec![handler], open).await;
+        work.until(|reply| reply.ready.pop()).await;
+        work
+    };
+    let next_quiet_seconds = async |work: &mut Work| {
+        work.replies.message().await.expect("no error").expect("a reply").quiet_seconds
+    };
+
+    let mut fleet = Vec::new();
+    for id in 0..300 {
+        fleet.push(open(id, handler(1, "mail")).await);
+    }
+    let mut with_type = open(300, Handler { task_types: vec!["rare".into()], ..handler(1, "mail") }).await;
+
+    // Our clients open the stream with their first handler, and add the others later.
+    let mut with_queue = open(301, handler(1, "mail")).await;
+    with_queue.say(v1::WorkRequest { handlers: vec![handler(2, "sms")], ..Default::default() }).await;
+    with_queue.until(|reply| reply.ready.pop()).await;
+
+    assert_eq!((next_quiet_seconds(&mut with_type).await, next_quiet_seconds(&mut with_queue).await), (0, 0));
+}
