@@ -19,6 +19,9 @@ const INNER_RUN_MIN: u64 = 16;
 
 /// How the functions of this module read the base below the layers in memory, and what they may skip.
 pub(crate) trait BaseAccess {
+    /// Whether [`BaseAccess::cursor`] remembers the tombstones that it passes, and skips them the next time.
+    const REMEMBERS_SEEKS: bool;
+
     /// Returns the rows of the base.
     fn stored(&self) -> Arc<StoredShard>;
     /// Returns whether it is known, without reading the base, that it does not have `key`.
@@ -128,7 +131,7 @@ pub(crate) fn scan<'l, L: Iterator<Item = &'l Layer>>(
                         continue 'seek;
                     }
                     if order == Ordering::Equal {
-                        run.in_base += advance(&mut base, access)?;
+                        run.in_base += advance(&mut base, access, to)?;
                     }
                     continue;
                 };
@@ -140,7 +143,7 @@ pub(crate) fn scan<'l, L: Iterator<Item = &'l Layer>>(
                 return Ok(());
             }
             if order != Ordering::Less {
-                advance(&mut base, access)?;
+                advance(&mut base, access, to)?;
             }
         }
     }
@@ -150,11 +153,16 @@ pub(crate) fn scan<'l, L: Iterator<Item = &'l Layer>>(
 
 /// Moves the base's cursor to its next row, and returns how many tombstones it has passed.
 #[inline]
-fn advance(base: &mut Option<Cursor>, access: &impl BaseAccess) -> Result<u64, Error> {
+fn advance<A: BaseAccess>(base: &mut Option<Cursor>, access: &A, to: Option<&[u8]>) -> Result<u64, Error> {
     let cursor = base.as_mut().expect("the base has a row");
-    cursor.advance()?;
-    access.count_tombstones(cursor.skipped());
-    Ok(cursor.skipped())
+    let stopped_at = cursor.advance(if A::REMEMBERS_SEEKS { INNER_RUN_MIN } else { u64::MAX })?;
+    let skipped = cursor.skipped();
+    access.count_tombstones(skipped);
+    let Some(key) = stopped_at else { return Ok(skipped) };
+
+    // The rest of a long run is left to a seek, so that only the first scan has to step over it.
+    *base = access.cursor(key.as_slice(), to)?;
+    Ok(skipped + base.as_ref().map_or(0, Cursor::skipped))
 }
 
 /// The tombstones that a scan has met since its last row.
@@ -217,5 +225,59 @@ impl<'l> Source<'l> {
         let (_, slot) = self.head.filter(|(at, _)| at.as_slice() == key)?;
         self.head = self.rows.next();
         Some(slot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use z4_env::MemoryDisk;
+    use z4_types::ShardId;
+
+    use super::*;
+    use crate::{Config, ShardStore, Store};
+
+    const ROWS: u16 = 3_000;
+
+    /// Returns the keys of all rows, and how many tombstones the scan has stepped over.
+    fn scan_all(rows: &ShardStore) -> (Vec<u16>, u64) {
+        let (mut keys, before) = (Vec::new(), rows.tombstones_scanned());
+        let mut visit = |key: &[u8], _: &[u8]| {
+            keys.push(u16::from_be_bytes([key[0], key[1]]));
+            true
+        };
+        rows.scan(&[], &[u8::MAX], &mut visit).expect("in memory");
+        (keys, rows.tombstones_scanned() - before)
+    }
+
+    #[test]
+    fn only_the_first_scan_steps_over_a_long_run_wherever_it_is_stored() {
+        let kept_rows: [&[u16]; 5] = [&[], &[0], &[ROWS - 1], &[0, ROWS - 1], &[0, 1_000, 2_000]];
+        for (kept, is_in_base) in kept_rows.into_iter().flat_map(|kept| [(kept, false), (kept, true)]) {
+            let store =
+                Store::open(Arc::new(MemoryDisk::default()), Config::new("/data")).expect("in memory");
+            let mut rows = store.shard(ShardId(1)).expect("in memory");
+            let checkpoint = |rows: &mut ShardStore| {
+                let done = store.checkpoint(rows.freeze().as_slice()).expect("in memory");
+                rows.installed(&done);
+            };
+
+            (0..ROWS).for_each(|key| rows.insert(&key.to_be_bytes(), b""));
+            checkpoint(&mut rows);
+            (0..ROWS).filter(|key| !kept.contains(key)).for_each(|key| rows.delete(&key.to_be_bytes()));
+            if is_in_base {
+                checkpoint(&mut rows);
+            }
+
+            assert_eq!(scan_all(&rows).0, kept);
+            let (keys, tombstones) = scan_all(&rows);
+            assert_eq!(keys, kept);
+            assert!(tombstones < 100, "{tombstones} tombstones around {kept:?}, in the base: {is_in_base}");
+
+            // A new row in the middle of a run must not be skipped with it.
+            rows.put(&500_u16.to_be_bytes(), b"");
+            assert!(scan_all(&rows).0.contains(&500));
+            checkpoint(&mut rows);
+            assert!(scan_all(&rows).0.contains(&500));
+        }
     }
 }

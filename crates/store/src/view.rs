@@ -159,6 +159,8 @@ impl ReadView {
 }
 
 impl BaseAccess for ReadView {
+    const REMEMBERS_SEEKS: bool = false;
+
     fn stored(&self) -> Arc<StoredShard> {
         Arc::clone(&self.stored)
     }

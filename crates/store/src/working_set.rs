@@ -423,6 +423,8 @@ fn older_layers<'l>(
 }
 
 impl BaseAccess for ShardStore {
+    const REMEMBERS_SEEKS: bool = true;
+
     fn stored(&self) -> Arc<StoredShard> {
         self.generation.stored()
     }

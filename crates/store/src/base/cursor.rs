@@ -83,7 +83,7 @@ impl Cursor {
         let mut this =
             Self { stored, section, merged: MergedCursor::default(), to, has_row: false, skipped: 0 };
         this.enter(from)?;
-        this.find_row()?;
+        this.find_row(u64::MAX)?;
         Ok(this)
     }
 
@@ -109,11 +109,12 @@ impl Cursor {
         unread.chain(next).chain(self.merged.entry().map(|(key, _)| key)).min()
     }
 
-    /// Moves to the next row. There must be a current one. After an error, the cursor must be dropped.
+    /// Moves to the next row. There must be a current one. If more than `tombstones_max` are in the way, it gives up
+    /// and returns the key that it has reached. After that, or after an error, the cursor must be dropped.
     #[inline]
-    pub(crate) fn advance(&mut self) -> Result<(), Error> {
+    pub(crate) fn advance(&mut self, tombstones_max: u64) -> Result<Option<Key>, Error> {
         self.merged.advance()?;
-        self.find_row()
+        self.find_row(tombstones_max)
     }
 
     fn runs(&self) -> &[Arc<Run>] {
@@ -133,12 +134,13 @@ impl Cursor {
 
     /// Passes tombstones and the ends of sections, but not the end of the range.
     #[inline]
-    fn find_row(&mut self) -> Result<(), Error> {
+    fn find_row(&mut self, tombstones_max: u64) -> Result<Option<Key>, Error> {
         self.skipped = 0;
         self.has_row = loop {
             match self.merged.entry() {
                 Some((key, _)) if self.is_beyond(key) => break false,
                 Some((_, Some(_))) => break true,
+                Some((key, None)) if self.skipped == tombstones_max => return Ok(Some(Key::new(key))),
                 Some((_, None)) => {
                     self.skipped += 1;
                     self.merged.advance()?;
@@ -152,6 +154,6 @@ impl Cursor {
                 },
             }
         };
-        Ok(())
+        Ok(None)
     }
 }

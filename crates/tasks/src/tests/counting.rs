@@ -1,7 +1,7 @@
 //! A state machine on the real store, which counts the work of each log entry.
 
 use std::borrow::Cow;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::Sub;
 use std::sync::Arc;
 
@@ -12,6 +12,9 @@ use z4_types::{ClusterVersion, QueueName, ShardId, ShardTime};
 use crate::command::Command;
 use crate::outcome::CommandOutcome;
 use crate::{EntryBuilder, ReplicaFault, RowReader, RowStore, RowVisitor, TaskMachine};
+
+/// A scan that steps over more tombstones than this is a long walk.
+const SHORT_WALK_MAX: u64 = 200;
 
 /// Accesses to storage.
 #[derive(Debug, Clone, Copy, Default)]
@@ -45,6 +48,8 @@ pub(super) struct CountingRows {
     writes: u64,
     reads: Cell<u64>,
     scanned: Cell<u64>,
+    /// The keys at which long walks over tombstones have begun.
+    pub(super) long_walks: RefCell<Vec<Vec<u8>>>,
 }
 
 pub(super) struct CountingReplica {
@@ -57,7 +62,14 @@ impl CountingReplica {
     pub(super) fn new(version: ClusterVersion) -> Self {
         let store = Store::open(Arc::new(MemoryDisk::default()), Config::new("/data")).expect("opens");
         let shard = store.shard(ShardId(1)).expect("is new");
-        let rows = CountingRows { store, shard, writes: 0, reads: Cell::new(0), scanned: Cell::new(0) };
+        let rows = CountingRows {
+            store,
+            shard,
+            writes: 0,
+            reads: Cell::new(0),
+            scanned: Cell::new(0),
+            long_walks: RefCell::default(),
+        };
         Self { machine: TaskMachine::open(&rows).expect("is empty"), rows, version }
     }
 
@@ -108,7 +120,12 @@ impl RowReader for CountingRows {
             self.scanned.update(|scanned| scanned + 1);
             visit(key, value)
         };
+
+        let tombstones = self.shard.tombstones_scanned();
         self.shard.scan(from, to.unwrap_or(&[u8::MAX]), &mut count).expect("the disk works");
+        if self.shard.tombstones_scanned() - tombstones > SHORT_WALK_MAX {
+            self.long_walks.borrow_mut().push(from.to_vec());
+        }
         Ok(())
     }
 

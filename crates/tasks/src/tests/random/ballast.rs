@@ -7,7 +7,7 @@
 //!
 //! The ballast can change the answers, for example through a backlog limit. So they are not compared.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use z4_types::{BucketId, ClusterVersion, DurationMs, QueueName, RequestId, TaskId};
 
@@ -24,8 +24,11 @@ const FREE_ACCESSES: u64 = 200;
 /// What it may read and scan for each row that it writes.
 const ACCESSES_PER_WRITE: u64 = 3;
 
-/// How many entries may step over the tombstones of a queue's ballast, which are in several indexes.
-const LONG_WALKS_PER_QUEUE: usize = 3;
+/// How many scans of one index may step over many tombstones between two checkpoints. An index can have several long
+/// runs, and a scan that starts before all earlier ones steps over those in the base once more.
+const LONG_WALKS_PER_INDEX: usize = 3;
+/// A key begins with the letter of its index and the number of its queue.
+const INDEX_PREFIX_BYTES: usize = 5;
 
 /// No case runs for this long.
 const FAR_FUTURE: DurationMs = DurationMs::from_secs(20 * 365 * 86_400);
@@ -36,8 +39,8 @@ pub(super) struct BallastReplica {
     loaded: BTreeSet<QueueName>,
     /// Whether some of the ballast has a group. A queue with groups chooses its tasks in another way.
     has_groups: bool,
-    /// How many entries have stepped over many tombstones.
-    long_walks: usize,
+    /// How many scans have stepped over many tombstones since the last checkpoint, by the prefix of their index.
+    long_walks: BTreeMap<Vec<u8>, usize>,
 }
 
 impl BallastReplica {
@@ -46,7 +49,7 @@ impl BallastReplica {
             replica: CountingReplica::new(ClusterVersion::NEWEST),
             loaded: BTreeSet::new(),
             has_groups,
-            long_walks: 0,
+            long_walks: BTreeMap::new(),
         }
     }
 
@@ -54,7 +57,7 @@ impl BallastReplica {
         let before = self.replica.counts();
         let (clock, was_moving) = (self.replica.machine.time().ahead_ms(), self.replica.machine.is_moving());
         self.replica.apply(entry, &*QUEUES);
-        let RowCounts { writes, reads, scanned, tombstones } = self.replica.counts() - before;
+        let RowCounts { writes, reads, scanned, .. } = self.replica.counts() - before;
 
         // These have to look at every task, and do so in portions of a fixed size.
         let follows_clock = was_moving || clock != self.replica.machine.time().ahead_ms();
@@ -70,11 +73,16 @@ impl BallastReplica {
         );
 
         // The first scan has to step over a tombstone, but later ones must remember it.
-        self.long_walks += usize::from(!is_exempt && tombstones > allowed);
-        assert!(
-            self.long_walks <= LONG_WALKS_PER_QUEUE * self.loaded.len(),
-            "scans step over the same tombstones again and again"
-        );
+        for from in self.replica.rows.long_walks.take().into_iter().filter(|_| !is_exempt) {
+            let index = &from[..from.len().min(INDEX_PREFIX_BYTES)];
+            let walks = self.long_walks.entry(index.to_vec()).or_default();
+            *walks += 1;
+            assert!(
+                *walks <= LONG_WALKS_PER_INDEX,
+                "scans step over the same tombstones again and again, in the index {}",
+                index.escape_ascii()
+            );
+        }
 
         for queue in &*QUEUES {
             if self.replica.machine.stats(queue).is_some() && self.loaded.insert(queue.clone()) {
@@ -112,6 +120,10 @@ impl BallastReplica {
         cancelled.extend(self.push(queue, |number| NewTask { group: group.clone(), ..soon(number) }));
         self.replica.checkpoint();
         self.run(&Command::Cancel(cancelled));
+
+        // A checkpoint makes the store forget the empty ranges of its base.
+        self.replica.rows.long_walks.take();
+        self.long_walks.clear();
 
         self.swap_next_counter(queue, next_counter);
         WORK_SCALE.set(scale);
