@@ -107,7 +107,10 @@ impl Base {
     }
 
     pub(crate) fn must_await_merge(&self) -> Result<bool, Error> {
-        let is_merging = self.writing.lock().pending_merge.is_some();
+        // After a failure, the merge can never be committed. The checkpoint has to go on and report the error.
+        let writing = self.writing.lock();
+        let is_merging = writing.pending_merge.is_some() && writing.ended.is_none();
+        drop(writing);
         Ok(is_merging && self.is_behind()?)
     }
 

@@ -8,13 +8,13 @@ use crate::{ShardStore, Store};
 
 const SHARD: ShardId = ShardId(1);
 
-struct Fixture {
+struct MergeFixture {
     disk: MemoryDisk,
     store: Store,
     rows: ShardStore,
 }
 
-impl Fixture {
+impl MergeFixture {
     fn new() -> Self {
         let disk = MemoryDisk::default();
         let config = Config { section_bytes: SECTION, ..Config::new("/data") };
@@ -58,7 +58,7 @@ fn a_merge_keeps_what_checkpoints_have_written_meanwhile() {
     let mut overlaps = 0;
     for seed in 0..40 {
         let mut rng = SeededRng::new(seed);
-        let mut fixture = Fixture::new();
+        let mut fixture = MergeFixture::new();
         let mut model = BTreeMap::new();
         let mut pending = None;
         for round in 0..60 {
@@ -99,7 +99,7 @@ fn a_merge_keeps_what_checkpoints_have_written_meanwhile() {
 
 #[test]
 fn a_checkpoint_neither_waits_for_a_merge_nor_spoils_it() {
-    let mut fixture = Fixture::with_garbage();
+    let mut fixture = MergeFixture::with_garbage();
     let merge = fixture.prepare().expect("is due");
     assert!(fixture.prepare().is_none() && !fixture.store.maintain().expect("in memory"), "one at a time");
 
@@ -119,7 +119,7 @@ fn a_checkpoint_neither_waits_for_a_merge_nor_spoils_it() {
 #[test]
 fn a_merge_does_not_bring_back_a_shard_that_was_deleted_or_replaced() {
     for is_replaced in [false, true] {
-        let fixture = Fixture::with_garbage();
+        let fixture = MergeFixture::with_garbage();
         let merge = fixture.prepare().expect("is due");
         let base = fixture.store.base();
         if is_replaced {
@@ -137,7 +137,7 @@ fn a_merge_does_not_bring_back_a_shard_that_was_deleted_or_replaced() {
 
 #[test]
 fn a_vacuum_that_begins_during_a_merge_removes_what_was_deleted_in_between() {
-    let mut fixture = Fixture::with_garbage();
+    let mut fixture = MergeFixture::with_garbage();
     let merge = fixture.prepare().expect("is due");
     fixture.rows.delete(&key(3));
     fixture.checkpoint();
@@ -155,7 +155,7 @@ fn a_vacuum_that_begins_during_a_merge_removes_what_was_deleted_in_between() {
 
 #[test]
 fn a_merge_that_finds_the_disk_full_at_its_commit_is_planned_again() {
-    let fixture = Fixture::with_garbage();
+    let fixture = MergeFixture::with_garbage();
     let merge = fixture.prepare().expect("is due");
     fixture.disk.set_full(true);
     assert_eq!(fixture.store.commit_merge(merge), Ok(false));
@@ -167,14 +167,14 @@ fn a_merge_that_finds_the_disk_full_at_its_commit_is_planned_again() {
 
 #[test]
 fn on_a_nearly_full_disk_a_merge_does_not_compete_with_checkpoints() {
-    let fixture = Fixture::with_garbage();
+    let fixture = MergeFixture::with_garbage();
     fixture.disk.set_capacity(Some(fixture.disk.used_bytes() + 16 * SECTION));
     assert!(matches!(fixture.store.prepare_merge(), Ok(MergeStep::Done)));
 }
 
 #[test]
 fn checkpoints_wait_for_a_merge_only_if_merging_is_behind() {
-    let mut fixture = Fixture::with_garbage();
+    let mut fixture = MergeFixture::with_garbage();
     let merge = fixture.prepare().expect("is due");
     for round in 0..22 {
         assert_eq!(fixture.store.must_await_merge(), Ok(false), "round {round}");
@@ -187,8 +187,22 @@ fn checkpoints_wait_for_a_merge_only_if_merging_is_behind() {
 }
 
 #[test]
+fn checkpoints_do_not_wait_for_a_merge_that_can_no_longer_be_committed() {
+    let mut fixture = MergeFixture::with_garbage();
+    let merge = fixture.prepare().expect("is due");
+    while fixture.store.must_await_merge() == Ok(false) {
+        fixture.rows.put(&key(3), b"late");
+        fixture.checkpoint();
+    }
+
+    fixture.store.base().close();
+    assert!(fixture.store.commit_merge(merge).is_err());
+    assert_eq!(fixture.store.must_await_merge(), Ok(false));
+}
+
+#[test]
 fn a_late_run_lies_on_top_even_if_it_is_written_before_the_merged_one() {
-    let fixture = Fixture::with_garbage();
+    let fixture = MergeFixture::with_garbage();
     let mut other = fixture.store.shard(ShardId(2)).expect("opens");
     for round in 0..2 {
         (0..15).for_each(|number| other.put(&key(number), &value(round)));
@@ -215,7 +229,7 @@ fn a_late_run_lies_on_top_even_if_it_is_written_before_the_merged_one() {
 
 #[test]
 fn a_move_does_not_keep_a_copy_of_a_shard_that_was_deleted() {
-    let fixture = Fixture::new();
+    let fixture = MergeFixture::new();
     let base = fixture.store.base();
     for shard in 2..40 {
         base.replace(ShardId(shard), ShardMeta::default(), |push| push(&key(0), &value(shard)))
