@@ -463,3 +463,17 @@ fn an_erasure_reads_a_long_event_stream_in_portions_before_it_deletes() {
     }
     assert!(shard.rows.rows().values().all(|value| !String::from_utf8_lossy(value).contains("secret")));
 }
+
+/// The record of a new queue is only written at the end of the entry.
+#[test]
+fn a_task_can_be_erased_in_the_entry_that_creates_its_queue() {
+    for task in [NewTask::default(), keyed(1, OnKeyConflict::default())] {
+        let id = Replicas::new().push("a", [task.clone()])[0];
+        let erase = EraseTasks { queue: queue("a"), targets: vec![ErasureTarget::Task(id)], next_event: 0 };
+
+        let mut replicas = Replicas::new();
+        let outcomes = replicas.apply(&[create("a", [task]), Command::Erase(erase)]);
+        assert!(matches!(&outcomes[1], CommandOutcome::Erased(Ok(progress)) if progress.erased == 1));
+        assert_eq!(crate::get(&replicas.rows, id).expect("reads"), None);
+    }
+}
