@@ -124,7 +124,7 @@ impl Bucket {
     }
 
     /// Returns the state of a task if the settlement is valid: it must have the token of the task's last lease,
-    /// and this lease must not have ended. The state's row is copied to `row`, so that its texts outlive the next write.
+    /// and this lease must not have ended. Copies the state row to `row`, so that its texts outlive the next write.
     fn held<'r>(
         &self,
         store: &dyn RowStore,

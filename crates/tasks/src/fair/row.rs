@@ -1,7 +1,7 @@
 //! The rows that store groups: see "Groups" in `docs/FORMATS.md`.
 //!
-//! The rows have everything that the order of turns depends on, except for the limits, which are settings, and
-//! the number of a group's leases. That is counted from the leased tasks, so that an ack need not write the row. The row
+//! The rows have everything that the order of turns depends on, except for the limits, which are settings, and the
+//! number of a group's leases. That is counted from the leased tasks, so that an ack need not write the row. The row
 //! with number 0 has the virtual times of the queue, and the tags of the tasks without a group.
 
 use std::num::NonZeroU32;
@@ -79,7 +79,8 @@ impl Groups {
     }
 
     /// Creates the groups from their rows, which must be sorted by number. `limits` returns the limits of the group
-    /// with this name, and `leased` the number of its leased tasks. Afterwards, the caller has to add the tasks without a group ([`Groups::set_ungrouped`]).
+    /// with this name, and `leased` the number of its leased tasks. Afterwards, the caller has to add the tasks without
+    /// a group ([`Groups::set_ungrouped`]).
     ///
     /// # Errors
     /// If a row is damaged.

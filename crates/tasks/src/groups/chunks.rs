@@ -48,7 +48,8 @@ const LENGTH: u128 = 1 << 10;
 const MEMBER: usize = 14;
 /// Flags of a task. They are the upper bits of a 16-bit number. The lower bits are the position of the task's id in
 /// its chunk.
-/// This element is not a task. It follows one with the same position, and holds that task's [`OwnDurations`].
+///
+/// An extension is not a task. It follows the task with the same position, and holds its [`OwnDurations`].
 const IS_EXTENSION: u16 = 1 << 12;
 const IS_DATED: u16 = 1 << 13;
 const HAS_STATE: u16 = 1 << 14;

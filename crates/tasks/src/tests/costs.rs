@@ -41,10 +41,10 @@ enum TaskShape {
 
 /// What a task may cost on a leader: row writes, reads, scanned rows with tombstones, and allocations. A follower reads
 /// one row less, because it doesn't deliver the body.
-type Budget = [f64; 4];
+type TaskBudget = [f64; 4];
 
 /// The budgets from push to ack, and for deleting what is left of the task afterwards.
-const BUDGETS: [(TaskShape, Budget, Budget); 7] = [
+const BUDGETS: [(TaskShape, TaskBudget, TaskBudget); 7] = [
     (TaskShape::Bare, [6.25, 2.1, 1.05, 6.0], [2.05, 0.05, 0.05, 0.25]),
     (TaskShape::Single, [17.05, 5.05, 2.05, 50.0], [3.05, 1.05, 1.05, 9.0]),
     (TaskShape::Timer, [8.25, 2.1, 1.05, 6.2], [2.05, 0.05, 0.05, 0.25]),
@@ -55,7 +55,7 @@ const BUDGETS: [(TaskShape, Budget, Budget); 7] = [
 ];
 
 /// One queue on a leader.
-struct Workload {
+struct CountedWorkload {
     replica: CountingReplica,
     queue: QueueName,
     now: Millis,
@@ -63,7 +63,7 @@ struct Workload {
     allocations: u64,
 }
 
-impl Workload {
+impl CountedWorkload {
     fn new(version: ClusterVersion) -> Self {
         let mut workload = Self {
             replica: CountingReplica::new(version),
@@ -163,7 +163,7 @@ impl Workload {
     }
 
     /// Returns the average cost of each of the `tasks` that `work` handles.
-    fn measure(&mut self, tasks: usize, work: impl FnOnce(&mut Self)) -> Budget {
+    fn measure(&mut self, tasks: usize, work: impl FnOnce(&mut Self)) -> TaskBudget {
         let (before, allocations) = (self.replica.counts(), self.allocations);
         work(self);
         let RowCounts { writes, reads, scanned, tombstones } = self.replica.counts() - before;
@@ -183,13 +183,13 @@ impl Workload {
 }
 
 /// Returns what a task costs until it has finished, and afterwards. The backlog reaches the base before it is drained.
-fn life_of(shape: TaskShape, version: ClusterVersion) -> (Budget, Budget) {
+fn life_of(shape: TaskShape, version: ClusterVersion) -> (TaskBudget, TaskBudget) {
     let (tasks, batch) = match shape {
         TaskShape::Single => (1_000, 1),
         TaskShape::Full | TaskShape::FullRetained => (12_000, 100),
         _ => (5_000, 100),
     };
-    let mut workload = Workload::new(version);
+    let mut workload = CountedWorkload::new(version);
     if shape == TaskShape::FullRetained {
         let retention = Some(Retention { age: DAY, count: None });
         workload.set_queue(QueueSettings { retention, ..QueueSettings::default() });
@@ -263,15 +263,15 @@ fn a_full_task_needs_a_third_fewer_writes_than_in_the_previous_cluster_version()
 
 /// Each of these leaves a long run of tombstones in the indexes of a queue.
 #[derive(Debug, Clone, Copy)]
-enum Churn {
+enum ChurnPattern {
     CancelledTimers,
     CancelledTimersOfAGroup,
     CancelledTimersWithTtl,
     Debounces,
 }
 
-impl Churn {
-    fn leave_tombstones(self, workload: &mut Workload) {
+impl ChurnPattern {
+    fn leave_tombstones(self, workload: &mut CountedWorkload) {
         let timer = |number: u64| {
             let due = DueTime::After(DurationMs(number * 7_919 % HOUR.0 + 60_000));
             let task = NewTask { due, ..NewTask::default() };
@@ -307,15 +307,15 @@ fn the_tombstones_of_cancelled_timers_do_not_slow_down_other_tasks() {
     const TASKS: usize = 200;
 
     for churn in [
-        Churn::CancelledTimers,
-        Churn::CancelledTimersOfAGroup,
-        Churn::CancelledTimersWithTtl,
-        Churn::Debounces,
+        ChurnPattern::CancelledTimers,
+        ChurnPattern::CancelledTimersOfAGroup,
+        ChurnPattern::CancelledTimersWithTtl,
+        ChurnPattern::Debounces,
     ] {
         // The tombstones are in memory or in the base, and the present is before them or among them.
         for (is_in_base, wait) in [(false, 0), (false, HOUR.0 / 2), (true, 0), (true, HOUR.0 / 2)] {
-            let mut workload = Workload::new(ClusterVersion::NEWEST);
-            let group = matches!(churn, Churn::CancelledTimersOfAGroup).then(|| "g".to_owned());
+            let mut workload = CountedWorkload::new(ClusterVersion::NEWEST);
+            let group = matches!(churn, ChurnPattern::CancelledTimersOfAGroup).then(|| "g".to_owned());
             let task = NewTask { group, ttl: Some(HOUR), ..NewTask::default() };
             workload.push(vec![NewTask {
                 due: DueTime::After(DAY),
@@ -329,7 +329,7 @@ fn the_tombstones_of_cancelled_timers_do_not_slow_down_other_tasks() {
             workload.now = workload.now + DurationMs(wait);
 
             // New reminders land among the tombstones, and are cancelled too.
-            let cycle = |workload: &mut Workload| {
+            let cycle = |workload: &mut CountedWorkload| {
                 let due = DueTime::After(DurationMs(1_000 + workload.rng.below(HOUR.0 / 2)));
                 let ids = workload.push(vec![task.clone(), NewTask { due, ..task.clone() }]);
                 workload.drain(10, &LeaseVerdict::Ack);
