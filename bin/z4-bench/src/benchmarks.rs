@@ -71,6 +71,8 @@ pub(crate) enum Benchmark {
     Workers,
     /// Workers with 500 or 1,000 queues: leases for each ack after a burst, and their CPU time when idle and for a task
     ManyQueues,
+    /// The CPU time of a task in a queue where 100,000 timers were cancelled
+    Cancelled,
     /// How much CPU the server uses for --workers idle workers. Not a part of `all`
     IdleWorkers,
     /// Full tasks in a backlog of five times --memory: how fast they are cancelled and drained, and how long pushes to
@@ -108,6 +110,7 @@ impl Benchmark {
                 | Self::Zones
                 | Self::Shapes
                 | Self::ManyQueues
+                | Self::Cancelled
                 | Self::IdleWorkers
                 | Self::Workers
                 | Self::Cold
@@ -157,6 +160,7 @@ pub(crate) fn wanted(named: &[Benchmark]) -> Vec<Benchmark> {
         Benchmark::Overload,
         Benchmark::Shapes,
         Benchmark::ManyQueues,
+        Benchmark::Cancelled,
         Benchmark::Workers,
     ];
     let all = [

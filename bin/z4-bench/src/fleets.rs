@@ -1,4 +1,5 @@
-//! What workers cost a server if they have many queues, or if there are many of them. They use our client library.
+//! What workers cost a server if they have many queues, if there are many of them, or if many timers of their queue
+//! were cancelled. They use our client library.
 //!
 //! # Caveats
 //! - Each idle worker has its own connection. If the limit for open files is too low for all of them, fewer are
@@ -27,6 +28,11 @@ const BUSY_WORKERS: usize = 4;
 const IDLE_WORKERS: usize = 40;
 /// How many tasks pass through a worker, one at a time, to measure the cost of one.
 const SINGLE_TASKS: usize = 3_000;
+/// How many timers are cancelled, and how many tasks are then measured. In release 0.2.0, each took milliseconds.
+const CANCELLED_TIMERS: u64 = 100_000;
+const TASKS_AFTER_CANCELS: usize = 1_000;
+/// Pushing this many megabytes causes a checkpoint.
+const CHECKPOINT_MEGABYTES: usize = 160;
 /// How many workers connect at the same time.
 const CONNECTING_MAX: usize = 250;
 /// How long a new fleet runs before it is measured, and how long it is measured by default.
@@ -61,11 +67,44 @@ pub(crate) async fn many_queues(plan: &BenchOptions, target: &Target) -> Result<
     samples.push(idle.detail("with_one_queue", usual * 100.0));
 
     create_queues(&client, second_half).await?;
-    let usual = task_cpu_us(target, &names[0], on_one_queue).await?;
-    let cost = task_cpu_us(target, &names[0], on_pattern).await?;
+    let usual = task_cpu_us(target, &names[0], SINGLE_TASKS, on_one_queue).await?;
+    let cost = task_cpu_us(target, &names[0], SINGLE_TASKS, on_pattern).await?;
     let task = Sample::new("a task, 1,000 queues", cost / usual, "x the CPU time with one queue");
     samples.push(task.detail(SERVER_CPU, cost).detail("with_one_queue_us", usual));
     Ok(samples)
+}
+
+/// Measures single tasks in a queue whose timers for the next hour were all cancelled after a checkpoint.
+///
+/// # Errors
+/// If a call is refused, or tasks are missing.
+pub(crate) async fn cancelled_timers(target: &Target) -> Result<Vec<Sample>> {
+    let client = target.client()?;
+    let (queue, other) = (target.queue("cancelled").await?, target.queue("filler").await?);
+    let task_cost = async || {
+        target.until_idle().await;
+        task_cpu_us(target, &queue, TASKS_AFTER_CANCELS, |client| client.consumer(&queue)).await
+    };
+    let usual = task_cost().await?;
+
+    let timer = |number| NewTask::new("x").delay(Duration::from_millis(600_000 + number * 30));
+    let mut ids = Vec::new();
+    for first in (0..CANCELLED_TIMERS).step_by(1_000) {
+        for created in client.create_batch(&queue, (first..first + 1_000).map(timer).collect()).await? {
+            ids.push(created?);
+        }
+    }
+    for _ in 0..CHECKPOINT_MEGABYTES {
+        client.create(&other, NewTask::new(vec![0; 1_000_000])).await?;
+    }
+    target.until_idle().await;
+    for ids in ids.chunks(1_000) {
+        client.cancel(ids).await?.into_iter().collect::<Result<(), _>>()?;
+    }
+
+    let cost = task_cost().await?;
+    let sample = Sample::new("a task, 100,000 cancels", cost / usual, "x the usual CPU time");
+    Ok(vec![sample.detail(SERVER_CPU, cost).detail("usual_us", usual)])
 }
 
 /// Measures a fleet of idle workers on one queue.
@@ -140,6 +179,7 @@ async fn idle_cores(
 async fn task_cpu_us(
     target: &Target,
     queue: &str,
+    tasks: usize,
     sources: impl Fn(&Client) -> ConsumerBuilder,
 ) -> Result<f64> {
     let client = target.client()?;
@@ -147,13 +187,13 @@ async fn task_cpu_us(
     sleep(Duration::from_secs(1)).await;
 
     let before = target.cpu_seconds();
-    for _ in 0..SINGLE_TASKS {
+    for _ in 0..tasks {
         client.create(queue, NewTask::new("x")).await?;
         fleet.await_tasks(1).await?;
     }
     let seconds = target.cpu_seconds() - before;
     fleet.stop().await?;
-    Ok(seconds * 1e6 / SINGLE_TASKS as f64)
+    Ok(seconds * 1e6 / tasks as f64)
 }
 
 async fn create_queues(client: &Client, queues: &[String]) -> Result<()> {

@@ -467,6 +467,7 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
                 || [Benchmark::Shapes, Benchmark::Cold, Benchmark::Peers, Benchmark::Workers].contains(what)
                 || [
                     Benchmark::ManyQueues,
+                    Benchmark::Cancelled,
                     Benchmark::IdleWorkers,
                     Benchmark::Delayed,
                     Benchmark::Sql,
@@ -564,6 +565,7 @@ async fn one(
         Benchmark::Groups => throughput::groups(plan, &target.await?).await,
         Benchmark::Neighbour => noisy_neighbour::run(plan, &target.await?).await,
         Benchmark::ManyQueues => fleets::many_queues(plan, &target.await?).await,
+        Benchmark::Cancelled => fleets::cancelled_timers(&target.await?).await,
         Benchmark::IdleWorkers => fleets::idle_fleet(plan, &target.await?).await,
         Benchmark::Large => large_queue::run(plan, &mut target.await?).await,
         Benchmark::Bulk => bulk::run(plan, &mut target.await?).await,
