@@ -4,7 +4,8 @@
 //! from all queues, with handlers that do nothing.
 //!
 //! A host has only one driver, one log, and one thread each for checkpoints and merges. The largest of their shares
-//! limits how many cores the host can use. The network and the pool get more threads on a larger machine.
+//! limits how many cores the host can use. The network and the pool get more threads on a larger machine. A small
+//! one doesn't use the pool for ordinary turns, unless its server has `Z4_WORKER_THREADS=3`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -65,6 +65,9 @@ pub struct Config {
     pub machines: MachineCatalog,
     /// Which thread writes the log.
     pub log_mode: LogMode,
+    /// Whether busy shards may apply their entries in parallel. With fewer than six cores, that costs more than it
+    /// gains.
+    pub has_spare_cores: bool,
     /// Limits for memory and disk. The simulator uses tiny ones.
     pub sizes: SizeLimits,
     /// Where the files are. With [`z4_env::MemoryDisk`], the host touches no real file.
@@ -219,6 +222,7 @@ impl Config {
             replication: 0,
             machines: MachineCatalog::new(),
             log_mode: LogMode::Thread,
+            has_spare_cores: true,
             sizes: SizeLimits::default(),
             disk: Arc::new(RealDisk),
             clock: Arc::new(RealClock::new()),

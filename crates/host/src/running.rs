@@ -371,6 +371,7 @@ fn runner_config(config: &Config, net: Box<dyn PeerNetwork>) -> RunnerConfig {
     let base_dir = config.data_dir.clone();
     RunnerConfig {
         log_mode: config.log_mode,
+        has_spare_cores: config.has_spare_cores,
         log_segments_max: config.sizes.log_segments_max,
         segment_bytes: config.sizes.segment_bytes,
         scrub_bytes_per_second: config.sizes.scrub_rate,

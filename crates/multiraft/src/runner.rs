@@ -69,6 +69,9 @@ pub enum LogMode {
 pub struct RunnerConfig {
     /// Which thread writes the log.
     pub log_mode: LogMode,
+    /// Whether ordinary turns may run in the pool while the driver is busy. That costs CPU time, so it needs spare
+    /// cores.
+    pub has_spare_cores: bool,
     /// If the log has more files than this, a checkpoint is written, so that old files can be used again.
     pub log_segments_max: u64,
     /// The size of a file of the log, bytes.

@@ -415,7 +415,7 @@ pub(crate) const KEYS: &[Key] = &[
     Key {
         name: "worker_threads",
         default: || Some(workers().to_string()),
-        help: "Number of threads for network connections and requests. The shards have a thread of their own",
+        help: "Number of threads for network connections and requests. With more than 2, busy shards also work in parallel",
         value_name: "COUNT",
         ..required(Kind::Count { least: 1, most: 256 })
     },

@@ -116,6 +116,7 @@ impl Settings {
         if resolved.0.contains_key("replication") {
             host.replication = u32::try_from(read.number("replication")?).unwrap_or(u32::MAX);
         }
+        host.has_spare_cores = read.size("worker_threads")? > 2;
         host.log_mode = match read.text("log_mode")? {
             mode if mode == log_mode_name(LogMode::Inline) => LogMode::Inline,
             _ => LogMode::Thread,

@@ -349,7 +349,8 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
             return (self.shell.counted_ns / SIMULATED_PHASE_NS)
                 .is_multiple_of(SIMULATED_PHASES_PER_BUSY_PHASE);
         }
-        self.shell.config.log_mode == LogMode::Thread && self.shell.load.wants_pool(shard)
+        let config = &self.shell.config;
+        config.has_spare_cores && config.log_mode == LogMode::Thread && self.shell.load.wants_pool(shard)
     }
 
     fn write_here(&mut self, batch: WriteBatch) -> Result<(), ReplicaFault> {
