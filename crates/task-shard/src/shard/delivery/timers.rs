@@ -7,7 +7,7 @@
 //! their entries share one write to the log, and one frame to each other host.
 //!
 //! ```text
-//! wall time   0     6     12    18    24    30
+//! wall time   0     8     16    24    32    40
 //! due         · ·· ···· ·· ·          ·        ·
 //! leased      ^     ^     ^           ^        ^      the last two follow a round without a lease, and do not wait
 //! ```
@@ -24,8 +24,8 @@ use z4_types::{DurationMs, Millis, ShardTime};
 
 /// The shortest round. It prevents a second lease while the first is not applied, and its tasks still look due.
 const ROUND_MIN: DurationMs = DurationMs(2);
-/// The longest round. A task waits up to 5 ms for it, which leaves half of P2's limit for the commit and the delivery.
-pub(crate) const ROUND_MAX: DurationMs = DurationMs(6);
+/// The longest round. A task waits up to 7 ms for it, which leaves 3 ms of P2's limit for the commit and the delivery.
+pub(crate) const ROUND_MAX: DurationMs = DurationMs(8);
 /// The time for a round and a slow commit together, microseconds. The last millisecond of P2 is for the delivery.
 const ROUND_AND_COMMIT_US: u64 = 9_000;
 /// The weight of the latest commit in the average is one divided by this number.

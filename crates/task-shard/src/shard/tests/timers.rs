@@ -104,17 +104,17 @@ fn simulate(
 }
 
 #[test]
-fn the_leases_and_acks_of_six_milliseconds_share_an_entry_at_the_same_times_in_every_shard() {
-    for (queues, commit_ms) in [(1, 0), (1, 2), (16, 1), (100, 1)] {
+fn the_leases_and_acks_of_a_round_share_an_entry_at_the_same_times_in_every_shard() {
+    for (queues, commit_ms, round_ms) in [(1, 0, 8), (1, 2, 6), (16, 1, 7), (100, 1, 7)] {
         let (mut rig, readers) = dense(queues, |_| {});
-        let start = simulate(&mut rig, &readers, (1_201, commit_ms), |_| {});
+        let start = simulate(&mut rig, &readers, (1_401, commit_ms), |_| {});
         let steady = simulate(&mut rig, &readers, (1_681, commit_ms), |_| {});
         let end = simulate(&mut rig, &readers, (1_720, commit_ms), |_| {});
 
-        let rounds: Vec<u64> = (1_206..=1_680).step_by(6).collect();
-        assert_eq!(steady.entries, rounds, "{queues} queues: one commit for 30 timers and their acks");
+        let rounds: Vec<u64> = (1_402..=1_681).filter(|at| at % round_ms == 0).collect();
+        assert_eq!(steady.entries, rounds, "{queues} queues: one commit for a round's timers and their acks");
         for run in [&start, &steady, &end] {
-            assert!(run.latest() <= 5 + commit_ms, "{queues} queues: {run:?}");
+            assert!(run.latest() <= 9, "{queues} queues: {run:?}");
         }
         assert_eq!(start.lateness.len() + steady.lateness.len() + end.lateness.len(), 3_000);
         assert!(rig.shard.pending.is_empty(), "the last ack does not wait");
@@ -135,18 +135,18 @@ fn rounds_are_shorter_where_commits_are_slow() {
 #[test]
 fn neither_groups_nor_new_timers_suspend_the_rounds() {
     let (mut rig, readers) = dense(1, |task| task.group = Some("tenant".into()));
-    simulate(&mut rig, &readers, (1_201, 1), |_| {});
-    let run = simulate(&mut rig, &readers, (1_681, 1), |rig| {
-        if rig.now.0 % 12 == 3 {
+    simulate(&mut rig, &readers, (1_201, 0), |_| {});
+    let run = simulate(&mut rig, &readers, (1_681, 0), |rig| {
+        if rig.now.0 % 16 == 3 {
             rig.create("mail-0", 60, &timer(9_000));
         }
     });
-    assert_eq!(run.entries.len(), 80 + 40, "rounds and pushes");
+    assert_eq!(run.entries.len(), 60 + 30, "rounds and pushes");
 }
 
 #[test]
 fn a_lone_timer_never_waits_even_beside_dense_ones() {
-    for at in 1_400..1_406 {
+    for at in 1_400..1_408 {
         let (mut rig, mut readers) = dense(1, |_| {});
         rig.create("lone", 1, &timer(at));
         let (_, lone) = rig.consume("lone", 10, 1 << 20);
@@ -156,9 +156,9 @@ fn a_lone_timer_never_waits_even_beside_dense_ones() {
     }
 
     let mut rig = Rig::new(48 << 20);
-    (0..100).for_each(|number| rig.create("mail", 1, &timer(1_100 + 7 * number)));
+    (0..100).for_each(|number| rig.create("mail", 1, &timer(1_100 + 9 * number)));
     let readers = [rig.consume("mail", 1_000, 1 << 20).1];
-    assert_eq!(simulate(&mut rig, &readers, (1_800, 0), |_| {}).lateness, [0; 100]);
+    assert_eq!(simulate(&mut rig, &readers, (2_000, 0), |_| {}).lateness, [0; 100]);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn a_burst_among_dense_timers_does_not_wait_for_further_rounds() {
     let (mut rig, readers) = dense(1, |_| {});
     rig.create("mail-0", 2_000, &timer(1_303));
     let run = simulate(&mut rig, &readers, (1_400, 1), |_| {});
-    assert!(run.latest() <= 7, "{}", run.latest());
+    assert!(run.latest() <= 9, "{}", run.latest());
 }
 
 #[test]
@@ -175,13 +175,13 @@ fn a_queue_that_has_missed_a_round_does_not_wait_for_the_next_one() {
     let mut rig = Rig::new(48 << 20);
     let queues: Vec<_> = (0..300).map(|queue| format!("mail-{queue}")).collect();
     for queue in &queues {
-        (0..20).for_each(|round| rig.create(queue, 1, &timer(1_101 + 6 * round)));
+        (0..20).for_each(|round| rig.create(queue, 1, &timer(1_097 + 8 * round)));
         rig.create(queue, 20, &timer(9_000));
     }
     let readers: Vec<_> = queues.iter().map(|queue| rig.consume(queue, 100, 1 << 20).1).collect();
-    let run = simulate(&mut rig, &readers, (1_230, 0), |_| {});
+    let run = simulate(&mut rig, &readers, (1_270, 0), |_| {});
     assert_eq!(run.lateness.len(), 6_000);
-    assert!(run.latest() <= 5, "{}", run.latest());
+    assert!(run.latest() <= 7, "{}", run.latest());
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn beside_a_backlog_an_ack_waits_two_milliseconds_at_most() {
 
 #[test]
 fn a_push_between_two_rounds_is_delivered_at_once_and_takes_the_acks_along() {
-    for ms in [20, 21] {
+    for ms in [24, 25] {
         let (mut rig, reader) = ticking();
         work(&mut rig, &reader, ms);
         assert_eq!(rig.shard.pending.len(), 1, "an ack waits");
