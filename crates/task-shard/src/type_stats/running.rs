@@ -1,8 +1,8 @@
 //! Remembers the type and the consumer of each task that a leader has delivered, until its attempt ends.
 //!
 //! A map with an entry for each task would cost more than all the counting. But the tasks of one delivery have
-//! nearly consecutive tokens, and usually end together. So there is one entry for each such batch, and it is looked up once
-//! for a run of acks.
+//! nearly consecutive tokens, and usually end together. So there is one entry for each such batch, and it is looked up
+//! once for a run of acks.
 //!
 //! # Caveats
 //! - A new leader does not know the types of the tasks that are running. They count as the other types of their queue.

@@ -50,6 +50,8 @@ pub(crate) struct SharedLeases {
     open: BTreeMap<RowName, SharedLeaseRow>,
     /// How many leases the running command may still begin, if it shares rows.
     left_in_batch: usize,
+    /// A name that has no shared row. It never gets one, because a row is created with the first lease of its block.
+    last_missing: Option<RowName>,
 }
 
 /// A reader that shows the index of leases as if each lease had its own row.
@@ -101,7 +103,7 @@ impl Bucket {
         token: LeaseToken,
         lease: LeaseRow,
     ) -> bool {
-        let SharedLeases { open, left_in_batch } = &mut self.shared_leases;
+        let SharedLeases { open, left_in_batch, .. } = &mut self.shared_leases;
         let Some(left) = left_in_batch.checked_sub(1) else { return false };
         *left_in_batch = left;
 
@@ -132,12 +134,17 @@ impl Bucket {
         token: LeaseToken,
     ) -> Result<bool, ReplicaFault> {
         let name = name_of(until, token);
-        let open = &mut self.shared_leases.open;
+        let SharedLeases { open, last_missing, .. } = &mut self.shared_leases;
         if let Some(row) = open.get_mut(&name) {
             return Ok(row.remove((token.0 % BLOCK) as u8));
         }
 
-        let Some(mut row) = read_shared(store, self.id, name)? else { return Ok(false) };
+        // Small batches have consecutive tokens too, and would look for the same row again and again.
+        let stored = if *last_missing == Some(name) { None } else { read_shared(store, self.id, name)? };
+        let Some(mut row) = stored else {
+            *last_missing = Some(name);
+            return Ok(false);
+        };
         let was_shared = row.remove((token.0 % BLOCK) as u8);
         if was_shared {
             open.insert(name, row);
