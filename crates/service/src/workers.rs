@@ -9,6 +9,7 @@
 
 mod memory;
 mod search;
+pub(crate) mod search_table;
 mod sources;
 mod subscriptions;
 
@@ -35,8 +36,8 @@ use z4_worker::dispatch::{
 use crate::consumers::ConsumerEvent;
 use crate::session::Session;
 use memory::{ADOPTED_RUN_BYTES, HANDLER_BYTES, NAME_BYTES, SUBSCRIPTION_BYTES, WorkerMemory};
-pub(crate) use search::QueueSearches;
-use search::{MatchedQueues, SearchResult, SearchResults};
+use search::SearchResults;
+use search_table::{MatchedQueues, SearchResult};
 pub use sources::QueueSources;
 use sources::share_queues;
 pub use subscriptions::ConsumeOptions;
@@ -393,6 +394,7 @@ impl WorkerSession {
     }
 
     fn happened(&mut self, key: SubscriptionKey, event: Event, now: Millis) -> Result<(), Failure> {
+        let may_unblock = matches!(event, Event::Opened(..) | Event::Answered(_));
         match event {
             Event::Throttled => {}
             Event::Opened(lease, group) => self.dispatcher.opened(key, lease, group, now),
@@ -421,6 +423,10 @@ impl WorkerSession {
                 let answers = answers.map_err(|failure| self.setback("cannot store outcomes", &failure));
                 self.dispatcher.answered(key, answers.map(|answers| answers.each), now);
             }
+        }
+
+        if may_unblock && self.dispatcher.may_start_deliveries(key) {
+            self.subscriptions.start_deliveries(key);
         }
         Ok(())
     }

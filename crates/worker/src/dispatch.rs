@@ -254,6 +254,15 @@ impl<T, O: Clone> Dispatcher<T, O> {
         queue.or(overdue_search.map(|(pattern, _)| pattern))
     }
 
+    /// Returns whether a consumer that was opened may start to get tasks. It can use the credit that its group already
+    /// has, so the driver withholds its credit for bytes until then. Ask after `opened` and after `answered`.
+    #[must_use]
+    pub fn may_start_deliveries(&self, key: SubscriptionKey) -> bool {
+        let handler = self.handlers.get(&key.handler);
+        let subscription = handler.and_then(|handler| handler.subscriptions.get(key.subscription));
+        subscription.is_some_and(subscription::Subscription::may_start_deliveries)
+    }
+
     /// Returns whether all settlements were answered.
     #[must_use]
     pub fn is_settled(&self) -> bool {

@@ -80,6 +80,8 @@ struct Subscription {
     consumer: Option<Consumer>,
     /// Ends the opening, and later the arrivals.
     abort: AbortHandle,
+    /// Whether it has been given its credit for bytes.
+    has_started: bool,
     /// How much of its credit for bytes it has used.
     used_bytes: u64,
     /// The priority of its credit group, if it has one.
@@ -155,6 +157,16 @@ impl Subscriptions {
                 self.settle(key, verdicts, consuming.map_or(DurationMs(0), |consuming| consuming.lease));
             }
             LeaderRequest::Leave => self.close(key, DisconnectReason::Goodbye),
+        }
+    }
+
+    /// Gives an open consumer its credit for bytes, unless it has had that. Without it, it gets no tasks.
+    pub(super) fn start_deliveries(&mut self, key: SubscriptionKey) {
+        if let Some(Subscription { consumer: Some(consumer), has_started, .. }) =
+            self.subscriptions.get_mut(&key)
+            && !std::mem::replace(has_started, true)
+        {
+            consumer.grant(0, CREDIT_BYTES);
         }
     }
 
@@ -251,7 +263,10 @@ impl Subscriptions {
         let call: Call<_> = Box::pin(async move { (key, session.call().tasks().consume(request).await) });
         let (call, abort) = abortable(call);
         self.opening.push(call);
-        self.subscriptions.insert(key, Subscription { consumer: None, abort, used_bytes: 0, shared_at });
+        self.subscriptions.insert(
+            key,
+            Subscription { consumer: None, abort, has_started: false, used_bytes: 0, shared_at },
+        );
     }
 
     /// Returns a number that no other stream, handler or priority has. Nobody can guess it without the worker's id.
@@ -264,15 +279,16 @@ impl Subscriptions {
     fn opened(&mut self, key: SubscriptionKey, consumer: Consumer, mut arrivals: DeliveryStream) -> Event {
         let lease = consumer.lease;
         self.shortest_lease = Some(self.shortest_lease.map_or(lease, |shortest| shortest.min(lease)));
-        consumer.grant(0, CREDIT_BYTES);
 
         let (arrivals, abort) = stream::abortable(stream::poll_fn(move |cx| arrivals.poll_next(cx)));
         self.arrivals.push(arrivals.map(move |arrival| (key, arrival)).boxed());
 
         let shared_at = self.subscriptions.get(&key).and_then(|opening| opening.shared_at);
         let group = shared_at.map(|priority| CreditGroup { shard: consumer.shard, priority });
-        self.subscriptions
-            .insert(key, Subscription { consumer: Some(consumer), abort, used_bytes: 0, shared_at });
+        self.subscriptions.insert(
+            key,
+            Subscription { consumer: Some(consumer), abort, has_started: false, used_bytes: 0, shared_at },
+        );
         Event::Opened(lease, group)
     }
 

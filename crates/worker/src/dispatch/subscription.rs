@@ -232,6 +232,11 @@ impl<O: Clone> Subscription<O> {
         self.link == Link::Open && self.is_wanted
     }
 
+    /// Returns whether tasks are wanted, and no late ack could be overtaken by another delivery of its task.
+    pub(super) fn may_start_deliveries(&self) -> bool {
+        self.takes_credit() && self.late_acks == 0
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.held.is_empty() && self.running.is_empty() && self.is_settled()
     }
