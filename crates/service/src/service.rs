@@ -38,7 +38,7 @@ pub(crate) struct Shared {
     pub(crate) tasks: Arc<TaskShardFactory>,
     started: tokio::time::Instant,
     pub(crate) consumers: ConsumerTable,
-    pub(crate) searches: crate::workers::QueueSearches,
+    pub(crate) searches: crate::workers::search_table::QueueSearches,
     pub(crate) keys: ObservedKvState,
     pub(crate) jobs: crate::recovery::Jobs,
     pub(crate) surveys: Surveys,

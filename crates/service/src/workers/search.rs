@@ -9,7 +9,7 @@
 //!
 //! Sources: ADR-0087.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,45 +19,16 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::sleep;
 use z4_access::{NameSet, TargetKind, Verb};
-use z4_types::{Failure, QueueName, ShardId};
+use z4_types::Failure;
 use z4_worker::dispatch::WORKER_QUEUES_MAX;
 
-use crate::rpc::NameRanges;
+use super::search_table::{MatchedQueues, SearchKey, SearchResult, SharedSearch};
 use crate::session::Session;
 
 /// The pause between two rounds.
 const SEARCH_EVERY: Duration = Duration::from_secs(2);
 
-/// What one round has found.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct MatchedQueues {
-    pub(super) queues: BTreeSet<QueueName>,
-    /// The shards that have not answered.
-    pub(super) without_leader: Vec<ShardId>,
-}
-
-pub(super) type SearchResult = Arc<Result<MatchedQueues, Failure>>;
 pub(super) type SearchResults = BoxStream<'static, SearchResult>;
-
-/// The searches that run on a host.
-#[derive(Default)]
-pub(crate) struct QueueSearches(Mutex<BTreeMap<SearchKey, Arc<SharedSearch>>>);
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct SearchKey {
-    /// The user whose shares pay for the search.
-    user: u64,
-    allowed: NameRanges,
-    prefixes: BTreeSet<String>,
-}
-
-struct SharedSearch {
-    /// Each worker has a receiver.
-    latest: watch::Sender<SearchResult>,
-    /// The workers that wait for their first result.
-    newcomers: Mutex<Vec<oneshot::Sender<()>>>,
-    has_newcomers: Notify,
-}
 
 /// Returns the queues with these prefixes that the caller may consume: once at first, whenever they change, and after
 /// each round that was incomplete.
@@ -214,6 +185,7 @@ mod tests {
     use z4_access::{AccessCommand, GrantTarget, RoleScope, User};
     use z4_host::{Config, Host};
     use z4_tasks::command::NewTask;
+    use z4_types::QueueName;
 
     use super::*;
     use crate::{BuiltinCaller, Service};
