@@ -92,7 +92,7 @@ struct Subscription {
 #[derive(Default)]
 struct OwedCredit {
     tasks: u32,
-    /// Whether some of it was granted since the last delivery.
+    /// Whether some of it was granted since the last delivery that could have used it.
     has_granted: bool,
 }
 
@@ -304,7 +304,7 @@ impl Subscriptions {
             }
         }
 
-        self.owed_credit.entry(key).and_modify(|owed| owed.has_granted = false);
+        self.note_credit_used(key);
         if tasks.len() > self.task_room {
             let excess = tasks.split_off(self.task_room);
             self.owed_credit.entry(key).or_default().tasks += excess.len() as u32;
@@ -315,6 +315,18 @@ impl Subscriptions {
         }
         self.task_room -= tasks.len();
         Event::Arrived(ConsumerEvent::Tasks(tasks))
+    }
+
+    /// Lets more owed credit follow after a delivery. In a group, any member may have used what was granted.
+    fn note_credit_used(&mut self, receiver: SubscriptionKey) {
+        let group_of = |key: &SubscriptionKey| {
+            let subscription = self.subscriptions.get(key)?;
+            Some((key.handler, subscription.shared_at?, subscription.consumer.as_ref()?.shard))
+        };
+        for (key, owed) in self.owed_credit.iter_mut().filter(|(_, owed)| owed.has_granted) {
+            let shares_credit = group_of(key).is_some_and(|group| Some(group) == group_of(&receiver));
+            owed.has_granted = *key != receiver && !shares_credit;
+        }
     }
 
     fn failed(&mut self, key: SubscriptionKey, failure: Failure) -> Event {
