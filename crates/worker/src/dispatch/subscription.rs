@@ -212,9 +212,10 @@ impl<O: Clone> Subscription<O> {
         // Credit could overtake a late ack, and fetch its task again.
         let has_late_acks = self.late_acks > 0;
 
-        // One queue whose verdicts are refused must not stop its whole group.
+        // One queue whose verdicts are refused must not stop its whole group. Neither must one that has left the group,
+        // because it may now be waiting for another leader.
         match self.group {
-            Some(_) => is_congested || (has_late_acks && !is_backing_off),
+            Some(_) => self.is_open() && (is_congested || (has_late_acks && !is_backing_off)),
             None => is_congested || has_late_acks || is_backing_off,
         }
     }

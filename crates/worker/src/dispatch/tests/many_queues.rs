@@ -152,3 +152,15 @@ fn a_queue_with_a_new_priority_moves_to_another_group() {
     host.step().dispatcher.set_queues(HANDLER, &queues(1, priority), Millis(0));
     assert!(matches!(host.step().asked[..], [LeaderRequest::Open { priority: new, .. }] if new == priority));
 }
+
+/// Its bucket may have moved to a shard that has no leader.
+#[test]
+fn the_late_ack_of_a_queue_that_has_left_its_group_does_not_stop_the_others() {
+    let mut host = host(10, 1);
+    host.step().dispatcher.delivered(key(5), vec![task(10)], Millis(0));
+    host.step().dispatcher.revoked(key(5), LeaseToken(10), StopReason::LeaseLost, Millis(0));
+    host.step().finish(1, RunOutcome::Done);
+
+    host.dispatcher.disconnected(key(5), RetryCause::Outage, host.now);
+    assert!(credit(host.step()) >= 16);
+}
