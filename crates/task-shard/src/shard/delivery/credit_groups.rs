@@ -12,7 +12,8 @@
 //! - A member has no credit of its own, except while its lease is being built.
 //! - A group is in `ready` if it has both credit and starved members.
 //! - When a member leaves, its worker cannot know how much credit was used for it. So the group's credit is dropped,
-//!   and another member gets [`LeaseRecall::CreditReset`].
+//!   and another member gets [`LeaseRecall::CreditReset`]. Each of those causes a full grant, so it is repeated only if
+//!   there was credit since, or if that member leaves too.
 //!
 //! Sources: ADR-0087.
 
@@ -34,6 +35,8 @@ struct CreditGroup {
     members: BTreeSet<ConsumerId>,
     /// The members whose queues have had tasks for them, the longest waiting first.
     starved: BTreeMap<u64, ConsumerId>,
+    /// The member that was told of the last reset, until the group has credit again.
+    told_of_reset: Option<ConsumerId>,
 }
 
 /// The credit groups of a shard, by [`ConsumerOptions::credit_group`](super::ConsumerOptions::credit_group).
@@ -82,7 +85,10 @@ impl CreditGroups {
     pub(super) fn collect(&mut self, consumer: &mut WaitingConsumer) {
         let Some(membership) = consumer.membership.filter(|_| consumer.tasks > 0) else { return };
         let tasks = std::mem::take(&mut consumer.tasks);
-        self.update(membership.group, |group| group.credit = group.credit.saturating_add(tasks));
+        self.update(membership.group, |group| {
+            group.credit = group.credit.saturating_add(tasks);
+            group.told_of_reset = None;
+        });
     }
 
     /// Takes the first starved member of the next group that has credit.
@@ -133,15 +139,19 @@ impl Consumers {
 
     /// Removes a consumer that was closed from its group.
     pub(super) fn leave_credit_group(&mut self, id: ConsumerId, membership: GroupMembership) {
-        let remaining = self.credit_groups.update(membership.group, |group| {
+        let (remaining, is_reset_pending) = self.credit_groups.update(membership.group, |group| {
             group.credit = 0;
             group.members.remove(&id);
             if let Some(place) = membership.starved_at {
                 group.starved.remove(&place);
             }
-            group.members.first().copied()
+
+            let told = group.told_of_reset.filter(|told| *told != id);
+            group.told_of_reset = told.or(group.members.first().copied());
+            (group.told_of_reset, told.is_some())
         });
         match remaining {
+            Some(_) if is_reset_pending => {}
             Some(other) => self.recall(other, LeaseRecall::CreditReset),
             None => _ = self.credit_groups.groups.remove(&membership.group),
         }

@@ -80,8 +80,8 @@ fn a_single_busy_queue_gets_all_the_credit_in_one_lease() {
     assert_eq!(Vec::from_iter(group.0[9].1.try_iter().map(|tasks| tasks.len())), [200]);
 }
 
-#[test]
-fn a_worker_is_told_when_its_credit_is_dropped_with_a_member() {
+/// Opens a managed member of group 1 for the queue `other`, and returns what it is told. It expects no tasks.
+fn open_listener(rig: &mut Rig, consumer: ConsumerId) -> Receiver<LeaseRecall> {
     struct Recalls(Sender<LeaseRecall>);
     impl DeliverySink for Recalls {
         fn deliver(&mut self, _: Vec<Delivery>) -> bool {
@@ -93,10 +93,7 @@ fn a_worker_is_told_when_its_credit_is_dropped_with_a_member() {
         fn closed(&mut self, _: Error) {}
     }
 
-    let mut rig = Rig::new(48 << 20);
-    let group = Group::open(&mut rig, 1, 1);
     let (sender, recalls) = channel();
-    let consumer = ConsumerId(100);
     rig.write(WriteRequest::Open {
         consumer,
         queue: QueueName::new("other").expect("valid"),
@@ -105,10 +102,40 @@ fn a_worker_is_told_when_its_credit_is_dropped_with_a_member() {
         terms: ConsumerOptions { credit_group: Some(1), is_managed: true, ..ConsumerOptions::default() },
         sink: Box::new(Recalls(sender)),
     });
+    recalls
+}
+
+#[test]
+fn a_worker_is_told_when_its_credit_is_dropped_with_a_member() {
+    let mut rig = Rig::new(48 << 20);
+    let group = Group::open(&mut rig, 1, 1);
+    let consumer = ConsumerId(100);
+    let recalls = open_listener(&mut rig, consumer);
     rig.write(WriteRequest::Credit { consumer, tasks: 5, bytes: 1 << 20 });
 
     rig.write(WriteRequest::Close { consumer: group.0[0].0 });
     rig.create("other", 1, &task(1));
     rig.rest();
     assert_eq!(Vec::from_iter(recalls.try_iter()), [LeaseRecall::CreditReset]);
+}
+
+/// The worker grants all its free slots for each reset that it hears of.
+#[test]
+fn members_that_leave_together_cause_one_reset() {
+    let mut rig = Rig::new(48 << 20);
+    let members = Vec::from_iter((100..200).map(ConsumerId));
+    let recalls = Vec::from_iter(members.iter().map(|member| open_listener(&mut rig, *member)));
+    let grant = |rig: &mut Rig| rig.write(WriteRequest::Credit { consumer: members[1], tasks: 5, bytes: 0 });
+    let close = |rig: &mut Rig, leaving: &[ConsumerId]| {
+        for consumer in leaving {
+            rig.write(WriteRequest::Close { consumer: *consumer });
+        }
+        [0, 1].map(|at| recalls[at].try_iter().count())
+    };
+
+    grant(&mut rig);
+    assert_eq!(close(&mut rig, &members[50..]), [1, 0]);
+    grant(&mut rig);
+    assert_eq!(close(&mut rig, &members[2..50]), [1, 0], "the new credit is dropped too");
+    assert_eq!(close(&mut rig, &members[..1]), [0, 1], "the member that was told may not have heard it");
 }
