@@ -20,8 +20,9 @@ use crate::merge::BaseChange;
 
 /// A section is small if it has less than the usual size divided by this number.
 pub(super) const SMALL_PART: u64 = 8;
-/// At least one in this many changes is looked up, to learn how much it hides.
-const SAMPLE_EVERY_MAX: u64 = 32;
+/// At least one in this many changes is looked up, to learn how much it hides. Each lookup can read a block, which
+/// has a few dozen rows. So a much smaller number would read most of a section that is being drained.
+const SAMPLE_EVERY_MAX: u64 = 256;
 /// More are looked up if one sample could stand for more than the section's size divided by this number.
 const SAMPLE_PART: u64 = 64;
 /// Two neighbours whose keys share this many bytes less than those before them belong to different kinds of rows.
