@@ -30,6 +30,8 @@ pub(crate) const ROUND_MAX: DurationMs = DurationMs(8);
 const ROUND_AND_COMMIT_US: u64 = 9_000;
 /// The weight of the latest commit in the average is one divided by this number.
 const COMMITS_AVERAGED: u64 = 16;
+/// How quickly a slow commit is forgotten, in microseconds for each millisecond. The slowest takes two seconds.
+const PEAK_DECAY_US_PER_MS: u64 = 4;
 /// How long the rounds of a queue are suspended after it was disturbed.
 const QUIET: DurationMs = DurationMs(10);
 /// A timer is a lone one if its queue has had no lease for this long.
@@ -55,18 +57,23 @@ pub(crate) struct TimerRounds {
     applied_at: Millis,
     /// The average time from the proposal of an entry until it is applied, microseconds.
     commit_us: u64,
+    /// The same for the slowest recent entry. P2 is about the 99th percentile, which an average hides.
+    peak_commit_us: u64,
 }
 
 impl TimerRounds {
     /// Notes the present time, and that of the last applied entry. Call this right after entries were applied.
     pub(crate) fn observe(&mut self, now: ShardTime, applied_at: Millis) {
-        self.now = now;
+        let passed = now.elapsed.since(std::mem::replace(&mut self.now, now).elapsed);
+        self.peak_commit_us =
+            self.peak_commit_us.saturating_sub(passed.0.saturating_mul(PEAK_DECAY_US_PER_MS));
         if std::mem::replace(&mut self.applied_at, applied_at) == applied_at {
             return;
         }
         // A single stall must not shorten the rounds for long.
         let took_us = now.elapsed.since(applied_at).0.saturating_mul(1_000).min(ROUND_AND_COMMIT_US);
         self.commit_us = (self.commit_us * (COMMITS_AVERAGED - 1) + took_us) / COMMITS_AVERAGED;
+        self.peak_commit_us = self.peak_commit_us.max(took_us);
     }
 
     /// Returns whether the shard has lately leased tasks that are not timers.
@@ -99,7 +106,7 @@ impl TimerRounds {
         if self.is_running(at) {
             return self.ends_at;
         }
-        let slow_commit_us = self.commit_us * 3 / 2;
+        let slow_commit_us = (self.commit_us * 3 / 2).max(self.peak_commit_us);
         let length =
             (ROUND_AND_COMMIT_US.saturating_sub(slow_commit_us) / 1_000).clamp(ROUND_MIN.0, ROUND_MAX.0);
         at + DurationMs(length - self.now.wall_at(at).0 % length)

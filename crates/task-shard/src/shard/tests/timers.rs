@@ -133,6 +133,17 @@ fn rounds_are_shorter_where_commits_are_slow() {
 }
 
 #[test]
+fn a_disk_with_occasional_slow_commits_gets_short_rounds() {
+    let (mut rig, readers) = dense(1, |_| {});
+    simulate(&mut rig, &readers, (1_200, 5), |_| {});
+    for start in (1_200..1_600).step_by(200) {
+        simulate(&mut rig, &readers, (start + 180, 0), |_| {});
+        let slow = simulate(&mut rig, &readers, (start + 200, 5), |_| {});
+        assert!(slow.latest() <= 9, "{slow:?}");
+    }
+}
+
+#[test]
 fn neither_groups_nor_new_timers_suspend_the_rounds() {
     let (mut rig, readers) = dense(1, |task| task.group = Some("tenant".into()));
     simulate(&mut rig, &readers, (1_201, 0), |_| {});
