@@ -284,6 +284,11 @@ impl<T, O: Clone> Handler<T, O> {
         now: Millis,
     ) {
         let Some(subscription) = self.subscriptions.get_mut(id) else { return };
+        if subscription.is_closed() {
+            // Its options have changed meanwhile, so the next step opens it again.
+            return;
+        }
+
         subscription.opened(lease_duration, group);
         if subscription.is_in_wrong_group() {
             subscription.reopen(now);

@@ -212,10 +212,10 @@ impl<O: Clone> Subscription<O> {
         // Credit could overtake a late ack, and fetch its task again.
         let has_late_acks = self.late_acks > 0;
 
-        // One queue whose verdicts are refused must not stop its whole group. Neither must one that has left the group,
-        // because it may now be waiting for another leader.
+        // One queue whose verdicts are refused must not stop its whole group. Neither must one that has lost its
+        // leader, because it may now be waiting for that of another shard.
         match self.group {
-            Some(_) => self.is_open() && (is_congested || (has_late_acks && !is_backing_off)),
+            Some(_) => !self.has_lost_its_leader() && (is_congested || (has_late_acks && !is_backing_off)),
             None => is_congested || has_late_acks || is_backing_off,
         }
     }
@@ -227,6 +227,10 @@ impl<O: Clone> Subscription<O> {
 
     pub(super) fn is_open(&self) -> bool {
         matches!(self.link, Link::Open | Link::Drained)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.link, Link::ClosedUntil(_))
     }
 
     pub(super) fn takes_credit(&self) -> bool {

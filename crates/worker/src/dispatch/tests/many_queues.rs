@@ -164,3 +164,28 @@ fn the_late_ack_of_a_queue_that_has_left_its_group_does_not_stop_the_others() {
     host.dispatcher.disconnected(key(5), RetryCause::Outage, host.now);
     assert!(credit(host.step()) >= 16);
 }
+
+/// Its leader may not have closed the old consumer yet.
+#[test]
+fn the_late_ack_of_a_queue_that_is_being_reopened_still_stops_its_group() {
+    let mut host = host(10, 1);
+    host.step().dispatcher.delivered(key(5), vec![task(10)], Millis(0));
+    host.step().dispatcher.revoked(key(5), LeaseToken(10), StopReason::LeaseLost, Millis(0));
+    host.step().finish(1, RunOutcome::Done);
+
+    host.dispatcher.reopen(HANDLER, host.now);
+    let group = CreditGroup { shard: ShardId(0), priority: Default::default() };
+    host.step().dispatcher.opened(key(0), DurationMs(60_000), Some(group), Millis(0));
+    assert_eq!(credit(host.step()), 0);
+}
+
+#[test]
+fn a_consumer_whose_options_change_while_it_opens_is_opened_again() {
+    let mut host = host(1, 1);
+    host.step().dispatcher.reopen(HANDLER, Millis(0));
+    assert!(matches!(host.step().asked[..], [LeaderRequest::Open { .. }]));
+
+    host.dispatcher.reopen(HANDLER, host.now);
+    host.dispatcher.opened(key(0), DurationMs(60_000), None, host.now);
+    assert!(matches!(host.step().asked[..], [LeaderRequest::Open { .. }]));
+}
