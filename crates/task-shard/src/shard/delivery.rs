@@ -486,7 +486,7 @@ impl Consumers {
         let shared = (expected.min(found.due) + line.coming).saturating_sub(line.asked);
         let share = shared.min(rest).div_ceil(line.hungry()).max(1);
         if rest > 0 && line.timers.is_dense(now) {
-            rest = rest.min(line.timers.begin_round());
+            rest = rest.min(line.timers.begin_round(&mut self.rounds));
         }
         if found.parked.is_some() {
             line.filter_for_a_while(now);

@@ -32,6 +32,10 @@ const ROUND_AND_COMMIT_US: u64 = 9_000;
 const COMMITS_AVERAGED: u64 = 16;
 /// How quickly a slow commit is forgotten, in microseconds for each millisecond. The slowest takes two seconds.
 const PEAK_DECAY_US_PER_MS: u64 = 4;
+/// Delivering this many tasks takes about a millisecond, by which their round is shorter. They still share a commit.
+const TASKS_PER_MS: u64 = 100;
+/// A round is shortened by at most this much for its deliveries.
+const DELIVERY_MS_MAX: u64 = 3;
 /// How long the rounds of a queue are suspended after it was disturbed.
 const QUIET: DurationMs = DurationMs(10);
 /// A timer is a lone one if its queue has had no lease for this long.
@@ -59,6 +63,10 @@ pub(crate) struct TimerRounds {
     commit_us: u64,
     /// The same for the slowest recent entry. P2 is about the 99th percentile, which an average hides.
     peak_commit_us: u64,
+    /// How many tasks the last round has delivered from the queues that begin the next one.
+    tasks: u64,
+    /// The same for the largest recent round. A single round can be short, because it ends at a multiple of its length.
+    peak_tasks: u64,
 }
 
 impl TimerRounds {
@@ -92,6 +100,7 @@ impl TimerRounds {
             return None;
         }
         self.began_at = now;
+        self.peak_tasks = std::mem::take(&mut self.tasks).max(self.peak_tasks * 15 / 16);
         self.ends_at = self.round_after(now);
         Some(self.ends_at)
     }
@@ -107,8 +116,10 @@ impl TimerRounds {
             return self.ends_at;
         }
         let slow_commit_us = (self.commit_us * 3 / 2).max(self.peak_commit_us);
-        let length =
-            (ROUND_AND_COMMIT_US.saturating_sub(slow_commit_us) / 1_000).clamp(ROUND_MIN.0, ROUND_MAX.0);
+        let delivery_ms = (self.peak_tasks / TASKS_PER_MS).min(DELIVERY_MS_MAX);
+        let room_ms =
+            (ROUND_AND_COMMIT_US.saturating_sub(slow_commit_us) / 1_000).saturating_sub(delivery_ms);
+        let length = room_ms.clamp(ROUND_MIN.0, ROUND_MAX.0);
         at + DurationMs(length - self.now.wall_at(at).0 % length)
     }
 }
@@ -158,7 +169,8 @@ impl Timers {
     }
 
     /// Begins a round, and returns how many tasks to ask for. If more are due, the next lease follows at once.
-    pub(super) fn begin_round(&mut self) -> u64 {
+    pub(super) fn begin_round(&mut self, rounds: &mut TimerRounds) -> u64 {
+        rounds.tasks += self.delivered;
         (std::mem::take(&mut self.delivered) * ROUND_TASKS_GROWTH).max(ROUND_TASKS_MIN)
     }
 

@@ -144,6 +144,15 @@ fn a_disk_with_occasional_slow_commits_gets_short_rounds() {
 }
 
 #[test]
+fn large_rounds_are_shorter_because_their_delivery_takes_time() {
+    let mut rig = Rig::new(48 << 20);
+    (1_100..1_300).for_each(|at| rig.create("mail", 40, &timer(at)));
+    let readers = [rig.consume("mail", 10_000, 16 << 20).1];
+    simulate(&mut rig, &readers, (1_200, 0), |_| {});
+    assert!(simulate(&mut rig, &readers, (1_290, 0), |_| {}).latest() <= 6);
+}
+
+#[test]
 fn neither_groups_nor_new_timers_suspend_the_rounds() {
     let (mut rig, readers) = dense(1, |task| task.group = Some("tenant".into()));
     simulate(&mut rig, &readers, (1_201, 0), |_| {});
