@@ -124,7 +124,7 @@ pub(crate) async fn idle_fleet(plan: &BenchOptions, target: &Target) -> Result<V
     Ok(vec![sample.detail("cores_for_all", cores * plan.workers as f64 / workers as f64)])
 }
 
-/// Pushes slow tasks into all `queues` at once, and counts their leases.
+/// Pushes a burst of slow tasks across `queues`, and measures the leases per ack.
 async fn burst(
     name: &str,
     target: &Target,
@@ -133,7 +133,7 @@ async fn burst(
     sources: impl Fn(&Client) -> ConsumerBuilder,
 ) -> Result<Sample> {
     let client = target.client()?;
-    let fleet = Fleet::start(target, workers, BURST_TASK_TIME, sources).await?;
+    let fleet = WorkerFleet::start(target, workers, BURST_TASK_TIME, sources).await?;
     let leases_before = count_leases(&client, queues).await?;
     let began = Instant::now();
 
@@ -162,7 +162,7 @@ async fn idle_cores(
     span: Duration,
     sources: impl Fn(&Client) -> ConsumerBuilder,
 ) -> Result<f64> {
-    let fleet = Fleet::start(target, workers, Duration::ZERO, sources).await?;
+    let fleet = WorkerFleet::start(target, workers, Duration::ZERO, sources).await?;
     sleep(warm_up + Duration::from_secs(1)).await;
 
     let (before, began) = (target.cpu_seconds(), Instant::now());
@@ -183,7 +183,7 @@ async fn task_cpu_us(
     sources: impl Fn(&Client) -> ConsumerBuilder,
 ) -> Result<f64> {
     let client = target.client()?;
-    let fleet = Fleet::start(target, 1, Duration::ZERO, sources).await?;
+    let fleet = WorkerFleet::start(target, 1, Duration::ZERO, sources).await?;
     sleep(Duration::from_secs(1)).await;
 
     let before = target.cpu_seconds();
@@ -218,13 +218,13 @@ fn is_open(state: &ConnectionState) -> bool {
 }
 
 /// Workers that have one connection each.
-struct Fleet {
+struct WorkerFleet {
     consumers: Vec<Consumer>,
     /// Gets a permit for each task that has run.
     finished: Arc<Semaphore>,
 }
 
-impl Fleet {
+impl WorkerFleet {
     async fn start(
         target: &Target,
         workers: usize,

@@ -7,7 +7,7 @@
 
 use crate::delta::Key;
 
-/// How many empty key ranges are remembered. When there are more, the half that saves the least work is forgotten.
+/// The limit on remembered ranges. Beyond it, we drop the half with the fewest tombstones.
 const GAPS_MAX: usize = 256;
 
 /// How often a gap can be split before a scan uses it again. After that, a new row removes the part before it.

@@ -223,8 +223,8 @@ impl ShardStore {
         stack::scan(|| self.layers(), self, from, Some(to), visit)
     }
 
-    /// Returns how many tombstones the scans of this store have stepped over. Cost tests use it, because a visitor
-    /// doesn't see that work.
+    /// Returns how many tombstones this store's scans have stepped over. The cost tests need this, because scan
+    /// callbacks never see tombstones.
     #[must_use]
     pub fn tombstones_scanned(&self) -> u64 {
         self.tombstones_scanned.get()

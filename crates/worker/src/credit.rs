@@ -27,7 +27,7 @@ use crate::round_robin::take_turn;
 use crate::{CreditGroup, PoolAction, SubscriptionId, SubscriptionPriority};
 
 /// A queue with tasks answers within one commit. So a lane is dry if its credit has been unused for two round trips,
-/// but at least and at most for this many milliseconds.
+/// clamped to this range of milliseconds.
 const DRY_AFTER_MS: (u64, u64) = (50, 1_000);
 /// How long a new subscription may take to connect and deliver, before lanes of worse ranks stop waiting for it.
 const TRIAL: DurationMs = DurationMs(300);
@@ -42,7 +42,7 @@ enum LaneKey {
 }
 
 #[derive(Debug)]
-struct Lane {
+struct CreditLane {
     share: SubscriptionPriority,
     /// The connected subscriptions, each with the value of `deliveries` at its last delivery. Invariant: not empty.
     members: BTreeMap<SubscriptionId, Option<u64>>,
@@ -61,7 +61,7 @@ struct Lane {
 
 /// A subscription that has not delivered yet.
 #[derive(Debug, Default)]
-struct Trial {
+struct SubscriptionTrial {
     rank: u32,
     /// `None`: it has not been dealt with yet.
     until: Option<Millis>,
@@ -70,15 +70,15 @@ struct Trial {
 /// The credit of a pool.
 #[derive(Debug, Default)]
 pub(crate) struct CreditLanes {
-    lanes: BTreeMap<LaneKey, Lane>,
+    lanes: BTreeMap<LaneKey, CreditLane>,
     /// Invariant: has exactly the members of `lanes`.
     lane_of: BTreeMap<SubscriptionId, LaneKey>,
-    trials: BTreeMap<SubscriptionId, Trial>,
+    trials: BTreeMap<SubscriptionId, SubscriptionTrial>,
 }
 
 impl CreditLanes {
     pub(crate) fn begin_trial(&mut self, id: SubscriptionId) {
-        self.trials.insert(id, Trial::default());
+        self.trials.insert(id, SubscriptionTrial::default());
     }
 
     /// Changes the priority of a subscription. One in a group has to connect again for that.
@@ -100,7 +100,7 @@ impl CreditLanes {
     ) {
         self.disconnect(id);
         let key = group.map_or(LaneKey::Own(id), LaneKey::Shared);
-        self.lanes.entry(key).or_insert_with(|| Lane::new(share)).members.insert(id, None);
+        self.lanes.entry(key).or_insert_with(|| CreditLane::new(share)).members.insert(id, None);
         self.lane_of.insert(id, key);
     }
 
@@ -131,7 +131,7 @@ impl CreditLanes {
         }
     }
 
-    /// Notes that one delivery has used the credit for `tasks`.
+    /// Records that a delivery of `tasks` tasks has used up that much credit.
     pub(crate) fn used(&mut self, id: SubscriptionId, mut tasks: u32) {
         self.trials.remove(&id);
         let Some(lane) = self.lane_mut(id) else { return };
@@ -174,7 +174,7 @@ impl CreditLanes {
             }
         }
         while room > 0
-            && let Some(key) = take_turn(&mut self.lanes, Lane::rival)
+            && let Some(key) = take_turn(&mut self.lanes, CreditLane::rival)
         {
             let tasks = if wet == 1 { room } else { 1 };
             *given.entry(key).or_default() += tasks;
@@ -193,15 +193,15 @@ impl CreditLanes {
     /// Returns when a wet lane becomes dry, or a trial ends.
     pub(crate) fn dries_at(&self) -> Option<Millis> {
         let trials = self.trials.values().filter_map(|trial| trial.until);
-        self.lanes.values().filter_map(Lane::dries_at).chain(trials).min()
+        self.lanes.values().filter_map(CreditLane::dries_at).chain(trials).min()
     }
 
-    fn lane_mut(&mut self, id: SubscriptionId) -> Option<&mut Lane> {
+    fn lane_mut(&mut self, id: SubscriptionId) -> Option<&mut CreditLane> {
         self.lanes.get_mut(self.lane_of.get(&id)?)
     }
 }
 
-impl Lane {
+impl CreditLane {
     fn new(share: SubscriptionPriority) -> Self {
         Self {
             share,

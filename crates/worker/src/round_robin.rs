@@ -1,34 +1,35 @@
-//! Smooth weighted round robin, as in nginx: every rival gains its weight, and the chosen one pays for all.
+//! Smooth weighted round robin, as in nginx. In each round, every candidate's balance grows by its weight, and the
+//! winner's balance shrinks by the sum of the weights.
 //!
-//! Each rival has a priority, and a balance that says how far it is behind its share. Only those of the best rank take
-//! part.
+//! Each candidate has a priority, and a balance that says how far it is behind its share. Only the best-ranked
+//! candidates compete.
 
 use std::collections::BTreeMap;
 
 use crate::SubscriptionPriority;
 
-/// Returns the rival of the best rank that is furthest behind its share.
-pub(crate) fn next_turn<K>(rivals: impl Iterator<Item = (K, SubscriptionPriority, i64)>) -> Option<K> {
-    let chosen = rivals.min_by_key(|(_, share, owed)| (share.rank, -owed - i64::from(share.weight)));
+/// Returns the candidate of the best rank that is furthest behind its share.
+pub(crate) fn next_turn<K>(candidates: impl Iterator<Item = (K, SubscriptionPriority, i64)>) -> Option<K> {
+    let chosen = candidates.min_by_key(|(_, share, owed)| (share.rank, -owed - i64::from(share.weight)));
     chosen.map(|(key, ..)| key)
 }
 
-/// Chooses like [`next_turn`], and updates the balances. `rival` returns `None` for those that want no turn.
+/// Chooses like [`next_turn`], and updates the balances. `candidate` returns `None` for those that want no turn.
 pub(crate) fn take_turn<K: Copy + Ord, V>(
     all: &mut BTreeMap<K, V>,
-    rival: impl Fn(&mut V) -> Option<(SubscriptionPriority, &mut i64)>,
+    candidate: impl Fn(&mut V) -> Option<(SubscriptionPriority, &mut i64)>,
 ) -> Option<K> {
-    let rivals = all.iter_mut().filter_map(|(key, value)| {
-        let (share, owed) = rival(value)?;
+    let candidates = all.iter_mut().filter_map(|(key, value)| {
+        let (share, owed) = candidate(value)?;
         Some(((*key, share.rank), share, *owed))
     });
-    let (chosen, rank) = next_turn(rivals)?;
+    let (chosen, rank) = next_turn(candidates)?;
 
     let mut total = 0;
-    for (share, owed) in all.values_mut().filter_map(&rival).filter(|(share, _)| share.rank == rank) {
+    for (share, owed) in all.values_mut().filter_map(&candidate).filter(|(share, _)| share.rank == rank) {
         *owed += i64::from(share.weight);
         total += i64::from(share.weight);
     }
-    *rival(all.get_mut(&chosen)?)?.1 -= total;
+    *candidate(all.get_mut(&chosen)?)?.1 -= total;
     Some(chosen)
 }

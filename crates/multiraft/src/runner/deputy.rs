@@ -60,7 +60,7 @@ const LONG_WAIT_NS: u64 = 200_000;
 const TURNS_NS: u64 = 10_000_000;
 /// Often enough that every simulated run lends shards to the pool.
 const SIMULATED_TURNS_PER_LONG_TURN: u64 = 16;
-/// A simulated driver counts as busy in one of so many phases of this length.
+/// A simulated driver counts as busy for one phase out of every few. These give the number of phases and their length.
 const SIMULATED_PHASES_PER_BUSY_PHASE: u64 = 4;
 const SIMULATED_PHASE_NS: u64 = 300_000_000;
 

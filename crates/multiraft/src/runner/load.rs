@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use z4_types::ShardId;
 
-/// The decision is made again after this time.
+/// How often the decision is revisited.
 const WINDOW_NS: u64 = 100_000_000;
 /// Turns move to the pool if the load is above the first percentage, and back if it is below the second. Requests
 /// arrive in bursts, so shards wait for each other long before the driver is saturated.
@@ -48,7 +48,8 @@ impl DriverLoad {
         self.pooled.binary_search(&shard).is_ok()
     }
 
-    /// Notes a turn on the driver's thread. Its time is a part of the next call of [`DriverLoad::note_busy`].
+    /// Records a turn on the driver's thread. It doesn't add to the load, because [`DriverLoad::note_busy`] includes
+    /// it.
     pub(super) fn note_turn(&mut self, shard: ShardId, took_ns: u64) {
         let times = self.turns.entry(shard).or_default();
         times.count += 1;

@@ -80,7 +80,7 @@ struct Subscription {
     consumer: Option<Consumer>,
     /// Ends the opening, and later the arrivals.
     abort: AbortHandle,
-    /// Whether it has been given its credit for bytes.
+    /// Whether its byte credit has been granted.
     has_started: bool,
     /// How much of its credit for bytes it has used.
     used_bytes: u64,
@@ -92,7 +92,7 @@ struct Subscription {
 #[derive(Default)]
 struct OwedCredit {
     tasks: u32,
-    /// Whether some of it was granted since the last delivery that could have used it.
+    /// Whether we have already granted part of the owed credit, and are waiting for a delivery to use it.
     has_granted: bool,
 }
 
@@ -160,7 +160,7 @@ impl Subscriptions {
         }
     }
 
-    /// Gives an open consumer its credit for bytes, unless it has had that. Without it, it gets no tasks.
+    /// Grants an open consumer its byte credit, once. It gets no tasks until then.
     pub(super) fn start_deliveries(&mut self, key: SubscriptionKey) {
         if let Some(Subscription { consumer: Some(consumer), has_started, .. }) =
             self.subscriptions.get_mut(&key)

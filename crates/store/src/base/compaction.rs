@@ -48,7 +48,8 @@ pub enum MergeStep {
     Prepared(PreparedMerge),
 }
 
-/// A merge whose files are written. Dropping it is like a crash: they stay until the store is opened again.
+/// A merge that has written its files, but is not committed yet. If it is dropped, the files stay on disk until the
+/// store is opened again.
 #[must_use]
 pub struct PreparedMerge {
     output: JobOutput,
@@ -268,7 +269,7 @@ impl PlannedJob {
 }
 
 impl MergedSections {
-    /// Returns the position of the merged sections, if they are still neighbours and have only got late runs.
+    /// Returns the position of the merged sections, if they are still neighbours and unchanged except for late runs.
     fn find(&self, sections: &[Section]) -> Option<usize> {
         let is_continuation = |(section, numbers): (&Section, &Vec<u64>)| {
             run_numbers(section).take(numbers.len()).eq(numbers.iter().copied())

@@ -167,7 +167,7 @@ pub(super) struct RunFileWriter<'d> {
     files: Vec<Arc<RunFile>>,
     /// What is not written yet to the end of the last file.
     pub(super) buffer: Vec<u8>,
-    /// The number for the next run, if it must be lower than those that other writers take meanwhile.
+    /// A number reserved for the next run, so that it sorts before the runs that checkpoints write in the meantime.
     pub(super) reserved_number: Option<u64>,
 }
 

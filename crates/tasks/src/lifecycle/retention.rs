@@ -9,9 +9,9 @@
 //! the time, and looks again, until the first time is right. So after a restart it takes one read per queue, and
 //! not one per task.
 //!
-//! A task can also ask to be kept for a time of its own. Then it is deleted as if its TTL were over. It needs no
-//! row in the index of finished tasks, although cluster version 2 and a salvage write one. If its queue has too many
-//! tasks and no others are left, the index by date finds it.
+//! A task can also have its own `keep`. It is then deleted through the TTL index, and needs no row in the index of
+//! finished tasks, although cluster version 2 and a salvage still write one. If a queue exceeds its retention count and
+//! only such tasks are left, we find them through the index by date.
 //!
 //! # Invariants
 //! - All replicas delete the same tasks in the same entry, because the time in the index is always corrected

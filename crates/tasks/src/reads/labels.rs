@@ -1,6 +1,7 @@
 //! The labels of a delivered task, which stay encoded until a door needs them.
 //!
-//! Decoding takes two allocations for each label. A shard would make them on its one thread, while doors have many.
+//! Decoding costs two allocations per label. A shard runs on a single thread, so we leave that work to the doors, which
+//! run on many.
 
 use serde::ser::SerializeSeq as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -4,8 +4,8 @@
 //! 16, a burst would lease thousands of tasks, and nearly all would be given back. So its consumers in this shard form
 //! a *credit group*: credit for any member can be used by all of them.
 //!
-//! Credit often runs out, and must not cost a visit to each member then. So members keep their turns in their lines. A
-//! member whose turn comes while there is no credit is *starved*: it leaves its line, and waits in the group. New
+//! A group often runs out of credit, and visiting every member each time would be slow. So members stay in their lines.
+//! A member whose turn comes while there is no credit is *starved*: it leaves its line, and waits in the group. New
 //! credit goes to the starved members first, in their order, which makes busy queues take turns.
 //!
 //! # Invariants

@@ -28,11 +28,12 @@ const ROUND_MIN: DurationMs = DurationMs(2);
 pub(crate) const ROUND_MAX: DurationMs = DurationMs(8);
 /// The time for a round and a slow commit together, microseconds. The last millisecond of P2 is for the delivery.
 const ROUND_AND_COMMIT_US: u64 = 9_000;
-/// The weight of the latest commit in the average is one divided by this number.
+/// Roughly how many commits the moving average covers.
 const COMMITS_AVERAGED: u64 = 16;
-/// How quickly a slow commit is forgotten, in microseconds for each millisecond. The slowest takes two seconds.
+/// How quickly the peak commit time decays, in microseconds per millisecond. The longest stall is forgotten in about
+/// two seconds.
 const PEAK_DECAY_US_PER_MS: u64 = 4;
-/// Delivering this many tasks takes about a millisecond, by which their round is shorter. They still share a commit.
+/// Delivering this many tasks takes about a millisecond, so their round is shortened by that much.
 const TASKS_PER_MS: u64 = 100;
 /// A round is shortened by at most this much for its deliveries.
 const DELIVERY_MS_MAX: u64 = 3;
@@ -162,7 +163,7 @@ impl Timers {
         self.has_only_timers(now) && now < self.asked_at + LONE_AFTER
     }
 
-    /// Returns when the next round begins, if there should be no lease before that.
+    /// Returns the start of the next round if the queue has to wait for it, or `None` if it may lease now.
     pub(super) fn next_round(&self, rounds: &TimerRounds, now: Millis) -> Option<Millis> {
         Some(rounds.round_after(self.asked_at.max(rounds.began_at)))
             .filter(|next| self.is_dense(now) && now < *next)

@@ -134,7 +134,7 @@ impl BallastReplica {
         std::mem::replace(&mut bucket.expect("has the queue").meta.next_counter, next)
     }
 
-    /// Returns the ids of the tasks that the queue has accepted.
+    /// Pushes one kind of ballast, and returns the ids of the tasks that were created.
     fn push(&mut self, queue: &QueueName, task: impl Fn(u64) -> NewTask) -> Vec<TaskId> {
         let tasks = (0..TASKS_PER_KIND).map(task).collect();
         match self.run(&Command::Create { queue: queue.clone(), request: None, tasks }) {
