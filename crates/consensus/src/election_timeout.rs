@@ -3,6 +3,9 @@
 //! The engine draws its timeout from a random generator that we cannot seed. So we replace it before every tick, the
 //! only time it is used. If two replicas split the votes, they almost certainly draw different timeouts for the next
 //! term.
+//!
+//! An election needs two syncs in a row: the candidate's, and then the voter's. On slow disks that takes longer than
+//! the timeout, and each election would end the one before. So the timeout grows while terms pass without a leader.
 
 /// How many ticks a replica waits without hearing from a leader before it starts an election. A tick takes 100 ms
 /// on a real host.
@@ -10,6 +13,31 @@ pub(crate) const ELECTION_TICKS: usize = 10;
 /// How many different election timeouts there are, from [`ELECTION_TICKS`] upwards. There are few, because nobody
 /// can write until a leader is elected, but enough that two hosts seldom start an election at once.
 const SPREAD_TICKS: u64 = 6;
+
+/// So many terms without a leader can be bad luck, such as a split vote. Each further term doubles the timeout.
+const TERMS_WITHOUT_BACKOFF: u64 = 2;
+/// The timeout grows at most by this factor, which is enough for syncs of three seconds.
+pub(crate) const BACKOFF_MAX: usize = 8;
+
+/// Counts the terms that a replica has seen pass without a leader.
+#[derive(Debug, Default)]
+pub(crate) struct ElectionBackoff {
+    term: u64,
+    leaderless_terms: u64,
+}
+
+impl ElectionBackoff {
+    /// Call this at each tick. Terms that the replica skips, as after a restart, say nothing about its disks.
+    pub(crate) fn observe(&mut self, term: u64, has_leader: bool) {
+        let is_new_term = std::mem::replace(&mut self.term, term) != term;
+        self.leaderless_terms = if has_leader { 0 } else { self.leaderless_terms + u64::from(is_new_term) };
+    }
+
+    /// Returns the factor for the election timeout.
+    pub(crate) fn factor(&self) -> usize {
+        1 << self.leaderless_terms.saturating_sub(TERMS_WITHOUT_BACKOFF).min(BACKOFF_MAX.ilog2().into())
+    }
+}
 
 /// Returns the election timeout for this replica, term and attempt, in ticks.
 pub(crate) fn election_timeout(seed: u64, replica: u64, term: u64, attempt: u64) -> usize {

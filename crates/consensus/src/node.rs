@@ -29,7 +29,7 @@ use z4_types::{EntryKind, HardState, Index, LogEntry, PlantedBug, ShardId, Term}
 
 use crate::change::{MembershipChange, MembershipStep};
 use crate::codec::is_sent_to_replicas;
-use crate::election_timeout::{ELECTION_TICKS, election_timeout};
+use crate::election_timeout::{BACKOFF_MAX, ELECTION_TICKS, ElectionBackoff, election_timeout};
 use crate::error::Error;
 use crate::log::{LogTail, from_raft};
 use crate::log_recovery::LogPosition;
@@ -73,6 +73,7 @@ pub struct Node {
     election_seed: u64,
     /// Number of elections that this replica has started since it was opened.
     elections: u64,
+    backoff: ElectionBackoff,
     pub(crate) engine: RawNode<LogTail>,
     /// A hard state (term, vote and commit index) that is not written yet because only its commit index changed.
     /// It is written together with the next record.
@@ -137,7 +138,7 @@ impl Node {
             heartbeat_tick: HEARTBEAT_TICKS,
             // We replace the engine's random timeout before each tick.
             min_election_tick: ELECTION_TICKS,
-            max_election_tick: 2 * ELECTION_TICKS,
+            max_election_tick: 2 * ELECTION_TICKS * BACKOFF_MAX,
             applied: applied.0,
             // For the planted bug, each message carries only one entry. Otherwise entries of an earlier term would
             // never reach a quorum without one of the leader's own.
@@ -158,6 +159,7 @@ impl Node {
             replica: config.replica,
             election_seed: config.election_seed ^ (u64::from(id.0) << 32),
             elections: 0,
+            backoff: ElectionBackoff::default(),
             engine,
             unwritten: None,
             confirms_after: 0,
@@ -180,6 +182,7 @@ impl Node {
     /// the only voter still has entries on their way to the disk: it would win at once and treat them as durable.
     ///
     pub fn tick(&mut self) {
+        self.backoff.observe(self.term().0, self.leader() != 0);
         self.tick_early_election();
         if self.must_not_campaign() {
             // The leader's lease must still end, or this replica would vote for nobody else.
@@ -188,6 +191,7 @@ impl Node {
         }
         let timeout = election_timeout(self.election_seed, self.replica, self.term().0, self.elections);
         let timeout = if self.leads_last() { 2 * ELECTION_TICKS - 1 - timeout % 4 } else { timeout };
+        let timeout = timeout * self.backoff.factor();
         let raft = &mut self.engine.raft;
         raft.set_randomized_election_timeout(timeout);
         let campaigns =

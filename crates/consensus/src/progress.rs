@@ -38,7 +38,13 @@ impl PeerProgress {
     pub fn has_caught_up(&self, commit: Index) -> bool {
         /// Under load a member is always a few entries behind.
         const BEHIND_MAX: u64 = 64;
-        self.matched.0 > 0 && self.matched.0 + BEHIND_MAX >= commit.0
+        let allowed_lag = match self.state {
+            ReplicationMode::Replicate => BEHIND_MAX,
+            // The missing entries may have been compacted, and then even one of them takes a snapshot.
+            ReplicationMode::Probe => 0,
+            ReplicationMode::Snapshot => return false,
+        };
+        self.matched.0 > 0 && self.matched.0 + allowed_lag >= commit.0
     }
 
     pub(crate) fn new(replica: u64, of: &raft::Progress, learner: bool, own: bool) -> Self {
@@ -47,6 +53,7 @@ impl PeerProgress {
             matched: Index(of.matched),
             next: Index(of.next_idx),
             state: match of.state {
+                _ if of.pending_request_snapshot > 0 => ReplicationMode::Snapshot,
                 ProgressState::Probe => ReplicationMode::Probe,
                 ProgressState::Replicate => ReplicationMode::Replicate,
                 ProgressState::Snapshot => ReplicationMode::Snapshot,

@@ -12,6 +12,7 @@ mod rng;
 mod scripts;
 mod seeds;
 mod single;
+mod slow_replicas;
 mod world;
 
 /// Returns the position of the entry `index` of `term`.
