@@ -182,7 +182,7 @@ fn open_log(
     };
     let salvaged = Wal::set_aside(
         &**disk,
-        &dir,
+        &wal_config(config),
         &metas.iter().map(|(shard, meta)| (*shard, (meta.applied, meta.term))).collect(),
     )?;
     driver.log_set_aside(why);
@@ -463,6 +463,7 @@ fn wal_config(config: &Config) -> z4_wal::Config {
         dir: config.peer_dir.join("wal"),
         segment_bytes: config.sizes.segment_bytes,
         spares: config.sizes.spare_segments,
+        high_water_file: Some(config.data_dir.join("LOGGED")),
     }
 }
 

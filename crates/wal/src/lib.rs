@@ -46,6 +46,7 @@
 pub mod body;
 mod error;
 mod format;
+mod high_water;
 mod index;
 mod reader;
 mod recover;

@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use z4_types::{Index, PlantedBug, ShardId};
 
 use crate::error::Error;
+use crate::high_water::HighWaterMark;
 use crate::index::{ShardIndex, segment_path};
 use crate::wal::{ShardRecord, Wal};
 
@@ -78,6 +79,8 @@ impl Wal {
     /// # Errors
     /// `Internal` for any error of the system: end the process.
     pub fn recycle(&mut self) -> Result<usize, Error> {
+        HighWaterMark { sequence: self.active.sequence, batch: self.mark.batch }
+            .write(&*self.disk, &self.config);
         self.recycle_copying_after(COPY_AFTER_SEGMENTS)
     }
 

@@ -9,20 +9,22 @@
 //!
 //! # Invariants
 //! - While the file `DAMAGED` exists, every start sets the log aside again. So a crash cannot end a replica's doubt.
+//! - That file says which shards may have lost their last entries. So a restart does not put other shards in doubt.
 //!
 //! Sources: ADR-0037.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use z4_env::{Disk, OpenMode};
 use z4_types::{HardState, Index, LogEntry, ShardId, Term};
 
 use crate::format::{ALIGN, RECORD_HEADER, RecordView, SEGMENT_HEADER, SegmentHeader};
+use crate::high_water::HighWaterMark;
 use crate::index::{parse_name, segment_path};
 use crate::recover::{io_error, read_pages};
-use crate::sync_mark::{self, SyncMark};
-use crate::{Error, Reader, Wal};
+use crate::sync_mark::{self, SyncMark, read_words, write_words};
+use crate::{Config, Error, Reader, Wal};
 
 const MARKER: &str = "DAMAGED";
 const ASIDE: &str = "damaged";
@@ -115,6 +117,32 @@ impl Coverage {
     }
 }
 
+/// The content of the file `DAMAGED`: what the logs that were set aside have lost.
+#[derive(Default)]
+struct DamageRecord {
+    /// The last of their segments.
+    through: u64,
+    /// The shards whose last entries may be missing.
+    without_end: BTreeSet<ShardId>,
+}
+
+impl DamageRecord {
+    fn read(disk: &dyn Disk, dir: &Path) -> Option<Self> {
+        let words = read_words(disk, &dir.join(MARKER))?;
+        let (&through, shards) = words.split_first()?;
+        Some(Self { through, without_end: shards.iter().map(|shard| ShardId(*shard as u32)).collect() })
+    }
+
+    /// Creates the file durably. Its content may fail to be written, which only puts more shards in doubt later.
+    fn write(&self, disk: &dyn Disk, dir: &Path) -> std::io::Result<()> {
+        let shards = self.without_end.iter().map(|shard| u64::from(shard.0));
+        let mut words = Vec::from_iter([0, self.through].into_iter().chain(shards).map(u64::to_le_bytes));
+        let file = disk.open(&dir.join(MARKER), OpenMode::CreateOrOpen)?;
+        drop(file.set_len(0).and_then(|()| write_words(&*file, &mut words)).and_then(|()| file.sync_data()));
+        disk.sync_dir(dir)
+    }
+}
+
 impl Wal {
     /// Returns whether a log in `dir` was set aside, and not all replicas have recovered since.
     ///
@@ -124,29 +152,43 @@ impl Wal {
         disk.exists(&dir.join(MARKER)).map_err(io_error("list", dir))
     }
 
-    /// Renames the segments in `dir`, so that [`Wal::open`] starts a new log, and returns what can still be read from
+    /// Renames the segments, so that [`Wal::open`] starts a new log, and returns what can still be read from
     /// them. `floor` gives the last entry that each shard has in the base. Only later entries are returned.
     ///
     /// # Errors
     /// `Internal` for any error of the system.
     pub fn set_aside(
         disk: &dyn Disk,
-        dir: &Path,
+        config: &Config,
         floor: &BTreeMap<ShardId, (Index, Term)>,
     ) -> Result<SalvagedLog, Error> {
-        // The batches of two logs cannot be compared.
+        // Without the marker, such files are left over from a recovery that has ended.
+        let dir = &config.dir;
         let is_again = Self::is_set_aside(disk, dir)?;
-        let mark = if is_again { SyncMark::at(0) } else { SyncMark::read(disk, dir) };
-        rename_segments(disk, dir, is_again).map_err(io_error("set aside", dir))?;
+        if !is_again {
+            remove_aside(disk, dir).map_err(io_error("tidy", dir))?;
+        }
+
+        // The batches of two logs cannot be compared, so the record must cover all logs but the newest.
+        let old = sequences(disk, dir, ASIDE)?;
+        let earlier = if is_again { DamageRecord::read(disk, dir) } else { Some(DamageRecord::default()) };
+        let earlier = earlier.filter(|record| old.last().is_none_or(|last| *last <= record.through));
+        let judged_through = earlier.as_ref().map_or(0, |record| record.through);
+
+        let mut segments = Vec::from_iter(old.into_iter().map(|sequence| (sequence, ASIDE)));
+        segments.extend(sequences(disk, dir, "wal")?.into_iter().map(|sequence| (sequence, "wal")));
+        segments.sort_unstable();
 
         let mut salvaged: SalvagedLog =
             floor.keys().map(|shard| (*shard, SalvagedShardLog::default())).collect();
         let mut coverage = Coverage { last_entries: BTreeMap::new(), next_batch: 1, last_hole: 0 };
-        for sequence in aside(disk, dir)? {
-            let bytes = readable(disk, &segment_path(dir, sequence).with_extension(ASIDE))?;
+        for &(sequence, extension) in &segments {
+            let bytes = readable(disk, &segment_path(dir, sequence).with_extension(extension))?;
             let mut end = SEGMENT_HEADER;
             while let Some((at, view)) = next_record(&bytes, end, sequence) {
-                coverage.add(&view, at != end);
+                if sequence > judged_through {
+                    coverage.add(&view, at != end);
+                }
                 if let Some(remains) = salvaged.get_mut(&view.shard) {
                     remains.add(&view, floor[&view.shard]);
                 }
@@ -154,9 +196,27 @@ impl Wal {
             }
         }
 
+        // An older copy of the log has an older mark too, and would look complete.
+        let mark = SyncMark::read(disk, dir);
+        let through = segments.last().map_or(0, |(sequence, _)| *sequence);
+        let end = HighWaterMark { sequence: through, batch: mark.batch.max(coverage.next_batch - 1) };
+        let is_older_copy = end.is_outdated(disk, config);
+        let is_new_log_unused = is_again && end.batch == 0;
+        let mut record = DamageRecord { through, without_end: BTreeSet::new() };
         for (shard, remains) in &mut salvaged {
-            remains.has_end = coverage.has_end(*shard, &mark);
+            let had_end = earlier.as_ref().is_some_and(|record| !record.without_end.contains(shard));
+            remains.has_end =
+                had_end && !is_older_copy && (is_new_log_unused || coverage.has_end(*shard, &mark));
+            if !remains.has_end {
+                record.without_end.insert(*shard);
+            }
         }
+
+        // The marker is durable first. Otherwise a crash could leave a part of the log that passes for the whole.
+        record
+            .write(disk, dir)
+            .and_then(|()| rename_segments(disk, dir))
+            .map_err(io_error("set aside", dir))?;
         Ok(salvaged)
     }
 
@@ -213,17 +273,8 @@ impl Reader {
     }
 }
 
-/// Gives all segments the extension [`ASIDE`]. `is_again` says that the marker exists already.
-fn rename_segments(disk: &dyn Disk, dir: &Path, is_again: bool) -> std::io::Result<()> {
-    // Without the marker, such files are left over from a recovery that has ended.
-    if !is_again {
-        remove_aside(disk, dir)?;
-    }
-
-    // The marker is durable first. Otherwise a crash could leave a part of the log that passes for the whole.
-    disk.open(&dir.join(MARKER), OpenMode::CreateOrOpen)?;
-    disk.sync_dir(dir)?;
-
+/// Gives all segments the extension [`ASIDE`].
+fn rename_segments(disk: &dyn Disk, dir: &Path) -> std::io::Result<()> {
     for name in disk.list(dir)? {
         let path = dir.join(&name);
         if parse_name(&name, "wal").is_some() {
@@ -266,10 +317,10 @@ fn readable(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-/// Returns the numbers of the segments that were set aside, in order.
-fn aside(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, Error> {
+/// Returns the numbers of the segments with this extension, in order.
+fn sequences(disk: &dyn Disk, dir: &Path, extension: &str) -> Result<Vec<u64>, Error> {
     let names = disk.list(dir).map_err(io_error("list", dir))?;
-    let mut sequences: Vec<u64> = names.iter().filter_map(|name| parse_name(name, ASIDE)).collect();
+    let mut sequences: Vec<u64> = names.iter().filter_map(|name| parse_name(name, extension)).collect();
     sequences.sort_unstable();
     Ok(sequences)
 }
@@ -283,5 +334,5 @@ pub(crate) fn remove_aside(disk: &dyn Disk, dir: &Path) -> std::io::Result<()> {
 
 /// Returns the number of the first segment of a new log.
 pub(crate) fn next_sequence(disk: &dyn Disk, dir: &Path) -> Result<u64, Error> {
-    Ok(aside(disk, dir)?.last().map_or(1, |last| last + 1))
+    Ok(sequences(disk, dir, ASIDE)?.last().map_or(1, |last| last + 1))
 }

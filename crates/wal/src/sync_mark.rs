@@ -33,27 +33,18 @@ impl SyncMark {
     }
 
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Self {
-        let bytes =
-            disk.open(&dir.join(NAME), OpenMode::Read).and_then(|file| file.read_all()).unwrap_or_default();
-        match bytes.as_chunks().0 {
-            [check, batch, places @ ..]
-                if places.len() == PLACES && *check == xxh3_64(&bytes[8..]).to_le_bytes() =>
-            {
-                Self {
-                    batch: u64::from_le_bytes(*batch),
-                    places: std::array::from_fn(|at| u64::from_le_bytes(places[at])),
-                }
-            }
-            _ => Self::at(0),
-        }
+        let words = read_words(disk, &dir.join(NAME)).unwrap_or_default();
+        let parsed = words
+            .split_first()
+            .and_then(|(&batch, places)| Some(Self { batch, places: places.try_into().ok()? }));
+        parsed.unwrap_or(Self::at(0))
     }
 
     /// Writes the mark. Errors are ignored, because an older mark is still correct.
     pub(crate) fn write(&self, file: Option<&Arc<dyn File>>) {
         let mut words = [self.batch.to_le_bytes(); 2 + PLACES];
         words[2..].copy_from_slice(&self.places.map(u64::to_le_bytes));
-        words[0] = xxh3_64(words[1..].as_flattened()).to_le_bytes();
-        drop(file.map(|file| file.write_all_at(words.as_flattened(), 0)));
+        drop(file.map(|file| write_words(&**file, &mut words)));
     }
 
     pub(crate) fn of(&self, shard: ShardId) -> u64 {
@@ -69,4 +60,18 @@ impl SyncMark {
         let old = std::mem::replace(self, Self { batch: self.batch, places: [0; PLACES] });
         shards.for_each(|shard| self.set(shard, old.of(shard)));
     }
+}
+
+/// Writes numbers at the start of a file. The first word is replaced by a checksum of the others.
+pub(crate) fn write_words(file: &dyn File, words: &mut [[u8; 8]]) -> std::io::Result<()> {
+    words[0] = xxh3_64(words[1..].as_flattened()).to_le_bytes();
+    file.write_all_at(words.as_flattened(), 0)
+}
+
+/// Returns the numbers that follow the checksum of [`write_words`], unless the file is missing or damaged.
+pub(crate) fn read_words(disk: &dyn Disk, path: &Path) -> Option<Vec<u64>> {
+    let bytes = disk.open(path, OpenMode::Read).and_then(|file| file.read_all()).ok()?;
+    let (check, words) = bytes.as_chunks().0.split_first()?;
+    (*check == xxh3_64(&bytes[8..]).to_le_bytes())
+        .then(|| words.iter().copied().map(u64::from_le_bytes).collect())
 }

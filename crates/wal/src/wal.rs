@@ -25,6 +25,7 @@ use z4_types::{HardState, Index, LogEntry, ShardId};
 
 use crate::error::{Error, is_full};
 use crate::format::{Encoder, RecordView, SEGMENT_HEADER, SegmentHeader, stamp};
+use crate::high_water::HighWaterMark;
 use crate::index::{Log, Segment, segment_path};
 use crate::reader::Reader;
 use crate::recover::{self, RecoveredLog};
@@ -46,13 +47,15 @@ pub struct Config {
     pub segment_bytes: u64,
     /// How many spare files to keep ready. They are filled with zeros in advance, which makes syncs faster.
     pub spares: usize,
+    /// A file beside the base in which the log records how far it went, so that an older copy of the log is noticed.
+    pub high_water_file: Option<PathBuf>,
 }
 
 impl Config {
     /// Returns the settings for a real host: files of 32 MiB, and two spare files.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
-        Self { dir: dir.into(), segment_bytes: 32 << 20, spares: 2 }
+        Self { dir: dir.into(), segment_bytes: 32 << 20, spares: 2, high_water_file: None }
     }
 }
 
@@ -166,6 +169,24 @@ impl Wal {
         }
 
         let found = recover::recover(&*disk, &config, floor, SyncMark::read(&*disk, &config.dir).batch)?;
+        let end =
+            |active: &ActiveSegment| HighWaterMark { sequence: active.sequence, batch: found.next_batch - 1 };
+        match &found.active {
+            Some(active) if end(active).is_outdated(&*disk, &config) => {
+                let why =
+                    "the log is older than the stored state; it may have been restored from a copy".into();
+                return Err(Error::Corrupt {
+                    file: segment_path(&config.dir, active.sequence),
+                    offset: active.end,
+                    why,
+                });
+            }
+            Some(_) => {}
+            None => {
+                HighWaterMark::remove(&*disk, &config).map_err(recover::io_error("reset", &config.dir))?
+            }
+        }
+
         let spares = SpareSegments::new(&config.dir, config.segment_bytes, config.spares, found.spares);
         let spares = Arc::new(spares);
         let log = Arc::new(RwLock::new(found.log));

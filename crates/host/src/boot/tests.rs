@@ -116,6 +116,32 @@ fn the_data_of_a_removed_replica_is_deleted_at_the_next_start() {
 }
 
 #[test]
+fn a_log_that_is_an_older_copy_than_the_data_is_set_aside() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = config(&dir);
+    let log_dir = wal_config(&config).dir;
+    let is_set_aside = || Wal::is_set_aside(&RealDisk, &log_dir).expect("lists");
+    let write_and_checkpoint = || {
+        let mut host = start(&config, BootstrapMode::Form).expect("starts");
+        host.wal.append(&WriteBatch::default()).expect("writes");
+        host.wal.sync().expect("syncs");
+        host.wal.recycle().expect("recycles");
+    };
+
+    write_and_checkpoint();
+    let files = std::fs::read_dir(&log_dir).expect("lists").map(|file| file.expect("lists").path());
+    let copy = Vec::from_iter(files.map(|path| (std::fs::read(&path).expect("reads"), path)));
+    write_and_checkpoint();
+    assert!(!is_set_aside());
+
+    for (bytes, path) in copy {
+        std::fs::write(path, bytes).expect("is written");
+    }
+    drop(start(&config, BootstrapMode::Form).expect("starts"));
+    assert!(is_set_aside());
+}
+
+#[test]
 fn data_directories_that_do_not_belong_together_are_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = config(&dir);

@@ -28,11 +28,7 @@ fn log(batches: &[(u32, u64, u64)], rotten: &[usize]) -> (MemoryDisk, Wal) {
 
 /// Returns what is left of the shards 1 and 2, whose bases have the entries up to `floor`, of term 1.
 fn salvage(disk: &MemoryDisk, floor: u64) -> Result<SalvagedLog, Error> {
-    Wal::set_aside(
-        disk,
-        Path::new(DIR),
-        &[1, 2].map(|shard| (ShardId(shard), (Index(floor), Term(1)))).into(),
-    )
+    Wal::set_aside(disk, &config(8192), &[1, 2].map(|shard| (ShardId(shard), (Index(floor), Term(1)))).into())
 }
 
 fn remains(disk: &MemoryDisk, floor: u64) -> SalvagedShardLog {
@@ -91,12 +87,33 @@ fn fragments_stay_over_restarts_until_they_are_dropped() {
     assert!(is_set_aside(&disk));
     let again = remains(&disk, 0);
     assert_eq!(again.fragments, [fragment(1, &[(2, 1)]), fragment(1, &[(1, 1)])]);
-    assert!(!again.has_end, "the mark of the new log says nothing about the old one");
+    assert!(again.has_end, "neither log has lost its end");
 
     let (wal, _) = open(&disk, 8192).expect("a new log");
     wal.drop_aside().expect("in memory");
     assert!(!is_set_aside(&disk));
     assert!(disk.files().iter().all(|(path, _)| path.extension().is_none_or(|it| it != "damaged")));
+}
+
+#[test]
+fn further_restarts_neither_spread_nor_end_the_doubt_about_a_shard() {
+    let ends = |disk: &MemoryDisk| {
+        Vec::from_iter(salvage(disk, 0).expect("in memory").values().map(|each| each.has_end))
+    };
+    let (disk, _) = log(&[(1, 1, 1), (1, 2, 1), (2, 1, 1), (2, 2, 1)], &[1]);
+    assert_eq!(ends(&disk), [false, true]);
+    assert_eq!(ends(&disk), [false, true], "the host stopped before it had a new log");
+
+    for (index, is_rotten) in [(3, false), (4, false), (5, true)] {
+        let (mut wal, _) =
+            open_above(&disk, 8192, &[(ShardId(2), Index(index - 1))].into()).expect("a new log");
+        let (file, offset) = (segment(wal.active.sequence), wal.active.end);
+        commit(&mut wal, &entries(2, index, index + 1, 4));
+        if is_rotten {
+            disk.rot(&file, offset + 30).expect("in memory");
+        }
+        assert_eq!(ends(&disk), [false, !is_rotten], "entry {index}");
+    }
 }
 
 #[test]

@@ -292,6 +292,7 @@ fn write_directories(
         dir: config.peer_dir.join("wal"),
         segment_bytes: config.sizes.segment_bytes,
         spares: config.sizes.spare_segments,
+        high_water_file: None,
     };
     Wal::open(Arc::clone(disk), log, &BTreeMap::new()).map_err(|error| error.to_string())?;
     let identity = z4_host::HostIdentity {
