@@ -28,9 +28,8 @@
 //! # Caveats
 //! - A host can be elected although its clock is wrong. It proposes nothing until it has compared clocks, but waits
 //!   for that only some seconds.
-//! - If there are only two clocks, nobody can tell which one is wrong. Then the clock of each shard's leader
-//!   counts. With more clocks, a host that differs from most others in the same direction knows that its own clock
-//!   is the wrong one.
+//! - If there are only two clocks, nobody can tell which one is wrong. With more clocks, a host that differs from most
+//!   others in the same direction knows that its own clock is the wrong one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -239,7 +238,7 @@ impl PeerClocks {
         let meanwhile = if self.fresh(now_ns).count() >= WITNESSES_MIN {
             "Until the clocks agree, due times follow the clock of the majority of hosts"
         } else {
-            "Until the clocks agree, due times follow the clock of each shard's leader"
+            "With only two clocks to compare, z4 cannot tell which is right"
         };
         Some(format!(
             "the wall clock of host {peer} is {seconds:.3} s {way} that of host {own}: check that NTP runs on both \

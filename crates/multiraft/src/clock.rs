@@ -10,11 +10,11 @@
 //! other hosts                                                  ├─▶ ShardClock ──▶ Time { wall, elapsed } ──▶ entries
 //!                monotonic clock, the log of the shard ────────┘
 //! ```
-//! [`WallClock`] uses the median of all clocks that it knows. So a single wrong clock changes nothing, even if it is
-//! our own. Small differences are corrected slowly. A large difference means that clocks were set. It is accepted
-//! after [`BELIEVED_AFTER_NS`].
+//! [`WallClock`] uses the median of all clocks. So a single wrong clock changes nothing, even if it is our own and
+//! other hosts are down. Small differences are corrected slowly. A large difference means that clocks were set. It is
+//! accepted after [`BELIEVED_AFTER_NS`].
 //!
-//! A host that has just started, or was alone for a while, has only its own clock. It can win an election before it
+//! A host that has just started has only its own clock. It can win an election before it
 //! learns that this clock is wrong. So a new leader proposes nothing until other clocks confirm its time
 //! ([`ClockConfirmation`]).
 //!
@@ -36,7 +36,7 @@ const SLEW_PARTS: u64 = 20;
 const DEADBAND_NS: i128 = 500_000;
 /// If clocks differ by more than this, somebody has set one of them, nanoseconds.
 const STEP_NS: i128 = 1_000_000_000;
-const STEP_MS: u64 = 1_000;
+pub(crate) const STEP_MS: u64 = 1_000;
 /// How long a large difference between clocks must last before it is accepted, nanoseconds. Clocks are sometimes set
 /// twice in a row.
 const BELIEVED_AFTER_NS: u64 = 2_000_000_000;
@@ -138,14 +138,17 @@ impl WallClock {
         self.doubted.is_none() && (agreeing >= clocks / 2 || self.others.len() + 1 >= clocks)
     }
 
-    /// Returns the median of all clocks. If their number is even, it returns the one of the two in the middle that is
-    /// closer to our own. When two hosts disagree, nobody can tell who is right, so the clock of the leader is used.
+    /// Returns the median of all clocks. A host that we don't hear counts as agreeing with the present time, so only a
+    /// majority of all hosts can move it. Two hosts have no way to tell who is right, so each follows its own clock.
     fn median(&self, own: i128) -> i128 {
         let mut all = self.others.clone();
         all.push(own);
+        all.resize(all.len().max(self.hosts), self.offset_ns);
         all.sort_unstable();
+
+        let tie_breaker = if self.hosts > 2 { self.offset_ns } else { own };
         let (low, high) = (all[(all.len() - 1) / 2], all[all.len() / 2]);
-        if (own - low).abs() <= (own - high).abs() { low } else { high }
+        if (tie_breaker - low).abs() <= (tie_breaker - high).abs() { low } else { high }
     }
 }
 

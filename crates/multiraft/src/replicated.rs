@@ -38,18 +38,19 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use z4_machine::{LeaderTime, LongQuery, RowMachine, ScheduledCommand};
 use z4_store::ShardStore;
-use z4_types::limits::ENTRY_BYTES_TARGET;
+use z4_types::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_TARGET};
 use z4_types::{
     DurationMs, ErrorKind, Index, LogEntry, Millis, PlantedBug, ReplicaFault, RequestId, ShardId, ShardTime,
     Term, VersionGate,
 };
 
+use crate::clock::STEP_MS;
 use crate::containment::BugContainment;
 use crate::machine::{RefusableWrite, RefusalReason, StateMachine, WriteAdmission};
 use entry::EntryBuilder;
 use queries::{CALL_OVERHEAD, PendingQueries, WAITING_BYTES_MAX};
 
-pub use batch::{pack, unpack};
+pub use batch::{QUERY_ANSWERS_BYTES_MAX, collect_answers, pack, unpack};
 pub use entry::{EntryCommands, LoggedCommand};
 pub(crate) use executor::{ExecutedEntry, Executor};
 pub use feed::{EventFeed, FeedCursor, FeedUpdate};
@@ -62,6 +63,8 @@ pub use rows::{MachineRows, machine_key};
 const ALARM_REST: DurationMs = DurationMs(100);
 /// The pause after an alarm was rejected because of a bug.
 const REJECTED_ALARM_REST: DurationMs = DurationMs(1_000);
+/// The pause after an alarm was too large to propose. Each attempt logs an error.
+const OVERSIZED_ALARM_REST: DurationMs = DurationMs(10_000);
 
 /// A command that a caller wants to be applied.
 pub struct Proposal {
@@ -104,7 +107,7 @@ pub enum ProposalError {
     Refused(RefusalReason),
     /// The command was proposed, and then this replica stopped leading. Repeat the command with the same request id.
     Unknown,
-    /// The request id was used before. The command was applied then, but its answer was too long to be kept.
+    /// The command was applied, but its answer is too long to be sent, or was too long to be kept for a repeat.
     AnswerNotKept,
     /// The request id was used before for another command. This one was not applied.
     IdReused,
@@ -163,12 +166,16 @@ pub struct ReplicatedMachine {
     pub(crate) report: MachineReport,
     /// The questions for a machine on other threads.
     pub(crate) questions: PendingQueries,
+    /// See [`ReplicatedMachine::is_slow`].
+    pub(crate) is_slow: bool,
     /// The elapsed time at which the leader was last asked for an entry.
     now: Millis,
     /// The memory of all proposals that are waiting or in flight.
     proposal_bytes: usize,
     /// The time of the last log entry.
     time: ShardTime,
+    /// The time of the last entry that was built in this leadership.
+    proposed_time: Option<ShardTime>,
     feed: Arc<EventFeed>,
     /// The last entry that the feed was told of.
     fed: Index,
@@ -215,9 +222,11 @@ impl ReplicatedMachine {
             gate: Arc::new(Default::default),
             report: MachineReport::default(),
             questions: PendingQueries::default(),
+            is_slow: false,
             now: Millis(0),
             proposal_bytes: 0,
             time: executor::stored_time(store)?,
+            proposed_time: None,
             feed: Arc::new(EventFeed::new(store.meta().applied)),
             fed: Index(0),
             admission: WriteAdmission::All,
@@ -251,12 +260,19 @@ impl ReplicatedMachine {
         self.inline.is_some()
     }
 
+    /// Returns whether a machine on other threads has been in one job for long, so that another replica would answer
+    /// sooner.
+    #[must_use]
+    pub fn is_slow(&self) -> bool {
+        self.is_slow
+    }
+
     /// Asks the machine, wherever it runs. All answers show the same state, which is that of `store` or a later one.
     pub fn ask(&mut self, store: &ShardStore, now: ShardTime, questions: Vec<Bytes>, reply: QueryCallback) {
         if !self.is_inline() {
             return self.questions.push(QueryRequest::Questions(questions, None), reply);
         }
-        let answers: Result<_, _> = questions.iter().map(|each| self.query(store, now, each)).collect();
+        let answers = collect_answers(questions.iter().map(|each| self.query(store, now, each)), Bytes::len);
         reply(
             answers
                 .map(|answers| (store.meta().applied, answers))
@@ -351,7 +367,10 @@ impl ReplicatedMachine {
     /// Passes the results of an entry to its callers and to watchers. Its changes are in the rows.
     pub(crate) fn executed(&mut self, entry: &LogEntry, executed: ExecutedEntry) {
         (self.time, self.fed) = (executed.time, entry.index);
-        self.feed.applied(entry.index, executed.events);
+        match executed.events {
+            Some(events) => self.feed.applied(entry.index, events),
+            None => self.feed.jumped(entry.index),
+        }
         if !self.is_awaited(entry) {
             return;
         }
@@ -376,6 +395,12 @@ impl ReplicatedMachine {
     /// Ends all watches, so that they continue on another replica. This one has stopped at `applied`.
     pub(crate) fn dismiss_watchers(&mut self, applied: Index) {
         std::mem::replace(&mut self.feed, Arc::new(EventFeed::new(applied))).close();
+    }
+
+    /// Returns whether the wall clock was set since the last entry. Even an idle shard must record that, or a restart
+    /// would take the jump for elapsed time.
+    fn has_unrecorded_clock_jump(&self, now: ShardTime) -> bool {
+        self.proposed_time.unwrap_or(self.time).ahead_ms().abs_diff(now.ahead_ms()) >= STEP_MS
     }
 
     /// Returns whether there is no room for another request id.
@@ -455,10 +480,19 @@ impl StateMachine for ReplicatedMachine {
         }
 
         let since = *self.led_since.get_or_insert(now.elapsed);
-        let alarm = self.next_alarm(store, now, since)?.filter(|alarm| alarm.at <= now.elapsed);
-        if alarm.is_none() && self.waiting.is_empty() {
+        let mut alarm = self.next_alarm(store, now, since)?.filter(|alarm| alarm.at <= now.elapsed);
+
+        // An entry that cannot be replicated would block all later ones.
+        if let Some(oversized) = alarm.take_if(|alarm| alarm.command.len() > BATCH_BYTES_MAX) {
+            let (shard, bytes) = (self.shard, oversized.command.len());
+            tracing::error!(%shard, bytes, "an alarm cannot run, because its command exceeds {BATCH_BYTES_MAX} bytes; split its work");
+            self.rest_until = now.elapsed + OVERSIZED_ALARM_REST;
+        }
+
+        if alarm.is_none() && self.waiting.is_empty() && !self.has_unrecorded_clock_jump(now) {
             return Ok(None);
         }
+        self.proposed_time = Some(now);
         let mut entry = EntryBuilder::new(now, (self.gate)());
         if let Some(alarm) = alarm {
             entry.push(None, false, &alarm.command);
@@ -530,6 +564,7 @@ impl StateMachine for ReplicatedMachine {
 
     fn follow(&mut self) {
         (self.leading, self.led_since, self.ringing, self.proposal_bytes) = (false, None, false, 0);
+        self.proposed_time = None;
         // A bug may have interrupted the building of an entry.
         let packed = std::mem::take(&mut self.packed);
         for waiter in self.inflight.drain(..).chain([packed]).flat_map(|entry| entry.waiters) {
@@ -560,7 +595,7 @@ impl StateMachine for ReplicatedMachine {
             return Ok(None);
         }
         match self.led_since {
-            Some(since) if self.waiting.is_empty() => {
+            Some(since) if self.waiting.is_empty() && !self.has_unrecorded_clock_jump(now) => {
                 Ok(self.next_alarm(store, now, since)?.map(|alarm| now.wall_at(alarm.at)))
             }
             _ => Ok(Some(Millis(0))),

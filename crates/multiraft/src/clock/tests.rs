@@ -98,6 +98,28 @@ fn most_hosts_are_right_and_of_two_the_own_one_counts() {
 }
 
 #[test]
+fn the_time_jumps_only_with_a_majority_of_all_hosts() {
+    let hour_ns = i128::from(HOUR) * 1_000_000;
+    for (hosts, heard, set) in (3..=5)
+        .flat_map(|hosts| (0..hosts).flat_map(move |heard| (0..=heard).map(move |set| (hosts, heard, set))))
+    {
+        for sign in [1, -1] {
+            // Our own clock is set, and so are `set` of the `heard` others. The remaining hosts are down.
+            let hands = TestClock::new();
+            let mut clock = WallClock::new(&hands);
+            let right = own_offset(&hands);
+            let others =
+                (0..heard).map(|host| if host < set { right + i128::from(sign) * hour_ns } else { right });
+            clock.hear(others.collect(), hosts);
+            hands.set_ahead(sign * HOUR.cast_signed());
+
+            let has_jumped = look(&mut clock, &hands, 5_000) != START + 5_000;
+            assert_eq!(has_jumped, 2 * (set + 1) > hosts, "{hosts} hosts, {heard} heard, {set} of them set");
+        }
+    }
+}
+
+#[test]
 fn a_shard_counts_the_time_that_passes_whatever_the_wall_shows() {
     let mut shard_clock = ShardClock::default();
     let second = 1_000_000_000;

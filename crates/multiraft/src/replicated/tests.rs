@@ -28,6 +28,10 @@ impl RowMachine for Sum {
                 1_000
             }
             b"long" => return Ok(vec![7; 5_000].into()),
+            b"flood" => {
+                let bytes = Bytes::from(vec![7; 1 << 20]);
+                return Ok(ApplyOutcome::from(bytes.clone()).with_event(bytes));
+            }
             number => std::str::from_utf8(number).expect("text").parse().expect("a number"),
         };
         let sum = sum(rows)? + number;
@@ -45,6 +49,10 @@ impl RowMachine for Sum {
         rows: &dyn RowReader,
         lead: &LeaderTime,
     ) -> Result<Option<ScheduledCommand>, ReplicaFault> {
+        if rows.get(b"oversized")?.is_some() {
+            let command = vec![b'0'; z4_types::limits::FRAME_BYTES_MAX].into();
+            return Ok(Some(ScheduledCommand { at: Millis(0), command, grows: true }));
+        }
         let is_done = rows.get(b"done")?.is_some();
         // Clients get a second to find a new leader.
         let at = DUE.max(lead.since + DurationMs(1_000));
@@ -289,6 +297,23 @@ fn an_alarm_comes_once_and_in_time_and_a_new_leader_knows_of_it() {
 }
 
 #[test]
+fn an_idle_shard_records_a_clock_jump_once() {
+    let mut shard = Shard::new();
+    shard.propose("1", None);
+    shard.run();
+
+    // Without this entry, a restart would take the jump for elapsed time, and end all leases.
+    shard.now = ShardTime::new(shard.now.elapsed, 3_600_000);
+    assert_eq!(shard.half.deadline(&shard.store, shard.now), Ok(Some(Millis(0))));
+    let entry = shard.entry().expect("records the jump");
+    assert_eq!(shard.entry(), None);
+    shard.apply(&entry);
+    shard.restart();
+    assert_eq!(shard.half.time(), shard.now);
+    assert_eq!(shard.entry(), None);
+}
+
+#[test]
 fn after_a_stall_waiting_commands_come_before_the_alarm_and_clients_get_their_time() {
     let mut shard = Shard::new();
     shard.run();
@@ -391,4 +416,63 @@ fn an_entry_that_cannot_be_read_stops_the_replica() {
     let entry = LogEntry { index: Index(2), term: Term(2), kind: EntryKind::Normal, data: "?".into() };
     let fault = shard.half.apply(&mut shard.store, &entry, false).expect_err("it is skipped by nobody");
     assert_eq!(fault.kind, ErrorKind::Corrupt);
+}
+
+#[test]
+fn an_alarm_that_could_not_be_replicated_is_not_proposed() {
+    let mut shard = Shard::new();
+    MachineRows(&mut shard.store).put(b"oversized", b"");
+    assert!(shard.entry().is_none());
+    shard.propose("1", None);
+    assert_eq!((shard.run(), shard.answers()), (1, done(&["1"])));
+}
+
+#[test]
+fn a_batch_is_applied_even_if_its_answers_and_events_are_too_large_to_keep() {
+    for version in [z4_types::ClusterVersion::SECOND, z4_types::ClusterVersion::THIRD] {
+        let mut shard = Shard::new();
+        shard.half.gate = Arc::new(move || (version, 1));
+        shard.propose("1", None);
+        shard.run();
+        let before = shard.last;
+        let mut watcher = shard.half.feed().watch(Some(before));
+
+        let (sender, answer) = std::sync::mpsc::channel();
+        shard.half.write(Proposal {
+            command: pack([["flood"].repeat(40), vec!["2"]].concat()),
+            grows: true,
+            request: None,
+            mode: ProposalMode { batch: true, at_commit: false },
+            user: 0,
+            reply: Box::new(move |answer| sender.send(answer.err()).expect("the test waits")),
+        });
+        shard.run();
+        assert_eq!((answer.try_recv(), shard.sum()), (Ok(Some(ProposalError::AnswerNotKept)), "3".into()));
+
+        let missed = FeedUpdate::Missed(shard.last);
+        let update = watcher.poll_next(&mut std::task::Context::from_waker(std::task::Waker::noop()));
+        assert!(update == std::task::Poll::Ready(Some(missed.clone())));
+        assert_eq!(shard.half.history(&shard.store, before), Ok(vec![missed]));
+    }
+}
+
+#[test]
+fn a_watcher_from_before_a_restore_is_told_that_it_has_missed_events() {
+    const FLOOR: Index = Index(1 << 40);
+    let mut shard = Shard::new();
+    shard.propose("1", None);
+    shard.run();
+    let before = shard.last;
+
+    // The restored rows have the floor as their index.
+    shard.last = FLOOR;
+    shard.store.set_applied(FLOOR, shard.term);
+    let renewal = z4_types::CounterFloor { floor: FLOOR.0, is_restore: true };
+    shard.half.renew(&mut shard.store, renewal).expect("no fault");
+    shard.propose("2", None);
+    shard.run();
+
+    assert_eq!(shard.half.history(&shard.store, before), Ok(vec![FeedUpdate::Missed(FLOOR)]));
+    let later = FeedUpdate::Events { index: shard.last, events: ["3".into()].into() };
+    assert_eq!(shard.half.history(&shard.store, FLOOR), Ok(vec![later]));
 }
