@@ -379,7 +379,7 @@ impl Bucket {
                 let time = self.time();
                 let now = time.elapsed;
                 let is_held = self.policies.is_held || self.quarantine.covers(WorkScope::Queue(number));
-                if self.meta.moves.moves_retries() || is_held {
+                if self.is_reordering(queue) || is_held {
                     // The queue is touched when that ends.
                     return Ok(None);
                 }

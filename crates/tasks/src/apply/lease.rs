@@ -117,7 +117,7 @@ impl Bucket {
         let shown_until = self.time().wall_at(until);
         let (queue, room) = match named {
             Some((number, queue))
-                if queue.room(elapsed) > 0 && !self.meta.moves.moves_retries() && !self.policies.is_held =>
+                if queue.room(elapsed) > 0 && !self.is_reordering(queue) && !self.policies.is_held =>
             {
                 (number, queue.room(elapsed))
             }

@@ -16,6 +16,8 @@
 //! - **Tasks that were due.** A task without a date is due when it is created, say at 12:00. If the clock is then
 //!   set back to 11:00, the task would have to wait for an hour. So it is moved to 11:00. Moving a task twice does
 //!   no harm.
+//! - **Serial groups.** Moving tasks to one time would lose their order. So in a queue with serial groups, all due and
+//!   leased tasks move back by as much as the clock, and the queue delivers nothing until they have.
 //!
 //! There can be millions of such tasks, so each entry moves only a limited number.
 //!
@@ -30,11 +32,12 @@
 //! Source: ADR-0012.
 
 use z4_machine::ReadExt as _;
-use z4_types::{Millis, TaskId, TaskState};
+use z4_types::{ClusterVersion, DurationMs, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::clock::BucketTime;
 use crate::lifecycle::index::FoundTask;
+use crate::queue::Queue;
 use crate::reads::in_line;
 use crate::rows::{State, StepBack, key};
 use crate::{ReplicaFault, RowStore};
@@ -62,6 +65,7 @@ impl Bucket {
                 queue: self.first_queue(),
                 done,
             });
+            self.shift_leased_tasks(store, unset.since(after))?;
         }
         for number in self.queues.numbers() {
             let Some(queue) = self.queues.get_mut(number) else { continue };
@@ -70,6 +74,42 @@ impl Bucket {
             }
             self.recount(store, number)?;
             self.touch(number)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a queue must not deliver yet, because some of its tasks would come too early or out of order.
+    #[inline]
+    pub(crate) fn is_reordering(&self, queue: &Queue) -> bool {
+        self.meta.moves.moves_retries() || (self.meta.moves.is_pending() && self.keeps_order(queue))
+    }
+
+    fn keeps_order(&self, queue: &Queue) -> bool {
+        self.version >= ClusterVersion::THIRD
+            && (queue.effective.group_serial
+                || queue.group_settings.values().any(|group| group.serial == Some(true)))
+    }
+
+    /// Moves the places to which leased tasks return, so that they stay ahead of the rest of their serial groups.
+    fn shift_leased_tasks(
+        &mut self,
+        store: &mut dyn RowStore,
+        shift: DurationMs,
+    ) -> Result<(), ReplicaFault> {
+        let mut leased = Vec::new();
+        for (number, _) in self.queues.iter().filter(|(_, queue)| self.keeps_order(queue)) {
+            let [from, to] = [number, number + 1].map(|queue| key::leased(TaskId::new(Millis(0), queue, 0)));
+            store.try_scan(&from, &to, |key, value| {
+                let id = key::read_id(key)?;
+                leased.push((id, State::read(id, value)?.0));
+                Ok(true)
+            })?;
+        }
+
+        for (id, before) in leased {
+            let texts = self.texts(store, id)?;
+            let state = State { next_try: shifted(before.next_try, shift), ..before };
+            self.write_state(store, id, Some(&before), &state, texts.as_texts());
         }
         Ok(())
     }
@@ -89,6 +129,14 @@ impl Bucket {
         match left {
             Some(left) => self.meta.moves.back[0] = left,
             None => drop(self.meta.moves.back.remove(0)),
+        }
+
+        // Wake the consumers of the queues that were closed until now.
+        if !self.meta.moves.is_pending() {
+            let closed = Vec::from_iter(
+                self.queues.iter().filter(|(_, queue)| self.keeps_order(queue)).map(|(number, _)| number),
+            );
+            closed.into_iter().try_for_each(|number| self.touch(number))?;
         }
         Ok(looked_at)
     }
@@ -142,8 +190,12 @@ impl Bucket {
         if queue.stats.waiting == 0 {
             return Ok((0, next()));
         }
-        let end = Millis(step.before.0 + 1);
-        let found = in_line(store, step.queue, step.done, end, limit)?;
+
+        // Older tasks must move too, or the shifted ones would overtake them.
+        let shift = self.keeps_order(queue).then(|| step.before.since(step.after));
+        let is_first_page = step.done == (step.after, TaskId(u128::MAX));
+        let after = if shift.is_some() && is_first_page { (Millis(0), TaskId(0)) } else { step.done };
+        let found = in_line(store, step.queue, after, Millis(step.before.0 + 1), limit)?;
         for &(_, id) in &found {
             let task = self.find(store, id)?;
             let task = task.ok_or_else(|| {
@@ -152,9 +204,12 @@ impl Bucket {
             let state = &task.state;
             // A failed task that holds up its serial group moves too, or later tasks of the group would overtake
             // it.
-            let moves = !state.is_dated || state.holds_group_until().is_some();
+            // A date that has still come only sets the order.
+            let is_still_due = shift.is_some() && state.next_try <= step.after;
+            let moves = !state.is_dated || is_still_due || state.holds_group_until().is_some();
             if id.counter() < step.made_before && moves && state.retry_at.is_none() {
-                self.replace(store, id, &task, step.after)?;
+                let place = shift.map_or(step.after, |shift| shifted(state.next_try, shift));
+                self.replace(store, id, &task, place)?;
             }
         }
         let left = match found.last() {
@@ -183,4 +238,9 @@ impl Bucket {
         self.schedule(store, id, &FoundTask { state, has_state: true })?;
         state.holds_group_until().map_or(Ok(()), |until| self.hold_group(store, id, &state, until))
     }
+}
+
+/// Returns the new place of a due task. It is a millisecond earlier still, to stay ahead of a push in the same entry.
+fn shifted(place: Millis, shift: DurationMs) -> Millis {
+    Millis(place.0.saturating_sub(shift.0 + 1))
 }
