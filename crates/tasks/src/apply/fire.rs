@@ -8,9 +8,10 @@
 //! - Each slot of a schedule is handled once, and in order: `Progress::passed` only increases.
 //! - If a slot creates no task, the history and a counter of the schedule say why.
 
+use xxhash_rust::xxh3::xxh3_128;
 use z4_types::labels::{SCHEDULE, SLOT};
 use z4_types::limits::REASON_BYTES_MAX;
-use z4_types::{DurationMs, Millis, PlantedBug, TaskId};
+use z4_types::{ClusterVersion, DurationMs, Millis, PlantedBug, RequestId, TaskId};
 
 use crate::bucket::Bucket;
 use crate::codec::{ByteReader, RawTask, cut, put_item};
@@ -23,6 +24,9 @@ use crate::rows::{Definition, Progress};
 use crate::schedule::slots::definition_row;
 use crate::schedule::{LastRun, OverlapPolicy, ScheduleSlotOutcome};
 use crate::{ReplicaFault, RowStore};
+
+/// In the stored answer to a manual run, this follows the id of the open task if the run was buffered.
+const BUFFERED: TaskId = TaskId(0);
 
 /// A task that a schedule should create, and the time for which the schedule creates it.
 struct Run<'a> {
@@ -112,14 +116,21 @@ impl Bucket {
         store: &mut dyn RowStore,
         run: &RunSchedule,
     ) -> Result<Result<RunScheduleResult, CommandRefusal>, ReplicaFault> {
+        // Each schedule has its own request ids, which pushes to its queue don't share either.
+        let has_own_ids = self.version >= ClusterVersion::THIRD;
+        let request = run.request.map(|request| {
+            if has_own_ids { RequestId(request.0 ^ xxh3_128(run.name.as_bytes())) } else { request }
+        });
+
         let mut stale = None;
-        if let Some(request) = run.request {
+        if let Some(request) = request {
             match self.recall(store, RequestScope::Task, request)? {
                 EarlierRequest::Answered(answer) => {
-                    let first = answer.ids.first();
-                    let first = first
-                        .ok_or_else(|| ReplicaFault::corrupt("the stored answer to a request has no task"))?;
-                    return Ok(Ok(RunScheduleResult::Created(*first)));
+                    return match answer.ids[..] {
+                        [open, BUFFERED] if has_own_ids => Ok(Ok(RunScheduleResult::Buffered { open })),
+                        [task, ..] => Ok(Ok(RunScheduleResult::Created(task))),
+                        [] => Err(ReplicaFault::corrupt("the stored answer to a request has no task")),
+                    };
                 }
                 EarlierRequest::TooOld(at) => stale = Some(at),
                 EarlierRequest::Unknown => {}
@@ -130,18 +141,39 @@ impl Bucket {
             let (queue, schedule) = (run.queue.clone(), run.name.clone());
             return Ok(Err(CommandRefusal::ScheduleNotFound { queue, schedule }));
         };
+
+        // The first try may have come just before the cluster version rose.
+        if let Some((old_request, last)) = run.request.zip(progress.last).filter(|_| has_own_ids)
+            && let EarlierRequest::Answered(answer) = self.recall(store, RequestScope::Task, old_request)?
+            && answer.ids[..] == [last.task]
+        {
+            return Ok(Ok(RunScheduleResult::Created(last.task)));
+        }
+
         let now = self.time().wall;
         let this_run = Run { number, name, slot: now, due: now, is_manual: true };
         let result = self.run_slot(store, &this_run, &mut progress)?;
         self.write_progress(store, number, name, &progress);
         Ok(match result {
             RunResult::Created(id) => {
-                if let Some(request) = run.request {
+                if let Some(request) = request {
                     self.remember(store, RequestScope::Task, request, stale, std::iter::once(id), Some(id))?;
                 }
                 Ok(RunScheduleResult::Created(id))
             }
-            RunResult::Buffered(open) => Ok(RunScheduleResult::Buffered { open }),
+            RunResult::Buffered(open) => {
+                if let Some(request) = request.filter(|_| has_own_ids) {
+                    self.remember(
+                        store,
+                        RequestScope::Task,
+                        request,
+                        stale,
+                        [open, BUFFERED].into_iter(),
+                        None,
+                    )?;
+                }
+                Ok(RunScheduleResult::Buffered { open })
+            }
             RunResult::Overlapped(open) => {
                 let (queue, schedule) = (run.queue.clone(), run.name.clone());
                 Err(CommandRefusal::ScheduleOverlaps { queue, schedule, open })
