@@ -7,7 +7,7 @@ use futures_util::stream;
 use tokio::time::{Instant, sleep};
 use z4_host::JobMonitor;
 use z4_tasks::{Batch, BatchCommand};
-use z4_types::{ErrorKind, Failure};
+use z4_types::{ErrorKind, Failure, TaskId};
 
 use super::jobs::{Job, wait_until_released};
 use crate::batches::BatchApi;
@@ -80,7 +80,7 @@ async fn look(job: &Job, batch_failure: &mut Option<Failure>) -> Result<Found, F
 
         page.retain(|batch| batch.is_closed || batch.sweeps > 0);
         if !page.is_empty() {
-            found = found.max(take_steps(job.session.call().batches(), page, batch_failure).await);
+            found = found.max(take_steps(job, page, batch_failure).await?);
         }
         if after.is_none() {
             return Ok(found);
@@ -88,7 +88,12 @@ async fn look(job: &Job, batch_failure: &mut Option<Failure>) -> Result<Found, F
     }
 }
 
-async fn take_steps(batches: BatchApi<'_>, page: Vec<Batch>, batch_failure: &mut Option<Failure>) -> Found {
+async fn take_steps(
+    job: &Job,
+    page: Vec<Batch>,
+    batch_failure: &mut Option<Failure>,
+) -> Result<Found, Failure> {
+    let batches = job.session.call().batches();
     let hasty = || BatchApi(batches.0.until(batches.0.deadline.sooner(READ_TIMEOUT)));
     let take_step = |id, step| async move {
         BatchApi(batches.0.until(batches.0.deadline.sooner(STEP_TIMEOUT))).step(id, step).await
@@ -118,8 +123,9 @@ async fn take_steps(batches: BatchApi<'_>, page: Vec<Batch>, batch_failure: &mut
 
     // These go first, to leave a redrive as little time as possible.
     let second = hasty().parts(&ending).await;
+    let unchanged = unchanged_batches(job, ending).await?;
     for ((id, next, before), now) in unconfirmed.into_iter().zip(second) {
-        if now.is_ok_and(|now| now == before) {
+        if unchanged.contains(&id) && now.is_ok_and(|now| now == before) {
             for step in next {
                 steps.insert(0, take_step(id, step));
             }
@@ -136,5 +142,22 @@ async fn take_steps(batches: BatchApi<'_>, page: Vec<Batch>, batch_failure: &mut
             Err(failure) => *batch_failure = Some(failure),
         }
     }
-    found
+    Ok(found)
+}
+
+/// Returns the batches that no queue has joined since they were read. The part of such a queue was not counted.
+async fn unchanged_batches(job: &Job, batches: Vec<Batch>) -> Result<Vec<TaskId>, Failure> {
+    if batches.is_empty() {
+        return Ok(Vec::new());
+    }
+    job.read(move |rows, _| {
+        let mut unchanged = Vec::new();
+        for before in &batches {
+            if z4_tasks::batch(rows, before.id)?.is_some_and(|now| now.revision() == before.revision()) {
+                unchanged.push(before.id);
+            }
+        }
+        Ok(unchanged)
+    })
+    .await
 }

@@ -129,7 +129,6 @@ structs! {
     HandOverReceipt { version, rows }
     OutgoingRow { to, since, content }
     OpenBatch { queue, request, description, on_success, on_end, tasks, is_closed }
-    Batch { id, description, queues, is_closed, is_cancelled, has_ended, sweeps, finished }
     BatchCounts { open, succeeded, dead, cancelled }
     CreatePrecondition { etag, request_window }
     EraseTasks { queue, targets, next_event }
@@ -158,6 +157,8 @@ enums! {
         8 Sweep { bucket, number, cancels },
         9 DropPart(bucket),
         10 Seal { bucket, revision },
+        11 Reopen,
+        12 Unseal { bucket, number },
     }
     ErasureTarget {
         1 Task(id),
@@ -196,7 +197,38 @@ plain! {
     BucketId: |value, out| out.extend(value.number().to_le_bytes()), |reader| read_bucket(reader);
 }
 
-/// Only a sealed part has the last byte, so other rows are as in cluster version 2.
+/// Only a reopened batch has the last field, so other rows are as in cluster version 2.
+impl StoredValue for Batch {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.id.put(out);
+        self.description.put(out);
+        self.queues.put(out);
+        self.is_closed.put(out);
+        self.is_cancelled.put(out);
+        self.has_ended.put(out);
+        self.sweeps.put(out);
+        self.finished.put(out);
+        if self.reopenings > 0 {
+            self.reopenings.put(out);
+        }
+    }
+
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
+        Ok(Self {
+            id: StoredValue::read(reader)?,
+            description: StoredValue::read(reader)?,
+            queues: StoredValue::read(reader)?,
+            is_closed: StoredValue::read(reader)?,
+            is_cancelled: StoredValue::read(reader)?,
+            has_ended: StoredValue::read(reader)?,
+            sweeps: StoredValue::read(reader)?,
+            finished: StoredValue::read(reader)?,
+            reopenings: if reader.rest().is_empty() { 0 } else { StoredValue::read(reader)? },
+        })
+    }
+}
+
+/// Only a part that was ever sealed or reopened has the last fields, so other rows are as in cluster version 2.
 impl StoredValue for BucketBatchState {
     fn put(&self, out: &mut Vec<u8>) {
         self.counts.put(out);
@@ -204,8 +236,11 @@ impl StoredValue for BucketBatchState {
         self.sweep.put(out);
         self.sweep_from.put(out);
         self.is_cancelled.put(out);
-        if self.is_sealed {
-            true.put(out);
+        if self.is_sealed || self.reopening > 0 {
+            self.is_sealed.put(out);
+        }
+        if self.reopening > 0 {
+            self.reopening.put(out);
         }
     }
 
@@ -217,6 +252,7 @@ impl StoredValue for BucketBatchState {
             sweep_from: StoredValue::read(reader)?,
             is_cancelled: StoredValue::read(reader)?,
             is_sealed: !reader.rest().is_empty() && bool::read(reader)?,
+            reopening: if reader.rest().is_empty() { 0 } else { StoredValue::read(reader)? },
         })
     }
 }

@@ -15,6 +15,10 @@
 //! A push could still arrive after the second round. So the leader first *seals* each part, which then refuses pushes,
 //! and looks again. A push is therefore either counted or refused. [`Batch::next_steps`] says what the leader must do.
 //!
+//! If a push gets into one part while others are being sealed, the batch goes on, and its tasks must be able to push
+//! into any part. So the leader *reopens* the batch, and then unseals the parts. Reopenings are numbered, so that a
+//! delayed command can neither unseal a part after the last count, nor end a batch that was reopened.
+//!
 //! # Invariants
 //! - A queue's bucket has its part before the home lists the queue, and that happens before it has a task.
 //! - The counts of a part change in the same entry as its tasks.
@@ -50,6 +54,9 @@ pub struct Batch {
     pub sweeps: u64,
     /// When it had neither open nor dead tasks, and its final counts.
     pub finished: Option<(Millis, BatchCounts)>,
+    /// How often it was reopened. Each part is unsealed once for each time.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub(crate) reopenings: u64,
 }
 
 /// The tasks of a batch by their state.
@@ -81,6 +88,9 @@ pub struct BucketBatchState {
     /// Whether pushes and imports are refused, because the batch is about to finish.
     #[serde(with = "z4_types::SinceVersion::<3>")]
     pub(crate) is_sealed: bool,
+    /// The number of the last reopening that has reached this part.
+    #[serde(with = "z4_types::SinceVersion::<3>")]
+    pub(crate) reopening: u64,
 }
 
 /// The parts of a batch. `None`: a salvage or a restore has lost that part, or the batch has finished.
@@ -116,9 +126,9 @@ pub enum BatchCommand {
     Cancel,
     /// Asks for a sweep that redrives its dead tasks.
     Retry,
-    /// Says that no task was open. It is ignored if the batch has got more queues or sweeps since.
+    /// Says that no task was open. It is ignored if the batch has got more queues, sweeps or reopenings since.
     Ended {
-        /// The sum of its numbers of queues and sweeps at that time.
+        /// The sum of its numbers of queues, sweeps and reopenings at that time.
         revision: u64,
         /// The sum of all parts.
         counts: BatchCounts,
@@ -145,6 +155,15 @@ pub enum BatchCommand {
         /// The revision at which no task was open.
         revision: u64,
     },
+    /// Asks for all parts to be unsealed. Needs cluster version 3.
+    Reopen,
+    /// Makes a part accept pushes again, unless it has seen this reopening. Needs cluster version 3.
+    Unseal {
+        /// The bucket of the part.
+        bucket: BucketId,
+        /// The number of the reopening.
+        number: u64,
+    },
 }
 
 impl BatchCommand {
@@ -161,6 +180,7 @@ impl BatchCommand {
             Self::OpenPart(bucket)
             | Self::Sweep { bucket, .. }
             | Self::Seal { bucket, .. }
+            | Self::Unseal { bucket, .. }
             | Self::DropPart(bucket) => *bucket,
             _ => id.bucket(),
         }
@@ -195,7 +215,15 @@ impl Batch {
             |(bucket, _)| BatchCommand::Sweep { bucket, number: self.sweeps, cancels: self.is_cancelled };
         let mut steps = Vec::from_iter(unswept.map(sweep));
 
+        let unopened = existing.clone().filter(|(_, part)| part.reopening < self.reopenings);
+        steps.extend(unopened.map(|(bucket, _)| BatchCommand::Unseal { bucket, number: self.reopenings }));
+
         let counts = BatchCounts::of(parts);
+        let goes_on = counts.open + counts.dead > 0 && !self.is_cancelled;
+        if steps.is_empty() && goes_on && existing.clone().any(|(_, part)| part.is_sealed) {
+            return vec![BatchCommand::Reopen];
+        }
+
         let has_ended = self.is_closed && steps.is_empty() && counts.open == 0;
         let is_news = !self.has_ended || counts.dead == 0;
         if !has_ended || !is_news {
@@ -215,8 +243,10 @@ impl Batch {
         steps
     }
 
-    fn revision(&self) -> u64 {
-        self.queues.len() as u64 + self.sweeps
+    /// Returns a number that grows whenever earlier counts of the parts may have become incomplete.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.queues.len() as u64 + self.sweeps + self.reopenings
     }
 }
 

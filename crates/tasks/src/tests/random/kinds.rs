@@ -49,7 +49,7 @@ kinds!(VerdictKind of LeaseVerdict:
     2 Ack, 2 AckWith, 3 AckThen, 6 Nack, 4 NackDead, 2 Release, 1 Unsent, 2 Lost, 1 Silent, 1 Overdue, 1 Renew, 1 Spare,
     1 Alone, 1 Extend, 1 ExtendWith, 1 AckIfLeased, 2 Withhold, 3 Throttle);
 kinds!(BatchStepKind of BatchCommand:
-    2 Close, 1 Cancel, 2 Retry, 1 Join, 1 OpenPart, 1 Ended, 1 Archive, 1 Sweep, 1 DropPart, 1 Seal);
+    2 Close, 1 Cancel, 2 Retry, 1 Join, 1 OpenPart, 1 Ended, 1 Archive, 1 Sweep, 1 DropPart, 1 Seal, 1 Reopen, 1 Unseal);
 kinds!(MoveStepKind of MoveOperation:
     30 Rows, 1 Prepare, 1 Freeze, 1 Release, 1 Adopt, 1 Delete, 1 Start, 6 Thaw, 1 Halt, 1 Settle);
 kinds!(LinkStepKind of DependencyLinkCommand: 2 Notify, 2 Forget, 1 Link);

@@ -200,9 +200,15 @@ impl Cluster<'_> {
             BatchStepKind::Close => Some(Command::Batch(id, BatchCommand::Close)),
             BatchStepKind::Cancel => Some(Command::Batch(id, BatchCommand::Cancel)),
             BatchStepKind::Retry => Some(Command::Batch(id, BatchCommand::Retry)),
+            // A deposed leader's reopening can arrive at any time.
+            BatchStepKind::Reopen if self.version >= z4_types::ClusterVersion::THIRD => {
+                Some(Command::Batch(id, BatchCommand::Reopen))
+            }
             BatchStepKind::OpenPart | BatchStepKind::Join => self.join_batch(id, queue).and(None),
             BatchStepKind::Sweep
             | BatchStepKind::Seal
+            | BatchStepKind::Reopen
+            | BatchStepKind::Unseal
             | BatchStepKind::Ended
             | BatchStepKind::DropPart
             | BatchStepKind::Archive => self.any_of(self.next_batch_steps(id)),
@@ -214,7 +220,12 @@ impl Cluster<'_> {
         let Some(batch) = unarchived else { return Vec::new() };
         let part =
             |bucket| (bucket, crate::batch_part(&self.replica(bucket).store, bucket, id).expect("reads"));
-        let steps = batch.next_steps(&batch.buckets().into_iter().map(part).collect(), self.version);
+        let parts: crate::BucketBatchStates = batch.buckets().into_iter().map(part).collect();
+        let steps = batch.next_steps(&parts, self.version);
+
+        let is_running = crate::BatchCounts::of(&parts).open > 0 && !batch.is_cancelled;
+        let refuses_pushes = parts.values().flatten().any(|part| part.is_sealed);
+        assert!(!(is_running && refuses_pushes && steps.is_empty()), "a running batch stays sealed");
         steps.into_iter().map(|step| Command::Batch(id, step)).collect()
     }
 

@@ -132,6 +132,7 @@ impl Bucket {
             has_ended: false,
             sweeps: 0,
             finished: None,
+            reopenings: 0,
         };
         batch.save(store, &key::batch(id));
         self.queue_mut(number)?.stats.batches += 1;
@@ -174,6 +175,7 @@ impl Bucket {
             BatchCommand::Sweep { number, cancels, .. } => self.sweep(store, id, number, cancels).map(Ok),
             BatchCommand::DropPart(_) => self.drop_part(store, id).map(Ok),
             BatchCommand::Seal { revision, .. } => self.seal_part(store, id, revision).map(Ok),
+            BatchCommand::Unseal { number, .. } => self.unseal_part(store, id, number).map(Ok),
             BatchCommand::Archive => self.archive(store, id).map(Ok),
             step => self.change_batch(store, id, step),
         }
@@ -206,6 +208,7 @@ impl Bucket {
             BatchCommand::Join(queue) => batch.queues.push(queue),
             BatchCommand::Close => batch.is_closed = true,
             BatchCommand::Retry => batch.sweeps += 1,
+            BatchCommand::Reopen => batch.reopenings += 1,
             BatchCommand::Cancel => {
                 batch = Batch { is_closed: true, is_cancelled: true, sweeps: batch.sweeps + 1, ..batch };
             }

@@ -61,6 +61,21 @@ impl Bucket {
         Ok(())
     }
 
+    pub(super) fn unseal_part(
+        &self,
+        store: &mut dyn RowStore,
+        batch: TaskId,
+        reopening: u64,
+    ) -> Result<(), ReplicaFault> {
+        if let Some(part) = batch_part(store, self.id, batch)?.filter(|part| part.reopening < reopening) {
+            // The new revision voids the seals that are still on their way.
+            let revision = part.revision + 1;
+            BucketBatchState { is_sealed: false, reopening, revision, ..part }
+                .save(store, &key::part(self.id, batch));
+        }
+        Ok(())
+    }
+
     /// Deletes some rows of the part's cancelled members, and the part itself when none is left.
     pub(super) fn drop_part(&self, store: &mut dyn RowStore, batch: TaskId) -> Result<(), ReplicaFault> {
         let Some(part) = batch_part(store, self.id, batch)? else { return Ok(()) };
