@@ -93,7 +93,7 @@ impl Bucket {
     ) -> Result<DependencyStatus, ReplicaFault> {
         match self.phase_for_dependent(store, task)? {
             None => return Ok(DependencyStatus::Unknown),
-            Some(TaskState::Done) if self.is_outcome_forgotten(store, task_of(task))? => {
+            Some(TaskState::Done) if self.is_outcome_forgotten(store, task_of(task), self.version)? => {
                 return Ok(DependencyStatus::Forgotten);
             }
             Some(TaskState::Done) => {

@@ -46,10 +46,9 @@ impl TaskMachine {
     pub fn ending(&self, store: &dyn RowReader, id: TaskId) -> Result<Option<TaskState>, ReplicaFault> {
         let Some(bucket) = self.bucket(id.bucket()) else { return Ok(None) };
         let ending = bucket.ending(store, id)?;
-        let may_be_lost = ending == Some(TaskState::Done)
-            && self.version >= ClusterVersion::THIRD
-            && (was_skipped(store, id)? || bucket.predates_unrecorded_restore(store, id.counter())?);
-        Ok(ending.filter(|_| !may_be_lost))
+        let is_in_doubt =
+            ending == Some(TaskState::Done) && bucket.is_outcome_forgotten(store, id, self.version)?;
+        Ok(ending.filter(|_| !is_in_doubt))
     }
 }
 
@@ -169,8 +168,9 @@ impl Bucket {
         &self,
         store: &dyn RowReader,
         id: TaskId,
+        version: ClusterVersion,
     ) -> Result<bool, ReplicaFault> {
-        if self.version < ClusterVersion::THIRD || state_row(store, id)?.is_some() {
+        if version < ClusterVersion::THIRD || state_row(store, id)?.is_some() {
             return Ok(false);
         }
         Ok(was_skipped(store, id)?

@@ -383,7 +383,7 @@ impl Indexer<'_> {
             // A task that has left no trace would pass for one that is done.
             if phase == Some(TaskState::Done)
                 && !is_body_lost(rows, task)?
-                && !self.bucket.is_outcome_forgotten(rows, task)?
+                && !self.bucket.is_outcome_forgotten(rows, task, self.bucket.version)?
             {
                 return self.bucket.notify_dependents(
                     rows,

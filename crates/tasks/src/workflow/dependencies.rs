@@ -200,7 +200,7 @@ impl Bucket {
                 }
                 TaskState::Done
                     if after.on_failure != OnDependencyFailure::Run
-                        && self.is_outcome_forgotten(store, task)? =>
+                        && self.is_outcome_forgotten(store, task, self.version)? =>
                 {
                     return Ok(Err(CommandRefusal::AfterForgotten(task)));
                 }
