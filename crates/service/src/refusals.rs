@@ -162,7 +162,9 @@ pub fn refused(why: &CommandRefusal) -> Failure {
         CommandRefusal::FollowUpsRefused(_) => {
             Failure::new(ErrorKind::Conflict, reason::FOLLOW_UPS_REFUSED, why.to_string())
         }
-        CommandRefusal::TaskMoving { .. } | CommandRefusal::TaskNotMovable(_) => {
+        CommandRefusal::TaskMoving { .. }
+        | CommandRefusal::TaskNotMovable(_)
+        | CommandRefusal::IdTaken(_) => {
             Failure::new(ErrorKind::Conflict, reason::TASK_STATE, why.to_string())
         }
         CommandRefusal::QueueHasJobs(_) => {

@@ -542,8 +542,10 @@ pub enum CommandRefusal {
     /// The follow-ups of an ack cannot be accepted for this reason, so its attempt has failed.
     #[error("{0}")]
     FollowUpsRefused(String),
-    /// The dead task cannot be redriven or changed, because its copy may exist already.
-    #[error("task {id} is being moved to queue {to}; wait until it arrives, or cancel it")]
+    /// The dead task cannot be redriven, changed or cancelled, because its copy may exist already.
+    #[error(
+        "task {id} is being moved to queue {to}; wait until it arrives, and repeat the call for its copy there"
+    )]
     TaskMoving {
         /// The dead task.
         id: TaskId,
@@ -629,6 +631,12 @@ pub enum CommandRefusal {
          to run the task anyway, pass --without-batch, or remove its metadata key z4.batch"
     )]
     BatchNotRejoinable(TaskId),
+    /// An imported task from another queue would get the id of a different task. Needs cluster version 3.
+    #[error(
+        "the task would get the ID {0} in this queue, but a different task has that ID; import it into another queue, \
+         or push it as a new task"
+    )]
+    IdTaken(TaskId),
 }
 
 /// Why a task cannot share or take over the key of another task.

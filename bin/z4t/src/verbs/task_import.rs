@@ -193,9 +193,7 @@ impl Importer {
     /// Sends all lines that are left. Returns how many were refused in all.
     pub(super) async fn flush(&mut self) -> Result<u64, Failure> {
         self.send().await?;
-        // Follow-ups go last, so that they take neither the room nor the keys of the tasks that were there before them.
-        self.blocked.sort_by_cached_key(|line| (line.head.is_follow_up(), line.head.id.clone()));
-        for mut line in std::mem::take(&mut self.blocked) {
+        for mut line in in_import_order(std::mem::take(&mut self.blocked)) {
             let renumber = |text: &String| {
                 let id: TaskId = text.parse().ok()?;
                 Some(TaskId::new(id.created_at(), *self.numbers.get(&id.queue())?, id.counter()).to_string())
@@ -296,5 +294,51 @@ impl Importer {
         self.refused += 1;
         self.progress.clear();
         output::talk(format_args!("line {line}: {why}"));
+    }
+}
+
+/// Sorts lines so that each task follows its dependencies. Ids alone can't do that, since the clock may have been set.
+fn in_import_order(mut lines: Vec<Line>) -> Vec<Line> {
+    // Follow-ups go last, so that they take neither the room nor the keys of the tasks that were there before them.
+    lines.sort_by_cached_key(|line| (line.head.is_follow_up(), line.head.id.clone()));
+    let positions: BTreeMap<_, _> =
+        lines.iter().enumerate().map(|(at, line)| (line.head.id.clone(), at)).collect();
+
+    // This is a depth-first search. Each line is visited once, so even a handwritten cycle ends.
+    let mut unvisited = Vec::from_iter(lines.into_iter().map(Some));
+    let mut sorted = Vec::with_capacity(unvisited.len());
+    for start in 0..unvisited.len() {
+        let mut path = Vec::from_iter(unvisited[start].take());
+        while let Some(line) = path.last() {
+            let mut dependencies = line.head.after.iter().chain(&line.head.all_after);
+            match dependencies.find_map(|id| unvisited[*positions.get(id)?].take()) {
+                Some(dependency) => path.push(dependency),
+                None => sorted.extend(path.pop()),
+            }
+        }
+    }
+    sorted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_is_imported_after_its_dependencies_whatever_their_ids() {
+        let line = |(id, after): (&str, &[&str])| {
+            let text = json!({ "id": id, "queue": "mail", "after": after }).to_string();
+            Line { number: 0, head: serde_json::from_str(&text).expect("is valid"), text }
+        };
+        let lines = [
+            ("a", &["c", "gone"][..]),
+            ("b", &["a"]),
+            ("c", &["d"]),
+            ("d", &[]),
+            ("y", &["z"]),
+            ("z", &["y"]),
+        ];
+        let sorted = in_import_order(lines.map(line).into());
+        assert_eq!(String::from_iter(sorted.into_iter().map(|line| line.head.id)), "dcabzy");
     }
 }

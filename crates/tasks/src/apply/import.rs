@@ -17,7 +17,7 @@ use crate::events::event::EventDetails;
 use crate::lifecycle::TaskEnding;
 use crate::lifecycle::index::FoundTask;
 use crate::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
-use crate::rows::{AttemptHistory, Defaults, State, Texts, key, write_body};
+use crate::rows::{AttemptHistory, Defaults, State, Texts, key, read_unlabelled_body, write_body};
 use crate::workflow::batch::part::batch_part;
 use crate::workflow::dependencies::OpenDependency;
 use crate::workflow::unique_keys::{KeyClaim, KeyHolder, holder};
@@ -102,6 +102,15 @@ impl Bucket {
             task.to_mut().metadata.retain(|(name, _)| name != labels::BATCH);
         }
 
+        // A finished task is only a record, so it does without a key that another task has.
+        if self.version >= ClusterVersion::THIRD
+            && past.state.is_finished()
+            && let Some(key) = &task.key
+            && holder(store, queue, &key.name)?.is_some_and(|holder| holder.id != id)
+        {
+            task.to_mut().key = None;
+        }
+
         put_item(&mut bytes, &task);
         let mut item = RawTask::read(&mut ByteReader::new(&bytes))?;
         self.budget.allow_new_task(&item);
@@ -110,7 +119,10 @@ impl Bucket {
         // a restore.
         let gives_way =
             |state: State| state.phase() == TaskState::Cancelled || state.history.recent_row.is_some();
-        if found.is_some_and(|found| !gives_way(found.state) || past.state.is_finished()) {
+        if let Some(found) = found.filter(|found| !gives_way(found.state) || past.state.is_finished()) {
+            if self.is_another_task(store, id, &found.state, &task, past)? {
+                return Ok(Err(CommandRefusal::IdTaken(id)));
+            }
             return Ok(Ok(CreatedTask { id, existed: true }));
         }
 
@@ -127,7 +139,8 @@ impl Bucket {
             return Ok(Err(CommandRefusal::BatchNotRejoinable(batch)));
         }
 
-        let ahead = self.ahead_with_key(store, queue, &task)?;
+        let may_wait_for_key = past.done_dependencies.is_empty();
+        let ahead = if may_wait_for_key { self.ahead_with_key(store, queue, &task)? } else { None };
         if let Some(key) = &item.key
             && ahead.is_none()
             && let KeyClaim::Refused(refusal) = self.claim(store, queue, key)?
@@ -202,6 +215,24 @@ impl Bucket {
             self.join_batch(store, id, batch, is_back)?;
         }
         Ok(Ok(id.into()))
+    }
+
+    /// Returns whether the `stored` task only happens to have the id that an open task from another queue gets here.
+    fn is_another_task(
+        &self,
+        store: &dyn RowStore,
+        id: TaskId,
+        stored: &State,
+        task: &NewTask,
+        past: &ExportedState,
+    ) -> Result<bool, ReplicaFault> {
+        if self.version < ClusterVersion::THIRD || past.id == id || past.state.is_finished() {
+            return Ok(false);
+        }
+        let body = store
+            .get(&key::body(id))?
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no body row")))?;
+        Ok(!stored.may_be_imported() || read_unlabelled_body(&body)?.payload != &task.payload[..])
     }
 
     /// An exported task has all its options, but a follow-up has yet to get the defaults of its queue.

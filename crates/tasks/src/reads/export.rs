@@ -17,6 +17,7 @@ use crate::command::{
 };
 use crate::rows::{State, key, read_time, read_unlabelled_body};
 use crate::workflow::dependencies::blockers_of;
+use crate::workflow::unique_keys::holder;
 use crate::{ReplicaFault, RowReader};
 
 /// A page ends with this many tasks, or when their bodies have this many bytes.
@@ -49,7 +50,7 @@ pub struct ExportedTask {
     pub(crate) key_window_ms: Option<DurationMs>,
     /// The ids of the tasks that it still waits for.
     pub after: Vec<String>,
-    /// Its whole `after`, if that also has finished tasks whose results it may read. Needs cluster version 3.
+    /// Its whole `after`, if that also has finished tasks, whose results it may read. Needs cluster version 3.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) all_after: Vec<String>,
     pub(crate) runs_after_failure: bool,
@@ -106,7 +107,7 @@ fn page(
     let (mut lines, mut texts) = (Vec::new(), 0);
     let mut last = None;
     for (id, body) in rows {
-        let (id, key_window_ms) = (id?, read_unlabelled_body(&body)?.key.map(|key| key.window));
+        let id = id?;
         let state = state_row(store, id)?;
         last = Some(id);
         if let Some(row) = &state
@@ -117,7 +118,7 @@ fn page(
 
         let task = describe(id, queue, &body, state.as_deref(), now)?;
         texts += state.map_or(0, |state| state.len()) + task.result_bytes.unwrap_or(0) as usize;
-        lines.push(ExportedTask { key_window_ms, ..ExportedTask::of(store, task)? });
+        lines.push(ExportedTask::of(store, task, &body)?);
         if texts >= PAGE_BYTES {
             break;
         }
@@ -142,8 +143,7 @@ pub fn export_by_id(
         };
 
         bytes += task.weight() + task.result_bytes.unwrap_or(0) as usize;
-        let key_window_ms = read_unlabelled_body(&body)?.key.map(|key| key.window);
-        lines.push(Some(ExportedTask { key_window_ms, ..ExportedTask::of(store, task)? }));
+        lines.push(Some(ExportedTask::of(store, task, &body)?));
         if bytes >= PAGE_BYTES {
             break;
         }
@@ -161,16 +161,18 @@ pub fn is_exported_row(key: &[u8], bucket: BucketId) -> bool {
 }
 
 impl ExportedTask {
-    fn of(store: &dyn RowReader, task: TaskInfo) -> Result<Self, ReplicaFault> {
+    fn of(store: &dyn RowReader, task: TaskInfo, body: &[u8]) -> Result<Self, ReplicaFault> {
         let time = Millis::rfc3339_with_millis;
         let text = as_text(&task.payload);
         let after = if task.blockers > 0 { blockers_of(store, task.id)? } else { Vec::new() };
-        let reads_results = task.on_failure == OnDependencyFailure::Wait && !task.state.is_finished();
-        let has_done_dependencies =
-            reads_results && task.after.len() > after.len() && version(store)? >= ClusterVersion::THIRD;
+        let has_done_dependencies = !task.state.is_finished()
+            && task.after.len() > after.len()
+            && version(store)? >= ClusterVersion::THIRD;
+        let has_dependencies = has_done_dependencies || !after.is_empty();
         let all_after = if has_done_dependencies { &task.after[..] } else { &[] };
         let all_after = all_after.iter().map(TaskId::to_string).collect();
 
+        let key_window_ms = key_window(store, &task, body)?;
         let result = if task.result_bytes.is_some() { result(store, task.id)? } else { None };
         Ok(Self {
             id: task.id.to_string(),
@@ -186,9 +188,9 @@ impl ExportedTask {
             priority: Some(task.priority),
             group: task.group,
             key: task.key,
-            key_window_ms: None,
-            runs_after_failure: !after.is_empty() && task.on_failure == OnDependencyFailure::Run,
-            waits_for_retry: has_done_dependencies || (reads_results && !after.is_empty()),
+            key_window_ms,
+            runs_after_failure: has_dependencies && task.on_failure == OnDependencyFailure::Run,
+            waits_for_retry: has_dependencies && task.on_failure == OnDependencyFailure::Wait,
             all_after,
             after: after.iter().map(TaskId::to_string).collect(),
             max_attempts: Some(task.max_attempts),
@@ -271,7 +273,7 @@ impl ExportedTask {
         let all_after = self.all_after.iter().map(read_id).collect::<Result<Vec<_>, _>>()?;
         let [pending, all] = [&after, &all_after].map(|ids| BTreeSet::from_iter(ids.iter().copied()));
         let mut done_dependencies = BTreeSet::new();
-        if self.waits_for_retry && !self.runs_after_failure && pending.is_subset(&all) {
+        if pending.is_subset(&all) {
             done_dependencies = &all - &pending;
             after = all_after;
         }
@@ -324,6 +326,18 @@ impl ExportedTask {
             },
         ))
     }
+}
+
+/// Returns the window of a task's key. A finished task has none if it has lost the key, for example to its replacement.
+fn key_window(
+    store: &dyn RowReader,
+    task: &TaskInfo,
+    body: &[u8],
+) -> Result<Option<DurationMs>, ReplicaFault> {
+    let Some(key) = read_unlabelled_body(body)?.key else { return Ok(None) };
+    let has_key = !task.state.is_finished()
+        || holder(store, task.id.queue(), key.name)?.is_some_and(|holder| holder.id == task.id);
+    Ok(has_key.then_some(key.window))
 }
 
 fn version(store: &dyn RowReader) -> Result<ClusterVersion, ReplicaFault> {

@@ -253,6 +253,7 @@ pub(super) fn refused(refusal: &CommandRefusal) -> String {
         CommandRefusal::BatchNotRejoinable(id) => {
             format!("refused: batch {} has finished without it", number(id))
         }
+        CommandRefusal::IdTaken(_) => "refused: another task has its id".into(),
         CommandRefusal::TaskDead(_) => "refused: dead".into(),
         CommandRefusal::TaskNotDead(_) => "refused: not dead".into(),
         other => format!("refused: {other}"),

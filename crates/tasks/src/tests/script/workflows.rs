@@ -6,6 +6,7 @@
 //! open QUEUE [tasks=QUEUE,… success=QUEUE end=QUEUE batch=REQUEST]     join BATCH QUEUE     push QUEUE in=BATCH
 //! close|retryall|cancelall BATCH           export QUEUE     import QUEUE [awaits=ID only=ID]
 //! pushif QUEUE etag=N within=MS             requeue QUEUE [ID… id=N to=QUEUE]     starts, sends or cancels
+//! dependencies ID                           prints the `after` of a task, and its policy
 //! quarantine ID                             suspends the work of a task for 30 seconds
 //! linked QUEUE [options of push]    notify  pushes after tasks of other buckets; delivers their notices
 //! look BATCH [rounds=N]                     takes the leader's steps, and prints the counts
@@ -110,6 +111,11 @@ impl Runner {
                 crate::tests::quarantine(&mut self.machine, &mut self.store, scope, now);
             }
             "import" => self.import(line),
+            "dependencies" => {
+                let task = crate::get(&self.store, self.id(line.about[0])).expect("reads").expect("exists");
+                let after = Vec::from_iter(task.after.iter().map(super::numbers::number));
+                self.say(format_args!("after {after:?}, {:?}", task.on_failure));
+            }
             _ => return false,
         }
         true
