@@ -419,7 +419,16 @@ impl Bucket {
             policy,
             ..dead
         };
-        self.wait_out(&mut state, delay);
+
+        // A follow-up can arrive dead, before its date.
+        let awaits_date =
+            self.version >= ClusterVersion::THIRD && dead.deliveries == 0 && dead.deliver_at > due;
+        let due = if awaits_date { dead.deliver_at } else { due };
+        if awaits_date {
+            state.retry_at = None;
+        } else {
+            self.wait_out(&mut state, delay);
+        }
         let due = self.wait_again(store, id, Some(&dead), &mut state, due, texts.as_texts())?;
         self.emit(store, state.queue, id, EventKind::Redriven, || EventDetails::due(due))?;
         Ok(due)

@@ -118,7 +118,7 @@ impl Bucket {
     }
 
     /// Makes a serial queue forget the deduplication ids of the tasks before `before`, as a FIFO queue of SQS does when
-    /// it is purged. Answers aren't sorted by queue, so we store a bound that lasts as long as they do.
+    /// it is purged or deleted. Answers aren't sorted by queue, so we store a bound that lasts as long as they do.
     pub(crate) fn reset_deduplication(
         &mut self,
         store: &mut dyn RowStore,

@@ -15,6 +15,8 @@
 //! # Caveats
 //! - If the answer to a batch is lost, some tasks are changed but not counted.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use tokio::time::Instant;
 use z4_access::{Resource, Verb};
@@ -193,7 +195,7 @@ impl TaskApi<'_> {
             BulkAction::Run => BlockedGroups::of(call, &queue).await?,
             _ => BlockedGroups::default(),
         };
-        let bounds = action.concerns(&blocked, began, now);
+        let bounds = action.concerns(&blocked, now);
         let listing = TaskListQuery {
             queue,
             bounds,
@@ -208,7 +210,8 @@ impl TaskApi<'_> {
             let batch_began = Instant::now();
             let batch = async {
                 let (_, mut page) = call.ask(bucket, &LIST, (listing.clone(), at.after, Some(now))).await?;
-                page.tasks.retain(|task| action.changes(&blocked, task));
+                let since_first_call = began + DurationMs(1)..=call.handle().wall();
+                page.tasks.retain(|task| action.changes(&blocked, &since_first_call, task));
                 if dry_run || page.tasks.is_empty() {
                     return Ok(((page.tasks.len() as u64, 0), page.next));
                 }
@@ -266,8 +269,8 @@ impl BulkAction {
         BATCH.min(u32::try_from(BATCH_BYTES / bytes.max(1)).unwrap_or(BATCH)).max(1)
     }
 
-    /// Returns a filter for the tasks that the action can change. `began` is the time of the first call.
-    fn concerns(&self, blocked: &BlockedGroups, began: Millis, now: Millis) -> ListFilter {
+    /// Returns a filter for the tasks that the action can change.
+    fn concerns(&self, blocked: &BlockedGroups, now: Millis) -> ListFilter {
         let of = |state| ListFilter { states: TaskStates::of(&[state]), ..ListFilter::OPEN };
         match self {
             Self::Cancel => ListFilter::OPEN,
@@ -276,18 +279,23 @@ impl BulkAction {
                 let tried_from = if blocked.is_any() { None } else { Some(now + DurationMs(1)) };
                 ListFilter { tried_from, ..of(TaskState::Waiting) }
             }
-            // Leave out tasks that are created and die after the first call.
-            Self::Redrive(_) => ListFilter { to: Some(began + DurationMs(1)), ..of(TaskState::Dead) },
+            Self::Redrive(_) => of(TaskState::Dead),
         }
     }
 
     /// Returns whether the action would change a task. Tasks that have ended are not cancelled, even if the filter
     /// matches them.
-    fn changes(&self, blocked: &BlockedGroups, task: &TaskInfo) -> bool {
+    fn changes(
+        &self,
+        blocked: &BlockedGroups,
+        since_first_call: &RangeInclusive<Millis>,
+        task: &TaskInfo,
+    ) -> bool {
         match self {
             Self::Cancel => !task.state.is_finished(),
             Self::Run => blocked.makes_wait(task),
-            Self::Redrive(_) => true,
+            // Newer tasks would keep a redrive going. An id from the future is older than a change of the clock.
+            Self::Redrive(_) => !since_first_call.contains(&task.id.created_at()),
             Self::Update(TaskChange { due, priority, payload, metadata }) => {
                 due.is_some_and(|due| due != DueTime::At(task.next_try().unwrap_or(task.due)))
                     || priority.is_some_and(|priority| priority != task.priority)

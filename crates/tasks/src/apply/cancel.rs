@@ -14,10 +14,22 @@ impl Bucket {
         store: &mut dyn RowStore,
         id: TaskId,
     ) -> Result<Result<(), CommandRefusal>, ReplicaFault> {
-        match self.find(store, id)?.filter(|found| !found.state.phase().is_finished()) {
-            Some(found) => self.cancel_one(store, id, &found).map(Ok),
-            None => Ok(Err(CommandRefusal::NotFound(id))),
+        let Some(found) = self.find(store, id)?.filter(|found| !found.state.phase().is_finished()) else {
+            return Ok(Err(CommandRefusal::NotFound(id)));
+        };
+        if let Some(refusal) = self.refuse_cancel(store, id)? {
+            return Ok(Err(refusal));
         }
+        self.cancel_one(store, id, &found).map(Ok)
+    }
+
+    /// A cancel promises that the task won't run, and the copy of a moving task may exist already.
+    fn refuse_cancel(
+        &self,
+        store: &dyn RowStore,
+        id: TaskId,
+    ) -> Result<Option<CommandRefusal>, ReplicaFault> {
+        if self.version < ClusterVersion::THIRD { Ok(None) } else { self.refuse_if_moving(store, id) }
     }
 
     /// Cancels a task that is named by its id or key. If the caller names an etag, the task must still have it.
@@ -30,6 +42,9 @@ impl Bucket {
             Ok(task) => task,
             Err(refusal) => return Ok(Err(refusal)),
         };
+        if let Some(refusal) = self.refuse_cancel(store, id)? {
+            return Ok(Err(refusal));
+        }
 
         // A key can name two tasks. The second one would run as soon as the first is cancelled.
         let names_key = self.version >= ClusterVersion::THIRD && matches!(target.which, TaskRef::Key { .. });

@@ -1,6 +1,6 @@
 //! DeleteQueue: deletes a queue that has no tasks and no schedules, together with its counters.
 
-use z4_types::QueueName;
+use z4_types::{QueueName, TaskId};
 
 use crate::bucket::Bucket;
 use crate::outcome::CommandRefusal;
@@ -39,6 +39,8 @@ impl Bucket {
             return Ok(Err(CommandRefusal::KeysNotEmpty(queue)));
         }
 
+        // Request ids outlive their queue, and must not drop the tasks of a new queue with the same name.
+        self.reset_deduplication(store, number, TaskId(u128::MAX))?;
         self.trim_finished_batches(store, number, 0)?;
         // Nobody has asked for the recent tasks, so they go with their queue.
         while self.queue(number)?.stats.recent > 0 {

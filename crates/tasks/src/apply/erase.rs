@@ -88,12 +88,14 @@ impl Bucket {
         drop(body);
 
         // The kept task may be the last evidence of its failure, and a task that is gone without any counts as done.
-        if found.state.phase().is_finished() {
+        let is_finished = found.state.phase().is_finished();
+        if is_finished {
             self.ensure_tombstone(store, id, found.state.phase())?;
+        } else {
+            self.cancel_one(store, id, &found)?;
         }
 
-        // The cancel refuses a finished task, and the purge one that its queue has not kept.
-        let cancelled = self.cancel(store, id)?;
+        // The purge refuses a cancelled task that its queue has not kept.
         let purged = self.purge_if(store, &TargetTask::id(id, None))?;
 
         // A key window would keep the key's text. But the key may belong to a newer task by now.
@@ -102,6 +104,6 @@ impl Bucket {
         {
             self.forget_key(store, id.queue(), &name)?;
         }
-        Ok(cancelled.is_ok() || purged.is_ok())
+        Ok(!is_finished || purged.is_ok())
     }
 }

@@ -121,6 +121,9 @@ impl Bucket {
         if let Ok(CreatedTask { id, .. }) = made
             && let Some(found) = self.find(store, id)?.filter(|found| !found.state.phase().is_finished())
         {
+            if self.version >= ClusterVersion::THIRD {
+                self.move_if_wanted(store, id)?;
+            }
             self.kill(store, id, &found, StoredText::KeyWasTaken(&key))?;
         }
         Ok(made)

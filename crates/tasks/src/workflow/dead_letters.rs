@@ -1,8 +1,8 @@
 //! Dead-letter queues: a dead task moves to another queue, and can be sent back.
 //!
 //! The task stays dead where it is until its copy exists (`workflow/outgoing.rs`), and then counts as cancelled.
-//! Meanwhile it can be seen and cancelled, but not redriven or changed, because the copy may be on its way. A task that
-//! is sent back is first made dead, and then takes the same path.
+//! Meanwhile it can be seen and purged, but not redriven, changed or cancelled, because the copy may be on its way. A
+//! task that is sent back is first made dead, and then takes the same path.
 //!
 //! # Caveats
 //! - The copy has no attempts, due time, TTL or key. The key is free while the task is away.

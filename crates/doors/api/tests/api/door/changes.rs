@@ -230,6 +230,25 @@ async fn dead_tasks_can_be_redriven_by_filter_and_at_a_limited_rate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_redrive_by_filter_includes_dead_tasks_whose_date_is_still_to_come() {
+    let z4 = Served::start().await;
+    let client = client(&z4);
+    let task = client.create("mail", NewTask::new("x").delay(HOUR)).await.expect("created");
+    let line = serde_json::json!({
+        "id": task.to_string(),
+        "queue": "mail",
+        "state": "dead",
+        "deliver_at": "2999-01-01T00:00:00Z",
+    });
+    let import = z4_proto::v1::ImportTasksRequest { queue: "dead".into(), lines: vec![line.to_string()] };
+    client.import_tasks(import).await.expect("imports");
+
+    assert_eq!(client.redrive_all(&all("dead", ""), None).await.expect("redrives").changed, 1);
+    assert_eq!(list(&client, "dead", "state = scheduled").await.expect("lists").len(), 1);
+    z4.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn run_by_filter_makes_tasks_due_even_if_their_group_has_to_wait() {
     let z4 = Served::start().await;
     let client = client(&z4);
