@@ -12,6 +12,8 @@
 //!
 //! # Invariants
 //! - Between two turns of the socket (`frames.rs`), every frame of a request is taken out of the library.
+//! - A client that doesn't read cannot make responses pile up. A response that waits for its flow-control window keeps
+//!   its call's slots, and only a few refusals can wait. While the socket is full, only a few new calls are read.
 
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -35,7 +37,7 @@ use crate::calls::Calls;
 use crate::connections::ClientConnection;
 use crate::eager_poll::EagerPoller;
 use crate::inbound::InboundBody;
-use crate::response::AnswerBody;
+use crate::response::{AnswerBody, FREE_BYTES};
 use crate::socket::Socket;
 
 /// How many bytes a client can send ahead on one stream. That is half of what it can send on a connection, so a
@@ -85,6 +87,7 @@ pub(crate) async fn serve(
         *has_calls |= run(&mut short, cx);
         while let Poll::Ready(accepted) = connection.poll_accept(cx)? {
             let Some((request, respond)) = accepted else { return Poll::Ready(Ok(())) };
+            turn.count_call();
             let (head, frames) = request.into_parts();
             let (body, filling) = InboundBody::new(frames);
             let is_short = filling.is_none() && calls.is_short(head.uri.path());
@@ -163,7 +166,7 @@ async fn send(body: &mut AnswerBody, stream: &mut SendStream<Bytes>) -> Result<(
             Poll::Ready(frame) => Poll::Ready(Ok(frame)),
             Poll::Pending => stream.poll_reset(cx).map(|reset| Err(h2::Error::from(reset?))),
         });
-        let data = match frame.await? {
+        let mut data = match frame.await? {
             None => return stream.send_data(Bytes::new(), true),
             Some(Err(_)) => {
                 stream.send_reset(Reason::INTERNAL_ERROR);
@@ -174,11 +177,27 @@ async fn send(body: &mut AnswerBody, stream: &mut SendStream<Bytes>) -> Result<(
                 Err(frame) => return stream.send_trailers(frame.into_trailers().unwrap_or_default()),
             },
         };
-        // Room for one byte shows that all earlier data has gone out. So the library keeps one frame at most.
-        stream.reserve_capacity(1);
-        while stream.capacity() == 0 {
-            poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or(Reason::CANCEL)??;
+
+        // A large piece counts as unread until the library drops it, so it needs room for only one byte. That shows
+        // that all earlier data has gone out. Other data counts only as long as its call does, so it waits here.
+        let mut missing = if data.len() > FREE_BYTES { 1 } else { data.len() };
+        while missing > 0 {
+            stream.reserve_capacity(missing);
+            if stream.capacity() == 0 && !body.keep_waiting() {
+                stream.send_reset(Reason::ENHANCE_YOUR_CALM);
+                return Ok(());
+            }
+            while stream.capacity() == 0 {
+                poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or(Reason::CANCEL)??;
+            }
+
+            let room = stream.capacity().min(missing);
+            missing -= room;
+            if missing > 0 {
+                stream.send_data(data.split_to(room), false)?;
+            }
         }
+
         let is_last = body.is_end_stream();
         stream.send_data(data, is_last)?;
         if is_last {

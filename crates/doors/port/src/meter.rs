@@ -37,6 +37,7 @@ use z4_proto::status::FailureExt as _;
 use z4_types::{ErrorKind, Failure};
 
 use crate::budget::{Budget, MessagePermit};
+use crate::messages::protocol;
 use crate::schema::{DECODED_BYTES_MAX, Method, Reader, Schema};
 
 /// How long a message can take to arrive. The largest message needs 14 Mbit/s for that.
@@ -51,6 +52,8 @@ const PASSED_BYTES_MAX: usize = 1 << 20;
 /// A small message can need much memory when it is decoded. It counts as at least that memory divided by this
 /// number.
 const DECODED_PART: usize = 8;
+/// Even an empty request counts as this many bytes, because its permit and its place in a queue take memory.
+const MESSAGE_BYTES_MIN: usize = 128;
 
 /// The memory that is counted for each message that has arrived, until its reader takes it over.
 pub(crate) type MessagePermits = Arc<Mutex<VecDeque<MessagePermit>>>;
@@ -80,6 +83,8 @@ pub(crate) struct MeteredBody {
     prefix: [u8; PREFIX_BYTES],
     /// How many bytes of `prefix` have arrived.
     have: usize,
+    /// Whether a whole message has arrived.
+    has_message: bool,
     /// The message that is arriving.
     message: Option<Arriving>,
     /// What has arrived of a large message so far.
@@ -110,6 +115,7 @@ impl MeteredBody {
             shares: MessagePermits::default(),
             prefix: [0; PREFIX_BYTES],
             have: 0,
+            has_message: false,
             message: None,
             kept: BytesMut::new(),
             late: None,
@@ -232,6 +238,7 @@ impl MeteredBody {
             }
             if let Some(Arriving { share, .. }) = self.message.take() {
                 self.shares.lock().push_back(share);
+                self.has_message = true;
             }
         }
         // Most messages arrive in one piece and need no timer.
@@ -252,8 +259,12 @@ impl MeteredBody {
     /// Starts a new message, after its `prefix` has arrived.
     ///
     /// # Errors
-    /// `Invalid` if the message is too long.
+    /// `Invalid` if the message is too long, or is the second message of a unary call.
     fn begin(&self) -> Result<Arriving, Failure> {
+        if self.has_message && self.is_unary() {
+            return Err(protocol("the request must contain exactly one message"));
+        }
+
         let [_, length @ ..] = self.prefix;
         let length = u32::from_be_bytes(length) as usize;
         let share = self.budget.announce(length)?;
@@ -281,7 +292,7 @@ impl Arriving {
             return Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what));
         }
         if self.left == 0 {
-            self.share.grow((decoded / DECODED_PART).saturating_sub(self.length))?;
+            self.share.grow((decoded / DECODED_PART).max(MESSAGE_BYTES_MIN).saturating_sub(self.length))?;
         }
         Ok(())
     }
@@ -420,5 +431,23 @@ mod tests {
         assert_eq!((failure.kind, &*failure.reason), (ErrorKind::Overloaded, reason::OVERLOADED));
         drop(held);
         assert_eq!(budget.pool.used(), 0);
+    }
+
+    #[tokio::test]
+    async fn empty_messages_count_and_a_unary_call_has_only_one() {
+        let schema = Schema::new(tonic_health::pb::FILE_DESCRIPTOR_SET);
+        let (_, mut method) = schema.methods().next().expect("it has methods");
+        let budget = Budget::new();
+        let flood = || metered(&budget, [message(0).repeat(1_000).into()]);
+
+        method.client_streams = true;
+        let mut stream = flood().of(&schema, method);
+        next(&mut stream).await.expect("passes");
+        assert!(budget.pool.used() >= 1_000 * size_of::<MessagePermit>());
+
+        method.client_streams = false;
+        let mut unary = flood().of(&schema, method);
+        assert_eq!(next(&mut unary).await.expect("the first passes").len(), PREFIX_BYTES);
+        assert_eq!(next(&mut unary).await.expect_err("is refused").kind, ErrorKind::Invalid);
     }
 }

@@ -55,6 +55,7 @@ impl PlainRoutes {
     ) -> Response<AnswerBody> {
         let path: Arc<str> = request.uri().path().into();
         let (mut places, mut session) = (None, None);
+        let mut is_routed = false;
         let answer = async {
             if let Err(why) = self.host_names.admit(link.remote(), &request) {
                 return Ok(http_error(&Status::permission_denied(why)));
@@ -64,7 +65,9 @@ impl PlainRoutes {
             let is_stream = self.streams.iter().any(|known| **known == *path);
             let taken = places.insert(calls.places(&link, visitor, ClaimPurpose::Other, is_stream)?);
             let budget = calls.budget(taken.claim());
-            while_allowed(session.as_ref(), self.routed(&budget, is_stream, request)).await?
+            let answer = while_allowed(session.as_ref(), self.routed(&budget, is_stream, request)).await??;
+            is_routed = answer.status() != StatusCode::NOT_FOUND;
+            Ok(answer)
         };
         let status =
             self.statuses.iter().find(|(start, _)| path.starts_with(start)).map(|(_, status)| status);
@@ -83,9 +86,8 @@ impl PlainRoutes {
         if let Err(failure) = room {
             answer = http_error(&failure.to_status());
         }
-        // A refused request has not reached a route, so its path may be made up.
-        let exists = places.is_some() && answer.status() != StatusCode::NOT_FOUND;
-        let mut end = CallRecorder::new(&calls.handle, exists.then_some(&path));
+        // Unless a route has answered, the path may be made up.
+        let mut end = CallRecorder::new(&calls.handle, is_routed.then_some(&path));
         end.count(code_of(answer.status()));
         answer.map(|body| {
             AnswerBody::new(Body::new(body), size.is_none(), link, end, places)

@@ -72,7 +72,7 @@ pub(crate) struct AnswerBody {
     pause: Option<Pin<Box<Sleep>>>,
     ended: bool,
     end: CallRecorder,
-    _places: Option<CallSlots>,
+    places: Option<CallSlots>,
     _request: Option<MessagePermits>,
     /// Returns the last frame of a stream, when its user was removed or has lost a right.
     revoked: Option<BoxFuture<'static, Option<Frame<Bytes>>>>,
@@ -109,7 +109,7 @@ impl AnswerBody {
             pause: None,
             ended: false,
             end,
-            _places: places,
+            places,
             _request: None,
             revoked: None,
         }
@@ -138,6 +138,16 @@ impl AnswerBody {
                 .map(|session| async move { last(session).await }.boxed()),
             ..self
         }
+    }
+
+    /// Returns whether the response may wait for its client. A refusal has no slots, so it takes one of the few that
+    /// its connection has for calls without a login.
+    pub(crate) fn keep_waiting(&mut self) -> bool {
+        if self.places.is_none() {
+            let permit = self.link.unauthenticated_permit().ok();
+            self.places = permit.map(|permit| CallSlots::Unauthenticated { _place: permit });
+        }
+        self.places.is_some()
     }
 
     /// Returns the next piece of a large message.

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, BytesMut};
@@ -29,14 +29,41 @@ pub(crate) struct Socket {
     end: oneshot::Receiver<()>,
 }
 
-/// Whether a socket has paused for the frames that it has read to be taken. See `frames.rs`.
+/// How many calls are accepted while the socket is full. Their responses wait in the HTTP/2 library, where nothing
+/// else counts them.
+const BLOCKED_CALLS_MAX: usize = 128;
+
+/// Pauses the reading of a socket: until the frames that it has read are taken (`frames.rs`), or until its client
+/// reads some responses.
 #[derive(Clone, Default)]
-pub(crate) struct ReadPause(Arc<AtomicBool>);
+pub(crate) struct ReadPause(Arc<PauseState>);
+
+#[derive(Default)]
+struct PauseState {
+    is_paused: AtomicBool,
+    /// Whether the last write had to wait.
+    is_write_blocked: AtomicBool,
+    /// How many calls were accepted since everything was last written.
+    blocked_calls: AtomicUsize,
+}
 
 impl ReadPause {
-    /// Ends the pause of the socket, and returns whether there was one. Nothing else wakes its task then.
+    pub(crate) fn count_call(&self) {
+        self.0.blocked_calls.fetch_add(1, Relaxed);
+    }
+
+    /// Ends the pause of the socket, and returns whether there was one. Nothing else wakes its task then. If too many
+    /// responses are unwritten, the socket pauses instead, and the blocked write wakes the task.
     pub(crate) fn begin_next(&self) -> bool {
-        self.0.swap(false, Relaxed)
+        if !self.0.is_write_blocked.load(Relaxed) {
+            self.0.blocked_calls.store(0, Relaxed);
+        }
+        let must_wait = self.0.blocked_calls.load(Relaxed) >= BLOCKED_CALLS_MAX;
+        self.0.is_paused.swap(must_wait, Relaxed) && !must_wait
+    }
+
+    fn note_write<T>(&self, poll: &Poll<T>) {
+        self.0.is_write_blocked.store(poll.is_pending(), Relaxed);
     }
 }
 
@@ -113,8 +140,8 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.frames.as_mut().is_some_and(FrameTracker::is_over) || self.turn.0.load(Relaxed) {
-            self.turn.0.store(true, Relaxed);
+        if self.frames.as_mut().is_some_and(FrameTracker::is_over) || self.turn.0.is_paused.load(Relaxed) {
+            self.turn.0.is_paused.store(true, Relaxed);
             return Poll::Pending;
         }
         let (room, before) =
@@ -146,16 +173,37 @@ impl AsyncRead for Socket {
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let poll = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.turn.note_write(&poll);
         self.unless_closed(cx, poll)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let poll = Pin::new(&mut self.stream).poll_flush(cx);
+        self.turn.note_write(&poll);
         self.unless_closed(cx, poll)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let poll = Pin::new(&mut self.stream).poll_shutdown(cx);
         self.unless_closed(cx, poll)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reading_pauses_after_some_calls_whose_responses_cannot_be_written() {
+        let pause = ReadPause::default();
+        let round = |write: Poll<()>, calls: usize| {
+            (0..calls).for_each(|_| pause.count_call());
+            pause.note_write(&write);
+            (pause.begin_next(), pause.0.is_paused.load(Relaxed))
+        };
+        assert_eq!(round(Poll::Ready(()), 2 * BLOCKED_CALLS_MAX), (false, false));
+        assert_eq!(round(Poll::Pending, BLOCKED_CALLS_MAX - 1), (false, false));
+        assert_eq!(round(Poll::Pending, 1), (false, true));
+        assert_eq!(round(Poll::Ready(()), 0), (true, false), "the task must be woken");
     }
 }

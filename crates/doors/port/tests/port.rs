@@ -219,3 +219,47 @@ async fn clients_that_do_not_read_plain_answers_lose_their_connections() {
     drop(deaf);
     z4.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_few_refusals_wait_for_a_client_that_does_not_read_them() {
+    const CALLS: usize = 100;
+    const WAITING_MAX: usize = 8;
+    let z4 = Served::start(16).await;
+    for window in [0, 1] {
+        let mut builder = h2::client::Builder::new();
+        let opening = builder.initial_window_size(window).handshake::<_, Bytes>(z4.connect().await);
+        let (mut client, connection) = opening.await.expect("connects");
+        let connection = tokio::spawn(connection);
+
+        let mut calls = tokio::task::JoinSet::new();
+        for _ in 0..CALLS {
+            let request = axum::http::Request::get("http://unknown.example/version").body(());
+            client = client.ready().await.expect("the connection stays");
+            let (response, _) = client.send_request(request.expect("is valid"), true).expect("sends");
+            calls.spawn(async move {
+                let mut body = response.await?.into_body();
+                while body.data().await.transpose()?.is_some() {}
+                Ok::<_, h2::Error>(())
+            });
+        }
+        for _ in WAITING_MAX..CALLS {
+            let ended = timeout(SOON, calls.join_next()).await.expect("the server gives up");
+            let error = ended.expect("some are left").expect("no panic").expect_err("is reset");
+            assert_eq!(error.reason(), Some(h2::Reason::ENHANCE_YOUR_CALM));
+        }
+        connection.abort();
+    }
+    z4.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_paths_that_exist_are_named_in_the_metrics() {
+    let z4 = Served::start(16).await;
+    let too_large = String::from_utf8(post_of(17 << 20, "x")).expect("text");
+    z4.ask(too_large.replace("/length", "/made-up").as_bytes()).await;
+    z4.ask(&get_of("/version")).await;
+    let counts = z4.host.handle().calls().all();
+    let is_named = |path: &str| counts.iter().any(|(name, ..)| name == path);
+    assert_eq!((is_named("/version"), is_named("/made-up")), (true, false));
+    z4.stop().await;
+}
