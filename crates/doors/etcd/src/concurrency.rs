@@ -11,7 +11,11 @@
 //! ```
 //! The Go library of etcd does the same in the client, with the same keys. So both can be used for the same locks.
 //!
+//! Several calls with the same lease share one key, for example a call that was abandoned and its retry. Each call
+//! writes the key, and cleans up only if nobody has written it since.
+//!
 //! # Invariants
+//! - A cleanup never deletes the key of a call that has got its turn.
 //! - A client that goes away while it waits leaves no key behind, or only until its lease ends.
 
 use std::sync::Arc;
@@ -24,6 +28,7 @@ use z4_kv::{
     Command, ComparisonOp, Delete, ExpectedValue, KeyRange, KeyValuePair, KvResponse, Put, RangeQuery,
     ReadRequest, ResponseBody, Revision, SortField, SortOrder, Txn, TxnCondition, TxnOperation,
 };
+use z4_service::defect;
 use z4_types::Failure;
 
 use crate::store::{Store, unexpected};
@@ -76,40 +81,55 @@ pub(crate) async fn wait_in_line(
     store.may_read(&line(name))?;
     let lease = if lease == 0 { grant(store).await? } else { lease };
     let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
-    let put = Put { key: key.clone(), value: value.clone(), lease, ..Put::default() };
-    let get = RangeQuery { range: KeyRange::key(key.clone()), ..RangeQuery::default() };
-    let txn = Txn {
-        compares: vec![created(&key, Revision(0))],
-        then: vec![TxnOperation::Put(put)],
-        otherwise: vec![TxnOperation::Range(get.clone())],
-    };
-    let answer = store.run(&Command::Txn(txn)).await?;
-    let entered = match answer.body {
-        ResponseBody::Txn { succeeded: true, .. } => answer.revision,
-        ResponseBody::Txn { answers, .. } => {
-            let pair = answers.into_iter().next().map(only_pair).transpose()?.flatten();
-            let pair = pair.ok_or_else(expired)?;
-            let place = WaitPosition { key: key.clone(), created: pair.created, lease };
-            if pair.value != value {
-                replace(store, &place, value).await?.ok_or_else(expired)?;
-            }
-            pair.created
+
+    // If our call is dropped meanwhile, this task goes on and then cleans up.
+    let entering = tokio::spawn(enter(store.clone(), Put { key, value, lease, ..Put::default() }));
+    let mut leaving = entering.await.map_err(|_| z4_host::Error::Stopping)??;
+    let place = leaving.place.clone();
+    if let Err(failure) = wait_for_those_before(store, hub, name, &mut leaving).await {
+        // If the host stops, the client goes on through another host, and keeps its place.
+        leaving.is_armed &= !store.service().is_stopping();
+        return Err(failure);
+    }
+
+    let own = store.ask_with_retries(&ReadRequest::Range(find(&place.key))).await?;
+    let revision = own.revision;
+    let turn = match only_pair(own)?.filter(|pair| pair.created == place.created) {
+        // Another call has entered after us. Writing the key again disarms its cleanup.
+        Some(pair) if pair.modified != leaving.written => {
+            let touch = Put { key: place.key.clone(), keep_value: true, keep_lease: true, ..Put::default() };
+            let (is_done, revision) = change(store, &place, TxnOperation::Put(touch)).await?;
+            is_done.then_some(revision)
         }
+        pair => pair.map(|_| revision),
+    };
+    leaving.is_armed = false;
+    Ok((place, turn.ok_or_else(expired)?))
+}
+
+/// Writes a client's key. It keeps its place if it is in the line already.
+async fn enter(store: Store, put: Put) -> Result<Leaving, Failure> {
+    let (key, lease) = (put.key.clone(), put.lease);
+    let then = vec![TxnOperation::Put(put), TxnOperation::Range(find(&key))];
+    let pair = match store.run(&Command::Txn(Txn { then, ..Txn::default() })).await?.body {
+        ResponseBody::Txn { mut answers, .. } => answers.pop().map(only_pair).transpose()?.flatten(),
         body => return Err(unexpected(&body)),
     };
-    let place = WaitPosition { key, created: entered, lease };
-    let mut leaving = Leaving { store, runtime: Handle::current(), place: Some(place.clone()) };
-    wait_for_those_before(store, hub, name, &place).await.inspect_err(|_| {
-        if store.service().is_stopping() {
-            // The client goes on through another host, and keeps its place.
-            leaving.place = None;
-        }
-    })?;
-    let own = store.ask_with_retries(&ReadRequest::Range(get)).await?;
-    let revision = own.revision;
-    let has_turn = only_pair(own)?.is_some_and(|pair| pair.created == place.created);
-    leaving.place = None;
-    if has_turn { Ok((place, revision)) } else { Err(expired()) }
+    let pair = pair.ok_or_else(|| defect("a transaction has not found the key that it has set"))?;
+
+    Ok(Leaving {
+        // The call may end because its user was removed. Its key must not hold up the others then.
+        store: store.own(),
+        runtime: Handle::current(),
+        place: WaitPosition { key, created: pair.created, lease },
+        written: pair.modified,
+        // If the key has existed before, an earlier call may have its turn.
+        is_armed: pair.created == pair.modified,
+    })
+}
+
+fn find(key: &Bytes) -> RangeQuery {
+    RangeQuery { range: KeyRange::key(key.clone()), keys_only: true, ..RangeQuery::default() }
 }
 
 async fn grant(store: &Store) -> Result<i64, Failure> {
@@ -119,24 +139,26 @@ async fn grant(store: &Store) -> Result<i64, Failure> {
     }
 }
 
-/// Waits until the client at `place` has its turn: until all older keys in the line are deleted.
+/// Waits until the client has its turn: until all older keys in the line are deleted.
 async fn wait_for_those_before(
     store: &Store,
     hub: &Arc<WatchHub>,
     name: &[u8],
-    place: &WaitPosition,
+    leaving: &mut Leaving,
 ) -> Result<(), Failure> {
     let before = ReadRequest::Range(RangeQuery {
         range: line(name),
         limit: 1,
         order: SortOrder::Descending,
         target: SortField::Created,
-        created_max: place.created.0.cast_signed() - 1,
+        created_max: leaving.place.created.0.cast_signed() - 1,
         ..RangeQuery::default()
     });
     let mut changes = Changes::new(store, hub);
     loop {
         let Some(next) = only_pair(store.ask_with_retries(&before).await?)? else { return Ok(()) };
+        // No call with our key can have had its turn yet.
+        leaving.is_armed = true;
         // It may have been deleted before we watched it, so we look again first.
         if !changes.watch(KeyRange::key(next.key)) {
             changes.next().await?;
@@ -190,23 +212,32 @@ pub(crate) fn only_pair(answer: KvResponse) -> Result<Option<KeyValuePair>, Fail
 
 /// Gives up a client's place in the line when this value is dropped. That happens if the client disconnects while
 /// it waits, because its call is dropped then.
-struct Leaving<'a> {
-    store: &'a Store,
+struct Leaving {
+    store: Store,
     runtime: Handle,
-    /// The place to give up. `None`: there is nothing to do.
-    place: Option<WaitPosition>,
+    place: WaitPosition,
+    /// The revision in which this call has written the key.
+    written: Revision,
+    /// Whether to give up the place.
+    is_armed: bool,
 }
 
-impl Drop for Leaving<'_> {
+impl Drop for Leaving {
     fn drop(&mut self) {
-        if let Some(place) = self.place.take() {
-            // The call may have ended because its user was removed. Its key must not hold up the others then.
-            let store = self.store.own();
-            self.runtime.spawn(async move {
-                // If this fails, the key is deleted when its lease ends.
-                drop(leave(&store, &place).await);
-            });
+        if !self.is_armed {
+            return;
         }
+        let range = KeyRange::key(self.place.key.clone());
+        let expected = ExpectedValue::Modified(self.written.0.cast_signed());
+        let txn = Txn {
+            compares: vec![TxnCondition { range: range.clone(), result: ComparisonOp::Equal, expected }],
+            then: vec![TxnOperation::Delete(Delete { range, previous: false })],
+            otherwise: Vec::new(),
+        };
+
+        // If this fails, the key is deleted when its lease ends.
+        let store = self.store.clone();
+        self.runtime.spawn(async move { drop(store.run(&Command::Txn(txn)).await) });
     }
 }
 

@@ -124,3 +124,42 @@ async fn an_election_has_one_leader_whom_everybody_can_observe() {
     assert_eq!((late.code(), late.message()), (Code::Unknown, "election: not leader"));
     cluster.stop();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_abandoned_call_leaves_its_place_to_its_retry() {
+    let cluster = Cluster::start(1).await;
+    let client = Client::new(&cluster.members[0].address());
+    for id in [0xa, 0xb, 0xc] {
+        grant(&client, id).await;
+    }
+    // A campaign waits in the same line as a lock, and its value shows when it has entered.
+    let enter = async |value: &'static str| {
+        let (caller, request) =
+            (client.clone(), CampaignRequest { name: "jobs".into(), lease: 0xb, value: value.into() });
+        let call = tokio::spawn(async move {
+            caller.ask::<CampaignResponse>("v3electionpb.Election/Campaign", &request).await
+        });
+        let range = pb::RangeRequest { key: "jobs/b".into(), ..Default::default() };
+        until("it has entered", async || {
+            let found = client.ask::<pb::RangeResponse>("KV/Range", &range).await.expect("is answered");
+            found.kvs.iter().any(|pair| pair.value == value)
+        })
+        .await;
+        call
+    };
+    let held = lock(&client, 0xa).await.expect("no panic").expect("the lock is free");
+    let abandoned = enter("first").await;
+    let retry = enter("second").await;
+    abandoned.abort();
+
+    // Another call comes and goes, which takes longer than the cleanup.
+    let other = lock(&client, 0xc);
+    until("it has entered", async || line(&client, "jobs").await.contains(&"jobs/c".into())).await;
+    other.abort();
+    until("it has left", async || !line(&client, "jobs").await.contains(&"jobs/c".into())).await;
+
+    unlock(&client, held.key).await;
+    retry.await.expect("no panic").expect("it has kept the place");
+    assert_eq!(line(&client, "jobs").await, ["jobs/b"]);
+    cluster.stop();
+}
