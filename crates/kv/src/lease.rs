@@ -19,7 +19,7 @@ use z4_machine::{LeaderTime, Millis, ReplicaFault, RowReader, ShardTime};
 use z4_types::DurationMs;
 
 use crate::Error;
-use crate::budget::{PAIR_BYTES, ResponseBudget};
+use crate::budget::{ANSWER_BYTES_MAX, LIST_PART_BYTES, PAIR_BYTES};
 use crate::machine::{State, read_lease};
 use crate::pair::LeaseId;
 use crate::request::{LEASE_SECONDS_MAX, LEASE_SECONDS_MIN};
@@ -162,25 +162,57 @@ pub(crate) fn look(
     id: LeaseId,
     with_keys: bool,
 ) -> Result<Result<KvResponse, Error>, ReplicaFault> {
-    let (mut keys, mut budget) = (Vec::new(), ResponseBudget::default());
+    let (keys, bytes) = if with_keys { keys(rows, id, &[], ANSWER_BYTES_MAX)? } else { Default::default() };
+    if bytes > ANSWER_BYTES_MAX {
+        return Ok(Err(Error::AnswerTooLarge));
+    }
+    state_with_keys(rows, meta, now, id, keys).map(Ok)
+}
+
+/// Returns the state of a lease, with some of its keys that follow `after`.
+pub(crate) fn keys_after(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    now: ShardTime,
+    id: LeaseId,
+    after: &[u8],
+) -> Result<KvResponse, ReplicaFault> {
+    let (keys, _) = keys(rows, id, &[after, &[0]].concat(), LIST_PART_BYTES)?;
+    state_with_keys(rows, meta, now, id, keys)
+}
+
+/// Returns the keys of a lease from `first` on, and their size. Stops after the key that exceeds `bytes_max`.
+fn keys(
+    rows: &dyn RowReader,
+    id: LeaseId,
+    first: &[u8],
+    bytes_max: usize,
+) -> Result<(Vec<Bytes>, usize), ReplicaFault> {
+    let (mut keys, mut bytes) = (Vec::new(), 0);
+    let span = rows::attached_to(id);
+    scan(rows, &[&span.from[..], first].concat(), &span.to, |row, _| {
+        keys.push(Bytes::copy_from_slice(&row[span.from.len()..]));
+        bytes += row.len() - span.from.len() + PAIR_BYTES;
+        Ok(bytes <= bytes_max)
+    })?;
+    Ok((keys, bytes))
+}
+
+fn state_with_keys(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    now: ShardTime,
+    id: LeaseId,
+    keys: Vec<Bytes>,
+) -> Result<KvResponse, ReplicaFault> {
     let (left_seconds, seconds) = match read_lease(rows, id)? {
         None => (-1, 0),
         Some((seconds, end)) => ((end.since(now.elapsed).0 / 1_000).cast_signed(), seconds),
     };
-    if with_keys {
-        let span = rows::attached_to(id);
-        scan(rows, &span.from, &span.to, |row, _| {
-            keys.push(Bytes::copy_from_slice(&row[span.from.len()..]));
-            Ok(budget.spend(row.len() - span.from.len() + PAIR_BYTES))
-        })?;
-    }
-    if budget.is_exceeded() {
-        return Ok(Err(Error::AnswerTooLarge));
-    }
-    Ok(Ok(KvResponse {
+    Ok(KvResponse {
         revision: meta.revision,
         body: ResponseBody::LeaseState { id, left_seconds, seconds, keys },
-    }))
+    })
 }
 
 /// Returns all leases.

@@ -13,6 +13,7 @@ use crate::budget::ResponseBudget;
 use crate::codec::encode_answer;
 use crate::compact::first_mark;
 use crate::counts::KeyCounts;
+use crate::history::HistoryPage;
 use crate::pair::LeaseId;
 use crate::request::{Command, ReadRequest, RevisionRetention};
 use crate::response::{KvResponse, ResponseBody, RevisionStatus};
@@ -85,9 +86,10 @@ impl RowMachine for KvMachine {
         at: &LogPosition,
         command: &Bytes,
     ) -> Result<ApplyOutcome, ReplicaFault> {
+        let admitted = self.state.work.admit(at.index, command);
         let limited = txn_limits::unmarked(command);
         let command = Command::decode(limited.as_ref().unwrap_or(command))?;
-        let (answer, events) = match command.check() {
+        let (answer, events) = match command.check().and(admitted) {
             Err(error) => (Err(error), Vec::new()),
             Ok(()) => run(&mut Write::new(rows, &mut self.state, *at), &command, limited.is_some())?,
         };
@@ -110,7 +112,8 @@ impl RowMachine for KvMachine {
         let is_long =
             match ReadRequest::decode(txn_limits::unmarked(question).as_ref().unwrap_or(question)).ok()? {
                 ReadRequest::Range(range) => !range.range.end.is_empty(),
-                ReadRequest::Txn(_) | ReadRequest::Leases => true,
+                ReadRequest::Txn(_) | ReadRequest::Leases | ReadRequest::LeaseKeys { .. } => true,
+                ReadRequest::RevisionPart { .. } => true,
                 ReadRequest::Lease { with_keys, .. } => with_keys,
                 ReadRequest::Status => false,
                 ReadRequest::Part { .. } | ReadRequest::History { .. } | ReadRequest::Hash { .. } => true,
@@ -189,16 +192,24 @@ fn answer(
             txn_limits::within(&mut left, rows, |rows| txn::read(rows, meta, &txn))?.unwrap_or(Err(refusal))
         }
         ReadRequest::Lease { id, with_keys } => lease::look(rows, meta, now, id.into(), with_keys)?,
+        ReadRequest::LeaseKeys { id, after } => Ok(lease::keys_after(rows, meta, now, id.into(), &after)?),
         ReadRequest::Leases => Ok(lease::all(rows, meta)?),
         ReadRequest::Status => Ok(status(meta)),
         ReadRequest::History { from, changes_max, ranges } => {
             let changes_max = usize::try_from(changes_max).unwrap_or(usize::MAX);
-            let history = history::read(rows, meta, from, changes_max, &ranges)?;
-            Ok(KvResponse { revision: meta.revision, body: ResponseBody::History(history) })
+            history::read(rows, meta, from, changes_max, &ranges)?.map(history_response)
+        }
+        ReadRequest::RevisionPart { revision, skip, previous, ranges } => {
+            let skip = usize::try_from(skip).unwrap_or(usize::MAX);
+            Ok(history_response(history::read_part(rows, meta, revision, skip, previous, &ranges)?))
         }
         ReadRequest::Hash { revision } => range::hash(rows, meta, revision)?,
     };
     Ok(encode_answer(&answer))
+}
+
+fn history_response(page: HistoryPage) -> KvResponse {
+    KvResponse { revision: page.revision, body: ResponseBody::History(page) }
 }
 
 fn status(meta: &Meta) -> KvResponse {

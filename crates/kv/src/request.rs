@@ -79,17 +79,36 @@ pub enum ReadRequest {
         /// Whether to return the keys that are attached to the lease.
         with_keys: bool,
     },
+    /// Reads the next keys of a lease that has too many for one answer. The answer has no keys after the last one.
+    LeaseKeys {
+        /// The id of the lease.
+        id: i64,
+        /// The last key of the previous answer, or an empty key.
+        after: Bytes,
+    },
     /// Lists all leases.
     Leases,
     /// Reads the current revision and the oldest one.
     Status,
-    /// Reads the events of some keys.
+    /// Reads the events of some keys. The answer is [`Error::AnswerTooLarge`] if those of `from` alone are too large.
     History {
         /// The first revision whose events are wanted.
         from: Revision,
         /// The answer ends after about this many changes, which include those of other keys.
         changes_max: u64,
         /// The keys whose events are wanted.
+        ranges: Vec<KeyRange>,
+    },
+    /// Reads the next part of a revision whose events are too large for one answer. A part has a few MiB. The `next`
+    /// of its page is `revision` if another part follows.
+    RevisionPart {
+        /// The revision whose events are wanted.
+        revision: Revision,
+        /// How many events the earlier parts have had.
+        skip: u64,
+        /// Whether the events contain the previous pairs.
+        previous: bool,
+        /// The keys whose events are wanted. They must be the same for all parts.
         ranges: Vec<KeyRange>,
     },
     /// Computes a hash of all pairs, to compare replicas.
@@ -102,7 +121,7 @@ pub enum ReadRequest {
 /// A range of keys, as etcd writes it. If `end` is empty, the range contains only `key`. If `end` is a single zero
 /// byte, it contains `key` and all later keys. Otherwise it contains the keys from `key` up to `end`, without
 /// `end` itself.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyRange {
     /// The first key.
     pub key: Bytes,
@@ -345,6 +364,27 @@ impl KeyRange {
             [] => key == self.key,
             [0] => key >= &self.key[..],
             end => key >= &self.key[..] && key < end,
+        }
+    }
+
+    /// Returns the items whose keys are in the range. `sorted` must be ordered by those keys.
+    pub fn slice_of<'s, T>(&self, sorted: &'s [T], key_of: impl Fn(&T) -> &[u8]) -> &'s [T] {
+        let rest = &sorted[sorted.partition_point(|item| key_of(item) < &self.key[..])..];
+        &rest[..rest.partition_point(|item| self.contains(key_of(item)))]
+    }
+
+    /// Returns whether the range ends after `other`.
+    #[must_use]
+    pub fn ends_after(&self, other: &Self) -> bool {
+        self.upper_bound() > other.upper_bound()
+    }
+
+    /// Returns whether the range is endless, the key at which it ends, and whether it includes that key.
+    fn upper_bound(&self) -> (bool, &[u8], bool) {
+        match &self.end[..] {
+            [] => (false, &self.key, true),
+            [0] => (true, &[], false),
+            end => (false, end, false),
         }
     }
 

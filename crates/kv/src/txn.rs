@@ -43,7 +43,7 @@ pub(crate) fn run_limited(
     txn: &Txn,
 ) -> Result<Result<ResponseBody, Error>, ReplicaFault> {
     let meta = write.state.meta;
-    let chosen = write.state.work.limit(write.at.index, write.rows, |rows| {
+    let chosen = write.state.work.limit(write.rows, |rows| {
         let chosen = choose(rows, txn)?;
         if let Err(error) = check(rows, &meta, &chosen)? {
             return Ok(Err(error));

@@ -7,6 +7,9 @@
 //! only what is equal on all of them, and first try its reads without its changes. They do so only for a request that
 //! is marked as [`limited`]. Older entries in the log keep their meaning.
 //!
+//! A put that keeps its value copies megabytes for a few bytes of request, and an entry can have thousands of them. So
+//! commands that are marked as [`copying`] share a limit for those bytes.
+//!
 //! # Not here
 //! - Deletes. They must be atomic for any number of keys, and each key can be deleted only once.
 //! - The size of answers: `budget`.
@@ -47,6 +50,10 @@ const ROW_BYTES: usize = 256;
 const SEEK_ROWS: u64 = 8;
 /// The byte in front of a request whose work is limited. No other request begins with it.
 const LIMITED: u8 = 128;
+/// The same for a command that also counts against [`ENTRY_COPIED_BYTES_MAX`].
+const COPYING: u8 = 129;
+/// Once the puts of one log entry have copied this many bytes of kept values, further such commands are refused.
+const ENTRY_COPIED_BYTES_MAX: usize = 16 << 20;
 
 /// Marks an encoded transaction, so that its work is limited. This needs cluster version 2.
 #[must_use]
@@ -54,9 +61,16 @@ pub fn limited(request: &[u8]) -> Bytes {
     [&[LIMITED], request].concat().into()
 }
 
-/// Returns the request after the mark of [`limited`], if it has that.
+/// Marks an encoded command that can keep values, so that its work and its copies are limited. This needs cluster
+/// version 3.
+#[must_use]
+pub fn copying(command: &[u8]) -> Bytes {
+    [&[COPYING], command].concat().into()
+}
+
+/// Returns the request after the mark of [`limited`] or [`copying`], if it has one.
 pub(crate) fn unmarked(request: &Bytes) -> Option<Bytes> {
-    (request.first() == Some(&LIMITED)).then(|| request.slice(1..))
+    matches!(request.first(), Some(&(LIMITED | COPYING))).then(|| request.slice(1..))
 }
 
 /// What a transaction may read, in both branches and in all nested transactions.
@@ -119,19 +133,26 @@ impl<'t> TxnReadSet<'t> {
 pub(crate) struct EntryWork {
     index: Index,
     rows: u64,
+    /// The bytes of the values that puts have kept, and therefore stored again.
+    pub(crate) copied_bytes: usize,
 }
 
 impl EntryWork {
-    /// Runs the reads of a transaction of the entry `index`, within what that has left.
+    /// Begins an encoded command of the entry `index`, or refuses it if the entry has copied too much.
+    pub(crate) fn admit(&mut self, index: Index, command: &[u8]) -> Result<(), Error> {
+        if self.index != index {
+            *self = Self { index, ..Self::default() };
+        }
+        let is_refused = command.first() == Some(&COPYING) && self.copied_bytes >= ENTRY_COPIED_BYTES_MAX;
+        if is_refused { Err(Error::TooBusy) } else { Ok(()) }
+    }
+
+    /// Runs the reads of a transaction, within what its entry has left.
     pub(crate) fn limit<T>(
         &mut self,
-        index: Index,
         rows: &dyn RowReader,
         read: impl FnOnce(&dyn RowReader) -> Result<Result<T, Error>, ReplicaFault>,
     ) -> Result<Result<T, Error>, ReplicaFault> {
-        if self.index != index {
-            *self = Self { index, rows: 0 };
-        }
         let is_full = self.rows >= ENTRY_ROWS_MAX;
         let allowed = if is_full { SMALL_TXN_ROWS } else { TXN_ROWS_MAX };
 

@@ -141,17 +141,36 @@ impl Watcher {
         self.state == WatcherState::Live
     }
 
-    fn wants(&self, event: &Event) -> bool {
-        let is_wanted_kind = if event.deleted { self.watch.deletes } else { self.watch.puts };
-        is_wanted_kind && self.watch.range.contains(&event.pair.key)
-    }
+    /// Returns the events that the client wants, from the revision `first` on, in their order.
+    fn pick(&self, events: &EventsByKey<'_>, first: Revision) -> Vec<Event> {
+        let mut matching = self.watch.range.slice_of(&events.0, |(_, event)| &event.pair.key).to_vec();
+        matching.sort_unstable_by_key(|(position, _)| *position);
 
-    /// Returns the events that the client wants.
-    fn pick(&self, events: &[Event]) -> Vec<Event> {
-        let wanted = events.iter().filter(|event| self.wants(event)).cloned();
+        let is_wanted = |event: &&Event| {
+            let is_wanted_kind = if event.deleted { self.watch.deletes } else { self.watch.puts };
+            is_wanted_kind && event.pair.modified >= first
+        };
+        let wanted = matching.into_iter().map(|(_, event)| event).filter(is_wanted).cloned();
         wanted
             .map(|event| Event { previous: event.previous.filter(|_| self.watch.previous), ..event })
             .collect()
+    }
+}
+
+/// Events with their positions, sorted by key. So a watcher finds its events without looking at all the others.
+struct EventsByKey<'e>(Vec<(usize, &'e Event)>);
+
+impl<'e> EventsByKey<'e> {
+    fn new(events: impl Iterator<Item = &'e Event>) -> Self {
+        let mut events = Vec::from_iter(events.enumerate());
+        events.sort_unstable_by_key(|(_, event)| &event.pair.key);
+        Self(events)
+    }
+}
+
+impl WatchNotice {
+    fn of_events(id: i64, revision: Revision, events: Vec<Event>) -> Option<Self> {
+        (!events.is_empty()).then_some(Self { id, revision, kind: WatchNoticeKind::Events(events) })
     }
 }
 
@@ -231,25 +250,31 @@ impl Watchers {
         Some(ReadRequest::History { from: from?, changes_max, ranges })
     }
 
+    /// Returns whether a watcher that waits for the answer to [`Watchers::missing`] wants previous pairs.
+    #[must_use]
+    pub fn miss_previous_pairs(&self) -> bool {
+        self.watchers.values().any(|watcher| watcher.state == WatcherState::Reading && watcher.watch.previous)
+    }
+
     /// Sends the events of a revision to the live watchers. The caller may leave out revisions that nobody on this
     /// stream wants. If the events are missing because there were too many bytes, the watchers fall behind and read
     /// them from the rows.
-    pub fn notify(&mut self, events: &RevisionEvents) -> Vec<WatchNotice> {
-        if events.revision <= self.notified {
-            return Vec::new();
-        }
-        let Some(all) = &events.events else {
+    ///
+    /// Each notice is built when it is taken, because all of them together can be huge.
+    pub fn notify<'w>(&'w mut self, events: &'w RevisionEvents) -> impl Iterator<Item = WatchNotice> + 'w {
+        let is_new = events.revision > self.notified;
+        let all = events.events.as_ref().filter(|_| is_new);
+        if all.is_some() {
+            self.notified = events.revision;
+        } else if is_new {
             self.fall_behind();
-            return Vec::new();
-        };
-        self.notified = events.revision;
-        let live =
-            self.watchers.iter().filter(|(_, watcher)| watcher.is_live() && watcher.next <= events.revision);
-        let notices = live.filter_map(|(id, watcher)| {
-            let events = Some(watcher.pick(all)).filter(|events| !events.is_empty())?;
-            Some(WatchNotice { id: *id, revision: self.notified, kind: WatchNoticeKind::Events(events) })
-        });
-        notices.collect()
+        }
+
+        let sorted = EventsByKey::new(all.into_iter().flatten());
+        let live = self.watchers.iter().filter(|(_, watcher)| watcher.is_live());
+        live.filter_map(move |(id, watcher)| {
+            WatchNotice::of_events(*id, events.revision, watcher.pick(&sorted, watcher.next))
+        })
     }
 
     /// Notes that there are no events for this stream up to a revision.
@@ -269,22 +294,20 @@ impl Watchers {
     }
 
     /// Sends missing revisions to the watchers that are behind. Repeat this until nothing is [missing](Self::missing).
-    pub fn catch_up(&mut self, history: &HistoryPage) -> Vec<WatchNotice> {
+    ///
+    /// As in [`Watchers::notify`], the notices with events are built when they are taken.
+    pub fn catch_up<'w>(&'w mut self, history: &'w HistoryPage) -> impl Iterator<Item = WatchNotice> + 'w {
         let mut notices = Vec::new();
+        let quiet_ranges = BTreeMap::from_iter(history.quiet.iter().map(|quiet| (&quiet.range, quiet)));
         self.watchers.retain(|id, watcher| {
-            let quiet = history.quiet.iter().find(|quiet| quiet.range == watcher.watch.range);
+            let quiet = quiet_ranges.get(&watcher.watch.range);
             if let Some(quiet) =
                 quiet.filter(|quiet| watcher.state == WatcherState::Reading && quiet.since <= watcher.next)
             {
-                let written = quiet.written.iter().filter(|pair| pair.modified >= watcher.next).cloned();
-                let written: Vec<Event> =
-                    written.map(|pair| Event { pair, deleted: false, previous: None }).collect();
-                let events = Some(watcher.pick(&written)).filter(|events| !events.is_empty());
-                notices.extend(events.map(|events| WatchNotice {
-                    id: *id,
-                    revision: history.revision,
-                    kind: WatchNoticeKind::Events(events),
-                }));
+                let written =
+                    quiet.written.clone().map(|pair| Event { pair, deleted: false, previous: None });
+                let events = watcher.pick(&EventsByKey::new(written.iter()), watcher.next);
+                notices.extend(WatchNotice::of_events(*id, history.revision, events));
                 watcher.next = watcher.next.max(history.oldest);
             }
             let is_too_late = watcher.state == WatcherState::Reading && watcher.next < history.oldest;
@@ -294,24 +317,22 @@ impl Watchers {
             }
             !is_too_late
         });
+
+        let mut readers = Vec::new();
         for (id, watcher) in
             self.watchers.iter_mut().filter(|(_, watcher)| watcher.state == WatcherState::Reading)
         {
-            let missed = history.events.iter().filter(|events| events.revision >= watcher.next);
-            let events: Vec<Event> = missed
-                .flat_map(|events| watcher.pick(events.events.as_deref().unwrap_or_default()))
-                .collect();
-            if !events.is_empty() {
-                notices.push(WatchNotice {
-                    id: *id,
-                    revision: history.revision,
-                    kind: WatchNoticeKind::Events(events),
-                });
-            }
+            readers.push((*id, watcher.next));
             watcher.next = watcher.next.max(history.next);
             watcher.state = WatcherState::at(watcher.next, self.notified);
         }
-        notices
+
+        let sorted =
+            EventsByKey::new(history.events.iter().flat_map(|events| events.events.iter().flatten()));
+        let watchers = &self.watchers;
+        notices.into_iter().chain(readers.into_iter().filter_map(move |(id, first)| {
+            WatchNotice::of_events(id, history.revision, watchers[&id].pick(&sorted, first))
+        }))
     }
 
     /// Returns a progress report for one watcher. None if the watcher has not received all its events yet.

@@ -106,6 +106,9 @@ impl<'m> Write<'m> {
             Some(value) if put.keep_value => Cow::Owned(value.to_vec()),
             _ => Cow::Borrowed(&put.value[..]),
         };
+        if put.keep_value {
+            self.state.work.copied_bytes += value.len();
+        }
         let is_apart = value.len() > VALUE_INLINE_MAX;
         let old_lease = before.map_or(LeaseId(0), |before| before.lease);
         let version = Version {

@@ -22,7 +22,7 @@ use z4_host::{CommandRequest, Config, Error, Idempotency, ProposalMode, RoutedRe
 use z4_kv::{
     Command, KeyRange, KvResponse, Put, ReadRequest, ResponseBody, Txn, TxnOperation, decode_answer,
 };
-use z4_types::{ErrorKind, Failure, Index, RequestId, ShardId, Term, reason};
+use z4_types::{ClusterVersion, ErrorKind, Failure, Index, RequestId, ShardId, Term, reason};
 
 use crate::call::CallContext;
 use crate::refusals::defect;
@@ -281,11 +281,26 @@ impl KvApi<'_> {
     /// Whoever uses a lease must be allowed to change all its keys, as in etcd.
     async fn may_use_leases(self, leases: BTreeSet<i64>) -> Result<(), Failure> {
         for id in leases {
-            if let Ok(answer) = self.ask_leader(&ReadRequest::Lease { id, with_keys: true }).await? {
-                self.may_keys_of_lease(Verb::Change, &answer)?;
+            match self.ask_leader(&ReadRequest::Lease { id, with_keys: true }).await? {
+                Ok(answer) => self.may_keys_of_lease(Verb::Change, &answer)?,
+                Err(_) => self.may_use_large_lease(id).await?,
             }
         }
         Ok(())
+    }
+
+    /// Checks the keys of a lease part by part. If they cannot be listed, the caller needs the right to all keys.
+    async fn may_use_large_lease(self, id: i64) -> Result<(), Failure> {
+        let mut after = bytes::Bytes::new();
+        while self.0.handle().registry().has_version(ClusterVersion::THIRD)
+            && let Ok(answer) = self.ask_leader(&ReadRequest::LeaseKeys { id, after }).await?
+            && let ResponseBody::LeaseState { keys, .. } = &answer.body
+        {
+            self.may_keys_of_lease(Verb::Change, &answer)?;
+            let Some(last) = keys.last() else { return Ok(()) };
+            after = last.clone();
+        }
+        self.0.authorize(Verb::Change, Resource::ALL_KEYS)
     }
 
     fn may_keys_of_lease(self, verb: Verb, answer: &KvResponse) -> Result<(), Failure> {
@@ -309,10 +324,12 @@ impl KvApi<'_> {
         match question {
             ReadRequest::Range(range) | ReadRequest::Part { range, .. } => self.may(Verb::Read, &range.range),
             ReadRequest::Txn(txn) => self.may_run(txn, &mut BTreeSet::new()),
-            ReadRequest::History { ranges, .. } => {
+            ReadRequest::History { ranges, .. } | ReadRequest::RevisionPart { ranges, .. } => {
                 ranges.iter().try_for_each(|range| self.may(Verb::Read, range))
             }
-            ReadRequest::Lease { .. } => self.0.authorize(Verb::Read, Resource::Any(TargetKind::Keys)),
+            ReadRequest::Lease { .. } | ReadRequest::LeaseKeys { .. } => {
+                self.0.authorize(Verb::Read, Resource::Any(TargetKind::Keys))
+            }
             ReadRequest::Leases | ReadRequest::Hash { .. } => {
                 self.0.authorize(Verb::Read, Resource::ALL_KEYS)
             }

@@ -43,7 +43,7 @@ async fn follow(service: &Service, hub: &WatchHub, monitor: &JobMonitor) -> Resu
     while feed.is_here() || !hub.rest() {
         match feed.next().await? {
             KvFeedUpdate::Revisions(revisions) => {
-                distribute(hub, &revisions).map_err(|error| defect(&error.to_string()))?
+                distribute(hub, &revisions).await.map_err(|error| defect(&error.to_string()))?
             }
             KvFeedUpdate::Missed(revision) => hub.miss(revision),
         }
@@ -56,12 +56,14 @@ async fn follow(service: &Service, hub: &WatchHub, monitor: &JobMonitor) -> Resu
 }
 
 /// Gives the events of some revisions to the hub. They are decoded only if this host has watch streams.
-fn distribute(hub: &WatchHub, revisions: &[Bytes]) -> Result<(), MalformedBytes> {
+async fn distribute(hub: &WatchHub, revisions: &[Bytes]) -> Result<(), MalformedBytes> {
     if let Some(last) = revisions.last()
         && !hub.skip_unwatched(RevisionEvents::revision_of(last)?)
     {
         for events in revisions {
             hub.distribute(RevisionEvents::decode(events)?);
+            // While there is a backlog, nothing else here would let the host's other tasks run.
+            tokio::task::coop::consume_budget().await;
         }
     }
     Ok(())

@@ -15,7 +15,7 @@
 //! - A stream gets all events that it wants up to the revision that [`WatchHub::take`] returns, or learns that some are
 //!   missing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -77,8 +77,8 @@ pub(crate) struct InboxBatch {
 pub(crate) struct Subscription {
     hub: Arc<WatchHub>,
     stream: StreamId,
-    /// The ranges that the stream watches. A range is in the list once for each watcher that has it.
-    ranges: Vec<KeyRange>,
+    /// The ranges that the stream watches, each with the number of its watchers.
+    ranges: BTreeMap<KeyRange, usize>,
     filled: Arc<Notify>,
 }
 
@@ -155,7 +155,7 @@ impl WatchHub {
         let filled = Arc::clone(&inbox.filled);
         state.inboxes.insert(stream, inbox);
         self.subscribed.notify_one();
-        Subscription { hub: Arc::clone(self), stream, ranges: Vec::new(), filled }
+        Subscription { hub: Arc::clone(self), stream, ranges: BTreeMap::new(), filled }
     }
 
     /// Returns the numbers of streams, of their watchers, and of the streams that have missed events.
@@ -174,8 +174,9 @@ impl State {
             self.inboxes.values_mut().for_each(Inbox::miss);
             return;
         };
-        let mut streams = BTreeSet::new();
-        all.iter().for_each(|event| self.interest.find(&event.pair.key, &mut streams));
+        let mut keys = Vec::from_iter(all.iter().map(|event| &event.pair.key[..]));
+        keys.sort_unstable();
+        let streams = self.interest.find(&keys);
         if streams.is_empty() {
             return;
         }
@@ -230,18 +231,19 @@ impl Subscription {
         state.inboxes.entry(self.stream).and_modify(|inbox| inbox.watchers += 1);
         let taken = state.take(self.stream);
         drop(state);
-        self.ranges.push(range);
+        *self.ranges.entry(range).or_default() += 1;
         taken
     }
 
     /// Stops watching a range, unless the stream has asked for it more than once.
     pub(crate) fn unwatch(&mut self, range: &KeyRange) {
-        if let Some(at) = self.ranges.iter().position(|known| known == range) {
-            self.ranges.swap_remove(at);
-            self.hub.state.lock().inboxes.entry(self.stream).and_modify(|inbox| inbox.watchers -= 1);
-            if !self.ranges.contains(range) {
-                self.hub.state.lock().interest.remove(self.stream, range);
-            }
+        let Some(watchers) = self.ranges.get_mut(range) else { return };
+        *watchers -= 1;
+        let mut state = self.hub.state.lock();
+        state.inboxes.entry(self.stream).and_modify(|inbox| inbox.watchers -= 1);
+        if *watchers == 0 {
+            self.ranges.remove(range);
+            state.interest.remove(self.stream, range);
         }
     }
 
@@ -254,7 +256,7 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         let mut state = self.hub.state.lock();
-        self.ranges.iter().for_each(|range| state.interest.remove(self.stream, range));
+        self.ranges.keys().for_each(|range| state.interest.remove(self.stream, range));
         state.inboxes.remove(&self.stream);
     }
 }

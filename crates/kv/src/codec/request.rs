@@ -26,6 +26,8 @@ const STATUS: u8 = 14;
 const HISTORY: u8 = 15;
 const HASH: u8 = 16;
 const PART: u8 = 17;
+const LEASE_KEYS: u8 = 18;
+const REVISION_PART: u8 = 19;
 
 const ORDERS: [SortOrder; 2] = [SortOrder::Ascending, SortOrder::Descending];
 const TARGETS: [SortField; 5] =
@@ -100,6 +102,17 @@ impl ReadRequest {
                 out.signed_fields(LEASE, &[*id]);
                 out.byte(u8::from(*with_keys));
             }
+            Self::LeaseKeys { id, after } => {
+                out.signed_fields(LEASE_KEYS, &[*id]);
+                out.bytes(after);
+            }
+            Self::RevisionPart { revision, skip, previous, ranges } => {
+                out.byte(REVISION_PART);
+                out.number(revision.0);
+                out.number(*skip);
+                out.byte(u8::from(*previous));
+                out.list(ranges, Encoder::key_range);
+            }
             Self::Leases => out.byte(LEASES),
             Self::Status => out.byte(STATUS),
             Self::History { from, changes_max, ranges } => {
@@ -126,6 +139,13 @@ impl ReadRequest {
             PART => match (reader.list(Decoder::pair)?.pop(), reader.byte()?) {
                 (after, RANGE) => Self::Part { range: reader.range()?, after },
                 _ => return Err(reader.malformed()),
+            },
+            LEASE_KEYS => Self::LeaseKeys { id: reader.signed()?, after: reader.bytes()? },
+            REVISION_PART => Self::RevisionPart {
+                revision: Revision(reader.number()?),
+                skip: reader.number()?,
+                previous: reader.byte()? != 0,
+                ranges: reader.list(Decoder::key_range)?,
             },
             LEASES => Self::Leases,
             STATUS => Self::Status,

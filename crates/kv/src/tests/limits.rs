@@ -159,7 +159,7 @@ fn a_watcher_continues_from_a_revision_that_has_aged_out_unless_it_has_missed_so
             ..crate::WatchRequest::new(KeyRange::prefix(prefix))
         });
         while let Some(question) = watchers.missing(10) {
-            watchers.catch_up(&store.history(&question));
+            watchers.catch_up(&store.history(&question)).for_each(drop);
         }
         !watchers.is_empty()
     };
@@ -184,7 +184,7 @@ fn a_watcher_from_the_revision_that_wrote_its_key_gets_that_event_again() {
         let start = revisions[from].0.cast_signed();
         watchers.create(crate::WatchRequest { start, ..crate::WatchRequest::new(KeyRange::prefix(b"a")) });
         let question = watchers.missing(10).expect("is behind");
-        watchers.catch_up(&store.history(&question)).pop().map(|notice| notice.kind)
+        watchers.catch_up(&store.history(&question)).last().map(|notice| notice.kind)
     });
     let [Some(crate::WatchNoticeKind::Compacted(_)), Some(crate::WatchNoticeKind::Events(events)), None] =
         notices

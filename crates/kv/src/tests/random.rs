@@ -15,7 +15,7 @@ use z4_types::CounterFloor;
 use super::harness::Harness;
 use crate::rows::{ANCHOR, PRESENT, VALUE};
 use crate::{
-    Command, Error, KeyRange, Put, RangeQuery, ReadRequest, ResponseBody, Revision, RevisionEvents,
+    Command, Error, Event, KeyRange, Put, RangeQuery, ReadRequest, ResponseBody, Revision, RevisionEvents,
     RevisionStatus, UnchangedRange, limited,
 };
 use model::Model;
@@ -104,6 +104,17 @@ impl Test {
             ReadRequest::Lease { id, with_keys } => {
                 assert_eq!(body, Ok(self.model.lease(id, with_keys, now)))
             }
+            ReadRequest::LeaseKeys { id, .. } => {
+                assert_eq!(self.lease_in_parts(id), self.model.lease(id, true, now))
+            }
+            ReadRequest::RevisionPart { revision, previous, ranges, .. } => {
+                let history = self.model.history(&ranges, revision).unwrap_or_default();
+                let whole = history.into_iter().filter(|events| events.revision == revision);
+                let events = whole.flat_map(|events| events.events.unwrap_or_default());
+                let expected =
+                    events.map(|event| Event { previous: event.previous.filter(|_| previous), ..event });
+                assert_eq!(self.revision_in_parts(revision, previous, &ranges), Vec::from_iter(expected));
+            }
             ReadRequest::Leases => {
                 assert_eq!(
                     body,
@@ -177,6 +188,33 @@ impl Test {
         match self.harness.ask(&ReadRequest::Status).map(|answer| answer.body) {
             Ok(ResponseBody::Status(status)) => status,
             answer => panic!("{answer:?} is not a status"),
+        }
+    }
+
+    fn lease_in_parts(&self, id: i64) -> ResponseBody {
+        let mut all = Vec::new();
+        loop {
+            let question = ReadRequest::LeaseKeys { id, after: all.last().cloned().unwrap_or_default() };
+            let mut body = self.harness.ask(&question).expect("is answered").body;
+            let ResponseBody::LeaseState { keys, .. } = &mut body else { panic!("{body:?} is no lease") };
+            if keys.is_empty() {
+                *keys = all;
+                return body;
+            }
+            all.append(keys);
+        }
+    }
+
+    fn revision_in_parts(&self, revision: Revision, previous: bool, ranges: &[KeyRange]) -> Vec<Event> {
+        let mut all = Vec::new();
+        loop {
+            let (skip, ranges) = (all.len() as u64, ranges.to_vec());
+            let part = self.harness.history(&ReadRequest::RevisionPart { revision, skip, previous, ranges });
+            let is_last = part.next > revision || part.events.is_empty();
+            all.extend(part.events.into_iter().flat_map(|events| events.events.unwrap_or_default()));
+            if is_last {
+                return all;
+            }
         }
     }
 

@@ -5,7 +5,7 @@ use z4_machine::{Index, LogPosition, MemoryStore, RowMachine as _, ShardTime};
 
 use crate::{
     Command, ComparisonOp, Delete, Error, ExpectedValue, KeyRange, KvMachine, Put, RangeQuery, ReadRequest,
-    SortField, Txn, TxnCondition, TxnOperation, decode_answer, limited,
+    SortField, Txn, TxnCondition, TxnOperation, copying, decode_answer, limited,
 };
 
 const KEYS: u64 = 10_000;
@@ -102,6 +102,24 @@ fn an_entry_with_many_expensive_transactions_still_takes_cheap_ones() {
 
     store.at.index = Index(1);
     assert_eq!(store.run(put_and(sorted(1))), Ok(true));
+}
+
+#[test]
+fn an_entry_copies_a_limited_amount_of_kept_values() {
+    let mut store = Store::new();
+    store
+        .apply(&Command::Put(Put { value: vec![1; 4 << 20].into(), ..put("large") }).encode())
+        .expect("is set");
+    let keep = Put { keep_value: true, ..put("large") };
+    let (single, nested) = (Command::Put(keep.clone()), Command::Txn(put_and(vec![TxnOperation::Put(keep)])));
+
+    let answers =
+        [&single, &nested].repeat(3).into_iter().map(|command| store.apply(&copying(&command.encode())));
+    assert_eq!(Vec::from_iter(answers), [vec![Ok(true); 4], vec![Err(Error::TooBusy); 2]].concat());
+    assert_eq!(store.apply(&single.encode()), Ok(true), "an older entry keeps its meaning");
+
+    store.at.index = Index(1);
+    assert_eq!(store.apply(&copying(&single.encode())), Ok(true));
 }
 
 #[test]

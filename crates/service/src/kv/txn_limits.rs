@@ -8,11 +8,12 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 use z4_kv::{
     Command, Error, KeyRange, KvResponse, RangeQuery, ReadRequest, ResponseBody, TXN_OPERATIONS_MAX,
-    TXN_ROWS_MAX, TXN_SCANS_MAX, Txn, TxnOperation, TxnReadSet, limited,
+    TXN_ROWS_MAX, TXN_SCANS_MAX, Txn, TxnOperation, TxnReadSet, copying, limited,
 };
-use z4_types::Failure;
+use z4_types::{ClusterVersion, Failure};
 
 use super::KvApi;
+use super::effects::keys_with_kept_values;
 
 /// A transaction with more ranges than this is tried first. Locks, elections and Kubernetes have one or none.
 const UNTRIED_SCANS_MAX: usize = 8;
@@ -27,7 +28,9 @@ impl KvApi<'_> {
             _ => TxnReadSet::default(),
         };
 
-        if reads.are_few() {
+        let limits_copies = !keys_with_kept_values(command).is_empty()
+            && self.0.handle().registry().has_version(ClusterVersion::THIRD);
+        if reads.are_few() && !limits_copies {
             return Ok(Ok(command.encode()));
         }
 
@@ -39,7 +42,8 @@ impl KvApi<'_> {
         {
             return Ok(Err(refusal));
         }
-        Ok(Ok(limited(&command.encode())))
+        let mark = if limits_copies { copying } else { limited };
+        Ok(Ok(mark(&command.encode())))
     }
 
     /// Reads the ranges from a view, and refuses them if that takes long. After a large delete, even a range without

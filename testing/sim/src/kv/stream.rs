@@ -222,7 +222,7 @@ impl Connection {
         if !history.events.is_empty() {
             reached.reach("kv events from the history");
         }
-        Ok(self.watchers.catch_up(&history))
+        Ok(self.watchers.catch_up(&history).collect())
     }
 }
 

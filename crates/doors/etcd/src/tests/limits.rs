@@ -234,3 +234,41 @@ async fn a_transaction_with_too_many_sorted_ranges_is_refused_and_changes_nothin
     assert_eq!(done.header.map(|header| header.revision), Some(12));
     cluster.stop();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revision_that_is_larger_than_a_response_of_the_store_can_be_watched() {
+    const KEYS: usize = 18;
+    let cluster = Cluster::start(1).await;
+    let client = Client::new(&cluster.members[0].address());
+    for number in 0..KEYS {
+        let request = put(format!("key{number:02}"), vec![b'x'; 1 << 20]);
+        client.ask::<pb::PutResponse>("KV/Put", &request).await.expect("is answered");
+    }
+    let delete = pb::DeleteRangeRequest { key: "key".into(), range_end: "kez".into(), prev_kv: false };
+    let deleted = client.ask::<pb::DeleteRangeResponse>("KV/DeleteRange", &delete).await.expect("deletes");
+    client.ask::<pb::PutResponse>("KV/Put", &put("key99".into(), Vec::new())).await.expect("is answered");
+
+    for prev_kv in [false, true] {
+        let create = pb::WatchCreateRequest {
+            key: "key".into(),
+            range_end: "kez".into(),
+            start_revision: deleted.header.expect("it has a header").revision,
+            prev_kv,
+            fragment: true,
+            ..Default::default()
+        };
+        let create =
+            pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+        let mut watcher = client.listen("Watch/Watch", &create).await;
+        let mut events = Vec::new();
+        while events.len() <= KEYS {
+            let response = pb::WatchResponse::decode(watcher.next().await.expect("the stream goes on"));
+            events.extend(response.expect("a response").events);
+        }
+
+        let keys = events.iter().map(|event| event.kv.as_ref().expect("a pair").key.clone());
+        assert!(keys.eq((0..KEYS).chain([99]).map(|number| format!("key{number:02}"))));
+        assert_eq!(events.iter().flat_map(|event| &event.prev_kv).count(), if prev_kv { KEYS } else { 0 });
+    }
+    cluster.stop();
+}

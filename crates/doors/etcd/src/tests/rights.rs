@@ -293,3 +293,24 @@ async fn the_calls_of_a_removed_user_end_on_another_host() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_keys_of_a_lease_are_checked_even_if_one_response_cannot_list_them() {
+    let cluster = Cluster::secured(1).await;
+    let host = &cluster.members[0];
+    let caller = Caller::new(Way::Grpc, host);
+    let admin = caller.with_token(&host.add_user("admin", &["admin"], &[]).await);
+    let app =
+        caller.with_token(&host.add_user("app", &["key-writer"], &[GrantTarget::key_prefix(b"app/")]).await);
+
+    admin.ok("Lease/LeaseGrant", json!({"ID": 7, "TTL": 600})).await;
+    for number in 0..16 {
+        admin.ok("KV/Put", leased(&format!("app/{number}{}", "x".repeat(1 << 20)), 7)).await;
+    }
+    app.ok("KV/Put", leased("app/own", 7)).await;
+
+    admin.ok("KV/Put", leased("other", 7)).await;
+    app.fails("KV/Put", leased("app/own", 7), DENIED).await;
+    app.fails("Lease/LeaseRevoke", json!({"ID": 7}), DENIED).await;
+    cluster.stop();
+}

@@ -8,13 +8,13 @@ use futures_util::stream::{BoxStream, StreamExt as _};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use z4_kv::{
-    HistoryPage, KeyRange, NO_WATCHER, ReadRequest, ResponseBody, Revision, WatchNotice, WatchNoticeKind,
-    Watchers,
+    HistoryPage, KeyRange, NO_WATCHER, ReadRequest, ResponseBody, Revision, RevisionEvents, WatchNotice,
+    WatchNoticeKind, Watchers,
 };
 use z4_port::{MessageStream, RequestAborted};
 use z4_proto::reason;
 use z4_service::{PoolKind, PoolPermit};
-use z4_types::{ErrorKind, Failure};
+use z4_types::{ClusterVersion, ErrorKind, Failure};
 
 use super::fragment::fragments;
 use super::outbox::{BATCH_BYTES, Sender};
@@ -256,8 +256,10 @@ impl Stream {
 
     async fn deliver(&mut self, taken: InboxBatch) -> Result<(), End> {
         for events in &taken.events {
-            let notices = self.watchers.notify(events);
-            self.send(notices).await?;
+            // Sending needs the stream, but not its watchers. If it fails, the stream ends.
+            let mut watchers = std::mem::take(&mut self.watchers);
+            self.send(watchers.notify(events)).await?;
+            self.watchers = watchers;
         }
         if taken.missed {
             self.watchers.fall_behind();
@@ -270,23 +272,67 @@ impl Stream {
     /// Reads events that some watchers have missed from the store's history, and sends them.
     async fn catch_up(&mut self) -> Result<(), End> {
         while let Some(question) = self.watchers.missing(HISTORY_CHANGES) {
-            let history = self.history(&question).await?;
-
             // Unlike live events, a page is this stream's own copy. Without room, it is dropped and read again later.
-            let events = history.events.iter().flat_map(|revision| revision.events.iter().flatten());
-            let bytes: usize = events.map(|event| size_of_val(event) + event_bytes(event)).sum();
-            // A page holds whole revisions. One that is larger than a user's share would otherwise wait forever.
-            let bytes = bytes.min(self.store.service().pool(PoolKind::StreamMemory).size() / 4);
+            // One that is larger than a user's share would wait forever.
+            let bytes_max = self.store.service().pool(PoolKind::StreamMemory).size() / 4;
+            let page = self.history(&question).await?;
+            let bytes = page.as_ref().map_or(bytes_max, |page| page_bytes(page).min(bytes_max));
             let Ok(_memory) = self.store.session.take(PoolKind::StreamMemory, bytes) else {
-                drop(history);
+                drop(page);
                 self.wait_for_memory(bytes).await?;
                 continue;
             };
+            let page = match page {
+                Some(page) => page,
+                None => Box::pin(self.large_revision(question, bytes_max)).await?,
+            };
 
-            let notices = self.watchers.catch_up(&history);
-            self.send(notices).await?;
+            let mut watchers = std::mem::take(&mut self.watchers);
+            self.send(watchers.catch_up(&page)).await?;
+            self.watchers = watchers;
         }
         Ok(())
+    }
+
+    /// Reads the first revision of `question` in parts. If that fails, or it has more than `bytes_max`, the page says
+    /// that it was compacted. Its watchers' clients then read their keys again.
+    async fn large_revision(&self, question: ReadRequest, bytes_max: usize) -> Result<HistoryPage, End> {
+        let ReadRequest::History { from: revision, ranges, .. } = question else {
+            unreachable!("watchers ask for the history")
+        };
+        let previous = self.watchers.miss_previous_pairs();
+        let has_parts = self.store.service().handle().registry().has_version(ClusterVersion::THIRD);
+
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        while has_parts && bytes <= bytes_max {
+            let skip = events.len() as u64;
+            let question = ReadRequest::RevisionPart { revision, skip, previous, ranges: ranges.clone() };
+            let Some(mut page) = self.history(&question).await? else { break };
+            bytes += page_bytes(&page);
+
+            // A page without events says that the revision was compacted meanwhile.
+            let Some(RevisionEvents { events: Some(part), .. }) = page.events.first_mut() else {
+                return Ok(page);
+            };
+            events.append(part);
+            if page.next > revision {
+                *part = events;
+                return Ok(page);
+            }
+        }
+
+        tracing::warn!(
+            revision = revision.0,
+            "a revision is too large to watch, so its watchers were cancelled"
+        );
+        let oldest = revision.next();
+        Ok(HistoryPage {
+            revision: self.revision,
+            oldest,
+            events: Vec::new(),
+            next: revision,
+            quiet: Vec::new(),
+        })
     }
 
     async fn wait_for_memory(&self, bytes: usize) -> Result<(), End> {
@@ -304,15 +350,17 @@ impl Stream {
     }
 
     /// Reads a part of the store's history. The answer must include all changes whose events have already arrived
-    /// from the hub.
-    async fn history(&self, question: &ReadRequest) -> Result<HistoryPage, End> {
+    /// from the hub. Returns `None` if it would be too large.
+    async fn history(&self, question: &ReadRequest) -> Result<Option<HistoryPage>, End> {
         loop {
-            match self.store.ask_stale(question).await {
-                Ok(answer) if answer.revision < self.revision => {}
-                Ok(answer) => match answer.body {
-                    ResponseBody::History(history) => return Ok(history),
+            match self.store.call().keys().ask_stale(question).await {
+                Ok(Ok(answer)) if answer.revision < self.revision => {}
+                Ok(Ok(answer)) => match answer.body {
+                    ResponseBody::History(history) => return Ok(Some(history)),
                     body => return Err(unexpected(&body).into()),
                 },
+                Ok(Err(z4_kv::Error::AnswerTooLarge)) => return Ok(None),
+                Ok(Err(refusal)) => return Err(failures::refused(refusal).into()),
                 Err(failure) if failure.kind.is_temporary() && !self.store.service().is_stopping() => {}
                 Err(failure) => return Err(failure.into()),
             }
@@ -397,4 +445,10 @@ impl Stream {
         }
         self.send(notices).await
     }
+}
+
+/// Returns about how much memory the events of a page take.
+fn page_bytes(page: &HistoryPage) -> usize {
+    let events = page.events.iter().flat_map(|revision| revision.events.iter().flatten());
+    events.map(|event| size_of_val(event) + event_bytes(event)).sum()
 }

@@ -38,6 +38,13 @@ pub(super) const QUESTIONS: VariantGenerators<ReadRequest, Model> = variants!(Re
     2 Part => ReadRequest::Part { range: range(case, model), after: None },
     2 Txn => ReadRequest::Txn(txn(case, model, 1)),
     1 Lease => ReadRequest::Lease { id: lease(case, model), with_keys: case.one_in(2) },
+    1 LeaseKeys => ReadRequest::LeaseKeys { id: lease(case, model), after: Default::default() },
+    2 RevisionPart => ReadRequest::RevisionPart {
+        revision: Revision(revision(case, model).max(0).cast_unsigned()),
+        skip: 0,
+        previous: case.one_in(2),
+        ranges: case.up_to(3, key_range),
+    },
     1 Leases => ReadRequest::Leases,
     1 Status => ReadRequest::Status,
     4 History => ReadRequest::History {
