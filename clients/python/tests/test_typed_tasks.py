@@ -17,6 +17,7 @@ from typing import (
     Any,
     Dict,
     FrozenSet,
+    Iterable,
     Iterator,
     List,
     Literal,
@@ -328,6 +329,25 @@ def test_schedules_follow_the_code(program: Path) -> None:
         next_deploy.task(clean_up.__wrapped__)
         with next_deploy.start():
             assert list(server.client.schedules("shop/eu")) == []
+
+
+@dataclass
+class Unfinished:
+    total: int = field(init=False)
+
+
+def test_a_result_is_neither_computed_again_nor_shortened() -> None:
+    app = z4.App("test")
+
+    @app.task
+    def unfinished() -> Unfinished:
+        return Unfinished()
+
+    @app.task
+    def lazy() -> Union[Iterable[int], Iterable[str]]:
+        return iter(["a", "b"])
+
+    assert (run_handler(unfinished.prepare()).outcome, run_handler(lazy.prepare()).result) == ("dead", ["a", "b"])
 
 
 def test_run_handler_shows_the_outcome_without_a_server() -> None:

@@ -196,6 +196,9 @@ _COLLECTIONS: Dict[Any, Tuple[Any, Callable[[Any], Any]]] = {
 def _collection(accepted: Any, restore: Callable[[Any], Any], item: Converter) -> Converter:
     def dump(value: Any, path: str) -> Any:
         _expect(value, accepted, path)
+        if isinstance(value, abc.Iterator):
+            # If an item does not fit, the next member of a union would get only the rest.
+            raise check.wrong_part(path, value, "an iterator can be read only once; use a list")
         return [item.dump(each, f"{path}[{index}]") for index, each in enumerate(check.items(path, value))]
 
     def load(data: Any, path: str) -> Any:

@@ -14,6 +14,7 @@ import inspect
 import logging
 import sys
 import typing
+from collections import abc
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -210,6 +211,8 @@ class _Signature:
         self._dumpers = {name: verified(converter) for name, converter in arguments.items()}
         self._loaders = {name: converter.load for name, converter in arguments.items()}
         self._has_return_type = "return" in hints
+        members = (hints.get("return"), *typing.get_args(hints.get("return")))
+        self._returns_iterable = any((typing.get_origin(each) or each) is abc.Iterable for each in members)
         self._is_resolved = True
 
     def dump(self, args: Any, kwargs: Any) -> bytes:
@@ -247,9 +250,12 @@ class _Signature:
         """Returns a result as JSON. The work is done, so a value that does not fit its annotation is passed on."""
         if value is None:
             return None
+        if self._returns_iterable and isinstance(value, abc.Iterator):
+            # This is still the function's work, so an exception fails the attempt.
+            value = list(value)
         try:
             return payloads.encode_json("the result", self._result.dump(value, "the result"))
-        except (FixRequest, RecursionError) as error:
+        except Exception as error:
             if self._has_return_type:
                 log.warning("%s has returned a value that `wait` cannot restore: %s", self.name, error)
             return value
