@@ -103,6 +103,21 @@ def test_a_call_whose_answer_was_lost_is_repeated_only_if_that_is_safe() -> None
     assert play([BROKEN, DONE], Effect.WRITES_ONCE) == ["a:1", "CheckFirst"]
 
 
+@pytest.mark.parametrize(("first", "expected"), [(BROKEN, CheckFirst), (NO_LEADER, StopIteration)])
+def test_a_write_is_not_repeated_after_its_request_id_may_be_forgotten(
+    monkeypatch: pytest.MonkeyPatch, first: Error, expected: Any
+) -> None:
+    steps = attempts(Endpoints(["a:1"]), Call(CREATE, pb.CreateTaskRequest(), str, Effect.WRITES), HOUR)
+    assert isinstance(next(steps), Send)
+    assert isinstance(steps.send(first), Pause)
+
+    # The process is suspended during the pause.
+    monkeypatch.setattr("z4._calls.time", SimpleNamespace(monotonic=lambda: 1_000 + 600))
+    with pytest.raises(expected):
+        for answer in (None, DONE, admin.InfoResponse()):
+            steps.send(answer)
+
+
 def timeouts(steps: Steps[Any]) -> List[Tuple[str, float]]:
     """Returns where the first two attempts go and how long they may take, if no host finds a leader."""
     found: List[Tuple[str, float]] = []

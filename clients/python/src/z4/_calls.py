@@ -30,6 +30,8 @@ ATTEMPT_MIN = 0.01
 FIRST_ATTEMPT_MAX = 2.5
 """Seconds for the first attempt of a call that another host could repeat. One that is cut off would wait for a leader
 until the deadline. The next attempt gets all that is left, because the call may just be slow."""
+REPEAT_MAX = 9 * 60.0
+"""For how many seconds a write that may have been done is repeated. A server knows its request id for ten minutes."""
 LOOK_TIMEOUT = 1.0
 HOPS_MAX = 2
 """How often in a row a host may name another leader before we wait. If they do it more often, they do not agree yet."""
@@ -160,7 +162,11 @@ def _attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
     may_cut_short = call.effect is not Effect.WRITES_ONCE and not call.is_long_poll
     while True:
         address, failure = yield from reach(endpoints, endpoints.address(call.queue), until - time.monotonic())
-        left = max(until - time.monotonic(), ATTEMPT_MIN)
+        sent_at = time.monotonic()
+        if doubt and call.effect is Effect.WRITES and sent_at >= until:
+            # The process was suspended, or has searched for a host for too long.
+            raise _last(call, doubt, failure or doubt)
+        left = max(until - sent_at, ATTEMPT_MIN)
         if is_first and may_cut_short and endpoints.count() > 1:
             left = min(left, FIRST_ATTEMPT_MAX)
         answer = failure or (yield Send(address, call.method, call.request, left, is_first))
@@ -177,6 +183,8 @@ def _attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
         led = learn(endpoints, call.queue, address, error)
         if isinstance(error, CheckFirst) and call.effect is not Effect.WRITES_ONCE:
             doubt = doubt or error
+            if call.effect is Effect.WRITES:
+                until = min(until, sent_at + REPEAT_MAX)
         elif isinstance(error, Untrusted):
             if distrust.is_of_all(address, error):
                 raise _last(call, doubt, error)
