@@ -182,6 +182,34 @@ def crash(self: Any) -> str:
     return "again"
 
 
+@shared_task(name="out_of_memory")
+def out_of_memory() -> None:
+    raise MemoryError
+
+
+@shared_task(name="throws_a_list", throws=[KeyError])
+def throws_a_list() -> None:
+    raise KeyError
+
+
+@shared_task(name="hang_with_hook", on_retry=lambda *arguments: arguments[-1].traceback)
+def hang_with_hook() -> None:
+    _wait_for("never")
+
+
+@shared_task(name="kill_worker")
+def kill_worker() -> None:
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@signals.before_task_publish.connect
+def crash_before_callback(headers: Dict[str, Any], **_: Any) -> None:
+    """Kills the process that first tries to send a task with this header."""
+    if headers.get("crash_sender") and "NOTES" in os.environ and not notes(Path(os.environ["NOTES"]), "crashed"):
+        note("crashed", os.getpid())
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
 @shared_task(name="count_down")
 def count_down(left: int) -> None:
     """Pushes the next task. It also uses gRPC by itself, as the libraries of many clouds do."""

@@ -26,7 +26,7 @@ from functools import partial
 from typing import Any, Callable, Dict, Optional, Set, Tuple, cast
 
 import celery
-from celery.exceptions import InvalidTaskError, NotRegistered, Reject
+from celery.exceptions import InvalidTaskError, NotRegistered, Reject, TaskRevokedError
 from celery.worker import state
 
 from z4 import _slots as slots
@@ -59,6 +59,8 @@ BUFFERED_RUN_MICROS = 500
 """The host sends enough of such short tasks ahead that their acks can wait for each other."""
 ACKS_TOGETHER = 10
 REFRESH_EVERY = 1.0
+STOP_CHECK_EVERY = 0.5
+"""How often a task that waits for its early ack looks whether the worker has been told to end at once."""
 SHORT_RUN = 0.05
 """While tasks with early acks take less than so many seconds, the host sends the next one during each."""
 
@@ -241,6 +243,10 @@ class Intake:
             self._reporter.cancel(run.task)
         self._settle(run, run.acked(self._options.get("failures_are_dead", True)))
 
+    def wait_for_ack(self, run: Run) -> bool:
+        """Waits for the answer to an early ack. Returns False if the task may be delivered again, and must not run."""
+        return self._driver is not None and self._driver.wait_for_answer(_slot(run))
+
     def reject(self, tag: int, requeue: bool) -> None:
         """Says that a task has failed. z4 counts that, so a task that kills its process does not come back for ever."""
         run = self._runs.get(tag)
@@ -253,18 +259,28 @@ class Intake:
 
         if run.error is None:
             run.failed(self._why_refused(run))
+        verdict = run.rejected(requeue)
         if requeue:
-            dies_unreported = run.task.is_last_attempt
+            dies_unreported = run.task.is_last_attempt or self._is_non_retryable(run.task, verdict.nack.reason)
         else:
-            dies_unreported = not run.has_begun or (isinstance(run.error, Reject) and celery.VERSION < (5, 7))
+            is_old_reject = isinstance(run.error, Reject) and celery.VERSION < (5, 7)
+            dies_unreported = not run.has_begun or run.is_unreported or is_old_reject
         if dies_unreported:
             report(self._celery.app, run.task, cast(BaseException, run.error))
-        self._settle(run, run.rejected(requeue))
+        self._settle(run, verdict)
 
     def ended(self, run: Run) -> None:
         """Frees the slot of a task. If it has no verdict, it is given back."""
         self._are_runs_short = time.monotonic() < run.since + SHORT_RUN
         self._leave(run, release())
+
+    def _is_non_retryable(self, task: Task, reason: str) -> bool:
+        # The worker may lack the right to read, and must not stand still for this during an outage.
+        with suppress(Error):
+            if not self.has_outage():
+                settings = self._queues.store.client.get_queue(task.queue).effective
+                return reason in (settings.get("non_retryable_reasons") or ())
+        return False
 
     def _why_refused(self, run: Run) -> BaseException:
         name = run.task.metadata.get(messages.NAME)
@@ -382,12 +398,22 @@ class Intake:
         if not run or not request or not run.is_in_pool or (reason == CANCELLED and request.id in state.revoked):
             return False
 
-        with suppress(NotImplementedError):
+        try:
             if reason == TIME_LIMIT:
                 request.cancel(self._celery.pool)
-                run.is_cut_off = True
             else:
                 request.terminate(self._celery.pool)
+        except NotImplementedError:
+            return False
+        except Exception:
+            # By now the task is ended. This comes from a hook or from the result backend, and would end the worker.
+            log.exception("Celery has failed to report that task %s was stopped", run.task.id)
+
+        if reason == TIME_LIMIT:
+            run.is_cut_off = True
+        elif not request.chord:
+            # Celery has told only the task's own chord, and not the later steps of its chain.
+            report(self._celery.app, run.task, TaskRevokedError(f"{reason} in z4"))
         return False
 
     def _raise_error(self) -> bool:
@@ -405,6 +431,7 @@ class _Driver(Driver):
         super().__init__(joined, checked)
         self._intake, self._inbox = intake, intake._inbox
         self._is_waking = False
+        self._answered = threading.Condition()
 
     def resize(self, count: int) -> None:
         """Changes the number of slots."""
@@ -437,6 +464,19 @@ class _Driver(Driver):
         run = cast(slots.Run, task._attempt)
         self.slots.linger(run, time.monotonic() + expected_seconds)
         self._worker.post(self._session.finished, run, verdict)
+
+    def wait_for_answer(self, run: slots.Run) -> bool:
+        """Returns whether the host confirms a run's verdict."""
+        with self._answered:
+            while run.is_confirmed is None and state.should_terminate is None and not self.join(0):
+                self._answered.wait(STOP_CHECK_EVERY)
+        return bool(run.is_confirmed)
+
+    def count(self, run: slots.Run, is_confirmed: Optional[bool]) -> None:
+        super().count(run, is_confirmed)
+        with self._answered:
+            run.is_confirmed = bool(is_confirmed)
+            self._answered.notify_all()
 
     def has_outage(self) -> bool:
         """Returns whether the cluster seems to be down."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import time
-from datetime import datetime
+from datetime import datetime, timezone
 from typing import Any, Dict, Optional, Union, cast
 
 import kombu
@@ -72,7 +72,8 @@ def decode(data: bytes, channel: Any) -> Any:
         headers, properties, kind, encoding = loads(head) if b'"__type__"' in head else json.loads(head.decode())
         tag, info = properties["delivery_tag"], properties["delivery_info"]
         return kombu.Message(body, tag, kind, encoding, dict(info), properties, dict(headers), channel=channel)
-    except (TypeError, KeyError, ValueError, RecursionError) as error:
+    except Exception as error:
+        # kombu's decoders raise whatever their types do, and an application can register more of them.
         raise ValueError(f"this is not a Celery message ({error!r}); push to this queue only with Celery") from None
 
 
@@ -125,10 +126,10 @@ def new_task(message: Outgoing, is_zero_first: bool) -> pb.NewTask:
 
 
 def moment(headers: Dict[str, Any], name: str) -> Optional[datetime]:
-    """Returns the time in a header. Without a time zone, only the worker knows what it means, so it is left to it."""
+    """Returns the time in a header. Without a time zone, it is in UTC, as it is for Celery's worker."""
     text = headers.get(name)
     try:
         due = datetime.fromisoformat(text) if isinstance(text, str) else None
     except ValueError:
         return None
-    return due if due and due.tzinfo else None
+    return due and due.replace(tzinfo=due.tzinfo or timezone.utc)

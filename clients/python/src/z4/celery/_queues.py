@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from typing import Any, Iterator, List, Optional, Sequence
+from typing import Any, Iterable, Iterator, List, Optional, Sequence
 
 from z4._calls import Call, Effect
 from z4._outages import NO_ROOM
 from z4._request_ids import request_id
 from z4._requests import call
+from z4._verdicts import cut
 from z4.celery._messages import ID, REVOKED
 from z4.celery._store import Store, below
 from z4.errors import Denied, FixRequest, NotFound, ReadAgain, from_failure
@@ -26,7 +27,8 @@ LEASE_SECONDS = 3600
 """How long a message from `basic_get` may be without an ack. That is the visibility timeout of Redis's transport."""
 CHECK_LEASE_SECONDS = 30
 FILTER_IDS_MAX = 50
-"""How many ids one filter names. It can have 8 KiB."""
+FILTER_BYTES_MAX = 8000
+"""A little less than the 8 KiB that the server takes."""
 
 _CREATE = call(pb.CreateTaskRequest()).method
 
@@ -42,11 +44,13 @@ class Queues:
         request = pb.CreateTaskRequest(queue=self.prefix + queue, task=task)
         self.store.call(Call(_CREATE, request, lambda _: None, Effect.WRITES, request.queue, task.request_id), NO_ROOM)
 
-    def push_many(self, queue: str, tasks: Sequence[pb.NewTask]) -> None:
-        """Creates tasks with one call. Raises the error of the first one that is refused."""
+    def push_many(self, queue: str, tasks: List[pb.NewTask]) -> None:
+        """Creates tasks with one call, and removes them from the list. Raises the error of the first one that stays."""
         request = pb.BatchCreateTasksRequest(queue=self.prefix + queue, tasks=tasks, request_id=request_id())
-        for item in self.store.call(call(request, repeatable=True), NO_ROOM).errors:
-            raise from_failure(item.failure)
+        errors = self.store.call(call(request, repeatable=True), NO_ROOM).errors
+        tasks[:] = [tasks[item.index] for item in errors]
+        if errors:
+            raise from_failure(errors[0].failure)
 
     def lease(self, queue: str, seconds: int = LEASE_SECONDS) -> Optional[pb.LeasedTask]:
         """Takes one task, if one is due. Nobody extends its lease."""
@@ -109,10 +113,22 @@ class Queues:
 
     def _find(self, ids: Sequence[str]) -> Iterator[StoredTask]:
         """Yields the waiting tasks with these ids. Celery does not say which queue they are in."""
+        wanted = set(ids)
         for queue in self._client.queues(self.prefix):
-            for first in range(0, len(ids), FILTER_IDS_MAX):
-                some = set(ids[first : first + FILTER_IDS_MAX])
-                filter = " OR ".join(f"metadata.{ID} = {json.dumps(id, ensure_ascii=False)}" for id in some)
+            for filter in _filters(wanted):
                 # In a filter, `*` stands for any text. In an id, it does not.
                 tasks = self._client.tasks(queue.name, filter=f"state = waiting AND ({filter})")
-                yield from (task for task in tasks if task.metadata[ID] in some)
+                yield from (task for task in tasks if task.metadata[ID] in wanted)
+
+
+def _filters(ids: Iterable[str]) -> Iterator[str]:
+    """Yields filters that together match the tasks with these ids of Celery."""
+    terms: List[str] = []
+    for id in ids:
+        term = f"metadata.{ID} = {json.dumps(cut(id), ensure_ascii=False)}"
+        if terms and (len(terms) >= FILTER_IDS_MAX or len(" OR ".join([*terms, term]).encode()) > FILTER_BYTES_MAX):
+            yield " OR ".join(terms)
+            terms = []
+        terms.append(term)
+    if terms:
+        yield " OR ".join(terms)

@@ -16,6 +16,7 @@ from __future__ import annotations
 import itertools
 import logging
 import os
+import re
 import threading
 import time
 import uuid
@@ -51,18 +52,23 @@ ETA_PRIORITY = 6
 """What Celery's timer shows for such tasks."""
 
 _TIME_LIMIT = "time limit reached"
-_DEATHS_BY_Z4 = " OR ".join(
-    f'last_error = "{why} (consumer *"' for why in (_TIME_LIMIT, "lease expired", "consumer lost")
-)
+_CAUSES = (_TIME_LIMIT, "lease expired", "consumer lost")
+_DEATHS_BY_Z4 = " OR ".join(f'last_error = "{why} (consumer *"' for why in _CAUSES)
+_MOVED = "moved to queue "
+"""A task that has moved to a dead-letter queue counts as cancelled. Its last error follows this and the queue."""
+_MOVED_DEATH_BY_Z4 = re.compile(rf"{_MOVED}.*?: ((?:{'|'.join(_CAUSES)}) \(consumer .*)")
 
 _reporters: List[Reporter] = []
 
 
-def report(app: Any, task: Union[Task, StoredTask], error: BaseException) -> None:
-    """Fails or revokes a task in Celery, with its chain and its chord, and calls its error callbacks."""
+def report(app: Any, task: Union[Task, StoredTask], error: BaseException) -> bool:
+    """Fails or revokes a task in Celery, with its chain and its chord, and calls its error callbacks.
+
+    Returns False if the result backend has failed, so that the report should be repeated.
+    """
     id = task.metadata.get(messages.ID)
     if not id:
-        return
+        return True
 
     # We may have no right to read the message, or it is damaged. Then its labels must do.
     fields = {"id": id, "task": task.metadata.get(messages.NAME)}
@@ -78,15 +84,21 @@ def report(app: Any, task: Union[Task, StoredTask], error: BaseException) -> Non
         # A dead task that is cleared away has still failed.
         final = (states.SUCCESS, states.FAILURE) if isinstance(error, TaskRevokedError) else (states.SUCCESS,)
         if can_be_read and backend.get_state(id) in final:
-            return
+            return True
 
         options = {"request": Context(fields), "store_result": not fields.get("ignore_result")}
         if isinstance(error, TaskRevokedError):
-            backend.mark_as_revoked(id, str(error), **options)
-        else:
-            backend.mark_as_failure(id, error, **options)
+            # `mark_as_revoked` would leave out the later steps of a chain, for which a chord may be waiting.
+            options.update(state=states.REVOKED, call_errbacks=False)
+        backend.mark_as_failure(id, error, **options)
     except Exception:
         log.exception("Celery cannot be told that task %s has ended", id)
+        # If the state is stored, an error callback may have raised this. It would do so at each repetition.
+        with suppress(Exception):
+            is_stored = can_be_read and not fields.get("ignore_result")
+            return not is_stored or backend.get_state(id) in states.READY_STATES
+        return False
+    return True
 
 
 class Reporter:
@@ -147,12 +159,14 @@ class Reporter:
         began = time.monotonic()
         unreported = [id for state in changed for id in self._unreported(queue, state)]
         rest = (time.monotonic() - began) * REST_FACTOR
+        are_all_reported = True
         for id in unreported:
             if self._stopped.is_set() or not self._has_turn(queue):
                 return
-            self._report_in_celerys_thread(id)
+            are_all_reported &= self._report_in_celerys_thread(id)
 
-        self._seen.update({(queue, state): counters[state] for state in changed})
+        if are_all_reported:
+            self._seen.update({(queue, state): counters[state] for state in changed})
         if rest > LOOK_EVERY:
             self._store.put(self._turn(queue), self._id, max(round(rest), TURN_SECONDS))
             self._stopped.wait(rest)
@@ -163,15 +177,16 @@ class Reporter:
         known = self._store.read_many(list(ids))[0]
         return [id for key, id in ids.items() if key not in known]
 
-    def _report_in_celerys_thread(self, id: str) -> None:
+    def _report_in_celerys_thread(self, id: str) -> bool:
         """Error callbacks and other backends do not expect our thread, beside which the worker forks."""
-        done = threading.Event()
+        done, is_reported = threading.Event(), False
 
         def work() -> bool:
+            nonlocal is_reported
             try:
-                self._report(id)
+                is_reported = self._report(id)
             except NotFound:
-                pass
+                is_reported = True
             except Error as error:
                 self._warn(error.reason, f"Celery cannot be told that task {id} has ended: {error}")
             finally:
@@ -181,21 +196,24 @@ class Reporter:
         self._inbox.put(work)
         while not done.wait(LOOK_EVERY) and not self._stopped.is_set():
             pass
+        return is_reported
 
-    def _report(self, id: str) -> None:
+    def _report(self, id: str) -> bool:
         # Celery's thread may have been busy for long. Meanwhile the task may have been redriven or reported.
         task = self._client.get(id)
         error = _why_ended(task)
         if not error or self._store.get(self._key(task)) is not None:
-            return
+            return True
 
         if task.payload_hidden:
             self._warn(
                 "hidden",
                 "without the read-payloads permission, chords and chains are not told when z4 ends a task",
             )
-        report(self._app, task, error)
+        if not report(self._app, task, error):
+            return False
         self._store.put(self._key(task), b"", AGE_MAX)
+        return True
 
     def _has_turn(self, queue: str) -> bool:
         return self._store.set_default(self._turn(queue), self._id, TURN_SECONDS) == self._id
@@ -218,8 +236,16 @@ def _why_ended(task: StoredTask) -> Optional[Any]:
     if not ended_at or ended_at.timestamp() + AGE_MAX < time.time():
         return None
     if task.state == "dead":
-        return (TimeLimitExceeded if task.last_error.startswith(_TIME_LIMIT) else WorkerLostError)(task.last_error)
+        return _why_dead(task.last_error)
+    if task.state == "cancelled" and task.last_error.startswith(_MOVED):
+        # Celery knows of the other deaths.
+        death = _MOVED_DEATH_BY_Z4.match(task.last_error)
+        return death and _why_dead(death[1])
     return TaskRevokedError(f"{task.state} in z4") if task.state in ("cancelled", "expired") else None
+
+
+def _why_dead(last_error: str) -> Any:
+    return (TimeLimitExceeded if last_error.startswith(_TIME_LIMIT) else WorkerLostError)(last_error)
 
 
 def _message(app: Any, task: Union[Task, StoredTask]) -> Any:

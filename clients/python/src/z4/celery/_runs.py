@@ -8,19 +8,33 @@ Celery does not run a failed task again, and neither does z4 a dead one. So an a
 dead. A `retry` is a new task, so the old one is done, with the traceback in its log. If an exception has caused
 the retry, z4 counts a failure.
 
-Caveat: without `task_acks_late`, the ack comes before the task runs, so z4 learns nothing.
+Caveat: without `task_acks_late`, the ack comes before the task runs, so z4 learns nothing. The task waits until
+that ack is stored, except in the pool `prefork`, whose child begins before the main process sends the ack.
 """
 
 from __future__ import annotations
 
+import logging
+import os
 import time
+from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Callable, List, Optional
 
 from billiard.einfo import ExceptionWithTraceback
 from celery import Task as CeleryTask
 from celery import signals
-from celery.exceptions import Ignore, InvalidTaskError, Retry, TaskRevokedError, TimeLimitExceeded, WorkerLostError
+from celery.exceptions import (
+    Ignore,
+    InvalidTaskError,
+    Reject,
+    Retry,
+    TaskRevokedError,
+    TimeLimitExceeded,
+    WorkerLostError,
+    WorkerTerminate,
+)
+from celery.platforms import EX_FAILURE
 from celery.worker import state
 
 from z4._attempt import CANCELLED, EXPIRED
@@ -32,6 +46,8 @@ from z4.tasks import Task
 
 if TYPE_CHECKING:
     from z4.celery._intake import Intake
+
+log = logging.getLogger("z4")
 
 
 class Run:
@@ -45,6 +61,8 @@ class Run:
     is_settled = False
     #: Whether we have ended it for a reason of z4. What Celery says about it then does not count.
     is_cut_off = False
+    #: Whether Celery has broken off its handling of the failure, before it could store the result.
+    is_unreported = False
 
     seconds: Optional[float] = None
     error: Optional[BaseException] = None
@@ -121,6 +139,21 @@ def _watched(base: Any) -> Any:
             _when_done(job, lambda: _check_reported(run))
             return job
 
+        def on_accepted(self, pid: int, time_accepted: float) -> None:
+            super().on_accepted(pid, time_accepted)
+            run = self.message.z4_run
+            # Unless the pool forks, we are in the task's own thread, just before it begins.
+            if not self.task.acks_late and pid == os.getpid() and not run.intake.wait_for_ack(run):
+                state.task_ready(self)
+                raise TaskRevokedError(self.id)
+
+        def cancel(self, pool: Any, *arguments: Any, **more: Any) -> None:
+            if not (process.worker and process.has_pool(process.worker, "solo") and self.message.z4_run.is_in_pool):
+                return super().cancel(pool, *arguments, **more)  # type: ignore[no-any-return]
+            # This is the signal handler of a cold shutdown. Celery's `NotImplementedError` would fail the task.
+            state.should_terminate = EX_FAILURE
+            raise WorkerTerminate(EX_FAILURE)
+
         def on_success(self, failed__retval__runtime: Any, **more: Any) -> Any:
             if hasattr(failed__retval__runtime, "exception"):
                 # That is how the pools without processes report `sys.exit()`.
@@ -141,7 +174,7 @@ def _watched(base: Any) -> Any:
 
         def on_failure(self, exc_info: Any, *arguments: Any, **more: Any) -> Any:
             run, error = self.message.z4_run, _unwrapped(exc_info)
-            run.failed(error, str(exc_info.traceback or ""), isinstance(error, (Retry, Ignore, self.task.throws or ())))
+            run.failed(error, str(exc_info.traceback or ""), _is_expected(error, self.task))
             run.seconds = run.seconds or time.monotonic() - run.since
             return _ending(self, super().on_failure, exc_info, *arguments, **more)
 
@@ -172,8 +205,23 @@ def _ending(request: Any, report: Callable[..., Any], *arguments: Any, **more: A
 
     try:
         return state.task_ready(request) if run.is_cut_off else report(*arguments, **more)
+    except Exception:
+        # Celery raises a task's `MemoryError` again, and calls hooks and the result backend before its ack. If we gave
+        # the task back, it would do the same for ever.
+        log.exception("Celery has failed to report the outcome of task %s", run.task.id)
+        if run.error is not None and not process.is_stopping():
+            run.is_unreported = not more.get("return_ok") or isinstance(run.error, Reject)
+            run.intake.reject(run.tag, requeue=False)
+        return None
     finally:
         run.intake.ended(run)
+
+
+def _is_expected(error: BaseException, task: Any) -> bool:
+    # `throws` may be something other than a tuple of classes.
+    with suppress(TypeError):
+        return isinstance(error, (Retry, Ignore, task.throws or ()))
+    return False
 
 
 def _wrong_limits(request: Any) -> List[Any]:

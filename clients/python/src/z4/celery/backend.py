@@ -9,9 +9,10 @@ Whoever waits for results reads their keys, and then watches those that are not 
 Each member of a chord stores its result as a part. In the same transaction it writes `count`, so the version of that
 key is the number of parts. A member that runs twice is counted once. The member that completes the count sends the
 callback, and then deletes the chord. If it dies in between, it runs again and still finds that it was the last one.
+Celery does not repeat a task whose success is stored, so we hide that success from workers until the callback is sent.
 
 A chord that has failed stays until it expires. If its dead members are redriven, each success replaces its part, and
-the last of them sends the callback after all.
+the last of them sends the callback after all. If the broker refuses the callback, the last member is made dead.
 
 Celery reads and writes one key at a time. We save such calls without its private methods: while it runs, `get` answers
 from `_known`, and `set` may write to `_unsent`, or spares the states in `_final`.
@@ -27,16 +28,17 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Callable, Collection, Dict, Iterable, Iterator, List, Optional, Tuple
 
-from celery import states
+from celery import canvas, states
 from celery.backends.base import KeyValueStoreBackend
-from celery.canvas import maybe_signature
 from celery.exceptions import BackendStoreError, ChordError
 from celery.exceptions import TimeoutError as ResultTimeout
 from celery.result import GroupResult, ResultSet, allow_join_result, result_from_tuple
+from kombu.exceptions import OperationalError
 from kombu.utils.encoding import ensure_bytes
 
 from z4 import wire_pb2 as wire
 from z4._target import SCHEME
+from z4.celery import _process as process
 from z4.celery._store import Change, Leases, Missed, Store, Watch, absent, below, connect, namespace, put, split_token
 from z4.errors import CheckFirst, Error, TryAgain
 
@@ -57,6 +59,10 @@ Meta = Dict[str, Any]
 _known: ContextVar[Dict[bytes, Optional[bytes]]] = ContextVar("known")
 _final: ContextVar[Collection[str]] = ContextVar("final", default=())
 _unsent: ContextVar[Optional[Dict[bytes, bytes]]] = ContextVar("unsent", default=None)
+
+
+class CallbackRefused(Exception):
+    """The last member of a chord has succeeded, but could not send the callback."""
 
 
 class Backend(KeyValueStoreBackend):  # type: ignore[misc]
@@ -92,7 +98,13 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     def get(self, key: bytes) -> Optional[bytes]:
         """Returns the value of a key."""
         known = _known.get({})
-        return known[key] if key in known else self._store.get(ensure_bytes(key))
+        if key in known:
+            return known[key]
+
+        value = self._store.get(ensure_bytes(key))
+        # Outside a task, a worker reads a result to decide whether an interrupted task has to run again.
+        is_checking = process.worker and not process.runs_task() and ensure_bytes(key).startswith(self.task_keyprefix)
+        return None if value and is_checking and self._holds_up_chord(self.decode(value)) else value
 
     def mget(self, keys: Iterable[bytes]) -> List[Optional[bytes]]:
         """Returns the value of each key, as the backend for Redis does."""
@@ -254,7 +266,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
         """Counts a member that has ended. After the last one, sends the callback or reports the error."""
         group = request.group
-        if not group or not request.id:
+        if not group or not request.id or isinstance(result, CallbackRefused):
             return
         part = _checked(self.encode([request.group_index, request.id, state, self.encode_result(result, state)]))
         earlier, is_last = self._add_part(group, request.id, part)
@@ -264,13 +276,29 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         if not is_last:
             return
 
-        callback = maybe_signature(request.chord, app=self.app)
+        callback = canvas.maybe_signature(request.chord, app=self.app)
         with _setting(_unsent, None):
             try:
                 self._call_back(group, request.id, callback, is_repair)
             except ChordError as error:
                 log.exception("chord %s has failed: %r", group, error)
-                self.chord_error_from_stack(callback, error)
+                self.chord_error_from_stack(_without_revoke(callback), error)
+                if state == states.SUCCESS and isinstance(error.__context__, (OperationalError, TryAgain, CheckFirst)):
+                    raise CallbackRefused(f"redrive this task to continue its chord: {error}") from None
+
+    def _holds_up_chord(self, meta: Meta) -> bool:
+        """Returns whether a member has succeeded, but has not stored its part or not sent the callback."""
+        if meta["status"] != states.SUCCESS or not meta.get("group_id"):
+            return False
+
+        group = meta["group_id"]
+        read = wire.RequestOp(request_range=wire.RangeRequest(key=self._chord_key(group, f"parts/{meta['task_id']}")))
+        reply = self._store.transact(lambda _: wire.TxnRequest(success=[read, *self._counters(group)]))
+        parts, _count, sizes, _added = (each.response_range.kvs for each in reply.responses)
+        if not parts:
+            return bool(sizes)
+        completed_at = _completed_at(reply)
+        return completed_at is not None and completed_at <= parts[0].mod_revision
 
     def _add_part(self, group: str, task_id: str, value: bytes) -> Tuple[Optional[wire.KeyValue], bool]:
         """Stores a part, unless there is an earlier one. Returns that, and whether it has completed the chord."""
@@ -356,6 +384,15 @@ def _completed_at(reply: wire.TxnResponse) -> Optional[int]:
     count, size, added = (each.response_range for each in reply.responses[-3:])
     is_complete = count.kvs and size.kvs and count.kvs[0].version == int(size.kvs[0].value) + added.count
     return count.kvs[0].mod_revision if is_complete else None
+
+
+def _without_revoke(callback: Any) -> Any:
+    """Keeps Celery from revoking the group that a failed chord has never sent. After a redrive, it has to run."""
+    if isinstance(callback, canvas.group):
+        frozen = callback.freeze()
+        frozen.revoke = lambda *_, **__: None
+        callback.freeze = lambda *_, **__: frozen
+    return callback
 
 
 def _ids(result: Any, follows_parents: bool = True) -> Iterator[str]:

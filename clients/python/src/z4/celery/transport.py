@@ -321,11 +321,20 @@ class Batch:
         self.channel.route(message, exchange, routing_key, self._add)
 
     def flush(self) -> None:
-        """Creates the tasks."""
-        tasks = self._tasks
-        self.discard()
-        for queue, some in tasks.items():
-            self._queues.push_many(queue, some)
+        """Creates the tasks. After an error, the rest stay for the next flush, because their senders have returned."""
+        errors = []
+        try:
+            for queue, tasks in self._tasks.items():
+                try:
+                    if tasks:
+                        self._queues.push_many(queue, tasks)
+                except Error as error:
+                    errors.append(error)
+        finally:
+            left = [task for tasks in self._tasks.values() for task in tasks]
+            self._count, self._bytes = len(left), sum(map(_weight, left))
+        if errors:
+            raise errors[0]
 
     def discard(self) -> None:
         """Forgets the tasks that were not created yet."""
@@ -334,12 +343,17 @@ class Batch:
     close = discard
 
     def _add(self, queue: str, task: pb.NewTask) -> None:
-        size = task.ByteSize() + 8
+        size = _weight(task)
         if self._count >= self._tasks_max or self._bytes + size > BATCH_BYTES_MAX:
             self.flush()
         self._tasks[queue].append(task)
         self._count += 1
         self._bytes += size
+
+
+def _weight(task: pb.NewTask) -> int:
+    """Returns how many bytes a task adds to a request."""
+    return task.ByteSize() + 8
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]
