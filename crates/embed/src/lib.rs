@@ -98,6 +98,7 @@
 
 mod admin;
 mod host;
+mod json_check;
 mod shard;
 mod stream;
 mod typed;

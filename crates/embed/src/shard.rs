@@ -19,6 +19,8 @@ use z4_host::{CommandRequest, Error, Idempotency, Route, RoutedResponse};
 
 /// The largest command, question or batch, bytes.
 const CALL_BYTES_MAX: usize = 4 << 20;
+/// A batch can have this many commands or questions. Everybody else on its shard waits for it.
+const BATCH_ITEMS_MAX: usize = 10_000;
 
 /// A shard that runs a state machine of your program. Get it from [`HostHandle::create_shard`] or
 /// [`HostHandle::shard`]. Clones are cheap, and stay valid while replicas move and leaders change.
@@ -28,10 +30,10 @@ const CALL_BYTES_MAX: usize = 4 << 20;
 /// if it fails all the same:
 /// - `Unavailable`, `Overloaded`: nothing was done. Try again later.
 /// - `OutcomeUnknown`: the command may have been applied. Repeat it with the same request id.
-/// - `AlreadyExists`: the command was applied, but its first answer was lost, and was too long to be kept (over 1 KiB,
-///   or 1 MiB for a batch).
-/// - `Invalid`: nothing was done, because the call has more than 4 MiB, the machine has refused it, or its request id
-///   was used for another command.
+/// - `AlreadyExists`: the command was applied, but its answer is not available. It was lost and was too long to be kept
+///   (over 1 KiB, or 1 MiB for a batch), or it is too long to be sent (32 MiB), or cannot be decoded.
+/// - `Invalid`: nothing was done, because the call has more than 4 MiB or 10,000 items, the machine has refused it, or
+///   its request id was used for another command.
 /// - `NotFound`: the shard was deleted.
 #[derive(Clone)]
 pub struct Shard {
@@ -201,13 +203,20 @@ impl Shard {
 
     async fn open_stream(&self, stale: Option<Index>, question: Bytes) -> Result<ShardStream, Error> {
         check_size(question.len())?;
-        let opened =
-            self.handle.0.router().stream(Route::new(self.id, Idempotency::Reads), question, stale).await;
+        let opened = self
+            .handle
+            .0
+            .router()
+            .stream(Route::new(self.id, Idempotency::Reads).patient(), question, stale)
+            .await;
         opened.map(ShardStream::new).map_err(|error| self.handle.simplified(error, self.id))
     }
 
     async fn send(&self, mode: ProposalMode, request: CommandRequest) -> Result<MachineResponse, Error> {
         check_size(request.command.len())?;
+        if mode.batch {
+            check_count(unpack(request.command.clone()).map_or(0, |commands| commands.len()))?;
+        }
         let answered =
             self.handle.0.router().propose(Route::new(self.id, Idempotency::Safe), request, mode).await;
         answered.map_err(|error| self.handle.simplified(error, self.id))?.into_only()
@@ -226,10 +235,21 @@ impl Shard {
 
     async fn read(&self, stale: Option<Index>, questions: Vec<Bytes>) -> Result<RoutedResponse, Error> {
         check_size(questions.iter().map(|question| question.len() + size_of::<u32>()).sum())?;
-        let answered =
-            self.handle.0.router().query(Route::new(self.id, Idempotency::Reads), questions, stale).await;
+        check_count(questions.len())?;
+        let route = Route::new(self.id, Idempotency::Reads);
+        let route = if questions.is_empty() { route } else { route.patient() };
+        let answered = self.handle.0.router().query(route, questions, stale).await;
         answered.map_err(|error| self.handle.simplified(error, self.id))
     }
+}
+
+fn check_count(items: usize) -> Result<(), Error> {
+    if items > BATCH_ITEMS_MAX {
+        return Err(Error::BadCall(format!(
+            "the batch has {items} items, but at most {BATCH_ITEMS_MAX} are allowed; split it into smaller ones"
+        )));
+    }
+    Ok(())
 }
 
 fn check_size(bytes: usize) -> Result<(), Error> {

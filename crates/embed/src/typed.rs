@@ -8,6 +8,10 @@
 //! - A command that the leader cannot decode never gets into the log, so no later build can run it. Its caller gets the
 //!   reason, and so does that of a question.
 //! - A replica that cannot decode a command in the log stops. The others may have run it, so it must not be skipped.
+//! - From cluster version 3 on, a command is undone and refused if one of its rows or events could not be read back.
+
+use std::borrow::Cow;
+use std::sync::Once;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -17,6 +21,11 @@ use z4_machine::{
     StreamSink,
 };
 use z4_types::{ErrorKind, Millis, ReplicaFault, ShardTime};
+
+use crate::json_check::check_readable;
+
+/// How the reason begins if a command is undone. It is stored in answers, so it must not be reworded.
+const UNREADABLE: &str = "the JSON of a row or an event could not be read back";
 
 /// A state machine with serde types. Give it to a host as [`JsonMachine`], and call it through
 /// [`Shard::typed`](crate::Shard::typed). The documentation of the crate has an example.
@@ -107,6 +116,10 @@ pub struct CommandContext<'a, E> {
     pub at: LogPosition,
     /// The events of the command so far.
     pub events: Vec<E>,
+    /// Each changed key with its previous row, oldest first. `None` if the command cannot be refused.
+    undo_log: Option<Vec<(Vec<u8>, Option<Vec<u8>>)>>,
+    /// A fault while reading a previous row. It is reported when the command ends.
+    undo_fault: Option<ReplicaFault>,
 }
 
 impl<'a> TableReader<'a> {
@@ -155,7 +168,7 @@ impl<'a> TableReader<'a> {
 impl<'a, E> CommandContext<'a, E> {
     /// Returns a context over `rows`, for example over a [`MemoryStore`](crate::MemoryStore) in a test.
     pub fn new(rows: &'a mut dyn RowStore, at: LogPosition) -> Self {
-        Self { rows, at, events: Vec::new() }
+        Self { rows, at, events: Vec::new(), undo_log: None, undo_fault: None }
     }
 
     /// Returns the rows for reading, with all changes so far.
@@ -170,19 +183,82 @@ impl<'a, E> CommandContext<'a, E> {
     }
 
     /// Adds or replaces a row. Fails if `value` cannot be written as JSON.
+    ///
+    /// It also fails if the JSON could not be read back, because it has a number that is not finite or more than 127
+    /// levels. If you return that fault, the replica goes on: the command is undone, and its caller gets the reason.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: &impl Serialize) -> Result<(), ReplicaFault> {
-        self.rows.put(key.as_ref(), &encode(value)?);
+        self.check_readable(value)?;
+        let row = encode(value)?;
+        self.remember(key.as_ref());
+        self.rows.put(key.as_ref(), &row);
         Ok(())
     }
 
     /// Removes a row if it exists.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) {
+        self.remember(key.as_ref());
         self.rows.delete(key.as_ref());
     }
 
     /// Sends an event to the watchers of the shard.
     pub fn emit(&mut self, event: E) {
         self.events.push(event);
+    }
+
+    fn check_readable(&self, value: &impl Serialize) -> Result<(), ReplicaFault> {
+        let checked = if self.undo_log.is_some() { check_readable(value) } else { Ok(()) };
+        checked.map_err(|why| ReplicaFault { kind: ErrorKind::Invalid, what: format!("{UNREADABLE}: {why}") })
+    }
+
+    /// Notes the row of a key that is about to change.
+    fn remember(&mut self, key: &[u8]) {
+        let Some(undo_log) = &mut self.undo_log else { return };
+        match self.rows.get(key) {
+            Ok(row) => undo_log.push((key.to_vec(), row.map(Cow::into_owned))),
+            Err(fault) => self.undo_fault = Some(fault),
+        }
+    }
+
+    fn undo(self) {
+        for (key, row) in self.undo_log.into_iter().flatten().rev() {
+            match row {
+                Some(row) => self.rows.put(&key, &row),
+                None => self.rows.delete(&key),
+            }
+        }
+    }
+}
+
+impl<M: TypedMachine> JsonMachine<M> {
+    fn run(
+        &self,
+        mut context: CommandContext<'_, M::Event>,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
+        let command = decode(command).map_err(|why| ReplicaFault {
+            kind: ErrorKind::Unsupported,
+            what: format!(
+                "the log contains a command from another build: {why}; start a build that knows the command"
+            ),
+        })?;
+        let applied = self.0.apply(&mut context, command).and_then(|answer| {
+            context.events.iter().try_for_each(|event| context.check_readable(event)).map(|()| answer)
+        });
+        if let Some(fault) = context.undo_fault.take() {
+            return Err(fault);
+        }
+
+        match applied {
+            Ok(answer) => Ok(ApplyOutcome {
+                answer: encode(&Ok::<_, ()>(answer))?,
+                events: context.events.iter().map(encode).collect::<Result<_, _>>()?,
+            }),
+            Err(fault) if fault.what.starts_with(UNREADABLE) => {
+                context.undo();
+                Ok(encode(&Err::<(), _>(fault.what))?.into())
+            }
+            Err(fault) => Err(fault),
+        }
     }
 }
 
@@ -205,15 +281,16 @@ impl<M: TypedMachine> RowMachine for JsonMachine<M> {
         at: &LogPosition,
         command: &Bytes,
     ) -> Result<ApplyOutcome, ReplicaFault> {
-        let command = decode(command).map_err(|why| ReplicaFault {
-            kind: ErrorKind::Unsupported,
-            what: format!(
-                "the log contains a command from another build: {why}; start a build that knows the command"
-            ),
-        })?;
-        let mut context = CommandContext::new(rows, *at);
-        let answer = encode(&Ok::<_, ()>(self.0.apply(&mut context, command)?))?;
-        Ok(ApplyOutcome { answer, events: context.events.iter().map(encode).collect::<Result<_, _>>()? })
+        self.run(CommandContext::new(rows, *at), command)
+    }
+
+    fn apply_strictly(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
+        self.run(CommandContext { undo_log: Some(Vec::new()), ..CommandContext::new(rows, *at) }, command)
     }
 
     fn query(&self, rows: &dyn RowReader, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
@@ -238,7 +315,17 @@ impl<M: TypedMachine> RowMachine for JsonMachine<M> {
         let Some((at, command)) = self.0.alarm(&TableReader::new(rows, lead.now), lead)? else {
             return Ok(None);
         };
-        Ok(Some(ScheduledCommand { at, command: encode(&command)?, grows: M::grows(&command) }))
+
+        // In the log, a command that cannot be decoded would stop all replicas. We are asked after every entry.
+        let encoded = encode(&command)?;
+        if let Err(why) = Self::check(&encoded) {
+            static LOGGED: Once = Once::new();
+            LOGGED.call_once(|| {
+                tracing::error!(machine = std::any::type_name::<M>(), "an alarm cannot run: {why}")
+            });
+            return Ok(None);
+        }
+        Ok(Some(ScheduledCommand { at, command: encoded, grows: M::grows(&command) }))
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use z4_multiraft::MachineResponse;
-use z4_types::{Index, RequestId};
+use z4_types::{ErrorKind, Index, RequestId};
 
 use crate::shard::{BatchResponses, CommandBatch, Shard};
 use crate::stream::ShardStream;
@@ -52,7 +52,10 @@ impl<M: TypedMachine> TypedShard<M> {
 
     /// Runs a command. See [`Shard::propose`].
     pub async fn propose(&self, command: &M::Command) -> Result<IndexedResponse<M::Answer>, Error> {
-        one(self.shard.propose(self.request(command)?).await?)
+        let response = self.shard.propose(self.request(command)?).await?;
+        let answer = decode::<Result<_, String>>(&response.bytes).map_err(applied_without_answer)?;
+        let value = answer.map_err(|why| Error::BadCall(format!("the command had no effect: {why}")))?;
+        Ok(IndexedResponse { index: response.index, value })
     }
 
     /// Runs many commands. See [`Shard::propose_batch`].
@@ -60,7 +63,7 @@ impl<M: TypedMachine> TypedShard<M> {
         &self,
         commands: &[M::Command],
     ) -> Result<IndexedResponse<Vec<M::Answer>>, Error> {
-        many(self.shard.propose_batch(self.batch(commands)?).await?)
+        many(self.shard.propose_batch(self.batch(commands)?).await?).map_err(applied_without_answer)
     }
 
     /// Commits a command without waiting for its answer. See [`Shard::commit`].
@@ -165,6 +168,14 @@ fn decode_answer<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Error> {
 fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Error> {
     serde_json::from_slice(bytes)
         .map_err(|error| wrong_type(&format!("the shard's response has an unexpected type: {error}")))
+}
+
+/// `BadCall` would promise that nothing was done.
+fn applied_without_answer(error: Error) -> Error {
+    Error::Peer(
+        ErrorKind::AlreadyExists,
+        format!("the proposal was applied, but an answer is not available: {error}"),
+    )
 }
 
 fn wrong_type(what: &str) -> Error {

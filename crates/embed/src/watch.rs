@@ -14,9 +14,9 @@ use z4_types::{Index, ShardId};
 
 use crate::host::HostHandle;
 
-use z4_host::Error;
+use z4_host::{Error, EventCursor};
 
-type Asking = Pin<Box<dyn Future<Output = Result<(Index, Vec<FeedUpdate>), Error>> + Send>>;
+type Asking = Pin<Box<dyn Future<Output = Result<(EventCursor, Vec<FeedUpdate>), Error>> + Send>>;
 
 /// Receives the events of a shard, whichever hosts fail. See [`Shard::watch`](crate::Shard::watch).
 ///
@@ -41,7 +41,7 @@ pub struct ShardWatch<E = Bytes> {
     handle: HostHandle,
     shard: ShardId,
     /// Invariant: the events up to this entry were returned or are in `received`.
-    after: Index,
+    cursor: EventCursor,
     received: VecDeque<FeedUpdate>,
     /// The call in progress. It is kept here so that a `select!` loop does not start it again and again.
     asking: Option<Asking>,
@@ -65,14 +65,22 @@ impl<E> ShardWatch<E> {
         after: Index,
         decode: fn(&Bytes) -> Result<E, Error>,
     ) -> Self {
-        Self { handle, shard, after, received: VecDeque::new(), asking: None, decode }
+        Self {
+            handle,
+            shard,
+            cursor: EventCursor::new(after),
+            received: VecDeque::new(),
+            asking: None,
+            decode,
+        }
     }
 
     /// Waits for the next entry that has events. Dropping the future loses nothing, and neither does an error: the next
     /// call continues at the same place.
     ///
     /// # Errors
-    /// `EventsGone` if the next events are no longer kept. Otherwise as other calls of a [`Shard`](crate::Shard).
+    /// `EventsGone` if the next events are no longer kept, or the shard was rescued or restored. Otherwise as other
+    /// calls of a [`Shard`](crate::Shard).
     pub async fn next(&mut self) -> Result<EntryEvents<E>, Error> {
         loop {
             match self.received.front() {
@@ -91,12 +99,12 @@ impl<E> ShardWatch<E> {
     }
 
     async fn receive(&mut self) -> Result<(), Error> {
-        let (handle, shard, after) = (self.handle.clone(), self.shard, self.after);
-        let ask = async move { handle.0.router().events(shard, after).await };
+        let (handle, shard, cursor) = (self.handle.clone(), self.shard, self.cursor);
+        let ask = async move { handle.0.router().events(shard, cursor).await };
         let answer = self.asking.get_or_insert_with(|| Box::pin(ask)).await;
         self.asking = None;
-        let (index, news) = answer.map_err(|error| self.handle.simplified(error, shard))?;
-        (self.after, self.received) = (index, news.into());
+        let (cursor, news) = answer.map_err(|error| self.handle.simplified(error, shard))?;
+        (self.cursor, self.received) = (cursor, news.into());
         Ok(())
     }
 }

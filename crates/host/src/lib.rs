@@ -79,8 +79,8 @@ pub use registry_shard::{PublishedRegistry, change_registry};
 pub use request::CommandRequest;
 pub use rescue::{Reachability, RescueAction, SurvivingReplica};
 pub use routing::{
-    CallLabels, Idempotency, LongPollSlots, ResponseStream, RetryBackoff, RetryState, Route, RouteAttempt,
-    RouteDestination, RoutedResponse, Router,
+    CallLabels, EventCursor, Idempotency, LongPollSlots, ResponseStream, RetryBackoff, RetryState, Route,
+    RouteAttempt, RouteDestination, RoutedResponse, Router,
 };
 pub use running::{Host, Network};
 pub use supervisor::{JobMonitor, JobResult, JobSpec, Supervisor};

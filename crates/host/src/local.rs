@@ -13,6 +13,7 @@ mod serving;
 mod streams;
 mod views;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
@@ -22,7 +23,7 @@ use z4_env::Clock;
 use z4_machine::LongQuery;
 use z4_multiraft::{
     AppliedState, Driver, HostImpairment, ImpairmentCause, MachineResponse, MachineRows, Proposal,
-    ProposalMode, ReplicaFault, ReplicatedMachine, Runner, ShardRequest, unpack,
+    ProposalMode, ReplicaFault, ReplicatedMachine, Runner, ShardRequest, collect_answers, unpack,
 };
 use z4_registry::Registry;
 use z4_store::{ReadView, ShardStore};
@@ -237,6 +238,8 @@ impl LocalReplicas {
         };
         let commands =
             if is_batch { unpack(command.clone()).unwrap_or_default() } else { vec![command.clone()] };
+        // `check` refuses a command that the machine cannot read.
+        let since = |command| catch_unwind(AssertUnwindSafe(|| since(command))).unwrap_or(1);
         let Some(needed) = commands.iter().map(since).max().filter(|needed| *needed > current) else {
             return Ok(());
         };
@@ -255,7 +258,13 @@ impl LocalReplicas {
             _ => self.registry().shard(shard).and_then(|shard| self.machines.check(shard.kind)),
         };
         // A malformed batch in the log would stop every replica too.
-        let check = |command: &Bytes| check.map_or(Ok(()), |machine| (machine.check)(command));
+        let check = |command: &Bytes| {
+            let checked =
+                catch_unwind(AssertUnwindSafe(|| check.map_or(Ok(()), |machine| (machine.check)(command))));
+            checked.unwrap_or_else(|panic| {
+                Err(format!("its check panicked: {}", z4_types::panic_message(&*panic)))
+            })
+        };
         let checked = match is_batch {
             true => unpack(command.clone()).ok_or_else(Error::unreadable)?.iter().try_for_each(check),
             false => check(command),
@@ -292,6 +301,7 @@ impl LocalReplicas {
             let asking = LocalQuery {
                 shard,
                 questions: questions.clone(),
+                is_stale: stale.is_some(),
                 permit: permit.take(),
                 views,
                 claim,
@@ -325,7 +335,8 @@ impl LocalReplicas {
             // Reading a view can block on the disk.
             let view = view.for_caller(Arc::downgrade(&waiting));
             let answer = crate::blocking::run_blocking(move || {
-                let answer: Result<_, _> = reads.into_iter().map(|read| read(&MachineRows(&view))).collect();
+                let answer =
+                    collect_answers(reads.into_iter().map(|read| read(&MachineRows(&view))), Bytes::len);
                 // Even if the caller has stopped waiting, the view counts until it is gone.
                 drop(view);
                 drop(held_by_view);
@@ -344,6 +355,7 @@ impl LocalReplicas {
 struct LocalQuery {
     shard: ShardId,
     questions: Vec<Bytes>,
+    is_stale: bool,
     permit: Option<PoolPermit>,
     views: ResourcePool,
     claim: PoolClaim,
@@ -354,7 +366,7 @@ struct LocalQuery {
 impl LocalQuery {
     /// Answers the questions, prepares a view for them, or leaves them for a machine on another thread.
     fn ask(self, shown: Result<AppliedState<'_, HostMachine>, Error>) -> Result<(), ReplicaFault> {
-        let Self { shard, questions, permit, views, claim, caller, reply } = self;
+        let Self { shard, questions, is_stale, permit, views, claim, caller, reply } = self;
         if reply.is_closed() {
             return Ok(());
         }
@@ -367,6 +379,11 @@ impl LocalQuery {
             let fault = found.as_ref().err().cloned();
             drop(reply.send(found.map_err(Error::from)));
             return fault.map_or(Ok(()), Err);
+        }
+        if is_stale && machine.is_slow() {
+            // The caller would wait for us, because it cannot know whether its own question is the slow one.
+            drop(reply.send(Err(Error::Overloaded(RETRY_AFTER))));
+            return Ok(());
         }
         let answer = move |answers| {
             drop(reply.send(match answers {
@@ -395,7 +412,10 @@ fn find(
     }
     let query = |question| machine.query(store, now, question);
     if questions.iter().all(|question| machine.long_query(now, question).is_none()) {
-        return Ok(LocalQueryResult::Answers(index, questions.iter().map(query).collect::<Result<_, _>>()?));
+        return Ok(LocalQueryResult::Answers(
+            index,
+            collect_answers(questions.iter().map(query), Bytes::len)?,
+        ));
     }
     let Some(permit) = permit() else { return Ok(LocalQueryResult::Busy) };
     let read = |question| {

@@ -47,7 +47,7 @@ use crate::supervisor::Supervisor;
 pub use call_log::CallLabels;
 use call_log::CallLog;
 use failover::Failover;
-pub use machines::RoutedResponse;
+pub use machines::{EventCursor, RoutedResponse};
 use peers::RpcHandler;
 pub use retries::{Idempotency, RetryState};
 use routes::Routes;
@@ -89,6 +89,8 @@ pub struct Route<'a> {
     /// What the log says about the call if it is delayed or fails.
     pub labels: CallLabels<'a>,
     who: EligibleReplicas,
+    /// See [`Route::patient`].
+    is_patient: bool,
 }
 
 /// Which replicas can answer a call. The duration is how long a replica may wait on purpose before it answers.
@@ -181,7 +183,15 @@ impl Route<'_> {
             claim: PoolClaim::NO_USER,
             labels: CallLabels::default(),
             who: EligibleReplicas::Leader,
+            is_patient: false,
         }
+    }
+
+    /// Makes a stale read wait for a slow replica as long as its host is heard. This is for questions that run a user's
+    /// code: one that hangs would stop each replica that it is sent to.
+    #[must_use]
+    pub fn patient(self) -> Self {
+        Self { is_patient: true, ..self }
     }
 
     /// Lets any replica answer. That works without a leader.

@@ -157,6 +157,18 @@ pub trait RowMachine: Send + 'static {
     /// Called on such a machine when an entry can no longer be rolled back, for effects that others can see.
     #[doc(hidden)]
     fn entry_applied(&mut self) {}
+
+    /// Called instead of [`RowMachine::apply`] from cluster version 3 on. z4's adapters can then refuse commands that
+    /// earlier releases have applied.
+    #[doc(hidden)]
+    fn apply_strictly(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
+        self.apply(rows, at, command)
+    }
 }
 
 /// Answers a question from a frozen view of the rows. See [`RowMachine::long_query`].

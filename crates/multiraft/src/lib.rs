@@ -63,8 +63,8 @@ pub use replica::{
 };
 pub use replicated::{
     EntryCommands, EventFeed, FeedCursor, FeedUpdate, LoggedCommand, MachineResponse, MachineRows, Proposal,
-    ProposalError, ProposalMode, QueryCallback, QueryError, ReplicatedMachine, StreamSink, machine_key, pack,
-    unpack,
+    ProposalError, ProposalMode, QUERY_ANSWERS_BYTES_MAX, QueryCallback, QueryError, ReplicatedMachine,
+    StreamSink, collect_answers, machine_key, pack, unpack,
 };
 pub use runner::{LogMode, NoNet, Runner, RunnerConfig};
 pub use salvaged_rows::SalvagedRows;

@@ -1,6 +1,7 @@
 //! Calls to shards from any host, while hosts fail and replicas move.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
 use tokio::sync::RwLock;
 use tokio::time::timeout;
@@ -18,9 +19,16 @@ struct Count {
     host: String,
     /// Commands wait while a test holds this.
     gate: Arc<RwLock<()>>,
+    /// How often the question "hang" was asked. It waits for the gate too.
+    hangs: Arc<AtomicU32>,
 }
 
 impl RowMachine for Count {
+    fn check(command: &Bytes) -> Result<(), String> {
+        assert_ne!(command, "panic", "a bug");
+        Ok(())
+    }
+
     fn apply(
         &mut self,
         rows: &mut dyn RowStore,
@@ -38,6 +46,10 @@ impl RowMachine for Count {
     }
 
     fn query(&self, rows: &dyn RowReader, _: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
+        if question == "hang" {
+            self.hangs.fetch_add(1, SeqCst);
+            drop(self.gate.blocking_read());
+        }
         let count = rows.get(b"count")?.unwrap_or_default().into_owned();
         Ok(if question == "where" { self.host.clone().into() } else { count.into() })
     }
@@ -81,6 +93,7 @@ impl TypedMachine for Words {
 
 struct Cluster {
     hosts: TestHosts,
+    hangs: Arc<AtomicU32>,
     gate: Arc<RwLock<()>>,
 }
 
@@ -92,9 +105,12 @@ impl Cluster {
     /// Starts the first host alone, and lets the others join it.
     async fn start(count: usize) -> Self {
         let gate = Arc::<RwLock<()>>::default();
+        let hangs = Arc::<AtomicU32>::default();
         let mut hosts = TestHosts::new(count).configure(|config| {
             let (host, gate) = (config.host.0.clone(), Arc::clone(&gate));
-            let count = move |_| Count { host: host.clone(), gate: Arc::clone(&gate) };
+            let hangs = Arc::clone(&hangs);
+            let count =
+                move |_| Count { host: host.clone(), gate: Arc::clone(&gate), hangs: Arc::clone(&hangs) };
             config.machines =
                 MachineCatalog::new().with("count", count).with("words", |_| JsonMachine(Words));
             (config.task_shards, config.sizes.segment_bytes, config.bootstrap) = (0, 4 << 20, true);
@@ -118,7 +134,7 @@ impl Cluster {
             })
             .await;
         }
-        Self { hosts, gate }
+        Self { hosts, hangs, gate }
     }
 
     /// Creates a shard with replicas on these hosts, and returns it as the last host sees it.
@@ -282,4 +298,54 @@ async fn a_typed_machine_works_and_bad_calls_harm_nothing() {
     assert_eq!(words.watch(added.index).next().await.expect("the alarm rings").items, ["old"]);
     let lists = words.query_batch(&[0, 1, 9]).await.expect("answers").value;
     assert_eq!(lists, [vec![], vec!["one"], vec!["one", "two"]]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stale_query_that_hangs_stops_only_one_replica() {
+    let cluster = Cluster::start(3).await;
+    let shard = cluster.count_on(&["a", "b"]).await;
+    shard.leader().await.expect("has a leader");
+    let _closed = cluster.gate.write().await;
+
+    shard.query_stale("hang").await.expect_err("hangs");
+    assert_eq!(cluster.hangs.load(SeqCst), 1);
+    shard.query_stale("").await.expect("the other replica answers");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_in_check_and_a_batch_with_too_many_items_are_refused() {
+    let cluster = Cluster::start(2).await;
+    let shard = cluster.count_on(&["a"]).await;
+    let errors = [
+        shard.propose("panic").await.err(),
+        shard.propose_batch(vec![""; 10_001]).await.err(),
+        shard.query_batch(vec![""; 10_001]).await.err(),
+    ];
+    assert_eq!(errors.map(|error| error.map(|error| error.kind())), [Some(ErrorKind::Invalid); 3]);
+    assert_eq!(shard.propose("add").await.expect("proposes").bytes, "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_is_told_about_a_rescue_and_about_an_index_that_the_log_does_not_have() {
+    let cluster = Cluster::start(1).await;
+    let shard = cluster.count_on(&["a"]).await;
+    let index = shard.propose("add").await.expect("proposes").index;
+    let is_told = async |watch: &mut ShardWatch| {
+        matches!(timeout(TIMEOUT, watch.next()).await, Ok(Err(Error::EventsGone { .. })))
+    };
+    let mut watch = shard.watch(Index(0));
+    assert_eq!(next(&mut watch).await, [1]);
+
+    let id = shard.id();
+    let voter = cluster.host(0).registry().replicas_of(id)[0].id;
+    let renewal = z4_types::CounterFloor { floor: 1 << 40, is_restore: false };
+    let takeover = z4_host::ForcedMembership { voter, learners: Vec::new(), renewal };
+    let handle = cluster.hosts[0].handle();
+    let term = handle.router().local.look(move |driver| driver.take_over(id, &takeover)).await;
+    term.expect("the host runs").expect("takes over");
+    shard.propose("add").await.expect("proposes");
+
+    assert!(is_told(&mut watch).await);
+    assert!(is_told(&mut shard.watch(Index(index.0 + 1_000))).await);
+    assert_eq!(next(&mut shard.watch(index)).await, [2]);
 }

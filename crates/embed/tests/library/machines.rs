@@ -199,3 +199,55 @@ async fn a_command_that_is_refused_never_gets_into_the_log_and_an_id_is_for_one_
     assert_eq!(once.propose(&1).await.expect("is a repeat").index, first);
     assert_eq!(new.query(&()).await.expect("answers").value, 1);
 }
+
+/// Counts its commands, adds their numbers, and stores their documents one level deeper than it has got them.
+struct Totals;
+
+impl z4_embed::TypedMachine for Totals {
+    type Command = (f64, serde_json::Value);
+    /// The inverse of the sum.
+    type Answer = f64;
+    type Query = ();
+    type Reply = (u32, f64);
+    type Event = ();
+
+    fn apply(
+        &self,
+        context: &mut z4_embed::CommandContext<'_, ()>,
+        (number, document): Self::Command,
+    ) -> Result<f64, ReplicaFault> {
+        let (count, sum) = self.query(&context.table(), ())?;
+        context.put("count", &(count + 1))?;
+        context.put("sum", &(sum + number))?;
+        context.put("document", &[[document]])?;
+        Ok(1.0 / (sum + number))
+    }
+
+    fn query(&self, table: &z4_embed::TableReader<'_>, (): ()) -> Result<(u32, f64), ReplicaFault> {
+        table.get::<serde_json::Value>("document")?;
+        Ok((table.get("count")?.unwrap_or(0), table.get("sum")?.unwrap_or(0.0)))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_would_store_unreadable_json_has_no_effect() {
+    z4_testkit::begin_test();
+    let dir = tempfile::tempdir().expect("a directory");
+    let machines = MachineCatalog::new().with("totals", |_| z4_embed::JsonMachine(Totals));
+    let host = Host::start(Config::new("a", dir.path(), "127.0.0.1:0").with_machines(machines))
+        .await
+        .expect("starts");
+    let shard = host.create_shard("totals", "totals", PlacementRules::new()).await.expect("creates");
+    let shard = shard.typed::<Totals>();
+    let nested = |depth| (0..depth).fold(serde_json::Value::Null, |inner, _| vec![inner].into());
+    let outcome = async |command| shard.propose(&command).await.map(drop).map_err(|error| error.kind());
+
+    assert_eq!(outcome((f64::MAX, nested(125))).await, Ok(()));
+    assert_eq!(outcome((f64::MAX, nested(0))).await, Err(z4_embed::ErrorKind::Invalid));
+    assert_eq!(outcome((0.0, nested(126))).await, Err(z4_embed::ErrorKind::Invalid));
+    assert_eq!(shard.query(&()).await.expect("answers").value, (1, f64::MAX));
+
+    // Here only the answer is infinite.
+    assert_eq!(outcome((-f64::MAX, nested(0))).await, Err(z4_embed::ErrorKind::AlreadyExists));
+    assert_eq!(shard.query(&()).await.expect("answers").value, (2, 0.0));
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
-use z4_multiraft::{FeedCursor, FeedUpdate, ProposalMode};
+use z4_multiraft::{FeedCursor, FeedUpdate, ProposalMode, QUERY_ANSWERS_BYTES_MAX};
 use z4_types::{Index, RequestId, ShardId};
 
 use super::{LocalReplicas, applied};
@@ -20,8 +20,6 @@ use crate::request::CommandRequest;
 /// How long a replica waits for new events before it answers that there are none.
 pub(crate) const EVENTS_WAIT: Duration = Duration::from_secs(2);
 
-/// The answers to the questions of one call can have this many bytes together.
-const ANSWERS_BYTES_MAX: usize = 16 << 20;
 /// How many entries' events are taken from the feed for one answer.
 const NEWS_MAX: usize = 1_024;
 /// The pauses of a stale read whose replica is behind, milliseconds. Followers are usually one message behind, so a
@@ -118,10 +116,9 @@ impl LocalReplicas {
             }
         };
         let bytes: usize = answers.iter().map(Bytes::len).sum();
-        if bytes > ANSWERS_BYTES_MAX {
+        if bytes > QUERY_ANSWERS_BYTES_MAX {
             return Err(Error::BadCall(format!(
-                "the responses have {bytes} bytes, but at most {ANSWERS_BYTES_MAX} are allowed; request \
-                 less at a time"
+                "the responses exceed the limit of {QUERY_ANSWERS_BYTES_MAX} bytes; request less at a time"
             )));
         }
         Ok((index, answers))

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use z4_multiraft::HostImpairment;
 use z4_types::{HostId, ShardId};
 
@@ -125,11 +125,23 @@ impl Router {
 
         // The rest is boxed, because it is rare and would make every call larger.
         let grace = if route.repeat == Idempotency::Unsafe { UNSAFE_GRACE } else { GRACE };
-        let abandoned = Box::pin(timeout_at(until, self.abandoned(at, need, grace)));
         tokio::select! {
             biased;
             answer = attempt => Some(answer),
-            abandoned = abandoned => abandoned.ok().map(|()| Err(Error::Unanswered(self.host_of(at).clone()))),
+            () = Box::pin(self.abandoned(at, need, grace)) => Some(Err(Error::Unanswered(self.host_of(at).clone()))),
+            () = Box::pin(self.timed_out(route, at, until)) => None,
+        }
+    }
+
+    /// Waits until `until`, or longer for a [patient](Route::patient) call.
+    async fn timed_out(&self, route: Route<'_>, at: &RouteAttempt, until: Instant) {
+        let is_heard = |host| {
+            let peers = self.transport().map(|transport| transport.status().peers).unwrap_or_default();
+            peers.get(host).and_then(|peer| peer.last_contact_ms).is_some_and(|age| age < SILENCE_MS)
+        };
+        sleep_until(until).await;
+        while route.is_patient && Instant::now() < route.deadline && at.host.as_ref().is_none_or(is_heard) {
+            sleep(PROBE_INTERVAL).await;
         }
     }
 

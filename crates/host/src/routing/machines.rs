@@ -48,6 +48,26 @@ impl RoutedResponse {
     }
 }
 
+/// A rescue skips a thousand terms, from the term of a survivor. That can be a little behind the last term we have seen.
+const RESCUE_TERMS_MIN: u64 = 500;
+
+/// How far a watcher has read the events of a shard.
+#[derive(Debug, Clone, Copy)]
+pub struct EventCursor {
+    /// The last entry whose events the watcher has.
+    pub after: Index,
+    /// The highest term in the answers so far.
+    term: Option<u64>,
+}
+
+impl EventCursor {
+    /// Returns the position of a watcher that begins after this entry.
+    #[must_use]
+    pub fn new(after: Index) -> Self {
+        Self { after, term: None }
+    }
+}
+
 impl Router {
     /// Runs a command. It takes effect once, even if the leader is lost.
     ///
@@ -88,16 +108,20 @@ impl Router {
         self.call_machine(route, MachineOperation::Query(query)).await.map(RoutedResponse::new)
     }
 
-    /// Returns some events that follow the entry `after`, and the entry to ask with next. If nothing happens for some
+    /// Returns some events that follow `cursor`, and the cursor to ask with next. If nothing happens for some
     /// seconds, there are none. All replicas have the same events, so it does not matter which one answers next time.
+    ///
+    /// The exception is a rescue, which uses the indexes of lost entries again. The watcher is then told that it has
+    /// missed events.
     ///
     /// # Errors
     /// As [`Router::route`].
     pub async fn events(
         self: &Arc<Self>,
         shard: ShardId,
-        after: Index,
-    ) -> Result<(Index, Vec<FeedUpdate>), Error> {
+        cursor: EventCursor,
+    ) -> Result<(EventCursor, Vec<FeedUpdate>), Error> {
+        let after = cursor.after;
         let ask = |who| {
             self.call_machine(
                 Route { who, ..Route::new(shard, Idempotency::Reads) },
@@ -113,11 +137,23 @@ impl Router {
         {
             answer = ask(EligibleReplicas::AnyVoter(EVENTS_WAIT)).await?.0;
         }
+
+        // A new watcher knows no term yet. But if nothing happens, its index may be beyond the end of the log.
+        let is_rescued = cursor.term.is_some_and(|term| answer.term >= term + RESCUE_TERMS_MIN);
+        let is_quiet = answer.index == after.0 && answer.entries.is_empty();
+        let term = cursor.term.max(Some(answer.term).filter(|term| *term > 0));
+        if is_rescued || (is_quiet && cursor.term.is_none()) {
+            let last = self.query(Route::new(shard, Idempotency::Reads), Vec::new(), None).await?.index;
+            if is_rescued || last < after {
+                return Ok((EventCursor { after, term }, vec![FeedUpdate::Missed(last)]));
+            }
+        }
+
         let news = answer.entries.into_iter().map(|entry| match entry.events.is_empty() {
             true => FeedUpdate::Missed(Index(entry.index)),
             false => FeedUpdate::Events { index: Index(entry.index), events: entry.events.into() },
         });
-        Ok((Index(answer.index), news.collect()))
+        Ok((EventCursor { after: Index(answer.index), term }, news.collect()))
     }
 
     /// Changes the registry.

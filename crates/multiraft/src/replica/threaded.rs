@@ -176,6 +176,7 @@ impl<M: StateMachine> Replica<M> {
             return Ok(None);
         };
         this.loaded = done.round.loaded.take();
+        (this.callers)(&mut self.machine).is_slow = false;
         if this.has_failed || this.opens || self.installing {
             running
                 .replies
@@ -310,10 +311,13 @@ impl<M: StateMachine> Replica<M> {
 
     /// Stops the replica while its machine hangs.
     fn watch_round(&mut self) {
-        let Some(ThreadedMachine { running: Some(running), stop, .. }) = self.threaded.as_deref_mut() else {
+        let Some(ThreadedMachine { running: Some(running), stop, callers, .. }) =
+            self.threaded.as_deref_mut()
+        else {
             return;
         };
         running.watchdog.tick();
+        callers(&mut self.machine).is_slow = running.watchdog.ticks >= SLOW_TICKS;
         let (ticks_max, time) = if running.watchdog.expects_long_call() {
             (LONG_HANG_TICKS, "ten minutes")
         } else {

@@ -73,6 +73,7 @@ pub struct EntryCommands {
     pub time: ShardTime,
     /// The version of the machine that the leader has allowed.
     pub version: u32,
+    pub(super) cluster_version: ClusterVersion,
     rest: Bytes,
 }
 
@@ -83,7 +84,8 @@ impl EntryCommands {
     /// `Corrupt` if the bytes are not an entry of a version that this program knows.
     pub fn read(entry: &Bytes) -> Result<Self, ReplicaFault> {
         let mut rest = entry.clone();
-        if rest.try_get_u8().ok().and_then(ClusterVersion::new).is_none() || rest.len() < HEAD_BYTES - 1 {
+        let cluster_version = rest.try_get_u8().ok().and_then(ClusterVersion::new).ok_or_else(malformed)?;
+        if rest.len() < HEAD_BYTES - 1 {
             return Err(malformed());
         }
         let version = rest.get_u32_le();
@@ -91,7 +93,7 @@ impl EntryCommands {
         if time.elapsed.max(time.wall) > Millis::MAX_NAMEABLE {
             return Err(malformed());
         }
-        Ok(Self { time, version, rest })
+        Ok(Self { time, version, cluster_version, rest })
     }
 
     fn command(&mut self) -> Option<LoggedCommand> {

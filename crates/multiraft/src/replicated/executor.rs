@@ -14,9 +14,10 @@ use xxhash_rust::xxh3::xxh3_64;
 use z4_machine::bug_log::{BugLog, Quarantine, WorkScope};
 use z4_machine::{LogPosition, RowMachine};
 use z4_store::ShardStore;
-use z4_types::{CounterFloor, LogEntry, Millis, ReplicaFault, ShardTime};
+use z4_types::{ClusterVersion, CounterFloor, Index, LogEntry, Millis, ReplicaFault, ShardTime};
 
 use super::entry::{EntryCommands, LoggedCommand};
+use super::history::EntryEvents;
 use super::request_ids::{Request, Requests};
 use super::rows::{MachineRows, SHARED};
 use super::{MachineResponse, ProposalError, batch, history};
@@ -37,6 +38,8 @@ pub(crate) struct Executor {
     pub(crate) time: ShardTime,
     floor: u64,
     version: u32,
+    /// The cluster version of the last entry.
+    cluster_version: ClusterVersion,
     bug_log: BugLog,
     /// What the bug log quarantines at `time`. Set at the start of each entry.
     quarantine: Quarantine,
@@ -51,7 +54,8 @@ pub(crate) struct ExecutedEntry {
     pub(super) time: ShardTime,
     /// The answers to the commands, in order. Empty if nobody waits for them.
     pub(super) answers: Vec<Result<MachineResponse, ProposalError>>,
-    pub(super) events: Vec<Bytes>,
+    /// `None` if they are too large for watchers.
+    pub(super) events: Option<Vec<Bytes>>,
     /// Whether the first command has left the rows as they were. The command of an alarm is always the first.
     pub(super) first_changed_nothing: bool,
 }
@@ -88,6 +92,7 @@ impl Executor {
         // Elapsed time never goes back, even if a new leader knew it less exactly than the one before.
         let time = ShardTime::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
         self.time = time;
+        self.cluster_version = commands.cluster_version;
         self.quarantine = self.bug_log.quarantine(time.elapsed);
 
         // The version comes from the entry, so that all replicas change their behaviour at the same index.
@@ -105,7 +110,7 @@ impl Executor {
         };
 
         let mut answers = Vec::new();
-        let mut events = Vec::new();
+        let mut events = EntryEvents::new(self.cluster_version);
         let before = store.digest();
         let mut after_first = None;
         for (position, command) in (0..).zip(commands) {
@@ -130,9 +135,10 @@ impl Executor {
             history::append(store, entry.index, &events)?;
         }
 
-        if 2 * events.iter().map(Bytes::len).sum::<usize>() < entry.data.len() {
+        let mut events = (!events.are_too_large()).then_some(events.list);
+        if 2 * events.iter().flatten().map(Bytes::len).sum::<usize>() < entry.data.len() {
             // Events can be slices of the entry. Copy them, or a few small ones would keep a large entry in memory.
-            for event in &mut events {
+            for event in events.iter_mut().flatten() {
                 *event = Bytes::copy_from_slice(event);
             }
         }
@@ -158,7 +164,7 @@ impl Executor {
         store: &mut ShardStore,
         at: LogPosition,
         LoggedCommand { request, is_batch, command }: LoggedCommand,
-        events: &mut Vec<Bytes>,
+        events: &mut EntryEvents,
     ) -> Result<Result<MachineResponse, ProposalError>, ReplicaFault> {
         let request = request.map(|id| Request::new(id, is_batch, &command));
         if let Some(request) = request
@@ -171,13 +177,25 @@ impl Executor {
         }
 
         let at = LogPosition { answered: at.answered || request.is_some(), ..at };
-        let mut run = |command: &Bytes| machine.apply(&mut MachineRows(&mut *store), &at, command);
-        let outcome = if is_batch { batch::apply(&command, run)? } else { run(&command)? };
+        let is_strict = self.cluster_version >= ClusterVersion::THIRD;
+        let mut run = |command: &Bytes| {
+            let rows = &mut MachineRows(&mut *store);
+            let outcome = if is_strict {
+                machine.apply_strictly(rows, &at, command)?
+            } else {
+                machine.apply(rows, &at, command)?
+            };
+            events.extend(outcome.events);
+            Ok(outcome.answer)
+        };
+        let answer = if is_batch { batch::apply(&command, run)? } else { run(&command)? };
         if let Some(request) = request {
-            self.requests.remember(request, at.index, at.time.elapsed, &outcome.answer, is_batch);
+            self.requests.remember(request, at.index, at.time.elapsed, &answer, is_batch);
         }
-        events.extend(outcome.events);
-        Ok(Ok(MachineResponse { index: at.index, bytes: outcome.answer }))
+        if answer.len() > batch::COMMAND_ANSWER_BYTES_MAX {
+            return Ok(Err(ProposalError::AnswerNotKept));
+        }
+        Ok(Ok(MachineResponse { index: at.index, bytes: answer }))
     }
 }
 
@@ -193,6 +211,13 @@ pub(super) fn stored_time(store: &ShardStore) -> Result<ShardTime, ReplicaFault>
         return Err(ReplicaFault::corrupt("a shard's stored time cannot be read"));
     };
     Ok(ShardTime::new(Millis(u64::from_le_bytes(*elapsed)), i64::from_le_bytes(*ahead)))
+}
+
+/// Returns the index of the rows that a restore has loaded, or 0. That index is the floor, whereas the floor of a rescue
+/// is far beyond the end of the log.
+pub(super) fn restored_at(store: &ShardStore) -> Result<Index, ReplicaFault> {
+    let floor = Index(stored_number(store, &FLOOR)?);
+    Ok(if floor <= store.meta().applied { floor } else { Index(0) })
 }
 
 /// Returns the number in a row, or 0 if there is no such row.

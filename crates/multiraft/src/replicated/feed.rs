@@ -101,7 +101,7 @@ impl EventFeed {
         wake(list);
     }
 
-    /// Drops all events, because a snapshot has replaced the rows with those of the entry `applied`.
+    /// Drops all events, because a snapshot has replaced the rows, or those of the entry `applied` are too large.
     pub(super) fn jumped(&self, applied: Index) {
         let mut list = self.list();
         list.entries.clear();

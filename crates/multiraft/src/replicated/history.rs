@@ -14,9 +14,10 @@
 
 use bytes::{Buf as _, Bytes};
 use z4_store::ShardStore;
-use z4_types::{Index, ReplicaFault};
+use z4_types::{ClusterVersion, Index, ReplicaFault};
 
 use super::batch::{pack, unpack};
+use super::executor::restored_at;
 use super::feed::FeedUpdate;
 use super::rows::SHARED;
 
@@ -35,15 +36,45 @@ const ROW_OVERHEAD: u64 = 32;
 /// A read ends after the row that brings it to this many bytes, because commands wait for it.
 const PAGE_BYTES: u64 = KEPT_BYTES_MAX / 128;
 
+/// Collects the events of one entry.
+pub(super) struct EntryEvents {
+    pub(super) list: Vec<Bytes>,
+    /// The size of their row, including the events that were dropped.
+    row_bytes: u64,
+    version: ClusterVersion,
+}
+
+impl EntryEvents {
+    pub(super) fn new(version: ClusterVersion) -> Self {
+        Self { list: Vec::new(), row_bytes: 0, version }
+    }
+
+    pub(super) fn extend(&mut self, events: Vec<Bytes>) {
+        self.row_bytes += events.iter().map(|event| (size_of::<u32>() + event.len()) as u64).sum::<u64>();
+        self.list.extend(events);
+
+        // Earlier versions write their row and delete it again, which is part of the shard's digest.
+        if self.are_too_large() && self.version >= ClusterVersion::THIRD {
+            self.list.clear();
+        }
+    }
+
+    /// Returns whether they exceed the whole history, so that watchers miss them.
+    pub(super) fn are_too_large(&self) -> bool {
+        self.row_bytes + ROW_OVERHEAD > KEPT_BYTES_MAX
+    }
+}
+
 /// Adds the events of an entry, and deletes the oldest ones if there are too many.
-pub(super) fn append(store: &mut ShardStore, index: Index, events: &[Bytes]) -> Result<(), ReplicaFault> {
-    if events.is_empty() {
+pub(super) fn append(store: &mut ShardStore, index: Index, events: &EntryEvents) -> Result<(), ReplicaFault> {
+    if events.row_bytes == 0 {
         return Ok(());
     }
     let (mut floor, mut bytes) = extent(store)?;
-    let row = pack(events);
-    store.insert(&key(index), &row);
-    bytes += weight(&row);
+    if !events.list.is_empty() {
+        store.insert(&key(index), &pack(&events.list));
+    }
+    bytes += events.row_bytes + ROW_OVERHEAD;
     if bytes > KEPT_BYTES_MAX {
         let mut old = Vec::new();
         store.scan(&key(floor), &END, &mut |key, row| {
@@ -56,14 +87,17 @@ pub(super) fn append(store: &mut ShardStore, index: Index, events: &[Bytes]) -> 
             store.delete(&key(floor));
         }
     }
+    if events.are_too_large() {
+        (floor, bytes) = (index, 0);
+    }
     store.put(&EXTENT, [floor.0.to_le_bytes(), bytes.to_le_bytes()].as_flattened());
     Ok(())
 }
 
 /// Returns the events of some entries that follow `after`, oldest first. If the next ones are no longer kept, returns
-/// only [`FeedUpdate::Missed`] with the last entry whose events were deleted.
+/// only [`FeedUpdate::Missed`] with the last entry whose events were deleted, or at which the shard was restored.
 pub(super) fn read(store: &ShardStore, after: Index) -> Result<Vec<FeedUpdate>, ReplicaFault> {
-    let (floor, _) = extent(store)?;
+    let floor = extent(store)?.0.max(restored_at(store)?);
     if after < floor {
         return Ok(vec![FeedUpdate::Missed(floor)]);
     }

@@ -92,8 +92,17 @@ impl OwnFiles {
     }
 
     /// Returns the state at `applied` as a stream, or None while the files are ahead of that.
-    pub(super) fn save(&mut self, applied: Index) -> Result<Option<Box<dyn io::Read + Send>>, ReplicaFault> {
+    pub(super) fn save(
+        &mut self,
+        applied: Index,
+        progress: &Progress,
+    ) -> Result<Option<Box<dyn io::Read + Send>>, ReplicaFault> {
+        progress.step();
         self.sync(applied)?;
+
+        // This can take as long as copying the state. Another leader would have to do the same.
+        progress.step();
+        progress.expect_long_call();
         (self.synced == applied).then(|| self.machine.save()).transpose().map_err(fault_in(&self.dir))
     }
 

@@ -50,6 +50,11 @@ impl Progress {
         // Only the job writes this, so it needs no atomic addition.
         self.calls.store(self.calls.load(Relaxed) + 1, Relaxed);
     }
+
+    /// Lets the current call take minutes.
+    pub(super) fn expect_long_call(&self) {
+        self.long_call.store(self.calls.load(Relaxed), Relaxed);
+    }
 }
 
 /// The driver's side of a [`Progress`].
@@ -157,7 +162,7 @@ impl RowStore for CopiedRows<WritableRows<'_>> {
 
     fn expect_long_call(&mut self) {
         let WritableRows(_, progress) = self.0;
-        progress.long_call.store(progress.calls.load(Relaxed), Relaxed);
+        progress.expect_long_call();
     }
 }
 

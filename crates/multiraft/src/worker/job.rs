@@ -16,7 +16,9 @@ use z4_types::{EntryKind, Index, LogEntry, Millis, ReplicaFault, ShardId, ShardT
 
 use super::files::{OwnFiles, fault_in};
 use super::guard::{CopiedRows, Progress, WritableRows, catch};
-use crate::replicated::{ExecutedEntry, Executor, MachineReport, MachineRows, QueryRequest, StreamSink};
+use crate::replicated::{
+    ExecutedEntry, Executor, MachineReport, MachineRows, QueryRequest, StreamSink, collect_answers,
+};
 
 /// A round ends after the entry that brings its changes to this many bytes. The driver cannot count them before.
 const CHANGED_BYTES_MAX: usize = 8 << 20;
@@ -246,7 +248,7 @@ impl RoundDone {
         self.shown = rows.0.meta().applied;
         if let Style::Files(files) = &mut machine.style {
             files.release(round.durable)?;
-            self.saved = if round.saves { files.save(self.shown)? } else { None };
+            self.saved = if round.saves { files.save(self.shown, progress)? } else { None };
             self.shown = self.shown.max(files.synced);
         }
         Ok(())
@@ -303,6 +305,25 @@ impl Guarded {
         }
     }
 
+    /// Runs a command with `apply`.
+    fn run(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        apply: impl FnOnce(
+            &mut dyn RowMachine,
+            &mut dyn RowStore,
+            &LogPosition,
+        ) -> Result<ApplyOutcome, ReplicaFault>,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
+        let (machine, progress) = self.call_mut();
+        let at = LogPosition { answered: true, ..*at };
+        let outcome = apply(machine, &mut CopiedRows(WritableRows(rows, progress)), &at)?;
+        let items = std::iter::once(&outcome.answer).chain(&outcome.events);
+        self.hash = items.fold(self.hash, |hash, item| xxh3_64_with_seed(item, hash));
+        Ok(outcome)
+    }
+
     fn answer(
         &self,
         rows: &dyn RowReader,
@@ -310,12 +331,17 @@ impl Guarded {
         asked: &QueryRequest,
     ) -> Result<QueryOutput, ReplicaFault> {
         Ok(match asked {
-            QueryRequest::Questions(_, Some(caller)) if caller.strong_count() == 0 => {
-                return Err(z4_store::Error::CallerGone.into());
+            QueryRequest::Questions(questions, caller) => {
+                let find = |question| match caller {
+                    Some(caller) if caller.strong_count() == 0 => Err(z4_store::Error::CallerGone.into()),
+                    _ => self.find(rows, now, question),
+                };
+                let size = |result: &QueryResult| match result {
+                    QueryResult::Answer(bytes) => bytes.len(),
+                    QueryResult::Long(_) => 0,
+                };
+                QueryOutput::Results(collect_answers(questions.iter().map(find), size)?)
             }
-            QueryRequest::Questions(questions, _) => QueryOutput::Results(
-                questions.iter().map(|each| self.find(rows, now, each)).collect::<Result<_, _>>()?,
-            ),
             QueryRequest::Stream(question, sink) => match self.call().stream_query(now, question) {
                 Some(query) => QueryOutput::Stream(query, Arc::clone(sink)),
                 None => QueryOutput::Results(Vec::new()),
@@ -343,15 +369,16 @@ impl RowMachine for Guarded {
         at: &LogPosition,
         command: &Bytes,
     ) -> Result<ApplyOutcome, ReplicaFault> {
-        let (machine, progress) = self.call_mut();
-        let outcome = machine.apply(
-            &mut CopiedRows(WritableRows(rows, progress)),
-            &LogPosition { answered: true, ..*at },
-            command,
-        )?;
-        let items = std::iter::once(&outcome.answer).chain(&outcome.events);
-        self.hash = items.fold(self.hash, |hash, item| xxh3_64_with_seed(item, hash));
-        Ok(outcome)
+        self.run(rows, at, |machine, rows, at| machine.apply(rows, at, command))
+    }
+
+    fn apply_strictly(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
+        self.run(rows, at, |machine, rows, at| machine.apply_strictly(rows, at, command))
     }
 
     fn end_entry(&mut self, rows: &mut dyn RowStore, at: &LogPosition) -> Result<(), ReplicaFault> {

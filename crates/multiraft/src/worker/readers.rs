@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::io;
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use z4_machine::{RowReader, RowVisitor, StreamQuery};
 use z4_store::{ReadView, ShardStore, SnapshotReader, Store};
 use z4_types::{ErrorKind, Index, ReplicaFault};
@@ -15,7 +16,7 @@ use z4_types::{ErrorKind, Index, ReplicaFault};
 use super::guard::{CopiedRows, ProgressReader, Watchdog, catch};
 use super::job::{JobOutput, MachineJob, MachineJobResult, QueryOutput, QueryResult};
 use crate::machine::RefusalReason;
-use crate::replicated::{MachineRows, QueryCallback, QueryError, StreamSink};
+use crate::replicated::{MachineRows, QueryCallback, QueryError, StreamSink, collect_answers};
 
 /// How many of these jobs a replica can have, including those that hang.
 const READERS_MAX: usize = 16;
@@ -69,7 +70,7 @@ impl Readers {
                 QueryResult::Answer(bytes) => Ok(bytes),
                 QueryResult::Long(read) => read(&CopiedRows(&borrowed)),
             };
-            JobOutput::Answers(catch(|| found.into_iter().map(answer).collect()))
+            JobOutput::Answers(catch(|| collect_answers(found.into_iter().map(answer), Bytes::len)))
         });
         self.0.push((watchdog, Some(Purpose::Query(view, reply))));
         Ok(Some(job))

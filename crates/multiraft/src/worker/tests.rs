@@ -8,7 +8,7 @@ use std::sync::{Arc, Barrier};
 
 use crate::{MachineFactory, ProposalError, QueryError, RefusalReason, WriteAdmission};
 use hosts::{Cluster, SHARD};
-use machines::{Bug, STYLES, files, memory, rows, slow_to_save};
+use machines::{Bug, STYLES, files, files_slow_to_save, memory, rows, slow_to_save};
 
 #[test]
 fn a_leader_that_panics_hands_over_and_keeps_nothing_of_the_entry() {
@@ -125,6 +125,29 @@ fn a_save_of_a_minute_only_delays_callers_if_the_value_is_large_and_is_a_hang_if
         assert_eq!(answer, if is_hang { Err(ProposalError::Unknown) } else { Ok("1".into()) });
         cluster.assert_all_count("1");
     }
+}
+
+#[test]
+fn a_leader_that_takes_a_minute_to_save_its_files_keeps_leading_and_gets_its_snapshot() {
+    let gate = Arc::new(Barrier::new(2));
+    let mut cluster =
+        Cluster::new([files_slow_to_save(Arc::clone(&gate)), files(Bug::None), files(Bug::None)]);
+    cluster.propose(1, "add");
+    cluster.pass(5);
+
+    cluster.hosts[0].hangs = true;
+    let (sender, exported) = std::sync::mpsc::channel();
+    cluster.hosts[0].driver.export(SHARD, move |_| sender.send(()).expect("the test waits"));
+    let job = cluster.until("a job", |cluster| cluster.hosts[0].jobs.pop());
+    let saving = std::thread::spawn(|| job.run());
+    gate.wait();
+    cluster.pass(600);
+    gate.wait();
+    assert_eq!((cluster.stopped(0), cluster.status(0).leading), (None, true));
+
+    cluster.hosts[0].driver.machine_done(saving.join().expect("no panic")).expect("the host goes on");
+    cluster.hosts[0].hangs = false;
+    cluster.until("the snapshot", |_| exported.try_recv().ok());
 }
 
 #[test]

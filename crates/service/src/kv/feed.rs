@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_host::{Error, EventWatch, FeedUpdate, Idempotency, Route};
+use z4_host::{Error, EventCursor, EventWatch, FeedUpdate, Idempotency, Route};
 use z4_kv::{ReadRequest, Revision, decode_answer};
 use z4_types::{Failure, Index, ShardId};
 
@@ -25,12 +25,12 @@ pub struct KvChangeFeed {
 enum Source {
     Here(EventWatch),
     /// The entry after which to ask next, and the news up to there that were not returned yet.
-    Elsewhere(Index, VecDeque<FeedUpdate>),
+    Elsewhere(EventCursor, VecDeque<FeedUpdate>),
 }
 
 impl Source {
     fn elsewhere() -> Self {
-        Self::Elsewhere(Index(0), [FeedUpdate::Missed(Index(0))].into())
+        Self::Elsewhere(EventCursor::new(Index(0)), [FeedUpdate::Missed(Index(0))].into())
     }
 }
 
@@ -83,12 +83,12 @@ impl KvChangeFeed {
         let (handle, status) = (self.service.handle(), || ReadRequest::Status.encode());
         let news = match &mut self.source {
             Source::Here(watch) => watch.next().await?,
-            Source::Elsewhere(after, received) => loop {
+            Source::Elsewhere(cursor, received) => loop {
                 if let Some(news) = received.pop_front() {
                     break news;
                 }
-                let (index, news) = handle.router().events(self.shard, *after).await?;
-                (*after, *received) = (index, news.into());
+                let (next, news) = handle.router().events(self.shard, *cursor).await?;
+                (*cursor, *received) = (next, news.into());
             },
         };
         let missed = match news {
@@ -100,12 +100,12 @@ impl KvChangeFeed {
                 .query_stale(self.shard, status(), missed)
                 .await
                 .inspect(|state| watch.skip_to(state.index))?,
-            Source::Elsewhere(after, _) => {
+            Source::Elsewhere(cursor, _) => {
                 let answered = handle
                     .router()
                     .query(Route::new(self.shard, Idempotency::Reads), vec![status()], Some(missed))
                     .await?;
-                answered.into_only().inspect(|state| *after = state.index)?
+                answered.into_only().inspect(|state| cursor.after = state.index)?
             }
         };
         let answer = decode_answer(&state.bytes).ok().and_then(Result::ok);

@@ -52,6 +52,13 @@ pub(super) fn slow_to_save(gate: Arc<Barrier>) -> MachineFactory {
     MachineFactory::Rows(Arc::new(move |_| Box::new(InMemoryMachine::new(new.clone()))))
 }
 
+/// Returns a machine with its own files that does the same.
+pub(super) fn files_slow_to_save(gate: Arc<Barrier>) -> MachineFactory {
+    MachineFactory::Files(Arc::new(move |_| {
+        Box::new(Count { gate: Some(Arc::clone(&gate)), ..Count::default() })
+    }))
+}
+
 pub(super) fn files(bug: Bug) -> MachineFactory {
     MachineFactory::Files(Arc::new(move |_| Box::new(Count { bug, ..Count::default() })))
 }
@@ -123,6 +130,7 @@ impl FileMachine for Count {
         std::fs::write(&self.file, format!("{} {index}", self.count))
     }
     fn save(&mut self) -> io::Result<Box<dyn io::Read + Send>> {
+        ValueMachine::save(self, &mut io::sink())?;
         Ok(Box::new(io::repeat(b'0').take(PADDING_BYTES).chain(io::Cursor::new(self.count.to_string()))))
     }
     fn load(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
