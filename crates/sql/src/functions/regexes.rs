@@ -25,6 +25,9 @@ use crate::value::Type::{Int, Text};
 /// for 64 steps over a payload of 1 MiB.
 const WORK_MAX: usize = 1 << 26;
 const PATTERN_BYTES_MAX: usize = 2048;
+/// Compiling cannot be interrupted either. To ignore case, it goes through all characters of each class, which takes
+/// milliseconds for a large class.
+const FOLDED_CLASSES_MAX: usize = 64;
 /// The size of a compiled pattern. Each `\w` takes about 50 KiB.
 const COMPILED_BYTES_MAX: usize = 4 << 20;
 /// How many compiled patterns a thread keeps.
@@ -61,6 +64,13 @@ impl Pattern {
     fn new(pattern: &str, flags: &str) -> Result<Self> {
         let refusal = |why: &str| Error::unsupported(format!("this REGEXP ({why}): '{pattern}'"));
         let translated = translate(pattern, flags).map_err(refusal)?;
+        let classes: usize =
+            ["[", r"\p", r"\P", "&&", "--"].iter().map(|mark| pattern.matches(mark).count()).sum();
+        if classes > FOLDED_CLASSES_MAX && translated.contains("(?i") {
+            return Err(refusal("it ignores case, and has too many character classes"));
+        }
+
+        running::check()?;
         let tree = regex_syntax::parse(&translated)
             .map_err(|error| refusal(error.to_string().lines().last().unwrap_or_default()))?;
         let regex = regex::RegexBuilder::new(&translated).size_limit(COMPILED_BYTES_MAX).build();

@@ -167,3 +167,11 @@ fn huge_bounds_are_not_copied() {
     }
     assert!(client.rows("EXPLAIN SELECT * FROM kv WHERE `key` = SPACE(100000)")[0].len() < 1000);
 }
+
+#[test]
+fn a_pattern_whose_classes_would_take_long_to_compile_is_refused() {
+    let mut client = Client::new();
+    let statement = |flags: &str| format!("SELECT REGEXP_LIKE('a', REPEAT('[a]', 65), '{flags}')");
+    assert_eq!(client.error(&statement("i")).code, 1235);
+    assert_eq!(client.rows(&statement("c")), ["0"]);
+}

@@ -17,7 +17,7 @@ const KEYS_AT_ONCE: i64 = 256;
 pub(super) fn page(view: &ShardView, request: &ReadRequest, keys: &Keys) -> Result<Page, ReplicaFault> {
     let mut page = Builder::new(&request.columns);
     let keys_only = !page.wants("value");
-    let limit = if keys_only { KEYS_AT_ONCE } else { VALUES_AT_ONCE };
+    let mut limit = if keys_only { KEYS_AT_ONCE } else { VALUES_AT_ONCE };
     // No key is empty. Starting at a zero byte also rules out the two ends that have a special meaning in etcd.
     let mut from = request.position.as_ref().map_or(&keys.from, |at| &at.within).clone().max(vec![0]);
     for (start, end) in visibility::names(std::slice::from_ref(keys)).intersection(&request.shown()).ranges()
@@ -34,6 +34,10 @@ pub(super) fn page(view: &ShardView, request: &ReadRequest, keys: &Keys) -> Resu
             };
             let answer = z4_kv::range(&MachineRows(&view.view), &range)
                 .map_err(|fault| ReplicaFault { kind: fault.kind, what: fault.what })?;
+            if answer == Err(z4_kv::Error::AnswerTooLarge) && limit > 1 {
+                limit /= 2;
+                continue;
+            }
             let Ok(KvResponse { body: ResponseBody::Range { pairs, more, .. }, .. }) = answer else {
                 return Err(unknown());
             };

@@ -206,3 +206,16 @@ fn grpc_answers_like_the_mysql_port() {
     let refused = host.call(async { host.api.sql("DELETE FROM tasks", false).await.err().ok_or("no error") });
     assert!(refused.message().ends_with("(MySQL error 1290)"), "{refused}");
 }
+
+#[test]
+fn adjacent_large_values_can_be_read() {
+    let host = one();
+    let handle = host.host.handle();
+    let store = handle.registry().shard_named("kv").expect("a store").id;
+    for n in 0..17 {
+        let put =
+            Put { key: format!("k/{n:02}").into(), value: vec![b'v'; 1 << 20].into(), ..Put::default() };
+        host.call(handle.propose(store, Command::Put(put).encode()));
+    }
+    assert_eq!(ask(&mut host.client(), "SELECT COUNT(*), MIN(LENGTH(value)) FROM kv"), "17,1048576");
+}
