@@ -2,6 +2,7 @@
 
 import gzip
 from http import HTTPStatus
+from threading import Event
 
 import pytest
 from hooks import OWN_URL
@@ -79,6 +80,18 @@ def test_410_pauses_the_queue_and_keeps_the_task(create):
     assert hook.after(id, 2).state == "done"
 
 
+def test_410_from_a_url_that_was_replaced_does_not_pause_the_queue(create, receiver):
+    replaced = Event()
+    old = Receiver(lambda connection: replaced.wait() and reply(410)(connection))
+    hook = create(old.url())
+    id = hook.push()
+    old.wait()
+    hook.set(webhook=receiver.url())
+    replaced.set()
+    hook.after(id)
+    assert not hook.client.get_queue(hook.queue).pause
+
+
 def test_410_from_the_url_of_a_task_ends_only_that_task(create, receiver):
     hook = create(receiver.url(), webhook_hosts="*")
     assert hook.attempt(to=Receiver(reply(410)).url()).state == "dead"
@@ -113,6 +126,12 @@ def test_the_timeout_is_for_the_whole_exchange(create):
         # The short lease has not caused a second request.
         [request] = each.requests
         until(request.is_closed, "a closed connection")
+
+
+def test_the_status_counts_even_if_the_body_would_outlast_the_time_limit(create):
+    receiver = Receiver(drip(IN_BODY))
+    task = create(receiver.url(), webhook_timeout="30m").attempt(time_limit=6)
+    assert (task.state, task.failures, len(receiver.requests)) == ("done", 0, 1)
 
 
 SLOW = {"hangs": hang, "drips its head": drip(IN_HEAD), "drips its body": drip(IN_BODY), "floods": flood(IN_ERROR)}

@@ -134,6 +134,17 @@ def test_waiting_for_a_place_does_not_use_up_the_time_limit(create):
     hook.drain()
 
 
+def test_a_serial_queue_posts_tasks_without_a_group_concurrently(create):
+    gate = Gate()
+    receiver = Receiver(gate)
+    hook = create(receiver.url(), serial="true")
+    ids = [hook.push() for _ in range(2)]
+    assert not any(hook.client.get(id).group for id in ids)
+    receiver.wait(2)
+    gate.set()
+    hook.drain()
+
+
 def test_a_pause_lets_the_running_request_finish(create):
     gate = Gate()
     receiver = Receiver(gate)

@@ -1,7 +1,8 @@
 """What the users of one cluster can do to each other with webhooks."""
 
 import pytest
-from hooks import OWN_URL, Hook, Refused, z4t
+from hooks import OWN_URL, Z4, Hook, Refused, z4t
+from hosts import Hosts
 from receivers import Receiver, hang, reply
 from servers import WITHIN, until
 from z4 import Client
@@ -64,3 +65,14 @@ def test_a_viewer_sees_neither_the_path_nor_the_answer(start):
         assert "private" in hosts.z4t(*command, "-o", "json")
         assert "private" not in z4t(viewer, *command, "-o", "json")
     assert "private" not in z4t(viewer, "queue", "list", "-o", "json") + hosts.z4t("audit", "-o", "json")
+
+
+def test_a_task_that_is_larger_than_the_pool_is_posted(tmp_path, receiver):
+    program = tmp_path / "z4"
+    program.write_text(f'#!/bin/sh\nulimit -n 256 && exec "{Z4}" "$@"\n')
+    program.chmod(0o700)
+    program.with_name("z4t").symlink_to(Z4.with_name("z4t"))
+    hosts = Hosts(program, tmp_path, 1)
+    hosts.settings = [{"Z4_TASK_SHARDS": "1", "Z4_WEBHOOK_ALLOW": "127.0.0.0/8"}]
+    with hosts, Client(hosts.url, timeout=WITHIN) as client:
+        assert Hook(hosts.url, client, receiver.url()).attempt(bytes(1_000_000)).state == "done"

@@ -30,6 +30,8 @@ use crate::url::Origin;
 const BUFFER_BYTES: usize = 32 << 10;
 /// How long all addresses of a receiver together may take to accept.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
+/// How much of a task's time limit is kept for reporting a status whose body is slow.
+const REPORT_MARGIN: Duration = Duration::from_secs(5);
 /// `ENFILE` and `EMFILE`: the system or the process has no descriptor left.
 const OUT_OF_DESCRIPTORS: [i32; 2] = [23, 24];
 
@@ -58,7 +60,7 @@ impl Dialer {
     }
 
     /// Returns the answer to a request, with the start of its body. Uses the connection in `kept`, if there is one, and
-    /// leaves one there that can be used again.
+    /// leaves one there that can be used again. The body is cut off in time to report the status within `time_limit`.
     pub(crate) async fn post(
         &self,
         origin: &Origin,
@@ -66,8 +68,10 @@ impl Dialer {
         kept: &mut Option<Connection>,
         request: impl Fn() -> Request<Body>,
         limit: Duration,
+        time_limit: Option<Duration>,
     ) -> Result<Response<Bytes>, Unreachable> {
-        let deadline = Instant::now() + limit;
+        let began = Instant::now();
+        let deadline = began + limit;
         let sending = async {
             // The receiver may have closed an idle connection just now. That is no failure of the task.
             if let Some(mut connection) = kept.take()
@@ -90,7 +94,11 @@ impl Dialer {
         // The status has decided already. So a body that is slow, broken or endless only costs the connection.
         let (head, body) = answer.into_parts();
         let mut start = Vec::new();
-        let is_complete = timeout_at(deadline, read_start(body, &mut start)).await == Ok(true);
+        let body_deadline = time_limit.map_or(deadline, |time_limit| {
+            let left = time_limit.saturating_sub(began.elapsed());
+            deadline.min(Instant::now() + left - REPORT_MARGIN.min(left / 2))
+        });
+        let is_complete = timeout_at(body_deadline, read_start(body, &mut start)).await == Ok(true);
         *kept = is_complete.then_some(connection);
         Ok(Response::from_parts(head, start.into()))
     }

@@ -16,7 +16,7 @@ pub(crate) struct Origin {
     pub(crate) port: u16,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Url {
     pub(crate) origin: Origin,
     pub(crate) uri: Uri,

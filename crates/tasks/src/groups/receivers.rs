@@ -97,6 +97,11 @@ impl Bucket {
             return Ok(None);
         };
 
+        // In a serial queue, a group would make unrelated tasks wait for each other.
+        if self.queue(queue)?.effective.group_serial {
+            return Ok(None);
+        }
+
         // A dead letter goes to the receiver of its new queue.
         let own_url = item.label(labels::WEBHOOK_URL).filter(|_| item.label(labels::DEAD_QUEUE).is_none());
         let Some(url) = own_url.or(config.settings.webhook.as_deref()) else { return Ok(None) };

@@ -89,13 +89,14 @@ impl Attempt {
         let Shared { session, dialer, .. } = &*self.shared;
         let request = || self.target.request(&self.task, &self.url, session.service().handle().wall());
         let (origin, claim) = (&self.url.origin, self.target.claim);
+        let time_limit = self.task.pick.time_limit.map(|limit| Duration::from_millis(limit.0));
         let announcing = async {
             self.announce().await;
             pending().await
         };
         tokio::select! {
             biased;
-            posted = dialer.post(origin, claim, &mut slot.connection, request, self.target.timeout) => posted,
+            posted = dialer.post(origin, claim, &mut slot.connection, request, self.target.timeout, time_limit) => posted,
             never = announcing => never,
         }
     }
@@ -123,7 +124,7 @@ impl Attempt {
         let Outcome { mut verdict, mut log, pauses_queue, is_backpressure, retry_after } = outcome;
         let service = self.shared.session.service();
         if pauses_queue {
-            self.shared.pause().await;
+            self.shared.pause(&self.url).await;
         }
 
         if let LeaseVerdict::AckWith { result } = &verdict
@@ -192,8 +193,14 @@ impl Shared {
         }
     }
 
-    /// If this fails, the next attempt does it.
-    async fn pause(&self) {
+    /// Pauses the queue, unless `gone` was replaced during the request. If this fails, the next attempt does it.
+    async fn pause(&self, gone: &Url) {
+        let config = self.session.call().queues().config_for_use(&self.queue).await.ok();
+        let current = config.and_then(|config| Url::parse(config.settings.webhook.as_deref()?).ok());
+        if current.as_ref() != Some(gone) {
+            return;
+        }
+
         let note = "its webhook receiver has answered 410 Gone".to_owned();
         let pause =
             PauseQueue { queue: self.queue.clone(), paused: true, note, author: "webhook".to_owned() };

@@ -67,7 +67,8 @@ impl RequestSlots {
             None => (RequestSlot::empty(origin, self.pool.nothing(target.claim)), percent),
         };
 
-        let missing = WEBHOOK_CONNECTION_BYTES + task.size() - slot.held.amount();
+        // A low limit on open files shrinks the pool. A task that exceeds a user's share would then never start.
+        let missing = WEBHOOK_CONNECTION_BYTES + task.size().min(self.pool.size() / 4) - slot.held.amount();
         while !self.has_room(target, missing, percent) {
             if self.idle.pop_front().is_none() {
                 self.pool.count_refusal();
