@@ -39,6 +39,8 @@ fn reply(answer: Result<MachineResponse, Error>) -> Reply {
         Ok(answer) if answer.bytes.starts_with(b"invalid") => StatusCode::BAD_REQUEST,
         Ok(answer) if answer.bytes.starts_with(b"refused") => StatusCode::CONFLICT,
         Ok(_) => StatusCode::OK,
+        // For example, the number belongs to another transfer.
+        Err(ErrorKind::Invalid) => StatusCode::BAD_REQUEST,
         Err(ErrorKind::Unavailable | ErrorKind::Overloaded) => StatusCode::SERVICE_UNAVAILABLE,
         Err(ErrorKind::OutcomeUnknown) => StatusCode::GATEWAY_TIMEOUT,
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR,

@@ -105,4 +105,6 @@ async fn every_transfer_is_booked_once_whichever_host_is_killed_or_loses_its_dis
     }
     let refused = until("an answer", async || at.send(0, "PUT /transfers/0", "bob ann 1").await).await;
     assert_eq!(refused, "409 refused: bob has only 0");
+    let reused = until("an answer", async || at.send(0, "PUT /transfers/0", "bob ann 2").await).await;
+    assert!(reused.starts_with("400 "), "{reused}");
 }
