@@ -4,7 +4,7 @@ import hashlib
 import time
 
 import pytest
-from sdk import INVALID, MISSING, Queue, bodies, connect, entries, refused
+from sdk import INVALID, MISSING, Queue, bodies, connect, entries, new_name, refused
 
 
 @pytest.mark.parametrize("set_by", ["queue", "receive", "change"])
@@ -247,6 +247,20 @@ def test_fifo_deduplicates_by_content_within_its_scope(fifo, scope, count):
         fifo.send_all(["same", "same"], MessageGroupId=group)
     ids = [message["Attributes"]["MessageDeduplicationId"] for message in fifo.receive()]
     assert ids == [hashlib.sha256(b"same").hexdigest()] * count
+
+
+def test_a_fifo_queue_of_z4_keeps_its_ids_until_it_is_deleted(dev, z4t, sqs):
+    fifo = Queue(sqs, new_name() + ".fifo")
+    ids = {"MessageGroupId": "g", "MessageDeduplicationId": "d"}
+    for _ in range(2):
+        z4t("queue", "create", fifo.name, "--serial")
+        fifo.send("first", **ids)
+        fifo.set(VisibilityTimeout=60)
+        fifo.send("again", **ids)
+        messages = fifo.receive()
+        assert bodies(messages) == ["first"]
+        fifo.delete(*messages)
+        dev.client.delete_queue(fifo.name)
 
 
 def test_fifo_forgets_its_ids_with_the_queue(sqs, fifo):

@@ -6,6 +6,7 @@ import model
 import pytest
 from botocore import xform_name
 from sdk import ACCOUNT, INVALID, MIB, MISSING, Queue, entries, new_name, refused, texts
+from z4 import Client
 
 DEFAULTS = {
     "VisibilityTimeout": 30,
@@ -167,6 +168,28 @@ def test_messages_go_in_all_states(sqs, queue, action):
         assert queue.counts() == (2, 1, 1)
         getattr(queue, action)()
         assert Queue.create(sqs, queue.name).counts() == (0, 0, 0)
+
+
+def test_a_queue_that_other_tasks_wait_for_is_neither_deleted_nor_purged(dev, z4t, queue):
+    first = dev.client.push(queue.name, "first")
+    z4t("push", queue.name, "second", "--after", first)
+    with refused("UnsupportedOperation"):
+        queue.delete_queue()
+    assert queue.counts() == (1, 0, 1)
+
+
+def test_a_queue_with_a_stuck_follow_up_is_neither_deleted_nor_purged(dev, z4t, sqs, queue):
+    full = Queue.create(sqs)
+    z4t("queue", "set", full.name, "--max-backlog", "1")
+    full.send()
+    with Client(f"z4://{dev.address}") as client:
+        client.consumer(queue.name, total=1)(lambda task: task.follow_up(full.name, "next"))
+        client.push(queue.name, "first")
+        client.run()
+    queue.send()
+    with refused("UnsupportedOperation"):
+        queue.delete_queue()
+    assert queue.counts() == (1, 0, 0)
 
 
 def test_a_name_is_blocked_while_its_queue_is_being_deleted(dev, z4t, sqs, queue):

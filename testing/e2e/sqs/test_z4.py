@@ -74,3 +74,9 @@ def test_the_settings_of_z4_apply(z4t, queue):
         queue.send()
     z4t("queue", "pause", queue.name)
     assert not queue.receive()
+
+
+def test_a_new_queue_takes_the_dead_letter_queue_of_a_policy_with_its_attempts(z4t, sqs, queue):
+    name = new_name()
+    z4t("queue", "policy", "set", name, "--dead-letter-queue", queue.name, "--max-attempts", "3")
+    assert json.loads(Queue.create(sqs, name).attributes()["RedrivePolicy"]) == queue.as_target(3)

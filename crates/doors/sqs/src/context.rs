@@ -56,9 +56,14 @@ impl Context<'_> {
         Ok(self.call.queues().config_for_use(name).await?)
     }
 
-    /// Does the same, and renews the cache.
+    /// Returns what sends and receives need to know about a queue with these settings.
+    pub(crate) fn queue(&self, name: &QueueName, config: &QueueConfig) -> Queue {
+        Queue::new(name, config, self.call.service().handle().registry().version_in_use())
+    }
+
+    /// Reads the settings of a queue from its leader, and renews the cache.
     pub(crate) async fn fresh_queue(&self, name: &QueueName) -> Result<Queue, Error> {
-        let queue = Queue::new(name, &self.config(name).await?);
+        let queue = self.queue(name, &self.config(name).await?);
         self.cache.insert(name.clone(), queue);
         Ok(queue)
     }

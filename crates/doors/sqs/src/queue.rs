@@ -5,7 +5,7 @@
 
 use tokio::time::Instant;
 use z4_tasks::QueueConfig;
-use z4_types::{DurationMs, Millis, QueueName};
+use z4_types::{ClusterVersion, DurationMs, Millis, QueueName};
 
 use crate::attributes::{DELAY_MAX, WAIT_MAX, stored};
 use crate::message::MESSAGE_BYTES_MAX;
@@ -43,14 +43,19 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn new(name: &QueueName, config: &QueueConfig) -> Self {
+    pub(crate) fn new(name: &QueueName, config: &QueueConfig, version: ClusterVersion) -> Self {
+        // Only SQS stores the time of creation, and the etag changes with each setting. But from version 3 on, a serial
+        // queue forgets its request ids when it is deleted, so it needs neither.
+        let forgets_ids = config.effective.group_serial && version >= ClusterVersion::THIRD;
+        let fallback_incarnation = if forgets_ids { 0 } else { config.etag };
+
         // Labels can be set through any door, so their values may be anything.
         let number =
             |name, most: u32| stored(config, name)?.parse::<u32>().ok().map(|number| number.min(most));
         Self {
             read_at: Instant::now(),
             etag: config.etag,
-            incarnation: time(config, CREATED).map_or(config.etag, |at| at.0),
+            incarnation: time(config, CREATED).map_or(fallback_incarnation, |at| at.0),
             is_fifo: is_fifo(name, config),
             is_serial: config.effective.group_serial,
             deduplicates_by_content: stored(config, "ContentBasedDeduplication") == Some("true"),

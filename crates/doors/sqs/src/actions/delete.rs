@@ -28,9 +28,12 @@ pub(super) async fn delete(context: &Context<'_>, mut input: Input) -> Output {
     }
 
     // Whatever would refuse the delete must be found before the messages are gone.
-    let batches = context.call.queues().counts_for_use(&name).await?.stats.batches;
-    if batches > 0 || context.call.schedules().exist_in(&name).await? {
-        let what = "The queue has z4 schedules or batches, so nothing was deleted. Use `z4t queue delete`.";
+    let stats = context.call.queues().counts_for_use(&name).await?.stats;
+    // The purge would also remove dead letters that are on their way, but no other outgoing tasks.
+    let is_in_use = stats.batches > 0 || stats.awaited > 0 || stats.outgoing > stats.moving;
+    if is_in_use || context.call.schedules().exist_in(&name).await? {
+        let what = "The queue has z4 schedules, batches, dependencies or undelivered follow-ups, so nothing was \
+                    deleted. Use `z4t queue delete`.";
         return Err(ErrorShape::UnsupportedOperation.because(what));
     }
 

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use z4_service::QueuePage;
 use z4_tasks::command::{SetMode, SetQueue};
-use z4_tasks::{QueueConfig, SettingsPatch};
+use z4_tasks::{QueueConfig, SettingFields, SettingsPatch};
 use z4_types::{QueueName, reason};
 
 use super::{Output, tags};
@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::error::{Error, ErrorShape, invalid, no_queue};
 use crate::input::Input;
 use crate::names::{self, FIFO_SUFFIX, NAME_BYTES_MAX, NAME_RULE};
-use crate::queue::{self, CREATED, MODIFIED, Queue};
+use crate::queue::{self, CREATED, MODIFIED};
 use crate::wire::unless_empty;
 
 const PAGE_MAX: u32 = 1_000;
@@ -53,7 +53,10 @@ pub(super) async fn create(context: &Context<'_>, mut input: Input) -> Output {
     check_target(context, &name, is_fifo, &given).await?;
     let set = SetQueue { queue: name.clone(), mode: SetMode::Create, etag: None, patch };
     match context.call.queues().set(set).await {
-        Ok(_) => Ok(json!({ "QueueUrl": context.url(&name) })),
+        Ok(_) => {
+            follow_policy(context, &name).await?;
+            Ok(json!({ "QueueUrl": context.url(&name) }))
+        }
         Err(failure) if failure.reason == reason::QUEUE_EXISTS => {
             compare(context, &name, &context.config(&name).await?, &given)
         }
@@ -61,9 +64,23 @@ pub(super) async fn create(context: &Context<'_>, mut input: Input) -> Output {
     }
 }
 
+/// Takes back a new queue's unlimited attempts if a policy of z4 gives it a dead-letter queue, which would never get a
+/// message otherwise.
+async fn follow_policy(context: &Context<'_>, name: &QueueName) -> Result<(), Error> {
+    let config = context.config(name).await?;
+    if config.settings.dead_letter_queue.is_some() || config.effective.dead_letter_queue.is_none() {
+        return Ok(());
+    }
+    let edit = |_: &QueueConfig, patch: &mut SettingsPatch| {
+        patch.clear = SettingFields::MAX_ATTEMPTS;
+        Ok(())
+    };
+    context.change(name, edit).await
+}
+
 /// Answers a request to create a queue that exists.
 fn compare(context: &Context<'_>, name: &QueueName, config: &QueueConfig, given: &StringMap) -> Output {
-    let queue = Queue::new(name, config);
+    let queue = context.queue(name, config);
     if queue.is_being_deleted(context.now()) {
         return Err(ErrorShape::QueueDeletedRecently
             .because("A queue of this name is being deleted. Try again in a moment."));
