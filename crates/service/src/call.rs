@@ -1,11 +1,13 @@
 //! One call of a client: who makes it, and by when it must be answered.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::timeout_at;
 use z4_access::{Resource, Verb};
 use z4_host::{Error, HostHandle, Idempotency, RetryBackoff, Route, RouteDestination};
+use z4_registry::RegistryCommand;
 use z4_types::{Failure, HostId, QueueName};
 
 use crate::deadline::Deadline;
@@ -81,6 +83,29 @@ impl<'a> CallContext<'a> {
         } else {
             Err(failure)
         }
+    }
+
+    /// Changes the registry if `check_share` passes. This host makes a user's changes one at a time, so that each
+    /// check sees the earlier changes. Concurrent calls can exceed a share by only one for each other host.
+    pub(crate) async fn change_within_share(
+        self,
+        command: RegistryCommand,
+        check_share: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let locks = &self.service().0.share_checks;
+        let lock = Arc::clone(&locks[self.session.claim().user as usize % locks.len()]);
+        let turn = self.read(async { Ok(lock.lock_owned().await) }).await?;
+        check_share()?;
+
+        // This goes on if the caller hangs up.
+        let handle = self.session.signed_handle().clone();
+        let changing = tokio::spawn(async move {
+            let changed = handle.change(command).await;
+            drop(handle.newest_registry().await);
+            drop(turn);
+            changed
+        });
+        self.write(async { changing.await.unwrap_or(Err(Error::Unknown)) }).await
     }
 
     /// Waits for a read of the host, but not longer than the deadline.

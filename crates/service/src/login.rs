@@ -31,8 +31,9 @@ use crate::tokens::digest_of;
 
 /// What a door needs to check a signed request.
 pub struct AccessKey {
-    /// Tells the key from all others.
-    pub number: u64,
+    /// Whose share a request uses until its signature is checked. All keys of a user have the same, which is not that
+    /// of the user's other requests.
+    pub unverified_user: u64,
     /// The token with which the request must be signed. If it is, pass this to [`Service::login`].
     pub secret: String,
 }
@@ -152,18 +153,17 @@ impl Service {
         let table = self.0.accounts.table();
         let found = number.and_then(|number| {
             let (_, account) = table.by_token.range(number.to_be_bytes().to_vec()..).next()?;
-            Some((
-                number,
-                account.user.tokens.iter().find(|token| token.number() == number)?.sealed.as_ref()?,
-            ))
+            let tokens = &account.user.tokens;
+            let sealed = tokens.iter().find(|token| token.number() == number)?.sealed.as_ref()?;
+            Some((tokens.first()?.number(), sealed))
         });
         let what = "the access key is invalid or revoked; an admin can create a key with `z4t user token USER --access-key`";
-        let (number, sealed) = found.ok_or_else(|| self.unknown_login(remote, what))?;
+        let (unverified_user, sealed) = found.ok_or_else(|| self.unknown_login(remote, what))?;
 
         let secret = self.unseal(crate::sealing::ACCESS_KEY, sealed);
         let secret =
             secret.map_err(|failure| self.refuse_login(remote.address, login_failed(&failure.message)))?;
-        Ok(Some(AccessKey { number, secret }))
+        Ok(Some(AccessKey { unverified_user, secret }))
     }
 
     /// Returns a token for [`Service::login`], if `password` is the password of the user `name` or one of the user's

@@ -265,7 +265,6 @@ impl QueueApi<'_> {
                 let what = "cannot have a webhook or queue labels; set them on each queue";
                 return Err(Failure::invalid("policy", z4_types::reason::FIELD_INVALID, what));
             }
-            self.check_share_of_policies(pattern, &settings.encode())?;
             self.require_version_of(settings).await?;
         }
 
@@ -274,7 +273,9 @@ impl QueueApi<'_> {
             Some(settings) => RegistryCommand::SetPolicy { pattern: pattern.to_owned(), settings },
             None => RegistryCommand::DeletePolicy { pattern: pattern.to_owned() },
         };
-        self.0.write(handle.change(command)).await?;
+        let check_share =
+            || settings.as_ref().map_or(Ok(()), |settings| self.check_share_of_policies(pattern, settings));
+        self.0.change_within_share(command, check_share).await?;
         // From here on the change is made, and the leaders' jobs would bring it to their shards too. But a client of a
         // single host expects it to apply at once.
         let spreading = async {

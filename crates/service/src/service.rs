@@ -40,6 +40,8 @@ pub(crate) struct Shared {
     pub(crate) consumers: ConsumerTable,
     pub(crate) searches: crate::workers::search_table::QueueSearches,
     pub(crate) keys: ObservedKvState,
+    /// The locks of `CallContext::change_within_share`. Users are spread over them.
+    pub(crate) share_checks: [Arc<tokio::sync::Mutex<()>>; 32],
     pub(crate) jobs: crate::recovery::Jobs,
     pub(crate) surveys: Surveys,
     pub(crate) stop_permit: crate::stop_permit::StopPermit,
@@ -90,6 +92,7 @@ impl Service {
             consumers: ConsumerTable::new(&handle),
             searches: Default::default(),
             keys: ObservedKvState::default(),
+            share_checks: Default::default(),
             jobs: Default::default(),
             surveys: Surveys::default(),
             stop_permit: Default::default(),

@@ -1,9 +1,13 @@
 """Signatures, roles and quotas, and what happens to access keys when the cluster secret changes."""
 
 import json
+import re
+import ssl
 import subprocess
+from contextlib import ExitStack, closing, suppress
 from datetime import datetime, timedelta, timezone
 from functools import partial
+from http.client import HTTPSConnection
 from typing import Callable
 from urllib.parse import parse_qsl, urlencode
 
@@ -221,6 +225,25 @@ def test_dead_letters_are_no_way_into_a_foreign_queue(host):
     foreign.set(RedrivePolicy=own.as_target())
     with refused("AccessDenied"):
         own.start_move(DestinationArn=foreign.arn)
+
+
+def test_the_keys_of_a_user_have_one_share_for_unverified_requests(host):
+    user = host.new_user("viewer")
+    announced, sent = 15 << 20, 14 << 20
+    context = ssl.create_default_context(cafile=host.ca)
+    with ExitStack() as stack:
+        for keys in [host.new_keys(user) for _ in range(2)]:
+            request = AWSRequest("POST", host.endpoint, {"X-Amz-Target": "AmazonSQS.ListQueues"}, "{}")
+            SigV4Auth(Credentials(*keys), "sqs", REGION).add_auth(request)
+            connection = stack.enter_context(closing(HTTPSConnection(host.servers[0].address, context=context)))
+            with suppress(OSError):
+                connection.request("POST", "/", bytes(sent), {**request.headers, "Content-Length": str(announced)})
+
+        with urllib3.PoolManager(ca_certs=host.ca) as http:
+            url = f"https://127.0.0.1:{host.servers[0].metrics_port}/metrics"
+            metrics = http.request("GET", url, headers={"Authorization": f"Bearer {host.keys[1]}"})
+        pool = dict(re.findall(r'z4_pool_(\w+)\{pool="request_bytes"\} (\d+)', metrics.data.decode()))
+        assert int(pool["used"]) <= int(pool["size"]) * 2 // 3
 
 
 def test_a_quota(host):

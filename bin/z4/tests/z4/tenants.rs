@@ -253,6 +253,21 @@ async fn a_tenant_has_only_a_share_of_the_policies() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn concurrent_calls_do_not_exceed_the_share_of_the_policies() -> Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let ann = cluster.client(&cluster.add("ann", "admin", 0).await?)?;
+    let mut calls = tokio::task::JoinSet::new();
+    for number in 0..150 {
+        let ann = ann.clone();
+        calls.spawn(async move {
+            ann.set_policy(&format!("ann{number}"), QueuePatch::new().max_attempts(2)).await
+        });
+    }
+    assert!(calls.join_all().await.iter().flatten().count() <= 100);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_policies_leave_room_for_those_of_others() -> Result<()> {
     let cluster = Cluster::start(1).await?;
     let ann = cluster.client(&cluster.add("ann", "admin", 0).await?)?;

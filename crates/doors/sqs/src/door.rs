@@ -138,7 +138,7 @@ impl Door {
         // Until the signature is checked, the body must not take the memory of the key's user.
         signature.check(head, self.service.handle().wall())?;
         let body = exchange
-            .read(head, PoolClaim { user: key.number, is_admin: false, ..PoolClaim::NO_USER })
+            .read(head, PoolClaim { user: key.unverified_user, is_admin: false, ..PoolClaim::NO_USER })
             .await?;
         if !signature.is_made_with(&key.secret, head, &body) {
             let what = "The signature does not match. Check the secret access key, and that no proxy changes the Host header.";

@@ -184,7 +184,6 @@ impl AlertApi<'_> {
         }
         check_text("note", &silence.note, NOTE_BYTES_MAX)?;
         check_text("author", &silence.author, AUTHOR_BYTES_MAX)?;
-        self.check_share(&silence)?;
 
         self.change(AlertCommand::Silence(silence.clone())).await?;
         let id = self.0.handle().registry().alerts.replaced_by(&silence).ok_or_else(|| {
@@ -196,10 +195,11 @@ impl AlertApi<'_> {
 
     async fn change(self, command: AlertCommand) -> Result<(), Failure> {
         self.0.require_version(ClusterVersion::THIRD, "changing silences or notifications").await?;
-        self.0.write(self.0.session.signed_handle().change(RegistryCommand::Alerts(command))).await?;
-        // The change is made. If this host is cut off right now, its registry shows it later.
-        drop(self.0.read(self.0.handle().newest_registry()).await);
-        Ok(())
+        let check_share = || match &command {
+            AlertCommand::Silence(silence) => self.check_share(silence),
+            _ => Ok(()),
+        };
+        self.0.change_within_share(RegistryCommand::Alerts(command.clone()), check_share).await
     }
 
     /// Keeps a user who has only some queues from using up the silences of the cluster.
