@@ -6,16 +6,16 @@
 //! ```
 //!
 //! The demo kills the host that leads its queue, so that everything under way is interrupted. Half of the tasks are due
-//! at once, the others during the next seconds. They are pushed at a steady pace, so that the kill hits pushes, leases
-//! and acks alike. With one host (`--hosts 1`), no other host can take over, so the outage lasts until it is running
-//! again.
+//! at once, the others during the next seconds. They are pushed over several seconds, so that the kill hits pushes,
+//! leases and acks alike. On a slow or busy machine the producers slow down, so that tasks are still delivered on time.
+//! With one host (`--hosts 1`), no other host can take over, so the outage lasts until it is running again.
 //!
 //! # Not here
 //! - The load, and the check that nothing was lost: [`z4_local_cluster::crash`]. This module decides when to kill, and
 //!   shows what happens.
 //! - The other demo, which leaves its hosts running for the dashboard: [`stay`].
 //! # Caveats
-//! - The rates are those of the steady pace, not the most that the servers can do. `z4-bench` measures that.
+//! - The rates are those of the paced load, not the most that the servers can do. `z4-bench` measures that.
 
 mod screen;
 mod shop;
@@ -37,7 +37,7 @@ const QUEUE: &str = "demo";
 const PUSH_TIME: Duration = Duration::from_secs(3);
 /// Delayed tasks are due within about this time after their push. So some are due during the outage, and most after it.
 const DELAY: Duration = Duration::from_secs(5);
-const BATCH_MAX: u64 = 500;
+const BATCH_MAX: u64 = 100;
 /// Lease duration of the consumers. It is short, so that tasks which were leased when the leader was killed come back
 /// soon.
 const LEASE: Duration = Duration::from_secs(5);
@@ -142,6 +142,7 @@ async fn play(arguments: &Arguments, parent: &Path) -> Result<bool> {
         queues: vec![QUEUE.to_owned()],
         tasks: arguments.tasks,
         rate: arguments.tasks as f64 / push_time.as_secs_f64(),
+        is_paced: true,
         // With few tasks, large batches would all be sent before the kill.
         batch_max: BATCH_MAX.min(arguments.tasks.div_ceil(100 * u64::from(arguments.kills))),
         delay: DELAY,
@@ -229,7 +230,7 @@ fn print_summary(report: &CrashReport, gaps: &mut [Duration], color: bool) {
         report.count(Violation::Redelivered)
     );
     say!(
-        "  rates         {}/s pushed (steady pace), {}/s acked on average, {}/s in the best second; {:.1} s in total",
+        "  rates         {}/s pushed (paced), {}/s acked on average, {}/s in the best second; {:.1} s in total",
         rate(*pushed, report.pushing),
         rate(*acked, report.working),
         values::count(report.best_second),

@@ -65,6 +65,7 @@ async fn kill_again_and_again(
         queues: QUEUES.map(str::to_owned).into(),
         tasks: u64::MAX,
         rate,
+        is_paced: false,
         batch_max: 64,
         delay: Duration::from_secs(1),
         // Short, so that leases run out during the test.

@@ -12,7 +12,7 @@
 //! # Invariants
 //! - A task is recorded before it is sent; an answer is recorded after it was read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use z4_client::{LeaseToken, Millis, TaskId};
@@ -21,6 +21,11 @@ use super::report::{CrashReport, Violation};
 
 /// For this many milliseconds after an outage, a server may deliver tasks late, because it has a backlog.
 const CATCH_UP_MS: u64 = 1_000;
+
+/// For this many milliseconds after a kill, answers from the killed server may still arrive.
+const LAST_ANSWERS_MS: u64 = 50;
+/// The consumers are behind if more due tasks than this are waiting for them, or are still being pushed.
+const BACKLOG_MAX: usize = 500;
 
 /// How many tasks were pushed, delivered and acked so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -75,6 +80,8 @@ struct Record {
 pub(super) struct Ledger {
     /// By the number of the task.
     records: Vec<Record>,
+    /// The due times and numbers of the tasks that were never delivered.
+    undelivered: BTreeSet<(Millis, u64)>,
     total: u64,
     /// The result so far. It lacks the violations that can only be known at the end.
     report: CrashReport,
@@ -116,6 +123,13 @@ impl Ledger {
         self.records.len() as u64 == self.total
     }
 
+    /// Returns whether the consumers are behind. Until a push has succeeded after a kill, that is the outage's fault,
+    /// and pushes must go on to measure its length.
+    pub(super) fn is_behind(&self, now: Millis) -> bool {
+        let is_down = self.outage.is_some_and(|(from, _)| self.last_push.0 <= from.0 + LAST_ANSWERS_MS);
+        !is_down && self.undelivered.range(..=(now, u64::MAX)).nth(BACKLOG_MAX).is_some()
+    }
+
     /// Lets no more tasks be pushed.
     pub(super) fn close(&mut self) {
         self.total = self.records.len() as u64;
@@ -126,8 +140,10 @@ impl Ledger {
         if self.is_closed() {
             return None;
         }
+        let number = self.records.len() as u64;
         self.records.push(Record { due, ..Record::default() });
-        Some(self.records.len() as u64 - 1)
+        self.undelivered.insert((due, number));
+        Some(number)
     }
 
     /// Records that a push has returned OK.
@@ -162,6 +178,7 @@ impl Ledger {
         record.deliveries.push((token, self.outages));
         found.into_iter().filter(|(_, found)| *found).for_each(|(violation, _)| self.violated(violation, id));
 
+        self.undelivered.remove(&(due, number));
         self.report.delivered += u64::from(is_first);
         // `nth` also counts deliveries that a crash has cut off, which only the server knows about.
         self.report.redelivered += u64::from(nth > 1 || !is_first);

@@ -12,7 +12,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use z4_client::{
-    Client, Error, ErrorKind, LeaseToken, Millis, NewTask, Producer, PullOptions, Settlement, Task, Verdict,
+    Client, Error, ErrorKind, LeaseToken, Millis, NewTask, Producer, PullOptions, PullStream, Settlement,
+    Task, Verdict,
 };
 use z4_env::{Clock as _, RealClock, Rng as _, SeededRng};
 
@@ -35,6 +36,12 @@ const MAX_ATTEMPTS: u32 = 1_000;
 /// The pause after a stream has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+/// The factors by which a paced producer changes its rate after a batch, if it had to wait for the consumers or not.
+const SLOW_DOWN: f64 = 0.7;
+const SPEED_UP: f64 = 1.03;
+/// A paced producer slows down at most by this factor, apart from its waits.
+const SLOWDOWN_MAX: f64 = 16.0;
+
 /// What the producers and consumers do.
 #[derive(Debug, Clone)]
 pub struct LoadConfig {
@@ -44,6 +51,8 @@ pub struct LoadConfig {
     pub tasks: u64,
     /// How many tasks to push per second. Producers that were held up catch up afterwards.
     pub rate: f64,
+    /// Whether producers slow down when the consumers fall behind. They then never catch up.
+    pub is_paced: bool,
     /// The largest number of tasks in a push.
     pub batch_max: u64,
     /// Half of the tasks are due at once. The others are delayed by half a second and a random part of this.
@@ -66,6 +75,7 @@ impl LoadConfig {
             queues,
             tasks: u64::MAX,
             rate: 500.0,
+            is_paced: false,
             batch_max: 40,
             delay: some,
             lease: some,
@@ -125,14 +135,16 @@ pub(super) fn spawn(shared: &Arc<Shared>) -> Result<JoinSet<()>> {
 
 /// Pushes `rate` tasks per second, and records the answers.
 async fn produce(shared: Arc<Shared>, producer: Producer, rate: f64, mut rng: SeededRng) {
-    let (begin, mut sent, mut pushes) = (Instant::now(), 0, JoinSet::new());
+    let mut pushes = JoinSet::new();
+    let mut next_push = Instant::now();
+    let mut present_rate = rate;
     while !shared.ledger().is_closed() {
         let (numbers, tasks) = new_batch(&shared, &mut rng);
-        sent += numbers.len();
-        let (shared, producer) = (Arc::clone(&shared), producer.clone());
+        next_push += Duration::from_secs_f64(numbers.len() as f64 / present_rate);
+        let (recorder, producer) = (Arc::clone(&shared), producer.clone());
         pushes.spawn(async move {
             let answers = producer.push_batch(tasks).await;
-            let (mut ledger, now) = (shared.ledger(), shared.now());
+            let (mut ledger, now) = (recorder.ledger(), recorder.now());
             for (number, answer) in numbers.into_iter().zip(answers) {
                 match answer {
                     Ok(id) => ledger.pushed(number, id, now),
@@ -142,12 +154,28 @@ async fn produce(shared: Arc<Shared>, producer: Producer, rate: f64, mut rng: Se
                 }
             }
         });
-        tokio::time::sleep_until(begin + Duration::from_secs_f64(sent as f64 / rate)).await;
+        tokio::time::sleep_until(next_push).await;
         if pushes.len() == WINDOW {
             pushes.join_next().await;
         }
+
+        if shared.load.is_paced {
+            let factor = if wait_for_consumers(&shared).await { SLOW_DOWN } else { SPEED_UP };
+            present_rate = (present_rate * factor).clamp(rate / SLOWDOWN_MAX, rate);
+            next_push = Instant::now();
+        }
     }
     pushes.join_all().await;
+}
+
+/// Waits while the consumers are behind, and returns whether they were.
+async fn wait_for_consumers(shared: &Shared) -> bool {
+    let mut has_waited = false;
+    while shared.ledger().is_behind(shared.now()) {
+        has_waited = true;
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    has_waited
 }
 
 /// Returns some new tasks with their numbers, after it has recorded them.
@@ -195,7 +223,7 @@ impl Consumer {
         self.dropped.clear();
         // Each dropped task uses up credit, which only a new stream brings back.
         while self.in_doubt.is_empty() && self.dropped.len() < CREDIT as usize / 2 {
-            let Some(batch) = stream.next_batch().await? else { break };
+            let Some(batch) = next_tasks(&mut stream).await? else { break };
             let settlements = self.receive(&batch, outages);
             stream.settle(&settlements, (batch.len() * PAYLOAD_BYTES) as u64).await?;
             stream.flush().await?;
@@ -242,6 +270,23 @@ impl Consumer {
             record_answer(&mut ledger, *number, ack.token, answer(error.map(|error| error.kind()), true), now)
         });
         Ok(())
+    }
+}
+
+/// Waits for tasks, and returns all that have arrived. Delayed tasks come in many small batches, and a consumer that
+/// waited for its acks after each of them would fall behind.
+async fn next_tasks(stream: &mut PullStream) -> Result<Option<Vec<Task>>, Error> {
+    let Some(mut tasks) = stream.next_batch().await? else { return Ok(None) };
+    loop {
+        let more = tokio::select! {
+            biased;
+            batch = stream.next_batch() => batch?.unwrap_or_default(),
+            () = std::future::ready(()) => Vec::new(),
+        };
+        if more.is_empty() {
+            return Ok(Some(tasks));
+        }
+        tasks.extend(more);
     }
 }
 
