@@ -116,15 +116,14 @@ impl Bucket {
         store: &mut dyn RowStore,
         run: &RunSchedule,
     ) -> Result<Result<RunScheduleResult, CommandRefusal>, ReplicaFault> {
-        // Each schedule has its own request ids, which pushes to its queue don't share either.
         let has_own_ids = self.version >= ClusterVersion::THIRD;
-        let request = run.request.map(|request| {
-            if has_own_ids { RequestId(request.0 ^ xxh3_128(run.name.as_bytes())) } else { request }
-        });
+        let own_id = |request: RequestId| RequestId(request.0 ^ xxh3_128(run.name.as_bytes()));
+        let request = if has_own_ids { run.request.map(own_id) } else { run.request };
 
+        // The first try may have come before the cluster version rose, so we also look for the plain id.
         let mut stale = None;
-        if let Some(request) = request {
-            match self.recall(store, RequestScope::Task, request)? {
+        for known_as in run.request.filter(|_| has_own_ids).into_iter().chain(request) {
+            stale = match self.recall(store, RequestScope::Task, known_as)? {
                 EarlierRequest::Answered(answer) => {
                     return match answer.ids[..] {
                         [open, BUFFERED] if has_own_ids => Ok(Ok(RunScheduleResult::Buffered { open })),
@@ -132,24 +131,16 @@ impl Bucket {
                         [] => Err(ReplicaFault::corrupt("the stored answer to a request has no task")),
                     };
                 }
-                EarlierRequest::TooOld(at) => stale = Some(at),
-                EarlierRequest::Unknown => {}
-            }
+                EarlierRequest::TooOld(at) => Some(at),
+                EarlierRequest::Unknown => None,
+            };
         }
+
         let name = run.name.as_str();
         let Some((number, mut progress)) = self.progress(store, run.queue.as_str(), name)? else {
             let (queue, schedule) = (run.queue.clone(), run.name.clone());
             return Ok(Err(CommandRefusal::ScheduleNotFound { queue, schedule }));
         };
-
-        // The first try may have come just before the cluster version rose.
-        if let Some((old_request, last)) = run.request.zip(progress.last).filter(|_| has_own_ids)
-            && let EarlierRequest::Answered(answer) = self.recall(store, RequestScope::Task, old_request)?
-            && answer.ids[..] == [last.task]
-        {
-            return Ok(Ok(RunScheduleResult::Created(last.task)));
-        }
-
         let now = self.time().wall;
         let this_run = Run { number, name, slot: now, due: now, is_manual: true };
         let result = self.run_slot(store, &this_run, &mut progress)?;

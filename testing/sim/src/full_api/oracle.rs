@@ -100,6 +100,9 @@ pub struct TaskOracle {
     deleted_etags: BTreeMap<(QueueName, Option<String>), u64>,
     /// Tasks that were created by running a schedule by hand, by request id.
     runs: BTreeMap<RequestId, TaskId>,
+    /// When runs by hand were buffered, in elapsed time. Only cluster version 3 remembers their request ids.
+    buffered_runs: BTreeMap<RequestId, Millis>,
+    version: z4_types::ClusterVersion,
     /// All leases so far: the task, and the end of the lease when it was granted.
     pub leases: BTreeMap<(BucketId, LeaseToken), (TaskId, Millis)>,
     /// The consumers that the leases were granted to, if they have an id.
@@ -132,7 +135,8 @@ impl TaskOracle {
         outcomes: &[CommandOutcome],
         reached: &mut CoverageCounts,
     ) -> CheckResult {
-        self.set_time(machine.time());
+        self.version = machine.version();
+        self.set_time(machine.time(), rows);
         self.stamp = stamp.wall;
         let moves = std::mem::replace(&mut self.moving, machine.is_moving());
         if moves || self.moving {
@@ -184,7 +188,7 @@ impl TaskOracle {
 
     /// Moves the time forward. If the wall clock was set meanwhile, everything that lasts for some duration (leases,
     /// pauses, rates) now ends at a different wall time.
-    fn set_time(&mut self, time: ShardTime) {
+    fn set_time(&mut self, time: ShardTime, rows: &dyn RowReader) {
         // What the wall clock would show now if nobody had set it.
         let unset = ShardTime::new(time.elapsed, self.now.0.wrapping_sub(self.elapsed.0).cast_signed());
         let begins = self.elapsed == Millis(0);
@@ -201,6 +205,12 @@ impl TaskOracle {
             }
             if let ModelTaskState::Leased { until, .. } = &mut task.state {
                 move_on(until);
+
+                // In a queue with serial groups, its place moves back with those of the waiting tasks.
+                let shifted = Millis(task.due.0.saturating_sub(unset.wall.since(time.wall).0 + 1));
+                if row(rows, *id).is_some_and(|info| info.due == shifted) {
+                    task.due = shifted;
+                }
             }
             task.held.iter_mut().for_each(move_on);
         }

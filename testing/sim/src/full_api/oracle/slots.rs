@@ -223,6 +223,26 @@ impl TaskOracle {
         if !queue.as_str().starts_with(PREFIX) {
             return Ok(());
         }
+
+        let is_buffered = matches!(answer, Ok(RunScheduleResult::Buffered { .. }));
+        if let Some(request) = run.request.filter(|_| self.version >= z4_types::ClusterVersion::THIRD) {
+            if self
+                .buffered_runs
+                .get(&request)
+                .is_some_and(|at| self.elapsed.since(*at).0 < REQUEST_WINDOW_MS)
+            {
+                ensure!(
+                    is_buffered,
+                    "P6",
+                    "the repeat of a buffered run of {name} was answered with {answer:?}"
+                );
+                return Ok(());
+            }
+            if is_buffered {
+                self.buffered_runs.insert(request, self.elapsed);
+            }
+        }
+
         if let Ok(RunScheduleResult::Created(id)) = answer {
             let before = run.request.and_then(|request| self.runs.get(&request)).copied();
             if self.tasks.contains_key(id) {
