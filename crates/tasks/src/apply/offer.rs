@@ -51,6 +51,11 @@ impl Bucket {
             if matches!(offer.source, HandOverSource::Bucket(_)) { Arrival::FollowUp } else { Arrival::Push };
         let mut rows = Vec::new();
         for (row, task) in offer.rows {
+            if arrival == Arrival::FollowUp && self.drop_if_batch_is_cancelled(store, &task)? {
+                rows.push(row);
+                continue;
+            }
+
             let create = |bucket: &mut Self| {
                 let made = bucket.create_single(store, &offer.queue, &task, arrival)?;
 

@@ -46,6 +46,11 @@ impl Bucket {
             return Ok(None);
         }
 
+        // The push would vanish in a key window, so its batch would succeed without that work.
+        if leaves_batch && !self.has_succeeded(store, id)? {
+            return Ok(Some(CommandRefusal::KeyOutsideBatch { key: key(), id }));
+        }
+
         // Cancelling the batch would discard a push that never asked to be in it.
         if batch.is_some() && batch != push.batch() {
             return Ok(Some(CommandRefusal::KeyConflict { key: key(), id, conflict: KeyConflict::Batch }));
@@ -163,6 +168,11 @@ impl Bucket {
             Ok(!found)
         })?;
         Ok(found || is_awaited(store, final_end(id))?)
+    }
+
+    fn has_succeeded(&self, store: &dyn RowStore, id: TaskId) -> Result<bool, ReplicaFault> {
+        Ok(self.phase(store, id)? == Some(TaskState::Done)
+            && !self.is_outcome_forgotten(store, id, self.version)?)
     }
 
     fn is_unfinished(&self, store: &dyn RowStore, id: TaskId) -> Result<bool, ReplicaFault> {

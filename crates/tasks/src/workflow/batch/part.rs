@@ -8,7 +8,7 @@ use z4_types::{BucketId, ClusterVersion, DurationMs, TaskId, TaskState};
 use super::{BatchCounts, BucketBatchState};
 use crate::bucket::Bucket;
 use crate::codec::StoredValue as _;
-use crate::command::TargetTask;
+use crate::command::{NewTask, TargetTask};
 use crate::queue::decrease;
 use crate::rows::{Meta, key};
 use crate::{ReplicaFault, RowReader, RowStore};
@@ -105,6 +105,22 @@ impl Bucket {
     /// Returns whether a batch would wait for a task that is pushed or imported now.
     pub(crate) fn accepts_members(&self, store: &dyn RowReader, batch: TaskId) -> Result<bool, ReplicaFault> {
         Ok(batch_part(store, self.id, batch)?.is_some_and(|part| !part.is_sealed && !part.is_cancelled))
+    }
+
+    /// Counts an arriving task as cancelled if its batch is. It then needs no room, and disturbs no task with its key.
+    pub(crate) fn drop_if_batch_is_cancelled(
+        &self,
+        store: &mut dyn RowStore,
+        task: &NewTask,
+    ) -> Result<bool, ReplicaFault> {
+        let Some(batch) = task.batch().filter(|_| self.version >= ClusterVersion::THIRD) else {
+            return Ok(false);
+        };
+        let is_cancelled = batch_part(store, self.id, batch)?.is_some_and(|part| part.is_cancelled);
+        if is_cancelled {
+            self.count_in_part(store, batch, |counts| counts.cancelled += 1)?;
+        }
+        Ok(is_cancelled)
     }
 
     /// Returns whether a batch counts this task as cancelled, and deletes that record.
