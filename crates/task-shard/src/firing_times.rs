@@ -49,6 +49,11 @@ impl FiringTimes {
         std::iter::successors(self.next(after), |last| self.next(*last)).take(count).collect()
     }
 
+    /// Returns whether the schedule is an `@every`, whose times can be counted at once.
+    pub(crate) fn has_period(&self) -> bool {
+        self.slots.expression().period().is_some()
+    }
+
     /// Counts the times at which the schedule fires, from `slot`, which must be one of them, up to `until`.
     /// Returns how many there are, and the last one. The times of a cron expression are counted one by one, up to
     /// `most`. For `@every`, the number is computed.
@@ -91,12 +96,20 @@ pub(crate) fn anchored(
     let same = before.filter(|before| before.cron == schedule.cron && before.start == schedule.start);
     schedule.anchor = match (same, schedule.start) {
         (Some(before), _) => before.anchor,
-        (None, Some(start)) => start - expression.period().unwrap_or(DurationMs(1)),
+        // No time is before 1970. If the first run would need such an anchor, it is long past anyway.
+        (None, Some(start)) => {
+            let period = expression.period().unwrap_or(DurationMs(1));
+            start.0.checked_sub(period.0).map_or(start, Millis)
+        }
         (None, None) => now,
     };
     let times = FiringTimes::read(&schedule.cron, &schedule.zone, schedule.anchor, schedule.end)
         .map_err(unreadable)?;
-    check_jitter(&times, schedule.jitter, now)?;
+
+    // The next gaps can be shorter than when the jitter was accepted, for example before daylight saving time.
+    if !same.is_some_and(|before| before.zone == schedule.zone && before.jitter == schedule.jitter) {
+        check_jitter(&times, schedule.jitter, now)?;
+    }
     Ok(times)
 }
 
@@ -163,6 +176,7 @@ mod tests {
         assert_eq!(slots("@every 1m", None, None), [150, 210, 270]);
         assert_eq!(slots("@every 1m", Some(Millis(100_000)), None), [100, 160, 220]);
         assert_eq!(slots("@every 1h", Some(Millis(3_610_000)), None), [3_610, 7_210, 10_810]);
+        assert_eq!(slots("@every 1h", Some(Millis(10_000)), None), [3_610, 7_210, 10_810]);
         assert_eq!(slots("* * * * *", Some(Millis(180_000)), None), [180, 240, 300]);
         assert_eq!(slots("* * * * *", None, Some(Millis(180_000))), [120, 180]);
         assert!(slots("* * * * *", None, Some(Millis(100_000))).is_empty());
@@ -178,6 +192,15 @@ mod tests {
         second.cron = "@every 2m".into();
         anchored(&mut second, Some(&first), later).expect("fine");
         assert_eq!(second.anchor, later);
+    }
+
+    #[test]
+    fn an_accepted_jitter_stays_valid_before_a_short_day() {
+        let at = |text| Millis::from_rfc3339(text, z4_types::SubMillisPolicy::RoundUp).expect("is valid");
+        let jitter = DurationMs(23 * 60 * MINUTE);
+        let mut first = Schedule { zone: "Europe/Berlin".into(), jitter, ..schedule("@daily", None) };
+        anchored(&mut first, None, at("2027-01-01T00:00:00Z")).expect("fine");
+        anchored(&mut first.clone(), Some(&first), at("2027-03-25T00:00:00Z")).expect("nothing has changed");
     }
 
     #[test]

@@ -28,9 +28,9 @@ const SLOTS_PER_PASS: usize = 512;
 /// one that is far behind.
 const SLOTS_EACH: usize = 16;
 
-/// If a schedule has missed some of its times, at most this many of them are counted for one log entry. This takes
-/// some milliseconds.
-const LATE_EACH: u64 = 1_000;
+/// At most this many missed times of all schedules together are counted for one log entry. This takes some
+/// milliseconds.
+const LATE_PER_PASS: u64 = 1_000;
 
 /// Who is shown as the author if a schedule is paused by z4 itself.
 const AUTHOR: &str = "z4";
@@ -38,13 +38,14 @@ const AUTHOR: &str = "z4";
 /// Returns the commands that create the tasks of schedules for all times up to `now`, earliest first.
 pub(super) fn firings(due: Vec<DueSchedule>, now: Millis) -> Vec<Command> {
     let (mut commands, mut bytes) = (Vec::new(), 0);
+    let mut late_budget = LATE_PER_PASS;
     for slot in due {
         if commands.len() >= SLOTS_PER_PASS || bytes >= ENTRY_BYTES_TARGET {
             break;
         }
         let before = commands.len();
         let template_bytes = slot.template_bytes;
-        fire(slot, now, ENTRY_BYTES_TARGET - bytes, &mut commands);
+        fire(slot, now, ENTRY_BYTES_TARGET - bytes, &mut late_budget, &mut commands);
         bytes += template_bytes.saturating_mul(commands.len() - before);
     }
     commands
@@ -70,8 +71,9 @@ fn pause(queue: QueueName, name: String, etag: u64, note: String) -> Command {
     })
 }
 
-/// Adds the commands of a schedule: at least one, and as many as have tasks that fit in `room` bytes.
-fn fire(due: DueSchedule, now: Millis, room: usize, commands: &mut Vec<Command>) {
+/// Adds as many commands of a schedule as have tasks that fit in `room` bytes, but at least one. Only missed times
+/// can be left out altogether, if `late_budget` is used up.
+fn fire(due: DueSchedule, now: Millis, room: usize, late_budget: &mut u64, commands: &mut Vec<Command>) {
     let DueSchedule { queue, name, etag, catch_up, jitter, template_bytes, .. } = due;
     let at = |slot| slot + delay(queue.as_str(), &name, slot, jitter);
     let command = |slot, firing| {
@@ -96,8 +98,11 @@ fn fire(due: DueSchedule, now: Millis, room: usize, commands: &mut Vec<Command>)
     let mut next = Some(due.slot);
     for _ in 0..most {
         let Some(slot) = next.filter(|slot| *slot <= now) else { break };
-        if slot < window {
-            let (slots, last) = times.count(slot, Millis(window.0 - 1), LATE_EACH);
+        if slot < window && *late_budget == 0 {
+            break;
+        } else if slot < window {
+            let (slots, last) = times.count(slot, Millis(window.0 - 1), *late_budget);
+            *late_budget -= if times.has_period() { 1 } else { slots };
             next = times.next(last);
             commands.push(command(slot, ScheduleFiring::Late { slots, last, next }));
         } else {
@@ -167,6 +172,16 @@ mod tests {
         assert_eq!(said(vec![ends], 25_000), ["20000 due 20000 then none"]);
         let remembered = DueSchedule { buffered: true, ..due("@every 10s", 5) };
         assert_eq!(said(vec![remembered], 1_000_000), ["5 remembered, due 5"]);
+    }
+
+    #[test]
+    fn all_schedules_share_one_budget_for_counting_missed_slots() {
+        let commands = firings(vec![due("* * * * *", 60_000); SCHEDULES_PER_PASS], Millis(1 << 35));
+        let counted = commands.iter().map(|command| match command {
+            Command::Fire(FireSchedule { firing: ScheduleFiring::Late { slots, .. }, .. }) => *slots,
+            other => panic!("{other:?}"),
+        });
+        assert!((1..=2_000).contains(&counted.sum::<u64>()));
     }
 
     #[test]
