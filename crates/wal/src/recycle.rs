@@ -97,8 +97,10 @@ impl Wal {
         }
         for name in self.spares.take_unneeded() {
             let path = self.spares.path(name);
-            let removed = self.disk.remove(&path);
-            self.or_poison("remove", path, removed)?;
+            match self.disk.remove(&path) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                removed => self.or_poison("remove", path, removed)?,
+            }
         }
         self.advance_vacuum()?;
         self.recycle_copying_after(1)?;

@@ -574,7 +574,9 @@ fn create_segment(
     sequence: u64,
     first_batch: u64,
 ) -> Result<ActiveSegment, CreateError> {
-    let spare = spares.take();
+    // Spare files look like garbage to an operator who needs disk space.
+    let spare =
+        std::iter::from_fn(|| spares.take()).find(|name| disk.exists(&spares.path(*name)).unwrap_or(true));
     let from = spare.map_or_else(|| dir.join(format!("{sequence:016x}.wal.tmp")), |name| spares.path(name));
     let to = segment_path(dir, sequence);
     let give_back = |what, source: io::Error| {

@@ -172,3 +172,21 @@ fn a_log_that_was_busy_keeps_its_files_for_a_while_and_then_gives_them_back() {
     let (_, recovered) = open_above(&disk, 8192, &BTreeMap::from([(ShardId(1), Index(8))])).expect("whole");
     assert_eq!(indexes(&recovered, 7), [1], "the entry of the idle shard was copied");
 }
+
+#[test]
+fn the_log_does_without_spare_files_that_somebody_has_deleted() {
+    use z4_env::Disk as _;
+
+    let disk = MemoryDisk::default();
+    let (mut wal, _) = open(&disk, 8192).expect("a new log");
+    let maker = wal.spare_maker();
+    while maker.make().expect("the disk is healthy") {}
+    for (path, _) in disk.files().iter().filter(|(path, _)| path.extension().is_some_and(|it| it == "spare"))
+    {
+        disk.remove(path).expect("in memory");
+    }
+
+    for index in 1..10 {
+        commit(&mut wal, &entries(1, index, index + 1, 3_000));
+    }
+}
