@@ -67,7 +67,10 @@ messages! {
     PlacementRules { 1 voters, 2 spread, 3 required, 4 forbidden, 5 learners, 6 cover, 7 pinned, 8 avoided }
     LearnerRule { 1 count, 2 tags }
     QueuePolicies { 1 version, 2 list, 3 floor, 4 is_held }
-    RecoveryState { 1 is_settling, 2 is_restoring, 3 backed_up_at, 4 predecessors, 5 is_preparing, 6 carried, 7 began_empty }
+    RecoveryState {
+        1 is_settling, 2 is_restoring, 3 backed_up_at, 4 predecessors, 5 is_preparing, 6 carried, 7 began_empty,
+        8 restore_floor
+    }
     UpgradeState { 1 current, 2 wanted, 3 is_held }
     ProgramVersions { 1 release, 2 newest, 3 since, 4 required }
     FormatVersions { 1 number, 2 release, 3 machines }

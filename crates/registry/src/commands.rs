@@ -88,6 +88,13 @@ impl Registry {
         )))
     }
 
+    /// Calls [`Registry::require_working_voters`] for each shard that loses a voter with `hosts`.
+    fn require_working_voters_without(&self, hosts: &[HostId]) -> Result<(), RegistryRefusal> {
+        let mut affected =
+            self.shards.iter().filter(|shard| shard.voters().any(|voter| hosts.contains(&voter.host)));
+        affected.try_for_each(|shard| self.require_working_voters(shard))
+    }
+
     /// Returns an error if `host` is the only active host.
     fn require_another_active(&self, host: &HostId) -> Result<(), RegistryRefusal> {
         if self.active_hosts().any(|each| each.id != *host) {

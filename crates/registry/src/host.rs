@@ -67,8 +67,7 @@ pub enum HostStatus {
     Learner,
     /// A member in another region, which has a non-voting replica of every shard. Since cluster version 2.
     Standby,
-    /// The host is no longer a member. The registry keeps its name for ever, so that the host is told that it was
-    /// removed.
+    /// The host is no longer a member. The registry keeps its name, so that the host is told that it was removed.
     Removed,
 }
 

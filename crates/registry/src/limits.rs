@@ -1,7 +1,7 @@
 //! Limits of the registry. Every host keeps all of it in memory.
 
-/// How many hosts the registry can have, including removed ones, which it remembers. The limit keeps placement fast,
-/// which looks at each host for each shard.
+/// How many hosts the registry can have, including removed ones, which it remembers until it needs the room. The
+/// limit keeps placement fast, which looks at each host for each shard.
 pub const HOSTS_MAX: usize = 256;
 /// How many invitations there can be for hosts that have not started yet.
 pub const INVITATIONS_MAX: usize = 16;

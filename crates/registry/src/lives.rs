@@ -41,6 +41,13 @@ impl Registry {
         self.awaits_restore() || self.recovery.is_preparing || self.recovery.is_restoring
     }
 
+    /// Returns whether task shards must deliver nothing. A restore saves their tasks once it has closed the cluster,
+    /// and a task that ran after that would run again.
+    #[must_use]
+    pub fn holds_deliveries(&self) -> bool {
+        self.policies.is_held || self.recovery.is_preparing && self.has_version(ClusterVersion::THIRD)
+    }
+
     /// Returns whether the cluster was never restored or rescued, nor told to begin empty.
     #[must_use]
     pub fn may_be_successor(&self) -> bool {
@@ -70,6 +77,17 @@ impl Registry {
             return Err(RegistryRefusal::Invalid(
                 "a restore has begun already; let it finish, or run it again".into(),
             ));
+        }
+
+        if self.has_version(ClusterVersion::THIRD) && closes != self.recovery.is_preparing {
+            // That backup lacks the tasks that have arrived since the cluster was opened.
+            if closes && !carried.is_empty() {
+                return Err(RegistryRefusal::Invalid(
+                    "the cluster was reopened while its data was being saved; run the restore again".into(),
+                ));
+            }
+            // This makes the shards copy the hold, and tells one closing from the next.
+            self.policies.version += 1;
         }
 
         self.recovery.is_preparing = closes;

@@ -128,6 +128,14 @@ impl Registry {
         Ok(true)
     }
 
+    /// Checks whether [`Registry::apply`] would accept a command.
+    ///
+    /// # Errors
+    /// The refusal that it would return.
+    pub fn dry_run(&self, command: &RegistryCommand) -> Result<(), RegistryRefusal> {
+        command.run(&mut self.clone())
+    }
+
     /// Returns the random identity of this life of the cluster. A new cluster has none until it has elected a leader.
     #[must_use]
     pub fn life(&self) -> Option<ClusterIncarnation> {

@@ -127,6 +127,12 @@ impl ShardRecord {
         self.replicas.iter().all(|replica| replica.observed == Some(replica.role))
     }
 
+    /// Returns whether a restore has emptied the shard, and has not filled and started it yet.
+    #[must_use]
+    pub fn awaits_rows(&self) -> bool {
+        self.founders.is_empty() && self.replicas.iter().all(|replica| replica.observed.is_none())
+    }
+
     /// Returns the entry at which all voters have stopped, if it is the same for all. Then the cause is that entry or
     /// the program, and not a host.
     #[must_use]

@@ -18,7 +18,8 @@ use z4_types::limits::RECENT_BYTES_MAX;
 /// # Errors
 /// The pattern whose settings this version cannot read.
 pub fn command(registry: &Registry) -> Result<Command, String> {
-    let z4_registry::QueuePolicies { version, floor, is_held, .. } = registry.policies;
+    let z4_registry::QueuePolicies { version, floor, .. } = registry.policies;
+    let is_held = registry.holds_deliveries();
     let mut policies =
         Policies { version, floor, is_held, recent_bytes: recent_bytes(registry), ..Policies::default() };
     for (pattern, settings) in &registry.policies.list {

@@ -7,7 +7,7 @@
 //! come back under its old name with an empty directory, but only after its former replicas have left their
 //! Raft groups. Until then the old directory may be needed to remove them.
 
-use z4_types::HostId;
+use z4_types::{ClusterVersion, HostId};
 
 use crate::command::check;
 use crate::host::{HostRecord, HostStatus};
@@ -28,6 +28,9 @@ impl Registry {
         let invited = self.invited.iter().find(|invited| invited.address == address);
         let learner = invited.is_some_and(|invited| invited.learner);
         self.withdraw(address);
+        if self.host(host).is_none() && self.hosts.len() == HOSTS_MAX {
+            self.forget_removed_host();
+        }
         match self.hosts.binary_search_by(|each| each.id.cmp(host)) {
             Ok(at) if self.hosts[at].is_member() => self.ask_again(at, instance),
             Ok(at) => {
@@ -47,6 +50,16 @@ impl Registry {
                 self.hosts.insert(at, new);
                 Ok(())
             }
+        }
+    }
+
+    /// Makes room for a new host. If the forgotten one ever starts again, it is refused like any unknown host.
+    fn forget_removed_host(&mut self) {
+        let is_gone = |host: &HostRecord| !host.is_member() && !self.holds_replicas(&host.id);
+        if self.has_version(ClusterVersion::THIRD)
+            && let Some(at) = self.hosts.iter().position(is_gone)
+        {
+            self.hosts.remove(at);
         }
     }
 

@@ -21,8 +21,6 @@ impl Registry {
         }
 
         hosts.iter().try_for_each(|host| self.require_other_places(host))?;
-        let mut affected =
-            self.shards.iter().filter(|shard| shard.voters().any(|voter| hosts.contains(&voter.host)));
-        affected.try_for_each(|shard| self.require_working_voters(shard))
+        self.require_working_voters_without(hosts)
     }
 }

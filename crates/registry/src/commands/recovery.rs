@@ -41,6 +41,8 @@ pub struct RecoveryState {
     pub carried: String,
     /// Whether an operator has said that this cluster is not meant to continue another one.
     pub began_empty: bool,
+    /// The floor of the unfinished restore of a whole cluster, or 0. Needs cluster version 3.
+    pub restore_floor: u64,
 }
 
 /// A step of a rescue or a restore.
@@ -107,6 +109,9 @@ impl Registry {
                     self.restore(&Self::decode(registry).map_err(|why| {
                         RegistryRefusal::Invalid(format!("the registry of the backup: {why}"))
                     })?)?;
+                    if self.has_version(ClusterVersion::THIRD) {
+                        self.recovery.restore_floor = *floor;
+                    }
                 }
                 self.require_buckets()?;
                 self.begin_recovery(*floor)?;
@@ -131,7 +136,10 @@ impl Registry {
             }
             RecoveryCommand::Finish { floor } if *floor == self.policies.floor => {
                 self.recovery.is_settling = false;
-                self.recovery.is_restoring = false;
+                // A rescue in the middle of a restore brings none of the rows that are still missing.
+                if [0, *floor].contains(&self.recovery.restore_floor) {
+                    (self.recovery.is_restoring, self.recovery.restore_floor) = (false, 0);
+                }
                 for shard in self.buckets.retiring.clone() {
                     self.remove_if_retired(shard);
                 }
@@ -149,6 +157,10 @@ impl Registry {
 
             RecoveryCommand::Prepare { closes, carried } => self.prepare_restore(*closes, carried)?,
             RecoveryCommand::BeginEmpty => self.recovery.began_empty = true,
+            // The previous time may come from a clock that was ahead.
+            RecoveryCommand::BackedUp { at } if self.has_version(ClusterVersion::THIRD) => {
+                self.recovery.backed_up_at = *at
+            }
             RecoveryCommand::BackedUp { at } => {
                 self.recovery.backed_up_at = self.recovery.backed_up_at.max(*at)
             }
@@ -349,6 +361,9 @@ impl Registry {
                 "a restore has closed the cluster, and has deleted nothing yet; if it was interrupted, run it again, or \
                  give it up with `z4t restore --release`",
             ),
+            _ if self.shards.unsettled().any(ShardRecord::awaits_rows) => {
+                Some("the restore or import of a shard has not finished; run it again")
+            }
             _ if !self.recovery.carried.is_empty() => Some(
                 "the tasks from before the restore are not back yet; if it was interrupted, run it again",
             ),

@@ -7,7 +7,7 @@
 //! registry keeps the host's name and the instance id of its directory as a tombstone. [`Registry::admit`] says
 //! how long other hosts still listen to it.
 
-use z4_types::HostId;
+use z4_types::{ClusterVersion, HostId};
 
 use crate::host::HostStatus;
 use crate::refusal::RegistryRefusal;
@@ -18,9 +18,15 @@ impl Registry {
         if self.host(host).is_some_and(|known| !known.is_member()) {
             return Ok(());
         }
-        self.member_mut(host)?;
+        let is_up = self.member_mut(host)?.is_up();
         self.require_another_active(host)?;
         self.member_mut(host)?.status = HostStatus::Removed;
-        self.require_other_places(host)
+        self.require_other_places(host)?;
+
+        // A host that is down helps no majority, so its removal cannot cost one.
+        if is_up && self.has_version(ClusterVersion::THIRD) {
+            self.require_working_voters_without(std::slice::from_ref(host))?;
+        }
+        Ok(())
     }
 }

@@ -17,8 +17,8 @@
 //! # Caveats
 //! - Suppose that a member loses its disk before it was recorded, while most other members are not recorded
 //!   either. Then it is treated like one that has never run.
-//! - A needed disk can still be given up if another voter has died within the last ten seconds, or was replaced while
-//!   it was leaving.
+//! - The registry hears of a failure only after ten seconds. So whoever proposes this command first asks the other
+//!   voters, and checks their answers with [`Registry::lacks_majority_without`].
 
 use z4_types::HostId;
 
@@ -117,9 +117,21 @@ impl Registry {
     /// Returns whether `shard` has too few other voters to elect a leader. Those on missing hosts may never come back.
     /// One that was replaced a moment ago still counts in the Raft group; it is no longer listed, but its successor is.
     fn needs_vote_of(&self, shard: &ShardRecord, host: &HostId) -> bool {
+        self.lacks_majority_without(shard, host, |_| true)
+    }
+
+    /// Returns whether `shard` needs the vote of `host`, if other voters count only when they are up and `is_working`.
+    pub fn lacks_majority_without(
+        &self,
+        shard: &ShardRecord,
+        host: &HostId,
+        is_working: impl Fn(&Replica) -> bool,
+    ) -> bool {
         let voting = || shard.replicas.iter().filter(|replica| replica.observed == Some(ReplicaRole::Voter));
         let helps = |replica: &&Replica| {
-            replica.host != *host && self.host(&replica.host).is_some_and(HostRecord::is_up)
+            replica.host != *host
+                && self.host(&replica.host).is_some_and(HostRecord::is_up)
+                && is_working(replica)
         };
         let all = voting().count().max(shard.voters().count());
         !shard.is_registry()

@@ -73,9 +73,14 @@ impl Registry {
         self.hosts_with_data().map(|host| host.program.since + TRIAL).max().filter(|_| !waits)
     }
 
-    /// Describes the upgrade that is under way, if there is one.
+    /// Describes the upgrade that is under way, or why a new cluster has no version yet.
     #[must_use]
     pub fn upgrade_state(&self) -> Option<String> {
+        if self.is_new() {
+            let why = self.upgrade_obstacle()?;
+            return Some(format!("the cluster has not finished forming: {why}"));
+        }
+
         let (wanted, newest) = (&self.upgrade.wanted, self.newest_versions());
         if !self.upgrade.current.covers(wanted) {
             let host = self.hosts_with_data().find(|host| !host.program.required.covers(wanted))?;

@@ -71,7 +71,8 @@ impl Registry {
             ));
         }
         alerts.extend(self.recovery_warning().map(|text| Condition::RecoveryNeeded.alert("", text)));
-        alerts.extend(self.upgrade_state().map(|text| Condition::UpgradeUnfinished.alert("", text)));
+        let upgrade = self.upgrade_state().filter(|_| !self.is_new());
+        alerts.extend(upgrade.map(|text| Condition::UpgradeUnfinished.alert("", text)));
         if self.members().any(|host| host.secured) {
             alerts.extend(self.open_hosts().map(|host| {
                 let text = format!("host {} has no cluster secret yet, so the peer ports of all hosts are still open to anybody", host.id);

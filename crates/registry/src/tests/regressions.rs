@@ -3,13 +3,31 @@
 use z4_access::{AccessCommand, StoredToken, User};
 use z4_types::{BucketId, Millis, ShardId, ShardKind};
 
-use super::{LOCKS, registry};
-use crate::{PlacementRules, RecoveryCommand, Registry, RegistryCommand, ShardToRestore};
+use super::{LOCKS, address, announce, host, registry, settle};
+use crate::limits::HOSTS_MAX;
+use crate::{
+    HostLiveness, InitialLayout, PlacementRules, RecoveryCommand, Registry, RegistryCommand, ShardToRestore,
+};
 
 fn with_version(mut registry: Registry, number: u32) -> Registry {
     registry.upgrade.wanted.number = number;
     registry.upgrade.current.number = number;
     registry
+}
+
+fn three_hosts(version: u32) -> Registry {
+    let peers = (0..3).map(|n| (host(n), address(n))).collect();
+    let mut registry = Registry::form_many("z4", peers, &InitialLayout::of_tasks(2)).expect("forms");
+    for n in 0..3 {
+        registry.apply(&announce(&registry, &host(n), "zone=a")).expect("is a member");
+    }
+    with_version(registry, version)
+}
+
+fn recover(registry: &mut Registry, commands: impl IntoIterator<Item = RecoveryCommand>) {
+    for command in commands {
+        registry.apply(&RegistryCommand::Recovery(command)).expect("is accepted");
+    }
 }
 
 #[test]
@@ -103,4 +121,93 @@ fn a_restore_does_not_delete_another_shard_in_place_of_a_retiring_one() {
         });
         assert_eq!(is_retiring, [true, false]);
     }
+}
+
+#[test]
+fn saved_tasks_are_not_recorded_after_the_cluster_was_reopened() {
+    let prepare = |closes, carried: &str| RecoveryCommand::Prepare { closes, carried: carried.into() };
+    let is_accepted = [2, 3].map(|version| {
+        let mut registry = three_hosts(version);
+        recover(&mut registry, [prepare(true, ""), prepare(false, "")]);
+        registry.apply(&RegistryCommand::Recovery(prepare(true, "early"))).is_ok()
+    });
+    assert_eq!(is_accepted, [true, false]);
+}
+
+#[test]
+fn a_rescue_does_not_finish_a_restore() {
+    for (version, stays_closed) in [(2, false), (3, true)] {
+        let mut registry = three_hosts(version);
+        let backup = registry.encode();
+        let restore =
+            |floor| RecoveryCommand::Restore { floor, shards: Vec::new(), registry: backup.clone() };
+        let rescue = RecoveryCommand::Rescue { floor: 2, lost: vec![host(2)], shards: Vec::new() };
+        recover(&mut registry, [restore(1), rescue, RecoveryCommand::Finish { floor: 2 }]);
+        assert_eq!(registry.is_closed(), stays_closed);
+
+        recover(&mut registry, [restore(3), RecoveryCommand::Finish { floor: 3 }]);
+        assert!(!registry.is_closed());
+    }
+}
+
+#[test]
+fn the_restore_of_one_shard_does_not_hide_that_of_another() {
+    let mut registry = three_hosts(3);
+    let name = registry.shards[ShardId(1)].name.clone();
+    let shards = vec![ShardToRestore { kind: ShardKind::TASKS, name, placement: PlacementRules::new() }];
+    let restore = |floor, shards| RecoveryCommand::Restore { floor, shards, registry: Vec::new() };
+    recover(
+        &mut registry,
+        [restore(1, shards), restore(2, Vec::new()), RecoveryCommand::Finish { floor: 2 }],
+    );
+    assert!(registry.recovery_warning().is_some());
+
+    settle(&mut registry);
+    assert_eq!(registry.recovery_warning(), None);
+}
+
+#[test]
+fn a_backup_from_the_future_does_not_stay_the_last_one() {
+    let last = [2, 3].map(|version| {
+        let mut registry = three_hosts(version);
+        recover(&mut registry, [9_000, 5].map(|at| RecoveryCommand::BackedUp { at: Millis(at) }));
+        registry.recovery.backed_up_at.0
+    });
+    assert_eq!(last, [9_000, 5]);
+}
+
+#[test]
+fn a_running_host_is_not_removed_if_that_leaves_no_majority() {
+    for (version, is_accepted) in [(2, true), (3, false)] {
+        let mut registry = three_hosts(version);
+        let hosts = vec![(host(2), HostLiveness::Missing)];
+        assert_eq!(registry.apply(&RegistryCommand::SetLiveness { hosts }), Ok(true));
+
+        let remove = |n| registry.clone().apply(&RegistryCommand::RemoveHost { host: host(n) }).is_ok();
+        assert_eq!([remove(1), remove(2)], [is_accepted, true]);
+    }
+}
+
+#[test]
+fn removed_hosts_make_room_for_new_ones() {
+    let is_accepted = [2, 3].map(|version| {
+        let mut registry = three_hosts(version);
+        for n in 3..HOSTS_MAX {
+            let removed = crate::HostRecord::new(host(n as u8), address(n as u8));
+            registry.hosts.push(crate::HostRecord { status: crate::HostStatus::Removed, ..removed });
+        }
+        registry.hosts.sort_by_key(|host| host.id.clone());
+
+        let host = z4_types::HostId("z".into());
+        registry.apply(&RegistryCommand::AddHost { host, address: "z:1".into(), instance: None }).is_ok()
+    });
+    assert_eq!(is_accepted, [false, true]);
+}
+
+#[test]
+fn a_cluster_that_lacks_a_founder_reports_no_upgrade() {
+    let mut registry = three_hosts(0);
+    registry.hosts[0].program.newest.number = 3;
+    let said = format!("{:?} {:?}", registry.upgrade_state(), registry.warnings());
+    assert!(said.contains("peer1 must be started") && !said.contains("upgrade"), "{said}");
 }
