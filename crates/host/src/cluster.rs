@@ -10,6 +10,7 @@
 //! unknown_peers.rs  decides which hosts may connect           replicas.rs  creates and removes replicas
 //! invited.rs    adds invited and emptied hosts            recovery.rs  finds hosts that have moved
 //! standby.rs    measures the lag of the standby            duplicates.rs  refuses copies of members
+//! replacement.rs  checks that a lost disk can be given up
 //! ```
 //! # Invariants
 //! - A replica runs only after its record is on disk. Its data is deleted only after the record was removed on disk.
@@ -31,6 +32,7 @@ mod transport_handler;
 mod leaving;
 
 mod recovery;
+mod replacement;
 mod replicas;
 mod standby;
 mod unknown_peers;
@@ -375,6 +377,7 @@ impl Cluster {
             crate::controller::avoid_broken_links(&mut unfit, this.router.cut_links(), &registry);
             controller.set_unfit_leaders(unfit);
             controller.set_full_hosts(crate::disks::full(&this.all_disks()));
+            controller.set_stopping_hosts(this.router.stop_permit.stopping_hosts(&this.config.host));
             controller.set_impaired_hosts(this.router.impaired_hosts());
             this.note_hanging(driver);
             let standby = registry.hosts.iter().filter(|host| host.is_standby());

@@ -28,6 +28,7 @@
 //! - The members of a Raft group are changed only when the previous change has ended ([`MembershipStatus::settled`]).
 //! - They are changed only by a leader whose copy of the registry shows its own [`RegistryCommand::Claim`]. So it knows
 //!   every replica that has left, and never adds one of them again.
+//! - Voters are changed only when a majority of the new ones have just answered (`controller/voter_changes.rs`).
 //! # Not here
 //! - Deciding which replicas should exist: `z4-registry`. Running errands: `cluster.rs`, and the simulator for its
 //!   hosts.
@@ -35,6 +36,7 @@
 mod liveness;
 mod loads;
 mod reports;
+mod voter_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,6 +61,9 @@ const HOME_PASSES: u32 = 50;
 const ANNOUNCED_PASSES: u32 = 20;
 /// A hibernating shard that has the right members is looked at only once in this many passes.
 const RESTING_PASSES: u32 = 10;
+/// An announcement that our copy of the registry refuses is still sent once in this many passes, because that copy may
+/// be out of date.
+const REFUSED_PASSES: u32 = 50;
 
 /// What this host tells the registry about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,6 +108,11 @@ pub trait ReplicaControl {
     /// # Errors
     /// If this is not possible now.
     fn change_members(&mut self, shard: ShardId, change: &MembershipChange) -> Result<(), Error>;
+    /// Proposes an empty entry, and returns its index.
+    ///
+    /// # Errors
+    /// If this is not possible now.
+    fn propose_nothing(&mut self, shard: ShardId) -> Result<Index, Error>;
     /// Hands over leadership to another replica.
     ///
     /// # Errors
@@ -138,6 +148,8 @@ pub struct Controller {
     own: HostAnnouncement,
     /// In how many passes the registry has had a leader and has shown `own`.
     announced_passes: u32,
+    /// For how many passes the registry has refused `own`.
+    refused_passes: u32,
     /// The state machines that this program has.
     machines: MachineCatalog,
     /// For each shard: the hosts of its replicas, as its Raft group was last told.
@@ -151,6 +163,7 @@ pub struct Controller {
     full: BTreeSet<HostId>,
     /// Hosts that are impaired while the others work well (ADR-0045).
     outliers: BTreeSet<HostId>,
+    voter_changes: voter_changes::VoterChangeGuard,
     reporter: reports::Reporter,
     /// Counts the passes, and begins again after [`RESTING_PASSES`].
     turn: u32,
@@ -165,12 +178,14 @@ impl Controller {
         Self {
             own,
             announced_passes: 0,
+            refused_passes: 0,
             machines,
             routes: BTreeMap::new(),
             quiet: BTreeMap::new(),
             unfit: BTreeSet::new(),
             full: BTreeSet::new(),
             outliers: BTreeSet::new(),
+            voter_changes: voter_changes::VoterChangeGuard::default(),
             reporter: reports::Reporter::default(),
             turn: 0,
             seen_sequence: None,
@@ -186,6 +201,11 @@ impl Controller {
     /// Sets the hosts whose disks are full. They go on leading their shards, but balancing gives them no more.
     pub fn set_full_hosts(&mut self, hosts: BTreeSet<HostId>) {
         self.full = hosts;
+    }
+
+    /// Sets the hosts that have permission to stop. No change of voters may depend on them.
+    pub fn set_stopping_hosts(&mut self, hosts: BTreeSet<HostId>) {
+        self.voter_changes.stopping_hosts = hosts;
     }
 
     /// Sets the impaired hosts. One that stays an outlier is reported as missing.
@@ -223,6 +243,7 @@ impl Controller {
             replicas.set_health_peers(health_peers(registry, &self.own.host));
         }
         let passed_over = &self.full | &replicas.unwell_hosts();
+        self.voter_changes.begin_pass();
 
         // Idle shards take turns, so that thousands of them cost little in each pass.
         self.turn = (self.turn + 1) % RESTING_PASSES;
@@ -264,7 +285,7 @@ impl Controller {
             // The passes that a resting shard has skipped count too.
             let quiet = self.quiet.entry(shard.id).or_default();
             *quiet = quiet.saturating_add(if rests { RESTING_PASSES - 1 } else { 0 });
-            errands.extend(lead(replicas, registry, shard, &members, quiet, &self.unfit, &passed_over));
+            errands.extend(lead(self, replicas, registry, shard, &members, &passed_over));
         }
         errands
     }
@@ -286,7 +307,7 @@ impl Controller {
         if same || registry.admit(&own.host, own.instance).is_err() {
             return None;
         }
-        Some(ControllerAction::Command(RegistryCommand::Announce {
+        let command = RegistryCommand::Announce {
             host: own.host.clone(),
             instance: own.instance,
             address: own.address.clone(),
@@ -294,7 +315,19 @@ impl Controller {
             tags: own.tags.clone(),
             kinds: self.machines.kinds().collect(),
             secured: own.secured,
-        }))
+        };
+
+        if let Err(refusal) = registry.dry_run(&command) {
+            let passes = self.refused_passes;
+            self.refused_passes = passes.wrapping_add(1);
+            if !passes.is_multiple_of(REFUSED_PASSES) {
+                return None;
+            }
+            if passes > 0 {
+                tracing::warn!(%refusal, "the cluster refuses this host's addresses or tags; check its settings");
+            }
+        }
+        Some(ControllerAction::Command(command))
     }
 
     fn route(&mut self, replicas: &mut dyn ReplicaControl, shard: &z4_registry::ShardRecord) {
@@ -344,14 +377,15 @@ pub(crate) fn avoid_broken_links(
 /// Takes the next step to change the members of a Raft group, if this host leads it. Returns what to tell the registry.
 /// Balancing gives no shards to the hosts that are `passed_over`.
 fn lead(
+    Controller { quiet, unfit, voter_changes, .. }: &mut Controller,
     replicas: &mut dyn ReplicaControl,
     registry: &Registry,
     shard: &z4_registry::ShardRecord,
     members: &MembershipStatus,
-    quiet: &mut u32,
-    unfit: &BTreeSet<HostId>,
     passed_over: &BTreeSet<HostId>,
 ) -> Option<ControllerAction> {
+    let quiet = quiet.entry(shard.id).or_default();
+
     // Only a leader whose members are certainly the newest may draw conclusions from them.
     let passes = std::mem::take(quiet);
     if !members.leading || !members.settled || members.transferring {
@@ -427,6 +461,9 @@ fn lead(
         }
         MembershipStep::Change { promote, demote, remove } => {
             let change = MembershipChange { promote, demote, remove, ..MembershipChange::default() };
+            if !voter_changes.allows(replicas, shard, members, &change) {
+                return None;
+            }
             replicas.change_members(shard.id, &change)
         }
         MembershipStep::TransferTo(to) => replicas.transfer_leader(shard.id, to),
@@ -479,6 +516,10 @@ impl ReplicaControl for Driver<HostMachine> {
 
     fn change_members(&mut self, shard: ShardId, change: &MembershipChange) -> Result<(), Error> {
         self.change_members(shard, change)
+    }
+
+    fn propose_nothing(&mut self, shard: ShardId) -> Result<Index, Error> {
+        self.propose_nothing(shard)
     }
 
     fn transfer_leader(&mut self, shard: ShardId, to: u64) -> Result<(), Error> {

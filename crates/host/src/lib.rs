@@ -47,6 +47,7 @@ mod rescue;
 mod routing;
 mod running;
 mod start;
+mod stop_permit;
 mod supervisor;
 
 pub use blocking::run_blocking;
@@ -83,6 +84,7 @@ pub use routing::{
     RouteAttempt, RouteDestination, RoutedResponse, Router,
 };
 pub use running::{Host, Network};
+pub use stop_permit::StopPermit;
 pub use supervisor::{JobMonitor, JobResult, JobSpec, Supervisor};
 pub use z4_consensus::ForcedMembership;
 #[doc(hidden)]

@@ -265,6 +265,9 @@ pub(crate) struct DiskReport {
     /// 0.2.0 neither sends nor reads it.
     #[prost(message, optional, tag = "6")]
     pub(crate) links: Option<LinkReport>,
+    /// Whether the host has claimed its permit to stop. 0.2.0 neither sends nor reads it.
+    #[prost(bool, tag = "7")]
+    pub(crate) is_stopping: bool,
 }
 
 /// A host's links to the other members, apart from the standby (ADR-0077).

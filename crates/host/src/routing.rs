@@ -136,6 +136,7 @@ pub struct Router {
     pub(crate) first_calls: FirstCalls,
     pub(crate) supervisor: Supervisor,
     pub(crate) stopping: AtomicBool,
+    pub(crate) stop_permit: crate::StopPermit,
     /// Whether another host has said that this one was removed. A Raft group does not tell a member that.
     pub(crate) removed: AtomicBool,
 }
@@ -211,6 +212,7 @@ impl Router {
             routes: Mutex::default(),
             failover: Failover::default(),
             links: Mutex::default(),
+            stop_permit: crate::StopPermit::default(),
             call_log: CallLog::default(),
             is_registry_outdated: AtomicBool::new(false),
             reported_leaders: RwLock::default(),

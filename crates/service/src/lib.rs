@@ -88,7 +88,6 @@ mod session;
 mod shares;
 mod single_sign_on;
 mod start;
-mod stop_permit;
 mod stopping;
 mod storage;
 mod storage_ledger;

@@ -67,7 +67,7 @@ async fn run(service: &Service) {
         sleep(INTERVAL).await;
 
         let own = &handle.identity().host;
-        let is_stopping = service.0.stop_permit.is_requested();
+        let is_stopping = service.handle().stop_permit().is_requested();
         let takes_part = handle.is_joined() && !is_stopping && !handle.registry().is_standby(own);
         let obstacle = match handle.desired_hosts().get() {
             Some(desired) if takes_part && desired.contains(own) => {

@@ -12,6 +12,7 @@
 //! # Invariants
 //! - A permit is granted only after a survey that began while the claim was visible.
 //! - A host that does not answer counts as stopped.
+//! - That survey also announces the claim, so that no leader changes its voters to a set that needs this host.
 //! # Not here
 //! - Hosts that crash, and hosts that are stopped without asking. A permit protects against neither.
 //!
@@ -73,15 +74,22 @@ static WORKING: Rpc<(), Vec<WorkingReplica>> = Rpc::new("upgrades.working", |con
             return Ok(Vec::new());
         }
         let replicas = handle.unless_driver_hangs(handle.replicas()).await?;
-        let is_stopping = context.service.0.stop_permit.is_claimed() && !PlantedBug::StopOnlyChecks.is_on();
+        let is_stopping =
+            context.service.handle().stop_permit().is_claimed() && !PlantedBug::StopOnlyChecks.is_on();
         Ok(replicas.into_iter().filter_map(|status| WorkingReplica::of(status, is_stopping)).collect())
     })
+});
+
+/// Tells a host that the named one has claimed its permit. Later it hears that with the state of that host's disk.
+static CLAIMED: Rpc<HostId, ()> = Rpc::new("stopping.claimed", |context, host| {
+    context.service.handle().stop_permit().note_claim(host);
+    Box::pin(async { Ok(()) })
 });
 
 static INTENT: Rpc<(), HostIntent> = Rpc::new("stopping.intent", |context, ()| {
     Box::pin(async move {
         Ok(HostIntent {
-            is_stopping: context.service.0.stop_permit.is_requested(),
+            is_stopping: context.service.handle().stop_permit().is_requested(),
             uptime: context.service.uptime(),
             desired_hosts: context.service.handle().desired_hosts().get(),
         })
@@ -96,9 +104,9 @@ static RESERVE: Rpc<(), Vec<String>> = Rpc::new("stopping.reserve", |context, ()
 
         let _claim = StopClaim::new(service);
         let needed_by =
-            session.call().survey_replicas().await.shards_needing(&service.handle().identity().host);
+            session.call().survey_after_claim().await.shards_needing(&service.handle().identity().host);
         if needed_by.is_empty() {
-            service.0.stop_permit.reserve(STOP_RESERVATION);
+            service.handle().stop_permit().reserve(STOP_RESERVATION);
         }
         Ok(needed_by)
     })
@@ -106,27 +114,28 @@ static RESERVE: Rpc<(), Vec<String>> = Rpc::new("stopping.reserve", |context, ()
 
 pub(crate) fn offer(service: &Service) {
     WORKING.offer(service);
+    CLAIMED.offer(service);
     INTENT.offer(service);
     RESERVE.offer(service);
 }
 
 impl StopClaim {
     fn new(service: &Service) -> Self {
-        service.0.stop_permit.add_claim();
+        service.handle().stop_permit().add_claim();
         Self(service.clone())
     }
 }
 
 impl Drop for StopClaim {
     fn drop(&mut self) {
-        self.0.0.stop_permit.remove_claim();
+        self.0.handle().stop_permit().remove_claim();
     }
 }
 
 impl Service {
     /// Tells the other hosts that this one is going to stop, whether or not that is safe. Keep the claim until it has.
     pub fn announce_stop(&self) -> StopClaim {
-        self.0.stop_permit.request();
+        self.handle().stop_permit().request();
         StopClaim::new(self)
     }
 
@@ -146,7 +155,7 @@ impl Service {
     /// It also waits until the other hosts have been running for `dns_cache`. Until then, clients may have their
     /// previous addresses, and trying two dead addresses can use up a call's timeout.
     pub async fn wait_until_safe_to_stop(&self, dns_cache: Duration) -> StopClaim {
-        self.0.stop_permit.request();
+        self.handle().stop_permit().request();
         let session = self.session(BuiltinCaller::Host);
         let mut wait = StopWait::new(self, dns_cache);
         loop {
@@ -221,7 +230,8 @@ impl<'a> StopWait<'a> {
             }
             _ => (impact, impact.explain(&shard)),
         };
-        let is_reserved = self.service.0.stop_permit.is_reserved() && concern <= StopImpact::Survivable;
+        let is_reserved =
+            self.service.handle().stop_permit().is_reserved() && concern <= StopImpact::Survivable;
         let is_acceptable = self.accepts(concern) || is_reserved;
 
         // A surplus host may never come back, so it must not take a majority or the only copy of a shard with it.
@@ -246,7 +256,7 @@ impl<'a> StopWait<'a> {
         }
 
         let claim = StopClaim::new(self.service);
-        let (confirmed, shard) = call.survey_replicas().await.impact_of_stopping(&own);
+        let (confirmed, shard) = call.survey_after_claim().await.impact_of_stopping(&own);
         if confirmed <= impact { Ok(claim) } else { Err(confirmed.explain(&shard)) }
     }
 
@@ -386,9 +396,15 @@ impl CallContext<'_> {
             .collect()
     }
 
+    async fn survey_after_claim(self) -> ReplicaSurvey {
+        // Both at once, so that a frozen host delays us only once. The claim is sent first.
+        let announce = self.recovery().everywhere(&CLAIMED, self.handle().identity().host.clone());
+        futures_util::future::join(announce, self.survey_replicas()).await.1
+    }
+
     async fn survey_replicas(self) -> ReplicaSurvey {
         let answers = self.recovery().everywhere(&WORKING, ()).await;
         let reports = answers.into_iter().map(|(host, replicas)| (host, replicas.unwrap_or_default()));
-        ReplicaSurvey::new(self.handle().registry(), reports)
+        ReplicaSurvey::new(self.handle(), reports)
     }
 }

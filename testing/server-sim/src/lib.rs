@@ -27,6 +27,7 @@ compile_error!(
 mod cluster;
 mod counter;
 mod faults;
+mod membership;
 mod monitor;
 mod operations;
 mod orchestration;

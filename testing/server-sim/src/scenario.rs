@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, ClusterOptions, eventually, status_problems};
 use crate::monitor::ProgressMonitor;
 use crate::workload::Workload;
 use crate::world::{RunReport, below, count, millis, note, one_in, pick, simulate};
-use crate::{faults, operations, orchestration, recovery};
+use crate::{faults, membership, operations, orchestration, recovery};
 
 /// What the steps of a run work on.
 pub(crate) struct ScenarioContext {
@@ -59,6 +59,7 @@ fn all_steps() -> impl Iterator<Item = ScenarioStep> {
         operations::ONLINE,
         operations::MAINTENANCE,
         orchestration::STEPS,
+        membership::STEPS,
         recovery::DISASTERS,
         recovery::COSTLY,
     ]
@@ -105,7 +106,10 @@ impl ScenarioContext {
     /// Takes at most one host out at a time, unless the step says otherwise, so that a healthy majority remains.
     async fn random_episode(&self) {
         match below(4) {
-            0 => self.take(pick(&[operations::MAINTENANCE, orchestration::STEPS].concat())).await,
+            0 => {
+                self.take(pick(&[operations::MAINTENANCE, orchestration::STEPS, membership::STEPS].concat()))
+                    .await
+            }
             1 => self.take(pick(faults::FAULTS)).await,
             _ => _ = join(self.take(pick(faults::FAULTS)), self.take(pick(operations::ONLINE))).await,
         }

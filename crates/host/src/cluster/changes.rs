@@ -108,7 +108,14 @@ impl Cluster {
             return Err(Error::Peer(ErrorKind::Invalid, text));
         }
 
-        self.router.change(&signed(self.admission(&found, greeting, address.clone())?)).await?;
+        let admission = self.admission(&found, greeting, address.clone())?;
+        while let Err(error) = self.require_spare_disk(&admission).await {
+            if !error.kind().is_temporary() || self.clock.monotonic_ns() >= until {
+                return Err(error);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.router.change(&signed(admission)).await?;
         if greeting.member {
             return Ok(());
         }

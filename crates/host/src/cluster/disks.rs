@@ -86,12 +86,14 @@ impl Cluster {
         for (host, address) in peers {
             let this = Arc::clone(self);
             asked.spawn(async move {
+                let asked_at = tokio::time::Instant::now();
                 if let Ok((_, PeerResponse::Disk(report))) =
                     this.ask(&address, Some(&host), PeerRequest::Disk(()), QUESTION_TIMEOUT).await
                     && let Some(fullness) = DiskFullness::from_number(report.fullness as u8)
                 {
                     this.router.note_health(&host, report.impairment);
                     this.router.note_links(&host, report.links);
+                    this.router.stop_permit.note_answer(&host, report.is_stopping, asked_at);
                     this.router.note_room(&host, report.is_nearly_full);
                     let now = this.clock.monotonic_ns();
                     let mut disks = this.disks.lock();

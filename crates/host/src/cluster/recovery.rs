@@ -140,6 +140,11 @@ impl Cluster {
             .collect();
         if peers.keys().any(is_sought) {
             addresses.extend(&self.config.join);
+
+            // If we have moved, the others may have too, and one of them may have our previous address.
+            if registry.host(&self.config.host).is_some_and(|own| own.address != self.config.advertise) {
+                addresses.extend(registry.members().map(|host| &host.address));
+            }
         }
 
         let mut greetings = JoinSet::new();
@@ -164,17 +169,6 @@ impl Cluster {
         // Once the registry has an address, we need not remember it.
         found.retain(|host, address| registry.host(host).is_some_and(|known| known.address != *address));
 
-        // Two hosts that have swapped their addresses could never announce them.
-        if let Some(other) = registry
-            .members()
-            .find(|host| host.address == self.config.advertise && found.contains_key(&host.id))
-        {
-            let address = format!("moved-{:x}.invalid:1", other.instance);
-            let free =
-                RegistryCommand::SetAddress { host: other.id.clone(), address, doors: BTreeMap::new() };
-            drop(tokio::time::timeout(ROUND, self.router.change(&free)).await);
-        }
-
         // If the leader has moved too, we may be the only host that knows both addresses.
         for host in registry.members() {
             let is_connected = peers.get(&host.id).is_some_and(|peer| peer.urgent.connected);
@@ -182,6 +176,16 @@ impl Cluster {
                 && let Some(address) = found.get(&host.id)
                 && named.get(&host.id) == Some(address)
             {
+                // No two members can have the same address, so the previous owner must give it up first.
+                if let Some(previous) = registry.members().find(|other| other.address == *address) {
+                    let free = RegistryCommand::SetAddress {
+                        host: previous.id.clone(),
+                        address: format!("moved-{:x}.invalid:1", previous.instance),
+                        doors: BTreeMap::new(),
+                    };
+                    drop(tokio::time::timeout(ROUND, self.router.change(&free)).await);
+                }
+
                 let tell = RegistryCommand::SetAddress {
                     host: host.id.clone(),
                     address: address.clone(),

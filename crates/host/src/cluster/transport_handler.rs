@@ -117,6 +117,7 @@ impl Cluster {
                     impairment: self.router.local.impairment().map(ImpairmentReport::of),
                     is_nearly_full: self.router.local.pools.nearly_full().is_some(),
                     links: self.router.link_report(),
+                    is_stopping: self.router.stop_permit.is_claimed(),
                 }))
             }
             PeerRequest::Leaders(()) if self.router.local.has_outdated_leaders() => {
@@ -207,7 +208,10 @@ impl Cluster {
     fn greet(&self, from: &HostIdentity) -> PeerResponse {
         let registry = self.registry();
         let is_former = registry.host(&from.host).is_some_and(|host| host.is_former(from.instance));
-        let has_left = is_former && registry.admit(&from.host, from.instance).is_err();
+        // A disk that was replaced loses its replicas at once, before their successors have the data.
+        let was_replaced = registry.host(&from.host).is_some_and(|host| host.former.contains(&from.instance));
+        let is_copied = !was_replaced || registry.shards.iter().all(|shard| registry.is_placed(shard));
+        let has_left = is_former && is_copied && registry.admit(&from.host, from.instance).is_err();
         PeerResponse::Greeting(HostDescription {
             member: self.identity().is_member(),
             your_instance: registry.host(&from.host).map_or(0, |host| host.instance),
@@ -261,6 +265,7 @@ impl Cluster {
         let greeting =
             self.reach(from, &address).await.map_err(|why| Error::Peer(ErrorKind::Invalid, why))?;
         let command = Box::new(self.admission(from, greeting, address)?);
+        self.require_spare_disk(&command).await?;
         // With a user, the change is in the audit trail.
         self.change_here(&RegistryCommand::By { user: "<host>".to_owned(), command }).await?;
         Ok(self.tell_registry())

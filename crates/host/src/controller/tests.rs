@@ -38,6 +38,11 @@ impl ReplicaControl for Script {
         Ok(())
     }
 
+    /// The members have it at once.
+    fn propose_nothing(&mut self, _: ShardId) -> Result<Index, Error> {
+        Ok(Index(1))
+    }
+
     fn transfer_leader(&mut self, shard: ShardId, to: u64) -> Result<(), Error> {
         self.transfers.push((shard, to));
         Ok(())
@@ -186,6 +191,23 @@ fn a_single_host_only_announces_its_own_changes() {
         [],
         "another instance must not speak for host a"
     );
+}
+
+#[test]
+fn a_refused_announcement_is_repeated_only_now_and_then() {
+    let mut replicas = Script::default();
+    let mut controller = controller("a", 5);
+    controller.own.address = "b:1".into();
+    let mut passes = |registry: Registry| {
+        (0..10)
+            .flat_map(|_| controller.pass(&mut replicas, &registry, &ReplicaRecords::new()))
+            .collect::<Vec<_>>()
+    };
+    let is_announcement = |action: &&ControllerAction| {
+        matches!(action, ControllerAction::Command(RegistryCommand::Announce { .. }))
+    };
+    assert_eq!(passes(with_b()).iter().filter(is_announcement).count(), 1);
+    assert_eq!(passes(registry()).iter().filter(is_announcement).count(), 10, "the address is free");
 }
 
 #[test]

@@ -303,6 +303,24 @@ impl HostHandle {
         self.shared.cluster.as_ref().map(|cluster| cluster.silent_hosts()).unwrap_or_default()
     }
 
+    /// Returns the hosts that refuse new tasks because their disks are full.
+    #[must_use]
+    pub fn full_hosts(&self) -> BTreeSet<HostId> {
+        crate::disks::full(&self.disks())
+    }
+
+    /// Returns the pairs of running hosts that cannot reach each other, each in the order of their names.
+    #[must_use]
+    pub fn cut_links(&self) -> BTreeSet<[HostId; 2]> {
+        self.router().cut_links()
+    }
+
+    /// Returns this host's permit to stop (ADR-0090).
+    #[must_use]
+    pub fn stop_permit(&self) -> &crate::StopPermit {
+        &self.router().stop_permit
+    }
+
     /// Returns how full the disk of this host is.
     #[must_use]
     pub fn disk(&self) -> HostDiskUsage {

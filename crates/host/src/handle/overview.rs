@@ -48,7 +48,7 @@ pub enum ReplicaState {
     Stopped,
     /// Its host hangs, or is very slow.
     Impaired,
-    /// Its host is missing.
+    /// Its host is missing, or is cut off from another voter.
     Missing,
     /// A call of its state machine does not return.
     Hanging,
@@ -88,6 +88,7 @@ pub struct ClusterOverview<'a> {
     impaired: BTreeMap<HostId, HostImpairment>,
     silent: BTreeSet<HostId>,
     full: BTreeSet<HostId>,
+    cut_links: BTreeSet<[HostId; 2]>,
 }
 
 impl HostHandle {
@@ -95,14 +96,14 @@ impl HostHandle {
     #[must_use]
     pub fn overview(&self) -> ClusterOverview<'_> {
         let hanging = self.shared.cluster.as_ref().map(|cluster| cluster.all_hanging()).unwrap_or_default();
-        let full = crate::disks::full(&self.disks());
         ClusterOverview {
             registry: self.registry(),
             handle: self,
             hanging,
             impaired: self.impaired_hosts(),
             silent: self.silent_hosts(),
-            full,
+            full: self.full_hosts(),
+            cut_links: self.cut_links(),
         }
     }
 
@@ -204,6 +205,9 @@ impl ClusterOverview<'_> {
         if self.registry.host(&replica.host).is_some_and(|host| self.liveness(host) != HostLiveness::Up) {
             return (ReplicaState::Missing, None);
         }
+        if let Some(other) = self.unreached_voter(shard, replica) {
+            return (ReplicaState::Missing, Some(format!("host {} cannot reach host {other}", replica.host)));
+        }
         let mut hanging = self.hanging.get(&replica.host).into_iter().flatten();
         if let Some((_, seconds)) = hanging.find(|(id, _)| *id == shard) {
             return (
@@ -238,6 +242,18 @@ impl ClusterOverview<'_> {
         self.registry.shards.iter().map(spare).min().unwrap_or(0)
     }
 
+    /// Returns the host of a voter to which the voter `replica` has no link. The two cannot form a majority together,
+    /// so one of them must not count: the end that we cannot reach either, or else the one with the greater name.
+    fn unreached_voter(&self, shard: ShardId, replica: &Replica) -> Option<&HostId> {
+        let votes =
+            |host| self.registry.replica_on(shard, host).is_some_and(|it| it.role == ReplicaRole::Voter);
+        let own = &self.handle.identity().host;
+        self.cut_links.iter().find_map(|[first, second]| {
+            let (counted, uncounted) = if second == own { (second, first) } else { (first, second) };
+            (*uncounted == replica.host && votes(counted) && votes(uncounted)).then_some(counted)
+        })
+    }
+
     fn leader(&self, shard: &ShardRecord) -> Option<HostId> {
         let reported = || self.handle.router().reported_leader(shard.id);
         let id = self.handle.router().local.elected(shard.id).or_else(reported)?;
@@ -261,7 +277,8 @@ impl ClusterOverview<'_> {
             {
                 None
             }
-            (ReplicaState::Missing, _) => Some(format!("host {} is missing", replica.host)),
+            (ReplicaState::Missing, None) => Some(format!("host {} is missing", replica.host)),
+            (ReplicaState::Missing, details) => details,
             (ReplicaState::Impaired, _) => Some(format!("host {} is impaired", replica.host)),
             (ReplicaState::Hanging, details) => Some(format!("on host {}, {}", replica.host, details?)),
             (ReplicaState::Full, _) => Some(format!("the disk of host {} is full", replica.host)),

@@ -93,6 +93,7 @@ fn answers_have_the_released_bytes() {
             hanging: vec![OF_SHARD],
             impairment: None,
             links: None,
+            is_stopping: false,
         }),
     );
     add("leaders", PeerResponse::Leaders(Leaders { leaders: vec![OF_SHARD] }));

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_consensus::{Error, MembershipChange};
-use z4_types::{HostId, ShardId};
+use z4_types::{HostId, Index, ShardId};
 
 use super::Driver;
 use crate::machine::StateMachine;
@@ -58,6 +58,17 @@ impl<M: StateMachine> Driver<M> {
         local.consensus.propose_membership(change)?;
         self.dirty.insert(shard);
         Ok(())
+    }
+
+    /// Proposes an empty entry, and returns its index. A member that stores it was working after this call.
+    ///
+    /// # Errors
+    /// `NotLeader` or `Transferring`: try again later.
+    pub fn propose_nothing(&mut self, shard: ShardId) -> Result<Index, Error> {
+        let local = self.replicas.get_mut(&shard).ok_or(Error::NotLeader(shard))?;
+        local.consensus.propose_nothing()?;
+        self.dirty.insert(shard);
+        Ok(local.consensus.last())
     }
 
     /// Lets the replica of `shard` start an election now, if the others would vote for it.

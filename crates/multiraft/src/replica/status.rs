@@ -47,6 +47,8 @@ pub struct ReplicaStatus {
     pub membership: Membership,
     /// What the leader knows about each member. Empty on other replicas.
     pub progress: Vec<PeerProgress>,
+    /// Whether this leader's log may have a change of members that `membership` does not show yet.
+    pub has_pending_change: bool,
 }
 
 /// What damage means for a replica, from the worst to the best.
@@ -132,6 +134,7 @@ impl<M: StateMachine> Replica<M> {
             digests: self.digests.all(),
             membership: self.consensus.membership().clone(),
             progress: self.consensus.progress(),
+            has_pending_change: self.consensus.is_changing() && !self.consensus.membership().is_joint(),
         }
     }
 

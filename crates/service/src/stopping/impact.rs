@@ -1,13 +1,14 @@
 //! Works out what stopping a host would do to its shards, from what all hosts report about their replicas.
 //!
 //! Only a shard's leader knows who votes and who is up to date. But it may not have noticed yet that a follower is
-//! gone, so a voter counts only if it has also reported itself.
+//! gone, so a voter counts only if it has also reported itself. The voters that remain must also be able to work
+//! together: they need room for new tasks, and a leader that reaches them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use z4_host::{Registry, ReplicaStatus};
+use z4_host::{HostHandle, Registry, ReplicaStatus};
 use z4_types::{HostId, ShardId};
 
 /// A host that has claimed the permit to stop reports this id for all its replicas. No real replica has it, so they
@@ -23,7 +24,7 @@ pub(super) struct WorkingReplica {
     replica: u64,
     /// The voters, and during a change also the former ones.
     voters: [Vec<u64>; 2],
-    /// The members that are up to date. Empty unless this replica leads.
+    /// The members that are up to date. Empty unless this replica leads, and is sure who votes.
     caught_up: Vec<u64>,
 }
 
@@ -44,6 +45,8 @@ pub(super) enum StopImpact {
 pub(super) struct ReplicaSurvey {
     registry: Arc<Registry>,
     reports: BTreeMap<ShardId, BTreeMap<HostId, WorkingReplica>>,
+    full_hosts: BTreeSet<HostId>,
+    cut_links: BTreeSet<[HostId; 2]>,
 }
 
 /// One shard, as it would be without one replica.
@@ -52,11 +55,18 @@ struct ShardWithout<'a> {
     reports: Vec<&'a WorkingReplica>,
     /// The replicas that will be promoted to voters, or already are, and whose hosts are about to stop.
     stopping_voters: Vec<u64>,
+    /// The replicas that have no room for new tasks.
+    full: Vec<u64>,
+    /// The pairs of replicas that cannot reach each other.
+    cut_links: Vec<[u64; 2]>,
 }
 
 impl WorkingReplica {
     pub(super) fn of(status: ReplicaStatus, is_host_stopping: bool) -> Option<Self> {
-        let caught_up = status.progress.iter().filter(|peer| peer.has_caught_up(status.commit));
+        let caught_up = status
+            .progress
+            .iter()
+            .filter(|peer| !status.has_pending_change && peer.has_caught_up(status.commit));
         (status.leader > 0 && !status.stopped && status.trouble.is_none()).then(|| Self {
             shard: status.shard,
             replica: if is_host_stopping { STOPPING } else { status.replica },
@@ -86,7 +96,7 @@ impl StopImpact {
 
 impl ReplicaSurvey {
     pub(super) fn new(
-        registry: Arc<Registry>,
+        handle: &HostHandle,
         answers: impl IntoIterator<Item = (HostId, Vec<WorkingReplica>)>,
     ) -> Self {
         let mut reports = BTreeMap::<_, BTreeMap<_, _>>::new();
@@ -95,7 +105,12 @@ impl ReplicaSurvey {
                 reports.entry(replica.shard).or_default().insert(host.clone(), replica);
             }
         }
-        Self { registry, reports }
+        Self {
+            registry: handle.registry(),
+            reports,
+            full_hosts: handle.full_hosts(),
+            cut_links: handle.cut_links(),
+        }
     }
 
     /// Returns the names of the shards that would have no majority of up-to-date replicas without `host`.
@@ -118,8 +133,16 @@ impl ReplicaSurvey {
             };
             let stopping_voters =
                 shard.voters().filter(|voter| voter.host == *host || has_claim(&voter.host));
+            let id_on = |host| shard.on(host).map(|replica| replica.id);
+
+            // The registry goes on whatever the disk says.
+            let full = self.full_hosts.iter().filter(|_| shard.id != ShardId(0));
+            let cut_links =
+                self.cut_links.iter().filter_map(|[one, other]| Some([id_on(one)?, id_on(other)?]));
             let without = ShardWithout {
                 stopping: shard.on(host)?.id,
+                full: full.filter_map(id_on).collect(),
+                cut_links: cut_links.collect(),
                 reports: reports.into_iter().flat_map(BTreeMap::values).collect(),
                 stopping_voters: stopping_voters.map(|voter| voter.id).collect(),
             };
@@ -143,11 +166,20 @@ impl ShardWithout<'_> {
     }
 
     fn impact_on(&self, voters: &[u64], leader: &WorkingReplica) -> StopImpact {
-        let remains = |id: &&u64| {
-            let has_reported = self.reports.iter().any(|report| report.replica == **id);
-            **id != self.stopping && has_reported && leader.caught_up.contains(id)
+        // If most disks are full, new tasks are refused anyway, and enlarging the disks may take restarts.
+        let accepts_tasks = 2 * voters.iter().filter(|id| !self.full.contains(id)).count() > voters.len();
+        let remains = |id: &u64| {
+            let has_reported = self.reports.iter().any(|report| report.replica == *id);
+            let lacks_room = accepts_tasks && self.full.contains(id);
+            *id != self.stopping && has_reported && leader.caught_up.contains(id) && !lacks_room
         };
-        let remaining = voters.iter().filter(remains).count();
+        let candidates = Vec::from_iter(voters.iter().copied().filter(remains));
+
+        // Only those count that the best-connected one reaches.
+        let is_cut =
+            |one, other| self.cut_links.contains(&[one, other]) || self.cut_links.contains(&[other, one]);
+        let reach = |one: &u64| candidates.iter().filter(|other| !is_cut(*one, **other)).count();
+        let remaining = candidates.iter().map(reach).max().unwrap_or(0);
 
         // A learner can be promoted between getting its permit and stopping, so it counts as a missing voter already.
         let promoted = self.stopping_voters.iter().filter(|id| !voters.contains(id)).count();
@@ -171,8 +203,8 @@ mod tests {
     use super::*;
 
     /// Returns the impact of stopping replica 1, where each letter describes one replica: a voter that is `u`p, `d`own,
-    /// `b`ehind, or has `c`laimed the permit; a `l`earner; or a `p`ending voter whose host is stopping. Replica 1
-    /// leads.
+    /// `b`ehind, `f`ull, cut off from replica 2 (`x`), or has `c`laimed the permit; a `l`earner; or a `p`ending voter
+    /// whose host is stopping. Replica 1 leads.
     fn impact(replicas: &str) -> StopImpact {
         let ids = |letters: &str| -> Vec<u64> {
             (1..).zip(replicas.chars()).filter(|(_, it)| letters.contains(*it)).map(|(id, _)| id).collect()
@@ -180,13 +212,20 @@ mod tests {
         let report = |id, caught_up| WorkingReplica {
             shard: ShardId(1),
             replica: if ids("cp").contains(&id) { STOPPING } else { id },
-            voters: [ids("udbc"), vec![]],
+            voters: [ids("udbcfx"), vec![]],
             caught_up,
         };
         let reports =
-            ids("ubclp").into_iter().map(|id| report(id, if id == 1 { ids("udclp") } else { vec![] }));
+            ids("ubclpfx").into_iter().map(|id| report(id, if id == 1 { ids("udclpfx") } else { vec![] }));
         let reports = Vec::from_iter(reports);
-        ShardWithout { stopping: 1, reports: reports.iter().collect(), stopping_voters: ids("cp") }.impact()
+        ShardWithout {
+            stopping: 1,
+            reports: reports.iter().collect(),
+            stopping_voters: ids("cp"),
+            full: ids("f"),
+            cut_links: ids("x").into_iter().map(|id| [2, id]).collect(),
+        }
+        .impact()
     }
 
     #[test]
@@ -197,6 +236,11 @@ mod tests {
             ("uud", Outage),
             ("uub", Outage),
             ("uuc", Outage),
+            ("uuf", Outage),
+            ("fuu", Harmless),
+            ("uff", Harmless),
+            ("uux", Outage),
+            ("uuuux", Harmless),
             ("uuul", Harmless),
             ("uuup", Outage),
             ("luud", Harmless),
