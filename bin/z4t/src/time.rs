@@ -31,7 +31,7 @@ impl Time {
 }
 
 /// Returns the time of this machine's clock.
-fn local_now() -> Millis {
+pub(crate) fn local_now() -> Millis {
     let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Millis(0) + since_1970.into()
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use z4_proto::v1::{BeginBackupResponse, ReadBackupRequest, ReadBackupResponse};
 use z4_registry::Registry;
 use z4_types::{ClusterIncarnation, ErrorKind, Failure, Millis, reason};
@@ -14,6 +14,8 @@ use crate::{BackupLocation, EncryptionKey, Manifest, PartFile, ShardManifest, da
 
 /// A part ends when it has so many bytes of rows.
 const PART_BYTES: usize = 8 << 20;
+/// How long a failed backup tries to remove its parts. The place itself may be what has failed.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A complete backup.
 pub struct Backup {
@@ -29,23 +31,38 @@ impl Backup {
     /// with the size of each answer.
     ///
     /// # Errors
-    /// Those of `read`, or if the place cannot be written. What was written is then incomplete, and [`Backup::prune`]
-    /// removes it later.
+    /// Those of `read`, or if the place cannot be written. What was written is then removed, at once if possible, and
+    /// otherwise by a later [`Backup::prune`].
     pub async fn create<E: From<Failure>, Read: Future<Output = Result<ReadBackupResponse, E>>>(
         place: &BackupLocation,
         key: Option<&EncryptionKey>,
         rate: u64,
         frozen: &BeginBackupResponse,
         read: impl Fn(ReadBackupRequest) -> Read,
-        mut progress: impl FnMut(u64),
+        progress: impl FnMut(u64),
     ) -> Result<Self, E> {
         let life = ClusterIncarnation::at_end_of(&frozen.life)
             .ok_or_else(|| invalid("the cluster is starting; try again"))?;
+        let place = place.for_backup(life, Millis(frozen.at_ms));
 
+        let written = Self::write_all(place.clone(), life, key, rate, frozen, read, progress).await;
+        if written.is_err() {
+            drop(timeout(CLEANUP_TIMEOUT, place.remove()).await);
+        }
+        written
+    }
+
+    async fn write_all<E: From<Failure>, Read: Future<Output = Result<ReadBackupResponse, E>>>(
+        place: BackupLocation,
+        life: ClusterIncarnation,
+        key: Option<&EncryptionKey>,
+        rate: u64,
+        frozen: &BeginBackupResponse,
+        read: impl Fn(ReadBackupRequest) -> Read,
+        mut progress: impl FnMut(u64),
+    ) -> Result<Self, E> {
         // With a new salt, each backup is encrypted with a key of its own.
-        let at = Millis(frozen.at_ms);
         let salt = key.map(|_| z4_types::hex(&encryption::random::<32>()));
-        let place = place.for_backup(life, at);
         let seal = key.zip(salt.as_ref()).map(|(key, salt)| key.seal(salt));
         let registry = write(&place, (0, 0), frozen.registry.to_vec(), seal.clone()).await?;
 
@@ -83,11 +100,16 @@ impl Backup {
         let manifest = Manifest {
             format: FORMAT,
             cluster: format!("{}-{life}", frozen.cluster),
-            at,
+            at: Millis(frozen.at_ms),
             salt,
             registry,
             shards,
         };
+        if !place.has_parts(&manifest).await? {
+            let text =
+                format!("{place} was removed while it was being written; a newer backup may have pruned it");
+            return Err(Failure::new(ErrorKind::Conflict, reason::RECOVERY_REFUSED, text).into());
+        }
         place.put(MANIFEST, manifest.encode(seal.as_ref())).await?;
         Ok(Self { place, manifest, seal })
     }

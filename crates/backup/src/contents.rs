@@ -72,6 +72,16 @@ impl BackupContents {
         self.queues.values().sum()
     }
 
+    /// Returns the queues that have unfinished batches, or follow-ups whose tasks do not exist yet. An export of their
+    /// tasks leaves those out.
+    #[must_use]
+    pub fn queues_with_workflows(&self) -> Vec<&str> {
+        let queues = self.regrouping.queues.iter();
+        let with_workflows =
+            queues.filter(|queue| queue.stats.batches > 0 || queue.stats.outgoing > queue.stats.moving);
+        with_workflows.map(|queue| queue.name.as_str()).collect()
+    }
+
     /// Returns the receivers of each queue that has a webhook.
     #[must_use]
     pub fn webhooks(&self) -> &BTreeMap<String, String> {

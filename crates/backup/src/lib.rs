@@ -35,6 +35,9 @@ pub use rows::{SavedQueue, pieces};
 /// How many bytes of rows a backup reads in a second, unless it is told otherwise. More would slow down the clients.
 pub const RATE_DEFAULT: u64 = 32 << 20;
 
+/// If a backup is dated further ahead than this, a clock is wrong or has been.
+pub const CLOCK_SKEW_MAX: z4_types::DurationMs = z4_types::DurationMs(60_000);
+
 fn invalid(text: impl Into<String>) -> Failure {
     Failure::new(ErrorKind::Invalid, reason::RECOVERY_REFUSED, text)
 }

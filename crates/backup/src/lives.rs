@@ -31,6 +31,12 @@ impl ListedBackup {
     pub fn complete(&self) -> Option<&Manifest> {
         self.manifest.as_ref().ok()?.as_ref()
     }
+
+    /// Returns whether the backup's time is clearly later than `now`.
+    #[must_use]
+    pub fn is_dated_after(&self, now: Millis) -> bool {
+        self.complete().is_some_and(|manifest| manifest.at > now + crate::CLOCK_SKEW_MAX)
+    }
 }
 
 impl BackupLocation {
@@ -71,10 +77,10 @@ impl BackupLocation {
         let mut kept = 1;
         let mut outdated = Vec::new();
         for (name, manifest) in self.list().await?.into_iter().rev().filter(|(name, _)| is_older(name)) {
-            if kept < keep.get() {
-                kept += usize::from(matches!(manifest, Ok(Some(_))));
-            } else {
+            if kept == keep.get() {
                 outdated.push(name);
+            } else if let Ok(Some(manifest)) = manifest {
+                kept += usize::from(self.child(&name).has_parts(&manifest).await?);
             }
         }
         Ok(outdated)
@@ -86,11 +92,13 @@ impl Backup {
     /// given.
     ///
     /// # Errors
-    /// `Conflict` with a list of the lives, if it is not clear which one is meant. Otherwise as [`Backup::open`].
+    /// `Conflict` if it is not clear which backup is meant: there are several lives, or the last name has a time after
+    /// `now`. Otherwise as [`Backup::open`].
     pub async fn find(
         place: BackupLocation,
         key: Option<&EncryptionKey>,
         life: Option<ClusterIncarnation>,
+        now: Millis,
     ) -> Result<Self, Failure> {
         if place.get(MANIFEST).await?.is_some() {
             return Self::open(place, key).await;
@@ -107,6 +115,18 @@ impl Backup {
             None => all.last().filter(|_| newest.len() == 1),
         };
         if let Some(chosen) = chosen {
+            // A clock was wrong, so the order of the names proves nothing.
+            let of_life = || all.iter().filter(|listed| listed.life == chosen.life);
+            if chosen.is_dated_after(now)
+                && let Some(other) = of_life().rfind(|listed| !listed.is_dated_after(now))
+            {
+                let text = format!(
+                    "{place}/{} is dated in the future, so {place}/{} may be newer; check the clocks, and specify a \
+                     backup's path",
+                    chosen.name, other.name
+                );
+                return Err(Failure::new(ErrorKind::Conflict, reason::RECOVERY_REFUSED, text));
+            }
             return Self::open(place.child(&chosen.name), key).await;
         }
 

@@ -2,6 +2,7 @@
 //!
 //! It may hold other things too. So we look only at folders with our kind of name, and remove only our kind of files.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::sync::Arc;
 
@@ -74,8 +75,12 @@ impl BackupLocation {
         names.sort_unstable();
         let mut backups = Vec::new();
         for name in names {
-            let bytes = self.child(name).get(MANIFEST).await?;
-            backups.push((name.to_owned(), bytes.map(|bytes| Ok(Manifest::decode(&bytes)?.0)).transpose()));
+            let manifest = match self.child(name).get(MANIFEST).await {
+                Ok(bytes) => bytes.map(|bytes| Ok(Manifest::decode(&bytes)?.0)).transpose(),
+                Err(failure) if failure.kind == ErrorKind::Corrupt => Err(failure),
+                Err(failure) => return Err(failure),
+            };
+            backups.push((name.to_owned(), manifest));
         }
         Ok(backups)
     }
@@ -104,6 +109,15 @@ impl BackupLocation {
             self.store.delete(&file.location).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether this backup has all parts of `manifest`, with the right sizes. Their bytes are not read.
+    pub(crate) async fn has_parts(&self, manifest: &Manifest) -> Result<bool, Failure> {
+        let listed =
+            self.store.list_with_delimiter(Some(&self.path)).await.map_err(|error| self.failed(&error))?;
+        let files =
+            BTreeSet::from_iter(listed.objects.iter().map(|file| (file.location.filename(), file.size)));
+        Ok(manifest.parts().all(|part| files.contains(&(Some(part.name.as_str()), part.bytes))))
     }
 
     pub(crate) fn for_backup(&self, life: ClusterIncarnation, at: Millis) -> Self {

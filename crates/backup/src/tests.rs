@@ -3,16 +3,28 @@
 use std::path::Path;
 
 use z4_proto::v1::{BackupShard, BeginBackupResponse, ReadBackupResponse};
-use z4_types::ClusterIncarnation;
+use z4_types::{ClusterIncarnation, Millis};
 
 use super::*;
 use crate::manifest::MANIFEST;
 
 const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
 const LIFE: ClusterIncarnation = ClusterIncarnation(1);
+const NOW: Millis = Millis(10_000);
 
 fn place(folder: &Path) -> BackupLocation {
     BackupLocation::open(folder.to_str().unwrap(), true).unwrap()
+}
+
+fn frozen(life: ClusterIncarnation, at_ms: u64) -> BeginBackupResponse {
+    BeginBackupResponse {
+        backup: 1,
+        at_ms,
+        cluster: CLUSTER.into(),
+        life: life.to_string(),
+        registry: "users".into(),
+        shards: vec![BackupShard { id: 1, ..BackupShard::default() }],
+    }
 }
 
 async fn create(
@@ -22,15 +34,6 @@ async fn create(
     at_ms: u64,
     fails: bool,
 ) -> Result<Backup, Failure> {
-    let shards = vec![BackupShard { id: 1, ..BackupShard::default() }];
-    let frozen = BeginBackupResponse {
-        backup: 1,
-        at_ms,
-        cluster: CLUSTER.into(),
-        life: life.to_string(),
-        registry: "users".into(),
-        shards,
-    };
     let read = |_| async move {
         if fails {
             Err(invalid("gone"))
@@ -38,12 +41,12 @@ async fn create(
             Ok(ReadBackupResponse { rows: "secret rows".into(), last: true })
         }
     };
-    Backup::create(place, key, RATE_DEFAULT, &frozen, read, drop).await
+    Backup::create(place, key, RATE_DEFAULT, &frozen(life, at_ms), read, drop).await
 }
 
 async fn verify(place: &BackupLocation, key: Option<&EncryptionKey>) -> Result<Vec<u8>, String> {
     let (backup, mut all) =
-        (Backup::find(place.clone(), key, None).await.map_err(|error| error.to_string())?, Vec::new());
+        (Backup::find(place.clone(), key, None, NOW).await.map_err(|error| error.to_string())?, Vec::new());
     for part in backup.manifest.parts() {
         all.extend(backup.read(part).await.map_err(|error| error.to_string())?);
     }
@@ -89,14 +92,17 @@ async fn a_name_cannot_lead_out_of_the_backup() {
 async fn only_older_complete_backups_of_the_same_life_count_for_the_retention() {
     let folder = tempfile::tempdir().unwrap();
     let place = place(folder.path());
-    for (at, life, fails) in [
+    for (at, life, is_interrupted) in [
         (1, ClusterIncarnation(2), false),
         (2, LIFE, true),
         (3, LIFE, false),
         (4, LIFE, false),
         (5, LIFE, true),
     ] {
-        assert_eq!(create(&place, None, life, at, fails).await.is_err(), fails);
+        let backup = create(&place, None, life, at, false).await.unwrap();
+        if is_interrupted {
+            std::fs::remove_file(backup.place.child(MANIFEST).to_string()).unwrap();
+        }
     }
     for wrong_time in [8_000, 9_000] {
         create(&place, None, LIFE, wrong_time, false).await.unwrap();
@@ -120,10 +126,63 @@ async fn somebody_has_to_choose_between_lives() {
     }
 
     let time_of =
-        async |life| Backup::find(place.clone(), None, life).await.map(|backup| backup.manifest.at.0);
+        async |life| Backup::find(place.clone(), None, life, NOW).await.map(|backup| backup.manifest.at.0);
     assert!(time_of(None).await.unwrap_err().to_string().contains("several life IDs"));
     assert_eq!(time_of(Some(LIFE)).await.unwrap(), 2);
     assert!(
         time_of(Some(ClusterIncarnation(3))).await.unwrap_err().to_string().contains("no backup of life")
     );
+}
+
+#[tokio::test]
+async fn a_backup_that_lacks_a_part_does_not_count_for_the_retention() {
+    let folder = tempfile::tempdir().unwrap();
+    let place = place(folder.path());
+    create(&place, None, LIFE, 1, false).await.unwrap();
+    let damaged = create(&place, None, LIFE, 2, false).await.unwrap();
+    std::fs::write(format!("{}/1-0.part", damaged.place), "").unwrap();
+
+    let newest = create(&place, None, LIFE, 3, false).await.unwrap();
+    assert_eq!(newest.prune(&place, 2.try_into().unwrap(), |_| true).await.unwrap(), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_backup_fails_if_it_is_pruned_while_it_runs() {
+    let folder = tempfile::tempdir().unwrap();
+    let place = &place(folder.path());
+    let read = |_| async move {
+        create(place, None, LIFE, 2, false).await?.prune(place, 1.try_into().unwrap(), |_| true).await?;
+        Ok::<_, Failure>(ReadBackupResponse { rows: "rows".into(), last: true })
+    };
+    assert!(Backup::create(place, None, RATE_DEFAULT, &frozen(LIFE, 1), read, drop).await.is_err());
+}
+
+#[tokio::test]
+async fn a_failed_backup_leaves_nothing_behind() {
+    let folder = tempfile::tempdir().unwrap();
+    let place = place(folder.path());
+    assert!(create(&place, None, LIFE, 1, true).await.is_err());
+    assert!(place.list().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn an_oversized_manifest_spoils_only_its_own_backup() {
+    let folder = tempfile::tempdir().unwrap();
+    let place = place(folder.path());
+    let spoilt = create(&place, None, LIFE, 1, false).await.unwrap().place.child(MANIFEST);
+    std::fs::File::create(spoilt.to_string()).unwrap().set_len(crate::manifest::FILE_BYTES_MAX + 1).unwrap();
+    create(&place, None, LIFE, 2, false).await.unwrap();
+    assert_eq!(verify(&place, None).await.unwrap(), b"userssecret rows");
+}
+
+#[tokio::test]
+async fn a_backup_from_the_future_is_not_taken_for_the_newest() {
+    let folder = tempfile::tempdir().unwrap();
+    let place = place(folder.path());
+    let future = create(&place, None, LIFE, NOW.0 + 3_600_000, false).await.unwrap();
+    verify(&place, None).await.expect("there is no other one");
+
+    create(&place, None, LIFE, NOW.0, false).await.unwrap();
+    assert!(verify(&place, None).await.unwrap_err().contains("is dated in the future"));
+    verify(&future.place, None).await.expect("it can be named");
 }

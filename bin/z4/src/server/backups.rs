@@ -18,15 +18,15 @@ use std::time::Duration;
 use anyhow::Result;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use z4_backup::{Backup, BackupLocation, EncryptionKey, RATE_DEFAULT};
+use z4_backup::{Backup, BackupLocation, CLOCK_SKEW_MAX, EncryptionKey, RATE_DEFAULT};
 use z4_cron::{Expression, Schedule, Zone};
 use z4_host::{HostHandle, JobMonitor, JobSpec};
 use z4_ops::BACKUPS_TOPIC;
 use z4_proto::v1::BeginBackupRequest;
-use z4_registry::RegistryCommand;
+use z4_registry::{Registry, RegistryCommand};
 use z4_service::{BuiltinCaller, CALL_MAX, CallContext, Deadline, Service, Session};
 use z4_types::alerts::Condition;
-use z4_types::{Millis, ShardKind, cut};
+use z4_types::{ClusterVersion, Millis, ShardKind, cut};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failure doubles up to this.
@@ -136,7 +136,7 @@ impl Scheduler {
         if !registry.is_known() || registry.is_closed() || is_held {
             return None;
         }
-        self.schedule.next_after(registry.recovery.backed_up_at)
+        self.schedule.next_after(last_backup_at(&registry, handle.wall()))
     }
 
     /// Runs [`Scheduler::back_up`] in a task of its own. If this future is dropped, the task ends at its next step, and
@@ -292,6 +292,13 @@ impl Scheduler {
     }
 }
 
+/// Returns the time of the last backup, or 0 if a clock was ahead then. Before version 3, the next backup could not
+/// correct that time, so backups would be made without a pause.
+fn last_backup_at(registry: &Registry, now: Millis) -> Millis {
+    let last = registry.recovery.backed_up_at;
+    if last > now + CLOCK_SKEW_MAX && registry.has_version(ClusterVersion::THIRD) { Millis(0) } else { last }
+}
+
 fn call(session: &Session) -> CallContext<'_> {
     session.call_until(Deadline::of(Some(CALL_MAX), Duration::ZERO))
 }
@@ -300,4 +307,18 @@ fn call(session: &Session) -> CallContext<'_> {
 async fn note(handle: &HostHandle, kind: &str, text: &str) {
     let text = cut(text, NOTE_BYTES_MAX).replace(char::is_control, " ");
     drop(handle.by("<host>").change(RegistryCommand::Note { kind: kind.into(), text }).await);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_from_the_future_does_not_delay_the_next_one() {
+        let mut registry = Registry::unknown();
+        registry.upgrade.current.number = 3;
+        registry.recovery.backed_up_at = Millis(3_600_000);
+        assert_eq!(last_backup_at(&registry, Millis(3_599_000)), Millis(3_600_000));
+        assert_eq!(last_backup_at(&registry, Millis(1_000)), Millis(0));
+    }
 }

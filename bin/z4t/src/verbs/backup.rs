@@ -13,7 +13,7 @@ use crate::confirmation::{ConfirmOptions, Preview};
 use crate::failure::Failure;
 use crate::output::{self, Column, Progress, Table, Text};
 use crate::session::Session;
-use crate::time::format_time;
+use crate::time::{format_time, local_now};
 
 pub(super) async fn run(z4: &Session, verb: BackupVerb) -> Result<(), Failure> {
     let (backup, note) = match verb {
@@ -87,9 +87,11 @@ pub(super) async fn find(
     key: Option<&EncryptionKey>,
     life: Option<ClusterIncarnation>,
 ) -> Result<Backup, Failure> {
-    Backup::find(BackupLocation::open(from, false)?, key, life).await.map_err(|failure| match failure.kind {
-        ErrorKind::Conflict => Failure::Conflict(failure.message),
-        _ => failure.into(),
+    Backup::find(BackupLocation::open(from, false)?, key, life, local_now()).await.map_err(|failure| {
+        match failure.kind {
+            ErrorKind::Conflict => Failure::Conflict(failure.message),
+            _ => failure.into(),
+        }
     })
 }
 
