@@ -349,8 +349,8 @@ impl<'a> RpcContext<'a> {
     }
 
     async fn propose(self, mut proposal: Proposal) -> Result<CommandOutcome, Error> {
-        // The call may have been allowed just before the cluster was closed. A restore would then lose its tasks.
-        if proposal.grows && proposal.weight.is_some() {
+        // The call or stream may have been allowed before the cluster was closed. A restore would then undo it.
+        if proposal.weight.is_some() && (proposal.grows || self.service.handle().registry().is_closed()) {
             self.service.require_open().map_err(|closed| Error::Failed(closed.into()))?;
         }
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
-use z4_service::{LeaseRequest, RescueOptions, RestoreTarget};
-use z4_tasks::command::NewTask;
-use z4_types::{BucketId, DurationMs, Failure, HostId, TaskId};
+use z4_service::{BuiltinCaller, LeaseRequest, RescueOptions, RestoreTarget};
+use z4_tasks::command::{AttemptReport, DueTime, LeaseVerdict, NewTask, Settlement};
+use z4_types::{BucketId, ClusterVersion, DurationMs, Failure, HostId, TaskId, reason};
 
 use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually};
 use crate::faults::{scrub, set_links};
@@ -22,7 +22,8 @@ use crate::server::{ADMIN, Server, call};
 use crate::workload::{noise, queue, request_id, ring};
 use crate::world::{Link, millis, note, one_in, random, wall, with_network};
 
-pub(crate) const DISASTERS: &[ScenarioStep] = steps![restore, rescue, standby_takeover, salvage];
+pub(crate) const DISASTERS: &[ScenarioStep] =
+    steps![restore, abandoned_restore, rescue, standby_takeover, salvage];
 
 /// These move much data, so they are drawn rarely.
 pub(crate) const COSTLY: &[ScenarioStep] = steps![large_snapshot];
@@ -152,6 +153,50 @@ async fn restore(run: &ScenarioContext) {
     cluster.must("release", ADMIN, call!(|call| call.recovery().release(false).await)).await;
     ring::check(&cluster).await;
     check_recovered(&cluster, stored).await;
+}
+
+/// A restore closes the cluster while workers are connected, and is then given up. Whatever they did in between would
+/// be missing from the tasks that the restore saves.
+async fn abandoned_restore(run: &ScenarioContext) {
+    run.cluster.servers().iter().for_each(|server| server.kill());
+    let options = ClusterOptions { version: ClusterVersion::NEWEST.into(), ..run.cluster.options.clone() };
+    let cluster = Cluster::form(options, "closed").await;
+    let tasks =
+        [NewTask::default(), NewTask { due: DueTime::After(DurationMs(2_000)), ..NewTask::default() }];
+    cluster.must("push", ADMIN, call!(|call| call.tasks().push(queue(ARCHIVE), None, &tasks).await)).await;
+    let request =
+        LeaseRequest { tasks: 1, wait: Duration::from_secs(5), ..LeaseRequest::new(queue(ARCHIVE)) };
+    let lease =
+        async || cluster.must("lease", ADMIN, call!(|call| call.tasks().lease(request.clone()).await)).await;
+    let running = lease().await.remove(0).pick;
+
+    let close = async {
+        sleep(Duration::from_millis(500)).await;
+        cluster
+            .must("close", ADMIN, call!(|call| call.recovery().prepare_restore(true, String::new()).await))
+            .await;
+    };
+    let (delivered, ()) = tokio::join!(lease(), close);
+    assert!(delivered.is_empty(), "P19: a closed cluster has delivered a task");
+
+    // Like a worker's open stream, the session of a webhook is not checked for each ack.
+    let ack = Settlement {
+        id: running.id,
+        token: running.token,
+        verdict: LeaseVerdict::Ack,
+        report: AttemptReport::default(),
+    };
+    let server = cluster.any_server();
+    let acked = server.connect(ADMIN, |session| {
+        Box::pin(async move {
+            session.service().session(BuiltinCaller::Host).call().tasks().settle(vec![ack]).await
+        })
+    });
+    let refusal = acked.await.expect_err("P19: a closed cluster has accepted an ack");
+    assert_eq!(refusal.reason, reason::RESTORING);
+
+    cluster.must("release", ADMIN, call!(|call| call.recovery().release(false).await)).await;
+    eventually("deliveries resume", async || lease().await.pop().map(drop).ok_or_else(String::new)).await;
 }
 
 /// A majority of the hosts lose their disks. They may be running again, empty, before the operator acts.

@@ -180,7 +180,8 @@ impl RecoveryApi<'_> {
         if call.handle().registry().life().is_none() {
             return Ok(None);
         }
-        if call.handle().registry().recovery.is_settling {
+        let state = &call.handle().registry().recovery;
+        if state.is_settling || state.is_restoring {
             return Err(refusal("a rescue or restore has not finished; finish it first"));
         }
 

@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use z4_host::{FencedHosts, Idempotency, RescueAction};
+use z4_host::{FencedHosts, RescueAction};
 use z4_registry::RecoveryCommand;
 use z4_types::alerts::Condition;
 use z4_types::{ClusterIncarnation, Failure, HostId, ShardId};
 
-use super::{RecoveryApi, RescueOptions, ShardRescuePlan, refusal};
-use crate::rpc::{Proposal, Rpc};
+use super::{RecoveryApi, RescueOptions, ShardRescuePlan};
+use crate::rpc::Rpc;
 use crate::{BuiltinCaller, CALL_MAX, Deadline, Service};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -70,13 +70,7 @@ impl RecoveryApi<'_> {
         self.record(RecoveryCommand::BeginFork { cluster, floor }).await?;
         self.settle(floor).await?;
 
-        // Leaders copy the hold in the background, but no consumer may get in before every shard has it.
-        let policies = z4_task_shard::policies::command(&handle.registry()).map_err(|pattern| {
-            refusal(format!("a newer version has set the policy {pattern}; use that version"))
-        })?;
-        for shard in self.task_shards() {
-            self.0.propose(shard, Idempotency::Safe, Proposal::own(&policies), |_| Some(())).await?;
-        }
+        self.spread_hold().await?;
 
         let life = ClusterIncarnation(u64::from_le_bytes(crate::tokens::random()).max(1));
         let text = format!("turned a copy of cluster {} into cluster {cluster}", handle.registry().cluster);

@@ -11,7 +11,7 @@ use z4_types::{ClusterVersion, Failure, Millis, ShardKind};
 
 use super::{RecoveryApi, refusal, rescue, settle, too_slow};
 use crate::refusals::has_moved;
-use crate::rpc::Rpc;
+use crate::rpc::{Proposal, Rpc};
 use crate::{BuiltinCaller, KEY_STORE};
 
 /// What a restore would find.
@@ -74,7 +74,23 @@ impl RecoveryApi<'_> {
         };
         let prepare = self.record(RecoveryCommand::Prepare { closes, carried });
         self.0.audited("restore-prepared", text, prepare).await?;
-        if closes { self.wait_until_closed().await } else { Ok(()) }
+        if closes {
+            self.wait_until_closed().await?;
+            self.spread_hold().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns when all task shards know whether deliveries are held. Their leaders would copy that only in the
+    /// background.
+    pub(super) async fn spread_hold(self) -> Result<(), Failure> {
+        let policies = z4_task_shard::policies::command(&self.0.handle().registry()).map_err(|pattern| {
+            refusal(format!("a newer version has set the policy {pattern}; use that version"))
+        })?;
+        for shard in self.task_shards() {
+            self.0.propose(shard, Idempotency::Safe, Proposal::own(&policies), |_| Some(())).await?;
+        }
+        Ok(())
     }
 
     /// Lets deliveries and schedules go on after a restore, or without one if the cluster `begins_empty`. Returns
@@ -173,7 +189,7 @@ impl RecoveryApi<'_> {
         let Some(shard) = registry.shard_named(KEY_STORE) else { return Ok(false) };
 
         // After an interrupted import, there is a single replica that never had rows.
-        if registry.recovery.is_settling && shard.replicas.iter().all(|replica| replica.observed.is_none()) {
+        if shard.awaits_rows() {
             return Ok(false);
         }
 

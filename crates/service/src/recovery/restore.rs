@@ -217,11 +217,8 @@ impl RecoveryApi<'_> {
         rows: Option<Bytes>,
     ) -> Result<(), Failure> {
         let (registry, mut pauses) = (self.of_restore(floor).await?, RetryBackoff::default());
-        let waiting = registry.shard_named(shard).filter(|shard| {
-            registry.recovery.is_settling
-                && shard.founders.is_empty()
-                && shard.replicas.iter().all(|replica| replica.observed.is_none())
-        });
+        let waiting =
+            registry.shard_named(shard).filter(|shard| registry.recovery.is_settling && shard.awaits_rows());
         let found = waiting
             .and_then(|shard| Some((shard.id, shard.replicas.iter().min_by_key(|replica| replica.id)?)));
         let (id, replica) =

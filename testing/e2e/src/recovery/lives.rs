@@ -4,8 +4,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use z4_client::{Client, NewTask};
-use z4_testkit::{Process, say};
+use z4_client::{Client, NewBatch, NewTask};
+use z4_proto::v1::PrepareRestoreRequest;
+use z4_testkit::{Process, Signal, say};
 
 use super::drill::Application;
 use super::{Cluster, WAIT, payload, push, tools};
@@ -27,8 +28,14 @@ pub(crate) async fn lives(programs: &Path) -> Result<()> {
             let moved = moved_queues(programs).await.context("a shard with the queues of another");
             [silent, moved, unusable_place(programs).await.context("no folder for backups")]
         },
+        async {
+            let reopened = reopened_cluster(programs).await.context("a cluster that is reopened");
+            let batch = early_batch(programs).await.context("a batch before the restore");
+            let repeated = repeated_replace(programs).await.context("a repeated --replace");
+            [reopened, batch, repeated, rehearsal(programs).await.context("the users of a rehearsal")]
+        },
     );
-    let results = ended.0.into_iter().chain(ended.1).chain(ended.2);
+    let results = ended.0.into_iter().chain(ended.1).chain(ended.2).chain(ended.3);
     let failures: Vec<_> = results.filter_map(Result::err).map(|error| format!("{error:#}")).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
     Ok(())
@@ -144,6 +151,76 @@ async fn early_push(programs: &Path) -> Result<()> {
     cluster.has(&confirmed).await?;
     ensure!(cluster.z4t("status").await?.contains("queue resume bravo"), "the pause is lost");
     application.has_lost_nothing().await
+}
+
+/// Somebody gives up a restore that seems to be dead, but is only suspended while it saves the early tasks.
+async fn reopened_cluster(programs: &Path) -> Result<()> {
+    let (mut cluster, _, _) = backed_up(programs, &[]).await?;
+    cluster.lose_disks([0])?;
+    cluster.settled().await?;
+    let mut confirmed = push(&cluster.client()?, 1).await?;
+
+    let folder = cluster.servers.folder();
+    let mut restore = Process::new(cluster.command("restore saved --yes"), folder.join("restore.log"));
+    restore.start()?;
+    let often = WAIT.every(std::time::Duration::from_millis(1));
+    let is_saving = async || !super::files(&folder.join("saved/before-restore"), "part").is_empty();
+    often.until("it saves the early tasks", is_saving).await?;
+    restore.signal(Signal::STOP)?;
+
+    // If the signal has come too late, the release is refused.
+    if cluster.z4t("restore --release").await.is_ok() {
+        confirmed.extend(push(&cluster.client()?, 1).await?);
+    }
+    restore.signal(Signal::CONT)?;
+    restore.wait()?;
+    cluster.has(&confirmed).await.with_context(|| restore.log())
+}
+
+async fn early_batch(programs: &Path) -> Result<()> {
+    let (mut cluster, confirmed, _) = backed_up(programs, &[]).await?;
+    cluster.lose_disks([0])?;
+    cluster.settled().await?;
+    let client = cluster.client()?;
+    let batch = NewBatch::new("early").task("early", NewTask::new("")).on_end("report", NewTask::new(""));
+    let batch = client.open_batch(batch).await?;
+
+    cluster.refuses("restore saved --yes", "unfinished batches or pending follow-ups of early").await?;
+    client.get_batch(batch).await?;
+    cluster.z4t("restore saved --replace --yes").await?;
+    cluster.has(&confirmed).await
+}
+
+/// The first `restore --replace` has ended just before it imported the early tasks.
+async fn repeated_replace(programs: &Path) -> Result<()> {
+    let (mut cluster, _, _) = backed_up(programs, &[]).await?;
+    let early = push(&cluster.client()?, 1).await?;
+    let carried = cluster.z4t("backup create early").await?.trim().to_owned();
+    cluster.lose_disks([0])?;
+    cluster.settled().await?;
+    cluster.z4t("restore saved --replace --yes").await?;
+    cluster.client()?.prepare_restore(PrepareRestoreRequest { close: false, carried }).await?;
+
+    cluster.z4t("restore saved --replace --yes").await?;
+    cluster.has(&early).await
+}
+
+/// A rehearsal has users of its own, and makes its backups in production's location.
+async fn rehearsal(programs: &Path) -> Result<()> {
+    let (mut cluster, _, _) = backed_up(programs, &["ann"]).await?;
+    let original = backups(&cluster, "saved").await?.remove(0);
+    cluster.lose_disks([0])?;
+    cluster.settled().await?;
+    cluster.z4t("restore saved").await?;
+    cluster.z4t("user create tester --role admin").await?;
+    cluster.z4t("backup create saved").await?;
+
+    cluster.lose_disks([0])?;
+    cluster.settled().await?;
+    cluster.z4t(&format!("restore {original}")).await?;
+    let users = cluster.z4t("user list").await?;
+    ensure!(users.contains("ann") && !users.contains("tester"), "{users}");
+    Ok(())
 }
 
 /// A restore must end within one call, so it cannot afford a commit for each pair of queues. Nor may a bug in one

@@ -42,7 +42,8 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let state = &target.registry.recovery;
     let only_lacks_import = !state.carried.is_empty() && !target.registry.is_closed();
-    if only_lacks_import && !options.replace {
+    // The interrupted command may have had `--replace` too, so it gives up those tasks only if they cannot be read.
+    if only_lacks_import && (!options.replace || open_saved(&source, &state.carried).await.is_ok()) {
         return resume(z4, &source, &state.carried, options).await;
     }
 
@@ -157,6 +158,10 @@ impl ExistingData {
                     "skips",
                     "any current task whose key is in the backup or whose queue is full; it stays in the saved copy",
                 );
+                preview.line(
+                    "forgets",
+                    "their request IDs, so a push that is retried after the restore is stored twice",
+                );
             } else {
                 preview.line("deletes", Text::bad(text));
             }
@@ -202,7 +207,8 @@ async fn close_and_save(
     prepare(z4, true, "").await?;
 
     // Clients may have written since the preview, and now they cannot.
-    let present = ExistingData::of(source, &Target::read(z4, true).await?);
+    let closed = Target::read(z4, true).await?;
+    let present = ExistingData::of(source, &closed);
     present.check(options)?;
     if !present.has_data() {
         return Ok(String::new());
@@ -218,8 +224,48 @@ async fn close_and_save(
     })?;
     output::talk(format_args!("the cluster's previous data is saved in {}", saved.place));
 
-    let carried = if present.is_new && present.has_queues { saved.place.absolute() } else { String::new() };
-    prepare(z4, true, &carried).await.map(|()| carried)
+    let keeps_tasks = present.is_new && present.has_queues;
+    if keeps_tasks && !options.replace {
+        require_no_workflows(&saved).await?;
+    }
+
+    let carried = if keeps_tasks { saved.place.absolute() } else { String::new() };
+    require_still_closed(z4, &closed).await?;
+    prepare(z4, true, &carried).await?;
+    require_still_closed(z4, &closed).await.map(|()| carried)
+}
+
+/// Refuses if the cluster has been open since it was `closed`, because the saved copy lacks what it accepted then.
+async fn require_still_closed(z4: &Session, closed: &Target) -> Result<(), Failure> {
+    // Each closing and each opening raises the version of the policies.
+    let now = Target::read(z4, false).await?.registry;
+    if now.recovery.is_preparing && now.policies.version == closed.registry.policies.version {
+        return Ok(());
+    }
+    Err(Failure::Conflict(
+        "the cluster was reopened while its data was being saved; run the restore again".into(),
+    ))
+}
+
+async fn require_no_workflows(saved: &Backup) -> Result<(), Failure> {
+    match lost_workflows(&BackupContents::read(saved, &BucketSet::ALL, drop).await?) {
+        None => Ok(()),
+        Some(lost) => Err(Failure::Conflict(format!(
+            "a restore keeps the cluster's current tasks, but not {lost}. Let those finish, or add --replace to \
+             give them up"
+        ))),
+    }
+}
+
+/// Describes the work in a saved copy that [`carry`] cannot bring back, if there is any.
+fn lost_workflows(saved: &BackupContents) -> Option<String> {
+    let queues = saved.queues_with_workflows();
+    (!queues.is_empty())
+        .then(|| format!("the unfinished batches or pending follow-ups of {}", some_of(queues)))
+}
+
+async fn open_saved(source: &Source, carried: &str) -> Result<Backup, z4_types::Failure> {
+    Backup::open(BackupLocation::open(carried, false)?, source.key.as_ref()).await
 }
 
 async fn resume(z4: &Session, source: &Source, carried: &str, options: &Restore) -> Result<(), Failure> {
@@ -239,8 +285,7 @@ async fn resume(z4: &Session, source: &Source, carried: &str, options: &Restore)
 
 /// Imports the queues that the cluster had before the restore.
 async fn carry(z4: &Session, source: &Source, carried: &str) -> Result<(), Failure> {
-    let open = async { Backup::open(BackupLocation::open(carried, false)?, source.key.as_ref()).await };
-    let saved = open.await.map_err(|error| {
+    let saved = open_saved(source, carried).await.map_err(|error| {
         Failure::Failed(format!(
             "cannot read the tasks from before the restore: {error}. Run this command where the restore was started, or discard those tasks with --replace"
         ))
@@ -270,6 +315,9 @@ async fn carry(z4: &Session, source: &Source, carried: &str) -> Result<(), Failu
     // A task is refused if one of the backup has its key, for example. Trying again would not change that.
     let refused = importer.flush().await?;
     prepare(z4, false, "").await?;
+    if let Some(lost) = lost_workflows(&contents) {
+        output::talk_of("warning", TextTone::Warn, format_args!("{lost} were not kept"));
+    }
     if refused > 0 {
         tell_of_hold();
         return Err(Failure::Failed(format!(

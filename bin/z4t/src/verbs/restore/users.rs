@@ -12,7 +12,7 @@ use z4_types::Millis;
 use super::{Source, Target};
 use crate::confirmation::{Preview, some_of};
 use crate::output::Text;
-use crate::time::format_time;
+use crate::time::{format_time, local_now};
 
 /// Puts the users into the registry of `source`, and describes them. Returns a warning if any are brought back.
 pub(super) async fn choose(
@@ -58,16 +58,18 @@ pub(super) async fn choose(
     Some(warning)
 }
 
-/// Returns the users of the newest readable backup of this life or a successor, if that is a later one.
+/// Returns the users of the newest readable backup of this life, if that is a later one. A successor does not count,
+/// because it may have been a rehearsal.
 async fn from_newer_backup(source: &Source) -> Option<(Millis, Arc<AccessTable>)> {
     let key = source.key.as_ref();
     let place = BackupLocation::open(&source.backup.place.parent(), false).ok()?;
     for listed in place.list_with_lives(key).await.ok()?.iter().rev() {
         let is_newer = listed.complete().is_some_and(|manifest| manifest.at > source.backup.manifest.at);
         if is_newer
+            && !listed.is_dated_after(local_now())
             && let Ok(backup) = Backup::open(place.child(&listed.name), key).await
             && let Ok(registry) = backup.registry().await
-            && source.registry.life().is_some_and(|life| registry.descends_from(life))
+            && source.registry.life().is_some_and(|life| registry.life() == Some(life))
         {
             return Some((backup.manifest.at, registry.access));
         }
