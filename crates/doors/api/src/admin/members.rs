@@ -27,7 +27,10 @@ pub(super) async fn add(
     // A caller that repeats the call to wait longer may find that the new host leads by now, or answers it.
     let registry = call.service().handle().registry();
     let is_known = registry.members().any(|known| known.id == host && known.address == request.address);
-    let is_repeated = is_known && registry.members().count() > 1;
+    let mut replicas = registry.shards.iter().filter_map(|shard| shard.on(&host));
+    let is_unfinished = registry.backlog
+        || replicas.any(|replica| replica.is_wanted() && replica.observed != Some(replica.role));
+    let is_repeated = is_known && is_unfinished;
     match refuse_leader(call, &host) {
         Ok(()) => admit(call, host.clone(), request.address).await?,
         Err(_) if is_repeated => {}

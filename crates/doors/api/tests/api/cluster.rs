@@ -100,11 +100,32 @@ fn every_host_answers_every_call() {
         assert_eq!(unknown.kind(), ErrorKind::NotFound, "{unknown}");
         let members = other.info().await.expect("answers").members;
         let leader = members.iter().find(|member| member.leader).expect("the registry is led");
-        let member = other.add_peer(&leader.id, "127.0.0.1:1").await.expect_err("refused");
-        assert_eq!((member.kind(), member.reason()), (ErrorKind::Invalid, "ALREADY_MEMBER"), "{member}");
+        let registry = cluster.machines[0].handle().registry();
+        let own_address =
+            &registry.members().find(|host| host.id.0 == leader.id).expect("is a member").address;
+        for address in ["127.0.0.1:1", own_address] {
+            let member = other.add_peer(&leader.id, address).await.expect_err("refused");
+            assert_eq!((member.kind(), member.reason()), (ErrorKind::Invalid, "ALREADY_MEMBER"), "{member}");
+        }
         let unknown = other.verify_shards(&[9]).await.expect_err("refused");
         assert_eq!(unknown.kind(), ErrorKind::NotFound, "{unknown}");
         assert!(cluster.machines[0].handle().registry().shard(ShardId(9)).is_none());
+    });
+}
+
+/// A caller that repeats the call may reach the new host itself, which otherwise refuses its own name.
+#[test]
+fn adding_a_host_can_be_repeated_until_its_replicas_vote() {
+    simulated_test(|| async {
+        let cluster = Cluster::start().await;
+        let (handle, client, host) =
+            (cluster.machines[2].handle(), cluster.client(2), HostId(NAMES[2].into()));
+        let address = handle.registry().host(&host).expect("is a member").address.clone();
+        until("it is draining", async || handle.drain(&host).await.ok()).await;
+        until("it has no data", async || (handle.registry().shards_on(&host) == 1).then_some(())).await;
+
+        handle.undrain(&host).await.expect("it gets replicas again");
+        client.add_peer(NAMES[2], &address).await.expect("its replicas are not in place yet");
     });
 }
 
