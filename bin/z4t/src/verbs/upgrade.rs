@@ -4,7 +4,8 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use z4_proto::v1::{CanStopRequest, CanStopResponse, UpgradeRequest};
+use z4_client::Client;
+use z4_proto::v1::{CanStopRequest, CanStopResponse, UpgradeRequest, UpgradeState};
 
 use crate::args::UpgradeVerb;
 use crate::confirmation::{ConfirmOptions, Preview, some_of};
@@ -12,7 +13,7 @@ use crate::failure::Failure;
 use crate::output::{self, Column, Table, things};
 use crate::session::Session;
 
-/// The average time between two questions of `can-stop --wait`.
+/// The average time between two questions of a command that waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(z4: &Session, verb: UpgradeVerb) -> Result<(), Failure> {
@@ -23,7 +24,7 @@ pub(super) async fn run(z4: &Session, verb: UpgradeVerb) -> Result<(), Failure> 
             if !agreed_to_finish(z4, consent).await? {
                 return Ok(());
             }
-            z4.client.finish_upgrade(UpgradeRequest {}).await?
+            finish(&z4.client, z4.timeout).await?
         }
     };
     if z4.is_json() {
@@ -50,6 +51,20 @@ pub(super) async fn run(z4: &Session, verb: UpgradeVerb) -> Result<(), Failure> 
         text => text,
     };
     output::line(format_args!("the cluster has version {}; {under_way}", state.version))
+}
+
+/// Succeeds only when all hosts have the new version, because a script goes on to use it.
+async fn finish(client: &Client, wait: Duration) -> Result<UpgradeState, Failure> {
+    let mut state = client.finish_upgrade(UpgradeRequest {}).await?;
+    let began = Instant::now();
+    while !state.under_way.is_empty() {
+        if began.elapsed() >= wait {
+            return Err(Failure::NotServing(format!("{}; see `z4t upgrade status`", state.under_way)));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        state = client.get_upgrade(UpgradeRequest {}).await?;
+    }
+    Ok(state)
 }
 
 async fn agreed_to_finish(z4: &Session, consent: ConfirmOptions) -> Result<bool, Failure> {
@@ -105,5 +120,55 @@ pub(super) async fn can_stop(
             "without {host}, {} would have no majority of up-to-date replicas; see `z4t shard show {first}`",
             things(needed_by.len() as u64, "shard")
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_stream::wrappers::TcpListenerStream;
+    use tonic::{Request, Response, Status};
+    use z4_proto::v1::upgrades_server::{Upgrades, UpgradesServer};
+
+    use super::*;
+
+    /// A cluster whose last host has the new version only after `FinishUpgrade` has returned.
+    struct SlowCluster;
+
+    type Answer<T> = Result<Response<T>, Status>;
+
+    #[tonic::async_trait]
+    impl Upgrades for SlowCluster {
+        async fn finish_upgrade(&self, _: Request<UpgradeRequest>) -> Answer<UpgradeState> {
+            Ok(Response::new(UpgradeState { under_way: "waits for host b".into(), ..Default::default() }))
+        }
+
+        async fn get_upgrade(&self, _: Request<UpgradeRequest>) -> Answer<UpgradeState> {
+            Ok(Response::new(UpgradeState::default()))
+        }
+
+        async fn hold_upgrade(&self, _: Request<UpgradeRequest>) -> Answer<UpgradeState> {
+            unreachable!()
+        }
+
+        async fn can_stop(&self, _: Request<CanStopRequest>) -> Answer<CanStopResponse> {
+            unreachable!()
+        }
+
+        async fn reserve_stop(&self, _: Request<CanStopRequest>) -> Answer<CanStopResponse> {
+            unreachable!()
+        }
+    }
+
+    #[tokio::test]
+    async fn an_upgrade_that_waits_for_a_host_is_no_success() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback");
+        let address = listener.local_addr().expect("is bound").to_string();
+        let server = tonic::transport::Server::builder().add_service(UpgradesServer::new(SlowCluster));
+        tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+        let patience = Duration::from_secs(600);
+        let client = Client::builder([address]).timeout(patience).build().expect("is an address");
+
+        assert!(matches!(finish(&client, Duration::ZERO).await, Err(Failure::NotServing(_))));
+        assert!(finish(&client, patience).await.is_ok_and(|state| state.under_way.is_empty()));
     }
 }
