@@ -358,11 +358,22 @@ impl<T, O: Clone> Handler<T, O> {
         effects: &mut DispatchEffects<T, O>,
     ) {
         let Some(subscription) = self.subscriptions.get_mut(id) else { return };
+        let was_suspended = subscription.is_suspended();
         let answers = match answers {
             Ok(answers) => answers,
-            Err(setback) => return subscription.not_answered(setback, now),
+            Err(setback) => {
+                subscription.not_answered(setback, now);
+                if subscription.is_suspended() {
+                    self.pool.disconnected(id);
+                }
+                return;
+            }
         };
         let (batch, took) = subscription.answered(now);
+        if was_suspended && subscription.takes_credit() {
+            // It has just been opened, so no step has drained it.
+            self.pool.connected_in(id, subscription.group);
+        }
         self.pool.round_trip(id, took);
 
         for (pending, answer) in batch.into_iter().zip(answers) {

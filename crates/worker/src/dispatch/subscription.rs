@@ -117,6 +117,8 @@ pub(super) struct Subscription<O> {
     /// Since when no leader has answered them.
     unanswered_since: Option<Millis>,
     send_at: Millis,
+    /// Whether they were refused, and not answered since. The outcomes of further tasks would only wait behind them.
+    is_refused: bool,
 }
 
 impl<O> PendingVerdict<O> {
@@ -153,6 +155,7 @@ impl<O: Clone> Subscription<O> {
             sent_at: now,
             unanswered_since: None,
             send_at: now,
+            is_refused: false,
         }
     }
 
@@ -185,7 +188,7 @@ impl<O: Clone> Subscription<O> {
     pub(super) fn connect(&mut self, is_back: bool, now: Millis) -> Option<LeaderRequest<O>> {
         let must_open = match self.link {
             Link::ClosedUntil(at) => at <= now,
-            Link::Drained => self.is_wanted,
+            Link::Drained => self.wants_tasks(),
             Link::Opening | Link::Open => false,
         };
         if must_open {
@@ -196,7 +199,7 @@ impl<O: Clone> Subscription<O> {
             return Some(LeaderRequest::Open { queue: self.queue.clone(), held, priority: self.priority });
         }
 
-        if self.link == Link::Open && !self.is_wanted {
+        if self.link == Link::Open && !self.wants_tasks() {
             self.link = Link::Drained;
             self.credit = 0;
             return Some(LeaderRequest::Drain);
@@ -215,8 +218,9 @@ impl<O: Clone> Subscription<O> {
         // One queue whose verdicts are refused must not stop its whole group. Neither must one that has lost its
         // leader, because it may now be waiting for that of another shard.
         match self.group {
-            Some(_) => !self.has_lost_its_leader() && (is_congested || (has_late_acks && !is_backing_off)),
-            None => is_congested || has_late_acks || is_backing_off,
+            Some(_) if self.is_suspended() || self.has_lost_its_leader() => false,
+            Some(_) => is_congested || (has_late_acks && !is_backing_off),
+            None => is_congested || has_late_acks || is_backing_off || self.is_refused,
         }
     }
 
@@ -234,7 +238,16 @@ impl<O: Clone> Subscription<O> {
     }
 
     pub(super) fn takes_credit(&self) -> bool {
-        self.link == Link::Open && self.is_wanted
+        self.link == Link::Open && self.wants_tasks()
+    }
+
+    /// Returns whether it has to leave its group, whose credit it would otherwise go on using.
+    pub(super) fn is_suspended(&self) -> bool {
+        self.is_refused && self.group.is_some()
+    }
+
+    fn wants_tasks(&self) -> bool {
+        self.is_wanted && !self.is_suspended()
     }
 
     /// Returns whether tasks are wanted, and no late ack could be overtaken by another delivery of its task.
@@ -423,6 +436,7 @@ impl<O: Clone> Subscription<O> {
     /// Notes that the batch was answered. Returns it, and how long that has taken.
     pub(super) fn answered(&mut self, now: Millis) -> (Vec<PendingVerdict<O>>, DurationMs) {
         self.unanswered_since = None;
+        self.is_refused = false;
         let count = std::mem::take(&mut self.in_flight);
         let batch: Vec<_> = self.outbox.drain(..count).collect();
         self.late_acks -= batch.iter().filter(|pending| pending.is_late_ack).count();
@@ -446,7 +460,10 @@ impl<O: Clone> Subscription<O> {
             RetryCause::Outage => {
                 self.outbox.range_mut(..count).for_each(|pending| pending.is_in_doubt = true)
             }
-            RetryCause::Refused(_) => self.unanswered_since = None,
+            RetryCause::Refused(_) => {
+                self.unanswered_since = None;
+                self.is_refused = true;
+            }
         }
     }
 

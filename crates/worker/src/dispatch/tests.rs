@@ -152,6 +152,15 @@ fn no_credit_overtakes_a_late_ack() {
 }
 
 #[test]
+fn a_queue_whose_outcomes_are_refused_gets_no_credit_until_they_are_answered() {
+    let mut host = Host::open(RULES);
+    host.deliver([task(10), task(20)]).finish(1, RunOutcome::Done);
+    host.answer(Err(RetryCause::Refused(DurationMs(100)))).finish(2, RunOutcome::Done);
+    assert!(matches!(host.at(100).asked[..], [LeaderRequest::Settle(_)]), "{:?}", host.asked);
+    assert!(matches!(host.answer(Ok(SettleResponse::Accepted)).asked[..], [LeaderRequest::Credit(_)]));
+}
+
+#[test]
 fn a_search_without_a_leader_sends_the_worker_on_sooner_if_no_queue_works() {
     let mut host = Host::open(RULES);
     let pattern = QueueName::new("mail/*").expect("a valid name");
@@ -374,7 +383,7 @@ proptest! {
     #[test]
     fn no_worker_makes_a_dispatcher_panic_or_spin(
         tickets in prop::collection::vec((0..4u64, 0..8u64, 0..3u128, 0..3usize, any::<bool>()), 0..6),
-        events in prop::collection::vec((0..11u8, 0..6u32), 0..80),
+        events in prop::collection::vec((0..12u8, 0..6u32), 0..80),
     ) {
         let stops = [None, Some(StopReason::LeaseLost), Some(StopReason::TimeLimit)];
         let mut host = Host::new(1, RULES);
@@ -384,7 +393,7 @@ proptest! {
         }
         host.step().opened();
 
-        let mut token = 0;
+        let (mut token, mut is_refused) = (0, false);
         for (event, number) in events {
             let (run, choice, now) = (u64::from(number), number as usize % 3, host.now);
             match event {
@@ -396,7 +405,11 @@ proptest! {
                 }
                 2 => _ = host.finish(run, RunOutcome::Done),
                 3 => _ = host.finish(run, RunOutcome::Unstarted),
-                4 => _ = host.answer([Ok(SettleResponse::Accepted), Ok(SettleResponse::LeaseLost), Err(RetryCause::Outage)][choice]),
+                4 => {
+                    is_refused &= choice == 2;
+                    let answer = [SettleResponse::Accepted, SettleResponse::LeaseLost].get(choice).copied();
+                    host.answer(answer.ok_or(RetryCause::Outage));
+                }
                 5 => host.now = now + DurationMs(run * 700),
                 6 => host.dispatcher.progress(RunId(run), String::new()),
                 7 => host.dispatcher.revoked(KEY, LeaseToken(run * 3), stops[choice].unwrap_or(StopReason::Cancelled), now),
@@ -408,9 +421,15 @@ proptest! {
                     let size = PoolLimits { concurrency: number, ..RULES.size };
                     host.dispatcher.set_handler(HANDLER, HandlerOptions { size, is_draining: number == 5, ..RULES });
                 }
+                10 if !host.dispatcher.is_settled() => {
+                    is_refused = true;
+                    host.answer(Err(RetryCause::Refused(DurationMs(100))));
+                }
                 _ => host.dispatcher.begun(RunId(run)),
             }
             host.step();
+            let has_credit = host.asked.iter().any(|request| matches!(request, LeaderRequest::Credit(_)));
+            prop_assert!(!(is_refused && has_credit), "it takes tasks whose outcomes it cannot store");
             prop_assert!(host.dispatcher.timer().is_none_or(|at| at > host.now));
         }
     }

@@ -146,6 +146,18 @@ fn no_credit_of_its_group_overtakes_a_late_ack() {
 }
 
 #[test]
+fn a_queue_whose_outcomes_are_refused_leaves_its_group_until_they_are_answered() {
+    let mut host = host(10, 1);
+    host.step().dispatcher.delivered(key(0), vec![task(10)], Millis(0));
+    host.step().finish(1, RunOutcome::Done).answer(Err(RetryCause::Refused(DurationMs(100))));
+    assert!(host.asked.contains(&LeaderRequest::Drain), "{:?}", host.asked);
+    assert!(credit(&host) >= 16, "the other queues go on");
+
+    assert!(matches!(host.at(100).asked[..], [LeaderRequest::Settle(_)]), "{:?}", host.asked);
+    assert!(matches!(host.answer(Ok(SettleResponse::Accepted)).asked[..], [LeaderRequest::Open { .. }]));
+}
+
+#[test]
 fn a_queue_with_a_new_priority_moves_to_another_group() {
     let mut host = host(1, 1);
     let priority = SubscriptionPriority { rank: 1, weight: 1 };
