@@ -115,7 +115,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets how long a call can take. The default is 5 s, and the limit is 24 h.
+    /// Sets how long a call can take. The default is 5 s, and the limit is 24 h. A push whose outcome is in doubt
+    /// ends after nine minutes, because the server would soon forget its request id.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.rules.timeout = timeout.min(SPAN_MAX);
         self

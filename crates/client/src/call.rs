@@ -36,6 +36,10 @@ pub(crate) const HOPS_MAX: u32 = 2;
 /// to a clock overflows.
 pub(crate) const SPAN_MAX: Duration = Duration::from_secs(24 * 3_600);
 
+/// How long a create is repeated after an attempt that may have succeeded. A server knows its request id for ten
+/// minutes.
+pub(crate) const REPEAT_MAX: Duration = Duration::from_secs(9 * 60);
+
 /// How long a transaction of the key-value store may take. A busy store forgets a request id after 20 s, and would then
 /// run the transaction again. Hosts also repeat it until its deadline, so the deadline itself has to be earlier.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(15);
@@ -142,12 +146,13 @@ async fn retry<'a>(
     idempotency: Idempotency,
     attempt: &'a (dyn Fn(Channel, Duration) -> AttemptFuture<'a> + Sync),
 ) -> Result<(), Error> {
-    let timeout = if idempotency == Idempotency::SameIdBriefly {
+    let mut timeout = if idempotency == Idempotency::SameIdBriefly {
         rules.timeout.min(BRIEF_TIMEOUT)
     } else {
         rules.timeout
     };
-    let until = Instant::now() + timeout;
+    let began = Instant::now();
+    let mut until = began + timeout;
     crate::first_host::find(endpoints, timeout, false).await;
 
     let (mut backoff, mut round) = (Backoff::default(), FailedAddresses::default());
@@ -159,7 +164,8 @@ async fn retry<'a>(
         let (address, channel) = endpoints.to(route_key);
         let limit = first.take().unwrap_or(timeout);
         let ends = until - (timeout - limit);
-        let time_left = ends.saturating_duration_since(Instant::now()) + TIMER_GRACE;
+        let sent_at = Instant::now();
+        let time_left = ends.saturating_duration_since(sent_at) + TIMER_GRACE;
         // If this process stalls for longer than the grace period, the timers of tonic and of a batch expire together
         // with ours. They are polled first, and cancel the attempt.
         let is_timeout = |status: &Status| status.code() == Code::Cancelled && Instant::now() >= ends;
@@ -181,8 +187,12 @@ async fn retry<'a>(
         };
         if error.kind() == ErrorKind::OutcomeUnknown && doubt.is_none() {
             doubt = Some(error.clone());
+            if idempotency == Idempotency::SameId {
+                until = until.min(sent_at + REPEAT_MAX);
+                timeout = until - began;
+            }
         }
-        if led && hops < HOPS_MAX {
+        if led && hops < HOPS_MAX && (doubt.is_none() || Instant::now() < until) {
             hops += 1;
             continue;
         }
@@ -408,6 +418,22 @@ mod tests {
         assert_eq!((error.kind(), error.reason()), (ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN));
         assert!(error.message().contains("the leader has changed") && error.message().contains("election"));
         assert!(attempts.into_inner() > 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn p6_a_create_in_doubt_is_not_repeated_after_its_request_id_may_be_forgotten() {
+        let endpoints = Endpoints::new(&["h:1".to_owned()]).expect("address");
+        let rules = CallOptions { timeout: Duration::from_secs(3_600), fail_fast: false };
+        for (kind, seconds) in [(ErrorKind::OutcomeUnknown, 500..600), (ErrorKind::Unavailable, 3_500..3_601)]
+        {
+            let answer = |_: Channel, _: Request<()>| async move {
+                Err::<Response<()>, _>(Failure::new(kind, reason::NO_LEADER, "election").to_status())
+            };
+            let began = Instant::now();
+            let error = call(&endpoints, rules, RouteKey::Nothing, Idempotency::SameId, (), answer).await;
+            assert_eq!(error.expect_err("no leader").kind(), kind);
+            assert!(seconds.contains(&began.elapsed().as_secs()), "{kind:?} after {:?}", began.elapsed());
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -100,7 +100,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets how long a push can take, including retries. The default is 30 s, and the limit is 24 h.
+    /// Sets how long a push can take, including retries. The default is 30 s, and the limit is 24 h. A push whose
+    /// outcome is in doubt ends after nine minutes, because the server would soon forget its request id.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout.min(SPAN_MAX);
         self

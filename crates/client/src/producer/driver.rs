@@ -15,7 +15,7 @@ use super::frame::{Frame, Job, Waiters, answer_one};
 use super::task_size::weight;
 use super::{FRAME_BYTES, ProducerBuilder};
 use crate::backoff::Backoff;
-use crate::call::{ATTEMPT_MIN, HOPS_MAX, learn};
+use crate::call::{ATTEMPT_MIN, HOPS_MAX, REPEAT_MAX, learn};
 use crate::client::{created, tasks};
 use crate::duplex::{Duplex, NotSent};
 use crate::endpoints::RouteKey;
@@ -163,6 +163,7 @@ impl Driver {
         let time = self.rules.timeout;
         let why = last.or(self.trouble.as_ref()).map(|e| format!("; last failure: {e}")).unwrap_or_default();
         if in_doubt {
+            let time = time.min(REPEAT_MAX);
             let what = format!("no response within {time:?}; the push may have taken effect{why}");
             return Error::new(ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what);
         }
@@ -207,7 +208,7 @@ impl Driver {
                 request_id: frame.request_id.clone(),
             };
             match link.stream.try_send(request) {
-                Ok(()) => drop(self.in_flight.insert(frame.seq, frame)),
+                Ok(()) => drop(self.in_flight.insert(frame.seq, Frame { sent_at: now, ..frame })),
                 // Either the stream has ended, and `recv` will say why. Or an older frame is still waiting to be sent.
                 Err(NotSent::Closed(_) | NotSent::Full(_)) => {
                     self.paused_until = now + QUEUE_FULL_PAUSE;
@@ -272,7 +273,17 @@ impl Driver {
         let seq = self.next_seq;
         self.next_seq += 1;
         let request_id = random::next_request_id();
-        Frame { seq, request_id, tasks, waiters, _permit: permit, deadline, in_doubt: false, last: None }
+        Frame {
+            seq,
+            request_id,
+            tasks,
+            waiters,
+            _permit: permit,
+            deadline,
+            sent_at: Instant::now(),
+            in_doubt: false,
+            last: None,
+        }
     }
 
     fn replied(&mut self, reply: v1::PushReply) {
@@ -297,7 +308,9 @@ impl Driver {
             return frame.fail(&error);
         }
         tracing::debug!(%error, seq = frame.seq, "push will be retried");
-        frame.in_doubt |= error.kind() == ErrorKind::OutcomeUnknown;
+        if error.kind() == ErrorKind::OutcomeUnknown {
+            frame.doubt();
+        }
         frame.last = Some(error.clone());
         self.again.push_back(frame);
         self.trouble = Some(error.clone());
@@ -374,7 +387,9 @@ impl Driver {
         tracing::debug!(%error, address = link.address, "push stream failed");
         let sent = error.reason() != reason::UNREACHABLE;
         for (_, mut frame) in std::mem::take(&mut self.in_flight).into_iter().rev() {
-            frame.in_doubt |= sent;
+            if sent {
+                frame.doubt();
+            }
             frame.last = Some(error.clone());
             self.again.push_front(frame);
         }

@@ -6,6 +6,7 @@ use z4_proto::v1;
 use z4_types::TaskId;
 
 use crate::Error;
+use crate::call::REPEAT_MAX;
 
 pub(super) type PushResult = Result<TaskId, Error>;
 
@@ -66,6 +67,8 @@ pub(super) struct Frame {
     /// The part of the producer's buffer that the frame uses. It becomes free when the frame is answered.
     pub(super) _permit: OwnedSemaphorePermit,
     pub(super) deadline: Instant,
+    /// When it was last sent.
+    pub(super) sent_at: Instant,
     /// Whether the frame was sent before without getting an answer. Then the server may have created the tasks
     /// already.
     pub(super) in_doubt: bool,
@@ -73,6 +76,12 @@ pub(super) struct Frame {
 }
 
 impl Frame {
+    /// Notes that the last attempt may have succeeded, so that the frame must not outlive its request id.
+    pub(super) fn doubt(&mut self) {
+        self.in_doubt = true;
+        self.deadline = self.deadline.min(self.sent_at + REPEAT_MAX);
+    }
+
     pub(super) fn fail(self, error: &Error) {
         let answers = vec![Err(error.clone()); self.tasks.len()];
         self.waiters.answer(answers);

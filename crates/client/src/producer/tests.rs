@@ -54,6 +54,25 @@ async fn p6_a_push_without_an_answer_is_sent_again_under_the_same_request_id() {
 }
 
 #[tokio::test]
+async fn p6_a_push_in_doubt_is_not_sent_again_after_its_request_id_may_be_forgotten() {
+    let mut fake = FakeServer::start().await;
+    let client = Client::connect([fake.address.as_str()]).expect("address");
+    let producer = client.producer("q").timeout(SPAN_MAX).build().expect("producer");
+    let push = tokio::spawn(async move { producer.push(NewTask::new("x")).await });
+
+    let mut session = fake.push().await;
+    let first = next(&mut session).await;
+    session
+        .reply(failed(&first, Failure::new(ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, "?")))
+        .await;
+    next(&mut session).await;
+
+    tokio::time::pause();
+    let ended = tokio::time::timeout(Duration::from_secs(600), push).await.expect("it gives up in time");
+    assert_eq!(ended.expect("no panic").expect_err("no answer").kind(), ErrorKind::OutcomeUnknown);
+}
+
+#[tokio::test]
 async fn p10_an_overloaded_server_gets_no_requests_for_as_long_as_it_asks() {
     let mut fake = FakeServer::start().await;
     let producer = producer(&[&fake.address]);
