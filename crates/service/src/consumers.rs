@@ -449,8 +449,14 @@ impl Consumer {
         }
     }
 
+    /// Returns whether its user may keep the leases. After a token rotation, the worker comes back for them.
     fn is_allowed(&self) -> bool {
-        self.session.allows(Verb::Consume, Resource::Queue(self.queue.as_str()))
+        let queue = Resource::Queue(self.queue.as_str());
+        self.session.allows(Verb::Consume, queue)
+            || self
+                .session
+                .owner_of_revoked_token()
+                .is_some_and(|user| user.rights.allows(Verb::Consume, queue))
     }
 }
 

@@ -201,7 +201,7 @@ impl Session {
         loop {
             account.replaced().await;
             match self.account() {
-                Err(failure) => return failure,
+                Err(failure) => return self.stream_failure(failure),
                 // The stream may have used a right that came and went since we last looked.
                 Ok(new) if new.losses == account.losses && new.rights.covers(&account.rights) => {
                     account = new.into_owned()
@@ -213,6 +213,22 @@ impl Session {
                 }
             }
         }
+    }
+
+    /// Returns what a stream should end with after `failure`. A revoked token must not end a worker that has a new one.
+    pub(crate) fn stream_failure(&self, failure: Failure) -> Failure {
+        if self.owner_of_revoked_token().is_none() {
+            return failure;
+        }
+        let what = format!("the token of user {} was revoked; repeat the call with a new token", self.name());
+        Failure::new(ErrorKind::Unavailable, reason::RIGHTS_CHANGED, what)
+    }
+
+    /// Returns the caller's user if that still exists, but the caller's token has been revoked.
+    pub(crate) fn owner_of_revoked_token(&self) -> Option<Arc<Account>> {
+        let is_revoked = matches!(self.login.credential, Credential::Token(_)) && self.account().is_err();
+        let name = is_revoked.then(|| Credential::Name(Arc::clone(&self.account.name)))?;
+        self.service.0.accounts.find(&name)
     }
 
     /// Returns the caller's account as it is now.

@@ -65,6 +65,13 @@ pub struct HandlerSpec {
     pub consuming: ConsumeOptions,
 }
 
+impl HandlerSpec {
+    /// Returns how much of [`WORKER_QUEUES_MAX`] it uses.
+    fn source_count(&self) -> usize {
+        self.sources.count().max(1)
+    }
+}
+
 /// One stream of a worker process. Dropping it counts as a crash, so call [`WorkerSession::leave`].
 pub struct WorkerSession {
     session: Session,
@@ -83,6 +90,8 @@ pub struct WorkerSession {
     /// The queues that match the patterns. `None` before the first search has ended.
     found: Option<BTreeSet<QueueName>>,
     search: Option<SearchResults>,
+    /// The new handlers whose patterns `found` does not cover yet.
+    awaiting_search: BTreeSet<HandlerId>,
 
     memory: WorkerMemory,
     /// How many queue names and patterns the handlers have. Their task types count as names of the same total size.
@@ -127,6 +136,7 @@ impl WorkerSession {
             failures: BTreeMap::new(),
             found: None,
             search: None,
+            awaiting_search: BTreeSet::new(),
             warnings: Vec::new(),
             warned: BTreeMap::new(),
             start: Instant::now(),
@@ -138,7 +148,8 @@ impl WorkerSession {
     /// Adds or changes a handler. One that cannot work ends alone; see [`WorkerSession::take_failure`].
     ///
     /// # Errors
-    /// `Invalid` if the worker has too many handlers or queues. `Overloaded` if there is no memory for them.
+    /// `Invalid` if too many handlers have failed at once. `Overloaded` if there is no memory for the handler.
+    /// `Unauthenticated` or `Unavailable` if the user's rights cannot be checked.
     pub fn set_handler(
         &mut self,
         id: HandlerId,
@@ -148,9 +159,16 @@ impl WorkerSession {
             self.memory.reserve(HANDLER_BYTES)?;
         }
 
-        match handler.and_then(|handler| handler.sources.authorize(&self.session).map(|()| handler)) {
+        match handler.and_then(|handler| self.check(id, &handler).map(|()| handler)) {
+            // That is not the handler's fault, and another stream may work.
+            Err(failure) if matches!(failure.kind, ErrorKind::Unauthenticated | ErrorKind::Unavailable) => {
+                return Err(self.session.stream_failure(failure));
+            }
             Err(failure) => self.fail(id, failure),
             Ok(handler) => {
+                if handler.sources.has_patterns() && !self.handlers.contains_key(&id) {
+                    self.awaiting_search.insert(id);
+                }
                 self.dispatcher.set_handler(id, handler.rules);
                 if self.handlers.get(&id).is_none_or(|before| before.sources != handler.sources) {
                     self.has_new_queues = true;
@@ -170,18 +188,26 @@ impl WorkerSession {
             }
         }
 
-        let sources: usize = self.handlers.values().map(|handler| handler.sources.count().max(1)).sum();
-        if sources + self.failures.len() > WORKER_QUEUES_MAX {
-            let what =
-                format_args!("have more than {WORKER_QUEUES_MAX} queues; split them among several processes");
-            return Err(Failure::invalid("handlers", reason::FIELD_INVALID, what));
+        if self.failures.len() > WORKER_QUEUES_MAX {
+            return Err(too_many_queues());
         }
 
+        let sources: usize = self.handlers.values().map(HandlerSpec::source_count).sum();
         let types: usize =
             self.handlers.values().map(|handler| size_of_val(handler.consuming.types.listed())).sum();
         let names = sources + types.div_ceil(NAME_BYTES);
         let before = std::mem::replace(&mut self.source_count, names);
         self.memory.reserve(names.saturating_sub(before) * NAME_BYTES)
+    }
+
+    /// Checks that a handler may have its queues, beside those of the other handlers.
+    fn check(&self, id: HandlerId, handler: &HandlerSpec) -> Result<(), Failure> {
+        let others = self.handlers.iter().filter(|(other, _)| **other != id);
+        let taken: usize = others.map(|(_, other)| other.source_count()).sum();
+        if taken + handler.source_count() > WORKER_QUEUES_MAX {
+            return Err(too_many_queues());
+        }
+        handler.sources.authorize(&self.session)
     }
 
     /// Reserves memory for the runs that will be adopted, and for the queues that they come from.
@@ -360,6 +386,7 @@ impl WorkerSession {
                     if self.handlers.remove(id).is_some_and(|handler| handler.sources.has_patterns()) {
                         self.has_new_patterns = true;
                     }
+                    self.awaiting_search.remove(id);
                     self.has_new_queues |= self.has_left_out_queues;
                 }
             }
@@ -451,7 +478,10 @@ impl WorkerSession {
         let (ids, sources): (Vec<_>, Vec<_>) = self
             .handlers
             .iter()
-            .filter(|(_, handler)| self.found.is_some() || !handler.sources.has_patterns())
+            .filter(|(id, handler)| {
+                let is_searched = self.found.is_some() && !self.awaiting_search.contains(id);
+                is_searched || !handler.sources.has_patterns()
+            })
             .map(|(id, handler)| {
                 (*id, if handler.rules.is_draining { &no_sources } else { &handler.sources })
             })
@@ -498,7 +528,8 @@ impl WorkerSession {
             let room = 2 * WORKER_QUEUES_MAX + 1;
             queues.extend(self.found.iter().flatten().take(room).cloned());
         }
-        self.has_new_queues |= self.found.as_ref() != Some(&queues);
+        self.has_new_queues |= self.found.as_ref() != Some(&queues) || !self.awaiting_search.is_empty();
+        self.awaiting_search.clear();
         self.found = Some(queues);
     }
 
@@ -554,6 +585,11 @@ impl WorkerSession {
     fn now(&self) -> Millis {
         Millis(self.start.elapsed().as_millis() as u64)
     }
+}
+
+fn too_many_queues() -> Failure {
+    let what = format_args!("have more than {WORKER_QUEUES_MAX} queues; split them among several processes");
+    Failure::invalid("handlers", reason::FIELD_INVALID, what)
 }
 
 fn is_outage(failure: &Failure) -> bool {

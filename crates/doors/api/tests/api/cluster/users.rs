@@ -575,6 +575,37 @@ async fn she_sees_only_the_types_of_her_queues_and_no_line_of_code() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_worker_whose_old_token_is_revoked_goes_on_with_its_new_token_and_its_leases() {
+    use crate::door::work::{Work, ack, handler};
+
+    let cluster = Secured::start(1).await;
+    let host = &cluster.hosts[0];
+    let endpoint =
+        tonic::transport::Endpoint::from_shared(format!("http://{}", host.address())).expect("an address");
+    let channel = z4_proto::gather::secured_channel(&endpoint, &host.client_tls());
+    cluster.add_ann(&["consumer"]).await;
+    let new_token = async || {
+        let (token, stored) = host.session().call().users().new_token();
+        let id = stored.id();
+        cluster.change(AccessCommand::AddToken { user: "ann".into(), token: stored }).await;
+        (token, id)
+    };
+
+    let (old, id) = new_token().await;
+    let task = cluster.push("mail/a").await;
+    let mut first = Work::open(channel.clone(), Some(&old), vec![handler(1, "mail/a")], &[]).await;
+    let begin = first.until(|reply| reply.begin.pop()).await;
+    cluster.change(AccessCommand::RevokeToken { user: "ann".into(), id }).await;
+    assert_eq!(first.end().await.expect_err("is ended").code(), tonic::Code::Unavailable);
+
+    let (new, _) = new_token().await;
+    assert_eq!(cluster.admin.get(task).await.expect("is open").state, z4_client::TaskState::Leased);
+    let mut second = Work::open(channel, Some(&new), vec![handler(1, "mail/a")], &[&begin]).await;
+    second.say(ack(&begin, 0)).await;
+    assert_eq!(second.until(|reply| reply.confirmed.pop()).await, begin.run);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_worker_gets_and_settles_only_its_own_queues_even_with_a_stolen_ticket() {
     use crate::door::work::{Work, ack, handler};
 

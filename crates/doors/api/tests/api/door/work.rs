@@ -64,7 +64,7 @@ impl Work {
         tokio::time::timeout(z4_testkit::TIMEOUT, reading).await.expect("it comes")
     }
 
-    async fn end(mut self) -> Result<(), Status> {
+    pub(crate) async fn end(mut self) -> Result<(), Status> {
         while self.replies.message().await?.is_some() {}
         Ok(())
     }
@@ -113,14 +113,34 @@ async fn a_bad_handler_ends_alone_and_a_bad_stream_as_a_whole() {
     assert!(failure.message.contains("is not a pattern"), "{failure:?}");
     assert_eq!(work.until(|reply| reply.ready.pop()).await, 2);
 
-    let handlers = (10..2_010).map(|number| handler(number, "mail")).collect();
+    let sources = (0..2_000).map(|number| Source { queue: format!("q{number}"), ..Source::default() });
+    let handlers = vec![Handler { sources: sources.collect(), ..handler(3, "") }, handler(4, "mail")];
     work.say(v1::WorkRequest { handlers, ..Default::default() }).await;
-    refused(work.end().await, Code::InvalidArgument, reason::FIELD_INVALID);
+    let ended = work.until(|reply| reply.ended.pop()).await;
+    assert!(ended.handler == 3 && ended.failure.is_some_and(|it| it.message.contains("2000 queues")));
+    assert_eq!(work.until(|reply| reply.ready.pop()).await, 4);
+
+    let handlers = (10..2_011).map(|number| handler(number, "mail")).collect();
+    work.say(v1::WorkRequest { handlers, ..Default::default() }).await;
+    assert_eq!(work.end().await.expect_err("is refused").code(), Code::InvalidArgument);
 
     let damaged = Begin { ticket: Bytes::from_static(b"\xff"), ..Begin::default() };
     let work = Work::open(z4.channel.clone(), None, Vec::new(), &[&damaged]).await;
     let status = work.end().await.expect_err("is refused");
     assert_eq!(Failure::from_status(&status).reason, reason::STREAM_PROTOCOL);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pattern_that_is_added_later_is_ready_only_with_its_queues() {
+    let z4 = Served::start().await;
+    z4.create("sms/eu", task("a")).await.expect("is created");
+    let mut work = Work::open(z4.channel.clone(), None, vec![handler(1, "mail/*")], &[]).await;
+    assert_eq!(work.until(|reply| reply.ready.pop()).await, 1);
+
+    work.say(v1::WorkRequest { handlers: vec![handler(2, "sms/*")], ..Default::default() }).await;
+    assert_eq!(work.until(|reply| reply.ready.pop()).await, 2);
+    let listed = z4.tasks().list_consumers(v1::ListConsumersRequest { queue: "sms/eu".into() }).await;
+    assert_eq!(listed.expect("is listed").into_inner().consumers.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
