@@ -3,15 +3,19 @@
 //! Names, labels and reasons are whatever somebody wrote. Text for people therefore goes out without control
 //! characters: no name clears a screen or begins a line of its own. JSON escapes them by itself and stays exact.
 //!
-//! Nothing here panics if the reader is gone: `println!` would, so it is not used.
+//! Nothing here panics if the reader is gone: `println!` would, so it is not used. A command that only shows
+//! something ends then. Any other command goes on without its output, because a script must be able to trust exit
+//! code 0.
 
 mod json;
+pub(crate) mod messages;
 mod progress;
 mod table;
 mod terminal;
 
 use std::fmt;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use serde::Serialize;
 use z4_client::ReadFreshness;
@@ -27,6 +31,9 @@ pub(crate) use z4_types::values::{count, things};
 
 /// What is shown in place of a payload that the server has left out.
 pub(crate) const HIDDEN: &str = "(hidden: needs the read-payloads permission)";
+
+/// Whether the command has nothing to do but its output.
+static ENDS_WITHOUT_READER: AtomicBool = AtomicBool::new(false);
 
 /// How data is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -46,7 +53,7 @@ pub(crate) enum Format {
 pub(crate) fn talk(text: fmt::Arguments<'_>) {
     let text = text.to_string();
     let lines: Vec<String> = text.split('\n').map(harmless).collect();
-    let _ = writeln!(io::stderr(), "{}", lines.join("\n"));
+    messages::write(format!("{}\n", lines.join("\n")).into_bytes());
 }
 
 /// Prints a message on stderr that begins with a coloured word: `error: …`.
@@ -54,7 +61,7 @@ pub(crate) fn talk_of(word: &str, mark: TextTone, text: impl fmt::Display) {
     let text = text.to_string();
     let lines: Vec<String> = text.split('\n').map(harmless).collect();
     let word = mark.paint(word, terminal::has_colours(&io::stderr()));
-    let _ = writeln!(io::stderr(), "{word}: {}", lines.join("\n"));
+    messages::write(format!("{word}: {}\n", lines.join("\n")).into_bytes());
 }
 
 /// Prints a remark on stderr, for example about what a list leaves out.
@@ -96,20 +103,30 @@ pub(crate) fn text(text: &Text) -> Result<(), Failure> {
 
 /// Prints a stored value. A file or a pipe gets exactly its bytes, and a terminal gets its lines as harmless text.
 pub(crate) fn value(bytes: &[u8]) -> Result<(), Failure> {
-    let mut out = io::stdout();
-    if out.is_terminal() {
+    if io::stdout().is_terminal() {
         let Ok(text) = std::str::from_utf8(bytes) else { return line(payload(bytes)) };
         return text.lines().try_for_each(line);
     }
-    out.write_all(bytes)?;
-    Ok(out.flush()?)
+    write(bytes)
 }
 
 /// Prints a line without changing it, and flushes it.
 pub(crate) fn exactly(text: &str) -> Result<(), Failure> {
+    write(format!("{text}\n").as_bytes())
+}
+
+/// Sets whether output that nobody reads fails with [`Failure::Closed`], or is dropped.
+pub(crate) fn set_ends_without_reader(ends: bool) {
+    ENDS_WITHOUT_READER.store(ends, Relaxed);
+}
+
+/// Writes to stdout, and flushes it.
+pub(crate) fn write(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    writeln!(out, "{text}")?;
-    Ok(out.flush()?)
+    match out.write_all(bytes).and_then(|()| out.flush()).map_err(Failure::from) {
+        Err(Failure::Closed) if !ENDS_WITHOUT_READER.load(Relaxed) => Ok(()),
+        written => written,
+    }
 }
 
 /// Prints a value as one line of JSON and flushes it.

@@ -129,6 +129,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     if let Verb::Status { check: true } = verb {
         return status::check(&cli.all).await;
     }
+    crate::output::set_ends_without_reader(only_prints(&verb));
     let mut z4 = Session::new(&cli.all)?;
     let done = match verb {
         Verb::Status { .. } => status::run(&mut z4).await.map(drop),
@@ -189,6 +190,22 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         }
     };
     done.inspect_err(|failure| z4.tell_of_context(failure))
+}
+
+/// Returns whether a command prints a stream or a long list, and has no purpose without a reader.
+fn only_prints(verb: &Verb) -> bool {
+    matches!(
+        verb,
+        Verb::Consume(_)
+            | Verb::Events(_)
+            | Verb::Audit(_)
+            | Verb::Sql { .. }
+            | Verb::Key(KeyVerb::Scan(_))
+            | Verb::Kv(KvVerb::Watch(_) | KvVerb::Key(KeyVerb::Scan(_)))
+            | Verb::Task(TaskVerb::List(_) | TaskVerb::Search(_) | TaskVerb::Tail(_))
+            | Verb::Queue(QueueVerb::List { .. } | QueueVerb::Top(_) | QueueVerb::Events(_))
+            | Verb::Schedule(ScheduleVerb::List { .. })
+    )
 }
 
 async fn task(z4: &Session, verb: TaskVerb) -> Result<(), Failure> {

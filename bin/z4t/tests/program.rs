@@ -281,6 +281,22 @@ async fn what_a_reader_that_goes_away_has_not_read_is_given_back() {
 }
 
 #[tokio::test]
+async fn a_line_is_not_acked_however_long_it_waits_in_the_pipe() {
+    let mut fake = Fake::start().await;
+    let mut child = fake.consume(&[]);
+    let mut session = fake.work().await;
+    session.open().await;
+    session.deliver(vec![b'a']).await;
+    // These requests are heartbeats, a second apart.
+    for _ in 0..2 {
+        assert!(session.answer().await);
+    }
+    drop(child.stdout.take());
+    assert_eq!(session.serve().await, (vec![], vec![1]));
+    assert_eq!(end(&mut child).await.code(), Some(0));
+}
+
+#[tokio::test]
 async fn a_task_that_is_revoked_while_it_waits_for_the_reader_is_not_printed() {
     let mut fake = Fake::start().await;
     let mut child = fake.consume(&["--count", "2"]);

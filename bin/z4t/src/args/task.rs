@@ -440,6 +440,12 @@ impl TaskSelector {
     pub(crate) fn named(&self) -> Result<NamedTasks, Failure> {
         let words = self.words.clone();
         if let Some(filter) = self.filter.clone() {
+            // In a script, that is usually an unset variable.
+            if filter.trim().is_empty() {
+                let what =
+                    "--filter is empty; to select all tasks, give their states, such as 'state = waiting'";
+                return Err(Failure::Usage(what.to_owned()));
+            }
             return Ok(NamedTasks::Filter { queue: only_queue(words, "--filter")?, filter });
         }
         if self.if_etag.is_some() && self.words.len().max(self.key.len()) > 1 {

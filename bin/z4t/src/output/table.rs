@@ -11,7 +11,7 @@
 //! With `-o wide` nothing gives way. Into a pipe or file nothing is cut, but empty columns are left out as well, so
 //! that people see the same with and without `less`; programs should ask for JSON.
 
-use std::io::{self, Write as _};
+use std::io;
 
 use unicode_width::UnicodeWidthStr as _;
 
@@ -106,9 +106,7 @@ impl<const N: usize> Table<N> {
     /// Prints the table. If it has no rows, prints nothing.
     pub(crate) fn print(&self) -> Result<(), Failure> {
         let text = self.text(columns().filter(|_| !self.wide), has_colours(&io::stdout()));
-        let mut out = io::stdout().lock();
-        out.write_all(text.as_bytes())?;
-        Ok(out.flush()?)
+        super::write(text.as_bytes())
     }
 
     /// Returns the table as text. `width` is the width of the terminal in characters; `None`: no limit.
@@ -203,12 +201,11 @@ pub(crate) fn cut(text: &str, width: usize) -> String {
 pub(crate) fn fields(pairs: &[(&str, Text)]) -> Result<(), Failure> {
     let said: Vec<_> = pairs.iter().filter(|(_, value)| !value.text.is_empty()).collect();
     let width = said.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    let mut out = io::stdout().lock();
-    let colours = has_colours(&out);
+    let colours = has_colours(&io::stdout());
     for (name, value) in said {
-        writeln!(out, "{name:width$}  {}", value.mark.paint(&harmless(&value.text), colours))?;
+        super::exactly(&format!("{name:width$}  {}", value.mark.paint(&harmless(&value.text), colours)))?;
     }
-    Ok(out.flush()?)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -38,7 +38,12 @@ pub(super) async fn run(z4: &Session, consume: Consume) -> Result<(), Failure> {
     let builder = builder(&z4.client, &consume)?.on_warning(|text| output::talk(format_args!("{text}")));
     let mut signals = Signals::listen()?;
     match &consume.exec {
-        Some(command) => exec(z4, &consume, builder, command, &mut signals).await,
+        Some(command) => {
+            let writer = output::messages::WriterThread::start()?;
+            let ended = exec(z4, &consume, builder, command, &mut signals).await;
+            writer.finish().await;
+            ended
+        }
         None => print(z4, &consume, builder, &mut signals).await,
     }
 }
@@ -135,6 +140,7 @@ async fn exec(
 
     let stdout = if consume.follow_up.is_some() { Stdout::FollowUps } else { Stdout::Result };
     let commands = Arc::new(Commands::prepare(command, stdout, consume.stop_signal).await?);
+    tokio::spawn(Arc::clone(&commands).follow_suspensions());
     let handler = Arc::clone(&commands);
     let follow_up = consume.follow_up.clone();
     // It takes no task in advance. Starting a command takes longer than fetching its task.

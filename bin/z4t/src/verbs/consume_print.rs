@@ -1,21 +1,21 @@
 //! The handler of `consume` without `--exec`: prints a task as a line of JSON and then acknowledges it; with `--nack`,
 //! it fails the task instead.
 //!
-//! A line is written and flushed before its task is acknowledged. So after a crash a reader may see a task again, but
-//! no task is acknowledged that nobody has seen. Lines go into a pipe one by one: the next is written when the last was
-//! read. If the reader goes away, tasks that were not read are given back at once. If a write may have to wait, another
-//! thread does it, so that we hear signals and the server while nobody reads.
+//! A task is acknowledged once its line is written and, in a pipe, read. So after a crash a reader may see a task
+//! again, but no task is acknowledged that nobody has seen. Lines go into a pipe one by one: the next is written when
+//! the last was read. If the reader goes away, tasks that were not read are given back at once. If a write may have to
+//! wait, another thread does it, so that we hear signals and the server while nobody reads.
 //!
 //! # Caveats
-//! - If a reader is busy for more than a moment, several lines wait in its pipe. If it goes away then, their tasks were
-//!   acknowledged all the same. `--count` never takes more tasks than it says, whatever the reader does.
+//! - A line cannot be taken back. If we are stopped while it waits in the pipe, its task is delivered again, although
+//!   the reader may still get the line.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use z4_client::{HandlerError, Task};
@@ -75,19 +75,22 @@ impl Printer {
         let attempt = task.attempt.clone();
         let turn = Arc::clone(&self.turn).lock_owned();
         let writing = async {
-            let turn = turn.await;
+            let turn = Arc::new(turn.await);
             let line = serde_json::to_string(&DeliveryJson::new(&task)).map_err(cannot_write)?;
             if task.attempt.stop_reason().is_some() {
                 return Ok(false);
             }
             // A switch to another thread and back takes much longer than the write.
             let is_quick = line.len() < SHORT_LINE_BYTES && has_room();
-            let write = move || {
-                let _turn = turn;
-                output::exactly(&line)?;
-                if has_read_line() { Ok(true) } else { Err(Failure::Closed) }
+            let mut is_read = if is_quick {
+                output::exactly(&line).and_then(|()| has_read_line())?
+            } else {
+                in_thread(&turn, move || output::exactly(&line).and_then(|()| has_read_line())).await?
             };
-            if is_quick { write() } else { spawn_blocking(write).await.map_err(cannot_write)? }
+            while !is_read {
+                is_read = in_thread(&turn, has_read_line).await?;
+            }
+            Ok(true)
         };
         let written = tokio::select! {
             biased;
@@ -110,6 +113,19 @@ impl Printer {
         }
         Err(HandlerError::give_back())
     }
+}
+
+/// Runs `work` in another thread, which keeps the turn even if the handler ends meanwhile.
+async fn in_thread(
+    turn: &Arc<OwnedMutexGuard<()>>,
+    work: impl FnOnce() -> Result<bool, Failure> + Send + 'static,
+) -> Result<bool, Failure> {
+    let turn = Arc::clone(turn);
+    let in_turn = move || {
+        let _turn = turn;
+        work()
+    };
+    spawn_blocking(in_turn).await.map_err(cannot_write)?
 }
 
 fn cannot_write(error: impl std::fmt::Display) -> Failure {

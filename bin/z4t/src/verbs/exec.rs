@@ -5,8 +5,11 @@
 //! failed, and one line of stderr is the reason. The end of stderr is the stack trace of a failure, or the log
 //! of a success.
 //!
+//! Output that becomes follow-ups is read to its end, even if a background process keeps it open.
+//!
 //! When the lease ends early, the command gets SIGTERM, and SIGKILL five seconds later. Commands run in process groups
 //! of their own, so that these signals reach all that they have started, and the terminal's Ctrl-C does not.
+//! Ctrl-Z is passed on, because a suspended worker loses its leases.
 //!
 //! A mistyped command would use up the attempts of every task in the queue. So the shell checks it before the first
 //! task is taken. It cannot check everything, so we also end if the first tasks all fail with "command not found".
@@ -24,9 +27,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::process::{Signal, getpid, kill_process};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use z4_client::{HandlerError, StopReason, Task};
@@ -172,6 +176,17 @@ impl Commands {
         self.cut_short.send_replace(true);
     }
 
+    /// Suspends the commands together with this process whenever it gets SIGTSTP. Returns only if it cannot listen.
+    pub(super) async fn follow_suspensions(self: Arc<Self>) {
+        let Ok(mut suspensions) = signal(SignalKind::from_raw(Signal::TSTP.as_raw())) else { return };
+        while suspensions.recv().await.is_some() {
+            self.guard.signal_all(Signal::STOP);
+            // We are the main thread, so this returns only after SIGCONT.
+            let _ = kill_process(getpid(), Signal::STOP);
+            self.guard.signal_all(Signal::CONT);
+        }
+    }
+
     /// Waits until it is clear that the command cannot be run for any task.
     pub(super) async fn broken(&self) -> Failure {
         // We hold the other end.
@@ -198,8 +213,15 @@ impl Commands {
         });
         let mut streams = Streams::read(&mut child, task.attempt.clone(), self.stdout.bytes_max());
         let mut warned = false;
+        let ended = async {
+            let status = child.wait().await;
+            if matches!(self.stdout, Stdout::FollowUps) && status.as_ref().is_ok_and(ExitStatus::success) {
+                streams.stdout_closed().await;
+            }
+            status
+        };
         let status = tokio::select! {
-            status = child.wait() => status,
+            status = ended => status,
             stop = self.reason_to_end(&task, &group, &mut warned) => {
                 output::talk(format_args!("stopping the command for task {}: {stop}", task.id));
                 group.signal(Signal::TERM);

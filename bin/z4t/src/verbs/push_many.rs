@@ -14,16 +14,17 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{BufRead, BufReader, IsTerminal as _, Write as _, stdout};
-use std::time::{Duration, Instant};
+use std::io::{BufRead, BufReader, IsTerminal as _, stdout};
+use std::time::Duration;
 
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
-use z4_client::{Client, Error, NewTask, TaskId};
+use tokio::time::Instant;
+use z4_client::{Client, Error, ErrorKind, NewTask, TaskId};
 
 use super::push::{payload, template};
-use super::stop_signals::{Signals, retry_timeout};
+use super::stop_signals::{Signals, at, retry_timeout};
 use crate::args::Push;
 use crate::failure::{Failure, code_of};
 use crate::output::{self, Progress, TextTone, things};
@@ -39,6 +40,8 @@ const WINDOW: usize = 8;
 const ERRORS_SHOWN: u64 = 10;
 /// Pause before a batch is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a batch that may have been created is repeated. The server knows its request ID for ten minutes.
+const REPEAT_MAX: Duration = Duration::from_secs(9 * 60);
 
 /// Lines that are pushed with one request.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -94,12 +97,22 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
             () = signals.stop() => break Err(None),
             answer = sent.answer => answer.map_err(|panic| Failure::Failed(panic.to_string()))?,
         };
-        match answer {
-            Ok(answers) => tally.take(z4, &sent.numbers, answers, &mut progress)?,
+        let ids = match answer {
+            Ok(answers) => tally.take(z4, &sent.numbers, answers, &mut progress),
             Err(error) => break Err(Some(Failure::Api(error))),
-        }
+        };
         work.known = true;
         tally.answered = sent.end;
+
+        // One write for each batch, since one for each line would take longer than the push. It may block.
+        let printed = tokio::select! {
+            biased;
+            () = signals.stop() => break Err(None),
+            printed = spawn_blocking(move || output::write(ids.as_bytes())) => printed,
+        };
+        if let Err(failure) = printed.map_err(|panic| Failure::Failed(panic.to_string()))? {
+            break Err(Some(failure));
+        }
         progress.at(tally.pushed, tally.total.map(|total| sent.read as f64 / total.max(1) as f64));
     };
     progress.clear();
@@ -111,7 +124,9 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
             if let Some(why) = &why {
                 output::talk_of("error", TextTone::Bad, why);
             }
-            if push.lines && (work.known || why.is_none()) {
+            let is_in_doubt =
+                matches!(&why, Some(Failure::Api(error)) if error.kind() == ErrorKind::OutcomeUnknown);
+            if push.lines && (work.known || is_in_doubt || why.is_none()) {
                 output::talk(format_args!(
                     "not all lines were pushed; to continue, repeat the command within ten minutes with these options:\n  \
                      --skip {} --request-id {}",
@@ -173,10 +188,23 @@ async fn create(
     retry_timeout: Option<Duration>,
 ) -> Result<Vec<Result<TaskId, Error>>, Error> {
     let until = Instant::now() + retry_timeout.unwrap_or_default();
+    // The first error after which the tasks may exist, and when to give up because of it.
+    let mut doubt: Option<(Error, Instant)> = None;
     loop {
-        match client.create_batch_once(&queue, tasks.clone(), request_id.clone()).await {
+        let sent_at = Instant::now();
+        let answer = tokio::select! {
+            biased;
+            () = at(doubt.as_ref().map(|(_, give_up_at)| *give_up_at)) => {
+                return Err(doubt.expect("it has set the timer").0);
+            }
+            answer = client.create_batch_once(&queue, tasks.clone(), request_id.clone()) => answer,
+        };
+        match answer {
             Err(error) if error.is_retryable() && Instant::now() < until => {
                 tokio::time::sleep(error.retry_after().unwrap_or_default().max(RETRY_PAUSE)).await;
+                if error.kind() == ErrorKind::OutcomeUnknown {
+                    doubt.get_or_insert((error, sent_at + REPEAT_MAX));
+                }
             }
             answer => return answer,
         }
@@ -193,18 +221,19 @@ struct Tally {
     worst: u8,
     /// Number of lines from the start of the file that need not be pushed again.
     answered: u64,
-    /// Whether somebody still reads the IDs that we print.
+    /// Whether the IDs are printed.
     prints: bool,
 }
 
 impl Tally {
+    /// Counts the answers to a batch, and returns the IDs to print.
     fn take(
         &mut self,
         z4: &Session,
         numbers: &[u64],
         answers: Vec<Result<TaskId, Error>>,
         progress: &mut Progress,
-    ) -> Result<(), Failure> {
+    ) -> String {
         let mut ids = String::new();
         for (number, answer) in numbers.iter().zip(answers) {
             match answer {
@@ -226,14 +255,7 @@ impl Tally {
                 }
             }
         }
-        // One write for each batch. One for each line would take longer than the push.
-        let mut out = stdout().lock();
-        match out.write_all(ids.as_bytes()).and_then(|()| out.flush()).map_err(Failure::from) {
-            // The reader has gone away, as in `… | head -1`. Push the remaining tasks anyway.
-            Err(Failure::Closed) => self.prints = false,
-            written => written?,
-        }
-        Ok(())
+        ids
     }
 
     fn tell(&self, z4: &Session, push: &Push) -> Result<(), Failure> {

@@ -21,7 +21,7 @@ use crate::failure::Failure;
 const RETRY_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 /// While there is nothing to print, we check this often whether somebody still reads our output.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long we wait for a line to be read. If it takes longer, the reader is only busy.
+/// How long we wait at a time for a line to be read.
 const LINE_WAIT_MS: u16 = 20;
 const LINE_WAIT_NANOS: Nsecs = LINE_WAIT_MS as Nsecs * 1_000_000;
 /// If the kernel cannot wake us for that, we sleep: first this long, and then twice as long each time.
@@ -39,15 +39,18 @@ pub(super) async fn reader_gone() {
     }
 }
 
-/// Waits a moment for the reader to read the last line. Returns false if it went away without reading it.
-pub(super) fn has_read_line() -> bool {
+/// Waits a moment for the reader to read the last line, and returns whether it has.
+///
+/// # Errors
+/// [`Failure::Closed`] if the reader went away without reading it.
+pub(super) fn has_read_line() -> Result<bool, Failure> {
     static PIPE: LazyLock<bool> = LazyLock::new(is_pipe);
     if !*PIPE {
-        return !is_gone();
+        return if is_gone() { Err(Failure::Closed) } else { Ok(true) };
     }
     let is_read = || is_pipe_drained(stdout().as_fd());
     if is_read() {
-        return true;
+        return Ok(true);
     }
 
     if wait_for_pipe_drain(stdout().as_fd(), LINE_WAIT_MS).is_err() {
@@ -55,13 +58,17 @@ pub(super) fn has_read_line() -> bool {
         while sleep_nanos < LINE_WAIT_NANOS && !is_gone() {
             poll_output(PollFlags::empty(), sleep_nanos);
             if is_read() {
-                return true;
+                return Ok(true);
             }
             sleep_nanos *= 2;
         }
     }
     // In this order, because a reader may take the line and then go.
-    !is_gone() || is_read()
+    let has_gone = is_gone();
+    match is_read() {
+        false if has_gone => Err(Failure::Closed),
+        is_read => Ok(is_read),
+    }
 }
 
 /// Returns whether the reader of our output has gone away.

@@ -184,6 +184,49 @@ async fn follow_ups_can_be_larger_than_a_result() {
 }
 
 #[tokio::test]
+async fn follow_ups_are_read_until_the_output_ends() {
+    let cluster = Cluster::start(1).await;
+    let id = cluster.push(once("")).await;
+    let _worker = cluster.worker("jobs --follow-up next", "echo first; (sleep 1.5; echo second) &");
+    assert_eq!(cluster.ended(id).await.result.as_deref(), Some(&b"first\nsecond\n"[..]));
+}
+
+#[tokio::test]
+async fn a_time_limit_ends_a_command_while_nobody_reads_stderr() {
+    let cluster = Cluster::start(1).await;
+    let slow = cluster.push(once("exec yes >&2").time_limit(Duration::from_secs(2))).await;
+    let next = cluster.push(once("true")).await;
+
+    let mut shell = Command::new("bash");
+    let unread_stderr = r#"mkfifo unread; exec "$0" "$@" 2<>unread"#;
+    shell.args(["-c", unread_stderr, env!("CARGO_BIN_EXE_z4t")]);
+    let _worker = cluster.worker_from(shell, "jobs", "sh");
+    assert_eq!(cluster.ended(slow).await.state, TaskState::Dead);
+    cluster.done_once(next).await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "it reads /proc")]
+async fn commands_are_suspended_and_resumed_with_their_worker() {
+    let cluster = Cluster::start(1).await;
+    let id = cluster.push(once("")).await;
+    let mut worker = cluster.worker("jobs", r"mkfifo gate; printf '%s\n' $PPID $$ > pids; read -r _ < gate");
+    cluster.has_lines("pids", 2).await;
+
+    worker.signal(Signal::TSTP).expect("it runs");
+    for pid in cluster.lines("pids") {
+        let is_stopped = |stat: String| stat.contains(") T ");
+        until("it is suspended", async || {
+            std::fs::read_to_string(format!("/proc/{pid}/stat")).map(is_stopped)
+        })
+        .await;
+    }
+    worker.signal(Signal::CONT).expect("it runs");
+    std::fs::write(cluster.servers.folder().join("gate"), "\n").expect("the command reads it");
+    assert_eq!(cluster.ended(id).await.state, TaskState::Done);
+}
+
+#[tokio::test]
 async fn the_worker_warns_of_too_many_follow_ups() {
     let cluster = Cluster::start(1).await;
     cluster.push(once("")).await;

@@ -9,6 +9,7 @@ mod erasure;
 mod handlers;
 mod hints;
 mod outages;
+mod scripts;
 mod workflows;
 
 use std::path::Path;

@@ -53,6 +53,12 @@ impl Guard {
         Group { guard: self, id: leader.id() }
     }
 
+    /// Sends a signal to all running commands.
+    pub(super) fn signal_all(&self, signal: Signal) {
+        let (_, groups) = &*self.0.lock();
+        groups.iter().for_each(|id| signal_group(*id, signal));
+    }
+
     fn change(&self, change: impl FnOnce(&mut BTreeSet<u32>)) {
         let (input, groups) = &mut *self.0.lock();
         change(groups);
@@ -64,9 +70,8 @@ impl Guard {
 
 impl Group<'_> {
     pub(super) fn signal(&self, signal: Signal) {
-        if let Some(group) = self.id.and_then(|id| Pid::from_raw(id.cast_signed())) {
-            // It may have ended by itself.
-            let _ = kill_process_group(group, signal);
+        if let Some(id) = self.id {
+            signal_group(id, signal);
         }
     }
 
@@ -86,6 +91,13 @@ impl Drop for Group<'_> {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
         self.forget();
+    }
+}
+
+fn signal_group(id: u32, signal: Signal) {
+    if let Some(group) = Pid::from_raw(id.cast_signed()) {
+        // It may have ended by itself.
+        let _ = kill_process_group(group, signal);
     }
 }
 

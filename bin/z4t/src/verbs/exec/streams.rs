@@ -1,24 +1,29 @@
 //! What a command writes: its result on stdout, and its messages and progress on stderr.
 //!
-//! Both are read in the background, so that the command never has to wait for us. Stderr is shown as it arrives, except
-//! for lines that begin with `z4-progress:`. These become the progress of the task.
+//! Both are read in the background, so the command has to wait only if nobody reads our own stderr. Stderr is shown as
+//! it arrives, except for lines that begin with `z4-progress:`. These become the progress of the task.
 
-use std::io::Write as _;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Child;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use z4_client::Attempt;
 use z4_types::limits::{PROGRESS_BYTES_MAX, STACK_TRACE_BYTES_MAX};
+
+use crate::output::messages;
 
 const PROGRESS: &[u8] = b"z4-progress:";
 
 /// The output of one command. Dropping it ends the reading.
 pub(super) struct Streams {
     kept: Arc<Mutex<CapturedOutput>>,
-    readers: JoinSet<()>,
+    stdout: JoinSet<()>,
+    stderr: JoinSet<()>,
+    /// Set when the rest of stderr is needed now, whether or not it can be shown.
+    is_ending: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -39,18 +44,30 @@ struct CapturedOutput {
 impl Streams {
     pub(super) fn read(child: &mut Child, attempt: Attempt, result_max: usize) -> Self {
         let kept = Arc::new(Mutex::new(CapturedOutput { result_max, ..CapturedOutput::default() }));
-        let mut readers = JoinSet::new();
-        readers.spawn(read(child.stdout.take(), Arc::clone(&kept), CapturedOutput::stdout));
-        readers.spawn(read(child.stderr.take(), Arc::clone(&kept), move |kept, came| {
-            let shown = kept.stderr(came, |progress| attempt.progress(progress));
-            let _ = std::io::stderr().write_all(&shown);
-        }));
-        Self { kept, readers }
+        let (mut stdout, mut stderr) = (JoinSet::new(), JoinSet::new());
+        let is_ending = watch::Sender::new(false);
+        stdout.spawn(read(child.stdout.take(), Arc::clone(&kept), None, CapturedOutput::stdout));
+        stderr.spawn(read(
+            child.stderr.take(),
+            Arc::clone(&kept),
+            Some(is_ending.subscribe()),
+            move |kept, came| {
+                messages::write(kept.stderr(came, |progress| attempt.progress(progress)));
+            },
+        ));
+        Self { kept, stdout, stderr, is_ending }
+    }
+
+    /// Waits until all processes of the command have closed stdout.
+    pub(super) async fn stdout_closed(&mut self) {
+        self.stdout.join_next().await;
     }
 
     /// Waits until all processes of the command have closed their output.
     pub(super) async fn closed(&mut self) {
-        while self.readers.join_next().await.is_some() {}
+        self.is_ending.send_replace(true);
+        self.stdout_closed().await;
+        self.stderr.join_next().await;
     }
 
     /// Returns stdout, or its length if it is over the limit.
@@ -103,15 +120,23 @@ impl CapturedOutput {
     }
 }
 
+/// Reads a stream to its end. With `paced_until`, it keeps the pace of our own stderr until that is true.
 async fn read(
     output: Option<impl AsyncRead + Unpin>,
     kept: Arc<Mutex<CapturedOutput>>,
+    mut paced_until: Option<watch::Receiver<bool>>,
     take: impl Fn(&mut CapturedOutput, &[u8]),
 ) {
     let Some(mut output) = output else { return };
     let mut buffer = vec![0; 8 << 10];
     while let Ok(count @ 1..) = output.read(&mut buffer).await {
         take(&mut kept.lock(), &buffer[..count]);
+        if let Some(is_ending) = &mut paced_until {
+            tokio::select! {
+                () = messages::room() => {}
+                _ = is_ending.wait_for(|is_ending| *is_ending) => {}
+            }
+        }
     }
     take(&mut kept.lock(), &[]);
 }
