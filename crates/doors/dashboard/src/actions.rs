@@ -163,6 +163,11 @@ fn see(visit: &PageRequest, link: Link) -> PageResponse {
     PageResponse::See(link.with("done", &visit.link.page))
 }
 
+/// Returns a new request id for a form, so that sending the form twice has one effect.
+fn request_id(visit: &PageRequest) -> String {
+    format!("dashboard-{}-{:.64}", visit.clock.now.0, visit.author())
+}
+
 /// Returns `value`, or the word that stands for it in a command while nothing is typed.
 fn or_word<'a>(value: &'a str, word: &'a str) -> &'a str {
     if value.trim().is_empty() { word } else { value.trim() }

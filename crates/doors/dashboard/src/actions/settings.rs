@@ -23,6 +23,8 @@ const SECTIONS: [(SettingSection, &str); 5] = [
     (SettingSection::EachGroup, "Each group"),
     (SettingSection::Webhook, "Webhook"),
 ];
+/// The settings that delete what is stored already when they are lowered.
+const DELETING: [&str; 3] = ["retention", "dead_retention", "events_kept"];
 const SWITCH: &[(&str, &str)] = &[("", "Not set"), ("true", "On"), ("false", "Off")];
 
 pub(super) async fn question(visit: &PageRequest) -> Result<Question, Failure> {
@@ -41,8 +43,14 @@ pub(super) async fn question(visit: &PageRequest) -> Result<Question, Failure> {
         }
     }
 
+    let warning = may_delete(visit, &config).then(|| {
+        Notice::new(Tone::Warn, "A lower limit deletes stored data, which cannot be undone.")
+            .line("When you save, z4 deletes the finished tasks, dead tasks or events that exceed the new limit.")
+            .into()
+    });
+    let link = link.with("warned", warning.is_some());
     let form =
-        form(link, "Save the settings", fields, None, &command(visit, &config)).or("Back", &back(visit));
+        form(link, "Save the settings", fields, warning, &command(visit, &config)).or("Back", &back(visit));
     let what = "Changes apply immediately. Grey values are defaults, or come from a policy.";
     let body = stack([paragraph(what), form.into()]);
     Ok(Question { title: format!("Settings of {}", config.queue), section: "queues", body })
@@ -51,6 +59,10 @@ pub(super) async fn question(visit: &PageRequest) -> Result<Question, Failure> {
 /// Saves the settings, and shows the secret of a new webhook.
 pub(super) async fn run(visit: &PageRequest) -> Result<PageResponse, Failure> {
     let config = read(visit).await?;
+    if may_delete(visit, &config) && visit.get("warned") != "true" {
+        return Ok(question(visit).await?.page(None).into());
+    }
+
     let mut settings = QueueSettings::default();
     let mut paths = Vec::new();
     for (setting, [text, second]) in changes(visit, &config) {
@@ -121,6 +133,10 @@ fn changes(visit: &PageRequest, config: &QueueConfig) -> Vec<(&'static SettingSp
         is_changed.then_some((setting, texts))
     };
     editable().filter_map(change).collect()
+}
+
+fn may_delete(visit: &PageRequest, config: &QueueConfig) -> bool {
+    changes(visit, config).iter().any(|(setting, _)| DELETING.contains(&setting.path))
 }
 
 fn field(config: &QueueConfig, setting: &SettingSpec) -> Field {

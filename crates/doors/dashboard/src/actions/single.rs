@@ -6,7 +6,7 @@ use z4_proto::v1::{self, task_update::Schedule};
 use z4_service::{Resource, Verb};
 use z4_types::{Failure, Millis, reason};
 
-use super::{Question, cluster, form, removal};
+use super::{Question, cluster, form, removal, request_id};
 use crate::formatting::{QuotedCommand, things};
 use crate::link::Link;
 use crate::parts::{Field, Notice, Tone, paragraph, stack};
@@ -193,8 +193,12 @@ impl SingleAction {
         };
         let back =
             if self == Self::DeleteSchedule { Link::schedule(queue, name) } else { self.subject(visit) };
-        let form =
-            form(visit.link.clone(), &format!("{button} the {noun}"), fields, about, &same).or("Back", &back);
+        let link = match self {
+            Self::RunSchedule => visit.link.clone().or("request", request_id(visit)),
+            Self::DeleteSchedule => visit.link.clone().with("etag", schedule_etag(visit).await),
+            _ => visit.link.clone(),
+        };
+        let form = form(link, &format!("{button} the {noun}"), fields, about, &same).or("Back", &back);
         let form = if matches!(self, Self::CancelTask | Self::CancelBatch | Self::DeleteSchedule) {
             form.dangerous()
         } else {
@@ -208,9 +212,10 @@ impl SingleAction {
     }
 
     pub(super) async fn run(self, visit: &PageRequest) -> Result<(), Failure> {
-        let [queue, name, id, host, note] =
-            ["queue", "name", "id", "host", "note"].map(|value| visit.get(value).to_owned());
-        let (author, etag, ids) = (visit.author(), String::new(), vec![id.clone()]);
+        let [queue, name, id, host, note, etag, request_id] =
+            ["queue", "name", "id", "host", "note", "etag", "request"]
+                .map(|value| visit.get(value).to_owned());
+        let (author, ids) = (visit.author(), vec![id.clone()]);
         let (mut queues, mut tasks, mut schedules, mut admin) =
             (visit.queues(), visit.tasks(), visit.schedules(), visit.admin());
         match self {
@@ -265,7 +270,7 @@ impl SingleAction {
                 .answer()
                 .map(drop),
             Self::RunSchedule => schedules
-                .run_schedule(v1::RunScheduleRequest { queue, name, ..Default::default() })
+                .run_schedule(v1::RunScheduleRequest { queue, name, request_id })
                 .await
                 .answer()
                 .map(drop),
@@ -284,6 +289,13 @@ impl SingleAction {
             }
         }
     }
+}
+
+/// Returns the etag of the schedule, or an empty text if it cannot be read.
+async fn schedule_etag(visit: &PageRequest) -> String {
+    let [queue, name] = ["queue", "name"].map(|value| visit.get(value).to_owned());
+    let answer = visit.schedules().get_schedule(v1::GetScheduleRequest { queue, name }).await.answer();
+    answer.ok().and_then(|answer| answer.schedule).map(|status| status.etag).unwrap_or_default()
 }
 
 /// Says what is left of the cluster without `host`.

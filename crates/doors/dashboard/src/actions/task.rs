@@ -14,7 +14,7 @@ use z4_types::labels::is_copied;
 use z4_types::{Failure, Millis, reason};
 
 use super::single::{new_time, only};
-use super::{Question, form, or_word};
+use super::{Question, form, or_word, request_id};
 use crate::formatting::{QuotedCommand, shortened, span};
 use crate::link::Link;
 use crate::parts::{Field, Html, PropertyList, Span, Tone, paragraph, remark, stack};
@@ -87,9 +87,7 @@ pub(super) async fn ask_to_create(visit: &PageRequest) -> Result<Question, Failu
         Field::text("queue", "Queue").required().example("mail"),
         Field::text("type", "Type").example("send_receipt"),
     ];
-    // With the request id, sending the form twice creates one task.
-    let request_id = format!("dashboard-{}-{:.64}", visit.clock.now.0, visit.author());
-    let link = texts.add_fields(filled(visit, &original).or("request", request_id), &mut fields);
+    let link = texts.add_fields(filled(visit, &original).or("request", request_id(visit)), &mut fields);
     let zone = visit.clock.zone.name();
     fields.extend([
         Field::text("time", "When").example("now").help(format!("A time in {zone}, or a delay such as 90m.")),
@@ -145,7 +143,8 @@ pub(super) async fn ask_to_edit(visit: &PageRequest) -> Result<Question, Failure
     let is_dead = task.state() == TaskState::Dead;
     let texts = Texts::of(&task);
     let mut fields = Vec::new();
-    let link = texts.add_fields(visit.link.clone().or("etag", &task.etag), &mut fields);
+    let link = visit.link.clone().or("etag", &task.etag).with("redrives", is_dead);
+    let link = texts.add_fields(link, &mut fields);
 
     let changed = texts.changed(visit);
     // `task retry` can change only the payload.
@@ -196,7 +195,8 @@ pub(super) async fn edit(visit: &PageRequest) -> Result<Link, Failure> {
         visit.tasks().update_task(request).await.answer()?;
     }
 
-    if task.state() == TaskState::Dead {
+    // The task may have died since its form was shown.
+    if task.state() == TaskState::Dead && visit.get("redrives") != "false" {
         let request = v1::RedriveTasksRequest { ids: vec![task.id.clone()], ..Default::default() };
         only(visit.tasks().redrive_tasks(request).await.answer()?.errors)?;
     }

@@ -199,6 +199,40 @@ def test_a_form_does_not_undo_what_somebody_else_has_changed(page: Page, cluster
     assert cluster.rows("queue", "get", queue)[0]["settings"] == {"concurrency": 3}
 
 
+def form_of(page: Page, url: str) -> dict[str, str]:
+    page.goto(url)
+    return main(page).locator("form").evaluate("form => Object.fromEntries(new FormData(form))")
+
+
+def test_a_retention_is_not_changed_without_a_warning(page: Page, cluster: Cluster, queue: str) -> None:
+    cluster.client.create_queue(queue, retention=timedelta(days=30))
+    before = cluster.client.get_queue(queue)
+    url = cluster.url + link("edit-queue", queue=queue)
+    _, answer = request(url, {**form_of(page, url), "retention": "30s"})
+    assert "cannot be undone" in answer and cluster.client.get_queue(queue) == before
+
+    page.locator("[name=retention]").fill("30s")
+    expect(main(page)).to_contain_text("cannot be undone")
+    submit(page).click()
+    until(lambda: cluster.client.get_queue(queue) != before, "the new retention")
+
+
+def test_a_confirmation_is_for_one_run_and_for_what_it_has_shown(page: Page, cluster: Cluster, queue: str) -> None:
+    client = cluster.client
+    cluster.z4t("schedule", "create", queue, "yearly", "--cron", "@yearly", "--overlap", "allow")
+    task = client.push(queue, "x")
+    schedule = {"queue": queue, "name": "yearly"}
+    urls = [link("run-schedule", **schedule), link("delete-schedule", **schedule), link("edit-task", id=task)]
+    forms = {cluster.url + url: form_of(page, cluster.url + url) for url in urls}
+
+    cluster.z4t("schedule", "set", queue, "yearly", "--cron", "0 0 2 1 *")
+    cluster.z4t("consume", queue, "--count", 1, "--nack", "no", "--dead")
+    for url, form in [*forms.items()] * 2:
+        request(url, form)
+    stats = client.queue_stats(queue)
+    assert (stats.due, len(list(client.schedules(queue))), stats.dead) == (1, 1, 1)
+
+
 def test_the_secret_of_a_new_webhook_is_shown_once(page: Page, cluster: Cluster, queue: str) -> None:
     cluster.z4t("queue", "create", queue)
     page.goto(cluster.url + link("edit-queue", queue=queue, webhook="https://example.com/hook"))
@@ -211,8 +245,7 @@ def test_the_secret_of_a_new_webhook_is_shown_once(page: Page, cluster: Cluster,
 
 
 def test_a_form_that_is_sent_twice_creates_one_task(page: Page, cluster: Cluster, queue: str) -> None:
-    page.goto(cluster.url + link("new-task", queue=queue))
-    form = main(page).locator("form").evaluate("form => Object.fromEntries(new FormData(form))")
+    form = form_of(page, cluster.url + link("new-task", queue=queue))
     for payload in ("one", "one", "two"):
         assert request(cluster.url + "new-task", {**form, "payload": payload})[0] == 303
     assert [it.payload for it in cluster.client.tasks(queue)] == [b"one", b"two"]
