@@ -26,6 +26,8 @@ pub const DEAD_QUEUE: &str = "z4.dead.queue";
 pub const DEAD_TASK: &str = "z4.dead.task";
 /// The key that it had there, or that a dead task has given up.
 pub const DEAD_KEY: &str = "z4.dead.key";
+/// The window of that key in milliseconds, if it has one.
+pub const DEAD_KEY_WINDOW: &str = "z4.dead.key_window_ms";
 /// Its last error.
 pub const DEAD_ERROR: &str = "z4.dead.error";
 /// How often it has moved to a dead-letter queue.

@@ -11,7 +11,7 @@
 
 use z4_types::limits::REASON_BYTES_MAX;
 use z4_types::queue_settings::RECEIVER_GROUP_PREFIX;
-use z4_types::{ByteReader, ClusterVersion, QueueName, TaskId, TaskState, cut, labels};
+use z4_types::{ByteReader, ClusterVersion, DurationMs, QueueName, TaskId, TaskState, cut, labels};
 
 use crate::bucket::Bucket;
 use crate::codec::RawTask;
@@ -20,6 +20,7 @@ use crate::lifecycle::index::state_row;
 use crate::outcome::CommandRefusal;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{Config, QueueRecord, State, key, read_unlabelled_body};
+use crate::task::check::check_span;
 use crate::workflow::hand_over::OutgoingContent;
 use crate::workflow::outgoing::moving_to;
 use crate::workflow::unique_keys::holder;
@@ -136,12 +137,20 @@ pub(crate) fn copy(store: &dyn RowReader, id: TaskId) -> Result<NewTask, Replica
     }
     if let Some(key) = task_key {
         set(labels::DEAD_KEY, key.name);
+        if key.window > DurationMs(0) {
+            set(labels::DEAD_KEY_WINDOW, key.window.0.to_string());
+        }
     }
     let state = state_row(store, id)?.ok_or_else(|| lost(id))?;
     let (state, texts) = State::read(id, &state)?;
     set(labels::DEAD_ERROR, texts.last_error.to_owned());
     set(labels::DEAD_DELIVERIES, earlier_deliveries.saturating_add(state.deliveries).to_string());
     set(labels::DEAD_MOVES, moves.saturating_add(1).to_string());
+
+    // The released limit for added labels can lack room for this one.
+    if task.check().is_err() {
+        task.metadata.retain(|(name, _)| name != labels::DEAD_KEY_WINDOW);
+    }
     Ok(task)
 }
 
@@ -149,7 +158,12 @@ pub(crate) fn copy(store: &dyn RowReader, id: TaskId) -> Result<NewTask, Replica
 pub(crate) fn original(store: &dyn RowReader, id: TaskId) -> Result<NewTask, ReplicaFault> {
     let mut task = departing(store, id)?;
     let key = labels::get(&task.metadata, labels::DEAD_KEY);
-    task.key = key.map(|name| Box::new(UniqueKey { name: name.to_owned(), ..UniqueKey::default() }));
+
+    // Anybody can set the label, so it may be invalid.
+    let window = labels::get(&task.metadata, labels::DEAD_KEY_WINDOW).and_then(|text| text.parse().ok());
+    let window =
+        window.map(DurationMs).filter(|span| check_span("key_window", *span).is_ok()).unwrap_or_default();
+    task.key = key.map(|name| Box::new(UniqueKey { name: name.to_owned(), window, ..UniqueKey::default() }));
     task.metadata
         .retain(|(name, _)| !name.starts_with(labels::DEAD_PREFIX) || name == labels::DEAD_WEBHOOK_ID);
     Ok(task)
