@@ -214,7 +214,15 @@ impl BatchApi<'_> {
             return Err(refused(&CommandRefusal::BatchTooWide(batch.id)));
         }
         self.step(batch.id, BatchCommand::OpenPart(BucketId::of(queue))).await?;
-        self.step(batch.id, BatchCommand::Join(queue.clone())).await
+        let joined = self.step(batch.id, BatchCommand::Join(queue.clone())).await;
+
+        // The home has never heard of this part, so nobody else would drop it.
+        let is_too_late =
+            joined.as_ref().is_err_and(|failure| failure.reason == z4_types::reason::BATCH_FINISHED);
+        if is_too_late && !batch.buckets().contains(&BucketId::of(queue)) {
+            drop(self.step(batch.id, BatchCommand::DropPart(BucketId::of(queue))).await);
+        }
+        joined
     }
 
     /// Returns a batch if the caller may do one of `verbs` to its home.

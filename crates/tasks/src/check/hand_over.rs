@@ -89,7 +89,7 @@ mod tests {
             let mut store = MemoryStore::new();
             let mut machine = TaskMachine::open(&store).expect("is empty");
             let mut run = |command| {
-                let mut entry = EntryBuilder::new(Millis(1)).with_version(z4_types::ClusterVersion::NEWEST);
+                let mut entry = EntryBuilder::new(Millis(1)).with_version(z4_types::ClusterVersion::SECOND);
                 entry.push(&command);
                 machine.apply(&mut store, &entry.finish()).expect("applies").remove(0)
             };

@@ -216,7 +216,8 @@ impl Bucket {
                 | RequestScope::Task
                 | RequestScope::Notice
                 | RequestScope::Opened
-                | RequestScope::DeduplicationReset => {}
+                | RequestScope::DeduplicationReset
+                | RequestScope::DroppedPart => {}
             }
         }
 

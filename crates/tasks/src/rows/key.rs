@@ -75,6 +75,8 @@ pub(crate) enum RequestScope {
     /// Not a request: the id is the number of a serial queue whose deduplication ids a purge has ended. Needs cluster
     /// version 3.
     DeduplicationReset = 8,
+    /// Not a request: the id is that of a batch whose part was dropped. Needs cluster version 3.
+    DroppedPart = 9,
 }
 
 /// Builds a storage key of fixed length from its parts.
@@ -503,6 +505,7 @@ pub(crate) fn read_eviction(key: &[u8]) -> Result<(Elapsed, RequestId, RequestSc
         [6] => RequestScope::Dead,
         [7] => RequestScope::Opened,
         [8] => RequestScope::DeduplicationReset,
+        [9] => RequestScope::DroppedPart,
         _ => return Err(MalformedBytes("unknown request scope")),
     };
     Ok((Elapsed(u64::from_be_bytes(take(key, 3)?)), RequestId(u128::from_be_bytes(take(key, 11)?)), scope))

@@ -3,13 +3,15 @@
 //! Each open or dead task of a batch has a small row that names the batch. So an ack need not read the task's labels,
 //! and changing them changes nothing here. In a queue without such rows, the end of a task costs one comparison.
 
-use z4_types::{BucketId, ClusterVersion, DurationMs, TaskId, TaskState};
+use z4_types::{BucketId, ClusterVersion, DurationMs, RequestId, TaskId, TaskState};
 
 use super::{BatchCounts, BucketBatchState};
 use crate::bucket::Bucket;
 use crate::codec::StoredValue as _;
 use crate::command::{NewTask, TargetTask};
 use crate::queue::decrease;
+use crate::request_ids::EarlierRequest;
+use crate::rows::key::RequestScope;
 use crate::rows::{Meta, key};
 use crate::{ReplicaFault, RowReader, RowStore};
 
@@ -41,7 +43,9 @@ impl BatchCounts {
 
 impl Bucket {
     pub(super) fn open_part(&mut self, store: &mut dyn RowStore, batch: TaskId) -> Result<(), ReplicaFault> {
-        if batch_part(store, self.id, batch)?.is_none() {
+        // The caller may have read the batch just before it finished.
+        let dropped = self.recall(store, RequestScope::DroppedPart, RequestId(batch.0))?;
+        if batch_part(store, self.id, batch)?.is_none() && matches!(dropped, EarlierRequest::Unknown) {
             BucketBatchState::default().save(store, &key::part(self.id, batch));
             // The bucket may have no queue yet. It has rows now, so its counters must be stored.
             self.meta.next_counter = self.meta.next_counter.max(Meta::NEW.next_counter + 1);
@@ -77,7 +81,7 @@ impl Bucket {
     }
 
     /// Deletes some rows of the part's cancelled members, and the part itself when none is left.
-    pub(super) fn drop_part(&self, store: &mut dyn RowStore, batch: TaskId) -> Result<(), ReplicaFault> {
+    pub(super) fn drop_part(&mut self, store: &mut dyn RowStore, batch: TaskId) -> Result<(), ReplicaFault> {
         let Some(part) = batch_part(store, self.id, batch)? else { return Ok(()) };
 
         // The rows are sorted by queue, so that quotas count them. We seek to the batch in each queue that has any.
@@ -99,7 +103,10 @@ impl Bucket {
         }
 
         store.delete(&key::part(self.id, batch));
-        Ok(())
+        if self.version < ClusterVersion::THIRD {
+            return Ok(());
+        }
+        self.remember(store, RequestScope::DroppedPart, RequestId(batch.0), None, std::iter::empty(), None)
     }
 
     /// Returns whether a batch would wait for a task that is pushed or imported now.
