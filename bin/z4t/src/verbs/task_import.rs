@@ -209,9 +209,9 @@ impl Importer {
             }
             let is_new_queue = renumber(&line.head.id).is_none();
             self.push(line).await?;
-            if is_new_queue
-                || self.batch.0.iter().map(|line| line.head.after.len()).sum::<usize>() >= BATCH_TASKS
-            {
+            let dependencies =
+                self.batch.0.iter().map(|line| line.head.after.len().max(line.head.all_after.len()));
+            if is_new_queue || dependencies.sum::<usize>() >= BATCH_TASKS {
                 self.send().await?;
             }
         }

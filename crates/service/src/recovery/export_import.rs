@@ -225,6 +225,11 @@ impl RecoveryApi<'_> {
     }
 }
 
+/// Returns the dependencies that need a link. One that has finished needs it only to keep its result for a reader.
 fn dependencies(tasks: &[(NewTask, ExportedState)]) -> BTreeSet<TaskId> {
-    tasks.iter().flat_map(|(task, _)| task.awaited()).collect()
+    let linked = tasks.iter().flat_map(|(task, past)| {
+        // Only the ids that a reader awaits differ from those of the tasks.
+        task.awaited().filter(|id| !past.done_dependencies.contains(id))
+    });
+    linked.collect()
 }
