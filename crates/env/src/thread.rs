@@ -112,6 +112,12 @@ impl<T> Sender<T> {
         drop(self.messages.send(message));
         self.receiver.unpark();
     }
+
+    /// Returns whether the receiver still exists.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        Arc::strong_count(&self.receiver) > 1
+    }
 }
 
 impl<T> Drop for Sender<T> {

@@ -303,8 +303,8 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
     let thread = shared.spawn("z4-checkpoint", move |shared| async move {
         turn_here.begin(IoPriority::Last);
         while let Some(job) = queue.recv().await {
-            // This slows down a flood of changes to the speed of merging.
-            while matches!(job, CheckpointJob::Run(_)) && store.must_await_merge()? {
+            // This slows down a flood of changes to the speed of merging, unless the merge thread has failed.
+            while matches!(job, CheckpointJob::Run(_)) && merges.is_connected() && store.must_await_merge()? {
                 thread::pause(CATCH_UP_PAUSE).await;
             }
 

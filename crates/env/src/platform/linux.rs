@@ -120,8 +120,11 @@ pub(crate) fn write_back(file: &File, wait_for_end: bool) -> io::Result<()> {
         | if wait_for_end { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 };
     // SAFETY: the descriptor stays open during the call, which only takes integers. 0 and 0 stand for the whole file.
     match check(unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) }) {
-        // WSL 1 and some sandboxes lack this call. Any other error may be a failed write, which is reported only once.
-        Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => Ok(()),
+        // WSL 1 lacks this call, and seccomp filters refuse it. Any other error may be a failed write, which is
+        // reported only once.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM | libc::EINVAL)) => {
+            Ok(())
+        }
         result => result.map(drop),
     }
 }
