@@ -1,6 +1,8 @@
-"""What an operator sees of a cluster."""
+"""What an operator sees of a cluster, and does to its outbox."""
 
 import json
+import subprocess
+from contextlib import contextmanager
 from urllib.request import urlopen
 
 from databases import PASSWORD
@@ -33,3 +35,15 @@ def page(hosts, path):
     """Returns a page of the first host's dashboard, or its metrics."""
     with urlopen(f"http://127.0.0.1:{hosts.servers[0].metrics_port}{path}") as answer:
         return answer.read().decode()
+
+
+@contextmanager
+def open_transaction(outbox, statements):
+    """Commits at the end of the block."""
+    command = outbox.postgres.psql(outbox.name)
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as psql:
+        print(f"BEGIN; {statements}; SELECT 'open';", file=psql.stdin, flush=True)
+        assert psql.stdout.readline() == "open\n"
+        yield
+        psql.communicate("COMMIT;")
+    assert psql.returncode == 0

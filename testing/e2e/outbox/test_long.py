@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from threading import Event
 
 from databases import FIRST, PASSWORD, POOL, PROGRAMS, SECOND
-from looks import created, page, warning
+from looks import created, open_transaction, page, warning
 from servers import REPOSITORY, until
 from z4 import Client
 
@@ -70,18 +70,6 @@ def writers(outbox):
         finally:
             stop.set()
         writing.result()
-
-
-@contextmanager
-def open_transaction(outbox, statements):
-    """Commits at the end of the block."""
-    command = outbox.postgres.psql(outbox.name)
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as psql:
-        print(f"BEGIN; {statements}; SELECT 'open';", file=psql.stdin, flush=True)
-        assert psql.stdout.readline() == "open\n"
-        yield
-        psql.communicate("COMMIT;")
-    assert psql.returncode == 0
 
 
 def relay_of(outbox):

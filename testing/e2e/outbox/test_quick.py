@@ -7,7 +7,7 @@ from contextlib import contextmanager
 import pytest
 from conftest import running_postgres
 from databases import FIRST, PASSWORD, PROGRAMS, Z4, Outbox
-from looks import created, warning, warnings
+from looks import created, open_transaction, warning, warnings
 from servers import until
 from z4 import Client, FixRequest, FollowUp
 
@@ -92,6 +92,17 @@ def test_bad_rows_and_a_full_queue_stop_no_other_rows(outbox, start, tmp_path):
         assert [int(task.payload) for task in client.tasks("shop/full")] == list(range(1, 1101))
     assert created(hosts.url, "shop/b") == 1100 + len(BAD_ROWS)
     until(lambda: not warnings(hosts, "outbox"), "the end of the warnings")
+
+
+def test_a_locked_row_stops_no_other_rows(outbox, start):
+    outbox.insert("locked")
+    with open_transaction(outbox, "UPDATE z4_outbox SET options = '{}'"):
+        hosts = start(outbox.url())
+        for total in [1, 2]:
+            outbox.insert("mail")
+            until(lambda total=total: created(hosts.url, "mail") == total, "the other row")
+    outbox.drain()
+    assert created(hosts.url, "locked") == 1
 
 
 def test_a_day_between_the_offer_and_the_delete_doubles_nothing(outbox):

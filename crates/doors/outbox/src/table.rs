@@ -41,6 +41,10 @@ const MAY_HIDE_ROWS: &str = "row_security_active('z4_outbox'::regclass) AND (
     WHERE polrelid = 'z4_outbox'::regclass AND polcmd IN ('r', '*')
         AND EXISTS (SELECT FROM unnest(polroles) AS role WHERE role = 0 OR pg_has_role(role, 'USAGE'))
 ) IS NOT TRUE";
+/// Whether no other transaction has locked the row `candidate`, which would block our cleanup and with it all queues.
+/// Trying a lock is a write, so we do that only if some transaction has touched the row.
+const IS_UNLOCKED: &str =
+    "(candidate.xmax = 0 OR EXISTS (SELECT FROM z4_outbox WHERE seq = candidate.seq FOR UPDATE SKIP LOCKED))";
 /// The age of a row in seconds. Subtracting the times themselves would fail for `infinity`.
 const AGE: &str = "date_part('epoch', clock_timestamp()) - date_part('epoch', created_at)";
 
@@ -53,6 +57,10 @@ pub(crate) struct Table {
     id: String,
     /// The form of the owner that we have written.
     owner_form: &'static str,
+    /// Whether `z4_outbox` is a view, which has no column `xmax`.
+    is_view: bool,
+    /// How many rows the next select reads. It converts the options of them all, even beyond [`BYTES_MAX`].
+    row_limit: usize,
     /// Whether the last select has reached one of its limits.
     pub(crate) has_more: bool,
     /// How long it has taken.
@@ -73,6 +81,8 @@ impl Table {
             life,
             id: String::new(),
             owner_form: LEGACY_OWNER,
+            is_view: false,
+            row_limit: ROWS_MAX,
             has_more: false,
             select_took: std::time::Duration::ZERO,
         };
@@ -162,7 +172,8 @@ impl Table {
         let sql = format!(
             "UPDATE z4_outbox_identity SET owner = coalesce(nullif(owner, {LEGACY_OWNER}), {we})
             RETURNING id::text, quote_nullable(owner) AS owner, quote_literal({we}) AS we,
-                owner IN ({we}, {OWNER}) IS TRUE AS is_ours"
+                owner IN ({we}, {OWNER}) IS TRUE AS is_ours,
+                (SELECT relkind = 'v' FROM pg_class WHERE oid = 'z4_outbox'::regclass) AS is_view"
         );
         let row = self.connection.run(&sql, &[(&self.life, Type::TEXT)]).await?.pop().ok_or_else(|| {
             unavailable(
@@ -181,6 +192,7 @@ impl Table {
             )));
         }
         self.owner_form = we;
+        self.is_view = get(&row, "is_view")?;
         get(&row, "id")
     }
 
@@ -264,10 +276,13 @@ impl SourceRows for Table {
     }
 
     async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<Admitted<SourceRow>>, Failure> {
+        let row_limit = self.row_limit;
+        let is_unlocked = if self.is_view { "true" } else { IS_UNLOCKED };
         let sql = format!(
             "oldest AS (
                 SELECT seq, id::text, queue, payload, options::text, {AGE} AS age
-                FROM z4_outbox WHERE error IS NULL AND queue <> ALL($3) ORDER BY seq LIMIT {ROWS_MAX}
+                FROM z4_outbox candidate WHERE error IS NULL AND queue <> ALL($3) AND {is_unlocked}
+                ORDER BY seq LIMIT {row_limit}
             ),
             sized AS (SELECT *, octet_length(payload) + octet_length(options) AS bytes FROM oldest),
             summed AS (SELECT *, sum(bytes) OVER (ORDER BY seq) AS total FROM sized)
@@ -277,7 +292,8 @@ impl SourceRows for Table {
         let began = Instant::now();
         let rows = self.run(&sql, &[(&skipped, Type::TEXT_ARRAY)]).await?;
         self.select_took = began.elapsed();
-        self.has_more = rows.len() == ROWS_MAX;
+        self.has_more = rows.len() == row_limit;
+        let count = rows.len();
 
         let mut good = Vec::new();
         let mut refused = Vec::new();
@@ -296,6 +312,9 @@ impl SourceRows for Table {
             // This thread also serves calls.
             tokio::task::coop::consume_budget().await;
         }
+
+        // Read at most twice as many rows as have just fit.
+        self.row_limit = if self.has_more { ROWS_MAX.min(2 * count) } else { ROWS_MAX };
 
         if !refused.is_empty() {
             self.clean_up(SourceCleanup { taken: Vec::new(), refused }).await?;
