@@ -37,7 +37,6 @@ use z4_proto::status::FailureExt as _;
 use z4_types::{ErrorKind, Failure};
 
 use crate::budget::{Budget, MessagePermit};
-use crate::messages::protocol;
 use crate::schema::{DECODED_BYTES_MAX, Method, Reader, Schema};
 
 /// How long a message can take to arrive. The largest message needs 14 Mbit/s for that.
@@ -262,7 +261,8 @@ impl MeteredBody {
     /// `Invalid` if the message is too long, or is the second message of a unary call.
     fn begin(&self) -> Result<Arriving, Failure> {
         if self.has_message && self.is_unary() {
-            return Err(protocol("the request must contain exactly one message"));
+            let what = "the request must contain exactly one message";
+            return Err(Failure::new(ErrorKind::Invalid, reason::STREAM_PROTOCOL, what));
         }
 
         let [_, length @ ..] = self.prefix;
