@@ -485,7 +485,7 @@ impl StateMachine for ReplicatedMachine {
         // An entry that cannot be replicated would block all later ones.
         if let Some(oversized) = alarm.take_if(|alarm| alarm.command.len() > BATCH_BYTES_MAX) {
             let (shard, bytes) = (self.shard, oversized.command.len());
-            tracing::error!(%shard, bytes, "an alarm cannot run, because its command exceeds {BATCH_BYTES_MAX} bytes; split its work");
+            tracing::error!(%shard, bytes, "an alarm's command is too large to run; split its work");
             self.rest_until = now.elapsed + OVERSIZED_ALARM_REST;
         }
 

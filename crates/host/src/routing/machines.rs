@@ -48,7 +48,7 @@ impl RoutedResponse {
     }
 }
 
-/// A rescue skips a thousand terms, from the term of a survivor. That can be a little behind the last term we have seen.
+/// A rescue skips a thousand terms, from the term of a survivor. That can be a little behind the last term seen.
 const RESCUE_TERMS_MIN: u64 = 500;
 
 /// How far a watcher has read the events of a shard.

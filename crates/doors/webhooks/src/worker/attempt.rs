@@ -90,13 +90,15 @@ impl Attempt {
         let request = || self.target.request(&self.task, &self.url, session.service().handle().wall());
         let (origin, claim) = (&self.url.origin, self.target.claim);
         let time_limit = self.task.pick.time_limit.map(|limit| Duration::from_millis(limit.0));
+        let posting =
+            dialer.post(origin, claim, &mut slot.connection, request, self.target.timeout, time_limit);
         let announcing = async {
             self.announce().await;
             pending().await
         };
         tokio::select! {
             biased;
-            posted = dialer.post(origin, claim, &mut slot.connection, request, self.target.timeout, time_limit) => posted,
+            posted = posting => posted,
             never = announcing => never,
         }
     }
