@@ -333,7 +333,7 @@ impl ReplicatedMachine {
         if self.report.lacks_history && after < applied {
             return Ok(vec![FeedUpdate::Missed(applied)]);
         }
-        history::read(store, after)
+        history::read(store, after, executor::restored_at(store)?)
     }
 
     /// Returns the events of this replica, for watchers.

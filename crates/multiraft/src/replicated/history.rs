@@ -17,7 +17,6 @@ use z4_store::ShardStore;
 use z4_types::{ClusterVersion, Index, ReplicaFault};
 
 use super::batch::{pack, unpack};
-use super::executor::restored_at;
 use super::feed::FeedUpdate;
 use super::rows::SHARED;
 
@@ -96,8 +95,12 @@ pub(super) fn append(store: &mut ShardStore, index: Index, events: &EntryEvents)
 
 /// Returns the events of some entries that follow `after`, oldest first. If the next ones are no longer kept, returns
 /// only [`FeedUpdate::Missed`] with the last entry whose events were deleted, or at which the shard was restored.
-pub(super) fn read(store: &ShardStore, after: Index) -> Result<Vec<FeedUpdate>, ReplicaFault> {
-    let floor = extent(store)?.0.max(restored_at(store)?);
+pub(super) fn read(
+    store: &ShardStore,
+    after: Index,
+    restored_at: Index,
+) -> Result<Vec<FeedUpdate>, ReplicaFault> {
+    let floor = extent(store)?.0.max(restored_at);
     if after < floor {
         return Ok(vec![FeedUpdate::Missed(floor)]);
     }
