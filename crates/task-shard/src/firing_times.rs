@@ -204,6 +204,14 @@ mod tests {
     }
 
     #[test]
+    fn a_later_end_makes_the_jitter_be_checked_again() {
+        let (jitter, end) = (DurationMs(5 * MINUTE), Some(Millis(MINUTE)));
+        let mut first = Schedule { jitter, end, ..schedule("* * * * *", None) };
+        anchored(&mut first, None, Millis(1)).expect("has only one run");
+        assert!(anchored(&mut Schedule { end: None, ..first.clone() }, Some(&first), Millis(1)).is_err());
+    }
+
+    #[test]
     fn slots_are_counted_up_to_a_time_and_a_largest_number() {
         let every = FiringTimes::read("@every 1m", "UTC", Millis(0), None).expect("fine");
         assert_eq!(

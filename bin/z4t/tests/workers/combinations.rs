@@ -81,6 +81,22 @@ test $(z4t task export ship | grep -c '"max_attempts":2,') = 4
     assert_eq!(payloads, ["0", "1", "2", "3"]);
 }
 
+#[tokio::test]
+async fn an_import_keeps_the_order_of_a_group_whose_first_task_had_a_dependency() {
+    // The queue has room for one task, which shows what a running worker would have got first.
+    const IMPORT: &str = r#"
+z4t task push ship first --group g --after $(z4t task push charge '')
+z4t consume charge --count 1
+z4t task push ship second --group g
+until z4t task export ship > tasks && ! grep -q blocked tasks; do :; done
+z4t task import tasks --into other || true
+"#;
+    let z4 = Cluster::start(1).await;
+    z4.client.create_queue("other", QueuePatch::new().max_backlog(1)).await.expect("is new");
+    assert_eq!(z4.bash(IMPORT, ""), Ok(()));
+    assert_eq!(z4.work("other", Verdict::Ack).await.payload, "first");
+}
+
 /// Applies the operation of a table row to a task with the feature of a column, and returns the word for the result.
 async fn try_operation(z4: &Cluster, queue: &str, operation: &str, feature: &str) -> &'static str {
     let keyed = |policy| NewTask::new("").key("k", policy);

@@ -120,6 +120,24 @@ fn the_time_jumps_only_with_a_majority_of_all_hosts() {
 }
 
 #[test]
+fn hosts_that_are_down_do_not_vouch_for_a_clock_that_was_wrong_from_the_start() {
+    for hosts in 3..=5 {
+        let hands = TestClock::new();
+        let right = own_offset(&hands);
+        hands.set_ahead(HOUR.cast_signed());
+        let mut clock = WallClock::new(&hands);
+        clock.hear(vec![right; 2], hosts);
+        assert_eq!(look(&mut clock, &hands, 5_000), START + 5_000, "{hosts} hosts");
+
+        // Now the time is confirmed, and two clocks move it only if they are the majority.
+        clock.hear(vec![right; 2], hosts);
+        hands.set_ahead(-HOUR.cast_signed());
+        clock.hear(vec![right + i128::from(HOUR) * 1_000_000; 2], hosts);
+        assert_eq!(look(&mut clock, &hands, 5_000) != START + 10_000, hosts == 3, "{hosts} hosts");
+    }
+}
+
+#[test]
 fn a_shard_counts_the_time_that_passes_whatever_the_wall_shows() {
     let mut shard_clock = ShardClock::default();
     let second = 1_000_000_000;
