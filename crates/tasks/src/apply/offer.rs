@@ -126,7 +126,8 @@ impl Bucket {
         if let Ok(CreatedTask { id, .. }) = made
             && let Some(found) = self.find(store, id)?.filter(|found| !found.state.phase().is_finished())
         {
-            if self.version >= ClusterVersion::THIRD {
+            // A dead letter has no date, so it would be delivered early.
+            if self.version >= ClusterVersion::THIRD && found.state.deliver_at <= self.time().wall {
                 self.move_if_wanted(store, id)?;
             }
             self.kill(store, id, &found, StoredText::KeyWasTaken(&key))?;
