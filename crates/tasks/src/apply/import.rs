@@ -232,7 +232,12 @@ impl Bucket {
         let body = store
             .get(&key::body(id))?
             .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no body row")))?;
-        Ok(!stored.may_be_imported() || read_unlabelled_body(&body)?.payload != &task.payload[..])
+        let own = RawTask::read(&mut ByteReader::new(read_unlabelled_body(&body)?.raw))?.to_new_task();
+        let is_alike = own.payload == task.payload
+            && own.metadata == task.metadata
+            && own.group == task.group
+            && own.key.as_ref().map(|key| &key.name) == task.key.as_ref().map(|key| &key.name);
+        Ok(!stored.may_be_imported() || !is_alike)
     }
 
     /// An exported task has all its options, but a follow-up has yet to get the defaults of its queue.
