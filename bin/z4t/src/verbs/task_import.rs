@@ -32,6 +32,7 @@ pub(super) struct ImportHeader {
     /// Set in a line that has settings or a schedule instead of a task.
     setup: Option<String>,
     queue: String,
+    group: Option<String>,
     #[serde(default)]
     after: Vec<String>,
     /// `after` and the dependencies that have finished.
@@ -61,6 +62,8 @@ pub(super) struct Importer {
     /// Lines of one queue, and their size.
     batch: (Vec<Line>, usize),
     blocked: Vec<Line>,
+    /// The queues and groups that have a runnable task in `blocked`.
+    deferred_groups: BTreeSet<(String, String)>,
     /// The new number of each queue, by its old one.
     numbers: BTreeMap<u32, u32>,
     lines: u64,
@@ -151,6 +154,7 @@ impl Importer {
             first_queue: None,
             batch: (Vec::new(), 0),
             blocked: Vec::new(),
+            deferred_groups: BTreeSet::new(),
             numbers: BTreeMap::new(),
             lines: 0,
             imported: 0,
@@ -180,14 +184,27 @@ impl Importer {
                 self.refuse(self.lines, "with --into, all tasks must come from one queue")
             }
             Ok(head) if head.setup.is_some() => self.set_up(head.queue, text).await?,
-            Ok(head) if head.after.is_empty() && head.all_after.is_empty() && !head.is_follow_up() => {
-                self.push(Line { number: self.lines, head, text }).await?
-            }
-            Ok(head) => self.blocked.push(Line { number: self.lines, head, text }),
+            Ok(head) if self.defers(&head) => self.blocked.push(Line { number: self.lines, head, text }),
+            Ok(head) => self.push(Line { number: self.lines, head, text }).await?,
             Err(_) if text.trim().is_empty() => {}
             Err(_) => self.refuse(self.lines, "this line was not written by `z4t task export`"),
         }
         Ok(())
+    }
+
+    /// Returns whether a line must wait for the end of the input, when the new ids of all dependencies are known.
+    fn defers(&mut self, head: &ImportHeader) -> bool {
+        if !head.after.is_empty() || head.is_follow_up() {
+            return true;
+        }
+
+        // The group may be serial, so a running worker must not get its later tasks first.
+        let group = head.group.clone().map(|group| (head.queue.clone(), group));
+        if head.all_after.is_empty() {
+            return group.is_some_and(|group| self.deferred_groups.contains(&group));
+        }
+        self.deferred_groups.extend(group);
+        true
     }
 
     /// Sends all lines that are left. Returns how many were refused in all.
