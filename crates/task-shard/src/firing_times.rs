@@ -107,7 +107,10 @@ pub(crate) fn anchored(
         .map_err(unreadable)?;
 
     // The next gaps can be shorter than when the jitter was accepted, for example before daylight saving time.
-    if !same.is_some_and(|before| before.zone == schedule.zone && before.jitter == schedule.jitter) {
+    let was_accepted = same.is_some_and(|before| {
+        before.zone == schedule.zone && before.end == schedule.end && before.jitter == schedule.jitter
+    });
+    if !was_accepted {
         check_jitter(&times, schedule.jitter, now)?;
     }
     Ok(times)
