@@ -55,6 +55,8 @@ pub struct WallClock {
     others: Vec<i128>,
     /// How many hosts the cluster has. 0 if this host does not ask others for their clocks.
     hosts: usize,
+    /// Whether the clock of another host has ever agreed with this one.
+    is_seconded: bool,
     /// A large difference that is not accepted yet: when it was first seen (monotonic time), and the difference.
     /// Nanoseconds.
     doubted: Option<(u64, i128)>,
@@ -67,13 +69,22 @@ impl WallClock {
     #[must_use]
     pub fn new(clock: &dyn Clock) -> Self {
         let (offset_ns, corrected_ns) = (own_offset(clock), clock.monotonic_ns());
-        Self { offset_ns, corrected_ns, others: Vec::new(), hosts: 0, doubted: None, steps: (0, 0) }
+        Self {
+            offset_ns,
+            corrected_ns,
+            others: Vec::new(),
+            hosts: 0,
+            is_seconded: false,
+            doubted: None,
+            steps: (0, 0),
+        }
     }
 
     /// Sets the wall clocks of all other hosts that have answered lately. Each is the difference to our monotonic
     /// clock, in nanoseconds. `hosts` is the number of all hosts in the cluster.
     pub fn hear(&mut self, others: Vec<i128>, hosts: usize) {
         (self.others, self.hosts) = (others, hosts);
+        self.is_seconded |= self.agreeing() > 0;
     }
 
     /// Returns the time in milliseconds. It is rounded down, so that nothing is due too early.
@@ -134,8 +145,12 @@ impl WallClock {
         }
         // Any two hosts can outvote our clock, even if they have no replica of the shard.
         let clocks = if self.hosts >= 3 { voters.max(3) } else { voters };
-        let agreeing = self.others.iter().filter(|other| (*other - self.offset_ns).abs() < STEP_NS).count();
-        self.doubted.is_none() && (agreeing >= clocks / 2 || self.others.len() + 1 >= clocks)
+        self.doubted.is_none() && (self.agreeing() >= clocks / 2 || self.others.len() + 1 >= clocks)
+    }
+
+    /// Returns how many other hosts agree with the present time.
+    fn agreeing(&self) -> usize {
+        self.others.iter().filter(|other| (*other - self.offset_ns).abs() < STEP_NS).count()
     }
 
     /// Returns the median of all clocks. A host that we don't hear counts as agreeing with the present time, so only a
@@ -143,7 +158,11 @@ impl WallClock {
     fn median(&self, own: i128) -> i128 {
         let mut all = self.others.clone();
         all.push(own);
-        all.resize(all.len().max(self.hosts), self.offset_ns);
+
+        // A time that comes only from our own clock may have been wrong from the start, so two others can outvote it.
+        if self.is_seconded || self.others.len() < 2 {
+            all.resize(all.len().max(self.hosts), self.offset_ns);
+        }
         all.sort_unstable();
 
         let tie_breaker = if self.hosts > 2 { self.offset_ns } else { own };
