@@ -16,6 +16,8 @@ use crate::{BackupLocation, EncryptionKey, Manifest, PartFile, ShardManifest, da
 const PART_BYTES: usize = 8 << 20;
 /// How long a failed backup tries to remove its parts. The place itself may be what has failed.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many names a backup tries. Each has the millisecond after the previous one.
+const NAMES_MAX: usize = 100;
 
 /// A complete backup.
 pub struct Backup {
@@ -43,30 +45,32 @@ impl Backup {
     ) -> Result<Self, E> {
         let life = ClusterIncarnation::at_end_of(&frozen.life)
             .ok_or_else(|| invalid("the cluster is starting; try again"))?;
-        let place = place.for_backup(life, Millis(frozen.at_ms));
 
-        let written = Self::write_all(place.clone(), life, key, rate, frozen, read, progress).await;
+        // With a new salt, each backup is encrypted with a key of its own.
+        let salt = key.map(|_| z4_types::hex(&encryption::random::<32>()));
+        let seal = key.zip(salt.as_ref()).map(|(key, salt)| key.seal(salt));
+        let (registry, bytes) = pack((0, 0), frozen.registry.to_vec(), seal.clone()).await?;
+        let (place, at) = claim_folder(place, life, Millis(frozen.at_ms), &registry.name, &bytes).await?;
+
+        let cluster = format!("{}-{life}", frozen.cluster);
+        let manifest = Manifest { format: FORMAT, cluster, at, salt, registry, shards: Vec::new() };
+        let begun = Self { place: place.clone(), manifest, seal };
+        let written = begun.complete(rate, frozen, read, progress).await;
         if written.is_err() {
             drop(timeout(CLEANUP_TIMEOUT, place.remove()).await);
         }
         written
     }
 
-    async fn write_all<E: From<Failure>, Read: Future<Output = Result<ReadBackupResponse, E>>>(
-        place: BackupLocation,
-        life: ClusterIncarnation,
-        key: Option<&EncryptionKey>,
+    /// Writes the shards and the manifest.
+    async fn complete<E: From<Failure>, Read: Future<Output = Result<ReadBackupResponse, E>>>(
+        self,
         rate: u64,
         frozen: &BeginBackupResponse,
         read: impl Fn(ReadBackupRequest) -> Read,
         mut progress: impl FnMut(u64),
     ) -> Result<Self, E> {
-        // With a new salt, each backup is encrypted with a key of its own.
-        let salt = key.map(|_| z4_types::hex(&encryption::random::<32>()));
-        let seal = key.zip(salt.as_ref()).map(|(key, salt)| key.seal(salt));
-        let registry = write(&place, (0, 0), frozen.registry.to_vec(), seal.clone()).await?;
-
-        let mut shards = Vec::new();
+        let Self { place, mut manifest, seal } = self;
         for shard in &frozen.shards {
             let mut parts = Vec::new();
             let mut rows = Vec::new();
@@ -79,10 +83,10 @@ impl Backup {
                 // Answers are collected into parts, so that there are few files and memory stays bounded.
                 rows.extend_from_slice(&answer.rows);
                 if answer.last || rows.len() >= PART_BYTES {
-                    parts.push(
-                        write(&place, (shard.id, parts.len()), std::mem::take(&mut rows), seal.clone())
-                            .await?,
-                    );
+                    let (file, bytes) =
+                        pack((shard.id, parts.len()), std::mem::take(&mut rows), seal.clone()).await?;
+                    place.put(&file.name, bytes).await?;
+                    parts.push(file);
                 }
 
                 // The pause leaves the cluster time for its clients.
@@ -93,18 +97,10 @@ impl Backup {
                 sleep_until(began + Duration::from_secs_f64(answer.rows.len() as f64 / rate.max(1) as f64))
                     .await;
             }
-            shards.push(ShardManifest { name: shard.name.clone(), kind: shard.kind.clone(), parts });
+            manifest.shards.push(ShardManifest { name: shard.name.clone(), kind: shard.kind.clone(), parts });
         }
 
         // The manifest comes last, because it is what makes a backup complete.
-        let manifest = Manifest {
-            format: FORMAT,
-            cluster: format!("{}-{life}", frozen.cluster),
-            at: Millis(frozen.at_ms),
-            salt,
-            registry,
-            shards,
-        };
         if !place.has_parts(&manifest).await? {
             let text =
                 format!("{place} was removed while it was being written; a newer backup may have pruned it");
@@ -171,12 +167,30 @@ impl Backup {
     }
 }
 
-async fn write(
+/// Writes the first part of a backup into a folder that no other backup has. Returns that folder, and the time in its
+/// name, which is later than `at` if another backup has begun in the same millisecond.
+async fn claim_folder(
     place: &BackupLocation,
+    life: ClusterIncarnation,
+    at: Millis,
+    part: &str,
+    bytes: &[u8],
+) -> Result<(BackupLocation, Millis), Failure> {
+    for at in (at.0..).take(NAMES_MAX).map(Millis) {
+        let folder = place.for_backup(life, at);
+        if folder.put_new(part, bytes.to_vec()).await? {
+            return Ok((folder, at));
+        }
+    }
+    Err(place.failed(&"too many backups have the same time; check the clocks"))
+}
+
+/// Returns the description and the contents of a part.
+async fn pack(
     (shard, number): (u32, usize),
     rows: Vec<u8>,
     seal: Option<BackupCipher>,
-) -> Result<PartFile, Failure> {
+) -> Result<(PartFile, Vec<u8>), Failure> {
     let packed = tokio::task::spawn_blocking(move || {
         let bytes = encryption::pack(&rows, seal.as_ref());
         (
@@ -189,6 +203,5 @@ async fn write(
             bytes,
         )
     });
-    let (part, bytes) = packed.await.map_err(|_| invalid("the program is stopping"))?;
-    place.put(&part.name, bytes).await.map(|()| part)
+    packed.await.map_err(|_| invalid("the program is stopping"))
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt as _};
+use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
 use z4_types::{ClusterIncarnation, ErrorKind, Failure, Millis, reason};
 
 use crate::manifest::{FILE_BYTES_MAX, MANIFEST, is_part};
@@ -135,14 +135,35 @@ impl BackupLocation {
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), Failure> {
+        self.put_with(PutMode::Overwrite, name, bytes).await.map_err(|error| self.failed(&error))
+    }
+
+    /// Writes a file unless it exists, and returns whether it did. A store that cannot check this overwrites the file.
+    pub(crate) async fn put_new(&self, name: &str, bytes: Vec<u8>) -> Result<bool, Failure> {
+        match self.put_with(PutMode::Create, name, bytes.clone()).await {
+            Ok(()) => Ok(true),
+            Err(error) if matches!(error.downcast_ref(), Some(object_store::Error::AlreadyExists { .. })) => {
+                Ok(false)
+            }
+            // Some file systems have no hard links, and some object stores no conditional writes.
+            Err(_) => self.put(name, bytes).await.map(|()| true),
+        }
+    }
+
+    async fn put_with(
+        &self,
+        mode: PutMode,
+        name: &str,
+        bytes: Vec<u8>,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         // `object_store` lets everybody read what it creates. So we create the folder first.
         let is_folder = !self.shown.starts_with("s3://");
         if is_folder {
-            create_private(&self.shown).map_err(|error| self.failed(&error))?;
+            create_private(&self.shown)?;
         }
 
         let file = self.child(name);
-        self.store.put(&file.path, bytes.into()).await.map_err(|error| self.failed(&error))?;
+        self.store.put_opts(&file.path, bytes.into(), mode.into()).await?;
 
         // This protects copies of the file. Some network file systems have no permissions, and refuse it.
         if is_folder {

@@ -186,3 +186,17 @@ async fn a_backup_from_the_future_is_not_taken_for_the_newest() {
     assert!(verify(&place, None).await.unwrap_err().contains("is dated in the future"));
     verify(&future.place, None).await.expect("it can be named");
 }
+
+#[tokio::test]
+async fn backups_of_the_same_millisecond_leave_each_other_alone() {
+    let folder = tempfile::tempdir().unwrap();
+    let place = &place(folder.path());
+    let read = |_| async move {
+        assert!(create(place, None, LIFE, 1, true).await.is_err());
+        create(place, None, LIFE, 1, false).await?;
+        Ok::<_, Failure>(ReadBackupResponse { rows: " of the first".into(), last: true })
+    };
+    let first = Backup::create(place, None, RATE_DEFAULT, &frozen(LIFE, 1), read, drop).await.unwrap();
+    assert_eq!(verify(&first.place, None).await.unwrap(), b"users of the first");
+    assert_eq!(verify(place, None).await.unwrap(), b"userssecret rows");
+}
