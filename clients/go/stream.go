@@ -128,6 +128,8 @@ func (w *worker) stream(link *link) *Error {
 	defer func() { <-senderDone }()
 	defer cancel(nil)
 
+	// An old token that has just been revoked would end the worker.
+	w.hosts.target.expireToken()
 	header := http.Header{"Content-Type": {"application/grpc"}, "Te": {"trailers"}}
 	response, failure := link.post(ctx, "Workers/Work", header, body)
 	if failure != nil {

@@ -140,6 +140,13 @@ func (t *target) currentToken() string {
 	return t.token
 }
 
+// expireToken makes the next call read the token file.
+func (t *target) expireToken() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.tokenReadAt = time.Time{}
+}
+
 func (t *target) readToken() *Error {
 	if t.tokenFile == "" {
 		return nil

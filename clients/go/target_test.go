@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 )
 
 func TestTheCodeCountsBeforeVariables(t *testing.T) {
@@ -58,7 +57,7 @@ func TestTheTokenFileIsReadAgain(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		target.tokenReadAt = time.Time{}
+		target.expireToken()
 		if got := target.currentToken(); got != step.want {
 			t.Errorf("%+v: got %q", step, got)
 		}

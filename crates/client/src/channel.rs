@@ -146,7 +146,8 @@ impl Service<Request<Body>> for Channel {
 
     fn call(&mut self, mut request: Request<Body>) -> PendingResponse {
         if let Some(token) = &self.token {
-            request.headers_mut().insert(AUTHORIZATION, token.header());
+            let header = token.header(request.uri().path() == WORKER_CALL);
+            request.headers_mut().insert(AUTHORIZATION, header);
         }
         if let Some(name) = self.cluster.get() {
             request.headers_mut().insert(CLUSTER, name.clone());

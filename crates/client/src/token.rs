@@ -1,7 +1,8 @@
 //! The token that each call carries: a fixed one, or the newest one in a file.
 //!
 //! Kubernetes replaces the token file of a service account long before the token expires. So it is enough to read the
-//! file again when a call is made and a second has passed.
+//! file again when a call is made and a second has passed. A worker always reads it before it opens a stream,
+//! because an old token that has just been revoked would end the worker.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,14 +44,14 @@ impl Token {
     }
 
     /// Returns the value of the header `authorization`.
-    pub(crate) fn header(&self) -> HeaderValue {
+    pub(crate) fn header(&self, must_read: bool) -> HeaderValue {
         let mut file = match self {
             Self::Fixed(header) => return header.clone(),
             Self::File(file) => file.lock(),
         };
 
         // A file can be missing or empty while it is replaced. Then the next call looks again.
-        if file.read_at.elapsed() >= READ_INTERVAL
+        if (must_read || file.read_at.elapsed() >= READ_INTERVAL)
             && let Ok(header) = read(&file.path)
         {
             file.header = header;

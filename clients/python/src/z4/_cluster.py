@@ -55,6 +55,10 @@ class Hosts:
         """The metadata for each call."""
         return self.endpoints.metadata + self._channels.token.metadata()
 
+    def read_token_again(self) -> None:
+        """Makes the next call use the newest token."""
+        self._channels.token.read_again()
+
     def failure(self, address: str, error: grpc.RpcError, began: float) -> Error:
         """Returns the error of a call that began at the time `began`, before it asked for its channel."""
         self.endpoints.met(error.initial_metadata(), error.trailing_metadata())

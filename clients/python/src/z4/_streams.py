@@ -75,6 +75,7 @@ class Stream:
                 request_serializer=pb.WorkRequest.SerializeToString,
                 response_deserializer=pb.WorkReply.FromString,
             )
+            cluster.read_token_again()
             with self._lock:
                 if self._is_cancelled:
                     return None

@@ -1,7 +1,8 @@
 """The token that each call carries: a fixed one, or the newest one in a file.
 
 Kubernetes replaces the token file of a service account long before the token expires. So it is enough to read the file
-again when a call is made and a second has passed.
+again when a call is made and a second has passed. A worker always reads it before it opens a stream, because an old
+token that has just been revoked would end the worker.
 """
 
 from __future__ import annotations
@@ -26,13 +27,18 @@ class Token:
         self._token = _read(self._file) if self._file else target.token
         self._read_at = time.monotonic()
 
-    def metadata(self) -> Tuple[Tuple[str, str], ...]:
-        """Returns what logs a call in. That is empty if the client has no token."""
-        if self._file and time.monotonic() >= self._read_at + READ_EVERY:
+    def read_again(self) -> None:
+        """Reads the file, if there is one."""
+        if self._file:
             # A file can be missing or empty while it is replaced. Then the next call looks again.
             with suppress(FixRequest):
                 self._token = _read(self._file)
                 self._read_at = time.monotonic()
+
+    def metadata(self) -> Tuple[Tuple[str, str], ...]:
+        """Returns what logs a call in. That is empty if the client has no token."""
+        if self._file and time.monotonic() >= self._read_at + READ_EVERY:
+            self.read_again()
         return (("authorization", f"Bearer {self._token}"),) if self._token else ()
 
 

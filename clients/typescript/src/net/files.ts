@@ -23,10 +23,10 @@ export function checkFiles(target: Target): Target {
 }
 
 /** Returns the function that gives the token for a call. */
-export function tokenSource({ token, files }: Target): () => string {
+export function tokenSource({ token, files }: Target): (mustRead: boolean) => string {
   let readAt = -Infinity;
-  return () => {
-    if (performance.now() - readAt < READ_EVERY_MS) return token;
+  return (mustRead) => {
+    if (!mustRead && performance.now() - readAt < READ_EVERY_MS) return token;
     try {
       token = readToken(files) ?? token;
       readAt = performance.now();

@@ -40,7 +40,7 @@ export interface Link {
 }
 
 export interface Transport<L> {
-  token(): string;
+  token(mustRead: boolean): string;
   open(address: string, signal: AbortSignal): L | Promise<L>;
   /** Whether it can use the addresses that the hosts announce. */
   discovers: boolean;
@@ -99,8 +99,8 @@ export class Hosts<L extends Link = Link> {
   }
 
   /** Says who we are, and which cluster we want. */
-  headers(): Record<string, string> {
-    const token = this.#transport.token();
+  headers({ mustReadToken = false } = {}): Record<string, string> {
+    const token = this.#transport.token(mustReadToken);
     return { ...(token && { authorization: `Bearer ${token}` }), ...(this.cluster && { [CLUSTER]: this.cluster }) };
   }
 

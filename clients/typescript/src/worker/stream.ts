@@ -110,7 +110,8 @@ export class Stream {
   #workAt(link: Http2Link): Promise<Z4Error> {
     const { hosts, runs, machine, pid, onReply } = this.#context;
     const abort = this.#abort = new AbortController();
-    const headers = { ...hosts.headers(), "content-type": "application/grpc", te: "trailers" };
+    // An old token that has just been revoked would end the worker.
+    const headers = { ...hosts.headers({ mustReadToken: true }), "content-type": "application/grpc", te: "trailers" };
     const status: Record<string, string> = {};
     const replies = new Replies();
 

@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, Setup};
 use crate::program::TIMEOUT_VARIABLE;
 use crate::proxy::Proxy;
 use crate::remote_program::{RemoteProgram, empty, push_order, text_of};
-use crate::test_case::TestCase;
+use crate::test_case::{TestCase, doing};
 
 pub(super) async fn another_cluster_at_the_same_address_gets_no_call(test: &TestCase<'_>) -> Result<()> {
     let other = Cluster::start(&test.tools.z4, Setup::One).await?;
@@ -83,6 +83,28 @@ pub(super) async fn a_removed_user_ends_its_worker(test: &TestCase<'_>) -> Resul
 
     test.admin.remove_user(&test.queue).await?;
     check_error(test, &worker.ends().await?, &token)
+}
+
+pub(super) async fn a_worker_survives_the_rotation_of_its_token(test: &TestCase<'_>) -> Result<()> {
+    std::fs::write(test.file("token"), create_user(test, None).await?)?;
+    let users = test.admin.list_users().await?;
+    let old = &users.iter().find(|user| user.name == test.queue).context("the user is missing")?.tokens[0];
+    let new = test.admin.create_token(&test.queue).await?;
+
+    std::fs::write(test.file("pem"), own_secret(test)?.ca_pem())?;
+    let mut command = test.command(&test.cluster.addresses[0]);
+    command.env("Z4_CA_FILE", test.file("pem")).env("Z4_TOKEN_FILE", test.file("token"));
+    let mut worker = test.start(command).await?;
+    worker.work(test.handler(4)).await?;
+    let id = test.add(doing("gate")).await?;
+    worker.begins(id).await?;
+
+    // The client has only just read the file.
+    std::fs::write(test.file("token"), new.token)?;
+    test.admin.revoke_token(&test.queue, &old.id).await?;
+    test.serves(&worker).await?;
+    worker.open_gate().await?;
+    test.done_once(&worker, &[id]).await
 }
 
 pub(super) async fn an_overloaded_producer_backs_off(test: &TestCase<'_>) -> Result<()> {
