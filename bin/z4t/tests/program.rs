@@ -297,6 +297,23 @@ async fn a_line_is_not_acked_however_long_it_waits_in_the_pipe() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "only Linux lets a writer take a line back")]
+async fn a_signal_takes_back_the_line_that_waits_in_the_pipe() {
+    let mut fake = Fake::start().await;
+    let mut child = fake.consume(&[]);
+    let mut session = fake.work().await;
+    session.open().await;
+    session.deliver(vec![b'a']).await;
+    let stdout = child.stdout.take().expect("piped");
+    let unread = || rustix::io::ioctl_fionread(&stdout).expect("a pipe");
+    z4_testkit::until("the line is written", async || unread() > 0).await;
+
+    signal(&child, "TERM").await;
+    assert_eq!(session.serve().await, (vec![], vec![1]));
+    assert_eq!((end(&mut child).await.code(), unread()), (Some(0), 0));
+}
+
+#[tokio::test]
 async fn a_task_that_is_revoked_while_it_waits_for_the_reader_is_not_printed() {
     let mut fake = Fake::start().await;
     let mut child = fake.consume(&["--count", "2"]);

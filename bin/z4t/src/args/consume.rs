@@ -24,6 +24,10 @@ stderr is stored as the error. A line on stderr that begins with `z4-progress:` 
 cancelled, expires or reaches its time limit, the command gets SIGTERM, and SIGKILL five seconds later. Ctrl-C \
 lets running commands finish; a second Ctrl-C stops them.
 
+Without --exec, a task that is printed to a pipe is acknowledged when its line has been read. With --count or \
+--idle, z4t releases its tasks and exits with 1 if the first line is not read within ten seconds, or within \
+--timeout if that is longer.
+
 If the connection to the server breaks, z4t tries to reconnect for a minute, or for --timeout if that is longer. \
 If that fails, it exits with 6. With --exec, it never stops trying to reconnect.";
 

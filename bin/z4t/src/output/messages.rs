@@ -16,7 +16,7 @@ use crate::failure::Failure;
 /// While this many bytes are queued, the output of commands is not read.
 const BUSY_BYTES: usize = 1 << 20;
 const QUEUED_BYTES_MAX: usize = 16 << 20;
-/// When the worker ends, it gives up on a reader that has taken nothing for this long.
+/// When the worker is told to stop, it gives up on a reader that has taken nothing for this long.
 const READER_TIMEOUT: Duration = Duration::from_secs(5);
 
 static QUEUE: Mutex<Option<mpsc::Sender<Vec<u8>>>> = Mutex::new(None);
@@ -40,9 +40,13 @@ impl WriterThread {
         Ok(Self(()))
     }
 
-    /// Waits until the queue is written, for as long as the reader makes progress.
-    pub(crate) async fn finish(self) {
+    /// Waits until the queue is written. After `stop`, it waits only for as long as the reader makes progress.
+    pub(crate) async fn finish(self, stop: impl Future<Output = ()>) {
         let mut queued = QUEUED_BYTES.subscribe();
+        tokio::select! {
+            _ = queued.wait_for(|queued| *queued == 0) => return,
+            () = stop => {}
+        }
         while *queued.borrow_and_update() > 0 {
             if tokio::time::timeout(READER_TIMEOUT, queued.changed()).await.is_err() {
                 return;

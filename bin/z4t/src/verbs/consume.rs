@@ -35,16 +35,15 @@ const DRAIN_MAX: Duration = Duration::from_secs(24 * 3_600);
 type Activity = watch::Sender<(usize, Option<Instant>)>;
 
 pub(super) async fn run(z4: &Session, consume: Consume) -> Result<(), Failure> {
-    let builder = builder(&z4.client, &consume)?.on_warning(|text| output::talk(format_args!("{text}")));
     let mut signals = Signals::listen()?;
     match &consume.exec {
         Some(command) => {
             let writer = output::messages::WriterThread::start()?;
-            let ended = exec(z4, &consume, builder, command, &mut signals).await;
-            writer.finish().await;
+            let ended = exec(z4, &consume, command, &mut signals).await;
+            writer.finish(signals.stop()).await;
             ended
         }
-        None => print(z4, &consume, builder, &mut signals).await,
+        None => print(z4, &consume, &mut signals).await,
     }
 }
 
@@ -65,29 +64,48 @@ fn builder(client: &Client, consume: &Consume) -> Result<ConsumerBuilder, Failur
             None => builder.then(queue),
         };
     }
-    Ok(builder.name(&consume.name).total(consume.count.unwrap_or(u64::MAX)))
+    let builder = builder.on_warning(|text| output::talk(format_args!("{text}")));
+    Ok(builder.name(&consume.name))
 }
 
-async fn print(
+async fn print(z4: &Session, consume: &Consume, signals: &mut Signals) -> Result<(), Failure> {
+    let printer = Arc::new(Printer::new(consume, z4.timeout));
+    // A line that was taken back has used up a part of the consumer's total, so another consumer makes up for it.
+    loop {
+        let taken_back = printer.taken_back();
+        let was_stopped = print_total(z4, consume, &printer, signals).await?;
+        let is_short = consume.count.is_some_and(|count| printer.printed() < count);
+        if was_stopped || !is_short || printer.taken_back() == taken_back {
+            return Ok(());
+        }
+    }
+}
+
+/// Runs one consumer for the tasks that are still to be printed. Returns whether a signal or the reader has stopped it.
+async fn print_total(
     z4: &Session,
     consume: &Consume,
-    builder: ConsumerBuilder,
+    printer: &Arc<Printer>,
     signals: &mut Signals,
-) -> Result<(), Failure> {
-    let printer = Arc::new(Printer::new(consume));
-    let handler = Arc::clone(&printer);
-    let builder = builder.concurrency(1).credit(PRINT_HELD);
+) -> Result<bool, Failure> {
+    let (handler, before) = (Arc::clone(printer), printer.printed());
+    let total = consume.count.map_or(u64::MAX, |count| count - before);
+    let builder = builder(&z4.client, consume)?.total(total).concurrency(1).credit(PRINT_HELD);
     let (consumer, activity) = start(builder, move |task| Arc::clone(&handler).print(task))?;
     let ended = tokio::select! {
         biased;
-        () = signals.stop() => Ok(()),
+        () = signals.stop() => Ok(true),
         failure = printer.broken() => Err(failure),
-        () = reader_gone() => Ok(()),
-        ended = watch(z4, &consumer, &activity, consume.idle, Some(retry_timeout(z4.timeout))) => Ok(ended?),
+        () = reader_gone() => Ok(true),
+        ended = watch(z4, &consumer, &activity, consume.idle, Some(retry_timeout(z4.timeout))) => {
+            ended?;
+            Ok(false)
+        }
     };
     let counts = tokio::select! {
         biased;
         () = signals.stop_again() => {
+            printer.take_back();
             output::talk(format_args!(
                 "stopped before all acks were confirmed; the last tasks may be delivered again"
             ));
@@ -96,7 +114,7 @@ async fn print(
         counts = consumer.drain() => counts?,
     };
     confirmed(counts)?;
-    let lost = printer.printed().saturating_sub(counts.acked + counts.failed);
+    let lost = (printer.printed() - before).saturating_sub(counts.acked + counts.failed);
     if lost > 0 {
         let tasks = output::things(lost, "task");
         let what = format_args!(
@@ -128,13 +146,8 @@ async fn execute(
     Ok(if printed.len() > RESULT_BYTES_MAX { success } else { success.result(printed) })
 }
 
-async fn exec(
-    z4: &Session,
-    consume: &Consume,
-    builder: ConsumerBuilder,
-    command: &str,
-    signals: &mut Signals,
-) -> Result<(), Failure> {
+async fn exec(z4: &Session, consume: &Consume, command: &str, signals: &mut Signals) -> Result<(), Failure> {
+    let builder = builder(&z4.client, consume)?.total(consume.count.unwrap_or(u64::MAX));
     let commands_max = (consume.parallel as u64).min(consume.count.unwrap_or(u64::MAX));
     ensure_open_files_limit(commands_max)?;
 

@@ -212,10 +212,11 @@ impl Commands {
             }
         });
         let mut streams = Streams::read(&mut child, task.attempt.clone(), self.stdout.bytes_max());
-        let mut warned = false;
+        let (mut warned, mut has_ended_unwarned) = (false, false);
         let ended = async {
             let status = child.wait().await;
             if matches!(self.stdout, Stdout::FollowUps) && status.as_ref().is_ok_and(ExitStatus::success) {
+                has_ended_unwarned = task.attempt.stop_reason().is_none();
                 streams.stdout_closed().await;
             }
             status
@@ -238,7 +239,8 @@ impl Commands {
         // A service manager may send its signal to the command as well as to us, and the command may be faster.
         let is_caused_by_stop = is_terminated(status)
             && timeout(SIGNAL_NOTICE_MAX, task.attempt.stopped()).await == Ok(StopReason::Stopping);
-        if is_caused_by_stop || (warned && !status.success()) {
+        // An exit code from before the signal says nothing about the background processes that the signal has ended.
+        if is_caused_by_stop || (warned && (has_ended_unwarned || !status.success())) {
             return Err(HandlerError::give_back());
         }
         self.judge(&task, status, &streams)

@@ -4,13 +4,15 @@
 //! The kernel knows both: `poll` reports a closed pipe, and [`is_pipe_drained`] reports an empty one.
 
 use std::fs::File;
-use std::io::stdout;
+use std::io::{Read as _, Write as _, stdout};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileTypeExt as _;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use rustix::event::{Nsecs, PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{Mode, OFlags, open};
+use rustix::io::ioctl_fionread;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
 use z4_env::platform::{is_pipe_drained, wait_for_pipe_drain};
@@ -69,6 +71,27 @@ pub(super) fn has_read_line() -> Result<bool, Failure> {
         false if has_gone => Err(Failure::Closed),
         is_read => Ok(is_read),
     }
+}
+
+/// Removes `line` from our output pipe if the pipe holds exactly that line, and returns whether it has.
+///
+/// Only Linux lets a writer open its pipe for reading.
+pub(super) fn take_back_line(line: &str) -> bool {
+    let length = line.len() + 1;
+    if !is_pipe() || ioctl_fionread(stdout()) != Ok(length as u64) {
+        return false;
+    }
+    let flags = OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let Ok(mut pipe) = open("/proc/self/fd/1", flags, Mode::empty()).map(File::from) else { return false };
+
+    let mut taken = vec![0; length];
+    let count = pipe.read(&mut taken).unwrap_or(0);
+    let is_whole = taken[..count].strip_suffix(b"\n") == Some(line.as_bytes());
+    if !is_whole {
+        // The reader has just begun the line, or the pipe has another writer.
+        drop(pipe.write_all(&taken[..count]));
+    }
+    is_whole
 }
 
 /// Returns whether the reader of our output has gone away.

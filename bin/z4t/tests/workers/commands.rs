@@ -192,6 +192,19 @@ async fn follow_ups_are_read_until_the_output_ends() {
 }
 
 #[tokio::test]
+async fn follow_ups_that_the_stop_signal_cuts_short_are_not_acked() {
+    let cluster = Cluster::start(1).await;
+    let id = cluster.push(once("")).await;
+    let command = format!("echo first; (while kill -0 $$; do sleep 0.05; done; {GATED}; echo second) &");
+    let mut worker = cluster.worker("jobs --follow-up next --stop-signal TERM", &command);
+    cluster.has_lines("begun", 1).await;
+
+    worker.signal(Signal::TERM).expect("it runs");
+    let task = cluster.until(id, "the attempt ends", |task| task.state != TaskState::Leased).await;
+    assert_eq!((task.state, task.failures), (TaskState::Due, 0));
+}
+
+#[tokio::test]
 async fn a_time_limit_ends_a_command_while_nobody_reads_stderr() {
     let cluster = Cluster::start(1).await;
     let slow = cluster.push(once("exec yes >&2").time_limit(Duration::from_secs(2))).await;

@@ -1,5 +1,9 @@
 //! What scripts can rely on when their input is empty, or when nobody reads the output of `z4t`.
 
+use std::process::Stdio;
+
+use tokio::process::Child;
+
 use super::*;
 
 /// Opens file descriptor 4 as a pipe whose reader has gone.
@@ -43,4 +47,54 @@ async fn sigterm_ends_a_push_whose_output_is_not_read() {
         for _ in $(seq 600); do grep -q -e --request-id said && exit; sleep 0.1; done
         kill -9 $!; exit 1"#;
     assert_eq!(Cluster::start(1).await.bash(script, QUEUE), Ok(()));
+}
+
+/// Starts `z4t consume` with these options, and with its output in a pipe.
+fn consume_into_pipe(cluster: &Cluster, options: &str) -> Child {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_z4t"));
+    isolate(&mut command).env("Z4_TARGET", cluster.servers.addresses().join(","));
+    command.args(["consume", QUEUE]).args(options.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped());
+    tokio::process::Command::from(command).kill_on_drop(true).spawn().expect("the program was built")
+}
+
+#[tokio::test]
+async fn consume_gives_up_on_a_parent_that_waits_for_its_exit_before_it_reads() {
+    let cluster = Cluster::start(1).await;
+    let id = cluster.push(once("")).await;
+    let mut child = consume_into_pipe(&cluster, "--count 1");
+    until("it ends", async || child.try_wait().expect("a child")).await;
+
+    let output = child.wait_with_output().await.expect("it has ended");
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("nothing has read"), "{output:?}");
+    assert!(output.stdout.is_empty() || cfg!(not(target_os = "linux")), "{output:?}");
+    let task = cluster.client.get(id).await.expect("it exists");
+    assert_eq!((task.state, task.failures), (TaskState::Due, 0));
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "only Linux lets a writer take a line back")]
+async fn a_task_that_waits_for_a_busy_reader_is_printed_once_and_keeps_its_attempts() {
+    let cluster = Cluster::start(1).await;
+    let id = cluster.push(once("").time_limit(Duration::from_secs(10))).await;
+    let child = consume_into_pipe(&cluster, "--count 1 --timeout 1h");
+    let is_back = |task: &StoredTask| task.state == TaskState::Dead || task.deliveries > 1;
+    assert_eq!(cluster.until(id, "the first attempt ends", is_back).await.failures, 0);
+
+    let output = child.wait_with_output().await.expect("it ends");
+    assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), 1);
+    assert_eq!(cluster.ended(id).await.state, TaskState::Done);
+}
+
+#[tokio::test]
+async fn a_slow_reader_gets_all_of_stderr() {
+    let cluster = Cluster::start(1).await;
+    let id = cluster.push(once("seq 50000 >&2")).await;
+    let mut child = consume_into_pipe(&cluster, "--count 1 --exec sh");
+    cluster.done_once(id).await;
+    // That is longer than it waits after a signal.
+    assert!(tokio::time::timeout(Duration::from_secs(7), child.wait()).await.is_err(), "it has not waited");
+
+    let output = child.wait_with_output().await.expect("it ends");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("\n50000\n"));
 }
