@@ -199,10 +199,17 @@ async fn repeated_replace(programs: &Path) -> Result<()> {
     cluster.lose_disks([0])?;
     cluster.settled().await?;
     cluster.z4t("restore saved --replace --yes").await?;
-    cluster.client()?.prepare_restore(PrepareRestoreRequest { close: false, carried }).await?;
+    let interrupted = PrepareRestoreRequest { close: false, carried: carried.clone() };
+    cluster.client()?.prepare_restore(interrupted.clone()).await?;
 
     cluster.z4t("restore saved --replace --yes").await?;
-    cluster.has(&early).await
+    cluster.has(&early).await?;
+
+    // If the saved copy is damaged, `--replace` is the only way to end the hold.
+    cluster.client()?.prepare_restore(interrupted).await?;
+    std::fs::write(cluster.servers.folder().join(&carried).join("1-0.part"), "")?;
+    cluster.z4t("restore saved --replace --yes").await?;
+    cluster.z4t("restore --release").await.map(drop)
 }
 
 /// A rehearsal has users of its own, and makes its backups in production's location.

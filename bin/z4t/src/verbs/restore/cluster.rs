@@ -9,7 +9,7 @@
 use serde_json::json;
 use z4_backup::{Backup, BackupContents, BackupLocation, RATE_DEFAULT, SavedQueue};
 use z4_proto::v1::{BeginRestoreRequest, ImportSetupRequest, PrepareRestoreRequest};
-use z4_types::{BucketSet, QueueName};
+use z4_types::{BucketSet, ErrorKind, QueueName};
 
 use super::upload::Upload;
 use super::{Source, Target, described_queues, tasks_by_queue, users};
@@ -43,7 +43,7 @@ pub(super) async fn run(
     let state = &target.registry.recovery;
     let only_lacks_import = !state.carried.is_empty() && !target.registry.is_closed();
     // The interrupted command may have had `--replace` too, so it gives up those tasks only if they cannot be read.
-    if only_lacks_import && (!options.replace || open_saved(&source, &state.carried).await.is_ok()) {
+    if only_lacks_import && (!options.replace || !is_unusable(&source, &state.carried).await) {
         return resume(z4, &source, &state.carried, options).await;
     }
 
@@ -268,6 +268,13 @@ async fn open_saved(source: &Source, carried: &str) -> Result<Backup, z4_types::
     Backup::open(BackupLocation::open(carried, false)?, source.key.as_ref()).await
 }
 
+/// Returns whether the saved copy is gone or damaged, so that another attempt to import it would fail too.
+async fn is_unusable(source: &Source, carried: &str) -> bool {
+    let Ok(saved) = open_saved(source, carried).await else { return true };
+    let read = BackupContents::read(&saved, &BucketSet::ALL, drop).await;
+    read.is_err_and(|failure| failure.kind == ErrorKind::Corrupt)
+}
+
 async fn resume(z4: &Session, source: &Source, carried: &str, options: &Restore) -> Result<(), Failure> {
     let mut preview = Preview::of(z4).await?;
     preview.needs_yes = false;
@@ -275,6 +282,7 @@ async fn resume(z4: &Session, source: &Source, carried: &str, options: &Restore)
         "restores",
         format!("only the tasks in {carried}; an earlier, interrupted restore completed the rest"),
     );
+    preview.line("next", "if that restore used another backup than this one, run this command again");
     if preview.agreed(z4, options.consent, "Finish that restore?")? {
         carry(z4, source, carried).await?;
         super::say(z4, &json!({ "carried": carried }), "the interrupted restore is complete")?;
@@ -285,13 +293,14 @@ async fn resume(z4: &Session, source: &Source, carried: &str, options: &Restore)
 
 /// Imports the queues that the cluster had before the restore.
 async fn carry(z4: &Session, source: &Source, carried: &str) -> Result<(), Failure> {
-    let saved = open_saved(source, carried).await.map_err(|error| {
+    let unreadable = |error: z4_types::Failure| {
         Failure::Failed(format!(
             "cannot read the tasks from before the restore: {error}. Run this command where the restore was started, or discard those tasks with --replace"
         ))
-    })?;
+    };
+    let saved = open_saved(source, carried).await.map_err(unreadable)?;
+    let contents = BackupContents::read(&saved, &BucketSet::ALL, drop).await.map_err(unreadable)?;
 
-    let contents = BackupContents::read(&saved, &BucketSet::ALL, drop).await?;
     let client = z4.patient_client()?;
     let mut importer = Importer::new(z4, None)?;
     for name in contents.queues.keys().filter_map(|name| QueueName::new(name).ok()) {
