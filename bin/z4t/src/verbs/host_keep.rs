@@ -19,7 +19,12 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
         ));
     }
     let names = BTreeSet::from_iter(members.iter().map(|member| &member.id));
-    let others = Vec::from_iter(names.iter().rev().copied().filter(|name| !hosts.contains(name)).cloned());
+    let mut others =
+        Vec::from_iter(names.iter().rev().copied().filter(|name| !hosts.contains(name)).cloned());
+
+    // Hosts that are down go first. While they are voters, the majority may need the running ones.
+    others.sort_by_key(|host| !members.iter().any(|member| member.id == *host && member.silent));
+
     let drained = members.iter().filter(|member| member.draining && hosts.contains(&member.id));
     let drained = Vec::from_iter(drained.map(|member| &member.id));
 
