@@ -179,7 +179,7 @@ async fn send(body: &mut AnswerBody, stream: &mut SendStream<Bytes>) -> Result<(
         };
 
         // A large piece counts as unread until the library drops it, so it needs room for only one byte. That shows
-        // that all earlier data has gone out. Other data counts only as long as its call does, so it waits here.
+        // that all earlier data has gone out. Other data may count only while its call lasts, so it waits here.
         let mut missing = if data.len() > FREE_BYTES { 1 } else { data.len() };
         while missing > 0 {
             stream.reserve_capacity(missing);

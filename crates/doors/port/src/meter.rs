@@ -51,7 +51,7 @@ const PASSED_BYTES_MAX: usize = 1 << 20;
 /// A small message can need much memory when it is decoded. It counts as at least that memory divided by this
 /// number.
 const DECODED_PART: usize = 8;
-/// Even an empty request counts as this many bytes, because its permit and its place in a queue take memory.
+/// Even an empty message of a stream counts as this many bytes, because its permit and its place in a queue take memory.
 const MESSAGE_BYTES_MIN: usize = 128;
 
 /// The memory that is counted for each message that has arrived, until its reader takes it over.
@@ -98,6 +98,8 @@ struct Arriving {
     share: MessagePermit,
     reader: Option<Reader>,
     length: usize,
+    /// The least that the message counts as.
+    bytes_min: usize,
     /// How many bytes of the message are still missing.
     left: usize,
     /// When the message has to be complete. None until its first bytes were counted.
@@ -269,7 +271,8 @@ impl MeteredBody {
         let length = u32::from_be_bytes(length) as usize;
         let share = self.budget.announce(length)?;
         let reader = self.of.as_ref().map(|(schema, method)| schema.reader(*method));
-        Ok(Arriving { share, reader, length, left: length, end: None })
+        let bytes_min = if self.is_unary() { 0 } else { MESSAGE_BYTES_MIN };
+        Ok(Arriving { share, reader, length, bytes_min, left: length, end: None })
     }
 }
 
@@ -292,7 +295,7 @@ impl Arriving {
             return Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what));
         }
         if self.left == 0 {
-            self.share.grow((decoded / DECODED_PART).max(MESSAGE_BYTES_MIN).saturating_sub(self.length))?;
+            self.share.grow((decoded / DECODED_PART).max(self.bytes_min).saturating_sub(self.length))?;
         }
         Ok(())
     }

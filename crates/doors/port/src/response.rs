@@ -6,7 +6,8 @@
 //! unary call is refused, a stream waits before it makes its next message, and connections that do not read are
 //! closed (`connections.rs`).
 //!
-//! Answers of a few KiB do not count. The number of calls limits them.
+//! Unary answers of a few KiB do not count, because the number of calls limits them. All messages of a stream count,
+//! since HTTP/2 buffers many of them for a client that has granted a large window.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -28,7 +29,7 @@ use crate::call_counts::CallRecorder;
 use crate::connections::{ClientConnection, OpenCallGuard, POLL_INTERVAL, UNAUTHENTICATED, UnreadBytes};
 use crate::meter::MessagePermits;
 
-/// Answers of up to this size (in bytes) do not count towards the limit for unread answers.
+/// Unary answers of up to this size (in bytes) do not count towards the limit for unread answers.
 pub(crate) const FREE_BYTES: usize = 4 << 10;
 /// An answer that is larger than `FREE_BYTES` is sent in pieces of this size, in bytes.
 const PIECE_BYTES: usize = 64 << 10;
@@ -198,7 +199,7 @@ impl AnswerBody {
             Ok(bytes) => bytes,
             Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
         };
-        if bytes.len() <= FREE_BYTES {
+        if bytes.is_empty() || (bytes.len() <= FREE_BYTES && !self.streams) {
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
         let unread = match &mut self.counted {
