@@ -51,7 +51,8 @@ const PASSED_BYTES_MAX: usize = 1 << 20;
 /// A small message can need much memory when it is decoded. It counts as at least that memory divided by this
 /// number.
 const DECODED_PART: usize = 8;
-/// Even an empty message of a stream counts as this many bytes, because its permit and its place in a queue take memory.
+/// Even an empty message of a stream counts as this many bytes, because its permit and its place in a queue take
+/// memory.
 const MESSAGE_BYTES_MIN: usize = 128;
 
 /// The memory that is counted for each message that has arrived, until its reader takes it over.

@@ -231,7 +231,7 @@ async fn dead_tasks_can_be_redriven_by_filter_and_at_a_limited_rate() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_redrive_by_filter_includes_dead_tasks_whose_date_is_still_to_come() {
-    let z4 = Served::start().await;
+    let z4 = Served::start_newest().await;
     let client = client(&z4);
     let task = client.create("mail", NewTask::new("x").delay(HOUR)).await.expect("created");
     let line = serde_json::json!({
