@@ -109,6 +109,9 @@ pub struct TableReader<'a> {
     pub now: ShardTime,
 }
 
+/// A key, and its value before a change if it had one.
+type PreviousRow = (Vec<u8>, Option<Vec<u8>>);
+
 /// What a command of a [`TypedMachine`] machine works with: the rows, its place in the log, and its events.
 pub struct CommandContext<'a, E> {
     rows: &'a mut dyn RowStore,
@@ -117,7 +120,7 @@ pub struct CommandContext<'a, E> {
     /// The events of the command so far.
     pub events: Vec<E>,
     /// Each changed key with its previous row, oldest first. `None` if the command cannot be refused.
-    undo_log: Option<Vec<(Vec<u8>, Option<Vec<u8>>)>>,
+    undo_log: Option<Vec<PreviousRow>>,
     /// A fault while reading a previous row. It is reported when the command ends.
     undo_fault: Option<ReplicaFault>,
 }

@@ -77,7 +77,7 @@ impl WatchIndex {
         let has_begun = |block: &Block| block.ranges.keys().next() <= Some(range);
         let at = self.blocks.partition_point(has_begun).saturating_sub(1);
         let mut take_block =
-            || (at < self.blocks.len()).then(|| self.blocks.remove(at).ranges).unwrap_or_default();
+            || if at < self.blocks.len() { self.blocks.remove(at).ranges } else { Default::default() };
         let mut ranges = take_block();
         edit(&mut ranges);
         if ranges.len() < BLOCK_RANGES_MAX / 4 {

@@ -133,6 +133,7 @@ async fn an_abandoned_call_leaves_its_place_to_its_retry() {
         grant(&client, id).await;
     }
     // A campaign waits in the same line as a lock, and its value shows when it has entered.
+    #[expect(clippy::async_yields_async, reason = "the call must go on while it waits")]
     let enter = async |value: &'static str| {
         let (caller, request) =
             (client.clone(), CampaignRequest { name: "jobs".into(), lease: 0xb, value: value.into() });
