@@ -16,7 +16,7 @@ use crate::{BackupLocation, EncryptionKey, Manifest, PartFile, ShardManifest, da
 const PART_BYTES: usize = 8 << 20;
 /// How long a failed backup tries to remove its parts. The place itself may be what has failed.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many names a backup tries. Each has the millisecond after the previous one.
+/// How many folder names a backup tries. Each attempt adds a millisecond to the time in the name.
 const NAMES_MAX: usize = 100;
 
 /// A complete backup.

@@ -50,7 +50,7 @@ const ROW_BYTES: usize = 256;
 const SEEK_ROWS: u64 = 8;
 /// The byte in front of a request whose work is limited. No other request begins with it.
 const LIMITED: u8 = 128;
-/// The same for a command that also counts against [`ENTRY_COPIED_BYTES_MAX`].
+/// The prefix byte of a limited command that also counts against [`ENTRY_COPIED_BYTES_MAX`].
 const COPYING: u8 = 129;
 /// Once the puts of one log entry have copied this many bytes of kept values, further such commands are refused.
 const ENTRY_COPIED_BYTES_MAX: usize = 16 << 20;

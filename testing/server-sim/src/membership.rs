@@ -174,7 +174,7 @@ async fn form(run: &ScenarioContext, hosts: usize) -> Rc<Cluster> {
     cluster
 }
 
-/// Returns a new cluster and its hosts, of which the first leads the registry.
+/// Returns a new cluster and its hosts. The first host leads the registry.
 async fn three_hosts(run: &ScenarioContext) -> (Rc<Cluster>, [Rc<Server>; 3]) {
     let cluster = form(run, 3).await;
     let leader = registry_leader(&cluster);

@@ -1,4 +1,4 @@
-//! Holds back a change of voters until it is known that most of the new voters work, and will keep working.
+//! Holds back a change of voters until a majority of the new voters is known to be healthy and not about to stop.
 //!
 //! A leader counts a member as active for a while after its last answer. If a host fails and another one is drained
 //! within that time, the remaining voters could have no majority, and the change could never be undone. So the leader

@@ -225,10 +225,10 @@ impl RecoveryApi<'_> {
     }
 }
 
-/// Returns the dependencies that need a link. One that has finished needs it only to keep its result for a reader.
+/// Returns the dependencies that need a link. A finished dependency needs a link only if its result may be read.
 fn dependencies(tasks: &[(NewTask, ExportedState)]) -> BTreeSet<TaskId> {
     let linked = tasks.iter().flat_map(|(task, past)| {
-        // Only the ids that a reader awaits differ from those of the tasks.
+        // A reader awaits the final-end ids of its dependencies, so this filter keeps them.
         task.awaited().filter(|id| !past.done_dependencies.contains(id))
     });
     linked.collect()

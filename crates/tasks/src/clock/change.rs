@@ -204,7 +204,7 @@ impl Bucket {
             let state = &task.state;
             // A failed task that holds up its serial group moves too, or later tasks of the group would overtake
             // it.
-            // A date that has still come only sets the order.
+            // A dated task that is still due moves too, or it would lose its place in the order.
             let is_still_due = shift.is_some() && state.next_try <= step.after;
             let moves = !state.is_dated || is_still_due || state.holds_group_until().is_some();
             if id.counter() < step.made_before && moves && state.retry_at.is_none() {
