@@ -231,12 +231,24 @@ def test_database_connections_are_closed_around_each_task():
         (b"\xff", "not a Django task"),
     ],
 )
-def test_only_tasks_of_django_are_run(payload, said, z4_client):
+def test_only_tasks_of_django_are_run(payload, said, z4_client, monkeypatch):
+    monkeypatch.setattr("z4.django.worker.RELEASES_MAX", 0)
     id = z4_client.push("django/default", payload, max_attempts=1)
     work()
     with pytest.raises(z4.TaskFailed, match=said):
         z4_client.wait(id, WITHIN)
     assert not tasks.ran and "this" not in sys.modules
+
+
+def test_p13_a_task_that_only_newer_code_has_waits_for_the_deploy(z4_server, monkeypatch):
+    result = tasks.echo.enqueue(7)
+    with monkeypatch.context() as old_code:
+        old_code.delattr(tasks, "echo")
+        work()
+    assert z4_server.client.get(result.id).failures == 0
+
+    z4_server.advance(minutes=1)
+    assert (done(result).status, result.worker_ids, result.errors) == ("SUCCESSFUL", ["w1"], [])
 
 
 def test_what_a_worker_could_not_run_is_refused_at_once(z4_client):

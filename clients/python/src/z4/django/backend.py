@@ -47,6 +47,10 @@ class NotOurs(InvalidTask):
     """The payload of a task is not one that this backend writes."""
 
 
+class UnknownTask(InvalidTask):
+    """This version of the project has no task with that name."""
+
+
 class Backend(BaseTaskBackend):
     """Keeps Django's tasks in z4. `manage.py z4_worker` runs them."""
 
@@ -205,13 +209,13 @@ def find(path: str) -> Task:
     # Importing a module runs it. So we import only those of this project.
     if module_name not in sys.modules and not _is_of_project(module_name):
         remedy = "Put the task into an installed app, or import its module in AppConfig.ready()."
-        raise InvalidTask(f"{path} is not in an installed app, and its module was not imported. {remedy}")
+        raise UnknownTask(f"{path} is not in an installed app, and its module was not imported. {remedy}")
     try:
         found = vars(import_module(module_name)).get(name)
     except ImportError as error:
-        raise InvalidTask(f"{path} cannot be imported: {error}") from error
+        raise UnknownTask(f"{path} cannot be imported: {error}") from error
     if not isinstance(found, Task):
-        raise InvalidTask(f"{path} is not a task. Decorate the function with @task, and keep its name.")
+        raise UnknownTask(f"{path} is not a task. Decorate the function with @task, and keep its name.")
     return found
 
 

@@ -14,8 +14,12 @@ from django.tasks.signals import logger, task_finished, task_started
 from django.utils.json import normalize_json
 
 import z4
-from z4.django.backend import Backend, NotOurs, change, local, running
+from z4.django.backend import Backend, NotOurs, UnknownTask, change, local, running
 from z4.django.history import History, error_of, errors_of
+
+RELEASES_MAX = 90
+PAUSE_MAX = 60
+"""A task that the workers don't know waits one second longer each time, up to this many. In all, that is an hour."""
 
 
 @dataclass(frozen=True)
@@ -45,11 +49,11 @@ class Worker:
     def _attempt(self, task: z4.Task) -> bytes:
         history, errors = self._earlier(task)
         history = history.at_least(task.failures).begin(self.name, datetime.now(timezone.utc))
-        task.progress(history.progress())
         result: Optional[TaskResult] = None
         has_returned = False
         try:
-            result = self.backend.result_of(task, TaskResultStatus.RUNNING, history, errors)
+            result = self._result_of(task, history, errors)
+            task.progress(history.progress())
             # Robust, because a receiver that raises must not make a healthy task fail. Django logs it.
             task_started.send_robust(type(self.backend), task_result=result)
             context = [TaskContext(task_result=result)] if result.task.takes_context else []
@@ -75,6 +79,20 @@ class Worker:
         change(result, status=TaskResultStatus.SUCCESSFUL, finished_at=local(history.finished_at), _return_value=value)
         task_finished.send_robust(type(self.backend), task_result=result)
         return data
+
+    def _result_of(self, task: z4.Task, history: History, errors: List[TaskError]) -> TaskResult:
+        """Returns Django's view of a task, or leaves the task to a worker with newer code.
+
+        We import tasks on demand, so we cannot declare them to z4. A name that stays unknown fails in the end.
+        """
+        try:
+            return self.backend.result_of(task, TaskResultStatus.RUNNING, history, errors)
+        except UnknownTask as error:
+            releases = task.deliveries - task.failures
+            if releases > RELEASES_MAX:
+                raise
+            logger.warning("Task id=%s waits for a worker that knows it: %s", task.id, error)
+            raise z4.Release(min(releases, PAUSE_MAX)) from error
 
     def _failed(self, task: z4.Task, result: Optional[TaskResult], history: History, error: BaseException) -> str:
         """Reports a failure, and returns the text for z4. Call it in the `except` block: Django logs the traceback."""
