@@ -57,6 +57,12 @@ def lose_connection(state: Any) -> None:
 
 
 @control_command()
+def note_after(state: Any, seconds: float) -> None:
+    """Adds a note when the worker's timers have run for so long."""
+    state.consumer.timer.call_after(seconds, note, ("later", seconds))
+
+
+@control_command()
 def add_task(state: Any, task_name: str) -> None:
     """Registers another task, as `pool_restart` does for new modules."""
     state.app.task(name=task_name, lazy=False)(echo.run)
@@ -200,6 +206,11 @@ def hang_with_hook() -> None:
 @shared_task(name="kill_worker")
 def kill_worker() -> None:
     os.kill(os.getpid(), signal.SIGKILL)
+
+
+@shared_task(name="kill_all_processes")
+def kill_all_processes() -> None:
+    os.killpg(0, signal.SIGKILL)
 
 
 @signals.before_task_publish.connect

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
+from contextlib import contextmanager
 from datetime import datetime, timezone
-from typing import Any, List
+from typing import Any, Iterator, List
 
+import celery
 import pytest
 from celery import chord, group
 from celery.exceptions import ChordError, TimeLimitExceeded
 from celery_site import Site
 from kombu import Producer
 from kombu.exceptions import OperationalError
-from servers import WITHIN, until
+from servers import WITHIN, Server, until
 
 import z4
 from z4.celery import _messages as messages
@@ -126,6 +129,18 @@ def test_a_chord_fails_if_the_first_step_of_a_member_is_cancelled(site: Site) ->
             site.app.AsyncResult(body.id).get(WITHIN)
 
 
+def test_a_chord_fails_if_celery_revokes_the_first_step_of_a_member(site: Site) -> None:
+    site.start("-c", "1")
+    revoked, expired = site.s("echo", 1, countdown=3600, task_id="first"), site.s("echo", 1, expires=-1)
+    bodies = [
+        chord([first | site.s("echo"), site.s("echo", 2)], site.s("echo")).delay() for first in (revoked, expired)
+    ]
+    site.app.control.revoke("first")
+    for body in bodies:
+        with pytest.raises(ChordError, match="TaskRevokedError"):
+            site.app.AsyncResult(body.id).get(WITHIN)
+
+
 # Workers
 
 
@@ -160,6 +175,63 @@ def test_a_task_with_an_early_ack_begins_only_when_that_is_stored(site: Site, po
     site.client.update(site.task(result).id, delay=0)
     worker.process.wait(WITHIN)
     assert site.task(result).state == "done"
+
+
+def test_a_child_with_an_early_ack_begins_only_when_that_is_stored(site: Site) -> None:
+    worker = site.start("-c", "1", task_acks_late=False)
+    result = site.send("kill_all_processes")
+    worker.process.wait(WITHIN)
+    assert site.task(result).state == "done"
+
+
+@contextmanager
+def task_on_its_way(site: Site, worker: Any, name: str, *arguments: Any, **options: Any) -> Iterator[Any]:
+    """Sends a task, and keeps the worker's only child from accepting it until the block ends."""
+    # The pool sends nothing to a child that is still starting.
+    site.send("add", 1).get(WITHIN)
+    until(lambda: not site.command(worker, "active"), "an idle child")
+    [child] = site.command(worker, "stats")["pool"]["processes"]
+    os.kill(child, signal.SIGSTOP)
+    result = site.send(name, *arguments, **options)
+    until(lambda: site.command(worker, "reserved"), "the task")
+    # After another turn of the event loop, the task is in the child's pipe.
+    site.command(worker, "ping")
+    yield result
+    os.kill(child, signal.SIGCONT)
+
+
+@pytest.mark.skipif(celery.VERSION < (5, 7), reason="its pool forgets the running tasks then, with any broker")
+@pytest.mark.parametrize("late", [True, False])
+def test_a_task_on_its_way_to_a_child_runs_once_although_the_worker_reconnects(site: Site, late: bool) -> None:
+    worker = site.start("-c", "1", task_acks_late=late)
+    with task_on_its_way(site, worker, "work", 0, 0) as result:
+        site.app.control.broadcast("lose_connection")
+        until(lambda: "re-establish" in worker.log.read_text(), "the error")
+        until(lambda: site.app.control.ping([worker.name]), "the new connection")
+    until(lambda: site.noted("end") and not site.tasks(), "the ack")
+    assert (len(site.noted("end")), site.task(result).deliveries) == (1, 1)
+
+
+def test_a_task_that_is_revoked_before_its_early_ack_does_not_run(site: Site) -> None:
+    worker = site.start("-c", "1", task_acks_late=False)
+    with task_on_its_way(site, worker, "mark", "revoked") as result:
+        site.command(worker, "revoke", task_id=result.id)
+    assert site.send("add", 1).get(WITHIN) == 1
+    assert (result.state, site.noted("mark")) == ("REVOKED", [])
+
+
+def test_p13_the_wait_for_an_early_ack_does_not_count_toward_a_time_limit(site: Site, server: Server) -> None:
+    worker = site.start("-c", "1", task_acks_late=False)
+    try:
+        with task_on_its_way(site, worker, "hold", "never", time_limit=1) as result:
+            site.command(worker, "note_after", seconds=3)
+            server.process.send_signal(signal.SIGSTOP)
+        until(lambda: site.noted("later"), "the end of the time limit")
+    finally:
+        server.process.send_signal(signal.SIGCONT)
+    with pytest.raises(TimeLimitExceeded):
+        result.get(WITHIN)
+    assert site.noted("hold")
 
 
 def test_a_cold_shutdown_gives_back_the_task_of_a_solo_worker(site: Site) -> None:

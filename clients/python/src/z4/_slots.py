@@ -47,8 +47,8 @@ class Run(Attempt):
     #: Whether this process has cancelled it, so that the loss of its lease is no news.
     is_cancelled_here = False
     verdict: Optional[Verdict] = None
-    #: Whether the verdict has counted, once that is known. Only Celery's driver sets it.
-    is_confirmed: Optional[bool] = None
+    #: Whether an ack has counted, once that is known. Only Celery's driver sets it.
+    is_acked: Optional[bool] = None
     #: When it is given back, unless it has begun.
     begin_by = math.inf
 

@@ -26,7 +26,7 @@ from functools import partial
 from typing import Any, Callable, Dict, Optional, Set, Tuple, cast
 
 import celery
-from celery.exceptions import InvalidTaskError, NotRegistered, Reject, TaskRevokedError
+from celery.exceptions import InvalidTaskError, NotRegistered, Reject
 from celery.worker import state
 
 from z4 import _slots as slots
@@ -37,6 +37,7 @@ from z4._session import CONFIRM_TIMEOUT, PARTING_TIMEOUT
 from z4._texts import as_type
 from z4._verdicts import Verdict, nack, release
 from z4._worker import Worker, joining
+from z4.celery import _gates as gates
 from z4.celery import _messages as messages
 from z4.celery import _process as process
 from z4.celery._inbox import Inbox
@@ -80,6 +81,7 @@ class Intake:
         self._reporter: Optional[Reporter] = None
         #: Celery's `Consumer`, if that is who gets the tasks.
         self._celery: Any = None
+        self._is_prefork = False
         self._refreshing: Any = None
         #: How many names of tasks the worker knew when we last declared them.
         self._names_declared = 0
@@ -109,7 +111,10 @@ class Intake:
         """Notes that the tasks go to a worker of Celery."""
         if self._celery is None:
             self._celery = consumer
-            process.keep_sent_jobs(consumer.pool)
+            self._is_prefork = process.has_pool(consumer.controller, "prefork")
+            if self._is_prefork:
+                process.keep_sent_jobs(consumer.pool)
+                process.obey_gates(consumer.pool)
             self._reporter = Reporter(consumer.app, self._queues, self._consumers, self._inbox)
             state.revoked.update(self._queues.revoked())
             # Nothing tells us that modules were reloaded. Without a prefetch count, the same goes for the pool's size.
@@ -146,7 +151,7 @@ class Intake:
     def give_back(self, keep_running: bool = False) -> None:
         """Gives back the tasks that Celery has not settled. That is no failure."""
         for run in self._runs.copy().values():
-            if not (keep_running and run.request in state.active_requests):
+            if not (keep_running and run.survives_reconnect()):
                 self._settle(run, release(unstarted=bool(run.request) and not run.has_begun))
                 self.ended(run)
 
@@ -174,6 +179,10 @@ class Intake:
     def has_outage(self) -> bool:
         """Returns whether the cluster seems to be down."""
         return bool(self._driver and self._driver.has_outage())
+
+    def call_after(self, seconds: float, function: Callable[[], None]) -> None:
+        """Sets one of Celery's timers."""
+        self._celery.timer.call_after(seconds, function)
 
     def _sources(self) -> Any:
         """Returns the queues for the driver. The option is that of Redis's transport."""
@@ -223,6 +232,8 @@ class Intake:
 
             run.has_begun = run.is_in_pool = True
             run.since = time.monotonic()
+            if self._is_prefork and not run.request.task.acks_late:
+                run.gate = self._driver.gate(_slot(run))
             self._driver.begun(run.task)
             self._unpark(run)
             return True
@@ -302,7 +313,7 @@ class Intake:
                 return
             run.is_settled, run.is_in_pool = True, False
             # Both lead back to the run, and only the garbage collector would free such a circle.
-            run.request = run.message = None
+            run.request = run.message = run.job = None
             self._unpark(run)
             self._driver.finish(run.task, verdict)
             self._driver.wake()
@@ -411,9 +422,6 @@ class Intake:
 
         if reason == TIME_LIMIT:
             run.is_cut_off = True
-        elif not request.chord:
-            # Celery has told only the task's own chord, and not the later steps of its chain.
-            report(self._celery.app, run.task, TaskRevokedError(f"{reason} in z4"))
         return False
 
     def _raise_error(self) -> bool:
@@ -432,6 +440,8 @@ class _Driver(Driver):
         self._intake, self._inbox = intake, intake._inbox
         self._is_waking = False
         self._answered = threading.Condition()
+        #: The gates that wait for the answer to an early ack.
+        self._gates: Dict[slots.Run, gates.Gate] = {}
 
     def resize(self, count: int) -> None:
         """Changes the number of slots."""
@@ -466,16 +476,28 @@ class _Driver(Driver):
         self._worker.post(self._session.finished, run, verdict)
 
     def wait_for_answer(self, run: slots.Run) -> bool:
-        """Returns whether the host confirms a run's verdict."""
+        """Returns whether the host confirms an ack for a run."""
         with self._answered:
-            while run.is_confirmed is None and state.should_terminate is None and not self.join(0):
+            while run.is_acked is None and state.should_terminate is None and not self.join(0):
                 self._answered.wait(STOP_CHECK_EVERY)
-        return bool(run.is_confirmed)
+        return bool(run.is_acked)
+
+    def gate(self, run: slots.Run) -> Optional[gates.Gate]:
+        """Returns a gate that opens if the host confirms an ack for a run."""
+        gate = gates.new_gate()
+        with self._answered:
+            if gate and run.is_acked is None and not self.join(0):
+                self._gates[run] = gate
+            elif gate:
+                gate.decide(may_run=False)
+        return gate
 
     def count(self, run: slots.Run, is_confirmed: Optional[bool]) -> None:
         super().count(run, is_confirmed)
         with self._answered:
-            run.is_confirmed = bool(is_confirmed)
+            run.is_acked = bool(is_confirmed and run.verdict and run.verdict.HasField("ack"))
+            if gate := self._gates.pop(run, None):
+                gate.decide(run.is_acked)
             self._answered.notify_all()
 
     def has_outage(self) -> bool:
@@ -500,7 +522,10 @@ class _Driver(Driver):
 
     def end(self) -> None:
         self._inbox.put(self._intake._raise_error)
-        super().end()
+        with self._answered:
+            super().end()
+            while self._gates:
+                self._gates.popitem()[1].decide(may_run=False)
 
     def _take_one(self) -> bool:
         self._is_waking = False

@@ -14,6 +14,7 @@ from celery import current_task, signals
 from celery.worker import state
 
 from z4 import _forking as forking
+from z4.celery import _gates as gates
 
 #: Celery's worker, if this process is one or a child of one.
 worker: Any = None
@@ -86,6 +87,26 @@ def keep_sent_jobs(pool: Any) -> None:
         pool.flush = partial(_flush_unsent_jobs, pool.flush, pool._pool)
 
 
+def is_unsent(job: Any) -> bool:
+    """Returns whether this is a job of the pool `prefork` that no living child has got. A reconnect discards it."""
+    return hasattr(job, "_write_to") and not (job._write_to and job._write_to._is_alive())
+
+
+def obey_gates(pool: Any) -> None:
+    """Makes the children of the pool `prefork` wait at the gates of their tasks."""
+    if not isinstance(pool.on_apply, partial):
+        pool.on_apply = partial(_apply_behind_gate, pool.on_apply)
+
+
+def _apply_behind_gate(apply: Callable[..., Any], function: Any, arguments: Any, *more: Any, **options: Any) -> Any:
+    # Celery does not let a request choose the function, but its callbacks tell us which request this is.
+    request = getattr(options.get("accept_callback"), "__self__", None)
+    run = getattr(getattr(request, "message", None), "z4_run", None)
+    if run and run.gate:
+        function, arguments = run.gate.guard(function, arguments)
+    return apply(function, arguments, *more, **options)
+
+
 def _flush_unsent_jobs(flush: Callable[[], None], pool: Any) -> None:
     jobs = pool._cache
     sent = {number: job for number, job in list(jobs.items()) if job._write_to and not job._accepted}
@@ -102,7 +123,7 @@ def _flush_unsent_jobs(flush: Callable[[], None], pool: Any) -> None:
 def _before_worker(instance: Any, **_: Any) -> None:
     global worker, _main_process
     worker, _main_process = instance, os.getpid()
-    _workers.add(instance)
+    _new_worker(instance)
     if is_forking():
         # gRPC does not survive a fork. If the parent does without it, tasks can use it for anything.
         forking.leave_grpc_to_children()
@@ -110,6 +131,7 @@ def _before_worker(instance: Any, **_: Any) -> None:
 
 def _new_worker(sender: Any, **_: Any) -> None:
     _workers.add(sender)
+    gates.prepare()
 
 
 # Under gevent, Celery loads us only after the first signal. It sends the second one only for its own command.

@@ -23,7 +23,7 @@ import uuid
 from contextlib import suppress
 from typing import Any, Dict, Iterator, List, Mapping, Optional, Set, Tuple, Union
 
-from celery import states
+from celery import signals, states
 from celery.app.task import Context
 from celery.backends.base import DisabledBackend
 from celery.exceptions import TaskRevokedError, TimeLimitExceeded, WorkerLostError
@@ -256,6 +256,14 @@ def _message(app: Any, task: Union[Task, StoredTask]) -> Any:
     return message
 
 
+def _revoke_later_steps(sender: Any, request: Any, expired: bool, **_: Any) -> None:
+    """Celery tells only the own chord of a revoked task. Another chord may be waiting for the end of its chain."""
+    if request.chain and not request.chord and any(each._app is sender.app for each in list(_reporters)):
+        error = TaskRevokedError("expired" if expired else "revoked")
+        options = {"state": states.REVOKED, "call_errbacks": False, "store_result": not request.ignore_result}
+        sender.backend.mark_as_failure(request.id, error, request=request, **options)
+
+
 def _scheduled(state: Any, **options: Any) -> List[Any]:
     """List of currently scheduled ETA/countdown tasks."""
     found = list(control.scheduled(state, **options))
@@ -272,4 +280,5 @@ def _scheduled(state: Any, **options: Any) -> List[Any]:
     return found
 
 
+signals.task_revoked.connect(_revoke_later_steps)
 control.inspect_command(name="scheduled", alias="dump_schedule")(_scheduled)

@@ -9,7 +9,7 @@ dead. A `retry` is a new task, so the old one is done, with the traceback in its
 the retry, z4 counts a failure.
 
 Caveat: without `task_acks_late`, the ack comes before the task runs, so z4 learns nothing. The task waits until
-that ack is stored, except in the pool `prefork`, whose child begins before the main process sends the ack.
+that ack is stored. In the pool `prefork`, it does so at a gate (`_gates`).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import logging
 import os
 import time
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Callable, List, Optional
 
 from billiard.einfo import ExceptionWithTraceback
@@ -42,6 +42,7 @@ from z4._verdicts import Verdict, ack, add_details, cut, describe, nack
 from z4.celery import _messages as messages
 from z4.celery import _process as process
 from z4.celery import _secrets as secrets
+from z4.celery._gates import Gate, GateShut
 from z4.tasks import Task
 
 if TYPE_CHECKING:
@@ -49,12 +50,19 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("z4")
 
+GATE_CHECK_EVERY = 0.05
+"""How often we look whether a task with a time limit has passed its gate."""
+
 
 class Run:
     """What Celery has done with one delivery. Its message has it as `z4_run`."""
 
     #: Celery's `Request`, until the run has ended. None if the message goes to other code than Celery's pool.
     request: Any = None
+    #: What the pool has returned for the task, until the run has ended.
+    job: Any = None
+    #: Where a child process waits for the early ack.
+    gate: Optional[Gate] = None
     #: Whether the pool has got the task, and whether it still has it.
     has_begun = is_in_pool = False
     #: Whether z4 has its verdict.
@@ -79,6 +87,10 @@ class Run:
     def failed(self, error: BaseException, trace: str = "", is_expected: bool = False) -> None:
         """Notes an exception."""
         self.error, self.trace, self.is_expected = error, trace, is_expected
+
+    def survives_reconnect(self) -> bool:
+        """Returns whether the pool runs the task even if Celery reconnects now."""
+        return self.request in state.active_requests or (self.is_in_pool and not process.is_unsent(self.job))
 
     def is_revoked(self) -> bool:
         """Returns whether an ack means that Celery has discarded or terminated the task."""
@@ -136,15 +148,20 @@ def _watched(base: Any) -> Any:
             except TaskRevokedError:
                 run.intake.ended(run)
                 raise
+            run.job = job if run.is_in_pool else None
             _when_done(job, lambda: _check_reported(run))
             return job
 
         def on_accepted(self, pid: int, time_accepted: float) -> None:
             super().on_accepted(pid, time_accepted)
             run = self.message.z4_run
+            if run.gate and run.job and (run.job._soft_timeout or run.job._timeout) and run.job._on_timeout_cancel:
+                run.job._on_timeout_cancel(run.job)
+                _start_limits_after_gate(run)
+
             # Unless the pool forks, we are in the task's own thread, just before it begins.
             if not self.task.acks_late and pid == os.getpid() and not run.intake.wait_for_ack(run):
-                state.task_ready(self)
+                _skip(self)
                 raise TaskRevokedError(self.id)
 
         def cancel(self, pool: Any, *arguments: Any, **more: Any) -> None:
@@ -174,6 +191,8 @@ def _watched(base: Any) -> Any:
 
         def on_failure(self, exc_info: Any, *arguments: Any, **more: Any) -> Any:
             run, error = self.message.z4_run, _unwrapped(exc_info)
+            if isinstance(error, GateShut):
+                return _ending(self, _skip, self)
             run.failed(error, str(exc_info.traceback or ""), _is_expected(error, self.task))
             run.seconds = run.seconds or time.monotonic() - run.since
             return _ending(self, super().on_failure, exc_info, *arguments, **more)
@@ -215,6 +234,23 @@ def _ending(request: Any, report: Callable[..., Any], *arguments: Any, **more: A
         return None
     finally:
         run.intake.ended(run)
+
+
+def _skip(request: Any) -> None:
+    """Forgets a task whose early ack has not counted. If it was revoked at the last moment, Celery reports that."""
+    state.task_ready(request)
+    request.revoked()
+
+
+def _start_limits_after_gate(run: Run) -> None:
+    """Sets the timers of a task once it runs. During an outage, they would end a task that is acked and has not run."""
+    job, gate = run.job, run.gate
+    if not job or not gate or job.ready():
+        return
+    if gate.is_decided():
+        job._on_timeout_set(job, job._soft_timeout, job._timeout)
+    else:
+        run.intake.call_after(GATE_CHECK_EVERY, partial(_start_limits_after_gate, run))
 
 
 def _is_expected(error: BaseException, task: Any) -> bool:
