@@ -42,6 +42,8 @@ pub use views::{ReadFreshness, applied};
 
 /// The memory that is counted for a request besides its payload, bytes.
 const REQUEST_OVERHEAD: usize = 512;
+/// A read with a larger response takes a turn in the pool `views`.
+const SMALL_ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// The replicas on this host. See the documentation of the module.
 pub struct LocalReplicas {
@@ -60,16 +62,23 @@ pub struct LocalReplicas {
 
 /// What the driver's thread returns for a question.
 enum LocalQueryResult {
-    Answers(Index, Vec<Bytes>),
-    /// The question takes long, and there are too many frozen views. Ask again with a permit for a view.
+    /// Large answers have a permit for a view, so that only a few of them wait for their callers.
+    Answers(Index, Vec<Bytes>, Option<PoolPermit>),
+    /// The question takes long or has a large answer, and there are too many frozen views. Ask again with a permit for a view.
     Busy,
     /// The question takes long and should be answered from this view.
-    View {
-        index: Index,
-        reads: Vec<LongQuery>,
-        view: ReadView,
-        permit: PoolPermit,
-    },
+    View { index: Index, reads: Vec<LongQuery>, view: ReadView, permit: PoolPermit },
+}
+
+impl LocalQueryResult {
+    /// Returns the answers, unless they are large and `permit` has none to give. The driver can produce answers much
+    /// faster than their callers take them.
+    fn answered(index: Index, answers: Vec<Bytes>, permit: impl FnOnce() -> Option<PoolPermit>) -> Self {
+        if answers.iter().map(Bytes::len).sum::<usize>() <= SMALL_ANSWER_BYTES_MAX {
+            return Self::Answers(index, answers, None);
+        }
+        permit().map_or(Self::Busy, |permit| Self::Answers(index, answers, Some(permit)))
+    }
 }
 
 impl LocalReplicas {
@@ -322,7 +331,7 @@ impl LocalReplicas {
             // Short questions are answered at once. Long ones need a view, and the driver cannot wait for a free one.
             // So we wait here, and ask again.
             let (index, reads, view, held_by_view) = match found.await.unwrap_or(Err(Error::Stopping))? {
-                LocalQueryResult::Answers(index, answers) => return Ok((index, answers)),
+                LocalQueryResult::Answers(index, answers, _permit) => return Ok((index, answers)),
                 LocalQueryResult::Busy => {
                     permit = Some(self.pools[PoolKind::Views].turn(claim).await);
                     continue;
@@ -337,12 +346,11 @@ impl LocalReplicas {
             let answer = crate::blocking::run_blocking(move || {
                 let answer =
                     collect_answers(reads.into_iter().map(|read| read(&MachineRows(&view))), Bytes::len);
-                // Even if the caller has stopped waiting, the view counts until it is gone.
+                // The view counts until it is gone and the caller has the answer, even if it has stopped waiting.
                 drop(view);
-                drop(held_by_view);
-                answer
+                (answer, held_by_view)
             });
-            match answer.await.map_err(|_| Error::Stopping)? {
+            match answer.await.map_err(|_| Error::Stopping)?.0 {
                 // The base was reopened, and the view with it.
                 Err(ReplicaFault { kind: ErrorKind::Unavailable, .. }) if !is_retry => is_retry = true,
                 answer => return answer.map(|answers| (index, answers)).map_err(Error::from),
@@ -387,7 +395,7 @@ impl LocalQuery {
         }
         let answer = move |answers| {
             drop(reply.send(match answers {
-                Ok((index, answers)) => Ok(LocalQueryResult::Answers(index, answers)),
+                Ok((index, answers)) => Ok(LocalQueryResult::Answers(index, answers, None)),
                 Err(why) => Err(Error::from_unasked(why, shard)),
             }));
         };
@@ -408,14 +416,12 @@ fn find(
     if let [question] = questions
         && let Some(answer) = machine.short_query(store, question)?
     {
-        return Ok(LocalQueryResult::Answers(index, vec![answer]));
+        return Ok(LocalQueryResult::answered(index, vec![answer], permit));
     }
     let query = |question| machine.query(store, now, question);
     if questions.iter().all(|question| machine.long_query(now, question).is_none()) {
-        return Ok(LocalQueryResult::Answers(
-            index,
-            collect_answers(questions.iter().map(query), Bytes::len)?,
-        ));
+        let answers = collect_answers(questions.iter().map(query), Bytes::len)?;
+        return Ok(LocalQueryResult::answered(index, answers, permit));
     }
     let Some(permit) = permit() else { return Ok(LocalQueryResult::Busy) };
     let read = |question| {

@@ -119,7 +119,7 @@ pools! { sizes =>
     ClusterWatches("cluster_watches", MOST, 64),
     /// etcd API watchers, including their keys
     KeyWatchers("key_watcher_bytes", MOST, sizes.buffer(64 << 20)),
-    /// Long reads, such as lists, each on a frozen view
+    /// Long reads, such as lists, and key-value reads with large responses
     Views("views", TURNS, 16),
     /// Large messages that are being converted from or to JSON
     Conversions("json_conversions", TURNS, 2),

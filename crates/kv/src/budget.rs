@@ -37,6 +37,11 @@ impl ResponseBudget {
         self.spend(ANSWER_BYTES_MAX + 1);
     }
 
+    /// Returns the bytes that were counted, up to the size of the largest answer.
+    pub(crate) fn spent(self) -> usize {
+        self.spent.min(ANSWER_BYTES_MAX)
+    }
+
     pub(crate) fn has_room_for(self, bytes: usize) -> bool {
         self.spent + bytes <= ANSWER_BYTES_MAX
     }

@@ -90,6 +90,6 @@ pub use request::{
 };
 pub use response::{KvResponse, ResponseBody, RevisionStatus};
 pub use salvage::salvage;
-pub use txn_limits::{TXN_ROWS_MAX, TXN_SCANS_MAX, TxnReadSet, copying, limited};
+pub use txn_limits::{TXN_ROWS_MAX, TXN_SCANS_MAX, TxnReadSet, limited};
 pub use unchanged_ranges::UnchangedRange;
 pub use watch::{NO_WATCHER, WatchNotice, WatchNoticeKind, WatchRefusal, WatchRequest, Watchers};

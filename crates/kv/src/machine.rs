@@ -54,6 +54,32 @@ impl KvMachine {
     pub fn new() -> Self {
         Self::default()
     }
+
+    /// Runs an encoded command, unless `limits_copies` is set and its entry has no room for it.
+    fn execute(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+        limits_copies: bool,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
+        self.state.work.begin(at.index);
+        let limited = txn_limits::unmarked(command);
+        let command = Command::decode(limited.as_ref().unwrap_or(command))?;
+        let (answer, events) = match command.check() {
+            Err(error) => (Err(error), Vec::new()),
+            Ok(()) if limits_copies && self.state.work.is_full_for(&command) => {
+                (Err(Error::TooBusy), Vec::new())
+            }
+            Ok(()) => {
+                // All replicas must count the same bytes, even if nobody waits for their answers.
+                let at = LogPosition { answered: at.answered || limits_copies, ..*at };
+                run(&mut Write::new(rows, &mut self.state, at), &command, limited.is_some())?
+            }
+        };
+        let answer = if at.answered { encode_answer(&answer) } else { Bytes::new() };
+        Ok(ApplyOutcome { answer, events })
+    }
 }
 
 impl State {
@@ -86,15 +112,16 @@ impl RowMachine for KvMachine {
         at: &LogPosition,
         command: &Bytes,
     ) -> Result<ApplyOutcome, ReplicaFault> {
-        let admitted = self.state.work.admit(at.index, command);
-        let limited = txn_limits::unmarked(command);
-        let command = Command::decode(limited.as_ref().unwrap_or(command))?;
-        let (answer, events) = match command.check().and(admitted) {
-            Err(error) => (Err(error), Vec::new()),
-            Ok(()) => run(&mut Write::new(rows, &mut self.state, *at), &command, limited.is_some())?,
-        };
-        let answer = if at.answered { encode_answer(&answer) } else { Bytes::new() };
-        Ok(ApplyOutcome { answer, events })
+        self.execute(rows, at, command, false)
+    }
+
+    fn apply_strictly(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
+        self.execute(rows, at, command, true)
     }
 
     fn query(&self, rows: &dyn RowReader, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
@@ -252,6 +279,7 @@ fn run(write: &mut Write<'_>, command: &Command, is_limited: bool) -> Result<Don
             Ok(ResponseBody::Done)
         }
     };
+    write.state.work.copied_bytes += write.budget.spent();
     let events = write.end_revision()?;
     let too_large = if events.is_some() { Error::DoneWithoutAnswer } else { Error::AnswerTooLarge };
     let body = if write.budget.is_exceeded() { Err(too_large) } else { body };

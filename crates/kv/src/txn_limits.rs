@@ -7,12 +7,12 @@
 //! only what is equal on all of them, and first try its reads without its changes. They do so only for a request that
 //! is marked as [`limited`]. Older entries in the log keep their meaning.
 //!
-//! A put that keeps its value copies megabytes for a few bytes of request, and an entry can have thousands of them. So
-//! commands that are marked as [`copying`] share a limit for those bytes.
+//! A command that keeps or returns stored values copies megabytes for a few bytes of request, and an entry can have
+//! thousands of them. From cluster version 3 on, they share a limit for those bytes.
 //!
 //! # Not here
 //! - Deletes. They must be atomic for any number of keys, and each key can be deleted only once.
-//! - The size of answers: `budget`.
+//! - The size of a single answer: `budget`.
 //!
 //! # Caveats
 //! - Tombstones differ between replicas, so they are not counted. `z4-service` tries many ranges on a view first.
@@ -28,7 +28,7 @@ use z4_types::ErrorKind;
 
 use crate::Error;
 use crate::range::stops_early;
-use crate::request::{KeyRange, RangeQuery, TXN_OPERATIONS_MAX, Txn, TxnOperation};
+use crate::request::{Command, KeyRange, RangeQuery, TXN_OPERATIONS_MAX, Txn, TxnOperation};
 
 /// Maximum number of rows that a writing transaction may visit, because all other writes wait for it. The largest
 /// possible response has fewer pairs than this.
@@ -50,9 +50,7 @@ const ROW_BYTES: usize = 256;
 const SEEK_ROWS: u64 = 8;
 /// The byte in front of a request whose work is limited. No other request begins with it.
 const LIMITED: u8 = 128;
-/// The prefix byte of a limited command that also counts against [`ENTRY_COPIED_BYTES_MAX`].
-const COPYING: u8 = 129;
-/// Once the puts of one log entry have copied this many bytes of kept values, further such commands are refused.
+/// Once the commands of one log entry have kept or returned this many stored bytes, further such commands are refused.
 const ENTRY_COPIED_BYTES_MAX: usize = 16 << 20;
 
 /// Marks an encoded transaction, so that its work is limited. This needs cluster version 2.
@@ -61,16 +59,9 @@ pub fn limited(request: &[u8]) -> Bytes {
     [&[LIMITED], request].concat().into()
 }
 
-/// Marks an encoded command that can keep values, so that its work and its copies are limited. This needs cluster
-/// version 3.
-#[must_use]
-pub fn copying(command: &[u8]) -> Bytes {
-    [&[COPYING], command].concat().into()
-}
-
-/// Returns the request after the mark of [`limited`] or [`copying`], if it has one.
+/// Returns the request after the mark of [`limited`], if it has one.
 pub(crate) fn unmarked(request: &Bytes) -> Option<Bytes> {
-    matches!(request.first(), Some(&(LIMITED | COPYING))).then(|| request.slice(1..))
+    (request.first() == Some(&LIMITED)).then(|| request.slice(1..))
 }
 
 /// What a transaction may read, in both branches and in all nested transactions.
@@ -133,18 +124,21 @@ impl<'t> TxnReadSet<'t> {
 pub(crate) struct EntryWork {
     index: Index,
     rows: u64,
-    /// The bytes of the values that puts have kept, and therefore stored again.
+    /// The bytes of the values that commands have kept or returned.
     pub(crate) copied_bytes: usize,
 }
 
 impl EntryWork {
-    /// Begins an encoded command of the entry `index`, or refuses it if the entry has copied too much.
-    pub(crate) fn admit(&mut self, index: Index, command: &[u8]) -> Result<(), Error> {
+    /// Begins a command of the entry `index`.
+    pub(crate) fn begin(&mut self, index: Index) {
         if self.index != index {
             *self = Self { index, ..Self::default() };
         }
-        let is_refused = command.first() == Some(&COPYING) && self.copied_bytes >= ENTRY_COPIED_BYTES_MAX;
-        if is_refused { Err(Error::TooBusy) } else { Ok(()) }
+    }
+
+    /// Returns whether the entry has copied too much to run `command`.
+    pub(crate) fn is_full_for(&self, command: &Command) -> bool {
+        self.copied_bytes >= ENTRY_COPIED_BYTES_MAX && command.copies_values()
     }
 
     /// Runs the reads of a transaction, within what its entry has left.

@@ -24,6 +24,7 @@ use z4_kv::{
 };
 use z4_types::{ClusterVersion, ErrorKind, Failure, Index, RequestId, ShardId, Term, reason};
 
+use crate::RetryBackoff;
 use crate::call::CallContext;
 use crate::refusals::defect;
 use crate::service::Service;
@@ -36,6 +37,8 @@ pub const KEY_STORE: &str = "kv";
 
 /// The largest size of a command in bytes. etcd accepts 1.5 MiB.
 const COMMAND_BYTES_MAX: usize = 8 << 20;
+/// How often a command is proposed if its log entry has no room for it.
+const BUSY_ATTEMPTS_MAX: u8 = 5;
 /// How long a read from this host's replica waits until the replica has all changes that clients made through this
 /// host.
 const OWN_CHANGES_WAIT: Duration = Duration::from_millis(500);
@@ -169,6 +172,22 @@ impl KvApi<'_> {
             self.0.session.count_growth(StorageArea::Keys, request.command.len() + ROW_OVERHEAD)?;
         }
 
+        // Whether a log entry has room for a command depends on its neighbours, so the next entry may well have some.
+        let mut pauses = RetryBackoff::default();
+        let mut reply = self.propose_once(request.clone()).await?;
+        for attempt in 1..BUSY_ATTEMPTS_MAX {
+            let is_busy = matches!(reply, Err(z4_kv::Error::TooBusy));
+            if !is_busy || !pauses.wait(self.0.deadline.at(), None).await? {
+                break;
+            }
+            // The store remembers the refusal under the old ID. A caller that repeats its request gets the same IDs.
+            let id = id.map(|id| ids::for_attempt(id, attempt));
+            reply = Box::pin(self.propose_once(CommandRequest { id, ..request.clone() })).await?;
+        }
+        Ok(reply)
+    }
+
+    async fn propose_once(self, request: CommandRequest) -> Result<Reply, Failure> {
         let way = self.0.route(self.0.service().key_store()?, Idempotency::Safe);
         // This future is large. Without the box, each of the callers would copy it.
         let reply = self

@@ -76,10 +76,10 @@ impl Harness {
             ..LogPosition::default()
         };
         self.note(COMMAND, &at, &bytes);
-        let outcome = self.machine.apply(&mut self.rows, &at, &bytes).expect("the rows are good");
+        let outcome = self.machine.apply_strictly(&mut self.rows, &at, &bytes).expect("the rows are good");
         if let Some(rows) = &mut self.follower {
             let at = LogPosition { answered: false, ..at };
-            let followed = reloaded(rows).apply(rows, &at, &bytes).expect("the rows are good");
+            let followed = reloaded(rows).apply_strictly(rows, &at, &bytes).expect("the rows are good");
             assert!(followed.events == outcome.events && rows.rows == self.rows.rows, "the replicas differ");
         }
 

@@ -5,7 +5,7 @@ use z4_machine::{Index, LogPosition, MemoryStore, RowMachine as _, ShardTime};
 
 use crate::{
     Command, ComparisonOp, Delete, Error, ExpectedValue, KeyRange, KvMachine, Put, RangeQuery, ReadRequest,
-    SortField, Txn, TxnCondition, TxnOperation, copying, decode_answer, limited,
+    SortField, Txn, TxnCondition, TxnOperation, decode_answer, limited,
 };
 
 const KEYS: u64 = 10_000;
@@ -33,6 +33,12 @@ impl Store {
             decode_answer(&outcome.answer).expect("written by the machine")?;
         }
         Ok(!outcome.events.is_empty())
+    }
+
+    /// Returns whether the command has changed the store on cluster version 3.
+    fn apply_strictly(&mut self, command: &Command) -> bool {
+        let outcome = self.machine.apply_strictly(&mut self.rows, &self.at, &command.encode());
+        !outcome.expect("the rows are good").events.is_empty()
     }
 
     fn run(&mut self, txn: Txn) -> Result<bool, Error> {
@@ -113,13 +119,12 @@ fn an_entry_copies_a_limited_amount_of_kept_values() {
     let keep = Put { keep_value: true, ..put("large") };
     let (single, nested) = (Command::Put(keep.clone()), Command::Txn(put_and(vec![TxnOperation::Put(keep)])));
 
-    let answers =
-        [&single, &nested].repeat(3).into_iter().map(|command| store.apply(&copying(&command.encode())));
-    assert_eq!(Vec::from_iter(answers), [vec![Ok(true); 4], vec![Err(Error::TooBusy); 2]].concat());
+    let are_run = [&single, &nested].repeat(3).into_iter().map(|command| store.apply_strictly(command));
+    assert_eq!(Vec::from_iter(are_run), [true, true, true, true, false, false]);
     assert_eq!(store.apply(&single.encode()), Ok(true), "an older entry keeps its meaning");
 
     store.at.index = Index(1);
-    assert_eq!(store.apply(&copying(&single.encode())), Ok(true));
+    assert!(store.apply_strictly(&single));
 }
 
 #[test]
@@ -130,4 +135,25 @@ fn a_question_is_refused_with_an_error_that_its_host_knows() {
         let read = store.machine.long_query(ShardTime::default(), &question).expect("it needs a view");
         assert_eq!(decode_answer(&read(&store.rows).expect("the rows are good")), Ok(Err(error)));
     }
+}
+
+#[test]
+fn an_entry_returns_a_limited_amount_of_stored_values() {
+    let mut store = Store::new();
+    let large = Put { value: vec![1; 4 << 20].into(), ..put("large") };
+    store.apply(&Command::Put(large.clone()).encode()).expect("is set");
+    let read = TxnOperation::Range(RangeQuery { range: KeyRange::key("large"), ..RangeQuery::default() });
+    let reads = Command::Txn(put_and(vec![TxnOperation::Txn(Txn { then: vec![read], ..Txn::default() })]));
+    let replaces = Command::Put(Put { previous: true, ..large });
+    let deletes = Command::Delete(Delete { range: KeyRange::key("large"), previous: true });
+
+    // Followers build no answers, but must refuse the same commands.
+    for (index, answered) in [(1, true), (2, false)] {
+        store.at = LogPosition { index: Index(index), answered, ..store.at };
+        let mut is_run = |command: &Command| store.apply_strictly(command);
+        assert!([&reads, &replaces, &reads, &replaces].into_iter().all(&mut is_run));
+        assert!(![&reads, &replaces, &deletes].into_iter().any(&mut is_run));
+        assert!(is_run(&Command::Put(put("small"))), "a command that returns no values is not affected");
+    }
+    assert_eq!(store.apply(&reads.encode()), Ok(true), "an entry of cluster version 2 keeps its meaning");
 }

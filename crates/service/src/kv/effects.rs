@@ -46,7 +46,7 @@ impl KvApi<'_> {
     }
 }
 
-pub(super) fn keys_with_kept_values(command: &Command) -> Vec<&Bytes> {
+fn keys_with_kept_values(command: &Command) -> Vec<&Bytes> {
     match command {
         Command::Put(put) if put.keep_value => vec![&put.key],
         Command::Txn(txn) => kept_by_txn(txn),

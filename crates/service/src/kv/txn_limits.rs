@@ -8,12 +8,11 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 use z4_kv::{
     Command, Error, KeyRange, KvResponse, RangeQuery, ReadRequest, ResponseBody, TXN_OPERATIONS_MAX,
-    TXN_ROWS_MAX, TXN_SCANS_MAX, Txn, TxnOperation, TxnReadSet, copying, limited,
+    TXN_ROWS_MAX, TXN_SCANS_MAX, Txn, TxnOperation, TxnReadSet, limited,
 };
-use z4_types::{ClusterVersion, Failure};
+use z4_types::Failure;
 
 use super::KvApi;
-use super::effects::keys_with_kept_values;
 
 /// A transaction with more ranges than this is tried first. Locks, elections and Kubernetes have one or none.
 const UNTRIED_SCANS_MAX: usize = 8;
@@ -28,9 +27,7 @@ impl KvApi<'_> {
             _ => TxnReadSet::default(),
         };
 
-        let limits_copies = !keys_with_kept_values(command).is_empty()
-            && self.0.handle().registry().has_version(ClusterVersion::THIRD);
-        if reads.are_few() && !limits_copies {
+        if reads.are_few() {
             return Ok(Ok(command.encode()));
         }
 
@@ -42,8 +39,7 @@ impl KvApi<'_> {
         {
             return Ok(Err(refusal));
         }
-        let mark = if limits_copies { copying } else { limited };
-        Ok(Ok(mark(&command.encode())))
+        Ok(Ok(limited(&command.encode())))
     }
 
     /// Reads the ranges from a view, and refuses them if that takes long. After a large delete, even a range without
