@@ -423,6 +423,7 @@ impl Bucket {
                 .filter(|max| item.max_attempts.is_none() && *max != MAX_ATTEMPTS_DEFAULT),
             retry: Some(effective.retry)
                 .filter(|retry| item.retry.is_none() && *retry != RetryPolicy::default()),
+            imported_from: None,
         }
     }
 }

@@ -17,7 +17,9 @@ use crate::events::event::EventDetails;
 use crate::lifecycle::TaskEnding;
 use crate::lifecycle::index::FoundTask;
 use crate::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
-use crate::rows::{AttemptHistory, Defaults, State, Texts, key, read_unlabelled_body, write_body};
+use crate::rows::{
+    AttemptHistory, Defaults, State, Texts, key, read_defaults, read_unlabelled_body, write_body,
+};
 use crate::workflow::batch::part::batch_part;
 use crate::workflow::dependencies::OpenDependency;
 use crate::workflow::unique_keys::{KeyClaim, KeyHolder, holder};
@@ -181,7 +183,10 @@ impl Bucket {
 
         self.meta.next_counter = self.meta.next_counter.max(id.counter() + 1);
         self.meta.latest = self.meta.latest.max(id.created_at());
-        let defaults = if is_follow_up { self.follow_up_defaults(id, &item)? } else { Defaults::default() };
+        let defaults = Defaults {
+            imported_from: (self.version >= ClusterVersion::THIRD).then(|| past.id.queue()),
+            ..if is_follow_up { self.follow_up_defaults(id, &item)? } else { Defaults::default() }
+        };
         self.buffer.clear();
         write_body(&defaults, &item, &mut self.buffer);
         store.put(&key::body(id), &self.buffer);
@@ -237,7 +242,11 @@ impl Bucket {
             && own.metadata == task.metadata
             && own.group == task.group
             && own.key.as_ref().map(|key| &key.name) == task.key.as_ref().map(|key| &key.name);
-        Ok(!stored.may_be_imported() || !is_alike)
+
+        // An import on cluster version 2 has not recorded the queue.
+        let is_from_elsewhere =
+            read_defaults(&body)?.imported_from.is_some_and(|queue| queue != past.id.queue());
+        Ok(!stored.may_be_imported() || !is_alike || is_from_elsewhere)
     }
 
     /// An exported task has all its options, but a follow-up has yet to get the defaults of its queue.

@@ -23,6 +23,7 @@ const DEFAULT_PRIORITY: u8 = 1;
 const DEFAULT_TTL: u8 = 2;
 const DEFAULT_MAX_ATTEMPTS: u8 = 4;
 const DEFAULT_RETRY: u8 = 8;
+const HAS_IMPORTED_FROM: u8 = 16;
 
 /// This is stored instead of a group number if the group is identified by its name. The name is in the body of the
 /// task.
@@ -63,6 +64,8 @@ pub(crate) struct Defaults {
     pub(crate) ttl: Option<DurationMs>,
     pub(crate) max_attempts: Option<u32>,
     pub(crate) retry: Option<RetryPolicy>,
+    /// Not a setting: the number of the queue that an imported task was exported from. Needs cluster version 3.
+    pub(crate) imported_from: Option<u32>,
 }
 
 impl Defaults {
@@ -72,7 +75,8 @@ impl Defaults {
             bit(self.priority.is_some(), DEFAULT_PRIORITY)
                 | bit(self.ttl.is_some(), DEFAULT_TTL)
                 | bit(self.max_attempts.is_some(), DEFAULT_MAX_ATTEMPTS)
-                | bit(self.retry.is_some(), DEFAULT_RETRY),
+                | bit(self.retry.is_some(), DEFAULT_RETRY)
+                | bit(self.imported_from.is_some(), HAS_IMPORTED_FROM),
         );
         if let Some(priority) = self.priority {
             out.push(priority.0);
@@ -86,11 +90,15 @@ impl Defaults {
         if let Some(retry) = &self.retry {
             put_retry(out, retry);
         }
+        if let Some(queue) = self.imported_from {
+            put_u32(out, queue);
+        }
     }
 
     fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let flags = reader.u8("defaults flags")?;
-        if flags & !(DEFAULT_PRIORITY | DEFAULT_TTL | DEFAULT_MAX_ATTEMPTS | DEFAULT_RETRY) != 0 {
+        let known = DEFAULT_PRIORITY | DEFAULT_TTL | DEFAULT_MAX_ATTEMPTS | DEFAULT_RETRY | HAS_IMPORTED_FROM;
+        if flags & !known != 0 {
             return Err(MalformedBytes("unknown defaults flags"));
         }
         let mut defaults = Self::default();
@@ -105,6 +113,9 @@ impl Defaults {
         }
         if flags & DEFAULT_RETRY != 0 {
             defaults.retry = Some(read_retry(reader)?);
+        }
+        if flags & HAS_IMPORTED_FROM != 0 {
+            defaults.imported_from = Some(reader.u32("queue of an imported task")?);
         }
         Ok(defaults)
     }
