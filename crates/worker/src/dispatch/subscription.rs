@@ -176,6 +176,8 @@ impl<O: Clone> Subscription<O> {
     pub(super) fn disconnected(&mut self, setback: RetryCause, now: Millis) {
         self.link = Link::ClosedUntil(now + pause_after(setback));
         self.credit = 0;
+        // It has no consumer that could use the group's credit, so its verdicts must not hold that credit back.
+        self.group = None;
         self.down_since = (setback == RetryCause::Outage).then(|| self.down_since.unwrap_or(now));
     }
 
@@ -215,11 +217,10 @@ impl<O: Clone> Subscription<O> {
         // Credit could overtake a late ack, and fetch its task again.
         let has_late_acks = self.late_acks > 0;
 
-        // One queue whose verdicts are refused must not stop its whole group. Neither must one that has lost its
-        // leader, because it may now be waiting for that of another shard.
         match self.group {
-            Some(_) if self.is_suspended() || self.has_lost_its_leader() => false,
-            Some(_) => is_congested || (has_late_acks && !is_backing_off),
+            // One queue whose verdicts are refused must not stop its whole group.
+            Some(_) if self.is_suspended() => false,
+            Some(_) => is_congested || has_late_acks,
             None => is_congested || has_late_acks || is_backing_off || self.is_refused,
         }
     }

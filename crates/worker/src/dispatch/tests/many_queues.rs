@@ -29,6 +29,15 @@ fn host(count: u64, shards: u64) -> Host {
     host
 }
 
+/// Returns a host with one credit group, whose queue 5 has sent a late ack.
+fn host_with_late_ack() -> Host {
+    let mut host = host(10, 1);
+    host.step().dispatcher.delivered(key(5), vec![task(10)], Millis(0));
+    host.step().dispatcher.revoked(key(5), LeaseToken(10), StopReason::LeaseLost, Millis(0));
+    host.step().finish(1, RunOutcome::Done);
+    host
+}
+
 fn credit(host: &Host) -> u32 {
     let tasks =
         |request: &LeaderRequest<()>| if let LeaderRequest::Credit(tasks) = request { *tasks } else { 0 };
@@ -168,23 +177,33 @@ fn a_queue_with_a_new_priority_moves_to_another_group() {
 /// Its bucket may have moved to a shard that has no leader.
 #[test]
 fn the_late_ack_of_a_queue_that_has_left_its_group_does_not_stop_the_others() {
-    let mut host = host(10, 1);
-    host.step().dispatcher.delivered(key(5), vec![task(10)], Millis(0));
-    host.step().dispatcher.revoked(key(5), LeaseToken(10), StopReason::LeaseLost, Millis(0));
-    host.step().finish(1, RunOutcome::Done);
-
+    let mut host = host_with_late_ack();
     host.dispatcher.disconnected(key(5), RetryCause::Outage, host.now);
     assert!(credit(host.step()) >= 16);
+}
+
+#[test]
+fn the_late_ack_of_a_queue_that_was_refused_does_not_stop_the_others() {
+    let mut host = host_with_late_ack();
+    host.dispatcher.disconnected(key(5), RetryCause::Refused(DurationMs(1_000)), host.now);
+    assert!(credit(host.step()) >= 16);
+}
+
+#[test]
+fn no_credit_of_its_group_overtakes_a_late_ack_that_waits_to_be_resent() {
+    let mut host = host_with_late_ack();
+    host.dispatcher.answered(key(5), Err(RetryCause::Outage), host.now);
+    assert_eq!(credit(host.step()), 0);
+    assert!(matches!(host.at(50).asked[..], [LeaderRequest::Settle(_)]), "{:?}", host.asked);
+
+    host.dispatcher.answered(key(5), Ok(vec![SettleResponse::Accepted]), host.now);
+    assert!(credit(host.step()) > 0);
 }
 
 /// Its leader may not have closed the old consumer yet.
 #[test]
 fn the_late_ack_of_a_queue_that_is_being_reopened_still_stops_its_group() {
-    let mut host = host(10, 1);
-    host.step().dispatcher.delivered(key(5), vec![task(10)], Millis(0));
-    host.step().dispatcher.revoked(key(5), LeaseToken(10), StopReason::LeaseLost, Millis(0));
-    host.step().finish(1, RunOutcome::Done);
-
+    let mut host = host_with_late_ack();
     host.dispatcher.reopen(HANDLER, host.now);
     let group = CreditGroup { shard: ShardId(0), priority: Default::default() };
     host.step().dispatcher.opened(key(0), DurationMs(60_000), Some(group), Millis(0));
