@@ -10,6 +10,7 @@
 //! - A lease call returns nothing only if nothing is due. If something is, it waits for the commit of its lease, even
 //!   beyond its `wait`, and fails at its deadline (ADR-0077).
 
+mod credit;
 mod deliveries;
 mod list;
 mod local;
@@ -21,7 +22,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout};
 use z4_access::{Resource, Verb};
 use z4_host::{ClaimPurpose, Error, Idempotency, RouteAttempt};
@@ -135,7 +135,7 @@ pub struct Consumer {
 /// Where the shard of a consumer is led.
 enum ConsumerLocation {
     Here(LocalConsumer),
-    There(UnboundedSender<ConsumerCommand>),
+    There(Arc<remote::PendingOrders>),
 }
 
 /// The arguments are the consumer, its credit, and how long it waits.
@@ -474,7 +474,7 @@ impl ConsumerLocation {
         match self {
             Self::Here(consumer) => consumer.tell(order),
             // If the visit is over, the arrivals say why.
-            Self::There(orders) => drop(orders.send(order)),
+            Self::There(orders) => orders.push(order),
         }
     }
 }

@@ -1,10 +1,14 @@
 //! A consumer on the host that leads its shard.
 
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use z4_host::{Error, PoolKind, PoolPermit};
 use z4_task_shard::{ConsumerId, ConsumerOptions, DisconnectReason, WriteRequest};
 use z4_types::{DurationMs, QueueName, ShardId};
 
+use super::credit::{CreditBacklog, GrantAction};
 use super::deliveries::Sink;
 use crate::rpc::RpcContext;
 use crate::service::Service;
@@ -38,6 +42,7 @@ pub(super) struct LocalConsumer {
     service: Service,
     shard: ShardId,
     id: ConsumerId,
+    backlog: Arc<Mutex<CreditBacklog>>,
     _place: PoolPermit,
 }
 
@@ -52,17 +57,43 @@ impl LocalConsumer {
             context.shard,
             WriteRequest::Open { consumer: id, queue, name, lease, terms, sink: Box::new(sink) },
         );
-        Ok(Self { service: context.service.clone(), shard: context.shard, id, _place: place })
+        Ok(Self {
+            service: context.service.clone(),
+            shard: context.shard,
+            id,
+            backlog: Arc::default(),
+            _place: place,
+        })
     }
 
     pub(super) fn tell(&self, order: ConsumerCommand) {
         let consumer = self.id;
         let write = match order {
-            ConsumerCommand::Credit(tasks, bytes) => WriteRequest::Credit { consumer, tasks, bytes },
+            ConsumerCommand::Credit(tasks, bytes) => return self.credit(tasks, bytes),
             ConsumerCommand::Close => WriteRequest::Close { consumer },
             ConsumerCommand::Leave(how) => WriteRequest::Leave { consumer, how },
         };
         self.service.handle().router().local.write(self.shard, write);
+    }
+
+    fn credit(&self, tasks: u32, bytes: u64) {
+        let (shard, consumer) = (self.shard, self.id);
+        let action = self.backlog.lock().add((tasks, bytes));
+        if action == GrantAction::HoldBack {
+            return;
+        }
+        self.service.handle().router().local.write(shard, WriteRequest::Credit { consumer, tasks, bytes });
+
+        if action == GrantAction::SendAndWait {
+            let (service, backlog) = (self.service.clone(), Arc::clone(&self.backlog));
+            tokio::spawn(async move {
+                let local = &service.handle().router().local;
+                if local.look_at(shard, |_| ()).await.is_ok() {
+                    let (tasks, bytes) = backlog.lock().caught_up();
+                    local.write(shard, WriteRequest::Credit { consumer, tasks, bytes });
+                }
+            });
+        }
     }
 }
 

@@ -16,12 +16,12 @@
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Notify, Semaphore};
 use z4_host::{ELECTION_WAIT, Error, PoolClaim};
 use z4_task_shard::{Delivery, DeliverySink as _, DisconnectReason};
 use z4_types::{ErrorKind, Failure, HostId, RequestId, ShardId, reason};
 
+use super::credit;
 use super::deliveries::{ConsumerEvent, DeliveryStream, Sink, arrivals, release};
 use super::local::{ConsumerCommand, LocalConsumer, OpenConsumer};
 use crate::rpc::{Rpc, RpcContext};
@@ -37,6 +37,13 @@ const MESSAGE_BYTES_MAX: usize = MESSAGE_BYTES + z4_types::limits::PAYLOAD_BYTES
 pub(super) struct RemoteConsumer {
     consumer: LocalConsumer,
     arrivals: Mutex<DeliveryStream>,
+}
+
+/// The orders of a guest that wait for the next call to its leader. Credit is added up, so there are only a few.
+#[derive(Default)]
+pub(super) struct PendingOrders {
+    orders: parking_lot::Mutex<Vec<ConsumerCommand>>,
+    added: Notify,
 }
 
 /// Removes a guest when it is dropped.
@@ -84,6 +91,34 @@ fn guest(context: RpcContext<'_>, id: RequestId) -> Result<Arc<RemoteConsumer>, 
     context.service.0.consumers.guests().get(&id).cloned().ok_or(Error::NotLeader(context.shard))
 }
 
+impl PendingOrders {
+    pub(super) fn push(&self, order: ConsumerCommand) {
+        let mut orders = self.orders.lock();
+        match (orders.last_mut(), order) {
+            (
+                Some(ConsumerCommand::Credit(tasks, bytes)),
+                ConsumerCommand::Credit(more_tasks, more_bytes),
+            ) => {
+                (*tasks, *bytes) = credit::sum((*tasks, *bytes), (more_tasks, more_bytes));
+            }
+            _ => orders.push(order),
+        }
+        drop(orders);
+        self.added.notify_one();
+    }
+
+    /// Waits for orders, and takes all of them.
+    async fn take(&self) -> Vec<ConsumerCommand> {
+        loop {
+            let orders = std::mem::take(&mut *self.orders.lock());
+            if !orders.is_empty() {
+                return orders;
+            }
+            self.added.notified().await;
+        }
+    }
+}
+
 impl Drop for RemoteConsumerGuard<'_> {
     fn drop(&mut self) {
         let guest = self.0.0.consumers.guests().remove(&self.1);
@@ -99,7 +134,7 @@ pub(super) async fn open(
     (host, shard): (HostId, ShardId),
     opening: OpenConsumer,
     mut sink: Sink,
-) -> Result<UnboundedSender<ConsumerCommand>, Error> {
+) -> Result<Arc<PendingOrders>, Error> {
     let id = service.handle().router().local.request_id();
 
     // The user pays for this call only. The others must not be refused once the consumer is open.
@@ -111,10 +146,11 @@ pub(super) async fn open(
         refused = &mut staying => refused?,
         greeted = greeting => greeted?,
     }
-    let (sender, orders) = unbounded_channel();
+    let orders = Arc::new(PendingOrders::default());
+    let sender = Arc::clone(&orders);
     let visit = Visit { service: service.clone(), host, shard, id };
     tokio::spawn(async move {
-        let serving = async { tokio::try_join!(visit.tell(orders), visit.fetch(&sink)) };
+        let serving = async { tokio::try_join!(visit.tell(&orders), visit.fetch(&sink)) };
         let ended = tokio::select! {
             ended = staying => ended,
             ended = serving => ended.map(drop),
@@ -145,17 +181,18 @@ struct Visit {
 
 impl Visit {
     /// Sends the consumer's orders until it is gone. Those that arrive during a call go together with the next one.
-    async fn tell(&self, mut orders: UnboundedReceiver<ConsumerCommand>) -> Result<(), Error> {
+    async fn tell(&self, orders: &PendingOrders) -> Result<(), Error> {
         loop {
-            let mut some = Vec::new();
-            if orders.recv_many(&mut some, usize::MAX).await == 0 {
-                return Ok(());
-            }
+            let some = orders.take().await;
             if some.contains(&ConsumerCommand::Leave(DisconnectReason::Displaced)) {
                 // This ends the visit without a word.
                 return Err(Error::Stopping);
             }
+            let has_left = some.iter().any(|order| matches!(order, ConsumerCommand::Leave(_)));
             TELL.send(PoolClaim::NO_USER, &self.service, &self.host, self.shard, &(self.id, some)).await?;
+            if has_left {
+                return Ok(());
+            }
         }
     }
 
@@ -194,5 +231,20 @@ impl Visit {
             tasks.iter_mut().for_each(|task| task.held = Some(Arc::clone(&held)));
             release(&self.service, sink.pass(tasks, turn).unwrap_or_default());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn p10_credit_that_waits_for_the_leader_is_added_up() {
+        let orders = PendingOrders::default();
+        for _ in 0..1_000 {
+            orders.push(ConsumerCommand::Credit(1, 2));
+        }
+        orders.push(ConsumerCommand::Close);
+        assert_eq!(orders.take().await, [ConsumerCommand::Credit(1_000, 2_000), ConsumerCommand::Close]);
     }
 }
