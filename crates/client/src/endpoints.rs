@@ -300,6 +300,30 @@ impl Endpoints {
         }
     }
 
+    /// Returns the current address, and then the others that may be used, in the order of their turns.
+    pub(crate) fn usable_in_turn(&self) -> Vec<String> {
+        let (state, now) = (self.state.lock(), Instant::now());
+        let in_turn = (state.current..state.list.len()).chain(0..state.current);
+        let usable = in_turn.filter(|at| *at == state.current || state.usable(*at, now));
+        usable.map(|at| state.list[at].text.clone()).collect()
+    }
+
+    /// Does the same as [`Endpoints::worker_channel`] for `address`, if that is still known.
+    pub(crate) fn worker_channel_to(&self, address: &str) -> Option<(String, Channel)> {
+        let mut state = self.state.lock();
+        let at = state.find(address)?;
+        Some(self.channel_of(&mut state.list[at], ConnectionKind::Worker))
+    }
+
+    /// Makes calls go to `address`, if there is one, and closes the workers' other connections that have no stream.
+    pub(crate) fn move_worker_to(&self, address: Option<&str>) {
+        let mut state = self.state.lock();
+        state.current = address.and_then(|address| state.find(address)).unwrap_or(state.current);
+        for other in state.list.iter_mut().filter(|other| Some(other.text.as_str()) != address) {
+            other.worker = None;
+        }
+    }
+
     /// Lets the workers' connection to `address` close when its last stream ends.
     pub(crate) fn release_worker_channel(&self, address: &str) {
         let mut state = self.state.lock();

@@ -20,7 +20,7 @@ use crate::duplex::Duplex;
 use crate::endpoints::{CONNECT_TIMEOUT, RouteKey};
 use crate::pull::over;
 use crate::tls::FailedAddresses;
-use crate::{Client, Error, random};
+use crate::{Client, Error, first_host, random};
 
 /// How long a worker without consumers waits for its host to end the stream. The host may be frozen.
 pub(super) const GOODBYE_MAX: Duration = Duration::from_secs(1);
@@ -92,6 +92,19 @@ impl Connector {
             tracing::debug!(address, %error, "the worker's stream has ended");
             self.worker.state().disconnected(&error, is_final);
             sleep(self.pause_after(&error, opened_at.elapsed())).await;
+            self.find_next_host().await;
+        }
+    }
+
+    /// Looks for a host that answers. A stream to a silent address costs seconds, in which our leases run out.
+    async fn find_next_host(&self) {
+        loop {
+            let has_runs = self.worker.state().has_runs();
+            let retry_pause = has_runs.then_some(BUSY_PAUSE_MAX);
+            // An idle worker goes on to a stream in any case, whose failure tells it how long to back off.
+            if first_host::find_next(self.client.endpoints(), retry_pause).await || !has_runs {
+                return;
+            }
         }
     }
 

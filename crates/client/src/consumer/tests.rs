@@ -481,6 +481,30 @@ async fn p9_a_worker_leaves_a_silent_host() {
     assert_eq!(host.drain(consumer).await, ConsumerCounts::default());
 }
 
+/// Behind a proxy, the addresses that the hosts announce don't answer.
+#[tokio::test]
+async fn p13_silent_addresses_do_not_keep_a_worker_from_its_proxy() {
+    const SILENT_COUNT: u32 = 8;
+
+    let mut proxy = FakeServer::start().await;
+    let client = client(&proxy);
+    let (_consumer, mut calls) = by_hand(client.consumer("q"));
+    let (host, _) = Host::accept(&mut proxy).await;
+    host.begin([1]).await;
+    let _call = calls.recv().await.expect("begins");
+
+    let listen = |_| std::net::TcpListener::bind("127.0.0.1:0").expect("loopback");
+    let silent = Vec::from_iter((0..SILENT_COUNT).map(listen));
+    let addresses = Vec::from_iter(silent.iter().map(|each| each.local_addr().expect("bound").to_string()));
+    client.endpoints().learn(addresses.iter().map(String::as_str));
+    host.die().await;
+
+    // One after the other, each address would take four seconds.
+    let accepted =
+        tokio::time::timeout(Duration::from_secs(2) * SILENT_COUNT, Host::accept(&mut proxy)).await;
+    assert_eq!(accepted.expect("the worker is back").1.runs.len(), 1);
+}
+
 #[tokio::test]
 async fn a_refused_consumer_cuts_off_its_handlers_and_ends_with_the_reason() {
     let mut fake = FakeServer::start().await;
