@@ -1,6 +1,7 @@
 //! Upgrades three hosts under load, goes back, and upgrades them for good (P15).
 //!
 //! The load comes from this build's client, and from the `z4t` of the release that the hosts have begun with.
+//! That `z4t` also fills a backlog with every task feature before each stage, and drains it afterwards.
 
 use std::cell::Cell;
 use std::os::unix::fs::symlink;
@@ -61,6 +62,8 @@ pub(super) async fn run(programs: &Path, route: UpgradeRoute) -> Result<()> {
         (tools::z4t(programs, ("Z4_TARGET", servers.addresses().join(","))), servers.folder().to_owned());
     let z4t = async |words: &str| tools::with_words(command(), words).await;
     let old_z4t = tools::z4t(&first, ("Z4_TARGET", servers.addresses().join(",")));
+    let backlog = Backlog::new(route, &first, &servers);
+    backlog.run("fill", "first").await?;
     let backup = links.path().join("saved").display().to_string();
     for words in ["task push early letter", "kv set early bird", &format!("backup create {backup}")] {
         tools::with_words(old_z4t(), words).await?;
@@ -80,7 +83,9 @@ pub(super) async fn run(programs: &Path, route: UpgradeRoute) -> Result<()> {
     };
     let mut test = CrashTest::start(&mut servers, LoadConfig::light(1))?;
 
-    for (what, program) in &stages {
+    for (stage, (what, program)) in stages.iter().enumerate() {
+        let prefix = format!("stage-{stage}");
+        backlog.run("fill", &prefix).await?;
         for host in 0..3 {
             z4t(&format!("host can-stop peer{} --wait 60s", host + 1)).await?;
             test.outage_begins();
@@ -96,6 +101,7 @@ pub(super) async fn run(programs: &Path, route: UpgradeRoute) -> Result<()> {
             check_new_field(test.servers, None).await?;
             test.watch(MIXED, |_| false).await?;
         }
+        backlog.run("drain", &prefix).await?;
         WAIT.until("the replicas agree", async || z4t("shard verify").await.map(|_| true)).await?;
         say!("{what}:\n{}", z4t("upgrade status").await?);
     }
@@ -108,6 +114,10 @@ pub(super) async fn run(programs: &Path, route: UpgradeRoute) -> Result<()> {
     ensure!(cluster_version(&test.servers[0]).await? == first_version, "the version rose too early");
     say!("finished:\n{}", z4t("upgrade finish").await?);
     test.watch(MIXED, |_| false).await?;
+    backlog.run("drain", "first").await?;
+    for verb in ["fill", "drain"] {
+        backlog.run(verb, "last").await?;
+    }
     pushers.finish(test).await?;
     say!("{}", z4t("shard verify --deep").await?);
     check_new_field(&servers, (route == UpgradeRoute::ToNextRelease).then_some("blue")).await?;
@@ -122,7 +132,32 @@ pub(super) async fn run(programs: &Path, route: UpgradeRoute) -> Result<()> {
     if route != UpgradeRoute::Restart {
         upgrade_retired_directories(programs, &first).await?;
     }
-    check_restore(programs, &backup).await
+    check_restore(programs, &backup, |servers| Backlog::new(route, &first, servers)).await
+}
+
+/// Runs `upgrade_backlog.sh` with the `z4t` of the release that the hosts have begun with.
+struct Backlog {
+    z4t: PathBuf,
+    target: String,
+    /// A plain restart is part of the quick suite, and has no formats to convert.
+    is_needed: bool,
+}
+
+impl Backlog {
+    fn new(route: UpgradeRoute, programs: &Path, servers: &Servers) -> Self {
+        let is_needed = route != UpgradeRoute::Restart;
+        Self { z4t: programs.join("z4t"), target: servers.addresses().join(","), is_needed }
+    }
+
+    async fn run(&self, verb: &str, prefix: &str) -> Result<()> {
+        if self.is_needed {
+            let mut command = Command::new("bash");
+            command.arg(workspace::root().join("testing/e2e/src/upgrade_backlog.sh")).args([verb, prefix]);
+            command.env("Z4T", &self.z4t).env("Z4_TARGET", &self.target);
+            tools::output(command).await?;
+        }
+        Ok(())
+    }
 }
 
 async fn cluster_version(server: &Server) -> Result<String> {
@@ -146,7 +181,7 @@ async fn check_no_way_back(servers: &mut Servers) -> Result<()> {
 }
 
 /// Fills a new cluster of this build from the backup that was made first.
-async fn check_restore(programs: &Path, backup: &str) -> Result<()> {
+async fn check_restore(programs: &Path, backup: &str, backlog: impl Fn(&Servers) -> Backlog) -> Result<()> {
     let mut servers = Servers::new(&std::env::temp_dir(), 1, || Command::new(programs.join("z4")))?;
     servers.start().await?;
     let z4t = tools::z4t(programs, ("Z4_TARGET", servers.addresses().join(",")));
@@ -159,6 +194,7 @@ async fn check_restore(programs: &Path, backup: &str) -> Result<()> {
         let printed = tools::with_words(z4t(), words).await?;
         ensure!(printed.contains(expected), "`{words}` prints {printed}");
     }
+    backlog(&servers).run("drain", "first").await?;
     say!("the first backup is restored");
     Ok(())
 }
