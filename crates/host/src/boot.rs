@@ -9,6 +9,7 @@
 //! - Creating directories: `boot/directories.rs`. Opening a replica: `open.rs`.
 
 mod directories;
+mod log_check;
 mod secured;
 
 pub use directories::erase;
@@ -32,7 +33,7 @@ use crate::error::START_EMPTY;
 use crate::identity::{self, HostIdentity};
 use crate::machine::HostMachine;
 use crate::open::ReplicaOpener;
-use crate::records::{self, LOCAL, ReplicaOrigin, ReplicaRecords};
+use crate::records::{self, LOCAL, ReplicaRecords};
 use crate::registry_shard::PublishedRegistry;
 
 /// The file in which earlier development builds had the base.
@@ -131,7 +132,7 @@ pub(crate) fn boot_as(
     let metas: BTreeMap<ShardId, ShardMeta> =
         store.shards()?.into_iter().filter(|(id, _)| *id != LOCAL).collect();
     let mut driver = Driver::new(config.sizes.driver.clone(), clock, store.clone());
-    let (mut wal, mut recovered, salvaged) = open_log(config, &disk, &metas, &mut driver)?;
+    let (mut wal, mut recovered, salvaged) = open_log(config, &disk, &records, &metas, &mut driver)?;
 
     // Until the replica of shard 0 has rows, the host's own copy of the registry says where the others are.
     let published: PublishedRegistry =
@@ -167,12 +168,14 @@ pub(crate) fn boot_as(
 fn open_log(
     config: &Config,
     disk: &Arc<dyn Disk>,
+    records: &ReplicaRecords,
     metas: &BTreeMap<ShardId, ShardMeta>,
     driver: &mut Driver<HostMachine>,
 ) -> Result<(Wal, RecoveredLog, z4_wal::SalvagedLog), BootError> {
     let (floor, dir) =
         (metas.iter().map(|(shard, meta)| (*shard, meta.applied)).collect(), wal_config(config).dir);
-    let open = || Wal::open(Arc::clone(disk), wal_config(config), &floor);
+    let check = |log: &RecoveredLog| log_check::check(records, metas, log);
+    let open = || Wal::open_checked(Arc::clone(disk), wal_config(config), &floor, check);
     let why = match (!Wal::is_set_aside(&**disk, &dir)?).then(open) {
         None => {
             format!("the log in {} was damaged, and the host stopped before it was rebuilt", dir.display())
@@ -186,7 +189,8 @@ fn open_log(
         &metas.iter().map(|(shard, meta)| (*shard, (meta.applied, meta.term))).collect(),
     )?;
     driver.log_set_aside(why);
-    Ok(open().map(|(wal, recovered)| (wal, recovered, salvaged))?)
+    let (wal, recovered) = Wal::open(Arc::clone(disk), wal_config(config), &floor)?;
+    Ok((wal, recovered, salvaged))
 }
 
 /// Opens every replica that the host has a record of. Returns how many log entries are applied again.
@@ -208,22 +212,7 @@ fn open_replicas(
                 config.data_dir.display()
             )));
         };
-        // A replica that has ever written to the log can be found there for ever, by its newest hard state. But
-        // one that began empty writes to the log only after its first snapshot.
-        let formed = if record.origin == ReplicaOrigin::Formed { Index(1) } else { meta.applied };
-        let log = match recovered.shards.remove(shard) {
-            Some(log) => log,
-            None if meta.applied > formed && !salvaged.contains_key(shard) => {
-                return Err(BootError::Corrupt(format!(
-                    "the log in {} has no record of shard {shard}, but the stored state in {} has it up to \
-                     entry {}: the log was lost or replaced; {START_EMPTY}",
-                    config.peer_dir.display(),
-                    config.data_dir.display(),
-                    meta.applied
-                )));
-            }
-            None => z4_wal::ShardLog::default(),
-        };
+        let log = recovered.shards.remove(shard).unwrap_or_default();
         let (replica, again) = opener.open(*shard, *record, meta, (log, salvaged.remove(shard)))?;
         replayed += again;
         driver.add(replica);

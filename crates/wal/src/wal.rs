@@ -6,7 +6,8 @@
 //! longer than a segment gets a segment of its own, which grows as needed.
 //!
 //! On a full disk, only a batch that needs new space is refused. The part that needs new space is written first, and is
-//! cut off again if that fails.
+//! cut off again if that fails. On a file system that copies on write, even an overwrite can find the disk full. The
+//! segment is then cut off after its last batch.
 //!
 //! # Invariants
 //! - At most one batch is written but not synced. The crate's essay says what depends on this.
@@ -16,6 +17,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -162,6 +164,20 @@ impl Wal {
         config: Config,
         floor: &BTreeMap<ShardId, Index>,
     ) -> Result<(Self, RecoveredLog), Error> {
+        Self::open_checked(disk, config, floor, |_| Ok(()))
+    }
+
+    /// Does the same as [`Wal::open`], but lets `check` reject a log that is consistent in itself. The evidence that
+    /// [`Wal::set_aside`] needs is then still intact.
+    ///
+    /// # Errors
+    /// As [`Wal::open`]. `Corrupt` with the reason that `check` returns.
+    pub fn open_checked(
+        disk: Arc<dyn Disk>,
+        config: Config,
+        floor: &BTreeMap<ShardId, Index>,
+        check: impl FnOnce(&RecoveredLog) -> Result<(), String>,
+    ) -> Result<(Self, RecoveredLog), Error> {
         let least = SEGMENT_HEADER as u64;
         let most = u64::from(u32::MAX);
         if config.segment_bytes < least || config.segment_bytes > most {
@@ -169,6 +185,7 @@ impl Wal {
         }
 
         let found = recover::recover(&*disk, &config, floor, SyncMark::read(&*disk, &config.dir).batch)?;
+        check(&found.recovered).map_err(|why| Error::Corrupt { file: config.dir.clone(), offset: 0, why })?;
         let end =
             |active: &ActiveSegment| HighWaterMark { sequence: active.sequence, batch: found.next_batch - 1 };
         match &found.active {
@@ -460,29 +477,34 @@ impl Wal {
 
     /// Writes the encoded batch to the end of the newest log file.
     fn write_buffer(&mut self) -> Result<(), Error> {
-        let ActiveSegment { ref file, end, allocated, .. } = self.active;
-        let behind = end + self.buffer.len() as u64;
-        if behind <= allocated {
-            let written = file.write_all_at(&self.buffer, end);
-            return self.or_poison("write", self.active_path(), written);
-        }
+        let ActiveSegment { end, allocated, .. } = self.active;
+        let length = self.buffer.len();
+        let inside = length.min((allocated - end) as usize);
+
         // Write the part that needs new space first. If that is refused, nothing else was touched.
-        let inside = (allocated - end) as usize;
-        match file.write_all_at(&self.buffer[inside..], allocated) {
-            Err(e) if is_full(&e) => {
-                // Sync this, or a crash could bring back what we report as not written.
-                let cut = file.set_len(allocated).and_then(|()| file.sync_data());
-                self.or_poison("cut", self.active_path(), cut)?;
-                return Err(self.full(self.buffer.len() as u64));
-            }
-            written => self.or_poison("write", self.active_path(), written)?,
-        }
-        if inside > 0 {
-            let written = self.active.file.write_all_at(&self.buffer[..inside], end);
-            self.or_poison("write", self.active_path(), written)?;
-        }
-        self.active.allocated = behind;
+        self.write_part(inside..length)?;
+        self.write_part(0..inside)?;
+        self.active.allocated = allocated.max(end + length as u64);
         Ok(())
+    }
+
+    /// Writes a part of the encoded batch. If the disk is full, cuts the file off where that part begins.
+    fn write_part(&mut self, part: Range<usize>) -> Result<(), Error> {
+        if part.is_empty() {
+            return Ok(());
+        }
+        let offset = self.active.end + part.start as u64;
+        match self.active.file.write_all_at(&self.buffer[part], offset) {
+            Err(error) if is_full(&error) => {}
+            written => return self.or_poison("write", self.active_path(), written),
+        }
+
+        // Sync this, or a crash could bring back what we report as not written.
+        let cut = self.active.file.set_len(offset).and_then(|()| self.active.file.sync_data());
+        self.or_poison("cut", self.active_path(), cut)?;
+        self.active.allocated = offset;
+        self.write_log().segments.entry(self.active.sequence).and_modify(|segment| segment.bytes = offset);
+        Err(self.full(self.buffer.len() as u64))
     }
 
     /// Adds the records that were just written to the index.

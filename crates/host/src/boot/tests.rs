@@ -1,8 +1,10 @@
 //! Tests what happens when a host starts with missing, new, old or mixed-up directories.
 
 use z4_env::{RealClock, RealDisk};
+use z4_types::{HardState, Term};
 
 use super::*;
+use crate::records::ReplicaOrigin;
 
 fn start(config: &Config, absent: BootstrapMode) -> Result<OpenedHost, BootError> {
     boot_as(config, Arc::new(RealDisk), Arc::new(RealClock::new()), 7 << 64 | 9, absent)
@@ -139,6 +141,47 @@ fn a_log_that_is_an_older_copy_than_the_data_is_set_aside() {
     }
     drop(start(&config, BootstrapMode::Form).expect("starts"));
     assert!(is_set_aside());
+}
+
+/// Returns whether the next start sets aside a log in which shard 1 has only `hard_state`, while the base has that
+/// shard up to the entry `applied`.
+fn is_set_aside_with(hard_state: Option<HardState>, applied: Index, origin: ReplicaOrigin) -> bool {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = config(&dir);
+    let mut host = start(&config, BootstrapMode::Form).expect("starts");
+    let (shard, store) = (ShardId(1), host.opener.store.clone());
+    let record = records::ReplicaRecord { origin, ..host.records[&shard] };
+    records::LocalState::change(&store, Vec::new(), |local| local.records.extend([(shard, record)]))
+        .expect("writes");
+
+    let record = z4_wal::ShardRecord { shard, hard_state, truncate: None, entries: Vec::new() };
+    host.wal.append(&WriteBatch { records: vec![record] }).expect("writes");
+    host.wal.sync().expect("syncs");
+    let mut rows = store.shard(shard).expect("opens");
+    rows.set_applied(applied, Term(1));
+    store.checkpoint(&Vec::from_iter(rows.freeze())).expect("writes");
+    drop((host, rows, store));
+
+    drop(start(&config, BootstrapMode::Form).expect("starts"));
+    Wal::is_set_aside(&RealDisk, &wal_config(&config).dir).expect("lists")
+}
+
+#[test]
+fn a_log_that_has_committed_more_than_the_data_has_is_set_aside() {
+    let hard_state = Some(HardState { term: Term(1), vote: 0, commit: Index(5) });
+    assert!(is_set_aside_with(hard_state, Index(4), ReplicaOrigin::Formed));
+    assert!(!is_set_aside_with(hard_state, Index(5), ReplicaOrigin::Formed));
+}
+
+#[test]
+fn a_log_that_has_lost_all_records_of_a_founder_is_set_aside() {
+    assert!(is_set_aside_with(None, Index(5), ReplicaOrigin::Formed));
+    assert!(!is_set_aside_with(None, Index(1), ReplicaOrigin::Formed));
+}
+
+#[test]
+fn a_log_that_has_lost_all_records_of_a_voter_that_joined_later_is_set_aside() {
+    assert!(is_set_aside_with(None, Index(5), ReplicaOrigin::Joined));
 }
 
 #[test]

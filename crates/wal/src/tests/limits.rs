@@ -36,6 +36,26 @@ fn a_full_disk_refuses_the_batch_and_nothing_else() {
 }
 
 #[test]
+fn a_full_disk_that_copies_on_write_refuses_the_batch_and_nothing_else() {
+    let disk = MemoryDisk::default();
+    let (mut wal, _) = open(&disk, 8192).expect("a new log");
+    let maker = wal.spare_maker();
+    while maker.make().expect("the disk is healthy") {}
+    commit(&mut wal, &entries(1, 1, 2, 100));
+
+    disk.set_full(true);
+    for _ in 0..3 {
+        let error = wal.append(&entries(1, 2, 3, 100)).expect_err("the disk is full");
+        assert_eq!(error.kind(), ErrorKind::Overloaded, "{error}");
+    }
+
+    disk.set_full(false);
+    commit(&mut wal, &entries(1, 2, 4, 50));
+    let (_, recovered) = open(&crashed(&disk, &mut SeededRng::new(1)), 8192).expect("the log went on");
+    assert_eq!(indexes(&recovered, 1), [1, 2, 3]);
+}
+
+#[test]
 fn copies_of_old_entries_do_not_keep_a_batch_off_a_full_disk() {
     let disk = MemoryDisk::default();
     let (mut wal, _) = open(&disk, 8192).expect("a new log");
