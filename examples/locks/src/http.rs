@@ -76,7 +76,11 @@ impl From<Error> for Reply {
             ErrorKind::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Self(status, json!({ "error": error.to_string() }))
+        let mut body = json!({ "error": error.to_string() });
+        if let Error::EventsGone { up_to, .. } = error {
+            body["next"] = up_to.0.into();
+        }
+        Self(status, body)
     }
 }
 

@@ -89,4 +89,8 @@ async fn one_of_the_rivals_gets_the_lock_and_tokens_grow_whichever_host_is_kille
         assert_eq!(changes["locks"], json!([lock]));
         after = changes["next"].clone();
     }
+
+    // A watcher that has lost its place is told where it can start over.
+    let (status, gone) = at.send(0, "GET /changes/1000000", 0, "").await;
+    assert!(status == 410 && gone["next"].as_u64() >= after.as_u64(), "{status} {gone}");
 }
