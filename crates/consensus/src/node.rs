@@ -90,6 +90,8 @@ pub struct Node {
     applied: Index,
     /// See [`Node::set_least_log`].
     least_log: LogPosition,
+    /// See [`Node::begin_skip`].
+    skip_target: Option<Index>,
     /// See [`Node::set_reluctant`].
     is_reluctant: bool,
     /// See [`Node::set_impaired`].
@@ -169,6 +171,7 @@ impl Node {
             installing: VecDeque::new(),
             applied,
             least_log: LogPosition::default(),
+            skip_target: None,
             is_reluctant: false,
             is_impaired: false,
             early_election: None,
@@ -621,9 +624,8 @@ impl Node {
         if raft.state == StateRole::Leader {
             return false;
         }
-        let installing = !self.installing.is_empty() || raft.snap().is_some();
         let wins_at_once = self.is_only_voter() && raft.raft_log.persisted < raft.raft_log.last_index();
-        installing || wins_at_once || self.lacks_log()
+        self.is_installing() || wins_at_once || self.lacks_log()
     }
 }
 

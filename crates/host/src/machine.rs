@@ -257,6 +257,10 @@ impl StateMachine for HostMachine {
         }
     }
 
+    fn exposes_indexes(&self) -> bool {
+        matches!(self, Self::Other(shard) if shard.id() != ShardId(0) && shard.exposes_indexes())
+    }
+
     fn may_hibernate(&self) -> bool {
         match self {
             Self::Native(shard) => shard.may_hibernate(),

@@ -364,6 +364,7 @@ impl<M: StateMachine> Driver<M> {
         let now = self.now;
         let mono_ns = self.mono_ns;
         if std::mem::take(&mut self.healing.is_due) {
+            self.peers.check_refetches()?;
             self.tick_healing()?;
         }
 
@@ -434,6 +435,7 @@ impl<M: StateMachine> Driver<M> {
         if !local.health.is_quiet() {
             self.healing.shards.insert(shard);
         }
+        self.checkpoint_wanted |= local.consensus.skip_target().is_some() && !self.checkpointing;
         let replica = local.consensus.replica();
         let term = local.consensus.term();
         let leader = ShardLeader { replica: local.consensus.leader(), here: local.is_leading(), term };

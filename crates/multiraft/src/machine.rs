@@ -142,6 +142,11 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
+    /// Returns whether callers may store the indexes of entries. If so, a rescue skips the indexes of lost entries.
+    fn exposes_indexes(&self) -> bool {
+        false
+    }
+
     /// Says for people what the rows with these keys were.
     fn describe(&self, _keys: &[z4_store::KeyRange]) -> String {
         "some rows".to_owned()

@@ -13,6 +13,7 @@
 mod bugs;
 mod divergence;
 mod health;
+mod index_skip;
 mod log_recovery;
 mod machine_slot;
 mod remedies;
@@ -328,8 +329,9 @@ impl<M: StateMachine> Replica<M> {
                 self.committed.clear();
                 self.committed_bytes = 0;
                 truncate = Some(mark.index);
-                out.snapshot = Some(mark);
-                self.installing = true;
+                // After skipping indexes, the base has the rows already.
+                self.installing = mark.index > self.durable;
+                out.snapshot = self.installing.then_some(mark);
             }
 
             self.committed_bytes += ready.committed.iter().map(|entry| entry.data.len()).sum::<usize>();
@@ -461,6 +463,7 @@ impl<M: StateMachine> Replica<M> {
             self.take_committed();
             self.follow_remedies();
             self.note_digest(&entry, self.store.digest(), watch);
+            self.skip_lost_indexes(&entry)?;
             if is_late() {
                 break;
             }

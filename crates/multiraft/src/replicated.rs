@@ -557,6 +557,11 @@ impl StateMachine for ReplicatedMachine {
         executor.renew(&mut **machine, store, renewal)
     }
 
+    fn exposes_indexes(&self) -> bool {
+        // The key-value store keeps no history, and shows revisions instead.
+        !self.is_inline() || !self.report.lacks_history
+    }
+
     fn lead(&mut self) {
         assert!(self.inflight.is_empty(), "a new leader has proposed nothing");
         self.leading = true;

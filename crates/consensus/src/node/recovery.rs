@@ -10,7 +10,7 @@ use z4_types::{EntryKind, HardState, Index, LogEntry, Term};
 
 use super::Node;
 use crate::log::{from_raft, to_raft};
-use crate::{ForcedMembership, LogPosition};
+use crate::{ForcedMembership, LogPosition, SnapshotMeta};
 
 /// A takeover skips this many terms, so that its entries come after all that the lost replicas may have.
 const TAKEOVER_TERMS: u64 = 1_000;
@@ -83,8 +83,9 @@ impl Node {
         self.engine.raft.raft_log.maybe_append(shared.index.0, shared.term.0, commit.0, &new).is_some()
     }
 
-    fn is_installing(&self) -> bool {
-        self.has_snapshot() || !self.installing.is_empty()
+    /// Returns whether the log is about to be replaced.
+    pub(super) fn is_installing(&self) -> bool {
+        self.has_snapshot() || !self.installing.is_empty() || self.skip_target.is_some()
     }
 
     /// Becomes a follower that gives no more votes up to `term`, because it may have forgotten some.
@@ -210,5 +211,32 @@ impl Node {
             log.commit_to(index.0);
         }
         true
+    }
+
+    /// Freezes the log, so that it can continue after `index` instead of after its last entry. Returns false unless
+    /// this is the only voter, does not lead yet, and has applied its whole log.
+    ///
+    /// The caller must store the present state as that of `index`, and then call [`Node::finish_skip`].
+    pub fn begin_skip(&mut self, index: Index) -> bool {
+        let is_idle = !self.is_leader() && !self.is_installing() && self.applied == self.last();
+        let can_skip = self.is_only_voter() && is_idle && self.last() < index;
+        if can_skip {
+            self.skip_target = Some(index);
+        }
+        can_skip
+    }
+
+    /// Returns the index of an unfinished [`Node::begin_skip`].
+    #[must_use]
+    pub fn skip_target(&self) -> Option<Index> {
+        self.skip_target
+    }
+
+    /// Ends [`Node::begin_skip`]. The next [`Node::ready`] has a snapshot whose rows are installed already.
+    pub fn finish_skip(&mut self) {
+        let Some(index) = self.skip_target.take() else { return };
+        let mark = SnapshotMeta { index, ..self.engine.store().mark().clone() };
+        self.step_down();
+        assert!(self.engine.raft.restore(mark.to_raft()), "a follower takes a snapshot beyond its log");
     }
 }

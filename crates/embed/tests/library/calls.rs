@@ -326,7 +326,7 @@ async fn a_panic_in_check_and_a_batch_with_too_many_items_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watcher_is_told_about_a_rescue_and_about_an_index_that_the_log_does_not_have() {
+async fn a_watcher_is_told_about_a_rescue_even_if_it_resumes_at_a_lost_entry() {
     let cluster = Cluster::start(1).await;
     let shard = cluster.count_on(&["a"]).await;
     let index = shard.propose("add").await.expect("proposes").index;
@@ -343,9 +343,13 @@ async fn a_watcher_is_told_about_a_rescue_and_about_an_index_that_the_log_does_n
     let handle = cluster.hosts[0].handle();
     let term = handle.router().local.look(move |driver| driver.take_over(id, &takeover)).await;
     term.expect("the host runs").expect("takes over");
-    shard.propose("add").await.expect("proposes");
+    let first = shard.propose("add").await.expect("proposes").index;
+    for _ in 0..10 {
+        shard.propose("add").await.expect("proposes");
+    }
 
     assert!(is_told(&mut watch).await);
-    assert!(is_told(&mut shard.watch(Index(index.0 + 1_000))).await);
-    assert_eq!(next(&mut shard.watch(index)).await, [2]);
+    assert!(is_told(&mut shard.watch(Index(index.0 + 5))).await);
+    assert!(is_told(&mut shard.watch(Index(first.0 + 1_000))).await);
+    assert_eq!(next(&mut shard.watch(first)).await, [3]);
 }

@@ -111,8 +111,8 @@ impl Router {
     /// Returns some events that follow `cursor`, and the cursor to ask with next. If nothing happens for some
     /// seconds, there are none. All replicas have the same events, so it does not matter which one answers next time.
     ///
-    /// The exception is a rescue, which uses the indexes of lost entries again. The watcher is then told that it has
-    /// missed events.
+    /// After a rescue, the watcher is told that it has missed events. The terms reveal a rescue even if it has not
+    /// skipped the indexes of lost entries, as in release 0.2.0.
     ///
     /// # Errors
     /// As [`Router::route`].

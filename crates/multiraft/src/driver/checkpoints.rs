@@ -140,7 +140,12 @@ impl<M: StateMachine> Driver<M> {
                 && meta.applied <= local.store.meta().applied
             {
                 local.durable = meta.applied;
-                self.peers.retention.checkpointed(shard, meta.applied, meta.term);
+                if local.consensus.skip_target() == Some(meta.applied) {
+                    local.consensus.finish_skip();
+                    self.peers.release(shard, meta.applied);
+                } else {
+                    self.peers.retention.checkpointed(shard, meta.applied, meta.term);
+                }
             }
         }
         Ok(self.peers.retention.compact(&mut self.replicas))

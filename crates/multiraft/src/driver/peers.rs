@@ -5,8 +5,8 @@
 //!   frames at all.
 //! - A message is accepted only by the replica id that it names. So a host whose disk was replaced never answers for
 //!   its predecessor.
-//! - While the rows of a shard are being replaced, its messages are dropped. The consensus engine repeats what
-//!   matters.
+//! - While the rows of a shard are being replaced, its messages are dropped, except for snapshot chunks. The
+//!   consensus engine repeats what matters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,6 +47,16 @@ const BAD_FRAMES_GAP: Duration = Duration::from_secs(10);
 /// A frame of this size shows that its lane is busy. Health probes are smaller.
 const BUSY_FRAME_BYTES: usize = 16 << 10;
 
+/// A snapshot that the consensus engine has accepted, and whose rows are not in the base yet.
+struct Installation {
+    offer: Message,
+    /// What must wait for the rows.
+    record: ShardRecord,
+    promise: Promise,
+    /// Whether the staging file was damaged, and is being received again.
+    is_refetching: bool,
+}
+
 /// What the driver remembers for exchanging messages and snapshots with other hosts.
 pub(super) struct Peers {
     pub(super) retention: LogRetention,
@@ -57,9 +67,8 @@ pub(super) struct Peers {
     sending: BTreeMap<(ShardId, u64), SnapshotSender>,
     receiving: BTreeMap<ShardId, SnapshotReceiver>,
     /// Snapshots that are complete on disk, and that the consensus engine knows.
-    staged: BTreeMap<ShardId, StagedSnapshot>,
-    /// Records that must wait until the rows of a snapshot are installed.
-    held: BTreeMap<ShardId, (ShardRecord, Promise)>,
+    staged: BTreeMap<ShardId, (Message, StagedSnapshot)>,
+    installations: BTreeMap<ShardId, Installation>,
     pub(super) work: Vec<SnapshotJob>,
     /// Jobs that found the disk full. They are tried again with the next tick.
     retries: Vec<SnapshotJob>,
@@ -86,7 +95,7 @@ impl Default for Peers {
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
             staged: BTreeMap::new(),
-            held: BTreeMap::new(),
+            installations: BTreeMap::new(),
             work: Vec::new(),
             retries: Vec::new(),
             orders: Vec::new(),
@@ -116,6 +125,27 @@ impl Peers {
         self.receiving.remove(&shard)
     }
 
+    /// Begins to receive the snapshot again that `shard` is installing, unless its replica was removed.
+    fn refetch(&mut self, shard: ShardId, stream: u64) {
+        let Some(installation) = self.installations.get_mut(&shard) else { return };
+        installation.is_refetching = true;
+        let (receiving, work) = SnapshotReceiver::new(shard, stream, installation.offer.clone());
+        self.receiving.insert(shard, receiving);
+        self.work.push(work);
+    }
+
+    /// Returns a fault if a damaged snapshot could not be received again. Only a restart resets the engine then.
+    pub(super) fn check_refetches(&self) -> Result<(), ReplicaFault> {
+        let mut refetching = self.installations.iter().filter(|(_, installation)| installation.is_refetching);
+        let Some((shard, _)) = refetching.find(|(shard, _)| !self.is_receiving(**shard)) else {
+            return Ok(());
+        };
+        let what = format!(
+            "shard {shard}: a received snapshot is damaged on disk, and its sender no longer has it; restart this host"
+        );
+        Err(ReplicaFault { kind: ErrorKind::Internal, what })
+    }
+
     pub(super) fn began_write(&mut self) {
         self.forgetting.append(&mut self.forgets);
     }
@@ -134,8 +164,8 @@ impl Peers {
     pub(super) fn remove(&mut self, shard: ShardId) {
         self.sending.retain(|(of, _), _| *of != shard);
         self.receiving.remove(&shard);
-        self.work.extend(self.staged.remove(&shard).map(SnapshotJob::Discard));
-        self.held.remove(&shard);
+        self.work.extend(self.staged.remove(&shard).map(|(_, staged)| SnapshotJob::Discard(staged)));
+        self.installations.remove(&shard);
         self.leaders.remove(&shard);
         self.orders.push(LogInstruction::Forget(shard));
         self.forgets.push(shard);
@@ -231,7 +261,7 @@ impl<M: StateMachine> Driver<M> {
         else {
             return Ok(());
         };
-        if local.installing {
+        if local.installing && !matches!(part, FramePart::Chunk { .. }) {
             return Ok(());
         }
 
@@ -407,8 +437,9 @@ impl<M: StateMachine> Driver<M> {
         record: ShardRecord,
         promise: Promise,
     ) -> Result<(), ReplicaFault> {
-        let staged = self.peers.staged.remove(&shard).filter(|staged| staged.meta().applied == mark.index);
-        let Some(staged) = staged else {
+        let staged =
+            self.peers.staged.remove(&shard).filter(|(_, staged)| staged.meta().applied == mark.index);
+        let Some((offer, staged)) = staged else {
             let what = format!(
                 "shard {shard}: the engine has a snapshot at {} whose rows are missing on this host",
                 mark.index
@@ -424,7 +455,7 @@ impl<M: StateMachine> Driver<M> {
         if PlantedBug::SnapshotRecordBeforeRows.is_on() {
             self.collected.records.push(record.clone());
         }
-        self.peers.held.insert(shard, (record, promise));
+        self.peers.installations.insert(shard, Installation { offer, record, promise, is_refetching: false });
         self.peers.work.push(SnapshotJob::Install(staged));
         Ok(())
     }
@@ -485,6 +516,7 @@ impl<M: StateMachine> Driver<M> {
                 self.note_refused_snapshot(staged.shard());
                 self.peers.retries.push(SnapshotJob::Install(staged));
             }
+            Outcome::StagingDamaged { shard, stream } => self.peers.refetch(shard, stream),
             Outcome::Deleted(shard) => drop(self.peers.deleting.remove(&shard)),
             Outcome::NotDeleted(shard) => self.peers.retries.push(SnapshotJob::Delete(shard)),
         }
@@ -506,33 +538,47 @@ impl<M: StateMachine> Driver<M> {
                 }
                 Ok(())
             }
-            ReceiveAction::Complete(offer, staged) => {
-                let Some(local) = self
-                    .replicas
-                    .get_mut(&shard)
-                    .filter(|local| !local.installing && !local.health.is_silent())
-                else {
-                    self.peers.work.push(SnapshotJob::Discard(staged));
-                    return Ok(());
-                };
-                local.step(offer)?;
-                let staged = staged.with_attachment(local.has_own_files());
-                self.dirty.insert(shard);
-                // The engine may have received newer entries from the log in the meantime.
-                if local.consensus.has_snapshot() {
-                    let older = self.peers.staged.insert(shard, staged);
-                    self.peers.work.extend(older.map(SnapshotJob::Discard));
-                } else {
-                    self.peers.work.push(SnapshotJob::Discard(staged));
-                }
-                Ok(())
-            }
+            ReceiveAction::Complete(offer, staged) => self.completed(shard, offer, staged),
         }
+    }
+
+    /// Takes a snapshot whose rows are all in the staging file.
+    fn completed(
+        &mut self,
+        shard: ShardId,
+        offer: Message,
+        staged: StagedSnapshot,
+    ) -> Result<(), ReplicaFault> {
+        let local = self.replicas.get_mut(&shard);
+        let staged = staged.with_attachment(local.as_ref().is_some_and(|local| local.has_own_files()));
+        if let Some(installation) = self.peers.installations.get_mut(&shard)
+            && std::mem::take(&mut installation.is_refetching)
+        {
+            self.peers.work.push(SnapshotJob::Install(staged));
+            return Ok(());
+        }
+
+        let Some(local) = local.filter(|local| !local.installing && !local.health.is_silent()) else {
+            self.peers.work.push(SnapshotJob::Discard(staged));
+            return Ok(());
+        };
+        local.step(offer.clone())?;
+        self.dirty.insert(shard);
+        // The engine may have received newer entries from the log in the meantime.
+        if local.consensus.has_snapshot() {
+            let older = self.peers.staged.insert(shard, (offer, staged));
+            self.peers.work.extend(older.map(|(_, staged)| SnapshotJob::Discard(staged)));
+        } else {
+            self.peers.work.push(SnapshotJob::Discard(staged));
+        }
+        Ok(())
     }
 
     fn installed(&mut self, shard: ShardId, applied: Index, rows: u64) -> Result<(), ReplicaFault> {
         // If the replica was removed in the meantime, its rows are about to be deleted.
-        let Some((record, promise)) = self.peers.held.remove(&shard) else { return Ok(()) };
+        let Some(Installation { record, promise, .. }) = self.peers.installations.remove(&shard) else {
+            return Ok(());
+        };
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         local.installed()?;
         self.peers.watch.installed(shard, local.consensus.replica());

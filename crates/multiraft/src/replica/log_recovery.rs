@@ -52,6 +52,11 @@ impl LogRecovery {
         }
     }
 
+    /// Notes that the entry `index` was committed, even if no log says so any more.
+    pub(super) fn note_committed(&mut self, index: Index) {
+        self.remains.hard_state.commit = self.remains.hard_state.commit.max(index);
+    }
+
     /// Returns entries of a fragment that follow `at`.
     fn after(&self, at: LogPosition) -> Option<Vec<LogEntry>> {
         self.remains.fragments.iter().rev().find_map(|LogFragment { term_before, entries }| {

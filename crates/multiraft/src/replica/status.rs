@@ -114,6 +114,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns the state of the replica, for `info` and metrics.
     pub(crate) fn status(&self) -> ReplicaStatus {
+        // While indexes are being skipped, the rows are at the new index before the log is.
+        let skip_target = self.consensus.skip_target();
         ReplicaStatus {
             stopped: self.stopped().is_some(),
             trouble: self.health.trouble(),
@@ -126,10 +128,10 @@ impl<M: StateMachine> Replica<M> {
             leader: self.consensus.leader(),
             term: self.consensus.term(),
             vote: self.consensus.vote(),
-            commit: self.consensus.commit(),
+            commit: skip_target.unwrap_or(self.consensus.commit()),
             applied: self.store.meta().applied,
             durable: self.durable,
-            last: self.consensus.last(),
+            last: skip_target.unwrap_or(self.consensus.last()),
             digest: self.store.digest(),
             digests: self.digests.all(),
             membership: self.consensus.membership().clone(),

@@ -92,6 +92,13 @@ impl<M: StateMachine> Replica<M> {
     pub fn threaded(mut self, setup: MachineSetup, callers: fn(&mut M) -> &mut ReplicatedMachine) -> Self {
         let missing =
             if let MachineFactory::Missing(why) = &setup.factory { Some(why.clone()) } else { None };
+
+        // If log recovery gave up entries that the machine's own files contain, the machine would skip the new
+        // entries with the same indexes. Only a rescue avoids those indexes.
+        if let Some(recovery) = &mut self.health.log_recovery {
+            recovery.note_committed(setup.last_synced().unwrap_or_default());
+        }
+
         // A new shard begins with entry 1.
         let mut agreement = DigestAgreement::new(self.consensus.last() > Index(1));
         if self.store.meta().applied > Index(0) {
@@ -221,6 +228,7 @@ impl<M: StateMachine> Replica<M> {
             // Only for `ReplicaStatus`: no digests of the leader wait there.
             let _ = self.digests.applied(entry.index, digest);
             watch(self.shard, &entry, digest);
+            self.skip_lost_indexes(&entry)?;
         }
 
         self.digests.take_news();

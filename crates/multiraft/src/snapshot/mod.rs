@@ -19,8 +19,11 @@
 //! only lengthen that queue. So while data from the leader's host keeps arriving, the follower just says that it is
 //! still there (ADR-0077).
 //!
+//! If the staging file turns out to be damaged during the installation, the engine cannot go back. But the leader
+//! keeps its view until the engine answers, so the follower asks for the same stream again.
+//!
 //! # Invariants
-//! - While the rows of a shard are being replaced, its replica writes, applies and sends nothing.
+//! - While the rows of a shard are being replaced, its replica writes and applies nothing, and asks only for chunks.
 //! - The engine learns of the snapshot only when all its rows are in the staging file on disk.
 //!
 //! # Not here

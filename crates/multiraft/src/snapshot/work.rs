@@ -64,6 +64,11 @@ pub(crate) enum Outcome {
     },
     /// The snapshot was not installed, because the disk is full. Try again later.
     NotInstalled(StagedSnapshot),
+    /// The snapshot was not installed, because its staging file is damaged. It must be received again.
+    StagingDamaged {
+        shard: ShardId,
+        stream: u64,
+    },
     Deleted(ShardId),
     /// The rows were not deleted, because the disk is full. Try again later.
     NotDeleted(ShardId),
@@ -125,6 +130,10 @@ impl SnapshotJob {
                     Outcome::Installed { shard: staged.shard(), applied: meta.applied, rows: staged.rows() }
                 }
                 Err(error) if error.kind() == ErrorKind::Overloaded => Outcome::NotInstalled(staged),
+                Err(error) if error.kind() == ErrorKind::Invalid => {
+                    tracing::warn!(%error, "a received snapshot is damaged on disk; fetching it again");
+                    Outcome::StagingDamaged { shard: staged.shard(), stream: staged.stream() }
+                }
                 Err(error) => Outcome::Failed(error),
             },
             Self::Repair(shard, work) => {

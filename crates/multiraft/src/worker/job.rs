@@ -44,6 +44,13 @@ pub struct MachineSetup {
     pub dir: PathBuf,
 }
 
+impl MachineSetup {
+    /// Returns the last entry that the machine's own files may contain, if that is not in a checkpoint yet.
+    pub(crate) fn last_synced(&self) -> Option<Index> {
+        super::outcomes::last_stored(&**self.store.disk(), &self.dir)
+    }
+}
+
 /// Work that calls a user's state machine. It can take any time, so no other job may have to wait for it.
 pub struct MachineJob {
     shard: ShardId,

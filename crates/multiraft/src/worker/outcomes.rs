@@ -36,7 +36,7 @@ impl Outcomes {
     pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, applied: Index, synced: Index) -> io::Result<Self> {
         let mut files = VecDeque::new();
         for name in disk.list(dir)? {
-            match name.strip_prefix(PREFIX).and_then(|hex| u64::from_str_radix(hex, 16).ok()).map(Index) {
+            match index_of(&name) {
                 Some(index) if applied < index && index <= synced => files.push_back(index),
                 // The checkpoint has these, or their sync was never completed.
                 Some(_) => disk.remove(&dir.join(name))?,
@@ -119,6 +119,15 @@ impl Outcomes {
     fn path(&self, index: Index) -> PathBuf {
         self.dir.join(format!("{PREFIX}{:016x}", index.0))
     }
+}
+
+/// Returns the last entry whose outcomes are stored in `dir`.
+pub(super) fn last_stored(disk: &dyn Disk, dir: &Path) -> Option<Index> {
+    disk.list(dir).ok()?.iter().filter_map(|name| index_of(name)).max()
+}
+
+fn index_of(file_name: &str) -> Option<Index> {
+    u64::from_str_radix(file_name.strip_prefix(PREFIX)?, 16).ok().map(Index)
 }
 
 fn take_record(bytes: &mut Bytes) -> Option<(Index, ApplyOutcome)> {

@@ -6,6 +6,9 @@ mod machines;
 
 use std::sync::{Arc, Barrier};
 
+use z4_consensus::ForcedMembership;
+use z4_types::{CounterFloor, Index};
+
 use crate::{MachineFactory, ProposalError, QueryError, RefusalReason, WriteAdmission};
 use hosts::{Cluster, SHARD};
 use machines::{Bug, STYLES, files, files_slow_to_save, memory, rows, slow_to_save};
@@ -335,4 +338,78 @@ fn the_late_result_of_a_replaced_snapshot_leaves_the_new_one_alone() {
         driver.snapshot_done(work.run(driver.store())).expect("it goes on");
     }
     assert_eq!(driver.take_frames().len(), 1, "it asks for the chunks of the second one");
+}
+
+#[test]
+fn a_rescue_skips_the_indexes_of_lost_entries_wherever_a_restart_interrupts_it() {
+    let renewal = CounterFloor { floor: 1 << 40, is_restore: false };
+    let takeover = ForcedMembership { voter: 1, learners: vec![2, 3], renewal };
+    for style in STYLES {
+        for restart_after in [None, Some(1), Some(2), Some(3), Some(4), Some(20)] {
+            let mut cluster = Cluster::new([Bug::None; 3].map(style));
+            cluster.propose(1, "add");
+            cluster.hosts[0].driver.take_over(SHARD, &takeover).expect("takes over");
+            if let Some(passes) = restart_after {
+                (0..passes).for_each(|_| cluster.hosts[0].work());
+                cluster.restart(0, style(Bug::None));
+            }
+
+            assert!(cluster.propose(2, "add").index > Index(renewal.floor), "{restart_after:?}");
+            cluster.restart(0, style(Bug::None));
+            cluster.propose(3, "add");
+            cluster.assert_all_count("3");
+        }
+    }
+}
+
+#[test]
+fn a_received_snapshot_that_is_damaged_on_disk_is_fetched_again() {
+    for style in STYLES {
+        let mut cluster = Cluster::new([Bug::None; 3].map(style));
+        cluster.restart(2, MachineFactory::Missing("is away".into()));
+        cluster.propose(1, &"x".repeat(1 << 20));
+        cluster.checkpoint();
+        cluster.restart(2, style(Bug::None));
+        cluster.hosts[2].installs_slowly = true;
+        cluster.until("the snapshot has arrived", |this| this.hosts[2].installing.first().map(drop));
+
+        let mut files = std::fs::read_dir(cluster.dir.path().join("2/snapshots")).expect("is there");
+        std::fs::write(files.next().expect("a file").expect("is listed").path(), "rot").expect("writes");
+        cluster.hosts[2].installs_slowly = false;
+        cluster.assert_all_count("1");
+        assert_eq!(cluster.hosts[2].snapshots, 2);
+    }
+}
+
+#[test]
+fn commands_after_a_rescue_are_run_although_own_files_are_ahead_of_the_lost_log() {
+    let mut cluster = Cluster::new([Bug::None; 3].map(files));
+    cluster.checkpoint();
+    for id in 1..=4 {
+        // The files are synced after each of these commands.
+        cluster.pass(60);
+        cluster.propose(id, "add");
+    }
+    (1..3).for_each(|at| cluster.restart(at, MachineFactory::Missing("is lost".into())));
+    std::fs::remove_dir_all(cluster.dir.path().join("0/wal")).expect("is removed");
+    cluster.restart(0, files(Bug::None));
+
+    let renewal = CounterFloor { floor: 1 << 40, is_restore: false };
+    let takeover = ForcedMembership { voter: 1, learners: Vec::new(), renewal };
+    cluster.hosts[0].driver.take_over(SHARD, &takeover).expect("takes over");
+    assert_eq!(cluster.propose(5, "add").bytes, "5");
+}
+
+#[test]
+fn entries_that_are_only_left_in_own_files_are_not_given_up_without_a_rescue() {
+    let mut cluster = Cluster::new([Bug::None; 3].map(files));
+    cluster.checkpoint();
+    cluster.propose(1, "add");
+    cluster.pass(5);
+    for at in 0..3 {
+        std::fs::remove_dir_all(cluster.dir.path().join(format!("{at}/wal"))).expect("is removed");
+        cluster.restart(at, files(Bug::None));
+    }
+    cluster.pass(200);
+    assert!((0..3).all(|at| cluster.stopped(at).is_some_and(|(_, why)| why.contains("z4t rescue"))));
 }

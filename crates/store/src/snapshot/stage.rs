@@ -238,6 +238,12 @@ impl StagedSnapshot {
         self.stream.shard
     }
 
+    /// Returns the number that identifies the snapshot.
+    #[must_use]
+    pub fn stream(&self) -> u64 {
+        self.stream.number
+    }
+
     /// Returns the metadata that the shard will have after the snapshot is installed.
     #[must_use]
     pub fn meta(&self) -> &ShardMeta {
@@ -258,7 +264,12 @@ impl StagedSnapshot {
     ) -> Result<(), Error> {
         let stream = Stream::new(self.stream.shard, self.stream.number);
         let mut chunks = Chunks::new(&*self.file, &self.location, self.end, stream);
-        while let Some(chunk) = chunks.next()? {
+        // Whatever is wrong with this file, receiving it again can help.
+        let unreadable = |error: Error| match error {
+            Error::ChunkRefused { .. } => error,
+            _ => self.location.refused(&self.stream, error.to_string()),
+        };
+        while let Some(chunk) = chunks.next().map_err(unreadable)? {
             each(&chunk)?;
         }
         if !chunks.stream.complete || chunks.stream.at != self.stream.at {

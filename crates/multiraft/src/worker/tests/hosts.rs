@@ -10,7 +10,7 @@ use z4_consensus::{LogReader, Membership};
 use z4_env::{Clock, RealDisk};
 use z4_store::Store;
 use z4_types::{HostId, Index, LogEntry, Millis, RequestId, ShardId, Term};
-use z4_wal::Wal;
+use z4_wal::{SalvagedShardLog, Wal};
 
 use crate::{
     Driver, DriverSettings, MachineFactory, MachineJob, MachineResponse, MachineSetup, Proposal,
@@ -51,7 +51,7 @@ pub(super) struct Host {
     pub(super) jobs: Vec<MachineJob>,
     /// Whether installing a snapshot takes until this is reset.
     pub(super) installs_slowly: bool,
-    installing: Vec<SnapshotJob>,
+    pub(super) installing: Vec<SnapshotJob>,
     /// How many snapshots the host has installed since its start.
     pub(super) snapshots: usize,
 }
@@ -84,6 +84,7 @@ impl Cluster {
         let (dir, disk) = (self.dir.path().join(at.to_string()), Arc::new(RealDisk));
         let store = Store::open(disk.clone(), z4_store::Config::new(&dir)).expect("opens");
         let mut rows = store.shard(SHARD).expect("opens");
+        let has_lost_log = rows.meta().applied > Index(0) && !dir.join("wal").exists();
         if rows.meta().applied == Index(0) {
             rows.set_conf(Membership::of(vec![1, 2, 3]).encode());
             rows.set_applied(Index(1), Term(1));
@@ -92,7 +93,7 @@ impl Cluster {
         let (wal, mut found) = Wal::open(disk, z4_wal::Config::new(dir.join("wal")), &floor).expect("opens");
         let log = found.shards.remove(&SHARD).unwrap_or_default();
         let config = ReplicaConfig {
-            remains: None,
+            remains: has_lost_log.then(SalvagedShardLog::default),
             shard: SHARD,
             replica: at as u64 + 1,
             election_seed: 7,
@@ -213,7 +214,7 @@ impl Cluster {
 }
 
 impl Host {
-    fn work(&mut self) {
+    pub(super) fn work(&mut self) {
         let (store, driver) = (self.driver.store().clone(), &mut self.driver);
         driver.advance();
         let batch = driver.prepare().expect("prepares");
