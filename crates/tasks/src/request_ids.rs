@@ -125,7 +125,10 @@ impl Bucket {
         queue: u32,
         before: TaskId,
     ) -> Result<(), ReplicaFault> {
-        if self.version < ClusterVersion::THIRD || !self.queue(queue)?.effective.group_serial {
+        // A queue with such a name may have been a FIFO queue a moment ago, and can become one again.
+        let state = self.queue(queue)?;
+        let may_deduplicate = state.effective.group_serial || state.name.as_str().ends_with(".fifo");
+        if self.version < ClusterVersion::THIRD || !may_deduplicate {
             return Ok(());
         }
 

@@ -145,6 +145,7 @@ def test_a_move_keeps_its_rate_and_can_be_cancelled(dev, sqs, dead):
     assert task["StartedTimestamp"] / 1000 == pytest.approx(dev.now().timestamp(), abs=30)
 
     at_cancel = sqs.cancel_message_move_task(TaskHandle=handle)[MOVED]
+    until(lambda: dead.last_move()[MOVED] == 60 - dead.counts()[0], "the messages that were on their way")
     moved = ended(dead, "CANCELLED")[MOVED]
     assert task[MOVED] <= at_cancel <= moved <= 2 * (time.monotonic() - began + 1)
     until(lambda: (target.counts(), dead.counts()) == ((moved, 0, 0), (60 - moved, 0, 0)), "matching counts")
@@ -154,6 +155,29 @@ def test_a_move_keeps_its_rate_and_can_be_cancelled(dev, sqs, dead):
     assert target.counts() == (60, 0, 0)
     tasks = sqs.list_message_move_tasks(SourceArn=dead.arn, MaxResults=10)["Results"]
     assert [task["Status"] for task in tasks] == ["COMPLETED", "CANCELLED"]
+
+
+def test_a_move_counts_only_the_messages_that_arrive(z4t, queue, dead):
+    z4t("queue", "set", queue.name, "--max-backlog", "2")
+    dead.send_all(["a"] * 10)
+    dead.start_move(DestinationArn=queue.arn)
+    until(lambda: queue.counts()[0] == 2 and dead.last_move()[MOVED], "a full destination")
+    assert dead.last_move()[MOVED] == 2
+    dead.purge_queue()
+    assert ended(dead, "COMPLETED")[MOVED] == 2
+
+
+def test_a_message_stays_visible_if_the_policy_is_reversed(queue, dead):
+    sent = queue.send()
+    queue.one(VisibilityTimeout=0)
+    assert not queue.receive()
+    dead.one(VisibilityTimeout=0)
+
+    queue.set(RedrivePolicy="")
+    dead.set(RedrivePolicy=queue.as_target())
+    assert not dead.receive()
+    got = queue.one()
+    assert (got["MessageId"], got["Attributes"]["DeadLetterQueueSourceArn"]) == (sent["MessageId"], dead.arn)
 
 
 def test_a_move_fails_if_a_message_has_no_source(dead):

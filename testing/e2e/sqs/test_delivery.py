@@ -249,7 +249,8 @@ def test_fifo_deduplicates_by_content_within_its_scope(fifo, scope, count):
     assert ids == [hashlib.sha256(b"same").hexdigest()] * count
 
 
-def test_a_fifo_queue_of_z4_keeps_its_ids_until_it_is_deleted(dev, z4t, sqs):
+@pytest.mark.parametrize("stays_serial", [True, False])
+def test_a_fifo_queue_of_z4_keeps_its_ids_until_it_is_deleted(dev, z4t, sqs, stays_serial):
     fifo = Queue(sqs, new_name() + ".fifo")
     ids = {"MessageGroupId": "g", "MessageDeduplicationId": "d"}
     for _ in range(2):
@@ -260,6 +261,8 @@ def test_a_fifo_queue_of_z4_keeps_its_ids_until_it_is_deleted(dev, z4t, sqs):
         messages = fifo.receive()
         assert bodies(messages) == ["first"]
         fifo.delete(*messages)
+        if not stays_serial:
+            z4t("queue", "set", fifo.name, "--unset", "serial")
         dev.client.delete_queue(fifo.name)
 
 

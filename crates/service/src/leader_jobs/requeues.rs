@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use z4_host::{Idempotency, JobMonitor};
 use z4_tasks::command::Command;
-use z4_tasks::{ListFilter, RequeueCommand, RequeueJob, RequeueRequest, RequeueState, TaskInfo};
+use z4_tasks::{ListFilter, RequeueCommand, RequeueRequest, RequeueState, TaskInfo};
 use z4_types::{ErrorKind, Failure, QueueName, TaskState, TaskStates, labels};
 
 use super::jobs::{Job, wait_until_released};
@@ -56,7 +56,6 @@ async fn send_all(job: &Job, monitor: &JobMonitor, queue: &QueueName, id: u64) -
     let mut state = RequeueState::Done;
     let mut configured = BTreeSet::new();
     let mut token = String::new();
-    let mut moved = requeue.moved;
     loop {
         let began = Instant::now();
         let turn = turns.acquire().await;
@@ -86,12 +85,11 @@ async fn send_all(job: &Job, monitor: &JobMonitor, queue: &QueueName, id: u64) -
         let pause =
             rate.map_or(Duration::ZERO, |rate| Duration::from_micros(tasks.len() as u64 * 1_000_000 / rate));
         if !tasks.is_empty() {
-            let expected = moved + tasks.len() as u64;
-            moved = take_step(session, queue, Admitted::requeue(queue.clone(), id, tasks)).await?.moved;
+            take_step(session, queue, Admitted::requeue(queue.clone(), id, tasks)).await?;
             monitor.succeeded();
 
             // The shard skips tasks with dependents, but also those that a consumer has just taken.
-            if moved < expected && state == RequeueState::Done {
+            if state == RequeueState::Done {
                 let left = session.call().tasks().list(listing.clone(), &page_token).await?.tasks;
                 if let Some(task) = left.iter().find(|task| listed.contains(&(task.id, task.deliveries))) {
                     state =
@@ -106,7 +104,7 @@ async fn send_all(job: &Job, monitor: &JobMonitor, queue: &QueueName, id: u64) -
 
         if token.is_empty() {
             let end = Command::Requeue(queue.clone(), RequeueCommand::End { id, state });
-            return take_step(session, queue, end).await.map(drop);
+            return take_step(session, queue, end).await;
         }
         sleep_until(began + pause).await;
     }
@@ -145,10 +143,6 @@ fn target(session: &Session, order: &RequeueRequest, task: &TaskInfo) -> Result<
     session.admit_requeued_task(order, task.id, to)
 }
 
-async fn take_step(
-    session: &Session,
-    queue: &QueueName,
-    command: impl Proposable,
-) -> Result<Box<RequeueJob>, Failure> {
-    accepted(session.call().manage(queue, Idempotency::Safe, command, outcome!(Requeued)).await?)
+async fn take_step(session: &Session, queue: &QueueName, command: impl Proposable) -> Result<(), Failure> {
+    accepted(session.call().manage(queue, Idempotency::Safe, command, outcome!(Requeued)).await?).map(drop)
 }

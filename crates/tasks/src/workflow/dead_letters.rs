@@ -43,7 +43,8 @@ impl Bucket {
 
         let is_needed_here = self.is_needed(store, id)?;
         let task = content(store, id)?;
-        let is_loop = labels::get(&task.metadata, labels::DEAD_QUEUE) == Some(to.as_str());
+        // A return to the origin need not be a loop: the two queues may have swapped roles since the task first died.
+        let is_loop = self.version < ClusterVersion::THIRD && is_origin(&task, &to);
         if is_needed_here || is_loop || number(&task, labels::DEAD_MOVES) >= DEAD_LETTER_MOVES_MAX {
             return Ok(());
         }
@@ -122,17 +123,21 @@ impl Bucket {
     }
 }
 
-/// Returns the copy of a dead task for its dead-letter queue.
-pub(crate) fn copy(store: &dyn RowReader, id: TaskId) -> Result<NewTask, ReplicaFault> {
+/// Returns the copy of a dead task for its dead-letter queue `to`.
+pub(crate) fn copy(store: &dyn RowReader, id: TaskId, to: &QueueName) -> Result<NewTask, ReplicaFault> {
     let mut task = departing(store, id)?;
+    let returns_to_origin = is_origin(&task, to);
     let moves = number(&task, labels::DEAD_MOVES);
     let earlier_deliveries = number(&task, labels::DEAD_DELIVERIES);
     let task_key = task.key.take();
     let mut set = |name, value| labels::set(&mut task.metadata, name, value);
 
-    if moves == 0 {
+    // A queue must not be the origin of its own dead letters, or they could never be sent back.
+    if moves == 0 || returns_to_origin {
         let record = store.get(&key::queue(id.queue()))?.ok_or_else(|| lost(id))?;
         set(labels::DEAD_QUEUE, QueueRecord::read(&record)?.name.to_string());
+    }
+    if moves == 0 {
         set(labels::DEAD_TASK, id.to_string());
     }
     if let Some(key) = task_key {
@@ -196,6 +201,10 @@ fn content(store: &dyn RowReader, id: TaskId) -> Result<NewTask, ReplicaFault> {
         on_failure: OnDependencyFailure::default(),
         ..task
     })
+}
+
+fn is_origin(task: &NewTask, queue: &QueueName) -> bool {
+    labels::get(&task.metadata, labels::DEAD_QUEUE) == Some(queue.as_str())
 }
 
 fn number(task: &NewTask, label: &str) -> u32 {

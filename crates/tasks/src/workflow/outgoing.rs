@@ -62,7 +62,7 @@ pub fn outgoing(
 
             let mut task = match row.content {
                 OutgoingContent::New(task) => *task,
-                OutgoingContent::DeadLetter(task) => dead_letters::copy(store, task)?,
+                OutgoingContent::DeadLetter(task) => dead_letters::copy(store, task, &row.to)?,
                 OutgoingContent::SentBack(task) => dead_letters::original(store, task)?,
             };
             task.count_wait(now.since(row.since));
@@ -188,16 +188,20 @@ impl Bucket {
         store: &mut dyn RowStore,
         rows: &[SourceRowId],
     ) -> Result<(), ReplicaFault> {
+        let mut sent_back = Vec::new();
         for &id in rows {
             if let Some(row) = self.remove_outgoing(store, id)?
                 && let Some(task) = row.content.dead_task()
             {
                 self.end_moved(store, task, &row.to)?;
+                if matches!(row.content, OutgoingContent::SentBack(_)) {
+                    sent_back.push((task, id));
+                }
             }
             // The sender relies on all rows being gone, so we go on in any case. Its offers have limited their size.
             self.budget.end_step(store);
         }
-        Ok(())
+        self.count_arrivals(store, &sent_back)
     }
 
     /// Deletes a follow-up that is on its way, and returns whether it was there. Its batch counts it as cancelled.

@@ -5,7 +5,9 @@
 //!
 //! # Invariants
 //! - Only the last requeue of a queue can be running.
-//! - A task is counted in the entry in which it begins to move, so a repeated step counts nothing twice.
+//! - A task is counted in the entry that deletes its outgoing row, so it counts once, and only if it has arrived.
+//! # Caveats
+//! - A cancelled requeue also counts those of its tasks that somebody sends back afterwards.
 //!
 //! Sources: ADR-0064.
 
@@ -34,7 +36,7 @@ pub struct RequeueJob {
     pub before: TaskId,
     /// How many tasks were waiting then.
     pub total: u64,
-    /// How many have begun to move.
+    /// How many have arrived. In cluster version 2: how many have begun to move.
     pub moved: u64,
     /// Whether it has ended, and how.
     pub state: RequeueState,
