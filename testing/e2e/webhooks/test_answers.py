@@ -134,6 +134,14 @@ def test_the_status_counts_even_if_the_body_would_outlast_the_time_limit(create)
     assert (task.state, task.failures, len(receiver.requests)) == ("done", 0, 1)
 
 
+ODD_HEADERS = {"many": [f"x-{number}: 1" for number in range(150)], "folded": ["x: 1", " 2"], "invalid": ["x y: 1"]}
+
+
+@pytest.mark.parametrize("headers", ODD_HEADERS.values(), ids=ODD_HEADERS)
+def test_the_status_counts_even_if_the_headers_are_odd(create, headers):
+    assert create(Receiver(reply(200, b"", *headers)).url()).attempt().state == "done"
+
+
 SLOW = {"hangs": hang, "drips its head": drip(IN_HEAD), "drips its body": drip(IN_BODY), "floods": flood(IN_ERROR)}
 
 

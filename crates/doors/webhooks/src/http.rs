@@ -28,6 +28,8 @@ use crate::url::Origin;
 
 /// The largest head of an answer.
 const BUFFER_BYTES: usize = 32 << 10;
+/// How many headers an answer can have. The parser allocates room for all of them for each answer.
+const HEADERS_MAX: usize = 500;
 /// How long all addresses of a receiver together may take to accept.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 /// How much of a task's time limit is kept for reporting a status whose body is slow.
@@ -133,7 +135,14 @@ impl Dialer {
 
 impl Connection {
     async fn over(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Self, String> {
-        let opened = Builder::new().max_buf_size(BUFFER_BYTES).handshake(TokioIo::new(stream)).await;
+        // If we refused an answer for a header that we don't need, we would repeat a request that has succeeded.
+        let opened = Builder::new()
+            .max_buf_size(BUFFER_BYTES)
+            .max_headers(HEADERS_MAX)
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .ignore_invalid_headers_in_responses(true)
+            .handshake(TokioIo::new(stream))
+            .await;
         let (sender, driver) = opened.map_err(|error| explain(&error))?;
         Ok(Self { sender, driver: tokio::spawn(driver).abort_handle() })
     }
