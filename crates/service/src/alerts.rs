@@ -10,7 +10,8 @@
 //! Prometheus rules, and the notifier (`alerts/notifier.rs`).
 //!
 //! # Invariants
-//! - A caller sees the alerts of the queues that it may read, and the others only with the verb `monitor`.
+//! - A caller sees the alerts of the queues that it may read, and the others only with the verb `monitor`. Those
+//!   name no queue that it may not read (`alerts/redaction.rs`).
 //! - What could not be checked is itself an alert.
 //! # Not here
 //! - The table of conditions: `z4_types::alerts`. The rules for queues: `survey/attention.rs`.
@@ -19,6 +20,7 @@
 
 mod hosts;
 mod notifier;
+mod redaction;
 mod sampler;
 mod signals;
 mod silences;
@@ -157,7 +159,7 @@ impl AlertApi<'_> {
         let (service, handle) = (self.0.service(), self.0.handle());
         let (registry, now) = (handle.registry(), handle.wall());
 
-        let mut alerts = of_host(service);
+        let mut alerts = self.0.session.redact_alerts(of_host(service));
         // From afar, a cut link looks like an outage.
         if !registry.is_standby(&handle.identity().host) {
             alerts.extend(hosts::of_cluster(handle));
@@ -192,7 +194,7 @@ impl AlertApi<'_> {
 
         let mut unheard = BTreeSet::from_iter(handle.registry().members().map(|host| host.id.clone()));
         unheard.remove(&handle.identity().host);
-        let mut alerts = of_host(service);
+        let mut alerts = self.0.session.redact_alerts(of_host(service));
         for report in reports {
             unheard.remove(&report.host);
             hosts::add_report(&mut alerts, report);

@@ -153,6 +153,11 @@ def test_a_restored_cluster_goes_on(start, receiver, tmp_path, cluster_secret):
             # Nothing can unseal the secrets now. The task waits until their owner gives them again.
             until(lambda: "encrypted with a different cluster secret" in hosts.z4t("status"), "a warning")
             assert hook.client.get(saved).failures == 0
+            until(lambda: f"`webhook` for queue {hook.queue}" in hosts.z4t("alert", "list"), "a failing job")
+            hosts.z4t("role", "create", "monitor", "--verbs", "monitor", "--cluster")
+            alerts = z4t(hosts.add_user("monitor", "--role", "monitor"), "alert", "list")
+            assert "background job" in alerts
+            assert hook.queue not in alerts
             hook.set(webhook_secret=hook.secret, webhook_header=HEADER)
         assert receiver.wait()[0].id == saved
         assert_delivers(hook, receiver)

@@ -1,5 +1,10 @@
 """What the users of one cluster can do to each other with webhooks."""
 
+from __future__ import annotations
+
+import ssl
+from urllib.request import Request, urlopen
+
 import pytest
 from hooks import OWN_URL, Z4, Hook, Refused, z4t
 from hosts import Hosts
@@ -65,6 +70,42 @@ def test_a_viewer_sees_neither_the_path_nor_the_answer(start):
         assert "private" in hosts.z4t(*command, "-o", "json")
         assert "private" not in z4t(viewer, *command, "-o", "json")
     assert "private" not in z4t(viewer, "queue", "list", "-o", "json") + hosts.z4t("audit", "-o", "json")
+
+
+def test_a_producer_cannot_choose_the_id_of_a_request(create, receiver):
+    hook = create(receiver.url())
+    victim = hook.push(delay=3600)
+    id = hook.push(metadata={"z4.dead.webhook_id": victim})
+    assert receiver.wait()[0].id == id
+
+
+def test_a_monitor_learns_of_a_bug_but_not_of_its_queue(start):
+    hosts, _ = start(count=2, is_secured=True, Z4_FAILPOINTS="true")
+    hosts.z4t("role", "create", "monitor", "--verbs", "monitor", "--cluster")
+    monitor, viewer = (hosts.add_user(role, "--role", role) for role in ("monitor", "viewer"))
+    with pytest.raises(Refused, match="bug"):
+        z4t(hosts.add_user("private-user", "--role", "producer"), "task", "push", "private", "failpoint.push.check")
+
+    server, tls = hosts.servers[0], ssl.create_default_context(cadata=hosts.z4t("ca"))
+
+    def fetch(url: str, port: int, path: str, body: bytes | None = None) -> str:
+        token = url.removeprefix("z4://").partition("@")[0]
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        with urlopen(Request(f"https://127.0.0.1:{port}/{path}", body, headers), context=tls) as page:
+            return page.read().decode()
+
+    def pages(url: str) -> list[str]:
+        methods = ["Admin/Ping", "Admin/Diagnostic", "Alerts/ListAlerts", "Cluster/ListHostReports"]
+        answers = [fetch(url, server.port, f"z4.v1.{method}", b"{}") for method in methods]
+        return [*answers, fetch(url, server.metrics_port, "metrics")]
+
+    until(lambda: all("private-user" in page for page in pages(viewer)), "the bug on all pages")
+    for page in pages(monitor):
+        assert "bug" in page
+        assert "private" not in page
+
+    hosts.z4t("alert", "notify", "private")
+    assert ["private" in z4t(url, "alert", "notify") for url in (viewer, monitor)] == [True, False]
 
 
 def test_a_task_that_is_larger_than_the_pool_is_posted(tmp_path, receiver):

@@ -11,9 +11,7 @@ use z4_port::ApiContext;
 use z4_proto::v1;
 use z4_proto::v1::admin_server::Admin;
 use z4_proto::v1::shard_verdict::Result as Verdict;
-use z4_service::{
-    CallContext, ReplicaAgreement, ReplicaDigest, Resource, ShardVerification, TargetKind, Verb,
-};
+use z4_service::{CallContext, ReplicaAgreement, ReplicaDigest, ShardVerification, TargetKind, Verb};
 use z4_types::{Failure, HostId, ShardId, reason};
 
 use crate::cluster::pb_shard;
@@ -45,9 +43,7 @@ async fn ping(call: CallContext<'_>, _: v1::PingRequest) -> Result<v1::PingRespo
     call.session.require_login()?;
     let handle = call.service().handle();
     let (server_id, time) = (handle.identity().host.to_string(), Some(timestamp(handle.wall())));
-    let warnings =
-        if call.session.allows(Verb::Monitor, Resource::Cluster) { handle.warnings() } else { Vec::new() };
-    Ok(v1::PingResponse { server_id, time, warnings })
+    Ok(v1::PingResponse { server_id, time, warnings: call.session.warnings() })
 }
 
 async fn advance_clock(

@@ -64,7 +64,7 @@ pub(crate) async fn metrics(
     alerts::gauge(&mut page, session.call().alerts().local(&surveys)?, &may_name);
     cluster::health(&mut page, handle);
     cluster::raft(&mut page, &replicas);
-    host::process(&mut page, service);
+    host::process(&mut page, session);
     host::progress(&mut page, handle);
     host::storage(&mut page, handle);
     host::disk(&mut page, handle);

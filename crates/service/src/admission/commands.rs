@@ -19,7 +19,7 @@ use z4_types::{
 };
 
 use super::Admitted;
-use super::rules::QuotaRule;
+use super::rules::{QuotaRule, drop_trusted_labels};
 use crate::call::CallContext;
 use crate::ids::QUEUE_OF;
 use crate::queues::names_a_receiver;
@@ -48,6 +48,7 @@ impl Session {
         mut row: SourceRow,
         waited: DurationMs,
     ) -> Result<Admitted<SourceRow>, Failure> {
+        drop_trusted_labels(&mut row.task);
         self.admit(QuotaRule::Deferred, once((&row.queue, &row.task)))?;
         valid(row.task.check_for_hand_over())?;
         if row.task.batch().is_some() {
@@ -71,7 +72,10 @@ impl Session {
     }
 
     /// Admits a batch's first tasks and its callbacks.
-    pub(crate) fn admit_batch(&self, open: OpenBatch) -> Result<Admitted<Command>, Failure> {
+    pub(crate) fn admit_batch(&self, mut open: OpenBatch) -> Result<Admitted<Command>, Failure> {
+        for follow_up in open.tasks.iter_mut().chain(&mut open.on_success).chain(&mut open.on_end) {
+            drop_trusted_labels(&mut follow_up.task);
+        }
         self.authorize_push(&open.queue)?;
         valid(open.check())?;
         self.admit(QuotaRule::Strict, open.follow_ups().map(queue_and_task))?;
@@ -167,7 +171,10 @@ impl Session {
 
     fn admit_follow_ups(&self, verdict: &mut LeaseVerdict) -> Result<Option<CommandRefusal>, Failure> {
         // The state machine checks that a follow-up joins no batch but that of its own task.
-        let LeaseVerdict::AckThen { follow_ups, .. } = &*verdict else { return Ok(None) };
+        let LeaseVerdict::AckThen { follow_ups, .. } = &mut *verdict else { return Ok(None) };
+        for follow_up in &mut *follow_ups {
+            drop_trusted_labels(&mut follow_up.task);
+        }
         let Err(failure) = self.admit(QuotaRule::Overdraft, follow_ups.iter().map(queue_and_task)) else {
             return Ok(None);
         };

@@ -10,7 +10,7 @@ use z4_tasks::{DependencyStatuses, encode_create, task_of, with_condition, with_
 use z4_types::limits::BATCH_TASKS_MAX;
 use z4_types::{Failure, Millis, QueueName, RequestId, TaskId, reason};
 
-use super::rules::QuotaRule;
+use super::rules::{QuotaRule, without_trusted_labels};
 use super::{Admitted, stored_size};
 use crate::call::CallContext;
 use crate::rpc::Proposal;
@@ -33,7 +33,7 @@ impl<'a> CallContext<'a> {
         let after: BTreeSet<TaskId> = tasks.iter().flat_map(NewTask::awaited).collect();
         let batches: BTreeSet<TaskId> = tasks.iter().filter_map(NewTask::batch).collect();
         let joining = (!batches.is_empty()).then(|| queue.clone());
-        let proposal = self.encode_push(queue, request, tasks);
+        let proposal = self.encode_push(queue, request, &without_trusted_labels(tasks));
         async move {
             let proposal = proposal?;
             if !after.is_empty() {

@@ -1,5 +1,7 @@
 //! The rules for a new task: validation, permissions, reserved labels and quotas.
 
+use std::borrow::Cow;
+
 use z4_access::{Resource, Verb};
 use z4_tasks::command::NewTask;
 use z4_types::{Failure, QueueName, labels};
@@ -8,6 +10,10 @@ use crate::refusals::valid;
 use crate::session::Session;
 use crate::storage_ledger::ROW_OVERHEAD;
 use crate::usage::Amount;
+
+/// The labels that z4 must be able to trust. With another task's webhook id, a producer could make the receiver discard
+/// that task as a duplicate.
+const TRUSTED_LABELS: [&str; 2] = [labels::DEAD_WEBHOOK_ID, labels::MOVED_TO];
 
 /// How new tasks count against the quotas for pushes and stored tasks.
 #[derive(Clone, Copy)]
@@ -62,4 +68,23 @@ impl Session {
     pub(super) fn authorize_push(&self, queue: &QueueName) -> Result<(), Failure> {
         self.authorize(Verb::Push, Resource::Queue(queue.as_str()))
     }
+}
+
+/// Removes the labels that only z4 may set. They are not refused, because programs copy a dead letter's labels to new
+/// tasks. Imports keep them: an import needs `configure`, and can choose the task's id anyway.
+pub(super) fn drop_trusted_labels(task: &mut NewTask) {
+    task.metadata.retain(|label| !is_trusted(label));
+}
+
+/// Like [`drop_trusted_labels`], but copies the tasks only if one of them has such a label.
+pub(super) fn without_trusted_labels(tasks: &[NewTask]) -> Cow<'_, [NewTask]> {
+    let mut tasks = Cow::Borrowed(tasks);
+    if tasks.iter().flat_map(|task| &task.metadata).any(is_trusted) {
+        tasks.to_mut().iter_mut().for_each(drop_trusted_labels);
+    }
+    tasks
+}
+
+fn is_trusted((name, _): &(String, String)) -> bool {
+    TRUSTED_LABELS.contains(&name.as_str())
 }

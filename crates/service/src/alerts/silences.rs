@@ -7,6 +7,7 @@ use z4_access::{Resource, TargetKind, Verb};
 use z4_registry::{AlertCommand, AlertMatcher, RegistryCommand, SILENCES_MAX, Silence};
 use z4_types::alerts::{AlertScope, Condition};
 use z4_types::limits::QUEUE_NAME_BYTES_MAX;
+use z4_types::queue_settings::HIDDEN;
 use z4_types::{ClusterVersion, DurationMs, ErrorKind, Failure, QueueName, reason};
 
 use super::AlertApi;
@@ -160,11 +161,19 @@ impl AlertApi<'_> {
         self.change(AlertCommand::Unsilence(id)).await
     }
 
-    /// Returns the queue that gets notifications, if there is one and the caller may monitor the cluster.
+    /// Returns the queue that gets notifications, if there is one and the caller may monitor the cluster. Its name
+    /// is hidden from a caller who may not read it.
     #[must_use]
     pub fn notification_queue(self) -> Option<String> {
         let queue = self.0.handle().registry().alerts.notification_queue.clone();
-        (!queue.is_empty() && self.0.session.allows(Verb::Monitor, Resource::Cluster)).then_some(queue)
+        if queue.is_empty() || !self.0.session.allows(Verb::Monitor, Resource::Cluster) {
+            return None;
+        }
+        Some(if self.0.session.allows(Verb::Read, Resource::Queue(&queue)) {
+            queue
+        } else {
+            HIDDEN.to_owned()
+        })
     }
 
     /// Chooses the queue that gets notifications, or turns them off.

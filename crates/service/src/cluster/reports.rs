@@ -49,8 +49,8 @@ pub(super) static REPORT: Rpc<(), HostReport> =
 impl ClusterApi<'_> {
     /// Returns the reports of this host and of the members that answer at once, sorted by name.
     pub async fn host_reports(self) -> Result<Vec<HostReport>, Failure> {
-        let mut reports = self.ask_other_hosts(&REPORT, ANSWER_MAX).await?;
-        reports.push(own(self.0.service()));
+        let mut reports = self.other_reports(ANSWER_MAX).await?;
+        reports.push(self.0.session.redact_report(own(self.0.service())));
         reports.sort_by(|a, b| a.host.cmp(&b.host));
         Ok(reports)
     }
@@ -61,12 +61,13 @@ impl ClusterApi<'_> {
         all.extend(self.0.service().bugs());
         all.sort_by(|a, b| b.cmp(a));
         all.dedup();
-        Ok(all)
+        Ok(all.into_iter().map(|bug| self.0.session.redact_bug(bug)).collect())
     }
 
     /// Returns the reports of the other members that answer within `wait`.
     pub(crate) async fn other_reports(self, wait: Duration) -> Result<Vec<HostReport>, Failure> {
-        self.ask_other_hosts(&REPORT, wait).await
+        let reports = self.ask_other_hosts(&REPORT, wait).await?;
+        Ok(reports.into_iter().map(|report| self.0.session.redact_report(report)).collect())
     }
 
     async fn ask_other_hosts<R: RpcMessage>(

@@ -1,5 +1,6 @@
 //! The service on real hosts. The tests of the doors check its calls one by one; these check what no door can show.
 
+mod labels;
 mod many_queues;
 mod partial_results;
 mod quarantines;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use z4_host::{DiskFullness, HostHandle, ImpairmentCause, PoolKind, ResourcePool};
 use z4_service::GaugeAggregation::{Max, Min, Never, Sum};
-use z4_service::{Metric, Service};
+use z4_service::{Metric, Service, Session};
 
 use crate::text::Page;
 
@@ -13,7 +13,8 @@ use crate::text::Page;
 const BUGS_MAX: usize = 20;
 
 /// Adds who the host is, and what its process does.
-pub(super) fn process(page: &mut Page, service: &Service) {
+pub(super) fn process(page: &mut Page, session: &Session) {
+    let service = session.service();
     let handle = service.handle();
     let identity = handle.identity();
     let labels = [
@@ -37,7 +38,7 @@ pub(super) fn process(page: &mut Page, service: &Service) {
         service.pool(PoolKind::Inbox).used(),
     );
     pools(page, service);
-    bugs(page, service);
+    bugs(page, session);
     if let Some(bytes) = z4_env::platform::resident_bytes() {
         page.single(
             Metric::gauge("process_resident_memory_bytes", Sum, "Resident memory of the process."),
@@ -46,9 +47,10 @@ pub(super) fn process(page: &mut Page, service: &Service) {
     }
 }
 
-fn bugs(page: &mut Page, service: &Service) {
+fn bugs(page: &mut Page, session: &Session) {
     let mut counts = BTreeMap::<_, u64>::new();
-    for bug in service.recent_bugs().into_iter().take(BUGS_MAX) {
+    for bug in session.service().recent_bugs().into_iter().take(BUGS_MAX) {
+        let bug = session.redact_bug(bug);
         let labels = (bug.shard.to_string(), bug.queue.unwrap_or_default(), bug.user.unwrap_or_default());
         *counts.entry(labels).or_default() += 1;
     }
