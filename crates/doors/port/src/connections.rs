@@ -27,7 +27,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 use z4_host::{ClaimPurpose, PoolClaim, PoolKind, PoolPermit, ResourcePool, ResourcePools};
 use z4_net::{ConnectionClass, RemotePeer};
@@ -59,6 +59,7 @@ pub(crate) struct Connections {
     table: Arc<Mutex<Table>>,
     places: ResourcePool,
     answers: ResourcePool,
+    dismissals: Arc<Notify>,
     began: Instant,
 }
 
@@ -136,6 +137,7 @@ impl Connections {
             table: Arc::default(),
             places: pools[PoolKind::Connections].clone(),
             answers: pools[PoolKind::Answers].clone(),
+            dismissals: Arc::default(),
             began: Instant::now(),
         }
     }
@@ -168,6 +170,11 @@ impl Connections {
             reads: AtomicU64::new(0),
         };
         (ClientConnection(Arc::new(linked)), end)
+    }
+
+    /// Asks all clients to use a new connection for their next calls. Open calls go on.
+    pub(crate) fn dismiss_all(&self) {
+        self.dismissals.notify_waiters();
     }
 
     /// Resets all connections.
@@ -339,6 +346,11 @@ impl ClientConnection {
         let mut held = self.0.connections.answers.nothing(self.owner());
         held.force(bytes);
         self.count(&mut self.0.connections.table.lock(), held)
+    }
+
+    /// Waits for the next [`Connections::dismiss_all`].
+    pub(crate) async fn dismissed(&self) {
+        self.0.connections.dismissals.notified().await;
     }
 
     /// Waits until there is memory for more answers.

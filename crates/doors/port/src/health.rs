@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
+use z4_host::FOR_CLIENTS;
 use z4_proto::status::FailureExt as _;
 use z4_service::Service;
 
@@ -14,6 +16,9 @@ use crate::port::PortBuilder;
 
 /// How often we check whether the host is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a host that is behind a proxy sends its clients away while it is not ready. Once is not enough, because the
+/// proxy sends some of them back until it has noticed.
+const DISMISSAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The largest request for health checks or reflection, bytes. Such requests are short.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
@@ -70,6 +75,7 @@ impl Health {
         let handle = service.handle();
         let mut was = false;
         let mut was_cut_off = false;
+        let mut last_dismissal = Instant::now();
         loop {
             // One lost packet blocks all that follows on its connection, also our advice to leave. A reset gets
             // through.
@@ -81,6 +87,12 @@ impl Health {
 
             let stops = service.is_stopping();
             let is = !stops && handle.is_ready();
+            if is {
+                last_dismissal = Instant::now();
+            } else if last_dismissal.elapsed() >= DISMISSAL_INTERVAL && is_behind_proxy(&service) {
+                connections.dismiss_all();
+                last_dismissal = Instant::now();
+            }
             if is != was {
                 self.set(is).await;
                 was = is;
@@ -106,6 +118,14 @@ impl Health {
             self.reporter.set_service_status(service, status).await;
         }
     }
+}
+
+/// Returns whether this host shares its advertised address with another one. Its clients then reach another host only
+/// if they open a new connection.
+fn is_behind_proxy(service: &Service) -> bool {
+    let registry = service.handle().registry();
+    let own = registry.host(&service.handle().identity().host).and_then(|own| own.door(FOR_CLIENTS));
+    own.is_some() && registry.hosts.iter().filter(|host| host.door(FOR_CLIENTS) == own).count() > 1
 }
 
 #[cfg(test)]

@@ -271,7 +271,7 @@ async fn serve(
     calls: Arc<Calls>,
     _open: mpsc::Sender<()>,
 ) {
-    let mut stop = pin!(calls.room.closed());
+    let (link, mut stop) = (place.0.clone(), pin!(calls.room.closed()));
     let opening = async {
         // The handshake is in a box, so that an open connection does not keep its memory.
         let mut socket = Box::pin(Socket::open(stream, place, calls.handle.tls())).await?;
@@ -280,6 +280,12 @@ async fn serve(
     let opened = tokio::select! {
         opened = opening => opened,
         () = &mut stop => return,
+    };
+    let stop = async {
+        tokio::select! {
+            () = stop => {}
+            () = link.dismissed() => {}
+        }
     };
     let ended = match opened {
         Ok((socket, true)) => http2::serve(socket, &calls, stop).await.map_err(|error| error.to_string()),
