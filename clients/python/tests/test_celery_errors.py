@@ -48,6 +48,22 @@ def test_a_batch_keeps_the_tasks_that_it_could_not_create(site: Site) -> None:
     assert [[task.type for task in site.tasks(queue=queue)] for queue in ("celery", "other")] == [["add"], ["add"]]
 
 
+def test_a_task_is_sent_although_an_outage_interrupts_the_declaration_of_its_queue(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    errors, size = [z4.TryAgain("the cluster is down")], Queues.size
+
+    def fail_once(*arguments: Any) -> int:
+        if errors:
+            raise errors.pop()
+        return size(*arguments)
+
+    monkeypatch.setattr(Queues, "size", fail_once)
+    site.send("add", 1)
+    assert not errors
+    assert [task.type for task in site.tasks()] == ["add"]
+
+
 def test_a_naive_eta_is_in_utc_as_it_is_for_celery(site: Site) -> None:
     eta = datetime(datetime.now(timezone.utc).year + 2, 1, 1, tzinfo=timezone.utc)
     assert site.task(site.send("add", 1, eta=eta.replace(tzinfo=None))).deliver_at == eta

@@ -122,6 +122,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def route(self, message: messages.Outgoing, exchange: str, routing_key: str, push: Push) -> None:
         """Broadcasts a message, or inserts it into the outbox, or calls `push` for each of its queues."""
+        if self.closed:
+            # If kombu reconnects while it declares a queue, it still publishes on the old channel. This makes it retry.
+            raise TryAgain("the channel is closed")
         messages.address(message, exchange, routing_key)
         queues = [] if self._is_broadcast(exchange) else self._destinations(exchange, routing_key)
         if queues:
