@@ -68,6 +68,9 @@ pub(crate) fn serve(settings: Settings, purpose: ServerMode, print_ports: bool) 
 
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(settings.worker_threads)
+        // Idle threads for blocking work take turns. With the default of ten seconds, one job per second would keep ten
+        // of them alive, so the pool would stay as large as its worst burst.
+        .thread_keep_alive(Duration::from_secs(1))
         .enable_all()
         .build()
         .context("cannot start threads")?;
