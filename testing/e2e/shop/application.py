@@ -7,11 +7,12 @@ import json
 import os
 import subprocess
 import sys
+import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from threading import Event
+from threading import Event, Lock
 from typing import Any, Iterator
 
 import boto3
@@ -26,7 +27,11 @@ from servers import REPOSITORY
 from standardwebhooks import Webhook, WebhookVerificationError
 
 ORDERS_PER_SECOND = 5
-WORKERS = Path(__file__).resolve().with_name("workers")
+#: The backlog after each outage exceeds this rate limit.
+HOOKS_PER_SECOND = 20
+#: The tree with the workers and their client libraries. The test of upgrades uses the previous release's.
+SOURCES = Path(os.environ.get("SHOP_SOURCES", REPOSITORY))
+WORKERS = SOURCES / "testing/e2e/shop/workers"
 
 
 class Worker:
@@ -37,11 +42,19 @@ class Worker:
         self.start()
 
     def start(self) -> None:
-        login = {"Z4_TARGET": self._cluster.addresses(), "Z4_TOKEN": self._token, "Z4_CA_FILE": str(self._cluster.ca)}
+        target = ",".join(self._cluster.client_addresses())
+        login = {"Z4_TARGET": target, "Z4_TOKEN": self._token, "Z4_CA_FILE": str(self._cluster.ca)}
         with open(os.environ["LEDGER"], "a") as ledger, open(self._cluster.folder / f"{self.name}.log", "a") as log:
             self.process = subprocess.Popen(
                 self._command, cwd=WORKERS, env=os.environ | login, stdout=ledger, stderr=log, start_new_session=True
             )
+
+    def deploy(self) -> None:
+        """Starts a new process, and stops the old one gracefully."""
+        old = self.process
+        self.start()
+        old.terminate()
+        assert old.wait(60) == 0, f"{self.name} has not stopped cleanly"
 
     def signal(self, number: int) -> None:
         assert self.process.poll() is None, f"{self.name} has ended by itself"
@@ -49,12 +62,29 @@ class Worker:
 
 
 class Partner(ThreadingHTTPServer):
-    """Hears of each parcel by a webhook."""
+    """Hears of each parcel by a webhook. It refuses requests beyond its rate limit with 429."""
 
     request_queue_size = 128
     secret = ""
     is_down = False
     bad_signatures = 0
+    requests_per_second = HOOKS_PER_SECOND
+    throttled = 0
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), PartnerHandler)
+        self._lock = Lock()
+        self._second, self._requests = 0, 0
+
+    def choose_status(self) -> int:
+        if self.is_down:
+            return 500
+        with self._lock:
+            second = int(time.monotonic())
+            self._second, self._requests = second, self._requests + 1 if second == self._second else 1
+            is_throttled = self._requests > self.requests_per_second
+            self.throttled += is_throttled
+        return 429 if is_throttled else 200
 
 
 class PartnerHandler(BaseHTTPRequestHandler):
@@ -73,10 +103,12 @@ class PartnerHandler(BaseHTTPRequestHandler):
             Webhook(self.server.secret).verify(body, dict(self.headers))
         except WebhookVerificationError:
             self.server.bad_signatures += 1
-        is_down = self.server.is_down
-        if not is_down:
+        status = self.server.choose_status()
+        if status == 200:
             record(HOOKS, int(body), self.headers["webhook-id"])
-        self.send_response_only(500 if is_down else 200)
+        self.send_response_only(status)
+        if status == 429:
+            self.send_header("retry-after", "1")
         self.send_header("content-length", "0")
         self.end_headers()
 
@@ -85,7 +117,7 @@ class Shop:
     def __init__(self, cluster: Cluster, outbox: Outbox) -> None:
         self.cluster, self.outbox = cluster, outbox
         self.closed = Event()
-        self.partner = Partner(("127.0.0.1", 0), PartnerHandler)
+        self.partner = Partner()
         self.customers: list[Future[None]] = []
         self.services: list[Future[None]] = []
 
@@ -95,14 +127,14 @@ class Shop:
         token = z4t(f"user create shop --role staff --queues shop/* --queues celery/* --queues {SQS}")
         z4t("user grant shop --role key-writer --keys celery/*")
         self._keys = dict(line.split("=", 1) for line in z4t("user token shop --access-key").splitlines())
-        self.client = z4.Client(cluster.addresses(), token=token, ca_file=cluster.ca, timeout=300)
+        self.client = z4.Client(",".join(cluster.client_addresses()), token=token, ca_file=cluster.ca, timeout=300)
         #: For the checks at the end. They must not wait for a cluster that a bug has broken.
         self.auditor = z4.Client(cluster.addresses(), token=token, ca_file=cluster.ca, timeout=15)
         self._create_queues()
         outbox.sql("CREATE TABLE orders (id int PRIMARY KEY)")
 
         picker = cluster.folder / "picker"
-        run("go", "-C", REPOSITORY / "clients/go", "build", "-o", picker, WORKERS / "picker.go")
+        run("go", "-C", SOURCES / "clients/go", "build", "-o", picker, WORKERS / "picker.go")
         commands = {
             "Python": [sys.executable, "clerk.py"],
             "Go": [str(picker)],
@@ -200,14 +232,15 @@ class Shop:
                 sqs.delete_message(QueueUrl=SQS, ReceiptHandle=message["ReceiptHandle"])
 
     def _connect_sqs(self) -> Any:
-        """Returns boto3 as behind a load balancer: each retry goes to the next host, and they have no limit."""
+        """Returns a boto3 client that retries without limit, each time at the next address."""
         session = boto3.Session(*self._keys.values(), region_name="eu-north-1")
         config = Config(connect_timeout=2, read_timeout=2, retries={"total_max_attempts": 1})
         sqs = session.client("sqs", endpoint_url="https://localhost", verify=str(self.cluster.ca), config=config)
         failures = 0
 
         def choose_host(request: Any, **_: object) -> None:
-            request.url = f"https://{self.cluster.hosts[failures % 3].address}/"
+            addresses = self.cluster.client_addresses()
+            request.url = f"https://{addresses[failures % len(addresses)]}/"
 
         def retry_delay(response: Any, **_: object) -> float | None:
             nonlocal failures

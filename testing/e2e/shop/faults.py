@@ -6,14 +6,17 @@ import itertools
 import json
 import time
 from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
 from random import Random
 from signal import SIGCONT, SIGKILL, SIGSTOP
 from typing import Callable, Iterator
 
-from application import Shop
+from application import HOOKS_PER_SECOND, Shop
 from cluster import Cluster, Failed, Host, run, write_atomically
 from databases import FIRST, Z4
 from ledger import HOOKS, INVOICES, MAILS, ORDERS, OUTBOX, PACKS, PARCELS, PICKS, QUEUES, SQS, TICKS
+from proxy import Proxy
 from servers import until
 from watch import Watch, say
 
@@ -39,6 +42,10 @@ class Fault:
     #: The host that it takes out. That stops nothing, unless another one is out too.
     host: str = ""
     seconds: float = 20
+    #: Whether it is routine work, during which no handler may run twice.
+    is_graceful: bool = False
+    #: Whether it restarts hosts in turn, so that `status` may find any of them absent.
+    restarts_hosts: bool = False
 
     began_at: float = 0
     ended_at: float = 0
@@ -63,6 +70,7 @@ class Fault:
 def rounds(shop: Shop, random: Random) -> Iterator[list[Fault]]:
     """Yields the faults that happen together. After the first round, the oldest host is never killed again."""
     cluster = shop.cluster
+    proxies = [cluster.proxy] if cluster.proxy else []
     kinds = [killed, frozen, cut_off, hanging_disk, full_disk]
     host_faults = itertools.chain.from_iterable(random.sample(kinds, len(kinds)) for _ in itertools.count())
     languages = itertools.cycle(random.sample(list(shop.workers), len(shop.workers)))
@@ -74,12 +82,32 @@ def rounds(shop: Shop, random: Random) -> Iterator[list[Fault]]:
 
     yield [power_cut(cluster.hosts), postgres_down(shop), killed_workers(shop)]
     for turn in itertools.count():
+        yield [deployed_workers(shop), rolling_restart(cluster), *map(reloaded, proxies), partner_throttles(shop)]
         yield [host_fault(), split(cluster, turn), frozen_workers(shop, next(languages))]
         yield [replaced(cluster), partner_down(shop), killed_workers(shop)]
         yield [host_fault(), new_secret(cluster), no_backups(cluster)]
         first = host_fault()
         yield [first, host_fault(but=first.host), killed_workers(shop)]
         yield [power_cut(cluster.hosts[1:]), merge(cluster, turn), postgres_down(shop)]
+        yield [host_fault(), deployed_workers(shop), *map(crashed, proxies), partner_throttles(shop)]
+
+
+def upgrade_rounds(shop: Shop, previous: Path) -> Iterator[list[Fault]]:
+    """Upgrades the hosts from the `previous` server, goes back, and upgrades them permanently."""
+    cluster = shop.cluster
+    for name, program in [("upgraded", Z4), ("rolled back", previous), ("upgraded", Z4)]:
+        change = partial(install, cluster, program)
+        yield [Fault(f"the hosts are {name}", change, seconds=0, is_graceful=True, restarts_hosts=True)]
+    finish = Fault("the upgrade is finished", partial(cluster.z4t, "upgrade finish --yes"), is_graceful=True)
+    yield [finish, partner_throttles(shop)]
+    yield [killed(cluster.hosts[1]), split(cluster, 0), killed_workers(shop)]
+
+
+def install(cluster: Cluster, program: Path) -> None:
+    for host in cluster.hosts:
+        cluster.z4t(f"host can-stop {host.name} --wait 60s")
+        host.install(program)
+        host.restart()
 
 
 def killed(host: Host) -> Fault:
@@ -141,6 +169,23 @@ def replaced(cluster: Cluster) -> Fault:
     )
 
 
+def rolling_restart(cluster: Cluster) -> Fault:
+    def restart() -> None:
+        for host in cluster.hosts[1:]:
+            host.restart()
+
+    return Fault("two hosts restart in turn", restart, seconds=0, is_graceful=True, restarts_hosts=True)
+
+
+def reloaded(proxy: Proxy) -> Fault:
+    return Fault("the proxy is reloaded", proxy.reload, seconds=6, is_graceful=True)
+
+
+def crashed(proxy: Proxy) -> Fault:
+    # That is longer than a lease.
+    return Fault("the proxy crashes", proxy.kill, proxy.start, stops=STEPS, seconds=12)
+
+
 def _reshape(cluster: Cluster, name: str, command: str, when_done: str) -> Fault:
     """Repeats a command while the cluster is unavailable, as an operator would."""
 
@@ -199,6 +244,21 @@ def partner_down(shop: Shop) -> Fault:
         shop.partner.is_down = not shop.partner.is_down
 
     return Fault("the receiver of webhooks fails", switch, switch, f"{HOOKS}: .*fail", (HOOKS,), seconds=10)
+
+
+def partner_throttles(shop: Shop) -> Fault:
+    def limit(requests_per_second: int) -> Callable[[], None]:
+        return lambda: setattr(shop.partner, "requests_per_second", requests_per_second)
+
+    return Fault("the receiver of webhooks lowers its rate limit", limit(2), limit(HOOKS_PER_SECOND), is_graceful=True)
+
+
+def deployed_workers(shop: Shop) -> Fault:
+    def deploy() -> None:
+        for _, worker in shop.workers.values():
+            worker.deploy()
+
+    return Fault("a worker of each kind is deployed", deploy, seconds=0, is_graceful=True)
 
 
 def frozen_workers(shop: Shop, kind: str) -> Fault:

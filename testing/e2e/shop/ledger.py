@@ -57,9 +57,14 @@ class Ledger:
         self.runs: dict[str, dict[str, list[str]]] = defaultdict(dict)
         #: The time of the first run, in seconds.
         self.times: dict[str, dict[str, float]] = defaultdict(dict)
+        #: The time, queue and subject of each further run of a task.
+        self.repeats: list[tuple[float, str, str]] = []
         for line in Path(os.environ["LEDGER"]).read_text().splitlines():
             queue, subject, id, at = line.split()
-            self.runs[queue].setdefault(subject, []).append(id)
+            ids = self.runs[queue].setdefault(subject, [])
+            if queue in QUEUES and id in ids:
+                self.repeats.append((int(at) / 1000, queue, subject))
+            ids.append(id)
             self.times[queue].setdefault(subject, int(at) / 1000)
         self.times[OUTBOX] = {order: at for order, at in self.times[ORDERS].items() if not comes_by_sqs(int(order))}
 
@@ -83,10 +88,6 @@ class Ledger:
             return len(self.runs[INVOICES].get(subject, [])) if queue == MAILS else 1
 
         return [(queue, each) for queue, each in self.seen if len(set(self.runs[queue][each])) > allowed(queue, each)]
-
-    def repeats(self) -> int:
-        """Returns how often a handler has run again for the same task."""
-        return sum(len(ids) - len(set(ids)) for queue in QUEUES for ids in self.runs[queue].values())
 
     def duration(self, order: int) -> float:
         """Returns the seconds from the promise to the last step."""

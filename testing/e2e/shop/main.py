@@ -4,7 +4,8 @@
     SQS -----+   Python              Go       TypeScript         +-> invoice --> mail
                    +-> dead-letter queue --> refund                  Python      Celery
 
-A schedule counts the stock each second, the hosts make backups, and a tenant misbehaves. The faults come in rounds.
+The application reaches the hosts through HAProxy, and the receiver of its webhooks has a rate limit. A schedule counts
+the stock each second, the hosts make backups, and a tenant misbehaves. Faults and deployments come in rounds.
 After each, `z4t status` must become quiet and stay so. A run that fails keeps its logs, its ledger and its disks.
 """
 
@@ -27,15 +28,15 @@ from typing import Iterator, Sequence
 import network
 from application import Shop
 from cluster import Cluster, Failed, run
-from databases import Outbox, Postgres
-from faults import STEPS, Fault, rounds
+from databases import Z4, Outbox, Postgres
+from faults import STEPS, Fault, rounds, upgrade_rounds
 from ledger import Ledger
 from report import Report
 from servers import until
 from watch import Watch, clock, say
 
-#: The split, the new host and the new secret come in these rounds.
-ROUNDS_MIN = 4
+#: The first deployment, split, new host and new secret come in these rounds.
+ROUNDS_MIN = 5
 #: The faults of a round begin within so many seconds.
 STAGGER_SECONDS = 6
 CALM_SECONDS = 10
@@ -48,6 +49,8 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=1, help=f"how long; at least {ROUNDS_MIN} rounds are played")
     parser.add_argument("--seed", type=int, default=Random().randrange(10**6), help="chooses the faults")
     parser.add_argument("--skip-fsync", action="store_true", help="plant a bug: the hosts skip fsync")
+    parser.add_argument("--direct", action="store_true", help="connect the application to the hosts, without a proxy")
+    parser.add_argument("--upgrade-from", type=Path, metavar="Z4", help="begin with this server, and upgrade it")
     options = parser.parse_args()
 
     network.isolate()
@@ -55,8 +58,10 @@ def main() -> int:
     folder = Path(tempfile.mkdtemp(prefix="z4-shop-", dir="/tmp"))
     folder.chmod(0o711)
     say(f"seed {options.seed}, logs in {folder}")
-    shop = build(folder, options.skip_fsync)
-    findings = trade(shop, options.minutes, Random(options.seed), 1 if options.skip_fsync else ROUNDS_MIN)
+    shop = build(folder, options.upgrade_from or Z4, options.skip_fsync, has_proxy=not options.direct)
+    random = Random(options.seed)
+    plan = upgrade_rounds(shop, options.upgrade_from) if options.upgrade_from else rounds(shop, random)
+    findings = trade(shop, plan, options.minutes, random, 1 if options.skip_fsync else ROUNDS_MIN)
 
     for name, found in findings.items():
         for each in found[:30]:
@@ -70,13 +75,13 @@ def main() -> int:
     return 0
 
 
-def build(folder: Path, skips_fsync: bool) -> Shop:
+def build(folder: Path, program: Path, skips_fsync: bool, has_proxy: bool) -> Shop:
     os.environ["LEDGER"] = str(folder / "ledger")
     postgres = Postgres(folder / "postgres")
     postgres.folder.mkdir()
     postgres.create()
     outbox = Outbox(postgres)
-    cluster = Cluster(folder, outbox.url(), skips_fsync)
+    cluster = Cluster(folder, program, outbox.url(), skips_fsync, has_proxy)
 
     def is_formed() -> bool:
         with suppress(Failed):
@@ -90,7 +95,9 @@ def build(folder: Path, skips_fsync: bool) -> Shop:
     return shop
 
 
-def trade(shop: Shop, minutes: float, random: Random, rounds_min: int) -> dict[str, Sequence[object]]:
+def trade(
+    shop: Shop, plan: Iterator[list[Fault]], minutes: float, random: Random, rounds_min: int
+) -> dict[str, Sequence[object]]:
     """Takes orders under faults, and prints the report. Returns what each check has found."""
     threads = ThreadPoolExecutor(16)
     watch = Watch(shop)
@@ -103,7 +110,7 @@ def trade(shop: Shop, minutes: float, random: Random, rounds_min: int) -> dict[s
     errors: list[object] = []
     with noting(errors):
         watch.observe_calm(CALM_SECONDS)
-        for number, faults in enumerate(rounds(shop, random), 1):
+        for number, faults in enumerate(plan, 1):
             played += faults
             for each in [threads.submit(fault.play, watch, random.uniform(0, STAGGER_SECONDS)) for fault in faults]:
                 each.result()

@@ -11,13 +11,15 @@ from typing import Iterable, NamedTuple, Sequence
 from application import Shop
 from cluster import Failed
 from faults import ABSENT, STEPS, Fault
-from ledger import QUEUES, REFUNDS, REFUSALS, Ledger
+from ledger import HOOKS, QUEUES, REFUNDS, REFUSALS, Ledger
 from watch import Status, Watch, clock
 from z4 import Error
 
 PAUSE_SECONDS_MAX = 5
 #: After an outage, hosts elect leaders, and clients wait for the end of their back-off.
 RECOVERY_SECONDS = 5
+#: After a fault, a task runs again when its lease has expired and its retry delay is over.
+REPEAT_WITHIN_SECONDS = 30
 #: z4 keeps request ids and old keys for ten minutes. That must be over in the first third of a run.
 GROWTH_MINUTES_MIN = 30
 #: From the second third of a run to the last, a resource may grow by a tenth, and by this much.
@@ -69,6 +71,7 @@ class Report:
 
     def print(self) -> None:
         self._check_tasks()
+        self._check_repeats()
         self._check_status()
         self._check_pauses()
         self._check_growth()
@@ -80,7 +83,8 @@ class Report:
             "orders": len(self._ledger.orders),
             "seconds for an order: median, longest": f"{median(durations):.1f}, {max(durations):.1f}",
             "tasks": len(self._ledger.seen),
-            "handlers that ran again": self._ledger.repeats(),
+            "handlers that ran again": len(self._ledger.repeats),
+            "webhook requests beyond the rate limit": self._shop.partner.throttled,
             "dead letters": len(self._ledger.runs[REFUNDS]),
             "scheduled backups": len(self._watch.backups),
             "refused calls of the tenant": sum(map(len, self._ledger.runs[REFUSALS].values())),
@@ -109,6 +113,15 @@ class Report:
             "queues whose count differs from the ledger": miscounted,
         }
 
+    def _check_repeats(self) -> None:
+        """A handler may run again only because of a fault. Deployments and rate limits are no excuse."""
+        faults = [each for each in self._faults if not each.is_graceful]
+        self.findings["handlers that ran again without a fault"] = [
+            (clock(at), queue, subject)
+            for at, queue, subject in self._ledger.repeats
+            if not any(each.began_at < at < each.ended_at + REPEAT_WITHIN_SECONDS for each in faults)
+        ]
+
     def _check_status(self) -> None:
         rows = []
         for name in sorted({fault.name for fault in self._faults}):
@@ -132,7 +145,7 @@ class Report:
         start, end = status.asked_at - 2 * RECOVERY_SECONDS, status.answered_at
         current = [each for each in self._faults if each.began_at < end and start < each.ended_at]
         faulty = {each.host for each in current if each.host}
-        if len(faulty) > 1 or any(each.stops == STEPS for each in current):
+        if len(faulty) > 1 or any(each.stops == STEPS or each.restarts_hosts for each in current):
             return set()
         return set(re.findall(rf"(host\d+){ABSENT}", " ".join(status.complaints))) - faulty
 
@@ -179,6 +192,7 @@ class Report:
             "`status` names the tenant": self._watch.has_named_tenant,
             "the tenant meets its quota and its rights": {"SlowDown", "Denied"} <= set(self._ledger.runs[REFUSALS]),
             "all webhooks are signed": self._shop.partner.bad_signatures == 0,
+            "z4 slows down for the receiver": 0 < self._shop.partner.throttled < len(self._ledger.runs[HOOKS]),
             "backups go on": len(self._watch.backups) > self._minutes / 2,
             "no host panics": not any("panicked" in log.read_text() for log in cluster.folder.glob("*/start*/log")),
         }

@@ -6,11 +6,11 @@ Z4_BINARY=$(realpath "${Z4_BINARY:?name the server to test}")
 cd "$(dirname "$0")/../../.."
 . .ci/tools >&2
 
-for package in network pgbouncer eatmydata shop; do
+for package in network pgbouncer eatmydata haproxy shop; do
   with $package true >&2
 done
 export EATMYDATA=$Z4_TOOLS/real/eatmydata/bin/libeatmydata.so
-export PYTHONPATH=$PWD/clients/python/tests:$PWD/testing/e2e/outbox:$PWD/testing/e2e/webhooks:$PWD/testing/e2e/shop
+export PYTHONPATH=${SHOP_SOURCES:-$PWD}/clients/python/src:$PWD/clients/python/tests:$PWD/testing/e2e/outbox:$PWD/testing/e2e/webhooks:$PWD/testing/e2e/shop
 # The shell stays, to reap the children of killed workers.
-exec unshare --pid --fork --kill-child --mount-proc sh -c '"$@"; exit' sh \
+with haproxy unshare --pid --fork --kill-child --mount-proc sh -c '"$@"; exit' sh \
   "$Z4_TOOLS/real/shop/bin/python" testing/e2e/shop/main.py "$@"

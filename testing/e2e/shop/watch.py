@@ -18,6 +18,8 @@ from cluster import Failed
 MIB = 1 << 20
 #: How the complaints about the tenant begin.
 TENANT_QUEUE, TENANT_QUOTA = "tenant/", "user tenant has reached its quota"
+#: This is no complaint, although `status` lists it among the warnings.
+UPGRADE = "an upgrade to version"
 
 
 def clock(at: float) -> str:
@@ -53,7 +55,7 @@ class Watch:
                 asked_at = time.time()
                 target = ",".join(host.address for host in random.sample(self._shop.cluster.hosts, 3))
                 lines = self._ask(target)
-                complaints = [line for line in lines if not line.startswith((TENANT_QUEUE, TENANT_QUOTA))]
+                complaints = [line for line in lines if not line.startswith((TENANT_QUEUE, TENANT_QUOTA, UPGRADE))]
                 self.has_named_tenant |= any(line.startswith(TENANT_QUEUE) for line in lines)
                 self.answers.append(Status(asked_at, time.time(), complaints))
                 print(clock(asked_at), target, complaints, file=log)

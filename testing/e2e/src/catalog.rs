@@ -97,6 +97,8 @@ pub(crate) enum Test {
 
     /// The report card: a shop that uses everything at once, while faults overlap. Needs root.
     Shop,
+    /// Upgrade the shop's hosts from the previous release and back, while its workers keep that release's clients.
+    ShopUpgrade,
     /// Run the previous release beside this build, and make every call between hosts in both directions.
     Mixed,
     /// Upgrade from the previous release to this build under load, go back, upgrade again, and restore its backup.
@@ -191,7 +193,9 @@ impl Test {
             }
             Mixed | RealUpgrade | Json | Million | Accounts | Kubernetes | Migration | Patroni
             | SqlClients | SqlCorpus | EtcdClients | SqsClients | CeleryFaults | CeleryVersions
-            | CelerySuite | Airflow | Tutorials | Batch | Walk | Starts | Shop => Some(Suite::Slow),
+            | CelerySuite | Airflow | Tutorials | Batch | Walk | Starts | Shop | ShopUpgrade => {
+                Some(Suite::Slow)
+            }
             Helm | HelmTemplate | ProductionPath | Compose | Image | Architectures | Scrub | SqsSpeed
             | WebhooksSpeed | Steady | Record => None,
         }

@@ -127,7 +127,14 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
             let mut options = vec![format!("--minutes={}", arguments.minutes)];
             options.extend(seed.map(|seed| format!("--seed={seed}")));
             options.extend(arguments.skip_fsync.then(|| "--skip-fsync".to_owned()));
+            options.extend_from_slice(more);
             scripts::run(scripts::SHOP, programs, &options)
+        }
+        Test::ShopUpgrade => {
+            let (server, sources) = (previous_release::DEBUG.folder()?.join("z4"), tempfile::tempdir()?);
+            previous_release::unpack(sources.path())?;
+            let paths = [sources.path(), &server].map(|path| path.display().to_string());
+            scripts::run(scripts::SHOP_UPGRADE, programs, &paths)
         }
         Test::Python => scripts::run(scripts::PYTHON, programs, more),
         Test::Clients => scripts::run(scripts::CLIENTS, programs, more),

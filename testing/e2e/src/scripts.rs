@@ -27,6 +27,7 @@ pub(crate) const SQS_CLIENTS: &str =
     r#"with sqs-debian with opentofu with sqs-python pytest --quiet testing/e2e/sqs/with_clients.py "$@""#;
 pub(crate) const SQS_SPEED: &str = r#"with wrk with boto3 pytest --quiet -s testing/e2e/sqs/speed.py "$@""#;
 pub(crate) const SHOP: &str = r#"testing/e2e/shop/run.sh "$@""#;
+pub(crate) const SHOP_UPGRADE: &str = r#"SHOP_SOURCES=$1 testing/e2e/shop/run.sh --upgrade-from "$2""#;
 pub(crate) const CLIENTS: &str = "NODE_COMPILE_CACHE=$SCRATCH clients/check.sh test guides";
 pub(crate) const CELERY_FAULTS: &str = r#"python clients/python/tests/celery_faults.py "$@"
     for seconds in 15 300; do OUTAGE_SECONDS=$seconds pytest --quiet clients/python -k outlast_an_outage; done"#;

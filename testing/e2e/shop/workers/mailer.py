@@ -1,10 +1,15 @@
 """The worker in Celery mails the invoices. z4 is its broker, and keeps its results."""
 
 import os
+import sys
 import time
 
 from celery import Celery, Task
 from ledger import MAILS, record
+
+# Standard output is the ledger, and Celery announces its shutdown there.
+if "worker" in sys.argv:
+    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
 
 url = f"z4://{os.environ['Z4_TARGET']}"
 app = Celery("shop", broker=url, backend=url)

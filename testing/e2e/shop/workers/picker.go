@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"os/signal"
 	"strings"
+	"syscall"
 	"time"
 
 	"z4"
@@ -20,7 +22,9 @@ func main() {
 	picks := z4.NewQueue[string](client, "shop/picks")
 	packs := z4.NewQueue[string](client, "shop/packs")
 
-	log.Fatal(picks.Consume(context.Background(), func(ctx context.Context, task *z4.Task[string]) error {
+	running, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	err = picks.Consume(running, func(ctx context.Context, task *z4.Task[string]) error {
 		if task.Failures == 0 && strings.HasSuffix(task.Data, "13/0") {
 			return errors.New("the shelf is empty for a moment")
 		}
@@ -28,5 +32,8 @@ func main() {
 		time.Sleep(100 * time.Millisecond)
 		fmt.Println("shop/picks", task.Data, task.ID, time.Now().UnixMilli())
 		return task.FollowUp(packs.Prepare(ctx, task.Data, z4.WithBatch(task.Batch())))
-	}))
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
 }
