@@ -92,7 +92,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Returns the replicas that have stopped, each with the entry at which it did and the reason. One whose machine
-    /// hangs goes on if the machine returns. The others need a restart of the host.
+    /// hangs or lacks disk space goes on when that ends. The others need a restart of the host.
     pub fn stopped(&self) -> impl Iterator<Item = (ShardId, Index, String)> {
         self.watched()
             .filter_map(|local| local.reported_stop().map(|(index, why)| (local.shard, *index, why.clone())))

@@ -516,7 +516,10 @@ impl<M: StateMachine> Driver<M> {
                 self.note_refused_snapshot(staged.shard());
                 self.peers.retries.push(SnapshotJob::Install(staged));
             }
-            Outcome::StagingDamaged { shard, stream } => self.peers.refetch(shard, stream),
+            Outcome::StagingDamaged { shard, stream } => {
+                self.note_refused_snapshot(shard);
+                self.peers.refetch(shard, stream);
+            }
             Outcome::Deleted(shard) => drop(self.peers.deleting.remove(&shard)),
             Outcome::NotDeleted(shard) => self.peers.retries.push(SnapshotJob::Delete(shard)),
         }

@@ -29,9 +29,11 @@ impl<M: StateMachine> Replica<M> {
         let Some(takeover) = ForcedMembership::of(entry) else { return Ok(()) };
         let floor = Index(takeover.renewal.floor);
 
-        // Damaged rows can be repaired only from a survivor that reaches the same index, which takes the log.
+        // Damaged rows can be repaired only from a survivor that reaches the same index, which takes the log. But
+        // damage that stays and is reported is better than a machine that silently skips new commands.
         let needs_survivor = self.store.is_damaged() && !takeover.learners.is_empty();
-        let should_skip = self.machine.exposes_indexes() && !needs_survivor;
+        let should_skip =
+            self.machine.exposes_indexes() && (!needs_survivor || self.has_synced_beyond(entry.index));
         if !should_skip || entry.index != self.consensus.last() || !self.consensus.begin_skip(floor) {
             return Ok(());
         }

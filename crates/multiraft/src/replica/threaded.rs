@@ -7,6 +7,9 @@
 //! rows stay as they are, so a restart with a mended machine goes on at the entry that failed. A replica that
 //! waits for a copy of the leader's state (`divergence.rs`) has stopped too, but is not silent.
 //!
+//! If a machine's own files lack disk space or file descriptors, the replica opens the machine again every few seconds,
+//! as a restart would. It stays stopped until a round succeeds.
+//!
 //! # Invariants
 //! - An entry stays in `committed` until its changes are in the rows.
 //! - A follower takes no entries while [`BACKLOG_BYTES_MAX`] of them wait for its machine.
@@ -50,6 +53,8 @@ const LONG_HANG_TICKS: u32 = 6_000;
 const OPEN_TICKS_MAX: u32 = 6_000;
 /// For how many ticks a stopped leader tries to hand over, before it just steps down.
 const HAND_OVER_TICKS: u32 = 10;
+/// The pause before a machine that lacked disk space or file descriptors is opened again.
+const RETRY_TICKS: u32 = 50;
 
 /// What a replica knows about its machine. See the documentation of the module.
 pub(super) struct ThreadedMachine<M> {
@@ -72,6 +77,8 @@ pub(super) struct ThreadedMachine<M> {
     has_failed: bool,
     /// Whether the replica has failed, but goes on when a snapshot has replaced its state.
     awaits_copy: bool,
+    /// Whether the last round lacked disk space or file descriptors.
+    awaits_retry: bool,
     stopped_ticks: u32,
     /// A committed entry that is not applied yet, and for how many ticks it has waited.
     waited: (Index, u32),
@@ -118,6 +125,7 @@ impl<M: StateMachine> Replica<M> {
             stop: None,
             has_failed: false,
             awaits_copy: false,
+            awaits_retry: false,
             stopped_ticks: 0,
             waited: (Index(0), 0),
         }));
@@ -136,7 +144,11 @@ impl<M: StateMachine> Replica<M> {
             callers.committed(last.index);
         }
         let applied = self.store.meta().applied;
-        let can_run = this.running.is_none() && this.stop.is_none() && !self.installing && applied > Index(0);
+
+        // Opening a machine deletes its stored outcomes up to `applied`, so a checkpoint must have those entries.
+        let is_retry_due = this.awaits_retry && this.stopped_ticks >= RETRY_TICKS && self.durable >= applied;
+        let is_active = this.stop.is_none() || is_retry_due && !this.has_failed;
+        let can_run = this.running.is_none() && is_active && !self.installing && applied > Index(0);
         let has_entries = has_memory && !self.committed.is_empty() && applied < limit;
         if !(can_run && (has_entries || this.opens || this.saves || callers.needs_machine(now))) {
             return None;
@@ -209,7 +221,7 @@ impl<M: StateMachine> Replica<M> {
         mut watch: impl FnMut(ShardId, &LogEntry, u64),
         jobs: &mut Vec<MachineJob>,
     ) -> Result<(), ReplicaFault> {
-        let RoundDone { round, applied, answers, shown, report, saved, failure } = done;
+        let RoundDone { round, applied, answers, shown, report, saved, failure, is_shortage } = done;
 
         // The entries that were applied count, even if the machine has failed at a later one.
         self.store.accept(round.draft);
@@ -233,6 +245,7 @@ impl<M: StateMachine> Replica<M> {
 
         self.digests.take_news();
         let this = self.threaded.as_mut().expect("it has started a round");
+        this.awaits_retry = is_shortage;
 
         // Dropping what the machine has made can run the user's code, so that is a job too.
         if let Some(why) = failure {
@@ -240,13 +253,17 @@ impl<M: StateMachine> Replica<M> {
                 reply(Err(QueryError::Refused(RefusalReason::Stopped)));
             }
             jobs.push(MachineJob::dispose(self.shard, (answers, this.loaded.take()), None));
-            if self.store.is_damaged() {
+            let failed_at = Index(running.watchdog.progress.index.load(Relaxed));
+            if is_shortage {
+                this.opens = true;
+                self.stop_at(failed_at, format!("{why}; z4 retries automatically"));
+            } else if self.store.is_damaged() {
                 // If the damage was not the cause, the machine fails again after the repair.
                 this.opens = true;
                 this.refuse(&mut self.machine, RefusalReason::NotLeader);
                 self.get_stuck(self.store.meta().applied.next());
             } else {
-                self.fail(Index(running.watchdog.progress.index.load(Relaxed)), why);
+                self.fail(failed_at, why);
             }
             return Ok(());
         }
@@ -362,10 +379,10 @@ impl<M: StateMachine> Replica<M> {
         self.give_up_leading();
     }
 
-    /// Lets the replica go on, if it has stopped only because its machine hung.
+    /// Lets the replica go on, if it has stopped only because its machine hung or had to be retried.
     fn resume(&mut self) {
         if let Some(this) = &mut self.threaded
-            && this.stop.take_if(|_| !this.has_failed).is_some()
+            && this.stop.take_if(|_| !this.has_failed && !this.awaits_retry).is_some()
         {
             tracing::info!(shard = %self.shard, "the state machine is responding again, so the replica has resumed");
             self.consensus.step_down();
@@ -431,6 +448,11 @@ impl<M: StateMachine> Replica<M> {
         self.threaded.as_ref().is_some_and(|this| matches!(this.setup.factory, MachineFactory::Files(_)))
     }
 
+    /// Returns whether the machine's own files may contain entries after `index`, which no checkpoint has yet.
+    pub(super) fn has_synced_beyond(&self, index: Index) -> bool {
+        self.threaded.as_ref().is_some_and(|this| this.setup.last_synced() > Some(index))
+    }
+
     /// Returns at which entry and why the replica has stopped, if it has.
     pub(crate) fn stopped(&self) -> Option<&(Index, String)> {
         self.health.stop().or_else(|| self.threaded.as_ref()?.stop.as_ref())
@@ -445,7 +467,7 @@ impl<M: StateMachine> Replica<M> {
             let has_time = watchdog.progress.is_opening.load(Relaxed) && watchdog.call_ticks < OPEN_TICKS_MAX;
             has_time || watchdog.call_ticks < HANG_TICKS
         });
-        this.stop.as_ref().filter(|_| this.has_failed || !is_opening)
+        this.stop.as_ref().filter(|_| this.has_failed || this.awaits_retry || !is_opening)
     }
 
     /// Returns whether the replica takes no part in Raft at the moment.

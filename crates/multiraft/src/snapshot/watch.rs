@@ -77,7 +77,7 @@ impl SnapshotWatch {
     /// Both ends write the same sentences, so that `status` shows each once.
     pub(crate) fn warnings(&self, post: &OutgoingMessages) -> Vec<(ShardId, String)> {
         let troubled = self.transfers.iter().filter_map(|(key, transfer)| Some((key, transfer.trouble()?)));
-        let refusal = "cannot be stored; check that host's free space, inodes and quotas";
+        let refusal = "cannot be stored; check that host's disk, free space, inodes and quotas";
         let refused = self.refusals.keys().map(|key| (key, refusal));
 
         let describe = |(&(shard, to), trouble): (&(ShardId, u64), &str)| {

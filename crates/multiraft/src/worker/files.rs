@@ -43,6 +43,8 @@ const SYNC_BYTES: u64 = 4 << 20;
 const SYNC_AGE: DurationMs = DurationMs(5_000);
 /// The bytes that are counted for a command, an answer or an event besides its length.
 const ITEM_OVERHEAD: u64 = 16;
+/// `ENFILE` and `EMFILE`, which have the same numbers on all Unix systems, but no `io::ErrorKind`.
+const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
 
 /// A machine with its own files, as a machine with rows. See the documentation of the module.
 pub(super) struct OwnFiles {
@@ -209,9 +211,17 @@ impl RowMachine for OwnFiles {
     }
 }
 
-/// Returns a function that adds the directory to an error.
+/// Returns a function that adds the directory to an error. A shortage that can pass has the kind `Overloaded`.
 pub(super) fn fault_in(dir: &Path) -> impl Fn(io::Error) -> ReplicaFault {
-    move |error| ReplicaFault { kind: ErrorKind::Internal, what: format!("{error} ({})", dir.display()) }
+    move |error| ReplicaFault {
+        kind: if is_shortage(&error) { ErrorKind::Overloaded } else { ErrorKind::Internal },
+        what: format!("{error} ({})", dir.display()),
+    }
+}
+
+fn is_shortage(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        || error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code))
 }
 
 fn key(index: Index) -> Vec<u8> {

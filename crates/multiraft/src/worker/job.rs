@@ -12,7 +12,7 @@ use z4_machine::{
     ScheduledCommand, StreamQuery,
 };
 use z4_store::{DraftRows, ShardStore, SnapshotAttachment};
-use z4_types::{EntryKind, Index, LogEntry, Millis, ReplicaFault, ShardId, ShardTime};
+use z4_types::{EntryKind, ErrorKind, Index, LogEntry, Millis, ReplicaFault, ShardId, ShardTime};
 
 use super::files::{OwnFiles, fault_in};
 use super::guard::{CopiedRows, Progress, WritableRows, catch};
@@ -172,6 +172,8 @@ pub(crate) struct RoundDone {
     pub(crate) saved: Option<Box<dyn io::Read + Send>>,
     /// Why the machine cannot go on. Only `applied` is complete then.
     pub(crate) failure: Option<String>,
+    /// Whether the cause is that the machine's own files lack disk space or file descriptors.
+    pub(crate) is_shortage: bool,
 }
 
 /// What the machine has returned for one caller.
@@ -196,8 +198,14 @@ impl Round {
             report: MachineReport::default(),
             saved: None,
             failure: None,
+            is_shortage: false,
         });
-        done.failure = catch(|| done.fill(progress)).err();
+        let has_files = matches!(done.round.setup.factory, MachineFactory::Files(_));
+        let fill = || {
+            done.fill(progress)
+                .inspect_err(|fault| done.is_shortage = has_files && fault.kind == ErrorKind::Overloaded)
+        };
+        done.failure = catch(fill).err();
         JobOutput::Round(done)
     }
 

@@ -376,6 +376,9 @@ fn a_received_snapshot_that_is_damaged_on_disk_is_fetched_again() {
         let mut files = std::fs::read_dir(cluster.dir.path().join("2/snapshots")).expect("is there");
         std::fs::write(files.next().expect("a file").expect("is listed").path(), "rot").expect("writes");
         cluster.hosts[2].installs_slowly = false;
+
+        // A bad disk can damage every attempt.
+        cluster.until("a warning", |this| this.hosts[2].driver.health().stuck_work().pop());
         cluster.assert_all_count("1");
         assert_eq!(cluster.hosts[2].snapshots, 2);
     }
@@ -412,4 +415,68 @@ fn entries_that_are_only_left_in_own_files_are_not_given_up_without_a_rescue() {
     }
     cluster.pass(200);
     assert!((0..3).all(|at| cluster.stopped(at).is_some_and(|(_, why)| why.contains("z4t rescue"))));
+}
+
+#[test]
+fn replicas_whose_own_files_find_the_disk_full_go_on_when_there_is_space() {
+    let mut cluster = Cluster::new([Bug::FillsDisk; 3].map(files));
+    let markers = [0, 1, 2].map(|at| cluster.dir.path().join(format!("{at}/machine/files/full")));
+    cluster.propose(1, "add");
+    cluster.propose(2, "add");
+    cluster.pass(60);
+
+    for marker in &markers {
+        std::fs::write(marker, "").expect("writes");
+    }
+    cluster.send(0, 3, "add");
+    cluster.until("the leader stops", |this| this.stopped(0));
+    for _ in 0..200 {
+        cluster.pass(1);
+        assert!(cluster.stopped(0).is_some(), "a failed retry changes nothing");
+    }
+
+    for marker in &markers {
+        std::fs::remove_file(marker).expect("is there");
+    }
+    assert_eq!(cluster.propose(3, "add").bytes, "3");
+
+    // The files are ahead of the checkpoint now, so a restart needs the stored answers.
+    cluster.pass(100);
+    (0..3).for_each(|at| cluster.restart(at, files(Bug::None)));
+    assert_eq!(cluster.propose(2, "add").bytes, "2");
+    cluster.assert_all_count("3");
+}
+
+#[test]
+fn a_rescue_skips_the_indexes_in_own_files_even_if_the_rows_are_damaged() {
+    let mut cluster = Cluster::new([Bug::None; 3].map(files));
+    cluster.propose(1, "add");
+    (2..=4).for_each(|id| drop(cluster.propose(id, &"x".repeat(1 << 20))));
+    cluster.checkpoint();
+    for id in 5..=8 {
+        cluster.pass(60);
+        cluster.propose(id, "add");
+    }
+    (1..3).for_each(|at| cluster.restart(at, MachineFactory::Missing("is away".into())));
+    std::fs::remove_dir_all(cluster.dir.path().join("0/wal")).expect("is removed");
+
+    // This hits the second long command, whose row the machine does not need to open. No host can repair it.
+    let base = |at| std::fs::read_dir(cluster.dir.path().join(format!("{at}/base"))).expect("is there");
+    for file in (0..3).flat_map(base) {
+        let path = file.expect("is listed").path();
+        let mut bytes = std::fs::read(&path).expect("reads");
+        if let Some(byte) = bytes.get_mut(3 << 19) {
+            *byte ^= 1;
+            std::fs::write(&path, bytes).expect("writes");
+        }
+    }
+    cluster.restart(0, files(Bug::None));
+    cluster.hosts[0].driver.store().scrub(&mut |_| true);
+    assert!(cluster.hosts[0].driver.store().damage_found() > 0);
+
+    let renewal = CounterFloor { floor: 1 << 40, is_restore: false };
+    let takeover = ForcedMembership { voter: 1, learners: vec![2, 3], renewal };
+    cluster.hosts[0].driver.take_over(SHARD, &takeover).expect("takes over");
+    assert_eq!(cluster.leader(), 0);
+    assert!(cluster.status(0).applied > Index(renewal.floor));
 }

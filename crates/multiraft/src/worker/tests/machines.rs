@@ -24,6 +24,8 @@ pub(super) enum Bug {
     Panics,
     /// Has this number in its state, but does not show it in answers.
     Differs(u64),
+    /// Cannot sync its own files while a file named `full` is beside them.
+    FillsDisk,
 }
 
 #[derive(Default)]
@@ -127,6 +129,9 @@ impl FileMachine for Count {
         Ok(ValueMachine::query(self, now, question))
     }
     fn sync(&mut self, index: Index) -> io::Result<()> {
+        if self.bug == Bug::FillsDisk && self.file.with_file_name("full").exists() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         std::fs::write(&self.file, format!("{} {index}", self.count))
     }
     fn save(&mut self) -> io::Result<Box<dyn io::Read + Send>> {
