@@ -8,6 +8,8 @@
 //! The hard part is `$`, which in ICU also matches before a line break at the end. `regex` cannot look ahead. So our
 //! translation takes that line break into the match, and marks with an empty group where the match really ends.
 
+mod case_folding;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,9 +27,9 @@ use crate::value::Type::{Int, Text};
 /// for 64 steps over a payload of 1 MiB.
 const WORK_MAX: usize = 1 << 26;
 const PATTERN_BYTES_MAX: usize = 2048;
-/// Compiling cannot be interrupted either. To ignore case, it goes through all characters of each class, which takes
-/// milliseconds for a large class.
-const FOLDED_CLASSES_MAX: usize = 64;
+/// Compiling cannot be interrupted either. To ignore case, it goes through all characters of each class. This is enough
+/// for seven classes with all of Unicode, such as `[\s\S]`.
+const FOLDED_CHARACTERS_MAX: usize = 8 << 20;
 /// The size of a compiled pattern. Each `\w` takes about 50 KiB.
 const COMPILED_BYTES_MAX: usize = 4 << 20;
 /// How many compiled patterns a thread keeps.
@@ -64,10 +66,8 @@ impl Pattern {
     fn new(pattern: &str, flags: &str) -> Result<Self> {
         let refusal = |why: &str| Error::unsupported(format!("this REGEXP ({why}): '{pattern}'"));
         let translated = translate(pattern, flags).map_err(refusal)?;
-        let classes: usize =
-            ["[", r"\p", r"\P", "&&", "--"].iter().map(|mark| pattern.matches(mark).count()).sum();
-        if classes > FOLDED_CLASSES_MAX && translated.contains("(?i") {
-            return Err(refusal("it ignores case, and has too many character classes"));
+        if translated.contains("(?i") && case_folding::characters(&translated)? > FOLDED_CHARACTERS_MAX {
+            return Err(refusal("it ignores case, and has too many large character classes"));
         }
 
         running::check()?;

@@ -169,9 +169,17 @@ fn huge_bounds_are_not_copied() {
 }
 
 #[test]
-fn a_pattern_whose_classes_would_take_long_to_compile_is_refused() {
+fn ignoring_case_is_limited_by_the_size_of_the_classes() {
     let mut client = Client::new();
-    let statement = |flags: &str| format!("SELECT REGEXP_LIKE('a', REPEAT('[a]', 65), '{flags}')");
-    assert_eq!(client.error(&statement("i")).code, 1235);
-    assert_eq!(client.rows(&statement("c")), ["0"]);
+    let statement = |class: &str, count: usize, flags: &str| {
+        format!("SELECT REGEXP_LIKE('a', REPEAT('{class}', {count}), '{flags}')")
+    };
+    for class in [r"[\\s\\S]", r"\\p{Any}", r"\\P{Any}", r"[^\\D]", r"[a[\\D]]", r"[\\D&&a]", "[[:graph:]]"] {
+        assert_eq!(client.error(&statement(class, 12, "i")).code, 1235, "{class}");
+        assert_eq!(client.rows(&statement(class, 12, "c")), ["0"], "{class}");
+    }
+    for class in ["[a-z]", "[^,]", r"[\\w.]", "."] {
+        assert_eq!(client.rows(&statement(class, 40, "i")), ["0"], "{class}");
+    }
+    assert_eq!(client.rows(&statement(r"[\\s\\S]?", 2, "i")), ["1"]);
 }
