@@ -68,7 +68,7 @@ impl KvMachine {
         let command = Command::decode(limited.as_ref().unwrap_or(command))?;
         let (answer, events) = match command.check() {
             Err(error) => (Err(error), Vec::new()),
-            Ok(()) if limits_copies && self.state.work.is_full_for(&command) => {
+            Ok(()) if limits_copies && self.state.work.is_full_for(rows, &self.state.meta, &command)? => {
                 (Err(Error::TooBusy), Vec::new())
             }
             Ok(()) => {

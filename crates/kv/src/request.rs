@@ -300,21 +300,6 @@ impl Command {
         }
     }
 
-    /// Returns whether the command can keep or return stored values.
-    pub(crate) fn copies_values(&self) -> bool {
-        match self {
-            Self::Put(put) => put.previous || put.keep_value,
-            Self::Delete(delete) => delete.previous,
-            Self::Txn(txn) => txn.any(&mut |operation| match operation {
-                TxnOperation::Put(put) => put.previous || put.keep_value,
-                TxnOperation::Delete(delete) => delete.previous,
-                TxnOperation::Range(_) => true,
-                TxnOperation::Txn(_) => false,
-            }),
-            _ => false,
-        }
-    }
-
     /// Checks everything that can be checked without the store. `apply` does this as well. If the server calls
     /// this before it proposes a command, invalid commands do not get into the log.
     ///

@@ -8,7 +8,8 @@
 //! is marked as [`limited`]. Older entries in the log keep their meaning.
 //!
 //! A command that keeps or returns stored values copies megabytes for a few bytes of request, and an entry can have
-//! thousands of them. From cluster version 3 on, they share a limit for those bytes.
+//! thousands of them. From cluster version 3 on, they share a limit for those bytes. Commands that copy little are
+//! exempt, so that one client's large values cannot keep the others from taking a lock.
 //!
 //! # Not here
 //! - Deletes. They must be atomic for any number of keys, and each key can be deleted only once.
@@ -27,8 +28,10 @@ use z4_machine::{Index, ReplicaFault, RowReader, RowVisitor};
 use z4_types::ErrorKind;
 
 use crate::Error;
-use crate::range::stops_early;
-use crate::request::{Command, KeyRange, RangeQuery, TXN_OPERATIONS_MAX, Txn, TxnOperation};
+use crate::budget::{PAIR_BYTES, ResponseBudget};
+use crate::range::{self, stops_early};
+use crate::request::{Command, Delete, KeyRange, Put, RangeQuery, TXN_OPERATIONS_MAX, Txn, TxnOperation};
+use crate::rows::Meta;
 
 /// Maximum number of rows that a writing transaction may visit, because all other writes wait for it. The largest
 /// possible response has fewer pairs than this.
@@ -50,8 +53,11 @@ const ROW_BYTES: usize = 256;
 const SEEK_ROWS: u64 = 8;
 /// The byte in front of a request whose work is limited. No other request begins with it.
 const LIMITED: u8 = 128;
-/// Once the commands of one log entry have kept or returned this many stored bytes, further such commands are refused.
+/// Once the commands of one log entry have kept or returned this many stored bytes, further such commands are refused
+/// unless they copy little.
 const ENTRY_COPIED_BYTES_MAX: usize = 16 << 20;
+/// A command copies little if its copies count as fewer rows than this, which is about 64 KiB.
+const SMALL_COPY_ROWS: u64 = 256;
 
 /// Marks an encoded transaction, so that its work is limited. This needs cluster version 2.
 #[must_use]
@@ -137,8 +143,24 @@ impl EntryWork {
     }
 
     /// Returns whether the entry has copied too much to run `command`.
-    pub(crate) fn is_full_for(&self, command: &Command) -> bool {
-        self.copied_bytes >= ENTRY_COPIED_BYTES_MAX && command.copies_values()
+    pub(crate) fn is_full_for(
+        &self,
+        rows: &dyn RowReader,
+        meta: &Meta,
+        command: &Command,
+    ) -> Result<bool, ReplicaFault> {
+        if self.copied_bytes < ENTRY_COPIED_BYTES_MAX {
+            return Ok(false);
+        }
+
+        let mut copies = Copies::default();
+        match command {
+            Command::Put(put) => copies.add_put(put),
+            Command::Delete(delete) => copies.add_delete(delete),
+            Command::Txn(txn) => copies.add_txn(txn),
+            _ => {}
+        }
+        Ok(!copies.are_small(rows, meta)?)
     }
 
     /// Runs the reads of a transaction, within what its entry has left.
@@ -154,6 +176,51 @@ impl EntryWork {
         let result = within(&mut left, rows, read)?;
         self.rows += allowed - left;
         Ok(result.unwrap_or(Err(if is_full { Error::TooBusy } else { Error::TooMuchWork })))
+    }
+}
+
+/// What a command may keep or return, in both branches and in all nested transactions.
+#[derive(Default)]
+struct Copies {
+    reads: Vec<RangeQuery>,
+    /// The bytes of the command's own keys and values, which each of its reads can return again.
+    written_bytes: usize,
+}
+
+impl Copies {
+    fn add_put(&mut self, put: &Put) {
+        self.written_bytes += put.key.len() + put.value.len() + PAIR_BYTES;
+        if put.previous || put.keep_value {
+            self.reads.push(RangeQuery { range: KeyRange::key(put.key.clone()), ..RangeQuery::default() });
+        }
+    }
+
+    fn add_delete(&mut self, delete: &Delete) {
+        if delete.previous {
+            self.reads.push(RangeQuery { range: delete.range.clone(), ..RangeQuery::default() });
+        }
+    }
+
+    fn add_txn(&mut self, txn: &Txn) {
+        for operation in txn.then.iter().chain(&txn.otherwise) {
+            match operation {
+                TxnOperation::Put(put) => self.add_put(put),
+                TxnOperation::Delete(delete) => self.add_delete(delete),
+                TxnOperation::Range(range) => self.reads.push(range.clone()),
+                TxnOperation::Txn(nested) => self.add_txn(nested),
+            }
+        }
+    }
+
+    fn are_small(&self, rows: &dyn RowReader, meta: &Meta) -> Result<bool, ReplicaFault> {
+        // One copy of what it writes is no larger than the command itself.
+        let repeated_bytes = self.reads.len().saturating_sub(1) * self.written_bytes;
+        let mut left = SMALL_COPY_ROWS.saturating_sub((repeated_bytes / ROW_BYTES) as u64);
+        let read_all = |rows: &dyn RowReader| {
+            let mut budget = ResponseBudget::default();
+            self.reads.iter().try_for_each(|read| range::read(rows, meta, read, &mut budget).map(drop))
+        };
+        Ok(within(&mut left, rows, read_all)?.is_some() && left > 0)
     }
 }
 

@@ -157,3 +157,22 @@ fn an_entry_returns_a_limited_amount_of_stored_values() {
     }
     assert_eq!(store.apply(&reads.encode()), Ok(true), "an entry of cluster version 2 keeps its meaning");
 }
+
+#[test]
+fn p18_a_full_entry_still_runs_commands_that_return_little() {
+    let mut store = Store::new();
+    let large = Put { value: vec![1; 4 << 20].into(), previous: true, ..put("large") };
+    store.apply(&Command::Put(large.clone()).encode()).expect("is set");
+    store.at.index = Index(1);
+    let fills = Command::Put(large);
+    assert_eq!((0..5).filter(|_| store.apply_strictly(&fills)).count(), 4);
+
+    let read = |key| TxnOperation::Range(RangeQuery { range: KeyRange::key(key), ..RangeQuery::default() });
+    assert!(store.apply_strictly(&Command::Put(Put { previous: true, ..put("small") })));
+    assert!(store.apply_strictly(&Command::Txn(put_and(vec![read("small")]))));
+    assert!(store.apply_strictly(&Command::Delete(Delete { range: KeyRange::key("small"), previous: true })));
+
+    let own = TxnOperation::Put(Put { value: vec![1; 1 << 20].into(), ..put("own") });
+    let reads_own_value = put_and([vec![own], vec![read("own"); 10]].concat());
+    assert!(!store.apply_strictly(&Command::Txn(reads_own_value)));
+}
