@@ -9,7 +9,7 @@ use z4_registry::Registry;
 use z4_types::{ClusterIncarnation, ErrorKind, Failure, Millis, reason};
 
 use crate::encryption::{self, BackupCipher, sha256};
-use crate::manifest::{FORMAT, MANIFEST};
+use crate::manifest::{FORMAT, MANIFEST, REPLACED_BY};
 use crate::{BackupLocation, EncryptionKey, Manifest, PartFile, ShardManifest, damaged, invalid};
 
 /// A part ends when it has so many bytes of rows.
@@ -150,6 +150,23 @@ impl Backup {
     pub async fn registry(&self) -> Result<Registry, Failure> {
         let bytes = self.read(&self.manifest.registry).await?;
         Registry::decode(&bytes).map_err(|why| invalid(format!("{}: {why}", self.place)))
+    }
+
+    /// Records in this copy of a cluster's data that a restore of `backup` is about to replace that data.
+    ///
+    /// # Errors
+    /// If the place cannot be written.
+    pub async fn note_replaced_by(&self, backup: &Self) -> Result<(), Failure> {
+        self.place.put(REPLACED_BY, backup.manifest.identity().into()).await
+    }
+
+    /// Returns whether [`Backup::note_replaced_by`] has recorded another backup than `backup`.
+    ///
+    /// # Errors
+    /// If the place cannot be read.
+    pub async fn is_replaced_by_other_than(&self, backup: &Self) -> Result<bool, Failure> {
+        let noted = self.place.get(REPLACED_BY).await?;
+        Ok(noted.is_some_and(|noted| noted != backup.manifest.identity().as_bytes()))
     }
 
     /// Returns the contents of a part.

@@ -11,7 +11,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
 use z4_types::{ClusterIncarnation, ErrorKind, Failure, Millis, reason};
 
-use crate::manifest::{FILE_BYTES_MAX, MANIFEST, is_part};
+use crate::manifest::{FILE_BYTES_MAX, MANIFEST, REPLACED_BY, is_part};
 use crate::{Manifest, damaged, invalid};
 
 /// Where backups are kept.
@@ -103,7 +103,8 @@ impl BackupLocation {
     /// Removes a backup. Its manifest goes first, so that the rest never looks complete.
     pub(crate) async fn remove(&self) -> object_store::Result<()> {
         let mut files = self.store.list_with_delimiter(Some(&self.path)).await?.objects;
-        files.retain(|file| file.location.filename().is_some_and(|name| name == MANIFEST || is_part(name)));
+        let is_ours = |name: &str| [MANIFEST, REPLACED_BY].contains(&name) || is_part(name);
+        files.retain(|file| file.location.filename().is_some_and(is_ours));
         files.sort_by_key(|file| file.location.filename() != Some(MANIFEST));
         for file in files {
             self.store.delete(&file.location).await?;
@@ -112,7 +113,10 @@ impl BackupLocation {
     }
 
     /// Returns whether this backup has all parts of `manifest`, with the right sizes. Their bytes are not read.
-    pub(crate) async fn has_parts(&self, manifest: &Manifest) -> Result<bool, Failure> {
+    ///
+    /// # Errors
+    /// If the place cannot be read.
+    pub async fn has_parts(&self, manifest: &Manifest) -> Result<bool, Failure> {
         let listed =
             self.store.list_with_delimiter(Some(&self.path)).await.map_err(|error| self.failed(&error))?;
         let files =

@@ -9,6 +9,8 @@ use crate::encryption::{BackupCipher, sha256};
 use crate::{damaged, invalid};
 
 pub(crate) const MANIFEST: &str = "manifest.jsonl";
+/// In the copy that a restore has saved first: which backup it restores.
+pub(crate) const REPLACED_BY: &str = "replaced-by";
 pub(crate) const FORMAT: u64 = 1;
 /// No file of a backup is larger, also when it is unpacked.
 pub(crate) const FILE_BYTES_MAX: u64 = 256 << 20;
@@ -78,6 +80,11 @@ impl Manifest {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.parts().map(|part| part.bytes).sum()
+    }
+
+    /// Returns a text that tells this backup from all others, even if its folder is renamed or copied.
+    pub(crate) fn identity(&self) -> String {
+        format!("{} {}\n", self.cluster, self.at.0)
     }
 
     pub(crate) fn encode(&self, seal: Option<&BackupCipher>) -> Vec<u8> {

@@ -166,7 +166,8 @@ async fn list(z4: &Session, place: &BackupLocation, key: Option<EncryptionKey>) 
     for ListedBackup { name, life, manifest } in backups {
         let shown_life = life.map_or("unknown".into(), |life| life.to_string()).into();
         let state = match &manifest {
-            Ok(Some(_)) => "complete",
+            Ok(Some(manifest)) if place.child(&name).has_parts(manifest).await? => "complete",
+            Ok(Some(_)) => "damaged",
             Ok(None) => "incomplete",
             Err(_) => "unreadable",
         };
@@ -176,7 +177,7 @@ async fn list(z4: &Session, place: &BackupLocation, key: Option<EncryptionKey>) 
             }
             Some(manifest) => table.row([
                 name.into(),
-                Text::good(state),
+                if state == "complete" { Text::good(state) } else { Text::bad(state) },
                 shown_life,
                 format_time(manifest.at).into(),
                 rough_size(manifest.bytes()).into(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use z4_access::{Resource, Verb};
 use z4_host::{FencedHosts, Idempotency, Registry, RetryBackoff};
+use z4_kv::{KeyRange, RangeQuery, ReadRequest, ResponseBody};
 use z4_registry::RecoveryCommand;
 use z4_types::{ClusterVersion, Failure, Millis, ShardKind};
 
@@ -184,7 +185,27 @@ impl RecoveryApi<'_> {
         Ok(used)
     }
 
-    pub(super) async fn has_keys(self) -> Result<bool, Failure> {
+    /// Returns whether the key-value store has keys, or a history of deleted keys.
+    async fn has_keys(self) -> Result<bool, Failure> {
+        if !self.has_revisions().await? {
+            return Ok(false);
+        }
+
+        // A rescue or restore also raises the revision of an empty store, and compacts it at that revision.
+        let has_no_history = matches!(
+            self.ask_store(ReadRequest::Status).await?,
+            Some(ResponseBody::Status(status)) if status.compacted == status.revision
+        );
+        let all = RangeQuery { range: KeyRange::prefix(b""), count_only: true, ..RangeQuery::default() };
+        let is_empty = matches!(
+            self.ask_store(ReadRequest::Range(all)).await?,
+            Some(ResponseBody::Range { count: 0, .. })
+        );
+        Ok(!has_no_history || !is_empty)
+    }
+
+    /// Returns whether clients may have seen a revision of the key-value store other than the first.
+    pub(super) async fn has_revisions(self) -> Result<bool, Failure> {
         let registry = self.0.handle().registry();
         let Some(shard) = registry.shard_named(KEY_STORE) else { return Ok(false) };
 
@@ -193,9 +214,15 @@ impl RecoveryApi<'_> {
             return Ok(false);
         }
 
+        let status = self.ask_store(ReadRequest::Status).await?;
+        Ok(!matches!(status, Some(ResponseBody::Status(status)) if status.revision.0 <= 1))
+    }
+
+    /// Returns the answer of the key-value store, or `None` if it refuses the question.
+    async fn ask_store(self, question: ReadRequest) -> Result<Option<ResponseBody>, Failure> {
         // Only the host itself may read keys in a closed cluster.
         let session = self.0.service().session(BuiltinCaller::Host);
-        let status = session.call_until(self.0.deadline).keys().ask(&z4_kv::ReadRequest::Status).await?;
-        Ok(!status.is_ok_and(|answer| answer.revision.0 <= 1))
+        let reply = session.call_until(self.0.deadline).keys().ask(&question).await?;
+        Ok(reply.ok().map(|answer| answer.body))
     }
 }

@@ -167,7 +167,8 @@ impl RecoveryApi<'_> {
                     "this cluster has data; restore into a new cluster, or restore a single queue with --queue",
                 ));
             }
-            RestoreTarget::Keys if self.has_keys().await? => {
+            // An import keeps the revisions of its snapshot, and revisions must not go back.
+            RestoreTarget::Keys if self.has_revisions().await? => {
                 return Err(refusal("the key-value store has already been used; import into a new cluster"));
             }
             _ => {}

@@ -16,12 +16,26 @@ pub(crate) async fn lives(programs: &Path) -> Result<()> {
         async {
             let lost = all_disks_lost(programs, "saved", &[]).await.context("all disks are lost");
             let linked = many_links(programs).await.context("dependencies between many queues");
-            [lost, linked, later_member(programs).await.context("empty founders and a later member")]
+            let missing = missing_part(programs).await.context("a backup that lacks a part");
+            let unused = unused_store(programs).await.context("a restored store without keys");
+            [
+                lost,
+                linked,
+                missing,
+                unused,
+                later_member(programs).await.context("empty founders and a later member"),
+            ]
         },
         async {
             let early = early_push(programs).await.context("a push before the restore");
             let users = removed_user(programs).await.context("a removed user");
-            [early, users, awaited_restore(programs).await.context("a cluster that waits for its restore")]
+            let other = other_backup(programs).await.context("another backup after an interruption");
+            [
+                early,
+                users,
+                other,
+                awaited_restore(programs).await.context("a cluster that waits for its restore"),
+            ]
         },
         async {
             let silent = silent_peer(programs).await.context("two empty hosts and a silent one");
@@ -210,6 +224,43 @@ async fn repeated_replace(programs: &Path) -> Result<()> {
     std::fs::write(cluster.servers.folder().join(&carried).join("1-0.part"), "")?;
     cluster.z4t("restore saved --replace --yes").await?;
     cluster.z4t("restore --release").await.map(drop)
+}
+
+/// A restore has ended just before it imported the early tasks, and the operator then chooses a newer backup.
+async fn other_backup(programs: &Path) -> Result<()> {
+    let (mut cluster, _, _) = backed_up(programs, &[]).await?;
+    cluster.z4t("backup create newer").await?;
+    cluster.lose_disks([0])?;
+    cluster.settled().await?;
+    let early = push(&cluster.client()?, 1).await?;
+    cluster.z4t("restore saved --yes").await?;
+    let carried = backups(&cluster, "saved/before-restore").await?.remove(0);
+    let interrupted = PrepareRestoreRequest { close: false, carried };
+
+    cluster.client()?.prepare_restore(interrupted.clone()).await?;
+    cluster.refuses("restore newer --yes", "was not restored").await?;
+    cluster.has(&early).await?;
+
+    cluster.client()?.prepare_restore(interrupted).await?;
+    cluster.z4t("restore saved --yes").await.map(drop)
+}
+
+async fn missing_part(programs: &Path) -> Result<()> {
+    let (cluster, _, _) = backed_up(programs, &[]).await?;
+    let backup = backups(&cluster, "saved").await?.remove(0);
+    std::fs::remove_file(cluster.servers.folder().join(backup).join("1-0.part"))?;
+    let list = cluster.z4t("backup list saved").await?;
+    ensure!(list.contains("damaged"), "{list}");
+    Ok(())
+}
+
+/// A restore raises the revision of the key-value store, which does not give it any data.
+async fn unused_store(programs: &Path) -> Result<()> {
+    let (cluster, _, _) = backed_up(programs, &[]).await?;
+    cluster.z4t("restore saved --replace --yes").await?;
+    let preview = cluster.z4t("restore saved --replace --dry-run -o json").await?;
+    ensure!(preview.contains("replaced_queues") && !preview.contains("replaced_shards"), "{preview}");
+    Ok(())
 }
 
 /// A rehearsal has users of its own, and makes its backups in production's location.

@@ -80,6 +80,11 @@ pub(super) async fn run(
             output::talk(format_args!("the restore did not start, and nothing was changed"));
         }
         carried = saved?;
+    } else if !carried.is_empty() {
+        // This may be another backup than the interrupted restore had. `carry` reports a copy that cannot be opened.
+        if let Ok(saved) = open_saved(&source, &carried).await {
+            saved.note_replaced_by(&source.backup).await?;
+        }
     }
 
     let request = BeginRestoreRequest {
@@ -229,7 +234,11 @@ async fn close_and_save(
         require_no_workflows(&saved).await?;
     }
 
-    let carried = if keeps_tasks { saved.place.absolute() } else { String::new() };
+    let mut carried = String::new();
+    if keeps_tasks {
+        saved.note_replaced_by(&source.backup).await?;
+        carried = saved.place.absolute();
+    }
     require_still_closed(z4, &closed).await?;
     prepare(z4, true, &carried).await?;
     require_still_closed(z4, &closed).await.map(|()| carried)
@@ -275,29 +284,46 @@ async fn is_unusable(source: &Source, carried: &str) -> bool {
     read.is_err_and(|failure| failure.kind == ErrorKind::Corrupt)
 }
 
+/// Finishes an interrupted restore. Fails afterwards if that restore was not of the backup that is wanted now.
 async fn resume(z4: &Session, source: &Source, carried: &str, options: &Restore) -> Result<(), Failure> {
+    let saved = open_saved(source, carried).await.map_err(unreadable)?;
+    let is_other = saved.is_replaced_by_other_than(&source.backup).await.map_err(unreadable)?;
+    let place = &source.backup.place;
+
     let mut preview = Preview::of(z4).await?;
     preview.needs_yes = false;
     preview.line(
         "restores",
         format!("only the tasks in {carried}; an earlier, interrupted restore completed the rest"),
     );
-    preview.line("next", "if that restore used another backup than this one, run this command again");
-    if preview.agreed(z4, options.consent, "Finish that restore?")? {
-        carry(z4, source, carried).await?;
-        super::say(z4, &json!({ "carried": carried }), "the interrupted restore is complete")?;
-        tell_of_hold();
+    if is_other {
+        preview.line("skips", Text::warn(format!("{place}, because that restore used another backup")));
     }
+    if !preview.agreed(z4, options.consent, "Finish that restore?")? {
+        return Ok(());
+    }
+
+    carry(z4, source, carried).await?;
+    if is_other {
+        return Err(Failure::Conflict(format!(
+            "{place} was not restored; this command only finished the interrupted restore of another backup. To \
+             replace the cluster's data, run it again with --replace"
+        )));
+    }
+    super::say(z4, &json!({ "carried": carried }), "the interrupted restore is complete")?;
+    tell_of_hold();
     Ok(())
+}
+
+fn unreadable(error: impl std::fmt::Display) -> Failure {
+    Failure::Failed(format!(
+        "cannot read the tasks from before the restore: {error}. Run this command where the restore was started, or \
+         discard those tasks with --replace"
+    ))
 }
 
 /// Imports the queues that the cluster had before the restore.
 async fn carry(z4: &Session, source: &Source, carried: &str) -> Result<(), Failure> {
-    let unreadable = |error: z4_types::Failure| {
-        Failure::Failed(format!(
-            "cannot read the tasks from before the restore: {error}. Run this command where the restore was started, or discard those tasks with --replace"
-        ))
-    };
     let saved = open_saved(source, carried).await.map_err(unreadable)?;
     let contents = BackupContents::read(&saved, &BucketSet::ALL, drop).await.map_err(unreadable)?;
 
