@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde_json::json;
 use z4_backup::{Backup, BackupContents, EncryptionKey, EtcdSnapshot, pieces};
+use z4_proto::etcd::RangeRequest;
 use z4_proto::v1::{BeginRestoreRequest, PlanRestoreRequest, ReleaseRestoreRequest};
 use z4_registry::Registry;
 use z4_types::{ErrorKind, Millis};
@@ -144,7 +145,8 @@ pub(super) async fn import_keys(z4: &Session, file: &str, consent: ConfirmOption
             "{file} has no keys, so nothing was imported; check the snapshot"
         )));
     }
-    if Target::read(z4, true).await?.used_shards.iter().any(|shard| shard == "kv") {
+    let target = Target::read(z4, true).await?;
+    if target.used_shards.iter().any(|shard| shard == "kv") || has_raised_revision(z4, &target).await {
         return Err(Failure::Conflict(
             "the key-value store has already been used; import into a new cluster".into(),
         ));
@@ -172,6 +174,18 @@ pub(super) async fn import_keys(z4: &Session, file: &str, consent: ConfirmOption
     upload.finish(true).await?;
     wait_for_copies(z4, Some("kv")).await;
     say(z4, &json!({ "keys": keys, "leases": leases, "revision": revision }), &format!("imported {coming}"))
+}
+
+/// Returns whether a rescue or restore has raised the revision of an empty store, which an import would set back. The
+/// cluster checks this too, but the preview should not promise an import that it will refuse.
+async fn has_raised_revision(z4: &Session, Target { registry, .. }: &Target) -> bool {
+    let is_readable = !registry.is_closed() && registry.shard_named("kv").is_some_and(|kv| !kv.awaits_rows());
+    if registry.policies.floor == 0 || !is_readable {
+        return false;
+    }
+    let any_key = RangeRequest { key: "any".into(), count_only: true, ..RangeRequest::default() };
+    let header = z4.client.kv_range(any_key).await.ok().and_then(|response| response.header);
+    header.is_some_and(|header| header.revision > 1)
 }
 
 impl Target {
