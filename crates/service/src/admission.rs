@@ -134,6 +134,7 @@ fn admitted_rows(command: &Command) -> Option<usize> {
         | Command::RunNow(_)
         | Command::SetGroup(_)
         | Command::SetPolicies(_)
+        | Command::Withdraw(_)
         | Command::SetQueue(_) => None,
     }
 }

@@ -14,6 +14,7 @@ mod sorted;
 mod split;
 mod stale;
 mod wait;
+mod withdrawal;
 mod workflows;
 
 use std::collections::BTreeMap;
@@ -109,6 +110,7 @@ pub(crate) fn offer(service: &Service) {
     dependents::DEPENDENTS.offer(service);
     pending::FIND_PENDING.offer(service);
     removal::EXPORT.offer(service);
+    withdrawal::WITHDRAWABLE.offer(service);
     list::LIST.offer(service);
     search::SEARCH.offer(service);
     stale::GET.offer(service);

@@ -256,6 +256,9 @@ impl TaskMachine {
             RawCommand::Offer(offer) => self.one(store, of(&offer.queue), |bucket, store| {
                 bucket.take_offer(store, *offer).map(|taken| CommandOutcome::Taken(Box::new(taken)))
             })?,
+            RawCommand::Withdraw(withdrawal) => self.one(store, of(&withdrawal.queue), |bucket, store| {
+                bucket.withdraw(store, withdrawal).map(CommandOutcome::Withdrawn)
+            })?,
             RawCommand::ForgetOutgoing(id, rows) => self.one(store, id, |bucket, store| {
                 bucket.forget_outgoing(store, &rows).map(|()| CommandOutcome::Changed(Ok(())))
             })?,

@@ -122,7 +122,7 @@ pub(crate) fn read_create(encoded: &[u8]) -> Result<RawCreate<'_>, MalformedByte
 pub fn involves_other_shard(encoded: &[u8]) -> bool {
     matches!(
         encoded.get(size_of::<u32>()),
-        Some(&(raw::MOVE | raw::LINK | raw::OFFER | raw::FORGET_OUTGOING | raw::BATCH))
+        Some(&(raw::MOVE | raw::LINK | raw::OFFER | raw::WITHDRAW | raw::FORGET_OUTGOING | raw::BATCH))
     )
 }
 
@@ -443,6 +443,10 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
             out.push(raw::CREATE_IF);
             condition.put(out);
             put_create(out, queue, None, tasks);
+        }
+        Command::Withdraw(withdrawal) => {
+            out.push(raw::WITHDRAW);
+            withdrawal.put(out);
         }
         Command::Erase(erase) => {
             out.push(raw::ERASE);

@@ -31,7 +31,7 @@ use crate::settings::{Policies, SettingsPatch};
 use crate::task_types::LeaseFilter;
 use crate::transfer::MoveCommand;
 use crate::workflow::batch::{BatchCommand, OpenBatch};
-use crate::workflow::hand_over::{HandOverOffer, SourceRowId};
+use crate::workflow::hand_over::{HandOverOffer, HandOverWithdrawal, SourceRowId};
 use crate::workflow::link::{DependencyLinkCommand, DependencyStatuses};
 use crate::workflow::requeue::RequeueCommand;
 
@@ -438,4 +438,6 @@ pub enum Command {
     Requeue(QueueName, RequeueCommand),
     /// Deletes tasks in any state, with everything that quotes them. Needs cluster version 3.
     Erase(EraseTasks),
+    /// Makes sure that follow-ups never arrive. Needs cluster version 3.
+    Withdraw(HandOverWithdrawal),
 }

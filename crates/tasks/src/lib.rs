@@ -189,11 +189,12 @@ pub use workflow::batch::{Batch, BatchCommand, BatchCounts, BucketBatchState, Bu
 pub use workflow::dead_letters::DEAD_LETTER_MOVES_MAX;
 pub use workflow::dependencies::{BLOCKERS_SHOWN_MAX, task_of};
 pub use workflow::hand_over::{
-    HandOverOffer, HandOverReceipt, HandOverSender, HandOverSource, SourceCleanup, SourceRow, SourceRowId,
+    HandOverOffer, HandOverReceipt, HandOverSender, HandOverSource, HandOverWithdrawal, SourceCleanup,
+    SourceRow, SourceRowId,
 };
 pub use workflow::link::{
     DependencyLinkCommand, DependencyLinkResult, DependencyNotice, DependencyStatus, DependencyStatuses,
 };
-pub use workflow::outgoing::outgoing;
+pub use workflow::outgoing::{outgoing, withdrawable};
 pub use workflow::requeue::{RequeueCommand, RequeueJob, RequeueRequest, RequeueState};
 pub use z4_machine::{MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor};

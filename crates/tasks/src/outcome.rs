@@ -81,6 +81,8 @@ pub enum CommandOutcome {
     OverBudget,
     /// Answer to `Erase`.
     Erased(Result<crate::command::ErasureProgress, CommandRefusal>),
+    /// Answer to `Withdraw`. If nothing was withdrawn, this has the current receipt.
+    Withdrawn(Result<(), HandOverReceipt>),
 }
 
 /// The answer to one new task of a `Create` command: the task that now exists.

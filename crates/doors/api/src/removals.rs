@@ -3,7 +3,7 @@
 use z4_proto::convert::{queue_name, task_id, timestamp};
 use z4_proto::v1;
 use z4_service::{CallContext, ImportedSetup, RemovalRequest};
-use z4_tasks::command::OnDependencyFailure;
+use z4_tasks::command::{ErasureTarget, OnDependencyFailure};
 use z4_types::{Failure, TaskId};
 
 use crate::convert::{etag, etag_text, purge_states};
@@ -56,6 +56,17 @@ pub(crate) async fn remove_tasks(
     request: v1::RemoveTasksRequest,
 ) -> Result<v1::RemoveTasksResponse, Failure> {
     let removal = removal(&request.queue, &request.states, request.filter)?;
+    let follow_ups = request.tasks.iter().map_while(|task| match ErasureTarget::parse(&task.id)? {
+        ErasureTarget::Outgoing(row) => Some(row),
+        _ => None,
+    });
+    let follow_ups = Vec::from_iter(follow_ups);
+    if !follow_ups.is_empty() {
+        return Ok(v1::RemoveTasksResponse {
+            removed: call.tasks().withdraw(&removal.queue, &follow_ups).await?,
+        });
+    }
+
     let mut tasks = Vec::new();
     for task in &request.tasks {
         tasks.push((task_id(&task.id, "tasks.id")?, etag(&task.etag)?));

@@ -11,7 +11,7 @@ use crate::command::NewTask;
 use crate::outcome::{CommandOutcome, CommandRefusal, CreatedTask, OfferResult};
 use crate::rows::key;
 use crate::rows::stored_texts::StoredText;
-use crate::workflow::hand_over::{HandOverOffer, HandOverReceipt, HandOverSource};
+use crate::workflow::hand_over::{HandOverOffer, HandOverReceipt, HandOverSource, HandOverWithdrawal};
 use crate::workflow::link::DependencyStatuses;
 use crate::{ReplicaFault, RowStore};
 
@@ -95,6 +95,27 @@ impl Bucket {
             taken.receipt.save(store, &receipt_key);
         }
         Ok(taken)
+    }
+
+    /// Takes rows without creating their tasks. Returns the receipt if the version is old or the queue is missing.
+    pub(crate) fn withdraw(
+        &mut self,
+        store: &mut dyn RowStore,
+        withdrawal: HandOverWithdrawal,
+    ) -> Result<Result<(), HandOverReceipt>, ReplicaFault> {
+        let receipt_key = key::receipt(self.id, HandOverSource::Bucket(withdrawal.source));
+        let earlier = HandOverReceipt::load(store, &receipt_key)?.unwrap_or_default();
+        // A bucket that has never had a queue must not get rows.
+        if self.named(withdrawal.queue.as_str()).is_none() {
+            return Ok(Err(earlier));
+        }
+
+        // The version changes in either case. That costs a busy sender a round, in which the next try can overtake it.
+        let is_current = withdrawal.version == earlier.version;
+        let rows = if is_current { withdrawal.rows } else { earlier.rows };
+        let receipt = HandOverReceipt { version: self.next_token().0, rows };
+        receipt.save(store, &receipt_key);
+        Ok(if is_current { Ok(()) } else { Err(receipt) })
     }
 
     fn create_single(

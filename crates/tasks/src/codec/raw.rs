@@ -18,7 +18,7 @@ use crate::settings::Policies;
 use crate::task_types::LeaseFilter;
 use crate::transfer::MoveCommand;
 use crate::workflow::batch::{BatchCommand, OpenBatch};
-use crate::workflow::hand_over::{HandOverOffer, SourceRowId};
+use crate::workflow::hand_over::{HandOverOffer, HandOverWithdrawal, SourceRowId};
 use crate::workflow::link::{DependencyLinkCommand, DependencyStatuses};
 use crate::workflow::requeue::RequeueCommand;
 
@@ -56,6 +56,7 @@ pub(super) const BATCH: u8 = 35;
 pub(super) const CREATE_IF: u8 = 36;
 pub(super) const REQUEUE: u8 = 37;
 pub(super) const ERASE: u8 = 38;
+pub(super) const WITHDRAW: u8 = 39;
 
 pub(super) const ACK: u8 = 1;
 pub(super) const NACK: u8 = 2;
@@ -102,6 +103,7 @@ pub(crate) enum RawCommand<'a> {
     CancelIf(RawList<'a>),
     PurgeIf(RawList<'a>),
     Erase(EraseTasks),
+    Withdraw(HandOverWithdrawal),
     Redrive(RawList<'a>),
     Update(Box<UpdateTask>),
     RunNow(RawList<'a>),
@@ -453,6 +455,7 @@ impl<'a> RawCommand<'a> {
             OPEN_BATCH => OpenBatch::read_all(reader).map(|open| Self::OpenBatch(Box::new(open))),
             BATCH => StoredValue::read_all(reader).map(|(id, step)| Self::Batch(id, step)),
             ERASE => StoredValue::read_all(reader).map(Self::Erase),
+            WITHDRAW => StoredValue::read_all(reader).map(Self::Withdraw),
             REQUEUE => StoredValue::read_all(reader).map(|(queue, step)| Self::Requeue(queue, step)),
             CREATE_IF => match (Some(CreatePrecondition::read(&mut reader)?), reader.u8("command kind")?) {
                 (condition, CREATE) => Ok(Self::Create(RawCreate { condition, ..RawCreate::read(reader)? })),
@@ -475,6 +478,7 @@ impl<'a> RawCommand<'a> {
                 Command::CreateIf(owned_queue(queue), condition, create.tasks()?)
             }
             Self::Erase(erase) => Command::Erase(erase),
+            Self::Withdraw(withdrawal) => Command::Withdraw(withdrawal),
             Self::Requeue(queue, step) => Command::Requeue(queue, step),
             Self::Create(create @ RawCreate { queue, request, .. }) => {
                 Command::Create { queue: owned_queue(queue), request, tasks: create.tasks()? }

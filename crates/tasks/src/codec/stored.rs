@@ -15,7 +15,8 @@ use crate::command::{EraseTasks, ErasureTarget};
 use crate::task::{CreatePrecondition, FollowUp, NewTask};
 use crate::workflow::batch::{Batch, BatchCommand, BatchCounts, BucketBatchState, OpenBatch};
 use crate::workflow::hand_over::{
-    HandOverOffer, HandOverReceipt, HandOverSource, OutgoingContent, OutgoingRow, SourceRowId,
+    HandOverOffer, HandOverReceipt, HandOverSource, HandOverWithdrawal, OutgoingContent, OutgoingRow,
+    SourceRowId,
 };
 use crate::workflow::requeue::{RequeueCommand, RequeueJob, RequeueRequest, RequeueState};
 use crate::{ReplicaFault, RowReader, RowStore};
@@ -126,6 +127,7 @@ structs! {
     FollowUp { queue, task }
     SourceRowId { number, tag }
     HandOverOffer { source, version, queue, rows }
+    HandOverWithdrawal { source, version, queue, rows }
     HandOverReceipt { version, rows }
     OutgoingRow { to, since, content }
     OpenBatch { queue, request, description, on_success, on_end, tasks, is_closed }

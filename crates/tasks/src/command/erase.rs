@@ -59,7 +59,8 @@ impl ErasureTarget {
     }
 
     /// Returns the number of the queue that stores it.
-    pub(crate) fn queue(self) -> u32 {
+    #[must_use]
+    pub fn queue(self) -> u32 {
         match self {
             Self::Task(id) | Self::SuccessCallback(id) | Self::EndCallback(id) => id.queue(),
             Self::Outgoing(row) => crate::rows::key::outgoing_source(row),

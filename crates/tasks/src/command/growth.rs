@@ -40,6 +40,7 @@ impl Command {
             | Self::CancelIf(_)
             | Self::PurgeIf(_)
             | Self::Erase(_)
+            | Self::Withdraw(_)
             | Self::Advance { .. }
             | Self::DeleteQueue { .. }
             | Self::SetPolicies(_)

@@ -198,6 +198,7 @@ impl TaskMachine {
             RawCommand::Fire(fire) => ("schedule run", Some(fire.queue.as_str())),
 
             RawCommand::Offer(offer) => ("hand-over", Some(offer.queue.as_str())),
+            RawCommand::Withdraw(withdrawal) => ("follow-up removal", Some(withdrawal.queue.as_str())),
             RawCommand::ForgetOutgoing(_, rows) => {
                 let number = rows.first().and_then(|row| key::read_queue(&key::outgoing(*row)).ok());
                 ("hand-over cleanup", number.and_then(|number| self.queue_name(number)))

@@ -169,6 +169,7 @@ impl Model {
             Command::FreeKey { .. }
             | Command::PurgeIf(_)
             | Command::Erase(_)
+            | Command::Withdraw(_)
             | Command::Import(_)
             | Command::Offer(_)
             | Command::CreateIf(..)

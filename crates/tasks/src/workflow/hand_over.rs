@@ -16,6 +16,10 @@
 //! ```
 //! A sender that knows no version makes an empty offer, which only returns the receipt.
 //!
+//! Deleting a row at its source doesn't stop an offer that is already in flight. A purge that must know which tasks
+//! will never arrive therefore acts as a second sender. Its *withdrawal* puts rows into the receipt, but creates no
+//! tasks.
+//!
 //! # Invariants
 //! - A row whose task exists is deleted, or is in the current receipt.
 //! - No version is used twice, also after a restore: they are taken from the lease tokens.
@@ -76,12 +80,25 @@ pub struct HandOverOffer {
     pub rows: Vec<(SourceRowId, NewTask)>,
 }
 
+/// Asks a queue's bucket to take rows without creating their tasks. It obeys the same rules as an offer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HandOverWithdrawal {
+    /// The bucket that stores the rows.
+    pub source: BucketId,
+    /// The version of the receipt whose rows were deleted before these were found at the source.
+    pub version: u64,
+    /// The queue that would get the tasks.
+    pub queue: QueueName,
+    /// The rows.
+    pub rows: Vec<SourceRowId>,
+}
+
 /// What a bucket has last taken from a source.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandOverReceipt {
     /// 0 if it has never taken anything.
     pub version: u64,
-    /// The rows whose tasks were created.
+    /// The rows whose tasks were created, or withdrawn.
     pub rows: Vec<SourceRowId>,
 }
 

@@ -73,6 +73,35 @@ pub fn outgoing(
     Ok(selected)
 }
 
+/// Returns for each of the first `rows` whether it is a follow-up for `queue` that a withdrawal may take.
+///
+/// # Errors
+/// If storage fails.
+pub fn withdrawable(
+    store: &dyn RowReader,
+    queue: &QueueName,
+    rows: &[SourceRowId],
+) -> Result<Vec<bool>, ReplicaFault> {
+    let mut answers = Vec::new();
+    let mut bytes = 0;
+    for &id in rows.iter().take(SELECTED_ROWS_MAX) {
+        // One command deletes all rows of a receipt, so they have the limits of an offer.
+        if bytes >= ENTRY_BYTES_TARGET {
+            break;
+        }
+        let Some(OutgoingRow { to, content: OutgoingContent::New(task), .. }) =
+            OutgoingRow::load(store, &key::outgoing(id))?
+        else {
+            answers.push(false);
+            continue;
+        };
+        bytes += task.weight();
+        // A batch would not learn that the task is missing, and could succeed without it.
+        answers.push(to == *queue && task.batch().is_none());
+    }
+    Ok(answers)
+}
+
 /// Returns since when the oldest outgoing row of a queue has been waiting, and for which queue.
 pub(crate) fn oldest(store: &dyn RowReader, queue: u32) -> Result<Option<(Millis, QueueName)>, ReplicaFault> {
     let [mut from, to] = key::of_queue(b'p', queue);

@@ -2,19 +2,20 @@
 //!
 //! They go before the queue's tasks, because they would arrive as soon as it has room.
 //!
-//! # Caveats
-//! - A follow-up that arrives while it is being removed stays in the queue, and is in the undo file too.
+//! # Invariants
+//! - A follow-up that arrives while it is being removed stays in the queue, and is struck out of the undo file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_client::{Client, ErrorKind};
-use z4_proto::v1::ListPendingTasksRequest;
+use z4_client::{Client, ErrorKind, PurgeState};
+use z4_proto::v1::{ListPendingTasksRequest, PendingTask, PlannedTask, RemoveTasksRequest};
 use z4_types::reason;
 
 use crate::confirmation::Preview;
 use crate::failure::Failure;
 use crate::output::{self, Text, things};
 use crate::undo::UndoFile;
+use crate::verbs::queue_purge::ALL_STATES;
 use crate::verbs::{queue_pending, task_erase};
 
 /// The pending tasks that the preview has named for removal.
@@ -87,22 +88,63 @@ impl PendingRemoval {
 
             for tasks in page.tasks.chunk_by(|one, other| one.source == other.source) {
                 let source = &tasks[0].source;
-                let lines = Vec::from_iter(tasks.iter().map(|task| task.line.clone()));
-                let places = file.as_mut().map(|file| file.append(&lines)).transpose()?;
-
-                let ids = tasks.iter().map(|task| task.id.clone()).collect();
-                match task_erase::erase_ids(client, source, ids).await {
-                    Ok(erased) => *removed += erased,
-                    Err(error) if error.kind() == ErrorKind::Denied => {
+                let done = if let Some(file) = &mut file {
+                    self.save_and_remove(client, file, tasks, removed).await
+                } else {
+                    // Only an erasure can take a follow-up out of its batch.
+                    let ids = tasks.iter().map(|task| task.id.clone()).collect();
+                    let erased = task_erase::erase_ids(client, source, ids).await;
+                    erased.map(|erased| *removed += erased).map_err(Failure::from)
+                };
+                match done {
+                    Err(Failure::Api(error)) if error.kind() == ErrorKind::Denied => {
                         output::talk(format_args!("the follow-ups from {source} were not removed: {error}"));
-                        if let Some((file, places)) = file.as_mut().zip(places) {
-                            places.into_iter().try_for_each(|place| file.strike_out(place))?;
-                        }
                     }
-                    Err(error) => return Err(error.into()),
+                    done => done?,
                 }
             }
             page_token = Some(page.next_page_token).filter(|token| !token.is_empty());
+        }
+        Ok(())
+    }
+
+    /// Leaves exactly those tasks in the file that will never arrive, unless an answer is lost.
+    async fn save_and_remove(
+        &self,
+        client: &Client,
+        file: &mut UndoFile,
+        mut tasks: &[PendingTask],
+        removed: &mut u64,
+    ) -> Result<(), Failure> {
+        let mut places =
+            file.append(&Vec::from_iter(tasks.iter().map(|task| task.line.clone())))?.into_iter();
+        while !tasks.is_empty() {
+            let request = RemoveTasksRequest {
+                queue: self.queue.clone(),
+                states: ALL_STATES.into_iter().map(|state| PurgeState::from(state) as i32).collect(),
+                filter: String::new(),
+                tasks: tasks
+                    .iter()
+                    .map(|task| PlannedTask { id: task.id.clone(), etag: String::new() })
+                    .collect(),
+            };
+            let answers = match client.remove_tasks(request).await {
+                Ok(response) => response.removed,
+                Err(error) if error.is_refusal() => {
+                    places.try_for_each(|place| file.strike_out(place))?;
+                    return Err(error.into());
+                }
+                Err(error) => return Err(error.into()),
+            };
+
+            tasks = tasks.get(answers.len()..).unwrap_or_default();
+            for (is_removed, place) in answers.into_iter().zip(&mut places) {
+                if is_removed {
+                    *removed += 1;
+                } else {
+                    file.strike_out(place)?;
+                }
+            }
         }
         Ok(())
     }

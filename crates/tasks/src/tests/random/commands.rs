@@ -97,6 +97,7 @@ impl Cluster<'_> {
             CommandKind::Link => self.link_step(&queue)?,
             CommandKind::Offer => self.any_offer(queue)?,
             CommandKind::ForgetOutgoing => self.forget_outgoing(&queue)?,
+            CommandKind::Withdraw => self.withdraw(&queue)?,
             CommandKind::Batch => self.batch_step(&queue)?,
             CommandKind::Requeue => self.requeue_step(queue)?,
             CommandKind::Move => {

@@ -44,7 +44,7 @@ kinds!(CommandKind of Command:
     4 Create, 4 Lease, 4 Settle, 3 Cancel, 4 Advance, 10 SetQueue, 2 DeleteQueue, 2 SetPolicies, 2 Pause, 3 Purge,
     2 CancelIf, 2 PurgeIf, 4 Redrive, 4 UpdateTask, 3 RunNow, 2 FreeKey, 3 SetGroup, 4 SetSchedule, 1 DeleteSchedule,
     2 PauseSchedule, 3 RunSchedule, 5 Fire, 2 Move, 3 Link, 5 Import, 4 CreateLinked, 4 Offer, 3 ForgetOutgoing,
-    4 SendBack, 3 OpenBatch, 6 Batch, 2 CreateIf, 4 Requeue, 3 Erase);
+    4 SendBack, 3 OpenBatch, 6 Batch, 2 CreateIf, 4 Requeue, 3 Erase, 3 Withdraw);
 kinds!(VerdictKind of LeaseVerdict:
     2 Ack, 2 AckWith, 3 AckThen, 6 Nack, 4 NackDead, 2 Release, 1 Unsent, 2 Lost, 1 Silent, 1 Overdue, 1 Renew, 1 Spare,
     1 Alone, 1 Extend, 1 ExtendWith, 1 AckIfLeased, 2 Withhold, 3 Throttle);
@@ -123,6 +123,7 @@ fn has_succeeded(outcome: &CommandOutcome) -> bool {
         CommandOutcome::QueueSet(result) => result.is_ok(),
         CommandOutcome::Purged(result) => result.as_ref().is_ok_and(|purged| purged.count > 0),
         CommandOutcome::Erased(result) => result.as_ref().is_ok_and(|progress| progress.erased > 0),
+        CommandOutcome::Withdrawn(result) => result.is_ok(),
         CommandOutcome::Updated(result) => result.is_ok(),
         CommandOutcome::ScheduleSet(result) => result.is_ok(),
         CommandOutcome::SchedulePaused(result) => result.is_ok(),

@@ -18,8 +18,8 @@ use crate::outcome::CommandOutcome;
 use crate::rows::key;
 use crate::{
     Batch, BatchCommand, DependencyLinkCommand, DependencyLinkResult, DependencyStatuses, HandOverOffer,
-    HandOverReceipt, HandOverSource, MoveAttempt, MoveCommand, MoveOperation, MovePhase, RequeueCommand,
-    RequeueRequest, RequeueState, SourceRow, SourceRowId,
+    HandOverReceipt, HandOverSource, HandOverWithdrawal, MoveAttempt, MoveCommand, MoveOperation, MovePhase,
+    RequeueCommand, RequeueRequest, RequeueState, SourceRow, SourceRowId,
 };
 
 /// A bucket move that the registry has begun.
@@ -156,6 +156,19 @@ impl Cluster<'_> {
         }
         let version = self.receipt(source, BucketId::of(&queue)).version;
         Some(Command::Offer(Box::new(HandOverOffer { source, version, queue, rows })))
+    }
+
+    pub(super) fn withdraw(&mut self, from: &QueueName) -> Option<Command> {
+        if let Some(forget) = self.forget_outgoing(from) {
+            return Some(forget);
+        }
+
+        let rows = self.outgoing(from);
+        let SourceRow { id, queue, .. } = self.any_of(rows.iter().collect())?.clone();
+        let source = BucketId::of(from);
+        let version = self.receipt(HandOverSource::Bucket(source), BucketId::of(&queue)).version;
+        let may_go = crate::withdrawable(&self.replica_of(from).store, &queue, &[id]).expect("reads")[0];
+        may_go.then(|| Command::Withdraw(HandOverWithdrawal { source, version, queue, rows: vec![id] }))
     }
 
     pub(super) fn forget_outgoing(&mut self, from: &QueueName) -> Option<Command> {

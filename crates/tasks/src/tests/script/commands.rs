@@ -38,7 +38,8 @@ impl Runner {
             "set" | "delete" | "policies" | "pause" | "resume" | "purge" | "group" => {
                 return self.of_queue(line);
             }
-            "open" | "close" | "retryall" | "cancelall" | "sendback" | "pushif" | "requeue" | "erase" => {
+            "open" | "close" | "retryall" | "cancelall" | "sendback" | "pushif" | "requeue" | "erase"
+            | "withdraw" => {
                 return Some(self.of_steps(line));
             }
             "ack" if line.values.contains_key("then") => {

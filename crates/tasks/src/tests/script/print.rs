@@ -193,6 +193,10 @@ impl Runner {
                 requeue.id, requeue.state, requeue.moved, requeue.total
             )),
             CommandOutcome::Erased(Ok(progress)) => self.say(format_args!("erased {}", progress.erased)),
+            CommandOutcome::Withdrawn(Ok(())) => self.say("withdrawn"),
+            CommandOutcome::Withdrawn(Err(receipt)) => {
+                self.say(format_args!("not withdrawn: {} taken", receipt.rows.len()));
+            }
             CommandOutcome::Requeued(Err(refusal))
             | CommandOutcome::Erased(Err(refusal))
             | CommandOutcome::BatchOpened(Err(refusal))

@@ -53,6 +53,13 @@ impl Runner {
                 let targets = tasks.chain(pending.iter().map(|task| task.target)).collect();
                 Command::Erase(EraseTasks { queue: line.queue(), targets, next_event: 0 })
             }
+            "withdraw" => {
+                let source = BucketId::of(&line.queue());
+                let rows = outgoing(&self.store, source, &BTreeSet::new(), None, Millis(self.clock));
+                let first = rows.expect("reads").remove(0);
+                let (queue, rows) = (first.queue, vec![first.id]);
+                Command::Withdraw(crate::HandOverWithdrawal { source, version: 0, queue, rows })
+            }
             "pushif" => {
                 let Some(Command::Create { queue, tasks, .. }) = self.push(line) else {
                     panic!("the task is not valid")

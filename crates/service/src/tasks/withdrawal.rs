@@ -1,0 +1,82 @@
+//! Removes follow-ups that are on their way, and tells exactly which of them will never arrive (ADR-0043).
+//!
+//! We compete with the source's own sender, by the rules of `hand_over.rs` in `z4-tasks`. The destination's receipt
+//! gives each row to only one of us.
+
+use z4_access::{Resource, Verb};
+use z4_host::Idempotency;
+use z4_tasks::command::{Command, ErasureTarget};
+use z4_tasks::{HandOverWithdrawal, SourceRowId};
+use z4_types::values::things;
+use z4_types::{BucketId, ClusterVersion, Failure, Millis, QueueName, TaskId};
+
+use super::TaskApi;
+use super::removal::check_count;
+use crate::call::CallContext;
+use crate::rpc::{Proposal, Rpc, outcome};
+
+/// How often we try to overtake a busy sender. The first try usually only learns the receipt's version.
+const TRIES_MAX: usize = 8;
+
+pub(super) static WITHDRAWABLE: Rpc<(BucketId, QueueName, Vec<SourceRowId>), Vec<bool>> =
+    Rpc::new("tasks.withdrawable", |context, (source, queue, ids)| {
+        Box::pin(context.view(source.into(), move |rows, _| Ok(z4_tasks::withdrawable(rows, &queue, &ids)?)))
+    });
+
+impl TaskApi<'_> {
+    /// Removes follow-ups for `queue` that have not arrived and are in no batch. Returns for each of the first `rows`
+    /// whether it was removed. Only after `OutcomeUnknown` can a failed call have removed any.
+    pub async fn withdraw(self, queue: &QueueName, rows: &[SourceRowId]) -> Result<Vec<bool>, Failure> {
+        self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
+        check_count(rows.len())?;
+        self.0.require_version(ClusterVersion::THIRD, "removing pending tasks").await?;
+
+        let source_of = |row: &SourceRowId| TaskId::new(Millis(0), ErasureTarget::Outgoing(*row).queue(), 0);
+        let Some(rows) = rows.chunk_by(|one, next| source_of(one) == source_of(next)).next() else {
+            return Ok(Vec::new());
+        };
+        let source = source_of(&rows[0]);
+        self.0.authorize_tasks(&[Verb::Change], std::iter::once(source)).await?;
+
+        let text = format!("purge {} for queue {queue}", things(rows.len() as u64, "pending follow-up"));
+        self.0.audited("queue-purged", text, compete(self.0, source.bucket(), queue, rows)).await
+    }
+}
+
+async fn compete(
+    call: CallContext<'_>,
+    source: BucketId,
+    queue: &QueueName,
+    rows: &[SourceRowId],
+) -> Result<Vec<bool>, Failure> {
+    let mut version = 0;
+    for _ in 0..TRIES_MAX {
+        let answers = call.ask(source, &WITHDRAWABLE, (source, queue.clone(), rows.to_vec())).await?;
+        let found = rows.iter().zip(&answers).filter_map(|(row, is_found)| is_found.then_some(*row));
+        let found = Vec::from_iter(found);
+        if found.is_empty() {
+            return Ok(answers);
+        }
+
+        // A repeat would find the rows in the receipt, and take them for tasks that have arrived.
+        let withdrawal = HandOverWithdrawal { source, version, queue: queue.clone(), rows: found.clone() };
+        let proposal = Proposal::own(&Command::Withdraw(withdrawal));
+        match call.propose(BucketId::of(queue), Idempotency::Unsafe, proposal, outcome!(Withdrawn)).await? {
+            Ok(()) => {
+                // If this fails, the source's sender deletes the rows when it sees the receipt.
+                _ = forget(call, source, found).await;
+                return Ok(answers);
+            }
+            Err(receipt) => {
+                forget(call, source, receipt.rows).await?;
+                version = receipt.version;
+            }
+        }
+    }
+    Ok(vec![false; rows.len()])
+}
+
+async fn forget(call: CallContext<'_>, source: BucketId, rows: Vec<SourceRowId>) -> Result<(), Failure> {
+    let proposal = Proposal::own(&Command::ForgetOutgoing(source, rows));
+    call.propose(source, Idempotency::Safe, proposal, outcome!(Changed)).await.map(drop)
+}
