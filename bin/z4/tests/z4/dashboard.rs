@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use z4_client::{
-    Client, KeyPolicy, LeaseOptions, NewBatch, NewTask, QueuePatch, SchedulePatch, TaskId, Verdict,
+    Client, KeyPolicy, LeaseOptions, NewBatch, NewTask, QueuePatch, SchedulePatch, TaskId, TaskPatch, Verdict,
 };
 use z4_proto::etcd::{PutRequest, RequestOp, TxnRequest, request_op};
+use z4_proto::v1::{ExportTasksByIdRequest, ImportTasksRequest};
 use z4_testkit::{TIMEOUT, http, until};
 use z4_types::queue_settings::SETTINGS;
 
@@ -84,6 +85,51 @@ async fn each_page_shows_its_data() {
 
     let settings = get("settings?name=shop/mail").await;
     assert_eq!(settings.matches("<dt>").count(), SETTINGS.len(), "each setting has a line");
+}
+
+#[tokio::test]
+async fn a_confirmation_changes_only_what_it_has_shown() {
+    let mut servers = crate::server("env");
+    servers.start().await.expect("starts");
+    let client = Client::builder(servers.addresses()).timeout(TIMEOUT).build().expect("an address");
+    let address = servers[0].metrics.address();
+    let later = || NewTask::new("old").delay(Duration::from_secs(3_600));
+
+    for page in ["cancel-task", "run-task", "reschedule-task", "cancel-ticked", "run-ticked"] {
+        let id = client.create(QUEUE, later()).await.expect("a task");
+        let question = format!("{page}?id={id}");
+        let form = hidden_fields(&address, &question).await;
+        let etag = client.update(id, TaskPatch::new().payload("new")).await.expect("it waits").etag;
+        submit(&address, page, &format!("{form}&time=5m")).await;
+        assert_eq!(client.get(id).await.expect("exists").etag, etag, "{page}");
+
+        submit(&address, page, &format!("{}&time=5m", hidden_fields(&address, &question).await)).await;
+        assert!(!client.get(id).await.is_ok_and(|task| task.etag == etag), "{page}");
+    }
+
+    // Imported tasks keep their ids, so they look older than the question.
+    let first = client.create("restored", later()).await.expect("a task");
+    let request = ExportTasksByIdRequest { ids: vec![first.to_string()] };
+    let lines = client.export_tasks_by_id(request).await.expect("exports").lines;
+    client.cancel(&[first]).await.expect("a result").remove(0).expect("it waits");
+    let shown = client.create("restored", later()).await.expect("a task");
+    let form = hidden_fields(&address, "purge-queue?queue=restored").await;
+    client.import_tasks(ImportTasksRequest { queue: "restored".into(), lines }).await.expect("imports");
+    submit(&address, "purge-queue", &form).await;
+    assert!(client.get(shown).await.is_err());
+    assert_eq!(client.get_queue("restored").await.expect("exists").waiting, 1);
+}
+
+/// Returns what a browser would send for the hidden fields of a page. None of their values needs escaping.
+async fn hidden_fields(address: &str, page: &str) -> String {
+    let (_, html) = http(address, &format!("GET /{page}"), &[], "").await.expect("an answer");
+    let fields = html.split(r#"<input type="hidden" name=""#).skip(1);
+    let fields = fields.filter_map(|rest| Some(rest.split_once(r#"">"#)?.0.replace(r#"" value=""#, "=")));
+    Vec::from_iter(fields).join("&")
+}
+
+async fn submit(address: &str, page: &str, form: &str) {
+    http(address, &format!("POST /{page}"), &[], form).await.expect("an answer");
 }
 
 /// Creates something of everything that the dashboard shows. Returns the id of a dead task.

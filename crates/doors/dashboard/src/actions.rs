@@ -127,7 +127,7 @@ impl Action {
 
     async fn question(self, visit: &PageRequest, has_failed: bool) -> Result<Question, Failure> {
         match self {
-            Self::Single(action) => action.question(visit).await,
+            Self::Single(action) => action.question(visit, has_failed).await,
             Self::Bulk(action) => action.question(visit, has_failed).await,
             Self::Ticked(action) => selected::question(visit, action).await,
             Self::ByPattern(action) => action.question(visit).await,

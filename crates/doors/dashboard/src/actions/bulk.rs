@@ -120,6 +120,7 @@ impl BulkAction {
         let tasks = things(total, "task");
         let link =
             visit.here("page", "").with("counted", "").with("total", total).with("before", offer.before);
+        let link = link.with("etag_max", offer.etag_max);
         let link = link.with("shown", if self == Self::Purge { purged(visit).0 } else { "" });
         let form = form(link, &format!("{verb} {tasks}"), fields, offer.about, &self.command(visit));
         let form = if self.removes() { form.dangerous() } else { form };
@@ -235,9 +236,13 @@ impl BulkAction {
             page_token,
         };
         let mut found = visit.insights().search_tasks(request).await.answer()?;
-        found.tasks.retain(|task| {
-            before == 0 || task.id.parse::<TaskId>().is_ok_and(|id| id.created_at().0 <= before)
-        });
+        // An id from the future is older than a change of the clock.
+        let since = before.saturating_add(1)..=visit.session.service().handle().wall().0;
+        let is_new = |task: &v1::Task| {
+            task.id.parse::<TaskId>().is_ok_and(|id| since.contains(&id.created_at().0))
+                || removal::is_imported_later(visit, &task.etag)
+        };
+        found.tasks.retain(|task| before == 0 || !is_new(task));
         Ok(found)
     }
 

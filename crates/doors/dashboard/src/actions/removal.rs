@@ -1,7 +1,8 @@
 //! What a purge or a cancel takes, and the file that undoes it (ADR-0043).
 //!
 //! The question fixes a bound, `before`, and both its download and its button pass that on. So tasks that are pushed
-//! later are neither in the file nor removed.
+//! later are neither in the file nor removed. Imported tasks keep their old ids, as in a queue that was deleted and
+//! restored. But their etags grow with the time of the import, so a second bound, `etag_max`, leaves them out.
 //!
 //! # Caveats
 //! - The host keeps nothing between the download and the click. A task that changes in between is removed if it matches
@@ -14,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use z4_proto::removals::DependentGraph;
 use z4_proto::v1::{self, Matched};
 use z4_service::Verb;
-use z4_types::{ErrorKind, Failure, reason};
+use z4_types::{CounterFloor, ErrorKind, Failure, reason};
 
 use super::bulk::{BulkAction, purged};
 use crate::formatting::things;
@@ -39,6 +40,8 @@ pub(super) struct UndoOptions {
     pub(super) tasks: Option<u64>,
     /// The bound for newer tasks. Empty if there is none.
     pub(super) before: String,
+    /// The bound for tasks that are imported later. Empty if there is none.
+    pub(super) etag_max: String,
     pub(super) about: Option<Html>,
 }
 
@@ -53,6 +56,10 @@ pub(super) async fn offer(
     let page = plan(visit, action, 0, String::new()).await?;
     let mut dependents = dependents(visit, page.tasks.iter().map(|task| task.id.clone()).collect()).await?;
 
+    // An import gives its tasks this etag now. Earlier ones can be above it only if the clock was set back.
+    let imported_now = CounterFloor::floor_at(visit.clock.now, 0) / 1_000_000;
+    let etag_max = page.tasks.iter().map(|task| etag_number(&task.etag)).fold(imported_now - 1, u64::max);
+
     let bytes = (page.bytes / page.tasks.len().max(1) as u64).saturating_mul(total);
     let file = if total == 0 {
         paragraph("No task matches.")
@@ -61,7 +68,8 @@ pub(super) async fn offer(
     } else if bytes > FILE_BYTES_MAX as u64 {
         no_file(TOO_LARGE)
     } else {
-        let link = visit.here("page", "").with("before", page.before).with("download", "tasks");
+        let link = visit.here("page", "").with("before", page.before).with("etag_max", etag_max);
+        let link = link.with("download", "tasks");
         let life = visit.session.service().handle().registry().life();
         let life = life.map(|life| format!(" --life {life}")).unwrap_or_default();
         stack([
@@ -78,6 +86,7 @@ pub(super) async fn offer(
     Ok(UndoOptions {
         tasks: is_all.then_some(page.tasks.len() as u64),
         before: page.before.to_string(),
+        etag_max: etag_max.to_string(),
         about: Some(stack([warning(&mut dependents, is_all), file])),
     })
 }
@@ -184,7 +193,9 @@ async fn plan(
 ) -> Result<v1::PlanRemovalResponse, Failure> {
     if !visit.get("queue").is_empty() {
         let request = v1::PlanRemovalRequest { before, page_token, ..request(visit, action) };
-        return visit.recovery().plan_removal(request).await.answer();
+        let mut page = visit.recovery().plan_removal(request).await.answer()?;
+        page.tasks.retain(|task| before == 0 || !is_imported_later(visit, &task.etag));
+        return Ok(page);
     }
 
     let before = if before == 0 { visit.clock.now.0 } else { before };
@@ -196,6 +207,15 @@ async fn plan(
         next_page_token: found.next_page_token,
         ..Default::default()
     })
+}
+
+/// Returns whether a task with this etag was imported after the question was shown.
+pub(super) fn is_imported_later(visit: &PageRequest, etag: &str) -> bool {
+    visit.get("etag_max").parse().is_ok_and(|max| etag_number(etag) > max)
+}
+
+fn etag_number(etag: &str) -> u64 {
+    u64::from_str_radix(etag, 16).unwrap_or(0)
 }
 
 fn request(visit: &PageRequest, action: BulkAction) -> v1::PlanRemovalRequest {

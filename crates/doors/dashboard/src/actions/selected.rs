@@ -6,6 +6,7 @@ use z4_service::Verb;
 use z4_types::{Failure, reason};
 
 use super::bulk::BulkAction;
+use super::single::etag_to_confirm;
 use super::{Question, cluster, form, removal};
 use crate::formatting::{QuotedCommand, sentence, things};
 use crate::frame::Page;
@@ -17,12 +18,15 @@ use crate::request::{PageRequest, ROWS, queue_or_any};
 pub(super) async fn question(visit: &PageRequest, action: BulkAction) -> Result<Question, Failure> {
     let ids = ids(visit)?;
     let [verb, _, what] = action.words();
-    let rows = join_all(ids.iter().map(async |id| match visit.task(id).await {
+    let tasks = join_all(ids.iter().map(|id| visit.task(id))).await;
+    let etags =
+        Vec::from_iter(tasks.iter().map(|task| task.as_ref().map(etag_to_confirm).unwrap_or_default()));
+    let rows = ids.iter().zip(tasks).map(|(id, task)| match task {
         Ok(task) => row![Span::task(id), state_badge(task.state()), task.r#type, Span::queue(&task.queue)],
         Err(failure) => row![Span::code(id), Span::from("not known").faint().hint(failure.message), "", ""],
-    }));
+    });
     let table = Table::new("Ticked tasks").text("Task").text("State").text("Type").spare().text("Queue");
-    let mut about = vec![table.spare().rows(rows.await).into()];
+    let mut about = vec![table.spare().rows(rows).into()];
     if action.removes() {
         about.push(cluster(visit).into());
         about.push(removal::dependents_of_tasks(visit, ids.clone()).await?);
@@ -32,8 +36,8 @@ pub(super) async fn question(visit: &PageRequest, action: BulkAction) -> Result<
     let same = QuotedCommand::z4t(&format!("task {}", verb.to_lowercase()));
     let same = ids.iter().fold(same, |same, id| same.value(id));
     let button = format!("{verb} {}", things(ids.len() as u64, "task"));
-    let form =
-        form(visit.link.clone(), &button, Vec::new(), Some(stack(about)), &same).or("Back", &back(visit));
+    let link = visit.link.clone().with("etags", etags.join("."));
+    let form = form(link, &button, Vec::new(), Some(stack(about)), &same).or("Back", &back(visit));
     let form = if action.removes() { form.dangerous() } else { form };
     let body = stack([paragraph(what), form.into()]);
     Ok(Question { title: format!("{button}?"), section: "tasks", body })
@@ -43,7 +47,8 @@ pub(super) async fn question(visit: &PageRequest, action: BulkAction) -> Result<
 pub(super) async fn run(visit: &PageRequest, action: BulkAction) -> Result<Page, Failure> {
     let ids = ids(visit)?;
     let ticked = ids.len();
-    let (_, errors) = action.change(visit, None, ids, Vec::new()).await?;
+    let etags = visit.link.all("etags").flat_map(|etags| etags.split('.')).map(str::to_owned).collect();
+    let (_, errors) = action.change(visit, None, ids, etags).await?;
 
     let [verb, past, _] = action.words();
     let all = things(ticked as u64, "task");

@@ -4,7 +4,7 @@ use z4_proto::convert::timestamp;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::{self, task_update::Schedule};
 use z4_service::{Resource, Verb};
-use z4_types::{Failure, Millis, reason};
+use z4_types::{ErrorKind, Failure, Millis, reason};
 
 use super::{Question, cluster, form, removal, request_id};
 use crate::formatting::{QuotedCommand, things};
@@ -145,7 +145,7 @@ impl SingleAction {
         }
     }
 
-    pub(super) async fn question(self, visit: &PageRequest) -> Result<Question, Failure> {
+    pub(super) async fn question(self, visit: &PageRequest, has_failed: bool) -> Result<Question, Failure> {
         let ((subject, button, words, what), queue) = (self.words(), visit.get("queue"));
         let (section, noun, name, verb, resource) = match subject {
             Subject::Queue => ("queues", "queue", queue, Verb::Configure, Resource::Queue(queue)),
@@ -196,6 +196,11 @@ impl SingleAction {
         let link = match self {
             Self::RunSchedule => visit.link.clone().or("request", request_id(visit)),
             Self::DeleteSchedule => visit.link.clone().with("etag", schedule_etag(visit).await),
+            // A preview comes with each keystroke, and must not hide a change.
+            _ if matches!(subject, Subject::Task) && (has_failed || visit.get("etag").is_empty()) => {
+                let etag = visit.task(name).await.map(|task| etag_to_confirm(&task));
+                visit.link.clone().with("etag", etag.unwrap_or_default())
+            }
             _ => visit.link.clone(),
         };
         let form = form(link, &format!("{button} the {noun}"), fields, about, &same).or("Back", &back);
@@ -215,7 +220,7 @@ impl SingleAction {
         let [queue, name, id, host, note, etag, request_id] =
             ["queue", "name", "id", "host", "note", "etag", "request"]
                 .map(|value| visit.get(value).to_owned());
-        let (author, ids) = (visit.author(), vec![id.clone()]);
+        let (author, ids, etags) = (visit.author(), vec![id.clone()], vec![etag.clone()]);
         let (mut queues, mut tasks, mut schedules, mut admin) =
             (visit.queues(), visit.tasks(), visit.schedules(), visit.admin());
         match self {
@@ -226,18 +231,22 @@ impl SingleAction {
                 queues.resume_queue(v1::ResumeQueueRequest { queue }).await.answer().map(drop)
             }
             Self::RunTask => only(
-                tasks.run_tasks(v1::RunTasksRequest { ids, ..Default::default() }).await.answer()?.errors,
+                tasks
+                    .run_tasks(v1::RunTasksRequest { ids, etags, ..Default::default() })
+                    .await
+                    .answer()?
+                    .errors,
             ),
             Self::RetryTask => only(
                 tasks
-                    .redrive_tasks(v1::RedriveTasksRequest { ids, ..Default::default() })
+                    .redrive_tasks(v1::RedriveTasksRequest { ids, etags, ..Default::default() })
                     .await
                     .answer()?
                     .errors,
             ),
             Self::CancelTask => only(
                 tasks
-                    .cancel_tasks(v1::CancelTasksRequest { ids, ..Default::default() })
+                    .cancel_tasks(v1::CancelTasksRequest { ids, etags, ..Default::default() })
                     .await
                     .answer()?
                     .errors,
@@ -246,12 +255,18 @@ impl SingleAction {
                 let schedule = Some(Schedule::DeliverAt(timestamp(new_time(visit)?)));
                 let update = Some(v1::TaskUpdate { schedule, ..Default::default() });
                 tasks
-                    .update_task(v1::UpdateTaskRequest { id, update, ..Default::default() })
+                    .update_task(v1::UpdateTaskRequest { id, update, etag, ..Default::default() })
                     .await
                     .answer()
                     .map(drop)
             }
             Self::SendBackTask => {
+                // This call takes no etag.
+                if !etag.is_empty() && visit.task(&id).await?.etag != etag {
+                    let what =
+                        format!("task {id} has changed since this page was shown; check it and try again");
+                    return Err(Failure::new(ErrorKind::Conflict, reason::TASK_CHANGED, what));
+                }
                 let sent = visit.steps().send_back_tasks(v1::SendBackTasksRequest { ids }).await.answer()?;
                 let failure = sent.results.into_iter().find_map(|result| result.failure);
                 failure.map_or(Ok(()), |failure| Err(Failure::from_pb(failure)))
@@ -289,6 +304,12 @@ impl SingleAction {
             }
         }
     }
+}
+
+/// Returns the etag that a task must still have when the visitor confirms. A running task gets a new etag with each
+/// progress report, so that could never be cancelled: any etag will do for it.
+pub(super) fn etag_to_confirm(task: &v1::Task) -> String {
+    if task.state() == v1::TaskState::Leased { String::new() } else { task.etag.clone() }
 }
 
 /// Returns the etag of the schedule, or an empty text if it cannot be read.
