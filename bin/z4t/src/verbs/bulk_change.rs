@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use serde_json::json;
-use z4_client::{BulkResult, Error, ErrorKind, TaskId, TaskSelection};
-use z4_types::limits::BATCH_TASKS_MAX;
+use z4_client::{BulkResult, Error, ErrorKind, ListTasks, StoredTask, TaskId, TaskSelection};
+use z4_types::limits::{BATCH_TASKS_MAX, LIST_PAGE_MAX};
 
 use super::removal::{dependents, describe_dependents};
 use crate::args::{NamedTasks, TaskSelector};
@@ -15,6 +15,9 @@ use crate::session::Session;
 
 /// A command that would change more tasks than this asks for confirmation. Running a few is harmless.
 const MANY: u64 = 100;
+
+/// How many tasks with a creation time in the future are changed at once.
+const FUTURE_TASKS_AT_ONCE: usize = 100;
 
 /// The result of a batch: one result for each task, in order, or an error for the whole batch.
 type Results = Result<Vec<Result<(), Error>>, Error>;
@@ -192,7 +195,7 @@ pub(super) fn tell_of_error(name: &str, error: &Error) {
 /// or many tasks would change. Cancels are in `removal.rs`.
 pub(super) async fn all<Answer>(
     z4: &Session,
-    mut selection: TaskSelection,
+    selection: TaskSelection,
     action: Action,
     consent: ConfirmOptions,
     call: impl Fn(TaskSelection) -> Answer,
@@ -200,8 +203,64 @@ pub(super) async fn all<Answer>(
 where
     Answer: Future<Output = Result<BulkResult, Error>>,
 {
+    preview_and_change(z4, selection, &[], action, consent, call, async |_| Ok(Vec::new())).await
+}
+
+/// Does the same as [`all`], but leaves out the tasks that are pushed from now on, which are not in the preview.
+///
+/// A filter can tell those only by their creation time. After the clock was set back, older tasks look new too. So we
+/// list them first, and change those to which the action `applies` with `by_id`.
+pub(super) async fn all_existing<Answer>(
+    z4: &Session,
+    mut selection: TaskSelection,
+    action: Action,
+    consent: ConfirmOptions,
+    call: impl Fn(TaskSelection) -> Answer,
+    applies: fn(&StoredTask) -> bool,
+    by_id: impl AsyncFn(&[ListedTask]) -> Results,
+) -> Result<(), Failure>
+where
+    Answer: Future<Output = Result<BulkResult, Error>>,
+{
+    let mut future = Vec::new();
+    let filter = narrowed(&selection.filter, "created_at > now");
+    let list =
+        ListTasks { queue: selection.queue.clone(), filter, page_size: LIST_PAGE_MAX, ..Default::default() };
+    let mut next = Some(String::new());
+    while let Some(page_token) = next {
+        let page = z4.client.list(ListTasks { page_token, ..list.clone() }).await?;
+        let tasks = page.items.into_iter().filter(applies);
+        future.extend(tasks.map(|task| ListedTask { id: task.id, etag: task.etag }));
+        next = page.next;
+    }
+
+    let now = z4.clock().await.now();
+    future.retain(|task| task.id.created_at() > now);
+    selection.filter = narrowed(&selection.filter, &format!("created_at <= {}", now.rfc3339_with_millis()));
+    preview_and_change(z4, selection, &future, action, consent, call, by_id).await
+}
+
+/// A task as a list has shown it.
+pub(super) struct ListedTask {
+    pub(super) id: TaskId,
+    pub(super) etag: String,
+}
+
+async fn preview_and_change<Answer>(
+    z4: &Session,
+    selection: TaskSelection,
+    listed: &[ListedTask],
+    action: Action,
+    consent: ConfirmOptions,
+    call: impl Fn(TaskSelection) -> Answer,
+    by_id: impl AsyncFn(&[ListedTask]) -> Results,
+) -> Result<(), Failure>
+where
+    Answer: Future<Output = Result<BulkResult, Error>>,
+{
     let mut preview = Preview::asking_only_people(z4).await?;
     let (count, _) = each_part(TaskSelection { dry_run: true, ..selection.clone() }, &call, |_| ()).await?;
+    let count = count + listed.len() as u64;
     let queue = selection.queue.clone();
     let tasks = things(count, "task");
     preview.line("changes", format!("{tasks} of {queue}"));
@@ -212,8 +271,6 @@ where
 
     if action.loses == LossKind::OldValues {
         preview.line("undo", Text::warn("none: the old values are not saved"));
-        // Tasks that are pushed from now on are not in the preview.
-        selection.filter = up_to_now(z4, &selection.filter).await;
     }
 
     let is_harmless = count == 0 || (action.loses == LossKind::Nothing && count <= MANY);
@@ -226,10 +283,25 @@ where
     let share = |done: u64| Some(done as f64 / count.max(1) as f64);
     let done = each_part(selection.clone(), &call, |done| progress.at(done, share(done))).await;
     progress.clear();
-    let (changed, skipped) = done?;
+    let (mut changed, mut skipped) = done?;
 
+    for tasks in listed.chunks(FUTURE_TASKS_AT_ONCE) {
+        for result in by_id(tasks).await? {
+            match result {
+                Ok(()) => changed += 1,
+                Err(error) if [ErrorKind::Conflict, ErrorKind::NotFound].contains(&error.kind()) => {
+                    skipped += 1
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    report(z4, &queue, action, changed, skipped)
+}
+
+fn report(z4: &Session, queue: &str, action: Action, changed: u64, skipped: u64) -> Result<(), Failure> {
     if changed + skipped == 0 {
-        warn_of_nothing(&queue);
+        warn_of_nothing(queue);
     }
     if z4.is_json() {
         return output::json(
@@ -251,12 +323,10 @@ where
     output::line(format_args!("{tasks} {}{rest}", action.done))
 }
 
-/// Limits a filter to the tasks that exist now.
-pub(super) async fn up_to_now(z4: &Session, filter: &str) -> String {
-    let existing = format!("created_at <= {}", z4.clock().await.now().rfc3339_with_millis());
+fn narrowed(filter: &str, term: &str) -> String {
     match filter.trim() {
-        "" => existing,
-        filter => format!("({filter}) AND {existing}"),
+        "" => term.to_owned(),
+        filter => format!("({filter}) AND {term}"),
     }
 }
 

@@ -1,8 +1,9 @@
 //! `task send-back` and `queue send-back`: move dead letters back to the queues in which they first died.
 
-use z4_client::{TaskId, TaskSelection};
+use z4_client::{StoredTask, TaskId, TaskSelection};
+use z4_types::labels;
 
-use super::bulk_change::{self, Action, LossKind};
+use super::bulk_change::{self, Action, ListedTask, LossKind};
 use crate::confirmation::ConfirmOptions;
 use crate::failure::Failure;
 use crate::session::Session;
@@ -24,15 +25,13 @@ pub(super) async fn queue(
     filter: &str,
     consent: ConfirmOptions,
 ) -> Result<(), Failure> {
-    // Otherwise we would never finish if the tasks die again as fast as we send them back.
-    let filter = bulk_change::up_to_now(z4, filter).await;
+    let selection = TaskSelection { queue, filter: filter.to_owned(), ..TaskSelection::default() };
     let call = |selection| async move { z4.client.send_back_all(&selection).await };
-    bulk_change::all(
-        z4,
-        TaskSelection { queue, filter, ..TaskSelection::default() },
-        SEND_BACK,
-        consent,
-        call,
-    )
-    .await
+    let is_letter = |task: &StoredTask| task.metadata.contains_key(labels::DEAD_QUEUE);
+    let by_id = async |tasks: &[ListedTask]| {
+        let ids = Vec::from_iter(tasks.iter().map(|task| task.id));
+        Ok(z4.client.send_back(&ids).await?.into_iter().map(|sent| sent.map(drop)).collect())
+    };
+    // With newer tasks, we would never finish if they die again as fast as we send them back.
+    bulk_change::all_existing(z4, selection, SEND_BACK, consent, call, is_letter, by_id).await
 }

@@ -1,9 +1,10 @@
 //! `task update`: changes waiting or dead tasks.
 
+use futures_util::future::join_all;
 use serde_json::json;
-use z4_client::{Error, TaskPatch, UpdatedTask};
+use z4_client::{Error, StoredTask, TaskPatch, TaskState, UpdatedTask};
 
-use super::bulk_change::{self, Action, ChosenTasks, LossKind};
+use super::bulk_change::{self, Action, ChosenTasks, ListedTask, LossKind};
 use super::push::payload;
 use crate::args::Update;
 use crate::failure::{Failure, code_of};
@@ -43,7 +44,13 @@ pub(super) async fn run(z4: &Session, update: Update) -> Result<(), Failure> {
                 let patch = patch.clone();
                 async move { client.update_all(&selection, patch).await }
             };
-            bulk_change::all(z4, selection, UPDATE, consent, call).await?;
+            let is_waiting = |task: &StoredTask| matches!(task.state, TaskState::Due | TaskState::Scheduled);
+            let by_id = async |tasks: &[ListedTask]| {
+                let updates =
+                    tasks.iter().map(|task| client.update(task.id, patch.clone().if_etag(&task.etag)));
+                Ok(join_all(updates).await.into_iter().map(|updated| updated.map(drop)).collect())
+            };
+            bulk_change::all_existing(z4, selection, UPDATE, consent, call, is_waiting, by_id).await?;
         }
     }
     if worst == 0 { Ok(()) } else { Err(Failure::Partly(worst)) }
