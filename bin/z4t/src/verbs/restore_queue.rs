@@ -67,6 +67,8 @@ pub(super) async fn run(
     // The settings are first, because they decide whether finished tasks are kept.
     let mut importer = Importer::new(z4, None)?;
     importer.without_batch = without_batch;
+    importer.is_own_history =
+        client.life().is_some_and(|life| backup.manifest.cluster.ends_with(&life.to_string()));
     for line in setup {
         importer.add(line).await?;
     }

@@ -2,25 +2,30 @@
 //!
 //! An id contains the number of its queue, which may be another one after the import. So tasks that wait for others are
 //! imported last, when the new numbers are known.
+//!
+//! A host takes a task that is gone for a task that was done, if the id is one that it could have given out. That is
+//! true only of its own history. So we refuse a foreign task whose dependency is neither imported nor stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use z4_client::Client;
+use z4_client::{Client, ErrorKind};
 use z4_proto::v1::{ImportSetupRequest, ImportTasksRequest};
-use z4_types::{TaskId, labels};
+use z4_types::{TaskId, TaskStates, labels};
 
 use crate::args::Import;
 use crate::confirmation::{Preview, some_of};
 use crate::failure::Failure;
-use crate::output::{self, Progress, count, things};
+use crate::output::{self, Progress, TextTone, count, things};
 use crate::session::Session;
 
 const BATCH_TASKS: usize = 1_000;
 const BATCH_BYTES: usize = 512 << 10;
 const NO_TASKS: &str = "nothing was imported: the input has no tasks; give a file from `z4t task export`";
+const MISSING: &str = "was not imported and is not in this cluster, so its outcome is unknown; import it, or \
+    remove it from `after`. If the file comes from this cluster, say so with `z4t task import --life`";
 
 /// The fields of a line that z4t needs. The server checks the others.
 #[derive(Deserialize)]
@@ -38,9 +43,23 @@ pub(super) struct ImportHeader {
     /// `after` and the dependencies that have finished.
     #[serde(default)]
     all_after: Vec<String>,
+    #[serde(default)]
+    metadata: BatchLabel,
+}
+
+#[derive(Default, Deserialize)]
+struct BatchLabel {
+    #[serde(rename = "z4.batch")]
+    batch: Option<String>,
 }
 
 impl ImportHeader {
+    /// Returns the batch that has to wait for this task.
+    fn open_batch(&self) -> Option<&str> {
+        let is_finished = TaskStates::FINISHED.iter().any(|state| state.name() == self.state);
+        self.metadata.batch.as_deref().filter(|_| !is_finished)
+    }
+
     fn is_follow_up(&self) -> bool {
         self.id.parse::<TaskId>().is_ok_and(|id| id.queue() == TaskId::PENDING_QUEUE)
     }
@@ -58,6 +77,12 @@ pub(super) struct Importer {
     into: Option<String>,
     /// Whether tasks leave their batches.
     pub(super) without_batch: bool,
+    /// Whether the input is known to come from this life of this cluster.
+    pub(super) is_own_history: bool,
+    /// The old ids of the tasks that were imported or are about to be, and of dependencies that the cluster has.
+    known: BTreeSet<TaskId>,
+    /// The imported members of batches, by queue and batch.
+    members: BTreeMap<(String, String), Vec<TaskId>>,
     first_queue: Option<String>,
     /// Lines of one queue, and their size.
     batch: (Vec<Line>, usize),
@@ -81,7 +106,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let mut preview = Preview::asking_only_people(z4).await?;
     let own = z4.client.life().map_or("unknown".to_owned(), |life| life.to_string());
-    if let Some(life) = life.filter(|life| *life != own) {
+    if let Some(life) = life.as_ref().filter(|life| **life != own) {
         return Err(Failure::Conflict(format!(
             "nothing was imported: this cluster's life ID is {own}, not {life}; connect to the right \
              cluster, or omit --life"
@@ -101,6 +126,7 @@ pub(super) async fn run(
 
     let mut importer = Importer::new(z4, into)?;
     importer.without_batch = without_batch;
+    importer.is_own_history = life.is_some();
     for line in lines(&file)? {
         importer.add(line?).await?;
     }
@@ -151,6 +177,9 @@ impl Importer {
             client: z4.patient_client()?,
             into,
             without_batch: false,
+            is_own_history: false,
+            known: BTreeSet::new(),
+            members: BTreeMap::new(),
             first_queue: None,
             batch: (Vec::new(), 0),
             blocked: Vec::new(),
@@ -211,10 +240,12 @@ impl Importer {
     pub(super) async fn flush(&mut self) -> Result<u64, Failure> {
         self.send().await?;
         for mut line in in_import_order(std::mem::take(&mut self.blocked)) {
-            let renumber = |text: &String| {
-                let id: TaskId = text.parse().ok()?;
-                Some(TaskId::new(id.created_at(), *self.numbers.get(&id.queue())?, id.counter()).to_string())
-            };
+            if let Some(id) = self.missing_dependency(&line.head).await? {
+                self.refuse(line.number, &format!("dependency {id} {MISSING}"));
+                continue;
+            }
+
+            let renumber = |text: &String| Some(self.renumbered(text.parse().ok()?)?.to_string());
             if let Ok(mut fields) = serde_json::from_str::<serde_json::Map<_, _>>(&line.text) {
                 for (name, ids) in [("after", &line.head.after), ("all_after", &line.head.all_after)] {
                     if !ids.is_empty() {
@@ -234,7 +265,47 @@ impl Importer {
         }
         self.send().await?;
         self.progress.clear();
+        self.warn_of_lost_batches().await;
         Ok(self.refused)
+    }
+
+    /// Returns the new id for an old one, if a task of its queue was imported.
+    fn renumbered(&self, id: TaskId) -> Option<TaskId> {
+        Some(TaskId::new(id.created_at(), *self.numbers.get(&id.queue())?, id.counter()))
+    }
+
+    /// Returns a dependency of which the cluster cannot know the outcome.
+    async fn missing_dependency(&mut self, head: &ImportHeader) -> Result<Option<TaskId>, Failure> {
+        for old in head.after.iter().filter_map(|id| id.parse::<TaskId>().ok()) {
+            let new = self.renumbered(old).unwrap_or(old);
+            if self.known.contains(&old) || (self.is_own_history && new == old) {
+                continue;
+            }
+            match self.client.get(new).await {
+                Ok(_) => self.known.insert(old),
+                Err(error) if [ErrorKind::NotFound, ErrorKind::Denied].contains(&error.kind()) => {
+                    return Ok(Some(old));
+                }
+                Err(error) => return Err(error.into()),
+            };
+        }
+        Ok(None)
+    }
+
+    /// A task that cannot rejoin its batch loses its label. One task that we can still read tells us about the others.
+    async fn warn_of_lost_batches(&mut self) {
+        for ((queue, batch), ids) in std::mem::take(&mut self.members) {
+            let Some(&last) = ids.last() else { continue };
+            let verdict = match self.client.get(last).await {
+                Ok(task) if task.metadata.contains_key(labels::BATCH) => continue,
+                Ok(_) => "could not rejoin",
+                Err(_) => "may not have rejoined",
+            };
+            let tasks = things(ids.len() as u64, "task");
+            let what =
+                format!("{tasks} in {queue} {verdict} batch {batch}; its callbacks don't wait for them");
+            output::talk_of("warning", TextTone::Warn, what);
+        }
     }
 
     pub(super) async fn finish(mut self, z4: &Session) -> Result<(), Failure> {
@@ -281,6 +352,7 @@ impl Importer {
         {
             self.send().await?;
         }
+        self.known.extend(line.head.id.parse::<TaskId>());
         self.batch.1 += line.text.len();
         self.batch.0.push(line);
         Ok(())
@@ -293,13 +365,20 @@ impl Importer {
             return Ok(());
         };
         let lines = batch.iter_mut().map(|line| std::mem::take(&mut line.text)).collect();
-        for (line, task) in
-            batch.iter().zip(self.client.import_tasks(ImportTasksRequest { queue, lines }).await?.tasks)
-        {
-            let (Ok(old), Ok(new)) = (line.head.id.parse::<TaskId>(), task.id.parse::<TaskId>()) else {
+        let results =
+            self.client.import_tasks(ImportTasksRequest { queue: queue.clone(), lines }).await?.tasks;
+        for (line, task) in batch.iter().zip(results) {
+            let old = line.head.id.parse::<TaskId>().ok();
+            let (Some(old), Ok(new)) = (old, task.id.parse::<TaskId>()) else {
+                if let Some(old) = old {
+                    self.known.remove(&old);
+                }
                 self.refuse(line.number, &task.error);
                 continue;
             };
+            if let Some(batch) = line.head.open_batch().filter(|_| !task.existed) {
+                self.members.entry((queue.clone(), batch.to_owned())).or_default().push(new);
+            }
             self.numbers.insert(old.queue(), new.queue());
             *if task.existed { &mut self.existed } else { &mut self.imported } += 1;
         }

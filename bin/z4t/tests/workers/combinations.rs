@@ -4,7 +4,7 @@ use z4_client::{
     Error, FollowUp, KeyPolicy, NewBatch, NewTask, OnDependencyFailure, QueuePatch, TaskId, TaskState,
     Verdict,
 };
-use z4_types::{labels, reason};
+use z4_types::{DurationMs, labels, reason};
 
 use crate::Cluster;
 
@@ -79,6 +79,94 @@ test $(z4t task export ship | grep -c '"max_attempts":2,') = 4
     }
     payloads.sort();
     assert_eq!(payloads, ["0", "1", "2", "3"]);
+}
+
+#[tokio::test]
+async fn a_follow_up_that_arrives_during_a_full_purge_exists_once_after_the_undo() {
+    // The rising limit lets follow-ups arrive all through the purge.
+    const PURGE: &str = r#"
+z4t queue create "$1" --max-backlog 1
+z4t task push charge ''
+z4t consume charge --count 1 --follow-up "$1" --exec 'seq 900'
+for limit in $(seq 5 5 300); do test -e "$1.purged" || z4t queue set "$1" --max-backlog $limit --yes; done &
+until test $(z4t task export "$1" | wc -l) -gt 1; do :; done
+z4t queue purge "$1" --all --yes --save "$1.undo"
+touch "$1.purged"
+wait
+
+z4t queue set "$1" --unset max-backlog --yes
+z4t task import "$1.undo"
+until test -z "$(z4t queue pending "$1" -o json)"; do :; done
+test $(z4t task export "$1" | wc -l) = 900
+"#;
+    let z4 = Cluster::start(3).await;
+    for round in 0..3 {
+        assert_eq!(z4.bash(PURGE, &format!("ship-{round}")), Ok(()));
+    }
+}
+
+#[tokio::test]
+async fn a_dependency_that_is_missing_from_an_import_is_done_only_in_its_own_cluster() {
+    const EXPORT: &str = r#"
+z4t queue create charge --retention 0s
+z4t task push ship '' --after $(z4t task push charge '')
+z4t queue purge ship --all --yes --save undo 2> said
+z4t consume charge --count 1
+"#;
+    // This cluster's own task has the same queue number and counter as the dependency.
+    const IMPORT: &str = r#"
+z4t task push charge ''
+z4t task import "$1" 2> said && exit 1
+grep 'its outcome is unknown' said
+"#;
+    let [own, other] = [Cluster::start(1).await, Cluster::start(1).await];
+    assert_eq!(own.bash(EXPORT, ""), Ok(()));
+    assert_eq!(other.bash(IMPORT, &own.servers.folder().join("undo").display().to_string()), Ok(()));
+    assert_eq!(own.bash("z4t task import undo $(grep -o -e '--life .*' said)", ""), Ok(()));
+    own.work("ship", Verdict::Ack).await;
+}
+
+#[tokio::test]
+async fn an_import_refuses_the_dependents_of_a_bad_line() {
+    // The target has used the counters of these tasks, so a missing one looks done.
+    const IMPORT: &str = r#"
+bad=$(z4t task push mail bad --after $(z4t task push mail first))
+z4t task push mail last --after $bad
+z4t task push other '' --repeat 5
+z4t task export mail | sed '/"bad"/s/"blocked"/"broken"/' > tasks
+[[ $(z4t task import tasks --into other) == '1 task imported, 0 there already, 2 refused' ]]
+"#;
+    assert_eq!(Cluster::start(1).await.bash(IMPORT, ""), Ok(()));
+}
+
+#[tokio::test]
+async fn an_import_warns_of_tasks_that_leave_their_batch() {
+    const IMPORT: &str = r#"
+batch=$(z4t batch open pages)
+z4t task push pages '' --batch $batch --repeat 2
+z4t queue purge pages --all --yes --save undo
+[[ $(z4t task import undo 2>&1) != *warning* ]]
+[[ $(z4t task import undo --into quiet --without-batch 2>&1) != *warning* ]]
+[[ $(z4t task import undo --into other 2>&1) == *"warning: 2 tasks in other could not rejoin batch $batch"* ]]
+"#;
+    assert_eq!(Cluster::start(1).await.bash(IMPORT, ""), Ok(()));
+}
+
+#[tokio::test]
+async fn a_bulk_change_includes_tasks_from_before_the_clock_was_set_back() {
+    const CHANGE: &str = r#"
+echo "$1" | z4t task import -
+z4t task push letters '' --meta z4.dead.queue=mail
+test "$(z4t task update letters --filter 'priority > 1' --priority 1 --yes)" = '2 tasks updated'
+test "$(z4t queue send-back letters --yes)" = '2 tasks sent back'
+"#;
+    let z4 = Cluster::start(1).await;
+    let now = z4.push(NewTask::new("")).await.created_at();
+    let id = TaskId::new(now + DurationMs::from_secs(1_800), 0, 1);
+    let line = serde_json::json!({
+        "id": id.to_string(), "queue": "letters", "state": "waiting", "metadata": { labels::DEAD_QUEUE: "mail" },
+    });
+    assert_eq!(z4.bash(CHANGE, &line.to_string()), Ok(()));
 }
 
 #[tokio::test]

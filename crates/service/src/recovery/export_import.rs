@@ -9,7 +9,7 @@ use z4_tasks::ExportedTask;
 use z4_tasks::command::{ExportedState, ImportTasks, NewTask};
 use z4_tasks::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
-use z4_types::{BucketId, ErrorKind, Failure, QueueName, TaskId, reason};
+use z4_types::{BucketId, ErrorKind, Failure, Millis, QueueName, TaskId, reason};
 
 use super::RecoveryApi;
 use crate::admission::Admitted;
@@ -149,7 +149,12 @@ impl RecoveryApi<'_> {
             Ok((task, past))
         };
         let mut tasks = Vec::new();
-        let checked: Vec<_> = lines.iter().map(|line| read(line).map(|task| tasks.push(task))).collect();
+        let mut bad_lines = BadLines::default();
+        let mut checked = Vec::with_capacity(lines.len());
+        for line in lines {
+            let task = read(line).and_then(|task| bad_lines.check_dependencies(&task).map(|()| task));
+            checked.push(task.map(|task| tasks.push(task)).inspect_err(|_| bad_lines.add(line)));
+        }
 
         if dependencies(&tasks).len() > BATCH_LINKS_MAX {
             return Err(too_large());
@@ -222,6 +227,30 @@ impl RecoveryApi<'_> {
             }
             _ => Err(Error::Overloaded(RETRY_AFTER).into()),
         }
+    }
+}
+
+/// The tasks that an import has refused before the shard could see them. It might take them for tasks that were done.
+///
+/// These are their ids without the queue number, which differs between a line's `id` and the `after` of its dependents.
+#[derive(Default)]
+struct BadLines(BTreeSet<(Millis, u64)>);
+
+impl BadLines {
+    fn add(&mut self, line: &str) {
+        #[derive(Deserialize)]
+        struct Header {
+            id: String,
+        }
+        let id =
+            serde_json::from_str::<Header>(line).ok().and_then(|header| header.id.parse::<TaskId>().ok());
+        self.0.extend(id.map(|id| (id.created_at(), id.counter())));
+    }
+
+    fn check_dependencies(&self, (task, past): &(NewTask, ExportedState)) -> Result<(), String> {
+        let mut open = task.after.iter().filter(|id| !past.done_dependencies.contains(id));
+        let bad = open.find(|id| self.0.contains(&(id.created_at(), id.counter())));
+        bad.map_or(Ok(()), |id| Err(format!("its dependency {id} was refused")))
     }
 }
 
