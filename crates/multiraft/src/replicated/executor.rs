@@ -213,8 +213,8 @@ pub(super) fn stored_time(store: &ShardStore) -> Result<ShardTime, ReplicaFault>
     Ok(ShardTime::new(Millis(u64::from_le_bytes(*elapsed)), i64::from_le_bytes(*ahead)))
 }
 
-/// Returns the index of the rows that a restore has loaded, or 0. That index is the floor, whereas the floor of a
-/// rescue is far beyond the end of the log.
+/// Returns the index at which the log has continued after a restore or a rescue, or 0. That index is the floor. If a
+/// rescue could not skip indexes, its floor is far beyond the end of the log.
 pub(super) fn restored_at(store: &ShardStore) -> Result<Index, ReplicaFault> {
     let floor = Index(stored_number(store, &FLOOR)?);
     Ok(if floor <= store.meta().applied { floor } else { Index(0) })
