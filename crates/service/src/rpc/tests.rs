@@ -14,6 +14,7 @@ const LATER_VARIANTS: &[(u8, &str)] = &[
     (3, "CommandRefusal::Quarantined"),
     (3, "CommandOutcome::OverBudget"),
     (3, "CommandOutcome::Erased"),
+    (3, "CommandOutcome::Withdrawn"),
     (3, "CommandRefusal::OverBudget"),
     (3, "CommandRefusal::TaskNotMovable"),
     (3, "CommandRefusal::RowQuarantined"),
