@@ -64,7 +64,8 @@ pub struct LocalReplicas {
 enum LocalQueryResult {
     /// Large answers have a permit for a view, so that only a few of them wait for their callers.
     Answers(Index, Vec<Bytes>, Option<PoolPermit>),
-    /// The question takes long or has a large answer, and there are too many frozen views. Ask again with a permit for a view.
+    /// The question takes long or has a large answer, and there are too many frozen views. Ask again with a permit for
+    /// a view.
     Busy,
     /// The question takes long and should be answered from this view.
     View { index: Index, reads: Vec<LongQuery>, view: ReadView, permit: PoolPermit },

@@ -16,8 +16,8 @@ use crate::port::PortBuilder;
 
 /// How often we check whether the host is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a host that is behind a proxy sends its clients away while it is not ready. Once is not enough, because the
-/// proxy sends some of them back until it has noticed.
+/// How often a host that is behind a proxy sends its clients away while it is not ready. Once is not enough, because
+/// the proxy sends some of them back until it has noticed.
 const DISMISSAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The largest request for health checks or reflection, bytes. Such requests are short.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
