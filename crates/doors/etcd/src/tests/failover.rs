@@ -24,14 +24,10 @@ async fn put(client: &Client, key: &str, value: u64) -> i64 {
 }
 
 async fn watch_from_the_start(client: &Client) -> Talk {
-    watch_from(client, 1).await
-}
-
-async fn watch_from(client: &Client, start_revision: i64) -> Talk {
     let talk = client.talk("Watch/Watch").await;
     let all = Bytes::from_static(&[0]);
     let create =
-        pb::WatchCreateRequest { key: all.clone(), range_end: all, start_revision, ..Default::default() };
+        pb::WatchCreateRequest { key: all.clone(), range_end: all, start_revision: 1, ..Default::default() };
     let request =
         pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
     talk.requests.send(request.encode_to_vec().into()).expect("the stream is open");
@@ -133,22 +129,5 @@ async fn p17_watches_and_keep_alives_go_on_through_a_host_that_hangs() {
     assert_eq!(kept.expect("a response").ttl, grant.ttl);
 
     drop(release);
-    cluster.stop();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p7_a_watch_does_not_start_at_a_revision_that_no_majority_has_confirmed_as_current() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let client = Client::new(&cluster.members[(leader + 2) % 3].address());
-    let revision = put(&client, "key", 1).await;
-    events(&mut watch_from_the_start(&client).await, revision).await;
-    cluster.kill(leader);
-    cluster.kill((leader + 1) % 3);
-
-    let end = watch_from(&client, 0).await.next().await.expect_err("the stream ends");
-    assert_eq!(end.code(), tonic::Code::Unavailable, "with this code, clients watch again: {end}");
-    let resumed = events(&mut watch_from(&client, revision).await, revision).await;
-    assert_eq!(resumed, [(revision, "1".into())], "a watcher that names its start needs no leader");
     cluster.stop();
 }

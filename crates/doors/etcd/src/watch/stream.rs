@@ -27,11 +27,9 @@ use crate::{failures, pb, requests, responses};
 const HISTORY_CHANGES: u64 = 1_000;
 /// How long to wait before we try again if the history could not be read.
 const HISTORY_RETRY: Duration = Duration::from_millis(100);
-/// How long a request waits until this host has caught up with the leader, if an older revision will do too. It takes
-/// longer only if there is no leader, or this host is overloaded.
+/// How long a new watcher waits until this host has caught up with the leader. It takes longer only if there is no
+/// leader, or this host is overloaded.
 const PRESENT_WAIT: Duration = Duration::from_secs(1);
-/// How long a watcher without a start revision waits for the same. This is enough for a few elections.
-const START_WAIT: Duration = Duration::from_secs(10);
 /// How often a quiet watcher gets a progress report, if its client wants them. Kubernetes recommends this value for
 /// etcd, whose default is ten minutes.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
@@ -174,13 +172,7 @@ impl Stream {
 
     async fn take(&mut self, request: pb::WatchRequest) -> Result<(), End> {
         // Every answer names the revision up to which the stream has all events.
-        match &request.request_union {
-            Some(RequestUnion::CreateRequest(create)) if create.start_revision == 0 => {
-                self.require_the_present().await?;
-            }
-            _ => _ = self.reach_the_present(PRESENT_WAIT).await,
-        }
-
+        self.reach_the_present().await;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(&create).await,
             Some(RequestUnion::CancelRequest(cancel)) => {
@@ -198,35 +190,13 @@ impl Stream {
         }
     }
 
-    /// Waits until this host has the events of all changes that were answered before now. Without a leader, nobody
-    /// knows whether there are newer changes, so this returns false after `wait`.
-    async fn reach_the_present(&self, wait: Duration) -> bool {
-        let reach = async {
-            let Ok(status) = self.store.own().within(wait).status().await else { return false };
-            self.hub.reached(status.revision).await;
-            true
-        };
-        timeout(wait, reach).await.unwrap_or(false)
-    }
-
-    /// Ends the stream unless it can reach the present. So a client that sets a key and then watches it does not get
-    /// its own change as an event, whichever host it uses. Clients open a new stream after this error.
-    async fn require_the_present(&self) -> Result<(), End> {
-        let wait = if self.needs_leader { LEADER_TIMEOUT } else { START_WAIT };
-        let is_reached = tokio::select! {
-            is_reached = self.reach_the_present(wait) => is_reached,
-            () = self.responses.closed() => return Err(End::Gone),
-            () = self.store.service().stopping() => return Err(End::Failed(z4_host::Error::Stopping.into())),
-        };
-
-        if is_reached {
-            return Ok(());
+    /// Waits until this host has the events of all changes that were answered before now. So a client that sets a key
+    /// and then watches it does not get its own change as an event, whichever host it uses. Without a leader, nobody
+    /// knows whether there are newer changes, so this gives up after a moment.
+    async fn reach_the_present(&self) {
+        if let Ok(status) = self.store.own().within(PRESENT_WAIT).status().await {
+            drop(timeout(PRESENT_WAIT, self.hub.reached(status.revision)).await);
         }
-        if !self.store.is_led() {
-            return Err(failures::no_leader().into());
-        }
-        let what = "this host cannot confirm the current revision; restart the watch on another host";
-        Err(failures::failure(ErrorKind::Unavailable, what).into())
     }
 
     async fn create(&mut self, create: &pb::WatchCreateRequest) -> Result<(), End> {
