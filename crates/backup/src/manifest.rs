@@ -82,7 +82,7 @@ impl Manifest {
         self.parts().map(|part| part.bytes).sum()
     }
 
-    /// Returns a text that tells this backup from all others, even if its folder is renamed or copied.
+    /// Returns a string that identifies this backup, even if its folder is renamed or copied.
     pub(crate) fn identity(&self) -> String {
         format!("{} {}\n", self.cluster, self.at.0)
     }

@@ -23,7 +23,7 @@ use crate::endpoints::{CONNECT_TIMEOUT, Endpoints};
 const HEAD_START: Duration = Duration::from_millis(250);
 /// A worker that has lost its host tries all addresses within this time, however many there are.
 const ROUND_MAX: Duration = Duration::from_secs(1);
-/// How long such a worker waits for an answer. It is the time for which a stream may be silent.
+/// How long such a worker waits for an answer. A stream may be silent for just as long.
 const SEARCH_MAX: Duration = Duration::from_secs(4);
 
 /// Makes a host that answers the current one. Only the first caller searches, and the others wait for it. If none

@@ -3,7 +3,7 @@
 //! An id contains the number of its queue, which may be another one after the import. So tasks that wait for others are
 //! imported last, when the new numbers are known.
 //!
-//! A host takes a task that is gone for a task that was done, if the id is one that it could have given out. That is
+//! A host assumes that a missing task has succeeded if it could have issued that ID. That is
 //! true only of its own history. So we refuse a foreign task whose dependency is neither imported nor stored.
 
 use std::collections::{BTreeMap, BTreeSet};
