@@ -160,7 +160,7 @@ impl Backup {
         self.place.put(REPLACED_BY, backup.manifest.identity().into()).await
     }
 
-    /// Returns whether [`Backup::note_replaced_by`] has recorded another backup than `backup`.
+    /// Returns whether [`Backup::note_replaced_by`] has recorded a backup other than `backup`.
     ///
     /// # Errors
     /// If the place cannot be read.

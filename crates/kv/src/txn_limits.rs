@@ -56,7 +56,7 @@ const LIMITED: u8 = 128;
 /// Once the commands of one log entry have kept or returned this many stored bytes, further such commands are refused
 /// unless they copy little.
 const ENTRY_COPIED_BYTES_MAX: usize = 16 << 20;
-/// A command copies little if its copies count as fewer rows than this, which is about 64 KiB.
+/// Commands that copy fewer rows than this (about 64 KiB) are exempt from the limit of their entry.
 const SMALL_COPY_ROWS: u64 = 256;
 
 /// Marks an encoded transaction, so that its work is limited. This needs cluster version 2.

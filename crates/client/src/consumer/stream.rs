@@ -96,7 +96,7 @@ impl Connector {
         }
     }
 
-    /// Looks for a host that answers. A stream to a silent address costs seconds, in which our leases run out.
+    /// Looks for a host that answers. Trying a silent address would waste seconds while our leases expire.
     async fn find_next_host(&self) {
         loop {
             let has_runs = self.worker.state().has_runs();

@@ -172,7 +172,7 @@ impl Connections {
         (ClientConnection(Arc::new(linked)), end)
     }
 
-    /// Asks all clients to use a new connection for their next calls. Open calls go on.
+    /// Asks all clients to use a new connection for their next calls. Calls in progress continue.
     pub(crate) fn dismiss_all(&self) {
         self.dismissals.notify_waiters();
     }

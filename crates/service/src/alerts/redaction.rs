@@ -14,7 +14,7 @@ use crate::session::Session;
 const DETAILS_HIDDEN: &str = "to see the details, you need the permission `read` on all queues";
 
 impl Session {
-    /// Returns this host's warnings, as far as the caller may see them.
+    /// Returns this host's warnings, without the details that the caller may not see.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         if !self.allows(Verb::Monitor, Resource::Cluster) {

@@ -39,7 +39,7 @@ pub(super) struct RemoteConsumer {
     arrivals: Mutex<DeliveryStream>,
 }
 
-/// The orders of a guest that wait for the next call to its leader. Credit is added up, so there are only a few.
+/// A guest's commands that wait for the next call to its leader. Credit grants are merged, so the list stays short.
 #[derive(Default)]
 pub(super) struct PendingOrders {
     orders: parking_lot::Mutex<Vec<ConsumerCommand>>,
