@@ -44,10 +44,15 @@ struct Walk {
 }
 
 impl Walk {
+    /// Returns the name of the newest set of data.
+    fn name(&self) -> String {
+        format!("n{:03}", self.count)
+    }
+
     /// Creates new data, and returns a request about it. The words in capitals are those of `requests.txt`.
     async fn request(&mut self, method: &MethodDescriptor, text: &str) -> anyhow::Result<DynamicMessage> {
         self.count += 1;
-        let name = format!("n{:03}", self.count);
+        let name = self.name();
         let key = |end| BASE64_STANDARD.encode(format!("{name}{end}"));
         let mut words =
             vec![("PREFIX", key("")), ("KEY", key("/1")), ("END", key("0")), ("NAME", name.clone())];
@@ -184,6 +189,14 @@ impl Walk {
         let sequence = service.handle().registry().sequence;
         if fails(&self.doors.channel, method, request, Some(&token)).await {
             return Ok("FAILS!".into());
+        }
+        if method.name() == "CancelBatch" {
+            // A background job finishes the batch. If we didn't wait, its changes would count toward a later method.
+            let finished = async || self.admin.list_batches(&self.name(), true, "").await;
+            until("the batch has finished", async || {
+                finished().await.is_ok_and(|page| !page.items.is_empty())
+            })
+            .await;
         }
         let after = self.sizes().await?;
         self.unchanged.take_if(|_| before != after);
