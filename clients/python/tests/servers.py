@@ -95,6 +95,15 @@ class Server:
         reservation.bind(("", port))
         return int(reservation.getsockname()[1])
 
+    def freeze(self) -> None:
+        """Suspends the process, and waits for that. On a busy machine, its threads keep serving after the signal."""
+        self.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)
+
+    def thaw(self) -> None:
+        """Resumes the process."""
+        self.process.send_signal(signal.SIGCONT)
+
     def kill(self) -> None:
         """Ends the process without giving it time for anything."""
         self.process.send_signal(signal.SIGKILL)

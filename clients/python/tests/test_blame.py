@@ -3,7 +3,6 @@
 The conformance suite has most cases. These are about buffered runs, and about a worker without gRPC.
 """
 
-import signal
 import time
 from pathlib import Path
 from typing import Any, List
@@ -57,7 +56,7 @@ def test_a_forked_worker_and_an_idle_client_outlive_a_frozen_leader(cluster: Lis
         workers.start(leader.address, "forked")
         until(lambda: workers.log("discovered"), "the task begun, and all hosts known to the worker")
         until(lambda: idle.get(id) and idle._cluster.endpoints.count() == 3, "all hosts known to the idle client")
-        leader.process.send_signal(signal.SIGSTOP)
+        leader.freeze()
         frozen_at = time.monotonic()
         assert idle.get(id).state == "leased"
         # The new leader lists the holder of a lease even if it is not connected.

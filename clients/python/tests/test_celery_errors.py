@@ -241,10 +241,10 @@ def test_p13_the_wait_for_an_early_ack_does_not_count_toward_a_time_limit(site: 
     try:
         with task_on_its_way(site, worker, "hold", "never", time_limit=1) as result:
             site.command(worker, "note_after", seconds=3)
-            server.process.send_signal(signal.SIGSTOP)
+            server.freeze()
         until(lambda: site.noted("later"), "the end of the time limit")
     finally:
-        server.process.send_signal(signal.SIGCONT)
+        server.thaw()
     with pytest.raises(TimeLimitExceeded):
         result.get(WITHIN)
     assert site.noted("hold")

@@ -175,11 +175,11 @@ def test_a_soft_time_limit_comes_after_the_outage_that_has_put_it_off(server: Se
     worker = site.start("-c", "1")
     result = site.send("report_for_ever", soft_time_limit=3)
     until(lambda: result.state == "BUSY", "the task")
-    server.process.send_signal(signal.SIGSTOP)
+    server.freeze()
     try:
         until(lambda: "Soft time limit" in worker.log.read_text(), "the limit")
     finally:
-        server.process.send_signal(signal.SIGCONT)
+        server.thaw()
     with pytest.raises(SoftTimeLimitExceeded):
         result.get(WITHIN)
 
@@ -224,13 +224,12 @@ def test_a_sender_whose_alarm_rings_leaves_a_frozen_host(server: Server, site: S
     endpoints = site.store.cluster.endpoints
     endpoints.learn(["127.0.0.1:1"])
     before = signal.signal(signal.SIGALRM, ring)
-    server.process.send_signal(signal.SIGSTOP)
+    server.freeze()
     try:
-        os.waitid(os.P_PID, server.process.pid, os.WSTOPPED)
         signal.alarm(1)
         with pytest.raises(Alarm):
             site.send("add", 2)
         assert endpoints.address() != server.address
     finally:
-        server.process.send_signal(signal.SIGCONT)
+        server.thaw()
         signal.signal(signal.SIGALRM, before)

@@ -120,8 +120,10 @@ def test_a_stock_client_can_push_small_requests_without_waiting(server: Server) 
         for seq in range(3_000):
             # Python sends so slowly that a running server never has many unread frames. So it stands still for a
             # thousand requests, which all fit into the window of the stream.
-            if seq in (1, 1_000):
-                server.process.send_signal(signal.SIGSTOP if seq == 1 else signal.SIGCONT)
+            if seq == 1:
+                server.freeze()
+            elif seq == 1_000:
+                server.thaw()
             yield pb.PushRequest(seq=seq, queue="stock", tasks=[pb.NewTask(payload=b"x")])
 
     with grpc.insecure_channel(server.address) as channel:
