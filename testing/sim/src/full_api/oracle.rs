@@ -75,6 +75,8 @@ pub struct TaskOracle {
     stamp: Millis,
     /// Whether the wall clock was set, and the shard is still moving tasks to their new times.
     moving: bool,
+    /// Whether the shard was moving tasks at any point in the current entry. Some queues deliver nothing meanwhile.
+    is_reordering: bool,
     /// Tasks that must stay due although the wall clock was set back, with their etags. They were due already, and
     /// have no fixed date.
     still_due: BTreeMap<TaskId, u64>,
@@ -139,7 +141,8 @@ impl TaskOracle {
         self.set_time(machine.time(), rows);
         self.stamp = stamp.wall;
         let moves = std::mem::replace(&mut self.moving, machine.is_moving());
-        if moves || self.moving {
+        self.is_reordering = moves || self.moving;
+        if self.is_reordering {
             self.doubt_places();
         }
         let has_old_notices = self.open_notices() > 0;
@@ -206,7 +209,9 @@ impl TaskOracle {
             if let ModelTaskState::Leased { until, .. } = &mut task.state {
                 move_on(until);
 
-                // In a queue with serial groups, its place moves back with those of the waiting tasks.
+                // In a queue with serial groups, its place moves back with those of the waiting tasks. That also
+                // changes its etag.
+                self.touched.insert(*id);
                 let shifted = Millis(task.due.0.saturating_sub(unset.wall.since(time.wall).0 + 1));
                 if row(rows, *id).is_some_and(|info| info.due == shifted) {
                     task.due = shifted;

@@ -306,7 +306,7 @@ impl TaskOracle {
         let is_open = queue.pause == PauseState::No && queue.effective.rate.is_none();
         let out = self.leased_count(name, None);
         let has_room = queue.effective.concurrency.is_none_or(|limit| out < u64::from(limit));
-        let in_doubt = queue.open.iter().any(|id| self.doubted.contains(id));
+        let in_doubt = self.is_reordering || queue.open.iter().any(|id| self.doubted.contains(id));
         if !is_open || !has_room || in_doubt || picks.len() as u64 >= u64::from(max.min(LEASE_TASKS_MAX)) {
             return Ok(());
         }
