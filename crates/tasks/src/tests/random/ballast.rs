@@ -59,9 +59,10 @@ impl BallastReplica {
         self.replica.apply(entry, &*QUEUES);
         let RowCounts { writes, reads, scanned, .. } = self.replica.counts() - before;
 
-        // These have to look at every task, and do so in portions of a fixed size.
+        // These have to look at every task or event, and do so in portions of a fixed size.
         let follows_clock = was_moving || clock != self.replica.machine.time().ahead_ms();
-        let sweeps_queue = commands.iter().any(|command| matches!(command, Command::Purge(_)));
+        let sweeps_queue =
+            commands.iter().any(|command| matches!(command, Command::Purge(_) | Command::Erase(_)));
         let is_exempt = follows_clock || sweeps_queue;
 
         // A command can name many tasks, and may look up each in several rows. An id has 16 bytes.
