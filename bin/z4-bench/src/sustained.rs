@@ -105,7 +105,7 @@ pub(super) async fn create(
         let (due, unique) = (due.cloned(), plan.unique);
         let frame = move || {
             let take = |left: u64| (left > 0).then(|| left - left.min(batch));
-            let before = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).ok()?;
+            let before = left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).ok()?;
             let count = before.min(batch);
             let (mut fresh, mut scratch) =
                 (Vec::with_capacity(count as usize * (payload.len() + 24)), Vec::new());

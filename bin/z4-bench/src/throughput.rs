@@ -58,7 +58,7 @@ pub(crate) async fn push_frames(
     for channel in channels {
         let (left, body, count) = (Arc::clone(&left), frame.clone(), plan.batch);
         let next = move || {
-            let more = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+            let more = left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
             more.ok().map(|_| Batch { count, fresh: Vec::new(), body: body.clone() })
         };
         let progress = Arc::new(AtomicU64::new(0));

@@ -284,6 +284,7 @@ impl EventStream {
     }
 
     /// Receives a batch. Opens a stream if there is none.
+    #[expect(clippy::result_large_err, reason = "only the caller in this file sees the error")]
     async fn receive(&mut self) -> Result<EventBatch, (String, Error)> {
         let open = match &mut self.open {
             Some(open) => open,
@@ -311,6 +312,7 @@ impl EventStream {
     }
 }
 
+#[expect(clippy::result_large_err, reason = "only the caller in this file sees the error")]
 async fn open(client: &Client, wish: &WatchEvents) -> Result<Open, (String, Error)> {
     let (resume_token, from) = start(&wish.from);
     let request = v1::WatchRequest {

@@ -55,7 +55,6 @@ pub type HostRead = z4_multiraft::LinearizableRead<HostMachine>;
 pub type ReplySender<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 
 /// Returns a reply that writes to a channel, and the receiver of that channel.
-#[must_use]
 pub fn reply<T: Send + 'static>() -> (ReplySender<T>, oneshot::Receiver<Result<T, Error>>) {
     let (sender, receiver) = oneshot::channel();
     // It is no error if the caller has stopped waiting.

@@ -171,16 +171,14 @@ fn served_versions() -> impl Iterator<Item = u8> {
 }
 
 fn written(version: u8, value: &impl Serialize) -> Bytes {
-    let bytes = with_wire_version(version, || postcard::to_allocvec(value));
+    let bytes = with_wire_version(version, || postcard::to_vec(value));
     bytes.expect("the lengths of all lists are known").into()
 }
 
 fn read<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, Error> {
-    match with_wire_version(version, || postcard::take_from_bytes(bytes)) {
-        // If bytes are left over, the sender has another type, and what we have read may be nonsense.
-        Ok((value, [])) => Ok(value),
-        _ => Err(unreadable(std::any::type_name::<T>())),
-    }
+    // If bytes are left over, the sender has another type, and what we have read may be nonsense.
+    let value = with_wire_version(version, || postcard::from_bytes_exact(bytes));
+    value.map_err(|_| unreadable(std::any::type_name::<T>()))
 }
 
 /// Logs the error too, because background work only tries again.

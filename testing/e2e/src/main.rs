@@ -49,6 +49,9 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
+// Cargo would report it as unused.
+use z4_workspace_hack as _;
+
 /// The tasks that `cargo xtask` delegates to this program, because they need product crates.
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]

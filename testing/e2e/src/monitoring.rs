@@ -91,7 +91,7 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
 
 /// Pushes tasks until it is dropped. The faults make some pushes fail, and it goes on.
 async fn push(client: &Client, queue: &str, delay: Duration) {
-    for number in 0_u64.. {
+    for number in 0..=u64::MAX {
         let task = NewTask::new(if number % 10 == 0 { "" } else { "hello" }).delay(delay);
         drop(client.create_batch(queue, vec![task]).await);
         tokio::time::sleep(PUSH_EVERY).await;

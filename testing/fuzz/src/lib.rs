@@ -16,4 +16,7 @@ mod targets;
 
 // The included files look for each other at the root of the crate.
 use targets::*;
+
+// Cargo would report it as unused.
 pub use targets::{FuzzTarget, TARGETS};
+use z4_workspace_hack as _;

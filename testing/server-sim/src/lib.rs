@@ -38,5 +38,8 @@ mod stale_dns;
 mod workload;
 pub mod world;
 
+// Cargo would report it as unused.
+use z4_workspace_hack as _;
+
 pub use scenario::{run_seed, step_names};
 pub use server::Server;

@@ -96,7 +96,6 @@ impl StateDigests {
     /// Returns a function that the host's driver calls after each applied entry. It compares the digest with the one
     /// that another replica had after the same entry. If `learn` is set, it also stores the digests of entries that
     /// no replica has applied before.
-    #[must_use]
     pub fn watch(&self, learn: bool) -> DigestObserver {
         let shared = self.clone();
         Box::new(move |shard, entry, digest| {

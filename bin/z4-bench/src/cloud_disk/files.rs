@@ -6,9 +6,10 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::*;
+use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::timing::{DiskLink, READ, SYNC};
@@ -20,10 +21,13 @@ const QUEUE_DEPTH: u16 = 256;
 const BLOCK_BYTES: u32 = 4_096;
 /// The disk always has 64 GiB free.
 const BLOCKS: u64 = 16 << 20;
+/// All nodes have the same generation, because their numbers are never reused.
+const GENERATION: Generation = Generation(0);
 
+/// One thread serves all requests, so the locks are never contended.
 struct Files {
-    nodes: Nodes,
-    line: DiskLink,
+    nodes: Mutex<Nodes>,
+    line: Mutex<DiskLink>,
 }
 
 /// Files and folders by their number, which begins at 1 and is never used again.
@@ -33,7 +37,7 @@ struct Node {
     attr: FileAttr,
     /// `None` for a folder, and for a file that is removed and closed.
     data: Option<File>,
-    children: BTreeMap<OsString, u64>,
+    children: BTreeMap<OsString, INodeNo>,
 }
 
 pub(super) fn mount(folder: &Path) -> io::Result<BackgroundSession> {
@@ -41,19 +45,21 @@ pub(super) fn mount(folder: &Path) -> io::Result<BackgroundSession> {
     nodes.add(None, 0o777, (0, 0));
 
     // PostgreSQL runs as another user.
-    spawn_mount2(Files { nodes, line: DiskLink::new() }, folder, &[MountOption::AllowOther])
+    let mut config = Config::default();
+    config.acl = SessionACL::All;
+    spawn_mount(Files { nodes: nodes.into(), line: DiskLink::new().into() }, folder, &config)
 }
 
 impl Nodes {
-    fn at(&mut self, number: u64) -> &mut Node {
-        &mut self.0[number as usize - 1]
+    fn at(&mut self, number: INodeNo) -> &mut Node {
+        &mut self.0[number.0 as usize - 1]
     }
 
-    fn add(&mut self, data: Option<File>, mode: u32, (uid, gid): (u32, u32)) -> FileAttr {
+    fn add(&mut self, data: Option<File>, mode: u16, (uid, gid): (u32, u32)) -> FileAttr {
         let attr = FileAttr {
-            ino: self.0.len() as u64 + 1,
+            ino: INodeNo(self.0.len() as u64 + 1),
             kind: if data.is_some() { FileType::RegularFile } else { FileType::Directory },
-            perm: mode as u16 & 0o777,
+            perm: mode & 0o777,
             uid,
             gid,
             nlink: 1,
@@ -71,7 +77,20 @@ impl Nodes {
         attr
     }
 
-    fn unlink(&mut self, parent: u64, name: &OsStr) {
+    fn add_child(
+        &mut self,
+        parent: INodeNo,
+        name: &OsStr,
+        data: Option<File>,
+        mode: Mode,
+        owner: Owner,
+    ) -> FileAttr {
+        let attr = self.add(data, mode.bits(), (owner.uid, owner.gid));
+        self.at(parent).children.insert(name.to_owned(), attr.ino);
+        attr
+    }
+
+    fn unlink(&mut self, parent: INodeNo, name: &OsStr) {
         if let Some(number) = self.at(parent).children.remove(name) {
             self.at(number).attr.nlink = 0;
         }
@@ -89,41 +108,26 @@ impl Node {
     }
 }
 
-impl Files {
-    fn add(
-        &mut self,
-        by: &Request<'_>,
-        parent: u64,
-        name: &OsStr,
-        mode: u32,
-        data: Option<File>,
-    ) -> FileAttr {
-        let nodes = &mut self.nodes;
-        let attr = nodes.add(data, mode, (by.uid(), by.gid()));
-        nodes.at(parent).children.insert(name.to_owned(), attr.ino);
-        attr
-    }
-}
-
 // One line for each argument that we ignore would double the length of this.
 #[rustfmt::skip]
 impl Filesystem for Files {
-    fn init(&mut self, _: &Request<'_>, config: &mut KernelConfig) -> Result<(), i32> {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // Writes stay in the page cache until they are synced, as on any disk.
-        config.add_capabilities(consts::FUSE_WRITEBACK_CACHE).map_err(|_| libc::ENOSYS)?;
-        config.set_max_background(QUEUE_DEPTH).map(drop).map_err(|_| libc::ENOSYS)
+        config.add_capabilities(InitFlags::FUSE_WRITEBACK_CACHE).map_err(|_| io::ErrorKind::Unsupported)?;
+        config.set_max_background(QUEUE_DEPTH).map_err(|_| io::ErrorKind::Unsupported)?;
+        Ok(())
     }
 
-    fn lookup(&mut self, _: &Request<'_>, parent: u64, name: &OsStr, reply: ReplyEntry) {
-        let nodes = &mut self.nodes;
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let mut nodes = self.nodes.lock();
         match nodes.at(parent).children.get(name).copied() {
-            Some(number) => reply.entry(&VALID, &nodes.at(number).attr, 0),
-            None => reply.error(libc::ENOENT),
+            Some(number) => reply.entry(&VALID, &nodes.at(number).attr, GENERATION),
+            None => reply.error(Errno::ENOENT),
         }
     }
 
-    fn forget(&mut self, _: &Request<'_>, number: u64, _: u64) {
-        let nodes = &mut self.nodes;
+    fn forget(&self, _: &Request, number: INodeNo, _: u64) {
+        let mut nodes = self.nodes.lock();
         let node = nodes.at(number);
         if let Some(data) = node.data.take_if(|_| node.attr.nlink == 0) {
             // Freeing its memory takes milliseconds, for which all requests would wait.
@@ -131,115 +135,117 @@ impl Filesystem for Files {
         }
     }
 
-    fn getattr(&mut self, _: &Request<'_>, number: u64, _: Option<u64>, reply: ReplyAttr) {
-        reply.attr(&VALID, &self.nodes.at(number).attr);
+    fn getattr(&self, _: &Request, number: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        reply.attr(&VALID, &self.nodes.lock().at(number).attr);
     }
 
     fn setattr(
-        &mut self, _: &Request<'_>, number: u64, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>,
-        size: Option<u64>, _: Option<TimeOrNow>, _: Option<TimeOrNow>, _: Option<SystemTime>,
-        _: Option<u64>, _: Option<SystemTime>, _: Option<SystemTime>, _: Option<SystemTime>,
-        _: Option<u32>, reply: ReplyAttr,
+        &self, _: &Request, number: INodeNo, changes: SetAttr, _: Option<FileHandle>, _: bool,
+        reply: ReplyAttr,
     ) {
-        let nodes = &mut self.nodes;
+        let mut nodes = self.nodes.lock();
         let node = nodes.at(number);
-        if let Some(size) = size {
+        if let Some(size) = changes.size {
             if let Err(error) = node.data().and_then(|data| data.set_len(size)) {
-                return reply.error(error.raw_os_error().unwrap_or(libc::EIO));
+                return reply.error(error.into());
             }
             node.note_size(size);
         }
 
-        node.attr.perm = mode.map_or(node.attr.perm, |mode| mode as u16 & 0o777);
-        node.attr.uid = uid.unwrap_or(node.attr.uid);
-        node.attr.gid = gid.unwrap_or(node.attr.gid);
+        node.attr.perm = changes.mode.map_or(node.attr.perm, |mode| mode.bits() & 0o777);
+        node.attr.uid = changes.uid.unwrap_or(node.attr.uid);
+        node.attr.gid = changes.gid.unwrap_or(node.attr.gid);
         reply.attr(&VALID, &node.attr);
     }
 
-    fn mkdir(&mut self, by: &Request<'_>, parent: u64, name: &OsStr, mode: u32, _: u32, reply: ReplyEntry) {
-        reply.entry(&VALID, &self.add(by, parent, name, mode, None), 0);
+    fn mkdir(
+        &self, _: &Request, parent: INodeNo, name: &OsStr, mode: Mode, _: Mode, owner: Owner,
+        _: &[SecurityContext<'_>], reply: ReplyEntry,
+    ) {
+        reply.entry(&VALID, &self.nodes.lock().add_child(parent, name, None, mode, owner), GENERATION);
     }
 
     fn create(
-        &mut self, by: &Request<'_>, parent: u64, name: &OsStr, mode: u32, _: u32, _: i32,
-        reply: ReplyCreate,
+        &self, _: &Request, parent: INodeNo, name: &OsStr, mode: Mode, _: Mode, _: OpenFlags, _: bool,
+        owner: Owner, _: &[SecurityContext<'_>], reply: ReplyCreate,
     ) {
-        let Ok(data) = memfd_create("cloud disk", MemfdFlags::CLOEXEC) else { return reply.error(libc::ENFILE) };
-        let attr = self.add(by, parent, name, mode, Some(data.into()));
-        reply.created(&VALID, &attr, 0, 0, consts::FOPEN_KEEP_CACHE);
+        let Ok(data) = memfd_create("cloud disk", MemfdFlags::CLOEXEC) else { return reply.error(Errno::ENFILE) };
+        let attr = self.nodes.lock().add_child(parent, name, Some(data.into()), mode, owner);
+        reply.created(&VALID, &attr, GENERATION, FileHandle(0), FopenFlags::FOPEN_KEEP_CACHE);
     }
 
-    fn open(&mut self, _: &Request<'_>, _: u64, _: i32, reply: ReplyOpen) {
-        reply.opened(0, consts::FOPEN_KEEP_CACHE);
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        reply.opened(FileHandle(0), FopenFlags::FOPEN_KEEP_CACHE);
     }
 
-    fn unlink(&mut self, _: &Request<'_>, parent: u64, name: &OsStr, reply: ReplyEmpty) {
-        self.nodes.unlink(parent, name);
+    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.nodes.lock().unlink(parent, name);
         reply.ok();
     }
 
-    fn rmdir(&mut self, by: &Request<'_>, parent: u64, name: &OsStr, reply: ReplyEmpty) {
+    fn rmdir(&self, by: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         self.unlink(by, parent, name, reply);
     }
 
     fn rename(
-        &mut self, _: &Request<'_>, parent: u64, name: &OsStr, new_parent: u64, new_name: &OsStr, _: u32,
-        reply: ReplyEmpty,
+        &self, _: &Request, parent: INodeNo, name: &OsStr, new_parent: INodeNo, new_name: &OsStr,
+        _: RenameFlags, _: Option<Owner>, reply: ReplyEmpty,
     ) {
-        let nodes = &mut self.nodes;
-        let Some(number) = nodes.at(parent).children.remove(name) else { return reply.error(libc::ENOENT) };
+        let mut nodes = self.nodes.lock();
+        let Some(number) = nodes.at(parent).children.remove(name) else { return reply.error(Errno::ENOENT) };
         nodes.unlink(new_parent, new_name);
         nodes.at(new_parent).children.insert(new_name.to_owned(), number);
         reply.ok();
     }
 
-    fn readdir(&mut self, _: &Request<'_>, number: u64, _: u64, after: i64, mut reply: ReplyDirectory) {
+    fn readdir(&self, _: &Request, number: INodeNo, _: FileHandle, after: u64, mut reply: ReplyDirectory) {
         // The number of a child serves as its position, because that stays when others are removed.
-        let nodes = &mut self.nodes;
-        let children = nodes.at(number).children.iter().map(|(name, child)| (*child, name.clone()));
-        for (&child, name) in BTreeMap::from_iter(children).range(after as u64 + 1..) {
-            if reply.add(child, child as i64, nodes.at(child).attr.kind, name) {
+        let mut nodes = self.nodes.lock();
+        let children = nodes.at(number).children.iter().map(|(name, child)| (child.0, name.clone()));
+        for (&position, name) in BTreeMap::from_iter(children).range(after + 1..) {
+            let child = INodeNo(position);
+            if reply.add(child, position, nodes.at(child).attr.kind, name) {
                 break;
             }
         }
         reply.ok();
     }
 
-    fn statfs(&mut self, _: &Request<'_>, _: u64, reply: ReplyStatfs) {
+    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         reply.statfs(BLOCKS, BLOCKS, BLOCKS, BLOCKS, BLOCKS, BLOCK_BYTES, 255, BLOCK_BYTES);
     }
 
     fn read(
-        &mut self, _: &Request<'_>, number: u64, _: u64, offset: i64, size: u32, _: i32,
-        _: Option<u64>, reply: ReplyData,
+        &self, _: &Request, number: INodeNo, _: FileHandle, offset: u64, size: u32, _: OpenFlags,
+        _: Option<LockOwner>, reply: ReplyData,
     ) {
         let mut bytes = vec![0; size as usize];
-        match self.nodes.at(number).data().and_then(|data| data.read_at(&mut bytes, offset as u64)) {
-            Ok(length) => self.line.pass(length, READ, move || reply.data(&bytes[..length])),
-            Err(error) => reply.error(error.raw_os_error().unwrap_or(libc::EIO)),
+        match self.nodes.lock().at(number).data().and_then(|data| data.read_at(&mut bytes, offset)) {
+            Ok(length) => self.line.lock().pass(length, READ, move || reply.data(&bytes[..length])),
+            Err(error) => reply.error(error.into()),
         }
     }
 
     fn write(
-        &mut self, _: &Request<'_>, number: u64, _: u64, offset: i64, bytes: &[u8], _: u32, _: i32,
-        _: Option<u64>, reply: ReplyWrite,
+        &self, _: &Request, number: INodeNo, _: FileHandle, offset: u64, bytes: &[u8], _: WriteFlags,
+        _: OpenFlags, _: Option<LockOwner>, reply: ReplyWrite,
     ) {
-        let nodes = &mut self.nodes;
+        let mut nodes = self.nodes.lock();
         let node = nodes.at(number);
-        if let Err(error) = node.data().and_then(|data| data.write_all_at(bytes, offset as u64)) {
-            return reply.error(error.raw_os_error().unwrap_or(libc::EIO));
+        if let Err(error) = node.data().and_then(|data| data.write_all_at(bytes, offset)) {
+            return reply.error(error.into());
         }
 
         let length = bytes.len();
-        node.note_size(node.attr.size.max(offset as u64 + length as u64));
-        self.line.pass(length, Duration::ZERO, move || reply.written(length as u32));
+        node.note_size(node.attr.size.max(offset + length as u64));
+        self.line.lock().pass(length, Duration::ZERO, move || reply.written(length as u32));
     }
 
-    fn fsync(&mut self, _: &Request<'_>, _: u64, _: u64, _: bool, reply: ReplyEmpty) {
-        self.line.pass(0, SYNC, move || reply.ok());
+    fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.line.lock().pass(0, SYNC, move || reply.ok());
     }
 
-    fn fsyncdir(&mut self, by: &Request<'_>, number: u64, handle: u64, only_data: bool, reply: ReplyEmpty) {
+    fn fsyncdir(&self, by: &Request, number: INodeNo, handle: FileHandle, only_data: bool, reply: ReplyEmpty) {
         self.fsync(by, number, handle, only_data, reply);
     }
 }

@@ -353,7 +353,7 @@ impl Settings {
 
     /// Checks that the host does not send others to a port on which it does not listen, unless somebody has said so.
     fn check_advertised_ports(&self, resolved: &ResolvedSettings) -> Result<(), Error> {
-        let peers = Some(&self.host.advertise).filter(|_| !self.advertise_open);
+        let peers = (!self.advertise_open).then_some(&self.host.advertise);
         let source =
             if resolved.is_default("peer_advertise_addr") { "INITIAL_PEERS" } else { "PEER_ADVERTISE_ADDR" };
         let advertised = [

@@ -77,7 +77,7 @@ async fn answers(
         client.diagnostic().await.map_or_else(|error| error.to_string(), |_| "allowed".into()),
     )];
     let header = format!("Authorization: Bearer {token}");
-    let headers = Vec::from_iter(Some(&*header).filter(|_| !token.is_empty()));
+    let headers = Vec::from_iter((!token.is_empty()).then_some(&*header));
     for (door, address, request) in [
         ("metrics", &metrics, "GET /metrics"),
         ("metrics", &service, "GET /metrics"),

@@ -70,7 +70,8 @@ pub(super) async fn check(options: &GlobalOptions) -> Result<(), Failure> {
         Ok(Severity::Warning) => Err(Failure::Partly(1)),
         Ok(Severity::Info | Severity::Unspecified) => Ok(()),
         Err(failure) => {
-            failure.report();
+            // Plugins exit with 3, "unknown", whatever the exit code of the failure would be.
+            let _ = failure.report();
             Err(Failure::Partly(3))
         }
     }

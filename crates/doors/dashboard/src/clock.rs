@@ -1,6 +1,6 @@
 //! Times as the visitor reads them: by the server's clock, which decides what is due, and in the visitor's time zone.
 
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use jiff::civil::DateTime;
 use z4_cron::Zone;
 use z4_proto::Timestamp;
@@ -30,9 +30,9 @@ impl Clock {
         Self { now: self.now, zone: Zone::named(name).unwrap_or_else(|_| self.zone.clone()) }
     }
 
-    pub(crate) fn local(&self, time: Millis) -> Zoned {
+    pub(crate) fn local(&self, time: Millis) -> ZonedDateTime {
         let instant = i64::try_from(time.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-        instant.unwrap_or(jiff::Timestamp::MAX).to_zoned(self.zone.tables().clone())
+        instant.unwrap_or(jiff::Timestamp::MAX).to_zoned_datetime(self.zone.tables().clone())
     }
 
     /// Formats a time as C's `strftime` does.

@@ -180,7 +180,7 @@ proptest! {
         let bounds = filter.bounds();
         for task in tasks.iter().filter(|task| filter.matches(*task)) {
             let window = bounds.window(task.state);
-            let next_try = Some(task.next_try).filter(|_| task.state == TaskState::Waiting);
+            let next_try = (task.state == TaskState::Waiting).then_some(task.next_try);
             let holds = |window: ScanWindow| window.holds(task.deliver_at, next_try, Priority(task.priority));
             let inside = window.is_some_and(holds);
             prop_assert!(inside, "{} passes {:?}, outside of {:?}", filter, task, window);

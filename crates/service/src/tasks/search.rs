@@ -210,5 +210,5 @@ fn unread(filter: &str, page_token: &str) -> Result<(BucketSet, Place), Failure>
 }
 
 fn token(bucket: BucketId, place: &Place) -> String {
-    hex(&postcard::to_allocvec(&(TOKEN_VERSION, bucket.number(), place)).expect("the lengths are known"))
+    hex(&postcard::to_vec(&(TOKEN_VERSION, bucket.number(), place)).expect("the lengths are known"))
 }

@@ -118,7 +118,7 @@ impl PastSteps {
         let steps = &mut self.steps[resolution as usize];
         let mut sum = steps.get(&step).map(|bytes| decode(bytes)).unwrap_or_default();
         sum.add(stats);
-        steps.insert(step, postcard::to_allocvec(&sum).expect("all lengths are known").into());
+        steps.insert(step, postcard::to_vec(&sum).expect("all lengths are known").into());
 
         // The next step stays too, because the clocks of two shards can differ a little.
         let kept = resolution.steps_until(now);

@@ -417,7 +417,7 @@ fn gather_lines(
     let mut offer = |at: Result<(Millis, TaskId), MalformedBytes>, value: &[u8]| {
         let read = || {
             let row = ScheduledRow::read(value)?;
-            let payload_bytes = Some(row.payload_bytes).filter(|_| !row.has_state);
+            let payload_bytes = (!row.has_state).then_some(row.payload_bytes);
             Ok(Row {
                 is_wanted: !untouched || !row.has_state,
                 signature: ScheduledRow::signature(value),

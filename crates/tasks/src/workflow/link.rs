@@ -158,7 +158,7 @@ impl TaskMachine {
         limit: usize,
     ) -> Result<Vec<DependencyNotice>, ReplicaFault> {
         let mut notices = Vec::new();
-        let mut from = Some(first.to_vec()).filter(|_| !self.policies.is_held);
+        let mut from = (!self.policies.is_held).then(|| first.to_vec());
         while let Some(start) = from.take().filter(|start| **start < *end) {
             store.try_scan(&start, end, |_, value| {
                 let notice = DependencyNotice::read_row(value)?;

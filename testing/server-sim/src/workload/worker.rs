@@ -122,7 +122,7 @@ impl Worker {
     /// Works until the future is dropped.
     pub(super) async fn work(mut self, cluster: Rc<Cluster>) {
         let mut server = cluster.any_server();
-        for epoch in 1.. {
+        for epoch in 1..=u32::MAX {
             note(format_args!("{} connects to {}", self.process_id, server.name()));
             let worker = &mut self;
             let stream = server.connect(worker.user, move |session| Box::pin(worker.stream(session, epoch)));

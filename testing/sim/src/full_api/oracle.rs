@@ -390,7 +390,7 @@ impl TaskOracle {
         let knows_window = task.key_status == KeyStatus::Original;
         let until = (self.now + key.as_ref().map_or(DurationMs(0), |key| key.1)).min(Millis::MAX_NAMEABLE);
         // Of two tasks with a key, the one that ends last reserves it.
-        let until = Some(until).filter(|_| knows_window && (is_open || self.other_holder(id).is_none()));
+        let until = (knows_window && (is_open || self.other_holder(id).is_none())).then_some(until);
         // There is no queue if it was deleted after the task had ended.
         if let Some(queue) = self.queues.get_mut(&name) {
             if is_open {

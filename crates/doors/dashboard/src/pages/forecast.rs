@@ -23,7 +23,7 @@ struct Bars {
     length: &'static str,
     /// The formats for the name of a bar, and for a label on the axis.
     formats: [&'static str; 2],
-    has_tick: fn(&jiff::Zoned) -> bool,
+    has_tick: fn(&jiff::ZonedDateTime) -> bool,
 }
 
 impl Bars {

@@ -301,8 +301,7 @@ fn fingerprint(gaps: &[Keys], losses: &SalvageLosses) -> String {
         .iter()
         .filter(|loss| ["task-lost", "task-cancelled", "key-lost", "log"].contains(&loss.kind.as_str()));
     let names = Vec::from_iter(gone.map(|loss| &loss.name));
-    let bytes =
-        postcard::to_allocvec(&(gaps, &losses.tasks, names)).expect("the lengths of all lists are known");
+    let bytes = postcard::to_vec(&(gaps, &losses.tasks, names)).expect("the lengths of all lists are known");
 
     let tasks: u64 = losses.tasks.values().sum();
     let keys = losses.named.iter().filter(|loss| loss.kind == "key-lost").count();

@@ -124,7 +124,7 @@ fn a_copied_history_goes_on_when_its_new_replica_has_caught_up() {
     let mut theirs = history(&[(0, 0)]);
     theirs.record(&at(10, 7, 50), PLENTY);
     let mut ours: ShardHistory =
-        postcard::from_bytes(&postcard::to_allocvec(&theirs).expect("writes")).expect("reads");
+        postcard::from_bytes(&postcard::to_vec(&theirs).expect("writes")).expect("reads");
     assert_eq!(
         (ours.known(Millis(12_000)), ours.known(Millis(99_000))),
         (DurationMs(12_000), DurationMs(10_000))

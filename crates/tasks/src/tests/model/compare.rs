@@ -217,7 +217,7 @@ pub(super) fn compare(
                 State::Finished { at, .. } => prop_assert_eq!(info.ended_at, Some(Millis(at))),
                 _ => prop_assert_eq!(info.ended_at.is_some(), task.state == State::Dead),
             }
-            let next_try = Some(Millis(task.next_try())).filter(|_| task.state == State::Waiting);
+            let next_try = (task.state == State::Waiting).then(|| Millis(task.next_try()));
             prop_assert_eq!((info.deliver_at, info.next_try()), (Millis(task.deliver_at), next_try));
             prop_assert_eq!((info.due, info.held_until), (Millis(task.place), task.held.map(Millis)));
             prop_assert_eq!(info.revision, task.revision);
