@@ -463,12 +463,14 @@ pub(crate) fn over() -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::fake_server::{FakeServer, Pull as Session};
 
     async fn open(session: &mut Session, forwarded_to: &str) {
         let open = session.next().await.and_then(|request| request.message);
-        assert!(matches!(open, Some(pull_request::Message::Open(_))), "{open:?}");
+        assert_matches!(open, Some(pull_request::Message::Open(_)));
         let opened = pull_reply::Opened { forwarded_to: forwarded_to.into(), ..Default::default() };
         session.reply(v1::PullReply { message: Some(pull_reply::Message::Opened(opened)) }).await;
     }

@@ -181,6 +181,8 @@ fn start_thread(threads: &Arc<Semaphore>, address: String, name: watch::Sender<N
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -200,6 +202,6 @@ mod tests {
         assert!(resolver.dial("peer:1", Duration::MAX).await.is_ok());
 
         drop(listener);
-        assert!(matches!(resolver.dial("peer:1", Duration::MAX).await, Err(Error::Unresolved(_))));
+        assert_matches!(resolver.dial("peer:1", Duration::MAX).await, Err(Error::Unresolved(_)));
     }
 }

@@ -63,14 +63,16 @@ fn share_of(machine: Option<u64>, container: Option<u64>) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn a_small_container_is_refused_or_gets_a_warning() {
         let check = |limit: u64, memory: usize| check_container(Some(limit << 20), memory << 20);
         assert!(check(128, 256).is_err());
-        assert!(matches!(check(256, 256), Ok(Some(warning)) if warning.contains("raise")));
-        assert!(matches!(check(1_024, 2_048), Ok(Some(warning)) if warning.contains("unset Z4_MEMORY")));
+        assert_matches!(check(256, 256), Ok(Some(warning)) if warning.contains("raise"));
+        assert_matches!(check(1_024, 2_048), Ok(Some(warning)) if warning.contains("unset Z4_MEMORY"));
         assert_eq!(check(512, 384), Ok(None));
     }
 

@@ -1,5 +1,7 @@
 //! Command lines that must be accepted or refused, and how other spellings are read.
 
+use std::assert_matches;
+
 use super::*;
 
 fn parse_line(line: &str) -> Result<Cli, clap::Error> {
@@ -279,8 +281,8 @@ fn tasks_are_named_by_id_key_or_filter() {
 #[test]
 fn add_node_and_remove_node_are_other_names_for_the_peer_commands() {
     let verb = |line: &str| parse_line(line).expect(line).verb;
-    assert!(matches!(verb("z4t add_node 2 h:6356 --learner"), Some(Verb::AddPeer(add)) if add.learner));
-    assert!(matches!(verb("z4t remove_node 2"), Some(Verb::RemovePeer(remove)) if remove.host == "2"));
+    assert_matches!(verb("z4t add_node 2 h:6356 --learner"), Some(Verb::AddPeer(add)) if add.learner);
+    assert_matches!(verb("z4t remove_node 2"), Some(Verb::RemovePeer(remove)) if remove.host == "2");
 }
 
 #[test]

@@ -144,13 +144,15 @@ fn print(z4: &Session, pair: &KeyValue) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn a_delete_that_was_done_succeeds_although_its_answer_is_lost() {
         let failed = |kind| Err(z4_types::Failure::new(kind, "ANY", "any").into());
-        assert!(matches!(deleted("a", failed(ErrorKind::AlreadyExists)), Ok(None)));
+        assert_matches!(deleted("a", failed(ErrorKind::AlreadyExists)), Ok(None));
         assert!(deleted("a", failed(ErrorKind::OutcomeUnknown)).is_err());
-        assert!(matches!(deleted("a", Ok(TxnResponse::default())), Err(Failure::NotFound(_))));
+        assert_matches!(deleted("a", Ok(TxnResponse::default())), Err(Failure::NotFound(_)));
     }
 }

@@ -125,6 +125,8 @@ pub(super) async fn can_stop(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio_stream::wrappers::TcpListenerStream;
     use tonic::{Request, Response, Status};
     use z4_proto::v1::upgrades_server::{Upgrades, UpgradesServer};
@@ -168,7 +170,7 @@ mod tests {
         let patience = Duration::from_secs(600);
         let client = Client::builder([address]).timeout(patience).build().expect("is an address");
 
-        assert!(matches!(finish(&client, Duration::ZERO).await, Err(Failure::NotServing(_))));
+        assert_matches!(finish(&client, Duration::ZERO).await, Err(Failure::NotServing(_)));
         assert!(finish(&client, patience).await.is_ok_and(|state| state.under_way.is_empty()));
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of the consumer, in which the test plays the host. The conformance suite runs it against real hosts.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -143,7 +144,7 @@ async fn every_task_is_settled_and_counted_as_its_handler_returned() {
     assert_eq!(nack.reason, "the handler panicked: a handler may panic");
     assert!(nack.stack_trace.contains("tests.rs"), "{}", nack.stack_trace);
     for run in 3..=5 {
-        assert!(matches!(host.outcome(run).await, Pb::Ack(_)));
+        assert_matches!(host.outcome(run).await, Pb::Ack(_));
     }
 
     let reply =
@@ -197,7 +198,7 @@ async fn the_next_host_hears_all_that_the_last_one_may_have_missed() {
     let runs: Vec<_> = second.runs.iter().map(|run| (run.run, &run.ticket[..], run.stopped())).collect();
     assert_eq!(runs, [(1, &b"1"[..], v1::StopReason::Unspecified), (2, b"2", v1::StopReason::LeaseLost)]);
     assert_eq!((&host.heard.begun[..], host.heard.progress[0].text.as_str()), (&[2][..], "1000"));
-    assert!(matches!(host.outcome(1).await, Pb::Ack(_)));
+    assert_matches!(host.outcome(1).await, Pb::Ack(_));
 }
 
 #[tokio::test]
@@ -271,7 +272,7 @@ async fn a_draining_consumer_gives_back_new_tasks_and_reconnects_to_finish_its_o
     assert!(open.runs.len() == 2 && host.heard.handlers[0].draining);
     end.send(Ok(())).expect("it runs");
     host.confirm(2).await;
-    assert!(matches!(host.confirm(1).await, Pb::Ack(_)));
+    assert_matches!(host.confirm(1).await, Pb::Ack(_));
     host.see_off().await;
     let expected = ConsumerCounts { delivered: 2, acked: 1, released: 1, ..Default::default() };
     assert_eq!(drained.await.expect("no panic"), Ok(expected));

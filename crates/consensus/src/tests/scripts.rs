@@ -1,5 +1,7 @@
 //! Particular scenarios: snapshots, handovers, joint changes, and situations that the engine alone would not survive.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 #[cfg(feature = "planted-bugs")]
@@ -130,10 +132,10 @@ fn leadership_is_handed_over_and_proposals_wait_meanwhile() {
     assert!(world.node(leader).is_transferring() && !world.node(leader).may_propose());
     let data = Bytes::from_static(b"kept");
     let refused = world.call(leader, |node| node.propose(data.clone())).expect("up");
-    assert!(matches!(refused, Err(Error::Transferring(SHARD))));
+    assert_matches!(refused, Err(Error::Transferring(SHARD)));
     let change = MembershipChange { add_learners: vec![9], ..MembershipChange::default() };
     let refused = world.call(leader, |node| node.propose_membership(&change)).expect("up");
-    assert!(matches!(refused, Err(Error::Transferring(_))));
+    assert_matches!(refused, Err(Error::Transferring(_)));
     world.cut.clear();
     rounds(&mut world, 10, &[1, 2, 3]);
     assert_eq!(world.leader(), Some(to));
@@ -146,9 +148,9 @@ fn a_hand_over_is_refused_where_it_cannot_end() {
     let (mut world, leader) = three(5);
     let follower = others(leader)[0];
     let mut transfer = |from: u64, to: u64| world.call(from, |node| node.transfer_leader(to)).expect("up");
-    assert!(matches!(transfer(follower, leader), Err(Error::NotLeader(_))));
-    assert!(matches!(transfer(leader, leader), Err(Error::Refused(..))));
-    assert!(matches!(transfer(leader, 99), Err(Error::Refused(..))));
+    assert_matches!(transfer(follower, leader), Err(Error::NotLeader(_)));
+    assert_matches!(transfer(leader, leader), Err(Error::Refused(..)));
+    assert_matches!(transfer(leader, 99), Err(Error::Refused(..)));
 }
 
 #[test]
@@ -158,11 +160,11 @@ fn one_change_at_a_time_and_never_the_last_voter() {
     let mut propose =
         |change: &MembershipChange| world.call(1, |node| node.propose_membership(change)).expect("up");
     let last = MembershipChange { remove: vec![1], ..MembershipChange::default() };
-    assert!(matches!(propose(&last), Err(Error::Refused(..))));
+    assert_matches!(propose(&last), Err(Error::Refused(..)));
     let add = MembershipChange { add_learners: vec![2], ..MembershipChange::default() };
     assert!(propose(&add).is_ok());
     let again = MembershipChange { add_learners: vec![3], ..MembershipChange::default() };
-    assert!(matches!(propose(&again), Err(Error::Busy(_))));
+    assert_matches!(propose(&again), Err(Error::Busy(_)));
 }
 
 #[test]
@@ -236,7 +238,7 @@ fn a_leader_that_is_removed_steps_down_and_the_rest_goes_on() {
     let next = others(leader)[0];
     let remove_itself = MembershipChange { remove: vec![leader], ..MembershipChange::default() };
     let refused = world.call(leader, |node| node.propose_membership(&remove_itself)).expect("up");
-    assert!(matches!(refused, Err(Error::Refused(..))));
+    assert_matches!(refused, Err(Error::Refused(..)));
     // Another leader proposes the change, hands leadership to the removed replica, and that one commits it.
     world.call(leader, |node| node.transfer_leader(next)).expect("up").expect("answers");
     rounds(&mut world, 10, &[1, 2, 3]);
@@ -264,7 +266,7 @@ fn messages_that_could_break_a_replica_are_refused() {
         MessageType::MsgHup,
         MessageType::MsgTransferLeader,
     ] {
-        assert!(matches!(step(message(kind, leader, follower, term)), Err(Error::Refused(..))), "{kind:?}");
+        assert_matches!(step(message(kind, leader, follower, term)), Err(Error::Refused(..)));
     }
     assert!(matches!(
         step(message(MessageType::MsgHeartbeat, follower, follower, term)),
@@ -273,15 +275,15 @@ fn messages_that_could_break_a_replica_are_refused() {
     // A term that no election ever reached. A replica that accepted it would have no higher term left to vote in.
     for kind in [MessageType::MsgHeartbeat, MessageType::MsgRequestVote, MessageType::MsgAppend] {
         let made_up = message(kind, leader, follower, (1 << 62) - 1);
-        assert!(matches!(step(made_up), Err(Error::Refused(..))), "{kind:?}");
+        assert_matches!(step(made_up), Err(Error::Refused(..)));
     }
     let mut beyond = message(MessageType::MsgHeartbeat, leader, follower, term);
     beyond.0.commit = 1000;
-    assert!(matches!(step(beyond), Err(Error::Inconsistent(..))));
+    assert_matches!(step(beyond), Err(Error::Inconsistent(..)));
     let mut beyond = message(MessageType::MsgAppendResponse, follower, leader, term);
     beyond.0.index = 1000;
     let refused = world.call(leader, |node| node.step(beyond)).expect("up");
-    assert!(matches!(refused, Err(Error::Inconsistent(..))));
+    assert_matches!(refused, Err(Error::Inconsistent(..)));
     let stranger = message(MessageType::MsgAppendResponse, 55, leader, term);
     assert!(world.call(leader, |node| node.step(stranger)).expect("up").is_ok());
     world.settle(&[1, 2, 3]);

@@ -1,5 +1,7 @@
 //! Expressions that are refused: where the error is, what is wrong, and what to write instead.
 
+use std::assert_matches;
+
 use z4_cron::{EXPRESSION_BYTES_MAX, Error, Expression, Field};
 use z4_types::ErrorKind;
 
@@ -113,7 +115,7 @@ fn periods() {
         refused(text, at, None, problem, "90s");
     }
     let error = Expression::parse("@every 90").expect_err("no unit");
-    assert!(matches!(error, Error::Syntax(_)));
+    assert_matches!(error, Error::Syntax(_));
 }
 
 #[test]

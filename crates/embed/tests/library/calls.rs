@@ -1,5 +1,6 @@
 //! Calls to shards from any host, while hosts fail and replicas move.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
@@ -196,7 +197,7 @@ async fn a_host_without_a_replica_writes_reads_and_watches_while_others_fail() {
     cluster.stop(&shard.query_stale("where").await.expect("answers").bytes);
     assert_eq!(shard.query_stale("").await.expect("the last replica answers").bytes, "501");
     let error = shard.query("").await.expect_err("there is no majority");
-    assert!(matches!(error, Error::ShardUnavailable { .. }), "{error}");
+    assert_matches!(error, Error::ShardUnavailable { .. });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,7 +234,7 @@ async fn a_watcher_on_a_learner_that_is_cut_off_does_not_believe_that_nothing_ha
     let mut watch = shard.watch(Index(0));
     assert_eq!(next(&mut watch).await, [1], "the learner tells what it has");
     let error = timeout(TIMEOUT, watch.next()).await.expect("ends").expect_err("no voter answers");
-    assert!(matches!(error, Error::ShardUnavailable { .. }), "{error}");
+    assert_matches!(error, Error::ShardUnavailable { .. });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -281,7 +282,7 @@ async fn a_typed_machine_works_and_bad_calls_harm_nothing() {
     assert_eq!(create("words", "words").await.expect("exists").id(), bytes.id());
     assert!(matches!(create("count", "words").await, Err(Error::Registry(_))), "the name is taken");
     assert!(matches!(create("wrods", "other").await, Err(Error::Registry(_))), "no host has this kind");
-    assert!(matches!(host.shard(&host.registry().shards[ShardId(0)].name).await, Err(Error::BadCall(_))));
+    assert_matches!(host.shard(&host.registry().shards[ShardId(0)].name).await, Err(Error::BadCall(_)));
     assert!(matches!(
         cluster.hosts[0].host().propose(ShardId(0), "no command").await,
         Err(Error::BadCall(_))

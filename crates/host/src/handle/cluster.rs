@@ -334,6 +334,8 @@ impl HostHandle {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use z4_types::ErrorKind;
 
     use super::*;
@@ -350,12 +352,12 @@ mod tests {
         assert_eq!(handle.registry().replication, 5, "and published before the answer");
         let refused =
             handle.change(RegistryCommand::SetReplication { replication: 99 }).await.expect_err("is refused");
-        assert!(matches!(&refused, Error::Registry(RegistryRefusal::Invalid(_))), "{refused}");
+        assert_matches!(&refused, Error::Registry(RegistryRefusal::Invalid(_)));
         assert_eq!(refused.kind(), ErrorKind::Invalid);
         let other = HostId("two".into());
         assert_eq!(handle.remove_peer(&other).await, Err(RegistryRefusal::NotFound(other.clone()).into()));
         let last = handle.remove_peer(&HostId("one".into())).await.expect_err("is refused");
-        assert!(matches!(last, Error::Registry(RegistryRefusal::LastVoter(_))), "{last}");
+        assert_matches!(last, Error::Registry(RegistryRefusal::LastVoter(_)));
         assert_eq!(handle.transfer_leader(ShardId(0), HostId("one".into())).await, Ok(()));
         let error = handle.transfer_leader(ShardId(0), other).await.expect_err("there is no such host");
         assert_eq!(error.kind(), ErrorKind::NotFound);

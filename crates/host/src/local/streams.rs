@@ -281,6 +281,8 @@ fn closed() -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn opened(streams: &Arc<Streams>) -> (Arc<Pipe>, u64) {
@@ -314,6 +316,6 @@ mod tests {
             let page = read(0).await.expect("has an item");
             assert_eq!((page.answers, page.is_last), (vec![Bytes::from("a")], false));
         }
-        assert!(matches!(read(1).await, Err(Error::Machine(..))));
+        assert_matches!(read(1).await, Err(Error::Machine(..)));
     }
 }

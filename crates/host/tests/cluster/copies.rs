@@ -1,5 +1,6 @@
 //! Block-level snapshots, whose files cannot be told from the original's. A disk in memory behaves like that.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use z4_env::MemoryDisk;
@@ -38,6 +39,6 @@ async fn a_snapshot_stays_refused_while_the_original_may_move() {
     until("it is named", async || warnings().iter().any(|warning| warning.contains("a copy of host"))).await;
 
     hosts[2].stop();
-    assert!(matches!(check(&config, &snapshot).await, Err(BootError::Copy { .. })));
+    assert_matches!(check(&config, &snapshot).await, Err(BootError::Copy { .. }));
     assert_eq!(check(&config, &disk).await.expect("it has moved"), None);
 }

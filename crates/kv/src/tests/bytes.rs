@@ -1,5 +1,7 @@
 //! Decodes random and damaged bytes. Nothing may panic, and what was encoded must come back unchanged.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use proptest::prelude::*;
 use z4_machine::{MemoryStore, RowMachine, ShardTime};
@@ -36,7 +38,7 @@ fn an_unknown_question_is_answered_with_an_error() {
             .query(&rows, ShardTime::default(), &question)
             .expect("a question never stops the replica");
         let answer = decode_answer(&answer).expect("an answer");
-        assert!(matches!(answer, Err(Error::UnknownQuestion | Error::EmptyKey)), "{answer:?}");
+        assert_matches!(answer, Err(Error::UnknownQuestion | Error::EmptyKey));
     }
 }
 

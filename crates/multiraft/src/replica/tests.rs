@@ -3,6 +3,8 @@
 mod salvage;
 mod shard;
 
+use std::assert_matches;
+
 use z4_consensus::{ForcedMembership, LogPosition};
 use z4_types::{CounterFloor, ErrorKind, HostId, Index, ReplicaFault, Term};
 
@@ -35,7 +37,7 @@ fn a_damaged_leader_hands_over_before_an_election_timeout() {
     shard.hosts[0].rot(EARLY);
     shard.pass(2);
     assert!(shard.hosts[0].replica.is_paused());
-    assert!(matches!(shard.leader(), Some(1 | 2)));
+    assert_matches!(shard.leader(), Some(1 | 2));
 }
 
 #[test]

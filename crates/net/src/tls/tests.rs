@@ -1,5 +1,7 @@
 //! Real handshakes over loopback, with secrets and with an operator's own CA.
 
+use std::assert_matches;
+
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose as Usage, IsCa,
     KeyPair,
@@ -149,7 +151,7 @@ async fn clients_check_the_ca_and_the_name_and_prove_who_they_are() {
     );
 
     let admin = ClientTls { secrets: Some(secrets(&[&secret])), ..ClientTls::default() };
-    assert!(matches!(outcome(client_at("127.0.0.1", &a, &admin).await), Ok(TlsIdentity::Host(_))));
+    assert_matches!(outcome(client_at("127.0.0.1", &a, &admin).await), Ok(TlsIdentity::Host(_)));
     let user = |secret: &ClusterSecret, days| {
         let made = secret.user_certificate("ann", days);
         ClientTls {
@@ -187,7 +189,7 @@ async fn the_certificate_of_a_client_is_never_that_of_a_host() {
     ] {
         let hashes = host.ca_hashes().into_iter().chain([secret.ca_hash()]).collect();
         let client = ClientTls { hashes, certificate: Some(certificate), ..ClientTls::default() };
-        assert!(matches!(outcome(client_at("localhost", host, &client).await), Ok(TlsIdentity::User(_))));
+        assert_matches!(outcome(client_at("localhost", host, &client).await), Ok(TlsIdentity::User(_)));
         let dial = async |at: &str| client.dial(at, &[b"z4-peer"], TIMEOUT).await;
         let (accepted, dialled) =
             connect("localhost", async |stream| host.accept_host(stream).await, dial).await;

@@ -1,5 +1,6 @@
 //! Tests of placements, host failures and levelling: after random commands, and in large clusters.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -43,7 +44,7 @@ fn the_only_voter_of_a_shard_with_learners_is_not_replaced() {
         .expect("fits");
     settle(&mut registry);
     let replace = |n| RegistryCommand::ReplaceHost { host: host(n), instance: 987_654, address: address(n) };
-    assert!(matches!(registry.apply(&replace(0)), Err(crate::RegistryRefusal::DiskNeeded { .. })));
+    assert_matches!(registry.apply(&replace(0)), Err(crate::RegistryRefusal::DiskNeeded { .. }));
     assert_eq!(registry.apply(&replace(1)), Ok(true));
 }
 
@@ -57,7 +58,7 @@ fn working_voters_are_not_given_up_for_a_pin_on_a_missing_host() {
         shard: ShardId(2),
         placement: PlacementRules::new().voters(1).pin(host(n).0),
     };
-    assert!(matches!(registry.apply(&pin(0)), Err(crate::RegistryRefusal::Invalid(_))));
+    assert_matches!(registry.apply(&pin(0)), Err(crate::RegistryRefusal::Invalid(_)));
     assert_eq!(registry.apply(&pin(1)), Ok(true));
 }
 

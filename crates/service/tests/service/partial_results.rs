@@ -1,5 +1,7 @@
 //! A shard can do only part of a command. The service must finish the rest, or say that it is left.
 
+use std::assert_matches;
+
 use z4_service::Session;
 use z4_tasks::RequeueState;
 use z4_tasks::command::{NewTask, OnKeyConflict, TargetTask, UniqueKey};
@@ -87,7 +89,7 @@ async fn a_requeue_fails_if_a_task_stays_for_its_dependent() {
         })
         .await;
         assert_eq!(requeue.moved, 1);
-        assert!(matches!(requeue.state, RequeueState::Failed(_)), "{requeue:?}");
+        assert_matches!(requeue.state, RequeueState::Failed(_));
     })
     .await;
 }

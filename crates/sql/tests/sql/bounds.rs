@@ -1,5 +1,7 @@
 //! Which conditions reach the scans, and what happens without them.
 
+use std::assert_matches;
+
 use z4_sql::{ScanBounds, ScanOrder, ScanRequest, Table, Value};
 
 use crate::fixture::{Client, START_MS};
@@ -125,7 +127,7 @@ fn an_id_or_a_key_is_a_point_read() {
 
 #[test]
 fn a_key_with_a_range_also_finds_its_earlier_holders() {
-    assert!(matches!(bounds("SELECT * $MAIL AND task_key = 'k2'")[..], [ScanBounds::Times { .. }]));
+    assert_matches!(bounds("SELECT * $MAIL AND task_key = 'k2'")[..], [ScanBounds::Times { .. }]);
 }
 
 #[test]

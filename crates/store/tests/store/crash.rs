@@ -1,5 +1,6 @@
 //! Tests what survives a crash, a full disk, a failed sync and damaged bytes.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -202,7 +203,7 @@ fn a_missing_file_is_reported_and_nothing_else_is_removed() {
         copy.remove(&path).unwrap();
         let (found, is_run) = (state(&open(&copy).unwrap()), |path: &Path| path.extension().is_some());
         if is_run(&path) {
-            assert!(matches!(found, Err(Error::Corrupt { file, .. }) if file == path));
+            assert_matches!(found, Err(Error::Corrupt { file, .. }) if file == path);
         } else {
             assert_eq!(
                 found.unwrap(),
@@ -272,7 +273,7 @@ fn a_failed_sync_is_internal_and_stays_so() {
     let frozen = shard.freeze().unwrap();
     disk.fail_nth(DiskOp::Sync, 1);
     let error = store.checkpoint(std::slice::from_ref(&frozen)).unwrap_err();
-    assert!(matches!(error, Error::SyncFailed { .. }), "{error}");
+    assert_matches!(error, Error::SyncFailed { .. });
     let again = store.checkpoint(&[frozen]).unwrap_err();
     assert_eq!(again.kind(), ErrorKind::Internal, "a failed sync is never retried: {again}");
 }
@@ -286,7 +287,7 @@ fn a_newer_base_is_refused_by_name() {
     bytes.extend(xxh3_64(&bytes).to_le_bytes());
     disk.write(Path::new(MANIFEST), &bytes).unwrap();
     let error = open(&disk).err().unwrap();
-    assert!(matches!(error, Error::NewerFormat { found: 4, supported: 3, .. }), "{error}");
+    assert_matches!(error, Error::NewerFormat { found: 4, supported: 3, .. });
 }
 
 #[test]

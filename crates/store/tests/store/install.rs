@@ -1,5 +1,7 @@
 //! Installing a snapshot replaces all rows of a shard at once, even if something fails or a checkpoint is under way.
 
+use std::assert_matches;
+
 use crate::support::lose_power;
 use crate::support::replica::{
     LONG, Replica, SHARD, chunks, content, filled, leader, open, stage_all, state,
@@ -99,7 +101,7 @@ fn a_damaged_staging_file_is_refused_and_the_shard_goes_on_as_it_was() {
     let name = disk.list("/data/snapshots".as_ref()).unwrap().remove(0);
     let path = std::path::Path::new("/data/snapshots").join(name);
     disk.rot(&path, disk.read(&path).unwrap().len() as u64 / 2).unwrap();
-    assert!(matches!(store.install(&staged), Err(Error::ChunkRefused { .. })));
+    assert_matches!(store.install(&staged), Err(Error::ChunkRefused { .. }));
     assert!(state(&store) == before);
     follower.checkpoint(&store);
     assert!(state(&store)[&SHARD].1 == follower.model);

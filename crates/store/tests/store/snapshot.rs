@@ -1,5 +1,7 @@
 //! A snapshot arrives unchanged, whatever happens on the way.
 
+use std::assert_matches;
+
 use crate::support::lose_power;
 use crate::support::replica::{
     LONG, Map, Replica, SHARD, chunks, content, filled, leader, open, stage_all, state,
@@ -193,7 +195,7 @@ fn chunks_of_another_stream_and_gaps_are_refused_and_a_new_stream_replaces_the_o
     staging.append(&older[0]).unwrap();
     for bad in [&older[2], &newer[0], &newer[1]] {
         let error = staging.append(bad).unwrap_err();
-        assert!(matches!(error, Error::ChunkRefused { chunk: 1, .. }), "{error}");
+        assert_matches!(error, Error::ChunkRefused { chunk: 1, .. });
     }
     assert_eq!(staging.finish().unwrap_err().kind(), ErrorKind::Invalid, "chunks are missing");
     let mut staging = store.stage(SHARD, reader.stream()).unwrap();

@@ -123,6 +123,8 @@ fn share(free: usize, limit: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -135,7 +137,7 @@ mod tests {
                 stuck.push(own.take_always(bytes));
             }
         }
-        assert!(matches!(room(&outbox, &outbox.part(), 1_000, 4 << 20), DeliveryBudget::Bytes(10_000..)));
+        assert_matches!(room(&outbox, &outbox.part(), 1_000, 4 << 20), DeliveryBudget::Bytes(10_000..));
         assert!(outbox.free() > 1 << 20, "only {} bytes are left", outbox.free());
     }
 

@@ -105,6 +105,8 @@ impl ExportedSetup {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -112,7 +114,7 @@ mod tests {
         let queue = QueueName::new("mail").expect("is valid");
         let settings = QueueSettings { max_attempts: Some(3), ..QueueSettings::default() };
         let read = ExportedSetup::of_queue(&queue, settings.clone()).read();
-        assert!(matches!(read, Some(SetupItem::Settings(set)) if set.patch.set == settings));
+        assert_matches!(read, Some(SetupItem::Settings(set)) if set.patch.set == settings);
 
         let delete = Command::DeleteQueue { queue: queue.clone(), etag: None };
         assert_eq!(ExportedSetup::of(&queue, [delete]).read(), None);

@@ -2,6 +2,8 @@
 //!
 //! Every entry runs on two replicas: one that stays open, and one with a cold disk that is reopened each time.
 
+use std::assert_matches;
+
 use z4_types::limits::{AFTER_TASKS_MAX, BATCH_TASKS_MAX, LEASE_TASKS_MAX, SETTLE_BATCH_MAX};
 use z4_types::{
     BucketId, ClusterVersion, DurationMs, LeaseToken, Millis, QueueName, RequestId, TaskId, TaskStates,
@@ -473,7 +475,7 @@ fn a_task_can_be_erased_in_the_entry_that_creates_its_queue() {
 
         let mut replicas = Replicas::new();
         let outcomes = replicas.apply(&[create("a", [task]), Command::Erase(erase)]);
-        assert!(matches!(&outcomes[1], CommandOutcome::Erased(Ok(progress)) if progress.erased == 1));
+        assert_matches!(&outcomes[1], CommandOutcome::Erased(Ok(progress)) if progress.erased == 1);
         assert_eq!(crate::get(&replicas.rows, id).expect("reads"), None);
     }
 }

@@ -8,6 +8,8 @@
 //! - Commits: `task-shard/src/shard/tests/commits.rs`. Commands that become expensive: `random/ballast.rs`.
 //! - The work of the doors, the log and checkpoints: `z4-bench shapes`.
 
+use std::assert_matches;
+
 use z4_env::{Rng as _, SeededRng};
 use z4_types::{ClusterVersion, DurationMs, Millis, Priority, QueueName, RequestId, ShardTime, TaskId};
 
@@ -98,7 +100,7 @@ impl CountedWorkload {
     fn set_queue(&mut self, set: QueueSettings) {
         let patch = SettingsPatch { set, ..SettingsPatch::default() };
         let set = SetQueue { queue: self.queue.clone(), mode: SetMode::Upsert, etag: None, patch };
-        assert!(matches!(self.run(&Command::SetQueue(Box::new(set))), CommandOutcome::QueueSet(Ok(_))));
+        assert_matches!(self.run(&Command::SetQueue(Box::new(set))), CommandOutcome::QueueSet(Ok(_)));
     }
 
     fn push(&mut self, tasks: Vec<NewTask>) -> Vec<TaskId> {

@@ -1,5 +1,7 @@
 //! The entries of each release still cause the same writes, and stored sentences keep their words (ADR-0040).
 
+use std::assert_matches;
+
 use z4_golden::{DigestStore, ROWS_ADVICE, RecordedLog, TEXTS_ADVICE};
 use z4_types::{ClusterVersion, DurationMs, Millis, QueueName, TaskId};
 
@@ -94,7 +96,7 @@ fn second_version() -> RecordedLog {
     let rows = vec![(SourceRowId { number: 2, tag: 3 }, task)];
     let offer = HandOverOffer { source: HandOverSource::Outbox(1), version: 0, queue: mail(), rows };
     let outcome = apply(Command::Offer(Box::new(offer)));
-    assert!(matches!(&outcome, CommandOutcome::Taken(taken) if taken.receipt.rows.len() == 1), "{outcome:?}");
+    assert_matches!(&outcome, CommandOutcome::Taken(taken) if taken.receipt.rows.len() == 1);
     assert!(entries.iter().all(|entry| entry.len() < 2_000), "the offer is compressed");
 
     RecordedLog { name: "second version".into(), entries }

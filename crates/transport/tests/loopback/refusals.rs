@@ -1,5 +1,6 @@
 //! Which hosts are refused, and that both sides say why.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -123,7 +124,7 @@ async fn a_grpc_or_http_client_is_closed_and_counted() {
         socket.write_all(says).await.expect("a fresh connection takes a line");
         let closed = timeout(TIMEOUT, socket.read(&mut [0; 16])).await.expect("closed in time");
         // There was unread data, so closing resets the connection.
-        assert!(matches!(closed, Ok(0) | Err(_)));
+        assert_matches!(closed, Ok(0) | Err(_));
         until("it is counted", async || b.transport.status().listening.foreign == number as u64 + 1).await;
     }
 }
@@ -141,6 +142,6 @@ async fn silence_has_an_end_on_both_sides() {
     let mut socket = TcpStream::connect(&b.address).await.expect("b listens");
     socket.write_all(b"z4pe").await.expect("a fresh connection takes four bytes");
     let closed = timeout(TIMEOUT, socket.read(&mut [0; 16])).await.expect("closed in time");
-    assert!(matches!(closed, Ok(0) | Err(_)));
+    assert_matches!(closed, Ok(0) | Err(_));
     until("it is counted", async || b.transport.status().listening.silent == 1).await;
 }

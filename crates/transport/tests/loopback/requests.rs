@@ -1,5 +1,6 @@
 //! Tests questions and answers between hosts, with their deadlines.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,7 +30,7 @@ async fn a_question_that_cannot_be_answered_says_why_and_whether_it_was_sent() {
     let brief = Duration::from_millis(50);
     let error = a.transport.ask(&b.address, None, "never".into(), brief).await.expect_err("no answer");
     // On a busy machine, the deadline may pass before the end of the handshake.
-    assert!(matches!(error, Error::Unanswered(_) | Error::Deadline(50)), "{error}");
+    assert_matches!(error, Error::Unanswered(_) | Error::Deadline(50));
     let error = a.transport.ask(&b.address, Some(&host("c")), "who".into(), TIMEOUT).await;
     let error = error.expect_err("b is not c");
     assert_eq!(error.refusal().map(|refusal| refusal.reason), Some(RefusalReason::NotForYou));

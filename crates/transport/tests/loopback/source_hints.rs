@@ -1,5 +1,6 @@
 //! Tests dialling a host at the address from which it has connected, while its name does not resolve.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use z4_testkit::{ReservedPort, TIMEOUT};
@@ -52,7 +53,7 @@ async fn nobody_else_is_accepted_at_a_hint_and_the_error_is_that_of_the_name() {
         call_in(&mut a, &b).await;
 
         let answer = a.transport.ask(&address, Some(&host("b")), "ask".into(), TIMEOUT).await;
-        assert!(matches!(answer, Err(Error::Unresolved { .. })), "{answer:?}");
+        assert_matches!(answer, Err(Error::Unresolved { .. }));
     }
 }
 
@@ -64,5 +65,5 @@ async fn a_question_from_a_stranger_leaves_no_hint() {
     b.transport.ask(&a.address, None, "ask".into(), TIMEOUT).await.expect("a answers");
 
     let answer = a.transport.ask(&address, Some(&host("b")), "ask".into(), TIMEOUT).await;
-    assert!(matches!(answer, Err(Error::Unresolved { .. })), "{answer:?}");
+    assert_matches!(answer, Err(Error::Unresolved { .. }));
 }

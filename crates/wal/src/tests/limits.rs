@@ -1,5 +1,7 @@
 //! Tests a full disk, failed syncs and sizes at their limits.
 
+use std::assert_matches;
+
 use z4_types::ErrorKind;
 
 use super::*;
@@ -85,8 +87,8 @@ fn a_failed_sync_ends_the_log() {
     disk.fail_nth(DiskOp::Sync, 1);
     assert_eq!(wal.sync().expect_err("injected").kind(), ErrorKind::Internal);
     assert!(matches!(wal.sync(), Err(Error::Poisoned)), "a sync is never tried again");
-    assert!(matches!(wal.append(&entries(1, 2, 3, 100)), Err(Error::Poisoned)));
-    assert!(matches!(wal.recycle(), Err(Error::Poisoned)));
+    assert_matches!(wal.append(&entries(1, 2, 3, 100)), Err(Error::Poisoned));
+    assert_matches!(wal.recycle(), Err(Error::Poisoned));
 }
 
 #[test]

@@ -2,6 +2,8 @@
 
 mod many_queues;
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 use z4_types::TaskId;
 
@@ -157,7 +159,7 @@ fn a_queue_whose_outcomes_are_refused_gets_no_credit_until_they_are_answered() {
     host.deliver([task(10), task(20)]).finish(1, RunOutcome::Done);
     host.answer(Err(RetryCause::Refused(DurationMs(100)))).finish(2, RunOutcome::Done);
     assert!(matches!(host.at(100).asked[..], [LeaderRequest::Settle(_)]), "{:?}", host.asked);
-    assert!(matches!(host.answer(Ok(SettleResponse::Accepted)).asked[..], [LeaderRequest::Credit(_)]));
+    assert_matches!(host.answer(Ok(SettleResponse::Accepted)).asked[..], [LeaderRequest::Credit(_)]);
 }
 
 #[test]
@@ -244,7 +246,7 @@ fn an_adopted_run_settles_its_twin_unless_it_is_past_its_time_limit() {
     host.dispatcher.adopt(RunId(2), &ticket(20), Some(StopReason::TimeLimit), host.now);
     assert_eq!(host.step().opened().deliver([task(11)]).told, []);
     assert_eq!(host.finish(1, RunOutcome::Done).asked[0], settle(11, LeaseVerdict::Outcome(())));
-    assert!(matches!(host.deliver([task(21)]).told[..], [Begin(..)]));
+    assert_matches!(host.deliver([task(21)]).told[..], [Begin(..)]);
     assert_eq!(host.at(5_000).told, [Abandon(RunId(2))]);
 }
 

@@ -1,5 +1,7 @@
 //! Tests what the API accepts, and how it names wrong fields.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use z4_types::limits::PAYLOAD_BYTES_MAX;
 
@@ -80,7 +82,7 @@ fn settlements_are_checked() {
     assert_eq!(settlement(word(None)).expect_err("no verdict").reason, reason::FIELD_MISSING);
     let long = v1::Nack { reason: "é".repeat(600), ..Default::default() };
     let nack = settlement(word(Some(v1::settlement::Verdict::Nack(long)))).expect("cut, not refused");
-    assert!(matches!(nack.verdict, LeaseVerdict::Nack { delay: None, reason, .. } if reason.len() == 1_024));
+    assert_matches!(nack.verdict, LeaseVerdict::Nack { delay: None, reason, .. } if reason.len() == 1_024);
     let short = v1::Extend { lease_duration: Some(span(0, 1)), ..Default::default() };
     let failure = settlement(word(Some(v1::settlement::Verdict::Extend(short)))).expect_err("1 ns");
     assert_eq!(failure.reason, reason::LEASE_DURATION_OUT_OF_RANGE);

@@ -18,6 +18,7 @@ mod termination;
 mod unique_keys;
 pub(crate) mod work;
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -341,7 +342,7 @@ impl Puller {
             sender,
         };
         let mut this = this;
-        assert!(matches!(this.next().await, pull_reply::Message::Opened(opened) if opened.consumer == "w1"));
+        assert_matches!(this.next().await, pull_reply::Message::Opened(opened) if opened.consumer == "w1");
         this
     }
 
@@ -392,7 +393,7 @@ async fn a_pull_stream_sends_no_more_than_its_credit_and_answers_settlements() {
     assert_eq!(rest.len(), 2);
     let words = rest.iter().map(|t| ack(&t.id, t.token)).collect();
     puller.say(pull_request::Message::Settle(pull_request::Settle { seq: 43, settlements: words })).await;
-    assert!(matches!(puller.next().await, pull_reply::Message::Settled(s) if s.errors.is_empty()));
+    assert_matches!(puller.next().await, pull_reply::Message::Settled(s) if s.errors.is_empty());
 
     puller.credit(10_000).await;
     let status = puller.replies.message().await.expect_err("more credit than a consumer may have");
@@ -408,10 +409,10 @@ async fn a_stopping_server_tells_consumers_and_still_settles() {
     z4.create("mail", task("held")).await.expect("created");
     let held = puller.tasks(1).await.remove(0);
     z4.host.close_doors();
-    assert!(matches!(puller.next().await, pull_reply::Message::Draining(_)));
+    assert_matches!(puller.next().await, pull_reply::Message::Draining(_));
     let settlements = vec![ack(&held.id, held.token)];
     puller.say(pull_request::Message::Settle(pull_request::Settle { seq: 1, settlements })).await;
-    assert!(matches!(puller.next().await, pull_reply::Message::Settled(s) if s.errors.is_empty()));
+    assert_matches!(puller.next().await, pull_reply::Message::Settled(s) if s.errors.is_empty());
     let Puller { sender, mut replies } = puller;
     drop(sender);
     assert!(replies.message().await.expect("ends properly").is_none());

@@ -1,5 +1,7 @@
 //! Tests of the chunk format: its bytes, and that any changed bit is detected.
 
+use std::assert_matches;
+
 use z4_types::{Index, Term, unhex};
 
 use super::*;
@@ -98,7 +100,7 @@ fn changed(change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 #[test]
 fn a_newer_version_is_told_apart_from_damage() {
     assert_eq!(Chunk::decode(&changed(|bytes| bytes[8] = 2)).unwrap_err(), ChunkRefusal::Newer(2));
-    assert!(matches!(Chunk::decode(&changed(|bytes| bytes[8] = 0)).unwrap_err(), ChunkRefusal::Damaged(_)));
+    assert_matches!(Chunk::decode(&changed(|bytes| bytes[8] = 0)).unwrap_err(), ChunkRefusal::Damaged(_));
 }
 
 #[test]

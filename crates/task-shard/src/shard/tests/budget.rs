@@ -1,5 +1,7 @@
 //! What the leader does with commands that were over the work budget of their entry.
 
+use std::assert_matches;
+
 use z4_types::{ClusterVersion, LeaseToken};
 
 use super::*;
@@ -27,7 +29,7 @@ fn callers_are_told_to_retry_and_the_leader_repeats_its_own_settlements() {
     rig.shard.settle(vec![Settlement::new(leased.id, leased.token, LeaseVerdict::Unsent)]);
     rig.rest();
 
-    assert!(matches!(answers.try_iter().last(), Some(Err(Error::Overloaded(_)))));
+    assert_matches!(answers.try_iter().last(), Some(Err(Error::Overloaded(_))));
     let stats = rig.shard.machine().stats(&mail).expect("exists");
     assert_eq!((stats.waiting, stats.leased), (2, 0));
 }

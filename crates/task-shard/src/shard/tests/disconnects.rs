@@ -1,5 +1,7 @@
 //! Tests of leases whose consumer is gone.
 
+use std::assert_matches;
+
 use z4_tasks::command::{SetMode, SetQueue};
 use z4_tasks::{LeaseOwner, MoveAttempt, MoveCommand, MoveOperation, QueueSettings, SettingsPatch};
 use z4_types::limits::CONSUMER_ABSENCE_MS;
@@ -274,8 +276,8 @@ fn a_draining_consumer_is_told_when_its_leader_changes_or_its_bucket_moves() {
         change(&mut rig);
         told.try_recv().expect("it is told")
     };
-    assert!(matches!(told_after(Rig::change_leader), Error::NotLeader(_)));
-    assert!(matches!(told_after(Rig::freeze_and_thaw), Error::BucketMoved(_)));
+    assert_matches!(told_after(Rig::change_leader), Error::NotLeader(_));
+    assert_matches!(told_after(Rig::freeze_and_thaw), Error::BucketMoved(_));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tests with a full disk: whatever takes space waits or is refused, and whatever frees space works.
 
+use std::assert_matches;
+
 use z4_tasks::command::{PurgeQueue, RunSchedule, SetMode, SetQueue};
 use z4_tasks::outcome::{CommandRefusal, SettleResult};
 use z4_tasks::{OverlapPolicy, SchedulePatch};
@@ -108,7 +110,7 @@ fn when_the_reserve_is_used_up_results_are_refused_but_plain_acks_are_not() {
     let CommandOutcome::Settled(answers) = outcome else { panic!("{outcome:?}") };
     assert_eq!(answers[0], Err(CommandRefusal::NoRoomForResult(tasks[0].pick.id)));
     assert_eq!(answers[1], Ok(SettleResult::Acked));
-    assert!(matches!(answers[2], Ok(SettleResult::Retried(_))), "{answers:?}");
+    assert_matches!(answers[2], Ok(SettleResult::Retried(_)));
     let failed =
         z4_tasks::get(&ShardRowsRef(&rig.store), tasks[2].pick.id).expect("reads").expect("is there");
     assert_eq!(failed.last_error.as_deref().map(str::len), Some(128), "the reason is cut");

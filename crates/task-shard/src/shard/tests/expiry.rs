@@ -1,5 +1,7 @@
 //! Tests of which leases the leader spares, and of what it tells managed consumers (ADR-0032).
 
+use std::assert_matches;
+
 use z4_tasks::{LeaseOwner, RevocationReason};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, OUTAGE_GRACE_MS, TIME_LIMIT_SLACK_MS};
 
@@ -230,7 +232,7 @@ fn a_time_limit_ends_the_lease_of_a_connected_consumer_and_that_is_told() {
     rig.pass(LEASE);
     rig.leases_end_after(DurationMs(limit.0 - LEASE.0 + TIME_LIMIT_SLACK_MS));
     let Ok(LeaseRecall::Revoked(leases)) = told.try_recv() else { panic!("it was not told") };
-    assert!(matches!(leases[..], [(_, RevocationReason::TimeLimit)]), "{leases:?}");
+    assert_matches!(leases[..], [(_, RevocationReason::TimeLimit)]);
 }
 
 #[test]

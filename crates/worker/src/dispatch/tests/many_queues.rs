@@ -1,5 +1,6 @@
 //! Tests of a handler with many queues, whose consumers share their credit in each shard.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 
 use z4_types::ShardId;
@@ -163,7 +164,7 @@ fn a_queue_whose_outcomes_are_refused_leaves_its_group_until_they_are_answered()
     assert!(credit(&host) >= 16, "the other queues go on");
 
     assert!(matches!(host.at(100).asked[..], [LeaderRequest::Settle(_)]), "{:?}", host.asked);
-    assert!(matches!(host.answer(Ok(SettleResponse::Accepted)).asked[..], [LeaderRequest::Open { .. }]));
+    assert_matches!(host.answer(Ok(SettleResponse::Accepted)).asked[..], [LeaderRequest::Open { .. }]);
 }
 
 #[test]
@@ -171,7 +172,7 @@ fn a_queue_with_a_new_priority_moves_to_another_group() {
     let mut host = host(1, 1);
     let priority = SubscriptionPriority { rank: 1, weight: 1 };
     host.step().dispatcher.set_queues(HANDLER, &queues(1, priority), Millis(0));
-    assert!(matches!(host.step().asked[..], [LeaderRequest::Open { priority: new, .. }] if new == priority));
+    assert_matches!(host.step().asked[..], [LeaderRequest::Open { priority: new, .. }] if new == priority);
 }
 
 /// Its bucket may have moved to a shard that has no leader.
@@ -214,9 +215,9 @@ fn the_late_ack_of_a_queue_that_is_being_reopened_still_stops_its_group() {
 fn a_consumer_whose_options_change_while_it_opens_is_opened_again() {
     let mut host = host(1, 1);
     host.step().dispatcher.reopen(HANDLER, Millis(0));
-    assert!(matches!(host.step().asked[..], [LeaderRequest::Open { .. }]));
+    assert_matches!(host.step().asked[..], [LeaderRequest::Open { .. }]);
 
     host.dispatcher.reopen(HANDLER, host.now);
     host.dispatcher.opened(key(0), DurationMs(60_000), None, host.now);
-    assert!(matches!(host.step().asked[..], [LeaderRequest::Open { .. }]));
+    assert_matches!(host.step().asked[..], [LeaderRequest::Open { .. }]);
 }

@@ -1,6 +1,8 @@
 //! Consumers that go away: how the end of their stream tells whether they have left properly. What then happens to
 //! their tasks is tested in `z4-host`.
 
+use std::assert_matches;
+
 use super::*;
 
 /// A time limit in seconds: much less than the lease of 30 s, and much more than the takeover delay.
@@ -102,7 +104,7 @@ async fn a_consumer_that_wants_no_more_tasks_keeps_the_ones_it_has() {
     // The answer shows that the credit before it was read.
     let settle = pull_request::Settle { seq: 1, settlements: vec![ack(&held[0].id, held[0].token + 9)] };
     puller.say(pull_request::Message::Settle(settle)).await;
-    assert!(matches!(puller.next().await, pull_reply::Message::Settled(_)));
+    assert_matches!(puller.next().await, pull_reply::Message::Settled(_));
     z4.create("mail", task("b")).await.expect("created");
     let others = z4.lease("mail", 5, SOON).await.expect("leases");
     assert_eq!(others.iter().map(|task| &task.payload[..]).collect::<Vec<_>>(), [b"b"]);

@@ -2,6 +2,8 @@
 //!
 //! There are three real hosts and one task shard. The tests call `a`, and `b` leads.
 
+use std::assert_matches;
+
 use z4_types::{ErrorKind, ShardId};
 
 use super::*;
@@ -223,7 +225,7 @@ impl Puller {
 
     async fn opened(&mut self) {
         let message = self.next().await;
-        assert!(matches!(&message, pull_reply::Message::Opened(o) if o.consumer == "w"), "{message:?}");
+        assert_matches!(&message, pull_reply::Message::Opened(o) if o.consumer == "w");
     }
 }
 
@@ -258,7 +260,7 @@ async fn a_pull_stream_is_forwarded_to_the_leader_and_closed_properly() {
     let mut puller = Puller::open(&a).await;
     puller.opened().await;
     a.host.close_doors();
-    assert!(matches!(puller.next().await, pull_reply::Message::Draining(_)));
+    assert_matches!(puller.next().await, pull_reply::Message::Draining(_));
     drop(puller);
     a.stop().await;
     b.stop().await;

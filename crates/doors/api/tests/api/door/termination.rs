@@ -1,5 +1,7 @@
 //! Calls and streams that are ended by their client, by their deadline, or because the server stops.
 
+use std::assert_matches;
+
 use tokio::time::timeout;
 
 use super::*;
@@ -114,7 +116,7 @@ async fn when_the_server_stops_streams_and_long_polls_end_with_a_reason() {
         (status.code(), &*Failure::from_status(&status).reason),
         (Code::Unavailable, reason::DRAINING)
     );
-    assert!(matches!(puller.next().await, pull_reply::Message::Draining(_)));
+    assert_matches!(puller.next().await, pull_reply::Message::Draining(_));
     // A client that stays has some time to settle its tasks. Then the stream ends.
     let status = timeout(SOON, puller.replies.message()).await.expect("ends").expect_err("says why");
     assert_eq!(
