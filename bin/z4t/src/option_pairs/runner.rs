@@ -41,8 +41,9 @@ pub(super) fn in_child_process(topology: Topology, check: &dyn Fn(&mut Runner) -
 
     z4_testkit::begin_test();
     let this_program = std::env::current_exe().expect("has a path");
-    let z4 = this_program.parent().expect("is in `deps`").with_file_name("z4");
-    assert!(z4.exists(), "run `cargo build -p z4` first");
+    // Cargo tells only integration tests where the programs are. It builds unit tests somewhere below them.
+    let z4 = this_program.ancestors().map(|folder| folder.join("z4")).find(|path| path.is_file());
+    let z4 = z4.expect("run `cargo build -p z4` first");
 
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name);
