@@ -667,6 +667,9 @@ fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> 
 
 #[cfg(test)]
 mod tests {
+    // Cargo would report it as unused.
+    use z4_workspace_hack as _;
+
     use super::*;
 
     #[test]
