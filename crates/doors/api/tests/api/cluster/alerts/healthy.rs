@@ -122,7 +122,11 @@ async fn busy_hours(week: &mut Week, minute: u64) {
     }
     week.push("healthy/paused", 2, task()).await;
     week.run("healthy/paused", 5, Verdict::Ack).await;
-    if !(100..130).contains(&minute) {
+
+    // One run takes half an hour. The schedule decides when it begins, and until then the worker keeps polling.
+    let is_running = week.running.get("healthy/overrun").is_some_and(|tasks| !tasks.is_empty());
+    let is_overrunning = is_running && (100..130).contains(&minute);
+    if !is_overrunning {
         week.run_next("healthy/overrun", 1).await;
     }
 
