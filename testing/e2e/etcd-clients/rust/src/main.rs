@@ -71,7 +71,8 @@ async fn take_turns(mut first: Client, mut second: Client) -> Result {
     // Nobody renews this lease. When it ends, the others would have ended too, had the new leader not renewed them.
     let lease = first.lease_grant(LEASE_SECONDS + 2, None).await?.id();
     first.put("rust/witness", "", Some(PutOptions::new().with_lease(lease))).await?;
-    let (_watcher, mut witness) = second.watch("rust/witness", None).await?;
+    let mut witness = second.watch("rust/witness", None).await?;
+    assert!(witness.message().await?.ok_or("the watch has ended")?.created());
 
     println!("kill the leader");
     tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await??;
