@@ -26,6 +26,9 @@ const FOREIGN_VARIABLES: &[&str] = &[
     "Z4_FAILPOINTS",
     "Z4_HTTP",
     "Z4_TOOLS",
+    "Z4_RANDOM_INPUT",
+    "Z4_RANDOM_SECONDS",
+    "Z4_RANDOM_SEED",
     // What `z4t consume --exec` gives its commands. `Z4_TASK_SHARDS` is ours, so the prefix is not enough.
     "Z4_TASK_ID",
     "Z4_TASK_QUEUE",
