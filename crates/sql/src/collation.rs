@@ -11,6 +11,8 @@
 use unicode_normalization::char::{decompose_canonical, decompose_compatible};
 
 use crate::error::{Result, refuse};
+use crate::functions::fits;
+use crate::running;
 
 /// The order of signs, digits and three alphabets in the Unicode Collation Algorithm.
 const ORDER: &str = "\t\n\x0b\x0c\r _-,;:!?.·'\"()[]{}@*/\\&#%`^+÷×<=>|~$0123456789\
@@ -51,7 +53,9 @@ impl Collation {
     }
 
     /// Returns bytes that sort as the text does. No key is the beginning of another.
-    pub(crate) fn sort_key(self, text: &str) -> Vec<u8> {
+    ///
+    /// One character can decompose into 18, so this fails as soon as the key is larger than a value may be.
+    pub(crate) fn sort_key(self, text: &str) -> Result<Vec<u8>> {
         let text =
             if matches!(self, Self::General | Self::Unicode) { text.trim_end_matches(' ') } else { text };
         let weight = |letter: char| match self {
@@ -60,26 +64,39 @@ impl Collation {
             Self::General => letter as usize * 2,
             _ => 1 + ORDER.find(letter).unwrap_or(ORDER.len() + letter as usize),
         };
-        let mut weights: Vec<_> =
-            text.chars().flat_map(|c| self.base(c)).map(|letter| weight(letter) + 1).chain([0]).collect();
-        if self == Self::WithAccents {
-            text.chars().for_each(|c| decompose_compatible(small(c), |part| weights.push(part as usize + 1)));
-            weights.push(0);
+        let push =
+            |key: &mut Vec<u8>, weight: usize| key.extend_from_slice(&(weight as u32).to_be_bytes()[1..]);
+
+        let mut key = Vec::new();
+        for c in text.chars() {
+            let letters = self.base(c);
+            running::spend(1 + letters.len())?;
+            fits(key.len())?;
+            for letter in letters {
+                push(&mut key, weight(letter) + 1);
+            }
         }
-        weights
-            .into_iter()
-            .flat_map(|weight| [weight >> 16, weight >> 8, weight].map(|byte| byte as u8))
-            .collect()
+        push(&mut key, 0);
+
+        if self == Self::WithAccents {
+            for c in text.chars() {
+                running::spend(1)?;
+                fits(key.len())?;
+                decompose_compatible(small(c), |part| push(&mut key, part as usize + 1));
+            }
+            push(&mut key, 0);
+        }
+        Ok(key)
     }
 
     /// Returns the text with one character for each of its own, for LIKE.
-    pub(crate) fn letters(self, text: &str) -> String {
+    pub(crate) fn letters(self, text: &str) -> Result<String> {
         let letter = |c: char| match self.base(c)[..] {
             // A sign must not turn into a wildcard.
             [base] if base.is_alphanumeric() && self != Self::WithAccents => base,
             _ => small(c),
         };
-        text.chars().map(letter).collect()
+        text.chars().map(|c| running::spend(1).map(|()| letter(c))).collect()
     }
 
     /// Returns what is left of a character without its case and its accents.

@@ -5,6 +5,7 @@
 //! each token in the text, because a result column is named by its expression exactly as it was written.
 
 use std::any::TypeId;
+use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 
 use sqlparser::ast::{CastKind, DataType, Expr, Interval, Query, Select, UnaryOperator};
@@ -14,6 +15,7 @@ use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer, Whitespace};
 
 use crate::error::{Error, Result, refuse};
+use crate::running;
 use crate::session::Session;
 
 /// The length of the longest statement.
@@ -27,6 +29,11 @@ const WORDS_MAX: usize = 5000;
 const DIVISIONS_MAX: usize = 64;
 /// How deep parentheses, calls and subqueries may nest.
 const NESTING_MAX: usize = 64;
+/// sqlparser tries several readings of some forms, so nesting them takes exponential time. It may therefore begin only
+/// so many expressions for each token. An ordinary statement needs fewer than one.
+const ATTEMPTS_PER_TOKEN: usize = 64;
+/// Beginning an expression takes about as long as reading this many bytes.
+const ATTEMPT_WORK: usize = 256;
 /// The version of MySQL that decides whether a comment like `/*!80000 … */` is a part of the statement.
 const VERSION: u32 = 80036;
 /// Valid MySQL that sqlparser cannot parse. Each row has the enclosing function (empty for anywhere), the keywords to
@@ -150,9 +157,16 @@ impl Tokens {
             }
         }
 
+        let attempts_left = Cell::new(ATTEMPTS_PER_TOKEN * tokens.len());
+        let dialect = Z4Dialect { attempts_left, ..Z4Dialect::default() };
         let mut parser =
-            Parser::new(&Z4Dialect).with_recursion_limit(NESTING_MAX).with_tokens_with_locations(tokens);
+            Parser::new(&dialect).with_recursion_limit(NESTING_MAX).with_tokens_with_locations(tokens);
         let query = parser.parse_query().and_then(|query| parser.expect_token(&Token::EOF).map(|_| query));
+
+        // The parser may have replaced our error, or have found another reading after it.
+        if let Some(error) = dialect.stopped_by.get() {
+            return Err(error.clone());
+        }
         query.map_err(|error| match error {
             ParserError::RecursionLimitExceeded => {
                 Error::limit(format!("the statement nests deeper than {NESTING_MAX} levels: simplify it"))
@@ -232,7 +246,8 @@ impl Tokens {
 }
 
 fn tokenize(text: &str) -> Result<Vec<(TokenWithSpan, Range<usize>)>> {
-    let tokens = Tokenizer::new(&Z4Dialect, text).tokenize_with_location().map_err(Error::syntax)?;
+    let tokens =
+        Tokenizer::new(&Z4Dialect::default(), text).tokenize_with_location().map_err(Error::syntax)?;
     let (mut characters, mut here) = (text.char_indices(), Location::new(1, 1));
     let place = |token: TokenWithSpan| {
         let start = characters.offset();
@@ -338,8 +353,23 @@ impl<'a> KeywordParser<'a> {
     }
 }
 
-#[derive(Debug)]
-struct Z4Dialect;
+#[derive(Debug, Default)]
+struct Z4Dialect {
+    /// How many more expressions the parser may begin.
+    attempts_left: Cell<usize>,
+    /// Why the parser must stop. Its own errors cannot carry ours.
+    stopped_by: OnceCell<Error>,
+}
+
+impl Z4Dialect {
+    /// Counts an attempt to parse an expression, and fails if the parser must stop.
+    fn begin_attempt(&self) -> Result<()> {
+        let left = self.attempts_left.get().checked_sub(1);
+        let too_complex = || Error::limit("the statement is too complex to parse: simplify it");
+        self.attempts_left.set(left.ok_or_else(too_complex)?);
+        running::spend(ATTEMPT_WORK)
+    }
+}
 
 const STOCK: MySqlDialect = MySqlDialect {};
 
@@ -414,6 +444,13 @@ impl Dialect for Z4Dialect {
     }
 
     fn parse_prefix(&self, parser: &mut Parser) -> Parsed<Expr> {
+        if let Err(error) = self.begin_attempt() {
+            self.attempts_left.set(0);
+            self.stopped_by.get_or_init(|| error);
+            // After any other error, the parser would try another reading.
+            return Some(Err(ParserError::RecursionLimitExceeded));
+        }
+
         let (operator, precedence) = match &parser.peek_token_ref().token {
             Token::ExclamationMark => (Some(UnaryOperator::Not), PREFIX),
             Token::Minus => (Some(UnaryOperator::Minus), PREFIX),

@@ -6,6 +6,9 @@
 //!
 //! A function that cannot read a value says so with `Error::unreadable`. For a value from a row, that means NULL.
 //!
+//! A function that takes more than a few passes over its arguments counts its work with `running::spend`, so that a
+//! timeout can end it. If its result can be much larger than its arguments, it asks `fits` before it allocates.
+//!
 //! To add one of MySQL's functions, add a line to the table of its topic and some statements to the corpus. A name that
 //! starts with `_` is a building block for the compiler, and statements cannot call it.
 
@@ -21,7 +24,7 @@ mod texts;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-pub(crate) use call::{Cell, Function, IntoCell, VALUE_BYTES_MAX, borrow, typed_value};
+pub(crate) use call::{Cell, Function, IntoCell, VALUE_BYTES_MAX, borrow, fits, typed_value};
 pub(crate) use patterns::like_prefix;
 pub(crate) use texts::hex;
 

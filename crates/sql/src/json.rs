@@ -13,6 +13,7 @@ pub(crate) use normal::{normalize, show_double, sort_members};
 pub(crate) use order::sort_key;
 
 use crate::error::{Error, Result, refuse};
+use crate::running;
 
 /// How deep arrays and objects may nest. MySQL has the same limit.
 const DEPTH_MAX: usize = 100;
@@ -189,6 +190,11 @@ pub(crate) fn extract<'a>(document: &'a str, path: &str) -> Result<Option<Cow<'a
     while !rest.is_empty() {
         let next;
         (next, rest) = step(rest).ok_or_else(unknown)?;
+
+        // Each step can scan all that the previous step has found.
+        let found = many.as_deref().unwrap_or(one.as_slice());
+        running::spend(1 + found.iter().map(|value| value.len()).sum::<usize>())?;
+
         let follow = |value: &'a str| match &next {
             Step::Member(name) => member(value, name),
             Step::Element(index) if value.starts_with('[') => {

@@ -4,14 +4,18 @@
 //! for an engine, but need the source of the current statement. And SQLite passes only a message along when one of them
 //! fails, while we need the error's number too. A statement stays on one thread, so both are kept with the thread.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use crate::error::{Error, Result};
 use crate::source::DataSource;
 
+/// How much work a statement does between two checks, in bytes or simple steps: about a millisecond at most.
+const WORK_PER_CHECK: usize = 16 << 10;
+
 thread_local! {
+    static UNCHECKED_WORK: Cell<usize> = const { Cell::new(0) };
     static SOURCE: RefCell<Option<Rc<dyn DataSource>>> = const { RefCell::new(None) };
     static FAILURE: RefCell<Option<Error>> = const { RefCell::new(None) };
 }
@@ -20,6 +24,7 @@ thread_local! {
 pub(crate) fn with<T>(source: Rc<dyn DataSource>, work: impl FnOnce() -> Result<T>) -> Result<T> {
     SOURCE.set(Some(source));
     FAILURE.set(None);
+    UNCHECKED_WORK.set(0);
     let result = without_panic(work);
     SOURCE.set(None);
     result
@@ -29,9 +34,23 @@ pub(crate) fn source() -> Rc<dyn DataSource> {
     SOURCE.with_borrow(Clone::clone).expect("a statement is running")
 }
 
-/// Returns an error if the statement must end. Every long loop calls this.
+/// Returns an error if the statement must end. Every long loop calls this, or [`spend`].
 pub(crate) fn check() -> Result<()> {
     SOURCE.with_borrow(|source| source.as_ref().map_or(Ok(()), |source| source.check()))
+}
+
+/// Counts `work` bytes or simple steps, and calls [`check`] when enough have accumulated.
+///
+/// A function may pass over its arguments a few times without this. Anything slower must count its work, because the
+/// limit on the size of the arguments doesn't bound its time.
+pub(crate) fn spend(work: usize) -> Result<()> {
+    let unchecked = UNCHECKED_WORK.get() + work;
+    if unchecked < WORK_PER_CHECK {
+        UNCHECKED_WORK.set(unchecked);
+        return Ok(());
+    }
+    UNCHECKED_WORK.set(0);
+    check()
 }
 
 /// Runs a callback of SQLite and remembers its error. A panic that reached SQLite would end the process.

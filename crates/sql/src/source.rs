@@ -24,7 +24,7 @@ pub trait DataSource {
     fn shards(&self, scan: &ScanRequest) -> String;
 
     /// Returns an error if the statement must end: it was killed, or its time is over. The engine calls this many
-    /// times in a millisecond.
+    /// times in a millisecond. After an error, all further calls must fail too.
     fn check(&self) -> Result<()>;
 
     /// Returns the value of `NOW()`, in microseconds since 1970.

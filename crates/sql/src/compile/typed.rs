@@ -146,7 +146,7 @@ impl TypedExpr {
             (Text, Decimal(_)) => "_text_to_decimal",
             (Text | Int, DateTime(_)) => "_text_to_datetime",
             (Text, Time(_)) => "_text_to_time",
-            (Text, Json) if self.constant_text().is_some_and(|text| json::normalize(text).is_none()) => {
+            (Text, Json) if self.constant_text().map(json::normalize).transpose()? == Some(None) => {
                 return Err(Error::new(
                     3141,
                     "22032",

@@ -76,7 +76,7 @@ impl Function {
 }
 
 /// Returns the size if a value may have it. Functions ask before they allocate.
-pub(super) fn fits(bytes: usize) -> Result<usize> {
+pub(crate) fn fits(bytes: usize) -> Result<usize> {
     if bytes > VALUE_BYTES_MAX {
         return Err(Error::limit(format!("a function may take or return at most {VALUE_BYTES_MAX} bytes")));
     }

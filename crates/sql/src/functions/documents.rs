@@ -15,7 +15,7 @@ use crate::value::Type::{Blob, Double, Int, Json, Text};
 
 pub(super) const ALL: &[Function] = &[
     function("_to_json", &[Blob], Json, |a| document(a).cell()),
-    function("json_valid", &[Blob], Int, |a| document(a).is_some().cell()),
+    function("json_valid", &[Blob], Int, |a| document(a)?.is_some().cell()),
     function("json_extract", &[Json, Text], Json, |a| extract(a.text(0), a.text(1)).cell()),
     function("_json_extract_text", &[Json, Text], Text, |a| {
         extract(a.text(0), a.text(1))?.as_deref().map(unquote).cell()
@@ -26,7 +26,7 @@ pub(super) const ALL: &[Function] = &[
     }),
     function("json_unquote", &[Text], Text, |a| match a.text(0) {
         text if text.len() < 2 || !text.starts_with('"') || !text.ends_with('"') => text.cell(),
-        text => document(a)
+        text => document(a)?
             .ok_or_else(|| Error::unreadable(format!("{text} as a JSON string")))
             .and_then(|value| unquote(&value).cell()),
     }),
@@ -72,8 +72,8 @@ pub(super) const ALL: &[Function] = &[
     function("json_contains_path", &[Json, Text, Text], Int, contains_path).repeated(),
 ];
 
-fn document(a: Arguments<'_>) -> Option<String> {
-    normalize(str::from_utf8(a.bytes(0)).ok()?)
+fn document(a: Arguments<'_>) -> Result<Option<String>> {
+    str::from_utf8(a.bytes(0)).map_or(Ok(None), normalize)
 }
 
 /// Returns the value at the optional path in argument `at`.

@@ -1,34 +1,32 @@
 //! Regular expressions: REGEXP and the functions whose names begin with it.
 //!
-//! MySQL uses the library ICU, and we use the crate `regex`, which never backtracks. So the time of a match is at most
-//! the length of the pattern times the length of the text. Both know all of Unicode, and their patterns look much the
-//! same. We translate the parts that differ, and refuse those that need backtracking. Whether a pattern is refused
-//! never depends on the text.
+//! MySQL uses the library ICU. We use the syntax and the compiler of the crate `regex`, with a matcher that never
+//! backtracks. So the time of a match is at most the size of the pattern times the length of the text. Both know all of
+//! Unicode, and their patterns look much the same. We translate the parts that differ, and refuse those that need
+//! backtracking. Whether a pattern is refused never depends on the text.
 //!
 //! The hard part is `$`, which in ICU also matches before a line break at the end. `regex` cannot look ahead. So our
 //! translation takes that line break into the match, and marks with an empty group where the match really ends.
 
 mod case_folding;
+mod matcher;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
-use regex::{Captures, Regex};
-use regex_syntax::hir::{Hir, HirKind};
+use regex_automata::nfa::thompson::NFA;
 
 use super::call::{Arguments, Cell, Function, IntoCell, fits, function};
 use crate::error::{Error, Result, refuse};
 use crate::running;
 use crate::value::Type::{Int, Text};
+use matcher::{Automaton, Matcher};
 
-/// A match cannot be interrupted, so the steps of the pattern times the bytes of the text have a limit. This is enough
-/// for 64 steps over a payload of 1 MiB.
-const WORK_MAX: usize = 1 << 26;
 const PATTERN_BYTES_MAX: usize = 2048;
-/// Compiling cannot be interrupted either. To ignore case, it goes through all characters of each class. This is enough
-/// for seven classes with all of Unicode, such as `[\s\S]`.
+/// Compiling cannot be interrupted. To ignore case, it goes through all characters of each class. This is enough for
+/// seven classes with all of Unicode, such as `[\s\S]`.
 const FOLDED_CHARACTERS_MAX: usize = 8 << 20;
 /// The size of a compiled pattern. Each `\w` takes about 50 KiB.
 const COMPILED_BYTES_MAX: usize = 4 << 20;
@@ -39,7 +37,9 @@ const BREAKS: &str = r"\n\x0B\x0C\r\x85\u{2028}\u{2029}";
 
 /// The compiler fills in the optional arguments. The last one always has the flags.
 pub(super) const ALL: &[Function] = &[
-    function("_regexp_like", &[Text, Text, Text], Int, |a| pattern(a)?.regex.is_match(a.text(0)).cell()),
+    function("_regexp_like", &[Text, Text, Text], Int, |a| {
+        Matcher::new(&*pattern(a)?, a.text(0), false)?.is_match().cell()
+    }),
     function("_regexp_substr", &[Text, Text, Int, Int, Text], Text, |a| {
         nth(a)?.map(|place| &a.text(0)[place]).cell()
     }),
@@ -50,82 +50,42 @@ pub(super) const ALL: &[Function] = &[
     function("_regexp_replace", &[Text, Text, Text, Int, Int, Text], Text, replace),
 ];
 
-struct Pattern {
-    regex: Regex,
-    /// How many characters and classes it has, with counted repeats written out.
-    steps: usize,
-}
-
-/// Where a match is, and then each of its groups. A group that took no part is empty.
-type Groups = Vec<Range<usize>>;
-
 /// Patterns by their text and their flags.
-type Compiled = BTreeMap<(String, String), Rc<Pattern>>;
+type Compiled = BTreeMap<(String, String), Rc<Automaton>>;
 
-impl Pattern {
-    fn new(pattern: &str, flags: &str) -> Result<Self> {
-        let refusal = |why: &str| Error::unsupported(format!("this REGEXP ({why}): '{pattern}'"));
-        let translated = translate(pattern, flags).map_err(refusal)?;
-        if translated.contains("(?i") && case_folding::characters(&translated)? > FOLDED_CHARACTERS_MAX {
-            return Err(refusal("it ignores case, and has too many large character classes"));
-        }
-
-        running::check()?;
-        let tree = regex_syntax::parse(&translated)
-            .map_err(|error| refusal(error.to_string().lines().last().unwrap_or_default()))?;
-        let regex = regex::RegexBuilder::new(&translated).size_limit(COMPILED_BYTES_MAX).build();
-        Ok(Self { regex: regex.map_err(|_| refusal("it is too large"))?, steps: steps(&tree) })
+fn compile(pattern: &str, flags: &str) -> Result<Automaton> {
+    let refusal = |why: &str| Error::unsupported(format!("this REGEXP ({why}): '{pattern}'"));
+    let translated = translate(pattern, flags).map_err(refusal)?;
+    if translated.contains("(?i") && case_folding::characters(&translated)? > FOLDED_CHARACTERS_MAX {
+        return Err(refusal("it ignores case, and has too many large character classes"));
     }
 
-    /// Returns the matches from a byte on.
-    fn matches<'a>(&'a self, text: &'a str, from: usize) -> impl Iterator<Item = Result<Groups>> + 'a {
-        let mut next = Some(from);
-        std::iter::from_fn(move || {
-            let groups = self.groups(&self.regex.captures_at(text, next?)?);
-            let end = groups[0].end;
-            next = if groups[0].is_empty() {
-                text[end..].chars().next().map(|c| end + c.len_utf8())
-            } else {
-                Some(end)
-            };
-            Some(running::check().map(|()| groups))
-        })
-    }
-
-    fn groups(&self, captures: &Captures<'_>) -> Groups {
-        // Only our marks for `$` have names.
-        let all = || self.regex.capture_names().zip(captures.iter());
-        let end = all().find_map(|(name, mark)| name.and(mark)).map_or(usize::MAX, |mark| mark.start());
-        let own = all().filter(|(name, _)| name.is_none());
-        own.map(|(_, group)| group.map_or(0..0, |group| group.start().min(end)..group.end().min(end)))
-            .collect()
-    }
+    running::check()?;
+    let tree = regex_syntax::parse(&translated)
+        .map_err(|error| refusal(error.to_string().lines().last().unwrap_or_default()))?;
+    let config = NFA::config().nfa_size_limit(Some(COMPILED_BYTES_MAX));
+    let nfa = NFA::compiler().configure(config).build_from_hir(&tree);
+    nfa.map(Automaton::new).map_err(|_| refusal("it is too large"))
 }
 
 /// Returns the compiled pattern of a call.
-fn pattern(a: Arguments<'_>) -> Result<Rc<Pattern>> {
+fn pattern(a: Arguments<'_>) -> Result<Rc<Automaton>> {
     thread_local! {
         static COMPILED: RefCell<Compiled> = const { RefCell::new(BTreeMap::new()) };
     }
     running::check()?;
     let key = (a.text(1).to_owned(), a.text(a.count() - 1).to_owned());
-    let pattern = COMPILED.with_borrow_mut(|compiled| -> Result<_> {
+    COMPILED.with_borrow_mut(|compiled| {
         if let Some(known) = compiled.get(&key) {
             return Ok(Rc::clone(known));
         }
         if compiled.len() == PATTERNS_KEPT {
             compiled.clear();
         }
-        let new = Rc::new(Pattern::new(&key.0, &key.1)?);
+        let new = Rc::new(compile(&key.0, &key.1)?);
         compiled.insert(key, Rc::clone(&new));
         Ok(new)
-    })?;
-    if pattern.steps.saturating_mul(a.bytes(0).len()) > WORK_MAX {
-        return Err(Error::limit(
-            "this REGEXP would take too long on a long text: shorten the pattern, or shorten the text with LEFT()",
-        ));
-    }
-    Ok(pattern)
+    })
 }
 
 /// Returns the byte at which a search starts.
@@ -140,7 +100,8 @@ fn start(text: &str, position: i64) -> Result<usize> {
 /// Returns the place of the match that the third and the fourth argument ask for.
 fn nth(a: Arguments<'_>) -> Result<Option<Range<usize>>> {
     let pattern = pattern(a)?;
-    for (groups, number) in pattern.matches(a.text(0), start(a.text(0), a.int(2))?).zip(1..) {
+    let matches = Matcher::new(&pattern, a.text(0), false)?.matches(start(a.text(0), a.int(2))?);
+    for (groups, number) in matches.zip(1..) {
         let place = groups?.swap_remove(0);
         if number >= a.int(3) {
             return Ok(Some(place));
@@ -151,11 +112,12 @@ fn nth(a: Arguments<'_>) -> Result<Option<Range<usize>>> {
 
 fn replace(a: Arguments<'_>) -> Result<Cell> {
     let (pattern, text, only) = (pattern(a)?, a.text(0), a.int(4));
+    let needs_groups = a.text(2).contains('$');
+    let matches = Matcher::new(&pattern, text, needs_groups)?.matches(start(text, a.int(3))?);
+
     let (mut out, mut copied) = (String::new(), 0);
     // MySQL replaces nothing in an empty text.
-    for (groups, number) in
-        pattern.matches(text, start(text, a.int(3))?).zip(1..).filter(|_| !text.is_empty())
-    {
+    for (groups, number) in matches.zip(1..).filter(|_| !text.is_empty()) {
         let groups = groups?;
         if number >= only {
             out.push_str(&text[copied..groups[0].start]);
@@ -171,6 +133,7 @@ fn replace(a: Arguments<'_>) -> Result<Cell> {
 
 /// Appends a replacement, in which `$1` is the first group and a backslash protects the next character.
 fn expand(replacement: &str, text: &str, groups: &[Range<usize>], out: &mut String) -> Result<()> {
+    running::spend(replacement.len())?;
     let mut characters = replacement.chars().peekable();
     while let Some(character) = characters.next() {
         match character {
@@ -229,7 +192,7 @@ fn translate(pattern: &str, flags: &str) -> std::result::Result<String, &'static
                     _ if escaped.is_ascii_alphanumeric() => {
                         return Err("it has a back-reference or an unusual escape");
                     }
-                    _ => out.push_str(&regex::escape(&escaped.to_string())),
+                    _ => out.push_str(&regex_syntax::escape(&escaped.to_string())),
                 }
             }
             '[' => {
@@ -292,14 +255,4 @@ fn named_class(name: &str) -> Option<&'static str> {
         "xdigit" => r"[\d\p{Hex_Digit}]",
         _ => return None,
     })
-}
-
-fn steps(tree: &Hir) -> usize {
-    match tree.kind() {
-        HirKind::Literal(literal) => literal.0.len(),
-        HirKind::Repetition(repeat) => {
-            steps(&repeat.sub).saturating_mul(repeat.max.unwrap_or(repeat.min).max(1) as usize)
-        }
-        other => other.subs().iter().map(steps).fold(1, usize::saturating_add),
-    }
 }

@@ -98,9 +98,14 @@ fn unhex(digits: &[u8]) -> Option<Vec<u8>> {
 
 /// Decodes a list of texts in hexadecimal with commas between them, and joins them with a separator.
 fn rejoin(a: Arguments<'_>) -> Result<Cell> {
-    let items: Vec<_> = a.text(0).split(',').filter_map(|item| unhex(item.as_bytes())).collect();
-    fits(items.len() * a.bytes(1).len())?;
-    items.join(a.bytes(1)).cell()
+    let (mut joined, mut separator) = (Vec::new(), &[][..]);
+    for item in a.text(0).split(',').filter_map(|item| unhex(item.as_bytes())) {
+        fits(joined.len() + separator.len() + item.len())?;
+        joined.extend_from_slice(separator);
+        joined.extend(item);
+        separator = a.bytes(1);
+    }
+    joined.cell()
 }
 
 /// MySQL maps one character to one character, so `ß` stays as it is.

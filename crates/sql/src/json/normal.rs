@@ -7,12 +7,17 @@
 use std::borrow::Cow;
 
 use super::{DEPTH_MAX, children, string, unquote, value_length, write_json_string};
-use crate::number;
+use crate::error::Result;
+use crate::{number, running};
 
 /// Returns the document as MySQL writes it, or `None` if it is not JSON.
-pub(crate) fn normalize(text: &str) -> Option<String> {
+pub(crate) fn normalize(text: &str) -> Result<Option<String>> {
     let mut out = String::with_capacity(text.len() + 16);
-    copy_value(text, 0, &mut out)?.is_empty().then_some(out)
+    match copy_value(text, 0, &mut out) {
+        Some("") => Ok(Some(out)),
+        // An interrupted copy does not mean that the document is invalid.
+        _ => running::check().map(|()| None),
+    }
 }
 
 /// Returns an object with its members in MySQL's order, and with only the last member of each name.
@@ -38,7 +43,7 @@ fn rank(name: &str) -> (usize, &str) {
     (name.len(), name)
 }
 
-/// Checks and copies the first value. Returns what follows it.
+/// Checks and copies the first value. Returns what follows it, or `None` if it is invalid or the statement must end.
 fn copy_value<'a>(text: &'a str, depth: usize, out: &mut String) -> Option<&'a str> {
     let text = text.trim_ascii_start();
     let close = match text.bytes().next()? {
@@ -73,6 +78,8 @@ fn copy_value<'a>(text: &'a str, depth: usize, out: &mut String) -> Option<&'a s
     out.push(close);
     rest = rest.strip_prefix(close)?;
     if !is_sorted {
+        // Each enclosing object may copy this one again.
+        running::spend(out.len() - start).ok()?;
         let sorted = sort_members(&out[start..]);
         out.replace_range(start.., &sorted);
     }

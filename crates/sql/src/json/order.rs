@@ -10,6 +10,7 @@
 use super::{children, deeper, unquote};
 use crate::error::Result;
 use crate::number::write_sort_key;
+use crate::running;
 
 /// Returns bytes that sort as the value does.
 pub(crate) fn sort_key(value: &str) -> Result<Vec<u8>> {
@@ -18,6 +19,8 @@ pub(crate) fn sort_key(value: &str) -> Result<Vec<u8>> {
 }
 
 fn write(value: &str, depth: usize, key: &mut Vec<u8>) -> Result<()> {
+    // Each level scans the levels below it again.
+    running::spend(value.len())?;
     match value.bytes().next() {
         Some(b'n') => key.push(1),
         Some(b'"') => {

@@ -10,7 +10,7 @@ SELECT 'a' = 'A' COLLATE utf8mb4_turkish_ci -- utf8mb4_turkish_ci
 SELECT name COLLATE utf8mb4_general_ci FROM queues UNION SELECT 'a' -- UNION ALL
 SELECT LOCATE('A', name COLLATE utf8mb4_general_ci) FROM queues -- LOCATE
 SELECT id $MAIL AND progress REGEXP 'a(?=b)' -- look-around
-SELECT REPEAT('a', 1000000) REGEXP '(a|b){100}c' -- 1041
+SELECT REGEXP_REPLACE('a', CONCAT(REPEAT('()', 1000), 'b{30000}'), '$1') -- 1041
 SELECT @n := @n + 1 FROM information_schema.schemata -- :=
 SELECT IF(schema_name = 'z4', @n := 1, 2), @n FROM information_schema.schemata -- :=
 SELECT (SELECT state), COUNT(*) $ALL GROUP BY state WITH ROLLUP -- WITH ROLLUP
