@@ -370,6 +370,11 @@ impl Cluster {
         self.set_peers();
         let this = Arc::clone(self);
         let answer = self.router.local.look(move |driver| {
+            // A removed host rejects all calls, so a shard that it leads would serve nobody.
+            if this.router.removed.load(Relaxed) {
+                driver.hand_over();
+            }
+
             let (registry, records) = (this.registry(), this.records());
             let mut controller = this.controller.lock();
             let mut unfit = this.hosts_with_wrong_clocks();

@@ -11,6 +11,7 @@ use z4_tasks::command::NewTask;
 use z4_types::{HostId, ShardId};
 
 use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually};
+use crate::faults::set_links;
 use crate::scenario::{ScenarioContext, ScenarioStep, steps};
 use crate::server::{ADMIN, Call, Server, call};
 use crate::workload::queue;
@@ -24,11 +25,12 @@ pub(crate) const STEPS: &[ScenarioStep] = steps![
     empty_disk_after_failure,
     old_disk_during_replacement,
     swapped_addresses,
-    address_of_stopped_host
+    address_of_stopped_host,
+    late_founder_beside_outdated_member
 ];
 
 /// Within this time, all hosts have heard of a fault, and have done what they are going to do about it.
-const REACTION_MAX: Duration = Duration::from_secs(12);
+pub(crate) const REACTION_MAX: Duration = Duration::from_secs(12);
 
 /// A host loses power, and an operator drains another one before anybody has noticed.
 async fn drain_after_failure(run: &ScenarioContext) {
@@ -165,7 +167,44 @@ async fn address_of_stopped_host(run: &ScenarioContext) {
     dissolve(&cluster);
 }
 
-async fn form(run: &ScenarioContext, hosts: usize) -> Rc<Cluster> {
+/// A founder that never started is removed, and joins after all. One member has heard only of the removal.
+async fn late_founder_beside_outdated_member(run: &ScenarioContext) {
+    let cluster = Cluster::empty(run.cluster.options.clone(), "side");
+    for _ in 0..4 {
+        cluster.enlist(&cluster.new_server());
+    }
+    cluster.set_initial_peers();
+    let late = cluster.any_server();
+    cluster.delist(&late);
+    for server in cluster.servers() {
+        server.config.borrow_mut().bootstrap_with_majority = true;
+        server.start();
+    }
+    sleep(2 * REACTION_MAX).await;
+    cluster
+        .must("remove", ADMIN, call!(|call| call.cluster().change(|host| host.remove_peer(&late.id)).await))
+        .await;
+    cluster.wait_until_settled().await;
+    sleep(REACTION_MAX).await;
+
+    let outdated = cluster.any_server();
+    outdated.stop().await;
+    late.start();
+    sleep(REACTION_MAX).await;
+
+    // The new host reaches it before any host that could update its registry.
+    set_links(&cluster, &outdated, Link { is_broken: true, ..Link::default() });
+    outdated.start();
+    sleep(REACTION_MAX).await;
+    assert!(!handle(&late).is_removed(), "P17: a member believes that it was removed");
+
+    set_links(&cluster, &outdated, Link::default());
+    cluster.enlist(&late);
+    cluster.wait_until_settled().await;
+    dissolve(&cluster);
+}
+
+pub(crate) async fn form(run: &ScenarioContext, hosts: usize) -> Rc<Cluster> {
     let options = ClusterOptions { hosts, has_initial_peers: true, ..run.cluster.options.clone() };
     let cluster = Cluster::form(options, "side").await;
     cluster.must("fix the voters", ADMIN, call!(|call| call.cluster().set_replication(Some(3)).await)).await;
@@ -175,18 +214,18 @@ async fn form(run: &ScenarioContext, hosts: usize) -> Rc<Cluster> {
 }
 
 /// Returns a new cluster and its hosts. The first host leads the registry.
-async fn three_hosts(run: &ScenarioContext) -> (Rc<Cluster>, [Rc<Server>; 3]) {
+pub(crate) async fn three_hosts(run: &ScenarioContext) -> (Rc<Cluster>, [Rc<Server>; 3]) {
     let cluster = form(run, 3).await;
     let leader = registry_leader(&cluster);
     let others = cluster.others(&leader);
     (cluster, [leader, Rc::clone(&others[0]), Rc::clone(&others[1])])
 }
 
-fn dissolve(cluster: &Cluster) {
+pub(crate) fn dissolve(cluster: &Cluster) {
     cluster.servers().iter().for_each(|server| server.kill());
 }
 
-fn handle(server: &Server) -> HostHandle {
+pub(crate) fn handle(server: &Server) -> HostHandle {
     server.handle().expect("the host is running")
 }
 
@@ -208,7 +247,7 @@ async fn drain(through: &Server, drained: &Server) {
 }
 
 /// Checks that the registry and the task shards commit entries.
-async fn check_serving(cluster: &Cluster) {
+pub(crate) async fn check_serving(cluster: &Cluster) {
     cluster.must("read the registry", ADMIN, call!(|call| call.cluster().catch_up().await)).await;
     for number in 0..16 {
         let name = queue(&format!("q{number}"));

@@ -127,27 +127,28 @@ impl Cluster {
             };
         }
         let Err(refusal) = registry.admit(&peer.host, peer.instance) else {
-            let lost = || {
-                HandshakeRefusal::new(
-                    RefusalReason::Removed,
-                    format!("host {} was removed by a rescue", peer.host),
-                )
-            };
-            return if self.is_fenced(&registry, &peer.host) { Err(lost()) } else { Ok(()) };
+            if !self.is_fenced(&registry, &peer.host) {
+                return Ok(());
+            }
+            let text = format!("host {} was removed by a rescue", peer.host);
+            return Err(HandshakeRefusal::new(self.refusal_reason(&registry, peer), text));
         };
         let shown = self.unknown_peers.shown(&registry);
         if shown.is_some_and(|shown| shown.admit(&peer.host, peer.instance).is_ok()) {
             return Ok(());
         }
-        let reason = match registry.host(&peer.host) {
+        Err(HandshakeRefusal::new(self.refusal_reason(&registry, peer), refusal.to_string()))
+    }
+
+    /// Returns `Removed` only if the very directory of `peer` was given up. Its name proves nothing: the host may have
+    /// been added again with a new directory, and `registry` may be too old to show that.
+    fn refusal_reason(&self, registry: &Registry, peer: &HostIdentity) -> RefusalReason {
+        let is_fenced = self.fenced.read().get(&peer.host) == Some(&peer.instance);
+        match registry.host(&peer.host) {
             None => RefusalReason::UnknownHost,
-            // Perhaps the removed host was added again with a new disk, and this registry is too old to show it.
-            Some(known) if known.is_former(peer.instance) || !known.is_member() && known.instance == 0 => {
-                RefusalReason::Removed
-            }
+            Some(known) if known.is_former(peer.instance) || is_fenced => RefusalReason::Removed,
             Some(_) => RefusalReason::WrongInstance,
-        };
-        Err(HandshakeRefusal::new(reason, refusal.to_string()))
+        }
     }
 
     /// Returns whether `peer` is not a member yet, and has an address that we can believe before DNS confirms it. A

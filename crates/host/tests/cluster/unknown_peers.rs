@@ -13,7 +13,8 @@ use tokio::net::{TcpListener, TcpStream};
 use z4_env::{Clock, Frame, RealClock};
 use z4_testkit::until;
 use z4_transport::{
-    BoxedFuture, ConnectionPurpose, HandshakeRefusal, HostIdentity, PeerHandler, ReceivedFrame, Transport,
+    BoxedFuture, ConnectionPurpose, HandshakeRefusal, HostIdentity, PeerHandler, ReceivedFrame,
+    RefusalReason, Transport,
 };
 use z4_types::{ClusterId, HostId};
 
@@ -38,6 +39,50 @@ impl PeerHandler for Stranger {
     fn answer(&self, _: HostIdentity, _: Bytes) -> BoxedFuture<'static, Bytes> {
         Box::pin(async { Bytes::new() })
     }
+}
+
+/// A member whose registry wrongly says that this host was removed, as one of release 0.2.0 can.
+struct MistakenMember(HostId);
+
+impl PeerHandler for MistakenMember {
+    fn admit(&self, peer: &HostIdentity, _: ConnectionPurpose) -> Result<(), HandshakeRefusal> {
+        if peer.host == self.0 {
+            return Err(HandshakeRefusal::new(RefusalReason::Removed, "it was removed"));
+        }
+        Ok(())
+    }
+    fn frame(&self, _: &HostId, _: ReceivedFrame) {}
+    fn answer(&self, _: HostIdentity, _: Bytes) -> BoxedFuture<'static, Bytes> {
+        Box::pin(async { Bytes::new() })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_that_is_told_of_its_removal_gives_up_its_leaderships() {
+    let mut machines = formed().await;
+    machines.agree("all are recorded", |registry| registry.hosts.iter().all(|host| host.announced)).await;
+    machines.all.wait_for_preferred_leaders();
+    let mail = queue("mail");
+    let leader = machines.push(&mail).await;
+    let (mistaken, other) = ((leader + 1) % 3, (leader + 2) % 3);
+
+    let member = &mut machines.all[mistaken];
+    let own = member.handle().identity().clone();
+    let identity = HostIdentity {
+        cluster: own.cluster,
+        cluster_name: own.cluster_name,
+        host: own.host,
+        instance: own.instance,
+        address: member.peer.address(),
+    };
+    member.stop();
+    let listener = z4_net::Listener::from(member.peer.listen());
+    let handler = Arc::new(MistakenMember(machines.all[leader].id()));
+    let _transport =
+        Transport::start(z4_transport::Config::new(identity, 1), listener, handler).expect("starts");
+
+    until("the leader believes it", async || machines.all[leader].handle().is_removed()).await;
+    until("the third host leads", async || machines.leader(&mail) == Some(other)).await;
 }
 
 /// Returns a message of the driver with a heartbeat from a leader that does not exist (`docs/FORMATS.md`, "Driver
