@@ -307,11 +307,13 @@ impl RegistryCommand {
             Self::AddStandby { host, address, instance } => registry.add_standby(host, address, *instance),
             Self::RemoveHost { host } => registry.remove_host(host),
             Self::ReplaceHost { host, instance, address } => registry.replace_host(host, *instance, address),
-            Self::SetReplication { replication } => registry.set_replication(*replication),
-            Self::AutomateReplication { founded_with } => {
+            Self::SetReplication { replication } => {
+                registry.keeping_majorities(|registry| registry.set_replication(*replication))
+            }
+            Self::AutomateReplication { founded_with } => registry.keeping_majorities(|registry| {
                 registry.automate_replication(*founded_with);
                 Ok(())
-            }
+            }),
             Self::DrainHost { host } => registry.drain_hosts(std::slice::from_ref(host)),
             Self::DrainHosts { hosts } => registry.drain_hosts(hosts),
             Self::UndrainHost { host } => registry.undrain_host(host),
@@ -330,7 +332,9 @@ impl RegistryCommand {
             Self::DemoteReplica { shard, host } => registry.change_role(*shard, host, ReplicaRole::Learner),
             Self::PreferLeader { shard, replica } => registry.prefer_leader(*shard, *replica),
 
-            Self::TagHost { host, set, remove } => registry.tag_host(host, set, remove),
+            Self::TagHost { host, set, remove } => {
+                registry.keeping_majorities(|registry| registry.tag_host(host, set, remove))
+            }
             Self::SetGrace { grace_ms } => registry.set_grace(*grace_ms),
             Self::SetLiveness { hosts } => registry.set_liveness(hosts),
 

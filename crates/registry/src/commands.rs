@@ -24,7 +24,7 @@ mod undrain_host;
 mod update_shard;
 pub(crate) mod upgrade;
 
-use z4_types::{HostId, ShardId};
+use z4_types::{ClusterVersion, HostId, ShardId};
 
 use crate::host::HostRecord;
 use crate::plan::host_selection::PlacementChoice;
@@ -93,6 +93,22 @@ impl Registry {
         let mut affected =
             self.shards.iter().filter(|shard| shard.voters().any(|voter| hosts.contains(&voter.host)));
         affected.try_for_each(|shard| self.require_working_voters(shard))
+    }
+
+    /// Makes a `change` that can affect the voters of all shards, and calls [`Registry::require_working_voters`] for
+    /// each shard that passed that check before.
+    pub(crate) fn keeping_majorities(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Result<(), RegistryRefusal>,
+    ) -> Result<(), RegistryRefusal> {
+        let before = self.clone();
+        change(self)?;
+        if !self.has_version(ClusterVersion::THIRD) {
+            return Ok(());
+        }
+        let has_worked =
+            |shard: &&ShardRecord| before.has_majority(shard) && before.require_working_voters(shard).is_ok();
+        self.shards.iter().filter(has_worked).try_for_each(|shard| self.require_working_voters(shard))
     }
 
     /// Returns an error if `host` is the only active host.

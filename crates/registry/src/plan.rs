@@ -18,7 +18,8 @@
 //!
 //! # Invariants
 //! - Running the plan again changes nothing.
-//! - A shard always has a voter. A replica that has begun to leave is never wanted again.
+//! - A shard always has a voter. A replica that has begun to leave is never wanted again, unless it still votes and
+//!   all its successors have failed before they got their votes (ADR-0019).
 //! # Not here
 //! - The order in which members are changed so that a majority always works: `membership_steps.rs`.
 //! # Caveats
@@ -32,7 +33,7 @@ mod voter_count;
 
 use z4_types::{ClusterVersion, ShardId};
 
-use crate::host::HostRecord;
+use crate::host::{HostRecord, HostStatus};
 use crate::limits::MOVES_MAX;
 use crate::registry::Registry;
 use crate::role::ReplicaRole;
@@ -61,10 +62,15 @@ impl Registry {
         self.shards.unsettled().filter(|shard| self.is_copying(shard)).count()
     }
 
-    /// Returns whether more than half of the members are missing or lost. The standby does not count.
+    /// Returns whether more than half of the members are missing or lost. The standby does not count. Since cluster
+    /// version 3, neither does a drained host that is down, because it was drained in order to be stopped.
     #[must_use]
     pub fn is_majority_missing(&self) -> bool {
-        2 * self.main_hosts().filter(|host| !host.is_up()).count() > self.main_hosts().count()
+        let is_excused = |host: &HostRecord| {
+            host.status == HostStatus::Draining && !host.is_up() && self.has_version(ClusterVersion::THIRD)
+        };
+        let expected = || self.main_hosts().filter(|host| !is_excused(host));
+        2 * expected().filter(|host| !host.is_up()).count() > expected().count()
     }
 
     /// Places replicas after a command. `before` is the registry without that command.

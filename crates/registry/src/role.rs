@@ -10,6 +10,7 @@ pub enum ReplicaRole {
     Learner,
     /// The replica should leave its Raft group. It stays listed until the leader reports that it has left
     /// ([`crate::RegistryCommand::Left`]). Until then the Raft group needs its address, and its host gets no other
-    /// replica of the same shard. A replica that has begun to leave never gets another role.
+    /// replica of the same shard. A replica that has begun to leave gets another role only if the shard would
+    /// otherwise be left without a working voter (ADR-0019).
     Leaving,
 }

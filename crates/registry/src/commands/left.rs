@@ -32,7 +32,7 @@ impl Registry {
         if let Some(wanted) =
             shard.replicas.iter().find(|each| each.is_wanted() && replicas.contains(&each.id))
         {
-            // This never happens: a replica that has begun to leave is never wanted again.
+            // The plan calls back only replicas that still vote, so this report is out of date.
             let (id, shard) = (wanted.id, shard.id);
             return Err(RegistryRefusal::Invalid(format!(
                 "replica {id} of shard {shard} should exist, so it cannot have left"

@@ -8,6 +8,10 @@
 //! come back, and a misplaced copy is better than none. Only an operator makes a shard smaller: by asking for fewer
 //! voters, or by draining or removing a host.
 //!
+//! Since cluster version 3, that applies only to replicas that really vote. A host that is lost before its replica got
+//! its vote would hold up the change forever, so that replica is given up. If it was the only wanted voter, the voter
+//! that it should have replaced stays.
+//!
 //! Learners are chosen afterwards, among the hosts without a voter.
 //!
 //! # The registry
@@ -19,13 +23,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use z4_types::{HostId, ShardKind};
+use z4_types::{ClusterVersion, HostId, ShardKind};
 
 use crate::host::{HostLiveness, HostRecord, HostStatus};
 use crate::placement::{LearnerRule, PlacementRules};
 use crate::registry::Registry;
 use crate::role::ReplicaRole;
-use crate::shard::ShardRecord;
+use crate::shard::{Replica, ShardRecord};
 
 /// The replicas that a shard should have, by host: the role, and the name under which the placement lists a learner.
 pub(crate) type Target = BTreeMap<HostId, (ReplicaRole, String)>;
@@ -121,7 +125,31 @@ impl<'a> PlacementChoice<'a> {
             let Some((_, best)) = ranked.min_by(|a, b| a.0.cmp(&b.0)) else { break };
             chosen.push(best);
         }
+        if chosen.is_empty() {
+            chosen.extend(self.recalled_voter());
+        }
         chosen
+    }
+
+    /// Returns the host of a leaving voter that must stay, because all its successors have failed before they voted.
+    fn recalled_voter(&self) -> Option<&'a HostRecord> {
+        let host_of = |replica: &Replica| self.registry.host(&replica.host);
+        let has_failed =
+            |voter: &Replica| !is_voting(voter) && host_of(voter).is_some_and(|host| !host.is_up());
+        if !self.registry.has_version(ClusterVersion::THIRD) || !self.shard.voters().all(has_failed) {
+            return None;
+        }
+        let leaving = self.shard.with_role(ReplicaRole::Leaving).filter(|replica| is_voting(replica));
+        leaving.filter_map(host_of).find(|host| host.is_active() && host.is_up())
+    }
+
+    /// Returns whether `host` has a voter that the shard should keep if no other host can take it.
+    pub(super) fn keeps_voter(&self, host: &HostRecord) -> bool {
+        let Some(voter) = self.shard.on(&host.id).filter(|replica| replica.role == ReplicaRole::Voter) else {
+            return false;
+        };
+        let never_arrives = host.liveness == HostLiveness::Lost && !is_voting(voter);
+        !never_arrives || !self.registry.has_version(ClusterVersion::THIRD)
     }
 
     pub(super) fn voters_wanted(&self) -> usize {
@@ -132,7 +160,7 @@ impl<'a> PlacementChoice<'a> {
     /// Returns how good `host` is for a voter besides those in `chosen`. None if it cannot have one.
     fn rank(&self, host: &'a HostRecord, chosen: &[&HostRecord]) -> Option<Rank> {
         let replica = self.shard.on(&host.id);
-        let is_new = replica.is_none_or(|replica| replica.role != ReplicaRole::Voter);
+        let is_new = !self.keeps_voter(host);
         let fits = self.misfit(host, ReplicaRole::Voter).or_else(|| self.crowding(host, chosen)).is_none();
         if is_new && (!fits || self.unavailable(host).is_some()) {
             return None;
@@ -300,6 +328,11 @@ impl<'a> PlacementChoice<'a> {
         let others = self.shard.voters().filter(|replica| replica.host != *host);
         others.filter_map(|replica| self.registry.host(&replica.host)).collect()
     }
+}
+
+/// Returns whether the shard's leader has reported that `replica` votes.
+fn is_voting(replica: &Replica) -> bool {
+    replica.observed == Some(ReplicaRole::Voter)
 }
 
 impl fmt::Display for PlacementObstacle<'_> {

@@ -34,6 +34,8 @@ impl Registry {
             problems.extend(
                 avoided.map(|host| format!("{} is avoided, but no other host can take its voter", host.id)),
             );
+        } else if self.is_majority_missing() && problems.is_empty() {
+            problems.push("no replica moves while most hosts are missing".into());
         }
         problems.extend(self.held_up_buckets(shard));
         problems
@@ -43,6 +45,9 @@ impl Registry {
     fn held_up_buckets(&self, shard: &ShardRecord) -> Option<String> {
         if !self.has_task_shard(shard.id) || self.buckets.progress(shard.id).is_done() {
             return None;
+        }
+        if self.is_majority_missing() {
+            return Some("buckets cannot move while most hosts are missing".into());
         }
         if let Some(host) = self.standby_hosts().find(|host| !host.is_up()) {
             return Some(format!("buckets cannot move until standby host {} is back or removed", host.id));

@@ -39,9 +39,10 @@ impl PlacementChoice<'_> {
         let usable = Vec::from_iter(self.registry.active_hosts().filter(|host| self.could_vote(host)));
 
         // A lost host counts until its voter is replaced. After that, its successor must not make the shard grow.
-        let has_voter = |host: &HostRecord| self.shard.voters().any(|voter| voter.host == host.id);
-        let hosts =
-            usable.iter().filter(|host| host.liveness != HostLiveness::Lost || has_voter(host)).count();
+        let hosts = usable
+            .iter()
+            .filter(|host| host.liveness != HostLiveness::Lost || self.keeps_voter(host))
+            .count();
         let anywhere = self.rules.learners.values().filter(|learners| learners.tags.is_empty());
         let for_learners: usize = anywhere.map(|learners| learners.count as usize).sum();
 

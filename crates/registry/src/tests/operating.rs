@@ -82,9 +82,12 @@ fn check_step(before: &Registry, after: &Registry, command: &RegistryCommand) {
     if !is_default && !matches!(command, RegistryCommand::SetLoads { .. } | RegistryCommand::Claim { .. }) {
         assert_eq!(changes.is_empty(), after == before, "every change is in the feed");
     }
+    check_majorities(before, after, command);
     for shard in after.shards.iter().skip(1) {
         for left in before.replicas_of(shard.id).iter().filter(|replica| !replica.is_wanted()) {
-            assert!(!shard.replicas.iter().any(|now| now.id == left.id && now.is_wanted()));
+            let is_recalled = shard.replicas.iter().any(|now| now.id == left.id && now.is_wanted());
+            let is_last_voter = left.observed == Some(ReplicaRole::Voter) && shard.voters().count() == 1;
+            assert!(!is_recalled || is_last_voter, "{left:?} is wanted again in {shard:?}");
         }
         let new = shard.replicas.iter().filter(|replica| replica.id >= before.next_replica);
         for replica in new.filter(|_| !matches!(command, RegistryCommand::ReplaceHost { .. })) {
@@ -94,6 +97,28 @@ fn check_step(before: &Registry, after: &Registry, command: &RegistryCommand) {
             assert!(rules.forbidden.iter().all(|(key, value)| host.tags.get(key) != Some(value)));
             assert!(after.has_majority(shard), "a replica moves without a majority");
         }
+    }
+}
+
+/// Checks that no operator can make a working shard wait for hosts that are known to be down.
+fn check_majorities(before: &Registry, after: &Registry, command: &RegistryCommand) {
+    use RegistryCommand::{Announce, Left, Observed, ReplaceHost, SetLiveness, SetStopped};
+    let is_report = matches!(
+        command,
+        Announce { .. }
+            | Left { .. }
+            | Observed { .. }
+            | ReplaceHost { .. }
+            | SetLiveness { .. }
+            | SetStopped { .. }
+    );
+    let works = |registry: &Registry, id| {
+        registry
+            .shard(id)
+            .is_some_and(|shard| registry.has_majority(shard) && registry.most_work(shard.voters()))
+    };
+    for shard in after.shards.iter().filter(|shard| !is_report && works(before, shard.id)) {
+        assert!(works(after, shard.id), "{command:?} leaves no working majority in {shard:?}");
     }
 }
 

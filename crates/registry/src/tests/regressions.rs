@@ -1,12 +1,13 @@
 //! Bugs that were fixed in cluster version 3. Version 2 must keep them, because it runs beside release 0.2.0.
 
 use z4_access::{AccessCommand, StoredToken, User};
-use z4_types::{BucketId, Millis, ShardId, ShardKind};
+use z4_types::{BucketId, HostId, Millis, ShardId, ShardKind};
 
 use super::{LOCKS, address, announce, host, registry, settle};
 use crate::limits::HOSTS_MAX;
 use crate::{
-    HostLiveness, InitialLayout, PlacementRules, RecoveryCommand, Registry, RegistryCommand, ShardToRestore,
+    HostLiveness, InitialLayout, PlacementRules, RecoveryCommand, Registry, RegistryCommand, ReplicaRole,
+    ShardToRestore,
 };
 
 fn with_version(mut registry: Registry, number: u32) -> Registry {
@@ -16,12 +17,26 @@ fn with_version(mut registry: Registry, number: u32) -> Registry {
 }
 
 fn three_hosts(version: u32) -> Registry {
-    let peers = (0..3).map(|n| (host(n), address(n))).collect();
+    cluster(3, version)
+}
+
+fn cluster(hosts: u8, version: u32) -> Registry {
+    let peers = (0..hosts).map(|n| (host(n), address(n))).collect();
     let mut registry = Registry::form_many("z4", peers, &InitialLayout::of_tasks(2)).expect("forms");
-    for n in 0..3 {
+    for n in 0..hosts {
         registry.apply(&announce(&registry, &host(n), "zone=a")).expect("is a member");
     }
     with_version(registry, version)
+}
+
+fn accept(registry: &mut Registry, command: &RegistryCommand) {
+    assert_eq!(registry.apply(command), Ok(true), "{command:?}");
+}
+
+fn set_liveness(registry: &mut Registry, id: &HostId, steps: &[HostLiveness]) {
+    for liveness in steps {
+        accept(registry, &RegistryCommand::SetLiveness { hosts: vec![(id.clone(), *liveness)] });
+    }
 }
 
 fn recover(registry: &mut Registry, commands: impl IntoIterator<Item = RecoveryCommand>) {
@@ -198,7 +213,7 @@ fn removed_hosts_make_room_for_new_ones() {
         }
         registry.hosts.sort_by_key(|host| host.id.clone());
 
-        let host = z4_types::HostId("z".into());
+        let host = HostId("z".into());
         registry.apply(&RegistryCommand::AddHost { host, address: "z:1".into(), instance: None }).is_ok()
     });
     assert_eq!(is_accepted, [false, true]);
@@ -210,4 +225,69 @@ fn a_cluster_that_lacks_a_founder_reports_no_upgrade() {
     registry.hosts[0].program.newest.number = 3;
     let said = format!("{:?} {:?}", registry.upgrade_state(), registry.warnings());
     assert!(said.contains("peer1 must be started") && !said.contains("upgrade"), "{said}");
+}
+
+#[test]
+fn drained_hosts_that_were_stopped_are_no_outage() {
+    let is_outage = [2, 3].map(|version| {
+        let mut registry = three_hosts(version);
+        accept(&mut registry, &RegistryCommand::DrainHosts { hosts: vec![host(1), host(2)] });
+        settle(&mut registry);
+        for n in [1, 2] {
+            set_liveness(&mut registry, &host(n), &[HostLiveness::Missing]);
+        }
+        registry.is_majority_missing()
+    });
+    assert_eq!(is_outage, [true, false]);
+}
+
+#[test]
+fn fewer_voters_are_refused_if_they_have_no_working_majority() {
+    let is_accepted = [2, 3].map(|version| {
+        // The missing host is alone in its zone, so it would be one of the two voters.
+        let mut registry = three_hosts(version);
+        let command = announce(&registry, &host(2), "zone=b");
+        accept(&mut registry, &command);
+        set_liveness(&mut registry, &host(2), &[HostLiveness::Missing]);
+        registry.apply(&RegistryCommand::SetReplication { replication: 2 }).is_ok()
+    });
+    assert_eq!(is_accepted, [true, false]);
+}
+
+/// Begins to move a voter of shard 1 to a host without a replica. Returns the registry, the source and the target.
+fn moving(hosts: u8, replication: u32, version: u32) -> (Registry, HostId, HostId) {
+    let mut registry = cluster(hosts, version);
+    registry.apply(&RegistryCommand::SetReplication { replication }).expect("is valid");
+    settle(&mut registry);
+
+    let shard = &registry.shards[ShardId(1)];
+    let from = shard.replicas[0].host.clone();
+    let to = (0..hosts).map(host).find(|id| shard.on(id).is_none()).expect("one host is free");
+    accept(
+        &mut registry,
+        &RegistryCommand::MoveReplica { shard: ShardId(1), from: from.clone(), to: to.clone() },
+    );
+    (registry, from, to)
+}
+
+#[test]
+fn a_move_to_a_lost_host_is_given_up() {
+    for (hosts, voters) in [(2, 1), (4, 3)] {
+        let roles = [2, 3].map(|version| {
+            let (mut registry, _, to) = moving(hosts, voters, version);
+            set_liveness(&mut registry, &to, &[HostLiveness::Missing, HostLiveness::Lost]);
+            registry.replica_on(ShardId(1), &to).expect("it has not left yet").role
+        });
+        assert_eq!(roles, [ReplicaRole::Voter, ReplicaRole::Leaving], "with {hosts} hosts");
+    }
+}
+
+#[test]
+fn the_only_voter_stays_if_the_missing_target_of_its_move_is_removed() {
+    for (version, stays) in [(2, false), (3, true)] {
+        let (mut registry, from, to) = moving(2, 1, version);
+        set_liveness(&mut registry, &to, &[HostLiveness::Missing]);
+        assert_eq!(registry.apply(&RegistryCommand::RemoveHost { host: to }).is_ok(), stays);
+        assert_eq!(registry.replica_on(ShardId(1), &from).is_some_and(|replica| replica.is_wanted()), stays);
+    }
 }
