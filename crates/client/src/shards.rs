@@ -145,14 +145,14 @@ impl Client {
         // The host that we ask may fail meanwhile.
         self.look_around();
         let host = host.unwrap_or_default();
-        let mut moved = Instant::now();
+        let (mut moved, mut shards_left) = (Instant::now(), 0);
         loop {
             let trouble = match self.moves(host).await {
                 Ok(now) if now.shards_left == 0 && !now.awaits_host => return Ok(()),
                 Ok(now) => {
                     progress(&now);
-                    if now.shards.iter().any(is_copying) {
-                        moved = Instant::now();
+                    if now.shards.iter().any(is_copying) || now.shards_left != shards_left {
+                        (moved, shards_left) = (Instant::now(), now.shards_left);
                     }
                     now.shards.first().map_or_else(|| absent(host), stuck)
                 }
@@ -300,12 +300,23 @@ pub(crate) fn cluster(channel: Channel) -> ClusterClient<Channel> {
 
 /// Returns whether data is on its way, and no failure is known that would stop it.
 fn is_copying(shard: &ShardPlacement) -> bool {
-    shard.state == "moving"
+    // A shard is also called moving while it waits for another shard, or for a host that has no vote.
+    let is_unhindered =
+        shard.state == "moving" && shard.problems.is_empty() && failed_replica(shard).is_none();
+    is_unhindered
         || !shard.leader.is_empty() && shard.replicas.iter().any(|replica| replica.state == "copying")
 }
 
+fn failed_replica(shard: &ShardPlacement) -> Option<&v1::ReplicaPlacement> {
+    shard.replicas.iter().find(|replica| matches!(replica.state.as_str(), "missing" | "impaired"))
+}
+
 fn stuck(shard: &ShardPlacement) -> Error {
-    let why = shard.problems.first().map_or("it has no leader", String::as_str);
+    let why = match (shard.problems.first(), failed_replica(shard)) {
+        (Some(problem), _) => problem.clone(),
+        (None, Some(replica)) => format!("host {} is {}", replica.host, replica.state),
+        (None, None) => "it has no leader".to_owned(),
+    };
     let what = format!(
         "shard {} is making no progress: {why}. The change was saved, and the cluster keeps trying to apply it",
         shard.name

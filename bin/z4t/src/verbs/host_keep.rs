@@ -22,6 +22,9 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
     let mut others =
         Vec::from_iter(names.iter().rev().copied().filter(|name| !hosts.contains(name)).cloned());
 
+    // The standby has no votes to give up, so it cannot be drained.
+    others.retain(|host| !drain || !members.iter().any(|member| member.id == *host && member.standby));
+
     // Hosts that are down go first. While they are voters, the majority may need the running ones.
     others.sort_by_key(|host| !members.iter().any(|member| member.id == *host && member.silent));
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use z4_client::{Error, ErrorKind};
+use z4_types::reason;
 
 use crate::args::HostRemove;
 use crate::confirmation::{ConfirmOptions, Preview, some_of};
@@ -66,7 +67,7 @@ pub(super) async fn describe(
         );
     }
 
-    let active = info.members.iter().filter(|member| !member.draining && !member.learner);
+    let active = info.members.iter().filter(|member| !member.draining && !member.learner && !member.standby);
     let others = Vec::from_iter(active.map(|member| &member.id).filter(|id| !hosts.contains(id)));
     if others.is_empty() && consent.dry_run {
         return Err(Failure::Conflict(
@@ -111,8 +112,40 @@ pub(super) async fn remove(z4: &Session, host: String, no_wait: bool) -> Result<
 }
 
 /// Shows the progress until `all` shards have left a host. `look` waits a moment and returns how many are still there,
-/// or `None` if they are no longer meant to leave.
+/// or `None` if they are no longer meant to leave. Fails if a failure has stopped all moves for half a minute.
 pub(super) async fn wait_until_empty(
+    z4: &Session,
+    host: &str,
+    all: u32,
+    look: impl AsyncFn() -> Result<Option<u32>, Error>,
+) -> Result<(), Failure> {
+    tokio::select! {
+        biased;
+        result = show_progress(z4, host, all, look) => result,
+        stall = until_stalled(z4) => {
+            talk(format_args!(
+                "keep {host} running, because it still holds data. Start or remove the hosts that are down, or add a \
+                 host, and then repeat this command"
+            ));
+            Err(stall.into())
+        }
+    }
+}
+
+/// Returns the reason once the replicas have stopped moving. The number of shards on a host cannot tell that, because a
+/// single copy can take hours.
+async fn until_stalled(z4: &Session) -> Error {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if let Err(error) = z4.client.wait_for_replicas(None, |_| {}).await
+            && error.reason() == reason::STILL_MOVING
+        {
+            return error;
+        }
+    }
+}
+
+async fn show_progress(
     z4: &Session,
     host: &str,
     all: u32,

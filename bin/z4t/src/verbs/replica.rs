@@ -1,6 +1,6 @@
 //! `replica create`, `delete`, `promote` and `demote`: change one replica of a shard, and wait until that is done.
 
-use z4_client::ShardPlacement;
+use z4_client::{ReplicaRole, ShardPlacement};
 
 use super::shard_list;
 use crate::args::{NamedReplica, ReplicaVerb};
@@ -11,28 +11,29 @@ use crate::shards::{finish, role, settle};
 
 pub(super) async fn run(z4: &Session, verb: ReplicaVerb) -> Result<(), Failure> {
     let client = &z4.client;
-    let (shard, named, has) = match verb {
+    let (mut shard, named, wanted) = match verb {
         ReplicaVerb::List { shard, which } => return shard_list::replicas(z4, shard, which).await,
         ReplicaVerb::Create { replica: named, learner } => {
             let shard = client.create_replica(&named.shard, &named.host, learner).await?;
-            if !named.wait.no_wait {
-                arrive(z4, &shard, &named.host).await?;
-            }
-            (shard, named, if learner { "a learner" } else { "a voter" })
+            (shard, named, Some(if learner { ReplicaRole::Learner } else { ReplicaRole::Voter }))
         }
         ReplicaVerb::Delete { replica: named, consent } => {
             if !agreed_to_delete(z4, &named, consent).await? {
                 return Ok(());
             }
-            (client.delete_replica(&named.shard, &named.host).await?, named, "no replica")
+            (client.delete_replica(&named.shard, &named.host).await?, named, None)
         }
         ReplicaVerb::Promote(named) => {
-            (client.promote_replica(&named.shard, &named.host).await?, named, "a voter")
+            (client.promote_replica(&named.shard, &named.host).await?, named, Some(ReplicaRole::Voter))
         }
         ReplicaVerb::Demote(named) => {
-            (client.demote_replica(&named.shard, &named.host).await?, named, "a learner")
+            (client.demote_replica(&named.shard, &named.host).await?, named, Some(ReplicaRole::Learner))
         }
     };
+    if let Some(wanted) = wanted.filter(|_| !named.wait.no_wait) {
+        shard = arrive(z4, &shard, &named.host, wanted).await?;
+    }
+    let has = wanted.map_or_else(|| "no replica".to_owned(), |wanted| format!("a {}", role(wanted)));
     let done = format!("{} now has {has} of shard {}", named.host, shard.name);
     finish(z4, shard, named.wait, &done).await
 }
@@ -60,17 +61,18 @@ async fn agreed_to_delete(
     preview.agreed(z4, consent, "Delete this replica?")
 }
 
-/// Waits until `host` has its new replica. Fails if the shard comes to rest without it, for example because the host
-/// was lost meanwhile.
+/// Waits until `host` has a replica in the `wanted` role. Fails if the shard comes to rest without it, for example
+/// because the host was lost meanwhile.
 pub(super) async fn arrive(
     z4: &Session,
     shard: &ShardPlacement,
     host: &str,
+    wanted: ReplicaRole,
 ) -> Result<ShardPlacement, Failure> {
     let shard = settle(z4, shard).await?;
-    if shard.replicas.iter().any(|replica| replica.host == host) {
+    if shard.replicas.iter().any(|replica| replica.host == host && replica.role() == wanted) {
         return Ok(shard);
     }
     let why = shard.problems.first().map_or("see `z4t events --cluster`", String::as_str);
-    Err(Failure::Failed(format!("{host} did not get a replica of shard {}: {why}", shard.name)))
+    Err(Failure::Failed(format!("{host} did not get a {} of shard {}: {why}", role(wanted), shard.name)))
 }

@@ -7,7 +7,7 @@
 //!   wins.
 
 use serde_json::json;
-use z4_client::{ErrorKind, Placement, ShardPlacement};
+use z4_client::{ErrorKind, Placement, ReplicaRole, ShardPlacement};
 
 use crate::args::{PlacementFlags, Rule, Voters, Wait};
 use crate::confirmation::{ConfirmOptions, Preview, some_of};
@@ -57,7 +57,11 @@ pub(super) async fn move_replica(
 ) -> Result<(), Failure> {
     let mut shard = z4.client.move_replica(shard, from, to).await?;
     if !wait.no_wait {
-        shard = super::replica::arrive(z4, &shard, to).await?;
+        // Every host keeps its replica of the registry, so only a vote can move there.
+        let is_learner = shard.id != 0
+            && shard.replicas.iter().any(|new| new.host == to && new.role() == ReplicaRole::Learner);
+        let role = if is_learner { ReplicaRole::Learner } else { ReplicaRole::Voter };
+        shard = super::replica::arrive(z4, &shard, to, role).await?;
     }
     let done = format!("shard {} moved from {from} to {to}", shard.name);
     finish(z4, shard, wait, &done).await

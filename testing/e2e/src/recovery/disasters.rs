@@ -1,18 +1,23 @@
 //! The disasters that need new settings or an operator. Each has a cluster of its own, with a running application.
 
 use std::path::Path;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use z4_client::ReplicaRole;
 use z4_testkit::{ReservedPort, say};
 
 use super::{Cluster, files, push, tools};
+
+/// Far longer than `z4t` waits for a change that makes no progress.
+const DRAIN_MAX: Duration = Duration::from_secs(150);
 
 pub(crate) async fn disasters(programs: &Path) -> Result<()> {
     let moved = async {
         new_addresses(programs, 3).await?;
         new_addresses(programs, 1).await
     };
-    all_passed(tokio::join!(moved, old_disk(programs), lost_disk(programs)).into())
+    all_passed(tokio::join!(moved, old_disk(programs), lost_disk(programs), dead_target(programs)).into())
 }
 
 /// Reports the failures of all scenarios.
@@ -66,8 +71,10 @@ async fn old_disk(programs: &Path) -> Result<()> {
     }
     cluster.power_off(0..2);
 
-    // The old copy makes a majority with the host that is behind.
-    tools::shell(cluster.servers.folder(), "rm -r peer2; mv old peer2").await?;
+    // The old copy makes a majority with the host that is behind. Without its start record, it cannot be recognized as
+    // a copy, just like a block-level snapshot.
+    tools::shell(cluster.servers.folder(), "rm -r peer2; find old -name STARTED -delete; mv old peer2")
+        .await?;
     cluster.power_on(1..3)?;
     push(&cluster.client()?, 30).await?;
     cluster.power_on([0])?;
@@ -101,4 +108,37 @@ async fn lost_disk(programs: &Path) -> Result<()> {
     cluster.power_on([1])?;
     cluster.says("host can-stop peer1", "peer1 can stop").await?;
     application.has_lost_nothing().await
+}
+
+/// Commands that need a host which has just failed must fail too, and say why.
+async fn dead_target(programs: &Path) -> Result<()> {
+    let mut cluster = Cluster::start(programs, 4, &[("Z4_REPLICATION", "3".into())]).await?;
+    let registry = cluster.client()?.get_newest_shard("0").await?;
+    let learner = registry.replicas.iter().find(|replica| replica.role() == ReplicaRole::Learner);
+    let learner = &learner.context("one host has no vote")?.host;
+    cluster.client()?.set_grace(Duration::from_secs(1)).await?;
+
+    let shards = cluster.client()?.list_shards().await?;
+    let other_shard =
+        shards.iter().find(|shard| shard.replicas.iter().all(|replica| replica.host != *learner));
+    let other_shard = other_shard.context("the replicas are spread evenly")?.id;
+    cluster.z4t(&format!("replica create --shard {other_shard} --host {learner} --learner")).await?;
+
+    // The vote returns to its previous host when the new one is lost.
+    let voter = registry.replicas.iter().find(|replica| replica.role() == ReplicaRole::Voter);
+    let voter = &voter.context("three hosts vote")?.host;
+    cluster.servers.iter_mut().filter(|server| server.id == *learner).try_for_each(|server| server.kill())?;
+    let moving = format!("shard move 0 --from {voter} --to {learner}");
+    let promoting = format!("replica promote --shard {other_shard} --host {learner}");
+    tokio::try_join!(cluster.refuses(&moving, learner), cluster.refuses(&promoting, learner))?;
+    cluster.z4t(&format!("host remove {learner} --yes")).await?;
+    cluster.settled().await?;
+
+    // On a busy machine the cluster may notice the failure first. Then it refuses the drain at once.
+    let running = Vec::from_iter((0..4).filter(|host| cluster.servers[*host].id != *learner));
+    cluster.servers[running[0]].kill()?;
+    let drain = format!("host drain {} --yes", cluster.servers[running[1]].id);
+    let refusal = tokio::time::timeout(DRAIN_MAX, cluster.refuses(&drain, "missing")).await;
+    say!("{}", refusal.context("the drain waits forever")??);
+    Ok(())
 }

@@ -34,6 +34,9 @@ pub(crate) async fn standby(programs: &Path, long: bool) -> Result<()> {
     say!("{}", cluster.says("status", "standby: 3 hosts, at most").await?);
     cluster.refuses(TAKEOVER, "is running").await?;
 
+    // The standby has no votes to give up, so it need not be listed.
+    cluster.z4t("host keep peer1 peer2 peer3 --drain --yes").await?;
+
     cut_link(&cluster, &link).await?;
     application.has_lost_nothing().await?;
     let events = cluster.z4t("events --cluster --limit 1000").await?;
