@@ -108,6 +108,11 @@ impl Cluster {
             return Err(Error::Peer(ErrorKind::Invalid, text));
         }
 
+        // The host will replace the operator's address with the one that it advertises.
+        if found.address != address && !greeting.member {
+            self.reach(&found, &found.address).await.map_err(|why| Error::Peer(ErrorKind::Invalid, why))?;
+        }
+
         let admission = self.admission(&found, greeting, address.clone())?;
         while let Err(error) = self.require_spare_disk(&admission).await {
             if !error.kind().is_temporary() || self.clock.monotonic_ns() >= until {

@@ -275,7 +275,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The text for the other host, with what to do.
-    async fn reach(&self, host: &HostIdentity, address: &str) -> Result<HostDescription, String> {
+    pub(super) async fn reach(&self, host: &HostIdentity, address: &str) -> Result<HostDescription, String> {
         let found = match self.ask(address, Some(&host.host), PeerRequest::Greet(()), QUESTION_TIMEOUT).await
         {
             Ok((found, PeerResponse::Greeting(greeting))) if found.instance == host.instance => {
