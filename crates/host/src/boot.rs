@@ -13,6 +13,7 @@ mod log_check;
 mod secured;
 
 pub use directories::erase;
+pub(crate) use directories::is_being_erased;
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -100,6 +101,9 @@ pub(crate) fn boot_as(
 ) -> Result<OpenedHost, BootError> {
     // The locks come first, so that no second process changes what we are about to read.
     let locks = lock_dirs(config, &*disk)?;
+    if is_being_erased(config, &*disk)? {
+        directories::finish_erasing(config, &*disk)?;
+    }
     let found = find(config, &*disk, absent)?;
     let identity = match &found {
         Contents::Member(identity) => {

@@ -294,6 +294,9 @@ async fn probe(
 /// Returns the identity in the directories, if they belong to this host and to a cluster. Whatever is wrong with them
 /// is reported when the host starts.
 fn member_identity(config: &Config) -> Option<HostIdentity> {
+    if crate::boot::is_being_erased(config, &*config.disk).unwrap_or(false) {
+        return None;
+    }
     let read = |dir| identity::read(&*config.disk, dir);
     let found = read(&config.data_dir).or_else(|_| read(&config.peer_dir)).ok()??;
     identity::check(&config.data_dir, &found, &config.host, &config.cluster_name).ok()?;

@@ -324,6 +324,7 @@ async fn wait_to_stop(service: &Service, settings: &Settings) -> StopClaim {
 async fn until_ready_to_rejoin(host: &Host, settings: &Settings) {
     let handle = host.handle();
     let was_drained = was_removed(host).await;
+    let (clock, waiting_lines) = (&settings.host.clock, z4_env::LogLimiter::new(REJOIN_REFUSED_PAUSE));
     loop {
         // A host that was down while the cluster was scaled down still has its old replicas. No list removes a
         // standby, so none brings it back.
@@ -339,6 +340,13 @@ async fn until_ready_to_rejoin(host: &Host, settings: &Settings) {
                  start it with Z4_JOIN instead"
             );
             tokio::time::sleep(REJOIN_REFUSED_PAUSE).await;
+        } else if is_listed && handle.is_removed() && waiting_lines.allow(clock.monotonic_ns()).is_some() {
+            let name = &handle.identity().host;
+            tracing::warn!(
+                "this host's data directory is no longer part of the cluster. The host rejoins once a member \
+                 confirms that the data has been copied elsewhere. If the host has had another disk meanwhile, \
+                 and that disk is gone, run `z4t host remove {name}`. After a rescue, empty the directories yourself"
+            );
         }
         tokio::time::sleep(REJOIN_POLL_INTERVAL).await;
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use z4_client::{Client, NewTask};
-use z4_proto::v1::CanStopRequest;
+use z4_proto::v1::{CanStopRequest, RescueRequest};
 use z4_testkit::{Poller, Process, Servers, Signal, TIMEOUT, until};
 
 /// Prepares three founders, and further servers that join them.
@@ -106,6 +106,27 @@ async fn the_cluster_follows_its_list_and_a_removed_host_returns_with_its_old_di
     until_settled(&client, 5).await;
     servers[4].serving(TIMEOUT).await.expect("serves");
     servers[4].patient_admin().get(task).await.expect("the task is still there");
+}
+
+#[tokio::test]
+async fn a_removed_host_that_cannot_rejoin_says_how_to_end_its_wait() {
+    let mut servers = cluster(3);
+    let list = servers.folder().join("hosts");
+    write_list(&list, 3);
+    servers[2].set("Z4_DESIRED_HOSTS_FILE", &list);
+    servers[2].set("Z4_REJOIN", "true");
+    servers.start().await.expect("they start");
+    let client = servers[0].patient_admin();
+    until_settled(&client, 3).await;
+
+    // After a rescue, no member ever confirms that the host's data has been copied.
+    servers[1..].iter_mut().for_each(|server| server.kill().expect("is killed"));
+    let rescue =
+        RescueRequest { lost: vec!["peer2".into(), "peer3".into()], apply: true, ..RescueRequest::default() };
+    until("the rescue succeeds", async || client.rescue(rescue.clone()).await.map(Some)).await;
+
+    servers[2].start().expect("starts");
+    until_logged(&mut servers[2], "z4t host remove peer3").await;
 }
 
 /// In a container, the server is process 1, for which Linux drops the signals that have no handler yet.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use z4_env::Disk;
+use z4_env::{Disk, OpenMode};
 use z4_registry::{FormatVersions, Registry};
 use z4_types::{ClusterId, ErrorKind};
 use z4_wal::Wal;
@@ -18,6 +18,9 @@ use crate::config::Config;
 use crate::error::BootError;
 use crate::identity::HostIdentity;
 use crate::records::{self, ReplicaRecords};
+
+/// An empty file in the data directory, which exists while the host's data is being erased.
+const ERASING: &str = "ERASING";
 
 /// Creates the directories of a new host. If there is a `registry`, they also get this host's replicas in that new
 /// cluster.
@@ -75,15 +78,7 @@ fn refuse_promised_data(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), Boo
 /// Deletes what an interrupted start has left, but only under our own names. The `HOST` file in the data
 /// directory stays if there is one, because it has the instance id. It will be replaced later.
 fn discard_unfinished(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
-    let io = |path: &Path| {
-        let path = path.to_owned();
-        move |error| BootError::Io { path, error }
-    };
-    let unfinished = config.peer_dir.join("HOST.new");
-    if disk.exists(&unfinished).map_err(io(&unfinished))? {
-        disk.remove(&unfinished).map_err(io(&unfinished))?;
-    }
-    disk.sync_dir(&config.peer_dir).map_err(io(&config.peer_dir))?;
+    remove_durably(disk, &config.peer_dir, "HOST.new")?;
     let manifest = config.store().manifest_path();
     for dir in manifest.parent().into_iter().chain([&*wal_config(config).dir]) {
         if disk.exists(dir).map_err(io(dir))? {
@@ -97,14 +92,44 @@ fn discard_unfinished(config: &Config, disk: &dyn Disk) -> Result<(), BootError>
     Ok(())
 }
 
-/// Deletes the data and the identity of a host that has stopped, so that it starts as a new one.
+/// Deletes the data and the identity of a host that has stopped, so that it starts as a new one. If this is
+/// interrupted, the next start finishes it.
 ///
 /// # Errors
-/// If a file cannot be removed.
+/// If a file cannot be created or removed.
 pub fn erase(config: &Config) -> Result<(), BootError> {
-    discard_unfinished(config, &*config.disk)?;
-    super::dirs(config)
-        .into_iter()
-        .map(|dir| dir.join("HOST"))
-        .try_for_each(|path| config.disk.remove(&path).map_err(|error| BootError::Io { path, error }))
+    // Without the marker, half-erased directories would look like those of a member that has lost its data.
+    let (disk, marker) = (&*config.disk, config.data_dir.join(ERASING));
+    let mark = || {
+        disk.open(&marker, OpenMode::CreateOrOpen)?.sync_data()?;
+        disk.sync_dir(&config.data_dir)
+    };
+    mark().map_err(io(&marker))?;
+    finish_erasing(config, disk)
+}
+
+/// Returns whether [`erase`] has begun and not finished.
+pub(crate) fn is_being_erased(config: &Config, disk: &dyn Disk) -> Result<bool, BootError> {
+    let marker = config.data_dir.join(ERASING);
+    disk.exists(&marker).map_err(io(&marker))
+}
+
+pub(super) fn finish_erasing(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
+    discard_unfinished(config, disk)?;
+    for dir in super::dirs(config) {
+        remove_durably(disk, dir, "HOST")?;
+    }
+    remove_durably(disk, &config.data_dir, ERASING)
+}
+
+fn remove_durably(disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), BootError> {
+    let path = dir.join(name);
+    if disk.exists(&path).map_err(io(&path))? {
+        disk.remove(&path).map_err(io(&path))?;
+    }
+    disk.sync_dir(dir).map_err(io(dir))
+}
+
+fn io(path: &Path) -> impl FnOnce(std::io::Error) -> BootError {
+    move |error| BootError::Io { path: path.to_owned(), error }
 }

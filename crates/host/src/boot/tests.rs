@@ -222,3 +222,31 @@ async fn the_error_for_a_lost_data_directory_says_what_to_do() {
     assert!(matches!(&refused, BootError::Half { missing, .. } if *missing == config.data_dir), "{refused}");
     assert!(refused.to_string().contains("Z4_DB_DATA_DIR"), "{refused}");
 }
+
+#[test]
+fn a_crash_while_the_data_is_erased_leaves_a_host_that_starts() {
+    for change in 1.. {
+        let disk = z4_env::MemoryDisk::new(change);
+        let mut config = Config::single("one", Path::new("/z4"));
+        config.disk = Arc::new(disk.clone());
+        config.sizes.segment_bytes = 1 << 16;
+        let start = |config: &Config, draw| {
+            boot_as(config, Arc::clone(&config.disk), Arc::new(RealClock::new()), draw, BootstrapMode::Wait)
+        };
+        let old = start(&config, 7).expect("forms").identity;
+
+        config.bootstrap = false;
+        disk.crash_at_change(change);
+        let has_finished = erase(&config).is_ok();
+        disk.crash();
+        disk.restart();
+
+        let new = start(&config, 8).unwrap_or_else(|error| panic!("at change {change}: {error}")).identity;
+        let is_new_host = !new.is_member() && new.instance != old.instance;
+        assert!(is_new_host || new == old && !has_finished, "at change {change}: {new:?}");
+        assert_eq!(start(&config, 9).expect("starts again").identity, new);
+        if has_finished {
+            return;
+        }
+    }
+}
