@@ -168,7 +168,8 @@ pub(crate) fn boot_as(
     Ok(OpenedHost { driver, wal, registry: published, identity, records, replayed, locks, opener })
 }
 
-/// Opens the log. A damaged one is set aside, and what is left of it is returned.
+/// Opens the log. A damaged or copied one is set aside, and what is left of it is returned. Its replicas then recover
+/// their logs from the other voters before they vote again.
 fn open_log(
     config: &Config,
     disk: &Arc<dyn Disk>,
@@ -180,11 +181,18 @@ fn open_log(
         (metas.iter().map(|(shard, meta)| (*shard, meta.applied)).collect(), wal_config(config).dir);
     let check = |log: &RecoveredLog| log_check::check(records, metas, log);
     let open = || Wal::open_checked(Arc::clone(disk), wal_config(config), &floor, check);
-    let why = match (!Wal::is_set_aside(&**disk, &dir)?).then(open) {
-        None => {
-            format!("the log in {} was damaged, and the host stopped before it was rebuilt", dir.display())
+    let damage = match (!Wal::is_set_aside(&**disk, &dir)?).then(open) {
+        None | Some(Ok(_)) if config.has_copied_log => {
+            tracing::info!(
+                "the log is a copy, so this host compares it with the other voters' logs before it votes"
+            );
+            None
         }
-        Some(Err(error)) if error.kind() == z4_types::ErrorKind::Corrupt => error.to_string(),
+        None => Some(format!(
+            "the log in {} was damaged or copied, and the host stopped before it was rebuilt",
+            dir.display()
+        )),
+        Some(Err(error)) if error.kind() == z4_types::ErrorKind::Corrupt => Some(error.to_string()),
         Some(opened) => return Ok(opened.map(|(wal, recovered)| (wal, recovered, BTreeMap::new()))?),
     };
     let salvaged = Wal::set_aside(
@@ -192,7 +200,7 @@ fn open_log(
         &wal_config(config),
         &metas.iter().map(|(shard, meta)| (*shard, (meta.applied, meta.term))).collect(),
     )?;
-    driver.log_set_aside(why);
+    driver.log_set_aside(damage);
     let (wal, recovered) = Wal::open(Arc::clone(disk), wal_config(config), &floor)?;
     Ok((wal, recovered, salvaged))
 }

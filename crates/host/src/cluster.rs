@@ -10,7 +10,7 @@
 //! unknown_peers.rs  decides which hosts may connect           replicas.rs  creates and removes replicas
 //! invited.rs    adds invited and emptied hosts            recovery.rs  finds hosts that have moved
 //! standby.rs    measures the lag of the standby            duplicates.rs  refuses copies of members
-//! replacement.rs  checks that a lost disk can be given up
+//! replacement.rs  checks that a lost disk can be given up  copy_hold.rs  ends the hold of a possible copy
 //! ```
 //! # Invariants
 //! - A replica runs only after its record is on disk. Its data is deleted only after the record was removed on disk.
@@ -22,6 +22,7 @@
 
 mod changes;
 mod clocks;
+mod copy_hold;
 mod disks;
 mod duplicates;
 mod invited;
@@ -138,6 +139,8 @@ pub(crate) struct Cluster {
     /// The addresses that members have named when they connected.
     named: Mutex<BTreeMap<HostId, String>>,
     duplicates: Mutex<duplicates::Duplicates>,
+    /// Whether a member has ended the hold with which this host has started.
+    is_confirmed: AtomicBool,
     /// See [`crate::HostHandle::is_muted`].
     pub(crate) is_muted: AtomicBool,
     fenced: RwLock<crate::FencedHosts>,
@@ -192,6 +195,7 @@ impl Cluster {
             joined: OnceLock::new(),
             named: Mutex::default(),
             duplicates: Mutex::default(),
+            is_confirmed: AtomicBool::new(false),
             is_muted,
             watermarks: Mutex::default(),
             fenced: RwLock::new(opener.fenced()),
@@ -235,6 +239,9 @@ impl Cluster {
         let mut helpers = tokio::task::JoinSet::new();
         helpers.spawn(cluster.job("peer-contact", recovery::keep_in_touch));
         helpers.spawn(cluster.job("incident-reports", recovery::report_incidents));
+        if cluster.may_be_copy() {
+            helpers.spawn(cluster.job("copy-hold", copy_hold::seek_confirmation));
+        }
         helpers.spawn(cluster.job("upgrade", upgrade::follow));
         helpers.spawn(cluster.job("standby", standby::follow));
         helpers.spawn(cluster.job("leader-hints", Self::follow_leaders));

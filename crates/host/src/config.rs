@@ -49,10 +49,14 @@ pub struct Config {
     /// Turns copied directories into a cluster of their own, which consists of this host and its initial peers. All
     /// need the same name here, and must run `z4-service`. Has no effect on a host of the fork with that name.
     pub fork: Option<String>,
+    /// Whether to carry out [`Config::fork`] without proof that the directories are a copy.
+    pub assume_copied: bool,
     /// Whether to start without proof that the directories have moved and are not a copy.
     pub assume_moved: bool,
     /// Why the directories may be a copy. [`Config::check_copy`] sets it; see [`crate::HostHandle::copy_hold`].
     pub copy_suspicion: Option<String>,
+    /// Whether the log is a copy, which may lack entries that this host has confirmed. [`Config::check_copy`] sets it.
+    pub has_copied_log: bool,
     /// Whether this is the first start of a fork. [`Config::check_copy`] sets it; see [`crate::HostHandle::is_muted`].
     pub is_new_fork: bool,
     /// The directory of the database with the state of all shards.
@@ -219,8 +223,10 @@ impl Config {
             desired_hosts: DesiredHosts::default(),
             standby: false,
             fork: None,
+            assume_copied: false,
             assume_moved: false,
             copy_suspicion: None,
+            has_copied_log: false,
             is_new_fork: false,
             data_dir: dir.join("data"),
             peer_dir: dir.join("peer"),

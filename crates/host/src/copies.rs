@@ -12,6 +12,7 @@
 //! ```
 //! # Not here
 //! - The members' side: `cluster/duplicates.rs`. Turning a copy into a cluster: `copies/fork.rs`.
+//! - Ending a hold: `cluster/copy_hold.rs`.
 //! # Caveats
 //! - A block-level snapshot with the original's addresses, in a network of its own, looks like a reboot.
 //!
@@ -23,7 +24,7 @@ mod verdict;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -37,8 +38,8 @@ use crate::error::COPY_ADVICE;
 use crate::identity::{self, HostIdentity};
 use crate::peer_requests::{IdentityReport, PeerRequest, PeerResponse};
 use crate::{BootError, Config, Reachability, records, run_blocking};
-pub(crate) use start_record::record_start;
 use start_record::{FileHistory, StartRecord};
+pub(crate) use start_record::{record_original, record_start};
 use verdict::{Evidence, Verdict};
 
 /// How long another host has to answer.
@@ -52,6 +53,8 @@ struct Candidate {
     identity: HostIdentity,
     previous: StartRecord,
     files: FileHistory,
+    /// Whether the files were copied, and no host has run from them since.
+    is_new_copy: bool,
     /// The other members. Empty if nothing has changed that they would have to confirm.
     members: Vec<HostRecord>,
     /// The last log index of each shard.
@@ -60,26 +63,26 @@ struct Candidate {
 
 impl Config {
     /// Checks that the directories are not a copy of another host's, or carries out [`Config::fork`]. May set
-    /// [`Config::copy_suspicion`]. Takes up to ten seconds. [`crate::Host::start`] calls it for you.
+    /// [`Config::copy_suspicion`] and [`Config::has_copied_log`]. Takes up to ten seconds. [`crate::Host::start`] calls
+    /// it for you.
     ///
     /// # Errors
     /// `Copy` if starting could harm the original. Otherwise as [`crate::boot`].
     pub fn check_copy<'a>(&'a mut self, listener: &'a Listener) -> BoxFuture<'a, Result<(), BootError>> {
         Box::pin(async move {
             if let Some(candidate) = on_disk(self, Candidate::read_before_fork).await?
-                && candidate.is_missing_member(self, listener).await
+                && let Some(why) = candidate.objection_to_fork(self, listener).await
             {
+                let host = &self.host;
                 return Err(BootError::Fork(format!(
-                    "this seems to be the original host {} and not a copy, because the other members are \
-                     running without it. Remove Z4_FORK. If it is a copy, start the original first, or \
-                     block the copy from reaching those members",
-                    self.host
+                    "this may be the original host {host} and not a copy: {why}"
                 )));
             }
             *self = on_disk(self, fork::prepare).await?;
 
             let Some(candidate) = on_disk(self, Candidate::read).await? else { return Ok(()) };
             let evidence = candidate.investigate(self, listener).await;
+            self.has_copied_log = candidate.is_new_copy && evidence.has_peers;
             let mut previous = candidate.previous;
             let refusal = |why| BootError::Copy { host: candidate.identity.host, why };
             match evidence.verdict(&previous.address, self.assume_moved) {
@@ -116,6 +119,9 @@ impl Candidate {
             return Ok(None);
         }
 
+        let is_new_copy = files == FileHistory::Copied
+            && !record.as_ref().is_some_and(|record| record.has_run_on_hold(config));
+
         // This is the usual case after a reboot, so it does not open the data.
         let is_unchanged =
             |record: &StartRecord| record.address == config.advertise && files != FileHistory::Copied;
@@ -124,6 +130,7 @@ impl Candidate {
                 identity,
                 previous,
                 files,
+                is_new_copy,
                 members: Vec::new(),
                 log_ends: BTreeMap::new(),
             }));
@@ -137,7 +144,7 @@ impl Candidate {
 
         let is_asked = |host: &&HostRecord| host.id != config.host && !is_unchanged(&previous);
         let members = registry.members().filter(is_asked).cloned().collect();
-        Ok(Some(Self { identity, previous, files, members, log_ends }))
+        Ok(Some(Self { identity, previous, files, is_new_copy, members, log_ends }))
     }
 
     /// Returns None unless a fork is about to change directories that could be the original's, after a reboot.
@@ -152,8 +159,8 @@ impl Candidate {
         Ok(Some(Self { members, ..candidate }))
     }
 
-    /// Returns whether this is a member that its running cluster is waiting for.
-    async fn is_missing_member(&self, config: &Config, listener: &Listener) -> bool {
+    /// Returns why these directories must not become a fork, or None if they may.
+    async fn objection_to_fork(&self, config: &Config, listener: &Listener) -> Option<&'static str> {
         // Unlike a claim, a greeting does not make a running original warn of a copy.
         let transport = self.transport_config(config);
         let greeting = probe(
@@ -169,20 +176,23 @@ impl Candidate {
             answer = greeting => answer,
             never = turn_callers_away(listener, &transport, &has_called_itself) => match never {},
         };
-        original != Reachability::Running && self.investigate(config, listener).await.is_missed_by_members()
+        if original == Reachability::Running {
+            return None;
+        }
+        self.investigate(config, listener).await.objection_to_fork(config.assume_copied)
     }
 
     async fn investigate(&self, config: &Config, listener: &Listener) -> Evidence {
         // The previous address often leads to our own port, and hosts that have swapped addresses probe each other.
         let transport = self.transport_config(config);
-        let has_called_itself = Arc::default();
+        let has_called_itself = Arc::<AtomicBool>::default();
         let mut evidence = tokio::select! {
             biased;
-            evidence = self.collect_until_stable(config, &transport) => evidence,
+            evidence = self.collect_until_stable(config, &transport, &has_called_itself) => evidence,
             never = turn_callers_away(listener, &transport, &has_called_itself) => match never {},
         };
 
-        let is_renamed = evidence.has_new_address && has_called_itself.load(Ordering::SeqCst);
+        let is_renamed = evidence.has_new_address && evidence.has_called_itself;
         if is_renamed && evidence.original != Reachability::Running {
             evidence.original = Reachability::Stopped;
         }
@@ -204,10 +214,15 @@ impl Candidate {
     }
 
     /// Collects evidence, and gives the members time to notice that a host that has moved is gone.
-    async fn collect_until_stable(&self, config: &Config, transport: &z4_transport::Config) -> Evidence {
+    async fn collect_until_stable(
+        &self,
+        config: &Config,
+        transport: &z4_transport::Config,
+        has_called_itself: &AtomicBool,
+    ) -> Evidence {
         let began = Instant::now();
         loop {
-            let evidence = self.collect(config, transport).await;
+            let evidence = self.collect(config, transport, has_called_itself).await;
             // A peer that has moved at the same time counts as a copy until its old connections have timed out.
             let may_change = (evidence.is_connected || evidence.has_copies_as_peers)
                 && evidence.original != Reachability::Running;
@@ -215,7 +230,10 @@ impl Candidate {
             let is_unclear = evidence.has_new_address
                 && !evidence.has_witness
                 && matches!(evidence.original, Reachability::Unknown(_));
-            let patience = if may_change {
+            // The name of a new container may not resolve at once.
+            let awaits_own_call =
+                evidence.needs_own_call() && matches!(evidence.original, Reachability::Unknown(_));
+            let patience = if may_change || awaits_own_call {
                 DISCONNECT_WAIT
             } else if is_unclear {
                 PROBE_TIMEOUT
@@ -229,7 +247,12 @@ impl Candidate {
         }
     }
 
-    async fn collect(&self, config: &Config, transport: &z4_transport::Config) -> Evidence {
+    async fn collect(
+        &self,
+        config: &Config,
+        transport: &z4_transport::Config,
+        has_called_itself: &AtomicBool,
+    ) -> Evidence {
         let claim = || PeerRequest::ClaimIdentity(());
         let original =
             probe(transport, &config.host, self.identity.instance, &self.previous.address, claim());
@@ -250,6 +273,7 @@ impl Candidate {
             original,
             has_new_address: self.previous.address != config.advertise,
             has_copied_files: self.files == FileHistory::Copied,
+            has_called_itself: has_called_itself.load(Ordering::SeqCst),
             was_refused: self.previous.is_copy,
             has_peers: !self.members.is_empty(),
             has_witness: reports.iter().any(|report| !report.may_be_copy),

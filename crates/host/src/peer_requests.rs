@@ -245,6 +245,9 @@ pub(crate) struct HostDescription {
     /// rescue raises the floor. Missing from 0.2.0.
     #[prost(uint64, optional, tag = "8")]
     pub(crate) floor_after_your_removal: Option<u64>,
+    /// Whether the host is on hold because it may be a copy. 0.2.0 never is.
+    #[prost(bool, tag = "9")]
+    pub(crate) may_be_copy: bool,
 }
 
 /// How full a host's disk is, and for how many seconds some of its state machines have hung.

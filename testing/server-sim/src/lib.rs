@@ -25,6 +25,7 @@ compile_error!(
 );
 
 mod cluster;
+mod copies;
 mod counter;
 mod faults;
 mod membership;

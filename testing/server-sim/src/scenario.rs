@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, ClusterOptions, eventually, status_problems};
 use crate::monitor::ProgressMonitor;
 use crate::workload::Workload;
 use crate::world::{RunReport, below, count, millis, note, one_in, pick, simulate};
-use crate::{faults, membership, operations, orchestration, recovery};
+use crate::{copies, faults, membership, operations, orchestration, recovery};
 
 /// What the steps of a run work on.
 pub(crate) struct ScenarioContext {
@@ -60,6 +60,7 @@ fn all_steps() -> impl Iterator<Item = ScenarioStep> {
         operations::MAINTENANCE,
         orchestration::STEPS,
         membership::STEPS,
+        copies::STEPS,
         recovery::DISASTERS,
         recovery::COSTLY,
     ]
@@ -107,8 +108,11 @@ impl ScenarioContext {
     async fn random_episode(&self) {
         match below(4) {
             0 => {
-                self.take(pick(&[operations::MAINTENANCE, orchestration::STEPS, membership::STEPS].concat()))
-                    .await
+                self.take(pick(
+                    &[operations::MAINTENANCE, orchestration::STEPS, membership::STEPS, copies::STEPS]
+                        .concat(),
+                ))
+                .await
             }
             1 => self.take(pick(faults::FAULTS)).await,
             _ => _ = join(self.take(pick(faults::FAULTS)), self.take(pick(operations::ONLINE))).await,

@@ -45,6 +45,9 @@ pub struct Server {
     pub(crate) disk_failure: Arc<Mutex<Option<DiskFailure>>>,
     /// Whether a fault gives the server a reason to exit. Otherwise, an exit fails the run.
     pub(crate) may_exit: Cell<bool>,
+    /// The address that the server advertises, if that is not its own.
+    pub(crate) advertised: RefCell<Option<String>>,
+    birth_stamp: Cell<u64>,
     machine: RefCell<Arc<SimulatedMachine>>,
     /// The latest process. `None` if the server is meant to be down.
     process: RefCell<Option<Arc<Process>>>,
@@ -64,6 +67,8 @@ impl Server {
             disk: MemoryDisk::new(random()).into(),
             disk_failure: Arc::default(),
             may_exit: Cell::new(false),
+            advertised: RefCell::default(),
+            birth_stamp: Cell::new(0),
             machine: machine.into(),
             process: RefCell::default(),
             service: RefCell::default(),
@@ -161,6 +166,12 @@ impl Server {
         self.disk.replace(MemoryDisk::new(random()));
     }
 
+    /// Replaces the disk of a stopped server with a copy of the files on `source`, as `cp -a` would make it.
+    pub(crate) fn copy_files_from(&self, source: &MemoryDisk) {
+        self.disk.replace(source.copy(random()));
+        self.birth_stamp.set(random());
+    }
+
     /// Runs `work` inside the server with a session of `user`, as a door does for a connection.
     pub(crate) async fn connect<'a, T>(
         &self,
@@ -224,9 +235,10 @@ impl Server {
             disk: self.disk.borrow().clone(),
             process: Arc::clone(process),
             failure: Arc::clone(&self.disk_failure),
+            birth_stamp: self.birth_stamp.get(),
         };
         let mut config = Config {
-            advertise: self.address(),
+            advertise: self.advertised.borrow().clone().unwrap_or_else(|| self.address()),
             disk: Arc::new(disk),
             clock: process.clone(),
             ..self.config.borrow().clone()

@@ -23,10 +23,10 @@ fn no_single_step_breaks_a_promise() {
     }
 }
 
-/// With these seeds, the host stops just after the registry has recorded the new addresses.
+/// With these seeds, the host stops just after the registry has recorded the new addresses, or just before.
 #[test]
 fn a_mistaken_fork_is_refused_after_the_members_have_moved() {
-    for seed in [7, 10] {
+    for seed in [7, 10, 29] {
         assert_eq!(
             run_seed(seed, &["shuffled_addresses", "mistaken_fork"], None).failure,
             None,

@@ -306,6 +306,14 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Name)
     },
     Key {
+        name: "assume_copied",
+        default: || Some("false".into()),
+        help: "Carry out Z4_FORK even though nothing shows that the data directories are a copy, as with disk \
+               snapshots in an isolated network. Never set this in production",
+        value_name: "BOOL",
+        ..required(Kind::Bool)
+    },
+    Key {
         name: "assume_moved",
         default: || Some("false".into()),
         help: "Start even though the data directories look like a copy. Set this for one start, after the \

@@ -93,6 +93,7 @@ impl Settings {
         host.bootstrap_with_majority = read.bool("bootstrap_with_majority")?;
         host.awaits_restore = read.bool("await_restore")?;
         host.fork = read.optional("fork");
+        host.assume_copied = read.bool("assume_copied")?;
         host.assume_moved = read.bool("assume_moved")?;
         host.initial_peers = peers(&read.optional("initial_peers").unwrap_or_default())
             .unwrap_or_default()

@@ -12,7 +12,6 @@ use z4_types::HostId;
 
 use super::Cluster;
 use crate::Error;
-use crate::error::COPY_ADVICE;
 use crate::peer_requests::{IdentityReport, OfShard};
 
 /// How long a duplicate is remembered. Kubernetes restarts a failing container at least this often.
@@ -21,8 +20,6 @@ const REMEMBERED_NS: u64 = 300_000_000_000;
 const OVERLAP_NS: u64 = 1_000_000_000;
 /// Further duplicates are refused while the member is connected, but not remembered.
 const DUPLICATES_MAX: usize = 16;
-
-pub(super) const FORK_UNFINISHED: &str = "forking this copy into a separate cluster; start a copy of each host in Z4_INITIAL_PEERS with the same Z4_FORK";
 
 /// The duplicates that were refused lately, by name and address.
 #[derive(Default)]
@@ -106,8 +103,7 @@ impl Cluster {
             return Err(Error::Stopping);
         }
         let registry = self.registry();
-        let mut report =
-            IdentityReport { may_be_copy: self.config.copy_suspicion.is_some(), ..Default::default() };
+        let mut report = IdentityReport { may_be_copy: self.may_be_copy(), ..Default::default() };
 
         // A directory that was removed or replaced is refused later, with a better explanation.
         if from.cluster != self.identity().cluster || self.vet(from).is_err() {
@@ -155,18 +151,6 @@ impl Cluster {
     /// Returns the hosts that belong to a fork: this one and its initial peers.
     pub(crate) fn fork_hosts(&self) -> Vec<HostId> {
         self.config.initial_peers.iter().map(|(host, _)| host).chain([&self.config.host]).cloned().collect()
-    }
-
-    /// See [`crate::HostHandle::copy_hold`].
-    pub(crate) fn copy_hold(&self) -> Option<String> {
-        if self.is_forking() {
-            return Some(FORK_UNFINISHED.into());
-        }
-        let why = self.config.copy_suspicion.as_ref()?;
-        Some(format!(
-            "host {} may be a copy, so its backups, outbox and webhooks are on hold: {why}. {COPY_ADVICE}",
-            self.config.host
-        ))
     }
 
     pub(super) fn copy_warnings(&self) -> Vec<String> {

@@ -178,6 +178,12 @@ impl Cluster {
                         from.cluster_name, from.cluster
                     ));
                 }
+                // A founder that has never started needs no admission, so it must notice the hold itself.
+                Ok((_, PeerResponse::Greeting(HostDescription { may_be_copy: true, .. }))) => {
+                    return Decision::Wait(format!(
+                        "host {host} may be a copy, and no host can join while it is on hold; see `z4t status`"
+                    ));
+                }
                 Ok((_, PeerResponse::Greeting(HostDescription { member: true, led: true, .. }))) => {
                     return Decision::Lives(address);
                 }

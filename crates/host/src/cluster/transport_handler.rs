@@ -221,6 +221,7 @@ impl Cluster {
             life: registry.first_instance,
             floor_after_your_removal: has_left.then_some(registry.policies.floor),
             version: self.config.machines.versions().number,
+            may_be_copy: self.may_be_copy(),
         })
     }
 
@@ -294,7 +295,8 @@ impl Cluster {
     /// Returns the command that brings a host into the cluster: as a new member, or as a member that has lost its disk.
     ///
     /// # Errors
-    /// `WrongInstance` if the host's other data directory is still in use. `Invalid` if its program does not fit.
+    /// `WrongInstance` if the host's other data directory is still in use. `Invalid` if its program does not fit,
+    /// or if no host can join at the moment.
     pub(super) fn admission(
         &self,
         peer: &HostIdentity,
@@ -315,10 +317,8 @@ impl Cluster {
                 "this cluster has task shards, and the program on host {host} cannot run them; enable them in that program with z4_service::with_tasks"
             )));
         }
-        // The host would get the original's cluster id, and may even be one of the original's hosts.
-        if self.is_forking() {
-            return Err(RegistryRefusal::Invalid(super::duplicates::FORK_UNFINISHED.into()));
-        }
+        self.require_no_hold().map_err(RegistryRefusal::Invalid)?;
+
         // A rescue removes hosts by their names. So it would also remove an empty one that has just taken such a name.
         let is_being_rescued = registry.recovery.is_settling && self.is_fenced(&registry, host);
         let is_admitted_already =

@@ -24,6 +24,9 @@ pub(super) struct StartRecord {
     pub(super) location: Option<String>,
     /// Whether these directories are known to be a copy. The other fields then describe the original.
     pub(super) is_copy: bool,
+    /// The birth stamp of this file, if a host on hold has written it. The other fields then describe the original.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) held_birth_stamp: Option<u64>,
 }
 
 /// What has happened to the files since the previous start.
@@ -64,6 +67,12 @@ impl StartRecord {
         }
     }
 
+    /// Returns whether a host on hold has already run from these very files.
+    pub(super) fn has_run_on_hold(&self, config: &Config) -> bool {
+        let now = config.disk.origin(&config.data_dir.join(FILE));
+        self.held_birth_stamp.is_some() && self.held_birth_stamp == now.birth_stamp
+    }
+
     fn encode(&self) -> String {
         let json = serde_json::to_string(self).expect("it has only texts and numbers");
         format!("{json}\n{}", check_line(&json))
@@ -77,12 +86,29 @@ impl StartRecord {
 
 /// Records that the directories run at this address and from these files, unless they are under suspicion.
 pub(crate) fn record_start(config: &Config) {
-    // A host must start on a full disk too.
-    if config.copy_suspicion.is_none()
-        && let Err(error) = write_current(config)
-    {
+    if config.copy_suspicion.is_none() {
+        record_original(config);
+    } else if config.has_copied_log {
+        warn_of_failure(write_held(config));
+    }
+}
+
+/// Records that the directories are not a copy, so that the next start does not suspect them.
+pub(crate) fn record_original(config: &Config) {
+    warn_of_failure(write_current(config));
+}
+
+/// A host must run on a full disk too.
+fn warn_of_failure(written: Result<(), BootError>) {
+    if let Err(error) = written {
         tracing::warn!(%error, "cannot record where this host has started");
     }
+}
+
+/// Keeps the suspicion, but spares the next start another recovery of the log.
+fn write_held(config: &Config) -> Result<(), BootError> {
+    let Some(original) = StartRecord::read(config)? else { return Ok(()) };
+    replace_file(config, |origin| StartRecord { held_birth_stamp: origin.birth_stamp, ..original })
 }
 
 pub(super) fn write_current(config: &Config) -> Result<(), BootError> {
@@ -91,6 +117,7 @@ pub(super) fn write_current(config: &Config) -> Result<(), BootError> {
         birth_stamp,
         location,
         is_copy: false,
+        held_birth_stamp: None,
     };
     if StartRecord::read(config)? == Some(describe(config.disk.origin(&config.data_dir.join(FILE)))) {
         return Ok(());

@@ -8,6 +8,8 @@ pub(super) struct Evidence {
     pub(super) original: Reachability,
     pub(super) has_new_address: bool,
     pub(super) has_copied_files: bool,
+    /// A call to the previous address has arrived at this host's own port.
+    pub(super) has_called_itself: bool,
     /// An earlier start has seen the original running.
     pub(super) was_refused: bool,
     /// The cluster has other members.
@@ -54,8 +56,8 @@ impl Evidence {
 
         if self.has_new_address {
             self.verdict_at_new_address(previous_address)
-        } else if self.has_copied_files && self.has_peers && self.original == Reachability::Stopped {
-            // If the address were ours, we would have reached our own port.
+        } else if self.needs_own_call() {
+            // The address belongs to another machine, where the original may be down only for a moment.
             Verdict::Refuse(format!(
                 "its files were copied, and its address {previous_address} does not reach this host"
             ))
@@ -69,9 +71,29 @@ impl Evidence {
         }
     }
 
-    /// Returns whether the cluster is running, and no other process holds this identity.
-    pub(super) fn is_missed_by_members(&self) -> bool {
-        self.has_witness && !self.is_connected && self.original != Reachability::Running
+    /// Returns why files that could be the original's must not become a fork, which cannot be undone.
+    pub(super) fn objection_to_fork(&self, assume_copied: bool) -> Option<&'static str> {
+        if self.original == Reachability::Running || self.is_connected {
+            None
+        } else if self.has_witness {
+            Some(
+                "the other members are running without it. Remove Z4_FORK. If it is a copy, start the original \
+                 first, or block the copy from reaching those members",
+            )
+        } else if assume_copied {
+            None
+        } else {
+            Some(
+                "a disk snapshot looks just like the original after a reboot, and no other host can tell which this \
+                 is. A fork cannot be undone. If this is the original, remove Z4_FORK. If it is a copy, also set \
+                 Z4_ASSUME_COPIED=true",
+            )
+        }
+    }
+
+    /// Returns whether copied files advertise the original's address, and that address has not led to this host.
+    pub(super) fn needs_own_call(&self) -> bool {
+        self.has_copied_files && self.has_peers && !self.has_new_address && !self.has_called_itself
     }
 
     fn verdict_at_new_address(&self, previous_address: &str) -> Verdict {
@@ -113,6 +135,7 @@ mod tests {
             },
             has_new_address: !has("same address"),
             has_copied_files: has("copied files"),
+            has_called_itself: has("own port"),
             was_refused: has("refused before"),
             has_peers: !has("alone"),
             has_witness: has("witness"),
@@ -142,7 +165,7 @@ mod tests {
             "",
             "alone",
             "silent, witness",
-            "silent, same address, copied files, witness",
+            "silent, same address, own port, copied files, witness",
         ] {
             assert_eq!(verdicts(facts), ["start"; 2], "{facts}");
         }
@@ -158,7 +181,10 @@ mod tests {
             ("among copies, witness", "copy"),
             ("silent, alone", "hold"),
             ("copied files, alone", "hold"),
-            ("silent, copied files, same address", "hold"),
+            ("silent, copied files, same address, own port", "hold"),
+            ("silent, copied files, same address, alone", "hold"),
+            ("silent, copied files, same address", "refuse"),
+            ("silent, copied files, same address, witness", "refuse"),
             ("copied files, same address, witness", "refuse"),
         ] {
             assert_eq!(verdicts(facts), [expected, "start"], "{facts}");

@@ -4,6 +4,7 @@
 //! safe to repeat at the next leader.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -32,6 +33,16 @@ pub struct RoutedResponse {
     pub answers: Vec<Bytes>,
     /// The host that has answered, or None for this one.
     pub host: Option<HostId>,
+    /// Whether an earlier attempt has got no answer, and may still be on its way. That matters only if the shard
+    /// doesn't remember this answer (`RowMachine::is_busy_answer`).
+    pub has_open_attempt: bool,
+}
+
+/// The answer to a call, and how the router has got it.
+pub(super) struct AnsweredCall {
+    pub(super) answer: MachineAnswer,
+    pub(super) at: RouteAttempt,
+    has_open_attempt: bool,
 }
 
 impl RoutedResponse {
@@ -43,8 +54,14 @@ impl RoutedResponse {
         Ok(MachineResponse { index: self.index, bytes: self.answers.pop().ok_or_else(Error::unreadable)? })
     }
 
-    fn new((answer, at): (MachineAnswer, RouteAttempt)) -> Self {
-        Self { index: Index(answer.index), term: Term(answer.term), answers: answer.answers, host: at.host }
+    fn new(AnsweredCall { answer, at, has_open_attempt }: AnsweredCall) -> Self {
+        Self {
+            index: Index(answer.index),
+            term: Term(answer.term),
+            answers: answer.answers,
+            host: at.host,
+            has_open_attempt,
+        }
     }
 }
 
@@ -128,14 +145,14 @@ impl Router {
                 MachineOperation::Events(after.0),
             )
         };
-        let (mut answer, at) = ask(EligibleReplicas::AnyReplica(EVENTS_WAIT)).await?;
+        let AnsweredCall { mut answer, at, .. } = ask(EligibleReplicas::AnyReplica(EVENTS_WAIT)).await?;
         // A quiet learner proves nothing. It has no election timeout, so it does not notice when it is cut off.
         let host = at.host.as_ref().unwrap_or(&self.own);
         if answer.index == after.0
             && answer.entries.is_empty()
             && self.local.registry().replica_on(shard, host).is_some_and(is_learner)
         {
-            answer = ask(EligibleReplicas::AnyVoter(EVENTS_WAIT)).await?.0;
+            answer = ask(EligibleReplicas::AnyVoter(EVENTS_WAIT)).await?.answer;
         }
 
         // A new watcher knows no term yet. But if nothing happens, its index may be beyond the end of the log.
@@ -190,7 +207,7 @@ impl Router {
         self: &'a Arc<Self>,
         route: Route<'a>,
         wanted: MachineOperation,
-    ) -> BoxFuture<'a, Result<(MachineAnswer, RouteAttempt), Error>> {
+    ) -> BoxFuture<'a, Result<AnsweredCall, Error>> {
         Box::pin(async move {
             self.refuse_if_idle()?;
             let (wanted, held) = (
@@ -216,7 +233,19 @@ impl Router {
                 };
                 Ok(answer)
             };
-            self.route(route, attempt).await
+
+            // An attempt stays open if its outcome is unknown, or if the router stops waiting for it.
+            let open_attempts = &AtomicUsize::new(0);
+            let counted_attempt = |at| async move {
+                open_attempts.fetch_add(1, Relaxed);
+                let result: Result<_, Error> = attempt(at).await;
+                if !result.as_ref().is_err_and(|error| error.kind() == ErrorKind::OutcomeUnknown) {
+                    open_attempts.fetch_sub(1, Relaxed);
+                }
+                result
+            };
+            let (answer, at) = self.route(route, counted_attempt).await?;
+            Ok(AnsweredCall { answer, at, has_open_attempt: open_attempts.load(Relaxed) > 0 })
         })
     }
 }

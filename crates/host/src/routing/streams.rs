@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use z4_types::{ErrorKind, Index};
 
+use super::machines::AnsweredCall;
 use super::{Route, RouteAttempt, Router};
 use crate::error::Error;
 use crate::peer_requests::{
@@ -78,7 +79,8 @@ impl Router {
     ) -> Result<ResponseStream, Error> {
         let route = if stale.is_some() { route.stale() } else { route };
         let query = Query { questions: vec![question], stale: stale.map(|index| index.0) };
-        let (answer, at) = self.call_machine(route, MachineOperation::OpenStream(query)).await?;
+        let AnsweredCall { answer, at, .. } =
+            self.call_machine(route, MachineOperation::OpenStream(query)).await?;
 
         let (open, dropped) = oneshot::channel();
         tokio::spawn(Arc::clone(self).keep_stream(at.clone(), answer.stream, dropped));

@@ -29,17 +29,21 @@ pub(super) struct HealingState {
     pub(super) is_due: bool,
     /// Set while a damaged log is kept: how many more batches must be written, once no replica is in doubt.
     pub(super) aside: Option<u8>,
+    was_log_damaged: bool,
     incidents: VecDeque<DamageIncident>,
     /// How many incidents of each kind there have been.
     counts: [u64; 3],
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Tells the driver that the log was set aside at the start, and why. The driver lets it go when no replica needs
-    /// it any more.
-    pub fn log_set_aside(&mut self, why: String) {
+    /// Tells the driver that the log was set aside at the start, because of this `damage` or as a precaution. The
+    /// driver lets it go when no replica needs it any more.
+    pub fn log_set_aside(&mut self, damage: Option<String>) {
         self.healing.aside = Some(BATCHES_AHEAD);
-        self.report(DamageIncident { shard: None, kind: IncidentKind::Damaged, text: why });
+        self.healing.was_log_damaged = damage.is_some();
+        if let Some(text) = damage {
+            self.report(DamageIncident { shard: None, kind: IncidentKind::Damaged, text });
+        }
     }
 
     /// Logs an incident, counts it, and keeps it for [`Driver::take_incident`].
@@ -129,11 +133,10 @@ impl<M: StateMachine> Driver<M> {
             self.healing.aside = self.healing.aside.and(Some(BATCHES_AHEAD));
         } else if self.healing.aside.take_if(|batches| *batches == 0 || is_written).is_some() {
             self.peers.orders.push(LogInstruction::DropAside);
-            self.report(DamageIncident {
-                shard: None,
-                kind: IncidentKind::Repaired,
-                text: "the log was rebuilt".into(),
-            });
+            if self.healing.was_log_damaged {
+                let text = "the log was rebuilt".into();
+                self.report(DamageIncident { shard: None, kind: IncidentKind::Repaired, text });
+            }
         }
         Ok(())
     }

@@ -20,6 +20,7 @@ pub(crate) async fn copies(programs: &Path) -> Result<()> {
         whole_cluster(programs, true).await.context("a secured cluster"),
         single_host(programs).await.context("a single host"),
         unreachable_original(programs).await.context("an unreachable original"),
+        same_addresses(programs).await.context("copies at the original's addresses"),
     ])
 }
 
@@ -163,6 +164,37 @@ async fn unreachable_original(programs: &Path) -> Result<()> {
     WAIT.until("it prunes that backup", async || !backups(&place).contains(&first)).await?;
     ensure!(backups(&place).is_superset(&saved), "the fork has pruned the original's backups");
     say!("a copy has left the backups alone, and a restore has all {} tasks", confirmed.len());
+    Ok(())
+}
+
+/// Each host's files are replaced with a copy. To the hosts, that looks like a staging network with the same addresses.
+async fn same_addresses(programs: &Path) -> Result<()> {
+    let mut cluster = Cluster::start(programs, 3, &[]).await?;
+    let confirmed = push(&cluster.client()?, 100).await?;
+    cluster.servers.iter_mut().try_for_each(|server| server.stop())?;
+    let copy_all = "for host in peer1 peer2 peer3; do cp -a $host new && rm -r $host && mv new $host; done";
+    tools::shell(cluster.servers.folder(), copy_all).await?;
+    cluster.servers.start().await?;
+    cluster.settled().await?;
+    cluster.has(&confirmed).await?;
+
+    // An empty host would not be on hold.
+    cluster.servers[2].stop()?;
+    tools::shell(cluster.servers.folder(), "rm -r peer3").await?;
+    cluster.servers[2].start()?;
+    let is_refused = async || cluster.servers[2].log().contains("no host can join");
+    WAIT.until("the empty host is refused", is_refused).await.with_context(|| cluster.logs())?;
+
+    // The operator's word for one host is enough for all.
+    cluster.servers[0].stop()?;
+    cluster.servers[0].set("Z4_ASSUME_MOVED", "true");
+    cluster.servers[0].start()?;
+    let has_ended = async || cluster.servers[1].log().contains("no longer on hold");
+    WAIT.until("the other host's hold ends", has_ended).await.with_context(|| cluster.logs())?;
+    cluster.servers[2].serving(z4_testkit::TIMEOUT).await?;
+    cluster.settled().await?;
+    cluster.has(&confirmed).await?;
+    say!("copies on hold have refused an empty host, until the operator said that they had moved");
     Ok(())
 }
 

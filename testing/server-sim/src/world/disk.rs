@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use z4_env::disk::DiskOp;
-use z4_env::{DirLock, Disk, File, FilesystemSpace, MemoryDisk, OpenMode};
+use z4_env::{DirLock, Disk, File, FileOrigin, FilesystemSpace, MemoryDisk, OpenMode};
 
 use super::chance::{one_in, pick};
 use super::process::Process;
@@ -44,6 +44,8 @@ pub struct FaultyDisk {
     pub process: Arc<Process>,
     /// The current fault, if any.
     pub failure: Arc<Mutex<Option<DiskFailure>>>,
+    /// The birth stamp of all files. It changes when they are copied.
+    pub birth_stamp: u64,
 }
 
 struct FaultyFile {
@@ -86,6 +88,11 @@ impl Disk for FaultyDisk {
             return Err(io::Error::from_raw_os_error(ENOSPC));
         }
         Ok(Arc::new(FaultyFile { disk: self.clone(), file: self.disk.open(path, mode)? }))
+    }
+
+    /// Without a location, every start looks like one after a reboot.
+    fn origin(&self, _path: &Path) -> FileOrigin {
+        FileOrigin { birth_stamp: Some(self.birth_stamp), location: None }
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
