@@ -169,6 +169,13 @@ pub trait RowMachine: Send + 'static {
     ) -> Result<ApplyOutcome, ReplicaFault> {
         self.apply(rows, at, command)
     }
+
+    /// Returns whether `answer` says that a command has changed nothing, because its entry had no room for it. From
+    /// cluster version 3 on, its request id is then not remembered, so that a repeat can succeed.
+    #[doc(hidden)]
+    fn is_busy_answer(&self, _answer: &[u8]) -> bool {
+        false
+    }
 }
 
 /// Answers a question from a frozen view of the rows. See [`RowMachine::long_query`].

@@ -189,7 +189,10 @@ impl Executor {
             Ok(outcome.answer)
         };
         let answer = if is_batch { batch::apply(&command, run)? } else { run(&command)? };
-        if let Some(request) = request {
+
+        // A repeat may find room in another entry. If we remembered this refusal, it would only get the refusal again.
+        let may_be_repeated = is_strict && !is_batch && machine.is_busy_answer(&answer);
+        if let Some(request) = request.filter(|_| !may_be_repeated) {
             self.requests.remember(request, at.index, at.time.elapsed, &answer, is_batch);
         }
         if answer.len() > batch::COMMAND_ANSWER_BYTES_MAX {

@@ -27,6 +27,8 @@ impl RowMachine for Sum {
                 rows.put(b"done", b"");
                 1_000
             }
+            b"after 1" if sum(rows)? == 0 => return Ok("busy".into()),
+            b"after 1" => 10,
             b"long" => return Ok(vec![7; 5_000].into()),
             b"flood" => {
                 let bytes = Bytes::from(vec![7; 1 << 20]);
@@ -38,6 +40,10 @@ impl RowMachine for Sum {
         rows.put(b"sum", &sum.to_le_bytes());
         let text = Bytes::from(sum.to_string());
         Ok(ApplyOutcome::from(text.clone()).with_event(text))
+    }
+
+    fn is_busy_answer(&self, answer: &[u8]) -> bool {
+        answer == b"busy"
     }
 
     fn query(&self, rows: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
@@ -195,6 +201,21 @@ fn a_repeat_has_no_effect_and_gets_the_first_answer_also_after_a_restart() {
     shard.propose("5", Some(7));
     shard.run();
     assert_eq!(shard.sum(), "1012", "and the alarm has come");
+}
+
+#[test]
+fn a_request_that_found_no_room_can_be_repeated_and_then_runs_once() {
+    use z4_types::ClusterVersion;
+
+    for (version, repeated) in [(ClusterVersion::SECOND, "busy"), (ClusterVersion::THIRD, "11")] {
+        let mut shard = Shard::new();
+        shard.half.gate = Arc::new(move || (version, 1));
+        for (command, id) in [("after 1", 7), ("1", 8), ("after 1", 7), ("after 1", 7)] {
+            shard.propose(command, Some(id));
+            shard.run();
+        }
+        assert_eq!(shard.answers(), done(&["busy", "1", repeated, repeated]));
+    }
 }
 
 const REQUEST_WINDOW: u64 = z4_types::limits::REQUEST_WINDOW_MS;
