@@ -17,6 +17,9 @@
 //! have to rebalance anything. The counts are stored as rows, so that every reader has them. The machine keeps them in
 //! memory as well, because it changes them whenever a key is created or deleted.
 //!
+//! A marker is part of the key of its row, so it is written again whenever its count changes. That is why long keys are
+//! not markers, except in the rows of cluster version 2.
+//!
 //! # Invariants
 //! - There is one count for each existing key that is a marker, and one for the keys after the last marker.
 
@@ -26,7 +29,7 @@ use std::ops::Bound;
 use xxhash_rust::xxh3::xxh3_64;
 use z4_machine::{ReplicaFault, RowReader, RowStore};
 
-use crate::rows::{COUNT, PRESENT, numbers, row, scan};
+use crate::rows::{COUNT, PRESENT, Span, numbers, present, row, scan, unreadable};
 
 const LEVELS: u8 = 2;
 /// Some keys are markers, at which we store how many keys there are since the previous marker. On average, one key
@@ -36,10 +39,29 @@ const LEVEL_BITS: u32 = if cfg!(test) { 2 } else { 7 };
 const MARKER: u8 = 1;
 const LAST: u8 = 2;
 
-/// Returns on how many levels `key` is a marker.
-fn levels_of(key: &[u8]) -> u8 {
-    let levels = xxh3_64(key).trailing_zeros() / LEVEL_BITS;
-    u8::try_from(levels).map_or(LEVELS, |levels| levels.min(LEVELS))
+/// The length of the longest marker. Ordinary keys are far shorter.
+pub(crate) const MARKER_BYTES_MAX: usize = 1 << 10;
+/// How many bytes of rows we read on one side of a new marker before we try the other. Most intervals are smaller.
+const FIRST_SCAN_BYTES: usize = if cfg!(test) { 64 } else { 1 << 20 };
+
+/// Which keys can be markers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MarkerRule {
+    /// The rule of cluster version 2.
+    AnyKey,
+    /// Only keys of up to [`MARKER_BYTES_MAX`].
+    ShortKeys,
+}
+
+impl MarkerRule {
+    /// Returns on how many levels `key` is a marker.
+    fn levels_of(self, key: &[u8]) -> u8 {
+        if self == Self::ShortKeys && key.len() > MARKER_BYTES_MAX {
+            return 0;
+        }
+        let levels = xxh3_64(key).trailing_zeros() / LEVEL_BITS;
+        u8::try_from(levels).map_or(LEVELS, |levels| levels.min(LEVELS))
+    }
 }
 
 /// How many keys there are between the markers of one level.
@@ -73,8 +95,13 @@ impl KeyCounts {
     }
 
     /// Adds a key that was just created.
-    pub(crate) fn add(&mut self, rows: &mut dyn RowStore, key: &[u8]) -> Result<(), ReplicaFault> {
-        let marks = levels_of(key);
+    pub(crate) fn add(
+        &mut self,
+        rows: &mut dyn RowStore,
+        rule: MarkerRule,
+        key: &[u8],
+    ) -> Result<(), ReplicaFault> {
+        let marks = rule.levels_of(key);
         for level in 1..=LEVELS {
             let (next, count) = self.next(level, key);
             if level > marks {
@@ -83,7 +110,7 @@ impl KeyCounts {
             }
             // The new marker splits the interval that it is in. The keys after it stay with the next marker.
             let behind = match level {
-                1 => keys_between(rows, key, next.as_deref())?,
+                1 => self.keys_behind(rows, key, next.as_deref(), count)?,
                 _ => self.0[usize::from(level - 2)].between(key, next.as_deref()),
             };
             self.set(rows, level, next.as_deref(), behind);
@@ -93,8 +120,8 @@ impl KeyCounts {
     }
 
     /// Removes a key that was just deleted.
-    pub(crate) fn remove(&mut self, rows: &mut dyn RowStore, key: &[u8]) {
-        let marks = levels_of(key);
+    pub(crate) fn remove(&mut self, rows: &mut dyn RowStore, rule: MarkerRule, key: &[u8]) {
+        let marks = rule.levels_of(key);
         for level in 1..=LEVELS {
             let of_marker = if level > marks {
                 0
@@ -104,6 +131,49 @@ impl KeyCounts {
             };
             let (next, count) = self.next(level, key);
             self.set(rows, level, next.as_deref(), count + of_marker - 1);
+        }
+    }
+
+    /// Changes the counts to [`MarkerRule::ShortKeys`]. Each long marker gives its count to the next short one.
+    pub(crate) fn remove_long_markers(&mut self, rows: &mut dyn RowStore) {
+        for level in 1..=LEVELS {
+            let counts = &mut self.0[usize::from(level - 1)].counts;
+            let long = Vec::from_iter(counts.extract_if(.., |marker, _| marker.len() > MARKER_BYTES_MAX));
+            for (marker, of_marker) in long {
+                rows.delete(&row_key(level, Some(&marker)));
+                let (next, count) = self.next(level, &marker);
+                self.set(rows, level, next.as_deref(), count + of_marker);
+            }
+        }
+    }
+
+    /// Returns how many of the `count` keys in the interval that ends at `next` come after the new marker `key`.
+    ///
+    /// Either side of `key` tells us that. We look for the cheaper side, because the other may have any number of
+    /// another client's long keys.
+    fn keys_behind(
+        &self,
+        rows: &dyn RowReader,
+        key: &[u8],
+        next: Option<&[u8]>,
+        count: u64,
+    ) -> Result<u64, ReplicaFault> {
+        let after = |key: &[u8]| row(PRESENT, &[key, &[0]]);
+        let previous =
+            self.0[0].counts.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(key))).next_back();
+        let before =
+            Span { from: previous.map_or(vec![PRESENT], |(marker, _)| after(marker)), to: present(key) };
+        let behind = Span { from: after(key), to: next.map_or(vec![PRESENT + 1], after) };
+
+        let mut bytes_max = FIRST_SCAN_BYTES;
+        loop {
+            if let Some(keys) = keys_in(rows, &behind, bytes_max)? {
+                return Ok(keys);
+            }
+            if let Some(keys) = keys_in(rows, &before, bytes_max)? {
+                return count.checked_sub(keys).ok_or_else(|| unreadable("count"));
+            }
+            bytes_max *= 4;
         }
     }
 
@@ -143,20 +213,25 @@ fn row_key(level: u8, marker: Option<&[u8]>) -> Vec<u8> {
     }
 }
 
-/// Returns the number of keys after `key`, up to and including `next`.
-fn keys_between(rows: &dyn RowReader, key: &[u8], next: Option<&[u8]>) -> Result<u64, ReplicaFault> {
-    let to = next.map_or(vec![PRESENT + 1], |next| row(PRESENT, &[next, &[0]]));
-    let mut keys = 0;
-    scan(rows, &row(PRESENT, &[key, &[0]]), &to, |_, _| {
+/// Returns the number of keys in `span`, or None if their rows have more than `bytes_max`.
+fn keys_in(rows: &dyn RowReader, span: &Span, bytes_max: usize) -> Result<Option<u64>, ReplicaFault> {
+    let (mut keys, mut bytes) = (0, 0);
+    scan(rows, &span.from, &span.to, |key, value| {
         keys += 1;
-        Ok(true)
+        bytes += key.len() + value.len();
+        Ok(bytes <= bytes_max)
     })?;
-    Ok(keys)
+    Ok((bytes <= bytes_max).then_some(keys))
 }
 
 /// Returns the number of keys with `from <= key < to`. Without `to`, it counts to the last key.
-pub(crate) fn count(rows: &dyn RowReader, from: &[u8], to: Option<&[u8]>) -> Result<u64, ReplicaFault> {
-    let mut walk = Walk { rows, at: from.to_vec(), to, count: 0 };
+pub(crate) fn count(
+    rows: &dyn RowReader,
+    rule: MarkerRule,
+    from: &[u8],
+    to: Option<&[u8]>,
+) -> Result<u64, ReplicaFault> {
+    let mut walk = Walk { rows, rule, at: from.to_vec(), to, count: 0 };
     // Use longer and longer steps, until the range ends before the next marker of that level.
     let mut level = 0;
     while walk.along(level, true)? {
@@ -173,6 +248,7 @@ pub(crate) fn count(rows: &dyn RowReader, from: &[u8], to: Option<&[u8]>) -> Res
 
 struct Walk<'r> {
     rows: &'r dyn RowReader,
+    rule: MarkerRule,
     /// All keys before this one have been counted already.
     at: Vec<u8>,
     to: Option<&'r [u8]>,
@@ -199,7 +275,7 @@ impl Walk<'_> {
             *count += if level == 0 { 1 } else { numbers::<1>(value, "count")?[0] };
             let key = &row[prefix.len()..];
             // The count of the keys after the last marker has no key.
-            stopped = up && !key.is_empty() && levels_of(key) > level;
+            stopped = up && !key.is_empty() && self.rule.levels_of(key) > level;
             last.clear();
             last.extend_from_slice(key);
             Ok(!stopped)

@@ -26,10 +26,10 @@
 //! | module | what it explains |
 //! |---|---|
 //! | `write`, `changes` | what a put or a delete does to the rows: current values are sorted by key, and old values by revision |
-//! | `range`, `short`, `past` | how ranges are read, now and at an old revision |
+//! | `range`, `short_ranges`, `old_revisions` | how ranges are read, now and at an old revision |
 //! | `counts` | how a page of a long list knows the length of the list |
 //! | `txn`, `check` | transactions, and which of them are refused |
-//! | `budget`, `work` | how large an answer can be, and how many rows a transaction can visit |
+//! | `budget`, `txn_limits`, `copies` | how large an answer can be, and how much a transaction can visit and copy |
 //! | `lease` | leases and their expiry |
 //! | `compact` | how old revisions are removed |
 //! | `history`, `watch` | how watchers get every change |
@@ -49,6 +49,7 @@ mod changes;
 mod check;
 mod codec;
 mod compact;
+mod copies;
 mod counts;
 mod error;
 mod event;

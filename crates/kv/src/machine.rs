@@ -1,6 +1,7 @@
 //! The state machine. It applies the commands of the log and answers questions.
 
 use std::cell::Cell;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use z4_machine::{
@@ -12,7 +13,7 @@ use z4_types::{DurationMs, PlantedBug};
 use crate::budget::ResponseBudget;
 use crate::codec::encode_answer;
 use crate::compact::first_mark;
-use crate::counts::KeyCounts;
+use crate::counts::{KeyCounts, MarkerRule};
 use crate::history::HistoryPage;
 use crate::pair::LeaseId;
 use crate::request::{Command, ReadRequest, RevisionRetention};
@@ -121,7 +122,17 @@ impl RowMachine for KvMachine {
         at: &LogPosition,
         command: &Bytes,
     ) -> Result<ApplyOutcome, ReplicaFault> {
+        if self.state.meta.markers == MarkerRule::AnyKey {
+            self.state.counts.remove_long_markers(rows);
+            self.state.meta.markers = MarkerRule::ShortKeys;
+            rows.put(META, &self.state.meta.to_row());
+        }
         self.execute(rows, at, command, true)
+    }
+
+    fn is_busy_answer(&self, answer: &[u8]) -> bool {
+        static TOO_BUSY: LazyLock<Bytes> = LazyLock::new(|| encode_answer(&Err(Error::TooBusy)));
+        *TOO_BUSY == *answer
     }
 
     fn query(&self, rows: &dyn RowReader, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {

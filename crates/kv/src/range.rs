@@ -42,7 +42,7 @@ pub(crate) fn read(
     Ok(match revision_of(meta, request.revision) {
         Err(error) => Err(error),
         Ok(revision) => {
-            let body = find(rows, request, revision, None, budget)?;
+            let body = find(rows, meta, request, revision, None, budget)?;
             if budget.is_exceeded() {
                 Err(Error::AnswerTooLarge)
             } else {
@@ -72,7 +72,10 @@ pub(crate) fn part(
     // The pair that exceeds the budget is kept, and the page says that there are more.
     let mut budget = ResponseBudget::default();
     budget.spend(ANSWER_BYTES_MAX - PART_BYTES);
-    Ok(Ok(KvResponse { revision: meta.revision, body: find(rows, &rest, revision, after, &mut budget)? }))
+    Ok(Ok(KvResponse {
+        revision: meta.revision,
+        body: find(rows, meta, &rest, revision, after, &mut budget)?,
+    }))
 }
 
 /// Returns a hash of all pairs at a revision. It is the same on every replica, even if one of them has compacted more.
@@ -136,13 +139,14 @@ pub(crate) fn visit(
 /// afterwards.
 fn find(
     rows: &dyn RowReader,
+    meta: &Meta,
     request: &RangeQuery,
     revision: Option<Revision>,
     after: Option<&KeyValuePair>,
     budget: &mut ResponseBudget,
 ) -> Result<ResponseBody, ReplicaFault> {
     if request.count_only {
-        let count = count(rows, &request.range, revision)?;
+        let count = count(rows, meta, &request.range, revision)?;
         return Ok(ResponseBody::Range { pairs: Vec::new(), more: false, count });
     }
     let mut page = Page::new(request, *budget);
@@ -166,7 +170,7 @@ fn find(
     if page.is_full() {
         last.push(0);
         let rest = KeyRange { key: last.into(), end: request.range.end.clone() };
-        seen += count(rows, &rest, revision)?;
+        seen += count(rows, meta, &rest, revision)?;
     }
     let (mut pairs, more) = page.finish();
     // Values that were read only for sorting count too, because they had to be in memory.
@@ -192,7 +196,12 @@ fn is_wanted(request: &RangeQuery, version: &Version<'_>) -> bool {
 }
 
 /// Returns the number of keys in a range.
-fn count(rows: &dyn RowReader, range: &KeyRange, revision: Option<Revision>) -> Result<u64, ReplicaFault> {
+pub(crate) fn count(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    range: &KeyRange,
+    revision: Option<Revision>,
+) -> Result<u64, ReplicaFault> {
     if range.end.is_empty() {
         let mut count = 0;
         visit(rows, range, revision, &mut |_, _| {
@@ -202,7 +211,7 @@ fn count(rows: &dyn RowReader, range: &KeyRange, revision: Option<Revision>) -> 
         return Ok(count);
     }
     let to = (range.end != [0][..]).then_some(&range.end[..]);
-    let mut count = if range.is_empty() { 0 } else { counts::count(rows, &range.key, to)? };
+    let mut count = if range.is_empty() { 0 } else { counts::count(rows, meta.markers, &range.key, to)? };
     if let Some(revision) = revision {
         // Subtract the keys that were created since then, and add those that were deleted.
         let (mut came, mut went) = (0, 0);

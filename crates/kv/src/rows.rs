@@ -6,13 +6,16 @@ use z4_machine::{Millis, ReadExt as _, ReplicaFault, RowReader};
 use z4_types::{ByteReader, MalformedBytes};
 
 use crate::codec::{flag, flags};
+use crate::counts::MarkerRule;
 use crate::pair::{LeaseId, Revision};
 use crate::request::{KeyRange, RevisionRetention};
 
 /// Values with more bytes than this are stored in rows of their own.
 pub(crate) const VALUE_INLINE_MAX: usize = 4 << 10;
 
-const ROWS_VERSION: u8 = 2;
+const ROWS_VERSION: u8 = 3;
+/// The last version in which keys of any length are markers. Cluster version 2 writes it.
+const LONG_MARKERS_VERSION: u8 = 2;
 
 pub(crate) const META: &[u8] = b"M";
 pub(crate) const RETENTION: &[u8] = b"G";
@@ -139,21 +142,32 @@ pub(crate) struct Meta {
     pub(crate) granted: u64,
     /// The time of the newest mark. A mark records when a revision was current.
     pub(crate) marked: Millis,
+    /// Which keys can be markers in the counts.
+    pub(crate) markers: MarkerRule,
 }
 
 impl Default for Meta {
     fn default() -> Self {
         let (first, none) = (Revision(1), Revision(0));
-        Self { revision: first, compacted: none, swept: none, written: 0, granted: 0, marked: Millis(0) }
+        Self {
+            revision: first,
+            compacted: none,
+            swept: none,
+            written: 0,
+            granted: 0,
+            marked: Millis(0),
+            markers: MarkerRule::AnyKey,
+        }
     }
 }
 
 impl Meta {
     pub(crate) fn read(rows: &dyn RowReader) -> Result<Self, ReplicaFault> {
         let Some(row) = rows.get(META)? else { return Ok(Self::default()) };
-        let Some((&ROWS_VERSION, fields)) = row.split_first() else {
+        let [version @ LONG_MARKERS_VERSION..=ROWS_VERSION, fields @ ..] = &row[..] else {
             return Err(ReplicaFault::corrupt(format!(
-                "the key-value store has format {}, and this z4 reads format {ROWS_VERSION}: use the z4 that wrote it",
+                "the key-value store has format {}, and this z4 reads formats {LONG_MARKERS_VERSION} to \
+                 {ROWS_VERSION}: use the z4 that wrote it",
                 row.first().unwrap_or(&0)
             )));
         };
@@ -165,6 +179,11 @@ impl Meta {
             written,
             granted,
             marked: Millis(marked),
+            markers: if *version == LONG_MARKERS_VERSION {
+                MarkerRule::AnyKey
+            } else {
+                MarkerRule::ShortKeys
+            },
         })
     }
 
@@ -172,7 +191,10 @@ impl Meta {
         let fields =
             [self.revision.0, self.compacted.0, self.swept.0, self.written, self.granted, self.marked.0];
         let mut row = Vec::with_capacity(1 + size_of_val(&fields));
-        row.push(ROWS_VERSION);
+        row.push(match self.markers {
+            MarkerRule::AnyKey => LONG_MARKERS_VERSION,
+            MarkerRule::ShortKeys => ROWS_VERSION,
+        });
         fields.iter().for_each(|field| row.extend_from_slice(&field.to_le_bytes()));
         row
     }

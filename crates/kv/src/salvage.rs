@@ -118,6 +118,7 @@ fn index_pairs(rows: &mut dyn DamagedRows, losses: &mut SalvageLosses) -> Result
         Ok(())
     })?;
 
+    let rule = Meta::read(rows)?.markers;
     let mut counts = KeyCounts::read(rows)?;
     let mut values = BTreeSet::new();
     for (row, pair) in pairs {
@@ -144,7 +145,7 @@ fn index_pairs(rows: &mut dyn DamagedRows, losses: &mut SalvageLosses) -> Result
         }
         values.extend(value);
         rows.put(&row, &pair);
-        counts.add(rows, key)?;
+        counts.add(rows, rule, key)?;
     }
 
     rows.each(&[rows::VALUE], &mut |rows, row, _| {

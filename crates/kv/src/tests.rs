@@ -4,6 +4,7 @@ mod bytes;
 mod etcd;
 mod harness;
 mod limits;
+mod long_keys;
 mod random;
 mod released;
 mod salvage;

@@ -26,6 +26,27 @@ struct Chosen<'t> {
     operations: Vec<(&'t TxnOperation, Option<Chosen<'t>>)>,
 }
 
+impl<'t> Chosen<'t> {
+    fn collect_operations(self, all: &mut Vec<&'t TxnOperation>) {
+        for (operation, nested) in self.operations {
+            match nested {
+                Some(nested) => nested.collect_operations(all),
+                None => all.push(operation),
+            }
+        }
+    }
+}
+
+/// Returns the puts, deletes and ranges that a transaction would run now, in order.
+pub(crate) fn chosen_operations<'t>(
+    rows: &dyn RowReader,
+    txn: &'t Txn,
+) -> Result<Vec<&'t TxnOperation>, ReplicaFault> {
+    let mut all = Vec::new();
+    choose(rows, txn)?.collect_operations(&mut all);
+    Ok(all)
+}
+
 /// Runs a transaction.
 pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<ResponseBody, Error>, ReplicaFault> {
     let chosen = choose(write.rows, txn)?;
@@ -37,7 +58,7 @@ pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<ResponseBod
     run_chosen(write, &chosen)
 }
 
-/// Runs a transaction, unless it would visit too many rows (see `work`).
+/// Runs a transaction, unless it would visit too many rows (see `txn_limits`).
 pub(crate) fn run_limited(
     write: &mut Write<'_>,
     txn: &Txn,

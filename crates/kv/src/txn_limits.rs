@@ -9,7 +9,7 @@
 //!
 //! A command that keeps or returns stored values copies megabytes for a few bytes of request, and an entry can have
 //! thousands of them. From cluster version 3 on, they share a limit for those bytes. Commands that copy little are
-//! exempt, so that one client's large values cannot keep the others from taking a lock.
+//! exempt (see `copies`), so that one client's large values cannot keep the others from taking a lock.
 //!
 //! # Not here
 //! - Deletes. They must be atomic for any number of keys, and each key can be deleted only once.
@@ -27,11 +27,10 @@ use bytes::Bytes;
 use z4_machine::{Index, ReplicaFault, RowReader, RowVisitor};
 use z4_types::ErrorKind;
 
-use crate::Error;
-use crate::budget::{PAIR_BYTES, ResponseBudget};
-use crate::range::{self, stops_early};
-use crate::request::{Command, Delete, KeyRange, Put, RangeQuery, TXN_OPERATIONS_MAX, Txn, TxnOperation};
+use crate::range::stops_early;
+use crate::request::{Command, KeyRange, RangeQuery, TXN_OPERATIONS_MAX, Txn, TxnOperation};
 use crate::rows::Meta;
+use crate::{Error, copies};
 
 /// Maximum number of rows that a writing transaction may visit, because all other writes wait for it. The largest
 /// possible response has fewer pairs than this.
@@ -56,8 +55,8 @@ const LIMITED: u8 = 128;
 /// Once the commands of one log entry have kept or returned this many stored bytes, further such commands are refused
 /// unless they copy little.
 const ENTRY_COPIED_BYTES_MAX: usize = 16 << 20;
-/// Commands that copy fewer rows than this (about 64 KiB) are exempt from the limit of their entry.
-const SMALL_COPY_ROWS: u64 = 256;
+/// Commands that copy at most this many bytes are exempt from the limit of their entry.
+const SMALL_COPY_BYTES: usize = 64 << 10;
 
 /// Marks an encoded transaction, so that its work is limited. This needs cluster version 2.
 #[must_use]
@@ -144,7 +143,7 @@ impl EntryWork {
 
     /// Returns whether the entry has copied too much to run `command`.
     pub(crate) fn is_full_for(
-        &self,
+        &mut self,
         rows: &dyn RowReader,
         meta: &Meta,
         command: &Command,
@@ -153,14 +152,9 @@ impl EntryWork {
             return Ok(false);
         }
 
-        let mut copies = Copies::default();
-        match command {
-            Command::Put(put) => copies.add_put(put),
-            Command::Delete(delete) => copies.add_delete(delete),
-            Command::Txn(txn) => copies.add_txn(txn),
-            _ => {}
-        }
-        Ok(!copies.are_small(rows, meta)?)
+        // Finding out is work too, and an entry can have thousands of commands that are refused afterwards.
+        let is_small = self.limit(rows, |rows| copies::fit(rows, meta, command, SMALL_COPY_BYTES).map(Ok))?;
+        Ok(is_small != Ok(true))
     }
 
     /// Runs the reads of a transaction, within what its entry has left.
@@ -176,51 +170,6 @@ impl EntryWork {
         let result = within(&mut left, rows, read)?;
         self.rows += allowed - left;
         Ok(result.unwrap_or(Err(if is_full { Error::TooBusy } else { Error::TooMuchWork })))
-    }
-}
-
-/// What a command may keep or return, in both branches and in all nested transactions.
-#[derive(Default)]
-struct Copies {
-    reads: Vec<RangeQuery>,
-    /// The bytes of the command's own keys and values, which each of its reads can return again.
-    written_bytes: usize,
-}
-
-impl Copies {
-    fn add_put(&mut self, put: &Put) {
-        self.written_bytes += put.key.len() + put.value.len() + PAIR_BYTES;
-        if put.previous || put.keep_value {
-            self.reads.push(RangeQuery { range: KeyRange::key(put.key.clone()), ..RangeQuery::default() });
-        }
-    }
-
-    fn add_delete(&mut self, delete: &Delete) {
-        if delete.previous {
-            self.reads.push(RangeQuery { range: delete.range.clone(), ..RangeQuery::default() });
-        }
-    }
-
-    fn add_txn(&mut self, txn: &Txn) {
-        for operation in txn.then.iter().chain(&txn.otherwise) {
-            match operation {
-                TxnOperation::Put(put) => self.add_put(put),
-                TxnOperation::Delete(delete) => self.add_delete(delete),
-                TxnOperation::Range(range) => self.reads.push(range.clone()),
-                TxnOperation::Txn(nested) => self.add_txn(nested),
-            }
-        }
-    }
-
-    fn are_small(&self, rows: &dyn RowReader, meta: &Meta) -> Result<bool, ReplicaFault> {
-        // One copy of what it writes is no larger than the command itself.
-        let repeated_bytes = self.reads.len().saturating_sub(1) * self.written_bytes;
-        let mut left = SMALL_COPY_ROWS.saturating_sub((repeated_bytes / ROW_BYTES) as u64);
-        let read_all = |rows: &dyn RowReader| {
-            let mut budget = ResponseBudget::default();
-            self.reads.iter().try_for_each(|read| range::read(rows, meta, read, &mut budget).map(drop))
-        };
-        Ok(within(&mut left, rows, read_all)?.is_some() && left > 0)
     }
 }
 
@@ -302,6 +251,11 @@ mod tests {
             ("few reads", FEW_READS.to_string()),
             ("bytes of a row", ROW_BYTES.to_string()),
             ("rows of a seek", SEEK_ROWS.to_string()),
+            ("copied bytes of an entry", ENTRY_COPIED_BYTES_MAX.to_string()),
+            ("copied bytes of a small command", SMALL_COPY_BYTES.to_string()),
+            ("bytes of a pair", crate::budget::PAIR_BYTES.to_string()),
+            ("bytes of an answer", crate::budget::ANSWER_BYTES_MAX.to_string()),
+            ("bytes of a marker", crate::counts::MARKER_BYTES_MAX.to_string()),
             ("too much work", refusal(Error::TooMuchWork)),
             ("too busy", refusal(Error::TooBusy)),
         ];

@@ -146,7 +146,7 @@ impl<'m> Write<'m> {
             }
         }
         if before.is_none() {
-            self.state.counts.add(self.rows, &put.key)?;
+            self.state.counts.add(self.rows, self.state.meta.markers, &put.key)?;
         }
         self.operation += 1;
         Ok(previous.filter(|pair| self.budget.spend(cost(pair))))
@@ -217,7 +217,7 @@ impl<'m> Write<'m> {
         self.rows.delete(&row_key);
         self.detach(before.lease, key);
         self.note(key, Some((&before, &row)), true);
-        self.state.counts.remove(self.rows, key);
+        self.state.counts.remove(self.rows, self.state.meta.markers, key);
         Ok(previous.filter(|pair| self.budget.spend(cost(pair))))
     }
 

@@ -173,16 +173,15 @@ impl KvApi<'_> {
         }
 
         // Whether a log entry has room for a command depends on its neighbours, so the next entry may well have some.
+        // From cluster version 3 on, the store forgets such a refusal, so the request id stays usable.
         let mut pauses = RetryBackoff::default();
         let mut reply = self.propose_once(request.clone()).await?;
-        for attempt in 1..BUSY_ATTEMPTS_MAX {
+        for _ in 1..BUSY_ATTEMPTS_MAX {
             let is_busy = matches!(reply, Err(z4_kv::Error::TooBusy));
             if !is_busy || !pauses.wait(self.0.deadline.at(), None).await? {
                 break;
             }
-            // The store remembers the refusal under the old ID. A caller that repeats its request gets the same IDs.
-            let id = id.map(|id| ids::for_attempt(id, attempt));
-            reply = Box::pin(self.propose_once(CommandRequest { id, ..request.clone() })).await?;
+            reply = Box::pin(self.propose_once(request.clone())).await?;
         }
         Ok(reply)
     }
@@ -190,8 +189,15 @@ impl KvApi<'_> {
     async fn propose_once(self, request: CommandRequest) -> Result<Reply, Failure> {
         let way = self.0.route(self.0.service().key_store()?, Idempotency::Safe);
         // This future is large. Without the box, each of the callers would copy it.
-        let reply = self
-            .read(Box::pin(self.0.handle().router().propose(way, request, ProposalMode::default())).await)?;
+        let answered =
+            Box::pin(self.0.handle().router().propose(way, request, ProposalMode::default())).await;
+        let has_open_attempt = answered.as_ref().is_ok_and(|answered| answered.has_open_attempt);
+        let reply = self.read(answered)?;
+
+        // The store doesn't remember this refusal, so it would still run a delayed copy of the command.
+        if has_open_attempt && matches!(reply, Err(z4_kv::Error::TooBusy)) {
+            return Err(self.0.service().failure(Error::Unknown));
+        }
         if let Ok(answer) = &reply {
             self.0.service().0.keys.changed.fetch_max(answer.revision.0, Relaxed);
         }

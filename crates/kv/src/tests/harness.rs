@@ -26,6 +26,8 @@ pub(super) struct Harness {
     pub(super) led_since: u64,
     /// Whether the machine is restarted before each command.
     pub(super) restarts: bool,
+    /// Whether the cluster has version 3.
+    pub(super) is_strict: bool,
     /// The rows of a second replica, which restarts before each command and builds no answers.
     pub(super) follower: Option<StrictStore>,
     index: u64,
@@ -43,6 +45,7 @@ impl Harness {
             clock: 1_000_000,
             led_since: 0,
             restarts,
+            is_strict: true,
             follower: None,
             index: 0,
             events: Vec::new(),
@@ -76,10 +79,11 @@ impl Harness {
             ..LogPosition::default()
         };
         self.note(COMMAND, &at, &bytes);
-        let outcome = self.machine.apply_strictly(&mut self.rows, &at, &bytes).expect("the rows are good");
+        let apply = if self.is_strict { KvMachine::apply_strictly } else { KvMachine::apply };
+        let outcome = apply(&mut self.machine, &mut self.rows, &at, &bytes).expect("the rows are good");
         if let Some(rows) = &mut self.follower {
             let at = LogPosition { answered: false, ..at };
-            let followed = reloaded(rows).apply_strictly(rows, &at, &bytes).expect("the rows are good");
+            let followed = apply(&mut reloaded(rows), rows, &at, &bytes).expect("the rows are good");
             assert!(followed.events == outcome.events && rows.rows == self.rows.rows, "the replicas differ");
         }
 

@@ -13,13 +13,14 @@ use z4_random::{RandomTest, TestCase};
 use z4_types::CounterFloor;
 
 use super::harness::Harness;
-use crate::rows::{ANCHOR, PRESENT, VALUE};
+use crate::budget::{ANSWER_BYTES_MAX, PAIR_BYTES};
+use crate::rows::{ANCHOR, Meta, PRESENT, VALUE};
 use crate::{
     Command, Error, Event, KeyRange, Put, RangeQuery, ReadRequest, ResponseBody, Revision, RevisionEvents,
-    RevisionStatus, UnchangedRange, limited,
+    RevisionStatus, TxnOperation, UnchangedRange, copies, limited,
 };
 use model::Model;
-use requests::{COMMANDS, QUESTIONS};
+use requests::{COMMANDS, LONG_KEY_BYTES, QUESTIONS};
 
 #[test]
 fn random_commands() {
@@ -30,10 +31,16 @@ fn random_commands() {
 fn run(case: &mut TestCase) {
     let mut test = Test { harness: Harness::new(case.one_in(4)), model: Model::new() };
     test.harness.follower = Some(Default::default());
+    test.harness.is_strict = case.one_in(2);
 
     type Step = fn(&mut Test, &mut TestCase);
-    let steps: [(u32, Step); 4] =
-        [(40, Test::command), (30, Test::question), (6, Test::pass_time), (1, Test::renew)];
+    let steps: [(u32, Step); 5] = [
+        (40, Test::command),
+        (30, Test::question),
+        (6, Test::pass_time),
+        (1, Test::renew),
+        (1, Test::upgrade),
+    ];
     while case.next_step() {
         case.weighted(&steps)(&mut test, case);
         test.model.follow_compaction(&test.status(), test.harness.clock);
@@ -52,11 +59,28 @@ impl Test {
         let mut command = COMMANDS.draw(case, &self.model);
         let is_limited = case.one_in(2);
         case.log(|| format!("{command:?}{}", if is_limited { " (limited)" } else { "" }));
+        let predicted = self.predicted_copies(&command);
+        let written_before = self.harness.rows.written_key_bytes;
         let answer = if is_limited {
             self.harness.run_encoded(limited(&command.encode()))
         } else {
             self.harness.run(&command)
         };
+
+        if let Command::Put(put) = &command
+            && self.harness.is_strict
+        {
+            let written = self.harness.rows.written_key_bytes - written_before;
+            assert!(written < 8 * put.key.len() + LONG_KEY_BYTES, "a put has rewritten another long key");
+        }
+
+        if answer.is_ok() {
+            let copied = self.harness.machine.state.work.copied_bytes;
+            assert!(copied <= predicted + written_bytes(&command), "{copied} bytes, not {predicted}");
+            let is_exact =
+                matches!(&command, Command::Delete(_) | Command::Put(Put { keep_value: false, .. }));
+            assert!(!is_exact || predicted == copied, "{copied} bytes, not {predicted}");
+        }
 
         // The store may choose any id. The model refuses one that is in use.
         if let Command::Grant { id: wanted @ 0, .. } = &mut command
@@ -70,6 +94,21 @@ impl Test {
         if answer.is_ok() {
             case.reach((COMMANDS.name_of)(&command));
         }
+    }
+
+    /// Returns the lowest limit on copied bytes that `command` would pass.
+    fn predicted_copies(&self, command: &Command) -> usize {
+        let meta = Meta::read(&self.harness.rows).expect("the rows are good");
+        let fits = |bytes| copies::fit(&self.harness.rows, &meta, command, bytes).expect("the rows are good");
+        if fits(0) {
+            return 0;
+        }
+        let (mut too_low, mut enough) = (0_usize, ANSWER_BYTES_MAX);
+        while enough - too_low > 1 {
+            let middle = too_low.midpoint(enough);
+            *(if fits(middle) { &mut enough } else { &mut too_low }) = middle;
+        }
+        enough
     }
 
     fn question(&mut self, case: &mut TestCase) {
@@ -144,6 +183,11 @@ impl Test {
         self.model.end_leases(self.harness.clock, self.harness.clock + ms);
         self.harness.pass(ms);
         assert!(!self.status().sweeping, "sweeping has had enough time to end");
+    }
+
+    fn upgrade(&mut self, case: &mut TestCase) {
+        case.log(|| "the cluster has version 3".to_owned());
+        self.harness.is_strict = true;
     }
 
     fn renew(&mut self, case: &mut TestCase) {
@@ -246,6 +290,17 @@ impl Test {
             }
         }
     }
+}
+
+/// Returns the bytes of the pairs that a transaction has in its puts.
+fn written_bytes(command: &Command) -> usize {
+    let Command::Txn(txn) = command else { return 0 };
+    let of_operation = |operation: &TxnOperation| match operation {
+        TxnOperation::Put(put) => put.key.len() + put.value.len() + PAIR_BYTES,
+        TxnOperation::Txn(nested) => written_bytes(&Command::Txn(nested.clone())),
+        _ => 0,
+    };
+    txn.then.iter().chain(&txn.otherwise).map(of_operation).sum()
 }
 
 /// Returns the pairs of a range without a limit, as the parts bring them.

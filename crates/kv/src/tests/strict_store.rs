@@ -1,6 +1,7 @@
 //! A store in memory that is stricter than a real one.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use z4_machine::{MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor};
@@ -11,6 +12,10 @@ use z4_machine::{MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor};
 pub(super) struct StrictStore {
     pub(super) rows: MemoryStore,
     used: BTreeSet<Vec<u8>>,
+    /// The total length of the keys of all rows that were written.
+    pub(super) written_key_bytes: usize,
+    /// The same for the rows that scans have visited.
+    pub(super) scanned_key_bytes: Cell<usize>,
 }
 
 impl RowReader for StrictStore {
@@ -20,7 +25,10 @@ impl RowReader for StrictStore {
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         assert!(to.is_none_or(|to| from <= to), "a scan goes forward");
-        self.rows.scan(from, to, visit)
+        self.rows.scan(from, to, &mut |key, value| {
+            self.scanned_key_bytes.update(|bytes| bytes + key.len());
+            visit(key, value)
+        })
     }
 
     fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
@@ -33,11 +41,13 @@ impl RowStore for StrictStore {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         assert!(!self.rows.rows().contains_key(key), "inserted a key that exists: {key:?}");
         self.used.insert(key.to_vec());
+        self.written_key_bytes += key.len();
         self.rows.insert(key, value);
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) {
         self.used.insert(key.to_vec());
+        self.written_key_bytes += key.len();
         self.rows.put(key, value);
     }
 

@@ -176,3 +176,82 @@ fn p18_a_full_entry_still_runs_commands_that_return_little() {
     let reads_own_value = put_and([vec![own], vec![read("own"); 10]].concat());
     assert!(!store.apply_strictly(&Command::Txn(reads_own_value)));
 }
+
+impl Store {
+    /// Begins an entry that has no room for large copies.
+    fn fill_entry(&mut self) {
+        let large = Put { value: vec![1; 4 << 20].into(), previous: true, ..put("large") };
+        self.set("large", 4 << 20);
+        self.at.index = self.at.index.next();
+        let fills = Command::Put(large);
+        assert_eq!((0..5).filter(|_| self.apply_strictly(&fills)).count(), 4);
+    }
+
+    fn set(&mut self, key: &str, bytes: usize) {
+        self.apply(&Command::Put(Put { value: vec![1; bytes].into(), ..put(key) }).encode()).expect("is set");
+    }
+}
+
+fn read(range: KeyRange, limit: i64) -> TxnOperation {
+    TxnOperation::Range(RangeQuery { range, limit, ..RangeQuery::default() })
+}
+
+#[test]
+fn p18_a_full_entry_judges_a_transaction_by_the_bytes_that_it_returns() {
+    let mut store = Store::new();
+    store.fill_entry();
+
+    let large = || vec![read(KeyRange::key("large"), 0)];
+    let replace = |number| {
+        TxnOperation::Put(Put {
+            value: vec![1; 1_000].into(),
+            previous: true,
+            ..put(&format!("key/{number}"))
+        })
+    };
+    for (what, txn) in [
+        ("a large value in the other branch", Txn { otherwise: large(), ..put_and(Vec::new()) }),
+        ("the first of many keys, as a lock reads it", put_and(sorted(1))),
+        ("many small reads", put_and(vec![read(KeyRange::key("key/1"), 0); 100])),
+        ("many writes that return little", put_and((0..100).map(replace).collect())),
+    ] {
+        assert!(store.apply_strictly(&Command::Txn(txn)), "{what}");
+    }
+    assert!(!store.apply_strictly(&Command::Txn(put_and(large()))));
+}
+
+#[test]
+fn a_transaction_cannot_hide_a_large_value_behind_keys_that_it_deletes() {
+    let mut store = Store::new();
+    (0..3).for_each(|number| store.set(&format!("la{number}"), 1));
+    store.fill_entry();
+
+    let delete = TxnOperation::Delete(Delete { range: KeyRange::new("la0", "la3"), previous: false });
+    assert!(!store.apply_strictly(&Command::Txn(put_and(vec![delete, read(KeyRange::prefix(b"la"), 1)]))));
+}
+
+#[test]
+fn a_full_entry_runs_commands_that_copy_up_to_64_kib() {
+    let fitting_bytes = (64 << 10) - "fits".len() - crate::budget::PAIR_BYTES;
+    let mut store = Store::new();
+    store.set("fits", fitting_bytes);
+    store.set("over", fitting_bytes + 1);
+    store.fill_entry();
+
+    let mut replace = |key| store.apply_strictly(&Command::Put(Put { previous: true, ..put(key) }));
+    assert_eq!([replace("fits"), replace("over")], [true, false]);
+}
+
+#[test]
+fn only_a_refusal_for_lack_of_room_lets_a_request_id_be_used_again() {
+    let mut store = Store::new();
+    store.fill_entry();
+
+    let mut is_busy = |put| {
+        let outcome = store.machine.apply_strictly(&mut store.rows, &store.at, &Command::Put(put).encode());
+        store.machine.is_busy_answer(&outcome.expect("the rows are good").answer)
+    };
+    assert!(is_busy(Put { previous: true, ..put("large") }));
+    assert!(!is_busy(Put { keep_value: true, ..put("missing") }));
+    assert!(!is_busy(put("small")));
+}

@@ -6,11 +6,6 @@ use super::KvApi;
 use crate::lease_tag::{LeaseTag, hash};
 use crate::storage::limited;
 
-/// Returns the request ID for a later attempt of a command that the store has refused.
-pub(super) fn for_attempt(id: RequestId, attempt: u8) -> RequestId {
-    RequestId(u128::from_le_bytes(hash(&[&[attempt][..], &id.0.to_le_bytes()].concat())))
-}
-
 impl KvApi<'_> {
     /// Returns the id under which the store remembers a request of this caller.
     pub(super) fn own_request_id(self, id: RequestId) -> RequestId {

@@ -1,7 +1,7 @@
 //! Generates every command and question, with all options.
 //!
-//! Keys are short and contain the bytes 0 and 255, some values are at the limit for separate rows, and numbers include
-//! the extremes, because mistakes are likely there.
+//! Most keys are short and contain the bytes 0 and 255, some values are at the limit for separate rows, and numbers
+//! include the extremes, because mistakes are likely there.
 
 use bytes::Bytes;
 use z4_random::{TestCase, VariantGenerators, variants};
@@ -16,6 +16,8 @@ use crate::{
 
 /// The model ends all due leases in one command, which the machine does only for a few dozen.
 const LEASES_MAX: usize = 16;
+/// A key of this length is larger than all the row keys that a short put should write.
+pub(super) const LONG_KEY_BYTES: usize = 5_000;
 
 pub(super) const COMMANDS: VariantGenerators<Command, Model> = variants!(Command, |case, model| {
     8 Put => Command::Put(put(case, model)),
@@ -87,6 +89,11 @@ const OPERATIONS: VariantGenerators<TxnOperation, Model> = variants!(TxnOperatio
 });
 
 fn key(case: &mut TestCase) -> Bytes {
+    if case.one_in(30) {
+        let first = case.pick(&[b'a', 0, 255]);
+        return [vec![first], vec![case.pick(b"abcdefgh"); LONG_KEY_BYTES]].concat().into();
+    }
+
     // One key is busy, so that it gets many versions. An empty key is invalid.
     match case.weighted(&[(25, None), (25, Some(1)), (25, Some(2)), (25, Some(3)), (1, Some(0))]) {
         None => Bytes::from_static(b"a"),
