@@ -104,7 +104,7 @@ pub use recovery::loaded_meta;
 const ROOM_NS: u64 = 5_000_000;
 /// If a state machine expects its next entry within this time, that entry tells the followers what is committed
 /// (ADR-0036). It is the longest round of timers (ADR-0088).
-const ANNOUNCE_WAIT: DurationMs = DurationMs(6);
+const ANNOUNCE_WAIT: DurationMs = DurationMs(8);
 
 /// When the driver ticks and starts checkpoints. All sizes count changes that are only in memory, for all shards
 /// together.

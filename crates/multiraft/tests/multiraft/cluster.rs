@@ -347,7 +347,7 @@ fn three_replicas_agree_and_go_on_without_their_leader() {
 
 #[test]
 fn followers_learn_of_a_commit_at_once_or_when_the_next_entry_was_expected() {
-    for (expected_in_ms, at_once) in [(6, 1), (7, 3)] {
+    for (expected_in_ms, at_once) in [(8, 1), (9, 3)] {
         let mut cluster = Cluster::new(3, &[1, 2, 3]);
         let leader = cluster.wait_for_leader();
         let hosts_with_the_row = |cluster: &mut Cluster| {
