@@ -94,7 +94,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         }
     };
     if arguments.check_config {
-        say!("{:#}", resolved.to_json());
+        let mut json = resolved.to_json();
+        if resolved.is_default("peer_advertise_addr") && !settings.advertise_open {
+            let address = &settings.host.advertise;
+            json["peer_advertise_addr"] = serde_json::json!({ "value": address, "source": "initial_peers" });
+        }
+        say!("{json:#}");
+        eprintln!("z4 server: the configuration is valid");
         return Ok(ExitCode::SUCCESS);
     }
     if arguments.exit_with_stdin {

@@ -59,7 +59,7 @@ pub(crate) struct Settings {
     /// The limits of SQL statements.
     pub(crate) sql: z4_mysql::Config,
     /// Whether the address that other hosts should use was not configured, so that we have to find it ourselves.
-    advertise_open: bool,
+    pub(crate) advertise_open: bool,
     /// Whether to log readable text at debug level, instead of JSON at info level.
     pub(crate) debug: bool,
     /// Whether a host that was removed joins again.

@@ -246,6 +246,8 @@ fn wrong_settings_are_explained_and_never_show_a_secret() {
         (&[("Z4_BIND_ADDR", "0.0.0.0")], 2, "z4 secret new > z4.secret"),
         (&[("Z4_BIND_ADDR", "0.0.0.0"), ("Z4_ALLOW_ANONYMOUS", "true")], 2, "Z4_INSECURE=true"),
         (&[("Z4_BIND_ADDR", "0.0.0.0"), ("Z4_INSECURE", "true")], 0, "insecure"),
+        (&[], 0, "the configuration is valid"),
+        (&[("Z4_INITIAL_PEERS", "a=localhost:6356")], 0, r#""source": "initial_peers""#),
         (&[("Z4_CLUSTER_SECRET", cut)], 2, "it is damaged"),
         (&[("Z4_CLUSTER_SECRET_FILE", secret)], 2, "put it in a file"),
         (&[("Z4_CLUSTER_SECRET_FILE", "/nowhere")], 2, "cluster secret in /nowhere"),
