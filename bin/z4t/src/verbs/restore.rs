@@ -17,7 +17,7 @@ use z4_backup::{Backup, BackupContents, EncryptionKey, EtcdSnapshot, pieces};
 use z4_proto::etcd::RangeRequest;
 use z4_proto::v1::{BeginRestoreRequest, PlanRestoreRequest, ReleaseRestoreRequest};
 use z4_registry::Registry;
-use z4_types::{ErrorKind, Millis};
+use z4_types::{ErrorKind, Millis, reason};
 
 use super::backup;
 use super::queue_list::Queues;
@@ -199,6 +199,11 @@ impl Target {
                     founded_at: Millis(0),
                     used_shards: Vec::new(),
                 });
+            }
+            Err(error) if error.reason() == reason::RESTORING && z4.connection.login() != "secret" => {
+                return Err(Failure::NotServing(format!(
+                    "{error}. To run the restore itself, log in with the cluster secret (--secret-file)"
+                )));
             }
             Err(error) => return Err(error.into()),
         };

@@ -69,7 +69,12 @@ async fn finish(client: &Client, wait: Duration) -> Result<UpgradeState, Failure
 
 async fn agreed_to_finish(z4: &Session, consent: ConfirmOptions) -> Result<bool, Failure> {
     let mut preview = Preview::asking_only_people(z4).await?;
+    let mut undo = "none: after this, you cannot roll back to the old release";
     if let Some(state) = preview.if_allowed(z4.client.get_upgrade(UpgradeRequest {}).await)? {
+        let is_current = state.hosts.iter().all(|host| host.newest_version == state.version);
+        if is_current && state.under_way.is_empty() {
+            undo = "not needed: the cluster already has the newest version that its hosts can run";
+        }
         let under_way =
             if state.under_way.is_empty() { "no upgrade is in progress" } else { &state.under_way };
         preview.line("version", format!("{}; {under_way}", state.version));
@@ -79,7 +84,7 @@ async fn agreed_to_finish(z4: &Session, consent: ConfirmOptions) -> Result<bool,
         );
         preview.fact("version", state.version);
     }
-    preview.line("undo", "none: after this, you cannot roll back to the old release");
+    preview.line("undo", undo);
     preview.agreed(z4, consent, "Finish the upgrade?")
 }
 
