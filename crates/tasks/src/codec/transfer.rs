@@ -1,7 +1,7 @@
 //! The bytes of the steps of a move, and of a shard's state in it (`docs/FORMATS.md`, "Moving buckets").
 
 use bytes::Bytes;
-use z4_types::{BucketSet, ByteReader, MalformedBytes, Millis, ShardTime, put_len, put_u32, put_u64};
+use z4_types::{BucketSet, ByteReader, MalformedBytes, Millis, ShardTime, put_long_bytes, put_u32, put_u64};
 
 use crate::ReplicaFault;
 use crate::settings::Policies;
@@ -24,9 +24,9 @@ impl MoveCommand {
             MoveOperation::Rows(number, rows) => {
                 put_u64(tagged(out, 3), *number);
                 for (key, value) in rows {
-                    put_bytes(out, key);
+                    put_long_bytes(out, key);
                     out.push(value.is_some().into());
-                    value.iter().for_each(|value| put_bytes(out, value));
+                    value.iter().for_each(|value| put_long_bytes(out, value));
                 }
             }
             MoveOperation::Freeze(round) => put_u32(tagged(out, 4), *round),
@@ -86,8 +86,8 @@ impl MoveState {
                 put_frozen(out, frozen);
             }
             MovePhase::Released(frozen) => put_frozen(tagged(out, 3), frozen),
-            MovePhase::Deleting(from) => put_bytes(tagged(out, 4), from),
-            MovePhase::Clearing(from) => put_bytes(tagged(out, 5), from),
+            MovePhase::Deleting(from) => put_long_bytes(tagged(out, 4), from),
+            MovePhase::Clearing(from) => put_long_bytes(tagged(out, 5), from),
             MovePhase::Receiving(chunks, last) => {
                 put_u64(tagged(out, 6), *chunks);
                 put_u64(out, last.0);
@@ -112,8 +112,8 @@ impl MoveState {
             1 => MovePhase::Sending(reader.u32("round")?),
             2 => MovePhase::Frozen(reader.u32("round")?, read_frozen(reader)?),
             3 => MovePhase::Released(read_frozen(reader)?),
-            4 => MovePhase::Deleting(read_bytes(reader)?.to_vec()),
-            5 => MovePhase::Clearing(read_bytes(reader)?.to_vec()),
+            4 => MovePhase::Deleting(reader.long_bytes("key or value")?.to_vec()),
+            5 => MovePhase::Clearing(reader.long_bytes("key or value")?.to_vec()),
             6 => MovePhase::Receiving(reader.u64("chunks")?, Millis(reader.u64("time of the last chunk")?)),
             _ => return Err(MalformedBytes("unknown phase of a move").into()),
         };
@@ -125,16 +125,6 @@ impl MoveState {
 fn tagged(out: &mut Vec<u8>, tag: u8) -> &mut Vec<u8> {
     out.push(tag);
     out
-}
-
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_len(out, bytes.len());
-    out.extend_from_slice(bytes);
-}
-
-fn read_bytes<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], MalformedBytes> {
-    let len = reader.u32("length of a key or value")? as usize;
-    reader.bytes(len, "key or value")
 }
 
 fn put_attempt(out: &mut Vec<u8>, attempt: MoveAttempt) {
@@ -167,10 +157,10 @@ fn read_rows(bytes: &[u8]) -> Result<Vec<CopiedRow>, MalformedBytes> {
     let all = Bytes::copy_from_slice(bytes);
     let (mut reader, mut rows) = (ByteReader::new(&all), Vec::new());
     while !reader.rest().is_empty() {
-        let key = all.slice_ref(read_bytes(&mut reader)?);
+        let key = all.slice_ref(reader.long_bytes("key or value")?);
         rows.push(match reader.u8("row flag")? {
             0 => (key, None),
-            1 => (key, Some(all.slice_ref(read_bytes(&mut reader)?))),
+            1 => (key, Some(all.slice_ref(reader.long_bytes("key or value")?))),
             _ => return Err(MalformedBytes("unknown row flag")),
         });
     }
