@@ -37,7 +37,6 @@ calls! {
     finish_restore(FinishRestoreRequest) -> FinishRestoreResponse;
     release_restore(ReleaseRestoreRequest) -> ReleaseRestoreResponse;
     export_tasks(ExportTasksRequest) -> ExportTasksResponse;
-    import_tasks(ImportTasksRequest) -> ImportTasksResponse;
     plan_removal(PlanRemovalRequest) -> PlanRemovalResponse;
     list_followers(ListFollowersRequest) -> ListFollowersResponse;
     export_tasks_by_id(ExportTasksByIdRequest) -> ExportTasksByIdResponse;
@@ -58,6 +57,27 @@ calls! {
 }
 
 impl Client {
+    /// Sends a [`v1::ImportTasksRequest`]. If it has no request id, it gets a random one, so that a retry doesn't bring
+    /// back the tasks that workers have finished since the first attempt.
+    ///
+    /// # Errors
+    /// An error of any kind. After `OutcomeUnknown`, any of the tasks may be imported.
+    pub async fn import_tasks(
+        &self,
+        mut request: v1::ImportTasksRequest,
+    ) -> Result<v1::ImportTasksResponse, Error> {
+        if request.request_id.is_empty() {
+            request.request_id = crate::request_id();
+        }
+        let send = |channel, request| async move {
+            RecoveryClient::new(channel)
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                .import_tasks(request)
+                .await
+        };
+        self.call(RouteKey::Nothing, Idempotency::SameId, request, send).await
+    }
+
     /// Sends a [`v1::RemoveTasksRequest`]. It is not repeated if it may have been done, because the second answer would
     /// say that nothing was removed.
     ///

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use z4_access::{Resource, TargetKind, UserRights, Verb};
-use z4_types::{Failure, QueueName, TaskId};
+use z4_types::{Failure, QueueName, RequestId, TaskId};
 
 use crate::call::CallContext;
 use crate::rpc::Rpc;
@@ -74,4 +74,11 @@ impl CallContext<'_> {
     pub(crate) fn checked_queue(self, queue: &QueueName) -> Option<QueueName> {
         (!self.session.allows(Verb::Consume, Resource::Queues("*"))).then(|| queue.clone())
     }
+}
+
+/// Returns the request id that stands for `name`. All queues of a bucket share these ids, so a caller who controls part
+/// of the name must not be able to choose one.
+pub(crate) fn derived_request_id(name: &str) -> RequestId {
+    let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
+    RequestId(u128::from_be_bytes(*digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes")))
 }

@@ -275,7 +275,8 @@ pub struct AttemptOutput {
     pub log: String,
 }
 
-/// Creates tasks with their ids and their past. A task that is there already stays as it is, so this can be repeated.
+/// Creates tasks with their ids and their past. A task that is there already stays as it is. From cluster version 3
+/// on, a task whose request id was imported before is skipped, even if it has finished since.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImportTasks {
     /// The queue that gets the tasks.

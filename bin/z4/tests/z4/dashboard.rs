@@ -114,7 +114,10 @@ async fn a_confirmation_changes_only_what_it_has_shown() {
     client.cancel(&[first]).await.expect("a result").remove(0).expect("it waits");
     let shown = client.create("restored", later()).await.expect("a task");
     let form = hidden_fields(&address, "purge-queue?queue=restored").await;
-    client.import_tasks(ImportTasksRequest { queue: "restored".into(), lines }).await.expect("imports");
+    client
+        .import_tasks(ImportTasksRequest { queue: "restored".into(), lines, ..Default::default() })
+        .await
+        .expect("imports");
     submit(&address, "purge-queue", &form).await;
     assert!(client.get(shown).await.is_err());
     assert_eq!(client.get_queue("restored").await.expect("exists").waiting, 1);

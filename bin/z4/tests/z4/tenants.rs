@@ -233,7 +233,7 @@ async fn restored_tasks_do_not_belong_to_the_last_owner_of_their_queues_number()
     ann.cancel(&[id]).await?;
     ann.delete_queue("ann", None).await?;
     let lines = vec![json!({ "id": id.to_string(), "state": "waiting" }).to_string()];
-    bob.import_tasks(v1::ImportTasksRequest { queue, lines }).await?;
+    bob.import_tasks(v1::ImportTasksRequest { queue, lines, ..Default::default() }).await?;
 
     assert_eq!(ann.get(id).await.err().map(|error| error.kind()), Some(ErrorKind::Denied));
     assert_eq!(ann.explain(id).await.err().map(|error| error.kind()), Some(ErrorKind::Denied));

@@ -13,7 +13,7 @@ mod sweep;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
-use z4_client::{Client, Error, PurgeState, TaskId};
+use z4_client::{Client, Error, ErrorKind, PurgeState, TaskId};
 use z4_proto::removals::DependentGraph;
 use z4_proto::v1::{Follower, PlanRemovalRequest};
 
@@ -246,4 +246,10 @@ pub(super) fn describe_dependents(
         preview.line("unblocks", format!("{} with --on-failure run", things(released as u64, "dependent")));
     }
     preview.fact("followers", cancelled.len());
+}
+
+/// Returns whether a `RemoveTasks` call that failed may still have removed tasks. Otherwise their lines must leave the
+/// undo file, or an undo would duplicate them.
+fn may_have_removed(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::OutcomeUnknown | ErrorKind::Internal)
 }

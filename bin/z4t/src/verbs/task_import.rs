@@ -240,6 +240,10 @@ impl Importer {
     pub(super) async fn flush(&mut self) -> Result<u64, Failure> {
         self.send().await?;
         for mut line in in_import_order(std::mem::take(&mut self.blocked)) {
+            // A host knows only the refusals within one queue, so we must learn those of the previous queue first.
+            if self.is_in_other_queue(&line) {
+                self.send().await?;
+            }
             if let Some(id) = self.missing_dependency(&line.head).await? {
                 self.refuse(line.number, &format!("dependency {id} {MISSING}"));
                 continue;
@@ -344,11 +348,16 @@ impl Importer {
         Ok(())
     }
 
+    /// Returns whether the lines that wait to be sent are for another queue than `line`.
+    fn is_in_other_queue(&self, line: &Line) -> bool {
+        self.batch.0.last().is_some_and(|last| last.head.queue != line.head.queue)
+    }
+
     async fn push(&mut self, line: Line) -> Result<(), Failure> {
         let (lines, bytes) = &self.batch;
         if lines.len() == BATCH_TASKS
             || bytes + line.text.len() > BATCH_BYTES
-            || lines.last().is_some_and(|last| last.head.queue != line.head.queue)
+            || self.is_in_other_queue(&line)
         {
             self.send().await?;
         }
@@ -365,8 +374,11 @@ impl Importer {
             return Ok(());
         };
         let lines = batch.iter_mut().map(|line| std::mem::take(&mut line.text)).collect();
-        let results =
-            self.client.import_tasks(ImportTasksRequest { queue: queue.clone(), lines }).await?.tasks;
+        let results = self
+            .client
+            .import_tasks(ImportTasksRequest { queue: queue.clone(), lines, ..Default::default() })
+            .await?
+            .tasks;
         for (line, task) in batch.iter().zip(results) {
             let old = line.head.id.parse::<TaskId>().ok();
             let (Some(old), Ok(new)) = (old, task.id.parse::<TaskId>()) else {

@@ -268,3 +268,72 @@ fn unless_refused<T>(result: Result<T, Error>, reason: &str, word: &'static str)
     assert_eq!(error.reason(), reason, "{error}");
     "refused"
 }
+
+#[tokio::test]
+async fn a_dead_letter_that_arrives_during_a_purge_exists_once_after_the_undo() {
+    // The rising limit lets dead letters arrive all through the purge.
+    const PURGE: &str = r#"
+z4t queue create "$1-dead" --max-backlog 1
+z4t queue create "$1" --dead-letter-queue "$1-dead" --max-attempts 1
+z4t task push "$1" '' --repeat 400 > /dev/null
+z4t consume "$1" --count 400 --nack failed > /dev/null
+for limit in $(seq 3 3 150); do test -e "$1.purged" || z4t queue set "$1-dead" --max-backlog $limit --yes; done &
+until test $(z4t task export "$1-dead" | wc -l) -gt 1; do :; done
+z4t queue purge "$1" --all --yes --save "$1.undo"
+touch "$1.purged"
+wait
+
+z4t queue set "$1-dead" --unset max-backlog --yes
+test $(z4t task export "$1-dead" | wc -l) -lt 400
+z4t task import "$1.undo"
+test $( (z4t task export "$1" | grep -v '"cancelled"'; z4t task export "$1-dead") | wc -l) = 400
+"#;
+    let z4 = Cluster::start(3).await;
+    for round in 0..3 {
+        assert_eq!(z4.bash(PURGE, &format!("mail-{round}")), Ok(()));
+    }
+}
+
+#[tokio::test]
+async fn an_undo_keeps_pending_follow_ups_behind_those_that_had_arrived() {
+    const UNDO: &str = r#"
+until test $(z4t queue pending ship -o json | wc -l) = 3; do :; done
+z4t queue set ship --max-backlog 2 --yes
+until test $(z4t queue pending ship -o json | wc -l) = 2; do :; done
+z4t queue purge ship --all --yes --save undo
+z4t task import undo
+"#;
+    let z4 = Cluster::start(1).await;
+    z4.client
+        .create_queue("ship", QueuePatch::new().max_backlog(1).group_serial(true))
+        .await
+        .expect("is new");
+    z4.push_all("charge", [NewTask::new("")]).await;
+    let steps = ["1", "2", "3", "4"];
+    let follow_ups = steps.map(|step| FollowUp::new("ship", NewTask::new(step).group("order"))).to_vec();
+    z4.work("charge", Verdict::AckThen { result: "".into(), follow_ups }).await;
+
+    assert_eq!(z4.bash(UNDO, ""), Ok(()));
+    for step in steps {
+        assert_eq!(z4.work("ship", Verdict::Ack).await.payload, step);
+    }
+}
+
+#[tokio::test]
+async fn an_import_refuses_a_task_whose_dependency_in_another_queue_was_refused() {
+    const EXPORT: &str = r#"
+root=$(z4t task push charge root)
+first=$(z4t task push charge first --after $root)
+bad=$(z4t task push charge bad --after $first)
+z4t task push ship last --after $bad
+(z4t task export charge; z4t task export ship) | sed '/"bad"/s/"blocked"/"broken"/' > tasks
+"#;
+    // The target has used the counters of these tasks, so a missing one looks done.
+    const IMPORT: &str = r#"
+z4t task push charge '' --repeat 5
+[[ $(z4t task import "$1") == '2 tasks imported, 0 there already, 2 refused' ]]
+"#;
+    let [own, other] = [Cluster::start(1).await, Cluster::start(1).await];
+    assert_eq!(own.bash(EXPORT, ""), Ok(()));
+    assert_eq!(other.bash(IMPORT, &own.servers.folder().join("tasks").display().to_string()), Ok(()));
+}

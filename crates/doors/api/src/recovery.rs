@@ -249,16 +249,16 @@ async fn import_tasks(
     call: CallContext<'_>,
     request: v1::ImportTasksRequest,
 ) -> Result<v1::ImportTasksResponse, Failure> {
-    let made = call
-        .recovery()
-        .import_tasks(queue_name(&request.queue, "queue")?, &request.lines)
-        .await?
-        .into_iter()
-        .map(|made| match made {
-            Ok(made) => {
-                v1::ImportedTask { id: made.id.to_string(), existed: made.existed, error: String::new() }
+    let queue = queue_name(&request.queue, "queue")?;
+    let request_id = z4_proto::convert::request_id(&request.request_id, &queue, "request_id")?;
+    let made =
+        call.recovery().import_tasks(queue, request_id, &request.lines).await?.into_iter().map(|made| {
+            match made {
+                Ok(made) => {
+                    v1::ImportedTask { id: made.id.to_string(), existed: made.existed, error: String::new() }
+                }
+                Err(failure) => v1::ImportedTask { error: failure.to_string(), ..Default::default() },
             }
-            Err(failure) => v1::ImportedTask { error: failure.to_string(), ..Default::default() },
         });
     Ok(v1::ImportTasksResponse { tasks: made.collect() })
 }

@@ -183,9 +183,7 @@ async fn push_unsent(session: &Session) -> Result<(), Failure> {
 
 /// A rescue can give a number to another notification, so the id also depends on the payload.
 fn request_id(registry: &Registry, number: u64, payload: &str) -> RequestId {
-    let name = format!("{TASK_TYPE} {} {number} {payload}", registry.first_instance);
-    let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
-    RequestId(u128::from_be_bytes(*digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes")))
+    crate::ids::derived_request_id(&format!("{TASK_TYPE} {} {number} {payload}", registry.first_instance))
 }
 
 async fn change_registry(session: &Session, command: AlertCommand) -> Result<(), Failure> {

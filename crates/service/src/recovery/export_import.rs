@@ -9,10 +9,11 @@ use z4_tasks::ExportedTask;
 use z4_tasks::command::{ExportedState, ImportTasks, NewTask};
 use z4_tasks::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
-use z4_types::{BucketId, ErrorKind, Failure, Millis, QueueName, TaskId, reason};
+use z4_types::{BucketId, ErrorKind, Failure, Millis, QueueName, RequestId, TaskId, reason};
 
 use super::RecoveryApi;
 use crate::admission::Admitted;
+use crate::ids::derived_request_id;
 use crate::leader_jobs::link;
 use crate::refusals::{in_part, refused};
 use crate::rpc::Rpc;
@@ -112,9 +113,11 @@ impl RecoveryApi<'_> {
     }
 
     /// Imports tasks into `queue`, and returns a result for each line. Tasks that are there already stay as they are.
+    /// A retry with the same `request` also skips the tasks that have finished since the first attempt.
     pub async fn import_tasks(
         self,
         queue: QueueName,
+        request: Option<RequestId>,
         lines: &[String],
     ) -> Result<Vec<Result<CreatedTask, Failure>>, Failure> {
         let call = self.0;
@@ -151,8 +154,14 @@ impl RecoveryApi<'_> {
         let mut tasks = Vec::new();
         let mut bad_lines = BadLines::default();
         let mut checked = Vec::with_capacity(lines.len());
-        for line in lines {
+        // We retry too if the shard's leader changes, so each import needs a request id.
+        let request = request.unwrap_or_else(|| call.handle().router().local.request_id());
+        for (number, line) in lines.iter().enumerate() {
             let task = read(line).and_then(|task| bad_lines.check_dependencies(&task).map(|()| task));
+            let task = task.map(|(task, past)| {
+                let own = derived_request_id(&format!("import {} {queue} {number} {}", request.0, past.id));
+                (NewTask { request: Some(own), ..task }, past)
+            });
             checked.push(task.map(|task| tasks.push(task)).inspect_err(|_| bad_lines.add(line)));
         }
 

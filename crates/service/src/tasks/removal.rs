@@ -9,11 +9,13 @@
 //! # Not here
 //! - The tasks that are cancelled because they wait for these: `dependents.rs`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use tokio::time::Instant;
 use z4_access::{Resource, Verb};
 use z4_host::Idempotency;
 use z4_tasks::ListFilter;
-use z4_tasks::command::{Command, TargetTask};
+use z4_tasks::command::{Command, ErasureTarget, TargetTask};
 use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{BATCH_TASKS_MAX, LIST_PAGE_MAX};
 use z4_types::{
@@ -23,6 +25,7 @@ use z4_types::{
 
 use super::list::{self, DueFilter, LIST, TaskListQuery};
 use super::selection::{BATCH, REST_MAX};
+use super::withdrawal::compete;
 use super::{TaskApi, filters};
 use crate::ids::QUEUE_OF;
 use crate::pacing::BatchPacer;
@@ -201,6 +204,47 @@ impl TaskApi<'_> {
         removed
     }
 
+    /// Purges the tasks that were refused because they are moving to another queue, unless they arrive there first.
+    /// Returns those that are gone.
+    async fn purge_moving(
+        self,
+        queue: &QueueName,
+        answers: &[Result<(), CommandRefusal>],
+    ) -> Result<BTreeSet<TaskId>, Failure> {
+        let mut moving = BTreeMap::<&QueueName, Vec<TaskId>>::new();
+        for answer in answers {
+            if let Err(CommandRefusal::TaskMoving { id, to }) = answer {
+                moving.entry(to).or_default().push(*id);
+            }
+        }
+
+        let mut gone = BTreeSet::new();
+        for (destination, ids) in moving {
+            let mut rest = &ids[..];
+            while !rest.is_empty() {
+                let targets = rest.iter().copied().map(ErasureTarget::Task).collect();
+                let rows = match compete(self.0, BucketId::of(queue), destination, targets).await {
+                    Ok(rows) => rows,
+                    Err(failure) if failure.kind == ErrorKind::OutcomeUnknown => return Err(failure),
+                    // These tasks stay, but the caller must still learn which others are gone.
+                    Err(_) => break,
+                };
+
+                let withdrawn =
+                    Vec::from_iter(rest.iter().zip(&rows).filter_map(|(id, row)| row.and(Some(*id))));
+                if !withdrawn.is_empty() {
+                    // If this fails or is too late, the sender ends the tasks as if they had arrived.
+                    let purge =
+                        Command::PurgeIf(withdrawn.iter().map(|id| TargetTask::id(*id, None)).collect());
+                    _ = self.0.manage(queue, Idempotency::Unsafe, purge, outcome!(Cancelled)).await;
+                }
+                gone.extend(withdrawn);
+                rest = &rest[rows.len()..];
+            }
+        }
+        Ok(gone)
+    }
+
     async fn remove_batches(
         self,
         removal: &RemovalRequest,
@@ -226,6 +270,12 @@ impl TaskApi<'_> {
                     });
                     let before = removed.len();
                     removed.extend(served.map(Result::is_ok));
+                    if removal.purged.is_some() {
+                        let withdrawn = self.purge_moving(&removal.queue, &answers).await?;
+                        for ((id, _), is_removed) in batch.iter().zip(&mut removed[before..]) {
+                            *is_removed |= withdrawn.contains(id);
+                        }
+                    }
                     if removed.len() - before < batch.len() {
                         batches.rest(REST_MAX).await;
                         break;

@@ -1,4 +1,4 @@
-//! Removes follow-ups that are on their way, and tells exactly which of them will never arrive (ADR-0043).
+//! Removes tasks that are on their way to a queue, and tells exactly which of them will never arrive (ADR-0043).
 //!
 //! We compete with the source's own sender, by the rules of `hand_over.rs` in `z4-tasks`. The destination's receipt
 //! gives each row to only one of us.
@@ -18,7 +18,10 @@ use crate::rpc::{Proposal, Rpc, outcome};
 /// How often we try to overtake a busy sender. The first try usually only learns the receipt's version.
 const TRIES_MAX: usize = 8;
 
-pub(super) static WITHDRAWABLE: Rpc<(BucketId, QueueName, Vec<SourceRowId>), Vec<bool>> =
+/// The bucket that stores the targets, and the queue that they are on their way to.
+type TargetQuery = (BucketId, QueueName, Vec<ErasureTarget>);
+
+pub(super) static WITHDRAWABLE: Rpc<TargetQuery, Vec<Option<SourceRowId>>> =
     Rpc::new("tasks.withdrawable", |context, (source, queue, ids)| {
         Box::pin(context.view(source.into(), move |rows, _| Ok(z4_tasks::withdrawable(rows, &queue, &ids)?)))
     });
@@ -39,41 +42,47 @@ impl TaskApi<'_> {
         self.0.authorize_tasks(&[Verb::Change], std::iter::once(source)).await?;
 
         let text = format!("purge {} for queue {queue}", things(rows.len() as u64, "pending follow-up"));
-        self.0.audited("queue-purged", text, compete(self.0, source.bucket(), queue, rows)).await
+        let removal = async {
+            let targets = rows.iter().copied().map(ErasureTarget::Outgoing).collect();
+            let withdrawn = compete(self.0, source.bucket(), queue, targets).await?;
+            let rows = Vec::from_iter(withdrawn.iter().flatten().copied());
+            if !rows.is_empty() {
+                _ = forget(self.0, source.bucket(), rows).await;
+            }
+            Ok(withdrawn.iter().map(Option::is_some).collect())
+        };
+        self.0.audited("queue-purged", text, removal).await
     }
 }
 
-async fn compete(
+/// Takes the first `targets` away from the sender of `source`, and returns the rows of those that will never arrive in
+/// `queue`. The caller deletes them at the source. If it doesn't, the sender does when it sees the receipt.
+pub(super) async fn compete(
     call: CallContext<'_>,
     source: BucketId,
     queue: &QueueName,
-    rows: &[SourceRowId],
-) -> Result<Vec<bool>, Failure> {
+    targets: Vec<ErasureTarget>,
+) -> Result<Vec<Option<SourceRowId>>, Failure> {
     let mut version = 0;
     for _ in 0..TRIES_MAX {
-        let answers = call.ask(source, &WITHDRAWABLE, (source, queue.clone(), rows.to_vec())).await?;
-        let found = rows.iter().zip(&answers).filter_map(|(row, is_found)| is_found.then_some(*row));
-        let found = Vec::from_iter(found);
-        if found.is_empty() {
+        let answers = call.ask(source, &WITHDRAWABLE, (source, queue.clone(), targets.clone())).await?;
+        let rows = Vec::from_iter(answers.iter().flatten().copied());
+        if rows.is_empty() {
             return Ok(answers);
         }
 
         // A repeat would find the rows in the receipt, and take them for tasks that have arrived.
-        let withdrawal = HandOverWithdrawal { source, version, queue: queue.clone(), rows: found.clone() };
+        let withdrawal = HandOverWithdrawal { source, version, queue: queue.clone(), rows };
         let proposal = Proposal::own(&Command::Withdraw(withdrawal));
         match call.propose(BucketId::of(queue), Idempotency::Unsafe, proposal, outcome!(Withdrawn)).await? {
-            Ok(()) => {
-                // If this fails, the source's sender deletes the rows when it sees the receipt.
-                _ = forget(call, source, found).await;
-                return Ok(answers);
-            }
+            Ok(()) => return Ok(answers),
             Err(receipt) => {
                 forget(call, source, receipt.rows).await?;
                 version = receipt.version;
             }
         }
     }
-    Ok(vec![false; rows.len()])
+    Ok(vec![None; targets.len()])
 }
 
 async fn forget(call: CallContext<'_>, source: BucketId, rows: Vec<SourceRowId>) -> Result<(), Failure> {

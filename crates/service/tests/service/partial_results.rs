@@ -51,7 +51,8 @@ async fn an_import_over_the_budget_is_finished() {
         let line = serde_json::json!({ "id": id.to_string(), "queue": "mail", "state": "waiting" });
         let lines = vec![line.to_string(); READS];
 
-        let results = session.call_until(deadline()).recovery().import_tasks(queue("mail"), &lines).await;
+        let results =
+            session.call_until(deadline()).recovery().import_tasks(queue("mail"), None, &lines).await;
         assert_eq!(results.expect("answers").iter().flatten().count(), READS);
     })
     .await;

@@ -24,7 +24,7 @@ impl Bucket {
     }
 
     /// A cancel promises that the task won't run, and the copy of a moving task may exist already.
-    fn refuse_cancel(
+    pub(super) fn refuse_cancel(
         &self,
         store: &dyn RowStore,
         id: TaskId,

@@ -3,6 +3,9 @@
 //! A task keeps its id, except for the part that names its queue. So importing it again changes nothing, and programs
 //! that have stored the id find the task. A leased task waits again. A finished one is kept only if its queue keeps
 //! such tasks, and its end counts from now.
+//!
+//! A task that has finished since an earlier import does come back. To keep a retry from doing this, each line has a
+//! request id, as in a push (`request_ids.rs`).
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -17,6 +20,8 @@ use crate::events::event::EventDetails;
 use crate::lifecycle::TaskEnding;
 use crate::lifecycle::index::FoundTask;
 use crate::outcome::{CommandOutcome, CommandRefusal, CreatedTask};
+use crate::request_ids::EarlierRequest;
+use crate::rows::key::RequestScope;
 use crate::rows::{
     AttemptHistory, Defaults, State, Texts, key, read_defaults, read_unlabelled_body, write_body,
 };
@@ -32,6 +37,12 @@ impl State {
     /// Returns whether an import may have created this task, so that its id or its counter may have been used before.
     pub(crate) fn may_be_imported(&self) -> bool {
         self.revision >= IMPORTED_REVISION_MIN
+    }
+}
+
+impl ExportedState {
+    fn id_in(&self, queue: u32) -> TaskId {
+        TaskId::new(self.id.created_at(), queue, self.id.counter())
     }
 }
 
@@ -66,7 +77,7 @@ impl Bucket {
                     bucket.refuse_ids(store, queue, std::mem::take(&mut refused))?;
                 }
                 let next_counter = bucket.meta.next_counter;
-                let result = bucket.import_one(store, queue, line, &import.standings, &mut known_open)?;
+                let result = bucket.import_once(store, queue, line, &import.standings, &mut known_open)?;
 
                 // Tasks that are refused or missing from the file must not pass for tasks that were done.
                 let counter = past.id.counter();
@@ -86,6 +97,33 @@ impl Bucket {
         Ok(CommandOutcome::Created(made))
     }
 
+    /// Imports a line, unless an earlier attempt of the same request has.
+    fn import_once(
+        &mut self,
+        store: &mut dyn RowStore,
+        queue: u32,
+        line @ (task, past): &(NewTask, ExportedState),
+        standings: &DependencyStatuses,
+        known_open: &mut BTreeSet<TaskId>,
+    ) -> Result<Result<CreatedTask, CommandRefusal>, ReplicaFault> {
+        let Some(request) = task.request.filter(|_| self.version >= ClusterVersion::THIRD) else {
+            return self.import_one(store, queue, line, standings, known_open);
+        };
+        let id = past.id_in(queue);
+        let stale = match self.recall(store, RequestScope::Task, request)? {
+            EarlierRequest::Answered(_) => return Ok(Ok(CreatedTask { id, existed: true })),
+            EarlierRequest::TooOld(at) => Some(at),
+            EarlierRequest::Unknown => None,
+        };
+
+        // A task that was there already counts too, because it can finish before the retry.
+        let result = self.import_one(store, queue, line, standings, known_open)?;
+        if result.is_ok() {
+            self.remember(store, RequestScope::Task, request, stale, std::iter::once(id), Some(id))?;
+        }
+        Ok(result)
+    }
+
     fn import_one(
         &mut self,
         store: &mut dyn RowStore,
@@ -94,7 +132,7 @@ impl Bucket {
         standings: &DependencyStatuses,
         known_open: &mut BTreeSet<TaskId>,
     ) -> Result<Result<CreatedTask, CommandRefusal>, ReplicaFault> {
-        let (id, mut bytes) = (TaskId::new(past.id.created_at(), queue, past.id.counter()), Vec::new());
+        let (id, mut bytes) = (past.id_in(queue), Vec::new());
 
         // A task that cannot join its batch loses the label, or its follow-ups would be refused.
         let batch = self.batch_to_rejoin(store, id, task)?;

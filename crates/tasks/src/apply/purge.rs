@@ -146,7 +146,8 @@ impl Bucket {
         Ok((batch, next))
     }
 
-    /// Purges one task, if it still has its etag.
+    /// Purges one task, if it still has its etag. With an etag, the caller relies on the task being gone for good, so a
+    /// task that is moving to another queue is refused. The caller must withdraw it from that queue first.
     pub(super) fn purge_if(
         &mut self,
         store: &mut dyn RowStore,
@@ -156,6 +157,11 @@ impl Bucket {
             Ok(task) => task,
             Err(refusal) => return Ok(Err(refusal)),
         };
+        if target.etag.is_some()
+            && let Some(refusal) = self.refuse_cancel(store, id)?
+        {
+            return Ok(Err(refusal));
+        }
 
         // A range of purged ids would leave in doubt the tasks in it that workers finish. An undo could then not bring
         // back the tasks that wait for those.

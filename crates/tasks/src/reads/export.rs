@@ -221,6 +221,8 @@ impl ExportedTask {
                 DueTime::At(at) => Some(time(at)),
                 DueTime::After(delay) => Some(time(id.created_at() + delay)),
             },
+            // Only a fixed date gives a follow-up its place in the queue. Otherwise, its arrival does.
+            next_try: if let DueTime::At(at) = task.due { Some(time(at)) } else { None },
             expires_at: task.ttl.map(|ttl| time(id.created_at() + ttl)),
             priority: task.priority,
             group: task.group.clone(),
@@ -306,7 +308,9 @@ impl ExportedTask {
         if result.as_ref().is_some_and(|result| result.len() > RESULT_BYTES_MAX) {
             return Err(format!("`result_base64` has more than {RESULT_BYTES_MAX} bytes"));
         }
-        let at = ended_at.or(time("next_try", self.next_try)?).unwrap_or(deliver_at);
+        // A follow-up arrives only now, so it must not overtake those that had arrived before it was exported.
+        let first_due = if id.queue() == TaskId::PENDING_QUEUE { deliver_at.max(now) } else { deliver_at };
+        let at = ended_at.or(time("next_try", self.next_try)?).unwrap_or(first_due);
         let short = |text: Option<String>, max| cut(&text.unwrap_or_default(), max).to_owned();
         let (last_error, progress) =
             (short(self.last_error, REASON_BYTES_MAX), short(self.progress, PROGRESS_BYTES_MAX));

@@ -19,7 +19,7 @@ use z4_types::{BucketId, BucketSet, Millis, QueueName, TaskId};
 
 use crate::bucket::Bucket;
 use crate::codec::StoredValue as _;
-use crate::command::FollowUp;
+use crate::command::{ErasureTarget, FollowUp, NewTask};
 use crate::queue::decrease;
 use crate::rows::key;
 use crate::rows::stored_texts::StoredText;
@@ -60,11 +60,7 @@ pub fn outgoing(
             }
             from = key::outgoing(SourceRowId { number: id.number + 1, ..id });
 
-            let mut task = match row.content {
-                OutgoingContent::New(task) => *task,
-                OutgoingContent::DeadLetter(task) => dead_letters::copy(store, task, &row.to)?,
-                OutgoingContent::SentBack(task) => dead_letters::original(store, task)?,
-            };
+            let mut task = row.content.into_task(store, &row.to)?;
             task.count_wait(now.since(row.since));
             bytes += task.weight();
             selected.push(SourceRow { id, queue: row.to, task });
@@ -73,33 +69,50 @@ pub fn outgoing(
     Ok(selected)
 }
 
-/// Returns for each of the first `rows` whether it is a follow-up for `queue` that a withdrawal may take.
+/// Returns the row of each of the first `targets`, if it is on its way to `queue` and a withdrawal may take it. A
+/// target is a follow-up, or a dead task that is moving.
 ///
 /// # Errors
 /// If storage fails.
 pub fn withdrawable(
     store: &dyn RowReader,
     queue: &QueueName,
-    rows: &[SourceRowId],
-) -> Result<Vec<bool>, ReplicaFault> {
+    targets: &[ErasureTarget],
+) -> Result<Vec<Option<SourceRowId>>, ReplicaFault> {
     let mut answers = Vec::new();
     let mut bytes = 0;
-    for &id in rows.iter().take(SELECTED_ROWS_MAX) {
+    for &target in targets.iter().take(SELECTED_ROWS_MAX) {
         // One command deletes all rows of a receipt, so they have the limits of an offer.
         if bytes >= ENTRY_BYTES_TARGET {
             break;
         }
-        let Some(OutgoingRow { to, content: OutgoingContent::New(task), .. }) =
-            OutgoingRow::load(store, &key::outgoing(id))?
-        else {
-            answers.push(false);
+        let (id, dead_task) = match target {
+            ErasureTarget::Outgoing(id) => (Some(id), None),
+            ErasureTarget::Task(task) => (SourceRowId::load(store, &key::moving(task))?, Some(task)),
+            ErasureTarget::SuccessCallback(_) | ErasureTarget::EndCallback(_) => (None, None),
+        };
+        let row = id.map(|id| OutgoingRow::load(store, &key::outgoing(id))).transpose()?.flatten();
+        let Some(row) = row.filter(|row| row.content.dead_task() == dead_task) else {
+            answers.push(None);
             continue;
         };
-        bytes += task.weight();
-        // A batch would not learn that the task is missing, and could succeed without it.
-        answers.push(to == *queue && task.batch().is_none());
+
+        // A batch would not learn that the follow-up is missing, and could succeed without it.
+        answers.push(id.filter(|_| row.to == *queue && row.content.batch().is_none()));
+        bytes += row.content.into_task(store, &row.to)?.weight();
     }
     Ok(answers)
+}
+
+impl OutgoingContent {
+    /// Returns the task that the queue `to` gets.
+    fn into_task(self, store: &dyn RowReader, to: &QueueName) -> Result<NewTask, ReplicaFault> {
+        match self {
+            Self::New(task) => Ok(*task),
+            Self::DeadLetter(task) => dead_letters::copy(store, task, to),
+            Self::SentBack(task) => dead_letters::original(store, task),
+        }
+    }
 }
 
 /// Returns since when the oldest outgoing row of a queue has been waiting, and for which queue.

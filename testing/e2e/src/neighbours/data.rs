@@ -53,7 +53,11 @@ pub(super) async fn use_up_task_ids(scene: &TenantCluster, user: &Tenant) -> Res
     let mut highest = 0;
     for bit in (0..48).rev() {
         let line = json!({ "id": TaskId::new(now, 0, highest | 1 << bit).to_string(), "state": "waiting" });
-        let import = v1::ImportTasksRequest { queue: beside.clone(), lines: vec![line.to_string()] };
+        let import = v1::ImportTasksRequest {
+            queue: beside.clone(),
+            lines: vec![line.to_string()],
+            ..Default::default()
+        };
         highest |= u64::from(attacker.import_tasks(import).await?.tasks[0].error.is_empty()) << bit;
     }
 
@@ -65,7 +69,10 @@ pub(super) async fn use_up_task_ids(scene: &TenantCluster, user: &Tenant) -> Res
         .await?
         .lines;
     victim.cancel(&[id]).await?;
-    let imported = victim.import_tasks(v1::ImportTasksRequest { queue: queue.into(), lines }).await?.tasks;
+    let imported = victim
+        .import_tasks(v1::ImportTasksRequest { queue: queue.into(), lines, ..Default::default() })
+        .await?
+        .tasks;
     ensure!(imported[0].error.is_empty(), "the other queue cannot be restored: {imported:?}");
     victim.get(id).await?;
     Ok(OngoingAttack::new())

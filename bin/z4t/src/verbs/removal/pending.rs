@@ -11,6 +11,7 @@ use z4_client::{Client, ErrorKind, PurgeState};
 use z4_proto::v1::{ListPendingTasksRequest, PendingTask, PlannedTask, RemoveTasksRequest};
 use z4_types::reason;
 
+use super::may_have_removed;
 use crate::confirmation::Preview;
 use crate::failure::Failure;
 use crate::output::{self, Text, things};
@@ -130,7 +131,7 @@ impl PendingRemoval {
             };
             let answers = match client.remove_tasks(request).await {
                 Ok(response) => response.removed,
-                Err(error) if error.is_refusal() => {
+                Err(error) if !may_have_removed(&error) => {
                     places.try_for_each(|place| file.strike_out(place))?;
                     return Err(error.into());
                 }

@@ -13,10 +13,10 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use z4_client::{Client, ErrorKind};
+use z4_client::Client;
 use z4_proto::v1::{ExportTasksByIdRequest, PlanRemovalRequest, PlannedTask, RemoveTasksRequest};
 
-use super::{Plan, Removal, Tally, dependents};
+use super::{Plan, Removal, Tally, dependents, may_have_removed};
 use crate::failure::Failure;
 use crate::output::{self, Progress, TextTone, things};
 use crate::undo::UndoFile;
@@ -101,14 +101,13 @@ impl<'a> Sweep<'a> {
         ids.retain(|id| !self.followed.contains(id));
         let mut places = BTreeMap::new();
         let mut removed = Vec::new();
-        let done = match self.save(&ids, &mut places).await {
-            Ok(()) => self.remove(&tasks, &mut removed).await,
-            unsaved => unsaved,
-        };
+        let saved = self.save(&ids, &mut places).await;
+        let was_saved = saved.is_ok();
+        let done = if was_saved { self.remove(&tasks, &mut removed).await } else { saved };
 
         let gone = dependents.with_dependents(removed.clone());
         self.count(&gone, &removed.into_iter().collect());
-        let is_in_doubt = matches!(&done, Err(Failure::Api(error)) if !error.is_refusal());
+        let is_in_doubt = was_saved && matches!(&done, Err(Failure::Api(error)) if may_have_removed(error));
         if let Some(file) = self.file.as_mut().filter(|_| !is_in_doubt) {
             for (_, place) in places.into_iter().filter(|(id, _)| !gone.contains(id)) {
                 file.strike_out(place)?;
@@ -145,7 +144,7 @@ impl<'a> Sweep<'a> {
             let PlanRemovalRequest { queue, states, filter, .. } = self.plan.request.clone();
             let request = RemoveTasksRequest { queue, states, filter, tasks: tasks.to_vec() };
             let answers = self.client.remove_tasks(request).await.inspect_err(|error| {
-                if error.kind() == ErrorKind::OutcomeUnknown {
+                if may_have_removed(error) {
                     let tasks = things(tasks.len() as u64, "more task");
                     output::talk_of(
                         "warning",

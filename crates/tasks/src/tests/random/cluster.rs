@@ -178,6 +178,12 @@ impl<'c> Cluster<'c> {
         self.shards[0].time.wall
     }
 
+    /// Returns the shard that serves `bucket`, and its elapsed time.
+    pub(super) fn elapsed(&self, bucket: BucketId) -> (usize, Millis) {
+        let owner = self.owner(bucket);
+        (owner, self.shards[owner].time.elapsed)
+    }
+
     pub(super) fn owner(&self, bucket: BucketId) -> usize {
         self.owners.get(&bucket).copied().unwrap_or(0)
     }

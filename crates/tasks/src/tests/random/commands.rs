@@ -1,7 +1,7 @@
 //! Generators for commands. Each returns `None` where a door would refuse the request.
 
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{DurationMs, LeaseToken, QueueName, TaskState, TaskStates, labels};
+use z4_types::{DurationMs, LeaseToken, QueueName, RequestId, TaskState, TaskStates, labels};
 
 use super::cluster::{Cluster, RECENT_BYTES_DEFAULT};
 use super::kinds::{self, CommandKind, VerdictKind};
@@ -181,7 +181,13 @@ impl Cluster<'_> {
         if self.case.one_in(4) {
             lines = vec![self.any_of(lines)?];
         }
-        let tasks = Vec::from_iter(lines.into_iter().filter_map(|line| line.into_task(self.now()).ok()));
+        let mut tasks = Vec::from_iter(lines.into_iter().filter_map(|line| line.into_task(self.now()).ok()));
+        if !self.case.one_in(4) {
+            // Like the service, we give each line an id of its own. Those of pushes are far lower.
+            for (task, _) in &mut tasks {
+                task.request = Some(RequestId(u128::from(self.next_number()) << 64));
+            }
+        }
         let standings = self.link(&queue, tasks.iter().map(|(task, _)| task));
         (!tasks.is_empty()).then(|| Command::Import(Box::new(ImportTasks { queue, standings, tasks })))
     }

@@ -11,9 +11,10 @@ use super::cluster::{Cluster, Proposal, Shard, buckets};
 use super::kinds::{
     BatchStepKind, FiringKind, LinkStepKind, MoveStepKind, RequeueStateKind, RequeueStepKind, SourceKind,
 };
+use super::promises::StoredTask;
 use super::values::QUEUES;
 use crate::codec::StoredValue as _;
-use crate::command::{Command, FireSchedule, NewTask, ScheduleFiring};
+use crate::command::{Command, ErasureTarget, FireSchedule, NewTask, ScheduleFiring};
 use crate::outcome::CommandOutcome;
 use crate::rows::key;
 use crate::{
@@ -167,8 +168,12 @@ impl Cluster<'_> {
         let SourceRow { id, queue, .. } = self.any_of(rows.iter().collect())?.clone();
         let source = BucketId::of(from);
         let version = self.receipt(HandOverSource::Bucket(source), BucketId::of(&queue)).version;
-        let may_go = crate::withdrawable(&self.replica_of(from).store, &queue, &[id]).expect("reads")[0];
-        may_go.then(|| Command::Withdraw(HandOverWithdrawal { source, version, queue, rows: vec![id] }))
+        let is_leaving = |task: &&StoredTask| task.is_moving && task.info.queue == *from;
+        let moving =
+            self.seen.tasks.values().filter(is_leaving).map(|task| ErasureTarget::Task(task.info.id));
+        let target = self.any_of(moving.chain([ErasureTarget::Outgoing(id)]).collect())?;
+        let row = crate::withdrawable(&self.replica_of(from).store, &queue, &[target]).expect("reads")[0]?;
+        Some(Command::Withdraw(HandOverWithdrawal { source, version, queue, rows: vec![row] }))
     }
 
     pub(super) fn forget_outgoing(&mut self, from: &QueueName) -> Option<Command> {

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_types::{TaskId, TaskState, labels};
+use z4_types::limits::REQUEST_WINDOW_MS;
+use z4_types::{Millis, RequestId, TaskId, TaskState, labels};
 
 use super::cluster::Cluster;
 use super::promises::{StoredTask, Tasks};
 use crate::command::{Command, NewTask, OnDependencyFailure, TaskRef};
-use crate::outcome::CommandOutcome;
+use crate::outcome::{CommandOutcome, CreatedTask};
 
 /// What the test remembers about tasks, however long ago the cluster forgot them.
 #[derive(Default)]
@@ -21,6 +22,8 @@ pub(super) struct TaskHistory {
     /// The keys that dead tasks had while they were alive.
     keys: BTreeMap<TaskId, String>,
     imported_as_done: BTreeSet<TaskId>,
+    /// The shard that has imported the line with each request id, and its elapsed time then.
+    imported_lines: BTreeMap<RequestId, (usize, Millis)>,
 }
 
 impl Cluster<'_> {
@@ -37,6 +40,7 @@ impl Cluster<'_> {
             self.check_answer(command, outcome);
             self.check_implicit_cancellations(before, command);
             self.check_results(before, command);
+            check_removal(before, command, outcome);
         }
 
         let batches = Vec::from_iter(self.unfinished().map(|task| (task.info.id, task.batch)));
@@ -61,13 +65,29 @@ impl Cluster<'_> {
     fn record_imports(&mut self, commands: &[Command], outcomes: &[CommandOutcome]) {
         for pair in commands.iter().zip(outcomes) {
             let (Command::Import(import), CommandOutcome::Created(results)) = pair else { continue };
-            for ((_, past), result) in import.tasks.iter().zip(results) {
+            for ((task, past), result) in import.tasks.iter().zip(results) {
                 let Ok(made) = result else { continue };
+                if let Some(request) = task.request {
+                    self.check_repeated_line(request, made);
+                }
                 self.seen.history.keys.remove(&made.id);
                 if past.state == TaskState::Done {
                     self.seen.history.imported_as_done.insert(made.id);
                 }
             }
+        }
+    }
+
+    /// A client repeats an import if its response is lost. Workers may have finished the tasks by then (P5).
+    fn check_repeated_line(&mut self, request: RequestId, made: &CreatedTask) {
+        let (shard, now) = self.elapsed(made.id.bucket());
+        match self.seen.history.imported_lines.get(&request) {
+            Some(&(first_shard, at)) if first_shard == shard && now.since(at).0 < REQUEST_WINDOW_MS => {
+                assert!(made.existed, "a repeated import has brought a task back");
+            }
+            // Another shard has another elapsed time, so we cannot tell when its window ends.
+            Some(&(first_shard, _)) if first_shard != shard => {}
+            _ => _ = self.seen.history.imported_lines.insert(request, (shard, now)),
         }
     }
 
@@ -226,6 +246,20 @@ impl Cluster<'_> {
                     "a result was deleted before its dependent ran"
                 );
             }
+        }
+    }
+}
+
+/// Whoever removes a task by its etag has saved it, and relies on it never arriving elsewhere (P20).
+fn check_removal(before: &Tasks, command: &Command, outcome: &CommandOutcome) {
+    let (Command::PurgeIf(targets) | Command::CancelIf(targets), CommandOutcome::Cancelled(results)) =
+        (command, outcome)
+    else {
+        return;
+    };
+    for (target, result) in targets.iter().zip(results) {
+        if let (TaskRef::Id(id), Some(_), Ok(())) = (&target.which, target.etag, result) {
+            assert!(!before[id].is_moving, "a task counts as removed although its copy may arrive");
         }
     }
 }

@@ -4,7 +4,7 @@
 //! ack ID then=QUEUE,… [options of push]     set QUEUE dlq=QUEUE     sendback ID to=QUEUE
 //! send QUEUE [rounds=N]                     a new sender hands over its outgoing rows, and dies after N rounds
 //! open QUEUE [tasks=QUEUE,… success=QUEUE end=QUEUE batch=REQUEST]     join BATCH QUEUE     push QUEUE in=BATCH
-//! close|retryall|cancelall BATCH           export QUEUE     import QUEUE [awaits=ID only=ID]
+//! close|retryall|cancelall BATCH           export QUEUE     import QUEUE [awaits=ID only=ID req=N]
 //! pushif QUEUE etag=N within=MS             requeue QUEUE [ID… id=N to=QUEUE]     starts, sends or cancels
 //! dependencies ID                           prints the `after` of a task, and its policy
 //! quarantine ID                             suspends the work of a task for 30 seconds
@@ -21,7 +21,7 @@ use z4_types::{BucketId, BucketSet, Millis, QueueName, RequestId, TaskId};
 use super::Runner;
 use super::line::Line;
 use crate::command::{
-    Command, CreatePrecondition, EraseTasks, ErasureTarget, FollowUp, ImportTasks, TargetTask,
+    Command, CreatePrecondition, EraseTasks, ErasureTarget, FollowUp, ImportTasks, NewTask, TargetTask,
 };
 use crate::outcome::CommandOutcome;
 use crate::{
@@ -141,7 +141,12 @@ impl Runner {
             }
         }
 
-        let tasks = lines.into_iter().map(|line| line.into_task(Millis(self.clock)).expect("is valid"));
+        let first_request = line.number("req");
+        let tasks = lines.into_iter().zip(0..).map(|(exported, number)| {
+            let (task, past) = exported.into_task(Millis(self.clock)).expect("is valid");
+            let request = first_request.map(|first| RequestId((first + number).into()));
+            (NewTask { request, ..task }, past)
+        });
         let import = ImportTasks {
             queue: line.queue(),
             tasks: tasks.collect(),

@@ -178,7 +178,7 @@ async fn copy_queue(call: CallContext<'_>, sandbox: &Sandbox) -> Result<(), Fail
         call.recovery().import_setup(target.clone(), &line, one_in(4)).await?;
     }
     let page = call.recovery().export_tasks(source, None, false).await?;
-    call.recovery().import_tasks(target, &page.lines).await?;
+    call.recovery().import_tasks(target, None, &page.lines).await?;
     Ok(())
 }
 

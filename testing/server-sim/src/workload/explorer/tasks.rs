@@ -128,7 +128,7 @@ async fn remove_and_undo(call: CallContext<'_>, sandbox: &Sandbox) -> Result<(),
     call.tasks()
         .remove(&removal, &Vec::from_iter(plan.tasks.iter().map(|(id, etag)| (*id, Some(*etag)))))
         .await?;
-    call.recovery().import_tasks(queue, &undo).await?;
+    call.recovery().import_tasks(queue, None, &undo).await?;
     Ok(())
 }
 

@@ -240,7 +240,11 @@ async fn a_redrive_by_filter_includes_dead_tasks_whose_date_is_still_to_come() {
         "state": "dead",
         "deliver_at": "2999-01-01T00:00:00Z",
     });
-    let import = z4_proto::v1::ImportTasksRequest { queue: "dead".into(), lines: vec![line.to_string()] };
+    let import = z4_proto::v1::ImportTasksRequest {
+        queue: "dead".into(),
+        lines: vec![line.to_string()],
+        ..Default::default()
+    };
     client.import_tasks(import).await.expect("imports");
 
     assert_eq!(client.redrive_all(&all("dead", ""), None).await.expect("redrives").changed, 1);
