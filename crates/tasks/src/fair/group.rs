@@ -101,8 +101,8 @@ impl VirtualTimes {
         self.set(class, value.max(self.get(class)));
     }
 
-    /// Removes the positions of a group that are behind the virtual time of the queue, because they have no effect
-    /// any more. Keeps the tags of classes in which tasks are waiting.
+    /// Removes the positions of a group that are behind the virtual time of the queue, because they no longer delay
+    /// it. Keeps the tags of classes in which tasks are waiting.
     pub(super) fn prune<'l>(&mut self, virtual_times: &Self, lines: impl Iterator<Item = &'l Line> + Clone) {
         let kept = |(class, tag): &(u8, u64)| {
             *tag > virtual_times.get(*class) || lines.clone().any(|line| line.priority == *class)

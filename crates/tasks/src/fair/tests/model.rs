@@ -98,6 +98,11 @@ impl Model {
         self.limits.get(&group).copied().unwrap_or_default()
     }
 
+    fn concurrency(&self, group: u8) -> Option<u32> {
+        let limits = self.limits(group);
+        if limits.serial { Some(1) } else { limits.limits.concurrency }
+    }
+
     fn time(&self, class: u8) -> u64 {
         self.times.get(&class).copied().unwrap_or(0)
     }
@@ -115,11 +120,18 @@ impl Model {
             let tag = self.groups.get_mut(&group).expect("made").tags.entry(task.priority).or_default();
             *tag = time.max(*tag);
         }
+
+        let is_ahead =
+            |other: &Task| (other.group, other.priority) == (group, task.priority) && *other < task;
+        let is_head = !self.tasks.iter().any(is_ahead);
         self.tasks.push(task);
-        self.touch(group);
+        if is_head {
+            self.touch(group);
+        }
     }
 
-    /// Updates what the model knows about a group. Called after each change.
+    /// Updates what the model knows about a group. This also drops its expired tags, which can break a tie between
+    /// two groups that are both behind the virtual time. So we call it exactly when the scheduler moves the group.
     fn touch(&mut self, number: u8) {
         if number == 0 {
             return;
@@ -149,7 +161,7 @@ impl Model {
         let group = &self.groups[&number];
         if number > 0 {
             let limits = self.limits(number);
-            let most = if limits.serial { Some(1) } else { limits.limits.concurrency };
+            let most = self.concurrency(number);
             let token = limits.limits.rate.is_none_or(|rate| group.bucket.tokens(rate, Elapsed(now)) > 0);
             if most.is_some_and(|most| group.leased >= most) || !token || group.slowed_until > now {
                 return None;
@@ -225,8 +237,16 @@ fn step(model: &mut Model, worlds: &mut [World; 2], leases: &mut Vec<Lease>, op:
                 model.put(Task { at, id: lease.id, priority: lease.priority, group });
             }
             if group > 0 {
-                model.groups.get_mut(&group).expect("open").leased -= 1;
-                model.touch(group);
+                let limit = model.concurrency(group);
+                let has_waiting = model.tasks.iter().any(|task| task.group == group);
+                let leased = &mut model.groups.get_mut(&group).expect("open").leased;
+                let was_full = limit.is_some_and(|limit| *leased >= limit);
+                *leased -= 1;
+
+                let is_idle = *leased == 0 && !has_waiting;
+                if was_full || is_idle {
+                    model.touch(group);
+                }
             }
         }
         Op::Cancel { which } => {
@@ -254,10 +274,13 @@ fn step(model: &mut Model, worlds: &mut [World; 2], leases: &mut Vec<Lease>, op:
         }
         Op::Limit { group, limits } => {
             model.limits.insert(group, limits);
-            if let Some(group) = model.groups.get_mut(&group)
-                && let Some(rate) = limits.limits.rate
-            {
-                group.bucket.clamp(rate, Elapsed(model.now));
+            if let Some(group) = model.groups.get_mut(&group) {
+                if let Some(rate) = limits.limits.rate {
+                    group.bucket.clamp(rate, Elapsed(model.now));
+                }
+                // An idle group is kept until its bucket is full, which may be sooner now.
+                let rest = group.slowed_until.max(group.bucket.full_from(limits.limits.rate).0);
+                group.keep_until = group.keep_until.min(rest.max(model.now + DEBT_KEPT.0));
             }
             for world in worlds {
                 world.limit(&name(group), limits);

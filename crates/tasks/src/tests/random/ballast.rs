@@ -73,6 +73,11 @@ impl BallastReplica {
             "the work of an entry grows with other tasks: {reads} reads and {scanned} scanned rows for {writes} writes"
         );
 
+        // A clock change moves the place where scans begin, so they may have to learn the tombstones again.
+        if follows_clock {
+            self.long_walks.clear();
+        }
+
         // The first scan has to step over a tombstone, but later ones must remember it.
         for from in self.replica.rows.long_walks.take().into_iter().filter(|_| !is_exempt) {
             let index = &from[..from.len().min(INDEX_PREFIX_BYTES)];
