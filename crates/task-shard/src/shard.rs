@@ -111,7 +111,7 @@ use crate::type_stats::RunningTasks;
 use delivery::{Backlog, Consumers, ParkedTypes, ProposedLease};
 use expiry::Outages;
 use jobs::JobWaiters;
-use lease_owners::LeaseOwners;
+use lease_owners::{LeaseOwners, ScopedOwner};
 use memory_budget::{DELIVERY_OVERHEAD, metadata_weight};
 use notices::NoticeWaiter;
 use pollers::Pollers;
@@ -347,13 +347,11 @@ impl TaskShard {
     fn end_leases_of_the_gone(&mut self, rows: &ShardRowsRef<'_>, now: Millis) -> Result<(), ReplicaFault> {
         if self.owners.tick(now) {
             let machine = &self.machine;
-            let takeover_delay_of = |task: z4_types::TaskId| {
-                let (queue, _) = machine.queue_of(task).filter(|_| machine.serves(task.bucket()))?;
-                takeover_delay(machine, queue)
-            };
-            let mut words = self.owners.look(rows, now, takeover_delay_of)?;
             // The rows of a bucket that has left or not yet arrived are not ours to change.
-            words.retain(|word| self.machine.serves(word.id.bucket()));
+            let queue_of = |task: z4_types::TaskId| {
+                machine.queue_of(task).filter(|_| machine.serves(task.bucket())).map(|(queue, _)| queue)
+            };
+            let words = self.owners.look(rows, now, queue_of, |queue| takeover_delay(machine, queue))?;
             self.settle(words);
         }
         Ok(())
@@ -411,14 +409,17 @@ impl StateMachine for TaskShard {
             }
             WriteRequest::Propose(proposal) => self.propose(proposal),
             WriteRequest::Freeze(proposal) => self.freeze(proposal),
-            WriteRequest::Open { terms, mut sink, .. } if self.owners.has_newer(terms.owner, terms.epoch) => {
+            WriteRequest::Open { queue, terms, mut sink, .. }
+                if self.owners.has_newer(&ScopedOwner::new(&queue, terms.owner), terms.epoch) =>
+            {
                 sink.closed(lease_owners::replaced().into())
             }
             WriteRequest::Open { consumer, queue, name, lease, mut terms, sink } => {
                 let renewal = terms.is_managed.then_some(lease);
                 let holds = self.outages.is_recent();
+                let owner = ScopedOwner::new(&queue, terms.owner);
                 let before =
-                    self.owners.came(terms.owner, terms.epoch, consumer, terms.held.take(), renewal, holds);
+                    self.owners.came(owner, terms.epoch, consumer, terms.held.take(), renewal, holds);
                 if let Some(mut before) = before.and_then(|before| self.consumers.close(before)) {
                     before.sink.closed(lease_owners::replaced().into());
                 }

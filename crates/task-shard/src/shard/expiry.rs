@@ -25,6 +25,7 @@ use z4_tasks::{EntryBuilder, ReplicaFault, StoredLease, TaskMachine};
 use z4_types::limits::OUTAGE_GRACE_MS;
 use z4_types::{BucketId, BucketSet, DurationMs, Index, LeaseToken, Millis, PlantedBug, ShardTime};
 
+use super::lease_owners::ScopedOwner;
 use super::{TaskShard, Waiter};
 use crate::rows::ShardRowsRef;
 
@@ -172,7 +173,8 @@ impl TaskShard {
         let grace = self.outages.grace(lease, now.elapsed).filter(|_| !has_had_its_grace);
         let step = grace.map(|left| LeaseVerdict::Spare { ttl: left.min(unused).min(SPARE_STEP) });
 
-        match self.owners.overdue(lease.owner, now.elapsed) {
+        let owner = self.machine.queue_of(lease.id).map(|(queue, _)| ScopedOwner::new(queue, lease.owner));
+        match owner.and_then(|owner| self.owners.overdue(&owner, now.elapsed)) {
             // The renewal tells all replicas that the holder is back. Only the step can move a time limit.
             renewal @ Some(LeaseVerdict::Renew { .. }) => [renewal, step],
             // Each stall gives a lost connection more time, which must not go on for ever either.

@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_tasks::command::{LeaseVerdict, Settlement};
 use z4_tasks::{LeaseOwner, ReplicaFault, RowReader, StoredLease};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, OUTAGE_GRACE_MS};
-use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, Millis, PlantedBug, TaskId, reason};
+use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, Millis, PlantedBug, QueueName, TaskId, reason};
 
 use super::delivery::ConsumerId;
 use super::requests::DisconnectReason;
@@ -43,6 +43,24 @@ const LOOK_MAX: usize = 2_000;
 /// After a pass over all leases there is a pause of one millisecond for each of this many leases. So passes take a
 /// few percent of the driver's time.
 const LOOKED_PER_MS: u64 = 500;
+
+/// The owner of leases in one queue. A [`LeaseOwner`] is a weak hash, so a user of another queue could forge it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ScopedOwner {
+    owner: LeaseOwner,
+    queue: QueueName,
+}
+
+impl ScopedOwner {
+    pub(super) fn new(queue: &QueueName, owner: LeaseOwner) -> Self {
+        Self { owner, queue: queue.clone() }
+    }
+
+    /// Returns whether this stands for leases that belong to no consumer.
+    fn is_nobody(&self) -> bool {
+        self.owner == LeaseOwner::NONE
+    }
+}
 
 /// A connected consumer.
 #[derive(Debug, Clone, Copy)]
@@ -99,7 +117,7 @@ struct Pass {
     /// The last lease that was checked.
     after: Option<StoredLease>,
     looked_at: u64,
-    wanted: BTreeMap<LeaseOwner, LeaseCleanup>,
+    wanted: BTreeMap<ScopedOwner, LeaseCleanup>,
     /// Whether it also looks for owners that only an earlier leader has met.
     seeks_unknown_owners: bool,
 }
@@ -107,19 +125,19 @@ struct Pass {
 /// The owners of leases. See the documentation of the module.
 #[derive(Debug, Default)]
 pub(super) struct LeaseOwners {
-    here: BTreeMap<LeaseOwner, ConnectedOwner>,
+    here: BTreeMap<ScopedOwner, ConnectedOwner>,
     /// The owner of each connected stream. Invariant: contains the streams of `here`.
-    streams: BTreeMap<ConsumerId, LeaseOwner>,
-    away: BTreeMap<LeaseOwner, DisconnectedOwner>,
+    streams: BTreeMap<ConsumerId, ScopedOwner>,
+    away: BTreeMap<ScopedOwner, DisconnectedOwner>,
     /// Consumers that were lost since the last tick, and whether they had seen a stall.
-    just_gone: Vec<(LeaseOwner, bool)>,
+    just_gone: Vec<(ScopedOwner, bool)>,
     /// The entries of `away`, ordered by time. Some of these consumers may have come back.
-    terms: BTreeSet<(Millis, LeaseOwner)>,
+    terms: BTreeSet<(Millis, ScopedOwner)>,
     /// Consumers that have seen a stall can come back until this time: they may have given us up, and need longer then.
     /// `Millis::NEVER` until the time is known.
     stall_grace: Millis,
     /// What the next pass over all leases must do, for each owner.
-    wanted: BTreeMap<LeaseOwner, LeaseCleanup>,
+    wanted: BTreeMap<ScopedOwner, LeaseCleanup>,
     /// Whether the next pass must look for owners that only an earlier leader has met.
     has_inherited_leases: bool,
     pass: Option<Pass>,
@@ -145,27 +163,27 @@ impl LeaseOwners {
         self.here.values_mut().for_each(|here| here.has_seen_stall = true);
         for (owner, away) in &mut self.away {
             (away.until, away.spared_until) = (Millis::NEVER, Millis::NEVER);
-            self.just_gone.push((*owner, true));
+            self.just_gone.push((owner.clone(), true));
         }
         // They all come again above.
         self.just_gone.retain(|(_, has_seen_stall)| *has_seen_stall);
     }
 
     /// Returns the stream of a consumer, if it is connected.
-    pub(super) fn stream(&self, owner: LeaseOwner) -> Option<ConsumerId> {
-        self.here.get(&owner).map(|here| here.stream)
+    pub(super) fn stream(&self, owner: &ScopedOwner) -> Option<ConsumerId> {
+        self.here.get(owner).map(|here| here.stream)
     }
 
     /// Returns what to do with a lease of this consumer whose time is over. `None`: let it expire.
-    pub(super) fn overdue(&self, owner: LeaseOwner, now: Millis) -> Option<LeaseVerdict> {
-        match (self.here.get(&owner), self.away.get(&owner)) {
+    pub(super) fn overdue(&self, owner: &ScopedOwner, now: Millis) -> Option<LeaseVerdict> {
+        match (self.here.get(owner), self.away.get(owner)) {
             (Some(here), _) => here.renewal.map(|ttl| LeaseVerdict::Renew { ttl }),
             // If it has crashed, its tasks must not reach their time limits before we know.
             (None, Some(away)) if now < away.spared_until => {
                 away.is_managed.then_some(LeaseVerdict::Spare { ttl: DurationMs(2 * ABSENCE.0) })
             }
             // For the same reason: it has gone, perhaps before we became the leader.
-            (None, _) => (owner != LeaseOwner::NONE).then_some(LeaseVerdict::Silent),
+            (None, _) => (!owner.is_nobody()).then_some(LeaseVerdict::Silent),
         }
     }
 
@@ -178,8 +196,8 @@ impl LeaseOwners {
     }
 
     /// Returns whether the owner has opened another stream since the one with this epoch.
-    pub(super) fn has_newer(&self, owner: LeaseOwner, epoch: u64) -> bool {
-        let (here, away) = (self.here.get(&owner), self.away.get(&owner));
+    pub(super) fn has_newer(&self, owner: &ScopedOwner, epoch: u64) -> bool {
+        let (here, away) = (self.here.get(owner), self.away.get(owner));
         epoch > 0
             && (here.is_some_and(|here| here.epoch > epoch) || away.is_some_and(|away| away.epoch > epoch))
     }
@@ -189,14 +207,14 @@ impl LeaseOwners {
     /// which the new one replaces.
     pub(super) fn came(
         &mut self,
-        owner: LeaseOwner,
+        owner: ScopedOwner,
         epoch: u64,
         stream: ConsumerId,
         held: Option<Vec<LeaseToken>>,
         renewal: Option<DurationMs>,
         may_hold: bool,
     ) -> Option<ConsumerId> {
-        if owner == LeaseOwner::NONE {
+        if owner.is_nobody() {
             return None;
         }
         let was_away = self.away.remove(&owner).is_some();
@@ -205,8 +223,9 @@ impl LeaseOwners {
             self.streams.remove(&before);
         }
         let holds = held.is_some() || was_away || before.is_some() || may_hold;
-        self.here.insert(owner, ConnectedOwner { epoch, stream, holds, renewal, has_seen_stall: false });
-        self.streams.insert(stream, owner);
+        self.here
+            .insert(owner.clone(), ConnectedOwner { epoch, stream, holds, renewal, has_seen_stall: false });
+        self.streams.insert(stream, owner.clone());
         if let Some(mut held) = held {
             held.sort_unstable();
             self.wanted.insert(owner, LeaseCleanup { fate: CleanupReason::Back(held), before: None });
@@ -262,7 +281,7 @@ impl LeaseOwners {
             let half_lease = DurationMs(here.renewal.map_or(0, |lease| lease.0 / 2).min(OUTAGE_GRACE_MS));
             let absence = absence.max(takeover_delay.map_or(half_lease, |delay| delay.min(half_lease)));
             self.away.insert(
-                owner,
+                owner.clone(),
                 DisconnectedOwner {
                     epoch: here.epoch,
                     until: Millis::NEVER,
@@ -304,10 +323,8 @@ impl LeaseOwners {
                 self.terms.insert((away.until, owner));
             }
         }
-        while let Some(&(until, owner)) = self.terms.first()
-            && until <= now
-        {
-            self.terms.pop_first();
+        while self.terms.first().is_some_and(|(until, _)| *until <= now) {
+            let (until, owner) = self.terms.pop_first().expect("has a first entry");
             if let Some(&DisconnectedOwner { is_silent, takeover_delay, .. }) =
                 self.away.get(&owner).filter(|away| away.until == until)
             {
@@ -331,27 +348,31 @@ impl LeaseOwners {
         self.pass.is_some()
     }
 
-    /// Checks the next leases, and returns the commands that end those of consumers that are gone.
+    /// Checks the next leases, and returns the commands that end those of consumers that are gone. It skips the leases
+    /// for which `queue_of` returns no queue.
     ///
     /// # Errors
     /// If storage fails.
-    pub(super) fn look(
+    pub(super) fn look<'m>(
         &mut self,
         rows: &dyn RowReader,
         now: Millis,
-        takeover_delay_of: impl Fn(TaskId) -> Option<DurationMs>,
+        queue_of: impl Fn(TaskId) -> Option<&'m QueueName>,
+        takeover_delay_of: impl Fn(&QueueName) -> Option<DurationMs>,
     ) -> Result<Vec<Settlement>, ReplicaFault> {
         let Some(mut pass) = self.pass.take() else { return Ok(Vec::new()) };
         let mut words = Vec::new();
         let after = z4_tasks::leases(rows, pass.after, LOOK_MAX, |lease| {
             pass.looked_at += 1;
-            if let Some(verdict) = pass.judge(&lease) {
+            let Some(queue) = queue_of(lease.id) else { return };
+            let owner = ScopedOwner::new(queue, lease.owner);
+            if let Some(verdict) = pass.judge(&owner, &lease) {
                 words.push(Settlement::new(lease.id, lease.token, verdict));
             } else if pass.seeks_unknown_owners
-                && self.is_unknown(lease.owner)
-                && let Some(delay) = takeover_delay_of(lease.id)
+                && self.is_unknown(&owner)
+                && let Some(delay) = takeover_delay_of(queue)
             {
-                self.await_return(lease.owner, delay);
+                self.await_return(owner, delay);
             }
         })?;
         if after.is_some() {
@@ -366,12 +387,12 @@ impl LeaseOwners {
         !self.wanted.is_empty() || self.has_inherited_leases
     }
 
-    fn is_unknown(&self, owner: LeaseOwner) -> bool {
-        owner != LeaseOwner::NONE && !self.here.contains_key(&owner) && !self.away.contains_key(&owner)
+    fn is_unknown(&self, owner: &ScopedOwner) -> bool {
+        !owner.is_nobody() && !self.here.contains_key(owner) && !self.away.contains_key(owner)
     }
 
     /// Starts the takeover delay of an owner that has not connected to this leader. It may still be looking for us.
-    fn await_return(&mut self, owner: LeaseOwner, takeover_delay: DurationMs) {
+    fn await_return(&mut self, owner: ScopedOwner, takeover_delay: DurationMs) {
         let away = DisconnectedOwner {
             epoch: 0,
             until: Millis::NEVER,
@@ -382,15 +403,15 @@ impl LeaseOwners {
             absence: DurationMs(0),
             takeover_delay: Some(takeover_delay.max(DurationMs(OUTAGE_GRACE_MS))),
         };
-        self.away.insert(owner, away);
+        self.away.insert(owner.clone(), away);
         self.just_gone.push((owner, false));
     }
 }
 
 impl Pass {
     /// Returns how to end a lease, or None if it stays.
-    fn judge(&self, lease: &StoredLease) -> Option<LeaseVerdict> {
-        let LeaseCleanup { fate, before } = self.wanted.get(&lease.owner)?;
+    fn judge(&self, owner: &ScopedOwner, lease: &StoredLease) -> Option<LeaseVerdict> {
+        let LeaseCleanup { fate, before } = self.wanted.get(owner)?;
         if before.is_some_and(|before| lease.token >= before) {
             return None;
         }

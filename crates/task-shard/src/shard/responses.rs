@@ -6,6 +6,7 @@
 use z4_tasks::outcome::CommandRefusal;
 use z4_tasks::{TaskNotification, TypeHash};
 
+use super::lease_owners::ScopedOwner;
 use super::*;
 
 /// How long a task waits whose body is damaged. A repair takes less.
@@ -83,8 +84,8 @@ impl TaskShard {
         let mut revoked: BTreeMap<ConsumerId, Vec<_>> = BTreeMap::new();
         for news in self.machine.take_news() {
             match news {
-                TaskNotification::Revoked(owner, token, why) => {
-                    if let Some(stream) = self.owners.stream(owner) {
+                TaskNotification::Revoked(queue, owner, token, why) => {
+                    if let Some(stream) = self.owners.stream(&ScopedOwner::new(&queue, owner)) {
                         revoked.entry(stream).or_default().push((token, why));
                     }
                 }

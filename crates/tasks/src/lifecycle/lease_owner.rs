@@ -17,8 +17,7 @@ impl LeaseOwner {
 
     /// Returns the owner for the consumer `id` of a queue. It is never [`LeaseOwner::NONE`].
     ///
-    /// The hash is FNV-1a with 64 bits. If two consumers had the same hash, their tasks would only be given to
-    /// others after both have disappeared.
+    /// The hash is FNV-1a with 64 bits. Collisions are easy to construct, so compare owners only within one queue.
     #[must_use]
     pub fn of(queue: &QueueName, id: &str) -> Self {
         let text = queue.as_str().bytes().chain([0]).chain(id.bytes());

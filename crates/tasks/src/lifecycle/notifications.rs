@@ -49,6 +49,7 @@ impl Bucket {
     ) -> Result<(), ReplicaFault> {
         if state.phase() == TaskState::Leased {
             self.notifications.pending.push(TaskNotification::Revoked(
+                self.queue(state.queue)?.name.clone(),
                 self.owner(store, id, state)?,
                 state.token,
                 why,

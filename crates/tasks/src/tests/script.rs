@@ -253,7 +253,7 @@ impl Runner {
                 self.machine.ending(&self.store, self.id(line.about[0])).expect("reads")
             )),
             "news" => std::mem::take(&mut self.news).into_iter().for_each(|news| match news {
-                TaskNotification::Revoked(_, token, why) => {
+                TaskNotification::Revoked(_, _, token, why) => {
                     self.say(format_args!("revoked token {token}: {why:?}"))
                 }
                 TaskNotification::Unsettled(..) => unreachable!("scripts have no quarantines"),

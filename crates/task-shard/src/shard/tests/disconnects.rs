@@ -303,3 +303,17 @@ fn deliveries_go_on_after_a_freeze_that_was_ignored() {
     rig.step(MoveOperation::Freeze(9));
     assert_eq!(rig.counts(), [(0, 1)]);
 }
+
+#[test]
+fn p16_a_consumer_of_another_queue_with_the_same_owner_ends_no_leases() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 3, &task(10));
+    let (_alice, _reader, came) = rig.get(as_who(ALICE), 10);
+    assert_eq!(came.len(), 3);
+
+    let (impostor, _nothing) = rig.consume_on(back(ALICE, &[]), "other", 10, 64 << 20);
+    rig.rest();
+    assert_eq!(rig.counts(), []);
+    rig.leave(impostor, DisconnectReason::Goodbye);
+    assert_eq!(rig.counts(), []);
+}

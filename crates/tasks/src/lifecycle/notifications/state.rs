@@ -14,7 +14,7 @@ pub enum TaskNotification {
     /// A report about this lease was refused, because its task is quarantined. True if it would have ended the lease.
     Unsettled(TaskId, LeaseToken, bool),
     /// A lease of this consumer has ended, and not because it has said so.
-    Revoked(LeaseOwner, LeaseToken, RevocationReason),
+    Revoked(QueueName, LeaseOwner, LeaseToken, RevocationReason),
     /// This queue was paused.
     Paused(QueueName),
     /// A task has ended or is dead. Reported only after [`TaskMachine::watch`](crate::TaskMachine::watch).
