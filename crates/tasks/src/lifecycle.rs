@@ -390,7 +390,8 @@ impl Bucket {
         texts: Texts<'_>,
     ) -> Result<(), ReplicaFault> {
         state.status = Status::Dead { since };
-        let kept = self.queue(state.queue)?.effective.dead_retention;
+        let stays = self.version < ClusterVersion::THIRD || self.refuse_if_moving(store, id)?.is_none();
+        let kept = self.queue(state.queue)?.effective.dead_retention.filter(|_| stays);
         let until = kept.map_or(Millis::NEVER, |kept| (self.time().wall + kept).min(Millis::MAX_NAMEABLE));
         self.set_ttl(store, id, &mut state, until);
         self.write_state(store, id, None, &state, texts);

@@ -253,3 +253,12 @@ pub(super) fn describe_dependents(
 fn may_have_removed(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::OutcomeUnknown | ErrorKind::Internal)
 }
+
+/// Warns that the undo file lists `count` tasks that may still exist.
+fn warn_of_doubt(count: usize) {
+    let what = format!(
+        "up to {} may have been removed. If they have run or moved to another queue instead, an undo duplicates them",
+        things(count as u64, "more task")
+    );
+    output::talk_of("warning", output::TextTone::Warn, what);
+}

@@ -270,28 +270,23 @@ fn unless_refused<T>(result: Result<T, Error>, reason: &str, word: &'static str)
 }
 
 #[tokio::test]
-async fn a_dead_letter_that_arrives_during_a_purge_exists_once_after_the_undo() {
-    // The rising limit lets dead letters arrive all through the purge.
+async fn a_purge_withdraws_dead_letters_that_wait_for_room_and_an_undo_sends_them_on() {
     const PURGE: &str = r#"
-z4t queue create "$1-dead" --max-backlog 1
-z4t queue create "$1" --dead-letter-queue "$1-dead" --max-attempts 1
-z4t task push "$1" '' --repeat 400 > /dev/null
-z4t consume "$1" --count 400 --nack failed > /dev/null
-for limit in $(seq 3 3 150); do test -e "$1.purged" || z4t queue set "$1-dead" --max-backlog $limit --yes; done &
-until test $(z4t task export "$1-dead" | wc -l) -gt 1; do :; done
-z4t queue purge "$1" --all --yes --save "$1.undo"
-touch "$1.purged"
-wait
+z4t queue create dead --max-backlog 1
+z4t task push dead ''
+z4t queue create mail --dead-letter-queue dead --max-attempts 1
+z4t task push mail '' --repeat 3
+z4t consume mail --count 3 --nack failed
 
-z4t queue set "$1-dead" --unset max-backlog --yes
-test $(z4t task export "$1-dead" | wc -l) -lt 400
-z4t task import "$1.undo"
-test $( (z4t task export "$1" | grep -v '"cancelled"'; z4t task export "$1-dead") | wc -l) = 400
+z4t queue purge mail --all --yes --save undo
+test -z "$(z4t task export mail)"
+z4t queue set dead --unset max-backlog --yes
+test $(z4t task export dead | wc -l) = 1
+[[ $(z4t task import undo) == '3 tasks imported, 0 there already, 0 refused' ]]
+until test -z "$(z4t task export mail | grep '"dead"')"; do test $((++tries)) -lt 2000; done
+test $(z4t task export dead | wc -l) = 4
 "#;
-    let z4 = Cluster::start(3).await;
-    for round in 0..3 {
-        assert_eq!(z4.bash(PURGE, &format!("mail-{round}")), Ok(()));
-    }
+    assert_eq!(Cluster::start(1).await.bash(PURGE, ""), Ok(()));
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::iter::once;
 use z4_access::{Resource, Verb};
 use z4_tasks::command::{
     Command, ExportedState, FollowUp, ImportTasks, LeaseVerdict, NewTask, OnDependencyFailure, RunSchedule,
-    SetSchedule, Settlement, TargetTask, UpdateTask,
+    SetSchedule, Settlement, TargetTask, TaskDeparture, UpdateTask,
 };
 use z4_tasks::outcome::CommandRefusal;
 use z4_tasks::{
@@ -205,6 +205,12 @@ impl CallContext<'_> {
         self.authorize_dependencies(&after).await?;
         for (task, past) in &mut tasks {
             self.admit_imported_batch(&queue, task, past).await?;
+
+            // Older hosts could not decode a departure.
+            past.departure.take_if(|_| !self.handle().registry().has_version(ClusterVersion::THIRD));
+            if let Some(TaskDeparture::SentTo(to)) = &past.departure {
+                self.session.authorize_move(Resource::Queue(queue.as_str()), to)?;
+            }
         }
 
         self.session.admit(QuotaRule::Strict, tasks.iter().map(|(task, _)| (&queue, task)))?;

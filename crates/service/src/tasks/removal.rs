@@ -30,7 +30,7 @@ use super::{TaskApi, filters};
 use crate::ids::QUEUE_OF;
 use crate::pacing::BatchPacer;
 use crate::queues::{SETUP, reserved_keys_token};
-use crate::refusals::bad_token;
+use crate::refusals::{bad_token, in_part};
 use crate::rpc::{Rpc, outcome};
 
 /// How many pages of a list make one page of a plan. Each removal is an entry in the audit trail, so they are large.
@@ -233,10 +233,14 @@ impl TaskApi<'_> {
                 let withdrawn =
                     Vec::from_iter(rest.iter().zip(&rows).filter_map(|(id, row)| row.and(Some(*id))));
                 if !withdrawn.is_empty() {
-                    // If this fails or is too late, the sender ends the tasks as if they had arrived.
+                    // If this is too late, the sender has ended the tasks as if they had arrived. They must be gone
+                    // before we answer, or an undo would find them, and then lose them.
                     let purge =
                         Command::PurgeIf(withdrawn.iter().map(|id| TargetTask::id(*id, None)).collect());
-                    _ = self.0.manage(queue, Idempotency::Unsafe, purge, outcome!(Cancelled)).await;
+                    self.0
+                        .manage(queue, Idempotency::Safe, purge, outcome!(Cancelled))
+                        .await
+                        .map_err(in_part)?;
                 }
                 gone.extend(withdrawn);
                 rest = &rest[rows.len()..];

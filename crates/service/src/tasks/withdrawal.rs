@@ -71,10 +71,10 @@ pub(super) async fn compete(
             return Ok(answers);
         }
 
-        // A repeat would find the rows in the receipt, and take them for tasks that have arrived.
-        let withdrawal = HandOverWithdrawal { source, version, queue: queue.clone(), rows };
+        let request = call.handle().router().local.request_id();
+        let withdrawal = HandOverWithdrawal { source, version, queue: queue.clone(), rows, request };
         let proposal = Proposal::own(&Command::Withdraw(withdrawal));
-        match call.propose(BucketId::of(queue), Idempotency::Unsafe, proposal, outcome!(Withdrawn)).await? {
+        match call.propose(BucketId::of(queue), Idempotency::Safe, proposal, outcome!(Withdrawn)).await? {
             Ok(()) => return Ok(answers),
             Err(receipt) => {
                 forget(call, source, receipt.rows).await?;

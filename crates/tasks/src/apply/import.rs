@@ -15,7 +15,7 @@ use z4_types::{ByteReader, ClusterVersion, CounterFloor, DurationMs, TaskId, Tas
 
 use crate::bucket::Bucket;
 use crate::codec::{RawTask, put_item};
-use crate::command::{ExportedState, ImportTasks, NewTask, OnDependencyFailure};
+use crate::command::{ExportedState, ImportTasks, NewTask, OnDependencyFailure, TaskDeparture};
 use crate::events::event::EventDetails;
 use crate::lifecycle::TaskEnding;
 use crate::lifecycle::index::FoundTask;
@@ -27,6 +27,7 @@ use crate::rows::{
 };
 use crate::workflow::batch::part::batch_part;
 use crate::workflow::dependencies::OpenDependency;
+use crate::workflow::hand_over::OutgoingContent;
 use crate::workflow::unique_keys::{KeyClaim, KeyHolder, holder};
 use crate::{DependencyStatuses, EventKind, ReplicaFault, RowStore};
 
@@ -369,6 +370,13 @@ impl Bucket {
     ) -> Result<(), ReplicaFault> {
         let texts = Texts { last_error: &past.last_error, progress: &past.progress, ..Texts::default() };
         if past.state == TaskState::Dead {
+            match past.departure.as_ref().filter(|_| self.version >= ClusterVersion::THIRD) {
+                Some(TaskDeparture::DeadLetter) => self.move_if_wanted(store, id)?,
+                Some(TaskDeparture::SentTo(to)) if *to != self.queue(state.queue)?.name => {
+                    self.add_outgoing(store, state.queue, to.clone(), OutgoingContent::SentBack(id))?;
+                }
+                Some(TaskDeparture::SentTo(_)) | None => {}
+            }
             return self.restore_dead(store, id, state, past.at, texts);
         }
 

@@ -9,7 +9,8 @@ use crate::bucket::Bucket;
 use crate::codec::{StoredValue as _, encode_create, read_create};
 use crate::command::NewTask;
 use crate::outcome::{CommandOutcome, CommandRefusal, CreatedTask, OfferResult};
-use crate::rows::key;
+use crate::request_ids::EarlierRequest;
+use crate::rows::key::{self, RequestScope};
 use crate::rows::stored_texts::StoredText;
 use crate::workflow::hand_over::{HandOverOffer, HandOverReceipt, HandOverSource, HandOverWithdrawal};
 use crate::workflow::link::DependencyStatuses;
@@ -103,6 +104,12 @@ impl Bucket {
         store: &mut dyn RowStore,
         withdrawal: HandOverWithdrawal,
     ) -> Result<Result<(), HandOverReceipt>, ReplicaFault> {
+        let stale = match self.recall(store, RequestScope::Withdrawn, withdrawal.request)? {
+            EarlierRequest::Answered(_) => return Ok(Ok(())),
+            EarlierRequest::TooOld(at) => Some(at),
+            EarlierRequest::Unknown => None,
+        };
+
         let receipt_key = key::receipt(self.id, HandOverSource::Bucket(withdrawal.source));
         let earlier = HandOverReceipt::load(store, &receipt_key)?.unwrap_or_default();
         // A bucket that has never had a queue must not get rows.
@@ -115,7 +122,11 @@ impl Bucket {
         let rows = if is_current { withdrawal.rows } else { earlier.rows };
         let receipt = HandOverReceipt { version: self.next_token().0, rows };
         receipt.save(store, &receipt_key);
-        Ok(if is_current { Ok(()) } else { Err(receipt) })
+        if !is_current {
+            return Ok(Err(receipt));
+        }
+        self.remember(store, RequestScope::Withdrawn, withdrawal.request, stale, std::iter::empty(), None)
+            .map(Ok)
     }
 
     fn create_single(

@@ -11,10 +11,12 @@ use super::fields::{owned_queue, put_queue, queue_name};
 use super::item::{RawTask, put_item};
 use super::raw::IMPORT;
 use super::{StoredValue as _, link};
-use crate::command::{ExportedState, ImportTasks};
+use crate::command::{ExportedState, ImportTasks, TaskDeparture};
 
 const HAS_RESULT: u8 = 1;
 const HAS_DONE_DEPENDENCIES: u8 = 2;
+const IS_DEAD_LETTER: u8 = 4;
+const HAS_DESTINATION: u8 = 8;
 
 impl ImportTasks {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
@@ -34,11 +36,19 @@ impl ImportTasks {
             let has_done = !past.done_dependencies.is_empty();
             out.push(
                 if past.result.is_some() { HAS_RESULT } else { 0 }
-                    | if has_done { HAS_DONE_DEPENDENCIES } else { 0 },
+                    | if has_done { HAS_DONE_DEPENDENCIES } else { 0 }
+                    | match past.departure {
+                        None => 0,
+                        Some(TaskDeparture::DeadLetter) => IS_DEAD_LETTER,
+                        Some(TaskDeparture::SentTo(_)) => HAS_DESTINATION,
+                    },
             );
             past.result.iter().for_each(|result| put_long_bytes(out, result));
             if has_done {
                 Vec::from_iter(past.done_dependencies.iter().copied()).put(out);
+            }
+            if let Some(TaskDeparture::SentTo(queue)) = &past.departure {
+                put_queue(out, queue);
             }
         }
     }
@@ -67,6 +77,7 @@ fn read_past(reader: &mut ByteReader<'_>) -> Result<ExportedState, MalformedByte
         progress: reader.long_text("progress")?.to_owned(),
         result: None,
         done_dependencies: BTreeSet::new(),
+        departure: None,
     };
 
     let flags = reader.u8("flags")?;
@@ -75,6 +86,11 @@ fn read_past(reader: &mut ByteReader<'_>) -> Result<ExportedState, MalformedByte
     }
     if flags & HAS_DONE_DEPENDENCIES != 0 {
         past.done_dependencies.extend(Vec::<TaskId>::read(reader)?);
+    }
+    if flags & HAS_DESTINATION != 0 {
+        past.departure = Some(TaskDeparture::SentTo(owned_queue(queue_name(reader)?)));
+    } else if flags & IS_DEAD_LETTER != 0 {
+        past.departure = Some(TaskDeparture::DeadLetter);
     }
     Ok(past)
 }

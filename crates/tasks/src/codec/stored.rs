@@ -127,7 +127,7 @@ structs! {
     FollowUp { queue, task }
     SourceRowId { number, tag }
     HandOverOffer { source, version, queue, rows }
-    HandOverWithdrawal { source, version, queue, rows }
+    HandOverWithdrawal { source, version, queue, rows, request }
     HandOverReceipt { version, rows }
     OutgoingRow { to, since, content }
     OpenBatch { queue, request, description, on_success, on_end, tasks, is_closed }

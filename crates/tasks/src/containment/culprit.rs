@@ -241,5 +241,13 @@ fn without_request_ids(mut command: Command) -> Command {
             task.request = None;
         }
     }
+    if let Command::Import(import) = &mut command {
+        for (task, _) in &mut import.tasks {
+            task.request = None;
+        }
+    }
+    if let Command::Withdraw(withdrawal) = &mut command {
+        withdrawal.request = z4_types::RequestId(0);
+    }
     command
 }

@@ -217,7 +217,8 @@ impl Bucket {
                 | RequestScope::Notice
                 | RequestScope::Opened
                 | RequestScope::DeduplicationReset
-                | RequestScope::DroppedPart => {}
+                | RequestScope::DroppedPart
+                | RequestScope::Withdrawn => {}
             }
         }
 

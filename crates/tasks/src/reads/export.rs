@@ -13,10 +13,12 @@ use z4_types::{
 
 use super::{TaskInfo, describe, queue_number, result, state_row, time_and_floor};
 use crate::command::{
-    DueTime, ExportedState, FollowUp, NewTask, OnDependencyFailure, RetryPolicy, UniqueKey,
+    DueTime, ExportedState, FollowUp, NewTask, OnDependencyFailure, RetryPolicy, TaskDeparture, UniqueKey,
 };
 use crate::rows::{State, key, read_time, read_unlabelled_body};
 use crate::workflow::dependencies::blockers_of;
+use crate::workflow::hand_over::{OutgoingContent, OutgoingRow};
+use crate::workflow::outgoing::row_of_move;
 use crate::workflow::unique_keys::holder;
 use crate::{ReplicaFault, RowReader};
 
@@ -65,6 +67,12 @@ pub struct ExportedTask {
     pub(crate) last_error: Option<String>,
     pub(crate) progress: Option<String>,
     pub(crate) result_base64: Option<String>,
+    /// Whether it is dead, and on its way to the dead-letter queue. Needs cluster version 3.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) moves_to_dead_letter_queue: bool,
+    /// The queue to which it was sent back or requeued, if it has not arrived yet. Needs cluster version 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sent_to: Option<String>,
 }
 
 /// Returns the tasks of a queue that follow `after`, in the order of their ids. At the end it returns none.
@@ -174,7 +182,12 @@ impl ExportedTask {
 
         let key_window_ms = key_window(store, &task, body)?;
         let result = if task.result_bytes.is_some() { result(store, task.id)? } else { None };
+        let may_be_moving = task.state == TaskState::Dead && version(store)? >= ClusterVersion::THIRD;
+        let outgoing = if may_be_moving { row_of_move(store, task.id)? } else { None };
+        let is_dead_letter = |row: &OutgoingRow| matches!(row.content, OutgoingContent::DeadLetter(_));
         Ok(Self {
+            moves_to_dead_letter_queue: outgoing.as_ref().is_some_and(is_dead_letter),
+            sent_to: outgoing.filter(|row| !is_dead_letter(row)).map(|row| row.to.to_string()),
             id: task.id.to_string(),
             queue: task.queue.to_string(),
             state: task.state.name().to_owned(),
@@ -308,6 +321,13 @@ impl ExportedTask {
         if result.as_ref().is_some_and(|result| result.len() > RESULT_BYTES_MAX) {
             return Err(format!("`result_base64` has more than {RESULT_BYTES_MAX} bytes"));
         }
+        let departure = match self.sent_to {
+            Some(name) => Some(TaskDeparture::SentTo(
+                QueueName::new(&name).map_err(|_| "`sent_to` is not a valid queue name")?,
+            )),
+            None => self.moves_to_dead_letter_queue.then_some(TaskDeparture::DeadLetter),
+        };
+
         // A follow-up arrives only now, so it must not overtake those that had arrived before it was exported.
         let first_due = if id.queue() == TaskId::PENDING_QUEUE { deliver_at.max(now) } else { deliver_at };
         let at = ended_at.or(time("next_try", self.next_try)?).unwrap_or(first_due);
@@ -327,6 +347,7 @@ impl ExportedTask {
                 progress,
                 result,
                 done_dependencies,
+                departure: departure.filter(|_| state == TaskState::Dead),
             },
         ))
     }

@@ -77,6 +77,8 @@ pub(crate) enum RequestScope {
     DeduplicationReset = 8,
     /// Not a request: the id is that of a batch whose part was dropped. Needs cluster version 3.
     DroppedPart = 9,
+    /// The request has withdrawn rows from a hand-over. Needs cluster version 3.
+    Withdrawn = 10,
 }
 
 /// Builds a storage key of fixed length from its parts.
@@ -506,6 +508,7 @@ pub(crate) fn read_eviction(key: &[u8]) -> Result<(Elapsed, RequestId, RequestSc
         [7] => RequestScope::Opened,
         [8] => RequestScope::DeduplicationReset,
         [9] => RequestScope::DroppedPart,
+        [10] => RequestScope::Withdrawn,
         _ => return Err(MalformedBytes("unknown request scope")),
     };
     Ok((Elapsed(u64::from_be_bytes(take(key, 3)?)), RequestId(u128::from_be_bytes(take(key, 11)?)), scope))

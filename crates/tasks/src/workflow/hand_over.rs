@@ -33,7 +33,7 @@ mod schedule;
 mod sender;
 
 use serde::{Deserialize, Serialize};
-use z4_types::{BucketId, DurationMs, Millis, QueueName, TaskId};
+use z4_types::{BucketId, DurationMs, Millis, QueueName, RequestId, TaskId};
 
 use crate::task::{DueTime, NewTask};
 pub use sender::{HandOverSender, SourceCleanup};
@@ -91,6 +91,8 @@ pub struct HandOverWithdrawal {
     pub queue: QueueName,
     /// The rows.
     pub rows: Vec<SourceRowId>,
+    /// Makes it safe to repeat. The receipt alone doesn't tell whether its rows were withdrawn or have arrived.
+    pub request: RequestId,
 }
 
 /// What a bucket has last taken from a source.

@@ -130,8 +130,13 @@ pub(crate) fn oldest(store: &dyn RowReader, queue: u32) -> Result<Option<(Millis
 
 /// Returns the queue that a dead task is on its way to.
 pub(crate) fn moving_to(store: &dyn RowReader, task: TaskId) -> Result<Option<QueueName>, ReplicaFault> {
+    Ok(row_of_move(store, task)?.map(|row| row.to))
+}
+
+/// Returns the outgoing row of a dead task, if it is moving.
+pub(crate) fn row_of_move(store: &dyn RowReader, task: TaskId) -> Result<Option<OutgoingRow>, ReplicaFault> {
     let Some(row) = SourceRowId::load(store, &key::moving(task))? else { return Ok(None) };
-    Ok(OutgoingRow::load(store, &key::outgoing(row))?.map(|row| row.to))
+    Ok(OutgoingRow::load(store, &key::outgoing(row))?)
 }
 
 fn first_row(

@@ -11,7 +11,7 @@ use z4_client::{Client, ErrorKind, PurgeState};
 use z4_proto::v1::{ListPendingTasksRequest, PendingTask, PlannedTask, RemoveTasksRequest};
 use z4_types::reason;
 
-use super::may_have_removed;
+use super::{may_have_removed, warn_of_doubt};
 use crate::confirmation::Preview;
 use crate::failure::Failure;
 use crate::output::{self, Text, things};
@@ -135,7 +135,10 @@ impl PendingRemoval {
                     places.try_for_each(|place| file.strike_out(place))?;
                     return Err(error.into());
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => {
+                    warn_of_doubt(tasks.len());
+                    return Err(error.into());
+                }
             };
 
             tasks = tasks.get(answers.len()..).unwrap_or_default();

@@ -16,9 +16,9 @@ use serde_json::Value;
 use z4_client::Client;
 use z4_proto::v1::{ExportTasksByIdRequest, PlanRemovalRequest, PlannedTask, RemoveTasksRequest};
 
-use super::{Plan, Removal, Tally, dependents, may_have_removed};
+use super::{Plan, Removal, Tally, dependents, may_have_removed, warn_of_doubt};
 use crate::failure::Failure;
-use crate::output::{self, Progress, TextTone, things};
+use crate::output::Progress;
 use crate::undo::UndoFile;
 
 /// How often we go through the queue if tasks keep changing, as they do while a worker fails on them.
@@ -145,12 +145,7 @@ impl<'a> Sweep<'a> {
             let request = RemoveTasksRequest { queue, states, filter, tasks: tasks.to_vec() };
             let answers = self.client.remove_tasks(request).await.inspect_err(|error| {
                 if may_have_removed(error) {
-                    let tasks = things(tasks.len() as u64, "more task");
-                    output::talk_of(
-                        "warning",
-                        TextTone::Warn,
-                        format_args!("up to {tasks} may have been removed"),
-                    );
+                    warn_of_doubt(tasks.len());
                 }
             })?;
 

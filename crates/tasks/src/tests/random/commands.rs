@@ -58,7 +58,12 @@ impl Cluster<'_> {
 
             CommandKind::Cancel => Command::Cancel(self.list(Self::id)),
             CommandKind::CancelIf => Command::CancelIf(self.list(Self::target)),
-            CommandKind::PurgeIf => Command::PurgeIf(self.list(|this| this.target_where(|_| true))),
+            CommandKind::PurgeIf => {
+                // Dead tasks are rare, and only they can be moving.
+                let only_dead = self.case.one_in(2);
+                let is_suitable = |task: &crate::TaskInfo| !only_dead || task.state == TaskState::Dead;
+                Command::PurgeIf(self.list(|this| this.target_where(is_suitable)))
+            }
             CommandKind::RunNow => Command::RunNow(self.list(Self::target)),
             CommandKind::Redrive => Command::Redrive(
                 self.list(|this| (this.target_where(|task| task.state == TaskState::Dead), this.duration())),
@@ -183,9 +188,9 @@ impl Cluster<'_> {
         }
         let mut tasks = Vec::from_iter(lines.into_iter().filter_map(|line| line.into_task(self.now()).ok()));
         if !self.case.one_in(4) {
-            // Like the service, we give each line an id of its own. Those of pushes are far lower.
+            // Like the service, we give each line an id of its own. Those of pushes and ballast are far lower.
             for (task, _) in &mut tasks {
-                task.request = Some(RequestId(u128::from(self.next_number()) << 64));
+                task.request = Some(RequestId(u128::MAX - u128::from(self.next_number())));
             }
         }
         let standings = self.link(&queue, tasks.iter().map(|(task, _)| task));

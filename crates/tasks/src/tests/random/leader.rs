@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use z4_types::{BucketId, BucketSet, Millis, QueueName, TaskId, TaskState, labels};
+use z4_types::{BucketId, BucketSet, Millis, QueueName, RequestId, TaskId, TaskState, labels};
 
 use super::cluster::{Cluster, Proposal, Shard, buckets};
 use super::kinds::{
@@ -173,7 +173,8 @@ impl Cluster<'_> {
             self.seen.tasks.values().filter(is_leaving).map(|task| ErasureTarget::Task(task.info.id));
         let target = self.any_of(moving.chain([ErasureTarget::Outgoing(id)]).collect())?;
         let row = crate::withdrawable(&self.replica_of(from).store, &queue, &[target]).expect("reads")[0]?;
-        Some(Command::Withdraw(HandOverWithdrawal { source, version, queue, rows: vec![row] }))
+        let request = RequestId(self.next_number().into());
+        Some(Command::Withdraw(HandOverWithdrawal { source, version, queue, rows: vec![row], request }))
     }
 
     pub(super) fn forget_outgoing(&mut self, from: &QueueName) -> Option<Command> {
@@ -203,10 +204,18 @@ impl Cluster<'_> {
     /// Lets a queue join a batch. Returns `None` if that fails.
     pub(super) fn join_batch(&mut self, id: TaskId, queue: &QueueName) -> Option<()> {
         if !self.batch(id)?.queues.contains(queue) {
-            for step in [BatchCommand::OpenPart(BucketId::of(queue)), BatchCommand::Join(queue.clone())] {
-                self.propose(vec![Command::Batch(id, step)])
-                    .contains(&CommandOutcome::Changed(Ok(())))
-                    .then_some(())?;
+            let bucket = BucketId::of(queue);
+            let has_part = self.batch(id)?.buckets().contains(&bucket);
+            let mut succeeds = |step| {
+                self.propose(vec![Command::Batch(id, step)]).contains(&CommandOutcome::Changed(Ok(())))
+            };
+            succeeds(BatchCommand::OpenPart(bucket)).then_some(())?;
+            if !succeeds(BatchCommand::Join(queue.clone())) {
+                // As in the service: the batch has never heard of this part, so nobody else would drop it.
+                if !has_part {
+                    succeeds(BatchCommand::DropPart(bucket));
+                }
+                return None;
             }
         }
         Some(())

@@ -10,6 +10,7 @@
 //! quarantine ID                             suspends the work of a task for 30 seconds
 //! linked QUEUE [options of push]    notify  pushes after tasks of other buckets; delivers their notices
 //! look BATCH [rounds=N]                     takes the leader's steps, and prints the counts
+//! withdraw QUEUE [req=N]                    withdraws its first outgoing row, knowing no receipt
 //! erase QUEUE [ID… pending=QUEUE]           also erases the follow-ups and callbacks for that queue
 //! ```
 
@@ -58,7 +59,8 @@ impl Runner {
                 let rows = outgoing(&self.store, source, &BTreeSet::new(), None, Millis(self.clock));
                 let first = rows.expect("reads").remove(0);
                 let (queue, rows) = (first.queue, vec![first.id]);
-                Command::Withdraw(crate::HandOverWithdrawal { source, version: 0, queue, rows })
+                let request = RequestId(line.number("req").unwrap_or(0).into());
+                Command::Withdraw(crate::HandOverWithdrawal { source, version: 0, queue, rows, request })
             }
             "pushif" => {
                 let Some(Command::Create { queue, tasks, .. }) = self.push(line) else {
