@@ -10,6 +10,7 @@
 //! # Not here
 //! - The history, which has limits of its own, and the list of lease ids.
 
+use crate::batch::Batch;
 use crate::pair::KeyValuePair;
 
 /// The largest answer, bytes. A host can pass on 16 MiB from the leader, and headers need some room too.
@@ -23,9 +24,16 @@ pub(crate) const PAIR_BYTES: usize = 64;
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct ResponseBudget {
     spent: usize,
+    /// How far the reads for this answer may read ahead.
+    pub(crate) batch: Batch,
 }
 
 impl ResponseBudget {
+    /// Returns the budget of a command. `is_strict` says whether the cluster has version 3.
+    pub(crate) fn of_command(is_strict: bool) -> Self {
+        Self { spent: 0, batch: if is_strict { Batch::default() } else { Batch::OF_ANY_BYTES } }
+    }
+
     /// Counts more bytes. Returns whether the answer still fits.
     pub(crate) fn spend(&mut self, bytes: usize) -> bool {
         self.spent += bytes;

@@ -20,8 +20,13 @@
 //! A marker is part of the key of its row, so it is written again whenever its count changes. That is why long keys are
 //! not markers, except in the rows of cluster version 2.
 //!
+//! A new marker has to count the keys on one side of it, and a client can choose keys so that those are millions. So
+//! from cluster version 3 on, the hash only makes a key a *candidate*. It stays an ordinary key if its command cannot
+//! afford the count (see `txn_limits`). The rows then say which candidates are markers.
+//!
 //! # Invariants
 //! - There is one count for each existing key that is a marker, and one for the keys after the last marker.
+//! - A marker of the second level is also a marker of the first.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -29,7 +34,9 @@ use std::ops::Bound;
 use xxhash_rust::xxh3::xxh3_64;
 use z4_machine::{ReplicaFault, RowReader, RowStore};
 
+use crate::meter::rows_for;
 use crate::rows::{COUNT, PRESENT, Span, numbers, present, row, scan, unreadable};
+use crate::txn_limits::EntryWork;
 
 const LEVELS: u8 = 2;
 /// Some keys are markers, at which we store how many keys there are since the previous marker. On average, one key
@@ -41,20 +48,20 @@ const LAST: u8 = 2;
 
 /// The length of the longest marker. Ordinary keys are far shorter.
 pub(crate) const MARKER_BYTES_MAX: usize = 1 << 10;
-/// How many bytes of rows we read on one side of a new marker before we try the other. Most intervals are smaller.
-const FIRST_SCAN_BYTES: usize = if cfg!(test) { 64 } else { 1 << 20 };
+/// How many rows we visit on one side of a new marker before we try the other. They count as in `meter`.
+const FIRST_SCAN_ROWS: u64 = if cfg!(test) { 2 } else { 1 << 10 };
 
 /// Which keys can be markers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MarkerRule {
     /// The rule of cluster version 2.
     AnyKey,
-    /// Only keys of up to [`MARKER_BYTES_MAX`].
+    /// Only keys of up to [`MARKER_BYTES_MAX`], and not all of those that the hash selects.
     ShortKeys,
 }
 
 impl MarkerRule {
-    /// Returns on how many levels `key` is a marker.
+    /// Returns on how many levels `key` is a candidate for a marker.
     fn levels_of(self, key: &[u8]) -> u8 {
         if self == Self::ShortKeys && key.len() > MARKER_BYTES_MAX {
             return 0;
@@ -100,21 +107,25 @@ impl KeyCounts {
         rows: &mut dyn RowStore,
         rule: MarkerRule,
         key: &[u8],
+        work: &mut EntryWork,
     ) -> Result<(), ReplicaFault> {
-        let marks = rule.levels_of(key);
+        let mut marks = rule.levels_of(key);
         for level in 1..=LEVELS {
             let (next, count) = self.next(level, key);
-            if level > marks {
-                self.set(rows, level, next.as_deref(), count + 1);
-                continue;
-            }
-            // The new marker splits the interval that it is in. The keys after it stay with the next marker.
+            let next = next.as_deref();
+            // A new marker splits the interval that it is in. The keys after it stay with the next marker.
             let behind = match level {
-                1 => self.keys_behind(rows, key, next.as_deref(), count)?,
-                _ => self.0[usize::from(level - 2)].between(key, next.as_deref()),
+                _ if level > marks => None,
+                1 => work.limit_marker(rows, |rows| self.keys_behind(rows, key, next, count))?,
+                _ => self.0[usize::from(level - 2)].between(key, next, work),
             };
-            self.set(rows, level, next.as_deref(), behind);
-            self.set(rows, level, Some(key), count + 1 - behind);
+            if let Some(behind) = behind {
+                self.set(rows, level, next, behind);
+                self.set(rows, level, Some(key), count + 1 - behind);
+            } else {
+                marks = 0;
+                self.set(rows, level, next, count + 1);
+            }
         }
         Ok(())
     }
@@ -123,14 +134,13 @@ impl KeyCounts {
     pub(crate) fn remove(&mut self, rows: &mut dyn RowStore, rule: MarkerRule, key: &[u8]) {
         let marks = rule.levels_of(key);
         for level in 1..=LEVELS {
-            let of_marker = if level > marks {
-                0
-            } else {
+            let counts = &mut self.0[usize::from(level - 1)].counts;
+            let of_marker = if level > marks { None } else { counts.remove(key) };
+            if of_marker.is_some() {
                 rows.delete(&row_key(level, Some(key)));
-                self.0[usize::from(level - 1)].counts.remove(key).expect("an existing marker has a count")
-            };
+            }
             let (next, count) = self.next(level, key);
-            self.set(rows, level, next.as_deref(), count + of_marker - 1);
+            self.set(rows, level, next.as_deref(), count + of_marker.unwrap_or(0) - 1);
         }
     }
 
@@ -165,15 +175,15 @@ impl KeyCounts {
             Span { from: previous.map_or(vec![PRESENT], |(marker, _)| after(marker)), to: present(key) };
         let behind = Span { from: after(key), to: next.map_or(vec![PRESENT + 1], after) };
 
-        let mut bytes_max = FIRST_SCAN_BYTES;
+        let mut rows_max = FIRST_SCAN_ROWS;
         loop {
-            if let Some(keys) = keys_in(rows, &behind, bytes_max)? {
+            if let Some(keys) = keys_in(rows, &behind, rows_max)? {
                 return Ok(keys);
             }
-            if let Some(keys) = keys_in(rows, &before, bytes_max)? {
+            if let Some(keys) = keys_in(rows, &before, rows_max)? {
                 return count.checked_sub(keys).ok_or_else(|| unreadable("count"));
             }
-            bytes_max *= 4;
+            rows_max *= 4;
         }
     }
 
@@ -198,11 +208,13 @@ impl KeyCounts {
 }
 
 impl Level {
-    /// Returns the number of keys between two markers of the next level, including the second one.
-    fn between(&self, marker: &[u8], next: Option<&[u8]>) -> u64 {
+    /// Returns the number of keys between two markers of the next level, including the second one. Returns None if the
+    /// command cannot afford to count them.
+    fn between(&self, marker: &[u8], next: Option<&[u8]>, work: &mut EntryWork) -> Option<u64> {
         let to = next.map_or(Bound::Unbounded, Bound::Included);
         let counts = self.counts.range::<[u8], _>((Bound::Excluded(marker), to));
-        counts.map(|(_, count)| count).sum::<u64>() + if next.is_none() { self.last } else { 0 }
+        let keys = counts.map(|(_, count)| work.visit_for_marker().then_some(*count)).sum::<Option<u64>>()?;
+        Some(keys + if next.is_none() { self.last } else { 0 })
     }
 }
 
@@ -213,15 +225,15 @@ fn row_key(level: u8, marker: Option<&[u8]>) -> Vec<u8> {
     }
 }
 
-/// Returns the number of keys in `span`, or None if their rows have more than `bytes_max`.
-fn keys_in(rows: &dyn RowReader, span: &Span, bytes_max: usize) -> Result<Option<u64>, ReplicaFault> {
-    let (mut keys, mut bytes) = (0, 0);
+/// Returns the number of keys in `span`, or None if they count as more than `rows_max`.
+fn keys_in(rows: &dyn RowReader, span: &Span, rows_max: u64) -> Result<Option<u64>, ReplicaFault> {
+    let (mut keys, mut cost) = (0, 0);
     scan(rows, &span.from, &span.to, |key, value| {
         keys += 1;
-        bytes += key.len() + value.len();
-        Ok(bytes <= bytes_max)
+        cost += 1 + rows_for(key.len() + value.len());
+        Ok(cost <= rows_max)
     })?;
-    Ok((bytes <= bytes_max).then_some(keys))
+    Ok((cost <= rows_max).then_some(keys))
 }
 
 /// Returns the number of keys with `from <= key < to`. Without `to`, it counts to the last key.
@@ -244,6 +256,13 @@ pub(crate) fn count(
         }
     }
     Ok(walk.count)
+}
+
+fn is_marker(rows: &dyn RowReader, rule: MarkerRule, level: u8, key: &[u8]) -> Result<bool, ReplicaFault> {
+    if rule.levels_of(key) < level {
+        return Ok(false);
+    }
+    Ok(rule == MarkerRule::AnyKey || rows.get(&row_key(level, Some(key)))?.is_some())
 }
 
 struct Walk<'r> {
@@ -275,7 +294,7 @@ impl Walk<'_> {
             *count += if level == 0 { 1 } else { numbers::<1>(value, "count")?[0] };
             let key = &row[prefix.len()..];
             // The count of the keys after the last marker has no key.
-            stopped = up && !key.is_empty() && self.rule.levels_of(key) > level;
+            stopped = up && !key.is_empty() && is_marker(self.rows, self.rule, level + 1, key)?;
             last.clear();
             last.extend_from_slice(key);
             Ok(!stopped)

@@ -4,24 +4,27 @@
 //! it: it is the current value if the key has not changed since, and an old version otherwise. So a watcher that was
 //! away for a minute gets the same events that it has missed, in the same order.
 //!
-//! A page has whole revisions. A revision that is too large for that is read in parts.
+//! A page has whole revisions. A revision that is too large for that is read in parts. A revision can have
+//! gigabytes of changes, so a reader holds only a batch of them at a time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
+use bytes::Bytes;
 use z4_machine::{ReplicaFault, RowReader};
 
-use crate::Error;
+use crate::batch::Batch;
 use crate::budget::{ANSWER_BYTES_MAX, LIST_PART_BYTES};
 use crate::changes::{self, Change};
 use crate::codec::NUMBERS_BYTES;
 use crate::event::{Event, RevisionEvents};
-use crate::old_revisions;
 use crate::pair::{KeyValuePair, Revision};
 use crate::range::pair;
 use crate::request::KeyRange;
 use crate::rows::{EXISTENCE, Meta, UPDATE, Version};
-use crate::txn_limits::{self, QUESTION_ROWS_MAX};
+use crate::txn_limits::QUESTION_ROWS_MAX;
 use crate::unchanged_ranges::{self, UnchangedRange};
+use crate::{Error, meter, old_revisions};
 
 /// An answer about the history ends after the revision in which its events exceed this many bytes.
 const HISTORY_BYTES_MAX: usize = 1 << 20;
@@ -59,37 +62,32 @@ pub(crate) fn read(
         let mut seen = BTreeSet::new();
         for range in ranges {
             if left > 0 && seen.insert(range) {
-                quiet.extend(txn_limits::within(&mut left, rows, |rows| {
+                quiet.extend(meter::within(&mut left, rows, |rows| {
                     unchanged_ranges::read(rows, meta, range, &mut room)
                 })?);
             }
         }
         return Ok(Ok(HistoryPage { revision, oldest, events: Vec::new(), next: from, quiet }));
     }
-    let mut next = revision.next().max(from);
-    let keys = WantedKeys::new(ranges);
-    let parts = parts(rows, from, &mut next, changes_max, &keys)?;
-
+    let mut changes = WantedChanges::new(rows, ranges, from..revision.next().max(from), changes_max);
     let (mut events, mut bytes) = (Vec::new(), 0);
-    for changes in wanted_changes(&parts, next, &keys).chunk_by(|a, b| a.0 == b.0) {
-        let revision = changes[0].0;
+    let next = loop {
+        let Some(revision) = changes.peek()?.map(|change| change.revision) else { break changes.until };
         if bytes >= HISTORY_BYTES_MAX {
-            next = revision;
-            break;
+            break revision;
         }
 
-        let (all, size) = read_events(rows, meta, changes, true, ANSWER_BYTES_MAX - bytes)?;
+        let (all, size) = read_events(meta, &mut changes, revision, true, ANSWER_BYTES_MAX - bytes)?;
         bytes += size;
-        let fits = all.len() == changes.len() && (events.is_empty() || bytes <= ANSWER_BYTES_MAX);
+        let fits = !changes.have_more_in(revision)? && (events.is_empty() || bytes <= ANSWER_BYTES_MAX);
         if !fits && revision == from {
             return Ok(Err(Error::AnswerTooLarge));
         }
         if !fits {
-            next = revision;
-            break;
+            break revision;
         }
         events.push(RevisionEvents { revision, events: Some(all) });
-    }
+    };
     Ok(Ok(HistoryPage { revision, oldest, events, next, quiet: Vec::new() }))
 }
 
@@ -113,44 +111,33 @@ pub(crate) fn read_part(
         return Ok(page);
     }
 
-    let keys = WantedKeys::new(ranges);
-    let parts = parts(rows, revision, &mut revision.next(), usize::MAX, &keys)?;
-    let changes = wanted_changes(&parts, revision.next(), &keys);
-    let changes = changes.get(skip..).unwrap_or_default();
-    let (events, _) = read_events(rows, meta, changes, with_previous, LIST_PART_BYTES)?;
-    if events.len() == changes.len() {
+    let mut changes = WantedChanges::new(rows, ranges, revision..revision.next(), usize::MAX);
+    for _ in 0..skip {
+        if changes.peek()?.is_none() {
+            break;
+        }
+        changes.advance();
+    }
+    let (events, _) = read_events(meta, &mut changes, revision, with_previous, LIST_PART_BYTES)?;
+    if !changes.have_more_in(revision)? {
         page.next = revision.next();
     }
     page.events.push(RevisionEvents { revision, events: Some(events) });
     Ok(page)
 }
 
-/// Returns the wanted changes of the revisions before `next`, in the order in which they happened.
-fn wanted_changes<'p>(
-    parts: &'p [(Revision, Vec<u8>)],
-    next: Revision,
-    keys: &WantedKeys<'_>,
-) -> Vec<(Revision, Change<'p>)> {
-    let mut wanted = Vec::new();
-    for (revision, part) in parts.iter().filter(|(revision, _)| *revision < next) {
-        let changes = changes::of(part).flatten().filter(|change| keys.contain(change.key));
-        wanted.extend(changes.map(|change| (*revision, change)));
-    }
-    wanted.sort_unstable_by_key(|(revision, change)| (*revision, change.operation, change.key));
-    wanted
-}
-
-/// Returns the event of the first change, those of the next ones that fit into `bytes_max`, and their size.
+/// Returns the next event of `revision`, the following ones that fit into `bytes_max`, and their size.
 fn read_events(
-    rows: &dyn RowReader,
     meta: &Meta,
-    changes: &[(Revision, Change<'_>)],
+    changes: &mut WantedChanges<'_>,
+    revision: Revision,
     with_previous: bool,
     bytes_max: usize,
 ) -> Result<(Vec<Event>, usize), ReplicaFault> {
+    let rows = changes.rows;
     let (mut events, mut bytes) = (Vec::new(), 0);
-    for (revision, change) in changes {
-        let event = event(rows, meta, *revision, change, with_previous)?;
+    while let Some(change) = changes.peek()?.filter(|change| change.revision == revision) {
+        let event = event(rows, meta, change, with_previous)?;
         let pairs = event.previous.iter().chain([&event.pair]);
         let size = change.key.len() + pairs.map(|pair| pair.value.len() + NUMBERS_BYTES).sum::<usize>();
         if !events.is_empty() && bytes + size > bytes_max {
@@ -158,41 +145,135 @@ fn read_events(
         }
         bytes += size;
         events.push(event);
+        changes.advance();
     }
     Ok((events, bytes))
 }
 
-/// Returns the parts that have changes of the wanted keys. If it stops early, it lowers `next`. Some of the parts may
-/// then belong to `next` or later revisions.
-fn parts(
-    rows: &dyn RowReader,
-    from: Revision,
-    next: &mut Revision,
+/// Reads the changes of some keys in the order in which they happened. Each kind of rows has that order, so this merges
+/// the two kinds.
+struct WantedChanges<'r> {
+    rows: &'r dyn RowReader,
+    keys: WantedKeys<'r>,
+    /// The first revision that is not read. It is lowered when one kind has had enough changes for a page.
+    until: Revision,
     changes_max: usize,
-    keys: &WantedKeys<'_>,
-) -> Result<Vec<(Revision, Vec<u8>)>, ReplicaFault> {
-    let mut parts = Vec::new();
-    for letter in [EXISTENCE, UPDATE] {
-        let (mut seen, mut bytes, mut last) = (0, 0, from);
-        changes::scan(rows, &changes::row_key(letter, from, 0), *next, |revision, _, part| {
-            if (seen >= changes_max || bytes >= HISTORY_BYTES_MAX) && revision > last {
-                *next = revision;
+    kinds: [ChangeCursor; 2],
+}
+
+/// How far one kind of changes has been read.
+struct ChangeCursor {
+    batch: VecDeque<CopiedChange>,
+    /// The row key at which the next batch begins, if there can be one.
+    rest: Option<Vec<u8>>,
+    /// The revision of the last part that was read.
+    last: Revision,
+    /// How many changes were read, including those of other keys.
+    seen: usize,
+    /// The size of the parts that have had wanted changes.
+    bytes: usize,
+}
+
+/// A [`Change`] that outlives the scan of its row.
+struct CopiedChange {
+    revision: Revision,
+    key: Bytes,
+    previous: Vec<u8>,
+    /// The other fields. Its key and its previous version are empty.
+    numbers: Change<'static>,
+}
+
+impl<'r> WantedChanges<'r> {
+    fn new(
+        rows: &'r dyn RowReader,
+        ranges: &'r [KeyRange],
+        revisions: Range<Revision>,
+        changes_max: usize,
+    ) -> Self {
+        let kinds = [EXISTENCE, UPDATE].map(|letter| ChangeCursor {
+            batch: VecDeque::new(),
+            rest: Some(changes::row_key(letter, revisions.start, 0).to_vec()),
+            last: revisions.start,
+            seen: 0,
+            bytes: 0,
+        });
+        Self { rows, keys: WantedKeys::new(ranges), until: revisions.end, changes_max, kinds }
+    }
+
+    /// Returns the next change, without moving on.
+    fn peek(&mut self) -> Result<Option<&CopiedChange>, ReplicaFault> {
+        for cursor in self.kinds.iter_mut().filter(|cursor| cursor.batch.is_empty()) {
+            cursor.fill(self.rows, &self.keys, &mut self.until, self.changes_max)?;
+        }
+        let first = self.kinds[self.earlier_kind()].batch.front();
+        Ok(first.filter(|change| change.revision < self.until))
+    }
+
+    /// Moves past the change that [`Self::peek`] has returned.
+    fn advance(&mut self) {
+        self.kinds[self.earlier_kind()].batch.pop_front();
+    }
+
+    fn have_more_in(&mut self, revision: Revision) -> Result<bool, ReplicaFault> {
+        Ok(self.peek()?.is_some_and(|change| change.revision == revision))
+    }
+
+    /// Returns the index of the kind that has the next change. All changes of an operation are of one kind.
+    fn earlier_kind(&self) -> usize {
+        let position = |change: &CopiedChange| (change.revision, change.numbers.operation);
+        match self.kinds.each_ref().map(|cursor| cursor.batch.front().map(position)) {
+            [Some(first), second] if second.is_none_or(|second| first < second) => 0,
+            _ => 1,
+        }
+    }
+}
+
+impl ChangeCursor {
+    /// Reads the next batch. Lowers `until` if the page ends there.
+    fn fill(
+        &mut self,
+        rows: &dyn RowReader,
+        keys: &WantedKeys<'_>,
+        until: &mut Revision,
+        changes_max: usize,
+    ) -> Result<(), ReplicaFault> {
+        let Some(from) = self.rest.take() else { return Ok(()) };
+        let mut batch = Batch::default();
+        changes::scan(rows, &from, *until, |revision, row, part| {
+            if (self.seen >= changes_max || self.bytes >= HISTORY_BYTES_MAX) && revision > self.last {
+                *until = revision;
                 return Ok(false);
             }
-            let mut is_needed = false;
+            self.last = revision;
+
+            let copied_before = self.batch.len();
             for change in changes::of(part) {
-                is_needed |= keys.contain(change?.key);
-                seen += 1;
+                let change = change?;
+                self.seen += 1;
+                if keys.contain(change.key) {
+                    batch.add(change.key.len() + change.previous.len());
+                    self.batch.push_back(CopiedChange::new(revision, &change));
+                }
             }
-            if is_needed {
-                bytes += part.len();
-                parts.push((revision, part.to_vec()));
+            if self.batch.len() > copied_before {
+                self.bytes += part.len();
             }
-            last = revision;
-            Ok(true)
-        })?;
+            self.rest = batch.is_full().then(|| [row, &[0]].concat());
+            Ok(!batch.is_full())
+        })
     }
-    Ok(parts)
+}
+
+impl CopiedChange {
+    fn new(revision: Revision, change: &Change<'_>) -> Self {
+        let Change { operation, key, deleted, before, before_apart, previous } = *change;
+        let numbers = Change { operation, key: &[], deleted, before, before_apart, previous: &[] };
+        Self { revision, key: Bytes::copy_from_slice(key), previous: previous.to_vec(), numbers }
+    }
+
+    fn as_change(&self) -> Change<'_> {
+        Change { key: &self.key, previous: &self.previous, ..self.numbers }
+    }
 }
 
 /// The first keys of some ranges in order. Each comes with the range that reaches furthest among those so far.
@@ -219,17 +300,20 @@ impl<'r> WantedKeys<'r> {
 fn event(
     rows: &dyn RowReader,
     meta: &Meta,
-    revision: Revision,
-    change: &Change<'_>,
+    copied: &CopiedChange,
     with_previous: bool,
 ) -> Result<Event, ReplicaFault> {
-    let Change { key, deleted, before, .. } = *change;
+    let change = copied.as_change();
+    let Change { key, deleted, before, .. } = change;
+    let revision = copied.revision;
+    // Both pairs share the key, which can be long.
     let read = |row: &[u8]| -> Result<KeyValuePair, ReplicaFault> {
         let version = Version::read(row)?;
-        Ok(pair(key, &version, version.value(rows, key)?.into_owned().into()))
+        let value = version.value(rows, key)?.into_owned().into();
+        Ok(KeyValuePair { key: copied.key.clone(), ..pair(&[], &version, value) })
     };
     let now = if deleted {
-        KeyValuePair { key: key.to_vec().into(), modified: revision, ..KeyValuePair::default() }
+        KeyValuePair { key: copied.key.clone(), modified: revision, ..KeyValuePair::default() }
     } else {
         read(&old_revisions::version(rows, key, revision)?)?
     };

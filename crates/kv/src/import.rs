@@ -55,7 +55,7 @@ pub fn first_rows(
         }
         .write(&mut row);
         rows.put(&rows::present(&key), &row);
-        state.counts.add(&mut rows, state.meta.markers, &key)?;
+        state.counts.add(&mut rows, state.meta.markers, &key, &mut state.work)?;
     }
     state.skip_to(&mut rows, revision)?;
     Ok(rows)

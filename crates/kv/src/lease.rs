@@ -37,6 +37,8 @@ const LATE: DurationMs = DurationMs(500);
 const LATE_LEASES_MAX: usize = 500;
 /// Once a command has deleted this many keys of ended leases, it ends no further lease.
 const ENDED_KEYS_MAX: u64 = 500;
+/// The same for the bytes of those keys and their values, from cluster version 3 on.
+const ENDED_BYTES_MAX: usize = 4 << 20;
 /// How many bits of a new lease id are a counter. The other bits are the time.
 const COUNTER_BITS: u32 = 21;
 
@@ -114,7 +116,8 @@ impl Write<'_> {
         self.rest();
         let (mut events, mut keys) = (Vec::new(), 0);
         for (end, id) in due {
-            if keys >= ENDED_KEYS_MAX {
+            let has_many_bytes = self.state.work.is_strict() && self.deleted_bytes >= ENDED_BYTES_MAX;
+            if keys >= ENDED_KEYS_MAX || has_many_bytes {
                 break;
             }
             keys += self.end(id, end)?;

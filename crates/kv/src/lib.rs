@@ -30,6 +30,7 @@
 //! | `counts` | how a page of a long list knows the length of the list |
 //! | `txn`, `check` | transactions, and which of them are refused |
 //! | `budget`, `txn_limits`, `copies` | how large an answer can be, and how much a transaction can visit and copy |
+//! | `meter`, `batch` | how reads are counted, and how much of a scan is in memory at a time |
 //! | `lease` | leases and their expiry |
 //! | `compact` | how old revisions are removed |
 //! | `history`, `watch` | how watchers get every change |
@@ -44,6 +45,7 @@
 //! - Protobuf and gRPC. The etcd door converts them.
 //! - Finding the leader, and reading from other hosts: `z4-service`.
 
+mod batch;
 mod budget;
 mod changes;
 mod check;
@@ -58,6 +60,7 @@ mod history;
 mod import;
 mod lease;
 mod machine;
+mod meter;
 mod old_revisions;
 mod pair;
 mod range;

@@ -21,7 +21,7 @@ use crate::response::{KvResponse, ResponseBody, RevisionStatus};
 use crate::rows::{self, META, Meta};
 use crate::txn_limits::{self, EntryWork, QUESTION_ROWS_MAX};
 use crate::write::Write;
-use crate::{Error, history, lease, range, short_ranges, txn};
+use crate::{Error, history, lease, meter, range, short_ranges, txn};
 
 /// The pause between two steps of the machine's own work: sweeping, and ending leases. Without it, these steps would
 /// keep the log and the CPU busy, and every request would wait behind one.
@@ -56,26 +56,26 @@ impl KvMachine {
         Self::default()
     }
 
-    /// Runs an encoded command, unless `limits_copies` is set and its entry has no room for it.
+    /// Runs an encoded command, by the rules of cluster version 3 if `is_strict` is set.
     fn execute(
         &mut self,
         rows: &mut dyn RowStore,
         at: &LogPosition,
         command: &Bytes,
-        limits_copies: bool,
+        is_strict: bool,
     ) -> Result<ApplyOutcome, ReplicaFault> {
-        self.state.work.begin(at.index);
+        self.state.work.begin(at.index, command.len(), is_strict);
         let limited = txn_limits::unmarked(command);
         let command = Command::decode(limited.as_ref().unwrap_or(command))?;
         let (answer, events) = match command.check() {
             Err(error) => (Err(error), Vec::new()),
-            Ok(()) if limits_copies && self.state.work.is_full_for(rows, &self.state.meta, &command)? => {
+            Ok(()) if is_strict && self.state.work.is_full_for(rows, &self.state.meta, &command)? => {
                 (Err(Error::TooBusy), Vec::new())
             }
             Ok(()) => {
                 // All replicas must count the same bytes, even if nobody waits for their answers.
-                let at = LogPosition { answered: at.answered || limits_copies, ..*at };
-                run(&mut Write::new(rows, &mut self.state, at), &command, limited.is_some())?
+                let at = LogPosition { answered: at.answered || is_strict, ..*at };
+                run(&mut Write::new(rows, &mut self.state, at), &command, is_strict || limited.is_some())?
             }
         };
         let answer = if at.answered { encode_answer(&answer) } else { Bytes::new() };
@@ -227,7 +227,7 @@ fn answer(
             // A host that does not mark its questions does not know the error either.
             let refusal = if limited.is_some() { Error::TooMuchWork } else { Error::AnswerTooLarge };
             let mut left = QUESTION_ROWS_MAX;
-            txn_limits::within(&mut left, rows, |rows| txn::read(rows, meta, &txn))?.unwrap_or(Err(refusal))
+            meter::within(&mut left, rows, |rows| txn::read(rows, meta, &txn))?.unwrap_or(Err(refusal))
         }
         ReadRequest::Lease { id, with_keys } => lease::look(rows, meta, now, id.into(), with_keys)?,
         ReadRequest::LeaseKeys { id, after } => Ok(lease::keys_after(rows, meta, now, id.into(), &after)?),

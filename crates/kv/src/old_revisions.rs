@@ -13,11 +13,12 @@
 //! c               put ──────────────────────────→ put ──→ deleted   one step back from the anchor
 //! d               put ────────────────→ deleted                     does not exist: its anchor ended in revision 7
 //! ```
-//! Current versions and anchors are both in the order of keys. We read some hundred keys from each and merge them,
-//! until the reader has enough.
+//! Current versions and anchors are both in the order of keys. We read a batch from each and merge them, until the
+//! reader has enough.
 
 use z4_machine::{ReplicaFault, RowReader};
 
+use crate::batch::Batch;
 use crate::changes;
 use crate::pair::Revision;
 use crate::rows::{self, Span, UPDATE, Version, scan};
@@ -25,8 +26,6 @@ use crate::rows::{self, Span, UPDATE, Version, scan};
 /// A replaced version becomes an anchor if its number is a multiple of this. An anchor makes its update about twice
 /// as expensive, and a search takes fewer steps than this number.
 pub(crate) const ANCHOR_EVERY: u64 = if cfg!(test) { 3 } else { 16 };
-/// How many keys are read at a time: this many from the current versions, and this many from the anchors.
-const BATCH_KEYS: usize = if cfg!(test) { 3 } else { 500 };
 /// How many versions are skipped one by one, before we seek to the one that we want. A step costs about a tenth of
 /// a seek.
 const STEPS_MAX: usize = if cfg!(test) { 2 } else { 10 };
@@ -37,19 +36,33 @@ pub(crate) type VisitPair<'v> = dyn FnMut(&[u8], &Version<'_>) -> Result<bool, R
 /// A key, and its encoded version.
 type EncodedPair = (Vec<u8>, Vec<u8>);
 
-/// Visits the pairs that existed at `revision`, in the order of their keys.
+/// How to read an old revision.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OldRead {
+    pub(crate) revision: Revision,
+    /// How much is read at a time: this much from the current versions, and this much from the anchors.
+    pub(crate) batch: Batch,
+}
+
+impl OldRead {
+    pub(crate) fn at(revision: Revision) -> Self {
+        Self { revision, batch: Batch::default() }
+    }
+}
+
+/// Visits the pairs that existed at an old revision, in the order of their keys.
 pub(crate) fn visit(
     rows: &dyn RowReader,
     span: Span,
-    revision: Revision,
+    old: OldRead,
     visit: &mut VisitPair<'_>,
 ) -> Result<(), ReplicaFault> {
     let Span { mut from, to } = span;
     while from < to {
         let mut found = Vec::new();
-        let mut end = current(rows, &from, &to, revision, &mut found)?;
+        let mut end = current(rows, &from, &to, old, &mut found)?;
         let present = found.len();
-        end = anchors(rows, &from[1..], end, revision, &mut found)?;
+        end = anchors(rows, &from[1..], end, old, &mut found)?;
         if found.len() > present {
             // The sort is stable. So if a key has both, its anchor comes first and is kept.
             found.rotate_left(present);
@@ -60,7 +73,7 @@ pub(crate) fn visit(
             if key.as_slice() >= &end[1..] && end != to {
                 break;
             }
-            if !visit(&key, &Version::read(&go_back(rows, &key, version, revision)?)?)? {
+            if !visit(&key, &Version::read(&go_back(rows, &key, version, old.revision)?)?)? {
                 return Ok(());
             }
         }
@@ -111,19 +124,18 @@ fn current(
     rows: &dyn RowReader,
     from: &[u8],
     to: &[u8],
-    revision: Revision,
+    OldRead { revision, mut batch }: OldRead,
     found: &mut Vec<EncodedPair>,
 ) -> Result<Vec<u8>, ReplicaFault> {
-    let (mut end, mut visited) = (to.to_vec(), 0);
+    let mut end = to.to_vec();
     scan(rows, from, to, |row, value| {
         if Version::read(value)?.created <= revision {
             found.push((row[1..].to_vec(), value.to_vec()));
         }
-        visited += 1;
-        if visited == BATCH_KEYS {
+        if !batch.add(row.len() + value.len()) {
             end = [row, &[0]].concat();
         }
-        Ok(visited < BATCH_KEYS)
+        Ok(!batch.is_full())
     })?;
     Ok(end)
 }
@@ -134,13 +146,12 @@ fn anchors(
     rows: &dyn RowReader,
     from: &[u8],
     mut end: Vec<u8>,
-    revision: Revision,
+    OldRead { revision, mut batch }: OldRead,
     found: &mut Vec<EncodedPair>,
 ) -> Result<Vec<u8>, ReplicaFault> {
     let is_last = end == [rows::PRESENT + 1];
     let to = if is_last { vec![rows::ANCHOR + 1] } else { rows::anchors_from(&end[1..]) };
     let mut next = Some(rows::anchors_from(from));
-    let mut visited = 0;
     while let Some(start) = next.take() {
         let (mut steps, mut decided) = (0, Vec::new());
         scan(rows, &start, &to, |row, value| {
@@ -160,12 +171,11 @@ fn anchors(
             decided.extend_from_slice(key);
             if Version::read(value)?.created <= revision {
                 found.push((rows::unescape(key), value.to_vec()));
-                visited += 1;
-                if visited == BATCH_KEYS {
+                if !batch.add(row.len() + value.len()) {
                     end = [&[rows::PRESENT], &rows::unescape(key)[..], &[0]].concat();
                 }
             }
-            Ok(visited < BATCH_KEYS)
+            Ok(!batch.is_full())
         })?;
     }
     Ok(end)

@@ -11,8 +11,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_machine::{ReplicaFault, RowReader};
 
 use crate::Error;
+use crate::batch::BATCH_BYTES;
 use crate::budget::{ANSWER_BYTES_MAX, ResponseBudget, cost};
-use crate::old_revisions::{self, VisitPair};
+use crate::old_revisions::{self, OldRead, VisitPair};
 use crate::pair::{KeyValuePair, Revision};
 use crate::request::{KeyRange, RangeQuery, SortField, SortOrder};
 use crate::response::{KvResponse, ResponseBody};
@@ -42,6 +43,7 @@ pub(crate) fn read(
     Ok(match revision_of(meta, request.revision) {
         Err(error) => Err(error),
         Ok(revision) => {
+            let revision = revision.map(|old| OldRead { batch: budget.batch, ..old });
             let body = find(rows, meta, request, revision, None, budget)?;
             if budget.is_exceeded() {
                 Err(Error::AnswerTooLarge)
@@ -100,17 +102,21 @@ pub(crate) fn hash(
     let hash = u32::try_from(hash >> 32).expect("the upper half of the bits");
     Ok(Ok(KvResponse {
         revision: meta.revision,
-        body: ResponseBody::Hash { hash, revision: old.unwrap_or(meta.revision), compacted: meta.compacted },
+        body: ResponseBody::Hash {
+            hash,
+            revision: old.map_or(meta.revision, |old| old.revision),
+            compacted: meta.compacted,
+        },
     }))
 }
 
 /// Returns the requested revision if it is an old one. None if it is the current one.
-fn revision_of(meta: &Meta, wanted: i64) -> Result<Option<Revision>, Error> {
+fn revision_of(meta: &Meta, wanted: i64) -> Result<Option<OldRead>, Error> {
     match u64::try_from(wanted) {
         Err(_) | Ok(0) => Ok(None),
         Ok(wanted) if wanted > meta.revision.0 => Err(Error::FutureRevision),
         Ok(wanted) if wanted < meta.compacted.0 => Err(Error::Compacted),
-        Ok(wanted) => Ok(Some(Revision(wanted)).filter(|wanted| *wanted < meta.revision)),
+        Ok(wanted) => Ok((wanted < meta.revision.0).then(|| OldRead::at(Revision(wanted)))),
     }
 }
 
@@ -119,7 +125,7 @@ fn revision_of(meta: &Meta, wanted: i64) -> Result<Option<Revision>, Error> {
 pub(crate) fn visit(
     rows: &dyn RowReader,
     range: &KeyRange,
-    revision: Option<Revision>,
+    revision: Option<OldRead>,
     visit: &mut VisitPair<'_>,
 ) -> Result<(), ReplicaFault> {
     if let (true, None) = (range.end.is_empty(), revision) {
@@ -141,7 +147,7 @@ fn find(
     rows: &dyn RowReader,
     meta: &Meta,
     request: &RangeQuery,
-    revision: Option<Revision>,
+    revision: Option<OldRead>,
     after: Option<&KeyValuePair>,
     budget: &mut ResponseBudget,
 ) -> Result<ResponseBody, ReplicaFault> {
@@ -200,7 +206,7 @@ pub(crate) fn count(
     rows: &dyn RowReader,
     meta: &Meta,
     range: &KeyRange,
-    revision: Option<Revision>,
+    revision: Option<OldRead>,
 ) -> Result<u64, ReplicaFault> {
     if range.end.is_empty() {
         let mut count = 0;
@@ -212,7 +218,7 @@ pub(crate) fn count(
     }
     let to = (range.end != [0][..]).then_some(&range.end[..]);
     let mut count = if range.is_empty() { 0 } else { counts::count(rows, meta.markers, &range.key, to)? };
-    if let Some(revision) = revision {
+    if let Some(OldRead { revision, .. }) = revision {
         // Subtract the keys that were created since then, and add those that were deleted.
         let (mut came, mut went) = (0, 0);
         let since = changes::row_key(EXISTENCE, revision.next(), 0);
@@ -237,6 +243,8 @@ struct Page<'r> {
     pairs: Vec<KeyValuePair>,
     /// What `pairs` cost together.
     bytes: usize,
+    /// What they cost after the last cut.
+    kept_bytes: usize,
     /// The budget of the answer before this page.
     budget: ResponseBudget,
     /// Whether there were more pairs than the limit.
@@ -247,7 +255,7 @@ impl<'r> Page<'r> {
     fn new(request: &'r RangeQuery, budget: ResponseBudget) -> Self {
         let limit = usize::try_from(request.limit).unwrap_or(0);
         let limit = if limit == 0 { usize::MAX } else { limit };
-        Self { request, limit, pairs: Vec::new(), bytes: 0, budget, dropped: false }
+        Self { request, limit, pairs: Vec::new(), bytes: 0, kept_bytes: 0, budget, dropped: false }
     }
 
     /// Returns whether the scan can stop, because the pairs come in the right order and the page has one more than it
@@ -262,7 +270,8 @@ impl<'r> Page<'r> {
         self.pairs.push(pair);
         // From time to time, the pairs are sorted and those over the limit are dropped. So memory stays limited.
         let are_many = self.pairs.len() >= self.limit.saturating_mul(2).max(64);
-        if !is_by_key(self.request) && (are_many || self.bytes > 2 * ANSWER_BYTES_MAX) {
+        let are_large = self.bytes > (2 * self.kept_bytes + BATCH_BYTES).min(2 * ANSWER_BYTES_MAX);
+        if !is_by_key(self.request) && (are_many || are_large) {
             self.cut();
         }
     }
@@ -279,6 +288,7 @@ impl<'r> Page<'r> {
             self.bytes += cost(&self.pairs[kept]);
             kept += 1;
         }
+        self.kept_bytes = self.bytes;
         self.dropped |= self.pairs.len() > kept;
         self.pairs.truncate(kept);
     }

@@ -11,6 +11,7 @@ use z4_types::{Millis, ReplicaFault, SalvageLosses};
 use crate::counts::KeyCounts;
 use crate::machine::read_lease;
 use crate::rows::{self, META, Meta, PRESENT, Value, Version, unreadable};
+use crate::txn_limits::EntryWork;
 use crate::unchanged_ranges::CompactedSummary;
 use crate::{LeaseId, Revision, changes};
 
@@ -145,7 +146,7 @@ fn index_pairs(rows: &mut dyn DamagedRows, losses: &mut SalvageLosses) -> Result
         }
         values.extend(value);
         rows.put(&row, &pair);
-        counts.add(rows, rule, key)?;
+        counts.add(rows, rule, key, &mut EntryWork::default())?;
     }
 
     rows.each(&[rows::VALUE], &mut |rows, row, _| {

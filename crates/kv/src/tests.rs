@@ -1,6 +1,7 @@
 //! Tests of the whole store.
 
 mod bytes;
+mod costs;
 mod etcd;
 mod harness;
 mod limits;

@@ -17,7 +17,6 @@ use crate::range::{self, visit};
 use crate::request::{ComparisonOp, ExpectedValue, KeyRange, Put, Txn, TxnCondition, TxnOperation};
 use crate::response::{KvResponse, ResponseBody};
 use crate::rows::{Meta, Version, present};
-use crate::txn_limits::{self, TXN_ROWS_MAX};
 use crate::write::Write;
 
 /// A transaction after we have decided which branch runs.
@@ -50,9 +49,7 @@ pub(crate) fn chosen_operations<'t>(
 /// Runs a transaction.
 pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<ResponseBody, Error>, ReplicaFault> {
     let chosen = choose(write.rows, txn)?;
-    if let Err(error) = check(write.rows, &write.state.meta, &chosen)?
-        && !(PlantedBug::TxnHalfApplied.is_on() && error == Error::LeaseNotFound)
-    {
+    if let Err(error) = check_command(write.rows, &write.state.meta, &chosen)? {
         return Ok(Err(error));
     }
     run_chosen(write, &chosen)
@@ -63,18 +60,17 @@ pub(crate) fn run_limited(
     write: &mut Write<'_>,
     txn: &Txn,
 ) -> Result<Result<ResponseBody, Error>, ReplicaFault> {
-    let meta = write.state.meta;
+    let (meta, mut budget) = (write.state.meta, write.budget);
     let chosen = write.state.work.limit(write.rows, |rows| {
         let chosen = choose(rows, txn)?;
-        if let Err(error) = check(rows, &meta, &chosen)? {
+        if let Err(error) = check_command(rows, &meta, &chosen)? {
             return Ok(Err(error));
         }
-        try_reads(rows, &meta, &chosen, &mut ResponseBudget::default())?;
+        try_reads(rows, &meta, &chosen, &mut budget)?;
         Ok(Ok(chosen))
     })?;
 
-    // The real reads also see what the transaction itself has written. If that is far more, it gets no answer.
-    write.rows_left = 2 * TXN_ROWS_MAX;
+    write.is_limited = true;
     match chosen {
         Ok(chosen) => run_chosen(write, &chosen),
         Err(error) => Ok(Err(error)),
@@ -182,6 +178,18 @@ fn is_as_wanted(wanted: ComparisonOp, order: Ordering) -> bool {
     }
 }
 
+/// Like [`check`], for a transaction in the log.
+fn check_command(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    chosen: &Chosen<'_>,
+) -> Result<Result<(), Error>, ReplicaFault> {
+    Ok(match check(rows, meta, chosen)? {
+        Err(Error::LeaseNotFound) if PlantedBug::TxnHalfApplied.is_on() => Ok(()),
+        checked => checked,
+    })
+}
+
 /// Returns an error if one of the operations has to be refused.
 fn check(rows: &dyn RowReader, meta: &Meta, chosen: &Chosen<'_>) -> Result<Result<(), Error>, ReplicaFault> {
     for (operation, nested) in &chosen.operations {
@@ -247,8 +255,13 @@ fn run_chosen(
             (TxnOperation::Range(_), _) if !write.is_answered() => continue,
             (TxnOperation::Range(range), _) => {
                 let meta = Meta { revision: write.revision(), ..write.state.meta };
-                let read = |rows: &dyn RowReader| range::read(rows, &meta, range, &mut write.budget);
-                match txn_limits::within(&mut write.rows_left, write.rows, read)? {
+                let mut read = |rows: &dyn RowReader| range::read(rows, &meta, range, &mut write.budget);
+                let answer = if write.is_limited {
+                    write.state.work.limit_answer(write.rows, read)?
+                } else {
+                    Some(read(write.rows)?)
+                };
+                match answer {
                     Some(Ok(answer)) => answer.body,
                     // The other operations must still run.
                     None | Some(Err(Error::AnswerTooLarge)) => {

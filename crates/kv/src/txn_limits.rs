@@ -11,7 +11,11 @@
 //! thousands of them. From cluster version 3 on, they share a limit for those bytes. Commands that copy little are
 //! exempt (see `copies`), so that one client's large values cannot keep the others from taking a lock.
 //!
+//! From cluster version 3 on, the mark no longer matters. Every read of a command is charged to its entry, except for
+//! the pairs that it changes. That includes the reads that make its answer, and those that make new markers.
+//!
 //! # Not here
+//! - How rows are counted: `meter`.
 //! - Deletes. They must be atomic for any number of keys, and each key can be deleted only once.
 //! - The size of a single answer: `budget`.
 //!
@@ -20,13 +24,10 @@
 //!
 //! Sources: ADR-0048.
 
-use std::borrow::Cow;
-use std::cell::Cell;
-
 use bytes::Bytes;
-use z4_machine::{Index, ReplicaFault, RowReader, RowVisitor};
-use z4_types::ErrorKind;
+use z4_machine::{Index, ReplicaFault, RowReader};
 
+use crate::meter::{self, LargeRows, Meter, rows_for};
 use crate::range::stops_early;
 use crate::request::{Command, KeyRange, RangeQuery, TXN_OPERATIONS_MAX, Txn, TxnOperation};
 use crate::rows::Meta;
@@ -43,13 +44,11 @@ pub(crate) const QUESTION_ROWS_MAX: u64 = if cfg!(test) { 500_000 } else { 10_00
 /// Once the transactions in one log entry have visited this many rows, each further transaction may visit only
 /// [`SMALL_TXN_ROWS`].
 const ENTRY_ROWS_MAX: u64 = 4 * TXN_ROWS_MAX;
-const SMALL_TXN_ROWS: u64 = 5_000;
-/// A transaction that reads at most this many single keys is not worth counting.
+pub(crate) const SMALL_TXN_ROWS: u64 = 5_000;
+/// Maximum number of rows that a command may visit for its new markers. Beyond that, its keys do not become markers.
+const MARKER_ROWS_MAX: u64 = if cfg!(test) { 100 } else { TXN_ROWS_MAX };
+/// A transaction that reads at most this many single keys is not marked.
 const FEW_READS: usize = 16;
-/// A row counts once more for each so many bytes.
-const ROW_BYTES: usize = 256;
-/// Finding a key costs about as much as visiting this many rows.
-const SEEK_ROWS: u64 = 8;
 /// The byte in front of a request whose work is limited. No other request begins with it.
 const LIMITED: u8 = 128;
 /// Once the commands of one log entry have kept or returned this many stored bytes, further such commands are refused
@@ -90,7 +89,8 @@ impl<'t> TxnReadSet<'t> {
         reads
     }
 
-    /// Returns whether the transaction is cheap, whatever is stored.
+    /// Returns whether the transaction reads only a few single keys, and so needs no mark. Their values can be large,
+    /// so from cluster version 3 on, the store limits such a transaction too.
     #[must_use]
     pub fn are_few(&self) -> bool {
         self.scans == 0 && self.single_keys <= FEW_READS
@@ -124,21 +124,46 @@ impl<'t> TxnReadSet<'t> {
     }
 }
 
-/// The rows that the transactions of the current log entry have visited. An entry can have thousands of them.
+/// The rows that the commands of the current log entry have visited. An entry can have thousands of them.
 #[derive(Debug, Default)]
 pub(crate) struct EntryWork {
     index: Index,
-    rows: u64,
+    pub(crate) rows: u64,
     /// The bytes of the values that commands have kept or returned.
     pub(crate) copied_bytes: usize,
+    /// Once the entry is full, a command is refused without reading these rows again.
+    large_rows: LargeRows,
+    /// Whether the current command follows the rules of cluster version 3.
+    is_strict: bool,
+    /// How many more rows it can visit for its answer, and for its new markers.
+    answer_rows: u64,
+    marker_rows: u64,
 }
 
 impl EntryWork {
     /// Begins a command of the entry `index`.
-    pub(crate) fn begin(&mut self, index: Index) {
+    pub(crate) fn begin(&mut self, index: Index, command_bytes: usize, is_strict: bool) {
         if self.index != index {
             *self = Self { index, ..Self::default() };
         }
+        self.is_strict = is_strict;
+        self.marker_rows = self.allowance().min(MARKER_ROWS_MAX);
+        // The real reads also see what the transaction itself has written. If that is far more, it gets no answer.
+        self.answer_rows =
+            2 * if is_strict { self.allowance() + rows_for(command_bytes) } else { TXN_ROWS_MAX };
+    }
+
+    pub(crate) fn is_strict(&self) -> bool {
+        self.is_strict
+    }
+
+    fn is_full(&self) -> bool {
+        self.rows >= ENTRY_ROWS_MAX
+    }
+
+    /// Returns how many rows the next transaction may visit.
+    fn allowance(&self) -> u64 {
+        if self.is_full() { SMALL_TXN_ROWS } else { TXN_ROWS_MAX }
     }
 
     /// Returns whether the entry has copied too much to run `command`.
@@ -163,75 +188,69 @@ impl EntryWork {
         rows: &dyn RowReader,
         read: impl FnOnce(&dyn RowReader) -> Result<Result<T, Error>, ReplicaFault>,
     ) -> Result<Result<T, Error>, ReplicaFault> {
-        let is_full = self.rows >= ENTRY_ROWS_MAX;
-        let allowed = if is_full { SMALL_TXN_ROWS } else { TXN_ROWS_MAX };
-
-        let mut left = allowed;
-        let result = within(&mut left, rows, read)?;
-        self.rows += allowed - left;
-        Ok(result.unwrap_or(Err(if is_full { Error::TooBusy } else { Error::TooMuchWork })))
-    }
-}
-
-/// Runs `read`, and subtracts the rows that it visits from `left`. Stops it and returns None if they are used up.
-pub(crate) fn within<T>(
-    left: &mut u64,
-    rows: &dyn RowReader,
-    read: impl FnOnce(&dyn RowReader) -> Result<T, ReplicaFault>,
-) -> Result<Option<T>, ReplicaFault> {
-    let counted = Counted { rows, left: Cell::new(*left) };
-    let result = read(&counted);
-    *left = counted.left.get();
-    match result {
-        Err(fault) if fault == used_up() => Ok(None),
-        result => result.map(Some),
-    }
-}
-
-/// Rows whose reads fail when nothing is left.
-struct Counted<'r> {
-    rows: &'r dyn RowReader,
-    left: Cell<u64>,
-}
-
-impl Counted<'_> {
-    /// Returns whether anything is left afterwards.
-    fn spend(&self, rows: u64, bytes: usize) -> bool {
-        self.left.set(self.left.get().saturating_sub(rows + (bytes / ROW_BYTES) as u64));
-        self.left.get() > 0
+        let refusal = if self.is_full() { Error::TooBusy } else { Error::TooMuchWork };
+        let (result, _) = self.charge(rows, self.allowance(), self.is_full(), read)?;
+        Ok(result.unwrap_or(Err(refusal)))
     }
 
-    fn charge(&self, rows: u64, bytes: usize) -> Result<(), ReplicaFault> {
-        if self.spend(rows, bytes) { Ok(()) } else { Err(used_up()) }
-    }
-}
-
-impl RowReader for Counted<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
-        let value = self.rows.get(key)?;
-        self.charge(SEEK_ROWS, value.as_ref().map_or(0, |value| value.len()))?;
-        Ok(value)
-    }
-
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
-        self.rows
-            .scan(from, to, &mut |key, value| self.spend(1, key.len() + value.len()) && visit(key, value))?;
-        self.charge(SEEK_ROWS, 0)
-    }
-
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
-        for (at, key) in keys.iter().enumerate() {
-            if let Some(value) = self.get(key)? {
-                found(at, &value);
-            }
+    /// Runs a read for the answer of a limited transaction. Returns None if it would visit too many rows.
+    pub(crate) fn limit_answer<T>(
+        &mut self,
+        rows: &dyn RowReader,
+        read: impl FnOnce(&dyn RowReader) -> Result<T, ReplicaFault>,
+    ) -> Result<Option<T>, ReplicaFault> {
+        if !self.is_strict {
+            return meter::within(&mut self.answer_rows, rows, read);
         }
-        Ok(())
+        let result;
+        (result, self.answer_rows) = self.charge(rows, self.answer_rows, false, read)?;
+        Ok(result)
     }
-}
 
-/// The fault that ends a read. It never leaves [`within`].
-fn used_up() -> ReplicaFault {
-    ReplicaFault { kind: ErrorKind::Overloaded, what: "the request has visited too many rows".into() }
+    /// Runs the reads for a new marker. Returns None if the key must not become a marker.
+    pub(crate) fn limit_marker<T>(
+        &mut self,
+        rows: &dyn RowReader,
+        read: impl FnOnce(&dyn RowReader) -> Result<T, ReplicaFault>,
+    ) -> Result<Option<T>, ReplicaFault> {
+        if !self.is_strict {
+            return read(rows).map(Some);
+        }
+        if self.marker_rows == 0 {
+            return Ok(None);
+        }
+        let result;
+        (result, self.marker_rows) = self.charge(rows, self.marker_rows, self.is_full(), read)?;
+        Ok(result)
+    }
+
+    /// Like [`Self::limit_marker`], for a row that is kept in memory. Returns whether it may be visited.
+    pub(crate) fn visit_for_marker(&mut self) -> bool {
+        if !self.is_strict {
+            return true;
+        }
+        let Some(left) = self.marker_rows.checked_sub(1) else { return false };
+        self.marker_rows = left;
+        self.rows += 1;
+        true
+    }
+
+    /// Runs `read` within `allowed` rows, and charges the entry for it. Also returns how many are left.
+    fn charge<T>(
+        &mut self,
+        rows: &dyn RowReader,
+        allowed: u64,
+        avoids_large_rows: bool,
+        read: impl FnOnce(&dyn RowReader) -> Result<T, ReplicaFault>,
+    ) -> Result<(Option<T>, u64), ReplicaFault> {
+        let mut meter = Meter::new(rows, allowed);
+        meter.found = self.is_strict.then_some(&self.large_rows);
+        meter.avoided = meter.found.filter(|_| avoids_large_rows);
+        let result = meter.run(read)?;
+
+        self.rows += if self.is_strict { meter.spent() } else { meter.spent().min(allowed) };
+        Ok((result, allowed.saturating_sub(meter.spent())))
+    }
 }
 
 #[cfg(test)]
@@ -249,8 +268,9 @@ mod tests {
             ("rows of an entry", ENTRY_ROWS_MAX.to_string()),
             ("rows of a small transaction", SMALL_TXN_ROWS.to_string()),
             ("few reads", FEW_READS.to_string()),
-            ("bytes of a row", ROW_BYTES.to_string()),
-            ("rows of a seek", SEEK_ROWS.to_string()),
+            ("bytes of a row", meter::ROW_BYTES.to_string()),
+            ("rows of a seek", meter::SEEK_ROWS.to_string()),
+            ("bytes of a large row's key", meter::LARGE_ROW_KEY_BYTES.to_string()),
             ("copied bytes of an entry", ENTRY_COPIED_BYTES_MAX.to_string()),
             ("copied bytes of a small command", SMALL_COPY_BYTES.to_string()),
             ("bytes of a pair", crate::budget::PAIR_BYTES.to_string()),

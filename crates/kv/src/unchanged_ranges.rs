@@ -34,6 +34,7 @@ use z4_machine::{ReplicaFault, RowReader, RowStore};
 
 use crate::budget::cost;
 use crate::codec::{Decoder, Encoder};
+use crate::old_revisions::OldRead;
 use crate::pair::{KeyValuePair, Revision};
 use crate::request::KeyRange;
 use crate::rows::{EXISTENCE, FORGOTTEN, Meta};
@@ -143,8 +144,10 @@ pub(crate) fn read(
     range: &KeyRange,
     room: &mut usize,
 ) -> Result<UnchangedRange, ReplicaFault> {
-    let (forgotten, oldest) =
-        (CompactedSummary::read(rows)?, Some(meta.compacted).filter(|old| *old < meta.revision));
+    let (forgotten, oldest) = (
+        CompactedSummary::read(rows)?,
+        Some(meta.compacted).filter(|old| *old < meta.revision).map(OldRead::at),
+    );
     let (mut modified, mut last) = (Revision(0), Revision(0));
     // A key that the oldest revision has changed hides the change before it. That is fine, as the result is then no
     // older.

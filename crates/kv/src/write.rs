@@ -13,6 +13,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use z4_machine::{LogPosition, ReplicaFault, RowStore};
 
+use crate::batch::Batch;
 use crate::budget::{ResponseBudget, cost};
 use crate::changes::{Change, PartWriter};
 use crate::event::EventWriter;
@@ -23,9 +24,6 @@ use crate::range::{pair, visit};
 use crate::request::{Delete, KeyRange, Put};
 use crate::rows::{self, EXISTENCE, META, UPDATE, VALUE_INLINE_MAX, Value, Version};
 
-/// How many keys are collected in memory before they are deleted.
-const BATCH_KEYS: usize = if cfg!(test) { 3 } else { 1_000 };
-
 /// A command that is being applied.
 pub(crate) struct Write<'m> {
     pub(crate) rows: &'m mut dyn RowStore,
@@ -33,8 +31,10 @@ pub(crate) struct Write<'m> {
     pub(crate) at: LogPosition,
     /// How large the answer is so far.
     pub(crate) budget: ResponseBudget,
-    /// How many more rows the reads for the answer can visit.
-    pub(crate) rows_left: u64,
+    /// Whether the reads for the answer can visit only a limited number of rows.
+    pub(crate) is_limited: bool,
+    /// The size of the keys and values that were deleted so far.
+    pub(crate) deleted_bytes: usize,
     /// The events of the new revision so far. None if nothing has changed yet.
     events: Option<EventWriter>,
     /// How many operations of the command have run so far, not counting those that only read.
@@ -48,12 +48,14 @@ pub(crate) struct Write<'m> {
 
 impl<'m> Write<'m> {
     pub(crate) fn new(rows: &'m mut dyn RowStore, state: &'m mut State, at: LogPosition) -> Self {
+        let budget = ResponseBudget::of_command(state.work.is_strict());
         Self {
             rows,
             state,
             at,
-            budget: ResponseBudget::default(),
-            rows_left: u64::MAX,
+            budget,
+            is_limited: false,
+            deleted_bytes: 0,
             events: None,
             operation: 0,
             existence: PartWriter::new(EXISTENCE),
@@ -146,7 +148,7 @@ impl<'m> Write<'m> {
             }
         }
         if before.is_none() {
-            self.state.counts.add(self.rows, self.state.meta.markers, &put.key)?;
+            self.state.counts.add(self.rows, self.state.meta.markers, &put.key, &mut self.state.work)?;
         }
         self.operation += 1;
         Ok(previous.filter(|pair| self.budget.spend(cost(pair))))
@@ -157,17 +159,17 @@ impl<'m> Write<'m> {
         let (mut count, mut previous) = (0, Vec::new());
         let mut range = delete.range.clone();
         loop {
-            let mut keys = Vec::new();
+            let (mut keys, mut batch) = (Vec::new(), Batch::default());
             visit(self.rows, &range, None, &mut |key, _| {
                 keys.push(key.to_vec());
-                Ok(keys.len() < BATCH_KEYS)
+                Ok(batch.add(key.len()))
             })?;
             for key in &keys {
                 previous.extend(self.delete_key(key, delete.previous && self.is_answered())?);
             }
             count += keys.len() as u64;
             match keys.last() {
-                Some(last) if keys.len() == BATCH_KEYS => {
+                Some(last) if batch.is_full() && !range.end.is_empty() => {
                     range = KeyRange::new([&last[..], &[0]].concat(), range.end);
                 }
                 _ => break,
@@ -181,18 +183,21 @@ impl<'m> Write<'m> {
     pub(crate) fn delete_attached(&mut self, lease: LeaseId) -> Result<u64, ReplicaFault> {
         let mut count = 0;
         let span = rows::attached_to(lease);
+        let mut from = span.from.clone();
         loop {
-            let mut keys = Vec::new();
-            rows::scan(self.rows, &span.from, &span.to, |row, _| {
+            let (mut keys, mut batch) = (Vec::new(), Batch::default());
+            rows::scan(self.rows, &from, &span.to, |row, _| {
                 keys.push(row[span.from.len()..].to_vec());
-                Ok(keys.len() < BATCH_KEYS)
+                Ok(batch.add(row.len()))
             })?;
             for key in &keys {
                 self.delete_key(key, false)?;
             }
             count += keys.len() as u64;
-            if keys.len() < BATCH_KEYS {
-                break;
+            match keys.last() {
+                // Starting behind the deleted keys avoids their tombstones.
+                Some(last) if batch.is_full() => from = rows::attached(lease, last),
+                _ => break,
             }
         }
         self.operation += 1;
@@ -207,6 +212,7 @@ impl<'m> Write<'m> {
         let row = row.ok_or_else(|| ReplicaFault::corrupt("a lease refers to a key that does not exist"))?;
         let before = Version::read(&row)?;
         let value = before.value(self.rows, key)?;
+        self.deleted_bytes += key.len() + value.len();
         self.events.get_or_insert_with(|| EventWriter::new(revision)).delete(
             key,
             revision,

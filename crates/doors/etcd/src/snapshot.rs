@@ -25,7 +25,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use z4_kv::{KeyRange, KvResponse, RangeQuery, ReadRequest, ResponseBody, Revision};
+use z4_kv::{KeyRange, KeyValuePair, KvResponse, RangeQuery, ReadRequest, ResponseBody, Revision};
 use z4_service::PoolKind;
 use z4_types::Failure;
 
@@ -35,12 +35,8 @@ use bbolt::{Head, Writer};
 
 /// The size of the parts in which a snapshot file is sent, in bytes. etcd uses the same size.
 const PART_BYTES: usize = 32 << 10;
-/// About how many bytes of key-value pairs are read at a time.
-const PAGE_BYTES: usize = 1 << 20;
-/// How many key-value pairs are read at first. After that we know how large they are, and read about
-/// [`PAGE_BYTES`] at a time.
-const PAGE_PAIRS_FIRST: usize = 16;
-const PAGE_PAIRS_MAX: usize = 10_000;
+/// About how many bytes of key-value pairs the store returns at a time.
+const PAGE_BYTES: usize = 2 << 20;
 
 type Part = Result<pb::SnapshotResponse, Status>;
 
@@ -67,8 +63,8 @@ async fn send(store: &Store, parts: &mpsc::Sender<Part>) -> Result<(), Failure> 
     store.may_read(&KeyRange::prefix(b""))?;
     store.call().audit_series("keys-exported", "", 1, || "read all keys for a snapshot".into()).await;
 
-    // A page is in memory both as pairs and as a part of the file, and can exceed its target size.
-    let mut memory = store.session.take(PoolKind::StreamMemory, 4 * PAGE_BYTES)?;
+    // A page is in memory both as pairs and as a part of the file.
+    let mut memory = store.session.take(PoolKind::StreamMemory, 2 * PAGE_BYTES)?;
     let revision = store.own().ask_here(&ReadRequest::Status).await?.revision;
     let leases = leases(store).await?;
     memory.grow(size_of_val(&leases[..]))?;
@@ -135,27 +131,19 @@ async fn write(
     for name in ["alarm", "auth", "authRoles", "authUsers", "cluster"] {
         file.end_bucket(name);
     }
-    let mut next = Some(Bytes::from_static(&[0]));
-    let (mut limit, mut number) = (PAGE_PAIRS_FIRST, 0_u64);
-    while let Some(key) = next.take() {
-        let question = ReadRequest::Range(RangeQuery {
-            range: KeyRange::new(key.clone(), &[0][..]),
-            limit: i64::try_from(limit).expect("it is small"),
-            revision: revision.0.cast_signed(),
-            ..RangeQuery::default()
-        });
-        let KvResponse { body, .. } = match store.ask_here(&question).await {
-            Err(failure) if failure.reason == failures::TOO_LARGE && limit > 1 => {
-                (next, limit) = (Some(key), limit.div_ceil(8));
-                continue;
-            }
-            answer => answer?,
-        };
+    let range = RangeQuery {
+        range: KeyRange::prefix(b""),
+        revision: revision.0.cast_signed(),
+        ..RangeQuery::default()
+    };
+    let mut next = Some(ReadRequest::Part { range: range.clone(), after: None });
+    let mut number = 0;
+    while let Some(question) = next.take() {
+        let KvResponse { body, .. } = store.ask_here(&question).await?;
         let ResponseBody::Range { pairs, more, .. } = body else { return Err(unexpected(&body)) };
-        let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
         if let Some(last) = pairs.last().filter(|_| more) {
-            next = Some([&last.key[..], &[0]].concat().into());
-            limit = (PAGE_BYTES * pairs.len() / bytes.max(1)).clamp(1, PAGE_PAIRS_MAX);
+            let after = Some(KeyValuePair { value: Bytes::new(), ..last.clone() });
+            next = Some(ReadRequest::Part { range: range.clone(), after });
         }
         for pair in pairs {
             file.put(&stored(revision, number), &responses::pair(pair).encode_to_vec());

@@ -5,8 +5,10 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use z4_machine::{Index, LeaderTime, LogPosition, Millis, RowMachine, ShardTime, Term};
 
+use super::costs::{RecordingStore, check_memory};
 use super::strict_store::StrictStore;
 use crate::machine::State;
+use crate::txn_limits::unmarked;
 use crate::{
     Command, Error, HistoryPage, KvMachine, KvResponse, ReadRequest, ResponseBody, RevisionEvents,
     decode_answer,
@@ -80,7 +82,16 @@ impl Harness {
         };
         self.note(COMMAND, &at, &bytes);
         let apply = if self.is_strict { KvMachine::apply_strictly } else { KvMachine::apply };
-        let outcome = apply(&mut self.machine, &mut self.rows, &at, &bytes).expect("the rows are good");
+        let mut rows = RecordingStore::new(&mut self.rows);
+        let outcome = apply(&mut self.machine, &mut rows, &at, &bytes).expect("the rows are good");
+
+        // A sweep has a limit of its own.
+        let command = Command::decode(&unmarked(&bytes).unwrap_or_else(|| bytes.clone()));
+        if self.is_strict && command != Ok(Command::Sweep) {
+            let (read, charged) = (rows.rows_to_charge(), self.machine.state.work.rows);
+            assert!(read <= charged, "a command has read {read} rows, but was charged for {charged}");
+        }
+
         if let Some(rows) = &mut self.follower {
             let at = LogPosition { answered: false, ..at };
             let followed = apply(&mut reloaded(rows), rows, &at, &bytes).expect("the rows are good");
@@ -107,11 +118,13 @@ impl Harness {
         let bytes = question.encode();
         assert_eq!(ReadRequest::decode(&bytes).as_ref(), Ok(question), "a question survives its encoding");
         self.note(QUESTION, &LogPosition { time: self.now(), ..LogPosition::default() }, &bytes);
-        let answer = match self.machine.long_query(self.now(), &bytes) {
-            Some(answer) => answer(&self.rows),
-            None => self.machine.query(&self.rows, self.now(), &bytes),
-        };
-        let answer = answer.expect("the rows are good");
+        let answer = check_memory(&bytes, self.rows.row_bytes_max, || {
+            let answer = match self.machine.long_query(self.now(), &bytes) {
+                Some(answer) => answer(&self.rows),
+                None => self.machine.query(&self.rows, self.now(), &bytes),
+            };
+            answer.expect("the rows are good")
+        });
         if let Some(short) = self.machine.short_query(&self.rows, &bytes).expect("the rows are good") {
             assert_eq!(short, answer, "both ways to read give the same answer");
         }

@@ -1,7 +1,8 @@
 //! Sends random commands and questions to the machine and to a simple model, which must give the same answers.
 //!
 //! After each command, the harness also checks that the machine's memory matches its rows, and that a follower which
-//! has just restarted writes the same rows and events. `z4-random` shrinks failures, and runs this test as a fuzzer.
+//! has just restarted writes the same rows and events. It checks the invariants of `costs.rs` too, and some cases begin
+//! with many long keys for that. `z4-random` shrinks failures, and runs this test as a fuzzer.
 //!
 //! # Not here
 //! - Requests that reach the limits for work and answer size: `txn_limits.rs` and `limits.rs`.
@@ -16,8 +17,8 @@ use super::harness::Harness;
 use crate::budget::{ANSWER_BYTES_MAX, PAIR_BYTES};
 use crate::rows::{ANCHOR, Meta, PRESENT, VALUE};
 use crate::{
-    Command, Error, Event, KeyRange, Put, RangeQuery, ReadRequest, ResponseBody, Revision, RevisionEvents,
-    RevisionStatus, TxnOperation, UnchangedRange, copies, limited,
+    Command, Delete, Error, Event, KeyRange, LIVE_BYTES_MAX, Put, RangeQuery, ReadRequest, ResponseBody,
+    Revision, RevisionEvents, RevisionStatus, Txn, TxnOperation, UnchangedRange, copies, limited,
 };
 use model::Model;
 use requests::{COMMANDS, LONG_KEY_BYTES, QUESTIONS};
@@ -32,6 +33,9 @@ fn run(case: &mut TestCase) {
     let mut test = Test { harness: Harness::new(case.one_in(4)), model: Model::new() };
     test.harness.follower = Some(Default::default());
     test.harness.is_strict = case.one_in(2);
+    if case.one_in(16) {
+        test.add_ballast(case);
+    }
 
     type Step = fn(&mut Test, &mut TestCase);
     let steps: [(u32, Step); 5] = [
@@ -44,7 +48,7 @@ fn run(case: &mut TestCase) {
     while case.next_step() {
         case.weighted(&steps)(&mut test, case);
         test.model.follow_compaction(&test.status(), test.harness.clock);
-        assert_eq!(std::mem::take(&mut test.harness.events), test.model.take_events());
+        test.check_events();
     }
     test.compact_everything();
 }
@@ -55,6 +59,35 @@ struct Test {
 }
 
 impl Test {
+    /// Adds far more bytes than a small request may read or hold. They may be deleted again, in one revision.
+    fn add_ballast(&mut self, case: &mut TestCase) {
+        let (first, is_deleted) = (case.pick(&[b'a', 0, 255]), case.one_in(2));
+        case.log(|| format!("ballast that begins with {first}, deleted: {is_deleted}"));
+        let put = |number| {
+            let key = [&[first, b'b', number][..], &[b'k'; LONG_KEY_BYTES]].concat();
+            TxnOperation::Put(Put { key: key.into(), ..Put::default() })
+        };
+        let fill = Command::Txn(Txn { then: (0..128).map(put).collect(), ..Txn::default() });
+        let delete = Command::Delete(Delete { range: KeyRange::prefix(&[first]), previous: false });
+        for command in [fill].into_iter().chain(is_deleted.then_some(delete)) {
+            assert_eq!(self.harness.run(&command), self.model.run(&command, self.harness.clock));
+        }
+    }
+
+    fn check_events(&mut self) {
+        let (found, mut expected) = (std::mem::take(&mut self.harness.events), self.model.take_events());
+        // The machine only announces a large revision.
+        for (_, expected) in found.iter().zip(&mut expected).filter(|(found, _)| found.events.is_none()) {
+            let events = expected.events.take().unwrap_or_default();
+            assert!(
+                events.len() * 3 * LONG_KEY_BYTES > LIVE_BYTES_MAX,
+                "{} events are missing",
+                events.len()
+            );
+        }
+        assert_eq!(found, expected);
+    }
+
     fn command(&mut self, case: &mut TestCase) {
         let mut command = COMMANDS.draw(case, &self.model);
         let is_limited = case.one_in(2);

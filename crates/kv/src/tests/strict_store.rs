@@ -16,6 +16,8 @@ pub(super) struct StrictStore {
     pub(super) written_key_bytes: usize,
     /// The same for the rows that scans have visited.
     pub(super) scanned_key_bytes: Cell<usize>,
+    /// The size of the largest row that was written.
+    pub(super) row_bytes_max: usize,
 }
 
 impl RowReader for StrictStore {
@@ -42,12 +44,14 @@ impl RowStore for StrictStore {
         assert!(!self.rows.rows().contains_key(key), "inserted a key that exists: {key:?}");
         self.used.insert(key.to_vec());
         self.written_key_bytes += key.len();
+        self.row_bytes_max = self.row_bytes_max.max(key.len() + value.len());
         self.rows.insert(key, value);
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) {
         self.used.insert(key.to_vec());
         self.written_key_bytes += key.len();
+        self.row_bytes_max = self.row_bytes_max.max(key.len() + value.len());
         self.rows.put(key, value);
     }
 
