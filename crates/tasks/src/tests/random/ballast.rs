@@ -104,19 +104,22 @@ impl BallastReplica {
         let next_counter = self.swap_next_counter(queue, (self.loaded.len() as u64) << 32);
 
         let group = self.has_groups.then(|| "a".to_owned());
+        // With the TTL of a policy, the ballast would expire, and commands would be right to read it.
+        let ttl = Some(DurationMs(2 * FAR_FUTURE.0));
         let timer = |number: u64| NewTask {
             due: DueTime::After(DurationMs(FAR_FUTURE.0 + number)),
+            ttl,
             ..NewTask::default()
         };
         let waiting = self.push(queue, |number| NewTask {
             key: Some(Box::new(UniqueKey { name: format!("ballast {number}"), ..UniqueKey::default() })),
             request: Some(RequestId(u128::from(next_counter) << 64 | u128::from(number))),
-            ttl: Some(DurationMs(2 * FAR_FUTURE.0)),
             ..timer(number)
         });
         self.push(queue, |number| NewTask { group: group.clone(), ..timer(number) });
         self.push(queue, |_| NewTask {
             after: waiting.iter().take(1).copied().collect(),
+            ttl,
             ..NewTask::default()
         });
 
