@@ -4,6 +4,9 @@
 //! cluster. If a task of the batch then stays, for example because a worker has taken it, its line is overwritten with
 //! spaces. An import skips such lines. Unlike rewriting the batch, that cannot harm the other lines in a crash.
 //!
+//! If the outcome of a removal is unknown, its lines stay, because an import skips the tasks that still exist. That
+//! doesn't work for a task that was on its way to a queue: it has a new id there. So such lines go into a second file.
+//!
 //! # Invariants
 //! - Only its owner can read the file, and no existing file is overwritten.
 
@@ -16,13 +19,14 @@ use std::time::{Duration, SystemTime};
 
 use rustix::fs::{Access, access};
 use z4_env::{Disk as _, RealDisk};
+use z4_types::TaskId;
 use z4_types::shell::quoted;
 use z4_types::values::rough_size;
 
 pub(crate) use crate::args::UndoOptions;
 use crate::confirmation::Preview;
 use crate::failure::Failure;
-use crate::output::{self, Text};
+use crate::output::{self, Text, TextTone, things};
 use crate::session::Session;
 
 /// How long files stay in the default folder. They have payloads, and a nightly purge must not fill the disk.
@@ -89,7 +93,7 @@ impl UndoFile {
         }
 
         let create = || {
-            let file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+            let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
             // Without its name, the content would not survive a power failure.
             File::open(folder_of(&path))?.sync_all().map(|()| file)
         };
@@ -126,6 +130,42 @@ impl UndoFile {
         self.file.write_all_at(&spaces, place.start).map_err(|error| unwritable(&self.path, &error))
     }
 
+    /// Handles the lines of a removal whose outcome is unknown. Those of tasks in transit go into a second file.
+    pub(crate) fn set_aside_in_transit(
+        &mut self,
+        places: impl IntoIterator<Item = Range<u64>>,
+    ) -> Result<(), Failure> {
+        let mut lines = Vec::new();
+        let mut in_transit = Vec::new();
+        for place in places {
+            let mut line = vec![0; (place.end - place.start) as usize];
+            self.file
+                .read_exact_at(&mut line, place.start)
+                .map_err(|error| unwritable(&self.path, &error))?;
+            if is_in_transit(&line) {
+                lines.push(String::from_utf8_lossy(&line).into_owned());
+                in_transit.push(place);
+            }
+        }
+        if lines.is_empty() {
+            return Ok(());
+        }
+
+        let name = self.path.file_name().unwrap_or_default().to_string_lossy();
+        let path = self.path.with_file_name(format!("uncertain-{}-{name}", std::process::id()));
+        Self::create(path.clone())?.append(&lines)?;
+        in_transit.into_iter().try_for_each(|place| self.strike_out(place))?;
+
+        let what = format!(
+            "{} in transit may have arrived instead of being removed, so the undo leaves them out. If they are not \
+             in their destination queue, restore them with: z4t task import {}",
+            things(lines.len() as u64, "task"),
+            quoted(&path.display().to_string())
+        );
+        output::talk_of("warning", TextTone::Warn, what);
+        Ok(())
+    }
+
     /// Prints the command that undoes the removal, and returns the path. An empty file is deleted instead.
     pub(crate) fn finish(self, z4: &Session) -> Option<String> {
         // All that was removed is synced already, so neither call can lose anything by failing.
@@ -140,6 +180,14 @@ impl UndoFile {
         output::talk(format_args!("to undo: z4t{} task import {}{life}", z4.typed_options, quoted(&path)));
         Some(path)
     }
+}
+
+/// Returns whether a line is a pending follow-up, or a dead task that was moving to another queue.
+fn is_in_transit(line: &[u8]) -> bool {
+    let Ok(task) = serde_json::from_slice::<serde_json::Value>(line) else { return false };
+    let id = task["id"].as_str().and_then(|id| id.parse::<TaskId>().ok());
+    let is_follow_up = id.is_some_and(|id| id.queue() == TaskId::PENDING_QUEUE);
+    is_follow_up || task["sent_to"].is_string() || task["moves_to_dead_letter_queue"] == true
 }
 
 fn default_folder() -> Option<PathBuf> {
@@ -215,6 +263,25 @@ mod tests {
 
         let refusal = check_room(&path, 1 << 60).expect_err("is too large");
         assert!(refusal.to_string().contains("more than half of the free"), "{refusal}");
+    }
+
+    #[test]
+    fn after_an_unknown_outcome_tasks_in_transit_are_in_a_file_of_their_own() {
+        let follow_up = TaskId::new(z4_types::Millis(1), TaskId::PENDING_QUEUE, 1);
+        let lines = [
+            r#"{"state":"dead"}"#.to_owned(),
+            r#"{"sent_to":"mail"}"#.to_owned(),
+            r#"{"moves_to_dead_letter_queue":true}"#.to_owned(),
+            format!(r#"{{"id":"{follow_up}"}}"#),
+        ];
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut file = UndoFile::create(folder.path().join("undo")).expect("is created");
+        let places = file.append(&lines).expect("writes");
+        file.set_aside_in_transit(places).expect("writes");
+
+        let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect("exists");
+        assert_eq!(read("undo").trim(), lines[0]);
+        assert_eq!(read(&format!("uncertain-{}-undo", std::process::id())).trim(), lines[1..].join("\n"));
     }
 
     #[test]

@@ -254,11 +254,7 @@ fn may_have_removed(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::OutcomeUnknown | ErrorKind::Internal)
 }
 
-/// Warns that the undo file lists `count` tasks that may still exist.
 fn warn_of_doubt(count: usize) {
-    let what = format!(
-        "up to {} may have been removed. If they have run or moved to another queue instead, an undo duplicates them",
-        things(count as u64, "more task")
-    );
+    let what = format!("up to {} may have been removed", things(count as u64, "more task"));
     output::talk_of("warning", output::TextTone::Warn, what);
 }

@@ -109,7 +109,7 @@ impl PendingRemoval {
         Ok(())
     }
 
-    /// Leaves exactly those tasks in the file that will never arrive, unless an answer is lost.
+    /// Leaves exactly those tasks in the file that are known to never arrive.
     async fn save_and_remove(
         &self,
         client: &Client,
@@ -137,6 +137,7 @@ impl PendingRemoval {
                 }
                 Err(error) => {
                     warn_of_doubt(tasks.len());
+                    file.set_aside_in_transit(places)?;
                     return Err(error.into());
                 }
             };

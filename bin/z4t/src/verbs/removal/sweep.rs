@@ -108,9 +108,12 @@ impl<'a> Sweep<'a> {
         let gone = dependents.with_dependents(removed.clone());
         self.count(&gone, &removed.into_iter().collect());
         let is_in_doubt = was_saved && matches!(&done, Err(Failure::Api(error)) if may_have_removed(error));
-        if let Some(file) = self.file.as_mut().filter(|_| !is_in_doubt) {
-            for (_, place) in places.into_iter().filter(|(id, _)| !gone.contains(id)) {
-                file.strike_out(place)?;
+        if let Some(file) = &mut self.file {
+            let mut others = places.into_iter().filter(|(id, _)| !gone.contains(id)).map(|(_, place)| place);
+            if is_in_doubt {
+                file.set_aside_in_transit(others)?;
+            } else {
+                others.try_for_each(|place| file.strike_out(place))?;
             }
         }
         done?;
