@@ -101,9 +101,7 @@ pub(crate) fn boot_as(
 ) -> Result<OpenedHost, BootError> {
     // The locks come first, so that no second process changes what we are about to read.
     let locks = lock_dirs(config, &*disk)?;
-    if is_being_erased(config, &*disk)? {
-        directories::finish_erasing(config, &*disk)?;
-    }
+    directories::resume_erasing(config, &*disk)?;
     let found = find(config, &*disk, absent)?;
     let identity = match &found {
         Contents::Member(identity) => {

@@ -16,10 +16,10 @@ use z4_wal::Wal;
 use super::{open_store, wal_config, write_identity};
 use crate::config::Config;
 use crate::error::BootError;
-use crate::identity::HostIdentity;
+use crate::identity::{self, HostIdentity};
 use crate::records::{self, ReplicaRecords};
 
-/// An empty file in the data directory, which exists while the host's data is being erased.
+/// A file in the data directory, which exists while the host's data is being erased. It names the instance.
 const ERASING: &str = "ERASING";
 
 /// Creates the directories of a new host. If there is a `registry`, they also get this host's replicas in that new
@@ -100,21 +100,77 @@ fn discard_unfinished(config: &Config, disk: &dyn Disk) -> Result<(), BootError>
 pub fn erase(config: &Config) -> Result<(), BootError> {
     // Without the marker, half-erased directories would look like those of a member that has lost its data.
     let (disk, marker) = (&*config.disk, config.data_dir.join(ERASING));
+    let found = identity::read(disk, &config.data_dir).or_else(|_| identity::read(disk, &config.peer_dir))?;
+    let text = marker_text(&found.ok_or_else(|| BootError::Empty(config.data_dir.clone()))?);
     let mark = || {
-        disk.open(&marker, OpenMode::CreateOrOpen)?.sync_data()?;
+        let file = disk.open(&marker, OpenMode::CreateOrOpen)?;
+        file.set_len(0)?;
+        file.write_all_at(text.as_bytes(), 0)?;
+        file.sync_data()?;
         disk.sync_dir(&config.data_dir)
     };
     mark().map_err(io(&marker))?;
     finish_erasing(config, disk)
 }
 
-/// Returns whether [`erase`] has begun and not finished.
-pub(crate) fn is_being_erased(config: &Config, disk: &dyn Disk) -> Result<bool, BootError> {
-    let marker = config.data_dir.join(ERASING);
-    disk.exists(&marker).map_err(io(&marker))
+fn marker_text(identity: &HostIdentity) -> String {
+    format!("instance = {:016x}\n", identity.instance)
 }
 
-pub(super) fn finish_erasing(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
+/// What the file `ERASING` means for the directories.
+#[derive(PartialEq, Eq)]
+enum Erasure {
+    /// There is no marker, or the directories are not a pair that may be erased now.
+    NotDue,
+    /// Both directories belong to the instance that the marker names.
+    Unfinished,
+    /// That instance is gone, or the marker was never written completely.
+    Obsolete,
+}
+
+impl Erasure {
+    fn read(config: &Config, disk: &dyn Disk) -> Result<Self, BootError> {
+        let marker = config.data_dir.join(ERASING);
+        if !disk.exists(&marker).map_err(io(&marker))? {
+            return Ok(Self::NotDue);
+        }
+        let text =
+            disk.open(&marker, OpenMode::Read).and_then(|file| file.read_all()).map_err(io(&marker))?;
+        let is_named = |found: &HostIdentity| text == marker_text(found).as_bytes();
+        let is_own = |found: &HostIdentity| found.host == config.host && is_named(found);
+
+        // The start repairs or reports a damaged `HOST` file, and directories that do not belong together.
+        let [Ok(data), Ok(peer)] = [&config.data_dir, &config.peer_dir].map(|dir| identity::read(disk, dir))
+        else {
+            return Ok(Self::NotDue);
+        };
+
+        // The `HOST` file beside the log is deleted last.
+        Ok(if peer.as_ref().is_some_and(is_own) && data.as_ref().is_none_or(is_own) {
+            Self::Unfinished
+        } else if data.as_ref().or(peer.as_ref()).is_some_and(is_named) {
+            Self::NotDue
+        } else {
+            Self::Obsolete
+        })
+    }
+}
+
+/// Returns whether [`erase`] has begun with these very directories, and has not finished.
+pub(crate) fn is_being_erased(config: &Config, disk: &dyn Disk) -> Result<bool, BootError> {
+    Ok(Erasure::read(config, disk)? == Erasure::Unfinished)
+}
+
+/// Finishes an interrupted [`erase`], but only for the instance that it was meant for.
+pub(super) fn resume_erasing(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
+    match Erasure::read(config, disk)? {
+        Erasure::NotDue => Ok(()),
+        Erasure::Unfinished => finish_erasing(config, disk),
+        Erasure::Obsolete => remove_durably(disk, &config.data_dir, ERASING),
+    }
+}
+
+fn finish_erasing(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
     discard_unfinished(config, disk)?;
     for dir in super::dirs(config) {
         remove_durably(disk, dir, "HOST")?;

@@ -250,3 +250,52 @@ fn a_crash_while_the_data_is_erased_leaves_a_host_that_starts() {
         }
     }
 }
+
+/// Forms a host in memory, and crashes it as soon as its erasure has left a durable marker.
+fn host_with_unfinished_erasure() -> Config {
+    let interrupt = |change| {
+        let disk = z4_env::MemoryDisk::new(change);
+        let config = Config { disk: Arc::new(disk.clone()), ..Config::single("one", Path::new("/one")) };
+        start_in_memory(&config, 7).expect("forms");
+        disk.crash_at_change(change);
+        erase(&config).expect_err("is interrupted");
+        disk.crash();
+        disk.restart();
+        is_being_erased(&config, &disk).expect("is read").then_some(config)
+    };
+    (1..100).find_map(interrupt).expect("the marker is written")
+}
+
+fn start_in_memory(config: &Config, draw: u128) -> Result<HostIdentity, BootError> {
+    let mut config = config.clone();
+    config.sizes.segment_bytes = 1 << 16;
+    Ok(boot(&config, Arc::clone(&config.disk), Arc::new(RealClock::new()), draw)?.identity)
+}
+
+#[test]
+fn p19_an_unfinished_erasure_spares_the_log_of_another_host() {
+    let erased = host_with_unfinished_erasure();
+    let other = Config { disk: Arc::clone(&erased.disk), ..Config::single("two", Path::new("/two")) };
+    let identity = start_in_memory(&other, 8).expect("forms");
+
+    let mixed = Config { peer_dir: other.peer_dir.clone(), ..erased.clone() };
+    std::assert_matches!(start_in_memory(&mixed, 9), Err(BootError::Foreign { .. }));
+    assert_eq!(start_in_memory(&other, 10).expect("starts"), identity);
+    assert!(is_being_erased(&erased, &*erased.disk).expect("is read"));
+}
+
+#[test]
+fn p19_an_unfinished_erasure_spares_a_host_that_has_rejoined_since() {
+    let erased = host_with_unfinished_erasure();
+    let disk = &erased.disk;
+    let rejoined = Config { disk: Arc::clone(disk), ..Config::single("one", Path::new("/again")) };
+    let identity = start_in_memory(&rejoined, 8).expect("forms");
+
+    // Release 0.2.0 leaves the marker in place when it creates a new host in the directories.
+    let marker = rejoined.data_dir.join("ERASING");
+    let open = |path: &Path| disk.open(path, z4_env::OpenMode::CreateOrOpen).expect("opens");
+    let content = open(&erased.data_dir.join("ERASING")).read_all().expect("is read");
+    open(&marker).write_all_at(&content, 0).expect("is written");
+    assert_eq!(start_in_memory(&rejoined, 9).expect("starts"), identity);
+    assert!(!disk.exists(&marker).expect("is read"));
+}
