@@ -71,7 +71,7 @@ pub struct LogReport {
     pub commit: Index,
     /// The members of the shard, as of `members_at`.
     pub members: Membership,
-    /// The index up to which it has applied changes of members.
+    /// The index up to which `members` includes the committed changes.
     pub members_at: Index,
     /// Whether it leads in `term`.
     pub is_leader: bool,
@@ -152,7 +152,7 @@ impl<'r> RecoveryEvidence<'r> {
     /// Combines the `own` report of `replica` with those of the `others`.
     #[must_use]
     pub fn new(replica: u64, own: &'r LogReport, others: &'r LogReports) -> Self {
-        // We may have lost a change of members too. Applied changes are committed, so we can believe anybody.
+        // We may have lost a change of members too. Reported changes are committed, so we can believe anybody.
         let reports = others.0.values().map(|answer| &answer.report).chain([own]);
         let newest = reports.max_by_key(|report| report.members_at).unwrap_or(own);
         Self { replica, own, others, members: &newest.members }

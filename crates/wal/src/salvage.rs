@@ -45,6 +45,8 @@ pub struct LogFragment {
 pub struct SalvagedShardLog {
     /// The newest hard state that can be read. There may have been newer ones.
     pub hard_state: HardState,
+    /// The highest commit index that was recorded in each term.
+    pub commits: BTreeMap<Term, Index>,
     /// The entries that the base does not have, in the order in which they were written.
     pub fragments: Vec<LogFragment>,
     /// Whether the log certainly had no later entries.
@@ -55,10 +57,21 @@ pub struct SalvagedShardLog {
 pub type SalvagedLog = BTreeMap<ShardId, SalvagedShardLog>;
 
 impl SalvagedShardLog {
+    /// Returns the index up to which a log is certainly committed, if it has no holes and ends in `last_term`.
+    ///
+    /// Such a log is the beginning of that term's leader's log, which has all that was committed until then. The commit
+    /// index of a later term proves nothing: it may refer to entries that replaced these, and were lost.
+    #[must_use]
+    pub fn certain_commit(&self, last_term: Term) -> Index {
+        self.commits.range(..=last_term).map(|(_, commit)| *commit).max().unwrap_or_default()
+    }
+
     fn add(&mut self, view: &RecordView<'_>, (floor, floor_term): (Index, Term)) {
         if let Some(found) = view.hard_state {
             let newest = if found.term >= self.hard_state.term { found } else { self.hard_state };
             self.hard_state = HardState { commit: found.commit.max(self.hard_state.commit), ..newest };
+            let commit = self.commits.entry(found.term).or_default();
+            *commit = found.commit.max(*commit);
         }
 
         let mut before = view.term_before;

@@ -10,7 +10,7 @@ use z4_types::{EntryKind, HardState, Index, LogEntry, Term};
 
 use super::Node;
 use crate::log::{from_raft, to_raft};
-use crate::{ForcedMembership, LogPosition, SnapshotMeta};
+use crate::{ForcedMembership, LogPosition, Membership, SnapshotMeta};
 
 /// A takeover skips this many terms, so that its entries come after all that the lost replicas may have.
 const TAKEOVER_TERMS: u64 = 1_000;
@@ -155,8 +155,27 @@ impl Node {
     /// Ends [`Node::set_least_log`]. The log must have all committed entries now, and those up to `commit` are.
     pub fn trust_log(&mut self, commit: Index) {
         self.least_log = LogPosition::default();
+        self.restore_commit(commit);
+    }
+
+    /// Commits the log up to `commit`, or as far as it goes. These very entries must have been committed before.
+    pub fn restore_commit(&mut self, commit: Index) {
         let commit = commit.min(self.last());
         self.engine.raft.raft_log.commit_to(commit.0);
+    }
+
+    /// Returns the members as of the commit index, including changes that wait to be applied. None if there are no
+    /// entries to apply, or if they cannot be read.
+    #[must_use]
+    pub fn committed_membership(&self) -> Option<Membership> {
+        if self.applied >= self.commit() || self.is_installing() {
+            return None;
+        }
+        let (first, end) = (self.applied.next().0, self.commit().next().0);
+        let entries =
+            self.engine.raft.raft_log.slice(first, end, None, GetEntriesContext::empty(false)).ok()?;
+        let mut changes = entries.iter().map(from_raft).filter(|entry| entry.kind == EntryKind::Membership);
+        changes.try_fold(self.membership().clone(), |members, change| members.after(&change))
     }
 
     /// Returns whether this leader knows that the log of `replica` continues its own.

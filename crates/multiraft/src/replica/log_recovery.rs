@@ -4,6 +4,9 @@
 //! confirmed, and a leader fills it in. [`RecoveryEvidence`] has these rules and their reasons. This module asks,
 //! answers, and does what the rules say.
 //!
+//! Entries that are certainly committed are applied at once, as after any restart. They say who the other voters are
+//! and, in the registry, on which hosts. The checkpoint may still name replicas that were deleted since.
+//!
 //! There may be no leader, because all logs have holes. So each answer also brings entries, from the log or its
 //! fragments:
 //! ```text
@@ -113,6 +116,7 @@ impl<M: StateMachine> Replica<M> {
         // One fragment can make another one fit. This ends, because each makes the log more up to date.
         let fragments = &recovery.remains.fragments;
         while fragments.iter().any(|each| self.consensus.adopt(each.term_before, &each.entries)) {}
+        self.consensus.restore_commit(recovery.remains.certain_commit(self.consensus.end().term));
     }
 
     fn log_report(&self) -> LogReport {
@@ -120,14 +124,20 @@ impl<M: StateMachine> Replica<M> {
         let remains = self.health.log_recovery.as_ref().map(|recovery| &recovery.remains);
         let ends =
             remains.iter().flat_map(|remains| &remains.fragments).filter_map(|each| each.entries.last());
+
+        // A replica in doubt must not decide on outdated members while it replays its log.
+        let (members, members_at) = match remains.and_then(|_| node.committed_membership()) {
+            Some(members) => (members, node.commit()),
+            // A repair rewinds the rows, but not the members.
+            None => (node.membership().clone(), self.store.meta().applied.max(self.health.replays_until)),
+        };
         LogReport {
             term: node.term(),
             end: node.end(),
             reach: ends.map(LogPosition::of).fold(node.end(), Ord::max),
             commit: node.commit().max(remains.map_or(Index(0), |remains| remains.hard_state.commit)),
-            members: node.membership().clone(),
-            // A repair rewinds the rows, but not the members.
-            members_at: self.store.meta().applied.max(self.health.replays_until),
+            members,
+            members_at,
             is_leader: node.is_leader(),
             is_in_doubt: remains.is_some(),
             has_end: remains.is_none_or(|remains| remains.has_end),

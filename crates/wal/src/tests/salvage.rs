@@ -53,6 +53,13 @@ fn the_fragment_behind_a_hole_knows_the_term_of_the_lost_entry() {
 }
 
 #[test]
+fn a_commit_index_does_not_vouch_for_entries_whose_replacement_was_lost() {
+    let (disk, _) = log(&[(1, 1, 2), (1, 2, 2), (1, 2, 3), (1, 3, 3)], &[2]);
+    let found = remains(&disk, 0);
+    assert_eq!([1, 2, 3].map(|term| found.certain_commit(Term(term)).0), [0, 1, 2]);
+}
+
+#[test]
 fn entries_that_replace_others_are_a_fragment_of_their_own() {
     let (disk, _) = log(&[(1, 1, 2), (1, 2, 2), (1, 2, 3)], &[]);
     assert_eq!(remains(&disk, 0).fragments, [fragment(1, &[(1, 2), (2, 2)]), fragment(2, &[(2, 3)])]);

@@ -193,7 +193,12 @@ impl Shard {
                 [log(2..=hole - 1), log(hole + 1..=6)].into_iter().filter(|entries| !entries.is_empty());
             let fragments = pieces.map(|entries| LogFragment { term_before: Term(1), entries }).collect();
             let hard_state = HardState { term: Term(1), vote: 1, commit: Index(6) };
-            Host::open(id, Vec::new(), Some(SalvagedShardLog { hard_state, fragments, has_end: true }))
+            let commits = [(hard_state.term, hard_state.commit)].into();
+            Host::open(
+                id,
+                Vec::new(),
+                Some(SalvagedShardLog { hard_state, commits, fragments, has_end: true }),
+            )
         };
         Self { hosts: (1..).zip(holes).map(open).collect() }
     }
