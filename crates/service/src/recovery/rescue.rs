@@ -181,15 +181,16 @@ impl RecoveryApi<'_> {
             self.0.pause(&mut pauses, too_slow("the registry has no leader yet")).await?;
         }
 
-        // This host may not have known all hosts and shards until now.
-        let renewed =
-            self.directories(lost).into_iter().find(|(host, instance)| fenced.get(host) != Some(instance));
-        if let Some((host, _)) = renewed {
+        // This host may not have known all hosts, directories and shards until now. Instance 0 means unknown.
+        let directories = self.directories(lost);
+        let is_renewed =
+            |host, instance| fenced.get(host).is_none_or(|before| ![0, instance].contains(before));
+        if let Some((host, _)) = directories.iter().find(|(host, instance)| is_renewed(*host, **instance)) {
             return Err(refusal(format!(
                 "host {host} has rejoined with a new disk; remove it from --lost, and repeat the command"
             )));
         }
-        rescue.shards = self.census(lost, &fenced).await?;
+        rescue.shards = self.census(lost, &directories).await?;
         rescue.shards[0] = of_registry;
         check(&mut rescue.shards, &options.empty)?;
         rescue.shards.iter().try_for_each(|shard| require_previewed(shard, options))?;
