@@ -210,6 +210,7 @@ impl TaskApi<'_> {
         self,
         queue: &QueueName,
         answers: &[Result<(), CommandRefusal>],
+        has_removed_others: bool,
     ) -> Result<BTreeSet<TaskId>, Failure> {
         let mut moving = BTreeMap::<&QueueName, Vec<TaskId>>::new();
         for answer in answers {
@@ -226,7 +227,8 @@ impl TaskApi<'_> {
                 let rows = match compete(self.0, BucketId::of(queue), destination, targets).await {
                     Ok(rows) => rows,
                     Err(failure) if failure.kind == ErrorKind::OutcomeUnknown => return Err(failure),
-                    // These tasks stay, but the caller must still learn which others are gone.
+                    Err(failure) if !has_removed_others && gone.is_empty() => return Err(failure),
+                    // The caller must learn which tasks are gone. It gets the failure when it retries the rest.
                     Err(_) => break,
                 };
 
@@ -275,7 +277,8 @@ impl TaskApi<'_> {
                     let before = removed.len();
                     removed.extend(served.map(Result::is_ok));
                     if removal.purged.is_some() {
-                        let withdrawn = self.purge_moving(&removal.queue, &answers).await?;
+                        let has_removed = removed.contains(&true);
+                        let withdrawn = self.purge_moving(&removal.queue, &answers, has_removed).await?;
                         for ((id, _), is_removed) in batch.iter().zip(&mut removed[before..]) {
                             *is_removed |= withdrawn.contains(id);
                         }

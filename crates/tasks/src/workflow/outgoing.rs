@@ -136,7 +136,7 @@ pub(crate) fn moving_to(store: &dyn RowReader, task: TaskId) -> Result<Option<Qu
 /// Returns the outgoing row of a dead task, if it is moving.
 pub(crate) fn row_of_move(store: &dyn RowReader, task: TaskId) -> Result<Option<OutgoingRow>, ReplicaFault> {
     let Some(row) = SourceRowId::load(store, &key::moving(task))? else { return Ok(None) };
-    Ok(OutgoingRow::load(store, &key::outgoing(row))?)
+    OutgoingRow::load(store, &key::outgoing(row))
 }
 
 fn first_row(
