@@ -23,6 +23,12 @@ const LOOPBACK_WAIT: Duration = Duration::from_millis(700);
 /// Over a network, an attempt from before this host was up may have to time out first, which takes three seconds.
 pub(crate) const NETWORK_WAIT: Duration = Duration::from_secs(4);
 
+/// Returns the time within which a running member calls `listener`, if it expects a host there.
+pub(crate) fn redial_wait(listener: &Listener) -> Duration {
+    let is_loopback = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
+    if is_loopback { LOOPBACK_WAIT } else { NETWORK_WAIT }
+}
+
 impl Config {
     /// Turns [`Config::bootstrap`] off if the data directory is empty and a running cluster expects this host at its
     /// peer port `listener`. With an empty directory this takes up to four seconds. [`crate::Host::start`] calls it for
@@ -33,8 +39,7 @@ impl Config {
         if !self.bootstrap || !found.is_ok_and(|found| found.is_none_or(|found| !found.is_member())) {
             return;
         }
-        let is_loopback = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
-        let timeout = if is_loopback { LOOPBACK_WAIT } else { NETWORK_WAIT };
+        let timeout = redial_wait(listener);
         if let Some(member) =
             expected_by(listener, self.tls.as_ref(), &self.host, &self.cluster_name, timeout).await
         {

@@ -33,6 +33,7 @@ mod transport_handler;
 mod leaving;
 
 mod recovery;
+mod removal;
 mod replacement;
 mod replicas;
 mod standby;
@@ -144,6 +145,8 @@ pub(crate) struct Cluster {
     /// See [`crate::HostHandle::is_muted`].
     pub(crate) is_muted: AtomicBool,
     fenced: RwLock<crate::FencedHosts>,
+    /// The hosts that have said that this one was removed, and have not accepted it since.
+    removed_by: Mutex<BTreeSet<HostId>>,
     /// For each host of the standby: it has everything that was confirmed before this wall time.
     watermarks: Mutex<BTreeMap<HostId, z4_types::Millis>>,
     /// The wall clocks of the other hosts.
@@ -199,6 +202,7 @@ impl Cluster {
             is_muted,
             watermarks: Mutex::default(),
             fenced: RwLock::new(opener.fenced()),
+            removed_by: Mutex::default(),
             runner,
             opener,
             records: RwLock::new(records),
@@ -375,6 +379,7 @@ impl Cluster {
     /// Runs one pass of the controller, and does the work that it returns.
     async fn pass(self: &Arc<Self>, number: u32) {
         self.set_peers();
+        self.review_removal();
         let this = Arc::clone(self);
         let answer = self.router.local.look(move |driver| {
             // A removed host rejects all calls, so a shard that it leads would serve nobody.

@@ -28,13 +28,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use z4_net::Listener;
 use z4_registry::{HostRecord, Registry};
-use z4_transport::{RefusalReason, turn_callers_away};
+use z4_transport::{RefusalReason, expected_by, turn_callers_away};
 use z4_types::{ErrorKind, HostId, ReplicaFault};
 
-use crate::error::COPY_ADVICE;
+use crate::bootstrap::redial_wait;
+use crate::error::{COPY_ADVICE, START_EMPTY};
 use crate::identity::{self, HostIdentity};
 use crate::peer_requests::{IdentityReport, PeerRequest, PeerResponse};
 use crate::{BootError, Config, Reachability, records, run_blocking};
@@ -57,6 +58,8 @@ struct Candidate {
     is_new_copy: bool,
     /// The other members. Empty if nothing has changed that they would have to confirm.
     members: Vec<HostRecord>,
+    /// The hosts that were removed. They may still be running.
+    removed: Vec<HostRecord>,
     /// The last log index of each shard.
     log_ends: BTreeMap<u32, u64>,
 }
@@ -83,9 +86,23 @@ impl Config {
             let Some(candidate) = on_disk(self, Candidate::read).await? else { return Ok(()) };
             let evidence = candidate.investigate(self, listener).await;
             self.has_copied_log = candidate.is_new_copy && evidence.has_peers;
+            let verdict = evidence.verdict(&candidate.previous.address, self.assume_moved);
+
+            // A copy without peers elects itself at once, and no log recovery would stop it.
+            let starts_alone = !evidence.has_peers && matches!(verdict, Verdict::Start | Verdict::Hold(_));
+            if starts_alone && let Some(member) = candidate.later_member(self, listener).await {
+                let refused = StartRecord { is_copy: true, ..candidate.previous };
+                on_disk(self, move |config| refused.write(config)).await?;
+                return Err(BootError::Corrupt(format!(
+                    "these directories are an old copy of host {}, from before host {member} joined the cluster. \
+                     Put the current directories back, or {START_EMPTY}",
+                    self.host
+                )));
+            }
+
             let mut previous = candidate.previous;
             let refusal = |why| BootError::Copy { host: candidate.identity.host, why };
-            match evidence.verdict(&previous.address, self.assume_moved) {
+            match verdict {
                 Verdict::Start => Ok(()),
                 Verdict::Refuse(why) => Err(refusal(why)),
                 Verdict::Copy(why) => {
@@ -132,6 +149,7 @@ impl Candidate {
                 files,
                 is_new_copy,
                 members: Vec::new(),
+                removed: Vec::new(),
                 log_ends: BTreeMap::new(),
             }));
         }
@@ -139,12 +157,42 @@ impl Candidate {
         // Release 0.2.0 has left no record, but its registry knows the address.
         let (registry, log_ends) = read_data(config)?;
         let registered = registry.host(&config.host).map_or(&config.advertise, |host| &host.address);
-        let previous =
+        let mut previous =
             record.unwrap_or_else(|| StartRecord { address: registered.clone(), ..Default::default() });
+
+        // After a rollback, 0.2.0 moves a host without updating the record, and only the registry shows that. A host
+        // without peers is different: it registers its new address even while it is on hold.
+        let has_peers = registry.members().any(|host| host.id != config.host);
+        let has_run_here = registry.host(&config.host).is_some_and(|host| host.address == config.advertise);
+        if has_peers && has_run_here && !previous.is_copy {
+            previous.address.clone_from(&config.advertise);
+        }
 
         let is_asked = |host: &&HostRecord| host.id != config.host && !is_unchanged(&previous);
         let members = registry.members().filter(is_asked).cloned().collect();
-        Ok(Some(Self { identity, previous, files, is_new_copy, members, log_ends }))
+        let removed = registry.hosts.iter().filter(|host| !host.is_member()).cloned().collect();
+        Ok(Some(Self { identity, previous, files, is_new_copy, members, removed, log_ends }))
+    }
+
+    /// Returns a host of our cluster that calls this one, although the copied files know of no other member.
+    async fn later_member(&self, config: &Config, listener: &Listener) -> Option<HostId> {
+        if !self.is_new_copy {
+            return None;
+        }
+        let wait = redial_wait(listener);
+        let listening = async {
+            loop {
+                let caller =
+                    expected_by(listener, config.tls.as_ref(), &config.host, &config.cluster_name, wait)
+                        .await?;
+                let has_left =
+                    self.removed.iter().any(|host| host.id == caller.host && host.is_former(caller.instance));
+                if caller.cluster == self.identity.cluster && !has_left {
+                    return Some(caller.host);
+                }
+            }
+        };
+        timeout(wait, listening).await.ok()?
     }
 
     /// Returns None unless a fork is about to change directories that could be the original's, after a reboot.

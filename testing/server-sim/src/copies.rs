@@ -6,12 +6,15 @@
 //! # Not here
 //! - Block-level snapshots beside a running cluster: `faults.rs`.
 
+use std::rc::Rc;
+
 use tokio::time::sleep;
-use z4_env::MemoryDisk;
+use z4_env::{Disk, MemoryDisk, OpenMode};
+use z4_service::RescueOptions;
 use z4_tasks::command::NewTask;
 use z4_types::ClusterVersion;
 
-use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, eventually};
+use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually};
 use crate::membership::{REACTION_MAX, check_serving, dissolve, form, handle, three_hosts};
 use crate::scenario::{ScenarioContext, ScenarioStep, steps};
 use crate::server::{ADMIN, Call, Server, call};
@@ -23,7 +26,12 @@ pub(crate) const STEPS: &[ScenarioStep] = steps![
     copied_disk_starts_first,
     copy_of_silent_host,
     old_copy_beside_failed_host,
-    fork_without_witness
+    fork_without_witness,
+    copies_after_shrinking,
+    copies_after_growing,
+    rescue_of_new_copies,
+    copy_from_before_growth,
+    outdated_start_record
 ];
 
 /// All hosts are copies on hold. A host with an empty disk would have no reason to hold anything.
@@ -160,6 +168,142 @@ async fn fork_without_witness(run: &ScenarioContext) {
     sleep(REACTION_MAX).await;
     assert_eq!(handle(&cluster.any_server()).registry().policies.is_held, is_copy);
     dissolve(&cluster);
+}
+
+/// All hosts crash and get new disks, before a checkpoint has recorded that a voter is gone.
+async fn copies_after_shrinking(run: &ScenarioContext) {
+    let cluster = form_new(run, pick(&[2, 4])).await;
+    let removed = cluster.any_server();
+    cluster.delist(&removed);
+    let remove: &Call<'_, _> =
+        call!(|call| call.cluster().change(|host| host.remove_peer(&removed.id)).await);
+    cluster.must("remove", ADMIN, remove).await;
+    sleep(REACTION_MAX).await;
+    assert!(!handle(&cluster.any_server()).registry().holds_replicas(&removed.id));
+    cluster.wait_until_settled().await;
+    check_serving(&cluster).await;
+    removed.kill();
+
+    // The survivors may begin a term in which nobody writes an entry.
+    cluster.any_server().kill();
+    sleep(millis(0..3_000)).await;
+    restart_from_copies(&cluster).await;
+}
+
+/// All hosts crash and get new disks, before the first host's checkpoint knows of the others.
+async fn copies_after_growing(run: &ScenarioContext) {
+    let cluster = form_new(run, 1).await;
+    grow(&cluster).await;
+    restart_from_copies(&cluster).await;
+}
+
+/// Two hosts of a new cluster get new disks, and the third one is lost. No checkpoint knows its instance id.
+async fn rescue_of_new_copies(run: &ScenarioContext) {
+    let cluster = form_new(run, 3).await;
+    check_serving(&cluster).await;
+    dissolve(&cluster);
+    let lost = cluster.any_server();
+    cluster.delist(&lost);
+    start_copies(&cluster);
+    sleep(REACTION_MAX).await;
+
+    let options = RescueOptions { lost: vec![lost.id.clone()], ..RescueOptions::default() };
+    let rescue: &Call<'_, _> = call!(|call| call.recovery().rescue(&options).await);
+    cluster.any_server().call("rescue", ADMIN, 5 * REACTION_MAX, rescue).await.expect("the host is lost");
+    check_serving(&cluster).await;
+    dissolve(&cluster);
+}
+
+/// A host starts from a copy that was made when it was the only voter.
+async fn copy_from_before_growth(run: &ScenarioContext) {
+    let cluster = form_new(run, 1).await;
+    let first = cluster.any_server();
+    first.stop().await;
+    let old = MemoryDisk::copy(&first.disk.borrow(), random());
+    first.start();
+    cluster.wait_until_settled().await;
+    grow(&cluster).await;
+
+    first.stop().await;
+    first.copy_files_from(&old);
+    first.config.borrow_mut().assume_moved = one_in(2);
+    first.may_exit.set(true);
+    first.start();
+    sleep(REACTION_MAX).await;
+    assert!(first.handle().is_none(), "P19: a copy runs that takes itself for the only voter");
+    cluster.delist(&first);
+    check_serving(&cluster).await;
+
+    // The refusal outlasts the hosts that gave the reason for it.
+    dissolve(&cluster);
+    first.kill();
+    first.config.borrow_mut().assume_moved = false;
+    first.start();
+    sleep(REACTION_MAX).await;
+    assert!(first.handle().is_none(), "P19: the copy runs as soon as the others are down");
+    first.kill();
+}
+
+/// A host was moved while it ran release 0.2.0, which leaves the file `STARTED` as it is.
+async fn outdated_start_record(run: &ScenarioContext) {
+    let (cluster, [_, moved, _]) = three_hosts(run).await;
+    let path = moved.config.borrow().data_dir.join("STARTED");
+    let open = || moved.disk.borrow().open(&path, OpenMode::CreateOrOpen).expect("opens");
+    let record = open().read_all().expect("is read");
+    moved.stop().await;
+    moved.move_to("elsewhere");
+    moved.start();
+    sleep(2 * REACTION_MAX).await;
+    cluster.wait_until_settled().await;
+
+    moved.stop().await;
+    replace_with_copy(&moved);
+    moved.disk.borrow().restart();
+    let file = open();
+    file.set_len(0).and_then(|()| file.write_all_at(&record, 0)).expect("is written");
+    file.sync_data().expect("is synced");
+    moved.start();
+    wait_for_end_of_holds(&cluster).await;
+    cluster.wait_until_settled().await;
+    dissolve(&cluster);
+}
+
+/// Returns a cluster that has had no time for a checkpoint.
+async fn form_new(run: &ScenarioContext, hosts: usize) -> Rc<Cluster> {
+    let options = ClusterOptions {
+        hosts,
+        has_initial_peers: hosts > 1,
+        segment_bytes: 1 << 20,
+        ..run.cluster.options.clone()
+    };
+    Cluster::form(options, "side").await
+}
+
+async fn grow(cluster: &Cluster) {
+    for _ in 0..2 {
+        let new = cluster.new_server();
+        cluster.enlist(&new);
+        new.start();
+    }
+    cluster.wait_until_settled().await;
+    check_serving(cluster).await;
+}
+
+async fn restart_from_copies(cluster: &Cluster) {
+    dissolve(cluster);
+    start_copies(cluster);
+    check_serving(cluster).await;
+    cluster.wait_until_settled().await;
+    cluster.verify_replicas().await;
+    dissolve(cluster);
+}
+
+fn start_copies(cluster: &Cluster) {
+    for server in cluster.servers() {
+        replace_with_copy(&server);
+        server.config.borrow_mut().assume_moved = true;
+        server.start();
+    }
 }
 
 fn replace_with_copy(server: &Server) {

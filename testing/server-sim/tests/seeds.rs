@@ -34,3 +34,9 @@ fn a_mistaken_fork_is_refused_after_the_members_have_moved() {
         );
     }
 }
+
+/// With this seed, the checkpoint of the rescuing host has no instance id for the lost host.
+#[test]
+fn a_lost_host_of_a_new_cluster_is_not_taken_for_a_rejoined_one() {
+    assert_eq!(run_seed(2, &["rescue_of_new_copies"], None).failure, None);
+}

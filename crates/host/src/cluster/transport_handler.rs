@@ -88,11 +88,8 @@ impl PeerHandler for TransportHandler {
         if refusal.reason == RefusalReason::WrongInstance {
             cluster.ask_for_life(by);
         }
-        if refusal.reason == RefusalReason::Removed && !cluster.router.removed.swap(true, Relaxed) {
-            tracing::error!(
-                %by,
-                "this host was removed from the cluster: {refusal}; stop it, and empty its directories before you add it again"
-            );
+        if refusal.reason == RefusalReason::Removed {
+            cluster.note_removal(by, refusal);
         }
     }
 }

@@ -58,7 +58,7 @@ impl PeerHandler for MistakenMember {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_is_told_of_its_removal_gives_up_its_leaderships() {
+async fn a_host_that_is_told_of_its_removal_gives_up_its_leaderships_until_that_is_withdrawn() {
     let mut machines = formed().await;
     machines.agree("all are recorded", |registry| registry.hosts.iter().all(|host| host.announced)).await;
     machines.all.wait_for_preferred_leaders();
@@ -78,11 +78,16 @@ async fn a_host_that_is_told_of_its_removal_gives_up_its_leaderships() {
     member.stop();
     let listener = z4_net::Listener::from(member.peer.listen());
     let handler = Arc::new(MistakenMember(machines.all[leader].id()));
-    let _transport =
+    let transport =
         Transport::start(z4_transport::Config::new(identity, 1), listener, handler).expect("starts");
 
     until("the leader believes it", async || machines.all[leader].handle().is_removed()).await;
     until("the third host leads", async || machines.leader(&mail) == Some(other)).await;
+
+    // The member catches up with the registry.
+    drop(transport);
+    machines.all[mistaken].start();
+    until("the host serves again", async || machines.all[leader].handle().is_joined()).await;
 }
 
 /// Returns a message of the driver with a heartbeat from a leader that does not exist (`docs/FORMATS.md`, "Driver
