@@ -35,8 +35,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use z4_machine::{ReplicaFault, RowReader, RowStore};
 
 use crate::meter::rows_for;
-use crate::rows::{COUNT, PRESENT, Span, numbers, present, row, scan, unreadable};
-use crate::txn_limits::EntryWork;
+use crate::rows::{COUNT, MarkerRule, PRESENT, Span, numbers, present, row, scan, unreadable};
 
 const LEVELS: u8 = 2;
 /// Some keys are markers, at which we store how many keys there are since the previous marker. On average, one key
@@ -51,13 +50,17 @@ pub(crate) const MARKER_BYTES_MAX: usize = 1 << 10;
 /// How many rows we visit on one side of a new marker before we try the other. They count as in `meter`.
 const FIRST_SCAN_ROWS: u64 = if cfg!(test) { 2 } else { 1 << 10 };
 
-/// Which keys can be markers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MarkerRule {
-    /// The rule of cluster version 2.
-    AnyKey,
-    /// Only keys of up to [`MARKER_BYTES_MAX`], and not all of those that the hash selects.
-    ShortKeys,
+/// Limits the work that a command spends on making its new keys markers.
+pub(crate) trait MarkerBudget {
+    /// Runs the reads for a new marker. Returns None if the key must not become a marker.
+    fn limit_marker<T>(
+        &mut self,
+        rows: &dyn RowReader,
+        read: impl FnOnce(&dyn RowReader) -> Result<T, ReplicaFault>,
+    ) -> Result<Option<T>, ReplicaFault>;
+
+    /// Like [`Self::limit_marker`], for a row that is kept in memory. Returns whether it may be visited.
+    fn visit_for_marker(&mut self) -> bool;
 }
 
 impl MarkerRule {
@@ -107,7 +110,7 @@ impl KeyCounts {
         rows: &mut dyn RowStore,
         rule: MarkerRule,
         key: &[u8],
-        work: &mut EntryWork,
+        work: &mut impl MarkerBudget,
     ) -> Result<(), ReplicaFault> {
         let mut marks = rule.levels_of(key);
         for level in 1..=LEVELS {
@@ -210,7 +213,7 @@ impl KeyCounts {
 impl Level {
     /// Returns the number of keys between two markers of the next level, including the second one. Returns None if the
     /// command cannot afford to count them.
-    fn between(&self, marker: &[u8], next: Option<&[u8]>, work: &mut EntryWork) -> Option<u64> {
+    fn between(&self, marker: &[u8], next: Option<&[u8]>, work: &mut impl MarkerBudget) -> Option<u64> {
         let to = next.map_or(Bound::Unbounded, Bound::Included);
         let counts = self.counts.range::<[u8], _>((Bound::Excluded(marker), to));
         let keys = counts.map(|(_, count)| work.visit_for_marker().then_some(*count)).sum::<Option<u64>>()?;

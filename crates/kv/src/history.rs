@@ -20,9 +20,8 @@ use crate::codec::NUMBERS_BYTES;
 use crate::event::{Event, RevisionEvents};
 use crate::pair::{KeyValuePair, Revision};
 use crate::range::pair;
-use crate::request::KeyRange;
+use crate::request::{KeyRange, QUESTION_ROWS_MAX};
 use crate::rows::{EXISTENCE, Meta, UPDATE, Version};
-use crate::txn_limits::QUESTION_ROWS_MAX;
 use crate::unchanged_ranges::{self, UnchangedRange};
 use crate::{Error, meter, old_revisions};
 

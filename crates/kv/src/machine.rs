@@ -13,13 +13,13 @@ use z4_types::{DurationMs, PlantedBug};
 use crate::budget::ResponseBudget;
 use crate::codec::encode_answer;
 use crate::compact::first_mark;
-use crate::counts::{KeyCounts, MarkerRule};
+use crate::counts::KeyCounts;
 use crate::history::HistoryPage;
 use crate::pair::LeaseId;
-use crate::request::{Command, ReadRequest, RevisionRetention};
+use crate::request::{Command, QUESTION_ROWS_MAX, ReadRequest, RevisionRetention};
 use crate::response::{KvResponse, ResponseBody, RevisionStatus};
-use crate::rows::{self, META, Meta};
-use crate::txn_limits::{self, EntryWork, QUESTION_ROWS_MAX};
+use crate::rows::{self, META, MarkerRule, Meta};
+use crate::txn_limits::{self, EntryWork};
 use crate::write::Write;
 use crate::{Error, history, lease, meter, range, short_ranges, txn};
 

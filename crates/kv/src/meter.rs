@@ -6,7 +6,7 @@
 //! # Invariants
 //! - The count depends only on the rows that exist. Caches and tombstones differ between replicas, and do not count.
 //! # Not here
-//! - The limits: `txn_limits`.
+//! - The limits for transactions and log entries: `txn_limits`.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -16,8 +16,8 @@ use std::ops::Bound;
 use z4_machine::{ReplicaFault, RowReader, RowVisitor};
 use z4_types::ErrorKind;
 
-use crate::txn_limits::SMALL_TXN_ROWS;
-
+/// How many rows a transaction may visit even if its log entry is full.
+pub(crate) const SMALL_TXN_ROWS: u64 = 5_000;
 /// A row counts once more for each so many bytes.
 pub(crate) const ROW_BYTES: usize = 256;
 /// Finding a key costs about as much as visiting this many rows.

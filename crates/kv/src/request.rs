@@ -17,6 +17,9 @@ pub const TXN_OPERATIONS_TOTAL_MAX: usize = 4_096;
 pub const LEASE_SECONDS_MAX: i64 = 9_000_000_000;
 /// Minimum lease TTL, in seconds. Shorter TTLs are rounded up.
 pub const LEASE_SECONDS_MIN: i64 = 2;
+/// Maximum number of rows that a read-only request with several ranges may visit. It reads a frozen view, so it does
+/// not block other requests.
+pub(crate) const QUESTION_ROWS_MAX: u64 = if cfg!(test) { 500_000 } else { 10_000_000 };
 
 /// A request that can change the store.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,7 +6,6 @@ use z4_machine::{Millis, ReadExt as _, ReplicaFault, RowReader};
 use z4_types::{ByteReader, MalformedBytes};
 
 use crate::codec::{flag, flags};
-use crate::counts::MarkerRule;
 use crate::pair::{LeaseId, Revision};
 use crate::request::{KeyRange, RevisionRetention};
 
@@ -144,6 +143,15 @@ pub(crate) struct Meta {
     pub(crate) marked: Millis,
     /// Which keys can be markers in the counts.
     pub(crate) markers: MarkerRule,
+}
+
+/// Which keys can be markers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MarkerRule {
+    /// The rule of cluster version 2.
+    AnyKey,
+    /// Only keys of up to `MARKER_BYTES_MAX`, and not all of those that the hash selects.
+    ShortKeys,
 }
 
 impl Default for Meta {

@@ -27,7 +27,8 @@
 use bytes::Bytes;
 use z4_machine::{Index, ReplicaFault, RowReader};
 
-use crate::meter::{self, LargeRows, Meter, rows_for};
+use crate::counts::MarkerBudget;
+use crate::meter::{self, LargeRows, Meter, SMALL_TXN_ROWS, rows_for};
 use crate::range::stops_early;
 use crate::request::{Command, KeyRange, RangeQuery, TXN_OPERATIONS_MAX, Txn, TxnOperation};
 use crate::rows::Meta;
@@ -38,13 +39,9 @@ use crate::{Error, copies};
 pub const TXN_ROWS_MAX: u64 = 250_000;
 /// Maximum number of multi-key ranges in a writing transaction. Only nested transactions can reach this limit.
 pub const TXN_SCANS_MAX: usize = 3 * TXN_OPERATIONS_MAX;
-/// Maximum number of rows that a read-only request with several ranges may visit. It reads a frozen view, so it does
-/// not block other requests.
-pub(crate) const QUESTION_ROWS_MAX: u64 = if cfg!(test) { 500_000 } else { 10_000_000 };
 /// Once the transactions in one log entry have visited this many rows, each further transaction may visit only
 /// [`SMALL_TXN_ROWS`].
 const ENTRY_ROWS_MAX: u64 = 4 * TXN_ROWS_MAX;
-pub(crate) const SMALL_TXN_ROWS: u64 = 5_000;
 /// Maximum number of rows that a command may visit for its new markers. Beyond that, its keys do not become markers.
 const MARKER_ROWS_MAX: u64 = if cfg!(test) { 100 } else { TXN_ROWS_MAX };
 /// A transaction that reads at most this many single keys is not marked.
@@ -207,34 +204,6 @@ impl EntryWork {
         Ok(result)
     }
 
-    /// Runs the reads for a new marker. Returns None if the key must not become a marker.
-    pub(crate) fn limit_marker<T>(
-        &mut self,
-        rows: &dyn RowReader,
-        read: impl FnOnce(&dyn RowReader) -> Result<T, ReplicaFault>,
-    ) -> Result<Option<T>, ReplicaFault> {
-        if !self.is_strict {
-            return read(rows).map(Some);
-        }
-        if self.marker_rows == 0 {
-            return Ok(None);
-        }
-        let result;
-        (result, self.marker_rows) = self.charge(rows, self.marker_rows, self.is_full(), read)?;
-        Ok(result)
-    }
-
-    /// Like [`Self::limit_marker`], for a row that is kept in memory. Returns whether it may be visited.
-    pub(crate) fn visit_for_marker(&mut self) -> bool {
-        if !self.is_strict {
-            return true;
-        }
-        let Some(left) = self.marker_rows.checked_sub(1) else { return false };
-        self.marker_rows = left;
-        self.rows += 1;
-        true
-    }
-
     /// Runs `read` within `allowed` rows, and charges the entry for it. Also returns how many are left.
     fn charge<T>(
         &mut self,
@@ -250,6 +219,34 @@ impl EntryWork {
 
         self.rows += if self.is_strict { meter.spent() } else { meter.spent().min(allowed) };
         Ok((result, allowed.saturating_sub(meter.spent())))
+    }
+}
+
+impl MarkerBudget for EntryWork {
+    fn limit_marker<T>(
+        &mut self,
+        rows: &dyn RowReader,
+        read: impl FnOnce(&dyn RowReader) -> Result<T, ReplicaFault>,
+    ) -> Result<Option<T>, ReplicaFault> {
+        if !self.is_strict {
+            return read(rows).map(Some);
+        }
+        if self.marker_rows == 0 {
+            return Ok(None);
+        }
+        let result;
+        (result, self.marker_rows) = self.charge(rows, self.marker_rows, self.is_full(), read)?;
+        Ok(result)
+    }
+
+    fn visit_for_marker(&mut self) -> bool {
+        if !self.is_strict {
+            return true;
+        }
+        let Some(left) = self.marker_rows.checked_sub(1) else { return false };
+        self.marker_rows = left;
+        self.rows += 1;
+        true
     }
 }
 
