@@ -258,7 +258,7 @@ async fn dry_runs(cluster: &Cluster) -> Result<()> {
         (&format!("host remove {host}"), "no host failure"),
         (&format!("host drain {host}"), "no host failure"),
         (&format!("host keep {host}"), "cannot be used again"),
-        ("upgrade finish", "cannot roll back"),
+        ("upgrade finish", "already has the newest version"),
     ] {
         contains(&shell(cluster, &format!("z4t {command} --yes --dry-run")).await?, &["life ", named])?;
     }
