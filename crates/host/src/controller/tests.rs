@@ -411,6 +411,40 @@ fn a_learner_that_has_acknowledged_nothing_is_not_made_a_voter() {
     }
 }
 
+/// Members that have failed a moment ago still look active and caught up. Only the probe tells them apart.
+#[test]
+fn a_change_of_voters_waits_for_a_majority_and_for_every_new_voter() {
+    let registry = registry();
+    let shard = registry.shard(ShardId(1)).expect("exists");
+    let membership = Membership { voters: vec![1, 2, 3], learners: vec![4, 5], ..Membership::default() };
+
+    for (promote, remove) in [(vec![4], vec![]), (vec![4], vec![3]), (vec![4, 5], vec![]), (vec![], vec![3])]
+    {
+        let new_voters =
+            Vec::from_iter([1, 2, 3].into_iter().chain(promote.clone()).filter(|id| !remove.contains(id)));
+        let change = MembershipChange { promote, remove, ..MembershipChange::default() };
+
+        for failed_bits in 0..16_u64 {
+            let has_probe = |id: &u64| *id == 1 || failed_bits >> (id - 2) & 1 == 0;
+            let matched = Vec::from_iter((1..=5).map(|id| (id, u64::from(has_probe(&id)))));
+            let members = leading(1, membership.clone(), 1, &matched);
+            let is_allowed = voter_changes::VoterChangeGuard::default().allows(
+                &mut Script::default(),
+                shard,
+                &members,
+                &change,
+            );
+
+            let has_majority = 2 * new_voters.iter().filter(|id| has_probe(id)).count() > new_voters.len();
+            assert_eq!(
+                is_allowed,
+                has_majority && change.promote.iter().all(has_probe),
+                "{change:?} {matched:?}"
+            );
+        }
+    }
+}
+
 #[test]
 fn an_unfit_leader_hands_over_to_whichever_voter_is_up() {
     let mut registry = with_b();

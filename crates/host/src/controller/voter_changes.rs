@@ -4,6 +4,8 @@
 //! within that time, the remaining voters could have no majority, and the change could never be undone. So the leader
 //! first proposes an empty entry, the *probe*, and waits until a majority of the new voters have stored it.
 //!
+//! Every learner that is promoted must have stored it too. A dead voter would only make the majority larger.
+//!
 //! Voters on hosts that have permission to stop do not count, because that permission was given for the old voters.
 //!
 //! Sources: ADR-0090.
@@ -73,9 +75,10 @@ impl VoterChangeGuard {
         else {
             return false;
         };
-        let confirmed =
-            members.progress.iter().filter(|peer| staying.contains(&peer.replica) && peer.matched >= index);
-        let is_confirmed = confirmed.count() >= majority;
+        let has_probe =
+            |id: &u64| members.progress.iter().any(|peer| peer.replica == *id && peer.matched >= index);
+        let has_majority = staying.into_iter().filter(has_probe).count() >= majority;
+        let is_confirmed = has_majority && change.promote.iter().all(has_probe);
         if !is_confirmed {
             self.probes.insert(shard.id, Probe { term: members.term, new_voters, index, idle_passes: 0 });
         }
