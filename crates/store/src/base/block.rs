@@ -101,6 +101,16 @@ impl Block {
         Self::parse(bytes, 0)
     }
 
+    /// Returns a block with the same values and empty keys. It cannot be searched.
+    pub(super) fn without_keys(&self) -> Self {
+        let (mut builder, mut bytes) = (BlockBuilder::default(), Vec::new());
+        for row in 0..self.rows {
+            builder.push(&[], self.value(row));
+        }
+        builder.finish(0, &mut bytes);
+        Self::parse(bytes, 0).expect("was built just now")
+    }
+
     /// Returns the row with `key`, or else the row before which it belongs, as `binary_search` of a slice does.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let prefix = &self.bytes[..self.prefix];

@@ -32,6 +32,8 @@ const FILTER_BLOCK_BYTES: u32 = Block::bytes_for(filter::PAGE_BYTES) as u32;
 const MISSES_MAX: i8 = 8;
 /// How many bytes are read at once when a run is copied.
 const COPY_BYTES: u64 = 256 << 10;
+/// A cursor keeps only the values of an index block that is larger than this. Only very long keys make it so large.
+const HELD_INDEX_BYTES_MAX: usize = 16 << 10;
 
 /// Where a block is in its run, bytes.
 #[derive(Debug, Clone, Copy, Default)]
@@ -277,7 +279,7 @@ impl RunCursor {
     /// Goes down from the block at `place` to a leaf. Returns false if all its keys are less than `from`.
     fn descend(&mut self, mut place: BlockLocation, from: &[u8]) -> Result<bool, Error> {
         loop {
-            let block = self.run.block(place, self.cached_left > 0)?;
+            let mut block = self.run.block(place, self.cached_left > 0)?;
             self.cached_left = self.cached_left.saturating_sub(1);
             let (Ok(row) | Err(row)) = block.search(from);
             if row == block.rows() {
@@ -288,6 +290,10 @@ impl RunCursor {
                 block.copy_key(row, &mut self.key);
             } else {
                 place = self.run.child(&block, row)?;
+                // Each level can have two keys of a megabyte, and we need them only for the search above.
+                if block.bytes() > HELD_INDEX_BYTES_MAX {
+                    block = Arc::new(block.without_keys());
+                }
             }
             self.path.push((block, row));
             if is_leaf {

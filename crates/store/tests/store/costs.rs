@@ -216,3 +216,28 @@ fn large_rows_are_compressed_only_if_that_is_allowed_and_pays() {
     );
     assert!(bytes(true, 256).allocated <= plain.allocated);
 }
+
+/// Index blocks contain whole keys, so a run of long keys has many levels of large blocks.
+#[test]
+fn p10_a_scan_holds_few_keys_however_deep_the_index_is() {
+    const KEY_BYTES: usize = 256 << 10;
+    let config = Config { cache_bytes: 64 << 10, ..Config::new("/data") };
+    let store = Store::open(Arc::new(MemoryDisk::default()), config).unwrap();
+    let mut shard = store.shard(SHARD).unwrap();
+    for number in 0..60 {
+        shard.insert(&vec![number; KEY_BYTES], &[number]);
+    }
+    let done = store.checkpoint(shard.freeze().as_slice()).unwrap();
+    shard.installed(&done);
+
+    let mut values = Vec::with_capacity(60);
+    let memory = allocation_counter::measure(|| {
+        let mut visit = |_: &[u8], value: &[u8]| {
+            values.push(value[0]);
+            true
+        };
+        shard.scan(&[], &[255], &mut visit).unwrap();
+    });
+    assert_eq!(values, Vec::from_iter(0..60));
+    assert!(memory.bytes_max < 6 * KEY_BYTES as u64, "{} bytes", memory.bytes_max);
+}
