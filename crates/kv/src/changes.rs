@@ -91,6 +91,11 @@ pub(crate) fn row_key(letter: u8, revision: Revision, part: u32) -> [u8; 13] {
     key
 }
 
+/// Returns the number of the part that has the row key `row`.
+pub(crate) fn part_number(row: &[u8]) -> Result<u32, ReplicaFault> {
+    row.last_chunk().copied().map(u32::from_be_bytes).ok_or_else(|| unreadable("change"))
+}
+
 /// Visits the parts from the row key `from` up to the revision `until`, without it. `visit` gets the revision, the
 /// row key and the part, and returns false to end the scan.
 pub(crate) fn scan(

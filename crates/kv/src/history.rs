@@ -20,7 +20,7 @@ use crate::codec::NUMBERS_BYTES;
 use crate::event::{Event, RevisionEvents};
 use crate::pair::{KeyValuePair, Revision};
 use crate::range::pair;
-use crate::request::{KeyRange, QUESTION_ROWS_MAX};
+use crate::request::{KeyRange, QUESTION_ROWS_MAX, RevisionOffset};
 use crate::rows::{EXISTENCE, Meta, UPDATE, Version};
 use crate::unchanged_ranges::{self, UnchangedRange};
 use crate::{Error, meter, old_revisions};
@@ -68,7 +68,8 @@ pub(crate) fn read(
         }
         return Ok(Ok(HistoryPage { revision, oldest, events: Vec::new(), next: from, quiet }));
     }
-    let mut changes = WantedChanges::new(rows, ranges, from..revision.next().max(from), changes_max);
+    let revisions = from..revision.next().max(from);
+    let mut changes = WantedChanges::new(rows, ranges, revisions, RevisionOffset::default(), changes_max);
     let (mut events, mut bytes) = (Vec::new(), 0);
     let next = loop {
         let Some(revision) = changes.peek()?.map(|change| change.revision) else { break changes.until };
@@ -90,15 +91,15 @@ pub(crate) fn read(
     Ok(Ok(HistoryPage { revision, oldest, events, next, quiet: Vec::new() }))
 }
 
-/// Returns some events of one revision, after the first `skip`. See [`crate::ReadRequest::RevisionPart`].
+/// Returns some events of one revision, and where the others begin. See [`crate::ReadRequest::RevisionPart`].
 pub(crate) fn read_part(
     rows: &dyn RowReader,
     meta: &Meta,
     revision: Revision,
-    skip: usize,
+    from: RevisionOffset,
     with_previous: bool,
     ranges: &[KeyRange],
-) -> Result<HistoryPage, ReplicaFault> {
+) -> Result<(HistoryPage, RevisionOffset), ReplicaFault> {
     let mut page = HistoryPage {
         revision: meta.revision,
         oldest: meta.compacted,
@@ -107,22 +108,16 @@ pub(crate) fn read_part(
         quiet: Vec::new(),
     };
     if !(meta.compacted..=meta.revision).contains(&revision) {
-        return Ok(page);
+        return Ok((page, from));
     }
 
-    let mut changes = WantedChanges::new(rows, ranges, revision..revision.next(), usize::MAX);
-    for _ in 0..skip {
-        if changes.peek()?.is_none() {
-            break;
-        }
-        changes.advance();
-    }
+    let mut changes = WantedChanges::new(rows, ranges, revision..revision.next(), from, usize::MAX);
     let (events, _) = read_events(meta, &mut changes, revision, with_previous, LIST_PART_BYTES)?;
     if !changes.have_more_in(revision)? {
         page.next = revision.next();
     }
     page.events.push(RevisionEvents { revision, events: Some(events) });
-    Ok(page)
+    Ok((page, changes.offset()))
 }
 
 /// Returns the next event of `revision`, the following ones that fit into `bytes_max`, and their size.
@@ -165,6 +160,8 @@ struct ChangeCursor {
     batch: VecDeque<CopiedChange>,
     /// The row key at which the next batch begins, if there can be one.
     rest: Option<Vec<u8>>,
+    /// The changes before this offset belong to an earlier answer. It is zero unless a single revision is read.
+    first_offset: u64,
     /// The revision of the last part that was read.
     last: Revision,
     /// How many changes were read, including those of other keys.
@@ -176,6 +173,8 @@ struct ChangeCursor {
 /// A [`Change`] that outlives the scan of its row.
 struct CopiedChange {
     revision: Revision,
+    /// See [`RevisionOffset`].
+    offset: u64,
     key: Bytes,
     previous: Vec<u8>,
     /// The other fields. Its key and its previous version are empty.
@@ -187,15 +186,18 @@ impl<'r> WantedChanges<'r> {
         rows: &'r dyn RowReader,
         ranges: &'r [KeyRange],
         revisions: Range<Revision>,
+        RevisionOffset([in_existence, in_updates]): RevisionOffset,
         changes_max: usize,
     ) -> Self {
-        let kinds = [EXISTENCE, UPDATE].map(|letter| ChangeCursor {
-            batch: VecDeque::new(),
-            rest: Some(changes::row_key(letter, revisions.start, 0).to_vec()),
-            last: revisions.start,
-            seen: 0,
-            bytes: 0,
-        });
+        let kinds =
+            [(EXISTENCE, in_existence), (UPDATE, in_updates)].map(|(letter, first_offset)| ChangeCursor {
+                batch: VecDeque::new(),
+                rest: Some(changes::row_key(letter, revisions.start, (first_offset >> 32) as u32).to_vec()),
+                first_offset,
+                last: revisions.start,
+                seen: 0,
+                bytes: 0,
+            });
         Self { rows, keys: WantedKeys::new(ranges), until: revisions.end, changes_max, kinds }
     }
 
@@ -211,6 +213,13 @@ impl<'r> WantedChanges<'r> {
     /// Moves past the change that [`Self::peek`] has returned.
     fn advance(&mut self) {
         self.kinds[self.earlier_kind()].batch.pop_front();
+    }
+
+    /// Returns where the unread changes begin. Call it after [`Self::peek`]: only then is an empty batch the end.
+    fn offset(&self) -> RevisionOffset {
+        RevisionOffset(
+            self.kinds.each_ref().map(|cursor| cursor.batch.front().map_or(u64::MAX, |change| change.offset)),
+        )
     }
 
     fn have_more_in(&mut self, revision: Revision) -> Result<bool, ReplicaFault> {
@@ -246,12 +255,13 @@ impl ChangeCursor {
             self.last = revision;
 
             let copied_before = self.batch.len();
-            for change in changes::of(part) {
+            let part_offset = u64::from(changes::part_number(row)?) << 32;
+            for (offset, change) in (part_offset..).zip(changes::of(part)) {
                 let change = change?;
                 self.seen += 1;
-                if keys.contain(change.key) {
+                if offset >= self.first_offset && keys.contain(change.key) {
                     batch.add(change.key.len() + change.previous.len());
-                    self.batch.push_back(CopiedChange::new(revision, &change));
+                    self.batch.push_back(CopiedChange::new(revision, offset, &change));
                 }
             }
             if self.batch.len() > copied_before {
@@ -264,10 +274,10 @@ impl ChangeCursor {
 }
 
 impl CopiedChange {
-    fn new(revision: Revision, change: &Change<'_>) -> Self {
+    fn new(revision: Revision, offset: u64, change: &Change<'_>) -> Self {
         let Change { operation, key, deleted, before, before_apart, previous } = *change;
         let numbers = Change { operation, key: &[], deleted, before, before_apart, previous: &[] };
-        Self { revision, key: Bytes::copy_from_slice(key), previous: previous.to_vec(), numbers }
+        Self { revision, offset, key: Bytes::copy_from_slice(key), previous: previous.to_vec(), numbers }
     }
 
     fn as_change(&self) -> Change<'_> {

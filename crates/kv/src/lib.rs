@@ -89,7 +89,7 @@ pub use pair::{KeyValuePair, LeaseId, Revision};
 pub use range::range;
 pub use request::{
     Command, ComparisonOp, Delete, ExpectedValue, KeyRange, LEASE_SECONDS_MAX, LEASE_SECONDS_MIN, Put,
-    RangeQuery, ReadRequest, RevisionRetention, SortField, SortOrder, TXN_OPERATIONS_MAX,
+    RangeQuery, ReadRequest, RevisionOffset, RevisionRetention, SortField, SortOrder, TXN_OPERATIONS_MAX,
     TXN_OPERATIONS_TOTAL_MAX, Txn, TxnCondition, TxnOperation,
 };
 pub use response::{KvResponse, ResponseBody, RevisionStatus};

@@ -237,9 +237,9 @@ fn answer(
             let changes_max = usize::try_from(changes_max).unwrap_or(usize::MAX);
             history::read(rows, meta, from, changes_max, &ranges)?.map(history_response)
         }
-        ReadRequest::RevisionPart { revision, skip, previous, ranges } => {
-            let skip = usize::try_from(skip).unwrap_or(usize::MAX);
-            Ok(history_response(history::read_part(rows, meta, revision, skip, previous, &ranges)?))
+        ReadRequest::RevisionPart { revision, from, previous, ranges } => {
+            let (page, rest) = history::read_part(rows, meta, revision, from, previous, &ranges)?;
+            Ok(KvResponse { revision: page.revision, body: ResponseBody::HistoryPart { page, rest } })
         }
         ReadRequest::Hash { revision } => range::hash(rows, meta, revision)?,
     };

@@ -21,6 +21,13 @@ pub const LEASE_SECONDS_MIN: i64 = 2;
 /// not block other requests.
 pub(crate) const QUESTION_ROWS_MAX: u64 = if cfg!(test) { 500_000 } else { 10_000_000 };
 
+/// A position among the changes of one revision. It is the same on all replicas.
+///
+/// The changes are stored in two lists (see `changes.rs`), so it has an offset for each: the number of the row in the
+/// upper 32 bits, and the number of the change within that row in the lower 32.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RevisionOffset(pub(crate) [u64; 2]);
+
 /// A request that can change the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
@@ -102,13 +109,13 @@ pub enum ReadRequest {
         /// The keys whose events are wanted.
         ranges: Vec<KeyRange>,
     },
-    /// Reads the next part of a revision whose events are too large for one answer. A part has a few MiB. The `next`
-    /// of its page is `revision` if another part follows.
+    /// Reads the next part of a revision whose events are too large for one answer. A part has a few MiB. The answer is
+    /// a [`crate::ResponseBody::HistoryPart`].
     RevisionPart {
         /// The revision whose events are wanted.
         revision: Revision,
-        /// How many events the earlier parts have had.
-        skip: u64,
+        /// Where to begin: the default for the first part, and then the `rest` of the previous part.
+        from: RevisionOffset,
         /// Whether the events contain the previous pairs.
         previous: bool,
         /// The keys whose events are wanted. They must be the same for all parts.

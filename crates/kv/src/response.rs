@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::history::HistoryPage;
 use crate::pair::{KeyValuePair, LeaseId, Revision};
+use crate::request::RevisionOffset;
 
 /// The answer to a command or a question.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,6 +74,13 @@ pub enum ResponseBody {
     Status(RevisionStatus),
     /// A part of the history: the events of some keys.
     History(HistoryPage),
+    /// A part of one revision.
+    HistoryPart {
+        /// The events. Its `next` is that revision if another part follows.
+        page: HistoryPage,
+        /// Where the next part begins.
+        rest: RevisionOffset,
+    },
     /// A hash of all pairs.
     Hash {
         /// The hash.

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{DEPTH_MAX, Decoder, Encoder, MalformedBytes, flag, flags};
 use crate::pair::Revision;
 use crate::request::{
-    Command, ComparisonOp, Delete, ExpectedValue, KeyRange, Put, RangeQuery, ReadRequest, RevisionRetention,
-    SortField, SortOrder, Txn, TxnCondition, TxnOperation,
+    Command, ComparisonOp, Delete, ExpectedValue, KeyRange, Put, RangeQuery, ReadRequest, RevisionOffset,
+    RevisionRetention, SortField, SortOrder, Txn, TxnCondition, TxnOperation,
 };
 
 const PUT: u8 = 1;
@@ -106,10 +106,10 @@ impl ReadRequest {
                 out.signed_fields(LEASE_KEYS, &[*id]);
                 out.bytes(after);
             }
-            Self::RevisionPart { revision, skip, previous, ranges } => {
+            Self::RevisionPart { revision, from, previous, ranges } => {
                 out.byte(REVISION_PART);
                 out.number(revision.0);
-                out.number(*skip);
+                from.0.iter().for_each(|offset| out.number(*offset));
                 out.byte(u8::from(*previous));
                 out.list(ranges, Encoder::key_range);
             }
@@ -143,7 +143,7 @@ impl ReadRequest {
             LEASE_KEYS => Self::LeaseKeys { id: reader.signed()?, after: reader.bytes()? },
             REVISION_PART => Self::RevisionPart {
                 revision: Revision(reader.number()?),
-                skip: reader.number()?,
+                from: RevisionOffset([reader.number()?, reader.number()?]),
                 previous: reader.byte()? != 0,
                 ranges: reader.list(Decoder::key_range)?,
             },

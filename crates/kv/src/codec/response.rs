@@ -6,6 +6,7 @@ use super::{DEPTH_MAX, Decoder, Encoder, MalformedBytes, NUMBERS_BYTES};
 use crate::Error;
 use crate::history::HistoryPage;
 use crate::pair::{LeaseId, Revision};
+use crate::request::RevisionOffset;
 use crate::response::{KvResponse, ResponseBody, RevisionStatus};
 use crate::unchanged_ranges::UnchangedRange;
 
@@ -21,6 +22,7 @@ const LEASES: u8 = 8;
 const STATUS: u8 = 9;
 const HISTORY: u8 = 10;
 const HASH: u8 = 11;
+const HISTORY_PART: u8 = 12;
 
 /// Encodes an answer.
 #[must_use]
@@ -78,6 +80,7 @@ impl Encoder {
             ResponseBody::Leases(_) => LEASES,
             ResponseBody::Status(_) => STATUS,
             ResponseBody::History(_) => HISTORY,
+            ResponseBody::HistoryPart { .. } => HISTORY_PART,
             ResponseBody::Hash { .. } => HASH,
         };
         self.byte(kind);
@@ -116,15 +119,10 @@ impl Encoder {
                 self.number(status.compacted.0);
                 self.byte(u8::from(status.sweeping));
             }
-            ResponseBody::History(history) => {
-                self.number(history.oldest.0);
-                self.number(history.next.0);
-                self.list(&history.events, Self::events);
-                self.list(&history.quiet, |out, quiet| {
-                    out.key_range(&quiet.range);
-                    out.number(quiet.since.0);
-                    out.list(quiet.written.as_slice(), Self::pair);
-                });
+            ResponseBody::History(page) => self.history_page(page),
+            ResponseBody::HistoryPart { page, rest } => {
+                self.history_page(page);
+                rest.0.iter().for_each(|offset| self.number(*offset));
             }
             ResponseBody::Hash { hash, revision, compacted } => {
                 self.number((*hash).into());
@@ -132,6 +130,17 @@ impl Encoder {
                 self.number(compacted.0);
             }
         }
+    }
+
+    fn history_page(&mut self, page: &HistoryPage) {
+        self.number(page.oldest.0);
+        self.number(page.next.0);
+        self.list(&page.events, Self::events);
+        self.list(&page.quiet, |out, quiet| {
+            out.key_range(&quiet.range);
+            out.number(quiet.since.0);
+            out.list(quiet.written.as_slice(), Self::pair);
+        });
     }
 }
 
@@ -163,15 +172,11 @@ impl Decoder<'_> {
                 compacted: Revision(self.number()?),
                 sweeping: self.byte()? != 0,
             }),
-            HISTORY => {
-                let (oldest, next) = (Revision(self.number()?), Revision(self.number()?));
-                let events = self.list(Self::events)?;
-                let quiet = self.list(|input| {
-                    let (range, since) = (input.key_range()?, Revision(input.number()?));
-                    Ok(UnchangedRange { range, since, written: input.list(Self::pair)?.pop() })
-                })?;
-                ResponseBody::History(HistoryPage { revision, oldest, events, next, quiet })
-            }
+            HISTORY => ResponseBody::History(self.history_page(revision)?),
+            HISTORY_PART => ResponseBody::HistoryPart {
+                page: self.history_page(revision)?,
+                rest: RevisionOffset([self.number()?, self.number()?]),
+            },
             HASH => {
                 let hash = u32::try_from(self.number()?).map_err(|_| self.malformed())?;
                 ResponseBody::Hash {
@@ -183,5 +188,15 @@ impl Decoder<'_> {
             _ => return Err(self.malformed()),
         };
         Ok(KvResponse { revision, body })
+    }
+
+    fn history_page(&mut self, revision: Revision) -> Result<HistoryPage, MalformedBytes> {
+        let (oldest, next) = (Revision(self.number()?), Revision(self.number()?));
+        let events = self.list(Self::events)?;
+        let quiet = self.list(|input| {
+            let (range, since) = (input.key_range()?, Revision(input.number()?));
+            Ok(UnchangedRange { range, since, written: input.list(Self::pair)?.pop() })
+        })?;
+        Ok(HistoryPage { revision, oldest, events, next, quiet })
     }
 }

@@ -283,10 +283,12 @@ impl Test {
     }
 
     fn revision_in_parts(&self, revision: Revision, previous: bool, ranges: &[KeyRange]) -> Vec<Event> {
-        let mut all = Vec::new();
+        let (mut all, mut from) = (Vec::new(), Default::default());
         loop {
-            let (skip, ranges) = (all.len() as u64, ranges.to_vec());
-            let part = self.harness.history(&ReadRequest::RevisionPart { revision, skip, previous, ranges });
+            let question = ReadRequest::RevisionPart { revision, from, previous, ranges: ranges.to_vec() };
+            let body = self.harness.ask(&question).expect("is answered").body;
+            let ResponseBody::HistoryPart { page: part, rest } = body else { panic!("{body:?} is no part") };
+            from = rest;
             let is_last = part.next > revision || part.events.is_empty();
             all.extend(part.events.into_iter().flat_map(|events| events.events.unwrap_or_default()));
             if is_last {

@@ -242,10 +242,25 @@ fn p10_a_watcher_holds_only_a_part_of_a_large_revision() {
     assert_eq!(answer.err(), Some(Error::AnswerTooLarge));
     assert!(held < 20 * MIB, "{held} bytes");
 
-    for skip in [0, 150] {
-        let part = ReadRequest::RevisionPart { revision, skip, previous: true, ranges: vec![all()] };
-        let (answer, held) = store.ask(&part);
-        assert!(answer.is_ok() && held < 20 * MIB, "{held} bytes");
+    // The last part must cost no more than the first.
+    let (mut from, mut events) = (Default::default(), 0);
+    while events < 200 {
+        store.begin_entry();
+        let (answer, held) =
+            store.ask(&ReadRequest::RevisionPart { revision, from, previous: true, ranges: vec![all()] });
+        let ResponseBody::HistoryPart { page, rest } = answer.expect("is read").body else {
+            panic!("is no part")
+        };
+        assert!(held < 20 * MIB, "{held} bytes");
+        assert!(
+            store.rows.read_bytes.get() < 10 * MIB,
+            "{:?} bytes after {events} events",
+            store.rows.read_bytes
+        );
+
+        events += page.events[0].events.as_ref().expect("has events").len();
+        assert_eq!(page.next > revision, events == 200);
+        from = rest;
     }
 }
 

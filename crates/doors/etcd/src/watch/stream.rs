@@ -8,8 +8,8 @@ use futures_util::stream::{BoxStream, StreamExt as _};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use z4_kv::{
-    HistoryPage, KeyRange, NO_WATCHER, ReadRequest, ResponseBody, Revision, RevisionEvents, WatchNotice,
-    WatchNoticeKind, Watchers,
+    HistoryPage, KeyRange, NO_WATCHER, ReadRequest, ResponseBody, Revision, RevisionEvents, RevisionOffset,
+    WatchNotice, WatchNoticeKind, Watchers,
 };
 use z4_port::{MessageStream, RequestAborted};
 use z4_proto::reason;
@@ -275,7 +275,11 @@ impl Stream {
             // Unlike live events, a page is this stream's own copy. Without room, it is dropped and read again later.
             // One that is larger than a user's share would wait forever.
             let bytes_max = self.store.service().pool(PoolKind::StreamMemory).size() / 4;
-            let page = self.history(&question).await?;
+            let page = match self.history(&question).await? {
+                Some(ResponseBody::History(page)) => Some(page),
+                Some(body) => return Err(unexpected(&body).into()),
+                None => None,
+            };
             let bytes = page.as_ref().map_or(bytes_max, |page| page_bytes(page).min(bytes_max));
             let Ok(_memory) = self.store.session.take(PoolKind::StreamMemory, bytes) else {
                 drop(page);
@@ -303,11 +307,13 @@ impl Stream {
         let previous = self.watchers.miss_previous_pairs();
         let has_parts = self.store.service().handle().registry().has_version(ClusterVersion::THIRD);
 
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let (mut events, mut bytes, mut from) = (Vec::new(), 0, RevisionOffset::default());
         while has_parts && bytes <= bytes_max {
-            let skip = events.len() as u64;
-            let question = ReadRequest::RevisionPart { revision, skip, previous, ranges: ranges.clone() };
-            let Some(mut page) = self.history(&question).await? else { break };
+            let question = ReadRequest::RevisionPart { revision, from, previous, ranges: ranges.clone() };
+            let Some(ResponseBody::HistoryPart { mut page, rest }) = self.history(&question).await? else {
+                break;
+            };
+            from = rest;
             bytes += page_bytes(&page);
 
             // A page without events says that the revision was compacted meanwhile.
@@ -351,14 +357,11 @@ impl Stream {
 
     /// Reads a part of the store's history. The answer must include all changes whose events have already arrived
     /// from the hub. Returns `None` if it would be too large.
-    async fn history(&self, question: &ReadRequest) -> Result<Option<HistoryPage>, End> {
+    async fn history(&self, question: &ReadRequest) -> Result<Option<ResponseBody>, End> {
         loop {
             match self.store.call().keys().ask_stale(question).await {
                 Ok(Ok(answer)) if answer.revision < self.revision => {}
-                Ok(Ok(answer)) => match answer.body {
-                    ResponseBody::History(history) => return Ok(Some(history)),
-                    body => return Err(unexpected(&body).into()),
-                },
+                Ok(Ok(answer)) => return Ok(Some(answer.body)),
                 Ok(Err(z4_kv::Error::AnswerTooLarge)) => return Ok(None),
                 Ok(Err(refusal)) => return Err(failures::refused(refusal).into()),
                 Err(failure) if failure.kind.is_temporary() && !self.store.service().is_stopping() => {}

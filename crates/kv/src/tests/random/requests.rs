@@ -43,7 +43,7 @@ pub(super) const QUESTIONS: VariantGenerators<ReadRequest, Model> = variants!(Re
     1 LeaseKeys => ReadRequest::LeaseKeys { id: lease(case, model), after: Default::default() },
     2 RevisionPart => ReadRequest::RevisionPart {
         revision: Revision(revision(case, model).max(0).cast_unsigned()),
-        skip: 0,
+        from: Default::default(),
         previous: case.one_in(2),
         ranges: case.up_to(3, key_range),
     },
