@@ -5,6 +5,7 @@
 
 use std::ops::Deref;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -140,6 +141,14 @@ impl Host {
             }
             Ok(host)
         })
+    }
+
+    /// Does the same as [`Host::hand_over`], without blocking the thread.
+    ///
+    /// # Errors
+    /// If the hand-over panics.
+    pub async fn resign(self: Arc<Self>, timeout: Duration) -> Result<(), ReplicaFault> {
+        run_thread_body(async move { self.hand_over_on_thread(timeout).await }).await.map_err(panicked)
     }
 
     /// Hands over the leadership of all shards, so that nobody has to wait for an election, and stops the host.

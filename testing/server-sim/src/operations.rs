@@ -14,11 +14,14 @@ use z4_types::{BucketId, ClusterVersion, ErrorKind, QueueName, ShardId};
 
 use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, eventually};
 use crate::counter::Counter;
+use crate::membership::handle;
 use crate::monitor::STALL_MAX;
 use crate::scenario::{ScenarioContext, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
 use crate::stale_dns::{stale_dns_for_all, stale_dns_for_new_hosts};
-use crate::workload::{NEIGHBOUR, WorkerFleet, deploy, explore, queue, relay_outbox, request_id};
+use crate::workload::{
+    NEIGHBOUR, SerialWebhook, WorkerFleet, deploy, explore, queue, relay_outbox, request_id,
+};
 use crate::world::{below, millis, one_in, pick, random};
 
 /// These run at the same time as a fault.
@@ -35,7 +38,8 @@ pub(crate) const MAINTENANCE: &[ScenarioStep] = steps![
     stale_dns_for_new_hosts,
     full_queues,
     crashing_workers,
-    deploy_workers
+    deploy_workers,
+    hand_over_webhook
 ];
 
 async fn random_calls(run: &ScenarioContext) {
@@ -74,6 +78,27 @@ async fn deploy_workers(run: &ScenarioContext) {
     let registry = run.cluster.must("read the version", ADMIN, call!(|call| call.upgrade(None).await)).await;
     if registry.has_version(ClusterVersion::THIRD) {
         deploy(&run.cluster).await;
+    }
+}
+
+/// The leader of a busy webhook hands over to another host, sometimes because it restarts.
+async fn hand_over_webhook(run: &ScenarioContext) {
+    let webhook = SerialWebhook::start(&run.cluster).await;
+
+    for _ in 0..4 {
+        let shard = handle(&run.cluster.any_server()).registry().shard_of(&queue(&webhook.queue));
+        let change = async {
+            sleep(millis(0..500)).await;
+            match run.cluster.servers().into_iter().find(|server| handle(server).leads(shard)) {
+                Some(leader) if one_in(2) => {
+                    leader.stop().await;
+                    leader.start();
+                }
+                _ => transfer(run, shard).await,
+            }
+        };
+        webhook.keeps_flowing_during(change).await;
+        run.recover().await;
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 use z4_env::MemoryDisk;
 use z4_host::{Config, Host, HostHandle};
 use z4_net::Listener;
@@ -26,6 +26,9 @@ const PEER_PORT: u16 = 6356;
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// A supervisor kills a server that has not stopped after this time.
 const STOP_MAX: Duration = Duration::from_secs(10);
+/// The limits of a clean stop in `bin/z4`.
+const HAND_OVER_MAX: Duration = Duration::from_millis(1_500);
+const WEBHOOK_DRAIN_MAX: Duration = Duration::from_secs(5);
 /// How long after its deadline a call may still return (P9).
 const DEADLINE_SLACK: Duration = Duration::from_secs(1);
 
@@ -252,7 +255,8 @@ impl Server {
 
         let (close_doors, stopping) = watch::channel(false);
         let service = Service::start(host.handle().clone(), stopping);
-        z4_webhooks::start(&service, "10.0.0.0/8".parse().expect("is an address range"), Vec::new());
+        let webhooks =
+            z4_webhooks::start(&service, "10.0.0.0/8".parse().expect("is an address range"), Vec::new());
         if let Some(open_doors) = self.open_doors.get() {
             open_doors(service.clone(), listen(process, SERVICE_PORT));
         }
@@ -262,7 +266,13 @@ impl Server {
             fault = host.failed() => return Err(fault.to_string()),
             () = self.sigterm.notified() => {}
         }
+
+        let host = Arc::new(host);
+        webhooks.begin_drain();
+        Arc::clone(&host).resign(HAND_OVER_MAX).await.map_err(|fault| fault.to_string())?;
+        _ = timeout(WEBHOOK_DRAIN_MAX, webhooks.drained()).await;
         close_doors.send_replace(true);
+        let host = Arc::into_inner(host).expect("the hand-over has ended");
         host.shutdown().await.map_err(|fault| fault.to_string())
     }
 

@@ -19,6 +19,7 @@ mod poller;
 mod producer;
 mod receiver;
 pub(crate) mod ring;
+mod serial_webhook;
 mod worker;
 
 use std::cell::{Cell, RefCell};
@@ -39,6 +40,7 @@ pub(crate) use explorer::explore;
 pub(crate) use fleet::WorkerFleet;
 use ledger::Ledger;
 pub(crate) use outbox::relay_outbox;
+pub(crate) use serial_webhook::SerialWebhook;
 use worker::{Worker, handler};
 
 const JOBS: &str = "ann/jobs";

@@ -228,11 +228,9 @@ async fn live(mut settings: Settings, purpose: ServerMode, print_ports: bool) ->
     #[cfg(feature = "webhooks")]
     webhooks.begin_drain();
     // The other doors are still open, so that calls are forwarded to the new leaders.
-    let leader = Arc::clone(&host);
-    let handed = tokio::task::spawn_blocking(move || leader.hand_over(HAND_OVER_MAX));
     tokio::select! {
         result = &mut fault => return Ok(report(result.ok().and_then(Result::err).as_ref())),
-        joined = handed => if let Err(error) = joined {
+        resigned = Arc::clone(&host).resign(HAND_OVER_MAX) => if let Err(error) = resigned {
             tracing::error!(%error, "cannot hand over leadership");
         },
     }

@@ -16,35 +16,44 @@ use crate::worker::Worker;
 struct Door {
     session: Session,
     dialer: Arc<Dialer>,
-    /// Whether the host is shutting down. Each worker holds a receiver until it has ended.
-    draining: watch::Sender<bool>,
+    /// Each worker holds a receiver until it has ended.
+    phase: watch::Sender<HostPhase>,
+}
+
+/// How far the host is with its shutdown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HostPhase {
+    Serving,
+    HandingOver,
+    HandedOver,
 }
 
 /// The webhook workers of a host. They go on if this is dropped.
 pub struct WebhookDoor {
-    draining: watch::Sender<bool>,
+    phase: watch::Sender<HostPhase>,
 }
 
 impl WebhookDoor {
     /// Stops the workers from starting requests. Their tasks wait for the next leader.
     pub fn begin_drain(&self) {
-        self.draining.send_replace(true);
+        self.phase.send_replace(HostPhase::HandingOver);
     }
 
-    /// Waits until all open requests have ended and were reported, after [`WebhookDoor::begin_drain`]. The caller must
-    /// limit the time.
+    /// Waits until all open requests have ended and were reported. Call it after [`WebhookDoor::begin_drain`], once the
+    /// host has handed over its shards. The caller must limit the time.
     pub async fn drained(&self) {
-        self.draining.closed().await;
+        self.phase.send_replace(HostPhase::HandedOver);
+        self.phase.closed().await;
     }
 }
 
 /// Lets queues have webhooks, and serves those that this host leads. `own_ports` are all on which it listens.
 pub fn start(service: &Service, allowed: AllowedAddresses, own_ports: Vec<u16>) -> WebhookDoor {
     let dialer = Arc::new(Dialer::new(AddressGuard::new(service.clone(), allowed, own_ports)));
-    let draining = watch::Sender::new(false);
+    let phase = watch::Sender::new(HostPhase::Serving);
     let session = service.session(BuiltinCaller::Host);
-    service.set_webhooks(Arc::new(Door { session, dialer, draining: draining.clone() }));
-    WebhookDoor { draining }
+    service.set_webhooks(Arc::new(Door { session, dialer, phase: phase.clone() }));
+    WebhookDoor { phase }
 }
 
 impl WebhookBackend for Door {
@@ -63,17 +72,21 @@ impl WebhookBackend for Door {
         mut stop: watch::Receiver<()>,
         monitor: JobMonitor,
     ) -> BoxFuture<'static, ()> {
-        let worker = Worker::new(self.session.clone(), Arc::clone(&self.dialer), queue, monitor);
-        let mut draining = self.draining.subscribe();
+        let mut worker = Worker::new(self.session.clone(), Arc::clone(&self.dialer), queue, monitor);
+        let mut phase = self.phase.subscribe();
         Box::pin(async move {
             let stopped = async {
                 tokio::select! {
                     biased;
                     _ = stop.changed() => {}
-                    _ = draining.wait_for(|is_draining| *is_draining) => {}
+                    _ = phase.wait_for(|phase| *phase != HostPhase::Serving) => {}
                 }
             };
             worker.run(Box::pin(stopped)).await;
+
+            // A leader that is handing over would accept the goodbye, but could not act on it any more.
+            drop(phase.wait_for(|phase| *phase != HostPhase::HandingOver).await);
+            worker.leave().await;
         })
     }
 }

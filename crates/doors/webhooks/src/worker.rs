@@ -7,6 +7,7 @@
 //! - The settings are read after a task has arrived. So one that is pushed after a change never goes to the old URL.
 //! - No task waits here: it is posted at once, or given back. So a task is never signed with a secret that was revoked
 //!   while it waited, and only the shard's scheduler decides whose task is next.
+//! - The worker says goodbye to the shard's latest leader, so that no lease stays behind and uses up the concurrency.
 //! - Credit limits nothing. The queue's concurrency does, which a queue with a webhook always has.
 
 mod attempt;
@@ -24,7 +25,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tracing::Instrument as _;
 use z4_service::{
     Consumer, ConsumerEvent, Delivery, DeliveryStream, JobMonitor, LeaseRecall, Session, SubscribeRequest,
@@ -44,6 +45,8 @@ const CREDIT_BYTES: u64 = 16 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long it waits if it cannot open the secrets. That takes a person to fix.
 const SECRETS_PAUSE: Duration = Duration::from_secs(1);
+/// How long it tries to reach a new leader for its goodbye. If it fails, leases that it doesn't know of have to expire.
+const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often it looks for idle connections.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -91,7 +94,7 @@ impl Worker {
     }
 
     /// Posts tasks until `stop` ends, and then finishes the requests that are open.
-    pub(crate) async fn run(mut self, mut stop: BoxFuture<'_, ()>) {
+    pub(crate) async fn run(&mut self, mut stop: BoxFuture<'_, ()>) {
         let mut idle_checks = interval(IDLE_CHECK_INTERVAL);
         idle_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -121,7 +124,17 @@ impl Worker {
                 () = sleep(pause), if !is_connected => {}
             }
         }
+    }
 
+    /// Ends this worker's remaining leases, after [`Worker::run`].
+    ///
+    /// A lease that is committed during a change of leader never reaches us. Only the new leader can end it, and only
+    /// if we tell it who we are. So we always connect again, because we may not have heard of the change yet.
+    pub(crate) async fn leave(mut self) {
+        let has_ever_connected = !self.subscription.id.is_empty();
+        if has_ever_connected && let Ok(Ok(consumer)) = timeout(GOODBYE_TIMEOUT, self.connect()).await {
+            self.consumer = Some(consumer);
+        }
         if let Some((consumer, _)) = self.consumer {
             consumer.leave();
         }

@@ -37,7 +37,7 @@ async fn answer_requests(workload: Rc<Workload>, mut connection: BufReader<Strea
 }
 
 /// Returns the body of the next request.
-async fn read_request(connection: &mut BufReader<Stream>) -> io::Result<Vec<u8>> {
+pub(super) async fn read_request(connection: &mut BufReader<Stream>) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
     let mut line = String::new();
     while line != "\r\n" {
