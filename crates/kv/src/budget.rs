@@ -15,6 +15,8 @@ use crate::pair::KeyValuePair;
 
 /// The largest answer, bytes. A host can pass on 16 MiB from the leader, and headers need some room too.
 pub(crate) const ANSWER_BYTES_MAX: usize = 15 << 20;
+/// The largest encoded page of the history, bytes. A shard cannot return a larger answer.
+pub(crate) const PAGE_BYTES_MAX: usize = 16 << 20;
 /// The size of one part of a lease's keys or of a revision's events, bytes.
 pub(crate) const LIST_PART_BYTES: usize = if cfg!(test) { 100 } else { 4 << 20 };
 /// What a pair costs besides its key and value, bytes. Its numbers and lengths never take more in protobuf.

@@ -10,7 +10,7 @@ use z4_machine::{
 };
 use z4_types::{DurationMs, PlantedBug};
 
-use crate::budget::ResponseBudget;
+use crate::budget::{PAGE_BYTES_MAX, ResponseBudget};
 use crate::codec::encode_answer;
 use crate::compact::first_mark;
 use crate::counts::KeyCounts;
@@ -243,7 +243,17 @@ fn answer(
         }
         ReadRequest::Hash { revision } => range::hash(rows, meta, revision)?,
     };
-    Ok(encode_answer(&answer))
+
+    // A page always has its first event, which can have two of the largest values.
+    let encoded = encode_answer(&answer);
+    let is_page = answer.is_ok_and(|answer| {
+        matches!(answer.body, ResponseBody::History(_) | ResponseBody::HistoryPart { .. })
+    });
+    Ok(if is_page && encoded.len() > PAGE_BYTES_MAX {
+        encode_answer(&Err(Error::AnswerTooLarge))
+    } else {
+        encoded
+    })
 }
 
 fn history_response(page: HistoryPage) -> KvResponse {

@@ -25,7 +25,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use z4_kv::{KeyRange, KeyValuePair, KvResponse, RangeQuery, ReadRequest, ResponseBody, Revision};
+use z4_kv::{KeyRange, KeyValuePair, KvResponse, LeaseId, RangeQuery, ReadRequest, ResponseBody, Revision};
 use z4_service::PoolKind;
 use z4_types::Failure;
 
@@ -145,7 +145,11 @@ async fn write(
             let after = Some(KeyValuePair { value: Bytes::new(), ..last.clone() });
             next = Some(ReadRequest::Part { range: range.clone(), after });
         }
-        for pair in pairs {
+
+        // The leases are newer than the pairs. If one has ended in between, etcd would keep its keys forever.
+        let is_alive =
+            |lease: LeaseId| leases.binary_search_by_key(&lease, |stored| stored.id.into()).is_ok();
+        for pair in pairs.into_iter().filter(|pair| pair.lease == LeaseId(0) || is_alive(pair.lease)) {
             file.put(&stored(revision, number), &responses::pair(pair).encode_to_vec());
             number += 1;
         }

@@ -265,6 +265,26 @@ fn p10_a_watcher_holds_only_a_part_of_a_large_revision() {
 }
 
 #[test]
+fn an_event_with_two_of_the_largest_values_can_be_read_without_the_previous_one() {
+    let mut store = Store::default();
+    (0..2).for_each(|_| store.set("key", 8 * MIB - 10));
+    let revision = Revision(3);
+    let part = |previous| ReadRequest::RevisionPart {
+        revision,
+        from: Default::default(),
+        previous,
+        ranges: vec![all()],
+    };
+
+    let whole = ReadRequest::History { from: revision, changes_max: 1, ranges: vec![all()] };
+    for (question, expected) in
+        [(whole, Some(Error::AnswerTooLarge)), (part(true), Some(Error::AnswerTooLarge)), (part(false), None)]
+    {
+        assert_eq!(store.ask(&question).0.err(), expected);
+    }
+}
+
+#[test]
 fn p18_one_command_ends_few_leases_with_large_values() {
     let mut store = Store::default();
     store.begin_entry();

@@ -4,6 +4,9 @@ use prost::Message;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tonic::Code;
+use z4_host::PoolClaim;
+use z4_service::PoolKind;
+use z4_testkit::until;
 
 use super::client::Client;
 use super::hosts::Cluster;
@@ -72,6 +75,49 @@ async fn a_watcher_that_does_not_read_delays_nobody_and_misses_nothing() {
         revisions.extend(events.map(|event| event.kv.expect("a pair").mod_revision));
     }
     assert!(revisions.is_sorted_by(|a, b| a + 1 == *b), "each revision comes once, and in order");
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p18_a_watcher_that_does_not_read_a_large_revision_gives_its_memory_back_when_others_need_it() {
+    const MIB: usize = 1 << 20;
+    let cluster = Cluster::start(1).await;
+    let [stalled, other] = [(); 2].map(|()| Client::new(&cluster.members[0].address()));
+    for number in 0..24 {
+        other
+            .ask::<pb::PutResponse>("KV/Put", &put(format!("key{number}"), vec![0; MIB]))
+            .await
+            .expect("is set");
+    }
+    let delete = pb::DeleteRangeRequest { key: "key".into(), range_end: "kez".into(), ..Default::default() };
+    let deleted = other.ask::<pb::DeleteRangeResponse>("KV/DeleteRange", &delete).await.expect("is done");
+
+    let create = pb::WatchCreateRequest {
+        key: delete.key,
+        range_end: delete.range_end,
+        start_revision: deleted.header.expect("it has a header").revision,
+        prev_kv: true,
+        fragment: true,
+        ..Default::default()
+    };
+    let create =
+        pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let mut watcher = stalled.talk("Watch/Watch").await;
+    watcher.requests.send(create.encode_to_vec().into()).expect("the stream is open");
+
+    let session = cluster.members[0].session();
+    let pool = session.service().pool(PoolKind::StreamMemory);
+    until("it holds no more than its events need", async || (24 * MIB..26 * MIB).contains(&pool.used()))
+        .await;
+    let others = pool.take(PoolClaim::NO_USER, pool.size() * 3 / 4).expect("has room");
+    until("it has let go of its events", async || pool.used() < others.amount() + MIB).await;
+
+    // The client learns why, and can resume the watch.
+    let mut status = None;
+    while status.is_none() {
+        status = watcher.next().await.err();
+    }
+    assert_eq!(status.map(|status| status.code()), Some(Code::Unavailable));
     cluster.stop();
 }
 

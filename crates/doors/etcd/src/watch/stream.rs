@@ -27,6 +27,8 @@ use crate::{failures, pb, requests, responses};
 const HISTORY_CHANGES: u64 = 1_000;
 /// How long to wait before we try again if the history could not be read.
 const HISTORY_RETRY: Duration = Duration::from_millis(100);
+/// How long a client may leave a page of the history unread while the host is short of memory for streams.
+const STALL_MAX: Duration = Duration::from_secs(5);
 /// How long a new watcher waits until this host has caught up with the leader. It takes longer only if there is no
 /// leader, or this host is overloaded.
 const PRESENT_WAIT: Duration = Duration::from_secs(1);
@@ -53,6 +55,8 @@ pub(super) struct Stream {
     /// Options of each watcher, such as progress reports, by its id.
     wishes: BTreeMap<i64, WatchOptions>,
     responses: Sender,
+    /// Whether a page of the history is being sent. Its memory is taken until the client has read it.
+    holds_page: bool,
     /// Whether the stream ends if there is no leader.
     needs_leader: bool,
     /// When we last saw that the store has a leader.
@@ -120,6 +124,7 @@ impl Stream {
             revision: Revision(0),
             wishes: BTreeMap::new(),
             responses,
+            holds_page: false,
             needs_leader,
             led: Instant::now(),
             looked: Instant::now(),
@@ -273,15 +278,14 @@ impl Stream {
     async fn catch_up(&mut self) -> Result<(), End> {
         while let Some(question) = self.watchers.missing(HISTORY_CHANGES) {
             // Unlike live events, a page is this stream's own copy. Without room, it is dropped and read again later.
-            // One that is larger than a user's share would wait forever.
-            let bytes_max = self.store.service().pool(PoolKind::StreamMemory).size() / 4;
+            let bytes_max = self.page_bytes_max();
             let page = match self.history(&question).await? {
                 Some(ResponseBody::History(page)) => Some(page),
                 Some(body) => return Err(unexpected(&body).into()),
                 None => None,
             };
             let bytes = page.as_ref().map_or(bytes_max, |page| page_bytes(page).min(bytes_max));
-            let Ok(_memory) = self.store.session.take(PoolKind::StreamMemory, bytes) else {
+            let Ok(mut memory) = self.store.session.take(PoolKind::StreamMemory, bytes) else {
                 drop(page);
                 self.wait_for_memory(bytes).await?;
                 continue;
@@ -290,12 +294,20 @@ impl Stream {
                 Some(page) => page,
                 None => Box::pin(self.large_revision(question, bytes_max)).await?,
             };
+            memory.shrink(bytes.saturating_sub(page_bytes(&page)));
 
             let mut watchers = std::mem::take(&mut self.watchers);
+            self.holds_page = true;
             self.send(watchers.catch_up(&page)).await?;
+            self.holds_page = false;
             self.watchers = watchers;
         }
         Ok(())
+    }
+
+    /// Returns the most memory that a page may take. One that is larger than a user's share would wait forever.
+    fn page_bytes_max(&self) -> usize {
+        self.store.service().pool(PoolKind::StreamMemory).size() / 4
     }
 
     /// Reads the first revision of `question` in parts. If that fails, or it has more than `bytes_max`, the page says
@@ -400,15 +412,33 @@ impl Stream {
                 batch.push(part);
                 if bytes > BATCH_BYTES {
                     bytes = 0;
-                    self.responses.send(Ok(std::mem::take(&mut batch))).await.map_err(|_| End::Gone)?;
+                    self.send_batch(std::mem::take(&mut batch)).await?;
                     self.hub.turn().await;
                 }
             }
         }
         if !batch.is_empty() {
-            self.responses.send(Ok(batch)).await.map_err(|_| End::Gone)?;
+            self.send_batch(batch).await?;
         }
         Ok(())
+    }
+
+    /// Waits until the connection takes a batch. A client may be as slow as it likes, unless its page keeps workers and
+    /// other watchers from getting memory.
+    async fn send_batch(&self, batch: Vec<pb::WatchResponse>) -> Result<(), End> {
+        loop {
+            if let Ok(slot) = timeout(STALL_MAX, self.responses.reserve()).await {
+                slot.map_err(|_| End::Gone)?.send(Ok(batch));
+                return Ok(());
+            }
+
+            let pool = self.store.service().pool(PoolKind::StreamMemory);
+            if self.holds_page && !pool.has_room(self.store.session.claim(), self.page_bytes_max()) {
+                let what = "the watch was not being read while the host was short of memory; restart it from the next \
+                    revision that you need";
+                return Err(failures::failure(ErrorKind::Unavailable, what).into());
+            }
+        }
     }
 
     /// Returns when to check for due progress reports, for the leader, and whether this host was removed.
