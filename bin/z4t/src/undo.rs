@@ -5,7 +5,8 @@
 //! spaces. An import skips such lines. Unlike rewriting the batch, that cannot harm the other lines in a crash.
 //!
 //! If the outcome of a removal is unknown, its lines stay, because an import skips the tasks that still exist. That
-//! doesn't work for a task that was on its way to a queue: it has a new id there. So such lines go into a second file.
+//! doesn't work for a task that was on its way to a queue: it has a new id there. So such a line begins with
+//! [`UNCERTAIN`], which an import refuses, until its removal is confirmed. That also holds if `z4t` is killed.
 //!
 //! # Invariants
 //! - Only its owner can read the file, and no existing file is overwritten.
@@ -33,6 +34,8 @@ use crate::session::Session;
 const KEPT_DAYS: u64 = 30;
 /// How the names of those files end. No other file is ever deleted.
 const SUFFIX: &str = ".z4-undo.jsonl";
+/// Marks the line of a task in transit that may have arrived instead of being removed.
+pub(crate) const UNCERTAIN: &str = "?";
 const ADVICE: &str = "choose another location with --save FILE, or skip the undo file with --no-save";
 
 impl UndoOptions {
@@ -83,6 +86,14 @@ pub(crate) struct UndoFile {
     length: u64,
     /// How many lines are not struck out.
     lines: usize,
+    /// How many of those are still marked as uncertain.
+    uncertain: usize,
+}
+
+/// A line of an [`UndoFile`] whose task is about to be removed.
+pub(crate) struct SavedLine {
+    place: Range<u64>,
+    is_uncertain: bool,
 }
 
 impl UndoFile {
@@ -93,22 +104,24 @@ impl UndoFile {
         }
 
         let create = || {
-            let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+            let file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
             // Without its name, the content would not survive a power failure.
             File::open(folder_of(&path))?.sync_all().map(|()| file)
         };
         let file = create().map_err(|error| unwritable(&path, &error))?;
-        Ok(Self { path, file, length: 0, lines: 0 })
+        Ok(Self { path, file, length: 0, lines: 0, uncertain: 0 })
     }
 
-    /// Appends lines and syncs them. Returns the place of each.
-    pub(crate) fn append(&mut self, lines: &[String]) -> Result<Vec<Range<u64>>, Failure> {
+    /// Appends lines and syncs them. Confirm or strike out each of them once you know what became of its task.
+    pub(crate) fn append(&mut self, lines: &[String]) -> Result<Vec<SavedLine>, Failure> {
         let mut text = String::new();
-        let mut places = Vec::new();
+        let mut saved = Vec::new();
         for line in lines {
             let start = self.length + text.len() as u64;
-            places.push(start..start + line.len() as u64);
-            text.extend([line, "\n"]);
+            let is_uncertain = is_in_transit(line);
+            text.extend([if is_uncertain { UNCERTAIN } else { "" }, line]);
+            saved.push(SavedLine { place: start..self.length + text.len() as u64, is_uncertain });
+            text.push('\n');
         }
 
         let written =
@@ -120,50 +133,29 @@ impl UndoFile {
         }
         self.length += text.len() as u64;
         self.lines += lines.len();
-        Ok(places)
+        self.uncertain += saved.iter().filter(|line| line.is_uncertain).count();
+        Ok(saved)
+    }
+
+    /// Notes that the task of a line was removed.
+    pub(crate) fn confirm(&mut self, line: SavedLine) -> Result<(), Failure> {
+        let mark = if line.is_uncertain { UNCERTAIN.len() as u64 } else { 0 };
+        self.blank(line.place.start..line.place.start + mark)?;
+        self.uncertain -= usize::from(line.is_uncertain);
+        Ok(())
     }
 
     /// Strikes out the line of a task that was not removed after all.
-    pub(crate) fn strike_out(&mut self, place: Range<u64>) -> Result<(), Failure> {
+    pub(crate) fn strike_out(&mut self, line: SavedLine) -> Result<(), Failure> {
+        self.blank(line.place)?;
         self.lines -= 1;
-        let spaces = vec![b' '; (place.end - place.start) as usize];
-        self.file.write_all_at(&spaces, place.start).map_err(|error| unwritable(&self.path, &error))
+        self.uncertain -= usize::from(line.is_uncertain);
+        Ok(())
     }
 
-    /// Handles the lines of a removal whose outcome is unknown. Those of tasks in transit go into a second file.
-    pub(crate) fn set_aside_in_transit(
-        &mut self,
-        places: impl IntoIterator<Item = Range<u64>>,
-    ) -> Result<(), Failure> {
-        let mut lines = Vec::new();
-        let mut in_transit = Vec::new();
-        for place in places {
-            let mut line = vec![0; (place.end - place.start) as usize];
-            self.file
-                .read_exact_at(&mut line, place.start)
-                .map_err(|error| unwritable(&self.path, &error))?;
-            if is_in_transit(&line) {
-                lines.push(String::from_utf8_lossy(&line).into_owned());
-                in_transit.push(place);
-            }
-        }
-        if lines.is_empty() {
-            return Ok(());
-        }
-
-        let name = self.path.file_name().unwrap_or_default().to_string_lossy();
-        let path = self.path.with_file_name(format!("uncertain-{}-{name}", std::process::id()));
-        Self::create(path.clone())?.append(&lines)?;
-        in_transit.into_iter().try_for_each(|place| self.strike_out(place))?;
-
-        let what = format!(
-            "{} in transit may have arrived instead of being removed, so the undo leaves them out. If they are not \
-             in their destination queue, restore them with: z4t task import {}",
-            things(lines.len() as u64, "task"),
-            quoted(&path.display().to_string())
-        );
-        output::talk_of("warning", TextTone::Warn, what);
-        Ok(())
+    fn blank(&self, place: Range<u64>) -> Result<(), Failure> {
+        let spaces = vec![b' '; (place.end - place.start) as usize];
+        self.file.write_all_at(&spaces, place.start).map_err(|error| unwritable(&self.path, &error))
     }
 
     /// Prints the command that undoes the removal, and returns the path. An empty file is deleted instead.
@@ -178,13 +170,21 @@ impl UndoFile {
         let path = self.path.display().to_string();
         let life = z4.client.life().map(|life| format!(" --life {life}")).unwrap_or_default();
         output::talk(format_args!("to undo: z4t{} task import {}{life}", z4.typed_options, quoted(&path)));
+        if self.uncertain > 0 {
+            let what = format!(
+                "{} in transit may have arrived instead of being removed, so the undo skips the lines that begin with \
+                 `{UNCERTAIN}`. To restore a task that has not arrived, delete that character",
+                things(self.uncertain as u64, "task")
+            );
+            output::talk_of("warning", TextTone::Warn, what);
+        }
         Some(path)
     }
 }
 
 /// Returns whether a line is a pending follow-up, or a dead task that was moving to another queue.
-fn is_in_transit(line: &[u8]) -> bool {
-    let Ok(task) = serde_json::from_slice::<serde_json::Value>(line) else { return false };
+fn is_in_transit(line: &str) -> bool {
+    let Ok(task) = serde_json::from_str::<serde_json::Value>(line) else { return false };
     let id = task["id"].as_str().and_then(|id| id.parse::<TaskId>().ok());
     let is_follow_up = id.is_some_and(|id| id.queue() == TaskId::PENDING_QUEUE);
     is_follow_up || task["sent_to"].is_string() || task["moves_to_dead_letter_queue"] == true
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn after_an_unknown_outcome_tasks_in_transit_are_in_a_file_of_their_own() {
+    fn a_task_in_transit_is_marked_from_its_first_write_until_its_removal_is_confirmed() {
         let follow_up = TaskId::new(z4_types::Millis(1), TaskId::PENDING_QUEUE, 1);
         let lines = [
             r#"{"state":"dead"}"#.to_owned(),
@@ -276,12 +276,18 @@ mod tests {
         ];
         let folder = tempfile::tempdir().expect("a folder");
         let mut file = UndoFile::create(folder.path().join("undo")).expect("is created");
-        let places = file.append(&lines).expect("writes");
-        file.set_aside_in_transit(places).expect("writes");
+        let read = || std::fs::read_to_string(folder.path().join("undo")).expect("exists");
+        let Ok([_, removed, arrived, _]) = <[_; 4]>::try_from(file.append(&lines).expect("writes")) else {
+            panic!("each line has a place");
+        };
+        assert_eq!(read().trim(), lines.join("\n?"));
 
-        let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect("exists");
-        assert_eq!(read("undo").trim(), lines[0]);
-        assert_eq!(read(&format!("uncertain-{}-undo", std::process::id())).trim(), lines[1..].join("\n"));
+        file.confirm(removed).and_then(|()| file.strike_out(arrived)).expect("writes");
+        assert_eq!(
+            Vec::from_iter(read().split_whitespace()),
+            [&lines[0], &lines[1], &format!("?{}", lines[3])]
+        );
+        assert_eq!((file.lines, file.uncertain), (3, 1));
     }
 
     #[test]

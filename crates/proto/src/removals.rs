@@ -26,6 +26,8 @@ pub struct DependentGraph {
     dependents: Edges,
     /// The same edges in the other direction.
     predecessors: Edges,
+    /// For each task in `released`, the tasks that it waits for.
+    released_by: Edges,
     unasked: Vec<String>,
     request: ListFollowersRequest,
 }
@@ -53,7 +55,10 @@ impl DependentGraph {
         for dependent in answer.followers {
             let id = dependent.id.clone();
             if dependent.runs_after_failure {
-                self.released.extend(Some(id).filter(|id| !self.first.contains(id)));
+                if !self.first.contains(&id) {
+                    self.released_by.entry(id.clone()).or_default().push(dependent.waits_for);
+                    self.released.insert(id);
+                }
                 continue;
             }
 
@@ -89,6 +94,12 @@ impl DependentGraph {
     #[must_use]
     pub fn with_predecessors(&self, ids: Vec<String>) -> BTreeSet<String> {
         reachable(&self.predecessors, ids)
+    }
+
+    /// Returns the tasks whose own removal would let the task `id` run.
+    #[must_use]
+    pub fn releasers_of(&self, id: &str) -> &[String] {
+        self.released_by.get(id).map_or(&[], Vec::as_slice)
     }
 }
 

@@ -303,17 +303,8 @@ pub struct ExportedState {
     pub(crate) result: Option<Vec<u8>>,
     /// The tasks in its `after` that had succeeded already. Needs cluster version 3, unless it is empty.
     pub done_dependencies: BTreeSet<TaskId>,
-    /// Where it was going, if it was a dead task on its way to another queue. Needs cluster version 3.
-    pub departure: Option<TaskDeparture>,
-}
-
-/// Why a dead task was leaving its queue when it was exported.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TaskDeparture {
-    /// It was moving to its queue's dead-letter queue.
-    DeadLetter,
-    /// It was sent back or requeued to this queue.
-    SentTo(QueueName),
+    /// Whether it was dead, and on its way to the dead-letter queue. Needs cluster version 3.
+    pub is_dead_letter: bool,
 }
 
 /// A command in a log entry. The types of the answers are in [`CommandOutcome`](crate::outcome::CommandOutcome).

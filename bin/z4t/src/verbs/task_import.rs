@@ -20,12 +20,15 @@ use crate::confirmation::{Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Progress, TextTone, count, things};
 use crate::session::Session;
+use crate::undo::UNCERTAIN;
 
 const BATCH_TASKS: usize = 1_000;
 const BATCH_BYTES: usize = 512 << 10;
 const NO_TASKS: &str = "nothing was imported: the input has no tasks; give a file from `z4t task export`";
 const MISSING: &str = "was not imported and is not in this cluster, so its outcome is unknown; import it, or \
     remove it from `after`. If the file comes from this cluster, say so with `z4t task import --life`";
+const IN_TRANSIT: &str = "this task was in transit when its removal was interrupted. If it has not arrived in its \
+    destination queue, delete the `?` before it, and import this line again";
 
 /// The fields of a line that z4t needs. The server checks the others.
 #[derive(Deserialize)]
@@ -38,6 +41,8 @@ pub(super) struct ImportHeader {
     setup: Option<String>,
     queue: String,
     group: Option<String>,
+    /// The queue to which the task was being sent back or requeued.
+    sent_to: Option<String>,
     #[serde(default)]
     after: Vec<String>,
     /// `after` and the dependencies that have finished.
@@ -137,9 +142,13 @@ pub(super) async fn run(
 fn describe(file: &str, into: Option<&str>, preview: &mut Preview) -> Result<(), Failure> {
     let mut tasks = BTreeMap::<String, u64>::new();
     let mut setups = BTreeSet::new();
+    let mut moves = BTreeMap::<String, u64>::new();
     for line in lines(file)? {
         let Ok(head) = serde_json::from_str::<ImportHeader>(&line?) else { continue };
         let queue = into.map_or(head.queue, str::to_owned);
+        if let Some(destination) = head.sent_to {
+            *moves.entry(destination).or_default() += 1;
+        }
         match head.setup {
             Some(_) => _ = setups.insert(queue),
             None => *tasks.entry(queue).or_default() += 1,
@@ -156,6 +165,13 @@ fn describe(file: &str, into: Option<&str>, preview: &mut Preview) -> Result<(),
         let each = tasks.iter().map(|(queue, tasks)| format!("{} into {queue}", things(*tasks, "task")));
         preview.line("imports", some_of(each));
         preview.line("caution", "tasks that have run since the file was written will run again");
+    }
+    for (destination, count) in moves {
+        let tasks = things(count, "task");
+        preview.line(
+            "caution",
+            format!("the move of {tasks} to {destination} is not resumed; repeat it afterwards"),
+        );
     }
     preview.fact("tasks", tasks.values().sum::<u64>());
     Ok(())
@@ -216,6 +232,7 @@ impl Importer {
             Ok(head) if self.defers(&head) => self.blocked.push(Line { number: self.lines, head, text }),
             Ok(head) => self.push(Line { number: self.lines, head, text }).await?,
             Err(_) if text.trim().is_empty() => {}
+            Err(_) if text.starts_with(UNCERTAIN) => self.refuse(self.lines, IN_TRANSIT),
             Err(_) => self.refuse(self.lines, "this line was not written by `z4t task export`"),
         }
         Ok(())

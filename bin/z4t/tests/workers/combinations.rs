@@ -290,6 +290,79 @@ test $(z4t task export dead | wc -l) = 4
 }
 
 #[tokio::test]
+async fn an_import_keeps_tasks_that_were_being_sent_back_in_its_own_queue() {
+    const UNDO: &str = r#"
+z4t queue create mail --dead-letter-queue dead --max-attempts 1
+z4t task push mail '' --repeat 3
+z4t consume mail --count 3 --nack failed
+until test $(z4t task export dead | wc -l) = 3; do test $((++tries)) -lt 2000; done
+z4t queue set mail --max-backlog 1 --yes
+z4t task push mail ''
+for id in $(z4t task export dead | cut -d'"' -f4); do z4t task send-back $id; done
+z4t queue purge dead --all --yes --save undo
+test $(grep -c sent_to undo) = 3
+z4t queue set mail --unset max-backlog --yes
+
+z4t task import undo --into scratch
+test $(z4t task export scratch | grep -c '"waiting"') = 3
+[[ $(z4t task import undo) == '3 tasks imported, 0 there already, 0 refused' ]]
+[[ $(z4t task import undo) == '0 tasks imported, 3 there already, 0 refused' ]]
+test $(z4t task export dead | grep -c '"waiting"') = 3
+test $(z4t task export mail | grep -c '"waiting"') = 1
+"#;
+    assert_eq!(Cluster::start(1).await.bash(UNDO, ""), Ok(()));
+}
+
+#[tokio::test]
+async fn an_undo_brings_back_dead_tasks_although_the_backlog_is_full() {
+    const UNDO: &str = r#"
+z4t queue create mail --max-backlog 1 --max-attempts 1
+z4t task push mail ''
+z4t consume mail --count 1 --nack failed
+z4t task push mail ''
+z4t queue purge mail --state dead --yes --save undo
+[[ $(z4t task import undo) == '1 task imported, 0 there already, 0 refused' ]]
+"#;
+    assert_eq!(Cluster::start(1).await.bash(UNDO, ""), Ok(()));
+}
+
+/// The tasks take several log entries. With 5,001, they also take two pages, on which the dates put them in the wrong
+/// order.
+#[tokio::test]
+async fn a_purge_releases_no_task_that_it_also_removes() {
+    const UNDO: &str = r#"
+root=$(z4t task push etl extract --delay 1h)
+load=$(z4t task push etl load --after $root --delay 1h)
+z4t task push etl other --after $root --delay 1m --repeat $1 > /dev/null
+z4t task push etl cleanup --after $load --on-failure run
+z4t task push etl audit --after $load --on-failure run --delay 2h
+z4t queue purge etl --yes --save undo
+z4t task import undo
+test $(z4t task export etl | grep -c '"blocked"') = $(($1 + 3))
+"#;
+    for others in ["600", "5001"] {
+        assert_eq!(Cluster::start(1).await.bash(UNDO, others), Ok(()));
+    }
+}
+
+#[tokio::test]
+async fn pending_follow_ups_with_one_request_id_are_one_task_after_an_undo() {
+    const PURGE: &str = r#"
+z4t queue purge ship --all --yes --save undo
+[[ $(z4t task import undo) == '2 tasks imported, 2 there already, 0 refused' ]]
+"#;
+    let z4 = Cluster::start(1).await;
+    z4.client.create_queue("ship", QueuePatch::new().max_backlog(1)).await.expect("is new");
+    z4.push_all("ship", [NewTask::new("")]).await;
+    for _ in 0..3 {
+        z4.push_all("charge", [NewTask::new("")]).await;
+        let follow_ups = vec![FollowUp::new("ship", NewTask::new("").request_id("order-7"))];
+        z4.work("charge", Verdict::AckThen { result: "".into(), follow_ups }).await;
+    }
+    assert_eq!(z4.bash(PURGE, ""), Ok(()));
+}
+
+#[tokio::test]
 async fn an_undo_keeps_pending_follow_ups_behind_those_that_had_arrived() {
     const UNDO: &str = r#"
 until test $(z4t queue pending ship -o json | wc -l) = 3; do :; done

@@ -6,7 +6,7 @@ use std::iter::once;
 use z4_access::{Resource, Verb};
 use z4_tasks::command::{
     Command, ExportedState, FollowUp, ImportTasks, LeaseVerdict, NewTask, OnDependencyFailure, RunSchedule,
-    SetSchedule, Settlement, TargetTask, TaskDeparture, UpdateTask,
+    SetSchedule, Settlement, TargetTask, UpdateTask,
 };
 use z4_tasks::outcome::CommandRefusal;
 use z4_tasks::{
@@ -206,11 +206,8 @@ impl CallContext<'_> {
         for (task, past) in &mut tasks {
             self.admit_imported_batch(&queue, task, past).await?;
 
-            // Older hosts could not decode a departure.
-            past.departure.take_if(|_| !self.handle().registry().has_version(ClusterVersion::THIRD));
-            if let Some(TaskDeparture::SentTo(to)) = &past.departure {
-                self.session.authorize_move(Resource::Queue(queue.as_str()), to)?;
-            }
+            // Older hosts would ignore this flag.
+            past.is_dead_letter &= self.handle().registry().has_version(ClusterVersion::THIRD);
         }
 
         self.session.admit(QuotaRule::Strict, tasks.iter().map(|(task, _)| (&queue, task)))?;

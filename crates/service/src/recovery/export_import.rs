@@ -141,7 +141,10 @@ impl RecoveryApi<'_> {
         let now = call.handle().wall();
         let has_all_queues = call.session.allows(Verb::Configure, Resource::Queues("*"));
         let read = |line| {
-            let line = serde_json::from_str::<ExportedTask>(line).map_err(|error| error.to_string())?;
+            let mut line = serde_json::from_str::<ExportedTask>(line).map_err(|error| error.to_string())?;
+            // The hash is scoped again, or a forged line could use up the request id of another queue's producer.
+            let request =
+                line.request_hash.take().map(|hash| derived_request_id(&format!("follow-up {queue} {hash}")));
             let (task, past) = line.into_task(now)?;
             if !has_all_queues && past.id.counter() > now.0 * COUNTERS_PER_MS {
                 return Err(
@@ -149,7 +152,7 @@ impl RecoveryApi<'_> {
                         .to_owned(),
                 );
             }
-            Ok((task, past))
+            Ok((NewTask { request, ..task }, past))
         };
         let mut tasks = Vec::new();
         let mut bad_lines = BadLines::default();
@@ -160,7 +163,7 @@ impl RecoveryApi<'_> {
             let task = read(line).and_then(|task| bad_lines.check_dependencies(&task).map(|()| task));
             let task = task.map(|(task, past)| {
                 let own = derived_request_id(&format!("import {} {queue} {number} {}", request.0, past.id));
-                (NewTask { request: Some(own), ..task }, past)
+                (NewTask { request: task.request.or(Some(own)), ..task }, past)
             });
             checked.push(task.map(|task| tasks.push(task)).inspect_err(|_| bad_lines.add(line)));
         }

@@ -9,6 +9,7 @@
 //! # Not here
 //! - The tasks that are cancelled because they wait for these: `dependents.rs`.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
@@ -39,12 +40,14 @@ const LISTS_PER_PAGE: usize = 5;
 const LINE_BYTES: u64 = 600;
 
 /// The order of a plan. Finished tasks are first, because an import must have freed their keys before open tasks take
-/// them. Blocked ones must go before the tasks that they wait for, or they would be cancelled or run.
+/// them. Blocked ones must go before the tasks that they wait for, or they would be cancelled or run. Those can be
+/// blocked too, so blocked tasks are listed newest first.
 const ORDER: [TaskStates; 3] = [
     TaskStates::FINISHED,
-    TaskStates::of(&[TaskState::Blocked]),
+    BLOCKED,
     TaskStates::of(&[TaskState::Waiting, TaskState::Leased, TaskState::Dead]),
 ];
+const BLOCKED: TaskStates = TaskStates::of(&[TaskState::Blocked]);
 
 /// Which tasks to remove.
 #[derive(Debug, Clone)]
@@ -114,11 +117,12 @@ impl TaskApi<'_> {
         }
 
         let batches = BatchPacer::of(self.0, page_token);
+        let mut blocked = None;
         for _ in 0..LISTS_PER_PAGE {
             let Some(part) = ORDER.get(place) else { break };
             let bounds = ListFilter { states: part.and(states), ..ListFilter::OPEN };
             let listing = TaskListQuery {
-                newest_first: false,
+                newest_first: *part == BLOCKED,
                 queue: queue.clone(),
                 bounds,
                 timing: DueFilter::Any,
@@ -127,11 +131,15 @@ impl TaskApi<'_> {
             };
             let (_, page) = self.0.ask(BucketId::of(queue), &LIST, (listing, after, None)).await?;
 
+            let first = plan.tasks.len();
             for task in page.tasks.iter().filter(|task| task.id.counter() < before) {
                 plan.tasks.push((task.id, task.revision));
                 plan.has_batch_members |=
                     !task.state.is_finished() && labels::get(&task.metadata, labels::BATCH).is_some();
                 plan.bytes += LINE_BYTES + task.weight() as u64 + u64::from(task.result_bytes.unwrap_or(0));
+            }
+            if *part == BLOCKED {
+                blocked.get_or_insert(first..first).end = plan.tasks.len();
             }
             after = page.next;
             place += usize::from(after.is_none());
@@ -139,6 +147,9 @@ impl TaskApi<'_> {
                 break;
             }
         }
+
+        // A list is sorted by date. Only the counter shows which task was pushed later, and so may depend on the other.
+        plan.tasks[blocked.unwrap_or_default()].sort_by_key(|(id, _)| Reverse(id.counter()));
 
         if place < ORDER.len() {
             let after = after.map(|token| hex(&token.to_bytes())).unwrap_or_default();

@@ -15,7 +15,7 @@ use z4_types::{ByteReader, ClusterVersion, CounterFloor, DurationMs, TaskId, Tas
 
 use crate::bucket::Bucket;
 use crate::codec::{RawTask, put_item};
-use crate::command::{ExportedState, ImportTasks, NewTask, OnDependencyFailure, TaskDeparture};
+use crate::command::{ExportedState, ImportTasks, NewTask, OnDependencyFailure};
 use crate::events::event::EventDetails;
 use crate::lifecycle::TaskEnding;
 use crate::lifecycle::index::FoundTask;
@@ -27,7 +27,6 @@ use crate::rows::{
 };
 use crate::workflow::batch::part::batch_part;
 use crate::workflow::dependencies::OpenDependency;
-use crate::workflow::hand_over::OutgoingContent;
 use crate::workflow::unique_keys::{KeyClaim, KeyHolder, holder};
 use crate::{DependencyStatuses, EventKind, ReplicaFault, RowStore};
 
@@ -153,6 +152,16 @@ impl Bucket {
         }
 
         put_item(&mut bytes, &task);
+
+        // An exported task has its group, but a follow-up gets the group of its webhook receiver only on arrival.
+        let is_follow_up = self.version >= ClusterVersion::THIRD && past.id.queue() == TaskId::PENDING_QUEUE;
+        if is_follow_up
+            && let Some(grouped) =
+                self.with_receiver_group(queue, &RawTask::read(&mut ByteReader::new(&bytes))?)?
+        {
+            bytes = grouped;
+        }
+
         let mut item = RawTask::read(&mut ByteReader::new(&bytes))?;
         self.budget.allow_new_task(&item);
         let found = self.find(store, id)?;
@@ -194,11 +203,13 @@ impl Bucket {
             Err(refusal) => return Ok(Err(refusal)),
         };
 
-        // A follow-up was waiting because the queue was full, so no undo would fit within the limit.
-        let is_follow_up = self.version >= ClusterVersion::THIRD && past.id.queue() == TaskId::PENDING_QUEUE;
+        // A follow-up was waiting because the queue was full, so no undo would fit within the limit. A dead or finished
+        // task is not part of the backlog.
+        let has_ended = blockers.is_empty() && (past.state == TaskState::Dead || past.state.is_finished());
+        let may_exceed_backlog = is_follow_up || has_ended && self.version >= ClusterVersion::THIRD;
         if let Some(refusal) =
             self.too_many(queue, &Arc::clone(&self.queue(queue)?.effective), &item, false)?
-            && !(is_follow_up && matches!(refusal, CommandRefusal::BacklogFull { .. }))
+            && !(may_exceed_backlog && matches!(refusal, CommandRefusal::BacklogFull { .. }))
         {
             return Ok(Err(refusal));
         }
@@ -279,7 +290,7 @@ impl Bucket {
         let own = RawTask::read(&mut ByteReader::new(read_unlabelled_body(&body)?.raw))?.to_new_task();
         let is_alike = own.payload == task.payload
             && own.metadata == task.metadata
-            && own.group == task.group
+            && (own.group == task.group || past.id.queue() == TaskId::PENDING_QUEUE && task.group.is_none())
             && own.key.as_ref().map(|key| &key.name) == task.key.as_ref().map(|key| &key.name);
 
         // An import on cluster version 2 has not recorded the queue.
@@ -370,12 +381,8 @@ impl Bucket {
     ) -> Result<(), ReplicaFault> {
         let texts = Texts { last_error: &past.last_error, progress: &past.progress, ..Texts::default() };
         if past.state == TaskState::Dead {
-            match past.departure.as_ref().filter(|_| self.version >= ClusterVersion::THIRD) {
-                Some(TaskDeparture::DeadLetter) => self.move_if_wanted(store, id)?,
-                Some(TaskDeparture::SentTo(to)) if *to != self.queue(state.queue)?.name => {
-                    self.add_outgoing(store, state.queue, to.clone(), OutgoingContent::SentBack(id))?;
-                }
-                Some(TaskDeparture::SentTo(_)) | None => {}
+            if past.is_dead_letter && self.version >= ClusterVersion::THIRD {
+                self.move_if_wanted(store, id)?;
             }
             return self.restore_dead(store, id, state, past.at, texts);
         }

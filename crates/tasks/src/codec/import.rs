@@ -11,12 +11,11 @@ use super::fields::{owned_queue, put_queue, queue_name};
 use super::item::{RawTask, put_item};
 use super::raw::IMPORT;
 use super::{StoredValue as _, link};
-use crate::command::{ExportedState, ImportTasks, TaskDeparture};
+use crate::command::{ExportedState, ImportTasks};
 
 const HAS_RESULT: u8 = 1;
 const HAS_DONE_DEPENDENCIES: u8 = 2;
 const IS_DEAD_LETTER: u8 = 4;
-const HAS_DESTINATION: u8 = 8;
 
 impl ImportTasks {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
@@ -37,18 +36,11 @@ impl ImportTasks {
             out.push(
                 if past.result.is_some() { HAS_RESULT } else { 0 }
                     | if has_done { HAS_DONE_DEPENDENCIES } else { 0 }
-                    | match past.departure {
-                        None => 0,
-                        Some(TaskDeparture::DeadLetter) => IS_DEAD_LETTER,
-                        Some(TaskDeparture::SentTo(_)) => HAS_DESTINATION,
-                    },
+                    | if past.is_dead_letter { IS_DEAD_LETTER } else { 0 },
             );
             past.result.iter().for_each(|result| put_long_bytes(out, result));
             if has_done {
                 Vec::from_iter(past.done_dependencies.iter().copied()).put(out);
-            }
-            if let Some(TaskDeparture::SentTo(queue)) = &past.departure {
-                put_queue(out, queue);
             }
         }
     }
@@ -77,7 +69,7 @@ fn read_past(reader: &mut ByteReader<'_>) -> Result<ExportedState, MalformedByte
         progress: reader.long_text("progress")?.to_owned(),
         result: None,
         done_dependencies: BTreeSet::new(),
-        departure: None,
+        is_dead_letter: false,
     };
 
     let flags = reader.u8("flags")?;
@@ -87,10 +79,6 @@ fn read_past(reader: &mut ByteReader<'_>) -> Result<ExportedState, MalformedByte
     if flags & HAS_DONE_DEPENDENCIES != 0 {
         past.done_dependencies.extend(Vec::<TaskId>::read(reader)?);
     }
-    if flags & HAS_DESTINATION != 0 {
-        past.departure = Some(TaskDeparture::SentTo(owned_queue(queue_name(reader)?)));
-    } else if flags & IS_DEAD_LETTER != 0 {
-        past.departure = Some(TaskDeparture::DeadLetter);
-    }
+    past.is_dead_letter = flags & IS_DEAD_LETTER != 0;
     Ok(past)
 }

@@ -13,7 +13,7 @@ use z4_types::{
 
 use super::{TaskInfo, describe, queue_number, result, state_row, time_and_floor};
 use crate::command::{
-    DueTime, ExportedState, FollowUp, NewTask, OnDependencyFailure, RetryPolicy, TaskDeparture, UniqueKey,
+    DueTime, ExportedState, FollowUp, NewTask, OnDependencyFailure, RetryPolicy, UniqueKey,
 };
 use crate::rows::{State, key, read_time, read_unlabelled_body};
 use crate::workflow::dependencies::blockers_of;
@@ -73,6 +73,9 @@ pub struct ExportedTask {
     /// The queue to which it was sent back or requeued, if it has not arrived yet. Needs cluster version 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sent_to: Option<String>,
+    /// For a pending follow-up: its hashed request id, in hex. Follow-ups with the same value become one task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub request_hash: Option<String>,
 }
 
 /// Returns the tasks of a queue that follow `after`, in the order of their ids. At the end it returns none.
@@ -188,6 +191,7 @@ impl ExportedTask {
         Ok(Self {
             moves_to_dead_letter_queue: outgoing.as_ref().is_some_and(is_dead_letter),
             sent_to: outgoing.filter(|row| !is_dead_letter(row)).map(|row| row.to.to_string()),
+            request_hash: None,
             id: task.id.to_string(),
             queue: task.queue.to_string(),
             state: task.state.name().to_owned(),
@@ -245,6 +249,7 @@ impl ExportedTask {
             retry: task.retry,
             time_limit_ms: task.time_limit,
             keep_ms: task.keep,
+            request_hash: task.request.map(|request| format!("{:032x}", request.0)),
             ..Self::default()
         }
     }
@@ -276,6 +281,10 @@ impl ExportedTask {
             .into_iter()
             .find(|state| state.name() == self.state)
             .ok_or("`state` is not a valid task state")?;
+        // Such a task counts as dead only while it moves. An import must not reach beyond its own queue, so the task
+        // waits there again.
+        let state =
+            if state == TaskState::Dead && self.sent_to.is_some() { TaskState::Waiting } else { state };
         let deliver_at = time("deliver_at", self.deliver_at)?.unwrap_or(id.created_at());
 
         // The import ends a finished task anew. A whole new window would keep its key from the task that has it now.
@@ -321,12 +330,6 @@ impl ExportedTask {
         if result.as_ref().is_some_and(|result| result.len() > RESULT_BYTES_MAX) {
             return Err(format!("`result_base64` has more than {RESULT_BYTES_MAX} bytes"));
         }
-        let departure = match self.sent_to {
-            Some(name) => Some(TaskDeparture::SentTo(
-                QueueName::new(&name).map_err(|_| "`sent_to` is not a valid queue name")?,
-            )),
-            None => self.moves_to_dead_letter_queue.then_some(TaskDeparture::DeadLetter),
-        };
 
         // A follow-up arrives only now, so it must not overtake those that had arrived before it was exported.
         let first_due = if id.queue() == TaskId::PENDING_QUEUE { deliver_at.max(now) } else { deliver_at };
@@ -347,7 +350,7 @@ impl ExportedTask {
                 progress,
                 result,
                 done_dependencies,
-                departure: departure.filter(|_| state == TaskState::Dead),
+                is_dead_letter: self.moves_to_dead_letter_queue && state == TaskState::Dead,
             },
         ))
     }

@@ -109,7 +109,7 @@ impl PendingRemoval {
         Ok(())
     }
 
-    /// Leaves exactly those tasks in the file that are known to never arrive.
+    /// Confirms exactly those lines of the file whose tasks are known to never arrive.
     async fn save_and_remove(
         &self,
         client: &Client,
@@ -137,7 +137,6 @@ impl PendingRemoval {
                 }
                 Err(error) => {
                     warn_of_doubt(tasks.len());
-                    file.set_aside_in_transit(places)?;
                     return Err(error.into());
                 }
             };
@@ -146,6 +145,7 @@ impl PendingRemoval {
             for (is_removed, place) in answers.into_iter().zip(&mut places) {
                 if is_removed {
                     *removed += 1;
+                    file.confirm(place)?;
                 } else {
                     file.strike_out(place)?;
                 }

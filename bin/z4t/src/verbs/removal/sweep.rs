@@ -9,7 +9,6 @@
 //! - A dependent that is pushed between the listing of a page and its removal is cancelled without being saved.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -19,7 +18,7 @@ use z4_proto::v1::{ExportTasksByIdRequest, PlanRemovalRequest, PlannedTask, Remo
 use super::{Plan, Removal, Tally, dependents, may_have_removed, warn_of_doubt};
 use crate::failure::Failure;
 use crate::output::Progress;
-use crate::undo::UndoFile;
+use crate::undo::{SavedLine, UndoFile};
 
 /// How often we go through the queue if tasks keep changing, as they do while a worker fails on them.
 const PASSES_MAX: usize = 5;
@@ -93,8 +92,14 @@ impl<'a> Sweep<'a> {
         // A task that has got a dependent since the preview stays, because the dependent would go with it.
         let dependents = dependents(self.client, tasks.iter().map(|task| task.id.clone())).await?;
         let is_new = |id: &&String| !self.plan.selects(id) && !self.plan.dependents.contains_key(*id);
-        let spared =
-            dependents.with_predecessors(dependents.cancelled.keys().filter(is_new).cloned().collect());
+        let mut staying = Vec::from_iter(dependents.cancelled.keys().filter(is_new).cloned());
+
+        // A dependent that is to be removed later must not get to run meanwhile. Its dependencies wait for the next pass.
+        for id in dependents.released.iter().filter(|id| self.plan.selects(id)) {
+            staying.extend_from_slice(dependents.releasers_of(id));
+            self.is_incomplete = true;
+        }
+        let spared = dependents.with_predecessors(staying);
         tasks.retain(|task| !spared.contains(&task.id));
 
         let mut ids = Vec::from_iter(tasks.iter().map(|task| task.id.clone()).chain(dependents.exportable()));
@@ -109,11 +114,12 @@ impl<'a> Sweep<'a> {
         self.count(&gone, &removed.into_iter().collect());
         let is_in_doubt = was_saved && matches!(&done, Err(Failure::Api(error)) if may_have_removed(error));
         if let Some(file) = &mut self.file {
-            let mut others = places.into_iter().filter(|(id, _)| !gone.contains(id)).map(|(_, place)| place);
-            if is_in_doubt {
-                file.set_aside_in_transit(others)?;
-            } else {
-                others.try_for_each(|place| file.strike_out(place))?;
+            for (id, line) in places {
+                if gone.contains(&id) {
+                    file.confirm(line)?;
+                } else if !is_in_doubt {
+                    file.strike_out(line)?;
+                }
             }
         }
         done?;
@@ -127,7 +133,7 @@ impl<'a> Sweep<'a> {
     async fn save(
         &mut self,
         mut ids: &[String],
-        places: &mut BTreeMap<String, Range<u64>>,
+        places: &mut BTreeMap<String, SavedLine>,
     ) -> Result<(), Failure> {
         let Some(file) = &mut self.file else { return Ok(()) };
         while !ids.is_empty() {

@@ -11,7 +11,7 @@ use z4_types::{Millis, RequestId, TaskId, TaskState, labels};
 
 use super::cluster::Cluster;
 use super::promises::{StoredTask, Tasks};
-use crate::command::{Command, NewTask, OnDependencyFailure, TaskDeparture, TaskRef};
+use crate::command::{Command, NewTask, OnDependencyFailure, TaskRef};
 use crate::outcome::{CommandOutcome, CreatedTask};
 
 /// What the test remembers about tasks, however long ago the cluster forgot them.
@@ -139,7 +139,7 @@ impl Cluster<'_> {
                 }
             }
             (Command::Import(import), CommandOutcome::Created(results)) => {
-                for ((line, past), result) in import.tasks.iter().zip(results) {
+                for ((line, _), result) in import.tasks.iter().zip(results) {
                     let made = result.as_ref().ok().filter(|made| !made.existed);
                     let is_unique = |id| results.iter().flatten().filter(|other| other.id == id).count() == 1;
                     let Some(task) =
@@ -148,10 +148,6 @@ impl Cluster<'_> {
                         continue;
                     };
                     let id = task.info.id;
-                    if let Some(TaskDeparture::SentTo(to)) = &past.departure {
-                        let stays = *to == task.info.queue || task.info.state != TaskState::Dead;
-                        assert!(stays || task.is_moving, "an undo has dropped the move of a task");
-                    }
                     let is_undo =
                         self.has_never_succeeded(id) && self.seen.history.batches[&id] == line.batch();
                     assert!(

@@ -254,6 +254,7 @@ impl Cluster<'_> {
         let base64 = |this: &mut Self| BASE64_STANDARD.encode(this.bytes());
         ExportedTask {
             moves_to_dead_letter_queue: self.case.one_in(3),
+            request_hash: None,
             sent_to: self.maybe(3, |this| this.queue().to_string()),
             id: self.id_where(|task| task.state.is_finished()).to_string(),
             queue: self.queue().to_string(),
