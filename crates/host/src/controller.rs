@@ -409,7 +409,7 @@ fn lead(
         .filter(|peer| peer.recent_active && (peer.has_caught_up(members.commit) || follows_as_standby(peer)))
         .map(|peer| peer.replica)
         .collect();
-    let step = next_step(shard, &actual, &caught_up, members.replica);
+    let step = next_step(shard, &registry.eventual_voters(shard), &actual, &caught_up, members.replica);
 
     // Only the leader that the registry knows as the latest may change the members.
     let term = members.term;

@@ -15,6 +15,7 @@
 //! # Invariants
 //! - There is always a voter. If most voters had caught up before a step, most have after it. So a host that is
 //!   down never becomes part of a majority that would need it.
+//! - A drained host keeps its vote while another host still waits to replace a leaving replica of its own.
 //! - If all members catch up, the steps end with [`MembershipStep::Nothing`]. The registry may change its mind at any
 //!   time.
 //! # Not here
@@ -22,6 +23,8 @@
 //!   are close to the commit index.
 
 use std::collections::BTreeSet;
+
+use z4_types::HostId;
 
 use crate::role::ReplicaRole;
 use crate::shard::{Replica, ShardRecord};
@@ -63,10 +66,11 @@ pub enum MembershipStep {
 
 /// Returns what the leader must do next so that the members of its Raft group become those in `desired`. `actual`
 /// are the current members. `caught_up` has the replicas that have almost all entries. `leader` is the leader's own
-/// replica, and always counts as caught up.
+/// replica, and always counts as caught up. `eventual` is from [`crate::Registry::eventual_voters`].
 #[must_use]
 pub fn next_step(
     desired: &ShardRecord,
+    eventual: &BTreeSet<HostId>,
     actual: &RaftMembers,
     caught_up: &BTreeSet<u64>,
     leader: u64,
@@ -94,7 +98,9 @@ pub fn next_step(
     }
     let promote: Vec<u64> = actual.learners.intersection(&voters).copied().filter(is_up).collect();
     let (demote, remove): (Vec<u64>, Vec<u64>) =
-        may_cease(&voters, actual, &promote, leader, is_up).into_iter().partition(|id| learners.contains(id));
+        may_cease(desired, eventual, actual, &promote, leader, is_up)
+            .into_iter()
+            .partition(|id| learners.contains(id));
     if !promote.is_empty() || !demote.is_empty() || !remove.is_empty() {
         return MembershipStep::Change { promote, demote, remove };
     }
@@ -107,23 +113,37 @@ pub fn next_step(
 
 /// Returns the voters that can stop voting in the same change in which the replicas in `promote` become voters.
 fn may_cease(
-    wanted: &BTreeSet<u64>,
+    desired: &ShardRecord,
+    eventual: &BTreeSet<HostId>,
     actual: &RaftMembers,
     promote: &[u64],
     leader: u64,
     is_up: impl Fn(&u64) -> bool,
 ) -> BTreeSet<u64> {
+    let wanted = BTreeSet::from_iter(desired.voters().map(|replica| replica.id));
     let mut left = actual.voters.len() + promote.len();
     let mut left_up = actual.voters.iter().filter(|id| is_up(id)).count() + promote.len();
-    let left_min = actual.voters.len().min(wanted.len());
+
+    // A host can get a new replica only after its old one has left. Until then, fewer voters are wanted than the shard
+    // should have. So such a replica goes first, and is the only kind that may go without a successor.
+    let is_in_the_way = |id: &u64| {
+        desired.replicas.iter().any(|replica| replica.id == *id && eventual.contains(&replica.host))
+    };
+    let awaits_successor = wanted.iter().any(|id| !actual.voters.contains(id) && !promote.contains(id));
+    let left_min = |id: &u64| {
+        let may_leave_a_gap = is_in_the_way(id) && !awaits_successor;
+        let needed = if may_leave_a_gap { wanted.len() } else { wanted.len().max(eventual.len()) };
+        needed.min(actual.voters.len())
+    };
+
     let mut unwanted: Vec<u64> =
         actual.voters.iter().copied().filter(|id| !wanted.contains(id) && *id != leader).collect();
     // Replicas that lag behind go first: they help no majority.
-    unwanted.sort_by_key(|id| (is_up(id), *id));
+    unwanted.sort_by_key(|id| (is_up(id), !is_in_the_way(id), *id));
     let mut ceasing = BTreeSet::new();
     for id in unwanted {
         let up = usize::from(is_up(&id));
-        if left > left_min && 2 * (left_up - up) > left - 1 {
+        if left > left_min(&id) && 2 * (left_up - up) > left - 1 {
             left -= 1;
             left_up -= up;
             ceasing.insert(id);

@@ -31,7 +31,9 @@ mod problems;
 mod rebalance;
 mod voter_count;
 
-use z4_types::{ClusterVersion, ShardId};
+use std::collections::BTreeSet;
+
+use z4_types::{ClusterVersion, HostId, ShardId};
 
 use crate::host::{HostRecord, HostStatus};
 use crate::limits::MOVES_MAX;
@@ -54,6 +56,18 @@ impl Registry {
             replica.observed == Some(replica.role) || self.host(&replica.host).is_some_and(is_cut_off)
         };
         shard.replicas.iter().all(is_done) && PlacementChoice::new(self, shard).target().is_none()
+    }
+
+    /// Returns the hosts that will have the voters of `shard` once its leaving replicas are gone. It is empty if no
+    /// replica is leaving.
+    #[must_use]
+    pub fn eventual_voters(&self, shard: &ShardRecord) -> BTreeSet<HostId> {
+        if shard.replicas.iter().all(Replica::is_wanted) {
+            return BTreeSet::new();
+        }
+        let mut later = shard.clone();
+        later.replicas.retain(Replica::is_wanted);
+        PlacementChoice::new(self, &later).voters().into_iter().map(|host| host.id.clone()).collect()
     }
 
     /// Returns how many shards are copying their data to a new replica.

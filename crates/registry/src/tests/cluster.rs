@@ -63,8 +63,9 @@ impl Consensus {
     }
 
     /// Takes the next step towards the wanted members. Returns false if the leader can only wait.
-    fn step(&mut self, desired: &ShardRecord) -> bool {
-        let step = next_step(desired, &self.members, &self.up, self.leader);
+    fn step(&mut self, known: &Registry, desired: &ShardRecord) -> bool {
+        let eventual = known.eventual_voters(desired);
+        let step = next_step(desired, &eventual, &self.members, &self.up, self.leader);
         let before = self.members.clone();
         let members = &mut self.members;
         match step {
@@ -93,7 +94,7 @@ impl Consensus {
             }
         }
         let joint = RaftMembers { joint: true, ..self.members.clone() };
-        assert_eq!(next_step(desired, &joint, &self.up, self.leader), MembershipStep::Wait);
+        assert_eq!(next_step(desired, &eventual, &joint, &self.up, self.leader), MembershipStep::Wait);
         let wanted = desired.voters().count();
         assert!(
             self.members.voters.len() >= before.voters.len().min(wanted),
@@ -146,7 +147,7 @@ impl Cluster {
         let Some(consensus) = self.shards.get_mut(&shard) else { return false };
         // A host that does not know the shard yet has no replica of it.
         let Some(desired) = known.shard(z4_types::ShardId(shard)) else { return false };
-        let mut moved = consensus.step(desired);
+        let mut moved = consensus.step(known, desired);
         if let Some(members) = observed(desired, &consensus.members, &consensus.up) {
             moved |= self
                 .registry
@@ -238,6 +239,52 @@ proptest! {
     }
 }
 
+/// The new host makes levelling move voters away from all old hosts, just before one of those is drained.
+#[test]
+fn replacing_a_host_never_leaves_a_shard_with_fewer_voters() {
+    let join = |cluster: &mut Cluster, number: u8| {
+        let (host, address, instance) = (super::host(number), super::address(number), number.into());
+        let (doors, tags, kinds) = Default::default();
+        cluster.apply(&RegistryCommand::AddHost {
+            host: host.clone(),
+            address: address.clone(),
+            instance: Some(instance),
+        });
+        cluster.apply(&RegistryCommand::Announce {
+            secured: false,
+            host,
+            instance,
+            address,
+            doors,
+            tags,
+            kinds,
+        });
+    };
+
+    for (drained, drained_in_round) in (0..3).flat_map(|host| (0..4).map(move |round| (host, round))) {
+        let mut cluster = Cluster::of(registry(4));
+        (0..3).for_each(|number| join(&mut cluster, number));
+        cluster.rest();
+        join(&mut cluster, 3);
+        assert!(
+            cluster.registry.shards.iter().any(|shard| shard.with_role(ReplicaRole::Leaving).count() > 0)
+        );
+
+        for round in 0..20 {
+            if round == drained_in_round {
+                cluster.apply(&RegistryCommand::DrainHost { host: super::host(drained) });
+            }
+            for shard in 0..5 {
+                cluster.step(shard, &cluster.registry.clone());
+                let consensus = cluster.shards.get_mut(&shard).expect("exists");
+                assert!(consensus.members.voters.len() >= 3, "host {drained}, round {round}, shard {shard}");
+                consensus.catch_up();
+            }
+        }
+        cluster.check_arrived();
+    }
+}
+
 fn shard(voters: &[u64], learners: &[u64], leaving: &[u64]) -> ShardRecord {
     let mut replicas = Vec::new();
     for (ids, role) in
@@ -258,7 +305,10 @@ fn members(voters: &[u64], learners: &[u64]) -> RaftMembers {
 }
 
 fn check(desired: &ShardRecord, actual: &RaftMembers, up: &[u64], leader: u64, expected: &MembershipStep) {
-    assert_eq!(next_step(desired, actual, &up.iter().copied().collect(), leader), *expected);
+    assert_eq!(
+        next_step(desired, &BTreeSet::new(), actual, &up.iter().copied().collect(), leader),
+        *expected
+    );
 }
 
 fn change(promote: &[u64], demote: &[u64], remove: &[u64]) -> MembershipStep {
