@@ -41,7 +41,7 @@ mod unknown_peers;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -142,6 +142,8 @@ pub(crate) struct Cluster {
     duplicates: Mutex<duplicates::Duplicates>,
     /// Whether a member has ended the hold with which this host has started.
     is_confirmed: AtomicBool,
+    /// A new replica with a lower id may have run here before, after these files were copied. See `replicas.rs`.
+    first_fresh_replica: AtomicU64,
     /// See [`crate::HostHandle::is_muted`].
     pub(crate) is_muted: AtomicBool,
     fenced: RwLock<crate::FencedHosts>,
@@ -178,6 +180,7 @@ impl Cluster {
         let runner = Arc::clone(&router.local.runner);
         let disk = config.disk.clone();
         let clock = config.clock.clone();
+        let first_fresh_replica = AtomicU64::new(if config.has_copied_log { u64::MAX } else { 0 });
 
         let own = HostAnnouncement {
             host: config.host.clone(),
@@ -199,6 +202,7 @@ impl Cluster {
             named: Mutex::default(),
             duplicates: Mutex::default(),
             is_confirmed: AtomicBool::new(false),
+            first_fresh_replica,
             is_muted,
             watermarks: Mutex::default(),
             fenced: RwLock::new(opener.fenced()),
@@ -245,6 +249,9 @@ impl Cluster {
         helpers.spawn(cluster.job("incident-reports", recovery::report_incidents));
         if cluster.may_be_copy() {
             helpers.spawn(cluster.job("copy-hold", copy_hold::seek_confirmation));
+        }
+        if cluster.config.has_copied_log {
+            helpers.spawn(cluster.job("copy-age", replicas::find_first_fresh_replica));
         }
         helpers.spawn(cluster.job("upgrade", upgrade::follow));
         helpers.spawn(cluster.job("standby", standby::follow));

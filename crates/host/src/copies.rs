@@ -82,6 +82,7 @@ impl Config {
                 )));
             }
             *self = on_disk(self, fork::prepare).await?;
+            on_disk(self, forget_copied_newcomer).await?;
 
             let Some(candidate) = on_disk(self, Candidate::read).await? else { return Ok(()) };
             let evidence = candidate.investigate(self, listener).await;
@@ -373,6 +374,22 @@ fn member_identity(config: &Config) -> Option<HostIdentity> {
     let found = read(&config.data_dir).or_else(|_| read(&config.peer_dir)).ok()??;
     identity::check(&config.data_dir, &found, &config.host, &config.cluster_name).ok()?;
     found.is_member().then_some(found)
+}
+
+/// Erases copied directories that belong to no cluster, and so have no data. The original may have joined a cluster
+/// since. With its instance id, the copy would get the original's replicas, and vote without their logs.
+fn forget_copied_newcomer(config: &Config) -> Result<(), BootError> {
+    let is_copied =
+        StartRecord::read(config)?.is_some_and(|record| record.file_history(config) == FileHistory::Copied);
+    let is_newcomer = |dir| {
+        let found = identity::read(&*config.disk, dir);
+        matches!(found, Ok(Some(found)) if found.host == config.host && !found.is_member())
+    };
+    if !is_copied || !is_newcomer(&config.data_dir) || !is_newcomer(&config.peer_dir) {
+        return Ok(());
+    }
+    let _locks = crate::boot::lock_dirs(config, &*config.disk)?;
+    crate::boot::erase(config)
 }
 
 /// Returns the newest registry on disk, and the last log index of each shard.

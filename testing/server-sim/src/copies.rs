@@ -10,15 +10,18 @@ use std::rc::Rc;
 
 use tokio::time::sleep;
 use z4_env::{Disk, MemoryDisk, OpenMode};
+use z4_host::{CommandRequest, PlacementRules};
+use z4_registry::ReplicaRole;
 use z4_service::RescueOptions;
 use z4_tasks::command::NewTask;
-use z4_types::ClusterVersion;
+use z4_types::{ClusterVersion, ShardId};
 
 use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually};
+use crate::counter::Counter;
 use crate::membership::{REACTION_MAX, check_serving, dissolve, form, handle, three_hosts};
 use crate::scenario::{ScenarioContext, ScenarioStep, steps};
 use crate::server::{ADMIN, Call, Server, call};
-use crate::workload::queue;
+use crate::workload::{queue, request_id};
 use crate::world::{millis, one_in, pick, random};
 
 pub(crate) const STEPS: &[ScenarioStep] = steps![
@@ -26,6 +29,7 @@ pub(crate) const STEPS: &[ScenarioStep] = steps![
     copied_disk_starts_first,
     copy_of_silent_host,
     old_copy_beside_failed_host,
+    copy_from_before_replica,
     fork_without_witness,
     copies_after_shrinking,
     copies_after_growing,
@@ -137,6 +141,57 @@ async fn old_copy_beside_failed_host(run: &ScenarioContext) {
     cluster.verify_replicas().await;
     let counts = cluster.must("count", ADMIN, call!(|call| call.queues().counts(&queue("mail")).await)).await;
     assert!(counts.stats.waiting > 0, "P19: a confirmed task is lost");
+    dissolve(&cluster);
+}
+
+/// The same, but the copy is so old that it has no replica of the shard. It may even be from before its host joined.
+async fn copy_from_before_replica(run: &ScenarioContext) {
+    let cluster = form(run, 5).await;
+    let restored = cluster.new_server();
+    let join = std::mem::take(&mut restored.config.borrow_mut().join);
+    let copy = || MemoryDisk::copy(&restored.disk.borrow(), random());
+    restored.start();
+    sleep(REACTION_MAX).await;
+    let before_joining = copy();
+    restored.stop().await;
+    restored.config.borrow_mut().join = join;
+    cluster.enlist(&restored);
+    restored.start();
+    cluster.wait_until_settled().await;
+    let old = if one_in(2) { before_joining } else { copy() };
+
+    // The other two voters have no vote in the registry, so that it keeps its majority.
+    let registry = handle(&restored).registry();
+    let votes =
+        |server: &Rc<Server>| registry.shards[ShardId(0)].voters().any(|voter| voter.host == server.id);
+    let others = Vec::from_iter(cluster.others(&restored).into_iter().filter(|server| !votes(server)));
+    let [failed, behind] = [&others[0], &others[1]];
+    let pinned = [failed, behind, &restored].map(|server| (server.id.clone(), ReplicaRole::Voter)).into();
+    let rules = PlacementRules { voters: Some(3), pinned, ..PlacementRules::default() };
+    let create: &Call<'_, _> =
+        call!(|call| call.cluster().create_shard(Counter::KIND, "late", rules.clone()).await);
+    let shard = cluster.must("create a shard", ADMIN, create).await;
+    cluster.wait_until_settled().await;
+
+    let add: &Call<'_, _> = call!(|call| {
+        let request = CommandRequest::from(bytes::Bytes::from("add")).with_id(request_id());
+        call.cluster().catch_up().await?;
+        call.read(call.service().handle().propose(shard, request)).await
+    });
+    behind.kill();
+    cluster.must("add", ADMIN, add).await;
+    failed.kill();
+    restored.kill();
+    restored.copy_files_from(&old);
+    behind.start();
+    restored.start();
+    sleep(2 * REACTION_MAX).await;
+    let early = behind.call("add", ADMIN, ATTEMPT_TIMEOUT, add).await;
+    assert!(early.is_err(), "P19: the shard serves without its confirmed command");
+
+    failed.start();
+    cluster.wait_until_settled().await;
+    cluster.verify_replicas().await;
     dissolve(&cluster);
 }
 

@@ -2,9 +2,17 @@
 //!
 //! A new replica first gets its record, and is then opened. The controller only sees the record, so it does not ask
 //! again if opening fails. This module remembers such replicas and tries again. The others start without them.
+//!
+//! A host that starts from an old copy of its files lacks the replicas that it got later. They may have voted and
+//! confirmed entries, so they must not begin as if they were new. They recover their logs, as the copied replicas do.
+//!
+//! # Caveats
+//! - That doubt is not on disk. It ends if the host restarts before such a replica has caught up.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
@@ -12,6 +20,7 @@ use z4_multiraft::{Replica, ReplicaFault};
 use z4_registry::Registry;
 use z4_store::ShardMeta;
 use z4_types::{ErrorKind, ShardId};
+use z4_wal::{SalvagedShardLog, ShardLog};
 
 use super::Cluster;
 use crate::boot::write_identity;
@@ -19,6 +28,21 @@ use crate::error::Error;
 use crate::identity::HostIdentity;
 use crate::machine::HostMachine;
 use crate::records::{self, NewReplica, ReplicaRecord, ReplicaRecords};
+use crate::registry_shard::{Query, SHARD, read_registry};
+
+const REGISTRY_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Finds out which replicas were created before a copied host has started. Until then, all of them are in doubt.
+pub(super) async fn find_first_fresh_replica(this: Weak<Cluster>) {
+    while let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) {
+        let answer = cluster.router.query_with_retries(SHARD, Query::Whole.encode().into()).await;
+        if let Ok(newest) = answer.and_then(|answer| read_registry(&answer.bytes)) {
+            return cluster.first_fresh_replica.store(newest.next_replica, Relaxed);
+        }
+        drop(cluster);
+        tokio::time::sleep(REGISTRY_RETRY_PAUSE).await;
+    }
+}
 
 impl Cluster {
     /// Creates the replicas with which this host joins a cluster: writes their records, then its new identity, and
@@ -106,7 +130,9 @@ impl Cluster {
     }
 
     fn open(&self, shard: ShardId, record: ReplicaRecord, meta: Option<ShardMeta>) -> Result<Opened, Error> {
-        let opened = self.opener.open(shard, record, &meta.unwrap_or_default(), Default::default());
+        let may_have_run = record.replica < self.first_fresh_replica.load(Relaxed);
+        let log = (ShardLog::default(), may_have_run.then(SalvagedShardLog::default));
+        let opened = self.opener.open(shard, record, &meta.unwrap_or_default(), log);
         Ok((shard, opened.map_err(storage)?.0))
     }
 

@@ -111,6 +111,7 @@ fn write_held(config: &Config) -> Result<(), BootError> {
     replace_file(config, |origin| StartRecord { held_birth_stamp: origin.birth_stamp, ..original })
 }
 
+/// Writes a new file even if nothing has changed. Otherwise `rsync` would skip it when it restores an older backup.
 pub(super) fn write_current(config: &Config) -> Result<(), BootError> {
     let describe = |FileOrigin { birth_stamp, location }| StartRecord {
         address: config.advertise.clone(),
@@ -119,9 +120,6 @@ pub(super) fn write_current(config: &Config) -> Result<(), BootError> {
         is_copy: false,
         held_birth_stamp: None,
     };
-    if StartRecord::read(config)? == Some(describe(config.disk.origin(&config.data_dir.join(FILE)))) {
-        return Ok(());
-    }
     replace_file(config, describe)
 }
 
