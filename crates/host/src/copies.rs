@@ -40,7 +40,7 @@ use crate::identity::{self, HostIdentity};
 use crate::peer_requests::{IdentityReport, PeerRequest, PeerResponse};
 use crate::{BootError, Config, Reachability, records, run_blocking};
 use start_record::{FileHistory, StartRecord};
-pub(crate) use start_record::{record_original, record_start};
+pub(crate) use start_record::{record_copy, record_original, record_start};
 use verdict::{Evidence, Verdict};
 
 /// How long another host has to answer.

@@ -283,9 +283,23 @@ async fn copy_from_before_growth(run: &ScenarioContext) {
     first.copy_files_from(&old);
     first.config.borrow_mut().assume_moved = one_in(2);
     first.may_exit.set(true);
+
+    // If the others are down, nothing can keep the copy from electing itself.
+    let is_alone = one_in(2);
+    if is_alone {
+        dissolve(&cluster);
+    }
     first.start();
     sleep(REACTION_MAX).await;
-    assert!(first.handle().is_none(), "P19: a copy runs that takes itself for the only voter");
+    if is_alone {
+        let push: &Call<'_, _> =
+            call!(|call| call.tasks().push(queue("mail"), None, &[NewTask::default()]).await);
+        first.call("push", ADMIN, ATTEMPT_TIMEOUT, push).await.expect("it takes itself for the cluster");
+        cluster.others(&first).iter().for_each(|server| server.start());
+        sleep(2 * REACTION_MAX).await;
+    }
+    let is_refusing = first.handle().is_none_or(|handle| handle.is_removed());
+    assert!(is_refusing, "P19: a copy serves that takes itself for the only voter");
     cluster.delist(&first);
     check_serving(&cluster).await;
 

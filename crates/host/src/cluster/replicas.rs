@@ -28,15 +28,13 @@ use crate::error::Error;
 use crate::identity::HostIdentity;
 use crate::machine::HostMachine;
 use crate::records::{self, NewReplica, ReplicaRecord, ReplicaRecords};
-use crate::registry_shard::{Query, SHARD, read_registry};
 
 const REGISTRY_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Finds out which replicas were created before a copied host has started. Until then, all of them are in doubt.
 pub(super) async fn find_first_fresh_replica(this: Weak<Cluster>) {
     while let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) {
-        let answer = cluster.router.query_with_retries(SHARD, Query::Whole.encode().into()).await;
-        if let Ok(newest) = answer.and_then(|answer| read_registry(&answer.bytes)) {
+        if let Ok(newest) = cluster.router.read_newest_registry().await {
             return cluster.first_fresh_replica.store(newest.next_replica, Relaxed);
         }
         drop(cluster);

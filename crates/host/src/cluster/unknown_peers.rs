@@ -12,6 +12,9 @@
 //! Attackers can make up any number of hosts. So at most [`ASKED_MAX`] unknown hosts are asked at a time, and we
 //! remember only a single registry, until our own has caught up with it.
 //!
+//! A host that is its cluster's only member has the newest registry by definition. If an unknown host knows better, this
+//! host runs from an old copy of its files, and has elected itself. It then refuses all calls (ADR-0076).
+//!
 //! # Invariants
 //! - Messages from a host that no registry lists never reach a Raft group.
 //! # Caveats
@@ -32,6 +35,7 @@ use z4_transport::{HandshakeRefusal, HostIdentity, RefusalReason};
 use z4_types::{ClusterIncarnation, HostId};
 
 use super::{Cluster, QUESTION_TIMEOUT};
+use crate::error::START_EMPTY;
 use crate::peer_requests::{PeerRequest, PeerResponse, read_registry};
 
 /// How many unknown hosts are asked for their registries at the same time.
@@ -230,6 +234,19 @@ impl Cluster {
             self.ask(&peer.address, Some(&peer.host), PeerRequest::Registry(()), QUESTION_TIMEOUT).await;
         let Ok((_, PeerResponse::Registry(shown))) = answer else { return };
         let Ok(shown) = read_registry(&shown) else { return };
+
+        if self.registry().members().all(|member| member.id == self.config.host) {
+            // After a restart, our copy of the registry can lag behind our own log.
+            let Ok(newest) = self.router.read_newest_registry().await else { return };
+            let are_both_members =
+                [(&peer.host, peer.instance), (&self.config.host, self.identity().instance)]
+                    .iter()
+                    .all(|(host, instance)| shown.admit(host, *instance).is_ok());
+            if are_both_members && shown.cluster == newest.cluster && newest.host(&peer.host).is_none() {
+                return self.give_up_as_old_copy(&peer.host).await;
+            }
+        }
+
         if shown.admit(&peer.host, peer.instance).is_ok() && shown.continues(&self.registry()) {
             tracing::info!(host = %peer.host, "an unknown host sent a newer copy of the registry, in which that host is a member");
 
@@ -239,6 +256,19 @@ impl Cluster {
                 *newest = Some(Arc::new(shown));
             }
         }
+    }
+
+    async fn give_up_as_old_copy(&self, later_member: &HostId) {
+        if self.router.removed.swap(true, Relaxed) {
+            return;
+        }
+        tracing::error!(
+            "these directories are an old copy, from before host {later_member} joined the cluster, so this host now \
+             refuses all calls. What it has accepted since its start is only in these directories. Keep them, and put \
+             the current ones back, or {START_EMPTY}"
+        );
+        let config = self.config.clone();
+        drop(crate::run_blocking(move || crate::copies::record_copy(&config)).await);
     }
 }
 

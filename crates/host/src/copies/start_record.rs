@@ -98,6 +98,12 @@ pub(crate) fn record_original(config: &Config) {
     warn_of_failure(write_current(config));
 }
 
+/// Records that the directories of this running host are a copy, so that the next start refuses them.
+pub(crate) fn record_copy(config: &Config) {
+    let copy = |_| StartRecord { address: config.advertise.clone(), is_copy: true, ..StartRecord::default() };
+    warn_of_failure(replace_file(config, copy));
+}
+
 /// A host must run on a full disk too.
 fn warn_of_failure(written: Result<(), BootError>) {
     if let Err(error) = written {

@@ -53,7 +53,7 @@ impl HostHandle {
             }
             sleep(Duration::from_millis(pause_ms)).await;
         }
-        registry_shard::read_registry(&self.query(SHARD, Query::Whole.encode()).await?.bytes).map(Arc::new)
+        self.router().read_newest_registry().await.map(Arc::new)
     }
 
     /// Returns up to `limit` changes of the registry that follow the one with the number `after`, and at most 256.

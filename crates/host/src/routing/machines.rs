@@ -193,6 +193,12 @@ impl Router {
         answered.map_err(|error| without_hosts(error, shard))?.into_only()
     }
 
+    /// Reads the whole registry from its leader. The read is linearizable.
+    pub(crate) async fn read_newest_registry(self: &Arc<Self>) -> Result<z4_registry::Registry, Error> {
+        let answer = self.query_with_retries(SHARD, registry_shard::Query::Whole.encode().into()).await?;
+        registry_shard::read_registry(&answer.bytes)
+    }
+
     /// Does the work of [`crate::HostHandle::query`].
     pub(crate) async fn query_with_retries(
         self: &Arc<Self>,
